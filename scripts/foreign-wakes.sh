@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the runtime's tests of cross-thread wakes against a patched copy of glommio, in which spin loops
 # widen the race windows from a few instructions to microseconds. A task that is freed twice aborts the run.
-# See `run_detached_cross_thread` in crates/runtime/src/executor/tasks.rs.
+# See `run_detached_with_remote_wakes` in crates/runtime/src/executor/tasks.rs.
 #
 #   scripts/foreign-wakes.sh [ROUNDS]
 set -euo pipefail

@@ -9,7 +9,7 @@ mkdir -p "$target"
 # store becomes a swap, because loom does not order a plain store after a concurrent swap, and would report
 # lost wakes that cannot happen.
 export CORELOG_LOOM_MODULES="$target/modules.rs"
-for module in memory/lease ring/remote; do
+for module in memory/lease ring/remote_wake; do
     echo "mod ${module#*/} {"
     sed -e 's/std::sync::atomic/loom::sync::atomic/; s/sleeping.store(/sleeping.swap(/' \
         -e 's/rustix::io/super::io/' \

@@ -39,8 +39,21 @@ const SCENARIOS: [AppendScenario; 6] = [
     append_scenario("from another thread, 1,000 x 100 B, written", false, 1000, Ack::Written, 0),
 ];
 
-const fn append_scenario(label: &'static str, on_shard: bool, messages: u32, ack: Ack, topic: u32) -> AppendScenario {
-    AppendScenario { label, runs_on_shard: on_shard, messages_per_batch: messages, payload_bytes: 100, ack, topic }
+const fn append_scenario(
+    label: &'static str,
+    on_shard: bool,
+    messages: u32,
+    ack: Ack,
+    topic: u32,
+) -> AppendScenario {
+    AppendScenario {
+        label,
+        runs_on_shard: on_shard,
+        messages_per_batch: messages,
+        payload_bytes: 100,
+        ack,
+        topic,
+    }
 }
 
 /// Call sites with fewer allocations per append than this are not reported, because their
@@ -79,8 +92,10 @@ fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
         let each = |count: u64| count as f64 / f64::from(traced_appends);
         let ours = sites.iter().filter(|(site, _)| site.is_ours()).map(|(_, n)| n).sum();
         add("shard's thread, ours", each(ours));
-        let mut frequent: Vec<_> =
-            sites.into_iter().filter(|(_, n)| each(*n) >= REPORTED_ALLOCATIONS_PER_APPEND_MIN).collect();
+        let mut frequent: Vec<_> = sites
+            .into_iter()
+            .filter(|(_, n)| each(*n) >= REPORTED_ALLOCATIONS_PER_APPEND_MIN)
+            .collect();
         frequent.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
         for (Blamed { owner, place }, count) in frequent {
             table.note(format!("{}: {:.2} by {owner}, {place}", case.label, each(count)));

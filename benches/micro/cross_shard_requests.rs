@@ -33,7 +33,12 @@ struct Scenario {
 }
 
 const SCENARIOS: [Scenario; 4] = [
-    Scenario { label: "both asleep", latency_goal: "", background_append_ack: None, shard_spin_time: Duration::ZERO },
+    Scenario {
+        label: "both asleep",
+        latency_goal: "",
+        background_append_ack: None,
+        shard_spin_time: Duration::ZERO,
+    },
     Scenario {
         label: "both asleep, spinning for 200 us before",
         latency_goal: "",
@@ -58,7 +63,11 @@ fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
     let mut table = Table::new("a request to another shard and its answer");
     for _ in run.rounds() {
         for scenario in SCENARIOS {
-            let RoundTripStats { p50_us: p50, p99_us: p99, background_appends_per_s: appends_per_s } = measure_scenario(run, scenario)?;
+            let RoundTripStats {
+                p50_us: p50,
+                p99_us: p99,
+                background_appends_per_s: appends_per_s,
+            } = measure_scenario(run, scenario)?;
             let new = |row: Row| row.unit(Unit::Us).reach(scenario.latency_goal);
             let sample = |engine| Sample { engine, beside: None, cpu: None };
             table.row(&format!("{}, p50", scenario.label), new).add(sample(p50));
@@ -82,11 +91,13 @@ struct RoundTripStats {
 
 /// Sends requests from shard 0 to shard 1 for a fixed time, in a new engine.
 fn measure_scenario(run: &Run<'_>, scenario: Scenario) -> Result<RoundTripStats, Failed> {
-    let engine = micro::engine(&run.fresh_dir(0)?).shards(2).spin(scenario.shard_spin_time).open()?;
+    let engine =
+        micro::engine(&run.fresh_dir(0)?).shards(2).spin(scenario.shard_spin_time).open()?;
     let catalog = engine.client().catalog();
     catalog.create_stream("bench").wait()?;
     // Partitions are assigned to shards round-robin, so each shard gets the same number.
-    let config = TopicConfig { partitions: 2 * PRODUCERS_PER_SHARD as u32, ..TopicConfig::default() };
+    let config =
+        TopicConfig { partitions: 2 * PRODUCERS_PER_SHARD as u32, ..TopicConfig::default() };
     catalog.create_topic(0, "busy", config).wait()?;
     let (stop, appends) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     if let Some(ack) = scenario.background_append_ack {

@@ -39,9 +39,11 @@ const PHASE_TIME_MIN: Duration = Duration::from_millis(20);
 
 fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
     let engine = OneShard::open(&run.fresh_dir(0)?, Limits::default(), &run.interrupt)?;
-    for (topic, partitions, enforce_fsync) in
-        [(DSYNC_TOPIC, 2, true), (FDATASYNC_TOPIC, 2, false), (PARTITION_PER_PRODUCER_TOPIC, PRODUCERS, true)]
-    {
+    for (topic, partitions, enforce_fsync) in [
+        (DSYNC_TOPIC, 2, true),
+        (FDATASYNC_TOPIC, 2, false),
+        (PARTITION_PER_PRODUCER_TOPIC, PRODUCERS, true),
+    ] {
         engine.topic(topic, TopicConfig { partitions, enforce_fsync, ..TopicConfig::default() })?;
     }
     let batch = micro::batches(1, PAYLOAD_BYTES)?.remove(0);
@@ -220,11 +222,16 @@ impl DurableBench<'_> {
     /// Runs producers on the shard, each with one append in flight. On `PARTITION_PER_PRODUCER_TOPIC` each has its
     /// own partition.
     fn produce_on_shard(&self, topic: u32, producers: u32) -> Result<PhaseResult, Failed> {
-        let first = partition(topic, u32::from(topic != PARTITION_PER_PRODUCER_TOPIC && producers > 1));
+        let first =
+            partition(topic, u32::from(topic != PARTITION_PER_PRODUCER_TOPIC && producers > 1));
         self.measure_phase(first, |window| {
             let batch = self.batch.clone();
             self.engine.on_shard_each(producers, move |shard, number| {
-                let to = if topic == PARTITION_PER_PRODUCER_TOPIC { partition(topic, number) } else { first };
+                let to = if topic == PARTITION_PER_PRODUCER_TOPIC {
+                    partition(topic, number)
+                } else {
+                    first
+                };
                 produce(shard, to, batch.clone(), window)
             })
         })

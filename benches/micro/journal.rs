@@ -278,7 +278,11 @@ impl JournalBench<'_> {
         let label = format!("1 MB batches, {PARTITIONS_FOR_LARGE_BATCHES} partitions in turn");
         self.measure_load_that_bypasses_journal(&label, Unit::MbPerS, |bench, has_journal| {
             let engine = bench.open_one_shard(has_journal, PARTITIONS_FOR_LARGE_BATCHES, false)?;
-            let many = Many { client: engine.client(), topic: 0, partitions: PARTITIONS_FOR_LARGE_BATCHES };
+            let many = Many {
+                client: engine.client(),
+                topic: 0,
+                partitions: PARTITIONS_FOR_LARGE_BATCHES,
+            };
             many.append(0..count / 8, 1, &batch)?;
             let per_s = many.append(0..count, 1, &batch)?;
             engine.close()?;
@@ -307,7 +311,8 @@ impl JournalBench<'_> {
             Ok(sustained)
         };
         let without = || Ok(side(false, self.stop_after_millis(2000))?.batches_per_s());
-        let (without, with) = with_baseline_around(without, || side(true, StopAfter::JournalWraparounds))?;
+        let (without, with) =
+            with_baseline_around(without, || side(true, StopAfter::JournalWraparounds))?;
         let label = format!("1 KB batches, {partitions} partitions in turn");
         let new =
             |row: Row| row.unit(Unit::MbPerS).beside(NO_JOURNAL_LABEL, Ratio::Times).reach("5 x");
@@ -325,7 +330,8 @@ impl JournalBench<'_> {
         let (dir, partitions) = (self.run.fresh_dir(0)?, self.args.partitions);
         let observe = |step, batches| self.run_child(&dir, step, partitions, batches);
         observe(ChildProcessStep::Prepare, BATCHES_PER_PARTITION)?;
-        let clean = || reported_value(&observe(ChildProcessStep::Clean, BATCHES_PER_PARTITION)?, "served");
+        let clean =
+            || reported_value(&observe(ChildProcessStep::Clean, BATCHES_PER_PARTITION)?, "served");
         let (clean, (killed, recovered)) = with_baseline_around(clean, || {
             let killed = observe(ChildProcessStep::Kill, BATCHES_PER_PARTITION)?;
             let recovered =
@@ -483,7 +489,13 @@ impl JournalBench<'_> {
     }
 
     /// Adds a sample, and prints it at once because the table is printed only at the end.
-    fn add_sample(&mut self, label: &str, new: impl FnOnce(Row) -> Row, engine: f64, baseline: f64) {
+    fn add_sample(
+        &mut self,
+        label: &str,
+        new: impl FnOnce(Row) -> Row,
+        engine: f64,
+        baseline: f64,
+    ) {
         eprintln!("{label}: {engine:.0} against {baseline:.0}");
         self.table.row(label, new).add(Sample { engine, beside: Some(baseline), cpu: None });
     }
@@ -569,7 +581,8 @@ fn child_main(args: &Args, dir: &Path) -> Result<(), Failed> {
     let (step, partitions) = (args.step, args.partitions);
     process::limit_descriptors(OPEN_FILES_MAX)?;
     let batch = micro::batches(1, 1000)?.remove(0);
-    let builder = args.engine_builder(dir, !matches!(step, ChildProcessStep::Prepare | ChildProcessStep::Clean));
+    let builder = args
+        .engine_builder(dir, !matches!(step, ChildProcessStep::Prepare | ChildProcessStep::Clean));
     let start = Instant::now();
     let engine = builder.open_lazily(step == ChildProcessStep::Recover).open()?;
     let many = Many { client: &engine.client(), topic: 0, partitions };

@@ -4,12 +4,12 @@
 //! gets a quick run of each benchmark that matches its filter.
 
 mod allocations;
-mod durable;
 mod cross_shard_requests;
+mod durable;
 mod journal;
-mod tail_buffer_polls;
-mod partitions;
 mod long_polls;
+mod partitions;
+mod tail_buffer_polls;
 
 use std::env;
 use std::process::{Command, ExitCode};
@@ -59,15 +59,21 @@ fn main() -> ExitCode {
         eprintln!("there is no benchmark {unknown:?}; choose from: {}", all.join(", "));
         return ExitCode::from(2);
     }
-    run_in_child_processes(all.into_iter().filter(|name| names.is_empty() || names.contains(name)), flags)
+    run_in_child_processes(
+        all.into_iter().filter(|name| names.is_empty() || names.contains(name)),
+        flags,
+    )
 }
 
 fn run_in_child_processes(names: impl Iterator<Item = &'static str>, flags: &[&str]) -> ExitCode {
     let mut code = ExitCode::SUCCESS;
     for name in names {
         let mut command = Command::new(env::current_exe().expect("the executable has a path"));
-        let status =
-            command.env(BENCHMARK_NAME_ENV_VAR, name).args(flags).status().expect("the executable starts");
+        let status = command
+            .env(BENCHMARK_NAME_ENV_VAR, name)
+            .args(flags)
+            .status()
+            .expect("the executable starts");
         if !status.success() {
             eprintln!("{name} failed: {status}");
             code = ExitCode::FAILURE;

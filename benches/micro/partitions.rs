@@ -103,7 +103,12 @@ fn measure(run: &Run<'_>, args: &Args) -> Result<Vec<Table>, Failed> {
     ));
     for _ in run.rounds() {
         let dir = run.fresh_dir(0)?;
-        let steps = [ChildProcessStep::Create, ChildProcessStep::Append, ChildProcessStep::Kill, ChildProcessStep::Recover];
+        let steps = [
+            ChildProcessStep::Create,
+            ChildProcessStep::Append,
+            ChildProcessStep::Kill,
+            ChildProcessStep::Recover,
+        ];
         for step in &steps[..if args.no_kill { 2 } else { 4 }] {
             run.place.settle()?;
             let mut reported = run_child(run, args, &dir, *step, partitions)?;
@@ -207,9 +212,10 @@ fn child_main(args: &Args) -> Result<(), Failed> {
             if served != (partitions + BASELINE_PARTITIONS) as usize {
                 let not = &engine.opened().not_clean;
                 let why = not.iter().find(|(_, result)| result.is_err());
-                return Err(
-                    format!("{served} of {partitions} + {BASELINE_PARTITIONS} opened: {why:?}").into()
-                );
+                return Err(format!(
+                    "{served} of {partitions} + {BASELINE_PARTITIONS} opened: {why:?}"
+                )
+                .into());
             }
             child::say(&format!("open_{after}"), ms(opened));
             let busy = measure_idle_cpu()?;
@@ -279,9 +285,13 @@ fn compare_append_rates(client: &Client, partitions: u32, rows: &[String]) -> Re
             let batch_numbers = pair as u32 * count..(pair as u32 + 1) * count;
             for side in [pair, 1 - pair] {
                 let partition_count = if side == 0 { partitions } else { BASELINE_PARTITIONS };
-                rates[side] +=
-                    measure_append_rate(client, partition_count, batch_numbers.clone(), consecutive, &batch)?
-                        / 2.0;
+                rates[side] += measure_append_rate(
+                    client,
+                    partition_count,
+                    batch_numbers.clone(),
+                    consecutive,
+                    &batch,
+                )? / 2.0;
             }
         }
         child::say(name, rates[0]);

@@ -71,7 +71,11 @@ impl fmt::Display for Mismatch {
             MismatchKind::UnknownBatch { message_id: found } => {
                 write!(f, "message id {found:#034x} was not sent in this run to this partition")
             }
-            MismatchKind::OutOfOrder { producer, expected_sequence: expected, found_sequence: found } => {
+            MismatchKind::OutOfOrder {
+                producer,
+                expected_sequence: expected,
+                found_sequence: found,
+            } => {
                 write!(f, "expected batch {expected} of producer {producer}, found batch {found}")
             }
             MismatchKind::WrongFrameByte { position, expected, found } => write!(
@@ -82,10 +86,12 @@ impl fmt::Display for Mismatch {
             MismatchKind::MissingMessages { appended_messages: appended } => {
                 write!(f, "the log ends early: {appended} messages were appended")
             }
-            MismatchKind::LostBatch { producer, acked_batches: acked, found_batches: found } => write!(
-                f,
-                "producer {producer} had {acked} batches acknowledged, but {found} were found"
-            ),
+            MismatchKind::LostBatch { producer, acked_batches: acked, found_batches: found } => {
+                write!(
+                    f,
+                    "producer {producer} had {acked} batches acknowledged, but {found} were found"
+                )
+            }
             MismatchKind::InvalidBatch { error } => write!(f, "invalid batch: {error}"),
             MismatchKind::TruncatedReply => write!(f, "the response ends inside a batch"),
             MismatchKind::WrongNextOffset { reported } => {
@@ -136,7 +142,13 @@ enum ParseState {
 impl<'a> PartitionChecker<'a> {
     /// Creates a checker that starts at the first message of `partition` in `round`.
     pub(crate) fn new(content: &'a Content, round: u32, partition: u32, producers: u16) -> Self {
-        PartitionChecker::starting_at(content, round, partition, 0, &vec![0; usize::from(producers)])
+        PartitionChecker::starting_at(
+            content,
+            round,
+            partition,
+            0,
+            &vec![0; usize::from(producers)],
+        )
     }
 
     /// Creates a checker that starts at `offset`, which must be a batch boundary. `sequences` holds
@@ -216,7 +228,9 @@ impl<'a> PartitionChecker<'a> {
         while !bytes.is_empty() {
             bytes = match self.state {
                 ParseState::Header { .. } => self.feed_header(bytes)?,
-                ParseState::Frames { position: at, end_position: end, message_count: count } => self.feed_frames(bytes, at, end, count)?,
+                ParseState::Frames { position: at, end_position: end, message_count: count } => {
+                    self.feed_frames(bytes, at, end, count)?
+                }
             };
         }
         Ok(())
@@ -229,7 +243,9 @@ impl<'a> PartitionChecker<'a> {
             ParseState::Header { bytes } if !bytes.is_empty() => {
                 Err(self.mismatch_at_next_offset(MismatchKind::TruncatedReply))
             }
-            ParseState::Frames { .. } => Err(self.mismatch_at_next_offset(MismatchKind::TruncatedReply)),
+            ParseState::Frames { .. } => {
+                Err(self.mismatch_at_next_offset(MismatchKind::TruncatedReply))
+            }
             ParseState::Header { .. } if reported != self.next_offset => {
                 Err(self.mismatch_at_next_offset(MismatchKind::WrongNextOffset { reported }))
             }
@@ -256,12 +272,16 @@ impl<'a> PartitionChecker<'a> {
             let first = BatchId { round, producer, partition, sequence: 0 };
             self.expected_content.messages_of(first, *batches)
         });
-        Err(self.mismatch_at_next_offset(MismatchKind::MissingMessages { appended_messages: appended.sum() }))
+        Err(self.mismatch_at_next_offset(MismatchKind::MissingMessages {
+            appended_messages: appended.sum(),
+        }))
     }
 
     /// Checks at the end of a log that survived a crash that every acknowledged batch is present.
     pub(crate) fn check_log_end_after_crash(&self, acked: &[u32]) -> Result<(), Mismatch> {
-        for (producer, (found, acked)) in (0..).zip(self.next_sequence_by_producer().into_iter().zip(acked)) {
+        for (producer, (found, acked)) in
+            (0..).zip(self.next_sequence_by_producer().into_iter().zip(acked))
+        {
             if found < *acked {
                 return Err(self.mismatch_at_next_offset(MismatchKind::LostBatch {
                     producer,
@@ -294,7 +314,8 @@ impl<'a> PartitionChecker<'a> {
         let (id, count) = self.check_header(header, first)?;
         let start = self.expected_content.frame_start(id, first);
         let end = self.expected_content.frame_start(id, first + count);
-        self.state = ParseState::Frames { position: start, end_position: end, message_count: count };
+        self.state =
+            ParseState::Frames { position: start, end_position: end, message_count: count };
         if first == 0 {
             self.feed_frames(frame, 0, end, count)?;
         }
@@ -315,16 +336,23 @@ impl<'a> PartitionChecker<'a> {
     fn identify_batch(&mut self, frame: &[u8]) -> Result<(), Mismatch> {
         let id = frame[frame_header::ID.at..frame_header::ID.end()].try_into();
         let id = u128::from_le_bytes(id.expect("an id has 16 bytes"));
-        let unknown_batch = || self.mismatch_at_next_offset(MismatchKind::UnknownBatch { message_id: id });
+        let unknown_batch =
+            || self.mismatch_at_next_offset(MismatchKind::UnknownBatch { message_id: id });
         let batch = BatchId::decode(id).ok_or_else(unknown_batch)?;
-        let sequence =
-            self.next_sequence_by_producer.get(usize::from(batch.producer)).ok_or_else(unknown_batch)?;
+        let sequence = self
+            .next_sequence_by_producer
+            .get(usize::from(batch.producer))
+            .ok_or_else(unknown_batch)?;
         if batch.round != self.round || batch.partition != self.partition {
             return Err(unknown_batch());
         }
         if let Some(expected) = sequence.filter(|sequence| *sequence != batch.sequence) {
             let (producer, found) = (batch.producer, batch.sequence);
-            return Err(self.mismatch_at_next_offset(MismatchKind::OutOfOrder { producer, expected_sequence: expected, found_sequence: found }));
+            return Err(self.mismatch_at_next_offset(MismatchKind::OutOfOrder {
+                producer,
+                expected_sequence: expected,
+                found_sequence: found,
+            }));
         }
         self.next_sequence_by_producer[usize::from(batch.producer)] = Some(batch.sequence + 1);
         self.current_batch = Some(batch);
@@ -336,7 +364,10 @@ impl<'a> PartitionChecker<'a> {
     fn check_header(&mut self, header: &[u8], first: u32) -> Result<(BatchId, u32), Mismatch> {
         let found = BatchHeader::parse(header).map_err(|error| {
             let expected = "a valid one".to_owned();
-            self.mismatch_at_next_offset(MismatchKind::WrongHeader { expected, found: error.to_string() })
+            self.mismatch_at_next_offset(MismatchKind::WrongHeader {
+                expected,
+                found: error.to_string(),
+            })
         })?;
         if !self.is_start_offset_known {
             self.next_offset = found.base_offset;
@@ -356,7 +387,8 @@ impl<'a> PartitionChecker<'a> {
             base_offset: self.next_offset - u64::from(first),
             ..found
         };
-        let expected = self.expected_content.stored_header(id, first, found.message_count, &stamped);
+        let expected =
+            self.expected_content.stored_header(id, first, found.message_count, &stamped);
         if found != expected {
             return Err(wrong(format!("{expected:?}"), format!("{found:?}")));
         }

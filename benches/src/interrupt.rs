@@ -40,7 +40,10 @@ impl Interrupt {
     /// Calls `notify` once if stopping takes long, unless the returned guard is dropped first. Some
     /// engine work, such as opening a thousand partitions, cannot be cancelled, but the user can
     /// end the process with a second signal.
-    pub(crate) fn notify_if_shutdown_is_slow(&self, notify: impl FnOnce() + Send + 'static) -> ShutdownWatchdogGuard {
+    pub(crate) fn notify_if_shutdown_is_slow(
+        &self,
+        notify: impl FnOnce() + Send + 'static,
+    ) -> ShutdownWatchdogGuard {
         let cancelled = Arc::new(AtomicBool::new(false));
         let (raised, is_cancelled) = (self.clone(), Arc::clone(&cancelled));
         thread::spawn(move || {

@@ -49,7 +49,11 @@ impl RecentThroughput {
     /// Records the totals at time `now`.
     pub(crate) fn add_sample(&mut self, now: Instant, (bytes, messages): (u64, u64)) {
         self.byte_and_message_samples.push_back((now, bytes, messages));
-        while self.byte_and_message_samples.get(1).is_some_and(|second| now.duration_since(second.0) >= AVERAGING_WINDOW) {
+        while self
+            .byte_and_message_samples
+            .get(1)
+            .is_some_and(|second| now.duration_since(second.0) >= AVERAGING_WINDOW)
+        {
             self.byte_and_message_samples.pop_front();
         }
     }
@@ -57,7 +61,8 @@ impl RecentThroughput {
     /// Returns bytes and messages per second, or `None` if no bytes were transferred or there are
     /// fewer than two samples.
     fn bytes_and_messages_per_s(&self) -> Option<(f64, f64)> {
-        let (first, last) = (self.byte_and_message_samples.front()?, self.byte_and_message_samples.back()?);
+        let (first, last) =
+            (self.byte_and_message_samples.front()?, self.byte_and_message_samples.back()?);
         let seconds = last.0.duration_since(first.0).as_secs_f64();
         let (bytes, messages) = (last.1 - first.1, last.2 - first.2);
         let moved = seconds > 0.0 && bytes > 0;

@@ -73,7 +73,9 @@ pub(crate) fn check_output_paths(
             let other = other.display();
             return Err(format!("two outputs cannot both go to {other}; use different files"));
         }
-        if !is_stream && let Some(owner) = describe_enclosing_protected_dir(&resolve_symlinks(output), working_dir.as_deref())
+        if !is_stream
+            && let Some(owner) =
+                describe_enclosing_protected_dir(&resolve_symlinks(output), working_dir.as_deref())
         {
             return Err(format!("{name} belongs to {owner}; write the result elsewhere"));
         }
@@ -98,16 +100,17 @@ fn describe_enclosing_protected_dir(file: &Path, working_dir: Option<&Path>) -> 
     let replaces_data = file.exists() && !is_result || has_data_file_name(file);
     for dir in file.ancestors().skip(1) {
         let entry = file.strip_prefix(dir).ok()?.iter().next()?;
-        let kind =
-            if place::is_name_used_by_benchmark(entry) && (working_dir == Some(dir) || place::has_marker_file(dir)) {
-                "benchmark"
-            } else if (replaces_data || is_among(entry, &ENGINE_DIRS)) && is_data_dir(dir) {
-                "data"
-            } else if replaces_data && file.parent() == Some(dir) && has_segments(dir) {
-                "log"
-            } else {
-                continue;
-            };
+        let kind = if place::is_name_used_by_benchmark(entry)
+            && (working_dir == Some(dir) || place::has_marker_file(dir))
+        {
+            "benchmark"
+        } else if (replaces_data || is_among(entry, &ENGINE_DIRS)) && is_data_dir(dir) {
+            "data"
+        } else if replaces_data && file.parent() == Some(dir) && has_segments(dir) {
+            "log"
+        } else {
+            continue;
+        };
         return Some(format!("the {kind} directory {}", dir.display()));
     }
     None

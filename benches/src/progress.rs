@@ -85,7 +85,8 @@ impl Progress {
 fn style(live: LiveCounters) -> ProgressStyle {
     let style = ProgressStyle::with_template(TEMPLATE).expect("the template is valid");
     let style = style.progress_chars("#>-").with_key("left", write_time_left);
-    style.with_key("speed", ThroughputTracker { counters: live, speed: RecentThroughput::default() })
+    style
+        .with_key("speed", ThroughputTracker { counters: live, speed: RecentThroughput::default() })
 }
 
 /// Writes the estimated time remaining. There is no estimate until the first step has finished.

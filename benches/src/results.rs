@@ -170,9 +170,13 @@ pub(crate) struct WorkloadMatchedBaselineComparison {
 impl Phase {
     /// Compares the engine with the workload-matched baseline (raw I/O plus copying and checksums).
     /// `None` if no round measured that baseline.
-    pub(crate) fn compare_with_workload_matched_baseline(&self) -> Option<WorkloadMatchedBaselineComparison> {
+    pub(crate) fn compare_with_workload_matched_baseline(
+        &self,
+    ) -> Option<WorkloadMatchedBaselineComparison> {
         let pair = |round: &PhaseRound| {
-            round.workload_matched_baseline_mb_per_s.map(|rate| (rate, round.engine_metric_value / rate))
+            round
+                .workload_matched_baseline_mb_per_s
+                .map(|rate| (rate, round.engine_metric_value / rate))
         };
         let (rates, ratios): (Vec<_>, Vec<_>) = self.rounds.iter().filter_map(pair).unzip();
         Some(WorkloadMatchedBaselineComparison {
@@ -183,7 +187,8 @@ impl Phase {
     }
 
     pub(crate) fn throughput_with_final_sync(&self) -> Option<ThroughputWithFinalSync> {
-        let pairs = self.rounds.iter().filter_map(|round| round.synced_engine_and_baseline_mb_per_s);
+        let pairs =
+            self.rounds.iter().filter_map(|round| round.synced_engine_and_baseline_mb_per_s);
         let (own, raw, ratios): (Vec<_>, Vec<_>, Vec<_>) =
             pairs.map(|(own, raw)| (own, raw, own / raw)).collect();
         Some(ThroughputWithFinalSync {
@@ -212,7 +217,10 @@ impl Phase {
     /// baseline that syncs equally often.
     pub(crate) fn same_sync_rate_ratio_confidence_interval(&self) -> Option<(f64, f64)> {
         let ratio = |round: &PhaseRound| {
-            Some(round.synced_engine_and_baseline_mb_per_s?.0 / round.same_sync_rate_baseline?.ceiling_mb_per_s)
+            Some(
+                round.synced_engine_and_baseline_mb_per_s?.0
+                    / round.same_sync_rate_baseline?.ceiling_mb_per_s,
+            )
         };
         median_interval(&self.rounds.iter().filter_map(ratio).collect::<Vec<_>>())
     }
@@ -259,7 +267,10 @@ impl Phase {
     }
 
     fn round_ratios_to_baseline(&self) -> Vec<f64> {
-        self.engine_and_baseline_values().iter().map(|(engine, baseline)| engine / baseline).collect()
+        self.engine_and_baseline_values()
+            .iter()
+            .map(|(engine, baseline)| engine / baseline)
+            .collect()
     }
 
     /// Bytes over all rounds.
@@ -334,7 +345,8 @@ impl ThroughputSeries {
     /// interval.
     pub(crate) fn record(&mut self, at: Instant, bytes: u64, messages: u64) {
         let since = at.saturating_duration_since(self.start);
-        let index = usize::try_from(since.as_millis() / THROUGHPUT_SAMPLE_INTERVAL.as_millis()).unwrap_or(0);
+        let index = usize::try_from(since.as_millis() / THROUGHPUT_SAMPLE_INTERVAL.as_millis())
+            .unwrap_or(0);
         if self.buckets.len() <= index {
             self.buckets.resize(index + 1, IntervalTotals::default());
         }
@@ -373,7 +385,9 @@ impl ThroughputSeries {
         let all = self.buckets.iter().zip(0_u32..);
         all.map(move |(totals, number)| {
             let begin = THROUGHPUT_SAMPLE_INTERVAL * number;
-            let len = elapsed.saturating_sub(begin).clamp(Duration::from_nanos(1), THROUGHPUT_SAMPLE_INTERVAL);
+            let len = elapsed
+                .saturating_sub(begin)
+                .clamp(Duration::from_nanos(1), THROUGHPUT_SAMPLE_INTERVAL);
             (begin, len, *totals)
         })
     }
@@ -432,7 +446,10 @@ mod tests {
             baseline_name: "",
             rounds: vec![round(200.0, Some(100.0)), round(999.0, None)],
         };
-        assert_eq!((phase.median_ratio_to_baseline(), phase.fraction_of_baseline()), (Some(2.0), Some(0.5)));
+        assert_eq!(
+            (phase.median_ratio_to_baseline(), phase.fraction_of_baseline()),
+            (Some(2.0), Some(0.5))
+        );
         phase.metric = PhaseMetric::MbPerS;
         assert_eq!(phase.fraction_of_baseline(), Some(2.0));
         phase.rounds.clear();

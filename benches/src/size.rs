@@ -43,7 +43,8 @@ pub fn journal_bytes(text: &str) -> Result<usize, String> {
     size.map(|size| size.0 as usize).ok_or_else(|| "expected a size from 256KiB to 4GiB".to_owned())
 }
 
-const SIZE_SYNTAX_HINT: &str = "use a value such as 4096, 64KiB (powers of 1024) or 2G (powers of 1000)";
+const SIZE_SYNTAX_HINT: &str =
+    "use a value such as 4096, 64KiB (powers of 1024) or 2G (powers of 1000)";
 
 /// Formats a size in the largest decimal unit that does not exceed it, such as `1.05 MB`.
 pub(crate) fn format_bytes(bytes: u64) -> String {

@@ -8,8 +8,11 @@ pub(crate) fn format_number(value: f64) -> String {
     if !value.is_finite() {
         return "\u{2013}".to_owned();
     }
-    let plain =
-        if value.fract() == 0.0 { format!("{value:.0}") } else { format_three_significant_digits(value) };
+    let plain = if value.fract() == 0.0 {
+        format!("{value:.0}")
+    } else {
+        format_three_significant_digits(value)
+    };
     let (whole, rest) = plain.split_once('.').map_or((&plain[..], None), |(a, b)| (a, Some(b)));
     let (sign, digits) = whole.strip_prefix('-').map_or(("", whole), |digits| ("-", digits));
     let mut grouped = sign.to_owned();

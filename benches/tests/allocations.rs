@@ -49,11 +49,17 @@ struct AppendCase {
 const CASES: [AppendCase; 5] = [
     append_case("one message, written", Ack::Written, 1, 10_000),
     append_case("one message, appended", Ack::Appended, 1, 10_000),
-    AppendCase { enforce_fsync: true, ..append_case("one message, durable", Ack::Durable, 1, 10_000) },
+    AppendCase {
+        enforce_fsync: true,
+        ..append_case("one message, durable", Ack::Durable, 1, 10_000)
+    },
     // Each of these batches adds an index entry, and the list of entries reallocates at 1,024. The
     // 1,100 warm-up appends get past that reallocation.
     append_case("a thousand messages, written", Ack::Written, 1_000, 1_100),
-    AppendCase { appends_on_shard_thread: false, ..append_case("from another thread, written", Ack::Written, 1, 10_000) },
+    AppendCase {
+        appends_on_shard_thread: false,
+        ..append_case("from another thread, written", Ack::Written, 1, 10_000)
+    },
 ];
 
 const fn append_case(
@@ -62,7 +68,14 @@ const fn append_case(
     messages: u32,
     warm_up_appends: u32,
 ) -> AppendCase {
-    AppendCase { description, enforce_fsync: false, ack, messages_per_batch: messages, appends_on_shard_thread: true, warm_up_appends }
+    AppendCase {
+        description,
+        enforce_fsync: false,
+        ack,
+        messages_per_batch: messages,
+        appends_on_shard_thread: true,
+        warm_up_appends,
+    }
 }
 
 /// A directory that is removed on drop.

@@ -58,7 +58,8 @@ pub(crate) fn measure_log_once(args: &ChildArgs) -> Result<(), BoxError> {
     }
     let us = |percent| nanos.value_at_quantile(percent) as f64 / 1e3;
     let payload = workload.payload_bytes() as f64;
-    let rate = |time: Duration| workload.payload_bytes_after_warm_up() as f64 / 1e6 / time.as_secs_f64();
+    let rate =
+        |time: Duration| workload.payload_bytes_after_warm_up() as f64 / 1e6 / time.as_secs_f64();
     println!(
         "{}",
         json!({
@@ -108,7 +109,8 @@ fn run_producer(
         warm.wait();
         log.wait_for_in_flight()
     };
-    let append = async |sequence_id, first, records: &[&[u8]]| log.append(sequence_id, first, records);
+    let append =
+        async |sequence_id, first, records: &[&[u8]]| log.append(sequence_id, first, records);
     let timings = block_on(producer::run_timed_appends(workload, producer, warmed_up, append))?;
     log.wait_for_in_flight()?;
     Ok(Timings { ended_at: Instant::now(), ..timings })

@@ -10,11 +10,11 @@ mod args;
 mod child;
 mod logs;
 mod producer;
+mod resource_usage;
 mod rounds;
 mod table;
 #[cfg(test)]
 mod tests;
-mod resource_usage;
 mod workload;
 
 use std::process::ExitCode;

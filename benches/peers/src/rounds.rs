@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use crate::BoxError;
 use crate::args::RunArgs;
 use crate::logs::LogKind;
-use crate::table::{self, Row};
 use crate::resource_usage::has_ext4_journal;
+use crate::table::{self, Row};
 use crate::workload::{WorkloadClass, WorkloadSize};
 
 /// Measures the selected classes and logs, and prints the tables.
@@ -127,7 +127,11 @@ fn run_and_clean_up(command: &mut Command, dir: &Path, log: LogKind) -> Result<S
 
 /// Returns the system calls per batch, or `None` if `perf` is unavailable. To exclude startup and
 /// shutdown, it subtracts the system calls of a child that appends almost nothing.
-fn syscalls_per_batch(args: &RunArgs, class: WorkloadClass, log: LogKind) -> Result<Option<f64>, BoxError> {
+fn syscalls_per_batch(
+    args: &RunArgs,
+    class: WorkloadClass,
+    log: LogKind,
+) -> Result<Option<f64>, BoxError> {
     let least = RunArgs { size: WorkloadSize { scale: 1, ..args.size }, ..args.clone() };
     let (all, minimal) = (count_syscalls(args, class, log)?, count_syscalls(&least, class, log)?);
     Ok(all.zip(minimal).and_then(|((calls, batches), (startup_calls, fewest))| {

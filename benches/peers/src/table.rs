@@ -5,7 +5,7 @@ use std::fmt::Write;
 use serde_json::{Value, json};
 
 use crate::logs::LogKind;
-use crate::workload::{WorkloadClass, Workload};
+use crate::workload::{Workload, WorkloadClass};
 
 /// The JSON keys of the metrics whose medians are shown.
 const METRIC_KEYS: [&str; 8] = [

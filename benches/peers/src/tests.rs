@@ -8,7 +8,9 @@ use serde_json::json;
 
 use crate::logs::{self, LogKind};
 use crate::table::{self, Row};
-use crate::workload::{ReadBackChecker, WorkloadClass, RECORD_BYTES, Workload, WorkloadSize, fill_record};
+use crate::workload::{
+    RECORD_BYTES, ReadBackChecker, Workload, WorkloadClass, WorkloadSize, fill_record,
+};
 
 const WORKLOAD: Workload = Workload::new(2, 3, 4);
 const FULL_SIZE: WorkloadSize = WorkloadSize { scale: 1000, partitions: None, journal_mib: 256 };
@@ -57,11 +59,14 @@ fn testable_kinds() -> impl Iterator<Item = LogKind> {
 #[test]
 fn every_log_returns_the_records_that_were_appended() {
     for kind in testable_kinds() {
-        for class in WorkloadClass::value_variants().iter().copied().filter(|class| kind.supports(*class)) {
+        for class in
+            WorkloadClass::value_variants().iter().copied().filter(|class| kind.supports(*class))
+        {
             let dir = empty_dir(&format!("{kind:?}-{class}"));
             append_workload(kind, class, WORKLOAD, &dir);
             let compared =
-                logs::read_and_verify(kind, class, WORKLOAD, &dir, ReadBackChecker::new(WORKLOAD)).unwrap();
+                logs::read_and_verify(kind, class, WORKLOAD, &dir, ReadBackChecker::new(WORKLOAD))
+                    .unwrap();
             assert_eq!(compared, Some(2 * 3 * 4 * RECORD_BYTES as u64), "{kind:?} {class}");
             fs::remove_dir_all(dir).unwrap();
         }
@@ -77,12 +82,16 @@ fn a_many_partition_workload_reads_back_and_missing_records_are_detected() {
         batches_per_producer: 3,
         ..class.workload(WorkloadSize { partitions: Some(70), journal_mib: 1, ..FULL_SIZE })
     };
-    assert_eq!([0, 1, 2].map(|batch| workload.sequence_and_first_record_of_batch(5, batch)), [(5, 0), (69, 0), (5, 1)]);
+    assert_eq!(
+        [0, 1, 2].map(|batch| workload.sequence_and_first_record_of_batch(5, batch)),
+        [(5, 0), (69, 0), (5, 1)]
+    );
     for kind in testable_kinds().filter(|kind| kind.supports(class)) {
         let dir = empty_dir(&format!("spread-{kind:?}"));
         append_workload(kind, class, workload, &dir);
-        let read =
-            |workload| logs::read_and_verify(kind, class, workload, &dir, ReadBackChecker::new(workload));
+        let read = |workload| {
+            logs::read_and_verify(kind, class, workload, &dir, ReadBackChecker::new(workload))
+        };
         assert_eq!(read(workload).unwrap(), Some(64 * 3 * 100), "{kind:?}");
         assert!(read(Workload { batches_per_producer: 4, ..workload }).is_err(), "{kind:?}");
         fs::remove_dir_all(dir).unwrap();
@@ -95,8 +104,13 @@ fn a_log_with_a_missing_batch_fails_verification() {
     for kind in testable_kinds().filter(|kind| kind.supports(WorkloadClass::Durable)) {
         let dir = empty_dir(&format!("less-{kind:?}"));
         append_workload(kind, WorkloadClass::Durable, less, &dir);
-        let read =
-            logs::read_and_verify(kind, WorkloadClass::Durable, WORKLOAD, &dir, ReadBackChecker::new(WORKLOAD));
+        let read = logs::read_and_verify(
+            kind,
+            WorkloadClass::Durable,
+            WORKLOAD,
+            &dir,
+            ReadBackChecker::new(WORKLOAD),
+        );
         assert!(read.is_err(), "{kind:?}: {read:?}");
         fs::remove_dir_all(dir).unwrap();
     }
@@ -157,7 +171,10 @@ fn every_workload_class_is_deterministic_and_supported_by_several_logs() {
     for class in WorkloadClass::value_variants() {
         let workload = class.workload(FULL_SIZE);
         assert_eq!(workload, class.workload(FULL_SIZE));
-        assert!(workload.payload_bytes_after_warm_up() < workload.payload_bytes() && workload.payload_bytes_after_warm_up() > 0);
+        assert!(
+            workload.payload_bytes_after_warm_up() < workload.payload_bytes()
+                && workload.payload_bytes_after_warm_up() > 0
+        );
         assert_eq!(
             class
                 .workload(WorkloadSize { scale: 0, journal_mib: 1, ..FULL_SIZE })
@@ -165,6 +182,9 @@ fn every_workload_class_is_deterministic_and_supported_by_several_logs() {
             2
         );
         let logs = LogKind::value_variants().iter().filter(|kind| kind.supports(*class)).count();
-        assert!(logs >= if *class == WorkloadClass::DurableSpread { 3 } else { 4 }, "{class}: {logs}");
+        assert!(
+            logs >= if *class == WorkloadClass::DurableSpread { 3 } else { 4 },
+            "{class}: {logs}"
+        );
     }
 }

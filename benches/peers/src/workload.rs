@@ -74,9 +74,13 @@ impl WorkloadClass {
             WorkloadClass::WrittenMany => "Answered when written, 8 producers",
             WorkloadClass::Durable => "Durable before the answer, one producer",
             WorkloadClass::DurableMany => "Durable before the answer, 16 producers (group commit)",
-            WorkloadClass::DurableSpread => "Durable before the answer, 64 producers, many partitions",
+            WorkloadClass::DurableSpread => {
+                "Durable before the answer, 64 producers, many partitions"
+            }
             WorkloadClass::AppendedSmall => "Acknowledged from memory, one producer, small records",
-            WorkloadClass::PipelinedSmall => "Written, one producer with 1,024 small records in flight",
+            WorkloadClass::PipelinedSmall => {
+                "Written, one producer with 1,024 small records in flight"
+            }
             WorkloadClass::DurableSmall => "Durable, one producer, small records",
         }
     }
@@ -84,12 +88,20 @@ impl WorkloadClass {
     pub(crate) fn is_durable(self) -> bool {
         matches!(
             self,
-            WorkloadClass::Durable | WorkloadClass::DurableMany | WorkloadClass::DurableSpread | WorkloadClass::DurableSmall
+            WorkloadClass::Durable
+                | WorkloadClass::DurableMany
+                | WorkloadClass::DurableSpread
+                | WorkloadClass::DurableSmall
         )
     }
 
     pub(crate) fn has_small_records(self) -> bool {
-        matches!(self, WorkloadClass::AppendedSmall | WorkloadClass::PipelinedSmall | WorkloadClass::DurableSmall)
+        matches!(
+            self,
+            WorkloadClass::AppendedSmall
+                | WorkloadClass::PipelinedSmall
+                | WorkloadClass::DurableSmall
+        )
     }
 
     /// Returns the workload of this class at the given size.
@@ -172,15 +184,25 @@ impl Workload {
 
     /// Returns the id of the record sequence that a producer's batch belongs to, and the number of
     /// the batch's first record in that sequence.
-    pub(crate) fn sequence_and_first_record_of_batch(self, producer: u32, batch: u64) -> (u32, u64) {
+    pub(crate) fn sequence_and_first_record_of_batch(
+        self,
+        producer: u32,
+        batch: u64,
+    ) -> (u32, u64) {
         let sequence_count = self.sequence_count_of_producer(producer);
-        (producer + (batch % sequence_count) as u32 * self.producers, batch / sequence_count * self.records_per_batch)
+        (
+            producer + (batch % sequence_count) as u32 * self.producers,
+            batch / sequence_count * self.records_per_batch,
+        )
     }
 
     /// Returns the number of records that the workload appends to this record sequence.
     fn records_in_sequence(self, sequence_id: u32) -> u64 {
-        let (producer, turn) = (sequence_id % self.producers, u64::from(sequence_id / self.producers));
-        self.batches_per_producer.saturating_sub(turn).div_ceil(self.sequence_count_of_producer(producer))
+        let (producer, turn) =
+            (sequence_id % self.producers, u64::from(sequence_id / self.producers));
+        self.batches_per_producer
+            .saturating_sub(turn)
+            .div_ceil(self.sequence_count_of_producer(producer))
             * self.records_per_batch
     }
 
@@ -234,7 +256,9 @@ impl ReadBackChecker {
         let (Some(sequence_id), Some(found)) = (number(0), number(8)) else {
             return Err(format!("a record of {} bytes came back", record.len()).into());
         };
-        let next = usize::try_from(sequence_id).ok().and_then(|sequence_id| self.next_record_number_by_sequence.get_mut(sequence_id));
+        let next = usize::try_from(sequence_id)
+            .ok()
+            .and_then(|sequence_id| self.next_record_number_by_sequence.get_mut(sequence_id));
         let Some(next) = next else {
             return Err(format!("a record of lane {sequence_id}, which is none, came back").into());
         };

@@ -7,8 +7,8 @@ use corelog::machine::Runtime;
 
 use super::WorkDirArgs;
 use super::journal::JournalArgs;
-use super::topic_storage::TopicStorageArgs;
 use super::run::{default_shards, sizes_within_batch_limit};
+use super::topic_storage::TopicStorageArgs;
 use super::units::RangeArg;
 use crate::ceiling::Shape;
 use crate::engine_adapter::Ack;
@@ -120,7 +120,11 @@ impl CrashArgs {
             catch_up_consumers: 0,
             shuffle_partitions: true,
             partition_skew: 0.0,
-            batch_sizes: sizes_within_batch_limit(self.batch_messages.0.clone(), self.message_size.0.clone(), self.headers)?,
+            batch_sizes: sizes_within_batch_limit(
+                self.batch_messages.0.clone(),
+                self.message_size.0.clone(),
+                self.headers,
+            )?,
             ack: self.ack,
             log,
             journal,
@@ -162,7 +166,9 @@ mod tests {
         assert_eq!(parse_producer_count("--ack durable --producers 3"), Ok(3));
         assert_eq!(parse_producer_count("--ack appended --enforce-fsync"), Ok(2));
         assert!(parse_producer_count("--ack appended").unwrap_err().contains("--ack appended"));
-        assert!(parse_producer_count("--retention-size 1G").unwrap_err().contains("--retention-size"));
+        assert!(
+            parse_producer_count("--retention-size 1G").unwrap_err().contains("--retention-size")
+        );
         assert!(parse_producer_count("--lives 0").unwrap_err().contains("--lives"));
     }
 }

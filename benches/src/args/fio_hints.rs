@@ -11,7 +11,8 @@ use super::{Cli, ExplicitOptions};
 impl Cli {
     /// Parses the command line, or exits with a usage error.
     pub(crate) fn parse_with_fio_hints() -> (Cli, ExplicitOptions) {
-        Cli::try_parse_with_explicit_options().unwrap_or_else(|error| error_with_fio_hint(&error).unwrap_or(error).exit())
+        Cli::try_parse_with_explicit_options()
+            .unwrap_or_else(|error| error_with_fio_hint(&error).unwrap_or(error).exit())
     }
 
     fn try_parse_with_explicit_options() -> Result<(Cli, ExplicitOptions), clap::Error> {

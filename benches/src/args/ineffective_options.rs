@@ -6,7 +6,7 @@
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 
-use super::{RawIoBaselineArgs, MicroBenchCompareArgs, RunArgs, VerifyArgs};
+use super::{MicroBenchCompareArgs, RawIoBaselineArgs, RunArgs, VerifyArgs};
 use crate::ceiling::sweep::measurement_bytes;
 use crate::engine_adapter::Ack;
 use crate::run::Settings;
@@ -152,7 +152,9 @@ impl ExplicitOptions {
             always_effective("blocks depths rings rounds synced-samples synced-time"),
             (
                 "total",
-                args.block_and_depth_combinations().into_iter().all(|shape| measurement_bytes(shape, total) < total),
+                args.block_and_depth_combinations()
+                    .into_iter()
+                    .all(|shape| measurement_bytes(shape, total) < total),
                 "not reached, because a measurement ends after 16,384 requests per ring; raise \
                  --blocks or --rounds",
             ),
@@ -183,8 +185,9 @@ impl ExplicitOptions {
     fn warnings(&self, rules: &[IneffectiveOptionRule<'_>]) -> Vec<String> {
         let mut named: Vec<(&str, Vec<String>)> = Vec::new();
         for (option, is_given) in &self.0 {
-            let lists =
-                |rule: &&IneffectiveOptionRule<'_>| rule.0.split_whitespace().any(|name| name == option);
+            let lists = |rule: &&IneffectiveOptionRule<'_>| {
+                rule.0.split_whitespace().any(|name| name == option)
+            };
             debug_assert!(rules.iter().any(|rule| lists(&rule)), "--{option} has no rule");
             let Some((.., why)) = rules.iter().filter(lists).find(|rule| *is_given && rule.1)
             else {

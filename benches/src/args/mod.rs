@@ -2,18 +2,18 @@
 //! are rejected here.
 
 mod block_size;
-mod raw_io_baseline;
 mod compare;
 mod crash;
 mod fio_hints;
 mod help;
 mod ineffective_options;
 mod journal;
-mod topic_storage;
 mod output;
 mod percentiles;
 mod rate;
+mod raw_io_baseline;
 mod run;
+mod topic_storage;
 mod units;
 mod verify;
 mod work_dir;
@@ -22,7 +22,6 @@ use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 
 pub(crate) use self::block_size::BlockSize;
-pub(crate) use self::raw_io_baseline::RawIoBaselineArgs;
 pub(crate) use self::compare::{
     CompareArgs, DoctorArgs, FileList, MicroBenchCompareArgs, ReportArgs, SchemaArgs,
 };
@@ -30,6 +29,7 @@ pub(crate) use self::crash::CrashArgs;
 pub(crate) use self::ineffective_options::ExplicitOptions;
 pub(crate) use self::output::OutputArgs;
 pub(crate) use self::percentiles::Percentiles;
+pub(crate) use self::raw_io_baseline::RawIoBaselineArgs;
 pub(crate) use self::run::RunArgs;
 pub(crate) use self::units::RangeArg;
 pub(crate) use self::verify::VerifyArgs;

@@ -31,10 +31,14 @@ impl FromStr for Rate {
         } else if let Some(bits) = strip_any_suffix(amount, &["bit", "bits"]) {
             Rate::BytesPerSecond(count(bits)?.div_ceil(8))
         } else {
-            Rate::BytesPerSecond(count(strip_any_suffix(amount, &["byte", "bytes"]).unwrap_or(amount))?)
+            Rate::BytesPerSecond(count(
+                strip_any_suffix(amount, &["byte", "bytes"]).unwrap_or(amount),
+            )?)
         };
         match rate {
-            Rate::BytesPerSecond(0) | Rate::MessagesPerSecond(0) => Err("the rate must be greater than 0".to_owned()),
+            Rate::BytesPerSecond(0) | Rate::MessagesPerSecond(0) => {
+                Err("the rate must be greater than 0".to_owned())
+            }
             rate => Ok(rate),
         }
     }

@@ -129,7 +129,11 @@ mod tests {
         let cli = Cli::try_parse_from(words).unwrap();
         let Command::Ceiling(args) = cli.command else { unreachable!("ceiling was asked for") };
         args.validate().unwrap();
-        let shapes: Vec<_> = args.block_and_depth_combinations().iter().map(|shape| (shape.block, shape.depth)).collect();
+        let shapes: Vec<_> = args
+            .block_and_depth_combinations()
+            .iter()
+            .map(|shape| (shape.block, shape.depth))
+            .collect();
         assert_eq!(shapes, [(4096, 1), (4096, 8), (1 << 20, 1), (1 << 20, 8)]);
     }
 }

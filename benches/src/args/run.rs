@@ -277,7 +277,8 @@ impl RunArgs {
             steps.retain(|step| *step != RoundStep::DurableSingleProducer);
         }
         // Verification comes last, when the engine is closed.
-        if self.verify && steps.contains(&RoundStep::Append) && !steps.contains(&RoundStep::Verify) {
+        if self.verify && steps.contains(&RoundStep::Append) && !steps.contains(&RoundStep::Verify)
+        {
             steps.push(RoundStep::Verify);
         }
         steps
@@ -288,7 +289,10 @@ impl RunArgs {
         let workload = self.preset.workload();
         let messages = self.batch_messages.clone().map_or(workload.batch_messages, |range| range.0);
         let payload = self.message_size.clone().map_or(workload.message_bytes, |range| range.0);
-        Ok(Sizes { entropy_percent: self.entropy, ..sizes_within_batch_limit(messages, payload, self.headers)? })
+        Ok(Sizes {
+            entropy_percent: self.entropy,
+            ..sizes_within_batch_limit(messages, payload, self.headers)?
+        })
     }
 }
 
@@ -338,8 +342,8 @@ pub(super) fn default_shards(cpus: usize) -> u16 {
 }
 
 fn check_shards(shards: u16, cpus: usize, memory_bytes: usize) -> Result<(), String> {
-    let most =
-        (memory_bytes / SHARD_MEMORY_BYTES_MIN).clamp(SHARDS_PER_CPU_ALWAYS_ALLOWED * cpus, SHARDS_PER_CPU_MAX * cpus);
+    let most = (memory_bytes / SHARD_MEMORY_BYTES_MIN)
+        .clamp(SHARDS_PER_CPU_ALWAYS_ALLOWED * cpus, SHARDS_PER_CPU_MAX * cpus);
     if usize::from(shards) <= most {
         return Ok(());
     }
@@ -461,15 +465,29 @@ mod tests {
         assert_eq!((many.partitions, many.batch_sizes), (1000, Sizes::fixed(10, 1000)));
         let fewer = of("many-partitions --partitions 10 --batch-messages 2..5");
         assert_eq!((fewer.partitions, fewer.batch_sizes.messages), (10, 2..5));
-        assert_eq!(of("fsync").steps, [RoundStep::DurableSingleProducer, RoundStep::DurableSharedPartition, RoundStep::DurableSeparatePartitions]);
+        assert_eq!(
+            of("fsync").steps,
+            [
+                RoundStep::DurableSingleProducer,
+                RoundStep::DurableSharedPartition,
+                RoundStep::DurableSeparatePartitions
+            ]
+        );
         assert!(of("verify").steps.contains(&RoundStep::Verify));
         assert!(of("--verify").steps.contains(&RoundStep::Verify));
         assert_eq!(of("--durable-samples 0").steps, [RoundStep::Append, RoundStep::Poll]);
         let mixed = of("mixed --tail 5");
         assert_eq!((mixed.tail_consumers, mixed.catch_up_consumers), (5, 2));
-        assert!(of("shuffle").shuffle_partitions && of("--shuffle").shuffle_partitions && !of("").shuffle_partitions);
+        assert!(
+            of("shuffle").shuffle_partitions
+                && of("--shuffle").shuffle_partitions
+                && !of("").shuffle_partitions
+        );
         let skewed = of("--skew 0.99 --entropy 25");
-        assert_eq!((skewed.shuffle_partitions, skewed.partition_skew, skewed.batch_sizes.entropy_percent), (true, 0.99, 25));
+        assert_eq!(
+            (skewed.shuffle_partitions, skewed.partition_skew, skewed.batch_sizes.entropy_percent),
+            (true, 0.99, 25)
+        );
         let random = of("--total 1G --rate 10M --arrivals poisson --burst 8");
         assert_eq!((random.arrivals, random.appends_per_burst), (ArrivalDistribution::Poisson, 8));
         let timed = of("--duration 30s --rate 10M --warm-up 2s");

@@ -69,7 +69,14 @@ impl BufferSlots {
             && prefault_pages(map, bytes).is_ok()
         {
             let pages = Pages::Reserved;
-            return Ok(BufferSlots { mapping_start: map, mapping_bytes: bytes, slots_start: map, slot_bytes, count, page_kind: pages });
+            return Ok(BufferSlots {
+                mapping_start: map,
+                mapping_bytes: bytes,
+                slots_start: map,
+                slot_bytes,
+                count,
+                page_kind: pages,
+            });
         }
 
         // Map one extra huge page, so that the mapping contains an aligned region of `bytes`.
@@ -78,8 +85,14 @@ impl BufferSlots {
         let skip = map.align_offset(HUGE_PAGE_BYTES);
         // SAFETY: `skip < HUGE_PAGE_BYTES`, and the map is that much longer than `bytes`.
         let base = unsafe { map.add(skip) };
-        let mut slots =
-            BufferSlots { mapping_start: map, mapping_bytes: map_bytes, slots_start: base, slot_bytes, count, page_kind: Pages::Transparent };
+        let mut slots = BufferSlots {
+            mapping_start: map,
+            mapping_bytes: map_bytes,
+            slots_start: base,
+            slot_bytes,
+            count,
+            page_kind: Pages::Transparent,
+        };
         // SAFETY: the range is within the mapping, which nothing else refers to yet. A kernel
         // without huge pages rejects the advice, which `huge_page_bytes_in_mapping` detects below.
         let _ = unsafe { madvise(base.cast(), bytes, Advice::LinuxHugepage) };

@@ -82,7 +82,10 @@ pub(super) fn measure(
     let failed = |position, error| CeilingError::new(Step::Write { position }, &path, error);
     let start = Instant::now();
     let mut slots =
-        vec![WriteSlotState { completed_writes: 0, sent_at: start, pending_completions: 0 }; many.depth];
+        vec![
+            WriteSlotState { completed_writes: 0, sent_at: start, pending_completions: 0 };
+            many.depth
+        ];
     for (number, slot) in slots.iter_mut().enumerate() {
         slot.queue_next_write(&mut ring, number, many);
     }
@@ -92,9 +95,9 @@ pub(super) fn measure(
         let more = start.elapsed() < time;
         while let Some(done) = ring.next_completion() {
             let slot = &mut slots[done.slot];
-            let bytes_written = done
-                .result
-                .map_err(|error| failed(many.write_position(done.slot, slot.completed_writes), error))?;
+            let bytes_written = done.result.map_err(|error| {
+                failed(many.write_position(done.slot, slot.completed_writes), error)
+            })?;
             assert!(
                 done.is_fdatasync || bytes_written as usize == many.block,
                 "a file system writes whole blocks"
@@ -130,7 +133,11 @@ impl WriteSlotState {
             Method::Dsync => 1,
             Method::LinkedFdatasync => 2,
         };
-        ring.write(number, many.write_position(number, self.completed_writes), many.method.to_write_sync());
+        ring.write(
+            number,
+            many.write_position(number, self.completed_writes),
+            many.method.to_write_sync(),
+        );
     }
 }
 
@@ -138,7 +145,8 @@ impl Many {
     /// Returns the number of blocks that each slot overwrites cyclically: enough that no block is
     /// rewritten immediately, and fewer for large blocks to save disk space.
     fn blocks_per_slot(self) -> u64 {
-        (TARGET_FILE_BYTES_PER_SLOT / self.block as u64).clamp(BLOCKS_PER_SLOT_MIN, BLOCKS_PER_SLOT_MAX)
+        (TARGET_FILE_BYTES_PER_SLOT / self.block as u64)
+            .clamp(BLOCKS_PER_SLOT_MIN, BLOCKS_PER_SLOT_MAX)
     }
 
     /// Returns the file position of write `write_number` of `slot`.
@@ -162,8 +170,9 @@ fn prepare_ring(ceiling: &Ceiling, many: Many) -> Result<Ring, CeilingError> {
     let Many { layout, block, depth, .. } = many;
     let count = layout.file_count(depth);
     let bytes = many.total_file_bytes() / count as u64;
-    let path =
-        |number: usize| ceiling.synced_writes_path().with_extension(format!("{block}-{count}-{number}"));
+    let path = |number: usize| {
+        ceiling.synced_writes_path().with_extension(format!("{block}-{count}-{number}"))
+    };
     let files: Vec<File> = (0..count)
         .map(|number| {
             let path = path(number);

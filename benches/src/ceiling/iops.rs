@@ -40,7 +40,11 @@ impl Iops {
     }
 }
 
-fn measure_requests_per_s(ceiling: &Ceiling, rings: usize, writes: bool) -> Result<f64, CeilingError> {
+fn measure_requests_per_s(
+    ceiling: &Ceiling,
+    rings: usize,
+    writes: bool,
+) -> Result<f64, CeilingError> {
     let paths: Vec<_> = (0..rings).map(|ring| ceiling.sequential_path(ring)).collect();
     let total = AtomicU64::new(0);
     parallel::run_jobs(

@@ -6,21 +6,21 @@
 //! files. The caller interleaves the calls with the engine's phases, so that drift in the device's
 //! speed affects both alike.
 
+mod blocking_io_pool;
 mod buffers;
+mod concurrent_synced_writes;
 mod file;
 mod iops;
-mod workload_matched;
 pub(crate) mod paired_runs;
 mod parallel;
-mod uring_probe;
 mod ring;
 mod scattered_writes;
 mod sequential;
 pub(crate) mod sweep;
 mod sync_schedule;
 mod synced_writes;
-mod concurrent_synced_writes;
-mod blocking_io_pool;
+mod uring_probe;
+mod workload_matched;
 
 use std::fmt;
 use std::io;
@@ -32,14 +32,14 @@ use crate::live_throughput::LiveCounters;
 
 pub use buffers::Pages;
 pub(crate) use buffers::{BLOCK_BYTES, BufferSlots};
+pub use concurrent_synced_writes::{Layout, Many, ManySynced};
 pub(crate) use iops::Iops;
-pub(crate) use workload_matched::WorkloadMatchedBaseline;
-pub(crate) use uring_probe::{UringCapabilities, uring_capabilities};
 pub use ring::Granted;
 pub(crate) use ring::Ring;
 pub(crate) use sync_schedule::SyncPlan;
 pub use synced_writes::{Method, Synced};
-pub use concurrent_synced_writes::{Layout, Many, ManySynced};
+pub(crate) use uring_probe::{UringCapabilities, uring_capabilities};
+pub(crate) use workload_matched::WorkloadMatchedBaseline;
 
 /// The request size, queue depth and parallelism of a sequential measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -279,7 +279,9 @@ impl fmt::Display for CeilingError {
         let CeilingError { step, path, source } = self;
         let path = path.display();
         match step {
-            Step::OpenDirect if !self.is_direct_io_unsupported() => write!(f, "opening {path}: {source}"),
+            Step::OpenDirect if !self.is_direct_io_unsupported() => {
+                write!(f, "opening {path}: {source}")
+            }
             Step::OpenDirect => write!(
                 f,
                 "opening {path} with O_DIRECT: {source}; choose a directory on a file system that \

@@ -55,7 +55,9 @@ mod tests {
                 begun.borrow_mut().push(name);
                 Ok::<_, PlaceError>(name)
             };
-            let both = run_baseline_and_engine(&work_dir, round, || begin("ceiling"), || begin("engine")).unwrap();
+            let both =
+                run_baseline_and_engine(&work_dir, round, || begin("ceiling"), || begin("engine"))
+                    .unwrap();
             assert_eq!(both, ("ceiling", "engine"));
             assert_eq!(begun.into_inner(), order);
         }
@@ -68,7 +70,8 @@ mod tests {
             begun.borrow_mut().push(name);
             Ok::<_, PlaceError>(begun.borrow().len())
         };
-        let all = run_baseline_before_and_after(&work_dir, || begin("ceiling"), || begin("engine")).unwrap();
+        let all = run_baseline_before_and_after(&work_dir, || begin("ceiling"), || begin("engine"))
+            .unwrap();
         assert_eq!(all, ([1, 3], 2));
         assert_eq!(begun.into_inner(), ["ceiling", "engine", "ceiling"]);
     }

@@ -14,8 +14,8 @@ use std::os::fd::AsRawFd;
 use io_uring::squeue::Flags;
 use io_uring::{IoUring, opcode, types};
 
-use super::buffers::{BufferSlots, Pages};
 use super::blocking_io_pool::{self, BlockingIoPool, BlockingRequest};
+use super::buffers::{BufferSlots, Pages};
 
 /// Set in `user_data` for the fdatasync of a linked write and sync. The remaining bits are the slot
 /// number.
@@ -113,8 +113,11 @@ impl Ring {
     fn with_thread_pool(files: Vec<File>, slots: BufferSlots) -> io::Result<Ring> {
         let threads = BlockingIoPool::start(slots.count())
             .map_err(|error| error_with_hint("starting threads", &error))?;
-        let granted =
-            Granted { deferred_taskrun: false, registered_buffers: false, pages: slots.page_kind() };
+        let granted = Granted {
+            deferred_taskrun: false,
+            registered_buffers: false,
+            pages: slots.page_kind(),
+        };
         Ok(Ring::from_parts(Backend::Threads(threads), files, slots, granted))
     }
 
@@ -157,7 +160,10 @@ impl Ring {
 
     /// Returns the bytes of a slot. Panics if the slot has a request in flight.
     pub(crate) fn idle_slot_mut(&mut self, slot: usize) -> &mut [u8] {
-        assert!(!self.is_slot_busy[slot], "slot {slot} is the kernel's while a request is in flight");
+        assert!(
+            !self.is_slot_busy[slot],
+            "slot {slot} is the kernel's while a request is in flight"
+        );
         // SAFETY: no request on this slot is in flight: `push` sets `is_slot_busy`, which is cleared only
         // when the read or write has completed.
         unsafe { self.slots.bytes_mut(slot) }
@@ -347,9 +353,11 @@ mod tests {
             // Without root, concurrent tests share one limit on locked memory, so retry until
             // registration succeeds.
             let attempt = || test_ring(&format!("ring-{register_buffers}"), register_buffers);
-            let is_granted =
-                |(ring, _): &(Ring, _)| ring.kernel_features().registered_buffers == register_buffers;
-            let (Ok((mut ring, _dir)) | Err((mut ring, _dir))) = poll_with_timeout(WAIT_TIMEOUT, attempt, is_granted);
+            let is_granted = |(ring, _): &(Ring, _)| {
+                ring.kernel_features().registered_buffers == register_buffers
+            };
+            let (Ok((mut ring, _dir)) | Err((mut ring, _dir))) =
+                poll_with_timeout(WAIT_TIMEOUT, attempt, is_granted);
             assert_eq!(ring.kernel_features().registered_buffers, register_buffers);
             for (number, sync) in
                 [WriteSync::Unsynced, WriteSync::Dsync, WriteSync::LinkedFdatasync]

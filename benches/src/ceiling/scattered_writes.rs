@@ -15,7 +15,11 @@ use super::{Ceiling, CeilingError, Shape, Step, file, parallel};
 const WRITES_PER_FILE: usize = 16;
 
 /// Returns the total writes per second of all rings. Each ring writes to its own `files` files.
-pub(super) fn measure_writes_per_s(ceiling: &Ceiling, files: usize, shape: Shape) -> Result<f64, CeilingError> {
+pub(super) fn measure_writes_per_s(
+    ceiling: &Ceiling,
+    files: usize,
+    shape: Shape,
+) -> Result<f64, CeilingError> {
     let path = |number| ceiling.dir.join(format!("scattered-{number}"));
     let paths: Vec<PathBuf> = (0..files * shape.rings).map(path).collect();
     let timings = parallel::run_jobs(
@@ -30,7 +34,8 @@ pub(super) fn measure_writes_per_s(ceiling: &Ceiling, files: usize, shape: Shape
 /// Creates preallocated files and a ring with one buffer slot per file.
 fn prepare_ring(paths: &[PathBuf], block: usize) -> Result<Ring, CeilingError> {
     let failed = |step| move |error| CeilingError::new(step, &paths[0], error);
-    let files = paths.iter().map(|path| file::create_preallocated(path, (block * WRITES_PER_FILE) as u64));
+    let files =
+        paths.iter().map(|path| file::create_preallocated(path, (block * WRITES_PER_FILE) as u64));
     let files = files.collect::<Result<_, _>>()?;
     let slots = BufferSlots::new(paths.len(), block).map_err(failed(Step::Map))?;
     let mut ring = Ring::with_files(files, slots).map_err(failed(Step::Ring))?;
@@ -81,8 +86,13 @@ mod tests {
         let dir = test_dir("scattered");
         let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
         let paths = ["a", "b", "c"].map(|name| ceiling.dir.join(name));
-        write_round_robin(&ceiling, &mut prepare_ring(&paths, IO_SHAPE.block).unwrap(), &paths, IO_SHAPE)
-            .unwrap();
+        write_round_robin(
+            &ceiling,
+            &mut prepare_ring(&paths, IO_SHAPE.block).unwrap(),
+            &paths,
+            IO_SHAPE,
+        )
+        .unwrap();
         for (path, seed) in paths.iter().zip(0..) {
             let mut block = vec![0; IO_SHAPE.block];
             Rng::new(seed).fill(&mut block);

@@ -167,7 +167,9 @@ fn prepare_ring(job: &RingJob, blocks: u64, shape: Shape) -> Result<Ring, Ceilin
     let path = &job.path;
     let bytes = blocks * shape.block as u64;
     let file = match job.direction {
-        Direction::Write => file::create_preallocated(path, job.allocation_step_bytes.unwrap_or(bytes))?,
+        Direction::Write => {
+            file::create_preallocated(path, job.allocation_step_bytes.unwrap_or(bytes))?
+        }
         Direction::Read => file::reopen(path)?,
     };
     let count = job.buffer_count.min(usize::try_from(blocks).unwrap_or(usize::MAX));
@@ -256,7 +258,9 @@ impl JobRunner<'_> {
         let source = &self.job.source_blocks;
         if number == self.copied_blocks && !source.is_empty() {
             let from = (number * self.block_bytes % source.len() as u64) as usize;
-            self.ring.idle_slot_mut(slot).copy_from_slice(&source[from..][..self.block_bytes as usize]);
+            self.ring
+                .idle_slot_mut(slot)
+                .copy_from_slice(&source[from..][..self.block_bytes as usize]);
             self.copied_blocks += 1;
         }
     }
@@ -264,7 +268,8 @@ impl JobRunner<'_> {
     fn queue_request(&mut self, slot: usize, position: u64, sync: WriteSync) {
         match self.job.direction {
             Direction::Write => {
-                stored_position_mut(self.ring.idle_slot_mut(slot)).copy_from_slice(&position.to_le_bytes());
+                stored_position_mut(self.ring.idle_slot_mut(slot))
+                    .copy_from_slice(&position.to_le_bytes());
                 self.ring.write(slot, position, sync);
             }
             Direction::Read => self.ring.read(slot, position),
@@ -281,7 +286,8 @@ impl JobRunner<'_> {
     ) -> Result<(), CeilingError> {
         let transferred_bytes = result.map_err(|error| self.transfer_error(position, error))?;
         if u64::from(transferred_bytes) != self.block_bytes {
-            let message = format!("only {transferred_bytes} bytes of {} were transferred", self.block_bytes);
+            let message =
+                format!("only {transferred_bytes} bytes of {} were transferred", self.block_bytes);
             return Err(self.transfer_error(position, io::Error::other(message)));
         }
         if self.job.direction == Direction::Read

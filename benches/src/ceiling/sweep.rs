@@ -11,7 +11,7 @@ use super::{Ceiling, CeilingError, Granted, Many, Shape, Step, Synced};
 use crate::args::RawIoBaselineArgs;
 use crate::latency::Latency;
 use crate::machine::Machine;
-use crate::report::{SCHEMA_VERSION, end_reason_name, percentiles_json, build_info_json};
+use crate::report::{SCHEMA_VERSION, build_info_json, end_reason_name, percentiles_json};
 use crate::run::RunEndReason;
 use crate::size;
 use crate::stats::{mb_per_s, median};
@@ -65,7 +65,8 @@ pub(crate) fn disk_bytes_needed(args: &RawIoBaselineArgs) -> u64 {
     let block_max = args.blocks.iter().map(|block| block.bytes as u64).max().unwrap_or(0);
     // The sequential files are rounded up to a whole block per ring. The files of the synced writes
     // are kept between rounds, and the sync methods share one file per block size and depth.
-    let synced: u64 = args.synced_write_workloads().iter().map(|many| many.total_file_bytes()).sum();
+    let synced: u64 =
+        args.synced_write_workloads().iter().map(|many| many.total_file_bytes()).sum();
     let sequential = args.total.0.saturating_add(block_max * u64::from(args.rings));
     sequential.saturating_add(synced).saturating_add(16 << 20)
 }
@@ -83,7 +84,8 @@ pub(crate) fn measure(
         write_mb_per_s: Vec::new(),
         read_mb_per_s: Vec::new(),
     };
-    let sequential_cells: Vec<SequentialResults> = args.block_and_depth_combinations().into_iter().map(cell).collect();
+    let sequential_cells: Vec<SequentialResults> =
+        args.block_and_depth_combinations().into_iter().map(cell).collect();
     let concurrent = |concurrent| ConcurrentWriteResults {
         workload: concurrent,
         writes_per_s: Vec::new(),
@@ -117,7 +119,11 @@ pub(crate) fn measure(
 
 impl SweepResults {
     /// Measures every combination of block size, depth and method once.
-    fn measure_round(&mut self, ceiling: &Ceiling, args: &RawIoBaselineArgs) -> Result<(), CeilingError> {
+    fn measure_round(
+        &mut self,
+        ceiling: &Ceiling,
+        args: &RawIoBaselineArgs,
+    ) -> Result<(), CeilingError> {
         for cell in &mut self.sequential_results {
             let wrote = ceiling.write_once(cell.bytes_per_measurement, cell.shape)?;
             let read = ceiling.read_once(cell.bytes_per_measurement, cell.shape)?;
@@ -151,7 +157,8 @@ impl SweepResults {
             "raw {}, O_DIRECT, new preallocated files, one block per request; {}; medians \
              of {} rounds{}",
             if uses_blocking_threads() { "I/O" } else { "io_uring" },
-            self.kernel_features.map_or_else(|| "nothing measured".to_owned(), describe_kernel_features),
+            self.kernel_features
+                .map_or_else(|| "nothing measured".to_owned(), describe_kernel_features),
             self.completed_rounds,
             if self.end_reason == RunEndReason::Interrupted { " (interrupted)" } else { "" },
         )?;
@@ -188,7 +195,8 @@ impl SweepResults {
     }
 
     fn print_concurrent_writes(&self, out: &mut dyn Write) -> io::Result<()> {
-        let measured = || self.concurrent_write_results.iter().filter(|cell| !cell.writes_per_s.is_empty());
+        let measured =
+            || self.concurrent_write_results.iter().filter(|cell| !cell.writes_per_s.is_empty());
         if measured().next().is_none() {
             return Ok(());
         }

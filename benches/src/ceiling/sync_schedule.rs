@@ -22,9 +22,16 @@ pub(super) struct SyncSchedule {
 }
 
 impl SyncSchedule {
-    pub(super) fn new(overall_plan: SyncPlan, ring: usize, rings: usize, blocks: u64) -> SyncSchedule {
-        let syncs = overall_plan.sync_count.saturating_sub(ring as u64).div_ceil(rings as u64).min(blocks);
-        let ring_plan = SyncPlan { sync_count: syncs, in_flight_max: overall_plan.in_flight_max.max(1) };
+    pub(super) fn new(
+        overall_plan: SyncPlan,
+        ring: usize,
+        rings: usize,
+        blocks: u64,
+    ) -> SyncSchedule {
+        let syncs =
+            overall_plan.sync_count.saturating_sub(ring as u64).div_ceil(rings as u64).min(blocks);
+        let ring_plan =
+            SyncPlan { sync_count: syncs, in_flight_max: overall_plan.in_flight_max.max(1) };
         SyncSchedule { ring_plan, started_syncs: 0, completed_syncs: 0 }
     }
 
@@ -32,7 +39,9 @@ impl SyncSchedule {
     /// first.
     pub(super) fn sync_for_block(&mut self, number: u64, blocks: u64) -> Option<WriteSync> {
         let SyncPlan { sync_count: syncs, in_flight_max } = self.ring_plan;
-        if self.started_syncs == syncs || (number + 1) * (syncs + 1) < (self.started_syncs + 1) * blocks {
+        if self.started_syncs == syncs
+            || (number + 1) * (syncs + 1) < (self.started_syncs + 1) * blocks
+        {
             return Some(WriteSync::Unsynced);
         }
         (self.in_flight() < in_flight_max).then(|| {

@@ -49,7 +49,12 @@ impl WorkloadMatchedBaseline {
         let blocks = bytes.div_ceil(block as u64).max(1) as usize;
         let files = (partitions as usize).min(FILES_MAX.max(raw.rings)).min(blocks);
         let rings = raw.rings.min(files);
-        WorkloadMatchedBaseline { file_count: files, ring_count: rings, block_bytes: block, blocks_per_ring: blocks.div_ceil(rings) }
+        WorkloadMatchedBaseline {
+            file_count: files,
+            ring_count: rings,
+            block_bytes: block,
+            blocks_per_ring: blocks.div_ceil(rings),
+        }
     }
 
     /// Writes new, preallocated files, and returns MB/s. The final sync of the files is not timed.
@@ -75,7 +80,11 @@ impl WorkloadMatchedBaseline {
         (0..self.file_count).map(|number| ceiling.dir.join(format!("matched-{number}")))
     }
 
-    fn measure_mb_per_s(self, ceiling: &Ceiling, source: Option<&[u8]>) -> Result<f64, CeilingError> {
+    fn measure_mb_per_s(
+        self,
+        ceiling: &Ceiling,
+        source: Option<&[u8]>,
+    ) -> Result<f64, CeilingError> {
         let job = |ring| MatchedRingJob {
             raw_baseline: ceiling,
             paths: self.paths(ceiling).skip(ring).step_by(self.ring_count).collect(),
@@ -84,7 +93,11 @@ impl WorkloadMatchedBaseline {
             block_to_write: source,
         };
         let jobs: Vec<_> = (0..self.ring_count).map(job).collect();
-        let timings = parallel::run_jobs(&jobs, MatchedRingJob::prepare_ring, MatchedRingJob::transfer_all_blocks)?;
+        let timings = parallel::run_jobs(
+            &jobs,
+            MatchedRingJob::prepare_ring,
+            MatchedRingJob::transfer_all_blocks,
+        )?;
         let bytes = self.ring_count * self.blocks_per_ring * self.block_bytes;
         Ok(mb_per_s(bytes as u64, parallel::elapsed(&timings)))
     }
@@ -102,8 +115,10 @@ fn checksummed_block(bytes: usize) -> Vec<u8> {
 }
 
 fn is_intact(block: &[u8], number: usize) -> bool {
-    let is_valid =
-        |frame: &[u8]| frame[..BLOCK_OR_FRAME_HEADER_BYTES] == xxh3(&frame[BLOCK_OR_FRAME_HEADER_BYTES..]).to_le_bytes();
+    let is_valid = |frame: &[u8]| {
+        frame[..BLOCK_OR_FRAME_HEADER_BYTES]
+            == xxh3(&frame[BLOCK_OR_FRAME_HEADER_BYTES..]).to_le_bytes()
+    };
     block[..BLOCK_OR_FRAME_HEADER_BYTES] == (number as u64).to_le_bytes()
         && block[BLOCK_OR_FRAME_HEADER_BYTES..].chunks(FRAME_BYTES).all(is_valid)
 }
@@ -127,8 +142,8 @@ impl MatchedRingJob<'_> {
             None => file::reopen(path),
         });
         let files = files.collect::<Result<_, _>>()?;
-        let slots =
-            BufferSlots::new(BUFFERS_PER_RING.min(self.block_count), self.block_bytes).map_err(failed(Step::Map))?;
+        let slots = BufferSlots::new(BUFFERS_PER_RING.min(self.block_count), self.block_bytes)
+            .map_err(failed(Step::Map))?;
         Ring::with_files(files, slots).map_err(failed(Step::Ring))
     }
 
@@ -147,7 +162,9 @@ impl MatchedRingJob<'_> {
                     .map_err(|error| self.error_at_block(number, error))?;
             }
             if let Some(slot) = completed.take() {
-                if self.block_to_write.is_none() && !is_intact(ring.idle_slot_mut(slot), numbers[slot]) {
+                if self.block_to_write.is_none()
+                    && !is_intact(ring.idle_slot_mut(slot), numbers[slot])
+                {
                     let message = "the block read back differs from the block written";
                     return Err(self.error_at_block(numbers[slot], io::Error::other(message)));
                 }
@@ -181,7 +198,8 @@ impl MatchedRingJob<'_> {
             Some(source) => {
                 let buffer = ring.idle_slot_mut(slot);
                 buffer.copy_from_slice(source);
-                buffer[..BLOCK_OR_FRAME_HEADER_BYTES].copy_from_slice(&(number as u64).to_le_bytes());
+                buffer[..BLOCK_OR_FRAME_HEADER_BYTES]
+                    .copy_from_slice(&(number as u64).to_le_bytes());
                 ring.write(slot, position, WriteSync::Unsynced);
             }
             None => ring.read(slot, position),

@@ -79,7 +79,8 @@ fn the_checker_accepts_a_trimmed_log_that_starts_at_any_batch() {
     let batch = log.len() / 3;
     for deleted in 0..3 {
         let mut checker =
-            PartitionChecker::with_unknown_start(&content, BENCHMARK_ROUND, PARTITION, 2).recording_batches();
+            PartitionChecker::with_unknown_start(&content, BENCHMARK_ROUND, PARTITION, 2)
+                .recording_batches();
         checker.feed(&log[deleted * batch..]).unwrap();
         assert_eq!(
             (checker.next_offset(), checker.take_completed_batches().len()),
@@ -94,11 +95,13 @@ fn the_checker_accepts_a_trimmed_log_that_starts_at_any_batch() {
     assert!(checker.feed(&log[2 * batch..]).is_err());
     // A gap is allowed if retention may delete during the read, but the batches after it are still
     // checked.
-    let mut checker = PartitionChecker::with_unknown_start(&content, BENCHMARK_ROUND, PARTITION, 2).allowing_gaps();
+    let mut checker = PartitionChecker::with_unknown_start(&content, BENCHMARK_ROUND, PARTITION, 2)
+        .allowing_gaps();
     checker.feed(&log[..batch]).unwrap();
     checker.feed(&log[2 * batch..]).unwrap();
     checker.check_log_end(&[2, 1]).unwrap();
-    let mut checker = PartitionChecker::with_unknown_start(&content, BENCHMARK_ROUND, PARTITION, 2).allowing_gaps();
+    let mut checker = PartitionChecker::with_unknown_start(&content, BENCHMARK_ROUND, PARTITION, 2)
+        .allowing_gaps();
     checker.feed(&log[..batch]).unwrap();
     // Deletion by retention would leave a gap in the offsets. A skipped sequence number without
     // such a gap is therefore an error.
@@ -117,11 +120,15 @@ fn after_a_crash_unacked_batches_may_survive_but_acked_batches_must_not_be_lost(
     assert_eq!(checker.check_log_end_after_crash(&[1, 1]), Ok(()));
     assert_eq!(checker.check_log_end_after_crash(&[2, 0]), Ok(()));
     let lost = checker.check_log_end_after_crash(&[2, 2]).unwrap_err();
-    assert_eq!(lost.kind, MismatchKind::LostBatch { producer: 1, acked_batches: 2, found_batches: 1 });
+    assert_eq!(
+        lost.kind,
+        MismatchKind::LostBatch { producer: 1, acked_batches: 2, found_batches: 1 }
+    );
     // After a restart, appends continue at the offset and the sequence numbers that follow the
     // recovered batches.
     let (offset, sequences) = (checker.next_offset(), checker.next_sequence_by_producer());
-    let mut resumed = PartitionChecker::starting_at(&content, BENCHMARK_ROUND, PARTITION, offset, &sequences);
+    let mut resumed =
+        PartitionChecker::starting_at(&content, BENCHMARK_ROUND, PARTITION, offset, &sequences);
     resumed.feed(&stored_batch(&content, 1, 1, 6)).unwrap();
     assert_eq!(resumed.check_log_end(&[2, 2]), Ok(()));
 }
@@ -174,7 +181,10 @@ fn repeated_or_skipped_batches_and_batches_of_other_rounds_or_producers_are_erro
     let skipped = stored_batch(&content, 0, 2, 2);
     for (next, found) in [(again, 0), (skipped, 2)] {
         let error = check_log(&content, &[&first, &next]).unwrap_err();
-        assert_eq!(error.kind, MismatchKind::OutOfOrder { producer: 0, expected_sequence: 1, found_sequence: found });
+        assert_eq!(
+            error.kind,
+            MismatchKind::OutOfOrder { producer: 0, expected_sequence: 1, found_sequence: found }
+        );
         assert_eq!(error.offset, 2);
     }
     // A batch from another round at the expected offset, as if an old file had been reused.

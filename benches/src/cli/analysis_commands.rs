@@ -7,9 +7,12 @@ use std::process::ExitCode;
 
 use serde_json::Value;
 
-use crate::args::{CompareArgs, DoctorArgs, FileList, ExplicitOptions, MicroBenchCompareArgs, ReportArgs};
+use crate::args::{
+    CompareArgs, DoctorArgs, ExplicitOptions, FileList, MicroBenchCompareArgs, ReportArgs,
+};
 use crate::cli::outputs::{
-    check_schema_version, print_notice_unwrapped, print_warnings, parse_json_file, print_wrapped, print_json, read_result_file,
+    check_schema_version, parse_json_file, print_json, print_notice_unwrapped, print_warnings,
+    print_wrapped, read_result_file,
 };
 use crate::compare::{self, FailIfResult, ResultSet};
 use crate::doctor;
@@ -62,7 +65,10 @@ fn load_result_set(FileList(paths): &FileList) -> Result<ResultSet, String> {
         .iter()
         .map(|path| validate_run_result(path, parse_json_file(path)?))
         .collect::<Result<Vec<_>, _>>()?;
-    Ok(ResultSet { file_names: paths.iter().map(|path| path.display().to_string()).collect(), runs })
+    Ok(ResultSet {
+        file_names: paths.iter().map(|path| path.display().to_string()).collect(),
+        runs,
+    })
 }
 
 /// Accepts only a result of `run`. Another command's result would look like a run without metrics.
@@ -75,14 +81,18 @@ fn validate_run_result(path: &Path, json: Value) -> Result<Value, String> {
 }
 
 /// Runs `corelog-bench moved`, which compares microbenchmark results.
-pub(crate) fn compare_microbenchmarks(args: &MicroBenchCompareArgs, given: &ExplicitOptions) -> Result<ExitCode, Box<dyn Error>> {
+pub(crate) fn compare_microbenchmarks(
+    args: &MicroBenchCompareArgs,
+    given: &ExplicitOptions,
+) -> Result<ExitCode, Box<dyn Error>> {
     let read = |files: &FileList| -> Result<Vec<Value>, String> {
         let paths = json_files(files)?;
         check_stdout_is_not_an_input(paths.iter())?;
         paths.iter().map(|path| read_result_file(path)).collect()
     };
     let (a, b) = (read(&args.a)?, read(&args.b)?);
-    let comparison = compare::compare_microbenchmark_results(&a, &b, args.confidence, args.least / 100.0)?;
+    let comparison =
+        compare::compare_microbenchmark_results(&a, &b, args.confidence, args.least / 100.0)?;
     print_warnings(given.micro_bench_compare_warnings(args).iter().chain(&comparison.warnings));
     match args.json {
         true => print_json(&comparison.to_json())?,
@@ -133,7 +143,11 @@ pub(crate) fn run_doctor(args: &DoctorArgs) -> Result<ExitCode, Box<dyn Error>> 
         true => print_json(&diagnosis.to_json())?,
         false => print_wrapped(|out| diagnosis.print(out))?,
     }
-    Ok(if diagnosis.is_machine_suitable() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_CHECK_FAILED) })
+    Ok(if diagnosis.is_machine_suitable() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::from(EXIT_CHECK_FAILED)
+    })
 }
 
 /// Runs `corelog-bench report`, which renders a JSON result as an HTML page.

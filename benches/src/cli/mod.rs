@@ -1,9 +1,9 @@
 //! Command dispatch: selects the measurement and its directory, and sets the exit status.
 
-mod documentation_commands;
 mod analysis_commands;
-mod outputs;
+mod documentation_commands;
 mod line_wrap;
+mod outputs;
 
 use std::error::Error;
 use std::process::ExitCode;
@@ -16,11 +16,13 @@ use corelog::machine::{Resources, Runtime, raise_soft_limits};
 use serde_json::json;
 
 use crate::args::{
-    BlockSize, RawIoBaselineArgs, Cli, Command, CrashArgs, ExplicitOptions, OutputArgs, Percentiles,
-    RunArgs, VerifyArgs, WorkDirArgs,
+    BlockSize, Cli, Command, CrashArgs, ExplicitOptions, OutputArgs, Percentiles,
+    RawIoBaselineArgs, RunArgs, VerifyArgs, WorkDirArgs,
 };
 use crate::ceiling::{Ceiling, CeilingError, Step, sweep};
-use crate::cli::outputs::{OutputDestinations, print_notice, print_notice_unwrapped, print_warnings, print_wrapped};
+use crate::cli::outputs::{
+    OutputDestinations, print_notice, print_notice_unwrapped, print_warnings, print_wrapped,
+};
 use crate::crash;
 use crate::engine_adapter::engine::CorelogOpener;
 use crate::interrupt::{Interrupt, ShutdownWatchdogGuard};
@@ -88,7 +90,10 @@ fn exit_code(error: &(dyn Error + 'static)) -> u8 {
     }
 }
 
-fn run_engine_benchmark(args: &RunArgs, given: &ExplicitOptions) -> Result<ExitCode, Box<dyn Error>> {
+fn run_engine_benchmark(
+    args: &RunArgs,
+    given: &ExplicitOptions,
+) -> Result<ExitCode, Box<dyn Error>> {
     let cpus = thread::available_parallelism().map_or(1, usize::from);
     let mut settings = args.settings(cpus)?;
     warn_about_block_sizes(&args.work_dir, [&args.ceiling_block]);
@@ -113,8 +118,13 @@ fn run_engine_benchmark(args: &RunArgs, given: &ExplicitOptions) -> Result<ExitC
     let mut outcome = keep_files_on_mismatch(result, &mut work_dir)?;
     outcome.notes.extend(resize_notes);
     let percentiles = args.percentiles.clone().unwrap_or_default();
-    let report =
-        Report { settings: &settings, machine: &machine, results: &outcome, started_at: started, percentiles };
+    let report = Report {
+        settings: &settings,
+        machine: &machine,
+        results: &outcome,
+        started_at: started,
+        percentiles,
+    };
     match outcome.is_empty() {
         true => print_notice(NOTHING_MEASURED),
         false if quiet => report_rounds_without_appends(&outcome),
@@ -138,13 +148,15 @@ fn run_benchmark_series<R: SeriesRow>(
         )
         .into());
     }
-    let mut grid = R::settings_of_all_runs(args, thread::available_parallelism().map_or(1, usize::from))?;
+    let mut grid =
+        R::settings_of_all_runs(args, thread::available_parallelism().map_or(1, usize::from))?;
     warn_about_block_sizes(&args.work_dir, [&args.ceiling_block]);
     let interrupt = Interrupt::on_signals()?;
     let outputs = OutputDestinations::try_from_args(&args.work_dir, &args.output)?;
     let quiet = outputs.is_quiet();
     print_warnings(given.run_warnings(args, &grid, quiet));
-    let print_line = |line: &str| if quiet { Ok(()) } else { print_wrapped(|out| writeln!(out, "{line}")) };
+    let print_line =
+        |line: &str| if quiet { Ok(()) } else { print_wrapped(|out| writeln!(out, "{line}")) };
     raise_and_report_resource_limits(args.runtime, grid[grid.len() - 1].shards, quiet);
     usage::open_hardware_counters();
     let _slow_stop_guard = print_notice_on_slow_shutdown(&interrupt);
@@ -167,7 +179,8 @@ fn run_benchmark_series<R: SeriesRow>(
             let row = R::new(settings, &outcome);
             let line = row.to_string();
             let percentiles = Percentiles::default();
-            let report = Report { settings, machine, results: &outcome, started_at: started, percentiles };
+            let report =
+                Report { settings, machine, results: &outcome, started_at: started, percentiles };
             let mut point = serde_json::to_value(row)?;
             for (key, value) in report.metadata_json() {
                 point[key] = value;
@@ -205,7 +218,12 @@ fn report_rounds_without_appends(outcome: &run::RunResults) {
 fn acquire_work_dir(args: &WorkDirArgs) -> Result<Place, PlaceError> {
     let work_dir = Place::take(args.dir.as_deref(), args.keep)?;
     work_dir.earlier_run_notices().iter().filter(|_| !args.quiet).for_each(print_notice_unwrapped);
-    warn_unless_quiet(args, Mount::containing_dir(work_dir.path()).and_then(|mount| mount.ram_backed_warning()).as_deref());
+    warn_unless_quiet(
+        args,
+        Mount::containing_dir(work_dir.path())
+            .and_then(|mount| mount.ram_backed_warning())
+            .as_deref(),
+    );
     Ok(work_dir)
 }
 
@@ -249,7 +267,14 @@ fn run_crash_test(args: &CrashArgs, given: &ExplicitOptions) -> Result<ExitCode,
     let quiet = outputs.is_quiet();
     let progress = Progress::new("process", args.lives, quiet);
     let mut on_process = |number: u32| progress.begin_item(number);
-    let result = crash::run_kill_and_verify_cycles(&settings, args.lives, args.batches, &work_dir, &interrupt, &mut on_process);
+    let result = crash::run_kill_and_verify_cycles(
+        &settings,
+        args.lives,
+        args.batches,
+        &work_dir,
+        &interrupt,
+        &mut on_process,
+    );
     drop(progress);
     let outcome = keep_files_on_mismatch(result, &mut work_dir)?;
     if !quiet {
@@ -260,7 +285,10 @@ fn run_crash_test(args: &CrashArgs, given: &ExplicitOptions) -> Result<ExitCode,
     Ok(exit_status_for(outcome.end_reason))
 }
 
-fn verify_kept_data(args: &VerifyArgs, given: &ExplicitOptions) -> Result<ExitCode, Box<dyn Error>> {
+fn verify_kept_data(
+    args: &VerifyArgs,
+    given: &ExplicitOptions,
+) -> Result<ExitCode, Box<dyn Error>> {
     let interrupt = Interrupt::on_signals()?;
     let VerifyArgs { dir, quiet, json, .. } = args.clone();
     let place = WorkDirArgs { dir: Some(dir), keep: true, quiet, json };
@@ -301,7 +329,10 @@ fn verify_kept_data(args: &VerifyArgs, given: &ExplicitOptions) -> Result<ExitCo
     Ok(exit_status_for(checked.end_reason))
 }
 
-fn measure_baseline(args: &RawIoBaselineArgs, given: &ExplicitOptions) -> Result<ExitCode, Box<dyn Error>> {
+fn measure_baseline(
+    args: &RawIoBaselineArgs,
+    given: &ExplicitOptions,
+) -> Result<ExitCode, Box<dyn Error>> {
     args.validate()?;
     warn_about_block_sizes(&args.work_dir, args.blocks.iter().chain(&args.synced_blocks));
     let interrupt = Interrupt::on_signals()?;

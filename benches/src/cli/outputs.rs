@@ -31,10 +31,20 @@ pub(crate) struct OutputDestinations {
 impl OutputDestinations {
     /// Checks before the run that the output files can be written and would not overwrite anything
     /// important.
-    pub(crate) fn try_from_args(args: &WorkDirArgs, others: &OutputArgs) -> Result<OutputDestinations, String> {
+    pub(crate) fn try_from_args(
+        args: &WorkDirArgs,
+        others: &OutputArgs,
+    ) -> Result<OutputDestinations, String> {
         let OutputArgs { hdr, csv, html } = others.clone();
-        let mut outputs = OutputDestinations { json: args.json.clone(), hdr_histogram: hdr, csv, html, is_quiet: false };
-        let files = [&outputs.hdr_histogram, &outputs.csv, &outputs.html].map(|path| path.as_deref());
+        let mut outputs = OutputDestinations {
+            json: args.json.clone(),
+            hdr_histogram: hdr,
+            csv,
+            html,
+            is_quiet: false,
+        };
+        let files =
+            [&outputs.hdr_histogram, &outputs.csv, &outputs.html].map(|path| path.as_deref());
         if files.into_iter().flatten().any(|path| path.as_os_str() == STDOUT_PATH) {
             return Err("only --json can write to standard output (-)".to_owned());
         }
@@ -79,7 +89,9 @@ impl OutputDestinations {
     pub(crate) fn write_series(&self, preset: Preset, points: &[Value]) -> Result<(), String> {
         self.write_json(&serde_json::json!(points))?;
         let Some(path) = &self.html else { return Ok(()) };
-        write(path, |out| out.write_all(html::multi_run_page::render_page(preset, points).as_bytes()))
+        write(path, |out| {
+            out.write_all(html::multi_run_page::render_page(preset, points).as_bytes())
+        })
     }
 
     /// Writes all requested outputs of a run. The JSON is written first, because it contains the
@@ -101,7 +113,9 @@ impl OutputDestinations {
 }
 
 /// Prints text to standard output, with long lines wrapped.
-pub(crate) fn print_wrapped(render: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
+pub(crate) fn print_wrapped(
+    render: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+) -> io::Result<()> {
     let mut text = Vec::new();
     render(&mut text)?;
     write_stdout(&wrap(&String::from_utf8_lossy(&text)))
@@ -157,7 +171,9 @@ pub(crate) fn parse_json_file(path: &Path) -> Result<Value, String> {
 }
 
 pub(crate) fn check_schema_version(path: &Path, value: Value) -> Result<Value, String> {
-    if let Some(preset) = value.as_array().and_then(|points| html::multi_run_page::detect_preset(points)) {
+    if let Some(preset) =
+        value.as_array().and_then(|points| html::multi_run_page::detect_preset(points))
+    {
         let (path, name) = (path.display(), preset.name());
         return Err(format!("{path} is a result of `run {name}`, which only `report` reads"));
     }
@@ -185,7 +201,10 @@ mod tests {
         let path = |name: &str| Some(dir.path().join(name));
         let with = |csv, html| OutputArgs { csv, html, ..OutputArgs::default() };
         let check = |json, others: &OutputArgs| {
-            OutputDestinations::try_from_args(&WorkDirArgs { dir: None, keep: false, quiet: false, json }, others)
+            OutputDestinations::try_from_args(
+                &WorkDirArgs { dir: None, keep: false, quiet: false, json },
+                others,
+            )
         };
         assert!(!check(path("a"), &with(path("b"), path("c"))).unwrap().is_quiet());
         assert!(check(Some("-".into()), &with(None, None)).unwrap().is_quiet());

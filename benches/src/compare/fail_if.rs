@@ -82,7 +82,9 @@ impl FromStr for FailIfCondition {
             }
             (Some(_), None) => TestedQuantity::NewValue,
             (None, Some(_)) => TestedQuantity::PercentChange,
-            (None, None) => TestedQuantity::AbsoluteChange { limit_has_explicit_sign: limit.starts_with(['+', '-']) },
+            (None, None) => TestedQuantity::AbsoluteChange {
+                limit_has_explicit_sign: limit.starts_with(['+', '-']),
+            },
         };
         Ok(FailIfCondition {
             expression: text.to_owned(),
@@ -137,7 +139,10 @@ impl FailIfCondition {
 
     /// Evaluates the condition for each metric whose key equals or ends with the condition's key.
     /// For example, `p99` matches the p99 of every phase.
-    pub(crate) fn evaluate(&self, comparison: &Comparison) -> Result<Vec<FailIfResult>, FailIfError> {
+    pub(crate) fn evaluate(
+        &self,
+        comparison: &Comparison,
+    ) -> Result<Vec<FailIfResult>, FailIfError> {
         let rows: Vec<&MetricRow> =
             comparison.rows.iter().filter(|row| self.matches_key(&row.key)).collect();
         if rows.is_empty() {
@@ -155,12 +160,15 @@ impl FailIfCondition {
 
     fn matches_key(&self, key: &str) -> bool {
         let short = key.replace(".latency_us.", ".");
-        let ends = |key: &str| key == self.metric_key || key.ends_with(&format!(".{}", self.metric_key));
+        let ends =
+            |key: &str| key == self.metric_key || key.ends_with(&format!(".{}", self.metric_key));
         // Older result files lack the metrics whose timing includes the final sync, and a missing
         // metric is an error. A short key such as `mb_per_s` therefore does not match those
         // metrics: the condition must name them explicitly.
         (ends(key) || ends(&short))
-            && SYNCED_METRIC_KEY_SUBSTRINGS.iter().all(|part| key.contains(part) == self.metric_key.contains(part))
+            && SYNCED_METRIC_KEY_SUBSTRINGS
+                .iter()
+                .all(|part| key.contains(part) == self.metric_key.contains(part))
     }
 
     fn evaluate_row(&self, row: &MetricRow) -> Result<FailIfResult, FailIfError> {
@@ -196,13 +204,16 @@ impl FailIfCondition {
         let is_beyond = self.operator.holds(change, self.limit);
         // A change counts as noise if the confidence interval of the ratio includes 1, which means
         // no change.
-        let is_noise = row.ratio_confidence_interval.is_some_and(|(low, high)| low <= 1.0 && 1.0 <= high);
+        let is_noise =
+            row.ratio_confidence_interval.is_some_and(|(low, high)| low <= 1.0 && 1.0 <= high);
         let holds = is_beyond && !is_noise;
         let reaches_limit = |ratio: f64| {
             self.operator.holds((ratio - 1.0) * if is_percent { 100.0 } else { a }, self.limit)
         };
         let inconclusive = !holds
-            && row.ratio_confidence_interval.is_some_and(|(low, high)| reaches_limit(low) || reaches_limit(high));
+            && row
+                .ratio_confidence_interval
+                .is_some_and(|(low, high)| reaches_limit(low) || reaches_limit(high));
         let change = match is_percent {
             true => format!("{change:+.1} %"),
             false => format!("{}{}", if change < 0.0 { "" } else { "+" }, row.format(change)),

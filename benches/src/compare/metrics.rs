@@ -137,14 +137,26 @@ fn phase_metrics(name: &str) -> Vec<Metric> {
     let ratio = if name == "durable" { "durable_p50" } else { name };
     vec![
         metric(format!("{name}.mb_per_s"), false, SampleSource::MedianOfRounds("mb_per_s")),
-        metric(format!("{name}.messages_per_s"), false, SampleSource::MedianOfRounds("messages_per_s")),
+        metric(
+            format!("{name}.messages_per_s"),
+            false,
+            SampleSource::MedianOfRounds("messages_per_s"),
+        ),
         latency("p50"),
         latency("p90"),
         latency("p99"),
         latency("p999"),
         latency("max"),
-        metric(format!("{name}.usage.cpu_s_per_gb"), true, SampleSource::QuotientOfTotals("cpu_s_per_gb")),
-        metric(format!("ratio.{ratio}"), is_latency_phase(name), SampleSource::EngineToBaselineRatio),
+        metric(
+            format!("{name}.usage.cpu_s_per_gb"),
+            true,
+            SampleSource::QuotientOfTotals("cpu_s_per_gb"),
+        ),
+        metric(
+            format!("ratio.{ratio}"),
+            is_latency_phase(name),
+            SampleSource::EngineToBaselineRatio,
+        ),
     ]
 }
 
@@ -161,7 +173,11 @@ impl Metric {
         let values: Vec<f64> = runs.iter().filter_map(|run| self.value(run)).collect();
         let Some(value) = median(&values) else { return MetricSamples::default() };
         if runs_are_samples {
-            return MetricSamples { median_of_runs: Some(value), samples: values, value_contradicts_samples: false };
+            return MetricSamples {
+                median_of_runs: Some(value),
+                samples: values,
+                value_contradicts_samples: false,
+            };
         }
         let mut samples = Vec::new();
         let mut is_inconsistent = false;
@@ -175,20 +191,28 @@ impl Metric {
         if is_inconsistent {
             samples.clear();
         }
-        MetricSamples { median_of_runs: Some(value), samples, value_contradicts_samples: is_inconsistent }
+        MetricSamples {
+            median_of_runs: Some(value),
+            samples,
+            value_contradicts_samples: is_inconsistent,
+        }
     }
 
     fn per_round_samples(&self, run: &Value) -> Vec<f64> {
         let rounds = run[&self.phase]["rounds"].as_array().into_iter().flatten();
         let one = |round: &Value| match self.sample_source {
-            SampleSource::MedianOfRounds(key) | SampleSource::QuotientOfTotals(key) => round[key].as_f64(),
+            SampleSource::MedianOfRounds(key) | SampleSource::QuotientOfTotals(key) => {
+                round[key].as_f64()
+            }
             SampleSource::LatencyPercentile(key) => round["latency_us"][key].as_f64(),
             SampleSource::ShareOfBaseline(engine, raw) => Some(fraction_of_baseline(
                 round[engine].as_f64()?,
                 round[raw].as_f64()?,
                 is_latency_phase(&self.phase),
             )),
-            SampleSource::EngineToBaselineRatio => Some(round["engine"].as_f64()? / round["ceiling"].as_f64()?),
+            SampleSource::EngineToBaselineRatio => {
+                Some(round["engine"].as_f64()? / round["ceiling"].as_f64()?)
+            }
         };
         rounds.filter_map(one).filter(|value| value.is_finite()).collect()
     }

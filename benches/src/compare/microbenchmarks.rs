@@ -68,7 +68,10 @@ pub(crate) fn compare_microbenchmark_results(
     min_change: f64,
 ) -> Result<MicrobenchmarkComparison, String> {
     let mut warnings = Vec::new();
-    let (of_a, of_b) = (collect_samples_by_row("A", a, &mut warnings)?, collect_samples_by_row("B", b, &mut warnings)?);
+    let (of_a, of_b) = (
+        collect_samples_by_row("A", a, &mut warnings)?,
+        collect_samples_by_row("B", b, &mut warnings)?,
+    );
     let mut names: Vec<&String> = of_a.keys().chain(of_b.keys()).collect();
     names.sort();
     names.dedup();
@@ -115,7 +118,14 @@ fn compare_row(
         Some((a, _)) => verdict(interval, a.lower_is_better, margin),
         None => Verdict::TooFewSamples,
     };
-    RowComparison { name: name.to_owned(), old_median: before, new_median: after, new_to_old_ratio: change, ratio_confidence_interval: interval, verdict }
+    RowComparison {
+        name: name.to_owned(),
+        old_median: before,
+        new_median: after,
+        new_to_old_ratio: change,
+        ratio_confidence_interval: interval,
+        verdict,
+    }
 }
 
 fn collect_samples_by_row(
@@ -196,7 +206,9 @@ impl MicrobenchmarkComparison {
                 (_, None, _) => writeln!(out, "new     {}", row.name)?,
                 (Verdict::Better | Verdict::Worse, Some(a), Some(b)) => {
                     write!(out, "{:<7} {}: {a:.3} to {b:.3}", row.verdict.label(), row.name)?;
-                    if let Some((found, ratio)) = row.ratio_confidence_interval.zip(row.ratio_of_medians()) {
+                    if let Some((found, ratio)) =
+                        row.ratio_confidence_interval.zip(row.ratio_of_medians())
+                    {
                         let (low, high) = widen_to_include(found, ratio);
                         let [change, low, high] = [ratio, low, high].map(change_percent);
                         write!(out, ", {change:+.1} % ({low:+.1} to {high:+.1})")?;
@@ -263,11 +275,17 @@ mod tests {
     /// Returns a result with one row of nine rounds, whose engine values are near `typical_value`. The
     /// baseline varies by a third around 2,000. If `has_baseline_ratio`, the engine's values vary with the
     /// baseline.
-    fn microbenchmark_result(row_name: &str, unit: &str, typical_value: f64, has_baseline_ratio: bool) -> Value {
+    fn microbenchmark_result(
+        row_name: &str,
+        unit: &str,
+        typical_value: f64,
+        has_baseline_ratio: bool,
+    ) -> Value {
         let swing = |n: i32| 1.0 + f64::from(n - 4) / 12.0;
         let noise = |n: i32| 1.0 + f64::from(n % 3 - 1) / 200.0;
-        let engine: Vec<f64> =
-            (0..9).map(|n| typical_value * noise(n) * if has_baseline_ratio { swing(n) } else { 1.0 }).collect();
+        let engine: Vec<f64> = (0..9)
+            .map(|n| typical_value * noise(n) * if has_baseline_ratio { swing(n) } else { 1.0 })
+            .collect();
         let baseline: Vec<f64> = (0..9).map(|n| 2000.0 * swing(n)).collect();
         json!({"schema": 1, "bench": "append", "quick": false,
                "allocator": "own", "runtime": "ring", "machine": {"kernel": "6.18"},
@@ -277,7 +295,8 @@ mod tests {
     }
 
     fn compare_and_print(a: &Value, b: &Value) -> (bool, String) {
-        let comparison = compare_microbenchmark_results(from_ref(a), from_ref(b), 0.99, 0.03).unwrap();
+        let comparison =
+            compare_microbenchmark_results(from_ref(a), from_ref(b), 0.99, 0.03).unwrap();
         let mut text = Vec::new();
         comparison.print(&mut text).unwrap();
         assert_eq!(comparison.to_json()["worse"], comparison.has_regression());
@@ -289,26 +308,32 @@ mod tests {
         let old = microbenchmark_result("1 KB", "MB/s", 1000.0, true);
         let (worse, text) = compare_and_print(&old, &old);
         assert!(!worse && text.contains("1 rows: 1 unchanged, 0 unknown"), "{text}");
-        let (worse, text) = compare_and_print(&old, &microbenchmark_result("1 KB", "MB/s", 900.0, true));
+        let (worse, text) =
+            compare_and_print(&old, &microbenchmark_result("1 KB", "MB/s", 900.0, true));
         assert!(
             worse
                 && text.starts_with("worse   append: t: 1 KB (own, ring): 0.500 to 0.450, -10.0 %")
         );
-        let (worse, text) = compare_and_print(&old, &microbenchmark_result("1 KB", "MB/s", 1100.0, true));
+        let (worse, text) =
+            compare_and_print(&old, &microbenchmark_result("1 KB", "MB/s", 1100.0, true));
         assert!(!worse && text.starts_with("better  append: t: 1 KB (own, ring)"), "{text}");
         // This 2 % change is statistically significant, but changes below 3 % are ignored.
-        let (worse, text) = compare_and_print(&old, &microbenchmark_result("1 KB", "MB/s", 980.0, true));
+        let (worse, text) =
+            compare_and_print(&old, &microbenchmark_result("1 KB", "MB/s", 980.0, true));
         assert!(!worse && text.contains("1 unchanged"), "{text}");
     }
 
     #[test]
     fn a_longer_time_or_a_missing_row_is_a_regression() {
         let old = microbenchmark_result("p50", "us", 100.0, false);
-        let (worse, text) = compare_and_print(&old, &microbenchmark_result("p50", "us", 120.0, false));
+        let (worse, text) =
+            compare_and_print(&old, &microbenchmark_result("p50", "us", 120.0, false));
         assert!(worse && text.starts_with("worse   append: t: p50"), "{text}");
-        let (worse, text) = compare_and_print(&old, &microbenchmark_result("p50", "us", 80.0, false));
+        let (worse, text) =
+            compare_and_print(&old, &microbenchmark_result("p50", "us", 80.0, false));
         assert!(!worse && text.starts_with("better"), "{text}");
-        let (worse, text) = compare_and_print(&old, &microbenchmark_result("p51", "us", 100.0, false));
+        let (worse, text) =
+            compare_and_print(&old, &microbenchmark_result("p51", "us", 100.0, false));
         assert!(worse && text.contains("gone    append: t: p50") && text.contains("new     "));
     }
 
@@ -324,8 +349,10 @@ mod tests {
 
     #[test]
     fn a_change_from_or_to_zero_is_detected() {
-        let (none, some) =
-            (microbenchmark_result("all", "1", 0.0, false), microbenchmark_result("all", "1", 3.0, false));
+        let (none, some) = (
+            microbenchmark_result("all", "1", 0.0, false),
+            microbenchmark_result("all", "1", 3.0, false),
+        );
         let (worse, text) = compare_and_print(&none, &none);
         assert!(!worse && text.contains("1 unchanged"), "{text}");
         let (worse, text) = compare_and_print(&none, &some);

@@ -140,15 +140,23 @@ pub(crate) fn compare(a: &ResultSet, b: &ResultSet, confidence: f64) -> Comparis
             metric.samples_in(&a.runs, runs_are_samples),
             metric.samples_in(&b.runs, runs_are_samples),
         );
-        inconsistent_keys
-            .extend((of_a.value_contradicts_samples || of_b.value_contradicts_samples).then(|| metric.key.clone()));
+        inconsistent_keys.extend(
+            (of_a.value_contradicts_samples || of_b.value_contradicts_samples)
+                .then(|| metric.key.clone()),
+        );
         let estimate = estimate_ratio(&of_a.samples, &of_b.samples, confidence);
         let interval = estimate.and_then(|estimate| estimate.confidence_interval);
         let ratio = of_a.median_of_runs.zip(of_b.median_of_runs).map(|(a, b)| b / a);
         let interval =
             interval.zip(ratio).map(|(interval, ratio)| widen_to_include(interval, ratio));
         let verdict = verdict(interval, metric.lower_is_better, NO_DIFFERENCE_MARGIN);
-        rows.push(MetricRow { key: metric.key, old_value: of_a.median_of_runs, new_value: of_b.median_of_runs, ratio_confidence_interval: interval, verdict });
+        rows.push(MetricRow {
+            key: metric.key,
+            old_value: of_a.median_of_runs,
+            new_value: of_b.median_of_runs,
+            ratio_confidence_interval: interval,
+            verdict,
+        });
     }
     if !inconsistent_keys.is_empty() {
         let keys = inconsistent_keys.join(", ");
@@ -162,7 +170,9 @@ pub(crate) fn compare(a: &ResultSet, b: &ResultSet, confidence: f64) -> Comparis
                 side.name()
             ));
         }
-        for (name, _) in side.file_names.iter().zip(&side.runs).filter(|(_, run)| is_interrupted(run)) {
+        for (name, _) in
+            side.file_names.iter().zip(&side.runs).filter(|(_, run)| is_interrupted(run))
+        {
             warnings.push(format!("{name} comes from an interrupted run, so it is partial"));
         }
         warnings.extend(journal_usage_warning(side));

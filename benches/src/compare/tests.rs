@@ -90,12 +90,15 @@ fn noise_is_rarely_reported_as_a_difference() {
 
 #[test]
 fn fail_if_conditions_are_evaluated_even_with_too_few_rounds_for_a_confidence_interval() {
-    let few = |middle: f64| synthetic_run_result(&[middle, middle * 1.01, middle * 0.99], &[5.0, 5.1, 4.9]);
+    let few = |middle: f64| {
+        synthetic_run_result(&[middle, middle * 1.01, middle * 0.99], &[5.0, 5.1, 4.9])
+    };
     let comparison =
         compare(&single_run_set("a", few(1000.0)), &single_run_set("b", few(900.0)), 0.99);
     assert_eq!(find_row(&comparison, "append.mb_per_s").verdict, Verdict::TooFewSamples);
     assert!(comparison.warnings.iter().any(|warning| warning.contains("too few rounds")));
-    let evaluate = |text: &str| text.parse::<FailIfCondition>().unwrap().evaluate(&comparison).unwrap();
+    let evaluate =
+        |text: &str| text.parse::<FailIfCondition>().unwrap().evaluate(&comparison).unwrap();
     assert!(evaluate("append.mb_per_s<-5%")[0].holds);
     assert!(!evaluate("append.mb_per_s<-15%")[0].holds);
     // A change that is exactly equal to the limit.
@@ -232,7 +235,8 @@ fn valid_fail_if_conditions_are_evaluated_and_invalid_ones_are_rejected() {
     for (text, word) in
         [("append.mb<5%", "neither result has"), ("mb_per<5%", "available metrics: append")]
     {
-        let gate_error = text.parse::<FailIfCondition>().unwrap().evaluate(&comparison).unwrap_err();
+        let gate_error =
+            text.parse::<FailIfCondition>().unwrap().evaluate(&comparison).unwrap_err();
         assert!(gate_error.to_string().contains(word), "{text}: {gate_error}");
     }
     let only_one = compare(

@@ -21,13 +21,18 @@ pub struct Outbox<'a> {
 impl<'a> Outbox<'a> {
     /// Creates an empty buffer pool.
     pub fn new(content: &'a Content) -> Outbox<'a> {
-        Outbox { content, issued_batches_by_template: vec![VecDeque::new(); content.templates.len()] }
+        Outbox {
+            content,
+            issued_batches_by_template: vec![VecDeque::new(); content.templates.len()],
+        }
     }
 
     /// Allocates buffers for `in_flight` batches, so that their page faults are not timed.
     pub(crate) fn preallocate_buffers(&mut self, in_flight: usize) {
         let each = in_flight.div_ceil(self.issued_batches_by_template.len());
-        for (sent, template) in self.issued_batches_by_template.iter_mut().zip(&self.content.templates) {
+        for (sent, template) in
+            self.issued_batches_by_template.iter_mut().zip(&self.content.templates)
+        {
             sent.resize_with(each, || Bytes::copy_from_slice(template.bytes()));
         }
     }

@@ -112,7 +112,8 @@ impl Content {
 
     /// Creates content for batches of the given `sizes`.
     pub fn of(seed: u64, sizes: &Sizes) -> Result<Content, BuildError> {
-        let count = if sizes.is_fixed() { FIXED_SIZE_TEMPLATE_COUNT } else { RANDOM_SIZE_TEMPLATE_COUNT };
+        let count =
+            if sizes.is_fixed() { FIXED_SIZE_TEMPLATE_COUNT } else { RANDOM_SIZE_TEMPLATE_COUNT };
         let mut templates = Vec::with_capacity(count);
         let mut bytes = 0;
         for number in 0..count as u64 {
@@ -307,7 +308,10 @@ mod tests {
             let batch = outbox.batch(batch_id(sequence));
             assert_eq!(batch.len(), content.batch_len(batch_id(sequence)));
             assert!(batch.len() <= content.batch_len_max());
-            assert_eq!(admit(&batch).unwrap().message_count(), content.message_count(batch_id(sequence)));
+            assert_eq!(
+                admit(&batch).unwrap().message_count(),
+                content.message_count(batch_id(sequence))
+            );
             let batch = UnverifiedBatch::new(&batch).unwrap().verify().unwrap();
             counts.push(batch.header().message_count as usize);
             for frame in batch.frames() {
@@ -326,8 +330,9 @@ mod tests {
     fn the_computed_message_total_equals_the_sum_over_all_batches() {
         let content = Content::of(5, &Sizes { messages: 1..20, ..Sizes::fixed(1, 1) }).unwrap();
         for batches in [0, 1, 63, 64, 65, 1000] {
-            let one_by_one: u64 =
-                (0..batches).map(|sequence| u64::from(content.message_count(batch_id(sequence)))).sum();
+            let one_by_one: u64 = (0..batches)
+                .map(|sequence| u64::from(content.message_count(batch_id(sequence))))
+                .sum();
             assert_eq!(content.messages_of(batch_id(0), batches), one_by_one);
         }
     }

@@ -12,7 +12,7 @@ use rustix::process::{Signal, set_parent_process_death_signal};
 use crate::content::{BatchId, Content, Sizes};
 use crate::engine_adapter::engine::CorelogOpener;
 use crate::engine_adapter::{
-    Ack, EngineOpener, EngineRequirements, JournalOptions, LogOptions, BenchmarkTopic,
+    Ack, BenchmarkTopic, EngineOpener, EngineRequirements, JournalOptions, LogOptions,
 };
 use crate::interrupt::Interrupt;
 use crate::live_throughput::LiveCounters;
@@ -153,7 +153,14 @@ pub(crate) fn append_until_killed(args: &ChildArgs) -> Result<(), RunError> {
         interrupt: &interrupt,
         live_counters: &live,
     };
-    produce::run_producers(&engine, context, load, &StartBarrier::new(&load), None, &mut sent.clone())?;
+    produce::run_producers(
+        &engine,
+        context,
+        load,
+        &StartBarrier::new(&load),
+        None,
+        &mut sent.clone(),
+    )?;
     loop {
         thread::park();
     }
@@ -228,7 +235,8 @@ mod tests {
 
     #[test]
     fn child_arguments_round_trip_through_the_command_line() {
-        let words = std::iter::once("child".to_owned()).chain(sample_child_args().to_command_line());
+        let words =
+            std::iter::once("child".to_owned()).chain(sample_child_args().to_command_line());
         assert_eq!(TestCommandLine::try_parse_from(words).unwrap().args, sample_child_args());
     }
 

@@ -7,9 +7,9 @@
 //! memory, but not data already passed to the device, so this tests the guarantee of
 //! `Ack::Written`. `corelog-powercut` tests power cuts.
 
-mod verification;
 mod child;
 mod report;
+mod verification;
 mod writer_process;
 
 use std::path::Path;
@@ -30,8 +30,8 @@ use crate::run::kept_rounds::KeptRoundRecord;
 use crate::run::{RunEndReason, Settings};
 use crate::run_error::RunError;
 
-pub(crate) use self::verification::verify_recovered_data;
 pub(crate) use self::child::{ChildArgs, append_until_killed};
+pub(crate) use self::verification::verify_recovered_data;
 pub(crate) use self::writer_process::{KilledProcess, WriterProcess};
 
 /// The totals of a crash test.
@@ -70,7 +70,8 @@ pub(crate) fn run_kill_and_verify_cycles(
     let flags_to_lower = Some("--lives, --batches");
     work_dir.need_space(data.saturating_add(settings.fixed_overhead_bytes(1)), flags_to_lower)?;
     let dir = work_dir.round_dir(0);
-    let requirements = settings.engine_requirements(&content, usize::from(settings.in_flight_per_producer));
+    let requirements =
+        settings.engine_requirements(&content, usize::from(settings.in_flight_per_producer));
     let mut outcome = CrashTestResults {
         killed_processes: 0,
         acked_batches: 0,
@@ -91,13 +92,23 @@ pub(crate) fn run_kill_and_verify_cycles(
     let mut rng = Rng::new(settings.seed);
     let mut sent = SentBatchCounts::empty(settings.producers, settings.partitions);
     let (poll_bytes, unwatched) = (settings.poll_bytes, LiveCounters::default());
-    let context =
-        RoundContext { content: &content, round: 0, poll_bytes_max: poll_bytes, interrupt, live_counters: &unwatched };
+    let context = RoundContext {
+        content: &content,
+        round: 0,
+        poll_bytes_max: poll_bytes,
+        interrupt,
+        live_counters: &unwatched,
+    };
     for process_number in 0..processes {
         on_process(process_number);
         let after = random_in_range(&mut rng, 1, batches.max(1) + 1);
-        let writer =
-            WriterProcess { settings, data_dir: &dir, round: 0, batches_to_send: batches, kill_after_acks: after };
+        let writer = WriterProcess {
+            settings,
+            data_dir: &dir,
+            round: 0,
+            batches_to_send: batches,
+            kill_after_acks: after,
+        };
         match kill_and_verify(&writer, &requirements, context, &sent, &mut outcome) {
             // Keep the results verified before the interrupt.
             Err(error) if error.is_interrupt() => {

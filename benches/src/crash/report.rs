@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use serde_json::{Value, json};
 
 use super::CrashTestResults;
-use crate::report::{SCHEMA_VERSION, end_reason_name, percentiles_json, build_info_json};
+use crate::report::{SCHEMA_VERSION, build_info_json, end_reason_name, percentiles_json};
 use crate::run::{RunEndReason, Settings};
 use crate::size;
 use crate::units::format_time;

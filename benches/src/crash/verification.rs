@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::check::PartitionChecker;
-use crate::engine_adapter::{Engine, PolledRecords, BenchmarkTopic};
+use crate::engine_adapter::{BenchmarkTopic, Engine, PolledRecords};
 use crate::outstanding::Outstanding;
 use crate::phases::RoundContext;
 use crate::phases::plan::SentBatchCounts;
@@ -30,7 +30,8 @@ pub(crate) fn verify_recovered_data<E: Engine>(
     for partition in 0..partitions {
         let batches = acked.counts_by_producer(partition);
         let producers = u16::try_from(batches.len()).expect("producers are counted by u16");
-        let mut checker = PartitionChecker::new(context.content, context.round, partition, producers);
+        let mut checker =
+            PartitionChecker::new(context.content, context.round, partition, producers);
         loop {
             let offset = checker.next_offset();
             let records = poll_blocking(engine, context, partition, offset)?;
@@ -59,7 +60,13 @@ fn poll_blocking<E: Engine>(
     offset: u64,
 ) -> Result<E::Records, RunError> {
     let mut outstanding = Outstanding::on_this_thread();
-    let call = engine.poll(BenchmarkTopic::Written, partition, offset, context.poll_bytes_max, Duration::ZERO);
+    let call = engine.poll(
+        BenchmarkTopic::Written,
+        partition,
+        offset,
+        context.poll_bytes_max,
+        Duration::ZERO,
+    );
     let (records, _) = match outstanding.push(Instant::now(), call) {
         Some(ended) => ended,
         None => outstanding.wait_any(context.interrupt)?.expect("the poll was just pushed"),

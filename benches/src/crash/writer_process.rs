@@ -104,8 +104,16 @@ impl WriterProcess<'_> {
     }
 
     fn args(&self) -> ChildArgs {
-        let Settings { runtime, shards, partitions, producers, in_flight_per_producer: in_flight, ack, seed, .. } =
-            *self.settings;
+        let Settings {
+            runtime,
+            shards,
+            partitions,
+            producers,
+            in_flight_per_producer: in_flight,
+            ack,
+            seed,
+            ..
+        } = *self.settings;
         let sizes = &self.settings.batch_sizes;
         ChildArgs {
             data: self.data_dir.to_owned(),
@@ -176,8 +184,12 @@ mod tests {
         let bytes = [ack(1, 2, 5), ack(1, 2, 4), ack(0, 0, 0), ack(0, 0, 1)].concat();
         let ack_count = AtomicU64::new(0);
         let acked =
-            read_acks(&mut &bytes[..bytes.len() - 1], SentBatchCounts::empty(2, 3), &ack_count).unwrap();
-        assert_eq!((acked.counts_by_producer(2), acked.counts_by_producer(0)), (&[0, 6][..], &[1, 0][..]));
+            read_acks(&mut &bytes[..bytes.len() - 1], SentBatchCounts::empty(2, 3), &ack_count)
+                .unwrap();
+        assert_eq!(
+            (acked.counts_by_producer(2), acked.counts_by_producer(0)),
+            (&[0, 6][..], &[1, 0][..])
+        );
         assert_eq!(ack_count.into_inner(), 3);
     }
 }

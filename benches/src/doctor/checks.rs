@@ -123,7 +123,9 @@ fn check_uring(machine: &Machine) -> CheckResult {
 
 fn check_uring_operations(machine: &Machine) -> CheckResult {
     let name = "io_uring operations";
-    let Some(capabilities) = &machine.uring.capabilities else { return check_with_unknown_status(name) };
+    let Some(capabilities) = &machine.uring.capabilities else {
+        return check_with_unknown_status(name);
+    };
     let needed = capabilities.required_operation_count;
     if capabilities.missing_operations.is_empty() {
         return new_check(
@@ -139,7 +141,9 @@ fn check_uring_operations(machine: &Machine) -> CheckResult {
 
 fn check_deferred_taskrun(machine: &Machine) -> CheckResult {
     let name = "io_uring completions";
-    let Some(capabilities) = &machine.uring.capabilities else { return check_with_unknown_status(name) };
+    let Some(capabilities) = &machine.uring.capabilities else {
+        return check_with_unknown_status(name);
+    };
     if capabilities.deferred_taskrun {
         return new_check(name, CheckStatus::Pass, "DEFER_TASKRUN");
     }
@@ -235,7 +239,11 @@ fn check_engine(facts: &SystemFacts) -> CheckResult {
 }
 
 /// A failing runtime is only a warning. If it is the default runtime, the "engine" check fails too.
-fn check_runtime(name: &'static str, trial: Option<&Result<(), String>>, advice: &str) -> CheckResult {
+fn check_runtime(
+    name: &'static str,
+    trial: Option<&Result<(), String>>,
+    advice: &str,
+) -> CheckResult {
     match trial {
         Some(Ok(())) => new_check(name, CheckStatus::Pass, "works"),
         Some(Err(error)) => {
@@ -342,12 +350,16 @@ fn check_space(machine: &Machine) -> CheckResult {
 
 fn check_memlock(facts: &SystemFacts) -> CheckResult {
     let name = "locked memory";
-    let Some(limit) = facts.machine.memory.memlock_limit_bytes else { return check_with_unknown_status(name) };
+    let Some(limit) = facts.machine.memory.memlock_limit_bytes else {
+        return check_with_unknown_status(name);
+    };
     let found = match limit {
         Limit::At(bytes) => format!("at most {}", format_block_size(bytes)),
         Limit::Max => "no limit".to_owned(),
     };
-    if facts.machine.uring.setup_error.is_some() && facts.disk_probe.default_runtime_result == Some(Ok(())) {
+    if facts.machine.uring.setup_error.is_some()
+        && facts.disk_probe.default_runtime_result == Some(Ok(()))
+    {
         return new_check(name, CheckStatus::Pass, format!("{found}: not needed without io_uring"));
     }
     let advice = "ulimit -l unlimited, LimitMEMLOCK=infinity, or docker run --ulimit memlock=-1";

@@ -9,7 +9,7 @@ use crate::ceiling::{Ceiling, CeilingError, Step};
 use crate::content::{BatchId, Content, Outbox};
 use crate::engine_adapter::engine::CorelogOpener;
 use crate::engine_adapter::{
-    Ack, Engine, EngineError, EngineOpener, EngineRequirements, LogOptions, BenchmarkTopic,
+    Ack, BenchmarkTopic, Engine, EngineError, EngineOpener, EngineRequirements, LogOptions,
 };
 use crate::interrupt::Interrupt;
 use crate::latency::Latency;
@@ -58,7 +58,9 @@ impl DiskProbe {
     pub(super) fn run(work_dir: &Place, interrupt: &Interrupt) -> DiskProbe {
         let raw_io = match try_raw_io(work_dir, interrupt) {
             Ok(works) => works,
-            Err(error) if error.is_direct_io_unsupported() => RawIoResult::NoDirectIo(error.to_string()),
+            Err(error) if error.is_direct_io_unsupported() => {
+                RawIoResult::NoDirectIo(error.to_string())
+            }
             Err(error) => RawIoResult::Failed(error.to_string()),
         };
         let works = matches!(raw_io, RawIoResult::Works { .. });
@@ -71,7 +73,11 @@ impl DiskProbe {
             let builder = corelog::Engine::builder(work_dir.round_dir(number))
                 .runtime(best)
                 .sync_method(*method);
-            (*method, measure_durable_append_p50_us(builder, interrupt).map_err(|error| user_message(&*error)))
+            (
+                *method,
+                measure_durable_append_p50_us(builder, interrupt)
+                    .map_err(|error| user_message(&*error)),
+            )
         };
         let safe = SyncMethod::safe_at(work_dir.path());
         let sync_methods = safe.iter().filter(|_| works).zip(2..).map(timed).collect();
@@ -86,7 +92,13 @@ impl DiskProbe {
         let (glommio_runtime, ring_runtime) = (tried(0, Runtime::Glommio), tried(1, Runtime::Ring));
         let engine =
             if best == Runtime::Ring { ring_runtime.clone() } else { glommio_runtime.clone() };
-        DiskProbe { raw_io, default_runtime_result: engine, ring_runtime_result: ring_runtime, glommio_runtime_result: glommio_runtime, p50_us_by_sync_method: sync_methods }
+        DiskProbe {
+            raw_io,
+            default_runtime_result: engine,
+            ring_runtime_result: ring_runtime,
+            glommio_runtime_result: glommio_runtime,
+            p50_us_by_sync_method: sync_methods,
+        }
     }
 }
 
@@ -131,8 +143,9 @@ fn try_append_and_read_back(
     let batch = Outbox::new(&content).batch(id);
     let stopped = |_| EngineError::from("stopped");
     block_on(interrupt, engine.append(BenchmarkTopic::Durable, 0, batch)).map_err(stopped)??;
-    let records = block_on(interrupt, engine.poll(BenchmarkTopic::Durable, 0, 0, 1 << 20, Duration::ZERO))
-        .map_err(stopped)??;
+    let records =
+        block_on(interrupt, engine.poll(BenchmarkTopic::Durable, 0, 0, 1 << 20, Duration::ZERO))
+            .map_err(stopped)??;
     let bytes: usize = records.slices().iter().map(bytes::Bytes::len).sum();
     drop(records);
     engine.close()?;
@@ -152,7 +165,8 @@ fn measure_durable_append_p50_us(
     engine.topic(0, corelog::TopicConfig { enforce_fsync: true, ..Default::default() })?;
     let batch = micro::batches(1, 100)?.remove(0);
     let (mut latency, began) = (Latency::default(), Instant::now());
-    while latency.count() < 4 * u64::from(SYNCED_WRITES_PER_METHOD) && began.elapsed() < TIME_LIMIT {
+    while latency.count() < 4 * u64::from(SYNCED_WRITES_PER_METHOD) && began.elapsed() < TIME_LIMIT
+    {
         let sent = Instant::now();
         interrupt.awaited(engine.client().append(
             micro::partition(0, 0),

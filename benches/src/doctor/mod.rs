@@ -76,7 +76,8 @@ pub(crate) struct Diagnosis {
 pub(crate) fn diagnose_machine(dir: &Path, work_dir: &Place, interrupt: &Interrupt) -> Diagnosis {
     let machine = Machine { load: Load::sample(), ..Machine::detect(work_dir.path()) };
     let trial = DiskProbe::run(work_dir, interrupt);
-    let facts = SystemFacts { machine, disk_probe: trial, lacks_fallocate: work_dir.lacks_fallocate() };
+    let facts =
+        SystemFacts { machine, disk_probe: trial, lacks_fallocate: work_dir.lacks_fallocate() };
     let checks = run_checks(&facts);
     Diagnosis { dir: dir.display().to_string(), checks, machine: facts.machine }
 }

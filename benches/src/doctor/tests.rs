@@ -5,12 +5,18 @@ use std::collections::BTreeMap;
 use super::disk_probe::RawIoResult;
 use super::*;
 use crate::ceiling::UringCapabilities;
-use crate::machine::{DirectIoAlignment, Cgroup, Cpu, Device, Limit, Memory, Mount, DiskSpace, UringSupport};
+use crate::machine::{
+    Cgroup, Cpu, Device, DirectIoAlignment, DiskSpace, Limit, Memory, Mount, UringSupport,
+};
 
 /// Returns the facts of a machine that passes every check.
 fn suitable_machine() -> SystemFacts {
     let machine = Machine {
-        cpu: Cpu { usable_cpu_count: Some(8), governor: Some("performance".into()), ..Cpu::default() },
+        cpu: Cpu {
+            usable_cpu_count: Some(8),
+            governor: Some("performance".into()),
+            ..Cpu::default()
+        },
         memory: Memory {
             total_bytes: Some(32 << 30),
             transparent_huge_pages: Some("madvise".into()),
@@ -39,7 +45,10 @@ fn suitable_machine() -> SystemFacts {
             source: "/dev/nvme0n1".into(),
         }),
         disk_space: Some(DiskSpace { total_bytes: 100 << 30, available_bytes: 50 << 30 }),
-        direct_io_alignment: Some(DirectIoAlignment { file_offset_alignment: 512, buffer_alignment: 4 }),
+        direct_io_alignment: Some(DirectIoAlignment {
+            file_offset_alignment: 512,
+            buffer_alignment: 4,
+        }),
         device: Some(Device {
             scheduler: Some("none".into()),
             write_cache: Some("write through".into()),
@@ -158,7 +167,12 @@ fn each_fault_is_reported_only_by_its_own_check() {
             Warning,
             "memlock=-1",
         ),
-        (|f| f.machine.memory.open_files_limit = finite_limit(1024), "open files", Warning, "ulimit -n"),
+        (
+            |f| f.machine.memory.open_files_limit = finite_limit(1024),
+            "open files",
+            Warning,
+            "ulimit -n",
+        ),
         (
             |f| f.machine.memory.transparent_huge_pages = Some("never".into()),
             "huge pages",
@@ -265,7 +279,8 @@ fn the_build_directory_passes_doctor_and_no_files_are_left_behind() {
 
 fn deny_io_uring(facts: &mut SystemFacts, disabled: Option<u64>) {
     let setup_error = Some("Operation not permitted".to_owned());
-    facts.machine.uring = UringSupport { io_uring_disabled_sysctl: disabled, capabilities: None, setup_error };
+    facts.machine.uring =
+        UringSupport { io_uring_disabled_sysctl: disabled, capabilities: None, setup_error };
 }
 
 fn capabilities_mut(facts: &mut SystemFacts) -> &mut UringCapabilities {

@@ -11,7 +11,8 @@ use corelog::error::{AppendError, PollError};
 use corelog::{Client, Limits, PartitionId, Poll, TopicConfig};
 
 use crate::engine_adapter::{
-    Ack, Engine, EngineError, EngineOpener, EngineRequirements, LogOptions, PolledRecords, BenchmarkTopic,
+    Ack, BenchmarkTopic, Engine, EngineError, EngineOpener, EngineRequirements, LogOptions,
+    PolledRecords,
 };
 use crate::interrupt::Interrupt;
 use crate::usage::JournalUse;
@@ -234,8 +235,10 @@ impl Engine for CorelogEngine {
         let flush = |partition| {
             retry_while_busy(
                 || {
-                    self.client
-                        .flush(partition_id(BenchmarkTopic::Written, partition), corelog::Ack::Durable)
+                    self.client.flush(
+                        partition_id(BenchmarkTopic::Written, partition),
+                        corelog::Ack::Durable,
+                    )
                 },
                 |call| matches!(call.refusal(), Some(AppendError::Busy)),
             )

@@ -6,7 +6,10 @@ use std::thread;
 
 use serde_json::{Map, Value, json};
 
-use super::kernel_files::{Limit, field_value, limit_json, parse_kib_as_bytes, read_trimmed, read_number, parse_bracketed_option};
+use super::kernel_files::{
+    Limit, field_value, limit_json, parse_bracketed_option, parse_kib_as_bytes, read_number,
+    read_trimmed,
+};
 
 /// The processors and their frequency settings.
 #[derive(Debug, Clone, Default, PartialEq)]

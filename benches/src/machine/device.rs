@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{CWD, stat};
 use serde_json::{Value, json};
 
-use super::kernel_files::{read_trimmed, read_number, parse_bracketed_option};
+use super::kernel_files::{parse_bracketed_option, read_number, read_trimmed};
 
 /// Sysfs reports device sizes in 512-byte units, regardless of the device's sector size.
 const SECTOR_BYTES: u64 = 512;
@@ -85,7 +85,8 @@ impl Device {
                 .map(|revision| revision.trim().to_owned()),
             size_bytes: read_number(disk.join("size"))
                 .and_then(|sectors| sectors.checked_mul(SECTOR_BYTES)),
-            scheduler: read_trimmed(queue("scheduler")).map(|text| parse_bracketed_option(&text).unwrap_or(text)),
+            scheduler: read_trimmed(queue("scheduler"))
+                .map(|text| parse_bracketed_option(&text).unwrap_or(text)),
             write_cache: read_trimmed(queue("write_cache")),
             fua_support_flag: number("fua"),
             rotational: number("rotational"),

@@ -22,7 +22,8 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    pub(crate) const BUSY_MACHINE_ADVICE: &str = "stop other programs, or measure when the machine is idle";
+    pub(crate) const BUSY_MACHINE_ADVICE: &str =
+        "stop other programs, or measure when the machine is idle";
 
     /// Samples the load briefly. If the machine seems busy, samples once more to ignore a short
     /// spike.
@@ -34,7 +35,10 @@ impl Load {
         let allowed = sched_getaffinity(None).ok()?;
         let before = kernel_files::read_trimmed("/proc/stat")?;
         thread::sleep(SAMPLE_DURATION);
-        let (after, average) = (kernel_files::read_trimmed("/proc/stat")?, kernel_files::read_trimmed("/proc/loadavg")?);
+        let (after, average) = (
+            kernel_files::read_trimmed("/proc/stat")?,
+            kernel_files::read_trimmed("/proc/loadavg")?,
+        );
         Load::parse(&before, &after, &average, |cpu| cpu < CpuSet::MAX_CPU && allowed.is_set(cpu))
     }
 
@@ -62,8 +66,9 @@ impl Load {
     }
 
     pub(crate) fn warning(self) -> Option<String> {
-        self.is_busy()
-            .then(|| format!("The machine was busy before the run ({self}): {}.", Load::BUSY_MACHINE_ADVICE))
+        self.is_busy().then(|| {
+            format!("The machine was busy before the run ({self}): {}.", Load::BUSY_MACHINE_ADVICE)
+        })
     }
 }
 

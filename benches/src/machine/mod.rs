@@ -4,9 +4,9 @@
 mod cgroup;
 mod cpu;
 mod device;
+mod kernel_files;
 mod load;
 mod mount;
-mod kernel_files;
 
 use std::path::Path;
 
@@ -17,9 +17,9 @@ use crate::ceiling::{UringCapabilities, uring_capabilities};
 pub(crate) use corelog::machine::Cgroup;
 pub(crate) use cpu::{Cpu, Memory};
 pub(crate) use device::{Device, sysfs_device_dir};
-pub(crate) use load::Load;
-pub(crate) use mount::{DirectIoAlignment, Mount, DiskSpace};
 pub(crate) use kernel_files::Limit;
+pub(crate) use load::Load;
+pub(crate) use mount::{DirectIoAlignment, DiskSpace, Mount};
 
 /// Facts about the CPU, kernel, file system and device under a directory.
 #[derive(Debug, Clone, Default)]
@@ -59,7 +59,8 @@ impl Machine {
             cpu: Cpu::detect(),
             memory: Memory::detect(),
             kernel: kernel_files::read_trimmed("/proc/sys/kernel/osrelease"),
-            os: kernel_files::read_trimmed("/etc/os-release").and_then(|text| parse_os_pretty_name(&text)),
+            os: kernel_files::read_trimmed("/etc/os-release")
+                .and_then(|text| parse_os_pretty_name(&text)),
             uring: UringSupport::detect(),
             cgroup: Cgroup::look(),
             file_system: Mount::containing_dir(dir),
@@ -96,10 +97,17 @@ impl Machine {
         facts.insert("mount_options".into(), json!(mount.map(|mount| &mount.options)));
         facts.insert("mount_source".into(), json!(mount.map(|mount| &mount.source)));
         facts.insert("total_bytes".into(), json!(self.disk_space.map(|space| space.total_bytes)));
-        facts.insert("free_bytes".into(), json!(self.disk_space.map(|space| space.available_bytes)));
-        facts.insert("used_percent".into(), json!(self.disk_space.map(|space| space.used_percent())));
+        facts
+            .insert("free_bytes".into(), json!(self.disk_space.map(|space| space.available_bytes)));
+        facts.insert(
+            "used_percent".into(),
+            json!(self.disk_space.map(|space| space.used_percent())),
+        );
         let direct_io = self.direct_io_alignment;
-        facts.insert("direct_io_align_bytes".into(), json!(direct_io.map(|align| align.file_offset_alignment)));
+        facts.insert(
+            "direct_io_align_bytes".into(),
+            json!(direct_io.map(|align| align.file_offset_alignment)),
+        );
         facts.insert(
             "direct_io_memory_align_bytes".into(),
             json!(direct_io.map(|align| align.buffer_alignment)),
@@ -134,12 +142,16 @@ impl UringSupport {
     fn detect() -> UringSupport {
         let disabled = kernel_files::read_number("/proc/sys/kernel/io_uring_disabled");
         match uring_capabilities() {
-            Ok(capabilities) => {
-                UringSupport { io_uring_disabled_sysctl: disabled, capabilities: Some(capabilities), setup_error: None }
-            }
-            Err(error) => {
-                UringSupport { io_uring_disabled_sysctl: disabled, capabilities: None, setup_error: Some(error.to_string()) }
-            }
+            Ok(capabilities) => UringSupport {
+                io_uring_disabled_sysctl: disabled,
+                capabilities: Some(capabilities),
+                setup_error: None,
+            },
+            Err(error) => UringSupport {
+                io_uring_disabled_sysctl: disabled,
+                capabilities: None,
+                setup_error: Some(error.to_string()),
+            },
         }
     }
 

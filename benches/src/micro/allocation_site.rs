@@ -92,7 +92,9 @@ mod tests {
         assert_eq!(blamed.owner, "glommio");
         assert_eq!(blamed.place, "task/raw.rs:100 for corelog-engine runtime/spawn.rs:88");
         assert!(!blamed.is_ours());
-        let ours = allocation_site_from_backtrace(&SAMPLE_BACKTRACE.replace("glommio-0.9.0", "misc")).unwrap();
+        let ours =
+            allocation_site_from_backtrace(&SAMPLE_BACKTRACE.replace("glommio-0.9.0", "misc"))
+                .unwrap();
         assert_eq!((ours.owner.as_str(), ours.is_ours()), ("corelog-engine", true));
         assert_eq!(ours.place, "runtime/spawn.rs:88");
         assert_eq!(allocation_site_from_backtrace("   0: malloc\n   1: main\n"), None);

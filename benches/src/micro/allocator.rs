@@ -44,7 +44,10 @@ pub(super) fn use_system_allocator_only() {
         Ordering::Relaxed,
         Ordering::Relaxed,
     );
-    assert!(decided != Err(HUGE_PAGE_ALLOCATOR), "a buffer pool was allocated before --system-alloc was applied");
+    assert!(
+        decided != Err(HUGE_PAGE_ALLOCATOR),
+        "a buffer pool was allocated before --system-alloc was applied"
+    );
 }
 
 /// Returns the number of allocations, including reallocations, that the calling thread has made.
@@ -59,7 +62,9 @@ pub fn traced(on: bool) -> Vec<Backtrace> {
     IS_TRACING.set(on);
     match on {
         true => Vec::new(),
-        false => std::mem::take(&mut *ALLOCATION_BACKTRACES.lock().unwrap_or_else(PoisonError::into_inner)),
+        false => std::mem::take(
+            &mut *ALLOCATION_BACKTRACES.lock().unwrap_or_else(PoisonError::into_inner),
+        ),
     }
 }
 

@@ -111,8 +111,10 @@ mod tests {
 
     #[test]
     fn measurements_printed_by_a_child_are_collected_and_it_is_killed_when_it_prints_ready() {
-        let measurements =
-            run_script_and_collect_measurements("echo a 1.5; echo b 2; echo ready; read never; echo c 3").unwrap();
+        let measurements = run_script_and_collect_measurements(
+            "echo a 1.5; echo b 2; echo ready; read never; echo c 3",
+        )
+        .unwrap();
         assert_eq!(measurements, [("a".to_owned(), 1.5), ("b".to_owned(), 2.0)]);
         assert_eq!(run_script_and_collect_measurements("true").unwrap(), []);
     }

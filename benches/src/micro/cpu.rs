@@ -32,14 +32,21 @@ pub(super) struct ClockSnapshot {
 impl ClockSnapshot {
     /// Reads the clocks. `shard` is the result of `thread_cpu_time` on the shard's thread.
     pub(super) fn now(shard: Duration) -> ClockSnapshot {
-        ClockSnapshot { wall: Instant::now(), process_cpu_time: read_clock(ClockId::ProcessCPUTime), shard_cpu_time: shard }
+        ClockSnapshot {
+            wall: Instant::now(),
+            process_cpu_time: read_clock(ClockId::ProcessCPUTime),
+            shard_cpu_time: shard,
+        }
     }
 
     /// Returns the CPU usage between this snapshot and `end`.
     pub(super) fn cpu_usage_until(&self, end: &ClockSnapshot) -> Cpu {
         let wall = end.wall.duration_since(self.wall).as_secs_f64().max(1e-9);
         let share = |begin: Duration, end: Duration| end.saturating_sub(begin).as_secs_f64() / wall;
-        Cpu { shard: share(self.shard_cpu_time, end.shard_cpu_time), process: share(self.process_cpu_time, end.process_cpu_time) }
+        Cpu {
+            shard: share(self.shard_cpu_time, end.shard_cpu_time),
+            process: share(self.process_cpu_time, end.process_cpu_time),
+        }
     }
 }
 
@@ -60,7 +67,11 @@ mod tests {
         let work = || while thread_cpu_time() < Duration::from_millis(30) {};
         std::thread::spawn(work).join().unwrap();
         assert!(thread_cpu_time() - before < Duration::from_millis(20));
-        let begin = ClockSnapshot { wall: Instant::now(), process_cpu_time: Duration::ZERO, shard_cpu_time: before };
+        let begin = ClockSnapshot {
+            wall: Instant::now(),
+            process_cpu_time: Duration::ZERO,
+            shard_cpu_time: before,
+        };
         let end = ClockSnapshot {
             wall: begin.wall + Duration::from_secs(1),
             process_cpu_time: Duration::from_millis(1500),

@@ -52,7 +52,12 @@ impl Many<'_> {
 
     /// Appends `batch` once for each number in `numbers`, moving to the next partition after every
     /// `appends_per_partition` appends, and waits until all are written. Returns batches per second.
-    pub fn append(&self, numbers: Range<u32>, appends_per_partition: u32, batch: &Bytes) -> Result<f64, Failed> {
+    pub fn append(
+        &self,
+        numbers: Range<u32>,
+        appends_per_partition: u32,
+        batch: &Bytes,
+    ) -> Result<f64, Failed> {
         let start = Instant::now();
         self.send(numbers.clone(), appends_per_partition, batch, Ack::Appended)?;
         self.flush(numbers.start / appends_per_partition..numbers.end / appends_per_partition)?;
@@ -68,7 +73,8 @@ impl Many<'_> {
         batch: &Bytes,
         ack: Ack,
     ) -> Result<(), Failed> {
-        let to = |number: u32| partition(self.topic, number / appends_per_partition % self.partitions);
+        let to =
+            |number: u32| partition(self.topic, number / appends_per_partition % self.partitions);
         let calls = numbers.map(|number| self.client.append(to(number), batch.clone(), ack));
         wait_for_all(calls, (IN_FLIGHT_BYTES_MAX / batch.len()).clamp(1, IN_FLIGHT_CALLS_MAX))
     }

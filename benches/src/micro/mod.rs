@@ -23,8 +23,8 @@
 //! With `--quick`, and in every build with debug assertions, a benchmark runs once on little data
 //! and its results are meaningless. `cargo test` runs the benchmarks this way.
 
-mod allocator;
 mod allocation_site;
+mod allocator;
 pub mod child;
 mod cpu;
 mod many_partitions;
@@ -53,8 +53,8 @@ use crate::progress::Progress;
 
 pub use crate::size::journal_bytes;
 pub use crate::usage::{JournalUse, STEADY_LAPS};
-pub use allocator::{BenchAlloc, counted, traced};
 pub use allocation_site::{Blamed, blame};
+pub use allocator::{BenchAlloc, counted, traced};
 pub use cpu::Cpu;
 pub use many_partitions::Many;
 pub use one_shard::{OneShard, engine, partition};

@@ -4,12 +4,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::phase_stats::{TimedOperation, PhaseStats};
+use super::phase_stats::{PhaseStats, TimedOperation};
 use super::produce::{SendTimes, StartBarrier};
 use super::{INTERRUPT_CHECK_INTERVAL, RoundContext};
 use crate::check::PartitionChecker;
 use crate::content::BatchId;
-use crate::engine_adapter::{Engine, EngineError, PolledRecords, BenchmarkTopic};
+use crate::engine_adapter::{BenchmarkTopic, Engine, EngineError, PolledRecords};
 use crate::outstanding::Outstanding;
 use crate::phases::plan::SentBatchCounts;
 use crate::run_error::RunError;
@@ -100,7 +100,9 @@ impl<'a, E: Engine> Consumer<'a, E> {
             let producers = u16::try_from(batches.len()).expect("producers are counted by u16");
             let checker = match setup.start_position {
                 StartPosition::Start => PartitionChecker::new(content, round, partition, producers),
-                StartPosition::End => PartitionChecker::starting_at(content, round, partition, end, batches),
+                StartPosition::End => {
+                    PartitionChecker::starting_at(content, round, partition, end, batches)
+                }
             };
             PartitionCursor {
                 partition,
@@ -164,7 +166,8 @@ impl<'a, E: Engine> Consumer<'a, E> {
         stats: &mut PhaseStats,
     ) -> Result<Option<usize>, RunError> {
         let received_at = Instant::now();
-        let PartitionCursor { partition, checker, end_offset_before_phase: catch_up_offset } = &mut self.cursors[number];
+        let PartitionCursor { partition, checker, end_offset_before_phase: catch_up_offset } =
+            &mut self.cursors[number];
         let before = checker.next_offset();
         let records = records.map_err(|source| RunError::Engine {
             operation: format!("polling partition {partition} at offset {before} during appends"),

@@ -3,13 +3,13 @@
 
 use std::time::{Duration, Instant};
 
-use super::phase_stats::{TimedOperation, PhaseStats};
+use super::phase_stats::{PhaseStats, TimedOperation};
 use super::poll::{PartitionToRead, read_and_check_partition};
 use super::produce::{self, ProducerLoad, StartBarrier};
 use super::{INTERRUPT_CHECK_INTERVAL, RoundContext};
 use crate::check::PartitionChecker;
 use crate::content::{BatchId, Outbox};
-use crate::engine_adapter::{Engine, BenchmarkTopic};
+use crate::engine_adapter::{BenchmarkTopic, Engine};
 use crate::outstanding::Outstanding;
 use crate::phases::plan::{AppendPlan, SentBatchCounts};
 use crate::run_error::RunError;
@@ -71,7 +71,8 @@ pub(crate) fn run_concurrent_producers<E: Engine>(
         on_ack: None,
     };
     let mut sent = SentBatchCounts::empty(plan.producers, plan.partitions);
-    let stats = produce::run_producers(engine, context, load, &StartBarrier::new(&load), None, &mut sent)?;
+    let stats =
+        produce::run_producers(engine, context, load, &StartBarrier::new(&load), None, &mut sent)?;
     Ok((stats, sent))
 }
 
@@ -87,7 +88,8 @@ pub(crate) fn read_back_and_verify<E: Engine>(
         let (partition, batches) = (first_partition + number, sent.counts_by_producer(number));
         let end_offset = batches.iter().map(|batches| u64::from(*batches)).sum();
         let log = PartitionToRead { topic: BenchmarkTopic::Durable, partition, end_offset };
-        let checker = PartitionChecker::new(context.content, context.round, partition, sent.producers());
+        let checker =
+            PartitionChecker::new(context.content, context.round, partition, sent.producers());
         let mut read = PhaseStats::new(Instant::now());
         if let Some(checker) = read_and_check_partition(engine, context, log, checker, &mut read)? {
             checker.check_log_end(batches)?;

@@ -14,14 +14,14 @@
 //!
 //! An interrupted phase returns the statistics collected so far.
 
-pub(crate) mod durable_producers;
-pub(crate) mod segment_verification;
 pub(crate) mod concurrent_consumers;
+pub(crate) mod durable_producers;
 pub(crate) mod phase_stats;
 pub(crate) mod plan;
 pub(crate) mod poll;
 pub(crate) mod produce;
 pub(crate) mod schedule;
+pub(crate) mod segment_verification;
 
 use std::time::Duration;
 

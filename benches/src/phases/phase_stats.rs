@@ -76,7 +76,8 @@ impl PhaseStats {
 
     /// Records the whole phase as one operation that lasted from the start until `completed_at`.
     pub(crate) fn record_phase_as_one_operation(&mut self, bytes: u64, completed_at: Instant) {
-        let operation = TimedOperation { scheduled_at: None, sent_at: self.start, bytes, messages: 0 };
+        let operation =
+            TimedOperation { scheduled_at: None, sent_at: self.start, bytes, messages: 0 };
         self.record(operation, completed_at);
     }
 
@@ -120,8 +121,12 @@ mod tests {
     fn warm_up_is_excluded_and_response_time_runs_from_the_scheduled_start() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
-        let operation =
-            |scheduled_at, sent_at| TimedOperation { scheduled_at, sent_at, bytes: 10, messages: 1 };
+        let operation = |scheduled_at, sent_at| TimedOperation {
+            scheduled_at,
+            sent_at,
+            bytes: 10,
+            messages: 1,
+        };
         let mut stats = PhaseStats::new(at(100));
         stats.record(operation(None, at(0)), at(99));
         assert_eq!((stats.bytes, stats.service_time.count()), (0, 0));

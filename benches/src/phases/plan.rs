@@ -44,7 +44,14 @@ impl AppendPlan {
         let pairs = (0..count)
             .map(|assignment| ((assignment % u32::from(producers)) as u16, assignment % partitions))
             .collect();
-        AppendPlan::from_producer_partition_pairs(producers, partitions, SendOrder::RoundRobin, pairs, batches, |_| 1.0)
+        AppendPlan::from_producer_partition_pairs(
+            producers,
+            partitions,
+            SendOrder::RoundRobin,
+            pairs,
+            batches,
+            |_| 1.0,
+        )
     }
 
     /// Like `new`, but every producer appends to every partition, in a random order derived from
@@ -119,7 +126,11 @@ impl AppendPlan {
             SendOrder::RoundRobin => None,
             SendOrder::Shuffled(seed) => Some(Rng::new(seed ^ u64::from(producer) << 32)),
         };
-        PlanCursor { assignments: assignments.map(assignment).collect(), next_assignment_index: 0, rng }
+        PlanCursor {
+            assignments: assignments.map(assignment).collect(),
+            next_assignment_index: 0,
+            rng,
+        }
     }
 
     /// Returns the total number of batches, including the warm-up.
@@ -157,7 +168,10 @@ struct BatchSequenceRange {
 impl PlanCursor {
     /// Takes one batch for each partition, as the warm-up.
     pub(crate) fn take_warm_up_batches(&mut self) -> Vec<(u32, u32)> {
-        self.assignments.iter_mut().filter_map(BatchSequenceRange::next_partition_and_sequence).collect()
+        self.assignments
+            .iter_mut()
+            .filter_map(BatchSequenceRange::next_partition_and_sequence)
+            .collect()
     }
 
     /// Returns the next batch's partition and sequence number, or `None` if no batch remains.
@@ -167,7 +181,9 @@ impl PlanCursor {
                 Some(rng) => pick_weighted_by_remaining_batches(&self.assignments, rng),
                 None => self.next_assignment_index % self.assignments.len(),
             };
-            if let Some(batch) = self.assignments[self.next_assignment_index].next_partition_and_sequence() {
+            if let Some(batch) =
+                self.assignments[self.next_assignment_index].next_partition_and_sequence()
+            {
                 self.next_assignment_index += 1;
                 return Some(batch);
             }
@@ -181,7 +197,9 @@ impl PlanCursor {
 /// Picks a random index, weighted by the number of remaining batches. Returns 0 if no batches
 /// remain.
 fn pick_weighted_by_remaining_batches(assignments: &[BatchSequenceRange], rng: &mut Rng) -> usize {
-    let left = |assignment: &BatchSequenceRange| u64::from(assignment.end_sequence - assignment.next_sequence);
+    let left = |assignment: &BatchSequenceRange| {
+        u64::from(assignment.end_sequence - assignment.next_sequence)
+    };
     let all: u64 = assignments.iter().map(left).sum();
     if all == 0 {
         return 0;
@@ -216,7 +234,9 @@ pub(crate) struct SentBatchCounts {
 impl SentBatchCounts {
     /// Creates counts that are all zero.
     pub(crate) fn empty(producers: u16, partitions: u32) -> SentBatchCounts {
-        SentBatchCounts { by_partition_and_producer: vec![vec![0; usize::from(producers)]; partitions as usize] }
+        SentBatchCounts {
+            by_partition_and_producer: vec![vec![0; usize::from(producers)]; partitions as usize],
+        }
     }
 
     /// Creates counts from one row per partition and one column per producer. Returns `None` if the
@@ -259,7 +279,11 @@ impl SentBatchCounts {
 
     /// Adds the batches that `other` has counted since it was copied from `base`.
     pub(crate) fn add_increase_between(&mut self, base: &SentBatchCounts, other: &SentBatchCounts) {
-        let rows = self.by_partition_and_producer.iter_mut().zip(&base.by_partition_and_producer).zip(&other.by_partition_and_producer);
+        let rows = self
+            .by_partition_and_producer
+            .iter_mut()
+            .zip(&base.by_partition_and_producer)
+            .zip(&other.by_partition_and_producer);
         for ((mine, base), other) in rows {
             for ((mine, base), other) in mine.iter_mut().zip(base).zip(other) {
                 *mine += other - base;
@@ -283,7 +307,10 @@ mod tests {
     use super::*;
 
     /// Takes all batches of a plan. Returns them and the resulting counts.
-    fn simulate_sending_all_batches(plan: &AppendPlan, before: &SentBatchCounts) -> (HashSet<(u16, u32, u32)>, SentBatchCounts) {
+    fn simulate_sending_all_batches(
+        plan: &AppendPlan,
+        before: &SentBatchCounts,
+    ) -> (HashSet<(u16, u32, u32)>, SentBatchCounts) {
         let (mut seen, mut sent) = (HashSet::new(), before.clone());
         for producer in 0..plan.producers {
             let mut cursor = plan.cursor_for(producer, before);
@@ -308,10 +335,14 @@ mod tests {
                     AppendPlan::shuffled(producers, partitions, 100, 7),
                 ] {
                     assert_eq!(plan.batches_after_warm_up(), 100);
-                    let (seen, sent) = simulate_sending_all_batches(&plan, &SentBatchCounts::empty(producers, partitions));
+                    let (seen, sent) = simulate_sending_all_batches(
+                        &plan,
+                        &SentBatchCounts::empty(producers, partitions),
+                    );
                     assert_eq!(seen.len() as u64, plan.total_batches());
                     assert!((0..producers).all(|one| seen.iter().any(|batch| batch.0 == one)));
-                    let is_written = |one| sent.counts_by_producer(one).iter().any(|batches| *batches > 0);
+                    let is_written =
+                        |one| sent.counts_by_producer(one).iter().any(|batches| *batches > 0);
                     assert!((0..partitions).all(is_written));
                 }
             }
@@ -339,7 +370,9 @@ mod tests {
     fn round_robin_order_is_cyclic_and_shuffled_order_is_reproducible() {
         let order = |plan: &AppendPlan| {
             let mut cursor = plan.cursor_for(0, &SentBatchCounts::empty(1, 4));
-            std::iter::from_fn(|| cursor.next_partition_and_sequence()).map(|batch| batch.0).collect::<Vec<_>>()
+            std::iter::from_fn(|| cursor.next_partition_and_sequence())
+                .map(|batch| batch.0)
+                .collect::<Vec<_>>()
         };
         assert_eq!(order(&AppendPlan::new(1, 4, 4)), [0, 1, 2, 3, 0, 1, 2, 3]);
         let shuffled = AppendPlan::shuffled(1, 4, 400, 3);
@@ -358,8 +391,9 @@ mod tests {
         assert!((2930..2960).contains(&of(0)) && (1465..1485).contains(&of(1)), "{sent:?}");
         assert!((1..8).all(|partition| of(partition) < of(partition - 1)), "{sent:?}");
         let mut cursor = plan.cursor_for(0, &SentBatchCounts::empty(2, 8));
-        let partition_order: Vec<u32> =
-            std::iter::from_fn(|| cursor.next_partition_and_sequence()).map(|batch| batch.0).collect();
+        let partition_order: Vec<u32> = std::iter::from_fn(|| cursor.next_partition_and_sequence())
+            .map(|batch| batch.0)
+            .collect();
         for part in partition_order.chunks_exact(1000) {
             let hot = part.iter().filter(|partition| **partition == 0).count();
             assert!((300..450).contains(&hot), "{hot} of {}", part.len());

@@ -7,10 +7,10 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::phase_stats::{TimedOperation, PhaseStats};
+use super::phase_stats::{PhaseStats, TimedOperation};
 use super::{INTERRUPT_CHECK_INTERVAL, RoundContext};
-use crate::check::{PartitionChecker, Mismatch, MismatchKind};
-use crate::engine_adapter::{Engine, PolledRecords, BenchmarkTopic};
+use crate::check::{Mismatch, MismatchKind, PartitionChecker};
+use crate::engine_adapter::{BenchmarkTopic, Engine, PolledRecords};
 use crate::outstanding::Outstanding;
 use crate::phases::plan::SentBatchCounts;
 use crate::run_error::RunError;

@@ -14,11 +14,11 @@ use std::time::{Duration, Instant};
 
 use rustix::thread::set_current_timer_slack;
 
-use super::phase_stats::{TimedOperation, PhaseStats};
-use super::schedule::{ArrivalDistribution, Schedule, AppendStartTimes};
-use super::{REPLY_TIMEOUT_AFTER_INTERRUPT, INTERRUPT_CHECK_INTERVAL, RoundContext};
+use super::phase_stats::{PhaseStats, TimedOperation};
+use super::schedule::{AppendStartTimes, ArrivalDistribution, Schedule};
+use super::{INTERRUPT_CHECK_INTERVAL, REPLY_TIMEOUT_AFTER_INTERRUPT, RoundContext};
 use crate::content::{BatchId, Outbox};
-use crate::engine_adapter::{Engine, EngineError, BenchmarkTopic};
+use crate::engine_adapter::{BenchmarkTopic, Engine, EngineError};
 use crate::outstanding::Outstanding;
 use crate::phases::plan::{AppendPlan, PlanCursor, SentBatchCounts};
 use crate::run_error::RunError;
@@ -229,10 +229,14 @@ impl<'a, E: Engine> Producer<'a, E> {
     ) -> Result<(), RunError> {
         let end = self.load.duration.map(|time| start + time);
         let producers = self.load.plan.producers;
-        let mut starts =
-            self.load.schedule.map(|schedule| schedule.start_times(start, self.producer_id, producers));
-        let grace_period =
-            self.load.schedule.map_or(Duration::ZERO, |schedule| schedule.overdue_append_grace_period);
+        let mut starts = self
+            .load
+            .schedule
+            .map(|schedule| schedule.start_times(start, self.producer_id, producers));
+        let grace_period = self
+            .load
+            .schedule
+            .map_or(Duration::ZERO, |schedule| schedule.overdue_append_grace_period);
         while let Some(batch) = cursor.next_partition_and_sequence() {
             let scheduled_at = starts.as_mut().map(AppendStartTimes::next);
             let due_at = scheduled_at.unwrap_or_else(Instant::now);
@@ -259,7 +263,8 @@ impl<'a, E: Engine> Producer<'a, E> {
     ) -> Result<(), RunError> {
         let RoundContext { round, content, .. } = self.context;
         let topic_partition = self.load.first_partition + partition;
-        let id = BatchId { round, producer: self.producer_id, partition: topic_partition, sequence };
+        let id =
+            BatchId { round, producer: self.producer_id, partition: topic_partition, sequence };
         let batch = outbox.batch(id);
         let (bytes, messages) = (batch.len() as u64, u64::from(content.message_count(id)));
         let sent_at = Instant::now();
@@ -313,7 +318,8 @@ impl<'a, E: Engine> Producer<'a, E> {
             if left.is_zero() {
                 break;
             }
-            let begins = self.start_callback_due_at.map(|begins| begins.saturating_duration_since(now));
+            let begins =
+                self.start_callback_due_at.map(|begins| begins.saturating_duration_since(now));
             let left =
                 left.min(INTERRUPT_CHECK_INTERVAL).min(begins.unwrap_or(INTERRUPT_CHECK_INTERVAL));
             match self.outstanding.wait_until(Instant::now() + left) {

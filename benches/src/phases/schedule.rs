@@ -42,7 +42,12 @@ pub(crate) struct Schedule {
 impl Schedule {
     /// Returns the endless sequence of start times for producer `number` of `producers`, beginning
     /// at `start`.
-    pub(super) fn start_times(&self, start: Instant, number: u16, producers: u16) -> AppendStartTimes {
+    pub(super) fn start_times(
+        &self,
+        start: Instant,
+        number: u16,
+        producers: u16,
+    ) -> AppendStartTimes {
         let gap_s = f64::from(producers) * f64::from(self.appends_per_burst) / self.appends_per_s;
         let rng = match self.arrivals {
             ArrivalDistribution::Even => None,
@@ -114,7 +119,12 @@ mod tests {
         overdue_append_grace_period: Duration::ZERO,
     };
 
-    fn start_times_in_seconds(schedule: Schedule, number: u16, producers: u16, count: usize) -> Vec<f64> {
+    fn start_times_in_seconds(
+        schedule: Schedule,
+        number: u16,
+        producers: u16,
+        count: usize,
+    ) -> Vec<f64> {
         let start = Instant::now();
         let mut starts = schedule.start_times(start, number, producers);
         (0..count).map(|_| (starts.next() - start).as_secs_f64()).collect()
@@ -129,7 +139,9 @@ mod tests {
         // 100 per second from four producers: each sends every 40 ms, 10 ms after the previous
         // producer.
         for number in 0..4 {
-            for (nth, at) in start_times_in_seconds(EVEN_SCHEDULE, number, 4, 5).into_iter().enumerate() {
+            for (nth, at) in
+                start_times_in_seconds(EVEN_SCHEDULE, number, 4, 5).into_iter().enumerate()
+            {
                 assert!(is_near(at, 0.01 * f64::from(number) + 0.04 * nth as f64), "{at}");
             }
         }
@@ -137,7 +149,8 @@ mod tests {
 
     #[test]
     fn the_appends_of_a_burst_share_a_start_time_and_the_mean_rate_is_unchanged() {
-        let starts = start_times_in_seconds(Schedule { appends_per_burst: 5, ..EVEN_SCHEDULE }, 0, 1, 100);
+        let starts =
+            start_times_in_seconds(Schedule { appends_per_burst: 5, ..EVEN_SCHEDULE }, 0, 1, 100);
         assert!(starts[..5].iter().all(|at| *at == 0.0) && is_near(starts[5], 0.05), "{starts:?}");
         assert!(is_near(starts[99], 0.95), "{starts:?}");
     }
@@ -152,7 +165,15 @@ mod tests {
         assert!((0.0097..0.0103).contains(&mean), "{mean}");
         // The standard deviation of an exponential distribution is its mean.
         assert!((0.95..1.05).contains(&(variance.sqrt() / mean)), "{variance}");
-        assert_eq!(all[..50], start_times_in_seconds(poisson, 0, 1, 50), "the same seed gives the same schedule");
-        assert_ne!(all[..50], start_times_in_seconds(poisson, 1, 1, 50), "each producer has its own schedule");
+        assert_eq!(
+            all[..50],
+            start_times_in_seconds(poisson, 0, 1, 50),
+            "the same seed gives the same schedule"
+        );
+        assert_ne!(
+            all[..50],
+            start_times_in_seconds(poisson, 1, 1, 50),
+            "each producer has its own schedule"
+        );
     }
 }

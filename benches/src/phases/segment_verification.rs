@@ -15,9 +15,9 @@ use corelog_format::{BATCH_HEADER_LEN, BatchHeader, UnverifiedBatch};
 use rustix::fs::{Advice, Mode, OFlags, fadvise, open};
 
 use super::RoundContext;
-use super::phase_stats::{TimedOperation, PhaseStats};
+use super::phase_stats::{PhaseStats, TimedOperation};
 use crate::ceiling::{BufferSlots, Ring};
-use crate::check::{BatchLocation, PartitionChecker, Mismatch, MismatchKind};
+use crate::check::{BatchLocation, Mismatch, MismatchKind, PartitionChecker};
 use crate::phases::plan::SentBatchCounts;
 use crate::run_error::RunError;
 
@@ -120,7 +120,10 @@ fn segment_paths(dir: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 fn read_back_error(path: &Path, source: io::Error) -> RunError {
-    RunError::Engine { operation: format!("reading back {}", path.display()), source: source.into() }
+    RunError::Engine {
+        operation: format!("reading back {}", path.display()),
+        source: source.into(),
+    }
 }
 
 /// An error from reading back a segment file.
@@ -177,12 +180,18 @@ impl SegmentReader<'_> {
             let (sent_at, got) =
                 wait_for_read(&mut ring, &mut slots, slot).map_err(ReadError::Io)?;
             let bytes = &ring.idle_slot_mut(slot)[..got];
-            let operation =
-                TimedOperation { scheduled_at: None, sent_at, bytes: bytes.len() as u64, messages: 0 };
+            let operation = TimedOperation {
+                scheduled_at: None,
+                sent_at,
+                bytes: bytes.len() as u64,
+                messages: 0,
+            };
             stats.record(operation, Instant::now());
             let checked_before = self.checker.messages_checked();
             self.feed(bytes, len)?;
-            context.live_counters.add(operation.bytes, self.checker.messages_checked() - checked_before);
+            context
+                .live_counters
+                .add(operation.bytes, self.checker.messages_checked() - checked_before);
             let next = block + depth as u64;
             if next < blocks {
                 slots[slot] = (Instant::now(), None);

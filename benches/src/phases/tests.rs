@@ -12,7 +12,7 @@ use super::phase_stats::PhaseStats;
 use super::produce::{self, ProducerLoad, StartBarrier};
 use super::schedule::{ArrivalDistribution, Schedule};
 use crate::content::Content;
-use crate::engine_adapter::{Engine, EngineError, PolledRecords, BenchmarkTopic};
+use crate::engine_adapter::{BenchmarkTopic, Engine, EngineError, PolledRecords};
 use crate::interrupt::Interrupt;
 use crate::live_throughput::LiveCounters;
 use crate::phases::plan::{AppendPlan, SentBatchCounts};
@@ -180,10 +180,16 @@ fn the_measurement_start_callback_is_called_once_after_the_warm_up() {
         let begun = Mutex::new(Vec::new());
         let begin = || begun.lock().unwrap().push(Instant::now());
         let duration = Some(Duration::from_millis(80));
-        let load =
-            ProducerLoad { duration, warm_up, on_measurement_start: Some(&begin), ..closed_loop_load(&plan) };
+        let load = ProducerLoad {
+            duration,
+            warm_up,
+            on_measurement_start: Some(&begin),
+            ..closed_loop_load(&plan)
+        };
         let (stats, _) = run_producers(&engine, &plan, load).unwrap();
-        let [begun] = begun.into_inner().unwrap()[..] else { panic!("the callback was not called exactly once") };
+        let [begun] = begun.into_inner().unwrap()[..] else {
+            panic!("the callback was not called exactly once")
+        };
         if warm_up.is_zero() {
             assert!(begun <= stats.start(), "measurement starts after the callback");
         } else {
@@ -207,7 +213,8 @@ fn an_interrupt_stops_the_warm_up() {
     };
     let engine = StallingEngine::default();
     let (load, mut sent) = (closed_loop_load(&plan), SentBatchCounts::empty(1, 1000));
-    produce::run_producers(&engine, context, load, &StartBarrier::new(&load), None, &mut sent).unwrap();
+    produce::run_producers(&engine, context, load, &StartBarrier::new(&load), None, &mut sent)
+        .unwrap();
     assert_eq!(sent.total(), 0);
 }
 
@@ -219,7 +226,10 @@ fn overdue_appends_are_sent_only_within_the_grace_period() {
         let plan = AppendPlan::new(1, 1, 1).without_batch_limit();
         let engine = StallingEngine { stalled_append_index: Some(1), ..StallingEngine::default() };
         let load = ProducerLoad {
-            schedule: Some(Schedule { overdue_append_grace_period: grace_period, ..schedule_with_interval_ms(5) }),
+            schedule: Some(Schedule {
+                overdue_append_grace_period: grace_period,
+                ..schedule_with_interval_ms(5)
+            }),
             duration: Some(Duration::from_millis(100)),
             ..closed_loop_load(&plan)
         };

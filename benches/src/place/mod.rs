@@ -56,7 +56,9 @@ impl Place {
                 if !is_empty && read_marker(&path).is_none() {
                     return Err(PlaceError::new(
                         &path,
-                        WorkDirFailure::NonEmptyWithoutMarkerFile { earlier_run_notices: leftovers },
+                        WorkDirFailure::NonEmptyWithoutMarkerFile {
+                            earlier_run_notices: leftovers,
+                        },
                     ));
                 }
                 false
@@ -190,8 +192,14 @@ impl Place {
         let available = self.available()?;
         // Skip the check on file systems that report a total size of zero, such as ramfs and many
         // FUSE ones.
-        if available < bytes && fstatvfs(&self.locked_marker_file).is_ok_and(|stat| stat.f_blocks > 0) {
-            let reason = WorkDirFailure::NoSpace { needed_bytes: bytes, available_bytes: available, cli_option_to_reduce: flag_to_lower };
+        if available < bytes
+            && fstatvfs(&self.locked_marker_file).is_ok_and(|stat| stat.f_blocks > 0)
+        {
+            let reason = WorkDirFailure::NoSpace {
+                needed_bytes: bytes,
+                available_bytes: available,
+                cli_option_to_reduce: flag_to_lower,
+            };
             return Err(PlaceError::new(&self.path, reason));
         }
         Ok(())
@@ -206,7 +214,8 @@ impl Place {
 
     /// Whether the file system cannot preallocate.
     pub(crate) fn lacks_fallocate(&self) -> bool {
-        fallocate(&self.locked_marker_file, FallocateFlags::empty(), 0, 1) == Err(rustix::io::Errno::OPNOTSUPP)
+        fallocate(&self.locked_marker_file, FallocateFlags::empty(), 0, 1)
+            == Err(rustix::io::Errno::OPNOTSUPP)
     }
 }
 
@@ -241,7 +250,11 @@ fn remove_run_dirs_and_marker(path: &Path) -> io::Result<()> {
     fs::remove_file(path.join(MARKER_FILE_NAME))
 }
 
-fn lock_and_write_marker_file(path: PathBuf, created_directory: bool, keep: bool) -> Result<Place, PlaceError> {
+fn lock_and_write_marker_file(
+    path: PathBuf,
+    created_directory: bool,
+    keep: bool,
+) -> Result<Place, PlaceError> {
     let failed = |source| PlaceError::new(&path, WorkDirFailure::Create(source));
     let mut marker = File::options()
         .read(true)
@@ -260,7 +273,13 @@ fn lock_and_write_marker_file(path: PathBuf, created_directory: bool, keep: bool
     if marker.metadata().map_err(failed)?.len() == 0 {
         marker.write_all(MARKER_TEXT.as_bytes()).map_err(failed)?;
     }
-    Ok(Place { path, locked_marker_file: marker, created_directory, keeps_files_on_drop: keep, earlier_run_notices: Vec::new() })
+    Ok(Place {
+        path,
+        locked_marker_file: marker,
+        created_directory,
+        keeps_files_on_drop: keep,
+        earlier_run_notices: Vec::new(),
+    })
 }
 
 /// Whether `name` is the name of a subdirectory that a run creates.
@@ -357,7 +376,11 @@ impl fmt::Display for PlaceError {
             WorkDirFailure::Flush(source) => {
                 write!(f, "cannot flush the file system of {path}: {source}")
             }
-            WorkDirFailure::NoSpace { needed_bytes: needed, available_bytes: available, cli_option_to_reduce: flag_to_lower } => write!(
+            WorkDirFailure::NoSpace {
+                needed_bytes: needed,
+                available_bytes: available,
+                cli_option_to_reduce: flag_to_lower,
+            } => write!(
                 f,
                 "at least {} needed in {path} but only {} available; {}use another --dir",
                 crate::size::format_bytes(*needed),
@@ -478,7 +501,10 @@ pub(crate) mod tests {
         fs::create_dir(path.join("round-results")).unwrap();
         fs::write(path.join("round-table.txt"), "x").unwrap();
         let work_dir = Place::take(Some(&path), false).unwrap();
-        assert_eq!(sorted_entry_names(&path), [MARKER_FILE_NAME, "round-results", "round-table.txt"]);
+        assert_eq!(
+            sorted_entry_names(&path),
+            [MARKER_FILE_NAME, "round-results", "round-table.txt"]
+        );
         create_run_files(&work_dir);
         work_dir.remove_round(3).unwrap();
         assert!(!work_dir.round_dir(3).exists());

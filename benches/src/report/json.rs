@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 use super::percentile_curve::{percentile_curve_points, percentiles_json};
 use super::{Report, SCHEMA_VERSION, with_phase_summaries};
 use crate::ceiling::sweep::kernel_features_json;
-use crate::results::{THROUGHPUT_SAMPLE_INTERVAL, Pacing, Phase, PhaseRound, ThroughputSeries};
+use crate::results::{Pacing, Phase, PhaseRound, THROUGHPUT_SAMPLE_INTERVAL, ThroughputSeries};
 use crate::run::RunEndReason;
 use crate::stats::{mb_per_s, median};
 use crate::usage::ResourceUsage;
@@ -51,7 +51,9 @@ impl Report<'_> {
         put("ratio", self.per_phase_json(|phase| json!(phase.median_ratio_to_baseline())));
         put(
             "ratio_interval_95",
-            self.per_phase_json(|phase| confidence_interval_json(phase.ratio_confidence_interval())),
+            self.per_phase_json(|phase| {
+                confidence_interval_json(phase.ratio_confidence_interval())
+            }),
         );
         let rounds = 0..results.completed_rounds as usize;
         put("rounds", rounds.map(|number| self.round_overview_json(number)).collect());
@@ -82,7 +84,8 @@ impl Report<'_> {
         let mut pairs = Map::new();
         for (name, engine_key, baseline_key) in keys {
             let round = self.phase(name).and_then(|phase| phase.rounds.get(number));
-            pairs.insert(engine_key.to_owned(), json!(round.map(|round| round.engine_metric_value)));
+            pairs
+                .insert(engine_key.to_owned(), json!(round.map(|round| round.engine_metric_value)));
             pairs.insert(
                 baseline_key.to_owned(),
                 json!(round.and_then(|round| round.baseline_metric_value)),
@@ -182,7 +185,8 @@ fn phase_json(phase: &Phase) -> Value {
 
 fn equal_sync_count_baseline_json(phase: &Phase) -> Option<Value> {
     let mut json = json!(phase.same_sync_rate_baseline()?);
-    json["ratio_interval_95"] = confidence_interval_json(phase.same_sync_rate_ratio_confidence_interval());
+    json["ratio_interval_95"] =
+        confidence_interval_json(phase.same_sync_rate_ratio_confidence_interval());
     Some(json)
 }
 

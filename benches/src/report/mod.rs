@@ -5,10 +5,10 @@
 //! rendered from the JSON, so it shows nothing that scripts cannot read.
 
 mod csv;
-mod percentile_curve;
 pub(crate) mod hdr_histogram;
 pub(crate) mod html;
 mod json;
+mod percentile_curve;
 pub(crate) mod schema;
 mod summary;
 mod text;
@@ -18,8 +18,8 @@ pub(crate) mod warnings;
 
 use std::time::SystemTime;
 
+pub(crate) use json::{build_info_json, end_reason_name};
 pub(crate) use percentile_curve::percentiles_json;
-pub(crate) use json::{end_reason_name, build_info_json};
 pub(crate) use summary::with_phase_summaries;
 
 use crate::args::Percentiles;

@@ -54,7 +54,10 @@ mod tests {
     fn a_curve_omits_percentiles_that_have_too_few_samples() {
         let mut latency = Latency::default();
         assert!(percentile_curve_points(&latency).is_empty());
-        assert!(percentiles_json(&latency)["p50"].is_null() && percentiles_json(&latency)["max"].is_null());
+        assert!(
+            percentiles_json(&latency)["p50"].is_null()
+                && percentiles_json(&latency)["max"].is_null()
+        );
         (1..=300).for_each(|us| latency.record(Duration::from_micros(us)));
         let points = percentile_curve_points(&latency);
         // Of 300 samples, 1.5 are above the 99.5th percentile, but only 0.3 above the 99.9th.

@@ -92,7 +92,8 @@ mod tests {
         let mut phases = Vec::new();
         for command_line in ["standard --verify", "fsync", "mixed", "small-batches --rate 2000msg"]
         {
-            let json = run_benchmark_for_json_report(&format!("corelog-bench run {command_line} {small}"));
+            let json =
+                run_benchmark_for_json_report(&format!("corelog-bench run {command_line} {small}"));
             let schema = run_report_schema();
             assert_eq!(violations(&schema, &json, command_line), [""; 0]);
             for phase in json["phases"].as_array().unwrap() {
@@ -131,8 +132,14 @@ mod tests {
         let results = run_result.unwrap();
         let started = SystemTime::now();
         let percentiles = Percentiles::default();
-        Report { settings: &settings, machine: &machine, results: &results, started_at: started, percentiles }
-            .to_json()
+        Report {
+            settings: &settings,
+            machine: &machine,
+            results: &results,
+            started_at: started,
+            percentiles,
+        }
+        .to_json()
     }
 
     #[test]

@@ -61,7 +61,11 @@ impl PhaseSummary {
         };
         PhaseSummary {
             engine,
-            raw: compare(engine, &figure["ceiling"], &run["ratio_interval_95"][baseline_ratio_json_key(name)]),
+            raw: compare(
+                engine,
+                &figure["ceiling"],
+                &run["ratio_interval_95"][baseline_ratio_json_key(name)],
+            ),
             matched: compare(engine, &matched["mb_per_s"], &matched["ratio_interval_95"]),
             with_sync: compare(
                 synced["mb_per_s"].as_f64(),

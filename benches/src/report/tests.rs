@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::ceiling::{Granted, Iops, Pages, Synced};
 use crate::latency::Latency;
-use crate::results::{SameSyncRateBaseline, Pacing, PhaseRound, ThroughputSeries};
+use crate::results::{Pacing, PhaseRound, SameSyncRateBaseline, ThroughputSeries};
 use crate::run::RunEndReason;
 use crate::stats::per_second::PerSecondLatencies;
 use crate::usage::ResourceUsage;
@@ -53,7 +53,8 @@ fn add_sample_rounds(phase: &mut Phase, bytes: u64, messages: u64, pairs: [(f64,
             usage: ResourceUsage::example_for_tests(bytes / 2),
             engine_metric_value: engine_value,
             baseline_metric_value: Some(baseline),
-            workload_matched_baseline_mb_per_s: (phase.name != "durable").then_some(baseline * 0.9375),
+            workload_matched_baseline_mb_per_s: (phase.name != "durable")
+                .then_some(baseline * 0.9375),
             synced_engine_and_baseline_mb_per_s: (phase.name == "append").then_some((450.0, 600.0)),
             same_sync_rate_baseline: None,
         });
@@ -102,7 +103,13 @@ fn with_report<T>(results: &RunResults, inspect: impl FnOnce(&Report<'_>) -> T) 
     let (settings, machine) = (Settings::for_tests(), Machine::default());
     let started = UNIX_EPOCH + Duration::from_millis(1_796_035_699_500);
     let percentiles = Percentiles::default();
-    inspect(&Report { settings: &settings, machine: &machine, results, started_at: started, percentiles })
+    inspect(&Report {
+        settings: &settings,
+        machine: &machine,
+        results,
+        started_at: started,
+        percentiles,
+    })
 }
 
 fn render_to_string(
@@ -174,7 +181,8 @@ fn the_histogram_log_is_readable_by_the_hdrhistogram_parser() {
     // A round of 2.5 s that is slow in its last half second.
     let start = Instant::now();
     let at = |ms| start + Duration::from_millis(ms);
-    (round.start_time_in_run, round.elapsed) = (Duration::from_secs(10), Duration::from_millis(2500));
+    (round.start_time_in_run, round.elapsed) =
+        (Duration::from_secs(10), Duration::from_millis(2500));
     round.latency_by_second = PerSecondLatencies::new(start);
     round.latency_by_second.record(at(100), Duration::from_millis(7));
     round.latency_by_second.record(at(2400), Duration::from_millis(900));
@@ -352,8 +360,14 @@ fn durable_appends_without_a_device_flush_cause_a_warning() {
         let machine = Machine { device: Some(device), ..Machine::default() };
         let (settings, started) = (Settings::for_tests(), UNIX_EPOCH);
         let percentiles = Percentiles::default();
-        Report { settings: &settings, machine: &machine, results: &results, started_at: started, percentiles }
-            .validity_warnings()
+        Report {
+            settings: &settings,
+            machine: &machine,
+            results: &results,
+            started_at: started,
+            percentiles,
+        }
+        .validity_warnings()
     };
     let reported = warnings(Some("write back"), Some(0), 0);
     assert!(reported.len() == 1 && reported[0].contains("was not durable"), "{reported:?}");
@@ -437,9 +451,13 @@ fn json_numbers_are_non_negative_and_time_keys_include_a_unit() {
     fn assert_non_negative_and_times_have_units(path: &str, value: &Value) {
         match value {
             Value::Object(map) => {
-                map.iter().for_each(|(key, value)| assert_non_negative_and_times_have_units(&format!("{path}/{key}"), value));
+                map.iter().for_each(|(key, value)| {
+                    assert_non_negative_and_times_have_units(&format!("{path}/{key}"), value)
+                });
             }
-            Value::Array(all) => all.iter().for_each(|value| assert_non_negative_and_times_have_units(path, value)),
+            Value::Array(all) => {
+                all.iter().for_each(|value| assert_non_negative_and_times_have_units(path, value))
+            }
             Value::Number(number) => {
                 let may_shrink = path.ends_with("/page_cache_growth_bytes");
                 assert!(number.as_f64().unwrap() >= 0.0 || may_shrink, "{path}: {number}");
@@ -450,7 +468,10 @@ fn json_numbers_are_non_negative_and_time_keys_include_a_unit() {
             _ => {}
         }
     }
-    assert_non_negative_and_times_have_units("", &with_report(&sample_results(), |report| report.to_json()));
+    assert_non_negative_and_times_have_units(
+        "",
+        &with_report(&sample_results(), |report| report.to_json()),
+    );
 }
 
 #[test]
@@ -500,8 +521,11 @@ fn a_printed_percentage_is_the_quotient_of_the_printed_rates() {
     // 96.5 %.
     let pairs = [(300.0, 600.0), (713.0, 1470.0), (900.0, 739.0)];
     for (round, (engine, baseline)) in results.phases[0].rounds.iter_mut().zip(pairs) {
-        (round.engine_metric_value, round.baseline_metric_value, round.workload_matched_baseline_mb_per_s) =
-            (engine, Some(baseline), Some(baseline));
+        (
+            round.engine_metric_value,
+            round.baseline_metric_value,
+            round.workload_matched_baseline_mb_per_s,
+        ) = (engine, Some(baseline), Some(baseline));
     }
     let text = render_to_string(&results, |report, out| report.print(out));
     assert!(text.contains("713 MB/s, 96.5 % of raw (sequential write: 739 MB/s)"), "{text}");
@@ -528,7 +552,10 @@ fn the_html_page_headlines_the_synced_rate_and_labels_the_unsynced_rate_as_burst
     ] {
         assert!(page.contains(words), "{words}");
     }
-    results.phases[0].rounds.iter_mut().for_each(|round| round.synced_engine_and_baseline_mb_per_s = None);
+    results.phases[0]
+        .rounds
+        .iter_mut()
+        .for_each(|round| round.synced_engine_and_baseline_mb_per_s = None);
     let [text, page] = with_report(&results, render_text_and_html);
     assert!(text.contains("append   burst: 1,800") && page.contains("1,800 <small>MB/s, burst"));
 }

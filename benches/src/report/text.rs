@@ -5,7 +5,9 @@ use std::io::{self, Write};
 use serde_json::Value;
 
 use super::Report;
-use super::summary::{BaselineComparison, PhaseSummary, unsynced_rate_label_prefix, sync_counts_line};
+use super::summary::{
+    BaselineComparison, PhaseSummary, sync_counts_line, unsynced_rate_label_prefix,
+};
 use crate::ceiling::sweep::{describe_kernel_features, write_fio_huge_page_hint};
 use crate::latency::Latency;
 use crate::results::{Phase, PhaseMetric};
@@ -79,7 +81,9 @@ impl Report<'_> {
         let burst = unsynced_rate_label_prefix(name);
         let lines = [
             synced,
-            summary.periodic_sync_baseline_comparison(&run[name]).map(|(share, raw)| compared(share, raw, "")),
+            summary
+                .periodic_sync_baseline_comparison(&run[name])
+                .map(|(share, raw)| compared(share, raw, "")),
             sync_counts_line(&run[name]),
             Some(format!("{burst}{}, {raw}", value(engine))),
             summary.matched.as_ref().map(|it| format!("{burst}{}", compared(it, "matched", ""))),

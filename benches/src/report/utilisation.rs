@@ -61,7 +61,11 @@ impl Report<'_> {
 
 impl Utilisation {
     fn utilisation_by_resource(&self) -> [(&'static str, Option<f64>); 3] {
-        [("IOPS", self.iops_fraction), ("bandwidth", self.bandwidth_fraction), ("CPU", self.cpu_fraction)]
+        [
+            ("IOPS", self.iops_fraction),
+            ("bandwidth", self.bandwidth_fraction),
+            ("CPU", self.cpu_fraction),
+        ]
     }
 
     /// Returns the name of the saturated resource, if any. A saturated device takes precedence,

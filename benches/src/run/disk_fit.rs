@@ -92,7 +92,9 @@ fn choose_total_bytes_and_rounds(
         RoundStep::Append if has_backlog => 8.0,
         RoundStep::Append | RoundStep::Poll => 3.0,
         RoundStep::Verify | RoundStep::Startup => 2.0,
-        RoundStep::DurableSingleProducer | RoundStep::DurableSharedPartition | RoundStep::DurableSeparatePartitions => 0.0,
+        RoundStep::DurableSingleProducer
+        | RoundStep::DurableSharedPartition
+        | RoundStep::DurableSeparatePartitions => 0.0,
     });
     let by_time = (bytes_per_s * TRANSFER_TIME_BUDGET_SECS / passes.sum::<f64>()) as u64;
     let rounds =
@@ -113,7 +115,8 @@ mod tests {
     fn a_slow_or_small_disk_gets_a_smaller_run() {
         let settings = Settings { total_bytes: 4_500_000_000, rounds: 9, ..Settings::for_tests() };
         let mb = |speed, usable_bytes, kept| {
-            let (bytes, rounds) = choose_total_bytes_and_rounds(&settings, speed, usable_bytes, kept);
+            let (bytes, rounds) =
+                choose_total_bytes_and_rounds(&settings, speed, usable_bytes, kept);
             (bytes / 1_000_000, rounds)
         };
         assert_eq!(mb(3e9, 1 << 40, 1), (4500, 9));
@@ -127,8 +130,10 @@ mod tests {
     fn a_run_is_shrunk_to_fit_the_disk_only_if_the_user_did_not_choose_its_size() {
         let work_dir = test_dir("fit");
         for (time_limit, expected) in [(None, 1 << 60), (Some(Duration::MAX), 1 << 54)] {
-            let mut settings = Settings { total_bytes: 1 << 60, time_limit, ..Settings::for_tests() };
-            let note = shrink_run_to_fit_disk(&mut settings, &work_dir, &Interrupt::default()).unwrap();
+            let mut settings =
+                Settings { total_bytes: 1 << 60, time_limit, ..Settings::for_tests() };
+            let note =
+                shrink_run_to_fit_disk(&mut settings, &work_dir, &Interrupt::default()).unwrap();
             assert_eq!((settings.total_bytes, note.is_some()), (expected, time_limit.is_some()));
         }
     }

@@ -61,6 +61,8 @@ mod tests {
         assert!(settings.fixed_overhead_bytes(1) < 10 * MIB);
         assert_eq!(settings.data_bytes_that_fit(1024 * MIB), 844 * MIB);
         assert_eq!(settings.data_bytes_that_fit(MIB), 0);
-        assert!(Settings { partitions: 1000, ..settings }.data_bytes_that_fit(1024 * MIB) < 100 * MIB);
+        assert!(
+            Settings { partitions: 1000, ..settings }.data_bytes_that_fit(1024 * MIB) < 100 * MIB
+        );
     }
 }

@@ -12,11 +12,11 @@ use crate::content::{Content, Sizes};
 use crate::interrupt::Interrupt;
 use crate::live_throughput::LiveCounters;
 use crate::phases::RoundContext;
-use crate::phases::segment_verification::{self, StoredTopic, topic_dir};
 use crate::phases::phase_stats::PhaseStats;
 use crate::phases::plan::SentBatchCounts;
+use crate::phases::segment_verification::{self, StoredTopic, topic_dir};
 use crate::place::Place;
-use crate::report::{self, end_reason_name, build_info_json};
+use crate::report::{self, build_info_json, end_reason_name};
 use crate::run::RunEndReason;
 use crate::run_error::RunError;
 use crate::size;
@@ -73,8 +73,13 @@ impl KeptRoundRecord {
         live: &LiveCounters,
     ) -> Result<PhaseStats, RunError> {
         let content = Content::of(self.seed, &self.sizes)?;
-        let context =
-            RoundContext { content: &content, round: self.round, poll_bytes_max: 1, interrupt, live_counters: live };
+        let context = RoundContext {
+            content: &content,
+            round: self.round,
+            poll_bytes_max: 1,
+            interrupt,
+            live_counters: live,
+        };
         let topic = StoredTopic {
             dir: &topic_dir(&work_dir.round_dir(self.round), 0, 0),
             partitions: self.sent.partitions(),
@@ -109,7 +114,8 @@ impl KeptRoundRecord {
             return None;
         }
         let u32_at = |pointer: &str| number(pointer).and_then(|number| u32::try_from(number).ok());
-        let usize_at = |pointer: &str| number(pointer).and_then(|number| usize::try_from(number).ok());
+        let usize_at =
+            |pointer: &str| number(pointer).and_then(|number| usize::try_from(number).ok());
         let row = |row: &Value| -> Option<Vec<u32>> {
             let batches = row.as_array()?.iter();
             batches.map(|one| one.as_u64().and_then(|one| u32::try_from(one).ok())).collect()

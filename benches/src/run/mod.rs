@@ -5,13 +5,13 @@
 //! cancel out. `preset` and `settings` define what a round does, and `round` executes it.
 
 mod disk_fit;
+mod disk_space;
 pub(crate) mod kept_rounds;
 pub(crate) mod preset;
 mod round;
 pub(crate) mod scale;
 pub(crate) mod series;
 mod settings;
-mod disk_space;
 pub(crate) mod sweep;
 
 use std::io::ErrorKind;
@@ -21,7 +21,7 @@ pub(crate) use self::disk_fit::shrink_run_to_fit_disk;
 use self::preset::RoundStep;
 use self::round::RoundRunner;
 pub(crate) use self::settings::{Rate, Settings};
-use crate::ceiling::{Ceiling, Granted, Iops, WorkloadMatchedBaseline, Synced};
+use crate::ceiling::{Ceiling, Granted, Iops, Synced, WorkloadMatchedBaseline};
 use crate::content::Content;
 use crate::engine_adapter::EngineOpener;
 use crate::interrupt::Interrupt;
@@ -122,13 +122,18 @@ pub(crate) fn run<O: EngineOpener>(
     let is_detailed = !settings.preset.has_multiple_runs();
     let matched_baseline =
         (is_detailed && settings.has_step(RoundStep::Append) && has_space_for_matched).then(|| {
-            WorkloadMatchedBaseline::new(baseline_bytes, settings.partitions, settings.baseline_shape)
+            WorkloadMatchedBaseline::new(
+                baseline_bytes,
+                settings.partitions,
+                settings.baseline_shape,
+            )
         });
     let mut results = RunResults {
         phases: settings.phases(batches_per_s),
         synced_write_latencies: Synced::default(),
         granted_io_features: None,
-        matched_baseline_file_count: matched_baseline.map(|matched_baseline| matched_baseline.file_count),
+        matched_baseline_file_count: matched_baseline
+            .map(|matched_baseline| matched_baseline.file_count),
         iops: None,
         mean_batch_bytes: content.batch_len_mean(),
         completed_rounds: 0,
@@ -178,7 +183,10 @@ pub(crate) fn run<O: EngineOpener>(
             Err(error) => return Err(error),
         }
     }
-    if is_detailed && !interrupt.is_raised() && results.phases.iter().any(Phase::is_long_enough_to_analyse) {
+    if is_detailed
+        && !interrupt.is_raised()
+        && results.phases.iter().any(Phase::is_long_enough_to_analyse)
+    {
         work_dir.settle()?;
         match Iops::measure(&runner.baseline, settings.baseline_shape.rings).map_err(RunError::from)
         {
@@ -247,7 +255,11 @@ fn choose_round_size(
             fixed + backlog_factor * baseline_bytes + plan.assignment_count() * batch_bytes,
             None,
         )?;
-        return Ok(RoundSize { plan, baseline_bytes, has_space_for_matched_baseline: has_space_for_matched });
+        return Ok(RoundSize {
+            plan,
+            baseline_bytes,
+            has_space_for_matched_baseline: has_space_for_matched,
+        });
     }
     let round_bytes = settings.total_bytes.div_ceil(u64::from(settings.rounds));
     let plan = plan(round_bytes.div_ceil(batch_bytes));
@@ -259,7 +271,9 @@ fn choose_round_size(
         if settings.log.preallocate_segments { "--segment-size, --total" } else { "--total" };
     work_dir.need_space(data.saturating_mul(backlog_factor).saturating_add(fixed), Some(lower))?;
     let has_space_for_matched = free.saturating_sub(data.saturating_mul(log_copies))
-        >= settings.headroom_bytes_for(bytes.saturating_mul(log_copies)).saturating_add(baseline_bytes);
+        >= settings
+            .headroom_bytes_for(bytes.saturating_mul(log_copies))
+            .saturating_add(baseline_bytes);
     Ok(RoundSize { plan, baseline_bytes, has_space_for_matched_baseline: has_space_for_matched })
 }
 

@@ -100,7 +100,10 @@ impl Preset {
 
     /// Returns the preset's steps and default parameters.
     pub(crate) fn workload(self) -> Workload {
-        use RoundStep::{Append, DurableSingleProducer, DurableSharedPartition, DurableSeparatePartitions, Poll, Startup, Verify};
+        use RoundStep::{
+            Append, DurableSeparatePartitions, DurableSharedPartition, DurableSingleProducer, Poll,
+            Startup, Verify,
+        };
         let standard = Workload {
             steps: &[Append, Poll, DurableSingleProducer],
             partitions: 4,
@@ -121,9 +124,10 @@ impl Preset {
             Preset::Scale => {
                 Workload { steps: &[Append, Poll], total_bytes: 1_500_000_000, ..standard }
             }
-            Preset::Fsync => {
-                Workload { steps: &[DurableSingleProducer, DurableSharedPartition, DurableSeparatePartitions], ..standard }
-            }
+            Preset::Fsync => Workload {
+                steps: &[DurableSingleProducer, DurableSharedPartition, DurableSeparatePartitions],
+                ..standard
+            },
             Preset::Mixed => Workload {
                 steps: &[Append, Poll],
                 producers: 2,

@@ -102,7 +102,11 @@ impl Settings {
 
     /// Returns the number of partitions in the topic for durable appends.
     fn durable_topic_partitions(&self) -> u32 {
-        let spread = if self.has_step(RoundStep::DurableSeparatePartitions) { self.durable_producers } else { 0 };
+        let spread = if self.has_step(RoundStep::DurableSeparatePartitions) {
+            self.durable_producers
+        } else {
+            0
+        };
         self.first_per_producer_partition() + u32::from(spread)
     }
 
@@ -113,8 +117,9 @@ impl Settings {
 
     /// Returns the maximum disk space that the journals of one engine use.
     pub(crate) fn journal_disk_bytes(&self) -> u64 {
-        let each =
-            self.journal.map_or(0, |journal| journal.capacity_bytes.unwrap_or(DEFAULT_JOURNAL_BYTES_MAX));
+        let each = self
+            .journal
+            .map_or(0, |journal| journal.capacity_bytes.unwrap_or(DEFAULT_JOURNAL_BYTES_MAX));
         each as u64 * u64::from(self.shards)
     }
 
@@ -274,9 +279,15 @@ impl Settings {
             (arrivals, burst) => format!("open loop, {} arrivals of {burst}", arrivals.name()),
         };
         let pacing = match self.rate {
-            None => format!("with {} appends in flight each (closed loop)", self.in_flight_per_producer),
-            Some(Rate::BytesPerSecond(bytes)) => format!("at {}/s ({schedule})", size::format_bytes(bytes)),
-            Some(Rate::MessagesPerSecond(messages)) => format!("at {messages} messages/s ({schedule})"),
+            None => {
+                format!("with {} appends in flight each (closed loop)", self.in_flight_per_producer)
+            }
+            Some(Rate::BytesPerSecond(bytes)) => {
+                format!("at {}/s ({schedule})", size::format_bytes(bytes))
+            }
+            Some(Rate::MessagesPerSecond(messages)) => {
+                format!("at {messages} messages/s ({schedule})")
+            }
         };
         let preset = match self.preset {
             Preset::Standard => String::new(),
@@ -290,7 +301,11 @@ impl Settings {
             100 => String::new(),
             percent => format!(", {percent} % random"),
         };
-        let skew = if self.partition_skew == 0.0 { String::new() } else { format!(" (skew {})", self.partition_skew) };
+        let skew = if self.partition_skew == 0.0 {
+            String::new()
+        } else {
+            format!(" (skew {})", self.partition_skew)
+        };
         format!(
             "{preset}shards {}, partitions {}{skew}, producers {} {pacing}, batches of {} x {} \
              B{headers}{entropy} ({})",

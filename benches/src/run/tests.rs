@@ -14,7 +14,9 @@ use super::*;
 use crate::ceiling::Shape;
 use crate::check::MismatchKind;
 use crate::content::{BatchId, Sizes};
-use crate::engine_adapter::{Engine, EngineError, EngineRequirements, PolledRecords, BenchmarkTopic};
+use crate::engine_adapter::{
+    BenchmarkTopic, Engine, EngineError, EngineRequirements, PolledRecords,
+};
 use crate::place::tests::test_dir;
 use crate::results::PhaseMetric;
 
@@ -80,7 +82,12 @@ impl EngineOpener for InMemoryOpener {
 }
 
 impl InMemoryEngine {
-    fn store(&self, topic: BenchmarkTopic, partition: u32, batch: &[u8]) -> Result<(), EngineError> {
+    fn store(
+        &self,
+        topic: BenchmarkTopic,
+        partition: u32,
+        batch: &[u8],
+    ) -> Result<(), EngineError> {
         let mut logs = self.logs.lock().unwrap();
         let key = (self.dir.clone(), topic == BenchmarkTopic::Durable, partition);
         let log = logs.entry(key).or_default();
@@ -285,7 +292,10 @@ fn an_acknowledged_but_lost_batch_is_detected() {
     let error = run_with_fault("run-lose", &small_settings(), Fault::LoseBatch).unwrap_err();
     let RunError::Mismatch(mismatch) = error else { panic!("{error}") };
     assert_eq!(mismatch.partition, 1);
-    assert_eq!(mismatch.kind, MismatchKind::OutOfOrder { producer: 1, expected_sequence: 1, found_sequence: 2 });
+    assert_eq!(
+        mismatch.kind,
+        MismatchKind::OutOfOrder { producer: 1, expected_sequence: 1, found_sequence: 2 }
+    );
 }
 
 #[test]

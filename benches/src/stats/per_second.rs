@@ -67,7 +67,10 @@ impl PerSecondLatencies {
         let values = ended.nanos().iter_recorded();
         let values: Vec<_> =
             values.map(|value| (value.value_iterated_to(), value.count_at_value())).collect();
-        (!values.is_empty()).then_some(FinishedSecond { seconds_since_start: self.current_second, latency_nanos_and_counts: values })
+        (!values.is_empty()).then_some(FinishedSecond {
+            seconds_since_start: self.current_second,
+            latency_nanos_and_counts: values,
+        })
     }
 
     /// Returns the start, length and histogram (in nanoseconds) of each second in which an
@@ -78,7 +81,9 @@ impl PerSecondLatencies {
     ) -> Vec<(Duration, Duration, Histogram<u64>)> {
         let mut merged: BTreeMap<u64, Histogram<u64>> = BTreeMap::new();
         let filling = self.clone().take_current_second();
-        for FinishedSecond { seconds_since_start: number, latency_nanos_and_counts: values } in self.finished_seconds.iter().chain(&filling) {
+        for FinishedSecond { seconds_since_start: number, latency_nanos_and_counts: values } in
+            self.finished_seconds.iter().chain(&filling)
+        {
             let histogram = merged.entry(*number).or_insert_with(latency::empty_histogram);
             for (nanos, count) in values {
                 histogram.record_n(*nanos, *count).expect("a resizing histogram takes every value");

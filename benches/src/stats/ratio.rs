@@ -138,8 +138,10 @@ mod tests {
         assert!((normal_quantile(0.975) - 1.959_964).abs() < 1e-5);
         assert!((normal_quantile(0.995) - 2.575_829).abs() < 1e-5);
         for alpha in [0.05, 0.01] {
-            let (exact, normal) =
-                (mann_whitney_critical_u(60, 60, alpha).unwrap(), approximate_mann_whitney_critical_u(60, 60, alpha));
+            let (exact, normal) = (
+                mann_whitney_critical_u(60, 60, alpha).unwrap(),
+                approximate_mann_whitney_critical_u(60, 60, alpha),
+            );
             assert!(exact.abs_diff(normal) <= 4, "{exact} and {normal}");
         }
     }
@@ -188,7 +190,8 @@ mod tests {
             let missed = (0..trials).filter(|_| {
                 let mut side = || (0..count).map(|_| round()).collect::<Vec<_>>();
                 let (a, b) = (side(), side());
-                let (low, high) = estimate_ratio(&a, &b, confidence).unwrap().confidence_interval.unwrap();
+                let (low, high) =
+                    estimate_ratio(&a, &b, confidence).unwrap().confidence_interval.unwrap();
                 low > 1.0 || high < 1.0
             });
             let share = missed.count() as f64 / f64::from(trials);

@@ -73,7 +73,9 @@ fn open_perf_counter(kind: u32, config: u64) -> Option<File> {
         size: size_of::<PerfEventAttr>() as u32,
         config,
         read_format: PERF_FORMAT_TIME_ENABLED_AND_RUNNING,
-        flags: PERF_ATTR_FLAG_INHERIT | PERF_ATTR_FLAG_EXCLUDE_KERNEL | PERF_ATTR_FLAG_EXCLUDE_HYPERVISOR,
+        flags: PERF_ATTR_FLAG_INHERIT
+            | PERF_ATTR_FLAG_EXCLUDE_KERNEL
+            | PERF_ATTR_FLAG_EXCLUDE_HYPERVISOR,
         ..PerfEventAttr::default()
     };
     let (this_process, any_cpu, no_group, close_on_exec) = (0, -1, -1, 8_u64);

@@ -108,10 +108,14 @@ impl UsageMeter {
     /// Returns the resources used since the start.
     pub(crate) fn stop(&self) -> ResourceUsage {
         let wall = self.started_at.elapsed();
-        let mut used =
-            usage_between(&self.at_start, &CounterSnapshot::now(self.device_stat_path.as_deref()), wall);
+        let mut used = usage_between(
+            &self.at_start,
+            &CounterSnapshot::now(self.device_stat_path.as_deref()),
+            wall,
+        );
         used.peak_rss_bytes = self.peak_rss_was_reset.then(kernel::peak_rss_bytes).flatten();
-        used.busiest_thread_cpu_time = ThreadCpuTimes::now().busiest_thread_time_since(&self.thread_times);
+        used.busiest_thread_cpu_time =
+            ThreadCpuTimes::now().busiest_thread_time_since(&self.thread_times);
         used
     }
 }
@@ -187,7 +191,10 @@ impl ResourceUsage {
             wall_time: self.wall_time + other.wall_time,
             cpu_user: sum_durations(self.cpu_user, other.cpu_user),
             cpu_system: sum_durations(self.cpu_system, other.cpu_system),
-            busiest_thread_cpu_time: sum_durations(self.busiest_thread_cpu_time, other.busiest_thread_cpu_time),
+            busiest_thread_cpu_time: sum_durations(
+                self.busiest_thread_cpu_time,
+                other.busiest_thread_cpu_time,
+            ),
             switches_voluntary: sum(self.switches_voluntary, other.switches_voluntary),
             switches_involuntary: sum(self.switches_involuntary, other.switches_involuntary),
             faults_minor: sum(self.faults_minor, other.faults_minor),

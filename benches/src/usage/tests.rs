@@ -128,7 +128,10 @@ fn merging_sums_counters_and_keeps_the_highest_peak() {
         ..one.clone()
     };
     let sum = ResourceUsage::merged([&one, &other]).unwrap();
-    assert_eq!((sum.wall_time, sum.total_cpu_time()), (Duration::from_secs(4), Some(Duration::from_secs(6))));
+    assert_eq!(
+        (sum.wall_time, sum.total_cpu_time()),
+        (Duration::from_secs(4), Some(Duration::from_secs(6)))
+    );
     assert_eq!((sum.peak_rss_bytes, sum.page_cache_growth_bytes), (Some(300), Some(-6)));
     assert_eq!(sum.switches_voluntary, Some(12));
     assert_eq!(sum.device.unwrap().written_bytes, 6_000);

@@ -36,7 +36,10 @@ fn text_html_compare_and_json_show_the_same_values() {
         ("append.summary.with_sync.share", share("\nappend ")),
     ] {
         let value = key.split('.').fold(&run, |value, key| &value[key]).as_f64().unwrap();
-        assert!((parse_time_or_percentage(shown) / value - 1.0).abs() < 0.0051, "{key}: {shown} for {value}");
+        assert!(
+            (parse_time_or_percentage(shown) / value - 1.0).abs() < 0.0051,
+            "{key}: {shown} for {value}"
+        );
         assert!(page.contains(shown), "{key}: {shown}");
         assert!(text_between(&compared, key, "\n").contains(shown), "{compared}");
     }

@@ -56,8 +56,7 @@ fn compare_reports_noisy_runs_as_inconclusive_and_repeats_their_warnings() {
 fn comparing_noisy_micro_benchmark_results_reports_too_noisy_instead_of_unchanged() {
     let dir = empty_test_dir("partial-moved");
     for (file, middle) in [("a", 1000.0), ("b", 500.0), ("c", 1001.0)] {
-        let row =
-            json!({"what": "1 KB", "unit": "MB/s", "rounds": {"engine": noisy_round_throughputs(middle)}});
+        let row = json!({"what": "1 KB", "unit": "MB/s", "rounds": {"engine": noisy_round_throughputs(middle)}});
         let micro = json!({"schema": 1, "bench": "append", "tables": [{"rows": [row]}]});
         fs::write(dir.join(file), micro.to_string()).unwrap();
     }

@@ -174,14 +174,17 @@ impl Config {
 
     /// Whether the engine may start a journal on demand. Call this before the directory is opened.
     pub(crate) fn may_start_journal_on_demand(&self) -> bool {
-        let by_default = || auto_journal::is_new_data_dir(&self.data) || auto_journal::has_marker_file(&self.data);
+        let by_default = || {
+            auto_journal::is_new_data_dir(&self.data) || auto_journal::has_marker_file(&self.data)
+        };
         self.journal_on_demand.unwrap_or_else(by_default)
     }
 
     pub(crate) fn engine_builder(&self, mut resources: Resources) -> EngineBuilder {
         resources.memory_bytes =
             resources.memory_bytes.min(self.memory_limit.unwrap_or(usize::MAX));
-        let explicit = self.explicitly_set_options.iter().filter_map(|key| key.strip_prefix("engine_"));
+        let explicit =
+            self.explicitly_set_options.iter().filter_map(|key| key.strip_prefix("engine_"));
         let builder = Engine::builder(&self.data)
             .runtime(self.runtime.unwrap_or_else(Runtime::best_available))
             .resources(explicit.fold(resources, Resources::keeping))
@@ -283,7 +286,8 @@ impl Broker {
         let mut client_limits = config.clients.clone();
         client_limits.validate().map_err(|(name, why)| StartError::Limit { name, why })?;
         let tls = config.load_certificate().map_err(StartError::Tls)?.map(Arc::new);
-        let credentials = cluster::validate_and_load_credentials(&config).map_err(StartError::Cluster)?;
+        let credentials =
+            cluster::validate_and_load_credentials(&config).map_err(StartError::Cluster)?;
         let tier = config.tier.open().map_err(StartError::Tier)?;
         let mut changes = if config.raise_soft_limits { raise_soft_limits() } else { Vec::new() };
         let mut resources = Resources::detect();
@@ -308,7 +312,8 @@ impl Broker {
             metrics.map(MetricsServer::start).transpose().map_err(StartError::Thread)?;
         // The restore may wait for a leader, so the metrics server must already respond to
         // `/health`.
-        cluster::restore_catalog_from_leader(&config, credentials.clone()).map_err(StartError::Cluster)?;
+        cluster::restore_catalog_from_leader(&config, credentials.clone())
+            .map_err(StartError::Cluster)?;
         let bind = |(address, credentials)| {
             let listener =
                 TcpListener::bind(address).map_err(listen_error(address, "cluster-listen"))?;
@@ -331,9 +336,9 @@ impl Broker {
             open,
         )
         .map_err(StartError::Engine)?;
-        metrics_server
-            .iter()
-            .for_each(|metrics_server| metrics_server.set_recovery_complete(engine.opened().partitions));
+        metrics_server.iter().for_each(|metrics_server| {
+            metrics_server.set_recovery_complete(engine.opened().partitions)
+        });
         data_location::warn_if_suspicious(&config.data, is_new);
         if is_new && config.journal_on_demand.is_none() {
             auto_journal::create_marker_file(&config.data);
@@ -361,8 +366,10 @@ impl Broker {
         {
             Events::default().log_configured_password_ignored();
         }
-        let (generated_password, is_changed) =
-            (root_password.generated.filter(|_| !is_member), root_password.replaced_stored_password);
+        let (generated_password, is_changed) = (
+            root_password.generated.filter(|_| !is_member),
+            root_password.replaced_stored_password,
+        );
         let table = table.with_root_password(root_password.hash);
         let (users, users_writer) =
             UserStore::start(&config.data, table).map_err(StartError::Thread)?;
@@ -392,7 +399,10 @@ impl Broker {
             shards,
             tier.as_ref(),
         );
-        budgets.reduced_limit_messages.iter().for_each(|change| Events::default().log_limit_adjusted(change));
+        budgets
+            .reduced_limit_messages
+            .iter()
+            .for_each(|change| Events::default().log_limit_adjusted(change));
         budgets
             .shortage
             .iter()
@@ -513,11 +523,19 @@ impl Broker {
     pub fn stop(self) -> Result<(), CloseError> {
         self.scrubber.stop();
         let Broker {
-            engine, metrics_server, supervisor, control_server, node, user_store_guard: users_writer, ..
+            engine,
+            metrics_server,
+            supervisor,
+            control_server,
+            node,
+            user_store_guard: users_writer,
+            ..
         } = self;
         drop((metrics_server, supervisor, node, users_writer));
         match control_server {
-            Some(control_server) => control_server.stop_and_close_engine(|| engine.close_blocking()),
+            Some(control_server) => {
+                control_server.stop_and_close_engine(|| engine.close_blocking())
+            }
             None => engine.close_blocking(),
         }
     }

@@ -273,8 +273,9 @@ impl Registration {
         let table = self.clients.lock();
         let is_outsider =
             |number| table.connections.get(number).is_some_and(|it| !it.has_joined(member.group));
-        (is_outsider(&self.connection_number) && is_outsider(table.latest_connection.get(&member.client)?))
-            .then(act)?
+        (is_outsider(&self.connection_number)
+            && is_outsider(table.latest_connection.get(&member.client)?))
+        .then(act)?
     }
 }
 
@@ -383,7 +384,8 @@ mod tests {
         let clients = Arc::new(ClientRegistry::default());
         let (one, other) = (register(&clients), register(&clients));
         other.log_in(ClientId(3), 5);
-        let listed: Vec<_> = clients.list_connections().iter().map(|(c, _)| (c.id, c.user)).collect();
+        let listed: Vec<_> =
+            clients.list_connections().iter().map(|(c, _)| (c.id, c.user)).collect();
         assert_eq!(listed, [(0, None), (1, Some(5))]);
         assert!(clients.register(peer(), 2).is_none(), "the limit is reached");
         drop(one);

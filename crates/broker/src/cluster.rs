@@ -103,7 +103,9 @@ impl ClusterOptions {
 }
 
 /// Checks the cluster options of `config`. Returns the credentials, or `None` for a single node.
-pub(crate) fn validate_and_load_credentials(config: &Config) -> Result<Option<Credentials>, ClusterError> {
+pub(crate) fn validate_and_load_credentials(
+    config: &Config,
+) -> Result<Option<Credentials>, ClusterError> {
     let options = &config.cluster;
     let is_wildcard = |address: SocketAddr| address.ip().is_unspecified();
     let problem = match options.listen {
@@ -220,6 +222,7 @@ pub fn administer(
     let address = address.ok_or(ClusterErrorKind::InvalidOptions(
         "name a running node with --cluster-listen or its --config",
     ))?;
-    let status = corelog_cluster::administer(&address, &options.load_credentials()?, action, progress);
+    let status =
+        corelog_cluster::administer(&address, &options.load_credentials()?, action, progress);
     Ok(status.map_err(ClusterErrorKind::Command)?)
 }

@@ -164,7 +164,9 @@ fn run_tier_restore(config: &Config, is_read_only: bool) -> Result<(), Box<dyn s
         lost += usize::from(log.is_err());
         print_report_line(&format!("{partition}: {line}"));
         if log.as_ref().is_ok_and(|log| log.is_manifest_rebuilt) {
-            print_report_line(&format!("{partition}: rebuilt from its objects, without consumer offsets"));
+            print_report_line(&format!(
+                "{partition}: rebuilt from its objects, without consumer offsets"
+            ));
         }
     }
     report_placeholder_streams(&restored.placeholder_streams);
@@ -334,7 +336,12 @@ fn run_command(
     settings.broker.trim_heap = true;
     if let Some(options) = &settings.losses {
         let confirm = || settings.yes || confirm("Give up these messages?");
-        return Ok(corelog_broker::resolve_losses(&settings.broker, options, print_report_line, confirm)?);
+        return Ok(corelog_broker::resolve_losses(
+            &settings.broker,
+            options,
+            print_report_line,
+            confirm,
+        )?);
     }
     if let Some(decision) = settings.tier_decision {
         let confirm = |effect: &str| settings.yes || confirm(effect);

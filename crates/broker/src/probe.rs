@@ -3,8 +3,8 @@
 
 use crate::users::Permissions;
 use crate::wire::command::{
-    self, ChangePassword, CreateGroup, CreateStream, CreateToken, CreateTopic, CreateUser,
-    DeleteSegments, Flush, GroupPath, Login, ConsumerOffsetPath, CreateOrDeletePartitions, PollMessages,
+    self, ChangePassword, ConsumerOffsetPath, CreateGroup, CreateOrDeletePartitions, CreateStream,
+    CreateToken, CreateTopic, CreateUser, DeleteSegments, Flush, GroupPath, Login, PollMessages,
     SendMessages, StoreOffset, TopicPath, UpdatePermissions, UpdateStream, UpdateTopic, UpdateUser,
 };
 use crate::wire::frame::{FRAME_BYTES_MAX, HEADER_LEN, Request, frame_len};
@@ -54,7 +54,11 @@ fn count_accepting_decoders(body: &[u8]) -> usize {
         PollMessages::decode(body).is_ok(),
         Flush::decode(body).is_ok(),
         SendMessages::decode(body).is_ok_and(|it| {
-            assert!(it.batch_range.start >= 4 && it.batch_range.end == body.len(), "{:?}", it.batch_range);
+            assert!(
+                it.batch_range.start >= 4 && it.batch_range.end == body.len(),
+                "{:?}",
+                it.batch_range
+            );
             assert!(body.get(it.batch_range).is_some());
             true
         }),

@@ -145,8 +145,14 @@ mod tests {
     fn the_statistics_describe_the_current_process() {
         let stats = stats(Path::new("/"), SystemTime::now() - Duration::from_secs(1));
         assert_eq!(stats.pid, std::process::id());
-        assert!(stats.process_memory_bytes > 0 && stats.total_memory_bytes > stats.process_memory_bytes);
-        assert!(stats.threads > 0 && stats.total_disk_bytes >= stats.free_disk_bytes && stats.total_disk_bytes > 0);
+        assert!(
+            stats.process_memory_bytes > 0 && stats.total_memory_bytes > stats.process_memory_bytes
+        );
+        assert!(
+            stats.threads > 0
+                && stats.total_disk_bytes >= stats.free_disk_bytes
+                && stats.total_disk_bytes > 0
+        );
         assert!(!stats.hostname.is_empty() && !stats.kernel.is_empty());
         let usage = usage(SystemTime::now());
         assert!(usage.resident_bytes > 0 && usage.open_files > 0 && usage.open_files_max > 0);

@@ -161,7 +161,9 @@ impl ReplyCache {
             return ReplyCacheLookup::NewRequest;
         }
         match self.replies.iter().find(|(kept, _)| kept.request_number == change.request_number) {
-            Some((kept, reply)) if *kept == change => ReplyCacheLookup::AlreadyApplied(Arc::clone(reply)),
+            Some((kept, reply)) if *kept == change => {
+                ReplyCacheLookup::AlreadyApplied(Arc::clone(reply))
+            }
             Some(_) => ReplyCacheLookup::RequestNumberReused,
             None => ReplyCacheLookup::ReplyExpired,
         }
@@ -182,8 +184,11 @@ mod tests {
 
     #[test]
     fn the_reply_cache_distinguishes_new_retried_expired_and_reused_request_numbers() {
-        let change =
-            |number| MetadataRequestKey { request_number: number, operation: Operation::CreateStream, body_hash: 7 };
+        let change = |number| MetadataRequestKey {
+            request_number: number,
+            operation: Operation::CreateStream,
+            body_hash: 7,
+        };
         let mut changes = ReplyCache::default();
         assert_eq!(changes.look_up(change(1)), ReplyCacheLookup::NewRequest);
         for number in 1..=6_u8 {

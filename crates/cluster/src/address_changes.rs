@@ -39,7 +39,8 @@ pub(crate) async fn probe_for_moved_members(node: &RunningNode) {
 /// because one of the peers may be the leader, or the only node whose log is recent enough to win
 /// an election.
 pub(crate) async fn probe_for_moved_member_at(node: &RunningNode, address: &String) {
-    let is_found = node.store.peers.probe_for_unreachable_peers(std::slice::from_ref(address)).await;
+    let is_found =
+        node.store.peers.probe_for_unreachable_peers(std::slice::from_ref(address)).await;
     if is_found || node.shared.status().leader().is_none() {
         let mut addresses = reachable_addresses(node);
         addresses.push(address.clone());
@@ -53,7 +54,8 @@ pub(crate) async fn probe_for_moved_member_at(node: &RunningNode, address: &Stri
 /// Returns this node's peer address, followed by the addresses of the members that respond.
 fn reachable_addresses(node: &RunningNode) -> Vec<String> {
     let peers = &node.store.peers;
-    let others = peers.ids().into_iter().filter_map(|id| peers.recent_report(id).and(peers.address(id)));
+    let others =
+        peers.ids().into_iter().filter_map(|id| peers.recent_report(id).and(peers.address(id)));
     [node.shared.options.addresses.peer.clone()].into_iter().chain(others).collect()
 }
 

@@ -10,7 +10,7 @@ use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::admin_action::{Action, AdminAttemptOutcome};
-use crate::entry::{ApplyOutcome, FeatureLevel, Command};
+use crate::entry::{ApplyOutcome, Command, FeatureLevel};
 use crate::net::{Reply, Request, query_feature_levels, request};
 use crate::shared_state::{RunningNode, SharedNodeState};
 use crate::store::WAITING_FOR_PEER_MESSAGE;
@@ -26,7 +26,11 @@ const LEARNER_STALL_TIMEOUT: Duration = Duration::from_secs(180);
 /// The result of one attempt at a command. The error is the reason for refusing the command.
 type AttemptResult = Result<AdminAttemptOutcome, String>;
 
-pub(crate) async fn handle_command(shared: &SharedNodeState, action: Action, is_repeated: bool) -> Reply {
+pub(crate) async fn handle_command(
+    shared: &SharedNodeState,
+    action: Action,
+    is_repeated: bool,
+) -> Reply {
     if let (Action::Add(address), Some(node)) = (&action, shared.running()) {
         address_changes::probe_for_moved_member_at(&node, address).await;
     }
@@ -53,7 +57,9 @@ pub(crate) async fn handle_command(shared: &SharedNodeState, action: Action, is_
         (Action::Status, node, Some(_)) if is_repeated => report_status(node.as_deref(), &status),
         (_, node, Some(leader)) => {
             let address = node.and_then(|node| node.store.peers.address(leader.id));
-            Ok(AdminAttemptOutcome::Redirect(address.unwrap_or_else(|| leader.addresses.peer.clone())))
+            Ok(AdminAttemptOutcome::Redirect(
+                address.unwrap_or_else(|| leader.addresses.peer.clone()),
+            ))
         }
         (_, Some(node), _) if node.store.state().hard_state.cluster.is_none() => {
             Ok(AdminAttemptOutcome::Outside(Status::clone(&status)))
@@ -237,7 +243,9 @@ async fn upgrade_feature_level(node: &RunningNode, status: &Status) -> AttemptRe
         for id in node.store.peers.ids() {
             match node.store.peers.stored_ranges(id).await {
                 Ok(ranges) => others.extend(ranges),
-                Err(error) => return Ok(AdminAttemptOutcome::Blocked(format!("node {id}: {error}"))),
+                Err(error) => {
+                    return Ok(AdminAttemptOutcome::Blocked(format!("node {id}: {error}")));
+                }
             }
         }
         let starts =
@@ -247,9 +255,14 @@ async fn upgrade_feature_level(node: &RunningNode, status: &Status) -> AttemptRe
     Ok(AdminAttemptOutcome::Blocked("the upgrade is not committed yet".to_owned()))
 }
 
-async fn amend_embedder_record(node: &RunningNode, status: &Status, request: &[u8]) -> AttemptResult {
+async fn amend_embedder_record(
+    node: &RunningNode,
+    status: &Status,
+    request: &[u8],
+) -> AttemptResult {
     let (version, state) = node.store.state().versioned_embedder_state.clone();
-    let amended = node.store.embedder_state.amend(&state, request).map_err(|error| error.to_string())?;
+    let amended =
+        node.store.embedder_state.amend(&state, request).map_err(|error| error.to_string())?;
     Ok(match node.shared.propose(Command::Record(version, amended.into())).await {
         Ok(ApplyOutcome::Done) => AdminAttemptOutcome::Done(status.clone()),
         _ => AdminAttemptOutcome::Blocked("the change is not committed yet".to_owned()),
@@ -279,7 +292,9 @@ async fn change_voters(
     let configs = stored.membership().get_joint_config();
     let mut voters = configs.last().cloned().unwrap_or_default();
     if configs.len() > 1 {
-        if !voters.contains(&status.id) && monitor::hand_over_leadership(node, "it is being removed").await {
+        if !voters.contains(&status.id)
+            && monitor::hand_over_leadership(node, "it is being removed").await
+        {
             return Ok(AdminAttemptOutcome::Blocked("the leader is handing over".to_owned()));
         }
         return Ok(commit_membership(node, ChangeMembers::ReplaceAllVoters(voters)).await);
@@ -316,7 +331,8 @@ async fn change_voters(
         return Ok(AdminAttemptOutcome::Blocked(format!(
             "node {id} lacks messages; repeat this once it is ready"
         )));
-    } else if !voters.contains(&status.id) && monitor::hand_over_leadership(node, "it is being removed").await
+    } else if !voters.contains(&status.id)
+        && monitor::hand_over_leadership(node, "it is being removed").await
     {
         return Ok(AdminAttemptOutcome::Blocked("the leader is handing over".to_owned()));
     }
@@ -347,7 +363,10 @@ async fn request_join(node: &RunningNode, from: u64, peer: String) -> io::Result
     }
 }
 
-fn outcome_for_lagging_learner(node: &RunningNode, &Member { id, is_silent, .. }: &Member) -> AdminAttemptOutcome {
+fn outcome_for_lagging_learner(
+    node: &RunningNode,
+    &Member { id, is_silent, .. }: &Member,
+) -> AdminAttemptOutcome {
     let peers = &node.store.peers;
     match peers.progress(id) {
         _ if is_silent => AdminAttemptOutcome::Blocked(format!("node {id} does not answer")),

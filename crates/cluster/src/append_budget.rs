@@ -20,16 +20,28 @@ impl AppendBudget {
         let watchdog = Watchdog::new(move |watchdog| {
             runtime.spawn(async move { watchdog.run(tokio::time::sleep).await });
         });
-        AppendBudget { available_bytes: Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX)), unpolled_append_watchdog: watchdog }
+        AppendBudget {
+            available_bytes: Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX)),
+            unpolled_append_watchdog: watchdog,
+        }
     }
 
     /// Waits, in order of arrival, until `len` bytes of the budget are free, and reserves them
     /// while `append` runs. Returns `None` if the budget closes before `append` has started.
-    pub(crate) async fn run_with_reservation<T>(&self, len: usize, append: impl Future<Output = T>) -> Option<T> {
-        let (len, bytes) = (len.min(IN_FLIGHT_BYTES_MAX) as u32, || Arc::clone(&self.available_bytes));
+    pub(crate) async fn run_with_reservation<T>(
+        &self,
+        len: usize,
+        append: impl Future<Output = T>,
+    ) -> Option<T> {
+        let (len, bytes) =
+            (len.min(IN_FLIGHT_BYTES_MAX) as u32, || Arc::clone(&self.available_bytes));
         let permit = match bytes().try_acquire_many_owned(len) {
             Ok(permit) => permit,
-            Err(_) => self.unpolled_append_watchdog.acquire(|| bytes().acquire_many_owned(len)).await?.ok()?,
+            Err(_) => self
+                .unpolled_append_watchdog
+                .acquire(|| bytes().acquire_many_owned(len))
+                .await?
+                .ok()?,
         };
         Some(self.unpolled_append_watchdog.hold(permit, append).await)
     }
@@ -62,7 +74,8 @@ mod tests {
         assert_eq!(in_flight.as_mut().now_or_never(), None);
         assert_eq!(waiting.as_mut().now_or_never(), None);
         reply.send(1).unwrap();
-        let other = timeout(Duration::from_secs(60), budget.run_with_reservation(1, ready(3))).await;
+        let other =
+            timeout(Duration::from_secs(60), budget.run_with_reservation(1, ready(3))).await;
         assert_eq!(other, Ok(Some(3)));
         assert_eq!((in_flight.await, waiting.await), (Some(Ok(1)), Some(2)));
     }
@@ -71,7 +84,8 @@ mod tests {
     async fn a_small_append_queues_after_a_large_one_and_fails_when_the_budget_closes() {
         let budget = AppendBudget::new(Handle::current());
         let mut in_flight = pin!(budget.run_with_reservation(1, pending::<()>()));
-        let [mut large, mut small] = [IN_FLIGHT_BYTES_MAX, 1].map(|len| Box::pin(budget.run_with_reservation(len, ready(()))));
+        let [mut large, mut small] = [IN_FLIGHT_BYTES_MAX, 1]
+            .map(|len| Box::pin(budget.run_with_reservation(len, ready(()))));
         assert_eq!(in_flight.as_mut().now_or_never(), None);
         assert_eq!((large.as_mut().now_or_never(), small.as_mut().now_or_never()), (None, None));
         budget.close();

@@ -35,7 +35,8 @@ impl ClockBounds {
             others.into_iter().map(|clock| (clock.start, clock.end)).unzip();
         upper.sort_unstable();
         let latest_us = upper.get(voters / 2)?.saturating_add(SKEW_TOLERANCE_US);
-        let earliest_us = highest_reached_by_majority(lower, voters)?.saturating_sub(SKEW_TOLERANCE_US);
+        let earliest_us =
+            highest_reached_by_majority(lower, voters)?.saturating_sub(SKEW_TOLERANCE_US);
         Some(ClockBounds { computed_at: Instant::now(), earliest_us, latest_us })
     }
 

@@ -31,12 +31,15 @@ pub(crate) async fn keep_offsets_in_sync(node: &RunningNode) -> io::Result<()> {
     let (mut proposed_at, mut settled_at) = (Instant::now(), Instant::now());
     loop {
         let is_due =
-            tokio::time::timeout(CHECK_INTERVAL, node.shared.replicate_offsets_now.notified()).await.is_ok();
+            tokio::time::timeout(CHECK_INTERVAL, node.shared.replicate_offsets_now.notified())
+                .await
+                .is_ok();
         let applied = node.store.state().applied.last_log_id.map(|last| last.leader_id);
         // Once a leader has applied an entry of its own term, it has applied the entries of all
         // earlier terms.
-        let leader =
-            node.leader_id_if_leading().filter(|leader| Some(*leader) == applied && !node.store.may_have_lost_entries());
+        let leader = node
+            .leader_id_if_leading()
+            .filter(|leader| Some(*leader) == applied && !node.store.may_have_lost_entries());
         let ready = *lock(&node.ready_to_serve_term);
         match leader.filter(|_| ready == leader) {
             Some(_) if !is_due && proposed_at.elapsed() < COALESCE_INTERVAL => {}
@@ -50,7 +53,8 @@ pub(crate) async fn keep_offsets_in_sync(node: &RunningNode) -> io::Result<()> {
                 node.store.request_repair_of_missing_prefixes().await?;
                 // The engine rejects a consumer offset until the batch with that offset has reached
                 // the partition, so a new leader waits for that before it serves.
-                let is_settled = leader.is_none() || node.store.state().stale_consumer_offsets.is_empty();
+                let is_settled =
+                    leader.is_none() || node.store.state().stale_consumer_offsets.is_empty();
                 settled_at = if is_settled { Instant::now() } else { settled_at };
                 *lock(&node.ready_to_serve_term) =
                     leader.filter(|_| is_settled || settled_at.elapsed() > SYNC_TIMEOUT);
@@ -93,11 +97,12 @@ async fn copy_replicated_to_engine(node: &RunningNode) -> io::Result<()> {
         let mut state = node.store.state();
         // After a restart, the replicated offsets are rebuilt by reapplying the entries below
         // `until`. The engine's offsets are newer until that is done, so do not overwrite them.
-        if state.resync_consumer_offsets_at_index.is_some_and(|until| state.next_to_apply() < until) {
+        if state.resync_consumer_offsets_at_index.is_some_and(|until| state.next_to_apply() < until)
+        {
             return Ok(());
         }
-        let is_all_stale =
-            state.hard_state.cluster.is_some() && state.resync_consumer_offsets_at_index.take().is_some();
+        let is_all_stale = state.hard_state.cluster.is_some()
+            && state.resync_consumer_offsets_at_index.take().is_some();
         (std::mem::take(&mut state.stale_consumer_offsets), is_all_stale)
     };
     stale.extend(unreplicated.into_keys());
@@ -110,7 +115,8 @@ async fn copy_replicated_to_engine(node: &RunningNode) -> io::Result<()> {
     }
     for keys in stale.into_iter().collect::<Vec<_>>().chunks(CONCURRENT_ENGINE_CALLS_MAX) {
         try_join_all(
-            keys.iter().map(|&(partition, consumer)| write_offset_to_engine(node, partition, consumer)),
+            keys.iter()
+                .map(|&(partition, consumer)| write_offset_to_engine(node, partition, consumer)),
         )
         .await?;
     }

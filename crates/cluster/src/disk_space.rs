@@ -26,7 +26,7 @@ use corelog::volumes::{Volume, Volumes};
 use rustix::fs::{FallocateFlags, Mode, OFlags};
 
 use crate::net::IO_TIMEOUT;
-use crate::store::{WAL_BYPASS_BATCH_BYTES_MIN, Store, WAL_DIRECTORY};
+use crate::store::{Store, WAL_BYPASS_BATCH_BYTES_MIN, WAL_DIRECTORY};
 use crate::sync::{lock, run_blocking};
 
 /// The free space to keep on each disk. The reserve is an eighth of the disk if that is less.
@@ -70,13 +70,19 @@ impl RemainingSpace {
     }
 
     pub(crate) fn bytes_available_for_appends(&self) -> u64 {
-        if self.dir_on_full_disk.is_some() { 0 } else { self.bytes_above_half_reserve.max(0) as u64 }
+        if self.dir_on_full_disk.is_some() {
+            0
+        } else {
+            self.bytes_above_half_reserve.max(0) as u64
+        }
     }
 
     /// Whether the node may store `bytes` from the leader. `is_node_needed_for_commit` means that the
     /// other nodes cannot commit without this one.
     fn can_store(&self, bytes: u64, is_needed_for_commit: bool) -> bool {
-        bytes == 0 || !self.is_exhausted() || (is_needed_for_commit && bytes as i64 <= self.bytes_above_quarter_reserve)
+        bytes == 0
+            || !self.is_exhausted()
+            || (is_needed_for_commit && bytes as i64 <= self.bytes_above_quarter_reserve)
     }
 
     fn consume(&mut self, bytes: u64) {
@@ -139,8 +145,12 @@ impl DiskSpace {
 
     /// Reserves disk space for an append of `len` bytes, if this node and a majority have enough.
     pub(crate) fn try_reserve_for_append(&self, len: usize) -> Option<SpaceReservation<'_>> {
-        let limit = self.local_append_bytes_limit.load(Relaxed).min(self.majority_append_bytes_limit.load(Relaxed));
-        let add = |admitted| Some(admitted + disk_bytes_for_batch(len)).filter(|total| *total <= limit);
+        let limit = self
+            .local_append_bytes_limit
+            .load(Relaxed)
+            .min(self.majority_append_bytes_limit.load(Relaxed));
+        let add =
+            |admitted| Some(admitted + disk_bytes_for_batch(len)).filter(|total| *total <= limit);
         self.admitted_append_bytes
             .fetch_update(Relaxed, Relaxed, add)
             .ok()
@@ -198,7 +208,8 @@ impl DiskMonitor {
     ) -> io::Result<DiskMonitor> {
         let completed = space.completed_append_bytes();
         let measure = move || {
-            let (volumes, mut held) = (self.volumes.measure(), std::mem::take(&mut self.ballast_files));
+            let (volumes, mut held) =
+                (self.volumes.measure(), std::mem::take(&mut self.ballast_files));
             for volume @ Volume { path, free_bytes, .. } in &volumes {
                 let quarter = bytes_to_keep_free(volume) / 4;
                 let new = || allocate_ballast(path, BALLAST_BYTES_MAX.min(quarter)).ok();
@@ -210,13 +221,20 @@ impl DiskMonitor {
         };
         let (monitor, mut capacity) = run_blocking(measure).await?;
         capacity.consume(store.state().bytes_not_yet_in_partitions());
-        space.local_append_bytes_limit.store(cumulative_append_bytes_limit(completed, capacity.bytes_available_for_appends()), Relaxed);
+        space.local_append_bytes_limit.store(
+            cumulative_append_bytes_limit(completed, capacity.bytes_available_for_appends()),
+            Relaxed,
+        );
         *lock(&space.remaining) = capacity;
         Ok(monitor)
     }
 
     /// Measures the free space periodically. Returns only on an error.
-    pub(crate) async fn measure_periodically(mut self, store: &Store, space: &DiskSpace) -> io::Result<()> {
+    pub(crate) async fn measure_periodically(
+        mut self,
+        store: &Store,
+        space: &DiskSpace,
+    ) -> io::Result<()> {
         loop {
             tokio::time::sleep(MEASURE_INTERVAL).await;
             self = self.measure(store, space).await?;
@@ -251,13 +269,21 @@ mod tests {
     #[test]
     fn an_append_keeps_its_disk_reservation_until_free_space_is_measured_after_it_completes() {
         let space = DiskSpace { local_append_bytes_limit: u64::MAX.into(), ..DiskSpace::default() };
-        let measure = |spare| space.set_majority_append_bytes_limit(cumulative_append_bytes_limit(space.completed_append_bytes(), spare));
+        let measure = |spare| {
+            space.set_majority_append_bytes_limit(cumulative_append_bytes_limit(
+                space.completed_append_bytes(),
+                spare,
+            ))
+        };
         measure(1000);
         let first = space.try_reserve_for_append(300).unwrap();
         measure(1000);
         assert!(space.try_reserve_for_append(300).is_none(), "the first is in flight");
         drop(first);
-        assert!(space.try_reserve_for_append(300).is_none(), "the measurement is older than its completion");
+        assert!(
+            space.try_reserve_for_append(300).is_none(),
+            "the measurement is older than its completion"
+        );
         measure(1000);
         assert!(space.try_reserve_for_append(300).is_some());
         measure(0);

@@ -53,7 +53,10 @@ struct PeerRepairSource {
 
 impl PeerRepairSource {
     /// Runs `work` on the node's runtime.
-    fn spawn_on_node_runtime<T: Send + 'static, F: Future<Output = Result<T, SourceError>> + Send + 'static>(
+    fn spawn_on_node_runtime<
+        T: Send + 'static,
+        F: Future<Output = Result<T, SourceError>> + Send + 'static,
+    >(
         &self,
         work: impl FnOnce(Arc<RunningNode>, PartitionIncarnation) -> F + Send + 'static,
     ) -> Pin<Box<dyn Future<Output = Result<T, SourceError>>>> {
@@ -77,7 +80,9 @@ impl PeerRepairSource {
 
 impl RepairSource for PeerRepairSource {
     fn read(&self, offset: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
-        self.spawn_on_node_runtime(move |node, partition| async move { fetch_committed_batches(&node, partition, offset).await })
+        self.spawn_on_node_runtime(move |node, partition| async move {
+            fetch_committed_batches(&node, partition, offset).await
+        })
     }
 
     fn accepted_loss(&self, offset: u64) -> AcceptedLoss {
@@ -111,7 +116,10 @@ async fn fetch_committed_batches(
                     .take_while(|(it, _)| it.base_offset < committed);
                 return Ok(bytes.slice(..wanted.map(|(_, batch)| batch.len()).sum::<usize>()));
             }
-            Err(_) if let Some(own) = store.committed_batches_in_quarantine(partition, offset).await => {
+            Err(_)
+                if let Some(own) =
+                    store.committed_batches_in_quarantine(partition, offset).await =>
+            {
                 return Ok(own.into_iter().flat_map(|(_, batch)| batch).collect());
             }
             Err(SourceError::Behind) if has_peers && began.elapsed() < LAGGING_PEER_TIMEOUT => {}
@@ -133,7 +141,8 @@ pub(crate) async fn replicate_accepted_data_loss(
     let peers: Vec<u64> = status.voters().map(|it| it.id).filter(|id| *id != status.id).collect();
     for gap in gaps {
         let query = PeerQuery::AdoptLoss(PartitionIncarnation::new(id, incarnation), gap);
-        let results = join_all(peers.iter().map(|id| store.peers.query_lost_offsets(*id, &query))).await;
+        let results =
+            join_all(peers.iter().map(|id| store.peers.query_lost_offsets(*id, &query))).await;
         let failures: Vec<String> = results.into_iter().filter_map(Result::err).collect();
         if !failures.is_empty() && 2 * failures.len() >= status.voters().count() {
             return Err(io::Error::other(failures.join("; ")));

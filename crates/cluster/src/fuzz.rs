@@ -7,7 +7,7 @@ use openraft::raft::{AppendEntriesRequest, AppendResult};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::action::AdminAttemptOutcome;
+use crate::admin_action::AdminAttemptOutcome;
 use crate::codec::ViaCodec;
 use crate::entry::{StartOffsets, Types, Vote, batch_of};
 use crate::net::frame::{Connection, Reader};

@@ -77,7 +77,8 @@ mod tests {
     async fn a_group_commit_waits_for_every_producer_but_never_delays_an_urgent_request() {
         let ((sender, mut queue), mut commit) = (channel(8), GroupCommit::default());
         for round in [&[1, 2, 3][..], &[4, 0], &[0]] {
-            let mut next = pin!(commit.collect_next_group(&mut queue, || 3, |request| *request > 0));
+            let mut next =
+                pin!(commit.collect_next_group(&mut queue, || 3, |request| *request > 0));
             for request in round {
                 assert_eq!(next.as_mut().now_or_never(), None);
                 sender.try_send(*request).unwrap();

@@ -37,7 +37,8 @@ impl Cluster {
     /// node has acknowledged.
     pub fn status(&self) -> Arc<Status> {
         let mut status = self.0.status();
-        let finished = self.0.running().map_or(0, |node| node.store.state().last_fully_applied_index);
+        let finished =
+            self.0.running().map_or(0, |node| node.store.state().last_fully_applied_index);
         if finished > status.applied {
             let status = Arc::make_mut(&mut status);
             status.lag = status.lag.saturating_sub(finished - status.applied);
@@ -67,14 +68,17 @@ impl Cluster {
         let admitted = admit(batch)?;
         let node = self.0.running().ok_or(WriteError::NotAccepted)?;
         let append = pin!(async {
-            let _admission = self.0.space.try_reserve_for_append(batch.len()).ok_or(WriteError::NotAccepted)?;
+            let _admission =
+                self.0.space.try_reserve_for_append(batch.len()).ok_or(WriteError::NotAccepted)?;
             let send = UnstampedBatch {
                 partition: PartitionIncarnation::new(partition, incarnation),
                 validation_proof: admitted,
                 bytes: batch.to_vec(),
             };
             #[cfg(feature = "canary")]
-            if let Some(base) = crate::early_ack::early_ack(&self.0, &send).await {
+            if let Some(base) =
+                crate::early_ack_canary::ack_before_replication(&self.0, &send).await
+            {
                 return Ok(base);
             }
             match self.0.propose(Command::Send(Box::new(send))).await? {
@@ -82,7 +86,10 @@ impl Cluster {
                 _ => Err(WriteError::UnknownPartition),
             }
         });
-        node.append_budget.run_with_reservation(batch.len(), append).await.unwrap_or(Err(WriteError::NotAccepted))
+        node.append_budget
+            .run_with_reservation(batch.len(), append)
+            .await
+            .unwrap_or(Err(WriteError::NotAccepted))
     }
 
     /// Returns the engine's catalog, set up to replicate its changes. A catalog change that fails
@@ -91,9 +98,11 @@ impl Cluster {
     /// [`WriteError::Unknown`].
     pub fn catalog(&self) -> Catalog {
         let shared = Arc::clone(&self.0);
-        self.0.client.catalog().proposing(move |proposal| match shared.catalog_proposals.try_reserve() {
-            Ok(permit) if shared.is_serving() => permit.send(proposal),
-            _ => proposal.refuse(ChangeError::Busy),
+        self.0.client.catalog().proposing(move |proposal| {
+            match shared.catalog_proposals.try_reserve() {
+                Ok(permit) if shared.is_serving() => permit.send(proposal),
+                _ => proposal.refuse(ChangeError::Busy),
+            }
         })
     }
 
@@ -193,7 +202,10 @@ impl Cluster {
         offsets: Range<u64>,
     ) -> io::Result<()> {
         let node = self.0.running().ok_or_else(|| io::Error::other("this node has paused"))?;
-        node.runtime.clone().spawn(engine_callbacks::replicate_accepted_data_loss(node, partition, offsets)).await?
+        node.runtime
+            .clone()
+            .spawn(engine_callbacks::replicate_accepted_data_loss(node, partition, offsets))
+            .await?
     }
 
     /// Returns the version of the [`Record`](crate::Record). Read the version before reading the

@@ -130,7 +130,8 @@ impl HealthTracker {
         // committed. So it is enough to apply up to the last entry that this leader reports.
         let mut reported = self.catch_up_target.into_iter().chain(last);
         self.catch_up_target = reported.find(|it| Some(it.leader_id) == view.voted_for);
-        let has_entries = self.catch_up_target.is_some() && view.last_applied >= self.catch_up_target;
+        let has_entries =
+            self.catch_up_target.is_some() && view.last_applied >= self.catch_up_target;
 
         self.reset_stall_timers_on_progress(view);
         let is_stalled =
@@ -141,13 +142,18 @@ impl HealthTracker {
         let next = committed + u64::from(leads && view.has_uncommitted_entries);
         let is_stuck = self.replication_timer.update(committed, next, now) > STALL_TIMEOUT
             && self.replication_timer.0.is_some();
-        let has_fit_successor = choose_next_leader(&view.status, &view.peer_reports).is_some_and(|it| it.1);
+        let has_fit_successor =
+            choose_next_leader(&view.status, &view.peer_reports).is_some_and(|it| it.1);
         let reason_not_to_lead =
             view.reason_not_to_lead().filter(|_| view.is_serving && has_fit_successor);
         HealthDecision {
             problem: view.not_ready_reasons(self.update_caught_up(view, now) || leads),
-            is_needed_for_commit: committing > COMMIT_WITHOUT_THIS_NODE_TIMEOUT && !leads && role != Role::None,
-            should_resume_voting: view.may_have_lost_entries && has_entries && !view.is_receiving_snapshot,
+            is_needed_for_commit: committing > COMMIT_WITHOUT_THIS_NODE_TIMEOUT
+                && !leads
+                && role != Role::None,
+            should_resume_voting: view.may_have_lost_entries
+                && has_entries
+                && !view.is_receiving_snapshot,
             handover_reason: is_stalled.then_some("its disk is stalled").or(reason_not_to_lead),
             is_replication_stalled: is_stuck,
             should_step_down: is_stuck && view.has_append_blocked_on_space,
@@ -160,9 +166,14 @@ impl HealthTracker {
     fn reset_stall_timers_on_progress(&mut self, view: &NodeView) {
         let own = view.status.id;
         let peers = view.peer_apply_reports.iter().map(|(id, it)| (*id, it.steps));
-        self.last_apply_progress_by_voter.retain(|id, _| view.status.voters().any(|it| it.id == *id));
+        self.last_apply_progress_by_voter
+            .retain(|id, _| view.status.voters().any(|it| it.id == *id));
         for (id, steps) in peers.chain([(own, view.apply_progress_counter)]) {
-            if self.last_apply_progress_by_voter.insert(id, steps).is_some_and(|before| before < steps) {
+            if self
+                .last_apply_progress_by_voter
+                .insert(id, steps)
+                .is_some_and(|before| before < steps)
+            {
                 self.replication_timer.0 = None;
                 self.apply_timer.0.take_if(|_| id == own);
             }
@@ -240,8 +251,11 @@ impl NodeView {
                 (!keeps_up || self.is_receiving_snapshot).then_some("this node is catching up")
             }
         };
-        let no_space =
-            if has_quorum { MAJORITY_DISK_FULL_MESSAGE } else { MAJORITY_DISK_FULL_NO_QUORUM_MESSAGE };
+        let no_space = if has_quorum {
+            MAJORITY_DISK_FULL_MESSAGE
+        } else {
+            MAJORITY_DISK_FULL_NO_QUORUM_MESSAGE
+        };
         let own = [
             self.may_have_lost_entries.then(|| MAY_HAVE_LOST_ENTRIES_MESSAGE.to_owned()),
             exclusion.map(str::to_owned),
@@ -280,17 +294,26 @@ impl NodeView {
     /// Returns a message with the cause and the remedy, if the network is too slow for the election
     /// timeout.
     pub(crate) fn slow_network_advice(&self) -> Option<String> {
-        self.election_timeout_advice("a round trip to a peer", self.peer_round_trip, ElectionTimeout::for_round_trip)
+        self.election_timeout_advice(
+            "a round trip to a peer",
+            self.peer_round_trip,
+            ElectionTimeout::for_round_trip,
+        )
     }
 
     /// Like `slow_network_advice`, for a slow disk. Returns `None` without a reachable majority,
     /// because no election is held then and the last measurement may be old.
     fn slow_disk_advice(&self) -> Option<String> {
-        let is_up = |it: &&Member| it.id == self.status.id || self.peer_reports.contains_key(&it.id);
+        let is_up =
+            |it: &&Member| it.id == self.status.id || self.peer_reports.contains_key(&it.id);
         let can_elect =
             2 * self.status.voters().filter(is_up).count() > self.status.voters().count();
-        self.election_timeout_advice("storing a vote", self.vote_save_time, ElectionTimeout::for_vote_save_time)
-            .filter(|_| can_elect)
+        self.election_timeout_advice(
+            "storing a vote",
+            self.vote_save_time,
+            ElectionTimeout::for_vote_save_time,
+        )
+        .filter(|_| can_elect)
     }
 
     fn election_timeout_advice(

@@ -20,18 +20,20 @@
 //! `docs/cluster.md` is the operator's guide.
 #![forbid(unsafe_code)]
 
-mod admin_action;
 mod address_changes;
 mod admin;
+mod admin_action;
+mod admin_client;
 mod append_budget;
 mod backup;
 mod canary;
 mod clock;
 mod codec;
-mod admin_client;
-mod engine_callbacks;
+mod consumer_offsets;
+mod disk_space;
 #[cfg(feature = "canary")]
 mod early_ack_canary;
+mod engine_callbacks;
 mod entry;
 mod error;
 mod events;
@@ -44,14 +46,12 @@ mod health;
 mod monitor;
 mod net;
 mod node;
-mod consumer_offsets;
-mod replicate;
 mod peer_reports;
+mod replicate;
 mod restore;
 mod retention;
 mod serve;
 mod shared_state;
-mod disk_space;
 mod status;
 mod store;
 mod sync;
@@ -64,9 +64,9 @@ use std::time::Duration;
 use corelog::machine::{DirectIo, Runtime};
 
 pub use admin_action::Action;
+pub use admin_client::{CommandError, administer};
 #[doc(hidden)]
 pub use backup::expected_in_backup;
-pub use admin_client::{CommandError, administer};
 pub use entry::Addresses;
 pub use error::WriteError;
 pub use handle::Cluster;

@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant as _, RaftMetrics};
 
-use crate::clock::{ClockBounds, now_us, highest_reached_by_majority};
+use crate::clock::{ClockBounds, highest_reached_by_majority, now_us};
 use crate::entry::{FeatureLevel, Types, batch_of};
 use crate::health::{self, HealthTracker, NodeView};
 use crate::shared_state::RunningNode;
 use crate::sync::lock;
-use crate::{Member, Role, Status, events, disk_space};
+use crate::{Member, Role, Status, disk_space, events};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// A checkpoint is also due after this many entries, or bytes of the Raft WAL.
@@ -27,7 +27,8 @@ const LOW_SPACE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The error with which a leader steps down when no majority has disk space for its uncommitted
 /// appends. The other nodes can then elect a leader whose log lacks those appends.
-pub(crate) const APPEND_BLOCKED_ON_SPACE_ERROR: &str = "no majority has disk space for its last sends";
+pub(crate) const APPEND_BLOCKED_ON_SPACE_ERROR: &str =
+    "no majority has disk space for its last sends";
 
 type Metrics = RaftMetrics<Types>;
 
@@ -68,8 +69,9 @@ pub(crate) async fn monitor_node(node: &RunningNode) -> io::Result<()> {
         warned.log_new_warnings(&view);
         if decision.should_resume_voting && clearing_suspect.is_none() {
             let store = node.store.clone();
-            clearing_suspect =
-                Some(tokio::spawn(async move { store.stop_node_on_error(store.clear_lost_entries_flag().await) }));
+            clearing_suspect = Some(tokio::spawn(async move {
+                store.stop_node_on_error(store.clear_lost_entries_flag().await)
+            }));
         }
         if decision.should_step_down {
             return Err(io::Error::other(APPEND_BLOCKED_ON_SPACE_ERROR));
@@ -102,11 +104,16 @@ struct CheckpointScheduler {
 }
 
 impl CheckpointScheduler {
-    async fn checkpoint_and_purge_if_due(&mut self, node: &RunningNode, metrics: &Metrics, applied: u64) {
+    async fn checkpoint_and_purge_if_due(
+        &mut self,
+        node: &RunningNode,
+        metrics: &Metrics,
+        applied: u64,
+    ) {
         let last = metrics.snapshot.map(|last| last.index);
         // The entries since the previous checkpoint are kept for followers that lag slightly.
-        if let Some(upto) =
-            std::mem::replace(&mut self.last_checkpoint_index, last).filter(|before| Some(*before) != last)
+        if let Some(upto) = std::mem::replace(&mut self.last_checkpoint_index, last)
+            .filter(|before| Some(*before) != last)
         {
             self.purge_raft_log(node, upto).await;
         }
@@ -123,7 +130,12 @@ impl CheckpointScheduler {
                 || state.checkpoint.as_ref().is_some_and(|stored| stored.level() < state.level)
         };
         let mut interval = node.shared.options.checkpoint_every;
-        if metrics.replication.iter().flatten().any(|(id, _)| node.store.peers.is_disk_exhausted(*id)) {
+        if metrics
+            .replication
+            .iter()
+            .flatten()
+            .any(|(id, _)| node.store.peers.is_disk_exhausted(*id))
+        {
             interval = interval.min(LOW_SPACE_CHECKPOINT_INTERVAL);
         } else if node.shared.space.remaining().dir_on_full_disk.is_none()
             && node.store.state().missing_messages > 0
@@ -133,12 +145,13 @@ impl CheckpointScheduler {
             // returns it needs the entries to prove that its copy is committed.
             interval = Duration::MAX;
         }
-        let is_due =
-            !self.has_follower_in_snapshot_catch_up(node, metrics) && self.last_requested_at.elapsed() >= interval;
+        let is_due = !self.has_follower_in_snapshot_catch_up(node, metrics)
+            && self.last_requested_at.elapsed() >= interval;
         if entries > 0 && (is_urgent || is_due) {
             self.last_requested_at = Instant::now();
             let _ = node.raft.trigger().snapshot().await;
-        } else if let Some(last) = last.filter(|last| is_due && self.requested_purge_index < *last) {
+        } else if let Some(last) = last.filter(|last| is_due && self.requested_purge_index < *last)
+        {
             // Purge up to the last checkpoint, because an idle cluster takes no further checkpoint,
             // and a follower may lack the disk space to keep the entries.
             self.purge_raft_log(node, last).await;
@@ -146,7 +159,8 @@ impl CheckpointScheduler {
     }
 
     async fn purge_raft_log(&mut self, node: &RunningNode, upto: u64) {
-        node.store.state().purge_overdue_below_index = std::mem::replace(&mut self.requested_purge_index, upto);
+        node.store.state().purge_overdue_below_index =
+            std::mem::replace(&mut self.requested_purge_index, upto);
         let _ = node.raft.trigger().purge_log(upto).await;
     }
 
@@ -211,7 +225,10 @@ fn update_peers_and_clock_bounds(node: &RunningNode, metrics: &Metrics) {
 
 /// Returns the highest value that a majority of every voter set has reached. `value_of` gives each
 /// voter's value.
-fn highest_reached_by_quorum<T: Ord>(metrics: &Metrics, value_of: impl Fn(u64) -> Option<T>) -> Option<T> {
+fn highest_reached_by_quorum<T: Ord>(
+    metrics: &Metrics,
+    value_of: impl Fn(u64) -> Option<T>,
+) -> Option<T> {
     let configs = [&metrics.membership_config, &metrics.committed_membership_config];
     let sets = configs.into_iter().flat_map(|config| config.get_joint_config());
     let values = |voters: &BTreeSet<u64>| voters.iter().filter_map(|id| value_of(*id)).collect();
@@ -228,8 +245,8 @@ fn last_acknowledged_at(metrics: &Metrics, id: u64) -> Option<Instant> {
 /// Returns the end of the leader lease, until which this node may serve clients.
 fn leader_lease_end(node: &RunningNode, metrics: &Metrics) -> Option<Instant> {
     let leader = node.leader_id_if_leading()?;
-    let is_ready =
-        *lock(&node.ready_to_serve_term) == Some(leader) && *lock(&node.resigned_term) != Some(leader);
+    let is_ready = *lock(&node.ready_to_serve_term) == Some(leader)
+        && *lock(&node.resigned_term) != Some(leader);
     // A leader that removes itself has no lease, because its successor does not wait for the lease
     // to expire.
     let stays = metrics.membership_config.voter_ids().any(|id| id == metrics.id);
@@ -244,12 +261,11 @@ fn leader_lease_end(node: &RunningNode, metrics: &Metrics) -> Option<Instant> {
 fn majority_append_bytes_limit(node: &RunningNode, metrics: &Metrics) -> u64 {
     let peers = &node.store.peers;
     let granted = |id| {
-        last_acknowledged_at(metrics, id).filter(|sent| sent.elapsed() < peers.leader_lease_granted_by(id))?;
-        Some(
-            peers
-                .details_and_append_bytes_at_request(id)
-                .map_or(u64::MAX, |(it, done)| disk_space::cumulative_append_bytes_limit(done, it.spare_bytes)),
-        )
+        last_acknowledged_at(metrics, id)
+            .filter(|sent| sent.elapsed() < peers.leader_lease_granted_by(id))?;
+        Some(peers.details_and_append_bytes_at_request(id).map_or(u64::MAX, |(it, done)| {
+            disk_space::cumulative_append_bytes_limit(done, it.spare_bytes)
+        }))
     };
     highest_reached_by_quorum(metrics, granted).unwrap_or(u64::MAX)
 }
@@ -320,7 +336,8 @@ fn collect_view(node: &RunningNode, metrics: &Metrics, is_majority_full: bool) -
         (status(node, metrics), node.store.is_receiving_snapshot());
     let apply_steps = node.store.apply_progress_counter();
     let (state, own_us) = (node.store.state(), now_us());
-    let uncommitted = state.entries_by_index.range(status.applied + status.lag + 1..).map(|it| &it.1.entry);
+    let uncommitted =
+        state.entries_by_index.range(status.applied + status.lag + 1..).map(|it| &it.1.entry);
     let has_send = || uncommitted.clone().any(|it| batch_of(it).is_some());
     let other_vote = |id| node.store.peers.recent_report(id).filter(|it| !it.is_suspect).map(drop);
     let level_allows_holes = state.level >= FeatureLevel::Two;
@@ -380,7 +397,10 @@ pub(crate) fn choose_next_leader(node: &RunningNode) -> Option<(u64, bool)> {
 pub(crate) async fn hand_over_leadership(node: &RunningNode, why: &str) -> bool {
     node.shared.replicate_offsets_now.notify_one();
     tokio::time::sleep(CHECK_INTERVAL).await;
-    let Some((leader, (next, _))) = node.leader_id_if_leading().zip(choose_next_leader(node)) else { return false };
+    let Some((leader, (next, _))) = node.leader_id_if_leading().zip(choose_next_leader(node))
+    else {
+        return false;
+    };
     // Stop serving first, because the successor does not wait for this node's lease to expire.
     *lock(&node.resigned_term) = Some(leader);
     node.shared.set_lease_end(None);

@@ -14,6 +14,7 @@ use corelog::replication::Proposal;
 use corelog::{Client, Engine, durable};
 use tokio::sync::{mpsc, watch};
 
+use crate::disk_space::DiskMonitor;
 use crate::engine_callbacks::NodeCoordinator;
 use crate::entry::{ApplyOutcome, Command};
 use crate::error::COMMAND_BYTES_MAX;
@@ -21,12 +22,11 @@ use crate::net::peers::Peers;
 use crate::replicate::peer::PeerClientFactory;
 use crate::serve::accept_all;
 use crate::shared_state::{Raft, RunningNode, SharedNodeState};
-use crate::disk_space::DiskMonitor;
 use crate::store::{Store, open_wal};
 use crate::sync::lock;
 use crate::{
     Cluster, DIRECTORY, Options, Record, Role, Status, WriteError, address_changes, canary,
-    monitor, consumer_offsets, peer_reports, retention,
+    consumer_offsets, monitor, peer_reports, retention,
 };
 
 const RESTART_DELAY_MIN: Duration = Duration::from_millis(500);
@@ -115,7 +115,11 @@ impl Node {
         self.requested_state.send_replace(RequestedState::Resign);
         let can_hand_over = |status: &Status| {
             status.role == Role::Leader
-                && self.cluster.0.running().is_some_and(|node| monitor::choose_next_leader(&node).is_some())
+                && self
+                    .cluster
+                    .0
+                    .running()
+                    .is_some_and(|node| monitor::choose_next_leader(&node).is_some())
         };
         let is_electing =
             |status: &Status| status.role == Role::Follower && status.leader().is_none();
@@ -263,7 +267,10 @@ impl NodeThread {
     }
 }
 
-pub(crate) async fn start_raft(shared: Arc<SharedNodeState>, store: Store) -> io::Result<RunningNode> {
+pub(crate) async fn start_raft(
+    shared: Arc<SharedNodeState>,
+    store: Store,
+) -> io::Result<RunningNode> {
     let (id, config) = (store.cluster_and_node_id().1, shared.timing().raft_config()?);
     let network = PeerClientFactory { shared: Arc::clone(&shared), store: store.clone() };
     let raft = Raft::new(id, config, network, store.clone(), store.clone()).await;

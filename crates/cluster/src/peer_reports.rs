@@ -9,7 +9,9 @@ use tokio::task::JoinHandle;
 
 use crate::clock::now_us;
 use crate::entry::FeatureLevel;
-use crate::net::peers::{ApplyReport, NodeReport, ProgressReport, NodeReportDetails, QueryResponse};
+use crate::net::peers::{
+    ApplyReport, NodeReport, NodeReportDetails, ProgressReport, QueryResponse,
+};
 use crate::shared_state::RunningNode;
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(400);
@@ -22,7 +24,8 @@ pub(crate) fn build_own_report(node: &RunningNode, applied: u64) -> QueryRespons
     let (is_receiving, capacity) =
         (node.store.is_receiving_snapshot(), node.shared.space.remaining());
     let steps = node.store.apply_progress_counter();
-    let (leader, status, state) = (node.leader_id_if_leading(), node.shared.status(), node.store.state());
+    let (leader, status, state) =
+        (node.leader_id_if_leading(), node.shared.status(), node.store.state());
     let report = NodeReport {
         supported_level: FeatureLevel::HIGHEST as u32,
         clock_us: now_us(),
@@ -80,7 +83,9 @@ pub(crate) async fn count_missing_messages_periodically(node: &RunningNode) -> i
     let mut counted = Instant::now();
     loop {
         tokio::time::sleep(MISSING_MESSAGE_COUNT_INTERVAL / 10).await;
-        if counted.elapsed() > MISSING_MESSAGE_COUNT_INTERVAL || node.store.state().missing_messages > 0 {
+        if counted.elapsed() > MISSING_MESSAGE_COUNT_INTERVAL
+            || node.store.state().missing_messages > 0
+        {
             node.store.recount_missing_messages().await?;
             counted = Instant::now();
         }

@@ -36,7 +36,9 @@ pub fn restore(options: &Options) -> io::Result<()> {
     let replica = crate::is_member(&options.data).then(|| OfflineReplica::open(&options.data));
     let Some(Ok(mut replica)) = replica else { return Ok(()) };
     let dir = options.data.join(DIRECTORY);
-    let Some(mut history) = StoredClusterMetadata::load_from_checkpoint(&dir) else { return Ok(()) };
+    let Some(mut history) = StoredClusterMetadata::load_from_checkpoint(&dir) else {
+        return Ok(());
+    };
     let is_usable = replica.applied() >= history.catalog_applied_index;
     let needs_catalog = !is_usable || replica.has_newer_directory();
     if !needs_catalog && replica.lost_partitions().is_empty() {

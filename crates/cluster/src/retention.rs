@@ -7,8 +7,8 @@ use corelog::replication::{Deletion, PlannedStart};
 use futures_util::future::join_all;
 
 use crate::WriteError;
-use crate::clock::{now_us, highest_reached_by_majority};
-use crate::entry::{ApplyOutcome, FeatureLevel, Command, PartitionIncarnation};
+use crate::clock::{highest_reached_by_majority, now_us};
+use crate::entry::{ApplyOutcome, Command, FeatureLevel, PartitionIncarnation};
 use crate::shared_state::RunningNode;
 use crate::store::retry;
 use crate::sync::lock;
@@ -42,8 +42,11 @@ pub(crate) async fn propose_due_deletions(node: &RunningNode) {
             )
             .await;
             let plans: Vec<_> = plans.into_iter().flatten().flatten().collect();
-            let entries =
-                plans.chunks(if level == FeatureLevel::One { 1 } else { CONCURRENT_DELETION_PLANS_MAX });
+            let entries = plans.chunks(if level == FeatureLevel::One {
+                1
+            } else {
+                CONCURRENT_DELETION_PLANS_MAX
+            });
             join_all(
                 entries
                     .map(|plans| node.shared.propose(Command::Delete(planned_at, plans.to_vec()))),
@@ -94,7 +97,10 @@ fn majority_clock_time_us(node: &RunningNode) -> Option<u64> {
     let (status, peers) = (node.shared.status(), &node.store.peers);
     let clocks = status.voters().filter_map(|voter| match voter.id == status.id {
         true => Some(now_us()),
-        false => peers.recent_report(voter.id).and(peers.estimated_clock_range_us(voter.id)).map(|clock| clock.start),
+        false => peers
+            .recent_report(voter.id)
+            .and(peers.estimated_clock_range_us(voter.id))
+            .map(|clock| clock.start),
     });
     highest_reached_by_majority(clocks.collect(), status.voters().count())
 }

@@ -18,7 +18,7 @@ use crate::codec::ViaCodec;
 use crate::entry::{FeatureLevel, Types, batch_of, batch_of_mut};
 use crate::net::frame::{Connection, Reader, with_timeout};
 use crate::net::peers::{PeerQuery, QueryResponse};
-use crate::net::{IDLE_TIMEOUT, IO_TIMEOUT, FeatureLevelInfo, RaftCall, Reply, Request};
+use crate::net::{FeatureLevelInfo, IDLE_TIMEOUT, IO_TIMEOUT, RaftCall, Reply, Request};
 use crate::replicate::snapshot;
 use crate::shared_state::{RunningNode, SharedNodeState};
 use crate::{admin, peer_reports, restore};
@@ -61,7 +61,10 @@ pub(crate) async fn accept_all(listener: TcpListener, shared: Arc<SharedNodeStat
     }
 }
 
-async fn handle_connection(mut connection: Connection, shared: &Arc<SharedNodeState>) -> io::Result<()> {
+async fn handle_connection(
+    mut connection: Connection,
+    shared: &Arc<SharedNodeState>,
+) -> io::Result<()> {
     let request = match connection.reader.receive(IO_TIMEOUT).await {
         Err(newer) if newer.kind() == io::ErrorKind::Unsupported => {
             return connection
@@ -91,15 +94,17 @@ async fn handle_connection(mut connection: Connection, shared: &Arc<SharedNodeSt
             Reply::Accepted
         }
         (Request::Catalog { cluster }, Some(node)) => restore::export_catalog(&node, cluster).await,
-        (Request::Raft { cluster, target, call }, Some(node)) => match node.store.cluster_and_node_id() {
-            (_, id) if id != target => Reply::Refused(format!(
-                "node {id} is at this address now; mount the data of node {target}, `add` it at its new address, or `replace` it if its data is lost"
-            )),
-            (own, _) if own != Some(cluster) => {
-                Reply::Refused("the node is not in this cluster".to_owned())
+        (Request::Raft { cluster, target, call }, Some(node)) => {
+            match node.store.cluster_and_node_id() {
+                (_, id) if id != target => Reply::Refused(format!(
+                    "node {id} is at this address now; mount the data of node {target}, `add` it at its new address, or `replace` it if its data is lost"
+                )),
+                (own, _) if own != Some(cluster) => {
+                    Reply::Refused("the node is not in this cluster".to_owned())
+                }
+                _ => return handle_raft_call(connection, &node, call).await,
             }
-            _ => return handle_raft_call(connection, &node, call).await,
-        },
+        }
     };
     connection.writer.send(&reply, &[], IO_TIMEOUT).await
 }
@@ -227,7 +232,9 @@ async fn handle_queries(
                 PeerQuery::AdoptLoss(partition, offsets) => {
                     node.store.record_offsets_accepted_as_lost(partition, offsets).await
                 }
-                PeerQuery::StoredRanges => QueryResponse::StoredRanges(node.store.stored_ranges().await?),
+                PeerQuery::StoredRanges => {
+                    QueryResponse::StoredRanges(node.store.stored_ranges().await?)
+                }
                 PeerQuery::Batch(index, batch) => node.store.serve_batch(index, &batch).await,
             })
         };
@@ -235,8 +242,11 @@ async fn handle_queries(
     }
 }
 
-pub(crate) async fn read_append_request(reader: &mut Reader) -> io::Result<AppendEntriesRequest<Types>> {
-    let ViaCodec::<AppendEntriesRequest<Types>>(mut request) = reader.receive(*IDLE_TIMEOUT).await?;
+pub(crate) async fn read_append_request(
+    reader: &mut Reader,
+) -> io::Result<AppendEntriesRequest<Types>> {
+    let ViaCodec::<AppendEntriesRequest<Types>>(mut request) =
+        reader.receive(*IDLE_TIMEOUT).await?;
     for batch in request.entries.iter_mut().filter_map(batch_of_mut).filter(|it| !it.lacks_payload)
     {
         batch.body = Some(reader.read_batch(batch.len).await?);

@@ -13,10 +13,10 @@ use openraft::raft::ClientWriteResult;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::append_budget::AppendBudget;
+use crate::disk_space::DiskSpace;
 use crate::entry::{ApplyOutcome, Command, Consumer, LeaderId, PartitionIncarnation, Types};
 use crate::events::Events;
 use crate::group_commit::GroupCommit;
-use crate::disk_space::DiskSpace;
 use crate::store::Store;
 use crate::sync::lock;
 use crate::timing::ElectionTimeout;
@@ -139,7 +139,8 @@ impl SharedNodeState {
     }
 
     pub(crate) fn record_leader_contact(&self) {
-        self.last_leader_contact_us.store(self.micros_since_start(Instant::now()), Ordering::Relaxed);
+        self.last_leader_contact_us
+            .store(self.micros_since_start(Instant::now()), Ordering::Relaxed);
     }
 
     pub(crate) fn has_heard_leader_since(&self, since: Instant) -> bool {
@@ -192,8 +193,10 @@ impl RunningNode {
     /// A follower that runs an older release and has a full disk acknowledges the entries of
     /// earlier terms without storing their batches.
     fn may_be_under_replicated(&self, leader: LeaderId) -> bool {
-        let is_current = self.shared.is_serving() && *lock(&self.ready_to_serve_term) == Some(leader);
-        !is_current && self.store.peers.ids().into_iter().any(|id| self.store.peers.is_disk_nearly_full(id))
+        let is_current =
+            self.shared.is_serving() && *lock(&self.ready_to_serve_term) == Some(leader);
+        !is_current
+            && self.store.peers.ids().into_iter().any(|id| self.store.peers.is_disk_nearly_full(id))
     }
 
     /// Proposes `command` in the term of `leader`, and waits until it is applied or discarded here.

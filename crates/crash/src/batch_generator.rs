@@ -225,8 +225,9 @@ mod tests {
     #[test]
     fn batch_sizes_cover_small_large_and_sector_boundary_cases() {
         let generator = BatchGenerator::new(1);
-        let lens: Vec<usize> =
-            (0..400).map(|nth| generator.batch(PARTITION, BatchKey::new(0, 0, nth)).len()).collect();
+        let lens: Vec<usize> = (0..400)
+            .map(|nth| generator.batch(PARTITION, BatchKey::new(0, 0, nth)).len())
+            .collect();
         assert!(lens.iter().any(|len| *len < 400));
         assert!(lens.iter().any(|len| *len > 200 << 10));
         assert!(lens.iter().all(|len| *len < 320 << 10));
@@ -241,14 +242,18 @@ mod tests {
         for nth in 0..40 {
             let key = BatchKey::new(0, 0, nth);
             let stored = with_stamped_header(&generator.batch(PARTITION, key));
-            let recognised = generator.identify_and_verify(PARTITION, &stored).expect("nothing was changed");
+            let recognised =
+                generator.identify_and_verify(PARTITION, &stored).expect("nothing was changed");
             assert_eq!((recognised.key, recognised.header.base_offset), (key, 17));
         }
         let stored = with_stamped_header(&generator.batch(PARTITION, BatchKey::new(0, 0, 0)));
         for at in 0..stored.len() {
             let mut changed = stored.clone();
             changed[at] ^= 0x10;
-            assert!(generator.identify_and_verify(PARTITION, &changed).is_err(), "byte {at} was changed");
+            assert!(
+                generator.identify_and_verify(PARTITION, &changed).is_err(),
+                "byte {at} was changed"
+            );
         }
     }
 
@@ -257,13 +262,15 @@ mod tests {
     fn verification_rejects_valid_batches_of_another_seed_or_partition() {
         let key = BatchKey::new(0, 0, 0);
         let other = with_stamped_header(&BatchGenerator::new(2).batch(PARTITION, key));
-        let mismatch =
-            BatchGenerator::new(1).identify_and_verify(PARTITION, &other).expect_err("the batch is from another seed");
+        let mismatch = BatchGenerator::new(1)
+            .identify_and_verify(PARTITION, &other)
+            .expect_err("the batch is from another seed");
         assert!(mismatch.expected.contains("number: 0"), "{mismatch:?}");
         let here = with_stamped_header(&BatchGenerator::new(1).batch(PARTITION, key));
         let there = PartitionId::new(0, 1, 3);
-        let mismatch =
-            BatchGenerator::new(1).identify_and_verify(there, &here).expect_err("the batch is for partition 2");
+        let mismatch = BatchGenerator::new(1)
+            .identify_and_verify(there, &here)
+            .expect_err("the batch is for partition 2");
         assert!(mismatch.found.contains("partition 2"), "{mismatch:?}");
     }
 }

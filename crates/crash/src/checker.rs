@@ -275,7 +275,8 @@ fn check_appends(
         let records = client.poll_blocking(partition, Poll::offset(end));
         let records = records.map_err(|error| violation(expected_success, &error))?;
         let first = records.batches().next().and_then(Result::ok);
-        let first = first.map(|batch| history.generator().identify_and_verify(partition, batch.bytes()));
+        let first =
+            first.map(|batch| history.generator().identify_and_verify(partition, batch.bytes()));
         match first {
             Some(Ok(stored)) if stored.key == key && stored.header.base_offset == end => {}
             other => return Err(violation(expected_success, &format!("{other:?}"))),

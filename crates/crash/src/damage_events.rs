@@ -16,7 +16,8 @@ static FIRST_DAMAGE_REPORT: Mutex<Option<String>> = Mutex::new(None);
 /// # Panics
 /// If the process already has a subscriber.
 pub fn install_subscriber() {
-    tracing::subscriber::set_global_default(DamageEventSubscriber).expect("no subscriber is set yet");
+    tracing::subscriber::set_global_default(DamageEventSubscriber)
+        .expect("no subscriber is set yet");
 }
 
 /// Returns the first damage that recovery has reported since the last call.

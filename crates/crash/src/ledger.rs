@@ -23,8 +23,8 @@ use std::time::SystemTime;
 
 use corelog::{Ack, Appended, PartitionId};
 
-use crate::changes::{Change, StreamSnapshot, format_snapshot, parse_snapshot};
 use crate::batch_generator::BatchKey;
+use crate::changes::{Change, StreamSnapshot, format_snapshot, parse_snapshot};
 use crate::setup::JournalStats;
 
 /// Something that happened in the process under test.
@@ -181,7 +181,8 @@ impl Ledger {
     /// Returns the entries up to `at_us`, against which a crash at that time must be checked.
     #[must_use]
     pub fn entries_until(&self, at_us: u64) -> Ledger {
-        let entries = self.entries.iter().filter(|entry| entry.timestamp_us <= at_us).cloned().collect();
+        let entries =
+            self.entries.iter().filter(|entry| entry.timestamp_us <= at_us).cloned().collect();
         Ledger { entries }
     }
 }
@@ -215,12 +216,20 @@ impl fmt::Display for Entry {
             Event::Recovered { partition, end_offset: end } => {
                 write!(f, "recovered {} {end}", of(partition))
             }
-            Event::PollServed { partition, end_offset: end } => write!(f, "served {} {end}", of(partition)),
+            Event::PollServed { partition, end_offset: end } => {
+                write!(f, "served {} {end}", of(partition))
+            }
             Event::ChangeRequested(change) => write!(f, "changing {change}"),
-            Event::ChangeAcked { change, start_offset_after_trim: start } => write!(f, "changed {start} {change}"),
+            Event::ChangeAcked { change, start_offset_after_trim: start } => {
+                write!(f, "changed {start} {change}")
+            }
             Event::SnapshotObserved(found) => write!(f, "found{}", format_snapshot(found)),
             Event::SnapshotImported(found) => write!(f, "told{}", format_snapshot(found)),
-            Event::JournalStatsDelta(JournalStats { journaled_batches: batches, wraparounds: laps, replayed_batches: replayed }) => {
+            Event::JournalStatsDelta(JournalStats {
+                journaled_batches: batches,
+                wraparounds: laps,
+                replayed_batches: replayed,
+            }) => {
                 write!(f, "journaled {batches} {laps} {replayed}")
             }
             Event::EngineClosing => f.write_str("closing"),
@@ -254,12 +263,19 @@ fn parse_entry(line: &str) -> Option<Entry> {
         "changing" => Event::ChangeRequested(Change::parse(&mut words)?),
         "changed" => {
             let start = words.next()?.parse().ok()?;
-            Event::ChangeAcked { change: Change::parse(&mut words)?, start_offset_after_trim: start }
+            Event::ChangeAcked {
+                change: Change::parse(&mut words)?,
+                start_offset_after_trim: start,
+            }
         }
         "journaled" => {
             let mut number = || words.next()?.parse().ok();
             let (batches, laps, replayed) = (number()?, number()?, number()?);
-            Event::JournalStatsDelta(JournalStats { journaled_batches: batches, wraparounds: laps, replayed_batches: replayed })
+            Event::JournalStatsDelta(JournalStats {
+                journaled_batches: batches,
+                wraparounds: laps,
+                replayed_batches: replayed,
+            })
         }
         "found" => Event::SnapshotObserved(parse_snapshot(&mut words)?),
         "told" => Event::SnapshotImported(parse_snapshot(&mut words)?),
@@ -282,18 +298,25 @@ fn parse_partition_event<'a>(
         return match verb {
             "recovered" => Some(Event::Recovered { partition, end_offset: end }),
             "served" => Some(Event::PollServed { partition, end_offset: end }),
-            _ => Some(Event::AckLevelReached { partition, end_offset: end, level: parse_ack_level(words.next()?)? }),
+            _ => Some(Event::AckLevelReached {
+                partition,
+                end_offset: end,
+                level: parse_ack_level(words.next()?)?,
+            }),
         };
     }
     let key = BatchKey { producer: parse_next(words)?, number: parse_next(words)? };
     match verb {
-        "offered" => Some(Event::Submitted { partition, key, level: parse_ack_level(words.next()?)? }),
+        "offered" => {
+            Some(Event::Submitted { partition, key, level: parse_ack_level(words.next()?)? })
+        }
         "refused" => Some(Event::Refused { partition, key }),
         "failed" => Some(Event::Failed { partition, key }),
         "acked" => {
             let level = parse_ack_level(words.next()?)?;
             let (base_offset, message_count) = (parse_next(words)?, parse_next(words)?);
-            let appended = Appended { base_offset, message_count, base_timestamp: parse_next(words)? };
+            let appended =
+                Appended { base_offset, message_count, base_timestamp: parse_next(words)? };
             Some(Event::Acked { partition, key, level, appended })
         }
         _ => None,
@@ -345,10 +368,17 @@ mod tests {
             Event::AckLevelReached { partition, end_offset: 19, level },
             Event::PollServed { partition, end_offset: 19 },
             Event::ChangeRequested(Change::PurgeTopic { topic: 3 }),
-            Event::ChangeAcked { change: Change::Trim { partition, count: 1 }, start_offset_after_trim: 17 },
+            Event::ChangeAcked {
+                change: Change::Trim { partition, count: 1 },
+                start_offset_after_trim: 17,
+            },
             Event::SnapshotObserved(StreamSnapshot::default()),
             Event::SnapshotImported(StreamSnapshot::default()),
-            Event::JournalStatsDelta(JournalStats { journaled_batches: 9, wraparounds: 2, replayed_batches: 4 }),
+            Event::JournalStatsDelta(JournalStats {
+                journaled_batches: 9,
+                wraparounds: 2,
+                replayed_batches: 4,
+            }),
             Event::EngineClosing,
             Event::EngineClosed,
             Event::Violation("it said 1, not 2".to_owned()),
@@ -383,7 +413,8 @@ mod tests {
 
     #[test]
     fn filtering_a_ledger_by_time_keeps_the_entries_up_to_and_including_that_time() {
-        let entries = (0..5).map(|at_us| Entry { timestamp_us: at_us, event: Event::EngineOpened }).collect();
+        let entries =
+            (0..5).map(|at_us| Entry { timestamp_us: at_us, event: Event::EngineOpened }).collect();
         assert_eq!(Ledger { entries }.entries_until(2).entries.len(), 3);
     }
 }

@@ -18,9 +18,9 @@
 //! too.
 #![forbid(unsafe_code)]
 
+pub mod batch_generator;
 pub mod changes;
 pub mod checker;
-pub mod batch_generator;
 pub mod damage_events;
 pub mod history;
 pub mod hostile;

@@ -100,7 +100,8 @@ impl JournalStats {
         let mut used = JournalStats::default();
         for journal in client.totals_blocking().ok()?.shards.iter().filter_map(|one| one.journal) {
             used.journaled_batches += journal.batches;
-            used.wraparounds += journal.bytes_written.checked_div(journal.capacity_bytes).unwrap_or(0);
+            used.wraparounds +=
+                journal.bytes_written.checked_div(journal.capacity_bytes).unwrap_or(0);
         }
         Some(used)
     }
@@ -111,8 +112,16 @@ impl JournalStats {
         while !should_stop() {
             thread::sleep(JOURNAL_STATS_REPORT_INTERVAL);
             if let Some(now) = JournalStats::current(client).filter(|now| *now != reported) {
-                let (batches, laps) = (now.journaled_batches - reported.journaled_batches, now.wraparounds - reported.wraparounds);
-                Event::JournalStatsDelta(JournalStats { journaled_batches: batches, wraparounds: laps, replayed_batches: 0 }).print();
+                let (batches, laps) = (
+                    now.journaled_batches - reported.journaled_batches,
+                    now.wraparounds - reported.wraparounds,
+                );
+                Event::JournalStatsDelta(JournalStats {
+                    journaled_batches: batches,
+                    wraparounds: laps,
+                    replayed_batches: 0,
+                })
+                .print();
                 reported = now;
             }
         }
@@ -129,7 +138,11 @@ impl AddAssign for JournalStats {
 
 impl fmt::Display for JournalStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let JournalStats { journaled_batches: batches, wraparounds: laps, replayed_batches: replayed } = self;
+        let JournalStats {
+            journaled_batches: batches,
+            wraparounds: laps,
+            replayed_batches: replayed,
+        } = self;
         write!(f, "{batches} batches journaled in {laps} laps, {replayed} batches replayed")
     }
 }

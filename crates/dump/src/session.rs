@@ -154,7 +154,10 @@ impl Session {
     }
 
     /// Reports that a change was refused, and records that for the exit code.
-    pub(crate) fn report_refused_change(&mut self, why: impl std::fmt::Display) -> Result<(), Failure> {
+    pub(crate) fn report_refused_change(
+        &mut self,
+        why: impl std::fmt::Display,
+    ) -> Result<(), Failure> {
         self.has_refused_change = true;
         if let Some(failures) = &mut self.collected_failures {
             failures.push(why.to_string());
@@ -164,7 +167,10 @@ impl Session {
 
     /// Prints a message on standard error. Standard output is flushed first, to keep the two in
     /// order.
-    pub(crate) fn print_diagnostic(&mut self, message: impl std::fmt::Display) -> Result<(), Failure> {
+    pub(crate) fn print_diagnostic(
+        &mut self,
+        message: impl std::fmt::Display,
+    ) -> Result<(), Failure> {
         if let Some(printed) = &mut self.printed_diagnostics {
             if printed.len() == DEDUPLICATED_DIAGNOSTICS_MAX {
                 printed.clear();

@@ -30,7 +30,8 @@ pub(crate) fn stored_batch(base_offset: u64, payloads: &[&[u8]]) -> Vec<u8> {
         builder.push(Message::new(payload)).expect("it fits");
     }
     let mut bytes = builder.finish().expect("a batch");
-    let header = admit(&bytes).expect("the built batch is valid").stamp(0, base_offset, 1_000 + base_offset);
+    let header =
+        admit(&bytes).expect("the built batch is valid").stamp(0, base_offset, 1_000 + base_offset);
     bytes[..header.len()].copy_from_slice(&header);
     bytes
 }

@@ -30,7 +30,10 @@ fn main() -> ExitCode {
         eprintln!("usage: replay FILE.log");
         return ExitCode::from(2);
     };
-    match std::fs::read(&path).map_err(Box::from).and_then(|segment| replay_and_list_differences(&segment)) {
+    match std::fs::read(&path)
+        .map_err(Box::from)
+        .and_then(|segment| replay_and_list_differences(&segment))
+    {
         Ok(differences) if differences.is_empty() => ExitCode::SUCCESS,
         Ok(differences) => {
             differences.iter().for_each(|difference| eprintln!("{difference}"));
@@ -86,13 +89,15 @@ struct SourceSegment {
 
 impl SourceSegment {
     fn read(segment: &[u8]) -> Result<SourceSegment, Box<dyn Error>> {
-        let mut source = SourceSegment { batches: Vec::new(), messages: 0, batches_with_renumbered_offsets: 0 };
+        let mut source =
+            SourceSegment { batches: Vec::new(), messages: 0, batches_with_renumbered_offsets: 0 };
         let expect = Expect { time_may_go_back: true, ..Expect::default() };
         for step in scan(segment, segment.len() as u64, expect) {
             match step {
                 Step::Batch { batch, findings, .. } => {
                     source.messages += u64::from(batch.header().message_count);
-                    source.batches_with_renumbered_offsets += usize::from(findings.deltas_not_index);
+                    source.batches_with_renumbered_offsets +=
+                        usize::from(findings.deltas_not_index);
                     source.batches.push(batch.to_appendable().into());
                 }
                 Step::Torn { at, why } | Step::Corrupt { at, why } => {
@@ -135,7 +140,10 @@ fn poll_all_batches(client: &Client) -> Result<Vec<Vec<u8>>, Box<dyn Error>> {
 }
 
 /// Describes the differences between the sent and the stored batches. Stops after about ten.
-fn list_differences(source: &SourceSegment, stored: &[Vec<u8>]) -> Result<Vec<String>, Box<dyn Error>> {
+fn list_differences(
+    source: &SourceSegment,
+    stored: &[Vec<u8>],
+) -> Result<Vec<String>, Box<dyn Error>> {
     let mut differences = Vec::new();
     if stored.len() != source.batches.len() {
         differences.push(format!(

@@ -156,9 +156,9 @@ mod topic;
 
 pub use api::builder::EngineBuilder;
 pub use api::client::Client;
-pub use api::shard_context::ShardContext;
 pub use api::engine::Engine;
 pub use api::poll::Poll;
+pub use api::shard_context::ShardContext;
 pub use corelog_runtime::Pinning;
 #[doc(hidden)]
 pub use corelog_runtime::file_system_name;

@@ -30,7 +30,7 @@
 //! a [`Proposal`]. Plan one at a time, replicate its rows, and
 //! [apply](crate::streams::Catalog::apply) them on every node.
 
-pub use crate::api::log::{Log, stamp};
 pub use crate::api::catalog_replication::{Planned, Proposal};
+pub use crate::api::log::{Log, stamp};
 pub use crate::lifecycle::replica::OfflineReplica;
 pub use corelog_storage::{Coordinator, Deletion, LogBounds, PlannedStart};

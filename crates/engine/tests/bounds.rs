@@ -106,8 +106,11 @@ fn flood_with_appends(client: &Client, topic: u32, partitions: u32, rounds: u32)
     for round in 0..rounds {
         for partition in 0..partitions {
             loop {
-                let call =
-                    client.append(partition_id(topic, partition), tagged_batch(round), Ack::Written);
+                let call = client.append(
+                    partition_id(topic, partition),
+                    tagged_batch(round),
+                    Ack::Written,
+                );
                 match call.refusal() {
                     None => break calls.push_back(call),
                     Some(AppendError::Busy) => busy += 1,
@@ -172,7 +175,8 @@ fn two_thousand_partitions_stay_within_the_memory_and_descriptor_limits() {
     // Allow for the append and read handles, and for the descriptors of the runtime. A file briefly
     // counts twice while it is being opened or closed.
     let others = open_descriptor_count() + 64;
-    let max_descriptors = others + SHARDS * (ACTIVE_SEGMENT_FILES_MAX + READ_HANDLES_MAX + 4 * MAX_CONCURRENT_OPENS);
+    let max_descriptors =
+        others + SHARDS * (ACTIVE_SEGMENT_FILES_MAX + READ_HANDLES_MAX + 4 * MAX_CONCURRENT_OPENS);
     let maximum = getrlimit(Resource::Nofile).maximum;
     // This limit is too low for one descriptor per partition.
     let current = Some(max_descriptors as u64 + 100);
@@ -196,7 +200,10 @@ fn two_thousand_partitions_stay_within_the_memory_and_descriptor_limits() {
     let busy = flood_with_appends(&client, 1, PARTITIONS, 3);
     assert!(busy > 0, "the limit of appends in flight was not met");
     let refused = flood_with_long_polls(&client, 1, PARTITIONS);
-    assert!(refused >= 2 * POLLS_IN_FLIGHT_MAX * SHARDS, "only {refused} of the polls were refused");
+    assert!(
+        refused >= 2 * POLLS_IN_FLIGHT_MAX * SHARDS,
+        "only {refused} of the polls were refused"
+    );
     // The accepted long polls were dropped, so their slots become free again.
     verify_topic(&client, 1, PARTITIONS, 3);
     let grown = resident_bytes().saturating_sub(before);

@@ -215,7 +215,10 @@ fn publishing_records_only_the_changes_since_the_previous_publication() {
     let times = times.samples.lock().unwrap().clone();
     assert_eq!(times.len(), 2, "each time once");
     assert!(times.iter().all(|time| (1e-7..60.0).contains(time)), "{times:?}");
-    assert_eq!(recorder.unit_by_metric_name.lock().unwrap()["corelog_append_seconds"], Some(Unit::Seconds));
+    assert_eq!(
+        recorder.unit_by_metric_name.lock().unwrap()["corelog_append_seconds"],
+        Some(Unit::Seconds)
+    );
     engine.close_blocking().unwrap();
 }
 

@@ -30,21 +30,54 @@ struct BatchShape {
 }
 
 const SHAPES: [BatchShape; 5] = [
-    BatchShape { name: "1000 x 1 KB frames", message_count: 1000, payload_bytes: 1024 - 48, has_user_headers: false },
-    BatchShape { name: "1000 x 100 B frames", message_count: 1000, payload_bytes: 52, has_user_headers: false },
-    BatchShape { name: "1000 x 100 B payloads", message_count: 1000, payload_bytes: 100, has_user_headers: false },
-    BatchShape { name: "1000 x 1 KB + 2 headers", message_count: 1000, payload_bytes: 1000, has_user_headers: true },
-    BatchShape { name: "1 x 1 KB frame", message_count: 1, payload_bytes: 1024 - 48, has_user_headers: false },
+    BatchShape {
+        name: "1000 x 1 KB frames",
+        message_count: 1000,
+        payload_bytes: 1024 - 48,
+        has_user_headers: false,
+    },
+    BatchShape {
+        name: "1000 x 100 B frames",
+        message_count: 1000,
+        payload_bytes: 52,
+        has_user_headers: false,
+    },
+    BatchShape {
+        name: "1000 x 100 B payloads",
+        message_count: 1000,
+        payload_bytes: 100,
+        has_user_headers: false,
+    },
+    BatchShape {
+        name: "1000 x 1 KB + 2 headers",
+        message_count: 1000,
+        payload_bytes: 1000,
+        has_user_headers: true,
+    },
+    BatchShape {
+        name: "1 x 1 KB frame",
+        message_count: 1,
+        payload_bytes: 1024 - 48,
+        has_user_headers: false,
+    },
 ];
 
 fn main() {
     for shape in &SHAPES {
         let batch = build_batch(shape);
-        print_measurements(shape, "hot", &measure(benchmark_cases(&[&batch]), Duration::from_micros(500)));
+        print_measurements(
+            shape,
+            "hot",
+            &measure(benchmark_cases(&[&batch]), Duration::from_micros(500)),
+        );
         let copies = (COLD_WORKING_SET_BYTES / batch.len()).clamp(1, 50_000);
         let cold: Vec<Vec<u8>> = vec![batch; copies];
         let cold: Vec<&Vec<u8>> = cold.iter().collect();
-        print_measurements(shape, "cold", &measure(benchmark_cases(&cold), Duration::from_millis(1)));
+        print_measurements(
+            shape,
+            "cold",
+            &measure(benchmark_cases(&cold), Duration::from_millis(1)),
+        );
     }
 }
 

@@ -30,7 +30,9 @@ const IMPLEMENTATIONS: [(&str, HashFn); 3] = [
 fn main() {
     let input: Vec<u8> = (0..65_536 + 64).map(|i: u32| (i.wrapping_mul(31) >> 3) as u8).collect();
     for length in INPUT_LENGTHS {
-        let cases = IMPLEMENTATIONS.iter().map(|&(name, hash)| hash_benchmark_case(name, hash, &input, length));
+        let cases = IMPLEMENTATIONS
+            .iter()
+            .map(|&(name, hash)| hash_benchmark_case(name, hash, &input, length));
         println!("{length} bytes");
         for measurement in measure(cases.collect(), Duration::from_micros(500)) {
             println!("  {:<14} {}", measurement.name, measurement.summary());
@@ -38,7 +40,12 @@ fn main() {
     }
 }
 
-fn hash_benchmark_case<'a>(name: &str, hash: HashFn, input: &'a [u8], length: usize) -> BenchmarkCase<'a> {
+fn hash_benchmark_case<'a>(
+    name: &str,
+    hash: HashFn,
+    input: &'a [u8],
+    length: usize,
+) -> BenchmarkCase<'a> {
     let last = Cell::new(0);
     let run = move || {
         let from = (last.get() & 7) as usize;

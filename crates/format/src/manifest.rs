@@ -107,7 +107,11 @@ impl SlotRecord for TieredManifest {
     }
 
     fn version(&self) -> u32 {
-        if self.log_start < self.local.first_offset { TIERED_VERSION } else { slots::DEFAULT_VERSION }
+        if self.log_start < self.local.first_offset {
+            TIERED_VERSION
+        } else {
+            slots::DEFAULT_VERSION
+        }
     }
 
     fn sequence(&self) -> u64 {

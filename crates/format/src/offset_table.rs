@@ -2,7 +2,7 @@
 //! in two slots, but the slot size depends on the number of entries.
 
 use crate::layout::{offset_entry as entry, offset_table as at, slot_header as head};
-use crate::slots::{SLOT_LEN, Slot, SlotContents, SlotError, DEFAULT_VERSION, choose_newer};
+use crate::slots::{DEFAULT_VERSION, SLOT_LEN, Slot, SlotContents, SlotError, choose_newer};
 use crate::{ConsumerKind, FormatError, FormatErrorKind, checksum};
 
 const RECORD_NAME: &str = "offset table";
@@ -83,8 +83,12 @@ impl OffsetTable {
     /// The errors of `Manifest::pick`. A file that is not two slots long is damaged.
     pub fn pick(file: &[u8]) -> Result<Option<(OffsetTable, Slot, usize)>, SlotError> {
         let (a, b) = file.split_at(file.len() / 2);
-        let newer =
-            choose_newer(RECORD_NAME, |table: &OffsetTable| table.sequence, read_slot(a)?, read_slot(b)?)?;
+        let newer = choose_newer(
+            RECORD_NAME,
+            |table: &OffsetTable| table.sequence,
+            read_slot(a)?,
+            read_slot(b)?,
+        )?;
         Ok(newer.map(|(table, slot)| (table, slot, a.len())))
     }
 
@@ -128,7 +132,8 @@ fn field_error(at: usize, field: &'static str, kind: FormatErrorKind) -> FormatE
 
 /// Verifies a slot's length, magic and checksum, and returns its fixed part.
 fn verify_slot(slot: &[u8]) -> Result<&[u8; at::LEN], FormatError> {
-    let Some(fixed) = slot.first_chunk::<{ at::LEN }>().filter(|_| is_valid_slot_len(slot.len())) else {
+    let Some(fixed) = slot.first_chunk::<{ at::LEN }>().filter(|_| is_valid_slot_len(slot.len()))
+    else {
         let kind = FormatErrorKind::Truncated { needed: SLOT_LEN as u64, have: slot.len() as u64 };
         return Err(field_error(0, "slot", kind));
     };
@@ -149,7 +154,8 @@ fn verify_slot(slot: &[u8]) -> Result<&[u8; at::LEN], FormatError> {
 /// Decodes the table in a slot whose checksum is valid. Values that a correct writer never produces
 /// still count as damage.
 fn decode_table(slot: &[u8], fixed: &[u8; at::LEN]) -> Result<OffsetTable, FormatError> {
-    let not_zero = |at: usize, name, found| field_error(at, name, FormatErrorKind::NotZero { found });
+    let not_zero =
+        |at: usize, name, found| field_error(at, name, FormatErrorKind::NotZero { found });
     let reserved = head::RESERVED.get_u32(fixed);
     if reserved != 0 {
         return Err(not_zero(head::RESERVED.at, head::RESERVED.name, reserved as u8));
@@ -178,8 +184,11 @@ fn decode_table(slot: &[u8], fixed: &[u8; at::LEN]) -> Result<OffsetTable, Forma
                 return Err(field_error(position(number), entry::KIND.name, kind));
             }
         };
-        let stored =
-            OffsetEntry { kind, id: entry::ID.get_u32(record), offset: entry::OFFSET.get_u64(record) };
+        let stored = OffsetEntry {
+            kind,
+            id: entry::ID.get_u32(record),
+            offset: entry::OFFSET.get_u64(record),
+        };
         if entries.last().is_some_and(|last| last.sort_key() >= stored.sort_key()) {
             let kind = FormatErrorKind::DuplicateKey;
             return Err(field_error(position(number), entry::ID.name, kind));
@@ -239,7 +248,8 @@ mod tests {
 
     #[test]
     fn a_torn_slot_falls_back_to_the_other_slot() {
-        let (old, new) = (encode_slot(&sample_table(4, 200), 4096), encode_slot(&sample_table(5, 201), 4096));
+        let (old, new) =
+            (encode_slot(&sample_table(4, 200), 4096), encode_slot(&sample_table(5, 201), 4096));
         for torn_at in (0..4096).step_by(512).skip(1) {
             let torn = [&new[..torn_at], &old[torn_at..]].concat();
             let found = OffsetTable::pick(&[&old[..], &torn[..]].concat()).unwrap().unwrap();

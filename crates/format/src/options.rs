@@ -117,7 +117,12 @@ impl OptionsBuilder {
     pub fn push(&mut self, key: &str, value: HeaderValue<'_>) -> Result<(), FormatError> {
         let at = self.block.len();
         if self.entry_count == OPTIONS_ENTRIES_MAX {
-            return Err(limit_error(at, "options entries", self.entry_count + 1, OPTIONS_ENTRIES_MAX));
+            return Err(limit_error(
+                at,
+                "options entries",
+                self.entry_count + 1,
+                OPTIONS_ENTRIES_MAX,
+            ));
         }
         if self.block().get(key).is_some() {
             return Err(FormatError::new(at as u64, "key", FormatErrorKind::DuplicateKey));

@@ -55,7 +55,11 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the next `len` bytes.
-    pub(crate) fn read_bytes(&mut self, len: u64, field: &'static str) -> Result<&'a [u8], FormatError> {
+    pub(crate) fn read_bytes(
+        &mut self,
+        len: u64,
+        field: &'static str,
+    ) -> Result<&'a [u8], FormatError> {
         let rest = &self.bytes[self.position..];
         let kind = FormatErrorKind::Truncated { needed: len, have: rest.len() as u64 };
         let bytes = usize::try_from(len).ok().and_then(|len| rest.get(..len));

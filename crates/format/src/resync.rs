@@ -160,7 +160,8 @@ impl SearchBudget {
 
     /// Deducts `bytes` from the budget, but at least the size of a batch header.
     pub fn charge(&mut self, bytes: u64) {
-        self.remaining_bytes = self.remaining_bytes.saturating_sub(bytes.max(BATCH_HEADER_LEN as u64));
+        self.remaining_bytes =
+            self.remaining_bytes.saturating_sub(bytes.max(BATCH_HEADER_LEN as u64));
     }
 
     /// Whether the budget is exhausted, so that the search must stop.

@@ -179,7 +179,9 @@ impl Scan {
         let window = clip_to_file(window, left);
         match self.state {
             ScanState::AtBatchBoundary => self.next_batch(window, left),
-            ScanState::SkippingZeros { start_position: from } => self.skip_zeros(window, left, from),
+            ScanState::SkippingZeros { start_position: from } => {
+                self.skip_zeros(window, left, from)
+            }
             ScanState::Damaged { position: at, cause: why } => self.stop_at_damage(at, why),
             ScanState::Ended { position: at } => Step::End { at },
         }
@@ -193,10 +195,12 @@ impl Scan {
             ParseOutcome::Damage(why) => {
                 self.stop_at_damage(self.position, why.inside(self.position))
             }
-            ParseOutcome::Batch(batch) => match self.next_batch_expectations.check_continuity(batch.header()) {
-                Ok(time_went_back) => self.accept_batch(batch, time_went_back),
-                Err(why) => self.stop_at_damage(self.position, why.inside(self.position)),
-            },
+            ParseOutcome::Batch(batch) => {
+                match self.next_batch_expectations.check_continuity(batch.header()) {
+                    Ok(time_went_back) => self.accept_batch(batch, time_went_back),
+                    Err(why) => self.stop_at_damage(self.position, why.inside(self.position)),
+                }
+            }
         }
     }
 
@@ -232,7 +236,8 @@ impl Scan {
 
     /// Ends the scan at `at`. Reports corruption if the durable position is beyond `at`.
     fn stop_at_end<'a>(&mut self, at: u64) -> Step<'a> {
-        let durable_to = if self.durable_position == u64::MAX { self.file_len } else { self.durable_position };
+        let durable_to =
+            if self.durable_position == u64::MAX { self.file_len } else { self.durable_position };
         if at < durable_to {
             let kind = FormatErrorKind::Truncated { needed: durable_to - at, have: 0 };
             return self.stop_at_damage(at, FormatError::new(at, "batch_header", kind));
@@ -248,7 +253,11 @@ impl Scan {
 }
 
 /// Parses a window that begins at a batch boundary.
-fn parse_window(window: &[u8], file_bytes_left: u64, verify_level: VerifyLevel) -> ParseOutcome<'_> {
+fn parse_window(
+    window: &[u8],
+    file_bytes_left: u64,
+    verify_level: VerifyLevel,
+) -> ParseOutcome<'_> {
     let have = window.len() as u64;
     let header_need = file_bytes_left.min(BATCH_HEADER_LEN as u64);
     if file_bytes_left == 0 {
@@ -267,7 +276,8 @@ fn parse_window(window: &[u8], file_bytes_left: u64, verify_level: VerifyLevel) 
         Err(why) => return classify_rejected_header(window, file_bytes_left, why),
     };
     if header.batch_length > file_bytes_left {
-        let kind = FormatErrorKind::Truncated { needed: header.batch_length, have: file_bytes_left };
+        let kind =
+            FormatErrorKind::Truncated { needed: header.batch_length, have: file_bytes_left };
         let field = batch_header::BATCH_LENGTH;
         return ParseOutcome::Damage(FormatError::new(field.at as u64, field.name, kind));
     }
@@ -287,8 +297,13 @@ fn parse_window(window: &[u8], file_bytes_left: u64, verify_level: VerifyLevel) 
 
 /// Distinguishes a batch of a newer format from damage, after its header was rejected with `why`.
 #[cold]
-fn classify_rejected_header(window: &[u8], file_bytes_left: u64, why: FormatError) -> ParseOutcome<'_> {
-    let header = BatchHeader::parse_any(window).ok().filter(|header| header.batch_length <= file_bytes_left);
+fn classify_rejected_header(
+    window: &[u8],
+    file_bytes_left: u64,
+    why: FormatError,
+) -> ParseOutcome<'_> {
+    let header =
+        BatchHeader::parse_any(window).ok().filter(|header| header.batch_length <= file_bytes_left);
     let Some(header) = header else { return ParseOutcome::Damage(why) };
     match window.get(..header.batch_length as usize) {
         Some(batch) => {

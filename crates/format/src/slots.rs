@@ -113,7 +113,10 @@ pub(crate) fn encode<R: SlotRecord>(record: &R) -> [u8; SLOT_LEN] {
 }
 
 /// Returns the newer valid record of two slots, or `None` if neither slot was ever written.
-pub(crate) fn decode_newer_slot<R: SlotRecord>(a: &[u8], b: &[u8]) -> Result<Option<(R, Slot)>, SlotError> {
+pub(crate) fn decode_newer_slot<R: SlotRecord>(
+    a: &[u8],
+    b: &[u8],
+) -> Result<Option<(R, Slot)>, SlotError> {
     choose_newer(R::NAME, R::sequence, read_slot::<R>(a)?, read_slot::<R>(b)?)
 }
 
@@ -176,8 +179,8 @@ fn read_slot<R: SlotRecord>(bytes: &[u8]) -> Result<SlotContents<R>, SlotError> 
         return Ok(SlotContents::Damaged(why));
     }
     let found = at::VERSION.get_u32(slot);
-    let reserved =
-        R::zero_padding_for_version(found).ok_or(SlotError::UnknownVersion { record: R::NAME, found })?;
+    let reserved = R::zero_padding_for_version(found)
+        .ok_or(SlotError::UnknownVersion { record: R::NAME, found })?;
     if let Err(why) = check_zeros(slot, &at::RESERVED).and_then(|()| check_zeros(slot, &reserved)) {
         return Ok(SlotContents::Damaged(why));
     }

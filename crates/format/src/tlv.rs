@@ -191,7 +191,8 @@ mod tests {
     /// returns the result.
     fn count_pairs_with_both_parsers(bytes: &[u8]) -> Result<u32, FormatError> {
         let checked = check_structure(bytes);
-        let walked = KeyValuePairs::new(bytes).try_fold(0_u32, |pairs, pair| pair.map(|_| pairs + 1));
+        let walked =
+            KeyValuePairs::new(bytes).try_fold(0_u32, |pairs, pair| pair.map(|_| pairs + 1));
         assert_eq!(checked, walked);
         checked
     }
@@ -218,7 +219,12 @@ mod tests {
             (&[2, 255, 255, 255, 255], 1, "key length", out(u64::from(u32::MAX))),
             (&[2, 9, 0, 0, 0, 1], 5, "key", Truncated { needed: 9, have: 1 }),
             (&key, 8, "value", KeyWithoutValue),
-            (&[&key[..], &encode_field(0, b"v")].concat(), 8, "value kind", UnknownCode { found: 0 }),
+            (
+                &[&key[..], &encode_field(0, b"v")].concat(),
+                8,
+                "value kind",
+                UnknownCode { found: 0 },
+            ),
             (&[&key[..], &[3]].concat(), 9, "value length", Truncated { needed: 4, have: 0 }),
             (&[&key[..], &encode_field(3, b"")].concat(), 9, "value length", out(0)),
             (&[&key[..], &[3, 2, 0, 0, 0]].concat(), 13, "value", Truncated { needed: 2, have: 0 }),
@@ -234,7 +240,13 @@ mod tests {
 
     #[test]
     fn iteration_ends_after_an_error() {
-        let bytes = [encode_field(2, b"k"), encode_field(3, b"v"), encode_field(0, b"k"), encode_field(3, b"v")].concat();
+        let bytes = [
+            encode_field(2, b"k"),
+            encode_field(3, b"v"),
+            encode_field(0, b"k"),
+            encode_field(3, b"v"),
+        ]
+        .concat();
         let mut pairs = KeyValuePairs::new(&bytes);
         assert!(pairs.next().is_some_and(|pair| pair.is_ok()));
         assert!(pairs.next().is_some_and(|pair| pair.is_err()));

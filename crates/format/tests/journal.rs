@@ -60,13 +60,20 @@ impl Ring {
         for payload in payloads {
             let batch = build_batch(self.next_offset, payload);
             let header = BatchHeader::parse(&batch).unwrap();
-            group.extend(self.head.record_header(self.end_position + group.len() as u64, 7, &header));
+            group.extend(self.head.record_header(
+                self.end_position + group.len() as u64,
+                7,
+                &header,
+            ));
             group.extend(batch);
             self.next_offset += 1;
         }
         let len = group.len();
-        group[..GROUP_HEADER_LEN as usize]
-            .copy_from_slice(&self.head.group_header(self.end_position, len as u32, synced));
+        group[..GROUP_HEADER_LEN as usize].copy_from_slice(&self.head.group_header(
+            self.end_position,
+            len as u32,
+            synced,
+        ));
         group.resize(len.next_multiple_of(BLOCK_BYTES as usize), 0);
         self.write_at(self.end_position, &group);
         self.end_position = self.head.next_group(self.end_position + len as u64);
@@ -104,9 +111,15 @@ fn scanning_an_intact_journal_returns_every_record_with_its_batch() {
     let ring = Ring::with_three_groups(3);
     let scan = ring.scan();
     assert_eq!(intact_and_damaged_offsets(&scan), (vec![0, 1, 2, 3, 4, 5], vec![]));
-    assert_eq!((lost_ranges(&scan), scan.synced, scan.end), (vec![], 3 * BLOCK_BYTES, 3 * BLOCK_BYTES));
+    assert_eq!(
+        (lost_ranges(&scan), scan.synced, scan.end),
+        (vec![], 3 * BLOCK_BYTES, 3 * BLOCK_BYTES)
+    );
     let record = &scan.records[3];
-    assert_eq!((record.position, record.incarnation), (BLOCK_BYTES + GROUP_HEADER_LEN + RECORD_LEN, 7));
+    assert_eq!(
+        (record.position, record.incarnation),
+        (BLOCK_BYTES + GROUP_HEADER_LEN + RECORD_LEN, 7)
+    );
     assert_eq!((record.base_timestamp, record.message_count), (4, 1));
     assert_eq!(ring.bytes[record.batch.clone()], build_batch(3, b"other"));
     assert_eq!(Ring::starting_at(0).scan(), JournalScan::default());
@@ -123,7 +136,10 @@ fn an_incomplete_write_above_the_synced_position_is_reported_as_torn_and_not_los
         (intact_and_damaged_offsets(&scan), lost_ranges(&scan), scan.synced),
         ((vec![0, 1, 4, 5], vec![]), vec![], BLOCK_BYTES)
     );
-    assert_eq!((scan.torn_from, Ring::with_three_groups(1).scan().torn_from), (BLOCK_BYTES, 3 * BLOCK_BYTES));
+    assert_eq!(
+        (scan.torn_from, Ring::with_three_groups(1).scan().torn_from),
+        (BLOCK_BYTES, 3 * BLOCK_BYTES)
+    );
     let mut ring = Ring::with_three_groups(2);
     ring.write_at(2 * BLOCK_BYTES + 512, &[0; 512]);
     let scan = ring.scan();
@@ -145,9 +161,10 @@ fn a_bit_flip_in_a_synced_record_group_is_detected_and_other_groups_stay_readabl
             .map(|at| (at / RECORD_LEN, at % RECORD_LEN < RECORD_HEADER_LEN))
         {
             None => ((vec![0, 1, 4, 5], vec![]), vec![(BLOCK_BYTES, 2 * BLOCK_BYTES)]),
-            Some((0, true)) => {
-                ((vec![0, 1, 4, 5], vec![]), vec![(BLOCK_BYTES + GROUP_HEADER_LEN, BLOCK_BYTES + len)])
-            }
+            Some((0, true)) => (
+                (vec![0, 1, 4, 5], vec![]),
+                vec![(BLOCK_BYTES + GROUP_HEADER_LEN, BLOCK_BYTES + len)],
+            ),
             Some((0, false)) => ((vec![0, 1, 3, 4, 5], vec![2]), vec![]),
             Some((_, true)) => (
                 (vec![0, 1, 2, 4, 5], vec![]),
@@ -170,13 +187,19 @@ fn a_higher_synced_position_in_a_group_header_overrides_the_one_in_the_file_head
     assert_eq!(lost_ranges(&ring.scan()), []);
     ring.append_group(&[b"late"], 3 * BLOCK_BYTES);
     let scan = ring.scan();
-    assert_eq!((lost_ranges(&scan), scan.synced), (vec![(BLOCK_BYTES, 2 * BLOCK_BYTES)], 3 * BLOCK_BYTES));
+    assert_eq!(
+        (lost_ranges(&scan), scan.synced),
+        (vec![(BLOCK_BYTES, 2 * BLOCK_BYTES)], 3 * BLOCK_BYTES)
+    );
 }
 
 #[test]
 fn a_damaged_last_record_group_is_reported_as_lost_if_it_was_synced() {
     let scan = Ring::with_three_groups(3).with_flipped_bit(2 * BLOCK_BYTES).scan();
-    assert_eq!((lost_ranges(&scan), scan.end), (vec![(2 * BLOCK_BYTES, 3 * BLOCK_BYTES)], 2 * BLOCK_BYTES));
+    assert_eq!(
+        (lost_ranges(&scan), scan.end),
+        (vec![(2 * BLOCK_BYTES, 3 * BLOCK_BYTES)], 2 * BLOCK_BYTES)
+    );
 }
 
 #[test]
@@ -253,7 +276,9 @@ fn a_closed_journal_is_scanned_only_from_start_to_synced() {
     let mut ring = Ring::with_three_groups(2);
     (ring.head.start, ring.head.is_closed) = (BLOCK_BYTES, true);
     assert_eq!(intact_and_damaged_offsets(&ring.scan()), (vec![2, 3], vec![]));
-    assert!(!ring.head.is_empty() && JournalHead { start: 2 * BLOCK_BYTES, ..ring.head }.is_empty());
+    assert!(
+        !ring.head.is_empty() && JournalHead { start: 2 * BLOCK_BYTES, ..ring.head }.is_empty()
+    );
 }
 
 #[test]
@@ -279,7 +304,10 @@ fn an_unreadable_block_is_reported_as_lost_only_if_it_could_hold_records() {
 fn records_missing_from_a_truncated_file_are_reported_as_lost() {
     let ring = Ring::with_three_groups(0);
     let scan = scan_journal(&ring.head, &ring.bytes[..BLOCK_BYTES as usize], &[]);
-    assert_eq!((intact_and_damaged_offsets(&scan).0, scan.lost[0].start), (vec![0, 1], BLOCK_BYTES));
+    assert_eq!(
+        (intact_and_damaged_offsets(&scan).0, scan.lost[0].start),
+        (vec![0, 1], BLOCK_BYTES)
+    );
 }
 
 #[test]

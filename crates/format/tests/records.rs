@@ -114,7 +114,8 @@ fn pick_returns_the_slot_with_the_higher_sequence() {
 /// rest is zero in both versions.
 #[test]
 fn a_torn_slot_falls_back_to_the_other() {
-    let (old, older, new) = (sample_manifest(8), sample_manifest(7).encode(), sample_manifest(9).encode());
+    let (old, older, new) =
+        (sample_manifest(8), sample_manifest(7).encode(), sample_manifest(9).encode());
     for written in 0..=SLOT_LEN {
         let mut torn = older;
         torn[..written].copy_from_slice(&new[..written]);

@@ -50,7 +50,9 @@ fn records_round_trip_and_reject_changed_or_missing_bytes() {
     let owner = Owner { id: 7, sequence: 8, is_claimed: true };
     type DecodeAndCompare<'a> = &'a dyn Fn(&[u8]) -> Result<bool, ObjectError>;
     let records: [(Vec<u8>, DecodeAndCompare<'_>); 3] = [
-        (sample_manifest().encode(), &|bytes| Ok(RemoteManifest::decode(bytes, 3)? == sample_manifest())),
+        (sample_manifest().encode(), &|bytes| {
+            Ok(RemoteManifest::decode(bytes, 3)? == sample_manifest())
+        }),
         (catalog.encode(), &|bytes| Ok(RemoteCatalog::decode(bytes)? == catalog)),
         (owner.encode(), &|bytes| Ok(Owner::decode(bytes)? == owner)),
     ];

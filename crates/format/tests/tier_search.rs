@@ -25,7 +25,12 @@ fn build_batches(offsets: Range<u64>) -> Vec<u8> {
 /// Runs a `Walk` over `log`, which should hold the offsets `0..end`. Asserts that each offset is
 /// reported, in a batch or as lost, and that the result is the same for every chunk size in
 /// `chunks`.
-fn verify_segment_in_chunks(log: &[u8], end: u64, hints: &[IndexEntry], chunks: &[usize]) -> Vec<Found> {
+fn verify_segment_in_chunks(
+    log: &[u8],
+    end: u64,
+    hints: &[IndexEntry],
+    chunks: &[usize],
+) -> Vec<Found> {
     let in_chunks = |len| {
         let mut found = Vec::new();
         let mut walk = Walk::new(1, 0..end, 0..log.len() as u64, hints.to_vec());
@@ -56,8 +61,11 @@ fn lost_ranges(found: &[Found]) -> Vec<(u64, u64)> {
 #[test]
 fn verifying_a_damaged_segment_gives_the_same_result_for_any_chunk_size() {
     let intact = build_batches(0..12);
-    let hint =
-        IndexEntry { base_offset: 6, base_timestamp: 7, position: build_batches(0..6).len() as u64 };
+    let hint = IndexEntry {
+        base_offset: 6,
+        base_timestamp: 7,
+        position: build_batches(0..6).len() as u64,
+    };
     for at in (0..intact.len()).step_by(61) {
         for (len, byte) in [(1, 0xff), (BATCH_AND_FRAME_HEADER_LEN, 0), (700, 0xa5), (5_000, 0)] {
             let mut log = intact.clone();

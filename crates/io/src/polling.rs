@@ -66,7 +66,9 @@ impl BusyPollBudget {
                         .clamp(self.next_pause_ns, POLLING_PAUSE_MAX_NS),
                 next_pause_ns: (2 * self.next_pause_ns).min(POLLING_PAUSE_MAX_NS),
             },
-            POLLING_CREDIT_MAX_NS.. => BusyPollBudget { credit_ns: POLLING_CREDIT_MAX_NS, ..BusyPollBudget::INITIAL },
+            POLLING_CREDIT_MAX_NS.. => {
+                BusyPollBudget { credit_ns: POLLING_CREDIT_MAX_NS, ..BusyPollBudget::INITIAL }
+            }
             credit_ns => BusyPollBudget { credit_ns, ..self },
         }
     }
@@ -171,7 +173,8 @@ impl PollingPeriod<'_> {
                 // Polling until the limit wasted CPU time but added no latency, so only a quarter
                 // of that time is deducted from the thread's polling credit.
                 -(self.limit_ns as i64 / 4)
-            } else if self.is_user_configured || now_ns < *yield_ns.get_or_insert(now_ns + YIELD_INTERVAL_NS)
+            } else if self.is_user_configured
+                || now_ns < *yield_ns.get_or_insert(now_ns + YIELD_INTERVAL_NS)
             {
                 std::hint::spin_loop();
                 continue;

@@ -16,7 +16,6 @@
 //! | `polling` | whether a shard busy-polls before it sleeps |
 //! | `start_error` | startup failures |
 
-mod runtime_selection;
 mod executor;
 mod fs;
 mod glommio;
@@ -25,11 +24,11 @@ mod observer;
 mod platform;
 mod polling;
 mod ring;
+mod runtime_selection;
 mod start_error;
 #[cfg(test)]
 mod tests;
 
-pub use runtime_selection::{Runtime, UnknownRuntime};
 pub use executor::clock::{RealClock, ticks};
 pub use executor::placement::{CpuPlacement, Pinning};
 pub use executor::spawn::{PanicHook, RealSpawn};
@@ -51,4 +50,5 @@ pub use memory::huge_pages::{PoolPages, SmallBecause};
 pub use observer::{IoObserver, ObservedOperation};
 pub use platform::RealPlatform;
 pub use polling::{Polling, SCHEDULER};
+pub use runtime_selection::{Runtime, UnknownRuntime};
 pub use start_error::StartError;

@@ -13,8 +13,8 @@ use std::time::Duration;
 use corelog_io::IoOp;
 use corelog_io::task::then;
 
-use crate::runtime_selection::Runtime;
 use crate::executor::spawn::catch_panic;
+use crate::runtime_selection::Runtime;
 
 /// Observes the file operations of one shard, on its thread.
 pub trait IoObserver: Any {
@@ -70,7 +70,11 @@ pub(crate) struct IoMonitor {
 
 impl IoMonitor {
     pub(crate) fn new(observer: Rc<dyn IoObserver>) -> Rc<IoMonitor> {
-        Rc::new(IoMonitor { observer, is_hang_check_running: Cell::new(false), is_stopped: Cell::new(false) })
+        Rc::new(IoMonitor {
+            observer,
+            is_hang_check_running: Cell::new(false),
+            is_stopped: Cell::new(false),
+        })
     }
 
     /// Reports the start of an operation, and starts the task that checks for hung operations

@@ -27,7 +27,11 @@ impl Polling {
     ///
     /// `has_changed` is true if an operation has begun or completed since the previous call, so
     /// that a slow operation is polled for only once.
-    pub(super) fn event_to_busy_poll_for(self, in_flight: usize, has_changed: bool) -> Option<Expected> {
+    pub(super) fn event_to_busy_poll_for(
+        self,
+        in_flight: usize,
+        has_changed: bool,
+    ) -> Option<Expected> {
         match in_flight {
             _ if !self.spin.is_zero() => Some(Expected::Anything(self.spin)),
             0 if self.hybrid && has_changed => Some(Expected::Request),

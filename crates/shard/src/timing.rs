@@ -197,9 +197,15 @@ impl LatencySampler {
             return None;
         }
         let now = ticks();
-        let gap_ns = now.saturating_sub(self.last_sample_ns) / u64::from(self.requests_between_samples + 1);
-        let skips_total = if gap_ns < BUSY_REQUEST_INTERVAL_NS { REQUESTS_PER_SAMPLE_WHEN_BUSY - 1 } else { 0 };
-        *self = LatencySampler { last_sample_ns: now, requests_between_samples: skips_total, requests_until_next_sample: skips_total };
+        let gap_ns =
+            now.saturating_sub(self.last_sample_ns) / u64::from(self.requests_between_samples + 1);
+        let skips_total =
+            if gap_ns < BUSY_REQUEST_INTERVAL_NS { REQUESTS_PER_SAMPLE_WHEN_BUSY - 1 } else { 0 };
+        *self = LatencySampler {
+            last_sample_ns: now,
+            requests_between_samples: skips_total,
+            requests_until_next_sample: skips_total,
+        };
         NonZeroU64::new(now << 1 | u64::from(skips_total > 0))
     }
 }
@@ -210,20 +216,32 @@ mod tests {
 
     #[test]
     fn sample_weights_add_up_to_the_request_count_at_high_and_low_rates() {
-        let (mut now, mut sampler) =
-            (1 << 40, LatencySampler { last_sample_ns: 0, requests_between_samples: 0, requests_until_next_sample: 0 });
+        let (mut now, mut sampler) = (
+            1 << 40,
+            LatencySampler {
+                last_sample_ns: 0,
+                requests_between_samples: 0,
+                requests_until_next_sample: 0,
+            },
+        );
         for gap_ns in [10, 10 * BUSY_REQUEST_INTERVAL_NS, 10] {
             let samples = (0..8000).filter_map(|_| {
                 now += gap_ns;
                 sampler.sample(|| now)
             });
-            let total: u32 = samples.map(|sample| SampledStartTime(sample).requests_represented()).sum();
+            let total: u32 =
+                samples.map(|sample| SampledStartTime(sample).requests_represented()).sum();
             assert!(total.abs_diff(8000) < REQUESTS_PER_SAMPLE_WHEN_BUSY, "{total}");
         }
     }
 
     /// Issues `requests` requests, `gap_ns` nanoseconds apart, and returns how many were timed.
-    fn count_samples(sampler: &mut LatencySampler, now: &mut u64, requests: u64, gap_ns: u64) -> u64 {
+    fn count_samples(
+        sampler: &mut LatencySampler,
+        now: &mut u64,
+        requests: u64,
+        gap_ns: u64,
+    ) -> u64 {
         let mut timed = 0;
         for _ in 0..requests {
             *now += gap_ns;
@@ -234,13 +252,21 @@ mod tests {
 
     #[test]
     fn all_requests_are_timed_at_a_low_rate_and_one_in_eight_at_a_high_rate() {
-        let (mut now, mut sampler) =
-            (1 << 40, LatencySampler { last_sample_ns: 0, requests_between_samples: 0, requests_until_next_sample: 0 });
+        let (mut now, mut sampler) = (
+            1 << 40,
+            LatencySampler {
+                last_sample_ns: 0,
+                requests_between_samples: 0,
+                requests_until_next_sample: 0,
+            },
+        );
         assert_eq!(count_samples(&mut sampler, &mut now, 1000, BUSY_REQUEST_INTERVAL_NS), 1000);
-        let high_rate_samples = count_samples(&mut sampler, &mut now, 8000, BUSY_REQUEST_INTERVAL_NS - 1);
+        let high_rate_samples =
+            count_samples(&mut sampler, &mut now, 8000, BUSY_REQUEST_INTERVAL_NS - 1);
         assert!((1000..=1001).contains(&high_rate_samples), "{high_rate_samples}");
         // The sampler notices the lower rate only at its next sample.
-        let low_rate_samples = count_samples(&mut sampler, &mut now, 1000, BUSY_REQUEST_INTERVAL_NS);
+        let low_rate_samples =
+            count_samples(&mut sampler, &mut now, 1000, BUSY_REQUEST_INTERVAL_NS);
         assert!((1000 - 7..=1000).contains(&low_rate_samples), "{low_rate_samples}");
         assert_eq!(count_samples(&mut sampler, &mut now, 1000, BUSY_REQUEST_INTERVAL_NS), 1000);
     }

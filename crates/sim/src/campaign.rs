@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
-use crate::{Failure, CoverageCounts, Scenario};
+use crate::{CoverageCounts, Failure, Scenario};
 
 /// Which seeds to run, and until when.
 #[derive(Debug, Clone)]
@@ -57,7 +57,11 @@ impl Campaign {
                         if seed >= end {
                             break;
                         }
-                        let result = scenario.run_with_thread_setup(|| {}, seed, self.events_in_failure_report);
+                        let result = scenario.run_with_thread_setup(
+                            || {},
+                            seed,
+                            self.events_in_failure_report,
+                        );
                         let mut outcome = outcome.lock().expect("the lock is not poisoned");
                         outcome.finished_seeds += 1;
                         match result {

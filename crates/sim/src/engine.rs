@@ -10,7 +10,7 @@ use corelog_storage::{OpenDamage, OpenReport, Place, Shared};
 
 use crate::file_damage;
 use crate::handle::{
-    AdminOperationError, ShardlessPartition, IoCause, PartitionHandle, classify_close_error,
+    AdminOperationError, IoCause, PartitionHandle, ShardlessPartition, classify_close_error,
     classify_control_error, classify_open_error, classify_reopen_error,
 };
 use crate::journals::Journals;
@@ -103,7 +103,11 @@ impl Engine {
     }
 
     /// Opens a partition and checks the recovered state against the oracle.
-    pub(crate) async fn open_partition(&self, world: &World, partition: usize) -> Result<(), AdminOperationError> {
+    pub(crate) async fn open_partition(
+        &self,
+        world: &World,
+        partition: usize,
+    ) -> Result<(), AdminOperationError> {
         let _opening = OpenInProgressGuard::begin(world, partition);
         prepare_oracle_for_open(world, partition);
         // A newly opened partition has no retention rule until it is sent one again.
@@ -225,14 +229,19 @@ impl Engine {
         check_reported_damage(world, partition, report);
         let part = &world.partitions[partition];
         if part.had_read_faults.take() {
-            part.oracle.borrow_mut().infer_damage_skipped_by_recovery(marks.appended(), &report.earlier_damage);
+            part.oracle
+                .borrow_mut()
+                .infer_damage_skipped_by_recovery(marks.appended(), &report.earlier_damage);
         }
         // The consumer offsets file has two slots. Recovery treats one that it cannot read as
         // damaged, so after an injected read error it may recover other offsets than were last
         // stored.
         let had_read_errors = world.injected_faults.borrow().has_errors_in(IoOp::Read);
-        let checked =
-            part.oracle.borrow_mut().record_open(marks, had_read_errors, world.update_highest_clock_us());
+        let checked = part.oracle.borrow_mut().record_open(
+            marks,
+            had_read_errors,
+            world.update_highest_clock_us(),
+        );
         // The reset makes the oracle forget earlier consumer offsets, so it must come after
         // `record_open` has checked the log's start: the previous process may have deleted segments
         // that only those offsets allowed it to delete.
@@ -324,7 +333,8 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
     let expects_damage = oracle.borrow().expects_damage();
     if report.damage.first() == Some(&OpenDamage::Manifest)
         && world.injected_faults.borrow().has_errors_in(IoOp::Remove)
-        && let Some((first, _)) = crate::file_damage::segment_offsets_and_lengths(world, partition).into_iter().min()
+        && let Some((first, _)) =
+            crate::file_damage::segment_offsets_and_lengths(world, partition).into_iter().min()
     {
         oracle.borrow_mut().lower_start_offset_to(first);
     }
@@ -367,7 +377,8 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
             {
                 oracle.borrow_mut().record_damage(*segment, *position..u64::MAX);
             }
-            OpenDamage::Journal if world.partitions[partition].is_blocked_by_journal_loss.get() => {}
+            OpenDamage::Journal if world.partitions[partition].is_blocked_by_journal_loss.get() => {
+            }
             OpenDamage::JournaledBatches { start, end } if expects_damage => {
                 oracle.borrow_mut().record_replay_gap(*start..*end);
             }
@@ -404,7 +415,9 @@ fn prepare_oracle_for_open(world: &World, partition: usize) {
     let mut oracle = world.partitions[partition].oracle.borrow_mut();
     oracle.set_incarnation(world.partitions[partition].incarnation.get());
     if oracle.expects_damage() {
-        oracle.update_first_truncatable_offset(file_damage::durable_mark(world, partition).unwrap_or_default());
+        oracle.update_first_truncatable_offset(
+            file_damage::durable_mark(world, partition).unwrap_or_default(),
+        );
     }
 }
 
@@ -421,7 +434,10 @@ fn summarize_report(report: &OpenReport) -> String {
 fn record_recovery_coverage(world: &World, report: &OpenReport) {
     world.record_coverage_if(report.replayed_batches > 0, Probe::Replayed);
     let is_stray = |path: &PathBuf| path.to_string_lossy().contains(".journal-");
-    world.record_coverage_if(report.quarantined.iter().any(is_stray), Probe::JournaledBatchQuarantined);
+    world.record_coverage_if(
+        report.quarantined.iter().any(is_stray),
+        Probe::JournaledBatchQuarantined,
+    );
     let is_gap = |damage: &OpenDamage| matches!(damage, OpenDamage::JournaledBatches { .. });
     world.record_coverage_if(report.damage.iter().any(is_gap), Probe::JournalGap);
     if report.cut_bytes > 0 {
@@ -450,9 +466,9 @@ pub(crate) fn check_failure_has_injected_cause(
         AdminOperationError::Poisoned(cause) => world.may_poison(partition, *cause),
         AdminOperationError::Refused | AdminOperationError::Busy => true,
         // `Locked` is never valid, because a close releases the lock before it returns.
-        AdminOperationError::Locked | AdminOperationError::OtherIncarnation(_) | AdminOperationError::Bug(_) => {
-            false
-        }
+        AdminOperationError::Locked
+        | AdminOperationError::OtherIncarnation(_)
+        | AdminOperationError::Bug(_) => false,
     };
     match (operation, error) {
         ("open", AdminOperationError::Io(_)) => world.record_coverage(Probe::OpenError),

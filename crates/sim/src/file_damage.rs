@@ -15,7 +15,11 @@ use crate::probes::Probe;
 use crate::world::World;
 
 /// Returns the first offset and path of each of a partition's files of one kind.
-fn files_with_first_offsets(world: &World, partition: usize, kind: FileKind) -> Vec<(u64, PathBuf)> {
+fn files_with_first_offsets(
+    world: &World,
+    partition: usize,
+    kind: FileKind,
+) -> Vec<(u64, PathBuf)> {
     let dir = partition_dir(partition);
     let of_partition = world
         .sim

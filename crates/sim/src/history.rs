@@ -16,7 +16,12 @@ pub(crate) struct History {
 impl History {
     /// Creates a history that keeps the text of the last `recent_max` events.
     pub(crate) fn new(recent_max: usize) -> Self {
-        History { recent_events: VecDeque::new(), recent_events_max: recent_max, hash: 0xcbf2_9ce4_8422_2325, event_count: 0 }
+        History {
+            recent_events: VecDeque::new(),
+            recent_events_max: recent_max,
+            hash: 0xcbf2_9ce4_8422_2325,
+            event_count: 0,
+        }
     }
 
     /// Records one event. `at_us` is virtual time.

@@ -87,7 +87,8 @@ pub(crate) async fn check_retention(world: &World, partition: usize) {
         segments.pop_if(|(_, len)| *len == 0);
     }
     let now_us = world.platform().clock().now_us().saturating_sub(RETENTION_PASS_MAX_US);
-    if was_rule_applied && let Some(first) = part.oracle.borrow().segment_overdue_for_deletion(&segments, now_us)
+    if was_rule_applied
+        && let Some(first) = part.oracle.borrow().segment_overdue_for_deletion(&segments, now_us)
     {
         world.fail(format!(
             "partition {partition}: segment {first} should have gone by {rule:?}, of {segments:?}"

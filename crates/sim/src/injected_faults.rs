@@ -53,7 +53,10 @@ impl InjectedFaults {
 
     /// Whether any error or resource shortage was injected.
     pub(crate) fn has_errors_or_shortages(&self) -> bool {
-        self.has_io_errors() || self.disk_may_be_full || self.may_lack_descriptors || self.may_lack_buffers
+        self.has_io_errors()
+            || self.disk_may_be_full
+            || self.may_lack_descriptors
+            || self.may_lack_buffers
     }
 
     /// Whether `op` was made to fail.

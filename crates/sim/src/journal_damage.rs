@@ -35,7 +35,8 @@ pub(crate) fn is_journal_empty(world: &World, number: u32) -> bool {
 /// Flips a bit in a record or in the head of a journal that holds batches, or deletes the file.
 pub(crate) fn damage_journal(world: &World, rng: &mut Rng) {
     let catalog = world.journal_state.journal_numbers_in_catalog.borrow().clone();
-    let scans = catalog.into_iter().filter_map(|number| Some((number, scan_journal_file(world, number)?)));
+    let scans =
+        catalog.into_iter().filter_map(|number| Some((number, scan_journal_file(world, number)?)));
     let scans: Vec<_> = scans.filter(|(_, scan)| !scan.records.is_empty()).collect();
     if scans.is_empty() {
         return;

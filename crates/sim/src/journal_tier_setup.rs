@@ -84,7 +84,12 @@ pub(crate) enum BacklogState {
 }
 
 impl BacklogState {
-    pub(crate) fn after_disk_event(self, event: &Event, journal: &Path, is_log: bool) -> BacklogState {
+    pub(crate) fn after_disk_event(
+        self,
+        event: &Event,
+        journal: &Path,
+        is_log: bool,
+    ) -> BacklogState {
         let is_ring = || event.at >= Some(JOURNAL_RING_AT) && event.path == journal;
         match (self, event.op) {
             (BacklogState::Empty, IoOp::Write) if is_ring() => BacklogState::Journaled,

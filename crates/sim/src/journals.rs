@@ -75,7 +75,10 @@ fn journal_number_for_partition(world: &World, partition: usize, shards: usize) 
 }
 
 /// Repeats a request while the shard responds with `Busy`.
-async fn retry_while_busy<T, F>(world: &World, call: impl Fn() -> F) -> Result<T, AdminOperationError>
+async fn retry_while_busy<T, F>(
+    world: &World,
+    call: impl Fn() -> F,
+) -> Result<T, AdminOperationError>
 where
     F: Future<Output = Result<T, ControlError>>,
 {
@@ -100,14 +103,20 @@ impl Journals {
     ) -> Self {
         let weak = Rc::downgrade(world);
         let observer = move |notice: &JournalNotice<'_>| {
-            weak.upgrade()
-                .inspect(|world| world.log_event(&format!("journal {SHARDLESS_JOURNAL_NUMBER}: {notice:?}")));
+            weak.upgrade().inspect(|world| {
+                world.log_event(&format!("journal {SHARDLESS_JOURNAL_NUMBER}: {notice:?}"))
+            });
         };
         let is_used = setup.journal_bytes.is_some()
             || !journal_numbers_on_disk(world).is_empty()
             || !world.journal_state.journal_numbers_in_catalog.borrow().is_empty();
         let direct = is_used.then(|| Journal::new(shared.clone(), observer));
-        Journals { setup, shards, shardless_journal: direct, are_old_files_replaced: Cell::new(!is_used) }
+        Journals {
+            setup,
+            shards,
+            shardless_journal: direct,
+            are_old_files_replaced: Cell::new(!is_used),
+        }
     }
 
     /// Returns the numbers of the journals that this process creates.
@@ -122,7 +131,9 @@ impl Journals {
         let catalog = world.journal_state.journal_numbers_in_catalog.borrow().clone();
         let mut replays = vec![Vec::new(); self.setup.shards];
         for number in &journal_numbers_on_disk(world) | &catalog {
-            let Some(mut recovered) = self.read_journal_file(world, direct, number).await else { return };
+            let Some(mut recovered) = self.read_journal_file(world, direct, number).await else {
+                return;
+            };
             let is_lost = recovered.loss.is_some() || recovered.is_absent;
             let was_damaged = journal_damage::report_losses_to_oracles(world, number);
             let is_lost = is_lost && catalog.contains(&number);
@@ -136,8 +147,11 @@ impl Journals {
             for (partition, part) in world.partitions.iter().enumerate() {
                 let incarnation_id = incarnation(world, partition);
                 let is_affected = is_lost
-                    && journal_number_for_partition(world, partition, world.journal_state.shard_count.get())
-                        == number
+                    && journal_number_for_partition(
+                        world,
+                        partition,
+                        world.journal_state.shard_count.get(),
+                    ) == number
                     && (recovered.is_absent || recovered.may_have_lost(incarnation_id));
                 let mut replay = recovered.replays.remove(&incarnation_id).unwrap_or_default();
                 if is_affected {
@@ -152,7 +166,10 @@ impl Journals {
                 if replay.batches() > 0 {
                     world.log_event(&format!("p{partition} has {} to replay", replay.batches()));
                     world.record_coverage_if(now != number, Probe::ReplayedOnOtherShard);
-                    world.record_coverage_if(self.setup.journal_bytes.is_none(), Probe::ReplayedWithJournalOff);
+                    world.record_coverage_if(
+                        self.setup.journal_bytes.is_none(),
+                        Probe::ReplayedWithJournalOff,
+                    );
                 }
                 match now {
                     SHARDLESS_JOURNAL_NUMBER => direct.restore(incarnation_id, replay),
@@ -195,7 +212,8 @@ impl Journals {
                     world.record_coverage(Probe::JournalUnreadable);
                 }
                 Ok(read) => return Some(read),
-                Err(error) if check_failure_has_injected_cause(world, 0, "reading a journal", &error) => {}
+                Err(error)
+                    if check_failure_has_injected_cause(world, 0, "reading a journal", &error) => {}
                 Err(_) => break,
             }
             if tries == 3 {
@@ -206,9 +224,16 @@ impl Journals {
     }
 
     /// Discards the journaled batches of a partition that was closed and purged.
-    pub(crate) async fn discard_purged_batches(&self, world: &World, partition: usize, incarnation_id: u64) {
+    pub(crate) async fn discard_purged_batches(
+        &self,
+        world: &World,
+        partition: usize,
+        incarnation_id: u64,
+    ) {
         let Some(direct) = &self.shardless_journal else { return };
-        if journal_number_for_partition(world, partition, self.setup.shards) == SHARDLESS_JOURNAL_NUMBER {
+        if journal_number_for_partition(world, partition, self.setup.shards)
+            == SHARDLESS_JOURNAL_NUMBER
+        {
             return direct.forget(incarnation_id);
         }
         while matches!(
@@ -250,7 +275,11 @@ impl Journals {
         }
     }
 
-    async fn replace_old_files(&self, world: &World, rng: &mut Rng) -> Result<(), AdminOperationError> {
+    async fn replace_old_files(
+        &self,
+        world: &World,
+        rng: &mut Rng,
+    ) -> Result<(), AdminOperationError> {
         let (disk, dir) = (world.platform().disk(), Path::new(JOURNAL_DIR));
         world.journal_state.journal_numbers_in_catalog.borrow_mut().clear();
         disk.create_dir(dir).await.map_err(io_failure)?;
@@ -263,7 +292,8 @@ impl Journals {
         }
         disk.sync_dir(dir).await.map_err(io_failure)?;
         world.journal_state.lost_records.take();
-        let (Some(bytes), Some(direct)) = (self.setup.journal_bytes, &self.shardless_journal) else {
+        let (Some(bytes), Some(direct)) = (self.setup.journal_bytes, &self.shardless_journal)
+        else {
             return Ok(());
         };
         for number in self.journal_numbers() {
@@ -313,7 +343,8 @@ impl Journals {
         let is_healthy =
             |stats: &JournalStats| stats.is_active == is_on && stats.waiting_partitions == 0;
         let recovery = async {
-            while !self.are_old_files_replaced() || !self.stats(world).await.iter().all(is_healthy) {
+            while !self.are_old_files_replaced() || !self.stats(world).await.iter().all(is_healthy)
+            {
                 world.sleep_us(100_000).await;
             }
         };
@@ -327,12 +358,16 @@ impl Journals {
             if stats.backlog_bytes > stats.capacity_bytes {
                 world.fail(format!("the backlogs exceed their journal: {stats:?}"));
             }
-            world.record_coverage_if(stats.bytes_written > stats.capacity_bytes, Probe::JournalWrapped);
+            world.record_coverage_if(
+                stats.bytes_written > stats.capacity_bytes,
+                Probe::JournalWrapped,
+            );
             world.record_coverage_if(stats.faults > 0, Probe::JournalRepaired);
             world.record_coverage_if(stats.waits > 0, Probe::JournalFull);
         }
         if !has_recovered {
-            world.fail(format!("the old journals are not replaced in {JOURNAL_RECOVERY_TIMEOUT:?}"));
+            world
+                .fail(format!("the old journals are not replaced in {JOURNAL_RECOVERY_TIMEOUT:?}"));
         }
     }
 

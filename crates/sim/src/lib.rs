@@ -51,5 +51,5 @@ mod tier;
 mod world;
 
 pub use campaign::{Campaign, CampaignResult};
-pub use probes::{Probe, CoverageCounts};
+pub use probes::{CoverageCounts, Probe};
 pub use run::{Failure, Report, Scenario, run, run_with_thread_setup};

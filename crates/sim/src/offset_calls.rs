@@ -61,9 +61,14 @@ impl PartitionHandle {
         }
     }
 
-    pub(crate) async fn stored_offset(&self, consumer: ConsumerKey) -> ConsumerOffsetOutcome<Option<u64>> {
+    pub(crate) async fn stored_offset(
+        &self,
+        consumer: ConsumerKey,
+    ) -> ConsumerOffsetOutcome<Option<u64>> {
         match self {
-            PartitionHandle::Shardless(log) => classify_offset_result(log.consumer_offset(consumer)),
+            PartitionHandle::Shardless(log) => {
+                classify_offset_result(log.consumer_offset(consumer))
+            }
             PartitionHandle::Client(client, id) => {
                 classify_shard_offset_result(client.offset(*id, consumer).await)
             }
@@ -152,7 +157,9 @@ impl PartitionHandle {
 fn classify_trim_error(error: &TrimError) -> AdminOperationError {
     match error {
         TrimError::Manifest(error) => AdminOperationError::Io(error.into()),
-        TrimError::Remove { start, error } => AdminOperationError::RemovalFailed(*start, error.into()),
+        TrimError::Remove { start, error } => {
+            AdminOperationError::RemovalFailed(*start, error.into())
+        }
         TrimError::Poisoned(fault) => AdminOperationError::Poisoned((&fault.error).into()),
         TrimError::Closed => AdminOperationError::Refused,
         other => AdminOperationError::Bug(other.to_string()),
@@ -165,7 +172,9 @@ fn classify_offset_result<T>(result: Result<T, OffsetError>) -> ConsumerOffsetOu
         Err(OffsetError::OutOfRange { .. }) => ConsumerOffsetOutcome::OutOfRange,
         Err(OffsetError::NothingStored) => ConsumerOffsetOutcome::NothingStored,
         Err(OffsetError::TooMany { .. }) => ConsumerOffsetOutcome::TooManyConsumers,
-        Err(OffsetError::Unreadable(error)) => ConsumerOffsetOutcome::Unreadable(error.as_ref().into()),
+        Err(OffsetError::Unreadable(error)) => {
+            ConsumerOffsetOutcome::Unreadable(error.as_ref().into())
+        }
         Err(OffsetError::Io(error)) => ConsumerOffsetOutcome::NotDurable((&error).into()),
         Err(OffsetError::Closed) => ConsumerOffsetOutcome::Closed,
         Err(other) => ConsumerOffsetOutcome::Bug(other.to_string()),
@@ -180,7 +189,9 @@ fn classify_shard_offset_result<T>(
         Ok(value) => ConsumerOffsetOutcome::Ok(value),
         Err(E::Storage(error)) => classify_offset_result(Err(error)),
         Err(E::Unavailable(Unavailable::Busy)) => ConsumerOffsetOutcome::Busy,
-        Err(E::Unavailable(Unavailable::UnknownPartition(_))) => ConsumerOffsetOutcome::UnknownPartition,
+        Err(E::Unavailable(Unavailable::UnknownPartition(_))) => {
+            ConsumerOffsetOutcome::UnknownPartition
+        }
         Err(E::Unavailable(Unavailable::Closed)) => ConsumerOffsetOutcome::Closed,
         Err(E::Unavailable(Unavailable::PartitionFailed(failure))) => {
             match open_failure_cause(&failure.reason) {

@@ -160,7 +160,8 @@ impl Params {
                 requests_in_flight: choose_one_of(rng, &[1, 4, 64]),
                 bytes_in_flight: choose_one_of(rng, &[1, 200 << 10, 16 << 20]),
             },
-            pool_bytes: choose_one_of(rng, &[16 << 10, 96 << 10, 1 << 20, 16 << 20]).max(min_pool_bytes),
+            pool_bytes: choose_one_of(rng, &[16 << 10, 96 << 10, 1 << 20, 16 << 20])
+                .max(min_pool_bytes),
             disk_latency_us: choose_one_of(rng, &[(1, 10), (10, 400), (10, 400), (200, 5_000)]),
             faults,
         }
@@ -219,7 +220,8 @@ impl Params {
         ProcessSetup {
             shards: choose_one_of(rng, &[1, 1, 1, 2, self.shards]),
             journal_bytes: rng.chance(7, 8).then_some(bytes),
-            journal_threshold: choose_one_of(rng, &[0, 0, 0, 0, 1, 2]).min(self.partitions.len() - 1),
+            journal_threshold: choose_one_of(rng, &[0, 0, 0, 0, 1, 2])
+                .min(self.partitions.len() - 1),
             is_journal_automatic: rng.chance(1, 4),
         }
     }
@@ -266,7 +268,10 @@ impl PartitionParams {
             retention: Retention {
                 expiry: choose_one_of(rng, &[None, None, Some(1), Some(300_000), Some(5_000_000)])
                     .map(Duration::from_micros),
-                sealed_bytes: choose_one_of(rng, &[None, None, Some(0), Some(1 << 20), Some(3 << 20)]),
+                sealed_bytes: choose_one_of(
+                    rng,
+                    &[None, None, Some(0), Some(1 << 20), Some(3 << 20)],
+                ),
             },
             deletes: rng.chance(1, 2),
             purges: rng.chance(1, 4),

@@ -24,7 +24,7 @@ macro_rules! probes {
             /// The probes of [`Scenario::Replica`].
             pub const REPLICA: &[Probe] = &[$(Probe::$replica,)*];
             /// The probes that only [`Scenario::Journal`] reaches.
-            pub const JOURNAL_PATH: &[Probe] = &[$(Probe::$journal,)*];
+            pub const JOURNAL: &[Probe] = &[$(Probe::$journal,)*];
             /// The probes of [`Scenario::Tier`].
             pub const TIER: &[Probe] = &[$(Probe::$tier,)*];
 

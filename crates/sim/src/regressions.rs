@@ -30,7 +30,9 @@ fn world_with_sealed_segments() -> (Rc<World>, impl Fn(&Rc<World>)) {
     let (setup, world) = (params.random_process_setup(rng), World::new(1, params, 0));
     let (sim, oracle) = (&world.sim, &world.partitions[0].oracle);
     let open = move |world: &Rc<World>| {
-        world.sim.run(async { Engine::start(world, setup).open_partition(world, 0).await.unwrap() });
+        world
+            .sim
+            .run(async { Engine::start(world, setup).open_partition(world, 0).await.unwrap() });
     };
     open(&world);
     while file_damage::segment_offsets_and_lengths(&world, 0).len() < 4 {
@@ -75,5 +77,8 @@ pub fn check_failed_deletion_advances_log_start() {
         delete_segments(&world, 0, || u32::MAX).await;
     });
     assert_eq!(world.take_failure(), None);
-    assert!(oracle.borrow().start_offset() > 1, "the first deletion has passed the consumer's offset");
+    assert!(
+        oracle.borrow().start_offset() > 1,
+        "the first deletion has passed the consumer's offset"
+    );
 }

@@ -14,7 +14,8 @@ use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::Ack;
 
 use crate::actors::{
-    ActorSet, inject_recovery_faults, lift_faults, read_and_check_whole_log, record_append_outcome, reopen,
+    ActorSet, inject_recovery_faults, lift_faults, read_and_check_whole_log, record_append_outcome,
+    reopen,
 };
 use crate::batches::ProducerBatch;
 use crate::engine::{Engine, check_failure_has_injected_cause};
@@ -26,7 +27,7 @@ use crate::journal_damage;
 use crate::journals;
 use crate::oracle::Crash;
 use crate::params::Params;
-use crate::probes::{Probe, CoverageCounts};
+use crate::probes::{CoverageCounts, Probe};
 use crate::purge;
 use crate::replica;
 use crate::world::World;
@@ -167,16 +168,25 @@ fn run_on_this_thread(
     // Task panics are included in the report, because they often cause the violation.
     let tasks: Vec<String> = world.sim.take_panics().iter().map(|p| p.message.clone()).collect();
     match world.take_failure().or(panicked) {
-        None => {
-            Ok(Report { history_hash: world.history_hash(), event_count: world.event_count(), probes: world.probes() })
-        }
+        None => Ok(Report {
+            history_hash: world.history_hash(),
+            event_count: world.event_count(),
+            probes: world.probes(),
+        }),
         Some(mut violation) => {
             for task in tasks {
                 violation += &format!("\n  a task panicked: {task}");
             }
             let params = format!("{:#?}", world.params);
             let (history, hash) = (world.format_recent_events() + &failed, world.history_hash());
-            Err(Box::new(Failure { scenario, seed, violation, history, params, history_hash: hash }))
+            Err(Box::new(Failure {
+                scenario,
+                seed,
+                violation,
+                history,
+                params,
+                history_hash: hash,
+            }))
         }
     }
 }
@@ -396,7 +406,10 @@ async fn run_process(world: &Rc<World>, opened: &Cell<bool>, rng: &mut Rng) {
     if rng.chance(1, 2) {
         purge::empty_trash(world).await;
     }
-    engine.journals.load_batches_for_replay(world, world.params.uses_journals && rng.chance(1, 2)).await;
+    engine
+        .journals
+        .load_batches_for_replay(world, world.params.uses_journals && rng.chance(1, 2))
+        .await;
     if !open_all(world, &engine).await {
         return;
     }
@@ -462,7 +475,8 @@ async fn replace_journals(world: &Rc<World>, engine: &Rc<Engine>, rng: &mut Rng)
 async fn check_read_only_after_journal_loss(world: &Rc<World>, engine: &Engine, rng: &mut Rng) {
     for (partition, part) in world.partitions.iter().enumerate() {
         read_and_check_whole_log(world, partition, rng).await;
-        let Some(handle) = world.handle(partition).filter(|_| part.is_blocked_by_journal_loss.get())
+        let Some(handle) =
+            world.handle(partition).filter(|_| part.is_blocked_by_journal_loss.get())
         else {
             continue;
         };

@@ -18,7 +18,7 @@ use crate::injected_faults::InjectedFaults;
 use crate::journals::PersistentJournalState;
 use crate::oracle::{ObservedBounds, Oracle, Violation};
 use crate::params::{FaultParams, Params};
-use crate::probes::{Probe, CoverageCounts};
+use crate::probes::{CoverageCounts, Probe};
 
 /// The simulator's state for one partition.
 pub(crate) struct PartitionState {
@@ -142,7 +142,9 @@ impl World {
         let part = &self.partitions[partition];
         injected_faults.explains_poisoning(cause)
             || part.read_only.get() && injected_faults.explains_error(cause)
-            || part.is_blocked_by_journal_loss.get() && cause.op == IoOp::Read && cause.errno.is_none()
+            || part.is_blocked_by_journal_loss.get()
+                && cause.op == IoOp::Read
+                && cause.errno.is_none()
     }
 
     /// Whether the run has no faults other than crashes and corrupt indexes, and enough buffers.

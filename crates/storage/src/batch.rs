@@ -104,7 +104,13 @@ impl AdmittedBatch {
         }
         let admitted = admit_with(&bytes, scratch.take_buffer())?;
         let scratch = Some(scratch.clone());
-        Ok(AdmittedBatch { admitted, bytes, scratch_pool: scratch, is_stamped: false, required_position: None })
+        Ok(AdmittedBatch {
+            admitted,
+            bytes,
+            scratch_pool: scratch,
+            is_stamped: false,
+            required_position: None,
+        })
     }
 
     /// Encodes `messages` as one batch, hashing each only once. It uses `scratch` like
@@ -116,7 +122,13 @@ impl AdmittedBatch {
         let (bytes, admitted) = build_admitted(messages, || scratch.take_buffer())?;
         let (scratch, bytes) =
             (Admitted::needs_scratch(&bytes).then(|| scratch.clone()), bytes.into());
-        Ok(AdmittedBatch { admitted, bytes, scratch_pool: scratch, is_stamped: false, required_position: None })
+        Ok(AdmittedBatch {
+            admitted,
+            bytes,
+            scratch_pool: scratch,
+            is_stamped: false,
+            required_position: None,
+        })
     }
 
     /// The batch's bytes as they were admitted, without the offset and timestamp that the log

@@ -1,10 +1,10 @@
 //! Deliberate bugs ("canaries") that tests switch on, to prove that the simulator detects them.
 //!
 //! They are compiled only with the feature `canary`, which only the tests of this crate and of
-//! `corelog-sim` enable. In every other build [`is`] is the constant `false`. A bug is switched on
+//! `corelog-sim` enable. In every other build [`is_active`] is the constant `false`. A bug is switched on
 //! for the calling thread only.
 //!
-//! To add a canary, add a variant that describes the bug, a `canary::is(..)` check where the bug
+//! To add a canary, add a variant that describes the bug, a `canary::is_active(..)` check where the bug
 //! would occur, and a line in `crates/sim/tests/sim/canaries.rs`.
 
 /// A deliberate bug that a test can switch on.
@@ -72,11 +72,11 @@ pub fn set(canary: Option<Canary>) {
 }
 
 #[cfg(feature = "canary")]
-pub(crate) fn is(canary: Canary) -> bool {
+pub(crate) fn is_active(canary: Canary) -> bool {
     ACTIVE_CANARY.get() == Some(canary)
 }
 
 #[cfg(not(feature = "canary"))]
-pub(crate) const fn is(_: Canary) -> bool {
+pub(crate) const fn is_active(_: Canary) -> bool {
     false
 }

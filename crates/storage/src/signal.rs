@@ -71,7 +71,11 @@ impl Future for SignalWait {
         if state.raise_count != self.initial_raise_count {
             return Poll::Ready(());
         }
-        match state.wakers_by_waiter_id.iter_mut().find(|(waiter_id, _)| *waiter_id == self.waiter_id) {
+        match state
+            .wakers_by_waiter_id
+            .iter_mut()
+            .find(|(waiter_id, _)| *waiter_id == self.waiter_id)
+        {
             Some((_, waker)) => waker.clone_from(cx.waker()),
             None => state.wakers_by_waiter_id.push((self.waiter_id, cx.waker().clone())),
         }
@@ -108,7 +112,10 @@ pub(crate) fn run_with_deadline<T>(
 }
 
 /// Completes when either future completes, and drops the other.
-pub(crate) async fn wait_for_either(one: impl Future<Output = ()>, other: impl Future<Output = ()>) {
+pub(crate) async fn wait_for_either(
+    one: impl Future<Output = ()>,
+    other: impl Future<Output = ()>,
+) {
     let (mut one, mut other) = (pin!(one), pin!(other));
     poll_fn(|cx| match one.as_mut().poll(cx) {
         Poll::Pending => other.as_mut().poll(cx),

@@ -11,7 +11,7 @@ use crate::watermarks::Watermarks;
 macro_rules! counts {
     ($($(#[$doc:meta])* $name:ident,)*) => {
         /// Cumulative counters, which never decrease.
-        #[derive(Debug, Clone, RangeOfFile, Default, PartialEq, Eq)]
+        #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
         #[non_exhaustive]
         pub struct Counts {
             $($(#[$doc])* pub $name: u64,)*
@@ -30,7 +30,7 @@ macro_rules! counts {
         }
 
         /// A partition's counters since it was opened, and its current state and queue lengths.
-        #[derive(Debug, Clone, RangeOfFile, PartialEq, Eq)]
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         #[non_exhaustive]
         pub struct PartitionStats {
             /// The watermarks of the log.
@@ -55,7 +55,7 @@ macro_rules! counts {
             /// The partition's directory is missing or empty, so it only serves what the bucket holds.
             pub files_missing: bool,
             /// The last attempt to allocate space for an append failed.
-            pub log_storage_full: bool,
+            pub storage_full: bool,
             /// The consumer that kept the last retention pass from deleting segments.
             pub retention_hold: Option<RetentionHold>,
         }
@@ -74,8 +74,8 @@ macro_rules! counts {
                     conditions,
                     missing_messages: 0,
                     poisoned: conditions.most_severe_fault_condition().is_some(),
-                    files_missing: conditions.holds(Condition::DirectoryLost),
-                    log_storage_full: false,
+                    files_missing: conditions.contains(Condition::DirectoryLost),
+                    storage_full: false,
                     retention_hold: None,
                 }
             }

@@ -6,19 +6,21 @@
 pub mod archive;
 pub mod block;
 pub mod broker;
-mod test_sampling;
-pub mod fuse;
 mod dir_snapshot;
+pub mod fuse;
 pub mod machine;
 pub mod per_process_dir;
 pub mod process;
 mod seccomp;
 pub mod small_disk;
+mod test_sampling;
 pub mod wait;
 
-pub use test_sampling::{sampled_or_all_cases, selected_sample_index, sampled_or_all_seeds, sample_or_full_size};
 pub use dir_snapshot::copy_consistent_snapshot;
 pub use seccomp::{deny_on_this_thread, without_io_uring};
+pub use test_sampling::{
+    sample_or_full_size, sampled_or_all_cases, sampled_or_all_seeds, selected_sample_index,
+};
 
 /// The name of the runtime for tests that work on any runtime: `CORELOG_TEST_RUNTIME`, or ring.
 ///

@@ -38,7 +38,10 @@ pub fn run(command: &mut Command) -> Result<String, HarnessError> {
         Ok(done) if done.status.success() => Ok(String::from_utf8_lossy(&done.stdout).into_owned()),
         Ok(done) => {
             let stderr = String::from_utf8_lossy(&done.stderr);
-            Err(HarnessError { action: doing, reason: format!("{}: {}", done.status, stderr.trim()) })
+            Err(HarnessError {
+                action: doing,
+                reason: format!("{}: {}", done.status, stderr.trim()),
+            })
         }
     }
 }
@@ -90,5 +93,7 @@ pub fn reexec_in_mount_namespace() -> Result<(), HarnessError> {
     };
     let mut unshare = Command::new("unshare");
     unshare.args(["--mount", "--propagation", "private", "--"]).arg(program.map_err(trouble)?);
-    Err(trouble(unshare.args(std::env::args_os().skip(1)).env(IN_MOUNT_NAMESPACE_ENV_VAR, "1").exec()))
+    Err(trouble(
+        unshare.args(std::env::args_os().skip(1)).env(IN_MOUNT_NAMESPACE_ENV_VAR, "1").exec(),
+    ))
 }

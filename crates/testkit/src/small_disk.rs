@@ -21,7 +21,8 @@ impl MountGuard {
     fn mount(&mut self, command: &[&str], point: &Path) {
         fs::create_dir_all(point).expect("the target is writable");
         run(Command::new(command[0]).args(&command[1..]).arg(point));
-        self.mount_points_and_commands.push((point.to_owned(), command.iter().map(ToString::to_string).collect()));
+        self.mount_points_and_commands
+            .push((point.to_owned(), command.iter().map(ToString::to_string).collect()));
     }
 
     /// Unmounts everything and mounts it again, which replays the file system's journal. Waits for
@@ -40,13 +41,17 @@ impl MountGuard {
     /// Shuts down the ext4 or XFS on the loop device without a flush, so that unsynced data is
     /// lost.
     pub fn cut_power(&self) {
-        run(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&self.mount_points_and_commands[0].0));
+        run(Command::new("xfs_io")
+            .args(["-x", "-c", "shutdown"])
+            .arg(&self.mount_points_and_commands[0].0));
     }
 
     /// Aborts the journal of the ext4 on the loop device. It is then read-only, as after an error, until
     /// [`MountGuard::remount`].
     pub fn abort_ext4_journal(&self) {
-        run(Command::new("mount").args(["-o", "remount,abort"]).arg(&self.mount_points_and_commands[0].0));
+        run(Command::new("mount")
+            .args(["-o", "remount,abort"])
+            .arg(&self.mount_points_and_commands[0].0));
     }
 
     /// The numbers of reads, writes and flushes that the loop device has completed.
@@ -107,7 +112,8 @@ pub fn mount_with_sector_size(
     let size = sector.to_string();
     let mut losetup = Command::new("losetup");
     let device = run(losetup.args(["--find", "--show", "--sector-size", &size]).arg(&image));
-    let mut mounted = MountGuard { mount_points_and_commands: Vec::new(), loop_device: Some(device.clone()) };
+    let mut mounted =
+        MountGuard { mount_points_and_commands: Vec::new(), loop_device: Some(device.clone()) };
     run(Command::new(format!("mkfs.{kind}")).arg("-q").args(options).arg(&device));
     mounted.mount(&["mount", "-t", kind, &device], &point);
     (point, mounted)
@@ -115,7 +121,8 @@ pub fn mount_with_sector_size(
 
 /// Mounts a tmpfs under `dir`. Returns its mount point and guard.
 pub fn mount_tmpfs(dir: &Path, mib: u64) -> (PathBuf, MountGuard) {
-    let (point, mut mounted) = (dir.join("disk"), MountGuard { mount_points_and_commands: Vec::new(), loop_device: None });
+    let (point, mut mounted) =
+        (dir.join("disk"), MountGuard { mount_points_and_commands: Vec::new(), loop_device: None });
     mounted.mount(&["mount", "-t", "tmpfs", "-o", &format!("size={mib}m"), "tmpfs"], &point);
     (point, mounted)
 }
@@ -132,7 +139,8 @@ pub fn mount_fuse_overlay(dir: &Path, mib: u64) -> (PathBuf, MountGuard) {
 }
 
 fn mount_overlay_on_ext4(dir: &Path, mib: u64, command: &[&str]) -> (PathBuf, MountGuard) {
-    let (below, mut mounted) = mount_with_sector_size(dir, "ext4", &["-m", "0", "-O", "has_journal"], mib, 512);
+    let (below, mut mounted) =
+        mount_with_sector_size(dir, "ext4", &["-m", "0", "-O", "has_journal"], mib, 512);
     let layers = ["lower", "upper", "work"].map(|name| {
         fs::create_dir(below.join(name)).expect("it is writable");
         format!("{name}dir={}", below.join(name).display())

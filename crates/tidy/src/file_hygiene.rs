@@ -25,7 +25,9 @@ pub(crate) fn ignored_tests(source: &Source) -> Vec<Finding> {
     let tokens = source.tokens();
     let ignored = (0..tokens.len()).filter(|i| starts_with_pattern(&tokens[*i..], "# [ ignore"));
     let what = "ignored test; fix it or remove it";
-    ignored.map(|i| Finding::new(&source.path, source.line_number_at(tokens[i].byte_position), what)).collect()
+    ignored
+        .map(|i| Finding::new(&source.path, source.line_number_at(tokens[i].byte_position), what))
+        .collect()
 }
 
 /// Machine-specific folders, and the hosts of package registries, which the repository must not

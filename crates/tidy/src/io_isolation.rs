@@ -43,7 +43,11 @@ pub(crate) fn direct_os_calls(source: &Source) -> Vec<Finding> {
         {
             let what =
                 format!("{} bypasses corelog-io and the simulator", { pattern.replace(' ', "") });
-            findings.push(Finding::new(&source.path, source.line_number_at(token.byte_position), what));
+            findings.push(Finding::new(
+                &source.path,
+                source.line_number_at(token.byte_position),
+                what,
+            ));
         }
     }
     findings
@@ -73,7 +77,9 @@ pub(crate) fn dir_changes_outside_allowed_modules(source: &Source) -> Vec<Findin
     let changes = (0..tokens.len())
         .filter(|i| calls.iter().any(|call| starts_with_pattern(&tokens[*i..], call)));
     let what = "only PartitionDir may create, rename, remove or sync a name";
-    changes.map(|i| Finding::new(&source.path, source.line_number_at(tokens[i].byte_position), what)).collect()
+    changes
+        .map(|i| Finding::new(&source.path, source.line_number_at(tokens[i].byte_position), what))
+        .collect()
 }
 
 /// Checks that recovery's survey phase never writes, and that its planning phase does no I/O.
@@ -93,9 +99,9 @@ pub(crate) fn forbidden_io_in_recovery_phases(source: &Source) -> Vec<Finding> {
             "rename",
             "remove",
             "commit_manifest",
-            "advance_mark",
+            "advance_durable_mark",
             "rewrite_manifest",
-            "Executor",
+            "StepExecutor",
             "PartitionDir",
         ],
         _ => return vec![],
@@ -104,7 +110,11 @@ pub(crate) fn forbidden_io_in_recovery_phases(source: &Source) -> Vec<Finding> {
     let found = non_test_code.tokens().into_iter().filter(|token| forbidden.contains(&token.text));
     found
         .map(|token| {
-            Finding::new(&source.path, source.line_number_at(token.byte_position), "this belongs to recovery's executor")
+            Finding::new(
+                &source.path,
+                source.line_number_at(token.byte_position),
+                "this belongs to recovery's executor",
+            )
         })
         .collect()
 }
@@ -150,9 +160,15 @@ mod tests {
     fn file_system_changes_in_modules_that_may_not_make_them_are_reported() {
         let text = "async fn f() {\ndisk.remove(p).await;\nx.disk().sync_dir(p).await;\ndir.sync().await; }";
         let source = |file| Source::new(&format!("crates/storage/src/{file}"), text);
-        assert_eq!(line_numbers(&dir_changes_outside_allowed_modules(&source("partition/a.rs"))), [2, 3]);
+        assert_eq!(
+            line_numbers(&dir_changes_outside_allowed_modules(&source("partition/a.rs"))),
+            [2, 3]
+        );
         assert!(dir_changes_outside_allowed_modules(&source("dir/a.rs")).is_empty());
-        assert_eq!(line_numbers(&forbidden_io_in_recovery_phases(&source("recover/plan/a.rs"))), [1]);
+        assert_eq!(
+            line_numbers(&forbidden_io_in_recovery_phases(&source("recover/plan/a.rs"))),
+            [1]
+        );
         assert_eq!(
             line_numbers(&forbidden_io_in_recovery_phases(&source("recover/survey/a.rs"))),
             [2, 4]
@@ -164,7 +180,8 @@ mod tests {
     fn reading_a_files_length_outside_the_allowlisted_modules_is_reported() {
         let length_read = "async fn end(f: &F) { f\n.len()\n.await }\n";
         let check = |path: &str, text: &str| {
-            disallowed_file_length_reads(&Source::new(&format!("crates/storage/{path}"), text)).len()
+            disallowed_file_length_reads(&Source::new(&format!("crates/storage/{path}"), text))
+                .len()
         };
         assert_eq!(check("src/recover/scan.rs", &length_read.repeat(3)), 0);
         assert_eq!(check("src/dir/segment.rs", length_read), 0);

@@ -55,7 +55,10 @@ mod tests {
     #[test]
     fn a_known_failures_entry_that_names_no_existing_test_is_reported() {
         let sources = [
-            Source::new(&format!("{DEFAULT_TEST_DIR}a.rs"), "fn helper() {} #[test] fn one() { two() }"),
+            Source::new(
+                &format!("{DEFAULT_TEST_DIR}a.rs"),
+                "fn helper() {} #[test] fn one() { two() }",
+            ),
             Source::new("crates/x/b.rs", "#[test] #[should_panic] fn two() {} fn three() {}"),
         ];
         let check = |text: &str| line_numbers(&missing_tests(text, &sources));

@@ -57,15 +57,15 @@ pub(crate) const LAYERED_CRATES: &[(&str, &[&str])] = &[
         &[
             "net",
             "store",
-            "space",
-            "shared",
+            "disk_space",
+            "shared_state",
             "replicate",
-            "offsets",
+            "consumer_offsets",
             "retention",
-            "coordinator",
+            "engine_callbacks",
             "health",
-            "reports",
-            "early_ack",
+            "peer_reports",
+            "early_ack_canary",
             "monitor",
             "address_changes",
             "restore",
@@ -74,7 +74,7 @@ pub(crate) const LAYERED_CRATES: &[(&str, &[&str])] = &[
             "handle",
             "backup",
             "node",
-            "command",
+            "admin_client",
             "fuzz",
         ],
     ),
@@ -111,7 +111,11 @@ pub(crate) fn layering_violations(src: &str, order: &[&str], sources: &[Source])
             let used = exports.get(name.text).map_or(name.text, String::as_str);
             if layer(used) > layer(own) {
                 let what = format!("{own} may not use {used}, which is a higher layer");
-                findings.push(Finding::new(&source.path, source.line_number_at(name.byte_position), what));
+                findings.push(Finding::new(
+                    &source.path,
+                    source.line_number_at(name.byte_position),
+                    what,
+                ));
             }
         }
     }

@@ -5,8 +5,8 @@
 //! module. This package depends on none of our crates, so it runs even when they do not compile.
 #![cfg(test)]
 
-mod finding;
 mod file_hygiene;
+mod finding;
 mod io_isolation;
 mod known_failures;
 mod layers;
@@ -14,8 +14,8 @@ mod manifest;
 mod markdown;
 mod repository;
 mod source;
-mod unsafe_list;
 mod test_conventions;
+mod unsafe_list;
 
 use finding::{Finding, assert_no_findings};
 use repository::{REPOSITORY, exists};
@@ -103,7 +103,10 @@ fn no_test_is_ignored() {
 
 #[test]
 fn tests_sleep_only_in_listed_files() {
-    assert_no_findings(test_conventions::unexpected_sleeps(&REPOSITORY.sources, test_conventions::ALLOWED_SLEEPS));
+    assert_no_findings(test_conventions::unexpected_sleeps(
+        &REPOSITORY.sources,
+        test_conventions::ALLOWED_SLEEPS,
+    ));
 }
 
 #[test]

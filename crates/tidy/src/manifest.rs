@@ -120,7 +120,8 @@ pub(crate) fn forbidden_dependencies(path: &str, text: &str) -> Vec<Finding> {
     let mut findings: Vec<_> = renamed
         .map(|d| Finding::new(path, d.line, format!("{} is renamed; use the package name", d.name)))
         .collect();
-    let Some(package) = get_nested(&manifest, &["package", "name"]).and_then(DeValue::as_str) else {
+    let Some(package) = get_nested(&manifest, &["package", "name"]).and_then(DeValue::as_str)
+    else {
         return findings;
     };
     // A fuzz crate may use the crate that it tests, and that crate's allowed dependencies.

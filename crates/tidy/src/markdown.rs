@@ -42,7 +42,8 @@ pub(crate) fn broken_links(
             continue;
         }
         let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
-        let file = if file.is_empty() { Some(path.into()) } else { resolve_relative_link(path, file) };
+        let file =
+            if file.is_empty() { Some(path.into()) } else { resolve_relative_link(path, file) };
         let Some(file) = file.filter(|file| file == path || exists(file)) else {
             findings.push(Finding::new(path, line, format!("broken link: {target}")));
             continue;

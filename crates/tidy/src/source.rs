@@ -235,8 +235,14 @@ mod tests {
         assert_eq!(strip_comments_and_literals("a // fn\nb"), "a      \nb");
         assert_eq!(strip_comments_and_literals("a /* x /* y */ z */ b"), "a                   b");
         assert_eq!(strip_comments_and_literals(r#"f("}\"{", '{')"#), r#"f("    ", " ")"#);
-        assert_eq!(strip_comments_and_literals(r##"f(r#"}"{"#, br"\")"##), r##"f("      ", "   ")"##);
-        assert_eq!(strip_comments_and_literals("f(b'{', b\"{\", '\\'', 'ä')"), "f(\"  \", \"  \", \"  \", \"  \")");
+        assert_eq!(
+            strip_comments_and_literals(r##"f(r#"}"{"#, br"\")"##),
+            r##"f("      ", "   ")"##
+        );
+        assert_eq!(
+            strip_comments_and_literals("f(b'{', b\"{\", '\\'', 'ä')"),
+            "f(\"  \", \"  \", \"  \", \"  \")"
+        );
     }
 
     #[test]
@@ -246,7 +252,11 @@ mod tests {
         {
             assert_eq!(strip_comments_and_literals(text), text);
         }
-        assert_eq!(strip_comments_and_literals(r#"attr"x""#), r#"attr" ""#, "a prefix begins a word");
+        assert_eq!(
+            strip_comments_and_literals(r#"attr"x""#),
+            r#"attr" ""#,
+            "a prefix begins a word"
+        );
     }
 
     #[test]
@@ -261,7 +271,11 @@ mod tests {
     #[test]
     fn byte_positions_map_to_line_numbers() {
         let source = Source::new("x.rs", "a\nb\n\nc");
-        let lines: Vec<_> = source.tokens().iter().map(|token| source.line_number_at(token.byte_position)).collect();
+        let lines: Vec<_> = source
+            .tokens()
+            .iter()
+            .map(|token| source.line_number_at(token.byte_position))
+            .collect();
         assert_eq!(lines, [1, 2, 4]);
     }
 }

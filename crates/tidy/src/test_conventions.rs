@@ -63,7 +63,9 @@ pub(crate) fn unexpected_sleeps(
     for source in sources.iter().filter(|source| allowed.iter().all(|it| it.0 != source.path)) {
         let what = format!("a test sleeps; use corelog_testkit::wait::until, or see {}", file!());
         findings.extend(
-            lines_with_test_sleeps(source).iter().map(|line| Finding::new(&source.path, *line, &what)),
+            lines_with_test_sleeps(source)
+                .iter()
+                .map(|line| Finding::new(&source.path, *line, &what)),
         );
     }
     for (path, count, _) in allowed {
@@ -88,8 +90,9 @@ fn lines_with_test_sleeps(source: &Source) -> Vec<usize> {
         || path.ends_with("/tests.rs")
         || path.starts_with("crates/testkit/");
     let (tokens, non_test_code) = (source.tokens(), source.without_test_items());
-    let is_test =
-        |token: &Token<'_>| is_all_test || non_test_code.stripped_code.as_bytes()[token.byte_position] == b' ';
+    let is_test = |token: &Token<'_>| {
+        is_all_test || non_test_code.stripped_code.as_bytes()[token.byte_position] == b' '
+    };
     let is_simulated = SIMULATED_CRATES.iter().any(|folder| path.starts_with(folder));
     let is_pause = |i: &usize| {
         let rest = &tokens[*i..];
@@ -97,7 +100,8 @@ fn lines_with_test_sleeps(source: &Source) -> Vec<usize> {
             return starts_with_pattern(rest, "thread : : sleep") || imports_sleep(rest);
         }
         let is_definition = *i > 0 && tokens[i - 1].text == "fn";
-        !is_definition && SLEEP_CALL_PATTERNS.iter().any(|pattern| starts_with_pattern(rest, pattern))
+        !is_definition
+            && SLEEP_CALL_PATTERNS.iter().any(|pattern| starts_with_pattern(rest, pattern))
     };
     let found = (0..tokens.len()).filter(is_pause).map(|i| tokens[i]).filter(is_test);
     found.map(|token| source.line_number_at(token.byte_position)).collect()
@@ -167,9 +171,18 @@ mod tests {
     #[test]
     fn starting_the_broker_outside_the_launcher_is_reported() {
         let text = concat!("env!(\"CARGO_BIN_EXE_", "corelog-broker\")\n").repeat(2);
-        assert_eq!(line_numbers(&broker_starts_outside_launcher(&Source::new(BROKER_LAUNCHER_PATH, &text))), [2]);
         assert_eq!(
-            line_numbers(&broker_starts_outside_launcher(&Source::new("crates/broker/tests/a.rs", &text))),
+            line_numbers(&broker_starts_outside_launcher(&Source::new(
+                BROKER_LAUNCHER_PATH,
+                &text
+            ))),
+            [2]
+        );
+        assert_eq!(
+            line_numbers(&broker_starts_outside_launcher(&Source::new(
+                "crates/broker/tests/a.rs",
+                &text
+            ))),
             [1, 2]
         );
     }

@@ -71,14 +71,21 @@ mod tests {
 
     fn reported_paths(files: &[(&str, &str)]) -> Vec<String> {
         let sources: Vec<_> = files.iter().map(|(path, text)| Source::new(path, text)).collect();
-        list_mismatches(&sources, SAMPLE_UNSAFE_DOC).into_iter().map(|finding| finding.path).collect()
+        list_mismatches(&sources, SAMPLE_UNSAFE_DOC)
+            .into_iter()
+            .map(|finding| finding.path)
+            .collect()
     }
 
     #[test]
     fn a_list_that_matches_the_sources_passes() {
-        assert!(reported_paths(&[("a.rs", "unsafe { f() }"), ("c.rs", "// unsafe\n\"unsafe\"")]).is_empty());
         assert!(
-            reported_paths(&[("a.rs", "unsafe impl X {}"), ("c.rs", "#![deny(unsafe_code)]")]).is_empty()
+            reported_paths(&[("a.rs", "unsafe { f() }"), ("c.rs", "// unsafe\n\"unsafe\"")])
+                .is_empty()
+        );
+        assert!(
+            reported_paths(&[("a.rs", "unsafe impl X {}"), ("c.rs", "#![deny(unsafe_code)]")])
+                .is_empty()
         );
     }
 
@@ -87,7 +94,11 @@ mod tests {
         for text in
             ["unsafe fn f() {}", "#[expect(unsafe_code)]", "#![allow(unsafe_code, reason = \"x\")]"]
         {
-            assert_eq!(reported_paths(&[("a.rs", "unsafe {}"), ("b.rs", text)]), ["b.rs"], "{text}");
+            assert_eq!(
+                reported_paths(&[("a.rs", "unsafe {}"), ("b.rs", text)]),
+                ["b.rs"],
+                "{text}"
+            );
         }
     }
 

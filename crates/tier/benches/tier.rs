@@ -205,12 +205,15 @@ impl Bench {
         let (engine, client) = open_engine(dir.path(), None);
         self.append(&client, 0..BATCHES + 1);
         engine.close_blocking().unwrap();
-        let (_engine, client) =
-            open_engine(dir.path(), Some(self.tier(&self.s3_endpoint, fastrand::u64(..)).local_bytes(0)));
+        let (_engine, client) = open_engine(
+            dir.path(),
+            Some(self.tier(&self.s3_endpoint, fastrand::u64(..)).local_bytes(0)),
+        );
         wait_until(|| client.totals_blocking().unwrap().tier.unwrap().is_current);
-        let upload =
-            TOTAL_MEGABYTES / time_in_seconds(|| wait_until(|| stats(&client).evicted_segments == SEGMENTS));
-        let read = TOTAL_MEGABYTES / time_in_seconds(|| self.poll_batches(&client, 0..BATCHES, false));
+        let upload = TOTAL_MEGABYTES
+            / time_in_seconds(|| wait_until(|| stats(&client).evicted_segments == SEGMENTS));
+        let read =
+            TOTAL_MEGABYTES / time_in_seconds(|| self.poll_batches(&client, 0..BATCHES, false));
         self.delete_uploaded_data(&client);
         let [put, streamed, ranged] = first.unwrap_or_else(|| self.measure_raw_store_throughput());
         println!(
@@ -269,8 +272,10 @@ impl Bench {
     /// baseline is the same directory without a store.
     fn measure_with_hung_store(&self) {
         let dir = temp_dir();
-        let (engine, client) =
-            open_engine(dir.path(), Some(self.tier(&self.s3_endpoint, fastrand::u64(..)).local_bytes(0)));
+        let (engine, client) = open_engine(
+            dir.path(),
+            Some(self.tier(&self.s3_endpoint, fastrand::u64(..)).local_bytes(0)),
+        );
         let mut end = SEGMENT_BYTES / BATCH_BYTES + 1;
         self.append(&client, 0..end);
         wait_until(|| stats(&client).evicted_segments == 1);
@@ -298,7 +303,10 @@ impl Bench {
         for (at, name) in ["appends", "local polls"].into_iter().enumerate() {
             let ratio =
                 |(hung, times): &(usize, [[f64; 2]; 2])| times[1 - hung][at] / times[*hung][at];
-            print_median_and_range(&format!("{name}, hanging / no store"), rounds.iter().map(ratio).collect());
+            print_median_and_range(
+                &format!("{name}, hanging / no store"),
+                rounds.iter().map(ratio).collect(),
+            );
         }
     }
 }

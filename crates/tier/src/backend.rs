@@ -91,7 +91,11 @@ impl Backend {
         };
         StoreError::new(
             kind,
-            format!("cannot {verb} {}/{key}: {}", self.location_name, describe_error(error, &self.secrets_to_redact)),
+            format!(
+                "cannot {verb} {}/{key}: {}",
+                self.location_name,
+                describe_error(error, &self.secrets_to_redact)
+            ),
         )
     }
 
@@ -119,7 +123,8 @@ impl Backend {
     /// Returns an object's version. For a local file this is a hash of the content, because its
     /// ETag consists of inode, time and length, which can all repeat.
     fn object_version(&self, bytes: &[u8], e_tag: Option<String>) -> Result<Version, Error> {
-        let version = if self.local_root_dir.is_some() { Some(format!("{:x}", xxh3(bytes))) } else { e_tag };
+        let version =
+            if self.local_root_dir.is_some() { Some(format!("{:x}", xxh3(bytes))) } else { e_tag };
         version.map(Version).ok_or_else(|| generic_error("the server sent no ETag"))
     }
 
@@ -141,7 +146,9 @@ impl Backend {
     async fn read_range(&self, path: &Path, range: Range<u64>) -> Result<Bytes, Error> {
         match &self.downloader {
             Some(downloader) => {
-                downloader.read_body(path, downloader.start_hedged_get(path, Some(range)).await?).await
+                downloader
+                    .read_body(path, downloader.start_hedged_get(path, Some(range)).await?)
+                    .await
             }
             None => self.objects.get_range(path, range).await,
         }
@@ -173,12 +180,17 @@ impl Backend {
                 PutMode::Update(UpdateVersion { e_tag: Some(e_tag), version: None })
             };
             let mode = expected.map_or(PutMode::Create, update);
-            let written = self.objects.put_opts(&self.object_path(key), bytes.into(), mode.into()).await?;
+            let written =
+                self.objects.put_opts(&self.object_path(key), bytes.into(), mode.into()).await?;
             return self.object_version(&[], written.e_tag);
         }
         let is_at_top = !key.contains('/');
         let lock = move |root: &FilePath, object: &FilePath| {
-            if is_at_top { directory::create_store_root(root) } else { directory::check_mounted(root) }?;
+            if is_at_top {
+                directory::create_store_root(root)
+            } else {
+                directory::check_mounted(root)
+            }?;
             directory::lock_parent_dir(object)
         };
         let _lock = self.run_if_local_store(key, lock).await?;
@@ -197,7 +209,10 @@ impl Backend {
         self.objects.put(&self.object_path(key), bytes.into()).await.map(|_| version)
     }
 
-    pub(crate) async fn start_multipart_upload(&self, key: &str) -> Result<Box<dyn MultipartUpload>, Error> {
+    pub(crate) async fn start_multipart_upload(
+        &self,
+        key: &str,
+    ) -> Result<Box<dyn MultipartUpload>, Error> {
         self.run_if_local_store(key, |root, _| directory::check_mounted(root)).await?;
         self.objects.put_multipart(&self.object_path(key)).await
     }
@@ -219,7 +234,9 @@ impl Backend {
     }
 
     pub(crate) async fn list(&self, directory: &str) -> Result<Vec<(String, u64)>, Error> {
-        if let Some(objects) = self.run_if_local_store(directory, directory::list_keys_and_sizes).await? {
+        if let Some(objects) =
+            self.run_if_local_store(directory, directory::list_keys_and_sizes).await?
+        {
             return Ok(objects);
         }
         let skipped = self.prefix.as_ref().len();
@@ -237,7 +254,8 @@ impl Backend {
         key: &str,
         work: impl FnOnce(&FilePath, &FilePath) -> io::Result<T> + Send + 'static,
     ) -> Result<Option<T>, Error> {
-        let Some((root, object)) = self.local_root_dir.as_ref().map(|root| (root.clone(), root.join(key)))
+        let Some((root, object)) =
+            self.local_root_dir.as_ref().map(|root| (root.clone(), root.join(key)))
         else {
             return Ok(None);
         };
@@ -291,6 +309,9 @@ mod tests {
                      <CanonicalRequest>x-amz-security-token:temporary</CanonicalRequest></Error>";
         let text = describe_error(&generic_error(reply), &["hunter2".to_owned()]);
         assert_eq!(text, "status 403  for (hidden): SignatureDoesNotMatch");
-        assert_eq!(describe_error(&generic_error("x".repeat(1 << 20)), &[]).len(), ERROR_CAUSE_CHARS_MAX);
+        assert_eq!(
+            describe_error(&generic_error("x".repeat(1 << 20)), &[]).len(),
+            ERROR_CAUSE_CHARS_MAX
+        );
     }
 }

@@ -36,7 +36,12 @@ pub(crate) struct Downloader {
 impl Downloader {
     pub(crate) fn new(pooled: AmazonS3, unpooled: AmazonS3) -> Self {
         let hedges = Semaphore::new(HEDGED_REQUESTS_MAX);
-        Downloader { pooled_client: pooled, unpooled_client: unpooled, hedged_request_permits: hedges, buffers: BufferPool::default() }
+        Downloader {
+            pooled_client: pooled,
+            unpooled_client: unpooled,
+            hedged_request_permits: hedges,
+            buffers: BufferPool::default(),
+        }
     }
 
     /// Waits for the response headers. A slow request is hedged with a second one but not
@@ -87,8 +92,9 @@ impl Downloader {
                 Err(_) => {
                     drop(body);
                     let rest = range.start + buffer.len() as u64..range.end;
-                    let rest =
-                        self.unpooled_client.get_opts(path, GetOptions::new().with_range(Some(rest)));
+                    let rest = self
+                        .unpooled_client
+                        .get_opts(path, GetOptions::new().with_range(Some(rest)));
                     let rest =
                         timeout(STALL_TIMEOUT_MAX, rest).await.map_err(|_| stall_error())??;
                     if rest.meta.e_tag != e_tag {

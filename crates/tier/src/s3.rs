@@ -32,7 +32,9 @@ pub(crate) fn build_client(
     let mut options = ClientOptions::new()
         .with_timeout_disabled()
         .with_pool_idle_timeout(Duration::from_secs(15))
-        .with_pool_max_idle_per_host(crate::store::READS_IN_FLIGHT_MAX + crate::store::WRITES_IN_FLIGHT_MAX);
+        .with_pool_max_idle_per_host(
+            crate::store::READS_IN_FLIGHT_MAX + crate::store::WRITES_IN_FLIGHT_MAX,
+        );
     let bundle =
         variables.iter().find(|(name, path)| name == CA_BUNDLE_VARIABLE && !path.trim().is_empty());
     if let Some((_, path)) = bundle {

@@ -61,7 +61,8 @@ impl TransferBytes {
             TransferBytes::Fetch(bytes) | TransferBytes::Other(bytes) => bytes,
             TransferBytes::Upload(bytes) => bytes as u64,
         };
-        BASE_REQUEST_TIMEOUT + Duration::from_secs(bytes.min(WHOLE_OBJECT_BYTES_MAX) / TRANSFER_BYTES_PER_SECOND_MIN)
+        BASE_REQUEST_TIMEOUT
+            + Duration::from_secs(bytes.min(WHOLE_OBJECT_BYTES_MAX) / TRANSFER_BYTES_PER_SECOND_MIN)
     }
 }
 
@@ -140,8 +141,10 @@ impl Store {
             runtime.shutdown_background();
         };
         thread::Builder::new().name("corelog-tier".to_owned()).spawn(run).map_err(failed)?;
-        let (read_permits, write_permits) =
-            (Semaphore::new(READS_IN_FLIGHT_MAX).into(), Semaphore::new(WRITES_IN_FLIGHT_MAX).into());
+        let (read_permits, write_permits) = (
+            Semaphore::new(READS_IN_FLIGHT_MAX).into(),
+            Semaphore::new(WRITES_IN_FLIGHT_MAX).into(),
+        );
         let window = Arc::new(UploadWindow::new());
         Ok(Store {
             inner: Arc::new(SharedState {
@@ -232,9 +235,12 @@ impl ObjectStore for Store {
     }
 
     fn get(&self, key: &str) -> Request<(Bytes, Version)> {
-        self.spawn_request("read", key, TransferBytes::Other(UNKNOWN_TRANSFER_BYTES_ESTIMATE), async |backend, key| {
-            backend.get(&key).await
-        })
+        self.spawn_request(
+            "read",
+            key,
+            TransferBytes::Other(UNKNOWN_TRANSFER_BYTES_ESTIMATE),
+            async |backend, key| backend.get(&key).await,
+        )
     }
 
     fn get_range(&self, key: &str, range: Range<u64>) -> Request<Bytes> {
@@ -246,7 +252,9 @@ impl ObjectStore for Store {
 
     fn put(&self, key: &str, bytes: Bytes) -> Request<()> {
         let transfer = TransferBytes::Upload(bytes.len());
-        self.spawn_request("write", key, transfer, async |backend, key| backend.put(&key, bytes).await)
+        self.spawn_request("write", key, transfer, async |backend, key| {
+            backend.put(&key, bytes).await
+        })
     }
 
     fn put_if(&self, key: &str, bytes: Bytes, expected: Option<&Version>) -> Request<Version> {
@@ -257,9 +265,10 @@ impl ObjectStore for Store {
     }
 
     fn upload(&self, key: &str) -> Request<Box<dyn Upload>> {
-        let begun = self.spawn_request("write", key, TransferBytes::Other(0), async |backend, key| {
-            backend.start_multipart_upload(&key).await
-        });
+        let begun =
+            self.spawn_request("write", key, TransferBytes::Other(0), async |backend, key| {
+                backend.start_multipart_upload(&key).await
+            });
         let (store, key) = (self.clone(), key.to_owned());
         Box::pin(async move {
             Ok(Box::new(PartUploader::new(store, key, begun.await?)) as Box<dyn Upload>)
@@ -316,7 +325,9 @@ mod tests {
                 *count += 1;
                 changed.notify_all();
                 Ok(*changed
-                    .wait_timeout_while(count, BASE_REQUEST_TIMEOUT / 3, |it| *it < worker_thread_count())
+                    .wait_timeout_while(count, BASE_REQUEST_TIMEOUT / 3, |it| {
+                        *it < worker_thread_count()
+                    })
                     .unwrap()
                     .0)
             })

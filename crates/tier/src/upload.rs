@@ -4,7 +4,7 @@ use bytes::Bytes;
 use corelog_io::store::{Request, Upload};
 use object_store::MultipartUpload;
 
-use crate::store::{UNKNOWN_TRANSFER_BYTES_ESTIMATE, Store, TransferBytes};
+use crate::store::{Store, TransferBytes, UNKNOWN_TRANSFER_BYTES_ESTIMATE};
 
 pub(crate) struct PartUploader {
     store: Store,
@@ -47,9 +47,12 @@ impl Upload for PartUploader {
 impl Drop for PartUploader {
     fn drop(&mut self) {
         if let Some(mut upload) = self.upload.take() {
-            drop(self.store.spawn_request("abort", &self.key, TransferBytes::Other(0), async move |_, _| {
-                upload.abort().await
-            }));
+            drop(self.store.spawn_request(
+                "abort",
+                &self.key,
+                TransferBytes::Other(0),
+                async move |_, _| upload.abort().await,
+            ));
         }
     }
 }

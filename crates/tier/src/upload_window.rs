@@ -75,7 +75,12 @@ impl UploadWindow {
                 state.requests_in_flight += 1;
             });
             let busy_time_at_start = self.state.borrow().total_request_time;
-            WindowReservation { window: self, bytes, started_at: Instant::now(), total_request_time_at_start: busy_time_at_start }
+            WindowReservation {
+                window: self,
+                bytes,
+                started_at: Instant::now(),
+                total_request_time_at_start: busy_time_at_start,
+            }
         });
         loop {
             let successes = self.state.borrow().successful_requests;
@@ -94,9 +99,11 @@ impl WindowReservation<'_> {
         let took = self.started_at.elapsed();
         self.window.state.send_modify(|state| {
             state.update_total_request_time(self.started_at + took);
-            let concurrency = (state.total_request_time - self.total_request_time_at_start).div_duration_f64(took);
-            let limit =
-                (self.bytes as f64 * concurrency * TARGET_REQUEST_DURATION.div_duration_f64(took)) as usize;
+            let concurrency = (state.total_request_time - self.total_request_time_at_start)
+                .div_duration_f64(took);
+            let limit = (self.bytes as f64
+                * concurrency
+                * TARGET_REQUEST_DURATION.div_duration_f64(took)) as usize;
             // A request can fail quickly on a slow link too, so a failure never enlarges the
             // window.
             state.limit_bytes = if has_succeeded { limit } else { limit.min(state.limit_bytes) };

@@ -16,14 +16,18 @@ use super::corelog::messages;
 use super::plain_file::{BLOCK_BYTES, with_padded_copy, write_zeros};
 use super::{Log, RecordSink};
 use crate::BoxError;
-use crate::workload::{WorkloadClass, Workload};
+use crate::workload::{Workload, WorkloadClass};
 
 struct PlainFileBaseline {
     file: File,
     is_durable: bool,
 }
 
-pub(super) fn open(dir: &Path, class: WorkloadClass, workload: Workload) -> Result<Box<dyn Log>, BoxError> {
+pub(super) fn open(
+    dir: &Path,
+    class: WorkloadClass,
+    workload: Workload,
+) -> Result<Box<dyn Log>, BoxError> {
     let (path, is_durable) = (dir.join("file"), class.is_durable());
     let mut file = File::create_new(&path)?;
     if is_durable {
@@ -69,7 +73,8 @@ pub(super) fn read(dir: &Path, class: WorkloadClass, sink: RecordSink<'_>) -> Re
     while at < bytes.len() {
         let batch = UnverifiedBatch::split_first(&bytes[at..])?.0.verify()?;
         batch.frames().try_for_each(|frame| sink(frame.payload()))?;
-        at += batch.bytes().len().next_multiple_of(if class.is_durable() { BLOCK_BYTES } else { 1 });
+        at +=
+            batch.bytes().len().next_multiple_of(if class.is_durable() { BLOCK_BYTES } else { 1 });
     }
     Ok(())
 }

@@ -18,7 +18,7 @@ use futures_lite::future::block_on;
 use super::{Log, LogKind, RecordSink};
 use crate::BoxError;
 use crate::producer::{self, Timings};
-use crate::workload::{WorkloadClass, Workload};
+use crate::workload::{Workload, WorkloadClass};
 
 /// The maximum number of partitions that one request creates.
 const PARTITIONS_PER_CREATE_REQUEST: u32 = 1000;

@@ -19,14 +19,19 @@ use clap::ValueEnum;
 
 use crate::BoxError;
 use crate::producer::Timings;
-use crate::workload::{ReadBackChecker, WorkloadClass, Workload};
+use crate::workload::{ReadBackChecker, Workload, WorkloadClass};
 
 /// A log that is open for appends.
 pub(crate) trait Log: Send + Sync {
     /// Appends a batch, with the durability that the workload class requires. `sequence_id`
     /// identifies the ordered record sequence that the batch belongs to, and `first_record_number`
     /// is the number of the batch's first record in that sequence.
-    fn append(&self, sequence_id: u32, first_record_number: u64, records: &[&[u8]]) -> Result<(), BoxError>;
+    fn append(
+        &self,
+        sequence_id: u32,
+        first_record_number: u64,
+        records: &[&[u8]],
+    ) -> Result<(), BoxError>;
 
     /// Runs the workload's single producer on the log's own thread. Returns `None` if the log does
     /// not do that, in which case producer threads call [`Log::append`].
@@ -109,10 +114,15 @@ impl LogKind {
         match self {
             LogKind::Corelog | LogKind::CorelogRing | LogKind::RaftEngine => true,
             LogKind::CorelogPipelined => class == WorkloadClass::Written,
-            LogKind::CorelogOnShard => matches!(class, WorkloadClass::Durable | WorkloadClass::DurableSmall),
-            LogKind::Baseline => {
-                !matches!(class, WorkloadClass::WrittenMany | WorkloadClass::DurableMany | WorkloadClass::DurableSpread)
+            LogKind::CorelogOnShard => {
+                matches!(class, WorkloadClass::Durable | WorkloadClass::DurableSmall)
             }
+            LogKind::Baseline => !matches!(
+                class,
+                WorkloadClass::WrittenMany
+                    | WorkloadClass::DurableMany
+                    | WorkloadClass::DurableSpread
+            ),
             // This workload needs partitions, which the remaining logs lack. The exception is
             // `CorelogAsked` (a topic without `enforce_fsync`), but it would only repeat Corelog's
             // result, because `enforce_fsync` does not affect journaled writes.

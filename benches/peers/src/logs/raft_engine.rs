@@ -9,7 +9,7 @@ use raft_engine::{Config, Engine, LogBatch, MessageExt, ReadableSize};
 
 use super::{Log, RecordSink};
 use crate::BoxError;
-use crate::workload::{WorkloadClass, Workload};
+use crate::workload::{Workload, WorkloadClass};
 
 /// Tells raft-engine the entry type, a protobuf message, and derives an entry's index from its
 /// record number.

@@ -17,7 +17,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 use super::plain_file::{BLOCK_BYTES, with_padded_copy, write_zeros};
 use super::{Log, RecordSink};
 use crate::BoxError;
-use crate::workload::{WorkloadClass, RECORD_BYTES, Workload};
+use crate::workload::{RECORD_BYTES, Workload, WorkloadClass};
 
 struct RawFile {
     file: File,

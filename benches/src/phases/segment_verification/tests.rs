@@ -63,12 +63,24 @@ impl SegmentFixture {
     ) -> Result<PhaseStats, RunError> {
         let (interrupt, live) = (Interrupt::default(), LiveCounters::default());
         let content = &self.content;
-        let context =
-            RoundContext { content, round: 0, poll_bytes_max: 1, interrupt: &interrupt, live_counters: &live };
+        let context = RoundContext {
+            content,
+            round: 0,
+            poll_bytes_max: 1,
+            interrupt: &interrupt,
+            live_counters: &live,
+        };
         let dir = &self.work_dir.round_dir(0);
         verify_segment_files(
             context,
-            StoredTopic { dir, partitions: 2, reader_threads: 2, sent, producers: 2, has_retention },
+            StoredTopic {
+                dir,
+                partitions: 2,
+                reader_threads: 2,
+                sent,
+                producers: 2,
+                has_retention,
+            },
         )
     }
 
@@ -91,7 +103,11 @@ fn undamaged_segment_files_pass_verification() {
         .flat_map(|one| fs::read_dir(fixture.work_dir.round_dir(0).join(one.to_string())).unwrap());
     let bytes: u64 = dirs.map(|entry| entry.unwrap().metadata().unwrap().len()).sum();
     // Each segment is larger than `BYTES_PER_READ`, so it takes several reads.
-    assert!(stats.bytes == bytes && bytes > 4 * BYTES_PER_READ as u64, "{} of {bytes}", stats.bytes);
+    assert!(
+        stats.bytes == bytes && bytes > 4 * BYTES_PER_READ as u64,
+        "{} of {bytes}",
+        stats.bytes
+    );
 }
 
 #[test]
@@ -99,8 +115,18 @@ fn a_flipped_byte_is_reported_with_its_file_and_position() {
     let fixture = SegmentFixture::new("files-flipped");
     let path = fixture.segment_path(1, 0);
     let good = fs::read(&path).unwrap();
-    for at in [0, 8, 40, 255, 256, 300, BYTES_PER_READ - 1, BYTES_PER_READ, BYTES_PER_READ + 77, good.len() - 1]
-    {
+    for at in [
+        0,
+        8,
+        40,
+        255,
+        256,
+        300,
+        BYTES_PER_READ - 1,
+        BYTES_PER_READ,
+        BYTES_PER_READ + 77,
+        good.len() - 1,
+    ] {
         let mut bytes = good.clone();
         bytes[at] ^= 0x20;
         fs::write(&path, &bytes).unwrap();

@@ -275,7 +275,10 @@ mod tests {
     #[test]
     fn the_percentile_axis_is_logarithmic_with_p90_at_1_and_p999_at_3() {
         assert_eq!(nines_in_percentile(0.0), 0.0);
-        assert!((nines_in_percentile(90.0) - 1.0).abs() < 1e-9 && (nines_in_percentile(99.9) - 3.0).abs() < 1e-9);
+        assert!(
+            (nines_in_percentile(90.0) - 1.0).abs() < 1e-9
+                && (nines_in_percentile(99.9) - 3.0).abs() < 1e-9
+        );
         assert!(nines_in_percentile(100.0).is_finite());
     }
 
@@ -289,8 +292,11 @@ mod tests {
         assert_eq!((points[0].0, points[3].0), (2.0, 2.15));
         // Rounds follow each other without a gap, each with its own baseline.
         let phase = json!({"rounds": [round, round]});
-        let [engine, baselines] =
-            engine_and_baseline_throughput_lines(&PhaseView { name: "append", colour_index: 0, json: &phase });
+        let [engine, baselines] = engine_and_baseline_throughput_lines(&PhaseView {
+            name: "append",
+            colour_index: 0,
+            json: &phase,
+        });
         assert_eq!((engine.len(), engine[4].0), (8, 0.15));
         assert_eq!(baselines, [(0.0, 3.0), (0.15, 3.0), (0.15, 3.0), (0.3, 3.0)]);
         // A last interval of only 1 ms is omitted, because its rate would be far too high.
@@ -305,7 +311,10 @@ mod tests {
         let run = json!({"phases": ["append", "poll", 3], "append": {}, "poll": null});
         let phases = measured_phases(&run);
         assert_eq!(phases.len(), 1);
-        assert!(throughput_chart(&phases).is_none() && baseline_percent_per_round_chart(&phases).is_none());
+        assert!(
+            throughput_chart(&phases).is_none()
+                && baseline_percent_per_round_chart(&phases).is_none()
+        );
         assert!(latency_chart(&run, &phases).is_none() && cpu_chart(&phases).is_none());
     }
 }

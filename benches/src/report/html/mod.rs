@@ -4,12 +4,12 @@
 //! The page is rendered from the JSON of a run, either by `run --html` or, from a file, by
 //! `report`. The JSON is therefore untrusted input, and all its strings are escaped.
 
-mod summary_cards;
 mod charts;
 mod markup;
+pub(crate) mod multi_run_page;
 mod plot;
 mod shard_scaling_charts;
-pub(crate) mod multi_run_page;
+mod summary_cards;
 mod sweep_charts;
 
 use std::fmt::Write;
@@ -47,7 +47,8 @@ include other processes. System call counts exclude operations submitted through
 pub(crate) fn render_page(run: &Value) -> String {
     let run = &without_redundant_values(run);
     let phases = measured_phases(run);
-    let mut body = page_header(&title(run), run) + &summary_cards::render_summary_cards(run, &phases);
+    let mut body =
+        page_header(&title(run), run) + &summary_cards::render_summary_cards(run, &phases);
     if is_interrupted(run) {
         body += &warning_paragraph("The run was interrupted, so its results are partial.");
     }
@@ -58,7 +59,10 @@ pub(crate) fn render_page(run: &Value) -> String {
         }
     };
     section("Throughput over time", charts::throughput_chart(&phases));
-    section("Percentage of the raw I/O baseline per round", charts::baseline_percent_per_round_chart(&phases));
+    section(
+        "Percentage of the raw I/O baseline per round",
+        charts::baseline_percent_per_round_chart(&phases),
+    );
     section("Latency", charts::latency_chart(run, &phases));
     section("CPU", charts::cpu_chart(&phases));
     section("Figures", (!phases.is_empty()).then(|| metrics_table(&phases)));
@@ -220,14 +224,17 @@ fn render_phase_table(phases: &[PhaseView<'_>], rows: &[RowLabelAndJsonPointer])
     }
     table.push_str("</tr></thead><tbody>");
     // Omit rows for which no phase has a value.
-    let is_known =
-        |row: &&RowLabelAndJsonPointer| phases.iter().any(|phase| number_at(phase.json, row.1).is_some());
+    let is_known = |row: &&RowLabelAndJsonPointer| {
+        phases.iter().any(|phase| number_at(phase.json, row.1).is_some())
+    };
     for (label, path) in rows.iter().filter(is_known) {
         let _ = write!(table, "<tr><th>{label}</th>");
         for phase in phases {
             let cell = match number_at(phase.json, path) {
                 value if path.contains("latency_us") => quantity_html(value, "us"),
-                value => format_number(value.map_or(f64::NAN, |value| value * unit_conversion_factor(path))),
+                value => format_number(
+                    value.map_or(f64::NAN, |value| value * unit_conversion_factor(path)),
+                ),
             };
             let _ = write!(table, "<td>{cell}</td>");
         }

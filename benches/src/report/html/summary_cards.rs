@@ -7,7 +7,9 @@ use serde_json::Value;
 
 use super::charts::PhaseView;
 use super::markup::{escape, format_number, quantity_html, string_at};
-use crate::report::summary::{BaselineComparison, PhaseSummary, unsynced_rate_label_prefix, sync_counts_line};
+use crate::report::summary::{
+    BaselineComparison, PhaseSummary, sync_counts_line, unsynced_rate_label_prefix,
+};
 use crate::units::{format_percent, number_and_unit};
 
 const FOOTNOTE_HTML: &str = "<p class=\"note\">Rates and baselines are medians over the rounds. \
@@ -58,7 +60,11 @@ fn render_phase_card(run: &Value, phase: &PhaseView<'_>) -> String {
         );
     }
     card.extend(synced.map(|synced| compared("", synced, "raw speed with its sync")));
-    card.extend(summary.periodic_sync_baseline_comparison(json).map(|(share, raw)| compared("", share, raw)));
+    card.extend(
+        summary
+            .periodic_sync_baseline_comparison(json)
+            .map(|(share, raw)| compared("", share, raw)),
+    );
     card.extend(sync_counts_line(json).map(|line| format!("<p>{line}</p>\n")));
     if let Some(raw) = &summary.raw {
         let rate = synced.map(|_| format!("{burst}{}, ", quantity_html(Some(raw.engine), unit)));

@@ -117,7 +117,7 @@ fn markup_injected_into_the_json_is_escaped() {
             Value::Array(all) => all.iter_mut().for_each(|one| inject_everywhere(one, attack)),
             Value::Object(map) => {
                 map.values_mut().for_each(|one| inject_everywhere(one, attack));
-                map.insert(attack.to_owned(), json!({ attack }));
+                map.insert(attack.to_owned(), json!({ attack: attack }));
             }
             _ => {}
         }

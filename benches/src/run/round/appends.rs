@@ -8,8 +8,8 @@ use super::{
     RoundRunner, RoundState, RunResults, StartUsageMeterFn, combine_baseline_rates,
     none_if_interrupted,
 };
-use crate::ceiling::{WorkloadMatchedBaseline, Measured, SyncPlan};
-use crate::engine_adapter::{Engine, EngineOpener, BenchmarkTopic};
+use crate::ceiling::{Measured, SyncPlan, WorkloadMatchedBaseline};
+use crate::engine_adapter::{BenchmarkTopic, Engine, EngineOpener};
 use crate::phases::concurrent_consumers::{self, ConsumerSetup, StartPosition};
 use crate::phases::phase_stats::PhaseStats;
 use crate::phases::plan::SentBatchCounts;
@@ -62,7 +62,14 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
                 ProducerLoad { schedule: None, warm_up: Duration::ZERO, ..self.producer_load() };
             let context = self.round_context(state.number, &self.content);
             let engine = state.engine.as_ref().expect("opened above");
-            produce::run_producers(engine, context, load, &StartBarrier::new(&load), None, &mut state.sent)?;
+            produce::run_producers(
+                engine,
+                context,
+                load,
+                &StartBarrier::new(&load),
+                None,
+                &mut state.sent,
+            )?;
             self.close_engine(state)?;
             self.interrupt.check()?;
         }
@@ -81,7 +88,11 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
                         },
                     ),
                     _ => self.baseline.mixed_once(self.baseline_bytes, shape).map(
-                        |(written, read)| BaselineRun { writes: written, writes_with_final_sync: None, concurrent_reads: Some(read) },
+                        |(written, read)| BaselineRun {
+                            writes: written,
+                            writes_with_final_sync: None,
+                            concurrent_reads: Some(read),
+                        },
                     ),
                 })
             },
@@ -98,7 +109,17 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
                 Ok((measured, Instant::now()))
             },
         )?;
-        let ((AppendMeasurements { producers: append, tail_consumers: tail, catch_up_consumers: catch_up }, used), synced_at) = appended;
+        let (
+            (
+                AppendMeasurements {
+                    producers: append,
+                    tail_consumers: tail,
+                    catch_up_consumers: catch_up,
+                },
+                used,
+            ),
+            synced_at,
+        ) = appended;
         if let Some(raw) = baseline_runs.first() {
             results.granted_io_features = Some(raw.writes.granted);
         }
@@ -111,7 +132,11 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         };
         let written =
             combine_baseline_rates("append", &rates(|raw| Some(raw.writes)), &mut results.notes);
-        let read = combine_baseline_rates("catch_up", &rates(|raw| raw.concurrent_reads), &mut results.notes);
+        let read = combine_baseline_rates(
+            "catch_up",
+            &rates(|raw| raw.concurrent_reads),
+            &mut results.notes,
+        );
         let synced = overall_rate(&rates(|raw| raw.writes_with_final_sync)).map(|raw| {
             (mb_per_s(append.bytes, append.elapsed().max(synced_at - append.start())), raw)
         });
@@ -136,8 +161,11 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         // during a catch-up.
         let matched = matched.filter(|_| settings.catch_up_consumers == 0);
         if let Some(round) = self.record_phase(results, "append", (append, used.clone()), written) {
-            (round.workload_matched_baseline_mb_per_s, round.synced_engine_and_baseline_mb_per_s, round.same_sync_rate_baseline) =
-                (matched, synced, equal_syncs);
+            (
+                round.workload_matched_baseline_mb_per_s,
+                round.synced_engine_and_baseline_mb_per_s,
+                round.same_sync_rate_baseline,
+            ) = (matched, synced, equal_syncs);
         }
         for (name, stats, baseline_rate) in [("tail", tail, written), ("catch_up", catch_up, read)]
         {
@@ -163,7 +191,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         let engine_syncs = (!settings.log.enforce_fsync).then_some(syncs);
         let cadence = match engine_syncs {
             Some(syncs) => SyncPlan {
-                sync_count: (syncs as f64 * ceiling_bytes as f64 / engine_bytes as f64).round() as u64,
+                sync_count: (syncs as f64 * ceiling_bytes as f64 / engine_bytes as f64).round()
+                    as u64,
                 // Like the engine, allow one sync in flight per partition. This limit is per
                 // io_uring instance, so the partitions are divided among the rings.
                 in_flight_max: u64::from(settings.partitions)
@@ -200,7 +229,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         start_accounting: StartUsageMeterFn<'_>,
     ) -> Result<AppendMeasurements, RunError> {
         let context = self.round_context(round, &self.content);
-        let load = ProducerLoad { on_measurement_start: Some(start_accounting), ..self.producer_load() };
+        let load =
+            ProducerLoad { on_measurement_start: Some(start_accounting), ..self.producer_load() };
         let (barrier, times, is_over) =
             (StartBarrier::new(&load), SendTimes::default(), AtomicBool::new(false));
         let before = sent.clone();
@@ -215,14 +245,18 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         };
         let (tail, catch_up) = (self.settings.tail_consumers, self.settings.catch_up_consumers);
         thread::scope(|scope| {
-            let consumer_threads = [(StartPosition::End, tail), (StartPosition::Start, catch_up)].map(
-                |(start_position, count)| {
+            let consumer_threads = [(StartPosition::End, tail), (StartPosition::Start, catch_up)]
+                .map(|(start_position, count)| {
                     let follow = follow(start_position, count);
-                    (count > 0).then(|| scope.spawn(move || concurrent_consumers::run_consumers(engine, context, follow)))
-                },
-            );
+                    (count > 0).then(|| {
+                        scope.spawn(move || {
+                            concurrent_consumers::run_consumers(engine, context, follow)
+                        })
+                    })
+                });
             let recorded_times = (tail > 0).then_some(&times);
-            let append = produce::run_producers(engine, context, load, &barrier, recorded_times, sent);
+            let append =
+                produce::run_producers(engine, context, load, &barrier, recorded_times, sent);
             is_over.store(true, Ordering::Release);
             let [tail, catch_up] = consumer_threads.map(|one| match one {
                 Some(thread) => thread.join().expect("a consumer panicked"),
@@ -232,7 +266,11 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             if let Some(tail) = &mut tail {
                 tail.extend_end_to(append.start() + append.elapsed());
             }
-            Ok(AppendMeasurements { producers: append, tail_consumers: tail, catch_up_consumers: catch_up? })
+            Ok(AppendMeasurements {
+                producers: append,
+                tail_consumers: tail,
+                catch_up_consumers: catch_up?,
+            })
         })
     }
 
@@ -266,6 +304,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             return given;
         }
         let each = OPEN_LOOP_IN_FLIGHT_BYTES_MAX / usize::from(self.settings.producers);
-        (each / self.content.batch_len_max().max(1)).clamp(given, OPEN_LOOP_IN_FLIGHT_APPENDS_MAX.max(given))
+        (each / self.content.batch_len_max().max(1))
+            .clamp(given, OPEN_LOOP_IN_FLIGHT_APPENDS_MAX.max(given))
     }
 }

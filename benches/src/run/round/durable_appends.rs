@@ -104,7 +104,14 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         let (baseline_rate, ((stats, sent), used)) =
             run_baseline_and_engine(self.work_dir, number, raw_baseline, || {
                 self.measure_usage(Some(engine), |start_accounting| {
-                    durable_producers::run_concurrent_producers(engine, context, first, plan, whole, start_accounting)
+                    durable_producers::run_concurrent_producers(
+                        engine,
+                        context,
+                        first,
+                        plan,
+                        whole,
+                        start_accounting,
+                    )
                 })
             })?;
         durable_producers::read_back_and_verify(engine, context, first, &sent)?;

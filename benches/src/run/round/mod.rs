@@ -16,9 +16,9 @@ use crate::content::Content;
 use crate::engine_adapter::{Engine, EngineOpener, EngineRequirements};
 use crate::interrupt::Interrupt;
 use crate::live_throughput::LiveCounters;
-use crate::phases::segment_verification::{self, StoredTopic, topic_dir};
 use crate::phases::phase_stats::PhaseStats;
 use crate::phases::plan::{AppendPlan, SentBatchCounts};
+use crate::phases::segment_verification::{self, StoredTopic, topic_dir};
 use crate::phases::{RoundContext, poll};
 use crate::place::Place;
 use crate::results::{PhaseMetric, PhaseRound};
@@ -83,8 +83,12 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
                 RoundStep::Append => self.run_append_phase(&mut state, results)?,
                 RoundStep::Poll => self.run_poll_phase(&mut state, results)?,
                 RoundStep::DurableSingleProducer => self.run_durable_phase(&mut state, results)?,
-                RoundStep::DurableSharedPartition => self.run_durable_shared_phase(&mut state, results)?,
-                RoundStep::DurableSeparatePartitions => self.run_durable_spread_phase(&mut state, results)?,
+                RoundStep::DurableSharedPartition => {
+                    self.run_durable_shared_phase(&mut state, results)?
+                }
+                RoundStep::DurableSeparatePartitions => {
+                    self.run_durable_spread_phase(&mut state, results)?
+                }
                 RoundStep::Startup => self.run_startup_phases(&mut state, results)?,
                 RoundStep::Verify => self.run_verify_phase(&mut state, results)?,
             }
@@ -135,7 +139,14 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
                     start_accounting();
                     let (partitions, consumers) = (settings.partitions, settings.consumers);
                     let has_retention = settings.log.has_retention();
-                    poll::poll_and_verify_partitions(engine, context, sent, partitions, consumers, has_retention)
+                    poll::poll_and_verify_partitions(
+                        engine,
+                        context,
+                        sent,
+                        partitions,
+                        consumers,
+                        has_retention,
+                    )
                 })
             },
         )?;
@@ -193,10 +204,13 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
     ) -> Result<(Vec<C>, E), RunError> {
         let (baseline_results, measured) = match self.settings.duration {
             None => {
-                let (one, measured) = run_baseline_and_engine(self.work_dir, round, raw_baseline, engine)?;
+                let (one, measured) =
+                    run_baseline_and_engine(self.work_dir, round, raw_baseline, engine)?;
                 ([one, None], measured)
             }
-            Some(_) => paired_runs::run_baseline_before_and_after(self.work_dir, raw_baseline, engine)?,
+            Some(_) => {
+                paired_runs::run_baseline_before_and_after(self.work_dir, raw_baseline, engine)?
+            }
         };
         Ok((baseline_results.into_iter().flatten().collect(), measured))
     }
@@ -255,7 +269,13 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
 
     fn round_context<'b>(&'b self, round: u32, content: &'b Content) -> RoundContext<'b> {
         let poll_bytes = self.settings.poll_bytes;
-        RoundContext { content, round, poll_bytes_max: poll_bytes, interrupt: self.interrupt, live_counters: self.live }
+        RoundContext {
+            content,
+            round,
+            poll_bytes_max: poll_bytes,
+            interrupt: self.interrupt,
+            live_counters: self.live,
+        }
     }
 
     /// Returns the round's engine, opening it first if it is closed.

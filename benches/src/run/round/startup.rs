@@ -31,11 +31,13 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             // Kill the process while it is still appending.
             kill_after_acks: batches.div_ceil(4),
         };
-        let KilledProcess { acked_batches: acked } = appender.run_and_kill(&state.sent, self.interrupt)?;
+        let KilledProcess { acked_batches: acked } =
+            appender.run_and_kill(&state.sent, self.interrupt)?;
         self.measure_startup(state, results, "open_killed", true)?;
         let context = self.round_context(state.number, &self.content);
         let engine = state.engine.as_ref().expect("opened before");
-        let found = crash::verify_recovered_data(engine, context, &acked, self.settings.partitions)?;
+        let found =
+            crash::verify_recovered_data(engine, context, &acked, self.settings.partitions)?;
         state.sent = found.batch_counts;
         Ok(())
     }

@@ -132,7 +132,8 @@ impl Node {
 
     /// Returns the node's role, if the node is ready.
     pub fn role(&self) -> Option<String> {
-        let reply = self.http_get("/ready").filter(|reply| reply.split(' ').nth(1) == Some("200"))?;
+        let reply =
+            self.http_get("/ready").filter(|reply| reply.split(' ').nth(1) == Some("200"))?;
         reply.lines().find_map(|line| line.strip_prefix("role: ")).map(str::to_owned)
     }
 

@@ -20,7 +20,8 @@ impl Port {
         static NEXT_PORT_INDEX: AtomicU32 = AtomicU32::new(0);
         let start = std::process::id() % 100 * 100;
         let reserve = |_| {
-            let number = FIRST_PORT + (start + NEXT_PORT_INDEX.fetch_add(1, Ordering::Relaxed)) % PORT_COUNT;
+            let number =
+                FIRST_PORT + (start + NEXT_PORT_INDEX.fetch_add(1, Ordering::Relaxed)) % PORT_COUNT;
             let address = format!("127.0.0.1:{number}");
             let held = UdpSocket::bind(&address).ok()?;
             TcpListener::bind(&address).ok().map(|_| Port(held))

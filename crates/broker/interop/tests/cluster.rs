@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use corelog_interop::{
     Cluster, Endpoint, PASSWORD, Transport, USER, directory_for_data, id, messages,
-    over_tcp_and_tls, program_path_from_env, offsets_and_payloads, until_async,
+    offsets_and_payloads, over_tcp_and_tls, program_path_from_env, until_async,
 };
 use futures_util::StreamExt;
 use iggy::prelude::*;
@@ -25,7 +25,8 @@ struct ClusterWithTopic {
 impl ClusterWithTopic {
     async fn open(transport: Transport, partitions: u32) -> ClusterWithTopic {
         let directory = tempfile::tempdir_in(directory_for_data()).unwrap();
-        let mut cluster = Cluster::new(&program_path_from_env("CORELOG_BROKER"), directory.path(), transport);
+        let mut cluster =
+            Cluster::new(&program_path_from_env("CORELOG_BROKER"), directory.path(), transport);
         cluster.start_and_form(&["--shards", "1"]).unwrap();
         let client = cluster.endpoint(0).root_client().await;
         let options =
@@ -65,7 +66,9 @@ async fn a_client_of_a_follower_finds_the_leader(transport: Transport) {
     // Polls with auto-commit and offset writes use a second connection, which the SDK routes
     // itself.
     let poll = async || {
-        offsets_and_payloads(&client.poll_messages(&stream, &topic, Some(0), &me, &next, 1, true).await.unwrap())
+        offsets_and_payloads(
+            &client.poll_messages(&stream, &topic, Some(0), &me, &next, 1, true).await.unwrap(),
+        )
     };
     assert_eq!(poll().await, [(0, "a".to_owned())]);
     assert_eq!(poll().await, [(1, "b".to_owned())]);

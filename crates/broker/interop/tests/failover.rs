@@ -4,7 +4,7 @@
 mod scene;
 
 use corelog_testkit::wait::until;
-use scene::{FailoverFixture, ClientRoute};
+use scene::{ClientRoute, FailoverFixture};
 
 #[tokio::test]
 async fn clients_fail_over_when_the_leader_is_isolated() {

@@ -90,8 +90,10 @@ async fn verify_recovered_partition(client: &IggyClient, partition: u32, recorde
         }
         found += polled.messages.len() as u64;
     }
-    let (acknowledged, requested) =
-        (recorded.messages_acknowledged.load(Ordering::Relaxed), recorded.messages_sent.load(Ordering::Relaxed));
+    let (acknowledged, requested) = (
+        recorded.messages_acknowledged.load(Ordering::Relaxed),
+        recorded.messages_sent.load(Ordering::Relaxed),
+    );
     assert!(
         (acknowledged..=requested).contains(&found),
         "partition {partition} has {found} messages; {acknowledged} were answered, {requested} sent"
@@ -105,8 +107,10 @@ async fn verify_recovered_partition(client: &IggyClient, partition: u32, recorde
         .await
         .unwrap()
         .map_or(0, |info| info.stored_offset + 1);
-    let (acknowledged, requested) =
-        (recorded.acked_commit_end_offset.load(Ordering::Relaxed), recorded.requested_commit_end_offset.load(Ordering::Relaxed));
+    let (acknowledged, requested) = (
+        recorded.acked_commit_end_offset.load(Ordering::Relaxed),
+        recorded.requested_commit_end_offset.load(Ordering::Relaxed),
+    );
     assert!(
         (acknowledged..=requested).contains(&stored),
         "partition {partition} has offset {stored} (plus 1) stored; {acknowledged} was answered, \
@@ -144,8 +148,12 @@ async fn acknowledged_messages_and_offsets_survive_kills() {
         // Each round kills the broker at a different point. This wait may block, because the tasks
         // run on other threads.
         let goal = before + 3_000 + 1_700 * round;
-        let progress =
-            || (sum(|recorded| &recorded.messages_acknowledged), sum(|recorded| &recorded.acked_commit_end_offset));
+        let progress = || {
+            (
+                sum(|recorded| &recorded.messages_acknowledged),
+                sum(|recorded| &recorded.acked_commit_end_offset),
+            )
+        };
         until("sends and stored offsets", progress, |(sent, stored)| {
             *sent > goal && *stored > before
         });

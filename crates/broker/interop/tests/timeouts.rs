@@ -6,7 +6,7 @@ mod scene;
 use std::net::TcpStream;
 use std::time::Duration;
 
-use scene::{FailoverFixture, ClientRoute};
+use scene::{ClientRoute, FailoverFixture};
 
 #[tokio::test]
 async fn clients_block_for_over_30_seconds_on_a_frozen_leader() {

@@ -1,7 +1,8 @@
 //! The SDK over TLS: frames that span many TLS records, and clients whose connection must fail.
 
 use corelog_interop::{
-    Broker, Certificate, Endpoint, PASSWORD, Transport, USER, connect_without_retries, id, over_tcp_and_tls,
+    Broker, Certificate, Endpoint, PASSWORD, Transport, USER, connect_without_retries, id,
+    over_tcp_and_tls,
 };
 use iggy::prelude::*;
 

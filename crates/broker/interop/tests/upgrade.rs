@@ -9,8 +9,8 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use corelog_interop::{
-    Cluster, Endpoint, Signal, Transport, directory_for_data, id, messages, program_path_from_env, offsets_and_payloads,
-    until_async,
+    Cluster, Endpoint, Signal, Transport, directory_for_data, id, messages, offsets_and_payloads,
+    program_path_from_env, until_async,
 };
 use corelog_testkit::wait::until;
 use iggy::prelude::*;
@@ -51,8 +51,12 @@ impl LoadGenerator {
     #[tokio::main(flavor = "current_thread")]
     async fn run(endpoint: Endpoint, audits: mpsc::Receiver<mpsc::Sender<u64>>) {
         let client = endpoint.root_client().await;
-        let mut load =
-            LoadGenerator { client, completed_rounds: 0, last_read_numbers_by_topic: RefCell::default(), expiring_topic_start_offset: Cell::new(0) };
+        let mut load = LoadGenerator {
+            client,
+            completed_rounds: 0,
+            last_read_numbers_by_topic: RefCell::default(),
+            expiring_topic_start_offset: Cell::new(0),
+        };
         load.client.create_stream("s").await.unwrap();
         load.create_topic("lasting", "none").await;
         load.create_topic("held", "2s").await;
@@ -149,7 +153,8 @@ impl LoadGenerator {
                     numbers.push(number);
                 }
             }
-            let before = self.last_read_numbers_by_topic.borrow_mut().insert(topic, numbers.clone());
+            let before =
+                self.last_read_numbers_by_topic.borrow_mut().insert(topic, numbers.clone());
             assert!(numbers.starts_with(&before.unwrap_or_default()), "{topic} has changed");
             // A repeated send may be stored twice.
             numbers.dedup();
@@ -187,7 +192,8 @@ fn select_release(link: &Path, release: &str) {
 impl MixedVersionCluster {
     /// Makes the client audit all data, and returns the leader.
     fn audit_data_and_find_leader(&self) -> usize {
-        let (leader, (done, audited)) = (self.cluster.await_ready_leader().unwrap(), mpsc::channel());
+        let (leader, (done, audited)) =
+            (self.cluster.await_ready_leader().unwrap(), mpsc::channel());
         self.audit_requests.send(done).unwrap();
         let rounds = audited.recv_timeout(TIMEOUT).expect("the audit failed, or nothing expires");
         println!("{:?}, node {leader} leads: {rounds} rounds are intact", self.release_by_node);
@@ -254,7 +260,13 @@ fn a_cluster_is_upgraded_one_node_at_a_time() {
     let (endpoint, (audits, requests)) = (cluster.endpoint(0), mpsc::channel());
     let load = std::thread::spawn(|| LoadGenerator::run(endpoint, requests));
     let is_level_one = !cluster.run_admin_command(0, &["status"]).unwrap().contains("Level 2");
-    let mut mixed = MixedVersionCluster { cluster, program_symlink: link, release_by_node: [OLD_BROKER_VAR; 3], starts_at_feature_level_one: is_level_one, audit_requests: audits };
+    let mut mixed = MixedVersionCluster {
+        cluster,
+        program_symlink: link,
+        release_by_node: [OLD_BROKER_VAR; 3],
+        starts_at_feature_level_one: is_level_one,
+        audit_requests: audits,
+    };
     mixed.audit_data_and_find_leader();
 
     mixed.restart_from_snapshot(1, NEW_BROKER_VAR);

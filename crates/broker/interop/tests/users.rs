@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use corelog_interop::{Broker, Transport, id, messages, over_tcp_and_tls, offsets_and_payloads};
+use corelog_interop::{Broker, Transport, id, messages, offsets_and_payloads, over_tcp_and_tls};
 use iggy::prelude::*;
 
 over_tcp_and_tls!(
@@ -24,7 +24,12 @@ async fn user_names(client: &IggyClient) -> Vec<String> {
     client.get_users().await.unwrap().into_iter().map(|user| user.username).collect()
 }
 
-async fn update_user(root: &IggyClient, user: &str, name: Option<&str>, status: Option<UserStatus>) {
+async fn update_user(
+    root: &IggyClient,
+    user: &str,
+    name: Option<&str>,
+    status: Option<UserStatus>,
+) {
     root.update_user(&id(user), name, status, &UserUpdateOptions::default()).await.unwrap();
 }
 

@@ -95,7 +95,7 @@ pub(crate) enum BackupErrorKind {
     #[error(
         "{} is in use{}, but nothing listens on its control socket; retry if the broker is \
          starting or stopping, or else look for control_unavailable in its log",
-        data.display(),
+        data_dir.display(),
         pid.map_or(String::new(), |pid| format!(" by process {pid}"))
     )]
     NoControlSocket { data_dir: PathBuf, pid: Option<u32> },
@@ -165,8 +165,9 @@ fn write_backup(
     let to = &request.destination;
     let expected = expected_in_backup(data, client, cluster);
     let backup = || client.backup_expecting(to, request.is_self_contained, tier, expected);
-    match private_dir::create_and_fill(to, private_dir::mode_for_backup_dir(data), Io, || backup().wait())
-    {
+    match private_dir::create_and_fill(to, private_dir::mode_for_backup_dir(data), Io, || {
+        backup().wait()
+    }) {
         Ok(done) => Ok(BackupReport {
             path: done.path,
             partitions: done.partitions,

@@ -51,7 +51,9 @@ impl ControlServer {
         shared: &Arc<SharedState>,
     ) -> Option<ControlServer> {
         let report = |error: &io::Error| {
-            shared.events.log_control_socket_unavailable(&shared.data_dir.join(socket::FILE_NAME), error);
+            shared
+                .events
+                .log_control_socket_unavailable(&shared.data_dir.join(socket::FILE_NAME), error);
         };
         ControlServer::listen(client, scrubber, shared).inspect_err(report).ok()
     }

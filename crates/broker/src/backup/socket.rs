@@ -240,5 +240,6 @@ pub(super) fn send_backup_reply(peer: &UnixStream, outcome: &Result<BackupReport
 }
 
 pub(super) fn send(mut peer: &UnixStream, reply: &str) {
-    let _ = peer.set_write_timeout(Some(IO_TIMEOUT)).and_then(|()| peer.write_all(reply.as_bytes()));
+    let _ =
+        peer.set_write_timeout(Some(IO_TIMEOUT)).and_then(|()| peer.write_all(reply.as_bytes()));
 }

@@ -69,7 +69,8 @@ impl Settings {
         if self.backup.is_none() && self.take_over.is_none() && !self.hand_over {
             config.load_certificate().map_err(|error| error.to_string())?;
             config.tier.open().map_err(|error| format!("tier: {error}"))?;
-            crate::cluster::validate_and_load_credentials(config).map_err(|error| error.to_string())?;
+            crate::cluster::validate_and_load_credentials(config)
+                .map_err(|error| error.to_string())?;
         }
         let listen = config.listen;
         if let Some(metrics) = config.metrics

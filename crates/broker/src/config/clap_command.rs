@@ -88,7 +88,11 @@ fn command_tree(accepts_all_options: bool) -> Command {
         .args_override_self(true)
 }
 
-fn build_command(subcommand: &'static Subcommand, options: &[Arg], accepts_all_options: bool) -> Command {
+fn build_command(
+    subcommand: &'static Subcommand,
+    options: &[Arg],
+    accepts_all_options: bool,
+) -> Command {
     let Subcommand { summary, details, examples, .. } = subcommand;
     let is_used = |arg: &Arg| subcommand.uses_option(arg.get_id().as_str());
     let is_group = !subcommand.full_name.is_empty() && subcommand.children().next().is_some();
@@ -106,7 +110,9 @@ fn build_command(subcommand: &'static Subcommand, options: &[Arg], accepts_all_o
         .after_long_help(format!("{details}{examples}"))
         .args((subcommand.args)())
         .args(accepted.map(|arg| arg.clone().hide(!is_used(arg))))
-        .subcommands(subcommand.children().map(|child| build_command(child, options, accepts_all_options)))
+        .subcommands(
+            subcommand.children().map(|child| build_command(child, options, accepts_all_options)),
+        )
         .subcommand_required(is_group)
         .arg_required_else_help(is_group)
 }

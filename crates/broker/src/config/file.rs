@@ -141,9 +141,9 @@ mod tests {
         let text =
             "# a broker\nlisten = \"127.0.0.1:1\"\n\nshards = 0x2\nframe_bytes = \"1 MiB\"\n";
         let entries = parse(text).unwrap();
-        let parsed = entries
-            .iter()
-            .map(|entry| (options::OPTIONS[entry.option_index].key, entry.line, entry.value_text.as_str()));
+        let parsed = entries.iter().map(|entry| {
+            (options::OPTIONS[entry.option_index].key, entry.line, entry.value_text.as_str())
+        });
         let expected =
             [("listen", 2, "127.0.0.1:1"), ("shards", 4, "2"), ("frame_bytes", 5, "1 MiB")];
         assert_eq!(parsed.collect::<Vec<_>>(), expected);

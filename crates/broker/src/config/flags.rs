@@ -35,8 +35,9 @@ impl CommandLine {
     ) -> Result<CommandLine, ConfigError> {
         let mut parser = clap_command::parser();
         let mut program = parser.try_get_matches_from_mut(add_explicit_switch_values(args))?;
-        let TranslatedFlags { subcommand_args: words, prints_config, warnings } = legacy_flags::translate(&program)
-            .map_err(|why| parser.error(ErrorKind::ArgumentConflict, why))?;
+        let TranslatedFlags { subcommand_args: words, prints_config, warnings } =
+            legacy_flags::translate(&program)
+                .map_err(|why| parser.error(ErrorKind::ArgumentConflict, why))?;
         let mut subcommand = program.remove_subcommand();
         let is_legacy_form = subcommand.is_none();
         if !words.is_empty() {
@@ -51,9 +52,17 @@ impl CommandLine {
         }
         let command = Subcommand::find(&path.join(" "));
         let prints_config = prints_config || command.full_name == "print-config";
-        let mut flags = CommandLine { command, matches_by_depth: levels, has_no_subcommand: is_legacy_form, prints_config, warnings };
+        let mut flags = CommandLine {
+            command,
+            matches_by_depth: levels,
+            has_no_subcommand: is_legacy_form,
+            prints_config,
+            warnings,
+        };
         flags.reject_or_warn(flags.describe_unused_flags())?;
-        flags.render_completions_or_man_page()?.map_or(Ok(flags), |text| Err(ConfigError::Document(text)))
+        flags
+            .render_completions_or_man_page()?
+            .map_or(Ok(flags), |text| Err(ConfigError::Document(text)))
     }
 
     /// Returns `mistake`, if there is one, as an error. For backward compatibility, a command line
@@ -61,8 +70,11 @@ impl CommandLine {
     pub(super) fn reject_or_warn(&mut self, mistake: Option<String>) -> Result<(), clap::Error> {
         match mistake {
             Some(why) if !self.has_no_subcommand => {
-                let why =
-                    format!("{why}; see `{} {} --help`\n", clap_command::PROGRAM, self.command.full_name);
+                let why = format!(
+                    "{why}; see `{} {} --help`\n",
+                    clap_command::PROGRAM,
+                    self.command.full_name
+                );
                 return Err(clap::Error::raw(ErrorKind::ArgumentConflict, why));
             }
             Some(why) if !self.prints_config => self.warnings.push(why),
@@ -75,7 +87,8 @@ impl CommandLine {
     /// configuration file are not checked, because those sources also configure the server.
     fn describe_unused_flags(&self) -> Option<String> {
         let keys = ["config"].into_iter().chain(OPTIONS.iter().map(|option| option.key));
-        let given = keys.filter(|key| self.matches_by_depth.iter().any(|level| level.contains_id(key)));
+        let given =
+            keys.filter(|key| self.matches_by_depth.iter().any(|level| level.contains_id(key)));
         let unused = given.filter_map(|key| match key {
             "tier" if self.command.full_name == "backup" && !self.has_switch("self-contained") => {
                 Some("--tier (unless you add --self-contained)".to_owned())
@@ -208,7 +221,8 @@ fn add_explicit_switch_values(args: impl IntoIterator<Item = OsString>) -> Vec<O
     let mut args: Vec<_> = args.into_iter().collect();
     let switches = OPTIONS.iter().filter(|option| option.value_name == "BOOL");
     let switches: Vec<OsString> = switches.map(|it| format!("--{}", it.flag()).into()).collect();
-    let is_command = |word: &OsString| Subcommand::find("").children().any(|it| word == it.full_name);
+    let is_command =
+        |word: &OsString| Subcommand::find("").children().any(|it| word == it.full_name);
     for next in 1..args.len() {
         if switches.contains(&args[next - 1]) && is_command(&args[next]) {
             args[next - 1].push("=true");

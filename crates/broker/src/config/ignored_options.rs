@@ -28,7 +28,11 @@ const DEPENDENCIES: [FeatureDependency; 4] = [
         enabling_flag: "--tier",
     },
     FeatureDependency {
-        option_key_prefixes: &["cluster_second_secret_file", "cluster_election", "cluster_checkpoint"],
+        option_key_prefixes: &[
+            "cluster_second_secret_file",
+            "cluster_election",
+            "cluster_checkpoint",
+        ],
         is_enabled: |config| config.cluster.listen.is_some(),
         enabling_flag: "--cluster-listen",
     },
@@ -68,9 +72,11 @@ fn disabled_feature_warnings(settings: &Settings) -> Vec<String> {
             || (option.to_toml)(settings) != (option.to_toml)(&defaults)
     });
     let warnings = chosen.filter_map(|(option, source)| {
-        let covers =
-            |it: &&FeatureDependency| it.option_key_prefixes.iter().any(|key| option.key.starts_with(key));
-        let off = DEPENDENCIES.iter().find(covers).filter(|it| !(it.is_enabled)(&settings.broker))?;
+        let covers = |it: &&FeatureDependency| {
+            it.option_key_prefixes.iter().any(|key| option.key.starts_with(key))
+        };
+        let off =
+            DEPENDENCIES.iter().find(covers).filter(|it| !(it.is_enabled)(&settings.broker))?;
         let name = match source {
             OptionSource::CommandLine => format!("--{}", option.flag()),
             OptionSource::Environment => option.env_var(),

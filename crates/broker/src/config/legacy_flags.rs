@@ -80,9 +80,12 @@ pub(super) fn translate(program: &ArgMatches) -> Result<TranslatedFlags, String>
             "--{name} cannot precede a command; name one command, and put its own flags after it"
         ));
     }
-    let (flag, path) = SUBCOMMAND_BY_FLAG.into_iter().find(|(flag, _)| is_given(flag)).unwrap_or_default();
+    let (flag, path) =
+        SUBCOMMAND_BY_FLAG.into_iter().find(|(flag, _)| is_given(flag)).unwrap_or_default();
     let mut words: Vec<_> = path.split_whitespace().map(OsString::from).collect();
-    for (name, commands) in SUBCOMMANDS_BY_MODIFIER_FLAG.into_iter().filter(|(name, _)| is_given(name)) {
+    for (name, commands) in
+        SUBCOMMANDS_BY_MODIFIER_FLAG.into_iter().filter(|(name, _)| is_given(name))
+    {
         match name {
             _ if !commands.contains(&path) => {
                 let commands = commands.join("` or `corelog-broker ");
@@ -107,5 +110,9 @@ pub(super) fn translate(program: &ArgMatches) -> Result<TranslatedFlags, String>
     let skipped = (prints_config && !words.is_empty()).then(|| {
         format!("--{flag} is not run, because --{PRINT_CONFIG_FLAG} only prints the options")
     });
-    Ok(TranslatedFlags { subcommand_args: words, prints_config, warnings: skipped.into_iter().collect() })
+    Ok(TranslatedFlags {
+        subcommand_args: words,
+        prints_config,
+        warnings: skipped.into_iter().collect(),
+    })
 }

@@ -22,20 +22,20 @@
 //! file.
 
 mod address;
+mod bucket_overlap;
 mod check;
+mod clap_command;
 mod file;
 mod flags;
-mod clap_command;
 mod ignored_options;
 mod legacy_flags;
 mod options;
-mod bucket_overlap;
 mod password;
 mod path;
 mod read;
 mod subcommands;
-mod values;
 mod unknown_env_vars;
+mod values;
 
 use std::path::PathBuf;
 use std::time::Duration;

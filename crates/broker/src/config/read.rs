@@ -5,7 +5,9 @@ use std::fmt::Write;
 
 use super::flags::CommandLine;
 use super::options::{OPTIONS, OptionSpec, defaults};
-use super::{ConfigError, OptionSource, Settings, file, ignored_options, bucket_overlap, password, path};
+use super::{
+    ConfigError, OptionSource, Settings, bucket_overlap, file, ignored_options, password, path,
+};
 use crate::PASSWORD_VARIABLE;
 use crate::log::Events;
 
@@ -58,8 +60,13 @@ pub fn read(
     let given =
         OPTIONS.iter().zip(&settings.sources).filter(|(_, it)| **it != OptionSource::Default);
     settings.broker.explicitly_set_options = given.map(|(option, _)| option.key).collect();
-    settings.broker.grow_cache = !settings.broker.explicitly_set_options.contains(&"engine_cache_bytes");
-    password::load_from_env_or_file(&mut settings, variable(PASSWORD_VARIABLE), flags.needs_password())?;
+    settings.broker.grow_cache =
+        !settings.broker.explicitly_set_options.contains(&"engine_cache_bytes");
+    password::load_from_env_or_file(
+        &mut settings,
+        variable(PASSWORD_VARIABLE),
+        flags.needs_password(),
+    )?;
     settings.cluster = flags.cluster_action(settings.broker.password.as_ref())?;
     if settings.broker.data.as_os_str().is_empty() && settings.cluster.is_none() {
         return Err(ConfigError::NoData);
@@ -124,7 +131,9 @@ impl Settings {
             let written = match value.or_else(off) {
                 // Comment the line out. If this output is used as a configuration file, the value
                 // would otherwise count as explicit and would not be scaled to the machine.
-                Some(value) if option.default_scales_with_machine() && *source == OptionSource::Default => {
+                Some(value)
+                    if option.default_scales_with_machine() && *source == OptionSource::Default =>
+                {
                     writeln!(out, "# {} = {value} # default, scaled to the machine", option.key)
                 }
                 Some(value) => writeln!(out, "{} = {value} # {from}", option.key),

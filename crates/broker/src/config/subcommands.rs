@@ -25,7 +25,10 @@ pub(super) struct Subcommand {
 
 impl Subcommand {
     pub(super) fn find(path: &str) -> &'static Subcommand {
-        SUBCOMMANDS.iter().find(|it| it.full_name == path).expect("clap's tree is built from this table")
+        SUBCOMMANDS
+            .iter()
+            .find(|it| it.full_name == path)
+            .expect("clap's tree is built from this table")
     }
 
     /// The last word of the full name, such as `restore` for `tier restore`.
@@ -35,7 +38,9 @@ impl Subcommand {
 
     pub(super) fn children(&self) -> impl Iterator<Item = &'static Subcommand> {
         let parent = |path: &'static str| path.rsplit_once(' ').map_or("", |(parent, _)| parent);
-        SUBCOMMANDS.iter().filter(move |it| !it.full_name.is_empty() && parent(it.full_name) == self.full_name)
+        SUBCOMMANDS
+            .iter()
+            .filter(move |it| !it.full_name.is_empty() && parent(it.full_name) == self.full_name)
     }
 
     /// True if the option with this key can change what the command does.

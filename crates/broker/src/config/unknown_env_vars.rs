@@ -61,7 +61,9 @@ impl fmt::Display for UnknownVariable {
 }
 
 fn is_dev_tool_variable(key: &str) -> bool {
-    DEV_TOOL_VARIABLES.split(' ').any(|own| key == own || (own.ends_with('_') && key.starts_with(own)))
+    DEV_TOOL_VARIABLES
+        .split(' ')
+        .any(|own| key == own || (own.ends_with('_') && key.starts_with(own)))
 }
 
 fn closest_variable(key: &str, known: &[String]) -> Option<String> {

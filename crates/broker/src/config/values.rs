@@ -165,7 +165,10 @@ impl OptionValue for Duration {
 
 impl<T: FromStr<Err: Display> + Display> OptionValue for ViaFromStr<T> {
     fn parse(text: &str) -> Result<ViaFromStr<T>, String> {
-        text.to_ascii_lowercase().parse().map(ViaFromStr).map_err(|error| format!("{text:?}: {error}"))
+        text.to_ascii_lowercase()
+            .parse()
+            .map(ViaFromStr)
+            .map_err(|error| format!("{text:?}: {error}"))
     }
 
     fn to_toml(&self) -> Option<String> {
@@ -230,7 +233,8 @@ impl OptionValue for Vec<usize> {
         let mut is_listed = vec![false; CPU_COUNT_MAX];
         for part in list.split(',').flat_map(|part| part.trim().split(' ')) {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
-            let number = |text: &str| text.trim().parse::<usize>().ok().filter(|cpu| *cpu < CPU_COUNT_MAX);
+            let number =
+                |text: &str| text.trim().parse::<usize>().ok().filter(|cpu| *cpu < CPU_COUNT_MAX);
             let (first, last) = number(first).zip(number(last)).ok_or_else(wrong)?;
             if first > last {
                 return Err(wrong());

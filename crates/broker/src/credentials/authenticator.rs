@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 
 use aws_lc_rs::hmac;
 
-use super::login_rate_limit::LoginRateLimiter;
 use super::hash::Hasher;
+use super::login_rate_limit::LoginRateLimiter;
 use crate::root_user::random_bytes;
 use crate::sync::lock;
 
@@ -106,7 +106,8 @@ impl Authenticator {
     ) -> Result<bool, ThrottleReason> {
         check_rate_limit(&self.rate_limiter, from)?;
         let (stored, password) = (stored.map(str::to_owned), password.to_vec());
-        self.submit(move |worker| worker.verify_password(from, stored.as_deref(), &password)).await?
+        self.submit(move |worker| worker.verify_password(from, stored.as_deref(), &password))
+            .await?
     }
 
     /// The hash to store for a new password.
@@ -160,7 +161,8 @@ impl HashWorker {
         check_rate_limit(&self.rate_limiter, from)?;
         let both = [stored.unwrap_or_default().as_bytes(), b"\n", password].concat();
         let tag = hmac::sign(&self.cache_hmac_key, &both).as_ref().to_vec();
-        let is_correct = self.verified_password_hmacs.contains(&tag) || self.hasher.verify(stored, password);
+        let is_correct =
+            self.verified_password_hmacs.contains(&tag) || self.hasher.verify(stored, password);
         match is_correct {
             true => drop(self.verified_password_hmacs.insert(tag)),
             false => lock(&self.rate_limiter).record_failure(from, Instant::now()),
@@ -222,7 +224,11 @@ mod tests {
         let guess = |_| Box::pin(authenticator.verify(LOCAL_ADDRESS, Some(&hash), b"wrong"));
         let mut all: Vec<_> = (0..4 * QUEUED_LOGINS_MAX).map(guess).collect();
         all.retain_mut(|attempt| block_on(poll_once(attempt)) != Some(Err(ThrottleReason::Busy)));
-        assert!((QUEUED_LOGINS_MAX - 1..=QUEUED_LOGINS_MAX).contains(&all.len()), "{} wait", all.len());
+        assert!(
+            (QUEUED_LOGINS_MAX - 1..=QUEUED_LOGINS_MAX).contains(&all.len()),
+            "{} wait",
+            all.len()
+        );
         drop(resume);
         let checked = all.into_iter().map(block_on).filter(|result| *result == Ok(false)).count();
         assert_eq!((checked, hash_count(&authenticator)), (8, 9));

@@ -66,7 +66,11 @@ pub(crate) fn resolve_root_password(
         }
         (Some(given), Some(Some(hash))) => {
             if hasher.verify(Some(&hash), given.bytes()) {
-                return Ok(ResolvedPassword { hash, generated: None, replaced_stored_password: false });
+                return Ok(ResolvedPassword {
+                    hash,
+                    generated: None,
+                    replaced_stored_password: false,
+                });
             }
             (given.clone(), false, true)
         }
@@ -78,7 +82,11 @@ pub(crate) fn resolve_root_password(
     };
     let hash = hasher.hash(password.bytes()).map_err(|error| failed("hash", error))?;
     store_root_password(data, &hash).map_err(|error| failed("store", error))?;
-    Ok(ResolvedPassword { hash, generated: is_generated.then_some(password), replaced_stored_password: is_changed })
+    Ok(ResolvedPassword {
+        hash,
+        generated: is_generated.then_some(password),
+        replaced_stored_password: is_changed,
+    })
 }
 
 fn decode(bytes: &[u8]) -> Option<String> {
@@ -140,10 +148,18 @@ mod tests {
     fn a_configured_password_replaces_the_stored_one() {
         let dir = tempfile::tempdir().unwrap();
         let first = resolve_root_password(dir.path(), Some(&password("first"))).unwrap();
-        assert!(!first.replaced_stored_password && first.generated.is_none() && first.matches_password(b"first"));
+        assert!(
+            !first.replaced_stored_password
+                && first.generated.is_none()
+                && first.matches_password(b"first")
+        );
         let text = || fs::read_to_string(dir.path().join(NAME)).unwrap();
         let before = text();
-        assert!(!resolve_root_password(dir.path(), Some(&password("first"))).unwrap().replaced_stored_password);
+        assert!(
+            !resolve_root_password(dir.path(), Some(&password("first")))
+                .unwrap()
+                .replaced_stored_password
+        );
         assert_eq!(text(), before, "nothing to store");
         let other = resolve_root_password(dir.path(), Some(&password("other"))).unwrap();
         assert!(

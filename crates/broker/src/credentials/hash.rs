@@ -41,11 +41,15 @@ impl Hasher {
     /// as for a right one.
     pub(crate) fn verify(&mut self, stored: Option<&str>, password: &[u8]) -> bool {
         let Some(stored) = stored.and_then(parse) else {
-            let _ =
-                std::hint::black_box(hash_with_defaults(password, &[0; SALT_LEN], self.reserve_working_memory()));
+            let _ = std::hint::black_box(hash_with_defaults(
+                password,
+                &[0; SALT_LEN],
+                self.reserve_working_memory(),
+            ));
             return false;
         };
-        hash_with_stored_params(&stored, password, self.reserve_working_memory()).is_ok_and(|hash| stored.hash == Some(hash))
+        hash_with_stored_params(&stored, password, self.reserve_working_memory())
+            .is_ok_and(|hash| stored.hash == Some(hash))
     }
 
     /// Returns the memory to the kernel.

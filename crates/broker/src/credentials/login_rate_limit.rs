@@ -25,12 +25,17 @@ pub(super) struct LoginRateLimiter {
 impl LoginRateLimiter {
     /// Allows each address `per_minute` failures per minute.
     pub(super) fn new(per_minute: u32) -> LoginRateLimiter {
-        LoginRateLimiter { leak_interval: RATE_LIMIT_WINDOW / per_minute, failures_expire_at: HashMap::new() }
+        LoginRateLimiter {
+            leak_interval: RATE_LIMIT_WINDOW / per_minute,
+            failures_expire_at: HashMap::new(),
+        }
     }
 
     /// Whether `address` may attempt a login.
     pub(super) fn allows(&self, address: IpAddr, now: Instant) -> bool {
-        let Some(clear_at) = self.failures_expire_at.get(&rate_limit_key(address)) else { return true };
+        let Some(clear_at) = self.failures_expire_at.get(&rate_limit_key(address)) else {
+            return true;
+        };
         clear_at.saturating_duration_since(now) + self.leak_interval <= RATE_LIMIT_WINDOW
     }
 
@@ -38,7 +43,9 @@ impl LoginRateLimiter {
     /// and must expire before the next attempt is allowed.
     pub(super) fn record_failure(&mut self, address: IpAddr, now: Instant) {
         let address = rate_limit_key(address);
-        if self.failures_expire_at.len() == TRACKED_ADDRESSES_MAX && !self.failures_expire_at.contains_key(&address) {
+        if self.failures_expire_at.len() == TRACKED_ADDRESSES_MAX
+            && !self.failures_expire_at.contains_key(&address)
+        {
             self.evict_addresses(now);
         }
         let clear_at = self.failures_expire_at.entry(address).or_insert(now);

@@ -8,9 +8,9 @@
 //! | `login_rate_limit` | the rate limit on failed logins per address |
 
 mod authenticator;
-mod login_rate_limit;
 mod file;
 mod hash;
+mod login_rate_limit;
 
 pub(crate) use authenticator::{Authenticator, ThrottleReason};
 pub(crate) use file::NAME as FILE_NAME;

@@ -43,7 +43,11 @@ impl AppendFailures {
         for (id, partition) in stats.shards.iter().flat_map(|shard| &shard.partitions) {
             let Some(error) = errors.remove(id) else { continue };
             let marks = partition.watermarks;
-            if retry_failed_file_access(&error, |first| (marks.start()..=marks.appended()).contains(&first)).is_err() {
+            if retry_failed_file_access(&error, |first| {
+                (marks.start()..=marks.appended()).contains(&first)
+            })
+            .is_err()
+            {
                 return Some(error);
             }
             self.clear(*id);

@@ -1,7 +1,7 @@
 //! The readiness check (`/ready`), and the supervisor that reopens failed partitions.
 
-mod consumer_names;
 mod append_failures;
+mod consumer_names;
 mod supervisor;
 
 use std::path::Path;
@@ -13,8 +13,8 @@ use corelog::PartitionId;
 use corelog::error::{AppendError, TierError, storage};
 use corelog::stats::{Condition, EngineStats, Operation, Verdict};
 
-pub(crate) use consumer_names::ConsumerNames;
 use append_failures::AppendFailures;
+pub(crate) use consumer_names::ConsumerNames;
 pub(crate) use supervisor::Supervisor;
 
 use crate::wire::frame::FRAME_BYTES_MAX;
@@ -76,7 +76,8 @@ impl Health {
         // A partition's directory may be a symbolic link to another disk.
         let refused = partitions().filter(|(_, partition)| partition.storage_full);
         let refused = refused.map(|(id, _)| (directory(id), FRAME_BYTES_MAX as u64));
-        let mut disks = refused.take(REPORTED_PARTITIONS_MAX).chain([(data.to_owned(), FREE_BYTES_MIN)]);
+        let mut disks =
+            refused.take(REPORTED_PARTITIONS_MAX).chain([(data.to_owned(), FREE_BYTES_MIN)]);
         reasons.extend(disks.find_map(|(dir, needed)| {
             let (free, total) = crate::process_stats::free_and_total_disk_bytes(&dir);
             let is_full = free < needed.min(total / 8);

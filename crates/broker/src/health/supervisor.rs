@@ -77,7 +77,10 @@ impl SupervisorState {
     fn log_lost_journals(&mut self, shared: &SharedState, stats: &EngineStats) {
         let all = stats.shards.iter().flat_map(|shard| &shard.partitions);
         let lost = all.filter(|(_, partition)| partition.condition == Condition::JournalLost);
-        let logged = std::mem::replace(&mut self.logged_read_only_partitions, lost.map(|(id, _)| *id).collect());
+        let logged = std::mem::replace(
+            &mut self.logged_read_only_partitions,
+            lost.map(|(id, _)| *id).collect(),
+        );
         for id in self.logged_read_only_partitions.difference(&logged) {
             shared
                 .events
@@ -95,7 +98,8 @@ impl SupervisorState {
             let poisoned = poisoned.filter(|(_, it)| it.condition.remedy() == Remedy::Reopen);
             let failed = shard.failed.iter().filter(|failure| is_transient(&failure.reason));
             for id in poisoned.map(|(id, _)| *id).chain(failed.map(|failure| failure.partition)) {
-                let (due, delay) = self.reopen_backoff.entry(id).or_insert((now, CHECK_INTERVAL / 2));
+                let (due, delay) =
+                    self.reopen_backoff.entry(id).or_insert((now, CHECK_INTERVAL / 2));
                 if *due <= now && self.reopens_in_flight.len() < CONCURRENT_REOPENS_MAX {
                     *delay = (*delay * 2).min(BACKOFF_MAX);
                     *due = now + *delay;
@@ -116,11 +120,17 @@ impl SupervisorState {
         self.retention_blockers_logged_at.retain(|_, at| at.elapsed() < RETENTION_WARNING_INTERVAL);
         for (id, partition) in stats.shards.iter().flat_map(|shard| &shard.partitions) {
             let Some(hold) = partition.retention_hold else { continue };
-            self.retention_blockers_logged_at.entry((id.stream, id.topic, hold.consumer)).or_insert_with(|| {
-                let name = shared.consumer_names.lookup(&client.catalog(), *id, hold.consumer);
-                shared.events.log_consumer_blocks_retention(*id, hold.consumer, name.as_deref());
-                Instant::now()
-            });
+            self.retention_blockers_logged_at
+                .entry((id.stream, id.topic, hold.consumer))
+                .or_insert_with(|| {
+                    let name = shared.consumer_names.lookup(&client.catalog(), *id, hold.consumer);
+                    shared.events.log_consumer_blocks_retention(
+                        *id,
+                        hold.consumer,
+                        name.as_deref(),
+                    );
+                    Instant::now()
+                });
         }
     }
 }

@@ -54,7 +54,13 @@ struct AcquireFuture {
 impl MemoryBudget {
     pub(crate) fn new(max: usize, stats: Arc<BudgetStats>) -> Rc<MemoryBudget> {
         let (used, provisional_bytes) = (Cell::default(), Cell::default());
-        Rc::new(MemoryBudget { capacity_bytes: max, used_bytes: used, estimated_permit_bytes: provisional_bytes, waiting: RefCell::default(), stats })
+        Rc::new(MemoryBudget {
+            capacity_bytes: max,
+            used_bytes: used,
+            estimated_permit_bytes: provisional_bytes,
+            waiting: RefCell::default(),
+            stats,
+        })
     }
 
     pub(crate) fn capacity_bytes(&self) -> usize {
@@ -142,7 +148,9 @@ impl BudgetPermit {
 
     fn mark_size_final(&mut self) {
         if std::mem::take(&mut self.is_size_estimated) {
-            self.budget.estimated_permit_bytes.set(self.budget.estimated_permit_bytes.get() - self.bytes);
+            self.budget
+                .estimated_permit_bytes
+                .set(self.budget.estimated_permit_bytes.get() - self.bytes);
         }
     }
 }
@@ -165,7 +173,11 @@ impl Future for AcquireFuture {
         }
         let bytes = waiter.bytes;
         self.waiter = None;
-        Poll::Ready(BudgetPermit { budget: Rc::clone(&self.budget), bytes, is_size_estimated: false })
+        Poll::Ready(BudgetPermit {
+            budget: Rc::clone(&self.budget),
+            bytes,
+            is_size_estimated: false,
+        })
     }
 }
 

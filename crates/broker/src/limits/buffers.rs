@@ -10,7 +10,7 @@ use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
 
-use super::{MemoryBudget, BudgetPermit};
+use super::{BudgetPermit, MemoryBudget};
 
 /// The number of buffer sizes per power of two. With 8, rounding a request body's length up to a
 /// buffer size wastes less than an eighth.
@@ -54,7 +54,9 @@ impl BufferPool {
 
     /// Frees the buffers that have not been used since the previous call.
     pub(super) fn free_idle(&self) {
-        self.spares.borrow_mut().retain_mut(|spare| !std::mem::replace(&mut spare.is_unused_since_last_sweep, true));
+        self.spares
+            .borrow_mut()
+            .retain_mut(|spare| !std::mem::replace(&mut spare.is_unused_since_last_sweep, true));
     }
 
     /// The size of the buffer for `len` bytes. It is never rounded up beyond the budget.
@@ -100,7 +102,8 @@ impl RequestBodyReservation<'_> {
         receive(&mut buffer[..self.len]).await?;
         let whole = buffer.freeze();
         let body = whole.slice(..self.len);
-        self.buffer_to_recycle = (whole.len() <= self.buffers.budget.capacity_bytes()).then_some(whole);
+        self.buffer_to_recycle =
+            (whole.len() <= self.buffers.budget.capacity_bytes()).then_some(whole);
         Ok(body)
     }
 }
@@ -130,7 +133,11 @@ mod tests {
 
     /// Receives a body of `len` copies of `byte` without waiting. Also returns the byte that the
     /// buffer held before.
-    fn receive_body(buffers: &BufferPool, len: usize, byte: u8) -> (u8, Bytes, RequestBodyReservation<'_>) {
+    fn receive_body(
+        buffers: &BufferPool,
+        len: usize,
+        byte: u8,
+    ) -> (u8, Bytes, RequestBodyReservation<'_>) {
         let (mut memory, mut before) = (block_on(poll_once(buffers.reserve(len))).unwrap(), 0);
         let body = block_on(memory.fill(async |buffer| {
             before = buffer[0];

@@ -30,7 +30,8 @@ pub(crate) struct TrackedConnection {
 impl ConnectionTracker {
     /// Starts tracking a new connection.
     pub(crate) fn track(self: &Rc<Self>) -> TrackedConnection {
-        let (number, activity) = (self.next_connection_id.get(), Rc::new(ConnectionActivity::default()));
+        let (number, activity) =
+            (self.next_connection_id.get(), Rc::new(ConnectionActivity::default()));
         self.next_connection_id.set(number + 1);
         let timers = ConnectionTimers::new(activity.snapshot(), Instant::now());
         self.connections.borrow_mut().insert(number, (Rc::clone(&activity), timers));
@@ -51,7 +52,10 @@ impl ConnectionTracker {
         replies_exhausted: bool,
     ) {
         let now = Instant::now();
-        let pressure = MemoryPressure { frame_memory_exhausted: frames_exhausted, reply_memory_exhausted: replies_exhausted };
+        let pressure = MemoryPressure {
+            frame_memory_exhausted: frames_exhausted,
+            reply_memory_exhausted: replies_exhausted,
+        };
         for (activity, timers) in self.connections.borrow_mut().values_mut() {
             if let Some(why) = timers.check_timeouts(activity.snapshot(), now, limits, pressure) {
                 activity.request_close(why);
@@ -64,7 +68,10 @@ impl ConnectionTracker {
     pub(crate) fn stop(&self) {
         self.stop_signal.set();
         for (activity, _) in self.connections.borrow().values() {
-            if matches!(activity.snapshot().phase, ConnectionPhase::Idle | ConnectionPhase::Handshaking) {
+            if matches!(
+                activity.snapshot().phase,
+                ConnectionPhase::Idle | ConnectionPhase::Handshaking
+            ) {
                 activity.request_close(CloseReason::Stopping);
             }
         }

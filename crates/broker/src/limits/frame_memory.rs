@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use super::buffers::{RequestBodyReservation, BufferPool};
-use super::{MemoryBudget, BudgetStats, SMALL_BODY_MAX};
+use super::buffers::{BufferPool, RequestBodyReservation};
+use super::{BudgetStats, MemoryBudget, SMALL_BODY_MAX};
 
 /// The pool for bodies up to [`SMALL_BODY_MAX`] gets a quarter of the shard's frame memory.
 const SMALL_POOL_SIZE_DIVISOR: usize = 4;
@@ -26,7 +26,8 @@ impl FrameMemory {
 
     /// Waits until there is memory for a body of `len` bytes. Cancel-safe.
     pub(crate) async fn reserve(&self, len: usize) -> RequestBodyReservation<'_> {
-        let part = if len <= SMALL_BODY_MAX { &self.small_body_pool } else { &self.large_body_pool };
+        let part =
+            if len <= SMALL_BODY_MAX { &self.small_body_pool } else { &self.large_body_pool };
         part.reserve(len).await
     }
 

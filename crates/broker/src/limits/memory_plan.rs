@@ -56,8 +56,8 @@ pub(crate) struct MemoryShortage {
 impl MemoryPlan {
     pub(crate) fn new(config: &Config, machine: &Resources, tier: Option<&Tier>) -> MemoryPlan {
         let limit = machine.memory_bytes.min(config.memory_limit.unwrap_or(usize::MAX));
-        let reserved =
-            PROCESS_OVERHEAD_BYTES + OversizedBatchBudget::peak_poll_memory(config.clients.frame_bytes);
+        let reserved = PROCESS_OVERHEAD_BYTES
+            + OversizedBatchBudget::peak_poll_memory(config.clients.frame_bytes);
         let rest = limit.saturating_sub(reserved).max(limit / 4);
         let trim_above = rest.min(limit / 2);
         let for_engine = |rest: usize| (rest + rest / 3).min(limit - limit / 4);
@@ -67,7 +67,12 @@ impl MemoryPlan {
         let shards = config.shards.unwrap_or_else(|| share.shards(cpus()));
         let tiering = tier.map_or(0, |tier| tier.shard_memory(share.memory_bytes, shards));
         let rest = rest - tiering.saturating_mul(shards).min(rest / 2);
-        MemoryPlan { memory_limit_bytes: limit, default_client_budget_max: rest / 8, engine_bytes: for_engine(rest), heap_trim_threshold_bytes: trim_above }
+        MemoryPlan {
+            memory_limit_bytes: limit,
+            default_client_budget_max: rest / 8,
+            engine_bytes: for_engine(rest),
+            heap_trim_threshold_bytes: trim_above,
+        }
     }
 
     /// Scales the default budgets in `limits`, and leaves the remaining memory to oversized
@@ -89,10 +94,21 @@ impl MemoryPlan {
             *value = new;
         };
         for (name, value, default, per_shard) in [
-            ("frame_memory", &mut limits.frame_memory, default.frame_memory, FRAME_MEMORY_PER_SHARD),
-            ("reply_memory", &mut limits.reply_memory, default.reply_memory, REPLY_MEMORY_PER_SHARD),
+            (
+                "frame_memory",
+                &mut limits.frame_memory,
+                default.frame_memory,
+                FRAME_MEMORY_PER_SHARD,
+            ),
+            (
+                "reply_memory",
+                &mut limits.reply_memory,
+                default.reply_memory,
+                REPLY_MEMORY_PER_SHARD,
+            ),
         ] {
-            let scaled = default.max(shards * per_shard).min(self.default_client_budget_max).max(MIB);
+            let scaled =
+                default.max(shards * per_shard).min(self.default_client_budget_max).max(MIB);
             if is_default(name, *value, default) {
                 set(name, value, scaled);
             }
@@ -125,14 +141,23 @@ impl MemoryPlan {
         let needed_bytes = uses.iter().map(|(_, bytes)| *bytes).fold(0, usize::saturating_add);
         let shortage = (needed_bytes > self.memory_limit_bytes).then(|| {
             let uses = uses.map(|(name, bytes)| format!("{name} {} MiB", bytes.div_ceil(MIB)));
-            MemoryShortage { limit_bytes: self.memory_limit_bytes, needed_bytes, breakdown: uses.join(", ") }
+            MemoryShortage {
+                limit_bytes: self.memory_limit_bytes,
+                needed_bytes,
+                breakdown: uses.join(", "),
+            }
         });
         let spare = self.memory_limit_bytes.saturating_sub(needed_bytes) + one_batch;
         // Every concurrent poll may return a copy of the longest batch.
         let copies = (limits.reply_memory / poll_bytes).saturating_mul(limits.frame_bytes);
         let is_scarce = copies.saturating_add(shards * engine.read_bytes) > spare;
         let oversized = OversizedBatchBudget::new(spare, is_scarce.then_some(poll_bytes));
-        PlannedBudgets { max_poll_bytes: poll_bytes, oversized, reduced_limit_messages: changes, shortage }
+        PlannedBudgets {
+            max_poll_bytes: poll_bytes,
+            oversized,
+            reduced_limit_messages: changes,
+            shortage,
+        }
     }
 }
 

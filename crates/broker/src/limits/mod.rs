@@ -13,29 +13,29 @@
 //! | `connection_tracker` | the connections of a shard, which are checked periodically |
 //! | `signal` | a one-shot signal that one task waits for |
 
-mod connection_activity;
 mod budget;
 mod buffers;
+mod connection_activity;
+mod connection_tracker;
 mod frame_memory;
-mod oversized_batches;
+mod heap_trimmer;
 mod memory_plan;
+mod oversized_batches;
 mod signal;
 mod timeouts;
-mod connection_tracker;
-mod heap_trimmer;
 
 use std::time::Duration;
 
 use corelog::machine::Resources;
 
+pub(crate) use budget::{BudgetPermit, BudgetStats, MemoryBudget};
 pub(crate) use connection_activity::{CloseReason, ConnectionActivity};
-pub(crate) use budget::{MemoryBudget, BudgetPermit, BudgetStats};
-pub(crate) use frame_memory::FrameMemory;
-pub(crate) use oversized_batches::{OversizedBatchBudget, PollMemoryReservation};
-pub(crate) use memory_plan::{PlannedBudgets, MemoryPlan, MemoryShortage};
-pub(crate) use signal::Signal;
 pub(crate) use connection_tracker::{ConnectionTracker, TrackedConnection};
+pub(crate) use frame_memory::FrameMemory;
 pub(crate) use heap_trimmer::HeapTrimmer;
+pub(crate) use memory_plan::{MemoryPlan, MemoryShortage, PlannedBudgets};
+pub(crate) use oversized_batches::{OversizedBatchBudget, PollMemoryReservation};
+pub(crate) use signal::Signal;
 
 use crate::wire::frame::{FRAME_BYTES_MAX, HEADER_LEN};
 

@@ -102,7 +102,8 @@ impl OversizedBatchBudget {
 
     /// The longest batch that a poll with `reservation` may load.
     pub(crate) fn max_pollable_batch_bytes(&self, reservation: &PollMemoryReservation) -> usize {
-        let reserved_bytes = reservation.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        let reserved_bytes =
+            reservation.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
         match self.oversized_threshold_bytes {
             Some(ordinary) if reserved_bytes < self.capacity_bytes => {
                 ordinary.max(reserved_bytes / OversizedBatchBudget::peak_poll_memory(1))
@@ -117,49 +118,77 @@ impl OversizedBatchBudget {
     }
 
     /// Reserves memory to receive a frame. Cancel-safe.
-    pub(crate) async fn reserve_for_frame(&self, len: usize, stats: &BudgetStats) -> TransferReservation {
+    pub(crate) async fn reserve_for_frame(
+        &self,
+        len: usize,
+        stats: &BudgetStats,
+    ) -> TransferReservation {
         let permit = self.acquire(self.permits_for_bytes(len), stats).await;
-        TransferReservation { _permit: permit, _refcount_guard: Some(Arc::clone(&self.client_transfer_refcount)) }
+        TransferReservation {
+            _permit: permit,
+            _refcount_guard: Some(Arc::clone(&self.client_transfer_refcount)),
+        }
     }
 
     /// Reserves enough memory to poll a batch of `longest_batch_bytes`. If that memory is not
     /// available at once, records in `reservation` how many bytes to wait for.
-    pub(crate) fn reserve_for_poll(&self, reservation: &mut PollMemoryReservation, longest_batch_bytes: usize) {
+    pub(crate) fn reserve_for_poll(
+        &self,
+        reservation: &mut PollMemoryReservation,
+        longest_batch_bytes: usize,
+    ) {
         let held = std::mem::take(reservation).permit;
         if self.is_oversized(longest_batch_bytes) {
-            let bytes = self.permits_for_bytes(OversizedBatchBudget::peak_poll_memory(longest_batch_bytes));
+            let bytes =
+                self.permits_for_bytes(OversizedBatchBudget::peak_poll_memory(longest_batch_bytes));
             let held = held.and_then(|mut permit| permit.split(bytes as usize));
-            reservation.permit =
-                held.or_else(|| Arc::clone(&self.available_bytes).try_acquire_many_owned(bytes).ok());
+            reservation.permit = held
+                .or_else(|| Arc::clone(&self.available_bytes).try_acquire_many_owned(bytes).ok());
             reservation.bytes_to_wait_for = reservation.permit.is_none().then_some(bytes);
         }
     }
 
     /// Waits for the memory that `reserve_for_poll` could not reserve at once. Cancel-safe.
-    pub(crate) async fn wait_for_poll_memory(&self, reservation: &mut PollMemoryReservation, stats: &BudgetStats) {
+    pub(crate) async fn wait_for_poll_memory(
+        &self,
+        reservation: &mut PollMemoryReservation,
+        stats: &BudgetStats,
+    ) {
         if let Some(bytes) = reservation.bytes_to_wait_for {
-            *reservation =
-                PollMemoryReservation { permit: Some(self.acquire(bytes, stats).await), bytes_to_wait_for: None };
+            *reservation = PollMemoryReservation {
+                permit: Some(self.acquire(bytes, stats).await),
+                bytes_to_wait_for: None,
+            };
         }
     }
 
     /// Releases a poll's reservation. If the reply in `views` is oversized, as many bytes as it
     /// occupies stay reserved until its last buffer is dropped.
-    pub(crate) fn release_or_attach_to_reply(&self, reservation: PollMemoryReservation, views: &mut [Bytes]) {
+    pub(crate) fn release_or_attach_to_reply(
+        &self,
+        reservation: PollMemoryReservation,
+        views: &mut [Bytes],
+    ) {
         let len = views.iter().map(Bytes::len).sum();
         if self.is_oversized(len)
             && let Some((mut permit, last)) = reservation.permit.zip(views.last_mut())
         {
             let permit = permit.split(len).unwrap_or(permit);
-            let _reservation =
-                TransferReservation { _permit: permit, _refcount_guard: Some(Arc::clone(&self.client_transfer_refcount)) };
-            *last = Bytes::from_owner(BufferWithReservation { buffer: std::mem::take(last), _reservation });
+            let _reservation = TransferReservation {
+                _permit: permit,
+                _refcount_guard: Some(Arc::clone(&self.client_transfer_refcount)),
+            };
+            *last = Bytes::from_owner(BufferWithReservation {
+                buffer: std::mem::take(last),
+                _reservation,
+            });
         }
     }
 
     /// Whether a request is waiting while a transfer to or from a client holds part of the budget.
     pub(crate) fn is_exhausted(&self) -> bool {
-        Arc::strong_count(&self.waiter_refcount) > 1 && Arc::strong_count(&self.client_transfer_refcount) > 1
+        Arc::strong_count(&self.waiter_refcount) > 1
+            && Arc::strong_count(&self.client_transfer_refcount) > 1
     }
 
     fn permits_for_bytes(&self, bytes: usize) -> u32 {
@@ -184,7 +213,10 @@ mod tests {
 
     use super::*;
 
-    fn poll_reservation_for(budget: &OversizedBatchBudget, longest: usize) -> PollMemoryReservation {
+    fn poll_reservation_for(
+        budget: &OversizedBatchBudget,
+        longest: usize,
+    ) -> PollMemoryReservation {
         let mut claim = PollMemoryReservation::default();
         budget.reserve_for_poll(&mut claim, longest);
         claim
@@ -193,8 +225,10 @@ mod tests {
     #[test]
     fn a_hung_poll_loses_its_reservation_after_the_timeout() {
         let budget = OversizedBatchBudget::new(200, Some(10));
-        let (mut claim, mut hung) = (poll_reservation_for(&budget, 100), std::future::pending::<()>());
-        let mut poll = Box::pin(claim.hold_until_done_or_timeout(Pin::new(&mut hung), |_| yield_now()));
+        let (mut claim, mut hung) =
+            (poll_reservation_for(&budget, 100), std::future::pending::<()>());
+        let mut poll =
+            Box::pin(claim.hold_until_done_or_timeout(Pin::new(&mut hung), |_| yield_now()));
         for free in [0, 200] {
             assert!(block_on(poll_once(&mut poll)).is_none());
             assert_eq!(budget.available_bytes.available_permits(), free);

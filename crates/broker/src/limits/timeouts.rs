@@ -73,20 +73,24 @@ impl ConnectionTimers {
         let phase_time = now.saturating_duration_since(self.phase_started_at);
         let stalled = now.saturating_duration_since(self.last_progress_at) > STALL_TIMEOUT;
         let unauthenticated_time = now.saturating_duration_since(self.unauthenticated_since);
-        let is_late =
-            unauthenticated_time > limits.login_timeout && snapshot.phase != ConnectionPhase::Serving;
+        let is_late = unauthenticated_time > limits.login_timeout
+            && snapshot.phase != ConnectionPhase::Serving;
         let close_reason = match snapshot.phase {
             ConnectionPhase::Handshaking => {
                 (phase_time > HANDSHAKE_TIMEOUT || is_late).then_some(CloseReason::HandshakeTimeout)
             }
-            ConnectionPhase::Idle => (phase_time > limits.idle_timeout).then_some(CloseReason::IdleTimeout),
+            ConnectionPhase::Idle => {
+                (phase_time > limits.idle_timeout).then_some(CloseReason::IdleTimeout)
+            }
             ConnectionPhase::Receiving => (phase_time > limits.frame_timeout
                 || (pressure.frame_memory_exhausted && stalled))
                 .then_some(CloseReason::ReceiveTimeout),
             ConnectionPhase::Replying => (phase_time > limits.reply_timeout
                 || (pressure.reply_memory_exhausted && stalled))
                 .then_some(CloseReason::ReplyTimeout),
-            ConnectionPhase::Closing => (phase_time > LINGER_TIMEOUT).then_some(CloseReason::Stopping),
+            ConnectionPhase::Closing => {
+                (phase_time > LINGER_TIMEOUT).then_some(CloseReason::Stopping)
+            }
             ConnectionPhase::Serving => None,
         };
         close_reason.or(is_late.then_some(CloseReason::LoginTimeout))
@@ -156,7 +160,10 @@ mod tests {
             timers.check_timeouts(observed, now + Duration::from_secs(secs), &limits(), NO_PRESSURE)
         };
         assert_eq!(check(handshaking, 6), None);
-        assert_eq!(check(ActivitySnapshot { is_waiting_for_broker: true, ..handshaking }, 26), None);
+        assert_eq!(
+            check(ActivitySnapshot { is_waiting_for_broker: true, ..handshaking }, 26),
+            None
+        );
         assert_eq!(check(handshaking, 30), None);
         assert_eq!(check(handshaking, 31), Some(CloseReason::HandshakeTimeout));
     }
@@ -170,12 +177,20 @@ mod tests {
         let client_limits = ClientsMay { login_timeout: Duration::from_secs(3), ..limits() };
         let mut timers = ConnectionTimers::new(accepted, now);
         let mut check = |observed, secs| {
-            timers.check_timeouts(observed, now + Duration::from_secs(secs), &client_limits, NO_PRESSURE)
+            timers.check_timeouts(
+                observed,
+                now + Duration::from_secs(secs),
+                &client_limits,
+                NO_PRESSURE,
+            )
         };
         let handshaking =
             ActivitySnapshot { phase: ConnectionPhase::Handshaking, phase_changes: 1, ..accepted };
         assert_eq!(check(handshaking, 1), None);
-        assert_eq!(check(ActivitySnapshot { is_waiting_for_broker: true, ..handshaking }, 21), None);
+        assert_eq!(
+            check(ActivitySnapshot { is_waiting_for_broker: true, ..handshaking }, 21),
+            None
+        );
         assert_eq!(check(handshaking, 23), None);
         assert_eq!(check(handshaking, 24), Some(CloseReason::HandshakeTimeout));
     }
@@ -184,9 +199,13 @@ mod tests {
     fn the_frame_timeout_restarts_on_a_new_frame_but_not_on_more_bytes() {
         let now = Instant::now();
         let mut timers = ConnectionTimers::new(snapshot(ConnectionPhase::Receiving), now);
-        let drip = ActivitySnapshot { transferred_bytes: 7, ..snapshot(ConnectionPhase::Receiving) };
+        let drip =
+            ActivitySnapshot { transferred_bytes: 7, ..snapshot(ConnectionPhase::Receiving) };
         let late = now + Duration::from_secs(31);
-        assert_eq!(timers.check_timeouts(drip, late, &limits(), NO_PRESSURE), Some(CloseReason::ReceiveTimeout));
+        assert_eq!(
+            timers.check_timeouts(drip, late, &limits(), NO_PRESSURE),
+            Some(CloseReason::ReceiveTimeout)
+        );
         let next = ActivitySnapshot { phase_changes: 1, ..drip };
         assert_eq!(timers.check_timeouts(next, late, &limits(), NO_PRESSURE), None);
     }
@@ -201,13 +220,21 @@ mod tests {
                 MemoryPressure { frame_memory_exhausted: true, ..NO_PRESSURE },
                 Some(CloseReason::ReceiveTimeout),
             ),
-            (ConnectionPhase::Receiving, MemoryPressure { reply_memory_exhausted: true, ..NO_PRESSURE }, None),
+            (
+                ConnectionPhase::Receiving,
+                MemoryPressure { reply_memory_exhausted: true, ..NO_PRESSURE },
+                None,
+            ),
             (
                 ConnectionPhase::Replying,
                 MemoryPressure { reply_memory_exhausted: true, ..NO_PRESSURE },
                 Some(CloseReason::ReplyTimeout),
             ),
-            (ConnectionPhase::Idle, MemoryPressure { frame_memory_exhausted: true, reply_memory_exhausted: true }, None),
+            (
+                ConnectionPhase::Idle,
+                MemoryPressure { frame_memory_exhausted: true, reply_memory_exhausted: true },
+                None,
+            ),
         ] {
             let mut timers = ConnectionTimers::new(snapshot(phase), now);
             assert_eq!(
@@ -217,7 +244,11 @@ mod tests {
             );
             let mut timers = ConnectionTimers::new(snapshot(phase), now);
             let moves = ActivitySnapshot { transferred_bytes: 1, ..snapshot(phase) };
-            assert_eq!(timers.check_timeouts(moves, late, &limits(), pressure), None, "{phase:?}, not stalled");
+            assert_eq!(
+                timers.check_timeouts(moves, late, &limits(), pressure),
+                None,
+                "{phase:?}, not stalled"
+            );
         }
     }
 
@@ -232,11 +263,17 @@ mod tests {
         };
         let mut timers = ConnectionTimers::new(unauthenticated(0), now);
         let at = |secs| now + Duration::from_secs(secs);
-        assert_eq!(timers.check_timeouts(unauthenticated(1), at(5), &client_limits, NO_PRESSURE), None);
+        assert_eq!(
+            timers.check_timeouts(unauthenticated(1), at(5), &client_limits, NO_PRESSURE),
+            None
+        );
         let known = ActivitySnapshot { phase_changes: 2, ..snapshot(ConnectionPhase::Idle) };
         assert_eq!(timers.check_timeouts(known, at(6), &client_limits, NO_PRESSURE), None);
         // After a logout, the login timeout starts again.
-        assert_eq!(timers.check_timeouts(unauthenticated(3), at(10), &client_limits, NO_PRESSURE), None);
+        assert_eq!(
+            timers.check_timeouts(unauthenticated(3), at(10), &client_limits, NO_PRESSURE),
+            None
+        );
         assert_eq!(
             timers.check_timeouts(unauthenticated(4), at(12), &client_limits, NO_PRESSURE),
             Some(CloseReason::LoginTimeout)

@@ -124,7 +124,13 @@ impl Events {
             "ignored a frame with an invalid header");
     }
 
-    pub(crate) fn log_login_succeeded(&self, peer: SocketAddr, user: &str, sdk: &str, sdk_version: &str) {
+    pub(crate) fn log_login_succeeded(
+        &self,
+        peer: SocketAddr,
+        user: &str,
+        sdk: &str,
+        sdk_version: &str,
+    ) {
         log_event!(self, logged_in, INFO, { %peer, sdk, sdk_version, user, }, "client logged in");
     }
 

@@ -14,7 +14,8 @@ const FIELD_VALUE_CHARS_MAX: usize = 1024;
 
 /// Formats `event` as a line, including the final newline.
 pub(super) fn format_line(event: &Event<'_>, format: LogFormat, now: SystemTime) -> String {
-    let mut fields = FormattedFields { format, message: String::new(), key_value_pairs: String::new() };
+    let mut fields =
+        FormattedFields { format, message: String::new(), key_value_pairs: String::new() };
     event.record(&mut fields);
     let mut line = String::with_capacity(160);
     let written = match format {
@@ -70,8 +71,11 @@ struct FormattedFields {
 impl FormattedFields {
     /// Appends a non-numeric value, escaped and quoted as necessary.
     fn push_text(&mut self, field: &Field, value: &dyn fmt::Display) {
-        let mut escaped =
-            EscapingWriter { format: self.format, out: String::new(), remaining_chars: FIELD_VALUE_CHARS_MAX };
+        let mut escaped = EscapingWriter {
+            format: self.format,
+            out: String::new(),
+            remaining_chars: FIELD_VALUE_CHARS_MAX,
+        };
         // An error only means that the value was truncated.
         let _ = write!(escaped, "{value}");
         let (value, name, others) = (escaped.out, field.name(), &mut self.key_value_pairs);

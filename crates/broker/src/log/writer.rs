@@ -69,7 +69,11 @@ impl LogWriter {
     }
 }
 
-fn run_writer_thread(mut out: impl Write, messages: &Receiver<WriterMessage>, dropped_lines: &AtomicU64) {
+fn run_writer_thread(
+    mut out: impl Write,
+    messages: &Receiver<WriterMessage>,
+    dropped_lines: &AtomicU64,
+) {
     for message in messages {
         // Write errors are ignored, because there is nowhere to report them.
         match message {
@@ -110,7 +114,8 @@ mod tests {
     #[test]
     fn a_blocked_output_drops_lines_instead_of_blocking_the_logger() {
         let ((go, go_receiver), (lines, read)) = (channel(), channel());
-        let writer = LogWriter::start(BlockedOutput { unblock_receiver: go_receiver, lines }).unwrap();
+        let writer =
+            LogWriter::start(BlockedOutput { unblock_receiver: go_receiver, lines }).unwrap();
         for number in 0..10 * QUEUE_CAPACITY {
             writer.enqueue(format!("{number}\n"));
         }
@@ -126,7 +131,8 @@ mod tests {
     #[test]
     fn a_flush_waits_for_earlier_lines() {
         let ((go, go_receiver), (lines, read)) = (channel(), channel());
-        let writer = LogWriter::start(BlockedOutput { unblock_receiver: go_receiver, lines }).unwrap();
+        let writer =
+            LogWriter::start(BlockedOutput { unblock_receiver: go_receiver, lines }).unwrap();
         writer.enqueue("last words\n".to_owned());
         drop(go);
         writer.flush();

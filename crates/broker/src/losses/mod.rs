@@ -64,7 +64,13 @@ pub fn resolve_losses(
             let reply = broker.and_then(|broker| socket::send_losses_command(broker, &request));
             reply.unwrap_or_else(|| Reply::Failed("the broker stopped; run this again".to_owned()))
         };
-        return list_and_accept_losses(options, send_request, &print, &confirm, "; restart the broker to apply it");
+        return list_and_accept_losses(
+            options,
+            send_request,
+            &print,
+            &confirm,
+            "; restart the broker to apply it",
+        );
     }
     if corelog_cluster::is_member(data) {
         return Err(loss_error(
@@ -85,7 +91,8 @@ pub fn resolve_losses(
             |request: Request| requests::execute(&engine.client(), None, data, &request);
         // Accepted losses are already durable, so this command does not fail if a partition does
         // not close cleanly.
-        let (began, result) = (Instant::now(), list_and_accept_losses(options, send_request, &print, &confirm, ""));
+        let (began, result) =
+            (Instant::now(), list_and_accept_losses(options, send_request, &print, &confirm, ""));
         if result.is_err() && options.time_limit().is_some_and(|limit| began.elapsed() >= limit) {
             // A blocking close would wait for the requests that have timed out.
             drop(engine.close());
@@ -138,7 +145,12 @@ fn list_and_accept_losses(
         if !confirm() {
             return Err(loss_error("nothing was accepted; type yes at a terminal, or add --yes"));
         }
-        report_accept_results(&rows, send_accept_requests(&rows, timeout, send_request)?, print, restart_advice)?;
+        report_accept_results(
+            &rows,
+            send_accept_requests(&rows, timeout, send_request)?,
+            print,
+            restart_advice,
+        )?;
     }
     if unverified > 0 {
         return Err(loss_error(format!("not verified: {unverified}. {RETRY_ADVICE}")));

@@ -73,7 +73,8 @@ pub(crate) fn execute(
                 )
             }
             Request::Accept(id) => {
-                accept_and_replicate_losses(client, cluster, data, &[(id.clone(), None)], None)?.remove(0)
+                accept_and_replicate_losses(client, cluster, data, &[(id.clone(), None)], None)?
+                    .remove(0)
             }
             Request::AcceptEach { losses, timeout } => {
                 Reply::Each(accept_and_replicate_losses(client, cluster, data, losses, *timeout)?)

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_lite::future::or;
 
-use crate::limits::{BudgetPermit, CloseReason, ConnectionActivity, INLINE_BODY_MAX, PollMemoryReservation};
+use crate::limits::{
+    BudgetPermit, CloseReason, ConnectionActivity, INLINE_BODY_MAX, PollMemoryReservation,
+};
 use crate::net::migration::{MigratingConnection, MigrationQueue};
 use crate::net::socket::Socket;
 use crate::serve::forced_reconnect::{DisconnectReason, RefusalStreak};
@@ -85,7 +87,8 @@ pub(crate) fn admit_connection(
         return Err(ConnectionError::TooManyConnections(limits.connections_per_shard));
     }
     let registration = server.shared.clients.register(peer, limits.connections);
-    let registration = registration.ok_or(ConnectionError::TooManyConnections(limits.connections))?;
+    let registration =
+        registration.ok_or(ConnectionError::TooManyConnections(limits.connections))?;
     Ok(Session::new(registration, peer, local, server.groups.clone()))
 }
 
@@ -126,7 +129,9 @@ pub(crate) async fn run_request_loop(
         let header = match socket.receive_header(session.login.is_none()).await {
             Ok(Some(header)) => header,
             Ok(None) => return Ok(ConnectionExit::Closed),
-            Err(error) => return Err(Box::pin(refuse_if_legacy_protocol(server, &mut socket, error)).await),
+            Err(error) => {
+                return Err(Box::pin(refuse_if_legacy_protocol(server, &mut socket, error)).await);
+            }
         };
         let header: &[u8; HEADER_LEN] = header[..].try_into().expect("a whole header was received");
         let len = frame_len(header, limits.frame_bytes).map_err(ConnectionError::Frame)?;
@@ -203,8 +208,12 @@ async fn refuse_if_legacy_protocol(
     socket: &mut Socket,
     error: io::Error,
 ) -> ConnectionError {
-    if error.get_ref().and_then(|cause| cause.downcast_ref()) == Some(&ForeignProtocol::LegacyIggy) {
-        or(server.shard.sleep(LEGACY_CLIENT_REFUSAL_TIMEOUT), async { drop(socket.refuse_legacy_protocol_client().await) }).await;
+    if error.get_ref().and_then(|cause| cause.downcast_ref()) == Some(&ForeignProtocol::LegacyIggy)
+    {
+        or(server.shard.sleep(LEGACY_CLIENT_REFUSAL_TIMEOUT), async {
+            drop(socket.refuse_legacy_protocol_client().await)
+        })
+        .await;
     }
     error.into()
 }
@@ -226,7 +235,10 @@ fn migration_target<'a>(
         return None;
     }
     let target = shared.migration_queues[partition.owner(shared.migration_queues.len())].get()?;
-    session.shard_affinity.try_reserve_migration_quota(partition, &shared.migration_quotas).then_some(target)
+    session
+        .shard_affinity
+        .try_reserve_migration_quota(partition, &shared.migration_quotas)
+        .then_some(target)
 }
 
 /// Returns the response, and the permit for the memory that it occupies until it is sent. A poll
@@ -245,7 +257,10 @@ async fn handle_within_reply_budget(
         let sleep = |time| server.shard.sleep(time);
         let mut permit = session
             .poll_reservation
-            .hold_until_done_or_timeout(pin!(server.reply_memory.acquire_estimated(server.poll_bytes_max)), sleep)
+            .hold_until_done_or_timeout(
+                pin!(server.reply_memory.acquire_estimated(server.poll_bytes_max)),
+                sleep,
+            )
             .await;
         let response = serve::handle_request(server, session, request, body.clone()).await;
         if session.poll_reservation.must_wait_for_memory() {
@@ -253,7 +268,10 @@ async fn handle_within_reply_budget(
             server
                 .shared
                 .oversized_batch_budget
-                .wait_for_poll_memory(&mut session.poll_reservation, &server.counters().reply_budget)
+                .wait_for_poll_memory(
+                    &mut session.poll_reservation,
+                    &server.counters().reply_budget,
+                )
                 .await;
             continue;
         }
@@ -272,7 +290,10 @@ async fn handle_within_reply_budget(
             server.shared.events.log_poll_timed_out(session.peer);
             return (Response::error_in_header(Status::CANNOT_READ), None);
         }
-        server.shard.sleep((waited / 8).clamp(Duration::from_millis(1), TIER_POLL_RETRY_DELAY_MAX)).await;
+        server
+            .shard
+            .sleep((waited / 8).clamp(Duration::from_millis(1), TIER_POLL_RETRY_DELAY_MAX))
+            .await;
     }
 }
 

@@ -159,7 +159,10 @@ pub(crate) fn spawn_migration_receiver(server: &Rc<ShardServer>) -> io::Result<(
         loop {
             registration.readable().await;
             registration.clear_readable();
-            queue.take().into_iter().for_each(|migrating| serve_migrated_connection(&task_server, migrating));
+            queue
+                .take()
+                .into_iter()
+                .for_each(|migrating| serve_migrated_connection(&task_server, migrating));
         }
     });
     Ok(())
@@ -212,13 +215,19 @@ fn record_exit(
     match &exit {
         Ok(ConnectionExit::Migrated) => {}
         Ok(ConnectionExit::Closed) => counters.record_connection_closed(Ok(())),
-        Err(ConnectionError::ClosedByBroker(why)) => counters.record_connection_closed(Err(Some(*why))),
-        Err(ConnectionError::Handshake(_)) => counters.record_connection_closed(Err(Some(CloseReason::HandshakeTimeout))),
+        Err(ConnectionError::ClosedByBroker(why)) => {
+            counters.record_connection_closed(Err(Some(*why)))
+        }
+        Err(ConnectionError::Handshake(_)) => {
+            counters.record_connection_closed(Err(Some(CloseReason::HandshakeTimeout)))
+        }
         Err(ConnectionError::TooManyConnections(_)) => counters.connections_refused.add(1),
         Err(_) => counters.record_connection_closed(Err(None)),
     }
     match exit {
-        Err(error @ ConnectionError::TooManyConnections(_)) => events.log_connection_refused(peer, &error),
+        Err(error @ ConnectionError::TooManyConnections(_)) => {
+            events.log_connection_refused(peer, &error)
+        }
         Err(error) if !error.is_shutdown() => events.log_abnormal_disconnect(peer, &error),
         _ => {}
     }

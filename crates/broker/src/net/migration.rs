@@ -59,16 +59,19 @@ impl PartitionAffinity {
     /// such as heartbeats, neither count nor reset the count.
     pub(crate) fn record_response(&mut self, bytes: usize) -> Option<PartitionId> {
         let requested = self.current_partition.take()?;
-        let before = self.consecutive_requests.take().filter(|(partition, _)| *partition == requested);
+        let before =
+            self.consecutive_requests.take().filter(|(partition, _)| *partition == requested);
         let units = bytes.div_ceil(REQUEST_BYTES_PER_QUOTA_UNIT);
         if units > MIGRATION_QUOTA_PER_PARTITION {
             return None;
         }
         let count = before.map_or(0, |(_, count)| count) + 1;
-        self.quota_units_needed = if count == 1 { units } else { units.max(self.quota_units_needed) };
+        self.quota_units_needed =
+            if count == 1 { units } else { units.max(self.quota_units_needed) };
         self.consecutive_requests = Some((requested, count % REQUESTS_BEFORE_MIGRATION));
-        self.reserved_quota
-            .take_if(|reservation| count == REQUESTS_BEFORE_MIGRATION && reservation.partition != requested);
+        self.reserved_quota.take_if(|reservation| {
+            count == REQUESTS_BEFORE_MIGRATION && reservation.partition != requested
+        });
         (count == REQUESTS_BEFORE_MIGRATION).then_some(requested)
     }
 
@@ -79,7 +82,9 @@ impl PartitionAffinity {
         partition: PartitionId,
         quotas: &Arc<MigrationQuotas>,
     ) -> bool {
-        let Some(reservation) = quotas.try_reserve(partition, self.quota_units_needed) else { return false };
+        let Some(reservation) = quotas.try_reserve(partition, self.quota_units_needed) else {
+            return false;
+        };
         self.reserved_quota = Some(reservation);
         true
     }
@@ -173,7 +178,8 @@ mod tests {
 
     const FIRST_PARTITION: PartitionId = PartitionId::new(0, 0, 1);
     const SECOND_PARTITION: PartitionId = PartitionId::new(0, 0, 2);
-    const MIGRATABLE_REQUEST_BYTES_MAX: usize = MIGRATION_QUOTA_PER_PARTITION * REQUEST_BYTES_PER_QUOTA_UNIT;
+    const MIGRATABLE_REQUEST_BYTES_MAX: usize =
+        MIGRATION_QUOTA_PER_PARTITION * REQUEST_BYTES_PER_QUOTA_UNIT;
 
     /// Makes `count` requests, each followed by a heartbeat, and returns how many of them would
     /// trigger a migration.
@@ -194,31 +200,64 @@ mod tests {
     fn only_consecutive_small_requests_for_one_partition_trigger_a_migration() {
         let mut affinity = PartitionAffinity::default();
         assert_eq!(
-            count_migration_triggers(&mut affinity, FIRST_PARTITION, 3 * REQUESTS_BEFORE_MIGRATION - 1, MIGRATABLE_REQUEST_BYTES_MAX),
+            count_migration_triggers(
+                &mut affinity,
+                FIRST_PARTITION,
+                3 * REQUESTS_BEFORE_MIGRATION - 1,
+                MIGRATABLE_REQUEST_BYTES_MAX
+            ),
             2
         );
         assert_eq!(
-            count_migration_triggers(&mut affinity, SECOND_PARTITION, REQUESTS_BEFORE_MIGRATION - 1, MIGRATABLE_REQUEST_BYTES_MAX),
+            count_migration_triggers(
+                &mut affinity,
+                SECOND_PARTITION,
+                REQUESTS_BEFORE_MIGRATION - 1,
+                MIGRATABLE_REQUEST_BYTES_MAX
+            ),
             0,
             "another partition resets the count"
         );
         assert_eq!(
-            count_migration_triggers(&mut affinity, SECOND_PARTITION, REQUESTS_BEFORE_MIGRATION, MIGRATABLE_REQUEST_BYTES_MAX + 1),
+            count_migration_triggers(
+                &mut affinity,
+                SECOND_PARTITION,
+                REQUESTS_BEFORE_MIGRATION,
+                MIGRATABLE_REQUEST_BYTES_MAX + 1
+            ),
             0
         );
         assert_eq!(
-            count_migration_triggers(&mut affinity, SECOND_PARTITION, REQUESTS_BEFORE_MIGRATION - 1, MIGRATABLE_REQUEST_BYTES_MAX),
+            count_migration_triggers(
+                &mut affinity,
+                SECOND_PARTITION,
+                REQUESTS_BEFORE_MIGRATION - 1,
+                MIGRATABLE_REQUEST_BYTES_MAX
+            ),
             0,
             "a large request resets the count"
         );
-        assert_eq!(count_migration_triggers(&mut affinity, SECOND_PARTITION, 1, MIGRATABLE_REQUEST_BYTES_MAX), 1);
+        assert_eq!(
+            count_migration_triggers(
+                &mut affinity,
+                SECOND_PARTITION,
+                1,
+                MIGRATABLE_REQUEST_BYTES_MAX
+            ),
+            1
+        );
     }
 
     fn affinity_ready_to_migrate(bytes: usize) -> PartitionAffinity {
         let mut affinity = PartitionAffinity::default();
         assert_eq!(
             count_migration_triggers(&mut affinity, FIRST_PARTITION, 1, bytes)
-                + count_migration_triggers(&mut affinity, FIRST_PARTITION, REQUESTS_BEFORE_MIGRATION - 1, 512),
+                + count_migration_triggers(
+                    &mut affinity,
+                    FIRST_PARTITION,
+                    REQUESTS_BEFORE_MIGRATION - 1,
+                    512
+                ),
             1
         );
         affinity
@@ -227,9 +266,13 @@ mod tests {
     #[test]
     fn fewer_connections_may_migrate_for_a_partition_if_their_requests_are_larger() {
         let all = Arc::default();
-        for (bytes, expected) in [(REQUEST_BYTES_PER_QUOTA_UNIT, 4), (105_000, 2), (MIGRATABLE_REQUEST_BYTES_MAX, 1)] {
-            let mut affinities: Vec<PartitionAffinity> = (0..9).map(|_| affinity_ready_to_migrate(bytes)).collect();
-            affinities.retain_mut(|affinity| affinity.try_reserve_migration_quota(FIRST_PARTITION, &all));
+        for (bytes, expected) in
+            [(REQUEST_BYTES_PER_QUOTA_UNIT, 4), (105_000, 2), (MIGRATABLE_REQUEST_BYTES_MAX, 1)]
+        {
+            let mut affinities: Vec<PartitionAffinity> =
+                (0..9).map(|_| affinity_ready_to_migrate(bytes)).collect();
+            affinities
+                .retain_mut(|affinity| affinity.try_reserve_migration_quota(FIRST_PARTITION, &all));
             assert_eq!(affinities.len(), expected, "{bytes}");
         }
     }
@@ -240,12 +283,19 @@ mod tests {
         let mut affinities: Vec<PartitionAffinity> =
             (0..MIGRATION_QUOTA_PER_PARTITION).map(|_| affinity_ready_to_migrate(512)).collect();
         assert!(
-            affinities.iter_mut().all(|affinity| affinity.try_reserve_migration_quota(FIRST_PARTITION, &all))
+            affinities
+                .iter_mut()
+                .all(|affinity| affinity.try_reserve_migration_quota(FIRST_PARTITION, &all))
         );
         assert!(!affinity_ready_to_migrate(512).try_reserve_migration_quota(FIRST_PARTITION, &all));
         assert!(affinities[0].try_reserve_migration_quota(SECOND_PARTITION, &all));
         assert!(affinity_ready_to_migrate(512).try_reserve_migration_quota(FIRST_PARTITION, &all));
-        count_migration_triggers(&mut affinities[0], FIRST_PARTITION, REQUESTS_BEFORE_MIGRATION, MIGRATABLE_REQUEST_BYTES_MAX);
+        count_migration_triggers(
+            &mut affinities[0],
+            FIRST_PARTITION,
+            REQUESTS_BEFORE_MIGRATION,
+            MIGRATABLE_REQUEST_BYTES_MAX,
+        );
         assert!(!lock(&all.0).contains_key(&SECOND_PARTITION));
         drop(affinities);
         assert!(lock(&all.0).is_empty());

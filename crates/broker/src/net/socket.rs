@@ -16,7 +16,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_lite::future::yield_now;
 use rustls::ServerConfig;
 
-use crate::limits::{MemoryBudget, ConnectionActivity, RECEIVE_CHUNK_BYTES};
+use crate::limits::{ConnectionActivity, MemoryBudget, RECEIVE_CHUNK_BYTES};
 use crate::net::poller::SocketPoller;
 use crate::net::tcp::{self, TcpConnection};
 use crate::net::tls::{TlsStream, is_client_hello};
@@ -57,7 +57,11 @@ impl DetachedSocket {
         activity: Rc<ConnectionActivity>,
     ) -> io::Result<Socket> {
         let DetachedSocket { socket, tls, receive_buffer: received } = self;
-        Ok(Socket { tcp: TcpConnection::attach(socket, poller, activity)?, tls, receive_buffer: received })
+        Ok(Socket {
+            tcp: TcpConnection::attach(socket, poller, activity)?,
+            tls,
+            receive_buffer: received,
+        })
     }
 }
 
@@ -72,7 +76,8 @@ impl Socket {
         activity: Rc<ConnectionActivity>,
     ) -> io::Result<Socket> {
         tcp::configure(&socket)?;
-        DetachedSocket { socket, tls: None, receive_buffer: BytesMut::new() }.attach(poller, activity)
+        DetachedSocket { socket, tls: None, receive_buffer: BytesMut::new() }
+            .attach(poller, activity)
     }
 
     /// Performs the TLS handshake. Returns false if the client closes without sending a byte, as a
@@ -123,7 +128,11 @@ impl Socket {
     /// # Errors
     /// `epoll_ctl` failed.
     pub(crate) fn detach(self) -> io::Result<DetachedSocket> {
-        Ok(DetachedSocket { socket: self.tcp.detach()?, tls: self.tls, receive_buffer: self.receive_buffer })
+        Ok(DetachedSocket {
+            socket: self.tcp.detach()?,
+            tls: self.tls,
+            receive_buffer: self.receive_buffer,
+        })
     }
 
     pub(crate) fn peer(&self) -> io::Result<SocketAddr> {
@@ -168,7 +177,9 @@ impl Socket {
                 let none = self.receive_buffer.is_empty();
                 return if none { Ok(None) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
             }
-            if is_unauthenticated && let Some(foreign) = ForeignProtocol::detect(&self.receive_buffer) {
+            if is_unauthenticated
+                && let Some(foreign) = ForeignProtocol::detect(&self.receive_buffer)
+            {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, foreign));
             }
             if is_client_hello(&self.receive_buffer) {
@@ -231,7 +242,9 @@ impl Socket {
     /// Appends more bytes to the receive buffer, and returns the count, or 0 at the end of the
     /// stream.
     async fn receive(&mut self) -> io::Result<usize> {
-        let Some(tls) = &mut self.tls else { return self.tcp.receive(&mut self.receive_buffer).await };
+        let Some(tls) = &mut self.tls else {
+            return self.tcp.receive(&mut self.receive_buffer).await;
+        };
         decrypt(&self.tcp, tls, &mut self.receive_buffer, None).await
     }
 
@@ -388,7 +401,11 @@ mod tests {
 
     #[test]
     fn only_body_bytes_that_arrived_with_the_header_are_copied() {
-        assert_eq!(count_copied_body_bytes(1300, &[HEADER_LEN + 1300]), 0, "a small frame in one read");
+        assert_eq!(
+            count_copied_body_bytes(1300, &[HEADER_LEN + 1300]),
+            0,
+            "a small frame in one read"
+        );
         assert_eq!(
             count_copied_body_bytes(10_000, &[HEADER_LEN, 10_000]),
             0,

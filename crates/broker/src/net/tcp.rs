@@ -86,7 +86,10 @@ impl TcpConnection {
     }
 
     /// Receives into the spare capacity of `into`, and returns the count, or 0 at the end of the stream.
-    pub(super) async fn receive_into_spare_capacity(&self, into: &mut Vec<u8>) -> io::Result<usize> {
+    pub(super) async fn receive_into_spare_capacity(
+        &self,
+        into: &mut Vec<u8>,
+    ) -> io::Result<usize> {
         let capacity = into.capacity() - into.len();
         let receive = || Ok(recv(&self.socket, spare_capacity(into), RecvFlags::DONTWAIT)?.0);
         self.receive_with_quick_ack(capacity, receive).await
@@ -95,8 +98,10 @@ impl TcpConnection {
     /// Receives into the start of `into`, and returns the count, or 0 at the end of the stream.
     pub(super) async fn receive_slice(&self, into: &mut [u8]) -> io::Result<usize> {
         let capacity = into.len();
-        self.receive_with_quick_ack(capacity, || Ok(recv(&self.socket, &mut *into, RecvFlags::DONTWAIT)?.0))
-            .await
+        self.receive_with_quick_ack(capacity, || {
+            Ok(recv(&self.socket, &mut *into, RecvFlags::DONTWAIT)?.0)
+        })
+        .await
     }
 
     /// Receives the rest of a partly received message: repeats `receive`, whose buffer holds

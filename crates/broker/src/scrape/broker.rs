@@ -6,7 +6,7 @@ use std::time::UNIX_EPOCH;
 use corelog::stats::EngineStats;
 use corelog::streams::Catalog;
 
-use super::counters::{CLOSE_REASONS, SingleWriterCounter, ShardCounters};
+use super::counters::{CLOSE_REASONS, ShardCounters, SingleWriterCounter};
 use super::metric_families::{Metric, MetricFamilies, MetricKind};
 use crate::limits::BudgetStats;
 use crate::process_stats;
@@ -100,11 +100,18 @@ pub(super) fn render(
     let families = &MetricFamilies::default();
     stats.into_iter().for_each(|stats| super::consumers::set_lag_metrics(families, catalog, stats));
     families.set(ENGINE_UP, &[], stats.is_some().into());
-    families.set(HEALTH_CHECKS, &[], shared.health.completed_supervisor_passes.load(Ordering::Relaxed));
+    families.set(
+        HEALTH_CHECKS,
+        &[],
+        shared.health.completed_supervisor_passes.load(Ordering::Relaxed),
+    );
     for (number, shard) in shared.counters.iter().enumerate() {
         set_shard_metrics(families, number, shard);
     }
-    shared.cluster.iter().for_each(|cluster| super::cluster::set_cluster_metrics(families, cluster));
+    shared
+        .cluster
+        .iter()
+        .for_each(|cluster| super::cluster::set_cluster_metrics(families, cluster));
     families.set(CONNECTIONS, &[], shared.clients.connection_count() as u64);
     families.set(STOPPING, &[], shared.is_stopping().into());
     if let Some(certificate) = &shared.tls {
@@ -138,7 +145,12 @@ fn set_shard_metrics(families: &MetricFamilies, number: usize, counters: &ShardC
     for &(operation, name) in Operation::ALL {
         // Queries all share the operation `NonReplicated`, and are reported separately below.
         if operation != Operation::NonReplicated {
-            each(REQUESTS, "command", name, &counters.requests_by_operation.0[usize::from(operation as u8)]);
+            each(
+                REQUESTS,
+                "command",
+                name,
+                &counters.requests_by_operation.0[usize::from(operation as u8)],
+            );
         }
     }
     let names = Query::ALL.iter().map(|(_, name)| *name).chain(["unknown"]);

@@ -108,9 +108,10 @@ impl ShardCounters {
         let index = match outcome {
             Ok(()) => 0,
             Err(None) => 1,
-            Err(why) => {
-                CLOSE_REASONS.iter().position(|(_, end)| *end == why).expect("every reason is listed")
-            }
+            Err(why) => CLOSE_REASONS
+                .iter()
+                .position(|(_, end)| *end == why)
+                .expect("every reason is listed"),
         };
         self.connections_closed_by_reason[index].add(1);
     }
@@ -137,7 +138,10 @@ mod tests {
         assert_eq!(counters.queries_by_kind[Query::ALL.len()].get(), 1);
         counters.record_error(1009);
         counters.record_error(77);
-        assert_eq!(counters.errors_by_status.0.iter().map(SingleWriterCounter::get).sum::<u64>(), 1);
+        assert_eq!(
+            counters.errors_by_status.0.iter().map(SingleWriterCounter::get).sum::<u64>(),
+            1
+        );
         for (index, (_, end)) in CLOSE_REASONS.iter().enumerate().skip(2) {
             counters.record_connection_closed(Err(*end));
             assert_eq!(counters.connections_closed_by_reason[index].get(), 1);

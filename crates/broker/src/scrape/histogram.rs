@@ -69,7 +69,8 @@ impl Histograms {
                 if counts.iter().all(|count| *count == 0) {
                     continue;
                 }
-                let bounds = BUCKET_BOUNDS_SECONDS.iter().map(f64::to_string).chain(["+Inf".to_owned()]);
+                let bounds =
+                    BUCKET_BOUNDS_SECONDS.iter().map(f64::to_string).chain(["+Inf".to_owned()]);
                 let mut total = 0;
                 for (le, count) in bounds.zip(counts) {
                     total += count;

@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 use corelog::Client;
 use corelog::stats::{EngineStats, OpenProgress};
 
-use super::recorder::EngineMetrics;
 use super::metric_families::MetricFamilies;
+use super::recorder::EngineMetrics;
 use super::topics::TopicMetrics;
 use super::{broker, options_endpoint};
 use crate::shared_state::SharedState;
@@ -90,7 +90,9 @@ impl MetricsServer {
     }
 
     /// Returns the callback that records the progress of recovery, which `/ready` reports.
-    pub(crate) fn recovery_progress_callback(&self) -> impl Fn(OpenProgress) -> ControlFlow<()> + use<> {
+    pub(crate) fn recovery_progress_callback(
+        &self,
+    ) -> impl Fn(OpenProgress) -> ControlFlow<()> + use<> {
         let inner = Arc::clone(&self.inner);
         move |progress| {
             *lock(&inner.opened_and_total_partitions) = Some((progress.done, progress.partitions));
@@ -106,7 +108,12 @@ impl MetricsServer {
     /// Records that startup is complete, so that requests report the running broker's state.
     pub(crate) fn set_started(&self, client: Client, shared: Arc<SharedState>) {
         let (engine_metrics, topics) = Default::default();
-        self.inner.running_broker.get_or_init(|| RunningBroker { client, shared, engine_metrics, topics });
+        self.inner.running_broker.get_or_init(|| RunningBroker {
+            client,
+            shared,
+            engine_metrics,
+            topics,
+        });
     }
 
     /// The address that the server listens on.
@@ -171,7 +178,10 @@ const BAD_REQUEST: &str = "400 Bad Request";
 const TOO_LARGE: &str = "431 Request Header Fields Too Large";
 
 /// Reads a request head. Returns its path, or the status to reject it with.
-fn read_request_path(mut socket: &TcpStream, deadline: Instant) -> io::Result<Result<String, &'static str>> {
+fn read_request_path(
+    mut socket: &TcpStream,
+    deadline: Instant,
+) -> io::Result<Result<String, &'static str>> {
     let (mut head, mut len) = ([0; REQUEST_BYTES_MAX], 0);
     while len < REQUEST_BYTES_MAX {
         socket.set_read_timeout(Some(time_left(deadline)?))?;
@@ -242,7 +252,9 @@ impl MetricsServerState {
             }
             ("/ready", Some(broker)) => match broker.check_readiness() {
                 Ok(()) => (OK, TEXT, format!("ready\n{}", broker.format_cluster_role_and_lag())),
-                Err(why) => (UNAVAILABLE, TEXT, format!("{why}\n{}", broker.format_cluster_role_and_lag())),
+                Err(why) => {
+                    (UNAVAILABLE, TEXT, format!("{why}\n{}", broker.format_cluster_role_and_lag()))
+                }
             },
             _ => {
                 let hint = "try /metrics, /health, /serving, /ready, /leader or /options/topic\n";
@@ -291,7 +303,12 @@ impl RunningBroker {
         let partition_stats = partition_stats.and_then(Result::ok);
         let engine = stats.as_ref().map(|stats| lock(&self.engine_metrics).render(stats));
         let (topics, catalog) = (MetricFamilies::default(), self.client.catalog());
-        lock(&self.topics).update_and_export(&topics, &catalog, &self.shared, partition_stats.as_deref());
+        lock(&self.topics).update_and_export(
+            &topics,
+            &catalog,
+            &self.shared,
+            partition_stats.as_deref(),
+        );
         engine.unwrap_or_default()
             + &broker::render(&self.shared, &catalog, stats.as_ref())
             + &topics.render()
@@ -332,9 +349,15 @@ mod tests {
 
     #[test]
     fn only_well_formed_get_requests_are_accepted() {
-        assert_eq!(parse_request_path(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n"), Ok(Some("/metrics")));
+        assert_eq!(
+            parse_request_path(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n"),
+            Ok(Some("/metrics"))
+        );
         assert_eq!(parse_request_path(b"GET /metrics?a=b HTTP/1.0\r\n\r\n"), Ok(Some("/metrics")));
-        assert_eq!(parse_request_path(b"POST /metrics HTTP/1.1\r\n\r\n"), Err("405 Method Not Allowed"));
+        assert_eq!(
+            parse_request_path(b"POST /metrics HTTP/1.1\r\n\r\n"),
+            Err("405 Method Not Allowed")
+        );
         for bad in ["GET /metrics\r\n\r\n", "GET  / HTTP/1.1\r\n\r\n", "GET / HTTP/2\r\n\r\n"] {
             assert_eq!(parse_request_path(bad.as_bytes()), Err("400 Bad Request"), "{bad}");
         }

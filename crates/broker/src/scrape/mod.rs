@@ -19,9 +19,9 @@ mod consumers;
 mod counters;
 mod histogram;
 mod http;
+mod metric_families;
 mod options_endpoint;
 mod recorder;
-mod metric_families;
 mod topics;
 mod traffic;
 

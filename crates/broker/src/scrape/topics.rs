@@ -154,12 +154,14 @@ impl TopicMetrics {
             let ids = (key.stream, key.topic);
             let first = all.partition_point(|(id, _)| (id.stream, id.topic) < ids);
             let own = all[first..].iter().take_while(|(id, _)| (id.stream, id.topic) == ids);
-            let mut size = TopicSize { partitions_of_unknown_size: topic.partitions, ..TopicSize::default() };
+            let mut size =
+                TopicSize { partitions_of_unknown_size: topic.partitions, ..TopicSize::default() };
             for (_, partition) in own {
                 size.log_bytes += partition.bytes;
                 size.disk_bytes += partition.disk_bytes;
-                size.partitions_of_unknown_size =
-                    size.partitions_of_unknown_size.saturating_sub((partition.unmeasured_segments == 0).into());
+                size.partitions_of_unknown_size = size
+                    .partitions_of_unknown_size
+                    .saturating_sub((partition.unmeasured_segments == 0).into());
             }
             topic.size = size;
             if partition_stats.is_some() {
@@ -183,7 +185,10 @@ impl TopicMetrics {
             rank.score = (rank.score as f64 * decay) as u64 + bytes;
             was_aggregated.push(rank.has_own_series == Some(false));
         }
-        select_top_ranked(self.topics.values_mut().map(|topic| &mut topic.traffic_rank), listed_max);
+        select_top_ranked(
+            self.topics.values_mut().map(|topic| &mut topic.traffic_rank),
+            listed_max,
+        );
         for ((key, topic), was_aggregated) in self.topics.iter_mut().zip(was_aggregated) {
             // Prometheus's `rate()` misses the first value of a series. A topic that leaves `aggregated_traffic`
             // therefore counts in its own series only from the next scrape.
@@ -215,8 +220,8 @@ impl TopicMetrics {
         for (key, topic) in &self.topics {
             let ids = [key.stream, key.topic].map(|id| id.to_string());
             let labels = [("stream", &*ids[0]), ("topic", &*ids[1])];
-            let [has_size, has_traffic] =
-                [&topic.size_rank, &topic.traffic_rank].map(|rank| rank.has_own_series == Some(true));
+            let [has_size, has_traffic] = [&topic.size_rank, &topic.traffic_rank]
+                .map(|rank| rank.has_own_series == Some(true));
             if has_size {
                 put_size(&labels, topic.size);
             } else {

@@ -67,7 +67,8 @@ pub(super) fn authorize<'a>(
         server.shared.events.log_permission_denied(session.peer, name, command.name(), on);
         refusal_response(command, Status::UNAUTHORIZED)
     };
-    let (user, rule) = session.user().zip(permission_rules::for_command(command)).ok_or_else(|| deny(None))?;
+    let (user, rule) =
+        session.user().zip(permission_rules::for_command(command)).ok_or_else(|| deny(None))?;
     let PermissionRule::AnyOf(wanted, subject) = rule else { return Ok(AccessPermit(None)) };
     let permissions = user.permissions.as_ref();
     if permissions.is_some_and(|all| all.global.allows(wanted))
@@ -86,7 +87,8 @@ pub(super) fn authorize<'a>(
 }
 
 fn targets_own_user(user: &User, subject: TargetResource, body: &[u8]) -> bool {
-    matches!(subject, TargetResource::User) && Reader::new(body).identifier().is_ok_and(|it| user.is_identified_by(it))
+    matches!(subject, TargetResource::User)
+        && Reader::new(body).identifier().is_ok_and(|it| user.is_identified_by(it))
 }
 
 fn decode_resource_path(subject: TargetResource, body: &[u8]) -> Option<ResourcePath<'_>> {

@@ -83,17 +83,16 @@ pub(super) async fn create_topic(
     keys: OptionKeys,
     body: &[u8],
 ) -> HandlerResult {
-    let CreateTopic { stream, partition_count: partitions, name, options } = CreateTopic::decode(body)?;
+    let CreateTopic { stream, partition_count: partitions, name, options } =
+        CreateTopic::decode(body)?;
     partitions::check_partition_count(partitions, 0)?;
     let options = TopicOptions::resolve(partitions, &options)
         .map_err(|error| status::from_change_error(&error.into()))?;
     let created = catalog.create_topic(stream, name, options).await;
     let (stream, topic) = created.map_err(|e| server.change_error_to_failure(&e))?;
     // Another client may have deleted the topic meanwhile.
-    let created = server
-        .catalog
-        .topic(stream, topic)
-        .ok_or(Failure::InReplyBody(Status::TOPIC_NOT_FOUND))?;
+    let created =
+        server.catalog.topic(stream, topic).ok_or(Failure::InReplyBody(Status::TOPIC_NOT_FOUND))?;
     let mut payload = Vec::new();
     encode_topic_with_partitions(&mut payload, keys, &created, None);
     Ok(Response::change_succeeded(&payload))
@@ -172,7 +171,9 @@ pub(super) async fn get_topic(
     keys: OptionKeys,
     body: &[u8],
 ) -> HandlerResult {
-    let Ok(info) = server.find_topic(TopicPath::decode(body)?) else { return Ok(Response::empty()) };
+    let Ok(info) = server.find_topic(TopicPath::decode(body)?) else {
+        return Ok(Response::empty());
+    };
     let usage = collect_usage(server, Scope::Topic { stream: info.stream, topic: info.id }).await?;
     let mut out = Vec::new();
     encode_topic_with_partitions(&mut out, keys, &info, Some(&usage));
@@ -201,7 +202,12 @@ fn encode_topic_header(out: &mut Vec<u8>, keys: OptionKeys, info: &TopicInfo, us
 }
 
 /// Encodes a topic and its partitions. The statistics are `None` for a topic that was just created.
-fn encode_topic_with_partitions(out: &mut Vec<u8>, keys: OptionKeys, info: &TopicInfo, usage: Option<&UsageStats>) {
+fn encode_topic_with_partitions(
+    out: &mut Vec<u8>,
+    keys: OptionKeys,
+    info: &TopicInfo,
+    usage: Option<&UsageStats>,
+) {
     match usage {
         Some(usage) => encode_topic_header(out, keys, info, usage),
         None => response::encode_topic_header(out, keys, info, UsageTotals::default()),
@@ -219,7 +225,8 @@ fn encode_topic_with_partitions(out: &mut Vec<u8>, keys: OptionKeys, info: &Topi
 
 async fn collect_usage(server: &ShardServer, scope: Scope) -> Result<UsageStats, Failure> {
     let stats = server.engine_client.figures(scope).await;
-    let stats = stats.map_err(|error| Failure::InReplyHeader(status::from_control_error(&error)))?;
+    let stats =
+        stats.map_err(|error| Failure::InReplyHeader(status::from_control_error(&error)))?;
     Ok(UsageStats::from_partitions(stats))
 }
 

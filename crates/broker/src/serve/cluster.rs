@@ -31,10 +31,13 @@ pub(super) async fn non_leader_refusal(
     session: &Session,
     request: &Request,
 ) -> Option<Response> {
-    let is_served_by_any_node = [Query::Ping as u32, Query::GetClusterMetadata as u32].contains(&request.query_code);
+    let is_served_by_any_node =
+        [Query::Ping as u32, Query::GetClusterMetadata as u32].contains(&request.query_code);
     match request.operation {
         // This status closes the connection, so the client tries another node.
-        Operation::Register if should_refuse_login(server, server.shared.cluster.as_ref()?).await => {
+        Operation::Register
+            if should_refuse_login(server, server.shared.cluster.as_ref()?).await =>
+        {
             Some(Response::error_in_header(Status::NOT_DONE))
         }
         Operation::Register | Operation::Logout => None,
@@ -113,7 +116,11 @@ fn node_info(member: &Member, is_leader: bool) -> NodeInfo {
 
 /// GET_POLL_ROUTING and GET_CONSUMER_OFFSET_ROUTING. Only the leader handles them, and it serves
 /// every partition.
-pub(super) fn get_routing(server: &ShardServer, session: &Session, request: &Request) -> HandlerResult {
+pub(super) fn get_routing(
+    server: &ShardServer,
+    session: &Session,
+    request: &Request,
+) -> HandlerResult {
     let status = server.shared.cluster.as_ref().ok_or(NOT_ACCEPTED)?.status();
     let own = status.members.iter().find(|member| member.id == status.id).ok_or(NOT_ACCEPTED)?;
     let number = session.login.as_ref().ok_or(NOT_ACCEPTED)?.session_number;
@@ -127,7 +134,11 @@ pub(super) fn get_routing(server: &ShardServer, session: &Session, request: &Req
 
 /// ATTACH_CONSUMER_SESSION. Lets this connection use the consumer group memberships of another
 /// connection on which the same user is logged in.
-pub(super) fn attach_consumer_session(server: &ShardServer, session: &mut Session, body: &[u8]) -> HandlerResult {
+pub(super) fn attach_consumer_session(
+    server: &ShardServer,
+    session: &mut Session,
+    body: &[u8],
+) -> HandlerResult {
     let (chosen, rest) = body.split_first_chunk().ok_or(MalformedBody)?;
     let (number, user) = (Reader::new(rest).u64()?, session.user().ok_or(NOT_ACCEPTED)?.id);
     let client = login::user_scoped_client_id(user, u128::from_le_bytes(*chosen));

@@ -81,7 +81,11 @@ pub(super) fn leave(
 }
 
 /// SYNC_CONSUMER_GROUP. The response is empty for a non-member or an undecodable request.
-pub(super) fn sync_assignment(server: &ShardServer, session: &Session, body: &[u8]) -> HandlerResult {
+pub(super) fn sync_assignment(
+    server: &ShardServer,
+    session: &Session,
+    body: &[u8],
+) -> HandlerResult {
     let assignment = (|| {
         let path = GroupPath::decode(body).ok()?;
         let client = session.login.as_ref()?.client;

@@ -96,8 +96,14 @@ type AuthenticationResult = Result<(Arc<User>, Option<Token>), (&'static str, Re
 fn authenticate_token(server: &ShardServer, secret: &[u8]) -> AuthenticationResult {
     match server.shared.users.table().find_by_token_secret(secret) {
         Some((user, token)) if user.is_active => Ok((Arc::clone(user), Some(token.clone()))),
-        Some(_) => Err(("the token's user is inactive", Response::EvictClient(ClientEvictionReason::InactiveUser))),
-        None => Err(("invalid or expired token", Response::EvictClient(ClientEvictionReason::InvalidToken))),
+        Some(_) => Err((
+            "the token's user is inactive",
+            Response::EvictClient(ClientEvictionReason::InactiveUser),
+        )),
+        None => Err((
+            "invalid or expired token",
+            Response::EvictClient(ClientEvictionReason::InvalidToken),
+        )),
     }
 }
 
@@ -117,9 +123,10 @@ async fn authenticate_password(
     // The user may have changed while the login waited.
     match active().filter(|user| is_correct && Some(&user.password) == hash.as_ref()) {
         Some(user) => Ok((user, None)),
-        None => {
-            Err(("invalid username or password", Response::EvictClient(ClientEvictionReason::InvalidCredentials)))
-        }
+        None => Err((
+            "invalid username or password",
+            Response::EvictClient(ClientEvictionReason::InvalidCredentials),
+        )),
     }
 }
 
@@ -138,7 +145,8 @@ pub(super) fn user_scoped_client_id(user: u32, chosen: u128) -> ClientId {
 /// something else.
 pub(super) fn is_unsupported_version_login(request: &Request, body: &[u8]) -> bool {
     request.operation == Operation::Register
-        && command::Login::decode(body).is_ok_and(|login| !protocol::is_supported(login.protocol_version))
+        && command::Login::decode(body)
+            .is_ok_and(|login| !protocol::is_supported(login.protocol_version))
 }
 
 /// Handles a logout, which also succeeds without a login.

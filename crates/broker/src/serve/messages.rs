@@ -40,7 +40,13 @@ pub(super) async fn send(
 ) -> HandlerResult {
     const TARGET_NOT_FOUND: Failure = Failure::InReplyHeader(Status::RESOURCE_NOT_FOUND);
     let Ok(command) = SendMessages::decode(body) else { return Err(TARGET_NOT_FOUND) };
-    let SendMessages { topic, partitioning, message_count: messages, metadata_has_declared_len: is_metadata_len_exact, batch_range: batch } = command;
+    let SendMessages {
+        topic,
+        partitioning,
+        message_count: messages,
+        metadata_has_declared_len: is_metadata_len_exact,
+        batch_range: batch,
+    } = command;
     let shard = server.shard.pinned();
     let is_new = server.shared.is_tiered
         && server.shared.cluster.is_none()
@@ -57,10 +63,12 @@ pub(super) async fn send(
     if !is_metadata_len_exact || batch_message_count(&batch) != Some(messages) {
         return Err(Failure::InReplyHeader(Status::INVALID_COMMAND));
     }
-    let (key, traffic) = (topic_metrics_key(server, partition), Traffic::from_send(messages, batch.len()));
+    let (key, traffic) =
+        (topic_metrics_key(server, partition), Traffic::from_send(messages, batch.len()));
     if let Some(cluster) = &server.shared.cluster {
         let incarnation = cluster::checked_incarnation(server, permit, topic, partition)?;
-        let sent = Box::pin(cluster::append_replicated(cluster, partition, incarnation, &batch)).await;
+        let sent =
+            Box::pin(cluster::append_replicated(cluster, partition, incarnation, &batch)).await;
         return sent.inspect(|_| record_traffic(server, partition, key, traffic));
     }
     session.shard_affinity.record_request(partition);
@@ -95,7 +103,10 @@ fn record_traffic(
     traffic: Traffic,
 ) {
     if let Some(key) = key {
-        server.counters().topic_traffic.add(key, traffic, || topic_metrics_key(server, partition) == Some(key));
+        server
+            .counters()
+            .topic_traffic
+            .add(key, traffic, || topic_metrics_key(server, partition) == Some(key));
     }
 }
 
@@ -145,7 +156,9 @@ pub(super) async fn poll(
                 poll_within_budget(server, session, &command, partition, consumer, poll).await;
             polled.or_else(|error| poll_failure(server, partition, &error))
         }
-        ConsumerKind::ConsumerGroup => poll_as_group_member(server, session, permit, &command).await,
+        ConsumerKind::ConsumerGroup => {
+            poll_as_group_member(server, session, permit, &command).await
+        }
     }
 }
 
@@ -195,7 +208,8 @@ async fn poll_round_robin(
         if session.poll_reservation.must_wait_for_memory() {
             // The request is handled again once its reply memory is reserved. Step the cursor back,
             // so that it then starts with this partition.
-            session.group_poll_partition_cursor = session.group_poll_partition_cursor.wrapping_sub(1);
+            session.group_poll_partition_cursor =
+                session.group_poll_partition_cursor.wrapping_sub(1);
             return Ok(response);
         }
         if let Response::Reply { body, .. } = &response
@@ -272,7 +286,9 @@ async fn poll_within_budget<E: MaybeBatchTooLong, F: Future<Output = Result<Reco
         let replication =
             OffsetReplicationGuard::new(server, partition, consumer, command.auto_commit);
         let limit = oversized.max_pollable_batch_bytes(claim);
-        let polled = claim.hold_until_done_or_timeout(pin!(poll(limit)), |time| server.shard.sleep(time)).await;
+        let polled = claim
+            .hold_until_done_or_timeout(pin!(poll(limit)), |time| server.shard.sleep(time))
+            .await;
         replication.replicate_unless(!polled.as_ref().is_ok_and(|records| !records.is_empty()));
         if let Some(bytes) = polled.as_ref().err().and_then(E::oversized_batch_bytes) {
             oversized.reserve_for_poll(claim, bytes);
@@ -351,7 +367,10 @@ fn poll_response(partition: u32, last_offset: u64, records: Option<Records>) -> 
     put_u64(&mut head, last_offset);
     put_u32(&mut head, records.as_ref().map_or(0, Records::messages));
     let views = records.map_or_else(Vec::new, Records::into_slices);
-    Response::Reply { status: 0, body: ResponseBody { encoded_prefix: head, batch_slices: views, error_code: None } }
+    Response::Reply {
+        status: 0,
+        body: ResponseBody { encoded_prefix: head, batch_slices: views, error_code: None },
+    }
 }
 
 /// FLUSH_UNSAVED_BUFFER. Writes the partition's buffered batches, and also syncs them if that is

@@ -23,8 +23,8 @@ mod login;
 mod messages;
 mod offsets;
 mod partitions;
-mod queries;
 mod permission_rules;
+mod queries;
 mod users;
 
 use std::rc::Rc;
@@ -33,10 +33,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::deduplication::WriteFingerprint;
-use crate::limits::{MemoryBudget, ConnectionTracker, FrameMemory};
+use crate::limits::{ConnectionTracker, FrameMemory, MemoryBudget};
 use crate::net::poller::SocketPoller;
 use crate::scrape::ShardCounters;
-use crate::session::{ReplyCacheLookup, MetadataRequestKey, Session};
+use crate::session::{MetadataRequestKey, ReplyCacheLookup, Session};
 use crate::shared_state::SharedState;
 use crate::wire::command::{MalformedBody, TopicPath};
 use crate::wire::frame::{ClientEvictionReason, FRAME_BYTES_MAX, Request};
@@ -166,7 +166,11 @@ pub(crate) async fn handle_request(
             handle_partition_write(server, session, request, &body).await
         }
         operation => {
-            let change = MetadataRequestKey { request_number: request.request_number, operation, body_hash: xxh3(&body) };
+            let change = MetadataRequestKey {
+                request_number: request.request_number,
+                operation,
+                body_hash: xxh3(&body),
+            };
             Box::pin(self::handle_metadata_change(server, session, change, &body)).await
         }
     }
@@ -233,7 +237,9 @@ async fn handle_query(
         Query::GetUser => users::get(server, session, body),
         Query::GetUsers => Ok(users::get_all(server)),
         Query::GetPersonalAccessTokens => users::get_tokens(session),
-        Query::GetClusterMetadata => Ok(Box::pin(cluster::get_metadata(server, session.local)).await),
+        Query::GetClusterMetadata => {
+            Ok(Box::pin(cluster::get_metadata(server, session.local)).await)
+        }
         Query::GetPollRouting | Query::GetConsumerOffsetRouting => {
             cluster::get_routing(server, session, request)
         }
@@ -286,12 +292,16 @@ async fn handle_metadata_change(
     change: MetadataRequestKey,
     body: &[u8],
 ) -> Response {
-    let Some(login) = &session.login else { return Response::EvictClient(ClientEvictionReason::NoSession) };
+    let Some(login) = &session.login else {
+        return Response::EvictClient(ClientEvictionReason::NoSession);
+    };
     match login.look_up_cached_reply(change) {
         ReplyCacheLookup::NewRequest => {}
         ReplyCacheLookup::AlreadyApplied(reply) => return Response::success(reply.to_vec()),
         ReplyCacheLookup::ReplyExpired => return Response::error_in_body(Status::ALREADY_APPLIED),
-        ReplyCacheLookup::RequestNumberReused => return Response::error_in_header(Status::INVALID_COMMAND),
+        ReplyCacheLookup::RequestNumberReused => {
+            return Response::error_in_header(Status::INVALID_COMMAND);
+        }
     }
     let client = login.client;
     let permit =
@@ -306,7 +316,8 @@ async fn handle_metadata_change(
         Operation::DeleteStream => catalog::delete_stream(server, guarded_catalog, body).await,
         Operation::PurgeStream => catalog::purge_stream(server, guarded_catalog, body).await,
         Operation::CreateTopic => {
-            catalog::create_topic(server, guarded_catalog, session.supported_option_keys, body).await
+            catalog::create_topic(server, guarded_catalog, session.supported_option_keys, body)
+                .await
         }
         Operation::UpdateTopic => catalog::update_topic(server, guarded_catalog, body).await,
         Operation::DeleteTopic => catalog::delete_topic(server, guarded_catalog, body).await,

@@ -6,7 +6,7 @@ use super::access::AccessPermit;
 use super::cluster::OffsetReplicationGuard;
 use super::{HandlerResult, ShardServer, permission_rules};
 use crate::session::Session;
-use crate::wire::command::{MalformedBody, ConsumerOffsetPath, StoreOffset};
+use crate::wire::command::{ConsumerOffsetPath, MalformedBody, StoreOffset};
 use crate::wire::response::{Response, put_u32, put_u64};
 use crate::wire::status::{self, Failure, Status};
 use corelog::consumers::{ConsumerKey, ConsumerKind, GroupId, Member};
@@ -40,7 +40,8 @@ pub(super) async fn delete(
     permit: AccessPermit<'_>,
     body: &[u8],
 ) -> HandlerResult {
-    let path = ConsumerOffsetPath::decode_delete_request(body).map_err(|MalformedBody| TARGET_NOT_FOUND)?;
+    let path = ConsumerOffsetPath::decode_delete_request(body)
+        .map_err(|MalformedBody| TARGET_NOT_FOUND)?;
     store_or_delete_offset(server, session, permit, &path, None).await
 }
 
@@ -78,7 +79,12 @@ async fn store_or_delete_offset(
             };
             match call.await {
                 Err(GroupOffsetError::Group(_)) => {
-                    match submit_if_group_is_empty(server, session, member, write_without_membership) {
+                    match submit_if_group_is_empty(
+                        server,
+                        session,
+                        member,
+                        write_without_membership,
+                    ) {
                         Some(call) => call.await.map_err(|error| status::from_offset_error(&error)),
                         None => Err(Status::RESOURCE_NOT_FOUND),
                     }
@@ -137,7 +143,8 @@ pub(super) async fn get(server: &ShardServer, body: &[u8]) -> HandlerResult {
         };
     };
     let stored = shard.offset(partition, consumer).await;
-    let Some(stored) = stored.map_err(|e| Failure::InReplyHeader(status::from_offset_error(&e)))? else {
+    let Some(stored) = stored.map_err(|e| Failure::InReplyHeader(status::from_offset_error(&e)))?
+    else {
         return Ok(Response::empty());
     };
     let last = last_offset(server, partition).await?;

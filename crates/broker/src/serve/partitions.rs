@@ -5,7 +5,7 @@ use corelog::streams::Catalog;
 use super::access::AccessPermit;
 use super::catalog::response_for_change;
 use super::{HandlerResult, ShardServer, cluster};
-use crate::wire::command::{DeleteSegments, CreateOrDeletePartitions};
+use crate::wire::command::{CreateOrDeletePartitions, DeleteSegments};
 use crate::wire::response::Response;
 use crate::wire::status::{self, Failure, Status};
 

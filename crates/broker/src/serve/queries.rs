@@ -63,8 +63,8 @@ fn list_clients(server: &ShardServer) -> Response {
 
 async fn stats(server: &ShardServer) -> HandlerResult {
     let partition_stats = server.engine_client.figures(Scope::All).await;
-    let partition_stats =
-        partition_stats.map_err(|error| Failure::InReplyHeader(status::from_control_error(&error)))?;
+    let partition_stats = partition_stats
+        .map_err(|error| Failure::InReplyHeader(status::from_control_error(&error)))?;
     let streams = server.catalog.streams();
     let topics: Vec<_> =
         streams.iter().flat_map(|s| server.catalog.topics(s.id).unwrap_or_default()).collect();

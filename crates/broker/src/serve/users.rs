@@ -105,7 +105,10 @@ async fn change_password(server: &ShardServer, session: &Session, body: &[u8]) -
         server.shared.events.log_login_refused(session.peer, "wrong current password");
         return Err(status::from_user_change_error(&UserChangeError::WrongPassword));
     }
-    let edit = UserEdit::Password { expected_old_hash: user.password.clone(), new_hash: hash_password(server, new).await? };
+    let edit = UserEdit::Password {
+        expected_old_hash: user.password.clone(),
+        new_hash: hash_password(server, new).await?,
+    };
     empty_response(
         commit_change(server, session, "password changed", UserChange::Edit(user.id, edit)).await,
     )
@@ -116,7 +119,8 @@ async fn update_permissions(server: &ShardServer, session: &Session, body: &[u8]
     let user = find(server, session, user)?;
     let edit = UserEdit::Permissions(bind_grants_to_resources(server, &user.name, permissions));
     empty_response(
-        commit_change(server, session, "permissions replaced", UserChange::Edit(user.id, edit)).await,
+        commit_change(server, session, "permissions replaced", UserChange::Edit(user.id, edit))
+            .await,
     )
 }
 
@@ -140,8 +144,13 @@ async fn create_token(server: &ShardServer, session: &Session, body: &[u8]) -> H
 async fn delete_token(server: &ShardServer, session: &Session, body: &[u8]) -> HandlerResult {
     let edit = UserEdit::DeleteToken(Reader::new(body).name()?.to_owned());
     empty_response(
-        commit_change(server, session, "token deleted", UserChange::Edit(session_user(session)?.id, edit))
-            .await,
+        commit_change(
+            server,
+            session,
+            "token deleted",
+            UserChange::Edit(session_user(session)?.id, edit),
+        )
+        .await,
     )
 }
 
@@ -174,14 +183,18 @@ fn bind_grants_to_resources(
     user: &str,
     mut permissions: Option<Permissions>,
 ) -> Option<Permissions> {
-    if let grants @ 1.. = permissions.as_mut()?.bind_grants_to_resources(creation_time_lookup(server)) {
+    if let grants @ 1.. =
+        permissions.as_mut()?.bind_grants_to_resources(creation_time_lookup(server))
+    {
         server.shared.events.log_grants_on_missing_resources(user, grants);
     }
     permissions
 }
 
 fn creation_time_lookup(server: &ShardServer) -> impl CreationTimeLookup {
-    |stream, topic| server.resolve_ids(stream, topic).map(|it| it.topic.unwrap_or(it.stream).created_us)
+    |stream, topic| {
+        server.resolve_ids(stream, topic).map(|it| it.topic.unwrap_or(it.stream).created_us)
+    }
 }
 
 async fn hash_password(server: &ShardServer, password: &[u8]) -> Result<String, Failure> {

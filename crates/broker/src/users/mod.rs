@@ -21,7 +21,7 @@ use std::time::SystemTime;
 pub use file::UsersFileError;
 pub(crate) use permissions::{CreationTimeLookup, Grant, Grants, PermissionFlags, Permissions};
 pub(crate) use principal::Principal;
-pub(crate) use store::{UserStore, DataDirWriteGuard};
+pub(crate) use store::{DataDirWriteGuard, UserStore};
 pub(crate) use table::{UserChange, UserChangeError, UserEdit};
 pub(crate) use user::{Token, User};
 

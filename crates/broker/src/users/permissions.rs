@@ -75,7 +75,8 @@ impl Permissions {
     /// topic.
     pub(crate) fn effective_on(&self, target: Resolved) -> PermissionFlags {
         let stream = find_grant(&self.streams, target.stream);
-        let topic = stream.zip(target.topic).and_then(|(grant, topic)| find_grant(&grant.topics, topic));
+        let topic =
+            stream.zip(target.topic).and_then(|(grant, topic)| find_grant(&grant.topics, topic));
         stream.into_iter().chain(topic).fold(self.global, |all, grant| all.or(grant.flags))
     }
 

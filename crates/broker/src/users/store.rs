@@ -75,13 +75,20 @@ impl Drop for DataDirWriteGuard {
 
 impl UserStore {
     /// Starts the thread that stores changes. It ends when the `UserStore` is dropped.
-    pub(crate) fn start(data: &Path, table: UserTable) -> io::Result<(UserStore, DataDirWriteGuard)> {
+    pub(crate) fn start(
+        data: &Path,
+        table: UserTable,
+    ) -> io::Result<(UserStore, DataDirWriteGuard)> {
         let (table, generation) = (ArcSwap::from_pointee(table), AtomicU64::new(0));
         let (data, cluster) = (Mutex::new(Some(data.to_owned())), Mutex::default());
-        let published = Arc::new(PublishedUsers { table, table_version: generation, data_dir: data, cluster });
+        let published =
+            Arc::new(PublishedUsers { table, table_version: generation, data_dir: data, cluster });
         let (changes, waiting) = sync_channel(CHANGE_QUEUE_CAPACITY);
-        let users =
-            UserStore { published: Arc::clone(&published), change_queue: changes, in_flight_changes_by_user: Mutex::default() };
+        let users = UserStore {
+            published: Arc::clone(&published),
+            change_queue: changes,
+            in_flight_changes_by_user: Mutex::default(),
+        };
         let writer = DataDirWriteGuard(Arc::clone(&published));
         thread::Builder::new().name("broker-users".to_owned()).spawn(move || {
             for (author, change, outcome) in waiting {
@@ -113,10 +120,13 @@ impl UserStore {
 
     /// Counts a change against its author's limit. Hold the guard from before any password is
     /// hashed until the change is made.
-    pub(crate) fn begin_change(&self, author: u32) -> Result<InFlightChangeGuard<'_>, UserChangeError> {
+    pub(crate) fn begin_change(
+        &self,
+        author: u32,
+    ) -> Result<InFlightChangeGuard<'_>, UserChangeError> {
         let mut counts = lock(&self.in_flight_changes_by_user);
-        let count =
-            Some(counts.entry(author).or_default()).filter(|count| **count < IN_FLIGHT_CHANGES_PER_USER_MAX);
+        let count = Some(counts.entry(author).or_default())
+            .filter(|count| **count < IN_FLIGHT_CHANGES_PER_USER_MAX);
         *count.ok_or(UserChangeError::Busy)? += 1;
         Ok(InFlightChangeGuard(self, author))
     }
@@ -191,8 +201,9 @@ impl Record for PublishedUsers {
     /// Returns `state` with the root user's password hash replaced by `hash`.
     fn amend(&self, state: &[u8], hash: &[u8]) -> io::Result<Vec<u8>> {
         let users = state.iter().position(|byte| *byte == b'\n');
-        let users =
-            users.filter(|_| credentials::is_well_formed(hash)).ok_or(io::ErrorKind::InvalidData)?;
+        let users = users
+            .filter(|_| credentials::is_well_formed(hash))
+            .ok_or(io::ErrorKind::InvalidData)?;
         Ok([hash.trim_ascii(), &state[users..]].concat())
     }
 
@@ -208,7 +219,9 @@ impl Record for PublishedUsers {
         private_file::replace(data, file::NAME, users.as_bytes())?;
         credentials::store_root_password(data, hash)?;
         self.publish(
-            table.with_root_password(hash.to_owned()).with_deactivation_counts_from(&self.table.load()),
+            table
+                .with_root_password(hash.to_owned())
+                .with_deactivation_counts_from(&self.table.load()),
         );
         Ok(())
     }

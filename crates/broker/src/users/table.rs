@@ -169,7 +169,11 @@ impl UserTable {
                 user.is_active = is_active.unwrap_or(user.is_active);
                 user.deactivations += u64::from(!user.is_active);
             }
-            UserEdit::Password { expected_old_hash: checked, new_hash: new } if checked == user.password => user.password = new,
+            UserEdit::Password { expected_old_hash: checked, new_hash: new }
+                if checked == user.password =>
+            {
+                user.password = new
+            }
             UserEdit::Password { .. } => return Err(UserChangeError::WrongPassword),
             UserEdit::Permissions(permissions) => user.permissions = permissions,
             UserEdit::AddToken(token) => {

@@ -118,7 +118,9 @@ pub(crate) fn from_change_error(error: &ChangeError) -> Failure {
             CatalogItem::Partition => Status::PARTITION_IDS_EXHAUSTED,
             _ => Status::ERROR,
         }),
-        ChangeError::PartitionsPerRequest { .. } => Failure::InReplyHeader(Status::TOO_MANY_PARTITIONS),
+        ChangeError::PartitionsPerRequest { .. } => {
+            Failure::InReplyHeader(Status::TOO_MANY_PARTITIONS)
+        }
         ChangeError::TooFewPartitions { .. } => in_result(Status::PARTITIONS_COUNT),
         ChangeError::Option(error) => Failure::InReplyHeader(match error {
             OptionError::Unknown { .. } | OptionError::Fixed { .. } => Status::OPTION_KEY,

@@ -17,9 +17,10 @@ use tempfile::TempDir;
 
 use crate::accounts::{USER_PASSWORD, create_token, create_user};
 use crate::client::{Client, join};
-use crate::launch::{PASSWORD_VARIABLE, broker_launcher, temp_dir, bare_launcher};
+use crate::launch::{PASSWORD_VARIABLE, bare_launcher, broker_launcher, temp_dir};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, create_test_topic, options_block, parse_poll, encode_poll, send, partition_selector, encode_topic_path,
+    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_poll, encode_topic_path, options_block,
+    parse_poll, partition_selector, send,
 };
 
 const PASSWORD: &str = "only-in-the-backup";
@@ -38,7 +39,8 @@ fn payload(offset: u64) -> String {
 
 /// Starts a broker with one topic and `messages` durable messages.
 fn start_broker_with_messages(data: &Path, messages: u64) -> (Process, Client) {
-    let (program, mut client) = start_and_log_in(broker_launcher(data).env(PASSWORD_VARIABLE, PASSWORD));
+    let (program, mut client) =
+        start_and_log_in(broker_launcher(data).env(PASSWORD_VARIABLE, PASSWORD));
     create_test_topic(
         &mut client,
         1,
@@ -92,18 +94,26 @@ fn a_backup_under_load_restores_messages_offsets_and_users() {
     let (before, report) = thread::scope(|scope| {
         scope.spawn(|| {
             for offset in (2..10_000).take_while(|_| !is_done.load(Ordering::SeqCst)) {
-                assert_eq!(send(&mut client, &partition_selector(0), &[&payload(offset)]).status(), 0);
+                assert_eq!(
+                    send(&mut client, &partition_selector(0), &[&payload(offset)]).status(),
+                    0
+                );
                 sent.store(offset + 1, Ordering::SeqCst);
             }
         });
         let before = until("two segments", || sent.load(Ordering::SeqCst), |sent| *sent > 120);
-        let report = backup_command(&dir, data.to_str().unwrap(), "copy").run_to_exit().assert_success().combined_output();
+        let report = backup_command(&dir, data.to_str().unwrap(), "copy")
+            .run_to_exit()
+            .assert_success()
+            .combined_output();
         is_done.store(true, Ordering::SeqCst);
         (before, report)
     });
     assert!(report.contains("copy, partitions: 1") && !report.contains("linked: 0"), "{report}");
     assert_eq!(fs::metadata(data.join("control.sock")).unwrap().mode() & 0o777, 0o600);
-    backup_command(&dir, data.to_str().unwrap(), "copy").run_to_exit().assert_code_and_output(1, "copy is not empty");
+    backup_command(&dir, data.to_str().unwrap(), "copy")
+        .run_to_exit()
+        .assert_code_and_output(1, "copy is not empty");
     assert_eq!(verify_and_count_messages(&mut client), sent.into_inner());
     client.execute(DELETE_TOPIC, &encode_topic_path()).expect_ok();
     let log = program.terminate();
@@ -127,7 +137,10 @@ fn backup_works_offline_and_online_despite_a_killed_brokers_stale_control_socket
     drop(start_broker_with_messages(&data, 3));
     assert!(data.join("control.sock").exists());
     backup_command(&dir, "data", "offline").run_to_exit().assert_success();
-    assert_eq!(verify_and_count_messages(&mut start_with_stored_password(&dir.path().join("offline")).1), 3);
+    assert_eq!(
+        verify_and_count_messages(&mut start_with_stored_password(&dir.path().join("offline")).1),
+        3
+    );
     let (program, _) = start_with_stored_password(&data);
     backup_command(&dir, "data", "online").run_to_exit().assert_success();
     let log = program.terminate();
@@ -140,7 +153,9 @@ fn a_backup_of_an_invalid_data_directory_creates_nothing() {
     backup_command(&dir, "typo", "copy")
         .run_to_exit()
         .assert_code_and_output(1, "cannot open the data directory typo: No such file");
-    backup_command(&dir, ".", "copy").run_to_exit().assert_code_and_output(1, "is not a data directory");
+    backup_command(&dir, ".", "copy")
+        .run_to_exit()
+        .assert_code_and_output(1, "is not a data directory");
     assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
 }
 
@@ -156,14 +171,20 @@ fn an_interrupted_backup_fails_and_its_incomplete_copy_cannot_be_opened() {
         let running = backup_command(&dir, "data", "copy").spawn();
         until("copying", || copy.join("ballast").exists(), |exists| *exists);
         assert_eq!(client.execute(DELETE_TOPIC, &encode_topic_path()).result_code(), 58);
-        backup_command(&dir, "data", "second").run_to_exit().assert_code_and_output(1, "another backup is running");
+        backup_command(&dir, "data", "second")
+            .run_to_exit()
+            .assert_code_and_output(1, "another backup is running");
         match is_killed {
             true => drop(program),
             false => assert!(program.terminate().contains("backup_failed")),
         }
-        running.wait().assert_code_and_output(1, "the broker stopped without confirming the backup");
+        running
+            .wait()
+            .assert_code_and_output(1, "the broker stopped without confirming the backup");
         broker_launcher(&copy).run_to_exit().assert_code_and_output(1, "is an incomplete backup");
-        backup_command(&dir, "copy", "again").run_to_exit().assert_code_and_output(1, "is an incomplete backup");
+        backup_command(&dir, "copy", "again")
+            .run_to_exit()
+            .assert_code_and_output(1, "is an incomplete backup");
     }
 }
 
@@ -210,7 +231,9 @@ fn a_broker_that_cannot_bind_its_control_socket_still_serves() {
     let dir = temp_dir();
     fs::create_dir_all(dir.path().join("data/control.sock")).unwrap();
     let (program, mut client) = start_broker_with_messages(&dir.path().join("data"), 1);
-    backup_command(&dir, "data", "copy").run_to_exit().assert_code_and_output(1, "nothing listens on its control socket");
+    backup_command(&dir, "data", "copy")
+        .run_to_exit()
+        .assert_code_and_output(1, "nothing listens on its control socket");
     assert_eq!(verify_and_count_messages(&mut client), 1);
     assert!(program.terminate().contains("control_unavailable"));
 }

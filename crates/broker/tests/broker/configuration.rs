@@ -4,7 +4,7 @@ use std::fs;
 
 use tempfile::TempDir;
 
-use crate::launch::{broker_launcher, temp_dir, log_in, bare_launcher};
+use crate::launch::{bare_launcher, broker_launcher, log_in, temp_dir};
 
 /// The program's working directory. `HOME` is its subdirectory `me`.
 struct WorkDir(TempDir);
@@ -18,10 +18,18 @@ impl WorkDir {
 
     /// Runs the program with `file` as its configuration file. Returns the exit code and the output
     /// without comments.
-    fn run_with_config_file(&self, file: &[u8], args: &[&str], env: &[(&str, &str)]) -> (i32, String) {
+    fn run_with_config_file(
+        &self,
+        file: &[u8],
+        args: &[&str],
+        env: &[(&str, &str)],
+    ) -> (i32, String) {
         let home = self.0.path().join("me");
         fs::write(home.join("b.toml"), file).unwrap();
-        let launcher = bare_launcher().working_dir(&self.0).env("HOME", &home).env("CORELOG_CONFIG", "me/b.toml");
+        let launcher = bare_launcher()
+            .working_dir(&self.0)
+            .env("HOME", &home)
+            .env("CORELOG_CONFIG", "me/b.toml");
         let output = launcher.envs(env).args(args).run_to_exit();
         let text = output.combined_output();
         let lines: Vec<_> = text.lines().map(|line| line.split(" # ").next().unwrap()).collect();
@@ -63,7 +71,10 @@ fn alternative_option_spellings_equal_the_canonical_one() {
         assert_eq!(work_dir.print_config(form), expected, "{form}");
     }
     let env = [("CORELOG_DATA", "d\r"), ("CORELOG_SHARDS", "2\r")];
-    assert_eq!(work_dir.run_with_config_file(b"", &["--print-config"], &env), work_dir.print_config("shards = 2"));
+    assert_eq!(
+        work_dir.run_with_config_file(b"", &["--print-config"], &env),
+        work_dir.print_config("shards = 2")
+    );
 }
 
 #[test]
@@ -117,7 +128,10 @@ fn journal_options_can_be_set_by_file_flag_and_variable() {
     assert!(expected.0 == 0 && expected.1.contains(lines), "{}", expected.1);
     let flags = "--data d --journal --journal-bytes 4GiB --open-lazily=false --print-config";
     let flags: Vec<_> = flags.split(' ').collect();
-    assert_eq!(work_dir.run_with_config_file(b"journal = false\nopen_lazily = true", &flags, &[]), expected);
+    assert_eq!(
+        work_dir.run_with_config_file(b"journal = false\nopen_lazily = true", &flags, &[]),
+        expected
+    );
     let env = [
         ("CORELOG_DATA", "d"),
         ("CORELOG_JOURNAL", "1"),
@@ -144,7 +158,8 @@ fn a_tilde_expands_to_the_home_directory_in_config_files_flags_and_variables() {
         let (_, text) = work_dir.run_with_config_file(file.as_bytes(), args, env);
         assert!(text.contains(&expected), "{file} {args:?} {env:?}: {text}");
     }
-    let launcher = broker_launcher("~/x").working_dir(&work_dir.0).env("HOME", work_dir.0.path().join("me"));
+    let launcher =
+        broker_launcher("~/x").working_dir(&work_dir.0).env("HOME", work_dir.0.path().join("me"));
     let process = launcher.flags("--listen localhost:0").start();
     log_in(&process);
     process.terminate();

@@ -67,19 +67,24 @@ fn a_message_is_copied_once_from_a_socket_to_the_device_and_never_to_a_socket() 
 
 /// Sends to all partitions in turn and flushes them. Returns the bytes sent and the bytes copied.
 fn measure_sent_and_copied_bytes(client: &mut Client, messages: u32, batches: usize) -> (u64, u64) {
-    let payload = vec![interpose::PAYLOAD_BYTE; 1000];
+    let payload = vec![interpose::PAYLOAD_FILL_BYTE; 1000];
     let mut batch = BatchBuilder::new();
     for _ in 0..messages {
         batch.push(Message::new(&payload)).unwrap();
     }
     let batch = batch.finish().unwrap().to_vec();
     let frame = |to: usize| {
-        let body = messages::encode_send(&messages::partition_selector(to as u32 % 4), messages, &batch);
+        let body =
+            messages::encode_send(&messages::partition_selector(to as u32 % 4), messages, &batch);
         client.encode_frame(160, 0, &body)
     };
     let frames: Vec<_> = (0..batches).map(frame).collect();
     let flush = |partition: u32| {
-        client.encode_frame(2, 102, &join([&messages::encode_topic_path(), &partition.to_le_bytes(), &[0]]))
+        client.encode_frame(
+            2,
+            102,
+            &join([&messages::encode_topic_path(), &partition.to_le_bytes(), &[0]]),
+        )
     };
     let flushes: Vec<_> = (0..4).map(flush).collect();
     let ((), copied) = interpose::count_copied_bytes(|| {
@@ -99,7 +104,13 @@ fn measure_polled_and_copied_bytes(client: &mut Client, messages: u32) -> (u64, 
             let mut offset = 0;
             loop {
                 let from = PollFrom::Offset(offset);
-                let poll = messages::encode_poll(&ENCODED_CONSUMER, Some(partition), from, messages, false);
+                let poll = messages::encode_poll(
+                    &ENCODED_CONSUMER,
+                    Some(partition),
+                    from,
+                    messages,
+                    false,
+                );
                 let reply = client.query(100, &poll);
                 assert_eq!(reply.status(), 0);
                 if reply.body.len() <= 16 {

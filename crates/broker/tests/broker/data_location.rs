@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::launch::{broker_launcher, temp_dir, bare_launcher};
+use crate::launch::{bare_launcher, broker_launcher, temp_dir};
 
 /// The warnings about other data directories in one run on `data`, which is relative to `dir`.
 fn run_and_collect_nesting_warnings(dir: &Path, data: &str) -> String {
@@ -29,7 +29,11 @@ fn a_parent_or_subdirectory_of_a_data_directory_causes_a_warning() {
     // `var` is an existing data directory by now, so it may contain another one without a warning.
     // This is the normal layout of a cluster node, whose directory contains that of a second
     // engine.
-    assert_eq!(run_and_collect_nesting_warnings(dir.path(), "var"), "", "an established directory may contain others");
+    assert_eq!(
+        run_and_collect_nesting_warnings(dir.path(), "var"),
+        "",
+        "an established directory may contain others"
+    );
 }
 
 #[test]
@@ -38,7 +42,11 @@ fn no_nested_data_directory_warning_for_a_backup_a_sibling_or_a_self_symlink() {
     fs::create_dir(dir.path().join("second")).unwrap();
     std::os::unix::fs::symlink(".", dir.path().join("second/link")).unwrap();
     let first = broker_launcher("first").working_dir(&dir).start();
-    bare_launcher().working_dir(&dir).flags("--data first --backup second/backup").run_to_exit().assert_success();
+    bare_launcher()
+        .working_dir(&dir)
+        .flags("--data first --backup second/backup")
+        .run_to_exit()
+        .assert_success();
     first.terminate();
     assert_eq!(run_and_collect_nesting_warnings(dir.path(), "second"), "");
 }

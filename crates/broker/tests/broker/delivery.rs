@@ -4,7 +4,8 @@ use corelog::machine::Runtime;
 
 use crate::client::{Client, Reply, join};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, PollReply, create_test_topic, parse_poll, encode_poll, send, partition_selector, encode_topic_path,
+    ENCODED_CONSUMER, PollFrom, PollReply, create_test_topic, encode_poll, encode_topic_path,
+    parse_poll, partition_selector, send,
 };
 use crate::test_broker::TestBroker;
 
@@ -97,7 +98,11 @@ fn key_and_round_robin_partitioning_select_the_right_partitions() {
     assert_eq!(partition(send(&mut client, &key, &["k"])), 1);
     let turns: Vec<u32> = (0..4).map(|_| partition(send(&mut client, &[1, 0], &["t"]))).collect();
     assert_eq!(turns, [0, 1, 2, 0]);
-    assert_eq!(send(&mut client, &partition_selector(3), &["x"]).status(), 20, "there is no partition 3");
+    assert_eq!(
+        send(&mut client, &partition_selector(3), &["x"]).status(),
+        20,
+        "there is no partition 3"
+    );
 }
 
 #[test]

@@ -13,7 +13,7 @@ use rustix::thread::sched_getaffinity;
 use tempfile::TempDir;
 
 use crate::client::{Client, PASSWORD, join};
-use crate::launch::{PASSWORD_VARIABLE, broker_launcher, temp_dir, log_in};
+use crate::launch::{PASSWORD_VARIABLE, broker_launcher, log_in, temp_dir};
 use crate::messages::create_test_topic;
 
 /// Returns a launcher for a broker in `dir`. Each word of `args_and_env` is an argument, or an
@@ -66,7 +66,8 @@ fn an_unusable_password_file_is_reported_without_its_contents() {
     ] {
         fs::write(dir.path().join("secret"), contents).unwrap();
         let text =
-            run_broker_command(&dir, &format!("--print-config CORELOG_ROOT_PASSWORD_FILE={words}")).unwrap_err();
+            run_broker_command(&dir, &format!("--print-config CORELOG_ROOT_PASSWORD_FILE={words}"))
+                .unwrap_err();
         assert!(text.contains(expected) && !text.contains("hunter2"), "{text}");
     }
     let text = run_broker_command(&dir, "--print-config --root-password-file secret").unwrap();
@@ -155,7 +156,11 @@ fn a_single_node_advertises_the_configured_address_or_the_one_the_client_dialled
         drop(client);
         program.terminate();
     }
-    assert!(run_broker_command(&dir, "--advertise 0.0.0.0:9 --print-config").unwrap_err().contains("to dial"));
+    assert!(
+        run_broker_command(&dir, "--advertise 0.0.0.0:9 --print-config")
+            .unwrap_err()
+            .contains("to dial")
+    );
 }
 
 #[test]
@@ -195,7 +200,8 @@ fn the_fallback_from_io_uring_is_logged_once_unless_a_runtime_is_chosen() {
             assert_eq!(log.matches("allow io_uring_setup").count(), warnings, "{log}");
         }
         run_broker_command(&dir, "--backup copy").unwrap();
-        let text = run_broker_command(&dir, "CORELOG_ROOT_PASSWORD=iggy --runtime ring").unwrap_err();
+        let text =
+            run_broker_command(&dir, "CORELOG_ROOT_PASSWORD=iggy --runtime ring").unwrap_err();
         assert!(text.contains("--runtime epoll"), "{text}");
     });
 }
@@ -224,5 +230,9 @@ fn a_single_shard_is_pinned_to_a_cpu_only_if_the_pin_or_cpus_option_requests_it(
 
 #[test]
 fn a_tiny_memory_limit_is_refused() {
-    assert!(run_broker_command(&temp_dir(), "--memory-limit 31MiB").unwrap_err().contains("at least 32MiB"));
+    assert!(
+        run_broker_command(&temp_dir(), "--memory-limit 31MiB")
+            .unwrap_err()
+            .contains("at least 32MiB")
+    );
 }

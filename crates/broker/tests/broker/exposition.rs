@@ -6,7 +6,9 @@ use std::net::TcpStream;
 
 use corelog_testkit::broker::Metrics;
 
-use crate::messages::{ENCODED_CONSUMER, PollFrom, create_test_topic, encode_poll, send, partition_selector};
+use crate::messages::{
+    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_poll, partition_selector, send,
+};
 use crate::test_broker::TestBroker;
 
 fn start_broker_with_metrics() -> TestBroker {
@@ -27,7 +29,10 @@ fn requests_are_counted_in_valid_exposition_format() {
         http.await_metric_value("corelog_append_batches_total", sent.into());
     }
     for partition in 0..2 {
-        client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::First, 100, false));
+        client.query(
+            100,
+            &encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::First, 100, false),
+        );
     }
     assert_eq!(client.execute(130, &[2, 1, b'x']).result_code(), 1009);
     assert_eq!(client.query(9999, &[]).status(), 3);
@@ -99,8 +104,9 @@ fn the_http_endpoint_rejects_bad_requests_and_reports_unhealthy_during_shutdown(
     assert_eq!(http.get("/health"), (200, "serving\n".to_owned()));
     assert_eq!(http.get("/").0, 404);
     assert_eq!(http.get("/metrics/../../etc/passwd").0, 404);
-    let status =
-        |request: &str| http.send_raw_request(request).unwrap().split(' ').nth(1).unwrap().to_owned();
+    let status = |request: &str| {
+        http.send_raw_request(request).unwrap().split(' ').nth(1).unwrap().to_owned()
+    };
     assert_eq!(status("POST /metrics HTTP/1.1\r\n\r\n"), "405");
     assert_eq!(status("anything\r\n\r\n"), "400");
     assert_eq!(status(&format!("GET /{} HTTP/1.1\r\n\r\n", "x".repeat(20_000))), "431");

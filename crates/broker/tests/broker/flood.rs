@@ -10,14 +10,15 @@ use corelog_testkit::wait::until;
 use tempfile::TempDir;
 
 use crate::client::Client;
-use crate::launch::{broker_launcher, open_descriptor_count, temp_dir, proc_status_kib};
-use crate::messages::{create_test_topic, send, partition_selector};
+use crate::launch::{broker_launcher, open_descriptor_count, proc_status_kib, temp_dir};
+use crate::messages::{create_test_topic, partition_selector, send};
 
 /// Starts a broker with a topic. Returns its directory, process and address, and a logged-in
 /// client.
 fn start_broker_with_topic() -> (TempDir, Process, SocketAddr, Client) {
     let directory = temp_dir();
-    let process = broker_launcher(&directory).flags("--log-level error --metrics 127.0.0.1:0").start();
+    let process =
+        broker_launcher(&directory).flags("--log-level error --metrics 127.0.0.1:0").start();
     let address = process.listen_address();
     let mut root = Client::connect_as_root(address);
     create_test_topic(&mut root, 2, &[]);
@@ -52,7 +53,9 @@ fn a_client_that_never_reads_replies_gets_backpressure() {
             let client = Client::connect_as_root(address);
             // Pings, and queries whose replies are longer than the requests.
             let frame = client.encode_frame(2, if number % 2 == 0 { 1 } else { 10 }, &[]);
-            std::thread::spawn(move || (send_until_blocked(&client, &frame, FLOOD_BYTES_MAX), client))
+            std::thread::spawn(move || {
+                (send_until_blocked(&client, &frame, FLOOD_BYTES_MAX), client)
+            })
         })
         .collect();
     for number in 0..200 {

@@ -6,10 +6,11 @@ use std::net::TcpStream;
 
 use fastrand::Rng;
 
-use crate::client::{Client, HEADER_LEN, join, encode_name, encode_name_id};
-use crate::launch::{broker_launcher, temp_dir, proc_status_kib};
+use crate::client::{Client, HEADER_LEN, encode_name, encode_name_id, join};
+use crate::launch::{broker_launcher, proc_status_kib, temp_dir};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, encode_batch, create_test_topic, encode_poll, encode_send, partition_selector, encode_topic_path,
+    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_batch, encode_poll, encode_send,
+    encode_topic_path, partition_selector,
 };
 
 const FRAMES_PER_CLIENT: usize = 25_000;
@@ -27,7 +28,8 @@ fn valid_requests() -> Vec<(u8, u32, Vec<u8>)> {
     let ids = join([&[1, 4, 0, 0, 0, 0], &[1, 4, 0, 0, 0, 0]]);
     let options = join([&[2, 13, 0, 0, 0], b"enforce_fsync", &[3, 1, 0, 0, 0, 1]]);
     let offset = join([&ENCODED_CONSUMER, &encode_topic_path(), &[1, 0, 0, 0, 0]]);
-    let named_topic = join([&encode_name_id("s"), &4_u32.to_le_bytes(), &encode_name("t"), &options]);
+    let named_topic =
+        join([&encode_name_id("s"), &4_u32.to_le_bytes(), &encode_name("t"), &options]);
     let mut all = vec![
         (128, 0, encode_name("s")),
         (129, 0, join([&encode_name_id("s"), &encode_name("s")])),

@@ -2,8 +2,11 @@
 
 use corelog_testkit::wait::until;
 
-use crate::client::{Client, PASSWORD, join, encode_name, encode_name_id};
-use crate::messages::{PollFrom, create_test_topic, parse_poll, encode_poll, send, partition_selector, encode_topic_path};
+use crate::client::{Client, PASSWORD, encode_name, encode_name_id, join};
+use crate::messages::{
+    PollFrom, create_test_topic, encode_poll, encode_topic_path, parse_poll, partition_selector,
+    send,
+};
 use crate::test_broker::TestBroker;
 
 /// The wire encoding of group `g` as a consumer.
@@ -72,7 +75,10 @@ fn only_the_assigned_member_can_poll_and_commit_in_a_partition() {
     let (own, other) =
         (assigned_partitions(&mut a).unwrap()[0], assigned_partitions(&mut b).unwrap()[0]);
     let poll = |client: &mut Client, partition, from| {
-        parse_poll(&client.query(100, &encode_poll(ENCODED_GROUP_CONSUMER, Some(partition), from, 1, false)))
+        parse_poll(
+            &client
+                .query(100, &encode_poll(ENCODED_GROUP_CONSUMER, Some(partition), from, 1, false)),
+        )
     };
     assert_eq!(poll(&mut a, own, PollFrom::Next).messages.len(), 1);
     let refused = poll(&mut a, other, PollFrom::Next);

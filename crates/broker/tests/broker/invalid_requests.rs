@@ -3,10 +3,10 @@
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::client::{Client, PASSWORD, Reply, join, encode_name, encode_name_id};
+use crate::client::{Client, PASSWORD, Reply, encode_name, encode_name_id, join};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, STREAM, encode_batch, create_test_topic, parse_poll, encode_poll, send, encode_send,
-    partition_selector, encode_topic_path,
+    ENCODED_CONSUMER, PollFrom, STREAM, create_test_topic, encode_batch, encode_poll, encode_send,
+    encode_topic_path, parse_poll, partition_selector, send,
 };
 use crate::test_broker::TestBroker;
 
@@ -33,7 +33,8 @@ fn requests_other_than_a_ping_are_refused_before_a_login() {
 fn an_invalid_login_gets_an_eviction_frame_with_the_matching_reason_code() {
     let broker = TestBroker::start();
     let mut client = broker.connect();
-    let version = |version: u32| join([&version.to_le_bytes(), &encode_name("sdk"), &encode_name("1")]);
+    let version =
+        |version: u32| join([&version.to_le_bytes(), &encode_name("sdk"), &encode_name("1")]);
     let password = join([&encode_name("iggy"), &encode_name("iggy"), &[0; 4]]);
     let token = join([&encode_name("a-token"), &[0; 4]]);
     let mut log_in = |body: &[u8]| client.execute(1, body).eviction_reason();
@@ -70,7 +71,8 @@ fn an_invalid_batch_is_refused_with_its_error_code() {
     // Send a valid batch. The poll must return only its two messages, which shows that no refused
     // batch was stored.
     assert_eq!(send(2, &good), 0);
-    let all = client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 10, false));
+    let all =
+        client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 10, false));
     assert_eq!(parse_poll(&all).messages.len(), 2);
 }
 
@@ -90,7 +92,10 @@ fn invalid_requests_get_the_same_error_codes_as_from_apache_iggy() {
     assert_eq!(client.execute(130, &encode_name_id("nothing")).result_code(), 1009);
     assert_eq!(client.execute(134, &missing_topic).result_code(), 2010);
     assert_eq!(client.execute(128, &encode_name(STREAM)).result_code(), 1012);
-    assert_eq!(client.execute(148, &join([&encode_topic_path(), &encode_name_id("g")])).result_code(), 5000);
+    assert_eq!(
+        client.execute(148, &join([&encode_topic_path(), &encode_name_id("g")])).result_code(),
+        5000
+    );
     let segments = join([&encode_topic_path(), &7_u32.to_le_bytes(), &1_u32.to_le_bytes()]);
     assert_eq!(client.execute(138, &segments).result_code(), 3007);
     let poll = encode_poll(&ENCODED_CONSUMER, Some(7), PollFrom::First, 1, false);
@@ -101,8 +106,14 @@ fn invalid_requests_get_the_same_error_codes_as_from_apache_iggy() {
     assert_eq!(client.execute(128, &join([&encode_name("s"), &unknown])).status(), 4041);
     let many = join([&encode_name_id(STREAM), &1001_u32.to_le_bytes(), &encode_name("t")]);
     assert_eq!(client.execute(132, &many).status(), 2015);
-    assert_eq!(client.execute(136, &join([&encode_topic_path(), &0_u32.to_le_bytes()])).status(), 2015);
-    assert_eq!(client.execute(137, &join([&encode_topic_path(), &5_u32.to_le_bytes()])).result_code(), 2019);
+    assert_eq!(
+        client.execute(136, &join([&encode_topic_path(), &0_u32.to_le_bytes()])).status(),
+        2015
+    );
+    assert_eq!(
+        client.execute(137, &join([&encode_topic_path(), &5_u32.to_le_bytes()])).result_code(),
+        2019
+    );
     // An invalid partition count is reported in preference to a missing stream or topic.
     for operation in [136, 137] {
         assert_eq!(client.execute(operation, &join([&missing_stream, &[0; 4]])).status(), 2015);
@@ -115,7 +126,10 @@ fn invalid_requests_get_the_same_error_codes_as_from_apache_iggy() {
     let kind = join([&[2, 14, 0, 0, 0], b"message_expiry", &[3, 1, 0, 0, 0, 1]]);
     for (options, code) in [(&unknown, 4041), (&fixed, 4041), (&kind, 4042)] {
         for path in [&missing_stream, &missing_topic, &encode_topic_path()] {
-            assert_eq!(client.execute(133, &join([path, &encode_name("t"), options])).status(), code);
+            assert_eq!(
+                client.execute(133, &join([path, &encode_name("t"), options])).status(),
+                code
+            );
         }
     }
     assert_eq!(client.execute(133, &join([&missing_topic, &encode_name("t")])).result_code(), 2010);
@@ -202,7 +216,9 @@ fn a_new_login_with_the_same_client_id_fences_the_old_connection() {
     fenced(&|old| old.execute(128, &encode_name("s")));
     fenced(&|old| send(old, &partition_selector(0), &["b"]));
     fenced(&|old| old.execute(161, &store));
-    fenced(&|old| old.query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Next, 1, true)));
+    fenced(&|old| {
+        old.query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Next, 1, true))
+    });
     new.execute(128, &encode_name("s")).expect_ok();
     assert!(new.query(120, &path).body.is_empty(), "nothing was stored");
     let all = new.query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 10, false));

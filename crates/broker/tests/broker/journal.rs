@@ -9,11 +9,11 @@ use corelog_testkit::broker::{BrokerHttpClient, Process};
 use corelog_testkit::wait::{WAIT_TIMEOUT, until};
 use tempfile::TempDir;
 
-use crate::client::{Client, join, encode_name, encode_name_id};
-use crate::launch::{self, broker_launcher, log_in, bare_launcher};
+use crate::client::{Client, encode_name, encode_name_id, join};
+use crate::launch::{self, bare_launcher, broker_launcher, log_in};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, STREAM, TOPIC, create_test_topic, options_block, parse_poll, encode_poll, send,
-    partition_selector, encode_topic_path,
+    ENCODED_CONSUMER, PollFrom, STREAM, TOPIC, create_test_topic, encode_poll, encode_topic_path,
+    options_block, parse_poll, partition_selector, send,
 };
 
 const JOURNAL_FLAGS: &str = "--journal --journal-bytes 1MiB";
@@ -64,13 +64,17 @@ impl RunningBroker {
     fn send_through_journal(&mut self, offsets: std::ops::Range<u64>) {
         self.http.await_metric_value("corelog_journal_active", 1.0);
         // Send in parallel, because the journal is used only while many partitions are busy.
-        let mut clients: Vec<_> = (0..PARTITIONS_WITH_MESSAGES).map(|_| log_in(&self.process)).collect();
+        let mut clients: Vec<_> =
+            (0..PARTITIONS_WITH_MESSAGES).map(|_| log_in(&self.process)).collect();
         for offset in offsets {
             std::thread::scope(|scope| {
                 for (partition, client) in (0..).zip(&mut clients) {
                     let text = payload(partition, offset);
                     scope.spawn(move || {
-                        assert_eq!(send(client, &partition_selector(partition), &[&text]).status(), 0)
+                        assert_eq!(
+                            send(client, &partition_selector(partition), &[&text]).status(),
+                            0
+                        )
                     });
                 }
             });
@@ -81,8 +85,13 @@ impl RunningBroker {
     /// Checks that every used partition has exactly `rounds` messages.
     fn assert_messages_per_partition(&mut self, rounds: u64) {
         for partition in 0..PARTITIONS_WITH_MESSAGES {
-            let body =
-                encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::First, rounds as u32 + 1, false);
+            let body = encode_poll(
+                &ENCODED_CONSUMER,
+                Some(partition),
+                PollFrom::First,
+                rounds as u32 + 1,
+                false,
+            );
             let sent: Vec<_> = (0..rounds).map(|at| (at, payload(partition, at))).collect();
             assert_eq!(parse_poll(&self.client.query(100, &body)).messages, sent);
         }
@@ -122,7 +131,14 @@ fn sum_log_field(log: &str, event: &str, field: &str) -> u64 {
 
 /// Runs a command of the program on `data`, and returns all that it printed.
 fn run_broker_command(data: &Path, args: &[&str]) -> String {
-    bare_launcher().working_dir(data.parent().unwrap()).arg("--data").arg(data).args(args).run_to_exit().assert_success().combined_output()
+    bare_launcher()
+        .working_dir(data.parent().unwrap())
+        .arg("--data")
+        .arg(data)
+        .args(args)
+        .run_to_exit()
+        .assert_success()
+        .combined_output()
 }
 
 #[test]
@@ -157,7 +173,10 @@ fn acknowledged_messages_survive_kills_with_the_journal_on_and_off() {
     let mut running = RunningBroker::start(&data, "--shards 2");
     running.assert_messages_per_partition(12);
     running.send_to_each_partition(12..13);
-    assert!(!data.join("journal").exists() && partition_dir(&data, PARTITIONS_WITH_MESSAGES + 1).exists());
+    assert!(
+        !data.join("journal").exists()
+            && partition_dir(&data, PARTITIONS_WITH_MESSAGES + 1).exists()
+    );
     assert!(sum_log_field(&running.stop(), "partition_recovered", "replayed_batches") > 0);
 
     let mut running = RunningBroker::start(&data, "");
@@ -201,12 +220,17 @@ fn a_lost_journal_leaves_partitions_read_only_until_the_loss_is_accepted() {
     running.assert_messages_per_partition(3);
     assert_eq!(send(&mut running.client, &partition_selector(0), &["refused"]).status(), 1);
     assert_eq!(
-        send(&mut running.client, &partition_selector(PARTITIONS_WITH_MESSAGES), &["unaffected"]).status(),
+        send(&mut running.client, &partition_selector(PARTITIONS_WITH_MESSAGES), &["unaffected"])
+            .status(),
         0
     );
     let accept = bare_launcher().flags("--losses --accept journal --yes --data").arg(&data);
     let output = accept.run_to_exit().assert_success().stdout;
-    assert_eq!(output.matches("any from 3 on").count(), PARTITIONS_WITH_MESSAGES as usize, "{output}");
+    assert_eq!(
+        output.matches("any from 3 on").count(),
+        PARTITIONS_WITH_MESSAGES as usize,
+        "{output}"
+    );
     assert!(output.ends_with("Accepted journal; restart the broker to apply it.\n"), "{output}");
     drop(running);
 
@@ -265,7 +289,12 @@ fn backups_hold_journaled_messages_and_unused_partitions() {
         let mut running = RunningBroker::start(&copy, "");
         running.assert_messages_per_partition(rounds);
         assert_eq!(
-            send(&mut running.client, &partition_selector(PARTITIONS_WITH_MESSAGES + 1), &["first"]).status(),
+            send(
+                &mut running.client,
+                &partition_selector(PARTITIONS_WITH_MESSAGES + 1),
+                &["first"]
+            )
+            .status(),
             0
         );
         assert_eq!(sum_log_field(&running.stop(), "engine_opened", "not_clean"), 0, "{name}");
@@ -284,10 +313,16 @@ fn a_rebuilt_catalog_keeps_journaled_messages_and_warns_of_unused_partitions() {
     assert!(output.contains(&format!("partitions: {PARTITIONS_WITH_MESSAGES},")), "{output}");
     assert!(output.contains("never used"), "{output}");
     let mut running = RunningBroker::start(&data, JOURNAL_FLAGS);
-    running.client.execute(129, &join([&encode_name_id("stream-0"), &encode_name(STREAM)])).expect_ok();
     running
         .client
-        .execute(133, &join([&encode_name_id(STREAM), &encode_name_id("topic-0"), &encode_name(TOPIC)]))
+        .execute(129, &join([&encode_name_id("stream-0"), &encode_name(STREAM)]))
+        .expect_ok();
+    running
+        .client
+        .execute(
+            133,
+            &join([&encode_name_id(STREAM), &encode_name_id("topic-0"), &encode_name(TOPIC)]),
+        )
         .expect_ok();
     running.assert_messages_per_partition(3);
     assert!(sum_log_field(&running.stop(), "partition_recovered", "replayed_batches") > 0);
@@ -303,7 +338,10 @@ fn a_journal_starts_under_load_by_default_in_a_new_data_directory_or_with_journa
         running.stop();
         RunningBroker::start(&data, "").stop();
         assert_eq!(data.join("journal-auto").exists(), first.is_empty());
-        assert!(partition_dir(&data, PARTITIONS_WITH_MESSAGES).exists() && !data.join("journal").exists());
+        assert!(
+            partition_dir(&data, PARTITIONS_WITH_MESSAGES).exists()
+                && !data.join("journal").exists()
+        );
 
         let (mut running, mut rounds) =
             (RunningBroker::start(&data, &format!("{second} --journal-bytes 8MiB")), 1);
@@ -319,7 +357,8 @@ fn a_journal_starts_under_load_by_default_in_a_new_data_directory_or_with_journa
         running.http.await_metric_value("corelog_journal_active", 1.0);
         running.send_to_each_partition(rounds..rounds + 2);
         let is_in_its_segment = |number| {
-            let file = fs::read(partition_dir(&data, number).join(format!("{:020}.log", 0))).unwrap();
+            let file =
+                fs::read(partition_dir(&data, number).join(format!("{:020}.log", 0))).unwrap();
             String::from_utf8_lossy(&file).contains(&payload(number, rounds + 1))
         };
         let undrained =

@@ -9,7 +9,8 @@ use corelog_testkit::wait::until;
 
 use crate::client::{Client, PASSWORD};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, encode_batch, create_test_topic, parse_poll, encode_poll, send, encode_send, partition_selector,
+    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_batch, encode_poll, encode_send,
+    parse_poll, partition_selector, send,
 };
 use crate::test_broker::TestBroker;
 
@@ -21,8 +22,10 @@ const FRAME_MEMORY_METRIC: &str = r#"corelog_broker_memory_bytes{what="frames"}"
 const FRAME_MEMORY_WAITS_METRIC: &str = r#"corelog_broker_memory_waits_total{what="frames"}"#;
 const REPLY_MEMORY_METRIC: &str = r#"corelog_broker_memory_bytes{what="replies"}"#;
 const REPLY_MEMORY_WAITS_METRIC: &str = r#"corelog_broker_memory_waits_total{what="replies"}"#;
-const SLOW_FRAME_DISCONNECTS_METRIC: &str = r#"corelog_broker_connections_ended_total{why="slow_frame"}"#;
-const SLOW_REPLY_DISCONNECTS_METRIC: &str = r#"corelog_broker_connections_ended_total{why="slow_reply"}"#;
+const SLOW_FRAME_DISCONNECTS_METRIC: &str =
+    r#"corelog_broker_connections_ended_total{why="slow_frame"}"#;
+const SLOW_REPLY_DISCONNECTS_METRIC: &str =
+    r#"corelog_broker_connections_ended_total{why="slow_reply"}"#;
 
 fn start_with_limits(change: impl Fn(&mut ClientsMay) + 'static) -> TestBroker {
     TestBroker::start_with(move |config: &mut Config| {
@@ -104,7 +107,11 @@ fn a_client_that_does_not_read_its_replies_is_disconnected() {
         assert_eq!(send(&mut client, &partition_selector(0), &[&payload]).status(), 0);
     }
     let mut slow = broker.log_in();
-    let poll = slow.encode_frame(2, 100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 8, false));
+    let poll = slow.encode_frame(
+        2,
+        100,
+        &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 8, false),
+    );
     let send_poll = || {
         assert_eq!(client.query(1, &[]).status(), 0, "others are served");
         slow.try_send_raw(&poll)
@@ -276,7 +283,8 @@ fn polls_wait_while_unread_replies_fill_the_reply_memory() {
     for _ in 0..100 {
         assert_eq!(send(&mut client, &partition_selector(0), &["y"]).status(), 0);
     }
-    let poll = client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 1, false));
+    let poll =
+        client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 1, false));
     assert_eq!(parse_poll(&poll).messages.len(), 1);
     broker.http().await_metric(SLOW_REPLY_DISCONNECTS_METRIC, |ended| ended >= 1.0);
 }

@@ -2,7 +2,6 @@
 
 mod backup;
 mod cluster;
-mod login_required;
 mod configuration;
 #[cfg(target_arch = "x86_64")]
 mod copies;
@@ -10,12 +9,13 @@ mod data_location;
 mod delivery;
 mod deployment;
 mod exposition;
-mod invalid_requests;
 mod flood;
-mod groups;
 mod fuzzed_frames;
+mod groups;
+mod invalid_requests;
 mod journal;
 mod limits;
+mod login_required;
 mod memory;
 mod migration;
 mod names;
@@ -24,10 +24,10 @@ mod permissions;
 mod probes;
 mod program;
 mod recorded_traffic;
-mod sdk_versions;
-mod retried_writes;
 mod replay;
 mod reply_fields;
+mod retried_writes;
+mod sdk_versions;
 mod stopping;
 mod subcommands;
 #[path = "../support/mod.rs"]

@@ -9,9 +9,10 @@ use corelog_testkit::broker::Process;
 use corelog_testkit::wait::until;
 
 use crate::client::Client;
-use crate::launch::{broker_launcher, temp_dir, log_in, proc_status_kib};
+use crate::launch::{broker_launcher, log_in, proc_status_kib, temp_dir};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, encode_batch, create_test_topic, parse_poll, encode_poll, send, encode_send, partition_selector,
+    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_batch, encode_poll, encode_send,
+    parse_poll, partition_selector, send,
 };
 use crate::test_broker::TestBroker;
 
@@ -19,20 +20,26 @@ const MEMORY_LIMIT_MIB: u64 = 256;
 const LARGE_MESSAGE_BYTES: usize = 4_000_000;
 const FRAME_MEMORY_METRIC: &str = r#"corelog_broker_memory_bytes{what="frames"}"#;
 const REPLY_MEMORY_WAITS_METRIC: &str = r#"corelog_broker_memory_waits_total{what="replies"}"#;
-const SLOW_FRAME_DISCONNECTS_METRIC: &str = r#"corelog_broker_connections_ended_total{why="slow_frame"}"#;
+const SLOW_FRAME_DISCONNECTS_METRIC: &str =
+    r#"corelog_broker_connections_ended_total{why="slow_frame"}"#;
 
 fn start_with_memory_limit(data: &Path, flags: &str) -> Process {
-    broker_launcher(data).env("CORELOG_MEMORY_LIMIT", format!("{MEMORY_LIMIT_MIB}MiB")).flags(flags).start()
+    broker_launcher(data)
+        .env("CORELOG_MEMORY_LIMIT", format!("{MEMORY_LIMIT_MIB}MiB"))
+        .flags(flags)
+        .start()
 }
 
 /// Runs `clients` producers and as many consumers concurrently, and then the consumers again after
 /// a restart. Each producer sends `batches` batches of `bytes` to its own partition, after one
 /// short message.
 fn assert_memory_below_limit(flags: &str, clients: u32, batches: u64, bytes: usize) {
-    let (data, short, long) = (temp_dir(), encode_batch(&["short"]), encode_batch(&[&"x".repeat(bytes)]));
+    let (data, short, long) =
+        (temp_dir(), encode_batch(&["short"]), encode_batch(&[&"x".repeat(bytes)]));
     let produce = &|mut client: Client, partition| {
         for batch in std::iter::once(&short).chain((0..batches).map(|_| &long)) {
-            let frame = client.encode_frame(160, 0, &encode_send(&partition_selector(partition), 1, batch));
+            let frame =
+                client.encode_frame(160, 0, &encode_send(&partition_selector(partition), 1, batch));
             let send = || {
                 client.send_raw(&frame);
                 client.receive().status()
@@ -43,7 +50,8 @@ fn assert_memory_below_limit(flags: &str, clients: u32, batches: u64, bytes: usi
     };
     let consume = &|mut client: Client, partition, mut offset| {
         while offset <= batches {
-            let body = encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::Offset(offset), 3, false);
+            let body =
+                encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::Offset(offset), 3, false);
             let count = until("a message", || client.query(100, &body).body[12], |it| *it > 0);
             offset += u64::from(count);
         }
@@ -116,7 +124,8 @@ fn buffer_pools_are_resident_at_startup_only_with_the_prefault_flag() {
     let start = |flag| {
         start_with_memory_limit(data.path(), &format!("--engine-registered-bytes 64MiB {flag}"))
     };
-    let [lazy, eager] = ["", "--prefault"].map(|flag| proc_status_kib(&start(flag), "RssAnon") >> 10);
+    let [lazy, eager] =
+        ["", "--prefault"].map(|flag| proc_status_kib(&start(flag), "RssAnon") >> 10);
     assert!(lazy < 64 && eager >= 64, "{lazy} and {eager} MiB");
 }
 
@@ -137,7 +146,8 @@ fn a_client_stalled_in_a_large_request_is_disconnected_only_if_a_poll_needs_its_
     broker.restart();
     let (mut consumer, mut stalled) = (broker.log_in(), broker.log_in());
     let mut poll = |from, padding| {
-        let body = [encode_poll(&ENCODED_CONSUMER, Some(0), from, 10, true), vec![0; padding]].concat();
+        let body =
+            [encode_poll(&ENCODED_CONSUMER, Some(0), from, 10, true), vec![0; padding]].concat();
         parse_poll(&consumer.query(100, &body)).messages.len()
     };
     // The padding makes the request larger than the frame memory, so it is charged to the budget
@@ -168,13 +178,17 @@ fn small_polls_are_served_while_a_large_poll_waits_for_memory() {
     let mut client = broker.log_in();
     create_test_topic(&mut client, 3, &[]);
     for (partition, len) in [(0, 100_000); 40].into_iter().chain([(1, LARGE_MESSAGE_BYTES)]) {
-        assert_eq!(send(&mut client, &partition_selector(partition), &[&"x".repeat(len)]).status(), 0);
+        assert_eq!(
+            send(&mut client, &partition_selector(partition), &[&"x".repeat(len)]).status(),
+            0
+        );
     }
     drop(client);
     broker.restart();
     let [mut consumer, mut waiter, mut stalled] = [(); 3].map(|()| broker.log_in());
     let poll = |client: &mut Client, partition, offset| {
-        let body = encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::Offset(offset), 100, false);
+        let body =
+            encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::Offset(offset), 100, false);
         parse_poll(&client.query(100, &body)).messages.len()
     };
     assert_eq!(send(&mut stalled, &partition_selector(2), &[&"x".repeat(3 << 20)]).status(), 0);

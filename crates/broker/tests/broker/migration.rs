@@ -5,7 +5,8 @@ use std::io::Write;
 
 use crate::client::Client;
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, encode_batch, create_test_topic, parse_poll, encode_poll, send, encode_send, partition_selector,
+    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_batch, encode_poll, encode_send,
+    parse_poll, partition_selector, send,
 };
 use crate::test_broker::TestBroker;
 
@@ -32,10 +33,15 @@ fn send_enough_to_trigger_migration(client: &mut Client, partition: u32) {
 fn pipelined_requests_keep_their_order_when_the_connection_migrates_between_shards() {
     let (broker, mut client) = start_broker_with_topic(usize::MAX);
     send_enough_to_trigger_migration(&mut client, 3);
-    let (before, count) = (broker.http().metric(MIGRATIONS_METRIC), 20 * REQUESTS_TO_TRIGGER_MIGRATION);
+    let (before, count) =
+        (broker.http().metric(MIGRATIONS_METRIC), 20 * REQUESTS_TO_TRIGGER_MIGRATION);
     let partition_of = |number: usize| (number / REQUESTS_TO_TRIGGER_MIGRATION % 2) as u32;
     let body = |number: usize| {
-        encode_send(&partition_selector(partition_of(number)), 1, &encode_batch(&[&number.to_string()]))
+        encode_send(
+            &partition_selector(partition_of(number)),
+            1,
+            &encode_batch(&[&number.to_string()]),
+        )
     };
     let frames: Vec<u8> =
         (0..count).flat_map(|number| client.encode_frame(160, 0, &body(number))).collect();
@@ -60,7 +66,8 @@ fn shutdown_closes_a_consumer_connection_that_has_migrated_to_another_shard() {
     send_enough_to_trigger_migration(&mut client, 0);
     let before = broker.http().metric(MIGRATIONS_METRIC);
     let body = encode_poll(&ENCODED_CONSUMER, Some(1), PollFrom::First, 1, false);
-    (0..REQUESTS_TO_TRIGGER_MIGRATION).for_each(|_| assert_eq!(client.query(100, &body).status(), 0));
+    (0..REQUESTS_TO_TRIGGER_MIGRATION)
+        .for_each(|_| assert_eq!(client.query(100, &body).status(), 0));
     broker.http().await_metric_value(MIGRATIONS_METRIC, before + 1.0);
     broker.begin_shutdown();
     assert_eq!(client.try_receive().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
@@ -110,7 +117,10 @@ fn a_connection_that_migrates_during_a_stop_gets_its_reply_and_closes_cleanly() 
 fn a_shared_partition_does_not_attract_every_connection_to_its_shard() {
     let (broker, _) = start_broker_with_topic(usize::MAX);
     let mut clients: Vec<Client> = (0..7).map(|_| broker.log_in()).collect();
-    clients.iter_mut().zip(0..).for_each(|(client, number)| send_enough_to_trigger_migration(client, 2 * number));
+    clients
+        .iter_mut()
+        .zip(0..)
+        .for_each(|(client, number)| send_enough_to_trigger_migration(client, 2 * number));
     let before = broker.http().metric(MIGRATIONS_METRIC);
     clients.iter_mut().for_each(|client| send_enough_to_trigger_migration(client, 1));
     broker.http().await_metric_value(MIGRATIONS_METRIC, before + 4.0);

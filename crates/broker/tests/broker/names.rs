@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::client::{join, encode_name, encode_name_id};
+use crate::client::{encode_name, encode_name_id, join};
 use crate::messages::{ENCODED_CONSUMER, PollFrom, encode_batch};
 use crate::test_broker::TestBroker;
 
@@ -44,9 +44,15 @@ fn names_are_stored_verbatim_and_never_used_as_paths() {
         client.execute(128, &encode_name(text)).expect_ok();
         let topic = join([&encode_name_id(text), &1_u32.to_le_bytes(), &encode_name(text)]);
         client.execute(132, &topic).expect_ok();
-        client.execute(139, &join([&encode_name_id(text), &encode_name_id(text), &encode_name(text)])).expect_ok();
-        let metadata =
-            join([&encode_name_id(text), &encode_name_id(text), &[2, 4, 0, 0, 0, 0], &1_u32.to_le_bytes()]);
+        client
+            .execute(139, &join([&encode_name_id(text), &encode_name_id(text), &encode_name(text)]))
+            .expect_ok();
+        let metadata = join([
+            &encode_name_id(text),
+            &encode_name_id(text),
+            &[2, 4, 0, 0, 0, 0],
+            &1_u32.to_le_bytes(),
+        ]);
         let len = (metadata.len() as u32).to_le_bytes();
         let sent = client.execute(160, &join([&len, &metadata, &encode_batch(&["x"])]));
         assert_eq!(sent.status(), 0, "{text:?}");
@@ -69,7 +75,8 @@ fn names_are_stored_verbatim_and_never_used_as_paths() {
         let found = client.query(200, &encode_name_id(text)).body;
         assert_eq!(found[32], text.len() as u8, "{text:?}");
         assert_eq!(&found[33..33 + text.len()], text.as_bytes());
-        let mut poll = crate::messages::encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 1, false);
+        let mut poll =
+            crate::messages::encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 1, false);
         let topic = crate::messages::encode_topic_path();
         let at = poll.windows(topic.len()).position(|window| window == topic).unwrap();
         poll.splice(at..at + topic.len(), join([&encode_name_id(text), &encode_name_id(text)]));

@@ -8,10 +8,13 @@ use corelog_testkit::broker::{Process, Signal};
 use corelog_testkit::wait::until;
 use redb::{ReadableDatabase, ReadableTableMetadata, TableDefinition};
 
-use crate::client::{Client, join, encode_name, encode_name_id};
-use crate::launch::{PASSWORD_VARIABLE, broker_launcher, temp_dir, log_in, bare_launcher, unique_address};
+use crate::client::{Client, encode_name, encode_name_id, join};
+use crate::launch::{
+    PASSWORD_VARIABLE, bare_launcher, broker_launcher, log_in, temp_dir, unique_address,
+};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, create_test_topic, options_block, parse_poll, encode_poll, send, partition_selector, encode_topic_path,
+    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_poll, encode_topic_path, options_block,
+    parse_poll, partition_selector, send,
 };
 use crate::test_broker::TestBroker;
 
@@ -30,7 +33,8 @@ fn send_forty_large_messages(client: &mut Client) {
 fn poll_offsets_and_final_status(broker: &TestBroker, consumer: &str) -> (Vec<u64>, u32) {
     let (mut client, mut offsets) = (broker.log_in(), Vec::new());
     loop {
-        let body = encode_poll(&join([&[1], &encode_name_id(consumer)]), Some(0), PollFrom::Next, 7, true);
+        let body =
+            encode_poll(&join([&[1], &encode_name_id(consumer)]), Some(0), PollFrom::Next, 7, true);
         let reply = client.query(100, &body);
         if reply.status() != 0 || parse_poll(&reply).messages.is_empty() {
             return (offsets, reply.status());
@@ -56,7 +60,10 @@ fn polls_fail_at_damaged_or_missing_messages_unless_repaired_or_skip_damage_is_s
         });
         assert_eq!(poll_offsets_and_final_status(&broker, "a"), ((0..lost.start).collect(), 4011));
         broker.restart_with(|config| config.skip_damage = true);
-        assert_eq!(poll_offsets_and_final_status(&broker, "b"), ((0..lost.start).chain(lost.end..40).collect(), 0));
+        assert_eq!(
+            poll_offsets_and_final_status(&broker, "b"),
+            ((0..lost.start).chain(lost.end..40).collect(), 0)
+        );
         broker.restart_with(|config| {
             drop(corelog_dump::repair(&config.data.join(PARTITION_DIR), true).unwrap())
         });
@@ -77,7 +84,11 @@ fn an_unavailable_partition_fails_polls_and_readiness() {
 /// Creates a topic, lets `consumer` read one message, and then fills the topic beyond its size
 /// limit.
 fn create_topic_with_stalled_consumer(client: &mut Client, consumer: &[u8]) {
-    create_test_topic(client, 1, &options_block(&[("segment_size", "1MiB"), ("max_topic_size", "1MiB")]));
+    create_test_topic(
+        client,
+        1,
+        &options_block(&[("segment_size", "1MiB"), ("max_topic_size", "1MiB")]),
+    );
     send(client, &partition_selector(0), &["first"]);
     parse_poll(&client.query(100, &encode_poll(consumer, Some(0), PollFrom::Next, 1, true)));
     send_forty_large_messages(client);
@@ -88,7 +99,10 @@ fn an_abandoned_consumer_shows_in_metrics_and_retention_can_ignore_it() {
     let mut broker = TestBroker::start_with(|config| config.metrics = Some(config.listen));
     create_topic_with_stalled_consumer(&mut broker.log_in(), &ENCODED_CONSUMER);
     broker.http().await_metric_value("corelog_broker_retention_held_bytes", 2_206_997.0);
-    broker.http().await_metric_value(&format!(r#"{CONSUMER_LAG_METRIC}{{partition="0",kind="consumer",id="1"}}"#), 40.0);
+    broker.http().await_metric_value(
+        &format!(r#"{CONSUMER_LAG_METRIC}{{partition="0",kind="consumer",id="1"}}"#),
+        40.0,
+    );
     broker.restart_with(|config| config.retention_ignores_consumers = true);
     let (mut client, next) =
         (broker.log_in(), encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Next, 1, false));
@@ -102,14 +116,21 @@ fn deleting_a_stream_removes_its_consumer_lag_metrics() {
     create_topic_with_stalled_consumer(&mut client, &ENCODED_CONSUMER);
     broker.http().await_metric(CONSUMER_LAG_METRIC, |lag| lag > 0.0);
     client.execute(DELETE_STREAM, &ENCODED_STREAM_ID_0).expect_ok();
-    until("no lag series", || broker.http().metrics().try_sum(CONSUMER_LAG_METRIC), Option::is_none);
+    until(
+        "no lag series",
+        || broker.http().metrics().try_sum(CONSUMER_LAG_METRIC),
+        Option::is_none,
+    );
 }
 
 #[test]
 fn a_stalled_consumer_that_blocks_retention_is_named_in_the_log() {
     let data = temp_dir();
     let program = broker_launcher(&data).start();
-    create_topic_with_stalled_consumer(&mut log_in(&program), &join([&[1], &encode_name_id("nightly-export")]));
+    create_topic_with_stalled_consumer(
+        &mut log_in(&program),
+        &join([&[1], &encode_name_id("nightly-export")]),
+    );
     program.await_log("nightly-export");
 }
 
@@ -126,7 +147,9 @@ fn consumers_that_block_segment_deletion_are_named_in_the_log() {
         let poll = encode_poll(&consumer, Some(0), PollFrom::Offset(offset), 1, true);
         parse_poll(&client.query(100, &poll));
     }
-    client.execute(138, &join([&encode_topic_path(), &0_u32.to_le_bytes(), &2_u32.to_le_bytes()])).expect_ok();
+    client
+        .execute(138, &join([&encode_topic_path(), &0_u32.to_le_bytes(), &2_u32.to_le_bytes()]))
+        .expect_ok();
     program.signal(Signal::TERM);
     let log = program.wait().log;
     let held = Vec::from_iter(log.lines().filter(|it| it.contains("consumer_blocks_deletion")));
@@ -146,16 +169,23 @@ fn group_lag_includes_partitions_without_a_stored_offset() {
     // group's total lag must still include the partitions whose metrics are omitted.
     for groups in [0..2, 2..1100] {
         for group in groups.clone() {
-            client.execute(139, &join([&encode_topic_path(), &encode_name(&format!("g{group}"))])).expect_ok();
+            client
+                .execute(139, &join([&encode_topic_path(), &encode_name(&format!("g{group}"))]))
+                .expect_ok();
         }
         client.execute(148, &join([&encode_topic_path(), &encode_name_id("g0")])).expect_ok();
-        let poll = encode_poll(&join([&[2], &encode_name_id("g0")]), Some(0), PollFrom::First, 5, true);
+        let poll =
+            encode_poll(&join([&[2], &encode_name_id("g0")]), Some(0), PollFrom::First, 5, true);
         parse_poll(&client.query(100, &poll));
         let metrics = broker.http().metrics();
         let total =
             |id| metrics.try_sum(&format!(r#"corelog_broker_group_lag_messages{{id="{id}"}}"#));
         assert_eq!([total(0), total(1)], [Some(100.0), Some(105.0)]);
-        let lag = |id| metrics.try_sum(&format!(r#"{CONSUMER_LAG_METRIC}{{partition="{id}",kind="group",id="0"}}"#));
+        let lag = |id| {
+            metrics.try_sum(&format!(
+                r#"{CONSUMER_LAG_METRIC}{{partition="{id}",kind="group",id="0"}}"#
+            ))
+        };
         match groups.start {
             0 => assert_eq!([0, 1, 2].map(lag), [0.0, 40.0, 60.0].map(Some)),
             _ => assert_eq!(lag(0), None),
@@ -166,7 +196,12 @@ fn group_lag_includes_partitions_without_a_stored_offset() {
 #[test]
 fn help_wraps_to_the_terminal() {
     for (flag, columns) in [("-h", 80), ("--help", 80), ("-h", 300)] {
-        let help = bare_launcher().arg(flag).env("COLUMNS", columns.to_string()).run_to_exit().assert_success().stdout;
+        let help = bare_launcher()
+            .arg(flag)
+            .env("COLUMNS", columns.to_string())
+            .run_to_exit()
+            .assert_success()
+            .stdout;
         assert_eq!(help.lines().find(|line| line.len() > columns.min(100)), None);
     }
 }
@@ -218,7 +253,8 @@ fn no_extreme_value_of_any_option_panics() {
                 let mut client = log_in(&program);
                 create_test_topic(&mut client, 1, &[]);
                 send(&mut client, &partition_selector(0), &[&".".repeat(100_000)]);
-                client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Next, 1, true));
+                client
+                    .query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Next, 1, true));
                 program.signal(Signal::TERM);
                 served += 1;
                 program.wait()
@@ -271,7 +307,10 @@ fn startup_keeps_a_deleted_streams_files_that_were_copied_back_after_a_kill() {
     drop(program);
     copy_dir(backup.path(), &data.path().join("streams"));
     let log = broker_launcher(&data).start().terminate();
-    assert!(data.path().join(PARTITION_DIR).is_dir() && log.contains("directory_unlisted"), "{log}");
+    assert!(
+        data.path().join(PARTITION_DIR).is_dir() && log.contains("directory_unlisted"),
+        "{log}"
+    );
 }
 
 #[test]
@@ -285,7 +324,9 @@ fn a_deletion_that_resumes_at_startup_is_logged() {
     fs::remove_file(data.path().join("trash")).unwrap();
     let log = broker_launcher(&data).start().terminate();
     assert!(!data.path().join(PARTITION_DIR).exists());
-    assert!(log.lines().any(|line| line.contains("deletion_resumed") && line.contains(PARTITION_DIR)));
+    assert!(
+        log.lines().any(|line| line.contains("deletion_resumed") && line.contains(PARTITION_DIR))
+    );
 }
 
 #[test]
@@ -305,7 +346,8 @@ fn symlinked_data_that_a_deletion_leaves_behind_is_logged() {
 fn a_catalog_rebuild_reports_renamed_streams_and_missing_directories() {
     let data = temp_dir();
     let catalog = data.path().join("catalog.redb");
-    let rebuild = || bare_launcher().flags("--rebuild-catalog --data").arg(data.path()).run_to_exit().stdout;
+    let rebuild =
+        || bare_launcher().flags("--rebuild-catalog --data").arg(data.path()).run_to_exit().stdout;
     let (program, mut client) = start_broker_with_one_message(data.path());
     client.execute(129, &join([&ENCODED_STREAM_ID_0, &encode_name("alice")])).expect_ok();
     program.terminate();

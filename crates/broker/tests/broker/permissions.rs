@@ -1,11 +1,14 @@
 //! Checks every command against every permission flag, and how grants behave after deletions and
 //! revocations.
 
-use crate::accounts::{self, USER_PASSWORD, encode_permissions, create_user_and_log_in, permissions_of, set_active, set_permissions};
-use crate::client::{Client, Reply, join, encode_name, encode_name_id};
+use crate::accounts::{
+    self, USER_PASSWORD, create_user_and_log_in, encode_permissions, permissions_of, set_active,
+    set_permissions,
+};
+use crate::client::{Client, Reply, encode_name, encode_name_id, join};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, STREAM, TOPIC, encode_batch, create_test_topic, encode_poll, send, encode_send, partition_selector,
-    encode_topic_path,
+    ENCODED_CONSUMER, PollFrom, STREAM, TOPIC, create_test_topic, encode_batch, encode_poll,
+    encode_send, encode_topic_path, partition_selector, send,
 };
 use crate::test_broker::TestBroker;
 
@@ -31,9 +34,12 @@ fn commands_with_permitting_flags(round: usize) -> Vec<(Result<u8, u32>, Vec<u8>
     let poll = format!("{get_topic} poll s.poll t.poll");
     let manage_topic = format!("{FLAGS_TO_CREATE_TOPIC} t.manage_topic");
     let send = format!("{manage_topic} send s.send t.send");
-    let (stream, group) = (encode_name_id(STREAM), join([&encode_topic_path(), &encode_name_id("g")]));
-    let (offset, one) = (join([&ENCODED_CONSUMER, &encode_topic_path(), &[1, 0, 0, 0, 0]]), 1_u32.to_le_bytes());
-    let (new, passwords) = (format!("new-{round}"), join([&encode_name(USER_PASSWORD), &encode_name(USER_PASSWORD)]));
+    let (stream, group) =
+        (encode_name_id(STREAM), join([&encode_topic_path(), &encode_name_id("g")]));
+    let (offset, one) =
+        (join([&ENCODED_CONSUMER, &encode_topic_path(), &[1, 0, 0, 0, 0]]), 1_u32.to_le_bytes());
+    let (new, passwords) =
+        (format!("new-{round}"), join([&encode_name(USER_PASSWORD), &encode_name(USER_PASSWORD)]));
     let all = [
         (Err(1), vec![], NO_FLAG_NEEDED),
         (Err(12), vec![], NO_FLAG_NEEDED),
@@ -51,7 +57,11 @@ fn commands_with_permitting_flags(round: usize) -> Vec<(Result<u8, u32>, Vec<u8>
         (Err(31), encode_name_id("iggy"), FLAGS_TO_READ_USERS),
         (Err(31), encode_name_id("nobody"), FLAGS_TO_READ_USERS),
         (Err(32), vec![], FLAGS_TO_READ_USERS),
-        (Ok(141), join([&encode_name(&new), &encode_name(USER_PASSWORD), &[1, 0]]), FLAGS_TO_MANAGE_USERS),
+        (
+            Ok(141),
+            join([&encode_name(&new), &encode_name(USER_PASSWORD), &[1, 0]]),
+            FLAGS_TO_MANAGE_USERS,
+        ),
         (Ok(142), join([&encode_name_id("alice"), &[0, 0]]), FLAGS_TO_MANAGE_USERS),
         (Ok(144), join([&encode_name_id(&new), &passwords]), FLAGS_TO_MANAGE_USERS),
         (Ok(145), join([&encode_name_id(&new), &[0]]), FLAGS_TO_MANAGE_USERS),
@@ -125,7 +135,11 @@ fn each_command_is_allowed_by_exactly_its_documented_flags() {
                 true => 0,
                 false => 41,
             };
-            assert_eq!(send_and_get_error_code(&mut alice, code, &body), expected, "{code:?} with {flag}");
+            assert_eq!(
+                send_and_get_error_code(&mut alice, code, &body),
+                expected,
+                "{code:?} with {flag}"
+            );
         }
     }
 }
@@ -147,14 +161,18 @@ fn a_grant_does_not_apply_to_other_or_recreated_streams_and_topics() {
     let (mut root, mut alice) = (broker.log_in(), create_user_and_log_in(&broker, "alice", &[0]));
     let all = [&accounts::STREAM_FLAGS[..], &accounts::TOPIC_FLAGS].concat();
     let assert_all_denied = |alice: &mut Client, case: &str| {
-        for (code, body, _) in commands_with_permitting_flags(0).iter().filter(|(.., flags)| flags != NO_FLAG_NEEDED) {
+        for (code, body, _) in
+            commands_with_permitting_flags(0).iter().filter(|(.., flags)| flags != NO_FLAG_NEEDED)
+        {
             assert_eq!(send_and_get_error_code(alice, *code, body), 41, "{code:?}, {case}");
         }
     };
     assert_eq!(recreate_stream_and_get_id(&mut root), 0);
     root.execute(128, &encode_name("other")).expect_ok();
-    root.execute(132, &join([&encode_name_id("other"), &[1, 0, 0, 0], &encode_name(TOPIC)])).expect_ok();
-    root.execute(132, &join([&encode_name_id(STREAM), &[1, 0, 0, 0], &encode_name("other")])).expect_ok();
+    root.execute(132, &join([&encode_name_id("other"), &[1, 0, 0, 0], &encode_name(TOPIC)]))
+        .expect_ok();
+    root.execute(132, &join([&encode_name_id(STREAM), &[1, 0, 0, 0], &encode_name("other")]))
+        .expect_ok();
     set_permissions(&mut root, "alice", &encode_permissions(&all, 1, 0));
     assert_all_denied(&mut alice, "another stream");
     set_permissions(&mut root, "alice", &encode_permissions(&accounts::TOPIC_FLAGS, 0, 1));
@@ -162,18 +180,27 @@ fn a_grant_does_not_apply_to_other_or_recreated_streams_and_topics() {
 
     set_permissions(&mut root, "alice", &encode_permissions(&accounts::TOPIC_FLAGS, 0, 0));
     root.execute(134, &encode_topic_path()).expect_ok();
-    root.execute(132, &join([&encode_name_id(STREAM), &[1, 0, 0, 0], &encode_name(TOPIC)])).expect_ok();
+    root.execute(132, &join([&encode_name_id(STREAM), &[1, 0, 0, 0], &encode_name(TOPIC)]))
+        .expect_ok();
     assert_all_denied(&mut alice, "the topic's successor");
 
     set_permissions(&mut root, "alice", &encode_permissions(&all, 0, 0));
     root.execute(131, &encode_name_id(STREAM)).expect_ok();
     broker.restart();
-    let (mut root, mut alice) = (broker.log_in(), accounts::log_in_as(&broker, &["alice", USER_PASSWORD]));
+    let (mut root, mut alice) =
+        (broker.log_in(), accounts::log_in_as(&broker, &["alice", USER_PASSWORD]));
     assert_eq!(permissions_of(&mut root, "alice"), encode_permissions(&all, 0, 0));
-    assert_eq!(send(&mut alice, &partition_selector(0), &["after a purge and a restart"]).status(), 0);
+    assert_eq!(
+        send(&mut alice, &partition_selector(0), &["after a purge and a restart"]).status(),
+        0
+    );
     assert_eq!(recreate_stream_and_get_id(&mut root), 0);
     assert_all_denied(&mut alice, "the stream's successor");
-    assert_eq!(permissions_of(&mut root, "alice"), encode_permissions(&[], 0, 0), "it cannot be written back");
+    assert_eq!(
+        permissions_of(&mut root, "alice"),
+        encode_permissions(&[], 0, 0),
+        "it cannot be written back"
+    );
 
     root.execute(130, &encode_name_id(STREAM)).expect_ok();
     set_permissions(&mut root, "alice", &encode_permissions(&all, 0, 0));
@@ -187,7 +214,9 @@ fn missing_streams_and_topics_give_a_user_the_same_reply_as_root() {
     let broker = TestBroker::start();
     let (mut root, mut alice) = (broker.log_in(), create_user_and_log_in(&broker, "alice", &[0]));
     for level in ["s.", "t."] {
-        for (code, body, _) in commands_with_permitting_flags(0).iter().filter(|(.., flags)| flags.contains(level)) {
+        for (code, body, _) in
+            commands_with_permitting_flags(0).iter().filter(|(.., flags)| flags.contains(level))
+        {
             let [hers, roots] =
                 [&mut alice, &mut root].map(|client| send_command(client, *code, body));
             assert_eq!((hers.status(), &hers.body), (roots.status(), &roots.body), "{code:?}");
@@ -205,14 +234,20 @@ fn revoking_access_applies_to_open_connections_and_removes_them_from_consumer_gr
     type Revoke = fn(&mut Client, &str);
     let ways: [(&str, Revoke); 3] = [
         ("restricted", |root, user| set_permissions(root, user, &[0])),
-        ("deleted", |root, user| assert_eq!(root.execute(143, &encode_name_id(user)).result_code(), 0)),
+        ("deleted", |root, user| {
+            assert_eq!(root.execute(143, &encode_name_id(user)).result_code(), 0)
+        }),
         ("reactivated", |root, user| {
             set_active(root, user, false).expect_ok();
             set_active(root, user, true).expect_ok();
         }),
     ];
     for (user, revoke) in ways {
-        let first = create_user_and_log_in(&broker, user, &encode_permissions(&["t.read_topic", "t.send"], 0, 0));
+        let first = create_user_and_log_in(
+            &broker,
+            user,
+            &encode_permissions(&["t.read_topic", "t.send"], 0, 0),
+        );
         // Enough connections to reach both shards.
         let others = (0..7).map(|_| accounts::log_in_as(&broker, &[user, USER_PASSWORD]));
         let mut clients: Vec<Client> = others.chain([first]).collect();
@@ -254,8 +289,9 @@ fn a_queued_deletion_does_not_apply_to_a_new_topic_with_the_same_id() {
     let [mut root, mut slow, mut deleter, mut creator] = [(); 4].map(|()| broker.log_in());
     recreate_stream_and_get_id(&mut root);
     set_permissions(&mut root, "alice", &encode_permissions(&["t.manage_topic"], 0, 0));
-    let new =
-        |partitions: u32, topic| join([&encode_name_id(STREAM), &partitions.to_le_bytes(), &encode_name(topic)]);
+    let new = |partitions: u32, topic| {
+        join([&encode_name_id(STREAM), &partitions.to_le_bytes(), &encode_name(topic)])
+    };
     let mut requests = [
         (&mut slow, 132, new(200, "slow")),
         (&mut deleter, 134, encode_topic_path()),

@@ -7,8 +7,8 @@ use corelog_testkit::broker::BrokerHttpClient;
 use corelog_testkit::wait::until;
 use rustix::fs::{CWD, Mode, mkfifoat};
 
-use crate::launch::{broker_launcher, temp_dir, log_in, unique_address};
-use crate::messages::{create_test_topic, send, partition_selector};
+use crate::launch::{broker_launcher, log_in, temp_dir, unique_address};
+use crate::messages::{create_test_topic, partition_selector, send};
 use crate::test_broker::TestBroker;
 
 const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";

@@ -7,8 +7,13 @@ use corelog_testkit::wait::until;
 use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
 
 use crate::client::{Client, encode_name};
-use crate::launch::{PASSWORD_VARIABLE, broker_launcher, open_descriptor_count, temp_dir, log_in, proc_status_kib};
-use crate::messages::{ENCODED_CONSUMER, PollFrom, create_test_topic, parse_poll, encode_poll, send, partition_selector};
+use crate::launch::{
+    PASSWORD_VARIABLE, broker_launcher, log_in, open_descriptor_count, proc_status_kib, temp_dir,
+};
+use crate::messages::{
+    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_poll, parse_poll, partition_selector,
+    send,
+};
 
 #[test]
 fn a_clean_shutdown_keeps_all_messages() {
@@ -86,7 +91,8 @@ fn print_config_shows_effective_values_and_the_line_of_an_unknown_key() {
     let file = directory.path().join("broker.toml");
     let run = |text: &str| {
         std::fs::write(&file, text).unwrap();
-        let launcher = broker_launcher(directory.path().join("data")).env(PASSWORD_VARIABLE, "top-secret");
+        let launcher =
+            broker_launcher(directory.path().join("data")).env(PASSWORD_VARIABLE, "top-secret");
         launcher.arg("--config").arg(&file).arg("--print-config").run_to_exit()
     };
     let text = run("idle_timeout = \"7s\"\n").assert_success().stdout;
@@ -125,7 +131,9 @@ fn startup_fails_with_a_short_password_or_a_busy_port_or_directory() {
         assert!(!exit.status.success(), "{exit}");
         exit.log
     };
-    assert!(failure_log(broker_launcher(&directory).env(PASSWORD_VARIABLE, "ab")).contains("3 to 100"));
+    assert!(
+        failure_log(broker_launcher(&directory).env(PASSWORD_VARIABLE, "ab")).contains("3 to 100")
+    );
     // An address that is in use, and then a data directory that is in use.
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
@@ -170,9 +178,13 @@ fn accept_backs_off_without_descriptors_and_then_resumes() {
     let process = broker_launcher(&directory).start();
     let mut first = log_in(&process);
     let (pid, began) = (Some(process.pid()), Instant::now());
-    let full = Rlimit { current: Some(open_descriptor_count(&process) + 2), ..getrlimit(Resource::Nofile) };
+    let full = Rlimit {
+        current: Some(open_descriptor_count(&process) + 2),
+        ..getrlimit(Resource::Nofile)
+    };
     let old = prlimit(pid, Resource::Nofile, full).unwrap();
-    let mut waiting: Vec<Client> = (0..10).map(|_| Client::connect(process.listen_address())).collect();
+    let mut waiting: Vec<Client> =
+        (0..10).map(|_| Client::connect(process.listen_address())).collect();
     let failures = |log: &String| log.matches("failed to accept a connection").count();
     until("ten failures", || process.log(), |log| failures(log) >= 10);
     assert!(began.elapsed() >= Duration::from_millis(400), "no 50 ms backoff after each failure");

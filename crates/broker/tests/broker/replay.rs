@@ -6,7 +6,7 @@ use std::collections::HashMap;
 
 use corelog::machine::Runtime;
 
-use crate::client::{Client, HEADER_LEN, Reply, join, encode_name_id};
+use crate::client::{Client, HEADER_LEN, Reply, encode_name_id, join};
 use crate::recorded_traffic::{Exchange, load_exchanges, recorded_batches};
 use crate::reply_fields::parse_reply_fields;
 use crate::test_broker::TestBroker;

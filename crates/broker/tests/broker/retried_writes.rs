@@ -2,7 +2,8 @@
 
 use crate::client::{Client, PASSWORD, Reply, join};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, encode_batch, create_test_topic, parse_poll, encode_poll, encode_send, partition_selector, encode_topic_path,
+    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_batch, encode_poll, encode_send,
+    encode_topic_path, parse_poll, partition_selector,
 };
 use crate::test_broker::TestBroker;
 
@@ -12,7 +13,12 @@ fn log_in_with_sdk_version(broker: &TestBroker, sdk_version: &str) -> Client {
     client
 }
 
-fn execute_with_request_number(client: &mut Client, number: u64, operation: u8, body: &[u8]) -> Reply {
+fn execute_with_request_number(
+    client: &mut Client,
+    number: u64,
+    operation: u8,
+    body: &[u8],
+) -> Reply {
     client.request_number = number;
     let reply = client.execute(operation, body);
     assert_eq!(reply.status(), 0);
@@ -32,15 +38,21 @@ fn stored_message_count(client: &mut Client, partition: u32) -> usize {
 fn a_send_that_sdk_0_11_retries_with_the_same_request_number_is_stored_once() {
     let broker = TestBroker::start();
     create_test_topic(&mut broker.log_in(), 2, &[]);
-    let (mut client, same) = (log_in_with_sdk_version(&broker, "0.11.0"), round_robin_send_body("same"));
+    let (mut client, same) =
+        (log_in_with_sdk_version(&broker, "0.11.0"), round_robin_send_body("same"));
     for number in 1..=100 {
         assert!(!execute_with_request_number(&mut client, 2 * number, 160, &same).body.is_empty());
         assert!(execute_with_request_number(&mut client, 2 * number, 160, &same).body.is_empty());
     }
-    assert!(execute_with_request_number(&mut client, 138, 160, &same).body.is_empty(), "32 are remembered");
+    assert!(
+        execute_with_request_number(&mut client, 138, 160, &same).body.is_empty(),
+        "32 are remembered"
+    );
     assert_eq!([0, 1].map(|partition| stored_message_count(&mut client, partition)), [50, 50]);
     assert!(
-        !execute_with_request_number(&mut client, 2, 160, &round_robin_send_body("other")).body.is_empty(),
+        !execute_with_request_number(&mut client, 2, 160, &round_robin_send_body("other"))
+            .body
+            .is_empty(),
         "a different body is not a retry"
     );
     client.log_in_with("0.11.0", &["iggy", PASSWORD]).expect_ok();
@@ -53,8 +65,10 @@ fn a_send_that_sdk_0_11_retries_with_the_same_request_number_is_stored_once() {
 #[test]
 fn a_refused_send_is_applied_when_it_is_repeated() {
     let broker = TestBroker::start();
-    let (mut client, body) =
-        (log_in_with_sdk_version(&broker, "0.11.0"), encode_send(&partition_selector(0), 1, &encode_batch(&["x"])));
+    let (mut client, body) = (
+        log_in_with_sdk_version(&broker, "0.11.0"),
+        encode_send(&partition_selector(0), 1, &encode_batch(&["x"])),
+    );
     assert_eq!(client.execute(160, &body).status(), 20);
     create_test_topic(&mut broker.log_in(), 1, &[]);
     execute_with_request_number(&mut client, 1, 160, &body);
@@ -66,7 +80,9 @@ fn a_repeated_offset_write_does_not_undo_a_later_one() {
     let broker = TestBroker::start();
     create_test_topic(&mut broker.log_in(), 1, &[]);
     let mut client = log_in_with_sdk_version(&broker, "0.11.0");
-    (1..=3).for_each(|number| drop(execute_with_request_number(&mut client, number, 160, &round_robin_send_body("x"))));
+    (1..=3).for_each(|number| {
+        drop(execute_with_request_number(&mut client, number, 160, &round_robin_send_body("x")))
+    });
     let path = join([&ENCODED_CONSUMER, &encode_topic_path(), &[1, 0, 0, 0, 0]]);
     let (store, delete) = (|at: u64| join([&path, &at.to_le_bytes(), &[1]]), join([&path, &[1]]));
     execute_with_request_number(&mut client, 4, 161, &store(1)).expect_ok();

@@ -3,8 +3,8 @@
 
 use corelog::format::{HeaderValue, OptionsBuilder};
 
-use crate::client::{PASSWORD, join, encode_name, encode_name_id};
-use crate::messages::{STREAM, create_test_topic, options_block, encode_topic_path};
+use crate::client::{PASSWORD, encode_name, encode_name_id, join};
+use crate::messages::{STREAM, create_test_topic, encode_topic_path, options_block};
 use crate::reply_fields::parse_reply_fields;
 use crate::test_broker::TestBroker;
 
@@ -23,7 +23,11 @@ fn login_body(version: u32, sdk_version: &str) -> Vec<u8> {
 fn durability_is_stored_and_reported_with_the_option_keys_of_each_sdk_version() {
     let mut broker = TestBroker::start();
     let offsets = ("consumer_offset_durability", "replicated");
-    create_test_topic(&mut broker.log_in(), 1, &options_block(&[("durability", "PERSISTED"), offsets]));
+    create_test_topic(
+        &mut broker.log_in(),
+        1,
+        &options_block(&[("durability", "PERSISTED"), offsets]),
+    );
     broker.restart();
     let mut old = OptionsBuilder::new();
     old.push("enforce_fsync", HeaderValue::Bool(true)).unwrap();
@@ -70,7 +74,12 @@ fn contradictory_or_unknown_durability_is_refused() {
         &[("enforce_fsync", "false"), ("durability", "persisted")],
         &[("consumer_offset_durability", "true")],
     ] {
-        let body = join([&encode_name_id(STREAM), &[1, 0, 0, 0], &encode_name("t"), &options_block(options)]);
+        let body = join([
+            &encode_name_id(STREAM),
+            &[1, 0, 0, 0],
+            &encode_name("t"),
+            &options_block(options),
+        ]);
         assert_eq!(client.execute(132, &body).status(), 4042, "{options:?}");
     }
 }

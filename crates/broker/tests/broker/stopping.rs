@@ -11,7 +11,8 @@ use corelog_testkit::wait::until;
 use crate::client::Client;
 use crate::launch::{broker_launcher, temp_dir};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, encode_batch, create_test_topic, parse_poll, encode_poll, encode_send, partition_selector,
+    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_batch, encode_poll, encode_send,
+    parse_poll, partition_selector,
 };
 
 /// Sends until the connection closes, and returns the acknowledged payloads.
@@ -24,7 +25,8 @@ fn send_until_closed(
     let mut confirmed = Vec::new();
     for turn in 0.. {
         let payload = format!("{sender_id}.{turn}");
-        let body = encode_send(&partition_selector((turn % 2) as u32), 1, &encode_batch(&[&payload]));
+        let body =
+            encode_send(&partition_selector((turn % 2) as u32), 1, &encode_batch(&[&payload]));
         // The connection closes between replies, never within one.
         let Ok(reply) = client.try_execute(160, &body) else { break };
         assert_eq!(reply.status(), 0);
@@ -59,7 +61,13 @@ fn messages_acknowledged_before_a_stop_survive_it() {
     for partition in 0..2 {
         let mut next = 0;
         loop {
-            let body = encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::Offset(next), 1000, false);
+            let body = encode_poll(
+                &ENCODED_CONSUMER,
+                Some(partition),
+                PollFrom::Offset(next),
+                1000,
+                false,
+            );
             let messages = parse_poll(&client.query(100, &body)).messages;
             let Some((last, _)) = messages.last() else { break };
             next = last + 1;
@@ -82,7 +90,11 @@ fn a_stop_waits_for_requests_in_flight_until_a_second_signal() {
     let (mut finishing, mut stalled) = (Client::connect(address), Client::connect(address));
     for client in [&mut finishing, &mut stalled] {
         client.log_in("iggy").expect_ok();
-        let frame = client.encode_frame(160, 0, &encode_send(&partition_selector(0), 1, &encode_batch(&["x"])));
+        let frame = client.encode_frame(
+            160,
+            0,
+            &encode_send(&partition_selector(0), 1, &encode_batch(&["x"])),
+        );
         client.send_raw(&frame[..300]);
     }
     // All connections are on one shard, so the reply to this ping shows that the broker has seen
@@ -90,7 +102,11 @@ fn a_stop_waits_for_requests_in_flight_until_a_second_signal() {
     assert_eq!(idle.query(1, &[]).status(), 0);
     process.signal(Signal::TERM);
     assert!(idle.try_receive().is_err(), "idle connections are closed");
-    let frame = finishing.encode_frame(160, 0, &encode_send(&partition_selector(0), 1, &encode_batch(&["x"])));
+    let frame = finishing.encode_frame(
+        160,
+        0,
+        &encode_send(&partition_selector(0), 1, &encode_batch(&["x"])),
+    );
     finishing.send_raw(&frame[300..]);
     assert_eq!(finishing.receive().status(), 0, "the request in flight is served");
     assert!(finishing.try_receive().is_err(), "the connection closes after that reply");

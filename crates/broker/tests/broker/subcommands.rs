@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use corelog::format::tier::OWNER_FILE;
 use corelog_broker::config::{self, ConfigError, Settings};
 
-use crate::launch::{broker_launcher, temp_dir, bare_launcher};
+use crate::launch::{bare_launcher, broker_launcher, temp_dir};
 
 fn parse_args(line: &str) -> Result<Settings, ConfigError> {
     let args = ["corelog-broker"].into_iter().chain(line.split_whitespace()).map(OsString::from);
@@ -23,8 +23,9 @@ fn list_subcommands_recursively(path: &str) -> Vec<String> {
     let listed = text.lines().skip_while(|line| *line != "Commands:").skip(1);
     let names = listed.take_while(|line| !line.is_empty()).filter(|line| !line.starts_with("   "));
     let names = names.map(|line| line.split_whitespace().next().unwrap());
-    let below =
-        names.filter(|name| *name != "help").flat_map(|name| list_subcommands_recursively(&format!("{path} {name}")));
+    let below = names
+        .filter(|name| *name != "help")
+        .flat_map(|name| list_subcommands_recursively(&format!("{path} {name}")));
     [path.to_owned()].into_iter().chain(below).collect()
 }
 
@@ -92,7 +93,8 @@ fn an_inapplicable_option_fails_a_subcommand_but_only_warns_in_its_legacy_flag_f
         let error = parse_args(line).unwrap_err().to_string();
         assert!(error.contains(why), "{line}: {error}");
     }
-    let printed = bare_launcher().flags("--data d --backup to --print-config").run_to_exit().assert_success();
+    let printed =
+        bare_launcher().flags("--data d --backup to --print-config").run_to_exit().assert_success();
     assert!(printed.stdout.starts_with("# Effective") && printed.log.contains("is not run"));
 }
 

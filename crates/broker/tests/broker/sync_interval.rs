@@ -1,7 +1,7 @@
 //! `--sync-interval` and its metric.
 
-use crate::launch::{broker_launcher, temp_dir, log_in};
-use crate::messages::{create_test_topic, options_block, send, partition_selector};
+use crate::launch::{broker_launcher, log_in, temp_dir};
+use crate::messages::{create_test_topic, options_block, partition_selector, send};
 
 const UNSYNCED_AGE_METRIC: &str = "corelog_unsynced_age_seconds";
 

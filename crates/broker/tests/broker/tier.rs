@@ -1,10 +1,10 @@
 //! Tests `--tier` and `--restore` on the broker executable. The bucket is a directory, or S3 under
 //! `scripts/test-s3.sh`.
 
-mod partition_conditions;
 mod credentials;
 mod losses;
 mod ownership_transfer;
+mod partition_conditions;
 mod repair;
 
 use std::collections::BTreeSet;
@@ -20,9 +20,10 @@ use tempfile::TempDir;
 
 use crate::accounts::{USER_PASSWORD, create_user};
 use crate::client::Client;
-use crate::launch::{broker_launcher, temp_dir, log_in, bare_launcher};
+use crate::launch::{bare_launcher, broker_launcher, log_in, temp_dir};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, create_test_topic, options_block, parse_poll, encode_poll, send, partition_selector,
+    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_poll, options_block, parse_poll,
+    partition_selector, send,
 };
 
 const AWS_KEYS: [(&str, &str); 2] =
@@ -57,8 +58,10 @@ impl TierFixture {
     }
 
     fn start_broker(&self, data: &str, flags: &str) -> RunningBroker {
-        let launcher = broker_launcher(self.path(data)).flags("--metrics 127.0.0.1:0 --tier-local-bytes 0");
-        let program = launcher.args(["--tier", &self.bucket_url]).flags(flags).envs(&AWS_KEYS).start();
+        let launcher =
+            broker_launcher(self.path(data)).flags("--metrics 127.0.0.1:0 --tier-local-bytes 0");
+        let program =
+            launcher.args(["--tier", &self.bucket_url]).flags(flags).envs(&AWS_KEYS).start();
         RunningBroker {
             client: log_in(&program),
             listen: program.listen_address(),
@@ -152,7 +155,10 @@ fn a_restore_from_the_bucket_includes_users_and_makes_the_previous_owner_unready
     create_user(&mut former.client, "alice", &[0]).expect_ok();
     fixture.await_user_in_catalog("alice");
     assert_eq!(former.verify_to_end_offset(0), 10);
-    fixture.restore_command("new").run_to_exit().assert_code_and_output(0, "first offset 0, next offset 8, 2 segments");
+    fixture
+        .restore_command("new")
+        .run_to_exit()
+        .assert_code_and_output(0, "first offset 0, next offset 8, 2 segments");
     assert!(fixture.path("new/root-password").exists());
     fixture.restore_command("new").run_to_exit().assert_code_and_output(1, "is not empty");
     former.send(10..13);
@@ -181,7 +187,11 @@ fn kills_during_uploads_evictions_and_restores_lose_nothing() {
     drop(running);
     let running = fixture.start_broker("data", "--tier-seal-after 1ms");
     let last = format!("{end:020}.log");
-    until("all evicted", || fixture.local_segment_names(), |names| names.iter().all(|name| *name == last));
+    until(
+        "all evicted",
+        || fixture.local_segment_names(),
+        |names| names.iter().all(|name| *name == last),
+    );
     drop(running);
     for delay_ms in std::iter::successors(Some(0), |ms| Some(ms + 3 + ms / 16)) {
         assert!(delay_ms < 30_000, "no restore completes");
@@ -212,7 +222,8 @@ fn polls_that_wait_for_an_unresponsive_object_store_hold_no_reply_memory() {
     let (fixture, _silent) = fixture_with_unresponsive_store();
     // Enough reply memory for one poll.
     let mut running = fixture.start_broker("data", "--reply-memory 8MiB --tier-poll-timeout 1h");
-    let mut waiting: Vec<Client> = (0..4).map(|_| Client::connect_as_root(running.listen)).collect();
+    let mut waiting: Vec<Client> =
+        (0..4).map(|_| Client::connect_as_root(running.listen)).collect();
     waiting
         .iter_mut()
         .for_each(|client| client.send_raw(&client.encode_frame(2, 100, &poll_body_from(0))));
@@ -268,7 +279,10 @@ fn a_bad_bucket_url_or_missing_credentials_fail_startup_without_printing_secrets
         ),
     ] {
         let launcher = bare_launcher().arg("--data").arg(fixture.path("data")).args(args);
-        let exit = launcher.envs(&[secret, ("AWS_ACCESS_KEY_ID", id)]).run_to_exit().assert_code_and_output(code, expected);
+        let exit = launcher
+            .envs(&[secret, ("AWS_ACCESS_KEY_ID", id)])
+            .run_to_exit()
+            .assert_code_and_output(code, expected);
         assert!(!exit.combined_output().contains("hunter2"), "{exit}");
         assert!(!fixture.path("data").exists());
     }

@@ -1,7 +1,7 @@
 //! The client port with TLS: traffic, failed handshakes, certificates and their reload.
 
-mod renewal;
 mod object_store_ca;
+mod renewal;
 
 use std::fs;
 use std::io::{Read, Write};
@@ -22,7 +22,8 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, SupportedProtocolVer
 use crate::client::{Client, PASSWORD};
 use crate::launch::{broker_launcher, temp_dir};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, encode_batch, create_test_topic, parse_poll, encode_poll, send, encode_send, partition_selector,
+    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_batch, encode_poll, encode_send,
+    parse_poll, partition_selector, send,
 };
 use crate::test_broker::TestBroker;
 
@@ -39,7 +40,11 @@ impl TestCertificate {
         change(&mut params);
         let key = KeyPair::generate().unwrap();
         let cert = params.self_signed(&key).unwrap();
-        TestCertificate { trust_anchor_der: cert.der().clone(), cert_pem: cert.pem(), key_pem: key.serialize_pem() }
+        TestCertificate {
+            trust_anchor_der: cert.der().clone(),
+            cert_pem: cert.pem(),
+            key_pem: key.serialize_pem(),
+        }
     }
 
     fn write_pem_files(&self, dir: &Path) {
@@ -48,7 +53,11 @@ impl TestCertificate {
     }
 
     /// A client that trusts only this certificate.
-    fn connect_trusting_client(&self, address: SocketAddr, version: &'static SupportedProtocolVersion) -> Client {
+    fn connect_trusting_client(
+        &self,
+        address: SocketAddr,
+        version: &'static SupportedProtocolVersion,
+    ) -> Client {
         let mut roots = RootCertStore::empty();
         roots.add(self.trust_anchor_der.clone()).unwrap();
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -85,7 +94,11 @@ fn frames_of_every_size_work_on_glommio_and_ring_and_both_tls_versions() {
     {
         let (broker, identity) = start_tls_broker(move |config| config.runtime = Some(runtime));
         let mut client = identity.connect_trusting_client(broker.broker().listen(), version);
-        assert_eq!(client.query(201, &[0; 100_000]).status(), 40, "the body is skipped before a login");
+        assert_eq!(
+            client.query(201, &[0; 100_000]).status(),
+            40,
+            "the body is skipped before a login"
+        );
         client.log_in(PASSWORD).expect_ok();
         create_test_topic(&mut client, 1, &[]);
         let sizes = [1, 3400, 3500, 4096, 16_000, 16_384, 65_536, 300_000, 9_000_000];
@@ -105,9 +118,11 @@ fn requests_that_share_tls_records_survive_a_migration_to_another_shard() {
     client.log_in(PASSWORD).expect_ok();
     create_test_topic(&mut client, 2, &[]);
     for partition in [0, 1] {
-        let body =
-            |number: u32| encode_send(&partition_selector(partition), 1, &encode_batch(&[&number.to_string()]));
-        let frames: Vec<u8> = (0..100).flat_map(|it| client.encode_frame(160, 0, &body(it))).collect();
+        let body = |number: u32| {
+            encode_send(&partition_selector(partition), 1, &encode_batch(&[&number.to_string()]))
+        };
+        let frames: Vec<u8> =
+            (0..100).flat_map(|it| client.encode_frame(160, 0, &body(it))).collect();
         client.send_raw(&frames);
         (0..100).for_each(|_| assert_eq!(client.receive().status(), 0));
         let poll = encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::First, 1000, false);
@@ -121,7 +136,8 @@ fn requests_that_share_tls_records_survive_a_migration_to_another_shard() {
 
 #[test]
 fn stalled_and_failed_handshakes_are_closed_and_block_no_other_client() {
-    let (broker, identity) = start_tls_broker(|config| config.clients.login_timeout = Duration::from_secs(3));
+    let (broker, identity) =
+        start_tls_broker(|config| config.clients.login_timeout = Duration::from_secs(3));
     let address = broker.broker().listen();
     let endless = [&[22, 3, 1, 64, 0, 1, 255, 255, 255][..], &[0; 16_380]].concat();
     let beginnings: [&[u8]; 4] = [&[], &[22, 3, 1, 2, 0, 1], &endless, b"GET / HTTP/1.1\r\n\r\n"];
@@ -139,12 +155,15 @@ fn stalled_and_failed_handshakes_are_closed_and_block_no_other_client() {
         assert!(ended.is_ok() || ended.unwrap_err().kind() == std::io::ErrorKind::ConnectionReset);
     }
     broker.http().await_metric_value("corelog_broker_connections_ended_total", 7.0);
-    broker.http().await_metric_value(r#"corelog_broker_connections_ended_total{why="handshake"}"#, 5.0);
+    broker
+        .http()
+        .await_metric_value(r#"corelog_broker_connections_ended_total{why="handshake"}"#, 5.0);
 }
 
 #[test]
 fn a_bad_certificate_or_key_is_reported_before_anything_is_created() {
-    let (good, other, dir) = (TestCertificate::new(|_| ()), TestCertificate::new(|_| ()), temp_dir());
+    let (good, other, dir) =
+        (TestCertificate::new(|_| ()), TestCertificate::new(|_| ()), temp_dir());
     let expired = TestCertificate::new(|params| params.not_after = date_time_ymd(2020, 1, 2));
     let early = TestCertificate::new(|params| params.not_before = date_time_ymd(2999, 1, 1));
     let encrypted = good.key_pem.replace("PRIVATE", "ENCRYPTED PRIVATE");
@@ -166,8 +185,12 @@ fn a_bad_certificate_or_key_is_reported_before_anything_is_created() {
         (&expired.cert_pem, &expired.key_pem, "cert.pem: the certificate expired at 2020-01-02"),
         (&early.cert_pem, &early.key_pem, "cert.pem: the certificate is not valid before 2999"),
     ] {
-        TestCertificate { cert_pem: cert.to_owned(), key_pem: key.to_owned(), trust_anchor_der: good.trust_anchor_der.clone() }
-            .write_pem_files(dir.path());
+        TestCertificate {
+            cert_pem: cert.to_owned(),
+            key_pem: key.to_owned(),
+            trust_anchor_der: good.trust_anchor_der.clone(),
+        }
+        .write_pem_files(dir.path());
         let error = refused(&config);
         assert!(error.contains(expected) && !error.contains(&good.key_pem[30..60]), "{error}");
     }
@@ -182,9 +205,13 @@ fn a_bad_certificate_or_key_is_reported_before_anything_is_created() {
 
 #[test]
 fn sighup_replaces_the_certificate_unless_the_new_one_is_bad() {
-    let (first, second, dir) = (TestCertificate::new(|_| ()), TestCertificate::new(|_| ()), temp_dir());
+    let (first, second, dir) =
+        (TestCertificate::new(|_| ()), TestCertificate::new(|_| ()), temp_dir());
     first.write_pem_files(dir.path());
-    let program = broker_launcher("data").working_dir(&dir).flags("--tls-cert cert.pem --tls-key key.pem").start();
+    let program = broker_launcher("data")
+        .working_dir(&dir)
+        .flags("--tls-cert cert.pem --tls-key key.pem")
+        .start();
     let address = program.listen_address();
     let mut open = first.connect_trusting_client(address, &TLS13);
     open.log_in(PASSWORD).expect_ok();

@@ -2,14 +2,17 @@
 
 use corelog_testkit::wait::until;
 
-use crate::accounts::{create_token, encode_permissions, log_in_as, create_user_and_log_in, set_active};
-use crate::client::{join, encode_name};
+use crate::accounts::{
+    create_token, create_user_and_log_in, encode_permissions, log_in_as, set_active,
+};
+use crate::client::{encode_name, join};
 use crate::test_broker::TestBroker;
 
 #[test]
 fn a_token_acts_as_its_user_until_it_is_deleted() {
     let broker = TestBroker::start_with(|config| config.clients.failed_logins = 1);
-    let mut alice = create_user_and_log_in(&broker, "alice", &encode_permissions(&["read_streams"], 0, 0));
+    let mut alice =
+        create_user_and_log_in(&broker, "alice", &encode_permissions(&["read_streams"], 0, 0));
     let (token, other) = (create_token(&mut alice, "ci", 0), create_token(&mut alice, "other", 0));
     assert_eq!(token.len(), 68);
     assert_eq!(alice.execute(146, &join([&encode_name("ci"), &[0; 8]])).result_code(), 51);

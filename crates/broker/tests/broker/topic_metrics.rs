@@ -5,11 +5,11 @@ use std::fs;
 use corelog_testkit::broker::{BrokerHttpClient, Metrics};
 use corelog_testkit::wait::until;
 
-use crate::client::{Client, join, encode_name, encode_name_id};
-use crate::launch::{self, temp_dir, log_in};
+use crate::client::{Client, encode_name, encode_name_id, join};
+use crate::launch::{self, log_in, temp_dir};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, STREAM, TOPIC, encode_batch, create_test_topic, options_block, parse_poll, encode_poll, send,
-    partition_selector, encode_topic_path,
+    ENCODED_CONSUMER, PollFrom, STREAM, TOPIC, create_test_topic, encode_batch, encode_poll,
+    encode_topic_path, options_block, parse_poll, partition_selector, send,
 };
 use crate::nodes::TestCluster;
 use crate::nodes::leader_client::payload_prefix;
@@ -29,7 +29,10 @@ fn start_broker_with_metrics() -> TestBroker {
 
 fn create_topic(client: &mut Client, topic: &str) {
     client
-        .execute(CREATE_TOPIC, &join([&encode_name_id(STREAM), &1_u32.to_le_bytes(), &encode_name(topic)]))
+        .execute(
+            CREATE_TOPIC,
+            &join([&encode_name_id(STREAM), &1_u32.to_le_bytes(), &encode_name(topic)]),
+        )
         .expect_ok();
 }
 
@@ -49,7 +52,8 @@ fn messages_and_bytes_in_and_out(http: BrokerHttpClient, topic: &str) -> [usize;
 fn await_log_and_disk_bytes(http: BrokerHttpClient) -> [usize; 2] {
     let observe = || {
         let metrics = http.metrics();
-        ["unmeasured_partitions", "log_bytes", "disk_bytes"].map(|it| topic_metric_value(&metrics, it, "0"))
+        ["unmeasured_partitions", "log_bytes", "disk_bytes"]
+            .map(|it| topic_metric_value(&metrics, it, "0"))
     };
     let [_, log, disk] = until("measured partitions", observe, |it| it[0] == 0);
     [log, disk]
@@ -65,15 +69,22 @@ fn traffic_counters_survive_a_purge_but_not_a_topic_deletion() {
         assert_eq!(send(&mut client, &partition_selector(partition), &["a", "b"]).status(), 0)
     });
     assert_ne!(send(&mut client, &partition_selector(2), &["refused"]).status(), 0);
-    let reply = client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(1), PollFrom::First, 1, false));
+    let reply =
+        client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(1), PollFrom::First, 1, false));
     assert_eq!(parse_poll(&reply).messages.len(), 1);
     let sent = 2 * encode_batch(&["a", "b"]).len();
     assert_eq!(await_log_and_disk_bytes(http)[0], sent);
     assert_eq!(send(&mut client, &partition_selector(0), &["c"]).status(), 0);
     client.execute(PURGE_TOPIC, &encode_topic_path()).expect_ok();
     let one = encode_batch(&["c"]).len();
-    assert_eq!(messages_and_bytes_in_and_out(http, "0"), [5, sent + one, 1, reply.body.len() - POLL_REPLY_HEADER_LEN]);
-    assert_eq!((messages_and_bytes_in_and_out(http, "1"), messages_and_bytes_in_and_out(http, "other")), ([0; 4], [0; 4]));
+    assert_eq!(
+        messages_and_bytes_in_and_out(http, "0"),
+        [5, sent + one, 1, reply.body.len() - POLL_REPLY_HEADER_LEN]
+    );
+    assert_eq!(
+        (messages_and_bytes_in_and_out(http, "1"), messages_and_bytes_in_and_out(http, "other")),
+        ([0; 4], [0; 4])
+    );
     assert_eq!(await_log_and_disk_bytes(http)[0], 0);
 
     // Do not scrape the metrics between this send and the re-creation of the topic. The send must
@@ -113,13 +124,18 @@ fn topic_sizes_match_the_files_and_a_segment_roll_empties_the_cache() {
         &options_block(&[("segment_size", "1MiB"), ("durability", "persisted")]),
     );
     let payload = "x".repeat(LARGE_PAYLOAD_BYTES);
-    (0..9).for_each(|_| assert_eq!(send(&mut client, &partition_selector(0), &[&payload]).status(), 0));
+    (0..9).for_each(|_| {
+        assert_eq!(send(&mut client, &partition_selector(0), &[&payload]).status(), 0)
+    });
     drop(client);
     let check = |broker: &TestBroker| {
         let observe = || {
             let files = segment_paths(&broker.directory().join("data"));
             let on_disk = files.iter().map(|path| fs::metadata(path).unwrap().len() as usize);
-            (await_log_and_disk_bytes(broker.http()), [9 * encode_batch(&[&payload]).len(), on_disk.sum()])
+            (
+                await_log_and_disk_bytes(broker.http()),
+                [9 * encode_batch(&[&payload]).len(), on_disk.sum()],
+            )
         };
         until("the sizes of the batches and the files", observe, |(found, real)| found == real);
     };
@@ -168,8 +184,14 @@ fn evicted_segments_count_in_the_log_bytes_metric_but_not_in_disk_bytes() {
         1,
         &options_block(&[("segment_size", "1MiB"), ("durability", "persisted")]),
     );
-    (0..9).for_each(|_| assert_eq!(send(&mut client, &partition_selector(0), &[&payload]).status(), 0));
-    let [log, _] = until("one local segment", || await_log_and_disk_bytes(program.http()), |it| it[1] <= 1 << 20);
+    (0..9).for_each(|_| {
+        assert_eq!(send(&mut client, &partition_selector(0), &[&payload]).status(), 0)
+    });
+    let [log, _] = until(
+        "one local segment",
+        || await_log_and_disk_bytes(program.http()),
+        |it| it[1] <= 1 << 20,
+    );
     assert_eq!(log, 9 * encode_batch(&[&payload]).len());
 }
 
@@ -182,7 +204,10 @@ fn the_leader_of_a_cluster_counts_sends_and_polls() {
     assert_eq!(nodes.poll_offsets_and_final_status(0), (vec![0], 0));
     let bytes = encode_batch(&[&payload_prefix(0)]).len();
     assert_eq!(
-        (messages_and_bytes_in_and_out(nodes.http(0), "0"), await_log_and_disk_bytes(nodes.http(0))[0]),
+        (
+            messages_and_bytes_in_and_out(nodes.http(0), "0"),
+            await_log_and_disk_bytes(nodes.http(0))[0]
+        ),
         ([1, bytes, 1, bytes], bytes)
     );
 }

@@ -8,16 +8,18 @@ use corelog_broker::{Broker, Config, RootPassword};
 use corelog_testkit::broker::Signal;
 
 use crate::accounts::{
-    USER_PASSWORD, create_token, create_user, encode_permissions, log_in_as, create_user_and_log_in, permissions_of, set_active,
-    set_permissions,
+    USER_PASSWORD, create_token, create_user, create_user_and_log_in, encode_permissions,
+    log_in_as, permissions_of, set_active, set_permissions,
 };
-use crate::client::{Client, PASSWORD, join, encode_name, encode_name_id};
-use crate::launch::{broker_launcher, temp_dir, log_in};
+use crate::client::{Client, PASSWORD, encode_name, encode_name_id, join};
+use crate::launch::{broker_launcher, log_in, temp_dir};
 use crate::messages::options_block;
 use crate::test_broker::TestBroker;
 
 fn change_password(client: &mut Client, user: &str, current: &str, new: &str) -> u32 {
-    client.execute(144, &join([&encode_name_id(user), &encode_name(current), &encode_name(new)])).result_code()
+    client
+        .execute(144, &join([&encode_name_id(user), &encode_name(current), &encode_name(new)]))
+        .result_code()
 }
 
 fn parse_user_id(body: &[u8]) -> u32 {
@@ -30,7 +32,8 @@ fn a_user_is_created_renamed_deactivated_and_deleted() {
     let mut root = broker.log_in();
     assert_eq!(parse_user_id(create_user(&mut root, "alice", &[0]).expect_ok()), 1);
     assert_eq!(permissions_of(&mut root, "alice"), [0; 4]);
-    root.execute(142, &join([&encode_name_id("alice"), &[1], &encode_name("алиса"), &[0]])).expect_ok();
+    root.execute(142, &join([&encode_name_id("alice"), &[1], &encode_name("алиса"), &[0]]))
+        .expect_ok();
     let mut client = broker.connect();
     assert_eq!(client.log_in_with("1.0", &["alice", USER_PASSWORD]).eviction_reason(), 9);
     assert_eq!(parse_user_id(client.log_in_with("1.0", &["алиса", USER_PASSWORD]).expect_ok()), 1);
@@ -43,7 +46,11 @@ fn a_user_is_created_renamed_deactivated_and_deleted() {
     root.execute(143, &encode_name_id("алиса")).expect_ok();
     assert!(root.query(31, &encode_name_id("алиса")).body.is_empty());
     broker.restart();
-    assert_eq!(parse_user_id(create_user(&mut broker.log_in(), "алиса", &[0]).expect_ok()), 2, "a new id");
+    assert_eq!(
+        parse_user_id(create_user(&mut broker.log_in(), "алиса", &[0]).expect_ok()),
+        2,
+        "a new id"
+    );
 }
 
 #[test]
@@ -52,7 +59,8 @@ fn each_invalid_user_change_gets_its_error_code_and_leaves_the_users_file_unchan
     let mut root = broker.log_in();
     create_user(&mut root, "alice", &[0]).expect_ok();
     let before = fs::read(broker.directory().join("data/users")).unwrap();
-    let new = |user: &str, password: &str| join([&encode_name(user), &encode_name(password), &[1, 0]]);
+    let new =
+        |user: &str, password: &str| join([&encode_name(user), &encode_name(password), &[1, 0]]);
     let rename = |to: &str| join([&encode_name_id("alice"), &[1], &encode_name(to), &[0]]);
     for (operation, body, code) in [
         (141, new("al", USER_PASSWORD), 43),
@@ -67,7 +75,11 @@ fn each_invalid_user_change_gets_its_error_code_and_leaves_the_users_file_unchan
         (143, encode_name_id("iggy"), 48),
         (143, encode_name_id("bob"), 20),
         (144, join([&encode_name_id("alice"), &encode_name("wrong"), &encode_name("new")]), 42),
-        (144, join([&encode_name_id("alice"), &encode_name(USER_PASSWORD), &encode_name("ab")]), 44),
+        (
+            144,
+            join([&encode_name_id("alice"), &encode_name(USER_PASSWORD), &encode_name("ab")]),
+            44,
+        ),
         (145, join([&encode_name_id("iggy"), &[0]]), 49),
         (145, join([&encode_name_id("bob"), &[0]]), 20),
         (146, join([&encode_name("t"), &(u64::MAX - 1).to_le_bytes()]), 56),
@@ -113,7 +125,8 @@ fn a_changed_password_replaces_the_old_one_at_once_and_after_a_restart() {
 #[test]
 fn password_changes_count_towards_the_failed_login_limit() {
     let broker = TestBroker::start_with(|config| config.clients.failed_logins = 2);
-    let mut admin = create_user_and_log_in(&broker, "admin", &encode_permissions(&["manage_users"], 0, 0));
+    let mut admin =
+        create_user_and_log_in(&broker, "admin", &encode_permissions(&["manage_users"], 0, 0));
     let codes = ["one", "two", PASSWORD].map(|it| change_password(&mut admin, "iggy", it, "new"));
     assert_eq!(codes, [42, 42, 58]);
 }
@@ -129,7 +142,11 @@ fn a_queued_request_cannot_restore_its_senders_revoked_permissions() {
         for client in &mut clients {
             for _ in 0..20 {
                 client.request_number += 1;
-                client.send_raw(&client.encode_frame(145, 0, &join([&encode_name_id("mallory"), &admin])));
+                client.send_raw(&client.encode_frame(
+                    145,
+                    0,
+                    &join([&encode_name_id("mallory"), &admin]),
+                ));
             }
         }
         set_permissions(&mut root, "mallory", &[0]);
@@ -138,7 +155,9 @@ fn a_queued_request_cannot_restore_its_senders_revoked_permissions() {
     }
     let mut admin = create_user_and_log_in(&broker, "admin", &admin);
     assert_eq!(
-        admin.execute(142, &join([&encode_name_id("iggy"), &[1], &encode_name("hidden"), &[0]])).result_code(),
+        admin
+            .execute(142, &join([&encode_name_id("iggy"), &[1], &encode_name("hidden"), &[0]]))
+            .result_code(),
         49
     );
 }
@@ -149,13 +168,20 @@ fn a_burst_of_password_changes_by_one_user_is_mostly_refused_as_busy() {
     let program = broker_launcher(&data).start();
     create_user(&mut log_in(&program), "mallory", &[0]).expect_ok();
     let mut clients: Vec<_> = (0..60).map(|_| Client::connect(program.listen_address())).collect();
-    clients.iter_mut().for_each(|it| _ = it.log_in_with("1.0", &["mallory", USER_PASSWORD]).expect_ok());
-    let body = join([&encode_name_id("mallory"), &encode_name(USER_PASSWORD), &encode_name(USER_PASSWORD)]);
+    clients
+        .iter_mut()
+        .for_each(|it| _ = it.log_in_with("1.0", &["mallory", USER_PASSWORD]).expect_ok());
+    let body = join([
+        &encode_name_id("mallory"),
+        &encode_name(USER_PASSWORD),
+        &encode_name(USER_PASSWORD),
+    ]);
     // Pause the broker while the requests are sent, so that it receives them all at once.
     program.signal(Signal::STOP);
     clients.iter_mut().for_each(|client| client.send_raw(&client.encode_frame(144, 0, &body)));
     program.signal(Signal::CONT);
-    let busy = clients.iter_mut().map(|client| client.receive().result_code()).filter(|it| *it == 58);
+    let busy =
+        clients.iter_mut().map(|client| client.receive().result_code()).filter(|it| *it == 58);
     assert!(busy.count() >= 30);
 }
 
@@ -214,7 +240,9 @@ fn acknowledged_changes_survive_kills_and_no_secret_is_stored_or_logged() {
             assert!(log.contains(r#"by=iggy user=user\n5 change=created"#), "{log}");
             assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
             let text = log + &fs::read_to_string(file).unwrap();
-            assert!(!text.contains(USER_PASSWORD) && !tokens.iter().any(|token| text.contains(token)));
+            assert!(
+                !text.contains(USER_PASSWORD) && !tokens.iter().any(|token| text.contains(token))
+            );
             break;
         }
         // The kill interrupts these token creations while they are being stored.
@@ -243,7 +271,10 @@ fn a_corrupt_or_newer_users_file_fails_startup_and_is_not_modified() {
         let error = Broker::start(config).err().expect("it must not start").to_string();
         assert!(error.contains(expected) && error.contains(file.to_str().unwrap()), "{error}");
         assert_eq!(fs::read_to_string(&file).unwrap(), text);
-        assert!(!data.path().join("root-password").exists(), "a failed start generates no password");
+        assert!(
+            !data.path().join("root-password").exists(),
+            "a failed start generates no password"
+        );
     }
 }
 

@@ -29,8 +29,10 @@ use corelog_testkit::wait::until;
 use crate::client::Client;
 use crate::ledger::PollFailures;
 use crate::node::{EVICT_ALL_FLAGS, JOURNAL_FLAGS, Node, SEAL_IMMEDIATELY_FLAGS};
-use crate::settings::{scratch_dir, parse_env_var};
-use crate::specimen::{FINAL_CONSUMER_OFFSET, TARGET_PARTITION, HealthyBaseline, run_until_published};
+use crate::settings::{parse_env_var, scratch_dir};
+use crate::specimen::{
+    FINAL_CONSUMER_OFFSET, HealthyBaseline, TARGET_PARTITION, run_until_published,
+};
 
 #[test]
 fn the_previous_release_can_read_append_to_and_restore_data_written_by_this_build() {
@@ -83,7 +85,12 @@ fn a_topic_deletion_that_the_previous_release_has_not_uploaded_survives_the_upgr
 }
 
 /// Checks all stored data, then adds a topic and messages, and uploads them.
-fn verify_then_append_and_upload(node: &Node, specimen: &mut HealthyBaseline, step: u32, is_current_build: bool) {
+fn verify_then_append_and_upload(
+    node: &Node,
+    specimen: &mut HealthyBaseline,
+    step: u32,
+    is_current_build: bool,
+) {
     let ledger = &mut specimen.acknowledged;
     let broker = node.start(&[]).unwrap();
     broker.await_ready();
@@ -108,7 +115,8 @@ fn verify_then_append_and_upload(node: &Node, specimen: &mut HealthyBaseline, st
     }
     broker.stop().unwrap();
 
-    let ends: BTreeMap<_, _> = ledger.all_ids().into_iter().map(|(log, at)| (log, at + 1)).collect();
+    let ends: BTreeMap<_, _> =
+        ledger.all_ids().into_iter().map(|(log, at)| (log, at + 1)).collect();
     run_until_published(node, &[SEAL_IMMEDIATELY_FLAGS, EVICT_ALL_FLAGS], &Vec::from_iter(ends));
     node.run_dump_command("verify", &node.data_dir).unwrap();
     node.run_dump_command("bucket --verify", &node.bucket_dir()).unwrap();

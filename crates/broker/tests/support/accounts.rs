@@ -1,6 +1,6 @@
 //! Hand-encoded requests for users, permissions and tokens.
 
-use crate::client::{Client, Reply, join, encode_name, encode_name_id};
+use crate::client::{Client, Reply, encode_name, encode_name_id, join};
 use crate::test_broker::TestBroker;
 
 /// The password of every user but root.
@@ -64,7 +64,11 @@ pub(crate) fn log_in_as(broker: &TestBroker, secret: &[&str]) -> Client {
 }
 
 /// Creates `user` and logs in as it.
-pub(crate) fn create_user_and_log_in(broker: &TestBroker, user: &str, permissions: &[u8]) -> Client {
+pub(crate) fn create_user_and_log_in(
+    broker: &TestBroker,
+    user: &str,
+    permissions: &[u8],
+) -> Client {
     create_user(&mut broker.log_in(), user, permissions).expect_ok();
     log_in_as(broker, &[user, USER_PASSWORD])
 }

@@ -2,7 +2,7 @@
 
 use corelog_format::UnverifiedBatch;
 
-use crate::client::{Client, Reply, join, encode_name, encode_name_id};
+use crate::client::{Client, Reply, encode_name, encode_name_id, join};
 use corelog::{BatchBuilder, Message};
 
 /// The name of the test topic.
@@ -13,7 +13,8 @@ pub(crate) const STREAM: &str = "shop";
 /// Creates the stream and the topic.
 pub(crate) fn create_test_topic(client: &mut Client, partitions: u32, options: &[u8]) {
     client.execute(128, &encode_name(STREAM)).expect_ok();
-    let body = join([&encode_name_id(STREAM), &partitions.to_le_bytes(), &encode_name(TOPIC), options]);
+    let body =
+        join([&encode_name_id(STREAM), &partitions.to_le_bytes(), &encode_name(TOPIC), options]);
     client.execute(132, &body).expect_ok();
 }
 

@@ -17,7 +17,7 @@ use corelog_testkit::wait::until;
 use tempfile::TempDir;
 
 use crate::client::{Client, PASSWORD};
-use crate::launch::{PASSWORD_VARIABLE, temp_dir, bare_launcher};
+use crate::launch::{PASSWORD_VARIABLE, bare_launcher, temp_dir};
 
 pub(crate) struct TestCluster {
     processes: [Option<Process>; 5],
@@ -79,7 +79,8 @@ impl TestCluster {
     pub(crate) fn bootstrap_running_nodes(&self, count: usize) {
         self.run_cluster_command(0, &["init"]).unwrap();
         for node in 1..count {
-            self.run_cluster_command(node - 1, &["add", &self.advertised_peer_address(node)]).unwrap();
+            self.run_cluster_command(node - 1, &["add", &self.advertised_peer_address(node)])
+                .unwrap();
         }
     }
 
@@ -87,7 +88,8 @@ impl TestCluster {
     pub(crate) fn remove_all_members_except(&mut self, node: usize) {
         self.await_all_caught_up();
         for other in self.other_running_nodes(node) {
-            self.run_cluster_command(node, &["remove", &self.advertised_peer_address(other)]).unwrap();
+            self.run_cluster_command(node, &["remove", &self.advertised_peer_address(other)])
+                .unwrap();
             self.kill(other);
         }
     }
@@ -129,7 +131,8 @@ impl TestCluster {
 
     /// Spawns a broker on the directory that is named after `node`, with only these `args`.
     fn spawn_with(&mut self, node: usize, args: &[&str]) {
-        let (listen, metrics, shards) = (self.client_address(node), self.http(node).0, 1 + node % 2);
+        let (listen, metrics, shards) =
+            (self.client_address(node), self.http(node).0, 1 + node % 2);
         let flags =
             format!("--data {node} --listen {listen} --metrics {metrics} --shards {shards}");
         let launcher = self.base_launcher().flags(&flags).args(args).envs(self.env_vars);
@@ -208,11 +211,16 @@ impl TestCluster {
 
     /// Returns a launcher that sends a `cluster` command to `node`.
     pub(crate) fn cluster_command_launcher(&self, node: usize, words: &[&str]) -> Launcher {
-        let launcher = self.base_launcher().args(["--cluster-listen", &self.peer_listen_address(node)]);
+        let launcher =
+            self.base_launcher().args(["--cluster-listen", &self.peer_listen_address(node)]);
         launcher.flags("--cluster-secret-file plain cluster").args(words)
     }
 
-    pub(crate) fn run_cluster_command(&self, node: usize, words: &[&str]) -> Result<String, String> {
+    pub(crate) fn run_cluster_command(
+        &self,
+        node: usize,
+        words: &[&str],
+    ) -> Result<String, String> {
         run_and_capture_output(&self.cluster_command_launcher(node, words))
     }
 
@@ -221,7 +229,9 @@ impl TestCluster {
         let observe = || {
             let leader = self.running_nodes().find(|node| self.http(*node).get("/leader").0 == 200);
             leader.ok_or_else(|| {
-                self.running_nodes().map(|node| (node, self.probe_readiness(node))).collect::<Vec<_>>()
+                self.running_nodes()
+                    .map(|node| (node, self.probe_readiness(node)))
+                    .collect::<Vec<_>>()
             })
         };
         until("a leader", observe, Result::is_ok).unwrap()
@@ -281,7 +291,8 @@ fn run_and_capture_output(launcher: &Launcher) -> Result<String, String> {
 impl Drop for TestCluster {
     /// After a panic, prints the logs of the runs that have ended. A running process prints its own.
     fn drop(&mut self) {
-        for (node, process) in self.processes.iter().enumerate().filter(|_| std::thread::panicking())
+        for (node, process) in
+            self.processes.iter().enumerate().filter(|_| std::thread::panicking())
         {
             let current = process.as_ref().map(Process::log).unwrap_or_default();
             let log = self.process_log(node);

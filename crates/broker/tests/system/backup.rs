@@ -8,7 +8,7 @@ use corelog_testkit::broker::Launcher;
 use corelog_testkit::small_disk::run;
 
 use crate::launch::BROKER_EXECUTABLE;
-use crate::messages::{create_test_topic, send, partition_selector};
+use crate::messages::{create_test_topic, partition_selector, send};
 use crate::test_broker::TestBroker;
 
 const DATA_OWNER_UID: u32 = 54_321;
@@ -25,8 +25,9 @@ fn a_backup_as_root_leaves_no_root_owned_files_and_other_users_are_refused() {
     run(Command::new("cp").arg(BROKER_EXECUTABLE).arg(dir));
     let back_up = |user: u32, data: &str, to: &str| {
         let launcher = Launcher::new(dir.join("corelog-broker")).working_dir(dir).run_as_uid(user);
-        let exit =
-            launcher.args(["--direct-io", "preferred", "--data", data, "--backup", to]).run_to_exit();
+        let exit = launcher
+            .args(["--direct-io", "preferred", "--data", data, "--backup", to])
+            .run_to_exit();
         (exit.status.success(), exit.log)
     };
     let mut client = broker.log_in();
@@ -38,7 +39,10 @@ fn a_backup_as_root_leaves_no_root_owned_files_and_other_users_are_refused() {
         assert!(!is_done && error.contains("the broker's user"), "{error}");
     }
     assert!(back_up(0, "data", "stopped").0);
-    run(Command::new("chown").arg("-R").arg(format!("{DATA_OWNER_UID}:{DATA_OWNER_UID}")).arg(dir.join("stopped")));
+    run(Command::new("chown")
+        .arg("-R")
+        .arg(format!("{DATA_OWNER_UID}:{DATA_OWNER_UID}"))
+        .arg(dir.join("stopped")));
     let (is_done, error) = back_up(OTHER_USER_UID, "stopped", "refused");
     assert!(!is_done && error.contains("the broker's user"), "{error}");
     assert!(!dir.join("refused").exists());

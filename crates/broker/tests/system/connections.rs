@@ -2,8 +2,11 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::client::{Client, PASSWORD, join, encode_name};
-use crate::messages::{ENCODED_CONSUMER, PollFrom, create_test_topic, parse_poll, encode_poll, send, partition_selector};
+use crate::client::{Client, PASSWORD, encode_name, join};
+use crate::messages::{
+    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_poll, parse_poll, partition_selector,
+    send,
+};
 use crate::test_broker::TestBroker;
 
 /// Raises the limit of open files. Both ends of each connection are in this process, and half of
@@ -26,7 +29,8 @@ fn a_thousand_idle_connections_do_not_block_other_clients() {
     for number in 0..200 {
         assert_eq!(send(&mut client, &partition_selector(number % 2), &["x"]).status(), 0);
     }
-    let all = client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(1), PollFrom::First, 1000, false));
+    let all =
+        client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(1), PollFrom::First, 1000, false));
     assert_eq!(parse_poll(&all).messages.len(), 100);
     for mut client in idle.into_iter().step_by(100) {
         assert_eq!(client.query(1, &[]).status(), 0, "idle connections stay open");
@@ -44,6 +48,7 @@ fn two_thousand_clients_log_in_at_once_after_a_restart() {
     for client in &mut clients {
         client.send_raw(&client.encode_frame(1, 0, &body));
     }
-    let busy = clients.iter_mut().map(|client| client.receive().result_code()).filter(|code| *code != 0);
+    let busy =
+        clients.iter_mut().map(|client| client.receive().result_code()).filter(|code| *code != 0);
     assert_eq!(busy.count(), 0, "logins were told to retry");
 }

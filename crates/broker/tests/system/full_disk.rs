@@ -12,8 +12,8 @@ use corelog_testkit::wait::until;
 use crate::client::Client;
 use crate::launch::temp_dir;
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, STREAM, TOPIC, encode_batch, create_test_topic, parse_poll, encode_poll, encode_send,
-    partition_selector,
+    ENCODED_CONSUMER, PollFrom, STREAM, TOPIC, create_test_topic, encode_batch, encode_poll,
+    encode_send, parse_poll, partition_selector,
 };
 use crate::test_broker::TestBroker;
 
@@ -30,16 +30,28 @@ fn payload(number: u64) -> String {
 
 /// Sends a batch whose first message is `number`, and returns the reply's status.
 fn send_batch_starting_at(client: &mut Client, number: u64) -> u32 {
-    let texts: Vec<String> = (number..number + u64::from(MESSAGES_PER_BATCH)).map(payload).collect();
+    let texts: Vec<String> =
+        (number..number + u64::from(MESSAGES_PER_BATCH)).map(payload).collect();
     let texts: Vec<&str> = texts.iter().map(String::as_str).collect();
-    client.execute(160, &encode_send(&partition_selector(0), MESSAGES_PER_BATCH, &encode_batch(&texts))).status()
+    client
+        .execute(
+            160,
+            &encode_send(&partition_selector(0), MESSAGES_PER_BATCH, &encode_batch(&texts)),
+        )
+        .status()
 }
 
 /// Polls all messages, compares them with the sent payloads, and returns their number.
 fn verify_and_count_messages(client: &mut Client) -> u64 {
     let mut next = 0;
     loop {
-        let body = encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Offset(next), MESSAGES_PER_BATCH, false);
+        let body = encode_poll(
+            &ENCODED_CONSUMER,
+            Some(0),
+            PollFrom::Offset(next),
+            MESSAGES_PER_BATCH,
+            false,
+        );
         let polled = parse_poll(&client.query(100, &body));
         if polled.messages.is_empty() {
             return next;
@@ -69,7 +81,10 @@ fn a_full_disk_refuses_sends_until_space_is_freed_but_still_serves_polls() {
             break status;
         }
         sent += u64::from(MESSAGES_PER_BATCH);
-        assert!(sent * (PAYLOAD_BYTES as u64) < DISK_BYTES, "more was accepted than fits on the disk");
+        assert!(
+            sent * (PAYLOAD_BYTES as u64) < DISK_BYTES,
+            "more was accepted than fits on the disk"
+        );
     };
     // Status 58 means "not accepted", and clients retry the same request.
     assert_eq!(status, 58);
@@ -97,7 +112,11 @@ fn a_partition_poisoned_by_a_full_btrfs_recovers_when_space_is_freed() {
     let broker =
         TestBroker::start_in(&disk, |config| config.metrics = Some(([127, 0, 0, 1], 0).into()));
     let mut client = broker.log_in();
-    create_test_topic(&mut client, 1, &crate::messages::options_block(&[("durability", "persisted")]));
+    create_test_topic(
+        &mut client,
+        1,
+        &crate::messages::options_block(&[("durability", "persisted")]),
+    );
     assert_eq!(send_batch_starting_at(&mut client, 0), 0);
     let filler = disk.join("taken");
     fs::write(&filler, vec![1; 160 << 20]).expect_err("it fills the disk");
@@ -156,9 +175,14 @@ fn a_full_disk_can_be_backed_up_with_a_running_or_stopped_broker() {
             (config.journal, config.journal_bytes) = (journal, journal.then_some(4 << 20));
         });
         let mut client = broker.log_in();
-        create_test_topic(&mut client, 2, &crate::messages::options_block(&[("durability", "persisted")]));
+        create_test_topic(
+            &mut client,
+            2,
+            &crate::messages::options_block(&[("durability", "persisted")]),
+        );
         let mut send = |number| {
-            crate::messages::send(&mut client, &partition_selector(0), &[&payload(number)]).status() == 0
+            crate::messages::send(&mut client, &partition_selector(0), &[&payload(number)]).status()
+                == 0
         };
         assert!((0..4).all(&mut send));
         fs::write(disk.join("taken"), vec![1; (mib as usize) << 20])
@@ -172,7 +196,10 @@ fn a_full_disk_can_be_backed_up_with_a_running_or_stopped_broker() {
                 .unwrap_or_else(|error| panic!("{kind}, journal {journal}, {name}: {error}"));
             let copy = TestBroker::start_with(move |config| config.data.clone_from(&to));
             let mut client = copy.log_in();
-            assert!(verify_and_count_messages(&mut client) >= sent, "{kind}, journal {journal}, {name}");
+            assert!(
+                verify_and_count_messages(&mut client) >= sent,
+                "{kind}, journal {journal}, {name}"
+            );
             for partition in [0, 1].map(crate::messages::partition_selector) {
                 assert_eq!(crate::messages::send(&mut client, &partition, &["x"]).status(), 0);
             }

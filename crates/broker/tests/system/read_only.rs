@@ -9,16 +9,21 @@ use corelog_testkit::broker::Process;
 use corelog_testkit::small_disk;
 use corelog_testkit::wait::until;
 
-use crate::launch::{broker_launcher, temp_dir, log_in, bare_launcher};
+use crate::launch::{bare_launcher, broker_launcher, log_in, temp_dir};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, create_test_topic, options_block, parse_poll, encode_poll, send, partition_selector,
+    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_poll, options_block, parse_poll,
+    partition_selector, send,
 };
 
 fn assert_stored_message_is_served(broker: &Process) {
     let mut client = log_in(broker);
     for (partition, expected) in [(0, vec![(0, "kept".to_owned())]), (1, vec![])] {
-        let poll =
-            || client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::First, 9, false));
+        let poll = || {
+            client.query(
+                100,
+                &encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::First, 9, false),
+            )
+        };
         // A poll is refused while the partition reopens, and clients retry it.
         let reply = until("an accepted poll", poll, |reply| reply.status() != 58);
         assert_eq!(parse_poll(&reply).messages, expected);
@@ -34,11 +39,18 @@ fn polls_and_backups_continue_on_a_read_only_file_system() {
         let launcher = broker_launcher(&data).flags("--metrics 127.0.0.1:0").args(flags);
         let back_up = |name: &str| {
             let copy = dir.path().join(name);
-            bare_launcher().arg("--data").arg(&data).arg("--backup").arg(&copy).run_to_exit().assert_success();
+            bare_launcher()
+                .arg("--data")
+                .arg(&data)
+                .arg("--backup")
+                .arg(&copy)
+                .run_to_exit()
+                .assert_success();
             assert_stored_message_is_served(&broker_launcher(&copy).start());
         };
-        let send_one =
-            |broker: &Process, text| send(&mut log_in(broker), &partition_selector(0), &[text]).status();
+        let send_one = |broker: &Process, text| {
+            send(&mut log_in(broker), &partition_selector(0), &[text]).status()
+        };
         let assert_read_only = |broker: Process, name| {
             let refusal = || (send_one(&broker, "refused"), broker.http().get("/ready"));
             until("a remedy", refusal, |(status, (ready, why))| {
@@ -79,7 +91,13 @@ fn a_backup_sends_nothing_to_an_abstract_control_socket_bound_by_another_user() 
         UnixListener::bind_addr(&SocketAddr::from_abstract_name(name).unwrap()).unwrap()
     };
     let listener = std::thread::spawn(bind).join().unwrap();
-    bare_launcher().arg("--data").arg(&data).arg("--backup").arg(&copy).run_to_exit().assert_success();
+    bare_launcher()
+        .arg("--data")
+        .arg(&data)
+        .arg("--backup")
+        .arg(&copy)
+        .run_to_exit()
+        .assert_success();
     listener.set_nonblocking(true).unwrap();
     let (command, _) = listener.accept().expect("the command has checked this socket");
     assert_eq!(std::io::read_to_string(command).unwrap(), "");
@@ -89,7 +107,8 @@ fn a_backup_sends_nothing_to_an_abstract_control_socket_bound_by_another_user() 
 fn evicted_messages_are_served_after_a_restart_on_a_read_only_file_system() {
     let dir = temp_dir();
     let (disk, mounted) = small_disk::mount_ext4(dir.path(), 64);
-    let launcher = broker_launcher(disk.join("data")).flags("--metrics 127.0.0.1:0 --tier-local-bytes 0");
+    let launcher =
+        broker_launcher(disk.join("data")).flags("--metrics 127.0.0.1:0 --tier-local-bytes 0");
     let launcher = launcher.arg("--tier").arg(dir.path().join("bucket"));
     let (first, payload) = (launcher.start(), "x".repeat(256 << 10));
     let mut client = log_in(&first);
@@ -98,7 +117,9 @@ fn evicted_messages_are_served_after_a_restart_on_a_read_only_file_system() {
         1,
         &options_block(&[("segment_size", "1MiB"), ("durability", "persisted")]),
     );
-    (0..6).for_each(|_| assert_eq!(send(&mut client, &partition_selector(0), &[&payload]).status(), 0));
+    (0..6).for_each(|_| {
+        assert_eq!(send(&mut client, &partition_selector(0), &[&payload]).status(), 0)
+    });
     first.http().await_metric_value("corelog_tier_evicted_segments_total", 1.0);
     first.terminate();
     mounted.abort_ext4_journal();
@@ -106,7 +127,10 @@ fn evicted_messages_are_served_after_a_restart_on_a_read_only_file_system() {
     let mut client = log_in(&restarted);
     for offset in 0..6 {
         let poll = || {
-            client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Offset(offset), 1, false))
+            client.query(
+                100,
+                &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Offset(offset), 1, false),
+            )
         };
         let reply = until("an accepted poll", poll, |reply| reply.status() != 58);
         assert!(parse_poll(&reply).messages == [(offset, payload.clone())], "offset {offset}");

@@ -43,9 +43,13 @@ fn every_combination_of_inputs_gives_the_expected_decision_and_problem_text() {
             (healthy_view(role), role == Role::Leader, role != Role::None);
         (view.may_have_lost_entries, view.is_receiving_snapshot, view.majority_lacks_disk_space) =
             (suspect, receiving, all_full);
-        (view.is_clock_wrong, view.is_deletion_blocked_by_backup, view.needs_missing_prefix_check) =
-            (clock, backup, unchecked);
-        (view.missing_messages, view.dir_on_full_disk) = (missing.into(), full.then(|| "/disk".into()));
+        (
+            view.is_clock_wrong,
+            view.is_deletion_blocked_by_backup,
+            view.needs_missing_prefix_check,
+        ) = (clock, backup, unchecked);
+        (view.missing_messages, view.dir_on_full_disk) =
+            (missing.into(), full.then(|| "/disk".into()));
         (view.is_serving, view.status.members[1].is_silent) = (leads && !cut_off, cut_off);
         view.status.lag = lags.into();
         (view.has_uncommitted_entries, view.has_append_blocked_on_space) = (uncommitted, blocked);
@@ -108,8 +112,10 @@ fn a_node_is_ready_only_while_it_applies_entries_promptly() {
 
 #[test]
 fn a_node_that_lost_entries_votes_again_on_reaching_its_leaders_first_reported_log_end() {
-    let (mut health, mut view) =
-        (HealthTracker::default(), NodeView { may_have_lost_entries: true, ..healthy_view(Role::Follower) });
+    let (mut health, mut view) = (
+        HealthTracker::default(),
+        NodeView { may_have_lost_entries: true, ..healthy_view(Role::Follower) },
+    );
     for (term, last, applied, expected) in [
         (1, log_id(1, 5), log_id(1, 4), false),
         (2, log_id(1, 5), log_id(1, 5), false),
@@ -154,7 +160,11 @@ fn a_long_running_entry_counts_as_stalled_only_without_apply_progress() {
         view.apply_progress_counter = own;
         view.peer_apply_reports.insert(1, ApplyReport { steps, ..ApplyReport::default() });
         let it = health.decide(&view, began + Duration::from_secs(second));
-        assert_eq!((it.handover_reason.is_some(), it.is_replication_stalled), expected, "{second} s");
+        assert_eq!(
+            (it.handover_reason.is_some(), it.is_replication_stalled),
+            expected,
+            "{second} s"
+        );
     }
 }
 
@@ -166,6 +176,10 @@ fn a_node_counts_as_removed_only_if_the_newest_known_membership_omits_it() {
         [(1, 4, vec![1], false), (1, 6, vec![1], true), (2, 7, vec![0, 1], false)]
     {
         view.peer_apply_reports.insert(peer, ApplyReport { steps: 0, membership_index, members });
-        assert_eq!(view.not_ready_reasons(true).unwrap() == REMOVED_MESSAGE, expected, "{membership_index}");
+        assert_eq!(
+            view.not_ready_reasons(true).unwrap() == REMOVED_MESSAGE,
+            expected,
+            "{membership_index}"
+        );
     }
 }

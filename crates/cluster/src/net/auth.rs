@@ -103,7 +103,8 @@ impl Credentials {
 
     pub(crate) async fn dial(&self, from: u64, address: &str) -> io::Result<Connection> {
         with_timeout(HANDSHAKE_TIMEOUT, async {
-            let socket = TcpStream::connect(&super::dns_lookup::resolve(address).await?[..]).await?;
+            let socket =
+                TcpStream::connect(&super::dns_lookup::resolve(address).await?[..]).await?;
             socket.set_nodelay(true)?;
             let (mut stream, binding): (Box<dyn Duplex>, _) = match &self.tls {
                 None => (Box::new(socket), [0; 32]),
@@ -136,7 +137,8 @@ impl Credentials {
             if stream.read_u8().await? != 1 {
                 return Err(permission_denied("the peer has another cluster secret"));
             }
-            verify_peer_hmac(&self.keys[..1], &mut stream, &[b"accept", &transcript[..]].concat()).await?;
+            verify_peer_hmac(&self.keys[..1], &mut stream, &[b"accept", &transcript[..]].concat())
+                .await?;
             Ok(Connection::new(stream))
         })
         .await
@@ -164,7 +166,9 @@ impl Credentials {
             send(&mut stream, &nonce).await?;
             let hello: [u8; 48] = read_greeting(&mut stream).await?;
             let transcript = [&hello[..], MAGIC, &nonce, &binding].concat();
-            let key = verify_peer_hmac(&self.keys, &mut stream, &[b"dial", &transcript[..]].concat()).await;
+            let key =
+                verify_peer_hmac(&self.keys, &mut stream, &[b"dial", &transcript[..]].concat())
+                    .await;
             if key.is_err() {
                 let _ = send(&mut stream, &[0]).await;
             }
@@ -254,7 +258,10 @@ impl CaFile {
         // Seed the random generator now. That takes 0.1 s of CPU time, which on a busy machine
         // would make the first handshake time out.
         aws_lc_rs::rand::fill(&mut [0]).map_err(|_| "cannot seed the random generator for TLS")?;
-        Ok(CaFile { path: path.to_owned(), last_valid_pem_and_connector: Mutex::new((pem, connector)) })
+        Ok(CaFile {
+            path: path.to_owned(),
+            last_valid_pem_and_connector: Mutex::new((pem, connector)),
+        })
     }
 
     fn connector(&self) -> TlsConnector {

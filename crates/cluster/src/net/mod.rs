@@ -12,8 +12,8 @@
 //! level 1 closes the connection when it gets a variant that it does not know.
 
 pub(crate) mod auth;
-pub(crate) mod frame;
 mod dns_lookup;
+pub(crate) mod frame;
 pub(crate) mod peers;
 
 use std::collections::BTreeMap;
@@ -39,7 +39,8 @@ pub(crate) static IDLE_TIMEOUT: LazyLock<Duration> = LazyLock::new(|| {
 });
 /// The connecting side replaces an idle connection after this long, before the other side closes
 /// it.
-pub(crate) static RECONNECT_AFTER_IDLE: LazyLock<Duration> = LazyLock::new(|| *IDLE_TIMEOUT * 2 / 3);
+pub(crate) static RECONNECT_AFTER_IDLE: LazyLock<Duration> =
+    LazyLock::new(|| *IDLE_TIMEOUT * 2 / 3);
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
@@ -100,7 +101,7 @@ pub(crate) struct FeatureLevelInfo {
     pub(crate) supported: u32,
     /// Each member's count of missing messages, by node id. It is sent here because
     /// [`Status`](crate::Status) does not serialise it.
-    #[serde(with = "crate::codec::trailing")]
+    #[serde(with = "crate::codec::optional_last_field")]
     pub(crate) missing_messages: Option<BTreeMap<u64, u64>>,
 }
 

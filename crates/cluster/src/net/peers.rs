@@ -44,7 +44,10 @@ pub(crate) enum PeerQuery {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum QueryResponse {
-    Report(NodeReport, #[serde(with = "crate::codec::trailing")] Option<NodeReportDetails>),
+    Report(
+        NodeReport,
+        #[serde(with = "crate::codec::optional_last_field")] Option<NodeReportDetails>,
+    ),
     Batches(Bytes),
     Deleted,
     Damaged,
@@ -91,7 +94,7 @@ pub(crate) struct NodeReportDetails {
     pub(crate) is_exhausted: bool,
     /// The address that the node advertises to clients.
     pub(crate) client: String,
-    #[serde(with = "crate::codec::trailing")]
+    #[serde(with = "crate::codec::optional_last_field")]
     pub(crate) progress: Option<ProgressReport>,
 }
 
@@ -103,7 +106,7 @@ pub(crate) struct ProgressReport {
     pub(crate) position: (u64, u64),
     pub(crate) missing_messages: u64,
     pub(crate) problem: Option<String>,
-    #[serde(with = "crate::codec::trailing")]
+    #[serde(with = "crate::codec::optional_last_field")]
     pub(crate) applied: Option<ApplyReport>,
 }
 
@@ -194,7 +197,11 @@ impl Peers {
     /// The address at which a node is dialled.
     pub(crate) fn address(&self, id: u64) -> Option<String> {
         self.with_peer(id, |peer_state| {
-            peer_state.discovered_address.as_ref().unwrap_or(&peer_state.address_in_membership).clone()
+            peer_state
+                .discovered_address
+                .as_ref()
+                .unwrap_or(&peer_state.address_in_membership)
+                .clone()
         })
     }
 
@@ -215,7 +222,8 @@ impl Peers {
     /// Probes for the unreachable nodes at `addresses`. Returns true if any is found.
     pub(crate) async fn probe_for_unreachable_peers(&self, addresses: &[String]) -> bool {
         let probe = async |(id, address): (u64, &String)| {
-            self.address(id).filter(|dialled| dialled != address && self.recent_report(id).is_none())?;
+            self.address(id)
+                .filter(|dialled| dialled != address && self.recent_report(id).is_none())?;
             self.connect(id, address).await.ok()?;
             self.with_peer(id, |peer_state| peer_state.discovered_address = Some(address.clone()))
         };
@@ -228,7 +236,10 @@ impl Peers {
 
     /// Returns the details of a peer's last report, and this node's running total of appended bytes
     /// when it [requested](Peers::refresh_report) that report.
-    pub(crate) fn details_and_append_bytes_at_request(&self, id: u64) -> Option<(NodeReportDetails, u64)> {
+    pub(crate) fn details_and_append_bytes_at_request(
+        &self,
+        id: u64,
+    ) -> Option<(NodeReportDetails, u64)> {
         self.with_peer(id, |peer_state| peer_state.details_and_append_bytes_at_request.clone())?
     }
 
@@ -237,20 +248,24 @@ impl Peers {
     }
 
     pub(crate) fn is_disk_exhausted(&self, id: u64) -> bool {
-        self.recent_report(id).and(self.details_and_append_bytes_at_request(id)).is_some_and(|(it, _)| it.is_exhausted)
+        self.recent_report(id)
+            .and(self.details_and_append_bytes_at_request(id))
+            .is_some_and(|(it, _)| it.is_exhausted)
     }
 
     /// The progress of a reachable node, and when it last advanced.
     pub(crate) fn progress(&self, id: u64) -> Option<(ProgressReport, Instant)> {
-        let progress = self.recent_report(id).and(self.details_and_append_bytes_at_request(id))?.0.progress?;
+        let progress =
+            self.recent_report(id).and(self.details_and_append_bytes_at_request(id))?.0.progress?;
         Some((progress, self.with_peer(id, |peer_state| peer_state.highest_reported_progress)??.1))
     }
 
     /// Returns bounds on a node's current time, assuming that its clock has not jumped since its
     /// last report. The node may have read its clock at any moment of that round trip.
     pub(crate) fn estimated_clock_range_us(&self, id: u64) -> Option<Range<u64>> {
-        let ((report, at), round_trip) = self
-            .with_peer(id, |peer_state| Some((peer_state.last_report?, peer_state.round_trips[0])))??;
+        let ((report, at), round_trip) = self.with_peer(id, |peer_state| {
+            Some((peer_state.last_report?, peer_state.round_trips[0]))
+        })??;
         let after = |time: Duration| report.clock_us.saturating_add(time.as_micros() as u64);
         Some(after(at.elapsed())..after(at.elapsed() + round_trip))
     }
@@ -267,7 +282,8 @@ impl Peers {
         let Some(report) = self.with_peer(id, |peer_state| peer_state.last_report) else {
             return self.timing.leader_lease_duration();
         };
-        let theirs = report.map(|(it, _)| ElectionTimeout(Duration::from_millis(it.election_timeout_ms)));
+        let theirs =
+            report.map(|(it, _)| ElectionTimeout(Duration::from_millis(it.election_timeout_ms)));
         theirs.unwrap_or(ElectionTimeout::DEFAULT).min(self.timing).leader_lease_duration()
     }
 
@@ -388,11 +404,17 @@ impl Peers {
     }
 
     /// Returns the response and its round-trip time.
-    pub(crate) async fn query(&self, id: u64, query: &PeerQuery) -> io::Result<(QueryResponse, Duration)> {
+    pub(crate) async fn query(
+        &self,
+        id: u64,
+        query: &PeerQuery,
+    ) -> io::Result<(QueryResponse, Duration)> {
         let timeout = 2 * self.timing.unreachable_timeout();
         loop {
             let idle = self.with_peer(id, |peer_state| {
-                peer_state.idle_connections.retain(|(_, since)| since.elapsed() < *RECONNECT_AFTER_IDLE);
+                peer_state
+                    .idle_connections
+                    .retain(|(_, since)| since.elapsed() < *RECONNECT_AFTER_IDLE);
                 peer_state.idle_connections.pop()
             });
             let (address, idle) = self
@@ -434,7 +456,8 @@ mod tests {
         const HOUR_US: u64 = 3_600_000_000;
         let secret = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&secret, [b'x'; 16]).unwrap();
-        let peers = Peers::new(Credentials::load(secret.path(), None).unwrap(), ElectionTimeout::DEFAULT);
+        let peers =
+            Peers::new(Credentials::load(secret.path(), None).unwrap(), ElectionTimeout::DEFAULT);
         for id in [1, 2] {
             let report = NodeReport { clock_us: 5 * HOUR_US, ..NodeReport::default() };
             let mut peer_state =

@@ -90,7 +90,8 @@ mod tests {
             let entry = Entry { log_id: id(index), payload: EntryPayload::Blank };
             [request(index - 1, vec![entry]), request(index, Vec::new())]
         });
-        let mut paced = Box::pin(pace_commit_announcements(stream::iter(requests).chain(stream::pending())));
+        let mut paced =
+            Box::pin(pace_commit_announcements(stream::iter(requests).chain(stream::pending())));
         let (mut last, mut count) = (0, 0);
         while let Some(request) = paced.next().await.filter(|it| it.leader_commit != Some(id(1000)))
         {

@@ -22,7 +22,9 @@ use super::{commit_pacing, snapshot};
 use crate::codec::ViaCodec;
 use crate::entry::{Addresses, FeatureLevel, Types, Vote, batch_of, estimated_bytes};
 use crate::net::frame::Connection;
-use crate::net::{IO_TIMEOUT, RECONNECT_AFTER_IDLE, RaftCall, Reply, Request, request, unexpected_message};
+use crate::net::{
+    IO_TIMEOUT, RECONNECT_AFTER_IDLE, RaftCall, Reply, Request, request, unexpected_message,
+};
 use crate::shared_state::SharedNodeState;
 use crate::store::{Checkpoint, Snapshot, Store};
 
@@ -93,11 +95,13 @@ impl PeerClient {
         mut requests: impl Stream<Item = AppendEntriesRequest<Types>> + Unpin,
         responses: &mpsc::Sender<AppendRpcResult>,
     ) -> Result<bool, AppendRpcResult> {
-        let idle = self.idle_connection.take().filter(|(_, at)| at.elapsed() < *RECONNECT_AFTER_IDLE);
+        let idle =
+            self.idle_connection.take().filter(|(_, at)| at.elapsed() < *RECONNECT_AFTER_IDLE);
         let failed = |error: io::Error| Err(self.report_unreachable(&error));
         // Use a short timeout for heartbeats on a reused connection. It may be dead, and openraft
         // sends no heartbeat until the previous one has ended.
-        let heartbeat_timeout = idle.as_ref().map(|_| self.shared.timing().leader_lease_duration() / 2);
+        let heartbeat_timeout =
+            idle.as_ref().map(|_| self.shared.timing().leader_lease_duration() / 2);
         let mut connection = match idle {
             Some((connection, _)) => connection,
             None => self.call(RaftCall::Appends).await.map_err(failed)?.1,
@@ -108,11 +112,12 @@ impl PeerClient {
         let send = async {
             let sent = sent;
             while let Ok(slot) = sent.reserve().await {
-                let request = match tokio::time::timeout(*RECONNECT_AFTER_IDLE, requests.next()).await {
-                    Ok(Some(request)) => ViaCodec(request),
-                    Ok(None) => break,
-                    Err(_) => return Ok(true),
-                };
+                let request =
+                    match tokio::time::timeout(*RECONNECT_AFTER_IDLE, requests.next()).await {
+                        Ok(Some(request)) => ViaCodec(request),
+                        Ok(None) => break,
+                        Err(_) => return Ok(true),
+                    };
                 // openraft purges no entry that a stream has yet to send, so end the stream of a
                 // follower that lags too far.
                 let (entries, overdue) =
@@ -160,7 +165,8 @@ impl NetStreamAppend<Types> for PeerClient {
     {
         let (responses, mut received) = mpsc::channel(WINDOW_REQUESTS);
         let drive = stream::once(async move {
-            let (mut requests, mut ended) = (commit_pacing::pace_commit_announcements(requests).boxed(), Ok(true));
+            let (mut requests, mut ended) =
+                (commit_pacing::pace_commit_announcements(requests).boxed(), Ok(true));
             while matches!(ended, Ok(true)) {
                 ended = self.send_appends_pipelined(&mut requests, &responses).await;
             }

@@ -5,7 +5,7 @@ use std::path::Path;
 use corelog::Client;
 use corelog::backup::Expected;
 
-use super::checkpoint::{Checkpoint, COPY_FILE_NAMES};
+use super::checkpoint::{COPY_FILE_NAMES, Checkpoint};
 use super::history_forks::may_have_stale_partition_dir;
 use super::identity::Identity;
 use crate::DIRECTORY;
@@ -31,10 +31,17 @@ pub(crate) fn backup_requirements(
     client: &Client,
     process: &NodeCatchUpState,
 ) -> Expected {
-    let (dir, &NodeCatchUpState { is_lagging, awaits_log_confirmation_by_peer: is_waiting_for_peer, is_receiving_snapshot }) =
-        (data.join(DIRECTORY), process);
+    let (
+        dir,
+        &NodeCatchUpState {
+            is_lagging,
+            awaits_log_confirmation_by_peer: is_waiting_for_peer,
+            is_receiving_snapshot,
+        },
+    ) = (data.join(DIRECTORY), process);
     let identity = Identity::load(&dir);
-    let copies = COPY_FILE_NAMES.iter().filter_map(|name| Checkpoint::read(&dir.join(name)).ok()?);
+    let copies =
+        COPY_FILE_NAMES.iter().filter_map(|name| Checkpoint::read(&dir.join(name)).ok()?);
     let checkpoint = copies.max_by_key(Checkpoint::last_log_index);
     let index = checkpoint.as_ref().and_then(Checkpoint::last_log_index);
     let problem = match identity {

@@ -72,7 +72,9 @@ impl Store {
             Ok(first) if first > offset && level == FeatureLevel::One => {
                 Ok(ReadOutcome::DeletedBelow(first))
             }
-            Ok(first) => Ok(ReadOutcome::MissingUpTo(if first > offset { first } else { u64::MAX })),
+            Ok(first) => {
+                Ok(ReadOutcome::MissingUpTo(if first > offset { first } else { u64::MAX }))
+            }
             Err(error) => offset_after_damage(&error)
                 .map(ReadOutcome::MissingUpTo)
                 .ok_or_else(|| partition_error(partition)(error)),
@@ -88,7 +90,10 @@ impl Store {
     ) -> io::Result<ReadOutcome> {
         let local = self.read_local(partition, offset, bytes).await?;
         let ReadOutcome::MissingUpTo(_) = local else { return Ok(local) };
-        Ok(self.committed_batches_in_quarantine(partition, offset).await.map_or(local, ReadOutcome::Batches))
+        Ok(self
+            .committed_batches_in_quarantine(partition, offset)
+            .await
+            .map_or(local, ReadOutcome::Batches))
     }
 
     /// Reads about `bytes` of committed batches at `offset`, from this node or from any peer that
@@ -193,7 +198,9 @@ impl Store {
         let local = self.read_local(wanted.partition, wanted.base, 1).await;
         match build_response(local, |header| wanted.matches_header(header)) {
             found @ QueryResponse::Batches(_) => found,
-            _ if let Some(body) = self.quarantined_batch(wanted).await => QueryResponse::Batches(body),
+            _ if let Some(body) = self.quarantined_batch(wanted).await => {
+                QueryResponse::Batches(body)
+            }
             QueryResponse::Damaged | QueryResponse::Deleted if !has_entry => QueryResponse::Behind,
             response => response,
         }
@@ -208,7 +215,11 @@ fn build_response(
         Ok(ReadOutcome::Batches(batches)) => {
             let wanted = batches.into_iter().take_while(|(header, _)| is_wanted(header));
             let bytes = wanted.map(|(_, batch)| batch).collect::<Vec<_>>().concat();
-            if bytes.is_empty() { QueryResponse::Behind } else { QueryResponse::Batches(bytes.into()) }
+            if bytes.is_empty() {
+                QueryResponse::Behind
+            } else {
+                QueryResponse::Batches(bytes.into())
+            }
         }
         Ok(ReadOutcome::DeletedBelow(_)) => QueryResponse::Deleted,
         Ok(ReadOutcome::MissingUpTo(_)) => QueryResponse::Damaged,

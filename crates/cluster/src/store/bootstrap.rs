@@ -13,7 +13,9 @@ use super::engine_calls::{partition_error, retry};
 use super::state::HardState;
 use super::state_machine::APPLY_CHUNK_ENTRIES;
 use super::{Checkpoint, Store};
-use crate::entry::{Addresses, LeaderId, PartitionLogEnd, LogId, PartitionIncarnation, SnapshotMeta, Types};
+use crate::entry::{
+    Addresses, LeaderId, LogId, PartitionIncarnation, PartitionLogEnd, SnapshotMeta, Types,
+};
 use crate::sync::random_bytes;
 
 impl Store {
@@ -71,7 +73,8 @@ impl Store {
         loop {
             let chunk: Vec<_> = {
                 let state = self.state();
-                let rest = state.entries_by_index.range(state.next_to_apply()..).take(APPLY_CHUNK_ENTRIES);
+                let rest =
+                    state.entries_by_index.range(state.next_to_apply()..).take(APPLY_CHUNK_ENTRIES);
                 rest.map(|(_, slot)| (slot.entry.clone(), None)).collect()
             };
             if chunk.is_empty() {

@@ -17,7 +17,8 @@ use super::Store;
 use super::engine_calls::PendingCalls;
 use super::state::StoreState;
 use crate::entry::{
-    FeatureLevel, Consumer, PartitionLogEnd, PartitionIncarnation, SnapshotMeta, StartOffsets, Types,
+    Consumer, FeatureLevel, PartitionIncarnation, PartitionLogEnd, SnapshotMeta, StartOffsets,
+    Types,
 };
 use crate::sync::run_blocking;
 use crate::{codec, events};
@@ -67,7 +68,11 @@ impl Checkpoint {
             (Ok(Some(first)), Ok(Some(second))) if first.meta == second.meta => {
                 return Ok(Some(first));
             }
-            (Ok(Some(first)), Ok(Some(second))) if first.last_log_index() < second.last_log_index() => second,
+            (Ok(Some(first)), Ok(Some(second)))
+                if first.last_log_index() < second.last_log_index() =>
+            {
+                second
+            }
             (Ok(Some(intact)), _) | (_, Ok(Some(intact))) => intact,
             (first, second) => return first.and(second),
         };

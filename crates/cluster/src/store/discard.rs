@@ -20,7 +20,7 @@ use super::batch_reads::ReadOutcome;
 use super::engine_calls::{partition_error, retry};
 use super::state::PartitionProgress;
 use super::wal::InlineBatchReader;
-use crate::entry::{Batch, FeatureLevel, PartitionLogEnd, PartitionIncarnation};
+use crate::entry::{Batch, FeatureLevel, PartitionIncarnation, PartitionLogEnd};
 use crate::events;
 use crate::sync::run_blocking;
 
@@ -51,7 +51,8 @@ impl Store {
         partition: PartitionIncarnation,
         start: u64,
     ) -> io::Result<()> {
-        let is_decided = self.with_partition_progress(partition, |progress| start <= progress.start_offset);
+        let is_decided =
+            self.with_partition_progress(partition, |progress| start <= progress.start_offset);
         assert!(
             is_decided || self.state().level == FeatureLevel::One,
             "the committed start offset is below {start}"
@@ -101,8 +102,9 @@ impl Store {
         mut end: u64,
         why: DiscardReason,
     ) -> io::Result<()> {
-        let (committed, physical_end) =
-            self.with_partition_progress(partition, |it| (it.committed_end, it.end_including_orphaned_batches()));
+        let (committed, physical_end) = self.with_partition_progress(partition, |it| {
+            (it.committed_end, it.end_including_orphaned_batches())
+        });
         let is_stale = matches!(why, DiscardReason::FromAbandonedHistory);
         assert!(
             end >= committed || is_stale,
@@ -143,7 +145,9 @@ impl Store {
                     DiscardReason::UnverifiableBelow(gap_end),
                 ) if visible > end => {
                     end = visible.min(gap_end);
-                    self.with_partition_progress(partition, |progress| progress.mark_committed_up_to(end));
+                    self.with_partition_progress(partition, |progress| {
+                        progress.mark_committed_up_to(end)
+                    });
                     if end >= gap_end.min(physical_end) {
                         return self.mark_dir_with_latest_generation(partition).await;
                     }
@@ -166,8 +170,9 @@ impl Store {
         gap: Range<u64>,
         why: DiscardReason,
     ) -> io::Result<()> {
-        let (mut next, physical_end) =
-            self.with_partition_progress(partition, |it| (gap.start.max(it.start_offset), it.end_including_orphaned_batches()));
+        let (mut next, physical_end) = self.with_partition_progress(partition, |it| {
+            (gap.start.max(it.start_offset), it.end_including_orphaned_batches())
+        });
         let inline = self.state().inline_batches(partition, next.max(physical_end)..gap.end);
         if next >= physical_end && inline.is_empty() {
             return Ok(());
@@ -178,8 +183,10 @@ impl Store {
             .await
             .map_err(partition_error(partition))?;
         next = next.max(bounds.local_start);
-        let mut copy =
-            QuarantineWriter { dir: self.quarantine.lock().await.dir(partition.id()), written_range: None };
+        let mut copy = QuarantineWriter {
+            dir: self.quarantine.lock().await.dir(partition.id()),
+            written_range: None,
+        };
         while next < physical_end {
             match self.read_local(partition, next, READ_BYTES).await? {
                 ReadOutcome::Batches(batches) => {
@@ -217,7 +224,8 @@ impl QuarantineWriter {
     async fn append(&mut self, batch: &Batch, body: Bytes) -> io::Result<()> {
         let (dir, path, is_new) =
             (self.dir.clone(), self.dir.join(TEMP_FILE_NAME), self.written_range.is_none());
-        self.written_range = Some((self.written_range.map_or(batch.base, |(first, _)| first), batch.end));
+        self.written_range =
+            Some((self.written_range.map_or(batch.base, |(first, _)| first), batch.end));
         let write = move || {
             if is_new {
                 durable::create_dir(&dir, 0o755)?;
@@ -234,9 +242,13 @@ impl QuarantineWriter {
     /// Gives the file its final name. The name identifies the batches, so a retry overwrites only a
     /// copy of the same batches.
     async fn finish(self, why: DiscardReason) -> io::Result<()> {
-        let Some((first, PartitionLogEnd { offset, timestamp })) = self.written_range else { return Ok(()) };
+        let Some((first, PartitionLogEnd { offset, timestamp })) = self.written_range else {
+            return Ok(());
+        };
         let name = match why {
-            DiscardReason::FromAbandonedHistory => format!("{first:020}.stale-{offset}-{timestamp}"),
+            DiscardReason::FromAbandonedHistory => {
+                format!("{first:020}.stale-{offset}-{timestamp}")
+            }
             _ => format!("{}.unproven-{offset}-{timestamp}", segment_file_name(first)),
         };
         let (temp_path, path) = (self.dir.join(TEMP_FILE_NAME), self.dir.join(name));

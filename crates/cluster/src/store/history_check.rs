@@ -23,9 +23,9 @@ use tokio::sync::Mutex;
 use super::batch_reads::ReadOutcome;
 use super::discard::DiscardReason;
 use super::engine_calls::partition_error;
-use super::peer_batch_fetcher::{PeerCopyUnavailable, PeerBatchFetcher, WAITING_FOR_PEER_MESSAGE};
+use super::peer_batch_fetcher::{PeerBatchFetcher, PeerCopyUnavailable, WAITING_FOR_PEER_MESSAGE};
 use super::{Store, mark_partition_data_lost};
-use crate::entry::{Batch, PartitionLogEnd, PartitionIncarnation, batch_of};
+use crate::entry::{Batch, PartitionIncarnation, PartitionLogEnd, batch_of};
 
 const READ_BYTES: usize = 1 << 20;
 
@@ -62,7 +62,12 @@ impl<'s> PartitionHistoryCheck<'s> {
                 entries.entry(batch.partition).or_default().push(batch.clone());
             }
         }
-        PartitionHistoryCheck { store, batches_in_raft_log: entries, peer_batches: peer_evidence, is_force_init }
+        PartitionHistoryCheck {
+            store,
+            batches_in_raft_log: entries,
+            peer_batches: peer_evidence,
+            is_force_init,
+        }
     }
 
     /// Checks a partition with these `bounds`, and quarantines the tail that fails the check.
@@ -160,10 +165,15 @@ impl<'s> PartitionHistoryCheck<'s> {
         // committed batches here. The others are compared with the leader's batches when those
         // arrive.
         let are_entries_sound = !store.may_have_lost_entries() && !store.has_staged_batches();
-        let last =
-            self.batches_in_raft_log.get(&partition).and_then(|it| it.last()).filter(|_| are_entries_sound);
-        let logged =
-            last.map_or(store.with_partition_progress(partition, |it| it.committed_end), |it| it.end.offset);
+        let last = self
+            .batches_in_raft_log
+            .get(&partition)
+            .and_then(|it| it.last())
+            .filter(|_| are_entries_sound);
+        let logged = last
+            .map_or(store.with_partition_progress(partition, |it| it.committed_end), |it| {
+                it.end.offset
+            });
         let mut end = offsets.end;
         // The search stops at an unreadable batch, which the engine repairs later.
         while end.min(logged) > offsets.start
@@ -196,8 +206,9 @@ impl<'s> PartitionHistoryCheck<'s> {
         partition: PartitionIncarnation,
         header: &BatchHeader,
     ) -> BatchMatch {
-        let verdict =
-            |it: &Batch| if it.matches_header(header) { BatchMatch::Same } else { BatchMatch::Different };
+        let verdict = |it: &Batch| {
+            if it.matches_header(header) { BatchMatch::Same } else { BatchMatch::Different }
+        };
         let (Batch { base, end, .. }, checkpointed) =
             (Batch::new(partition, header), self.checkpointed_end(partition));
         if end == checkpointed {
@@ -209,7 +220,9 @@ impl<'s> PartitionHistoryCheck<'s> {
         }
         match self.peer_batches.lock().await.committed_batch(partition, base).await {
             Ok(committed) => verdict(&committed),
-            Err(why) if end.offset == checkpointed.offset => BatchMatch::DiffersFromCheckpointOnly(why),
+            Err(why) if end.offset == checkpointed.offset => {
+                BatchMatch::DiffersFromCheckpointOnly(why)
+            }
             Err(why) => BatchMatch::NothingToCompareWith(why),
         }
     }

@@ -47,13 +47,20 @@ impl HistoryFork {
     /// Parses a file name into the partition's incarnation and the fork.
     fn parse(name: &str) -> Option<(u64, HistoryFork)> {
         let mut numbers = name.splitn(3, '-').map(|it| it.parse().ok());
-        Some((numbers.next()??, HistoryFork { generation: numbers.next()??, divergence_offset: numbers.next()?? }))
+        Some((
+            numbers.next()??,
+            HistoryFork { generation: numbers.next()??, divergence_offset: numbers.next()?? },
+        ))
     }
 }
 
 /// Adds the `latest` fork to the sorted `forks`, and drops the forks that it makes redundant.
 fn merge_latest_fork(forks: &[HistoryFork], latest: HistoryFork) -> Vec<HistoryFork> {
-    let mut forks: Vec<_> = forks.iter().copied().filter(|it| it.divergence_offset < latest.divergence_offset).collect();
+    let mut forks: Vec<_> = forks
+        .iter()
+        .copied()
+        .filter(|it| it.divergence_offset < latest.divergence_offset)
+        .collect();
     forks.push(latest);
     while forks.len() > FORKS_PER_PARTITION_MAX {
         let oldest = forks.remove(0);
@@ -90,7 +97,9 @@ fn partition_dir(data: &Path, id: PartitionId) -> PathBuf {
 
 /// True unless every partition in the data directory is known to have its latest generation. Blocks.
 pub(super) fn may_have_stale_partition_dir(data: &Path, catalog: &Catalog) -> bool {
-    let Ok(forks) = parse_file_names(&data.join(DIRECTORY).join(FORK_MARKERS_DIR), HistoryFork::parse) else {
+    let Ok(forks) =
+        parse_file_names(&data.join(DIRECTORY).join(FORK_MARKERS_DIR), HistoryFork::parse)
+    else {
         return true;
     };
     let latest: HashMap<u64, HistoryFork> = forks.into_iter().collect();
@@ -113,9 +122,9 @@ impl Store {
         let (dir, mut has_obsolete) = (self.dir.join(FORK_MARKERS_DIR), false);
         for (incarnation, fork) in parse_file_names(&dir, HistoryFork::parse)? {
             match partitions.get(&incarnation) {
-                Some(partition) => {
-                    self.with_partition_progress(*partition, |progress| progress.history_forks.push(fork))
-                }
+                Some(partition) => self.with_partition_progress(*partition, |progress| {
+                    progress.history_forks.push(fork)
+                }),
                 None => has_obsolete = true,
             }
         }
@@ -134,7 +143,8 @@ impl Store {
         &self,
         partition: PartitionIncarnation,
     ) -> io::Result<Option<u64>> {
-        let forks = self.with_partition_progress(partition, |progress| progress.history_forks.clone());
+        let forks =
+            self.with_partition_progress(partition, |progress| progress.history_forks.clone());
         if forks.is_empty() {
             return Ok(None);
         }
@@ -148,16 +158,23 @@ impl Store {
         partition: PartitionIncarnation,
         offset: u64,
     ) -> io::Result<()> {
-        let generation = self.partition_dir_generation(partition).await?.max(self.latest_fork_generation(partition));
+        let generation = self
+            .partition_dir_generation(partition)
+            .await?
+            .max(self.latest_fork_generation(partition));
         // The new generation must exceed that of every copy of the partition's directory. A copy
         // that is not mounted may have a generation unknown here, if the fork records were lost.
         // Using at least the current time covers that case.
         let generation = generation.saturating_add(1).max(clock::now_us());
-        self.write_fork_marker(partition, HistoryFork { generation, divergence_offset: offset }).await
+        self.write_fork_marker(partition, HistoryFork { generation, divergence_offset: offset })
+            .await
     }
 
     /// Marks the partition's directory as current, by giving it the latest generation.
-    pub(super) async fn mark_dir_with_latest_generation(&self, partition: PartitionIncarnation) -> io::Result<()> {
+    pub(super) async fn mark_dir_with_latest_generation(
+        &self,
+        partition: PartitionIncarnation,
+    ) -> io::Result<()> {
         let (dir, latest) = (self.partition_dir(partition), self.latest_fork_generation(partition));
         let mark = move || {
             let path = |generation| dir.join(generation_file_name(generation));
@@ -179,7 +196,8 @@ impl Store {
     ) -> io::Result<()> {
         let lower = |(partition, progress): (&PartitionIncarnation, &PartitionProgress)| {
             let (latest, offset) = (*progress.history_forks.last()?, end(progress));
-            (offset < latest.divergence_offset).then_some((*partition, HistoryFork { divergence_offset: offset, ..latest }))
+            (offset < latest.divergence_offset)
+                .then_some((*partition, HistoryFork { divergence_offset: offset, ..latest }))
         };
         let lowered: Vec<_> = self.state().partitions.iter().filter_map(lower).collect();
         for (partition, fork) in lowered {
@@ -188,9 +206,15 @@ impl Store {
         Ok(())
     }
 
-    async fn write_fork_marker(&self, partition: PartitionIncarnation, fork: HistoryFork) -> io::Result<()> {
-        let (dir, old) =
-            (self.dir.join(FORK_MARKERS_DIR), self.with_partition_progress(partition, |it| it.history_forks.clone()));
+    async fn write_fork_marker(
+        &self,
+        partition: PartitionIncarnation,
+        fork: HistoryFork,
+    ) -> io::Result<()> {
+        let (dir, old) = (
+            self.dir.join(FORK_MARKERS_DIR),
+            self.with_partition_progress(partition, |it| it.history_forks.clone()),
+        );
         let store = move || {
             let new = merge_latest_fork(&old, fork);
             let path = |fork: &HistoryFork| dir.join(fork.file_name(partition.incarnation()));
@@ -232,7 +256,10 @@ mod tests {
     #[test]
     fn fork_and_generation_file_names_keep_their_format() {
         let fork = HistoryFork { generation: 2, divergence_offset: 100 };
-        assert_eq!((&*fork.file_name(7), HistoryFork::parse("7-2-100")), ("7-2-100", Some((7, fork))));
+        assert_eq!(
+            (&*fork.file_name(7), HistoryFork::parse("7-2-100")),
+            ("7-2-100", Some((7, fork)))
+        );
         assert_eq!([HistoryFork::parse("7-2"), HistoryFork::parse("7-2-100-1")], [None, None]);
         assert_eq!(generation_file_name(2), "00000000000000000002.generation");
         assert_eq!(parse_generation_file_name("00000000000000000002.generation"), Some(2));
@@ -246,7 +273,10 @@ mod tests {
             kept = merge_latest_fork(&kept, HistoryFork { generation, divergence_offset: offset });
             assert!(kept.len() <= FORKS_PER_PARTITION_MAX);
             for earlier in 0..generation {
-                assert!(first_stale_offset(&kept, earlier).unwrap() <= first_stale_offset(&all, earlier).unwrap());
+                assert!(
+                    first_stale_offset(&kept, earlier).unwrap()
+                        <= first_stale_offset(&all, earlier).unwrap()
+                );
             }
             assert_eq!(first_stale_offset(&kept, generation - 1), Some(offset));
             assert_eq!(first_stale_offset(&kept, generation), None);

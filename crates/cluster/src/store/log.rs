@@ -49,12 +49,16 @@ impl RaftLogStorage<Types> for Store {
                 EntryPayload::Normal(Command::Send(send)) => {
                     EntryPayload::Normal(self.assign_offsets_and_timestamp(&mut state, *send))
                 }
-                EntryPayload::Normal(Command::Delete(planned_at, plans)) => {
-                    EntryPayload::Normal(self.command_for_still_valid_deletions(&mut state, planned_at, plans))
-                }
+                EntryPayload::Normal(Command::Delete(planned_at, plans)) => EntryPayload::Normal(
+                    self.command_for_still_valid_deletions(&mut state, planned_at, plans),
+                ),
                 other => other,
             };
-            assert!(!state.entries_by_index.contains_key(&entry.log_id.index), "{} overwrites", entry.log_id);
+            assert!(
+                !state.entries_by_index.contains_key(&entry.log_id.index),
+                "{} overwrites",
+                entry.log_id
+            );
             indexes.push(entry.log_id.index);
             state.push(EntrySlot { entry, wal_offset: None, is_batch_inline: false });
         }
@@ -81,7 +85,11 @@ impl RaftLogStorage<Types> for Store {
 }
 
 impl Store {
-    fn assign_offsets_and_timestamp(&self, state: &mut StoreState, send: UnstampedBatch) -> Command {
+    fn assign_offsets_and_timestamp(
+        &self,
+        state: &mut StoreState,
+        send: UnstampedBatch,
+    ) -> Command {
         let UnstampedBatch { partition, validation_proof: mut admitted, mut bytes } = send;
         if !self.is_current_incarnation(partition) {
             return Command::Dropped;
@@ -126,7 +134,10 @@ impl Store {
             let (id, term) = (hard_state.id, hard_state.vote.map(|it| it.leader_id));
             change(&mut hard_state);
             assert!([0, hard_state.id].contains(&id), "the node's id changes");
-            assert!(hard_state.vote.map(|it| it.leader_id) >= term, "the node's vote must not decrease");
+            assert!(
+                hard_state.vote.map(|it| it.leader_id) >= term,
+                "the node's vote must not decrease"
+            );
             let at = wal.add_hard_state(&hard_state, &mut pending).await?;
             wal.write(&mut pending).await?;
             pending.wait_for_all(self).await?;

@@ -27,8 +27,10 @@ impl Store {
         let mut spans = std::collections::HashMap::new();
         {
             let state = self.state();
-            for (index, batch) in
-                state.entries_by_index.iter().filter_map(|(at, slot)| Some((*at, batch_of(&slot.entry)?)))
+            for (index, batch) in state
+                .entries_by_index
+                .iter()
+                .filter_map(|(at, slot)| Some((*at, batch_of(&slot.entry)?)))
             {
                 if self.is_current_incarnation(batch.partition)
                     && batch.base < state.partitions[&batch.partition].stored_end
@@ -52,8 +54,8 @@ impl Store {
     pub(crate) async fn clear_lost_entries_flag(&self) -> io::Result<()> {
         let write_guard = self.write_lock.lock().await;
         for partition in self.partitions() {
-            let (stored, unconfirmed_end) =
-                self.with_partition_progress(partition, |it| (it.stored_end, it.orphaned_batches_end));
+            let (stored, unconfirmed_end) = self
+                .with_partition_progress(partition, |it| (it.stored_end, it.orphaned_batches_end));
             if unconfirmed_end > stored {
                 self.truncate_partition(partition, stored, DiscardReason::BeyondRaftLogEnd).await?;
             }
@@ -78,7 +80,8 @@ impl Store {
         let (mut wal, mut pending) = (self.write_lock.lock().await, PendingCalls::default());
         wal.pad_until_segment_sealed(&mut pending).await?;
         pending.wait_for_all(self).await?;
-        let (hard_state, flushed) = (self.state().hard_state.clone(), *self.flushed_below_index.borrow());
+        let (hard_state, flushed) =
+            (self.state().hard_state.clone(), *self.flushed_below_index.borrow());
         let start = wal.add_hard_state(&hard_state, &mut pending).await?;
         let written: Vec<_> = self
             .state()
@@ -101,7 +104,10 @@ impl Store {
         wal.write(&mut pending).await?;
         pending.wait_for_all(self).await?;
         for (index, at) in moved {
-            self.state().entries_by_index.entry(index).and_modify(|slot| slot.wal_offset = Some(at));
+            self.state()
+                .entries_by_index
+                .entry(index)
+                .and_modify(|slot| slot.wal_offset = Some(at));
         }
         wal::trim(&self.wal_client, start).await
     }

@@ -33,10 +33,9 @@ impl Store {
         let state = self.state();
         let lacks_payload =
             |index: &u64| state.batch(*index).is_some_and(|batch| batch.lacks_payload);
-        state
-            .partitions
-            .get(&partition)
-            .is_some_and(|progress| progress.unwritten_batch_entry_indexes.iter().any(lacks_payload))
+        state.partitions.get(&partition).is_some_and(|progress| {
+            progress.unwritten_batch_entry_indexes.iter().any(lacks_payload)
+        })
     }
 
     /// Appends the pending batches of `partition`, up to the entry at index `last`.
@@ -51,7 +50,8 @@ impl Store {
             let (batch, at) = {
                 let mut state = self.state();
                 let progress = state.progress_mut(partition);
-                let Some(index) = progress.unwritten_batch_entry_indexes.pop_front_if(|index| *index <= last)
+                let Some(index) =
+                    progress.unwritten_batch_entry_indexes.pop_front_if(|index| *index <= last)
                 else {
                     break;
                 };
@@ -145,9 +145,15 @@ impl Store {
     }
 
     /// Compares `batch` with the batch that its partition stores at the same offsets.
-    pub(super) async fn compare_with_stored(&self, batch: &Batch) -> io::Result<StoredBatchComparison> {
+    pub(super) async fn compare_with_stored(
+        &self,
+        batch: &Batch,
+    ) -> io::Result<StoredBatchComparison> {
         let (partition, end) = (batch.partition, batch.end.offset);
-        if self.with_partition_progress(partition, |progress| progress.end_including_orphaned_batches()) < end {
+        if self.with_partition_progress(partition, |progress| {
+            progress.end_including_orphaned_batches()
+        }) < end
+        {
             return Ok(StoredBatchComparison::Different);
         }
         // The stored batch may still be queued for writing.
@@ -155,7 +161,9 @@ impl Store {
             .await
             .map_err(partition_error(partition))?;
         Ok(match self.read_local(partition, batch.base, 1).await? {
-            ReadOutcome::Batches(found) if batch.matches_header(&found[0].0) => StoredBatchComparison::Same,
+            ReadOutcome::Batches(found) if batch.matches_header(&found[0].0) => {
+                StoredBatchComparison::Same
+            }
             ReadOutcome::DeletedBelow(next) | ReadOutcome::MissingUpTo(next) if next >= end => {
                 StoredBatchComparison::Unreadable
             }
@@ -165,12 +173,19 @@ impl Store {
 
     /// Compares `batch` with a stored batch that is not known to be committed, and truncates the
     /// partition there if they differ.
-    pub(super) async fn truncate_if_stored_batch_differs(&self, batch: &Batch) -> io::Result<StoredBatchComparison> {
+    pub(super) async fn truncate_if_stored_batch_differs(
+        &self,
+        batch: &Batch,
+    ) -> io::Result<StoredBatchComparison> {
         let comparison = self.compare_with_stored(batch).await?;
         match comparison {
             StoredBatchComparison::Different => {
-                self.truncate_partition(batch.partition, batch.base, DiscardReason::ConflictsWithLeader)
-                    .await?
+                self.truncate_partition(
+                    batch.partition,
+                    batch.base,
+                    DiscardReason::ConflictsWithLeader,
+                )
+                .await?
             }
             _ => self.with_partition_progress(batch.partition, |progress| {
                 progress.stored_end = progress.stored_end.max(batch.end.offset)

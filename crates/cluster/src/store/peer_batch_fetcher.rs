@@ -36,17 +36,22 @@ impl<'s> PeerBatchFetcher<'s> {
     /// Creates the fetcher, and sets the store's peers from the last membership in the log.
     pub(super) fn new(store: &'s Store) -> Self {
         let state = store.state();
-        let logged = state.entries_by_index.values().rev().find_map(|slot| match &slot.entry.payload {
-            EntryPayload::Membership(members) => Some(members),
-            _ => None,
-        });
+        let logged =
+            state.entries_by_index.values().rev().find_map(|slot| match &slot.entry.payload {
+                EntryPayload::Membership(members) => Some(members),
+                _ => None,
+            });
         let members = logged.unwrap_or(state.applied.last_membership.membership());
         let addresses = members.nodes().map(|(id, it)| (*id, &it.peer)).collect();
         store.peers.set_members(
             (state.hard_state.cluster.unwrap_or_default(), state.hard_state.id),
             &addresses,
         );
-        PeerBatchFetcher { store, is_waiting_by_failed_peer: BTreeMap::new(), cached_batches: Vec::new() }
+        PeerBatchFetcher {
+            store,
+            is_waiting_by_failed_peer: BTreeMap::new(),
+            cached_batches: Vec::new(),
+        }
     }
 
     /// Returns the committed batch that holds `offset`.
@@ -76,12 +81,15 @@ impl<'s> PeerBatchFetcher<'s> {
                 Ok(_) => is_behind = true,
                 Err(error) => {
                     let is_refusal = error.kind() == io::ErrorKind::PermissionDenied;
-                    self.is_waiting_by_failed_peer
-                        .insert(id, is_refusal && error.to_string().contains(WAITING_FOR_PEER_MESSAGE));
+                    self.is_waiting_by_failed_peer.insert(
+                        id,
+                        is_refusal && error.to_string().contains(WAITING_FOR_PEER_MESSAGE),
+                    );
                 }
             }
         }
-        let waiting = self.is_waiting_by_failed_peer.values().filter(|is_waiting| **is_waiting).count();
+        let waiting =
+            self.is_waiting_by_failed_peer.values().filter(|is_waiting| **is_waiting).count();
         let is_down = waiting < self.is_waiting_by_failed_peer.len();
         // Do not wait for the peers if a majority, including this node, is already waiting for a
         // peer. That would block the cluster for ever.

@@ -14,7 +14,7 @@ use super::Store;
 use super::batch_reads::{ReadOutcome, verified_batches};
 use super::engine_calls::partition_error;
 use super::wal::InlineBatchReader;
-use crate::entry::{Batch, FeatureLevel, Entry, LogId, Types, Vote, batch_of_mut, estimated_bytes};
+use crate::entry::{Batch, Entry, FeatureLevel, LogId, Types, Vote, batch_of_mut, estimated_bytes};
 use crate::net::peers::PeerQuery;
 
 /// A request to a follower includes no further entries once it has this many bytes.
@@ -45,7 +45,9 @@ impl RaftLogReader<Types> for Store {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let (mut found, mut bytes) = (Vec::new(), 0);
-        for (_, slot) in self.state().entries_by_index.range(start..).take_while(|(index, _)| **index < end) {
+        for (_, slot) in
+            self.state().entries_by_index.range(start..).take_while(|(index, _)| **index < end)
+        {
             found.push((slot.entry.clone(), slot.wal_offset.filter(|_| slot.is_batch_inline)));
             bytes += estimated_bytes(&slot.entry, true);
             if bytes >= APPEND_REQUEST_TARGET_BYTES {
@@ -68,8 +70,11 @@ impl RaftLogReader<Types> for Store {
                 };
                 batch.lacks_payload = matches!(body, Ok(None));
                 batch.body = body.as_ref().ok().cloned().flatten();
-                let slot =
-                    self.state().entries_by_index.get(&entry.log_id.index).map(|slot| slot.entry.log_id);
+                let slot = self
+                    .state()
+                    .entries_by_index
+                    .get(&entry.log_id.index)
+                    .map(|slot| slot.entry.log_id);
                 // The entry was truncated or purged during the read.
                 if slot != Some(entry.log_id) {
                     break;
@@ -92,7 +97,9 @@ impl Store {
                 Ok(ReadOutcome::Batches(mut found)) if batch.matches_header(&found[0].0) => {
                     return Ok(Some(found.swap_remove(0).1));
                 }
-                Ok(ReadOutcome::DeletedBelow(start)) if start >= batch.end.offset => return Ok(None),
+                Ok(ReadOutcome::DeletedBelow(start)) if start >= batch.end.offset => {
+                    return Ok(None);
+                }
                 _ if let Some(body) = self.quarantined_batch(batch).await => return Ok(Some(body)),
                 _ => {}
             }

@@ -19,7 +19,7 @@ use super::identity::Identity;
 use super::replay::WalReplay;
 use super::state::{EntrySlot, StoreState};
 use super::wal::{ReplayItem, Wal};
-use super::{Checkpoint, StoreInner, Store, data_loss_markers, wal_files};
+use super::{Checkpoint, Store, StoreInner, data_loss_markers, wal_files};
 use crate::entry::{Command, PartitionIncarnation, batch_of};
 use crate::net::peers::Peers;
 use crate::sync::random_bytes;
@@ -64,8 +64,9 @@ impl Store {
             }
             loaded => (loaded?, None),
         };
-        let mut replay =
-            WalReplay::new(checkpoint.as_ref().and_then(Checkpoint::last_log_index).map_or(0, |last| last + 1));
+        let mut replay = WalReplay::new(
+            checkpoint.as_ref().and_then(Checkpoint::last_log_index).map_or(0, |last| last + 1),
+        );
         let writer = Wal::replay(wal_client.clone(), |found| replay.process(found)).await?;
         if wal_files::has_lost_tail(dir, writer.next_offset, replay.next_index())? {
             replay.process(ReplayItem::DamagedUpTo(writer.next_offset));
@@ -78,7 +79,10 @@ impl Store {
         // copies. That repairs a damaged copy.
         let identity = Identity {
             sequence: identity.map_or(0, |it| it.sequence),
-            checkpointed: checkpoint.as_ref().and_then(Checkpoint::last_log_index).filter(|_| is_member),
+            checkpointed: checkpoint
+                .as_ref()
+                .and_then(Checkpoint::last_log_index)
+                .filter(|_| is_member),
             ..Identity::default()
         };
         // Ignore the checkpoint of a node without a cluster id. It is left over from an interrupted
@@ -105,8 +109,9 @@ impl Store {
             flushed_below_index: watch::Sender::new(0),
             first_fatal_error: watch::Sender::new(None),
         }));
-        let loss = loss
-            .or(store.is_raft_log_behind_catalog().then_some("the entry log is older than the catalog"));
+        let loss = loss.or(store
+            .is_raft_log_behind_catalog()
+            .then_some("the entry log is older than the catalog"));
         let loss = loss.filter(|_| is_member && !canary::is_enabled("trusted-damage"));
         // A node id has 12 digits, which is short enough to read and to type.
         let new_id = 100_000_000_000 + u64::from_le_bytes(random_bytes()?) % 900_000_000_000;
@@ -123,7 +128,9 @@ impl Store {
             .await?;
         wal_files::clear_quarantine(dir)?;
         if store.may_have_lost_entries() {
-            events::log_node_may_have_lost_entries(loss.unwrap_or("it was marked before this start"));
+            events::log_node_may_have_lost_entries(
+                loss.unwrap_or("it was marked before this start"),
+            );
         }
         if is_member {
             store.recover(flushed_below, is_force_init).await?;
@@ -144,21 +151,30 @@ impl Store {
         self.reconcile_embedder_state().await?;
         self.load_forks()?;
         let shortened = self.recover_partitions(is_force_init).await?;
-        let contradicted =
-            if self.may_have_lost_entries() { self.first_entry_of_diverged_partitions().await? } else { None };
+        let contradicted = if self.may_have_lost_entries() {
+            self.first_entry_of_diverged_partitions().await?
+        } else {
+            None
+        };
         let next = contradicted.unwrap_or(self.state().next_index());
-        let next = self.reconcile_entries_with_missing_batches(next, flushed_below, shortened).await?;
+        let next =
+            self.reconcile_entries_with_missing_batches(next, flushed_below, shortened).await?;
         data_loss_markers::remove_all_markers(&self.dir)?;
         self.flushed_below_index.send_replace(u64::MAX);
         self.truncate_log(next).await?;
         let mut state = self.state();
-        let StoreState { entries_by_index: slots, partitions, resync_consumer_offsets_at_index: all_offsets_stale_until, .. } = &mut *state;
+        let StoreState {
+            entries_by_index: slots,
+            partitions,
+            resync_consumer_offsets_at_index: all_offsets_stale_until,
+            ..
+        } = &mut *state;
         *all_offsets_stale_until = Some(next);
         for (partition, progress) in
             partitions.iter().filter(|(partition, _)| self.is_current_incarnation(**partition))
         {
-            let allowed =
-                progress.committed_end..=progress.end_in_raft_log.offset.max(progress.committed_end);
+            let allowed = progress.committed_end
+                ..=progress.end_in_raft_log.offset.max(progress.committed_end);
             assert!(
                 allowed.contains(&progress.stored_end),
                 "{} does not match the entry log",
@@ -169,7 +185,11 @@ impl Store {
             if let Some(batch) =
                 batch_of(&slot.entry).filter(|it| slot.is_batch_inline || it.lacks_payload)
             {
-                partitions.entry(batch.partition).or_default().unwritten_batch_entry_indexes.push_back(*index);
+                partitions
+                    .entry(batch.partition)
+                    .or_default()
+                    .unwritten_batch_entry_indexes
+                    .push_back(*index);
             }
         }
         Ok(())
@@ -200,7 +220,9 @@ impl Store {
             let mut state = self.state();
             if state.checkpoint.is_none() || state.versioned_embedder_state.1 == current {
                 return Ok(());
-            } else if let Some((&index, _)) = state.entries_by_index.iter().find(|(_, it)| is_source(it)) {
+            } else if let Some((&index, _)) =
+                state.entries_by_index.iter().find(|(_, it)| is_source(it))
+            {
                 state.embedder_state_version_at_startup = index;
                 return Ok(());
             }
@@ -239,7 +261,10 @@ impl Store {
             });
             let log = self.client.log(partition.id());
             history_check
-                .quarantine_diverging_tail(partition, retry(|| log.bounds()).await.map_err(partition_error(partition))?)
+                .quarantine_diverging_tail(
+                    partition,
+                    retry(|| log.bounds()).await.map_err(partition_error(partition))?,
+                )
                 .await?;
             let bounds =
                 retry(|| log.set_visible(committed)).await.map_err(partition_error(partition))?;
@@ -248,9 +273,10 @@ impl Store {
             self.with_partition_progress(partition, |it| {
                 (it.stored_end, it.committed_end) = (bounds.end, committed.max(bounds.visible))
             });
-            let is_shortened =
-                data_loss_markers::mark_if_committed_batches_lost(&self.dir, partition, bounds.end, committed)
-                    .map_err(partition_error(partition))?;
+            let is_shortened = data_loss_markers::mark_if_committed_batches_lost(
+                &self.dir, partition, bounds.end, committed,
+            )
+            .map_err(partition_error(partition))?;
             self.extend_with_quarantined_batches(partition, committed).await?;
             retry(|| log.set_start(start)).await.map_err(partition_error(partition))?;
             io::Result::Ok(is_shortened.then_some(partition))
@@ -287,7 +313,9 @@ impl Store {
             shortened.into_iter().map(|partition| (partition, 0)).collect();
         {
             let state = self.state();
-            for (&index, slot) in state.entries_by_index.range(..next).filter(|(_, slot)| !slot.is_batch_inline) {
+            for (&index, slot) in
+                state.entries_by_index.range(..next).filter(|(_, slot)| !slot.is_batch_inline)
+            {
                 let Some(batch) = batch_of(&slot.entry)
                     .filter(|it| !it.lacks_payload && self.is_current_incarnation(it.partition))
                 else {
@@ -304,8 +332,10 @@ impl Store {
                 // which must stay so that the node does not vote with an older membership.
                 let is_membership =
                     |slot: &EntrySlot| matches!(slot.entry.payload, EntryPayload::Membership(_));
-                let is_needed =
-                    || !is_staging || state.entries_by_index.range(index..).any(|(_, it)| is_membership(it));
+                let is_needed = || {
+                    !is_staging
+                        || state.entries_by_index.range(index..).any(|(_, it)| is_membership(it))
+                };
                 let uncommitted = state.partitions[&partition].committed_end..=stored;
                 if ends.contains_key(&partition)
                     || (index < flushed_below && is_needed())
@@ -327,8 +357,9 @@ impl Store {
             // Mark older copies of the partition's directory as stale beyond the end of the Raft
             // log. If the lost volume is mounted again, it may hold batches there that no entry
             // refers to.
-            let logged_end =
-                self.with_partition_progress(partition, |it| it.end_in_raft_log.offset.max(it.committed_end));
+            let logged_end = self.with_partition_progress(partition, |it| {
+                it.end_in_raft_log.offset.max(it.committed_end)
+            });
             self.record_new_history_fork(partition, logged_end).await?;
             self.mark_dir_with_latest_generation(partition).await?;
         }

@@ -41,7 +41,8 @@ impl WalReplay {
         match item {
             ReplayItem::StartOffset(offset) => self.intact_from_wal_offset = offset,
             ReplayItem::DamagedUpTo(end) => {
-                (self.intact_from_wal_offset, self.has_damage, self.may_lack_hard_state) = (end, true, true);
+                (self.intact_from_wal_offset, self.has_damage, self.may_lack_hard_state) =
+                    (end, true, true);
                 if self.continuity == EntryContinuity::Contiguous {
                     self.continuity = EntryContinuity::UnknownAfterDamage;
                 }
@@ -69,7 +70,9 @@ impl WalReplay {
 
     fn process_entry(&mut self, at: u64, entry: Entry, inline_at: Option<u64>, flushed: u64) {
         let id = entry.log_id;
-        if self.continuity != EntryContinuity::Contiguous && id.index <= self.first_index_after_checkpoint {
+        if self.continuity != EntryContinuity::Contiguous
+            && id.index <= self.first_index_after_checkpoint
+        {
             self.truncate(id.index);
         }
         if id.index < self.first_index_after_checkpoint {
@@ -126,7 +129,9 @@ impl WalReplay {
             loss = Some("the entry log is missing or outdated");
         } else if identity.checkpointed >= Some(next) {
             loss = Some("the checkpoint is missing or outdated");
-        } else if self.may_lack_hard_state && identity.staging_until >= Some(self.first_index_after_checkpoint) {
+        } else if self.may_lack_hard_state
+            && identity.staging_until >= Some(self.first_index_after_checkpoint)
+        {
             loss = Some("the progress of a snapshot is lost");
         }
         if is_ahead {

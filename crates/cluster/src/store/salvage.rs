@@ -16,7 +16,7 @@ use corelog::{Ack, Quarantine};
 use super::Store;
 use super::batch_reads::{ReadOutcome, verified_batches};
 use super::engine_calls::{partition_error, retry};
-use crate::entry::{Batch, PartitionLogEnd, PartitionIncarnation, batch_of};
+use crate::entry::{Batch, PartitionIncarnation, PartitionLogEnd, batch_of};
 use crate::events;
 use crate::sync::run_blocking;
 
@@ -95,7 +95,8 @@ impl Store {
             // After a snapshot is installed, the log may still hold uncommitted entries that
             // conflict with it. So trust the entries only if the log contains the last applied one.
             let last = state.applied.last_log_id?;
-            let has_last = state.entries_by_index.get(&last.index).is_some_and(|it| it.entry.log_id == last);
+            let has_last =
+                state.entries_by_index.get(&last.index).is_some_and(|it| it.entry.log_id == last);
             (
                 state.partitions.get(&partition)?.committed_end,
                 if has_last { last.index + 1 } else { 0 },
@@ -121,9 +122,14 @@ impl Store {
 
     /// Returns the ends of the batches that the checkpoint, the applied state and the entries below
     /// `index` refer to, in order.
-    fn known_batch_ends(&self, partition: PartitionIncarnation, index: u64) -> Vec<PartitionLogEnd> {
+    fn known_batch_ends(
+        &self,
+        partition: PartitionIncarnation,
+        index: u64,
+    ) -> Vec<PartitionLogEnd> {
         let state = self.state();
-        let batches = state.entries_by_index.range(..index).filter_map(|(_, slot)| batch_of(&slot.entry));
+        let batches =
+            state.entries_by_index.range(..index).filter_map(|(_, slot)| batch_of(&slot.entry));
         let mut ends: Vec<_> =
             batches.filter(|it| it.partition == partition).map(|it| it.end).collect();
         let checkpointed =

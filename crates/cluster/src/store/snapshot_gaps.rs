@@ -22,7 +22,7 @@ use super::engine_calls::PendingCalls;
 use super::state::StoreState;
 use super::wal::InlineBatchReader;
 use super::{Checkpoint, Store};
-use crate::entry::{Batch, Entry, PartitionLogEnd, PartitionIncarnation, batch_of};
+use crate::entry::{Batch, Entry, PartitionIncarnation, PartitionLogEnd, batch_of};
 
 impl StoreState {
     /// Records which local batches `snapshot` proves to be committed.
@@ -35,7 +35,9 @@ impl StoreState {
         let term = snapshot.meta.last_log_id.map(|last| last.leader_id);
         let is_last = |batch: &Batch| ends.get(&batch.partition) == Some(&batch.end);
         let (mut is_covered, mut is_proven) = (false, false);
-        for (_, slot) in self.entries_by_index.range(..=snapshot.last_log_index().unwrap_or(0)).rev() {
+        for (_, slot) in
+            self.entries_by_index.range(..=snapshot.last_log_index().unwrap_or(0)).rev()
+        {
             // An entry of the snapshot's last term is covered by the snapshot, and so are all
             // earlier entries.
             is_covered |= Some(slot.entry.log_id.leader_id) == term;
@@ -45,7 +47,8 @@ impl StoreState {
             else {
                 continue;
             };
-            progress.snapshot_proven_commit_end = progress.snapshot_proven_commit_end.max(batch.end.offset);
+            progress.snapshot_proven_commit_end =
+                progress.snapshot_proven_commit_end.max(batch.end.offset);
             if is_covered && progress.stored_end >= batch.end.offset {
                 progress.committed_end = progress.committed_end.max(batch.end.offset);
             }
@@ -69,8 +72,9 @@ impl Store {
         gap_end: u64,
         next: Option<&Batch>,
     ) -> io::Result<()> {
-        let (last, proven, physical_end) =
-            self.with_partition_progress(partition, |it| (it.snapshot_end, it.snapshot_proven_commit_end, it.end_including_orphaned_batches()));
+        let (last, proven, physical_end) = self.with_partition_progress(partition, |it| {
+            (it.snapshot_end, it.snapshot_proven_commit_end, it.end_including_orphaned_batches())
+        });
         // Look for the snapshot's last batch in the partition's own data, because this node may
         // have lost the Raft entry for it. If it is there, all earlier batches are committed too.
         if (gap_end..=physical_end).contains(&last.offset)
@@ -78,7 +82,9 @@ impl Store {
                 self.read_local(partition, last.offset - 1, 1).await?
             && Batch::new(partition, &found[0].0).end == last
         {
-            self.with_partition_progress(partition, |progress| progress.mark_committed_up_to(gap_end));
+            self.with_partition_progress(partition, |progress| {
+                progress.mark_committed_up_to(gap_end)
+            });
             return Ok(());
         }
         let has_next = next.is_some_and(|batch| self.state().has_entry_for_batch(batch));
@@ -93,7 +99,9 @@ impl Store {
             pending.wait_for_all_if_full(self).await?;
         }
         pending.wait_for_all(self).await?;
-        self.with_partition_progress(partition, |progress| progress.mark_committed_up_to(proven.min(progress.stored_end)));
+        self.with_partition_progress(partition, |progress| {
+            progress.mark_committed_up_to(proven.min(progress.stored_end))
+        });
         Ok(())
     }
 }

@@ -26,7 +26,8 @@ impl Store {
     /// True if partitions may hold batches of a snapshot that no checkpoint covers.
     pub(crate) fn has_staged_batches(&self) -> bool {
         let state = self.state();
-        state.hard_state.staging_until > state.checkpoint.as_ref().and_then(|it| it.last_log_index())
+        state.hard_state.staging_until
+            > state.checkpoint.as_ref().and_then(|it| it.last_log_index())
     }
 
     /// True from the start of a snapshot transfer until the applied index has reached the
@@ -57,7 +58,9 @@ impl Store {
         (write_guard, imported) = self.change_catalog(write_guard, import).await;
         self.stop_node_on_error(imported.map_err(io::Error::other))?;
         self.state().infer_committed_batches_from_snapshot(snapshot);
-        self.stop_node_on_error(self.lower_divergence_offsets(|progress| progress.committed_end).await)?;
+        self.stop_node_on_error(
+            self.lower_divergence_offsets(|progress| progress.committed_end).await,
+        )?;
         drop(write_guard);
         let mut state = self.state();
         Ok(snapshot
@@ -82,8 +85,9 @@ impl Store {
         let (_write_guard, mut pending) = (self.write_lock.lock().await, PendingCalls::default());
         let delete = async {
             for &(partition, start) in snapshot.starts.iter().flatten() {
-                let (committed, physical_end) =
-                    self.with_partition_progress(partition, |it| (it.committed_end, it.end_including_orphaned_batches()));
+                let (committed, physical_end) = self.with_partition_progress(partition, |it| {
+                    (it.committed_end, it.end_including_orphaned_batches())
+                });
                 // Local batches that are not visible yet and extend beyond the start offset may
                 // belong to the log, so keep them.
                 let start = if physical_end > start { start.min(committed) } else { start };
@@ -130,11 +134,17 @@ impl Store {
             return Ok(());
         }
         // If the partition already has this batch, the batches before it match too.
-        if base > committed && self.compare_with_stored(&batch).await? != StoredBatchComparison::Same {
+        if base > committed
+            && self.compare_with_stored(&batch).await? != StoredBatchComparison::Same
+        {
             pending.wait_for_all(self).await?;
             self.advance_over_gap(partition, base, Some(&batch)).await?;
         }
-        if base < self.with_partition_progress(partition, |progress| progress.end_including_orphaned_batches()) {
+        if base
+            < self.with_partition_progress(partition, |progress| {
+                progress.end_including_orphaned_batches()
+            })
+        {
             self.truncate_if_stored_batch_differs(&batch).await?;
         }
         if self.state().progress_mut(partition).stored_end < end {
@@ -158,13 +168,18 @@ impl Store {
         next: Option<&Batch>,
     ) -> io::Result<()> {
         let start = self.with_partition_progress(partition, |progress| progress.start_offset);
-        let committed = || self.with_partition_progress(partition, |progress| progress.committed_end);
+        let committed =
+            || self.with_partition_progress(partition, |progress| progress.committed_end);
         if offset > committed().max(start) {
             self.keep_committed_batches_in_gap(partition, offset, next).await?;
         }
         if offset > committed() {
-            self.truncate_partition(partition, committed(), DiscardReason::UnverifiableBelow(offset))
-                .await?;
+            self.truncate_partition(
+                partition,
+                committed(),
+                DiscardReason::UnverifiableBelow(offset),
+            )
+            .await?;
         }
         if offset <= committed() {
             return Ok(());
@@ -207,14 +222,17 @@ impl Store {
         self.wait_until_all_flushed().await;
         let finish = async {
             let _write_guard = self.write_lock.lock().await;
-            for (partition, end, _) in
-                snapshot.partitions.iter().filter(|(partition, ..)| self.is_current_incarnation(*partition))
+            for (partition, end, _) in snapshot
+                .partitions
+                .iter()
+                .filter(|(partition, ..)| self.is_current_incarnation(*partition))
             {
                 self.advance_over_gap(*partition, end.offset, None).await?;
             }
             let has_last = {
                 let state = self.state();
-                let found = snapshot.last_log_index().and_then(|index| state.entries_by_index.get(&index));
+                let found =
+                    snapshot.last_log_index().and_then(|index| state.entries_by_index.get(&index));
                 found.map(|slot| slot.entry.log_id) == snapshot.meta.last_log_id
                     || state.applied.last_log_id >= snapshot.meta.last_log_id
             };
@@ -227,7 +245,10 @@ impl Store {
     }
 
     /// Makes a staged snapshot the applied state.
-    pub(super) async fn install_staged_snapshot(&self, snapshot: Arc<Checkpoint>) -> io::Result<()> {
+    pub(super) async fn install_staged_snapshot(
+        &self,
+        snapshot: Arc<Checkpoint>,
+    ) -> io::Result<()> {
         let write_guard = self.write_lock.lock().await;
         let (version, record) = snapshot.record.clone();
         self.replace_embedder_state(version, record).await?;
@@ -238,7 +259,10 @@ impl Store {
         self.save_checkpoint(Arc::clone(&snapshot)).await?;
         {
             let mut state = self.state();
-            assert!(state.applied.last_log_id <= snapshot.meta.last_log_id, "the snapshot is older than the applied state");
+            assert!(
+                state.applied.last_log_id <= snapshot.meta.last_log_id,
+                "the snapshot is older than the applied state"
+            );
             snapshot.restore(&mut state);
             (state.resync_consumer_offsets_at_index, state.snapshots_installed) =
                 (Some(0), state.snapshots_installed + 1);

@@ -15,7 +15,11 @@ use crate::entry::{Batch, LogId, PartitionIncarnation};
 
 impl Store {
     /// Returns the additional disk bytes that `batch` needs when it arrives with the entry `id`.
-    pub(crate) async fn disk_bytes_needed_for_entry(&self, id: LogId, batch: &Batch) -> io::Result<u64> {
+    pub(crate) async fn disk_bytes_needed_for_entry(
+        &self,
+        id: LogId,
+        batch: &Batch,
+    ) -> io::Result<u64> {
         let is_repeated = {
             let state = self.state();
             id.index < state.next_to_apply()
@@ -24,8 +28,7 @@ impl Store {
         if is_repeated {
             return Ok(0);
         }
-        let in_entry_log =
-            if self.can_bypass_wal(batch) { 0 } else { u64::from(batch.len) };
+        let in_entry_log = if self.can_bypass_wal(batch) { 0 } else { u64::from(batch.len) };
         Ok(in_entry_log + self.disk_bytes_needed_in_partition(batch).await?)
     }
 
@@ -50,7 +53,8 @@ impl Store {
         let _write_guard = self.write_lock.lock().await;
         let is_stored = self.is_current_incarnation(batch.partition)
             && (batch.end.offset
-                <= self.with_partition_progress(batch.partition, |progress| progress.committed_end)
+                <= self
+                    .with_partition_progress(batch.partition, |progress| progress.committed_end)
                 || self.compare_with_stored(batch).await? == StoredBatchComparison::Same);
         Ok(if is_stored { 0 } else { u64::from(batch.len) })
     }

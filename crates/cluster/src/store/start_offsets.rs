@@ -14,7 +14,7 @@ use openraft::EntryPayload;
 use super::Store;
 use super::engine_calls::{PendingCalls, partition_error, retry};
 use super::state::StoreState;
-use crate::entry::{FeatureLevel, Command, Consumer, PartitionIncarnation, StartOffsets};
+use crate::entry::{Command, Consumer, FeatureLevel, PartitionIncarnation, StartOffsets};
 use crate::net::peers::StoredOffsetRange;
 
 impl Store {
@@ -101,7 +101,8 @@ impl Store {
                 Err(_) if !self.is_current_incarnation(partition) => return Ok(None),
                 bounds => bounds.map_err(partition_error(partition))?,
             };
-            let committed_start = self.with_partition_progress(partition, |progress| progress.start_offset);
+            let committed_start =
+                self.with_partition_progress(partition, |progress| progress.start_offset);
             io::Result::Ok(Some(StoredOffsetRange {
                 partition,
                 committed_start,
@@ -109,8 +110,9 @@ impl Store {
             }))
         };
         let (mut ranges, mut partitions) = (Vec::new(), self.partitions());
-        partitions
-            .retain(|partition| self.with_partition_progress(*partition, |progress| progress.stored_end > 0));
+        partitions.retain(|partition| {
+            self.with_partition_progress(*partition, |progress| progress.stored_end > 0)
+        });
         for partitions in partitions.chunks(256) {
             ranges.extend(try_join_all(partitions.iter().map(&find)).await?.into_iter().flatten());
         }
@@ -151,7 +153,8 @@ impl Store {
             return Ok(());
         }
         let _write_guard = self.write_lock.lock().await;
-        for StoredOffsetRange { partition, committed_start, stored } in self.stored_ranges().await? {
+        for StoredOffsetRange { partition, committed_start, stored } in self.stored_ranges().await?
+        {
             if stored.start > committed_start {
                 self.mark_missing(partition, committed_start..stored.start).await?;
             }

@@ -13,7 +13,7 @@ use super::Checkpoint;
 use super::history_forks::HistoryFork;
 use crate::clock::ClockBounds;
 use crate::entry::{
-    Batch, FeatureLevel, Command, Consumer, Entry, PartitionLogEnd, LogId, PartitionIncarnation,
+    Batch, Command, Consumer, Entry, FeatureLevel, LogId, PartitionIncarnation, PartitionLogEnd,
     SnapshotMeta, Vote, batch_of, batch_of_mut, estimated_bytes,
 };
 
@@ -182,7 +182,11 @@ impl StoreState {
     }
 
     pub(crate) fn last_log_id(&self) -> Option<LogId> {
-        self.entries_by_index.values().next_back().map(|slot| slot.entry.log_id).or(self.last_purged)
+        self.entries_by_index
+            .values()
+            .next_back()
+            .map(|slot| slot.entry.log_id)
+            .or(self.last_purged)
     }
 
     pub(crate) fn next_to_apply(&self) -> u64 {
@@ -201,8 +205,10 @@ impl StoreState {
 
     /// Bytes that applying the entries will add to the partitions.
     pub(crate) fn bytes_not_yet_in_partitions(&self) -> u64 {
-        let batches =
-            self.entries_by_index.range(self.next_to_apply()..).filter_map(|it| batch_of(&it.1.entry));
+        let batches = self
+            .entries_by_index
+            .range(self.next_to_apply()..)
+            .filter_map(|it| batch_of(&it.1.entry));
         let stored =
             |partition| self.partitions.get(&partition).map_or(0, |progress| progress.stored_end);
         let pending = batches.filter(|it| !it.lacks_payload && it.base >= stored(it.partition));
@@ -215,9 +221,11 @@ impl StoreState {
             self.cached_batch_bytes += batch.body.as_ref().map_or(0, Bytes::len);
         }
         if matches!(slot.entry.payload, EntryPayload::Normal(Command::Catalog(_))) {
-            self.index_after_last_catalog_change = self.index_after_last_catalog_change.max(slot.entry.log_id.index + 1);
+            self.index_after_last_catalog_change =
+                self.index_after_last_catalog_change.max(slot.entry.log_id.index + 1);
         }
-        self.cache_evicted_below_index = self.cache_evicted_below_index.min(slot.entry.log_id.index);
+        self.cache_evicted_below_index =
+            self.cache_evicted_below_index.min(slot.entry.log_id.index);
         self.entries_by_index.insert(slot.entry.log_id.index, slot);
     }
 
@@ -230,7 +238,8 @@ impl StoreState {
         );
         self.subtract_cached_bytes(&dropped);
         self.index_after_last_catalog_change = self.index_after_last_catalog_change.min(index);
-        self.resync_consumer_offsets_at_index = self.resync_consumer_offsets_at_index.map(|until| until.min(index));
+        self.resync_consumer_offsets_at_index =
+            self.resync_consumer_offsets_at_index.map(|until| until.min(index));
         self.recompute_partition_ends_from_entries();
     }
 
@@ -247,7 +256,9 @@ impl StoreState {
         let (first, slots) = (self.next_to_apply(), &self.entries_by_index);
         for progress in self.partitions.values_mut() {
             progress.end_in_raft_log = progress.applied_end;
-            progress.unwritten_batch_entry_indexes.retain(|index| *index >= first && slots.contains_key(index));
+            progress
+                .unwritten_batch_entry_indexes
+                .retain(|index| *index >= first && slots.contains_key(index));
         }
         for batch in slots.range(first..).filter_map(|(_, slot)| batch_of(&slot.entry)) {
             self.partitions.entry(batch.partition).or_default().end_in_raft_log = batch.end;
@@ -258,7 +269,9 @@ impl StoreState {
     /// full. Entries from `flushed` on keep their bodies.
     pub(super) fn evict_cached_batches(&mut self, needed_from: u64, flushed: u64) {
         for (index, slot) in self.entries_by_index.range_mut(self.cache_evicted_below_index..) {
-            if *index >= flushed || (*index >= needed_from && self.cached_batch_bytes <= BATCH_CACHE_BYTES_MAX) {
+            if *index >= flushed
+                || (*index >= needed_from && self.cached_batch_bytes <= BATCH_CACHE_BYTES_MAX)
+            {
                 break;
             }
             let body = batch_of_mut(&mut slot.entry).and_then(|batch| batch.body.take());

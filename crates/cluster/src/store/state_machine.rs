@@ -18,7 +18,7 @@ use super::engine_calls::{PendingCalls, partition_error, retry};
 use super::wal::Wal;
 use super::{Checkpoint, Snapshot, Store};
 use crate::entry::{
-    ApplyOutcome, FeatureLevel, Command, Entry, LogId, PartitionIncarnation, SnapshotMeta, Types,
+    ApplyOutcome, Command, Entry, FeatureLevel, LogId, PartitionIncarnation, SnapshotMeta, Types,
     batch_of,
 };
 use crate::sync::run_blocking;
@@ -79,7 +79,8 @@ impl Store {
         let Some(last) = chunk.last().map(|(entry, _)| entry.log_id) else { return Ok(()) };
         self.wait_until_flushed(last.index).await;
         let mut write_guard = self.write_lock.lock().await;
-        let (mut touched, mut pending) = (LastEntryIndexByPartition::new(), PendingCalls::for_applying_entries());
+        let (mut touched, mut pending) =
+            (LastEntryIndexByPartition::new(), PendingCalls::for_applying_entries());
         let mut outcomes = Vec::with_capacity(chunk.len());
         for (entry, responder) in &chunk {
             if batch_of(entry).is_none() {
@@ -97,7 +98,9 @@ impl Store {
                         }
                     }
                 }
-                _ => self.apply_entry(entry, responder.is_some(), &mut touched, &mut pending).await?,
+                _ => {
+                    self.apply_entry(entry, responder.is_some(), &mut touched, &mut pending).await?
+                }
             });
             let before = self.state().applied.last_log_id.replace(entry.log_id);
             assert!(before < Some(entry.log_id), "{} is applied out of order", entry.log_id);
@@ -241,12 +244,17 @@ impl Store {
                     progress.stored_end
                 )));
             }
-            (progress.committed_end, progress.needs_flush) = (progress.committed_end.max(end), true);
+            (progress.committed_end, progress.needs_flush) =
+                (progress.committed_end.max(end), true);
         }
         Ok(())
     }
 
-    pub(super) async fn replace_embedder_state(&self, version: u64, bytes: Bytes) -> io::Result<()> {
+    pub(super) async fn replace_embedder_state(
+        &self,
+        version: u64,
+        bytes: Bytes,
+    ) -> io::Result<()> {
         let (record, contents) = (Arc::clone(&self.embedder_state), bytes.clone());
         run_blocking(move || record.replace(&contents)).await?;
         self.state().versioned_embedder_state = (version, bytes);

@@ -42,7 +42,11 @@ impl StoredClusterMetadata {
         })
     }
 
-    pub(crate) async fn update_from_raft_log(&mut self, dir: &Path, options: &Options) -> io::Result<()> {
+    pub(crate) async fn update_from_raft_log(
+        &mut self,
+        dir: &Path,
+        options: &Options,
+    ) -> io::Result<()> {
         let wal = open_wal(dir, options)?;
         let add = |found| {
             let ReplayItem::WalRecord(_, WalRecord::Entry { entry, .. }) = found else { return };

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::engine_calls::{PendingCalls, offset_after_damage, retry};
 use super::state::HardState;
-use crate::entry::{FeatureLevel, Entry};
+use crate::entry::{Entry, FeatureLevel};
 use crate::{clock, codec};
 
 pub(super) const WAL_PARTITION: PartitionId = PartitionId::new(0, 0, 0);
@@ -140,7 +140,9 @@ impl Wal {
     ) -> io::Result<u64> {
         let (at, bytes) =
             (self.next_offset, postcard::to_stdvec(record).map_err(io::Error::other)?);
-        self.add_message(record.required_feature_level() as u128, &bytes, pending).await.map(|()| at)
+        self.add_message(record.required_feature_level() as u128, &bytes, pending)
+            .await
+            .map(|()| at)
     }
 
     /// Adds the records for `hard_state`, and returns the offset of the first.
@@ -157,7 +159,10 @@ impl Wal {
     }
 
     /// Pads the active segment until it is sealed, so that all records so far can be trimmed.
-    pub(super) async fn pad_until_segment_sealed(&mut self, pending: &mut PendingCalls) -> io::Result<()> {
+    pub(super) async fn pad_until_segment_sealed(
+        &mut self,
+        pending: &mut PendingCalls,
+    ) -> io::Result<()> {
         let padding = vec![0xff; MIB];
         for _ in 0..SEGMENT_BYTES / MIB {
             self.add_message(RAW_CHUNK_MESSAGE_ID, &padding, pending).await?;
@@ -206,7 +211,10 @@ pub(super) async fn trim(client: &Client, offset: u64) -> io::Result<()> {
 
 /// Reads messages from `offset` on. If the log is damaged there, the inner error is the offset
 /// after the damage.
-async fn read_messages_or_damage_end(client: &Client, offset: u64) -> io::Result<Result<Records, u64>> {
+async fn read_messages_or_damage_end(
+    client: &Client,
+    offset: u64,
+) -> io::Result<Result<Records, u64>> {
     match retry(|| client.poll(WAL_PARTITION, Poll::offset(offset).max_bytes(MIB))).await {
         Ok(records) if records.first_offset() == Some(offset) => Ok(Ok(records)),
         Ok(_) => Err(io::Error::other(format!("the entry log lacks offset {offset}"))),
@@ -233,7 +241,11 @@ impl InlineBatchReader {
             if !(self.first_offset..self.first_offset + self.messages.len() as u64).contains(&at) {
                 let damaged =
                     |_| io::Error::other(format!("the entry log is damaged at offset {at}"));
-                let messages = read_messages_or_damage_end(client, at).await?.map_err(damaged)?.to_owned().into_iter();
+                let messages = read_messages_or_damage_end(client, at)
+                    .await?
+                    .map_err(damaged)?
+                    .to_owned()
+                    .into_iter();
                 let payloads = messages.map(|message| message.map(corelog::Record::into_payload));
                 (self.messages, self.first_offset) =
                     (payloads.collect::<Result<_, _>>().map_err(io::Error::other)?, at);

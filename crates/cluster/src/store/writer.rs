@@ -92,7 +92,10 @@ impl Store {
         if let Some(batch) = batch_of(&entry)
             && !self.try_write_directly_to_partition(batch, pending).await?
         {
-            self.state().progress_mut(batch.partition).unwritten_batch_entry_indexes.push_back(index);
+            self.state()
+                .progress_mut(batch.partition)
+                .unwritten_batch_entry_indexes
+                .push_back(index);
             if let Some(body) = &batch.body {
                 // Verify the batch first. If it was damaged in transit and became durable, its
                 // entry could never be applied.
@@ -105,8 +108,10 @@ impl Store {
         let at = wal.add_record(&WalRecord::Entry { entry, inline_at, flushed }, pending).await?;
         let mut state = self.state();
         state.wal_bytes_since_checkpoint += bytes;
-        let slot = state.entries_by_index.get_mut(&index).expect("an entry stays until it is flushed");
-        (slot.wal_offset, slot.is_batch_inline) = (Some(inline_at.unwrap_or(at)), inline_at.is_some());
+        let slot =
+            state.entries_by_index.get_mut(&index).expect("an entry stays until it is flushed");
+        (slot.wal_offset, slot.is_batch_inline) =
+            (Some(inline_at.unwrap_or(at)), inline_at.is_some());
         Ok(())
     }
 
@@ -129,7 +134,8 @@ impl Store {
         });
         if unconfirmed.contains(&batch.base)
             && self.is_current_incarnation(batch.partition)
-            && self.truncate_if_stored_batch_differs(batch).await? == StoredBatchComparison::Unreadable
+            && self.truncate_if_stored_batch_differs(batch).await?
+                == StoredBatchComparison::Unreadable
         {
             return Ok(false);
         }

@@ -106,18 +106,22 @@ fn main() -> ExitCode {
     let done = match args.what {
         PowerCutCommand::Run(run) => run_campaign(run),
         PowerCutCommand::Replay { dir, work } => replay_saved_image(&dir, &work),
-        PowerCutCommand::Write { seed, dir, journal } => {
-            run_with_parent_death_signal(|| writer::run_workload(&WorkloadPlan::generate(seed, journal), &dir))
-        }
-        PowerCutCommand::Verify { seed, dir, ledger, journal } => run_with_parent_death_signal(|| {
-            if journal {
-                damage_events::install_subscriber();
-            }
-            let stats = verify::verify(&WorkloadPlan::generate(seed, journal), &dir, &ledger)?;
-            println!("{}", format_check_stats(&stats));
-            Ok(())
+        PowerCutCommand::Write { seed, dir, journal } => run_with_parent_death_signal(|| {
+            writer::run_workload(&WorkloadPlan::generate(seed, journal), &dir)
         }),
-        PowerCutCommand::WriteReplica { seed, dir } => run_with_parent_death_signal(|| replica::run_recorded_replica(seed, &dir)),
+        PowerCutCommand::Verify { seed, dir, ledger, journal } => {
+            run_with_parent_death_signal(|| {
+                if journal {
+                    damage_events::install_subscriber();
+                }
+                let stats = verify::verify(&WorkloadPlan::generate(seed, journal), &dir, &ledger)?;
+                println!("{}", format_check_stats(&stats));
+                Ok(())
+            })
+        }
+        PowerCutCommand::WriteReplica { seed, dir } => {
+            run_with_parent_death_signal(|| replica::run_recorded_replica(seed, &dir))
+        }
         PowerCutCommand::VerifyReplica { seed, dir, done, begun } => {
             run_with_parent_death_signal(|| replica::verify(seed, &dir, done, begun))
         }
@@ -136,7 +140,9 @@ fn main() -> ExitCode {
 }
 
 /// Calls `run` after arranging for this process to be killed when its parent exits.
-fn run_with_parent_death_signal(run: impl FnOnce() -> Result<(), String>) -> Result<(), RoundError> {
+fn run_with_parent_death_signal(
+    run: impl FnOnce() -> Result<(), String>,
+) -> Result<(), RoundError> {
     let result = set_parent_process_death_signal(Some(Signal::KILL));
     result.map_err(|error| RoundError::Violation { report: error.to_string() })?;
     run().map_err(|report| RoundError::Violation { report })
@@ -168,8 +174,16 @@ fn run_campaign(run: CampaignArgs) -> Result<(), RoundError> {
         let pristine = fs.create_image(&work_dir)?;
         let (program, work_dir, keep) = (current_program()?, work_dir.clone(), keep.clone());
         let CampaignArgs { cuts, lies: ignored_flushes, journal, .. } = run;
-        let harness =
-            Harness { program, work_dir, saved_failures_dir: keep, fs, empty_fs_image: pristine, cuts_per_recording: cuts, ignored_flushes, uses_journal: journal };
+        let harness = Harness {
+            program,
+            work_dir,
+            saved_failures_dir: keep,
+            fs,
+            empty_fs_image: pristine,
+            cuts_per_recording: cuts,
+            ignored_flushes,
+            uses_journal: journal,
+        };
         harnesses.push((harness, PowerCutStats::default(), replica::ReplicaStats::default()));
     }
     let began = Instant::now();
@@ -200,7 +214,11 @@ fn run_campaign(run: CampaignArgs) -> Result<(), RoundError> {
 fn replay_saved_image(dir: &std::path::Path, work: &std::path::Path) -> Result<(), RoundError> {
     machine::check_power_cut_prerequisites(&[])?;
     machine::reexec_in_mount_namespace()?;
-    let replay = if replica::has_saved_image(dir) { replica::replay_saved_failure } else { replay_saved_failure };
+    let replay = if replica::has_saved_image(dir) {
+        replica::replay_saved_failure
+    } else {
+        replay_saved_failure
+    };
     replay(&current_program()?, &create_absolute_dir(work.to_owned())?, dir)?;
     println!("no violation found in this replay");
     Ok(())

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use clap::{Parser, Subcommand, ValueEnum};
 use corelog::machine::Runtime;
 use corelog_crash::rot::{
-    Campaign, FaultCase, CaseFailure, WriterExit, ReferenceDir, CampaignStats, write_reference_dir,
+    Campaign, CampaignStats, CaseFailure, FaultCase, ReferenceDir, WriterExit, write_reference_dir,
 };
 use corelog_crash::runtime;
 
@@ -108,7 +108,8 @@ fn main() -> ExitCode {
 /// Runs the selected cases. Returns whether all of them passed.
 fn run_selected_cases(args: &Args) -> Result<bool, Error> {
     let dir = args.dir.as_deref().ok_or("--dir is missing")?;
-    let endings = args.ending.map_or(vec![WriterExitArg::Clean, WriterExitArg::Killed], |end| vec![end]);
+    let endings =
+        args.ending.map_or(vec![WriterExitArg::Clean, WriterExitArg::Killed], |end| vec![end]);
     let time_limit =
         args.minutes.map(|minutes| Duration::from_secs_f64(0_f64.max(minutes * 60.0).min(1e9)));
     for end in &endings {
@@ -158,7 +159,13 @@ fn print_summary(
     failures: &[CaseFailure],
 ) {
     let CampaignStats {
-        cases, startups, failed_startups, journal_cases, cases_with_journal_gap: gap_cases, cases_with_read_only_partitions: read_only_cases, ..
+        cases,
+        startups,
+        failed_startups,
+        journal_cases,
+        cases_with_journal_gap: gap_cases,
+        cases_with_read_only_partitions: read_only_cases,
+        ..
     } = summary;
     let (ending, seconds) = (end.name(), took.as_secs());
     println!(

@@ -12,7 +12,10 @@ use corelog_format::OptionsBuilder;
 use corelog_io::sim::Rng;
 
 use super::snapshot::check_not_served;
-use super::{CONSUMER_COUNT, Change, MAX_PARTITIONS, MAX_TOPICS, OPERATOR_STREAM_ID, consumer_key, topic_name};
+use super::{
+    CONSUMER_COUNT, Change, MAX_PARTITIONS, MAX_TOPICS, OPERATOR_STREAM_ID, consumer_key,
+    topic_name,
+};
 use crate::batch_generator::{BatchGenerator, BatchKey};
 use crate::ledger::Event;
 
@@ -185,7 +188,8 @@ impl<'a> SimulatedOperator<'a> {
                     segment_bytes: 1 << 20,
                     ..TopicConfig::default()
                 };
-                let ids = catalog.create_topic(OPERATOR_STREAM_ID, &topic_name(name), config).wait()?;
+                let ids =
+                    catalog.create_topic(OPERATOR_STREAM_ID, &topic_name(name), config).wait()?;
                 assert_eq!(ids, (OPERATOR_STREAM_ID, topic), "the lowest free id");
             }
             Change::RenameTopic { topic, name } => {
@@ -193,15 +197,21 @@ impl<'a> SimulatedOperator<'a> {
                 let (name, patch) = (topic_name(name), nothing.block());
                 catalog.update_topic(OPERATOR_STREAM_ID, topic, &name, &patch).wait()?;
             }
-            Change::PurgeTopic { topic } => catalog.purge_topic(OPERATOR_STREAM_ID, topic).wait()?,
-            Change::DeleteTopic { topic } => catalog.delete_topic(OPERATOR_STREAM_ID, topic).wait()?,
+            Change::PurgeTopic { topic } => {
+                catalog.purge_topic(OPERATOR_STREAM_ID, topic).wait()?
+            }
+            Change::DeleteTopic { topic } => {
+                catalog.delete_topic(OPERATOR_STREAM_ID, topic).wait()?
+            }
             Change::AddPartitions { topic, count } => {
                 catalog.add_partitions(OPERATOR_STREAM_ID, topic, count).wait()?;
             }
             Change::RemovePartitions { topic, count } => {
                 catalog.remove_partitions(OPERATOR_STREAM_ID, topic, count).wait()?;
             }
-            Change::StoreOffset { .. } | Change::Trim { .. } => unreachable!("not a catalog change"),
+            Change::StoreOffset { .. } | Change::Trim { .. } => {
+                unreachable!("not a catalog change")
+            }
         }
         Ok(())
     }
@@ -210,7 +220,11 @@ impl<'a> SimulatedOperator<'a> {
     fn check_applied(&self, change: &Change) -> Result<(), String> {
         match *change {
             Change::CreateTopic { topic, .. } | Change::PurgeTopic { topic } => {
-                let info = self.client.catalog().topic(OPERATOR_STREAM_ID, topic).ok_or("it does not exist")?;
+                let info = self
+                    .client
+                    .catalog()
+                    .topic(OPERATOR_STREAM_ID, topic)
+                    .ok_or("it does not exist")?;
                 for partition in 0..info.partitions.len() as u32 {
                     let id = PartitionId::new(OPERATOR_STREAM_ID, topic, partition);
                     match self.client.watermarks_blocking(id) {
@@ -222,12 +236,18 @@ impl<'a> SimulatedOperator<'a> {
                 Ok(())
             }
             Change::DeleteTopic { topic } => {
-                let all = (0..MAX_PARTITIONS).map(|number| PartitionId::new(OPERATOR_STREAM_ID, topic, number));
+                let all = (0..MAX_PARTITIONS)
+                    .map(|number| PartitionId::new(OPERATOR_STREAM_ID, topic, number));
                 all.into_iter().try_for_each(|id| check_not_served(self.client, id))
             }
             Change::RemovePartitions { topic, .. } => {
-                let info = self.client.catalog().topic(OPERATOR_STREAM_ID, topic).ok_or("it does not exist")?;
-                let gone = PartitionId::new(OPERATOR_STREAM_ID, topic, info.partitions.len() as u32);
+                let info = self
+                    .client
+                    .catalog()
+                    .topic(OPERATOR_STREAM_ID, topic)
+                    .ok_or("it does not exist")?;
+                let gone =
+                    PartitionId::new(OPERATOR_STREAM_ID, topic, info.partitions.len() as u32);
                 check_not_served(self.client, gone)
             }
             _ => Ok(()),

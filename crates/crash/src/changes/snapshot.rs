@@ -4,8 +4,8 @@ use corelog::error::PollError;
 use corelog::{Client, PartitionId, Poll};
 
 use super::{
-    BatchLocation, CONSUMER_COUNT, MAX_PARTITIONS, MAX_TOPICS, PartitionSnapshot, OPERATOR_STREAM_ID,
-    StreamSnapshot, TopicSnapshot, consumer_key,
+    BatchLocation, CONSUMER_COUNT, MAX_PARTITIONS, MAX_TOPICS, OPERATOR_STREAM_ID,
+    PartitionSnapshot, StreamSnapshot, TopicSnapshot, consumer_key,
 };
 use crate::batch_generator::BatchGenerator;
 
@@ -23,11 +23,14 @@ pub fn read_snapshot(client: &Client, generator: BatchGenerator) -> Result<Strea
         let number = topic.name.strip_prefix("name ").and_then(|number| number.parse().ok());
         let name = number.ok_or_else(|| format!("a topic is named {:?}", topic.name))?;
         let count = topic.partitions.len() as u32;
-        let ids = (0..count).map(|partition| PartitionId::new(OPERATOR_STREAM_ID, topic.id, partition));
+        let ids =
+            (0..count).map(|partition| PartitionId::new(OPERATOR_STREAM_ID, topic.id, partition));
         let partitions =
             ids.map(|id| read_partition(client, generator, id)).collect::<Result<_, _>>()?;
         let enforce_fsync = topic.options.config().enforce_fsync;
-        snapshot.topics.insert(topic.id, TopicSnapshot { name_suffix: name, enforce_fsync, partitions });
+        snapshot
+            .topics
+            .insert(topic.id, TopicSnapshot { name_suffix: name, enforce_fsync, partitions });
     }
     for topic in 0..=MAX_TOPICS {
         let count = snapshot.topics.get(&topic).map_or(0, |found| found.partitions.len() as u32);
@@ -59,7 +62,8 @@ fn read_partition(
         return Err(format!("{id}: not fully durable: {marks:?}"));
     }
     let (start, end) = (marks.start(), marks.appended());
-    let mut snapshot = PartitionSnapshot { start_offset: start, end_offset: end, ..PartitionSnapshot::default() };
+    let mut snapshot =
+        PartitionSnapshot { start_offset: start, end_offset: end, ..PartitionSnapshot::default() };
     let mut next = start;
     loop {
         let poll_error = |error: &dyn std::fmt::Display| format!("{id}: a poll at {next}: {error}");

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use super::{BatchLocation, Change, PartitionSnapshot, StreamSnapshot, TopicSnapshot};
 use crate::batch_generator::BatchKey;
-use crate::ledger::{parse_ack_level, level_name, parse_partition_id, partition_name};
+use crate::ledger::{level_name, parse_ack_level, parse_partition_id, partition_name};
 
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -51,14 +51,16 @@ impl Change {
                 Change::RemovePartitions { topic: parse_next(words)?, count: parse_next(words)? }
             }
             "store" | "forget" => {
-                let (partition, consumer_id) = (parse_partition_id(words.next()?)?, parse_next(words)?);
+                let (partition, consumer_id) =
+                    (parse_partition_id(words.next()?)?, parse_next(words)?);
                 let level = parse_ack_level(words.next()?)?;
                 let offset = if verb == "store" { Some(parse_next(words)?) } else { None };
                 Change::StoreOffset { partition, consumer_id, offset, level }
             }
-            "trim" => {
-                Change::Trim { partition: parse_partition_id(words.next()?)?, count: parse_next(words)? }
-            }
+            "trim" => Change::Trim {
+                partition: parse_partition_id(words.next()?)?,
+                count: parse_next(words)?,
+            },
             _ => return None,
         })
     }
@@ -75,9 +77,16 @@ pub(crate) fn format_snapshot(snapshot: &StreamSnapshot) -> String {
     let mut write = |words: fmt::Arguments<'_>| {
         let _ = fmt::Write::write_fmt(&mut text, words);
     };
-    for (topic, TopicSnapshot { name_suffix: name, enforce_fsync, partitions }) in &snapshot.topics {
+    for (topic, TopicSnapshot { name_suffix: name, enforce_fsync, partitions }) in &snapshot.topics
+    {
         write(format_args!(" topic {topic} {name} {enforce_fsync}"));
-        for PartitionSnapshot { start_offset: start, end_offset: end, batches, offsets_by_consumer: offsets } in partitions {
+        for PartitionSnapshot {
+            start_offset: start,
+            end_offset: end,
+            batches,
+            offsets_by_consumer: offsets,
+        } in partitions
+        {
             write(format_args!(" partition {start} {end}"));
             for BatchLocation { key, base, end, time } in batches {
                 let BatchKey { producer, number } = key;
@@ -101,12 +110,17 @@ pub(crate) fn parse_snapshot<'a>(
             "topic" => {
                 let id = parse_next(words)?;
                 let (name, enforce_fsync) = (parse_next(words)?, parse_next(words)?);
-                let topic = TopicSnapshot { name_suffix: name, enforce_fsync, partitions: Vec::new() };
+                let topic =
+                    TopicSnapshot { name_suffix: name, enforce_fsync, partitions: Vec::new() };
                 snapshot.topics.insert(id, topic);
             }
             "partition" => {
                 let (start, end) = (parse_next(words)?, parse_next(words)?);
-                let partition = PartitionSnapshot { start_offset: start, end_offset: end, ..PartitionSnapshot::default() };
+                let partition = PartitionSnapshot {
+                    start_offset: start,
+                    end_offset: end,
+                    ..PartitionSnapshot::default()
+                };
                 last_topic(&mut snapshot)?.partitions.push(partition);
             }
             "batch" => {
@@ -118,7 +132,11 @@ pub(crate) fn parse_snapshot<'a>(
             }
             "stored" => {
                 let (consumer_id, offset) = (parse_next(words)?, parse_next(words)?);
-                last_topic(&mut snapshot)?.partitions.last_mut()?.offsets_by_consumer.insert(consumer_id, offset);
+                last_topic(&mut snapshot)?
+                    .partitions
+                    .last_mut()?
+                    .offsets_by_consumer
+                    .insert(consumer_id, offset);
             }
             _ => return None,
         }

@@ -192,7 +192,11 @@ impl LogModel {
         let end = base + u64::from(message_count);
         if base < self.end_offset_at_open {
             let expected = format!("new offsets, from {} on", self.end_offset_at_open);
-            return Err(LogViolation::at_offset(base, expected, format!("the response to {key:?}")));
+            return Err(LogViolation::at_offset(
+                base,
+                expected,
+                format!("the response to {key:?}"),
+            ));
         }
         if time <= self.max_timestamp_at_open {
             let expected =
@@ -218,7 +222,11 @@ impl LogModel {
             let in_order = (*at < base) == (other.time < known.time);
             if !(apart && in_order) || *at == base {
                 let found = format!("{known:?} there, beside {other:?} at {at}");
-                return Err(LogViolation::at_offset(base, "unique offsets and ordered timestamps", found));
+                return Err(LogViolation::at_offset(
+                    base,
+                    "unique offsets and ordered timestamps",
+                    found,
+                ));
             }
         }
         self.max_timestamp = self.max_timestamp.max(known.time);
@@ -297,11 +305,19 @@ impl LogModel {
         for (at, acked) in self.batches_by_offset.range(base..known.end) {
             if (*at, acked.key, acked.end) != (base, key, known.end) {
                 let expected = format!("{acked:?}, as acknowledged");
-                return Err(LogViolation::at_offset(*at, expected, format!("{known:?} at offset {base}")));
+                return Err(LogViolation::at_offset(
+                    *at,
+                    expected,
+                    format!("{known:?} at offset {base}"),
+                ));
             }
             if acked.time != known.time {
                 let expected = format!("{key:?} of time {}, as acknowledged", acked.time);
-                return Err(LogViolation::at_offset(base, expected, format!("time {}", known.time)));
+                return Err(LogViolation::at_offset(
+                    base,
+                    expected,
+                    format!("time {}", known.time),
+                ));
             }
         }
         let Some(submission) = self.submissions.get_mut(&key) else {
@@ -324,11 +340,19 @@ impl LogModel {
             BatchState::Stored(at) if at == base => {}
             BatchState::Stored(at) => {
                 let found = format!("it at {base} as well");
-                return Err(LogViolation::at_offset(base, format!("{key:?} at offset {at} only"), found));
+                return Err(LogViolation::at_offset(
+                    base,
+                    format!("{key:?} at offset {at} only"),
+                    found,
+                ));
             }
             BatchState::Absent => {
                 let found = format!("{key:?}, which was rejected, or missing after a crash");
-                return Err(LogViolation::at_offset(base, "no batch that was rejected or lost", found));
+                return Err(LogViolation::at_offset(
+                    base,
+                    "no batch that was rejected or lost",
+                    found,
+                ));
             }
         }
         self.max_timestamp = self.max_timestamp.max(known.time);
@@ -350,7 +374,8 @@ impl LogModel {
     fn finish_verification(&mut self, end: u64) -> Result<(), LogViolation> {
         self.check_no_holes(end)?;
         self.set_recovered_end(end)?;
-        for key in self.current_run_keys.drain(..).chain(self.unverified_earlier_run_keys.drain(..)) {
+        for key in self.current_run_keys.drain(..).chain(self.unverified_earlier_run_keys.drain(..))
+        {
             let submission = self.submissions.get_mut(&key).expect("the batch was submitted");
             if let BatchState::Pending | BatchState::Failed = submission.state {
                 submission.state = BatchState::Absent;
@@ -446,14 +471,16 @@ impl<'a> LogVerifier<'a> {
     /// The history does not allow this batch at this offset.
     pub fn check_batch(&mut self, bytes: &[u8]) -> Result<IdentifiedBatch, Violation> {
         let id = self.log.id;
-        self.check_batch_and_advance(bytes).map_err(|fault| fault.into_violation(id, self.violation_template.clone()))
+        self.check_batch_and_advance(bytes)
+            .map_err(|fault| fault.into_violation(id, self.violation_template.clone()))
     }
 
     fn check_batch_and_advance(&mut self, bytes: &[u8]) -> Result<IdentifiedBatch, LogViolation> {
         let next = self.next_offset;
         let stored = self.log.generator.identify_and_verify(self.log.id, bytes);
-        let stored = stored
-            .map_err(|Mismatch { expected, found }| LogViolation::at_offset(next, expected, found))?;
+        let stored = stored.map_err(|Mismatch { expected, found }| {
+            LogViolation::at_offset(next, expected, found)
+        })?;
         let known = self.log.check_read_batch(next, &stored)?;
         if known.time <= self.last_timestamp {
             let expected = format!("a time after {}, of the batch before", self.last_timestamp);
@@ -481,10 +508,14 @@ impl<'a> LogVerifier<'a> {
         let id = self.log.id;
         let fault = match self.next_offset == end {
             true => self.log.finish_verification(end).err(),
-            false => {
-                Some(LogViolation::at_offset(self.next_offset, format!("more batches, up to {end}"), "none"))
-            }
+            false => Some(LogViolation::at_offset(
+                self.next_offset,
+                format!("more batches, up to {end}"),
+                "none",
+            )),
         };
-        fault.map_or(Ok(self.batches_checked), |fault| Err(fault.into_violation(id, self.violation_template)))
+        fault.map_or(Ok(self.batches_checked), |fault| {
+            Err(fault.into_violation(id, self.violation_template))
+        })
     }
 }

@@ -31,8 +31,8 @@ use std::fmt;
 
 use corelog::{Ack, PartitionId};
 
-use crate::changes::{self, StreamSnapshot};
 use crate::batch_generator::{BatchGenerator, BatchKey};
+use crate::changes::{self, StreamSnapshot};
 use crate::ledger::{Event, Ledger};
 use log_model::{LogModel, LogViolation};
 use stream_model::{StreamModel, StreamViolation};
@@ -177,10 +177,12 @@ impl History {
             Event::Failed { partition, key } => {
                 self.update_log(partition, |log| log.record_failure(key))
             }
-            Event::AckLevelReached { partition, end_offset: end, level } => self.update_log(partition, |log| {
-                log.record_ack_level_reached(end, level);
-                Ok(())
-            }),
+            Event::AckLevelReached { partition, end_offset: end, level } => {
+                self.update_log(partition, |log| {
+                    log.record_ack_level_reached(end, level);
+                    Ok(())
+                })
+            }
             Event::PollServed { partition, end_offset: end } => self.update_log(partition, |log| {
                 log.record_polled_up_to(end);
                 Ok(())
@@ -215,8 +217,11 @@ impl History {
         start: u64,
     ) -> Result<LogVerifier<'_>, Violation> {
         if start != 0 {
-            let fault =
-                LogViolation::at_offset(0, "the first retained offset, as nothing was trimmed", start);
+            let fault = LogViolation::at_offset(
+                0,
+                "the first retained offset, as nothing was trimmed",
+                start,
+            );
             return Err(self.partition_violation(id, fault));
         }
         let context = self.violation("a partition that was added", "none");
@@ -293,7 +298,8 @@ fn effective_ack_level(enforce_fsync: bool, level: Ack) -> Ack {
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Violation { seed, round, partition, offset, expected, found, replay_command: replay } = self;
+        let Violation { seed, round, partition, offset, expected, found, replay_command: replay } =
+            self;
         write!(f, "guarantee violated: seed {seed:#x}, round {round}")?;
         if let Some(partition) = partition {
             write!(f, ", {partition}")?;

@@ -11,10 +11,10 @@ use corelog::{Ack, Appended, PartitionId};
 
 use super::log_model::LogViolation;
 use super::{Crash, effective_ack_level};
-use crate::changes::{
-    BatchLocation, Change, PartitionSnapshot, OPERATOR_STREAM_ID, StreamSnapshot, TopicSnapshot,
-};
 use crate::batch_generator::BatchKey;
+use crate::changes::{
+    BatchLocation, Change, OPERATOR_STREAM_ID, PartitionSnapshot, StreamSnapshot, TopicSnapshot,
+};
 use crate::ledger::Event;
 
 /// A violation and the partition that it concerns, if any.
@@ -121,7 +121,10 @@ impl StreamModel {
         for part in topics.flat_map(|topic| &mut topic.partitions) {
             part.batches.iter_mut().for_each(|(_, level)| *level = Ack::Durable);
             for offset in part.offsets_by_consumer.values_mut() {
-                *offset = ConsumerOffset { durable_value: offset.latest(), non_durable_values: Vec::new() };
+                *offset = ConsumerOffset {
+                    durable_value: offset.latest(),
+                    non_durable_values: Vec::new(),
+                };
             }
         }
     }
@@ -137,9 +140,11 @@ impl StreamModel {
     /// Replaces the model's state with the snapshot, without checking it.
     pub(super) fn import_snapshot(&mut self, snapshot: &StreamSnapshot) {
         *self = StreamModel::default();
-        for (id, TopicSnapshot { name_suffix: name, enforce_fsync, partitions }) in &snapshot.topics {
+        for (id, TopicSnapshot { name_suffix: name, enforce_fsync, partitions }) in &snapshot.topics
+        {
             let partitions = partitions.iter().map(|_| PartitionModel::default()).collect();
-            let topic = TopicModel { name_suffix: *name, enforce_fsync: *enforce_fsync, partitions };
+            let topic =
+                TopicModel { name_suffix: *name, enforce_fsync: *enforce_fsync, partitions };
             self.topics.insert(*id, topic);
         }
         self.adopt_snapshot(snapshot);
@@ -173,7 +178,10 @@ impl StreamModel {
 
     /// Checks a snapshot taken after startup. From now on, everything in it must survive, and
     /// anything absent from it must not reappear.
-    pub(super) fn check_snapshot(&mut self, snapshot: &StreamSnapshot) -> Result<(), StreamViolation> {
+    pub(super) fn check_snapshot(
+        &mut self,
+        snapshot: &StreamSnapshot,
+    ) -> Result<(), StreamViolation> {
         let changes =
             self.unacknowledged.iter().filter(|request| request.is_catalog_change()).count();
         let mut violation = None;
@@ -211,7 +219,10 @@ impl StreamModel {
             match request {
                 Request::Change(change) => apply_change(&mut topics, change, None)?,
                 Request::Append { partition, key, .. } => {
-                    fsync_flag_and_partition(&mut topics, *partition)?.1.unacknowledged_keys.push(*key);
+                    fsync_flag_and_partition(&mut topics, *partition)?
+                        .1
+                        .unacknowledged_keys
+                        .push(*key);
                 }
             }
         }
@@ -226,12 +237,16 @@ impl StreamModel {
         let names = |one: Vec<(u32, u64, bool, usize)>| format!("topics {one:?}");
         let expected: Vec<_> = topics
             .iter()
-            .map(|(id, topic)| (*id, topic.name_suffix, topic.enforce_fsync, topic.partitions.len()))
+            .map(|(id, topic)| {
+                (*id, topic.name_suffix, topic.enforce_fsync, topic.partitions.len())
+            })
             .collect();
         let actual: Vec<_> = snapshot
             .topics
             .iter()
-            .map(|(id, topic)| (*id, topic.name_suffix, topic.enforce_fsync, topic.partitions.len()))
+            .map(|(id, topic)| {
+                (*id, topic.name_suffix, topic.enforce_fsync, topic.partitions.len())
+            })
             .collect();
         if expected != actual {
             let description =
@@ -327,7 +342,8 @@ fn apply_change(
             let stored = part.offsets_by_consumer.entry(*consumer_id).or_default();
             match acked_start {
                 Some(_) if effective_ack_level(sync, *level) >= Ack::Written => {
-                    *stored = ConsumerOffset { durable_value: *offset, non_durable_values: Vec::new() };
+                    *stored =
+                        ConsumerOffset { durable_value: *offset, non_durable_values: Vec::new() };
                 }
                 _ => stored.non_durable_values.push(*offset),
             }
@@ -371,7 +387,11 @@ impl PartitionModel {
             ));
         }
         if time <= self.max_timestamp {
-            return Err(LogViolation::at_offset(base, format!("a time after {}", self.max_timestamp), time));
+            return Err(LogViolation::at_offset(
+                base,
+                format!("a time after {}", self.max_timestamp),
+                time,
+            ));
         }
         self.max_timestamp = time;
         let batch = BatchLocation { key, base, end: base + u64::from(message_count), time };
@@ -422,7 +442,11 @@ impl PartitionModel {
         if observed.start_offset != self.start_offset {
             if !self.may_be_trimmed {
                 let expected = format!("{}, as the first retained offset", self.start_offset);
-                return Err(LogViolation::at_offset(self.start_offset, expected, observed.start_offset));
+                return Err(LogViolation::at_offset(
+                    self.start_offset,
+                    expected,
+                    observed.start_offset,
+                ));
             }
             if trimmed_keys == 0 && first_key_index.is_none() {
                 self.check_start_offset(observed.start_offset, observed.end_offset)?;
@@ -442,7 +466,10 @@ impl PartitionModel {
                     let fits = submitted_key == Some(&batch.key) && batch.time > self.max_timestamp;
                     (
                         fits,
-                        format!("nothing, or {submitted_key:?} at a time after {}", self.max_timestamp),
+                        format!(
+                            "nothing, or {submitted_key:?} at a time after {}",
+                            self.max_timestamp
+                        ),
                     )
                 }
             };
@@ -458,7 +485,11 @@ impl PartitionModel {
             return Err(LogViolation::at_offset(next, expected, "the end of the log"));
         }
         if observed.end_offset != next {
-            return Err(LogViolation::at_offset(next, format!("batches up to {}", observed.end_offset), "none"));
+            return Err(LogViolation::at_offset(
+                next,
+                format!("batches up to {}", observed.end_offset),
+                "none",
+            ));
         }
         self.check_consumer_offsets(observed, surviving_level.is_some())
     }
@@ -470,9 +501,12 @@ impl PartitionModel {
         observed: &PartitionSnapshot,
         crashed: bool,
     ) -> Result<(), LogViolation> {
-        let clamp_to_end = |offset: u64| observed.end_offset.checked_sub(1).map(|last| offset.min(last));
+        let clamp_to_end =
+            |offset: u64| observed.end_offset.checked_sub(1).map(|last| offset.min(last));
         let unknown = ConsumerOffset::default();
-        for consumer_id in self.offsets_by_consumer.keys().chain(observed.offsets_by_consumer.keys()) {
+        for consumer_id in
+            self.offsets_by_consumer.keys().chain(observed.offsets_by_consumer.keys())
+        {
             let stored = self.offsets_by_consumer.get(consumer_id).unwrap_or(&unknown);
             let mut allowed: Vec<_> = vec![stored.latest()];
             if crashed {
@@ -492,12 +526,17 @@ impl PartitionModel {
     fn adopt_snapshot(&mut self, observed: &PartitionSnapshot) {
         self.start_offset = observed.start_offset;
         self.batches = observed.batches.iter().map(|batch| (*batch, Ack::Durable)).collect();
-        self.max_timestamp =
-            observed.batches.last().map_or(self.max_timestamp, |last| last.time.max(self.max_timestamp));
+        self.max_timestamp = observed
+            .batches
+            .last()
+            .map_or(self.max_timestamp, |last| last.time.max(self.max_timestamp));
         self.unacknowledged_keys.clear();
         self.may_be_trimmed = false;
         let to_durable = |(consumer_id, offset): (&u32, &u64)| {
-            (*consumer_id, ConsumerOffset { durable_value: Some(*offset), non_durable_values: Vec::new() })
+            (
+                *consumer_id,
+                ConsumerOffset { durable_value: Some(*offset), non_durable_values: Vec::new() },
+            )
         };
         self.offsets_by_consumer = observed.offsets_by_consumer.iter().map(to_durable).collect();
     }

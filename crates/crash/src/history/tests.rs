@@ -154,7 +154,10 @@ fn with_enforce_fsync_acknowledged_and_polled_batches_must_survive_a_power_cut()
         fixture.submit(key(0), Ack::Appended);
         fixture.store(key(0));
         let (partition, end) = (id, fixture.next_offset);
-        fixture.history.record_event(&Event::PollServed { partition, end_offset: end }).expect("a valid event");
+        fixture
+            .history
+            .record_event(&Event::PollServed { partition, end_offset: end })
+            .expect("a valid event");
         fixture.lose_last_batches(1);
         assert_eq!(fixture.verify_after(Crash::PowerCut).is_ok(), is_allowed, "{id}");
     }
@@ -238,7 +241,12 @@ fn an_altered_batch_is_a_violation_even_with_valid_checksums() {
 fn a_changed_or_non_increasing_timestamp_is_a_violation() {
     let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
     fixture.append(0..1, Ack::Written);
-    fixture.stored_batches[0] = with_stamped_header(&GENERATOR().batch(NO_FSYNC_PARTITION, key(0)), NO_FSYNC_PARTITION, 0, 99);
+    fixture.stored_batches[0] = with_stamped_header(
+        &GENERATOR().batch(NO_FSYNC_PARTITION, key(0)),
+        NO_FSYNC_PARTITION,
+        0,
+        99,
+    );
     Fixture::assert_violation(fixture.verify_after(Crash::Kill), 0, "time 99");
 
     let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
@@ -344,7 +352,8 @@ fn lost_or_reappearing_batches_are_detected_when_two_runs_are_verified_together(
         fixture.submit(key(3), Ack::Appended);
         fixture.store(key(3));
         fixture.lose_last_batches(lost);
-        let recovered = Event::Recovered { partition: NO_FSYNC_PARTITION, end_offset: fixture.next_offset };
+        let recovered =
+            Event::Recovered { partition: NO_FSYNC_PARTITION, end_offset: fixture.next_offset };
         (fixture.history.record_event(&recovered), fixture)
     };
     for lost in 0..=2 {
@@ -382,7 +391,8 @@ fn reassigning_an_offset_or_timestamp_after_a_crash_is_a_violation() {
     fixture.append(0..2, Ack::Written);
     assert_eq!(fixture.verify_after(Crash::Kill), Ok(2));
     fixture.submit(key(2), Ack::Written);
-    let again = Appended { base_offset: fixture.next_offset - 1, base_timestamp: 200, message_count: 1 };
+    let again =
+        Appended { base_offset: fixture.next_offset - 1, base_timestamp: 200, message_count: 1 };
     let violation = fixture.clone().acknowledge(key(2), again).expect_err("a reused offset");
     assert!(violation.expected.contains("new offsets"), "{violation}");
     let late = Appended { base_offset: fixture.next_offset, base_timestamp: 101, message_count: 1 };
@@ -407,7 +417,8 @@ fn an_untrimmed_log_starting_above_zero_is_a_violation() {
     let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
     fixture.append(0..2, Ack::Written);
     fixture.history.record_crash(Crash::Kill);
-    let violation = fixture.history.verify_log(NO_FSYNC_PARTITION, 1).err().expect("nothing was trimmed");
+    let violation =
+        fixture.history.verify_log(NO_FSYNC_PARTITION, 1).err().expect("nothing was trimmed");
     assert_eq!(violation.offset, Some(0));
 }
 
@@ -434,10 +445,18 @@ fn a_history_rebuilt_from_exported_events_enforces_the_same_guarantees() {
     reimport(&fixture).verify_after(Crash::PowerCut).expect("an unacknowledged batch may be lost");
     let mut less = reimport(&fixture);
     less.lose_last_batches(1);
-    Fixture::assert_violation(less.verify_after(Crash::PowerCut), less.next_offset, "was acknowledged");
+    Fixture::assert_violation(
+        less.verify_after(Crash::PowerCut),
+        less.next_offset,
+        "was acknowledged",
+    );
     let mut back = reimport(&fixture);
     back.store(key(3));
-    Fixture::assert_violation(back.verify_after(Crash::PowerCut), lost.next_offset, "never submitted");
+    Fixture::assert_violation(
+        back.verify_after(Crash::PowerCut),
+        lost.next_offset,
+        "never submitted",
+    );
     let mut new = reimport(&fixture);
     new.store(key(9));
     new.verify_after(Crash::PowerCut).expect("the batch was submitted");

@@ -24,7 +24,7 @@ use corelog_io::sim::Rng;
 use super::faults::{self, FaultPeriod};
 use super::fixture::{builder, create_topics, empty_histories, empty_histories_with_generator};
 use super::traffic::{Traffic, TrafficCounters, TrafficCounts, await_drain, verify_partition};
-use super::{FaultResponse, FuseDisk, FileRole};
+use super::{FaultResponse, FileRole, FuseDisk};
 use crate::damage_events;
 use crate::history::{Crash, History};
 use crate::runtime;
@@ -143,7 +143,12 @@ impl Campaign {
                 let log = fs::read_to_string(&log).unwrap_or_default();
                 return (
                     summary,
-                    Err(CampaignFailure { replay_command, message, round_log: log, is_violation: true }),
+                    Err(CampaignFailure {
+                        replay_command,
+                        message,
+                        round_log: log,
+                        is_violation: true,
+                    }),
                 );
             }
             summary.rounds += 1;
@@ -153,7 +158,10 @@ impl Campaign {
 
     fn replay_command(&self, seed: u64) -> String {
         let journal = if self.uses_journal { " --journal" } else { "" };
-        format!("corelog-hostile --dir DIR --seed {seed} --rounds 1{journal} {}", runtime::command_line_flag())
+        format!(
+            "corelog-hostile --dir DIR --seed {seed} --rounds 1{journal} {}",
+            runtime::command_line_flag()
+        )
     }
 }
 
@@ -208,7 +216,9 @@ impl<'a> Round<'a> {
 
     fn run(&mut self, replay: &str, summary: &mut CampaignStats) -> Result<(), String> {
         let mut partition_histories = match self.uses_journal {
-            true => empty_histories_with_generator(batch_generator_for_journal_runs(self.seed), replay),
+            true => {
+                empty_histories_with_generator(batch_generator_for_journal_runs(self.seed), replay)
+            }
             false => empty_histories(self.seed, replay),
         };
         for run_number in 0..self.random.between(1, 3) as u32 {
@@ -285,7 +295,9 @@ impl<'a> Round<'a> {
     fn inject(&mut self, period: &FaultPeriod) {
         self.write_log(period.to_string());
         for rule in &period.rules {
-            if let FaultResponse::Errno(errno) | FaultResponse::Held { then: Some(errno) } = rule.fault {
+            if let FaultResponse::Errno(errno) | FaultResponse::Held { then: Some(errno) } =
+                rule.fault
+            {
                 self.injected_errors.insert(io::Error::from_raw_os_error(errno).to_string());
             }
         }
@@ -426,7 +438,9 @@ impl<'a> Round<'a> {
         for text in messages {
             let is_named = self.injected_errors.iter().any(|known| text.contains(known.as_str()));
             let is_busy = text.contains("too much is in flight");
-            if !(is_named || is_busy) || !ERROR_ADVICE_KEYWORDS.iter().any(|action| text.contains(action)) {
+            if !(is_named || is_busy)
+                || !ERROR_ADVICE_KEYWORDS.iter().any(|action| text.contains(action))
+            {
                 return Err(format!("an error without a cause and a remedy: {text}"));
             }
         }
@@ -461,7 +475,9 @@ impl RunningTraffic {
             let pairs = self.counters.iter().zip(new);
             let stalled: Vec<String> = pairs
                 .filter(|(_, new)| !new.shows_progress(2))
-                .map(|((id, counters), new)| format!("{id}: {new:?} {:?}", counters.error_messages()))
+                .map(|((id, counters), new)| {
+                    format!("{id}: {new:?} {:?}", counters.error_messages())
+                })
                 .collect();
             if stalled.is_empty() {
                 return Ok(());
@@ -495,7 +511,14 @@ impl fmt::Display for CampaignStats {
             acked_appends: acked,
             ..
         } = self;
-        let CampaignStats { rejected_appends: refused, poisoned_appends: poisoned, reopened_partitions: reopened, poll_errors, failed_startups, .. } = self;
+        let CampaignStats {
+            rejected_appends: refused,
+            poisoned_appends: poisoned,
+            reopened_partitions: reopened,
+            poll_errors,
+            failed_startups,
+            ..
+        } = self;
         write!(
             f,
             "{rounds} rounds, {fault_periods} fault periods and {faulty_startups_and_shutdowns} startups and"

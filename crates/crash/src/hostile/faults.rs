@@ -7,7 +7,7 @@ use std::time::Duration;
 use corelog_io::sim::Rng;
 
 use super::fixture::PARTITIONS_PER_TOPIC;
-use super::{FaultResponse, FileRole, Op, Rule, Occurrence};
+use super::{FaultResponse, FileRole, Occurrence, Op, Rule};
 
 /// A set of fault rules that are active together for some time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,7 +81,8 @@ pub(super) fn random_workload_faults_with_journal(random: &mut Rng) -> FaultPeri
         8 => (op, FaultResponse::Slow(Duration::from_millis(random.pick(&[10, 100])))),
         9 | 10 => (Op::Write, FaultResponse::Held { then: random.pick(&[None, Some(libc::EIO)]) }),
         11 => {
-            let hangs = Rule::new(Op::Write, FileRole::Log, FaultResponse::Held { then: None }).in_partition(0);
+            let hangs = Rule::new(Op::Write, FileRole::Log, FaultResponse::Held { then: None })
+                .in_partition(0);
             return FaultPeriod {
                 rules: vec![hangs],
                 duration: JOURNAL_STALL_DURATION,
@@ -90,7 +91,12 @@ pub(super) fn random_workload_faults_with_journal(random: &mut Rng) -> FaultPeri
         }
         _ => return period,
     };
-    let when = random.pick(&[Occurrence::Always, Occurrence::Always, Occurrence::Nth(3), Occurrence::From(5)]);
+    let when = random.pick(&[
+        Occurrence::Always,
+        Occurrence::Always,
+        Occurrence::Nth(3),
+        Occurrence::From(5),
+    ]);
     period.rules[0] = Rule::new(op, FileRole::Journal, answer).when(when);
     period
 }
@@ -105,8 +111,11 @@ pub(super) fn faults_that_fail_drains(random: &mut Rng) -> FaultPeriod {
 
 /// Generates faults for a startup that may have journals to replay and replace.
 pub(super) fn random_startup_faults_with_journal(random: &mut Rng) -> FaultPeriod {
-    let mut period =
-        if random.once_in(3) { faults_that_fail_drains(random) } else { random_startup_faults(random) };
+    let mut period = if random.once_in(3) {
+        faults_that_fail_drains(random)
+    } else {
+        random_startup_faults(random)
+    };
     if random.once_in(3) {
         let (op, errno) = random.pick(JOURNAL_STARTUP_ERRORS);
         period.rules[0] = Rule::new(op, FileRole::Journal, FaultResponse::Errno(errno));

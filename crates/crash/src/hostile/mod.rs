@@ -13,8 +13,11 @@ mod fixture;
 mod traffic;
 
 pub use campaign::{Campaign, CampaignFailure, CampaignStats};
-pub use corelog_testkit::fuse::{FaultResponse, FuseDisk, FileRole, Op, Rule, WatchdogGuard, Occurrence};
+pub use corelog_testkit::fuse::{
+    FaultResponse, FileRole, FuseDisk, Occurrence, Op, Rule, WatchdogGuard,
+};
 pub use fixture::{
-    FSYNC_TOPIC, PARTITIONS_PER_TOPIC, NO_FSYNC_TOPIC, builder, create_topics, empty_histories, limits,
+    FSYNC_TOPIC, NO_FSYNC_TOPIC, PARTITIONS_PER_TOPIC, builder, create_topics, empty_histories,
+    limits,
 };
 pub use traffic::{Traffic, TrafficCounters, TrafficCounts, verify_partition};

@@ -198,7 +198,8 @@ impl Traffic {
         for one in ended {
             one.expect("worker threads do not panic")?;
         }
-        let history = |pair: &Arc<PartitionWorkers>| (pair.id, lock_ignoring_poison(&pair.history).clone());
+        let history =
+            |pair: &Arc<PartitionWorkers>| (pair.id, lock_ignoring_poison(&pair.history).clone());
         Ok(self.workers.iter().map(history).collect())
     }
 }
@@ -307,7 +308,9 @@ impl PartitionWorkers {
     fn try_reopen(&self) -> Result<bool, Violation> {
         match self.client.reopen_partition_blocking(self.id) {
             Ok(report) if report.damage.is_empty() => {
-                self.counters.replayed_batches.fetch_add(report.replayed_batches, Ordering::Relaxed);
+                self.counters
+                    .replayed_batches
+                    .fetch_add(report.replayed_batches, Ordering::Relaxed);
                 if report.replayed_batches > 0 && (report.unsynced || report.read_only) {
                     let drained = await_drain(&self.client, self.id);
                     if !drained.map_err(|error| self.violation("a drain that ends", error))? {

@@ -129,7 +129,11 @@ impl Campaign {
     }
 
     /// Runs the rounds of one data directory.
-    fn run_rounds_in_fresh_directory(&self, number: u64, summary: &mut CampaignStats) -> Result<(), CampaignFailure> {
+    fn run_rounds_in_fresh_directory(
+        &self,
+        number: u64,
+        summary: &mut CampaignStats,
+    ) -> Result<(), CampaignFailure> {
         self.remove_work_files()?;
         let data = self.data_dir();
         fs::create_dir_all(&data).map_err(|error| CampaignFailure::Io(data.clone(), error))?;
@@ -196,7 +200,11 @@ impl RoundRunner<'_> {
         RoundRunner { campaign, seed, history }
     }
 
-    fn run_round(&mut self, round: u64, summary: &mut CampaignStats) -> Result<(), CampaignFailure> {
+    fn run_round(
+        &mut self,
+        round: u64,
+        summary: &mut CampaignStats,
+    ) -> Result<(), CampaignFailure> {
         let draw = if self.campaign.uses_journal {
             RoundPlan::generate_with_journal
         } else {
@@ -252,7 +260,14 @@ impl RoundRunner<'_> {
         planned: PlannedRun,
         summary: &mut CampaignStats,
     ) -> Result<(), CampaignFailure> {
-        let Campaign { writer_program: exe, partitions, shards, producers, uses_journal: journal, .. } = self.campaign;
+        let Campaign {
+            writer_program: exe,
+            partitions,
+            shards,
+            producers,
+            uses_journal: journal,
+            ..
+        } = self.campaign;
         let PlannedRun { kill_point, only_opens, setup } = planned;
         let run = WriterRun {
             data: self.campaign.data_dir(),
@@ -303,7 +318,10 @@ impl CampaignStats {
         for entry in &ledger.entries {
             self.submitted_batches += u64::from(matches!(entry.event, Event::Submitted { .. }));
             self.acked_admin_changes += u64::from(matches!(entry.event, Event::ChangeAcked { .. }));
-            self.trims_past_offset_zero += u64::from(matches!(entry.event, Event::ChangeAcked { start_offset_after_trim: 1.., .. }));
+            self.trims_past_offset_zero += u64::from(matches!(
+                entry.event,
+                Event::ChangeAcked { start_offset_after_trim: 1.., .. }
+            ));
             self.acked_batches += u64::from(matches!(entry.event, Event::Acked { .. }));
             if let Event::JournalStatsDelta(used) = entry.event {
                 self.journal += used;
@@ -314,8 +332,22 @@ impl CampaignStats {
 
 impl fmt::Display for CampaignStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let CampaignStats { rounds, run_counts_by_kill_phase: runs_by_ending, submitted_batches: submitted, acked_batches: acked, acked_admin_changes: changed, batches_read: read, .. } = self;
-        let CampaignStats { recovered_partitions: recovered, truncated_bytes, quarantined_files: quarantined, trims_past_offset_zero: trimmed, .. } = self;
+        let CampaignStats {
+            rounds,
+            run_counts_by_kill_phase: runs_by_ending,
+            submitted_batches: submitted,
+            acked_batches: acked,
+            acked_admin_changes: changed,
+            batches_read: read,
+            ..
+        } = self;
+        let CampaignStats {
+            recovered_partitions: recovered,
+            truncated_bytes,
+            quarantined_files: quarantined,
+            trims_past_offset_zero: trimmed,
+            ..
+        } = self;
         writeln!(f, "{rounds} rounds")?;
         for (name, count) in runs_by_ending {
             writeln!(f, "  {count:6} runs ended {name}")?;

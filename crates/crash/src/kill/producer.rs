@@ -82,7 +82,9 @@ pub(super) fn run_blocking(producer_id: u32, client: &Client, workload: &Workloa
         if !record_response(workload, info, response) {
             return;
         }
-        if random.once_in(32) && !flush_and_record(&mut random, client, request.partition, &acked_end_offsets) {
+        if random.once_in(32)
+            && !flush_and_record(&mut random, client, request.partition, &acked_end_offsets)
+        {
             return;
         }
     }
@@ -99,7 +101,10 @@ fn flush_and_record(
 ) -> bool {
     let level = random.pick(&[Ack::Written, Ack::Durable]);
     match client.flush_blocking(partition, level) {
-        Ok(()) => Event::AckLevelReached { partition, end_offset: acked_end_offsets[&partition], level }.print(),
+        Ok(()) => {
+            Event::AckLevelReached { partition, end_offset: acked_end_offsets[&partition], level }
+                .print()
+        }
         Err(AppendError::Busy) => {}
         Err(AppendError::Closed) => return false,
         Err(error) => {

@@ -67,10 +67,17 @@ pub(super) fn run_writer_until_kill_point(
         }
     });
 
-    let mut monitor =
-        LedgerMonitor { lines, kill_point, ack_count: 0, catalog_change_count: 0, output: Vec::new(), engine_has_opened: false };
+    let mut monitor = LedgerMonitor {
+        lines,
+        kill_point,
+        ack_count: 0,
+        catalog_change_count: 0,
+        output: Vec::new(),
+        engine_has_opened: false,
+    };
     let end = monitor.wait_for_kill_point();
-    let (had_opened, killed) = (monitor.engine_has_opened, matches!(end, WaitOutcome::KillPointReached));
+    let (had_opened, killed) =
+        (monitor.engine_has_opened, matches!(end, WaitOutcome::KillPointReached));
     if killed || matches!(end, WaitOutcome::Hung) {
         child.0.kill()?;
     }
@@ -122,7 +129,9 @@ impl LedgerMonitor {
                     }
                 }
                 Err(RecvTimeoutError::Disconnected) => return WaitOutcome::Exited,
-                Err(RecvTimeoutError::Timeout) if deadline.is_some() || self.writer_may_be_silent() => {
+                Err(RecvTimeoutError::Timeout)
+                    if deadline.is_some() || self.writer_may_be_silent() =>
+                {
                     return WaitOutcome::KillPointReached;
                 }
                 Err(RecvTimeoutError::Timeout) => return WaitOutcome::Hung,

@@ -11,15 +11,17 @@ use std::time::Duration;
 use corelog::{Ack, Engine, PartitionId};
 use corelog_io::sim::Rng;
 
+use crate::batch_generator::{BatchGenerator, BatchKey};
 use crate::changes::{SimulatedOperator, read_snapshot};
 use crate::checker::{open_after_crash, small_engine};
-use crate::batch_generator::{BatchGenerator, BatchKey};
 use crate::damage_events;
 use crate::ledger::Event;
 use crate::runtime;
 use crate::setup::{JournalStats, Setup};
 
-use super::{PRODUCER_STREAM_ID, generator_for_seed, partitions_with_fsync_flag, producer, reader, topics};
+use super::{
+    PRODUCER_STREAM_ID, generator_for_seed, partitions_with_fsync_flag, producer, reader, topics,
+};
 use crate::topics::create_topic;
 
 /// The producers idle after submitting about this many bytes, which keeps directories small.
@@ -116,7 +118,8 @@ impl WriterRun {
                 return Event::Violation(format!("topic {topic}: {error}")).print();
             }
         }
-        let ids: Vec<_> = partitions_with_fsync_flag(self.partitions).into_iter().map(|(id, _)| id).collect();
+        let ids: Vec<_> =
+            partitions_with_fsync_flag(self.partitions).into_iter().map(|(id, _)| id).collect();
         for &partition in &ids {
             match engine.client().watermarks_blocking(partition) {
                 Ok(marks) => Event::Recovered { partition, end_offset: marks.appended() }.print(),
@@ -159,8 +162,12 @@ impl WriterRun {
         threads.push(thread::spawn(move || reader::run_reader(&client, &shared)));
         let (client, shared) = (engine.client(), Arc::clone(workload));
         threads.push(thread::spawn(move || {
-            let operator =
-                SimulatedOperator::new(&client, shared.generator, shared.run_number, OPERATOR_BYTES_PER_RUN);
+            let operator = SimulatedOperator::new(
+                &client,
+                shared.generator,
+                shared.run_number,
+                OPERATOR_BYTES_PER_RUN,
+            );
             if let Err(what) = operator.run(|| shared.is_stopping()) {
                 Event::Violation(what).print();
             }

@@ -98,7 +98,8 @@ impl PowerCut {
                 // The trace indices are doubled, so that the random moment can also fall between
                 // two entries. It always precedes the write's completion, and so any write
                 // submitted after that.
-                2 * write.submission_index as u64 + random.below(2 * (until - write.submission_index) as u64)
+                2 * write.submission_index as u64
+                    + random.below(2 * (until - write.submission_index) as u64)
             });
         }
         let unflushed = writes.iter().filter(|write| !is_flushed(write)).count() as u64;
@@ -108,7 +109,8 @@ impl PowerCut {
             if is_flushed(write) {
                 image.write(write.device_position, write.bytes);
             } else {
-                let sector = if survives_tearing(write.device_position, write.bytes) { 512 } else { 4096 };
+                let sector =
+                    if survives_tearing(write.device_position, write.bytes) { 512 } else { 4096 };
                 filter.apply(write, sector, &mut image, &mut random);
             }
         }
@@ -160,13 +162,20 @@ impl UnflushedWriteFilter {
     }
 
     /// Applies a random subset of the write's aligned pieces of `size` bytes.
-    fn apply_torn_write(&self, write: &TracedWrite<'_>, size: u64, image: &mut Image, random: &mut Rng) {
+    fn apply_torn_write(
+        &self,
+        write: &TracedWrite<'_>,
+        size: u64,
+        image: &mut Image,
+        random: &mut Rng,
+    ) {
         let end = write.device_position + write.bytes.len() as u64;
         let mut from = write.device_position;
         while from < end {
             let to = end.min((from / size + 1) * size);
             if random.below(100) < self.kept_percent {
-                let range = (from - write.device_position) as usize..(to - write.device_position) as usize;
+                let range =
+                    (from - write.device_position) as usize..(to - write.device_position) as usize;
                 image.write(from, &write.bytes[range]);
             }
             from = to;

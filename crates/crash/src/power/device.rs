@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use super::image::Image;
 use super::machine::{HarnessError, run};
-use super::recorder::{Recorder, Recording};
+use super::recorder::{Recording, RecordingDevice};
 
 /// The UUID of every XFS file system created here. XFS stores the UUID in each metadata block, so a
 /// write that contains it is recognized as metadata.
@@ -108,7 +108,7 @@ impl Device {
             fs::create_dir(made).map_err(|error| HarnessError::new("make", made, &error))?;
         }
         let failed = |error| HarnessError::new("start the recorder of", &fuse, &error);
-        let (recorder, recording) = Recorder::new(image, seed).map_err(failed)?;
+        let (recorder, recording) = RecordingDevice::new(image, seed).map_err(failed)?;
         Ok(Device { block: BlockDevice::attach(recorder, &fuse)?, recording, dir })
     }
 

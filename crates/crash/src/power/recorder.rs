@@ -57,7 +57,7 @@ impl Recording {
 }
 
 /// A block device medium that records all writes and flushes.
-pub struct Recorder {
+pub struct RecordingDevice {
     recording: Recording,
     completions: Sender<PendingCompletion>,
 }
@@ -68,13 +68,13 @@ struct PendingCompletion {
     completion: Completion,
 }
 
-impl Recorder {
+impl RecordingDevice {
     /// Creates a device that holds `image`. `seed` determines the delays and order of write
     /// completions.
     ///
     /// # Errors
     /// The completion thread cannot be started.
-    pub fn new(image: Image, seed: u64) -> io::Result<(Recorder, Recording)> {
+    pub fn new(image: Image, seed: u64) -> io::Result<(RecordingDevice, Recording)> {
         let record = DeviceState { image, trace: DeviceTrace::default() };
         let recording = Recording(Arc::new(Mutex::new(record)));
         let (completions, waiting) = mpsc::channel();
@@ -82,7 +82,7 @@ impl Recorder {
         thread::Builder::new()
             .name("answers".to_owned())
             .spawn(move || complete_writes(&thread_recording, &waiting, Rng::new(seed)))?;
-        Ok((Recorder { recording: recording.clone(), completions }, recording))
+        Ok((RecordingDevice { recording: recording.clone(), completions }, recording))
     }
 }
 
@@ -101,14 +101,15 @@ fn complete_writes(recording: &Recording, waiting: &Receiver<PendingCompletion>,
         completions.extend(waiting.try_iter());
         while !completions.is_empty() {
             let next = random.below(completions.len() as u64) as usize;
-            let PendingCompletion { write_entry_index: write, completion } = completions.swap_remove(next);
+            let PendingCompletion { write_entry_index: write, completion } =
+                completions.swap_remove(next);
             recording.lock().trace.push(TraceEntry::WriteCompleted { write_entry_index: write });
             completion.complete();
         }
     }
 }
 
-impl DeviceBackend for Recorder {
+impl DeviceBackend for RecordingDevice {
     fn capacity_bytes(&self) -> u64 {
         self.recording.lock().image.len()
     }

@@ -114,10 +114,17 @@ impl Harness {
         let lasts = plan.run_durations[0];
         let time_after_open =
             (plan.run_durations.len() == 1 && !plan.ends_cleanly).then_some(lasts);
-        let limits =
-            KillLimits { timeout: PROCESS_TIMEOUT, max_time_after_open: time_after_open, max_bytes_written: MAX_RECORDED_BYTES };
+        let limits = KillLimits {
+            timeout: PROCESS_TIMEOUT,
+            max_time_after_open: time_after_open,
+            max_bytes_written: MAX_RECORDED_BYTES,
+        };
         let mut command = Command::new(&self.program);
-        command.arg(runtime::command_line_flag()).arg("write").arg(seed.to_string()).arg(point.join("data"));
+        command
+            .arg(runtime::command_line_flag())
+            .arg("write")
+            .arg(seed.to_string())
+            .arg(point.join("data"));
         command.args(self.journal_flag());
         let result = supervise(&mut command, &recording, limits)
             .map_err(|error| HarnessError::new("run", &self.program, &error))?;
@@ -149,11 +156,14 @@ impl Harness {
         let nested = !recorded.earlier_power_cuts.is_empty();
         let ledger = match nested {
             false => recorded.output.ledger_for_cut_at(cut.trace_position),
-            true => recorded.output.checker_ledger_for_cut_at(cut.trace_position, &recorded.initial_ledger),
+            true => recorded
+                .output
+                .checker_ledger_for_cut_at(cut.trace_position, &recorded.initial_ledger),
         };
         let fs = self.fs;
-        let image =
-            cut.build_image(&recorded.initial_image, &recorded.trace, |at, b| fs.tolerates_torn_write(at, b));
+        let image = cut.build_image(&recorded.initial_image, &recorded.trace, |at, b| {
+            fs.tolerates_torn_write(at, b)
+        });
         let mut cuts = recorded.earlier_power_cuts.clone();
         cuts.push(cut);
         let case = ImageToCheck { seed, cuts: &cuts, image: &image, ledger: &ledger };
@@ -178,7 +188,13 @@ impl Harness {
             recorded.trace.count_unflushed_before(cut.trace_position, cut.ignored_flushes) as u64;
         stats.add(&check_stats);
         if cuts.len() < MAX_CONSECUTIVE_POWER_CUTS && random.once_in(3) {
-            let next = RecordedRun { initial_image: image, trace, output, earlier_power_cuts: cuts, initial_ledger: ledger };
+            let next = RecordedRun {
+                initial_image: image,
+                trace,
+                output,
+                earlier_power_cuts: cuts,
+                initial_ledger: ledger,
+            };
             self.cut_power_and_check(seed, plan, &next, random, stats)?;
         }
         Ok(())
@@ -228,13 +244,20 @@ impl Harness {
             .and_then(|file| write_ledger(case.ledger, file.path()).map(|()| file))
             .map_err(|error| HarnessError::new("write a ledger in", &self.work_dir, &error))?;
         let mut command = Command::new(&self.program);
-        command.arg(runtime::command_line_flag()).arg("verify").arg(plan.generator.seed().to_string());
+        command
+            .arg(runtime::command_line_flag())
+            .arg("verify")
+            .arg(plan.generator.seed().to_string());
         command.arg(point.join("data")).arg(ledger.path()).args(self.journal_flag());
-        let limits =
-            KillLimits { timeout: PROCESS_TIMEOUT, max_time_after_open: None, max_bytes_written: u64::MAX };
+        let limits = KillLimits {
+            timeout: PROCESS_TIMEOUT,
+            max_time_after_open: None,
+            max_bytes_written: u64::MAX,
+        };
         let result = supervise(&mut command, &recording, limits)
             .map_err(|error| HarnessError::new("run", &self.program, &error))?;
-        let check_stats = result.output.non_ledger_lines.iter().find_map(|line| parse_check_stats(line));
+        let check_stats =
+            result.output.non_ledger_lines.iter().find_map(|line| parse_check_stats(line));
         match check_stats {
             Some(check_stats) if result.status.is_some_and(|status| status.success()) => {
                 device.detach()?;
@@ -335,7 +358,8 @@ struct ImageToCheck<'a> {
 /// # Errors
 /// A violated guarantee, or a failure of the harness.
 pub fn replay_saved_failure(program: &Path, work: &Path, dir: &Path) -> Result<(), RoundError> {
-    let unreadable = |error: &dyn fmt::Display| HarnessError::new("read what was kept in", dir, error);
+    let unreadable =
+        |error: &dyn fmt::Display| HarnessError::new("read what was kept in", dir, error);
     let about = fs::read_to_string(dir.join("about")).map_err(|error| unreadable(&error))?;
     let journal = about.trim().ends_with(JOURNAL_FLAG_SUFFIX);
     let words = about.trim().trim_end_matches(JOURNAL_FLAG_SUFFIX);

@@ -33,7 +33,13 @@ pub struct PowerCutStats {
 impl PowerCutStats {
     /// Adds the statistics of one image's check.
     pub(super) fn add(&mut self, stats: &CheckStats) {
-        let CheckStats { batches_read: batches, recovered_partitions: recovered, truncated_bytes, quarantined_files: quarantined, replayed_batches: replayed } = stats;
+        let CheckStats {
+            batches_read: batches,
+            recovered_partitions: recovered,
+            truncated_bytes,
+            quarantined_files: quarantined,
+            replayed_batches: replayed,
+        } = stats;
         self.journal.replayed_batches += replayed;
         self.batches_read += batches;
         self.recovered_partitions += recovered;
@@ -44,8 +50,21 @@ impl PowerCutStats {
 
 impl fmt::Display for PowerCutStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let PowerCutStats { recorded_workloads: recordings, acks, images_checked: images, cuts_during_recovery: nested_cuts, unflushed_writes, .. } = self;
-        let PowerCutStats { batches_read: batches, recovered_partitions: recovered, truncated_bytes, quarantined_files: quarantined, .. } = self;
+        let PowerCutStats {
+            recorded_workloads: recordings,
+            acks,
+            images_checked: images,
+            cuts_during_recovery: nested_cuts,
+            unflushed_writes,
+            ..
+        } = self;
+        let PowerCutStats {
+            batches_read: batches,
+            recovered_partitions: recovered,
+            truncated_bytes,
+            quarantined_files: quarantined,
+            ..
+        } = self;
         write!(
             f,
             "{recordings} recordings with {acks} acknowledgements; {images} images, {nested_cuts} \
@@ -70,7 +89,13 @@ impl fmt::Display for PowerCutStats {
 
 /// Formats the last line that the checker process prints after a successful check.
 pub fn format_check_stats(stats: &CheckStats) -> String {
-    let CheckStats { batches_read: batches, recovered_partitions: recovered, truncated_bytes, quarantined_files: quarantined, replayed_batches: replayed } = stats;
+    let CheckStats {
+        batches_read: batches,
+        recovered_partitions: recovered,
+        truncated_bytes,
+        quarantined_files: quarantined,
+        replayed_batches: replayed,
+    } = stats;
     format!("verdict {batches} {recovered} {truncated_bytes} {quarantined} {replayed}")
 }
 
@@ -81,7 +106,13 @@ pub(super) fn parse_check_stats(line: &str) -> Option<CheckStats> {
     let [batches, recovered, truncated_bytes, quarantined, replayed] = numbers[..] else {
         return None;
     };
-    Some(CheckStats { batches_read: batches, recovered_partitions: recovered, truncated_bytes, quarantined_files: quarantined, replayed_batches: replayed })
+    Some(CheckStats {
+        batches_read: batches,
+        recovered_partitions: recovered,
+        truncated_bytes,
+        quarantined_files: quarantined,
+        replayed_batches: replayed,
+    })
 }
 
 #[cfg(test)]

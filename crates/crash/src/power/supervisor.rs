@@ -52,11 +52,16 @@ impl ProcessOutput {
     /// Returns the ledger for a cut at `position` during a checker's run: its last checkpoint
     /// before the cut (or `before` if there is none), plus all of its submissions.
     pub fn checker_ledger_for_cut_at(&self, position: usize, before: &Ledger) -> Ledger {
-        let until = self.checkpoint_indexes_and_positions.iter().rposition(|(_, at)| *at <= position as u64);
+        let until = self
+            .checkpoint_indexes_and_positions
+            .iter()
+            .rposition(|(_, at)| *at <= position as u64);
         let mut entries = match until {
             None => before.entries.clone(),
             Some(known) => {
-                let from = known.checked_sub(1).map_or(0, |before| self.checkpoint_indexes_and_positions[before].0);
+                let from = known
+                    .checked_sub(1)
+                    .map_or(0, |before| self.checkpoint_indexes_and_positions[before].0);
                 self.ledger_entries[from..self.checkpoint_indexes_and_positions[known].0].to_vec()
             }
         };
@@ -84,8 +89,12 @@ impl ProcessOutput {
                     | Event::PollServed { .. }
             )
         });
-        let checkpoints = self.checkpoint_indexes_and_positions.iter().map(|(_, position)| *position);
-        acks.map(|entry| entry.timestamp_us).chain(checkpoints).map(|position| position as usize).collect()
+        let checkpoints =
+            self.checkpoint_indexes_and_positions.iter().map(|(_, position)| *position);
+        acks.map(|entry| entry.timestamp_us)
+            .chain(checkpoints)
+            .map(|position| position as usize)
+            .collect()
     }
 }
 
@@ -133,7 +142,8 @@ pub fn supervise(
             let Ok(line) = line else { break };
             let position = reader_recording.trace_position() as u64;
             output.record(line, position);
-            if output.ledger_entries.last().is_some_and(|entry| entry.event == Event::EngineOpened) {
+            if output.ledger_entries.last().is_some_and(|entry| entry.event == Event::EngineOpened)
+            {
                 let _ = opened.send(());
             }
         }
@@ -168,8 +178,9 @@ fn wait_for_exit_or_kill(
             opened = Some(Instant::now());
         }
         let hung = began.elapsed() > limits.timeout;
-        let long =
-            opened.zip(limits.max_time_after_open).is_some_and(|(since, long)| since.elapsed() > long);
+        let long = opened
+            .zip(limits.max_time_after_open)
+            .is_some_and(|(since, long)| since.elapsed() > long);
         if hung || long || recording.bytes_written() > limits.max_bytes_written {
             child.kill()?;
             child.wait()?;

@@ -58,7 +58,12 @@ impl DeviceTrace {
             match entry {
                 TraceEntry::Write { device_position: at, bytes } => {
                     number_of[number] = writes.len();
-                    writes.push(TracedWrite { device_position: *at, bytes, submission_index: number, completion_index: None });
+                    writes.push(TracedWrite {
+                        device_position: *at,
+                        bytes,
+                        submission_index: number,
+                        completion_index: None,
+                    });
                 }
                 TraceEntry::WriteCompleted { write_entry_index: write } => {
                     writes[number_of[*write]].completion_index = Some(number)

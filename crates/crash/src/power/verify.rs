@@ -46,7 +46,10 @@ fn check_against_ledger(
     // The checker has appended a batch to every partition that exists. If the history has no batch
     // for a partition, that partition was therefore lost.
     if topics_created
-        && let Some(id) = plan.partitions_with_fsync_flag().map(|(id, _)| id).find(|id| history.known_end_offset(*id) == 0)
+        && let Some(id) = plan
+            .partitions_with_fsync_flag()
+            .map(|(id, _)| id)
+            .find(|id| history.known_end_offset(*id) == 0)
     {
         let violation =
             history.violation("every partition whose creation was acknowledged", "an unknown one");

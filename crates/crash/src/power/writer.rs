@@ -13,9 +13,9 @@ use corelog::{Ack, Appended, Client, PartitionId, Poll};
 use corelog_io::sim::Rng;
 
 use super::plan::WorkloadPlan;
+use crate::batch_generator::BatchKey;
 use crate::changes::{SimulatedOperator, read_snapshot};
 use crate::checker::small_engine;
-use crate::batch_generator::BatchKey;
 use crate::ledger::Event;
 use crate::setup::JournalStats;
 use crate::topics::create_topic;
@@ -84,7 +84,9 @@ fn produce(
             }
         }
         if plan.uses_journal {
-            scope.spawn(|| JournalStats::report_periodically(client, || should_stop.load(Ordering::Relaxed)));
+            scope.spawn(|| {
+                JournalStats::report_periodically(client, || should_stop.load(Ordering::Relaxed))
+            });
         }
         if plan.makes_admin_changes {
             let operator =

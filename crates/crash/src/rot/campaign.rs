@@ -20,12 +20,12 @@ use corelog_io::sim::Rng;
 use crate::setup::{JournalStats, Setup};
 
 use super::case::FaultCase;
-use super::checker::{self, PartitionOpenResult, PartitionChecker};
+use super::checker::{self, PartitionChecker, PartitionOpenResult};
 use super::corruption::{self, TOP_LEVEL_FILES};
 use super::dump_tool::{DumpVerdict, verify_with_dump_tool};
 use super::expected_damage::ExpectedDamage;
-use super::journal_fault::{self, ACCEPT_LOSS_MARKER_DIR};
 use super::file_fault;
+use super::journal_fault::{self, ACCEPT_LOSS_MARKER_DIR};
 use super::reference_dir::ReferenceDir;
 use super::working_copy::WorkingCopy;
 
@@ -99,7 +99,8 @@ impl<'a> Campaign<'a> {
         max_failures: usize,
     ) -> io::Result<Campaign<'a>> {
         let working_copy = WorkingCopy::new(&reference.dir, scratch)?;
-        let summary = CampaignStats { journal: reference.journal_stats, ..CampaignStats::default() };
+        let summary =
+            CampaignStats { journal: reference.journal_stats, ..CampaignStats::default() };
         let (rng, failures) = (Rng::new(seed), Vec::new());
         Ok(Campaign { reference, working_copy, rng, summary, failures, max_failures })
     }
@@ -134,7 +135,8 @@ impl<'a> Campaign<'a> {
                 continue;
             }
             let mut cases = Vec::new();
-            let targets_engine_files = round % ROUNDS_PER_FAULT_ROTATION == ROUNDS_PER_FAULT_ROTATION - 1;
+            let targets_engine_files =
+                round % ROUNDS_PER_FAULT_ROTATION == ROUNDS_PER_FAULT_ROTATION - 1;
             for _ in 0..if targets_engine_files { 1 } else { 3 * self.reference.partitions.len() } {
                 let (reference, rng) = (self.reference, &mut self.rng);
                 cases.push(match (targets_engine_files, rng.below(4)) {
@@ -154,7 +156,10 @@ impl<'a> Campaign<'a> {
     ///
     /// # Errors
     /// The reference directory cannot be read.
-    pub fn run_all_cases(&mut self, mut progress: impl FnMut(CampaignStats, usize)) -> io::Result<()> {
+    pub fn run_all_cases(
+        &mut self,
+        mut progress: impl FnMut(CampaignStats, usize),
+    ) -> io::Result<()> {
         let (reference, rng) = (self.reference, &mut self.rng);
         let mut cases = file_fault::all_cases(reference, rng, false);
         cases.extend(file_fault::all_cases(reference, rng, true));
@@ -265,13 +270,19 @@ impl<'a> Campaign<'a> {
             (true, Some(_)) => Setup::random(&mut setups),
         };
         for _ in 0..ENGINE_STARTS_PER_ROUND {
-            if !self.open_engine_and_check(&mut checkers, setup(), engine_file_case, &all_case_names)? {
+            if !self.open_engine_and_check(
+                &mut checkers,
+                setup(),
+                engine_file_case,
+                &all_case_names,
+            )? {
                 break;
             }
         }
         let Some(fault) = journal_damage else { return Ok(()) };
         let expects = || round.iter().flat_map(|(_, all)| all).map(|(_, expect)| expect);
-        self.summary.cases_with_journal_gap += u64::from(expects().any(|expect| expect.has_journal_gap));
+        self.summary.cases_with_journal_gap +=
+            u64::from(expects().any(|expect| expect.has_journal_gap));
         if expects().any(|expect| expect.must_be_read_only) {
             self.summary.cases_with_read_only_partitions += 1;
             let accept = self.working_copy.dir().join(JOURNAL_DIR).join(ACCEPT_LOSS_MARKER_DIR);
@@ -280,7 +291,8 @@ impl<'a> Campaign<'a> {
             checkers.iter_mut().for_each(|(_, checker)| checker.mark_journal_loss_accepted());
             self.open_engine_and_check(&mut checkers, setup(), engine_file_case, &all_case_names)?;
         }
-        let remains = fault.check_quarantine_and_marker_cleanup(self.reference, self.working_copy.dir());
+        let remains =
+            fault.check_quarantine_and_marker_cleanup(self.reference, self.working_copy.dir());
         remains.map_err(|reason| CaseFailure { case: all_case_names, reason })
     }
 
@@ -311,8 +323,11 @@ impl<'a> Campaign<'a> {
         let client = engine.client();
         self.summary.journal += JournalStats::at_startup(&engine);
         for (case, checker) in &mut *checkers {
-            let partition_open_result =
-                if setup.lazy { PartitionOpenResult::Deferred } else { open_result(&engine, checker) };
+            let partition_open_result = if setup.lazy {
+                PartitionOpenResult::Deferred
+            } else {
+                open_result(&engine, checker)
+            };
             let result = checker.check_after_startup(
                 &client,
                 self.working_copy.dir(),

@@ -7,8 +7,8 @@ use std::str::FromStr;
 
 use super::corruption::Corruption;
 use super::expected_damage::ExpectedDamage;
-use super::journal_fault::JournalFault;
 use super::file_fault::FileFault;
+use super::journal_fault::JournalFault;
 use super::reference_dir::ReferenceDir;
 
 /// One fault to inject into a data directory. Passing its `Display` form to `--case` reproduces it.

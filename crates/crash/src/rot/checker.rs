@@ -415,7 +415,9 @@ impl<'a> PartitionChecker<'a> {
                 Err(PollError::Storage(storage::PollError::Io(_)))
                     if self.allowed_damage.may_report_errors =>
                 {
-                    let next = expected.values().find(|b| b.base_offset > at && b.segment_base_offset > at);
+                    let next = expected
+                        .values()
+                        .find(|b| b.base_offset > at && b.segment_base_offset > at);
                     next.map(|batch| batch.segment_base_offset.min(batch.base_offset))
                 }
                 Err(error) => return Err(format!("a poll at {at}: {error}")),

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use corelog_format::{BATCH_HEADER_LEN, FRAME_HEADER_LEN, SLOT_LEN};
 use corelog_io::sim::Rng;
 
-use super::case::{FaultCase, Fault};
+use super::case::{Fault, FaultCase};
 use super::expected_damage::ExpectedDamage;
 use super::reference_dir::{ReferenceDir, ReferencePartition};
 
@@ -38,7 +38,9 @@ impl Corruption {
     fn byte_range(&self) -> Range<u64> {
         match self {
             Corruption::FlippedBit { byte, .. } => *byte..byte + 1,
-            Corruption::ZeroedSector { sector, .. } => sector * SECTOR_BYTES..(sector + 1) * SECTOR_BYTES,
+            Corruption::ZeroedSector { sector, .. } => {
+                sector * SECTOR_BYTES..(sector + 1) * SECTOR_BYTES
+            }
         }
     }
 
@@ -66,8 +68,10 @@ impl Corruption {
     ) -> Option<(usize, ExpectedDamage)> {
         let mut partitions = reference.partitions.iter().enumerate();
         let (number, partition) = partitions.find(|(_, p)| self.file().starts_with(&p.dir))?;
-        let log =
-            partition.segment_offsets_and_lens.iter().find(|(first, _)| partition.log_path(*first) == self.file());
+        let log = partition
+            .segment_offsets_and_lens
+            .iter()
+            .find(|(first, _)| partition.log_path(*first) == self.file());
         let expect = match log {
             Some((segment, _)) => {
                 ExpectedDamage::for_byte_range(partition, *segment, self.byte_range())
@@ -96,8 +100,12 @@ impl Corruption {
 impl fmt::Display for Corruption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Corruption::FlippedBit { file, byte, bit } => write!(f, "bit {} {byte} {bit}", file.display()),
-            Corruption::ZeroedSector { file, sector } => write!(f, "sector {} {sector}", file.display()),
+            Corruption::FlippedBit { file, byte, bit } => {
+                write!(f, "bit {} {byte} {bit}", file.display())
+            }
+            Corruption::ZeroedSector { file, sector } => {
+                write!(f, "sector {} {sector}", file.display())
+            }
         }
     }
 }
@@ -141,7 +149,10 @@ pub(super) fn random_case(reference: &ReferenceDir, rng: &mut Rng) -> io::Result
 }
 
 /// Returns a random corruption of the catalog, clock or lock file.
-pub(super) fn random_top_level_file_case(reference: &ReferenceDir, rng: &mut Rng) -> io::Result<FaultCase> {
+pub(super) fn random_top_level_file_case(
+    reference: &ReferenceDir,
+    rng: &mut Rng,
+) -> io::Result<FaultCase> {
     let file = PathBuf::from(rng.pick(&TOP_LEVEL_FILES));
     let len = fs::metadata(reference.dir.join(&file))?.len();
     let byte = match (file.as_os_str() == "clock", rng.below(2)) {
@@ -160,7 +171,12 @@ pub(super) fn random_top_level_file_case(reference: &ReferenceDir, rng: &mut Rng
     Ok(corruption_case_at_byte(file, byte, sector, rng))
 }
 
-fn corruption_case_at_byte(file: PathBuf, byte: u64, sector: Option<()>, rng: &mut Rng) -> FaultCase {
+fn corruption_case_at_byte(
+    file: PathBuf,
+    byte: u64,
+    sector: Option<()>,
+    rng: &mut Rng,
+) -> FaultCase {
     FaultCase(Fault::Corruption(match sector {
         Some(()) => Corruption::ZeroedSector { file, sector: byte / SECTOR_BYTES },
         None => Corruption::FlippedBit { file, byte, bit: rng.below(8) as u8 },
@@ -194,7 +210,8 @@ pub(super) fn all_cases(reference: &ReferenceDir) -> io::Result<Vec<FaultCase>> 
             bits(&partition.manifest_path(), slot..slot + MANIFEST_OR_CLOCK_FIELD_BYTES);
         }
         for (segment_index, (segment, _)) in partition.segment_offsets_and_lens.iter().enumerate() {
-            let of: Vec<_> = partition.batches.iter().filter(|b| b.segment_base_offset == *segment).collect();
+            let of: Vec<_> =
+                partition.batches.iter().filter(|b| b.segment_base_offset == *segment).collect();
             let batch = of[[0, of.len() / 2, of.len() - 1][segment_index.min(2)]];
             let header = (BATCH_HEADER_LEN + FRAME_HEADER_LEN) as u64;
             bits(&partition.log_path(*segment), batch.position..batch.position + header);
@@ -207,11 +224,17 @@ pub(super) fn all_cases(reference: &ReferenceDir) -> io::Result<Vec<FaultCase>> 
             let file = partition.log_path(*segment);
             let sectors = (0..len.div_ceil(SECTOR_BYTES)).skip(share.0).step_by(share.1);
             cases.extend(sectors.map(|sector| {
-                FaultCase(Fault::Corruption(Corruption::ZeroedSector { file: file.clone(), sector }))
+                FaultCase(Fault::Corruption(Corruption::ZeroedSector {
+                    file: file.clone(),
+                    sector,
+                }))
             }));
         }
         let sectors = (0..2 * SLOT_LEN as u64 / SECTOR_BYTES).map(|sector| {
-            FaultCase(Fault::Corruption(Corruption::ZeroedSector { file: partition.manifest_path(), sector }))
+            FaultCase(Fault::Corruption(Corruption::ZeroedSector {
+                file: partition.manifest_path(),
+                sector,
+            }))
         });
         cases.extend(sectors);
     }
@@ -229,7 +252,10 @@ pub(super) fn all_top_level_file_cases(
         let (file, contents) = (PathBuf::from(name), fs::read(reference.dir.join(name))?);
         let sectors = (0..contents.len() as u64).step_by(SECTOR_BYTES as usize);
         for sector in sectors.map(|at| at / SECTOR_BYTES) {
-            cases.push(FaultCase(Fault::Corruption(Corruption::ZeroedSector { file: file.clone(), sector })));
+            cases.push(FaultCase(Fault::Corruption(Corruption::ZeroedSector {
+                file: file.clone(),
+                sector,
+            })));
         }
         for byte in 0..contents.len() as u64 {
             let bits = match name {

@@ -30,7 +30,8 @@ pub(super) fn verify_with_dump_tool(root: &Path, partition: &ReferencePartition)
     // them.
     let is_inside = |file: &&FileVerdict| {
         let end = file.first_offset.map_or(0, |first| partition.segment_end_position(first));
-        let is_sealed = file.first_offset.is_some_and(|first| first < partition.active_segment_base_offset());
+        let is_sealed =
+            file.first_offset.is_some_and(|first| first < partition.active_segment_base_offset());
         !is_sealed || file.faults.iter().any(|(at, _)| *at < end)
     };
     let damaged = report.files.iter().filter(|file| file.verdict != Verdict::Clean);

@@ -66,7 +66,8 @@ impl ExpectedDamage {
             // batch.
             let from = bytes.start.max(if segment == mark.segment { mark.position } else { 0 });
             let following = all.clone().find(|(_, batch)| {
-                batch.segment_base_offset > segment || batch.segment_base_offset == segment && batch.end_position() > from
+                batch.segment_base_offset > segment
+                    || batch.segment_base_offset == segment && batch.end_position() > from
             });
             let first = following.map_or(partition.batches.len(), |(number, _)| number);
             self.may_truncate_from_batch =

@@ -14,7 +14,7 @@ use corelog_format::{Manifest, SLOT_LEN, Slot, segment_file_name};
 use corelog_io::sim::Rng;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 
-use super::case::{FaultCase, Fault};
+use super::case::{Fault, FaultCase};
 use super::corruption::TOP_LEVEL_FILES;
 use super::expected_damage::ExpectedDamage;
 use super::reference_dir::{ReferenceDir, ReferencePartition};
@@ -139,7 +139,13 @@ pub(super) fn random_case(
         if (target == TargetFile::TopLevel) == targets_engine_files && !is_rare {
             let partition = rng.below(reference.partitions.len() as u64) as usize;
             let (segment, seed) = (rng.below(3) as usize, rng.next_u64());
-            return FaultCase(Fault::WholeFile(FileFault { kind, target, partition_index: partition, segment_or_file_index: segment, seed }));
+            return FaultCase(Fault::WholeFile(FileFault {
+                kind,
+                target,
+                partition_index: partition,
+                segment_or_file_index: segment,
+                seed,
+            }));
         }
     }
 }
@@ -160,7 +166,13 @@ pub(super) fn all_cases(
             let partitions = if targets_engine_files { 1 } else { reference.partitions.len() };
             for (partition, segment) in (0..partitions).flat_map(|p| (0..3).map(move |s| (p, s))) {
                 let seed = rng.next_u64();
-                let one = FileFault { kind, target, partition_index: partition, segment_or_file_index: segment, seed };
+                let one = FileFault {
+                    kind,
+                    target,
+                    partition_index: partition,
+                    segment_or_file_index: segment,
+                    seed,
+                };
                 cases.push(FaultCase(Fault::WholeFile(one)));
             }
         }
@@ -176,7 +188,13 @@ impl FileFault {
         let (target, _) = *TARGET_NAMES.iter().find(|(_, name)| *name == target)?;
         let (partition, segment) = (partition.parse().ok()?, segment.parse().ok()?);
         let seed = seed.parse().ok()?;
-        targets.contains(&target).then_some(FileFault { kind, target, partition_index: partition, segment_or_file_index: segment, seed })
+        targets.contains(&target).then_some(FileFault {
+            kind,
+            target,
+            partition_index: partition,
+            segment_or_file_index: segment,
+            seed,
+        })
     }
 
     fn target_partition<'a>(&self, reference: &'a ReferenceDir) -> &'a ReferencePartition {
@@ -197,11 +215,15 @@ impl FileFault {
     }
 
     fn segment_base_offset(&self, partition: &ReferencePartition) -> u64 {
-        partition.segment_offsets_and_lens[self.segment_or_file_index % partition.segment_offsets_and_lens.len()].0
+        partition.segment_offsets_and_lens
+            [self.segment_or_file_index % partition.segment_offsets_and_lens.len()]
+        .0
     }
 
     fn next_segment_base_offset(&self, partition: &ReferencePartition) -> u64 {
-        partition.segment_offsets_and_lens[(self.segment_or_file_index + 1) % partition.segment_offsets_and_lens.len()].0
+        partition.segment_offsets_and_lens
+            [(self.segment_or_file_index + 1) % partition.segment_offsets_and_lens.len()]
+        .0
     }
 
     /// Returns the path of the target file in partition `owner`, relative to the data directory.
@@ -211,14 +233,17 @@ impl FileFault {
             TargetFile::Index => owner.index_path(self.segment_base_offset(owner)),
             TargetFile::Manifest => owner.manifest_path(),
             TargetFile::PartitionDir => owner.dir.clone(),
-            TargetFile::TopLevel => PathBuf::from(TOP_LEVEL_FILES[self.segment_or_file_index % TOP_LEVEL_FILES.len()]),
+            TargetFile::TopLevel => {
+                PathBuf::from(TOP_LEVEL_FILES[self.segment_or_file_index % TOP_LEVEL_FILES.len()])
+            }
         }
     }
 
     /// Returns an offset inside the segment that has batches on both sides.
     fn offset_inside_segment(&self, owner: &ReferencePartition) -> u64 {
         let segment = self.segment_base_offset(owner);
-        let batches: Vec<_> = owner.batches.iter().filter(|b| b.segment_base_offset == segment).collect();
+        let batches: Vec<_> =
+            owner.batches.iter().filter(|b| b.segment_base_offset == segment).collect();
         let (first, last) = (batches[0].base_offset, batches[batches.len() - 1].base_offset);
         first + 1 + self.seed % (last - first - 1)
     }
@@ -240,7 +265,11 @@ impl FileFault {
         // The other partition may have fewer segments, so wrap the index around.
         let across = dir.join(match self.target {
             TargetFile::Log | TargetFile::Index => {
-                let there = FileFault { segment_or_file_index: self.segment_or_file_index % other.segment_offsets_and_lens.len(), ..self.clone() };
+                let there = FileFault {
+                    segment_or_file_index: self.segment_or_file_index
+                        % other.segment_offsets_and_lens.len(),
+                    ..self.clone()
+                };
                 there.path(other)
             }
             _ => self.path(other),
@@ -269,7 +298,9 @@ impl FileFault {
                 Ok(())
             }
             CopiedFromOtherPartition => fs::copy(across, path).map(drop),
-            ReplacedByOlderVersion if self.target == TargetFile::Log => truncate(&path, self.stale_segment_len(owner)),
+            ReplacedByOlderVersion if self.target == TargetFile::Log => {
+                truncate(&path, self.stale_segment_len(owner))
+            }
             ReplacedByOlderVersion => roll_back_manifest(&path),
             Truncated => truncate(&path, self.seed % len()?.max(1)),
             ZerosAppended => truncate(&path, len()? + 1 + self.seed % 20_000),
@@ -312,7 +343,8 @@ impl FileFault {
     /// Returns the length of a stale copy of the segment, which ends at a batch boundary.
     fn stale_segment_len(&self, owner: &ReferencePartition) -> u64 {
         let segment = self.segment_base_offset(owner);
-        let batches: Vec<_> = owner.batches.iter().filter(|b| b.segment_base_offset == segment).collect();
+        let batches: Vec<_> =
+            owner.batches.iter().filter(|b| b.segment_base_offset == segment).collect();
         batches[self.seed as usize % batches.len()].position
     }
 
@@ -330,7 +362,9 @@ impl FileFault {
         if self.kind == SwappedAcrossPartitions {
             all.push((
                 self.next_partition_index(reference),
-                self.expected_damage_in(&reference.partitions[self.next_partition_index(reference)]),
+                self.expected_damage_in(
+                    &reference.partitions[self.next_partition_index(reference)],
+                ),
             ));
         }
         Some(all)
@@ -344,14 +378,16 @@ impl FileFault {
                 expect.damaged_batches = (0..owner.batches.len()).collect();
                 expect.may_restart_empty = true;
             }
-            (SwappedAcrossPartitions | CopiedFromOtherPartition, TargetFile::Manifest | TargetFile::PartitionDir) => {
-                expect.may_fail_to_open = true
-            }
+            (
+                SwappedAcrossPartitions | CopiedFromOtherPartition,
+                TargetFile::Manifest | TargetFile::PartitionDir,
+            ) => expect.may_fail_to_open = true,
             (ReplacedByDirectory | ReplacedBySymlink | ReplacedByFifo, TargetFile::Manifest) => {
                 expect.may_fail_to_open = true
             }
             (ZerosAppended | GarbageAppended, _)
-                if segment == owner.active_segment_base_offset() && self.target == TargetFile::Log =>
+                if segment == owner.active_segment_base_offset()
+                    && self.target == TargetFile::Log =>
             {
                 expect.may_truncate_from_batch = Some(owner.batches.len());
             }
@@ -366,7 +402,11 @@ impl FileFault {
                 expect.add_byte_range(owner, segment, self.stale_segment_len(owner)..u64::MAX)
             }
             (Truncated, TargetFile::Log) => {
-                let len = owner.segment_offsets_and_lens.iter().find(|(first, _)| *first == segment).map_or(1, |l| l.1);
+                let len = owner
+                    .segment_offsets_and_lens
+                    .iter()
+                    .find(|(first, _)| *first == segment)
+                    .map_or(1, |l| l.1);
                 expect.add_byte_range(owner, segment, self.seed % len.max(1)..u64::MAX);
             }
             (ReplacedByDirectory | ReplacedBySymlink | ReplacedByFifo, TargetFile::Log) => {
@@ -374,18 +414,34 @@ impl FileFault {
                 // The log cannot continue if the active segment's name is taken by something else.
                 expect.may_fail_to_open = segment == owner.active_segment_base_offset();
             }
-            (SegmentCopyAtOverlappingOffset | EmptySegmentAtOverlappingOffset | SpecialFileAtOverlappingOffset, _) => {
+            (
+                SegmentCopyAtOverlappingOffset
+                | EmptySegmentAtOverlappingOffset
+                | SpecialFileAtOverlappingOffset,
+                _,
+            ) => {
                 let from = self.offset_inside_segment(owner);
                 let hidden = owner.batches.iter().enumerate();
-                let hidden = hidden.filter(|(_, b)| b.segment_base_offset == segment && b.end_offset > from);
+                let hidden =
+                    hidden.filter(|(_, b)| b.segment_base_offset == segment && b.end_offset > from);
                 expect.damaged_batches = hidden.map(|(number, _)| number).collect();
             }
             (Missing, TargetFile::Index | TargetFile::Manifest)
-            | (SwappedWithNextSegment | SwappedAcrossPartitions | CopiedFromOtherPartition, TargetFile::Index)
+            | (
+                SwappedWithNextSegment | SwappedAcrossPartitions | CopiedFromOtherPartition,
+                TargetFile::Index,
+            )
             | (ReplacedByOlderVersion, TargetFile::Manifest)
             | (
-                Truncated | ZerosAppended | GarbageAppended | ReplacedByDirectory
-                | ReplacedBySymlink | ReplacedByFifo | SegmentCopyAfterLogEnd | HugeSegmentAfterLogEnd | StrayFiles,
+                Truncated
+                | ZerosAppended
+                | GarbageAppended
+                | ReplacedByDirectory
+                | ReplacedBySymlink
+                | ReplacedByFifo
+                | SegmentCopyAfterLogEnd
+                | HugeSegmentAfterLogEnd
+                | StrayFiles,
                 _,
             ) => {}
             (kind, target) => unreachable!("{kind:?} of {target:?} is never generated"),
@@ -394,7 +450,12 @@ impl FileFault {
         // written.
         let is_gone = matches!(
             self.kind,
-            Missing | ReplacedByOlderVersion | Truncated | ReplacedByDirectory | ReplacedBySymlink | ReplacedByFifo
+            Missing
+                | ReplacedByOlderVersion
+                | Truncated
+                | ReplacedByDirectory
+                | ReplacedBySymlink
+                | ReplacedByFifo
         );
         expect.may_lose_batches_silently = is_gone && self.target == TargetFile::Log;
         expect
@@ -411,7 +472,11 @@ impl fmt::Display for FileFault {
             .iter()
             .find(|(target, _)| *target == self.target)
             .map_or("", |(_, name)| name);
-        write!(f, "{kind} {target} {} {} {}", self.partition_index, self.segment_or_file_index, self.seed)
+        write!(
+            f,
+            "{kind} {target} {} {} {}",
+            self.partition_index, self.segment_or_file_index, self.seed
+        )
     }
 }
 

@@ -97,11 +97,23 @@ impl UndamagedJournal {
             let partition = partition.ok_or_else(|| invalid("a record of no partition"))?;
             let batch_index = partitions[partition].add_journaled_batch(&bytes[batch.clone()])?;
             let group_header = byte(group)..byte(group) + journal_group::LEN;
-            records.push(RecordLocation { write_group_header: group_header, header, batch, partition_index: partition, batch_index });
+            records.push(RecordLocation {
+                write_group_header: group_header,
+                header,
+                batch,
+                partition_index: partition,
+                batch_index,
+            });
         }
         let is_owned = |batch_index: &usize| partitions[*batch_index].id.owner(shards) == shard;
         let partitions = (0..partitions.len()).filter(is_owned).collect();
         let next_group = (!head.is_closed).then(|| byte(scan.end));
-        Ok(UndamagedJournal { file, bytes, partition_indexes: partitions, records, next_write_position: next_group })
+        Ok(UndamagedJournal {
+            file,
+            bytes,
+            partition_indexes: partitions,
+            records,
+            next_write_position: next_group,
+        })
     }
 }

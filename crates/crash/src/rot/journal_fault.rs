@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use corelog_format::{JOURNAL_DIR, JOURNAL_RING_AT, SLOT_LEN};
 use corelog_io::sim::Rng;
 
-use super::case::{FaultCase, Fault};
+use super::case::{Fault, FaultCase};
 use super::expected_damage::ExpectedDamage;
 use super::journal::{RecordLocation, UndamagedJournal};
 use super::reference_dir::ReferenceDir;
@@ -171,9 +171,8 @@ impl JournalFault {
         };
         let candidates: Vec<&RecordLocation> = records.iter().filter(is_candidate).collect();
         match self.kind {
-            JournalFaultKind::BitFlipInLastRecordHeader | JournalFaultKind::BitFlipInLastGroupHeader => {
-                records.last()
-            }
+            JournalFaultKind::BitFlipInLastRecordHeader
+            | JournalFaultKind::BitFlipInLastGroupHeader => records.last(),
             _ => (!candidates.is_empty()).then(|| rng.pick(&candidates)),
         }
     }
@@ -187,7 +186,8 @@ impl JournalFault {
         let target_range = match (self.kind, target) {
             (JournalFaultKind::BitFlipAnywhereInRing, _) | (_, None) => ring,
             (
-                JournalFaultKind::BitFlipInRecordHeader | JournalFaultKind::BitFlipInLastRecordHeader,
+                JournalFaultKind::BitFlipInRecordHeader
+                | JournalFaultKind::BitFlipInLastRecordHeader,
                 Some(record),
             ) => record.header.clone(),
             (
@@ -208,9 +208,13 @@ impl JournalFault {
                 [0, SLOT_LEN].into_iter().for_each(|slot| bytes[slot + field] ^= bit)
             }
             JournalFaultKind::ZeroedHead => bytes[..RING_START_POSITION].fill(0),
-            JournalFaultKind::ZeroedSector => bytes[at / SECTOR_BYTES * SECTOR_BYTES..][..SECTOR_BYTES].fill(0),
+            JournalFaultKind::ZeroedSector => {
+                bytes[at / SECTOR_BYTES * SECTOR_BYTES..][..SECTOR_BYTES].fill(0)
+            }
             JournalFaultKind::Truncated => bytes.truncate(at),
-            JournalFaultKind::TruncatedBeforeRing => bytes.truncate([0, 100, RING_START_POSITION][within(0..3)]),
+            JournalFaultKind::TruncatedBeforeRing => {
+                bytes.truncate([0, 100, RING_START_POSITION][within(0..3)])
+            }
             _ => bytes[at] ^= bit,
         }
         bytes
@@ -220,7 +224,8 @@ impl JournalFault {
         let (journal, after) = (self.journal(reference), self.damaged_bytes(reference));
         let is_changed =
             |range: &Range<usize>| after.get(range.clone()) != journal.bytes.get(range.clone());
-        let is_head_lost = is_changed(&(0..SLOT_LEN)) && is_changed(&(SLOT_LEN..RING_START_POSITION));
+        let is_head_lost =
+            is_changed(&(0..SLOT_LEN)) && is_changed(&(SLOT_LEN..RING_START_POSITION));
         let (mut record_states, mut broken_group) = (Vec::new(), None);
         let mut hidden_group = None;
         for record in &journal.records {
@@ -234,22 +239,30 @@ impl JournalFault {
             {
                 hidden_group = broken_group;
             }
-            record_states.push(match is_head_lost || broken_group == Some(&record.write_group_header) {
-                true if !is_head_lost && hidden_group != broken_group => RecordState::RecoverableDespiteBadHeader,
-                true => RecordState::Unidentifiable,
-                false if is_changed(&record.batch) => RecordState::BatchDamaged,
-                false => RecordState::Intact,
-            });
+            record_states.push(
+                match is_head_lost || broken_group == Some(&record.write_group_header) {
+                    true if !is_head_lost && hidden_group != broken_group => {
+                        RecordState::RecoverableDespiteBadHeader
+                    }
+                    true => RecordState::Unidentifiable,
+                    false if is_changed(&record.batch) => RecordState::BatchDamaged,
+                    false => RecordState::Intact,
+                },
+            );
         }
         // If the file is truncated before the end of the block where the next group of records
         // would start, recovery cannot rule out that more records were written and lost.
-        let is_end_lost = journal.next_write_position.is_some_and(|at| at + BLOCK_BYTES > after.len());
+        let is_end_lost =
+            journal.next_write_position.is_some_and(|at| at + BLOCK_BYTES > after.len());
         let first_record_after_loss = match is_head_lost || is_end_lost {
             true => Some(record_states.len()),
             false => record_states
                 .iter()
                 .rposition(|state| {
-                    matches!(state, RecordState::RecoverableDespiteBadHeader | RecordState::Unidentifiable)
+                    matches!(
+                        state,
+                        RecordState::RecoverableDespiteBadHeader | RecordState::Unidentifiable
+                    )
                 })
                 .map(|at| at + 1),
         };
@@ -262,13 +275,17 @@ impl JournalFault {
             (self.journal(reference), self.assess_damage(reference));
         let of = |number: usize| {
             let batches = &reference.partitions[number].batches;
-            let own = || journal.records.iter().enumerate().filter(|(_, r)| r.partition_index == number);
-            let last_known = own().rfind(|(at, _)| record_states[*at] != RecordState::Unidentifiable);
+            let own =
+                || journal.records.iter().enumerate().filter(|(_, r)| r.partition_index == number);
+            let last_known =
+                own().rfind(|(at, _)| record_states[*at] != RecordState::Unidentifiable);
             let last_known = last_known.map(|(at, _)| at);
             let mut expect = ExpectedDamage::default();
             for (at, record) in own() {
-                if matches!(record_states[at], RecordState::Intact | RecordState::RecoverableDespiteBadHeader)
-                    || batches[record.batch_index].is_in_segment()
+                if matches!(
+                    record_states[at],
+                    RecordState::Intact | RecordState::RecoverableDespiteBadHeader
+                ) || batches[record.batch_index].is_in_segment()
                 {
                     continue;
                 }
@@ -299,7 +316,9 @@ impl JournalFault {
             self.assess_damage(reference);
         let (dir, damaged) = (dir.join(JOURNAL_DIR), self.damaged_bytes(reference));
         if dir.join(ACCEPT_LOSS_MARKER_DIR).exists() {
-            return Err(format!("{ACCEPT_LOSS_MARKER_DIR} was not removed, and would cover a later loss"));
+            return Err(format!(
+                "{ACCEPT_LOSS_MARKER_DIR} was not removed, and would cover a later loss"
+            ));
         }
         let files = fs::read_dir(dir.join("quarantine")).into_iter().flatten().flatten();
         let kept: Vec<_> = files.map(|file| fs::read(file.path()).unwrap_or_default()).collect();

@@ -25,12 +25,12 @@ mod checker;
 mod corruption;
 mod dump_tool;
 mod expected_damage;
+mod file_fault;
 mod journal;
 mod journal_fault;
-mod file_fault;
 mod reference_dir;
 mod working_copy;
 
-pub use campaign::{Campaign, CaseFailure, CampaignStats};
+pub use campaign::{Campaign, CampaignStats, CaseFailure};
 pub use case::FaultCase;
-pub use reference_dir::{WriterExit, ReferenceDir, write_reference_dir};
+pub use reference_dir::{ReferenceDir, WriterExit, write_reference_dir};

@@ -186,7 +186,8 @@ pub fn write_reference_dir(
     append(&client, 0..BATCHES_PER_PARTITION - TAIL_BATCH_COUNT)?;
     std::thread::sleep(DURABLE_MARK_CATCH_UP_TIME);
     append(&client, BATCHES_PER_PARTITION - TAIL_BATCH_COUNT..BATCHES_PER_PARTITION)?;
-    let JournalStats { journaled_batches: batches, wraparounds: laps, .. } = JournalStats::current(&client).unwrap_or_default();
+    let JournalStats { journaled_batches: batches, wraparounds: laps, .. } =
+        JournalStats::current(&client).unwrap_or_default();
     if ending == WriterExit::Clean {
         engine.close_blocking()?;
         println!("written {batches} {laps}");
@@ -274,9 +275,11 @@ impl ReferenceDir {
         let counts = line.trim_end().strip_prefix("written ").and_then(|rest| rest.split_once(' '));
         let counts = counts.and_then(|(a, b)| a.parse().ok().zip(b.parse().ok()));
         match (read_result, counts) {
-            (Some(Ok(_)), Some((batches, laps))) => {
-                ReferenceDir::read(dir, journal, JournalStats { journaled_batches: batches, wraparounds: laps, replayed_batches: 0 })
-            }
+            (Some(Ok(_)), Some((batches, laps))) => ReferenceDir::read(
+                dir,
+                journal,
+                JournalStats { journaled_batches: batches, wraparounds: laps, replayed_batches: 0 },
+            ),
             _ => Err(io::Error::other(format!("the writing child ended early: {status}"))),
         }
     }

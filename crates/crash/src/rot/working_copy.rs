@@ -39,7 +39,12 @@ impl WorkingCopy {
         list_recursively(pristine, Path::new(""), &mut original)?;
         fs::create_dir_all(&dir)?;
         let pristine = pristine.to_owned();
-        Ok(WorkingCopy { original_dir: pristine, dir, fingerprints_when_copied: BTreeMap::new(), original_entries: original })
+        Ok(WorkingCopy {
+            original_dir: pristine,
+            dir,
+            fingerprints_when_copied: BTreeMap::new(),
+            original_entries: original,
+        })
     }
 
     pub(super) fn dir(&self) -> &Path {
@@ -81,7 +86,8 @@ impl WorkingCopy {
                 fs::create_dir_all(full)?;
             } else if !full.exists() || !self.fingerprints_when_copied.contains_key(path) {
                 fs::copy(self.original_dir.join(path), &full)?;
-                self.fingerprints_when_copied.insert(path.clone(), FileFingerprint::of(&full.symlink_metadata()?));
+                self.fingerprints_when_copied
+                    .insert(path.clone(), FileFingerprint::of(&full.symlink_metadata()?));
             }
         }
         Ok(())

@@ -4,15 +4,18 @@
 use std::path::{Path, PathBuf};
 
 use corelog::{Ack, PartitionId, TopicConfig};
-use corelog_crash::checker::{CheckOptions, CheckStats, check_directory, small_engine};
 use corelog_crash::batch_generator::{BatchGenerator, BatchKey};
+use corelog_crash::checker::{CheckOptions, CheckStats, check_directory, small_engine};
 use corelog_crash::history::{Crash, History};
 use corelog_crash::ledger::Event;
 use corelog_crash::setup::Setup;
 
 const PARTITION: PartitionId = PartitionId::new(0, 0, 0);
-const ALL_CHECKS: CheckOptions =
-    CheckOptions { setup: Setup::without_journal(2), check_appends: true, reopen_setup: Some(Setup::without_journal(3)) };
+const ALL_CHECKS: CheckOptions = CheckOptions {
+    setup: Setup::without_journal(2),
+    check_appends: true,
+    reopen_setup: Some(Setup::without_journal(3)),
+};
 const BATCHES: u32 = 40;
 
 fn key(nth: u32) -> BatchKey {
@@ -36,8 +39,12 @@ fn write_data_dir(name: &str) -> (PathBuf, History) {
     corelog_crash::topics::create_topic(&client, 0, 0, config).expect("the topic is new");
     for nth in 0..BATCHES {
         let (key, level) = (key(nth), Ack::Appended);
-        history.record_event(&Event::Submitted { partition: PARTITION, key, level }).expect("it is new");
-        let appended = client.append_blocking(PARTITION, generator.batch(PARTITION, key), level).expect("it fits");
+        history
+            .record_event(&Event::Submitted { partition: PARTITION, key, level })
+            .expect("it is new");
+        let appended = client
+            .append_blocking(PARTITION, generator.batch(PARTITION, key), level)
+            .expect("it fits");
         history
             .record_event(&Event::Acked { partition: PARTITION, key, level, appended })
             .expect("the acknowledgement is valid");
@@ -54,7 +61,11 @@ fn the_checker_accepts_intact_data_across_several_restarts() {
     for round in 0..3 {
         let stats = check_directory(&mut history, &dir, ALL_CHECKS).expect("all is there");
         let batches = u64::from(BATCHES) + round;
-        assert_eq!(stats, CheckStats { batches_read: batches, ..CheckStats::default() }, "round {round}");
+        assert_eq!(
+            stats,
+            CheckStats { batches_read: batches, ..CheckStats::default() },
+            "round {round}"
+        );
         history.record_crash(Crash::Kill);
     }
 }
@@ -64,12 +75,20 @@ fn the_checker_detects_an_acknowledged_batch_that_was_never_stored() {
     let (dir, mut history) = write_data_dir("missed");
     let end = history.known_end_offset(PARTITION);
     let (key, level) = (key(BATCHES), Ack::Written);
-    history.record_event(&Event::Submitted { partition: PARTITION, key, level }).expect("it is new");
+    history
+        .record_event(&Event::Submitted { partition: PARTITION, key, level })
+        .expect("it is new");
     let appended =
         corelog::Appended { base_offset: end, base_timestamp: u64::MAX, message_count: 1 };
-    history.record_event(&Event::Acked { partition: PARTITION, key, level, appended }).expect("recorded");
+    history
+        .record_event(&Event::Acked { partition: PARTITION, key, level, appended })
+        .expect("recorded");
     let violation = check_directory(&mut history, &dir, ALL_CHECKS).expect_err("a missing batch");
-    assert_eq!((violation.partition, violation.offset), (Some(PARTITION), Some(end)), "{violation}");
+    assert_eq!(
+        (violation.partition, violation.offset),
+        (Some(PARTITION), Some(end)),
+        "{violation}"
+    );
 }
 
 /// The files are valid, so the engine cannot notice the swap. Only the acknowledged timestamps
@@ -94,5 +113,9 @@ fn the_checker_reports_a_flipped_bit_as_a_violation() {
     bytes[1000] ^= 1;
     std::fs::write(&segment, bytes).expect("it is writable");
     let violation = check_directory(&mut history, &dir, ALL_CHECKS).expect_err("a flipped bit");
-    assert_eq!((violation.partition, violation.offset.is_some()), (Some(PARTITION), true), "{violation}");
+    assert_eq!(
+        (violation.partition, violation.offset.is_some()),
+        (Some(PARTITION), true),
+        "{violation}"
+    );
 }

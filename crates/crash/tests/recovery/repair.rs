@@ -109,7 +109,8 @@ fn repair_removes_a_damaged_batch_and_the_partition_serves_the_rest() {
         let (served, corrupt_ranges) = read_offsets_and_corrupt_ranges(&client);
         let stored = base_offsets([0, 1, 2].into_iter().chain(4..BATCHES + run));
         assert_eq!((served, corrupt_ranges), (stored, vec![(9, 12)]));
-        let appended = client.append_blocking(PARTITION, batch(40), Ack::Durable).expect("appended");
+        let appended =
+            client.append_blocking(PARTITION, batch(40), Ack::Durable).expect("appended");
         assert_eq!(appended.base_offset, (BATCHES + run) * MESSAGES_PER_BATCH);
         engine.close_blocking().expect("closed");
     }

@@ -64,7 +64,9 @@ fn acknowledged_appends_survive_kills_on_the_ring_runtime() {
 
 #[test]
 fn acknowledged_data_survives_kills_without_io_uring() {
-    corelog_testkit::without_io_uring(libc::EPERM, || check_kill_campaign_with_journals("epoll", 5_000));
+    corelog_testkit::without_io_uring(libc::EPERM, || {
+        check_kill_campaign_with_journals("epoll", 5_000)
+    });
 }
 
 #[test]

@@ -9,6 +9,7 @@ mod rot;
 
 /// Returns the number that precedes the label `label` in a campaign's summary.
 fn parse_summary_count(summary: &str, label: &str) -> u64 {
-    let before = summary.split_once(label).and_then(|(text, _)| text.split_whitespace().next_back());
+    let before =
+        summary.split_once(label).and_then(|(text, _)| text.split_whitespace().next_back());
     before.and_then(|number| number.parse().ok()).unwrap_or_else(|| panic!("{label}: {summary}"))
 }

@@ -30,5 +30,11 @@ pub(crate) fn mount_disk() -> MountedDisk {
         std::fs::create_dir(dir).expect("the directory is new");
     }
     let disk = FuseDisk::mount(&backing, &mount_point).unwrap_or_else(|error| panic!("{error}"));
-    MountedDisk { disk, backing_dir: backing, data_dir: mount_point.join("data"), mount_point, _dir: dir }
+    MountedDisk {
+        disk,
+        backing_dir: backing,
+        data_dir: mount_point.join("data"),
+        mount_point,
+        _dir: dir,
+    }
 }

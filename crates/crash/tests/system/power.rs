@@ -106,7 +106,8 @@ fn a_disk_that_ignores_flushes_is_detected_with_journals_enabled() {
 
 fn check_lost_flushes_are_detected(name: &str, options: &[&str]) {
     let work = fresh_work_dir(name);
-    let done = run_corelog_powercut(&[&["run", "--fs", "ext4", "--cuts", "40"], options].concat(), &work);
+    let done =
+        run_corelog_powercut(&[&["run", "--fs", "ext4", "--cuts", "40"], options].concat(), &work);
     let report = format_output(&done);
     assert_eq!(done.status.code(), Some(1), "{report}");
     assert!(report.contains("guarantee violated"), "{report}");
@@ -140,7 +141,8 @@ fn a_replica_disk_that_ignores_flushes_is_detected_and_its_saved_image_fails_aga
     let done = run_corelog_powercut(&["run", "--replica", "--fs", "ext4", "--lies", "3"], &work);
     let report = format_output(&done);
     let kept = report.split("corelog-powercut replay ").nth(1).and_then(|rest| rest.lines().next());
-    let again = run_corelog_powercut(&["replay", kept.unwrap_or_else(|| panic!("{report}"))], &work);
+    let again =
+        run_corelog_powercut(&["replay", kept.unwrap_or_else(|| panic!("{report}"))], &work);
     for failed in [done, again] {
         assert_eq!(failed.status.code(), Some(1), "{}", format_output(&failed));
         assert!(

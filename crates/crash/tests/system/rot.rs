@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use corelog_crash::rot::{Campaign, FaultCase, WriterExit, ReferenceDir};
+use corelog_crash::rot::{Campaign, FaultCase, ReferenceDir, WriterExit};
 use corelog_testkit::sample_or_full_size;
 
 use crate::parse_summary_count;

@@ -2,7 +2,6 @@
 
 use clap::{Parser, Subcommand};
 
-use crate::commands::program_info::args::{CompletionsArgs, ManArgs, SchemaArgs};
 use crate::commands::bucket::args::BucketArgs;
 use crate::commands::decode::args::DecodeArgs;
 use crate::commands::diff::args::DiffArgs;
@@ -12,6 +11,7 @@ use crate::commands::hex::args::HexArgs;
 use crate::commands::journal::args::JournalArgs;
 use crate::commands::ls::args::LsArgs;
 use crate::commands::offsets::args::OffsetsArgs;
+use crate::commands::program_info::args::{CompletionsArgs, ManArgs, SchemaArgs};
 use crate::commands::repair::args::{IndexArgs, RepairArgs};
 use crate::commands::show::args::ShowArgs;
 use crate::commands::stats::args::StatsArgs;

@@ -32,9 +32,9 @@ use crate::commands::stats;
 use crate::commands::stats::args::StatsArgs;
 use crate::commands::topic_args::TopicArgs;
 use crate::failure::Failure;
+use crate::output::destination::is_stdout;
 use crate::output::rows::RowFormat;
 use crate::output::style::Style;
-use crate::output::destination::is_stdout;
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::select::Selection;
 use crate::scan::visit::Order;
@@ -108,7 +108,10 @@ impl Job {
                         is_in_json_array: show.json,
                         ..show.rows.row_format()
                     },
-                    selection: Selection { last_messages_count: show.tail, ..show.select.resolve(now_us()) },
+                    selection: Selection {
+                        last_messages_count: show.tail,
+                        ..show.select.resolve(now_us())
+                    },
                     order: if show.reverse { Order::Backwards } else { Order::Forwards },
                     rows_to_skip: show.skip,
                     rows_remaining: show.limit.unwrap_or(u64::MAX),
@@ -128,7 +131,9 @@ impl Job {
             Command::Verify(args) => Task::Maintenance(MaintenanceTask::from_verify_args(args)),
             Command::Journal(args) => Task::Journal(args),
             Command::Bucket(args) => Task::Bucket(args),
-            Command::Index(args) => Task::Maintenance(MaintenanceTask::from_index_command(args.command)),
+            Command::Index(args) => {
+                Task::Maintenance(MaintenanceTask::from_index_command(args.command))
+            }
             Command::Repair(args) => Task::Maintenance(MaintenanceTask::from_repair_args(&args)),
             Command::Schema(args) => Task::Maintenance(MaintenanceTask::Schema(args.output)),
             Command::Completions(args) => {
@@ -168,7 +173,8 @@ impl Job {
             Task::Hex { discovery: found, target, options } => {
                 let partitions = report_discovery(session, found)?;
                 for partition in &partitions {
-                    Backlog::read(session, partition)?.report_omitted_by_command(session, partition, "hex")?;
+                    Backlog::read(session, partition)?
+                        .report_omitted_by_command(session, partition, "hex")?;
                 }
                 match partitions[..] {
                     [] => Ok(()),
@@ -188,11 +194,15 @@ impl Job {
                 let partitions = report_discovery(session, found)?;
                 extract::run(session, &partitions, &selection, target)
             }
-            Task::HexRecord { path, position: at, options } => hex::show_index_or_manifest_record(session, &path, at, options),
+            Task::HexRecord { path, position: at, options } => {
+                hex::show_index_or_manifest_record(session, &path, at, options)
+            }
             Task::Journal(args) => journal::run(session, &args),
             Task::Bucket(args) => bucket::run(session, &args),
             Task::Maintenance(maintenance) => maintenance.run(session),
-            Task::DecodeArgument { wire_type, hex } => decode::decode_argument(session, wire_type, hex),
+            Task::DecodeArgument { wire_type, hex } => {
+                decode::decode_argument(session, wire_type, hex)
+            }
             Task::DecodeStdin { wire_type } => decode::decode_stdin(session, wire_type),
         }
     }
@@ -216,7 +226,10 @@ fn hex_task(hex: HexArgs) -> Task {
 fn follow_task(follow: FollowArgs) -> Task {
     let rows = RowPrinter {
         format: RowFormat { ndjson: follow.json || follow.rows.ndjson, ..follow.rows.row_format() },
-        selection: Selection { last_messages_count: follow.tail, ..follow.select.resolve(now_us()) },
+        selection: Selection {
+            last_messages_count: follow.tail,
+            ..follow.select.resolve(now_us())
+        },
         order: Order::Forwards,
         rows_to_skip: 0,
         rows_remaining: follow.limit.unwrap_or(u64::MAX),
@@ -231,10 +244,16 @@ fn extract_task(extract: ExtractArgs) -> Task {
     let output = output.filter(|path| !is_stdout(path));
     let target = match pipe {
         Some(command) => extract::ExtractDestination::Pipe { command, framing },
-        None => extract::ExtractDestination::FileOrStdout { format, payload_encoding: payload, output },
+        None => {
+            extract::ExtractDestination::FileOrStdout { format, payload_encoding: payload, output }
+        }
     };
     let selection = Selection { last_messages_count: tail, ..select.resolve(now_us()) };
-    Task::Extract { discovery: topics.discover(&paths, AcceptedInputs::SegmentsFromAnySource), selection, target }
+    Task::Extract {
+        discovery: topics.discover(&paths, AcceptedInputs::SegmentsFromAnySource),
+        selection,
+        target,
+    }
 }
 
 /// Returns the current time in microseconds, which is the reference for relative times.

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 
 use clap_complete::Shell;
 
+use crate::commands::job::report_discovery;
 use crate::commands::program_info;
 use crate::commands::program_info::args::JsonOutputKind;
-use crate::commands::job::report_discovery;
 use crate::commands::repair;
 use crate::commands::repair::args::{IndexCommand, RepairArgs};
 use crate::commands::repair::index_show;
@@ -33,8 +33,12 @@ pub(crate) enum MaintenanceTask {
 impl MaintenanceTask {
     pub(crate) fn from_verify_args(args: VerifyArgs) -> MaintenanceTask {
         let VerifyArgs { paths, topics, json, level, jobs: requested_jobs } = args;
-        let options =
-            verify::VerifyOptions { json, level, jobs: jobs_or_cpu_count(requested_jobs), reports_backlogs: true };
+        let options = verify::VerifyOptions {
+            json,
+            level,
+            jobs: jobs_or_cpu_count(requested_jobs),
+            reports_backlogs: true,
+        };
         if topics.selects_all() {
             // `topics.discover` also looks for missing files. That is needed only for directories
             // other than data directories, because `verify` itself lists the files that a data
@@ -49,7 +53,10 @@ impl MaintenanceTask {
         // Skip the checks of whole data directories, as if the user had named only the selected
         // partition directories.
         found.data_dirs.clear();
-        if found.partitions.is_empty() && found.failures.is_empty() && found.missing_data_messages.is_empty() {
+        if found.partitions.is_empty()
+            && found.failures.is_empty()
+            && found.missing_data_messages.is_empty()
+        {
             let why = "no partition directory matches the selection, so nothing was verified";
             found.failures.push(Failure::unusable_path(&paths[0], why));
         }
@@ -64,13 +71,20 @@ impl MaintenanceTask {
             IndexCommand::Show(args) => {
                 let found =
                     discover::discover_accepting(&args.paths, AcceptedInputs::SegmentsAndIndexes);
-                return MaintenanceTask::IndexShow { discovery: found, ndjson: args.ndjson, json: args.json };
+                return MaintenanceTask::IndexShow {
+                    discovery: found,
+                    ndjson: args.ndjson,
+                    json: args.json,
+                };
             }
         };
         let options = repair::RepairOptions { apply, json, ..repair::RepairOptions::default() };
         let paths: Vec<PathBuf> = paths.into_iter().map(log_path_for_index).collect();
-        let accept =
-            if rebuild { AcceptedInputs::PlainFileSegments } else { AcceptedInputs::SegmentsFromAnySource };
+        let accept = if rebuild {
+            AcceptedInputs::PlainFileSegments
+        } else {
+            AcceptedInputs::SegmentsFromAnySource
+        };
         MaintenanceTask::Index {
             discovery: discover::discover_accepting(&paths, accept),
             options,
@@ -131,8 +145,11 @@ fn repairable_partitions(
     session: &mut Session,
     found: Discovery,
 ) -> Result<Vec<Partition>, Failure> {
-    let mut refused: BTreeSet<_> =
-        found.data_dirs.iter().filter_map(|data_dir| IncompleteBackup::detect_in(data_dir)).collect();
+    let mut refused: BTreeSet<_> = found
+        .data_dirs
+        .iter()
+        .filter_map(|data_dir| IncompleteBackup::detect_in(data_dir))
+        .collect();
     let mut partitions = report_discovery(session, found)?;
     partitions.retain(|partition| {
         let backup = metadata_files::enclosing_incomplete_backup(&partition.dir);

@@ -4,7 +4,6 @@
 //! and `maintenance` resolve parsed arguments and dispatch them. The `index` commands are in
 //! `repair`. `option_rules` records what each option applies to.
 
-pub(crate) mod program_info;
 pub(crate) mod args;
 pub(crate) mod bucket;
 pub(crate) mod decode;
@@ -18,6 +17,7 @@ pub(crate) mod ls;
 pub(crate) mod maintenance;
 pub(crate) mod offsets;
 pub(crate) mod option_rules;
+pub(crate) mod program_info;
 pub(crate) mod repair;
 pub(crate) mod select_args;
 pub(crate) mod show;

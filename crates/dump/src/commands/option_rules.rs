@@ -11,7 +11,7 @@ use clap::ArgMatches;
 use clap::parser::ValueSource;
 
 use crate::failure::Failure;
-use crate::output::{protected_paths, destination};
+use crate::output::{destination, protected_paths};
 use crate::source::input;
 
 use ArgumentEffect::{AlwaysApplies, IgnoredIf, InputPath, OutputPath};
@@ -36,7 +36,8 @@ type ArgumentRule = (&'static str, &'static str, ArgumentEffect);
 const COMMANDS_WITH_MESSAGE_FILTERS: &str = "show,follow,stats,extract";
 /// The commands that open no segment, index or journal.
 const COMMANDS_WITHOUT_FILES: &str = "bucket,decode,schema,completions,man";
-const NOT_APPLICABLE: ArgumentEffect = IgnoredIf(|_| true, "has no effect on this command; omit it");
+const NOT_APPLICABLE: ArgumentEffect =
+    IgnoredIf(|_| true, "has no effect on this command; omit it");
 
 const ARGUMENT_RULES: &[ArgumentRule] = &[
     // Paths.
@@ -96,7 +97,10 @@ const ARGUMENT_RULES: &[ArgumentRule] = &[
     (
         "journal",
         "wide,color",
-        IgnoredIf(|it| !it.has_any_option("messages,payload"), "applies only to messages; add --messages"),
+        IgnoredIf(
+            |it| !it.has_any_option("messages,payload"),
+            "applies only to messages; add --messages",
+        ),
     ),
     (
         "stats",
@@ -195,9 +199,12 @@ fn is_output(effect: &ArgumentEffect) -> bool {
 }
 
 /// The argument ids of `command` with their effects.
-fn effects_of_command(command: &str) -> impl Iterator<Item = (&'static str, &'static ArgumentEffect)> {
-    let rows =
-        ARGUMENT_RULES.iter().filter(move |(commands, ..)| commands.split(',').any(|it| it == command));
+fn effects_of_command(
+    command: &str,
+) -> impl Iterator<Item = (&'static str, &'static ArgumentEffect)> {
+    let rows = ARGUMENT_RULES
+        .iter()
+        .filter(move |(commands, ..)| commands.split(',').any(|it| it == command));
     rows.flat_map(|(_, ids, effect)| ids.split(',').map(move |id| (id, effect)))
 }
 
@@ -231,7 +238,10 @@ impl<'a> Invocation<'a> {
             }
             _ => None,
         });
-        Ok(ignored.chain(misplaced).chain(protected_paths::check_stdout_redirect_is_safe(&inputs)?).collect())
+        Ok(ignored
+            .chain(misplaced)
+            .chain(protected_paths::check_stdout_redirect_is_safe(&inputs)?)
+            .collect())
     }
 
     fn is_option_requested(&self, id: &str) -> bool {
@@ -291,6 +301,9 @@ mod tests {
             })
             .collect();
         let differences: Vec<_> = defined.symmetric_difference(&listed).collect();
-        assert!(differences.is_empty(), "update ARGUMENT_RULES for these arguments: {differences:?}");
+        assert!(
+            differences.is_empty(),
+            "update ARGUMENT_RULES for these arguments: {differences:?}"
+        );
     }
 }

@@ -50,7 +50,9 @@ impl TopicArgs {
                      option, or export its source with `extract --partition {id}`"
                 ));
             } else if found.partitions.is_empty() {
-                found.ignored_entry_messages.push(format!("warning: --partition: no directory has the id {id}"));
+                found
+                    .ignored_entry_messages
+                    .push(format!("warning: --partition: no directory has the id {id}"));
             }
         }
         let roots: Vec<PathBuf> = paths.iter().flat_map(|path| path.canonicalize()).collect();
@@ -72,9 +74,13 @@ impl TopicArgs {
             {
                 continue;
             }
-            found.missing_data_messages.extend(IncompleteBackup::detect_in(data_dir).map(|it| it.to_string()));
-            let lost =
-                topics.as_ref().map(|it| self.missing_paths(&roots, data_dir, it)).unwrap_or_default();
+            found
+                .missing_data_messages
+                .extend(IncompleteBackup::detect_in(data_dir).map(|it| it.to_string()));
+            let lost = topics
+                .as_ref()
+                .map(|it| self.missing_paths(&roots, data_dir, it))
+                .unwrap_or_default();
             // A running engine updates its catalog before it deletes files, so read the catalog
             // again to confirm the loss.
             if !lost.is_empty()
@@ -142,7 +148,14 @@ impl TopicArgs {
                 let dir =
                     path.join(data_dir.join(partition_directory(key)).strip_prefix(&root).ok()?);
                 let (id, segments, ignored) = (Some(key & 0xf_ffff), Vec::new(), Vec::new());
-                Some(Partition { dir, id, names, segments, has_all_segments: true, ignored_entry_messages: ignored })
+                Some(Partition {
+                    dir,
+                    id,
+                    names,
+                    segments,
+                    has_all_segments: true,
+                    ignored_entry_messages: ignored,
+                })
             }));
         }
         unused.retain(|partition| !found.contains(&partition.dir));
@@ -151,12 +164,20 @@ impl TopicArgs {
 
     /// Returns the selected partition directories under `roots`, and the journal files, that are
     /// missing from `data_dir`.
-    fn missing_paths(&self, roots: &[PathBuf], data_dir: &Path, topics: &Topics) -> BTreeSet<PathBuf> {
+    fn missing_paths(
+        &self,
+        roots: &[PathBuf],
+        data_dir: &Path,
+        topics: &Topics,
+    ) -> BTreeSet<PathBuf> {
         let is_selected = &self.partition_filter(topics);
         let dirs = topics.catalog.expected_partition_dirs().map(|dir| data_dir.join(dir));
         let mut lost: BTreeSet<PathBuf> = dirs
             .filter(|dir| roots.iter().any(|root| dir.starts_with(root)))
-            .filter(|dir| metadata_files::is_partition_dir_lost(dir) && partition_key(dir).is_some_and(is_selected))
+            .filter(|dir| {
+                metadata_files::is_partition_dir_lost(dir)
+                    && partition_key(dir).is_some_and(is_selected)
+            })
             .collect();
         let dir = data_dir.join(JOURNAL_DIR);
         if !dir.join(ACCEPT_LOSS).exists() {
@@ -188,7 +209,9 @@ impl TopicArgs {
         }
         for partition in std::mem::take(&mut found.partitions) {
             let (dir, own) = (&partition.dir, partition_dir(&partition));
-            match metadata_files::data_dir_of_partition(own).and_then(|data_dir| selected.get(&data_dir)) {
+            match metadata_files::data_dir_of_partition(own)
+                .and_then(|data_dir| selected.get(&data_dir))
+            {
                 None => found.failures.push(unnamed(dir, "is not in a data directory")),
                 Some(Ok(_)) if partition.names.is_none() => {
                     found.record_ignored(dir, "the catalog does not list it")
@@ -229,7 +252,11 @@ enum NameLevel {
 
 /// Returns the topics whose stream or topic (according to `level`) has the name `wanted`. If no
 /// name matches, `wanted` is taken as an id.
-fn matching_topics<'a>(all: &[TopicKeyAndNames<'a>], level: NameLevel, wanted: &str) -> Vec<TopicKeyAndNames<'a>> {
+fn matching_topics<'a>(
+    all: &[TopicKeyAndNames<'a>],
+    level: NameLevel,
+    wanted: &str,
+) -> Vec<TopicKeyAndNames<'a>> {
     let name_and_id = |&(key, names): &TopicKeyAndNames<'a>| match level {
         NameLevel::Stream => (&names.stream_name, key >> 12),
         NameLevel::Topic => (&names.topic_name, key & 0xfff),
@@ -244,7 +271,10 @@ fn matching_topics<'a>(all: &[TopicKeyAndNames<'a>], level: NameLevel, wanted: &
 
 /// Returns the topics that `STREAM/TOPIC` denotes. The form that `ls` prints quotes unusual names
 /// and is unambiguous. If a shell has removed the quotes, any slash may be the separator.
-fn topics_by_qualified_name<'a>(all: &[TopicKeyAndNames<'a>], wanted: &str) -> Vec<TopicKeyAndNames<'a>> {
+fn topics_by_qualified_name<'a>(
+    all: &[TopicKeyAndNames<'a>],
+    wanted: &str,
+) -> Vec<TopicKeyAndNames<'a>> {
     if let Some(printed) = all.iter().find(|(_, names)| names.to_string() == wanted) {
         return vec![*printed];
     }
@@ -260,7 +290,8 @@ fn topics_by_qualified_name<'a>(all: &[TopicKeyAndNames<'a>], wanted: &str) -> V
 
 pub(super) fn add_names_from_catalogs(found: &mut Discovery) -> CatalogsByDataDir {
     let read = |data_dir: &PathBuf| Topics::read(&data_dir.join(CATALOG_FILE));
-    let mut catalogs: CatalogsByDataDir = found.data_dirs.iter().map(|it| (it.clone(), read(it))).collect();
+    let mut catalogs: CatalogsByDataDir =
+        found.data_dirs.iter().map(|it| (it.clone(), read(it))).collect();
     for partition in &mut found.partitions {
         if let Some(data_dir) = metadata_files::data_dir_of_partition(partition_dir(partition))
             && let Ok(topics) = catalogs.entry(data_dir).or_insert_with_key(read)

@@ -69,7 +69,12 @@ pub(crate) fn annotate_batch(bytes: &[u8], on: &mut SpanCallback<'_>) {
             true => "bytes after the last frame",
             false => "not a valid frame",
         };
-        on(unparsed_span(batch_header::LEN + frames.last_frame_end, body.len() - frames.last_frame_end, "rest", why));
+        on(unparsed_span(
+            batch_header::LEN + frames.last_frame_end,
+            body.len() - frames.last_frame_end,
+            "rest",
+            why,
+        ));
     }
 }
 
@@ -83,7 +88,11 @@ struct FrameRanges {
 impl FrameRanges {
     fn parse(header: &[u8], body: &[u8]) -> FrameRanges {
         let declared_count = read_number(header, &batch_header::MESSAGE_COUNT) as u64;
-        let mut frames = FrameRanges { ranges: Vec::new(), last_frame_end: 0, declared_message_count: declared_count };
+        let mut frames = FrameRanges {
+            ranges: Vec::new(),
+            last_frame_end: 0,
+            declared_message_count: declared_count,
+        };
         while (frames.ranges.len() as u64) < declared_count {
             let left = &body[frames.last_frame_end..];
             let Some(len) = frame_len(left).filter(|len| *len <= left.len()) else { break };
@@ -119,7 +128,9 @@ impl FrameRanges {
                 fit if !self.has_all_declared_frames() => Some(format!("found {fit} frames")),
                 _ => None,
             },
-            batch_header::BATCH_CHECKSUM if self.declared_message_count > 0 && self.has_all_declared_frames() => {
+            batch_header::BATCH_CHECKSUM
+                if self.declared_message_count > 0 && self.has_all_declared_frames() =>
+            {
                 let computed = u128::from(self.compute_batch_checksum(header, body));
                 (computed != value()).then(|| checksum_error(computed))
             }
@@ -192,7 +203,15 @@ fn annotate_frame(bytes: &[u8], at: usize, index: u32, on: &mut SpanCallback<'_>
     let (body, colour) = (&bytes[frame_header::LEN..], Colour::UserData);
     if payload > 0 {
         let (at, value) = (at + frame_header::LEN, format!("{payload} bytes"));
-        on(AnnotatedSpan { start: at, len: payload, structure: part, name: "payload", value, colour, error: None });
+        on(AnnotatedSpan {
+            start: at,
+            len: payload,
+            structure: part,
+            name: "payload",
+            value,
+            colour,
+            error: None,
+        });
     }
     annotate_user_headers(&body[payload..], at + frame_header::LEN + payload, part, on);
 }
@@ -209,7 +228,12 @@ pub(crate) fn frame_len(bytes: &[u8]) -> Option<usize> {
 }
 
 /// Annotates a block of user headers, which starts at byte `at` of the batch.
-fn annotate_user_headers(block: &[u8], at: usize, part: EnclosingStructure, on: &mut SpanCallback<'_>) {
+fn annotate_user_headers(
+    block: &[u8],
+    at: usize,
+    part: EnclosingStructure,
+    on: &mut SpanCallback<'_>,
+) {
     const KEY_AND_VALUE_FIELD_NAMES: [[&str; 3]; 2] =
         [["key kind", "key length", "key"], ["value kind", "value length", "value"]];
     let mut from = 0;
@@ -225,7 +249,10 @@ fn annotate_user_headers(block: &[u8], at: usize, part: EnclosingStructure, on: 
         let end = tagged_field::LEN + length;
         if !(1..=255).contains(&length) || end > left.len() || left[0] == 0 {
             let why = "expected a non-zero kind, a length of 1 to 255, and that many bytes";
-            on(AnnotatedSpan { structure: part, ..unparsed_span(at + from, left.len(), "user_headers", why) });
+            on(AnnotatedSpan {
+                structure: part,
+                ..unparsed_span(at + from, left.len(), "user_headers", why)
+            });
             return;
         }
         let (kind, data) = (left[0], &left[tagged_field::LEN..end]);
@@ -243,14 +270,27 @@ fn annotate_user_headers(block: &[u8], at: usize, part: EnclosingStructure, on: 
         ];
         for (field, name, value, colour) in spans {
             let at = at + from + field.at;
-            on(AnnotatedSpan { start: at, len: field.size, structure: part, name, value, colour, error: None });
+            on(AnnotatedSpan {
+                start: at,
+                len: field.size,
+                structure: part,
+                name,
+                value,
+                colour,
+                error: None,
+            });
         }
         from += end;
     }
 }
 
 /// Annotates consecutive records of `len` bytes each.
-pub(crate) fn annotate_fixed_size_records(bytes: &[u8], fields: &[Field], len: usize, on: &mut SpanCallback<'_>) {
+pub(crate) fn annotate_fixed_size_records(
+    bytes: &[u8],
+    fields: &[Field],
+    len: usize,
+    on: &mut SpanCallback<'_>,
+) {
     for (record, index) in bytes.chunks(len).zip(0..) {
         let at = index as usize * len;
         if record.len() < len {
@@ -291,12 +331,28 @@ fn field_span(
         ("reserved", _) => (read_number(record, field).to_string(), Colour::Dim),
         _ => (read_number(record, field).to_string(), Colour::Size),
     };
-    AnnotatedSpan { start: base + field.at, len: field.size, structure: part, name, value, colour, error }
+    AnnotatedSpan {
+        start: base + field.at,
+        len: field.size,
+        structure: part,
+        name,
+        value,
+        colour,
+        error,
+    }
 }
 
 fn unparsed_span(at: usize, len: usize, name: &'static str, why: &str) -> AnnotatedSpan {
     let (value, error) = (format!("{len} bytes"), Some(why.to_string()));
-    AnnotatedSpan { start: at, len, structure: EnclosingStructure::Unparsed, name, value, colour: Colour::Dim, error }
+    AnnotatedSpan {
+        start: at,
+        len,
+        structure: EnclosingStructure::Unparsed,
+        name,
+        value,
+        colour: Colour::Dim,
+        error,
+    }
 }
 
 fn checksum_error(computed: u128) -> String {
@@ -362,13 +418,18 @@ mod tests {
             for bit in 0..8 {
                 let mut bytes = good.clone();
                 bytes[at] ^= 1 << bit;
-                let error = collect_spans_asserting_full_coverage(&bytes).into_iter().any(|span| span.error.is_some());
+                let error = collect_spans_asserting_full_coverage(&bytes)
+                    .into_iter()
+                    .any(|span| span.error.is_some());
                 assert!(error, "byte {at}, bit {bit}");
             }
         }
         for len in 0..good.len() {
             assert!(
-                collect_spans_asserting_full_coverage(&good[..len]).iter().any(|p| p.error.is_some()) || len == 0,
+                collect_spans_asserting_full_coverage(&good[..len])
+                    .iter()
+                    .any(|p| p.error.is_some())
+                    || len == 0,
                 "{len}"
             );
         }
@@ -383,6 +444,10 @@ mod tests {
         let id = spans.iter().find(|span| span.name == "producer_id").expect("named");
         assert!(id.value == "9" && id.error.is_some());
         bytes[52] = 0;
-        assert!(collect_spans_asserting_full_coverage(&bytes).iter().all(|piece| piece.name != "producer_id"));
+        assert!(
+            collect_spans_asserting_full_coverage(&bytes)
+                .iter()
+                .all(|piece| piece.name != "producer_id")
+        );
     }
 }

@@ -27,7 +27,13 @@ impl Progress {
     pub(crate) fn for_file(path: &Path, len: u64) -> Option<Progress> {
         let shown = len > LARGE_FILE_BYTES && std::io::stderr().is_terminal();
         let path = path.to_path_buf();
-        shown.then(|| Progress { path, file_len: len, started: Instant::now(), last_printed: None, update_count: 0 })
+        shown.then(|| Progress {
+            path,
+            file_len: len,
+            started: Instant::now(),
+            last_printed: None,
+            update_count: 0,
+        })
     }
 
     /// Records that the file has been read up to `at`, and updates the line if it is due.

@@ -26,7 +26,10 @@ const DATA_DIR_MARKER_FILES: [&str; 4] =
 /// directory, the file created in it is named like a segment, which is a name that an engine uses.
 /// An existing file passes this check, because [`super::destination::create`] refuses to overwrite
 /// it.
-pub(crate) fn check_output_path_is_safe(output: &Path, inputs: &[PathBuf]) -> Result<Option<String>, Failure> {
+pub(crate) fn check_output_path_is_safe(
+    output: &Path,
+    inputs: &[PathBuf],
+) -> Result<Option<String>, Failure> {
     let (dir, is_reserved_name) = match fs::metadata(output) {
         _ if is_stdout(output) => return Ok(None),
         Ok(metadata) if metadata.is_dir() => (output, true),
@@ -34,7 +37,9 @@ pub(crate) fn check_output_path_is_safe(output: &Path, inputs: &[PathBuf]) -> Re
         Err(_) => (parent_or_current_dir(output), discover::has_reserved_name(output)),
     };
     match describe_enclosing_protected_dir(dir, is_reserved_name, inputs) {
-        Some(location) if is_reserved_name => Err(write_refused_error(output, &format!("into {location}"))),
+        Some(location) if is_reserved_name => {
+            Err(write_refused_error(output, &format!("into {location}")))
+        }
         location => Ok(location.map(|location| {
             format!(
                 "warning: {} is in {location}; write it to another directory",
@@ -61,7 +66,10 @@ pub(crate) fn check_stdout_redirect_is_safe(inputs: &[PathBuf]) -> Result<Option
                 0 => " (the shell has created or emptied that file; if it is new, delete it)",
                 _ => "",
             };
-            Err(write_refused_error(name, &format!("to {} in {location}{note}", EscapedPath(&path))))
+            Err(write_refused_error(
+                name,
+                &format!("to {} in {location}{note}", EscapedPath(&path)),
+            ))
         }
         Some(location) => Ok(Some(format!(
             "warning: standard output is a file in {location}; redirect it to another directory"
@@ -78,7 +86,11 @@ fn write_refused_error(output: &Path, location: &str) -> Failure {
 }
 
 /// Describes the protected directory that a new file in `dir` would be in, if there is one.
-fn describe_enclosing_protected_dir(dir: &Path, is_reserved_name: bool, inputs: &[PathBuf]) -> Option<String> {
+fn describe_enclosing_protected_dir(
+    dir: &Path,
+    is_reserved_name: bool,
+    inputs: &[PathBuf],
+) -> Option<String> {
     let real = dir.canonicalize().ok()?;
     let enclosing = enclosing_dirs(dir);
     let described = |what: &str, dir: &Path| Some(format!("the {what} {}", EscapedPath(dir)));
@@ -106,10 +118,13 @@ fn describe_enclosing_protected_dir(dir: &Path, is_reserved_name: bool, inputs: 
     // A directory that holds copies of segments may receive other files, but not a file whose name
     // would make it part of the same log.
     let is_input_here = |input: &PathBuf| {
-        let is_here = |path: PathBuf| has_segment_or_index_name(&path) && parent_or_current_dir(&path) == real;
+        let is_here = |path: PathBuf| {
+            has_segment_or_index_name(&path) && parent_or_current_dir(&path) == real
+        };
         input.canonicalize().is_ok_and(is_here)
     };
-    let is_index = |path: &Path| has_segment_or_index_name(path) && path.extension() != Some("log".as_ref());
+    let is_index =
+        |path: &Path| has_segment_or_index_name(path) && path.extension() != Some("log".as_ref());
     if is_reserved_name && (inputs.iter().any(is_input_here) || has_entry(&real, is_index)) {
         return described("segment directory", &real);
     }
@@ -162,7 +177,9 @@ fn find_same_file(input: &Path, file: &Metadata) -> Option<PathBuf> {
             let Ok(metadata) = fs::metadata(&path) else { continue };
             if metadata.is_dir() && visited.insert(device_and_inode(&metadata)) {
                 dirs.push(path);
-            } else if device_and_inode(&metadata) == device_and_inode(file) && discover::has_reserved_name(&path) {
+            } else if device_and_inode(&metadata) == device_and_inode(file)
+                && discover::has_reserved_name(&path)
+            {
                 return Some(path);
             }
         }

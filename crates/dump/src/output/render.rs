@@ -12,7 +12,7 @@ use corelog_format::{
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::output::json::{DisplayString, JsonFloat, Hex, LazySeq};
+use crate::output::json::{DisplayString, Hex, JsonFloat, LazySeq};
 
 /// `{"kind": "numeric" | "string", "value": ..}`
 pub(crate) fn identifier_json(id: &Identifier<'_>) -> Value {
@@ -185,7 +185,10 @@ impl From<&BatchHeader> for BatchHeaderJson {
 }
 
 /// The fields of a message, without its payload.
-pub(crate) fn message_json<'a>(header: &BatchHeader, frame: &Frame<'a>) -> impl Serialize + use<'a> {
+pub(crate) fn message_json<'a>(
+    header: &BatchHeader,
+    frame: &Frame<'a>,
+) -> impl Serialize + use<'a> {
     #[derive(Serialize)]
     struct Message<H> {
         id: DisplayString<u128>,
@@ -223,7 +226,9 @@ impl Display for UserHeadersDisplay<'_> {
                 f.write_str(" ")?;
             }
             match pair {
-                Ok((key, value)) => write!(f, "{}={}", HeaderValueDisplay(&key), HeaderValueDisplay(&value))?,
+                Ok((key, value)) => {
+                    write!(f, "{}={}", HeaderValueDisplay(&key), HeaderValueDisplay(&value))?
+                }
                 Err(error) => write!(f, "[{error}]")?,
             }
         }

@@ -11,11 +11,11 @@ use clap::ValueEnum;
 use corelog_format::{BatchHeader, Frame};
 use serde::Serialize;
 
-use crate::output::json::{self, DisplayString, Hex, DynWriter};
-use crate::output::topic_names::TopicNames;
+use crate::output::json::{self, DisplayString, DynWriter, Hex};
 use crate::output::render::{self, BatchHeaderJson, UserHeadersDisplay};
 use crate::output::style::{Colour, Style};
 use crate::output::time::UtcTimestamp;
+use crate::output::topic_names::TopicNames;
 
 const JSON_SCHEMA_VERSION: u64 = 1;
 
@@ -51,7 +51,8 @@ impl RowFormat<'_> {
 
     /// Prefixes a text line with `journal` if its batch comes from a journal.
     fn write_journal_label(self, out: DynWriter<'_>, style: Style) -> io::Result<()> {
-        self.journal_record_incarnation.map_or(Ok(()), |_| write!(out, "{} ", style.paint(Colour::Title, "journal")))
+        self.journal_record_incarnation
+            .map_or(Ok(()), |_| write!(out, "{} ", style.paint(Colour::Title, "journal")))
     }
 
     fn write_topic(self, out: DynWriter<'_>, style: Style) -> io::Result<()> {
@@ -155,7 +156,8 @@ pub(crate) fn write_batch_row(
         let (path, journal, header) =
             (path.to_string_lossy(), row_format.journal_origin(), header.into());
         let names = row_format.names;
-        let row = BatchRow { schema: JSON_SCHEMA_VERSION, path, position: at, journal, names, header };
+        let row =
+            BatchRow { schema: JSON_SCHEMA_VERSION, path, position: at, journal, names, header };
         return row_format.write_json(out, &row);
     }
     row_format.write_journal_label(out, style)?;
@@ -177,7 +179,8 @@ pub(crate) fn write_batch_row(
     )?;
     if !style.omits_detail_columns {
         let sum = format_args!("{:#018x}", header.batch_checksum);
-        let (origin, sum) = (UtcTimestamp(header.origin_timestamp), style.paint(Colour::Checksum, sum));
+        let (origin, sum) =
+            (UtcTimestamp(header.origin_timestamp), style.paint(Colour::Checksum, sum));
         write!(out, " {} {origin} {} {sum}", name("origin"), name("sum"))?;
     }
     row_format.write_topic(out, style)?;
@@ -209,7 +212,11 @@ pub(crate) fn write_message_row(
         };
         row_format.write_json(out, &row)?;
         let offset = render::message_offset(header, frame);
-        return Ok(if is_lossy { RowStatus::InvalidUtf8Replaced { offset } } else { RowStatus::NoWarningNeeded });
+        return Ok(if is_lossy {
+            RowStatus::InvalidUtf8Replaced { offset }
+        } else {
+            RowStatus::NoWarningNeeded
+        });
     }
     row_format.write_journal_label(out, style)?;
     let name = |name| style.paint(Colour::FieldName, name);

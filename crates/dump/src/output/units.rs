@@ -43,8 +43,12 @@ impl fmt::Display for HumanDuration {
         let text = match self.0 {
             us @ 0..1000 => format!("{us} us"),
             1000..60_000_000 => format_scaled(us / 1000.0, &["ms", "s"], 1000.0),
-            60_000_000..3_600_000_000 => format_three_significant_digits(us / MICROS_PER_SECOND / 60.0, "min"),
-            3_600_000_000..86_400_000_000 => format_three_significant_digits(us / MICROS_PER_SECOND / 3600.0, "h"),
+            60_000_000..3_600_000_000 => {
+                format_three_significant_digits(us / MICROS_PER_SECOND / 60.0, "min")
+            }
+            3_600_000_000..86_400_000_000 => {
+                format_three_significant_digits(us / MICROS_PER_SECOND / 3600.0, "h")
+            }
             _ => format_three_significant_digits(us / MICROS_PER_SECOND / 86_400.0, "d"),
         };
         f.pad(&text)

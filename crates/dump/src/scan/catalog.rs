@@ -116,8 +116,10 @@ pub(super) fn read_catalog_tables(read: &ReadTransaction) -> Result<Catalog, Box
     let next_incarnation = meta.get("next_incarnation")?.map(|next| next.value());
     let journal_count = meta.get("journals")?.map_or(0, |count| count.value());
     let journal_count = u16::try_from(journal_count).map_err(|_| "it has too many journals")?;
-    let created =
-        read_partition_keys_with_dirs(read, meta.get("created_below")?.map_or(0, |below| below.value()))?;
+    let created = read_partition_keys_with_dirs(
+        read,
+        meta.get("created_below")?.map_or(0, |below| below.value()),
+    )?;
     Ok(Catalog {
         journal_count,
         next_incarnation,
@@ -128,7 +130,10 @@ pub(super) fn read_catalog_tables(read: &ReadTransaction) -> Result<Catalog, Box
 
 /// Returns the keys of the partitions whose incarnation is less than `below`, except partitions
 /// that get their directory on first use.
-fn read_partition_keys_with_dirs(read: &ReadTransaction, below: u64) -> Result<Vec<u64>, Box<dyn Error>> {
+fn read_partition_keys_with_dirs(
+    read: &ReadTransaction,
+    below: u64,
+) -> Result<Vec<u64>, Box<dyn Error>> {
     let unmade = match read.open_table(TableDefinition::<u64, ()>::new("unmade")) {
         Err(TableError::TableDoesNotExist(_)) => None,
         table => Some(table?),
@@ -142,7 +147,9 @@ fn read_partition_keys_with_dirs(read: &ReadTransaction, below: u64) -> Result<V
 }
 
 /// The key and incarnation of each partition, sorted by key.
-pub(super) fn read_partition_keys_and_incarnations(read: &ReadTransaction) -> Result<Vec<(u64, u64)>, Box<dyn Error>> {
+pub(super) fn read_partition_keys_and_incarnations(
+    read: &ReadTransaction,
+) -> Result<Vec<(u64, u64)>, Box<dyn Error>> {
     let mut all = Vec::new();
     for row in read.open_table(TableDefinition::<u64, &[u8]>::new("partitions"))?.iter()? {
         let (key, record) = row?;

@@ -93,8 +93,19 @@ impl<'a> BatchCursor<'a> {
 
     /// Buffers the next batches of an export: by ascending offset if the order is forwards, and by
     /// descending timestamp if it is backwards.
-    fn refill_from_export_file(&mut self, session: &mut Session, file: &Segment) -> Result<(), Failure> {
-        let BatchCursor { partition, selection, order, batches_per_refill_max: pass_len_max, last_export_sort_key: last_sort_key, .. } = *self;
+    fn refill_from_export_file(
+        &mut self,
+        session: &mut Session,
+        file: &Segment,
+    ) -> Result<(), Failure> {
+        let BatchCursor {
+            partition,
+            selection,
+            order,
+            batches_per_refill_max: pass_len_max,
+            last_export_sort_key: last_sort_key,
+            ..
+        } = *self;
         let (file, mut sorted) = (Rc::new(file.clone()), BTreeMap::new());
         let one = std::slice::from_ref(partition);
         for_each_batch(session, one, selection, Order::Forwards, &mut |_, at, batch| {
@@ -106,7 +117,12 @@ impl<'a> BatchCursor<'a> {
             if Some(sort_key) > last_sort_key && selection.matches_any_message(&batch) {
                 sorted.insert(
                     sort_key,
-                    BatchEntry { file: Rc::clone(&file), position, journal_record_incarnation: None, header },
+                    BatchEntry {
+                        file: Rc::clone(&file),
+                        position,
+                        journal_record_incarnation: None,
+                        header,
+                    },
                 );
                 if sorted.len() > pass_len_max {
                     sorted.pop_last();
@@ -124,7 +140,8 @@ impl<'a> BatchCursor<'a> {
 
     fn refill_entries(&mut self, session: &mut Session) -> Result<(), Failure> {
         let BatchCursor { partition, order, batches_per_refill: pass_len, .. } = *self;
-        let selection = Selection { offsets: self.remaining_offsets.clone(), ..self.selection.clone() };
+        let selection =
+            Selection { offsets: self.remaining_offsets.clone(), ..self.selection.clone() };
         let (entries, one) = (&mut self.buffered_entries, std::slice::from_ref(partition));
         for_each_batch(session, one, &selection, order, &mut |_, at, batch| {
             if selection.matches_any_message(&batch) {
@@ -135,8 +152,14 @@ impl<'a> BatchCursor<'a> {
                         None => Segment::without_offset(at.path.to_owned(), SymlinkPolicy::Refuse),
                     }),
                 };
-                let (position, journal, header) = (at.position, at.journal_record_incarnation, *batch.header());
-                entries.push_back(BatchEntry { file, position, journal_record_incarnation: journal, header });
+                let (position, journal, header) =
+                    (at.position, at.journal_record_incarnation, *batch.header());
+                entries.push_back(BatchEntry {
+                    file,
+                    position,
+                    journal_record_incarnation: journal,
+                    header,
+                });
             }
             Ok(if entries.len() < pass_len { Flow::Continue } else { Flow::Stop })
         })?;
@@ -145,7 +168,8 @@ impl<'a> BatchCursor<'a> {
             (Some(last), Order::Backwards) => self.remaining_offsets.end = last.offsets().start,
             (None, _) => self.remaining_offsets = 0..0,
         }
-        self.batches_per_refill = (pass_len * REFILL_GROWTH_FACTOR).min(self.batches_per_refill_max);
+        self.batches_per_refill =
+            (pass_len * REFILL_GROWTH_FACTOR).min(self.batches_per_refill_max);
         Ok(())
     }
 }

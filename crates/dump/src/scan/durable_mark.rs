@@ -132,7 +132,10 @@ pub(crate) fn segment_expectations(
 
 /// Reads the partition's manifest and reports any problem with it. A missing manifest is not an
 /// error, because an Iggy server writes none.
-pub(crate) fn read_and_report_problems(session: &mut Session, dir: &Path) -> Result<DurableState, Failure> {
+pub(crate) fn read_and_report_problems(
+    session: &mut Session,
+    dir: &Path,
+) -> Result<DurableState, Failure> {
     let path = dir.join("manifest");
     match DurableState::read(dir) {
         Ok((durable, problem)) => {

@@ -63,7 +63,8 @@ impl GapDetector {
         let last = last_base_offset(partition);
         let start = manifest.map_or(first_base_offset(partition), |it| it.log_start);
         let ordered_from = manifest.map_or(u64::MAX, |it| it.local.adopted_end);
-        let has_rolled = || discover::relist_partition(dir).is_some_and(|now| last_base_offset(&now) > last);
+        let has_rolled =
+            || discover::relist_partition(dir).is_some_and(|now| last_base_offset(&now) > last);
         let mut end = GapEdge { offset: last.unwrap_or(0), adjacent_batch_timestamp: None };
         if let Some(mark) = manifest.map(|it| it.local.mark)
             && mark.next_offset >= end.offset
@@ -79,7 +80,8 @@ impl GapDetector {
         let is_whole = partition.has_all_segments
             || manifest.is_some()
                 && segments.len() > 1
-                && discover::relist_partition(dir).is_some_and(|all| bases(&all) == bases(partition));
+                && discover::relist_partition(dir)
+                    .is_some_and(|all| bases(&all) == bases(partition));
         let trimmed = if is_whole && selection.has_explicit_offset_range { 0..start } else { 0..0 };
         let start = GapEdge { offset: start, adjacent_batch_timestamp: None };
         let (reached, goal) = if order == Order::Forwards { (start, end) } else { (end, start) };
@@ -122,15 +124,20 @@ impl GapDetector {
         &mut self,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        let now = discover::relist_partition(&self.dir).filter(|_| !self.was_partition_purged_or_deleted());
+        let now = discover::relist_partition(&self.dir)
+            .filter(|_| !self.was_partition_purged_or_deleted());
         let (_, high) = self.unread_bounds();
         let known = high.offset;
         match now.map(|now| first_base_offset(&now)) {
-            Some(offset) if offset >= known => *high = GapEdge { offset, adjacent_batch_timestamp: None },
+            Some(offset) if offset >= known => {
+                *high = GapEdge { offset, adjacent_batch_timestamp: None }
+            }
             _ if known < self.selected_offsets.end => {
                 session.record_gap(&self.dir, &(known..self.selected_offsets.end));
                 let dir = EscapedPath(&self.dir);
-                session.print_diagnostic(format_args!("{dir}: any offsets from {known} on {OFFSETS_DELETED_MESSAGE}"))?;
+                session.print_diagnostic(format_args!(
+                    "{dir}: any offsets from {known} on {OFFSETS_DELETED_MESSAGE}"
+                ))?;
             }
             _ => {}
         }
@@ -157,8 +164,13 @@ impl GapDetector {
         session: &mut Session,
         header: &BatchHeader,
     ) -> Result<(), Failure> {
-        let time = (header.base_offset >= self.monotonic_time_from_offset).then_some(header.base_timestamp);
-        self.record_read_range(session, header.base_offset..header.end_offset().unwrap_or(u64::MAX), time)
+        let time = (header.base_offset >= self.monotonic_time_from_offset)
+            .then_some(header.base_timestamp);
+        self.record_read_range(
+            session,
+            header.base_offset..header.end_offset().unwrap_or(u64::MAX),
+            time,
+        )
     }
 
     /// Records a segment in a forward pass, with its number of messages if they could be counted.
@@ -203,10 +215,15 @@ impl GapDetector {
     ) -> Result<(), Failure> {
         if !self.trimmed_offsets.is_empty() {
             let trimmed = std::mem::take(&mut self.trimmed_offsets);
-            session.print_diagnostic(format_args!("{} are no longer retained", self.describe_offsets(&trimmed)))?;
+            session.print_diagnostic(format_args!(
+                "{} are no longer retained",
+                self.describe_offsets(&trimmed)
+            ))?;
         }
-        let (start, end) =
-            (GapEdge { offset: read.start, adjacent_batch_timestamp: time }, GapEdge { offset: read.end, adjacent_batch_timestamp: time });
+        let (start, end) = (
+            GapEdge { offset: read.start, adjacent_batch_timestamp: time },
+            GapEdge { offset: read.end, adjacent_batch_timestamp: time },
+        );
         let (low, high, offset) = match self.order {
             Order::Forwards => {
                 let low = self.read_up_to.unwrap_or(start);
@@ -220,8 +237,12 @@ impl GapDetector {
         self.read_up_to = Some(GapEdge { offset, adjacent_batch_timestamp: time });
         let gap = intersection(&(low.offset..high.offset), &self.selected_offsets);
         let is_selected = !gap.is_empty()
-            && low.adjacent_batch_timestamp.is_none_or(|time| time.saturating_add(1) < self.selected_timestamps.end)
-            && high.adjacent_batch_timestamp.is_none_or(|time| time > self.selected_timestamps.start);
+            && low
+                .adjacent_batch_timestamp
+                .is_none_or(|time| time.saturating_add(1) < self.selected_timestamps.end)
+            && high
+                .adjacent_batch_timestamp
+                .is_none_or(|time| time > self.selected_timestamps.start);
         if is_selected { self.report_gap(session, &gap) } else { Ok(()) }
     }
 
@@ -236,25 +257,35 @@ impl GapDetector {
             _ if self.was_partition_purged_or_deleted() => u64::MAX..u64::MAX,
             Some(now) => now.log_start..now.local.first_offset,
             None => {
-                let start = discover::relist_partition(&self.dir).map_or(0, |now| first_base_offset(&now));
+                let start =
+                    discover::relist_partition(&self.dir).map_or(0, |now| first_base_offset(&now));
                 start..start
             }
         };
-        let remote = intersection(gap, &(evicted.start..evicted.end.min(self.first_expected_offset)));
+        let remote =
+            intersection(gap, &(evicted.start..evicted.end.min(self.first_expected_offset)));
         if !remote.is_empty() {
             let remote = self.describe_offsets(&remote);
-            session.print_diagnostic(format_args!("{remote} are only in the bucket and were not read"))?;
+            session.print_diagnostic(format_args!(
+                "{remote} are only in the bucket and were not read"
+            ))?;
         }
         let expected = gap.start.max(self.first_expected_offset)..gap.end;
         let local = gap.start.max(evicted.end)..gap.end;
         for outside_journal in
             [0..self.journaled_offsets.start, self.journaled_offsets.end..u64::MAX]
         {
-            for (removed, how) in [(&(0..evicted.start), OFFSETS_DELETED_MESSAGE), (&evicted, OFFSETS_EVICTED_MESSAGE)] {
+            for (removed, how) in [
+                (&(0..evicted.start), OFFSETS_DELETED_MESSAGE),
+                (&evicted, OFFSETS_EVICTED_MESSAGE),
+            ] {
                 let unread = intersection(&intersection(&expected, removed), &outside_journal);
                 if !unread.is_empty() {
                     session.record_gap(&self.dir, &unread);
-                    session.print_diagnostic(format_args!("{} {how}", self.describe_offsets(&unread)))?;
+                    session.print_diagnostic(format_args!(
+                        "{} {how}",
+                        self.describe_offsets(&unread)
+                    ))?;
                 }
             }
             let lost = intersection(&local, &outside_journal);
@@ -265,7 +296,10 @@ impl GapDetector {
                     false => " or unreadable; run corelog-dump verify on this directory",
                 };
                 session.record_gap(&self.dir, &lost);
-                session.print_diagnostic(format_args!("{} are missing{note}", self.describe_offsets(&lost)))?;
+                session.print_diagnostic(format_args!(
+                    "{} are missing{note}",
+                    self.describe_offsets(&lost)
+                ))?;
             }
         }
         Ok(())

@@ -23,7 +23,8 @@ impl IndexBuilder {
     /// interval.
     pub(crate) fn add_batch(&mut self, at: u64, header: &BatchHeader) {
         let last = self.entries.last();
-        if last.is_none_or(|last| at / INDEX_INTERVAL_BYTES > last.position / INDEX_INTERVAL_BYTES) {
+        if last.is_none_or(|last| at / INDEX_INTERVAL_BYTES > last.position / INDEX_INTERVAL_BYTES)
+        {
             self.entries.push(IndexEntry {
                 base_offset: header.base_offset,
                 base_timestamp: header.base_timestamp,
@@ -40,7 +41,10 @@ impl IndexBuilder {
 
 /// Builds the index of the log at `path` from all valid batches, including any after damage. The
 /// caller must hold the file's lock.
-pub(crate) fn build_for_log(path: &Path, expectations: SegmentExpectations) -> Result<IndexBuilder, Failure> {
+pub(crate) fn build_for_log(
+    path: &Path,
+    expectations: SegmentExpectations,
+) -> Result<IndexBuilder, Failure> {
     let access = AccessOptions { ignore_locks: true, ..AccessOptions::default() };
     let mut source = Source::open_for_full_scan(path, SymlinkPolicy::Refuse, access)?;
     let mut index = IndexBuilder::default();

@@ -176,7 +176,8 @@ impl<'a> IndexCheck<'a> {
     /// Returns the state, given that the readable part of the log ends at `end`, and the error if
     /// the index could not be read.
     pub(crate) fn finish(mut self, end: u64) -> (IndexState, Option<Failure>) {
-        if let (Some(len), IndexState::Ok) = (self.index_file.as_ref().map(Source::len), self.state) {
+        if let (Some(len), IndexState::Ok) = (self.index_file.as_ref().map(Source::len), self.state)
+        {
             self.state = match self.peek_entry() {
                 // A crash can leave the index ahead of the log. Both the position and the offset
                 // are then beyond its end.
@@ -185,7 +186,9 @@ impl<'a> IndexCheck<'a> {
                 }
                 Some(entry) => self.classify_mismatch(&entry),
                 // An empty index is stale if the log has batches, but correct for an empty log.
-                None if len < ENTRY_BYTES && (len > 0 || self.checked_batches > 0) => IndexState::Stale,
+                None if len < ENTRY_BYTES && (len > 0 || self.checked_batches > 0) => {
+                    IndexState::Stale
+                }
                 None if !len.is_multiple_of(ENTRY_BYTES) => IndexState::Stale,
                 // Keep the state, which `peek_entry` has set to `Bad` if the read failed.
                 None => self.state,

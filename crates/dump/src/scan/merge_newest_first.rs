@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use corelog_format::{Batch, UnverifiedBatch};
 
 use crate::failure::Failure;
-use crate::scan::cursor::{BatchEntry, BatchCursor};
+use crate::scan::cursor::{BatchCursor, BatchEntry};
 use crate::scan::select::Selection;
 use crate::scan::visit::{BatchLocation, OnBatch, Order, for_each_batch};
 use crate::scan::walk::Flow;
@@ -90,7 +90,8 @@ impl OpenFiles {
     /// Reads and verifies the batch of `entry` again.
     fn read(&mut self, entry: &BatchEntry, access: AccessOptions) -> Result<Batch<'_>, Failure> {
         let BatchEntry { file, position, header, .. } = entry;
-        if self.sources.len() > OPEN_FILES_MAX || self.read_bytes > BYTES_READ_BEFORE_CLOSING_FILES {
+        if self.sources.len() > OPEN_FILES_MAX || self.read_bytes > BYTES_READ_BEFORE_CLOSING_FILES
+        {
             *self = OpenFiles::default();
         }
         self.read_bytes += header.batch_length;

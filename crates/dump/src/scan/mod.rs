@@ -7,17 +7,18 @@
 //! consumer offsets, journals and the catalog.
 
 pub(crate) mod catalog;
-pub(crate) mod gap_detection;
 pub(crate) mod cursor;
 pub(crate) mod durable_mark;
+pub(crate) mod gap_detection;
 pub(crate) mod headers;
-pub(crate) mod partition_identity;
 pub(crate) mod index_build;
 pub(crate) mod index_check;
 pub(crate) mod journal;
 pub(crate) mod merge_newest_first;
-pub(crate) mod offset_parsing;
 pub(crate) mod metadata_files;
+pub(crate) mod offset_parsing;
+pub(crate) mod partition_identity;
+pub(crate) mod partition_watcher;
 pub(crate) mod resync;
 pub(crate) mod reverse;
 pub(crate) mod seek;
@@ -27,4 +28,3 @@ pub(crate) mod time_range;
 pub(crate) mod topics;
 pub(crate) mod visit;
 pub(crate) mod walk;
-pub(crate) mod partition_watcher;

@@ -71,7 +71,11 @@ impl CatalogIdentities {
                 }
             }
         }
-        Ok(CatalogIdentities { first_incarnation, partitions_by_key: partitions, tombstone_keys_and_incarnations: tombstones })
+        Ok(CatalogIdentities {
+            first_incarnation,
+            partitions_by_key: partitions,
+            tombstone_keys_and_incarnations: tombstones,
+        })
     }
 
     /// Whether this incarnation of the partition with `key` is being deleted.
@@ -91,7 +95,8 @@ impl CatalogIdentities {
         key: u64,
         incarnations: [u64; 2],
     ) -> Option<ReplacementCause> {
-        let (ours, theirs) = (self.partitions_by_key.get(&key)?, other.partitions_by_key.get(&key)?);
+        let (ours, theirs) =
+            (self.partitions_by_key.get(&key)?, other.partitions_by_key.get(&key)?);
         if [ours.incarnation, theirs.incarnation] != incarnations {
             None
         } else if self.first_incarnation != other.first_incarnation {
@@ -107,7 +112,10 @@ impl CatalogIdentities {
 
     fn shares_a_partition_with(&self, other: &CatalogIdentities) -> bool {
         self.partitions_by_key.iter().any(|(key, ours)| {
-            other.partitions_by_key.get(key).is_some_and(|theirs| theirs.incarnation == ours.incarnation)
+            other
+                .partitions_by_key
+                .get(key)
+                .is_some_and(|theirs| theirs.incarnation == ours.incarnation)
         })
     }
 }

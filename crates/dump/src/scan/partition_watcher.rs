@@ -13,9 +13,9 @@ use std::time::SystemTime;
 use corelog_format::TieredManifest;
 
 use crate::failure::{EscapedPath, Failure};
-use crate::scan::partition_identity::{CatalogIdentities, ReplacementCause};
 use crate::scan::journal::directory::Journals;
 use crate::scan::metadata_files::data_dir_of_partition;
+use crate::scan::partition_identity::{CatalogIdentities, ReplacementCause};
 use crate::scan::tiered::local_manifest;
 use crate::scan::topics::partition_key;
 use crate::session::Session;
@@ -33,7 +33,9 @@ pub(crate) struct PartitionSnapshot {
 impl PartitionSnapshot {
     fn take(listed: &Partition) -> PartitionSnapshot {
         let (manifest, mut partition) = (current_manifest(listed), listed.clone());
-        if let Some(now) = listed.has_all_segments.then(|| discover::relist_partition(&listed.dir)).flatten() {
+        if let Some(now) =
+            listed.has_all_segments.then(|| discover::relist_partition(&listed.dir)).flatten()
+        {
             partition.segments = now.segments;
         }
         PartitionSnapshot { manifest, partition }
@@ -78,7 +80,8 @@ impl<'a> PartitionWatcher<'a> {
         for partition in listed.into_iter().flatten() {
             Journals::for_partition(session, partition)?;
         }
-        if let Some(index) = listed.iter().position(|it| it.is_some_and(|it| self.has_incarnation_changed(it)))
+        if let Some(index) =
+            listed.iter().position(|it| it.is_some_and(|it| self.has_incarnation_changed(it)))
         {
             return Ok(PartitionReadOutcome::PartitionReplaced(index));
         }
@@ -92,13 +95,15 @@ impl<'a> PartitionWatcher<'a> {
         // Damage may be due to a deletion in progress: if an engine cannot move a directory away,
         // it empties the directory in place and deletes the manifest last.
         let is_suspect = result.is_err() || !attempt.is_clean();
-        let mut is_replaced =
-            |it| is_suspect && self.is_being_created_or_deleted(it) || self.has_incarnation_changed(it);
+        let mut is_replaced = |it| {
+            is_suspect && self.is_being_created_or_deleted(it) || self.has_incarnation_changed(it)
+        };
         if let Some(index) = listed.iter().position(|it| it.is_some_and(&mut is_replaced)) {
             if let Some(partition) = listed[index].filter(|_| !attempt.is_clean()) {
                 let dir = EscapedPath(&partition.dir);
-                session
-                    .print_diagnostic(format_args!("{dir}: it changed; disregard the messages about it"))?;
+                session.print_diagnostic(format_args!(
+                    "{dir}: it changed; disregard the messages about it"
+                ))?;
             }
             return Ok(PartitionReadOutcome::PartitionReplaced(index));
         }
@@ -117,15 +122,22 @@ impl<'a> PartitionWatcher<'a> {
     /// Whether an engine has created, purged or deleted `partition` since the command began, or is
     /// doing so now.
     pub(crate) fn is_replaced(&mut self, partition: &Partition) -> bool {
-        let Some(first_seen) = self.initial_incarnations.get(partition.dir.as_path()) else { return false };
+        let Some(first_seen) = self.initial_incarnations.get(partition.dir.as_path()) else {
+            return false;
+        };
         // A directory that was absent from the start has not changed.
         let existed = first_seen.is_some() || !partition.segments.is_empty();
-        existed && self.has_incarnation_changed(partition) || self.is_being_created_or_deleted(partition)
+        existed && self.has_incarnation_changed(partition)
+            || self.is_being_created_or_deleted(partition)
     }
 
     /// Returns the reason why two partitions with the same ids hold different logs, if their
     /// catalogs record one.
-    pub(crate) fn replacement_cause(&mut self, a: &Partition, b: &Partition) -> Option<ReplacementCause> {
+    pub(crate) fn replacement_cause(
+        &mut self,
+        a: &Partition,
+        b: &Partition,
+    ) -> Option<ReplacementCause> {
         let incarnations = [self.initial_incarnation(a)?, self.initial_incarnation(b)?];
         if incarnations[0] == incarnations[1] {
             return None;

@@ -107,7 +107,11 @@ pub(crate) fn find_next_batch(
     // damaged batch is then known only from `frames_end`.
     let stated_end = header.map(|header| from + header.batch_length);
     let next_batch_at = stated_end.filter(|end| *end <= source.len()).unwrap_or(from);
-    let damaged = DamagedBatch { start_position: from, min_end_position: frames_end.max(next_batch_at), declared_end_position: next_batch_at };
+    let damaged = DamagedBatch {
+        start_position: from,
+        min_end_position: frames_end.max(next_batch_at),
+        declared_end_position: next_batch_at,
+    };
     search_bytewise(source, damaged, anchor, budget)
 }
 
@@ -144,7 +148,11 @@ fn search_bytewise(
             Some((candidate, _)) => {
                 at += candidate as u64;
                 let header = verified_successor(source, at, anchor, &mut budget.false_candidates)?;
-                let found = header.map(|header| CandidateBatch { preceding_damage: damaged, position: at, header });
+                let found = header.map(|header| CandidateBatch {
+                    preceding_damage: damaged,
+                    position: at,
+                    header,
+                });
                 at = match found.map(|found| found.classify(source, anchor, budget)).transpose()? {
                     None => at + 1,
                     Some(CandidateKind::BelongsToLog) => return Ok(ResyncResult::FoundAt(at)),
@@ -166,7 +174,9 @@ fn search_bytewise(
             }
         }
         if budget.false_candidates.is_used_up() {
-            return Ok(first_ambiguous.map_or(ResyncResult::BudgetExhaustedAt(at), ResyncResult::FoundAt));
+            return Ok(
+                first_ambiguous.map_or(ResyncResult::BudgetExhaustedAt(at), ResyncResult::FoundAt)
+            );
         }
     }
 }
@@ -198,8 +208,16 @@ impl CandidateBatch {
         anchor: Option<Anchor>,
         budget: &mut ResyncBudget,
     ) -> Result<CandidateKind, Failure> {
-        let CandidateBatch { preceding_damage: DamagedBatch { start_position: from, min_end_position: known_end, declared_end_position: next_batch_at }, position: at, header } =
-            self;
+        let CandidateBatch {
+            preceding_damage:
+                DamagedBatch {
+                    start_position: from,
+                    min_end_position: known_end,
+                    declared_end_position: next_batch_at,
+                },
+            position: at,
+            header,
+        } = self;
         if let Some(end) = self.enclosing_frame_end(source, &mut budget.false_candidates)? {
             return Ok(CandidateKind::EmbeddedInPayload { end_position: end });
         }
@@ -235,8 +253,10 @@ impl CandidateBatch {
         source: &mut Source,
         miss_budget: &mut SearchBudget,
     ) -> Result<Option<u64>, Failure> {
-        let Some(begins) =
-            self.position.checked_sub(FRAME_HEADER_BYTES).filter(|begins| *begins >= self.preceding_damage.start_position)
+        let Some(begins) = self
+            .position
+            .checked_sub(FRAME_HEADER_BYTES)
+            .filter(|begins| *begins >= self.preceding_damage.start_position)
         else {
             return Ok(None);
         };

@@ -55,7 +55,8 @@ impl ReverseWalk<'_> {
                     None => index = None,
                 }
             }
-            if self.walk_range(log, from, upto, true, BUFFERED_BATCH_BOUNDARIES_MAX)? == Flow::Stop {
+            if self.walk_range(log, from, upto, true, BUFFERED_BATCH_BOUNDARIES_MAX)? == Flow::Stop
+            {
                 return Ok(Flow::Stop);
             }
             if from.position == self.lowest_boundary.position {

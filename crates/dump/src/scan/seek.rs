@@ -139,7 +139,8 @@ fn walk_headers_to_position(
     let mut here = from;
     log.set_pattern(AccessPattern::Sparse);
     while here.position < to {
-        let Ok(header) = BatchHeader::parse(log.window(here.position, BATCH_HEADER_LEN as u64)?) else {
+        let Ok(header) = BatchHeader::parse(log.window(here.position, BATCH_HEADER_LEN as u64)?)
+        else {
             return Ok(None);
         };
         let is_consecutive = here.next_offset.is_none_or(|next| next == header.base_offset)

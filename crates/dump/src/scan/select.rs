@@ -80,7 +80,11 @@ impl Selection {
 
     /// Whether no selected message can come after the batch with this header. `times_rise` means
     /// that the batches are also ordered by timestamp.
-    pub(crate) fn selects_nothing_after_batch(&self, header: &BatchHeader, times_rise: bool) -> bool {
+    pub(crate) fn selects_nothing_after_batch(
+        &self,
+        header: &BatchHeader,
+        times_rise: bool,
+    ) -> bool {
         header.end_offset().is_none_or(|end| end >= self.offsets.end)
             || times_rise && header.base_timestamp >= self.timestamps.end
     }
@@ -103,9 +107,9 @@ impl Selection {
         from: u64,
     ) -> impl Iterator<Item = Frame<'a>> {
         let header = batch.header();
-        batch
-            .frames()
-            .filter(move |it| render::message_offset(header, it) >= from && self.matches(header, it))
+        batch.frames().filter(move |it| {
+            render::message_offset(header, it) >= from && self.matches(header, it)
+        })
     }
 
     /// Whether any of a batch's messages is selected.

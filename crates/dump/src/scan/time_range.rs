@@ -34,7 +34,9 @@ impl TimeRange {
         let resolve = |moment| match moment {
             TimeBound::UnixMicros(us) => us,
             TimeBound::MicrosAgo(us) => now.saturating_sub(us),
-            TimeBound::MidnightDaysFromToday(days) => (now / DAY_US).saturating_add_signed(days) * DAY_US,
+            TimeBound::MidnightDaysFromToday(days) => {
+                (now / DAY_US).saturating_add_signed(days) * DAY_US
+            }
         };
         resolve(self.start)..resolve(self.end)
     }
@@ -59,7 +61,9 @@ impl TimeRange {
 }
 
 fn reversed_range_message(Range { start, end }: &Range<u64>) -> Option<String> {
-    (start > end).then(|| format!("the range start {} is after its end {}", UtcTimestamp(*start), UtcTimestamp(*end)))
+    (start > end).then(|| {
+        format!("the range start {} is after its end {}", UtcTimestamp(*start), UtcTimestamp(*end))
+    })
 }
 
 pub(crate) fn parse(text: &str) -> Result<TimeRange, String> {
@@ -67,7 +71,9 @@ pub(crate) fn parse(text: &str) -> Result<TimeRange, String> {
     let mut warnings = Vec::new();
     let Some((start, end)) = text.split_once("..") else {
         return match parse_bound(text, &mut warnings)? {
-            TimeBound::UnixMicros(day) if !text.contains(':') && time::parse_timestamp_us(text).is_some() => {
+            TimeBound::UnixMicros(day)
+                if !text.contains(':') && time::parse_timestamp_us(text).is_some() =>
+            {
                 Ok(TimeRange {
                     start: TimeBound::UnixMicros(day),
                     end: TimeBound::UnixMicros(day + DAY_US),
@@ -108,7 +114,9 @@ fn parse_bound(text: &str, warnings: &mut Vec<String>) -> Result<TimeBound, Stri
     }
     let relative = text.strip_prefix("now").unwrap_or(text).trim_start().strip_prefix('-');
     if let Some(span) = relative.or_else(|| text.strip_suffix("ago")) {
-        return parse_duration_us(span).map(TimeBound::MicrosAgo).map_err(|why| format!("{text:?} {why}"));
+        return parse_duration_us(span)
+            .map(TimeBound::MicrosAgo)
+            .map_err(|why| format!("{text:?} {why}"));
     }
     if let Ok(us) = text.parse() {
         warnings.extend(implausible_timestamp_warning(us));

@@ -55,7 +55,10 @@ impl Topics {
     pub(crate) fn lazily_created_partitions(
         &self,
     ) -> impl Iterator<Item = (u64, Option<Arc<TopicNames>>)> {
-        let rows = self.partition_keys_and_incarnations.iter().filter(|(key, _)| !self.catalog.was_partition_dir_created(*key));
+        let rows = self
+            .partition_keys_and_incarnations
+            .iter()
+            .filter(|(key, _)| !self.catalog.was_partition_dir_created(*key));
         rows.map(|(key, _)| (*key, self.names_by_topic_key.get(&((key >> 20) as u32)).cloned()))
     }
 
@@ -63,10 +66,14 @@ impl Topics {
     /// `None` if the directory's incarnation differs from the catalog's.
     pub(crate) fn names_of(&self, dir: &Path) -> Option<Arc<TopicNames>> {
         let key = partition_key(dir)?;
-        let row = self.partition_keys_and_incarnations.binary_search_by_key(&key, |(key, _)| *key).ok()?;
+        let row = self
+            .partition_keys_and_incarnations
+            .binary_search_by_key(&key, |(key, _)| *key)
+            .ok()?;
         let stored =
             DurableState::read(dir).ok().and_then(|(it, _)| Some(it.manifest()?.incarnation));
-        let is_listed = stored.is_none_or(|stored| stored == self.partition_keys_and_incarnations[row].1);
+        let is_listed =
+            stored.is_none_or(|stored| stored == self.partition_keys_and_incarnations[row].1);
         self.names_by_topic_key.get(&((key >> 20) as u32)).filter(|_| is_listed).cloned()
     }
 }

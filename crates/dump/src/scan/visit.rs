@@ -8,8 +8,8 @@ use corelog_format::Batch;
 
 use crate::failure::{EscapedPath, Failure};
 use crate::output::topic_names::TopicNames;
-use crate::scan::gap_detection::{GapDetector, segment_base_offset_range};
 use crate::scan::durable_mark::{self, DurableState};
+use crate::scan::gap_detection::{GapDetector, segment_base_offset_range};
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::journal::merge::BacklogMerge;
 use crate::scan::reverse::ReverseWalk;
@@ -44,7 +44,12 @@ pub(crate) struct BatchLocation<'a> {
 
 impl<'a> BatchLocation<'a> {
     pub(crate) fn in_segment(segment: &'a Segment, position: u64) -> BatchLocation<'a> {
-        BatchLocation { path: &segment.path, position, journal_record_incarnation: None, names: None }
+        BatchLocation {
+            path: &segment.path,
+            position,
+            journal_record_incarnation: None,
+            names: None,
+        }
     }
 }
 
@@ -71,8 +76,10 @@ pub(crate) fn for_each_batch(
         let backlog = Backlog::read_and_report_damage(session, partition, &selection.offsets)?;
         // A running engine may have created a newer segment since the directory was listed, so list
         // it again.
-        let relisted = backlog.is_journal_in_use.then(|| discover::relist_partition(&partition.dir)).flatten();
-        let (now, expected) = (relisted.as_ref().unwrap_or(partition), segment_base_offset_range(partition));
+        let relisted =
+            backlog.is_journal_in_use.then(|| discover::relist_partition(&partition.dir)).flatten();
+        let (now, expected) =
+            (relisted.as_ref().unwrap_or(partition), segment_base_offset_range(partition));
         if visit_partition(session, now, backlog, expected, selection, order, on)? == Flow::Stop {
             break;
         }
@@ -198,7 +205,8 @@ impl SegmentVisit<'_> {
         let SegmentVisit { partition, segment, durable, selection, .. } = *self;
         let expectations = durable_mark::segment_expectations(partition, segment, durable);
         let times_rise = durable.has_increasing_timestamps(segment);
-        let can_skip_start = selection.offsets.start > 0 || times_rise && selection.timestamps.start > 0;
+        let can_skip_start =
+            selection.offsets.start > 0 || times_rise && selection.timestamps.start > 0;
         let mut index = match can_skip_start || order == Order::Backwards {
             true => Index::open(&segment.path, segment.symlink_policy, self.session.access),
             false => None,
@@ -218,7 +226,9 @@ impl SegmentVisit<'_> {
         let start = start.unwrap_or(BatchBoundary::segment_start(expectations));
         match order {
             Order::Forwards => self.walk_forwards(source, expectations, start, progress, on),
-            Order::Backwards => self.walk_backwards(source, expectations, start, index, progress, on),
+            Order::Backwards => {
+                self.walk_backwards(source, expectations, start, index, progress, on)
+            }
         }
     }
 
@@ -250,7 +260,8 @@ impl SegmentVisit<'_> {
                 flow = on(session, BatchLocation::in_segment(segment, position), batch)?;
             }
             progress.resume_at = Some(BatchBoundary::after_batch(position, &header));
-            let is_last = !segment.is_export && selection.selects_nothing_after_batch(&header, times_rise);
+            let is_last =
+                !segment.is_export && selection.selects_nothing_after_batch(&header, times_rise);
             Ok(if is_last { Flow::Stop } else { flow })
         })?;
         Ok(flow)
@@ -304,5 +315,6 @@ pub(crate) fn report_segment_damage(
     session.record_damage();
     let path = EscapedPath(&segment.path);
     session.print_diagnostic(format_args!("{path}: damage at {at}: {why}"))?;
-    export::rename_hint(segment, *at, why.field).map_or(Ok(()), |hint| session.print_diagnostic(hint))
+    export::rename_hint(segment, *at, why.field)
+        .map_or(Ok(()), |hint| session.print_diagnostic(hint))
 }

@@ -153,7 +153,13 @@ pub(crate) fn walk_with_verification_level(
     level: VerificationLevel,
     on: &mut dyn FnMut(WalkEvent<'_>) -> Result<Flow, Failure>,
 ) -> Result<WalkResult, Failure> {
-    walk_from_with_verification_level(source, expectations, level, BatchBoundary::segment_start(expectations), on)
+    walk_from_with_verification_level(
+        source,
+        expectations,
+        level,
+        BatchBoundary::segment_start(expectations),
+        on,
+    )
 }
 
 /// Walks a segment from the batch boundary `start` to its end.
@@ -183,7 +189,9 @@ fn walk_from_with_verification_level(
         let from = resumed_at.unwrap_or(start.position);
         let broken = match scan_until_damage(source, expectations, level, from, &mut state, on)? {
             ScanOutcome::StoppedByCallback => return Ok(state.result(0, None)),
-            ScanOutcome::ReachedEnd { position: end } => return Ok(state.result(source.len() - end, None)),
+            ScanOutcome::ReachedEnd { position: end } => {
+                return Ok(state.result(source.len() - end, None));
+            }
             ScanOutcome::Damaged { position: at } => at,
         };
         // Never resume twice at one position, or a file that keeps changing could cause an endless
@@ -242,7 +250,13 @@ impl WalkState {
     }
 
     /// Starts a scan at file position `from`.
-    fn start_scan(&self, from: u64, len: u64, expectations: SegmentExpectations, level: VerificationLevel) -> Scan {
+    fn start_scan(
+        &self,
+        from: u64,
+        len: u64,
+        expectations: SegmentExpectations,
+        level: VerificationLevel,
+    ) -> Scan {
         let scan = Scan::new(from, len, expectations.durable_len, self.next_batch_expectation());
         match level {
             VerificationLevel::Layout => scan.layout_only(),
@@ -269,7 +283,8 @@ impl WalkState {
     /// which would otherwise still expect the offset at which it first started.
     fn expect_successor_of_last_batch(&mut self) {
         if let Some(Anchor { partition_id, next_offset }) = self.last_valid_batch {
-            (self.expected_partition_id, self.expected_offset) = (Some(partition_id), Some(next_offset));
+            (self.expected_partition_id, self.expected_offset) =
+                (Some(partition_id), Some(next_offset));
         }
     }
 
@@ -284,7 +299,10 @@ impl WalkState {
         findings: Findings,
     ) -> Option<FormatError> {
         let end = at + header.batch_length;
-        if at < expectations.durable_len && expectations.durable_len < end && expectations.durable_len != u64::MAX {
+        if at < expectations.durable_len
+            && expectations.durable_len < end
+            && expectations.durable_len != u64::MAX
+        {
             // The durable mark must be at a batch boundary.
             let kind = FormatErrorKind::Mismatch { expected: expectations.durable_len, found: end };
             return Some(FormatError::new(at, "durable_mark", kind));
@@ -317,7 +335,12 @@ impl WalkState {
         // The unchecked part may hold readable batches, so the damage must not count as a torn
         // tail.
         let verdict = if unchecked_from.is_some() { Verdict::Corrupt } else { self.verdict };
-        WalkResult { verdict, valid_end_position: self.valid_end_position, trailing_zero_bytes: zero_tail, first_unchecked_position: unchecked_from }
+        WalkResult {
+            verdict,
+            valid_end_position: self.valid_end_position,
+            trailing_zero_bytes: zero_tail,
+            first_unchecked_position: unchecked_from,
+        }
     }
 }
 
@@ -360,9 +383,15 @@ fn scan_until_damage(
         }
         let (at, why, durable) = match scan.next(source.window(scan.position(), need)?) {
             Step::Batch { at, batch, findings } => {
-                if let Some(why) = state.check_batch_against_manifest(expectations, at, batch.header(), findings) {
+                if let Some(why) =
+                    state.check_batch_against_manifest(expectations, at, batch.header(), findings)
+                {
                     state.verdict = Verdict::Corrupt;
-                    on(WalkEvent::Damage { position: at, expected_offset: Some(batch.header().base_offset), why })?;
+                    on(WalkEvent::Damage {
+                        position: at,
+                        expected_offset: Some(batch.header().base_offset),
+                        why,
+                    })?;
                 }
                 state.record_batch(at, &batch);
                 end = state.valid_end_position;

@@ -46,12 +46,26 @@ impl Segment {
     /// A log file that was found by listing a partition directory.
     pub(crate) fn from_dir_listing(path: PathBuf, offset: u64) -> Segment {
         let (named_offset, links) = (Some(offset), SymlinkPolicy::Refuse);
-        Segment { path, offset_in_name: named_offset, symlink_policy: links, spool: None, is_index: false, is_export: false }
+        Segment {
+            path,
+            offset_in_name: named_offset,
+            symlink_policy: links,
+            spool: None,
+            is_index: false,
+            is_export: false,
+        }
     }
 
     /// A file whose name states no offset, such as a journal.
     pub(crate) fn without_offset(path: PathBuf, links: SymlinkPolicy) -> Segment {
-        Segment { path, offset_in_name: None, symlink_policy: links, spool: None, is_index: false, is_export: false }
+        Segment {
+            path,
+            offset_in_name: None,
+            symlink_policy: links,
+            spool: None,
+            is_index: false,
+            is_export: false,
+        }
     }
 
     /// Opens the file, or its temporary copy if it has one.
@@ -70,7 +84,9 @@ impl Segment {
     /// Whether `failure` means that this file was deleted after its directory was listed. Always
     /// false for a file that the user named, whose absence is an error.
     pub(crate) fn has_vanished(&self, failure: &Failure) -> bool {
-        self.symlink_policy == SymlinkPolicy::Refuse && failure.is_not_found() && self.is_subject_of(failure)
+        self.symlink_policy == SymlinkPolicy::Refuse
+            && failure.is_not_found()
+            && self.is_subject_of(failure)
     }
 
     /// Whether `failure` concerns this file, and not, for example, the output.
@@ -235,7 +251,11 @@ impl Discovery {
     /// Adds a file that is read without the rest of its directory.
     fn add_file(&mut self, dir: &Path, mut segment: Segment, is_export: bool) {
         if is_export {
-            self.ignored_entry_messages.push(format!("{}: {}", EscapedPath(&segment.path), export::READ_AS_EXPORT_NOTICE));
+            self.ignored_entry_messages.push(format!(
+                "{}: {}",
+                EscapedPath(&segment.path),
+                export::READ_AS_EXPORT_NOTICE
+            ));
             segment = Segment { offset_in_name: None, is_export, ..segment };
         }
         match self.partitions.iter_mut().find(|p| p.dir == dir && !p.has_all_segments) {
@@ -390,7 +410,9 @@ impl Discovery {
             let (name, path) = (entry.file_name(), entry.path());
             match name.to_str().and_then(parse_file_name) {
                 Some(_) if !kind.is_file() => self.record_ignored(&path, "not a regular file"),
-                Some((offset, FileKind::Log)) => segments.push(Segment::from_dir_listing(path, offset)),
+                Some((offset, FileKind::Log)) => {
+                    segments.push(Segment::from_dir_listing(path, offset))
+                }
                 Some((offset, FileKind::Index)) => indexes.push((offset, path)),
                 None if name.to_str().is_some_and(is_auxiliary_file_name) => {}
                 None if export::is_marker(&path) => {}
@@ -440,7 +462,8 @@ impl Partition {
 pub(crate) fn has_reserved_name(path: &Path) -> bool {
     const BROKER_FILES: [&str; 3] = [USERS_FILE, ROOT_PASSWORD_FILE, "clock"];
     let name = path.file_name().and_then(OsStr::to_str).unwrap_or_default();
-    let mut known = KNOWN_PARTITION_ENTRIES.iter().chain(&DATA_DIR_MARKER_FILES).chain(&BROKER_FILES);
+    let mut known =
+        KNOWN_PARTITION_ENTRIES.iter().chain(&DATA_DIR_MARKER_FILES).chain(&BROKER_FILES);
     let is_internal = |dir: &Path| {
         dir.ends_with(QUARANTINE)
             || dir.ends_with("cluster") && dir.with_file_name("catalog.redb").exists()

@@ -51,7 +51,11 @@ fn look_up_lock(stat: Result<Statx, Errno>) -> FlockStatus {
         mount_id: (stat.stx_mask & StatxFlags::MNT_ID.bits() != 0).then_some(stat.stx_mnt_id),
     };
     let mounts = || fs::read_to_string("/proc/self/mountinfo").ok();
-    if inode.is_listed_in_proc_locks(&locks, mounts) { FlockStatus::Locked } else { FlockStatus::Unlocked }
+    if inode.is_listed_in_proc_locks(&locks, mounts) {
+        FlockStatus::Locked
+    } else {
+        FlockStatus::Unlocked
+    }
 }
 
 /// The major and minor number of a device.
@@ -146,7 +150,8 @@ mod tests {
                               31 1 8:16 / /b rw - ext4 /dev/sdb rw\n\
                               40 1 8:31 / /c rw - btrfs /dev/sdc rw\n";
         let is_listed = |device, mount| {
-            Inode { number: 4294, device, mount_id: mount }.is_listed_in_proc_locks(LOCKS, || Some(MOUNTS.to_owned()))
+            Inode { number: 4294, device, mount_id: mount }
+                .is_listed_in_proc_locks(LOCKS, || Some(MOUNTS.to_owned()))
         };
         assert!(is_listed((254, 0), Some(27)));
         assert!(!is_listed((8, 16), Some(31)));

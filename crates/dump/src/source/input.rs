@@ -187,7 +187,14 @@ impl<'a> SpoolWriter<'a> {
             file = tempfile::tempfile_in(&dir);
         }
         let to = Spool(Arc::new(file.map_err(|error| temporary_copy_error(path, &dir, &error))?));
-        Ok(SpoolWriter { input_path: path, from, to, spool_dir: dir, copied_bytes: 0, read_error: None })
+        Ok(SpoolWriter {
+            input_path: path,
+            from,
+            to,
+            spool_dir: dir,
+            copied_bytes: 0,
+            read_error: None,
+        })
     }
 
     /// Copies until the input ends or the spool has `len` bytes. Zeros become holes.

@@ -17,7 +17,8 @@ pub(super) const HEADER_SEARCH_BYTES: u64 = 2 * BATCH_BYTES_MAX;
 /// The message for a file whose content is not recognised.
 pub(crate) const NO_HEADER_MESSAGE: &str = "no batch header found";
 /// The message for gzip data inside gzip data.
-pub(crate) const COMPRESSED_TWICE_MESSAGE: &str = "it is compressed twice; pipe it in with gzip -dc";
+pub(crate) const COMPRESSED_TWICE_MESSAGE: &str =
+    "it is compressed twice; pipe it in with gzip -dc";
 
 /// The first bytes of each of the two header slots at the start of a journal file.
 const JOURNAL_MAGIC: &[u8] = b"CLOGJRNL";

@@ -7,9 +7,9 @@
 
 pub(crate) mod discover;
 pub(crate) mod export;
+pub(crate) mod flock;
 pub(crate) mod input;
 pub(crate) mod kind;
-pub(crate) mod flock;
 pub(crate) mod mmap;
 mod read_ahead;
 mod reader;
@@ -125,7 +125,8 @@ impl Source {
         if access.use_direct_io || lock_status != FlockStatus::Unlocked {
             enable_direct_io(&file, path, access.use_direct_io)?;
         }
-        let mappable = access.use_mmap && !access.use_direct_io && lock_status == FlockStatus::Unlocked;
+        let mappable =
+            access.use_mmap && !access.use_direct_io && lock_status == FlockStatus::Unlocked;
         let mapping = match usize::try_from(len) {
             Ok(len) if len > 0 && mappable => Mapping::new(&file, len).ok(),
             _ => None,
@@ -161,7 +162,8 @@ impl Source {
         links: SymlinkPolicy,
         access: AccessOptions,
     ) -> Result<Source, Failure> {
-        Ok(Source::open(path, links, AccessOptions { use_mmap: false, ..access })?.with_full_scan_backend(access))
+        Ok(Source::open(path, links, AccessOptions { use_mmap: false, ..access })?
+            .with_full_scan_backend(access))
     }
 
     fn with_full_scan_backend(mut self, access: AccessOptions) -> Source {

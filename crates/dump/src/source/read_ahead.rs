@@ -136,7 +136,8 @@ impl ReadAhead {
         let Some(chunk) = &mut self.current else { return Ok(0) };
         let from = (self.position - chunk.file_position) as usize;
         let available = chunk.len.saturating_sub(from).min(into.len());
-        into[..available].copy_from_slice(&chunk.buffer.aligned_bytes_mut()[from..from + available]);
+        into[..available]
+            .copy_from_slice(&chunk.buffer.aligned_bytes_mut()[from..from + available]);
         self.position += available as u64;
         Ok(available)
     }
@@ -215,7 +216,9 @@ impl Shared {
                 Ok(n) => len += n,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 // A file system may accept O_DIRECT at open but reject the read.
-                Err(error) if error.kind() == io::ErrorKind::InvalidInput && len % BLOCK_BYTES == 0 => {
+                Err(error)
+                    if error.kind() == io::ErrorKind::InvalidInput && len % BLOCK_BYTES == 0 =>
+                {
                     match self
                         .buffered_file
                         .read_at(&mut buffer.aligned_bytes_mut()[len..], start + len as u64)?

@@ -28,7 +28,12 @@ pub(super) struct FileRef<'a> {
 
 impl BlockReader {
     pub(super) fn new() -> BlockReader {
-        BlockReader { buffer: AlignedBuf::new(BLOCK), buffer_file_position: 0, filled_bytes: 0, bytes_read: 0 }
+        BlockReader {
+            buffer: AlignedBuf::new(BLOCK),
+            buffer_file_position: 0,
+            filled_bytes: 0,
+            bytes_read: 0,
+        }
     }
 
     /// Discards what was read and frees a grown buffer.
@@ -48,11 +53,16 @@ impl BlockReader {
         end: u64,
         ahead: u64,
     ) -> Result<&[u8], Failure> {
-        if at < self.buffer_file_position || end > self.buffer_file_position + self.filled_bytes as u64 {
+        if at < self.buffer_file_position
+            || end > self.buffer_file_position + self.filled_bytes as u64
+        {
             self.fill(input, at, ahead)?;
         }
         let have = (self.buffer_file_position + self.filled_bytes as u64).min(input.len);
-        let (from, to) = ((at - self.buffer_file_position) as usize, (have - self.buffer_file_position) as usize);
+        let (from, to) = (
+            (at - self.buffer_file_position) as usize,
+            (have - self.buffer_file_position) as usize,
+        );
         Ok(&self.buffer.as_ref()[from.min(to)..to])
     }
 
@@ -62,9 +72,13 @@ impl BlockReader {
         let start = align_down(at);
         let bytes = ((align_up(ahead) - start) as usize).max(BLOCK);
         // Keep the complete buffered blocks from `start` on.
-        let whole = self.buffer_file_position + (self.filled_bytes - self.filled_bytes % BLOCK) as u64;
+        let whole =
+            self.buffer_file_position + (self.filled_bytes - self.filled_bytes % BLOCK) as u64;
         let kept = match start >= self.buffer_file_position && start < whole {
-            true => (start - self.buffer_file_position) as usize..(whole - self.buffer_file_position) as usize,
+            true => {
+                (start - self.buffer_file_position) as usize
+                    ..(whole - self.buffer_file_position) as usize
+            }
             false => 0..0,
         };
         let kept_len = kept.len();
@@ -78,7 +92,8 @@ impl BlockReader {
         (self.buffer_file_position, self.filled_bytes) = (start, kept_len);
         while self.filled_bytes < bytes {
             let position = start + self.filled_bytes as u64;
-            match input.file.read_at(&mut self.buffer.as_mut()[self.filled_bytes..bytes], position) {
+            match input.file.read_at(&mut self.buffer.as_mut()[self.filled_bytes..bytes], position)
+            {
                 Ok(n) => {
                     self.filled_bytes += n;
                     self.bytes_read += n as u64;

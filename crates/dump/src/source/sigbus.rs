@@ -56,7 +56,9 @@ impl SigbusGuard {
         });
         let slot = GUARD_SLOTS.iter().position(|slot| {
             // Claim the slot with an empty range, which matches no address in the handler.
-            slot.start_address.compare_exchange(0, usize::MAX, Ordering::AcqRel, Ordering::Relaxed).is_ok()
+            slot.start_address
+                .compare_exchange(0, usize::MAX, Ordering::AcqRel, Ordering::Relaxed)
+                .is_ok()
         })?;
         GUARD_SLOTS[slot].was_truncated.store(false, Ordering::Relaxed);
         GUARD_SLOTS[slot].end_address.store(end, Ordering::Release);

@@ -91,7 +91,9 @@ impl WholeFileReader {
         end: u64,
         ahead: u64,
     ) -> Result<&[u8], Failure> {
-        if at < self.buffer_file_position || end > self.buffer_file_position + self.filled_bytes as u64 {
+        if at < self.buffer_file_position
+            || end > self.buffer_file_position + self.filled_bytes as u64
+        {
             self.fill(input, at, ahead)?;
         }
         Ok(&self.buffer[(at - self.buffer_file_position) as usize..self.filled_bytes])

@@ -5,7 +5,9 @@ use corelog_format::{BatchBuilder, Message};
 use serde_json::Value;
 
 use crate::schema::assert_matches_schema;
-use crate::support::{RunOutput, ScratchDir, Segment, batch, dump, iggy_fixture_partition, with_path};
+use crate::support::{
+    RunOutput, ScratchDir, Segment, batch, dump, iggy_fixture_partition, with_path,
+};
 
 fn run_show_on_iggy_fixture(flags: &[&str]) -> RunOutput {
     dump(with_path(&[&["show"], flags].concat(), &iggy_fixture_partition()))
@@ -30,7 +32,10 @@ fn every_time_notation_selects_the_same_batches() {
         assert_eq!((&*output.out, &*output.err), (&*expected, ""), "{time}");
     }
     for (day, batches) in [("2026-11-28", 0), ("2026-11-29", 20), ("2026-11-30", 0)] {
-        assert_eq!(run_show_on_iggy_fixture(&["--time", day]).expect_exit(0).out.lines().count(), batches);
+        assert_eq!(
+            run_show_on_iggy_fixture(&["--time", day]).expect_exit(0).out.lines().count(),
+            batches
+        );
     }
 }
 
@@ -99,7 +104,8 @@ fn an_id_may_be_a_uuid_in_either_byte_order() {
 
 #[test]
 fn number_and_hex_arguments_accept_prefixes_and_separators() {
-    let hex = |at| dump(with_path(&["hex", "--at", at], &iggy_fixture_partition())).expect_exit(0).out;
+    let hex =
+        |at| dump(with_path(&["hex", "--at", at], &iggy_fixture_partition())).expect_exit(0).out;
     for at in ["0x1AA", "@426"] {
         assert_eq!(hex(at), hex("426"));
     }
@@ -128,7 +134,8 @@ fn show_json_contains_the_ndjson_rows_in_one_document() {
         (&["--limit", "0"], "batches"),
         (&["--messages", "--payload", "hex", "--limit", "5"], "messages"),
     ] {
-        let document = run_show_on_iggy_fixture(&[flags, &["--json"]].concat()).expect_exit(0).json();
+        let document =
+            run_show_on_iggy_fixture(&[flags, &["--json"]].concat()).expect_exit(0).json();
         assert_matches_schema(&document, "show");
         assert_eq!(
             document[name],
@@ -136,7 +143,10 @@ fn show_json_contains_the_ndjson_rows_in_one_document() {
         );
     }
     let args = ["follow", "--json", "--from", "0x0", "--limit", "2"];
-    assert_eq!(dump(with_path(&args, &iggy_fixture_partition())).expect_exit(0).json_lines().len(), 2);
+    assert_eq!(
+        dump(with_path(&args, &iggy_fixture_partition())).expect_exit(0).json_lines().len(),
+        2
+    );
 }
 
 #[test]

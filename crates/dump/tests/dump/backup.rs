@@ -15,7 +15,10 @@ fn an_incomplete_backup_is_reported_and_not_repaired() {
     scratch.write_file(INCOMPLETE_BACKUP_FILE, b"");
     let check = |path: &std::path::Path| {
         let output = dump(with_path(&["verify"], path)).expect_exit(1);
-        assert!(output.out.contains("incomplete backup") && !output.out.contains("catalog"), "{output:?}");
+        assert!(
+            output.out.contains("incomplete backup") && !output.out.contains("catalog"),
+            "{output:?}"
+        );
         let document = dump(with_path(&["verify", "--json"], path)).expect_exit(1).json();
         assert_matches_schema(&document, "verify");
         assert_eq!(document["data"][0]["incomplete_backup"], true);
@@ -46,7 +49,8 @@ fn a_repair_leaves_hard_linked_copies_unchanged() {
             segment.bytes[segment.batch_ranges[*batch].start + 320] ^= 1;
         }
         let log = segment.write(&scratch, "p");
-        let manifest = scratch.write_file("p/manifest", &segment.manifest_with_mark_at(segment.bytes.len()));
+        let manifest =
+            scratch.write_file("p/manifest", &segment.manifest_with_mark_at(segment.bytes.len()));
         let links = [log.with_extension("index"), log.clone(), manifest].map(|path| {
             let link = scratch.path().join(path.file_name().unwrap());
             fs::hard_link(&path, &link).unwrap();

@@ -242,7 +242,8 @@ fn two_separate_damaged_batches_are_two_faults() {
 #[test]
 fn duplicate_foreign_missing_and_swapped_batches_are_damage() {
     let segment = Segment::new(0, 0, &[2, 2, 2, 2]);
-    let [a, b, c, d] = [0, 1, 2, 3].map(|i| segment.bytes[segment.batch_ranges[i].clone()].to_vec());
+    let [a, b, c, d] =
+        [0, 1, 2, 3].map(|i| segment.bytes[segment.batch_ranges[i].clone()].to_vec());
     let foreign = batch(9, 2, 1_700_000_000_000_002, &[vec![1], vec![2]]);
     for (name, batches, verdict, readable, fault) in [
         ("one twice at the end", vec![&a, &b, &b], "torn_tail", 2, Some(2)),
@@ -384,7 +385,9 @@ fn a_torn_message_that_embeds_a_whole_batch_is_still_a_torn_tail() {
 #[test]
 fn batches_shifted_by_inserted_or_missing_bytes_are_still_read() {
     let segment = Segment::new(0, 0, &[2, 3, 2, 1, 2]);
-    let [first, second, third, fourth, _] = &segment.batch_ranges[..] else { panic!("five batches") };
+    let [first, second, third, fourth, _] = &segment.batch_ranges[..] else {
+        panic!("five batches")
+    };
     let put =
         |at: usize, bytes: &[u8]| [&segment.bytes[..at], bytes, &segment.bytes[at..]].concat();
     let without =

@@ -255,7 +255,8 @@ fn add_metadata_cases(cases: &mut DamageCases) {
         for name in ["00000000000000000006.log.gz", "00000000000000000006.log.tmp", "x.log"] {
             scratch.write_file(&format!("{PARTITION_DIR}/{name}"), b"none");
         }
-        fs::create_dir(scratch.path().join(PARTITION_DIR).join(segment_file_name(9))).expect("created");
+        fs::create_dir(scratch.path().join(PARTITION_DIR).join(segment_file_name(9)))
+            .expect("created");
     });
 }
 

@@ -9,7 +9,7 @@ use corelog_format::{BatchBuilder, HeaderValue, Message, UserHeadersBuilder};
 use corelog_testkit::wait::WAIT_TIMEOUT;
 use serde_json::{Value, json};
 
-use crate::support::{RunOutput, dump_command, dump, dump_with_input, vectors_dir};
+use crate::support::{RunOutput, dump, dump_command, dump_with_input, vectors_dir};
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()

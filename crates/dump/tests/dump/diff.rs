@@ -13,7 +13,9 @@ use serde_json::{Value, json};
 
 use crate::names::populated_engine;
 use crate::schema::assert_matches_schema;
-use crate::support::{RunOutput, ScratchDir, Segment, dump_command, dump, iggy_fixture_log, iggy_fixture_partition};
+use crate::support::{
+    RunOutput, ScratchDir, Segment, dump, dump_command, iggy_fixture_log, iggy_fixture_partition,
+};
 
 fn diff(a: &Path, b: &Path) -> RunOutput {
     dump([Path::new("diff"), Path::new("--json"), a, b])
@@ -129,7 +131,8 @@ fn recreated_or_purged_partitions_are_not_compared_with_their_older_backup() {
         let id = PartitionId::new(stream, topic, 1);
         client.append_messages(id, [Message::new(b"new")], Ack::Durable).wait().unwrap();
     }
-    let document = diff_shared_offsets(&["--json"], data.path(), backup.path()).expect_exit(0).json();
+    let document =
+        diff_shared_offsets(&["--json"], data.path(), backup.path()).expect_exit(0).json();
     assert_matches_schema(&document, "diff");
     let partitions = document["partitions"].as_array().unwrap();
     let (topics, purged) = ("different_topics", "purged");
@@ -158,7 +161,10 @@ fn recreated_or_purged_partitions_are_not_compared_with_their_older_backup() {
         fs::copy(partition(1).join(name), partition(0).join(name)).unwrap();
     }
     assert!(
-        diff_shared_offsets(&[], data.path(), backup.path()).expect_exit(1).out.contains("0 to 0 differ")
+        diff_shared_offsets(&[], data.path(), backup.path())
+            .expect_exit(1)
+            .out
+            .contains("0 to 0 differ")
     );
 }
 
@@ -166,7 +172,11 @@ pub(crate) const GAPPED_LOG_END_OFFSET: u64 = 179;
 
 /// Stores a manifest for [`write_log_with_gaps`].
 pub(crate) fn store_manifest(dir: &Path, incarnation: u64, log_start: u64, first_offset: u64) {
-    let mark = Mark { segment: GAPPED_LOG_END_OFFSET - 1, next_offset: GAPPED_LOG_END_OFFSET, ..Mark::default() };
+    let mark = Mark {
+        segment: GAPPED_LOG_END_OFFSET - 1,
+        next_offset: GAPPED_LOG_END_OFFSET,
+        ..Mark::default()
+    };
     let local = Manifest { sequence: 1, incarnation, first_offset, adopted_end: 0, mark };
     let slot = TieredManifest { local, log_start }.encode();
     fs::write(dir.join("new"), slot.repeat(2)).unwrap();
@@ -212,8 +222,16 @@ fn segments_that_are_removed_during_the_comparison_are_not_a_difference() {
     }
     type PartitionDirChange = fn(&Path);
     let cases: [(PartitionDirChange, i32, &str); 5] = [
-        (|dir| remove_leading_segments(dir, 140), 0, "138 to 138 are only in B (A no longer retains them)"),
-        (|dir| remove_leading_segments(dir, 0), 0, "0 to 139 were not compared: A has them only in its bucket"),
+        (
+            |dir| remove_leading_segments(dir, 140),
+            0,
+            "138 to 138 are only in B (A no longer retains them)",
+        ),
+        (
+            |dir| remove_leading_segments(dir, 0),
+            0,
+            "0 to 139 were not compared: A has them only in its bucket",
+        ),
         (|dir| fs::remove_dir_all(dir).unwrap(), 0, "deleted during the comparison"),
         (
             |dir| {
@@ -249,8 +267,16 @@ fn the_shared_flag_compares_only_the_offsets_that_both_files_contain() {
     let whole = Segment::new(0, 0, &[2, 3, 1]);
     let a = scratch.write_file("a.log", &whole.bytes[..whole.batch_ranges[2].start]);
     let b = scratch.write_file("b.log", &whole.bytes[whole.batch_ranges[1].start..]);
-    assert!(diff_shared_offsets(&[], &a, &b).expect_exit(0).out.contains("all 3 compared messages match"));
-    assert_eq!(diff_shared_offsets(&["--json"], &a, &a).expect_exit(0).json()["shared_equal"], true);
+    assert!(
+        diff_shared_offsets(&[], &a, &b)
+            .expect_exit(0)
+            .out
+            .contains("all 3 compared messages match")
+    );
+    assert_eq!(
+        diff_shared_offsets(&["--json"], &a, &a).expect_exit(0).json()["shared_equal"],
+        true
+    );
     let other = scratch.write_file("c.log", &Segment::new(0, 2, &[2]).bytes);
     let out = diff_shared_offsets(&["--color", "always"], &a, &other).expect_exit(1).out;
     assert!(out.contains("\x1b[1;31mlogs differ in 1 of 1"), "{out}");

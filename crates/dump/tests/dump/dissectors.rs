@@ -14,8 +14,14 @@ const COMMITTED_IMHEX_PATTERN: &str = include_str!("../../../../scripts/dissecto
 #[test]
 fn the_committed_dissectors_match_the_generator_output() {
     let make = "run scripts/dissectors.sh";
-    assert!(COMMITTED_LUA_DISSECTOR == lua::dissector(), "corelog.lua is out of date: {make}");
-    assert!(COMMITTED_IMHEX_PATTERN == hexpat::pattern(), "corelog.hexpat is out of date: {make}");
+    assert!(
+        COMMITTED_LUA_DISSECTOR == lua::generate_wireshark_dissector(),
+        "corelog.lua is out of date: {make}"
+    );
+    assert!(
+        COMMITTED_IMHEX_PATTERN == hexpat::generate_imhex_pattern(),
+        "corelog.hexpat is out of date: {make}"
+    );
 }
 
 /// Returns the name, offset and size of each field of a struct in the ImHex pattern, computed from

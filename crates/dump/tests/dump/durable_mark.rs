@@ -6,7 +6,9 @@ use serde_json::{Value, json};
 use crate::support::{ScratchDir, Segment, dump, verify, verify_single_segment};
 
 /// Writes a partition with one segment of three batches, a manifest, and damage in the last batch.
-fn partition_with_damaged_tail(mark: impl Fn(&Segment) -> usize) -> (ScratchDir, std::path::PathBuf) {
+fn partition_with_damaged_tail(
+    mark: impl Fn(&Segment) -> usize,
+) -> (ScratchDir, std::path::PathBuf) {
     let scratch = ScratchDir::new();
     let mut segment = Segment::new(0, 0, &[2, 2, 2]);
     scratch.write_file("p/manifest", &segment.manifest_with_mark_at(mark(&segment)));
@@ -19,8 +21,9 @@ fn partition_with_damaged_tail(mark: impl Fn(&Segment) -> usize) -> (ScratchDir,
 #[test]
 fn tail_damage_is_corrupt_below_the_mark_and_torn_above() {
     for (below, verdict) in [(false, "torn_tail"), (true, "corrupt")] {
-        let (scratch, path) =
-            partition_with_damaged_tail(|s| if below { s.bytes.len() } else { s.batch_ranges[2].start });
+        let (scratch, path) = partition_with_damaged_tail(|s| {
+            if below { s.bytes.len() } else { s.batch_ranges[2].start }
+        });
         // The result is the same for the segment file and for its directory.
         for path in [path, scratch.path().join("p")] {
             let report = verify_single_segment(&path, 1);

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::inputs::gzip;
 use crate::schema::assert_matches_schema;
-use crate::support::{ScratchDir, Segment, batch, dump_command, dump, dump_with_input, with_path};
+use crate::support::{ScratchDir, Segment, batch, dump, dump_command, dump_with_input, with_path};
 
 /// Writes three partitions, each with two batches of two messages. Their timestamps are
 /// interleaved.
@@ -64,7 +64,8 @@ fn an_export_with_gaps_or_repeats_is_read_whole() {
     let file = scratch.write_file("export", &export(&["--grep", "0-2|1-0|2-3"], &topic));
     assert_eq!(shown_payloads(&[], &file, 0), "0-2 0-3 1-0 1-1 2-2 2-3");
     assert!(dump(with_path(&["hex", "--offset", "0"], &file)).expect_exit(0).out.contains("1-0"));
-    let twice = scratch.write_file("twice", &export(&["--offset", "2", file.to_str().unwrap()], &topic));
+    let twice =
+        scratch.write_file("twice", &export(&["--offset", "2", file.to_str().unwrap()], &topic));
     assert_eq!(shown_payloads(&["--offset", "3"], &twice, 0), "0-3 2-3 0-3 1-3 2-3");
 }
 
@@ -102,19 +103,30 @@ fn damage_in_an_export_is_reported_and_skipped() {
     assert!(dump(with_path(&["verify"], &flipped)).expect_exit(1).out.starts_with("corrupt"));
     // Damage the last batch header before the first change of partition.
     bytes[batch_len..2 * batch_len - 8].fill(0xff);
-    assert_eq!(shown_payloads(&["--offset", "0"], &scratch.write_file("header", &bytes), 1), "0-0 1-0 2-0");
+    assert_eq!(
+        shown_payloads(&["--offset", "0"], &scratch.write_file("header", &bytes), 1),
+        "0-0 1-0 2-0"
+    );
 }
 
 #[test]
 fn diff_index_and_show_warn_about_operations_that_do_not_apply_to_an_export() {
     let scratch = ScratchDir::new();
     let bytes = export(&[], &write_topic(&scratch));
-    let (all, part) =
-        (scratch.write_file("all", &bytes), scratch.write_file("part", &bytes[..bytes.len() / 3 * 2]));
+    let (all, part) = (
+        scratch.write_file("all", &bytes),
+        scratch.write_file("part", &bytes[..bytes.len() / 3 * 2]),
+    );
     let output = dump([Path::new("diff"), Path::new("--shared"), &all, &part]).expect_exit(1);
-    assert!(output.out.starts_with("logs differ") && output.err.contains("no effect"), "{output:?}");
+    assert!(
+        output.out.starts_with("logs differ") && output.err.contains("no effect"),
+        "{output:?}"
+    );
     let output = dump(with_path(&["index", "rebuild", "--apply"], &all));
-    assert!(output.err.contains("an export has no index") && !output.err.contains("rename"), "{output:?}");
+    assert!(
+        output.err.contains("an export has no index") && !output.err.contains("rename"),
+        "{output:?}"
+    );
     assert!(
         dump(with_path(&["show", "--partition", "1"], &all)).err.contains("extract --partition 1")
     );

@@ -5,8 +5,8 @@ use std::fs;
 use std::path::Path;
 
 use crate::support::{
-    RunOutput, ScratchDir, Segment, dump_command, dump, iggy_fixture_log, iggy_fixture_partition, verify_single_segment,
-    with_path,
+    RunOutput, ScratchDir, Segment, dump, dump_command, iggy_fixture_log, iggy_fixture_partition,
+    verify_single_segment, with_path,
 };
 
 fn extract(args: &[&str], path: &Path) -> RunOutput {
@@ -127,5 +127,8 @@ fn failure_to_create_the_output_ends_the_command() {
     let (dir, output) = (dir.to_str().expect("UTF-8"), output.to_str().expect("UTF-8"));
     let run_output = dump(["extract", dir, "--output", output]).expect_exit(2);
     assert_eq!(run_output.err.lines().count(), 1, "{run_output:?}");
-    assert!(run_output.err.contains(output) && run_output.err.contains("cannot create"), "{run_output:?}");
+    assert!(
+        run_output.err.contains(output) && run_output.err.contains("cannot create"),
+        "{run_output:?}"
+    );
 }

@@ -8,7 +8,9 @@ use std::process::Stdio;
 
 use serde_json::Value;
 
-use crate::support::{ScratchDir, Segment, dump_command, dump, iggy_fixture_partition, verify, verify_single_segment};
+use crate::support::{
+    ScratchDir, Segment, dump, dump_command, iggy_fixture_partition, verify, verify_single_segment,
+};
 
 const READ_ONLY_COMMANDS: [&[&str]; 13] = [
     &["ls"],
@@ -307,8 +309,12 @@ fn a_closed_pipe_ends_every_command_quietly() {
 #[test]
 fn an_output_that_cannot_be_written_is_an_error() {
     let full = fs::File::options().write(true).open("/dev/full").expect("/dev/full");
-    let output =
-        dump_command().arg("verify").arg(iggy_fixture_partition()).stdout(full).output().expect("it runs");
+    let output = dump_command()
+        .arg("verify")
+        .arg(iggy_fixture_partition())
+        .stdout(full)
+        .output()
+        .expect("it runs");
     assert_eq!(output.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&output.stderr).contains("output"), "{output:?}");
 }

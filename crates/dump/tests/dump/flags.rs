@@ -28,7 +28,11 @@ fn every_combination_of_flags_prints_every_row() {
             }
             args.push(path);
             let output = dump(&args).expect_exit(0);
-            assert_eq!(output.out.lines().count(), if messages { 13 } else { 4 }, "{args:?}: {output:?}");
+            assert_eq!(
+                output.out.lines().count(),
+                if messages { 13 } else { 4 },
+                "{args:?}: {output:?}"
+            );
             // The payloads are not UTF-8, which causes one warning in JSON.
             let is_lossy = args.contains(&"text") && args.contains(&"--ndjson");
             assert_eq!(output.err.lines().count(), usize::from(is_lossy), "{args:?}: {output:?}");

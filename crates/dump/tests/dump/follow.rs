@@ -14,7 +14,9 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use serde_json::Value;
 
 use crate::schema::assert_matches_schema;
-use crate::support::{ScratchDir, Segment, dump_command, o_direct_flags_of_open_logs, dump, with_path};
+use crate::support::{
+    ScratchDir, Segment, dump, dump_command, o_direct_flags_of_open_logs, with_path,
+};
 
 /// A running `follow` process, which is killed on drop.
 pub(crate) struct FollowProcess {

@@ -42,7 +42,8 @@ const READ_COMMANDS: &[&str] = &[
 const REPAIR_COMMANDS: &[&str] = &["index rebuild", "repair"];
 
 fn run_dump_in(scratch: &ScratchDir, words: &str) -> RunOutput {
-    let output = dump_command().current_dir(scratch.path()).args(words.split(' ')).output().unwrap();
+    let output =
+        dump_command().current_dir(scratch.path()).args(words.split(' ')).output().unwrap();
     let [out, err] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
     RunOutput { code: output.status.code(), out, err }
 }
@@ -170,7 +171,12 @@ fn no_command_reports_a_problem_for_the_directories_of_earlier_releases() {
             let has_records = (state, dir) == ("journaled", "killed");
             let repairs = if has_records { &REPAIR_COMMANDS[..1] } else { REPAIR_COMMANDS };
             let diff = format!("diff {dir}");
-            assert_no_problem_reported(state, &scratch, &[READ_COMMANDS, repairs, &[&diff]].concat(), dir);
+            assert_no_problem_reported(
+                state,
+                &scratch,
+                &[READ_COMMANDS, repairs, &[&diff]].concat(),
+                dir,
+            );
             if crate_name == "tier" {
                 let commands = ["bucket", "bucket --verify --segments"];
                 assert_no_problem_reported(state, &scratch, &commands, &format!("{dir}-bucket"));
@@ -202,7 +208,8 @@ fn segments_that_retention_is_deleting_are_not_a_loss() {
     engine.client().delete_segments(FIRST_PARTITION, 2).wait().unwrap();
     engine.close_blocking().unwrap();
     fs::write(oldest, bytes).unwrap();
-    let document = run_dump_in(&scratch, &format!("verify --json {DATA_DIR}")).expect_exit(0).json();
+    let document =
+        run_dump_in(&scratch, &format!("verify --json {DATA_DIR}")).expect_exit(0).json();
     assert_eq!(document["partitions"][0]["holes"], serde_json::json!([]));
     assert_no_problem_reported("being trimmed", &scratch, &["ls", "index check"], DATA_DIR);
 }
@@ -234,7 +241,8 @@ fn only_the_active_segments_index_may_be_absent_or_short() {
     let engine = open_engine(&scratch, false);
     write_three_segments(&engine);
     engine.close_blocking().unwrap();
-    let run = |command: &str| run_dump_in(&scratch, &format!("{command} {DATA_DIR}/{PARTITION_DIR}"));
+    let run =
+        |command: &str| run_dump_in(&scratch, &format!("{command} {DATA_DIR}/{PARTITION_DIR}"));
     for (base, content, word, in_json) in [
         (4, None, "pending", "missing"),
         (4, Some(&[][..]), "pending", "stale"),
@@ -278,7 +286,10 @@ fn diff_distinguishes_retention_and_new_messages_from_a_loss() {
     for paths in &levels {
         let output = run_dump_in(&scratch, &format!("diff {paths}")).expect_exit(1);
         let lines: Vec<_> = output.out.lines().collect();
-        assert!(lines[0].ends_with("0 to 1 are only in B (A no longer retains them)"), "{output:?}");
+        assert!(
+            lines[0].ends_with("0 to 1 are only in B (A no longer retains them)"),
+            "{output:?}"
+        );
         assert!(lines[1].ends_with("5 to 6 are only in A (B ends before them)"), "{output:?}");
         assert!(lines[2].starts_with("all 3 compared messages match"), "{output:?}");
         assert!(output.err.contains("not compared: names, settings, users"), "{output:?}");
@@ -293,7 +304,10 @@ fn diff_distinguishes_retention_and_new_messages_from_a_loss() {
         fs::rename(&log, &aside).unwrap();
         for paths in &levels {
             let output = run_dump_in(&scratch, &format!("diff --shared {paths}")).expect_exit(1);
-            assert!(output.out.contains("logs differ") && output.err.contains("missing"), "{output:?}");
+            assert!(
+                output.out.contains("logs differ") && output.err.contains("missing"),
+                "{output:?}"
+            );
         }
         fs::rename(aside, log).unwrap();
     }

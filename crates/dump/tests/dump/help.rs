@@ -1,7 +1,7 @@
 //! Tests the program's built-in documentation: shell completions, manual pages, and help with an
 //! example for each command.
 
-use crate::support::{dump_command, dump};
+use crate::support::{dump, dump_command};
 
 /// The command-line words of every command.
 const COMMANDS: [&[&str]; 20] = [

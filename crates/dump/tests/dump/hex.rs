@@ -8,7 +8,9 @@ use std::process::Stdio;
 
 use serde_json::Value;
 
-use crate::support::{RunOutput, ScratchDir, Segment, dump_command, dump, iggy_fixture_partition, with_path};
+use crate::support::{
+    RunOutput, ScratchDir, Segment, dump, dump_command, iggy_fixture_partition, with_path,
+};
 
 fn run_hex(args: &[&str], path: &Path) -> RunOutput {
     dump(with_path(&[&["hex"], args].concat(), path))
@@ -64,7 +66,10 @@ fn the_damaged_field_is_marked() {
             let document = output.json();
             assert_eq!(document["position"], second.start as u64);
             let marked = fields_named(&document, field_name);
-            assert!(marked.iter().any(|field| field["wrong"].is_string()), "{field_name}: {output:?}");
+            assert!(
+                marked.iter().any(|field| field["wrong"].is_string()),
+                "{field_name}: {output:?}"
+            );
         }
     };
     // Damage to header fields, checksums and reserved bytes.

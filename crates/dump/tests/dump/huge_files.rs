@@ -5,7 +5,7 @@ use std::io::Read;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::support::{RunOutput, ScratchDir, Segment, dump_command, dump, with_path};
+use crate::support::{RunOutput, ScratchDir, Segment, dump, dump_command, with_path};
 
 /// Commands that cover every way of reading a file.
 const COMMANDS: [&[&str]; 9] = [
@@ -42,7 +42,8 @@ fn run_and_assert_holes_not_read(setup: &str, args: &[&str], path: &Path) -> Run
         out: text(&output.stdout),
         err: text(&output.stderr),
     };
-    let mut counts = run_output.err.lines().rev().map(|line| line.parse::<u64>().expect(&run_output.err));
+    let mut counts =
+        run_output.err.lines().rev().map(|line| line.parse::<u64>().expect(&run_output.err));
     let (faults, bytes) = (counts.next().expect("faults"), counts.next().expect("bytes"));
     assert!(faults < 100_000 && bytes < 1 << 30, "{args:?}: {faults} faults, {bytes} bytes read");
     run_output
@@ -96,7 +97,10 @@ fn a_batch_after_a_huge_hole_is_found() {
     for command in COMMANDS {
         let output = run_and_assert_holes_not_read("", command, &path);
         // A command that reaches the hole reports it as damage.
-        assert!(output.code < Some(2) && !output.err.contains("panicked"), "{command:?}: {output:?}");
+        assert!(
+            output.code < Some(2) && !output.err.contains("panicked"),
+            "{command:?}: {output:?}"
+        );
     }
     let output = dump(with_path(&["show", "--ndjson"], &path)).expect_exit(1);
     assert_eq!(output.json_lines().len(), 3, "{output:?}");
@@ -125,7 +129,11 @@ fn truncation_during_a_read_is_an_error_if_mapped_and_damage_otherwise() {
         // output.
         let mut front = [0; 1000];
         out.read_exact(&mut front).expect("lines");
-        File::options().write(true).open(&path).and_then(|f| f.set_len(3 << 20)).expect("truncated");
+        File::options()
+            .write(true)
+            .open(&path)
+            .and_then(|f| f.set_len(3 << 20))
+            .expect("truncated");
         let mut lines = front.to_vec();
         out.read_to_end(&mut lines).expect("lines");
         let output = child.wait_with_output().expect("it ends");

@@ -24,8 +24,9 @@ fn a_segment_written_by_iggy_verifies_as_clean() {
 
 #[test]
 fn ls_reports_the_offsets_and_counts_of_a_segment_written_by_iggy() {
-    let output = dump([OsStr::new("ls"), OsStr::new("--wide"), iggy_fixture_partition().as_os_str()])
-        .expect_exit(0);
+    let output =
+        dump([OsStr::new("ls"), OsStr::new("--wide"), iggy_fixture_partition().as_os_str()])
+            .expect_exit(0);
     let line = output.out.lines().nth(1).expect("a line below the title");
     let words: Vec<&str> = line.split_whitespace().collect();
     assert_eq!(words[..2], ["0", "1547"]);

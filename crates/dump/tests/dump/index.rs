@@ -3,7 +3,9 @@
 use corelog_format::IndexEntry;
 
 use crate::schema::assert_matches_schema;
-use crate::support::{ScratchDir, Segment, dump, iggy_fixture_log, iggy_fixture_partition, verify_single_segment};
+use crate::support::{
+    ScratchDir, Segment, dump, iggy_fixture_log, iggy_fixture_partition, verify_single_segment,
+};
 
 /// Returns the index state that `verify` and `ls` report for a log of `log_batches` batches (at
 /// most five) with this index file.
@@ -54,7 +56,11 @@ fn an_absent_or_outdated_index_is_reported_as_missing_pending_or_stale() {
     assert_eq!(reported_index_state(0, None), "pending");
     assert_eq!(reported_index_state(5, Some(Vec::new())), "stale");
     for cut in [1, 23, 25, 119] {
-        assert_eq!(reported_index_state(5, Some(encode_entries(&all)[..cut].to_vec())), "stale", "{cut}");
+        assert_eq!(
+            reported_index_state(5, Some(encode_entries(&all)[..cut].to_vec())),
+            "stale",
+            "{cut}"
+        );
     }
     for zeros in [24, 48, 1000] {
         assert_eq!(

@@ -26,7 +26,11 @@ fn an_option_without_effect_causes_a_warning_with_advice() {
         let output = run_dump_on(&data, &format!("{command} {option}")).expect_exit(0);
         let warning = format!("warning: {} ", option.split(' ').next().unwrap());
         let line = output.err.lines().find(|line| line.contains(&warning));
-        assert!(line.is_some_and(|line| line.contains(advice)), "{command} {option}: {}", output.err);
+        assert!(
+            line.is_some_and(|line| line.contains(advice)),
+            "{command} {option}: {}",
+            output.err
+        );
         assert!(output.out == plain.out && !plain.err.contains("warning"), "{command} {option}");
     }
     for command in [

@@ -9,7 +9,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 
 use crate::schema::assert_matches_schema;
-use crate::support::{ScratchDir, Segment, dump_command, dump, dump_with_input, with_path};
+use crate::support::{ScratchDir, Segment, dump, dump_command, dump_with_input, with_path};
 
 pub(crate) fn gzip(bytes: &[u8]) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
@@ -98,7 +98,10 @@ fn an_endless_pipe_of_text_is_refused() {
     let mut child = command.spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
     let megabyte = vec![b'y'; 1 << 20];
-    assert!((0..200).any(|_| stdin.write_all(&megabyte).is_err()), "the command never stopped reading");
+    assert!(
+        (0..200).any(|_| stdin.write_all(&megabyte).is_err()),
+        "the command never stopped reading"
+    );
     let output = child.wait_with_output().unwrap();
     assert!(String::from_utf8_lossy(&output.stderr).contains("it contains text"), "{output:?}");
 }
@@ -107,7 +110,10 @@ fn an_endless_pipe_of_text_is_refused() {
 fn a_truncated_gzip_is_read_as_far_as_it_goes() {
     let packed = gzip(&Segment::new(0, 0, &[2, 3]).bytes);
     let output = dump_with_input(["show", "-"], &packed[..packed.len() - 4]).expect_exit(2);
-    assert!(output.err.contains("cannot decompress") && output.out.lines().count() == 2, "{output:?}");
+    assert!(
+        output.err.contains("cannot decompress") && output.out.lines().count() == 2,
+        "{output:?}"
+    );
 }
 
 #[test]
@@ -121,7 +127,8 @@ fn unusable_pipes_and_compressed_inputs_report_the_cause() {
     }
     assert!(dump_with_input(["diff", "-", "-"], &bytes).expect_exit(2).err.contains("only once"));
     assert!(dump(["verify", "-"]).expect_exit(0).err.contains("empty"));
-    let output = dump_command().arg("ls").arg(&packed).env("TMPDIR", scratch.path().join("no")).output();
+    let output =
+        dump_command().arg("ls").arg(&packed).env("TMPDIR", scratch.path().join("no")).output();
     assert!(String::from_utf8_lossy(&output.unwrap().stderr).contains("set TMPDIR"));
     let fifo = scratch.path().join("fifo");
     assert!(Command::new("mkfifo").arg(&fifo).status().unwrap().success());

@@ -38,7 +38,11 @@ impl JournalBuilder {
             shards: 1,
             is_closed,
         };
-        JournalBuilder { head, bytes: vec![0; RING_START_POSITION + RING_BYTES as usize], next_write_position: 0 }
+        JournalBuilder {
+            head,
+            bytes: vec![0; RING_START_POSITION + RING_BYTES as usize],
+            next_write_position: 0,
+        }
     }
 
     /// Appends a group (one journal write) with one record. The group's header stores
@@ -46,11 +50,17 @@ impl JournalBuilder {
     fn push(&mut self, incarnation: u64, batch: &[u8]) {
         let header = BatchHeader::parse(batch).unwrap();
         let record = self.head.record_header(self.next_write_position + 28, incarnation, &header);
-        let group = self.head.group_header(self.next_write_position, 76 + batch.len() as u32, self.head.synced);
+        let group = self.head.group_header(
+            self.next_write_position,
+            76 + batch.len() as u32,
+            self.head.synced,
+        );
         let bytes = [&group[..], &record, batch].concat();
-        self.bytes[RING_START_POSITION + (self.next_write_position % RING_BYTES) as usize..][..bytes.len()]
+        self.bytes[RING_START_POSITION + (self.next_write_position % RING_BYTES) as usize..]
+            [..bytes.len()]
             .copy_from_slice(&bytes);
-        self.next_write_position = self.head.next_group(self.next_write_position + bytes.len() as u64);
+        self.next_write_position =
+            self.head.next_group(self.next_write_position + bytes.len() as u64);
     }
 
     /// Flips a bit at byte `at` of the group with this number.
@@ -78,7 +88,10 @@ impl Fixture {
         let (scratch, log) = (ScratchDir::new(), Segment::new(0, 0, &[2; 5]));
         Segment::new(0, 0, &[2; 2]).write(&scratch, PARTITION_DIR);
         let marked = Segment::new(0, 0, &[2]);
-        scratch.write_file(&format!("{PARTITION_DIR}/manifest"), &marked.manifest_with_mark_at(marked.bytes.len()));
+        scratch.write_file(
+            &format!("{PARTITION_DIR}/manifest"),
+            &marked.manifest_with_mark_at(marked.bytes.len()),
+        );
         let mut journal = JournalBuilder::new();
         for range in &log.batch_ranges[1..] {
             journal.push(1, &log.bytes[range.clone()]);
@@ -110,8 +123,11 @@ impl Fixture {
 
     /// Returns the offsets that `show --messages` prints for the partition.
     fn shown_offsets(&self, flags: &[&str], code: i32) -> Vec<u64> {
-        let rows =
-            self.run_dump(&[&["show", "--messages", "--ndjson"], flags].concat(), PARTITION_DIR, code);
+        let rows = self.run_dump(
+            &[&["show", "--messages", "--ndjson"], flags].concat(),
+            PARTITION_DIR,
+            code,
+        );
         rows.json_lines().iter().map(|row| row["offset"].as_u64().unwrap()).collect()
     }
 }
@@ -279,7 +295,10 @@ fn ls_and_verify_report_batches_that_are_only_in_the_journal() {
     for path in ["", "streams/0", PARTITION_DIR] {
         let listed = data.run_dump(&["ls", "--json"], path, 0).json();
         assert_matches_schema(&listed, "ls");
-        assert_eq!(batch_count_and_offset_range(&listed["backlogs"][0]["journal_only"]), json!([3, 4, 9]));
+        assert_eq!(
+            batch_count_and_offset_range(&listed["backlogs"][0]["journal_only"]),
+            json!([3, 4, 9])
+        );
         let verified = data.run_dump(&["verify", "--json"], path, 0).json();
         assert_matches_schema(&verified, "verify");
         assert_eq!(
@@ -339,7 +358,8 @@ fn follow_reports_damage_in_a_journal_and_continues_after_it() {
     let mut data = Fixture::new(5);
     data.journal.flip_bit_in_group(2, 3);
     data.write_journal();
-    let output = data.run_dump(&["follow", "--json", "--from", "start", "--limit", "4"], PARTITION_DIR, 1);
+    let output =
+        data.run_dump(&["follow", "--json", "--from", "start", "--limit", "4"], PARTITION_DIR, 1);
     assert_eq!(field_of_each(&json!(output.json_lines()), "base_offset"), json!([0, 2, 4, 8]));
     assert!(
         output.err.contains("0.journal: damaged") && output.err.contains("6 to 7 are missing"),
@@ -353,7 +373,8 @@ fn follow_waits_for_a_journal_write_in_flight() {
     let complete = data.journal.file_bytes();
     data.journal.flip_bit_in_group(2, 400);
     let engine = File::options().write(true).open(data.write_journal()).unwrap();
-    let mut follower = FollowProcess::start(&data.scratch.path().join(PARTITION_DIR), &["--from", "5"]);
+    let mut follower =
+        FollowProcess::start(&data.scratch.path().join(PARTITION_DIR), &["--from", "5"]);
     follower.expect_offsets(5..6);
     engine.write_all_at(&complete, 0).unwrap();
     follower.expect_offsets(6..10);
@@ -438,11 +459,13 @@ fn without_a_manifest_show_warns_and_repair_is_refused() {
 fn quarantined_journals_and_batches_are_read_only_when_named() {
     let mut data = Fixture::new(5);
     data.journal.flip_bit_in_group(2, 400);
-    data.scratch.write_file("journal/quarantine/0.journal.1795983746000000", &data.journal.file_bytes());
+    data.scratch
+        .write_file("journal/quarantine/0.journal.1795983746000000", &data.journal.file_bytes());
     fs::create_dir(data.scratch.path().join("journal/accept-loss")).unwrap();
     let strays =
         format!("{PARTITION_DIR}/quarantine/00000000000000000006.log.journal-1700000000000004-2.0");
-    data.scratch.write_file(&strays, &data.complete_log.bytes[data.complete_log.batch_ranges[3].start..]);
+    data.scratch
+        .write_file(&strays, &data.complete_log.bytes[data.complete_log.batch_ranges[3].start..]);
     assert_eq!(data.run_dump(&["verify"], "", 0).err, "");
     let err = data.run_dump(&["journal"], "", 0).err;
     assert!(err.lines().count() == 1 && err.contains("damaged journals"), "{err}");
@@ -461,7 +484,10 @@ fn a_journal_head_with_an_oversized_ring_is_reported_as_damage() {
     assert_eq!(field_of_each(&report_of_short["faults"], "what"), json!(["unidentified"]));
     assert_eq!(report_of_short["findings"][0]["finding"], "truncated");
     journal.head.size = u64::MAX;
-    assert_eq!(journal_report(&scratch.write_file("vast", &journal.file_bytes()), 1)["state"], "lost");
+    assert_eq!(
+        journal_report(&scratch.write_file("vast", &journal.file_bytes()), 1)["state"],
+        "lost"
+    );
 }
 
 #[test]
@@ -499,7 +525,8 @@ fn records_quarantined_as_torn_are_skipped_only_if_the_journal_salt_matches() {
     for (salt, last) in [(salt + 1, json!(null)), (salt, json!(9))] {
         let name =
             format!("{PARTITION_DIR}/quarantine/{:020}.log.journal-7-1-torn-{:020}-{salt}.0", 8, 6);
-        data.scratch.write_file(&name, &data.complete_log.bytes[data.complete_log.batch_ranges[4].start..]);
+        data.scratch
+            .write_file(&name, &data.complete_log.bytes[data.complete_log.batch_ranges[4].start..]);
         assert_eq!(data.journal_report(1)["partitions"][0]["not_replayed"]["last_offset"], last);
     }
 }

@@ -242,14 +242,17 @@ fn a_backlog_that_is_drained_under_a_slow_reader_is_read_from_the_segment() {
         journal_report(scratch.path(), 0)["partitions"][0]["journal_only"]["last_offset"],
         99
     );
-    let output =
-        run_with_blocked_stdout("show --ndjson --payload text --partition 0", scratch.path(), || {
+    let output = run_with_blocked_stdout(
+        "show --ndjson --payload text --partition 0",
+        scratch.path(),
+        || {
             let advance = || {
                 fill(1, 100);
                 journal_report(scratch.path(), 0)["head"]["start"].as_u64()
             };
             until("two laps", advance, |start| *start > Some(2 << 20));
-        });
+        },
+    );
     assert_eq!(output.err, "");
     let rows = output.expect_exit(0).json_lines();
     assert!(rows.iter().map(|row| row["offset"].as_u64().unwrap()).eq(0..100));

@@ -8,7 +8,9 @@ use std::process::{Child, Stdio};
 use corelog_testkit::wait::until;
 use rustix::fs::{FlockOperation, flock};
 
-use crate::support::{ScratchDir, Segment, dump_command, o_direct_flags_of_open_logs, verify_single_segment};
+use crate::support::{
+    ScratchDir, Segment, dump_command, o_direct_flags_of_open_logs, verify_single_segment,
+};
 
 /// Waits until `path` is unlocked. A child that another test is spawning shares this process's file
 /// descriptors, and so its locks, until it calls exec.

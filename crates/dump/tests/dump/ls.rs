@@ -84,7 +84,8 @@ fn the_summary_shows_which_topic_fills_the_disk() {
 fn evicted_messages_are_counted_separately() {
     let (scratch, bucket) = unpack_tiered_fixture();
     let dir = scratch.path().join("closed/streams/0/topics/0/partitions/0");
-    let total = || parse_ls_summary(dump(with_path(&["ls", "--summary", "--json"], &dir)))["total"].clone();
+    let total =
+        || parse_ls_summary(dump(with_path(&["ls", "--summary", "--json"], &dir)))["total"].clone();
     let stored = dump(with_path(&["bucket", "--json"], &bucket)).expect_exit(0).json();
     let evicted = |total: Value| json!([total["evicted_messages"], total["evicted_bytes"]]);
     assert_eq!(evicted(total()), json!([8, stored["partitions"][0]["bytes"]]));

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::names::{populated_engine, run_dump_on};
 use crate::schema::assert_matches_schema;
-use crate::support::{RunOutput, ScratchDir, Segment, dump_command, dump};
+use crate::support::{RunOutput, ScratchDir, Segment, dump, dump_command};
 
 /// Writes a partition with the durable offsets 0 to 11 in three segments, then deletes the segment
 /// at `base`.
@@ -44,8 +44,9 @@ fn every_read_command_reports_a_missing_segment() {
                 .contains(&text)
         );
     }
-    let err =
-        run_dump_on(&partition_without_segment(0), "follow --from start --limit 1").expect_exit(1).err;
+    let err = run_dump_on(&partition_without_segment(0), "follow --from start --limit 1")
+        .expect_exit(1)
+        .err;
     assert!(err.contains("offsets 0 to 3 are missing"), "{err}");
 }
 
@@ -75,7 +76,9 @@ fn a_missing_partition_or_journal_is_reported() {
     engine.close_blocking().unwrap();
     fs::remove_dir_all(scratch.path().join("streams/0/topics/0/partitions/1")).unwrap();
     for command in ["extract", "verify --stream shop"] {
-        assert!(run_dump_on(&scratch, command).expect_exit(1).err.contains("partitions/1: missing"));
+        assert!(
+            run_dump_on(&scratch, command).expect_exit(1).err.contains("partitions/1: missing")
+        );
     }
     run_dump_on(&scratch, "extract --partition 0").expect_exit(0);
     run_dump_on(&scratch, "verify --stream lab").expect_exit(0);
@@ -117,7 +120,8 @@ fn a_closed_pipe_does_not_hide_damage() {
         [("verify", all), ("index check", all), ("repair", all), ("stats", all), ("ls", &log)]
     {
         let (_, writer) = std::io::pipe().unwrap();
-        let output = dump_command().args(command.split(' ')).arg(path).stdout(writer).output().unwrap();
+        let output =
+            dump_command().args(command.split(' ')).arg(path).stdout(writer).output().unwrap();
         assert_eq!(output.status.code(), Some(1), "{command}: {output:?}");
     }
 }
@@ -194,7 +198,11 @@ fn requested_offsets_that_were_trimmed_get_a_notice() {
 }
 
 /// Runs `command`, and calls `meanwhile` after it has begun to fill its output pipe.
-pub(crate) fn run_with_blocked_stdout(command: &str, path: &Path, meanwhile: impl FnOnce()) -> RunOutput {
+pub(crate) fn run_with_blocked_stdout(
+    command: &str,
+    path: &Path,
+    meanwhile: impl FnOnce(),
+) -> RunOutput {
     let mut program = dump_command();
     program.args(command.split(' ')).arg(path).stdout(Stdio::piped()).stderr(Stdio::piped());
     let child = program.spawn().unwrap();

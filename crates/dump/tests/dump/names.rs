@@ -34,9 +34,10 @@ pub(crate) fn run_dump_on(scratch: &ScratchDir, words: &str) -> RunOutput {
 }
 
 pub(crate) fn shown_payloads(scratch: &ScratchDir, filter: &str) -> String {
-    let output =
-        run_dump_on(scratch, &format!("show --messages --ndjson --payload text {filter}")).expect_exit(0);
-    output.json_lines()
+    let output = run_dump_on(scratch, &format!("show --messages --ndjson --payload text {filter}"))
+        .expect_exit(0);
+    output
+        .json_lines()
         .iter()
         .map(|row| row["payload"].as_str().unwrap())
         .collect::<Vec<_>>()
@@ -50,7 +51,10 @@ fn stream_and_topic_names_select_partitions_whether_or_not_an_engine_runs() {
         let check = || {
             assert_eq!(shown_payloads(&scratch, "--stream lab"), "100 101 110 111");
             assert_eq!(shown_payloads(&scratch, "--topic orders"), "000 001 110 111");
-            assert_eq!(shown_payloads(&scratch, "--stream lab --topic orders --partition 1"), "111");
+            assert_eq!(
+                shown_payloads(&scratch, "--stream lab --topic orders --partition 1"),
+                "111"
+            );
             assert_eq!(shown_payloads(&scratch, "--topic 0"), "010 011");
             assert_matches_schema(&run_dump_on(&scratch, "ls --json").expect_exit(0).json(), "ls");
         };
@@ -91,8 +95,9 @@ fn names_are_printed_with_control_characters_escaped() {
     const NAME_WITH_CONTROL_CHARS: &str = "a/b\n\u{1b}[2J";
     let (scratch, engine) = populated_engine(false);
     engine.client().catalog().rename_stream("lab", NAME_WITH_CONTROL_CHARS).wait().unwrap();
-    let one =
-        |command| run_dump_on(&scratch, &format!("{command} --topic runs --partition 1")).expect_exit(0);
+    let one = |command| {
+        run_dump_on(&scratch, &format!("{command} --topic runs --partition 1")).expect_exit(0)
+    };
     for command in ["ls", "show", "show --messages", "follow --from start --limit 1"] {
         let out = one(command).out;
         assert_eq!(out.matches(r#" "a/b\n\u{1b}[2J"/runs"#).count(), 1, "{out}");
@@ -100,7 +105,10 @@ fn names_are_printed_with_control_characters_escaped() {
     let rows = ["show --ndjson", "show --messages --ndjson", "extract --format ndjson"];
     let listed = one("ls --json").json()["segments"][0].clone();
     for row in rows.map(|command| one(command).json()).into_iter().chain([listed]) {
-        assert!(row["stream_name"] == NAME_WITH_CONTROL_CHARS && row["topic_name"] == "runs", "{row}");
+        assert!(
+            row["stream_name"] == NAME_WITH_CONTROL_CHARS && row["topic_name"] == "runs",
+            "{row}"
+        );
     }
     assert_eq!(one("stats --json").json()["messages"], 1);
     let log = scratch.path().join(format!("streams/0/topics/0/partitions/1/{:020}.log", 0));
@@ -129,9 +137,15 @@ fn a_name_that_cannot_be_resolved_is_an_error() {
         let output = output.expect_exit(2);
         assert!(output.out.is_empty() && output.err.contains(why), "{output:?}");
     };
-    refused(run_dump_on(&scratch, "show --stream shop --topic runs"), "no topic named \"runs\" in a");
+    refused(
+        run_dump_on(&scratch, "show --stream shop --topic runs"),
+        "no topic named \"runs\" in a",
+    );
     refused(run_dump_on(&scratch, "follow --topic walks"), "no topic named");
-    refused(dump(with_path(&["ls", "--topic", "t"], &iggy_fixture_partition())), "names are unknown");
+    refused(
+        dump(with_path(&["ls", "--topic", "t"], &iggy_fixture_partition())),
+        "names are unknown",
+    );
     scratch.write_file("catalog.redb", b"redb, but damaged");
     refused(run_dump_on(&scratch, "show --topic runs"), "catalog.redb: is damaged");
     let output = run_dump_on(&scratch, "show").expect_exit(0);
@@ -151,14 +165,18 @@ fn an_outdated_catalog_does_not_name_a_new_topic_with_a_reused_id() {
     engine.close_blocking().unwrap();
     scratch.write_file("catalog.redb", &outdated);
     let output = run_dump_on(&scratch, "show --topic runs --partition 0").expect_exit(0);
-    assert!(output.out.is_empty() && output.err.contains("the catalog does not list it"), "{output:?}");
+    assert!(
+        output.out.is_empty() && output.err.contains("the catalog does not list it"),
+        "{output:?}"
+    );
 }
 
 #[test]
 fn journal_messages_include_their_stream_and_topic_names() {
     let (scratch, _engine) = populated_engine(true);
-    let rows =
-        run_dump_on(&scratch, "journal --messages --ndjson --payload text").expect_exit(0).json_lines();
+    let rows = run_dump_on(&scratch, "journal --messages --ndjson --payload text")
+        .expect_exit(0)
+        .json_lines();
     let last = rows.iter().find(|row| row["payload"] == "111").unwrap();
     assert!(last["stream_name"] == "lab" && last["topic_name"] == "orders", "{last}");
 }

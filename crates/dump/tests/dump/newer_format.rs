@@ -28,7 +28,8 @@ fn every_command_reports_a_newer_format_and_no_damage() {
         if let Some(mark) = mark {
             scratch.write_file("p/manifest", &segment.manifest_with_mark_at(mark));
         }
-        let newer = scratch.write_file("extracted", &segment.bytes[segment.batch_ranges[2].clone()]);
+        let newer =
+            scratch.write_file("extracted", &segment.bytes[segment.batch_ranges[2].clone()]);
         for command in
             ["verify", "verify --no-mmap", "show", "show --reverse", "ls", "stats", "extract"]
         {
@@ -58,7 +59,8 @@ fn repair_leaves_a_newer_format_segment_unchanged_even_if_damaged() {
             damage(&mut segment.bytes[segment.batch_ranges[damaged].clone()]);
             segment.write(&scratch, "p");
             if has_manifest {
-                scratch.write_file("p/manifest", &segment.manifest_with_mark_at(segment.bytes.len()));
+                scratch
+                    .write_file("p/manifest", &segment.manifest_with_mark_at(segment.bytes.len()));
             }
             let dir = scratch.path().join("p");
             let files = || {

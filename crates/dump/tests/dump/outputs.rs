@@ -9,7 +9,7 @@ use std::process::Output;
 
 use crate::names::populated_engine;
 use crate::schema::assert_matches_schema;
-use crate::support::{ScratchDir, Segment, dump_command, dump, with_path};
+use crate::support::{ScratchDir, Segment, dump, dump_command, with_path};
 
 const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
 

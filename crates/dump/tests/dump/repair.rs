@@ -24,7 +24,11 @@ fn changes_are_refused_while_an_engine_holds_a_lock() {
         flock(&engine, FlockOperation::LockExclusive).expect("locked");
         for args in [&["repair", path][..], &["repair", "--apply", path]] {
             let output = dump(args).expect_exit(3);
-            assert_eq!(output.err.matches("held by another process").count(), 1, "{args:?}: {output:?}");
+            assert_eq!(
+                output.err.matches("held by another process").count(),
+                1,
+                "{args:?}: {output:?}"
+            );
         }
         dump(["index", "rebuild", "--apply", path]).expect_exit(3);
         assert_eq!(fs::read(&log).expect("read"), segment.bytes);
@@ -60,7 +64,10 @@ fn a_repair_that_renames_a_log_also_quarantines_its_index() {
     let dir = log.parent().expect("a directory");
     let name = |first: u64, kind: &str| dir.join(format!("{first:020}.{kind}"));
     assert!(!name(0, "log").exists() && !name(0, "index").exists(), "the old names");
-    assert_eq!(fs::read(name(2, "log")).expect("kept"), segment.bytes[segment.batch_ranges[1].clone()]);
+    assert_eq!(
+        fs::read(name(2, "log")).expect("kept"),
+        segment.bytes[segment.batch_ranges[1].clone()]
+    );
     assert!(name(2, "index").exists());
     let kept = |kind: &str| dir.join(format!("quarantine/{:020}.{kind}.0", 0));
     assert_eq!(fs::read(kept("log")).expect("kept"), segment.bytes);
@@ -125,7 +132,10 @@ fn repair_refuses_a_single_segment_file_that_may_be_part_of_a_larger_log() {
         for args in [&["repair"][..], &["repair", "--apply"]] {
             let path = path.to_str().expect("UTF-8");
             let output = dump([args, &[path]].concat()).expect_exit(3);
-            assert!(output.err.contains(path) && output.err.contains(expected_message), "{output:?}");
+            assert!(
+                output.err.contains(path) && output.err.contains(expected_message),
+                "{output:?}"
+            );
             assert_eq!(output.err.lines().count(), 1, "{output:?}");
         }
         assert!(!path.with_file_name("quarantine").exists());

@@ -10,7 +10,7 @@ use corelog_testkit::sample_or_full_size;
 use corelog_testkit::wait::until;
 
 use crate::diff::{GAPPED_LOG_END_OFFSET, store_manifest};
-use crate::support::{ScratchDir, Segment, dump_command, dump};
+use crate::support::{ScratchDir, Segment, dump, dump_command};
 
 const SEGMENT_BYTES: u64 = 1 << 20;
 /// Retention deletes the oldest segment once the topic is larger than six segments.

@@ -73,7 +73,8 @@ fn damaged_data_dir() -> (ScratchDir, String) {
     first.index.clear();
     first.write(&scratch, dir);
     let mut second = Segment::new(7, 6, &[2, 2]);
-    scratch.write_file(&format!("{dir}/manifest"), &second.manifest_with_mark_at(second.bytes.len()));
+    scratch
+        .write_file(&format!("{dir}/manifest"), &second.manifest_with_mark_at(second.bytes.len()));
     second.index.clear();
     second.write(&scratch, dir);
     scratch.write_file(&format!("{dir}/notes.txt"), b"none of a log's");

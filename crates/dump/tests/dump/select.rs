@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use corelog_format::{IndexEntry, segment_file_name};
-use corelog_testkit::{selected_sample_index, sample_or_full_size};
+use corelog_testkit::{sample_or_full_size, selected_sample_index};
 use serde_json::Value;
 
 use crate::support::{RunOutput, ScratchDir, Segment, batch, dump, iggy_fixture_partition};
@@ -37,7 +37,8 @@ fn offset_ranges_are_half_open_and_select_overlapping_batches() {
         let batches = show(&real, &["--offset", flag]).json_lines();
         let overlaps = |line: &&Value| {
             let first = u64_field(line, "base_offset");
-            first < range.end as u64 && first + u64_field(line, "message_count") > range.start as u64
+            first < range.end as u64
+                && first + u64_field(line, "message_count") > range.start as u64
         };
         let every = show(&real, &[]).json_lines();
         let expected: Vec<&Value> = every.iter().filter(overlaps).collect();
@@ -191,7 +192,8 @@ fn show_reverse_skips_a_damaged_batch_and_reports_it_once() {
     let path = segment.write(&scratch, "p");
     let args = ["show", "--ndjson", "--messages", "--reverse"].map(OsStr::new);
     let output = dump(args.into_iter().chain([path.as_os_str()])).expect_exit(1);
-    let offsets: Vec<u64> = output.json_lines().iter().map(|line| u64_field(line, "offset")).collect();
+    let offsets: Vec<u64> =
+        output.json_lines().iter().map(|line| u64_field(line, "offset")).collect();
     assert_eq!(offsets, [7, 6, 5, 4, 1, 0]);
     assert_eq!(output.err.matches("damage at").count(), 1, "{output:?}");
 }
@@ -241,7 +243,8 @@ impl LogWithEmbeddedBatches {
 /// Whatever the index contains, every query has the same result as without an index.
 #[test]
 fn an_incorrect_index_does_not_change_query_results() {
-    let LogWithEmbeddedBatches { segment, entries_for_embedded_batches: embedded_entries } = LogWithEmbeddedBatches::new();
+    let LogWithEmbeddedBatches { segment, entries_for_embedded_batches: embedded_entries } =
+        LogWithEmbeddedBatches::new();
     let correct = segment.index.clone();
     let changed = |change: &dyn Fn(&mut Vec<IndexEntry>)| {
         let mut entries = correct.clone();
@@ -336,7 +339,10 @@ fn the_time_filter_finds_batches_with_unordered_timestamps() {
     }
     let path = segment.write(&scratch, "p");
     let at = |flag: &str| -> Vec<u64> {
-        shown_messages(&path, &["--time", flag]).iter().map(|line| u64_field(line, "offset")).collect()
+        shown_messages(&path, &["--time", flag])
+            .iter()
+            .map(|line| u64_field(line, "offset"))
+            .collect()
     };
     assert_eq!(at("..150"), [0, 2]);
     assert_eq!(at("200.."), [1, 3, 4]);

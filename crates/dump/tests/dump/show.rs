@@ -129,7 +129,8 @@ fn tail_prints_the_last_selected_messages_of_all_partitions_oldest_first() {
     ] {
         let follow = format!("follow --json --limit {}", expected.len());
         for command in ["show --ndjson", "extract --format ndjson", &follow] {
-            let rows = run_dump_on(&scratch, &format!("{command} {flags}")).expect_exit(0).json_lines();
+            let rows =
+                run_dump_on(&scratch, &format!("{command} {flags}")).expect_exit(0).json_lines();
             let offsets = Vec::from_iter(rows.iter().map(|row| row["offset"].as_u64().unwrap()));
             assert_eq!(offsets, expected, "{command} {flags}");
         }

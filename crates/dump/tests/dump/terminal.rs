@@ -9,7 +9,7 @@ use std::process::Stdio;
 use corelog_format::admit;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
-use crate::support::{ScratchDir, batch, dump_command, dump};
+use crate::support::{ScratchDir, batch, dump, dump_command};
 
 /// Longer than a GiB, so that reading takes long enough to show progress.
 const LONG_LOG_BYTES: u64 = 3 << 30;
@@ -54,13 +54,15 @@ fn terminal_rows_are_shortened_and_piped_rows_keep_every_field() {
     let on_terminal = |words: &str| {
         let (master, terminal) = open_terminal();
         let words = words.split(' ').chain(["--color", "never"]);
-        let mut child = dump_command().args(words).arg(scratch.path()).stdout(terminal).spawn().unwrap();
+        let mut child =
+            dump_command().args(words).arg(scratch.path()).stdout(terminal).spawn().unwrap();
         let shown = read_terminal(master);
         assert!(child.wait().unwrap().success());
         shown.replace('\r', "")
     };
     for command in ["show", "show --payload text", "follow --tail 8 --limit 8"] {
-        let (brief, piped) = (on_terminal(command), crate::names::run_dump_on(&scratch, command).out);
+        let (brief, piped) =
+            (on_terminal(command), crate::names::run_dump_on(&scratch, command).out);
         assert_eq!(brief.lines().filter(|line| line.len() <= 120).count(), 8, "{brief}");
         assert_eq!(piped.matches(" origin ").count(), 8);
         assert_eq!(on_terminal(&format!("{command} --wide")), piped);

@@ -45,7 +45,10 @@ fn evicted_offsets_are_reported_and_tier_repair_files_are_recognised() {
         fs::write(dir.join(name), "").unwrap();
     }
     let output = dump(with_path(&["verify"], &dir)).expect_exit(0);
-    assert!(output.out.contains("offsets 0 to 3 only in the bucket") && output.err.is_empty(), "{output:?}");
+    assert!(
+        output.out.contains("offsets 0 to 3 only in the bucket") && output.err.is_empty(),
+        "{output:?}"
+    );
     let document = dump(with_path(&["verify", "--json"], &dir)).expect_exit(0).json();
     assert_matches_schema(&document, "verify");
     assert_eq!(document["partitions"][0]["bucket_only"], json!({"from": 0, "to": 4}));

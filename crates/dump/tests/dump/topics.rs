@@ -8,7 +8,7 @@ use corelog_format::ConsumerKind;
 use corelog_format::checksum::xxh32;
 use serde_json::json;
 
-use crate::names::{shown_payloads, populated_engine, run_dump_on};
+use crate::names::{populated_engine, run_dump_on, shown_payloads};
 use crate::schema::assert_matches_schema;
 use crate::support::{ScratchDir, Segment, dump};
 
@@ -24,7 +24,10 @@ fn show_reverse_merges_all_partitions_newest_first() {
         let (scratch, engine) = populated_engine(has_journal);
         (0..40).for_each(|n| append(&engine, n % 3 % 2, &n.to_string()));
         let newest: String = (0..40).rev().map(|n| format!("{n} ")).collect();
-        assert_eq!(shown_payloads(&scratch, "--reverse"), newest + "111 110 101 100 011 010 001 000");
+        assert_eq!(
+            shown_payloads(&scratch, "--reverse"),
+            newest + "111 110 101 100 011 010 001 000"
+        );
         assert_eq!(shown_payloads(&scratch, "--reverse --grep 7 --skip 1 --limit 2"), "27 17");
     }
 }
@@ -44,7 +47,10 @@ fn filters_accept_ids_and_ignore_case_and_rows_show_their_partition() {
     let out = run_dump_on(&scratch, "verify --topic runs").expect_exit(0).out;
     assert!(out.ends_with("summary   passed: 2 partitions, 2 segments, 2 messages\n"), "{out}");
     assert!(
-        run_dump_on(&scratch, "verify --partition 9").expect_exit(2).err.contains("nothing was verified")
+        run_dump_on(&scratch, "verify --partition 9")
+            .expect_exit(2)
+            .err
+            .contains("nothing was verified")
     );
 }
 
@@ -59,7 +65,8 @@ fn stored_consumer_offsets_are_printed_with_their_lag() {
         client.store_offset(id, consumer, 4, Ack::Durable).wait().unwrap();
         client.store_offset(id, ConsumerKey::group(group), 1, Ack::Durable).wait().unwrap();
         let lags = |filter| {
-            let document = run_dump_on(&scratch, &format!("offsets --json {filter}")).expect_exit(0).json();
+            let document =
+                run_dump_on(&scratch, &format!("offsets --json {filter}")).expect_exit(0).json();
             assert_matches_schema(&document, "offsets");
             let rows = document["offsets"].as_array().unwrap().iter();
             Vec::from_iter(rows.map(|it| json!([it["name"], it["lag"]])))
@@ -101,13 +108,22 @@ fn a_consumer_groups_lag_includes_every_partition_of_its_topic() {
 
         run_dump_on(&scratch, "offsets --group idle").expect_exit(0);
         run_dump_on(&scratch, "offsets --group idle --topic orders").expect_exit(2);
-        assert!(run_dump_on(&scratch, "offsets --group biling").expect_exit(2).err.contains("biling"));
-        assert!(run_dump_on(&scratch, "offsets --consumer ap").expect_exit(0).err.contains("no consumer"));
+        assert!(
+            run_dump_on(&scratch, "offsets --group biling").expect_exit(2).err.contains("biling")
+        );
+        assert!(
+            run_dump_on(&scratch, "offsets --consumer ap")
+                .expect_exit(0)
+                .err
+                .contains("no consumer")
+        );
 
         engine.close_blocking().unwrap();
         scratch.write_file("catalog.redb", &[1; 8192]);
         assert!(run_dump_on(&scratch, "offsets").expect_exit(0).err.contains("may be too low"));
-        assert!(run_dump_on(&scratch, "offsets --group billing").expect_exit(2).err.contains("catalog"));
+        assert!(
+            run_dump_on(&scratch, "offsets --group billing").expect_exit(2).err.contains("catalog")
+        );
     }
 }
 

@@ -43,14 +43,22 @@ impl Capture {
     }
 
     /// Records `bytes` as TCP packets from the client to the server, or in the other direction.
-    pub(crate) fn push_tcp_packets(&mut self, connection: &mut Connection, to_server: bool, bytes: &[u8]) {
+    pub(crate) fn push_tcp_packets(
+        &mut self,
+        connection: &mut Connection,
+        to_server: bool,
+        bytes: &[u8],
+    ) {
         let (from, to) = match to_server {
             true => (usize::from(false), usize::from(true)),
             false => (usize::from(true), usize::from(false)),
         };
         for part in bytes.chunks(TCP_SEGMENT_BYTES) {
             let ports = [connection.client_port, SERVER_PORT];
-            let (sequence, ack) = (connection.next_sequence_by_direction[from], connection.next_sequence_by_direction[to]);
+            let (sequence, ack) = (
+                connection.next_sequence_by_direction[from],
+                connection.next_sequence_by_direction[to],
+            );
             let packet = tcp_packet(ports[from], ports[to], sequence, ack, part);
             self.push_packet(&packet);
             connection.next_sequence_by_direction[from] += part.len() as u32;

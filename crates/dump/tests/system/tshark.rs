@@ -66,7 +66,11 @@ fn batches_in_exchange(exchange: &Exchange) -> Vec<Batch<'_>> {
 }
 
 /// Runs tshark with the dissector, and returns the values of `fields` for each packet.
-fn run_tshark(capture: &Capture, name: &str, fields: &[&str]) -> Vec<BTreeMap<String, Vec<String>>> {
+fn run_tshark(
+    capture: &Capture,
+    name: &str,
+    fields: &[&str],
+) -> Vec<BTreeMap<String, Vec<String>>> {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR"));
     let path: PathBuf = dir.join(format!("{name}-{}.pcap", std::process::id()));
     std::fs::write(&path, capture.bytes()).expect("written");

@@ -11,7 +11,9 @@ use corelog_io::{IoError, IoOp};
 use corelog_shard::{ClientLimits, ShardThread};
 
 use crate::api::client::Client;
-use crate::lifecycle::backup::{BackupError, BackupReport, EvictedSegmentPolicy, Expected, back_up};
+use crate::lifecycle::backup::{
+    BackupError, BackupReport, EvictedSegmentPolicy, Expected, back_up,
+};
 use crate::lifecycle::tier::settings::Tier;
 
 type BackupResult = Result<BackupReport, BackupError>;

@@ -16,9 +16,9 @@ use corelog_runtime::{
 use corelog_shard::{ControlError, PartitionId, ShardThread, Shards};
 use corelog_storage::{OnGap, OpenReport};
 
-use crate::api::shard_context::ShardContext;
-use crate::api::engine_control::EngineControl;
 use crate::api::engine::Engine;
+use crate::api::engine_control::EngineControl;
+use crate::api::shard_context::ShardContext;
 use crate::api::shard_main::{self, ShardSettings};
 use crate::catalog::{CatalogHandle, fail_if_catalog_lost, now_us};
 use crate::data_dir::DataDir;
@@ -28,15 +28,15 @@ use crate::jobs::user_tasks::JobQueue;
 use crate::lifecycle::backup::reject_incomplete_backup;
 use crate::lifecycle::error::OpenError;
 use crate::lifecycle::journals::Journals;
-use crate::lifecycle::partition_opener::{PartitionOpenSettings, PartitionOpenResult};
+use crate::lifecycle::partition_opener::{PartitionOpenResult, PartitionOpenSettings};
 use crate::lifecycle::progress::{OpenProgress, ProgressListener, ProgressTracker};
 use crate::lifecycle::reconcile::{Reconciler, StartupResult};
 use crate::lifecycle::tier::settings::Tier;
 use crate::lifecycle::tier::worker::{TierWorker, catalog_conflict};
-use crate::lifecycle::tier::{restore, deletion_restrictions};
+use crate::lifecycle::tier::{deletion_restrictions, restore};
 use crate::limits::{FOREVER, InvalidLimit, Limits};
 use crate::machine::Resources;
-use crate::observe::{Events, PanicStats, ScaledDefaults, was_shut_down_cleanly, ticks};
+use crate::observe::{Events, PanicStats, ScaledDefaults, ticks, was_shut_down_cleanly};
 
 /// The default threshold for logging a file operation as slow. A healthy device never takes this
 /// long, even for a queued 16 MiB write.
@@ -378,7 +378,11 @@ impl EngineBuilder {
         let events = Events::new(dir.root(), self.slow_io_threshold);
         let scaled_limits = resources.fit(self.limits.clone(), count);
         if is_reduced || scaled_limits != self.limits {
-            events.log_defaults_scaled_down(&scaled_defaults_for_log(&resources, count, &scaled_limits));
+            events.log_defaults_scaled_down(&scaled_defaults_for_log(
+                &resources,
+                count,
+                &scaled_limits,
+            ));
         }
         self.limits = if self.use_larger_cache {
             resources.grow_cache(scaled_limits, count)
@@ -404,8 +408,11 @@ impl EngineBuilder {
         catalog_conflict::remove_stale_discard_approval(&dir).map_err(OpenError::Directory)?;
         let catalog =
             CatalogHandle::open(&dir.catalog_path(), self.limits.group_limits(), &events)?;
-        catalog_conflict::remove_approval_for_other_catalog(&dir, catalog.model().bucket_owner_claim())
-            .map_err(OpenError::Directory)?;
+        catalog_conflict::remove_approval_for_other_catalog(
+            &dir,
+            catalog.model().bucket_owner_claim(),
+        )
+        .map_err(OpenError::Directory)?;
         let is_tier_configured = self.tier.is_some() || self.is_tier_paused;
         deletion_restrictions::load(&dir, &catalog, is_tier_configured, &ownership.restrictions);
         let journals = Journals::recover(
@@ -434,14 +441,16 @@ impl EngineBuilder {
             events.clone(),
         );
         let reconciler = Arc::new(reconciler);
-        let StartupResult { open_results: opened, deferred_partition_count: deferred, dirs_missing_from_catalog: unlisted } =
-            progress_tracker.run_with_reports(self.progress_listener.as_ref(), || {
-                let (reconciler, progress_tracker) =
-                    (Arc::clone(&reconciler), Arc::clone(&progress_tracker));
-                catalog.run_at_startup(move |writer| {
-                    reconciler.open_at_startup(writer, &progress_tracker)
-                })
-            });
+        let StartupResult {
+            open_results: opened,
+            deferred_partition_count: deferred,
+            dirs_missing_from_catalog: unlisted,
+        } = progress_tracker.run_with_reports(self.progress_listener.as_ref(), || {
+            let (reconciler, progress_tracker) =
+                (Arc::clone(&reconciler), Arc::clone(&progress_tracker));
+            catalog
+                .run_at_startup(move |writer| reconciler.open_at_startup(writer, &progress_tracker))
+        });
         let opened = OpenSummary {
             unlisted,
             limits: self.limits.clone(),
@@ -608,12 +617,17 @@ impl Drop for StartupGuard<'_> {
 
 fn open_summary(opened: Vec<PartitionOpenResult>, deferred: usize) -> OpenSummary {
     let partitions = deferred + opened.iter().filter(|(_, result)| result.is_ok()).count();
-    let is_clean = |opened: &PartitionOpenResult| opened.1.as_ref().is_ok_and(was_shut_down_cleanly);
+    let is_clean =
+        |opened: &PartitionOpenResult| opened.1.as_ref().is_ok_and(was_shut_down_cleanly);
     let not_clean = opened.into_iter().filter(|opened| !is_clean(opened)).collect();
     OpenSummary { partitions, deferred, not_clean, ..OpenSummary::default() }
 }
 
-fn scaled_defaults_for_log(resources: &Resources, shards: usize, limits: &Limits) -> ScaledDefaults {
+fn scaled_defaults_for_log(
+    resources: &Resources,
+    shards: usize,
+    limits: &Limits,
+) -> ScaledDefaults {
     let Limits { active_files, open_files, write_bytes, cache_bytes, .. } = *limits;
     let (memory_bytes, descriptors) = (resources.memory_bytes, resources.open_files);
     ScaledDefaults {

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use corelog_format::{FormatError, Identifier, Name, OptionsBlock, Partitioning};
 use corelog_shard::PartitionId;
 
-use crate::api::pending_change::Change;
-use crate::api::engine_control::EngineControl;
 use crate::api::catalog_replication::{Proposal, ProposalHandler};
+use crate::api::engine_control::EngineControl;
+use crate::api::pending_change::Change;
 use crate::api::router::Router;
 use crate::catalog::{
     CatalogItem, CatalogModel, ChangeError, ChangePlan, GroupInfo, Resolved, StreamInfo, TopicInfo,
@@ -75,7 +75,10 @@ impl Catalog {
     /// Lookups are not affected.
     #[must_use]
     pub fn only_if(&self, stream: Ident, topic: Option<Ident>, expected: Resolved) -> Catalog {
-        Catalog { precondition: Some(IdentityPrecondition { stream, topic, expected_identity: expected }), ..self.clone() }
+        Catalog {
+            precondition: Some(IdentityPrecondition { stream, topic, expected_identity: expected }),
+            ..self.clone()
+        }
     }
 
     /// Creates a stream.
@@ -199,7 +202,12 @@ impl Catalog {
         let patch = patch.bytes().to_vec();
         self.submit_change(move |model| {
             let patch = OptionsBlock::decode(&patch).expect("copied from a valid block");
-            model.update_topic(stream.to_wire_identifier()?, topic.to_wire_identifier()?, &name, &patch)
+            model.update_topic(
+                stream.to_wire_identifier()?,
+                topic.to_wire_identifier()?,
+                &name,
+                &patch,
+            )
         })
     }
 
@@ -241,7 +249,12 @@ impl Catalog {
         let (stream, topic) = (stream.into(), topic.into());
         let now_us = crate::catalog::now_us();
         self.submit_change(move |model| {
-            model.add_partitions(stream.to_wire_identifier()?, topic.to_wire_identifier()?, count, now_us)
+            model.add_partitions(
+                stream.to_wire_identifier()?,
+                topic.to_wire_identifier()?,
+                count,
+                now_us,
+            )
         })
     }
 
@@ -259,7 +272,11 @@ impl Catalog {
     ) -> Change<(u32, u32)> {
         let (stream, topic) = (stream.into(), topic.into());
         self.submit_change(move |model| {
-            model.remove_partitions(stream.to_wire_identifier()?, topic.to_wire_identifier()?, count)
+            model.remove_partitions(
+                stream.to_wire_identifier()?,
+                topic.to_wire_identifier()?,
+                count,
+            )
         })
     }
 
@@ -276,7 +293,12 @@ impl Catalog {
         let (stream, topic, name) = (stream.into(), topic.into(), name.to_owned());
         let now_us = crate::catalog::now_us();
         self.submit_change(move |model| {
-            model.create_group(stream.to_wire_identifier()?, topic.to_wire_identifier()?, &name, now_us)
+            model.create_group(
+                stream.to_wire_identifier()?,
+                topic.to_wire_identifier()?,
+                &name,
+                now_us,
+            )
         })
     }
 
@@ -289,7 +311,11 @@ impl Catalog {
     ) -> Change<()> {
         let (stream, topic, group) = (stream.into(), topic.into(), group.into());
         self.submit_change(move |model| {
-            model.delete_group(stream.to_wire_identifier()?, topic.to_wire_identifier()?, group.to_wire_identifier()?)
+            model.delete_group(
+                stream.to_wire_identifier()?,
+                topic.to_wire_identifier()?,
+                group.to_wire_identifier()?,
+            )
         })
     }
 
@@ -358,7 +384,11 @@ impl Catalog {
     ) -> Option<PartitionId> {
         let (stream, topic) = (stream.into(), topic.into());
         let model = self.control.catalog.model();
-        model.partition(stream.to_wire_identifier().ok()?, topic.to_wire_identifier().ok()?, partition)
+        model.partition(
+            stream.to_wire_identifier().ok()?,
+            topic.to_wire_identifier().ok()?,
+            partition,
+        )
     }
 
     /// Chooses the partition for a batch: by id, round-robin, or by key (XXH32 with seed 0, modulo
@@ -372,7 +402,11 @@ impl Catalog {
     ) -> Option<PartitionId> {
         let (stream, topic) = (stream.into(), topic.into());
         let model = self.control.catalog.model();
-        model.route(stream.to_wire_identifier().ok()?, topic.to_wire_identifier().ok()?, partitioning)
+        model.route(
+            stream.to_wire_identifier().ok()?,
+            topic.to_wire_identifier().ok()?,
+            partitioning,
+        )
     }
 
     fn submit_change<T: Send + 'static>(
@@ -384,7 +418,9 @@ impl Catalog {
             condition.map_or(Ok(()), |condition| condition.check(model))?;
             plan(model)
         };
-        let Some(proposer) = &self.proposer else { return Change::new(self.control.submit_catalog_change(plan)) };
+        let Some(proposer) = &self.proposer else {
+            return Change::new(self.control.submit_catalog_change(plan));
+        };
         let (proposal, receiver) = Proposal::new(&self.control, plan);
         proposer(proposal);
         Change::new(Ok(receiver))

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use corelog_shard::PartitionId;
 
 use crate::api::catalog::Catalog;
-use crate::api::pending_change::Change;
 use crate::api::engine_control::EngineControl;
+use crate::api::pending_change::Change;
 use crate::catalog::{CatalogModel, ChangeError, ChangePlan};
 
 pub(super) type ProposalHandler = Arc<dyn Fn(Proposal) + Send + Sync>;
@@ -93,7 +93,10 @@ impl Catalog {
     /// # Errors
     /// `Outdated` if it was not planned on this state of the catalog; see also [`ChangeError`].
     pub fn apply(&self, index: u64, rows: Vec<u8>) -> Change<()> {
-        Change::new(self.control.submit_replicated_change(move |model| model.plan_from_proposal(index, &rows)))
+        Change::new(
+            self.control
+                .submit_replicated_change(move |model| model.plan_from_proposal(index, &rows)),
+        )
     }
 
     /// The index of the last applied change; `None` until the first [`Catalog::import`].

@@ -16,8 +16,8 @@ use corelog_storage::{
 use crate::api::catalog::Catalog;
 use crate::api::engine_control::{EngineControl, PendingShardStats};
 use crate::api::error::ReopenError;
-use crate::api::member_futures::{MemberPoll, MemberStore};
 use crate::api::groups::Groups;
+use crate::api::member_futures::{MemberPoll, MemberStore};
 use crate::api::poll::Poll;
 use crate::api::stats::EngineStats;
 use crate::groups::Member;
@@ -53,7 +53,11 @@ impl Client {
     /// Returns the tiering status while the data directory [is new](TierStatus::is_new). Otherwise
     /// returns `None`, which costs only one atomic load.
     pub fn tier_status_if_new(&self) -> Option<TierStatus> {
-        self.control.tiering.as_ref().filter(|worker| worker.is_new_data_dir()).map(|worker| worker.status())
+        self.control
+            .tiering
+            .as_ref()
+            .filter(|worker| worker.is_new_data_dir())
+            .map(|worker| worker.status())
     }
 
     /// Appends `batch`, exactly one batch from a `BatchBuilder`, to `partition`, and completes when
@@ -252,8 +256,9 @@ impl Client {
     /// reassignment also fails a poll in flight, unless it uses [`Poll::auto_commit`].
     pub fn poll_as(&self, member: Member, partition: u32, poll: Poll) -> MemberPoll {
         let offset = |id, who| self.offset(id, who);
-        self.groups
-            .start_member_poll(member, partition, poll, offset, |id, query| self.shard_client.poll(id, query))
+        self.groups.start_member_poll(member, partition, poll, offset, |id, query| {
+            self.shard_client.poll(id, query)
+        })
     }
 
     /// Stores the group's offset for a partition that is assigned to `member`.

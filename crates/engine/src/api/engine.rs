@@ -13,9 +13,9 @@ use corelog_shard::{ClientLimits, CloseReport, ControlError, ShardThread, Shards
 
 use crate::api::builder::{EngineBuilder, OpenSummary};
 use crate::api::client::Client;
-use crate::api::shard_context::ShardContext;
 use crate::api::engine_control::EngineControl;
 use crate::api::error::CloseError;
+use crate::api::shard_context::ShardContext;
 use crate::data_dir::lock::DirLock;
 use crate::jobs::run::{self, ReplySlot, RunError};
 use crate::jobs::user_tasks::{EnqueueError, JobQueue};
@@ -59,7 +59,11 @@ impl Engine {
         client_limits: ClientLimits,
         opened: OpenSummary,
     ) -> Engine {
-        Engine { running: Some(RunningEngine { control, shard_threads: runtime, lock }), client_limits, open_summary: opened }
+        Engine {
+            running: Some(RunningEngine { control, shard_threads: runtime, lock }),
+            client_limits,
+            open_summary: opened,
+        }
     }
 
     /// Returns the results of startup, including the partitions that were damaged or failed to open.
@@ -118,7 +122,8 @@ impl Engine {
             None => Err(RunError::NoSuchShard { index, shards: job_queues.len() }),
             Some(job_queue) => {
                 let response = ReplySlot::new(done);
-                let enqueued = job_queue.push_with_reply(run::job_with_reply(code, &response), &response);
+                let enqueued =
+                    job_queue.push_with_reply(run::job_with_reply(code, &response), &response);
                 enqueued.map_err(|refused| match refused {
                     EnqueueError::Busy => RunError::Busy,
                     EnqueueError::Closed => RunError::Closed,
@@ -143,7 +148,9 @@ impl Engine {
         async move {
             match begun {
                 Err(error) => Err(error),
-                Ok(response) => response.await.unwrap_or_else(|_| Err(shutdown_thread_panic_error())),
+                Ok(response) => {
+                    response.await.unwrap_or_else(|_| Err(shutdown_thread_panic_error()))
+                }
             }
         }
     }

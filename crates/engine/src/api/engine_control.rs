@@ -7,8 +7,8 @@ use corelog_runtime::{MemoryUse, Runtime};
 use corelog_shard::{Call, ControlError, PartitionId, Scope, ShardStats, Shards, Unavailable};
 use corelog_storage::{Figures, OpenReport};
 
-use crate::api::shard_context::ShardContext;
 use crate::api::error::ReopenError;
+use crate::api::shard_context::ShardContext;
 use crate::api::stats::EngineStats;
 use crate::catalog::{
     CatalogHandle, CatalogModel, CatalogQueueError, CatalogWriter, ChangeError, ChangePlan,

@@ -127,7 +127,8 @@ impl Groups {
         send_request: impl FnOnce(PartitionId, PollQuery) -> PollCall,
     ) -> MemberPoll {
         let id = member.group.partition(partition);
-        let member_call = self.authorize_member_call(member, partition, |slot| slot.begin_poll(member.client));
+        let member_call =
+            self.authorize_member_call(member, partition, |slot| slot.begin_poll(member.client));
         match member_call {
             Ok((member_call, needs_offset_lookup)) => {
                 let who = member.group.consumer();
@@ -178,14 +179,17 @@ impl Groups {
         authorize: impl FnOnce(&PartitionFastPathSlot) -> Result<(OwnershipEpoch, T), GroupError>,
     ) -> Result<(AuthorizedMemberCall, T), Option<GroupError>> {
         let (catalog, Member { group, client }) = (&self.control.catalog, member);
-        let slot = PartitionFastPathSlot::get_cached_or_find((catalog.instance_id(), group, partition), || {
-            let model = catalog.model();
-            let roster = model.roster(group).ok_or(Some(GroupError::Unknown(group)))?;
-            model
-                .has_partition(group.partition(partition))
-                .then(|| roster.fast_path_slot(partition))
-                .ok_or(None::<GroupError>)
-        })?;
+        let slot = PartitionFastPathSlot::get_cached_or_find(
+            (catalog.instance_id(), group, partition),
+            || {
+                let model = catalog.model();
+                let roster = model.roster(group).ok_or(Some(GroupError::Unknown(group)))?;
+                model
+                    .has_partition(group.partition(partition))
+                    .then(|| roster.fast_path_slot(partition))
+                    .ok_or(None::<GroupError>)
+            },
+        )?;
         let (ownership_epoch, output) = authorize(&slot)?;
         Ok((AuthorizedMemberCall { partition_slot: slot, client, ownership_epoch }, output))
     }

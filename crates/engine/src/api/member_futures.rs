@@ -9,7 +9,9 @@ use std::task::{Context, Poll, ready};
 use corelog_shard::{Call, OffsetError, PollCall, PollError, Records};
 use corelog_storage as storage;
 
-use crate::groups::{ClientId, GroupOffsetError, GroupPollError, OwnershipEpoch, PartitionFastPathSlot};
+use crate::groups::{
+    ClientId, GroupOffsetError, GroupPollError, OwnershipEpoch, PartitionFastPathSlot,
+};
 
 /// A member's authorised call on one partition: the state needed to report its completion to the
 /// group.
@@ -62,7 +64,13 @@ impl MemberPoll {
         auto_commit: bool,
     ) -> MemberPoll {
         let guard = PollCompletionGuard { member_call, auto_commit, is_reported_to_group: false };
-        MemberPoll { state: MemberPollState::InFlight(InFlightPoll { poll, stored_offset_lookup: offset_lookup, guard }) }
+        MemberPoll {
+            state: MemberPollState::InFlight(InFlightPoll {
+                poll,
+                stored_offset_lookup: offset_lookup,
+                guard,
+            }),
+        }
     }
 
     /// Blocks until the poll completes.
@@ -72,7 +80,11 @@ impl MemberPoll {
     pub fn wait(mut self) -> Result<Records, GroupPollError> {
         match std::mem::replace(&mut self.state, MemberPollState::Done) {
             MemberPollState::Refused(error) => Err(error),
-            MemberPollState::InFlight(InFlightPoll { poll, stored_offset_lookup: offset_lookup, guard }) => {
+            MemberPollState::InFlight(InFlightPoll {
+                poll,
+                stored_offset_lookup: offset_lookup,
+                guard,
+            }) => {
                 if let Some(offset_lookup) = offset_lookup {
                     guard.record_offset_lookup(offset_lookup.wait());
                 }
@@ -91,7 +103,11 @@ impl Future for MemberPoll {
     /// # Panics
     /// If polled after it has completed.
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        if let MemberPollState::InFlight(InFlightPoll { poll, stored_offset_lookup: offset_lookup, guard }) = &mut self.state
+        if let MemberPollState::InFlight(InFlightPoll {
+            poll,
+            stored_offset_lookup: offset_lookup,
+            guard,
+        }) = &mut self.state
         {
             if let Some(call) = offset_lookup {
                 guard.record_offset_lookup(ready!(Pin::new(call).poll(cx)));
@@ -124,7 +140,8 @@ impl PollCompletionGuard {
         let records = result.map_err(GroupPollError::Poll)?;
         let last = (!records.is_empty()).then(|| records.next_offset() - 1);
         self.is_reported_to_group = true;
-        let AuthorizedMemberCall { partition_slot: slot, client, ownership_epoch } = &self.member_call;
+        let AuthorizedMemberCall { partition_slot: slot, client, ownership_epoch } =
+            &self.member_call;
         match slot.end_poll(*client, *ownership_epoch, last, self.auto_commit) {
             // The partition was reassigned during the poll. Return the messages anyway: their
             // offset is already committed, so the new owner would never receive them.
@@ -139,7 +156,8 @@ impl Drop for PollCompletionGuard {
         if self.is_reported_to_group {
             return;
         }
-        let AuthorizedMemberCall { partition_slot: slot, client, ownership_epoch } = &self.member_call;
+        let AuthorizedMemberCall { partition_slot: slot, client, ownership_epoch } =
+            &self.member_call;
         let _ = slot.end_poll(*client, *ownership_epoch, None, false);
         if self.auto_commit {
             // The abandoned poll may still have committed an offset, so the stored offset is now
@@ -189,7 +207,11 @@ impl MemberStore {
         MemberStore {
             state: OffsetStoreState::InFlight(
                 call,
-                OffsetStoreCompletionGuard { member_call, offset_to_store: offset, is_reported_to_group: is_reported },
+                OffsetStoreCompletionGuard {
+                    member_call,
+                    offset_to_store: offset,
+                    is_reported_to_group: is_reported,
+                },
             ),
         }
     }
@@ -250,7 +272,8 @@ impl OffsetStoreCompletionGuard {
 impl Drop for OffsetStoreCompletionGuard {
     fn drop(&mut self) {
         if !self.is_reported_to_group {
-            let AuthorizedMemberCall { partition_slot: slot, ownership_epoch, .. } = &self.member_call;
+            let AuthorizedMemberCall { partition_slot: slot, ownership_epoch, .. } =
+                &self.member_call;
             slot.end_offset_store(*ownership_epoch, None);
         }
     }

@@ -94,8 +94,12 @@ impl Router {
 
     /// Returns the cache key of `path`. It first clears the caches if the catalog has changed or
     /// they are full.
-    fn refresh_caches_and_build_key<'a>(&self, path: impl IntoIterator<Item = Identifier<'a>>) -> RefMut<'_, Vec<u8>> {
-        let (mut topics, mut resolved) = (self.route_cache.borrow_mut(), self.identity_cache.borrow_mut());
+    fn refresh_caches_and_build_key<'a>(
+        &self,
+        path: impl IntoIterator<Item = Identifier<'a>>,
+    ) -> RefMut<'_, Vec<u8>> {
+        let (mut topics, mut resolved) =
+            (self.route_cache.borrow_mut(), self.identity_cache.borrow_mut());
         let mut groups = self.group_id_cache.borrow_mut();
         let entries = topics.len().max(resolved.len()).max(groups.len());
         let changes = self.catalog_change_count.load(Ordering::Acquire);

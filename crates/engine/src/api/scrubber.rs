@@ -68,8 +68,10 @@ impl Scrubber {
         let stored = ScrubProgress::load(control.reconciler.dir());
         let mut worker = ScrubWorker {
             client: control.shards.client(&ClientLimits::default()),
-            progress: stored
-                .unwrap_or(ScrubProgress { last_pass_began_us: now_us(), ..ScrubProgress::default() }),
+            progress: stored.unwrap_or(ScrubProgress {
+                last_pass_began_us: now_us(),
+                ..ScrubProgress::default()
+            }),
             report_waiters: Vec::new(),
             control,
             options,
@@ -87,7 +89,10 @@ impl Scrubber {
                 worker.save_progress();
             }
         })?;
-        Ok(Scrubber { scrub_now_requests: requests, stop_sender_and_thread: Mutex::new(Some((stop, thread))) })
+        Ok(Scrubber {
+            scrub_now_requests: requests,
+            stop_sender_and_thread: Mutex::new(Some((stop, thread))),
+        })
     }
 
     /// Scrubs everything now and blocks until that is done. A pass in progress starts again, so that every
@@ -100,7 +105,8 @@ impl Scrubber {
 
     /// Stores the progress and ends the thread.
     pub fn stop(&self) {
-        let thread = self.stop_sender_and_thread.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let thread =
+            self.stop_sender_and_thread.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some((stop, thread)) = thread {
             drop(stop);
             let _ = thread.join();
@@ -121,7 +127,9 @@ impl EngineControl {
         let model = self.catalog.model();
         let all = model.partitions_by_incarnation().into_iter();
         let mut all: Vec<_> = all
-            .map(|(incarnation, id)| (id, incarnation, model.is_directory_creation_pending(incarnation)))
+            .map(|(incarnation, id)| {
+                (id, incarnation, model.is_directory_creation_pending(incarnation))
+            })
             .collect();
         drop(model);
         all.retain(|(id, _, is_directory_pending)| {
@@ -183,7 +191,8 @@ impl ScrubWorker {
 
     fn restart_pass(&mut self) {
         let (resume_at, report) = (Some((PartitionId::new(0, 0, 0), 0)), ScrubReport::default());
-        self.progress = ScrubProgress { last_pass_began_us: now_us(), resume_at, report, ..self.progress };
+        self.progress =
+            ScrubProgress { last_pass_began_us: now_us(), resume_at, report, ..self.progress };
     }
 
     async fn run_pass(&mut self, (first, offset): (PartitionId, u64)) -> Option<()> {

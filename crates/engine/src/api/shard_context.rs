@@ -17,8 +17,8 @@ use corelog_shard::{
 use corelog_storage::{Ack, ConsumerKey, Position};
 
 use crate::api::engine_control::ShardRuntimeStats;
-use crate::api::member_futures::{MemberPoll, MemberStore};
 use crate::api::groups::Groups;
+use crate::api::member_futures::{MemberPoll, MemberStore};
 use crate::api::poll::Poll;
 use crate::groups::Member;
 use crate::jobs::run::{self, RunError};
@@ -184,7 +184,9 @@ impl ShardContext {
         poll: Poll,
     ) -> MemberPoll {
         let offset = |id, who| self.offset(id, who);
-        groups.start_member_poll(member, partition, poll, offset, |id, query| self.inner.poll(id, query))
+        groups.start_member_poll(member, partition, poll, offset, |id, query| {
+            self.inner.poll(id, query)
+        })
     }
 
     /// As [`Client::store_offset_as`](crate::Client::store_offset_as); `groups` comes from

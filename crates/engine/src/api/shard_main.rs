@@ -16,7 +16,7 @@ use corelog_storage::{CoordinatorSlot, Ownership, TierConfig};
 use crate::api::shard_context::{BufferLender, ShardContext};
 use crate::jobs::user_tasks::{JobQueue, UserTasks};
 use crate::limits::Limits;
-use crate::observe::{ShardLatencyMeter, PanicStats, ShardObserver};
+use crate::observe::{PanicStats, ShardLatencyMeter, ShardObserver};
 
 /// The replication, sync and tiering settings that every shard applies to its partitions.
 #[derive(Clone, Default)]
@@ -70,9 +70,11 @@ async fn run_shard(
     let _closed = CloseJobQueueOnDrop { job_queues: Arc::clone(&job_queues), shard_index: index };
     let lender = BufferLender { disk: platform.disk().clone() };
     let spawn = platform.spawn().clone();
-    let observer = Rc::new(ShardObserver::new(ShardLatencyMeter::from_disk(platform.disk()), panics));
+    let observer =
+        Rc::new(ShardObserver::new(ShardLatencyMeter::from_disk(platform.disk()), panics));
     let uses_hybrid_polling = platform.uses_hybrid_polling;
-    let shard = Shard::observed(endpoint, platform, lender, limits.shared_storage_limits(), observer);
+    let shard =
+        Shard::observed(endpoint, platform, lender, limits.shared_storage_limits(), observer);
     if uses_hybrid_polling {
         shard.poll_before_sleeping(SCHEDULER);
     }

@@ -138,9 +138,10 @@ impl Tail {
             // Convert `Last` to an offset by reading the log's bounds, a request that is handled in
             // call order. A poll might locate the end of the log only after later appends, and so
             // skip them. `set_visible` with 0 changes nothing and returns the bounds.
-            Start::Last(before_end) => {
-                TailState::ReadingBounds { call: shard.set_visible(id, 0), messages_before_end: before_end }
-            }
+            Start::Last(before_end) => TailState::ReadingBounds {
+                call: shard.set_visible(id, 0),
+                messages_before_end: before_end,
+            },
             _ => TailState::Polling { call: shard.poll(id, self.query), sent_at: Instant::now() },
         };
     }
@@ -198,7 +199,10 @@ impl Tail {
         Ok(())
     }
 
-    fn poll_next_record(&mut self, cx: &mut Context<'_>) -> task::Poll<Result<Option<Record>, TailError>> {
+    fn poll_next_record(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> task::Poll<Result<Option<Record>, TailError>> {
         loop {
             if let Some(record) = self.buffered.next() {
                 return task::Poll::Ready(Ok(Some(record?)));

@@ -36,7 +36,9 @@ impl CatalogModel {
         }
         for &GroupId { stream, topic: topic_id, group: id } in groups {
             let topic = self.streams.get(stream).and_then(|stream| stream.topics.get(topic_id));
-            let Some(topic) = topic.filter(|topic| id >= topic.record.next_group_id) else { continue };
+            let Some(topic) = topic.filter(|topic| id >= topic.record.next_group_id) else {
+                continue;
+            };
             let record = Some(TopicRecord { next_group_id: id + 1, ..topic.record.clone() });
             plan.rows.push(Row::Topic { stream, id: topic_id, record });
             let name = unused_name(Some(&topic.groups), "group", id);
@@ -89,12 +91,19 @@ impl CatalogModel {
         }
         let (mut topics, mut next) = (BTreeMap::new(), self.next_incarnation);
         for dirs in unlisted.chunk_by(|(a, _), (b, _)| (a.stream, a.topic) == (b.stream, b.topic)) {
-            let empty =
-                self.push_rows_for_topic_dirs(dirs, found, options, allow_many_missing_dirs, &mut next, &mut plan.rows)?;
+            let empty = self.push_rows_for_topic_dirs(
+                dirs,
+                found,
+                options,
+                allow_many_missing_dirs,
+                &mut next,
+                &mut plan.rows,
+            )?;
             topics.insert((dirs[0].0.stream, dirs[0].0.topic), empty);
         }
         let replaced = unlisted.iter().filter_map(|(id, _)| self.partition_entry(*id));
-        let replaced = replaced.filter(|entry| self.is_directory_creation_pending(entry.incarnation));
+        let replaced =
+            replaced.filter(|entry| self.is_directory_creation_pending(entry.incarnation));
         plan.rows.extend(replaced.map(|entry| Row::DirectoryPending(entry.incarnation, false)));
         plan.rows.push(Row::NextIncarnation(next));
         Ok((topics, plan))

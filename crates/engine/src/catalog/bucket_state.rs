@@ -42,7 +42,10 @@ impl TierCatalogView {
         // A rebuild or a take-over may have restored a deleted partition, whose tombstone must not
         // be published.
         let live: HashSet<u64> = catalog.partitions.iter().map(|p| p.incarnation).collect();
-        catalog.ended = model.incarnations_to_delete_from_bucket().filter(|ended| !live.contains(ended)).collect();
+        catalog.ended = model
+            .incarnations_to_delete_from_bucket()
+            .filter(|ended| !live.contains(ended))
+            .collect();
         let pending_directories = model.incarnations_awaiting_directory.iter().copied().collect();
         TierCatalogView {
             catalog,
@@ -61,7 +64,8 @@ impl TierCatalogView {
             Some(claim) => claim.sequence >= stored.sequence,
             None => {
                 !expects_claim
-                    && remote_encoding::first_incarnation(ours) == remote_encoding::first_incarnation(theirs)
+                    && remote_encoding::first_incarnation(ours)
+                        == remote_encoding::first_incarnation(theirs)
             }
         };
         // A replica gets the changes that it lacks from its cluster.
@@ -150,8 +154,11 @@ impl CatalogWriter {
     pub(crate) fn start_deletion_grace_periods(&self, ended: &[u64]) -> Vec<(u64, Duration)> {
         let (now_us, mut rows, mut ages) = (now_us(), Vec::new(), Vec::new());
         for &ended in ended {
-            let age_us =
-                self.model().deletion_grace_start_us_by_incarnation.get(&ended).and_then(|us| now_us.checked_sub(*us));
+            let age_us = self
+                .model()
+                .deletion_grace_start_us_by_incarnation
+                .get(&ended)
+                .and_then(|us| now_us.checked_sub(*us));
             rows.extend(age_us.is_none().then_some(Row::GracePeriodStart(ended, now_us)));
             ages.push((ended, Duration::from_micros(age_us.unwrap_or(0))));
         }

@@ -20,7 +20,8 @@ pub(crate) struct TopicRoute {
 
 impl TopicRoute {
     pub(crate) fn choose_partition(&self, partitioning: &Partitioning<'_>) -> Option<PartitionId> {
-        let partition = choose_partition(partitioning, self.partition_count, &self.round_robin_counter)?;
+        let partition =
+            choose_partition(partitioning, self.partition_count, &self.round_robin_counter)?;
         Some(PartitionId::new(self.stream, self.topic, partition))
     }
 }
@@ -107,8 +108,14 @@ impl CatalogModel {
     ) -> Option<TopicRoute> {
         let (stream, parent) = self.find_stream(stream)?;
         let (topic, found) = parent.find_topic(topic)?;
-        let (partitions, round_robin) = (found.record.partitions(), Arc::clone(&found.round_robin_counter));
-        Some(TopicRoute { stream, topic, partition_count: partitions, round_robin_counter: round_robin })
+        let (partitions, round_robin) =
+            (found.record.partitions(), Arc::clone(&found.round_robin_counter));
+        Some(TopicRoute {
+            stream,
+            topic,
+            partition_count: partitions,
+            round_robin_counter: round_robin,
+        })
     }
 
     pub(crate) fn partition(
@@ -126,7 +133,11 @@ impl CatalogModel {
 
 /// Chooses one of `count` partitions. `round_robin` counts the topic's batches that were routed
 /// with `Balanced`.
-fn choose_partition(partitioning: &Partitioning<'_>, count: u32, round_robin: &AtomicU32) -> Option<u32> {
+fn choose_partition(
+    partitioning: &Partitioning<'_>,
+    count: u32,
+    round_robin: &AtomicU32,
+) -> Option<u32> {
     match partitioning {
         Partitioning::PartitionId(id) => Some(*id).filter(|id| *id < count),
         Partitioning::MessagesKey(key) => xxh32(key.as_bytes()).checked_rem(count),

@@ -98,7 +98,10 @@ impl CatalogModel {
         newer: MergeSide,
         resolve_conflict: &mut dyn FnMut(&IdConflict) -> MergeSide,
     ) -> Result<MergedCatalog, CatalogError> {
-        let deleted = self.incarnations_to_delete_from_bucket().filter(|_| newer == MergeSide::Local).collect();
+        let deleted = self
+            .incarnations_to_delete_from_bucket()
+            .filter(|_| newer == MergeSide::Local)
+            .collect();
         let firsts = [self, remote].map(|model| model.first_incarnation);
         let rows = vec![
             Row::FirstIncarnation(firsts.into_iter().filter(|first| *first > 0).min().unwrap_or(1)),
@@ -107,8 +110,14 @@ impl CatalogModel {
             Row::JournalCount(self.journal_file_count()),
         ];
         let (renamed, conflicting_groups) = Default::default();
-        let mut merger =
-            Merger { newer_side: newer, deleted_incarnations: deleted, resolve_conflict, rows, old_and_new_names: renamed, conflicting_groups };
+        let mut merger = Merger {
+            newer_side: newer,
+            deleted_incarnations: deleted,
+            resolve_conflict,
+            rows,
+            old_and_new_names: renamed,
+            conflicting_groups,
+        };
         for (stream, name) in merger.merge_items(Some(&self.streams), Some(&remote.streams)) {
             let record = Some(StreamRecord { name, ..stream.chosen.0.record.clone() });
             merger.rows.push(Row::Stream { id: stream.id, record });
@@ -117,7 +126,13 @@ impl CatalogModel {
                 merger.merge_topic(stream.id, &topic, name);
             }
         }
-        let Merger { rows, old_and_new_names: renamed, conflicting_groups, deleted_incarnations: deleted, .. } = merger;
+        let Merger {
+            rows,
+            old_and_new_names: renamed,
+            conflicting_groups,
+            deleted_incarnations: deleted,
+            ..
+        } = merger;
         let mut model = CatalogModel::load(rows, Arc::default()).map_err(CatalogError::damaged)?;
         let live = model.partitions_by_incarnation();
         let ended = deleted.into_iter().filter(|incarnation| !live.contains_key(incarnation));
@@ -133,8 +148,10 @@ impl CatalogModel {
     /// Returns the rows about local directories that still apply to a catalog with the partitions
     /// `live`.
     fn rows_for_local_directories(&self, live: &HashMap<u64, PartitionId>) -> Vec<Row> {
-        let pending =
-            self.incarnations_awaiting_directory.iter().filter(|incarnation| live.contains_key(incarnation));
+        let pending = self
+            .incarnations_awaiting_directory
+            .iter()
+            .filter(|incarnation| live.contains_key(incarnation));
         let deleted =
             self.directory_tombstones().filter(|ended| !live.contains_key(&ended.incarnation));
         let pending = pending.map(|incarnation| Row::DirectoryPending(*incarnation, true));
@@ -163,7 +180,9 @@ impl Merger<'_> {
                 let all = theirs.incarnations();
                 is_listed
                     || all.is_empty()
-                    || !all.iter().all(|incarnation| self.deleted_incarnations.contains(incarnation))
+                    || !all
+                        .iter()
+                        .all(|incarnation| self.deleted_incarnations.contains(incarnation))
             });
             let mut side = self.newer_side;
             if let Some((ours, theirs)) = local.zip(remote)
@@ -176,7 +195,11 @@ impl Merger<'_> {
                     remote_incarnations: theirs.incarnations(),
                     is_caused_by_remote_purge: is_purge,
                 };
-                if conflict.remote_incarnations.iter().any(|incarnation| shared.contains(incarnation)) {
+                if conflict
+                    .remote_incarnations
+                    .iter()
+                    .any(|incarnation| shared.contains(incarnation))
+                {
                     // The records share an incarnation, so they describe the same item despite
                     // their different creation times. The later one comes from rebuilding a catalog
                     // from directories, which loses names and options, so the earlier record wins.
@@ -222,7 +245,8 @@ impl Merger<'_> {
         for number in 0_u32.. {
             let [ours, theirs] = [topic.local, topic.remote]
                 .map(|side| side?.partitions.get(number as usize).copied());
-            let theirs = theirs.filter(|theirs| !self.deleted_incarnations.contains(&theirs.incarnation));
+            let theirs =
+                theirs.filter(|theirs| !self.deleted_incarnations.contains(&theirs.incarnation));
             let side = match ours.zip(theirs) {
                 Some((ours, theirs)) if ours.incarnation != theirs.incarnation => {
                     (self.resolve_conflict)(&IdConflict {
@@ -272,7 +296,11 @@ impl Merger<'_> {
 }
 
 /// Returns the version from `side` if it exists, and otherwise the other side's version.
-fn pick_preferring_side<T>(side: MergeSide, local: Option<T>, remote: Option<T>) -> Option<(T, MergeSide)> {
+fn pick_preferring_side<T>(
+    side: MergeSide,
+    local: Option<T>,
+    remote: Option<T>,
+) -> Option<(T, MergeSide)> {
     let (local, remote) = (local.zip(Some(MergeSide::Local)), remote.zip(Some(MergeSide::Bucket)));
     if side == MergeSide::Local { local.or(remote) } else { remote.or(local) }
 }

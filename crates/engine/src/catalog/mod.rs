@@ -20,25 +20,25 @@
 //! | `store`, `record`, `row_key` | the database tables, the encoding of their rows, and their keys |
 
 mod adopt_unlisted;
-mod snapshot;
-mod error;
+mod bucket_state;
+mod directory_steps;
 mod disk_reserve;
+mod error;
 mod info;
-mod row_key;
 mod lookup;
 mod merge;
 mod model;
 mod named_map;
 mod offline_access;
 mod plan;
-mod directory_steps;
 mod record;
 mod remote_encoding;
-mod replicated_changes;
 mod replica_restore;
+mod replicated_changes;
 mod row;
+mod row_key;
+mod snapshot;
 mod store;
-mod bucket_state;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -52,17 +52,17 @@ use corelog_io::{IoError, IoOp};
 use corelog_shard::{Follow, PartitionId};
 use corelog_storage::LogConfig;
 
-pub(crate) use snapshot::CatalogCopy;
+pub(crate) use bucket_state::{OwnerClaim, TierCatalogView, create_from_saved};
+pub(crate) use directory_steps::{DirectoryStep, startup_steps, steps_after_change};
 pub use error::{CatalogError, CatalogItem, ChangeError};
 pub use info::{GroupInfo, Identity, Resolved, StreamInfo, TopicInfo};
 pub(crate) use lookup::TopicRoute;
 pub(crate) use merge::{IdConflict, MergeSide, MergedCatalog};
 pub(crate) use model::CatalogModel;
 pub(crate) use plan::{ChangePlan, EndedIncarnation};
-pub(crate) use directory_steps::{DirectoryStep, startup_steps, steps_after_change};
 pub(crate) use replica_restore::SurvivingLocalState;
+pub(crate) use snapshot::CatalogCopy;
 use store::CatalogStore;
-pub(crate) use bucket_state::{OwnerClaim, TierCatalogView, create_from_saved};
 
 use crate::data_dir::{DataDir, DirContents};
 use crate::groups::{GroupLimits, MembershipRegistry};
@@ -191,7 +191,9 @@ impl CatalogWriter {
         }
         if self.model().is_tiered {
             plan.rows.extend(
-                plan.ended_incarnations.iter().map(|it| row::Row::BucketTombstone(it.incarnation, true)),
+                plan.ended_incarnations
+                    .iter()
+                    .map(|it| row::Row::BucketTombstone(it.incarnation, true)),
             );
         }
         self.store.commit(&plan.rows, || read_model(&self.model).rows())?;
@@ -209,15 +211,18 @@ impl CatalogWriter {
     /// it.
     pub(crate) fn drop_directory_tombstones(&self, removed: Vec<EndedIncarnation>) {
         if !removed.is_empty() {
-            let _ =
-                self.commit_change(|_| Ok(((), ChangePlan::default().with_tombstones_dropped(removed))));
+            let _ = self.commit_change(|_| {
+                Ok(((), ChangePlan::default().with_tombstones_dropped(removed)))
+            });
         }
     }
 
     /// Records how many journal files may hold batches.
     pub(crate) fn set_journal_file_count(&self, count: u32) -> Result<(), ChangeError> {
         if self.model().journal_file_count() != count {
-            self.commit_change(|_| Ok(((), ChangePlan::default().with_journal_file_count(Some(count)))))?;
+            self.commit_change(|_| {
+                Ok(((), ChangePlan::default().with_journal_file_count(Some(count))))
+            })?;
         }
         Ok(())
     }

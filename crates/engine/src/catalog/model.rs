@@ -125,7 +125,9 @@ impl CatalogModel {
     pub(super) fn apply(&mut self, row: Row) -> Result<(), String> {
         match row {
             Row::FirstIncarnation(first) => self.first_incarnation = first,
-            Row::NextIncarnation(next) => (self.next_incarnation, self.persisted_next_incarnation) = (next, next),
+            Row::NextIncarnation(next) => {
+                (self.next_incarnation, self.persisted_next_incarnation) = (next, next)
+            }
             Row::DirectoriesCreatedBelow(below) => self.dirs_created_below_incarnation = below,
             Row::JournalCount(count) => self.journal_file_count = count,
             Row::AppliedIndex(index) => self.applied_log_index = Some(index),
@@ -145,7 +147,9 @@ impl CatalogModel {
             Row::GracePeriodStart(incarnation, us) => {
                 _ = self.deletion_grace_start_us_by_incarnation.insert(incarnation, us)
             }
-            Row::BucketClaim(claim) => (self.bucket_owner_claim, self.is_tiered) = (Some(claim), true),
+            Row::BucketClaim(claim) => {
+                (self.bucket_owner_claim, self.is_tiered) = (Some(claim), true)
+            }
             Row::DirectoryTombstone(ended) => drop(self.directory_tombstones.insert(ended)),
             Row::DirectoryTombstoneDropped(ended) => drop(self.directory_tombstones.remove(&ended)),
             Row::Stream { id, record: None } => {
@@ -191,7 +195,9 @@ impl CatalogModel {
             Row::NextIncarnation(self.next_incarnation),
             Row::DirectoriesCreatedBelow(self.dirs_created_below_incarnation),
         ];
-        rows.extend((self.journal_file_count > 0).then_some(Row::JournalCount(self.journal_file_count)));
+        rows.extend(
+            (self.journal_file_count > 0).then_some(Row::JournalCount(self.journal_file_count)),
+        );
         rows.extend(self.applied_log_index.map(Row::AppliedIndex));
         rows.extend(
             self.incarnations_awaiting_directory
@@ -200,10 +206,13 @@ impl CatalogModel {
         );
         rows.extend(self.directory_tombstones().map(Row::DirectoryTombstone));
         rows.extend(
-            self.incarnations_to_delete_from_bucket().map(|incarnation| Row::BucketTombstone(incarnation, true)),
+            self.incarnations_to_delete_from_bucket()
+                .map(|incarnation| Row::BucketTombstone(incarnation, true)),
         );
         rows.extend(
-            self.deletion_grace_start_us_by_incarnation.iter().map(|(ended, us)| Row::GracePeriodStart(*ended, *us)),
+            self.deletion_grace_start_us_by_incarnation
+                .iter()
+                .map(|(ended, us)| Row::GracePeriodStart(*ended, *us)),
         );
         rows.extend(self.bucket_owner_claim.map(Row::BucketClaim));
         for (id, stream) in self.streams.iter() {
@@ -318,7 +327,8 @@ impl CatalogModel {
 
     /// Whether the directory of this incarnation is known to have been created.
     pub(crate) fn was_directory_created(&self, incarnation: u64) -> bool {
-        incarnation < self.dirs_created_below_incarnation && !self.is_directory_creation_pending(incarnation)
+        incarnation < self.dirs_created_below_incarnation
+            && !self.is_directory_creation_pending(incarnation)
     }
 
     /// Whether this incarnation's directory is created on first use, and is not yet known to exist.

@@ -145,7 +145,10 @@ mod tests {
         for id in [0, 1] {
             named.remove(id);
         }
-        assert_eq!((named.lowest_free_id(), named.len(), named.free_id_range_starts.len()), (0, 0, 1));
+        assert_eq!(
+            (named.lowest_free_id(), named.len(), named.free_id_range_starts.len()),
+            (0, 0, 1)
+        );
         assert!(insert(&mut named, 9, "far"));
         assert_eq!(named.lowest_free_id(), 0);
     }

@@ -62,8 +62,13 @@ impl CatalogModel {
             .map(|(id, incarnation)| (*id, DirContents::Incarnation(*incarnation)))
             .collect();
         let options = TopicConfig { enforce_fsync: true, ..TopicConfig::default() }.into();
-        let model = load([model.rows(), model.plan_adopting_unlisted_dirs(&found, &options, true)?.1.rows].concat())?;
-        load([model.rows(), model.plan_created_dirs_and_unlisted_groups(None, groups).rows].concat())
+        let model = load(
+            [model.rows(), model.plan_adopting_unlisted_dirs(&found, &options, true)?.1.rows]
+                .concat(),
+        )?;
+        load(
+            [model.rows(), model.plan_created_dirs_and_unlisted_groups(None, groups).rows].concat(),
+        )
     }
 
     /// Returns the ownership claim that this catalog last published to its bucket.
@@ -73,7 +78,11 @@ impl CatalogModel {
 
     /// Atomically and durably replaces the catalog file `path` with this model and the ownership
     /// claim of `published`, which must already be in the bucket.
-    pub(crate) fn write_with_owner_claim(&self, path: &Path, published: &RemoteCatalog) -> Result<(), CatalogError> {
+    pub(crate) fn write_with_owner_claim(
+        &self,
+        path: &Path,
+        published: &RemoteCatalog,
+    ) -> Result<(), CatalogError> {
         let (&RemoteCatalog { owner, sequence, generation, .. }, mut rows) =
             (published, self.rows());
         rows.push(Row::BucketClaim(OwnerClaim { owner, sequence, generation, is_fenced: false }));

@@ -56,7 +56,8 @@ impl CatalogModel {
             });
         }
         let is_reserved = |id| {
-            self.first_reserved_id_from(PartitionId::new(id, 0, 0)).is_some_and(|at| at.stream == id)
+            self.first_reserved_id_from(PartitionId::new(id, 0, 0))
+                .is_some_and(|at| at.stream == id)
         };
         let id = check_id_limit(
             CatalogItem::Stream,
@@ -169,8 +170,11 @@ impl CatalogModel {
             let next = self.first_reserved_id_from(PartitionId::new(stream_id, id, 0));
             next.is_some_and(|at| (at.stream, at.topic) == (stream_id, id))
         };
-        let id =
-            check_id_limit(CatalogItem::Topic, topics.lowest_unreserved_id(is_reserved), TOPICS_MAX)?;
+        let id = check_id_limit(
+            CatalogItem::Topic,
+            topics.lowest_unreserved_id(is_reserved),
+            TOPICS_MAX,
+        )?;
         let options = Arc::new(options.clone().with_legacy_retention(LegacyRetention::default()));
         let record = TopicRecord { created_us: now_us, name, options, next_group_id: 0 };
         let mut plan = ChangePlan::default();
@@ -203,7 +207,13 @@ impl CatalogModel {
         let record = TopicRecord { name, options, ..topic.record.clone() };
         let rows = vec![Row::Topic { stream: stream_id, id, record: Some(record.clone()) }];
         let mut plan = ChangePlan { rows, ..ChangePlan::default() };
-        plan.queue_retention_and_group_updates(stream_id, id, topic, &record, 0..topic.partitions.len() as u32);
+        plan.queue_retention_and_group_updates(
+            stream_id,
+            id,
+            topic,
+            &record,
+            0..topic.partitions.len() as u32,
+        );
         Ok(((stream_id, id), plan))
     }
 
@@ -263,7 +273,8 @@ impl CatalogModel {
         if after > PARTITIONS_MAX {
             return Err(ChangeError::Full { what: CatalogItem::Partition, max: PARTITIONS_MAX });
         }
-        if let Some(partition) = self.first_reserved_id_from(PartitionId::new(stream_id, id, before))
+        if let Some(partition) =
+            self.first_reserved_id_from(PartitionId::new(stream_id, id, before))
             && partition < PartitionId::new(stream_id, id, after)
         {
             return Err(ChangeError::Unlisted { partition });
@@ -375,7 +386,10 @@ impl ChangePlan {
     }
 
     /// Fails if the plan deletes or purges a partition while a backup is running.
-    pub(crate) fn refuse_deletion_during_backup(&self, backing_up: &AtomicBool) -> Result<(), ChangeError> {
+    pub(crate) fn refuse_deletion_during_backup(
+        &self,
+        backing_up: &AtomicBool,
+    ) -> Result<(), ChangeError> {
         match !self.ended_incarnations.is_empty() && backing_up.load(Ordering::Acquire) {
             true => Err(ChangeError::BackupRunning),
             false => Ok(()),
@@ -412,7 +426,8 @@ impl ChangePlan {
         let created = self.created_partitions.iter().filter(|_| is_lazy);
         self.rows.extend(created.map(|entry| Row::DirectoryPending(entry.incarnation, true)));
         let ended = self.ended_incarnations.iter().map(|ended| ended.incarnation);
-        let unused = ended.filter(|incarnation| model.is_directory_creation_pending(*incarnation)).collect();
+        let unused =
+            ended.filter(|incarnation| model.is_directory_creation_pending(*incarnation)).collect();
         self.with_lazy_directory_rows_removed(unused)
     }
 
@@ -450,10 +465,22 @@ impl ChangePlan {
     /// Queues the updates for a change of the partition count. New partitions need the list of
     /// groups. Existing partitions need an update only if the topic has a size limit, because their
     /// share of it changes.
-    fn queue_partition_count_updates(&mut self, stream: u32, id: u32, topic: &Topic, record: &TopicRecord) {
+    fn queue_partition_count_updates(
+        &mut self,
+        stream: u32,
+        id: u32,
+        topic: &Topic,
+        record: &TopicRecord,
+    ) {
         let is_limited = record.options.config().max_topic_size.is_some();
         let first = if is_limited { 0 } else { topic.record.partitions() };
-        self.queue_retention_and_group_updates(stream, id, topic, record, first..record.partitions());
+        self.queue_retention_and_group_updates(
+            stream,
+            id,
+            topic,
+            record,
+            first..record.partitions(),
+        );
     }
 
     /// Queues an update for each of `partitions`, with the settings of `record` and the groups of

@@ -173,7 +173,10 @@ fn encode_stream_or_group(created_us: u64, name: &str) -> Vec<u8> {
     bytes
 }
 
-fn decode_stream_or_group(record: &'static str, bytes: &[u8]) -> Result<(u64, Arc<str>), CatalogError> {
+fn decode_stream_or_group(
+    record: &'static str,
+    bytes: &[u8],
+) -> Result<(u64, Arc<str>), CatalogError> {
     check_fixed_part(record, bytes, stream_or_group::LEN, stream_or_group::RESERVED)?;
     let name_len = stream_or_group::NAME_LEN.get(bytes);
     let (name, rest) = name_and_rest(record, &bytes[stream_or_group::LEN..], name_len)?;
@@ -253,7 +256,14 @@ impl TopicRecord {
         let get = |field: Field| field.get(bytes);
         let damaged = |why: String| CatalogError::damaged(format!("a topic record {why}"));
         let flags = get(topic::FLAGS);
-        if flags & !(FLAG_ENFORCE_FSYNC | FLAG_PREALLOCATE | FLAG_VERIFY_READS | FLAG_ROLL_BY_AGE | FLAG_EXACT_SIZE_RETENTION) != 0 {
+        if flags
+            & !(FLAG_ENFORCE_FSYNC
+                | FLAG_PREALLOCATE
+                | FLAG_VERIFY_READS
+                | FLAG_ROLL_BY_AGE
+                | FLAG_EXACT_SIZE_RETENTION)
+            != 0
+        {
             return Err(damaged(format!("has the flags {flags:#x}")));
         }
         let (name, explicit) = name_and_rest("topic", &bytes[topic::LEN..], get(topic::NAME_LEN))?;

@@ -57,15 +57,21 @@ pub(super) fn encode(rows: &[Row]) -> Vec<u8> {
             Row::Stream { id, record } => {
                 (TAG_STREAM, (*id).into(), record.as_ref().map(StreamRecord::encode))
             }
-            Row::Topic { stream, id, record } => {
-                (TAG_TOPIC, row_key::pack_topic(*stream, *id).into(), record.as_ref().map(TopicRecord::encode))
-            }
-            Row::Partition { id, record } => {
-                (TAG_PARTITION, row_key::pack_partition(*id), record.map(|record| record.encode().to_vec()))
-            }
-            Row::Group { stream, topic, id, record } => {
-                (TAG_GROUP, row_key::pack_group(*stream, *topic, *id), record.as_ref().map(GroupRecord::encode))
-            }
+            Row::Topic { stream, id, record } => (
+                TAG_TOPIC,
+                row_key::pack_topic(*stream, *id).into(),
+                record.as_ref().map(TopicRecord::encode),
+            ),
+            Row::Partition { id, record } => (
+                TAG_PARTITION,
+                row_key::pack_partition(*id),
+                record.map(|record| record.encode().to_vec()),
+            ),
+            Row::Group { stream, topic, id, record } => (
+                TAG_GROUP,
+                row_key::pack_group(*stream, *topic, *id),
+                record.as_ref().map(GroupRecord::encode),
+            ),
             _ => continue,
         };
         let record = record.unwrap_or_default();

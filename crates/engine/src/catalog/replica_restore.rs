@@ -31,12 +31,18 @@ impl CatalogModel {
         export: &[u8],
         surviving: SurvivingLocalState<'_>,
     ) -> Result<(), CatalogError> {
-        let SurvivingLocalState { directories, encoded_row_history: history, journal_count, saved_bucket_catalog, bucket_claim: claim } =
-            surviving;
+        let SurvivingLocalState {
+            directories,
+            encoded_row_history: history,
+            journal_count,
+            saved_bucket_catalog,
+            bucket_claim: claim,
+        } = surviving;
         let decode = |bytes| remote_encoding::decode(bytes, CatalogError::damaged);
         let model =
             CatalogModel::load(decode(export)?, Arc::default()).map_err(CatalogError::damaged)?;
-        let (live, mut rows, mut known) = (model.partitions_by_incarnation(), model.rows(), HashSet::new());
+        let (live, mut rows, mut known) =
+            (model.partitions_by_incarnation(), model.rows(), HashSet::new());
         rows.extend([
             Row::DirectoriesCreatedBelow(model.next_incarnation),
             Row::JournalCount(journal_count),

@@ -6,12 +6,15 @@ use std::sync::Arc;
 use corelog_shard::PartitionId;
 
 use super::row::Row;
-use super::{CatalogError, CatalogModel, ChangeError, ChangePlan, EndedIncarnation, remote_encoding};
+use super::{
+    CatalogError, CatalogModel, ChangeError, ChangePlan, EndedIncarnation, remote_encoding,
+};
 
 impl CatalogModel {
     /// Encodes `plan` for the replicas. The first row is the log index at which it was planned.
     pub(crate) fn encode_proposal(&self, plan: &ChangePlan) -> Vec<u8> {
-        let base = remote_encoding::encode(&[Row::AppliedIndex(self.applied_log_index.unwrap_or(0))]);
+        let base =
+            remote_encoding::encode(&[Row::AppliedIndex(self.applied_log_index.unwrap_or(0))]);
         [base, remote_encoding::encode(&plan.rows)].concat()
     }
 
@@ -72,7 +75,11 @@ impl CatalogModel {
         Ok(self.plan_from_replicated_rows(removals.chain(imported).collect(), ended.collect()))
     }
 
-    fn plan_from_replicated_rows(&self, mut rows: Vec<Row>, ended: Vec<EndedIncarnation>) -> ChangePlan {
+    fn plan_from_replicated_rows(
+        &self,
+        mut rows: Vec<Row>,
+        ended: Vec<EndedIncarnation>,
+    ) -> ChangePlan {
         // Incarnations from another node may be lower than the next incarnation that this node
         // would issue.
         let lowest = self.new_incarnations(&rows).map(|(_, incarnation)| incarnation).min();
@@ -134,7 +141,8 @@ impl AffectedItems {
     /// Adds to `plan` the partitions to open and to notify. `model` must already include the plan's
     /// rows.
     pub(crate) fn add_to_plan(self, model: &CatalogModel, plan: &mut ChangePlan) {
-        plan.created_partitions = self.created_partitions.iter().filter_map(|id| model.partition_entry(*id)).collect();
+        plan.created_partitions =
+            self.created_partitions.iter().filter_map(|id| model.partition_entry(*id)).collect();
         let created_partitions: HashSet<_> = self.created_partitions.into_iter().collect();
         for (stream, id) in self.changed_topic_ids {
             let Some(topic) = model.streams.get(stream).and_then(|it| it.topics.get(id)) else {
@@ -143,7 +151,8 @@ impl AffectedItems {
             let kept = topic
                 .partition_entries(stream, id, 0)
                 .filter(|entry| !created_partitions.contains(&entry.id));
-            plan.retention_and_group_updates.extend(kept.map(|entry| (entry.id, entry.retention_and_groups)));
+            plan.retention_and_group_updates
+                .extend(kept.map(|entry| (entry.id, entry.retention_and_groups)));
         }
     }
 }

@@ -55,9 +55,11 @@ const PENDING_DIRECTORIES: TableDefinition<'_, u64, ()> = TableDefinition::new("
 /// releases ignore it.
 const BUCKET_TOMBSTONES: TableDefinition<'_, u64, ()> = TableDefinition::new("tier_ended");
 /// See [`Row::GracePeriodStart`]. Only a tiered directory has this table.
-const DELETION_GRACE_PERIOD_STARTS: TableDefinition<'_, u64, u64> = TableDefinition::new("tier_ended_since");
+const DELETION_GRACE_PERIOD_STARTS: TableDefinition<'_, u64, u64> =
+    TableDefinition::new("tier_ended_since");
 /// The keys of the fields of [`Row::BucketClaim`]. Only a tiered directory has them.
-const META_BUCKET_CLAIM_KEYS: [&str; 4] = ["tier_owner", "tier_sequence", "tier_generation", "tier_fenced"];
+const META_BUCKET_CLAIM_KEYS: [&str; 4] =
+    ["tier_owner", "tier_sequence", "tier_generation", "tier_fenced"];
 
 /// See [`Row::JournalCount`]. Absent if the count is 0.
 const META_JOURNAL_COUNT: &str = "journals";
@@ -155,11 +157,14 @@ impl CatalogStore {
         };
         let (first, next) = (number(META_FIRST_INCARNATION)?, number(META_NEXT_INCARNATION)?);
         if first > next {
-            return Err(self.damaged_error(format!("its next incarnation, {next}, is before {first}")));
+            return Err(
+                self.damaged_error(format!("its next incarnation, {next}, is before {first}"))
+            );
         }
         rows.extend([Row::FirstIncarnation(first), Row::NextIncarnation(next)]);
 
-        let created = meta.get(META_DIRECTORIES_CREATED_BELOW).map_err(|e| self.convert_error(e))?;
+        let created =
+            meta.get(META_DIRECTORIES_CREATED_BELOW).map_err(|e| self.convert_error(e))?;
         rows.extend(created.map(|below| Row::DirectoriesCreatedBelow(below.value())));
         if number(META_VERSION)? > VERSION_MIN {
             let deleted =
@@ -178,7 +183,8 @@ impl CatalogStore {
         if number(META_VERSION)? > VERSION_UNJOURNALED {
             if let Some(count) = meta.get(META_JOURNAL_COUNT).map_err(|e| self.convert_error(e))? {
                 let count = u16::try_from(count.value());
-                let count = count.map_err(|_| self.damaged_error("it has too many journals".into()))?;
+                let count =
+                    count.map_err(|_| self.damaged_error("it has too many journals".into()))?;
                 rows.push(Row::JournalCount(count.into()));
             }
             let pending_directories =
@@ -231,20 +237,23 @@ impl CatalogStore {
         let streams = read.open_table(STREAMS).map_err(|e| self.convert_error(e))?;
         for row in streams.iter().map_err(|e| self.convert_error(e))? {
             let (id, record) = row.map_err(|e| self.convert_error(e))?;
-            let record = StreamRecord::decode(record.value()).map_err(|e| self.add_path_to_error(e))?;
+            let record =
+                StreamRecord::decode(record.value()).map_err(|e| self.add_path_to_error(e))?;
             rows.push(Row::Stream { id: id.value(), record: Some(record) });
         }
         let topics = read.open_table(TOPICS).map_err(|e| self.convert_error(e))?;
         for row in topics.iter().map_err(|e| self.convert_error(e))? {
             let (topic, record) = row.map_err(|e| self.convert_error(e))?;
             let (stream, id) = row_key::unpack_topic(topic.value());
-            let record = TopicRecord::decode(record.value()).map_err(|e| self.add_path_to_error(e))?;
+            let record =
+                TopicRecord::decode(record.value()).map_err(|e| self.add_path_to_error(e))?;
             rows.push(Row::Topic { stream, id, record: Some(record) });
         }
         let partitions = read.open_table(PARTITIONS).map_err(|e| self.convert_error(e))?;
         for row in partitions.iter().map_err(|e| self.convert_error(e))? {
             let (partition, record) = row.map_err(|e| self.convert_error(e))?;
-            let record = PartitionRecord::decode(record.value()).map_err(|e| self.add_path_to_error(e))?;
+            let record =
+                PartitionRecord::decode(record.value()).map_err(|e| self.add_path_to_error(e))?;
             let id = row_key::unpack_partition(partition.value());
             rows.push(Row::Partition { id, record: Some(record) });
         }
@@ -252,7 +261,8 @@ impl CatalogStore {
         for row in groups.iter().map_err(|e| self.convert_error(e))? {
             let (group, record) = row.map_err(|e| self.convert_error(e))?;
             let (stream, topic, id) = row_key::unpack_group(group.value());
-            let record = GroupRecord::decode(record.value()).map_err(|e| self.add_path_to_error(e))?;
+            let record =
+                GroupRecord::decode(record.value()).map_err(|e| self.add_path_to_error(e))?;
             rows.push(Row::Group { stream, topic, id, record: Some(record) });
         }
         Ok(rows)
@@ -269,7 +279,10 @@ impl CatalogStore {
         all_rows: impl Fn() -> Vec<Row>,
     ) -> Result<(), CatalogError> {
         if rows.iter().any(|row| {
-            matches!(row, Row::DirectoryTombstone(_) | Row::BucketClaim(_) | Row::GracePeriodStart(..))
+            matches!(
+                row,
+                Row::DirectoryTombstone(_) | Row::BucketClaim(_) | Row::GracePeriodStart(..)
+            )
         }) {
             disk_reserve::release_space_if_disk_full(&self.path);
         }
@@ -337,8 +350,10 @@ fn put_rows(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
     let mut partitions = write.open_table(PARTITIONS)?;
     let mut groups = write.open_table(GROUPS)?;
     let mut deleted = write.open_table(DIRECTORY_TOMBSTONES)?;
-    let tombstone = |ended: &EndedIncarnation| (row_key::pack_partition(ended.id), ended.incarnation);
-    let was_plain = meta.get(META_VERSION)?.is_none_or(|found| found.value() <= VERSION_UNJOURNALED);
+    let tombstone =
+        |ended: &EndedIncarnation| (row_key::pack_partition(ended.id), ended.incarnation);
+    let was_plain =
+        meta.get(META_VERSION)?.is_none_or(|found| found.value() <= VERSION_UNJOURNALED);
     let is_newer = |row: &Row| {
         matches!(
             row,
@@ -362,7 +377,9 @@ fn put_rows(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
             Row::AppliedIndex(index) => drop(meta.insert(META_APPLIED_INDEX, index)?),
             Row::FirstIncarnation(first) => drop(meta.insert(META_FIRST_INCARNATION, first)?),
             Row::NextIncarnation(next) => drop(meta.insert(META_NEXT_INCARNATION, next)?),
-            Row::DirectoriesCreatedBelow(below) => drop(meta.insert(META_DIRECTORIES_CREATED_BELOW, below)?),
+            Row::DirectoriesCreatedBelow(below) => {
+                drop(meta.insert(META_DIRECTORIES_CREATED_BELOW, below)?)
+            }
             Row::BucketTombstone(incarnation, is_ended) => {
                 write.open_table(DELETION_GRACE_PERIOD_STARTS)?.remove(incarnation)?;
                 let mut ended = write.open_table(BUCKET_TOMBSTONES)?;

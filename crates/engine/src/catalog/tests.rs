@@ -31,7 +31,10 @@ fn create_stream_and_topic(
     let config = TopicConfig { partitions, enforce_fsync: true, ..TopicConfig::default() };
     let options = TopicOptions::from(config);
     let stream = Identifier::Numeric(stream);
-    commit_change(catalog, move |model| model.create_topic(stream, name, &options, 2)).unwrap().1.created_partitions
+    commit_change(catalog, move |model| model.create_topic(stream, name, &options, 2))
+        .unwrap()
+        .1
+        .created_partitions
 }
 
 fn entries(catalog: &CatalogHandle) -> Vec<PartitionEntry> {
@@ -63,7 +66,11 @@ fn created_items_survive_a_reopen_and_have_unique_incarnations() {
         ids_and_incarnations(&entries(&catalog))
             == ids_and_incarnations(&[&first[..], &second[..]].concat())
     );
-    assert_eq!(entries(&catalog)[3].retention_and_groups.groups[..], [0], "the entry lists the group");
+    assert_eq!(
+        entries(&catalog)[3].retention_and_groups.groups[..],
+        [0],
+        "the entry lists the group"
+    );
     // Opening advances the incarnation counter to the current time.
     let moved = catalog.model().next_incarnation;
     assert!(moved >= next);

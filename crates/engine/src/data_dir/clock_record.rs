@@ -55,7 +55,12 @@ pub(crate) fn reserve_timestamp_floor_us(path: &Path, now_us: u64) -> Result<u64
 }
 
 /// Advances the record by `step_us`. Writes both slots, the current slot last.
-fn advance_clock_record(path: &Path, mut record: ClockRecord, current: Slot, step_us: u64) -> io::Result<()> {
+fn advance_clock_record(
+    path: &Path,
+    mut record: ClockRecord,
+    current: Slot,
+    step_us: u64,
+) -> io::Result<()> {
     let file = File::options().write(true).open(path)?;
     record.ceiling_us = record.ceiling_us.saturating_add(step_us);
     for slot in [current.other(), current] {

@@ -70,7 +70,9 @@ pub fn overwrite(path: &Path, bytes: &[u8], mode: u32) -> Result<(), IoError> {
 /// # Errors
 /// Those of the file system.
 pub fn create_marker(path: &Path, text: &str) -> Result<(), IoError> {
-    create_entry_and_sync(IoOp::Write, path, EntryKind::File, || write_new(path, text.as_bytes(), FILE_MODE))
+    create_entry_and_sync(IoOp::Write, path, EntryKind::File, || {
+        write_new(path, text.as_bytes(), FILE_MODE)
+    })
 }
 
 /// Creates `dir` with `mode`, and its missing parents. If it exists, its entry is synced, because the process that
@@ -118,7 +120,8 @@ pub fn rename(from: &Path, to: &Path) -> Result<(), IoError> {
 pub fn remove(path: &Path) -> Result<bool, IoError> {
     let existed = path.symlink_metadata().is_ok();
     let Some(kind) = prepare_removal(path)? else { return Ok(false) };
-    change_entry_and_sync(IoOp::Remove, path, kind, || ignore_missing(kind.remove(path))).map(|()| existed)
+    change_entry_and_sync(IoOp::Remove, path, kind, || ignore_missing(kind.remove(path)))
+        .map(|()| existed)
 }
 
 /// Removes the entries of `dir` whose names match, with their contents. It syncs `dir` once, even if none matches.
@@ -192,7 +195,10 @@ impl<'a> Directory<'a> {
 
     /// Syncs the directory. Adds the `changed` entries to [`unsynced_paths`] on failure, and
     /// removes them from it on success.
-    fn sync_and_update_unsynced_paths(&self, changed: &[(&Path, EntryKind)]) -> Result<(), IoError> {
+    fn sync_and_update_unsynced_paths(
+        &self,
+        changed: &[(&Path, EntryKind)],
+    ) -> Result<(), IoError> {
         let synced = self.sync();
         let mut unsynced = unsynced_paths();
         for &(path, kind) in changed {
@@ -239,9 +245,9 @@ fn create_entry_and_sync(
         // it, and that caller relies on it.
         Err(error) if error.kind() == ErrorKind::AlreadyExists => directory.sync(),
         Err(error) => Err(IoError::new(op, path, error)),
-        Ok(()) => {
-            directory.sync_and_update_unsynced_paths(&[(path, kind)]).inspect_err(|_| drop(kind.remove(path)))
-        }
+        Ok(()) => directory
+            .sync_and_update_unsynced_paths(&[(path, kind)])
+            .inspect_err(|_| drop(kind.remove(path))),
     }
 }
 

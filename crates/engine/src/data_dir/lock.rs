@@ -56,7 +56,10 @@ impl DirLock {
 
     /// Like [`DirLock::acquire`]. If `must_write` is false, an existing data directory may be
     /// read-only.
-    pub(crate) fn acquire_with_access(dir: &DataDir, must_write: bool) -> Result<DirLock, LockError> {
+    pub(crate) fn acquire_with_access(
+        dir: &DataDir,
+        must_write: bool,
+    ) -> Result<DirLock, LockError> {
         let flags = (OFlags::DIRECTORY | OFlags::CLOEXEC).bits() as i32;
         let root = dir.root();
         let opened = OpenOptions::new().read(true).custom_flags(flags).open(root);

@@ -183,7 +183,10 @@ pub(crate) fn is_read_only(root: &Path) -> bool {
 
 /// The existing file with which to probe for O_DIRECT if `root` is full or read-only. A read-only
 /// directory may have no lock file.
-pub(crate) fn fallback_file_for_direct_io_probe(root: &Path, error: &io::Error) -> Option<&'static str> {
+pub(crate) fn fallback_file_for_direct_io_probe(
+    root: &Path,
+    error: &io::Error,
+) -> Option<&'static str> {
     if is_disk_full(error) { Some(LOCK_FILE) } else { is_read_only(root).then_some(CATALOG_FILE) }
 }
 

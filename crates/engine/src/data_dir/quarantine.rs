@@ -63,7 +63,11 @@ struct BatchRun {
 impl Quarantine {
     /// Creates a reader for the quarantines of the data directory `root`.
     pub fn new(root: &Path) -> Quarantine {
-        Quarantine { root: root.to_owned(), batch_runs_by_file: HashMap::new(), index_entry_count: 0 }
+        Quarantine {
+            root: root.to_owned(),
+            batch_runs_by_file: HashMap::new(),
+            index_entry_count: 0,
+        }
     }
 
     /// True if the partition's quarantine is known to hold no part of a segment.
@@ -76,7 +80,11 @@ impl Quarantine {
     /// # Errors
     /// The quarantine cannot be listed.
     pub fn altered(&self, id: PartitionId) -> io::Result<Vec<u64>> {
-        Ok(self.files(id, Some(QuarantineKind::Altered))?.iter().map(|file| file.lowest_offset).collect())
+        Ok(self
+            .files(id, Some(QuarantineKind::Altered))?
+            .iter()
+            .map(|file| file.lowest_offset)
+            .collect())
     }
 
     /// Calls `visit` for every intact batch, including those of an abandoned history. It also
@@ -140,22 +148,32 @@ impl Quarantine {
             reader.scan(id, |at, _, batch| {
                 let header = batch.header();
                 let start = (header.base_offset, at);
-                let mut run = runs.pop_if(|run| run.end_offset_and_position == start).unwrap_or_default();
-                if run.offset_to_position_index.last().is_none_or(|last| at - last.1 >= INDEX_STEP_BYTES) {
+                let mut run =
+                    runs.pop_if(|run| run.end_offset_and_position == start).unwrap_or_default();
+                if run
+                    .offset_to_position_index
+                    .last()
+                    .is_none_or(|last| at - last.1 >= INDEX_STEP_BYTES)
+                {
                     run.offset_to_position_index.push(start);
                     self.index_entry_count += 1;
                 }
-                run.end_offset_and_position = (header.end_offset().unwrap_or(u64::MAX), at + header.batch_length);
+                run.end_offset_and_position =
+                    (header.end_offset().unwrap_or(u64::MAX), at + header.batch_length);
                 runs.push(run);
             })?;
         }
-        let may_prove = |run: &&BatchRun| offset.max(run.offset_to_position_index[0].0) < end && end <= run.end_offset_and_position.0;
+        let may_prove = |run: &&BatchRun| {
+            offset.max(run.offset_to_position_index[0].0) < end
+                && end <= run.end_offset_and_position.0
+        };
         for run in self.batch_runs_by_file[&key].iter().filter(may_prove) {
             let (last_at, last) = reader.seek(run, end - 1)?;
             if (last.end_offset(), last.base_timestamp) == (Some(end), timestamp) {
                 let (at, first) = reader.seek(run, offset)?;
-                let len =
-                    (last_at + last.batch_length - at).min(READ_BYTES_SOFT_MAX).max(first.batch_length);
+                let len = (last_at + last.batch_length - at)
+                    .min(READ_BYTES_SOFT_MAX)
+                    .max(first.batch_length);
                 return Ok(Some((first.base_offset, reader.read(at, len)?)));
             }
         }
@@ -179,7 +197,8 @@ impl Quarantine {
         };
         let parse = |path: PathBuf| {
             let (offset, found) = QuarantineKind::parse(path.file_name()?.to_str()?)?;
-            kind.is_none_or(|kind| kind == found).then_some(QuarantinedFile { lowest_offset: offset, path })
+            kind.is_none_or(|kind| kind == found)
+                .then_some(QuarantinedFile { lowest_offset: offset, path })
         };
         let mut files: Vec<_> = entries.iter().map(fs::DirEntry::path).filter_map(parse).collect();
         files.sort_by(|a, b| (a.lowest_offset, &a.path).cmp(&(b.lowest_offset, &b.path)));
@@ -217,7 +236,8 @@ impl QuarantineReader {
     ) -> io::Result<()> {
         let mut at = 0;
         while at < self.len && !self.search_budget.borrow().is_used_up() {
-            let header = self.read_header_at(at)?.filter(|it| it.partition_id == u64::from(id.partition));
+            let header =
+                self.read_header_at(at)?.filter(|it| it.partition_id == u64::from(id.partition));
             let (len, lead) = (header.map_or(0, |it| it.batch_length), at.min(FRAME_HEADER_BYTES));
             let bytes = self.read(at - lead, lead + len)?;
             let (before, bytes) = bytes.split_at(lead as usize);
@@ -243,7 +263,8 @@ impl QuarantineReader {
         {
             return Ok(position + header.batch_length);
         }
-        let frames = skip_sound_frames(self.len - position, |from, len| self.read(position + from, len))?;
+        let frames =
+            skip_sound_frames(self.len - position, |from, len| self.read(position + from, len))?;
         let mut from = position + frames.map_or(1, |(end, _)| end);
         while from < self.len {
             if let Some((found, _)) = next_any_header(&self.read(from, 16 * BATCH_HEADER_BYTES)?) {
@@ -256,7 +277,9 @@ impl QuarantineReader {
 
     /// The position and header of the first batch of `run` that ends after `offset`.
     fn seek(&self, run: &BatchRun, offset: u64) -> io::Result<(u64, BatchHeader)> {
-        let mut at = run.offset_to_position_index[run.offset_to_position_index.partition_point(|it| it.0 <= offset).saturating_sub(1)].1;
+        let mut at = run.offset_to_position_index
+            [run.offset_to_position_index.partition_point(|it| it.0 <= offset).saturating_sub(1)]
+        .1;
         loop {
             let header = self.read_header_at(at)?.ok_or(io::ErrorKind::InvalidData)?;
             if header.end_offset() > Some(offset) {

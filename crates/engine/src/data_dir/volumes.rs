@@ -36,15 +36,24 @@ impl Volumes {
     /// Tracks the file systems that hold the partitions of `data_dirs`, and those that hold
     /// `other_dirs`.
     pub fn new(data_dirs: Vec<PathBuf>, other_dirs: Vec<PathBuf>) -> Volumes {
-        Volumes { data_dirs, dirs_without_partitions: other_dirs, dirs_by_device: BTreeMap::new(), last_scan: None }
+        Volumes {
+            data_dirs,
+            dirs_without_partitions: other_dirs,
+            dirs_by_device: BTreeMap::new(),
+            last_scan: None,
+        }
     }
 
     /// Measures each file system that reports a size. Blocks.
     pub fn measure(&mut self) -> Vec<Volume> {
         let is_due = self.last_scan.is_none_or(|at| at.elapsed() > RESCAN_INTERVAL);
-        if is_due || self.dirs_by_device.iter().any(|(known, dir)| device_number(dir) != Some(*known)) {
+        if is_due
+            || self.dirs_by_device.iter().any(|(known, dir)| device_number(dir) != Some(*known))
+        {
             (self.dirs_by_device, self.last_scan) = (BTreeMap::new(), Some(Instant::now()));
-            self.dirs_without_partitions.iter().for_each(|dir| find_devices(dir, 0, &mut self.dirs_by_device));
+            self.dirs_without_partitions
+                .iter()
+                .for_each(|dir| find_devices(dir, 0, &mut self.dirs_by_device));
             for data in &self.data_dirs {
                 match data.join("streams") {
                     streams if streams.exists() => {

@@ -10,7 +10,7 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use super::group::{Group, FastPathPartitionState};
+use super::group::{FastPathPartitionState, Group};
 use super::progress::{PartitionProgress, StoredOffsetState};
 use super::{ClientId, GroupError, GroupId, Member, OwnershipEpoch, Roster};
 
@@ -105,7 +105,10 @@ impl PartitionFastPathSlot {
         }
     }
 
-    pub(crate) fn begin_offset_store(&self, client: ClientId) -> Result<OwnershipEpoch, GroupError> {
+    pub(crate) fn begin_offset_store(
+        &self,
+        client: ClientId,
+    ) -> Result<OwnershipEpoch, GroupError> {
         let result = self.with_state_if_owner(client, |state| state.epoch);
         result.map_or_else(|| self.roster(client)?.begin_offset_store(client, self.partition), Ok)
     }
@@ -162,8 +165,10 @@ mod tests {
     }
 
     fn slot(roster: &Arc<Roster>, partition: u32) -> Arc<PartitionFastPathSlot> {
-        PartitionFastPathSlot::get_cached_or_find((0, GROUP, partition), || Ok::<_, ()>(roster.fast_path_slot(partition)))
-            .unwrap()
+        PartitionFastPathSlot::get_cached_or_find((0, GROUP, partition), || {
+            Ok::<_, ()>(roster.fast_path_slot(partition))
+        })
+        .unwrap()
     }
 
     #[test]
@@ -193,7 +198,9 @@ mod tests {
                     0..3 => assert_eq!(fast.join(client), plain.join(client)),
                     3 => assert_eq!(fast.leave(client), plain.leave(client)),
                     4 if flag => [&fast, &plain].iter().for_each(|it| it.on_purge(partition)),
-                    4 => [&fast, &plain].iter().for_each(|it| it.set_partition_count(partition + 2)),
+                    4 => {
+                        [&fast, &plain].iter().for_each(|it| it.set_partition_count(partition + 2))
+                    }
                     5..18 => {
                         let slot = slot(&fast, partition);
                         let result = slot.begin_poll(client);

@@ -13,7 +13,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::group::{FencingReason, Group, OwnershipEpoch};
-use super::{Assignment, ClientId, GroupDetails, GroupError, GroupId, Member, PartitionFastPathSlot};
+use super::{
+    Assignment, ClientId, GroupDetails, GroupError, GroupId, Member, PartitionFastPathSlot,
+};
 
 /// The engine-wide limits of consumer groups.
 #[derive(Debug, Clone, Copy)]
@@ -138,7 +140,12 @@ impl Roster {
         let timeout_us =
             u64::try_from(registry.limits.reassignment_timeout.as_micros()).unwrap_or(u64::MAX);
         let group = Mutex::new(Group::new(partitions, timeout_us));
-        Arc::new(Roster { id, registry: Arc::clone(registry), group, fast_path_slots: Mutex::default() })
+        Arc::new(Roster {
+            id,
+            registry: Arc::clone(registry),
+            group,
+            fast_path_slots: Mutex::default(),
+        })
     }
 
     pub(crate) fn join(&self, client: ClientId) -> Result<Assignment, GroupError> {
@@ -282,7 +289,9 @@ impl Roster {
     }
 
     fn release_partition_quota(&self, group: &Group) {
-        self.registry.update_partition_count(group.partition_count(), 0).expect("a decrease cannot exceed the limit");
+        self.registry
+            .update_partition_count(group.partition_count(), 0)
+            .expect("a decrease cannot exceed the limit");
     }
 
     fn member(&self, client: ClientId) -> Member {
@@ -296,7 +305,9 @@ impl Roster {
         let new = |state| PartitionFastPathSlot::new(self, self.id, partition, state);
         match group.copy_state_for_fast_path(partition) {
             None => new(None),
-            state => Arc::clone(self.lock_fast_path_slots().entry(partition).or_insert_with(|| new(state))),
+            state => Arc::clone(
+                self.lock_fast_path_slots().entry(partition).or_insert_with(|| new(state)),
+            ),
         }
     }
 
@@ -307,7 +318,9 @@ impl Roster {
     /// Locks the group, after moving the state of all partitions from their slots back into it.
     fn lock_with_all_partitions(&self) -> MutexGuard<'_, Group> {
         let mut group = self.lock();
-        std::mem::take(&mut *self.lock_fast_path_slots()).values().for_each(|slot| slot.return_state_to_group(&mut group));
+        std::mem::take(&mut *self.lock_fast_path_slots())
+            .values()
+            .for_each(|slot| slot.return_state_to_group(&mut group));
         group
     }
 
@@ -349,7 +362,10 @@ mod tests {
 
     const CLIENT: ClientId = ClientId(1);
 
-    fn two_rosters_with_limits(members: usize, partitions: usize) -> (Arc<MembershipRegistry>, [Arc<Roster>; 2]) {
+    fn two_rosters_with_limits(
+        members: usize,
+        partitions: usize,
+    ) -> (Arc<MembershipRegistry>, [Arc<Roster>; 2]) {
         let reassignment_timeout = Duration::from_secs(30);
         let registry = Arc::new(MembershipRegistry::new(GroupLimits {
             members_max: members,
@@ -384,7 +400,10 @@ mod tests {
             ((2, 4, 2), vec![first.id])
         );
         first.close();
-        assert_eq!((member_partition_and_client_counts(&registry), registry.groups_of(CLIENT)), ((0, 0, 0), vec![]));
+        assert_eq!(
+            (member_partition_and_client_counts(&registry), registry.groups_of(CLIENT)),
+            ((0, 0, 0), vec![])
+        );
     }
 
     #[test]
@@ -397,7 +416,10 @@ mod tests {
         assert_eq!(member_partition_and_client_counts(&registry), (3, 10, 2));
         first.set_partition_count(5);
         assert_eq!(member_partition_and_client_counts(&registry), (1, 6, 1));
-        assert_eq!(first.current_assignment(CLIENT), Err(GroupError::NotMember(first.member(CLIENT))));
+        assert_eq!(
+            first.current_assignment(CLIENT),
+            Err(GroupError::NotMember(first.member(CLIENT)))
+        );
         let error = first.join(CLIENT).unwrap_err();
         assert!(matches!(error, GroupError::TooMany { max: 10, .. }), "{error}");
         assert_eq!(member_partition_and_client_counts(&registry), (1, 6, 1));

@@ -12,10 +12,10 @@
 //! | `membership` | the lock around each group, and the limits on all groups |
 
 mod error;
+mod fast_path;
 mod group;
 mod membership;
 mod progress;
-mod fast_path;
 
 use std::fmt;
 
@@ -23,9 +23,9 @@ use corelog_shard::PartitionId;
 use corelog_storage::ConsumerKey;
 
 pub use error::{GroupError, GroupOffsetError, GroupPollError};
+pub(crate) use fast_path::PartitionFastPathSlot;
 pub(crate) use group::OwnershipEpoch;
 pub(crate) use membership::{GroupLimits, MembershipRegistry, Roster};
-pub(crate) use fast_path::PartitionFastPathSlot;
 
 /// A consumer group's address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -83,12 +83,15 @@ impl PartitionProgress {
     /// Resets the state for a new owner, which has polled nothing. The stored offset belongs to the
     /// group and is kept.
     pub(super) fn reset_for_new_owner(&mut self) {
-        *self = PartitionProgress { stored_offset: self.stored_offset, ..PartitionProgress::default() };
+        *self =
+            PartitionProgress { stored_offset: self.stored_offset, ..PartitionProgress::default() };
     }
 
     /// Resets the state after a purge, which also deleted the stored offset.
     pub(super) fn reset_after_purge(&mut self) {
-        *self =
-            PartitionProgress { stored_offset: StoredOffsetState::Absent, ..PartitionProgress::default() };
+        *self = PartitionProgress {
+            stored_offset: StoredOffsetState::Absent,
+            ..PartitionProgress::default()
+        };
     }
 }

@@ -167,8 +167,9 @@ pub(crate) fn back_up(
     // Take all snapshots before copying, so that they show nearly the same point in time.
     let mut snapshots = Vec::with_capacity(catalog.partitions.len());
     for entries in catalog.partitions.chunks(SNAPSHOTS_IN_FLIGHT) {
-        snapshots
-            .extend(take_snapshots(client, entries, |entry| is_partition_unused(reconciler, jobs, entry))?);
+        snapshots.extend(take_snapshots(client, entries, |entry| {
+            is_partition_unused(reconciler, jobs, entry)
+        })?);
     }
     let is_closed = || jobs.is_closed();
     let mut copier = Copier::new(&is_closed);
@@ -184,7 +185,12 @@ pub(crate) fn back_up(
         snapshot.set_committed(&committed);
         if let EvictedSegmentPolicy::Download(tier) = evicted {
             let store = tier.as_ref().map(|tier| &*tier.store);
-            let download = PartitionDownload { store, entry, destination_dir: &to, is_engine_closed: &is_closed };
+            let download = PartitionDownload {
+                store,
+                entry,
+                destination_dir: &to,
+                is_engine_closed: &is_closed,
+            };
             downloaded_bytes += download.run(&mut snapshot, &from, &mut copier)?;
         }
         shortfall.missing.extend(snapshot.missing().into_iter().map(|it| (entry.id, it)));

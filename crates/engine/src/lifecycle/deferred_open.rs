@@ -82,7 +82,8 @@ impl DeferredPartitionOpener {
         for &(partition, sweep) in partitions {
             state.unopened_partitions.insert(partition, sweep);
             if sweep != BackgroundOpenPriority::Never {
-                state.background_open_queues[usize::from(sweep == BackgroundOpenPriority::Later)].push_back(partition);
+                state.background_open_queues[usize::from(sweep == BackgroundOpenPriority::Later)]
+                    .push_back(partition);
             }
             let deferred = Deferred { partition, is_empty: sweep == BackgroundOpenPriority::Never };
             by_shard[self.shards.owner(partition)].push(deferred);
@@ -105,14 +106,21 @@ impl DeferredPartitionOpener {
     /// Removes and returns the partitions to open next: those with waiting requests, or else the
     /// next few from the background queues. If `is_closing`, returns all partitions that have
     /// waiting requests or journaled batches to replay.
-    pub(super) fn take_partitions_to_open(&self, is_closing: bool) -> Vec<(PartitionId, BackgroundOpenPriority)> {
+    pub(super) fn take_partitions_to_open(
+        &self,
+        is_closing: bool,
+    ) -> Vec<(PartitionId, BackgroundOpenPriority)> {
         if self.state().unopened_partitions.is_empty() {
             self.state().background_open_queues = Default::default();
             return Vec::new();
         }
         let wanted = |shard| call_with_retry(|| self.shards.wanted(shard)).unwrap_or_default();
         let mut due: Vec<_> = (0..self.shards.count()).flat_map(wanted).collect();
-        let DeferredState { unopened_partitions: deferred, background_open_queues: sweep_queues, .. } = &mut *self.state();
+        let DeferredState {
+            unopened_partitions: deferred,
+            background_open_queues: sweep_queues,
+            ..
+        } = &mut *self.state();
         if is_closing {
             due.extend(sweep_queues[0].drain(..));
         } else if let (true, Some(sweep)) =

@@ -27,8 +27,8 @@ use corelog_io::{IoError, IoOp};
 use corelog_shard::{Bell, ControlError, PartitionId, Shards};
 use corelog_storage::{JournalConfig, OpenError as StorageError, Recovered, Replay};
 
-use super::operator_decision::OperatorDecisionMarker;
 use super::error::OpenError;
+use super::operator_decision::OperatorDecisionMarker;
 use super::partition_opener::{
     LOCK_RETRY_DELAY, LOCK_TIMEOUT, call_with_retry, retry_while_busy, wait_with_retry,
 };
@@ -170,8 +170,10 @@ impl Journals {
         numbers: &BTreeSet<u32>,
         model: &CatalogModel,
     ) -> Result<(), OpenError> {
-        let (live, is_rebuilt) =
-            (model.partitions_by_incarnation(), self.dir.journal_dir().join(CATALOG_REBUILT_MARKER).exists());
+        let (live, is_rebuilt) = (
+            model.partitions_by_incarnation(),
+            self.dir.journal_dir().join(CATALOG_REBUILT_MARKER).exists(),
+        );
         let mut replays = vec![Vec::new(); self.shards.count()];
         let read = |number: u32| {
             let shard = number as usize % self.shards.count();
@@ -189,7 +191,9 @@ impl Journals {
         }
         let newest = newest_timestamp_by_incarnation(&all);
         for (number, recovered) in all {
-            for (incarnation, replay) in self.report_damage_and_take_replays(number, recovered, model, &live) {
+            for (incarnation, replay) in
+                self.report_damage_and_take_replays(number, recovered, model, &live)
+            {
                 if let Some(id) = live.get(&incarnation) {
                     if replay.last_timestamp().is_some_and(|last| last < newest[&incarnation]) {
                         // Another journal has newer batches of this partition. A partition uses
@@ -236,7 +240,8 @@ impl Journals {
 
     /// Records a loss and returns whether it is accepted. If it is not, the old files are kept.
     fn record_loss(&mut self, loss: JournalLoss) -> bool {
-        let is_applied = self.accepts_loss_automatically || self.loss_acceptance_marker().applies_to_problem(&loss.acceptance_marker_line);
+        let is_applied = self.accepts_loss_automatically
+            || self.loss_acceptance_marker().applies_to_problem(&loss.acceptance_marker_line);
         if !is_applied {
             self.stage = Mutex::new(JournalSetupStage::AwaitingLossAcceptance);
         }
@@ -277,7 +282,11 @@ impl Journals {
                 && (!model.is_directory_creation_pending(**incarnation)
                     || self.dir.partition_dir(**id).exists())
         };
-        let affected: Vec<u64> = live.iter().filter(is_affected).map(|(affected_incarnation, _)| *affected_incarnation).collect();
+        let affected: Vec<u64> = live
+            .iter()
+            .filter(is_affected)
+            .map(|(affected_incarnation, _)| *affected_incarnation)
+            .collect();
         if affected.is_empty() {
             self.events.log_journal_partly_unreadable(&loss);
             return recovered.replays;
@@ -288,7 +297,11 @@ impl Journals {
         let bytes = version.map_or(0, |(len, ..)| len);
         if self.record_loss(JournalLoss {
             cause: loss.to_string(),
-            acceptance_marker_line: format!("{} has {bytes} bytes: {}", journal_file_name(number), loss.source),
+            acceptance_marker_line: format!(
+                "{} has {bytes} bytes: {}",
+                journal_file_name(number),
+                loss.source
+            ),
             affected_partitions: ids,
             lost_file_at_startup: Some((path.clone(), version)),
             was_accepted_at_startup: false,
@@ -368,7 +381,10 @@ impl Journals {
 
     /// Whether the old files are gone and the new journals, if any, accept batches.
     pub(crate) fn is_setup_complete(&self) -> bool {
-        matches!(*self.stage.lock().unwrap_or_else(PoisonError::into_inner), JournalSetupStage::Done)
+        matches!(
+            *self.stage.lock().unwrap_or_else(PoisonError::into_inner),
+            JournalSetupStage::Done
+        )
     }
 
     /// Discards the journaled batches of a partition that has been closed and deleted.
@@ -392,7 +408,9 @@ impl Journals {
         match &mut *stage {
             JournalSetupStage::CreationDeferred if settings.is_none() => return standby,
             JournalSetupStage::AwaitingLossAcceptance | JournalSetupStage::Done => return None,
-            JournalSetupStage::Failed(at) if at.elapsed() < RETRY_DELAY => return Some(REPLAY_CHECK_INTERVAL),
+            JournalSetupStage::Failed(at) if at.elapsed() < RETRY_DELAY => {
+                return Some(REPLAY_CHECK_INTERVAL);
+            }
             JournalSetupStage::Failed(_) | JournalSetupStage::CreationDeferred => {}
             JournalSetupStage::Replaying { is_delay_logged: was_reported } => {
                 let replays = |shard| {
@@ -434,7 +452,9 @@ impl Journals {
         let dir = self.dir.journal_dir();
         for number in journal_numbers(&self.dir)? {
             let path = self.path(number);
-            if self.file_numbers_to_quarantine.contains(&number) && file_len_inode_mtime(&path).is_some() {
+            if self.file_numbers_to_quarantine.contains(&number)
+                && file_len_inode_mtime(&path).is_some()
+            {
                 self.quarantine(&path, number)?;
             }
         }
@@ -471,7 +491,8 @@ impl Journals {
             let salt = RandomState::new().hash_one(shard);
             let mut config = JournalConfig::new(self.path(shard as u32), settings.file_bytes, salt);
             config.shards = count as u32;
-            let default = if settings.is_created_on_demand { usize::MAX } else { config.direct_partitions };
+            let default =
+                if settings.is_created_on_demand { usize::MAX } else { config.direct_partitions };
             config.direct_partitions = settings.unjournaled_partitions_max.unwrap_or(default);
             config.routes_by_cost = settings.unjournaled_partitions_max.is_none();
             self.shards.create_journal(shard, config)
@@ -483,7 +504,8 @@ impl Journals {
             .map(|(shard, call)| wait_with_retry(call, || create(shard)))
             .collect();
         let created = created.into_iter().collect::<Result<(), _>>().map_err(BoxedError::from);
-        if let Err(error) = created.and_then(|()| Ok(writer.set_journal_file_count(count as u32)?)) {
+        if let Err(error) = created.and_then(|()| Ok(writer.set_journal_file_count(count as u32)?))
+        {
             // Truncate the new files, which would otherwise use the last space on a full disk.
             // Unlinking does not free the space of an open file.
             for number in 0..count as u32 {

@@ -16,10 +16,10 @@
 
 pub(crate) mod backup;
 mod backup_copier;
-pub(crate) mod operator_decision;
 mod deferred_open;
 pub(crate) mod error;
 pub(crate) mod journals;
+pub(crate) mod operator_decision;
 pub(crate) mod partition_opener;
 pub(crate) mod progress;
 pub(crate) mod rebuild;

@@ -52,7 +52,9 @@ impl OperatorDecisionMarker {
     /// Whether the operator's decision applies to the problem described by the line `evidence`.
     pub(crate) fn applies_to_problem(&self, evidence: &str) -> bool {
         self.applies_to_any_problem()
-            || self.read_reviewed_problems().is_some_and(|named| named.lines().any(|line| line == evidence))
+            || self
+                .read_reviewed_problems()
+                .is_some_and(|named| named.lines().any(|line| line == evidence))
     }
 
     /// Replaces the marker atomically and durably. A crash must not leave it empty, because an

@@ -90,7 +90,15 @@ impl PartitionOpener {
         events: Events,
     ) -> PartitionOpener {
         let (bucket, started_us) = (BucketCheck::new(dir.clone(), tier), now_us());
-        PartitionOpener { dir, shards, settings: rules, bucket_check: bucket, created_at_us: started_us, events, state: Mutex::default() }
+        PartitionOpener {
+            dir,
+            shards,
+            settings: rules,
+            bucket_check: bucket,
+            created_at_us: started_us,
+            events,
+            state: Mutex::default(),
+        }
     }
 
     /// Opens `entries` concurrently, and returns their results in the same order. One partition's
@@ -136,7 +144,8 @@ impl PartitionOpener {
     pub(crate) fn register_partitions(&self, model: &CatalogModel, entries: &[PartitionEntry]) {
         let incarnations = entries.iter().map(|entry| entry.incarnation);
         let is_uncreated = |incarnation: &u64| {
-            !model.was_directory_created(*incarnation) && !model.is_directory_creation_pending(*incarnation)
+            !model.was_directory_created(*incarnation)
+                && !model.is_directory_creation_pending(*incarnation)
         };
         self.state().live_incarnations.extend(incarnations.clone());
         self.state().incarnations_awaiting_directory.extend(incarnations.filter(is_uncreated));
@@ -190,7 +199,10 @@ impl PartitionOpener {
         // Check the manifest's size first, so that a normal startup reads no manifest twice.
         !fs::metadata(dir.join(MANIFEST_FILE)).is_ok_and(|manifest| manifest.len() > 0)
             && matches!(self.dir.classify_partition_dir(entry.id), Ok(DirContents::Empty))
-            && !self.is_loss_accepted(&OperatorDecisionMarker::for_loss_acceptance(&dir), entry.incarnation)
+            && !self.is_loss_accepted(
+                &OperatorDecisionMarker::for_loss_acceptance(&dir),
+                entry.incarnation,
+            )
     }
 
     /// Whether the loss that the operator accepted in `marker` is the same as the partition's
@@ -242,9 +254,9 @@ impl PartitionOpener {
                     self.events.log_directory_deletion_resumed(&self.dir.partition_dir(id));
                     trash.remove_in_background(vec![found]);
                 }),
-                false => {
-                    trash.move_aside_and_keep(found).map(|path| self.events.log_unknown_directory_moved_aside(id, &path))
-                }
+                false => trash
+                    .move_aside_and_keep(found)
+                    .map(|path| self.events.log_unknown_directory_moved_aside(id, &path)),
             };
             result = cleared
                 .map_err(|error| open_failure_from_io_error(id, error))
@@ -253,8 +265,8 @@ impl PartitionOpener {
         if let Ok(report) = &mut result {
             let dir = self.dir.partition_dir(id);
             let marker = OperatorDecisionMarker::for_loss_acceptance(&dir);
-            let is_unknown =
-                model.predates_directory_tracking() && !model.is_directory_creation_pending(entry.incarnation);
+            let is_unknown = model.predates_directory_tracking()
+                && !model.is_directory_creation_pending(entry.incarnation);
             if report.created && (was_created || is_unknown) {
                 // On a replica, a loss acceptance marker that names no specific loss means that the
                 // directory was recreated on purpose, to be refilled from other replicas.
@@ -269,11 +281,17 @@ impl PartitionOpener {
             if !report.created || report.replay_errno != Some(libc::EROFS) {
                 self.state().incarnations_awaiting_directory.remove(&entry.incarnation);
                 self.state().incarnations_with_new_directory.extend(
-                    Some(entry.incarnation).filter(|opened_incarnation| model.is_directory_creation_pending(*opened_incarnation)),
+                    Some(entry.incarnation).filter(|opened_incarnation| {
+                        model.is_directory_creation_pending(*opened_incarnation)
+                    }),
                 );
             }
             // The partition may have missed the last topic change because of a crash.
-            self.send_topic_state(model, id, &self.topic_state_with_recovered_groups(entry, report));
+            self.send_topic_state(
+                model,
+                id,
+                &self.topic_state_with_recovered_groups(entry, report),
+            );
         }
         progress.record_partition_finished();
         (id, result)
@@ -281,10 +299,15 @@ impl PartitionOpener {
 
     /// Returns the entry's topic state, extended with the groups that have stored offsets but are
     /// newer than the catalog. Their offsets would otherwise be deleted.
-    fn topic_state_with_recovered_groups(&self, entry: &PartitionEntry, report: &OpenReport) -> Follow {
+    fn topic_state_with_recovered_groups(
+        &self,
+        entry: &PartitionEntry,
+        report: &OpenReport,
+    ) -> Follow {
         let (mut topic_state, PartitionId { stream, topic, .. }) =
             (entry.retention_and_groups.clone(), entry.id);
-        let is_newer = |group: &u32| (entry.retention_and_groups.next_group..u32::MAX).contains(group);
+        let is_newer =
+            |group: &u32| (entry.retention_and_groups.next_group..u32::MAX).contains(group);
         let newer: Vec<u32> = report.stored_groups.iter().copied().filter(is_newer).collect();
         if self.settings.strict_directories && !newer.is_empty() {
             self.state()
@@ -299,7 +322,10 @@ impl PartitionOpener {
     /// were found to be missing from the catalog since the last call.
     pub(crate) fn take_catalog_updates(&self) -> (Option<u64>, BTreeSet<GroupId>) {
         let mut state = self.state();
-        (state.incarnations_awaiting_directory.first().copied(), std::mem::take(&mut state.groups_missing_from_catalog))
+        (
+            state.incarnations_awaiting_directory.first().copied(),
+            std::mem::take(&mut state.groups_missing_from_catalog),
+        )
     }
 
     /// Returns the incarnations whose directories were created on first use since the last call.

@@ -166,7 +166,10 @@ enum RebuildSource {
 }
 
 /// Opens a working copy, at `draft`, of the best catalog that the directory has.
-fn open_catalog_working_copy(dir: &DataDir, draft: &Path) -> Result<(CatalogHandle, RebuildSource), OpenError> {
+fn open_catalog_working_copy(
+    dir: &DataDir,
+    draft: &Path,
+) -> Result<(CatalogHandle, RebuildSource), OpenError> {
     let events = Events::new(dir.root(), Duration::MAX);
     let open = || CatalogHandle::open(draft, GroupLimits::default(), &events);
     let _ = fs::remove_file(draft);
@@ -244,7 +247,8 @@ fn add_directories_to_catalog(
         Err(other) => Err(CatalogError::Store(other.into())),
     };
     writer.reserve_ids_of_unlisted_dirs(found);
-    let (mut topics, plan) = writer.model().plan_adopting_unlisted_dirs(found, options, journals.is_some())?;
+    let (mut topics, plan) =
+        writer.model().plan_adopting_unlisted_dirs(found, options, journals.is_some())?;
     apply(plan.with_journal_file_count(journals))?;
     let is_listed = |group: &&GroupId| writer.model().roster(**group).is_some();
     let unlisted: Vec<_> = groups.iter().filter(|group| !is_listed(group)).collect();

@@ -17,11 +17,11 @@ use crate::catalog::{
     EndedIncarnation, PartitionEntry, startup_steps, steps_after_change,
 };
 use crate::data_dir::{DataDir, DirContents, list};
-use crate::lifecycle::deferred_open::{DeferredPartitionOpener, BackgroundOpenPriority};
+use crate::lifecycle::deferred_open::{BackgroundOpenPriority, DeferredPartitionOpener};
 use crate::lifecycle::journals::Journals;
 use crate::lifecycle::partition_opener::{
-    PartitionOpenSettings, PartitionOpenResult, PartitionOpener, is_io_error, is_out_of_space, open_failure_from_io_error,
-    unexpected_incarnation, retry_while_busy,
+    PartitionOpenResult, PartitionOpenSettings, PartitionOpener, is_io_error, is_out_of_space,
+    open_failure_from_io_error, retry_while_busy, unexpected_incarnation,
 };
 use crate::lifecycle::progress::ProgressTracker;
 use crate::lifecycle::tier::settings::Tier;
@@ -118,11 +118,13 @@ impl Reconciler {
                 }
                 DirectoryStep::MoveToTrash(ended) => {
                     // If the move fails, the next startup tries again.
-                    let Ok(moved) = self.move_to_trash(&model, ended, UnidentifiedDirAction::Keep) else {
+                    let Ok(moved) = self.move_to_trash(&model, ended, UnidentifiedDirAction::Keep)
+                    else {
                         continue;
                     };
                     if moved {
-                        self.events.log_directory_deletion_resumed(&self.dir.partition_dir(ended.id));
+                        self.events
+                            .log_directory_deletion_resumed(&self.dir.partition_dir(ended.id));
                     }
                     discarded.push(ended);
                 }
@@ -133,19 +135,21 @@ impl Reconciler {
         let mut unlisted = self.dirs_missing_from_catalog(&model);
         let mut paths: Vec<_> =
             unlisted.iter().map(|(id, _)| self.dir.partition_dir(*id)).collect();
-        let deferred = self.defer_partition_opens(&model, &mut entries, self.open_settings.open_lazily);
+        let deferred =
+            self.defer_partition_opens(&model, &mut entries, self.open_settings.open_lazily);
         let opened = self.opener.open_all(&model, &self.trash, entries, tracker, |_| {});
         let deleted: BTreeSet<_> =
             model.directory_tombstones().map(|ended| self.trash.path(ended)).collect();
         let in_trash = list(&self.dir.trash_dir()).unwrap_or_default().into_iter();
         paths.extend(in_trash.map(|entry| entry.path()).filter(|path| !deleted.contains(path)));
-        paths
-            .iter()
-            .for_each(|path| self.events.log_directory_not_in_catalog(path, model.applied_log_index.is_some()));
+        paths.iter().for_each(|path| {
+            self.events.log_directory_not_in_catalog(path, model.applied_log_index.is_some())
+        });
         drop(model);
         self.trash.remove_in_background(discarded);
         unlisted.retain(|(_, contents)| {
-            self.open_settings.strict_directories || *contents != DirContents::SegmentsWithoutManifest
+            self.open_settings.strict_directories
+                || *contents != DirContents::SegmentsWithoutManifest
         });
         unlisted.extend(dirs_with_unexpected_incarnation(&opened));
         writer.reserve_ids_of_unlisted_dirs(&unlisted);
@@ -153,7 +157,11 @@ impl Reconciler {
         if !tracker.is_cancelled() && !self.deferred_opener.has_pending_replays() {
             self.journals.replace_files_if_replayed(writer, false);
         }
-        StartupResult { open_results: opened, deferred_partition_count: deferred, dirs_missing_from_catalog: paths }
+        StartupResult {
+            open_results: opened,
+            deferred_partition_count: deferred,
+            dirs_missing_from_catalog: paths,
+        }
     }
 
     /// Removes from `entries` the partitions that will be opened later, and returns their number.
@@ -190,7 +198,10 @@ impl Reconciler {
         self: &Arc<Self>,
         jobs: CatalogJobQueue,
     ) -> std::io::Result<()> {
-        if !self.open_settings.open_lazily && !self.journals.is_enabled() && self.journals.is_setup_complete() {
+        if !self.open_settings.open_lazily
+            && !self.journals.is_enabled()
+            && self.journals.is_setup_complete()
+        {
             return Ok(());
         }
         self.journals.notify_on_creation_request(self.deferred_opener.wakeup_callback());
@@ -205,9 +216,11 @@ impl Reconciler {
         writer: &CatalogWriter,
         is_closing: bool,
     ) -> Option<Duration> {
-        let (due, model) = (self.deferred_opener.take_partitions_to_open(is_closing), writer.model());
+        let (due, model) =
+            (self.deferred_opener.take_partitions_to_open(is_closing), writer.model());
         let entries = due.iter().filter_map(|(id, _)| model.partition_entry(*id)).collect();
-        let admit = |(id, _): &PartitionOpenResult| self.deferred_opener.release_waiting_requests(*id);
+        let admit =
+            |(id, _): &PartitionOpenResult| self.deferred_opener.release_waiting_requests(*id);
         let opened =
             self.opener.open_all(&model, &self.trash, entries, &ProgressTracker::default(), admit);
         drop(model);
@@ -215,18 +228,21 @@ impl Reconciler {
         // partition again so that the next request retries.
         let not_created: BTreeSet<_> =
             opened.iter().filter(|o| is_io_error(&o.1)).map(|o| o.0).collect();
-        let again = due
-            .into_iter()
-            .filter(|(id, priority)| *priority == BackgroundOpenPriority::Never && not_created.contains(id));
+        let again = due.into_iter().filter(|(id, priority)| {
+            *priority == BackgroundOpenPriority::Never && not_created.contains(id)
+        });
         self.deferred_opener.defer(&again.collect::<Vec<_>>());
-        writer.reserve_ids_of_unlisted_dirs(&dirs_with_unexpected_incarnation(&opened).collect::<Vec<_>>());
+        writer.reserve_ids_of_unlisted_dirs(
+            &dirs_with_unexpected_incarnation(&opened).collect::<Vec<_>>(),
+        );
         let record_after = self.deferred_opener.schedule_catalog_update(!opened.is_empty());
         if is_closing || record_after == Some(Duration::ZERO) {
             self.record_open_results(writer);
         }
         let can_replace = !self.deferred_opener.has_pending_replays();
-        let pause =
-            can_replace.then(|| self.journals.replace_files_if_replayed(writer, is_closing)).flatten();
+        let pause = can_replace
+            .then(|| self.journals.replace_files_if_replayed(writer, is_closing))
+            .flatten();
         let sweep = self.deferred_opener.has_pending_background_opens().then_some(Duration::ZERO);
         [sweep, pause, record_after].into_iter().flatten().min()
     }
@@ -250,7 +266,8 @@ impl Reconciler {
         let (found, errors) = self.dir.list_partitions();
         errors.iter().for_each(|error| self.events.log_directory_unreadable(error));
         let orphans = found.into_iter().filter(|id| !model.has_partition(*id));
-        let orphans = orphans.map(|id| (id, self.dir.classify_partition_dir(id).unwrap_or(DirContents::Damaged)));
+        let orphans = orphans
+            .map(|id| (id, self.dir.classify_partition_dir(id).unwrap_or(DirContents::Damaged)));
         orphans.filter(|(id, contents)| model.holds_live_data(*id, *contents)).collect()
     }
 
@@ -284,7 +301,8 @@ impl Reconciler {
     ) -> Result<(), ChangeError> {
         let (mut closes, mut to_open, mut discarded) = (Vec::new(), Vec::new(), Vec::new());
         let mut failed = None;
-        self.opener.forget_incarnations(plan.ended_incarnations.iter().map(|ended| ended.incarnation));
+        self.opener
+            .forget_incarnations(plan.ended_incarnations.iter().map(|ended| ended.incarnation));
         for step in steps_after_change(plan) {
             match step {
                 DirectoryStep::Close(id) => closes.push(id),
@@ -303,7 +321,8 @@ impl Reconciler {
                             discarded.push(ended);
                         }
                         Err(error) => {
-                            let (partition, why) = (ended.id, open_failure_from_io_error(ended.id, error));
+                            let (partition, why) =
+                                (ended.id, open_failure_from_io_error(ended.id, error));
                             failed.get_or_insert(ChangeError::Partition { partition, why });
                         }
                     }
@@ -356,7 +375,10 @@ impl Reconciler {
     /// durable. If `report` has no error code, the cause is a full disk.
     pub(crate) fn not_durable_error(&self, id: PartitionId, report: &OpenReport) -> ControlError {
         let source = std::io::Error::from_raw_os_error(report.replay_errno.unwrap_or(libc::ENOSPC));
-        open_failure_from_io_error(id, IoError::new(IoOp::Write, self.dir.partition_dir(id), source))
+        open_failure_from_io_error(
+            id,
+            IoError::new(IoOp::Write, self.dir.partition_dir(id), source),
+        )
     }
 
     /// Stops the thread that empties the trash.

@@ -39,8 +39,9 @@ impl OfflineReplica {
         let lock = DirLock::acquire(&dir)?;
         let (ids, mut errors) = dir.list_partitions();
         errors.pop().map_or(Ok(()), Err).map_err(OpenError::Directory)?;
-        let directories =
-            ids.into_iter().map(|id| (id, dir.classify_partition_dir(id).unwrap_or(DirContents::Damaged)));
+        let directories = ids
+            .into_iter()
+            .map(|id| (id, dir.classify_partition_dir(id).unwrap_or(DirContents::Damaged)));
         let mut directories: Vec<_> =
             directories.filter(|(_, it)| *it != DirContents::Empty).collect();
         directories.sort_unstable_by_key(|(id, _)| *id);
@@ -95,7 +96,8 @@ impl OfflineReplica {
         let Some(model) = self.catalog.as_ref().map(CatalogHandle::model) else {
             return Vec::new();
         };
-        let all = Vec::from_iter(model.partition_entries().into_iter().map(|it| (it.id, it.incarnation)));
+        let all =
+            Vec::from_iter(model.partition_entries().into_iter().map(|it| (it.id, it.incarnation)));
         let current: HashSet<u64> = all.iter().map(|it| it.1).collect();
         let is_lost = |&(id, incarnation): &(PartitionId, u64)| match self.contents(id) {
             DirContents::Empty => true,
@@ -117,12 +119,14 @@ impl OfflineReplica {
     /// Its directory cannot be created, for example because a link leads to a volume that is not mounted.
     pub fn recreate(&self, id: PartitionId) -> Result<(), OpenError> {
         let entry = self.catalog.as_ref().and_then(|catalog| catalog.model().partition_entry(id));
-        if let (Some(entry), Ok(DirContents::Incarnation(found))) = (entry, self.dir.classify_partition_dir(id))
+        if let (Some(entry), Ok(DirContents::Incarnation(found))) =
+            (entry, self.dir.classify_partition_dir(id))
             && found < entry.incarnation
         {
-            let kept =
-                rename_with_kept_suffix(&self.dir.partition_dir(id)).map_err(OpenError::Directory)?;
-            Events::new(self.dir.root(), Duration::MAX).log_unknown_directory_moved_aside(id, &kept);
+            let kept = rename_with_kept_suffix(&self.dir.partition_dir(id))
+                .map_err(OpenError::Directory)?;
+            Events::new(self.dir.root(), Duration::MAX)
+                .log_unknown_directory_moved_aside(id, &kept);
         }
         create_dirs(&self.dir.partition_dir(id).join(ACCEPT_LOSS)).map_err(OpenError::Directory)
     }

@@ -88,7 +88,12 @@ impl ScrubProgress {
 
     /// Replaces the file without syncing it. If the file is lost, some work is merely repeated.
     pub(crate) fn store(&self, dir: &DataDir) -> io::Result<()> {
-        let ScrubProgress { last_pass_began_us: began_us, last_pass_completed_us: completed_us, resume_at, report } = self;
+        let ScrubProgress {
+            last_pass_began_us: began_us,
+            last_pass_completed_us: completed_us,
+            resume_at,
+            report,
+        } = self;
         let ScrubReport { bytes, damaged, repaired, unchecked } = report;
         let resume_at = resume_at
             .map(|(id, at)| format!(" {} {} {} {at}", id.stream, id.topic, id.partition))

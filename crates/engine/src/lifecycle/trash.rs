@@ -139,7 +139,9 @@ impl Trash {
     /// does not inherit it.
     pub(crate) fn remove_symlink_to_empty_dir(&self, id: PartitionId) {
         let link = self.dir.partition_dir(id);
-        if link.is_symlink() && matches!(self.dir.classify_partition_dir(id), Ok(DirContents::Empty)) {
+        if link.is_symlink()
+            && matches!(self.dir.classify_partition_dir(id), Ok(DirContents::Empty))
+        {
             let _ = fs::remove_file(link);
         }
     }

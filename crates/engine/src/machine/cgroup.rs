@@ -152,13 +152,17 @@ impl V2Hierarchy {
     }
 
     fn has_controllers(&self) -> bool {
-        self.group_and_ancestor_dirs.iter().any(|dir| read(dir.join("cgroup.controllers")).is_some())
+        self.group_and_ancestor_dirs
+            .iter()
+            .any(|dir| read(dir.join("cgroup.controllers")).is_some())
     }
 
     fn memory_limit(&self, name: &str) -> Option<Quota<u64>> {
-        strictest_in_dirs(&self.group_and_ancestor_dirs, |dir| match read(dir.join(name))?.as_str() {
-            "max" => Some(Quota::Max),
-            bytes => bytes.parse().ok().map(Quota::At),
+        strictest_in_dirs(&self.group_and_ancestor_dirs, |dir| {
+            match read(dir.join(name))?.as_str() {
+                "max" => Some(Quota::Max),
+                bytes => bytes.parse().ok().map(Quota::At),
+            }
         })
     }
 

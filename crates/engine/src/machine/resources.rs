@@ -159,8 +159,9 @@ impl Resources {
         {
             // The read budget must always fit one batch of the maximum size, so only the rest of it
             // is scaled down. That rest is then too small for a second such batch.
-            let rest =
-                2 * default.lease_bytes + default.cache_bytes + default.shared_storage_limits().held_bytes;
+            let rest = 2 * default.lease_bytes
+                + default.cache_bytes
+                + default.shared_storage_limits().held_bytes;
             let scaled = largest_read_buffer_bytes() + rest / divisor;
             limits.read_bytes = scaled.max(limits.read_bytes_min().min(default.read_bytes));
         }
@@ -179,8 +180,8 @@ impl Resources {
         {
             return limits;
         }
-        let pool =
-            (self.memory_bytes / 16 / shards.max(1)).clamp(limits.registered_bytes, ENLARGED_BUFFER_POOL_BYTES_MAX);
+        let pool = (self.memory_bytes / 16 / shards.max(1))
+            .clamp(limits.registered_bytes, ENLARGED_BUFFER_POOL_BYTES_MAX);
         let more = (1 << pool.ilog2()) - limits.registered_bytes;
         Limits {
             registered_bytes: limits.registered_bytes + more,

@@ -30,8 +30,9 @@ use corelog_shard::PartitionId;
 use crate::api::stats::EngineStats;
 use crate::observe::Latencies;
 use table::{
-    BUCKET_METRICS, LOG_ACTIVITY_METRICS, DEFERRED_PARTITION_METRICS, ENGINE_METRICS, FILE_IO_METRICS, IO_QUEUE_METRICS, JOURNAL_METRICS, LATENCY_METRICS, MEMORY_METRICS, Metric,
-    MetricKind, PARTITION_METRICS, SCRUB_METRICS, SHARD_METRICS, TIER_METRICS,
+    BUCKET_METRICS, DEFERRED_PARTITION_METRICS, ENGINE_METRICS, FILE_IO_METRICS, IO_QUEUE_METRICS,
+    JOURNAL_METRICS, LATENCY_METRICS, LOG_ACTIVITY_METRICS, MEMORY_METRICS, Metric, MetricKind,
+    PARTITION_METRICS, SCRUB_METRICS, SHARD_METRICS, TIER_METRICS,
 };
 
 static METADATA: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, None);
@@ -96,19 +97,49 @@ impl Publisher {
             if !std::mem::replace(&mut self.has_registered_descriptions, true) {
                 table::register_all_descriptions(recorder);
             }
-            publish_metrics(recorder, ENGINE_METRICS, stats, &self.labels, &mut self.last_engine_values);
+            publish_metrics(
+                recorder,
+                ENGINE_METRICS,
+                stats,
+                &self.labels,
+                &mut self.last_engine_values,
+            );
             if let Some(bucket) = &stats.tier {
-                publish_metrics(recorder, BUCKET_METRICS, bucket, &self.labels, &mut self.last_bucket_values);
+                publish_metrics(
+                    recorder,
+                    BUCKET_METRICS,
+                    bucket,
+                    &self.labels,
+                    &mut self.last_bucket_values,
+                );
             }
             if let Some(scrub) = &stats.scrub {
-                publish_metrics(recorder, SCRUB_METRICS, scrub, &self.labels, &mut self.last_scrub_values);
+                publish_metrics(
+                    recorder,
+                    SCRUB_METRICS,
+                    scrub,
+                    &self.labels,
+                    &mut self.last_scrub_values,
+                );
             }
             self.last_shard_values.resize_with(stats.shards.len(), PublishedShardMetrics::default);
             for (number, published) in self.last_shard_values.iter_mut().enumerate() {
                 let labels = with_labels(&self.labels, [("shard", number.to_string())]);
                 let shard = &stats.shards[number];
-                publish_metrics(recorder, LOG_ACTIVITY_METRICS, &shard.counts, &labels, &mut published.log_activity_values);
-                publish_metrics(recorder, SHARD_METRICS, shard, &labels, &mut published.shard_stats_values);
+                publish_metrics(
+                    recorder,
+                    LOG_ACTIVITY_METRICS,
+                    &shard.counts,
+                    &labels,
+                    &mut published.log_activity_values,
+                );
+                publish_metrics(
+                    recorder,
+                    SHARD_METRICS,
+                    shard,
+                    &labels,
+                    &mut published.shard_stats_values,
+                );
                 published.io_queue_values.resize_with(shard.io_queues.len(), Vec::new);
                 for ((class, queue), published) in
                     shard.io_queues.iter().zip(&mut published.io_queue_values)
@@ -117,14 +148,35 @@ impl Publisher {
                     publish_metrics(recorder, IO_QUEUE_METRICS, queue, &labels, published);
                 }
                 // Once the gauge has been published, keep updating it so that it returns to 0.
-                if shard.journal.is_some() || shard.deferred > 0 || !published.deferred_partition_values.is_empty() {
-                    publish_metrics(recorder, DEFERRED_PARTITION_METRICS, shard, &labels, &mut published.deferred_partition_values);
+                if shard.journal.is_some()
+                    || shard.deferred > 0
+                    || !published.deferred_partition_values.is_empty()
+                {
+                    publish_metrics(
+                        recorder,
+                        DEFERRED_PARTITION_METRICS,
+                        shard,
+                        &labels,
+                        &mut published.deferred_partition_values,
+                    );
                 }
                 if let Some(journal) = &shard.journal {
-                    publish_metrics(recorder, JOURNAL_METRICS, journal, &labels, &mut published.journal_values);
+                    publish_metrics(
+                        recorder,
+                        JOURNAL_METRICS,
+                        journal,
+                        &labels,
+                        &mut published.journal_values,
+                    );
                 }
                 if let Some(tier) = &shard.tier {
-                    publish_metrics(recorder, TIER_METRICS, tier, &labels, &mut published.tier_values);
+                    publish_metrics(
+                        recorder,
+                        TIER_METRICS,
+                        tier,
+                        &labels,
+                        &mut published.tier_values,
+                    );
                 }
                 publish_metrics(
                     recorder,

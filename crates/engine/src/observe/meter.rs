@@ -176,7 +176,8 @@ impl IoObserver for ShardLatencyMeter {
     }
 
     fn report_hangs(&self) -> bool {
-        let (now, threshold) = (ticks(), self.events.slow_io_threshold() * HANG_TO_SLOW_THRESHOLD_RATIO);
+        let (now, threshold) =
+            (ticks(), self.events.slow_io_threshold() * HANG_TO_SLOW_THRESHOLD_RATIO);
         let mut next_index = 0;
         // No borrow is held while an event is logged, because the subscriber can run arbitrary
         // code.
@@ -197,7 +198,10 @@ mod tests {
     use super::*;
 
     fn meter(slow: Duration) -> (Rc<ShardLatencyMeter>, Rc<Path>) {
-        (Rc::new(ShardLatencyMeter::new(3, Events::new(Path::new("data"), slow))), Path::new("a.log").into())
+        (
+            Rc::new(ShardLatencyMeter::new(3, Events::new(Path::new("data"), slow))),
+            Path::new("a.log").into(),
+        )
     }
 
     #[test]

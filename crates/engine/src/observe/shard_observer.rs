@@ -26,23 +26,33 @@ impl ShardObserver {
             Notice::Poisoned(fault) => events.log_partition_poisoned(shard, id, fault),
             Notice::StorageFull(error) => events.log_storage_full(shard, id, error),
             Notice::SpaceIsBack => events.log_disk_space_available_again(shard, id),
-            Notice::OffsetsUnread(error) => events.log_consumer_offsets_unreadable(shard, id, error),
-            Notice::OffsetsRead { damaged } => events.log_consumer_offsets_readable_again(shard, id, *damaged),
+            Notice::OffsetsUnread(error) => {
+                events.log_consumer_offsets_unreadable(shard, id, error)
+            }
+            Notice::OffsetsRead { damaged } => {
+                events.log_consumer_offsets_readable_again(shard, id, *damaged)
+            }
             Notice::FilesRemoved(path) => events.log_files_removed_externally(shard, id, path),
             Notice::FilesReturned => events.log_removed_files_restored(shard, id),
             Notice::NoFile(error) => events.log_segment_open_failed(shard, id, error),
-            Notice::GapSkipped { from, resume } => events.log_poll_skipped_gap(shard, id, *from, *resume),
+            Notice::GapSkipped { from, resume } => {
+                events.log_poll_skipped_gap(shard, id, *from, *resume)
+            }
             Notice::RetentionBlocked(hold) => events.log_retention_blocked(shard, id, *hold),
             Notice::ConsumerOvertaken { consumer, offset } => {
                 events.log_retention_deleted_unread_messages(shard, id, *consumer, *offset)
             }
-            Notice::TimestampsAhead { by_us } => events.log_timestamps_ahead_of_clock(shard, id, *by_us),
+            Notice::TimestampsAhead { by_us } => {
+                events.log_timestamps_ahead_of_clock(shard, id, *by_us)
+            }
             Notice::MarkLags(error) => events.log_durable_mark_write_failed(shard, id, error),
             Notice::Sealed { segment, bytes, next } => {
                 events.log_segment_sealed(shard, id, *segment, *bytes, *next);
             }
             Notice::TierFailed(error) => events.log_tiering_failed(shard, id, error),
-            Notice::UploadedDamaged { segment } => events.log_corrupt_segment_uploaded(shard, id, *segment),
+            Notice::UploadedDamaged { segment } => {
+                events.log_corrupt_segment_uploaded(shard, id, *segment)
+            }
             Notice::RemoteManifestReplaced => events.log_bucket_manifest_replaced(shard, id),
             Notice::Evicted { local_start, segments } => {
                 events.log_segments_evicted(shard, id, *local_start, *segments);
@@ -165,8 +175,10 @@ mod tests {
     fn a_partition_panic_is_logged_and_a_subscriber_panic_is_caught() {
         let (subscriber, panics) =
             (RecordingSubscriber::default(), Arc::new(PanicStats::default()));
-        let observer =
-            ShardObserver::new(Rc::new(ShardLatencyMeter::new(2, Events::for_test())), Arc::clone(&panics));
+        let observer = ShardObserver::new(
+            Rc::new(ShardLatencyMeter::new(2, Events::for_test())),
+            Arc::clone(&panics),
+        );
         let partition = PartitionId::new(0, 1, 2);
         tracing::subscriber::with_default(subscriber.clone(), || {
             observer.notice(partition, &ShardNotice::Log(&Notice::SpaceIsBack));

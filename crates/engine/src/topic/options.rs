@@ -11,7 +11,7 @@ use corelog_format::{HeaderValue, OptionsBlock, OptionsBuilder};
 use corelog_storage::Policy;
 
 use super::error::OptionError;
-use super::option::{NO_LIMIT, OptionKeys, DURABILITY_PERSISTED, TopicOption};
+use super::option::{DURABILITY_PERSISTED, NO_LIMIT, OptionKeys, TopicOption};
 use super::value::OptionValue;
 use super::{PREALLOCATED_BYTES_MAX, TopicConfig};
 
@@ -137,7 +137,9 @@ impl TopicOptions {
     /// The values that were set explicitly, as an encoded options block, sorted by key.
     pub fn explicit(&self) -> Vec<u8> {
         let values = self.explicit.iter();
-        encode_options_block(values.map(|(key, (code, bytes))| (*key, HeaderValue::from_parts(*code, bytes))))
+        encode_options_block(
+            values.map(|(key, (code, bytes))| (*key, HeaderValue::from_parts(*code, bytes))),
+        )
     }
 
     /// The defaults of all options that were not set explicitly, as an encoded options block,
@@ -327,7 +329,9 @@ fn invalid_value_error(option: TopicOption, value: HeaderValue<'_>) -> OptionErr
     OptionError::Value { key, found: format!("{value:?}"), allowed }
 }
 
-fn encode_options_block<'a>(values: impl Iterator<Item = (&'static str, HeaderValue<'a>)>) -> Vec<u8> {
+fn encode_options_block<'a>(
+    values: impl Iterator<Item = (&'static str, HeaderValue<'a>)>,
+) -> Vec<u8> {
     let mut block = OptionsBuilder::new();
     for (key, value) in values {
         block.push(key, value).expect("a few keys of known length");

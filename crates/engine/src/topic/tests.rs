@@ -26,17 +26,30 @@ fn encoded_blocks_match_the_iggy_servers_responses() {
     const COMPRESSION_OPTION_HEX: &str =
         "0215000000636f6d7072657373696f6e5f616c676f726974686d02040000006e6f6e65";
     const FSYNC_OPTION_HEX: &str = "020d000000656e666f7263655f6673796e63030100000000";
-    const MAX_SIZE_OPTION_HEX: &str = "020e0000006d61785f746f7069635f73697a650c08000000ffffffffffffffff";
-    const EXPIRY_OPTION_HEX: &str = "020e0000006d6573736167655f6578706972790c08000000ffffffffffffffff";
+    const MAX_SIZE_OPTION_HEX: &str =
+        "020e0000006d61785f746f7069635f73697a650c08000000ffffffffffffffff";
+    const EXPIRY_OPTION_HEX: &str =
+        "020e0000006d6573736167655f6578706972790c08000000ffffffffffffffff";
     const FLUSH_MESSAGES_OPTION_HEX: &str =
         "02190000006d657373616765735f72657175697265645f746f5f736176650b040000000004000002";
-    const PREALLOCATE_OPTION_HEX: &str = "14000000707265616c6c6f636174655f7365676d656e7473030100000000";
-    const SEGMENT_SIZE_OPTION_HEX: &str = "020c0000007365676d656e745f73697a650c080000000000004000000000";
+    const PREALLOCATE_OPTION_HEX: &str =
+        "14000000707265616c6c6f636174655f7365676d656e7473030100000000";
+    const SEGMENT_SIZE_OPTION_HEX: &str =
+        "020c0000007365676d656e745f73697a650c080000000000004000000000";
     const FLUSH_BYTES_OPTION_HEX: &str = "022100000073697a655f6f665f6d657373616765735f72657175697265645f746f5f736176\
                          650c080000000000100000000000";
     let plain = TopicOptions::resolve(2, &OptionsBuilder::new().block()).unwrap();
     assert_eq!(plain.explicit(), b"");
-    let all = [COMPRESSION_OPTION_HEX, FSYNC_OPTION_HEX, MAX_SIZE_OPTION_HEX, EXPIRY_OPTION_HEX, FLUSH_MESSAGES_OPTION_HEX, PREALLOCATE_OPTION_HEX, SEGMENT_SIZE_OPTION_HEX, FLUSH_BYTES_OPTION_HEX];
+    let all = [
+        COMPRESSION_OPTION_HEX,
+        FSYNC_OPTION_HEX,
+        MAX_SIZE_OPTION_HEX,
+        EXPIRY_OPTION_HEX,
+        FLUSH_MESSAGES_OPTION_HEX,
+        PREALLOCATE_OPTION_HEX,
+        SEGMENT_SIZE_OPTION_HEX,
+        FLUSH_BYTES_OPTION_HEX,
+    ];
     assert_eq!(plain.derived(), decode_hex(&all.concat()));
 
     let nothing = options_block(&[("max_topic_size", HeaderValue::Uint64(0))]);
@@ -51,7 +64,14 @@ fn encoded_blocks_match_the_iggy_servers_responses() {
     let expiry = "020e0000006d6573736167655f6578706972790c080000000060d71d14000000";
     let segment = "020c0000007365676d656e745f73697a650c080000000000100000000000";
     assert_eq!(created.explicit(), decode_hex(&[expiry, segment].concat()));
-    let rest = [COMPRESSION_OPTION_HEX, FSYNC_OPTION_HEX, MAX_SIZE_OPTION_HEX, FLUSH_MESSAGES_OPTION_HEX, PREALLOCATE_OPTION_HEX, FLUSH_BYTES_OPTION_HEX];
+    let rest = [
+        COMPRESSION_OPTION_HEX,
+        FSYNC_OPTION_HEX,
+        MAX_SIZE_OPTION_HEX,
+        FLUSH_MESSAGES_OPTION_HEX,
+        PREALLOCATE_OPTION_HEX,
+        FLUSH_BYTES_OPTION_HEX,
+    ];
     assert_eq!(created.derived(), decode_hex(&rest.concat()));
     assert_eq!(created.config().message_expiry, Some(Duration::from_secs(86_400)));
     assert_eq!(created.config().segment_bytes, 1 << 20);
@@ -66,7 +86,10 @@ fn encoded_blocks_match_the_iggy_servers_responses() {
     assert_eq!(updated.config().max_topic_size, None, "0 keeps the effective value");
     let zero = "020e0000006d61785f746f7069635f73697a650c080000000000000000000000";
     let expiry = "020e0000006d6573736167655f6578706972790c0800000000c0ae3b28000000";
-    assert_eq!(updated.explicit(), decode_hex(&[COMPRESSION_OPTION_HEX, zero, expiry, segment].concat()));
+    assert_eq!(
+        updated.explicit(),
+        decode_hex(&[COMPRESSION_OPTION_HEX, zero, expiry, segment].concat())
+    );
 }
 
 #[test]
@@ -115,9 +138,11 @@ fn errors_identify_the_invalid_option() {
     TopicOptions::resolve(64, &options_block(&[preallocate]).block()).unwrap();
 
     let topic = TopicOptions::from(TopicConfig::default());
-    let fixed = topic.patched(&options_block(&[("segment_size", HeaderValue::Uint64(1 << 20))]).block());
+    let fixed =
+        topic.patched(&options_block(&[("segment_size", HeaderValue::Uint64(1 << 20))]).block());
     assert_eq!(fixed.unwrap_err(), OptionError::Fixed { key: "segment_size" });
-    let small = topic.patched(&options_block(&[("max_topic_size", HeaderValue::Uint64(5))]).block());
+    let small =
+        topic.patched(&options_block(&[("max_topic_size", HeaderValue::Uint64(5))]).block());
     assert!(matches!(small, Err(OptionError::TopicSize { .. })));
 }
 
@@ -219,7 +244,8 @@ fn numeric_options_are_accepted_only_within_their_bounds() {
             }
         }
         let Ok(messages) = u32::try_from(value) else { continue };
-        let requested = options_block(&[("messages_required_to_save", HeaderValue::Uint32(messages))]);
+        let requested =
+            options_block(&[("messages_required_to_save", HeaderValue::Uint32(messages))]);
         let resolved = TopicOptions::resolve(1, &requested.block());
         assert_eq!(resolved.is_ok(), (1..=16_777_216).contains(&messages), "{messages}");
         // An integer of another width has the wrong type, and is rejected.

@@ -7,11 +7,12 @@ use bytesize::ByteSize;
 use corelog_format::{Compression, HeaderValue};
 use corelog_storage::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 
-use super::option::{NO_LIMIT, DURABILITY_PERSISTED, DURABILITY_REPLICATED, TopicOption};
+use super::option::{DURABILITY_PERSISTED, DURABILITY_REPLICATED, NO_LIMIT, TopicOption};
 
 const FLUSH_MESSAGES_MAX: u32 = 16_777_216;
 const FLUSH_BYTES_MAX: u64 = 1 << 30;
-const NEVER_EXPIRE_SPELLINGS: [&str; 5] = ["unlimited", "none", "None", "Unlimited", "never_expire"];
+const NEVER_EXPIRE_SPELLINGS: [&str; 5] =
+    ["unlimited", "none", "None", "Unlimited", "never_expire"];
 const SERVER_DEFAULT_SPELLINGS: [&str; 4] =
     ["default", "server_default", "Default", "Server_default"];
 const ZERO_BYTES_SPELLINGS: [&str; 5] = ["0", "unlimited", "Unlimited", "none", "None"];
@@ -108,7 +109,9 @@ fn parse_flag(value: HeaderValue<'_>) -> Option<bool> {
 fn parse_durability_is_persisted(value: HeaderValue<'_>) -> Option<bool> {
     match value {
         HeaderValue::String(text) if text.eq_ignore_ascii_case(DURABILITY_PERSISTED) => Some(true),
-        HeaderValue::String(text) if text.eq_ignore_ascii_case(DURABILITY_REPLICATED) => Some(false),
+        HeaderValue::String(text) if text.eq_ignore_ascii_case(DURABILITY_REPLICATED) => {
+            Some(false)
+        }
         _ => None,
     }
 }

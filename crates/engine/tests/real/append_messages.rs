@@ -46,7 +46,8 @@ fn every_append_api_stores_the_same_bytes_as_the_batch_builder() {
 fn appending_messages_that_cannot_form_a_valid_batch_fails_and_stores_nothing() {
     let (_engine, client) = open_with_topic(&fresh_dir("append_no_batch"), 1, small_segments());
     let refusal = |messages: &[Message<'_>]| {
-        let sent = client.producer(PARTITION).send_messages_blocking(messages.to_vec(), Ack::Written);
+        let sent =
+            client.producer(PARTITION).send_messages_blocking(messages.to_vec(), Ack::Written);
         match (client.append_messages(PARTITION, messages.to_vec(), Ack::Written).wait(), sent) {
             (Err(AppendError::Build(one)), Err(AppendError::Build(other))) if one == other => one,
             other => panic!("{other:?}"),
@@ -60,7 +61,10 @@ fn appending_messages_that_cannot_form_a_valid_batch_fails_and_stores_nothing() 
     let endless = std::iter::repeat(Message::new(&[0; 4096]));
     let result = client.append_messages(PARTITION, endless, Ack::Written).wait();
     assert!(matches!(result, Err(AppendError::Build(BuildError::BatchFull { .. }))));
-    assert_eq!(client.append_messages(PARTITION, [valid], Ack::Written).wait().unwrap().base_offset, 0);
+    assert_eq!(
+        client.append_messages(PARTITION, [valid], Ack::Written).wait().unwrap().base_offset,
+        0
+    );
 }
 
 #[test]

@@ -13,7 +13,7 @@ use corelog::{Ack, PartitionId, TopicConfig};
 use corelog_format::segment_file_name;
 use corelog_testkit::wait::until;
 
-use crate::replication::{open_replica, segment_files, leader_batch_at};
+use crate::replication::{leader_batch_at, open_replica, segment_files};
 use crate::support::*;
 
 #[test]
@@ -33,7 +33,9 @@ fn backups_during_appends_open_cleanly_and_contain_all_durable_batches() {
             let (client, stop) = (&client, &stop);
             scope.spawn(move || {
                 for tag in (0..1_000).take_while(|_| !stop.load(Ordering::Relaxed)) {
-                    client.append_blocking(*id, tagged_batch(tag, 1, 70_001), Ack::Durable).unwrap();
+                    client
+                        .append_blocking(*id, tagged_batch(tag, 1, 70_001), Ack::Durable)
+                        .unwrap();
                     durable.store(tag + 1, Ordering::Release);
                 }
             });
@@ -41,7 +43,10 @@ fn backups_during_appends_open_cleanly_and_contain_all_durable_batches() {
         until("a sealed segment", || durable[0].load(Ordering::Acquire), |batches| *batches >= 20);
         for round in 0..3 {
             let before = [0, 1].map(|at| durable[at].load(Ordering::Acquire));
-            client.store_offset(PARTITION, ConsumerKey::group(0), round, Ack::Appended).wait().unwrap();
+            client
+                .store_offset(PARTITION, ConsumerKey::group(0), round, Ack::Appended)
+                .wait()
+                .unwrap();
             let report = client.backup(dir.join(round.to_string())).wait().unwrap();
             backups.push((round, before, report));
         }

@@ -36,7 +36,10 @@ impl Wake for WakeFlag {
 /// Requests the watermarks of another shard's partition, and keeps this shard busy until the caller
 /// is woken. Returns whether the wake-up came within one event-loop iteration. glommio itself
 /// handles wake-ups from other threads, and fires due timers, only between iterations.
-async fn is_woken_within_one_iteration(shard: &ShardContext, remote_partition: PartitionId) -> bool {
+async fn is_woken_within_one_iteration(
+    shard: &ShardContext,
+    remote_partition: PartitionId,
+) -> bool {
     let (replied, timer_fired) = (Arc::new(WakeFlag::default()), Arc::new(WakeFlag::default()));
     let (mut timer, due) = (glommio::timer::Timer::new(TIMER_DELAY), Instant::now() + TIMER_DELAY);
     let is_armed = timer_fired.poll_is_pending(&mut timer);

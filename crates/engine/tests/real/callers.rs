@@ -10,7 +10,7 @@ use corelog::{Ack, Poll, TopicConfig};
 use corelog_testkit::wait::{WAIT_TIMEOUT, until};
 
 use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, tagged_batch, fresh_dir, open_with_topic, poll_all,
+    PARTITION, SentBatch, assert_same_batches, fresh_dir, open_with_topic, poll_all, tagged_batch,
 };
 
 #[tokio::test]
@@ -229,7 +229,8 @@ fn dropped_appends_leave_no_gap_or_duplicate_in_the_log() {
         }
         drop(call);
     }
-    let last = client.append_blocking(PARTITION, tagged_batch(99, 1, 10), Ack::Durable).expect("it fits");
+    let last =
+        client.append_blocking(PARTITION, tagged_batch(99, 1, 10), Ack::Durable).expect("it fits");
     let stored = poll_all(&client, PARTITION, 0, 1 << 20);
     assert_eq!(stored.len() as u64, last.base_offset + 1, "all in a row, none twice");
     engine.close_blocking().expect("nothing is wrong");

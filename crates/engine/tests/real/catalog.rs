@@ -8,8 +8,8 @@ use corelog::streams::Ident;
 use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 
 use crate::support::{
-    PARTITION, tagged_batch, builder, file_names, fresh_dir, poll_all, reopen_clean, small_segments,
-    wait_for_trash_to_shrink_to,
+    PARTITION, builder, file_names, fresh_dir, poll_all, reopen_clean, small_segments,
+    tagged_batch, wait_for_trash_to_shrink_to,
 };
 
 fn topic_config(partitions: u32) -> TopicConfig {
@@ -18,7 +18,10 @@ fn topic_config(partitions: u32) -> TopicConfig {
 
 /// Appends a batch whose payload contains `tag`, and returns its offset.
 fn append_tagged_batch(client: &Client, id: PartitionId, tag: u64) -> u64 {
-    client.append_blocking(id, tagged_batch(tag, 1, 100), Ack::Written).expect("it fits").base_offset
+    client
+        .append_blocking(id, tagged_batch(tag, 1, 100), Ack::Written)
+        .expect("it fits")
+        .base_offset
 }
 
 fn batch_count(client: &Client, id: PartitionId) -> usize {
@@ -146,7 +149,10 @@ fn only_the_highest_numbered_partitions_are_added_and_removed() {
         append_tagged_batch(&client, id(partition), 1);
     }
     catalog.remove_partitions("s", "t", 2).wait().expect("there are three");
-    assert_eq!((catalog.partition("s", "t", 0), catalog.partition("s", "t", 1)), (Some(PARTITION), None));
+    assert_eq!(
+        (catalog.partition("s", "t", 0), catalog.partition("s", "t", 1)),
+        (Some(PARTITION), None)
+    );
     let error = catalog.remove_partitions("s", "t", 2).wait().unwrap_err();
     assert!(matches!(error, ChangeError::TooFewPartitions { there: 1, .. }), "{error}");
     catalog.add_partitions("s", "t", 1).wait().expect("there is room");

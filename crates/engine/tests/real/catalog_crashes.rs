@@ -11,7 +11,8 @@ use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 use corelog_format::Manifest;
 
 use crate::support::{
-    tagged_batch, verified_batches, builder, fresh_dir, reopen_clean, small_segments, wait_for_trash_to_shrink_to,
+    builder, fresh_dir, reopen_clean, small_segments, tagged_batch, verified_batches,
+    wait_for_trash_to_shrink_to,
 };
 
 type CatalogChange = fn(&Client) -> Result<(), ChangeError>;
@@ -77,7 +78,9 @@ fn partition_ids(client: &Client) -> Vec<PartitionId> {
 fn batches_by_partition(client: &Client) -> BTreeMap<PartitionId, Vec<Vec<u8>>> {
     let all = |id| {
         let poll = Poll::first().max_bytes(1 << 20);
-        verified_batches(&client.poll_blocking(id, poll).unwrap_or_else(|error| panic!("{id}: {error}")))
+        verified_batches(
+            &client.poll_blocking(id, poll).unwrap_or_else(|error| panic!("{id}: {error}")),
+        )
     };
     partition_ids(client).into_iter().map(|id| (id, all(id))).collect()
 }
@@ -135,7 +138,9 @@ fn apply_dir_operation(step: &PartitionDirOperation, data: &Path, data_after_cha
             let to = trash.join(format!("{}-{incarnation}", numbers.join("-")));
             fs::rename(data.join(path), to).expect("it is there");
         }
-        PartitionDirOperation::Create(path) => copy_dir(&data_after_change.join(path), &data.join(path)),
+        PartitionDirOperation::Create(path) => {
+            copy_dir(&data_after_change.join(path), &data.join(path))
+        }
     }
 }
 
@@ -183,10 +188,12 @@ fn startup_completes_a_catalog_change_after_a_crash_at_any_step() {
         let (old, new) = (incarnations_on_disk(&before), incarnations_on_disk(&after));
         let ended = old.iter().filter(|(path, incarnation)| new.get(*path) != Some(incarnation));
         let begun = new.iter().filter(|(path, incarnation)| old.get(*path) != Some(incarnation));
-        let moves =
-            ended.map(|(path, incarnation)| PartitionDirOperation::MoveToTrash(path.clone(), *incarnation));
-        let steps: Vec<PartitionDirOperation> =
-            moves.chain(begun.map(|(path, _)| PartitionDirOperation::Create(path.clone()))).collect();
+        let moves = ended.map(|(path, incarnation)| {
+            PartitionDirOperation::MoveToTrash(path.clone(), *incarnation)
+        });
+        let steps: Vec<PartitionDirOperation> = moves
+            .chain(begun.map(|(path, _)| PartitionDirOperation::Create(path.clone())))
+            .collect();
         assert!(!steps.is_empty(), "{what}");
         for taken in 0..=steps.len() {
             let what = format!("{what}, {taken} of {} steps", steps.len());

@@ -7,7 +7,8 @@ use corelog::{Ack, Client, Position};
 use futures_lite::future::block_on;
 
 use crate::support::{
-    PARTITION, tagged_batch, builder, create_topic, fresh_dir, open_with_topic, reopen_clean, small_segments,
+    PARTITION, builder, create_topic, fresh_dir, open_with_topic, reopen_clean, small_segments,
+    tagged_batch,
 };
 
 fn append_position_at(client: &Client, offset: u64) -> Position {
@@ -22,7 +23,12 @@ fn exactly_one_racing_writer_wins_each_offset() {
         let client = engine.client();
         create_topic(&client, small_segments());
         let wins = |offset: &u64| match client
-            .append_if(PARTITION, append_position_at(&client, *offset), tagged_batch(0, 2, 9), Ack::Written)
+            .append_if(
+                PARTITION,
+                append_position_at(&client, *offset),
+                tagged_batch(0, 2, 9),
+                Ack::Written,
+            )
             .wait()
         {
             Err(Conflict { end }) if end > *offset => false,

@@ -11,7 +11,7 @@ use corelog_format::{HeaderValue, OptionsBuilder};
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    PARTITION, tagged_batch, file_names, fresh_dir, partition_dir, reopen_clean, small_segments,
+    PARTITION, file_names, fresh_dir, partition_dir, reopen_clean, small_segments, tagged_batch,
 };
 use crate::support::{
     builder, create_topic, open_with_topic, wait_for_retention_pass, wait_for_segment_count,
@@ -49,7 +49,8 @@ fn a_consumer_resumes_from_its_stored_offset_after_a_restart() {
     assert_eq!([next(&client, readers), next(&client, readers)], [Some(0), Some(4)]);
     assert_eq!(client.offset(PARTITION, readers).wait().expect("it is known"), Some(7));
     client.store_offset(PARTITION, consumer_key(7), 2, Ack::Durable).wait().expect("it is there");
-    let error = client.store_offset(PARTITION, consumer_key(7), 10, Ack::Durable).wait().unwrap_err();
+    let error =
+        client.store_offset(PARTITION, consumer_key(7), 10, Ack::Durable).wait().unwrap_err();
     let storage::OffsetError::OutOfRange { last: Some(9), .. } = (match &error {
         OffsetError::Storage(error) => error,
         other => panic!("{other}"),
@@ -101,7 +102,8 @@ fn offsets_and_groups_survive_changes_of_the_shard_count() {
             let stored = |key| client.offset(*id, key).wait().expect("it is known");
             let (own, of_group) = (stored(consumer_key(7)), stored(group_key(readers)));
             assert_eq!((own, of_group), (Some(round - 1), Some(round)), "{id} on {shards}");
-            let next = client.poll_blocking(*id, Poll::next(consumer_key(7))).expect("it is served");
+            let next =
+                client.poll_blocking(*id, Poll::next(consumer_key(7))).expect("it is served");
             let left = 2 * round - round;
             assert_eq!((next.first_offset(), u64::from(next.messages())), (Some(round), left));
             store(&client, *id, round);

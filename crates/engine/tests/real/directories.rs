@@ -6,7 +6,7 @@ use std::path::Path;
 use corelog::error::{LockError, OpenError};
 use corelog::{Ack, TopicConfig};
 
-use crate::support::{PARTITION, tagged_batch, builder, fresh_dir, open_with_topic, reopen_clean};
+use crate::support::{PARTITION, builder, fresh_dir, open_with_topic, reopen_clean, tagged_batch};
 
 fn open_error(dir: &Path) -> OpenError {
     let error = builder(dir, 1).open().map(drop).expect_err("it must be refused");
@@ -41,8 +41,12 @@ fn a_data_directory_can_be_opened_by_only_one_engine() {
     let (first, first_client) = open_with_topic(&one, 1, TopicConfig::default());
     let (second, second_client) = open_with_topic(&two, 1, TopicConfig::default());
     for tag in 0..10 {
-        first_client.append_blocking(PARTITION, tagged_batch(tag, 1, 1), Ack::Written).expect("it fits");
-        second_client.append_blocking(PARTITION, tagged_batch(tag, 1, 1), Ack::Written).expect("it fits");
+        first_client
+            .append_blocking(PARTITION, tagged_batch(tag, 1, 1), Ack::Written)
+            .expect("it fits");
+        second_client
+            .append_blocking(PARTITION, tagged_batch(tag, 1, 1), Ack::Written)
+            .expect("it fits");
     }
     let here = std::process::id();
     let error = open_error(&one);

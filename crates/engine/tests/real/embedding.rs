@@ -19,12 +19,14 @@ use corelog_format::{Expect, Step, scan};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::support::{
-    PARTITION, tagged_batch, verified_batches, builder, file_names, fresh_dir, open_with_topic, partition_dir, poll_all,
-    reopen_clean, small_segments,
+    PARTITION, builder, file_names, fresh_dir, open_with_topic, partition_dir, poll_all,
+    reopen_clean, small_segments, tagged_batch, verified_batches,
 };
 
 fn append_tagged_batch(client: &Client, tag: u64, len: usize) -> u64 {
-    let appended = client.append_blocking(PARTITION, tagged_batch(tag, 1, len), Ack::Written).expect("it fits");
+    let appended = client
+        .append_blocking(PARTITION, tagged_batch(tag, 1, len), Ack::Written)
+        .expect("it fits");
     appended.base_offset
 }
 
@@ -65,7 +67,8 @@ fn a_full_segment_is_followed_by_another_and_overwrites_nothing() {
     let dir = fresh_dir("full_segment");
     let (engine, client) = open_with_topic(&dir, 1, small_segments());
     append_tagged_batch(&client, 0, 100);
-    let first = client.poll_blocking(PARTITION, Poll::first().max_messages(1)).expect("it is served");
+    let first =
+        client.poll_blocking(PARTITION, Poll::first().max_messages(1)).expect("it is served");
     let first = verified_batches(&first);
     let mut tag = 1;
     for rolled in 1..4 {
@@ -77,7 +80,8 @@ fn a_full_segment_is_followed_by_another_and_overwrites_nothing() {
     }
     assert!(tag > 3 * (1 << 20) / 60_400, "each is filled: {tag}");
     assert_eq!(poll_all(&client, PARTITION, 0, 1 << 20).len() as u64, tag);
-    let again = client.poll_blocking(PARTITION, Poll::first().max_messages(1)).expect("it is served");
+    let again =
+        client.poll_blocking(PARTITION, Poll::first().max_messages(1)).expect("it is served");
     assert_eq!(verified_batches(&again), first);
     engine.close_blocking().expect("nothing is wrong");
 }

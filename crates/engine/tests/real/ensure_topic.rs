@@ -6,7 +6,7 @@ use std::time::Duration;
 use corelog::error::{ChangeError, OptionError};
 use corelog::{Ack, TopicConfig};
 
-use crate::support::{tagged_batch, builder, fresh_dir, reopen_clean, small_segments};
+use crate::support::{builder, fresh_dir, reopen_clean, small_segments, tagged_batch};
 
 #[test]
 fn concurrent_and_repeated_ensure_topic_calls_return_the_same_partitions() {
@@ -22,7 +22,9 @@ fn concurrent_and_repeated_ensure_topic_calls_return_the_same_partitions() {
                     move || {
                         let ids =
                             client.catalog().ensure_topic("shop", topic, config).wait().unwrap();
-                        client.append_blocking(ids[2], tagged_batch(0, 1, 10), Ack::Written).unwrap();
+                        client
+                            .append_blocking(ids[2], tagged_batch(0, 1, 10), Ack::Written)
+                            .unwrap();
                     }
                 });
             }

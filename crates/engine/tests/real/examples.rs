@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use corelog::{Ack, PartitionId, TopicConfig};
 
 use crate::support::{
-    PARTITION, tagged_batch, builder, fresh_dir, open_with_topic, partition_dir, small_segments,
+    PARTITION, builder, fresh_dir, open_with_topic, partition_dir, small_segments, tagged_batch,
 };
 
 macro_rules! example {
@@ -26,13 +26,13 @@ example!(tail, "../../examples/tail.rs");
 #[test]
 fn the_tokio_example_reads_back_all_payload_bytes() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("it starts");
-    let bytes = runtime.block_on(embed_tokio::run(fresh_dir("example_tokio")));
+    let bytes = runtime.block_on(embed_tokio::run_example(fresh_dir("example_tokio")));
     assert_eq!(bytes.expect("it runs"), (10 * 20 + 90 * 21) * 10);
 }
 
 #[test]
 fn the_shards_example_reads_back_all_messages() {
-    let messages = embed_shards::run(&fresh_dir("example_shards")).expect("it runs");
+    let messages = embed_shards::run_example(&fresh_dir("example_shards")).expect("it runs");
     assert_eq!(messages, 4 * 50);
 }
 
@@ -42,7 +42,7 @@ fn the_tail_example_resumes_from_its_stored_offset() {
     let dir = fresh_dir("example_tail");
     let lines: Vec<_> = (0..20).map(|number| format!("order {number}")).collect();
     for _ in 0..2 {
-        assert_eq!(tail::run(&dir).expect("it runs"), lines);
+        assert_eq!(tail::run_example(&dir).expect("it runs"), lines);
     }
 }
 
@@ -68,10 +68,11 @@ fn the_recover_example_reports_damage_and_reads_the_rest() {
     let manifest = partition_dir(&dir, id(2)).join("manifest");
     fs::remove_file(&manifest).expect("it is there");
     fs::create_dir(&manifest).expect("it can be made");
-    let found = recover::run(&dir).expect("it runs");
-    let damaged_partitions: Vec<_> = found.damaged.iter().map(|(id, _)| id.partition).collect();
+    let found = recover::recover_and_read_all(&dir).expect("it runs");
+    let damaged_partitions: Vec<_> =
+        found.damage_errors.iter().map(|(id, _)| id.partition).collect();
     assert_eq!((found.messages, damaged_partitions), (10 + 9, vec![1, 2]), "{found:?}");
     // Reading changed nothing, so a second run has the same result.
     drop(builder(&dir, 1).open().expect("it opens"));
-    assert_eq!(recover::run(&dir).expect("it runs").messages, 10 + 9);
+    assert_eq!(recover::recover_and_read_all(&dir).expect("it runs").messages, 10 + 9);
 }

@@ -9,7 +9,7 @@ use corelog::{Ack, Engine, Limits, TopicConfig};
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, tagged_batch, create_topic, poll_all, rerun_in_child,
+    PARTITION, SentBatch, assert_same_batches, create_topic, poll_all, rerun_in_child, tagged_batch,
 };
 
 /// Returns the resident anonymous memory in MiB, which excludes the test binary.
@@ -73,13 +73,19 @@ fn assert_pool_starts_small_and_grows(dir: &Path, shards: usize) {
 
 #[test]
 fn buffer_pools_start_small_and_grow_under_load() {
-    let Some(dir) = rerun_in_child("footprint::buffer_pools_start_small_and_grow_under_load", &["env"]) else { return };
+    let Some(dir) =
+        rerun_in_child("footprint::buffer_pools_start_small_and_grow_under_load", &["env"])
+    else {
+        return;
+    };
     assert_pool_starts_small_and_grows(&dir, 1);
 }
 
 #[test]
 fn prefault_makes_buffer_pools_resident_at_startup() {
-    let Some(dir) = rerun_in_child("footprint::prefault_makes_buffer_pools_resident_at_startup", &["env"]) else {
+    let Some(dir) =
+        rerun_in_child("footprint::prefault_makes_buffer_pools_resident_at_startup", &["env"])
+    else {
         return;
     };
     for runtime in [Runtime::Ring, Runtime::Epoll] {

@@ -3,7 +3,7 @@
 use corelog::{Ack, ShardContext, TopicConfig};
 use futures_lite::future::block_on;
 
-use crate::support::{PARTITION, tagged_batch, fresh_dir, open_with_topic};
+use crate::support::{PARTITION, fresh_dir, open_with_topic, tagged_batch};
 
 #[test]
 fn concurrent_durable_appends_of_producers_on_a_shard_share_one_write() {
@@ -29,6 +29,9 @@ fn concurrent_durable_appends_of_producers_on_a_shard_share_one_write() {
     let writes = client.stats_blocking().expect("it is open").shards[0].counts.writes;
     // Ideally, each write carries one append of every producer. If the producers split into two
     // groups that take turns, there would be twice as many writes.
-    assert!(writes < APPENDS_PER_PRODUCER * 3 / 2, "{writes} writes in {APPENDS_PER_PRODUCER} rounds");
+    assert!(
+        writes < APPENDS_PER_PRODUCER * 3 / 2,
+        "{writes} writes in {APPENDS_PER_PRODUCER} rounds"
+    );
     engine.close_blocking().expect("nothing failed");
 }

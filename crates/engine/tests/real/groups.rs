@@ -13,7 +13,9 @@ use corelog::error::{Unavailable, storage};
 use corelog::{Ack, Client, Engine, Limits, PartitionId, Poll, Records, TopicConfig};
 use corelog_testkit::wait::until;
 
-use crate::support::{PARTITION, tagged_batch, builder, fresh_dir, open_with_topic, reopen_clean, small_limits};
+use crate::support::{
+    PARTITION, builder, fresh_dir, open_with_topic, reopen_clean, small_limits, tagged_batch,
+};
 
 const GROUP: GroupId = GroupId::new(0, 0, 0);
 const MEMBER_A: Member = Member { group: GROUP, client: ClientId(0xA) };
@@ -43,7 +45,10 @@ fn poll_offsets(
     member: Member,
     partition: u32,
 ) -> Result<Vec<u64>, GroupPollError> {
-    client.poll_as(member, partition, poll_from_group_offset()).wait().map(|records| offsets(&records))
+    client
+        .poll_as(member, partition, poll_from_group_offset())
+        .wait()
+        .map(|records| offsets(&records))
 }
 
 fn offsets(records: &Records) -> Vec<u64> {
@@ -81,7 +86,11 @@ struct SharedConsumerState {
 
 /// Polls each partition assigned to `me` once, and returns the partition and offset of each
 /// message.
-fn consume_assigned_partitions_once(client: &Client, me: Member, progress: &SharedConsumerState) -> Vec<(u32, u64)> {
+fn consume_assigned_partitions_once(
+    client: &Client,
+    me: Member,
+    progress: &SharedConsumerState,
+) -> Vec<(u32, u64)> {
     let mut got = Vec::new();
     let partitions = match client.groups().sync(me) {
         Err(GroupError::NotMember(_)) => Vec::new(),
@@ -100,8 +109,12 @@ fn consume_assigned_partitions_once(client: &Client, me: Member, progress: &Shar
         let Some(last) = offsets.last() else { continue };
         got.extend(offsets.iter().map(|offset| (partition, *offset)));
         // Let the next member join between this poll and the storing of its offset.
-        let is_due = |(at, _): &mut (i64, Member)| progress.unconsumed_messages.load(Ordering::SeqCst) <= *at;
-        if let Some((_, member)) = progress.pending_joins_by_threshold.lock().expect("no panic").pop_if(is_due) {
+        let is_due = |(at, _): &mut (i64, Member)| {
+            progress.unconsumed_messages.load(Ordering::SeqCst) <= *at
+        };
+        if let Some((_, member)) =
+            progress.pending_joins_by_threshold.lock().expect("no panic").pop_if(is_due)
+        {
             client.groups().join(member).expect("there is room");
         }
         if !progress.auto_commit {
@@ -113,7 +126,11 @@ fn consume_assigned_partitions_once(client: &Client, me: Member, progress: &Shar
 }
 
 /// Consumes until the group has consumed all messages, and returns the messages that `me` received.
-fn consume_until_group_is_done(client: &Client, me: Member, progress: &SharedConsumerState) -> Vec<(u32, u64)> {
+fn consume_until_group_is_done(
+    client: &Client,
+    me: Member,
+    progress: &SharedConsumerState,
+) -> Vec<(u32, u64)> {
     let (mut got, left) = (Vec::new(), || progress.unconsumed_messages.load(Ordering::SeqCst));
     while left() > 0 {
         let poll = || (consume_assigned_partitions_once(client, me, progress), left());
@@ -419,7 +436,8 @@ fn a_deleted_group_is_gone_with_its_members_and_offsets() {
     assert_eq!(groups.sync(MEMBER_A), Err(GroupError::Unknown(GROUP)));
     assert_eq!(groups.of(MEMBER_A.client), []);
     assert_eq!(client.offset(PARTITION, GROUP.consumer()).wait().expect("it is known"), None);
-    let error = client.store_offset(PARTITION, GROUP.consumer(), 1, Ack::Appended).wait().unwrap_err();
+    let error =
+        client.store_offset(PARTITION, GROUP.consumer(), 1, Ack::Appended).wait().unwrap_err();
     let OffsetError::Storage(storage::OffsetError::GroupIsGone { id: 0 }) = error else {
         panic!("{error}")
     };

@@ -6,7 +6,8 @@ use std::path::Path;
 use corelog::{Ack, Poll, TopicConfig};
 
 use crate::support::{
-    PARTITION, tagged_batch, file_names, fresh_dir, open_with_topic, partition_dir, poll_all, reopen_clean,
+    PARTITION, file_names, fresh_dir, open_with_topic, partition_dir, poll_all, reopen_clean,
+    tagged_batch,
 };
 
 /// A partition directory that the Iggy server wrote: 1,548 messages in 20 batches.
@@ -32,7 +33,8 @@ fn a_segment_written_by_iggy_is_served_unchanged_and_accepts_appends() {
     assert_eq!((last.first_offset(), last.next_offset()), (Some(1_547), 1_548));
     let before = last.batches().next().expect("one").expect("a header").header().base_timestamp;
 
-    let appended = client.append_blocking(PARTITION, tagged_batch(1, 2, 100), Ack::Durable).expect("it fits");
+    let appended =
+        client.append_blocking(PARTITION, tagged_batch(1, 2, 100), Ack::Durable).expect("it fits");
     assert_eq!(appended.base_offset, 1_548);
     assert!(appended.base_timestamp > before);
     engine.close_blocking().expect("nothing is wrong");

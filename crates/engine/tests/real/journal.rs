@@ -69,7 +69,10 @@ fn toggling_the_journal_after_a_clean_close_loses_nothing() {
             open_engine(journaled_builder(&dir, 2).journal(is_on).strict_directories(true));
         assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
         ledger.append_and_record(&client, &first_partitions(4), 2, 100);
-        assert_eq!(sum_journal_statistic(&client, |stats| stats.batches), if is_on { 8 } else { 0 });
+        assert_eq!(
+            sum_journal_statistic(&client, |stats| stats.batches),
+            if is_on { 8 } else { 0 }
+        );
         ledger.assert_stored(&client);
         engine.close_blocking().unwrap();
         match is_on {
@@ -87,7 +90,8 @@ fn enabling_the_journal_after_a_crash_loses_nothing() {
     let dir = copy_as_crash_image(&client, &dir, "plain");
     let (_engine, client) = open_engine(journaled_builder(&dir, 2));
     ledger.append_and_record(&client, &first_partitions(4), 2, 100);
-    let (engine, client) = open_engine(journaled_builder(&copy_as_crash_image(&client, &dir, "journaled"), 2));
+    let (engine, client) =
+        open_engine(journaled_builder(&copy_as_crash_image(&client, &dir, "journaled"), 2));
     assert_eq!(replayed_batches(&engine), 8);
     ledger.assert_stored(&client);
 }
@@ -111,7 +115,8 @@ fn replay_survives_changes_of_the_shard_count_and_journal_size() {
     // replay must cope with that. Its batch length is chosen so that three batches stay below 64
     // KiB, because a burst of that size would bypass the journal.
     for (shards, bytes, len) in [(3, 1 << 20, 100), (1, 4 << 20, 21_500), (2, 256 << 10, 100)] {
-        let (engine, client) = open_engine(journaled_builder(&dir, shards).journal_bytes(bytes + 100));
+        let (engine, client) =
+            open_engine(journaled_builder(&dir, shards).journal_bytes(bytes + 100));
         assert_eq!((replayed_batches(&engine), journal_files(&dir).len()), (pending, shards));
         let len_on_disk = fs::metadata(dir.join("journal/0.journal")).unwrap().len();
         assert_eq!(len_on_disk, JOURNAL_RING_AT + bytes as u64);
@@ -185,7 +190,8 @@ fn a_missing_journal_makes_its_partitions_read_only_until_the_loss_is_accepted()
 
 #[test]
 fn with_accept_journal_loss_set_partitions_stay_writable_if_a_journal_is_missing() {
-    let ((dir, mut ledger), (_, others)) = (crash_image_with_journaled_batches("journal_accepted"), partitions_by_shard());
+    let ((dir, mut ledger), (_, others)) =
+        (crash_image_with_journaled_batches("journal_accepted"), partitions_by_shard());
     fs::remove_file(dir.join("journal/0.journal")).unwrap();
     ledger.0.retain(|id, _| others.contains(id));
     let (_engine, client) = open_engine(journaled_builder(&dir, 2).accept_journal_loss(true));
@@ -225,7 +231,8 @@ fn a_lost_journal_that_reappears_is_replayed_only_into_partitions_without_new_ap
     for (shards, has_forks) in [(2, true), (1, true), (2, false)] {
         let (dir, lost) =
             crash_image_without_journals(&format!("journal_returns_{shards}_{has_forks}"));
-        let (engine, client) = open_engine(journaled_builder(&dir, shards).accept_journal_loss(true));
+        let (engine, client) =
+            open_engine(journaled_builder(&dir, shards).accept_journal_loss(true));
         let mut ledger = AckedBatches([(PARTITION, lost.0[&PARTITION].clone())].into());
         let reused = [
             (nth_partition(1), 1),
@@ -306,7 +313,8 @@ fn the_older_of_two_journals_for_one_partition_is_quarantined() {
 
 #[test]
 fn a_damaged_journal_batch_is_reported_as_corrupt_and_the_journal_is_quarantined() {
-    let ((dir, mut ledger), victim) = (crash_image_with_journaled_batches("journal_rot"), partitions_by_shard().0[0]);
+    let ((dir, mut ledger), victim) =
+        (crash_image_with_journaled_batches("journal_rot"), partitions_by_shard().0[0]);
     let (path, sent) = (dir.join("journal/0.journal"), ledger.0.remove(&victim).unwrap());
     let (mut bytes, frames) = (fs::read(&path).unwrap(), &sent[1].bytes[BATCH_HEADER_LEN..]);
     let at = bytes.windows(frames.len()).position(|found| found == frames).unwrap();
@@ -364,7 +372,8 @@ fn a_catalog_older_than_the_journal_is_refused_until_it_is_rebuilt() {
 #[test]
 fn journaled_batches_are_replayed_after_the_catalog_is_rebuilt() {
     for is_started_first in [false, true] {
-        let (dir, mut ledger) = crash_image_with_journaled_batches(&format!("journal_rebuild_{is_started_first}"));
+        let (dir, mut ledger) =
+            crash_image_with_journaled_batches(&format!("journal_rebuild_{is_started_first}"));
         fs::remove_file(dir.join("catalog.redb")).unwrap();
         if is_started_first {
             drop(journaled_builder(&dir, 2).open());

@@ -9,7 +9,9 @@ use corelog::stats::JournalStats;
 use corelog::{Ack, Client, Engine, EngineBuilder, PartitionId, TopicConfig};
 use redb::{ReadableDatabase, TableDefinition};
 
-use crate::support::{PARTITION, SentBatch, assert_same_batches, tagged_batch, builder, create_topic, poll_all};
+use crate::support::{
+    PARTITION, SentBatch, assert_same_batches, builder, create_topic, poll_all, tagged_batch,
+};
 
 pub(crate) const JOURNAL_BYTES: usize = 512 << 10;
 
@@ -46,7 +48,13 @@ pub(crate) struct AckedBatches(pub(crate) BTreeMap<PartitionId, Vec<SentBatch>>)
 
 impl AckedBatches {
     /// Appends `rounds` batches of one message to each of `ids`.
-    pub(crate) fn append_and_record(&mut self, client: &Client, ids: &[PartitionId], rounds: u64, len: usize) {
+    pub(crate) fn append_and_record(
+        &mut self,
+        client: &Client,
+        ids: &[PartitionId],
+        rounds: u64,
+        len: usize,
+    ) {
         for _ in 0..rounds {
             let send = |id: &PartitionId| {
                 let bytes = tagged_batch(fastrand::u32(..).into(), 1, len);
@@ -69,7 +77,10 @@ impl AckedBatches {
 }
 
 /// Returns a journal statistic, summed over the shards.
-pub(crate) fn sum_journal_statistic(client: &Client, statistic: impl Fn(JournalStats) -> u64) -> u64 {
+pub(crate) fn sum_journal_statistic(
+    client: &Client,
+    statistic: impl Fn(JournalStats) -> u64,
+) -> u64 {
     client.totals_blocking().unwrap().shards.iter().filter_map(|s| s.journal).map(statistic).sum()
 }
 

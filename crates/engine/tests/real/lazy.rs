@@ -41,7 +41,10 @@ fn unused_partitions_have_statistics_but_no_directory() {
         assert_eq!(message_counts(client, Scope::Partition(PARTITION)), [0]);
         let shards = client.stats_blocking().unwrap().shards;
         assert_eq!(shards.iter().map(|shard| shard.partitions.len()).sum::<usize>(), 1);
-        assert_eq!((unopened_partition_count(client), partitions_with_directories(&dir)), (3, vec![2]));
+        assert_eq!(
+            (unopened_partition_count(client), partitions_with_directories(&dir)),
+            (3, vec![2])
+        );
     };
     check(&client);
     engine.close_blocking().unwrap();
@@ -97,7 +100,8 @@ fn requests_keep_their_order_while_the_partition_directory_is_being_created() {
     let (_engine, client) = open_with_partitions(journaled_builder(&dir, 1), 1);
     let waiting = client.poll(PARTITION, Poll::first().max_wait(Duration::from_secs(30)));
     let sent: Vec<_> = (0..100).map(|tag| tagged_batch(tag, 1, 100)).collect();
-    let calls: Vec<_> = sent.iter().map(|b| client.append(PARTITION, b.clone(), Ack::Appended)).collect();
+    let calls: Vec<_> =
+        sent.iter().map(|b| client.append(PARTITION, b.clone(), Ack::Appended)).collect();
     let flushed = client.flush(PARTITION, Ack::Durable);
     let pending = sent.into_iter().zip(calls);
     let sent: Vec<_> =
@@ -117,7 +121,8 @@ fn code_on_a_shard_can_be_the_first_to_use_a_partition() {
         let mut offsets = Vec::new();
         // In each pair, one partition belongs to this shard and one to the other shard.
         for id in [nth_partition(0), nth_partition(1)] {
-            let calls = [0, 1, 2].map(|tag| shard.append(id, tagged_batch(tag, 1, 100), Ack::Durable));
+            let calls =
+                [0, 1, 2].map(|tag| shard.append(id, tagged_batch(tag, 1, 100), Ack::Durable));
             for call in calls {
                 offsets.push(call.await.unwrap().base_offset);
             }
@@ -163,7 +168,8 @@ fn a_lost_directory_is_distinguished_from_one_that_was_never_created() {
             let (engine, client) = open_engine(builder.strict_directories(true));
             let failed = engine.opened().not_clean.iter().filter(|(_, result)| result.is_err());
             assert_eq!(failed.count(), usize::from(!is_lazy));
-            let error = client.append_blocking(PARTITION, tagged_batch(0, 1, 1), Ack::Durable).unwrap_err();
+            let error =
+                client.append_blocking(PARTITION, tagged_batch(0, 1, 1), Ack::Durable).unwrap_err();
             assert!(matches!(error, AppendError::PartitionFailed(_)), "{error}");
             assert_eq!(partitions_with_directories(&dir), if is_on { vec![] } else { vec![1] });
         }
@@ -207,12 +213,16 @@ fn unused_partitions_can_be_purged_removed_and_deleted() {
         (vec![0; 4], vec![])
     );
     catalog.remove_partitions(0, 0, 2).wait().unwrap();
-    let error = client.append_blocking(nth_partition(3), tagged_batch(0, 1, 1), Ack::Durable).unwrap_err();
+    let error =
+        client.append_blocking(nth_partition(3), tagged_batch(0, 1, 1), Ack::Durable).unwrap_err();
     assert!(matches!(error, AppendError::UnknownPartition(_)), "{error}");
     catalog.add_partitions(0, 0, 1).wait().unwrap();
     ledger.0.clear();
     ledger.append_and_record(&client, &[nth_partition(1), nth_partition(2)], 1, 100);
-    assert_eq!((message_counts(&client, Scope::All), unopened_partition_count(&client)), (vec![0, 1, 1], 1));
+    assert_eq!(
+        (message_counts(&client, Scope::All), unopened_partition_count(&client)),
+        (vec![0, 1, 1], 1)
+    );
 
     // A first request that races with the deletion may succeed or fail, but it leaves no directory.
     let (deleted, racing) = (catalog.delete_topic(0, 0), client.poll(PARTITION, Poll::first()));
@@ -240,7 +250,8 @@ fn crash_image_with_batches(name: &str, is_journaled: bool) -> (PathBuf, AckedBa
 fn open_lazily_recovers_each_partition_before_its_first_request() {
     for is_on in [false, true] {
         let (dir, mut ledger) = crash_image_with_batches(&format!("lazily_{is_on}"), is_on);
-        let (engine, client) = open_engine(journaled_builder(&dir, 2).journal(is_on).open_lazily(true));
+        let (engine, client) =
+            open_engine(journaled_builder(&dir, 2).journal(is_on).open_lazily(true));
         let opened = engine.opened();
         assert_eq!((opened.partitions, opened.deferred, opened.not_clean.len()), (8, 8, 0));
         ledger.append_and_record(&client, &[nth_partition(7)], 1, 100);
@@ -269,8 +280,9 @@ fn the_journal_starts_even_if_requests_open_all_partitions_first() {
     let (dir, mut ledger) = (fresh_dir("lazily_overtaken").join("data"), AckedBatches::default());
     let (_engine, client) = open_with_partitions(journaled_builder(&dir, 1), 140);
     ledger.append_and_record(&client, &first_partitions(140), 1, 100);
-    let (_engine, client) =
-        open_engine(journaled_builder(&copy_as_crash_image(&client, &dir, "crashed"), 1).open_lazily(true));
+    let (_engine, client) = open_engine(
+        journaled_builder(&copy_as_crash_image(&client, &dir, "crashed"), 1).open_lazily(true),
+    );
     ledger.append_and_record(&client, &first_partitions(140), 1, 100);
     let active = || sum_journal_statistic(&client, |stats| stats.is_active.into());
     until("every journal is active", active, |active| *active == 1);

@@ -13,8 +13,8 @@ use corelog::{Ack, Client, Poll, TopicConfig};
 use crate::callers::block_on;
 use crate::chosen;
 use crate::support::{
-    PARTITION, tagged_batch, builder, create_topic, open_with_topic, poll_all, rerun_in_child, small_limits,
-    small_segments, wait_until_idle,
+    PARTITION, builder, create_topic, open_with_topic, poll_all, rerun_in_child, small_limits,
+    small_segments, tagged_batch, wait_until_idle,
 };
 
 fn open_descriptor_count() -> usize {
@@ -41,13 +41,16 @@ fn a_hundred_restarts_leak_one_descriptor_per_shard_and_little_memory() {
     /// abandoned together with its buffers.
     const MAX_ABANDONED_EXECUTORS: usize = 8;
     let run_engine = |round: u64| {
-        let limits = corelog::Limits { registered_bytes: REGISTERED_BUFFERS_KIB << 10, ..small_limits() };
+        let limits =
+            corelog::Limits { registered_bytes: REGISTERED_BUFFERS_KIB << 10, ..small_limits() };
         let engine = builder(&dir, SHARDS).limits(limits).open().expect("it opens");
         let client = engine.client();
         if round == 0 {
             create_topic(&client, TopicConfig { partitions: 4, ..TopicConfig::default() });
         }
-        client.append_blocking(PARTITION, tagged_batch(round, 1, 1_000), Ack::Durable).expect("it fits");
+        client
+            .append_blocking(PARTITION, tagged_batch(round, 1, 1_000), Ack::Durable)
+            .expect("it fits");
         match round % 2 {
             0 => engine.close_blocking().expect("nothing is wrong"),
             _ => drop(engine),
@@ -77,7 +80,8 @@ fn start_and_drop_calls(client: &Client, first_tag: u64) {
     for number in first_tag..first_tag + 1_000 {
         let append = client.append(PARTITION, tagged_batch(number, 1, 4_000), Ack::Durable);
         let poll = client.poll(PARTITION, Poll::offset(number % 700).max_bytes(100_000));
-        let waiting = client.poll(PARTITION, Poll::offset(u64::MAX - 1).max_wait(Duration::from_millis(5)));
+        let waiting =
+            client.poll(PARTITION, Poll::offset(u64::MAX - 1).max_wait(Duration::from_millis(5)));
         let store = client.store_offset(PARTITION, me, 0, Ack::Appended);
         match number % 2 {
             0 => drop((append, poll, waiting, store)),
@@ -88,7 +92,11 @@ fn start_and_drop_calls(client: &Client, first_tag: u64) {
                 poll_once_and_drop(store);
             }
         }
-        drop((client.flush(PARTITION, Ack::Durable), client.watermarks(PARTITION), client.offset(PARTITION, me)));
+        drop((
+            client.flush(PARTITION, Ack::Durable),
+            client.watermarks(PARTITION),
+            client.offset(PARTITION, me),
+        ));
         if number % 100 == 0 {
             drop((client.stats(), client.catalog().create_stream("again and again")));
         }
@@ -103,7 +111,9 @@ fn thousands_of_dropped_futures_leak_nothing() {
     let Some(dir) = rerun_in_child(name, &["env"]) else { return };
     let (engine, client) = open_with_topic(&dir, 1, small_segments());
     for tag in 0..700 {
-        client.append_blocking(PARTITION, tagged_batch(tag, 1, 4_000), Ack::Appended).expect("it fits");
+        client
+            .append_blocking(PARTITION, tagged_batch(tag, 1, 4_000), Ack::Appended)
+            .expect("it fits");
     }
     let round = |number: u64| {
         start_and_drop_calls(&client, number * 1_000);
@@ -121,7 +131,8 @@ fn thousands_of_dropped_futures_leak_nothing() {
     let grown = resident_kib().saturating_sub(memory);
     assert!(grown < 16 << 10, "{grown} KiB for 20,000 rounds");
     // A dropped append may be stored, but at most once, and the log has no gaps.
-    let last = client.append_blocking(PARTITION, tagged_batch(0, 1, 10), Ack::Durable).expect("it fits");
+    let last =
+        client.append_blocking(PARTITION, tagged_batch(0, 1, 10), Ack::Durable).expect("it fits");
     assert_eq!(poll_all(&client, PARTITION, 0, 1 << 20).len() as u64, last.base_offset + 1);
     engine.close_blocking().expect("nothing is wrong");
 }

@@ -10,8 +10,9 @@ use corelog::{Ack, Client, Limits, Poll, TopicConfig};
 
 use crate::chosen;
 use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, tagged_batch, builder, create_topic, file_names, fresh_dir,
+    PARTITION, SentBatch, assert_same_batches, builder, create_topic, file_names, fresh_dir,
     open_with_topic, partition_dir, poll_all, rerun_in_child, small_limits, small_segments,
+    tagged_batch,
 };
 
 /// Returns the sorted paths below `dir` that this process has open.
@@ -45,7 +46,10 @@ fn descriptor_exhaustion_causes_errors_but_the_engine_recovers() {
     let Some(dir) = rerun_in_child(name, &["prlimit", "--nofile=64:1024"]) else { return };
     let (engine, client) = open_with_topic(&dir, 1, small_segments());
     let mut sent: Vec<_> = (0..2_000).map(|tag| append_tagged_batch(&client, tag)).collect();
-    assert!(file_names(&partition_dir(&dir, PARTITION), ".log").len() > 100, "a hundred sealed segments");
+    assert!(
+        file_names(&partition_dir(&dir, PARTITION), ".log").len() > 100,
+        "a hundred sealed segments"
+    );
     // The offsets are far apart, so each needs another file. There are too few descriptors for all
     // of them, so cached files must be closed.
     let read_far_apart = |client: &Client, sent: &[SentBatch]| {
@@ -275,7 +279,8 @@ fn the_largest_batch_can_be_polled_while_all_leases_are_held() {
         client.append_blocking(PARTITION, bytes, Ack::Written).expect("it fits");
     }
     let largest = tagged_batch(99, 1, (64 << 20) - 256 - 48);
-    let appended = client.append_blocking(PARTITION, largest.clone(), Ack::Durable).expect("it fits");
+    let appended =
+        client.append_blocking(PARTITION, largest.clone(), Ack::Durable).expect("it fits");
     let last = appended.base_offset;
     // Restart, so that the polls read from disk.
     engine.close_blocking().expect("nothing is wrong");

@@ -6,8 +6,8 @@ use corelog_format::{
 };
 
 use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, tagged_batch, verified_batches, file_names, fresh_dir, open_with_topic,
-    partition_dir, poll_all, reopen_clean, small_segments,
+    PARTITION, SentBatch, assert_same_batches, file_names, fresh_dir, open_with_topic,
+    partition_dir, poll_all, reopen_clean, small_segments, tagged_batch, verified_batches,
 };
 
 /// Appends 60 batches of 1 to 5 messages and 3 KB to 150 KB each, which fill at least three
@@ -154,7 +154,8 @@ fn the_largest_batch_is_read_back_before_and_after_a_restart() {
     let frame = (64 << 20) - 256 - 48;
     let largest = tagged_batch(1, 1, frame);
     assert_eq!(largest.len(), 64 << 20);
-    let appended = client.append_blocking(PARTITION, largest.clone(), Ack::Written).expect("it fits");
+    let appended =
+        client.append_blocking(PARTITION, largest.clone(), Ack::Written).expect("it fits");
     let mut sent = vec![SentBatch { bytes: largest, appended }];
     sent.extend(append_one_more(&client, &sent));
     assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));

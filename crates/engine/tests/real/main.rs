@@ -1,7 +1,6 @@
 //! The engine through its public interface, on the real disk: directories under the target
 //! directory, O_DIRECT, io_uring, no mocks.
 
-mod iggy_files;
 mod append_messages;
 mod backup;
 mod busy_shard;
@@ -20,10 +19,11 @@ mod exports;
 mod footprint;
 mod group_commit;
 mod groups;
+mod iggy_files;
 mod journal;
+mod journal_support;
 mod lazy;
 mod leaks;
-mod journal_support;
 mod limits;
 mod log;
 mod lost_executor;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::support::{child_test_command, test_dir_if_child_process, fresh_dir};
+use crate::support::{child_test_command, fresh_dir, test_dir_if_child_process};
 
 #[rustfmt::skip]
 mod readme_example {
@@ -95,7 +95,9 @@ fn every_rust_code_block_in_the_docs_has_a_compiled_copy_in_this_file() {
 fn doc_examples_print_the_expected_output_on_new_and_existing_data() {
     if let Some(dir) = test_dir_if_child_process() {
         std::env::set_current_dir(dir).unwrap();
-        return [readme_example::MAIN, exactly_once_example::MAIN, pipelined_appends_example::MAIN].iter().for_each(|main| main().unwrap());
+        return [readme_example::MAIN, exactly_once_example::MAIN, pipelined_appends_example::MAIN]
+            .iter()
+            .for_each(|main| main().unwrap());
     }
     let dir = fresh_dir("manual");
     fs::create_dir_all(&dir).unwrap();
@@ -103,7 +105,13 @@ fn doc_examples_print_the_expected_output_on_new_and_existing_data() {
         "hello\nrent has offset 0\nwater has offset 1\nthe last batch has offset 3000\n",
         "hello\nhello\nrent was stored before\nwater was stored before\nthe last batch has offset 7000\n",
     ] {
-        let output = child_test_command("manual::doc_examples_print_the_expected_output_on_new_and_existing_data", &[], &dir).output().unwrap();
+        let output = child_test_command(
+            "manual::doc_examples_print_the_expected_output_on_new_and_existing_data",
+            &[],
+            &dir,
+        )
+        .output()
+        .unwrap();
         assert!(
             output.status.success() && String::from_utf8_lossy(&output.stdout).contains(expected),
             "{output:?}"

@@ -9,7 +9,9 @@ use corelog::{
     Ack, BatchBuilder, Client, HeaderValue, Message, PartitionId, Poll, Record, TopicConfig,
 };
 
-use crate::support::{PARTITION, tagged_batch, fresh_dir, open_with_topic, partition_dir, reopen_clean};
+use crate::support::{
+    PARTITION, fresh_dir, open_with_topic, partition_dir, reopen_clean, tagged_batch,
+};
 
 /// Builds a batch in which message `n` has id `100 + n`, origin timestamp `5000 - n`, payload
 /// `[n; len]` and header `n`.
@@ -51,8 +53,11 @@ fn every_offset_range_is_read_correctly_from_memory_and_from_disk() {
     const PAYLOAD_BYTES: usize = 150_000;
     let dir = fresh_dir("messages_ranges");
     let (mut engine, mut client) = open_with_topic(&dir, 1, TopicConfig::default());
-    let append =
-        |range| client.append_blocking(PARTITION, numbered_batch(range, PAYLOAD_BYTES), Ack::Written).unwrap();
+    let append = |range| {
+        client
+            .append_blocking(PARTITION, numbered_batch(range, PAYLOAD_BYTES), Ack::Written)
+            .unwrap()
+    };
     let times = [0..4, 4..8, 8..12].map(|range| append(range).base_timestamp);
     for _ in ["memory", "disk"] {
         for (start, count) in (0..12_u8).flat_map(|start| [1, 3, 12].map(|count| (start, count))) {
@@ -128,7 +133,8 @@ fn messages_in_an_iggy_segment_get_consecutive_offsets_despite_wrong_offset_delt
 fn the_lag_is_zero_at_and_beyond_the_end_of_the_log() {
     let (_engine, client) = open_with_topic(&fresh_dir("messages_lag"), 1, TopicConfig::default());
     client.append_blocking(PARTITION, tagged_batch(0, 5, 10), Ack::Appended).unwrap();
-    let poll = |offset| client.poll_blocking(PARTITION, Poll::offset(offset).max_messages(2)).unwrap();
+    let poll =
+        |offset| client.poll_blocking(PARTITION, Poll::offset(offset).max_messages(2)).unwrap();
     assert_eq!([0, 3, 5, 1_000_000].map(|offset| poll(offset).lag()), [3, 0, 0, 0]);
     let beyond = poll(1_000_000);
     assert_eq!((beyond.next_offset(), beyond.end_offset()), (1_000_000, 5));

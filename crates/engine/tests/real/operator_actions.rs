@@ -12,8 +12,8 @@ use corelog::streams::rebuild_catalog;
 use corelog::{Ack, Client, Engine, PartitionId, TopicConfig, TopicUpdate};
 
 use crate::support::{
-    PARTITION, tagged_batch, builder, file_names, fresh_dir, open_with_topic, partition_dir, poll_all,
-    wait_for_retention_pass,
+    PARTITION, builder, file_names, fresh_dir, open_with_topic, partition_dir, poll_all,
+    tagged_batch, wait_for_retention_pass,
 };
 
 fn open_with_strict_directories(dir: &Path) -> Engine {
@@ -156,7 +156,11 @@ fn a_moved_directory_is_reported_and_works_through_a_symlink() {
     let (partition, elsewhere) = (partition_dir(&dir, PARTITION), dir.with_file_name("elsewhere"));
     for level in partition.ancestors().take(6) {
         fs::rename(level, &elsewhere).unwrap();
-        let error = open_with_strict_directories(&dir).client().watermarks_blocking(PARTITION).unwrap_err().to_string();
+        let error = open_with_strict_directories(&dir)
+            .client()
+            .watermarks_blocking(PARTITION)
+            .unwrap_err()
+            .to_string();
         assert!(error.contains(partition.to_str().unwrap()), "{error}");
         symlink(&elsewhere, level).expect("nothing was created in its place");
         assert_eq!(topic_summaries(&dir), ["s/t=2"]);
@@ -200,7 +204,12 @@ fn a_directory_copy_cannot_delete_a_symlinked_partition_that_the_original_uses()
     symlink(&elsewhere, partition_dir(&dir, PARTITION)).unwrap();
     copy_dir(&dir, &other);
     let original = open_with_strict_directories(&dir);
-    let error = open_with_strict_directories(&other).client().catalog().delete_topic("s", "t").wait().unwrap_err();
+    let error = open_with_strict_directories(&other)
+        .client()
+        .catalog()
+        .delete_topic("s", "t")
+        .wait()
+        .unwrap_err();
     assert!(error.to_string().contains("another engine"), "{error}");
     drop(original);
     assert_eq!(topic_summaries(&dir), ["s/t=2"]);
@@ -212,8 +221,18 @@ fn a_directory_copy_cannot_delete_a_symlinked_partition_that_the_original_uses()
 fn a_rebuilt_topic_inherits_nothing_from_the_previous_owner_of_its_id() {
     let dir = fresh_dir("replaced_topic");
     create_filled_topic(&open_with_strict_directories(&dir).client(), "old", 1);
-    open_with_strict_directories(&dir).client().catalog().add_partitions("s", "old", 3).wait().unwrap();
-    open_with_strict_directories(&dir).client().catalog().create_group("s", "old", "billing").wait().unwrap();
+    open_with_strict_directories(&dir)
+        .client()
+        .catalog()
+        .add_partitions("s", "old", 3)
+        .wait()
+        .unwrap();
+    open_with_strict_directories(&dir)
+        .client()
+        .catalog()
+        .create_group("s", "old", "billing")
+        .wait()
+        .unwrap();
     change_then_restore_catalog(&dir, |client| {
         client.catalog().delete_topic("s", "old").wait().unwrap();
         create_filled_topic(client, "new", 2);
@@ -291,7 +310,8 @@ fn a_rebuild_distinguishes_a_copied_directory_from_a_moved_one() {
 #[test]
 fn an_emptied_directory_is_not_served_until_the_loss_is_accepted() {
     let dir = fresh_dir("emptied_partition");
-    let (partition, marker) = (partition_dir(&dir, PARTITION), partition_dir(&dir, PARTITION).join("accept-loss"));
+    let (partition, marker) =
+        (partition_dir(&dir, PARTITION), partition_dir(&dir, PARTITION).join("accept-loss"));
     let empty = || fs::remove_dir_all(&partition).and_then(|()| fs::create_dir(&partition));
     create_filled_topic(&open_with_strict_directories(&dir).client(), "t", 2);
     empty().unwrap();

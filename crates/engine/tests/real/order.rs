@@ -8,8 +8,8 @@ use corelog::error::AppendError;
 use corelog::{Ack, Appended, Poll, TopicConfig};
 
 use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, tagged_batch, builder, fresh_dir, open_with_topic, poll_all,
-    small_limits, small_segments,
+    PARTITION, SentBatch, assert_same_batches, builder, fresh_dir, open_with_topic, poll_all,
+    small_limits, small_segments, tagged_batch,
 };
 
 #[test]
@@ -171,7 +171,8 @@ fn readers_see_no_gap_while_producers_append() {
                     let last_round = done.load(Ordering::Acquire);
                     let poll =
                         if next == 0 { start } else { Poll::offset(next).max_bytes(100_000) };
-                    let records = client.poll_blocking(PARTITION, poll).expect("nothing is damaged");
+                    let records =
+                        client.poll_blocking(PARTITION, poll).expect("nothing is damaged");
                     if records.is_empty() {
                         if last_round {
                             break;

@@ -5,10 +5,10 @@ use corelog::{Ack, PartitionId, Poll, ShardContext};
 
 use crate::callers::block_on;
 use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, tagged_batch, poll_all, reopen_clean, rerun_in_child,
-    small_segments,
+    PARTITION, SentBatch, assert_same_batches, poll_all, reopen_clean, rerun_in_child,
+    small_segments, tagged_batch,
 };
-use crate::support::{verified_batches, open_with_topic, wait_until_idle};
+use crate::support::{open_with_topic, verified_batches, wait_until_idle};
 
 const OTHER_PARTITION: PartitionId = PartitionId { partition: 1, ..PARTITION };
 
@@ -79,7 +79,11 @@ fn a_panic_with_leases_held_and_io_in_flight_affects_only_its_task() {
         for id in [PARTITION, OTHER_PARTITION] {
             append(id, 1_000 + round);
         }
-        assert_same_batches(PARTITION, &first[..verified_batches(&held).len()], &verified_batches(&held));
+        assert_same_batches(
+            PARTITION,
+            &first[..verified_batches(&held).len()],
+            &verified_batches(&held),
+        );
     }
     // Only the panics of spawned tasks are counted. A panic in `run_on_shard` is returned to its
     // caller.

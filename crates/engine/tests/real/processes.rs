@@ -8,7 +8,8 @@ use corelog::error::{LockError, OpenError};
 use corelog::{Ack, TopicConfig};
 
 use crate::support::{
-    PARTITION, tagged_batch, builder, child_test_command, test_dir_if_child_process, fresh_dir, open_with_topic, poll_all, reopen_clean,
+    PARTITION, builder, child_test_command, fresh_dir, open_with_topic, poll_all, reopen_clean,
+    tagged_batch, test_dir_if_child_process,
 };
 
 /// The number of batches that the child process appends.
@@ -28,7 +29,9 @@ impl Drop for KillOnDrop {
 fn keep_directory_locked_forever(dir: &Path) -> ! {
     let (_engine, client) = open_with_topic(dir, 1, TopicConfig::default());
     for tag in 0..BATCHES {
-        client.append_blocking(PARTITION, tagged_batch(tag, 1, 5_000), Ack::Written).expect("it fits");
+        client
+            .append_blocking(PARTITION, tagged_batch(tag, 1, 5_000), Ack::Written)
+            .expect("it fits");
     }
     eprintln!("holding");
     loop {

@@ -13,8 +13,8 @@ use corelog_testkit::sample_or_full_size;
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    PARTITION, tagged_batch, verified_batches, builder, fresh_dir, open_with_topic, partition_dir, reopen_clean,
-    small_segments,
+    PARTITION, builder, fresh_dir, open_with_topic, partition_dir, reopen_clean, small_segments,
+    tagged_batch, verified_batches,
 };
 
 const CONSUMER: ConsumerKey = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
@@ -100,7 +100,8 @@ fn polls_never_return_batches_from_before_a_purge() {
         let rounds = scope.spawn(move || {
             for _ in 0..sample_or_full_size(6, 20) {
                 let progress = || {
-                    let appended = client.watermarks_blocking(PARTITION).map(|marks| marks.appended());
+                    let appended =
+                        client.watermarks_blocking(PARTITION).map(|marks| marks.appended());
                     (appended.ok(), served.each_ref().map(|count| count.load(Ordering::Relaxed)))
                 };
                 until(
@@ -139,11 +140,16 @@ fn a_partition_with_a_damaged_manifest_can_be_purged_or_deleted() {
         let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
         client.append_blocking(PARTITION, tagged_batch(1, 1, 100), Ack::Durable).expect("it fits");
         engine.close_blocking().expect("nothing is wrong");
-        fs::write(partition_dir(&dir, PARTITION).join("manifest"), [0xEE; 8192]).expect("it is there");
+        fs::write(partition_dir(&dir, PARTITION).join("manifest"), [0xEE; 8192])
+            .expect("it is there");
         let engine = builder(&dir, 1).open().expect("it is read without a mark");
         let client = engine.client();
-        assert_eq!(client.poll_blocking(PARTITION, Poll::first()).expect("it is served").messages(), 1);
-        fs::write(partition_dir(&dir, PARTITION).join("manifest"), [0xEE; 8192]).expect("it is there");
+        assert_eq!(
+            client.poll_blocking(PARTITION, Poll::first()).expect("it is served").messages(),
+            1
+        );
+        fs::write(partition_dir(&dir, PARTITION).join("manifest"), [0xEE; 8192])
+            .expect("it is there");
         if delete {
             client.catalog().delete_topic(0, 0).wait().expect("it is there");
             client.catalog().create_topic(0, "0", TopicConfig::default()).wait().expect("it goes");
@@ -164,7 +170,8 @@ fn stored_offsets_are_deleted_with_a_removed_partition() {
         open_with_topic(&dir, 1, TopicConfig { partitions: 2, ..small_segments() });
     let id = PartitionId { partition: 1, ..PARTITION };
     let catalog = client.catalog();
-    let append = |tag| client.append_blocking(id, tagged_batch(tag, 1, 9), Ack::Durable).expect("it fits");
+    let append =
+        |tag| client.append_blocking(id, tagged_batch(tag, 1, 9), Ack::Durable).expect("it fits");
     for tag in 0..3 {
         append(tag);
     }

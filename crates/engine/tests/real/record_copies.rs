@@ -4,7 +4,8 @@ use corelog::{Ack, Client, Limits, Poll, Records, TopicConfig};
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    PARTITION, tagged_batch, verified_batches, builder, fresh_dir, open_with_topic, reopen_clean, small_limits,
+    PARTITION, builder, fresh_dir, open_with_topic, reopen_clean, small_limits, tagged_batch,
+    verified_batches,
 };
 
 /// Returns the number of leases, the buffer bytes that they keep alive, and how often reply data
@@ -32,7 +33,11 @@ fn assert_copy_releases_leases(client: &Client, sent: &[u8]) -> Records {
     let (leases, bytes, copied) = lease_count_bytes_and_copies(client);
     assert!(leases > 0 && bytes >= records.len() && copied == 0, "{leases}, {bytes}, {copied}");
     let owned = records.to_owned();
-    assert_eq!(lease_count_bytes_and_copies(client), (leases, bytes, 0), "the records still hold theirs");
+    assert_eq!(
+        lease_count_bytes_and_copies(client),
+        (leases, bytes, 0),
+        "the records still hold theirs"
+    );
     assert_eq!(
         (length_count_and_offsets(&owned), owned.slices().len()),
         (length_count_and_offsets(&records), 1)
@@ -53,7 +58,9 @@ fn copying_records_releases_their_leases_and_keeps_the_bytes() {
     let dir = fresh_dir("views_copied");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     for tag in 0..20 {
-        client.append_blocking(PARTITION, tagged_batch(tag, 3, 3_000), Ack::Written).expect("it fits");
+        client
+            .append_blocking(PARTITION, tagged_batch(tag, 3, 3_000), Ack::Written)
+            .expect("it fits");
     }
     let records = client.poll_blocking(PARTITION, Poll::first()).expect("nothing is damaged");
     let (sent, stored) = (concatenated_bytes(&records), verified_batches(&records));
@@ -78,13 +85,16 @@ fn polls_return_copies_while_the_lease_budget_is_exhausted() {
     let dir = fresh_dir("views_budget");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     for tag in 0..20 {
-        client.append_blocking(PARTITION, tagged_batch(tag, 3, 3_000), Ack::Written).expect("it fits");
+        client
+            .append_blocking(PARTITION, tagged_batch(tag, 3, 3_000), Ack::Written)
+            .expect("it fits");
     }
     engine.close_blocking().expect("nothing is wrong");
     let few = Limits { leases: 2, ..small_limits() };
     let engine = builder(&dir, 1).limits(few).open().expect("it was closed");
     let client = engine.client();
-    let poll = || client.poll_blocking(PARTITION, Poll::first().max_messages(3)).expect("it is served");
+    let poll =
+        || client.poll_blocking(PARTITION, Poll::first().max_messages(3)).expect("it is served");
     let mut kept = vec![poll()];
     let one = concatenated_bytes(&kept[0]);
     while lease_count_bytes_and_copies(&client).2 == 0 {
@@ -98,9 +108,17 @@ fn polls_return_copies_while_the_lease_budget_is_exhausted() {
     assert!((more.0, more.1) == (out.0, out.1) && more.2 > out.2, "{more:?} after {out:?}");
     assert!(kept.iter().all(|records| concatenated_bytes(records) == one), "a copy or not");
     drop(kept);
-    until("the leases come back", || lease_count_bytes_and_copies(&client), |(leases, ..)| *leases == 0);
+    until(
+        "the leases come back",
+        || lease_count_bytes_and_copies(&client),
+        |(leases, ..)| *leases == 0,
+    );
     let view = poll();
-    assert_eq!((lease_count_bytes_and_copies(&client).0 > 0, lease_count_bytes_and_copies(&client).2), (true, more.2), "lent again");
+    assert_eq!(
+        (lease_count_bytes_and_copies(&client).0 > 0, lease_count_bytes_and_copies(&client).2),
+        (true, more.2),
+        "lent again"
+    );
     drop(view);
     engine.close_blocking().expect("nothing is wrong");
 }

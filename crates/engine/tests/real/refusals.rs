@@ -5,7 +5,7 @@ use corelog::error::{AppendError, CatalogItem, ChangeError, FormatError, PollErr
 use corelog::{Ack, PartitionId, Poll, TopicConfig};
 use corelog_format::checksum::xxh3;
 
-use crate::support::{PARTITION, tagged_batch, fresh_dir, open_with_topic, poll_all};
+use crate::support::{PARTITION, fresh_dir, open_with_topic, poll_all, tagged_batch};
 
 /// Recomputes a batch's checksums, so that validation reaches the checks that follow them.
 fn recompute_checksums(bytes: &mut [u8]) {
@@ -78,7 +78,9 @@ fn a_malformed_batch_is_refused_with_its_field_and_byte_position() {
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     assert_eq!(client.watermarks_blocking(PARTITION).expect("it is open").appended(), 0);
-    client.append_blocking(PARTITION, tagged_batch(1, 3, 50), Ack::Written).expect("the engine lives on");
+    client
+        .append_blocking(PARTITION, tagged_batch(1, 3, 50), Ack::Written)
+        .expect("the engine lives on");
     assert_eq!(poll_all(&client, PARTITION, 0, 1 << 20).len(), 1);
     engine.close_blocking().expect("nothing is wrong");
 }
@@ -94,7 +96,9 @@ fn a_batch_over_64_mib_is_refused_before_its_frames_are_parsed() {
     let error = client.append_blocking(PARTITION, bytes, Ack::Written).expect_err("it is too long");
     let text = error.to_string();
     assert!(text.contains("batch_length") && text.contains("67108864"), "{text}");
-    client.append_blocking(PARTITION, tagged_batch(1, 1, 1), Ack::Written).expect("the engine lives on");
+    client
+        .append_blocking(PARTITION, tagged_batch(1, 1, 1), Ack::Written)
+        .expect("the engine lives on");
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -109,7 +113,8 @@ fn errors_for_unknown_partitions_name_the_partition() {
         PartitionId::new(1, 0, 0),
         PartitionId::new(u32::MAX, u32::MAX, u32::MAX),
     ] {
-        let error = client.append_blocking(unknown, tagged_batch(1, 1, 1), Ack::Written).unwrap_err();
+        let error =
+            client.append_blocking(unknown, tagged_batch(1, 1, 1), Ack::Written).unwrap_err();
         assert!(matches!(error, AppendError::UnknownPartition(id) if id == unknown), "{error}");
         assert!(error.to_string().contains(&unknown.to_string()), "{error}");
         let error = client.poll_blocking(unknown, Poll::first()).unwrap_err();
@@ -117,7 +122,9 @@ fn errors_for_unknown_partitions_name_the_partition() {
         let error = client.flush_blocking(unknown, Ack::Durable).unwrap_err();
         assert!(matches!(error, AppendError::UnknownPartition(id) if id == unknown), "{error}");
     }
-    client.append_blocking(PARTITION, tagged_batch(1, 1, 1), Ack::Written).expect("the engine lives on");
+    client
+        .append_blocking(PARTITION, tagged_batch(1, 1, 1), Ack::Written)
+        .expect("the engine lives on");
     engine.close_blocking().expect("nothing is wrong");
 }
 

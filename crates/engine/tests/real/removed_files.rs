@@ -11,13 +11,13 @@ use corelog_testkit::wait::until;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::journal_support::{
-    AckedBatches, copy_as_crash_image, first_partitions, sum_journal_statistic, journaled_builder, nth_partition, open_engine,
-    open_with_partitions,
+    AckedBatches, copy_as_crash_image, first_partitions, journaled_builder, nth_partition,
+    open_engine, open_with_partitions, sum_journal_statistic,
 };
 use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, tagged_batch, builder, create_topic, file_names, fresh_dir,
+    PARTITION, SentBatch, assert_same_batches, builder, create_topic, file_names, fresh_dir,
     open_with_topic, partition_dir, poll_all, reopen_clean, rerun_in_child, small_limits,
-    small_segments,
+    small_segments, tagged_batch,
 };
 
 fn append_tagged_batch(client: &Client, id: PartitionId, tag: u64) -> SentBatch {
@@ -39,7 +39,8 @@ fn removing_a_sealed_segment_fails_only_the_polls_that_need_it() {
     let client = engine.client();
     create_topic(&client, TopicConfig { partitions: 2, ..small_segments() });
     let neighbour = PartitionId { partition: 1, ..PARTITION };
-    let mut sent: Vec<_> = (0..100).map(|tag| append_tagged_batch(&client, PARTITION, tag)).collect();
+    let mut sent: Vec<_> =
+        (0..100).map(|tag| append_tagged_batch(&client, PARTITION, tag)).collect();
     let beside: Vec<_> = (0..40).map(|tag| append_tagged_batch(&client, neighbour, tag)).collect();
     let files = file_names(&partition_dir(&dir, PARTITION), ".log");
     assert!(files.len() >= 5);
@@ -84,10 +85,15 @@ fn removing_a_sealed_segment_fails_only_the_polls_that_need_it() {
         panic!("{error}")
     };
     assert_eq!(resume_offset, Some(resume_at));
-    assert_same_batches(PARTITION, &sent[resume_at as usize..], &poll_all(&client, PARTITION, resume_at, 1 << 20));
+    assert_same_batches(
+        PARTITION,
+        &sent[resume_at as usize..],
+        &poll_all(&client, PARTITION, resume_at, 1 << 20),
+    );
     // Deleting segments works across the gap.
     client.delete_segments(PARTITION, 2).wait().expect("nothing is wrong");
-    let first = client.poll_blocking(PARTITION, Poll::first()).expect("it is served").first_offset();
+    let first =
+        client.poll_blocking(PARTITION, Poll::first()).expect("it is served").first_offset();
     assert!(first >= Some(resume_at), "{first:?}");
     engine.close_blocking().expect("nothing is wrong");
     let (engine, client) = reopen_clean(&dir, 1);
@@ -124,7 +130,11 @@ fn an_unrepairable_partition_is_reported_and_can_be_purged_or_deleted() {
         assert!(*id == PARTITION && why.to_string().contains("manifest"), "{why}");
         let refused = client.append_blocking(PARTITION, tagged_batch(1, 1, 10), Ack::Written);
         assert!(matches!(refused, Err(AppendError::PartitionFailed(_))), "{refused:?}");
-        assert_eq!(client.catalog().partition(0, 0, 0), Some(PARTITION), "the catalog still has it");
+        assert_eq!(
+            client.catalog().partition(0, 0, 0),
+            Some(PARTITION),
+            "the catalog still has it"
+        );
         assert_same_batches(whole, &sent, &poll_all(&client, whole, 0, 1 << 20));
 
         match how {
@@ -207,7 +217,11 @@ fn only_partitions_whose_active_segment_is_gone_refuse_appends() {
     fs::rename(partition_dir(&dir, nth_partition(2)), dir.with_file_name("away")).unwrap();
     wait_for_files_removed_condition(&client, &first_partitions(3));
     for id in first_partitions(3) {
-        assert_files_removed_error(client.append_blocking(id, tagged_batch(0, 1, 1), Ack::Appended));
+        assert_files_removed_error(client.append_blocking(
+            id,
+            tagged_batch(0, 1, 1),
+            Ack::Appended,
+        ));
     }
     assert_files_removed_error(client.backup(dir.with_file_name("backup")).wait());
     append_tagged_batch(&client, nth_partition(3), 0);
@@ -236,7 +250,9 @@ fn a_segment_roll_is_refused_if_the_active_segment_file_was_removed() {
     let dir = fresh_dir("removed_before_roll");
     let (_engine, client) = open_with_topic(&dir, 1, small_segments());
     fs::remove_file(first_segment(&dir, PARTITION)).unwrap();
-    let send = |tag| client.append_blocking(PARTITION, tagged_batch(tag, 1, 600_000), Ack::Written).map(drop);
+    let send = |tag| {
+        client.append_blocking(PARTITION, tagged_batch(tag, 1, 600_000), Ack::Written).map(drop)
+    };
     assert_files_removed_error((0..3).try_for_each(send));
     assert!(file_names(&partition_dir(&dir, PARTITION), ".log").is_empty());
 }
@@ -251,7 +267,11 @@ fn an_idle_partition_does_not_append_to_a_replaced_segment() {
     let is_unlocked = || fs::File::open(first_segment(&dir, PARTITION)).unwrap().try_lock().is_ok();
     until("a parked segment", is_unlocked, |it| *it);
     replace_with_copy(&first_segment(&dir, PARTITION));
-    assert_files_removed_error(client.append_blocking(PARTITION, tagged_batch(1, 1, 1), Ack::Durable));
+    assert_files_removed_error(client.append_blocking(
+        PARTITION,
+        tagged_batch(1, 1, 1),
+        Ack::Durable,
+    ));
 }
 
 #[test]
@@ -261,9 +281,18 @@ fn the_batches_of_a_removed_journal_are_drained() {
     ledger.append_and_record(&client, &first_partitions(2), 3, 100);
     fs::remove_file(dir.join("journal/0.journal")).unwrap();
     wait_for_files_removed_condition(&client, &first_partitions(2));
-    assert_files_removed_error(client.append_blocking(PARTITION, tagged_batch(0, 1, 1), Ack::Durable));
-    until("a drain", || sum_journal_statistic(&client, |stats| stats.backlog_bytes), |bytes| *bytes == 0);
-    let (_engine, client) = open_engine(journaled_builder(&copy_as_crash_image(&client, &dir, "crashed"), 1));
+    assert_files_removed_error(client.append_blocking(
+        PARTITION,
+        tagged_batch(0, 1, 1),
+        Ack::Durable,
+    ));
+    until(
+        "a drain",
+        || sum_journal_statistic(&client, |stats| stats.backlog_bytes),
+        |bytes| *bytes == 0,
+    );
+    let (_engine, client) =
+        open_engine(journaled_builder(&copy_as_crash_image(&client, &dir, "crashed"), 1));
     ledger.assert_stored(&client);
 }
 

@@ -16,7 +16,8 @@ use corelog_storage::{RepairSource, SourceError};
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    PARTITION, tagged_batch, fresh_dir, open_with_topic, partition_dir, poll_all, reopen_clean, small_segments,
+    PARTITION, fresh_dir, open_with_topic, partition_dir, poll_all, reopen_clean, small_segments,
+    tagged_batch,
 };
 
 fn append_and_read_back(client: &Client) -> Vec<Vec<u8>> {
@@ -27,7 +28,10 @@ fn append_and_read_back(client: &Client) -> Vec<Vec<u8>> {
 }
 
 #[track_caller]
-fn wait_for_scrub_status(client: &Client, is_reached: impl Fn(&ScrubStatus) -> bool) -> ScrubStatus {
+fn wait_for_scrub_status(
+    client: &Client,
+    is_reached: impl Fn(&ScrubStatus) -> bool,
+) -> ScrubStatus {
     until("the scrubber's progress", || client.stats_blocking().unwrap().scrub.unwrap(), is_reached)
 }
 
@@ -40,8 +44,9 @@ fn two_logs_repair_each_other_and_fail_where_both_are_damaged() {
         engines[1].1.log(PARTITION).append_stamped(batch.clone(), Ack::Written).wait().unwrap();
     }
     drop(engines);
-    let path =
-        |copy: usize, segment| partition_dir(&dirs[copy], PARTITION).join(segment_file_name(segment));
+    let path = |copy: usize, segment| {
+        partition_dir(&dirs[copy], PARTITION).join(segment_file_name(segment))
+    };
     let sound = fs::read(path(0, 0)).unwrap();
     for (copy, segment, at) in [(0, 0, 1_000), (1, 0, 400_000), (0, 8, 1_000), (1, 8, 1_000)] {
         File::options()
@@ -61,7 +66,11 @@ fn two_logs_repair_each_other_and_fail_where_both_are_damaged() {
         assert_eq!(report.damaged - report.repaired, 1);
         assert!(fs::read(path(copy, 0)).unwrap() == sound);
         assert!(
-            client.poll_blocking(PARTITION, Poll::offset(8)).unwrap_err().to_string().contains("damaged")
+            client
+                .poll_blocking(PARTITION, Poll::offset(8))
+                .unwrap_err()
+                .to_string()
+                .contains("damaged")
         );
     }
 }
@@ -112,7 +121,11 @@ fn scrubs_and_loss_scans_report_no_damage_for_a_topic_deleted_or_purged_meanwhil
         File::options().write(true).open(path).unwrap().write_all_at(b"damage", 1_000).unwrap();
         let ((reads, read), catalog) = (mpsc::channel(), client.catalog());
         let before = catalog.export();
-        let source = BlockingRepairSource { read_started: reads, catalog: client.catalog(), initial_catalog_export: before };
+        let source = BlockingRepairSource {
+            read_started: reads,
+            catalog: client.catalog(),
+            initial_catalog_export: before,
+        };
         client.log(PARTITION).set_repair_source(Some(Arc::new(source))).wait().unwrap();
         let deletion = thread::spawn(move || {
             read.recv().unwrap();

@@ -28,7 +28,11 @@ pub(crate) fn open_replica(dir: &Path, end: u64) -> (Engine, Client) {
     let client = engine.client();
     create_topic(&client, small_segments());
     for offset in 0..end {
-        client.log(PARTITION).append_stamped(leader_batch_at(0, offset), Ack::Durable).wait().unwrap();
+        client
+            .log(PARTITION)
+            .append_stamped(leader_batch_at(0, offset), Ack::Durable)
+            .wait()
+            .unwrap();
     }
     (engine, client)
 }
@@ -43,7 +47,7 @@ pub(crate) fn segment_files(dir: &Path) -> Vec<(String, Vec<u8>)> {
 #[test]
 fn the_mirror_example_makes_equal_files_and_follows_retention() {
     let (source, copy) = (fresh_dir("mirror_source"), fresh_dir("mirror_copy"));
-    assert_eq!(mirror::run(&source, &copy).unwrap(), 100);
+    assert_eq!(mirror::run_example(&source, &copy).unwrap(), 100);
     assert_eq!(segment_files(&copy).len(), 2);
     assert!(segment_files(&source) == segment_files(&copy));
     let (engine, client) = reopen_clean(&source, 1);
@@ -53,7 +57,7 @@ fn the_mirror_example_makes_equal_files_and_follows_retention() {
     let start = client.trim_to(PARTITION, 110).wait().unwrap().start;
     assert!((101..=110).contains(&start), "{start}");
     engine.close_blocking().unwrap();
-    assert_eq!(mirror::run(&source, &copy).unwrap(), 212);
+    assert_eq!(mirror::run_example(&source, &copy).unwrap(), 212);
     assert!(segment_files(&source) == segment_files(&copy));
 }
 
@@ -76,7 +80,11 @@ fn requests_keep_their_order_across_a_truncation() {
     shown.wait().unwrap();
     // The long poll that began before the truncation returns either nothing or the batch that was
     // appended after it. It never fails.
-    assert!(verified_batches(&tailing.wait().unwrap()).iter().all(|batch| *batch == leader_batch_at(1, 2)));
+    assert!(
+        verified_batches(&tailing.wait().unwrap())
+            .iter()
+            .all(|batch| *batch == leader_batch_at(1, 2))
+    );
     assert!(
         poll_all(&client, PARTITION, 0, 1)
             == [leader_batch_at(0, 0), leader_batch_at(0, 1), leader_batch_at(1, 2)]

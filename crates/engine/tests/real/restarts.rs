@@ -14,8 +14,8 @@ use corelog_testkit::wait::{WAIT_TIMEOUT, poll_with_timeout};
 
 use crate::callers::block_on;
 use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, tagged_batch, builder, file_names, fresh_dir, open_with_topic,
-    partition_dir, poll_all, reopen_clean, small_segments,
+    PARTITION, SentBatch, assert_same_batches, builder, file_names, fresh_dir, open_with_topic,
+    partition_dir, poll_all, reopen_clean, small_segments, tagged_batch,
 };
 
 const HOUR_US: u64 = 3_600_000_000;
@@ -72,22 +72,27 @@ fn clients_of_a_closed_engine_get_a_closed_error() {
 fn appends_in_flight_during_a_close_are_stored_or_refused() {
     let dir = fresh_dir("close_under_load");
     let (engine, client) = open_with_topic(&dir, 1, small_segments());
-    let calls: Vec<_> =
-        (0..500).map(|tag| client.append(PARTITION, tagged_batch(tag, 1, 2_000), Ack::Durable)).collect();
+    let calls: Vec<_> = (0..500)
+        .map(|tag| client.append(PARTITION, tagged_batch(tag, 1, 2_000), Ack::Durable))
+        .collect();
     engine.close_blocking().expect("nothing is wrong");
     let results: Vec<_> = calls.into_iter().map(corelog::calls::Call::wait).collect();
     let stored = results.iter().take_while(|result| result.is_ok()).count();
     let refused = results.iter().skip(stored).all(|a| matches!(a, Err(AppendError::Closed)));
     assert!(refused, "a prefix is stored, the rest refused");
     let (engine, client) = reopen_clean(&dir, 1);
-    assert_eq!(client.watermarks_blocking(PARTITION).expect("it is open").appended(), stored as u64);
+    assert_eq!(
+        client.watermarks_blocking(PARTITION).expect("it is open").appended(),
+        stored as u64
+    );
     engine.close_blocking().expect("nothing is wrong");
 }
 
 /// Opens a directory that another engine may still be closing in the background.
 fn open_when_unlocked(dir: &std::path::Path) -> Engine {
     let is_free = |opened: &_| !matches!(opened, Err(OpenError::Lock(LockError::Held { .. })));
-    let (Ok(last) | Err(last)) = poll_with_timeout(WAIT_TIMEOUT, || builder(dir, 1).open(), is_free);
+    let (Ok(last) | Err(last)) =
+        poll_with_timeout(WAIT_TIMEOUT, || builder(dir, 1).open(), is_free);
     last.expect("it was closed in order")
 }
 
@@ -185,7 +190,8 @@ fn the_engine_opens_and_serves_intact_data_despite_damaged_partitions() {
     assert!(matches!(damaged, Err(PollError::Storage(_))), "{damaged:?}");
     let refused = client.append_blocking(id(2), tagged_batch(1, 1, 10), Ack::Written);
     assert!(matches!(refused, Err(AppendError::PartitionFailed(_))), "{refused:?}");
-    let next = client.append_blocking(id(3), tagged_batch(1, 1, 10), Ack::Written).expect("it goes on");
+    let next =
+        client.append_blocking(id(3), tagged_batch(1, 1, 10), Ack::Written).expect("it goes on");
     assert_eq!(next.base_offset, 20, "after the lost offsets");
     engine.close_blocking().expect("what is open closes in order");
 }
@@ -230,7 +236,8 @@ fn partitions_with_swapped_directories_or_manifests_fail_to_open_and_stay_unchan
     let (engine, client) = open_with_topic(&dir, 1, config);
     append_tagged_batch(&client, 1);
     engine.close_blocking().expect("nothing is wrong");
-    let [one, two] = [0, 1].map(|partition| partition_dir(&dir, PartitionId { partition, ..PARTITION }));
+    let [one, two] =
+        [0, 1].map(|partition| partition_dir(&dir, PartitionId { partition, ..PARTITION }));
     for below in ["manifest", ""] {
         let swap = || {
             let between = dir.join("between");

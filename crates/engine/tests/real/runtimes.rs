@@ -4,7 +4,7 @@ use corelog::machine::Runtime;
 use corelog::{Ack, PartitionId, TopicConfig};
 
 use crate::support::{
-    SentBatch, assert_same_batches, tagged_batch, builder, create_topic, fresh_dir, poll_all,
+    SentBatch, assert_same_batches, builder, create_topic, fresh_dir, poll_all, tagged_batch,
 };
 
 /// Each runtime serves the other runtimes' data byte for byte, appends to it and closes it. The

@@ -7,7 +7,9 @@ use corelog::error::{AppendError, RunError};
 use corelog::{Ack, Engine, Limits, PartitionId, TopicConfig};
 use futures_lite::future::{block_on, poll_once, zip};
 
-use crate::support::{PARTITION, tagged_batch, builder, create_topic, fresh_dir, small_limits, small_segments};
+use crate::support::{
+    PARTITION, builder, create_topic, fresh_dir, small_limits, small_segments, tagged_batch,
+};
 
 fn open_engine(name: &str, limits: Limits) -> Engine {
     let engine = builder(&fresh_dir(name), 2).limits(limits).open().unwrap();
@@ -26,10 +28,11 @@ fn sends_keep_their_order_whichever_in_flight_limit_is_reached() {
         let clients = [engine.client(), engine.client()];
         thread::scope(|scope| {
             for partition in 0..4 {
-                let mut producer =
-                    clients[partition as usize / 3].producer(PartitionId { partition, ..PARTITION });
+                let mut producer = clients[partition as usize / 3]
+                    .producer(PartitionId { partition, ..PARTITION });
                 scope.spawn(move || {
-                    let send = |_| producer.send_blocking(tagged_batch(0, 1, 9), Ack::Written).unwrap();
+                    let send =
+                        |_| producer.send_blocking(tagged_batch(0, 1, 9), Ack::Written).unwrap();
                     for (offset, call) in (0..).zip([(); 100].map(send)) {
                         assert_eq!(call.wait().unwrap().base_offset, offset);
                     }
@@ -43,7 +46,11 @@ fn sends_keep_their_order_whichever_in_flight_limit_is_reached() {
 fn waiting_sends_proceed_in_order_and_a_dropped_one_stores_nothing() {
     let engine = open_engine("send_turns", Limits { appends_in_flight: 1, ..small_limits() });
     let offsets = engine.run_on_shard(PARTITION.owner(2), |shard| async move {
-        let send = || Box::pin(async { shard.send(PARTITION, tagged_batch(0, 1, 9), Ack::Written).await?.await });
+        let send = || {
+            Box::pin(async {
+                shard.send(PARTITION, tagged_batch(0, 1, 9), Ack::Written).await?.await
+            })
+        };
         let [mut first, mut dropped, mut second, third] = [(); 4].map(|()| send());
         for waiting in [&mut first, &mut dropped, &mut second] {
             assert!(poll_once(waiting).await.is_none());

@@ -7,8 +7,8 @@ use corelog::{Ack, Client, PartitionId, TopicConfig};
 
 use crate::chosen;
 use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, tagged_batch, builder, file_names, fresh_dir, open_with_topic,
-    partition_dir, poll_all, reopen_clean, small_limits, small_segments,
+    PARTITION, SentBatch, assert_same_batches, builder, file_names, fresh_dir, open_with_topic,
+    partition_dir, poll_all, reopen_clean, small_limits, small_segments, tagged_batch,
 };
 
 type SentByPartition = HashMap<PartitionId, Vec<SentBatch>>;
@@ -79,7 +79,8 @@ fn concurrently_written_partitions_on_one_shard_keep_their_own_batches() {
     let (engine, client) = open_with_topic(&dir, 1, config);
     let append_all = |id: PartitionId| {
         let append = |tag: u64| {
-            let bytes = tagged_batch(u64::from(id.partition) << 32 | tag, 1, 3_000 + tag as usize * 61);
+            let bytes =
+                tagged_batch(u64::from(id.partition) << 32 | tag, 1, 3_000 + tag as usize * 61);
             (bytes.clone(), client.append(id, bytes, Ack::Appended))
         };
         let mut sent = Vec::new();
@@ -207,7 +208,10 @@ fn by_default_shards_are_pinned_only_if_there_is_one_per_cpu_or_cpus_are_specifi
     let (dir, all) = (fresh_dir("pinned_by_default"), cpus_allowed_for_this_thread());
     let of_first_shard = |builder: corelog::EngineBuilder| {
         let engine = builder.open().unwrap();
-        crate::callers::block_on(engine.run_on_shard(0, |_| async { cpus_allowed_for_this_thread() })).unwrap()
+        crate::callers::block_on(
+            engine.run_on_shard(0, |_| async { cpus_allowed_for_this_thread() }),
+        )
+        .unwrap()
     };
     let default = |shards| {
         corelog::Engine::builder(&dir)

@@ -4,7 +4,7 @@ use corelog::error::{AppendError, PollError};
 use corelog::{Ack, PartitionId, Poll, TopicConfig};
 
 use crate::callers::block_on;
-use crate::support::{PARTITION, tagged_batch, create_topic, fresh_dir, open_with_topic};
+use crate::support::{PARTITION, create_topic, fresh_dir, open_with_topic, tagged_batch};
 
 #[test]
 fn a_producer_survives_a_purge_and_fails_after_a_deletion() {
@@ -19,9 +19,17 @@ fn a_producer_survives_a_purge_and_fails_after_a_deletion() {
     create_topic(&client, TopicConfig::default());
     let refused = producer.append(tagged_batch(2, 1, 1), Ack::Written).wait();
     assert!(matches!(refused, Err(AppendError::UnknownPartition(PARTITION))), "{refused:?}");
-    assert!(matches!(pinned.poll_blocking(PARTITION, Poll::first()), Err(PollError::UnknownPartition(PARTITION))));
+    assert!(matches!(
+        pinned.poll_blocking(PARTITION, Poll::first()),
+        Err(PollError::UnknownPartition(PARTITION))
+    ));
     assert_eq!(
-        client.producer(PARTITION).append(tagged_batch(3, 1, 1), Ack::Written).wait().unwrap().base_offset,
+        client
+            .producer(PARTITION)
+            .append(tagged_batch(3, 1, 1), Ack::Written)
+            .wait()
+            .unwrap()
+            .base_offset,
         0
     );
     early.append(tagged_batch(4, 1, 1), Ack::Written).wait().expect("its id was never deleted");
@@ -39,7 +47,10 @@ fn a_request_routed_before_a_deletion_fails_from_any_shard() {
             shard.append(PARTITION, tagged_batch(1, 1, 1), Ack::Written).await.unwrap();
             pinned.append(PARTITION, tagged_batch(2, 1, 1), Ack::Written).await
         }));
-        assert!(matches!(refused, Ok(Err(AppendError::UnknownPartition(PARTITION)))), "{refused:?}");
+        assert!(
+            matches!(refused, Ok(Err(AppendError::UnknownPartition(PARTITION)))),
+            "{refused:?}"
+        );
     }
 }
 

@@ -11,7 +11,10 @@ use corelog::{Ack, Client, Engine, Poll, TopicConfig};
 use crate::journal_support::*;
 use crate::support::*;
 
-fn plan_catalog_change<T>(client: &Client, change: impl FnOnce(&Catalog) -> T) -> (T, Option<Planned>) {
+fn plan_catalog_change<T>(
+    client: &Client,
+    change: impl FnOnce(&Catalog) -> T,
+) -> (T, Option<Planned>) {
     let (proposer, proposals) = mpsc::channel();
     let reply = change(&client.catalog().proposing(move |it| proposer.send(it).unwrap()));
     (reply, proposals.recv().unwrap().plan())
@@ -19,8 +22,10 @@ fn plan_catalog_change<T>(client: &Client, change: impl FnOnce(&Catalog) -> T) -
 
 /// Plans a change on the first of `nodes`, and applies it on all.
 fn replicate_catalog_change<T>(nodes: &[&Client], change: impl FnOnce(&Catalog) -> T) {
-    let (index, planned) =
-        (nodes[0].catalog().applied().unwrap() + 1, plan_catalog_change(nodes[0], change).1.unwrap());
+    let (index, planned) = (
+        nodes[0].catalog().applied().unwrap() + 1,
+        plan_catalog_change(nodes[0], change).1.unwrap(),
+    );
     for node in nodes {
         node.catalog().apply(index, planned.rows().to_vec()).wait().unwrap();
     }
@@ -58,7 +63,13 @@ fn replicas_of_a_catalog_agree_on_every_kind_of_change() {
     replicate_catalog_change(&both, |catalog| catalog.delete_group(0, 0, "g"));
     assert_eq!(follower.log(PARTITION).offsets().wait().unwrap(), []);
     replicate_catalog_change(&both, |catalog| catalog.purge_topic(0, 0));
-    assert_eq!(follower.append_blocking(PARTITION, tagged_batch(0, 1, 10), Ack::Written).unwrap().base_offset, 0);
+    assert_eq!(
+        follower
+            .append_blocking(PARTITION, tagged_batch(0, 1, 10), Ack::Written)
+            .unwrap()
+            .base_offset,
+        0
+    );
     replicate_catalog_change(&both, |catalog| catalog.remove_partitions(0, 0, 1));
     replicate_catalog_change(&both, |catalog| catalog.rename_stream(0, "other"));
     assert!(
@@ -141,8 +152,9 @@ fn only_visible_batches_are_journaled_so_a_replay_cannot_undo_a_truncation() {
     log.set_visible(3).wait().unwrap();
     log.append_stamped(stamped(1, 2), Ack::Durable).wait().unwrap();
     assert_eq!(sum_journal_statistic(&client, |stats| stats.batches), 3);
-    let (_engine, client) =
-        open_engine(journaled_builder(&copy_as_crash_image(&client, &dir, "crashed"), 1).state_machine(true));
+    let (_engine, client) = open_engine(
+        journaled_builder(&copy_as_crash_image(&client, &dir, "crashed"), 1).state_machine(true),
+    );
     let records = client.log(PARTITION).read_batches(Poll::first()).wait().unwrap();
     let found: Vec<_> = records.batches().map(|batch| batch.unwrap().bytes().to_vec()).collect();
     assert!(found == [stamped(0, 0), stamped(0, 1), stamped(1, 2)]);

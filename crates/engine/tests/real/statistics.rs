@@ -6,8 +6,8 @@ use corelog::stats::{Counts, EngineStats, Timed};
 use corelog::{Ack, Client, Limits, PartitionId, Poll, TopicConfig};
 
 use crate::support::{
-    PARTITION, tagged_batch, builder, create_topic, fresh_dir, open_with_topic, reopen_clean, small_limits,
-    small_segments,
+    PARTITION, builder, create_topic, fresh_dir, open_with_topic, reopen_clean, small_limits,
+    small_segments, tagged_batch,
 };
 
 fn stats(client: &Client) -> EngineStats {
@@ -106,7 +106,9 @@ fn sealed_and_deleted_segments_and_file_reads_are_counted() {
     let dir = fresh_dir("statistics_files");
     let (engine, client) = open_with_topic(&dir, 1, small_segments());
     for tag in 0..5 {
-        client.append_blocking(PARTITION, tagged_batch(tag, 1, 600_000), Ack::Written).expect("it fits");
+        client
+            .append_blocking(PARTITION, tagged_batch(tag, 1, 600_000), Ack::Written)
+            .expect("it fits");
     }
     client.flush_blocking(PARTITION, Ack::Durable).expect("nothing is wrong");
     assert_eq!(first_shard_counts(&client).sealed_segments, 2);
@@ -114,7 +116,8 @@ fn sealed_and_deleted_segments_and_file_reads_are_counted() {
 
     let (engine, client) = reopen_clean(&dir, 1);
     assert_eq!(first_shard_counts(&client), Counts::default(), "counters start at 0");
-    let records = client.poll_blocking(PARTITION, Poll::first().max_messages(1)).expect("it is there");
+    let records =
+        client.poll_blocking(PARTITION, Poll::first().max_messages(1)).expect("it is there");
     assert_eq!(records.messages(), 1);
     drop(records);
     let now = stats(&client);

@@ -59,7 +59,8 @@ pub(crate) fn rerun_in_child(name: &str, wrapper: &[&str]) -> Option<PathBuf> {
         return Some(dir);
     }
     let (_, test) = name.split_once("::").expect("the module, then the function");
-    let child = child_test_command(name, wrapper, &fresh_dir(test)).output().expect("it can be started");
+    let child =
+        child_test_command(name, wrapper, &fresh_dir(test)).output().expect("it can be started");
     let stderr = String::from_utf8_lossy(&child.stderr);
     assert!(child.status.success(), "{stderr}");
     assert!(String::from_utf8_lossy(&child.stdout).contains("1 passed"), "it ran: {stderr}");
@@ -140,7 +141,12 @@ pub(crate) struct SentBatch {
 }
 
 /// Polls from `offset` to the end of the log, and returns the bytes of each batch.
-pub(crate) fn poll_all(client: &Client, id: PartitionId, offset: u64, max_bytes_per_poll: usize) -> Vec<Vec<u8>> {
+pub(crate) fn poll_all(
+    client: &Client,
+    id: PartitionId,
+    offset: u64,
+    max_bytes_per_poll: usize,
+) -> Vec<Vec<u8>> {
     let (mut stored, mut next) = (Vec::new(), offset);
     loop {
         let records = client.poll_blocking(id, Poll::offset(next).max_bytes(max_bytes_per_poll));

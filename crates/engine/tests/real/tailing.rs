@@ -14,7 +14,8 @@ use corelog_testkit::wait::until;
 use futures_lite::future::block_on;
 
 use crate::support::{
-    PARTITION, tagged_batch, builder, create_topic, fresh_dir, open_with_topic, partition_dir, small_limits,
+    PARTITION, builder, create_topic, fresh_dir, open_with_topic, partition_dir, small_limits,
+    tagged_batch,
 };
 
 type OffsetsOrErrors = Vec<Result<u64, TailError>>;
@@ -26,7 +27,10 @@ fn open_with_five_messages(name: &str) -> (Engine, Client) {
 }
 
 fn append_and_get_timestamp(client: &Client, count: u32) -> u64 {
-    client.append_blocking(PARTITION, tagged_batch(0, count, 10), Ack::Appended).unwrap().base_timestamp
+    client
+        .append_blocking(PARTITION, tagged_batch(0, count, 10), Ack::Appended)
+        .unwrap()
+        .base_timestamp
 }
 
 fn shard_stats(client: &Client) -> ShardStats {
@@ -84,7 +88,11 @@ fn a_tail_from_a_future_timestamp_skips_earlier_appends() {
     let start = append_and_get_timestamp(&client, 1) + 300_000;
     let mut tail = client.tail_blocking(PARTITION, Poll::timestamp(start));
     let reader = thread::spawn(move || tail.next().unwrap().unwrap());
-    let first = until("an append after the start", || append_and_get_timestamp(&client, 1), |time| *time >= start);
+    let first = until(
+        "an append after the start",
+        || append_and_get_timestamp(&client, 1),
+        |time| *time >= start,
+    );
     assert_eq!(reader.join().unwrap().timestamp(), first);
 }
 

@@ -12,8 +12,8 @@ use corelog_testkit::sample_or_full_size;
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    PARTITION, tagged_batch, builder, create_topic, file_names, fresh_dir, partition_dir, reopen_clean,
-    wait_for_segment_count,
+    PARTITION, builder, create_topic, file_names, fresh_dir, partition_dir, reopen_clean,
+    tagged_batch, wait_for_segment_count,
 };
 
 /// A partition of the topic without the option under test. `PARTITION_WITH_OPTION` belongs to the
@@ -128,7 +128,10 @@ fn check_segment_size_and_preallocation() {
         append_tagged_batch(&client, BASELINE_PARTITION, tag, 60_000, Ack::Written);
         append_tagged_batch(&client, PARTITION_WITH_OPTION, tag, 60_000, Ack::Written);
     }
-    assert_eq!((segment_count(&dir, BASELINE_PARTITION), segment_count(&dir, PARTITION_WITH_OPTION)), (4, 2));
+    assert_eq!(
+        (segment_count(&dir, BASELINE_PARTITION), segment_count(&dir, PARTITION_WITH_OPTION)),
+        (4, 2)
+    );
     engine.close_blocking().expect("nothing is wrong");
 
     let whole = TopicConfig { preallocate_segments: true, ..base_config() };
@@ -216,7 +219,10 @@ fn check_verify_reads() {
     let (engine, client) = reopen_clean(&dir, 1);
     let first = Poll::first().max_messages(2);
     assert!(client.poll_blocking(BASELINE_PARTITION, first).is_err());
-    assert_eq!(client.poll_blocking(PARTITION_WITH_OPTION, first).expect("nobody looked").messages(), 2);
+    assert_eq!(
+        client.poll_blocking(PARTITION_WITH_OPTION, first).expect("nobody looked").messages(),
+        2
+    );
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -261,8 +267,10 @@ fn disk_usage_is_bounded_per_segment_and_tiny_for_idle_partitions() {
                 }
             }
             for partition in [0, 1, 50, 99] {
-                let taken =
-                    allocated_bytes(&partition_dir(&dir, PartitionId { partition, ..PARTITION_WITH_OPTION }));
+                let taken = allocated_bytes(&partition_dir(
+                    &dir,
+                    PartitionId { partition, ..PARTITION_WITH_OPTION },
+                ));
                 // Only the manifest, which consists of two 4 KiB slots, uses space.
                 assert!(taken <= 8_192, "{name}: {taken} bytes of an idle partition");
             }

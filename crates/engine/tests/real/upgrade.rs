@@ -10,7 +10,7 @@ use corelog_testkit::wait::until;
 
 use crate::journal_support::{catalog_version, journaled_builder, open_engine, replayed_batches};
 use crate::support::{
-    PARTITION, tagged_batch, builder, fresh_dir, partition_dir, poll_all, wait_for_retention_pass,
+    PARTITION, builder, fresh_dir, partition_dir, poll_all, tagged_batch, wait_for_retention_pass,
 };
 
 const EXPIRING_PARTITION: PartitionId = PartitionId::new(0, 1, 0);

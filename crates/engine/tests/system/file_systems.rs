@@ -11,8 +11,8 @@ use corelog::{Ack, Engine, TopicConfig};
 use corelog_testkit::small_disk;
 
 use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, tagged_batch, builder, create_topic, file_names, fresh_dir,
-    partition_dir, poll_all, small_segments,
+    PARTITION, SentBatch, assert_same_batches, builder, create_topic, file_names, fresh_dir,
+    partition_dir, poll_all, small_segments, tagged_batch,
 };
 
 fn open_engine(dir: &Path) -> Engine {
@@ -36,7 +36,8 @@ fn run_workload(disk: &Path, what: &str) {
             assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
             for number in 0..40_u64 {
                 let tag = round << 32 | number;
-                let bytes = tagged_batch(tag, 1 + number as u32 % 4, (number as usize * 1_709) % 30_000);
+                let bytes =
+                    tagged_batch(tag, 1 + number as u32 % 4, (number as usize * 1_709) % 30_000);
                 let ack = if number % 3 == 0 { Ack::Durable } else { Ack::Written };
                 let appended = client.append_blocking(PARTITION, bytes.clone(), ack);
                 let appended = appended.unwrap_or_else(|error| panic!("{what}: {error}"));
@@ -83,7 +84,9 @@ fn the_engine_works_on_xfs_with_both_sector_sizes() {
 
 #[test]
 fn the_engine_works_on_btrfs_tmpfs_and_overlay() {
-    test_on_file_system("btrfs", |dir| small_disk::mount_with_sector_size(dir, "btrfs", &[], 400, 4096));
+    test_on_file_system("btrfs", |dir| {
+        small_disk::mount_with_sector_size(dir, "btrfs", &[], 400, 4096)
+    });
     test_on_file_system("tmpfs", |dir| small_disk::mount_tmpfs(dir, 64));
     test_on_file_system("overlay", |dir| small_disk::mount_overlay(dir, 400));
 }
@@ -104,7 +107,9 @@ fn preallocated_space_extends_the_file_and_is_released_on_sealing() {
         let logs = partition_dir(&dir, PARTITION);
         let (mut last, mut lengths) = (String::new(), Vec::new());
         for tag in 0..60 {
-            client.append_blocking(PARTITION, tagged_batch(tag, 1, 60_000), Ack::Written).expect("it fits");
+            client
+                .append_blocking(PARTITION, tagged_batch(tag, 1, 60_000), Ack::Written)
+                .expect("it fits");
             let all = file_names(&logs, ".log");
             let (active, sealed) = all.split_last().expect("there is a segment");
             let seen = fs::metadata(logs.join(active)).expect("it is there");

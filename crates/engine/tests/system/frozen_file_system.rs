@@ -10,7 +10,9 @@ use corelog::{Ack, Limits, PartitionId, TopicConfig};
 use corelog_testkit::small_disk;
 use corelog_testkit::wait::WAIT_TIMEOUT;
 
-use crate::support::{tagged_batch, builder, create_topic, fresh_dir, small_limits, small_segments};
+use crate::support::{
+    builder, create_topic, fresh_dir, small_limits, small_segments, tagged_batch,
+};
 
 fn fsfreeze(flag: &str, disk: &Path) {
     assert!(Command::new("fsfreeze").arg(flag).arg(disk).status().unwrap().success());
@@ -28,8 +30,9 @@ fn partitions_on_a_frozen_file_system_do_not_block_other_partitions() {
     let client = engine.client();
     create_topic(&client, TopicConfig { partitions: FROZEN_PARTITIONS, ..TopicConfig::default() });
     create_topic(&client, small_segments());
-    let send =
-        |number| client.append(PartitionId::new(0, 0, number), tagged_batch(0, 1, 100), Ack::Written);
+    let send = |number| {
+        client.append(PartitionId::new(0, 0, number), tagged_batch(0, 1, 100), Ack::Written)
+    };
     // Write to half of the partitions before the freeze, so that their segments have space
     // allocated. After it, these hang in a write, and the others while allocating space.
     (0..FROZEN_PARTITIONS / 2).for_each(|number| _ = send(number).wait().unwrap());
@@ -39,7 +42,11 @@ fn partitions_on_a_frozen_file_system_do_not_block_other_partitions() {
     std::thread::spawn(move || {
         for tag in 0..40 {
             other
-                .append_blocking(PartitionId::new(0, 1, 0), tagged_batch(tag, 1, 100_000), Ack::Durable)
+                .append_blocking(
+                    PartitionId::new(0, 1, 0),
+                    tagged_batch(tag, 1, 100_000),
+                    Ack::Durable,
+                )
                 .unwrap();
             done.send(()).unwrap();
         }

@@ -10,8 +10,8 @@ use corelog_testkit::wait::until;
 use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, tagged_batch, fresh_dir, open_with_topic, partition_dir, poll_all,
-    reopen_clean,
+    PARTITION, SentBatch, assert_same_batches, fresh_dir, open_with_topic, partition_dir, poll_all,
+    reopen_clean, tagged_batch,
 };
 
 fn append(client: &Client, tag: u64, ack: Ack) -> Result<SentBatch, AppendError> {
@@ -151,7 +151,8 @@ fn an_engine_starts_reads_and_deletes_on_a_full_disk() {
 
 #[test]
 fn appends_can_fill_an_xfs_that_is_smaller_than_one_segment() {
-    let (disk, _mounted) = small_disk::mount_with_sector_size(&fresh_dir("xfs_space"), "xfs", &[], 320, 512);
+    let (disk, _mounted) =
+        small_disk::mount_with_sector_size(&fresh_dir("xfs_space"), "xfs", &[], 320, 512);
     let (_engine, client) = open_with_topic(&disk.join("data"), 1, TopicConfig::default());
     let bytes = tagged_batch(1, 1, 1 << 20);
     while client.append_blocking(PARTITION, bytes.clone(), Ack::Written).is_ok() {}

@@ -7,7 +7,7 @@ use corelog::{Ack, TopicConfig};
 use corelog_testkit::small_disk;
 use corelog_testkit::wait::until;
 
-use crate::support::{PARTITION, tagged_batch, fresh_dir, open_with_topic};
+use crate::support::{PARTITION, fresh_dir, open_with_topic, tagged_batch};
 
 /// An interval that is longer than the period of every periodic task of a shard.
 const IDLE_INTERVAL: Duration = Duration::from_secs(3);

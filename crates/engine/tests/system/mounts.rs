@@ -11,8 +11,8 @@ use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 use corelog_testkit::small_disk::{self, set_immutable};
 
 use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, tagged_batch, builder, create_topic, file_names, fresh_dir,
-    open_with_topic, partition_dir, poll_all, reopen_clean,
+    PARTITION, SentBatch, assert_same_batches, builder, create_topic, file_names, fresh_dir,
+    open_with_topic, partition_dir, poll_all, reopen_clean, tagged_batch,
 };
 
 const CONSUMER: ConsumerKey = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
@@ -63,7 +63,10 @@ fn a_read_only_directory_is_served_and_takes_changes_when_it_is_writable_again()
     let second = builder(&dir, 1).open().map(drop).unwrap_err().to_string();
     assert!(second.contains("another engine"), "{second}");
     for text in [
-        client.append_blocking(PARTITION, tagged_batch(2, 1, 1), Ack::Appended).unwrap_err().to_string(),
+        client
+            .append_blocking(PARTITION, tagged_batch(2, 1, 1), Ack::Appended)
+            .unwrap_err()
+            .to_string(),
         client.reopen_partition_blocking(PARTITION).unwrap_err().to_string(),
     ] {
         assert!(text.contains("mount it read-write"), "{text}");
@@ -154,7 +157,9 @@ fn a_partly_failed_purge_is_reported_and_completed_later() {
     let data = disk.join("data");
     let (engine, client) = open_with_topic(&data, 1, TopicConfig::default());
     for tag in 0..5 {
-        client.append_blocking(PARTITION, tagged_batch(tag, 1, 100), Ack::Durable).expect("it fits");
+        client
+            .append_blocking(PARTITION, tagged_batch(tag, 1, 100), Ack::Durable)
+            .expect("it fits");
     }
     client.store_offset(PARTITION, CONSUMER, 4, Ack::Durable).wait().expect("it is there");
     let partition = partition_dir(&data, PARTITION);
@@ -175,7 +180,8 @@ fn a_partly_failed_purge_is_reported_and_completed_later() {
     let client = engine.client();
     assert!(client.poll_blocking(PARTITION, Poll::first()).expect("it is served").is_empty());
     assert_eq!(client.offset(PARTITION, CONSUMER).wait().expect("it is known"), None);
-    let appended = client.append_blocking(PARTITION, tagged_batch(9, 1, 9), Ack::Durable).expect("it fits");
+    let appended =
+        client.append_blocking(PARTITION, tagged_batch(9, 1, 9), Ack::Durable).expect("it fits");
     assert_eq!(appended.base_offset, 0);
     engine.close_blocking().expect("nothing is wrong");
     let (engine, client) = reopen_clean(&data, 1);

@@ -10,14 +10,17 @@ use corelog::{Ack, TopicConfig};
 use corelog_testkit::fuse::{FaultResponse, FuseDisk, Op, Rule};
 use corelog_testkit::small_disk;
 
-use crate::support::{PARTITION, SentBatch, assert_same_batches, tagged_batch, builder, fresh_dir, poll_all};
+use crate::support::{
+    PARTITION, SentBatch, assert_same_batches, builder, fresh_dir, poll_all, tagged_batch,
+};
 
 /// ext4 with `data=journal` accepts O_DIRECT and buffers the writes, as btrfs does on some kernels.
 #[test]
 fn startup_reports_a_file_system_that_silently_buffers_o_direct_writes() {
     for (option, is_buffered) in [("data=ordered", false), ("data=journal", true)] {
         let dir = fresh_dir(&format!("buffered_direct_io_{is_buffered}"));
-        let (point, _disk) = small_disk::mount_with_sector_size(&dir, "ext4", &["-O", "has_journal"], 64, 512);
+        let (point, _disk) =
+            small_disk::mount_with_sector_size(&dir, "ext4", &["-O", "has_journal"], 64, 512);
         let device = small_disk::run(Command::new("findmnt").args(["-no", "SOURCE"]).arg(&point));
         small_disk::run(Command::new("umount").arg(&point));
         small_disk::run(Command::new("mount").args(["-o", option, &device]).arg(&point));
@@ -33,7 +36,8 @@ fn missing_direct_io_is_an_error_or_a_reported_fallback() {
     fs::create_dir_all(&backing).expect("the target is writable");
     fs::create_dir_all(&mount_point).expect("the target is writable");
     let mounted = FuseDisk::mount_without_direct_io(&backing, &mount_point).expect("it mounts");
-    mounted.inject_faults(&[Rule::for_any_file(Op::Allocate, FaultResponse::Errno(libc::EOPNOTSUPP))]);
+    mounted
+        .inject_faults(&[Rule::for_any_file(Op::Allocate, FaultResponse::Errno(libc::EOPNOTSUPP))]);
     let dir = mount_point.join("data");
 
     let error = builder(&dir, 1).open().map(drop).expect_err("O_DIRECT is required by default");

@@ -9,7 +9,8 @@ use corelog_testkit::small_disk::{self, MountGuard};
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    PARTITION, tagged_batch, verified_batches, fresh_dir, open_with_topic, small_segments, wait_for_trash_to_shrink_to,
+    PARTITION, fresh_dir, open_with_topic, small_segments, tagged_batch, verified_batches,
+    wait_for_trash_to_shrink_to,
 };
 
 /// The number of batches per partition, which fills more than ten segments.
@@ -36,12 +37,18 @@ fn free_bytes(mount_point: &Path) -> u64 {
 /// Waits until at least `bytes` are free.
 #[track_caller]
 fn wait_for_free_bytes(mount_point: &Path, bytes: u64, what: &str) {
-    until(&format!("{what}: {bytes} free bytes"), || free_bytes(mount_point), |free| *free >= bytes);
+    until(
+        &format!("{what}: {bytes} free bytes"),
+        || free_bytes(mount_point),
+        |free| *free >= bytes,
+    );
 }
 
 fn fill_partition(client: &Client, id: PartitionId) {
     for tag in 0..BATCHES_PER_PARTITION {
-        client.append_blocking(id, tagged_batch(tag, 1, BATCH_BYTES), Ack::Written).expect("it fits");
+        client
+            .append_blocking(id, tagged_batch(tag, 1, BATCH_BYTES), Ack::Written)
+            .expect("it fits");
     }
     client.flush_blocking(id, Ack::Durable).expect("nothing is wrong");
 }
@@ -65,7 +72,8 @@ fn open_with_filled_partitions(disk: &TestDisk, partitions: u32) -> (Engine, Cli
 /// Polls the first messages of `PARTITION` from disk. Returns the leased records and a copy of
 /// their batches.
 fn lease_first_records(client: &Client) -> (Records, Vec<Vec<u8>>) {
-    let records = client.poll_blocking(PARTITION, Poll::first().max_bytes(600_000)).expect("it is there");
+    let records =
+        client.poll_blocking(PARTITION, Poll::first().max_bytes(600_000)).expect("it is there");
     let bytes = verified_batches(&records);
     assert!(!bytes.is_empty());
     (records, bytes)
@@ -99,11 +107,19 @@ fn purging_or_deleting_partitions_topics_and_streams_frees_their_space() {
     let full = free_bytes(&disk.mount_point);
     let (records, bytes) = lease_first_records(&client);
     catalog.remove_partitions(0, 0, 1).wait().expect("there are three");
-    wait_for_free_bytes(&disk.mount_point, full + TEN_SEGMENTS_BYTES, "a partition that was removed");
+    wait_for_free_bytes(
+        &disk.mount_point,
+        full + TEN_SEGMENTS_BYTES,
+        "a partition that was removed",
+    );
     catalog.purge_topic(0, 0).wait().expect("it is there");
     assert_eq!(verified_batches(&records), bytes, "leased records are unchanged");
     drop(records);
-    wait_for_free_bytes(&disk.mount_point, full + 3 * TEN_SEGMENTS_BYTES, "a topic that was emptied");
+    wait_for_free_bytes(
+        &disk.mount_point,
+        full + 3 * TEN_SEGMENTS_BYTES,
+        "a topic that was emptied",
+    );
 
     fill_partition(&client, PARTITION);
     let full = free_bytes(&disk.mount_point);

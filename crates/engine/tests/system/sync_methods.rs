@@ -10,7 +10,8 @@ use corelog_testkit::small_disk::{self, MountGuard};
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, tagged_batch, builder, create_topic, fresh_dir, poll_all,
+    PARTITION, SentBatch, assert_same_batches, builder, create_topic, fresh_dir, poll_all,
+    tagged_batch,
 };
 
 /// If no sync method is configured, the engine measures each one to choose among them. This many
@@ -47,7 +48,8 @@ fn check_all_sync_methods(
             let [_, _, before] = disk.read_write_flush_counts();
             let append = |tag| {
                 let bytes = tagged_batch(tag, 1, 100);
-                let appended = client.append_blocking(PARTITION, bytes.clone(), Ack::Durable).unwrap();
+                let appended =
+                    client.append_blocking(PARTITION, bytes.clone(), Ack::Durable).unwrap();
                 SentBatch { bytes, appended }
             };
             let sent: Vec<_> = (0..APPENDS).map(append).collect();
@@ -55,7 +57,11 @@ fn check_all_sync_methods(
             crash(disk);
             drop((client, engine));
             disk.remount();
-            assert_same_batches(PARTITION, &sent, &poll_all(&open().client(), PARTITION, 0, 1 << 20));
+            assert_same_batches(
+                PARTITION,
+                &sent,
+                &poll_all(&open().client(), PARTITION, 0, 1 << 20),
+            );
             assert!(flushes.contains(&flushed), "{flushed} flushes for {APPENDS} appends");
         }
     }
@@ -65,7 +71,9 @@ fn check_sync_methods_on_journalling_fs(kind: &str, options: &[&str]) {
     let dir = fresh_dir(&format!("sync_methods_{kind}"));
     let (point, disk) = small_disk::mount_with_sector_size(&dir, kind, options, 400, 512);
     assert_eq!(SyncMethod::safe_at(&point), SyncMethod::ALL);
-    check_all_sync_methods(&disk, ONE_FLUSH_PER_APPEND, MountGuard::cut_power, |case| point.join(case));
+    check_all_sync_methods(&disk, ONE_FLUSH_PER_APPEND, MountGuard::cut_power, |case| {
+        point.join(case)
+    });
 }
 
 fn check_sync_methods_on_stacked_fs(name: &str, mount: fn(&Path, u64) -> (PathBuf, MountGuard)) {
@@ -88,7 +96,8 @@ fn on_xfs_a_durable_append_costs_one_flush() {
 
 #[test]
 fn by_default_the_periodic_sync_makes_a_single_append_durable() {
-    let (point, disk) = small_disk::mount_with_sector_size(&fresh_dir("sync_timer"), "xfs", &[], 400, 512);
+    let (point, disk) =
+        small_disk::mount_with_sector_size(&fresh_dir("sync_timer"), "xfs", &[], 400, 512);
     let open = || builder(&point.join("data"), 1).open().unwrap();
     let engine = open();
     let (client, bytes) = (engine.client(), tagged_batch(1, 1, 100));
@@ -110,7 +119,8 @@ fn by_default_the_periodic_sync_makes_a_single_append_durable() {
 /// flushes.
 #[test]
 fn on_btrfs_every_durable_append_is_flushed() {
-    let (point, disk) = small_disk::mount_with_sector_size(&fresh_dir("sync_btrfs"), "btrfs", &[], 800, 4096);
+    let (point, disk) =
+        small_disk::mount_with_sector_size(&fresh_dir("sync_btrfs"), "btrfs", &[], 800, 4096);
     assert_eq!(SyncMethod::safe_at(&point), [SyncMethod::WriteThenSync]);
     check_all_sync_methods(&disk, AT_LEAST_ONE_FLUSH_PER_APPEND, |_| (), |case| point.join(case));
 }

@@ -13,7 +13,7 @@ use corelog::machine::{Runtime, SyncMethod};
 use corelog::{Ack, TopicConfig};
 use corelog_testkit::small_disk;
 
-use crate::support::{PARTITION, tagged_batch, builder, create_topic, fresh_dir};
+use crate::support::{PARTITION, builder, create_topic, fresh_dir, tagged_batch};
 
 const KERNEL_TRACEPOINTS: [&str; 4] = [
     "iomap/iomap_dio_rw_begin",
@@ -62,7 +62,8 @@ impl KernelTrace {
     }
 
     fn write_control_file(&self, file: &str, text: &str) {
-        fs::write(self.ftrace_instance_dir.join(file), text).unwrap_or_else(|error| panic!("{file}: {error}"));
+        fs::write(self.ftrace_instance_dir.join(file), text)
+            .unwrap_or_else(|error| panic!("{file}: {error}"));
     }
 
     /// Returns the calls so far, and clears the trace.
@@ -146,7 +147,8 @@ fn verify_and_count_dsync_only_acks(calls: &[TracedCall], runtime: Runtime) -> u
 
 fn assert_dsync_only_for_overwrites(runtime: Runtime) {
     let dir = fresh_dir(&format!("traced_syncs_{runtime}"));
-    let (point, _disk) = small_disk::mount_with_sector_size(&dir, "ext4", &["-b", "4096"], 200, 512);
+    let (point, _disk) =
+        small_disk::mount_with_sector_size(&dir, "ext4", &["-b", "4096"], 200, 512);
     let trace = KernelTrace::start(dir.join("tracing"), &point);
     let methods = [None].into_iter().chain(SyncMethod::ALL.iter().copied().map(Some));
     for (method, journal) in methods.flat_map(|it| [(it, false), (it, true)]) {

@@ -13,7 +13,8 @@ pub(crate) fn generate_wireshark_dissector() -> String {
     write_field_table(&mut script, "FRAME", "message", &frame_header::FIELDS, frame_header::LEN);
     script.push_str("\nlocal KINDS = {\n");
     for kind in HeaderKind::ALL {
-        writeln!(script, "  [{}] = \"{}\",", kind.code(), kind.name()).expect("writing to a String");
+        writeln!(script, "  [{}] = \"{}\",", kind.code(), kind.name())
+            .expect("writing to a String");
     }
     script.push_str("}\n\n");
     script.push_str(include_str!("body.lua"));

@@ -4,14 +4,14 @@
 #![no_main]
 
 use corelog_format::{Batch, BatchHeader, FormatError, UnverifiedBatch, admit};
-use corelog_format_fuzz::{RepairOptions, repair};
+use corelog_format_fuzz::{RepairOptions, repair_batch};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: &[u8]| {
     assert_batch_invariants(input, 0, 0);
     if let Some((&[flags, delta, from, to], batch)) = input.split_first_chunk::<4>() {
         let mut batch = batch.to_vec();
-        repair(&mut batch, RepairOptions::from([flags, delta]));
+        repair_batch(&mut batch, RepairOptions::from([flags, delta]));
         assert_batch_invariants(&batch, u32::from(from), u32::from(to));
     }
 });
@@ -30,10 +30,9 @@ fn assert_batch_invariants(bytes: &[u8], from: u32, to: u32) {
     let as_sent = strict.is_ok_and(|batch| batch.deltas_are_index());
     assert_eq!(admitted.is_ok(), as_sent, "admission is strict, from delta 0");
     if let Ok(batch) = stored {
-        let in_order = batch
-            .frames()
-            .enumerate()
-            .all(|(index, frame)| Some(frame.offset_delta()) == expected_offset_delta(&batch, index));
+        let in_order = batch.frames().enumerate().all(|(index, frame)| {
+            Some(frame.offset_delta()) == expected_offset_delta(&batch, index)
+        });
         assert_eq!(strict.is_ok(), in_order && batch.user_headers_well_formed());
     }
     if let Ok(batch) = layout {

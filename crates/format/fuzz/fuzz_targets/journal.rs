@@ -27,7 +27,8 @@ impl Ring {
         let mut head =
             JournalHead { sequence, salt, size: RING_SIZE, start, synced: 0, shards, is_closed };
         head.start = head.next_group(start);
-        let mut ring = Ring { head, bytes: vec![0; RING_SIZE as usize], batches_by_position: Vec::new() };
+        let mut ring =
+            Ring { head, bytes: vec![0; RING_SIZE as usize], batches_by_position: Vec::new() };
         let mut end = head.start;
         for &[records, size] in plan.as_chunks().0 {
             if end + JOURNAL_GROUP_ROOM > head.start + RING_SIZE {
@@ -35,11 +36,11 @@ impl Ring {
             }
             let mut at = end + 28;
             for _ in 0..=records % 4 {
-                let build_batch = build_batch(at, usize::from(size) * 32);
-                let header = BatchHeader::parse(&build_batch).expect("a valid batch");
-                let record = [&head.record_header(at, 1, &header)[..], &build_batch].concat();
+                let batch = build_batch(at, usize::from(size) * 32);
+                let header = BatchHeader::parse(&batch).expect("a valid batch");
+                let record = [&head.record_header(at, 1, &header)[..], &batch].concat();
                 ring.write_at(at, &record);
-                ring.batches_by_position.push((at, build_batch));
+                ring.batches_by_position.push((at, batch));
                 at += record.len() as u64;
             }
             ring.write_at(end, &head.group_header(end, (at - end) as u32, head.start));
@@ -58,10 +59,10 @@ impl Ring {
 }
 
 fn build_batch(offset: u64, len: usize) -> Vec<u8> {
-    let mut build_batch = BatchBuilder::build([Message::new(&vec![1; len])]).expect("it fits");
-    let header = admit(&build_batch).expect("a valid batch").stamp(0, offset, 1);
-    build_batch[..header.len()].copy_from_slice(&header);
-    build_batch
+    let mut batch = BatchBuilder::build([Message::new(&vec![1; len])]).expect("it fits");
+    let header = admit(&batch).expect("a valid batch").stamp(0, offset, 1);
+    batch[..header.len()].copy_from_slice(&header);
+    batch
 }
 
 fuzz_target!(|bytes: &[u8]| {
@@ -76,7 +77,9 @@ fuzz_target!(|bytes: &[u8]| {
         let within = u64::from(u16::from_le_bytes([edit[2], edit[3]])) % BLOCK_BYTES;
         let number = u64::from_le_bytes(*edit.last_chunk().expect("eight bytes"));
         match edit[0] % 4 {
-            0 if forges => ring.write_at(block, &head.group_header(block, number as u32, number >> 32)),
+            0 if forges => {
+                ring.write_at(block, &head.group_header(block, number as u32, number >> 32))
+            }
             1 if forges => {
                 let mut header = BatchHeader::parse(&build_batch(0, 0)).expect("a valid batch");
                 (header.batch_length, header.base_offset) = (number, !(number >> 32));
@@ -98,8 +101,12 @@ fuzz_target!(|bytes: &[u8]| {
     assert!(scan.lost.is_sorted_by(|a, b| a.end <= b.start));
     assert!(scan.lost.iter().all(|lost| !lost.is_empty() && lost.end <= scan.synced));
     for record in scan.records.iter().filter(|record| record.is_intact) {
-        let found = &ring.bytes[..len][record.build_batch.clone()];
-        assert!(ring.batches_by_position.iter().any(|(at, build_batch)| *at == record.position && build_batch == found));
+        let found = &ring.bytes[..len][record.batch.clone()];
+        assert!(
+            ring.batches_by_position
+                .iter()
+                .any(|(at, batch)| *at == record.position && batch == found)
+        );
     }
     // The scan must either return each written record or report its position as lost. The check is
     // skipped if headers were forged, because a forged group header may make the scan skip real

@@ -63,7 +63,9 @@ fn fuzz_segment_scan(input: &mut Unstructured<'_>) -> Result<()> {
 /// Formats a step as owned text, so that it no longer borrows the window.
 fn describe_step(step: &Step<'_>) -> String {
     match step {
-        Step::Batch { at, arbitrary_batch: batch, findings } => format!("{at} {:?} {findings:?}", arbitrary_batch.header()),
+        Step::Batch { at, batch, findings } => {
+            format!("{at} {:?} {findings:?}", batch.header())
+        }
         other => format!("{other:?}"),
     }
 }
@@ -71,14 +73,15 @@ fn describe_step(step: &Step<'_>) -> String {
 /// Asserts the invariants that the scan of any file must satisfy.
 fn assert_scan_invariants(bytes: &[u8], durable_position: u64, expect: Expect) {
     let (mut next, mut last_timestamp) = (0, None);
-    let durable_position = if durable_position == u64::MAX { bytes.len() as u64 } else { durable_position };
+    let durable_position =
+        if durable_position == u64::MAX { bytes.len() as u64 } else { durable_position };
     for step in scan(bytes, durable_position, expect) {
         match step {
-            Step::Batch { at, arbitrary_batch: batch, findings } => {
+            Step::Batch { at, batch, findings } => {
                 assert_eq!(at, next, "batches are contiguous");
-                assert_eq!(arbitrary_batch.bytes(), &bytes[at as usize..][..arbitrary_batch.bytes().len()]);
-                next += arbitrary_batch.header().batch_length;
-                let time = arbitrary_batch.header().base_timestamp;
+                assert_eq!(batch.bytes(), &bytes[at as usize..][..batch.bytes().len()]);
+                next += batch.header().batch_length;
+                let time = batch.header().base_timestamp;
                 if last_timestamp.is_some_and(|last| time <= last) {
                     assert!(expect.time_may_go_back && findings.time_went_back);
                 }
@@ -103,16 +106,21 @@ fn arbitrary_segment(input: &mut Unstructured<'_>) -> Result<Vec<u8>> {
     while !input.is_empty() && bytes.len() < 32 * 1024 {
         match input.int_in_range(0..=9)? {
             0..=4 => {
-                let arbitrary_batch = arbitrary_batch(input, 1, offset, time)?;
-                offset += u64::from(arbitrary_batch[48]);
+                let batch = arbitrary_batch(input, 1, offset, time)?;
+                offset += u64::from(batch[48]);
                 time += 10;
-                bytes.extend(arbitrary_batch);
+                bytes.extend(batch);
             }
             5 => bytes.extend(vec![0; input.int_in_range(0..=1500)?]),
             6 => bytes.extend_from_slice(input.bytes(input.len().min(40))?),
             7 => {
                 let (partition, skew) = (input.int_in_range(0..=2)?, input.int_in_range(0..=2)?);
-                bytes.extend(arbitrary_batch(input, partition, offset + skew, time - skew.min(time))?);
+                bytes.extend(arbitrary_batch(
+                    input,
+                    partition,
+                    offset + skew,
+                    time - skew.min(time),
+                )?);
             }
             8 => bytes.truncate(bytes.len().saturating_sub(input.int_in_range(0..=400)?)),
             _ if bytes.is_empty() => {}
@@ -126,7 +134,12 @@ fn arbitrary_segment(input: &mut Unstructured<'_>) -> Result<Vec<u8>> {
 }
 
 /// Generates a stamped batch of one to three messages.
-fn arbitrary_batch(input: &mut Unstructured<'_>, partition: u64, offset: u64, time: u64) -> Result<Vec<u8>> {
+fn arbitrary_batch(
+    input: &mut Unstructured<'_>,
+    partition: u64,
+    offset: u64,
+    time: u64,
+) -> Result<Vec<u8>> {
     let mut builder = BatchBuilder::new();
     for id in 0..input.int_in_range(1..=3)? {
         let length = input.int_in_range(0..=20)?;

@@ -7,8 +7,8 @@
 use crate::layout::{batch_header, frame_header};
 use crate::{FormatError, FormatErrorKind, checksum};
 
-use super::header::CHECKSUMMED_HEADER_LEN;
 use super::frame_iteration::for_each_frame;
+use super::header::CHECKSUMMED_HEADER_LEN;
 use super::{BATCH_HEADER_LEN, BatchBuilder, BatchHeader, BuildError, Message, UnverifiedBatch};
 
 const CHECKSUM_LEN: usize = frame_header::CHECKSUM.size;

@@ -156,7 +156,8 @@ impl BatchBuilder {
         if self.message_count == 0 {
             return Ok((origin, origin));
         }
-        let (earliest, latest) = (self.earliest_origin_timestamp.min(origin), self.latest_origin_timestamp.max(origin));
+        let (earliest, latest) =
+            (self.earliest_origin_timestamp.min(origin), self.latest_origin_timestamp.max(origin));
         let (span_us, max_us) = (latest - earliest, u64::from(u32::MAX));
         if span_us > max_us {
             return Err(BuildError::SpanTooLong { span_us, max_us });

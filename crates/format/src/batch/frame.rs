@@ -132,7 +132,8 @@ impl<'a> Frame<'a> {
         let lengths = u64::from(at::PAYLOAD_LENGTH.get_u32(header))
             + u64::from(at::USER_HEADERS_LENGTH.get_u32(header));
         let is_reserved_zero = at::RESERVED.get_u64(header) == 0;
-        is_reserved_zero.then(|| (at::OFFSET_DELTA.get_u32(header), FRAME_HEADER_LEN as u64 + lengths))
+        is_reserved_zero
+            .then(|| (at::OFFSET_DELTA.get_u32(header), FRAME_HEADER_LEN as u64 + lengths))
     }
 
     /// The stored checksum: XXH3-64 of the rest of the frame.

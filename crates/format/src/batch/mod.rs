@@ -11,13 +11,13 @@ mod appendable;
 mod build_error;
 mod builder;
 mod frame;
+mod frame_iteration;
 mod header;
 mod message;
 pub(crate) mod newer_format;
 mod slice;
 mod unverified;
 mod verified;
-mod frame_iteration;
 
 pub use admit::{Admitted, admit, admit_with, build_admitted};
 pub use build_error::BuildError;

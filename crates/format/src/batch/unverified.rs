@@ -66,7 +66,9 @@ impl<'a> UnverifiedBatch<'a> {
                 first_delta = delta;
             }
             located.frame.check_checksum(located.position)?;
-            located.frame.check_offset_delta(located.position, first_delta + u64::from(located.index))?;
+            located
+                .frame
+                .check_offset_delta(located.position, first_delta + u64::from(located.index))?;
             located.frame.check_user_headers(located.position)?;
             conformance.offset_deltas_match_indices &= delta == u64::from(located.index);
             sums.push(located.frame.checksum_bytes());

@@ -109,7 +109,8 @@ impl JournalHead {
     /// if the header is invalid.
     pub fn parse_group(&self, position: u64, bytes: &[u8]) -> Option<(u64, u64)> {
         let header = self.verified_header::<{ group::LEN }>(position, bytes)?;
-        let (len, synced) = (u64::from(group::LENGTH.get_u32(&header)), group::SYNCED.get_u64(&header));
+        let (len, synced) =
+            (u64::from(group::LENGTH.get_u32(&header)), group::SYNCED.get_u64(&header));
         let fits = (group::LEN as u64..=self.size - position % self.size).contains(&len);
         (fits && synced <= position && group::POSITION.get_u64(&header) == position)
             .then_some((len, synced))

@@ -1,7 +1,8 @@
 //! The bucket's catalog, and the local record of a data directory's ownership of the bucket.
 
 use super::envelope::{
-    ObjectError, RecordWriter, read_bytes, check_range, checked_id, decode_record, read_list, read_u64s,
+    ObjectError, RecordWriter, check_range, checked_id, decode_record, read_bytes, read_list,
+    read_u64s,
 };
 use crate::{FormatError, FormatErrorKind};
 

@@ -1,6 +1,6 @@
 //! The record of a partition's objects that are waiting to be deleted.
 
-use super::envelope::{ObjectError, RecordWriter, read_bytes, decode_record, read_list};
+use super::envelope::{ObjectError, RecordWriter, decode_record, read_bytes, read_list};
 use crate::{FormatError, FormatErrorKind};
 
 const MAGIC: [u8; 8] = *b"CLOGTGAR";

@@ -1,7 +1,7 @@
 //! Records of tiered storage at the top of a data directory.
 
 use super::RemoteCatalog;
-use super::envelope::{ObjectError, RecordWriter, read_bytes, decode_record, read_list, read_u64s};
+use super::envelope::{ObjectError, RecordWriter, decode_record, read_bytes, read_list, read_u64s};
 
 /// The name of the file in the data directory that stores the [`Origin`].
 pub const ORIGIN_FILE: &str = "tier-owner.origin";

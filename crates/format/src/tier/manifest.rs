@@ -153,7 +153,8 @@ impl RemoteManifest {
             let mut next = 0;
             let segments = read_list(reader, "segments", |reader| {
                 let [base, end, generation, attempt, bytes] = read_u64s(reader, "segment")?;
-                let [checksum, index_checksum, last_timestamp, flags] = read_u64s(reader, "segment")?;
+                let [checksum, index_checksum, last_timestamp, flags] =
+                    read_u64s(reader, "segment")?;
                 check_range(base, next, OFFSET_OR_COUNTER_MAX, "base")?;
                 next = check_range(end, base + 1, OFFSET_OR_COUNTER_MAX, "end")?;
                 check_range(flags, 0, FLAG_DAMAGED | FLAG_NON_MONOTONIC_TIMESTAMPS, "flags")?;

@@ -3,8 +3,8 @@
 
 mod catalog;
 mod envelope;
-mod history_fork;
 mod garbage;
+mod history_fork;
 mod local_records;
 mod manifest;
 mod segment_summary;
@@ -12,8 +12,10 @@ mod segment_verifier;
 
 pub use catalog::{CATALOG_KEY, OWNER_FILE, Owner, RemoteCatalog, RemotePartition};
 pub use envelope::ObjectError;
-pub use history_fork::{Fork, is_kept_manifest_key, kept_manifest_key, parse_restore_key, restore_key};
 pub use garbage::{Garbage, garbage_key};
+pub use history_fork::{
+    Fork, is_kept_manifest_key, kept_manifest_key, parse_restore_key, restore_key,
+};
 pub use local_records::{ORIGIN_FILE, Origin, READ_ONLY_FILE, SAVED_CATALOG_FILE, SavedCatalog};
 pub use manifest::{
     MANIFEST_COPY_FILE, RemoteManifest, RemoteSegment, generation_of_key, manifest_key,

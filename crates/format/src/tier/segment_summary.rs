@@ -97,7 +97,8 @@ impl Summary {
                 let is_due = |last: &IndexEntry| {
                     position / INDEX_INTERVAL_BYTES > last.position / INDEX_INTERVAL_BYTES
                 };
-                if std::mem::take(&mut self.next_batch_follows_damage) || self.index.last().is_none_or(is_due)
+                if std::mem::take(&mut self.next_batch_follows_damage)
+                    || self.index.last().is_none_or(is_due)
                 {
                     self.index.push(IndexEntry { base_offset, base_timestamp, position });
                 }

@@ -159,7 +159,11 @@ impl Walk {
 
     /// The number of bytes that were fed and are still needed.
     fn unexamined_len(&self) -> usize {
-        if self.is_done() { 0 } else { (self.received_range.end - self.unexamined_range.start) as usize }
+        if self.is_done() {
+            0
+        } else {
+            (self.received_range.end - self.unexamined_range.start) as usize
+        }
     }
 
     /// Advances as far as possible through `bytes`, which are the most recently fed bytes.
@@ -234,7 +238,9 @@ impl Walk {
         self.expected_offset = next.filter(|next| *next < self.unreported_offsets.end);
         if next == Some(self.unreported_offsets.end) {
             match self.unconfirmed_batch_run.take() {
-                Some((_, run)) if run.len() >= self.candidate_final_batches.len() => self.candidate_final_batches = run,
+                Some((_, run)) if run.len() >= self.candidate_final_batches.len() => {
+                    self.candidate_final_batches = run
+                }
                 // An earlier, longer run of batches also ends at the expected end offset. Keep that
                 // run and discard this one.
                 Some(_) => {}
@@ -343,8 +349,8 @@ impl Walk {
             position - self.unreported_loss.as_ref().expect("a search follows damage").position;
         let is_within_budget =
             self.invalid_bytes_hashed / 4 <= position - self.received_range.start + BATCH_BYTES_MAX;
-        let is_plausible =
-            is_within_budget && (skipped == 0 || may_follow(self.unreported_offsets.start, skipped, offset));
+        let is_plausible = is_within_budget
+            && (skipped == 0 || may_follow(self.unreported_offsets.start, skipped, offset));
         if header.partition_id == self.partition_id
             && (self.unreported_offsets.start + 1..self.unreported_offsets.end).contains(&offset)
             && (is_plausible || self.matches_index_entry(position, offset))
@@ -387,7 +393,8 @@ impl Walk {
                         ..lost
                     }));
                 }
-                self.unreported_offsets.start = header.base_offset + u64::from(header.message_count);
+                self.unreported_offsets.start =
+                    header.base_offset + u64::from(header.message_count);
                 found(item);
             }
         }

@@ -21,7 +21,11 @@ fn rejection_case(
     change: fn(&mut Vec<u8>),
     error: (u64, &'static str, Kind),
 ) -> RejectionCase {
-    RejectionCase { description, corrupt_batch: change, expected_error: FormatError::new(error.0, error.1, error.2) }
+    RejectionCase {
+        description,
+        corrupt_batch: change,
+        expected_error: FormatError::new(error.0, error.1, error.2),
+    }
 }
 
 fn rejection_cases() -> Vec<RejectionCase> {
@@ -31,7 +35,11 @@ fn rejection_cases() -> Vec<RejectionCase> {
 fn header_rejection_cases() -> Vec<RejectionCase> {
     let range = |found, min, max| Kind::OutOfRange { found, min, max };
     vec![
-        rejection_case("reserved header byte", |b| b[100] = 1, (100, "reserved", Kind::NotZero { found: 1 })),
+        rejection_case(
+            "reserved header byte",
+            |b| b[100] = 1,
+            (100, "reserved", Kind::NotZero { found: 1 }),
+        ),
         rejection_case(
             "newer producer",
             |b| b[52..60].fill(3),
@@ -90,7 +98,11 @@ fn frame_rejection_cases() -> Vec<RejectionCase> {
             |b| b[256 + 47] = 9,
             (256 + 47, "reserved", Kind::NotZero { found: 9 }),
         ),
-        rejection_case("first delta", |b| put_u32(b, 256 + 24, 1), (256 + 24, "offset_delta", delta(0, 1))),
+        rejection_case(
+            "first delta",
+            |b| put_u32(b, 256 + 24, 1),
+            (256 + 24, "offset_delta", delta(0, 1)),
+        ),
         rejection_case(
             "second delta",
             |b| put_u32(b, FRAME_1 + 24, 7),
@@ -119,7 +131,9 @@ fn the_small_batch_fixture_is_valid_and_has_the_expected_length_and_frame_positi
 
 #[test]
 fn each_invalid_batch_is_rejected_with_its_field_and_position() {
-    for RejectionCase { description, corrupt_batch: change, expected_error: error } in rejection_cases() {
+    for RejectionCase { description, corrupt_batch: change, expected_error: error } in
+        rejection_cases()
+    {
         let mut batch = fixtures::small_batch();
         change(&mut batch);
         // Recompute the checksums, so that only the rule under test can reject the batch.

@@ -37,10 +37,16 @@ fn the_first_batch_must_match_the_expected_partition_offset_and_time() {
     };
     let mismatch = |expected, found| Kind::Mismatch { expected, found };
     assert!(matches!(collect_scan_steps(&file, good)[..], [Step::Batch { .. }, Step::End { .. }]));
-    assert!(matches!(collect_scan_steps(&file, Expect::default())[..], [Step::Batch { .. }, Step::End { .. }]));
+    assert!(matches!(
+        collect_scan_steps(&file, Expect::default())[..],
+        [Step::Batch { .. }, Step::End { .. }]
+    ));
 
     let other = Expect { partition_id: Some(4), ..good };
-    assert_eq!(expect_torn_at(&collect_scan_steps(&file, other), 0), (0, "partition_id", mismatch(4, 3)));
+    assert_eq!(
+        expect_torn_at(&collect_scan_steps(&file, other), 0),
+        (0, "partition_id", mismatch(4, 3))
+    );
     for offset in [0, 41, 43, 44] {
         let other = Expect { next_offset: Some(offset), ..good };
         assert_eq!(
@@ -105,7 +111,8 @@ fn a_non_increasing_timestamp_is_flagged_but_accepted_if_time_may_go_back() {
         (0..).zip(times).flat_map(|(index, time)| stamped_batch(3, 2 * index, time)).collect();
     let expect = Expect { after_timestamp: Some(10), time_may_go_back: true, ..Expect::default() };
     let steps = collect_scan_steps(&file, expect);
-    let back: Vec<bool> = irregularities_per_batch(&steps).iter().map(|found| found.time_went_back).collect();
+    let back: Vec<bool> =
+        irregularities_per_batch(&steps).iter().map(|found| found.time_went_back).collect();
     assert_eq!(back, [false, true, true, false, false]);
     assert!(matches!(steps.last(), Some(Step::End { .. })));
 }

@@ -9,7 +9,11 @@ use super::fixtures::{self, put_u32, put_u64, recompute_checksums};
 
 /// Returns a segment of `count` batches, and the positions of its batch boundaries, including the
 /// end of the last batch.
-pub(crate) fn random_segment_and_boundaries(random: &mut Rng, count: u64, messages_max: u64) -> (Vec<u8>, Vec<usize>) {
+pub(crate) fn random_segment_and_boundaries(
+    random: &mut Rng,
+    count: u64,
+    messages_max: u64,
+) -> (Vec<u8>, Vec<usize>) {
     let (mut file, mut starts, mut offset) = (Vec::new(), vec![0], 100);
     for index in 0..count {
         let batch = fixtures::stamp_batch(
@@ -249,7 +253,10 @@ fn zeros_followed_by_data_are_a_torn_tail() {
                 assert_eq!(why.at, (file.len() + zeros + first) as u64);
             }
             bytes.truncate(file.len() + zeros);
-            assert_eq!(clean_end_position(scan_batch_count_and_final_step(&bytes, 0).1), Some(file.len() as u64));
+            assert_eq!(
+                clean_end_position(scan_batch_count_and_final_step(&bytes, 0).1),
+                Some(file.len() as u64)
+            );
         }
     }
 }

@@ -4,12 +4,12 @@
 mod admission;
 mod bit_flips;
 mod builder;
-mod damage;
 mod continuity;
+mod damage;
 pub(crate) mod fixtures;
 mod iggy_differential;
 mod iggy_segment;
-mod slices;
 mod scan_windows;
+mod slices;
 mod zero_hash;
 mod zero_values;

@@ -17,9 +17,11 @@ enum OwnedStep {
 
 fn to_owned_step(step: Step<'_>) -> Option<OwnedStep> {
     Some(match step {
-        Step::Batch { at, batch, findings } => {
-            OwnedStep::Batch { position: at, bytes: batch.bytes().to_vec(), irregularities: findings }
-        }
+        Step::Batch { at, batch, findings } => OwnedStep::Batch {
+            position: at,
+            bytes: batch.bytes().to_vec(),
+            irregularities: findings,
+        },
         Step::Torn { at, why } => OwnedStep::Torn(at, why),
         Step::Corrupt { at, why } => OwnedStep::Corrupt(at, why),
         Step::End { at } => OwnedStep::End(at),

@@ -9,7 +9,9 @@ use super::vector_file::TestVector;
 use super::{json, vector_file};
 
 fn batch_test_vectors(valid: bool) -> impl Iterator<Item = TestVector> {
-    vector_file::load_all().into_iter().filter(move |row| row.type_name == "batch" && row.expected_value.is_some() == valid)
+    vector_file::load_all()
+        .into_iter()
+        .filter(move |row| row.type_name == "batch" && row.expected_value.is_some() == valid)
 }
 
 #[test]
@@ -57,7 +59,8 @@ fn valid_batch_vectors_can_be_rebuilt_from_their_messages() {
             builder.push(message.user_headers(frame.user_headers())).expect("a good message");
         }
         let mut built = builder.finish().expect("a batch of at least one message");
-        let mut admitted = admit(&built).unwrap_or_else(|error| panic!("{}: {error}", row.line_number));
+        let mut admitted =
+            admit(&built).unwrap_or_else(|error| panic!("{}: {error}", row.line_number));
         built[..256].copy_from_slice(&admitted.stamp(
             sent.partition_id,
             sent.base_offset,
@@ -87,7 +90,10 @@ fn invalid_batch_vectors_fail_with_the_expected_error() {
             .and_then(UnverifiedBatch::verify)
             .expect_err(&format!("line {line}: {note}"));
         assert!(error.at <= row.bytes.len() as u64, "line {line}: {error}");
-        assert!(error_matches_described_defect(note, &error, row.bytes.len()), "line {line}, {note}: {error}");
+        assert!(
+            error_matches_described_defect(note, &error, row.bytes.len()),
+            "line {line}, {note}: {error}"
+        );
         assert_eq!(admit(&row.bytes).err(), Some(error), "line {line}");
         seen += 1;
     }

@@ -35,7 +35,13 @@ fn values_of_every_kind() -> Vec<(HeaderValue<'static>, u8, Vec<u8>)> {
     ]
 }
 
-fn out_of_range_error(at: usize, field: &'static str, found: usize, min: u64, max: u64) -> FormatError {
+fn out_of_range_error(
+    at: usize,
+    field: &'static str,
+    found: usize,
+    min: u64,
+    max: u64,
+) -> FormatError {
     FormatError::new(at as u64, field, Kind::OutOfRange { found: found as u64, min, max })
 }
 
@@ -97,7 +103,10 @@ fn the_builder_rejects_invalid_keys_and_values() {
 
     let refused = [
         (builder.push("", HeaderValue::Uint8(1)), out_of_range_error(at, "key length", 0, 1, 255)),
-        (builder.push(&long, HeaderValue::Uint8(1)), out_of_range_error(at, "key length", 256, 1, 255)),
+        (
+            builder.push(&long, HeaderValue::Uint8(1)),
+            out_of_range_error(at, "key length", 256, 1, 255),
+        ),
         (
             builder.push("k", HeaderValue::Raw(&[])),
             out_of_range_error(value_at, "value length", 0, 1, 255),

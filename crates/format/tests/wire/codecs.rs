@@ -54,22 +54,32 @@ pub(crate) const CODECS: [Codec; 8] = [
         decode_to_json: |bytes| {
             OptionalPartition::decode(bytes).map(|partition| json!({"partition_id": partition.0}))
         },
-        reencode: |bytes| OptionalPartition::decode(bytes).map(|id| encode_to_vec(|out| id.encode(out))),
-        count_consumed_bytes: Some(|bytes| OptionalPartition::decode_prefix(bytes).map(|(_, used)| used)),
+        reencode: |bytes| {
+            OptionalPartition::decode(bytes).map(|id| encode_to_vec(|out| id.encode(out)))
+        },
+        count_consumed_bytes: Some(|bytes| {
+            OptionalPartition::decode_prefix(bytes).map(|(_, used)| used)
+        }),
     },
     Codec {
         type_name: "partitioning",
         decode_to_json: |bytes| Partitioning::decode(bytes).map(|by| json::partitioning(&by)),
         reencode: |bytes| Partitioning::decode(bytes).map(|by| encode_to_vec(|out| by.encode(out))),
-        count_consumed_bytes: Some(|bytes| Partitioning::decode_prefix(bytes).map(|(_, used)| used)),
+        count_consumed_bytes: Some(|bytes| {
+            Partitioning::decode_prefix(bytes).map(|(_, used)| used)
+        }),
     },
     Codec {
         type_name: "polling_strategy",
-        decode_to_json: |bytes| PollingStrategy::decode(bytes).map(|start| json::polling_strategy(&start)),
+        decode_to_json: |bytes| {
+            PollingStrategy::decode(bytes).map(|start| json::polling_strategy(&start))
+        },
         reencode: |bytes| {
             PollingStrategy::decode(bytes).map(|start| encode_to_vec(|out| start.encode(out)))
         },
-        count_consumed_bytes: Some(|bytes| PollingStrategy::decode_prefix(bytes).map(|(_, used)| used)),
+        count_consumed_bytes: Some(|bytes| {
+            PollingStrategy::decode_prefix(bytes).map(|(_, used)| used)
+        }),
     },
     Codec {
         type_name: "user_headers",

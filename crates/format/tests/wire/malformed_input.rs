@@ -23,7 +23,8 @@ fn truncated_input_is_rejected_unless_it_ends_between_key_value_pairs() {
         let codec = codecs::for_type(&row.type_name);
         for length in 0..row.bytes.len() {
             let result = decode_and_assert_round_trip(codec, &row.bytes[..length]);
-            let whole_pairs = codec.count_consumed_bytes.is_none() && is_key_value_pair_boundary(&row.bytes, length);
+            let whole_pairs = codec.count_consumed_bytes.is_none()
+                && is_key_value_pair_boundary(&row.bytes, length);
             assert_eq!(result.is_ok(), whole_pairs, "line {}, {length} bytes", row.line_number);
         }
     }

@@ -4,7 +4,7 @@
 mod batches;
 mod builders;
 mod codecs;
-mod malformed_input;
 mod json;
+mod malformed_input;
 mod vector_file;
 mod vectors;

@@ -30,10 +30,16 @@ fn invalid_vectors_fail_with_the_expected_error() {
         if row.expected_value.is_some() || row.type_name == "batch" {
             continue;
         }
-        let error = (codecs::for_type(&row.type_name).decode_to_json)(&row.bytes)
-            .expect_err(&format!("line {}, {}: {}", row.line_number, row.type_name, row.defect_description));
+        let error = (codecs::for_type(&row.type_name).decode_to_json)(&row.bytes).expect_err(
+            &format!("line {}, {}: {}", row.line_number, row.type_name, row.defect_description),
+        );
         assert!(error.at <= row.bytes.len() as u64, "line {}: {error}", row.line_number);
-        assert!(error_matches_described_defect(&row.defect_description, &error), "line {}, {}: {error}", row.line_number, row.defect_description);
+        assert!(
+            error_matches_described_defect(&row.defect_description, &error),
+            "line {}, {}: {error}",
+            row.line_number,
+            row.defect_description
+        );
         seen += 1;
     }
     assert_eq!(seen, 186, "rows of the file");

@@ -197,7 +197,9 @@ fn assert_locked<T>(result: Result<T, IoError>) {
     assert_eq!((error.op, error.source.kind()), (IoOp::Lock, io::ErrorKind::WouldBlock), "{error}");
 }
 
-pub(super) async fn a_lock_is_exclusive_until_its_handle_is_closed<P: Platform>(case: TestContext<P>) {
+pub(super) async fn a_lock_is_exclusive_until_its_handle_is_closed<P: Platform>(
+    case: TestContext<P>,
+) {
     let first = case.open("a", Open { lock: true, ..CREATE }).await;
     assert_locked(case.disk().open(&case.path("a"), WRITE_WITH_LOCK).await);
     // The lock is advisory, so an open without it succeeds. It also does not affect other files.
@@ -234,7 +236,9 @@ pub(super) async fn a_dropped_handle_releases_its_lock<P: Platform>(case: TestCo
     second.close().await.expect("close");
 }
 
-pub(super) async fn operations_complete_before_the_lock_is_released<P: Platform>(case: TestContext<P>) {
+pub(super) async fn operations_complete_before_the_lock_is_released<P: Platform>(
+    case: TestContext<P>,
+) {
     for round in 0..10 {
         let name = format!("a{round}");
         drop(case.create_filled(&name, 16, 1).await);

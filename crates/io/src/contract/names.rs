@@ -130,7 +130,10 @@ pub(super) async fn sync_dir_requires_an_existing_directory<P: Platform>(case: T
     assert_error(case.disk().sync_dir(&gone).await, &gone, NotFound);
 }
 
-pub(super) async fn links_are_not_followed<P: Platform>(case: TestContext<P>, make_link: MakeLink<'_>) {
+pub(super) async fn links_are_not_followed<P: Platform>(
+    case: TestContext<P>,
+    make_link: MakeLink<'_>,
+) {
     case.create_filled("a", 1, 1).await.close().await.expect("close");
     let link = case.path("link");
     make_link(&case.path("a"), &link).expect("make a symbolic link");

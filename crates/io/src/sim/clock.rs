@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use super::executor::{ScheduledEventKey, Executor};
+use super::executor::{Executor, ScheduledEventKey};
 use crate::{Clock, Spawn};
 
 /// The initial wall time, 2023-11-14, so that timestamps look realistic.
@@ -50,7 +50,9 @@ impl SimClock {
     /// Moves wall time forwards or backwards by `by_us` microseconds. Timers and sleeps are not
     /// affected.
     pub fn step(&self, by_us: i64) {
-        self.wall.offset_from_virtual_time_us.set(self.wall.offset_from_virtual_time_us.get().saturating_add(by_us));
+        self.wall
+            .offset_from_virtual_time_us
+            .set(self.wall.offset_from_virtual_time_us.get().saturating_add(by_us));
     }
 
     /// While `held` is true, the timestamp upper bound does not advance, as if the clock record
@@ -127,8 +129,10 @@ impl Future for Sleep {
             alarm.waker.set(Some(cx.waker().clone()));
             return Poll::Pending;
         }
-        let alarm =
-            Rc::new(TimerState { fired: Cell::new(false), waker: Cell::new(Some(cx.waker().clone())) });
+        let alarm = Rc::new(TimerState {
+            fired: Cell::new(false),
+            waker: Cell::new(Some(cx.waker().clone())),
+        });
         let scheduled_alarm = Rc::clone(&alarm);
         let key = self.executor.schedule_after(
             self.duration_us,

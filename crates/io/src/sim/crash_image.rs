@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::disk::SimDisk;
 use super::fault::errno;
-use super::tree::{Node, DirTree};
+use super::tree::{DirTree, Node};
 use super::{Rng, Sim};
 
 /// The files and directories that a power cut left.

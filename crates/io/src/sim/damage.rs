@@ -5,9 +5,9 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use super::file_content::FileContent;
 use super::disk::SimDisk;
 use super::fault::errno;
+use super::file_content::FileContent;
 use super::tree::Node;
 
 impl SimDisk {
@@ -130,7 +130,11 @@ impl SimDisk {
         Ok(())
     }
 
-    fn with_file<T>(&self, path: &Path, access: impl FnOnce(&mut FileContent) -> T) -> io::Result<T> {
+    fn with_file<T>(
+        &self,
+        path: &Path,
+        access: impl FnOnce(&mut FileContent) -> T,
+    ) -> io::Result<T> {
         let mut state = self.inner.state.borrow_mut();
         let ino = state.tree.find(path)?;
         match state.tree.node(ino) {

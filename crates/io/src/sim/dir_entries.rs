@@ -64,7 +64,9 @@ impl UnsyncedDirChanges {
 
     /// Handles a successful sync of `dir`. Returns the updates that become durable, in order.
     pub(super) fn take_synced(&mut self, dir: Ino, sync_started_at: SeqNo) -> Vec<EntryUpdate> {
-        for change in self.list.iter_mut().filter(|c| c.applied_at < sync_started_at && !c.sync_failed) {
+        for change in
+            self.list.iter_mut().filter(|c| c.applied_at < sync_started_at && !c.sync_failed)
+        {
             for update in change.updates.iter_mut().filter(|e| e.dir == dir) {
                 update.synced = true;
             }

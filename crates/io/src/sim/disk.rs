@@ -8,10 +8,10 @@ use std::rc::Rc;
 
 use super::Rng;
 use super::clock::SimClock;
-use super::file_content::FileContent;
 use super::executor::Executor;
 use super::fault::errno;
 use super::file::SimFile;
+use super::file_content::FileContent;
 use super::state::{Completion, DiskState, FileHandle, OpOutcome, stale_handle_error};
 use super::submit::{DiskRequest, all_or_nothing_effect};
 use super::tree::Node;
@@ -71,7 +71,9 @@ impl Disk for SimDisk {
 
     fn alloc(&self, len: usize) -> Option<AlignedBuf> {
         if len == 0 || !len.is_multiple_of(BLOCK) {
-            self.panic_on_contract_violation(format!("alloc({len}): not a non-zero multiple of {BLOCK}"));
+            self.panic_on_contract_violation(format!(
+                "alloc({len}): not a non-zero multiple of {BLOCK}"
+            ));
         }
         self.inner.write_buffers.alloc_filled(len, NEW_BUFFER_FILL_BYTE)
     }
@@ -87,7 +89,9 @@ impl Disk for SimDisk {
             let handle = complete_open(state, completion, &owned, how, waiter.strong_count() != 0)?;
             Ok(handle.map(|handle| SimFile::new(disk, handle, owned)))
         };
-        let result = self.submit(&DiskRequest::on_path(IoOp::Open, path), all_or_nothing_effect(effect)).await;
+        let result = self
+            .submit(&DiskRequest::on_path(IoOp::Open, path), all_or_nothing_effect(effect))
+            .await;
         drop(awaited);
         match result {
             Ok(Ok(file)) => Ok(file),
@@ -152,7 +156,8 @@ impl Disk for SimDisk {
 
     async fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {
         let (old, new): (PathBuf, PathBuf) = (from.into(), to.into());
-        let request = DiskRequest { rename_target: Some(to), ..DiskRequest::on_path(IoOp::Rename, from) };
+        let request =
+            DiskRequest { rename_target: Some(to), ..DiskRequest::on_path(IoOp::Rename, from) };
         self.submit_atomic(request, move |state, _| {
             let now = state.next_seq();
             if let Some(replaced) = state.tree.rename(&old, &new, now)? {
@@ -234,8 +239,9 @@ fn complete_open(
         state.lock_holder_by_inode.insert(ino, id);
     }
     let is_writable = how.write || how.create_new;
-    state
-        .handles
-        .insert(id, FileHandle { ino, is_writable, dsync: how.dsync, in_flight_op_count: 0, closed: false });
+    state.handles.insert(
+        id,
+        FileHandle { ino, is_writable, dsync: how.dsync, in_flight_op_count: 0, closed: false },
+    );
     Ok(Ok(id))
 }

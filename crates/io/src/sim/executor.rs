@@ -103,7 +103,11 @@ impl Executor {
 
     /// Schedules `event` to run after `delay_us`, between two polls. Returns a key for cancelling
     /// it.
-    pub(super) fn schedule_after(&self, delay_us: u64, event: Box<dyn FnOnce()>) -> ScheduledEventKey {
+    pub(super) fn schedule_after(
+        &self,
+        delay_us: u64,
+        event: Box<dyn FnOnce()>,
+    ) -> ScheduledEventKey {
         let mut state = self.state.borrow_mut();
         let id = state.next_id;
         state.next_id += 1;
@@ -151,8 +155,12 @@ impl Executor {
         let dead: Vec<Task> = {
             let mut state = self.state.borrow_mut();
             state.crash_count += 1;
-            let ids: Vec<u64> =
-                state.tasks.iter().filter(|(_, t)| !t.survives_crashes).map(|(id, _)| *id).collect();
+            let ids: Vec<u64> = state
+                .tasks
+                .iter()
+                .filter(|(_, t)| !t.survives_crashes)
+                .map(|(id, _)| *id)
+                .collect();
             state.wakers.retain(|id, _| !ids.contains(id));
             ids.iter().filter_map(|id| state.tasks.remove(id)).collect()
         };
@@ -212,7 +220,9 @@ impl Executor {
             self.fire_due_events();
             let mut state = self.state.borrow_mut();
             let state = &mut *state;
-            state.ready_task_ids.append(&mut self.woken.lock().unwrap_or_else(PoisonError::into_inner));
+            state
+                .ready_task_ids
+                .append(&mut self.woken.lock().unwrap_or_else(PoisonError::into_inner));
             if !state.ready_task_ids.is_empty() {
                 let at = state.rng.index(state.ready_task_ids.len());
                 let id = state.ready_task_ids.swap_remove(at);

@@ -77,7 +77,14 @@ pub struct Fault {
 
 impl Fault {
     fn new(effect: FaultEffect) -> Self {
-        Fault { effect, op: None, path_substring: None, byte_range: None, matches_to_skip: 0, max_triggers: 1 }
+        Fault {
+            effect,
+            op: None,
+            path_substring: None,
+            byte_range: None,
+            matches_to_skip: 0,
+            max_triggers: 1,
+        }
     }
 
     /// The operation fails with this error number. A failed write applies a random subset of its

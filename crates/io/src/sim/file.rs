@@ -4,10 +4,10 @@ use std::cell::Cell;
 use std::path::Path;
 use std::rc::Rc;
 
-use super::file_content::InFlightWrite;
 use super::dir_entries::Ino;
 use super::disk::SimDisk;
 use super::fault::errno;
+use super::file_content::InFlightWrite;
 use super::state::{Completion, OpOutcome};
 use super::submit::{DiskRequest, all_or_nothing_effect};
 use crate::aligned::AlignedBytes;
@@ -29,7 +29,14 @@ impl SimFile {
     }
 
     fn build_request(&self, op: IoOp, at: Option<u64>, len: usize) -> DiskRequest<'_> {
-        DiskRequest { op, path: &self.path, rename_target: None, position: at, len, handle_id: Some(self.handle_id) }
+        DiskRequest {
+            op,
+            path: &self.path,
+            rename_target: None,
+            position: at,
+            len,
+            handle_id: Some(self.handle_id),
+        }
     }
 
     fn panic_on_contract_violation(&self, what: &str) -> ! {
@@ -52,15 +59,25 @@ impl SimFile {
             ));
         }
         if at.checked_add(len as u64).is_none_or(|end| end > i64::MAX as u64) {
-            self.panic_on_contract_violation(&format!("{what} of {len} bytes at {at}: beyond any file"));
+            self.panic_on_contract_violation(&format!(
+                "{what} of {len} bytes at {at}: beyond any file"
+            ));
         }
     }
 
     fn check_writable(&self, what: &str) {
-        let writable =
-            self.disk.inner.state.borrow().handles.get(&self.handle_id).is_none_or(|h| h.is_writable);
+        let writable = self
+            .disk
+            .inner
+            .state
+            .borrow()
+            .handles
+            .get(&self.handle_id)
+            .is_none_or(|h| h.is_writable);
         if !writable {
-            self.panic_on_contract_violation(&format!("{what} through a handle that was opened for reading"));
+            self.panic_on_contract_violation(&format!(
+                "{what} through a handle that was opened for reading"
+            ));
         }
     }
 
@@ -119,7 +136,11 @@ impl File for SimFile {
             |state, op_id| {
                 if len != 0 {
                     let bytes = Rc::from(bytes.as_ref());
-                    state.tree.content_mut(ino).in_flight.push(InFlightWrite { op_id, position: at, bytes });
+                    state.tree.content_mut(ino).in_flight.push(InFlightWrite {
+                        op_id,
+                        position: at,
+                        bytes,
+                    });
                 }
             },
             {

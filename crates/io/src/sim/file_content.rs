@@ -14,8 +14,8 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use super::Rng;
+use super::block_versions::{Block, SeqNo, UnsyncedBlockVersions, zeroed_block, zeroed_from};
 use super::power_cut::{SECTOR_BYTES, SurvivalPolicy};
-use super::block_versions::{Block, UnsyncedBlockVersions, SeqNo, zeroed_from, zeroed_block};
 use crate::BLOCK;
 
 #[derive(Clone)]
@@ -215,7 +215,10 @@ impl FileContent {
 
     /// Handles a successful sync: the changes that completed before it started become durable.
     pub(super) fn persist_changes_before(&mut self, sync_started_at: SeqNo) {
-        let covered = self.unsynced_len_changes.iter().rposition(|l| l.applied_at < sync_started_at && !l.sync_failed);
+        let covered = self
+            .unsynced_len_changes
+            .iter()
+            .rposition(|l| l.applied_at < sync_started_at && !l.sync_failed);
         let truncations_up_to = self.persist_len_changes(covered);
         for number in self.unsynced_blocks.keys().copied().collect::<Vec<u64>>() {
             self.persist_block_with(number, |versions, base| {
@@ -228,9 +231,11 @@ impl FileContent {
     /// become durable.
     pub(super) fn persist_dsync_write(&mut self, at: u64, len: usize) {
         let end = at + len as u64;
-        let reached = self.durable_len >= end && self.unsynced_len_changes.iter().all(|l| l.len >= end);
+        let reached =
+            self.durable_len >= end && self.unsynced_len_changes.iter().all(|l| l.len >= end);
         if !reached {
-            let truncations_up_to = self.persist_len_changes(self.unsynced_len_changes.len().checked_sub(1));
+            let truncations_up_to =
+                self.persist_len_changes(self.unsynced_len_changes.len().checked_sub(1));
             for number in self.unsynced_blocks.keys().copied().collect::<Vec<u64>>() {
                 self.persist_block_with(number, |versions, base| {
                     versions.persist_truncations(base, truncations_up_to)
@@ -273,7 +278,9 @@ impl FileContent {
         for versions in self.unsynced_blocks.values_mut() {
             versions.mark_sync_failed(sync_started_at);
         }
-        for change in self.unsynced_len_changes.iter_mut().filter(|l| l.applied_at < sync_started_at) {
+        for change in
+            self.unsynced_len_changes.iter_mut().filter(|l| l.applied_at < sync_started_at)
+        {
             change.sync_failed = true;
         }
     }

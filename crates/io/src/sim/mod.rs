@@ -62,17 +62,17 @@
 //!   it durable.
 //! - Fresh buffers hold garbage.
 
+mod block_versions;
 mod clock;
-mod file_content;
-mod disk_controls;
+mod crash_image;
 mod damage;
 mod dir_entries;
 mod disk;
-mod write_and_sync_completion;
+mod disk_controls;
 mod executor;
 mod fault;
 mod file;
-mod crash_image;
+mod file_content;
 mod power_cut;
 mod rng;
 mod state;
@@ -82,16 +82,16 @@ mod task;
 mod throttle;
 mod trace;
 mod tree;
-mod block_versions;
+mod write_and_sync_completion;
 
 use std::future::Future;
 use std::rc::Rc;
 
 pub use clock::{SimClock, SimSpawn};
+pub use crash_image::Image;
 pub use disk::SimDisk;
 pub use fault::{Fault, FaultId, errno};
 pub use file::SimFile;
-pub use crash_image::Image;
 pub use rng::Rng;
 pub use state::Harm;
 pub use store::{SimStore, StoreFault, StoreOp};

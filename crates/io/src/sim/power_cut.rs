@@ -35,7 +35,10 @@ impl SurvivalPolicy {
             1 => KeptChanges::Everything,
             _ => KeptChanges::ProbabilityInEighths(rng.between(1, 7)),
         };
-        SurvivalPolicy { kept_changes: keep, atomic_write_bytes: if rng.chance(1, 2) { SECTOR_BYTES } else { BLOCK } }
+        SurvivalPolicy {
+            kept_changes: keep,
+            atomic_write_bytes: if rng.chance(1, 2) { SECTOR_BYTES } else { BLOCK },
+        }
     }
 
     /// Whether one change is kept.

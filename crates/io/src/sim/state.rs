@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::task::Waker;
 
 use super::Rng;
+use super::block_versions::SeqNo;
 use super::dir_entries::Ino;
 use super::executor::ScheduledEventKey;
 use super::fault::{FaultId, Faults, errno};
 use super::trace::{EventIndex, Trace};
-use super::tree::{Node, DirTree};
-use super::block_versions::SeqNo;
+use super::tree::{DirTree, Node};
 use crate::{BLOCK, IoOp};
 
 /// The outcome that an operation in flight will have.
@@ -172,8 +172,10 @@ impl DiskState {
     pub(super) fn complete_op(&mut self, id: u64, outcome: Option<OpOutcome>) -> Option<Waker> {
         let op = self.in_flight_ops.remove(&id)?;
         let outcome = outcome.unwrap_or(op.outcome);
-        let (waker, errno) =
-            (op.on_completion)(self, Completion { op_id: id, submitted_at: op.submitted_at, outcome });
+        let (waker, errno) = (op.on_completion)(
+            self,
+            Completion { op_id: id, submitted_at: op.submitted_at, outcome },
+        );
         let ended = self.next_seq();
         self.trace.record_completion(op.kind, op.trace_index, ended, errno);
         if let Some(handle) = op.handle_id {

@@ -110,8 +110,14 @@ impl SimDisk {
         let submitted_at = state.next_seq();
         let dsync = request.handle_id.is_some_and(|h| state.handles[&h].dsync);
         let extent = (request.position, request.len);
-        let trace_index =
-            state.trace.record_submission(request.op, request.path, request.rename_target, extent, dsync, submitted_at);
+        let trace_index = state.trace.record_submission(
+            request.op,
+            request.path,
+            request.rename_target,
+            extent,
+            dsync,
+            submitted_at,
+        );
         let CombinedFaultEffects { outcome, stalled_by, delay_us, injects_panic } =
             self.apply_faults(state, request);
         slot.injects_panic.set(injects_panic);
@@ -122,12 +128,14 @@ impl SimDisk {
             slot.result.set(Some(result));
             (slot.waker.take(), errno)
         };
-        let completion_event = stalled_by.is_empty().then(|| self.schedule_completion(id, delay_us));
+        let completion_event =
+            stalled_by.is_empty().then(|| self.schedule_completion(id, delay_us));
         let description = match request.position {
             Some(at) => format!("{:?} of {} at {at}", request.op, request.path.display()),
             None => format!("{:?} of {}", request.op, request.path.display()),
         };
-        let (kind, handle, on_completion) = (request.op, request.handle_id, Box::new(on_completion));
+        let (kind, handle, on_completion) =
+            (request.op, request.handle_id, Box::new(on_completion));
         let op = InFlightOp {
             kind,
             submitted_at,
@@ -143,10 +151,19 @@ impl SimDisk {
         future
     }
 
-    fn apply_faults(&self, state: &mut DiskState, request: &DiskRequest<'_>) -> CombinedFaultEffects {
+    fn apply_faults(
+        &self,
+        state: &mut DiskState,
+        request: &DiskRequest<'_>,
+    ) -> CombinedFaultEffects {
         let (bytes, now_us) = (request.len as u64, self.inner.executor.now_us());
         let delay_us = state.random_delay_us()
-            + state.limits.throttles.enqueue_and_get_delay_us(request.op, request.path, bytes, now_us);
+            + state.limits.throttles.enqueue_and_get_delay_us(
+                request.op,
+                request.path,
+                bytes,
+                now_us,
+            );
         let (outcome, stalled_by) = (OpOutcome::Normal, Vec::new());
         let mut plan = CombinedFaultEffects { outcome, stalled_by, delay_us, injects_panic: false };
         for (fault, effect) in state.faults.trigger(request) {
@@ -188,7 +205,9 @@ impl SimDisk {
         effect: impl FnOnce(&mut DiskState, Completion) -> io::Result<T> + 'static,
     ) -> Result<T, IoError> {
         let (op, path) = (request.op, request.path.to_path_buf());
-        self.submit(&request, all_or_nothing_effect(effect)).await.map_err(|e| IoError::new(op, path, e))
+        self.submit(&request, all_or_nothing_effect(effect))
+            .await
+            .map_err(|e| IoError::new(op, path, e))
     }
 
     pub(super) fn resume_stalled(&self, is_deactivated: impl Fn(FaultId) -> bool) {

@@ -42,7 +42,11 @@ pub(super) struct TaskWaker {
 impl TaskWaker {
     /// Creates the waker of a task that is already in the executor's ready list.
     pub(super) fn for_queued_task(task: u64, woken: &WokenTasks) -> Arc<Self> {
-        Arc::new(TaskWaker { task_id: task, is_queued: AtomicBool::new(true), woken: Arc::clone(woken) })
+        Arc::new(TaskWaker {
+            task_id: task,
+            is_queued: AtomicBool::new(true),
+            woken: Arc::clone(woken),
+        })
     }
 
     /// Lets the next wake queue the task again. Called just before the task is polled.

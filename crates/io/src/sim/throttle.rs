@@ -28,7 +28,11 @@ impl DeviceThrottles {
     }
 
     pub(super) fn add_device(&mut self, mount: PathBuf, rates: (u64, u64)) {
-        self.0.push(Throttle { mount_point: mount, ops_and_bytes_per_second: Some(rates), ..Throttle::default() });
+        self.0.push(Throttle {
+            mount_point: mount,
+            ops_and_bytes_per_second: Some(rates),
+            ..Throttle::default()
+        });
     }
 
     pub(super) fn device_index_for(&self, path: &Path) -> usize {
@@ -36,7 +40,13 @@ impl DeviceThrottles {
     }
 
     /// The time from `now_us` until a new request of `bytes` is served.
-    pub(super) fn enqueue_and_get_delay_us(&mut self, op: IoOp, path: &Path, bytes: u64, now_us: u64) -> u64 {
+    pub(super) fn enqueue_and_get_delay_us(
+        &mut self,
+        op: IoOp,
+        path: &Path,
+        bytes: u64,
+        now_us: u64,
+    ) -> u64 {
         if !matches!(op, IoOp::Read | IoOp::Write | IoOp::Sync | IoOp::SyncDir) {
             return 0;
         }
@@ -50,7 +60,8 @@ impl DeviceThrottles {
             (IoOp::Write, Some(_)) => device.write_cache_bytes += bytes,
             (IoOp::Sync | IoOp::SyncDir, Some(rate)) => {
                 let flush_us = std::mem::take(&mut device.write_cache_bytes) * 1_000_000 / rate;
-                device.flushing_until_us = device.flushing_until_us.max(device.busy_until_us) + flush_us;
+                device.flushing_until_us =
+                    device.flushing_until_us.max(device.busy_until_us) + flush_us;
                 if device.requests_wait_for_flush {
                     device.busy_until_us = device.flushing_until_us;
                 }

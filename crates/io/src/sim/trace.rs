@@ -88,7 +88,13 @@ impl Trace {
         EventIndex(self.dropped_events + self.events.len() as u64 - 1)
     }
 
-    pub(super) fn record_completion(&mut self, op: IoOp, at: EventIndex, ended: SeqNo, errno: Option<i32>) {
+    pub(super) fn record_completion(
+        &mut self,
+        op: IoOp,
+        at: EventIndex,
+        ended: SeqNo,
+        errno: Option<i32>,
+    ) {
         if errno.is_some() {
             self.counts[op as usize].failed += 1;
         }
@@ -135,6 +141,9 @@ mod tests {
     #[test]
     fn disk_counters_return_zero_for_the_non_disk_fetch_operation() {
         let (trace, op) = (Trace::default(), IoOp::Fetch);
-        assert_eq!((trace.submitted_count(op), trace.failed_count(op), trace.requested_bytes(op)), (0, 0, 0));
+        assert_eq!(
+            (trace.submitted_count(op), trace.failed_count(op), trace.requested_bytes(op)),
+            (0, 0, 0)
+        );
     }
 }

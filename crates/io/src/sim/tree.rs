@@ -11,11 +11,11 @@ use std::io;
 use std::path::{Component, Path, PathBuf};
 
 use super::Rng;
-use super::file_content::FileContent;
+use super::block_versions::SeqNo;
 use super::dir_entries::{Entries, EntryUpdate, Ino, UnsyncedDirChanges};
 use super::fault::errno;
+use super::file_content::FileContent;
 use super::power_cut::SurvivalPolicy;
-use super::block_versions::SeqNo;
 
 pub(super) const ROOT: Ino = 1;
 
@@ -138,12 +138,7 @@ impl DirTree {
     }
 
     /// Renames `from` to `to`, and returns the inode that was replaced, if any.
-    pub(super) fn rename(
-        &mut self,
-        from: &Path,
-        to: &Path,
-        now: SeqNo,
-    ) -> io::Result<Option<Ino>> {
+    pub(super) fn rename(&mut self, from: &Path, to: &Path, now: SeqNo) -> io::Result<Option<Ino>> {
         let (from_dir, from_name) = self.parent(from)?;
         let (to_dir, to_name) = self.parent(to)?;
         let moved = self.child(from_dir, from_name).ok_or_else(|| os_error(errno::ENOENT))?;
@@ -321,8 +316,9 @@ impl DirTree {
 
     fn set_entry_durably(&mut self, dir: Ino, name: &OsStr, target: Option<Ino>) {
         // Make older changes of this name durable first, so that a power cut cannot reorder them.
-        let settled =
-            self.unsynced_changes.take_selected(|updates| updates.iter().any(|e| e.is_for_entry(dir, name)));
+        let settled = self
+            .unsynced_changes
+            .take_selected(|updates| updates.iter().any(|e| e.is_for_entry(dir, name)));
         self.make_durable(&settled);
         let update = EntryUpdate::new(dir, name, target);
         if let Some(Node::Dir { visible, durable }) = self.nodes.get_mut(&dir) {

@@ -2,10 +2,10 @@
 
 use std::io;
 
+use super::block_versions::SeqNo;
 use super::dir_entries::Ino;
 use super::fault::errno;
 use super::state::{Completion, DiskState, OpOutcome, stale_handle_error};
-use super::block_versions::SeqNo;
 use crate::BLOCK;
 
 impl DiskState {
@@ -57,7 +57,13 @@ impl DiskState {
 
     /// Applies as many leading blocks as there is space for, and returns the number of bytes
     /// applied.
-    fn write_blocks_until_disk_full(&mut self, ino: Ino, at: u64, bytes: &[u8], now: SeqNo) -> usize {
+    fn write_blocks_until_disk_full(
+        &mut self,
+        ino: Ino,
+        at: u64,
+        bytes: &[u8],
+        now: SeqNo,
+    ) -> usize {
         let first = at / BLOCK as u64;
         let mut fits = 0;
         while fits < bytes.len() {

@@ -35,7 +35,10 @@ fn a_synced_file_in_a_directory_that_was_not_synced_can_vanish() {
         file.sync().await.expect("sync");
     });
     assert!(left.iter().any(Option::is_none), "no seed showed the missing sync_dir");
-    assert!(left.iter().flatten().all(|bytes| bytes[..] == [1; BLOCK]), "a surviving file is intact");
+    assert!(
+        left.iter().flatten().all(|bytes| bytes[..] == [1; BLOCK]),
+        "a surviving file is intact"
+    );
 }
 
 #[test]

@@ -8,8 +8,8 @@ use corelog_io::sim::{Fault, Sim, errno};
 use corelog_io::{BLOCK, Disk, File, IoOp};
 
 use super::{
-    DSYNC, WRITE, contents_after_power_cuts, create, distinct_lengths_and_sample_bytes, create_durable_file, filled_buffer, open,
-    poll_once,
+    DSYNC, WRITE, contents_after_power_cuts, create, create_durable_file,
+    distinct_lengths_and_sample_bytes, filled_buffer, open, poll_once,
 };
 
 #[test]
@@ -96,7 +96,10 @@ fn a_dsync_write_makes_the_file_length_up_to_it_durable() {
         let dsync = open(sim.disk(), "/a", DSYNC).await;
         plain.allocate(16 * BLOCK as u64).await.expect("allocate");
         dsync.write_at(filled_buffer(sim.disk(), 1, 3), 2 * BLOCK as u64).await.expect("inside");
-        dsync.write_at(filled_buffer(sim.disk(), 1, 4), 16 * BLOCK as u64).await.expect("past the end");
+        dsync
+            .write_at(filled_buffer(sim.disk(), 1, 4), 16 * BLOCK as u64)
+            .await
+            .expect("past the end");
     });
     for bytes in left.iter().flatten() {
         assert_eq!(bytes.len(), 17 * BLOCK);

@@ -69,6 +69,8 @@ fn contents_after_power_cuts(path: &str, body: impl AsyncFn(&Sim)) -> Vec<Option
 }
 
 /// The distinct outcomes, each as the file's length and the byte at position 6,000, if it exists.
-fn distinct_lengths_and_sample_bytes(contents: &[Option<Vec<u8>>]) -> BTreeSet<(usize, Option<u8>)> {
+fn distinct_lengths_and_sample_bytes(
+    contents: &[Option<Vec<u8>>],
+) -> BTreeSet<(usize, Option<u8>)> {
     contents.iter().flatten().map(|bytes| (bytes.len(), bytes.get(6000).copied())).collect()
 }

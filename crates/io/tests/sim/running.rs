@@ -220,7 +220,9 @@ fn a_halt_stops_at_the_selected_write_and_earlier_writes_survive() {
         let ended = sim.run_until_halt(u64::MAX, async {
             let file = create_durable_file(sim.disk(), &path, 1, 1).await;
             for at in 1..5 {
-                file.write_at(filled_buffer(sim.disk(), 1, 1), at * BLOCK as u64).await.expect("write");
+                file.write_at(filled_buffer(sim.disk(), 1, 1), at * BLOCK as u64)
+                    .await
+                    .expect("write");
                 file.sync().await.expect("sync");
             }
         });

@@ -45,16 +45,25 @@ struct ClockReading {
 
 impl ClockReading {
     fn initial(wall: u64, boot: u64) -> ClockReading {
-        ClockReading { wall_us: wall, uptime_us: boot, trusted_wall_us: wall, trust_wall_at_uptime_us: boot }
+        ClockReading {
+            wall_us: wall,
+            uptime_us: boot,
+            trusted_wall_us: wall,
+            trust_wall_at_uptime_us: boot,
+        }
     }
 
     /// Adjusts the first reading, given a wall time from the previous run. A long gap is treated as
     /// a forward jump.
     fn treat_long_downtime_as_jump(self, previous: Option<u64>) -> ClockReading {
-        match previous.filter(|previous| self.wall_us.saturating_sub(*previous) > PLAUSIBLE_DOWNTIME_MAX_US) {
-            Some(settled) => {
-                ClockReading { trusted_wall_us: settled, trust_wall_at_uptime_us: self.uptime_us + FORWARD_JUMP_TRUST_DELAY_US, ..self }
-            }
+        match previous
+            .filter(|previous| self.wall_us.saturating_sub(*previous) > PLAUSIBLE_DOWNTIME_MAX_US)
+        {
+            Some(settled) => ClockReading {
+                trusted_wall_us: settled,
+                trust_wall_at_uptime_us: self.uptime_us + FORWARD_JUMP_TRUST_DELAY_US,
+                ..self
+            },
             None => self,
         }
     }
@@ -69,12 +78,21 @@ impl ClockReading {
         let elapsed = boot.saturating_sub(self.uptime_us);
         let drift = wall.wrapping_sub(self.wall_us).wrapping_sub(elapsed).cast_signed();
         let jump = (drift.unsigned_abs() > JUMP_THRESHOLD_US).then_some(drift);
-        let trusted_from = jump.map_or(self.trust_wall_at_uptime_us, |_| boot + FORWARD_JUMP_TRUST_DELAY_US);
+        let trusted_from =
+            jump.map_or(self.trust_wall_at_uptime_us, |_| boot + FORWARD_JUMP_TRUST_DELAY_US);
         let settled = match boot >= trusted_from {
             true => wall,
             false => wall.min(self.trusted_wall_us.saturating_add(elapsed)),
         };
-        (ClockReading { wall_us: wall, uptime_us: boot, trusted_wall_us: settled, trust_wall_at_uptime_us: trusted_from }, jump)
+        (
+            ClockReading {
+                wall_us: wall,
+                uptime_us: boot,
+                trusted_wall_us: settled,
+                trust_wall_at_uptime_us: trusted_from,
+            },
+            jump,
+        )
     }
 }
 
@@ -88,13 +106,15 @@ impl RealClock {
         on_jump: Arc<dyn Fn(i64) + Send + Sync>,
     ) -> Self {
         let last_reading = Rc::new(Cell::new(
-            ClockReading::initial(wall_us(), time_since_boot_us()).treat_long_downtime_as_jump(previous_run_us),
+            ClockReading::initial(wall_us(), time_since_boot_us())
+                .treat_long_downtime_as_jump(previous_run_us),
         ));
         RealClock { runtime, min_wall_time_us: floor_us, last_reading, on_jump }
     }
 
     fn update_reading(&self, wall: u64) -> ClockReading {
-        let (reading, jump) = self.last_reading.get().advance_and_detect_jump(wall, time_since_boot_us());
+        let (reading, jump) =
+            self.last_reading.get().advance_and_detect_jump(wall, time_since_boot_us());
         self.last_reading.set(reading);
         if let Some(by_us) = jump {
             (self.on_jump)(by_us / 1000);
@@ -162,7 +182,13 @@ mod tests {
         let (now, year) = (1 << 50, 1 << 45);
         let wrong = ClockReading::initial(now + year, 5_000_000);
         assert_eq!(wrong.now_for_retention_us(), 0);
-        assert_eq!(wrong.advance_and_detect_jump(now, RETENTION_DELAY_AFTER_BOOT_US).0.now_for_retention_us(), now);
+        assert_eq!(
+            wrong
+                .advance_and_detect_jump(now, RETENTION_DELAY_AFTER_BOOT_US)
+                .0
+                .now_for_retention_us(),
+            now
+        );
     }
 
     #[test]
@@ -182,7 +208,10 @@ mod tests {
             (131, 500, 500, Some(-8631)),
         ] {
             let (next, seen) = reading.advance_and_detect_jump(wall * SECOND_US, boot * SECOND_US);
-            assert_eq!((next.trusted_wall_us / SECOND_US, seen.map(|us| us / 1_000_000)), (settled, jump));
+            assert_eq!(
+                (next.trusted_wall_us / SECOND_US, seen.map(|us| us / 1_000_000)),
+                (settled, jump)
+            );
             reading = next;
         }
     }

@@ -16,7 +16,6 @@ use super::placement::{self, CpuPlacement};
 use super::ring_executor::RingExecutor;
 use super::spawn::RealSpawn;
 use super::threads::{RuntimeOptions, ShardExit, ShardMain, ShardProperties};
-use crate::runtime_selection::Runtime;
 use crate::fs::disk::{RealDisk, ShardIo, ShardPhase};
 use crate::fs::fast_open::FastOpenDir;
 use crate::fs::file_system::FileSystem;
@@ -29,6 +28,7 @@ use crate::glommio::executor::GlommioExecutor;
 use crate::glommio::watchdog::Heartbeat;
 use crate::memory::huge_pages::PoolPages;
 use crate::platform::RealPlatform;
+use crate::runtime_selection::Runtime;
 use crate::start_error::StartError;
 
 /// The settings and resources that a shard thread needs to start.
@@ -95,7 +95,9 @@ pub(crate) fn run_shard(
 ) -> ShardExit {
     match setup.options.runtime {
         Runtime::Glommio => run_shard_on_executor::<GlommioExecutor>(setup, ready, start, main),
-        Runtime::Ring | Runtime::Epoll => run_shard_on_executor::<RingExecutor>(setup, ready, start, main),
+        Runtime::Ring | Runtime::Epoll => {
+            run_shard_on_executor::<RingExecutor>(setup, ready, start, main)
+        }
     }
 }
 
@@ -114,7 +116,10 @@ fn run_shard_on_executor<E: Executor>(
             return report_start_failure(ready, StartError::Executor(io::Error::other(text)));
         }
     };
-    let properties = ShardProperties { placement: shard.setup.placement, pages: shard.executor.buffer_pool_page_kind() };
+    let properties = ShardProperties {
+        placement: shard.setup.placement,
+        pages: shard.executor.buffer_pool_page_kind(),
+    };
     let _ = ready.send(Ok(properties));
     if start.recv().is_err() {
         let handle_factory = shard.executor.take_handle_factory();

@@ -7,11 +7,11 @@ use super::affinity;
 use super::lifecycle::{Executor, ShardSetup};
 use super::placement::CpuPlacement;
 use super::spawn::RealSpawn;
-use crate::runtime_selection::Runtime;
 use crate::fs::handle::HandleFactory;
-use crate::memory::memlock;
 use crate::memory::huge_pages::{PoolPages, SmallBecause};
+use crate::memory::memlock;
 use crate::ring;
+use crate::runtime_selection::Runtime;
 use crate::start_error::StartError;
 
 /// A shard's executor on the ring or epoll runtime.

@@ -14,8 +14,8 @@ use corelog_io::Spawn;
 use corelog_io::task::{self, Caught, Panic};
 use pin_project_lite::pin_project;
 
-use crate::runtime_selection::Runtime;
 use crate::fs::fileops::panic_text;
+use crate::runtime_selection::Runtime;
 
 /// Called with the shard's number and the message when a task has panicked.
 pub type PanicHook = Arc<dyn Fn(usize, &str) + Send + Sync>;
@@ -35,7 +35,13 @@ pub struct RealSpawn {
 impl RealSpawn {
     /// Creates the spawner for shard number `shard`. Panics in its tasks are reported to `hook`.
     pub(crate) fn new(runtime: Runtime, shard: usize, hook: PanicHook, before_poll: fn()) -> Self {
-        RealSpawn { runtime, shard, hook, before_task_poll: before_poll, is_shut_down: Rc::default() }
+        RealSpawn {
+            runtime,
+            shard,
+            hook,
+            before_task_poll: before_poll,
+            is_shut_down: Rc::default(),
+        }
     }
 
     /// From now on, a task that is woken is dropped instead of being polled.

@@ -39,8 +39,12 @@ impl Runtime {
         fd: BorrowedFd<'_>,
     ) -> io::Result<impl Future<Output = ()> + 'static> {
         Ok(match self {
-            Runtime::Glommio => RuntimeFuture::Glommio { future: glommio::readable::wait_until_readable(fd)? },
-            Runtime::Ring | Runtime::Epoll => RuntimeFuture::Ring { future: ring::wait_until_readable(fd)? },
+            Runtime::Glommio => {
+                RuntimeFuture::Glommio { future: glommio::readable::wait_until_readable(fd)? }
+            }
+            Runtime::Ring | Runtime::Epoll => {
+                RuntimeFuture::Ring { future: ring::wait_until_readable(fd)? }
+            }
         })
     }
 
@@ -55,8 +59,12 @@ impl Runtime {
     /// See [`corelog_io::Spawn::turn_to_io`].
     pub(crate) fn yield_to_io(self) -> impl Future<Output = ()> + 'static {
         match self {
-            Runtime::Glommio => RuntimeFuture::Glommio { future: glommio::tasks::yield_until_io_polled() },
-            Runtime::Ring | Runtime::Epoll => RuntimeFuture::Ring { future: ring::yield_until_io_polled() },
+            Runtime::Glommio => {
+                RuntimeFuture::Glommio { future: glommio::tasks::yield_until_io_polled() }
+            }
+            Runtime::Ring | Runtime::Epoll => {
+                RuntimeFuture::Ring { future: ring::yield_until_io_polled() }
+            }
         }
     }
 
@@ -80,7 +88,9 @@ impl Runtime {
             Runtime::Glommio => {
                 RuntimeFuture::Glommio { future: glommio::tasks::run_detached(task) }
             }
-            Runtime::Ring | Runtime::Epoll => RuntimeFuture::Ring { future: run_inline_or_spawn_on_drop(task) },
+            Runtime::Ring | Runtime::Epoll => {
+                RuntimeFuture::Ring { future: run_inline_or_spawn_on_drop(task) }
+            }
         }
     }
 
@@ -101,7 +111,9 @@ impl Runtime {
     ) -> impl Future<Output = io::Result<T>> {
         match self {
             Runtime::Glommio => RuntimeFuture::Glommio { future: self.spawn_with_result(task) },
-            Runtime::Ring | Runtime::Epoll => RuntimeFuture::Ring { future: run_inline_or_spawn_on_drop(task) },
+            Runtime::Ring | Runtime::Epoll => {
+                RuntimeFuture::Ring { future: run_inline_or_spawn_on_drop(task) }
+            }
         }
     }
 

@@ -17,7 +17,6 @@ use super::lifecycle::{self, ShardSetup, StartupResult};
 use super::placement::{self, CpuPlacement, Pinning};
 use super::spawn::PanicHook;
 use super::uring;
-use crate::runtime_selection::Runtime;
 use crate::fs::direct_io_probe::{self, DirectIo, DirectIoProbe, ProbeFallback};
 use crate::fs::disk::MemoryLimits;
 use crate::fs::fast_open::FastOpenDir;
@@ -29,6 +28,7 @@ use crate::memory::huge_pages::PoolPages;
 use crate::observer::IoObserver;
 use crate::platform::RealPlatform;
 use crate::polling::Polling;
+use crate::runtime_selection::Runtime;
 use crate::start_error::StartError;
 
 /// How long a shard thread with its own CPU may take to become ready before it is replaced. Each
@@ -143,7 +143,8 @@ impl ShardThreads {
     /// Starts the shards and the file threads. `main` runs only if all of them could start.
     pub fn start(options: RuntimeOptions, main: ShardMain) -> Result<ShardThreads, StartError> {
         uring::check_io_uring_support(options.runtime)?;
-        let probed = direct_io_probe::probe(&options.data_dir, options.direct_io, options.probe_fallback)?;
+        let probed =
+            direct_io_probe::probe(&options.data_dir, options.direct_io, options.probe_fallback)?;
         Self::start_with_probe_result(options, main, probed)
     }
 
@@ -165,8 +166,11 @@ impl ShardThreads {
         let placements =
             placement::assign_cpus(options.shards, options.pinning, &process_cpus, chosen);
         let template = PathBuf::from(format!("/proc/self/fd/{}", probed.file.as_raw_fd()));
-        let fast_open_dir =
-            probed.accepts_o_direct.then(|| FastOpenDir::try_new(&options.data_dir)).flatten().map(Arc::new);
+        let fast_open_dir = probed
+            .accepts_o_direct
+            .then(|| FastOpenDir::try_new(&options.data_dir))
+            .flatten()
+            .map(Arc::new);
 
         let setup = |(shard_index, placement)| ShardSetup {
             shard_index,
@@ -199,7 +203,13 @@ impl ShardThreads {
             shards.push(shard.signal_start()?);
         }
         let facts = RuntimeProperties { direct: probed.bypasses_cache, shards: shard_properties };
-        Ok(ShardThreads { shards, watchdog, file_threads, properties: facts, _fast_open_dir: fast_open_dir })
+        Ok(ShardThreads {
+            shards,
+            watchdog,
+            file_threads,
+            properties: facts,
+            _fast_open_dir: fast_open_dir,
+        })
     }
 
     /// Returns the properties detected at startup.
@@ -319,8 +329,10 @@ mod tests {
     #[test]
     fn a_thread_that_exits_during_startup_is_reported_with_the_cause() {
         let panics = starting_shard(|_ready_sender| panic!("for want of luck"));
-        let error =
-            panics.wait_ready_or_replace(Duration::MAX, panic_if_thread_is_replaced).map(drop).unwrap_err();
+        let error = panics
+            .wait_ready_or_replace(Duration::MAX, panic_if_thread_is_replaced)
+            .map(drop)
+            .unwrap_err();
         let text = error.to_string();
         assert!(text.contains("shard 7") && text.contains("for want of luck"), "{text}");
         let exits = starting_shard(|_ready_sender| ShardExit::ExecutorLost("no memory".to_owned()));

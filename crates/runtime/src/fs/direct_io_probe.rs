@@ -137,7 +137,10 @@ fn try_probe(
 
 /// Writes one block to a temporary file and reads it back. The file is unlinked as soon as it is
 /// open.
-fn write_and_read_back_block(dir: &Path, direct: OFlags) -> Result<OwnedFd, (&'static str, io::Error)> {
+fn write_and_read_back_block(
+    dir: &Path,
+    direct: OFlags,
+) -> Result<OwnedFd, (&'static str, io::Error)> {
     let path = dir.join(format!(".probe-{}", std::process::id()));
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::TRUNC | OFlags::CLOEXEC | OFlags::NOFOLLOW;
     let opened = rustix::fs::open(&path, flags | direct, Mode::from_raw_mode(0o600));

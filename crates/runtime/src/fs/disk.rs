@@ -14,17 +14,17 @@ use corelog_io::{Disk, IoError, IoOp, Lookup, Open};
 
 use super::fast_open::FastOpenDir;
 use super::file::RealFile;
+use super::file_identity;
 use super::file_system::FileSystem;
 use super::fileops;
 use super::handle::HandleFactory;
-use super::file_identity;
 use super::inflight::{InFlightCounter, InFlightGuard};
 use super::volume::Volumes;
-use crate::runtime_selection::Runtime;
 use crate::memory::budget::{Budget, Charge};
 use crate::memory::buffer::{BufferCache, RealBuf, RealBytes};
 use crate::memory::lease::Leases;
 use crate::observer::{IoMonitor, IoObserver, ObservedOperation};
+use crate::runtime_selection::Runtime;
 
 /// How often a shard that is waiting for buffers checks for returned leases. It has to poll,
 /// because a thread that returns a lease does not wake the shard.
@@ -281,13 +281,14 @@ impl Disk for RealDisk {
         let flags = Open { dsync: volumes.options.opens_with_dsync(open_options), ..open_options };
         let opening = async {
             let fast_open_dir = self.io.fast_open_dir.borrow().clone();
-            if let Some(opened) =
-                fast_open_dir.and_then(|fast_open_dir| fast_open_dir.open_if_path_is_cached(path, flags))
+            if let Some(opened) = fast_open_dir
+                .and_then(|fast_open_dir| fast_open_dir.open_if_path_is_cached(path, flags))
             {
                 return opened
                     .map(|opened| (file_identity::file_id(&opened.0, open_options), opened, None));
             }
-            let (primary_device, ops) = (volumes.data_dir_device, volumes.data_dir_volume.file_ops.clone());
+            let (primary_device, ops) =
+                (volumes.data_dir_device, volumes.data_dir_volume.file_ops.clone());
             let open = move |path: &Path| {
                 let opened = fileops::open(path, flags, direct)?;
                 let device =
@@ -324,7 +325,8 @@ impl Disk for RealDisk {
     async fn look_up(&self, paths: Vec<PathBuf>) -> Vec<Lookup> {
         let Some(first) = paths.first() else { return Vec::new() };
         let (ops, count) = (self.io.volumes.file_ops_for(first), paths.len());
-        let found = ops.run(move || paths.iter().map(|path| file_identity::look_up_file_id(path)).collect());
+        let found = ops
+            .run(move || paths.iter().map(|path| file_identity::look_up_file_id(path)).collect());
         found.await.unwrap_or_else(|_| vec![Lookup::Unknown; count])
     }
 

@@ -16,10 +16,10 @@ use super::fd;
 use super::fileops::{self, retry_on_eintr};
 use super::handle::Handle;
 use super::inflight::{InFlightCounter, InFlightGuard};
+use super::short_io::{CompleteRead, read_all};
 use super::sync_coalescer::SyncCoalescer;
 use super::sync_method::SyncMethod;
 use super::synced_blocks::SyncedBlocks;
-use super::short_io::{CompleteRead, read_all};
 use super::volume::Volume;
 use super::writer::WritePlan;
 use crate::executor::spawn::catch_panic;
@@ -170,7 +170,9 @@ async fn close_idle_file(
         return handle.close().await;
     }
     let fast_open_dir = shard.fast_open_dir.borrow().clone().filter(|_| volume.device == 0);
-    if fast_open_dir.is_some_and(|fast_open_dir| fast_open_dir.can_close_without_blocking(handle.as_fd())) {
+    if fast_open_dir
+        .is_some_and(|fast_open_dir| fast_open_dir.can_close_without_blocking(handle.as_fd()))
+    {
         if open_options.lock {
             unlock(handle.as_fd());
         }
@@ -230,7 +232,9 @@ impl File for RealFile {
             written
         };
         let written = match method {
-            SyncMethod::Thread => self.file.shard.runtime.run_detached_with_remote_wakes(write).await,
+            SyncMethod::Thread => {
+                self.file.shard.runtime.run_detached_with_remote_wakes(write).await
+            }
             _ => self.file.shard.runtime.run_detached(write).await,
         };
         written.map_err(failed)

@@ -248,7 +248,9 @@ impl JobQueue {
 
     /// Whether the queue has stalled and no further thread can be started.
     fn are_all_threads_hung(&self) -> bool {
-        !self.has_stall_monitor && !self.jobs.is_empty() && self.last_progress.elapsed() >= STALL_TIMEOUT
+        !self.has_stall_monitor
+            && !self.jobs.is_empty()
+            && self.last_progress.elapsed() >= STALL_TIMEOUT
     }
 }
 
@@ -259,7 +261,8 @@ impl FileThreadsHandle {
         let mut others = self.pool.device_pools();
         if !others.contains_key(&device)
             && others.len() < DEVICE_POOLS_MAX
-            && let Ok((threads, _)) = FileThreads::start(self.pool.worker_count.min(WORKERS_PER_DEVICE_POOL_MAX))
+            && let Ok((threads, _)) =
+                FileThreads::start(self.pool.worker_count.min(WORKERS_PER_DEVICE_POOL_MAX))
         {
             others.insert(device, threads);
         }

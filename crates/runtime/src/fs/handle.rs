@@ -8,8 +8,8 @@ use glommio::io::{DmaBuffer, DmaFile};
 
 use crate::glommio::error::os_error;
 use crate::glommio::fd;
-use crate::memory::buffer_boxes::NativeBuffer;
 use crate::memory::buffer::{ReadData, RealBytes, RuntimeBuffer};
+use crate::memory::buffer_boxes::NativeBuffer;
 use crate::ring;
 
 /// An open file.
@@ -30,7 +30,9 @@ impl HandleFactory {
     /// Returns a handle whose I/O goes through the open file description of `fd`.
     pub(crate) fn handle_from_fd(&self, fd: OwnedFd, device: u64) -> io::Result<Handle> {
         match self {
-            HandleFactory::Glommio(template) => fd::dma_file_from_fd(template, fd).map(Handle::Glommio),
+            HandleFactory::Glommio(template) => {
+                fd::dma_file_from_fd(template, fd).map(Handle::Glommio)
+            }
             HandleFactory::Ring => ring::File::from_fd(fd, device).map(Handle::Ring),
         }
     }

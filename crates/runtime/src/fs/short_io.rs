@@ -49,7 +49,11 @@ pub(crate) async fn read_all<R: AsRef<[u8]>>(
         }
         joined.extend_from_slice(new);
     }
-    Ok(if joined.is_empty() { CompleteRead::FromOneCall(first) } else { CompleteRead::Concatenated(joined) })
+    Ok(if joined.is_empty() {
+        CompleteRead::FromOneCall(first)
+    } else {
+        CompleteRead::Concatenated(joined)
+    })
 }
 
 async fn read_with_retries<R>(
@@ -154,17 +158,53 @@ mod tests {
         type ShortReadCase = (usize, usize, &'static [usize], usize, CompleteRead<Vec<u8>>);
         let cases: [ShortReadCase; 10] = [
             // One call returns everything.
-            (9 * BLOCK_LEN, 4 * BLOCK_LEN, &[], 1, CompleteRead::FromOneCall(f[..4 * BLOCK_LEN].to_vec())),
+            (
+                9 * BLOCK_LEN,
+                4 * BLOCK_LEN,
+                &[],
+                1,
+                CompleteRead::FromOneCall(f[..4 * BLOCK_LEN].to_vec()),
+            ),
             // A second call confirms the end of the file, wherever it is.
-            (2 * BLOCK_LEN + 7, 4 * BLOCK_LEN, &[], 2, CompleteRead::FromOneCall(f[..2 * BLOCK_LEN + 7].to_vec())),
-            (2 * BLOCK_LEN, 4 * BLOCK_LEN, &[], 2, CompleteRead::FromOneCall(f[..2 * BLOCK_LEN].to_vec())),
+            (
+                2 * BLOCK_LEN + 7,
+                4 * BLOCK_LEN,
+                &[],
+                2,
+                CompleteRead::FromOneCall(f[..2 * BLOCK_LEN + 7].to_vec()),
+            ),
+            (
+                2 * BLOCK_LEN,
+                4 * BLOCK_LEN,
+                &[],
+                2,
+                CompleteRead::FromOneCall(f[..2 * BLOCK_LEN].to_vec()),
+            ),
             (0, 4 * BLOCK_LEN, &[], 2, CompleteRead::FromOneCall(vec![])),
             // One short read, then two short reads, at block boundaries.
-            (9 * BLOCK_LEN, 4 * BLOCK_LEN, &[BLOCK_LEN], 2, CompleteRead::Concatenated(f[..4 * BLOCK_LEN].to_vec())),
-            (9 * BLOCK_LEN, 8 * BLOCK_LEN, &[BLOCK_LEN, 3 * BLOCK_LEN], 3, CompleteRead::Concatenated(f[..8 * BLOCK_LEN].to_vec())),
+            (
+                9 * BLOCK_LEN,
+                4 * BLOCK_LEN,
+                &[BLOCK_LEN],
+                2,
+                CompleteRead::Concatenated(f[..4 * BLOCK_LEN].to_vec()),
+            ),
+            (
+                9 * BLOCK_LEN,
+                8 * BLOCK_LEN,
+                &[BLOCK_LEN, 3 * BLOCK_LEN],
+                3,
+                CompleteRead::Concatenated(f[..8 * BLOCK_LEN].to_vec()),
+            ),
             // Short reads inside a block, which look like the end of the file, and short reads near
             // the real end.
-            (9 * BLOCK_LEN, 4 * BLOCK_LEN, &[BLOCK_LEN + 512], 2, CompleteRead::Concatenated(f[..4 * BLOCK_LEN].to_vec())),
+            (
+                9 * BLOCK_LEN,
+                4 * BLOCK_LEN,
+                &[BLOCK_LEN + 512],
+                2,
+                CompleteRead::Concatenated(f[..4 * BLOCK_LEN].to_vec()),
+            ),
             (
                 4 * BLOCK_LEN + 9,
                 8 * BLOCK_LEN,
@@ -172,19 +212,40 @@ mod tests {
                 5,
                 CompleteRead::Concatenated(f[..4 * BLOCK_LEN + 9].to_vec()),
             ),
-            (4 * BLOCK_LEN + 9, 8 * BLOCK_LEN, &[BLOCK_LEN], 3, CompleteRead::Concatenated(f[..4 * BLOCK_LEN + 9].to_vec())),
+            (
+                4 * BLOCK_LEN + 9,
+                8 * BLOCK_LEN,
+                &[BLOCK_LEN],
+                3,
+                CompleteRead::Concatenated(f[..4 * BLOCK_LEN + 9].to_vec()),
+            ),
             // Interrupted before the first read and between reads.
-            (9 * BLOCK_LEN, 4 * BLOCK_LEN, &[0, BLOCK_LEN, 0], 4, CompleteRead::Concatenated(f[..4 * BLOCK_LEN].to_vec())),
+            (
+                9 * BLOCK_LEN,
+                4 * BLOCK_LEN,
+                &[0, BLOCK_LEN, 0],
+                4,
+                CompleteRead::Concatenated(f[..4 * BLOCK_LEN].to_vec()),
+            ),
         ];
         for (size, len, limits, calls, want) in cases {
-            assert_eq!(read_with_scripted_limits(size, len, limits, None), (calls, want), "{size} {len} {limits:?}");
+            assert_eq!(
+                read_with_scripted_limits(size, len, limits, None),
+                (calls, want),
+                "{size} {len} {limits:?}"
+            );
         }
     }
 
     #[test]
     fn many_short_reads_are_not_mistaken_for_the_end_of_the_file() {
         let blocks = IO_ATTEMPTS_MAX + 2;
-        let (calls, bytes) = read_with_scripted_limits(blocks * BLOCK_LEN, blocks * BLOCK_LEN, &vec![BLOCK_LEN; blocks], None);
+        let (calls, bytes) = read_with_scripted_limits(
+            blocks * BLOCK_LEN,
+            blocks * BLOCK_LEN,
+            &vec![BLOCK_LEN; blocks],
+            None,
+        );
         assert_eq!(calls, blocks);
         assert!(bytes == CompleteRead::Concatenated(file_contents(blocks * BLOCK_LEN)));
     }
@@ -192,7 +253,10 @@ mod tests {
     #[test]
     fn a_known_file_length_saves_the_read_that_confirms_eof() {
         let (size, known) = (2 * BLOCK_LEN + 7, Some(2 * BLOCK_LEN as u64 + 7));
-        assert_eq!(read_with_scripted_limits(size, 4 * BLOCK_LEN, &[], known), (1, CompleteRead::FromOneCall(file_contents(size))));
+        assert_eq!(
+            read_with_scripted_limits(size, 4 * BLOCK_LEN, &[], known),
+            (1, CompleteRead::FromOneCall(file_contents(size)))
+        );
         assert_eq!(
             read_with_scripted_limits(size, 4 * BLOCK_LEN, &[BLOCK_LEN + 7], known),
             (2, CompleteRead::Concatenated(file_contents(size)))
@@ -205,7 +269,10 @@ mod tests {
 
     /// Writes `len` bytes. Each call returns the next entry of `responses`; after those, a call
     /// writes all remaining bytes. Returns the start offset of each call, and the result.
-    fn write_with_scripted_results(len: usize, responses: &[Result<usize, i32>]) -> (Vec<usize>, io::Result<()>) {
+    fn write_with_scripted_results(
+        len: usize,
+        responses: &[Result<usize, i32>],
+    ) -> (Vec<usize>, io::Result<()>) {
         let calls = RefCell::new(Vec::new());
         let once = async |done: usize| {
             let response = responses.get(calls.borrow().len()).copied();
@@ -236,20 +303,27 @@ mod tests {
     #[test]
     fn a_transfer_fails_on_errors_or_lack_of_progress() {
         // After a short write, the next call reports the cause.
-        let (from, result) = write_with_scripted_results(4 * BLOCK_LEN, &[Ok(2 * BLOCK_LEN), Err(libc::ENOSPC)]);
+        let (from, result) =
+            write_with_scripted_results(4 * BLOCK_LEN, &[Ok(2 * BLOCK_LEN), Err(libc::ENOSPC)]);
         assert_eq!(from, [0, 2 * BLOCK_LEN]);
         assert_eq!(result.expect_err("no space").raw_os_error(), Some(libc::ENOSPC));
-        let (_, result) = write_with_scripted_results(4 * BLOCK_LEN, &[Ok(BLOCK_LEN), Ok(BLOCK_LEN - 1)]);
+        let (_, result) =
+            write_with_scripted_results(4 * BLOCK_LEN, &[Ok(BLOCK_LEN), Ok(BLOCK_LEN - 1)]);
         assert_eq!(result.expect_err("no block").kind(), io::ErrorKind::WriteZero);
         // Retries are bounded. Both reads and writes then return the error of the last call.
-        let (from, result) = write_with_scripted_results(BLOCK_LEN, &[Err(libc::EINTR); IO_ATTEMPTS_MAX]);
+        let (from, result) =
+            write_with_scripted_results(BLOCK_LEN, &[Err(libc::EINTR); IO_ATTEMPTS_MAX]);
         assert_eq!(from.len(), IO_ATTEMPTS_MAX);
         assert_eq!(result.expect_err("interrupted").raw_os_error(), Some(libc::EINTR));
-        let (from, result) = write_with_scripted_results((IO_ATTEMPTS_MAX + 1) * BLOCK_LEN, &[Ok(BLOCK_LEN); IO_ATTEMPTS_MAX]);
+        let (from, result) = write_with_scripted_results(
+            (IO_ATTEMPTS_MAX + 1) * BLOCK_LEN,
+            &[Ok(BLOCK_LEN); IO_ATTEMPTS_MAX],
+        );
         assert_eq!(from.len(), IO_ATTEMPTS_MAX);
         assert_eq!(result.expect_err("too slow").kind(), io::ErrorKind::WriteZero);
         let once = async |_, _| Err::<Vec<u8>, _>(errno(libc::EIO));
-        let error = poll_to_ready(read_all(0, BLOCK_LEN, None, once)).expect_err("an error ends it");
+        let error =
+            poll_to_ready(read_all(0, BLOCK_LEN, None, once)).expect_err("an error ends it");
         assert_eq!(error.raw_os_error(), Some(libc::EIO));
         let once = async |_, _| Err::<Vec<u8>, _>(errno(libc::EINTR));
         let error = poll_to_ready(read_all(0, BLOCK_LEN, None, once)).expect_err("interrupted");

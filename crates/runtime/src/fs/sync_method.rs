@@ -66,7 +66,8 @@ struct LatencyWindow {
 impl LatencyWindow {
     /// The mean latency without the slowest write, once the window is full.
     fn trimmed_mean_us(self) -> Option<u64> {
-        (self.writes >= WRITES_PER_LATENCY_WINDOW).then(|| (self.sum_us - self.slowest_us) / (self.writes - 1))
+        (self.writes >= WRITES_PER_LATENCY_WINDOW)
+            .then(|| (self.sum_us - self.slowest_us) / (self.writes - 1))
     }
 }
 
@@ -122,7 +123,8 @@ impl SyncMethodChooser {
         window.writes += 1;
         window.sum_us += took_us;
         window.slowest_us = window.slowest_us.max(took_us);
-        let (None, Some(latency_us)) = (self.next_untried_method(), self.latency_us(self.chosen_method))
+        let (None, Some(latency_us)) =
+            (self.next_untried_method(), self.latency_us(self.chosen_method))
         else {
             return;
         };
@@ -141,10 +143,16 @@ impl SyncMethodChooser {
             return;
         }
         self.windows_since_comparison += 1;
-        if self.windows_since_comparison > 1 && latency_us > SLOWDOWN_FACTOR_TO_REMEASURE * self.baseline_latency_us {
-            (self.is_comparing_methods, self.windows_between_comparisons) = (true, COMPARISON_INTERVAL_WINDOWS_MIN_MAX[0]);
+        if self.windows_since_comparison > 1
+            && latency_us > SLOWDOWN_FACTOR_TO_REMEASURE * self.baseline_latency_us
+        {
+            (self.is_comparing_methods, self.windows_between_comparisons) =
+                (true, COMPARISON_INTERVAL_WINDOWS_MIN_MAX[0]);
         } else if self.windows_since_comparison >= self.windows_between_comparisons {
-            (self.is_comparing_methods, self.windows_between_comparisons) = (true, COMPARISON_INTERVAL_WINDOWS_MIN_MAX[1].min(4 * self.windows_between_comparisons));
+            (self.is_comparing_methods, self.windows_between_comparisons) = (
+                true,
+                COMPARISON_INTERVAL_WINDOWS_MIN_MAX[1].min(4 * self.windows_between_comparisons),
+            );
         }
     }
 

@@ -54,7 +54,11 @@ pub(crate) struct Volumes {
 }
 
 impl Volumes {
-    pub(crate) fn new(primary_device: u64, ops: FileThreadsHandle, options: WriteOptions) -> Volumes {
+    pub(crate) fn new(
+        primary_device: u64,
+        ops: FileThreadsHandle,
+        options: WriteOptions,
+    ) -> Volumes {
         let (others, directories) = Default::default();
         Volumes {
             options,
@@ -79,7 +83,8 @@ impl Volumes {
         path: &Path,
         other: Option<(FileSystem, FileThreadsHandle)>,
     ) -> Rc<Volume> {
-        let (dir, mut directories) = (path.parent().unwrap_or(path), self.volumes_by_directory.borrow_mut());
+        let (dir, mut directories) =
+            (path.parent().unwrap_or(path), self.volumes_by_directory.borrow_mut());
         let Some((FileSystem { device, kind }, ops)) = other else {
             if !directories.is_empty() {
                 directories.remove(dir);

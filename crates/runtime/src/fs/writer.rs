@@ -18,12 +18,12 @@ use super::fd;
 use super::file::FileOpGuard;
 use super::file_system::FileSystemKind;
 use super::inflight::{InFlightCounter, InFlightGuard};
+use super::short_io::write_all;
 use super::sync_method::SyncMethod::{Dsync, Thread, WriteThenSync};
 use super::sync_method::{SyncMethod, SyncMethodChooser};
-use super::short_io::write_all;
-use crate::runtime_selection::Runtime;
 use crate::memory::buffer::RealBytes;
 use crate::ring::IoThreads;
+use crate::runtime_selection::Runtime;
 use crate::ticks;
 
 /// The boundary between the two size classes of writes, small and large. Latencies are measured,
@@ -73,14 +73,24 @@ impl WriteOptions {
     ) -> WriteOptions {
         let trusts_dsync = is_direct && kind.honours_dsync();
         let may_use_thread = kind.allows_writes_on_helper_thread();
-        WriteOptions { runtime, method, trusts_dsync, may_write_on_helper_thread: may_use_thread, helper_thread_cpus: cpus }
+        WriteOptions {
+            runtime,
+            method,
+            trusts_dsync,
+            may_write_on_helper_thread: may_use_thread,
+            helper_thread_cpus: cpus,
+        }
     }
 
     /// Returns the options for another file system. A file's open flags are chosen with `self`,
     /// before its file system is known. The result therefore trusts `O_DSYNC` only if `self` does.
     pub(super) fn for_other_file_system(self, kind: FileSystemKind) -> WriteOptions {
         let trusts_dsync = self.trusts_dsync && kind.honours_dsync();
-        WriteOptions { trusts_dsync, may_write_on_helper_thread: kind.allows_writes_on_helper_thread(), ..self }
+        WriteOptions {
+            trusts_dsync,
+            may_write_on_helper_thread: kind.allows_writes_on_helper_thread(),
+            ..self
+        }
     }
 
     fn sync_mode(&self, open_options: Open, overwrites_synced_blocks: bool) -> SyncMode {
@@ -106,7 +116,11 @@ impl WriteOptions {
         // On epoll, every write already runs on a thread.
         let tries_thread = self.may_write_on_helper_thread && self.runtime != Runtime::Epoll;
         match (self.method, tries_thread, sync_mode) {
-            (Some(Thread), ..) if self.may_write_on_helper_thread || sync_mode == SyncMode::Never => &[Thread],
+            (Some(Thread), ..)
+                if self.may_write_on_helper_thread || sync_mode == SyncMode::Never =>
+            {
+                &[Thread]
+            }
             (None, true, SyncMode::Fdatasync) => &[WriteThenSync, Thread],
             (.., SyncMode::Fdatasync) => &[WriteThenSync],
             (None, false, SyncMode::DsyncWriteFlag) => &[Dsync, WriteThenSync],
@@ -138,10 +152,18 @@ pub(super) struct WritePlan {
 
 impl Writer {
     pub(super) fn new(options: WriteOptions) -> Writer {
-        let all =
-            [SyncMode::Never, SyncMode::Fdatasync, SyncMode::DsyncOpenFlag, SyncMode::DsyncWriteFlag];
+        let all = [
+            SyncMode::Never,
+            SyncMode::Fdatasync,
+            SyncMode::DsyncOpenFlag,
+            SyncMode::DsyncWriteFlag,
+        ];
         let choosers = all.map(|sync_mode| {
-            let fast_enough_us = if sync_mode == SyncMode::Never { ACCEPTABLE_LATENCY_US_BY_SIZE_CLASS } else { [0; 2] };
+            let fast_enough_us = if sync_mode == SyncMode::Never {
+                ACCEPTABLE_LATENCY_US_BY_SIZE_CLASS
+            } else {
+                [0; 2]
+            };
             fast_enough_us.map(|us| {
                 RefCell::new(SyncMethodChooser::new(options.candidate_methods(sync_mode), us))
             })
@@ -165,7 +187,9 @@ impl Writer {
         let measured_size_class =
             (self.writes_in_flight.count() < BUSY_QUEUE_DEPTH_BY_SIZE_CLASS[size]).then_some(size);
         let method = match (measured_size_class, self.options.candidate_methods(sync_mode)[0]) {
-            (Some(size), _) => self.choosers_by_mode_and_size[sync_mode as usize][size].borrow().method_for_next_write(),
+            (Some(size), _) => self.choosers_by_mode_and_size[sync_mode as usize][size]
+                .borrow()
+                .method_for_next_write(),
             (None, Thread) => Dsync,
             (None, first) => first,
         };
@@ -196,7 +220,8 @@ impl Writer {
                 return file.handle().write(bytes, done, at, with_dsync).await;
             }
             let idle = self.idle_threads.borrow_mut().pop();
-            let thread = idle.unwrap_or_else(|| IoThreads::new("corelog-sync", self.options.helper_thread_cpus));
+            let thread = idle
+                .unwrap_or_else(|| IoThreads::new("corelog-sync", self.options.helper_thread_cpus));
             let (thread, written) =
                 fd::write_on_thread(thread, file, (bytes, done), at, with_dsync).await;
             self.idle_threads.borrow_mut().push(thread);
@@ -204,7 +229,8 @@ impl Writer {
         };
         let write = write_all(bytes.as_ref().len(), once);
         if needs_fdatasync {
-            let synced = file.synced_blocks().prepare_to_mark_synced(at..at + bytes.as_ref().len() as u64);
+            let synced =
+                file.synced_blocks().prepare_to_mark_synced(at..at + bytes.as_ref().len() as u64);
             let sync = async || file.handle().fdatasync().await;
             file.sync_coalescer().write_then_sync(write, sync).await?;
             synced();
@@ -213,7 +239,9 @@ impl Writer {
         }
         if let Some(size) = plan.latency_sample_size_class {
             let took_us = ticks().saturating_sub(began_ns) / 1_000;
-            self.choosers_by_mode_and_size[plan.sync_mode as usize][size].borrow_mut().record(plan.method, took_us);
+            self.choosers_by_mode_and_size[plan.sync_mode as usize][size]
+                .borrow_mut()
+                .record(plan.method, took_us);
         }
         Ok(())
     }

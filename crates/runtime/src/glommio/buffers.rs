@@ -24,7 +24,11 @@ pub(super) struct BufferPoolGuard {
 
 /// Finds the address of the executor's pool of `len` bytes, so that each of its blocks is zeroed
 /// only once, and requests huge pages if `huge` is set. The pool must not have been used yet.
-pub(super) fn prepare_buffer_pool(len: usize, huge: bool, prefault: bool) -> (BufferPoolGuard, PoolPages) {
+pub(super) fn prepare_buffer_pool(
+    len: usize,
+    huge: bool,
+    prefault: bool,
+) -> (BufferPoolGuard, PoolPages) {
     // Allocate a half, a quarter and so on of the pool, down to 1/128. glommio's buddy allocator
     // keeps its own tables in the pool, and the remaining 1/128 leaves enough space for them.
     let sizes = (1..8).map(|shift| len >> shift).filter(|size| *size >= BLOCK);
@@ -77,7 +81,8 @@ mod tests {
     #[test]
     fn buffers_inside_and_outside_the_pool_are_initialised() {
         const POOL_BYTES: usize = 256 << 10;
-        let executor = glommio::LocalExecutorBuilder::default().io_memory(POOL_BYTES).make().unwrap();
+        let executor =
+            glommio::LocalExecutorBuilder::default().io_memory(POOL_BYTES).make().unwrap();
         executor.run(async {
             let forty = || -> Vec<_> { (0..40).map(|_| allocate(16 << 10)).collect() };
             forty().iter_mut().for_each(|buffer| buffer.as_bytes_mut().fill(0xEE));

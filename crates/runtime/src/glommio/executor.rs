@@ -42,8 +42,9 @@ impl Executor for GlommioExecutor {
     /// Builds the executor, prepares its buffer pool before any I/O, and opens the template file
     /// from which all file handles are duplicated. That open makes glommio probe the device.
     fn create(setup: &mut ShardSetup) -> Result<GlommioExecutor, StartError> {
-        let executor =
-            cpu_placement(setup).and_then(|placement| build_executor(setup, placement)).or_else(|_| {
+        let executor = cpu_placement(setup)
+            .and_then(|placement| build_executor(setup, placement))
+            .or_else(|_| {
                 // The CPU topology files may be missing in a container. The shard then runs
                 // unpinned.
                 setup.placement = CpuPlacement::Unpinned;
@@ -53,8 +54,11 @@ impl Executor for GlommioExecutor {
         let (options, heartbeat) = (&setup.options, Arc::clone(&setup.heartbeat));
         heartbeat.set_waker(&interrupt::waker_for_this_thread());
         let opened = executor.run(async {
-            let (pool, pages) =
-                buffers::prepare_buffer_pool(options.pool_bytes, options.huge_pages, options.prefault);
+            let (pool, pages) = buffers::prepare_buffer_pool(
+                options.pool_bytes,
+                options.huge_pages,
+                options.prefault,
+            );
             let timers = Timers::start(Arc::clone(&heartbeat))?;
             let template =
                 OpenOptions::new().read(true).write(true).dma_open(&setup.probe_file_path).await;
@@ -64,7 +68,14 @@ impl Executor for GlommioExecutor {
             heartbeat.clear_waker();
             StartError::Executor(error)
         })?;
-        Ok(GlommioExecutor { file_handle_template: Some(template), pool, executor, timers, pool_pages: pages, heartbeat })
+        Ok(GlommioExecutor {
+            file_handle_template: Some(template),
+            pool,
+            executor,
+            timers,
+            pool_pages: pages,
+            heartbeat,
+        })
     }
 
     fn buffer_pool_page_kind(&self) -> PoolPages {
@@ -72,7 +83,9 @@ impl Executor for GlommioExecutor {
     }
 
     fn take_handle_factory(&mut self) -> HandleFactory {
-        HandleFactory::Glommio(self.file_handle_template.take().expect("the template is taken only once"))
+        HandleFactory::Glommio(
+            self.file_handle_template.take().expect("the template is taken only once"),
+        )
     }
 
     fn run<T>(&self, main: impl Future<Output = T>) -> T {

@@ -42,7 +42,10 @@ impl RingInterrupter {
 impl Wake for RingInterrupter {
     fn wake(self: Arc<Self>) {
         if let Some(ring) = self.ring_thread_is_blocked_on() {
-            process_io_uring_fds().into_iter().flatten().find(|polled| cancel_request_on_fd(ring, *polled));
+            process_io_uring_fds()
+                .into_iter()
+                .flatten()
+                .find(|polled| cancel_request_on_fd(ring, *polled));
         }
     }
 }

@@ -15,9 +15,9 @@
 //! | `error` | converts glommio's errors to `io::Error` |
 
 pub(super) mod buffers;
-pub(super) mod executor_stats;
 pub(super) mod error;
 pub(super) mod executor;
+pub(super) mod executor_stats;
 pub(super) mod fd;
 mod interrupt;
 pub(super) mod readable;

@@ -15,7 +15,9 @@ use glommio::net::TcpStream;
 ///
 /// # Errors
 /// The process is out of descriptors. The wait needs its own duplicate of `fd`.
-pub(crate) fn wait_until_readable(fd: BorrowedFd<'_>) -> io::Result<impl Future<Output = ()> + 'static> {
+pub(crate) fn wait_until_readable(
+    fd: BorrowedFd<'_>,
+) -> io::Result<impl Future<Output = ()> + 'static> {
     let number = fd.try_clone_to_owned()?.into_raw_fd();
     // glommio can only wait on sockets, so wrap the descriptor as one. A new stream submits a
     // readiness poll at once, and reads only after that completes. The read consumes nothing,

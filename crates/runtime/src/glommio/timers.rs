@@ -142,8 +142,13 @@ impl Timers {
         self.heartbeat.beat();
         // The task that handled the previous tick accounts for one poll, so only an increase of
         // more than one shows that other tasks have run.
-        let worked = task_polls.saturating_sub(self.task_polls_at_last_tick.replace(task_polls)) > 1;
-        let period = if worked { BUSY_HEARTBEAT_PERIOD } else { (self.heartbeat_period.get() * 2).min(IDLE_HEARTBEAT_PERIOD) };
+        let worked =
+            task_polls.saturating_sub(self.task_polls_at_last_tick.replace(task_polls)) > 1;
+        let period = if worked {
+            BUSY_HEARTBEAT_PERIOD
+        } else {
+            (self.heartbeat_period.get() * 2).min(IDLE_HEARTBEAT_PERIOD)
+        };
         if self.heartbeat_period.replace(period) != period {
             // This cannot fail with a valid descriptor and time. If it did, the old period would
             // remain.

@@ -108,8 +108,11 @@ impl Watchdog {
     /// Creates and starts monitoring a heartbeat for one more executor.
     pub(crate) fn add_heartbeat(&self) -> Arc<Heartbeat> {
         let heartbeat = Arc::new(Heartbeat::default());
-        let watched =
-            WatchedExecutor { heartbeat: Arc::clone(&heartbeat), beats_at_last_check: 0, checks_since_last_beat: 0 };
+        let watched = WatchedExecutor {
+            heartbeat: Arc::clone(&heartbeat),
+            beats_at_last_check: 0,
+            checks_since_last_beat: 0,
+        };
         self.shared.lock().executors.push(watched);
         heartbeat
     }
@@ -142,8 +145,11 @@ impl WatchdogShared {
 impl WatchedExecutor {
     fn wake_if_stalled(&mut self) {
         let beats = self.heartbeat.beats.load(Ordering::Relaxed);
-        self.checks_since_last_beat =
-            if beats == self.beats_at_last_check { self.checks_since_last_beat.saturating_add(1) } else { 0 };
+        self.checks_since_last_beat = if beats == self.beats_at_last_check {
+            self.checks_since_last_beat.saturating_add(1)
+        } else {
+            0
+        };
         self.beats_at_last_check = beats;
         // Wake at once, and then with exponential backoff.
         let is_due = self.checks_since_last_beat.is_power_of_two()

@@ -55,7 +55,9 @@ pub(crate) fn allocated_bytes_for(len: usize) -> usize {
 impl Budget {
     pub(crate) fn new(limit: usize) -> Self {
         let waiters = RefCell::new(VecDeque::new());
-        Budget { state: Rc::new(BudgetState { limit_bytes: limit, used_bytes: Cell::new(0), waiters }) }
+        Budget {
+            state: Rc::new(BudgetState { limit_bytes: limit, used_bytes: Cell::new(0), waiters }),
+        }
     }
 
     /// Reserves budget for a buffer of `len` bytes, or returns `None` if not enough is free.
@@ -77,8 +79,11 @@ impl Budget {
         if let Some(charge) = self.try_take(len) {
             return Ok(charge);
         }
-        let waiter =
-            Rc::new(Waiter { requested_bytes: bytes, granted: Cell::new(false), waker: RefCell::new(None) });
+        let waiter = Rc::new(Waiter {
+            requested_bytes: bytes,
+            granted: Cell::new(false),
+            waker: RefCell::new(None),
+        });
         self.state.waiters.borrow_mut().push_back(Rc::clone(&waiter));
         let mut guard = WaiterGuard { state: Rc::clone(&self.state), waiter: Some(waiter) };
         poll_fn(|cx| {
@@ -116,7 +121,8 @@ impl Budget {
 
 impl BudgetState {
     fn take(self: &Rc<Self>, bytes: usize) -> Option<Charge> {
-        let used = self.used_bytes.get().checked_add(bytes).filter(|used| *used <= self.limit_bytes)?;
+        let used =
+            self.used_bytes.get().checked_add(bytes).filter(|used| *used <= self.limit_bytes)?;
         self.used_bytes.set(used);
         Some(Charge { state: Rc::clone(self), bytes })
     }
@@ -233,7 +239,9 @@ mod tests {
         assert!(poll_once(small.as_mut()).is_pending(), "it must not pass the large one");
         assert!(budget.try_take(BLOCK).is_none(), "nor may a third");
         drop(held);
-        let Poll::Ready(Ok(got)) = poll_once(large.as_mut()) else { panic!("the large one's turn") };
+        let Poll::Ready(Ok(got)) = poll_once(large.as_mut()) else {
+            panic!("the large one's turn")
+        };
         assert!(poll_once(small.as_mut()).is_pending());
         drop(got);
         assert!(matches!(poll_once(small.as_mut()), Poll::Ready(Ok(_))));

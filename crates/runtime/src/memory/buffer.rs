@@ -8,10 +8,10 @@ use std::rc::Rc;
 use corelog_io::{BLOCK, Buf, align_up};
 use glommio::io::{DmaBuffer, ReadResult};
 
-use super::buffer_boxes::{NativeBuffer, SharedBuffer, SpareBoxes};
 use super::budget::{Budget, Charge};
-use crate::runtime_selection::Runtime;
+use super::buffer_boxes::{NativeBuffer, SharedBuffer, SpareBoxes};
 use crate::ring;
+use crate::runtime_selection::Runtime;
 
 /// A writable buffer from the executor's registered pool.
 pub struct RealBuf {

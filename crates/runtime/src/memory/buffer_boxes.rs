@@ -161,7 +161,9 @@ impl<M: NativeBuffer> SharedBuffer<M> {
 impl<M: NativeBuffer> Drop for SharedBuffer<M> {
     fn drop(&mut self) {
         let Some(boxed) = Rc::get_mut(&mut self.0) else { return };
-        let Some(InUseState { capacity, charge, return_to: spares }) = boxed.in_use.take() else { return };
+        let Some(InUseState { capacity, charge, return_to: spares }) = boxed.in_use.take() else {
+            return;
+        };
         // The runtime may still hold the buffer for a write whose future was dropped. Such a box is
         // not recycled.
         if let Some(data) = Rc::get_mut(&mut boxed.data)

@@ -9,11 +9,11 @@
 //! | `huge_alloc`, `huge_pages` | places the pool on 2 MiB pages |
 //! | `heap_trim` | returns free heap memory to the kernel |
 
-pub(super) mod buffer_boxes;
 pub(super) mod budget;
 pub(super) mod buffer;
+pub(super) mod buffer_boxes;
 pub(super) mod heap_trim;
 pub(super) mod huge_alloc;
+pub(super) mod huge_pages;
 pub(super) mod lease;
 pub(super) mod memlock;
-pub(super) mod huge_pages;

@@ -28,7 +28,10 @@ impl BuddyAllocator {
     pub(super) fn new(blocks: u32) -> BuddyAllocator {
         let mut buddy = BuddyAllocator {
             free_range_order_by_block: vec![None; blocks as usize],
-            free_list_links: vec![FreeListLinks { prev: NO_BLOCK, next: NO_BLOCK }; blocks as usize],
+            free_list_links: vec![
+                FreeListLinks { prev: NO_BLOCK, next: NO_BLOCK };
+                blocks as usize
+            ],
             free_list_heads: [NO_BLOCK; ORDER_MAX as usize + 1],
         };
         let mut at = 0;
@@ -45,7 +48,8 @@ impl BuddyAllocator {
     /// Allocates a range of `order` by splitting the smallest free range that fits. Returns its
     /// first block.
     pub(super) fn allocate(&mut self, order: u8) -> Option<u32> {
-        let found = (order..=ORDER_MAX).find(|order| self.free_list_heads[*order as usize] != NO_BLOCK)?;
+        let found =
+            (order..=ORDER_MAX).find(|order| self.free_list_heads[*order as usize] != NO_BLOCK)?;
         let at = self.free_list_heads[found as usize];
         self.remove_from_free_list(at, found);
         for half in (order..found).rev() {
@@ -59,7 +63,8 @@ impl BuddyAllocator {
     pub(super) fn release(&mut self, mut at: u32, mut order: u8) {
         while order < ORDER_MAX {
             let other = at ^ (1 << order);
-            if self.free_range_order_by_block.get(other as usize).copied().flatten() != Some(order) {
+            if self.free_range_order_by_block.get(other as usize).copied().flatten() != Some(order)
+            {
                 break;
             }
             self.remove_from_free_list(other, order);

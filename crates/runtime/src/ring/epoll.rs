@@ -18,7 +18,7 @@ use rustix::thread::CpuSet;
 
 use super::io_threads::IoThreads;
 use super::remote_wake::RemoteWakeQueue;
-use super::request::{FileOperation, Completion, Request, WaitLimit};
+use super::request::{Completion, FileOperation, Request, WaitLimit};
 
 /// Up to this many readiness waits are passed to `ppoll` instead of being added to the epoll set.
 /// The embedding application typically waits for one epoll set of its own. Nesting that set in ours
@@ -74,8 +74,15 @@ impl Epoll {
     pub(super) unsafe fn push(&mut self, request: Request, key: u64) {
         let is_read = matches!(request.operation, FileOperation::Read(_));
         let name = if is_read { "corelog-read" } else { "corelog-write" };
-        let new = || IoThreads::for_event_loop(name, Some(Arc::clone(&self.remote_wakes)), self.io_thread_cpus);
-        let threads = self.pools_by_device_and_is_read.entry((request.device, is_read)).or_insert_with(new);
+        let new = || {
+            IoThreads::for_event_loop(
+                name,
+                Some(Arc::clone(&self.remote_wakes)),
+                self.io_thread_cpus,
+            )
+        };
+        let threads =
+            self.pools_by_device_and_is_read.entry((request.device, is_read)).or_insert_with(new);
         // SAFETY: the caller upholds the contract of `IoThreads::push`.
         unsafe { threads.push(request, key) };
     }
@@ -95,7 +102,8 @@ impl Epoll {
             epoll::add(&self.epoll_fd, fd, EventData::new_u64(key), EventFlags::IN)
         {
             // epoll rejects some descriptors, such as regular files, which are always readable.
-            self.completed_waits.push_back(Completion { op_key: key, result: -error.raw_os_error() });
+            self.completed_waits
+                .push_back(Completion { op_key: key, result: -error.raw_os_error() });
         } else {
             self.epoll_waits.insert(key, fd);
         }
@@ -130,7 +138,8 @@ impl Epoll {
     }
 
     fn has_completions(&self) -> bool {
-        !self.completed_waits.is_empty() || self.pools_by_device_and_is_read.values().any(IoThreads::has_completions)
+        !self.completed_waits.is_empty()
+            || self.pools_by_device_and_is_read.values().any(IoThreads::has_completions)
     }
 
     pub(super) fn has_events(&mut self) -> bool {
@@ -187,7 +196,9 @@ impl Epoll {
         into.iter_mut()
             .zip(self.completed_waits.drain(..count))
             .for_each(|(slot, completion)| *slot = completion);
-        self.pools_by_device_and_is_read.values_mut().fold(count, |count, pool| count + pool.take_completions(&mut into[count..]))
+        self.pools_by_device_and_is_read
+            .values_mut()
+            .fold(count, |count, pool| count + pool.take_completions(&mut into[count..]))
     }
 
     pub(super) fn cancel_wait(&mut self, key: u64) {

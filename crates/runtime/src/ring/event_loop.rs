@@ -88,13 +88,18 @@ impl LocalState {
         until: Option<Instant>,
         is_woken: &dyn Fn() -> bool,
     ) {
-        let is_idle = || self.ready_task_count() == 0 && self.remote_wakes.is_empty() && !is_woken();
+        let is_idle =
+            || self.ready_task_count() == 0 && self.remote_wakes.is_empty() && !is_woken();
         let waiters = mem::take(&mut *self.iteration_end_waiters.borrow_mut());
         if !waiters.is_empty() || !is_idle() {
             self.submit_and_wait(WaitLimit::NonBlocking);
         } else if !self.busy_poll_for_work(polling, &is_idle) {
             self.remote_wakes.prepare_to_sleep();
-            self.submit_and_wait(if is_idle() { self.sleep_limit(until) } else { WaitLimit::NonBlocking });
+            self.submit_and_wait(if is_idle() {
+                self.sleep_limit(until)
+            } else {
+                WaitLimit::NonBlocking
+            });
             self.remote_wakes.mark_awake();
         }
         self.reap_completions();
@@ -107,13 +112,16 @@ impl LocalState {
     /// How long the loop may sleep.
     fn sleep_limit(&self, until: Option<Instant>) -> WaitLimit {
         let next = self.timers.next_deadline().into_iter().chain(until).min();
-        next.map_or(WaitLimit::Forever, |at| WaitLimit::AtMost(at.saturating_duration_since(Instant::now())))
+        next.map_or(WaitLimit::Forever, |at| {
+            WaitLimit::AtMost(at.saturating_duration_since(Instant::now()))
+        })
     }
 
     /// Busy-polls as long as the policy allows. Returns whether work has arrived.
     fn busy_poll_for_work(&self, polling: Polling, is_idle: &dyn Fn() -> bool) -> bool {
         let in_flight = self.count_ops(IoQueues::outstanding_file_ops);
-        let has_changed = self.ops_in_flight_when_last_idle.replace(Some(in_flight)) != Some(in_flight);
+        let has_changed =
+            self.ops_in_flight_when_last_idle.replace(Some(in_flight)) != Some(in_flight);
         let expected = polling.event_to_busy_poll_for(in_flight, has_changed);
         let (timer, is_submitted) = (self.timers.next_deadline(), Cell::new(false));
         let has_work = || {
@@ -228,7 +236,9 @@ impl LocalState {
                 // This also submits operations that did not fit into the ring earlier. They can
                 // only be cancelled in the next pass of this loop.
                 self.remote_wakes.prepare_to_sleep();
-                self.submit_and_wait(WaitLimit::AtMost((until - now).min(Duration::from_millis(100))));
+                self.submit_and_wait(WaitLimit::AtMost(
+                    (until - now).min(Duration::from_millis(100)),
+                ));
                 self.remote_wakes.mark_awake();
                 self.reap_completions();
             }

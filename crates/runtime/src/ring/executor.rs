@@ -84,14 +84,18 @@ impl Executor {
         let remote = Arc::new(RemoteWakeQueue::new(event));
         let mut queues = match options.io_thread_cpus {
             Some(cpus) => IoQueues::Epoll(Epoll::new(&remote, cpus)?),
-            None => IoQueues::Uring(Uring::new(options.submission_queue_entries, remote.eventfd().as_raw_fd())?),
+            None => IoQueues::Uring(Uring::new(
+                options.submission_queue_entries,
+                remote.eventfd().as_raw_fd(),
+            )?),
         };
         let pool = BufferPool::new(options.pool_bytes, options.huge_pages)?;
         if options.prefault {
             pool.prefault();
         }
-        let registration =
-            queues.uring().map_or(Ok(()), |ring| pool.register_with_ring(ring, options.lockable_bytes));
+        let registration = queues
+            .uring()
+            .map_or(Ok(()), |ring| pool.register_with_ring(ring, options.lockable_bytes));
         let local = Rc::new(LocalState {
             remote_wakes: remote,
             run_queue: RefCell::new(VecDeque::new()),
@@ -108,7 +112,12 @@ impl Executor {
             is_closing: Cell::new(false),
         });
         local_state::replace_current(Some(Rc::clone(&local)));
-        Ok(Executor { local, polling: options.polling, pool_registration_result: registration, _not_send: PhantomData })
+        Ok(Executor {
+            local,
+            polling: options.polling,
+            pool_registration_result: registration,
+            _not_send: PhantomData,
+        })
     }
 
     /// Returns the type of memory pages that back the pool.

@@ -32,7 +32,8 @@ pub(super) struct FileInner {
 impl File {
     /// Wraps `fd`, which is on `device`, for I/O through this thread's executor.
     pub(crate) fn from_fd(fd: OwnedFd, device: u64) -> io::Result<File> {
-        let local = local_state::current().ok_or_else(|| io::Error::other("the shard has ended"))?;
+        let local =
+            local_state::current().ok_or_else(|| io::Error::other("the shard has ended"))?;
         Ok(File { inner: Rc::new(FileInner { fd: Some(fd), device, local }) })
     }
 
@@ -56,9 +57,17 @@ impl File {
     ) -> (io::Result<usize>, Buffer) {
         assert!(len <= buffer.len(), "a read of {len} bytes to {buffer:?}");
         let (memory, fixed_index) = (buffer.memory().pointer(), buffer.memory().registered_index());
-        let read = FileOperation::Read(Transfer { memory, len: capped_transfer_len(len), file_position: at, registered_buffer_index: fixed_index });
-        let resources =
-            OpResources { read_destination: Some(buffer), write_source: None, file: Rc::clone(&self.inner) };
+        let read = FileOperation::Read(Transfer {
+            memory,
+            len: capped_transfer_len(len),
+            file_position: at,
+            registered_buffer_index: fixed_index,
+        });
+        let resources = OpResources {
+            read_destination: Some(buffer),
+            write_source: None,
+            file: Rc::clone(&self.inner),
+        };
         // SAFETY: the request refers only to the buffer and the file that `resources` holds.
         let (result, resources) = unsafe { self.submit_and_wait(read, resources) }.await;
         (result, resources.read_destination.expect("a read keeps its buffer"))
@@ -81,15 +90,29 @@ impl File {
         let memory = bytes.memory().pointer().wrapping_add(from);
         let (len, fixed_index) =
             (capped_transfer_len(bytes.len() - from), bytes.memory().registered_index());
-        let write = FileOperation::Write(Transfer { memory, len, file_position: at, registered_buffer_index: fixed_index }, with_dsync);
+        let write = FileOperation::Write(
+            Transfer { memory, len, file_position: at, registered_buffer_index: fixed_index },
+            with_dsync,
+        );
         let (bytes, file) = (Some(Rc::clone(bytes)), Rc::clone(&self.inner));
         // SAFETY: the request refers only to the bytes and the file that the `OpResources` hold.
-        unsafe { self.submit_and_wait(write, OpResources { read_destination: None, write_source: bytes, file }) }.await.0
+        unsafe {
+            self.submit_and_wait(
+                write,
+                OpResources { read_destination: None, write_source: bytes, file },
+            )
+        }
+        .await
+        .0
     }
 
     /// Syncs the file's data and length. On success, all earlier completed writes are durable.
     pub(crate) async fn fdatasync(&self) -> io::Result<()> {
-        let resources = OpResources { read_destination: None, write_source: None, file: Rc::clone(&self.inner) };
+        let resources = OpResources {
+            read_destination: None,
+            write_source: None,
+            file: Rc::clone(&self.inner),
+        };
         // SAFETY: the request refers only to the file that `resources` holds, and to no memory.
         unsafe { self.submit_and_wait(FileOperation::Fdatasync, resources) }.await.0.map(|_| ())
     }
@@ -110,7 +133,8 @@ impl File {
         action: FileOperation,
         resources: OpResources,
     ) -> (io::Result<usize>, OpResources) {
-        let request = Request { fd: self.as_fd().as_raw_fd(), device: self.inner.device, operation: action };
+        let request =
+            Request { fd: self.as_fd().as_raw_fd(), device: self.inner.device, operation: action };
         let is_large = resources
             .write_source
             .as_deref()

@@ -67,8 +67,14 @@ impl IoThreads {
         cpus: CpuSet,
     ) -> IoThreads {
         let (state, wake_worker, has_completions) = Default::default();
-        let shared =
-            Arc::new(PoolShared { thread_name: name, cpus, remote_wakes: remote, state, wake_worker, has_completions });
+        let shared = Arc::new(PoolShared {
+            thread_name: name,
+            cpus,
+            remote_wakes: remote,
+            state,
+            wake_worker,
+            has_completions,
+        });
         IoThreads { shared, threads: Vec::new(), last_spawn_failure: None, in_flight: 0 }
     }
 
@@ -177,7 +183,8 @@ impl PoolShared {
 
     fn spawn(self: &Arc<Self>) -> io::Result<JoinHandle<()>> {
         let shared = Arc::clone(self);
-        let builder = thread::Builder::new().name(self.thread_name.to_owned()).stack_size(STACK_BYTES);
+        let builder =
+            thread::Builder::new().name(self.thread_name.to_owned()).stack_size(STACK_BYTES);
         builder.spawn(move || shared.run_worker())
     }
 
@@ -205,7 +212,10 @@ impl PoolShared {
                 (state.peak_period_start, state.peak_threads_by_period) =
                     (Some(Instant::now()), [0, state.peak_threads_by_period[0]]);
             }
-            if state.is_closed || state.thread_count > state.peak_threads_by_period[0].max(state.peak_threads_by_period[1]) {
+            if state.is_closed
+                || state.thread_count
+                    > state.peak_threads_by_period[0].max(state.peak_threads_by_period[1])
+            {
                 state.thread_count -= 1;
                 return None;
             }

@@ -68,7 +68,16 @@ impl BufferPool {
         let pages = unsafe { huge_pages::request_huge_pages(start, len, huge) };
         let chunk_shift = len.div_ceil(CHUNKS_MAX).max(CHUNK_BYTES_MIN).next_power_of_two().ilog2();
         let chunks = RefCell::default();
-        Ok(Rc::new(BufferPool { mapping_start: map, mapping_len: map_len, aligned_start: start, len, allocator, chunk_bytes_log2: chunk_shift, chunks, pages }))
+        Ok(Rc::new(BufferPool {
+            mapping_start: map,
+            mapping_len: map_len,
+            aligned_start: start,
+            len,
+            allocator,
+            chunk_bytes_log2: chunk_shift,
+            chunks,
+            pages,
+        }))
     }
 
     /// Makes all free memory resident.
@@ -114,8 +123,11 @@ impl BufferPool {
             iov_len: (self.len - at).min(1 << self.chunk_bytes_log2),
         };
         let result = ring.register_memory(index, chunk);
-        self.chunks.borrow_mut()[usize::from(index)] =
-            if result.is_ok() { ChunkRegistration::Registered } else { ChunkRegistration::RefusedByKernel };
+        self.chunks.borrow_mut()[usize::from(index)] = if result.is_ok() {
+            ChunkRegistration::Registered
+        } else {
+            ChunkRegistration::RefusedByKernel
+        };
         result
     }
 }
@@ -166,7 +178,15 @@ impl Memory {
         // SAFETY: the allocated range is within the pool's mapping, so the pointer is in bounds and
         // not null.
         let start = unsafe { NonNull::new_unchecked(pool.aligned_start.add(at as usize * BLOCK)) };
-        Some(Memory { start, len, origin: MemoryOrigin::Pool { pool: Rc::clone(pool), first_block: at, buddy_order: order } })
+        Some(Memory {
+            start,
+            len,
+            origin: MemoryOrigin::Pool {
+                pool: Rc::clone(pool),
+                first_block: at,
+                buddy_order: order,
+            },
+        })
     }
 
     fn from_heap(len: usize) -> Memory {

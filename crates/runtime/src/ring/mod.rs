@@ -37,7 +37,7 @@ mod uring;
 mod tests;
 
 pub(super) use buffer::Buffer;
-pub(super) use event_loop::{yield_until_io_polled, loop_iterations, yield_now};
+pub(super) use event_loop::{loop_iterations, yield_now, yield_until_io_polled};
 pub(super) use executor::{Executor, Options};
 pub(super) use file::File;
 pub(super) use io_threads::IoThreads;

@@ -200,8 +200,9 @@ impl ReadinessWait {
     ) -> Result<ReadinessWait, (io::Error, OpResources)> {
         // SAFETY: `start_with` holds `resources`, which keep the descriptor open until the wait
         // completes.
-        let op =
-            Op::start_with(local, resources, |queues, key| unsafe { queues.push_readiness_wait(fd, key) })?;
+        let op = Op::start_with(local, resources, |queues, key| unsafe {
+            queues.push_readiness_wait(fd, key)
+        })?;
         Ok(ReadinessWait { op })
     }
 }

@@ -69,10 +69,17 @@ impl IoQueues {
     }
 
     /// See [`Uring::submit_and_wait`]. An error is returned with the name of the system call that failed.
-    pub(super) fn submit_and_wait(&mut self, wait: WaitLimit) -> Result<(), (&'static str, io::Error)> {
+    pub(super) fn submit_and_wait(
+        &mut self,
+        wait: WaitLimit,
+    ) -> Result<(), (&'static str, io::Error)> {
         match self {
-            IoQueues::Uring(ring) => ring.submit_and_wait(wait).map_err(|error| ("io_uring_enter", error)),
-            IoQueues::Epoll(epoll) => epoll.wait_for_events(wait).map_err(|error| ("epoll_wait", error)),
+            IoQueues::Uring(ring) => {
+                ring.submit_and_wait(wait).map_err(|error| ("io_uring_enter", error))
+            }
+            IoQueues::Epoll(epoll) => {
+                epoll.wait_for_events(wait).map_err(|error| ("epoll_wait", error))
+            }
         }
     }
 

@@ -16,12 +16,15 @@ use super::ops::{OpResources, ReadinessWait};
 ///
 /// # Errors
 /// The process is out of descriptors, or this thread has no executor.
-pub(crate) fn wait_until_readable(fd: BorrowedFd<'_>) -> io::Result<impl Future<Output = ()> + 'static> {
+pub(crate) fn wait_until_readable(
+    fd: BorrowedFd<'_>,
+) -> io::Result<impl Future<Output = ()> + 'static> {
     let ended = || io::Error::other("the shard has ended");
     let local = local_state::current().ok_or_else(ended)?;
     let file = File::from_fd(fd.try_clone_to_owned()?, 0)?;
     let number = file.as_fd().as_raw_fd();
-    let resources = OpResources { read_destination: None, write_source: None, file: Rc::clone(file.inner()) };
+    let resources =
+        OpResources { read_destination: None, write_source: None, file: Rc::clone(file.inner()) };
     // SAFETY: `number` is the descriptor of the file that `resources` holds.
     let op =
         unsafe { ReadinessWait::start(&local, number, resources) }.map_err(|(error, _)| error)?;

@@ -31,7 +31,11 @@ pub(super) struct NextTaskLink(AtomicPtr<()>);
 
 impl RemoteWakeQueue {
     pub(super) fn new(eventfd: OwnedFd) -> RemoteWakeQueue {
-        RemoteWakeQueue { head: AtomicPtr::default(), is_loop_sleeping: AtomicBool::new(false), eventfd }
+        RemoteWakeQueue {
+            head: AtomicPtr::default(),
+            is_loop_sleeping: AtomicBool::new(false),
+            eventfd,
+        }
     }
 
     pub(super) fn eventfd(&self) -> BorrowedFd<'_> {

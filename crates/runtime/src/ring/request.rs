@@ -51,18 +51,30 @@ impl Request {
             file_position: at,
             registered_buffer_index: None,
         };
-        Request { fd: fd.as_raw_fd(), device: 0, operation: FileOperation::Write(transfer, with_dsync) }
+        Request {
+            fd: fd.as_raw_fd(),
+            device: 0,
+            operation: FileOperation::Write(transfer, with_dsync),
+        }
     }
 
     #[inline]
     pub(super) fn to_submission_entry(&self) -> squeue::Entry {
         let fd = Fd(self.fd);
         match self.operation {
-            FileOperation::Read(Transfer { memory, len, file_position: at, registered_buffer_index: fixed_index }) => match fixed_index {
+            FileOperation::Read(Transfer {
+                memory,
+                len,
+                file_position: at,
+                registered_buffer_index: fixed_index,
+            }) => match fixed_index {
                 Some(index) => opcode::ReadFixed::new(fd, memory, len, index).offset(at).build(),
                 None => opcode::Read::new(fd, memory, len).offset(at).build(),
             },
-            FileOperation::Write(Transfer { memory, len, file_position: at, registered_buffer_index: fixed_index }, with_dsync) => {
+            FileOperation::Write(
+                Transfer { memory, len, file_position: at, registered_buffer_index: fixed_index },
+                with_dsync,
+            ) => {
                 let sync = if with_dsync { libc::RWF_DSYNC } else { 0 };
                 match fixed_index {
                     Some(index) => opcode::WriteFixed::new(fd, memory, len, index)

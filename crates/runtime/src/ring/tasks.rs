@@ -19,7 +19,7 @@ use std::task::{Context, Poll, Waker};
 use async_task::{Builder, Runnable};
 
 use super::local_state::{self, LocalState};
-use super::remote_wake::{RemoteWakeQueue, NextTaskLink};
+use super::remote_wake::{NextTaskLink, RemoteWakeQueue};
 
 /// A task that is ready to run.
 pub(super) type ReadyTask = Runnable<NextTaskLink>;

@@ -113,8 +113,8 @@ impl Uring {
     }
 
     fn has_capacity(&mut self, entry: &squeue::Entry) -> bool {
-        let is_within_limit =
-            is_readiness_wait(entry.get_user_data()) || self.file_ops_in_flight() < self.in_flight_max;
+        let is_within_limit = is_readiness_wait(entry.get_user_data())
+            || self.file_ops_in_flight() < self.in_flight_max;
         is_within_limit && !self.ring.submission().is_full()
     }
 
@@ -247,8 +247,10 @@ impl Uring {
                 }
                 number => {
                     self.readiness_waits -= usize::from(is_readiness_wait(number));
-                    into[count] =
-                        Completion { op_key: number & !READINESS_WAIT_KEY_BIT, result: completion.result() };
+                    into[count] = Completion {
+                        op_key: number & !READINESS_WAIT_KEY_BIT,
+                        result: completion.result(),
+                    };
                     count += 1;
                 }
             }
@@ -261,7 +263,11 @@ impl Uring {
     /// cancellation is queued after the wait and before any operation that reuses the key, so it
     /// cannot hit the wrong one. Like the wait, it does not count against the in-flight limit.
     pub(super) fn cancel_wait(&mut self, key: u64) {
-        self.enqueue(opcode::AsyncCancel::new(key | READINESS_WAIT_KEY_BIT).build().user_data(CANCEL_WAIT_KEY));
+        self.enqueue(
+            opcode::AsyncCancel::new(key | READINESS_WAIT_KEY_BIT)
+                .build()
+                .user_data(CANCEL_WAIT_KEY),
+        );
     }
 
     /// Requests the cancellation of all operations in flight that can be cancelled.

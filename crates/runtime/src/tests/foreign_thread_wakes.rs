@@ -41,7 +41,8 @@ fn a_task_can_complete_while_another_thread_drops_its_waker() {
                 while seen.load(Ordering::Acquire) < at {
                     thread::yield_now();
                 }
-                (0..at * 61 % SPINS_BEFORE_WAKER_DROP_MAX).for_each(|turn| _ = std::hint::black_box(turn));
+                (0..at * 61 % SPINS_BEFORE_WAKER_DROP_MAX)
+                    .for_each(|turn| _ = std::hint::black_box(turn));
                 drop(waker);
                 dropped.store(at, Ordering::Release);
             }

@@ -59,7 +59,8 @@ fn open_flags_are_set_on_the_descriptor_that_does_the_io() {
 fn opening_a_fifo_or_directory_is_refused() {
     for_each_runtime(|runtime| {
         let dir = fresh_dir(runtime, "fifo");
-        let probed = direct_io_probe::probe_buffered(&dir, |_, _| None).expect("the directory is writable");
+        let probed =
+            direct_io_probe::probe_buffered(&dir, |_, _| None).expect("the directory is writable");
         let options = options(runtime, &dir, 1);
         let main = shard_main_from(move |_, platform| {
             let dir = dir.clone();
@@ -81,7 +82,8 @@ fn opening_a_fifo_or_directory_is_refused() {
                 }
             }
         });
-        let threads = ShardThreads::start_with_probe_result(options, main, probed).expect("the runtime starts");
+        let threads = ShardThreads::start_with_probe_result(options, main, probed)
+            .expect("the runtime starts");
         assert_eq!(threads.join(), [ShardExit::Clean]);
     });
 }

@@ -1,10 +1,10 @@
 //! Tests of the runtimes on real files under the target directory, with O_DIRECT and without mocks.
 
-mod platform_contract;
 mod dropped_futures;
 mod files;
 mod foreign_thread_wakes;
 mod handles;
+mod platform_contract;
 mod readiness_waits;
 mod shutdown;
 mod start;
@@ -22,12 +22,12 @@ use std::time::Duration;
 use corelog_io::{BLOCK, Buf, Disk, IoOp, Platform};
 use corelog_testkit::per_process_dir;
 
-use super::runtime_selection::Runtime;
 use super::executor::threads::{RuntimeOptions, ShardExit, ShardMain, ShardThreads};
 use super::fs::direct_io_probe::{self, DirectIo};
 use super::fs::disk::{MemoryLimits, RealDisk};
 use super::memory::buffer::RealBytes;
 use super::platform::RealPlatform;
+use super::runtime_selection::Runtime;
 use crate::observer::IoObserver;
 
 const MIB: usize = 1 << 20;

@@ -109,5 +109,7 @@ fn timerfds_and_rings_are_closed_with_their_executor() {
             platform.spawn().yield_now().await;
         });
     }
-    until("no runtime keeps a descriptor per executor", open, |open| *open < before + SHARD_RESTARTS);
+    until("no runtime keeps a descriptor per executor", open, |open| {
+        *open < before + SHARD_RESTARTS
+    });
 }

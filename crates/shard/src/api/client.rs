@@ -116,7 +116,10 @@ impl Client {
     }
 
     pub(crate) fn deletion_epoch(&self, route: &impl Route) -> u64 {
-        route.pinned_deletion_epoch().or(self.pinned_deletion_epoch).unwrap_or_else(|| self.shards.deletion_epoch())
+        route
+            .pinned_deletion_epoch()
+            .or(self.pinned_deletion_epoch)
+            .unwrap_or_else(|| self.shards.deletion_epoch())
     }
 
     /// Appends `bytes`, which must be exactly one producer-built batch, to `partition`. The bytes
@@ -157,7 +160,10 @@ impl Client {
         partition: PartitionId,
         messages: impl IntoIterator<Item = Message<'a>>,
     ) -> Result<UnsentBatch, AppendError> {
-        let built = AdmittedBatch::build_in(messages, &self.shards.owner_handle(partition).checksum_scratch);
+        let built = AdmittedBatch::build_in(
+            messages,
+            &self.shards.owner_handle(partition).checksum_scratch,
+        );
         built.map(UnsentBatch::Verified).map_err(AppendError::Build)
     }
 
@@ -300,7 +306,9 @@ impl Client {
         let waiting = handle.append_replies.budget().waiters.reserved_capacity().requests;
         let capacity = match route.is_full(handle, waiting) && !handle.append_replies.is_closed() {
             true => Err(Unavailable::Busy),
-            false => handle.append_replies.try_acquire_permit(Some((&self.budget, handle.index)), batch.len()),
+            false => handle
+                .append_replies
+                .try_acquire_permit(Some((&self.budget, handle.index)), batch.len()),
         };
         let permit = match capacity {
             Ok(permit) => permit,
@@ -369,7 +377,11 @@ impl Client {
     ) -> Call<Option<u64>, OffsetError> {
         let (handle, client) = (self.shards.owner_handle(id), Some(&self.budget));
         handle.call(&handle.get_offset_replies, client, route, |reply| {
-            Request::PartitionOp(id, self.deletion_epoch(route), PartitionOp::GetOffset { consumer, reply })
+            Request::PartitionOp(
+                id,
+                self.deletion_epoch(route),
+                PartitionOp::GetOffset { consumer, reply },
+            )
         })
     }
 
@@ -390,7 +402,8 @@ pub(super) fn deliver_append(
     ack: Ack,
     (call, reply): CallAndReply<Appended, AppendError>,
 ) -> (AppendCall, Option<UnsentBatch>) {
-    let op = PartitionOp::Append { batch, ack, sampled_start: handle.start_time_if_sampled(), reply };
+    let op =
+        PartitionOp::Append { batch, ack, sampled_start: handle.start_time_if_sampled(), reply };
     let Some((request, why)) = route.deliver(handle, Request::PartitionOp(partition, epoch, op))
     else {
         return (call, None);

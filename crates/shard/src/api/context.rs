@@ -88,14 +88,20 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
     /// As [`Client::pinned`], but cheaper, because it writes to no memory that other threads share.
     #[must_use]
     pub fn pinned(&self) -> Self {
-        ShardContext { pinned_deletion_epoch: Some(self.client.deletion_epoch(self)), ..self.clone() }
+        ShardContext {
+            pinned_deletion_epoch: Some(self.client.deletion_epoch(self)),
+            ..self.clone()
+        }
     }
 
     /// Returns a clone whose polls accept only batches of at most `bytes` bytes. See
     /// [`corelog_storage::Partition::poll_within`].
     #[must_use]
     pub fn with_batch_limit(&self, bytes: usize) -> Self {
-        ShardContext { polled_batch_bytes_max: u32::try_from(bytes).unwrap_or(u32::MAX), ..self.clone() }
+        ShardContext {
+            polled_batch_bytes_max: u32::try_from(bytes).unwrap_or(u32::MAX),
+            ..self.clone()
+        }
     }
 
     /// The shard's index.

@@ -99,9 +99,8 @@ impl Client {
 
     /// See [`corelog_storage::Partition::trim`].
     pub fn trim(&self, id: PartitionId, up_to: u64) -> Call<Trimmed, ControlError> {
-        self.call_partition(id, &self.shards().owner_handle(id).trim_replies, |reply| PartitionOp::Trim {
-            up_to_offset: up_to,
-            reply,
+        self.call_partition(id, &self.shards().owner_handle(id).trim_replies, |reply| {
+            PartitionOp::Trim { up_to_offset: up_to, reply }
         })
     }
 

@@ -103,7 +103,11 @@ impl Producer {
         block_on(pin!(self.send_messages(messages, ack)))
     }
 
-    async fn enqueue_when_capacity_allows(&mut self, batch: UnsentBatch, ack: Ack) -> Result<AppendCall, AppendError> {
+    async fn enqueue_when_capacity_allows(
+        &mut self,
+        batch: UnsentBatch,
+        ack: Ack,
+    ) -> Result<AppendCall, AppendError> {
         if self.refused_batch.is_some() {
             return Err(AppendError::OutOfTurn);
         }

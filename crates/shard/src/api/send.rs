@@ -112,11 +112,14 @@ impl Client {
     ) -> SendResult {
         let (handle, len) = (self.shards().owner_handle(partition), batch.len());
         let is_direct = route.bypasses_mailbox(handle);
-        let wait = || reserve_append_capacity(Arc::clone(&self.budget), Arc::clone(handle), len, is_direct);
+        let wait = || {
+            reserve_append_capacity(Arc::clone(&self.budget), Arc::clone(handle), len, is_direct)
+        };
         loop {
             let (_tickets, call_and_reply) =
                 handle.watchdog.acquire(wait).await.ok_or(Unavailable::Closed)??;
-            let (admitted, epoch) = (batch.verify(&handle.checksum_scratch)?, self.deletion_epoch(route));
+            let (admitted, epoch) =
+                (batch.verify(&handle.checksum_scratch)?, self.deletion_epoch(route));
             match continue_if_busy(deliver_append(
                 route,
                 handle,
@@ -146,10 +149,15 @@ async fn reserve_append_capacity(
     turn.wait_for_turn_and_acquire(|| Some(())).await;
     let mut charge = Some(client.acquire(handle.index, len).await);
     let ticket = appends.budget().waiters.join(len);
-    let permit =
-        ticket.wait_for_turn_and_acquire(|| Permit::take_ignoring_waiters(appends.budget(), &mut charge, len)).await;
+    let permit = ticket
+        .wait_for_turn_and_acquire(|| {
+            Permit::take_ignoring_waiters(appends.budget(), &mut charge, len)
+        })
+        .await;
     let has_capacity = || is_direct || !MailboxRoute.is_full(&handle, 0);
-    let slot = ticket.wait_for_turn_and_acquire(|| if has_capacity() { appends.take_slot() } else { None }).await;
+    let slot = ticket
+        .wait_for_turn_and_acquire(|| if has_capacity() { appends.take_slot() } else { None })
+        .await;
     Ok(([ticket, turn], appends.start_call_in_slot(slot, permit)?))
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::client_budget::{ClientPermit, ClientBudget};
+use super::client_budget::{ClientBudget, ClientPermit};
 use super::sync::{AtomicU64, AtomicUsize, Ordering};
 use super::wait_queue::WaitQueue;
 
@@ -38,17 +38,18 @@ impl Budget {
     /// A request larger than the byte limit is accepted when no bytes are in flight. Otherwise it
     /// could never succeed.
     pub(crate) fn try_acquire(&self, bytes: usize) -> bool {
-        let taken = try_update_counter(&self.requests_in_flight, |n| (n < self.requests_max).then(|| n + 1))
-            && {
-                let fits = try_update_counter(&self.bytes_in_flight, |n| {
-                    let sum = n.checked_add(bytes)?;
-                    (sum <= self.bytes_max || n == 0).then_some(sum)
-                });
-                if !fits {
-                    self.requests_in_flight.fetch_sub(1, Ordering::Relaxed);
-                }
-                fits
-            };
+        let taken = try_update_counter(&self.requests_in_flight, |n| {
+            (n < self.requests_max).then(|| n + 1)
+        }) && {
+            let fits = try_update_counter(&self.bytes_in_flight, |n| {
+                let sum = n.checked_add(bytes)?;
+                (sum <= self.bytes_max || n == 0).then_some(sum)
+            });
+            if !fits {
+                self.requests_in_flight.fetch_sub(1, Ordering::Relaxed);
+            }
+            fits
+        };
         if !taken {
             self.refused_requests.fetch_add(1, Ordering::Relaxed);
         }
@@ -72,7 +73,10 @@ impl Budget {
 
     /// Requests and bytes in flight now.
     pub(crate) fn in_flight(&self) -> (usize, usize) {
-        (self.requests_in_flight.load(Ordering::Relaxed), self.bytes_in_flight.load(Ordering::Relaxed))
+        (
+            self.requests_in_flight.load(Ordering::Relaxed),
+            self.bytes_in_flight.load(Ordering::Relaxed),
+        )
     }
 
     /// The number of requests that were refused for lack of capacity.

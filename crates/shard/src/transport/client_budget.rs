@@ -90,7 +90,8 @@ impl ClientBudget {
         // Appends (`len > 0`) may not use the capacity that waiting sends have reserved. Other
         // requests may, because a busy producer would otherwise starve the polls of the same
         // client.
-        let reserved = if len > 0 { self.waiters().reserved_capacity() } else { ReservedCapacity::default() };
+        let reserved =
+            if len > 0 { self.waiters().reserved_capacity() } else { ReservedCapacity::default() };
         self.take_leaving_reserved_capacity(shard, len, reserved)
     }
 
@@ -98,17 +99,28 @@ impl ClientBudget {
     pub(crate) async fn acquire(&self, shard: usize, len: usize) -> ClientPermit {
         self.waiters()
             .join(len)
-            .wait_for_turn_and_acquire(|| self.take_leaving_reserved_capacity(shard, len, ReservedCapacity::default()))
+            .wait_for_turn_and_acquire(|| {
+                self.take_leaving_reserved_capacity(shard, len, ReservedCapacity::default())
+            })
             .await
     }
 
-    fn take_leaving_reserved_capacity(&self, shard: usize, len: usize, reserved: ReservedCapacity) -> Option<ClientPermit> {
+    fn take_leaving_reserved_capacity(
+        &self,
+        shard: usize,
+        len: usize,
+        reserved: ReservedCapacity,
+    ) -> Option<ClientPermit> {
         let index = shard & (self.shard_shares.len() - 1);
         let (share, bytes) = (&self.shard_shares[index], len.min(self.bytes_max));
-        if !self.try_take_from_share(index, 1, reserved.requests, |share| &share.available_requests) {
+        if !self.try_take_from_share(index, 1, reserved.requests, |share| &share.available_requests)
+        {
             return None;
         }
-        if bytes > 0 && !self.try_take_from_share(index, bytes, reserved.bytes, |share| &share.available_bytes) {
+        if bytes > 0
+            && !self
+                .try_take_from_share(index, bytes, reserved.bytes, |share| &share.available_bytes)
+        {
             share.available_requests.fetch_add(1, SeqCst);
             return None;
         }
@@ -116,7 +128,12 @@ impl ClientBudget {
         if is_oversized {
             share.bytes_over_limit.store(len - bytes, SeqCst);
         }
-        Some(ClientPermit { share: Arc::clone(share), bytes, exceeds_byte_limit: is_oversized, is_released: false })
+        Some(ClientPermit {
+            share: Arc::clone(share),
+            bytes,
+            exceeds_byte_limit: is_oversized,
+            is_released: false,
+        })
     }
 
     /// The queue of appends that wait to be sent to `shard`.
@@ -131,10 +148,14 @@ impl ClientBudget {
     /// Requests and bytes in flight.
     pub(crate) fn in_flight(&self) -> (usize, usize) {
         let _transfer = self.rebalance_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        self.shard_shares.iter().fold((self.requests_max, self.bytes_max), |(requests, bytes), share| {
-            let bytes = bytes - share.available_bytes.load(SeqCst) + share.bytes_over_limit.load(SeqCst);
-            (requests - share.available_requests.load(SeqCst), bytes)
-        })
+        self.shard_shares.iter().fold(
+            (self.requests_max, self.bytes_max),
+            |(requests, bytes), share| {
+                let bytes = bytes - share.available_bytes.load(SeqCst)
+                    + share.bytes_over_limit.load(SeqCst);
+                (requests - share.available_requests.load(SeqCst), bytes)
+            },
+        )
     }
 
     /// Takes `amount` from a counter of share `index`, refilling it from the other shares if
@@ -204,7 +225,11 @@ mod tests {
         let budget = ClientBudget::new(40, 400, 4);
         let _charge = budget.take(2, 30).unwrap();
         let state = |share: &Arc<ShardShare>| {
-            (share.available_requests.load(SeqCst), share.available_bytes.load(SeqCst), Arc::strong_count(share))
+            (
+                share.available_requests.load(SeqCst),
+                share.available_bytes.load(SeqCst),
+                Arc::strong_count(share),
+            )
         };
         let states: Vec<_> = budget.shard_shares.iter().map(state).collect();
         assert_eq!(states, [(10, 100, 1), (10, 100, 1), (9, 70, 2), (10, 100, 1)]);

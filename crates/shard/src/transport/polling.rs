@@ -104,9 +104,13 @@ mod tests {
     fn a_shard_stops_busy_polling_while_the_device_is_slow_or_the_cpu_is_contended() {
         assert_eq!(count_waits_that_busy_poll(WAIT_AS_SHARD, 100_000, || {}), 10_000);
         assert!(count_waits_that_busy_poll(WAIT_AS_SHARD, 900_000, || {}) < 150, "a slow device");
-        assert!(count_waits_that_busy_poll(WAIT_AS_SHARD, 100_000, || {}) > 7_500, "a fast one again");
         assert!(
-            count_waits_that_busy_poll(WAIT_AS_SHARD, 100_000, || _ = advance_clock(3_000_000)) < 20,
+            count_waits_that_busy_poll(WAIT_AS_SHARD, 100_000, || {}) > 7_500,
+            "a fast one again"
+        );
+        assert!(
+            count_waits_that_busy_poll(WAIT_AS_SHARD, 100_000, || _ = advance_clock(3_000_000))
+                < 20,
             "a busy CPU"
         );
     }
@@ -117,7 +121,8 @@ mod tests {
         assert!(count_waits_that_busy_poll(WAIT_AS_CALLER, 100_000, || {}) < 250, "a fast device");
         assert!(count_waits_that_busy_poll(WAIT_AS_CALLER, 10_000, || {}) > 7_500, "memory again");
         assert!(
-            count_waits_that_busy_poll(WAIT_AS_CALLER, 10_000, || _ = advance_clock(3_000_000)) < 20,
+            count_waits_that_busy_poll(WAIT_AS_CALLER, 10_000, || _ = advance_clock(3_000_000))
+                < 20,
             "a busy CPU"
         );
     }
@@ -141,7 +146,10 @@ mod tests {
             let before_ns = advance_clock(0);
             polling.busy_poll_for_response(|| true);
             CPU.set(0);
-            assert_eq!([advance_clock(0) > before_ns, polling.has_caller_on_other_cpu()], [cpu == 1; 2]);
+            assert_eq!(
+                [advance_clock(0) > before_ns, polling.has_caller_on_other_cpu()],
+                [cpu == 1; 2]
+            );
         }
         polling.clear_caller_cpu();
         assert!(!polling.has_caller_on_other_cpu());

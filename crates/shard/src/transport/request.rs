@@ -235,7 +235,9 @@ impl Request {
             },
             Request::DeferOpening(_, reply) => reply.send(Err(why.into())),
             Request::ListPartitionsToOpen(reply) => reply.send(Err(why.into())),
-            Request::PollCancelled(_) | Request::MarkPartitionDeleted(..) | Request::FinishDeferredOpen(_) => {}
+            Request::PollCancelled(_)
+            | Request::MarkPartitionDeleted(..)
+            | Request::FinishDeferredOpen(_) => {}
         }
         None
     }

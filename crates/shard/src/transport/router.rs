@@ -72,12 +72,14 @@ pub(crate) struct ShardHandle {
     pub(crate) get_offset_replies: Arc<ReplyTable<Option<u64>, OffsetError>>,
     pub(crate) planned_start_replies:
         Arc<ReplyTable<Option<corelog_storage::PlannedStart>, ControlError>>,
-    pub(crate) retention_hold_replies: Arc<ReplyTable<Vec<corelog_storage::RetentionHold>, ControlError>>,
+    pub(crate) retention_hold_replies:
+        Arc<ReplyTable<Vec<corelog_storage::RetentionHold>, ControlError>>,
     pub(crate) lost_range_replies: Arc<ReplyTable<Vec<corelog_storage::LostRange>, ControlError>>,
     pub(crate) scrub_replies: Arc<ReplyTable<corelog_storage::Scrubbed, ControlError>>,
     pub(crate) trim_replies: Arc<ReplyTable<Trimmed, ControlError>>,
     pub(crate) log_bounds_replies: Arc<ReplyTable<corelog_storage::LogBounds, ControlError>>,
-    pub(crate) list_offsets_replies: Arc<ReplyTable<Vec<(corelog_storage::ConsumerKey, u64)>, OffsetError>>,
+    pub(crate) list_offsets_replies:
+        Arc<ReplyTable<Vec<(corelog_storage::ConsumerKey, u64)>, OffsetError>>,
     pub(crate) snapshot_replies: Arc<ReplyTable<Box<corelog_storage::Snapshot>, ControlError>>,
     open_replies: Arc<ReplyTable<OpenReport, ControlError>>,
     pub(super) control_replies: Arc<ReplyTable<(), ControlError>>,
@@ -103,8 +105,11 @@ impl Shards {
     fn with_clock(count: usize, limits: &ShardLimits, ticks: Option<Ticks>) -> (Shards, Vec<Seat>) {
         let (handles, inboxes): (Vec<_>, Vec<_>) =
             (0..count.max(1)).map(|index| ShardHandle::new(index, limits, ticks)).unzip();
-        let shards =
-            Shards { handles: handles.into(), deletion_epoch: Arc::default(), devices: Default::default() };
+        let shards = Shards {
+            handles: handles.into(),
+            deletion_epoch: Arc::default(),
+            devices: Default::default(),
+        };
         let seats = inboxes
             .into_iter()
             .zip(shards.handles.iter())
@@ -150,7 +155,13 @@ impl Shards {
     ) -> Call<OpenReport, ControlError> {
         let handle = self.owner_handle(partition);
         handle.call(&handle.open_replies, None, &MailboxRoute, |reply| {
-            Request::Open(Box::new(OpenRequest { partition, location, config, is_directory_lost: is_lost, reply }))
+            Request::Open(Box::new(OpenRequest {
+                partition,
+                location,
+                config,
+                is_directory_lost: is_lost,
+                reply,
+            }))
         })
     }
 
@@ -170,8 +181,10 @@ impl Shards {
     /// recovery fails, requests return the failure until a later open succeeds.
     pub fn reopen(&self, partition: PartitionId) -> Call<OpenReport, ControlError> {
         let handle = self.owner_handle(partition);
-        handle
-            .call(&handle.open_replies, None, &MailboxRoute, |reply| Request::Reopen { partition, reply })
+        handle.call(&handle.open_replies, None, &MailboxRoute, |reply| Request::Reopen {
+            partition,
+            reply,
+        })
     }
 
     /// Sends a partition its topic's settings. If the partition is being opened, they take effect
@@ -183,7 +196,11 @@ impl Shards {
     pub fn follow(&self, partition: PartitionId, follow: Follow) -> Result<(), Unavailable> {
         self.send_without_reply(
             partition,
-            Request::PartitionOp(partition, self.deletion_epoch(), PartitionOp::SetTopicSettings(follow)),
+            Request::PartitionOp(
+                partition,
+                self.deletion_epoch(),
+                PartitionOp::SetTopicSettings(follow),
+            ),
         )
     }
 
@@ -263,7 +280,9 @@ impl Shards {
         scope: Scope,
     ) -> Call<Vec<(PartitionId, Figures)>, ControlError> {
         let handle = &self.handles[index];
-        handle.call(&handle.storage_usage_replies, None, &MailboxRoute, |reply| Request::StorageUsage { scope, reply })
+        handle.call(&handle.storage_usage_replies, None, &MailboxRoute, |reply| {
+            Request::StorageUsage { scope, reply }
+        })
     }
 
     /// As [`Self::figures`] for all partitions of the shard, but in bounded time. It omits
@@ -274,7 +293,9 @@ impl Shards {
     /// When there is no such shard.
     pub fn known_figures(&self, index: usize) -> Call<Vec<(PartitionId, Figures)>, ControlError> {
         let handle = &self.handles[index];
-        handle.call(&handle.storage_usage_replies, None, &MailboxRoute, |reply| Request::CachedStorageUsage { reply })
+        handle.call(&handle.storage_usage_replies, None, &MailboxRoute, |reply| {
+            Request::CachedStorageUsage { reply }
+        })
     }
 
     /// Closes shard `index`. It serves the requests that arrived before this call, refuses new
@@ -284,7 +305,9 @@ impl Shards {
     /// When there is no such shard.
     pub fn close_all(&self, index: usize) -> Call<CloseReport, ControlError> {
         let handle = &self.handles[index];
-        handle.call(&handle.shutdown_replies, None, &MailboxRoute, |reply| Request::CloseAll { reply })
+        handle.call(&handle.shutdown_replies, None, &MailboxRoute, |reply| Request::CloseAll {
+            reply,
+        })
     }
 
     /// Fails all pending and future calls to shard `index` with `Closed`. The supervisor of the
@@ -395,7 +418,10 @@ impl ShardHandle {
             mailbox_full_count: AtomicU64::new(0),
             mailbox: sender,
             checksum_scratch: Scratch::default(),
-            append_replies: ReplyTable::new(limits.appends_in_flight, limits.append_bytes_in_flight),
+            append_replies: ReplyTable::new(
+                limits.appends_in_flight,
+                limits.append_bytes_in_flight,
+            ),
             watchdog,
             should_start_watchdog: is_watchdog_due,
             poll_replies: ReplyTable::with_cancel_callback(

@@ -16,7 +16,8 @@ const CAPACITY_MAX_LOG2: u32 = 20;
 /// If all slots are in use, a slab grows beyond the capacity that it was created for, by a factor
 /// of at most 2^11.
 const GROWTH_FACTOR_MAX_LOG2: u32 = 11;
-const CHUNKS_MAX: usize = (1 + CAPACITY_MAX_LOG2 - FIRST_CHUNK_SLOTS_MAX_LOG2 + GROWTH_FACTOR_MAX_LOG2) as usize;
+const CHUNKS_MAX: usize =
+    (1 + CAPACITY_MAX_LOG2 - FIRST_CHUNK_SLOTS_MAX_LOG2 + GROWTH_FACTOR_MAX_LOG2) as usize;
 
 pub(crate) struct Slab<S> {
     /// Chunk 0 holds `1 << first_chunk_slots_log2` slots. Each later chunk doubles the total.

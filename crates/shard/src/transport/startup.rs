@@ -57,7 +57,10 @@ impl Shards {
     /// # Errors
     /// `Busy` if the mailbox is full: call again.
     pub fn forget_journaled(&self, id: PartitionId, incarnation: u64) -> Result<(), Unavailable> {
-        self.send_without_reply(id, Request::Journal(Box::new(JournalRequest::DiscardIncarnation(incarnation))))
+        self.send_without_reply(
+            id,
+            Request::Journal(Box::new(JournalRequest::DiscardIncarnation(incarnation))),
+        )
     }
 
     /// Registers `partitions` of shard `index` to be opened on first use. The first request to each

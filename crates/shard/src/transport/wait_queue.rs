@@ -57,7 +57,10 @@ impl WaitQueue {
             return ReservedCapacity::default();
         }
         let tickets = self.lock();
-        ReservedCapacity { requests: tickets.waiters_by_ticket.len(), bytes: tickets.reserved_bytes }
+        ReservedCapacity {
+            requests: tickets.waiters_by_ticket.len(),
+            bytes: tickets.reserved_bytes,
+        }
     }
 
     /// Joins the queue, reserving one request of `bytes` bytes until the ticket is dropped.
@@ -94,7 +97,10 @@ impl fmt::Debug for WaitQueue {
 impl Ticket {
     /// Waits until this ticket is the first and `attempt` succeeds. A failed `attempt` must not
     /// call `wake_first`, or the task would keep waking itself.
-    pub(crate) async fn wait_for_turn_and_acquire<T>(&self, mut attempt: impl FnMut() -> Option<T>) -> T {
+    pub(crate) async fn wait_for_turn_and_acquire<T>(
+        &self,
+        mut attempt: impl FnMut() -> Option<T>,
+    ) -> T {
         poll_fn(|cx| {
             let waiter = Waiter::new(cx.waker().clone());
             let mut tickets = self.queue.lock();

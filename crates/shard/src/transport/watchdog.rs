@@ -60,7 +60,9 @@ impl Watchdog {
     {
         let (mut output, mut grace) = (None, 1);
         while output.is_none() && !self.lock().is_closed {
-            output = self.poll_unless_revoked(Box::pin(wait()), grace, |wait, cx| wait.as_mut().poll(cx)).await;
+            output = self
+                .poll_unless_revoked(Box::pin(wait()), grace, |wait, cx| wait.as_mut().poll(cx))
+                .await;
             grace = GRACE_TICKS_MAX.min(2 * grace);
         }
         output
@@ -91,11 +93,15 @@ impl Watchdog {
         // Only this future takes the lock, so it is never contended.
         let owned = Arc::new(std::sync::Mutex::new(held));
         let held = Arc::downgrade(&owned);
-        let registration =
-            self.register(WatchedFuture { waiter: None, grace_ticks_left: grace, _revocable_resource: owned })?;
+        let registration = self.register(WatchedFuture {
+            waiter: None,
+            grace_ticks_left: grace,
+            _revocable_resource: owned,
+        })?;
         let waker = Waker::from(Arc::clone(&registration.0));
         poll_fn(|cx| {
-            let Some(held) = held.upgrade().filter(|_| registration.reset_grace_period(cx.waker(), grace))
+            let Some(held) =
+                held.upgrade().filter(|_| registration.reset_grace_period(cx.waker(), grace))
             else {
                 return Poll::Ready(None);
             };

@@ -36,8 +36,10 @@ impl<P: Platform, L> ShardState<P, L> {
                 || !handle.wake_queue.is_empty()
                 || self.is_shutting_down()
         };
-        let in_flight =
-            || handle.append_replies.budget().in_flight().0 + handle.flush_replies.budget().in_flight().0;
+        let in_flight = || {
+            handle.append_replies.budget().in_flight().0
+                + handle.flush_replies.budget().in_flight().0
+        };
         while polling.has_caller_on_other_cpu() && !has_work() {
             let in_flight_before = in_flight();
             if in_flight_before > 1 {

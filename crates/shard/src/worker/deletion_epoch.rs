@@ -24,6 +24,7 @@ impl DeletedPartitionIds {
 
     /// True if a partition with this `id` was deleted after `epoch`.
     pub(crate) fn is_deleted_since(&self, id: PartitionId, epoch: u64) -> bool {
-        epoch < self.latest_deletion_epoch && self.deletion_epochs.get(&id).is_some_and(|retired| epoch < *retired)
+        epoch < self.latest_deletion_epoch
+            && self.deletion_epochs.get(&id).is_some_and(|retired| epoch < *retired)
     }
 }

@@ -70,8 +70,9 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
 
     async fn check_for_removed_files(&self, ids: Vec<PartitionId>) {
         for batch in ids.chunks(PATH_LOOKUPS_PER_DISK_REQUEST) {
-            let open =
-                Vec::from_iter(batch.iter().filter_map(|id| self.partitions.borrow().get_if_serving(*id)));
+            let open = Vec::from_iter(
+                batch.iter().filter_map(|id| self.partitions.borrow().get_if_serving(*id)),
+            );
             // A partition that panics poisons itself, and must not end the checks of the others.
             let _ = catch_panic_async(Partition::check_files(&open)).await;
         }

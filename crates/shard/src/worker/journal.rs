@@ -15,7 +15,9 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
     fn ensure_journal(&self) -> Journal<P> {
         let new = || {
             let reporter = self.reporter.clone();
-            Journal::new(self.shared_storage.clone(), move |notice| reporter.report_journal_event(notice))
+            Journal::new(self.shared_storage.clone(), move |notice| {
+                reporter.report_journal_event(notice)
+            })
         };
         self.journal.get_or_init(new).clone()
     }

@@ -49,7 +49,14 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         let state = Rc::clone(self);
         self.spawn(async move {
             let mut next = Some(request);
-            while let Some(OpenRequest { partition, location, config, is_directory_lost: is_lost, reply }) = next {
+            while let Some(OpenRequest {
+                partition,
+                location,
+                config,
+                is_directory_lost: is_lost,
+                reply,
+            }) = next
+            {
                 reply.send(state.open_one(partition, location, config, is_lost).await);
                 next = state.queued_opens.borrow_mut().pop_front();
             }

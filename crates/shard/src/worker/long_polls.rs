@@ -36,7 +36,8 @@ impl LongPolls {
             if let Poll::Ready(done) = work.as_mut().poll(cx) {
                 return Poll::Ready(Some(done));
             }
-            let old = self.wakers_by_reply_slot.borrow_mut().insert(entry.reply_slot, cx.waker().clone());
+            let old =
+                self.wakers_by_reply_slot.borrow_mut().insert(entry.reply_slot, cx.waker().clone());
             drop(old);
             // Check only after registering the waker, so that a later cancellation cannot be
             // missed.

@@ -17,5 +17,5 @@ mod reopen;
 mod retention;
 pub(crate) mod shard;
 mod stats;
-mod tasks;
 mod storage_usage;
+mod tasks;

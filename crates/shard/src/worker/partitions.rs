@@ -78,9 +78,9 @@ impl<P: Platform> Partitions<P> {
     /// Routes `op` to its partition, queues it or refuses it, depending on the partition's state.
     pub(crate) fn route(&mut self, id: PartitionId, op: PartitionOp) -> RouteResult<P> {
         match self.entries.get_mut(&id) {
-            Some(PartitionState::Serving(partition) | PartitionState::QuiescingForReopen(partition)) => {
-                RouteResult::Ready(partition.clone(), op)
-            }
+            Some(
+                PartitionState::Serving(partition) | PartitionState::QuiescingForReopen(partition),
+            ) => RouteResult::Ready(partition.clone(), op),
             Some(PartitionState::Opening(waiting, _) | PartitionState::Paused(_, waiting)) => {
                 waiting.push(op);
                 RouteResult::Queued

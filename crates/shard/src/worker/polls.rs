@@ -47,8 +47,8 @@ impl InlinePollLimiter {
     }
 
     fn may_serve_inline(&self, id: PartitionId, query: &PollQuery) -> bool {
-        let would_overtake =
-            uses_consumer_offset(query) && self.tasks_using_consumer_offsets.borrow().contains_key(&id);
+        let would_overtake = uses_consumer_offset(query)
+            && self.tasks_using_consumer_offsets.borrow().contains_key(&id);
         self.bytes_served_since_yield.get() < INLINE_POLL_BUDGET_BYTES && !would_overtake
     }
 

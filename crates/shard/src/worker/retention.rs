@@ -72,7 +72,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
             // Read the rule only now, because the partition may have been replaced since the pass
             // began.
             let rule = self.retention_rules.rules.borrow().get(&id).copied();
-            let Some((rule, partition)) = rule.zip(self.partitions.borrow().get_if_serving(id)) else {
+            let Some((rule, partition)) = rule.zip(self.partitions.borrow().get_if_serving(id))
+            else {
                 continue;
             };
             let running = self.tasks.track_task();

@@ -187,7 +187,10 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
     pub async fn run(self) {
         let _mark = ShardThread::enter();
         let state = &self.state;
-        let entered = current::register_current_shard(&state.endpoint.handle.wake_queue, Rc::new(Rc::clone(state)));
+        let entered = current::register_current_shard(
+            &state.endpoint.handle.wake_queue,
+            Rc::new(Rc::clone(state)),
+        );
         while !state.is_shutting_down() {
             state.busy_poll().await;
             state.wait_for_work().await;
@@ -226,7 +229,8 @@ impl<P: Platform, L> ShardState<P, L> {
 
     /// Waits until a request or wake-up arrives from another thread, or the shard is to shut down.
     async fn wait_for_work(&self) {
-        let ShardHandle { wake_queue, should_start_watchdog: is_watchdog_due, .. } = &*self.endpoint.handle;
+        let ShardHandle { wake_queue, should_start_watchdog: is_watchdog_due, .. } =
+            &*self.endpoint.handle;
         let has_work = || !wake_queue.is_empty() || is_watchdog_due.load(Ordering::Relaxed);
         // Also stop waiting if the shard is shutting down. Another task may have taken the shutdown
         // request from the mailbox, in which case this loop is woken but finds the mailbox empty.
@@ -243,7 +247,8 @@ impl<P: Platform, L> ShardState<P, L> {
     }
 
     fn start_watchdog_if_requested(&self) {
-        let ShardHandle { watchdog, should_start_watchdog: is_watchdog_due, .. } = &*self.endpoint.handle;
+        let ShardHandle { watchdog, should_start_watchdog: is_watchdog_due, .. } =
+            &*self.endpoint.handle;
         if is_watchdog_due.load(Ordering::Relaxed) {
             // Clearing the flag cannot lose a request, because it is not set again until the
             // watchdog task spawned below has ended.
@@ -292,7 +297,9 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
             }
             self.serve(request);
         }
-        self.long_polls.wake_all_if_cancellation_missed(&self.endpoint.handle.has_undelivered_poll_cancellation);
+        self.long_polls.wake_all_if_cancellation_missed(
+            &self.endpoint.handle.has_undelivered_poll_cancellation,
+        );
         if drained.requests > 0 {
             self.mailbox_drain_count.set(self.mailbox_drain_count.get() + 1);
             self.endpoint.handle.append_replies.budget().waiters.wake_first();
@@ -322,7 +329,9 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
                 op.refuse(Unavailable::UnknownPartition(id));
             }
             Request::PartitionOp(partition, _, op) => self.dispatch(partition, op),
-            Request::MarkPartitionDeleted(id, epoch) => self.deleted_partition_ids.borrow_mut().insert(id, epoch),
+            Request::MarkPartitionDeleted(id, epoch) => {
+                self.deleted_partition_ids.borrow_mut().insert(id, epoch)
+            }
             Request::Open(opening) => self.open(*opening),
             Request::Close { partition, reply } => self.close(partition, reply),
             Request::Reopen { partition, reply } => self.reopen(partition, reply),
@@ -336,7 +345,9 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
                 self.deferred.defer_opening(deferral.0, deferral.1);
                 reply.send(Ok(()));
             }
-            Request::ListPartitionsToOpen(reply) => reply.send(Ok(self.deferred.partitions_to_open())),
+            Request::ListPartitionsToOpen(reply) => {
+                reply.send(Ok(self.deferred.partitions_to_open()))
+            }
             Request::FinishDeferredOpen(partition) => self.finish_deferred_open(partition),
             Request::PollCancelled(slot) => self.long_polls.wake_cancelled(slot),
             Request::CloseAll { reply } => {
@@ -400,8 +411,10 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
                 self.spawn_control_op(id, deleted, ControlError::Trim, reply);
                 Ok(())
             }
-            PartitionOp::Trim { up_to_offset: up_to, reply } => catch_panic(|| partition.trim(up_to))
-                .map(|trimmed| self.spawn_control_op(id, trimmed, ControlError::Trim, reply)),
+            PartitionOp::Trim { up_to_offset: up_to, reply } => {
+                catch_panic(|| partition.trim(up_to))
+                    .map(|trimmed| self.spawn_control_op(id, trimmed, ControlError::Trim, reply))
+            }
             PartitionOp::SetStartOffset { start, reply } => catch_panic(|| {
                 partition.set_start(start);
                 reply.send(Ok(partition.bounds()));
@@ -489,7 +502,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> PollMailbox for Rc<ShardState<P, L>> {
         // Serve the requests immediately, because the main loop would run only after all other
         // tasks. Drain only once, and leave the rest to the loop.
         self.inline_poll_limiter.reset_byte_budget();
-        let reached_byte_limit = self.drain_mailbox().appended_bytes >= self.endpoint.limits.run_bytes;
+        let reached_byte_limit =
+            self.drain_mailbox().appended_bytes >= self.endpoint.limits.run_bytes;
         if reached_byte_limit || !self.endpoint.inbox.is_empty() {
             let idle_waker = self.idle_waker.take();
             idle_waker.into_iter().for_each(wake);

@@ -59,7 +59,9 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
                         }
                     }
                     if consumers.len() > REPORTED_CONSUMER_LAGS_MAX {
-                        consumers.select_nth_unstable_by_key(REPORTED_CONSUMER_LAGS_MAX, |lag| Reverse(lag.messages));
+                        consumers.select_nth_unstable_by_key(REPORTED_CONSUMER_LAGS_MAX, |lag| {
+                            Reverse(lag.messages)
+                        });
                         consumers.truncate(REPORTED_CONSUMER_LAGS_MAX);
                     }
                 }
@@ -73,7 +75,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
 
     fn totals(&self, failed: Vec<PartitionFailure>) -> ShardStats {
         let (handle, shared) = (&self.endpoint.handle, &self.shared_storage);
-        let (appends_in_flight, append_bytes_in_flight) = handle.append_replies.budget().in_flight();
+        let (appends_in_flight, append_bytes_in_flight) =
+            handle.append_replies.budget().in_flight();
         ShardStats {
             shard: self.index(),
             counts: shared.counts(),
@@ -90,7 +93,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
             appends_in_flight,
             append_bytes_in_flight,
             polls_in_flight: handle.poll_replies.budget().in_flight().0,
-            refused: handle.append_replies.budget().refused_requests() + handle.poll_replies.budget().refused_requests(),
+            refused: handle.append_replies.budget().refused_requests()
+                + handle.poll_replies.budget().refused_requests(),
             mailbox_full: handle.mailbox_full_count(),
             tasks: self.tasks.running(),
             write_bytes_in_flight: shared.bytes_in_flight(),

@@ -53,7 +53,9 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         let mut empty_deferred = self.deferred.ids_in_scope(scope, true);
         empty_deferred.retain(|id| partitions.get_if_open(*id).is_none());
         let selected: Vec<_> = match scope {
-            Scope::Partition(id) => partitions.get_if_serving(id).map(|open| (id, open)).into_iter().collect(),
+            Scope::Partition(id) => {
+                partitions.get_if_serving(id).map(|open| (id, open)).into_iter().collect()
+            }
             _ => {
                 let open =
                     partitions.open_partitions().into_iter().filter(|(id, _)| scope.holds(*id));
@@ -91,8 +93,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
             let unmeasured: Vec<_> = unmeasured.map(|(id, _)| *id).collect();
             if !unmeasured.is_empty() && !state.is_measuring_segment_sizes.replace(true) {
                 state.spawn(Rc::clone(&state).measure_segment_sizes(unmeasured));
-                for _ in
-                    (0..SEGMENT_SIZE_WAIT_ATTEMPTS_MAX).take_while(|_| state.is_measuring_segment_sizes.get())
+                for _ in (0..SEGMENT_SIZE_WAIT_ATTEMPTS_MAX)
+                    .take_while(|_| state.is_measuring_segment_sizes.get())
                 {
                     state.platform().clock().sleep(SEGMENT_SIZE_WAIT_INTERVAL).await;
                 }

@@ -2,7 +2,7 @@
 //! threads woke.
 //!
 //! The runtime's dependencies do not compile with `--cfg loom`. `scripts/loom.sh` therefore
-//! extracts its modules `lease` and `remote`, and this file stands in for what they import.
+//! extracts its modules `lease` and `remote_wake`, and this file stands in for what they import.
 #![allow(dead_code, unused_unsafe, reason = "the models use parts of the modules, with safe mocks")]
 
 use std::sync::Arc;
@@ -15,7 +15,7 @@ include!(env!("CORELOG_LOOM_MODULES"));
 
 loom::lazy_static! {
     static ref EVENT: Notify = Notify::new();
-    static ref LINKS: [remote::StackLink; 2] = Default::default();
+    static ref LINKS: [remote_wake::NextTaskLink; 2] = Default::default();
     /// Non-atomic memory whose ownership passes through a stack. Loom reports any unsynchronised
     /// access.
     static ref MEMORY: [Cell<bool>; 2] = Default::default();
@@ -63,7 +63,7 @@ mod tasks {
             ReadyTask(raw.addr().get() - 1)
         }
 
-        pub(super) fn metadata(&self) -> &super::remote::StackLink {
+        pub(super) fn metadata(&self) -> &super::remote_wake::NextTaskLink {
             &super::LINKS[self.0]
         }
     }
@@ -77,9 +77,9 @@ mod io {
 }
 
 fn run_loom_model(run: fn()) {
-    let mut run_loom_model = loom::run_loom_model::Builder::new();
-    run_loom_model.preemption_bound = Some(2);
-    run_loom_model.check(move || {
+    let mut model = loom::model::Builder::new();
+    model.preemption_bound = Some(2);
+    model.check(move || {
         // Initialise these here. Lazy initialisation on another thread would add synchronisation
         // that could hide a race.
         let _ = (&*EVENT, &*LINKS, &*MEMORY);
@@ -101,7 +101,7 @@ fn a_buffer_is_reused_only_after_all_its_leases_are_dropped() {
         drop(buffer);
         while !MEMORY[0].get() {
             thread::yield_now();
-            leases.reclaim();
+            leases.reclaim_returned();
         }
         readers.into_iter().for_each(|reader| reader.join().unwrap());
     });
@@ -111,7 +111,7 @@ fn a_buffer_is_reused_only_after_all_its_leases_are_dropped() {
 fn woken_tasks_reach_an_executor_that_falls_asleep() {
     run_loom_model(|| {
         let event = std::fs::File::open("/dev/null").unwrap().into();
-        let remote = Arc::new(remote::RemoteQueue::new(event));
+        let remote = Arc::new(remote_wake::RemoteWakeQueue::new(event));
         let wakers = [0, 1].map(|task| {
             let remote = Arc::clone(&remote);
             thread::spawn(move || {
@@ -126,7 +126,7 @@ fn woken_tasks_reach_an_executor_that_falls_asleep() {
                 EVENT.wait();
             }
             remote.mark_awake();
-            remote.take(|task| {
+            remote.take_all(|task| {
                 assert!(MEMORY[task.0].replace(false), "a task ran twice");
                 ran += 1;
             });

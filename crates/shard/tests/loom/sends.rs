@@ -16,7 +16,7 @@ use crate::watchdog::Watchdog;
 fn run_loom_model(model: fn()) {
     let mut builder = loom::model::Builder::new();
     builder.preemption_bound = Some(2);
-    builder.run_loom_model(model);
+    builder.check(model);
 }
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
@@ -63,7 +63,10 @@ fn a_cancelled_send_does_not_block_the_next_waiter() {
         let (held, other) = (Permit::take(&shard, None, 1).unwrap(), Arc::clone(&shard));
         let threads = [spawn(move || drop(held)), spawn(move || drop(other.waiters.join(1)))];
         drop(block_on(
-            shard.waiters.join(10).until(|| Permit::take_ignoring_waiters(&shard, &mut None, 10)),
+            shard
+                .waiters
+                .join(10)
+                .wait_for_turn_and_acquire(|| Permit::take_ignoring_waiters(&shard, &mut None, 10)),
         ));
         threads.into_iter().for_each(|thread| thread.join().unwrap());
         assert_eq!((shard.in_flight(), shard.waiters.is_empty()), ((0, 0), true));
@@ -74,13 +77,16 @@ fn a_cancelled_send_does_not_block_the_next_waiter() {
 fn a_request_that_loses_a_race_does_not_leave_a_waiting_send_unwoken() {
     let mut builder = loom::model::Builder::new();
     builder.preemption_bound = Some(4);
-    builder.run_loom_model(|| {
+    builder.check(|| {
         let shard = Arc::new(Budget::new(1, 10));
         let other = Arc::clone(&shard);
         let thread = spawn(move || drop(Permit::take(&other, None, 6)));
         drop(Permit::take(&shard, None, 6));
         drop(block_on(
-            shard.waiters.join(6).until(|| Permit::take_ignoring_waiters(&shard, &mut None, 6)),
+            shard
+                .waiters
+                .join(6)
+                .wait_for_turn_and_acquire(|| Permit::take_ignoring_waiters(&shard, &mut None, 6)),
         ));
         thread.join().unwrap();
     });
@@ -94,7 +100,7 @@ async fn acquire_whole_budget(watchdog: &Arc<Watchdog>, shard: &Arc<Budget>) -> 
             shard
                 .waiters
                 .join(10)
-                .until(|| Permit::take_ignoring_waiters(&shard, &mut None, 10))
+                .wait_for_turn_and_acquire(|| Permit::take_ignoring_waiters(&shard, &mut None, 10))
                 .await
         }
     };
@@ -124,7 +130,8 @@ fn an_unpolled_send_does_not_block_the_next_waiter() {
 fn closing_wakes_a_send_that_is_queued_after_an_unpolled_send() {
     run_loom_model(|| {
         let (watchdog, shard) = (Watchdog::new(drop), Arc::new(Budget::new(1, 10)));
-        let (_revocable_resource, closing) = (Permit::take(&shard, None, 1).unwrap(), Arc::clone(&watchdog));
+        let (_revocable_resource, closing) =
+            (Permit::take(&shard, None, 1).unwrap(), Arc::clone(&watchdog));
         let mut parked = pin!(acquire_whole_budget(&watchdog, &shard));
         assert!(parked.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         let thread = spawn(move || closing.close());

@@ -87,7 +87,11 @@ fn a_mailbox_poll_serves_a_limited_number_of_requests_and_wakes_the_main_loop_fo
             calls.len()
         };
         glance();
-        assert_eq!((waiting(), loop_wakes.count()), (3, 2), "two are served, and the loop is woken");
+        assert_eq!(
+            (waiting(), loop_wakes.count()),
+            (3, 2),
+            "two are served, and the loop is woken"
+        );
         glance();
         assert_eq!((waiting(), loop_wakes.count()), (3, 2), "the rest is left to the main loop");
         assert!(poll(run.as_mut(), &loop_wakes).is_pending());

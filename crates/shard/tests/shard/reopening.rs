@@ -49,7 +49,10 @@ fn a_reopened_partition_accepts_appends_and_does_not_delay_others() {
         let poll = client.poll(id(0), query_from(0));
         client.append(id(1), batch([2]), Ack::Durable).await.unwrap();
         assert_eq!(message_numbers(&client.poll(id(1), query_from(0)).await.unwrap()), [0, 1, 2]);
-        assert!(sim.clock().elapsed() - before < Duration::from_secs(2), "partition 1 is not delayed");
+        assert!(
+            sim.clock().elapsed() - before < Duration::from_secs(2),
+            "partition 1 is not delayed"
+        );
         let report = reopening.await.unwrap();
         sim.disk().lift(slow);
         assert_eq!(report.damage, []);

@@ -182,7 +182,10 @@ fn a_panic_takes_one_partition_out_of_service() {
     sim.run(async {
         let (clock_armed, lender_armed) = (Rc::new(Cell::new(false)), Rc::new(Cell::new(false)));
         let (shards, seats) = Shards::new(1, &ShardLimits::default());
-        let clock = PanickingClock { sim: sim.clock().clone(), panics_on_next_read: Rc::clone(&clock_armed) };
+        let clock = PanickingClock {
+            sim: sim.clock().clone(),
+            panics_on_next_read: Rc::clone(&clock_armed),
+        };
         let shard = Shard::new(
             seats.into_iter().next().unwrap(),
             PanickingPlatform { sim: sim.platform().clone(), clock },

@@ -80,7 +80,12 @@ fn stop_shard_threads(shards: &Shards, threads: Vec<JoinHandle<()>>) {
 
 /// Appends `batch_count` numbered batches, several at a time, and retries after `Busy`. Returns how
 /// often it got `Busy`.
-fn produce_and_count_busy_errors(client: &Client, partition: u32, producer_id: u64, batch_count: u64) -> u64 {
+fn produce_and_count_busy_errors(
+    client: &Client,
+    partition: u32,
+    producer_id: u64,
+    batch_count: u64,
+) -> u64 {
     let mut producer = client.producer(id(partition));
     let (mut calls, mut busy) = (Vec::new(), 0);
     let mut last = None;
@@ -115,7 +120,14 @@ fn producers_on_threads_keep_their_order_through_busy_mailboxes() {
         let producers: Vec<_> = (0..PRODUCERS)
             .map(|producer_id| {
                 let client = shards.client(&ClientLimits::default());
-                scope.spawn(move || produce_and_count_busy_errors(&client, (producer_id % 2) as u32, producer_id, each))
+                scope.spawn(move || {
+                    produce_and_count_busy_errors(
+                        &client,
+                        (producer_id % 2) as u32,
+                        producer_id,
+                        each,
+                    )
+                })
             })
             .collect();
         producers.into_iter().map(|producer| producer.join().unwrap()).sum()

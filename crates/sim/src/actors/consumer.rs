@@ -50,7 +50,9 @@ async fn poll_next(
     rng: &mut Rng,
 ) {
     let from = match rng.below(4) {
-        0 => From::Offset(rng.below(world.partitions[partition].oracle.borrow().known_end_offset() + 2)),
+        0 => From::Offset(
+            rng.below(world.partitions[partition].oracle.borrow().known_end_offset() + 2),
+        ),
         _ => From::Next(consumer),
     };
     let max_messages = [1, 3, 1_000][rng.index(3)];
@@ -185,7 +187,9 @@ async fn check_stored_offset(
                 Err(violation) => Some(violation),
             }
         }
-        other => (!is_normal_or_injected(world, &other)).then(|| format!("{other:?} without a cause")),
+        other => {
+            (!is_normal_or_injected(world, &other)).then(|| format!("{other:?} without a cause"))
+        }
     };
     drop(oracle);
     if let Some(violation) = violation {
@@ -243,10 +247,12 @@ fn record_offset_outcome(
             world.record_coverage(Probe::OffsetRefused);
             oracle.record_offset_refusal(consumer, attempt);
         }
-        ConsumerOffsetOutcome::Busy | ConsumerOffsetOutcome::UnknownPartition | ConsumerOffsetOutcome::Unreadable(_) => {
-            oracle.record_offset_refusal(consumer, attempt)
-        }
-        ConsumerOffsetOutcome::Closed | ConsumerOffsetOutcome::Unopened(_) | ConsumerOffsetOutcome::Bug(_) => {}
+        ConsumerOffsetOutcome::Busy
+        | ConsumerOffsetOutcome::UnknownPartition
+        | ConsumerOffsetOutcome::Unreadable(_) => oracle.record_offset_refusal(consumer, attempt),
+        ConsumerOffsetOutcome::Closed
+        | ConsumerOffsetOutcome::Unopened(_)
+        | ConsumerOffsetOutcome::Bug(_) => {}
     }
     drop(oracle);
     if !is_valid {
@@ -259,7 +265,9 @@ fn is_normal_or_injected<T>(world: &World, outcome: &ConsumerOffsetOutcome<T>) -
     match outcome {
         ConsumerOffsetOutcome::NotDurable(cause)
         | ConsumerOffsetOutcome::Unreadable(cause)
-        | ConsumerOffsetOutcome::Unopened(cause) => world.injected_faults.borrow().explains_error(*cause),
+        | ConsumerOffsetOutcome::Unopened(cause) => {
+            world.injected_faults.borrow().explains_error(*cause)
+        }
         ConsumerOffsetOutcome::Bug(_) => false,
         _ => true,
     }

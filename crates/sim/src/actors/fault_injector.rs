@@ -29,7 +29,8 @@ const INJECTABLE_ERRORS: &[(IoOp, i32)] = &[
 ];
 
 /// Path substrings that restrict a fault to certain files.
-const FAULT_PATH_PATTERNS: &[&str] = &[".log", ".log", ".index", "manifest", "consumer_offsets", "/"];
+const FAULT_PATH_PATTERNS: &[&str] =
+    &[".log", ".log", ".index", "manifest", "consumer_offsets", "/"];
 
 #[derive(Clone, Copy)]
 enum FaultKind {
@@ -191,7 +192,8 @@ async fn stall_operations(world: &World, rng: &mut Rng) {
 }
 
 fn fail_operations(world: &World, rng: &mut Rng) {
-    let ((op, errno), file) = (INJECTABLE_ERRORS[rng.index(INJECTABLE_ERRORS.len())], random_path_pattern(rng));
+    let ((op, errno), file) =
+        (INJECTABLE_ERRORS[rng.index(INJECTABLE_ERRORS.len())], random_path_pattern(rng));
     let (nth, times) = (rng.between(1, 8), [1, 1, 3, u64::MAX][rng.index(4)]);
     world.log_event(&format!(
         "{op:?} of {file} answers {errno}, from the {nth}th on, {times} times"

@@ -10,13 +10,18 @@ use corelog_storage::{Ack, Policy, Trimmed};
 
 use crate::engine::{Engine, check_failure_has_injected_cause};
 use crate::file_damage;
-use crate::handle::{AppendOutcome, AdminOperationError, PartitionHandle};
+use crate::handle::{AdminOperationError, AppendOutcome, PartitionHandle};
 use crate::probes::Probe;
 use crate::purge::purge;
 use crate::world::World;
 
 /// Operates on one partition until the process winds down.
-pub(super) async fn run_operator(world: Rc<World>, engine: Rc<Engine>, partition: usize, mut rng: Rng) {
+pub(super) async fn run_operator(
+    world: Rc<World>,
+    engine: Rc<Engine>,
+    partition: usize,
+    mut rng: Rng,
+) {
     let params = world.params.partition(partition).clone();
     while !world.actors_should_stop.get() {
         world.sleep_us(1 + rng.below(params.max_pause_us * 8 + 500)).await;
@@ -146,7 +151,8 @@ async fn apply_retention(world: &World, partition: usize, rng: &mut Rng) {
     let follow = Follow { retention: params.retention, groups: kept.into(), next_group: 0 };
     let was_sent = handle.send_topic_settings(&follow);
     world.log_event(&format!("p{partition} follows {follow:?}: {was_sent}"));
-    if was_sent && !matches!(handle, PartitionHandle::Shardless(_)) && !params.retention.keeps_all() {
+    if was_sent && !matches!(handle, PartitionHandle::Shardless(_)) && !params.retention.keeps_all()
+    {
         part.has_retention_rule.set(true);
     }
     // The shard handles requests in order, so a response proves that it has applied the settings.
@@ -200,8 +206,10 @@ fn check_trim(
             start
         }
     };
-    let checked =
-        world.partitions[partition].oracle.borrow_mut().record_trim(start, world.update_highest_clock_us());
+    let checked = world.partitions[partition]
+        .oracle
+        .borrow_mut()
+        .record_trim(start, world.update_highest_clock_us());
     if let Err(violation) = checked {
         world.fail(format!("partition {partition}: {violation}"));
     }

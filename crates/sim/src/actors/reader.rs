@@ -85,10 +85,15 @@ pub(super) async fn poll(
     // A fault during the poll may have discarded unwritten batches.
     let faults = world.injected_faults.borrow().has_io_errors();
     let before = if faults { handle.poll_bounds(marks, fsync, true) } else { before };
-    let stored_offset = stored_offset
-        .filter(|_| part.oracle.borrow().group_deletion_version() == deletion_version);
+    let stored_offset =
+        stored_offset.filter(|_| part.oracle.borrow().group_deletion_version() == deletion_version);
     let request = PollRequest { from, max_messages, max_bytes, stored_offset, before };
-    commit.record_outcome(world, partition, &outcome, long_poll.is_interrupted_by_close(world, partition));
+    commit.record_outcome(
+        world,
+        partition,
+        &outcome,
+        long_poll.is_interrupted_by_close(world, partition),
+    );
     let PollOutcome::Ok(response) = &outcome else {
         // The requested offset may have been trimmed meanwhile, in which case the poll began at the
         // new start.
@@ -111,7 +116,8 @@ pub(super) async fn poll(
     ));
     let halfway =
         halfway.map(|marks| handle.poll_bounds(marks, fsync, faults).with_start_raised_to(after));
-    let waited = long_poll.check_wait_duration(world, partition, &query, stored_offset, response, halfway);
+    let waited =
+        long_poll.check_wait_duration(world, partition, &query, stored_offset, response, halfway);
     let summary =
         waited.and_then(|()| part.oracle.borrow_mut().check_poll(&request, response, after));
     match summary {
@@ -182,7 +188,13 @@ impl AutoCommit {
         outcome: &PollOutcome,
         is_interrupted: bool,
     ) {
-        let Some(CommitAttempt { consumer, attempt_number: number, was_at_consumer_limit: was_at_limit, offset_attempts_at_start: attempts_before }) = self.0 else {
+        let Some(CommitAttempt {
+            consumer,
+            attempt_number: number,
+            was_at_consumer_limit: was_at_limit,
+            offset_attempts_at_start: attempts_before,
+        }) = self.0
+        else {
             return;
         };
         let is_full = was_at_limit || is_at_consumer_limit(world, partition, consumer);
@@ -196,8 +208,9 @@ impl AutoCommit {
                 let too_many = world.params.partition(partition).consumers
                     > world.params.limits.consumers
                     && (is_full || oracle.offset_update_attempts() != attempts_before);
-                let may_fail =
-                    too_many || is_interrupted || world.injected_faults.borrow().has_errors_or_shortages();
+                let may_fail = too_many
+                    || is_interrupted
+                    || world.injected_faults.borrow().has_errors_or_shortages();
                 oracle.record_auto_commit(consumer, number, response.next_offset - 1, may_fail);
             }
             PollOutcome::Closed | PollOutcome::Unopened(_) | PollOutcome::Bug(_) => {}
@@ -221,7 +234,10 @@ struct LongPoll {
 impl LongPoll {
     fn begin(world: &World, partition: usize) -> Self {
         let close_attempts = world.partitions[partition].close_attempts.get();
-        LongPoll { started_at: world.sim.clock().elapsed(), close_attempts_at_start: close_attempts }
+        LongPoll {
+            started_at: world.sim.clock().elapsed(),
+            close_attempts_at_start: close_attempts,
+        }
     }
 
     /// Whether a close of the partition has begun, which allows the poll to return early.
@@ -273,7 +289,8 @@ impl LongPoll {
         halfway: Option<PollBounds>,
     ) -> Result<(), Violation> {
         let PollQuery { from, max_wait, max_messages, .. } = *query;
-        if max_wait.is_zero() || max_messages == 0 || self.is_interrupted_by_close(world, partition) {
+        if max_wait.is_zero() || max_messages == 0 || self.is_interrupted_by_close(world, partition)
+        {
             return Ok(());
         }
         let waited = world.sim.clock().elapsed() - self.started_at;
@@ -362,8 +379,9 @@ pub(crate) async fn read_and_check_whole_log(world: &World, partition: usize, rn
     if !world.check_watermarks(partition, marks, known) {
         return;
     }
-    let end =
-        handle.poll_bounds(marks, fsync, world.injected_faults.borrow().has_io_errors()).required_end;
+    let end = handle
+        .poll_bounds(marks, fsync, world.injected_faults.borrow().has_io_errors())
+        .required_end;
     let mut next = marks.start();
     let mut tries = 0;
     while next < end && !world.has_failed() {
@@ -398,8 +416,10 @@ pub(crate) async fn read_and_check_whole_log(world: &World, partition: usize, rn
         }
     }
     if !world.has_failed() {
-        let whole =
-            world.partitions[partition].oracle.borrow_mut().record_whole_log_read(marks.start(), end);
+        let whole = world.partitions[partition]
+            .oracle
+            .borrow_mut()
+            .record_whole_log_read(marks.start(), end);
         if let Err(violation) = whole {
             world.fail(format!("partition {partition}: {violation}"));
         }

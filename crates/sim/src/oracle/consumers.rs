@@ -117,7 +117,8 @@ impl ConsumerOffsets {
         let mut lowered = 0;
         for history in self.histories.values_mut() {
             let first_attempt = history.first_attempt_number + history.updates.len();
-            let mut updates: Vec<OffsetUpdate> = history.updates.split_off(history.oldest_recoverable_index);
+            let mut updates: Vec<OffsetUpdate> =
+                history.updates.split_off(history.oldest_recoverable_index);
             for update in &mut updates {
                 update.at_us = at_us;
                 if let OffsetValue::At(offset) = &mut update.value {
@@ -152,7 +153,9 @@ impl ConsumerOffsets {
     /// Records a clean close, which makes the current offsets durable.
     pub(super) fn record_close(&mut self) {
         let history = self.histories.values_mut().filter(|history| !history.was_unreadable);
-        history.for_each(|history| history.oldest_recoverable_index = history.oldest_possibly_current_index);
+        history.for_each(|history| {
+            history.oldest_recoverable_index = history.oldest_possibly_current_index
+        });
     }
 
     /// Returns an upper bound of the lowest stored offset, or `None` unless some consumer certainly
@@ -259,7 +262,8 @@ impl Oracle {
             return;
         }
         let at_us = history.updates[attempt].at_us;
-        let before: Vec<OffsetValue> = history.updates[history.oldest_possibly_current_index..attempt]
+        let before: Vec<OffsetValue> = history.updates
+            [history.oldest_possibly_current_index..attempt]
             .iter()
             .map(|update| update.value)
             .collect();
@@ -366,7 +370,8 @@ impl Oracle {
         for history in self.consumers.histories.values_mut() {
             let at_us = history.updates[history.oldest_possibly_current_index].at_us;
             if !history.was_unreadable && at_us.saturating_add(OFFSET_DURABLE_AFTER_US) <= now_us {
-                history.oldest_recoverable_index = history.oldest_recoverable_index.max(history.oldest_possibly_current_index);
+                history.oldest_recoverable_index =
+                    history.oldest_recoverable_index.max(history.oldest_possibly_current_index);
             }
         }
     }

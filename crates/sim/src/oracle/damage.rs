@@ -60,7 +60,10 @@ impl KnownDamage {
 
     /// Returns the damaged byte ranges of a segment.
     fn ranges_in(&self, segment: u64) -> impl Iterator<Item = &Range<u64>> {
-        self.damaged_bytes_by_segment.iter().filter(move |(of, _)| *of == segment).map(|(_, range)| range)
+        self.damaged_bytes_by_segment
+            .iter()
+            .filter(move |(of, _)| *of == segment)
+            .map(|(_, range)| range)
     }
 }
 
@@ -97,9 +100,9 @@ impl Oracle {
     /// Allows the batches below `end` that were not guaranteed to survive the last crash to be
     /// missing. Their offsets stay assigned.
     pub(crate) fn allow_unsynced_batch_loss_below(&mut self, end: u64) {
-        self.damage
-            .offsets_lost_from_journal
-            .extend((self.end_offset_surviving_kill < end).then_some(self.end_offset_surviving_kill..end));
+        self.damage.offsets_lost_from_journal.extend(
+            (self.end_offset_surviving_kill < end).then_some(self.end_offset_surviving_kill..end),
+        );
     }
 
     /// A recovery may skip unreadable bytes, continue the log in a new segment, and crash before it
@@ -113,8 +116,10 @@ impl Oracle {
         let known = self.known_end_offset();
         let segment = self.damage.segment_of(known.saturating_sub(1));
         if end > known + max_messages as u64 || (end > known && recorded.contains(&segment)) {
-            let position =
-                self.batch_offsets_and_byte_ranges(segment).last().map_or(0, |(_, _, bytes)| bytes.end);
+            let position = self
+                .batch_offsets_and_byte_ranges(segment)
+                .last()
+                .map_or(0, |(_, _, bytes)| bytes.end);
             self.record_damage(segment, position..u64::MAX);
         }
     }
@@ -160,8 +165,12 @@ impl Oracle {
     /// Records that recovery has finished, with the log ending at `end`.
     pub(super) fn reset_allowed_losses_after_open(&mut self, end: u64) {
         self.damage.first_truncatable_offset = None;
-        (self.damage.journal_loss_start_offset, self.damage.log_may_end_at_journal_loss) = (None, false);
-        self.damage.offsets_lost_from_journal.iter_mut().for_each(|lost| lost.end = lost.end.min(end));
+        (self.damage.journal_loss_start_offset, self.damage.log_may_end_at_journal_loss) =
+            (None, false);
+        self.damage
+            .offsets_lost_from_journal
+            .iter_mut()
+            .for_each(|lost| lost.end = lost.end.min(end));
     }
 
     /// Returns the base offset of the first batch in `segment` that ends after `position`, or else
@@ -187,18 +196,23 @@ impl Oracle {
 
     /// Returns the base offset, end offset and byte range of each known batch of a segment, up to
     /// the first gap.
-    fn batch_offsets_and_byte_ranges(&self, segment: u64) -> impl Iterator<Item = (u64, u64, Range<u64>)> {
+    fn batch_offsets_and_byte_ranges(
+        &self,
+        segment: u64,
+    ) -> impl Iterator<Item = (u64, u64, Range<u64>)> {
         let next_segment = self.damage.segment_first_offsets.range(segment + 1..).next().copied();
         let (mut next, mut position) = (segment, 0);
-        self.batches_by_base_offset.range(segment..next_segment.unwrap_or(u64::MAX)).map_while(move |(base, entry)| {
-            if *base != next {
-                return None;
-            }
-            let len = self.sent[entry.batch_number].batch.bytes.len() as u64;
-            let bytes = position..position + len;
-            (next, position) = (entry.end, bytes.end);
-            Some((*base, entry.end, bytes))
-        })
+        self.batches_by_base_offset.range(segment..next_segment.unwrap_or(u64::MAX)).map_while(
+            move |(base, entry)| {
+                if *base != next {
+                    return None;
+                }
+                let len = self.sent[entry.batch_number].batch.bytes.len() as u64;
+                let bytes = position..position + len;
+                (next, position) = (entry.end, bytes.end);
+                Some((*base, entry.end, bytes))
+            },
+        )
     }
 
     /// Whether damage may hide the message at `offset`: its segment is damaged at or before its
@@ -249,6 +263,10 @@ impl Oracle {
     /// index would list them.
     pub(crate) fn index_entries(&self, segment: u64) -> Vec<(u64, u64, u64)> {
         let known = self.batch_offsets_and_byte_ranges(segment);
-        known.map(|(base, _, bytes)| (base, self.batches_by_base_offset[&base].timestamp, bytes.start)).collect()
+        known
+            .map(|(base, _, bytes)| {
+                (base, self.batches_by_base_offset[&base].timestamp, bytes.start)
+            })
+            .collect()
     }
 }

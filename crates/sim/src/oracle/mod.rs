@@ -141,7 +141,12 @@ impl Oracle {
     /// Records that `append` is being called with this batch. Returns the batch's number.
     pub(crate) fn record_append(&mut self, batch: ProducerBatch, ack: Ack) -> usize {
         let ack = if self.enforce_fsync { Ack::Durable } else { ack };
-        self.sent.push(SentBatch { batch, ack, state: BatchState::Unknown, append_call_index: self.append_call_count });
+        self.sent.push(SentBatch {
+            batch,
+            ack,
+            state: BatchState::Unknown,
+            append_call_index: self.append_call_count,
+        });
         self.append_call_count += 1;
         self.sent.len() - 1
     }
@@ -173,7 +178,10 @@ impl Oracle {
         let ack = self.sent[batch_number].ack;
         let level = [(Ack::Written, 0), (Ack::Durable, 1)];
         let order = self.sent[batch_number].append_call_index;
-        let flushed = level.iter().filter(|(_, at)| order < self.flushed_appends_by_ack_level[*at]).map(|(ack, _)| *ack);
+        let flushed = level
+            .iter()
+            .filter(|(_, at)| order < self.flushed_appends_by_ack_level[*at])
+            .map(|(ack, _)| *ack);
         let ack = flushed.fold(ack, Ack::max);
         self.record_ack_level_reached(base_offset + u64::from(message_count), ack);
         Ok(())
@@ -202,7 +210,10 @@ impl Oracle {
         if ack == Ack::Durable {
             self.flushed_appends_by_ack_level[1] = self.flushed_appends_by_ack_level[1].max(calls);
         }
-        let covered = self.batches_by_base_offset.values().filter(|entry| self.sent[entry.batch_number].append_call_index < calls);
+        let covered = self
+            .batches_by_base_offset
+            .values()
+            .filter(|entry| self.sent[entry.batch_number].append_call_index < calls);
         if let Some(end) = covered.map(|entry| entry.end).max() {
             self.record_ack_level_reached(end, ack);
         }

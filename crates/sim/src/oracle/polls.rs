@@ -220,7 +220,8 @@ impl Oracle {
     fn is_unacknowledged(&self, number: u64) -> bool {
         let sent = usize::try_from(number).ok().and_then(|number| self.sent.get(number));
         sent.is_some_and(|sent| {
-            sent.state == BatchState::Unknown && sent.append_call_index < self.append_calls_before_open
+            sent.state == BatchState::Unknown
+                && sent.append_call_index < self.append_calls_before_open
         })
     }
 

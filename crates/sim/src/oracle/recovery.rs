@@ -102,9 +102,14 @@ impl Oracle {
         }
         self.end_offset_surviving_kill = self.end_offset_surviving_kill.min(end);
         self.end_offset_surviving_power_cut = self.end_offset_surviving_power_cut.min(end);
-        losses.lowered_consumer_offsets = self.consumers.record_open(end, had_read_errors, latest_us);
+        losses.lowered_consumer_offsets =
+            self.consumers.record_open(end, had_read_errors, latest_us);
         self.raise_slowest_consumer_bound();
-        self.check_watermarks(marks, ObservedBounds { start: self.start_offset(), end: 0 }, latest_us)?;
+        self.check_watermarks(
+            marks,
+            ObservedBounds { start: self.start_offset(), end: 0 },
+            latest_us,
+        )?;
         self.reset_allowed_losses_after_open(end);
         self.end_offset_at_open = end;
         self.append_calls_before_open = self.append_call_count;
@@ -130,7 +135,11 @@ impl Oracle {
         if self.damage.has_any() {
             return Ok(());
         }
-        for sent in self.sent.iter_mut().filter(|sent| sent.append_call_index < self.append_calls_before_open) {
+        for sent in self
+            .sent
+            .iter_mut()
+            .filter(|sent| sent.append_call_index < self.append_calls_before_open)
+        {
             if sent.state == BatchState::Unknown {
                 sent.state = BatchState::Absent;
             }

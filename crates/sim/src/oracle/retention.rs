@@ -53,11 +53,13 @@ impl Oracle {
 
     /// Raises `slowest_consumer_offset_bound` if the lowest stored offset may have increased.
     pub(super) fn raise_slowest_consumer_bound(&mut self) {
-        self.retention.slowest_consumer_offset_bound =
-            match (self.retention.slowest_consumer_offset_bound, self.consumers.lowest_offset_upper_bound()) {
-                (Some(before), Some(now)) => Some(before.max(now)),
-                _ => None,
-            };
+        self.retention.slowest_consumer_offset_bound = match (
+            self.retention.slowest_consumer_offset_bound,
+            self.consumers.lowest_offset_upper_bound(),
+        ) {
+            (Some(before), Some(now)) => Some(before.max(now)),
+            _ => None,
+        };
     }
 
     /// Records and checks the durable start after a trim or deletion.
@@ -68,8 +70,13 @@ impl Oracle {
     /// Whether the message at `offset` may have been trimmed: it is below the start, or an
     /// interrupted operation may have moved the start.
     pub(crate) fn may_be_trimmed(&self, offset: u64) -> bool {
-        let RetentionState { start_offset: start, max_trim_offset, was_deletion_requested, rule, .. } =
-            self.retention;
+        let RetentionState {
+            start_offset: start,
+            max_trim_offset,
+            was_deletion_requested,
+            rule,
+            ..
+        } = self.retention;
         offset < start.max(max_trim_offset) || was_deletion_requested || rule.is_some()
     }
 
@@ -118,13 +125,19 @@ impl Oracle {
         if start <= least {
             return Ok(());
         }
-        if start < self.known_end_offset() && !self.may_be_batch_boundary(start) && !self.damage.has_any()
+        if start < self.known_end_offset()
+            && !self.may_be_batch_boundary(start)
+            && !self.damage.has_any()
         {
             return Err(format!("the log was trimmed to {start}, where no batch begins"));
         }
         if start > self.retention.max_trim_offset {
-            let RetentionState { was_deletion_requested, rule, slowest_consumer_offset_bound: consumer_barrier, .. } =
-                self.retention;
+            let RetentionState {
+                was_deletion_requested,
+                rule,
+                slowest_consumer_offset_bound: consumer_barrier,
+                ..
+            } = self.retention;
             if !was_deletion_requested && rule.is_none() {
                 return Err(format!("the log begins at {start}, and nobody asked for that"));
             }
@@ -161,7 +174,11 @@ impl Oracle {
         });
         let is_old = rule.expiry.is_some() && unexpired.is_none();
         let bytes = |batch_number: usize| self.sent[batch_number].batch.bytes.len() as u64;
-        let known: u64 = self.batches_by_base_offset.range(from..).map(|(_, entry)| bytes(entry.batch_number)).sum();
+        let known: u64 = self
+            .batches_by_base_offset
+            .range(from..)
+            .map(|(_, entry)| bytes(entry.batch_number))
+            .sum();
         let unknown = (0..self.sent.len())
             .filter(|batch_number| self.sent[*batch_number].state == BatchState::Unknown);
         let max_bytes = known + unknown.map(bytes).sum::<u64>();
@@ -178,7 +195,11 @@ impl Oracle {
     /// Returns the first offset of the oldest sealed segment if retention should have deleted it by
     /// `now_us`. `segments` holds first offsets and lengths, with the active segment last. `now_us`
     /// must be earlier than the last retention pass.
-    pub(crate) fn segment_overdue_for_deletion(&self, segments: &[(u64, u64)], now_us: u64) -> Option<u64> {
+    pub(crate) fn segment_overdue_for_deletion(
+        &self,
+        segments: &[(u64, u64)],
+        now_us: u64,
+    ) -> Option<u64> {
         let rule = self.retention.rule?;
         if self.damage.has_any() {
             return None;
@@ -189,7 +210,11 @@ impl Oracle {
         if lowest.is_some_and(|lowest| end > lowest + 1) {
             return None;
         }
-        let last = self.batches_by_base_offset.range(first..end).next_back().filter(|(_, last)| last.end == end);
+        let last = self
+            .batches_by_base_offset
+            .range(first..end)
+            .next_back()
+            .filter(|(_, last)| last.end == end);
         let is_old = rule.expiry.is_some_and(|expiry| {
             last.is_some_and(|(_, last)| last.timestamp + (expiry.as_micros() as u64) < now_us)
         });

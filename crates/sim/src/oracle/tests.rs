@@ -6,13 +6,18 @@ use corelog_storage::{Ack, Appended, ConsumerKey, From};
 use super::{Crash, OffsetValue, Oracle, PollBounds, PollRequest, PollResponse, Violation};
 use crate::batches::{BatchSizes, ProducerBatch};
 
-const SINGLE_MESSAGE_BATCH_SIZES: BatchSizes = BatchSizes { max_messages: 1, max_bytes: 100, large_one_in: 1_000_000 };
+const SINGLE_MESSAGE_BATCH_SIZES: BatchSizes =
+    BatchSizes { max_messages: 1, max_bytes: 100, large_one_in: 1_000_000 };
 
 /// Returns an oracle with three unacknowledged appends of one message each, at the levels `acks`.
 fn oracle_with_pending_appends(acks: [Ack; 3]) -> Oracle {
     let mut oracle = Oracle::new(7, false);
     for (number, ack) in acks.into_iter().enumerate() {
-        let batch = ProducerBatch::random(number as u64, SINGLE_MESSAGE_BATCH_SIZES, &mut Rng::new(number as u64));
+        let batch = ProducerBatch::random(
+            number as u64,
+            SINGLE_MESSAGE_BATCH_SIZES,
+            &mut Rng::new(number as u64),
+        );
         assert_eq!(oracle.record_append(batch, ack), number);
     }
     oracle
@@ -36,7 +41,13 @@ fn poll_bounds_up_to(end: u64) -> PollBounds {
 }
 
 fn poll_request(from: From) -> PollRequest {
-    PollRequest { from, max_messages: 10, max_bytes: 1_000, stored_offset: None, before: poll_bounds_up_to(3) }
+    PollRequest {
+        from,
+        max_messages: 10,
+        max_bytes: 1_000,
+        stored_offset: None,
+        before: poll_bounds_up_to(3),
+    }
 }
 
 /// Returns an oracle with three acknowledged batches at offsets 0, 1 and 2, with timestamps 10, 11

@@ -64,14 +64,20 @@ pub(super) fn send(client: &Client, request: &Request) -> Pin<Box<dyn Future<Out
         }
         Request::ExpectOffsets { start, ref missing } => {
             let end = missing.last().map_or(0, |last| last.offsets.end);
-            map_response(client.expect_offsets(PARTITION_ID, start..end), bounds, classify_control_error)
+            map_response(
+                client.expect_offsets(PARTITION_ID, start..end),
+                bounds,
+                classify_control_error,
+            )
         }
         Request::SetVisible(end) => {
             map_response(client.set_visible(PARTITION_ID, end), bounds, classify_control_error)
         }
         Request::Trim(up_to) => map_response(
             client.trim(PARTITION_ID, up_to),
-            |trimmed| Ok(SuccessReply::Trimmed { start: trimmed.start, segments: trimmed.segments }),
+            |trimmed| {
+                Ok(SuccessReply::Trimmed { start: trimmed.start, segments: trimmed.segments })
+            },
             classify_control_error,
         ),
         Request::Poll(query) => map_response(
@@ -81,18 +87,25 @@ pub(super) fn send(client: &Client, request: &Request) -> Pin<Box<dyn Future<Out
         ),
         Request::ReadBatches(query) => map_response(
             client.read_batches(PARTITION_ID, query),
-            |records| Ok(reply_from_records(&records, ReadContent::Batches(records.slices().concat()))),
+            |records| {
+                Ok(reply_from_records(&records, ReadContent::Batches(records.slices().concat())))
+            },
             classify_poll_error,
         ),
-        Request::Snapshot => {
-            map_response(client.snapshot(PARTITION_ID), |it| Ok(SuccessReply::Snapshot(it)), classify_control_error)
-        }
+        Request::Snapshot => map_response(
+            client.snapshot(PARTITION_ID),
+            |it| Ok(SuccessReply::Snapshot(it)),
+            classify_control_error,
+        ),
     }
 }
 
 fn reply_from_records(records: &Records, content: ReadContent) -> SuccessReply {
     let next = records.next_offset();
-    SuccessReply::Read(ReadResult { offsets: records.first_offset().unwrap_or(next)..next, content })
+    SuccessReply::Read(ReadResult {
+        offsets: records.first_offset().unwrap_or(next)..next,
+        content,
+    })
 }
 
 fn poll_response(records: &Records) -> Response {

@@ -44,7 +44,11 @@ pub(crate) fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
     let history = world.history.borrow();
     let hash = history.hash();
     match result {
-        Ok(()) => Ok(Report { history_hash: hash, event_count: history.event_count(), probes: world.probes.take() }),
+        Ok(()) => Ok(Report {
+            history_hash: hash,
+            event_count: history.event_count(),
+            probes: world.probes.take(),
+        }),
         Err(mut violation) => {
             for task in world.sim.take_panics() {
                 violation += &format!("\n  a task panicked: {}", task.message);
@@ -80,7 +84,8 @@ fn run_processes(world: &World, rng: &mut Rng) -> CheckResult {
         let mut process = Process::start(world, rng.fork());
         // Two parts of a run have no faults: the first process's open, which creates the partition,
         // and the whole last process, which checks the final state.
-        let ended = world.sim.run_until_halt(TASK_POLLS_MAX, process.run(number > 0, number < last));
+        let ended =
+            world.sim.run_until_halt(TASK_POLLS_MAX, process.run(number > 0, number < last));
         match ended {
             Some(checked) => checked?,
             None if process.has_injected_crash_fired() => {}
@@ -88,9 +93,15 @@ fn run_processes(world: &World, rng: &mut Rng) -> CheckResult {
         }
         let is_power_cut = rng.chance(1, 2);
         match world.oracle.borrow().oldest_pending() {
-            Some(Request::TruncateOrReset(Cut::Truncate(_))) => world.record_coverage(Probe::CrashInTruncation),
-            Some(Request::TruncateOrReset(Cut::Reset(_))) => world.record_coverage(Probe::CrashInReset),
-            Some(Request::ExpectOffsets { .. }) => world.record_coverage(Probe::CrashInExpectOffsets),
+            Some(Request::TruncateOrReset(Cut::Truncate(_))) => {
+                world.record_coverage(Probe::CrashInTruncation)
+            }
+            Some(Request::TruncateOrReset(Cut::Reset(_))) => {
+                world.record_coverage(Probe::CrashInReset)
+            }
+            Some(Request::ExpectOffsets { .. }) => {
+                world.record_coverage(Probe::CrashInExpectOffsets)
+            }
             None if process.is_recovering => world.record_coverage(Probe::CrashInRecovery),
             None if process.has_just_truncated && is_power_cut => {
                 world.record_coverage(Probe::PowerCutAfterTruncation)

@@ -78,7 +78,9 @@ impl LogModel {
             {
                 return None;
             }
-            Request::TruncateOrReset(Cut::Truncate(end)) if !self.is_batch_boundary(end) => return None,
+            Request::TruncateOrReset(Cut::Truncate(end)) if !self.is_batch_boundary(end) => {
+                return None;
+            }
             Request::TruncateOrReset(Cut::Truncate(end)) => {
                 log.batches.retain(|batch| batch.offsets.end <= end);
                 log.holes.retain(|offset| *offset < end);
@@ -160,7 +162,9 @@ impl LogModel {
     fn contains(&self, ReadResult { offsets, content }: &ReadResult) -> bool {
         let mut batches = self.overlapping_batches(offsets);
         match content {
-            ReadContent::MissingOffsets => offsets.clone().all(|offset| self.holes.contains(&offset)),
+            ReadContent::MissingOffsets => {
+                offsets.clone().all(|offset| self.holes.contains(&offset))
+            }
             ReadContent::Batches(bytes) | ReadContent::LastBatchesOfBackup(bytes) => {
                 let rest =
                     batches.try_fold(&bytes[..], |rest, it| rest.strip_prefix(&it.bytes[..]));
@@ -189,7 +193,13 @@ impl LogModel {
             _ => (From::First, u64::MAX),
         };
         let latest = match from {
-            _ if matches!(read.content, ReadContent::LastBatchesOfBackup(_) | ReadContent::MissingOffsets) => u64::MAX,
+            _ if matches!(
+                read.content,
+                ReadContent::LastBatchesOfBackup(_) | ReadContent::MissingOffsets
+            ) =>
+            {
+                u64::MAX
+            }
             From::Offset(offset) => offset.max(self.highest_allowed_start()),
             From::First => self.highest_allowed_start(),
             _ => u64::MAX,
@@ -219,7 +229,13 @@ pub(super) struct Oracle {
 impl Oracle {
     pub(super) fn new(enforce_fsync: bool) -> Self {
         let (pending, past_logs, reads) = Default::default();
-        Oracle { enforce_fsync, possible_logs: vec![LogModel::default()], pending, log_states_during_pipeline: past_logs, unchecked_reads: reads }
+        Oracle {
+            enforce_fsync,
+            possible_logs: vec![LogModel::default()],
+            pending,
+            log_states_during_pipeline: past_logs,
+            unchecked_reads: reads,
+        }
     }
 
     /// Returns the only possible log. Valid only if no request has an unknown outcome.
@@ -235,7 +251,11 @@ impl Oracle {
 
     /// The offset from which no possible log has a hole.
     pub(super) fn end_of_missing_offsets(&self) -> u64 {
-        self.possible_logs.iter().filter_map(|log| log.holes.last()).max().map_or(0, |last| last + 1)
+        self.possible_logs
+            .iter()
+            .filter_map(|log| log.holes.last())
+            .max()
+            .map_or(0, |last| last + 1)
     }
 
     /// True if `offset` is visible and retained, and no pending request deletes anything.
@@ -272,7 +292,10 @@ impl Oracle {
         let logs = self.possible_logs.iter().flat_map(|log| next(log.clone(), &request));
         let logs: Vec<LogModel> = logs.collect();
         if logs.is_empty() {
-            return Err(format!("the response to {request:?} is wrong for {:?}", self.possible_logs));
+            return Err(format!(
+                "the response to {request:?} is wrong for {:?}",
+                self.possible_logs
+            ));
         }
         self.log_states_during_pipeline.extend_from_slice(&logs);
         self.possible_logs = logs;
@@ -313,14 +336,20 @@ impl Oracle {
         if let SuccessReply::Read(read) = reply {
             // An empty result may match any state since the first pipelined request (index 0),
             // because earlier appends may still have been in flight when the read began.
-            self.unchecked_reads.push((if read.offsets.is_empty() { 0 } else { index }, request, read));
+            self.unchecked_reads.push((
+                if read.offsets.is_empty() { 0 } else { index },
+                request,
+                read,
+            ));
         }
         Ok(())
     }
 
     /// Records that the oldest pending request was refused as invalid.
     pub(super) fn record_refusal_as_invalid(&mut self) -> CheckResult {
-        self.apply_oldest_pending_request(|log, request| log.after_request(request).is_none().then_some(log))
+        self.apply_oldest_pending_request(|log, request| {
+            log.after_request(request).is_none().then_some(log)
+        })
     }
 
     /// Records that the oldest pending request failed and changed nothing.
@@ -390,7 +419,8 @@ impl Oracle {
             log.interrupted_truncation.start < end && end < log.interrupted_truncation.end;
         let batches = log.overlapping_batches(&(start..end)).cloned().collect();
         let holes = log.holes.range(start..end).copied().collect();
-        self.possible_logs = vec![LogModel { holes, ..LogModel::new_fully_durable(start..end, batches, visible) }];
+        self.possible_logs =
+            vec![LogModel { holes, ..LogModel::new_fully_durable(start..end, batches, visible) }];
         Ok(is_halfway)
     }
 }

@@ -9,11 +9,13 @@ use corelog_shard::{Client, ClientLimits, ControlError, CopyOut, Shard, ShardLim
 use corelog_storage::{Bucket, Cut, From, OpenReport, Place, PollQuery};
 
 use super::CheckResult;
-use super::calls::{ErrorClass, PARTITION_ID, SuccessReply, Response, classify_control_error, send};
+use super::calls::{
+    ErrorClass, PARTITION_ID, Response, SuccessReply, classify_control_error, send,
+};
 use super::oracle::{LogModel, ReadContent, ReadResult};
 use super::remote_copies::INCARNATION;
 use super::requests::Request;
-use super::world::{PARTITION_DIR, JOURNAL_PATH, World, segment_path};
+use super::world::{JOURNAL_PATH, PARTITION_DIR, World, segment_path};
 use crate::Probe;
 use crate::journal_tier_setup::{self, BacklogState};
 use crate::params::choose_one_of;
@@ -68,7 +70,16 @@ impl<'a> Process<'a> {
         }
         let client = shards.client(&ClientLimits::default());
         let (errors, halt, is_recovering, has_just_truncated) = Default::default();
-        Process { world, rng, shards, client, injected_errors: errors, injected_crash: halt, is_recovering, has_just_truncated }
+        Process {
+            world,
+            rng,
+            shards,
+            client,
+            injected_errors: errors,
+            injected_crash: halt,
+            is_recovering,
+            has_just_truncated,
+        }
     }
 
     pub(super) fn has_injected_crash_fired(&self) -> bool {
@@ -149,7 +160,8 @@ impl<'a> Process<'a> {
     /// Fills and seals a segment, then makes it visible just before a slow journal drain, so that
     /// its upload and eviction overtake the drain.
     async fn race_upload_with_slow_drain(&mut self, has_faults: bool) -> CheckResult<bool> {
-        let script = Request::requests_to_fill_segment(self.world.oracle.borrow().log(), &mut self.rng);
+        let script =
+            Request::requests_to_fill_segment(self.world.oracle.borrow().log(), &mut self.rng);
         if !self.run_pipelined_requests(script, has_faults).await? {
             return Ok(false);
         }
@@ -159,7 +171,8 @@ impl<'a> Process<'a> {
         for op in [IoOp::Write, IoOp::Sync] {
             self.world.sim.disk().inject(Fault::delay(Duration::from_secs(1)).of(op).on(".log"));
         }
-        let script = Request::requests_to_force_drain(self.world.oracle.borrow().log(), &mut self.rng);
+        let script =
+            Request::requests_to_force_drain(self.world.oracle.borrow().log(), &mut self.rng);
         self.run_pipelined_requests(script, has_faults).await
     }
 
@@ -190,12 +203,16 @@ impl<'a> Process<'a> {
         world.peers.iter().for_each(|peers| peers.copy_from(world.oracle.borrow().log(), || false));
         self.sleep_us(60_000_000).await;
         world.oracle.borrow_mut().record_missing_offsets_repaired();
-        world.tier.iter().try_for_each(|tier| tier.check_published(start..world.active_segment_first_offset()))
+        world
+            .tier
+            .iter()
+            .try_for_each(|tier| tier.check_published(start..world.active_segment_first_offset()))
     }
 
     async fn make_visible_up_to(&self, end: u64) -> CheckResult {
         self.world.oracle.borrow_mut().record_request(Request::SetVisible(end));
-        let bounds = self.client.set_visible(PARTITION_ID, end).await.map_err(|error| error.to_string())?;
+        let bounds =
+            self.client.set_visible(PARTITION_ID, end).await.map_err(|error| error.to_string())?;
         self.world.oracle.borrow_mut().record_success(SuccessReply::Bounds(bounds))
     }
 
@@ -209,7 +226,9 @@ impl<'a> Process<'a> {
         let is_crash = self.injected_crash.is_none() && self.rng.chance(3, 5);
         let fault = match is_crash {
             true => Fault::halt(),
-            false => Fault::fail(choose_one_of(&mut self.rng, &[errno::EIO, errno::EIO, errno::ENOSPC])),
+            false => {
+                Fault::fail(choose_one_of(&mut self.rng, &[errno::EIO, errno::EIO, errno::ENOSPC]))
+            }
         };
         let fault = fault.of(op).on(path).from_nth(self.rng.between(1, count));
         self.world.log_event(&format!("{fault:?}"))?;
@@ -223,7 +242,11 @@ impl<'a> Process<'a> {
 
     /// Sends `script`, or else random requests, then checks their responses. Returns false if the
     /// log needs recovery.
-    async fn run_pipelined_requests(&mut self, script: Vec<Request>, has_faults: bool) -> CheckResult<bool> {
+    async fn run_pipelined_requests(
+        &mut self,
+        script: Vec<Request>,
+        has_faults: bool,
+    ) -> CheckResult<bool> {
         let (world, mut calls) = (self.world, Vec::new());
         let mut expected = world.oracle.borrow().log().clone();
         let mut widest = expected.clone();
@@ -293,10 +316,13 @@ impl<'a> Process<'a> {
             let mut oracle = world.oracle.borrow_mut();
             match response {
                 Ok(SuccessReply::Snapshot(snapshot)) => {
-                    if snapshot.end().next_offset < oracle.log().end && !self.has_injected_error_fired() {
+                    if snapshot.end().next_offset < oracle.log().end
+                        && !self.has_injected_error_fired()
+                    {
                         return Err(format!("{snapshot:?} lacks earlier appends"));
                     }
-                    world.check_snapshot_completeness(&snapshot, self.has_injected_error_fired())?;
+                    world
+                        .check_snapshot_completeness(&snapshot, self.has_injected_error_fired())?;
                     let seen = world.back_up(&snapshot, oracle.end_of_missing_offsets())?;
                     oracle.record_success(SuccessReply::Read(seen))?;
                 }
@@ -308,7 +334,9 @@ impl<'a> Process<'a> {
                     }))?
                 }
                 Err((ErrorClass::Invalid, _)) => oracle.record_refusal_as_invalid()?,
-                Err((ErrorClass::Pinned, _)) if has_snapshot => oracle.record_failure_without_effect()?,
+                Err((ErrorClass::Pinned, _)) if has_snapshot => {
+                    oracle.record_failure_without_effect()?
+                }
                 Err(error) => {
                     is_usable = false;
                     match self.require_injected_cause(error)? {
@@ -328,7 +356,9 @@ impl<'a> Process<'a> {
         (kind, error): (ErrorClass, String),
     ) -> CheckResult<ErrorClass> {
         match kind {
-            ErrorClass::Unchanged | ErrorClass::Unknown if self.has_injected_error_fired() => Ok(kind),
+            ErrorClass::Unchanged | ErrorClass::Unknown if self.has_injected_error_fired() => {
+                Ok(kind)
+            }
             _ => Err(format!("an error that no fault explains: {error}")),
         }
     }
@@ -432,15 +462,20 @@ impl<'a> Process<'a> {
     async fn open(&self) -> Result<OpenReport, ControlError> {
         // The error is ignored, because the partition may already be closed or failed.
         let _ = self.shards.close(PARTITION_ID).await;
-        let location =
-            Place { root: "/".into(), dir: PARTITION_DIR.into(), partition_id: 0, incarnation: INCARNATION };
+        let location = Place {
+            root: "/".into(),
+            dir: PARTITION_DIR.into(),
+            partition_id: 0,
+            incarnation: INCARNATION,
+        };
         self.shards.open(PARTITION_ID, location, self.world.config.clone()).await
     }
 
     /// Reads the whole log and checks it against the oracle. Returns false if an injected error
     /// prevented that.
     async fn compare_with_oracle(&self, is_in_place: bool) -> CheckResult<bool> {
-        let bounds = self.client.set_visible(PARTITION_ID, 0).await.map_err(|error| error.to_string())?;
+        let bounds =
+            self.client.set_visible(PARTITION_ID, 0).await.map_err(|error| error.to_string())?;
         let (mut next, mut seen) = (bounds.start, Vec::new());
         while next < bounds.end {
             let query = PollQuery::new(From::Offset(next), u32::MAX, usize::MAX);
@@ -452,7 +487,10 @@ impl<'a> Process<'a> {
                     seen.push(ReadResult { offsets, content });
                 }
                 Err((ErrorClass::Hole(end), _)) if end > next => {
-                    seen.push(ReadResult { offsets: next..end, content: ReadContent::MissingOffsets });
+                    seen.push(ReadResult {
+                        offsets: next..end,
+                        content: ReadContent::MissingOffsets,
+                    });
                     next = end;
                 }
                 Ok(reply) => return Err(format!("reading at {next} of {bounds:?} gave {reply:?}")),

@@ -18,7 +18,8 @@ use crate::params::choose_one_of;
 /// There are only a few batch sizes, so that a batch appended after a truncation often has the same
 /// length as the one that it replaces. If the truncation left old batches in the file, they then
 /// look like a valid continuation of the log.
-const MESSAGE_COUNTS_AND_PAYLOAD_LENS: &[(usize, usize)] = &[(1, 100), (1, 100), (3, 3_000), (2, 180_000), (1, 530_000)];
+const MESSAGE_COUNTS_AND_PAYLOAD_LENS: &[(usize, usize)] =
+    &[(1, 100), (1, 100), (3, 3_000), (2, 180_000), (1, 530_000)];
 
 /// A batch's timestamp is its offset times this value, plus a random amount below this value.
 const TIMESTAMP_US_PER_OFFSET: u64 = 1_000;
@@ -33,10 +34,18 @@ pub(super) struct Batch {
 
 impl Batch {
     fn random(offset: u64, rng: &mut Rng) -> Self {
-        Batch::with_count_and_payload_len(offset, choose_one_of(rng, MESSAGE_COUNTS_AND_PAYLOAD_LENS), rng)
+        Batch::with_count_and_payload_len(
+            offset,
+            choose_one_of(rng, MESSAGE_COUNTS_AND_PAYLOAD_LENS),
+            rng,
+        )
     }
 
-    fn with_count_and_payload_len(offset: u64, (count, len): (usize, usize), rng: &mut Rng) -> Self {
+    fn with_count_and_payload_len(
+        offset: u64,
+        (count, len): (usize, usize),
+        rng: &mut Rng,
+    ) -> Self {
         let number = rng.next_u64() >> 16;
         let (mut builder, payload) = (BatchBuilder::new(), vec![number as u8 | 1; len]);
         for index in 0..count {
@@ -45,7 +54,8 @@ impl Batch {
         }
         let mut bytes = builder.finish().expect("at least one message");
         // A batch that replaces a truncated batch may have a lower timestamp than the original.
-        let timestamp = offset * TIMESTAMP_US_PER_OFFSET + rng.between(1, TIMESTAMP_US_PER_OFFSET - 1);
+        let timestamp =
+            offset * TIMESTAMP_US_PER_OFFSET + rng.between(1, TIMESTAMP_US_PER_OFFSET - 1);
         let header = admit(&bytes).expect("a valid batch").stamp(0, offset, timestamp);
         bytes[..BATCH_HEADER_LEN].copy_from_slice(&header);
         Batch { id: number, offsets: offset..offset + count as u64, bytes: bytes.into() }
@@ -107,7 +117,10 @@ impl Request {
     /// visible.
     pub(super) fn requests_to_force_drain(log: &LogModel, rng: &mut Rng) -> Vec<Self> {
         let mut append = |offset, len| {
-            Request::Append(Rc::new(Batch::with_count_and_payload_len(offset, (1, len), rng)), Ack::Durable)
+            Request::Append(
+                Rc::new(Batch::with_count_and_payload_len(offset, (1, len), rng)),
+                Ack::Durable,
+            )
         };
         vec![Request::SetVisible(log.end + 1), append(log.end, 100), append(log.end + 1, 180_000)]
     }
@@ -162,6 +175,7 @@ impl Request {
 fn random_query(offset: u64, rng: &mut Rng) -> PollQuery {
     let by_time = From::Timestamp(offset * TIMESTAMP_US_PER_OFFSET);
     let from = choose_one_of(rng, &[From::Offset(offset), From::Offset(0), From::Last(2), by_time]);
-    let query = PollQuery::new(from, choose_one_of(rng, &[1, 4, 1_000]), choose_one_of(rng, &[1, 8 << 20]));
+    let query =
+        PollQuery::new(from, choose_one_of(rng, &[1, 4, 1_000]), choose_one_of(rng, &[1, 8 << 20]));
     PollQuery { max_wait: Duration::from_millis(choose_one_of(rng, &[0, 0, 20])), ..query }
 }

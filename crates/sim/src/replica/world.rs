@@ -18,7 +18,7 @@ use super::remote_copies::{Peers, Tier};
 use crate::history::History;
 use crate::journal_tier_setup::BacklogState;
 use crate::params::choose_one_of;
-use crate::{Probe, CoverageCounts, Scenario};
+use crate::{CoverageCounts, Probe, Scenario};
 
 pub(super) const PARTITION_DIR: &str = "/replica";
 pub(super) const JOURNAL_PATH: &str = "/journal";
@@ -94,13 +94,20 @@ impl World {
 
     /// The first offset of the last segment.
     pub(super) fn active_segment_first_offset(&self) -> u64 {
-        self.sim.disk().files().iter().filter_map(|path| segment_offset_from_path(path)).max().unwrap_or(0)
+        self.sim
+            .disk()
+            .files()
+            .iter()
+            .filter_map(|path| segment_offset_from_path(path))
+            .max()
+            .unwrap_or(0)
     }
 
     /// Updates `backlog`, and counts the coverage probes that a disk operation reaches.
     fn record_disk_event_coverage(&self, event: &Event) {
         let segment = segment_offset_from_path(&event.path);
-        self.backlog.update(|it| it.after_disk_event(event, JOURNAL_PATH.as_ref(), segment.is_some()));
+        self.backlog
+            .update(|it| it.after_disk_event(event, JOURNAL_PATH.as_ref(), segment.is_some()));
         if event.op == IoOp::Rename && event.path.ends_with("repair.tmp") {
             self.record_coverage(Probe::HoleFilled);
         }
@@ -151,7 +158,11 @@ impl World {
 
     /// Checks that each offset of a snapshot is in a file, in the bucket, or reported as missing.
     /// An offset that a file holds may be reported as missing only after a read error.
-    pub(super) fn check_snapshot_completeness(&self, snapshot: &Snapshot, has_had_error: bool) -> CheckResult {
+    pub(super) fn check_snapshot_completeness(
+        &self,
+        snapshot: &Snapshot,
+        has_had_error: bool,
+    ) -> CheckResult {
         let (mut stored, missing) = (BTreeSet::new(), snapshot.missing());
         for segment in snapshot.sealed() {
             let bytes = self.sim.disk().contents(segment_path(*segment)).unwrap_or_default();

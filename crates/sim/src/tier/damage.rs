@@ -40,12 +40,16 @@ impl InjectedDamage {
     /// Whether the local manifest is the last reliable record of the log's start. Without it,
     /// trimmed segments would be indistinguishable from lost ones.
     fn must_keep_local_manifest_intact(&self) -> bool {
-        self.was_manifest_rolled_back && self.is_bucket_manifest_copy_damaged && self.bucket_manifest_replacement.is_some()
+        self.was_manifest_rolled_back
+            && self.is_bucket_manifest_copy_damaged
+            && self.bucket_manifest_replacement.is_some()
     }
 
     /// Whether the bucket's manifest is the last reliable record of the log's start.
     fn must_keep_bucket_manifest_intact(&self) -> bool {
-        self.was_manifest_rolled_back && self.is_bucket_manifest_copy_damaged && self.is_local_manifest_damaged
+        self.was_manifest_rolled_back
+            && self.is_bucket_manifest_copy_damaged
+            && self.is_local_manifest_damaged
     }
 
     /// Whether an object in the bucket is damaged, so that a restore may lack published messages.
@@ -85,7 +89,10 @@ impl World {
                 7 => self.damage_object(choose_one_of(rng, &segments), FileKind::Index, rng),
                 8 | 9 if was_settled || !self.expected_owner_state().has_rebuilt_manifest.get() => {
                     let copy = self.read_file(MANIFEST_COPY_FILE).unwrap_or_default();
-                    self.replace_file(MANIFEST_COPY_FILE, self.roll_back_or_damage_manifest(&copy, rng));
+                    self.replace_file(
+                        MANIFEST_COPY_FILE,
+                        self.roll_back_or_damage_manifest(&copy, rng),
+                    );
                     self.damage.borrow_mut().is_bucket_manifest_copy_damaged = true;
                 }
                 10 | 11 if !self.damage.borrow().must_keep_bucket_manifest_intact() => {
@@ -94,13 +101,18 @@ impl World {
                 _ => {}
             }
         }
-        if was_settled && !self.damage.borrow().must_keep_local_manifest_intact() && rng.chance(1, 2) {
+        if was_settled
+            && !self.damage.borrow().must_keep_local_manifest_intact()
+            && rng.chance(1, 2)
+        {
             self.replace_file("manifest", rng.chance(1, 2).then(|| vec![7; 2 * SLOT_LEN]));
             self.damage.borrow_mut().is_local_manifest_damaged = true;
             self.expected_owner_state().has_rebuilt_manifest.set(true);
             self.record_coverage(Probe::LocalManifestLost);
         }
-        self.expected_owner_state().earlier_bucket_manifest.replace(Some(self.published_manifest.borrow().encode()));
+        self.expected_owner_state()
+            .earlier_bucket_manifest
+            .replace(Some(self.published_manifest.borrow().encode()));
     }
 
     fn damage_segment(&self, segment: RemoteSegment, rng: &mut Rng) {
@@ -123,7 +135,11 @@ impl World {
             &key,
             self.read_object(&key).and_then(|bytes| damage_bytes(&bytes, rng)),
         );
-        let InjectedDamage { log_object_offsets: log_objects, index_object_offsets: index_objects, .. } = &mut *self.damage.borrow_mut();
+        let InjectedDamage {
+            log_object_offsets: log_objects,
+            index_object_offsets: index_objects,
+            ..
+        } = &mut *self.damage.borrow_mut();
         let damaged = if kind == FileKind::Log { log_objects } else { index_objects };
         damaged.insert(segment.base);
     }
@@ -140,8 +156,9 @@ impl World {
 
     fn roll_back_or_damage_manifest(&self, manifest: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
         let older = self.expected_owner_state().earlier_bucket_manifest.borrow().clone();
-        let older =
-            older.filter(|_| !self.expected_owner_state().has_rebuilt_manifest.get() && rng.chance(1, 3));
+        let older = older.filter(|_| {
+            !self.expected_owner_state().has_rebuilt_manifest.get() && rng.chance(1, 3)
+        });
         self.damage.borrow_mut().was_manifest_rolled_back |= older.is_some();
         older
             .inspect(|_| self.log_event("an older manifest returns"))
@@ -157,7 +174,8 @@ impl World {
     }
 
     fn replace_file(&self, name: &str, bytes: Option<Vec<u8>>) {
-        let (disk, path) = (self.sim.disk(), format!("{}/{name}", self.expected_owner_state().dir()));
+        let (disk, path) =
+            (self.sim.disk(), format!("{}/{name}", self.expected_owner_state().dir()));
         let Some(before) = self.read_file(name) else { return };
         self.log_event(&format!(
             "damaged {path}: {:?} of {} bytes",
@@ -188,7 +206,9 @@ impl World {
             return Err(format!("the copy of {stored:?} was not repaired: {copy:?}"));
         }
         let ledger = self.expected_owner_state();
-        if stored.end() != ledger.durable_end.get() || stored.start < ledger.lowest_allowed_start.get() {
+        if stored.end() != ledger.durable_end.get()
+            || stored.start < ledger.lowest_allowed_start.get()
+        {
             return Err(format!("the bucket has the offsets {}..{}", stored.start, stored.end()));
         }
         for segment in &stored.segments {

@@ -53,13 +53,23 @@ impl ExpectedNodeState {
 
     /// Returns the state of a new node that was restored from the bucket with the offsets from
     /// `start` to `end`.
-    pub(super) fn for_restored_node(&self, owner: Owner, start: u64, end: u64) -> ExpectedNodeState {
+    pub(super) fn for_restored_node(
+        &self,
+        owner: Owner,
+        start: u64,
+        end: u64,
+    ) -> ExpectedNodeState {
         let mut timestamps = self.timestamps_by_base_offset.borrow().clone();
         timestamps.split_off(&end);
         ExpectedNodeState {
             node_number: self.node_number + 1,
             owner: Cell::new(owner),
-            first_written_offset_by_node: self.first_written_offset_by_node.iter().copied().chain([end]).collect(),
+            first_written_offset_by_node: self
+                .first_written_offset_by_node
+                .iter()
+                .copied()
+                .chain([end])
+                .collect(),
             durable_end: Cell::new(end),
             lowest_allowed_start: Cell::new(start),
             highest_allowed_start: Cell::new(start),

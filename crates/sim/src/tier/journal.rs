@@ -18,5 +18,9 @@ pub(super) fn backlog_after(
     ledger: &ExpectedNodeState,
     event: &Event,
 ) -> BacklogState {
-    backlog.after_disk_event(event, &path(ledger), ledger.segment_offset_from_path(&event.path).is_some())
+    backlog.after_disk_event(
+        event,
+        &path(ledger),
+        ledger.segment_offset_from_path(&event.path).is_some(),
+    )
 }

@@ -12,8 +12,8 @@
 //! | `node` | a running node: appends, trims and checked polls |
 
 mod damage;
-mod journal;
 mod expected_state;
+mod journal;
 mod node;
 mod world;
 
@@ -55,7 +55,11 @@ pub(crate) fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
         history_hash: hash,
     };
     result.map_err(|violation| Box::new(failure(violation)))?;
-    Ok(Report { history_hash: hash, event_count: history.event_count(), probes: world.probes.take() })
+    Ok(Report {
+        history_hash: hash,
+        event_count: history.event_count(),
+        probes: world.probes.take(),
+    })
 }
 
 fn run_processes(world: &World, rng: &mut Rng) -> CheckResult {
@@ -90,9 +94,13 @@ fn run_processes(world: &World, rng: &mut Rng) -> CheckResult {
         // something that it could wrongly delete.
         restored.run_workload(rng, 12, false).await
     };
-    world.sim.run_until_halt(TASK_POLLS_MAX, last).unwrap_or(Err("the last process is stuck".into()))?;
+    world
+        .sim
+        .run_until_halt(TASK_POLLS_MAX, last)
+        .unwrap_or(Err("the last process is stuck".into()))?;
     world.crash(rng.chance(1, 2), rng.next_u64())?;
-    let checked = world.sim.run_until_halt(TASK_POLLS_MAX, run_node_that_must_not_delete(world, rng));
+    let checked =
+        world.sim.run_until_halt(TASK_POLLS_MAX, run_node_that_must_not_delete(world, rng));
     checked.ok_or("a process that may not delete is stuck")?
 }
 
@@ -108,7 +116,10 @@ async fn run_node_that_must_not_delete(world: &World, rng: &mut Rng) -> CheckRes
     if mode != StartMode::StaleCopy {
         world.set_store_faults(choose_one_of(rng, &[0, 10, 100]), rng.fork());
     }
-    Node::start_as(world, world.expected_owner_state(), mode).await?.check_deletes_nothing(mode).await
+    Node::start_as(world, world.expected_owner_state(), mode)
+        .await?
+        .check_deletes_nothing(mode)
+        .await
 }
 
 /// Starts a node without faults, and waits until it has nothing left to do.
@@ -138,8 +149,10 @@ async fn run_faulty_process(world: &World, mut rng: Rng) -> CheckResult {
     for _ in 0..rng.below(3) {
         node.has_disk_faults.set(true);
         let is_repair = !world.damage.borrow().local_segment_offsets.is_empty() && rng.chance(2, 3);
-        let (op, part) =
-            choose_one_of(&mut rng, if is_repair { REPAIR_FAULT_POINTS } else { PUBLISH_FAULT_POINTS });
+        let (op, part) = choose_one_of(
+            &mut rng,
+            if is_repair { REPAIR_FAULT_POINTS } else { PUBLISH_FAULT_POINTS },
+        );
         let nth = rng.between(1, if is_repair { 2 } else { 4 });
         let fault = if rng.chance(1, 2) { Fault::halt() } else { Fault::fail(errno::ENOSPC) };
         disk.inject(fault.of(op).on(part).from_nth(nth).times(rng.between(1, 3)));
@@ -156,7 +169,8 @@ async fn run_faulty_process(world: &World, mut rng: Rng) -> CheckResult {
     }
     let steps = rng.between(5, 60);
     node.run_workload(&mut rng, steps, true).await?;
-    if !rng.chance(1, 3) || !node.has_claimed_bucket() || world.damage.borrow().is_bucket_damaged() {
+    if !rng.chance(1, 3) || !node.has_claimed_bucket() || world.damage.borrow().is_bucket_damaged()
+    {
         return Ok(());
     }
     disk.lift_all();

@@ -53,7 +53,10 @@ pub(super) struct Node<'a> {
 }
 
 impl<'a> Node<'a> {
-    pub(super) async fn start(world: &'a World, ledger: Rc<ExpectedNodeState>) -> CheckResult<Self> {
+    pub(super) async fn start(
+        world: &'a World,
+        ledger: Rc<ExpectedNodeState>,
+    ) -> CheckResult<Self> {
         Self::start_as(world, ledger, StartMode::Service).await
     }
 
@@ -145,19 +148,23 @@ impl<'a> Node<'a> {
     fn is_start_offset_estimated(&self) -> bool {
         // `World::damage` describes only the current owner. A restore clears it, although the
         // former owner's files stay damaged.
-        let is_replaced = self.world.expected_owner_state().node_number != self.expected.node_number;
-        self.was_start_offset_lost && (is_replaced || self.world.damage.borrow().is_bucket_manifest_copy_damaged)
+        let is_replaced =
+            self.world.expected_owner_state().node_number != self.expected.node_number;
+        self.was_start_offset_lost
+            && (is_replaced || self.world.damage.borrow().is_bucket_manifest_copy_damaged)
     }
 
     /// Returns the log's start and end, after checking them against `expected`.
     async fn verified_start_and_end_offsets(&self) -> CheckResult<(u64, u64)> {
-        let marks = self.client.watermarks(PARTITION_ID).await.map_err(|error| error.to_string())?;
+        let marks =
+            self.client.watermarks(PARTITION_ID).await.map_err(|error| error.to_string())?;
         let (start, end, ledger) = (marks.start(), marks.appended(), &self.expected);
         // After the loss of its manifests, the node only estimates its start offset until it has
         // read the bucket, so a start that is too low is tolerated.
         let is_unknown = self.is_start_offset_estimated();
         let start = if is_unknown { start.max(ledger.lowest_allowed_start.get()) } else { start };
-        if !(ledger.lowest_allowed_start.get()..=ledger.highest_allowed_start.get()).contains(&start)
+        if !(ledger.lowest_allowed_start.get()..=ledger.highest_allowed_start.get())
+            .contains(&start)
             || end < ledger.durable_end.get()
         {
             return Err(format!("node {} has the offsets {start}..{end}", ledger.node_number));
@@ -227,7 +234,9 @@ impl<'a> Node<'a> {
             batch.push(Message::new(&self.expected.payload(offset))).expect("a small batch");
         }
         let batch = batch.finish().expect("it has a message").into();
-        let Ok(appended) = self.client.append(PARTITION_ID, batch, Ack::Durable).await else { return Ok(()) };
+        let Ok(appended) = self.client.append(PARTITION_ID, batch, Ack::Durable).await else {
+            return Ok(());
+        };
         self.world.log_event(&format!(
             "node {} appended {end}..{}",
             self.expected.node_number,
@@ -246,8 +255,10 @@ impl<'a> Node<'a> {
         self.expected.highest_allowed_start.update(|requested| requested.max(up_to));
         let local_start = self.world.first_local_offset(&self.expected);
         if let Ok(trimmed) = self.client.trim(PARTITION_ID, up_to).await {
-            self.world
-                .log_event(&format!("node {} trimmed to {}", self.expected.node_number, trimmed.start));
+            self.world.log_event(&format!(
+                "node {} trimmed to {}",
+                self.expected.node_number, trimmed.start
+            ));
             self.expected.lowest_allowed_start.update(|start| start.max(trimmed.start));
             (trimmed.segments > 0 && trimmed.start <= local_start)
                 .then(|| self.world.record_coverage(Probe::RemoteTrimmed));
@@ -265,20 +276,31 @@ impl<'a> Node<'a> {
     ) -> CheckResult<u64> {
         let mut first = if has_faults { rng.between(start, end) } else { start };
         let mut from = From::Offset(first);
-        let stamped =
-            self.expected.timestamps_by_base_offset.borrow().range(first..).next().map(|(at, time)| (*at, *time));
+        let stamped = self
+            .expected
+            .timestamps_by_base_offset
+            .borrow()
+            .range(first..)
+            .next()
+            .map(|(at, time)| (*at, *time));
         if let Some((offset, time)) = stamped.filter(|_| has_faults && rng.chance(1, 3)) {
             (first, from) = (offset, From::Timestamp(time));
         }
         let is_remote = first < self.world.first_local_offset(&self.expected);
-        let query = PollQuery::new(from, choose_one_of(rng, &[1, 7, 10_000]), choose_one_of(rng, &[1, 1 << 20]));
+        let query = PollQuery::new(
+            from,
+            choose_one_of(rng, &[1, 7, 10_000]),
+            choose_one_of(rng, &[1, 1 << 20]),
+        );
         let records = match self.client.poll(PARTITION_ID, query).await {
             Ok(records) => records,
             Err(PollError::Storage(Failed::Io(_)) | PollError::Busy) if has_faults => {
                 is_remote.then(|| self.world.record_coverage(Probe::RemoteReadFailed));
                 return Ok(first);
             }
-            Err(PollError::Storage(Failed::Corrupt { .. })) if self.poll_may_report_corruption(from) => {
+            Err(PollError::Storage(Failed::Corrupt { .. }))
+                if self.poll_may_report_corruption(from) =>
+            {
                 return Ok(first);
             }
             Err(error) => return Err(format!("{query:?} failed: {error}")),
@@ -315,7 +337,8 @@ impl<'a> Node<'a> {
         if mode == StartMode::Backup {
             self.append(before.1, 1).await?;
         }
-        let (after, stats) = (self.verified_start_and_end_offsets().await, self.verified_tier_stats().await?);
+        let (after, stats) =
+            (self.verified_start_and_end_offsets().await, self.verified_tier_stats().await?);
         if after != Ok(before) || stats.deleted_objects + stats.evicted_segments > 0 {
             return Err(format!("{mode:?} changed {before:?} without proof: {after:?}, {stats:?}"));
         }
@@ -341,7 +364,8 @@ impl<'a> Node<'a> {
             next = self.scrub(offset).await?;
         }
         world.sim.clock().sleep(Duration::from_secs(20)).await;
-        let (stats, unlisted) = (self.verified_tier_stats().await?, world.count_objects_not_in_manifest());
+        let (stats, unlisted) =
+            (self.verified_tier_stats().await?, world.count_objects_not_in_manifest());
         (stats.deleted_objects > 0).then(|| world.record_coverage(Probe::ObjectsDeleted));
         (stats.repaired_objects > 0).then(|| world.record_coverage(Probe::ObjectRepaired));
         if stats.lag_segments + stats.failing_partitions + stats.damaged_objects > 0 || unlisted > 0

@@ -17,12 +17,12 @@ use corelog_storage::{Snapshot, TierConfig, TierError, claim_partition, take_ove
 
 use super::CheckResult;
 use super::damage::InjectedDamage;
-use super::journal::backlog_after;
 use super::expected_state::ExpectedNodeState;
+use super::journal::backlog_after;
 use crate::history::History;
 use crate::journal_tier_setup::BacklogState;
 use crate::params::choose_one_of;
-use crate::{Probe, CoverageCounts, Scenario};
+use crate::{CoverageCounts, Probe, Scenario};
 
 pub(super) const INCARNATION: u64 = 7;
 
@@ -58,7 +58,9 @@ fn check_bucket_invariants(
     }
     // The end may move back only after the bucket's manifest was damaged. The local segments that
     // it listed are then uploaded again.
-    if now.start < before.start || (now.end() < before.end() && damage.bucket_manifest_replacement.is_none()) {
+    if now.start < before.start
+        || (now.end() < before.end() && damage.bucket_manifest_replacement.is_none())
+    {
         return Err(format!("the manifest went back from {before:?} to {now:?}"));
     }
     let mut next = now.start;
@@ -68,7 +70,8 @@ fn check_bucket_invariants(
         let has_log = objects.get(&log).is_some_and(|log| log.len() as u64 == segment.bytes);
         let is_whole = damage.log_object_offsets.contains(&segment.base)
             || has_log
-                && (objects.contains_key(&index) || damage.index_object_offsets.contains(&segment.base));
+                && (objects.contains_key(&index)
+                    || damage.index_object_offsets.contains(&segment.base));
         if !is_whole || segment.is_damaged || segment.base != next {
             return Err(format!(
                 "after offset {next}, the manifest lists a bad segment: {segment:?}"
@@ -103,7 +106,9 @@ impl World {
             earlier.difference(&keys).for_each(|key| note(&format!("    object {key} is gone")));
             let (damage, mut before) = (watched.0.borrow(), watched.1.borrow_mut());
             let bytes = objects.get(&manifest_key(INCARNATION));
-            let now = match bytes.filter(|_| damage.bucket_manifest_replacement != Some(bytes.cloned())) {
+            let now = match bytes
+                .filter(|_| damage.bucket_manifest_replacement != Some(bytes.cloned()))
+            {
                 Some(bytes) => RemoteManifest::decode(bytes, INCARNATION).expect("it is intact"),
                 None => before.clone(),
             };
@@ -161,7 +166,8 @@ impl World {
                 history.record(now_us, &format!("    {op:?} {}, errno {errno:?}", path.display()));
             }
             let is_eviction = event.op == IoOp::Remove
-                && ledger.segment_offset_from_path(&event.path) >= Some(ledger.highest_allowed_start.get());
+                && ledger.segment_offset_from_path(&event.path)
+                    >= Some(ledger.highest_allowed_start.get());
             (is_eviction && self.backlog.get() == BacklogState::Draining)
                 .then(|| self.record_coverage(Probe::EvictedInDrain));
         }
@@ -230,7 +236,8 @@ impl World {
         disk.lift_all();
         self.backlog.take();
         self.is_restoring.get().then(|| self.record_coverage(Probe::CrashInRestore));
-        (self.count_objects_not_in_manifest() > 0).then(|| self.record_coverage(Probe::CrashInUpload));
+        (self.count_objects_not_in_manifest() > 0)
+            .then(|| self.record_coverage(Probe::CrashInUpload));
         let is_repair = |path: &PathBuf| {
             path.starts_with(ledger.dir()) && path.to_string_lossy().contains("repair")
         };
@@ -240,7 +247,9 @@ impl World {
         };
         let files = disk.files().into_iter().filter(|path| path.starts_with(ledger.dir()));
         let mut bases = files.filter_map(|path| parse_file_name(path.file_name()?.to_str()?));
-        bases.any(|(base, _)| base < local.first_offset).then(|| self.record_coverage(Probe::CrashInEviction));
+        bases
+            .any(|(base, _)| base < local.first_offset)
+            .then(|| self.record_coverage(Probe::CrashInEviction));
         if log_start < local.first_offset {
             let copy =
                 disk.contents(format!("{}/{MANIFEST_COPY_FILE}", ledger.dir())).unwrap_or_default();

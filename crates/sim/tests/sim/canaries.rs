@@ -21,8 +21,11 @@ fn first_failure_in(
     is_expected: fn(&Failure) -> bool,
 ) -> Failure {
     let run = |seed| scenario.run_with_thread_setup(move || set(Some(canary)), seed, 60);
-    let failed = (0..SEEDS_PER_CANARY_MAX).find_map(|seed| run(seed).err().filter(|failure| is_expected(failure)));
-    let Some(failure) = failed else { panic!("{canary:?} is not caught in {SEEDS_PER_CANARY_MAX} seeds") };
+    let failed = (0..SEEDS_PER_CANARY_MAX)
+        .find_map(|seed| run(seed).err().filter(|failure| is_expected(failure)));
+    let Some(failure) = failed else {
+        panic!("{canary:?} is not caught in {SEEDS_PER_CANARY_MAX} seeds")
+    };
     let again = run(failure.seed).expect_err("the failure is reproducible");
     assert_eq!((again.history_hash, &again.violation), (failure.history_hash, &failure.violation));
     let fine = scenario.run_with_thread_setup(|| {}, failure.seed, 60);

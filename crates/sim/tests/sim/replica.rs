@@ -7,20 +7,30 @@ const SEEDS: u64 = 64;
 
 #[test]
 fn replica_simulations_pass_and_cover_every_required_rare_state() {
-    let campaign =
-        Campaign { first_seed: 0, seeds_max: SEEDS, deadline: None, threads: 2, events_in_failure_report: 100 };
-    let CampaignResult { finished_seeds: seeds, probes, failure } = campaign.run_scenario(Scenario::Replica);
+    let campaign = Campaign {
+        first_seed: 0,
+        seeds_max: SEEDS,
+        deadline: None,
+        threads: 2,
+        events_in_failure_report: 100,
+    };
+    let CampaignResult { finished_seeds: seeds, probes, failure } =
+        campaign.run_scenario(Scenario::Replica);
     if let Some(failure) = failure {
         panic!("{failure}");
     }
     assert_eq!(seeds, SEEDS);
-    assert!(probes.unreached_probes().is_empty(), "not all were reached in {SEEDS} seeds:\n{probes}");
+    assert!(
+        probes.unreached_probes().is_empty(),
+        "not all were reached in {SEEDS} seeds:\n{probes}"
+    );
 }
 
 /// Returns the first failure with `canary` enabled. Its seed must fail the same way twice, and pass
 /// without the canary.
 fn first_failure(canary: Canary) -> Failure {
-    let run = |canary, seed| Scenario::Replica.run_with_thread_setup(move || set(canary), seed, 100);
+    let run =
+        |canary, seed| Scenario::Replica.run_with_thread_setup(move || set(canary), seed, 100);
     let failed = (0..SEEDS).find_map(|seed| run(Some(canary), seed).err());
     let Some(failure) = failed else { panic!("{canary:?} is not caught in {SEEDS} seeds") };
     let again = run(Some(canary), failure.seed).expect_err("a seed replays");

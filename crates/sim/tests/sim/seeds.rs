@@ -8,8 +8,13 @@ const SEEDS: u64 = 200;
 
 #[test]
 fn storage_simulations_pass_and_cover_every_required_rare_state() {
-    let campaign =
-        Campaign { first_seed: 0, seeds_max: SEEDS, deadline: None, threads: 2, events_in_failure_report: 60 };
+    let campaign = Campaign {
+        first_seed: 0,
+        seeds_max: SEEDS,
+        deadline: None,
+        threads: 2,
+        events_in_failure_report: 60,
+    };
     let CampaignResult { finished_seeds: seeds, probes, failure } = campaign.run();
     if let Some(failure) = failure {
         panic!("{failure}");

@@ -108,11 +108,9 @@ async fn run_day(day: &Rc<DayFixture>) {
     }
     let report = day.shards.close_all(0).await.unwrap();
     assert_eq!((report.closed, report.failed.len()), (1, 0));
-    let (all, timer_checks) = (day.timestamps_by_offset.borrow().len(), day.flush_timer_checks.get());
-    assert!(
-        all > 10_000 && timer_checks > 50,
-        "{all} batches, {timer_checks} flush timer checks"
-    );
+    let (all, timer_checks) =
+        (day.timestamps_by_offset.borrow().len(), day.flush_timer_checks.get());
+    assert!(all > 10_000 && timer_checks > 50, "{all} batches, {timer_checks} flush timer checks");
     let (timed_out, woken) = (day.timed_out_polls.get(), day.served_polls.get());
     assert!(timed_out > 1_000 && woken > 10_000, "{timed_out} polls timed out, {woken} served");
 }
@@ -183,7 +181,10 @@ async fn consume(day: Rc<DayFixture>, number: u64) {
         let took = day.sim.clock().elapsed() - begun;
         if records.is_empty() {
             let wait = query.max_wait;
-            assert!((wait..wait + TIMING_TOLERANCE).contains(&took), "waited {took:?} instead of {wait:?}");
+            assert!(
+                (wait..wait + TIMING_TOLERANCE).contains(&took),
+                "waited {took:?} instead of {wait:?}"
+            );
             day.timed_out_polls.set(day.timed_out_polls.get() + 1);
             continue;
         }

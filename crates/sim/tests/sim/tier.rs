@@ -7,14 +7,23 @@ const SEEDS: u64 = 100;
 
 #[test]
 fn tier_simulations_pass_and_cover_every_required_rare_state() {
-    let campaign =
-        Campaign { first_seed: 0, seeds_max: SEEDS, deadline: None, threads: 2, events_in_failure_report: 100 };
-    let CampaignResult { finished_seeds: seeds, probes, failure } = campaign.run_scenario(Scenario::Tier);
+    let campaign = Campaign {
+        first_seed: 0,
+        seeds_max: SEEDS,
+        deadline: None,
+        threads: 2,
+        events_in_failure_report: 100,
+    };
+    let CampaignResult { finished_seeds: seeds, probes, failure } =
+        campaign.run_scenario(Scenario::Tier);
     if let Some(failure) = failure {
         panic!("{failure}");
     }
     assert_eq!(seeds, SEEDS);
-    assert!(probes.unreached_probes().is_empty(), "not all were reached in {SEEDS} seeds:\n{probes}");
+    assert!(
+        probes.unreached_probes().is_empty(),
+        "not all were reached in {SEEDS} seeds:\n{probes}"
+    );
 }
 
 #[test]
@@ -27,12 +36,16 @@ fn tier_canaries_are_caught_and_their_failures_are_reproducible() {
         (Canary::UncheckedEviction, &["not settled", "not repaired", "is damaged"]),
         (Canary::UnsyncedRepair, &["without damage", "is damaged"]),
     ] {
-        let run = |canary, seed| Scenario::Tier.run_with_thread_setup(move || set(canary), seed, 100);
+        let run =
+            |canary, seed| Scenario::Tier.run_with_thread_setup(move || set(canary), seed, 100);
         let failed = (0..SEEDS).find_map(|seed| run(Some(canary), seed).err());
         let Some(failure) = failed else { panic!("{canary:?} is not caught in {SEEDS} seeds") };
         assert!(symptoms.iter().any(|symptom| failure.violation.contains(symptom)), "{failure}");
         let again = run(Some(canary), failure.seed).expect_err("a seed replays");
-        assert_eq!((again.history_hash, &again.violation), (failure.history_hash, &failure.violation));
+        assert_eq!(
+            (again.history_hash, &again.violation),
+            (failure.history_hash, &failure.violation)
+        );
         run(None, failure.seed).unwrap_or_else(|failure| panic!("without the canary: {failure}"));
     }
 }

@@ -14,8 +14,8 @@ use corelog_storage::{Ack, From, LogConfig, OpenReport, PollError};
 use corelog_testkit::sampled_or_all_seeds;
 
 use crate::common::{
-    Log, PARTITION, append_and_flush, stamp_batch_header, batch, default_location, index_file, log_file, poll,
-    try_open,
+    Log, PARTITION_ID, append_and_flush, batch, default_location, index_file, log_file, poll,
+    stamp_batch_header, try_open,
 };
 
 /// The number of seeds of each test in the full campaign.
@@ -64,7 +64,7 @@ fn random_segment(first_offset: u64, rng: &mut Rng) -> Segment {
     for _ in 0..rng.between(2, 6) {
         let sizes: Vec<usize> = (0..rng.between(1, 3)).map(|_| rng.below(400) as usize).collect();
         let time = BASE_TIMESTAMP + next;
-        let one = stamp_batch_header(&batch(rng.next_u64(), &sizes), PARTITION, next, time);
+        let one = stamp_batch_header(&batch(rng.next_u64(), &sizes), PARTITION_ID, next, time);
         let position = bytes.len() as u64;
         let entry = IndexEntry { base_offset: next, base_timestamp: time, position };
         index.get_or_insert(entry);
@@ -88,8 +88,10 @@ fn random_partition(rng: &mut Rng) -> PartitionFiles {
     let manifest = rng.chance(3, 4).then(|| {
         let marked = &segments[rng.index(segments.len())];
         let batch = rng.index(marked.batch_byte_ranges.len() + 1);
-        let position = marked.batch_byte_ranges.get(batch).map_or(marked.bytes.len(), |at| at.start);
-        let before: u64 = marked.batch_byte_ranges[..batch].iter().map(|at| message_count(marked, at)).sum();
+        let position =
+            marked.batch_byte_ranges.get(batch).map_or(marked.bytes.len(), |at| at.start);
+        let before: u64 =
+            marked.batch_byte_ranges[..batch].iter().map(|at| message_count(marked, at)).sum();
         let mark = Mark {
             segment: marked.first_offset,
             position: position as u64,
@@ -207,7 +209,15 @@ fn segment_batch_states(
         let has_header = after.bytes.get(header.clone()) == before.bytes.get(header);
         from = at.map_or(from, |at| at + bytes.len());
         let is_moved = at.is_some_and(|at| spliced || at != range.start);
-        all.insert(offset, WrittenBatch { bytes, is_intact: at.is_some(), is_at_wrong_position: is_moved, is_header_intact: has_header });
+        all.insert(
+            offset,
+            WrittenBatch {
+                bytes,
+                is_intact: at.is_some(),
+                is_at_wrong_position: is_moved,
+                is_header_intact: has_header,
+            },
+        );
         offset += message_count(before, range);
     }
     all
@@ -227,7 +237,9 @@ fn write_files(files: &PartitionFiles, dir: &Path, sim: &Sim) {
     }
     if let Some(manifest) = &files.manifest {
         fs::write(dir.join("manifest"), manifest).expect("written");
-        sim.disk().put(default_location().dir.join("manifest"), manifest).expect("the disk has space");
+        sim.disk()
+            .put(default_location().dir.join("manifest"), manifest)
+            .expect("the disk has space");
     }
 }
 
@@ -246,12 +258,12 @@ async fn read_whole_log(log: &Log) -> ReadResult {
     let (mut read, mut at) = (ReadResult::default(), 0);
     loop {
         match poll(log, From::Offset(at), u32::MAX, 1 << 20).await {
-            Ok(got) if got.messages == 0 => return ReadResult { end: at, ..read },
+            Ok(got) if got.message_count == 0 => return ReadResult { end: at, ..read },
             Ok(got) => {
                 let batches = got.batches();
                 let served = batches.iter().map(|b| (b.header().base_offset, b.bytes().to_vec()));
                 read.served.extend(served);
-                at = got.next;
+                at = got.next_offset;
             }
             Err(PollError::Corrupt { resume_offset, .. }) => {
                 let to = resume_offset.unwrap_or(u64::MAX);
@@ -328,7 +340,11 @@ enum UnservedBatchReason {
 
 /// Returns a valid reason why the batch at `offset` in segment `number` is not served, if there is
 /// one.
-fn unserved_batch_reason(case: &DamageCase, number: usize, offset: u64) -> Option<UnservedBatchReason> {
+fn unserved_batch_reason(
+    case: &DamageCase,
+    number: usize,
+    offset: u64,
+) -> Option<UnservedBatchReason> {
     let batches = &case.written_batches_by_segment[number];
     let batch = &batches[&offset];
     let holds = |copy: &Vec<u8>| copy.windows(batch.bytes.len()).any(|here| here == batch.bytes);
@@ -347,16 +363,24 @@ fn unserved_batch_reason(case: &DamageCase, number: usize, offset: u64) -> Optio
     let mut gap = batches.range(..offset).rev().map(|(_, b)| b).skip_while(|b| b.is_intact);
     let is_hidden = gap.by_ref().take_while(|b| !b.is_intact).any(|b| !b.is_header_intact);
     let is_last = number + 1 == case.written_batches_by_segment.len();
-    let whole_to_the_end =
-        batches.range(offset..).all(|(_, b)| !b.is_at_wrong_position && (b.is_intact || b.is_header_intact))
-            && (!is_last || batches.values().next_back().is_some_and(|b| b.is_intact));
+    let whole_to_the_end = batches
+        .range(offset..)
+        .all(|(_, b)| !b.is_at_wrong_position && (b.is_intact || b.is_header_intact))
+        && (!is_last || batches.values().next_back().is_some_and(|b| b.is_intact));
     (is_hidden && !whole_to_the_end).then_some(UnservedBatchReason::BetweenLostHeaders)
 }
 
 /// Checks that `verify` and the engine agree with each other and with the files. Returns the
 /// reasons for all skipped batches, or a description of the disagreement.
 fn check_verify_agrees_with_engine(case: &DamageCase) -> Result<Vec<UnservedBatchReason>, String> {
-    let DamageCase { files, written_batches_by_segment: written, verify_verdicts: verified, report, read, .. } = case;
+    let DamageCase {
+        files,
+        written_batches_by_segment: written,
+        verify_verdicts: verified,
+        report,
+        read,
+        ..
+    } = case;
     let damaged = damaged_files(files, verified);
     if verified.files.iter().all(|f| f.verdict == Verdict::Clean)
         && engine_reports_damage(report, read)
@@ -430,7 +454,7 @@ fn run_damage_case(seed: u64) -> (DamageCase, Vec<(u64, DamageKind)>) {
         (0..rng.below(4)).map(|_| damage_random_segment(&mut files, &mut rng)).collect();
     let written = batch_states_after_damage(&before, &files, &damages);
     let dir = tempfile::tempdir().expect("a directory");
-    let path = dir.path().join("partitions").join(PARTITION.to_string());
+    let path = dir.path().join("partitions").join(PARTITION_ID.to_string());
     fs::create_dir_all(&path).expect("created");
     let sim = Sim::new(seed);
     write_files(&files, &path, &sim);
@@ -446,7 +470,17 @@ fn run_damage_case(seed: u64) -> (DamageCase, Vec<(u64, DamageKind)>) {
     let quarantined = sim.disk().files().into_iter().filter(is_quarantined);
     let quarantined =
         quarantined.map(|path| sim.disk().contents(path).expect("it is there")).collect();
-    (DamageCase { files, written_batches_by_segment: written, verify_verdicts: verified, report, read, quarantined_file_contents: quarantined }, damages)
+    (
+        DamageCase {
+            files,
+            written_batches_by_segment: written,
+            verify_verdicts: verified,
+            report,
+            read,
+            quarantined_file_contents: quarantined,
+        },
+        damages,
+    )
 }
 
 #[test]
@@ -479,12 +513,17 @@ fn verify_and_recovery_agree_on_randomly_damaged_logs() {
     }
     // A full campaign must produce every verdict often, and need each of these skip reasons.
     assert!(verdict_counts.iter().all(|count| *count > 100), "{verdict_counts:?}");
-    for reason in [UnservedBatchReason::Quarantined, UnservedBatchReason::Moved, UnservedBatchReason::BetweenLostHeaders] {
+    for reason in [
+        UnservedBatchReason::Quarantined,
+        UnservedBatchReason::Moved,
+        UnservedBatchReason::BetweenLostHeaders,
+    ] {
         let count = skip_reasons.iter().filter(|one| **one == reason).count();
         assert!(count > 10, "{reason:?}: {count}");
     }
     let uncountable =
-        skip_reasons.iter().filter(|one| **one == UnservedBatchReason::UncountedByVerify).count() as u64;
+        skip_reasons.iter().filter(|one| **one == UnservedBatchReason::UncountedByVerify).count()
+            as u64;
     assert!(uncountable <= rounds / 1_000, "verify did not count {uncountable} batches");
 }
 
@@ -524,7 +563,7 @@ fn verify_reports_undamaged_logs_as_clean() {
             sim.disk().process_kill(seed);
         }
         let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join("partitions").join(PARTITION.to_string());
+        let path = dir.path().join("partitions").join(PARTITION_ID.to_string());
         fs::create_dir_all(&path).expect("created");
         for file in sim.disk().files() {
             if file.parent() == Some(&*default_location().dir) {
@@ -547,7 +586,9 @@ fn copy_to_sim_disk(dir: &Path, sim: &Sim) {
     for entry in fs::read_dir(dir).expect("listed").flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_file()) {
             let bytes = fs::read(entry.path()).expect("read");
-            sim.disk().put(default_location().dir.join(entry.file_name()), &bytes).expect("the disk has space");
+            sim.disk()
+                .put(default_location().dir.join(entry.file_name()), &bytes)
+                .expect("the disk has space");
         }
     }
 }
@@ -563,7 +604,7 @@ fn after_a_repair_polls_miss_only_the_offsets_that_the_repair_reported_as_lost()
             damage_random_segment(&mut files, &mut rng);
         }
         let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join("partitions").join(PARTITION.to_string());
+        let path = dir.path().join("partitions").join(PARTITION_ID.to_string());
         fs::create_dir_all(&path).expect("created");
         write_files(&files, &path, &Sim::new(seed));
         let plan = repair(&path, false).expect("the partition is not locked");
@@ -585,9 +626,9 @@ fn after_a_repair_polls_miss_only_the_offsets_that_the_repair_reported_as_lost()
         });
         let what = || format!("seed {seed}: {done:?}\n{verified:?}\n{report:?}\n{read:?}");
         assert_eq!(read.served.len() as u64, batches, "{}", what());
-        assert!(report.cut_bytes == 0 && report.quarantined.is_journal_empty(), "{}", what());
+        assert!(report.cut_bytes == 0 && report.quarantined.is_empty(), "{}", what());
         if files.manifest.is_some() {
-            assert!(report.damage.is_journal_empty(), "{}", what());
+            assert!(report.damage.is_empty(), "{}", what());
             assert!(appended >= durable_end(&files), "{}", what());
         }
         // The repair must have announced every hole that polls report.

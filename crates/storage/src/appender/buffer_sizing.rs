@@ -46,7 +46,12 @@ impl TailBufferSizing {
 
     /// Records that a buffer of `buffer_len` bytes, with `new_bytes` of new data, was queued for
     /// writing.
-    pub(super) fn record_queued_buffer(&mut self, new_bytes: u64, buffer_len: usize, was_full: bool) {
+    pub(super) fn record_queued_buffer(
+        &mut self,
+        new_bytes: u64,
+        buffer_len: usize,
+        was_full: bool,
+    ) {
         self.current_burst_bytes += new_bytes;
         (self.expected_burst_bytes, self.doubled_last_buffer_bytes) = match was_full {
             true => (0, buffer_len * 2),
@@ -75,7 +80,8 @@ impl TailBufferSizing {
     ) -> (usize, usize) {
         let largest = self.max_write_bytes(limit);
         let guessed = (partial_block_len + self.expected_burst_bytes).min(BURST_BYTES_MAX as usize);
-        let wanted = (partial_block_len + waiting_bytes).max(guessed).max(self.doubled_last_buffer_bytes);
+        let wanted =
+            (partial_block_len + waiting_bytes).max(guessed).max(self.doubled_last_buffer_bytes);
         let buffer = wanted.clamp(BLOCK, largest).next_power_of_two();
         // Do not split data that fits into one write just to align it.
         if (partial_block_len + waiting_bytes).max(self.doubled_last_buffer_bytes) <= largest {

@@ -8,9 +8,9 @@ use corelog_io::{Disk, IoError, align_up};
 
 use super::Appender;
 use super::prealloc::Preallocation;
+use super::requests::{PendingRequest, ReadyResponse};
 use super::states::{RollEvent, RollState};
 use super::tail::Tail;
-use super::requests::{PendingRequest, ReadyResponse};
 use crate::batch::Ack;
 use crate::error::{AppendError, Fault};
 

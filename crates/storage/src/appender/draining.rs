@@ -7,8 +7,8 @@ use bytes::Bytes;
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader};
 use corelog_io::Disk;
 
-use super::states::JournalMode;
 use super::requests::{PendingRequest, Waiter};
+use super::states::JournalMode;
 use super::{Appender, CurrentBatch, StepContext, StepResult};
 use crate::batch::Ack;
 use crate::error::AppendError;
@@ -44,14 +44,18 @@ impl<D: Disk, A> Appender<D, A> {
     /// Copies more of the backlog. Returns `None` if no drain is in progress.
     pub(super) fn drain(&mut self, context: &StepContext<'_, D>) -> Option<StepResult<D::Bytes>> {
         if self.is_draining() && !context.is_file_open {
-            return Some(self.request_file_reopen().map_or(StepResult::Blocked, StepResult::Perform));
+            return Some(
+                self.request_file_reopen().map_or(StepResult::Blocked, StepResult::Perform),
+            );
         }
         let (location, bytes) = self.next_batch_to_drain()?;
         // Reserve disk space for the whole backlog before a new tail buffer is filled. Waiting for
         // space with a half-filled buffer would split one write into two.
         let wanted = match self.tail.is_dirty() {
             true => 0,
-            false => self.preallocation.plan_allocation_for_drain(location.position, self.undrained_bytes() as u64),
+            false => self
+                .preallocation
+                .plan_allocation_for_drain(location.position, self.undrained_bytes() as u64),
         };
         if let Some(step) = self.ensure_segment_space(location.len.max(wanted)) {
             return Some(step);
@@ -107,7 +111,9 @@ impl<D: Disk, A> Appender<D, A> {
         if end <= self.durable.next_offset {
             return self.ready_responses.push_back(waiter.into_response());
         }
-        self.journaling.iter_mut().for_each(|journaling| journaling.drain_target_offset = journaling.journaled_end_offset);
+        self.journaling.iter_mut().for_each(|journaling| {
+            journaling.drain_target_offset = journaling.journaled_end_offset
+        });
         self.waiters.push(Ack::Durable, end, waiter);
     }
 
@@ -116,7 +122,11 @@ impl<D: Disk, A> Appender<D, A> {
         let Some(journaling) = &mut self.journaling else { return };
         (journaling.drain_target_offset, journaling.drain_failure) = (0, Some(error.clone()));
         self.leave_fast_path();
-        self.waiters.fail_durable_waiters_above(self.appended.next_offset, &error, &mut self.ready_responses);
+        self.waiters.fail_durable_waiters_above(
+            self.appended.next_offset,
+            &error,
+            &mut self.ready_responses,
+        );
         if !matches!(self.pending_requests.front(), Some(PendingRequest::Close)) {
             self.refuse_first_pending(error);
         }

@@ -63,7 +63,8 @@ impl GroupCommit {
 
     /// Ends the yield, and suspends yielding if too few appends have arrived.
     pub(super) fn end_yield(&mut self) {
-        let was_worthwhile = matches!(self, GroupCommit::Yielding { appends_still_expected: 0, .. });
+        let was_worthwhile =
+            matches!(self, GroupCommit::Yielding { appends_still_expected: 0, .. });
         *self = GroupCommit::Inactive(if was_worthwhile { 0 } else { YIELD_BACKOFF_WRITES });
     }
 }

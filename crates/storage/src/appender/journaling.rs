@@ -10,9 +10,9 @@ use std::rc::Rc;
 use corelog_io::Disk;
 
 use super::Appender;
+use super::requests::WaitQueues;
 use super::routing::TrafficStats;
 use super::states::JournalMode;
-use super::requests::WaitQueues;
 use crate::batch::Ack;
 use crate::error::AppendError;
 use crate::journal::JournalProgress;
@@ -84,8 +84,14 @@ impl<D: Disk, A> Appender<D, A> {
             && journaling.mode != JournalMode::Replay
         {
             let (backlog, progress) = (journaling.backlog.borrow(), &journaling.progress);
-            marks.raise(Ack::Written, backlog.end_offset_below_position(progress.written_position.get()));
-            marks.raise(Ack::Durable, backlog.end_offset_below_position(progress.synced_position.get()));
+            marks.raise(
+                Ack::Written,
+                backlog.end_offset_below_position(progress.written_position.get()),
+            );
+            marks.raise(
+                Ack::Durable,
+                backlog.end_offset_below_position(progress.synced_position.get()),
+            );
         }
         marks
     }
@@ -104,7 +110,9 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Whether appends may bypass the request queue. [`JournalMode::FastPath`] caches this result.
     pub(super) fn may_bypass_request_queue(&self) -> bool {
-        self.journaling.as_ref().is_some_and(|j| j.has_journaled_since_open && j.drain_failure.is_none())
+        self.journaling
+            .as_ref()
+            .is_some_and(|j| j.has_journaled_since_open && j.drain_failure.is_none())
             && self.is_last_batch_journaled()
             && self.pending_requests.is_empty()
             && self.refusal_error().is_none()
@@ -157,9 +165,9 @@ impl<D: Disk, A> Appender<D, A> {
     /// True if the log's last batch went to the journal.
     pub(crate) fn is_last_batch_journaled(&self) -> bool {
         let end = self.watermarks.appended();
-        self.journaling
-            .as_ref()
-            .is_some_and(|j| j.journaled_end_offset == end && end > 0 && j.mode != JournalMode::Replay)
+        self.journaling.as_ref().is_some_and(|j| {
+            j.journaled_end_offset == end && end > 0 && j.mode != JournalMode::Replay
+        })
     }
 
     /// The timestamp of the log's last batch.

@@ -22,21 +22,21 @@
 //! length of each tail buffer, and `group_commit` decides whether a write waits one event-loop
 //! iteration for more appends.
 
+mod buffer_sizing;
 mod completion;
 mod draining;
+mod early_sync;
 mod group_commit;
-mod journaling;
 mod idle_file;
+mod journaling;
 mod prealloc;
+pub(crate) mod requests;
 mod routing;
 mod scheduling;
-mod buffer_sizing;
 mod stamping;
 mod states;
-mod early_sync;
 mod syncing;
 mod tail;
-pub(crate) mod requests;
 mod writes;
 
 use std::cell::RefCell;
@@ -48,16 +48,16 @@ use bytes::Bytes;
 use corelog_format::{BATCH_HEADER_LEN, Mark};
 use corelog_io::Disk;
 
+use self::buffer_sizing::TailBufferSizing;
+use self::early_sync::EarlySyncState;
 use self::group_commit::GroupCommit;
 use self::journaling::JournalingState;
 use self::prealloc::Preallocation;
+use self::requests::{PendingRequest, ReadyResponse, WaitQueues, Waiter};
 use self::routing::Route;
 pub(crate) use self::scheduling::WriteScheduling;
-use self::buffer_sizing::TailBufferSizing;
 use self::states::{Lifecycle, RollEvent, RollState};
-use self::early_sync::EarlySyncState;
 use self::tail::Tail;
-use self::requests::{PendingRequest, ReadyResponse, WaitQueues, Waiter};
 use self::writes::WriteQueue;
 use crate::batch::Ack;
 use crate::canary::{self, Canary};
@@ -382,7 +382,12 @@ impl<D: Disk, A> Appender<D, A> {
                 return Some(Action::YieldForGroupCommit);
             }
             if self.is_partial_buffer_write_due()
-                && self.admit_write(context, self.tail.dispatched_end_position()..self.tail.end_position()).is_some()
+                && self
+                    .admit_write(
+                        context,
+                        self.tail.dispatched_end_position()..self.tail.end_position(),
+                    )
+                    .is_some()
             {
                 self.queue_tail_write(context.tail_cache);
                 self.is_flush_due = false;
@@ -393,7 +398,8 @@ impl<D: Disk, A> Appender<D, A> {
                     return self.request_file_reopen();
                 }
                 self.in_flight.syncing = true;
-                self.early_sync.on_sync_started(self.tail.end_position(), self.remaining_segment_bytes());
+                self.early_sync
+                    .on_sync_started(self.tail.end_position(), self.remaining_segment_bytes());
                 return Some(Action::Sync(self.written));
             }
             if self.roll == RollState::SealDue && self.is_quiescent() {
@@ -406,7 +412,9 @@ impl<D: Disk, A> Appender<D, A> {
             self.is_flush_due &= self.tail.is_dirty();
             if self.tail.is_dirty() && !self.in_flight.has_flush_timer && !self.is_flush_due {
                 self.in_flight.has_flush_timer = true;
-                return Some(Action::StartFlushTimer { is_write_awaited: !self.waiters.is_empty() });
+                return Some(Action::StartFlushTimer {
+                    is_write_awaited: !self.waiters.is_empty(),
+                });
             }
             if !self.tail.is_dirty() && self.current_batch.is_none() {
                 self.tail.release_buffer_if_clean();
@@ -485,7 +493,7 @@ impl<D: Disk, A> Appender<D, A> {
         let end = self.appended.next_offset;
         let reached = match ack {
             Ack::Appended => true,
-            _ if canary::is(Canary::EarlyAck) => true,
+            _ if canary::is_active(Canary::EarlyAck) => true,
             Ack::Written => end <= self.written.next_offset,
             Ack::Durable => end <= self.durable.next_offset,
         };
@@ -514,12 +522,14 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     fn allocate_ahead(&mut self) -> StepResult<D::Bytes> {
-        let Some(to) = self.preallocation.file_len_to_allocate_ahead(self.tail.end_position()) else {
+        let Some(to) = self.preallocation.file_len_to_allocate_ahead(self.tail.end_position())
+        else {
             return StepResult::Blocked;
         };
         // Do not allocate ahead while new batches go to the journal. Only drains write to the
         // segment then, and they can allocate on demand without delaying any append.
-        if self.in_flight.allocating || !self.lifecycle.is_open() || self.is_last_batch_journaled() {
+        if self.in_flight.allocating || !self.lifecycle.is_open() || self.is_last_batch_journaled()
+        {
             return StepResult::Blocked;
         }
         self.in_flight.allocating = true;

@@ -146,7 +146,9 @@ impl<A> WaitQueues<A> {
     ) {
         let kept = self.awaiting_durable.partition_point(|waiter| waiter.0 <= end);
         ready.extend(
-            self.awaiting_durable.drain(kept..).map(|(_, waiter)| waiter.into_error_response(why.clone())),
+            self.awaiting_durable
+                .drain(kept..)
+                .map(|(_, waiter)| waiter.into_error_response(why.clone())),
         );
     }
 
@@ -157,7 +159,9 @@ impl<A> WaitQueues<A> {
         durable: u64,
         ready: &mut VecDeque<ReadyResponse<A>>,
     ) {
-        for (queue, level) in [(&mut self.awaiting_written, written), (&mut self.awaiting_durable, durable)] {
+        for (queue, level) in
+            [(&mut self.awaiting_written, written), (&mut self.awaiting_durable, durable)]
+        {
             while let Some((_, waiter)) = queue.pop_front_if(|waiter| waiter.0 <= level) {
                 ready.push_back(waiter.into_response());
             }

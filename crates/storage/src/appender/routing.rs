@@ -9,8 +9,8 @@
 use corelog_format::JOURNAL_BATCH_BYTES;
 use corelog_io::Disk;
 
-use super::states::JournalMode;
 use super::requests::{PendingRequest, ReadyResponse, Waiter};
+use super::states::JournalMode;
 use super::{Action, Appender, StepContext, StepResult};
 use crate::batch::{Ack, AdmittedBatch, Appended};
 use crate::canary::{self, Canary};
@@ -58,7 +58,8 @@ impl TrafficStats {
     }
 
     fn bypasses_journal(&self, now_us: u64) -> bool {
-        self.journal_bypass_start_us.is_some_and(|at| now_us.abs_diff(at) < JOURNAL_BYPASS_DURATION_US)
+        self.journal_bypass_start_us
+            .is_some_and(|at| now_us.abs_diff(at) < JOURNAL_BYPASS_DURATION_US)
     }
 }
 
@@ -160,7 +161,9 @@ impl<D: Disk, A> Appender<D, A> {
         journaling.mode.leave_if_in(JournalMode::AwaitsSegmentSync);
         let route = match self.pending_requests.front() {
             None => {
-                if journaling.mode == JournalMode::ViaRequestQueue && self.may_bypass_request_queue() {
+                if journaling.mode == JournalMode::ViaRequestQueue
+                    && self.may_bypass_request_queue()
+                {
                     self.journaling_state_mut().mode.switch_to(JournalMode::FastPath);
                 }
                 return Route::Segment;
@@ -222,7 +225,7 @@ impl<D: Disk, A> Appender<D, A> {
         let (now_us, ends_in_journal) = ((context.now_us)(), self.is_last_batch_journaled());
         let are_predecessors_safe = ends_in_journal
             || self.durable.next_offset == self.watermarks.appended()
-            || canary::is(Canary::UnanchoredJournal);
+            || canary::is_active(Canary::UnanchoredJournal);
         let offer = self.offer_to_journal(len, ack, now_us, context.offer_to_journal);
         let journaling = self.journaling_state_mut();
         match offer {

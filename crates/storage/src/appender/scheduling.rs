@@ -63,7 +63,11 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Replaces the full tail buffer with a larger one that has space for `more` bytes, if that
     /// copy is cheaper than an additional write. Returns whether it did.
-    pub(super) fn try_grow_tail_buffer(&mut self, context: &StepContext<'_, D>, more: usize) -> bool {
+    pub(super) fn try_grow_tail_buffer(
+        &mut self,
+        context: &StepContext<'_, D>,
+        more: usize,
+    ) -> bool {
         let buffer_len = self.tail.buffer_len();
         let wanted = (buffer_len + more)
             .next_power_of_two()

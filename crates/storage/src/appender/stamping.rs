@@ -3,8 +3,8 @@
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader, IndexEntry, Mark};
 use corelog_io::{BLOCK, Disk, align_down};
 
-use super::states::{RollEvent, RollState};
 use super::requests::{PendingRequest, Waiter};
+use super::states::{RollEvent, RollState};
 use super::{Action, Appender, CurrentBatch, StepContext, StepResult};
 use crate::batch::{Ack, Appended};
 use crate::error::AppendError;
@@ -214,7 +214,11 @@ impl<D: Disk, A> Appender<D, A> {
         context: &StepContext<'_, D>,
         location: BatchLocation,
     ) {
-        assert_eq!(location.end_position(), self.tail.end_position(), "a batch ends where it was planned to end");
+        assert_eq!(
+            location.end_position(),
+            self.tail.end_position(),
+            "a batch ends where it was planned to end"
+        );
         self.appended = Mark {
             segment: self.appended.segment,
             position: location.end_position(),

@@ -33,27 +33,40 @@ impl RollState {
     #[track_caller]
     pub(super) fn apply(&mut self, event: RollEvent) {
         *self = match (*self, event) {
-            (RollState::NotRolling | RollState::SealDue | RollState::Failed, RollEvent::Requested)
+            (
+                RollState::NotRolling | RollState::SealDue | RollState::Failed,
+                RollEvent::Requested,
+            )
             | (RollState::StoringMetadataAndSealDue, RollEvent::SealEnded) => RollState::SealDue,
-            (RollState::StoringMetadata, RollEvent::Requested) => RollState::StoringMetadataAndSealDue,
+            (RollState::StoringMetadata, RollEvent::Requested) => {
+                RollState::StoringMetadataAndSealDue
+            }
             (RollState::SealDue, RollEvent::SealBegan) => RollState::Sealing,
             (RollState::Sealing, RollEvent::NextSegmentCreated) => RollState::StoringMetadata,
             (RollState::StoringMetadata, RollEvent::SealEnded)
             | (RollState::NotRolling, RollEvent::FileOpenFailed) => RollState::NotRolling,
             (RollState::Sealing, RollEvent::SealEnded)
-            | (RollState::SealDue | RollState::Failed, RollEvent::FileOpenFailed) => RollState::Failed,
+            | (RollState::SealDue | RollState::Failed, RollEvent::FileOpenFailed) => {
+                RollState::Failed
+            }
             (state, event) => panic!("{event:?} in roll state {state:?}"),
         };
     }
 
     /// True while batches wait for the next segment.
     pub(super) fn blocks_appends(self) -> bool {
-        matches!(self, RollState::SealDue | RollState::Sealing | RollState::StoringMetadataAndSealDue)
+        matches!(
+            self,
+            RollState::SealDue | RollState::Sealing | RollState::StoringMetadataAndSealDue
+        )
     }
 
     /// Whether the seal task is running.
     pub(super) fn is_in_flight(self) -> bool {
-        matches!(self, RollState::Sealing | RollState::StoringMetadata | RollState::StoringMetadataAndSealDue)
+        matches!(
+            self,
+            RollState::Sealing | RollState::StoringMetadata | RollState::StoringMetadataAndSealDue
+        )
     }
 }
 

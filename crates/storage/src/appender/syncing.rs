@@ -5,8 +5,8 @@ use std::ops::Range;
 use corelog_io::Disk;
 
 use super::Appender;
-use super::states::{JournalMode, RollState};
 use super::requests::Waiter;
+use super::states::{JournalMode, RollState};
 use crate::batch::Ack;
 use crate::error::AppendError;
 use crate::signal::Promise;

@@ -51,7 +51,12 @@ impl<B: Buf> Tail<B> {
     pub(crate) fn new(end: u64, last_block: &[u8]) -> Self {
         let kept = (end - align_down(end)) as usize;
         assert_eq!(last_block.len(), kept, "the partial block must end at the logical end {end}");
-        Tail { buffer: None, end_position: end, dispatched_end_position: end, partial_block: last_block.to_vec() }
+        Tail {
+            buffer: None,
+            end_position: end,
+            dispatched_end_position: end,
+            partial_block: last_block.to_vec(),
+        }
     }
 
     pub(crate) fn end_position(&self) -> u64 {
@@ -159,8 +164,15 @@ impl<B: Buf> Tail<B> {
         self.partial_block.clear();
         self.partial_block.reserve_exact(BLOCK);
         self.partial_block.extend_from_slice(&buf.as_ref()[used - kept..used]);
-        let (from, end, buffer_len) = (self.dispatched_end_position, self.end_position, buf.as_ref().len());
-        let write = TailWrite { bytes: buf.freeze(padded), start_position: start, new_data_position: from, end_position: end, buffer_len };
+        let (from, end, buffer_len) =
+            (self.dispatched_end_position, self.end_position, buf.as_ref().len());
+        let write = TailWrite {
+            bytes: buf.freeze(padded),
+            start_position: start,
+            new_data_position: from,
+            end_position: end,
+            buffer_len,
+        };
         self.dispatched_end_position = self.end_position;
         Some(write)
     }
@@ -218,15 +230,24 @@ mod tests {
         assert_eq!(tail.copy_from(&[9; 10]), 10);
         assert_eq!(tail.undispatched_bytes(), &[9; 10]);
         let write = tail.take_write().unwrap();
-        assert_eq!((write.start_position, write.new_data_position, write.end_position, write.bytes.len()), (0, 4094, 4104, 8192));
+        assert_eq!(
+            (write.start_position, write.new_data_position, write.end_position, write.bytes.len()),
+            (0, 4094, 4104, 8192)
+        );
         assert_eq!(&write.bytes[..4094], &[7; 4094]);
         assert_eq!(&write.bytes[4094..4104], &[9; 10]);
         assert!(write.bytes[4104..].iter().all(|b| *b == 0), "padding is zeroed");
-        assert_eq!((tail.partial_block_len(), tail.dispatched_end_position(), tail.end_position()), (8, 4104, 4104));
+        assert_eq!(
+            (tail.partial_block_len(), tail.dispatched_end_position(), tail.end_position()),
+            (8, 4104, 4104)
+        );
         tail.install_buffer(junk_buffer(1), usize::MAX);
         tail.copy_from(&[3]);
         let write = tail.take_write().unwrap();
-        assert_eq!((write.start_position, write.new_data_position, write.end_position), (4096, 4104, 4105));
+        assert_eq!(
+            (write.start_position, write.new_data_position, write.end_position),
+            (4096, 4104, 4105)
+        );
         assert_eq!(&write.bytes[..9], &[9, 9, 9, 9, 9, 9, 9, 9, 3]);
     }
 

@@ -70,10 +70,18 @@ impl<S> WriteQueue<S> {
     /// Queues a write, which must continue the previous one.
     pub(crate) fn push(&mut self, write: TailWrite<S>) {
         if let Some(last) = self.queue.back() {
-            assert!(write.start_position >= last.start_position && write.new_data_position == last.end_position, "writes must be contiguous");
+            assert!(
+                write.start_position >= last.start_position
+                    && write.new_data_position == last.end_position,
+                "writes must be contiguous"
+            );
         }
         let TailWrite { bytes, start_position: start, end_position: end, .. } = write;
-        self.queue.push_back(SegmentWrite { start_position: start, end_position: end, state: WriteState::Queued(bytes) });
+        self.queue.push_back(SegmentWrite {
+            start_position: start,
+            end_position: end,
+            state: WriteState::Queued(bytes),
+        });
     }
 
     /// The index of the next write that may be dispatched.
@@ -99,7 +107,8 @@ impl<S> WriteQueue<S> {
         let Some(before) = index.checked_sub(1).map(|index| &self.queue[index]) else {
             return true;
         };
-        align_up(before.end_position) <= self.queue[index].start_position || matches!(before.state, WriteState::Done)
+        align_up(before.end_position) <= self.queue[index].start_position
+            || matches!(before.state, WriteState::Done)
     }
 
     /// Marks write `index` as in flight, and returns its id, its bytes and its file position.
@@ -150,7 +159,13 @@ mod tests {
     use super::*;
 
     fn tail_write(start: u64, from: u64, end: u64) -> TailWrite<u64> {
-        TailWrite { bytes: end, start_position: start, new_data_position: from, end_position: end, buffer_len: 4096 }
+        TailWrite {
+            bytes: end,
+            start_position: start,
+            new_data_position: from,
+            end_position: end,
+            buffer_len: 4096,
+        }
     }
 
     /// Dispatches the next write that is ready, and returns its id.
@@ -180,7 +195,11 @@ mod tests {
         writes.push(tail_write(0, 200, 8192));
         writes.push(tail_write(8192, 8192, 9000));
         assert_eq!(dispatch_next(&mut writes), Some(0));
-        assert_eq!(dispatch_next(&mut writes), Some(3), "a write that shares no block need not wait");
+        assert_eq!(
+            dispatch_next(&mut writes),
+            Some(3),
+            "a write that shares no block need not wait"
+        );
         assert_eq!(dispatch_next(&mut writes), None);
         assert_eq!(writes.on_completed(0), Some(100));
         assert_eq!(dispatch_next(&mut writes), Some(1));

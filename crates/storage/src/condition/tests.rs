@@ -71,19 +71,34 @@ fn required_preconditions() -> [(Operation, Vec<Precondition>); Retain as usize 
         // Rule 2: a log that may be incomplete or diverged is not ready.
         (
             Ready,
-            writing(&[NotStopping, ConsumerOffsetsKnown, NextOffsetNotInBucket, DirectoryNotOutdated, ReplicaComplete]),
+            writing(&[
+                NotStopping,
+                ConsumerOffsetsKnown,
+                NextOffsetNotInBucket,
+                DirectoryNotOutdated,
+                ReplicaComplete,
+            ]),
         ),
         // Rule 3: accept no loss while another copy may exist. In addition to these preconditions,
         // the code that lists lost ranges looks for each range in the other copies.
         (ConfirmLoss, vec![NotStopping, FilesAtTheirPaths, ComparedWithBucket]),
         (
             AcceptLoss,
-            vec![NotStopping, FilesAtTheirPaths, ComparedWithBucket, DirectoryNotOutdated, DiskWritable],
+            vec![
+                NotStopping,
+                FilesAtTheirPaths,
+                ComparedWithBucket,
+                DirectoryNotOutdated,
+                DiskWritable,
+            ],
         ),
         // Rule 4: a backup or a hand-over includes every message, or fails. A backup does not
         // require `JournalIntact`: it saves the remaining messages and then reports which are
         // missing.
-        (Backup, vec![Open, FilesAtTheirPaths, DirectoryIntact, ConsumerOffsetsKnown, ReplicaComplete]),
+        (
+            Backup,
+            vec![Open, FilesAtTheirPaths, DirectoryIntact, ConsumerOffsetsKnown, ReplicaComplete],
+        ),
         (
             HandOver,
             writing(&[

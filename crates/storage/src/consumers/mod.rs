@@ -28,7 +28,7 @@ use crate::signal::{Promise, Signal};
 
 pub use error::OffsetError;
 pub(crate) use file::{
-    CONSUMERS_FILE, INCOMPLETE_OFFSETS_MARKER, CONSUMERS_TEMPORARY_FILE, IGGY_OFFSETS_DIR,
+    CONSUMERS_FILE, CONSUMERS_TEMPORARY_FILE, IGGY_OFFSETS_DIR, INCOMPLETE_OFFSETS_MARKER,
 };
 pub(crate) use file::{LoadedOffsets, OffsetFileListing, OffsetsFile, load};
 use reread::OffsetsReadFailure;
@@ -197,7 +197,8 @@ impl OffsetsState {
             }
             must_store |= offset >= self.initial_log_end;
         }
-        self.last_change_sequence = self.last_durable_sequence + u64::from(must_store || !is_known_durable);
+        self.last_change_sequence =
+            self.last_durable_sequence + u64::from(must_store || !is_known_durable);
         self.last_written_sequence =
             if must_store { self.last_durable_sequence } else { self.last_change_sequence };
         Some(must_store)

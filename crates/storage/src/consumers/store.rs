@@ -7,7 +7,7 @@ use std::time::Duration;
 use corelog_format::{ConsumerKind, OffsetEntry, OffsetTable};
 use corelog_io::{Clock, IoError, Platform};
 
-use super::{INCOMPLETE_OFFSETS_MARKER, ConsumerOffsets, OffsetError, OffsetsFile, OffsetsState};
+use super::{ConsumerOffsets, INCOMPLETE_OFFSETS_MARKER, OffsetError, OffsetsFile, OffsetsState};
 use crate::batch::Ack;
 use crate::canary::{self, Canary};
 use crate::consumer_key::ConsumerKey;
@@ -91,7 +91,7 @@ pub(crate) trait StoresOffsets: OffsetsOwner {
         let is_durable = ack > Ack::Appended || self.requires_durable_offsets();
         let waits = changed.map(|change| {
             self.store_offsets_soon();
-            (is_durable && !canary::is(Canary::EarlyOffset))
+            (is_durable && !canary::is_active(Canary::EarlyOffset))
                 .then(|| self.consumers().wait_until_durable(change))
         });
         async move {
@@ -155,7 +155,8 @@ pub(crate) trait StoresOffsets: OffsetsOwner {
         let is_damaged = bytes.map_or(must_exist, |bytes| !OffsetTable::is_sound(&bytes));
         {
             let mut state = state.borrow_mut();
-            if !is_damaged || state.check_usable().is_err() || state.last_change_sequence != stored {
+            if !is_damaged || state.check_usable().is_err() || state.last_change_sequence != stored
+            {
                 return Ok(false);
             }
             state.file.recreate_on_next_store();
@@ -232,7 +233,11 @@ impl<O: OffsetsOwner> OffsetWriter<O> {
     pub(super) async fn store(&mut self) -> Result<(), IoError> {
         let inner = Rc::clone(&self.owner);
         let (state, entries) = (&inner.consumers().state, inner.consumers().entries());
-        let OffsetsState { last_change_sequence: change, last_written_sequence: last_written_change, .. } = *state.borrow();
+        let OffsetsState {
+            last_change_sequence: change,
+            last_written_sequence: last_written_change,
+            ..
+        } = *state.borrow();
         let lowest = entries.iter().map(|entry| entry.offset).min();
         let result = match change == last_written_change {
             true => self.file.sync_after_startup(self.owner.dir()).await,
@@ -243,7 +248,8 @@ impl<O: OffsetsOwner> OffsetWriter<O> {
             (state.last_durable_sequence, state.lowest_durable_offset) = (change, lowest);
         }
         state.last_written_sequence = state.last_durable_sequence;
-        let completed: Vec<_> = state.durability_waiters.extract_if(.., |(it, _)| *it <= change).collect();
+        let completed: Vec<_> =
+            state.durability_waiters.extract_if(.., |(it, _)| *it <= change).collect();
         drop(state);
         for (_, promise) in completed {
             promise.resolve(result.as_ref().copied().map_err(|it| OffsetError::Io(it.duplicate())));
@@ -257,7 +263,8 @@ impl<O: OffsetsOwner> Drop for OffsetWriter<O> {
         let mut state = self.owner.consumers().state.borrow_mut();
         (state.has_writer_task, state.file) = (false, std::mem::take(&mut self.file));
         // After a panic no task would respond to these requests, so they fail.
-        let abandoned = (!state.is_durable()).then(|| std::mem::take(&mut state.durability_waiters));
+        let abandoned =
+            (!state.is_durable()).then(|| std::mem::take(&mut state.durability_waiters));
         drop(state);
         drop(abandoned);
         self.owner.consumers().writer_finished.raise();

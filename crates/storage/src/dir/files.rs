@@ -45,7 +45,8 @@ impl<P: Platform> PartitionDir<P> {
                 let piece = match &content {
                     FileContent::Bytes(bytes) => &bytes[at as usize..end as usize],
                     FileContent::RangeOfFile(from, range) => {
-                        &read_range_double_checked(*from, range.start + at..range.start + end).await?
+                        &read_range_double_checked(*from, range.start + at..range.start + end)
+                            .await?
                     }
                 };
                 write_padded(&self.shared, (&file, &self.path(name)), piece, at).await?;
@@ -83,14 +84,18 @@ pub(crate) async fn write_padded<P: Platform>(
 /// Reads `range`, which need not be aligned, and returns fewer bytes at the end of the file.
 /// Callers write the bytes back or treat them as proof of damage, so the range is read twice. Where
 /// the two reads differ, the bytes of a third read are used.
-pub(crate) async fn read_range_double_checked<F: File>(file: &F, range: Range<u64>) -> Result<Vec<u8>, IoError> {
+pub(crate) async fn read_range_double_checked<F: File>(
+    file: &F,
+    range: Range<u64>,
+) -> Result<Vec<u8>, IoError> {
     let start = align_down(range.start);
     let read = || file.read_at(start, (align_up(range.end) - start) as usize);
     let mut bytes = extract_range_from_blocks(read().await?.as_ref(), range.clone()).to_vec();
     let second = extract_range_from_blocks(read().await?.as_ref(), range.clone()).to_vec();
     if bytes != second {
         let third = read().await?;
-        let votes = bytes.iter_mut().zip(second).zip(extract_range_from_blocks(third.as_ref(), range));
+        let votes =
+            bytes.iter_mut().zip(second).zip(extract_range_from_blocks(third.as_ref(), range));
         votes.filter(|((a, b), _)| **a != *b).for_each(|((a, _), c)| *a = *c);
     }
     Ok(bytes)

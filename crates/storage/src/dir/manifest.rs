@@ -54,14 +54,22 @@ impl ManifestBounds {
     }
 
     pub(crate) fn starting_at(self, start: u64) -> ManifestBounds {
-        ManifestBounds { start_offset: start, local_start_offset: self.local_start_offset.max(start), ..self }
+        ManifestBounds {
+            start_offset: start,
+            local_start_offset: self.local_start_offset.max(start),
+            ..self
+        }
     }
 
     /// Returns the bounds of the same log, truncated or extended to `mark`.
     pub(crate) fn ending_at(self, mark: Mark) -> ManifestBounds {
         let is_empty = self.local_start_offset == mark.next_offset;
         ManifestBounds {
-            imported_end_offset: if is_empty { 0 } else { self.imported_end_offset.min(mark.next_offset) },
+            imported_end_offset: if is_empty {
+                0
+            } else {
+                self.imported_end_offset.min(mark.next_offset)
+            },
             durable_mark: mark,
             ..self
         }
@@ -80,8 +88,10 @@ impl ManifestBounds {
     /// over appended batches. A mark at the start of a segment does not count as such an advance,
     /// because it may have jumped over a gap in the offsets.
     fn equals_or_only_advances_mark(self, older: ManifestBounds) -> bool {
-        let is_ahead = self.durable_mark.position > 0 && self.durable_mark.next_offset > older.durable_mark.next_offset;
-        self == older || (is_ahead && self == ManifestBounds { durable_mark: self.durable_mark, ..older })
+        let is_ahead = self.durable_mark.position > 0
+            && self.durable_mark.next_offset > older.durable_mark.next_offset;
+        self == older
+            || (is_ahead && self == ManifestBounds { durable_mark: self.durable_mark, ..older })
     }
 }
 
@@ -157,7 +167,8 @@ impl<P: Platform> PartitionDir<P> {
             bounds,
             sequence: newer.local.sequence,
             next_slot: slot.other(),
-            are_slots_consistent: older.is_some_and(|older| bounds.equals_or_only_advances_mark(older)),
+            are_slots_consistent: older
+                .is_some_and(|older| bounds.equals_or_only_advances_mark(older)),
             is_older_slot_stale: older != Some(bounds),
             ..ManifestState::default()
         }))
@@ -192,9 +203,12 @@ impl<P: Platform> PartitionDir<P> {
         }
     }
 
-    async fn make_manifest_slots_consistent(&self, manifest: &mut ManifestState) -> Result<(), IoError> {
+    async fn make_manifest_slots_consistent(
+        &self,
+        manifest: &mut ManifestState,
+    ) -> Result<(), IoError> {
         self.roll_back_manifest(manifest).await?;
-        if !manifest.are_slots_consistent && !canary::is(Canary::OneSlot) {
+        if !manifest.are_slots_consistent && !canary::is_active(Canary::OneSlot) {
             // This rewrites the newer slot with the same bytes, so a torn write changes nothing.
             self.write_slot(
                 manifest.next_slot.other(),
@@ -231,7 +245,10 @@ impl<P: Platform> PartitionDir<P> {
 
     /// Copies the latest durable mark to the older slot, so that damage to one slot cannot move the
     /// mark back.
-    pub(crate) async fn copy_mark_to_older_slot(&self, manifest: &mut ManifestState) -> Result<(), IoError> {
+    pub(crate) async fn copy_mark_to_older_slot(
+        &self,
+        manifest: &mut ManifestState,
+    ) -> Result<(), IoError> {
         if manifest.is_older_slot_stale && manifest.are_slots_consistent {
             if !manifest.is_last_mark_write_durable {
                 return self.rewrite_manifest(manifest).await;
@@ -260,7 +277,7 @@ impl<P: Platform> PartitionDir<P> {
         bounds: ManifestBounds,
     ) -> Result<(), IoError> {
         manifest.needs_rollback = true;
-        for _slot in 0..2 - usize::from(canary::is(Canary::OneSlot)) {
+        for _slot in 0..2 - usize::from(canary::is_active(Canary::OneSlot)) {
             self.write_next_slot(manifest, bounds, OPEN_FOR_SLOT_WRITE).await?;
         }
         (manifest.bounds, manifest.needs_rollback, manifest.is_older_slot_stale) =
@@ -288,8 +305,12 @@ impl<P: Platform> PartitionDir<P> {
         bounds: ManifestBounds,
         how: Open,
     ) -> Result<(), IoError> {
-        let ManifestBounds { start_offset: log_start, local_start_offset: first_offset, imported_end_offset: adopted_end, durable_mark: mark } =
-            bounds;
+        let ManifestBounds {
+            start_offset: log_start,
+            local_start_offset: first_offset,
+            imported_end_offset: adopted_end,
+            durable_mark: mark,
+        } = bounds;
         assert!(log_start <= first_offset, "only retained offsets are local");
         assert!(first_offset <= mark.next_offset, "only durable offsets are trimmed or evicted");
         let (shared, path) = (&self.shared, self.path(MANIFEST_FILE));

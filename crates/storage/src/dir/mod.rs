@@ -13,7 +13,10 @@ mod reader;
 mod segment;
 pub(crate) mod swap;
 
-pub(crate) use files::{FileContent, read_tolerating_bad_blocks, read_range_double_checked, extract_range_from_blocks, write_padded};
+pub(crate) use files::{
+    FileContent, extract_range_from_blocks, read_range_double_checked, read_tolerating_bad_blocks,
+    write_padded,
+};
 pub(crate) use reader::DirReader;
 pub(crate) use segment::CreateSegmentError;
 
@@ -60,7 +63,9 @@ impl<P: Platform> PartitionDir<P> {
     /// Records the first failure and calls the failure callback. Every later change is refused with
     /// that error.
     pub(crate) fn record_first_failure(&self, error: &IoError) {
-        if !canary::is(Canary::NoLatch) && self.first_failure.set(Box::new(error.duplicate())).is_ok() {
+        if !canary::is_active(Canary::NoLatch)
+            && self.first_failure.set(Box::new(error.duplicate())).is_ok()
+        {
             self.failure_callback.get().inspect(|poison| poison(error.duplicate()));
         }
     }

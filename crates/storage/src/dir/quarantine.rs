@@ -62,7 +62,8 @@ impl<P: Platform> PartitionDir<P> {
                 self.rename(&name, &numbered).await?;
             }
         }
-        let tail = tail.map_or(FileContent::Bytes(&[]), |(file, at)| FileContent::RangeOfFile(file, at));
+        let tail =
+            tail.map_or(FileContent::Bytes(&[]), |(file, at)| FileContent::RangeOfFile(file, at));
         self.quarantine_content(&altered_file_name(offset), tail).await
     }
 

@@ -36,7 +36,11 @@ impl<'a, P: Platform> DirReader<'a, P> {
 
     /// Opens and locks a segment. The file is writable only because the same locked handle is later
     /// used to apply the recovery plan, and then to append.
-    pub(crate) async fn lock_segment(&self, segment: u64, dsync: bool) -> Result<FileOf<P>, IoError> {
+    pub(crate) async fn lock_segment(
+        &self,
+        segment: u64,
+        dsync: bool,
+    ) -> Result<FileOf<P>, IoError> {
         self.dir.lock_segment(segment, dsync).await
     }
 

@@ -83,7 +83,8 @@ impl BatchClassCosts {
         let low_iops = device.requests_per_second.filter(|rate| *rate < LOW_IOPS);
         let bandwidth = device.bytes_per_second.unwrap_or(ASSUMED_BYTES_PER_SECOND);
         let rate = bytes * 1e6 / MEASUREMENT_PERIOD_US as f64;
-        let is_light = rate < margin * JOURNAL_BANDWIDTH_FRACTION * bandwidth.min(ASSUMED_BYTES_PER_SECOND);
+        let is_light =
+            rate < margin * JOURNAL_BANDWIDTH_FRACTION * bandwidth.min(ASSUMED_BYTES_PER_SECOND);
         // On a saturated device, a write that no request waits for is delayed by about one
         // measurement period, and collects more batches meanwhile. Each partition then needs only
         // about one write per period.
@@ -91,7 +92,8 @@ impl BatchClassCosts {
         let is_cheaper = match low_iops {
             _ if is_light && bytes <= margin * SMALL_WRITE_BYTES * writes => true,
             Some(requests) => {
-                bytes / (JOURNAL_BANDWIDTH_FRACTION * bandwidth) <= margin * fewest_writes / requests
+                bytes / (JOURNAL_BANDWIDTH_FRACTION * bandwidth)
+                    <= margin * fewest_writes / requests
             }
             None => bytes <= margin * TINY_WRITE_BYTES * writes,
         };
@@ -101,20 +103,23 @@ impl BatchClassCosts {
             SEGMENT_WRITES_PER_JOURNAL_WRITE_MIN
         };
         let is_shared = margin * writes
-            >= SEGMENT_WRITES_PER_PERIOD_MIN.max(min_write_ratio * self.counts.journal_writes as f64);
+            >= SEGMENT_WRITES_PER_PERIOD_MIN
+                .max(min_write_ratio * self.counts.journal_writes as f64);
         // If segment writes saturate the device, backpressure can slow the producers so much that
         // their batches seem too far apart to share journal writes. Detect this from the IOPS in
         // use, so that the journal can still be chosen.
         let is_throttled = !is_awaited
             && fewest_writes >= PARALLEL_WRITES_PER_JOURNAL_WRITE_MIN
-            && low_iops
-                .is_some_and(|requests| 2.0 * fewest_writes * 1e6 / MEASUREMENT_PERIOD_US as f64 >= requests);
+            && low_iops.is_some_and(|requests| {
+                2.0 * fewest_writes * 1e6 / MEASUREMENT_PERIOD_US as f64 >= requests
+            });
         (is_shared || is_throttled || !is_cheaper).then_some(is_cheaper)
     }
 
     fn begin_period(&mut self, period: u64, is_awaited: bool, device: DeviceCapacity) {
         let is_cheaper = self.is_journal_cheaper(is_awaited, device);
-        let was_cheaper = std::mem::replace(&mut self.was_journal_cheaper, is_cheaper == Some(true));
+        let was_cheaper =
+            std::mem::replace(&mut self.was_journal_cheaper, is_cheaper == Some(true));
         let counts = std::mem::take(&mut self.counts);
         match is_cheaper {
             Some(true) if was_cheaper => {
@@ -124,7 +129,9 @@ impl BatchClassCosts {
                     .saturating_sub(counts.journal_writes)
                     .max(counts.active_partitions);
             }
-            Some(false) => self.periods_left_using_journal = self.periods_left_using_journal.saturating_sub(9),
+            Some(false) => {
+                self.periods_left_using_journal = self.periods_left_using_journal.saturating_sub(9)
+            }
             _ => {}
         }
         let elapsed = period.abs_diff(std::mem::replace(&mut self.period_number, period));
@@ -152,9 +159,10 @@ impl CostModel {
         // A partition that uses the journal stays there while the other class of batches favours
         // it. Otherwise a partition with mixed acknowledgement levels would keep switching between
         // the journal and its segment.
-        let stays =
-            batch.was_previous_batch_journaled && self.0[usize::from(!is_awaited)].periods_left_using_journal > 0;
-        let (class, period) = (&mut self.0[usize::from(is_awaited)], now_us / MEASUREMENT_PERIOD_US);
+        let stays = batch.was_previous_batch_journaled
+            && self.0[usize::from(!is_awaited)].periods_left_using_journal > 0;
+        let (class, period) =
+            (&mut self.0[usize::from(is_awaited)], now_us / MEASUREMENT_PERIOD_US);
         if period != class.period_number {
             class.begin_period(period, is_awaited, device);
         }
@@ -164,8 +172,9 @@ impl CostModel {
             && now_us.abs_diff(*last_segment_write_us) > RARE_BATCH_GAP_US + gather_us;
         class.counts.bytes += batch.bytes;
         if now_us.abs_diff(*last_segment_write_us) >= gather_us {
-            class.counts.active_partitions +=
-                u64::from(std::mem::replace(last_segment_write_us, now_us) / MEASUREMENT_PERIOD_US != period);
+            class.counts.active_partitions += u64::from(
+                std::mem::replace(last_segment_write_us, now_us) / MEASUREMENT_PERIOD_US != period,
+            );
             class.counts.segment_writes += 1;
         }
         if now_us.abs_diff(class.last_journal_write_us) >= gather_us {

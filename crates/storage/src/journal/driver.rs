@@ -60,7 +60,11 @@ impl<P: Platform> JournalCore<P> {
                         let mut state = core.state.borrow_mut();
                         state.unwritten_bytes_max = Some(core.shared.max_buffered_bytes() as u64);
                         if is_durable {
-                            state.overlap_estimator.record_write(group.record_count(), began_us, core.now_us());
+                            state.overlap_estimator.record_write(
+                                group.record_count(),
+                                began_us,
+                                core.now_us(),
+                            );
                         }
                         Ok(())
                     },
@@ -99,10 +103,11 @@ impl<P: Platform> JournalCore<P> {
                 .update_state_after_delay(self.shared.write_delay(time), move |s| {
                     s.on_flush_timer(position)
                 }),
-            JournalStep::StartTickTimer => self.update_state_after_delay(MAINTENANCE_TICK_INTERVAL, JournalState::tick),
-            JournalStep::Drain(partition) => {
-                self.update_state_after(caught(partition.drain(), drop), JournalState::on_drain_ended)
+            JournalStep::StartTickTimer => {
+                self.update_state_after_delay(MAINTENANCE_TICK_INTERVAL, JournalState::tick)
             }
+            JournalStep::Drain(partition) => self
+                .update_state_after(caught(partition.drain(), drop), JournalState::on_drain_ended),
             JournalStep::NotifyProgress(partition, level, end) => {
                 call_if_alive(&partition, |partition| partition.on_journal_progress(level, end))
             }
@@ -129,7 +134,8 @@ impl<P: Platform> JournalCore<P> {
         let core = Rc::clone(self);
         let file = self.file.borrow().clone().expect("a journal that runs has its file");
         self.shared.platform().spawn().spawn(async move {
-            let result = caught(work(&core, &file), |_| file.error_for_panicked_task()).await.flatten();
+            let result =
+                caught(work(&core, &file), |_| file.error_for_panicked_task()).await.flatten();
             drop(file);
             on_completed(&core, result.is_ok());
             if let Err(error) = result

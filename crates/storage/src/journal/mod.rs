@@ -31,13 +31,13 @@ pub(crate) mod backlog;
 mod cost;
 mod driver;
 mod file;
-mod write_overlap;
 mod pins;
 mod recovered;
 mod removal_detection;
 mod ring;
 mod salvage;
 mod state;
+mod write_overlap;
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -309,7 +309,11 @@ impl<P: Platform> Journal<P> {
     /// Records a small batch in the cost model, and returns whether it is cheaper in the journal
     /// than in its segment. `last_segment_write_us` is state that the partition keeps between
     /// calls, initially 0.
-    pub(crate) fn record_batch_and_check_if_cheaper(&self, batch: BatchArrival, last_segment_write_us: &mut u64) -> bool {
+    pub(crate) fn record_batch_and_check_if_cheaper(
+        &self,
+        batch: BatchArrival,
+        last_segment_write_us: &mut u64,
+    ) -> bool {
         let Some(cost_model) = &mut *self.core.cost_model.borrow_mut() else { return false };
         let is_cheaper = cost_model.record_batch(
             batch,

@@ -52,7 +52,8 @@ pub(super) struct BacklogRegistry {
 
 /// The batches of a backlog, its partition if that is still alive, and the error that explains a
 /// possible loss of batches.
-type BacklogForReplay = (Vec<BacklogEntry>, Option<Rc<dyn JournaledPartition>>, Option<Arc<IoError>>);
+type BacklogForReplay =
+    (Vec<BacklogEntry>, Option<Rc<dyn JournaledPartition>>, Option<Arc<IoError>>);
 
 impl BacklogRegistry {
     pub(super) fn backlog_bytes(&self) -> u64 {
@@ -73,7 +74,8 @@ impl BacklogRegistry {
     }
 
     pub(super) fn oldest_timestamp(&self) -> Option<u64> {
-        let registered = self.backlogs_by_incarnation.get(&self.pinned_positions_and_incarnations.first()?.1)?;
+        let registered =
+            self.backlogs_by_incarnation.get(&self.pinned_positions_and_incarnations.first()?.1)?;
         registered.backlog.borrow().first().map(|entry| entry.base_timestamp)
     }
 
@@ -83,8 +85,13 @@ impl BacklogRegistry {
         if backlog.first().is_none() {
             let (partition, pin) = (Some(owner.partition), Some(entry.ring_position));
             let backlog = Rc::clone(owner.backlog);
-            let registered =
-                RegisteredBacklog { backlog, partition, pinned_ring_position: pin, is_unsynced_in_old_journal: false, old_journal_salt: None };
+            let registered = RegisteredBacklog {
+                backlog,
+                partition,
+                pinned_ring_position: pin,
+                is_unsynced_in_old_journal: false,
+                old_journal_salt: None,
+            };
             let earlier = self.backlogs_by_incarnation.insert(owner.incarnation, registered);
             assert!(earlier.is_none(), "two partitions have incarnation {}", owner.incarnation);
             self.pin(entry.ring_position, owner.incarnation);
@@ -110,7 +117,8 @@ impl BacklogRegistry {
         if released == 0 {
             return 0;
         }
-        registered.pinned_ring_position = registered.backlog.borrow().first().map(|entry| entry.ring_position);
+        registered.pinned_ring_position =
+            registered.backlog.borrow().first().map(|entry| entry.ring_position);
         let after = registered.pinned_ring_position;
         self.backlog_bytes -= released;
         self.unpin(before, incarnation);
@@ -127,8 +135,12 @@ impl BacklogRegistry {
             let backlog = self.backlogs_by_incarnation[incarnation].backlog.borrow();
             backlog.end_offset_below_position(position) == backlog.end_offset()
         };
-        self.pins_of_idle_partitions =
-            self.pins_without_drain_request.range(..(position, 0)).copied().filter(is_idle).collect();
+        self.pins_of_idle_partitions = self
+            .pins_without_drain_request
+            .range(..(position, 0))
+            .copied()
+            .filter(is_idle)
+            .collect();
     }
 
     /// Returns the next partition to drain: the one with the oldest pin below `position`, or else
@@ -144,7 +156,10 @@ impl BacklogRegistry {
             if !self.pins_without_drain_request.remove(&pin) {
                 continue;
             }
-            let partition = self.backlogs_by_incarnation[&incarnation].partition.as_ref().and_then(Weak::upgrade);
+            let partition = self.backlogs_by_incarnation[&incarnation]
+                .partition
+                .as_ref()
+                .and_then(Weak::upgrade);
             if partition.is_some() {
                 return partition;
             }
@@ -155,7 +170,8 @@ impl BacklogRegistry {
     /// Returns a waiter for all of a partition's batches, if it is open and has batches in this
     /// run's journal.
     pub(super) fn waiter_for(&self, incarnation: u64) -> Option<JournalWaiter> {
-        let RegisteredBacklog { backlog, partition, .. } = self.backlogs_by_incarnation.get(&incarnation)?;
+        let RegisteredBacklog { backlog, partition, .. } =
+            self.backlogs_by_incarnation.get(&incarnation)?;
         Some(JournalWaiter {
             partition: partition.clone()?,
             end_offset: backlog.borrow().end_offset(),
@@ -173,8 +189,13 @@ impl BacklogRegistry {
         if !replay.entries.is_empty() {
             let backlog = Rc::new(RefCell::new(Backlog::new(replay.entries)));
             let (is_unsynced, salt) = (replay.is_unsynced, Some(replay.journal_salt));
-            let registered =
-                RegisteredBacklog { backlog, partition: None, pinned_ring_position: None, is_unsynced_in_old_journal: is_unsynced, old_journal_salt: salt };
+            let registered = RegisteredBacklog {
+                backlog,
+                partition: None,
+                pinned_ring_position: None,
+                is_unsynced_in_old_journal: is_unsynced,
+                old_journal_salt: salt,
+            };
             self.backlogs_by_incarnation.entry(incarnation).or_insert(registered);
         }
         self.incarnations_reusing_offsets.extend(replay.reuses_lost_offsets.then_some(incarnation));
@@ -211,7 +232,9 @@ impl BacklogRegistry {
         let backlog = registered.backlog.borrow();
         if registered.pinned_ring_position.is_none() {
             let end = backlog.entries_after(0).map(BacklogEntry::end_offset).max();
-            return end.filter(|_| !registered.is_unsynced_in_old_journal).map(JournaledOffsets::all_durable);
+            return end
+                .filter(|_| !registered.is_unsynced_in_old_journal)
+                .map(JournaledOffsets::all_durable);
         }
         ring.map(|ring| JournaledOffsets {
             written: backlog.end_offset_below_position(ring.written_position),

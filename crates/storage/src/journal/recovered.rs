@@ -138,7 +138,8 @@ async fn read_opened_file<P: Platform>(
         return Ok(Some(recovered));
     }
     let size = head.size.min(len.saturating_sub(JOURNAL_RING_AT));
-    let (mut ring, unreadable) = read_tolerating_bad_blocks(file, JOURNAL_RING_AT, size as usize).await?;
+    let (mut ring, unreadable) =
+        read_tolerating_bad_blocks(file, JOURNAL_RING_AT, size as usize).await?;
     ring.resize(size as usize, 0xff);
     let scan = scan_journal(&head, &ring, &unreadable);
     if let Some((first, last)) = scan.lost.first().zip(scan.lost.last()) {
@@ -197,7 +198,8 @@ async fn rewrite_unsynced_records<P: Platform>(
     let mut position = scan.synced.max(head.start);
     while position < scan.end {
         let at = align_down(position % head.size) as usize;
-        let len = (align_down(ring.len() as u64) as usize).saturating_sub(at).min(REWRITE_CHUNK_BYTES);
+        let len =
+            (align_down(ring.len() as u64) as usize).saturating_sub(at).min(REWRITE_CHUNK_BYTES);
         let len = len.min(align_up(scan.end - position) as usize);
         if len == 0 {
             let why = "the journal is shorter than its head says";

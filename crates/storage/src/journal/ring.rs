@@ -180,7 +180,9 @@ impl Ring {
         self.open_group.needs_dsync &= urgency.ack == Ack::Durable;
         let is_due = self.open_group.len >= urgency.flush_bytes;
         match if is_due { urgency.ack.max(Ack::Written) } else { urgency.ack } {
-            Ack::Appended if self.running_flush_delay.is_none_or(|timer| urgency.flush_after < timer) => {
+            Ack::Appended
+                if self.running_flush_delay.is_none_or(|timer| urgency.flush_after < timer) =>
+            {
                 self.running_flush_delay = Some(urgency.flush_after);
                 self.flush_timer_to_start = self.running_flush_delay;
             }
@@ -228,7 +230,8 @@ impl Ring {
     /// the earlier groups are synced, because it can then be written with `O_DSYNC` and needs no
     /// separate sync.
     pub(super) fn should_close_group(&self) -> bool {
-        let completed = if self.open_group.needs_dsync { self.synced_position } else { self.written_position };
+        let completed =
+            if self.open_group.needs_dsync { self.synced_position } else { self.written_position };
         self.write_target_position > self.open_group.ring_position
             && completed == self.open_group.ring_position
             && !self.open_group.records.is_empty()
@@ -242,7 +245,8 @@ impl Ring {
     /// Queues the open group for writing, unless it is empty, and opens a new one.
     pub(super) fn close_group(&mut self) {
         if !self.open_group.records.is_empty() {
-            let next = RecordGroup::new(&self.head, self.end_position(), self.open_group.records.len());
+            let next =
+                RecordGroup::new(&self.head, self.end_position(), self.open_group.records.len());
             self.queued_groups.push_back(std::mem::replace(&mut self.open_group, next));
             (self.running_flush_delay, self.flush_timer_to_start) = (None, None);
         }
@@ -251,10 +255,11 @@ impl Ring {
     pub(super) fn next_write(&mut self) -> Option<RecordGroup> {
         let limit = self.zero_fill_in_flight.as_ref().map_or(u64::MAX, |zeros| zeros.start);
         let is_free = |group: &mut RecordGroup| group.ring_position + group.len <= limit;
-        let mut group = self
-            .queued_groups
-            .pop_front_if(|g| self.in_flight_group_writes.len() < WRITES_IN_FLIGHT_MAX && is_free(g))?;
-        group.header = self.head.group_header(group.ring_position, group.len as u32, self.synced_position);
+        let mut group = self.queued_groups.pop_front_if(|g| {
+            self.in_flight_group_writes.len() < WRITES_IN_FLIGHT_MAX && is_free(g)
+        })?;
+        group.header =
+            self.head.group_header(group.ring_position, group.len as u32, self.synced_position);
         group.needs_dsync &= self.synced_position == group.ring_position;
         self.needs_zero_fill = group.needs_dsync && group.len < MAX_GROUP_BYTES_FOR_ZERO_FILL;
         let next = self.head.next_group(group.ring_position + group.len);
@@ -299,19 +304,26 @@ impl Ring {
 
     pub(super) fn is_sync_due(&self) -> bool {
         self.written_position > self.synced_position
-            && (self.sync_target_position > self.synced_position || self.written_position - self.synced_position >= UNSYNCED_BYTES_MAX)
+            && (self.sync_target_position > self.synced_position
+                || self.written_position - self.synced_position >= UNSYNCED_BYTES_MAX)
     }
 
     /// Groups below this position are reported as durable.
     pub(super) fn durable_position(&self) -> u64 {
-        if canary::is(Canary::UnsyncedJournal) { self.written_position } else { self.synced_position }
+        if canary::is_active(Canary::UnsyncedJournal) {
+            self.written_position
+        } else {
+            self.synced_position
+        }
     }
 
     /// Takes the next waiting partition to notify, with the level and the offset that its batches
     /// have reached.
     pub(super) fn next_notification(&mut self) -> Option<(Weak<dyn JournaledPartition>, Ack, u64)> {
         let synced = self.durable_position();
-        if let Some((_, waiter)) = self.write_waiters.pop_front_if(|(at, _)| *at < self.written_position) {
+        if let Some((_, waiter)) =
+            self.write_waiters.pop_front_if(|(at, _)| *at < self.written_position)
+        {
             return Some((waiter.partition, Ack::Written, waiter.end_offset));
         }
         let (_, waiter) = self.sync_waiters.pop_front_if(|(at, _)| *at < synced)?;

@@ -21,9 +21,9 @@ use corelog_io::IoError;
 
 use super::arena::Arena;
 use super::cost::RARE_BATCH_GAP_US;
-use super::write_overlap::AppendWriteOverlapEstimator;
 use super::pins::BacklogRegistry;
 use super::ring::{FlushUrgency, JournalWaiter, RecordGroup, Ring};
+use super::write_overlap::AppendWriteOverlapEstimator;
 use super::{
     BatchOwner, JournalProgress, JournalStats, JournaledOffsets, JournaledPartition, StampedBatch,
 };
@@ -123,10 +123,18 @@ impl ActivePartitionCounter {
     fn mark_active_and_count(&mut self, now_us: u64, last_active_period: &mut u64) -> usize {
         let period = now_us / ACTIVITY_PERIOD_US + 1;
         if period != self.period_number {
-            self.previous_and_current_counts = [if period == self.period_number + 1 { self.previous_and_current_counts[1] } else { 0 }, 0];
+            self.previous_and_current_counts = [
+                if period == self.period_number + 1 {
+                    self.previous_and_current_counts[1]
+                } else {
+                    0
+                },
+                0,
+            ];
             self.period_number = period;
         }
-        self.previous_and_current_counts[1] += usize::from(std::mem::replace(last_active_period, period) != period);
+        self.previous_and_current_counts[1] +=
+            usize::from(std::mem::replace(last_active_period, period) != period);
         self.previous_and_current_counts[0].max(self.previous_and_current_counts[1])
     }
 }
@@ -202,17 +210,20 @@ impl JournalState {
 
     /// The oldest position that is needed or still being written.
     fn oldest_needed_position(&self, ring: &Ring) -> u64 {
-        let oldest = self.backlogs.oldest_position().filter(|_| !canary::is(Canary::EarlyReuse));
+        let oldest =
+            self.backlogs.oldest_position().filter(|_| !canary::is_active(Canary::EarlyReuse));
         oldest.map_or(ring.written_position, |oldest| oldest.min(ring.written_position))
     }
 
     fn is_nearly_full(&self, ring: &Ring) -> bool {
-        ring.end_position() - self.oldest_needed_position(ring) > ring.head.size - free_bytes_to_start_draining(ring) / 2
+        ring.end_position() - self.oldest_needed_position(ring)
+            > ring.head.size - free_bytes_to_start_draining(ring) / 2
     }
 
     fn can_accept_batch(&self, ring: &Ring) -> bool {
-        let is_paced =
-            self.admission_credit_bytes <= 0 && self.in_flight.drains > 0 && self.is_nearly_full(ring);
+        let is_paced = self.admission_credit_bytes <= 0
+            && self.in_flight.drains > 0
+            && self.is_nearly_full(ring);
         ring.has_space() && !ring.is_backed_up(self.unwritten_bytes_max) && !is_paced
     }
 
@@ -295,10 +306,11 @@ impl JournalState {
         // all other backlogs are drained, which suggests the ratio of free bytes to backlog bytes.
         // Twice that is still safe, because the ratio is recomputed after each drain, and falls as
         // the free space is used.
-        let free = ring.head.size.saturating_sub(ring.end_position() - self.oldest_needed_position(ring));
+        let free =
+            ring.head.size.saturating_sub(ring.end_position() - self.oldest_needed_position(ring));
         let ratio = (2.0 * free as f64 / self.backlogs.backlog_bytes().max(1) as f64).min(4.0);
-        self.admission_credit_bytes =
-            ADMISSION_CREDIT_BYTES_MAX.min(self.admission_credit_bytes + (released as f64 * ratio) as i64);
+        self.admission_credit_bytes = ADMISSION_CREDIT_BYTES_MAX
+            .min(self.admission_credit_bytes + (released as f64 * ratio) as i64);
         self.counts.drains += 1;
         self.ticks_without_progress = 0;
     }
@@ -316,7 +328,9 @@ impl JournalState {
 
     fn next_io_step(&mut self) -> Option<JournalStep> {
         let ring = self.ring.as_mut().filter(|_| self.fault.is_none())?;
-        if ring.should_close_group() && self.overlap_estimator.should_write_now(ring.open_group_dsync_records()) {
+        if ring.should_close_group()
+            && self.overlap_estimator.should_write_now(ring.open_group_dsync_records())
+        {
             ring.close_group();
             self.in_flight.write_submission = WriteSubmissionState::Due;
         }
@@ -339,7 +353,8 @@ impl JournalState {
             self.counts.syncs += 1;
             return Some(JournalStep::Sync(ring.written_position));
         }
-        ring.take_flush_timer_to_start().map(|(after, position)| JournalStep::StartFlushTimer(after, position))
+        ring.take_flush_timer_to_start()
+            .map(|(after, position)| JournalStep::StartFlushTimer(after, position))
     }
 
     fn next_callback_step(&mut self) -> Option<JournalStep> {
@@ -377,7 +392,8 @@ impl JournalState {
 
     fn next_maintenance_step(&mut self) -> Option<JournalStep> {
         let ring = self.ring.as_ref()?;
-        if self.fault.is_none() && !self.in_flight.yielding_for_records && ring.should_close_group() {
+        if self.fault.is_none() && !self.in_flight.yielding_for_records && ring.should_close_group()
+        {
             self.in_flight.yielding_for_records = true;
             return Some(JournalStep::YieldForMoreRecords);
         }
@@ -404,7 +420,9 @@ impl JournalState {
                 return Some(JournalStep::ReportStalled);
             }
         }
-        let is_idle = self.backlogs.pin_count() == 0 && ring.synced_position == ring.end_position() && head.is_none();
+        let is_idle = self.backlogs.pin_count() == 0
+            && ring.synced_position == ring.end_position()
+            && head.is_none();
         (!is_idle && !std::mem::replace(&mut self.in_flight.has_tick_timer, true))
             .then_some(JournalStep::StartTickTimer)
     }
@@ -421,7 +439,9 @@ impl JournalState {
     }
 
     fn is_ring_idle(&self) -> bool {
-        self.in_flight.writes == 0 && !self.in_flight.syncing && !self.in_flight.yielding_for_records
+        self.in_flight.writes == 0
+            && !self.in_flight.syncing
+            && !self.in_flight.yielding_for_records
     }
 
     pub(super) fn on_write_completed(&mut self, position: u64, is_durable: bool, succeeded: bool) {
@@ -473,8 +493,9 @@ impl JournalState {
     pub(super) fn on_head_stored(&mut self, head: Option<JournalHead>) -> bool {
         self.in_flight.storing_head = false;
         let Some(head) = head else { return false };
-        let is_unused =
-            self.backlogs.pin_count() == 0 && self.is_ring_idle() && head.start == self.ring().end_position();
+        let is_unused = self.backlogs.pin_count() == 0
+            && self.is_ring_idle()
+            && head.start == self.ring().end_position();
         let is_repaired = is_unused && self.fault.take().is_some();
         match is_repaired {
             true => (self.ring, self.is_stalled) = (Some(Ring::new(head)), false),
@@ -518,18 +539,23 @@ impl JournalState {
             self.arena.shrink();
         }
         self.tick_count += 1;
-        if self.is_enabled_on_demand && !self.is_traffic_bursty && self.ring_end_at_recent_ticks.back() == Some(&end) {
+        if self.is_enabled_on_demand
+            && !self.is_traffic_bursty
+            && self.ring_end_at_recent_ticks.back() == Some(&end)
+        {
             self.drain_below_position = end;
         } else if self.is_enabled_on_demand
             && self.tick_count.is_multiple_of(IDLE_TICKS_BEFORE_DRAIN)
-            && let Some(earlier) = self.ring_end_at_recent_ticks.iter().nth_back(IDLE_TICKS_BEFORE_DRAIN - 1)
+            && let Some(earlier) =
+                self.ring_end_at_recent_ticks.iter().nth_back(IDLE_TICKS_BEFORE_DRAIN - 1)
         {
             self.backlogs.schedule_idle_drains(*earlier);
         }
         self.ring_end_at_recent_ticks.push_back(end);
         if self.ring_end_at_recent_ticks.len() > BATCH_AGE_TICKS_MAX {
-            self.drain_below_position =
-                self.drain_below_position.max(self.ring_end_at_recent_ticks.pop_front().unwrap_or_default());
+            self.drain_below_position = self
+                .drain_below_position
+                .max(self.ring_end_at_recent_ticks.pop_front().unwrap_or_default());
         }
     }
 
@@ -543,15 +569,18 @@ impl JournalState {
     /// Like [`BacklogRegistry::journaled_offsets`], but pending while a sync may still raise the result.
     pub(super) fn journaled_offsets(&self, incarnation: u64) -> Poll<Option<JournaledOffsets>> {
         let reached = self.backlogs.journaled_offsets(incarnation, self.ring.as_ref());
-        let is_synced = self.ring.as_ref().is_none_or(|ring| ring.synced_position == ring.end_position());
-        let is_final =
-            reached.is_none_or(|it| it.durable == it.end_offset) || self.fault.is_some() || is_synced;
+        let is_synced =
+            self.ring.as_ref().is_none_or(|ring| ring.synced_position == ring.end_position());
+        let is_final = reached.is_none_or(|it| it.durable == it.end_offset)
+            || self.fault.is_some()
+            || is_synced;
         if is_final { Poll::Ready(reached) } else { Poll::Pending }
     }
 
     /// True if nothing is in flight, and nothing more will be synced.
     pub(super) fn is_quiescent(&self) -> bool {
-        let is_synced = self.ring.as_ref().is_none_or(|ring| ring.synced_position == ring.end_position());
+        let is_synced =
+            self.ring.as_ref().is_none_or(|ring| ring.synced_position == ring.end_position());
         self.is_ring_idle() && !self.in_flight.storing_head && (is_synced || self.fault.is_some())
     }
 
@@ -566,14 +595,19 @@ impl JournalState {
         let ring = self.ring.as_ref();
         JournalStats {
             is_active: self.is_active(),
-            is_on_standby: self.is_enabled_on_demand && ring.is_none() && self.backlogs.pending_replay_count() == 0,
+            is_on_standby: self.is_enabled_on_demand
+                && ring.is_none()
+                && self.backlogs.pending_replay_count() == 0,
             capacity_bytes: ring.map_or(0, |ring| ring.head.size),
             used_bytes: ring.map_or(0, |ring| {
                 ring.head.size.min(ring.end_position() - self.oldest_needed_position(ring))
             }),
             backlog_bytes: self.backlogs.backlog_bytes(),
             backlog_partitions: self.backlogs.pin_count(),
-            drain_lag_us: self.backlogs.oldest_timestamp().map_or(0, |at| now_us.saturating_sub(at)),
+            drain_lag_us: self
+                .backlogs
+                .oldest_timestamp()
+                .map_or(0, |at| now_us.saturating_sub(at)),
             waiting_partitions: self.space_waiters.len(),
             replays: self.backlogs.pending_replay_count(),
             ..self.counts

@@ -22,7 +22,8 @@ impl AppendWriteOverlapEstimator {
         let gap = now_us.abs_diff(std::mem::replace(&mut self.last_append_or_write_us, now_us));
         if self.expected_appends > 0 {
             self.expected_appends -= 1;
-            self.mean_append_us += ((gap as f32).min(self.mean_write_us) - self.mean_append_us) / 512.0;
+            self.mean_append_us +=
+                ((gap as f32).min(self.mean_write_us) - self.mean_append_us) / 512.0;
         }
     }
 

@@ -25,7 +25,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     /// Fails if the condition refuses `operation`.
     pub(super) fn check_allowed(&self, operation: Operation) -> Result<(), AppendError> {
-        self.view.status.check_not_refused(operation).map_err(|condition| self.refusal_error(condition))
+        self.view
+            .status
+            .check_not_refused(operation)
+            .map_err(|condition| self.refusal_error(condition))
     }
 
     /// Runs `work`, but cancels it once the partition has closed, because it may be waiting for an

@@ -62,7 +62,10 @@ impl<P: Platform, A: Answer> PartitionControl for Inner<P, A> {
     }
 
     fn trim(self: Rc<Self>, start: u64) -> BoxedTask {
-        Box::pin(then(Partition { inner: self }.begin_trim(start, DeletionReason::TrimAlreadyCommitted), drop))
+        Box::pin(then(
+            Partition { inner: self }.begin_trim(start, DeletionReason::TrimAlreadyCommitted),
+            drop,
+        ))
     }
 
     fn raise_start_offset(&self, start: u64) {
@@ -74,7 +77,8 @@ impl<P: Platform, A: Answer> PartitionControl for Inner<P, A> {
     }
 
     fn consumer_offset_entries(&self) -> Option<Vec<OffsetEntry>> {
-        let is_complete = self.consumers.read_error().is_none() && !self.files.awaits_consumer_offset_restore.get();
+        let is_complete = self.consumers.read_error().is_none()
+            && !self.files.awaits_consumer_offset_restore.get();
         is_complete.then(|| self.consumers.entries())
     }
 
@@ -83,7 +87,9 @@ impl<P: Platform, A: Answer> PartitionControl for Inner<P, A> {
         for &OffsetEntry { kind, id, offset } in entries {
             self.auto_commit_offset(ConsumerKey { kind, id }, offset.min(last));
         }
-        if self.consumers.read_error().is_none() && self.files.awaits_consumer_offset_restore.replace(false) {
+        if self.consumers.read_error().is_none()
+            && self.files.awaits_consumer_offset_restore.replace(false)
+        {
             self.on_offsets_restored();
         }
     }

@@ -75,7 +75,8 @@ impl<P: Platform> JournalLink<P> {
 
     pub(super) fn record_arrival(&self, batch: BatchArrival) {
         let mut write_us = self.last_segment_write_us.get();
-        self.is_journal_cheaper.set(self.journal.record_batch_and_check_if_cheaper(batch, &mut write_us));
+        self.is_journal_cheaper
+            .set(self.journal.record_batch_and_check_if_cheaper(batch, &mut write_us));
         self.last_segment_write_us.set(write_us);
     }
 
@@ -85,7 +86,11 @@ impl<P: Platform> JournalLink<P> {
         is_small: bool,
         last_active_period: &mut u64,
     ) -> OfferResult {
-        self.journal.offer_batch(now_us, (is_small, self.is_journal_cheaper.get()), last_active_period)
+        self.journal.offer_batch(
+            now_us,
+            (is_small, self.is_journal_cheaper.get()),
+            last_active_period,
+        )
     }
 
     pub(super) fn is_draining(&self) -> bool {
@@ -132,7 +137,9 @@ impl<P: Platform, A: Answer> JournaledPartition for Inner<P, A> {
     }
 
     fn on_journal_space_available(self: Rc<Self>) {
-        PoisonOnPanic::new(self, |_| {}).inner.update_appender_and_run_driver(Appender::on_journal_space_available);
+        PoisonOnPanic::new(self, |_| {})
+            .inner
+            .update_appender_and_run_driver(Appender::on_journal_space_available);
     }
 
     fn drain(self: Rc<Self>) -> Pin<Box<dyn Future<Output = ()>>> {
@@ -148,7 +155,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.journal_link.as_ref().expect("the partition has a journal")
     }
 
-    pub(super) fn downgrade_to_journaled_partition(self: &Rc<Self>) -> Weak<dyn JournaledPartition> {
+    pub(super) fn downgrade_to_journaled_partition(
+        self: &Rc<Self>,
+    ) -> Weak<dyn JournaledPartition> {
         Rc::<Self>::downgrade(self)
     }
 
@@ -223,7 +232,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             sleep.await;
             let Some(inner) = weak.upgrade() else { return };
             inner.journal_link().retry_delay.set(None);
-            inner.spawn(then(drain_or_retry(&inner, MIN_AND_MAX_RETRY_DELAY[1].min(2 * after)), drop));
+            inner.spawn(then(
+                drain_or_retry(&inner, MIN_AND_MAX_RETRY_DELAY[1].min(2 * after)),
+                drop,
+            ));
         });
     }
 }
@@ -250,7 +262,7 @@ fn drain_or_retry<P: Platform, A: Answer>(
     inner.update_appender(|appender| appender.begin_drain(promise));
     async move {
         inner.run_driver();
-        if canary::is(Canary::UnsyncedDrain) {
+        if canary::is_active(Canary::UnsyncedDrain) {
             let copied = inner.appender.borrow().appended().next_offset;
             inner.release_journaled_batches(copied);
         }

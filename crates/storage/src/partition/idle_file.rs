@@ -12,7 +12,7 @@ use crate::appender::Appender;
 use crate::batch::Answer;
 use crate::notice::Notice;
 use crate::resources::FileOf;
-use crate::resources::open_files::{ActiveFile, HandleHolder, HandlePermit, HandleCloseResult};
+use crate::resources::open_files::{ActiveFile, HandleCloseResult, HandleHolder, HandlePermit};
 use crate::resources::scheduler::close_if_last_reference;
 
 impl<P: Platform, A: Answer> HandleHolder for Inner<P, A> {
@@ -21,7 +21,9 @@ impl<P: Platform, A: Answer> HandleHolder for Inner<P, A> {
             None => return HandleCloseResult::NoHandle,
             // A task that has just finished its I/O may still hold the handle briefly.
             Some(active) if Rc::strong_count(&active.file) > 1 => return HandleCloseResult::Busy,
-            Some(_) if self.was_file_recently_used.replace(false) => return HandleCloseResult::Busy,
+            Some(_) if self.was_file_recently_used.replace(false) => {
+                return HandleCloseResult::Busy;
+            }
             Some(_) => {}
         }
         if !self.update_appender(|appender| appender.begin_closing_idle_file()) {
@@ -31,10 +33,9 @@ impl<P: Platform, A: Answer> HandleHolder for Inner<P, A> {
         let active = self.file.borrow_mut().take();
         let ActiveFile { file, permit } = active.expect("the file was checked above");
         let (permit, inner) = (permit.into_closing(), Rc::clone(&self));
-        self.spawn_with_panic_cleanup(
-            Appender::on_idle_file_closed,
-            async move { inner.close_idle_file(file, permit).await },
-        );
+        self.spawn_with_panic_cleanup(Appender::on_idle_file_closed, async move {
+            inner.close_idle_file(file, permit).await
+        });
         HandleCloseResult::Started
     }
 }
@@ -47,7 +48,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
         // If the last batch went to the journal, the tail cache holds only older batches that a
         // drain copied. No poll is waiting for those, so their memory is freed.
-        if self.appender.borrow().is_last_batch_journaled() && self.appender.borrow().fault().is_none() {
+        if self.appender.borrow().is_last_batch_journaled()
+            && self.appender.borrow().fault().is_none()
+        {
             self.view.tail_cache.borrow_mut().clear();
         }
         self.update_appender(|appender| appender.on_idle_file_closed());

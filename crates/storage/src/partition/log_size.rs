@@ -40,7 +40,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let segments = view.segments.borrow();
         let sealed: u64 = segments.sealed_bytes().flatten().sum();
         let evicted = view.remote.as_ref().map_or(0, |remote| {
-            remote.evicted_segments(segments.first_base_offset()).iter().map(|segment| segment.bytes).sum()
+            remote
+                .evicted_segments(segments.first_base_offset())
+                .iter()
+                .map(|segment| segment.bytes)
+                .sum()
         });
         let (active, end) = (appender.appended().position, view.visible_end());
         Figures {

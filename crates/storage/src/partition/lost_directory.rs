@@ -13,7 +13,9 @@ use crate::config::{LogConfig, Place};
 use crate::consumers::{ConsumerOffsets, LoadedOffsets, OffsetFileListing, OffsetsFile};
 use crate::dir::manifest::{ManifestBounds, ManifestState, empty_segment_mark};
 use crate::error::OpenError;
-use crate::recover::{PartitionDirMetadata, OpenDamage, OpenReport, OpenedLog, fetch_published_manifest};
+use crate::recover::{
+    OpenDamage, OpenReport, OpenedLog, PartitionDirMetadata, fetch_published_manifest,
+};
 use crate::resources::Shared;
 use crate::tier::recorded_gaps;
 

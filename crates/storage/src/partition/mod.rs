@@ -5,14 +5,14 @@
 
 mod admission;
 mod checkpoint;
+mod control;
 mod drain;
 mod driver;
 mod files;
-mod control;
+mod idle_file;
 mod log_size;
 mod lost_directory;
 mod offsets;
-mod idle_file;
 mod poll;
 mod publish;
 mod reindex;
@@ -68,7 +68,7 @@ use crate::error::{AppendError, CloseError, Fault, LogError, OpenError};
 use crate::journal::Journal;
 use crate::journal::backlog::BacklogEntry;
 use crate::policy::Policy;
-use crate::read::{BatchSlicer, ForeignTimestamps, AcceptedLosses, LogView};
+use crate::read::{AcceptedLosses, BatchSlicer, ForeignTimestamps, LogView};
 use crate::recover::{OpenDamage, OpenReport, OpenedLog};
 use crate::repair_source::RepairSource;
 use crate::resources::open_files::ActiveFile;
@@ -235,7 +235,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         mut initial: InitialState<P>,
         report: &mut OpenReport,
     ) -> Self {
-        let shared = shared.on_device(initial.opened.active_file.as_ref().map_or(0, |file| file.device()));
+        let shared =
+            shared.on_device(initial.opened.active_file.as_ref().map_or(0, |file| file.device()));
         let listed = initial.opened.records.offset_files;
         let (loaded, offsets_file, damaged) =
             crate::consumers::load(&shared, &location.dir, location.incarnation, listed).await;
@@ -244,7 +245,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
         // Consumer offsets are normally lowered to the end of the log. If the journal is lost they
         // are not, because an operator may still restore it, with the messages that they refer to.
-        let end = if initial.condition == Condition::JournalLost { u64::MAX } else { initial.end_offset_after_replay };
+        let end = if initial.condition == Condition::JournalLost {
+            u64::MAX
+        } else {
+            initial.end_offset_after_replay
+        };
         let (consumers, must_store) = ConsumerOffsets::new(loaded, offsets_file, listed, end);
         report.stored_groups = consumers.group_ids();
         let recorded_damage = std::mem::take(&mut initial.opened.records.damage_marker_offsets);
@@ -287,7 +292,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         consumers: ConsumerOffsets,
     ) -> Rc<Inner<P, A>> {
         let InitialState { opened, journal_link, timestamp_floor_us, condition, .. } = start;
-        let ManifestBounds { start_offset: start, local_start_offset: local_start, imported_end_offset: adopted_end, .. } = opened.manifest.bounds();
+        let ManifestBounds {
+            start_offset: start,
+            local_start_offset: local_start,
+            imported_end_offset: adopted_end,
+            ..
+        } = opened.manifest.bounds();
         // A manifest that was rebuilt from the local files starts at the first of them, although
         // the bucket may hold earlier segments.
         let is_start_unknown = shared.tier().is_some()
@@ -315,7 +325,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let empty =
                 || RemoteManifest { incarnation: location.incarnation, ..Default::default() };
             let known = opened.records.remote.map_or_else(empty, |known| *known);
-            Rc::new(RemoteLog::new(known, start, local_start, opened.records.evicted_segments_with_local_file))
+            Rc::new(RemoteLog::new(
+                known,
+                start,
+                local_start,
+                opened.records.evicted_segments_with_local_file,
+            ))
         });
         let segments = opened.segments.into_iter().map(Segment::new).collect();
         let view = Rc::new(LogView {
@@ -332,7 +347,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             remote,
             hints: RefCell::default(),
             slicer: BatchSlicer::default(),
-            foreign_timestamps: ForeignTimestamps::new(adopted_end, shared.platform().clock().now_us()),
+            foreign_timestamps: ForeignTimestamps::new(
+                adopted_end,
+                shared.platform().clock().now_us(),
+            ),
             segment_needing_index_rebuild: Cell::new(None),
             visible_start: Cell::new(0),
             visible_end_limit: Cell::new(if shared.has_replicas() { 0 } else { u64::MAX }),
@@ -343,7 +361,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 view: Rc::clone(&view),
                 partition: host.clone(),
                 dir: PartitionDir::new(shared.clone(), location),
-                checkpoints: CheckpointState::new(opened.manifest, opened.read_only_cause.is_some()),
+                checkpoints: CheckpointState::new(
+                    opened.manifest,
+                    opened.read_only_cause.is_some(),
+                ),
                 accepted_losses: AcceptedLosses::new(opened.records.accepted_losses),
                 history_forks: RefCell::new(opened.records.forks),
                 awaits_consumer_offset_restore: Cell::new(false),

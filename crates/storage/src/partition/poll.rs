@@ -21,7 +21,7 @@ use crate::consumers::StoresOffsets;
 use crate::error::{PollError, SEGMENT_ENDED_EARLY};
 use crate::notice::Notice;
 use crate::policy::OnGap;
-use crate::read::{self, From, WriterView, LogExtent, PollQuery, Polled, ReaderKind, Served};
+use crate::read::{self, From, LogExtent, PollQuery, Polled, ReaderKind, Served, WriterView};
 use crate::resources::BytesOf;
 use crate::segment::audit::offsets_of;
 use crate::signal::wait_for_either;
@@ -182,7 +182,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         why.kind == SEGMENT_ENDED_EARLY
             && self.shared.has_replicas()
             && !self.repairer().is_awaiting_copy_from_peers(*segment)
-            && !wanted.is_some_and(|offset| self.files.accepted_losses.covers(&(offset..offset + 1)))
+            && !wanted
+                .is_some_and(|offset| self.files.accepted_losses.covers(&(offset..offset + 1)))
     }
 
     /// Serves a failed poll from another copy, or returns the position from which to retry it.
@@ -242,7 +243,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             let lost = wanted.unwrap_or(resume.unwrap_or(end).saturating_sub(1));
             let _ = repairer.adopt_loss_accepted_by_peers(lost).await;
         }
-        let mut resume = self.files.accepted_losses.resume_offset(rule, wanted, resume, end).ok_or(error)?;
+        let mut resume =
+            self.files.accepted_losses.resume_offset(rule, wanted, resume, end).ok_or(error)?;
         if self.files.accepted_losses.record_skip(resume) {
             self.shared.notify(&Notice::GapSkipped { from: wanted, resume });
         }

@@ -23,7 +23,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let (watched, paths): (Vec<_>, Vec<_>) = partitions
             .iter()
             .filter_map(|it| {
-                Some(((&it.inner, it.inner.active_segment_base_offset()), it.inner.path_to_check_for_removal()?))
+                Some((
+                    (&it.inner, it.inner.active_segment_base_offset()),
+                    it.inner.path_to_check_for_removal()?,
+                ))
             })
             .unzip();
         let Some((first, _)) = watched.first() else { return };
@@ -98,7 +101,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let (status, is_removed) = (&self.view.status, path.is_some());
         // Ignore a closed partition: a deletion, purge or truncation closes it first, and then
         // removes files on purpose.
-        if status.has_condition(Condition::Closed) || status.has_condition(Condition::FilesRemoved) == is_removed {
+        if status.has_condition(Condition::Closed)
+            || status.has_condition(Condition::FilesRemoved) == is_removed
+        {
             return;
         }
         self.shared.notify(&path.map_or(Notice::FilesReturned, Notice::FilesRemoved));

@@ -61,8 +61,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let (salt, tears) =
                 (journal.replayed_journal_salt(location.incarnation), &start.opened.records.tears);
             let marks = (start.opened.end, start.opened.unsynced_from);
-            let superseded =
-                entries.split_off(entries.len() - start.opened.records.superseded_journal_batch_count);
+            let superseded = entries
+                .split_off(entries.len() - start.opened.records.superseded_journal_batch_count);
             let mut plan = ReplayPlan::new(entries, marks, is_damaged, salt, tears);
             plan.unreplayed.extend(superseded.into_iter().filter(|entry| !entry.bytes.is_empty()));
             Box::pin(Self::replay(shared, journal, location, config, start, plan, &mut report))
@@ -135,7 +135,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 opened = recover_to(start).await?;
             }
             let run_end = entries.last().map_or(start, |entry| entry.end_offset());
-            if canary::is(Canary::SkippedReplay) {
+            if canary::is_active(Canary::SkippedReplay) {
                 entries.pop();
             }
             report.replayed_batches += entries.len() as u64;
@@ -156,7 +156,13 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             }
             let journal_link =
                 Some(JournalLink::new(journal.clone(), location.incarnation, Some((entries, end))));
-            let begin = InitialState { opened, journal_link, end_offset_after_replay: end, timestamp_floor_us, condition };
+            let begin = InitialState {
+                opened,
+                journal_link,
+                end_offset_after_replay: end,
+                timestamp_floor_us,
+                condition,
+            };
             let partition = Self::finish_opening(
                 shared.clone(),
                 location.clone(),
@@ -166,7 +172,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             )
             .await;
             let cause = |why: AppendError| {
-                why.io_error().map_or_else(|| replayed_batches_lost_error(&location), IoError::duplicate)
+                why.io_error()
+                    .map_or_else(|| replayed_batches_lost_error(&location), IoError::duplicate)
             };
             let drained = drain(&partition.inner).await.map_err(cause);
             let reached = match drained {

@@ -39,9 +39,10 @@ impl RetentionBlockState {
     /// Records that a consumer blocks retention. Returns whether that should be reported now.
     fn record_and_check_report_due(&self, hold: RetentionHold, now_us: u64) -> bool {
         self.blocking_consumer.set(Some(hold));
-        let is_due = self.last_reported_consumer_and_time_us.get().is_none_or(|(consumer, at_us)| {
-            consumer != hold.consumer || now_us.abs_diff(at_us) >= BLOCKED_REPORT_INTERVAL_US
-        });
+        let is_due =
+            self.last_reported_consumer_and_time_us.get().is_none_or(|(consumer, at_us)| {
+                consumer != hold.consumer || now_us.abs_diff(at_us) >= BLOCKED_REPORT_INTERVAL_US
+            });
         if is_due {
             self.last_reported_consumer_and_time_us.set(Some((hold.consumer, now_us)));
         }
@@ -51,7 +52,10 @@ impl RetentionBlockState {
 
 /// Describes how much of the `due` segments a consumer with this stored offset has not read.
 /// Returns `None` if it has read them all.
-fn retention_hold_by_consumer(due: &[SealedSegment], (consumer, offset): (ConsumerKey, u64)) -> Option<RetentionHold> {
+fn retention_hold_by_consumer(
+    due: &[SealedSegment],
+    (consumer, offset): (ConsumerKey, u64),
+) -> Option<RetentionHold> {
     let unread = due.iter().filter(|segment| segment.end_offset > offset + 1);
     let bytes = unread.filter_map(|segment| segment.bytes).sum();
     (due.last()?.end_offset > offset + 1).then_some(RetentionHold { consumer, offset, bytes })
@@ -166,8 +170,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let now_us = self.inner.shared.platform().clock().settled_us().min(latest_us);
         let by_age = self.count_fully_expired(&sealed, rule.expiry, now_us).await;
         let by_size = count_segments_over_size_limit(&sealed, rule.sealed_bytes);
-        let by_policy =
-            count_segments_over_size_limit(&sealed, policy.sealed_bytes).min(sealed.len().saturating_sub(1));
+        let by_policy = count_segments_over_size_limit(&sealed, policy.sealed_bytes)
+            .min(sealed.len().saturating_sub(1));
         let count = by_age.max(by_size.min(MAX_SEGMENTS_PER_PASS)).max(by_policy);
         let due = count_expired(&sealed, rule.expiry, now_us).max(by_size).max(by_policy);
         match self.slowest_blocking_consumer(&sealed[..due]) {
@@ -218,7 +222,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// The slowest consumer, if it has not read all of `due`.
     fn slowest_blocking_consumer(&self, due: &[SealedSegment]) -> Option<RetentionHold> {
         due.last()?;
-        retention_hold_by_consumer(due, self.consumer_offsets().into_iter().min_by_key(|(_, offset)| *offset)?)
+        retention_hold_by_consumer(
+            due,
+            self.consumer_offsets().into_iter().min_by_key(|(_, offset)| *offset)?,
+        )
     }
 
     /// The consumers that have not read all of the `count` oldest sealed segments, slowest first.
@@ -243,7 +250,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let Some(last) = due.last() else { return Ok(self.empty_trim_result()) };
         let deleted = self.watermarks().start()..last.end_offset;
         let trimmed = self.begin_trim(last.end_offset, reason).await?;
-        (!reason.keeps_unconsumed() && trimmed.segments > 0).then(|| self.report_unread_messages_deleted(deleted));
+        (!reason.keeps_unconsumed() && trimmed.segments > 0)
+            .then(|| self.report_unread_messages_deleted(deleted));
         Ok(trimmed)
     }
 
@@ -274,7 +282,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let mut sealed = self.visible_sealed_segments().await;
         // Until the bucket's manifest is read, some evicted segments are unknown and cannot be
         // counted, so stop before them.
-        let unknown = self.inner.view.remote.as_ref().map(|remote| remote.evicted_offsets_not_in_manifest());
+        let unknown =
+            self.inner.view.remote.as_ref().map(|remote| remote.evicted_offsets_not_in_manifest());
         if let Some(unknown) = unknown.filter(|unknown| !unknown.is_empty()) {
             sealed.retain(|segment| segment.end_offset <= unknown.start);
         }
@@ -368,7 +377,8 @@ mod tests {
 
     #[test]
     fn expiry_uses_the_last_batch_and_stops_at_the_first_unexpired_segment() {
-        let segments = segments_from_sizes_and_timestamps(&[(None, 10), (None, 20), (None, 90), (None, 30)]);
+        let segments =
+            segments_from_sizes_and_timestamps(&[(None, 10), (None, 20), (None, 90), (None, 30)]);
         for (expiry, now, count) in
             [(10, 19, 0), (10, 20, 1), (10, 30, 2), (10, 99, 2), (10, 100, 4), (u64::MAX, 9, 0)]
         {
@@ -383,7 +393,12 @@ mod tests {
 
     #[test]
     fn the_oldest_segments_are_dropped_until_the_rest_fit_the_size_limit() {
-        let segments = segments_from_sizes_and_timestamps(&[(Some(5), 1), (None, 1), (Some(7), 1), (Some(1), 1)]);
+        let segments = segments_from_sizes_and_timestamps(&[
+            (Some(5), 1),
+            (None, 1),
+            (Some(7), 1),
+            (Some(1), 1),
+        ]);
         for (budget, count) in [(13, 0), (12, 1), (8, 1), (7, 3), (1, 3), (0, 4)] {
             assert_eq!(count_segments_over_size_limit(&segments, Some(budget)), count, "{budget}");
         }

@@ -100,7 +100,10 @@ async fn truncate_and_sync_active_file<P: Platform, A: Answer>(
             // without waiting for an open-file permit, which is safe because the number of
             // concurrent closes is limited too.
             let file = Rc::new(inner.open_active_segment().await?);
-            inner.set_active_file(Rc::clone(&file), inner.shared.active_files().issue_permit_ignoring_limit());
+            inner.set_active_file(
+                Rc::clone(&file),
+                inner.shared.active_files().issue_permit_ignoring_limit(),
+            );
             file
         }
     };

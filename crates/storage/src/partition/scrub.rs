@@ -61,7 +61,13 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     async fn scrub_step(&self, offset: u64, bytes_per_second: u64) -> Result<Scrubbed, LogError> {
         let (inner, repairer) = (&self.inner, self.inner.repairer());
         let (pending_delay, result) = Default::default();
-        let scrub = Scrub { inner, repairer, bytes_per_second, pending_throttle_delay: pending_delay, result };
+        let scrub = Scrub {
+            inner,
+            repairer,
+            bytes_per_second,
+            pending_throttle_delay: pending_delay,
+            result,
+        };
         let offset = offset.max(self.watermarks().start());
         let next = match inner.files.segment_of(offset) {
             Some(segment) => scrub.check_local_segment(segment).await,
@@ -84,7 +90,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             scrub.result.replace_with(|it| Scrubbed { bytes: it.bytes, ..Scrubbed::default() });
         }
         repairer.update_damage_markers().await;
-        scrub.throttle(THROTTLE_OVERHEAD_BYTES_PER_SEGMENT).await.map_err(|_| AppendError::Closed)?;
+        scrub
+            .throttle(THROTTLE_OVERHEAD_BYTES_PER_SEGMENT)
+            .await
+            .map_err(|_| AppendError::Closed)?;
         if next.is_none() && inner.view.status.has_condition(Condition::DirectoryLost) {
             scrub.count_damage(false);
         }
@@ -139,7 +148,11 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
     /// segment.
     async fn check_local_segment(&self, segment: u64) -> Option<u64> {
         let (offsets, bytes) = self.inner.files.segment_offsets_and_byte_limit(segment);
-        match self.repairer.verify_and_report_damage(segment, &async |len| self.count_and_throttle(len).await).await {
+        match self
+            .repairer
+            .verify_and_report_damage(segment, &async |len| self.count_and_throttle(len).await)
+            .await
+        {
             Ok(true) => self
                 .count_damage(self.repairer.await_attempt(segment, POSTPONED_REPAIR_TIMEOUT).await),
             verified => self.report_if_failed(verified.map(drop).map_err(TierError::from)),
@@ -156,9 +169,12 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
             return Err(TierError::unavailable("the bucket's manifest has not been read"));
         }
         if log.published_segment(offsets.start).is_none()
-            && let Some(hole) =
-                log.evicted_offsets_without_object().into_iter().find(|it| it.contains(&offsets.start))
-            && let Some(Range { start, end }) = log.accepted_losses.first_uncovered(log.clamp_to_retained_offsets(hole))
+            && let Some(hole) = log
+                .evicted_offsets_without_object()
+                .into_iter()
+                .find(|it| it.contains(&offsets.start))
+            && let Some(Range { start, end }) =
+                log.accepted_losses.first_uncovered(log.clamp_to_retained_offsets(hole))
         {
             log.shared.notify(&Notice::ScrubFoundDamage { segment: offsets.start, start, end });
             self.count_damage(false);
@@ -215,8 +231,12 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
 
     async fn check_manifests(&self) -> Result<(), TierError> {
         let inner = self.inner;
-        let Some(mut manifest_lock) =
-            inner.files.checkpoints.lock_manifest().await.filter(|_| inner.files.is_maintenance_allowed())
+        let Some(mut manifest_lock) = inner
+            .files
+            .checkpoints
+            .lock_manifest()
+            .await
+            .filter(|_| inner.files.is_maintenance_allowed())
         else {
             return Ok(());
         };

@@ -59,7 +59,10 @@ impl Snapshot {
             log_start: remote.start,
             visible_start_offset: 0,
             journaled: Vec::new(),
-            consumer_offsets: std::mem::take(&mut remote.offsets).into_iter().filter_map(lowered).collect(),
+            consumer_offsets: std::mem::take(&mut remote.offsets)
+                .into_iter()
+                .filter_map(lowered)
+                .collect(),
             remote: Some(remote),
             sealed_base_offsets: Vec::new(),
             accepted_losses: Vec::new(),
@@ -101,7 +104,10 @@ impl Snapshot {
 
     /// Returns the offset ranges that a backup need not hold: deleted offsets and accepted losses.
     pub fn given_up(&self) -> impl Iterator<Item = Range<u64>> {
-        self.accepted_losses.iter().cloned().chain(std::iter::once(0..self.log_start.max(self.visible_start_offset)))
+        self.accepted_losses
+            .iter()
+            .cloned()
+            .chain(std::iter::once(0..self.log_start.max(self.visible_start_offset)))
     }
 
     /// The offsets that the log should hold and a copy would lack, in order. Unless this is empty, the
@@ -178,7 +184,9 @@ impl Snapshot {
         files.extend(self.accepted_losses.iter().map(|gap| (gap_file_name(gap), Vec::new())));
         files.extend(self.history_forks.iter().map(|fork| (fork.file_name(), Vec::new())));
         files.extend(
-            self.damaged_segment_base_offsets.iter().map(|at| (SegmentNote::Damaged.file_name(*at), Vec::new())),
+            self.damaged_segment_base_offsets
+                .iter()
+                .map(|at| (SegmentNote::Damaged.file_name(*at), Vec::new())),
         );
         let mut entries = self.consumer_offsets.clone();
         entries.retain(|entry| entry.kind == ConsumerKind::Consumer || groups.contains(&entry.id));
@@ -252,7 +260,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 .first_offsets()
                 .filter(|s| *s < mark.segment)
                 .collect();
-            let gaps = inner.files.accepted_losses.offset_ranges().into_iter().filter(|gap| gap.end > log_start);
+            let gaps = inner
+                .files
+                .accepted_losses
+                .offset_ranges()
+                .into_iter()
+                .filter(|gap| gap.end > log_start);
             let mut snapshot = Snapshot {
                 manifest,
                 log_start,
@@ -263,7 +276,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 consumer_offsets: offsets,
                 accepted_losses: gaps.collect(),
                 history_forks: inner.files.history_forks(),
-                damaged_segment_base_offsets: inner.repairer.get().map(|it| it.needed_and_stored_damage_markers().0).unwrap_or_default(),
+                damaged_segment_base_offsets: inner
+                    .repairer
+                    .get()
+                    .map(|it| it.needed_and_stored_damage_markers().0)
+                    .unwrap_or_default(),
                 missing_offset_ranges: Vec::new(),
                 _deletion_blocker: pin,
             };
@@ -278,7 +295,11 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     async fn find_holes(&self, snapshot: &Snapshot) -> Result<Vec<Range<u64>>, AppendError> {
         let (log, end) = (&self.files, snapshot.end());
         let bases = [&snapshot.sealed_base_offsets[..], &[end.segment]].concat();
-        let mut holes = [log.evicted_offsets_without_object(), log.evicted_offsets_in_damaged_objects(&snapshot.damaged_segment_base_offsets)].concat();
+        let mut holes = [
+            log.evicted_offsets_without_object(),
+            log.evicted_offsets_in_damaged_objects(&snapshot.damaged_segment_base_offsets),
+        ]
+        .concat();
         holes.push(snapshot.manifest.first_offset..bases[0]);
         if log.status.has_condition(Condition::JournalLost) {
             holes.push(snapshot.end_including_journaled().next_offset..u64::MAX);
@@ -287,7 +308,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         log.local_segments().await;
         let sealed = bases.windows(2).map(|pair| (pair[0]..pair[1], u64::MAX));
         for (offsets, bytes) in sealed.chain([(end.segment..end.next_offset, end.position)]) {
-            let is_short = bytes == u64::MAX && !log.is_sealed_file_full_length(offsets.start).await;
+            let is_short =
+                bytes == u64::MAX && !log.is_sealed_file_full_length(offsets.start).await;
             if is_short || snapshot.damaged_segment_base_offsets.contains(&offsets.start) {
                 match log.lost_offsets_in_file(offsets.clone(), bytes).await {
                     Ok(lost) => holes.extend(lost),

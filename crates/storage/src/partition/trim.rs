@@ -89,7 +89,7 @@ async fn trim<P: Platform, A: Answer>(
     if let DeletionReason::TrimRequested { .. } = reason {
         inner.view.status.wait_until_allowed_or_refused(Operation::Trim).await;
     }
-    let spares_unread = reason.keeps_unconsumed() && !canary::is(Canary::IgnoredBarrier);
+    let spares_unread = reason.keeps_unconsumed() && !canary::is_active(Canary::IgnoredBarrier);
     let read_to = |lowest: Option<u64>| lowest.map_or(u64::MAX, |lowest| lowest.saturating_add(1));
     if spares_unread
         && start_after_trim(inner, up_to.min(read_to(inner.consumers.lowest_offset()))).is_some()
@@ -118,7 +118,8 @@ async fn trim<P: Platform, A: Answer>(
     // A consumer may have stored a lower offset while this task waited for the manifest lock.
     let up_to = up_to
         .min(read_to(inner.consumers.lowest_current_or_durable_offset().filter(|_| spares_unread)));
-    let (durable, start) = (inner.appender.borrow().durable(), inner.appender.borrow().start_offset());
+    let (durable, start) =
+        (inner.appender.borrow().durable(), inner.appender.borrow().start_offset());
     // Never delete a segment that is not fully durable, even if another segment follows it.
     let up_to = up_to.min(durable.segment).min(inner.view.visible_end_limit.get());
     let Some((first, permit)) = start_after_trim(inner, up_to).zip(permit) else {
@@ -127,7 +128,7 @@ async fn trim<P: Platform, A: Answer>(
     if inner.files.is_pinned_by_snapshot() {
         return Err(TrimError::BackupRunning);
     }
-    if canary::is(Canary::EarlyUnlink) {
+    if canary::is_active(Canary::EarlyUnlink) {
         let early: Vec<u64> =
             inner.view.segments.borrow().first_offsets().take_while(|s| *s < first).collect();
         let _ = inner.files.dir.remove_segments(&early).await;
@@ -158,9 +159,13 @@ pub(super) fn start_after_trim<P: Platform, A: Answer>(
 ) -> Option<u64> {
     let local = inner.view.segments.borrow();
     let Some(remote) = &inner.view.remote else {
-        return Some(local.start_offset_after_trim(up_to)).filter(|first| *first != local.first_base_offset());
+        return Some(local.start_offset_after_trim(up_to))
+            .filter(|first| *first != local.first_base_offset());
     };
-    let first =
-        if up_to < local.first_base_offset() { remote.start_offset_after_trim(up_to) } else { local.start_offset_after_trim(up_to) };
+    let first = if up_to < local.first_base_offset() {
+        remote.start_offset_after_trim(up_to)
+    } else {
+        local.start_offset_after_trim(up_to)
+    };
     (first > remote.manifest.borrow().start).then_some(first)
 }

@@ -90,14 +90,19 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
         self.flush(Ack::Written).await?;
         self.inner.running_trims.wait_until_idle().await;
-        let is_guessed = self.inner.tiering.as_ref().is_some_and(|t| t.state().is_start_offset_unknown);
-        let start =
-            if is_guessed { self.inner.files.local_start_offset() } else { self.watermarks().start() };
+        let is_guessed =
+            self.inner.tiering.as_ref().is_some_and(|t| t.state().is_start_offset_unknown);
+        let start = if is_guessed {
+            self.inner.files.local_start_offset()
+        } else {
+            self.watermarks().start()
+        };
         if start <= offsets.start && offsets.end <= self.watermarks().appended() {
             return Ok(None);
         }
         let _repair_guard = self.quiesce().await?;
-        let plan = ClosedLogChange::ExtendToCoverOffsets(self.inner.appender.borrow().appended(), offsets);
+        let plan =
+            ClosedLogChange::ExtendToCoverOffsets(self.inner.appender.borrow().appended(), offsets);
         Ok(Some(CutPlan { plan, _repair_suspension: _repair_guard }))
     }
 
@@ -110,7 +115,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
         self.inner.running_trims.wait_until_idle().await;
         let repair_guard = self.inner.repairer().suspend().await;
-        if self.inner.files.is_pinned_by_snapshot() { Err(LogError::BackupRunning) } else { Ok(repair_guard) }
+        if self.inner.files.is_pinned_by_snapshot() {
+            Err(LogError::BackupRunning)
+        } else {
+            Ok(repair_guard)
+        }
     }
 
     /// Closes this partition, carries out `plan` durably and returns the partition that replaces it.
@@ -125,7 +134,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         self.close_to_modify_files().await?;
         // Lowering the start offset lets deleted offsets be uploaded again. Clear the read cache,
         // so that its data from the deleted objects does not overlap with the new objects.
-        if let (ClosedLogChange::ExtendToCoverOffsets(..), Some(tier)) = (&plan.plan, inner.shared.tier()) {
+        if let (ClosedLogChange::ExtendToCoverOffsets(..), Some(tier)) =
+            (&plan.plan, inner.shared.tier())
+        {
             tier.cache.invalidate_partition(inner.view.location.incarnation);
         }
         let dir = PartitionDir::new(inner.shared.clone(), inner.view.location.clone());
@@ -169,7 +180,9 @@ impl<P: Platform> LogFiles<P> {
     /// `offset - 1`.
     async fn last_intact_mark_below(&self, offset: u64) -> Result<Option<Mark>, LogError> {
         let Some(segment) = self.segments.borrow().containing(offset - 1) else { return Ok(None) };
-        let audit = self.audit_and_confirm_damage(IoClass::Repair, self.segment_offsets_and_byte_limit(segment)).await?;
+        let audit = self
+            .audit_and_confirm_damage(IoClass::Repair, self.segment_offsets_and_byte_limit(segment))
+            .await?;
         let Some(run) = audit.runs.iter().rfind(|run| run.offsets.start < offset) else {
             return Ok(self.open_log(segment).await?.map(|_| empty_segment_mark(segment, 0)));
         };
@@ -188,7 +201,10 @@ impl<P: Platform> LogFiles<P> {
     ) -> Result<Option<Mark>, LogError> {
         let Some(segment) = self.segments.borrow().containing(offset - 1) else { return Ok(None) };
         let Some(file) = self.open_log(segment).await? else { return Ok(None) };
-        let Some(last) = self.scan_batches_to_end_offset(&file, segment..offset, hint).await? else { return Ok(None) };
+        let Some(last) = self.scan_batches_to_end_offset(&file, segment..offset, hint).await?
+        else {
+            return Ok(None);
+        };
         let (position, last_timestamp) = (last.end_position, last.batch.base_timestamp);
         match offsets_of(&last.batch) {
             Range { start, end } if end > offset => {

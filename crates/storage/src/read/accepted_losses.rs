@@ -14,7 +14,10 @@ pub(crate) struct AcceptedLosses {
 
 impl AcceptedLosses {
     pub(crate) fn new(accepted: Vec<Range<u64>>) -> Self {
-        AcceptedLosses { offset_ranges: RefCell::new(accepted), last_skipped_to_offset: Cell::new(None) }
+        AcceptedLosses {
+            offset_ranges: RefCell::new(accepted),
+            last_skipped_to_offset: Cell::new(None),
+        }
     }
 
     pub(crate) fn offset_ranges(&self) -> Vec<Range<u64>> {
@@ -28,7 +31,10 @@ impl AcceptedLosses {
 
     /// True if the loss of any of `offsets` was accepted.
     pub(crate) fn overlaps(&self, offsets: &Range<u64>) -> bool {
-        self.offset_ranges.borrow().iter().any(|gap| gap.start < offsets.end && offsets.start < gap.end)
+        self.offset_ranges
+            .borrow()
+            .iter()
+            .any(|gap| gap.start < offsets.end && offsets.start < gap.end)
     }
 
     /// Returns the first range within `offsets` whose loss has not been accepted.

@@ -9,7 +9,10 @@ use crate::resources::BytesOf;
 
 /// Adds batches from the backlog until the selection is full. The backlog must hold the selection's
 /// next offset.
-pub(super) fn serve_from_backlog<P: Platform>(view: &LogView<P>, selection: &mut Selection<BytesOf<P>>) {
+pub(super) fn serve_from_backlog<P: Platform>(
+    view: &LogView<P>,
+    selection: &mut Selection<BytesOf<P>>,
+) {
     let Some(backlog) = &view.backlog else { return };
     let (backlog, mut run) = (backlog.borrow(), Vec::new());
     for entry in backlog.entries_after(selection.next_offset()) {

@@ -78,7 +78,8 @@ impl<P: Platform> Cursor<P> {
     /// Rejects the index entry at which the scan began, and restarts from an earlier entry.
     pub(super) fn restart_at_earlier_index_entry(&mut self) {
         self.rejected_index_entries += 1;
-        self.scan_start = self.source.start_at_earlier_index_entry(self.scan_start, self.rejected_index_entries);
+        self.scan_start =
+            self.source.start_at_earlier_index_entry(self.scan_start, self.rejected_index_entries);
         self.seek(self.scan_start);
     }
 
@@ -95,10 +96,13 @@ impl<P: Platform> Cursor<P> {
             _ => self.source.loaded_window(self.next_batch_at.position, header)?,
         };
         let bytes = window.bytes()?;
-        let header = BatchHeader::parse(&bytes.as_ref()[window.buffer_range_from(&bytes, self.next_batch_at.position)]);
+        let header = BatchHeader::parse(
+            &bytes.as_ref()[window.buffer_range_from(&bytes, self.next_batch_at.position)],
+        );
         let len = header.ok()?.batch_length;
         let is_there = window.covers(self.next_batch_at.position, len);
-        (is_there || self.source.loaded_window(self.next_batch_at.position, len).is_some()).then_some(len)
+        (is_there || self.source.loaded_window(self.next_batch_at.position, len).is_some())
+            .then_some(len)
     }
 
     /// Starts reading ahead for a reader whose poll ends at this position.
@@ -184,7 +188,9 @@ impl<P: Platform> Cursor<P> {
             // instead.
             self.source.view.instance.remove_window(self.source.segment, &window);
             (self.window, need) = (None, left.min(BATCH_HEADER_LEN as u64));
-            if std::mem::replace(&mut is_retry, true) || self.is_at_index_entry() || self.poll_has_batches
+            if std::mem::replace(&mut is_retry, true)
+                || self.is_at_index_entry()
+                || self.poll_has_batches
             {
                 return Err(ReadFault::corrupt(at, why));
             }
@@ -212,7 +218,8 @@ impl<P: Platform> Cursor<P> {
                 WindowStage::Consumed,
             );
         }
-        let window = self.source.load_window(self.next_batch_at.position, need, demand, is_urgent).await?;
+        let window =
+            self.source.load_window(self.next_batch_at.position, need, demand, is_urgent).await?;
         self.window = Some(Rc::clone(&window));
         Ok(window)
     }
@@ -256,7 +263,8 @@ impl<P: Platform> Cursor<P> {
     fn verify_batch(&self, rest: &[u8]) -> Result<(), FormatError> {
         let view = &self.source.view;
         let expect = expect_batch_at_offset(view.location.partition_id, self.next_batch_at.offset);
-        let scan = Scan::new(self.next_batch_at.position, self.source.end_position, u64::MAX, expect);
+        let scan =
+            Scan::new(self.next_batch_at.position, self.source.end_position, u64::MAX, expect);
         let mut scan = if view.config.verify_reads { scan } else { scan.layout_only() };
         match scan.next(rest) {
             Step::Batch { .. } => Ok(()),

@@ -10,7 +10,9 @@ use corelog_io::{BLOCK, IoError, Platform, align_down};
 use super::cursor::Cursor;
 use super::plan::ReadDemand;
 use super::segment_source::ReadPosition;
-use crate::error::{MISSING_SEGMENT_ERROR_FIELD, PollError, SEGMENT_ENDED_EARLY, newer_format_error};
+use crate::error::{
+    MISSING_SEGMENT_ERROR_FIELD, PollError, SEGMENT_ENDED_EARLY, newer_format_error,
+};
 use crate::segment::audit::{READ_BYTES, UNREADABLE_FILL_BYTE};
 use crate::segment::scanner::{Damage, ReadFault};
 
@@ -33,7 +35,8 @@ pub(super) async fn error_with_resume_offset<P: Platform>(
     cursor: &Cursor<P>,
     fault: ReadFault,
 ) -> PollError {
-    let next_intact = if fault.affects_only_this_range() { next_intact_batch(cursor).await } else { Ok(None) };
+    let next_intact =
+        if fault.affects_only_this_range() { next_intact_batch(cursor).await } else { Ok(None) };
     next_intact.map_or_else(PollError::Io, |next_intact| poll_error(cursor, fault, next_intact))
 }
 
@@ -85,8 +88,12 @@ pub(super) async fn next_intact_batch<P: Platform>(
     let (offset_end, end) =
         sealed_end.map_or((written.next_offset, written.position), |it| (it, u64::MAX));
     let hints = source.with_index(|index| index.entries().to_vec());
-    let mut walk =
-        Walk::new(view.location.partition_id, cursor.next_batch_at.offset..offset_end, at..end, hints);
+    let mut walk = Walk::new(
+        view.location.partition_id,
+        cursor.next_batch_at.offset..offset_end,
+        at..end,
+        hints,
+    );
     let first = OnceCell::new();
     let mut note = |found| match found {
         Found::Batch(header, position) if header.base_offset > cursor.next_batch_at.offset => {
@@ -120,7 +127,8 @@ pub(super) async fn next_intact_batch<P: Platform>(
     walk.finish(&mut note);
     // After too many unreadable bytes, only the index can show where to continue.
     let is_later = |entry: &&IndexEntry| {
-        entry.position >= at && (cursor.next_batch_at.offset + 1..offset_end).contains(&entry.base_offset)
+        entry.position >= at
+            && (cursor.next_batch_at.offset + 1..offset_end).contains(&entry.base_offset)
     };
     let indexed = source.with_index(|index| {
         index.entries().iter().find(is_later).copied().map(ReadPosition::from_entry)
@@ -137,7 +145,11 @@ pub(super) fn missing_segment_error(offset: u64, first: u64) -> PollError {
 }
 
 /// Returns the error for a segment whose batches end before the next segment begins.
-pub(super) fn segment_ended_early_error(segment: u64, position: u64, after: Option<u64>) -> PollError {
+pub(super) fn segment_ended_early_error(
+    segment: u64,
+    position: u64,
+    after: Option<u64>,
+) -> PollError {
     PollError::Corrupt {
         segment,
         position,

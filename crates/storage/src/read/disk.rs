@@ -8,10 +8,10 @@ use super::BatchSlicer;
 use super::LogView;
 use super::cursor::{Cursor, CursorBatch};
 use super::damage::{self, segment_ended_early_error};
-use super::reader_hints::ReaderHint;
 use super::plan::ReadDemand;
-use super::select::{BatchDecision, Selection};
+use super::reader_hints::ReaderHint;
 use super::segment_source::{ReadPosition, SegmentSource};
+use super::select::{BatchDecision, Selection};
 use crate::error::PollError;
 use crate::resources::window_cache::READER_IDLE_AFTER_TICKS;
 use crate::resources::{BytesOf, HeldBuffers};
@@ -48,8 +48,12 @@ pub(super) async fn serve_from_segment<P: Platform>(
     let after = view.segments.borrow().next_base_offset(segment);
     let (mut resume_at, run_before) = (None, reader.sequential_bytes);
     while let Some(batch) = found {
-        let (begin, end) = (cursor.next_batch_at.position - batch.header.batch_length, cursor.next_batch_at.position);
-        let taken = select_from_batch(selection, &view.slicer, &batch, cursor.window_memory_bytes(), held);
+        let (begin, end) = (
+            cursor.next_batch_at.position - batch.header.batch_length,
+            cursor.next_batch_at.position,
+        );
+        let taken =
+            select_from_batch(selection, &view.slicer, &batch, cursor.window_memory_bytes(), held);
         if taken > 0 && std::mem::take(&mut looked_up) {
             view.record_index_lookup(
                 segment,
@@ -104,7 +108,10 @@ pub(super) async fn serve_from_segment<P: Platform>(
                 && view.config.verify_reads
                 && served >= VERIFY_AHEAD_BYTES_MIN_MAX[0]
             {
-                cursor.source.spawn_verification_for_next_poll(cursor.next_batch_at, served.min(VERIFY_AHEAD_BYTES_MIN_MAX[1]));
+                cursor.source.spawn_verification_for_next_poll(
+                    cursor.next_batch_at,
+                    served.min(VERIFY_AHEAD_BYTES_MIN_MAX[1]),
+                );
             }
         }
         let index = cursor.source.index_excerpt(position);
@@ -127,15 +134,27 @@ pub(super) async fn serve_from_segment<P: Platform>(
 /// after its previous poll.
 fn refresh_reader_hint<P: Platform>(view: &LogView<P>, hint: Option<ReaderHint>) -> ReaderHint {
     let tick = view.shared.advance_cache_clock();
-    let Some(hint) = hint else { return ReaderHint { last_poll_tick: tick, ..ReaderHint::default() } };
+    let Some(hint) = hint else {
+        return ReaderHint { last_poll_tick: tick, ..ReaderHint::default() };
+    };
     let idle = tick - hint.last_poll_tick;
     if idle >= READER_IDLE_AFTER_TICKS {
-        return ReaderHint { last_poll_tick: tick, recently_read_bytes: 0, is_counted_as_sequential: false, ..hint };
+        return ReaderHint {
+            last_poll_tick: tick,
+            recently_read_bytes: 0,
+            is_counted_as_sequential: false,
+            ..hint
+        };
     }
     if idle > 0 || !hint.is_counted_as_sequential {
         view.shared.count_sequential_reader();
     }
-    ReaderHint { last_poll_tick: tick, recently_read_bytes: (hint.recently_read_bytes >> idle).max(1), is_counted_as_sequential: true, ..hint }
+    ReaderHint {
+        last_poll_tick: tick,
+        recently_read_bytes: (hint.recently_read_bytes >> idle).max(1),
+        is_counted_as_sequential: true,
+        ..hint
+    }
 }
 
 /// Returns the next batch. Skips wrong index entries, and damage that ends at or before offset
@@ -173,7 +192,13 @@ fn estimate_read_demand<S: corelog_io::SharedBytes>(
     } else {
         (bytes, 0)
     };
-    ReadDemand { bytes, until_offset, skip_bytes, sequential_bytes, batch_bytes_max: selection.batch_bytes_max }
+    ReadDemand {
+        bytes,
+        until_offset,
+        skip_bytes,
+        sequential_bytes,
+        batch_bytes_max: selection.batch_bytes_max,
+    }
 }
 
 /// Adds the selected part of `batch` to the reply, and returns its length in bytes.
@@ -187,8 +212,11 @@ fn select_from_batch<P: Platform>(
     let header = &batch.header;
     let had = selection.piece_count();
     let start = batch.range.start;
-    let range = match selection.offer_batch(header.base_offset, header.message_count, header.batch_length)
-    {
+    let range = match selection.offer_batch(
+        header.base_offset,
+        header.message_count,
+        header.batch_length,
+    ) {
         BatchDecision::Whole => batch.range.clone(),
         BatchDecision::Part(messages) => {
             let bytes = &batch.bytes.as_ref()[batch.range.clone()];

@@ -45,7 +45,11 @@ pub(crate) struct ForeignTimestamps {
 
 impl ForeignTimestamps {
     pub(crate) fn new(end: u64, opened_us: u64) -> Self {
-        ForeignTimestamps { end_offset: end, log_opened_at_us: opened_us, ..ForeignTimestamps::default() }
+        ForeignTimestamps {
+            end_offset: end,
+            log_opened_at_us: opened_us,
+            ..ForeignTimestamps::default()
+        }
     }
 
     /// Returns the first offset that is not foreign.
@@ -118,7 +122,9 @@ impl TimeIndex {
             _ if self.ends_in_damage => {}
             // Among positions with the same running maximum, keep the last, which saves the most
             // reading.
-            Some(last) if last.max_timestamp_before == sample.max_timestamp_before => *last = sample,
+            Some(last) if last.max_timestamp_before == sample.max_timestamp_before => {
+                *last = sample
+            }
             Some(last) if last.position / step == position / step => {}
             _ => self.samples.push(sample),
         }
@@ -199,18 +205,27 @@ async fn scan_timestamps<P: Platform>(
     segment: u64,
 ) -> Result<TimeIndex, PollError> {
     let after = view.segments.borrow().next_base_offset(segment);
-    let mut times = TimeIndex { sample_interval_bytes: view.config.index_step, ..TimeIndex::default() };
+    let mut times =
+        TimeIndex { sample_interval_bytes: view.config.index_step, ..TimeIndex::default() };
     let mut from = Some(ReadPosition { position: 0, offset: segment, is_from_index: false });
     while let Some(mut at) = from {
         let file = view.instance.open_for_reading(segment, &view.log_path(segment)).await?;
         let source = SegmentSource::open(view, segment).await?;
         let expect = expect_batch_at_offset(view.location.partition_id, at.offset);
         let file = Rc::new(view.shared.scheduled_file(IoClass::Poll, file));
-        let mut walker =
-            BatchWalker::new(file, at.position, source.end_position, source.end_position, expect, READ_BYTES);
+        let mut walker = BatchWalker::new(
+            file,
+            at.position,
+            source.end_position,
+            source.end_position,
+            expect,
+            READ_BYTES,
+        );
         let fault = loop {
             match walker.next().await {
-                Ok(Some(found)) if found.header.base_offset < view.foreign_timestamps.end_offset => {
+                Ok(Some(found))
+                    if found.header.base_offset < view.foreign_timestamps.end_offset =>
+                {
                     times.record_position(at.position, at.offset);
                     times.record_timestamp(found.header.base_timestamp);
                     at.position = walker.position();
@@ -272,7 +287,11 @@ mod tests {
                 assert_eq!(times.has_batch_at_or_after(time), first.is_some());
                 let end = first.unwrap_or(batches.last().unwrap().0);
                 assert!(start <= end, "{start} {first:?}");
-                assert!(end - start <= 2 * (times.sample_interval_bytes + len), "{start} {first:?} {}", times.sample_interval_bytes);
+                assert!(
+                    end - start <= 2 * (times.sample_interval_bytes + len),
+                    "{start} {first:?} {}",
+                    times.sample_interval_bytes
+                );
             }
         }
     }

@@ -22,7 +22,10 @@ pub(super) fn is_inside_large_batch<P: Platform>(view: &LogView<P>, offset: u64)
 
 /// Adds batches from memory until the selection is full, if its next offset is in memory. Memory
 /// extends to the end of the log, so this completes the poll.
-pub(super) fn serve_from_tail_buffer<P: Platform>(view: &LogView<P>, selection: &mut Selection<BytesOf<P>>) {
+pub(super) fn serve_from_tail_buffer<P: Platform>(
+    view: &LogView<P>,
+    selection: &mut Selection<BytesOf<P>>,
+) {
     let tail = view.tail_cache.borrow();
     let Some(first) = tail.batch_index_for_offset(selection.next_offset()) else { return };
     view.shared.record_tail_read();
@@ -58,7 +61,9 @@ fn push_range<P: Platform>(
     let rest =
         tail.visit_range(run.start, run.end, |bytes, range| selection.push_view(bytes, range));
     if rest < run.end {
-        selection.push_copied(Bytes::copy_from_slice(&view.writer_view.unsubmitted_bytes(rest..run.end)));
+        selection.push_copied(Bytes::copy_from_slice(
+            &view.writer_view.unsubmitted_bytes(rest..run.end),
+        ));
     }
 }
 

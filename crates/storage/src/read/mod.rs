@@ -1,20 +1,20 @@
 //! The read path: finds a poll's start, selects batches from memory, the disk or the bucket, and
 //! assembles the reply.
 
+mod accepted_losses;
 mod backlog;
+mod batch_slicer;
 mod cursor;
 mod damage;
 mod disk;
-mod other_copies;
 mod foreign_timestamps;
-mod accepted_losses;
-mod reader_hints;
 mod memory;
+mod other_copies;
 mod plan;
+mod reader_hints;
 mod remote;
-mod select;
-mod batch_slicer;
 mod segment_source;
+mod select;
 mod time_lookup;
 mod view;
 
@@ -26,13 +26,13 @@ use bytes::Bytes;
 use corelog_format::BATCH_HEADER_LEN;
 use corelog_io::{Platform, SharedBytes};
 
-pub(crate) use other_copies::{serve_from_fetched_batches, read_batches_from_bucket};
-pub(crate) use foreign_timestamps::{ForeignTimestamps, max_foreign_timestamp};
 pub(crate) use accepted_losses::AcceptedLosses;
+pub(crate) use batch_slicer::BatchSlicer;
+pub(crate) use foreign_timestamps::{ForeignTimestamps, max_foreign_timestamp};
+pub(crate) use other_copies::{read_batches_from_bucket, serve_from_fetched_batches};
 pub(crate) use reader_hints::ReaderHints;
 pub(crate) use remote::published_offset_at_time;
-pub(crate) use batch_slicer::BatchSlicer;
-pub(crate) use view::{WriterView, LogExtent, LogView, ReaderKind};
+pub(crate) use view::{LogExtent, LogView, ReaderKind, WriterView};
 
 use crate::consumer_key::ConsumerKey;
 use crate::error::PollError;
@@ -234,9 +234,18 @@ pub(crate) async fn poll<P: Platform>(
             PollSource::Remote(first) => {
                 let remote = view.remote.as_ref().expect("only a tiered log has this source");
                 served = Served::FromFiles;
-                Box::pin(remote::serve_from_bucket(view, remote, &mut selection, first, query.max_bytes)).await
+                Box::pin(remote::serve_from_bucket(
+                    view,
+                    remote,
+                    &mut selection,
+                    first,
+                    query.max_bytes,
+                ))
+                .await
             }
-            PollSource::MissingSegment(first) => Err(damage::missing_segment_error(selection.next_offset(), first)),
+            PollSource::MissingSegment(first) => {
+                Err(damage::missing_segment_error(selection.next_offset(), first))
+            }
         };
         match step {
             Ok(()) => {}
@@ -255,7 +264,13 @@ fn current_source<P: Platform>(view: &LogView<P>, offset: u64, end: u64) -> Poll
     }
     let memory = view.tail_cache.borrow().batches().front().map(|batch| batch.base_offset);
     let segments = view.segments.borrow();
-    match plan::choose_poll_source(offset, end, memory, segments.containing(offset), segments.first_base_offset()) {
+    match plan::choose_poll_source(
+        offset,
+        end,
+        memory,
+        segments.containing(offset),
+        segments.first_base_offset(),
+    ) {
         PollSource::MissingSegment(first) if view.remote.is_some() => PollSource::Remote(first),
         source => source,
     }
@@ -274,9 +289,10 @@ async fn offset_at_time<P: Platform>(
     loop {
         let first = view.segments.borrow().first_base_offset();
         let last = remote.evicted_segments(first).last().copied();
-        if let Some(offset) =
-            remote::published_offset_at_time(view, remote, time, || view.segments.borrow().first_base_offset())
-                .await?
+        if let Some(offset) = remote::published_offset_at_time(view, remote, time, || {
+            view.segments.borrow().first_base_offset()
+        })
+        .await?
         {
             return Ok(offset.max(start));
         }
@@ -303,11 +319,13 @@ async fn local_offset_at_time<P: Platform>(
 ) -> Result<u64, PollError> {
     // Files that are missing before the first one may have held the requested batch.
     let first = view.segments.borrow().first_base_offset();
-    let fail_if_hole_precedes =
-        |found: u64| match start < first.min(view.foreign_timestamps.end_offset()) && found <= first {
-            true => Err(damage::missing_segment_error(start, first)),
-            false => Ok(found),
-        };
+    let fail_if_hole_precedes = |found: u64| match start
+        < first.min(view.foreign_timestamps.end_offset())
+        && found <= first
+    {
+        true => Err(damage::missing_segment_error(start, first)),
+        false => Ok(found),
+    };
     let damaged_ends = match time_lookup::find_in_foreign_batches(view, time, start).await? {
         time_lookup::ForeignTimeLookup::Found(offset) => return fail_if_hole_precedes(offset),
         time_lookup::ForeignTimeLookup::NotFound(damaged_ends) => damaged_ends,
@@ -358,7 +376,9 @@ async fn offset_at_time_in_own_batches<P: Platform>(
             (from, found) =
                 view.query_backlog(|all| (all.end_offset(), all.first_offset_at_time(time)));
         }
-        if let Some(offset) = found.or_else(|| memory::offset_at_time_if_buffered_from(view, time, from)) {
+        if let Some(offset) =
+            found.or_else(|| memory::offset_at_time_if_buffered_from(view, time, from))
+        {
             return Ok(offset);
         }
         if view.writer_view.extent().written.next_offset == written {

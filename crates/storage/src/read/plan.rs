@@ -150,7 +150,8 @@ impl ReadDemand {
     pub(crate) fn window_limits(&self, limits: &SharedLimits, step: u64) -> WindowLimits {
         let (window_max, ahead_max) = (limits.read_bytes as u64, limits.read_ahead_bytes as u64);
         let size = self.bytes.saturating_add(self.skip_bytes).max(self.sequential_bytes);
-        let size = size.clamp(WINDOW_BYTES_MIN, window_max.max(WINDOW_BYTES_MIN)).next_power_of_two();
+        let size =
+            size.clamp(WINDOW_BYTES_MIN, window_max.max(WINDOW_BYTES_MIN)).next_power_of_two();
         let until_offset = if self.sequential_bytes > 0 { u64::MAX } else { self.until_offset };
         let read_ahead_bytes =
             self.bytes.saturating_add(self.skip_bytes).max(self.sequential_bytes).min(ahead_max);
@@ -192,12 +193,18 @@ pub(crate) fn plan_window(
     let fitting =
         entries.partition_point(|e| e.position <= stop && fits(e.position, window_limits.size));
     let bounds = if let Some(stride) = window_limits.fixed_window_bytes {
-        WindowBounds { from: position, to: (position + stride).min(end), ends_at_batch_boundary: false }
+        WindowBounds {
+            from: position,
+            to: (position + stride).min(end),
+            ends_at_batch_boundary: false,
+        }
     } else if fits(stop, window_limits.size) {
         WindowBounds { from: position, to: stop, ends_at_batch_boundary: true }
     } else if let Some(last) = fitting.checked_sub(1) {
         WindowBounds { from: position, to: entries[last].position, ends_at_batch_boundary: true }
-    } else if let Some(first) = first.filter(|first| fits(*first, window_limits.size_for_large_batch)) {
+    } else if let Some(first) =
+        first.filter(|first| fits(*first, window_limits.size_for_large_batch))
+    {
         WindowBounds { from: position, to: first, ends_at_batch_boundary: true }
     } else {
         // A batch as long as the window may begin and end inside a block, so allow one more block

@@ -62,13 +62,16 @@ impl ReaderHints {
         let hint = self.recent.remove(self.recent.iter().position(continues)?)?;
         Some(match hint.segment == segment {
             true => hint,
-            false => ReaderHint { segment, position: 0, base_offset: next, index_excerpt: None, ..hint },
+            false => {
+                ReaderHint { segment, position: 0, base_offset: next, index_excerpt: None, ..hint }
+            }
         })
     }
 
     pub(crate) fn put(&mut self, hint: ReaderHint) {
         while self.recent.len() >= HINTS_MAX
-            || self.recent.len() >= IDLE_HINTS_MAX && self.recent[0].last_poll_tick + READER_IDLE_AFTER_TICKS < hint.last_poll_tick
+            || self.recent.len() >= IDLE_HINTS_MAX
+                && self.recent[0].last_poll_tick + READER_IDLE_AFTER_TICKS < hint.last_poll_tick
         {
             self.recent.pop_front();
         }

@@ -51,13 +51,24 @@ pub(super) async fn serve_from_bucket<P: Platform>(
         None if remote.evicted_offsets_not_in_manifest().contains(&offset) => {
             return wait_until_evicted_segments_listed(view, remote).await;
         }
-        _ if offset < remote.local_start.get() && !remote.confirm_loss_or_request_manifest(offset, false) => {
-            return wait_for_manifest(view, remote, || remote.confirm_loss_or_request_manifest(offset, false)).await;
+        _ if offset < remote.local_start.get()
+            && !remote.confirm_loss_or_request_manifest(offset, false) =>
+        {
+            return wait_for_manifest(view, remote, || {
+                remote.confirm_loss_or_request_manifest(offset, false)
+            })
+            .await;
         }
-        next => return Err(missing_segment_error(offset, next.map_or(first, |next| next.base.min(first)))),
+        next => {
+            return Err(missing_segment_error(
+                offset,
+                next.map_or(first, |next| next.base.min(first)),
+            ));
+        }
     };
     let reader = RemoteSegmentReader::new(view, remote, segment)?;
-    let (tier, may_wait) = (reader.tier, max_bytes - selection.bytes_left() < REPLY_WITHOUT_WAITING_BYTES);
+    let (tier, may_wait) =
+        (reader.tier, max_bytes - selection.bytes_left() < REPLY_WITHOUT_WAITING_BYTES);
     let attempt = || {
         let entry = tier.get_or_fetch_range(reader.object, offset, false)?;
         let served = select_batches(
@@ -104,12 +115,15 @@ fn select_batches<P: Platform>(
         tier.update_stats(|stats| stats.served_bytes += range.len() as u64);
         // A small part is copied, so that a short reply does not keep a large buffer alive beyond
         // the cache's budget.
-        selection.push_copied(match range.len() >= bytes.len() / if is_sequential_reader { 8 } else { 2 } {
-            true => bytes.slice(range),
-            false => Bytes::copy_from_slice(&bytes[range]),
-        });
+        selection.push_copied(
+            match range.len() >= bytes.len() / if is_sequential_reader { 8 } else { 2 } {
+                true => bytes.slice(range),
+                false => Bytes::copy_from_slice(&bytes[range]),
+            },
+        );
     };
-    let first = locations.partition_point(|location| location.base_offset <= selection.next_offset()) - 1;
+    let first =
+        locations.partition_point(|location| location.base_offset <= selection.next_offset()) - 1;
     let mut run = locations[first].position as usize..locations[first].position as usize;
     for location in &locations[first..] {
         let (at, len) = (location.position as usize, location.len as usize);
@@ -164,7 +178,8 @@ pub(crate) async fn published_offset_at_time<P: Platform>(
         while offset < segment.end {
             let attempt = || {
                 let entry = tier.get_or_fetch_range(object, offset, false)?;
-                let FetchedBatches { locations, damaged_ranges: lost, .. } = tier.cached_batches(&entry)?;
+                let FetchedBatches { locations, damaged_ranges: lost, .. } =
+                    tier.cached_batches(&entry)?;
                 let found = locations.iter().find(|batch| batch.timestamp >= time);
                 let found = found.map(|batch| batch.base_offset);
                 // Damage just before the match may hide the requested batch.
@@ -249,7 +264,11 @@ impl<'a, P: Platform> RemoteSegmentReader<'a, P> {
         mut attempt: impl FnMut() -> Result<Result<T, Lost>, CacheMiss>,
     ) -> Result<T, PollError> {
         let confirmed = || match attempt()? {
-            Err(_) if !self.remote.confirm_loss_or_request_manifest(self.object.segment.base, false) => {
+            Err(_)
+                if !self
+                    .remote
+                    .confirm_loss_or_request_manifest(self.object.segment.base, false) =>
+            {
                 Err(CacheMiss::RetryLater)
             }
             result => Ok(result),
@@ -280,7 +299,11 @@ impl<'a, P: Platform> RemoteSegmentReader<'a, P> {
                 Ok(done) => return Ok(done),
                 Err(CacheMiss::Fetching(arrival)) => Some(arrival),
                 Err(CacheMiss::RetryLater) => None,
-                Err(CacheMiss::Missing) if !self.remote.confirm_loss_or_request_manifest(segment.base, false) => None,
+                Err(CacheMiss::Missing)
+                    if !self.remote.confirm_loss_or_request_manifest(segment.base, false) =>
+                {
+                    None
+                }
                 Err(CacheMiss::Missing) => return Err(self.missing_object_error()),
                 Err(CacheMiss::Failed(error))
                     if error.kind == StoreErrorKind::Conflict

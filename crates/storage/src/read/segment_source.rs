@@ -6,12 +6,12 @@ use corelog_format::{IndexEntry, Scan, Step};
 use corelog_io::{IoError, IoOp, Open, Platform, Spawn};
 
 use super::LogView;
-use super::reader_hints::ReaderHint;
 use super::plan::{self, ReadDemand, WindowLimits};
+use super::reader_hints::ReaderHint;
 use crate::dir::read_range_double_checked;
 use crate::error::PollError;
-use crate::resources::scheduler::IoClass;
 use crate::resources::read_window::{ReadWindow, WindowBounds};
+use crate::resources::scheduler::IoClass;
 use crate::resources::window_cache::WindowStage;
 use crate::resources::{BytesOf, FileOf};
 use crate::segment::index::{self, SparseIndex};
@@ -71,7 +71,9 @@ impl<P: Platform> SegmentSource<P> {
         }
         match entries.len() {
             // The excerpt is nearly used up, so the next poll loads the index again.
-            INDEX_EXCERPT_ENTRIES if entries[INDEX_EXCERPT_ENTRIES * 7 / 8].position < position => None,
+            INDEX_EXCERPT_ENTRIES if entries[INDEX_EXCERPT_ENTRIES * 7 / 8].position < position => {
+                None
+            }
             ..=INDEX_EXCERPT_ENTRIES => Some(Rc::clone(&self.index)),
             _ => Some(Rc::new(self.index.excerpt(position, INDEX_EXCERPT_ENTRIES))),
         }
@@ -89,7 +91,8 @@ impl<P: Platform> SegmentSource<P> {
             false => u64::MAX,
         };
         let file = view.instance.open_for_reading(segment, &view.log_path(segment)).await?;
-        let index = match hint.index_excerpt.clone().or_else(|| view.instance.cached_index(segment)) {
+        let index = match hint.index_excerpt.clone().or_else(|| view.instance.cached_index(segment))
+        {
             Some(index) => index,
             None if is_active() => Rc::default(),
             None => Self::load_index(view, segment).await,
@@ -149,7 +152,11 @@ impl<P: Platform> SegmentSource<P> {
 
     /// Returns an earlier start after `wrong_entries` consecutive index entries have proved wrong.
     /// It goes back twice as far each time, so that even a completely wrong index costs few reads.
-    pub(super) fn start_at_earlier_index_entry(&self, start: ReadPosition, wrong_entries: u32) -> ReadPosition {
+    pub(super) fn start_at_earlier_index_entry(
+        &self,
+        start: ReadPosition,
+        wrong_entries: u32,
+    ) -> ReadPosition {
         self.start_from_index(|index| {
             let entries = index.entries();
             let below = entries.partition_point(|entry| entry.position < start.position);
@@ -175,7 +182,8 @@ impl<P: Platform> SegmentSource<P> {
         loop {
             let found = self.view.instance.cached_window(self.segment, position).filter(|window| {
                 let is_useful = window.covers(position, at_least) && !window.is_failed();
-                let stage = if is_useful { window_stage_for(demand) } else { WindowStage::Consumed };
+                let stage =
+                    if is_useful { window_stage_for(demand) } else { WindowStage::Consumed };
                 self.view.instance.touch_window(self.segment, window, stage);
                 is_useful
             });
@@ -246,7 +254,11 @@ impl<P: Platform> SegmentSource<P> {
     ) -> Rc<ReadWindow<BytesOf<P>>> {
         let window_limits = self.window_limits(demand);
         let bounds = match is_minimal {
-            true => WindowBounds { from: position, to: position + at_least, ends_at_batch_boundary: false },
+            true => WindowBounds {
+                from: position,
+                to: position + at_least,
+                ends_at_batch_boundary: false,
+            },
             false => self.with_index(|index| {
                 plan::plan_window(index, self.end_position, position, at_least, window_limits)
             }),
@@ -254,7 +266,13 @@ impl<P: Platform> SegmentSource<P> {
         // A window that this poll reads to its end need not stay cached, so it may exceed the
         // reader's share of the cache.
         let consumed = self.with_index(|index| {
-            plan::largest_window_within_demand(index, self.end_position, position, demand, self.window_bytes_max())
+            plan::largest_window_within_demand(
+                index,
+                self.end_position,
+                position,
+                demand,
+                self.window_bytes_max(),
+            )
         });
         let (bounds, stage) =
             match consumed.filter(|consumed| !is_minimal && consumed.to > bounds.to) {

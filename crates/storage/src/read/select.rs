@@ -126,7 +126,8 @@ impl<S: SharedBytes> Selection<S> {
             return BatchDecision::Skip;
         }
         let low = self.next_offset.max(base);
-        let high = batch_end.min(self.end_offset).min(low.saturating_add(u64::from(self.messages_left)));
+        let high =
+            batch_end.min(self.end_offset).min(low.saturating_add(u64::from(self.messages_left)));
         let len = usize::try_from(len).unwrap_or(usize::MAX);
         let too_long = self.has_messages() && len > self.bytes_left;
         if self.is_done() || low >= high || too_long {
@@ -193,7 +194,9 @@ mod tests {
     type TestSelection = Selection<Rc<[u8]>>;
 
     /// Offers the selection consecutive batches of 10 messages and 100 bytes, starting at offset 0.
-    fn offer_batches_until_done(mut selection: TestSelection) -> (Vec<BatchDecision>, Polled<Rc<[u8]>>) {
+    fn offer_batches_until_done(
+        mut selection: TestSelection,
+    ) -> (Vec<BatchDecision>, Polled<Rc<[u8]>>) {
         let mut takes = Vec::new();
         for base in (0..100).step_by(10) {
             if selection.is_done() {
@@ -220,7 +223,8 @@ mod tests {
             (30, 100, u32::MAX, 100, vec![Skip, Skip, Skip, Whole, Stop], 40),
         ];
         for (from, end, messages, bytes, expected, next) in cases {
-            let (takes, polled) = offer_batches_until_done(TestSelection::new(from, end, messages, bytes));
+            let (takes, polled) =
+                offer_batches_until_done(TestSelection::new(from, end, messages, bytes));
             assert_eq!(takes, expected, "from {from} to {end}, {messages} messages, {bytes} bytes");
             assert_eq!(polled.next_offset, next);
         }
@@ -229,10 +233,15 @@ mod tests {
     #[test]
     fn a_selection_stops_before_a_read_that_is_unlikely_to_fit() {
         let mut selection = TestSelection::new(0, 100, u32::MAX, MIN_BYTES_FOR_ANOTHER_READ + 200);
-        assert!(!selection.stop_unless_next_batch_fits(Some(u64::MAX)), "the first batch is served, however long");
+        assert!(
+            !selection.stop_unless_next_batch_fits(Some(u64::MAX)),
+            "the first batch is served, however long"
+        );
         selection.offer_batch(0, 10, 100);
         assert!(!selection.stop_unless_next_batch_fits(None));
-        assert!(!selection.stop_unless_next_batch_fits(Some(MIN_BYTES_FOR_ANOTHER_READ as u64 + 100)));
+        assert!(
+            !selection.stop_unless_next_batch_fits(Some(MIN_BYTES_FOR_ANOTHER_READ as u64 + 100))
+        );
         selection.offer_batch(10, 10, 101);
         assert!(selection.stop_unless_next_batch_fits(None));
         assert!(selection.is_done());

@@ -34,7 +34,11 @@ pub(super) async fn find_in_foreign_batches<P: Platform>(
     time: u64,
     start: u64,
 ) -> Result<ForeignTimeLookup, PollError> {
-    let end = if start < view.foreign_timestamps.end_offset() { view.foreign_timestamps.end_offset() } else { 0 };
+    let end = if start < view.foreign_timestamps.end_offset() {
+        view.foreign_timestamps.end_offset()
+    } else {
+        0
+    };
     let segments: Vec<u64> =
         view.segments.borrow().first_offsets().take_while(|segment| *segment < end).collect();
     let mut damaged_ends = Vec::new();
@@ -49,7 +53,8 @@ pub(super) async fn find_in_foreign_batches<P: Platform>(
             } else {
                 None
             };
-            return clamp_to_log_start(view, hidden.unwrap_or(found), start).map(ForeignTimeLookup::Found);
+            return clamp_to_log_start(view, hidden.unwrap_or(found), start)
+                .map(ForeignTimeLookup::Found);
         }
         // If this segment has no readable batch, the damage at the end of earlier segments extends
         // through it.
@@ -86,7 +91,8 @@ pub(super) async fn find_in_own_batches<P: Platform>(
     // Skip the segments that hold only batches timestamped by another server. The last segment with
     // such batches stays, because this server's first batches may follow in it. No foreign batch
     // matched, so that segment begins before `time`.
-    let foreign = segments.partition_point(|segment| *segment < view.foreign_timestamps.end_offset());
+    let foreign =
+        segments.partition_point(|segment| *segment < view.foreign_timestamps.end_offset());
     segments.drain(..foreign.saturating_sub(1));
     // The batch is in the last segment that is known to begin before `time`, or is the first batch
     // of a later segment.
@@ -177,7 +183,9 @@ async fn scan_for_time<P: Platform>(
         let is_at_index_entry = cursor.is_at_index_entry();
         match cursor.next(&demand).await.map(|found| found.map(|batch| batch.header)) {
             // The index entry is wrong, or its batch is damaged.
-            Err(fault) if fault.affects_only_this_range() && is_at_index_entry => cursor.restart_at_earlier_index_entry(),
+            Err(fault) if fault.affects_only_this_range() && is_at_index_entry => {
+                cursor.restart_at_earlier_index_entry()
+            }
             Err(fault) => return Err(error_with_resume_offset(&cursor, fault).await),
             // The index entry wrongly claimed to be older than `time`, so an earlier batch may
             // match.

@@ -144,7 +144,9 @@ impl<P: Platform> LogView<P> {
     /// that manifest.
     pub(crate) fn check_loss_is_reportable(&self) -> Result<(), PollError> {
         match self.status.verdict(Operation::ConfirmLoss) {
-            Verdict::Wait(_) => self.check_status_allows(Operation::Maintain).and(Err(PollError::Fetching)),
+            Verdict::Wait(_) => {
+                self.check_status_allows(Operation::Maintain).and(Err(PollError::Fetching))
+            }
             Verdict::Proceed | Verdict::Fail(_) => self.check_status_allows(Operation::ConfirmLoss),
         }
     }
@@ -152,7 +154,9 @@ impl<P: Platform> LogView<P> {
     /// The first offset that is hidden from `reader`, in a log that begins at `start`.
     pub(crate) fn visibility_limit(&self, reader: ReaderKind, start: u64) -> u64 {
         match reader {
-            ReaderKind::Consumer | ReaderKind::ConsumerWithBatchLimit(_) => self.visible_end_limit.get().max(start),
+            ReaderKind::Consumer | ReaderKind::ConsumerWithBatchLimit(_) => {
+                self.visible_end_limit.get().max(start)
+            }
             ReaderKind::Replicator => u64::MAX,
         }
     }

@@ -350,11 +350,15 @@ mod tests {
                 _ => panic!("{case:?} has no description"),
             });
             let following =
-                format_cell(row.following, ANY_DATA_AFTER_STOP.len(), |following| match following {
-                    DataAfterStop::Nothing => "nothing",
-                    DataAfterStop::ZeroFilledFiles => "blank files",
-                    DataAfterStop::PossibleBatches => "bytes",
-                });
+                format_cell(
+                    row.following,
+                    ANY_DATA_AFTER_STOP.len(),
+                    |following| match following {
+                        DataAfterStop::Nothing => "nothing",
+                        DataAfterStop::ZeroFilledFiles => "blank files",
+                        DataAfterStop::PossibleBatches => "bytes",
+                    },
+                );
             let action = match row.action {
                 RecoveryAction::Create => "create",
                 RecoveryAction::Keep => "keep",

@@ -12,8 +12,14 @@ use crate::journal::backlog::BacklogEntry;
 
 /// The first range of offsets, from `next` on, that bypassed the journal and is therefore known to
 /// be synced.
-fn first_range_that_bypassed_journal(journaled: &[BacklogEntry], mut next: u64) -> Option<Range<u64>> {
-    for entry in journaled.iter().take_while(|entry| !entry.may_follow_torn_write && !entry.may_follow_lost_records) {
+fn first_range_that_bypassed_journal(
+    journaled: &[BacklogEntry],
+    mut next: u64,
+) -> Option<Range<u64>> {
+    for entry in journaled
+        .iter()
+        .take_while(|entry| !entry.may_follow_torn_write && !entry.may_follow_lost_records)
+    {
         if entry.base_offset > next {
             return Some(next..entry.base_offset);
         }
@@ -33,7 +39,10 @@ pub(super) fn journal_proves_tail_synced(journaled: &[BacklogEntry], walked: &Ta
 
 /// The journal's copies of the damaged batches, if batches that bypassed the journal follow them.
 /// Truncating at the damage would lose those later batches, which the journal does not hold.
-pub(super) fn journal_copies_of_damaged_batches(journaled: &[BacklogEntry], walked: &TailWalk) -> Option<Vec<u8>> {
+pub(super) fn journal_copies_of_damaged_batches(
+    journaled: &[BacklogEntry],
+    walked: &TailWalk,
+) -> Option<Vec<u8>> {
     let stop = walked.end.next_offset;
     let gap = first_range_that_bypassed_journal(journaled, stop)
         .filter(|gap| gap.start < walked.highest_possible_end.next_offset)?;

@@ -10,13 +10,13 @@
 //! then walks the log's tail, saves evidence of any damage, changes the files, and finally moves
 //! the durable mark. After a crash at any step, the next recovery arrives at the same log.
 
-mod journal_bypass;
+mod decision_table;
 mod execute;
+mod journal_bypass;
 pub(crate) mod plan;
 mod report;
 mod step;
 mod survey;
-mod decision_table;
 
 pub use report::{OpenDamage, OpenReport};
 pub(crate) use survey::PartitionDirMetadata;
@@ -28,13 +28,13 @@ use std::rc::Rc;
 use corelog_format::{JournalTear, Mark};
 use corelog_io::{Clock, IoError, IoOp, Platform};
 
+use self::decision_table::RecoveryAction;
 use self::execute::StepExecutor;
 use self::plan::closed_log_change::ClosedLogChange;
 use self::plan::{DiskSpace, RecoveryContext};
 use self::step::RecoveryStep;
 use self::survey::DirSurvey;
 use self::survey::walk::{self, TailWalk};
-use self::decision_table::RecoveryAction;
 use crate::config::{LogConfig, Place};
 use crate::dir::manifest::{MANIFEST_FILE, ManifestState};
 use crate::dir::{DirReader, PartitionDir};
@@ -66,7 +66,8 @@ pub(crate) struct OpenedLog<P: Platform> {
 impl<P: Platform> OpenedLog<P> {
     /// True if recovery changed nothing, because the file system is read-only.
     pub(crate) fn is_read_only(&self) -> bool {
-        self.unsynced_from.is_some() && self.read_only_cause.as_ref().is_some_and(IoError::is_read_only)
+        self.unsynced_from.is_some()
+            && self.read_only_cause.as_ref().is_some_and(IoError::is_read_only)
     }
 
     /// Releases the active segment's lock, before the log is changed or recovered again.
@@ -111,7 +112,8 @@ pub(crate) async fn open<P: Platform>(
             // Skip journaled batches whose offsets the log has since assigned to other messages. On
             // a replica, replication decides which batches to keep instead.
             if !context.is_replica
-                && let Some(first) = Box::pin(survey.first_superseded_journal_batch(&reader, &context)).await?
+                && let Some(first) =
+                    Box::pin(survey.first_superseded_journal_batch(&reader, &context)).await?
             {
                 context.journaled = &journaled[..first];
             }
@@ -124,8 +126,10 @@ pub(crate) async fn open<P: Platform>(
                 if context.space == DiskSpace::ReadOnly {
                     // If the durable end is unknown, any valid batch may have been acknowledged and is served.
                     opened.unsynced_from.get_or_insert(opened.end);
-                    report.replay_errno =
-                        opened.read_only_cause.as_ref().and_then(|error| error.source.raw_os_error());
+                    report.replay_errno = opened
+                        .read_only_cause
+                        .as_ref()
+                        .and_then(|error| error.source.raw_os_error());
                 }
                 (report.read_only, report.unsynced) =
                     (opened.read_only_cause.is_some(), opened.unsynced_from.is_some());
@@ -134,7 +138,9 @@ pub(crate) async fn open<P: Platform>(
                 return Ok((opened, report));
             }
             Ok(None) => {}
-            Err(OpenError::Io(error)) if error.is_full() && context.try_fall_back_to_fewer_writes() => {
+            Err(OpenError::Io(error))
+                if error.is_full() && context.try_fall_back_to_fewer_writes() =>
+            {
                 fault = Some(error)
             }
             Err(OpenError::Io(error))
@@ -201,8 +207,12 @@ async fn run_recovery_round<P: Platform>(
     executor.report.cut_bytes += outcome.truncated_bytes;
     if context.space == DiskSpace::Available
         && executor.manifest_commit_error.is_none()
-        && let Some(steps) =
-            plan::closed_log_change::plan_pending_truncation_or_bucket_alignment(context, &survey, &outcome, executor.report)
+        && let Some(steps) = plan::closed_log_change::plan_pending_truncation_or_bucket_alignment(
+            context,
+            &survey,
+            &outcome,
+            executor.report,
+        )
     {
         return executor.run(steps).await.map(|()| None);
     }
@@ -214,7 +224,10 @@ async fn run_recovery_round<P: Platform>(
         partial_last_block: continued.partial_last_block,
         manifest: executor.manifest.take().unwrap_or(ManifestState::new(outcome.bounds)),
         records: survey.records,
-        read_only_cause: executor.manifest_commit_error.take().or(executor.dir.check_not_failed().err()),
+        read_only_cause: executor
+            .manifest_commit_error
+            .take()
+            .or(executor.dir.check_not_failed().err()),
         unsynced_from: outcome.unsynced_from,
     }))
 }

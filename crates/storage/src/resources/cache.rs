@@ -12,9 +12,9 @@ use std::rc::{Rc, Weak};
 
 use corelog_io::SharedBytes;
 
+use super::read_window::ReadWindow;
 use super::reader_count::ReaderCount;
 use super::tail_cache::{ChunkUsage, TailCache};
-use super::read_window::ReadWindow;
 use super::window_cache::{READER_IDLE_AFTER_TICKS, WindowCache, WindowStage};
 
 pub(super) struct BufferCache<S> {
@@ -85,14 +85,20 @@ impl<S: SharedBytes> BufferCache<S> {
             self.chunks.retain(CachedChunk::is_in_memory);
         }
         tail_cache.borrow_mut().add_chunk_to_usage(number, &self.chunk_usage);
-        self.chunks.push_back(CachedChunk { tail_cache: Rc::downgrade(tail_cache), chunk_number: number });
+        self.chunks
+            .push_back(CachedChunk { tail_cache: Rc::downgrade(tail_cache), chunk_number: number });
     }
 
     /// The number of bytes that windows may use while readers still need them.
     pub(super) fn read_window_budget_bytes(&self) -> usize {
-        let has_tail_readers = self.readers.tick() <= self.last_tail_read_tick + READER_IDLE_AFTER_TICKS;
+        let has_tail_readers =
+            self.readers.tick() <= self.last_tail_read_tick + READER_IDLE_AFTER_TICKS;
         self.limit_bytes
-            - self.chunk_usage.bytes.get().min(self.limit_bytes / if has_tail_readers { 2 } else { 8 })
+            - self
+                .chunk_usage
+                .bytes
+                .get()
+                .min(self.limit_bytes / if has_tail_readers { 2 } else { 8 })
     }
 
     /// Each sequential reader's share of the window budget, in bytes. Short scans inflate the
@@ -136,8 +142,8 @@ impl<S: SharedBytes> BufferCache<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resources::tail_cache::Chunk;
     use crate::resources::read_window::WindowBounds;
+    use crate::resources::tail_cache::Chunk;
 
     type TestCache = BufferCache<Rc<[u8]>>;
 

@@ -79,7 +79,14 @@ mod tests {
         }
         let held = lru.get((1, 0));
         assert!(lru.get((1, 1)).is_some(), "used last");
-        assert_eq!((lru.take_oldest_unreferenced(), lru.take_oldest_unreferenced(), lru.take_oldest_unreferenced()), (Some(2), Some(1), None));
+        assert_eq!(
+            (
+                lru.take_oldest_unreferenced(),
+                lru.take_oldest_unreferenced(),
+                lru.take_oldest_unreferenced()
+            ),
+            (Some(2), Some(1), None)
+        );
         drop(held);
         assert_eq!(lru.take_oldest_unreferenced(), Some(0));
     }

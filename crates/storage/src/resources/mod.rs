@@ -4,12 +4,12 @@
 mod cache;
 mod lru;
 pub(crate) mod open_files;
+pub(crate) mod read_window;
 mod reader_count;
 mod remote;
 mod repair_limits;
 pub(crate) mod scheduler;
 pub(crate) mod tail_cache;
-pub(crate) mod read_window;
 pub(crate) mod window_cache;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -21,9 +21,9 @@ use std::time::Duration;
 use corelog_io::{BLOCK, Clock, Disk, File, IoError, IoOp, Open, Platform, Spawn, align_up};
 
 use self::open_files::WriteHandleLimiter;
+use self::read_window::ReadWindow;
 use self::scheduler::{Devices, IoClass, IoTicket, Scheduler, Transfer};
 use self::tail_cache::TailCache;
-use self::read_window::ReadWindow;
 use self::window_cache::WindowStage;
 use crate::config::{LogConfig, Place, SharedLimits};
 use crate::coordinator::{Coordinator, CoordinatorSlot};
@@ -380,7 +380,10 @@ impl<P: Platform> Shared<P> {
     /// start above this value.
     pub(crate) fn record_last_timestamp(&self, location: &Place, time_us: u64) {
         let last = (location.incarnation, self.last_timestamp_us(location).max(time_us));
-        self.inner.incarnation_and_last_timestamp_by_dir.borrow_mut().insert(location.dir.clone(), last);
+        self.inner
+            .incarnation_and_last_timestamp_by_dir
+            .borrow_mut()
+            .insert(location.dir.clone(), last);
     }
 
     /// The timestamp that new batches must exceed when the partition at `location` is reopened.
@@ -567,7 +570,9 @@ impl<P: Platform> PartitionInstance<P> {
     /// be deleted. A file's disk space is freed only after its last read has completed and the file
     /// is closed.
     pub(crate) fn stop_caching_segments_below(&self, first: u64) {
-        if let Some(kept) = self.shared.inner.first_segment_by_open_instance.borrow_mut().get_mut(&self.id) {
+        if let Some(kept) =
+            self.shared.inner.first_segment_by_open_instance.borrow_mut().get_mut(&self.id)
+        {
             *kept = first;
         }
         self.release_segments_below(first);
@@ -576,7 +581,8 @@ impl<P: Platform> PartitionInstance<P> {
     /// Releases all cached resources of this instance, and stops caching new ones. Each file closes
     /// after its last read.
     pub(crate) fn release_all(&self) {
-        if self.shared.inner.first_segment_by_open_instance.borrow_mut().remove(&self.id).is_some() {
+        if self.shared.inner.first_segment_by_open_instance.borrow_mut().remove(&self.id).is_some()
+        {
             if self.is_counted_as_poisoned.get() {
                 self.shared.inner.poisoned_partitions.update(|count| count - 1);
             }

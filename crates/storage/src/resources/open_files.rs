@@ -89,7 +89,9 @@ impl WriteHandleLimiter {
     /// Acquires a permit, waiting if all are in use. Cancel-safe.
     pub(crate) async fn acquire_permit(self: &Rc<Self>) -> HandlePermit {
         loop {
-            if self.issued_permits.get() < self.open_handles_max && self.permit_waiters.borrow().is_empty() {
+            if self.issued_permits.get() < self.open_handles_max
+                && self.permit_waiters.borrow().is_empty()
+            {
                 return self.issue_permit_ignoring_limit();
             }
             let (promise, reply) = Promise::new();
@@ -227,7 +229,10 @@ mod tests {
         }
     }
 
-    fn register_fake_holder(active_files: &Rc<WriteHandleLimiter>, permit: HandlePermit) -> Rc<FakeHolder> {
+    fn register_fake_holder(
+        active_files: &Rc<WriteHandleLimiter>,
+        permit: HandlePermit,
+    ) -> Rc<FakeHolder> {
         let fake =
             Rc::new(FakeHolder { permit: RefCell::new(Some(permit)), busy: Cell::new(false) });
         let weak: Weak<FakeHolder> = Rc::downgrade(&fake);
@@ -246,9 +251,11 @@ mod tests {
     fn requesting_a_permit_at_the_limit_closes_the_oldest_idle_handle() {
         let active_files = WriteHandleLimiter::new(2);
         let first = register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit());
-        let second = register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit());
+        let second =
+            register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit());
         first.busy.set(true);
-        let got = poll_once(pin!(active_files.acquire_permit())).expect("the idle holder released its permit");
+        let got = poll_once(pin!(active_files.acquire_permit()))
+            .expect("the idle holder released its permit");
         assert!(first.permit.borrow().is_some() && second.permit.borrow().is_none());
         let third = register_fake_holder(&active_files, got);
         third.busy.set(true);
@@ -283,7 +290,8 @@ mod tests {
     #[test]
     fn no_permit_is_granted_until_the_count_is_below_the_limit() {
         let active_files = WriteHandleLimiter::new(1);
-        let opened = register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit());
+        let opened =
+            register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit());
         let above = active_files.issue_permit_ignoring_limit();
         let mut wanted = pin!(active_files.acquire_permit());
         opened.busy.set(true);
@@ -298,8 +306,10 @@ mod tests {
     #[test]
     fn closing_an_idle_handle_completes_even_with_more_handles_open_than_the_limit() {
         let active_files = WriteHandleLimiter::new(1);
-        let (holder, _above) =
-            (register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit()), active_files.issue_permit_ignoring_limit());
+        let (holder, _above) = (
+            register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit()),
+            active_files.issue_permit_ignoring_limit(),
+        );
         assert_eq!(poll_once(pin!(active_files.close_one_idle_handle())), Some(true));
         assert_eq!((active_files.len(), holder.permit.borrow().is_none()), (1, true));
     }
@@ -307,8 +317,13 @@ mod tests {
     #[test]
     fn closing_an_idle_handle_frees_its_permit_or_returns_false_if_none_is_open() {
         let active_files = WriteHandleLimiter::new(9);
-        assert_eq!(poll_once(pin!(active_files.close_one_idle_handle())), Some(false), "there is none");
-        let holder = register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit());
+        assert_eq!(
+            poll_once(pin!(active_files.close_one_idle_handle())),
+            Some(false),
+            "there is none"
+        );
+        let holder =
+            register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit());
         assert_eq!(poll_once(pin!(active_files.close_one_idle_handle())), Some(true));
         assert_eq!((active_files.len(), holder.permit.borrow().is_none()), (0, true));
     }

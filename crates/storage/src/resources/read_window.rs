@@ -156,7 +156,8 @@ mod tests {
     use super::*;
 
     fn window(from: u64, to: u64, written_end: u64, bytes: usize) -> ReadWindow<Rc<[u8]>> {
-        let window = ReadWindow::new(WindowBounds { from, to, ends_at_batch_boundary: true }, written_end);
+        let window =
+            ReadWindow::new(WindowBounds { from, to, ends_at_batch_boundary: true }, written_end);
         window.bytes.set(Some(vec![7; bytes].into())).unwrap();
         window
     }
@@ -164,7 +165,10 @@ mod tests {
     #[test]
     fn a_window_covers_whole_blocks_but_serves_only_written_bytes() {
         let whole = window(5_000, 20_000, u64::MAX, 16 << 10);
-        assert_eq!((whole.buffer_file_position(), whole.len(), whole.memory_bytes()), (4_096, 16 << 10, 16 << 10));
+        assert_eq!(
+            (whole.buffer_file_position(), whole.len(), whole.memory_bytes()),
+            (4_096, 16 << 10, 16 << 10)
+        );
         let bytes = whole.bytes().unwrap();
         assert_eq!(whole.buffer_range_from(&bytes, 5_000), 904..16 << 10);
         // (position, length, whether the window covers that range)

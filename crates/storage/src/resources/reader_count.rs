@@ -14,10 +14,12 @@ impl ReaderCount {
     /// Advances to the time `now_us`, and returns the current tick.
     pub(super) fn advance_clock(&mut self, now_us: u64) -> u64 {
         let second = now_us / 1_000_000;
-        let passed = std::mem::replace(&mut self.last_wall_clock_second, second).abs_diff(second).min(60);
+        let passed =
+            std::mem::replace(&mut self.last_wall_clock_second, second).abs_diff(second).min(60);
         if passed > 0 {
             self.tick += passed;
-            self.readers_previous_tick = std::mem::take(&mut self.readers_this_tick) >> (passed - 1);
+            self.readers_previous_tick =
+                std::mem::take(&mut self.readers_this_tick) >> (passed - 1);
         }
         self.tick
     }

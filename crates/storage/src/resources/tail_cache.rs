@@ -134,7 +134,8 @@ impl<S: SharedBytes> TailCache<S> {
         let chunk = &mut self.chunks[(number - self.first_chunk_number) as usize];
         total.chunks.update(|chunks| chunks + 1);
         total.bytes.update(|bytes| bytes + chunk.memory_bytes);
-        chunk.usage_guard = Some(ChunkUsageGuard { total: Rc::clone(total), bytes: chunk.memory_bytes });
+        chunk.usage_guard =
+            Some(ChunkUsageGuard { total: Rc::clone(total), bytes: chunk.memory_bytes });
     }
 
     /// The number of the oldest cached chunk or, if there is none, of the next chunk.
@@ -225,7 +226,8 @@ impl<S: SharedBytes> TailCache<S> {
             let end = chunk.new_data_end.min(to);
             visit(
                 &chunk.bytes,
-                (at - chunk.buffer_file_position) as usize..(end - chunk.buffer_file_position) as usize,
+                (at - chunk.buffer_file_position) as usize
+                    ..(end - chunk.buffer_file_position) as usize,
             );
             at = end;
             index += 1;
@@ -240,7 +242,14 @@ mod tests {
 
     fn chunk(buffer_start: u64, from: u64, end: u64) -> Chunk<Rc<[u8]>> {
         let bytes: Rc<[u8]> = (buffer_start..end).map(|i| i as u8).collect();
-        Chunk { bytes, buffer_file_position: buffer_start, new_data_start: from, new_data_end: end, memory_bytes: 4096, usage_guard: None }
+        Chunk {
+            bytes,
+            buffer_file_position: buffer_start,
+            new_data_start: from,
+            new_data_end: end,
+            memory_bytes: 4096,
+            usage_guard: None,
+        }
     }
 
     fn batch_at(base_offset: u64, position: u64, len: u64) -> BatchLocation {

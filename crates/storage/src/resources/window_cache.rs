@@ -91,7 +91,8 @@ impl<S: SharedBytes> WindowCache<S> {
         position: u64,
     ) -> Option<&Rc<ReadWindow<S>>> {
         let before = self.entries.range((instance, segment, 0)..=(instance, segment, position));
-        let mut windows = before.rev().take(WINDOWS_CHECKED_PER_LOOKUP_MAX).map(|(_, entry)| &entry.window);
+        let mut windows =
+            before.rev().take(WINDOWS_CHECKED_PER_LOOKUP_MAX).map(|(_, entry)| &entry.window);
         windows.find(|window| position < window.bounds.to)
     }
 
@@ -106,7 +107,9 @@ impl<S: SharedBytes> WindowCache<S> {
         let Some(entry) = self.entries.get(&(instance, segment, window.bounds.from)) else {
             return;
         };
-        if Rc::ptr_eq(&entry.window, window) && (entry.stage, entry.last_used_tick) != (stage, self.current_tick) {
+        if Rc::ptr_eq(&entry.window, window)
+            && (entry.stage, entry.last_used_tick) != (stage, self.current_tick)
+        {
             self.insert(instance, segment, window, stage);
         }
     }
@@ -127,7 +130,12 @@ impl<S: SharedBytes> WindowCache<S> {
         self.lru_order_by_stage[stage as usize].insert(sequence, key);
         self.entries.insert(
             key,
-            CachedWindow { window: Rc::clone(window), lru_sequence: sequence, last_used_tick: self.current_tick, stage },
+            CachedWindow {
+                window: Rc::clone(window),
+                lru_sequence: sequence,
+                last_used_tick: self.current_tick,
+                stage,
+            },
         );
         before
     }
@@ -155,14 +163,19 @@ impl<S: SharedBytes> WindowCache<S> {
     }
 
     /// Removes and returns the windows of `instance` in segments below `first`.
-    pub(crate) fn remove_segments_below(&mut self, instance: u64, first: u64) -> Vec<Rc<ReadWindow<S>>> {
+    pub(crate) fn remove_segments_below(
+        &mut self,
+        instance: u64,
+        first: u64,
+    ) -> Vec<Rc<ReadWindow<S>>> {
         let below = self.entries.range((instance, 0, 0)..(instance, first, 0));
         let keys: Vec<WindowKey> = below.map(|(key, _)| *key).collect();
         keys.into_iter().filter_map(|key| self.take(key)).collect()
     }
 
     fn take(&mut self, key: WindowKey) -> Option<Rc<ReadWindow<S>>> {
-        let CachedWindow { window, lru_sequence: sequence, stage, .. } = self.entries.remove(&key)?;
+        let CachedWindow { window, lru_sequence: sequence, stage, .. } =
+            self.entries.remove(&key)?;
         self.bytes_by_stage[stage as usize] -= window.memory_bytes();
         self.lru_order_by_stage[stage as usize].remove(&sequence);
         Some(window)
@@ -176,8 +189,17 @@ mod tests {
 
     type TestWindowCache = WindowCache<Rc<[u8]>>;
 
-    fn insert_window(windows: &mut TestWindowCache, instance: u64, from: u64, to: u64, is_consumed: bool) {
-        let window = Rc::new(ReadWindow::new(WindowBounds { from, to, ends_at_batch_boundary: true }, u64::MAX));
+    fn insert_window(
+        windows: &mut TestWindowCache,
+        instance: u64,
+        from: u64,
+        to: u64,
+        is_consumed: bool,
+    ) {
+        let window = Rc::new(ReadWindow::new(
+            WindowBounds { from, to, ends_at_batch_boundary: true },
+            u64::MAX,
+        ));
         windows.insert(
             instance,
             0,

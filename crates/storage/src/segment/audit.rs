@@ -122,7 +122,11 @@ impl SegmentAudit {
     }
 
     /// Whether every batch within `offsets` that is valid in `other` is also valid in this copy.
-    pub(crate) fn has_all_valid_batches_of(&self, other: &SegmentAudit, offsets: Range<u64>) -> bool {
+    pub(crate) fn has_all_valid_batches_of(
+        &self,
+        other: &SegmentAudit,
+        offsets: Range<u64>,
+    ) -> bool {
         self.lost_offsets(offsets).all(|lost| other.lost_offsets(lost.clone()).next() == Some(lost))
     }
 }

@@ -89,7 +89,14 @@ impl<F: File> BatchWalker<F> {
         read_bytes: usize,
     ) -> Self {
         let scan = Scan::new(start, end, durable_to, expect);
-        BatchWalker { file, scan, buffer_position_and_bytes: None, end_position: end, bytes_per_read: read_bytes, bytes_read: 0 }
+        BatchWalker {
+            file,
+            scan,
+            buffer_position_and_bytes: None,
+            end_position: end,
+            bytes_per_read: read_bytes,
+            bytes_read: 0,
+        }
     }
 
     /// Skips checksum verification, and checks only each batch's layout and that it continues the
@@ -115,13 +122,21 @@ impl<F: File> BatchWalker<F> {
                 None => (None, 0),
             };
             let window = bytes.and_then(|b| b.as_ref().get(from..)).unwrap_or_default();
-            let damage = |at, why, below_mark| ReadFault::Damage(Damage { position: at, why, is_below_durable_mark: below_mark });
+            let damage = |at, why, below_mark| {
+                ReadFault::Damage(Damage { position: at, why, is_below_durable_mark: below_mark })
+            };
             let result = match self.scan.next(window) {
                 Step::Batch { at, batch, findings } => {
                     let header = *batch.header();
                     let range = from..from + batch.bytes().len();
                     let bytes = bytes.expect("a scanned batch is in the buffer").clone();
-                    return Ok(Some(ScannedBatch { position: at, header, findings, bytes, range_in_buffer: range }));
+                    return Ok(Some(ScannedBatch {
+                        position: at,
+                        header,
+                        findings,
+                        bytes,
+                        range_in_buffer: range,
+                    }));
                 }
                 Step::End { .. } => return Ok(None),
                 Step::Torn { at, why } => Err(damage(at, why, false)),

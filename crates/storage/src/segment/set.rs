@@ -78,7 +78,12 @@ impl Segments {
 
     /// Records that a repair has created or replaced a sealed segment, whose batches end at offset
     /// `end`.
-    pub(crate) fn record_repaired_segment(&mut self, first_offset: u64, end: u64, sealed_info: SealedInfo) {
+    pub(crate) fn record_repaired_segment(
+        &mut self,
+        first_offset: u64,
+        end: u64,
+        sealed_info: SealedInfo,
+    ) {
         assert!(first_offset < self.active_base_offset());
         let index = self.list.partition_point(|segment| segment.first_offset < first_offset);
         if self.list[index].first_offset != first_offset {
@@ -94,7 +99,9 @@ impl Segments {
     /// Returns the first offset of the oldest segment that remains if all segments entirely below
     /// `up_to` are dropped. The active segment always remains.
     pub(crate) fn start_offset_after_trim(&self, up_to: u64) -> u64 {
-        self.containing(up_to).unwrap_or_else(|| self.first_base_offset()).min(self.active_base_offset())
+        self.containing(up_to)
+            .unwrap_or_else(|| self.first_base_offset())
+            .min(self.active_base_offset())
     }
 
     /// Drops the segments below `first`, and returns their first offsets.
@@ -162,7 +169,10 @@ mod tests {
         assert_eq!(segments.containing(10), Some(10));
         assert_eq!(segments.containing(39), Some(20));
         assert_eq!(segments.containing(u64::MAX), Some(40));
-        assert_eq!((segments.next_base_offset(10), segments.next_base_offset(40)), (Some(20), None));
+        assert_eq!(
+            (segments.next_base_offset(10), segments.next_base_offset(40)),
+            (Some(20), None)
+        );
         assert_eq!((segments.first_base_offset(), segments.active_base_offset()), (10, 40));
     }
 

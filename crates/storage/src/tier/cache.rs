@@ -131,7 +131,9 @@ impl CacheEntry {
     fn has_expired(&self, now_us: u64) -> bool {
         let lifetime = match self.content.get() {
             Some(FetchedContent::Failed(_) | FetchedContent::Missing) => FETCH_RESULT_HOLD_TIME,
-            Some(FetchedContent::Batches(batches)) if !batches.damaged_ranges.is_empty() => IDLE_TIMEOUT,
+            Some(FetchedContent::Batches(batches)) if !batches.damaged_ranges.is_empty() => {
+                IDLE_TIMEOUT
+            }
             _ => return false,
         };
         has_elapsed(lifetime, self.fetched_at_us.get(), now_us)
@@ -178,7 +180,8 @@ impl RemoteCache {
 
     /// The largest range size at which the cache can hold one range for every reader.
     pub(super) fn range_bytes_per_reader(&self, now_us: u64) -> u64 {
-        let live = self.entries.borrow().values().filter(|entry| entry.is_still_needed(now_us)).count();
+        let live =
+            self.entries.borrow().values().filter(|entry| entry.is_still_needed(now_us)).count();
         (self.limit_bytes * 3 / 4 / (live as u64 + 1)).max(RANGE_BYTES_PER_READER_MIN)
     }
 
@@ -209,12 +212,14 @@ impl RemoteCache {
         }
         while bytes + cost > self.limit_bytes {
             let others = entries.iter().filter(|(_, entry)| !is_protected(entry));
-            let oldest =
-                others.min_by_key(|(_, entry)| (entry.is_still_needed(now_us), entry.last_used_at_us.get()));
+            let oldest = others.min_by_key(|(_, entry)| {
+                (entry.is_still_needed(now_us), entry.last_used_at_us.get())
+            });
             let Some(oldest) = oldest.map(|(key, _)| *key) else { break };
             bytes -= entries.remove(&oldest).map_or(0, |entry| entry.cost_bytes.get());
         }
-        let stage = Cell::new(if is_read_ahead { EntryStage::InUse } else { EntryStage::Requested });
+        let stage =
+            Cell::new(if is_read_ahead { EntryStage::InUse } else { EntryStage::Requested });
         let entry = Rc::new(CacheEntry {
             end_offset,
             len,

@@ -77,7 +77,8 @@ impl DeletionReason {
     pub(crate) fn keeps_unconsumed(self) -> bool {
         matches!(
             self,
-            Self::TrimRequested { keeps_unconsumed: true } | Self::Retention { keeps_unconsumed: true }
+            Self::TrimRequested { keeps_unconsumed: true }
+                | Self::Retention { keeps_unconsumed: true }
         )
     }
 }
@@ -128,10 +129,10 @@ impl DeletionPermit {
         let is_current = !ownership.is_fenced()
             && !is_set(&restrictions.has_lost_bucket_ownership)
             && conditions.verdict(Operation::Trim) == Verdict::Proceed;
-        let lacks_offsets =
-            reason.keeps_unconsumed() && (context.awaits_consumer_offset_restore || conditions.contains(OffsetsUnread));
+        let lacks_offsets = reason.keeps_unconsumed()
+            && (context.awaits_consumer_offset_restore || conditions.contains(OffsetsUnread));
         let is_allowed = match reason {
-            _ if canary::is(Canary::UnprovenDeletion) => true,
+            _ if canary::is_active(Canary::UnprovenDeletion) => true,
             DeletionReason::TrimAlreadyCommitted => true,
             DeletionReason::TrimRequested { .. } if !is_current => {
                 return Err(DeletionDenial::LocalDataMayBeOutdated);

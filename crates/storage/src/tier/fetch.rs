@@ -75,7 +75,8 @@ impl<P: Platform> Tier<P> {
         }
         let before =
             offset.checked_sub(1).and_then(|last| self.cache.find((key.0, false, last), now_us));
-        let sequential_bytes = before.map_or(0, |before| before.preceding_sequential_bytes + before.len);
+        let sequential_bytes =
+            before.map_or(0, |before| before.preceding_sequential_bytes + before.len);
         let wanted = if sequential_bytes == 0 { FIRST_RANGE_BYTES } else { SEQUENTIAL_RANGE_BYTES };
         let share = self.cache.range_bytes_per_reader(now_us).min(self.max_range_bytes.get());
         let cached = self.cache.next_cached_offset(key).unwrap_or(u64::MAX);
@@ -91,7 +92,8 @@ impl<P: Platform> Tier<P> {
             })?,
         };
         let extent = (offsets.end, positions.end - positions.start, sequential_bytes);
-        let entry = self.cache.reserve((key.0, false, offsets.start), extent, is_read_ahead, now_us);
+        let entry =
+            self.cache.reserve((key.0, false, offsets.start), extent, is_read_ahead, now_us);
         let entry = entry.ok_or(CacheMiss::RetryLater)?;
         self.spawn_fetch(&entry, async move |it| {
             it.fetch_batches(object, offsets, positions, hints).await
@@ -150,8 +152,8 @@ impl<P: Platform> Tier<P> {
             return;
         }
         let (mut offset, mut ahead) = (entry.end_offset, 0);
-        let wanted =
-            (entry.preceding_sequential_bytes / 8).clamp(1, READ_AHEAD_FULL_SIZE_RANGES_MAX * self.max_range_bytes.get());
+        let wanted = (entry.preceding_sequential_bytes / 8)
+            .clamp(1, READ_AHEAD_FULL_SIZE_RANGES_MAX * self.max_range_bytes.get());
         for _ in 0..READ_AHEAD_RANGES_MAX {
             let Some(object) = holding(offset).filter(|_| ahead < wanted) else { return };
             match self.get_or_fetch_range(object, offset, true) {
@@ -326,7 +328,8 @@ impl<P: Platform> Tier<P> {
         self.update_stats(|stats| stats.fetched_bytes += len);
         // The duration of a smaller read reflects latency, not bandwidth.
         if len >= RANGE_BYTES_MIN {
-            let in_time = len * TARGET_FETCH_DURATION_US / self.now_us().saturating_sub(began_us).max(1);
+            let in_time =
+                len * TARGET_FETCH_DURATION_US / self.now_us().saturating_sub(began_us).max(1);
             self.max_range_bytes.set(in_time.clamp(RANGE_BYTES_MIN, SEQUENTIAL_RANGE_BYTES));
         }
         Ok(bytes)

@@ -51,7 +51,10 @@ impl LocalLog {
 
 /// Returns the retained segments of the bucket's manifest (`stored`) and of its local copy
 /// (`known`). If both list an upload of the same offsets, the later upload wins.
-pub(crate) fn union_of_manifests(stored: &RemoteManifest, known: &RemoteManifest) -> Vec<RemoteSegment> {
+pub(crate) fn union_of_manifests(
+    stored: &RemoteManifest,
+    known: &RemoteManifest,
+) -> Vec<RemoteSegment> {
     let is_replaced = |segment: &RemoteSegment, other: &RemoteManifest| {
         let mut overlapping = other.from(segment.base).iter().take_while(|s| s.base < segment.end);
         overlapping.any(|other| upload_id(other) > upload_id(segment))

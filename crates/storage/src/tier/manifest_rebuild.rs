@@ -39,7 +39,9 @@ pub(crate) async fn fetch_manifest(
         let bytes;
         (bytes, version) = found(store.get(&key).await)?.unzip();
         match bytes.map(|bytes| RemoteManifest::decode(&bytes, incarnation)) {
-            Some(Ok(manifest)) => return Ok(FetchedManifest { manifest, version, is_missing_or_damaged: false }),
+            Some(Ok(manifest)) => {
+                return Ok(FetchedManifest { manifest, version, is_missing_or_damaged: false });
+            }
             Some(Err(why @ ObjectError::Newer(_))) => return Err(TierError::Object { key, why }),
             Some(Err(_)) => {}
             None => break,
@@ -57,7 +59,11 @@ pub async fn recorded_gaps(
     store: &dyn ObjectStore,
     incarnation: u64,
 ) -> Result<Vec<Range<u64>>, TierError> {
-    Ok(ObjectListing::load(store, incarnation).await?.accepted_loss_markers().map(|(_, gap)| gap).collect())
+    Ok(ObjectListing::load(store, incarnation)
+        .await?
+        .accepted_loss_markers()
+        .map(|(_, gap)| gap)
+        .collect())
 }
 
 /// The objects of one partition, and their lengths.
@@ -111,7 +117,8 @@ impl ObjectListing {
 
     /// Whether the log object of `segment` exists and has the right length.
     pub(crate) fn has_log(&self, segment: &RemoteSegment) -> bool {
-        self.object_len_by_key.get(&segment.key(self.incarnation, FileKind::Log)) == Some(&segment.bytes)
+        self.object_len_by_key.get(&segment.key(self.incarnation, FileKind::Log))
+            == Some(&segment.bytes)
     }
 
     pub(crate) fn has_key(&self, key: &str) -> bool {
@@ -252,7 +259,8 @@ impl ObjectListing {
             Walk::new(partition_id.unwrap_or(0), log.base..OFFSET_MAX, 0..log.bytes, hints.clone());
         let mut summary = Summary::new(walk);
         for at in (0..log.bytes).step_by(DOWNLOAD_CHUNK_BYTES as usize) {
-            summary.feed(&store.get_range(&key, at..log.bytes.min(at + DOWNLOAD_CHUNK_BYTES)).await?);
+            summary
+                .feed(&store.get_range(&key, at..log.bytes.min(at + DOWNLOAD_CHUNK_BYTES)).await?);
         }
         let (mut log, _) = upload::finish_manifest_entry_and_index(log, &mut summary);
         // The walk expects batches up to `OFFSET_MAX`, so even an intact log reports one loss,
@@ -279,7 +287,11 @@ impl FetchedManifest {
             let listing = ObjectListing::load(store, manifest.incarnation).await?;
             listing.replace_damaged_logs(store, manifest).await?;
             listing
-                .extend_manifest(store, manifest, if self.is_missing_or_damaged { u64::MAX } else { 0 })
+                .extend_manifest(
+                    store,
+                    manifest,
+                    if self.is_missing_or_damaged { u64::MAX } else { 0 },
+                )
                 .await?;
         }
         if self.is_missing_or_damaged {

@@ -16,23 +16,23 @@
 //! The order of a partition's steps is described in `partition/publish`.
 
 pub(crate) mod cache;
+pub(crate) mod deletion_permit;
+mod disk_pressure;
 pub(crate) mod fetch;
 pub(crate) mod manifest_merge;
+pub(crate) mod manifest_rebuild;
 mod owner;
-pub(crate) mod deletion_permit;
 pub(crate) mod read_back;
 pub(crate) mod remote;
-pub(crate) mod manifest_rebuild;
 pub(crate) mod schedule;
-mod disk_pressure;
 mod takeover;
 pub(crate) mod upload;
 
 pub(crate) use crate::tier_error::TierError;
-pub use owner::{Bucket, Ownership};
-pub(crate) use owner::{BucketRole, CONCURRENT_DELETES};
 pub use deletion_permit::Restrictions;
 pub use manifest_rebuild::recorded_gaps;
+pub use owner::{Bucket, Ownership};
+pub(crate) use owner::{BucketRole, CONCURRENT_DELETES};
 pub use takeover::{claim_partition, probe_store, take_over};
 
 use std::cell::{Cell, RefCell};
@@ -80,7 +80,8 @@ pub struct TierConfig {
 impl TierConfig {
     /// The most memory that uploads and verification use.
     pub fn transfer_bytes(&self) -> usize {
-        self.upload_memory_bytes() + self.concurrent_verification_downloads() * read_back::DOWNLOAD_CHUNK_BYTES as usize
+        self.upload_memory_bytes()
+            + self.concurrent_verification_downloads() * read_back::DOWNLOAD_CHUNK_BYTES as usize
     }
 
     fn upload_memory_bytes(&self) -> usize {

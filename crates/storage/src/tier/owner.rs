@@ -111,7 +111,8 @@ impl Ownership {
     /// as `Condition::RestoredBackup`.
     pub(crate) fn is_data_dir_outdated(&self) -> bool {
         let is_replaced = self.is_fenced() || self.restrictions.has_lost_bucket_ownership();
-        (is_replaced || self.lags_bucket.load(Ordering::Acquire)) && !self.restrictions.is_restored_backup()
+        (is_replaced || self.lags_bucket.load(Ordering::Acquire))
+            && !self.restrictions.is_restored_backup()
     }
 
     pub(crate) fn set_lags_bucket(&self) {
@@ -260,7 +261,10 @@ impl Bucket {
     }
 
     /// True if the bucket holds a segment that belongs to none of `partitions`.
-    async fn has_segments_of_unknown_partitions(&self, partitions: &[RemotePartition]) -> Result<bool, TierError> {
+    async fn has_segments_of_unknown_partitions(
+        &self,
+        partitions: &[RemotePartition],
+    ) -> Result<bool, TierError> {
         let ours: HashSet<u64> = partitions.iter().map(|p| p.incarnation).collect();
         let incarnation =
             |key: &str| generation_of_key(key).and(key.split_once('/')?.0.parse().ok());
@@ -297,7 +301,8 @@ impl Bucket {
 
     /// True if this directory is known to have stored a later catalog.
     pub fn is_older(&self, catalog: &RemoteCatalog) -> bool {
-        catalog.sequence < self.last_catalog_sequence || catalog.generation < self.last_held_generation
+        catalog.sequence < self.last_catalog_sequence
+            || catalog.generation < self.last_held_generation
     }
 
     /// The current owner record.
@@ -346,7 +351,9 @@ impl Bucket {
         catalog.ended.extend(before.ended);
         catalog.ended.sort_unstable();
         catalog.ended.dedup();
-        catalog.ended.retain(|ended| !self.deleted_incarnations.contains(ended) && !live.contains(ended));
+        catalog
+            .ended
+            .retain(|ended| !self.deleted_incarnations.contains(ended) && !live.contains(ended));
         catalog.generation = match self.generation {
             0 => self.min_generation.max(before.generation.max(self.last_held_generation) + 1),
             generation => generation,
@@ -356,7 +363,8 @@ impl Bucket {
         (catalog.owner, catalog.sequence) = (self.owner.id, self.owner.sequence);
         self.store.put_if(CATALOG_KEY, catalog.encode().into(), version.as_ref()).await?;
         (self.generation, self.ended_incarnations) = (catalog.generation, catalog.ended.clone());
-        (self.last_held_generation, self.last_catalog_sequence) = (catalog.generation, catalog.sequence);
+        (self.last_held_generation, self.last_catalog_sequence) =
+            (catalog.generation, catalog.sequence);
         self.deleted_incarnations.clear();
         if !self.owner.is_claimed {
             remember(&Owner { is_claimed: true, ..self.owner })?;
@@ -370,7 +378,10 @@ impl Bucket {
 
     /// The incarnations of deleted or purged partitions that may still have objects in the bucket.
     pub fn ended(&self) -> impl Iterator<Item = u64> {
-        self.ended_incarnations.iter().copied().filter(|ended| !self.deleted_incarnations.contains(ended))
+        self.ended_incarnations
+            .iter()
+            .copied()
+            .filter(|ended| !self.deleted_incarnations.contains(ended))
     }
 
     /// Whether [`Bucket::bury`] is currently allowed to delete objects.
@@ -379,8 +390,12 @@ impl Bucket {
     }
 
     fn deletion_permit(&self) -> Option<DeletionPermit> {
-        DeletionPermit::issue(DeletionReason::GarbageCollection, &self.ownership, &DeletionContext::default())
-            .ok()
+        DeletionPermit::issue(
+            DeletionReason::GarbageCollection,
+            &self.ownership,
+            &DeletionContext::default(),
+        )
+        .ok()
     }
 
     /// Concurrently deletes all objects of `incarnations`, which the catalog must record as ended.
@@ -429,7 +444,10 @@ impl Bucket {
     /// Replaces a manifest with a tombstone, unless a later owner wrote it. The inner `Result` is
     /// the outcome of the write. The tombstone is never deleted: some stores accept an If-Match
     /// write to a missing key, so a former owner could then recreate the manifest.
-    async fn write_tombstone_manifest(&self, incarnation: u64) -> Result<Result<Version, StoreError>, TierError> {
+    async fn write_tombstone_manifest(
+        &self,
+        incarnation: u64,
+    ) -> Result<Result<Version, StoreError>, TierError> {
         let ((writer, version), generation) =
             (self.manifest_generation(incarnation).await?, self.last_held_generation);
         if writer > Some(generation) {

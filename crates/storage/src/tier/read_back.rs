@@ -112,7 +112,8 @@ impl<P: Platform> Tier<P> {
         }
         let mut summary = Summary::new(object.new_batch_walk(Vec::new()));
         self.download_log_object(object, pace, |bytes| summary.feed(bytes)).await?;
-        let (rebuilt, index) = upload::finish_manifest_entry_and_index(object.segment, &mut summary);
+        let (rebuilt, index) =
+            upload::finish_manifest_entry_and_index(object.segment, &mut summary);
         let is_original = rebuilt.index_checksum == object.segment.index_checksum;
         if is_original {
             let key = object.segment.key(object.incarnation, FileKind::Index);

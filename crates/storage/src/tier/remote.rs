@@ -86,11 +86,17 @@ impl RemoteLog {
     /// may exist, and the poll must wait. If `manifest` may be outdated, this also requests that it
     /// be compared with the bucket. `is_contradicted` means that the bucket lists a different
     /// object for the segment.
-    pub(crate) fn confirm_loss_or_request_manifest(&self, segment: u64, is_contradicted: bool) -> bool {
+    pub(crate) fn confirm_loss_or_request_manifest(
+        &self,
+        segment: u64,
+        is_contradicted: bool,
+    ) -> bool {
         match self.manifest_trust.get() {
             ManifestTrust::UpToDate => self.local_files_of_evicted_range(segment).is_empty(),
             ManifestTrust::ReconciledAsNonOwner if !is_contradicted => true,
-            ManifestTrust::LocalCopy | ManifestTrust::Reconciling | ManifestTrust::ReconciledAsNonOwner => {
+            ManifestTrust::LocalCopy
+            | ManifestTrust::Reconciling
+            | ManifestTrust::ReconciledAsNonOwner => {
                 self.manifest_trust.set(ManifestTrust::Reconciling);
                 false
             }

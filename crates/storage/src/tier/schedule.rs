@@ -32,8 +32,12 @@ pub(crate) enum TierJob {
 }
 
 impl TierJob {
-    pub(crate) const ALL: [TierJob; 4] =
-        [TierJob::UpdateBucket, TierJob::SealAndEvict, TierJob::FetchLogEnd, TierJob::FetchLogEndUrgently];
+    pub(crate) const ALL: [TierJob; 4] = [
+        TierJob::UpdateBucket,
+        TierJob::SealAndEvict,
+        TierJob::FetchLogEnd,
+        TierJob::FetchLogEndUrgently,
+    ];
 }
 
 /// An open partition that has background tiering work.
@@ -81,8 +85,11 @@ impl<P: Platform> Tier<P> {
         // All shards share the store's connections. Divide the workers for `FetchLogEnd` among the
         // shards, so that connections stay free for urgent fetches and for claiming ownership of
         // the bucket.
-        let sharing =
-            if job == TierJob::FetchLogEnd { self.ownership.shard_count.load(Ordering::Relaxed) } else { 1 };
+        let sharing = if job == TierJob::FetchLogEnd {
+            self.ownership.shard_count.load(Ordering::Relaxed)
+        } else {
+            1
+        };
         if queue.workers.get() >= (WORKERS_PER_JOB_KIND / sharing).max(1) {
             return;
         }

@@ -5,9 +5,9 @@ use corelog_format::tier::{CATALOG_KEY, RemoteCatalog, RemoteManifest, manifest_
 use corelog_io::store::{ObjectStore, StoreErrorKind};
 
 use super::TierError;
+use super::manifest_rebuild::{FetchedManifest, fetch_manifest};
 pub use super::owner::probe_store;
 use super::owner::read_catalog;
-use super::manifest_rebuild::{FetchedManifest, fetch_manifest};
 
 /// The maximum number of attempts at a conditional write that conflicts with a running owner's
 /// writes.
@@ -36,7 +36,9 @@ pub async fn take_over<T, E: From<TierError>>(
         (catalog.owner, catalog.sequence) = (owner, catalog.sequence + 1);
         match store.put_if(CATALOG_KEY, catalog.encode().into(), Some(&version)).await {
             Ok(_) => return Ok((catalog, accepted)),
-            Err(error) if error.kind == StoreErrorKind::Conflict && attempt < CONDITIONAL_WRITE_ATTEMPTS_MAX => {}
+            Err(error)
+                if error.kind == StoreErrorKind::Conflict
+                    && attempt < CONDITIONAL_WRITE_ATTEMPTS_MAX => {}
             Err(error) => return Err(TierError::from(error).into()),
         }
     }
@@ -73,7 +75,9 @@ pub async fn claim_partition(
                     .await?;
                 return Ok(manifest);
             }
-            Err(error) if error.kind == StoreErrorKind::Conflict && attempt < CONDITIONAL_WRITE_ATTEMPTS_MAX => {}
+            Err(error)
+                if error.kind == StoreErrorKind::Conflict
+                    && attempt < CONDITIONAL_WRITE_ATTEMPTS_MAX => {}
             Err(error) => return Err(error.into()),
         }
     }

@@ -77,7 +77,7 @@ impl<P: Platform> Tier<P> {
         }
         index.await?;
         failure.get().cloned().map_or(Ok(()), Err)?;
-        if described.is_damaged && !canary::is(Canary::TrustedRead) {
+        if described.is_damaged && !canary::is_active(Canary::TrustedRead) {
             local.confirm_checksum(described.checksum).await?;
         }
         if let Some(upload) = upload {

@@ -70,7 +70,10 @@ impl BlockDevice {
             let setting = setting.map_err(|error| HarnessError::new("read", &path, &error))?;
             if setting.trim() != wanted {
                 let what = format!("reports {:?}; the harness needs {wanted:?}", setting.trim());
-                return Err(HarnessError { action: format!("look at {}", path.display()), reason: what });
+                return Err(HarnessError {
+                    action: format!("look at {}", path.display()),
+                    reason: what,
+                });
             }
         }
         Ok(())
@@ -111,9 +114,8 @@ impl BlockDevice {
             // This is not a failure: depending on timing, a successful unmount aborts the FUSE
             // session's wait for its next request.
             Err(error) if error.raw_os_error() == Some(Errno::CONNABORTED.raw_os_error()) => Ok(()),
-            ended => {
-                ended.map_err(|error| HarnessError::new("end the session of", &self.fuse_dir, &error))
-            }
+            ended => ended
+                .map_err(|error| HarnessError::new("end the session of", &self.fuse_dir, &error)),
         }
     }
 }
@@ -132,6 +134,7 @@ impl Drop for BlockDevice {
 /// Unmounts `point` as soon as nothing uses it.
 fn unmount_when_idle(point: &Path) -> Result<(), HarnessError> {
     let attempt = || unmount(point, UnmountFlags::empty());
-    let (Ok(last) | Err(last)) = wait::poll_with_timeout(wait::WAIT_TIMEOUT, attempt, |it| *it != Err(Errno::BUSY));
+    let (Ok(last) | Err(last)) =
+        wait::poll_with_timeout(wait::WAIT_TIMEOUT, attempt, |it| *it != Err(Errno::BUSY));
     last.map_err(|error| HarnessError::new("unmount", point, &error))
 }

@@ -38,7 +38,13 @@ impl Launcher {
         let names = std::env::vars_os().map(|(name, _)| name);
         let settings = names.filter(|name| name.as_encoded_bytes().starts_with(b"CORELOG_"));
         let env = settings.map(|name| (name, None)).collect();
-        Launcher { argv: vec![program.as_ref().into()], env, working_dir: None, uid: None, log_path: None }
+        Launcher {
+            argv: vec![program.as_ref().into()],
+            env,
+            working_dir: None,
+            uid: None,
+            log_path: None,
+        }
     }
 
     /// Adds an argument.

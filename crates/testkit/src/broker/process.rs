@@ -30,7 +30,10 @@ impl CapturedOutput {
     }
 
     pub(super) fn at_end_of(file: File) -> CapturedOutput {
-        CapturedOutput { start_position: file.metadata().expect("the output has a size").len(), file }
+        CapturedOutput {
+            start_position: file.metadata().expect("the output has a size").len(),
+            file,
+        }
     }
 
     pub(super) fn writer(&self) -> File {
@@ -59,7 +62,12 @@ pub struct Process {
 }
 
 impl Process {
-    pub(super) fn new(command: String, child: Child, stdout: CapturedOutput, log: CapturedOutput) -> Process {
+    pub(super) fn new(
+        command: String,
+        child: Child,
+        stdout: CapturedOutput,
+        log: CapturedOutput,
+    ) -> Process {
         Process { command, child, stdout, log }
     }
 
@@ -79,7 +87,9 @@ impl Process {
     #[track_caller]
     pub fn http(&self) -> BrokerHttpClient {
         self.await_listening();
-        BrokerHttpClient(self.printed_address("metrics on ").expect("the broker has started with --metrics"))
+        BrokerHttpClient(
+            self.printed_address("metrics on ").expect("the broker has started with --metrics"),
+        )
     }
 
     /// Returns false if the program exits without listening.
@@ -133,7 +143,12 @@ impl Process {
     pub fn wait(mut self) -> ExitedProcess {
         until("the program exits", || self.has_exited(), |exited| *exited);
         let status = self.child.wait().expect("the child has a status");
-        ExitedProcess { command: self.command.clone(), status, stdout: self.stdout.text(), log: self.log() }
+        ExitedProcess {
+            command: self.command.clone(),
+            status,
+            stdout: self.stdout.text(),
+            log: self.log(),
+        }
     }
 
     /// Sends SIGTERM, asserts a successful exit and returns the whole log.

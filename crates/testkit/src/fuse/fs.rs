@@ -255,9 +255,11 @@ impl PassthroughFs {
         reply: ReplyEmpty,
         act: impl FnOnce(&PassthroughState) -> Result<(), Errno> + Send + 'static,
     ) {
-        self.serve_with_faults(op, target, move |inner, action| match action.and_then(|_| act(inner)) {
-            Ok(()) => reply.ok(),
-            Err(error) => reply.error(error),
+        self.serve_with_faults(op, target, move |inner, action| {
+            match action.and_then(|_| act(inner)) {
+                Ok(()) => reply.ok(),
+                Err(error) => reply.error(error),
+            }
         });
     }
 }
@@ -348,13 +350,17 @@ impl Filesystem for PassthroughFs {
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let path = path!(self, parent, name, reply);
         let target = RuleTarget::file(&path);
-        self.serve_with_empty_reply(Op::Unlink, target, reply, move |inner| inner.unlink(&path, false));
+        self.serve_with_empty_reply(Op::Unlink, target, reply, move |inner| {
+            inner.unlink(&path, false)
+        });
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let path = path!(self, parent, name, reply);
         let target = RuleTarget::dir(&path);
-        self.serve_with_empty_reply(Op::Unlink, target, reply, move |inner| inner.unlink(&path, true));
+        self.serve_with_empty_reply(Op::Unlink, target, reply, move |inner| {
+            inner.unlink(&path, true)
+        });
     }
 
     fn rename(
@@ -370,7 +376,9 @@ impl Filesystem for PassthroughFs {
         let from = path!(self, parent, name, reply);
         let to = path!(self, newparent, newname, reply);
         let target = RuleTarget::file(&to);
-        self.serve_with_empty_reply(Op::Rename, target, reply, move |inner| inner.rename(&from, &to));
+        self.serve_with_empty_reply(Op::Rename, target, reply, move |inner| {
+            inner.rename(&from, &to)
+        });
     }
 
     fn open(&self, _: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
@@ -413,7 +421,9 @@ impl Filesystem for PassthroughFs {
             how.read(true).write(true).create(true).mode(mode);
             how.create_new(flags & libc::O_EXCL != 0);
             match action.and_then(|_| inner.nodes().look_up_or_create(path, Some(&how))) {
-                Ok(attr) => reply.created(&ATTR_CACHE_TTL, &attr, Generation(0), FileHandle(0), opened),
+                Ok(attr) => {
+                    reply.created(&ATTR_CACHE_TTL, &attr, Generation(0), FileHandle(0), opened)
+                }
                 Err(error) => reply.error(error),
             }
         });

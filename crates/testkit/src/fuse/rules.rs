@@ -230,7 +230,8 @@ impl Rules {
     }
 
     pub(super) fn activate(&self, rules: &[Rule]) {
-        let counted = |rule: &Rule| CountedRule { rule: *rule, matching_ops: 0, faults_injected: 0 };
+        let counted =
+            |rule: &Rule| CountedRule { rule: *rule, matching_ops: 0, faults_injected: 0 };
         self.state().rules.extend(rules.iter().map(counted));
     }
 
@@ -245,7 +246,12 @@ impl Rules {
     /// How often each rule has been applied. Deactivated rules come first.
     pub(super) fn hits_per_rule(&self) -> Vec<(Rule, u64)> {
         let state = self.state();
-        state.deactivated_rules.iter().chain(&state.rules).map(|one| (one.rule, one.faults_injected)).collect()
+        state
+            .deactivated_rules
+            .iter()
+            .chain(&state.rules)
+            .map(|one| (one.rule, one.faults_injected))
+            .collect()
     }
 
     pub(super) fn stalled_count(&self) -> usize {
@@ -277,7 +283,10 @@ impl Rules {
                     FaultResponse::Slow(time) => (Delay::AtMost(time, epoch), Action::PassThrough),
                     FaultResponse::Held { then } => {
                         state.stalled_op_count += 1;
-                        (Delay::UntilRulesDeactivated(epoch), then.map_or(Action::PassThrough, Action::Errno))
+                        (
+                            Delay::UntilRulesDeactivated(epoch),
+                            then.map_or(Action::PassThrough, Action::Errno),
+                        )
                     }
                 };
             }
@@ -321,7 +330,9 @@ impl fmt::Display for Rule {
             write!(f, " of partition {partition}")?;
         }
         match answer {
-            FaultResponse::Errno(errno) => write!(f, ": {}", std::io::Error::from_raw_os_error(*errno))?,
+            FaultResponse::Errno(errno) => {
+                write!(f, ": {}", std::io::Error::from_raw_os_error(*errno))?
+            }
             answer => write!(f, ": {answer:?}")?,
         }
         match when {
@@ -343,7 +354,10 @@ mod tests {
         };
         let partition = "streams/0/topics/1/partitions/7";
         assert_eq!(of(&format!("{partition}/00000000000000000000.log")), (FileRole::Log, Some(7)));
-        assert_eq!(of(&format!("{partition}/00000000000000000000.index")), (FileRole::Index, Some(7)));
+        assert_eq!(
+            of(&format!("{partition}/00000000000000000000.index")),
+            (FileRole::Index, Some(7))
+        );
         assert_eq!(of(&format!("{partition}/manifest")), (FileRole::Manifest, Some(7)));
         assert_eq!(of(&format!("{partition}/quarantine/0.log.5")), (FileRole::Other, Some(7)));
         assert_eq!(of("journal/2.journal"), (FileRole::Journal, None));
@@ -363,10 +377,16 @@ mod tests {
             Rule::for_any_file(Op::Write, FaultResponse::Short).when(Occurrence::From(1)),
         ]);
         let next_action = || rules.evaluate(Op::Write, &log).1;
-        let expected = [Action::PassThrough, Action::Errno(libc::EIO), Action::ShortTransfer, Action::ShortTransfer];
+        let expected = [
+            Action::PassThrough,
+            Action::Errno(libc::EIO),
+            Action::ShortTransfer,
+            Action::ShortTransfer,
+        ];
         assert_eq!([next_action(), next_action(), next_action(), next_action()], expected);
         assert_eq!(rules.evaluate(Op::Read, &log).1, Action::PassThrough);
-        let counts = |rules: &Rules| rules.hits_per_rule().iter().map(|(_, hits)| *hits).collect::<Vec<_>>();
+        let counts =
+            |rules: &Rules| rules.hits_per_rule().iter().map(|(_, hits)| *hits).collect::<Vec<_>>();
         assert_eq!(counts(&rules), [1, 2]);
         rules.deactivate_all();
         assert_eq!((next_action(), counts(&rules)), (Action::PassThrough, vec![1, 2]));
@@ -376,7 +396,10 @@ mod tests {
     fn a_stalled_operation_resumes_when_the_rules_are_deactivated() {
         let rules = Rules::default();
         let target = RuleTarget { kind: FileRole::Dir, partition: None };
-        rules.activate(&[Rule::for_any_file(Op::SyncDir, FaultResponse::Held { then: Some(libc::EIO) })]);
+        rules.activate(&[Rule::for_any_file(
+            Op::SyncDir,
+            FaultResponse::Held { then: Some(libc::EIO) },
+        )]);
         let (wait, action) = rules.evaluate(Op::SyncDir, &target);
         assert_eq!((action, rules.stalled_count()), (Action::Errno(libc::EIO), 1));
         std::thread::scope(|scope| {

@@ -9,8 +9,8 @@ use corelog_testkit::wait::until;
 use corelog_tier::Store;
 
 use support::{
-    Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client, tier_status,
-    wait_for_evicted_segments, wait_for_catalog_upload,
+    Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client,
+    tier_status, wait_for_catalog_upload, wait_for_evicted_segments,
 };
 
 #[test]
@@ -59,7 +59,8 @@ fn deleting_a_topic_frees_a_full_tier_directory() {
 #[test]
 fn an_active_segment_is_evicted_before_a_small_disk_fills_up() {
     let fixture = Fixture::new();
-    let _mounted = small_disk::mount_with_sector_size(&fixture.path(""), "ext4", &["-m0", "-b4096"], 48, 512);
+    let _mounted =
+        small_disk::mount_with_sector_size(&fixture.path(""), "ext4", &["-m0", "-b4096"], 48, 512);
     let tier = fixture.tier().local_bytes(1 << 30);
     let (_engine, client) = open_with_client(fixture.builder("disk/data").tier(tier));
     create_orders_topic(&client, 1, 1 << 30);

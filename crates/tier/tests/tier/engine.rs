@@ -15,8 +15,9 @@ use corelog_testkit::wait::until;
 use corelog_tier::Store;
 
 use crate::support::{
-    CREDENTIALS, Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client, sum_tier_counter,
-    wait_for_evicted_segments, wait_for_catalog_upload, wait_for_tier_status,
+    CREDENTIALS, Fixture, PARTITION, append, assert_messages, create_orders_topic,
+    open_with_client, sum_tier_counter, wait_for_catalog_upload, wait_for_evicted_segments,
+    wait_for_tier_status,
 };
 
 #[test]
@@ -41,14 +42,17 @@ fn a_log_ten_times_its_local_limit_reads_back_by_offset_and_time_across_a_restar
     let (engine, client) = open();
     assert!(engine.opened().not_clean.is_empty());
     for offset in [399, 0, 35, 36, 200] {
-        let records =
-            client.poll_blocking(PARTITION, Poll::timestamp(times[offset]).max_messages(1)).unwrap();
+        let records = client
+            .poll_blocking(PARTITION, Poll::timestamp(times[offset]).max_messages(1))
+            .unwrap();
         assert_eq!(records.first_offset(), Some(offset as u64));
     }
     std::thread::scope(|scope| {
         for reader in 0..16 {
             let client = &client;
-            scope.spawn(move || assert_messages(client, PARTITION, reader * 25..reader * 25 + 25, 1));
+            scope.spawn(move || {
+                assert_messages(client, PARTITION, reader * 25..reader * 25 + 25, 1)
+            });
         }
     });
 }
@@ -68,7 +72,11 @@ fn trims_purges_and_deletions_remove_objects_from_the_bucket() {
     assert_messages(&client, PARTITION, 8..13, 1);
     client.catalog().purge_topic("shop", "orders").wait().unwrap();
     for ended in first {
-        until("purged", || fixture.object_keys(ended), |keys| *keys == [format!("{ended}/manifest")]);
+        until(
+            "purged",
+            || fixture.object_keys(ended),
+            |keys| *keys == [format!("{ended}/manifest")],
+        );
     }
     append(&client, PARTITION, 0..5, 2);
     wait_for_evicted_segments(&client, 5);

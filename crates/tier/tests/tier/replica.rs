@@ -6,8 +6,8 @@ use corelog::replication::stamp;
 use corelog::{Ack, BatchBuilder, Client, Message};
 
 use crate::support::{
-    Fixture, PARTITION, assert_messages, create_orders_topic, open_with_client, payload, sum_tier_counter,
-    wait_for_evicted_segments,
+    Fixture, PARTITION, assert_messages, create_orders_topic, open_with_client, payload,
+    sum_tier_counter, wait_for_evicted_segments,
 };
 
 fn append(client: &Client, offsets: Range<u64>, term: u64) {

@@ -16,8 +16,8 @@ use corelog_tier::{ObjectStore, Store, StoreError, StoreErrorKind};
 use futures_lite::future::block_on;
 
 use crate::support::{
-    Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client, wait_for_evicted_segments,
-    wait_for_catalog_upload, wait_for_tier_status,
+    Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client,
+    wait_for_catalog_upload, wait_for_evicted_segments, wait_for_tier_status,
 };
 
 const IDLE_PARTITION: PartitionId = PartitionId::new(0, 0, 1);
@@ -64,11 +64,16 @@ fn a_restored_node_continues_each_log_and_the_former_owner_is_fenced() {
     let (engine, new) = fixture.open("new");
     assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
     assert!(new.catalog().group("shop", "orders", "billing").is_some());
-    assert_eq!([slow, fast].map(|who| new.offset(PARTITION, who).wait().unwrap()), [Some(3), Some(7)]);
+    assert_eq!(
+        [slow, fast].map(|who| new.offset(PARTITION, who).wait().unwrap()),
+        [Some(3), Some(7)]
+    );
     append(&new, PARTITION, 8..17, 2);
     append(&new, IDLE_PARTITION, 0..5, 2);
     wait_for_evicted_segments(&new, 3);
-    let times = [assert_messages(&new, PARTITION, 0..8, 1), assert_messages(&new, PARTITION, 8..17, 2)].concat();
+    let times =
+        [assert_messages(&new, PARTITION, 0..8, 1), assert_messages(&new, PARTITION, 8..17, 2)]
+            .concat();
     assert!(times.is_sorted_by(|a, b| a < b));
     assert_messages(&new, IDLE_PARTITION, 0..5, 2);
     // Four logs, their indexes, the manifest and the record of the restore.
@@ -80,7 +85,10 @@ fn a_restored_node_continues_each_log_and_the_former_owner_is_fenced() {
 struct FailingStore(Store, AtomicI64);
 
 impl FailingStore {
-    fn forward_or_fail<T: 'static>(&self, request: impl FnOnce(&Store) -> Request<T>) -> Request<T> {
+    fn forward_or_fail<T: 'static>(
+        &self,
+        request: impl FnOnce(&Store) -> Request<T>,
+    ) -> Request<T> {
         match self.1.fetch_sub(1, Ordering::Relaxed) {
             1.. => request(&self.0),
             _ => Box::pin(async { Err(StoreError::new(StoreErrorKind::Unavailable, "down")) }),

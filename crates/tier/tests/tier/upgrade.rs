@@ -37,7 +37,8 @@ fn verify_and_get_is_provisional(fixture: &Fixture, name: &str, tier: Tier, mess
     let consumer = ConsumerKey::consumer(Identifier::Numeric(1));
     assert_eq!(client.offset(PARTITION, consumer).wait().unwrap(), Some(3));
     for partition in 0..2 {
-        let records = client.poll_blocking(PartitionId { partition, ..PARTITION }, Poll::first()).unwrap();
+        let records =
+            client.poll_blocking(PartitionId { partition, ..PARTITION }, Poll::first()).unwrap();
         let payloads: Vec<_> =
             records.iter().map(|record| record.unwrap().payload().to_vec()).collect();
         let sent: Vec<_> = (0..messages)

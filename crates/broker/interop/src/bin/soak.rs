@@ -16,7 +16,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use corelog_interop::{
-    Endpoint, Node, cpu_seconds, directory_for_data, id, memory_usage, program_path_from_env, until_async,
+    Endpoint, Node, cpu_seconds, directory_for_data, id, memory_usage, program_path_from_env,
+    until_async,
 };
 use corelog_io::sim::Rng;
 use iggy::prelude::*;
@@ -37,7 +38,8 @@ const BROKER_OPTIONS: &str = "--shards 2 --prefault --engine-registered-bytes 12
 
 /// Bytes of buffers that an idle broker may use: the 32 MiB cache of each of its two shards, and a
 /// write buffer per partition.
-const IDLE_BROKER_BUFFER_BYTES_MAX: f64 = ((2 * 32 + PARTITIONS) << 20) as f64 + EMPTY_BROKER_BUFFER_BYTES_MAX;
+const IDLE_BROKER_BUFFER_BYTES_MAX: f64 =
+    ((2 * 32 + PARTITIONS) << 20) as f64 + EMPTY_BROKER_BUFFER_BYTES_MAX;
 /// Bytes of buffers that a broker without messages may use.
 const EMPTY_BROKER_BUFFER_BYTES_MAX: f64 = 1e6;
 
@@ -93,8 +95,10 @@ async fn main() {
         tokio::time::timeout(2 * REQUEST_TIMEOUT, task).await.expect("a client hangs").unwrap();
     }
     for (partition, progress) in all.iter().enumerate() {
-        let (sent, consumed) =
-            (progress.sent_messages.load(Ordering::Relaxed), progress.consumed_messages.load(Ordering::Relaxed));
+        let (sent, consumed) = (
+            progress.sent_messages.load(Ordering::Relaxed),
+            progress.consumed_messages.load(Ordering::Relaxed),
+        );
         assert!(
             sent > 0 && sent == consumed,
             "partition {partition}: {sent} sent, {consumed} polled"
@@ -185,9 +189,11 @@ struct ResourceSample {
 async fn await_resources_released(broker: &Node, client: &IggyClient) {
     let buffers = async || buffer_bytes(broker);
     let at_most = |max: f64| move |bytes: &Option<f64>| bytes.is_some_and(|it| it <= max);
-    until_async("only the caches hold buffers", buffers, at_most(IDLE_BROKER_BUFFER_BYTES_MAX)).await;
+    until_async("only the caches hold buffers", buffers, at_most(IDLE_BROKER_BUFFER_BYTES_MAX))
+        .await;
     client.purge_stream(&id("soak")).await.unwrap();
-    until_async("the purge frees all buffers", buffers, at_most(EMPTY_BROKER_BUFFER_BYTES_MAX)).await;
+    until_async("the purge frees all buffers", buffers, at_most(EMPTY_BROKER_BUFFER_BYTES_MAX))
+        .await;
     let data = broker.data.canonicalize().unwrap();
     let is_deleted = |path: &PathBuf| path.starts_with(&data) && !path.exists();
     let deleted = async || Vec::from_iter(open_paths(broker.pid().unwrap()).filter(is_deleted));
@@ -230,7 +236,11 @@ async fn sample_broker(
     while Instant::now() < until {
         tokio::time::sleep(length / 100).await;
         let files = count_descriptors_beyond_one_per_file(pid);
-        let sample = ResourceSample { elapsed: begin.elapsed(), resident_bytes: memory_usage(pid).resident_bytes, descriptor_count: files };
+        let sample = ResourceSample {
+            elapsed: begin.elapsed(),
+            resident_bytes: memory_usage(pid).resident_bytes,
+            descriptor_count: files,
+        };
         let consumed: u64 =
             all.iter().map(|progress| progress.consumed_messages.load(Ordering::Relaxed)).sum();
         if samples.len() % 10 == 9 {
@@ -252,8 +262,10 @@ fn assert_no_growth(samples: &[ResourceSample], length: Duration) {
     let warm: Vec<&ResourceSample> =
         samples.iter().filter(|sample| sample.elapsed > length.mul_f64(WARM_UP_FRACTION)).collect();
     let (first, last) = warm.split_at(warm.len() / 2);
-    let memory = |part: &[&ResourceSample]| part.iter().map(|sample| sample.resident_bytes).max().unwrap();
-    let files = |part: &[&ResourceSample]| part.iter().map(|sample| sample.descriptor_count).max().unwrap();
+    let memory =
+        |part: &[&ResourceSample]| part.iter().map(|sample| sample.resident_bytes).max().unwrap();
+    let files =
+        |part: &[&ResourceSample]| part.iter().map(|sample| sample.descriptor_count).max().unwrap();
     let peaks = format!(
         "memory at most {:.1} MB, then {:.1} MB; files at most {}, then {}",
         memory(first) as f64 / 1e6,

@@ -81,7 +81,8 @@ fn start_peer_proxy(node: usize, port: String, isolated: IsolatedNode) -> String
         // A connection begins with eight magic bytes and the dialling node's id.
         let mut hello = [0; 16];
         dialler.read_exact(&mut hello)?;
-        let is_blocked = |(number, id): (usize, u64)| number == node || hello[8..] == id.to_le_bytes();
+        let is_blocked =
+            |(number, id): (usize, u64)| number == node || hello[8..] == id.to_le_bytes();
         let mut target = TcpStream::connect(&port)?;
         target.write_all(&hello)?;
         let copy = |mut from: &TcpStream, mut to: &TcpStream| {
@@ -134,12 +135,17 @@ impl FailoverFixture {
     pub async fn new(route: ClientRoute) -> FailoverFixture {
         let is_proxied = route != ClientRoute::Direct;
         let directory = tempfile::tempdir_in(directory_for_data()).unwrap();
-        let mut cluster =
-            Cluster::new(&program_path_from_env("CORELOG_BROKER"), directory.path(), Transport::Tcp);
+        let mut cluster = Cluster::new(
+            &program_path_from_env("CORELOG_BROKER"),
+            directory.path(),
+            Transport::Tcp,
+        );
         let (isolated, port) = (IsolatedNode::default(), Port::reserve());
         for (number, node) in cluster.nodes.iter_mut().enumerate() {
-            node.advertised_peer_address = start_peer_proxy(number, node.peer.address(), isolated.clone());
-            node.args.extend(["--cluster-advertise".to_owned(), node.advertised_peer_address.clone()]);
+            node.advertised_peer_address =
+                start_peer_proxy(number, node.peer.address(), isolated.clone());
+            node.args
+                .extend(["--cluster-advertise".to_owned(), node.advertised_peer_address.clone()]);
             if is_proxied {
                 node.args.extend(["--advertise".to_owned(), port.address()]);
             }
@@ -228,7 +234,8 @@ impl FailoverFixture {
     /// is returned as infinity.
     pub async fn measure_outages(&self, seconds: u64, what: &str) -> Vec<f64> {
         let outages = RequestKind::ALL.iter().zip(&self.clients).map(async |(kind, client)| {
-            let outage = timeout(Duration::from_secs(seconds), kind.longest_outage_seconds(client)).await;
+            let outage =
+                timeout(Duration::from_secs(seconds), kind.longest_outage_seconds(client)).await;
             (kind, outage.unwrap_or(f64::INFINITY))
         });
         let outages = join_all(outages).await;

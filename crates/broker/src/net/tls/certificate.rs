@@ -99,7 +99,10 @@ impl Certificate {
         if !validity.is_expired() {
             return Ok(());
         }
-        let why = format!("the certificate or its issuer expired at {}; renew it", validity.expiry_date());
+        let why = format!(
+            "the certificate or its issuer expired at {}; renew it",
+            validity.expiry_date()
+        );
         Err(TlsError(TlsErrorKind::File { option: "tls_cert", path: self.chain.clone(), why }))
     }
 
@@ -134,7 +137,8 @@ fn load(chain_path: &Path, key_path: &Path) -> Result<LoadedCertificate, TlsErro
     let file_hashes = hash_pem_files([&chain, &key]);
     let chain =
         chain.and_then(|text| parse_chain(&text)).map_err(failed("tls_cert", chain_path))?;
-    let is_ca_certificate = validate_leaf_and_detect_ca(&chain[0], &provider).map_err(failed("tls_cert", chain_path))?;
+    let is_ca_certificate = validate_leaf_and_detect_ca(&chain[0], &provider)
+        .map_err(failed("tls_cert", chain_path))?;
     let validity =
         Validity::from_chain(&chain, &provider).map_err(failed("tls_cert", chain_path))?;
     let key = key.and_then(|text| parse_key(&text)).map_err(failed("tls_key", key_path))?;
@@ -211,7 +215,10 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
 
 /// Runs the checks of a client that do not depend on the issuer. Returns true if `certificate` is a
 /// CA certificate.
-fn validate_leaf_and_detect_ca(certificate: &CertificateDer<'_>, provider: &CryptoProvider) -> Result<bool, String> {
+fn validate_leaf_and_detect_ca(
+    certificate: &CertificateDer<'_>,
+    provider: &CryptoProvider,
+) -> Result<bool, String> {
     let parsed = ParsedCertificate::try_from(certificate)
         .map_err(|_| "expected an X.509 version 3 certificate; issue it with a subjectAltName")?;
     let (roots, algorithms) = (RootCertStore::empty(), provider.signature_verification_algorithms);

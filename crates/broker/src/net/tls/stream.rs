@@ -35,8 +35,9 @@ impl TlsStream {
         debug_assert_eq!(self.ciphertext_bytes_consumed, self.ciphertext.len());
         // TLS records add about 0.2 % overhead. Resize the buffer each time, so that an idle
         // connection does not keep a large one.
-        let len =
-            (plaintext_len + plaintext_len / 256).next_multiple_of(RECEIVE_CHUNK_BYTES).min(CIPHERTEXT_BUFFER_BYTES_MAX);
+        let len = (plaintext_len + plaintext_len / 256)
+            .next_multiple_of(RECEIVE_CHUNK_BYTES)
+            .min(CIPHERTEXT_BUFFER_BYTES_MAX);
         if self.ciphertext.capacity() != len {
             self.ciphertext = Vec::with_capacity(len);
         }

@@ -79,7 +79,10 @@ fn not_after(certificate: &ParsedCertificate<'_>) -> Option<UnixTime> {
 
 /// Returns the start or the end of the validity period, whichever `time` is outside of. rustls
 /// exposes these dates only in its errors.
-fn validity_bound_violated_at(certificate: &ParsedCertificate<'_>, time: Duration) -> Option<UnixTime> {
+fn validity_bound_violated_at(
+    certificate: &ParsedCertificate<'_>,
+    time: Duration,
+) -> Option<UnixTime> {
     match verify(certificate, &RootCertStore::empty(), &[], UnixTime::since_unix_epoch(time), &[]) {
         Err(Error::InvalidCertificate(
             CertificateError::ExpiredContext { not_after: bound, .. }

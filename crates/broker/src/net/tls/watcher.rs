@@ -75,7 +75,9 @@ impl WatcherState {
         self.last_expiry_warning = Some((subject, Instant::now()));
         match is_expired {
             true => self.events.log_tls_expired(certificate.chain_path(), &validity.expiry_date()),
-            false => self.events.log_tls_expiring(certificate.chain_path(), &validity.expiry_date()),
+            false => {
+                self.events.log_tls_expiring(certificate.chain_path(), &validity.expiry_date())
+            }
         }
     }
 }

@@ -72,7 +72,8 @@ impl<'a> SendMessages<'a> {
 impl<'a> PollMessages<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
-        let ConsumerOffsetPath { consumer, topic, partition } = ConsumerOffsetPath::read(&mut reader)?;
+        let ConsumerOffsetPath { consumer, topic, partition } =
+            ConsumerOffsetPath::read(&mut reader)?;
         let strategy = reader.decode_with(PollingStrategy::decode_prefix)?;
         let (count, auto_commit) = (reader.u32()?, reader.flag()?);
         Ok(PollMessages { consumer, topic, partition, strategy, count, auto_commit })

@@ -12,11 +12,11 @@ mod messages;
 mod users;
 
 pub(crate) use catalog::{
-    CreateGroup, CreateStream, CreateTopic, DeleteSegments, GroupPath, CreateOrDeletePartitions, TopicPath,
-    UpdateStream, UpdateTopic,
+    CreateGroup, CreateOrDeletePartitions, CreateStream, CreateTopic, DeleteSegments, GroupPath,
+    TopicPath, UpdateStream, UpdateTopic,
 };
 pub(crate) use login::{Login, Secret};
-pub(crate) use messages::{Flush, ConsumerOffsetPath, PollMessages, SendMessages, StoreOffset};
+pub(crate) use messages::{ConsumerOffsetPath, Flush, PollMessages, SendMessages, StoreOffset};
 pub(crate) use users::{ChangePassword, CreateToken, CreateUser, UpdatePermissions, UpdateUser};
 
 /// The error for a malformed request body.

@@ -70,7 +70,11 @@ impl<'a> ChangePassword<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
         let user = reader.identifier()?;
-        Ok(ChangePassword { user, current: reader.u8_prefixed_bytes()?, new: reader.u8_prefixed_bytes()? })
+        Ok(ChangePassword {
+            user,
+            current: reader.u8_prefixed_bytes()?,
+            new: reader.u8_prefixed_bytes()?,
+        })
     }
 }
 

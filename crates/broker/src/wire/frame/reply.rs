@@ -49,7 +49,8 @@ pub(crate) fn encode_reply_header(
     body_len: usize,
 ) -> [u8; HEADER_LEN] {
     let mut header = [0; HEADER_LEN];
-    header[..position::ECHOED_PREFIX_END].copy_from_slice(&request.header[..position::ECHOED_PREFIX_END]);
+    header[..position::ECHOED_PREFIX_END]
+        .copy_from_slice(&request.header[..position::ECHOED_PREFIX_END]);
     // Clear the echoed checksum fields, because replies have no checksums.
     header[..32].fill(0);
     let len = u32::try_from(HEADER_LEN + body_len).expect("bodies are bounded far below 4 GiB");
@@ -60,7 +61,11 @@ pub(crate) fn encode_reply_header(
     write_field(&mut header, position::REPLY_COMMIT_NUMBER_AT, &session.to_le_bytes());
     header[position::REPLY_TIMESTAMP_AT..position::REPLY_TIMESTAMP_AT + 8]
         .copy_from_slice(&request.header[position::TIMESTAMP_AT..position::TIMESTAMP_AT + 8]);
-    write_field(&mut header, position::REPLY_REQUEST_NUMBER_AT, &request.request_number.to_le_bytes());
+    write_field(
+        &mut header,
+        position::REPLY_REQUEST_NUMBER_AT,
+        &request.request_number.to_le_bytes(),
+    );
     header[position::REPLY_OPERATION_CODE_AT] = operation;
     write_field(&mut header, position::REPLY_STATUS_AT, &status.to_le_bytes());
     header

@@ -54,7 +54,11 @@ pub(crate) enum FrameError {
 pub(crate) fn frame_len(header: &[u8; HEADER_LEN], max: usize) -> Result<usize, FrameError> {
     let size = u32_at(header, position::FRAME_SIZE_AT);
     let len = size as usize;
-    if (HEADER_LEN..=max).contains(&len) { Ok(len) } else { Err(FrameError::InvalidSize { size, max }) }
+    if (HEADER_LEN..=max).contains(&len) {
+        Ok(len)
+    } else {
+        Err(FrameError::InvalidSize { size, max })
+    }
 }
 
 impl Request {
@@ -118,7 +122,8 @@ mod tests {
 
     fn valid_header() -> [u8; HEADER_LEN] {
         let mut header = [0; HEADER_LEN];
-        header[position::FRAME_SIZE_AT..position::FRAME_SIZE_AT + 4].copy_from_slice(&300_u32.to_le_bytes());
+        header[position::FRAME_SIZE_AT..position::FRAME_SIZE_AT + 4]
+            .copy_from_slice(&300_u32.to_le_bytes());
         header[position::FRAME_KIND_AT] = frame_kind::REQUEST;
         header[position::CLIENT_ID_AT] = 7;
         header[position::SESSION_NUMBER_AT] = 3;
@@ -133,7 +138,10 @@ mod tests {
         assert_eq!((request.client_id, request.session_number, request.request_number), (7, 3, 2));
         assert_eq!(request.operation, Operation::CreateStream);
         assert_eq!(frame_len(&valid_header(), 300), Ok(300));
-        assert_eq!(frame_len(&valid_header(), 299), Err(FrameError::InvalidSize { size: 300, max: 299 }));
+        assert_eq!(
+            frame_len(&valid_header(), 299),
+            Err(FrameError::InvalidSize { size: 300, max: 299 })
+        );
     }
 
     #[test]

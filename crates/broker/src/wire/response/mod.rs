@@ -10,8 +10,8 @@ use crate::wire::frame::ClientEvictionReason;
 use crate::wire::status::{Failure, Status};
 
 pub(crate) use catalog::{
-    UsageTotals, encode_assignment, encode_send_confirmation, encode_group, encode_group_members,
-    encode_partition, encode_stream, encode_topic_header,
+    UsageTotals, encode_assignment, encode_group, encode_group_members, encode_partition,
+    encode_send_confirmation, encode_stream, encode_topic_header,
 };
 pub(crate) use system::{
     ClientInfo, NodeInfo, ServerStats, encode_client, encode_client_groups, encode_cluster,
@@ -46,7 +46,10 @@ impl ResponseBody {
 impl Response {
     /// A successful reply whose whole body is `head`.
     pub(crate) fn success(head: Vec<u8>) -> Response {
-        Response::Reply { status: 0, body: ResponseBody { encoded_prefix: head, ..ResponseBody::default() } }
+        Response::Reply {
+            status: 0,
+            body: ResponseBody { encoded_prefix: head, ..ResponseBody::default() },
+        }
     }
 
     /// A successful reply with an empty body.
@@ -75,7 +78,11 @@ impl Response {
         for number in [1, 0, status.0] {
             put_u32(&mut head, number);
         }
-        let body = ResponseBody { encoded_prefix: head, error_code: Some(status.0), ..ResponseBody::default() };
+        let body = ResponseBody {
+            encoded_prefix: head,
+            error_code: Some(status.0),
+            ..ResponseBody::default()
+        };
         Response::Reply { status: 0, body }
     }
 

@@ -6,7 +6,8 @@ use corelog_testkit::wait::until;
 use super::payload;
 use crate::launch::temp_dir;
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, create_test_topic, options_block, parse_poll, encode_poll, send, partition_selector,
+    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_poll, options_block, parse_poll,
+    partition_selector, send,
 };
 use crate::test_broker::TestBroker;
 

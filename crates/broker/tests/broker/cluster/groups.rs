@@ -1,10 +1,15 @@
 //! Which clients may act for a consumer group, on a standalone broker and in a single-node cluster.
 
 use crate::accounts::{USER_PASSWORD, create_user, encode_permissions, set_permissions};
-use crate::client::{Client, PASSWORD, join, encode_name, encode_name_id};
-use crate::messages::{PollFrom, create_test_topic, parse_poll, encode_poll, send, partition_selector, encode_topic_path};
+use crate::client::{Client, PASSWORD, encode_name, encode_name_id, join};
+use crate::messages::{
+    PollFrom, create_test_topic, encode_poll, encode_topic_path, parse_poll, partition_selector,
+    send,
+};
 use crate::nodes::TestCluster;
-use crate::nodes::leader_client::{ENCODED_GROUP_CONSUMER, encode_consumer_offset_path, encode_store_offset};
+use crate::nodes::leader_client::{
+    ENCODED_GROUP_CONSUMER, encode_consumer_offset_path, encode_store_offset,
+};
 
 fn encoded_group_path() -> Vec<u8> {
     join([&encode_topic_path(), &encode_name_id("g")])
@@ -36,7 +41,9 @@ fn setting_an_empty_groups_offset_needs_manage_topic_and_is_denied_to_expelled_m
     assert_eq!(store_group_offset(&mut ada, 1), 0);
 
     ada.execute(148, &encoded_group_path()).expect_ok();
-    let next = parse_poll(&ada.query(100, &encode_poll(&ENCODED_GROUP_CONSUMER, Some(0), PollFrom::Next, 1, false)));
+    let next = parse_poll(
+        &ada.query(100, &encode_poll(&ENCODED_GROUP_CONSUMER, Some(0), PollFrom::Next, 1, false)),
+    );
     assert_eq!(next.messages[0].1, "c");
     assert_eq!(store_group_offset(&mut root, 3), 20, "it has a member");
     ada.execute(149, &encoded_group_path()).expect_ok();
@@ -50,7 +57,8 @@ fn setting_an_empty_groups_offset_needs_manage_topic_and_is_denied_to_expelled_m
     ada.log_out_and_in();
     assert_eq!(store_group_offset(&mut ada, 0), 20, "also after another login");
     assert_eq!(nodes.stored_offset(&ENCODED_GROUP_CONSUMER), Some(2));
-    root.execute(162, &join([&encode_consumer_offset_path(&ENCODED_GROUP_CONSUMER), &[1]])).expect_ok();
+    root.execute(162, &join([&encode_consumer_offset_path(&ENCODED_GROUP_CONSUMER), &[1]]))
+        .expect_ok();
     assert_eq!(nodes.stored_offset(&ENCODED_GROUP_CONSUMER), None);
 }
 
@@ -85,7 +93,10 @@ fn a_connection_can_poll_as_a_group_member_after_attaching_to_the_same_users_ses
         (&route[..16], &route[route.len() - 10..][..2]),
         (&member.id.to_le_bytes()[..], &18090_u16.to_le_bytes()[..])
     );
-    assert_eq!(member.query(123, &encode_consumer_offset_path(&ENCODED_GROUP_CONSUMER)).body, route);
+    assert_eq!(
+        member.query(123, &encode_consumer_offset_path(&ENCODED_GROUP_CONSUMER)).body,
+        route
+    );
 
     let mut other_session = route[..32].to_vec();
     other_session[16] ^= 64;

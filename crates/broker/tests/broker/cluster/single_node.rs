@@ -48,7 +48,11 @@ fn format_5_fixtures_open_and_all_cluster_metrics_are_documented() {
     for directory in ["closed", "killed"] {
         let mut nodes = TestCluster::from_fixture("format-5.tar.gz", directory);
         nodes.start(0);
-        assert_eq!(nodes.poll_payload_prefixes(), ["before", "small", "LLLLLLLL", "last"], "{directory}");
+        assert_eq!(
+            nodes.poll_payload_prefixes(),
+            ["before", "small", "LLLLLLLL", "last"],
+            "{directory}"
+        );
         assert_eq!(nodes.stored_offset(&ENCODED_CONSUMER), Some(2));
         assert!(!nodes.query(31, &encode_name_id("late")).body.is_empty());
         assert!(!nodes.query(200, &encode_name_id("late")).body.is_empty());

@@ -8,9 +8,10 @@ use corelog_testkit::broker::Signal;
 use corelog_testkit::wait::until;
 
 use super::ownership_transfer::run_and_expect;
-use super::{STATUS_CANNOT_READ, RunningBroker, TierFixture, poll_body_from};
+use super::{RunningBroker, STATUS_CANNOT_READ, TierFixture, poll_body_from};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, create_test_topic, options_block, parse_poll, encode_poll, send, partition_selector,
+    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_poll, options_block, parse_poll,
+    partition_selector, send,
 };
 
 const PARTITION_DIR: &str = "data/streams/0/topics/0/partitions/0";
@@ -79,9 +80,21 @@ fn only_accepted_losses_are_skipped_and_the_damaged_file_is_unchanged() {
     run_and_expect(&fixture, "data", "--losses", 0, "Add --full");
     fs::remove_file(segment_path(&fixture, 4)).unwrap();
     run_and_expect(&fixture, "data", "--losses --full", 1, "unresolved losses: 4");
-    run_and_expect(&fixture, "data", "--losses", 1, "4 to 7 (4 in all)\n  cause:        missing on the disk");
+    run_and_expect(
+        &fixture,
+        "data",
+        "--losses",
+        1,
+        "4 to 7 (4 in all)\n  cause:        missing on the disk",
+    );
     run_and_expect(&fixture, "data", "--losses --accept all", 1, "nothing was accepted");
-    run_and_expect(&fixture, "data", "--losses --accept 0/0/0:0-0,0/0/0:1-1 --yes", 1, "no loss has the id");
+    run_and_expect(
+        &fixture,
+        "data",
+        "--losses --accept 0/0/0:0-0,0/0/0:1-1 --yes",
+        1,
+        "no loss has the id",
+    );
     assert_eq!(poll_offsets_and_final_status(&mut broker), (vec![], STATUS_CANNOT_READ));
 
     run_and_expect(&fixture, "data", "--losses --accept 0/0/0:0-0 --yes", 0, "Accepted 0/0/0:0-0.");
@@ -89,7 +102,10 @@ fn only_accepted_losses_are_skipped_and_the_damaged_file_is_unchanged() {
     run_and_expect(&fixture, "data", "--losses --accept all --yes", 0, "Accepted 0/0/0:13-13.");
     broker.send(14..15);
     for _ in 0..2 {
-        assert_eq!(poll_offsets_and_final_status(&mut broker), (vec![1, 3, 8, 9, 10, 11, 12, 14], 0));
+        assert_eq!(
+            poll_offsets_and_final_status(&mut broker),
+            (vec![1, 3, 8, 9, 10, 11, 12, 14], 0)
+        );
         let by_time = broker
             .client
             .query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Timestamp(1), 1, false));
@@ -129,7 +145,13 @@ fn accepted_losses_in_evicted_segments_are_also_skipped_in_backups_and_restores(
     fs::create_dir(setup.path("foreign")).unwrap();
     fs::copy(setup.path("cold/catalog"), setup.path("foreign/catalog")).unwrap();
     run_and_expect(&setup, "data", "--losses --tier off", 1, "name its bucket");
-    run_and_expect(&setup, "data", "--losses --full --accept all --yes --tier ./foreign", 1, "restore access");
+    run_and_expect(
+        &setup,
+        "data",
+        "--losses --full --accept all --yes --tier ./foreign",
+        1,
+        "restore access",
+    );
 
     let catalog = fs::read(setup.path("cold/catalog")).unwrap();
     run_and_expect(&setup, "data", "--losses --full", 1, "unresolved losses: 2");
@@ -170,7 +192,10 @@ fn damage_that_the_bucket_can_repair_is_not_a_loss() {
     let listed = "6 to 6 (1 in all)\n  cause:        corrupt or unreadable on the disk\n  other copies: bucket (damaged too)";
     run_and_expect(&setup, "data", "--losses --full --accept all --yes", 0, listed);
     drop(broker);
-    assert_eq!(poll_offsets_and_final_status(&mut setup.start_broker("data", "")), (vec![0, 1, 2, 3, 4, 5, 7, 8, 9], 0));
+    assert_eq!(
+        poll_offsets_and_final_status(&mut setup.start_broker("data", "")),
+        (vec![0, 1, 2, 3, 4, 5, 7, 8, 9], 0)
+    );
 }
 
 #[test]
@@ -201,7 +226,10 @@ fn an_accepted_loss_is_withdrawn_when_the_messages_return() {
     until("withdrawn", || bucket_object_paths(&setup, "gap"), Vec::is_empty);
     drop(broker);
     corrupt_message(&object, 1);
-    assert_eq!(poll_offsets_and_final_status(&mut setup.start_broker("data", "")), (vec![0], STATUS_CANNOT_READ));
+    assert_eq!(
+        poll_offsets_and_final_status(&mut setup.start_broker("data", "")),
+        (vec![0], STATUS_CANNOT_READ)
+    );
 }
 
 const ACCEPT_ALL_LOSSES_FLAGS: &str = "--losses --accept all --yes";
@@ -228,7 +256,13 @@ fn accepting_the_loss_of_a_partition_directory_requires_access_to_the_right_buck
     drop(setup.start_with_evicted_messages(9));
     fs::remove_dir_all(setup.path(PARTITION_DIR)).unwrap();
     fs::create_dir(setup.path("typo")).unwrap();
-    run_and_expect(&setup, "data", &format!("{ACCEPT_ALL_LOSSES_FLAGS} --tier ./typo"), 1, "not this directory's bucket");
+    run_and_expect(
+        &setup,
+        "data",
+        &format!("{ACCEPT_ALL_LOSSES_FLAGS} --tier ./typo"),
+        1,
+        "not this directory's bucket",
+    );
     let broker = setup.start_broker("data", "--tier off");
     run_and_expect(&setup, "data", ACCEPT_ALL_LOSSES_FLAGS, 1, "restart with --tier");
     drop(broker);
@@ -249,7 +283,13 @@ fn accepting_the_loss_of_both_a_partition_and_the_bucket_requires_tier_claim_fir
     let setup = fixture_with_directory_bucket();
     drop(setup.start_with_evicted_messages(5));
     [PARTITION_DIR, "cold"].iter().for_each(|it| fs::remove_dir_all(setup.path(it)).unwrap());
-    run_and_expect(&setup, "data", ACCEPT_ALL_LOSSES_FLAGS, 1, "run `corelog-broker tier claim` and restart");
+    run_and_expect(
+        &setup,
+        "data",
+        ACCEPT_ALL_LOSSES_FLAGS,
+        1,
+        "run `corelog-broker tier claim` and restart",
+    );
     run_and_expect(&setup, "data", "--tier-claim", 0, "Restart");
     let mut broker = setup.start_broker("data", "");
     broker.await_tier_metric("catalog_current", 1);
@@ -288,7 +328,13 @@ fn a_tail_truncated_by_recovery_is_listed_as_a_loss_until_the_operator_accepts_i
         }
         run_and_expect(&fixture, "data", "--losses", 1, "truncated 4 or more messages");
         let _broker = fixture.start_broker("data", "");
-        run_and_expect(&fixture, "data", "--losses --accept 0/0/0:2-end --yes", 0, "Accepted 0/0/0:2-end.");
+        run_and_expect(
+            &fixture,
+            "data",
+            "--losses --accept 0/0/0:2-end --yes",
+            0,
+            "Accepted 0/0/0:2-end.",
+        );
         run_and_expect(&fixture, "data", "--losses", 0, "No unresolved loss");
     }
     // Put a damaged copy of messages that the log still has into the quarantine, as recovery does
@@ -326,7 +372,13 @@ fn accepting_a_loss_is_refused_once_the_missing_files_are_put_back() {
         let broker = fixture.start_broker("data", "");
         run_and_expect(&fixture, "data", "--losses --full", 1, "unresolved losses: 1");
         fs::rename(fixture.path("away"), &lost).unwrap();
-        run_and_expect(&fixture, "data", ACCEPT_ALL_LOSSES_FLAGS, 1, "files are back; restart the broker");
+        run_and_expect(
+            &fixture,
+            "data",
+            ACCEPT_ALL_LOSSES_FLAGS,
+            1,
+            "files are back; restart the broker",
+        );
         drop(broker);
         assert_eq!(fixture.start_broker("data", "").verify_to_end_offset(0), 13);
         run_and_expect(&fixture, "data", "--losses", 0, "No unresolved loss");
@@ -341,7 +393,13 @@ fn accepting_a_loss_at_a_dangling_symlink_fails_and_advises_removing_the_link() 
         fs::remove_dir_all(&link).unwrap();
         std::os::unix::fs::symlink(fixture.path("volume/gone"), &link).unwrap();
         let mut broker = fixture.start_broker("data", "");
-        run_and_expect(&fixture, "data", ACCEPT_ALL_LOSSES_FLAGS, 1, &format!("remove the link {})", link.display()));
+        run_and_expect(
+            &fixture,
+            "data",
+            ACCEPT_ALL_LOSSES_FLAGS,
+            1,
+            &format!("remove the link {})", link.display()),
+        );
         fs::remove_file(&link).unwrap();
         run_and_expect(&fixture, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "Accepted 0/0/0.");
         broker.send(0..1);
@@ -379,7 +437,13 @@ fn a_lost_object_is_not_a_loss_if_its_local_file_exists() {
     let setup = fixture_with_directory_bucket();
     drop(setup.start_with_evicted_messages(5));
     fs::rename(&bucket_object_paths(&setup, "log")[0], segment_path(&setup, 0)).unwrap();
-    run_and_expect(&setup, "data", &format!("{ACCEPT_ALL_LOSSES_FLAGS} --full"), 1, "files are back");
+    run_and_expect(
+        &setup,
+        "data",
+        &format!("{ACCEPT_ALL_LOSSES_FLAGS} --full"),
+        1,
+        "files are back",
+    );
     assert_eq!(setup.start_broker("data", "").verify_to_end_offset(0), 5);
 }
 
@@ -400,7 +464,8 @@ fn a_second_truncation_at_the_same_offset_keeps_the_first_loss_listed() {
     let fixture = untiered_with_messages("16MiB", 2);
     let (manifest, mut copies) = (fixture.path(PARTITION_DIR).join("manifest"), Vec::new());
     let earlier_mark = fs::read(&manifest).unwrap();
-    let copy = |name| fs::read(fixture.path(&format!("{PARTITION_DIR}/quarantine/{:020}.{name}", 2)));
+    let copy =
+        |name| fs::read(fixture.path(&format!("{PARTITION_DIR}/quarantine/{:020}.{name}", 2)));
     for _ in 0..2 {
         fixture.start_broker("data", "").send(2..3);
         fs::write(&manifest, &earlier_mark).unwrap();
@@ -453,7 +518,13 @@ fn offsets_served_after_live_removal(path: &str, flags: &str) -> Vec<u64> {
     rename(&fixture, path, "away");
     broker.http.await_get("/ready", 503, "restart and then accept any loss");
     assert_eq!(send(&mut broker.client, &partition_selector(0), &["refused"]).status(), 1);
-    run_and_expect(&fixture, "data", ACCEPT_ALL_LOSSES_FLAGS, 1, "restart and then accept any loss");
+    run_and_expect(
+        &fixture,
+        "data",
+        ACCEPT_ALL_LOSSES_FLAGS,
+        1,
+        "restart and then accept any loss",
+    );
     broker.process.signal(Signal::TERM);
     broker.process.wait();
     let broker = fixture.start_broker("data", flags);
@@ -472,10 +543,16 @@ fn a_topic_directory_that_is_removed_while_running_is_a_reported_loss() {
 
 #[test]
 fn the_offsets_of_a_segment_that_is_removed_while_running_are_not_reused() {
-    assert_eq!(offsets_served_after_live_removal(&format!("{PARTITION_DIR}/{:020}.log", 0), ""), [2]);
+    assert_eq!(
+        offsets_served_after_live_removal(&format!("{PARTITION_DIR}/{:020}.log", 0), ""),
+        [2]
+    );
 }
 
 #[test]
 fn a_journal_that_is_removed_while_running_loses_no_message() {
-    assert_eq!(offsets_served_after_live_removal("data/journal", "--journal --journal-bytes 1MiB"), [0, 1, 2]);
+    assert_eq!(
+        offsets_served_after_live_removal("data/journal", "--journal --journal-bytes 1MiB"),
+        [0, 1, 2]
+    );
 }

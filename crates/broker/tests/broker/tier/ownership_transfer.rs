@@ -6,14 +6,29 @@ use super::{AWS_KEYS, TierFixture};
 use crate::accounts::{USER_PASSWORD, create_user};
 use crate::client::Client;
 use crate::launch::bare_launcher;
-use crate::messages::{create_test_topic, options_block, send, partition_selector};
+use crate::messages::{create_test_topic, options_block, partition_selector, send};
 
 /// Runs a command on the directory `data`, and checks its exit status and part of its output.
 #[track_caller]
-pub(super) fn run_and_expect(fixture: &TierFixture, data: &str, flags: &str, status: i32, expected: &str) {
-    let launcher = bare_launcher().working_dir(&fixture.dir).args(["--data", data, "--tier", &fixture.bucket_url]);
-    let exit =
-        launcher.flags("--shards 1").flags(flags).envs(&AWS_KEYS).run_to_exit().assert_code_and_output(status, expected);
+pub(super) fn run_and_expect(
+    fixture: &TierFixture,
+    data: &str,
+    flags: &str,
+    status: i32,
+    expected: &str,
+) {
+    let launcher = bare_launcher().working_dir(&fixture.dir).args([
+        "--data",
+        data,
+        "--tier",
+        &fixture.bucket_url,
+    ]);
+    let exit = launcher
+        .flags("--shards 1")
+        .flags(flags)
+        .envs(&AWS_KEYS)
+        .run_to_exit()
+        .assert_code_and_output(status, expected);
     assert!(!exit.combined_output().contains("tier_not_configured"), "{exit}");
 }
 
@@ -50,7 +65,13 @@ fn a_killed_brokers_bucket_can_be_handed_over_restored_read_only_and_taken_over(
     // accepts that send only with tiering off.
     fixture.start_broker("data", "--tier off").send(10..11);
     run_and_expect(&fixture, "data", "--take-over", 1, "differs from offset 10");
-    run_and_expect(&fixture, "data", "--take-over --keep-local", 0, "kept the local messages from offset 10");
+    run_and_expect(
+        &fixture,
+        "data",
+        "--take-over --keep-local",
+        0,
+        "kept the local messages from offset 10",
+    );
     assert_eq!(fixture.start_broker("data", "").verify_to_end_offset(0), 11);
 }
 
@@ -115,12 +136,18 @@ fn a_new_data_directory_with_a_non_empty_bucket_refuses_sends_until_it_is_restor
     let mut new = fixture.start_broker("new", "--journal");
     create_test_topic(&mut new.client, 1, &options_block(&[]));
     create_user(&mut new.client, "alice", &[0]).expect_ok();
-    assert_eq!(send(&mut new.client, &partition_selector(0), &["early"]).status(), STATUS_NOT_ACCEPTED);
+    assert_eq!(
+        send(&mut new.client, &partition_selector(0), &["early"]).status(),
+        STATUS_NOT_ACCEPTED
+    );
     drop(new);
 
     fixture.bucket_url = url;
     let mut new = fixture.start_broker("new", "--journal");
-    assert_eq!(send(&mut new.client, &partition_selector(0), &["early"]).status(), STATUS_NOT_ACCEPTED);
+    assert_eq!(
+        send(&mut new.client, &partition_selector(0), &["early"]).status(),
+        STATUS_NOT_ACCEPTED
+    );
     new.process.await_log("run `corelog-broker tier restore` with the same --data");
     new.http.await_get("/ready", 503, "tier restore");
     drop(new);

@@ -11,7 +11,7 @@ use corelog_testkit::wait::until;
 use super::ownership_transfer::run_and_expect;
 use super::{AWS_KEYS, RunningBroker, TierFixture, payload, poll_body_from};
 use crate::launch::bare_launcher;
-use crate::messages::{send, partition_selector};
+use crate::messages::{partition_selector, send};
 
 const PARTITION_DIR: &str = "data/streams/0/topics/0/partitions/0";
 const JOURNAL_FLAGS: &str = "--journal --journal-bytes 1MiB";
@@ -28,20 +28,32 @@ enum CommandUnderTest {
 }
 use CommandUnderTest::*;
 
-const COMMANDS: [CommandUnderTest; 7] = [ProbeReadiness, PollEvicted, Backup, Scrub, ListLosses, Send, HandOverBucket];
+const COMMANDS: [CommandUnderTest; 7] =
+    [ProbeReadiness, PollEvicted, Backup, Scrub, ListLosses, Send, HandOverBucket];
 
 /// Returns the commands that fail in `condition`, and the remedy that their messages name. Returns
 /// `None` if the condition is transient.
-fn failing_commands_and_remedy(condition: Condition) -> Option<(&'static [CommandUnderTest], &'static str)> {
+fn failing_commands_and_remedy(
+    condition: Condition,
+) -> Option<(&'static [CommandUnderTest], &'static str)> {
     use Condition::*;
     Some(match condition {
         Serving => (&[], ""),
         NoStore => (&[PollEvicted, Scrub, ListLosses, HandOverBucket], "--tier"),
-        OffsetsUnread => (&[ProbeReadiness, Backup, Scrub, Send, HandOverBucket], "consumer_offsets"),
+        OffsetsUnread => {
+            (&[ProbeReadiness, Backup, Scrub, Send, HandOverBucket], "consumer_offsets")
+        }
         Diverged => (&[ProbeReadiness, HandOverBucket], "tier take-over"),
-        RestoredBackup | BehindBucket => (&[ProbeReadiness, Send, HandOverBucket], "tier take-over"),
-        JournalLost => (&[ProbeReadiness, Backup, ListLosses, Send, HandOverBucket], "corelog-broker losses"),
-        DirectoryLost => (&[ProbeReadiness, Backup, Scrub, ListLosses, Send, HandOverBucket], "corelog-broker losses"),
+        RestoredBackup | BehindBucket => {
+            (&[ProbeReadiness, Send, HandOverBucket], "tier take-over")
+        }
+        JournalLost => {
+            (&[ProbeReadiness, Backup, ListLosses, Send, HandOverBucket], "corelog-broker losses")
+        }
+        DirectoryLost => (
+            &[ProbeReadiness, Backup, Scrub, ListLosses, Send, HandOverBucket],
+            "corelog-broker losses",
+        ),
         // This condition does not survive a restart. `losses.rs` tests its remedy.
         FilesRemoved => return None,
         Reconciling | Starting | Refilling | Stopping | Closed | Poisoned => return None,
@@ -50,7 +62,8 @@ fn failing_commands_and_remedy(condition: Condition) -> Option<(&'static [Comman
 
 /// Prepares a data directory whose partition opens in `condition`. No broker is left running.
 fn put_partition_in_condition(fixture: &TierFixture, condition: Condition) {
-    let (mut broker, partition) = (fixture.start_with_evicted_messages(5), fixture.path(PARTITION_DIR));
+    let (mut broker, partition) =
+        (fixture.start_with_evicted_messages(5), fixture.path(PARTITION_DIR));
     if let Condition::RestoredBackup | Condition::Diverged | Condition::BehindBucket = condition {
         run_and_expect(fixture, "data", "--backup older", 0, "backup complete");
         broker.send(5..9);
@@ -73,7 +86,10 @@ fn put_partition_in_condition(fixture: &TierFixture, condition: Condition) {
             fs::rename(fixture.path("older"), fixture.path("data")).unwrap();
         }
         Condition::JournalLost => {
-            fixture.start_broker("data", JOURNAL_FLAGS).http.await_metric_value("corelog_journal_active", 1.0);
+            fixture
+                .start_broker("data", JOURNAL_FLAGS)
+                .http
+                .await_metric_value("corelog_journal_active", 1.0);
             fs::remove_file(fixture.path("data/journal/0.journal")).unwrap();
         }
         Condition::DirectoryLost => fs::remove_dir_all(&partition).unwrap(),
@@ -86,7 +102,13 @@ fn apply_remedy(fixture: &TierFixture, condition: Condition, remedy: &str) {
         "consumer_offsets" => fs::remove_file(fixture.path(PARTITION_DIR).join(remedy)).unwrap(),
         "tier take-over" if condition == Condition::Diverged => {
             run_and_expect(fixture, "data", remedy, 1, "--keep-local");
-            run_and_expect(fixture, "data", "--take-over --keep-local", 0, "kept the local messages");
+            run_and_expect(
+                fixture,
+                "data",
+                "--take-over --keep-local",
+                0,
+                "kept the local messages",
+            );
         }
         "tier take-over" => run_and_expect(fixture, "data", remedy, 0, "next offset 8"),
         "corelog-broker losses" => {
@@ -108,7 +130,8 @@ fn run_commands_and_collect_mismatches(
         fixture.start_broker("data", &format!("--tier {tier}"));
     let (mut process, mut unexpected) = (Some(process), Vec::new());
     let cli = |flags: &str| {
-        let launcher = bare_launcher().working_dir(&fixture.dir).args(["--data", "data", "--tier", tier]);
+        let launcher =
+            bare_launcher().working_dir(&fixture.dir).args(["--data", "data", "--tier", tier]);
         let exit = launcher.flags("--shards 1").flags(flags).envs(&AWS_KEYS).run_to_exit();
         (exit.status.success(), Some(exit.combined_output()))
     };
@@ -151,16 +174,25 @@ fn run_commands_and_collect_mismatches(
 fn in_each_persistent_partition_state_commands_succeed_or_name_a_remedy_that_works() {
     let mut unexpected = Vec::new();
     for &condition in Condition::ALL {
-        let (fixture, Some((failing, remedy))) = (TierFixture::new(), failing_commands_and_remedy(condition))
+        let (fixture, Some((failing, remedy))) =
+            (TierFixture::new(), failing_commands_and_remedy(condition))
         else {
             continue;
         };
         put_partition_in_condition(&fixture, condition);
         let tier = if condition == Condition::NoStore { "off" } else { &fixture.bucket_url };
-        unexpected.push((condition, "before", run_commands_and_collect_mismatches(&fixture, tier, failing, remedy)));
+        unexpected.push((
+            condition,
+            "before",
+            run_commands_and_collect_mismatches(&fixture, tier, failing, remedy),
+        ));
         if !failing.is_empty() {
             apply_remedy(&fixture, condition, remedy);
-            unexpected.push((condition, "after", run_commands_and_collect_mismatches(&fixture, &fixture.bucket_url, &[], "")));
+            unexpected.push((
+                condition,
+                "after",
+                run_commands_and_collect_mismatches(&fixture, &fixture.bucket_url, &[], ""),
+            ));
         }
     }
     unexpected.retain(|(.., commands)| !commands.is_empty());

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 
 use super::TierFixture;
 use super::ownership_transfer::run_and_expect;
-use crate::messages::{send, partition_selector};
+use crate::messages::{partition_selector, send};
 
 const PARTITION_DIR: &str = "data/streams/0/topics/0/partitions/0";
 

@@ -9,8 +9,10 @@ use futures_lite::future::block_on;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
-const AWS_CREDENTIAL_VARIABLES: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "hunter2")];
-const MOCK_STORE_RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\netag: 1\r\ncontent-length: 7\r\n\r\nprivate";
+const AWS_CREDENTIAL_VARIABLES: [(&str, &str); 2] =
+    [("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "hunter2")];
+const MOCK_STORE_RESPONSE: &[u8] =
+    b"HTTP/1.1 200 OK\r\netag: 1\r\ncontent-length: 7\r\n\r\nprivate";
 
 #[test]
 fn the_store_client_trusts_the_certificates_in_aws_ca_bundle() {
@@ -36,7 +38,9 @@ fn the_store_client_trusts_the_certificates_in_aws_ca_bundle() {
     let dir = crate::launch::temp_dir();
     let bundle = dir.path().join("bündel.pem");
     let open = || {
-        let variables = AWS_CREDENTIAL_VARIABLES.into_iter().chain([("AWS_CA_BUNDLE", bundle.to_str().unwrap())]);
+        let variables = AWS_CREDENTIAL_VARIABLES
+            .into_iter()
+            .chain([("AWS_CA_BUNDLE", bundle.to_str().unwrap())]);
         Store::open_with(&format!("s3://test?endpoint=https://{address}"), variables)
     };
     std::fs::write(&bundle, other.clone() + &own.cert.pem()).unwrap();

@@ -34,9 +34,17 @@ impl BrokerWithSymlinkedCert {
         let dir = temp_dir();
         fs::write(dir.path().join("secret"), [b's'; 32]).unwrap();
         swap_certificate(&dir, identity);
-        let launcher = broker_launcher("data").working_dir(&dir).flags(TLS_FLAGS).flags("--metrics 127.0.0.1:0");
+        let launcher = broker_launcher("data")
+            .working_dir(&dir)
+            .flags(TLS_FLAGS)
+            .flags("--metrics 127.0.0.1:0");
         let program = launcher.flags(flags).start();
-        BrokerWithSymlinkedCert { address: program.listen_address(), http: program.http(), process: program, dir }
+        BrokerWithSymlinkedCert {
+            address: program.listen_address(),
+            http: program.http(),
+            process: program,
+            dir,
+        }
     }
 
     /// Waits until `text` has been logged `times` times.
@@ -105,7 +113,9 @@ fn certificate_expiry_is_announced_and_fails_readiness_until_renewal() {
         let soon = now() + 2;
         swap_certificate(&broker.dir, &TestCertificate::new(|params| set_expiry(params, soon)));
         broker.process.signal(Signal::HUP);
-        broker.http.await_metric(CERT_EXPIRY_METRIC, |expiry| expiry != tomorrow as f64 || now() > soon)
+        broker
+            .http
+            .await_metric(CERT_EXPIRY_METRIC, |expiry| expiry != tomorrow as f64 || now() > soon)
     };
     until("a short-lived certificate", load, |expiry| *expiry != tomorrow as f64);
     broker.await_logged("tls_expired", 1);
@@ -117,7 +127,8 @@ fn certificate_expiry_is_announced_and_fails_readiness_until_renewal() {
 
 #[test]
 fn a_malformed_chain_is_refused() {
-    let (good, other, dir) = (TestCertificate::new(|_| ()), TestCertificate::new(|_| ()).cert_pem, temp_dir());
+    let (good, other, dir) =
+        (TestCertificate::new(|_| ()), TestCertificate::new(|_| ()).cert_pem, temp_dir());
     good.write_pem_files(dir.path());
     let shortened = other.replace(other.lines().nth(3).unwrap(), "");
     for (chain, expected) in [
@@ -125,7 +136,9 @@ fn a_malformed_chain_is_refused() {
         (format!("{}{other}", good.cert_pem.trim_end()), "on a line of its own"),
     ] {
         fs::write(dir.path().join("cert.pem"), chain).unwrap();
-        let launcher = broker_launcher("data").working_dir(&dir).flags("--tls-cert cert.pem --tls-key key.pem");
+        let launcher = broker_launcher("data")
+            .working_dir(&dir)
+            .flags("--tls-cert cert.pem --tls-key key.pem");
         launcher.arg("--print-config").run_to_exit().assert_code_and_output(1, expected);
     }
 }

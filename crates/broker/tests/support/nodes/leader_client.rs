@@ -9,9 +9,10 @@ use std::ops::Range;
 use corelog_testkit::wait::until;
 
 use super::TestCluster;
-use crate::client::{Client, PASSWORD, Reply, join, encode_name, encode_name_id};
+use crate::client::{Client, PASSWORD, Reply, encode_name, encode_name_id, join};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, STREAM, TOPIC, encode_batch, parse_poll, encode_poll, encode_send, partition_selector, encode_topic_path,
+    ENCODED_CONSUMER, PollFrom, STREAM, TOPIC, encode_batch, encode_poll, encode_send,
+    encode_topic_path, parse_poll, partition_selector,
 };
 
 pub(crate) const STATUS_NOT_ACCEPTED: u32 = 58;
@@ -42,12 +43,24 @@ pub(crate) fn try_write_operation(
 ) -> Result<Reply, RetryableError> {
     client.request_number += u64::from((128..160).contains(&operation));
     let reply = classify_reply(client.try_execute(operation, body))?;
-    if reply.result_code() == STATUS_NOT_ACCEPTED { Err(RetryableError::NotAccepted) } else { Ok(reply) }
+    if reply.result_code() == STATUS_NOT_ACCEPTED {
+        Err(RetryableError::NotAccepted)
+    } else {
+        Ok(reply)
+    }
 }
 
-pub(crate) fn try_send(client: &mut Client, partition: u32, payload: &str) -> Result<(), RetryableError> {
-    try_write_operation(client, 160, &encode_send(&partition_selector(partition), 1, &encode_batch(&[payload])))?
-        .expect_ok();
+pub(crate) fn try_send(
+    client: &mut Client,
+    partition: u32,
+    payload: &str,
+) -> Result<(), RetryableError> {
+    try_write_operation(
+        client,
+        160,
+        &encode_send(&partition_selector(partition), 1, &encode_batch(&[payload])),
+    )?
+    .expect_ok();
     Ok(())
 }
 
@@ -72,11 +85,16 @@ pub(crate) fn parse_stored_offset(reply: &Reply) -> Option<u64> {
 
 impl TestCluster {
     pub(crate) fn try_log_in(&self, node: usize) -> Result<Client, RetryableError> {
-        let secret = self.login_token.as_deref().map_or(vec!["iggy", PASSWORD], |token| vec![token]);
+        let secret =
+            self.login_token.as_deref().map_or(vec!["iggy", PASSWORD], |token| vec![token]);
         self.try_log_in_with(node, &secret)
     }
 
-    pub(crate) fn try_log_in_with(&self, node: usize, secret: &[&str]) -> Result<Client, RetryableError> {
+    pub(crate) fn try_log_in_with(
+        &self,
+        node: usize,
+        secret: &[&str],
+    ) -> Result<Client, RetryableError> {
         let mut client = Client::connect(self.client_address(node));
         classify_reply(client.try_log_in_with("1.0", secret))?.expect_ok();
         Ok(client)
@@ -89,7 +107,10 @@ impl TestCluster {
 
     /// Calls `requests` with the leader, and again with the next one after a refusal.
     #[track_caller]
-    pub(crate) fn retry_on_leader<T>(&self, mut requests: impl FnMut(usize) -> Result<T, RetryableError>) -> T {
+    pub(crate) fn retry_on_leader<T>(
+        &self,
+        mut requests: impl FnMut(usize) -> Result<T, RetryableError>,
+    ) -> T {
         retry_until_served(|| requests(self.await_leader()))
     }
 
@@ -129,7 +150,12 @@ impl TestCluster {
         self.execute_on_leader(128, &encode_name(STREAM));
         self.execute_on_leader(
             132,
-            &join([&encode_name_id(STREAM), &partitions.to_le_bytes(), &encode_name(TOPIC), options]),
+            &join([
+                &encode_name_id(STREAM),
+                &partitions.to_le_bytes(),
+                &encode_name(TOPIC),
+                options,
+            ]),
         );
     }
 
@@ -159,7 +185,9 @@ impl TestCluster {
     /// Sends one message for each offset. Its payload is the offset's [`payload_prefix`] and `len` more
     /// bytes.
     pub(crate) fn send_messages(&self, offsets: Range<u64>, len: usize) {
-        offsets.for_each(|offset| self.send_exactly_once(offset, &(payload_prefix(offset) + &"x".repeat(len))));
+        offsets.for_each(|offset| {
+            self.send_exactly_once(offset, &(payload_prefix(offset) + &"x".repeat(len)))
+        });
     }
 
     /// Polls from `next` until an error or an empty reply. Returns the offsets received and the
@@ -167,8 +195,10 @@ impl TestCluster {
     pub(crate) fn poll_offsets_and_final_status(&self, mut next: u64) -> (Vec<u64>, u32) {
         let mut offsets = Vec::new();
         loop {
-            let reply =
-                self.query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Offset(next), 10, false));
+            let reply = self.query(
+                100,
+                &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Offset(next), 10, false),
+            );
             let messages =
                 if reply.status() == 0 { parse_poll(&reply).messages } else { Vec::new() };
             if messages.is_empty() {
@@ -186,7 +216,11 @@ impl TestCluster {
     /// [`TestCluster::send_messages`] sent them.
     #[track_caller]
     pub(crate) fn assert_serves(&self, offsets: Range<u64>) {
-        until("a ready leader", || self.probe_readiness(self.await_leader()), |(status, _)| *status == 200);
+        until(
+            "a ready leader",
+            || self.probe_readiness(self.await_leader()),
+            |(status, _)| *status == 200,
+        );
         assert_eq!(self.poll_offsets_and_final_status(0), (offsets.collect(), 0));
     }
 

@@ -43,7 +43,9 @@ pub(crate) fn await_message_in_segment(root: &Path, offset: u64) {
 
 /// Damages the message at `offset`.
 pub(crate) fn flip_bit_in_message(root: &Path, offset: u64) {
-    let Some((path, at)) = locate_message(root, offset) else { panic!("{root:?} lacks message {offset}") };
+    let Some((path, at)) = locate_message(root, offset) else {
+        panic!("{root:?} lacks message {offset}")
+    };
     let mut bytes = fs::read(&path).unwrap();
     bytes[at] ^= 1;
     fs::write(path, bytes).unwrap();

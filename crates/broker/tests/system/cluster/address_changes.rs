@@ -10,14 +10,19 @@ use crate::nodes::TestCluster;
 fn member_ids_at_current_addresses(nodes: &TestCluster, count: usize) -> Vec<String> {
     let id = |node| {
         let status = nodes.run_cluster_command(node, &["status"]).unwrap();
-        let addresses = format!("{}  {}", nodes.peer_listen_address(node), nodes.client_address(node));
+        let addresses =
+            format!("{}  {}", nodes.peer_listen_address(node), nodes.client_address(node));
         Some(status.lines().find(|row| row.contains(&addresses))?[..12].to_owned())
     };
     (0..count).filter_map(id).collect()
 }
 
 fn await_members_at_current_addresses(nodes: &TestCluster, ids: &[String]) {
-    until("the new addresses", || member_ids_at_current_addresses(nodes, ids.len()), |listed| listed == ids);
+    until(
+        "the new addresses",
+        || member_ids_at_current_addresses(nodes, ids.len()),
+        |listed| listed == ids,
+    );
 }
 
 #[test]
@@ -48,7 +53,9 @@ fn cluster_add_records_new_addresses_without_a_leader() {
     (0..2).for_each(|node| nodes.kill(node));
     nodes.port_offsets = [5, 6, 7, 8, 9];
     nodes.start_all(0..3);
-    (0..3).for_each(|node| drop(nodes.run_cluster_command(2, &["add", &nodes.peer_listen_address(node)]).unwrap()));
+    (0..3).for_each(|node| {
+        drop(nodes.run_cluster_command(2, &["add", &nodes.peer_listen_address(node)]).unwrap())
+    });
     nodes.await_all_caught_up();
     await_members_at_current_addresses(&nodes, &ids[..3]);
     nodes.assert_serves(0..3);

@@ -6,12 +6,16 @@ use corelog_testkit::wait::until;
 
 use super::links::NetworkProxies;
 use crate::accounts::create_user;
-use crate::client::{Client, Reply, join, encode_name, encode_name_id};
+use crate::client::{Client, Reply, encode_name, encode_name_id, join};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, encode_batch, create_test_topic, parse_poll, encode_poll, send, encode_send, partition_selector, encode_topic_path,
+    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_batch, encode_poll, encode_send,
+    encode_topic_path, parse_poll, partition_selector, send,
 };
 use crate::nodes::TestCluster;
-use crate::nodes::leader_client::{ENCODED_GROUP_CONSUMER, RetryableError, classify_reply, encode_store_offset, try_write_operation};
+use crate::nodes::leader_client::{
+    ENCODED_GROUP_CONSUMER, RetryableError, classify_reply, encode_store_offset,
+    try_write_operation,
+};
 
 /// The TCP port, role and status of each node, by port.
 fn parse_ports_roles_and_statuses(metadata: &Reply) -> Vec<(u16, u8, u8)> {
@@ -42,19 +46,30 @@ fn a_standalone_broker_becomes_a_cluster_and_all_state_survives_a_failover() {
     let other = [1, 1, 4, 2, 0, 0, 0];
     nodes.execute_on_leader(161, &encode_store_offset(&other, 3));
     let mut names = (0..).map(|number| encode_name(&format!("token-{number}")));
-    let token = nodes
-        .retry_with_leader_client(|client| try_write_operation(client, 146, &join([&names.next().unwrap(), &[0; 8]])));
+    let token = nodes.retry_with_leader_client(|client| {
+        try_write_operation(client, 146, &join([&names.next().unwrap(), &[0; 8]]))
+    });
     nodes.login_token = Some(String::from_utf8(token.expect_ok()[1..].to_vec()).unwrap());
     nodes.execute_on_leader(142, &join([&encode_name_id("early"), &[0, 1, 2]]));
-    nodes.execute_on_leader(144, &join([&encode_name_id("iggy"), &encode_name("iggy"), &encode_name("changed")]));
+    nodes.execute_on_leader(
+        144,
+        &join([&encode_name_id("iggy"), &encode_name("iggy"), &encode_name("changed")]),
+    );
     let lost = nodes.await_leader();
     nodes.kill(lost);
 
     assert_eq!(nodes.poll_payload_prefixes(), ["before", "LLLLLLLL", "after", "LLLLLLLL"]);
-    assert_eq!((nodes.stored_offset(&ENCODED_CONSUMER), nodes.stored_offset(&other)), (Some(1), Some(3)));
+    assert_eq!(
+        (nodes.stored_offset(&ENCODED_CONSUMER), nodes.stored_offset(&other)),
+        (Some(1), Some(3))
+    );
     assert_eq!(nodes.query(31, &encode_name_id("early")).body[12], 2, "inactive");
     let unhealthy = (nodes.client_address(lost).port(), 1, 3);
-    until("an unhealthy node", || parse_ports_roles_and_statuses(&nodes.query(12, &[])), |all| all[lost] == unhealthy);
+    until(
+        "an unhealthy node",
+        || parse_ports_roles_and_statuses(&nodes.query(12, &[])),
+        |all| all[lost] == unhealthy,
+    );
 
     // The node restarts with the old root password in its environment, which it must ignore in
     // favour of the replicated one.
@@ -93,7 +108,12 @@ fn a_follower_names_the_leader_and_refuses_all_but_pings() {
         let leader = nodes.await_leader();
         let follower = nodes.other_running_nodes(leader)[0];
         let leads = [0, 1, 2].map(|node| nodes.http(node).metric("corelog_broker_cluster_leader"));
-        (leader, leads, nodes.probe_readiness(follower).1, parse_ports_roles_and_statuses(&clients[follower].query(12, &[])))
+        (
+            leader,
+            leads,
+            nodes.probe_readiness(follower).1,
+            parse_ports_roles_and_statuses(&clients[follower].query(12, &[])),
+        )
     };
     until("one leader in every view", observe, |(leader, leads, ready, roster)| {
         let row = |node| (nodes.client_address(node).port(), u8::from(node != *leader), 0);
@@ -142,7 +162,12 @@ fn uncommitted_writes_are_not_acknowledged_or_visible_and_are_rolled_back() {
     let large = encode_send(&partition_selector(0), 1, &encode_batch(&[&"X".repeat(100_000)]));
     let (old, waiting) = nodes.retry_on_leader(|leader| {
         let producer = send_uncommittable_request(&nodes, leader, (160, &large), 2.0)?;
-        let consumer = send_uncommittable_request(&nodes, leader, (161, &encode_store_offset(&ENCODED_CONSUMER, 1)), 4.0)?;
+        let consumer = send_uncommittable_request(
+            &nodes,
+            leader,
+            (161, &encode_store_offset(&ENCODED_CONSUMER, 1)),
+            4.0,
+        )?;
         let poll = encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 100, false);
         let reply = classify_reply(nodes.try_log_in(leader)?.try_query(100, &poll))?;
         assert_eq!(parse_poll(&reply).messages.len(), 2);
@@ -165,7 +190,9 @@ fn uncommitted_writes_are_not_acknowledged_or_visible_and_are_rolled_back() {
     nodes.remove_all_members_except(old);
     assert_eq!(nodes.poll_payload_prefixes(), ["one", "two", "three"]);
     assert_eq!(nodes.stored_offset(&ENCODED_CONSUMER), Some(0));
-    let refusal = nodes.run_cluster_command(old, &["remove", &nodes.advertised_peer_address(old)]).unwrap_err();
+    let refusal = nodes
+        .run_cluster_command(old, &["remove", &nodes.advertised_peer_address(old)])
+        .unwrap_err();
     assert!(refusal.contains("last voter"), "{refusal}");
 }
 
@@ -182,13 +209,15 @@ fn offsets_auto_committed_on_a_group_members_second_connection_survive_a_failove
     let mut nodes = cluster_with_consumer_group();
     let leader = nodes.retry_on_leader(|leader| {
         let (mut member, mut second) = (nodes.try_log_in(leader)?, nodes.try_log_in(leader)?);
-        try_write_operation(&mut member, 148, &join([&encode_topic_path(), &encode_name_id("g")]))?.expect_ok();
+        try_write_operation(&mut member, 148, &join([&encode_topic_path(), &encode_name_id("g")]))?
+            .expect_ok();
         let poll = encode_poll(&ENCODED_GROUP_CONSUMER, Some(0), PollFrom::Offset(0), 2, true);
         let route = classify_reply(member.try_query(103, &poll))?.body;
         assert_eq!(classify_reply(second.try_query(14, &route[..32]))?.status(), 0);
         assert_eq!(parse_poll(&classify_reply(second.try_query(104, &poll))?).messages.len(), 2);
         // An acknowledged offset store also replicates the earlier auto-commits.
-        try_write_operation(&mut second, 161, &encode_store_offset(&ENCODED_CONSUMER, 0))?.expect_ok();
+        try_write_operation(&mut second, 161, &encode_store_offset(&ENCODED_CONSUMER, 0))?
+            .expect_ok();
         Ok(leader)
     });
     nodes.kill(leader);

@@ -9,7 +9,10 @@ use corelog_testkit::wait::until;
 use super::form_cluster;
 use crate::messages::options_block;
 use crate::nodes::TestCluster;
-use crate::nodes::segments::{LARGE_PAYLOAD_BYTES, PARTITION_DIR, await_message_in_segment, flip_bit_in_message, segment_paths};
+use crate::nodes::segments::{
+    LARGE_PAYLOAD_BYTES, PARTITION_DIR, await_message_in_segment, flip_bit_in_message,
+    segment_paths,
+};
 
 #[test]
 fn a_node_with_a_damaged_raft_log_does_not_vote_so_no_committed_message_is_lost() {
@@ -50,8 +53,9 @@ fn nodes_that_are_damaged_in_different_ranges_repair_each_other() {
     nodes.send_messages(0..14, LARGE_PAYLOAD_BYTES);
     nodes.await_all_caught_up();
     nodes.stop_all();
-    let bytes =
-        |root: &Path| segment_paths(root).iter().map(|path| fs::read(path).unwrap()).collect::<Vec<_>>();
+    let bytes = |root: &Path| {
+        segment_paths(root).iter().map(|path| fs::read(path).unwrap()).collect::<Vec<_>>()
+    };
     let intact = bytes(&nodes.data_dir(0)).concat();
     flip_bit_in_message(&nodes.data_dir(0), 5);
     fs::remove_file(&segment_paths(&nodes.data_dir(1))[0]).unwrap();
@@ -134,7 +138,12 @@ fn check_replacing_the_only_intact_node(checkpoint: &'static str) {
     }
     fs::remove_dir_all(nodes.data_dir(2)).unwrap();
     nodes.start_all(0..3);
-    nodes.run_cluster_command(0, &["replace", &nodes.peer_listen_address(2), &nodes.peer_listen_address(2)]).unwrap();
+    nodes
+        .run_cluster_command(
+            0,
+            &["replace", &nodes.peer_listen_address(2), &nodes.peer_listen_address(2)],
+        )
+        .unwrap();
     nodes.remove_all_members_except(2);
     assert_eq!(nodes.poll_offsets_and_final_status(0), ((0..5).collect(), 4011));
     assert_eq!(nodes.poll_offsets_and_final_status(6), ((6..10).collect(), 0));
@@ -182,7 +191,8 @@ fn check_repair_from_a_peers_quarantine(is_checkpointed: bool) {
     nodes.await_all_caught_up();
     nodes.stop(2);
     let with_bytes = |path: PathBuf| (fs::read(&path).unwrap(), path);
-    let marks = [0, 1].map(|node| with_bytes(nodes.data_dir(node).join(PARTITION_DIR).join("manifest")));
+    let marks =
+        [0, 1].map(|node| with_bytes(nodes.data_dir(node).join(PARTITION_DIR).join("manifest")));
     let (earlier, entries) = with_bytes(segment_paths(&nodes.path("1/cluster/log")).pop().unwrap());
     nodes.send_messages(1..7, LARGE_PAYLOAD_BYTES);
     // If `is_checkpointed`, send three more messages. Each causes a new checkpoint on node 0, which

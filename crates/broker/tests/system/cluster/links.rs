@@ -44,7 +44,8 @@ impl NetworkConditions {
 
     fn is_link_disconnected(&self, dialler: u64, to: usize) -> bool {
         let from = self.member_ids.iter().position(|id| *id == dialler).unwrap_or(to);
-        self.disconnected_node_pairs.contains(&(from, to)) || self.disconnected_node_pairs.contains(&(to, from))
+        self.disconnected_node_pairs.contains(&(from, to))
+            || self.disconnected_node_pairs.contains(&(to, from))
     }
 }
 
@@ -52,7 +53,10 @@ pub(super) struct NetworkProxies(Arc<Mutex<NetworkConditions>>);
 
 impl NetworkProxies {
     /// Forms a cluster of `count` nodes.
-    pub(super) fn start_cluster_behind_proxies(nodes: &mut TestCluster, count: usize) -> NetworkProxies {
+    pub(super) fn start_cluster_behind_proxies(
+        nodes: &mut TestCluster,
+        count: usize,
+    ) -> NetworkProxies {
         let links = NetworkProxies(Arc::default());
         for node in 0..count {
             let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -73,7 +77,9 @@ impl NetworkProxies {
             let row = status.lines().find(|row| row.contains(&format!("{proxy} "))).unwrap();
             row[..12].trim().parse().unwrap()
         };
-        links.change_conditions(|conditions| conditions.member_ids = nodes.proxy_addresses.iter().map(id).collect());
+        links.change_conditions(|conditions| {
+            conditions.member_ids = nodes.proxy_addresses.iter().map(id).collect()
+        });
         links
     }
 
@@ -109,13 +115,18 @@ fn proxy_connection(
             scope.spawn(move || {
                 let _ = sink.set_nodelay(true);
                 for (at, bytes) in queued {
-                    let take_credit = || conditions.lock().unwrap().try_consume_throttle_budget(to, bytes.len());
+                    let take_credit =
+                        || conditions.lock().unwrap().try_consume_throttle_budget(to, bytes.len());
                     until("credit", take_credit, |is_taken| *is_taken);
                     let now = conditions.lock().unwrap().clone();
-                    let micros = if now.throttled_node == Some(to) { bytes.len() as u64 / 2 } else { 0 };
+                    let micros =
+                        if now.throttled_node == Some(to) { bytes.len() as u64 / 2 } else { 0 };
                     sleep(now.delay.saturating_sub(at.elapsed()) + Duration::from_micros(micros));
                     let is_dropped = now.drops_batches && bytes.len() > CONTROL_MESSAGE_BYTES_MAX;
-                    if is_dropped || now.is_link_disconnected(dialler, to) || sink.write_all(&bytes).is_err() {
+                    if is_dropped
+                        || now.is_link_disconnected(dialler, to)
+                        || sink.write_all(&bytes).is_err()
+                    {
                         break;
                     }
                 }

@@ -1,11 +1,11 @@
 //! Clusters of several broker processes. At most two of these tests should run at a time.
 
+mod address_changes;
 mod failover;
 mod full_leader;
 mod healing;
 mod links;
 mod losses;
-mod address_changes;
 mod network;
 mod operations;
 mod restore;

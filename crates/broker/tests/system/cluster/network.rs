@@ -37,9 +37,13 @@ fn a_node_is_not_ready_before_it_has_caught_up() {
     let last = nodes.applied_index(0).max(nodes.applied_index(1));
     links.change_conditions(|conditions| conditions.drops_batches = true);
     nodes.start(2);
-    nodes.http(2).await_metric("corelog_broker_cluster_lag_bytes", |lag| lag > LARGE_PAYLOAD_BYTES as f64);
+    nodes
+        .http(2)
+        .await_metric("corelog_broker_cluster_lag_bytes", |lag| lag > LARGE_PAYLOAD_BYTES as f64);
     assert_eq!(nodes.probe_readiness(2).0, 503);
-    links.change_conditions(|conditions| (conditions.drops_batches, conditions.throttled_node) = (false, Some(2)));
+    links.change_conditions(|conditions| {
+        (conditions.drops_batches, conditions.throttled_node) = (false, Some(2))
+    });
     nodes.http(2).await_get("/ready", 200, "");
     assert!(nodes.applied_index(2) >= last);
 }
@@ -56,7 +60,9 @@ fn a_slow_follower_does_not_keep_the_leader_from_purging_its_log() {
     let (starts, mut sent) = ([0, 1, 2].map(|node| nodes.process_log(node).len()), 0);
     let send = || {
         // The follower receives at most a third of what is sent, however slow the machine is.
-        links.change_conditions(|conditions| conditions.throttle_budget_bytes = Some(LARGE_PAYLOAD_BYTES));
+        links.change_conditions(|conditions| {
+            conditions.throttle_budget_bytes = Some(LARGE_PAYLOAD_BYTES)
+        });
         nodes.send_messages(sent..sent + 3, LARGE_PAYLOAD_BYTES);
         sent += 3;
         [0, 1, 2].map(|node| nodes.process_log(node).split_off(starts[node]))
@@ -75,7 +81,9 @@ fn a_leader_that_reaches_one_follower_of_four_is_replaced() {
     let old = nodes.await_leader();
     let others = nodes.other_running_nodes(old);
     nodes.kill(others[3]);
-    links.change_conditions(|conditions| conditions.disconnected_node_pairs = vec![(old, others[1]), (old, others[2])]);
+    links.change_conditions(|conditions| {
+        conditions.disconnected_node_pairs = vec![(old, others[1]), (old, others[2])]
+    });
     until("another leader", || nodes.await_leader(), |leader| *leader != old);
     nodes.create_test_topic(1, &[]);
 }
@@ -87,10 +95,15 @@ fn an_idle_cluster_renews_its_connections_without_failed_requests() {
     let links = NetworkProxies::start_cluster_behind_proxies(&mut nodes, 3);
     nodes.create_test_topic(1, &[]);
     nodes.await_all_caught_up();
-    let (before, starts) = (links.connections_opened(), [0, 1, 2].map(|node| nodes.process_log(node).len()));
+    let (before, starts) =
+        (links.connections_opened(), [0, 1, 2].map(|node| nodes.process_log(node).len()));
     // Wait until the connection to each follower has been renewed twice. By then, a follower's
     // timeout for idle connections has passed at least once.
-    until("two new connections per follower", || links.connections_opened() - before, |new| *new >= 4);
+    until(
+        "two new connections per follower",
+        || links.connections_opened() - before,
+        |new| *new >= 4,
+    );
     nodes.send_messages(0..1, 10);
     nodes.await_all_caught_up();
     let logs = [0, 1, 2].map(|node| nodes.process_log(node).split_off(starts[node])).concat();

@@ -51,7 +51,9 @@ fn the_cluster_secret_can_be_rotated_one_node_at_a_time() {
     }
     nodes.assert_serves(0..9);
     assert!((0..3).all(|node| !nodes.process_log(node).contains("another cluster secret")));
-    assert!(nodes.run_cluster_command(0, &["status"]).unwrap_err().contains("another cluster secret"));
+    assert!(
+        nodes.run_cluster_command(0, &["status"]).unwrap_err().contains("another cluster secret")
+    );
 }
 
 #[test]
@@ -59,7 +61,8 @@ fn a_cluster_from_an_earlier_release_stays_at_feature_level_1_until_it_is_upgrad
     let mut nodes = TestCluster::from_fixture("format-5.tar.gz", "killed");
     nodes.start_all(0..2);
     for node in 0..2 {
-        let status = nodes.run_cluster_command(0, &["add", &nodes.peer_listen_address(node)]).unwrap();
+        let status =
+            nodes.run_cluster_command(0, &["add", &nodes.peer_listen_address(node)]).unwrap();
         assert!(status.contains("Level 1; run `corelog-broker cluster upgrade`"), "{status}");
     }
     nodes.await_log(0, "run `corelog-broker cluster upgrade`");
@@ -77,7 +80,12 @@ fn a_sole_voter_hands_over_before_it_is_replaced() {
     let mut nodes = TestCluster::new();
     nodes.start_all(0..2);
     nodes.run_cluster_command(0, &["init"]).unwrap();
-    nodes.run_cluster_command(0, &["replace", &nodes.peer_listen_address(0), &nodes.peer_listen_address(1)]).unwrap();
+    nodes
+        .run_cluster_command(
+            0,
+            &["replace", &nodes.peer_listen_address(0), &nodes.peer_listen_address(1)],
+        )
+        .unwrap();
     assert_eq!(nodes.await_leader(), 1, "node 0 is asked first");
     nodes.await_log(0, "it is being removed");
 }
@@ -90,7 +98,11 @@ fn a_force_init_that_has_failed_does_not_take_effect_later() {
     let others = nodes.other_running_nodes(survivor);
     others.iter().for_each(|node| nodes.kill(*node));
     let has_no_leader = |why: &str| why.contains("no majority") || why.contains("no leader");
-    until("the loss of the majority", || nodes.probe_readiness(survivor).1, |why| has_no_leader(why));
+    until(
+        "the loss of the majority",
+        || nodes.probe_readiness(survivor).1,
+        |why| has_no_leader(why),
+    );
     // Make the node unable to store its identity file.
     let obstacle = nodes.data_dir(survivor).join("cluster/node");
     fs::remove_file(&obstacle).unwrap();
@@ -99,8 +111,17 @@ fn a_force_init_that_has_failed_does_not_take_effect_later() {
     nodes.await_unready(survivor, "cannot write");
     command.kill();
     fs::remove_dir(&obstacle).unwrap();
-    until("the end of the pause", || nodes.probe_readiness(survivor).1, |why| !why.contains("paused"));
-    assert!(nodes.run_cluster_command(survivor, &["status"]).unwrap().contains(&nodes.peer_listen_address(others[1])));
+    until(
+        "the end of the pause",
+        || nodes.probe_readiness(survivor).1,
+        |why| !why.contains("paused"),
+    );
+    assert!(
+        nodes
+            .run_cluster_command(survivor, &["status"])
+            .unwrap()
+            .contains(&nodes.peer_listen_address(others[1]))
+    );
 }
 
 #[test]

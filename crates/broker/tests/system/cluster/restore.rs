@@ -9,7 +9,7 @@ use corelog_testkit::wait::until;
 use super::form_cluster;
 use super::links::NetworkProxies;
 use crate::accounts::USER_PASSWORD;
-use crate::client::{join, encode_name};
+use crate::client::{encode_name, join};
 use crate::messages::encode_topic_path;
 use crate::nodes::TestCluster;
 use crate::nodes::leader_client::{RetryableError, payload_prefix, try_send};
@@ -27,7 +27,10 @@ fn damage_and_restart_node(nodes: &mut TestCluster, damage: impl FnOnce(&TestClu
 #[test]
 fn damaged_credential_files_are_rewritten() {
     let mut nodes = form_cluster(&[]);
-    nodes.execute_on_leader(141, &join([&encode_name("alice"), &encode_name(USER_PASSWORD), &[1, 0]]));
+    nodes.execute_on_leader(
+        141,
+        &join([&encode_name("alice"), &encode_name(USER_PASSWORD), &[1, 0]]),
+    );
     nodes.await_all_caught_up();
     // Byte 14 of the users file is its format version.
     for (name, at) in [("users", 60), ("users", 14), ("root-password", 0)] {
@@ -57,7 +60,9 @@ fn the_catalog_and_partition_directories_are_restored_from_the_peers() {
     assert!(!nodes.process_log(2).contains("directory_"));
     damage_and_restart_node(&mut nodes, |_| fs::write(&catalog, &older).unwrap());
     damage_and_restart_node(&mut nodes, |_| fs::write(&catalog, &older[..5000]).unwrap());
-    damage_and_restart_node(&mut nodes, |nodes| fs::remove_dir_all(nodes.path("2/streams")).unwrap());
+    damage_and_restart_node(&mut nodes, |nodes| {
+        fs::remove_dir_all(nodes.path("2/streams")).unwrap()
+    });
     nodes.run_broker_cli(&["--data", "2", "--scrub"]).unwrap();
     nodes.remove_all_members_except(2);
     nodes.assert_serves(0..5);
@@ -124,7 +129,9 @@ fn a_streams_directory_restored_from_before_a_topic_purge_is_brought_up_to_date(
         fs::remove_dir_all(&streams).unwrap();
         fs::rename(&volume, &streams).unwrap();
     });
-    assert!(nodes.data_dir(2).join(PARTITION_DIR).with_extension("kept-1").join("manifest").exists());
+    assert!(
+        nodes.data_dir(2).join(PARTITION_DIR).with_extension("kept-1").join("manifest").exists()
+    );
     assert!(!nodes.process_log(2).contains("rebuild-catalog"));
     nodes.remove_all_members_except(2);
     nodes.assert_serves(0..3);
@@ -145,7 +152,10 @@ fn restoring_an_old_streams_directory_does_not_bring_back_an_uncommitted_send() 
         let mut client = nodes.try_log_in(leader)?;
         // The leader's leadership lease is still valid just after its links are cut, so it accepts
         // and stores the send. It cannot commit it, and later closes the connection.
-        links.change_conditions(|it| it.disconnected_node_pairs = nodes.other_running_nodes(leader).iter().map(|to| (leader, *to)).collect());
+        links.change_conditions(|it| {
+            it.disconnected_node_pairs =
+                nodes.other_running_nodes(leader).iter().map(|to| (leader, *to)).collect()
+        });
         match try_send(&mut client, 0, &payload).unwrap_err() {
             RetryableError::ConnectionClosed => Ok(leader),
             refusal => {
@@ -158,7 +168,9 @@ fn restoring_an_old_streams_directory_does_not_bring_back_an_uncommitted_send() 
     nodes.kill(node);
     let (streams, volume) = (nodes.data_dir(node).join("streams"), nodes.path("volume"));
     fs::rename(&streams, &volume).unwrap();
-    links.change_conditions(|it| (it.disconnected_node_pairs, it.drops_batches) = (Vec::new(), false));
+    links.change_conditions(|it| {
+        (it.disconnected_node_pairs, it.drops_batches) = (Vec::new(), false)
+    });
     nodes.send_messages(2..3, 100);
     nodes.start(node);
     // Restore the old `streams` directory, which holds the uncommitted message at offset 2, three

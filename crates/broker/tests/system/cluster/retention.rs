@@ -3,8 +3,8 @@
 use corelog_testkit::wait::until;
 
 use super::form_cluster;
-use crate::client::{join, encode_name};
-use crate::messages::{ENCODED_CONSUMER, TOPIC, options_block, encode_topic_path};
+use crate::client::{encode_name, join};
+use crate::messages::{ENCODED_CONSUMER, TOPIC, encode_topic_path, options_block};
 use crate::nodes::TestCluster;
 use crate::nodes::leader_client::encode_store_offset;
 use crate::nodes::segments::{LARGE_PAYLOAD_BYTES, base_offsets};
@@ -12,7 +12,11 @@ use crate::nodes::segments::{LARGE_PAYLOAD_BYTES, base_offsets};
 fn set_expiry(nodes: &TestCluster, expiry: &str) {
     nodes.execute_on_leader(
         133,
-        &join([&encode_topic_path(), &encode_name(TOPIC), &options_block(&[("message_expiry", expiry)])]),
+        &join([
+            &encode_topic_path(),
+            &encode_name(TOPIC),
+            &options_block(&[("message_expiry", expiry)]),
+        ]),
     );
 }
 
@@ -39,7 +43,8 @@ fn expired_unread_messages_reach_new_nodes_and_are_deleted_everywhere_once_read(
     };
     let starts = [0, 1, 2].map(|node| bases_up_to(node, 13).pop().unwrap());
     nodes.execute_on_leader(161, &encode_store_offset(&ENCODED_CONSUMER, 12));
-    let start = until("a later start", || nodes.poll_offsets_and_final_status(0).0[0], |start| *start > 4);
+    let start =
+        until("a later start", || nodes.poll_offsets_and_final_status(0).0[0], |start| *start > 4);
     assert!(start > 9 && starts.contains(&start), "{start} with the boundaries {starts:?}");
     for node in 0..3 {
         until("deleted segments", || bases_up_to(node, start), |bases| bases.len() == 1);
@@ -55,14 +60,19 @@ fn a_rejoining_node_neither_applies_an_outdated_expiry_nor_revives_deleted_segme
     // Wait for two checkpoints, because only the second is certain to have begun after the sends
     // were applied.
     for _ in 0..2 {
-        nodes.await_checkpoint(1, || nodes.execute_on_leader(161, &encode_store_offset(&ENCODED_CONSUMER, 0)));
+        nodes.await_checkpoint(1, || {
+            nodes.execute_on_leader(161, &encode_store_offset(&ENCODED_CONSUMER, 0))
+        });
     }
     set_expiry(&nodes, "1s");
     nodes.await_all_caught_up();
     nodes.stop(1);
     set_expiry(&nodes, "1000h");
     nodes.execute_on_leader(161, &encode_store_offset(&ENCODED_CONSUMER, 3));
-    nodes.execute_on_leader(138, &join([&encode_topic_path(), &0_u32.to_le_bytes(), &1_u32.to_le_bytes()]));
+    nodes.execute_on_leader(
+        138,
+        &join([&encode_topic_path(), &0_u32.to_le_bytes(), &1_u32.to_le_bytes()]),
+    );
     for node in [0, 2] {
         until("a deleted segment", || base_offsets(&nodes.data_dir(node)), |bases| bases[0] == 4);
     }
@@ -74,7 +84,8 @@ fn a_rejoining_node_neither_applies_an_outdated_expiry_nor_revives_deleted_segme
     nodes.start_with(1, &[&alone[..], &["--retention-ignores-consumers", "true"]].concat());
     // Make the leader purge the entries that the node lacks.
     for offset in 10..14 {
-        nodes.await_checkpoint(nodes.await_leader(), || nodes.send_messages(offset..offset + 1, 10));
+        nodes
+            .await_checkpoint(nodes.await_leader(), || nodes.send_messages(offset..offset + 1, 10));
     }
     // A new segment at offset 10 shows that a retention pass has sealed the expired one. If the
     // node deleted segments on its own, it would do so in the same pass, and stopping the node

@@ -16,18 +16,27 @@ fn nodes_with_another_secret_or_existing_data_cannot_be_added() {
     nodes.stop(1);
     fs::write(nodes.path("other"), "another secret of the tests").unwrap();
     nodes.start_all(0..2);
-    nodes.start_with(2, &["--cluster-listen", &nodes.peer_listen_address(2), "--cluster-secret-file", "other"]);
+    nodes.start_with(
+        2,
+        &["--cluster-listen", &nodes.peer_listen_address(2), "--cluster-secret-file", "other"],
+    );
     let refusal = |words: &[&str]| nodes.run_cluster_command(0, words).unwrap_err();
     assert!(refusal(&["add", &nodes.peer_listen_address(1)]).contains("run `init` first"));
     nodes.await_unready(0, "in no cluster; initialise it, or add it to one\nrole: none");
-    assert!(nodes.run_cluster_command(2, &["init"]).unwrap_err().contains("another cluster secret"));
+    assert!(
+        nodes.run_cluster_command(2, &["init"]).unwrap_err().contains("another cluster secret")
+    );
     nodes.run_cluster_command(0, &["init"]).unwrap();
     assert!(refusal(&["add", &nodes.peer_listen_address(2)]).contains("another cluster secret"));
     assert!(refusal(&["add", &nodes.peer_listen_address(1)]).contains("it has data"));
     assert!(refusal(&["remove", "17"]).contains("no member has the id"));
     nodes.run_cluster_command(1, &["init"]).unwrap();
     assert!(refusal(&["add", &nodes.peer_listen_address(1)]).contains("another cluster;"));
-    assert_eq!(nodes.run_cluster_command(0, &["init"]).unwrap().lines().count(), 3, "it is still alone");
+    assert_eq!(
+        nodes.run_cluster_command(0, &["init"]).unwrap().lines().count(),
+        3,
+        "it is still alone"
+    );
     assert!(!nodes.log_in(1).query(200, &encode_name_id("precious")).body.is_empty());
     nodes.await_log(2, "peer_refused");
 }
@@ -43,8 +52,18 @@ fn a_wiped_node_must_be_replaced_and_a_survivor_can_start_a_new_cluster() {
     nodes.start(1);
     let refusal = nodes.run_broker_cli(&["--data", "1", "--backup", "wiped"]).unwrap_err();
     assert!(refusal.contains("incomplete: this node "), "{refusal}");
-    assert!(nodes.run_cluster_command(0, &["add", &nodes.peer_listen_address(1)]).unwrap_err().contains("use `replace`"));
-    let replaced = nodes.run_cluster_command(2, &["replace", &nodes.peer_listen_address(1), &nodes.peer_listen_address(1)]).unwrap();
+    assert!(
+        nodes
+            .run_cluster_command(0, &["add", &nodes.peer_listen_address(1)])
+            .unwrap_err()
+            .contains("use `replace`")
+    );
+    let replaced = nodes
+        .run_cluster_command(
+            2,
+            &["replace", &nodes.peer_listen_address(1), &nodes.peer_listen_address(1)],
+        )
+        .unwrap();
     assert_eq!(replaced.lines().count(), 5);
     nodes.await_all_caught_up();
     assert!(nodes.run_cluster_command(1, &["force-init"]).unwrap_err().contains("has a leader"));
@@ -75,7 +94,8 @@ fn a_wiped_node_must_be_replaced_and_a_survivor_can_start_a_new_cluster() {
 
     fs::remove_dir_all(nodes.data_dir(0)).unwrap();
     nodes.start(0);
-    let silent: Vec<_> = (0..40).map(|_| TcpStream::connect(nodes.peer_listen_address(0)).unwrap()).collect();
+    let silent: Vec<_> =
+        (0..40).map(|_| TcpStream::connect(nodes.peer_listen_address(0)).unwrap()).collect();
     nodes.run_cluster_command(1, &["add", &nodes.peer_listen_address(0)]).unwrap();
     drop(silent);
     nodes.remove_all_members_except(0);

@@ -14,9 +14,9 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::process::{WaitOptions, waitpid};
 use tempfile::TempDir;
 
-use crate::client::{join, encode_name_id};
+use crate::client::{encode_name_id, join};
 use crate::launch::temp_dir;
-use crate::messages::{ENCODED_CONSUMER, STREAM, options_block, encode_topic_path};
+use crate::messages::{ENCODED_CONSUMER, STREAM, encode_topic_path, options_block};
 use crate::nodes::TestCluster;
 use crate::nodes::leader_client::{RetryableError, encode_store_offset, try_send};
 use crate::nodes::segments::base_offsets;
@@ -68,9 +68,11 @@ fn sends_are_refused_early_enough_that_nearly_full_nodes_can_still_commit_a_dele
     for (partitions, len) in [(1, LARGE_PAYLOAD_BYTES), (16, SMALL_PAYLOAD_BYTES)] {
         nodes.create_test_topic(partitions, &[]);
         let (payload, mut sent) = ("x".repeat(len), 0);
-        while nodes.retry_with_leader_client(|client| match try_send(client, sent % partitions, &payload) {
-            Err(RetryableError::NotAccepted) if sent > 0 && is_full() => Ok(false),
-            result => result.map(|()| true),
+        while nodes.retry_with_leader_client(|client| {
+            match try_send(client, sent % partitions, &payload) {
+                Err(RetryableError::NotAccepted) if sent > 0 && is_full() => Ok(false),
+                result => result.map(|()| true),
+            }
         }) {
             sent += 1;
         }
@@ -186,7 +188,9 @@ fn losing_a_disk_while_another_is_full_loses_no_small_send() {
     // The small batches fit into the disk space that node 1 keeps in reserve, so it can catch up
     // and form a majority with node 2.
     assert_eq!(nodes.poll_offsets_and_final_status(0), ((0..21).collect(), 0));
-    nodes.await_checkpoint(1, || nodes.execute_on_leader(161, &encode_store_offset(&ENCODED_CONSUMER, 20)));
+    nodes.await_checkpoint(1, || {
+        nodes.execute_on_leader(161, &encode_store_offset(&ENCODED_CONSUMER, 20))
+    });
     nodes.kill(2);
     nodes.start(0);
     assert_eq!(nodes.poll_offsets_and_final_status(0), ((0..21).collect(), 0));
@@ -302,7 +306,9 @@ fn a_pending_send_for_which_both_followers_lack_space_does_not_block_a_stream_de
     // The leader admits the send based on the free space that this follower last reported.
     follower.signal(Signal::STOP);
     waitpid(Some(follower.pid()), WaitOptions::UNTRACED).unwrap();
-    client.and_then(|mut client| try_send(&mut client, 0, &"x".repeat(8 * LARGE_PAYLOAD_BYTES))).unwrap_err();
+    client
+        .and_then(|mut client| try_send(&mut client, 0, &"x".repeat(8 * LARGE_PAYLOAD_BYTES)))
+        .unwrap_err();
     fill_disk_leaving_free(&nodes.data_dir(2 - leader), 40);
     follower.signal(Signal::CONT);
     nodes.execute_on_leader(130, &encode_name_id(STREAM));
@@ -318,7 +324,12 @@ fn adding_a_node_whose_disk_is_too_small_fails_and_names_the_remedy() {
     nodes.create_test_topic(1, &options_block(&[("segment_size", "1MiB")]));
     nodes.send_messages(0..40, LARGE_PAYLOAD_BYTES);
     nodes.start(1);
-    let replace = || nodes.run_cluster_command(0, &["replace", &nodes.peer_listen_address(0), &nodes.peer_listen_address(1)]);
+    let replace = || {
+        nodes.run_cluster_command(
+            0,
+            &["replace", &nodes.peer_listen_address(0), &nodes.peer_listen_address(1)],
+        )
+    };
     let refusal = replace().unwrap_err();
     assert!(refusal.contains("add space to 1"), "{refusal}");
     fs::remove_file(disk.join("taken")).unwrap();

@@ -8,10 +8,10 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 use std::thread;
 
-use super::case::{DamageCase, BrokerMode};
+use super::case::{BrokerMode, DamageCase};
 use super::node::{JOURNAL_FLAGS, Node};
 use super::remedy::Remedy;
-use super::settings::{scratch_dir, parse_env_var};
+use super::settings::{parse_env_var, scratch_dir};
 use super::snapshot::{DirSnapshot, clear_dir};
 use super::specimen::HealthyBaseline;
 use super::trial::RecoveryTrial;
@@ -52,7 +52,13 @@ fn every_message_with_an_intact_copy_survives_damage_and_its_remedies() {
         (build("unjournaled", vec![]), journaled.join().unwrap())
     });
     let queue = Mutex::new(cases.into_iter().map(|case| (case, None)).collect());
-    let campaign = &DamageCampaign { seed, baseline_without_journal: plain, baseline_with_journal: journaled, pending_trials: queue, trial_counts_by_outcome: Mutex::default() };
+    let campaign = &DamageCampaign {
+        seed,
+        baseline_without_journal: plain,
+        baseline_with_journal: journaled,
+        pending_trials: queue,
+        trial_counts_by_outcome: Mutex::default(),
+    };
     thread::scope(|scope| {
         for job in 0..jobs {
             scope.spawn(move || campaign.run_worker(root.join(job.to_string())));
@@ -60,13 +66,18 @@ fn every_message_with_an_intact_copy_survives_damage_and_its_remedies() {
     });
     let outcomes = campaign.trial_counts_by_outcome.lock().unwrap();
     outcomes.iter().for_each(|(outcome, count)| println!("{count:6} {outcome}"));
-    assert!(!outcomes.contains_key(FAILED_OUTCOME_LABEL), "the transcripts are in {}", root.display());
+    assert!(
+        !outcomes.contains_key(FAILED_OUTCOME_LABEL),
+        "the transcripts are in {}",
+        root.display()
+    );
     dir.disable_cleanup(false);
 }
 
 fn select_cases(selection: &str, seed: u64) -> Vec<DamageCase> {
     let mut rng = fastrand::Rng::with_seed(seed);
-    let (mut singles, mut pairs) = (DamageCase::single_fault_cases(), DamageCase::fault_pair_cases(&mut rng));
+    let (mut singles, mut pairs) =
+        (DamageCase::single_fault_cases(), DamageCase::fault_pair_cases(&mut rng));
     rng.shuffle(&mut singles);
     rng.shuffle(&mut pairs);
     let regressions = REGRESSION_CASE_NAMES.map(|name| DamageCase::parse(name).unwrap());
@@ -86,7 +97,8 @@ fn select_cases(selection: &str, seed: u64) -> Vec<DamageCase> {
             pairs.extend(regressions);
         }
         (names, _) => {
-            let parse = |name| DamageCase::parse(name).unwrap_or_else(|| panic!("no case {name:?}"));
+            let parse =
+                |name| DamageCase::parse(name).unwrap_or_else(|| panic!("no case {name:?}"));
             return names.split(',').map(parse).collect();
         }
     }
@@ -110,7 +122,10 @@ impl DamageCampaign {
             *outcomes.entry(outcome).or_default() += 1;
             let done: usize = outcomes.values().sum();
             if done.is_multiple_of(100) {
-                println!("{done} trials done, {} queued", self.pending_trials.lock().unwrap().len());
+                println!(
+                    "{done} trials done, {} queued",
+                    self.pending_trials.lock().unwrap().len()
+                );
             }
         }
     }
@@ -122,7 +137,11 @@ impl DamageCampaign {
         case: &DamageCase,
         alternative: Option<Remedy>,
     ) -> String {
-        let specimen = if case.mode == BrokerMode::Journal { &self.baseline_with_journal } else { &self.baseline_without_journal };
+        let specimen = if case.mode == BrokerMode::Journal {
+            &self.baseline_with_journal
+        } else {
+            &self.baseline_without_journal
+        };
         let mut files = specimen.files.clone();
         files.0.extend(origin.0.clone());
         if !case.faults.iter().all(|fault| fault.apply(&mut files, specimen, self.seed)) {
@@ -138,7 +157,8 @@ impl DamageCampaign {
         let mut trial = RecoveryTrial::new(node.clone(), case, specimen, &files, alternative);
         let result = catch_unwind(AssertUnwindSafe(|| trial.run()));
         if alternative.is_none() {
-            let others = trial.other_recommended_remedies.iter().map(|remedy| (case.clone(), Some(*remedy)));
+            let others =
+                trial.other_recommended_remedies.iter().map(|remedy| (case.clone(), Some(*remedy)));
             self.pending_trials.lock().unwrap().extend(others);
         }
         let Err(panic) = result else {

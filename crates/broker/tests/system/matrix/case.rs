@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use corelog_format::checksum::xxh3;
 
 use super::snapshot::{DirSnapshot, base_offset_from_file_name};
-use super::specimen::{TARGET_PARTITION, HealthyBaseline};
+use super::specimen::{HealthyBaseline, TARGET_PARTITION};
 use FileDamage::{Flipped, Lost, Older, Truncated};
-use TargetLocation::{InNodeRoot, BucketSegmentObject, InLocalPartitionDir, InBucketPartitionDir};
+use TargetLocation::{BucketSegmentObject, InBucketPartitionDir, InLocalPartitionDir, InNodeRoot};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum FileDamage {
@@ -106,13 +106,16 @@ impl Fault {
     pub(crate) fn path(&self, specimen: &HealthyBaseline) -> PathBuf {
         match self.location {
             InNodeRoot(path) => path.into(),
-            InLocalPartitionDir(name) => Path::new("data/streams/0/topics/0/partitions/0").join(name),
+            InLocalPartitionDir(name) => {
+                Path::new("data/streams/0/topics/0/partitions/0").join(name)
+            }
             InBucketPartitionDir(name) => specimen.bucket_prefix(TARGET_PARTITION).join(name),
             BucketSegmentObject(base, extension) => {
                 let mut objects =
                     specimen.files.subtree(specimen.bucket_prefix(TARGET_PARTITION)).0.into_keys();
                 let is_it = |path: &PathBuf| {
-                    base_offset_from_file_name(path) == Some(base) && path.extension().unwrap() == extension
+                    base_offset_from_file_name(path) == Some(base)
+                        && path.extension().unwrap() == extension
                 };
                 objects.find(is_it).unwrap()
             }
@@ -121,7 +124,12 @@ impl Fault {
 
     /// Applies the fault to `files`. Returns false if that changes nothing, as for a file in a lost
     /// directory.
-    pub(crate) fn apply(&self, files: &mut DirSnapshot, specimen: &HealthyBaseline, seed: u64) -> bool {
+    pub(crate) fn apply(
+        &self,
+        files: &mut DirSnapshot,
+        specimen: &HealthyBaseline,
+        seed: u64,
+    ) -> bool {
         let path = self.path(specimen);
         let before = files.subtree(&path);
         if before.0.is_empty() {
@@ -130,7 +138,8 @@ impl Fault {
         match self.damage {
             Lost => files.replace_subtree(&path, DirSnapshot::default()),
             Older => {
-                let mut versions = specimen.earlier_snapshots.iter().map(|older| older.subtree(&path));
+                let mut versions =
+                    specimen.earlier_snapshots.iter().map(|older| older.subtree(&path));
                 files.replace_subtree(&path, versions.find(|older| !older.0.is_empty()).unwrap());
             }
             Truncated | Flipped => {
@@ -174,7 +183,9 @@ impl DamageCase {
     pub(crate) fn fault_pair_cases(rng: &mut fastrand::Rng) -> Vec<DamageCase> {
         let (faults, mut cases) = (all_faults(), Vec::new());
         for (at, first) in faults.iter().enumerate() {
-            for second in faults[at..].iter().filter(|second| second.target_name != first.target_name) {
+            for second in
+                faults[at..].iter().filter(|second| second.target_name != first.target_name)
+            {
                 cases.extend(rng.choice(DamageCase::in_each_mode(&[*first, *second])));
             }
         }

@@ -33,7 +33,11 @@ impl AcknowledgedMessages {
     }
 
     /// Sends and records a message. Returns its offset, or the error status.
-    pub(crate) fn send_and_record(&mut self, client: &mut Client, log: TopicPartition) -> Result<u64, u32> {
+    pub(crate) fn send_and_record(
+        &mut self,
+        client: &mut Client,
+        log: TopicPartition,
+    ) -> Result<u64, u32> {
         let payload = format!("message {:04} in {log:?};", self.0.len()).repeat(4);
         let payload = format!("{payload}{}", char::from(PAYLOAD_END_MARKER));
         let offset = client.send(log, &payload)?;
@@ -46,7 +50,12 @@ impl AcknowledgedMessages {
 
     /// Reassigns the messages of partition `from` to partition `to`, both in `self` and in
     /// `required`.
-    pub(crate) fn reassign_partition(&mut self, from: TopicPartition, to: TopicPartition, required: &mut MessageIds) {
+    pub(crate) fn reassign_partition(
+        &mut self,
+        from: TopicPartition,
+        to: TopicPartition,
+        required: &mut MessageIds,
+    ) {
         let renamed = |(log, offset)| (if log == from { to } else { log }, offset);
         self.0 = self.0.iter().map(|(message, batch)| (renamed(*message), batch.clone())).collect();
         *required = required.iter().copied().map(renamed).collect();
@@ -67,8 +76,15 @@ impl AcknowledgedMessages {
     }
 
     /// Polls every log. Panics if a reply has wrong bytes or skips a required message.
-    pub(crate) fn poll_and_verify(&self, client: &mut Client, required: &MessageIds) -> PollFailures {
-        let mut failures = PollFailures { required_but_not_served: required.clone(), lost_and_blocking_consumers: MessageIds::new() };
+    pub(crate) fn poll_and_verify(
+        &self,
+        client: &mut Client,
+        required: &MessageIds,
+    ) -> PollFailures {
+        let mut failures = PollFailures {
+            required_but_not_served: required.clone(),
+            lost_and_blocking_consumers: MessageIds::new(),
+        };
         let last_offsets: BTreeMap<TopicPartition, u64> = self.0.keys().copied().collect();
         for (log, last) in last_offsets {
             let first_required = |from, to| required.range((log, from)..(log, to)).next();

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use corelog_testkit::broker::{ExitedProcess, Launcher, Process, Signal};
 use corelog_testkit::wait::until;
 
-use super::requests::{TopicPartition, TOPICS_PER_STREAM};
+use super::requests::{TOPICS_PER_STREAM, TopicPartition};
 use crate::client::{Client, PASSWORD};
-use crate::launch::{PASSWORD_VARIABLE, BROKER_EXECUTABLE};
+use crate::launch::{BROKER_EXECUTABLE, PASSWORD_VARIABLE};
 
 pub(crate) const SEAL_IMMEDIATELY_FLAGS: &str = "--tier-seal-after 1ms";
 pub(crate) const EVICT_ALL_FLAGS: &str = "--tier-local-bytes 0";
@@ -40,7 +40,13 @@ impl Node {
         let built = Path::new(BROKER_EXECUTABLE).parent().unwrap();
         let bin = super::settings::parse_env_var("CORELOG_BIN").unwrap_or(built.to_owned());
         fs::create_dir_all(&root).unwrap();
-        Node { bin_dir: bin, data_dir: root.join("data"), root, flags: Vec::new(), sets_root_password_variable: false }
+        Node {
+            bin_dir: bin,
+            data_dir: root.join("data"),
+            root,
+            flags: Vec::new(),
+            sets_root_password_variable: false,
+        }
     }
 
     pub(crate) fn bucket_dir(&self) -> PathBuf {
@@ -57,7 +63,8 @@ impl Node {
     }
 
     pub(crate) fn append_to_transcript(&self, line: &str) {
-        let mut file = File::options().append(true).create(true).open(self.transcript_path()).unwrap();
+        let mut file =
+            File::options().append(true).create(true).open(self.transcript_path()).unwrap();
         file.write_all(format!("# {line}\n").as_bytes()).unwrap();
     }
 
@@ -82,7 +89,11 @@ impl Node {
 
     fn broker_launcher(&self, flags: &[&str]) -> Launcher {
         let launcher = Launcher::new(self.bin_dir.join("corelog-broker"))
-            .envs(self.sets_root_password_variable.then_some((PASSWORD_VARIABLE, PASSWORD)).as_slice())
+            .envs(
+                self.sets_root_password_variable
+                    .then_some((PASSWORD_VARIABLE, PASSWORD))
+                    .as_slice(),
+            )
             .arg("--data")
             .arg(&self.data_dir)
             .arg("--tier")

@@ -59,9 +59,11 @@ impl Remedy {
             Remedy::TakeOver => node.run_broker_command("--take-over")?,
             Remedy::KeepLocal => node.run_broker_command("--take-over --keep-local")?,
             // The command may refuse, with the advice to start the broker and to try again.
-            Remedy::AcceptLoss => node.run_broker_command("--losses --accept all --yes").or_else(|output| {
-                if output.contains("Run this again once") { Ok(()) } else { Err(output) }
-            })?,
+            Remedy::AcceptLoss => {
+                node.run_broker_command("--losses --accept all --yes").or_else(|output| {
+                    if output.contains("Run this again once") { Ok(()) } else { Err(output) }
+                })?
+            }
             Remedy::Confirm => node.run_broker_command("--tier-confirm")?,
             Remedy::Restore => {
                 let new = Node { data_dir: node.root.join("replacement"), ..node.clone() };

@@ -3,7 +3,7 @@
 
 use corelog_format::{BatchBuilder, HeaderValue, Message, OptionsBuilder, UnverifiedBatch};
 
-use crate::client::{Client, join, encode_name};
+use crate::client::{Client, encode_name, join};
 
 /// Identifies a partition by its topic, numbered across all streams, and its partition number.
 pub(crate) type TopicPartition = (u32, u32);
@@ -17,7 +17,10 @@ fn encode_numeric_id(id: u32) -> Vec<u8> {
 }
 
 fn encode_topic_path(topic: u32) -> Vec<u8> {
-    join([&encode_numeric_id(topic / TOPICS_PER_STREAM), &encode_numeric_id(topic % TOPICS_PER_STREAM)])
+    join([
+        &encode_numeric_id(topic / TOPICS_PER_STREAM),
+        &encode_numeric_id(topic % TOPICS_PER_STREAM),
+    ])
 }
 
 fn encode_consumer_and_partition((topic, partition): TopicPartition) -> Vec<u8> {
@@ -34,7 +37,12 @@ impl Client {
         for (key, value) in [("segment_size", "1MiB"), ("durability", "persisted")] {
             options.push(key, HeaderValue::String(value)).unwrap();
         }
-        let body = join([&encode_numeric_id(0), &partitions.to_le_bytes(), &encode_name(topic), options.block().bytes()]);
+        let body = join([
+            &encode_numeric_id(0),
+            &partitions.to_le_bytes(),
+            &encode_name(topic),
+            options.block().bytes(),
+        ]);
         self.execute(132, &body).expect_ok();
     }
 
@@ -44,7 +52,8 @@ impl Client {
 
     /// Creates a user, logs in as that user and returns a new token.
     pub(crate) fn create_user_and_token(mut self, user: &str) -> String {
-        self.execute(141, &join([&encode_name(user), &encode_name("a-secret"), &[1, 0]])).expect_ok();
+        self.execute(141, &join([&encode_name(user), &encode_name("a-secret"), &[1, 0]]))
+            .expect_ok();
         assert_eq!(self.execute(3, &[]).status(), 0);
         assert!(self.logs_in_successfully(&[user, "a-secret"]));
         self.create_token()
@@ -62,10 +71,15 @@ impl Client {
     }
 
     /// Returns the message's offset, or the error status.
-    pub(crate) fn send(&mut self, (topic, partition): TopicPartition, payload: &str) -> Result<u64, u32> {
+    pub(crate) fn send(
+        &mut self,
+        (topic, partition): TopicPartition,
+        payload: &str,
+    ) -> Result<u64, u32> {
         let mut batch = BatchBuilder::new();
         batch.push(Message::new(payload.as_bytes())).unwrap();
-        let to = join([&encode_topic_path(topic), &[2, 4], &partition.to_le_bytes(), &[1, 0, 0, 0]]);
+        let to =
+            join([&encode_topic_path(topic), &[2, 4], &partition.to_le_bytes(), &[1, 0, 0, 0]]);
         let body = join([&(to.len() as u32).to_le_bytes(), &to, &batch.finish().unwrap()]);
         let reply = self.execute(160, &body);
         match reply.status() {
@@ -75,8 +89,17 @@ impl Client {
     }
 
     /// Returns batches with their offsets, or the error status.
-    pub(crate) fn poll(&mut self, log: TopicPartition, from: u64) -> Result<Vec<(u64, Vec<u8>)>, u32> {
-        let body = join([&encode_consumer_and_partition(log), &[1], &from.to_le_bytes(), &[100, 0, 0, 0, 0]]);
+    pub(crate) fn poll(
+        &mut self,
+        log: TopicPartition,
+        from: u64,
+    ) -> Result<Vec<(u64, Vec<u8>)>, u32> {
+        let body = join([
+            &encode_consumer_and_partition(log),
+            &[1],
+            &from.to_le_bytes(),
+            &[100, 0, 0, 0, 0],
+        ]);
         let reply = self.query(100, &body);
         if reply.status() != 0 {
             return Err(reply.status());
@@ -91,7 +114,11 @@ impl Client {
     }
 
     pub(crate) fn store_offset(&mut self, log: TopicPartition, offset: u64) {
-        self.execute(161, &join([&encode_consumer_and_partition(log), &offset.to_le_bytes(), &[1]])).expect_ok();
+        self.execute(
+            161,
+            &join([&encode_consumer_and_partition(log), &offset.to_le_bytes(), &[1]]),
+        )
+        .expect_ok();
     }
 
     pub(crate) fn stored_offset(&mut self, log: TopicPartition) -> Option<u64> {

@@ -24,7 +24,10 @@ impl DirSnapshot {
             let len = bytes.len() as u64;
             let last = bytes.chunks(4096).rposition(|block| block != [0; 4096]);
             bytes.truncate(last.map_or(0, |last| (last + 1) * 4096));
-            Some((path.strip_prefix(root).unwrap().to_owned(), FileContent { bytes, len_with_trailing_zeros: len }))
+            Some((
+                path.strip_prefix(root).unwrap().to_owned(),
+                FileContent { bytes, len_with_trailing_zeros: len },
+            ))
         };
         DirSnapshot(list_files_recursively(root).into_iter().filter_map(read).collect())
     }
@@ -56,7 +59,9 @@ fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> {
 }
 
 fn list_files_recursively(dir: &Path) -> Vec<PathBuf> {
-    entries(dir).flat_map(|path| if path.is_dir() { list_files_recursively(&path) } else { vec![path] }).collect()
+    entries(dir)
+        .flat_map(|path| if path.is_dir() { list_files_recursively(&path) } else { vec![path] })
+        .collect()
 }
 
 /// The first offsets of the segments in a partition's directory, local or in the bucket.

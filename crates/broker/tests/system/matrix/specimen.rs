@@ -16,7 +16,7 @@ use corelog_testkit::wait::until;
 
 use super::ledger::AcknowledgedMessages;
 use super::node::{BrokerProcess, EVICT_ALL_FLAGS, JOURNAL_FLAGS, Node, SEAL_IMMEDIATELY_FLAGS};
-use super::requests::{TopicPartition, TOPICS_PER_STREAM};
+use super::requests::{TOPICS_PER_STREAM, TopicPartition};
 use super::snapshot::{DirSnapshot, segment_base_offsets};
 use crate::client::Client;
 
@@ -58,10 +58,17 @@ impl HealthyBaseline {
         client.create_stream();
         client.create_topic("subject", 1);
         client.create_topic("spare", 1);
-        it.append(&mut client, &[TARGET_PARTITION, TARGET_PARTITION, TARGET_PARTITION, PARTITION_TO_DELETE]);
+        it.append(
+            &mut client,
+            &[TARGET_PARTITION, TARGET_PARTITION, TARGET_PARTITION, PARTITION_TO_DELETE],
+        );
         client.store_offset(TARGET_PARTITION, OLD_CONSUMER_OFFSET);
         stop_when_ready(broker);
-        run_until_published(node, &[SEAL_IMMEDIATELY_FLAGS, EVICT_ALL_FLAGS], &[(TARGET_PARTITION, 3), (PARTITION_TO_DELETE, 1)]);
+        run_until_published(
+            node,
+            &[SEAL_IMMEDIATELY_FLAGS, EVICT_ALL_FLAGS],
+            &[(TARGET_PARTITION, 3), (PARTITION_TO_DELETE, 1)],
+        );
 
         let (broker, mut client) = it.append_before_and_after_snapshot(node);
         it.user_token = broker.log_in_as_root().unwrap().create_user_and_token("alice");
@@ -69,7 +76,11 @@ impl HealthyBaseline {
         it.append(&mut client, &[TARGET_PARTITION, LATE_CREATED_PARTITION]);
         client.store_offset(TARGET_PARTITION, FINAL_CONSUMER_OFFSET);
         stop_when_ready(broker);
-        run_until_published(node, &[SEAL_IMMEDIATELY_FLAGS, EVICT_ALL_FLAGS], &[(TARGET_PARTITION, 6), (LATE_CREATED_PARTITION, 1)]);
+        run_until_published(
+            node,
+            &[SEAL_IMMEDIATELY_FLAGS, EVICT_ALL_FLAGS],
+            &[(TARGET_PARTITION, 6), (LATE_CREATED_PARTITION, 1)],
+        );
 
         for end in [9, 12] {
             let (broker, mut client) = it.append_before_and_after_snapshot(node);
@@ -82,7 +93,8 @@ impl HealthyBaseline {
         if has_journal {
             broker.process.http().await_metric_value("corelog_journal_active", 1.0);
         }
-        let late: Vec<TopicPartition> = (0..late_partitions).map(|partition| (LATE_CREATED_PARTITION.0, partition)).collect();
+        let late: Vec<TopicPartition> =
+            (0..late_partitions).map(|partition| (LATE_CREATED_PARTITION.0, partition)).collect();
         // Poll first to create the directories, which would otherwise slow the sends down.
         late.iter().for_each(|log| assert!(client.poll(*log, 0).is_ok()));
         // A shard uses its journal once enough partitions are written within the same wall-clock
@@ -99,7 +111,11 @@ impl HealthyBaseline {
         if has_journal {
             // Wait until the journal's head records all records as synced. Recovery would treat
             // damage to a later record as a torn write and not as corruption.
-            until("no record beyond the head", || journal_records_past_synced_position(node), |count| *count == 0);
+            until(
+                "no record beyond the head",
+                || journal_records_past_synced_position(node),
+                |count| *count == 0,
+            );
             drop(broker);
         } else {
             stop_when_ready(broker);
@@ -107,7 +123,8 @@ impl HealthyBaseline {
 
         it.files = DirSnapshot::take(&node.root);
         assert_eq!(it.acknowledged.intact_messages_in(&it.files), it.acknowledged.all_ids());
-        let local = it.acknowledged.intact_messages_in(&it.files.subtree("data/streams/0/topics/0"));
+        let local =
+            it.acknowledged.intact_messages_in(&it.files.subtree("data/streams/0/topics/0"));
         let local_end = if has_journal { 14 } else { 15 };
         assert_eq!(local, (6..local_end).map(|offset| (TARGET_PARTITION, offset)).collect());
         it
@@ -122,7 +139,10 @@ impl HealthyBaseline {
 
     /// Maps the old ids of partitions to their new ones. If the bucket's catalog is damaged, `tier
     /// take-over` and `tier restore` may put partitions into a newly created stream.
-    pub(crate) fn renumbered_partitions(&self, node: &Node) -> BTreeMap<TopicPartition, TopicPartition> {
+    pub(crate) fn renumbered_partitions(
+        &self,
+        node: &Node,
+    ) -> BTreeMap<TopicPartition, TopicPartition> {
         let before = incarnations_by_partition(&self.files.0[Path::new("bucket/catalog")].bytes);
         let now = incarnations_by_partition(&fs::read(node.bucket_dir().join("catalog")).unwrap());
         let moved = now.range((TOPICS_PER_STREAM, 0)..).filter_map(|(to, incarnation)| {
@@ -177,7 +197,8 @@ fn incarnations_by_partition(catalog: &[u8]) -> BTreeMap<TopicPartition, u64> {
 
 /// The offset up to which the node has published a log.
 pub(crate) fn published_end_offset(node: &Node, log: TopicPartition) -> Option<u64> {
-    let incarnation = *incarnations_by_partition(&fs::read(node.bucket_dir().join("catalog")).ok()?).get(&log)?;
+    let incarnation =
+        *incarnations_by_partition(&fs::read(node.bucket_dir().join("catalog")).ok()?).get(&log)?;
     let manifest = fs::read(node.partition_dir(log).join(MANIFEST_COPY_FILE)).ok()?;
     Some(RemoteManifest::decode(&manifest, incarnation).ok()?.end())
 }
@@ -189,7 +210,11 @@ pub(crate) fn run_until_published(node: &Node, flags: &[&str], ends: &[(TopicPar
     for &(log, end) in ends {
         until("published", || published_end_offset(node, log), |published| *published == Some(end));
         if flags.contains(&EVICT_ALL_FLAGS) {
-            until("evicted", || segment_base_offsets(&node.partition_dir(log)), |local| *local == [end]);
+            until(
+                "evicted",
+                || segment_base_offsets(&node.partition_dir(log)),
+                |local| *local == [end],
+            );
         }
     }
     stop_when_ready(broker);

@@ -9,12 +9,15 @@ use std::time::{Duration, Instant};
 
 use corelog_testkit::wait::poll_with_timeout;
 
-use super::case::{DamageCase, FileDamage, BrokerMode, damage_target_path};
+use super::case::{BrokerMode, DamageCase, FileDamage, damage_target_path};
 use super::ledger::{AcknowledgedMessages, MessageIds, format_message_ids};
 use super::node::{BrokerProcess, EVICT_ALL_FLAGS, JOURNAL_FLAGS, Node, SEAL_IMMEDIATELY_FLAGS};
 use super::remedy::Remedy;
 use super::snapshot::{DirSnapshot, segment_base_offsets};
-use super::specimen::{FINAL_CONSUMER_OFFSET, OLD_CONSUMER_OFFSET, PARTITION_TO_DELETE, TARGET_PARTITION, HealthyBaseline, published_end_offset};
+use super::specimen::{
+    FINAL_CONSUMER_OFFSET, HealthyBaseline, OLD_CONSUMER_OFFSET, PARTITION_TO_DELETE,
+    TARGET_PARTITION, published_end_offset,
+};
 use crate::client::Client;
 
 const SHORT_DELETION_DELAY_FLAGS: &str = "--tier-delete-after 100ms";
@@ -81,7 +84,10 @@ impl<'a> RecoveryTrial<'a> {
         let ledger = specimen.acknowledged.clone();
         let required = ledger.intact_messages_in(damaged);
         let lost = &ledger.all_ids() - &required;
-        node.append_to_transcript(&format!("{case}; without a sound copy: {}", format_message_ids(&lost)));
+        node.append_to_transcript(&format!(
+            "{case}; without a sound copy: {}",
+            format_message_ids(&lost)
+        ));
         let (has_appended, applied_remedies, alternatives) = Default::default();
         RecoveryTrial {
             node,
@@ -110,7 +116,9 @@ impl<'a> RecoveryTrial<'a> {
         self.check_messages_are_served("after the grace period", &mut client);
         assert!(broker.stop().is_ok(), "the recovered broker does not stop cleanly");
         if self.without_intact_copy.is_empty() {
-            self.node.run_dump_command("verify", &self.node.data_dir).expect("the disk is not repaired");
+            self.node
+                .run_dump_command("verify", &self.node.data_dir)
+                .expect("the disk is not repaired");
         }
         self.check_intact_copies_remain();
         self.upload_and_evict();
@@ -119,7 +127,8 @@ impl<'a> RecoveryTrial<'a> {
 
     /// Follows remedies until the broker is healthy.
     fn recover(&mut self) -> (BrokerProcess, Client) {
-        let flags: &[&str] = if self.case.mode == BrokerMode::Evicting { &[EVICT_ALL_FLAGS] } else { &[] };
+        let flags: &[&str] =
+            if self.case.mode == BrokerMode::Evicting { &[EVICT_ALL_FLAGS] } else { &[] };
         loop {
             let mut problem = match self.node.start(flags) {
                 Ok(broker) => match self.await_health_or_remedy(&broker) {
@@ -138,7 +147,11 @@ impl<'a> RecoveryTrial<'a> {
                 }
             };
             self.check_intact_copies_remain();
-            assert!(!self.must_recover_without_operator(), "not repaired automatically: {}", problem.symptom);
+            assert!(
+                !self.must_recover_without_operator(),
+                "not repaired automatically: {}",
+                problem.symptom
+            );
             while let Err(output) = self.apply_remedy(&problem) {
                 problem = format!("the remedy failed: {output}").into();
             }
@@ -157,11 +170,16 @@ impl<'a> RecoveryTrial<'a> {
             let is_new = |remedy: &Remedy| {
                 *remedy != Remedy::Remount && !self.applied_remedies.contains(remedy)
             };
-            (!self.must_recover_without_operator() && self.applicable_remedies(&problem).iter().any(is_new), Err(problem))
+            (
+                !self.must_recover_without_operator()
+                    && self.applicable_remedies(&problem).iter().any(is_new),
+                Err(problem),
+            )
         };
         let mut settle = || {
-            let seen =
-                poll_with_timeout(TIMEOUT, &mut observe, |(can_act, health)| *can_act || health.is_ok());
+            let seen = poll_with_timeout(TIMEOUT, &mut observe, |(can_act, health)| {
+                *can_act || health.is_ok()
+            });
             seen.unwrap_or_else(|last| last)
         };
         let (can_act, mut health) = settle();
@@ -172,16 +190,24 @@ impl<'a> RecoveryTrial<'a> {
         health.map(|()| client.unwrap())
     }
 
-    fn check_health(&mut self, broker: &BrokerProcess, client: Option<&mut Client>) -> Result<(), HealthProblem> {
+    fn check_health(
+        &mut self,
+        broker: &BrokerProcess,
+        client: Option<&mut Client>,
+    ) -> Result<(), HealthProblem> {
         let Some(client) = client else {
             broker.check_ready()?;
             let symptom = "root cannot log in".to_owned();
-            return Err(HealthProblem { documented_remedies: &[Remedy::SetPassword], ..symptom.into() });
+            return Err(HealthProblem {
+                documented_remedies: &[Remedy::SetPassword],
+                ..symptom.into()
+            });
         };
         let reading = self.acknowledged.poll_and_verify(client, &self.must_be_served);
         broker.check_ready()?;
         if !reading.required_but_not_served.is_empty() {
-            let symptom = format!("not served: {}", format_message_ids(&reading.required_but_not_served));
+            let symptom =
+                format!("not served: {}", format_message_ids(&reading.required_but_not_served));
             let is_corrupt = broker.process.log().contains("corelog::damage");
             let documented: &[Remedy] = if is_corrupt { &[Remedy::Repair] } else { &[] };
             return Err(HealthProblem { documented_remedies: documented, ..symptom.into() });
@@ -199,7 +225,10 @@ impl<'a> RecoveryTrial<'a> {
             return self.check_health(broker, Some(client));
         }
         if !reading.lost_and_blocking_consumers.is_empty() {
-            let symptom = format!("consumers are stuck at {}", format_message_ids(&reading.lost_and_blocking_consumers));
+            let symptom = format!(
+                "consumers are stuck at {}",
+                format_message_ids(&reading.lost_and_blocking_consumers)
+            );
             let documented = &[Remedy::AcceptLoss];
             return Err(HealthProblem { documented_remedies: documented, ..symptom.into() });
         }
@@ -227,11 +256,13 @@ impl<'a> RecoveryTrial<'a> {
 
     fn apply_remedy(&mut self, problem: &HealthProblem) -> Result<(), String> {
         let mut offered = self.applicable_remedies(problem);
-        let alternative = self.first_remedy_override.take().filter(|remedy| offered.contains(remedy));
+        let alternative =
+            self.first_remedy_override.take().filter(|remedy| offered.contains(remedy));
         // A lost volume may never return, so remounting must not be the only remedy.
         let preferred = offered.iter().copied().find(|remedy| *remedy != Remedy::Remount);
-        let remedy =
-            alternative.or(preferred).filter(|_| self.applied_remedies.len() < REMEDIES_PER_TRIAL_MAX);
+        let remedy = alternative
+            .or(preferred)
+            .filter(|_| self.applied_remedies.len() < REMEDIES_PER_TRIAL_MAX);
         let remedy = remedy.unwrap_or_else(|| panic!("no remedy: {}", problem.symptom));
         if self.applied_remedies.is_empty() {
             offered.retain(|other| *other != remedy);
@@ -251,24 +282,33 @@ impl<'a> RecoveryTrial<'a> {
             // An operator who chooses a restore accepts the loss of messages that were not
             // uploaded.
             Some(Remedy::Restore) => {
-                let uploaded = self.acknowledged.intact_messages_in(&DirSnapshot::take(&self.node.bucket_dir()));
+                let uploaded = self
+                    .acknowledged
+                    .intact_messages_in(&DirSnapshot::take(&self.node.bucket_dir()));
                 self.mark_abandoned_by_operator(&self.must_be_served - &uploaded);
             }
             // An operator who keeps the local logs abandons the bucket's messages beyond their
             // ends.
             Some(Remedy::KeepLocal) => {
-                let local = self.acknowledged.intact_messages_in(&DirSnapshot::take(&self.node.data_dir));
+                let local =
+                    self.acknowledged.intact_messages_in(&DirSnapshot::take(&self.node.data_dir));
                 let beyond = self.must_be_served.iter().copied().filter(|&(log, offset)| {
                     local.range((log, offset)..(log, u64::MAX)).next().is_none()
-                        && segment_base_offsets(&self.node.partition_dir(log)).iter().all(|base| *base <= offset)
+                        && segment_base_offsets(&self.node.partition_dir(log))
+                            .iter()
+                            .all(|base| *base <= offset)
                 });
                 let beyond: super::ledger::MessageIds = beyond.collect();
-                let kept = self.acknowledged.intact_messages_in(&DirSnapshot::take(&self.node.bucket_dir()));
+                let kept = self
+                    .acknowledged
+                    .intact_messages_in(&DirSnapshot::take(&self.node.bucket_dir()));
                 assert!(!must_choose || beyond.is_subset(&kept), "the other history was not kept");
                 self.mark_abandoned_by_operator(beyond);
             }
             Some(Remedy::Remount) => {
-                self.must_be_served.extend(self.acknowledged.intact_messages_in(&DirSnapshot::take(&self.node.root)));
+                self.must_be_served.extend(
+                    self.acknowledged.intact_messages_in(&DirSnapshot::take(&self.node.root)),
+                );
                 self.without_intact_copy = &self.without_intact_copy - &self.must_be_served;
             }
             _ => {}
@@ -286,20 +326,26 @@ impl<'a> RecoveryTrial<'a> {
 
     fn mark_abandoned_by_operator(&mut self, messages: MessageIds) {
         self.must_be_served = &self.must_be_served - &messages;
-        self.abandoned_by_operator = &(&messages & &self.baseline.acknowledged.all_ids()) - &self.without_intact_copy;
+        self.abandoned_by_operator =
+            &(&messages & &self.baseline.acknowledged.all_ids()) - &self.without_intact_copy;
     }
 
     fn remountable_lost_path(&self) -> Option<PathBuf> {
         let mut lost = self.case.faults.iter().filter(|fault| fault.damage == FileDamage::Lost);
-        Some(lost.find(|fault| REMOUNTABLE_DAMAGE_TARGETS.contains(&fault.target_name))?.path(self.baseline))
+        Some(
+            lost.find(|fault| REMOUNTABLE_DAMAGE_TARGETS.contains(&fault.target_name))?
+                .path(self.baseline),
+        )
     }
 
     fn must_recover_without_operator(&self) -> bool {
         let faults = &self.case.faults;
         // Damage to the whole data directory includes the `catalog` and `owner` targets, which need
         // an operator.
-        let needs_operator = |target| target == "data" || DAMAGE_TARGETS_NEEDING_OPERATOR.contains(&target);
-        self.without_intact_copy.is_empty() && faults.iter().all(|fault| !needs_operator(fault.target_name))
+        let needs_operator =
+            |target| target == "data" || DAMAGE_TARGETS_NEEDING_OPERATOR.contains(&target);
+        self.without_intact_copy.is_empty()
+            && faults.iter().all(|fault| !needs_operator(fault.target_name))
     }
 
     /// The damage to a target or to a directory above it.
@@ -311,16 +357,27 @@ impl<'a> RecoveryTrial<'a> {
 
     fn log_in(&self, broker: &BrokerProcess) -> Option<Client> {
         let by_token = || broker.log_in(&[&self.baseline.root_token]);
-        self.damage_to("password").is_none().then(by_token).flatten().or_else(|| broker.log_in_as_root())
+        self.damage_to("password")
+            .is_none()
+            .then(by_token)
+            .flatten()
+            .or_else(|| broker.log_in_as_root())
     }
 
     fn check_intact_copies_remain(&self) {
         let files = DirSnapshot::take(&self.node.root);
         let mut destroyed = &self.must_be_served - &self.acknowledged.intact_messages_in(&files);
         if !self.abandoned_by_operator.is_empty() {
-            destroyed.extend(&self.abandoned_by_operator - &self.baseline.acknowledged.intact_messages_in(&files));
+            destroyed.extend(
+                &self.abandoned_by_operator
+                    - &self.baseline.acknowledged.intact_messages_in(&files),
+            );
         }
-        assert!(destroyed.is_empty(), "the last sound copy is destroyed: {}", format_message_ids(&destroyed));
+        assert!(
+            destroyed.is_empty(),
+            "the last sound copy is destroyed: {}",
+            format_message_ids(&destroyed)
+        );
     }
 
     fn check_messages_are_served(&self, when: &str, client: &mut Client) {
@@ -348,7 +405,9 @@ impl<'a> RecoveryTrial<'a> {
     /// Returns the messages whose existence is still recorded somewhere. Without such a record, the
     /// node is indistinguishable from one that never received them.
     fn messages_whose_loss_is_detectable(&self) -> MessageIds {
-        let held_by = |path| self.baseline.acknowledged.intact_messages_in(&self.baseline.files.subtree(path));
+        let held_by = |path| {
+            self.baseline.acknowledged.intact_messages_in(&self.baseline.files.subtree(path))
+        };
         let mut messages = MessageIds::new();
         if self.damage_to("manifest").is_none() {
             messages.extend(&held_by("data/streams") | &held_by("bucket"));
@@ -379,7 +438,9 @@ impl<'a> RecoveryTrial<'a> {
         let in_bucket = self.damage_to("bucket-manifest").is_none();
         let lowest = match self.damage_to("offsets") {
             _ if !self.must_be_served.contains(&(TARGET_PARTITION, FINAL_CONSUMER_OFFSET)) => None,
-            None if in_bucket || !self.applied_remedies.contains(&Remedy::Restore) => Some(FINAL_CONSUMER_OFFSET),
+            None if in_bucket || !self.applied_remedies.contains(&Remedy::Restore) => {
+                Some(FINAL_CONSUMER_OFFSET)
+            }
             Some(FileDamage::Lost) if in_bucket => Some(FINAL_CONSUMER_OFFSET),
             // After a rollback of the offsets file, or damage to the newer of its two slots, the
             // broker reads the old offset. It cannot tell that from a consumer that has rewound, so
@@ -387,9 +448,11 @@ impl<'a> RecoveryTrial<'a> {
             Some(_) if in_bucket => Some(OLD_CONSUMER_OFFSET),
             _ => None,
         };
-        assert_eventually("wrong consumer offset", || match client.stored_offset(TARGET_PARTITION) {
-            stored if (lowest..=Some(FINAL_CONSUMER_OFFSET)).contains(&stored) => Ok(()),
-            stored => Err(format!("{stored:?}")),
+        assert_eventually("wrong consumer offset", || {
+            match client.stored_offset(TARGET_PARTITION) {
+                stored if (lowest..=Some(FINAL_CONSUMER_OFFSET)).contains(&stored) => Ok(()),
+                stored => Err(format!("{stored:?}")),
+            }
         });
     }
 
@@ -401,19 +464,25 @@ impl<'a> RecoveryTrial<'a> {
         }
         client.delete_topic(PARTITION_TO_DELETE.0);
         let prefix = self.node.root.join(self.baseline.bucket_prefix(PARTITION_TO_DELETE));
-        assert_eventually("a deleted topic keeps its objects", || match segment_base_offsets(&prefix) {
-            left if left.is_empty() => Ok(()),
-            left => Err(format!("{left:?}")),
+        assert_eventually("a deleted topic keeps its objects", || {
+            match segment_base_offsets(&prefix) {
+                left if left.is_empty() => Ok(()),
+                left => Err(format!("{left:?}")),
+            }
         });
     }
 
     fn upload_and_evict(&self) {
-        let broker =
-            self.node.start(&[SEAL_IMMEDIATELY_FLAGS, EVICT_ALL_FLAGS]).expect("the recovered broker does not restart");
+        let broker = self
+            .node
+            .start(&[SEAL_IMMEDIATELY_FLAGS, EVICT_ALL_FLAGS])
+            .expect("the recovered broker does not restart");
         for (log, last) in self.must_be_served.iter().copied().collect::<BTreeMap<_, _>>() {
             assert_eventually("tiering does not resume", || {
-                let (end, local) =
-                    (published_end_offset(&self.node, log), segment_base_offsets(&self.node.partition_dir(log)));
+                let (end, local) = (
+                    published_end_offset(&self.node, log),
+                    segment_base_offsets(&self.node.partition_dir(log)),
+                );
                 match end > Some(last) && local.iter().all(|base| *base > last) {
                     true => Ok(()),
                     false => {
@@ -426,7 +495,8 @@ impl<'a> RecoveryTrial<'a> {
         // If a restore was chosen as the remedy, the only intact copy of a damaged object may be in
         // the data directory that was given up. The bucket then cannot be repaired, so it is not
         // verified.
-        let uploaded = self.baseline.acknowledged.intact_messages_in(&self.baseline.files.subtree("bucket"));
+        let uploaded =
+            self.baseline.acknowledged.intact_messages_in(&self.baseline.files.subtree("bucket"));
         let is_abandoned = self.applied_remedies.contains(&Remedy::Restore)
             && !self.abandoned_by_operator.is_disjoint(&uploaded);
         if self.without_intact_copy.is_empty() && !is_abandoned {

@@ -13,7 +13,11 @@ async fn a_crash_during_an_append_keeps_complete_entries_and_drops_later_batches
     let mut node = TestNode::bootstrapped().await;
     node.propose_batches(1, &[(1, LARGE_PAYLOAD_BYTES)]).await;
     let before = node.disk_image();
-    node.propose_batches(1, &[(2, SMALL_PAYLOAD_BYTES), (3, LARGE_PAYLOAD_BYTES), (4, SMALL_PAYLOAD_BYTES)]).await;
+    node.propose_batches(
+        1,
+        &[(2, SMALL_PAYLOAD_BYTES), (3, LARGE_PAYLOAD_BYTES), (4, SMALL_PAYLOAD_BYTES)],
+    )
+    .await;
     let after = node.disk_image();
     for (log, engine, kept) in
         [(&before, &after, &[1][..]), (&after, &before, &[1, 2]), (&after, &after, &[1, 2, 3, 4])]
@@ -74,7 +78,11 @@ async fn a_restart_keeps_the_latest_replicated_application_state_and_reverts_loc
 #[tokio::test]
 async fn force_init_applies_the_whole_log_and_forms_a_new_cluster() {
     let mut node = TestNode::bootstrapped().await;
-    node.propose_batches(1, &[(1, SMALL_PAYLOAD_BYTES), (2, LARGE_PAYLOAD_BYTES), (3, SMALL_PAYLOAD_BYTES)]).await;
+    node.propose_batches(
+        1,
+        &[(1, SMALL_PAYLOAD_BYTES), (2, LARGE_PAYLOAD_BYTES), (3, SMALL_PAYLOAD_BYTES)],
+    )
+    .await;
     let node = node.disk_image().open().await;
     let before = node.store.state().hard_state.cluster;
     node.store.force_new_cluster(Addresses::default()).await.unwrap();

@@ -25,7 +25,17 @@ async fn leader_and_follower() -> (TestNode, TestNode) {
     let mut leader = TestNode::bootstrapped().await;
     let mut follower = leader.new_follower().await;
     follower.store.save_vote(&Vote::new(1, 1)).await.unwrap();
-    leader.propose_batches(1, &[(1, SMALL_PAYLOAD_BYTES), (2, 5000), (3, LARGE_PAYLOAD_BYTES), (4, SMALL_PAYLOAD_BYTES)]).await;
+    leader
+        .propose_batches(
+            1,
+            &[
+                (1, SMALL_PAYLOAD_BYTES),
+                (2, 5000),
+                (3, LARGE_PAYLOAD_BYTES),
+                (4, SMALL_PAYLOAD_BYTES),
+            ],
+        )
+        .await;
     for index in 1..5 {
         follower.replicate_from(&leader, index..index + 1).await;
     }
@@ -36,7 +46,9 @@ async fn leader_and_follower() -> (TestNode, TestNode) {
 async fn a_node_detects_lost_raft_entries_and_keeps_their_batches_in_the_partition() {
     let (leader, follower) = leader_and_follower().await;
     let zeroed = follower.disk_image();
-    zeroed.damage_tagged_payload(WAL_DIR, 2, |bytes, at| bytes[at.next_multiple_of(512)..][..512].fill(0));
+    zeroed.damage_tagged_payload(WAL_DIR, 2, |bytes, at| {
+        bytes[at.next_multiple_of(512)..][..512].fill(0)
+    });
     let removed = follower.disk_image();
     fs::remove_dir_all(removed.path(WAL_DIR)).unwrap();
     for (image, next) in [
@@ -47,7 +59,11 @@ async fn a_node_detects_lost_raft_entries_and_keeps_their_batches_in_the_partiti
     ] {
         let mut node = image.open().await.disk_image().open().await;
         assert_eq!(
-            (node.store.may_have_lost_entries(), node.next_index(), node.stored_batches().await.len()),
+            (
+                node.store.may_have_lost_entries(),
+                node.next_index(),
+                node.stored_batches().await.len()
+            ),
             (true, next, 3)
         );
         assert_eq!(node.store.read_vote().await.unwrap(), Some(Vote::new(1, 1)));
@@ -55,7 +71,10 @@ async fn a_node_detects_lost_raft_entries_and_keeps_their_batches_in_the_partiti
         node.store.clear_lost_entries_flag().await.unwrap();
         let mut node = node.disk_image().open().await;
         node.apply_all_entries().await;
-        assert_eq!((node.store.may_have_lost_entries(), node.visible_payload_tags().await), (false, vec![1, 2, 3, 4]));
+        assert_eq!(
+            (node.store.may_have_lost_entries(), node.visible_payload_tags().await),
+            (false, vec![1, 2, 3, 4])
+        );
     }
 }
 
@@ -114,7 +133,10 @@ async fn damage_to_redundant_data_is_repaired_without_reporting_lost_raft_entrie
     }
     let mut node = image.open().await;
     node.apply_all_entries().await;
-    assert_eq!((node.store.may_have_lost_entries(), node.visible_payload_tags().await), (false, vec![1, 2, 3, 4]));
+    assert_eq!(
+        (node.store.may_have_lost_entries(), node.visible_payload_tags().await),
+        (false, vec![1, 2, 3, 4])
+    );
     assert_eq!(node.store.state().hard_state.id, id);
 }
 
@@ -155,7 +177,10 @@ async fn force_init_keeps_batches_whose_raft_entries_were_lost() {
     let mut node = node.disk_image().open().await;
     node.propose_batches(2, &[(5, SMALL_PAYLOAD_BYTES)]).await;
     node.apply_all_entries().await;
-    assert_eq!((node.store.may_have_lost_entries(), node.visible_payload_tags().await), (false, vec![1, 2, 3, 4, 5]));
+    assert_eq!(
+        (node.store.may_have_lost_entries(), node.visible_payload_tags().await),
+        (false, vec![1, 2, 3, 4, 5])
+    );
 }
 
 #[tokio::test]
@@ -171,7 +196,10 @@ async fn a_raft_entry_whose_batch_is_lost_is_kept_and_its_offsets_are_marked_mis
     let checkpointed = node.disk_image().open_with_engine_files_from(&empty).await.unwrap();
     for (mut node, tags) in [(flipped, &[0][..]), (lost, &[0, 2]), (checkpointed, &[0, 0])] {
         node.apply_all_entries().await;
-        assert_eq!((node.store.may_have_lost_entries(), &node.payload_tags_by_offset().await[..]), (false, tags));
+        assert_eq!(
+            (node.store.may_have_lost_entries(), &node.payload_tags_by_offset().await[..]),
+            (false, tags)
+        );
     }
 }
 
@@ -182,7 +210,11 @@ async fn a_node_without_its_vote_or_its_catalog_must_be_replaced() {
     for name in ["cluster/node", "cluster-node"] {
         fs::remove_file(image.path(name)).unwrap();
     }
-    assert!(expect_unrepairable(image.open_with_engine_files_from(&image)).await.contains("vote is lost"));
+    assert!(
+        expect_unrepairable(image.open_with_engine_files_from(&image))
+            .await
+            .contains("vote is lost")
+    );
     let before = leader.disk_image();
     leader.change_catalog(1, |catalog| catalog.create_stream("other")).await;
     leader.checkpoint().await;

@@ -18,10 +18,12 @@ use super::harness::log_id;
 use crate::admin_action::AdminAttemptOutcome;
 use crate::codec::ViaCodec;
 use crate::entry::{
-    Batch, Command, Consumer, Entry, PartitionLogEnd, PartitionIncarnation, SnapshotMeta, Types, Vote,
+    Batch, Command, Consumer, Entry, PartitionIncarnation, PartitionLogEnd, SnapshotMeta, Types,
+    Vote,
 };
 use crate::net::peers::{
-    ApplyReport, NodeReport, ProgressReport, PeerQuery, NodeReportDetails, QueryResponse, StoredOffsetRange,
+    ApplyReport, NodeReport, NodeReportDetails, PeerQuery, ProgressReport, QueryResponse,
+    StoredOffsetRange,
 };
 use crate::net::{FeatureLevelInfo, RaftCall, Reply, Request};
 use crate::replicate::snapshot::{ResumeOffsets, SnapshotMessage};
@@ -130,7 +132,11 @@ fn add_stored_types(lines: &mut HexLines) {
             meta,
             catalog: (Some(30), "rows".into()),
             record: (6, "users".into()),
-            partitions: vec![(sample_partition(), SAMPLE_LOG_END, BTreeMap::from([(SAMPLE_GROUP, 8)]))],
+            partitions: vec![(
+                sample_partition(),
+                SAMPLE_LOG_END,
+                BTreeMap::from([(SAMPLE_GROUP, 8)]),
+            )],
             starts: None,
         }),
     );
@@ -252,9 +258,14 @@ fn add_feature_level_two_types(lines: &mut HexLines) {
     let batch = crate::entry::batch_of(&entries()[2]).unwrap().clone();
     lines.add(
         "query",
-        [PeerQuery::Report(4), PeerQuery::Committed(sample_partition(), 5), PeerQuery::Batch(6, batch)],
+        [
+            PeerQuery::Report(4),
+            PeerQuery::Committed(sample_partition(), 5),
+            PeerQuery::Batch(6, batch),
+        ],
     );
-    let range = StoredOffsetRange { partition: sample_partition(), committed_start: 5, stored: 6..7 };
+    let range =
+        StoredOffsetRange { partition: sample_partition(), committed_start: 5, stored: 6..7 };
     lines.add("holdings", [(PeerQuery::StoredRanges, QueryResponse::StoredRanges(vec![range]))]);
     let report = NodeReport {
         supported_level: 2,

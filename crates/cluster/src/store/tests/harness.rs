@@ -80,7 +80,12 @@ impl DiskImage {
 
     /// Applies `change` to the first file under `dir` that has a payload filled with `tag`.
     /// `change` gets the payload's position.
-    pub(super) fn damage_tagged_payload(&self, dir: &str, tag: u8, change: impl FnOnce(&mut Vec<u8>, usize)) {
+    pub(super) fn damage_tagged_payload(
+        &self,
+        dir: &str,
+        tag: u8,
+        change: impl FnOnce(&mut Vec<u8>, usize),
+    ) {
         let dir = self.path(dir).join("streams/0/topics/0/partitions/0");
         for path in fs::read_dir(dir)
             .unwrap()
@@ -103,7 +108,10 @@ impl DiskImage {
 
     /// Opens a node as after a crash, with the cluster's directory from this image and all other
     /// files from `engine`.
-    pub(super) async fn open_with_engine_files_from(&self, engine: &DiskImage) -> io::Result<TestNode> {
+    pub(super) async fn open_with_engine_files_from(
+        &self,
+        engine: &DiskImage,
+    ) -> io::Result<TestNode> {
         let dir = temp_dir();
         copy_dir(engine.0.path(), dir.path());
         fs::remove_dir_all(dir.path().join(DIRECTORY)).unwrap();
@@ -174,7 +182,8 @@ impl TestNode {
         let builder = builder.sync_interval(None);
         let engine = builder.state_machine(true).strict_directories(true).open().unwrap();
         let (options, cluster) = (options(dir.path()), dir.path().join(DIRECTORY));
-        let record = InMemoryEmbedderState(fs::read(dir.path().join("record")).unwrap_or_default().into());
+        let record =
+            InMemoryEmbedderState(fs::read(dir.path().join("record")).unwrap_or_default().into());
         let (wal, record) = (open_wal(&cluster, &options)?, Arc::new(record));
         let peers = Peers::new(options.credentials, ElectionTimeout::DEFAULT);
         let store =
@@ -186,8 +195,11 @@ impl TestNode {
     /// Starts openraft on the store, with elections disabled.
     pub(super) async fn start_raft(&self) -> RunningNode {
         let (store, proposals) = (self.store.clone(), tokio::sync::mpsc::channel(1).0);
-        let shared =
-            Arc::new(SharedNodeState::new(options(self.dir.path()), store.client.clone(), proposals));
+        let shared = Arc::new(SharedNodeState::new(
+            options(self.dir.path()),
+            store.client.clone(),
+            proposals,
+        ));
         crate::node::start_raft(shared, store).await.unwrap()
     }
 

@@ -6,12 +6,16 @@ use futures_lite::future::block_on;
 use openraft::storage::RaftLogStorage;
 
 use super::harness::{LARGE_PAYLOAD_BYTES, SMALL_PAYLOAD_BYTES, TestNode, log_id};
-use crate::entry::{FeatureLevel, Command};
+use crate::entry::{Command, FeatureLevel};
 
 #[tokio::test]
 async fn a_large_batch_is_written_once_and_nothing_is_visible_before_it_is_applied() {
     let mut node = TestNode::bootstrapped().await;
-    node.propose_batches(1, &[(1, SMALL_PAYLOAD_BYTES), (2, LARGE_PAYLOAD_BYTES), (3, SMALL_PAYLOAD_BYTES)]).await;
+    node.propose_batches(
+        1,
+        &[(1, SMALL_PAYLOAD_BYTES), (2, LARGE_PAYLOAD_BYTES), (3, SMALL_PAYLOAD_BYTES)],
+    )
+    .await;
     assert_eq!((node.stored_batches().await.len(), node.visible_payload_tags().await), (2, vec![]));
     assert!(node.store.state().wal_bytes_since_checkpoint < 2000);
     node.apply_below(2).await;
@@ -23,7 +27,16 @@ async fn a_large_batch_is_written_once_and_nothing_is_visible_before_it_is_appli
 #[tokio::test]
 async fn a_log_truncation_truncates_the_partition_and_its_offsets_are_reused() {
     let mut node = TestNode::bootstrapped().await;
-    node.propose_batches(1, &[(1, LARGE_PAYLOAD_BYTES), (2, SMALL_PAYLOAD_BYTES), (3, LARGE_PAYLOAD_BYTES), (4, SMALL_PAYLOAD_BYTES)]).await;
+    node.propose_batches(
+        1,
+        &[
+            (1, LARGE_PAYLOAD_BYTES),
+            (2, SMALL_PAYLOAD_BYTES),
+            (3, LARGE_PAYLOAD_BYTES),
+            (4, SMALL_PAYLOAD_BYTES),
+        ],
+    )
+    .await;
     node.store.truncate_after(Some(log_id(1, 1))).await.unwrap();
     assert_eq!(node.stored_batches().await.len(), 1);
     node.propose_batches(2, &[(5, SMALL_PAYLOAD_BYTES), (6, LARGE_PAYLOAD_BYTES)]).await;
@@ -41,12 +54,17 @@ async fn a_follower_accepts_batches_for_a_partition_that_it_has_not_created_yet(
     leader
         .change_catalog(1, |catalog| catalog.create_topic("shop", "other", TopicConfig::default()))
         .await;
-    leader.propose_batches(1, &[(1, LARGE_PAYLOAD_BYTES), (2, 5 << 20), (3, LARGE_PAYLOAD_BYTES)]).await;
+    leader
+        .propose_batches(1, &[(1, LARGE_PAYLOAD_BYTES), (2, 5 << 20), (3, LARGE_PAYLOAD_BYTES)])
+        .await;
     follower.replicate_from(&leader, 1..5).await;
     let mut follower = follower.disk_image().open().await;
     follower.apply_below(3).await;
     follower.replicate_from(&leader, 5..6).await;
-    assert!(follower.store.state().wal_bytes_since_checkpoint < LARGE_PAYLOAD_BYTES, "the last batch bypasses the WAL");
+    assert!(
+        follower.store.state().wal_bytes_since_checkpoint < LARGE_PAYLOAD_BYTES,
+        "the last batch bypasses the WAL"
+    );
     follower.apply_all_entries().await;
     assert_eq!(follower.visible_payload_tags().await, [1, 2, 3]);
     assert!(follower.stored_batches().await == leader.stored_batches().await);
@@ -136,5 +154,8 @@ async fn after_the_engine_refuses_a_wal_write_later_wal_writes_fail_too() {
     node.store.truncate_log(1).await.unwrap_err();
     let mut node = node.disk_image().open().await;
     node.apply_all_entries().await;
-    assert_eq!((node.visible_payload_tags().await, node.store.may_have_lost_entries()), (vec![1], false));
+    assert_eq!(
+        (node.visible_payload_tags().await, node.store.may_have_lost_entries()),
+        (vec![1], false)
+    );
 }

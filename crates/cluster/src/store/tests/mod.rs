@@ -1,15 +1,15 @@
 //! Tests of the store on real engines, driven as openraft drives it.
 
-mod golden_bytes;
 mod crashes;
 mod damage;
-mod space_estimates;
-mod snapshot_gaps;
+mod golden_bytes;
 mod harness;
 mod log;
+mod openraft_suite;
 mod salvage;
+mod snapshot_gaps;
 mod snapshots;
+mod space_estimates;
 mod stale_directories;
 mod start_offsets;
-mod openraft_suite;
 mod votes;

@@ -19,7 +19,11 @@ async fn image_with_old_durable_mark(
     checkpointed: u64,
 ) -> DiskImage {
     let manifest = fs::read(node.disk_image().path(MANIFEST_PATH)).unwrap();
-    node.propose_batches(1, &tags.map(|tag| (tag, if tag == 3 { SMALL_PAYLOAD_BYTES } else { 70_000 }))).await;
+    node.propose_batches(
+        1,
+        &tags.map(|tag| (tag, if tag == 3 { SMALL_PAYLOAD_BYTES } else { 70_000 })),
+    )
+    .await;
     if checkpointed > 0 {
         node.apply_below(checkpointed + 1).await;
         node.checkpoint().await;
@@ -38,7 +42,9 @@ async fn damage_above_the_durable_mark_loses_only_the_damaged_batch() {
             checkpointed,
         )
         .await;
-        image.damage_tagged_payload("", 2, |bytes, at| bytes[at - if in_header { 150 } else { 0 }] ^= 0x80);
+        image.damage_tagged_payload("", 2, |bytes, at| {
+            bytes[at - if in_header { 150 } else { 0 }] ^= 0x80
+        });
         let node = image.open().await;
         for mut node in [node.disk_image().open().await, node] {
             node.apply_all_entries().await;
@@ -88,7 +94,11 @@ async fn quarantined_batches_are_restored_even_after_entry_loss_or_during_a_snap
             .unwrap();
         let mut node = node.disk_image().open_with_engine_files_from(&engine).await.unwrap();
         node.apply_all_entries().await;
-        assert_eq!(node.payload_tags_by_offset().await, [1, 0, 3, 4, 5], "{is_suspect} {checkpointed}");
+        assert_eq!(
+            node.payload_tags_by_offset().await,
+            [1, 0, 3, 4, 5],
+            "{is_suspect} {checkpointed}"
+        );
     }
 }
 
@@ -101,7 +111,15 @@ async fn offsets_received_in_a_snapshot_are_not_refilled_with_older_quarantined_
         .save_hard_state(|hard_state| (hard_state.staging_until, hard_state.staged) = state)
         .await
         .unwrap();
-    assert_eq!(node.disk_image().open_with_engine_files_from(&engine).await.unwrap().payload_tags_by_offset().await, [0; 5]);
+    assert_eq!(
+        node.disk_image()
+            .open_with_engine_files_from(&engine)
+            .await
+            .unwrap()
+            .payload_tags_by_offset()
+            .await,
+        [0; 5]
+    );
 }
 
 #[tokio::test]
@@ -166,7 +184,9 @@ async fn a_quarantined_batch_that_a_snapshot_lacks_is_served_only_if_proven_to_b
         let mut node = before.open_with_engine_files_from(&engine).await.unwrap();
         node.install_snapshot_from(&sealed.disk_image().flip_bit("", lost).open().await).await;
         assert_eq!(node.payload_tags_by_offset().await[offset], 0);
-        let served = first_payload_tag(node.store.serve_committed_batches(node.partition(), offset as u64).await);
+        let served = first_payload_tag(
+            node.store.serve_committed_batches(node.partition(), offset as u64).await,
+        );
         assert_eq!(served, is_proven.then_some(lost), "{also_damaged} {lost}");
     }
 }

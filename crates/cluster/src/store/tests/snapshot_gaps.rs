@@ -11,10 +11,16 @@ use super::harness::{LARGE_PAYLOAD_BYTES, PARTITION_ID, SMALL_PAYLOAD_BYTES, Tes
 use crate::entry::{Command, batch_of_mut};
 use crate::net::peers::QueryResponse;
 
-const PAYLOAD_LENGTHS: [[usize; 3]; 3] = [[SMALL_PAYLOAD_BYTES; 3], [LARGE_PAYLOAD_BYTES; 3], [SMALL_PAYLOAD_BYTES, LARGE_PAYLOAD_BYTES, SMALL_PAYLOAD_BYTES]];
+const PAYLOAD_LENGTHS: [[usize; 3]; 3] = [
+    [SMALL_PAYLOAD_BYTES; 3],
+    [LARGE_PAYLOAD_BYTES; 3],
+    [SMALL_PAYLOAD_BYTES, LARGE_PAYLOAD_BYTES, SMALL_PAYLOAD_BYTES],
+];
 
 /// Returns a node with uncommitted batches tagged 1 to 3 from term 1, and a node without entries.
-async fn node_with_batches_and_empty_peer([first, second, third]: [usize; 3]) -> (TestNode, TestNode) {
+async fn node_with_batches_and_empty_peer(
+    [first, second, third]: [usize; 3],
+) -> (TestNode, TestNode) {
     let mut holder = TestNode::bootstrapped().await;
     let peer = holder.new_follower().await;
     holder.propose_batches(1, &[(1, first), (2, second), (3, third)]).await;
@@ -22,7 +28,11 @@ async fn node_with_batches_and_empty_peer([first, second, third]: [usize; 3]) ->
 }
 
 /// Appends the entries of `source` without their batches.
-async fn replicate_entries_without_payload(node: &mut TestNode, source: &TestNode, indexes: Range<u64>) {
+async fn replicate_entries_without_payload(
+    node: &mut TestNode,
+    source: &TestNode,
+    indexes: Range<u64>,
+) {
     let mut entries = source.store.clone().try_get_log_entries(indexes).await.unwrap();
     entries.iter_mut().filter_map(batch_of_mut).for_each(|batch| batch.lacks_payload = true);
     node.store.blocking_append(entries).await.unwrap();
@@ -30,7 +40,11 @@ async fn replicate_entries_without_payload(node: &mut TestNode, source: &TestNod
 
 /// Makes `leader` take a snapshot in `term`, installs it on `holder`, and returns `holder` after a
 /// restart.
-async fn install_snapshot_and_restart(mut holder: TestNode, mut leader: TestNode, term: u64) -> TestNode {
+async fn install_snapshot_and_restart(
+    mut holder: TestNode,
+    mut leader: TestNode,
+    term: u64,
+) -> TestNode {
     leader.propose(term, [Command::Dropped]).await;
     leader.apply_all_entries().await;
     leader.checkpoint().await;
@@ -39,7 +53,10 @@ async fn install_snapshot_and_restart(mut holder: TestNode, mut leader: TestNode
 }
 
 async fn serves_first_batch_to_peers(node: &TestNode) -> bool {
-    matches!(node.store.serve_committed_batches(node.partition(), 0).await, QueryResponse::Batches(_))
+    matches!(
+        node.store.serve_committed_batches(node.partition(), 0).await,
+        QueryResponse::Batches(_)
+    )
 }
 
 fn quarantined_payload_tags(node: &TestNode) -> Vec<u8> {
@@ -83,7 +100,10 @@ async fn small_local_batches_that_a_snapshot_lacks_are_kept_if_its_term_or_next_
         replicate_entries_without_payload(&mut leader, &holder, 1..payloadless_end).await;
         leader.replicate_from(&holder, payloadless_end..4).await;
         leader.propose_batches(term, &[(4, SMALL_PAYLOAD_BYTES)]).await;
-        assert_eq!(install_snapshot_and_restart(holder, leader, term).await.payload_tags_by_offset().await, [1, 2, 3, 4]);
+        assert_eq!(
+            install_snapshot_and_restart(holder, leader, term).await.payload_tags_by_offset().await,
+            [1, 2, 3, 4]
+        );
     }
 }
 
@@ -93,7 +113,10 @@ async fn batches_whose_raft_entries_were_lost_are_kept_if_a_snapshot_confirms_th
     replicate_entries_without_payload(&mut leader, &holder, 1..4).await;
     holder.store.save_hard_state(|hard_state| hard_state.is_suspect = true).await.unwrap();
     holder.store.truncate_after(Some(log_id(0, 0))).await.unwrap();
-    assert_eq!(install_snapshot_and_restart(holder, leader, 2).await.payload_tags_by_offset().await, [1, 2, 3]);
+    assert_eq!(
+        install_snapshot_and_restart(holder, leader, 2).await.payload_tags_by_offset().await,
+        [1, 2, 3]
+    );
 }
 
 #[tokio::test]

@@ -17,8 +17,29 @@ async fn leader_and_diverged_follower() -> (TestNode, TestNode) {
     let mut follower = leader.new_follower().await;
     leader.propose_batches(1, &[(1, LARGE_PAYLOAD_BYTES)]).await;
     follower.replicate_from(&leader, 1..2).await;
-    follower.propose_batches(1, &[(90, LARGE_PAYLOAD_BYTES), (91, SMALL_PAYLOAD_BYTES), (92, LARGE_PAYLOAD_BYTES), (93, LARGE_PAYLOAD_BYTES)]).await;
-    leader.propose_batches(2, &[(2, SMALL_PAYLOAD_BYTES), (3, LARGE_PAYLOAD_BYTES), (4, LARGE_PAYLOAD_BYTES), (5, LARGE_PAYLOAD_BYTES), (6, SMALL_PAYLOAD_BYTES)]).await;
+    follower
+        .propose_batches(
+            1,
+            &[
+                (90, LARGE_PAYLOAD_BYTES),
+                (91, SMALL_PAYLOAD_BYTES),
+                (92, LARGE_PAYLOAD_BYTES),
+                (93, LARGE_PAYLOAD_BYTES),
+            ],
+        )
+        .await;
+    leader
+        .propose_batches(
+            2,
+            &[
+                (2, SMALL_PAYLOAD_BYTES),
+                (3, LARGE_PAYLOAD_BYTES),
+                (4, LARGE_PAYLOAD_BYTES),
+                (5, LARGE_PAYLOAD_BYTES),
+                (6, SMALL_PAYLOAD_BYTES),
+            ],
+        )
+        .await;
     leader.apply_all_entries().await;
     (leader, follower)
 }

@@ -8,11 +8,15 @@ use crate::entry::Batch;
 
 /// Returns how many copies of the leader's only batch `node` would write if it arrived with an
 /// entry, and if it arrived with a snapshot.
-async fn batch_copies_needed_by_append_and_snapshot(node: &TestNode, leader: &TestNode) -> [u64; 2] {
+async fn batch_copies_needed_by_append_and_snapshot(
+    node: &TestNode,
+    leader: &TestNode,
+) -> [u64; 2] {
     let bodies: Vec<Bytes> = leader.stored_batches().await.into_iter().map(Bytes::from).collect();
     let batch = Batch::new(leader.partition(), &BatchHeader::parse(&bodies[0]).unwrap());
     let appended = node.store.disk_bytes_needed_for_entry(log_id(2, 1), &batch).await.unwrap();
-    let staged = node.store.disk_bytes_needed_for_snapshot_batches(batch.partition, &bodies).await.unwrap();
+    let staged =
+        node.store.disk_bytes_needed_for_snapshot_batches(batch.partition, &bodies).await.unwrap();
     [appended, staged].map(|bytes| bytes / u64::from(batch.len))
 }
 
@@ -25,14 +29,26 @@ async fn a_batch_needs_disk_space_unless_the_node_already_stores_it() {
         diverged.propose_batches(1, &[(9, LARGE_PAYLOAD_BYTES)]).await;
         leader.propose_batches(2, &[(1, len)]).await;
         leader.apply_all_entries().await;
-        assert_eq!(batch_copies_needed_by_append_and_snapshot(&current, &leader).await, [in_entry_log + 1, 1]);
-        assert_eq!(batch_copies_needed_by_append_and_snapshot(&diverged, &leader).await, [in_entry_log + 1, 1]);
+        assert_eq!(
+            batch_copies_needed_by_append_and_snapshot(&current, &leader).await,
+            [in_entry_log + 1, 1]
+        );
+        assert_eq!(
+            batch_copies_needed_by_append_and_snapshot(&diverged, &leader).await,
+            [in_entry_log + 1, 1]
+        );
 
         current.replicate_from(&leader, 1..2).await;
-        assert_eq!(batch_copies_needed_by_append_and_snapshot(&current, &leader).await, [0, in_entry_log]);
+        assert_eq!(
+            batch_copies_needed_by_append_and_snapshot(&current, &leader).await,
+            [0, in_entry_log]
+        );
 
         leader.checkpoint().await;
         diverged.stage_snapshot_from(&leader, 1).await;
-        assert_eq!(batch_copies_needed_by_append_and_snapshot(&diverged, &leader).await, [in_entry_log, 0]);
+        assert_eq!(
+            batch_copies_needed_by_append_and_snapshot(&diverged, &leader).await,
+            [in_entry_log, 0]
+        );
     }
 }

@@ -33,10 +33,12 @@ impl NodePair {
         let mut node = leader.new_follower().await;
         leader.propose_batches(1, &[(1, SMALL_PAYLOAD_BYTES), (2, WAL_BYPASS_PAYLOAD_BYTES)]).await;
         node.replicate_from(&leader, 1..3).await;
-        let (partition, payload) = (node.partition(), vec![ABANDONED_PAYLOAD_TAG; WAL_BYPASS_PAYLOAD_BYTES]);
+        let (partition, payload) =
+            (node.partition(), vec![ABANDONED_PAYLOAD_TAG; WAL_BYPASS_PAYLOAD_BYTES]);
         for count in counts {
             let bytes = BatchBuilder::build((0..*count).map(|_| Message::new(&payload))).unwrap();
-            let send = UnstampedBatch { partition, validation_proof: admit(&bytes).unwrap(), bytes };
+            let send =
+                UnstampedBatch { partition, validation_proof: admit(&bytes).unwrap(), bytes };
             node.propose(1, [Command::Send(Box::new(send))]).await;
         }
         NodePair { leader, follower: node }
@@ -44,7 +46,9 @@ impl NodePair {
 
     /// Commits the batches tagged 3 and 4, which replace the uncommitted ones.
     async fn overwrite_uncommitted(&mut self) {
-        self.leader.propose_batches(2, &[(3, WAL_BYPASS_PAYLOAD_BYTES), (4, WAL_BYPASS_PAYLOAD_BYTES)]).await;
+        self.leader
+            .propose_batches(2, &[(3, WAL_BYPASS_PAYLOAD_BYTES), (4, WAL_BYPASS_PAYLOAD_BYTES)])
+            .await;
         self.follower.store.truncate_after(Some(log_id(1, 2))).await.unwrap();
         self.follower.replicate_from(&self.leader, 3..5).await;
         self.follower.apply_all_entries().await;
@@ -53,7 +57,10 @@ impl NodePair {
 
 /// Returns `image` with its partition directory replaced by that of `volume`.
 fn replace_partition_dir(image: DiskImage, volume: &DiskImage) -> DiskImage {
-    corelog_testkit::copy_consistent_snapshot(&volume.path(PARTITION_DIR), &image.path(PARTITION_DIR));
+    corelog_testkit::copy_consistent_snapshot(
+        &volume.path(PARTITION_DIR),
+        &image.path(PARTITION_DIR),
+    );
     image
 }
 
@@ -99,7 +106,10 @@ async fn never_committed_batches_in_an_old_partition_copy_are_removed_even_below
     let abandoned =
         fs::read(segment).unwrap().into_iter().filter(|it| *it == ABANDONED_PAYLOAD_TAG).count();
     assert_eq!(abandoned / WAL_BYPASS_PAYLOAD_BYTES, 0);
-    assert!(matches!(node.store.serve_committed_batches(node.partition(), 3).await, QueryResponse::Damaged));
+    assert!(matches!(
+        node.store.serve_committed_batches(node.partition(), 3).await,
+        QueryResponse::Damaged
+    ));
 }
 
 #[tokio::test]
@@ -117,9 +127,12 @@ async fn a_remounted_old_volume_keeps_only_its_committed_batches() {
         let (volume, image) =
             (node.disk_image(), if has_entry { node.disk_image() } else { without_entry });
         mark_partition_data_lost(&image.path("cluster"), node.partition().incarnation()).unwrap();
-        let mut pair = NodePair { leader, follower: replace_partition_dir(image, &empty).open().await };
+        let mut pair =
+            NodePair { leader, follower: replace_partition_dir(image, &empty).open().await };
         if gets_snapshot {
-            pair.leader.propose_batches(2, &[(3, WAL_BYPASS_PAYLOAD_BYTES), (4, WAL_BYPASS_PAYLOAD_BYTES)]).await;
+            pair.leader
+                .propose_batches(2, &[(3, WAL_BYPASS_PAYLOAD_BYTES), (4, WAL_BYPASS_PAYLOAD_BYTES)])
+                .await;
             pair.leader.apply_all_entries().await;
             pair.leader.checkpoint().await;
             pair.follower.install_snapshot_from(&pair.leader).await;
@@ -128,7 +141,11 @@ async fn a_remounted_old_volume_keeps_only_its_committed_batches() {
             pair.follower.checkpoint().await;
         }
         let node = replace_partition_dir(pair.follower.disk_image(), &volume).open().await;
-        assert_eq!(node.payload_tags_by_offset().await, [1, 2, 0, 0], "{has_entry} {gets_snapshot}");
+        assert_eq!(
+            node.payload_tags_by_offset().await,
+            [1, 2, 0, 0],
+            "{has_entry} {gets_snapshot}"
+        );
     }
 }
 
@@ -142,7 +159,8 @@ async fn an_old_partition_copy_is_truncated_where_it_diverges_even_if_its_last_b
     stale.store.client.log(PARTITION_ID).append_stamped(last, Ack::Durable).await.unwrap();
     let image = replace_partition_dir(pair.follower.disk_image(), &stale.disk_image());
     let node = image.open().await;
-    let is_stale = |image: DiskImage| may_have_stale_partition_dir(&image.path(""), &node.store.catalog);
+    let is_stale =
+        |image: DiskImage| may_have_stale_partition_dir(&image.path(""), &node.store.catalog);
     assert_eq!([image, node.disk_image()].map(is_stale), [true, false]);
     assert_eq!(node.payload_tags_by_offset().await, [1, 2, 0, 0]);
 }
@@ -189,7 +207,10 @@ async fn a_partition_copy_from_after_the_last_truncation_is_accepted_without_ask
     pair.follower.propose_batches(2, &[(5, SMALL_PAYLOAD_BYTES)]).await;
     pair.follower.apply_all_entries().await;
     pair.follower.checkpoint().await;
-    assert_eq!(pair.follower.disk_image().open().await.payload_tags_by_offset().await, [1, 2, 3, 4, 5]);
+    assert_eq!(
+        pair.follower.disk_image().open().await.payload_tags_by_offset().await,
+        [1, 2, 3, 4, 5]
+    );
     let node = replace_partition_dir(pair.follower.disk_image(), &volume).open().await;
     assert_eq!(node.disk_image().open().await.payload_tags_by_offset().await, [1, 2, 3, 4, 0]);
 }
@@ -202,9 +223,18 @@ async fn unrecorded_divergence_is_fixed_using_raft_entries_and_needs_a_peer_once
     fs::remove_dir_all(pair.follower.store.dir.join("forks")).unwrap();
     let mut node = pair.follower.disk_image().open_with_engine_files_from(&volume).await.unwrap();
     node.apply_all_entries().await;
-    assert_eq!((node.payload_tags_by_offset().await, quarantined_messages(&node)), (vec![1, 2, 0, 0], 2));
+    assert_eq!(
+        (node.payload_tags_by_offset().await, quarantined_messages(&node)),
+        (vec![1, 2, 0, 0], 2)
+    );
     pair.follower.checkpoint().await;
-    let error = pair.follower.disk_image().open_with_engine_files_from(&volume).await.map(drop).unwrap_err();
+    let error = pair
+        .follower
+        .disk_image()
+        .open_with_engine_files_from(&volume)
+        .await
+        .map(drop)
+        .unwrap_err();
     assert!(error.to_string().contains(WAITING_FOR_PEER_MESSAGE), "{error}");
 }
 
@@ -214,8 +244,12 @@ async fn starting_with_an_old_copy_of_the_raft_log_does_not_truncate_newer_batch
     let stale_image = pair.follower.disk_image();
     pair.follower.store.save_vote(&crate::entry::Vote::new(2, 1)).await.unwrap();
     pair.overwrite_uncommitted().await;
-    let mut node = stale_image.open_with_engine_files_from(&pair.follower.disk_image()).await.unwrap();
-    assert_eq!((node.store.may_have_lost_entries(), node.visible_payload_tags().await), (true, vec![]));
+    let mut node =
+        stale_image.open_with_engine_files_from(&pair.follower.disk_image()).await.unwrap();
+    assert_eq!(
+        (node.store.may_have_lost_entries(), node.visible_payload_tags().await),
+        (true, vec![])
+    );
     assert_eq!(node.stored_batches().await, pair.leader.stored_batches().await);
     node.replicate_from(&pair.leader, node.next_index()..5).await;
     node.apply_all_entries().await;
@@ -240,7 +274,11 @@ async fn a_sole_member_truncates_an_old_partition_copy_only_if_it_conflicts_with
     node.apply_all_entries().await;
     node.checkpoint().await;
     assert_eq!(
-        replace_partition_dir(node.disk_image(), &volume).open().await.payload_tags_by_offset().await,
+        replace_partition_dir(node.disk_image(), &volume)
+            .open()
+            .await
+            .payload_tags_by_offset()
+            .await,
         [1, 0, 0]
     );
     // Simulate a partition directory that was restored from a backup, which has no `.generation`

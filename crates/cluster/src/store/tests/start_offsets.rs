@@ -4,7 +4,7 @@ use corelog::Poll;
 use corelog::replication::Deletion;
 
 use super::harness::{LARGE_PAYLOAD_BYTES, PARTITION_ID, TestNode};
-use crate::entry::{FeatureLevel, Command, Consumer};
+use crate::entry::{Command, Consumer, FeatureLevel};
 
 /// Returns a node with six applied batches. Its first segment ends at offset 4.
 async fn node_with_six_batches() -> TestNode {

@@ -32,13 +32,17 @@ impl Fixture {
 
     fn request_and_acknowledge(&mut self, change: Change, start: u64) {
         self.request(change.clone());
-        self.model.record_event(&Event::ChangeAcked { change, start_offset_after_trim: start }).expect("the change is valid");
+        self.model
+            .record_event(&Event::ChangeAcked { change, start_offset_after_trim: start })
+            .expect("the change is valid");
     }
 
     fn submit(&mut self, level: Ack) -> BatchKey {
         let key = key(self.next_batch_number);
         self.next_batch_number += 1;
-        self.model.record_event(&Event::Submitted { partition: PARTITION, key, level }).expect("it is new");
+        self.model
+            .record_event(&Event::Submitted { partition: PARTITION, key, level })
+            .expect("it is new");
         key
     }
 
@@ -57,7 +61,10 @@ impl Fixture {
     }
 
     fn store_offset(&mut self, offset: Option<u64>, level: Ack) {
-        self.request_and_acknowledge(Change::StoreOffset { partition: PARTITION, consumer_id: 0, offset, level }, 0);
+        self.request_and_acknowledge(
+            Change::StoreOffset { partition: PARTITION, consumer_id: 0, offset, level },
+            0,
+        );
     }
 
     /// Returns the snapshot of the first partition.
@@ -91,7 +98,10 @@ fn drop_last_batches(count: usize) -> impl FnOnce(&mut PartitionSnapshot) {
 #[test]
 fn acknowledged_changes_must_survive_and_unacknowledged_ones_must_be_atomic() {
     let mut fixture = Fixture::new();
-    fixture.request_and_acknowledge(Change::CreateTopic { topic: 1, name: 2, partitions: 2, enforce_fsync: true }, 0);
+    fixture.request_and_acknowledge(
+        Change::CreateTopic { topic: 1, name: 2, partitions: 2, enforce_fsync: true },
+        0,
+    );
     fixture.append(2, Ack::Durable);
     let changes = [
         Change::CreateTopic { topic: 2, name: 3, partitions: 3, enforce_fsync: false },
@@ -109,10 +119,15 @@ fn acknowledged_changes_must_survive_and_unacknowledged_ones_must_be_atomic() {
         let after = done.model.snapshot();
         for crash in [Crash::Kill, Crash::PowerCut] {
             assert!(
-                requested.accepts_snapshot_after(crash, &before) && requested.accepts_snapshot_after(crash, &after),
+                requested.accepts_snapshot_after(crash, &before)
+                    && requested.accepts_snapshot_after(crash, &after),
                 "{change}"
             );
-            assert!(done.accepts_snapshot_after(crash, &after) && !done.accepts_snapshot_after(crash, &before), "{change} undone");
+            assert!(
+                done.accepts_snapshot_after(crash, &after)
+                    && !done.accepts_snapshot_after(crash, &before),
+                "{change} undone"
+            );
             assert!(!fixture.accepts_snapshot_after(crash, &after), "{change} was never requested");
         }
     }
@@ -120,7 +135,10 @@ fn acknowledged_changes_must_survive_and_unacknowledged_ones_must_be_atomic() {
     fixture.request(Change::CreateTopic { topic: 2, name: 3, partitions: 3, enforce_fsync: false });
     let mut half = fixture.clone();
     half.model.unacknowledged.clear();
-    half.request_and_acknowledge(Change::CreateTopic { topic: 2, name: 3, partitions: 2, enforce_fsync: false }, 0);
+    half.request_and_acknowledge(
+        Change::CreateTopic { topic: 2, name: 3, partitions: 2, enforce_fsync: false },
+        0,
+    );
     assert!(!fixture.accepts_snapshot_after(Crash::Kill, &half.model.snapshot()));
 }
 
@@ -180,12 +198,21 @@ fn a_log_must_keep_guaranteed_batches_and_contain_no_unexpected_ones() {
 #[test]
 fn an_enforce_fsync_topic_must_keep_every_acknowledged_batch_and_offset() {
     let mut fixture = Fixture::default();
-    fixture.request_and_acknowledge(Change::CreateTopic { topic: 0, name: 1, partitions: 1, enforce_fsync: true }, 0);
+    fixture.request_and_acknowledge(
+        Change::CreateTopic { topic: 0, name: 1, partitions: 1, enforce_fsync: true },
+        0,
+    );
     fixture.append(2, Ack::Appended);
     fixture.store_offset(Some(1), Ack::Appended);
     assert!(fixture.accepts_snapshot_after(Crash::PowerCut, &fixture.model.snapshot()));
-    assert!(!fixture.accepts_snapshot_after(Crash::PowerCut, &fixture.snapshot_with(drop_last_batches(1))));
-    assert!(!fixture.accepts_snapshot_after(Crash::PowerCut, &fixture.snapshot_with(|part| part.offsets_by_consumer.clear())));
+    assert!(
+        !fixture
+            .accepts_snapshot_after(Crash::PowerCut, &fixture.snapshot_with(drop_last_batches(1)))
+    );
+    assert!(!fixture.accepts_snapshot_after(
+        Crash::PowerCut,
+        &fixture.snapshot_with(|part| part.offsets_by_consumer.clear())
+    ));
 }
 
 #[test]
@@ -195,10 +222,15 @@ fn purged_or_deleted_batches_must_not_reappear() {
     let before = fixture.first_partition();
     fixture.request_and_acknowledge(Change::PurgeTopic { topic: 0 }, 0);
     assert!(fixture.accepts_snapshot_after(Crash::Kill, &fixture.model.snapshot()));
-    assert!(!fixture.accepts_snapshot_after(Crash::Kill, &fixture.snapshot_with(|part| *part = before.clone())));
+    assert!(!fixture.accepts_snapshot_after(
+        Crash::Kill,
+        &fixture.snapshot_with(|part| *part = before.clone())
+    ));
     fixture.request_and_acknowledge(Change::DeleteTopic { topic: 0 }, 0);
     fixture.request_and_acknowledge(CREATE_NO_FSYNC_TOPIC, 0);
-    assert!(!fixture.accepts_snapshot_after(Crash::Kill, &fixture.snapshot_with(|part| *part = before)));
+    assert!(
+        !fixture.accepts_snapshot_after(Crash::Kill, &fixture.snapshot_with(|part| *part = before))
+    );
 }
 
 #[test]
@@ -222,10 +254,10 @@ fn a_stored_offset_must_not_be_older_than_its_last_durable_value() {
     };
     let allowed: Vec<_> = (0..10).filter(|offset| at(&fixture, Some(*offset))).collect();
     assert_eq!((allowed, at(&fixture, None)), (vec![4, 6, 8], false));
-    assert!(
-        !fixture
-            .accepts_snapshot_after(Crash::PowerCut, &fixture.snapshot_with(|part| _ = part.offsets_by_consumer.insert(1, 4)))
-    );
+    assert!(!fixture.accepts_snapshot_after(
+        Crash::PowerCut,
+        &fixture.snapshot_with(|part| _ = part.offsets_by_consumer.insert(1, 4))
+    ));
     // A deleted offset must not reappear.
     fixture.model.unacknowledged.clear();
     fixture.store_offset(None, Ack::Durable);
@@ -260,8 +292,9 @@ fn a_trim_must_end_at_a_batch_boundary_and_keep_unconsumed_messages() {
     };
     let trim = Change::Trim { partition: PARTITION, count: 1 };
     fixture.request(trim.clone());
-    let allowed: Vec<_> =
-        (0..9).filter(|at| fixture.accepts_snapshot_after(Crash::Kill, &trimmed_to(&fixture, *at))).collect();
+    let allowed: Vec<_> = (0..9)
+        .filter(|at| fixture.accepts_snapshot_after(Crash::Kill, &trimmed_to(&fixture, *at)))
+        .collect();
     assert_eq!(allowed, [0, 2, 4, 6, 8], "an unacknowledged trim may end at any batch boundary");
     fixture
         .model
@@ -274,8 +307,18 @@ fn a_trim_must_end_at_a_batch_boundary_and_keep_unconsumed_messages() {
     fixture.store_offset(Some(5), Ack::Durable);
     fixture.request(trim.clone());
     let mut other = fixture.clone();
-    assert!(fixture.model.record_event(&Event::ChangeAcked { change: trim.clone(), start_offset_after_trim: 6 }).is_ok());
-    assert!(other.model.record_event(&Event::ChangeAcked { change: trim, start_offset_after_trim: 8 }).is_err());
+    assert!(
+        fixture
+            .model
+            .record_event(&Event::ChangeAcked { change: trim.clone(), start_offset_after_trim: 6 })
+            .is_ok()
+    );
+    assert!(
+        other
+            .model
+            .record_event(&Event::ChangeAcked { change: trim, start_offset_after_trim: 8 })
+            .is_err()
+    );
 }
 
 #[test]
@@ -300,9 +343,15 @@ fn an_accepted_snapshot_becomes_durable_and_can_be_imported_into_another_model()
     assert!(
         fixture.model.snapshot() == found && fixture.model.clone().check_snapshot(&found).is_ok()
     );
-    assert!(!fixture.accepts_snapshot_after(Crash::PowerCut, &fixture.snapshot_with(drop_last_batches(1))));
+    assert!(
+        !fixture
+            .accepts_snapshot_after(Crash::PowerCut, &fixture.snapshot_with(drop_last_batches(1)))
+    );
     let mut other = Fixture::default();
     other.model.import_snapshot(&found);
     assert!(other.accepts_snapshot_after(Crash::PowerCut, &found));
-    assert!(!other.accepts_snapshot_after(Crash::PowerCut, &fixture.snapshot_with(drop_last_batches(1))));
+    assert!(
+        !other
+            .accepts_snapshot_after(Crash::PowerCut, &fixture.snapshot_with(drop_last_batches(1)))
+    );
 }

@@ -71,8 +71,9 @@ impl TraceBuilder {
 
     /// Returns the distinct states of the first `blocks` blocks after many cuts at the trace's end.
     fn possible_outcomes(&self, pattern: LossPattern, blocks: usize) -> Vec<Vec<u8>> {
-        let mut all: Vec<_> =
-            (0..400).map(|seed| self.blocks_after_cut(self.end_position(), pattern, seed, blocks)).collect();
+        let mut all: Vec<_> = (0..400)
+            .map(|seed| self.blocks_after_cut(self.end_position(), pattern, seed, blocks))
+            .collect();
         all.sort();
         all.dedup();
         all
@@ -148,8 +149,12 @@ fn writes_are_torn_at_aligned_boundaries() {
 
     let mut trace = TraceBuilder::default();
     trace.write(0, 2, ATOMIC_BLOCK_FILL_BYTE);
-    let halves =
-        [[0, 0], [0, ATOMIC_BLOCK_FILL_BYTE], [ATOMIC_BLOCK_FILL_BYTE, 0], [ATOMIC_BLOCK_FILL_BYTE, ATOMIC_BLOCK_FILL_BYTE]];
+    let halves = [
+        [0, 0],
+        [0, ATOMIC_BLOCK_FILL_BYTE],
+        [ATOMIC_BLOCK_FILL_BYTE, 0],
+        [ATOMIC_BLOCK_FILL_BYTE, ATOMIC_BLOCK_FILL_BYTE],
+    ];
     assert_eq!(
         trace.possible_outcomes(LossPattern::Torn512, 2),
         halves,
@@ -204,8 +209,13 @@ fn ignored_flushes_leave_their_writes_unflushed() {
             ignored_flushes,
         };
         let mut bytes = vec![0; 2 * BLOCK_BYTES];
-        cut.build_image(&Image::new(64 * BLOCK_BYTES as u64), &trace.0, |_, _| true).read(0, &mut bytes);
-        (bytes[0], bytes[BLOCK_BYTES], trace.0.count_unflushed_before(trace.end_position(), ignored_flushes))
+        cut.build_image(&Image::new(64 * BLOCK_BYTES as u64), &trace.0, |_, _| true)
+            .read(0, &mut bytes);
+        (
+            bytes[0],
+            bytes[BLOCK_BYTES],
+            trace.0.count_unflushed_before(trace.end_position(), ignored_flushes),
+        )
     };
     assert_eq!([left(0), left(1), left(2)], [(1, 2, 0), (1, 0, 1), (0, 0, 2)]);
 }

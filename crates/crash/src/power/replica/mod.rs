@@ -13,5 +13,5 @@ mod process;
 mod round;
 mod script;
 
-pub use process::{verify, run_recorded_replica};
+pub use process::{run_recorded_replica, verify};
 pub use round::{ReplicaStats, has_saved_image, replay_saved_failure, run_round};

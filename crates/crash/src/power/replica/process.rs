@@ -7,7 +7,7 @@ use std::{fs, io};
 use corelog::error::OpenError;
 use corelog::{Ack, Client, Engine, Poll, TopicConfig};
 
-use super::script::{LogState, PARTITION, SEGMENT_BYTES, Script, ReplicaStep, batch};
+use super::script::{LogState, PARTITION, ReplicaStep, SEGMENT_BYTES, Script, batch};
 use crate::checker::small_engine;
 use crate::topics::create_topic;
 
@@ -67,13 +67,21 @@ fn run_script(script: &Script, dir: &Path) -> BoxResult {
 ///
 /// # Errors
 /// The first violated guarantee.
-pub fn verify(seed: u64, dir: &Path, steps_acked: usize, steps_started: usize) -> Result<(), String> {
+pub fn verify(
+    seed: u64,
+    dir: &Path,
+    steps_acked: usize,
+    steps_started: usize,
+) -> Result<(), String> {
     let script = Script::generate(seed);
     let checked = check_log(&script, &dir.join("data"), steps_acked, steps_started)
         .and_then(|()| check_backup(&script, &dir.join("backup"), steps_acked, steps_started));
     checked.map_err(|error| {
-        let steps: Vec<ReplicaStep> = script.steps[..steps_started].iter().map(|(step, _)| *step).collect();
-        format!("guarantee violated: {error}\n  {steps_acked} of these were acknowledged: {steps:?}")
+        let steps: Vec<ReplicaStep> =
+            script.steps[..steps_started].iter().map(|(step, _)| *step).collect();
+        format!(
+            "guarantee violated: {error}\n  {steps_acked} of these were acknowledged: {steps:?}"
+        )
     })
 }
 
@@ -88,14 +96,19 @@ fn check_log(script: &Script, dir: &Path, steps_acked: usize, steps_started: usi
     }
     let client = engine.client();
     let found = read_log(&client)?;
-    let (mut before, (step, after)) = (script.steps[steps_acked - 1].1.clone(), &script.steps[steps_started - 1]);
+    let (mut before, (step, after)) =
+        (script.steps[steps_acked - 1].1.clone(), &script.steps[steps_started - 1]);
     match *step {
-        ReplicaStep::Truncate(end) if steps_started > steps_acked => before.durable = before.durable.min(end),
+        ReplicaStep::Truncate(end) if steps_started > steps_acked => {
+            before.durable = before.durable.min(end)
+        }
         ReplicaStep::Reset(_) if steps_started > steps_acked => before.durable = before.start,
         _ => {}
     }
     let fits = |log: &LogState| {
-        found.start == log.start && log.ids.starts_with(&found.ids) && found.end_offset() >= log.durable
+        found.start == log.start
+            && log.ids.starts_with(&found.ids)
+            && found.end_offset() >= log.durable
     };
     if !fits(&before) && !fits(after) {
         return Err(format!("found {found:?}, expected a prefix of {before:?} or {after:?}").into());
@@ -108,8 +121,14 @@ fn check_log(script: &Script, dir: &Path, steps_acked: usize, steps_started: usi
     Ok(engine.close_blocking()?)
 }
 
-fn check_backup(script: &Script, dir: &Path, steps_acked: usize, steps_started: usize) -> BoxResult {
-    let number = script.steps[..steps_started].iter().position(|(step, _)| *step == ReplicaStep::Backup);
+fn check_backup(
+    script: &Script,
+    dir: &Path,
+    steps_acked: usize,
+    steps_started: usize,
+) -> BoxResult {
+    let number =
+        script.steps[..steps_started].iter().position(|(step, _)| *step == ReplicaStep::Backup);
     let Some(number) = number else { return Ok(()) };
     let was_running = number == steps_acked;
     if fs::read_dir(dir).map_or(true, |mut entries| entries.next().is_none()) {
@@ -145,13 +164,17 @@ fn read_log(client: &Client) -> BoxResult<LogState> {
     while found.end_offset() < bounds.end {
         let records = log.read_batches(Poll::offset(found.end_offset())).wait()?;
         if records.is_empty() {
-            return Err(format!("nothing can be read at {} of {bounds:?}", found.end_offset()).into());
+            return Err(
+                format!("nothing can be read at {} of {bounds:?}", found.end_offset()).into()
+            );
         }
         for stored in records.batches() {
             let stored = stored?;
             let id = stored.verify()?.frames().next().map_or(0, |frame| frame.id());
             if stored.bytes() != batch(id, found.end_offset()) {
-                return Err(format!("the batch at {} is not as appended", found.end_offset()).into());
+                return Err(
+                    format!("the batch at {} is not as appended", found.end_offset()).into()
+                );
             }
             found.ids.push(id);
         }

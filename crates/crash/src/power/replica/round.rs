@@ -11,7 +11,7 @@ use clap::ValueEnum;
 use corelog_io::sim::Rng;
 
 use super::process::{COMPLETE_BACKUP_LINE, INCOMPLETE_BACKUP_LINE};
-use super::script::{Script, ReplicaStep};
+use super::script::{ReplicaStep, Script};
 use crate::power::cut::{LOSS_PATTERNS, LossPattern, PowerCut};
 use crate::power::device::{Device, FileSystem};
 use crate::power::image::Image;
@@ -37,8 +37,13 @@ pub struct ReplicaStats {
 
 impl fmt::Display for ReplicaStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ReplicaStats { images_checked: images, cuts_during_truncation: in_truncation, cuts_during_reset: in_reset, incomplete_backups, complete_backups } =
-            self;
+        let ReplicaStats {
+            images_checked: images,
+            cuts_during_truncation: in_truncation,
+            cuts_during_reset: in_reset,
+            incomplete_backups,
+            complete_backups,
+        } = self;
         write!(
             f,
             "{images} images, {in_truncation} during truncations, {in_reset} during resets; \
@@ -63,7 +68,8 @@ struct ImageCheckParams {
 /// # Errors
 /// A violated guarantee, or a failure of the harness.
 pub fn run_round(harness: &Harness, seed: u64, stats: &mut ReplicaStats) -> Result<(), RoundError> {
-    let steps: Vec<ReplicaStep> = Script::generate(seed).steps.iter().map(|(step, _)| *step).collect();
+    let steps: Vec<ReplicaStep> =
+        Script::generate(seed).steps.iter().map(|(step, _)| *step).collect();
     let (trace, acknowledged) = record_workload(harness, seed, steps.len())?;
     let is_append = |number: &usize| matches!(steps[*number], ReplicaStep::Append(_));
     let (appends, others): (Vec<usize>, Vec<usize>) = (1..steps.len()).partition(is_append);
@@ -89,19 +95,26 @@ pub fn run_round(harness: &Harness, seed: u64, stats: &mut ReplicaStats) -> Resu
             seed: random.next_u64(),
             ignored_flushes: harness.ignored_flushes,
         };
-        let image =
-            cut.build_image(&harness.empty_fs_image, &trace, |at, b| harness.fs.tolerates_torn_write(at, b));
+        let image = cut.build_image(&harness.empty_fs_image, &trace, |at, b| {
+            harness.fs.tolerates_torn_write(at, b)
+        });
         let done = acknowledged.partition_point(|at| *at <= position);
         let is_running = done < steps.len() && acknowledged[done - 1] < position;
-        let case =
-            ImageCheckParams { fs: harness.fs, seed, steps_acked: done, steps_started: done + usize::from(is_running) };
+        let case = ImageCheckParams {
+            fs: harness.fs,
+            seed,
+            steps_acked: done,
+            steps_started: done + usize::from(is_running),
+        };
         let lines = match case.check(&harness.program, &harness.work_dir, &image) {
             Ok(lines) => lines,
             Err(failed) => return Err(case.save_failure(harness, &image, cut, failed)),
         };
         stats.images_checked += 1;
-        stats.cuts_during_truncation += u64::from(is_running && matches!(steps[done], ReplicaStep::Truncate(_)));
-        stats.cuts_during_reset += u64::from(is_running && matches!(steps[done], ReplicaStep::Reset(_)));
+        stats.cuts_during_truncation +=
+            u64::from(is_running && matches!(steps[done], ReplicaStep::Truncate(_)));
+        stats.cuts_during_reset +=
+            u64::from(is_running && matches!(steps[done], ReplicaStep::Reset(_)));
         stats.incomplete_backups +=
             u64::from(lines.iter().any(|line| line == INCOMPLETE_BACKUP_LINE));
         stats.complete_backups += u64::from(lines.iter().any(|line| line == COMPLETE_BACKUP_LINE));
@@ -168,8 +181,11 @@ impl ImageCheckParams {
         let mut command = Command::new(program);
         command.arg(runtime::command_line_flag()).arg("verify-replica").arg(seed.to_string());
         command.arg(device.mount(fs)?).args([done.to_string(), begun.to_string()]);
-        let limits =
-            KillLimits { timeout: PROCESS_TIMEOUT, max_time_after_open: None, max_bytes_written: u64::MAX };
+        let limits = KillLimits {
+            timeout: PROCESS_TIMEOUT,
+            max_time_after_open: None,
+            max_bytes_written: u64::MAX,
+        };
         let ended = supervise(&mut command, &device.recording(), limits)
             .map_err(|error| HarnessError::new("run", program, &error))?;
         if !ended.status.is_some_and(|status| status.success()) {
@@ -196,9 +212,12 @@ impl ImageCheckParams {
             image.save(&dir.join("image"))?;
             fs::write(dir.join(CHECK_PARAMS_FILE), format!("{} {seed} {done} {begun}\n", fs.name()))
         });
-        let (RoundError::Violation { report } | RoundError::Harness(HarnessError { reason: report, .. })) =
-            &mut failed;
-        *report += &format!("\n  cut at (place:shape:seed) {cut}, with {}\n  ", runtime::command_line_flag());
+        let (RoundError::Violation { report }
+        | RoundError::Harness(HarnessError { reason: report, .. })) = &mut failed;
+        *report += &format!(
+            "\n  cut at (place:shape:seed) {cut}, with {}\n  ",
+            runtime::command_line_flag()
+        );
         *report += &match kept {
             Ok(()) => format!("replay this image: corelog-powercut replay {}", dir.display()),
             Err(error) => format!("cannot save the image in {}: {error}", dir.display()),
@@ -226,10 +245,12 @@ pub fn has_saved_image(dir: &Path) -> bool {
 /// # Errors
 /// The errors of [`round`].
 pub fn replay_saved_failure(program: &Path, work: &Path, dir: &Path) -> Result<(), RoundError> {
-    let unreadable = |error: &dyn fmt::Display| HarnessError::new("read what was kept in", dir, error);
-    let text = fs::read_to_string(dir.join(CHECK_PARAMS_FILE)).map_err(|error| unreadable(&error))?;
-    let case =
-        ImageCheckParams::parse(&text).ok_or_else(|| unreadable(&format!("invalid case {text:?}")))?;
+    let unreadable =
+        |error: &dyn fmt::Display| HarnessError::new("read what was kept in", dir, error);
+    let text =
+        fs::read_to_string(dir.join(CHECK_PARAMS_FILE)).map_err(|error| unreadable(&error))?;
+    let case = ImageCheckParams::parse(&text)
+        .ok_or_else(|| unreadable(&format!("invalid case {text:?}")))?;
     let image = Image::load(&dir.join("image")).map_err(|error| unreadable(&error))?;
     case.check(program, work, &image).map(drop)
 }

@@ -48,13 +48,15 @@ impl Script {
     pub(super) fn generate(seed: u64) -> Script {
         let random = &mut Rng::from_words(&[seed, 4]);
         let enforce_fsync = random.once_in(3);
-        let mut script = Script { enforce_fsync, steps: Vec::new(), expected_log: LogState::default() };
+        let mut script =
+            Script { enforce_fsync, steps: Vec::new(), expected_log: LogState::default() };
         script.push(ReplicaStep::Create);
         script.append_until_batch_count(2 * BATCHES_PER_SEGMENT + 1, random);
         script.push(ReplicaStep::Backup);
         // Truncate within a segment that the backup has hard-linked.
-        script
-            .push(ReplicaStep::Truncate(BATCHES_PER_SEGMENT + random.between(1, BATCHES_PER_SEGMENT - 1)));
+        script.push(ReplicaStep::Truncate(
+            BATCHES_PER_SEGMENT + random.between(1, BATCHES_PER_SEGMENT - 1),
+        ));
         let mut kinds: Vec<u8> = (0..5).collect();
         while !kinds.is_empty() {
             script.append_until_batch_count(BATCHES_PER_SEGMENT + 1, random);
@@ -92,7 +94,9 @@ impl Script {
             }
         }
         log.durable = match step {
-            ReplicaStep::Append(Ack::Written) | ReplicaStep::Trim(_) if !self.enforce_fsync => log.durable,
+            ReplicaStep::Append(Ack::Written) | ReplicaStep::Trim(_) if !self.enforce_fsync => {
+                log.durable
+            }
             _ => log.end_offset(),
         };
         self.steps.push((step, log.clone()));

@@ -60,7 +60,10 @@ fn a_failed_sync_and_the_following_unclean_shutdown_are_logged() {
     append(&client, 100, Ack::Durable).expect_err("the sync fails");
     let poisoned = await_event(&mounted.data_dir, "partition_poisoned");
     assert!(poisoned.field_is("op", "sync"), "{poisoned:?}");
-    assert_eq!(client.totals_blocking().expect("the engine runs").shards[0].counts.append_errors, 1);
+    assert_eq!(
+        client.totals_blocking().expect("the engine runs").shards[0].counts.append_errors,
+        1
+    );
     mounted.disk.clear_faults();
     let closed = engine.close_blocking();
     let Err(closed @ CloseError::Incomplete { .. }) = closed else { panic!("{closed:?}") };
@@ -132,7 +135,11 @@ fn slow_and_hung_writes_are_logged() {
     let (engine, client) =
         open_with_topic(builder(&mounted.data_dir).slow_io(slow).sync_interval(None));
     append(&client, 100, Ack::Written).expect("a healthy disk");
-    mounted.disk.inject_faults(&[Rule::new(Op::Write, FileRole::Log, FaultResponse::Slow(slow * 2))]);
+    mounted.disk.inject_faults(&[Rule::new(
+        Op::Write,
+        FileRole::Log,
+        FaultResponse::Slow(slow * 2),
+    )]);
     append(&client, 100, Ack::Written).expect("slowly");
     mounted.disk.clear_faults();
     // Filter the events, because other operations may be slow too on a busy machine.
@@ -146,7 +153,11 @@ fn slow_and_hung_writes_are_logged() {
     assert!(found.field_is("position", "0") && found.field_is("shard", "0"), "{found:?}");
     assert!(client.totals_blocking().expect("the engine runs").io[0].slow >= 1);
 
-    mounted.disk.inject_faults(&[Rule::new(Op::Write, FileRole::Log, FaultResponse::Held { then: None })]);
+    mounted.disk.inject_faults(&[Rule::new(
+        Op::Write,
+        FileRole::Log,
+        FaultResponse::Held { then: None },
+    )]);
     let held = client.append(PARTITION, batch(100), Ack::Written);
     let hangs = await_event(&mounted.data_dir, "io_hangs");
     assert!(hangs.field_is("op", "write") && hangs.field_contains("path", "0.log"), "{hangs:?}");

@@ -16,7 +16,9 @@ use crate::mounted_disk::{mount_disk, temp_dir};
 /// Asserts that the `partition_recovered` event agrees with the engine's report on its only
 /// partition.
 fn assert_matches_open_report(recovered: &LoggedEvent, engine: &Engine) {
-    let [(PARTITION, Ok(report))] = &engine.opened().not_clean[..] else { panic!("{:?}", engine.opened()) };
+    let [(PARTITION, Ok(report))] = &engine.opened().not_clean[..] else {
+        panic!("{:?}", engine.opened())
+    };
     assert!(recovered.field_is("row", report.row), "{recovered:?}, {report:?}");
     for (field, value) in [
         ("recovered_batches", report.recovered_batches),
@@ -43,7 +45,9 @@ fn recovery_of_an_unclosed_log_is_logged_with_its_statistics() {
     let engine = builder(&data).open().expect("the engine opens");
     let recovered = await_event(&data, "partition_recovered");
     assert_matches_open_report(&recovered, &engine);
-    assert!(recovered.numeric_field("recovered_batches") >= 1 && recovered.field_is("cut_bytes", "0"));
+    assert!(
+        recovered.numeric_field("recovered_batches") >= 1 && recovered.field_is("cut_bytes", "0")
+    );
     assert!(recovered.numeric_field("rewritten_bytes") > 5_000, "{recovered:?}");
     engine.close_blocking().expect("nothing is wrong");
 }
@@ -97,7 +101,10 @@ fn damage_found_at_startup_and_by_a_poll_is_logged() {
     let read = await_event(&data, "damage_read");
     assert!(read.field_is("what", "corrupt") && read.field_is("segment", "0"), "{read:?}");
     let position = batch(300_000).len() as u64;
-    assert!(read.numeric_field("position") == position && read.field_is("resume_offset", "2"), "{read:?}");
+    assert!(
+        read.numeric_field("position") == position && read.field_is("resume_offset", "2"),
+        "{read:?}"
+    );
     assert!(read.field_contains("error", &position.to_string()), "{read:?}");
     let counts = client.totals_blocking().expect("the engine runs").shards[0].counts;
     assert_eq!((counts.poll_errors, counts.corrupt_reads), (1, 1));
@@ -155,7 +162,10 @@ fn a_partition_that_fails_to_open_is_logged() {
     assert_eq!(await_event(&mounted.data_dir, "engine_opened").numeric_field("not_clean"), 0);
     assert_eq!(events_named(&mounted.data_dir, "engine_opened")[1].numeric_field("not_clean"), 1);
     assert_eq!(events_named(&mounted.data_dir, "engine_opened")[1].numeric_field("partitions"), 0);
-    assert_eq!(engine.client().totals_blocking().expect("the engine runs").shards[0].failed.len(), 1);
+    assert_eq!(
+        engine.client().totals_blocking().expect("the engine runs").shards[0].failed.len(),
+        1
+    );
     mounted.disk.clear_faults();
     engine.client().reopen_partition_blocking(PARTITION).expect("it can be opened now");
     engine.close_blocking().expect("nothing is wrong");
@@ -209,7 +219,9 @@ fn unreadable_consumer_offsets_and_their_recovery_are_logged() {
     );
     assert!(events_named(&mounted.data_dir, "offsets_read").is_empty());
     let client = engine.client();
-    client.append_blocking(PARTITION, batch(100), Ack::Durable).expect_err("it might count as consumed");
+    client
+        .append_blocking(PARTITION, batch(100), Ack::Durable)
+        .expect_err("it might count as consumed");
     mounted.disk.clear_faults();
     assert!(await_event(&mounted.data_dir, "offsets_read").field_is("damaged", "false"));
     client.append_blocking(PARTITION, batch(100), Ack::Durable).expect("the offsets are loaded");

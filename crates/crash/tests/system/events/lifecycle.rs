@@ -42,7 +42,10 @@ fn a_healthy_engine_logs_its_lifecycle_events() {
     let sealed = await_event(&data, "segment_sealed");
     assert!(sealed.field_is("segment", "0") && sealed.field_is("next", "2"), "{sealed:?}");
     let sealed_bytes = fs::metadata(segment_path(&data, 0)).expect("it is there").len();
-    assert!(sealed_bytes > 1_200_000 && sealed.numeric_field("bytes") == sealed_bytes, "{sealed:?}");
+    assert!(
+        sealed_bytes > 1_200_000 && sealed.numeric_field("bytes") == sealed_bytes,
+        "{sealed:?}"
+    );
     client.delete_segments(PARTITION, 1).wait().expect("there is one");
     let dropped = await_event(&data, "segments_dropped");
     assert!(dropped.field_is("segments", "1") && dropped.field_is("start", "2"), "{dropped:?}");
@@ -75,8 +78,9 @@ fn partition_events_carry_the_stream_topic_and_partition_ids() {
         catalog.create_topic(1, name, config).wait().expect("it is new");
     }
     let created = events_named(&data, "partition_created");
-    let numbers =
-        |event: &LoggedEvent| ["stream", "topic", "partition"].map(|field| event.numeric_field(field));
+    let numbers = |event: &LoggedEvent| {
+        ["stream", "topic", "partition"].map(|field| event.numeric_field(field))
+    };
     let last = created.iter().find(|event| numbers(event) == [1, 2, 3]);
     assert!(last.expect("it was created").field_is("shard", "0"), "{created:?}");
     assert_eq!(created.len(), 7, "{created:?}");

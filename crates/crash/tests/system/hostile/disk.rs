@@ -7,7 +7,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Duration;
 
-use corelog_crash::hostile::{FaultResponse, FileRole, Op, Rule, Occurrence};
+use corelog_crash::hostile::{FaultResponse, FileRole, Occurrence, Op, Rule};
 use corelog_testkit::wait::until;
 
 use crate::mounted_disk::mount_disk;
@@ -36,7 +36,8 @@ fn operations_matching_no_fault_rule_pass_through_to_the_backing_directory() {
     let path = point.join("a/b/0.log");
     let file = open_direct(&path);
     let (memory, start) = aligned_buffer(3, 7);
-    file.write_all_at(&memory[start..start + 3 * BLOCK_BYTES], BLOCK_BYTES as u64).expect("whole blocks");
+    file.write_all_at(&memory[start..start + 3 * BLOCK_BYTES], BLOCK_BYTES as u64)
+        .expect("whole blocks");
     file.set_len(3 * BLOCK_BYTES as u64).expect("it can be cut");
     file.sync_data().expect("it can be synced");
     rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, 5 * BLOCK_BYTES as u64)
@@ -52,7 +53,8 @@ fn operations_matching_no_fault_rule_pass_through_to_the_backing_directory() {
     fs::rename(point.join("c/b/name"), point.join("c/b/0.log")).expect("it replaces");
     assert_eq!(fs::read(backing.join("c/b/0.log")).expect("it is there"), b"below the new name");
     let (mut memory, start) = aligned_buffer(1, 0);
-    file.read_exact_at(&mut memory[start..start + BLOCK_BYTES], BLOCK_BYTES as u64).expect("still readable");
+    file.read_exact_at(&mut memory[start..start + BLOCK_BYTES], BLOCK_BYTES as u64)
+        .expect("still readable");
     assert!(memory[start..start + BLOCK_BYTES].iter().all(|byte| *byte == 7));
     let names: Vec<_> = fs::read_dir(point.join("c/b")).expect("a directory").collect();
     assert_eq!(names.len(), 1, "{names:?}");
@@ -151,7 +153,9 @@ fn injected_short_reads_and_writes_end_at_or_inside_a_block_as_configured() {
     let file = open_direct(&mounted.mount_point.join("0.log"));
     let (mut memory, start) = aligned_buffer(8, 9);
     let bytes = &mut memory[start..start + 8 * BLOCK_BYTES];
-    for (answer, want) in [(FaultResponse::Short, 4 * BLOCK_BYTES), (FaultResponse::Ragged, 4 * BLOCK_BYTES + 512)] {
+    for (answer, want) in
+        [(FaultResponse::Short, 4 * BLOCK_BYTES), (FaultResponse::Ragged, 4 * BLOCK_BYTES + 512)]
+    {
         mounted.disk.inject_faults(&[
             Rule::new(Op::Write, FileRole::Log, answer).when(Occurrence::Nth(0)),
             Rule::new(Op::Read, FileRole::Log, answer).when(Occurrence::Nth(0)),
@@ -172,7 +176,8 @@ fn stalled_and_slow_operations_block_no_others_and_finish_when_the_faults_end() 
         open_direct(&mounted.mount_point.join("1.log")),
     );
     mounted.disk.inject_faults(&[
-        Rule::new(Op::Fdatasync, FileRole::Log, FaultResponse::Held { then: None }).when(Occurrence::Nth(0)),
+        Rule::new(Op::Fdatasync, FileRole::Log, FaultResponse::Held { then: None })
+            .when(Occurrence::Nth(0)),
         Rule::new(Op::Fdatasync, FileRole::Log, FaultResponse::Held { then: Some(libc::EIO) })
             .when(Occurrence::Nth(0)),
         Rule::new(Op::Fdatasync, FileRole::Log, FaultResponse::Slow(Duration::from_secs(3600)))

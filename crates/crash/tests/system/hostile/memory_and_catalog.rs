@@ -7,7 +7,7 @@ use std::time::Duration;
 use corelog::error::AppendError;
 use corelog::{Ack, Client, Limits, PartitionId, TopicConfig};
 use corelog_crash::batch_generator::{BatchGenerator, BatchKey};
-use corelog_crash::hostile::{FaultResponse, FileRole, Op, Rule, Occurrence};
+use corelog_crash::hostile::{FaultResponse, FileRole, Occurrence, Op, Rule};
 
 use super::support::{RunningEngine, builder, create_topics, has_progressed, small_limits};
 use crate::mounted_disk::mount_disk;
@@ -24,7 +24,12 @@ fn a_hung_partition_uses_no_more_memory_than_the_limits_allow() {
         builder(&mounted.mount_point).limits(limits.clone()).open().expect("a healthy disk");
     let client = engine.client();
     create_topics(&client);
-    mounted.disk.inject_faults(&[Rule::new(Op::Write, FileRole::Log, FaultResponse::Held { then: None }).in_partition(0)]);
+    mounted.disk.inject_faults(&[Rule::new(
+        Op::Write,
+        FileRole::Log,
+        FaultResponse::Held { then: None },
+    )
+    .in_partition(0)]);
     let (stuck, free) = (PartitionId::new(0, 0, 0), PartitionId::new(0, 0, 2));
     let generator = BatchGenerator::new(5);
     let mut calls = Vec::new();

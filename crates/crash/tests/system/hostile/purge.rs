@@ -16,7 +16,8 @@ use crate::mounted_disk::mount_disk;
 fn a_failed_purge_returns_an_error_and_old_data_does_not_reappear() {
     for op in [Op::SyncDir, Op::Rename, Op::MakeDir] {
         let mounted = mount_disk();
-        let _watch = mounted.disk.start_watchdog(Duration::from_secs(100), format!("a purge, {op:?} fails"));
+        let _watch =
+            mounted.disk.start_watchdog(Duration::from_secs(100), format!("a purge, {op:?} fails"));
         let engine = builder(&mounted.mount_point).open().expect("a healthy disk");
         let client = engine.client();
         create_topics(&client);

@@ -8,11 +8,12 @@ use std::time::Duration;
 use corelog::error::{AppendError, storage};
 use corelog::{Ack, BatchBuilder, Limits, Message, PartitionId, TopicConfig};
 use corelog_crash::batch_generator::{BatchGenerator, BatchKey};
-use corelog_crash::hostile::{FaultResponse, FileRole, Op, Rule, TrafficCounts, Occurrence};
+use corelog_crash::hostile::{FaultResponse, FileRole, Occurrence, Op, Rule, TrafficCounts};
 use corelog_testkit::wait::{WAIT_TIMEOUT, until};
 
 use super::support::{
-    FSYNC_TOPIC, NO_FSYNC_TOPIC, RunningEngine, builder, create_topics, has_progressed, untriggered_fault_rules,
+    FSYNC_TOPIC, NO_FSYNC_TOPIC, RunningEngine, builder, create_topics, has_progressed,
+    untriggered_fault_rules,
 };
 use crate::mounted_disk::mount_disk;
 
@@ -30,7 +31,7 @@ enum FaultEffect {
     /// Requests that need the disk wait until the fault ends.
     Blocked,
 }
-use FaultEffect::{Blocked, Poisoned, PollErrors, AppendsRejected, Unaffected};
+use FaultEffect::{AppendsRejected, Blocked, Poisoned, PollErrors, Unaffected};
 
 struct FaultScenario {
     rules: Vec<Rule>,
@@ -44,7 +45,11 @@ fn scenario<const N: usize>(
     plain_effect: FaultEffect,
     fsync_effect: FaultEffect,
 ) -> FaultScenario {
-    FaultScenario { rules: rules.to_vec(), effect_on_no_fsync_topic: plain_effect, effect_on_fsync_topic: fsync_effect }
+    FaultScenario {
+        rules: rules.to_vec(),
+        effect_on_no_fsync_topic: plain_effect,
+        effect_on_fsync_topic: fsync_effect,
+    }
 }
 
 const fn fail_with_errno_rule(op: Op, kind: FileRole, errno: i32) -> Rule {
@@ -72,7 +77,8 @@ fn run_scenario(scenario: &FaultScenario) {
     mounted.disk.clear_faults();
     running.traffic.allow_reopen(true);
     let ended = running.counts();
-    let after = outcome.and_then(|()| running.wait_for_counts(&ended, |_, new| has_progressed(new, 4)));
+    let after =
+        outcome.and_then(|()| running.wait_for_counts(&ended, |_, new| has_progressed(new, 4)));
     if let Err(stalled) = after {
         let violation = running.traffic.stop().err();
         panic!("{name}:\n{stalled}\n{violation:?}");
@@ -118,7 +124,9 @@ fn inject_and_await_effects(
         PollErrors => new.poll_errors >= 2 && new.acked.iter().all(|acked| *acked >= 3),
         Blocked => true,
     };
-    running.wait_for_counts(&start, |id, new| seen(id, new) && untriggered_fault_rules(disk).is_empty())?;
+    running.wait_for_counts(&start, |id, new| {
+        seen(id, new) && untriggered_fault_rules(disk).is_empty()
+    })?;
     // While the faults are still active, unaffected partitions and operations must keep making
     // progress.
     let then = running.counts();
@@ -159,13 +167,22 @@ fn failed_writes_and_syncs_poison_their_partition_and_no_other() {
     run_all(&[
         scenario([fail_with_errno_rule(Op::Write, FileRole::Log, libc::EIO)], Poisoned, Poisoned),
         scenario(
-            [fail_with_errno_rule(Op::Write, FileRole::Log, libc::ENOSPC).when(Occurrence::From(2))],
+            [fail_with_errno_rule(Op::Write, FileRole::Log, libc::ENOSPC)
+                .when(Occurrence::From(2))],
             Poisoned,
             Poisoned,
         ),
-        scenario([fail_with_errno_rule(Op::Write, FileRole::Log, libc::EDQUOT)], Poisoned, Poisoned),
+        scenario(
+            [fail_with_errno_rule(Op::Write, FileRole::Log, libc::EDQUOT)],
+            Poisoned,
+            Poisoned,
+        ),
         scenario([fail_with_errno_rule(Op::Write, FileRole::Log, libc::EROFS)], Poisoned, Poisoned),
-        scenario([fail_with_errno_rule(Op::Fdatasync, FileRole::Log, libc::EIO)], Poisoned, Poisoned),
+        scenario(
+            [fail_with_errno_rule(Op::Fdatasync, FileRole::Log, libc::EIO)],
+            Poisoned,
+            Poisoned,
+        ),
         scenario([fail_with_errno_rule(Op::SyncDir, FileRole::Dir, libc::EIO)], Poisoned, Poisoned),
     ]);
 }
@@ -175,27 +192,58 @@ fn interrupted_and_short_io_is_retried_transparently() {
     run_all(&[
         scenario(
             [
-                fail_with_errno_rule(Op::Write, FileRole::Log, libc::EINTR).when(Occurrence::Nth(1)),
-                fail_with_errno_rule(Op::Write, FileRole::Log, libc::EAGAIN).when(Occurrence::Nth(2)),
+                fail_with_errno_rule(Op::Write, FileRole::Log, libc::EINTR)
+                    .when(Occurrence::Nth(1)),
+                fail_with_errno_rule(Op::Write, FileRole::Log, libc::EAGAIN)
+                    .when(Occurrence::Nth(2)),
                 fail_with_errno_rule(Op::Read, FileRole::Log, libc::EINTR).when(Occurrence::Nth(0)),
-                fail_with_errno_rule(Op::Read, FileRole::Log, libc::EAGAIN).when(Occurrence::Nth(1)),
+                fail_with_errno_rule(Op::Read, FileRole::Log, libc::EAGAIN)
+                    .when(Occurrence::Nth(1)),
             ],
             Unaffected,
             Unaffected,
         ),
-        scenario([Rule::new(Op::Read, FileRole::Log, FaultResponse::Short).in_partition(0)], Unaffected, Unaffected),
-        scenario([Rule::new(Op::Read, FileRole::Log, FaultResponse::Ragged).in_partition(0)], Unaffected, Unaffected),
+        scenario(
+            [Rule::new(Op::Read, FileRole::Log, FaultResponse::Short).in_partition(0)],
+            Unaffected,
+            Unaffected,
+        ),
+        scenario(
+            [Rule::new(Op::Read, FileRole::Log, FaultResponse::Ragged).in_partition(0)],
+            Unaffected,
+            Unaffected,
+        ),
     ]);
 }
 
 #[test]
 fn lack_of_space_or_descriptors_rejects_appends_only_while_it_lasts() {
     run_all(&[
-        scenario([fail_with_errno_rule(Op::Allocate, FileRole::Log, libc::ENOSPC)], AppendsRejected, AppendsRejected),
-        scenario([fail_with_errno_rule(Op::Allocate, FileRole::Log, libc::EDQUOT)], AppendsRejected, AppendsRejected),
-        scenario([fail_with_errno_rule(Op::Create, FileRole::Log, libc::EMFILE)], AppendsRejected, AppendsRejected),
-        scenario([fail_with_errno_rule(Op::Create, FileRole::Log, libc::EROFS)], AppendsRejected, AppendsRejected),
-        scenario([fail_with_errno_rule(Op::Create, FileRole::Log, libc::ENOSPC)], AppendsRejected, AppendsRejected),
+        scenario(
+            [fail_with_errno_rule(Op::Allocate, FileRole::Log, libc::ENOSPC)],
+            AppendsRejected,
+            AppendsRejected,
+        ),
+        scenario(
+            [fail_with_errno_rule(Op::Allocate, FileRole::Log, libc::EDQUOT)],
+            AppendsRejected,
+            AppendsRejected,
+        ),
+        scenario(
+            [fail_with_errno_rule(Op::Create, FileRole::Log, libc::EMFILE)],
+            AppendsRejected,
+            AppendsRejected,
+        ),
+        scenario(
+            [fail_with_errno_rule(Op::Create, FileRole::Log, libc::EROFS)],
+            AppendsRejected,
+            AppendsRejected,
+        ),
+        scenario(
+            [fail_with_errno_rule(Op::Create, FileRole::Log, libc::ENOSPC)],
+            AppendsRejected,
+            AppendsRejected,
+        ),
     ]);
 }
 
@@ -204,20 +252,33 @@ fn index_and_manifest_write_errors_do_not_affect_appends_or_polls() {
     run_all(&[
         scenario(
             [
-                fail_with_errno_rule(Op::Write, FileRole::Index, libc::ENOSPC).when(Occurrence::From(0)),
+                fail_with_errno_rule(Op::Write, FileRole::Index, libc::ENOSPC)
+                    .when(Occurrence::From(0)),
                 fail_with_errno_rule(Op::Write, FileRole::Manifest, libc::ENOSPC),
             ],
             Unaffected,
             Unaffected,
         ),
-        scenario([fail_with_errno_rule(Op::Create, FileRole::Index, libc::EIO)], Unaffected, Unaffected),
-        scenario([fail_with_errno_rule(Op::Write, FileRole::Manifest, libc::EIO)], Unaffected, Unaffected),
+        scenario(
+            [fail_with_errno_rule(Op::Create, FileRole::Index, libc::EIO)],
+            Unaffected,
+            Unaffected,
+        ),
+        scenario(
+            [fail_with_errno_rule(Op::Write, FileRole::Manifest, libc::EIO)],
+            Unaffected,
+            Unaffected,
+        ),
     ]);
 }
 
 #[test]
 fn read_errors_fail_polls_but_do_not_affect_appends() {
-    run_all(&[scenario([fail_with_errno_rule(Op::Read, FileRole::Log, libc::EIO)], PollErrors, PollErrors)]);
+    run_all(&[scenario(
+        [fail_with_errno_rule(Op::Read, FileRole::Log, libc::EIO)],
+        PollErrors,
+        PollErrors,
+    )]);
 }
 
 /// Hangs of the log's `fdatasync` and `fallocate` are omitted. FUSE holds the inode's lock during

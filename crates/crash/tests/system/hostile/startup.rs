@@ -9,7 +9,7 @@ use corelog::error::PollError;
 use corelog::error::storage::PollError::Corrupt;
 use corelog::{Client, Engine, PartitionId, Poll};
 use corelog_crash::history::{Crash, History};
-use corelog_crash::hostile::{FaultResponse, FileRole, Op, Rule, Occurrence};
+use corelog_crash::hostile::{FaultResponse, FileRole, Occurrence, Op, Rule};
 
 use super::support::{RunningEngine, builder, has_progressed, untriggered_fault_rules};
 use crate::mounted_disk::{MountedDisk, mount_disk, temp_dir};
@@ -114,7 +114,8 @@ fn assert_other_partitions_are_served(
 fn check_startup_with_fault(image: &CrashImage, rule: Rule, must_open: bool) {
     println!("{rule}");
     let mounted = mount_disk();
-    let _watch = mounted.disk.start_watchdog(Duration::from_secs(60), format!("opening with {rule}"));
+    let _watch =
+        mounted.disk.start_watchdog(Duration::from_secs(60), format!("opening with {rule}"));
     copy_files(&image.mounted.backing_dir, &mounted.backing_dir);
     let error = match rule.fault {
         FaultResponse::Errno(errno) => std::io::Error::from_raw_os_error(errno).to_string(),
@@ -172,8 +173,16 @@ fn a_startup_fault_in_one_partition_does_not_affect_the_others() {
 #[test]
 fn a_fault_in_a_file_that_the_engine_needs_fails_startup_with_a_clear_error() {
     let image = crash_image_needing_tail_rewrite();
-    check_startup_with_fault(&image, fail_with_errno_rule(Op::Write, FileRole::Lock, libc::ENOSPC), true);
-    check_startup_with_fault(&image, fail_with_errno_rule(Op::Write, FileRole::Other, libc::ENOSPC), true);
+    check_startup_with_fault(
+        &image,
+        fail_with_errno_rule(Op::Write, FileRole::Lock, libc::ENOSPC),
+        true,
+    );
+    check_startup_with_fault(
+        &image,
+        fail_with_errno_rule(Op::Write, FileRole::Other, libc::ENOSPC),
+        true,
+    );
     std::fs::write(image.mounted.backing_dir.join("clock"), [0; 8192]).unwrap();
     let rules = [
         fail_with_errno_rule(Op::Open, FileRole::Lock, libc::EIO),

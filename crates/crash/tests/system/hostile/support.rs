@@ -18,7 +18,10 @@ pub(crate) fn small_limits() -> Limits {
 
 /// Returns an empty history for each partition.
 pub(crate) fn empty_histories(seed: u64) -> Vec<(PartitionId, History)> {
-    corelog_crash::hostile::empty_histories(seed, "cargo test -p corelog-crash --test system hostile::")
+    corelog_crash::hostile::empty_histories(
+        seed,
+        "cargo test -p corelog-crash --test system hostile::",
+    )
 }
 
 /// Creates both topics with the smallest segment size.
@@ -61,11 +64,14 @@ impl RunningEngine {
                 .iter()
                 .zip(new)
                 .filter(|((id, _), new)| !reached(*id, new))
-                .map(|((id, counters), new)| format!("{id}: {new:?} {:?}", counters.error_messages()))
+                .map(|((id, counters), new)| {
+                    format!("{id}: {new:?} {:?}", counters.error_messages())
+                })
                 .collect()
         };
-        let (Ok(stalled) | Err(stalled)) =
-            poll_with_timeout(WAIT_TIMEOUT, stalled, |stalled| stalled.is_empty() || !self.traffic.is_running());
+        let (Ok(stalled) | Err(stalled)) = poll_with_timeout(WAIT_TIMEOUT, stalled, |stalled| {
+            stalled.is_empty() || !self.traffic.is_running()
+        });
         if stalled.is_empty() { Ok(()) } else { Err(stalled.join("\n")) }
     }
 
@@ -79,7 +85,11 @@ impl RunningEngine {
         let closed = engine.close_blocking();
         assert!(closed.is_ok() || !expect_clean_restart, "{closed:?}");
         let engine = builder(dir).open().expect("a healthy disk");
-        assert!(engine.opened().not_clean.is_empty() || !expect_clean_restart, "{:?}", engine.opened());
+        assert!(
+            engine.opened().not_clean.is_empty() || !expect_clean_restart,
+            "{:?}",
+            engine.opened()
+        );
         assert_serves_all(&engine, histories);
         engine.close_blocking().expect("nothing is wrong");
     }

@@ -12,7 +12,7 @@ use corelog_io::store::{ObjectStore, found};
 use corelog_tier::Store;
 
 use super::args::BucketArgs;
-use super::report::{ObjectFault, DivergedManifest, RemotePartitionReport, RemoteSegmentReport};
+use super::report::{DivergedManifest, ObjectFault, RemotePartitionReport, RemoteSegmentReport};
 use crate::commands::verify::partition_report::OffsetRange;
 use crate::failure::Failure;
 
@@ -25,7 +25,13 @@ pub(super) async fn check_partition(
     args: &BucketArgs,
 ) -> Result<RemotePartitionReport, Failure> {
     let RemotePartition { stream, topic, partition, incarnation } = remote_partition;
-    let mut report = RemotePartitionReport { stream, topic, partition, incarnation, ..RemotePartitionReport::default() };
+    let mut report = RemotePartitionReport {
+        stream,
+        topic,
+        partition,
+        incarnation,
+        ..RemotePartitionReport::default()
+    };
     let key = manifest_key(incarnation);
     // Read the manifest before listing the objects, because an object is uploaded before the
     // manifest refers to it.
@@ -143,7 +149,8 @@ async fn check_segment(
     let [log, index] = [FileKind::Log, FileKind::Index]
         .map(|kind| segment.key(remote_partition.incarnation, kind));
     let (mut faults, mut hints) = (Vec::new(), Vec::new());
-    let mut fault = |key: &str, detail: String| faults.push(ObjectFault { key: key.to_owned(), detail });
+    let mut fault =
+        |key: &str, detail: String| faults.push(ObjectFault { key: key.to_owned(), detail });
     if objects.remove(&index).is_none() {
         fault(&index, "is missing; polls rebuild it".to_owned());
     } else if verify_contents {
@@ -185,7 +192,12 @@ async fn check_segment(
     Ok(faults)
 }
 
-async fn download_and_summarize(store: &Store, key: &str, len: u64, into: &mut Summary) -> Result<(), Failure> {
+async fn download_and_summarize(
+    store: &Store,
+    key: &str,
+    len: u64,
+    into: &mut Summary,
+) -> Result<(), Failure> {
     let starts = (0..len).step_by(RANGE_REQUEST_BYTES as usize);
     let mut requests = starts.map(|at| store.get_range(key, at..len.min(at + RANGE_REQUEST_BYTES)));
     let mut in_flight: VecDeque<_> = requests.by_ref().take(CONCURRENT_RANGE_REQUESTS).collect();

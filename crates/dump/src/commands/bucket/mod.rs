@@ -30,7 +30,8 @@ impl From<StoreError> for Failure {
 pub(crate) fn run(session: &mut Session, args: &BucketArgs) -> Result<(), Failure> {
     let is_directory = Path::new(&args.url).is_dir() && !args.url.starts_with(['/', '.']);
     let url = if is_directory { format!("./{}", args.url) } else { args.url.clone() };
-    let store = Store::open_retrying(&url).map_err(|error| Failure::ObjectStore(error.to_string()))?;
+    let store =
+        Store::open_retrying(&url).map_err(|error| Failure::ObjectStore(error.to_string()))?;
     let location = Path::new(store.location());
     let Some((catalog, _)) = found(block_on(store.get(CATALOG_KEY)))? else {
         let why = format!("no object `{CATALOG_KEY}` found; check the bucket's name and prefix");
@@ -40,7 +41,8 @@ pub(crate) fn run(session: &mut Session, args: &BucketArgs) -> Result<(), Failur
         Ok(catalog) => catalog,
         Err(why @ ObjectError::Damaged(_)) => {
             session.record_damage();
-            return session.print_diagnostic(format_args!("{}/{CATALOG_KEY} {why}", EscapedPath(location)));
+            return session
+                .print_diagnostic(format_args!("{}/{CATALOG_KEY} {why}", EscapedPath(location)));
         }
         Err(why) => {
             return Err(Failure::unusable_path(&location.join(CATALOG_KEY), why.to_string()));

@@ -73,7 +73,8 @@ impl Display for RemotePartitionReport {
             details += &format!(", {} unlisted objects", self.unlisted_objects);
         }
         writeln!(f, "{}", WrappedLine(subject, details))?;
-        for RemoteSegmentReport { key, first_offset, next_offset, bytes, .. } in self.segments.iter().flatten()
+        for RemoteSegmentReport { key, first_offset, next_offset, bytes, .. } in
+            self.segments.iter().flatten()
         {
             let (last, bytes) = (next_offset - 1, HumanBytes(*bytes));
             writeln!(f, "          {key}: offsets {first_offset} to {last}, {bytes}")?;

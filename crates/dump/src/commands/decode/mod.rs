@@ -15,7 +15,7 @@ use serde_json::json;
 
 use crate::commands::decode::args::WireType;
 use crate::failure::Failure;
-use crate::output::json::{self, LazySeq, DynWriter};
+use crate::output::json::{self, DynWriter, LazySeq};
 use crate::output::render::{self, BatchHeaderJson};
 use crate::session::Session;
 
@@ -98,7 +98,10 @@ fn write_value(
 }
 
 fn write_options(out: DynWriter<'_>, block: OptionsBlock<'_>) -> io::Result<()> {
-    json::write(out, &LazySeq(|| block.iter().map(|(key, value)| render::user_header_json(key, value))))
+    json::write(
+        out,
+        &LazySeq(|| block.iter().map(|(key, value)| render::user_header_json(key, value))),
+    )
 }
 
 /// Verifies a batch, and checks that all keys of its user headers are strings.

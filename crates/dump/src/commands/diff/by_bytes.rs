@@ -7,7 +7,7 @@ use corelog_format::{BATCH_HEADER_LEN, Batch, BatchHeader, first_nonzero};
 use serde_json::{Value, json};
 
 use crate::failure::{EscapedPath, Failure};
-use crate::output::annotate::{self, EnclosingStructure, AnnotatedSpan};
+use crate::output::annotate::{self, AnnotatedSpan, EnclosingStructure};
 use crate::output::json::Hex;
 use crate::output::style::Colour;
 use crate::scan::durable_mark;
@@ -120,10 +120,12 @@ impl<'a> LogReader<'a> {
         while !self.is_in_batch()? {
             let Some(segment) = self.segments.next() else { return Ok(None) };
             let source = segment.open(session.access)?;
-            (self.current_segment, self.position, self.batch_end_position) = (Some((segment, source)), 0, 0);
+            (self.current_segment, self.position, self.batch_end_position) =
+                (Some((segment, source)), 0, 0);
         }
         let Some((_, source)) = &mut self.current_segment else { return Ok(None) };
-        let (at, len) = (self.position, COMPARISON_WINDOW_BYTES.min(self.batch_end_position - self.position));
+        let (at, len) =
+            (self.position, COMPARISON_WINDOW_BYTES.min(self.batch_end_position - self.position));
         source.retry_if_truncated(|source| source.window(at, len).map(|_| ()))?;
         let window = source.window(at, len)?;
         Ok(Some(&window[..window.len().min(len as usize)]))
@@ -155,7 +157,9 @@ impl<'a> LogReader<'a> {
     /// data.
     fn sparse_hole_len(&self) -> u64 {
         match &self.current_segment {
-            Some((_, source)) if self.batch_end_position == u64::MAX => source.position_after_hole(self.position) - self.position,
+            Some((_, source)) if self.batch_end_position == u64::MAX => {
+                source.position_after_hole(self.position) - self.position
+            }
             _ => 0,
         }
     }
@@ -244,7 +248,13 @@ struct ByteLocation {
 impl ByteLocation {
     fn outside_batch(position: u64) -> ByteLocation {
         let (value, bytes) = ("not in a valid batch".to_string(), Vec::new());
-        ByteLocation { position, offset: None, field_name: None, field_value: value, bytes_at_position: bytes }
+        ByteLocation {
+            position,
+            offset: None,
+            field_name: None,
+            field_value: value,
+            bytes_at_position: bytes,
+        }
     }
 
     /// Fills in the offset, field and value from `batch`, which contains the byte and starts at
@@ -291,7 +301,8 @@ pub(super) fn print_difference(
         match &side.location {
             None => writeln!(out, "  {name} {path}: end of log")?,
             Some(location) => {
-                let hex: Vec<String> = location.bytes_at_position.iter().map(|b| format!("{b:02x}")).collect();
+                let hex: Vec<String> =
+                    location.bytes_at_position.iter().map(|b| format!("{b:02x}")).collect();
                 let (position, hex) = (location.position, hex.join(" "));
                 let field = location.field_name.map_or(String::new(), |field| format!("{field} "));
                 writeln!(out, "  {name} {path} at {position}: {field}{}", location.field_value)?;

@@ -7,14 +7,16 @@ use std::ops::Range;
 
 use serde::Serialize;
 
-use super::unavailable_offsets::{EvictedRange, flag_unexplained_gaps_as_damage, bucket_only_range};
+use super::unavailable_offsets::{
+    EvictedRange, bucket_only_range, flag_unexplained_gaps_as_damage,
+};
 use crate::commands::topic_args::CATALOG_FILE;
 use crate::failure::Failure;
-use crate::scan::cursor::{BatchEntry, BatchCursor};
+use crate::scan::cursor::{BatchCursor, BatchEntry};
 use crate::scan::metadata_files::data_dir_of_partition;
+use crate::scan::partition_watcher::PartitionSnapshot;
 use crate::scan::select::Selection;
 use crate::scan::visit::Order;
-use crate::scan::partition_watcher::PartitionSnapshot;
 use crate::session::Session;
 use crate::source::discover::Partition;
 
@@ -87,8 +89,9 @@ impl<'a> LogCursor<'a> {
         }
         let mut cursor = BatchCursor::new(partition, everything, Order::Forwards, 2);
         let next_batch = cursor.next(session)?;
-        let has_catalog =
-            || data_dir_of_partition(&partition.dir).is_some_and(|it| it.join(CATALOG_FILE).exists());
+        let has_catalog = || {
+            data_dir_of_partition(&partition.dir).is_some_and(|it| it.join(CATALOG_FILE).exists())
+        };
         let (fixed_start, min_end) = match (manifest, partition.segments.first()) {
             (Some(manifest), _) => (None, manifest.local.mark.next_offset),
             // The partition is in a data directory but its manifest is missing, so its true start
@@ -119,16 +122,18 @@ impl<'a> LogCursor<'a> {
     /// Returns why this side lacks the first of `offsets`, and shortens the range to the offsets
     /// that are absent for that same reason.
     fn explain_absence(&mut self, offsets: &mut Range<u64>) -> AbsenceReason {
-        let starts = self.bucket_only_offsets.get_or_insert_with(|| match self.start_offset_override {
-            Some(start) => start..start,
-            None => bucket_only_range(self.partition),
-        });
+        let starts =
+            self.bucket_only_offsets.get_or_insert_with(|| match self.start_offset_override {
+                Some(start) => start..start,
+                None => bucket_only_range(self.partition),
+            });
         if offsets.start < starts.start {
             offsets.end = offsets.end.min(starts.start);
             AbsenceReason::OutOfRange(OutOfRangeReason::BeforeStart)
         } else if offsets.start < starts.end {
             offsets.end = offsets.end.min(starts.end);
-            self.first_skipped_evicted_offset = self.first_skipped_evicted_offset.min(offsets.start);
+            self.first_skipped_evicted_offset =
+                self.first_skipped_evicted_offset.min(offsets.start);
             AbsenceReason::OnlyInBucket
         } else if self.next_batch.is_none() && offsets.start >= self.min_expected_end_offset {
             AbsenceReason::OutOfRange(OutOfRangeReason::AfterEnd)
@@ -192,7 +197,9 @@ pub(super) fn compare(
                 None => AbsenceReason::OutOfRange(OutOfRangeReason::NoPartition),
             };
             match absence {
-                AbsenceReason::OutOfRange(outside) => result.add_difference(kind, &offsets, Some(outside)),
+                AbsenceReason::OutOfRange(outside) => {
+                    result.add_difference(kind, &offsets, Some(outside))
+                }
                 AbsenceReason::Unexplained => result.add_difference(kind, &offsets, None),
                 AbsenceReason::OnlyInBucket => {}
             }
@@ -216,7 +223,12 @@ pub(super) fn compare(
 }
 
 impl OffsetComparison {
-    fn add_difference(&mut self, kind: DifferenceKind, offsets: &Range<u64>, outside: Option<OutOfRangeReason>) {
+    fn add_difference(
+        &mut self,
+        kind: DifferenceKind,
+        offsets: &Range<u64>,
+        outside: Option<OutOfRangeReason>,
+    ) {
         let Range { start: from, end: to } = *offsets;
         self.has_conflict |= outside.is_none();
         let is_full = self.differences.len() == LISTED_DIFFERENCES_MAX;

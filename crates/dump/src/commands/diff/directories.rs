@@ -10,16 +10,16 @@ use serde_json::json;
 
 use super::args::DiffArgs;
 use super::by_bytes::{self, ByteComparison};
-use super::by_offset::{self, OffsetComparison, DifferingRange, DifferenceKind, OutOfRangeReason};
+use super::by_offset::{self, DifferenceKind, DifferingRange, OffsetComparison, OutOfRangeReason};
 use crate::failure::{EscapedPath, Failure};
-use crate::output::line_wrap::WrappedLine;
 use crate::output::json;
-use crate::output::topic_names::TopicNames;
+use crate::output::line_wrap::WrappedLine;
 use crate::output::style::{Colour, Style};
+use crate::output::topic_names::TopicNames;
 use crate::output::units::PluralizedCount;
-use crate::scan::partition_identity::ReplacementCause;
 use crate::scan::journal::directory::Journals;
-use crate::scan::partition_watcher::{PartitionWatcher, PartitionReadOutcome};
+use crate::scan::partition_identity::ReplacementCause;
+use crate::scan::partition_watcher::{PartitionReadOutcome, PartitionWatcher};
 use crate::session::Session;
 use crate::source::discover::Partition;
 
@@ -55,7 +55,9 @@ struct PartitionPairReport<'a> {
 
 /// Pairs the partitions of both sides by their relative paths. Returns `None` unless all partitions
 /// are at the same depth below the two paths.
-pub(super) fn pair_partitions<'a>(sides: [(&Path, &'a [Partition]); 2]) -> Option<PartitionPairsByPath<'a>> {
+pub(super) fn pair_partitions<'a>(
+    sides: [(&Path, &'a [Partition]); 2],
+) -> Option<PartitionPairsByPath<'a>> {
     let mut pairs = PartitionPairsByPath::new();
     for (side, (root, partitions)) in sides.into_iter().enumerate() {
         for partition in partitions {
@@ -101,7 +103,8 @@ pub(super) fn compare_and_print(
     if unequal > 0 && !args.shared {
         session.record_damage();
     }
-    let is_equal = is_clean && unequal == 0 && all.iter().all(PartitionPairReport::were_all_messages_read);
+    let is_equal =
+        is_clean && unequal == 0 && all.iter().all(PartitionPairReport::were_all_messages_read);
     let differing = match args.shared {
         true => comparisons().filter(|it| it.has_conflict).count(),
         false => unequal,
@@ -140,8 +143,9 @@ pub(super) fn compare_and_print(
     let style = if is_clean { Style::default() } else { session.style };
     writeln!(session.out, "{}", style.paint(Colour::Error, verdict))?;
     if is_clean && !session.is_clean() {
-        session
-            .print_diagnostic("the logs cover different offsets; with --shared, that is not a difference")?;
+        session.print_diagnostic(
+            "the logs cover different offsets; with --shared, that is not a difference",
+        )?;
     }
     Ok(())
 }
@@ -165,22 +169,30 @@ fn compare_partition_pair<'a>(
     // If one side's partition is created, purged or deleted during the read, retry with only the
     // other side.
     let mut remaining = pair;
-    let comparison = loop {
-        let outcome =
-            watcher.read_unless_replaced(session, remaining, |session, [a, b]| match replacement {
-                Some(_) => Ok(by_offset::compare(session, [a, None])?
-                    .merge(by_offset::compare(session, [None, b])?)),
-                None => by_offset::compare(session, [a, b]),
+    let comparison =
+        loop {
+            let outcome = watcher.read_unless_replaced(session, remaining, |session, [a, b]| {
+                match replacement {
+                    Some(_) => Ok(by_offset::compare(session, [a, None])?
+                        .merge(by_offset::compare(session, [None, b])?)),
+                    None => by_offset::compare(session, [a, b]),
+                }
             })?;
-        match outcome {
-            PartitionReadOutcome::Completed(comparison) => break comparison,
-            PartitionReadOutcome::PartitionReplaced(side) => {
-                (remaining[side], skipped) = (None, Some(SkipReason::ReplacedDuringRun))
+            match outcome {
+                PartitionReadOutcome::Completed(comparison) => break comparison,
+                PartitionReadOutcome::PartitionReplaced(side) => {
+                    (remaining[side], skipped) = (None, Some(SkipReason::ReplacedDuringRun))
+                }
             }
-        }
-    };
+        };
     let names = pair.into_iter().find_map(|side| side?.names.as_deref());
-    Ok(PartitionPairReport { path: path.to_string_lossy().into(), names, comparison, skipped, pair })
+    Ok(PartitionPairReport {
+        path: path.to_string_lossy().into(),
+        names,
+        comparison,
+        skipped,
+        pair,
+    })
 }
 
 /// Finds the first byte in which the segments of `pair` differ. Returns `None` if a side is absent

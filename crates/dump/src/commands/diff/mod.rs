@@ -24,16 +24,17 @@ use crate::output::json;
 use crate::scan::gap_detection::GapDetector;
 use crate::scan::headers::for_each_header;
 use crate::scan::journal::backlog::Backlog;
+use crate::scan::partition_watcher::{PartitionReadOutcome, PartitionSnapshot, PartitionWatcher};
 use crate::scan::select::Selection;
 use crate::scan::visit::Order;
-use crate::scan::partition_watcher::{PartitionSnapshot, PartitionWatcher, PartitionReadOutcome};
 use crate::session::Session;
 use crate::source::discover::{AcceptedInputs, Partition};
 
 /// Runs the comparison. A difference makes the exit code 1.
 pub(crate) fn run(session: &mut Session, args: &DiffArgs) -> Result<(), Failure> {
     let find = |path| {
-        TopicArgs::default().discover(std::slice::from_ref(path), AcceptedInputs::SegmentsFromAnySource)
+        TopicArgs::default()
+            .discover(std::slice::from_ref(path), AcceptedInputs::SegmentsFromAnySource)
     };
     let (a, b) =
         (report_discovery(session, find(&args.a))?, report_discovery(session, find(&args.b))?);
@@ -53,8 +54,9 @@ pub(crate) fn run(session: &mut Session, args: &DiffArgs) -> Result<(), Failure>
         }
     }
     if args.a.is_dir() && args.b.is_dir() {
-        session
-            .print_diagnostic("not compared: names, settings, users, consumer groups and consumer offsets")?;
+        session.print_diagnostic(
+            "not compared: names, settings, users, consumer groups and consumer offsets",
+        )?;
     }
     Ok(())
 }
@@ -77,12 +79,17 @@ fn compare_two_logs(
     let pair = [Some(a), Some(b)];
     let outcome = match watcher.replacement_cause(a, b) {
         Some(_) => PartitionReadOutcome::Completed(None),
-        None => {
-            watcher.read_unless_replaced(session, pair, |session, pair| compare_by_bytes(session, pair, args))?
-        }
+        None => watcher.read_unless_replaced(session, pair, |session, pair| {
+            compare_by_bytes(session, pair, args)
+        })?,
     };
     let PartitionReadOutcome::Completed(Some((compared, not_compared))) = outcome else {
-        return directories::compare_and_print(session, watcher, &[(Path::new(""), pair)].into(), args);
+        return directories::compare_and_print(
+            session,
+            watcher,
+            &[(Path::new(""), pair)].into(),
+            args,
+        );
     };
     let is_equal = session.is_clean() && not_compared.is_empty();
     if args.json {
@@ -123,8 +130,9 @@ fn compare_by_bytes(
         let has_ended = left.is_at_end_of_log() || right.is_at_end_of_log();
         if a.has_export() || b.has_export() {
             if args.shared {
-                session
-                    .print_diagnostic("warning: --shared has no effect on an export; compare its sources")?;
+                session.print_diagnostic(
+                    "warning: --shared has no effect on an export; compare its sources",
+                )?;
             }
         } else if args.shared
             || both_have_manifests && (has_ended || !by_bytes::have_same_first_offset(a, b))
@@ -140,7 +148,10 @@ fn compare_by_bytes(
     Ok(Some((compared, EvictedRange::of_pair(pair))))
 }
 
-fn report_offsets_not_in_segments(session: &mut Session, partition: &Partition) -> Result<(), Failure> {
+fn report_offsets_not_in_segments(
+    session: &mut Session,
+    partition: &Partition,
+) -> Result<(), Failure> {
     if !partition.has_all_segments {
         return Ok(());
     }

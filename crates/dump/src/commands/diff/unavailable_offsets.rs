@@ -49,7 +49,8 @@ pub(super) fn bucket_only_range(partition: &Partition) -> Range<u64> {
     if let Some(manifest) = partition_watcher::current_manifest(partition) {
         return manifest.log_start..manifest.local.first_offset;
     }
-    let now = partition.has_all_segments.then(|| discover::relist_partition(&partition.dir)).flatten();
+    let now =
+        partition.has_all_segments.then(|| discover::relist_partition(&partition.dir)).flatten();
     let first = now.as_ref().unwrap_or(partition).segments.first();
     let start = first.and_then(|it| it.offset_in_name).unwrap_or(0);
     start..start
@@ -57,7 +58,10 @@ pub(super) fn bucket_only_range(partition: &Partition) -> Range<u64> {
 
 /// Counts the gaps that were found in `pair` as damage, unless both sides have the same gap or
 /// retention explains it.
-pub(super) fn flag_unexplained_gaps_as_damage(session: &mut Session, pair: [Option<&Partition>; 2]) {
+pub(super) fn flag_unexplained_gaps_as_damage(
+    session: &mut Session,
+    pair: [Option<&Partition>; 2],
+) {
     let all = session.offset_gaps_by_partition.take().unwrap_or_default();
     let gaps = pair.map(|side| all.get(&side?.dir));
     for (own, other) in [(0, 1), (1, 0)] {

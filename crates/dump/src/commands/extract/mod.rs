@@ -13,9 +13,9 @@ use corelog_format::segment_file_name;
 use crate::commands::extract::args::{ExtractFormat, PayloadFraming};
 use crate::commands::show::last_messages::visit_oldest_first;
 use crate::failure::{EscapedPath, Failure};
+use crate::output::destination;
 use crate::output::rows::{self, PayloadEncoding, RowFormat};
 use crate::output::style::Style;
-use crate::output::destination;
 use crate::output::units::PluralizedCount;
 use crate::scan::select::Selection;
 use crate::scan::walk::Flow;
@@ -27,7 +27,11 @@ use crate::source::export;
 #[derive(Debug)]
 pub(crate) enum ExtractDestination {
     /// Copy the data to a file, a directory or standard output.
-    FileOrStdout { format: ExtractFormat, payload_encoding: PayloadEncoding, output: Option<PathBuf> },
+    FileOrStdout {
+        format: ExtractFormat,
+        payload_encoding: PayloadEncoding,
+        output: Option<PathBuf>,
+    },
     /// Write the payloads to a command's standard input.
     Pipe { command: String, framing: PayloadFraming },
 }
@@ -43,7 +47,9 @@ pub(crate) fn run(
         ExtractDestination::Pipe { command, framing } => {
             pipe::pipe_payloads(session, partitions, selection, &command, framing)
         }
-        ExtractDestination::FileOrStdout { format: ExtractFormat::Raw, output: None, .. } if io::stdout().is_terminal() => {
+        ExtractDestination::FileOrStdout { format: ExtractFormat::Raw, output: None, .. }
+            if io::stdout().is_terminal() =>
+        {
             let why =
                 "refusing to write binary batches to a terminal; use --output or --format ndjson";
             Err(Failure::unusable_path(Path::new("standard output"), why))
@@ -51,9 +57,17 @@ pub(crate) fn run(
         ExtractDestination::FileOrStdout { format: ExtractFormat::Raw, output, .. } => {
             copy_batches(session, partitions, selection, OutputWriter::new(output))
         }
-        ExtractDestination::FileOrStdout { format: ExtractFormat::Ndjson, payload_encoding: payload, output } => {
-            write_messages_as_ndjson(session, partitions, selection, payload, OutputWriter::new(output))
-        }
+        ExtractDestination::FileOrStdout {
+            format: ExtractFormat::Ndjson,
+            payload_encoding: payload,
+            output,
+        } => write_messages_as_ndjson(
+            session,
+            partitions,
+            selection,
+            payload,
+            OutputWriter::new(output),
+        ),
     }
 }
 
@@ -168,7 +182,9 @@ impl OutputWriter {
             OutputWriter::OpenFile(path, file) => {
                 file.write_all(bytes).map_err(|error| Failure::io(path, "write")(error))
             }
-            OutputWriter::Stdout | OutputWriter::UnopenedFile(_) => Ok(session.out.write_all(bytes)?),
+            OutputWriter::Stdout | OutputWriter::UnopenedFile(_) => {
+                Ok(session.out.write_all(bytes)?)
+            }
         }
     }
 

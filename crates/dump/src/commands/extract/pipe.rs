@@ -63,7 +63,9 @@ pub(super) fn pipe_payloads(
     flushed?;
     match describe_failure(status) {
         None => Ok(()),
-        Some(why) => session.report_failure(Failure::PipeCommand { command: command.to_string(), why }),
+        Some(why) => {
+            session.report_failure(Failure::PipeCommand { command: command.to_string(), why })
+        }
     }
 }
 

@@ -12,12 +12,12 @@ use std::path::{Path, PathBuf};
 
 use corelog_format::JOURNAL_DIR;
 
-use super::segment::access_options_without_mmap;
 use super::partition::FollowedPartition;
+use super::segment::access_options_without_mmap;
 use crate::commands::show::RowPrinter;
 use crate::failure::Failure;
-use crate::scan::journal::follower::{JournalFollower, VerifiedRecord};
 use crate::scan::journal::directory::files_in;
+use crate::scan::journal::follower::{JournalFollower, VerifiedRecord};
 use crate::scan::metadata_files::data_dir_of_partition;
 use crate::session::Session;
 
@@ -66,9 +66,12 @@ impl FollowedJournals {
         ends: &[u64],
         mut tails: FollowedByIncarnation<'_>,
     ) -> Result<(), Failure> {
-        for (JournalReader { feed, deferred_by_incarnation: deferred }, end) in self.readers.values_mut().zip(ends) {
+        for (JournalReader { feed, deferred_by_incarnation: deferred }, end) in
+            self.readers.values_mut().zip(ends)
+        {
             let mut skip = |_: &mut Session, record: VerifiedRecord<'_>| {
-                match tails.get_mut(&record.incarnation).filter(|tail| tail.is_whole_dir_selected()) {
+                match tails.get_mut(&record.incarnation).filter(|tail| tail.is_whole_dir_selected())
+                {
                     Some(tail) => tail.start_at(record_offset_range(&record).end),
                     None => defer_record(deferred, &record),
                 }
@@ -114,7 +117,10 @@ impl FollowedJournals {
                 match JournalFollower::open(file, access_options_without_mmap(session)) {
                     Err(failure) if failure.is_not_found() => {}
                     feed => {
-                        _ = entry.insert(JournalReader { feed: feed?, deferred_by_incarnation: HashMap::new() })
+                        _ = entry.insert(JournalReader {
+                            feed: feed?,
+                            deferred_by_incarnation: HashMap::new(),
+                        })
                     }
                 }
             }
@@ -127,18 +133,20 @@ impl JournalReader {
     /// Rewinds to the deferred records that can be printed now, and forgets deferred records that
     /// were drained to segments.
     fn rewind_to_deferred_records(&mut self, tails: &mut FollowedByIncarnation<'_>) {
-        self.deferred_by_incarnation.retain(|incarnation, deferred| match tails.get_mut(incarnation) {
-            _ if deferred.last_group_position < self.feed.oldest_position() => false,
-            None => true,
-            Some(tail) if tail.next_offset() < deferred.offsets.start => {
-                tail.set_journal_resume_offset(deferred.offsets.start);
-                true
-            }
-            Some(tail) => {
-                if tail.next_offset() < deferred.offsets.end {
-                    self.feed.rewind(deferred.first_group_position);
+        self.deferred_by_incarnation.retain(|incarnation, deferred| {
+            match tails.get_mut(incarnation) {
+                _ if deferred.last_group_position < self.feed.oldest_position() => false,
+                None => true,
+                Some(tail) if tail.next_offset() < deferred.offsets.start => {
+                    tail.set_journal_resume_offset(deferred.offsets.start);
+                    true
                 }
-                false
+                Some(tail) => {
+                    if tail.next_offset() < deferred.offsets.end {
+                        self.feed.rewind(deferred.first_group_position);
+                    }
+                    false
+                }
             }
         });
     }
@@ -151,7 +159,11 @@ fn record_offset_range(record: &VerifiedRecord<'_>) -> Range<u64> {
 
 fn defer_record(deferred: &mut HashMap<u64, DeferredRecords>, record: &VerifiedRecord<'_>) {
     let (group, offsets) = (record.group_position, record_offset_range(record));
-    let first = DeferredRecords { first_group_position: group, last_group_position: group, offsets: offsets.clone() };
+    let first = DeferredRecords {
+        first_group_position: group,
+        last_group_position: group,
+        offsets: offsets.clone(),
+    };
     let all = deferred.entry(record.incarnation).or_insert(first);
     all.last_group_position = all.last_group_position.max(group);
     all.offsets.end = all.offsets.end.max(offsets.end);

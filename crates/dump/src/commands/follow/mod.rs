@@ -3,8 +3,8 @@
 
 pub(crate) mod args;
 mod journals;
-mod segment;
 mod partition;
+mod segment;
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write};
@@ -19,7 +19,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
-use self::journals::{FollowedJournals, FollowedByIncarnation};
+use self::journals::{FollowedByIncarnation, FollowedJournals};
 use self::partition::FollowedPartition;
 use crate::commands::job::report_discovery;
 use crate::commands::show::RowPrinter;
@@ -81,8 +81,9 @@ pub(crate) fn run(
         return Ok(());
     }
     if partitions.iter().any(Partition::has_export) {
-        session
-            .print_diagnostic("warning: follow reads only the consecutive batches of an export; use show")?;
+        session.print_diagnostic(
+            "warning: follow reads only the consecutive batches of an export; use show",
+        )?;
     }
     // A new data directory or topic may have no partition directories yet.
     if partitions.is_empty() && !topics.has_stream_or_topic_filter() && !topics.selects_all() {
@@ -91,8 +92,9 @@ pub(crate) fn run(
     rows.format.show_partition = partitions.len() > 1;
     // Do not search for new partitions if the input is a copied file or an export: each search
     // would only read the file again to identify it.
-    let is_copy =
-        |it: &Partition| !it.has_all_segments && it.segments.iter().all(|it| it.offset_in_name.is_none());
+    let is_copy = |it: &Partition| {
+        !it.has_all_segments && it.segments.iter().all(|it| it.offset_in_name.is_none())
+    };
     let is_searching = !partitions.first().is_some_and(is_copy);
     // Each partition needs an open file. If the limit cannot be raised, the failing open reports
     // the error.
@@ -117,7 +119,9 @@ pub(crate) fn run(
     let is_done = |rows: &RowPrinter| rows.rows_remaining == 0 || stop.load(Ordering::Relaxed);
     // Skip a directory whose partition was purged or recreated until its topic is looked up again,
     // because it may now belong to a topic that is not selected.
-    let is_selected = |tail: &&mut FollowedPartition| !(tail.needs_topic_lookup && topics.has_stream_or_topic_filter());
+    let is_selected = |tail: &&mut FollowedPartition| {
+        !(tail.needs_topic_lookup && topics.has_stream_or_topic_filter())
+    };
     let mut next_search = Instant::now() + PARTITION_DISCOVERY_INTERVAL;
     let mut search_times = [Duration::ZERO; 3];
     while !is_done(&rows) {
@@ -136,7 +140,10 @@ pub(crate) fn run(
         has_advanced |= journals.poll(session, selected, &mut rows)?;
         session.out.flush()?;
         if !has_advanced && !is_done(&rows) {
-            sleep_unless_stdout_closes((began.elapsed() * WAIT_TO_WORK_TIME_RATIO).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX))?;
+            sleep_unless_stdout_closes(
+                (began.elapsed() * WAIT_TO_WORK_TIME_RATIO)
+                    .clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX),
+            )?;
         }
         let began = Instant::now();
         if is_searching && began >= next_search {
@@ -145,7 +152,8 @@ pub(crate) fn run(
             // busy disk does not delay the next.
             search_times = [search_times[1], search_times[2], began.elapsed()];
             let usual = search_times.into_iter().fold(Duration::MAX, Duration::min);
-            next_search = Instant::now() + PARTITION_DISCOVERY_INTERVAL.max(usual * WAIT_TO_WORK_TIME_RATIO);
+            next_search =
+                Instant::now() + PARTITION_DISCOVERY_INTERVAL.max(usual * WAIT_TO_WORK_TIME_RATIO);
             add_partitions(session, &mut tails, &mut journals, found, None, &rows)?;
             rows.format.show_partition |= tails.len() > 1;
         }

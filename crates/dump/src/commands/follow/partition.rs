@@ -124,7 +124,8 @@ impl FollowedPartition {
         let mut tail = FollowedPartition::new(partition, &selection);
         let partition = &tail.progress.partition;
         let segments = &partition.segments;
-        let starts_at = |s: &Segment| s.offset_in_name.is_none_or(|at| at <= selection.offsets.start);
+        let starts_at =
+            |s: &Segment| s.offset_in_name.is_none_or(|at| at <= selection.offsets.start);
         let segment = match from {
             StartFrom::Start => segments.first(),
             StartFrom::End => segments.last(),
@@ -288,8 +289,8 @@ impl FollowedPartition {
         listed: Option<Partition>,
         selection: &Selection,
     ) -> Result<bool, Failure> {
-        let is_overdue =
-            self.idle_since.get_or_insert_with(Instant::now).elapsed() >= PARTIAL_WRITE_GRACE_PERIOD;
+        let is_overdue = self.idle_since.get_or_insert_with(Instant::now).elapsed()
+            >= PARTIAL_WRITE_GRACE_PERIOD;
         if is_overdue {
             self.idle_since = None;
         }
@@ -397,8 +398,9 @@ impl FollowedPartition {
         if was_created {
             let (dir, next) =
                 (EscapedPath(&self.progress.partition.dir), self.progress.next_offset);
-            session
-                .print_diagnostic(format_args!("{dir}: purged or replaced; restarting at offset {next}"))?;
+            session.print_diagnostic(format_args!(
+                "{dir}: purged or replaced; restarting at offset {next}"
+            ))?;
         }
         Ok(())
     }

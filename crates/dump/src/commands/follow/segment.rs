@@ -36,12 +36,15 @@ impl SegmentReader {
     ) -> Result<SegmentReader, Failure> {
         // Looking up a file's lock can take milliseconds, and only `StartFrom::End` needs to know
         // whether the file is locked.
-        let access =
-            AccessOptions { ignore_locks: from != StartFrom::End, ..access_options_without_mmap(session) };
+        let access = AccessOptions {
+            ignore_locks: from != StartFrom::End,
+            ..access_options_without_mmap(session)
+        };
         let mut source = Source::open(&segment.path, segment.symlink_policy, access)?;
         // Bypass the page cache even if the file is not locked: its engine may be about to lock it.
         source.bypass_page_cache();
-        let expectations = durable_mark::segment_expectations(partition, segment, &DurableState::unknown());
+        let expectations =
+            durable_mark::segment_expectations(partition, segment, &DurableState::unknown());
         let mut position = BatchBoundary::segment_start(expectations);
         let mut index = Index::open(
             &segment.path,
@@ -63,7 +66,9 @@ impl SegmentReader {
                         .seek_at_or_before(&mut source, expectations, end, u64::MAX)?
                         .unwrap_or(position);
                 }
-                position = source.retry_if_truncated(|source| find_end_of_last_batch(source, expectations, position))?;
+                position = source.retry_if_truncated(|source| {
+                    find_end_of_last_batch(source, expectations, position)
+                })?;
             }
         }
         source.refresh()?;
@@ -83,7 +88,8 @@ impl SegmentReader {
 
     /// False if the file was deleted, replaced, or truncated to before the read position.
     pub(super) fn is_open_file_still_valid(&self) -> bool {
-        self.source.is_same_file_as(&self.segment.path) && self.position.position <= self.source.len()
+        self.source.is_same_file_as(&self.segment.path)
+            && self.position.position <= self.source.len()
     }
 
     /// Calls `on` with the next batch and moves past it. Returns false if there is none yet.

@@ -72,8 +72,8 @@ pub(crate) fn run(
             };
             let expectations = durable_mark::segment_expectations(partition, segment, &durable);
             let finder = BatchFinder { access: session.access, segment, target };
-            let found =
-                source.retry_if_truncated(|source| finder.find(source, expectations, &selection))?;
+            let found = source
+                .retry_if_truncated(|source| finder.find(source, expectations, &selection))?;
             if let Some(found) = found {
                 return found.show(session, &segment.path, target, options);
             }
@@ -123,7 +123,9 @@ pub(crate) fn show_index_or_manifest_record(
     let window = source.window(record_start, len as u64)?;
     let bytes = &window[..window.len().min(len)];
     let mut printer = HexPrinter::new(session, path, record_start, None, options, None)?;
-    annotate::annotate_fixed_size_records(bytes, fields, len, &mut |span| printer.add_span(bytes, span));
+    annotate::annotate_fixed_size_records(bytes, fields, len, &mut |span| {
+        printer.add_span(bytes, span)
+    });
     printer.finish()
 }
 
@@ -144,13 +146,8 @@ struct FoundBatch {
 
 /// Whether the found bytes are a valid batch or damage.
 enum BatchState {
-    Valid {
-        base_offset: u64,
-    },
-    Damaged {
-        start_position: u64,
-        why: FormatError,
-    },
+    Valid { base_offset: u64 },
+    Damaged { start_position: u64, why: FormatError },
 }
 
 /// A range of bytes that should hold a batch but does not verify.
@@ -175,13 +172,20 @@ impl BatchFinder<'_> {
         let (mut found, mut damaged) = (None, None);
         walk_from(source, expectations, start, &mut |event| match event {
             WalkEvent::Damage { position: at, expected_offset: offset, why } => {
-                damaged = Some(DamagedRange { start_position: at, first_offset: offset, why, end_position: len });
+                damaged = Some(DamagedRange {
+                    start_position: at,
+                    first_offset: offset,
+                    why,
+                    end_position: len,
+                });
                 Ok(Flow::Continue)
             }
             WalkEvent::Batch { position: at, batch, .. } => {
                 let header = batch.header();
                 let is_past_target = match self.target {
-                    SearchTarget::Offset(offset) => !expectations.is_export_file && header.base_offset > offset,
+                    SearchTarget::Offset(offset) => {
+                        !expectations.is_export_file && header.base_offset > offset
+                    }
                     SearchTarget::Position(position) => at > position,
                 };
                 if is_past_target {
@@ -240,8 +244,12 @@ impl BatchFinder<'_> {
 
     fn may_contain_target(&self, damaged: &DamagedRange) -> bool {
         match self.target {
-            SearchTarget::Offset(offset) => damaged.first_offset.is_none_or(|first| first <= offset),
-            SearchTarget::Position(position) => damaged.start_position <= position && position < damaged.end_position,
+            SearchTarget::Offset(offset) => {
+                damaged.first_offset.is_none_or(|first| first <= offset)
+            }
+            SearchTarget::Position(position) => {
+                damaged.start_position <= position && position < damaged.end_position
+            }
         }
     }
 }
@@ -249,7 +257,11 @@ impl BatchFinder<'_> {
 impl DamagedRange {
     /// Copies the damaged batch that contains the target. If the range holds several batches,
     /// follows their length fields for as long as these are plausible.
-    fn read_target_batch(self, source: &mut Source, target: SearchTarget) -> Result<FoundBatch, Failure> {
+    fn read_target_batch(
+        self,
+        source: &mut Source,
+        target: SearchTarget,
+    ) -> Result<FoundBatch, Failure> {
         let mut at = self.start_position;
         while let Some(next) = self.next_batch_start(source, at, target)? {
             at = next;
@@ -258,7 +270,11 @@ impl DamagedRange {
         let length = self.batch_length_from_header(source, at)?.unwrap_or(available);
         let window = source.window(at, length)?;
         let bytes = window[..window.len().min(length as usize)].to_vec();
-        Ok(FoundBatch { position: at, bytes, state: BatchState::Damaged { start_position: self.start_position, why: self.why } })
+        Ok(FoundBatch {
+            position: at,
+            bytes,
+            state: BatchState::Damaged { start_position: self.start_position, why: self.why },
+        })
     }
 
     /// Returns the start of the next batch, if the target is after the batch at `at`.
@@ -281,7 +297,11 @@ impl DamagedRange {
 
     /// Returns the length field of the batch header at `at`, or `None` if that length is too small
     /// for a batch or does not fit into the damaged range.
-    fn batch_length_from_header(&self, source: &mut Source, at: u64) -> Result<Option<u64>, Failure> {
+    fn batch_length_from_header(
+        &self,
+        source: &mut Source,
+        at: u64,
+    ) -> Result<Option<u64>, Failure> {
         let field = batch_header::BATCH_LENGTH;
         let header = source.window(at, batch_header::LEN as u64)?;
         let length = header.get(field.at..field.end()).map_or(0, |bytes| {
@@ -317,7 +337,8 @@ impl FoundBatch {
         };
         if let BatchState::Damaged { start_position: from, why } = state {
             session.record_damage();
-            session.print_diagnostic(format_args!("{}: damage at {from}: {why}", EscapedPath(path)))?;
+            session
+                .print_diagnostic(format_args!("{}: damage at {from}: {why}", EscapedPath(path)))?;
         }
         let mut printer = HexPrinter::new(session, path, *at, Some(wanted), options, why)?;
         annotate::annotate_batch(bytes, &mut |span| printer.add_span(bytes, span));

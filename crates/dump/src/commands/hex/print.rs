@@ -9,9 +9,9 @@ use serde::Serialize;
 
 use super::HexOptions;
 use crate::failure::{EscapedPath, Failure};
-use crate::output::annotate::{EnclosingStructure, AnnotatedSpan};
-use crate::output::line_wrap;
+use crate::output::annotate::{AnnotatedSpan, EnclosingStructure};
 use crate::output::json::{self, Hex};
+use crate::output::line_wrap;
 use crate::output::style::Colour;
 use crate::session::Session;
 
@@ -138,9 +138,11 @@ impl<'s> HexPrinter<'s> {
     fn add_frame_span(&mut self, bytes: &[u8], index: u32, span: AnnotatedSpan) -> io::Result<()> {
         let mut frame = match self.frame.take() {
             Some(frame) if frame.index == index => frame,
-            _ => {
-                CurrentFrame { index, buffered_spans: Vec::new(), is_shown: self.options.show_all_frames.then_some(true) }
-            }
+            _ => CurrentFrame {
+                index,
+                buffered_spans: Vec::new(),
+                is_shown: self.options.show_all_frames.then_some(true),
+            },
         };
         if frame.is_shown != Some(true) {
             let decided = self.should_show_frame(bytes, &frame, &span);
@@ -156,7 +158,8 @@ impl<'s> HexPrinter<'s> {
                 self.print(bytes, &span)?;
             }
             Some(false) => {
-                let len = span.len + frame.buffered_spans.drain(..).map(|piece| piece.len).sum::<usize>();
+                let len =
+                    span.len + frame.buffered_spans.drain(..).map(|piece| piece.len).sum::<usize>();
                 let first = HiddenFrames { first_index: index, last_index: index, total_bytes: 0 };
                 let hidden = self.hidden_frames.get_or_insert(first);
                 hidden.last_index = index;
@@ -170,7 +173,12 @@ impl<'s> HexPrinter<'s> {
     /// Decides whether the frame is shown, which is known once its `offset_delta` field arrives. An
     /// invalid field in a hidden frame causes that field and the rest of the frame to be shown.
     /// Returns `None` if this field decides nothing.
-    fn should_show_frame(&self, bytes: &[u8], frame: &CurrentFrame, span: &AnnotatedSpan) -> Option<bool> {
+    fn should_show_frame(
+        &self,
+        bytes: &[u8],
+        frame: &CurrentFrame,
+        span: &AnnotatedSpan,
+    ) -> Option<bool> {
         if span.error.is_some() {
             return Some(true);
         }
@@ -191,7 +199,9 @@ impl<'s> HexPrinter<'s> {
 
     /// Prints a summary line for the preceding hidden frames, if there are any.
     fn print_hidden_frames_summary(&mut self) -> io::Result<()> {
-        let Some(HiddenFrames { first_index: first, last_index: last, total_bytes: bytes }) = self.hidden_frames.take() else {
+        let Some(HiddenFrames { first_index: first, last_index: last, total_bytes: bytes }) =
+            self.hidden_frames.take()
+        else {
             return Ok(());
         };
         if self.options.json {
@@ -220,7 +230,8 @@ impl<'s> HexPrinter<'s> {
         let rows: Vec<&[u8]> =
             if zeros { vec![&[]] } else { shown_bytes.chunks(ROW_BYTES).collect() };
         let out = &mut self.session.out;
-        let mut value = line_wrap::wrap_lines(&span.value, line_wrap::LINE_WIDTH_MAX - VALUE_COLUMN);
+        let mut value =
+            line_wrap::wrap_lines(&span.value, line_wrap::LINE_WIDTH_MAX - VALUE_COLUMN);
         for (row, number) in rows.into_iter().zip(0..) {
             let at = self.start_position + (span.start + number * ROW_BYTES) as u64;
             let digits = if zeros { format!("00 x {}", all.len()) } else { hex_row(row) };

@@ -8,7 +8,11 @@ use crate::testing::{TemporaryFile, stored_batch};
 
 /// Builds a log of partition 0 that starts at offset 0 and has one message per batch.
 fn encode_log(payloads: &[&[u8]]) -> Vec<u8> {
-    payloads.iter().zip(0..).flat_map(|(payload, offset)| stored_batch(offset, &[payload])).collect()
+    payloads
+        .iter()
+        .zip(0..)
+        .flat_map(|(payload, offset)| stored_batch(offset, &[payload]))
+        .collect()
 }
 
 /// Opens a file that holds `bytes`, truncates it to `len`, and then searches it as `hex --offset`
@@ -24,7 +28,11 @@ fn find_batch_after_truncation(
     let path = file.0.clone();
     let segment = Segment::from_dir_listing(path, 0);
     let mut source = Source::open(&segment.path, segment.symlink_policy, access).expect("opened");
-    File::options().write(true).open(&file.0).and_then(|f| f.set_len(len as u64)).expect("truncate the file");
+    File::options()
+        .write(true)
+        .open(&file.0)
+        .and_then(|f| f.set_len(len as u64))
+        .expect("truncate the file");
     let selection = Selection { offsets: offset..offset + 1, ..Selection::everything() };
     let expectations = SegmentExpectations {
         partition_id: Some(0),
@@ -57,7 +65,9 @@ fn a_batch_search_never_returns_bytes_that_were_truncated_after_the_file_was_ope
         // mmap, the rest reads as zeros, so the search fails with `FileShrank`.
         let half = find_batch_after_truncation(&bytes, second + 9_000, map, 1);
         match (map, half) {
-            (true, Err(Failure::FileShrank { old_len, .. })) => assert_eq!(old_len, bytes.len() as u64),
+            (true, Err(Failure::FileShrank { old_len, .. })) => {
+                assert_eq!(old_len, bytes.len() as u64)
+            }
             (false, Ok(Some(half))) => {
                 assert!(
                     matches!(half.state, BatchState::Damaged { start_position: from, .. } if from == second as u64)

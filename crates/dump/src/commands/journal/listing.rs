@@ -12,8 +12,8 @@ use super::args::JournalArgs;
 use super::report;
 use crate::commands::topic_args::add_names_from_catalogs;
 use crate::failure::{EscapedPath, Failure};
-use crate::output::line_wrap::WrappedLine;
 use crate::output::json::LazySeq;
+use crate::output::line_wrap::WrappedLine;
 use crate::output::time::UtcTimestamp;
 use crate::scan::durable_mark::{self, DurableState};
 use crate::scan::journal::backlog::{RecordState, RecordSummary, ReplaySimulation, end_offset};
@@ -140,7 +140,12 @@ impl Display for JournalListing<'_> {
         if let Some(head) = journal.valid_file_header() {
             let details = format!(
                 "sequence {}, shards {}, start {}, synced {}; ring: synced {}, end {}",
-                head.sequence, head.shards, head.start, head.synced, ring.synced_position, ring.end_position
+                head.sequence,
+                head.shards,
+                head.start,
+                head.synced,
+                ring.synced_position,
+                ring.end_position
             );
             writeln!(f, "{}", WrappedLine("          head".to_owned(), details))?;
         }
@@ -225,7 +230,9 @@ impl PartitionRecords<'_> {
             ),
             (RecordState::Unknown, ""),
         ] {
-            details.extend(self.summarize_records_in_state(state).map(|extent| format!("{extent}{label}")));
+            details.extend(
+                self.summarize_records_in_state(state).map(|extent| format!("{extent}{label}")),
+            );
         }
         WrappedLine(format!("{indent}incarnation {}{dir}", self.incarnation()), details.join("; "))
     }

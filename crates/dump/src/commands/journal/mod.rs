@@ -15,8 +15,8 @@ use self::listing::{JournalListing, PartitionsByIncarnation};
 use crate::failure::{EscapedPath, Failure};
 use crate::output::json::{self, ListWriter};
 use crate::output::rows::{self, PayloadEncoding, RowFormat};
-use crate::scan::journal::file::Journal;
 use crate::scan::journal::directory::{Journals, data_dir_of_journals};
+use crate::scan::journal::file::Journal;
 use crate::scan::metadata_files;
 use crate::scan::walk::Verdict;
 use crate::session::Session;
@@ -115,7 +115,8 @@ fn read_file(session: &mut Session, path: &Path) -> Result<JournalsAndDataDir, F
     }
     let dir = std::path::absolute(path).ok().filter(|_| !input::is_stdin(path));
     let data_dir = dir.and_then(|path| data_dir_of_journals(path.parent()?));
-    let file = Segment { spool, ..Segment::without_offset(path.to_path_buf(), SymlinkPolicy::Follow) };
+    let file =
+        Segment { spool, ..Segment::without_offset(path.to_path_buf(), SymlinkPolicy::Follow) };
     Ok((vec![Rc::new(Journal::read(&file, session.access)?)], data_dir))
 }
 

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use crate::failure::{EscapedPath, Failure};
 use crate::output::line_wrap::WrappedLine;
 use crate::scan::journal::backlog::end_offset;
-use crate::scan::journal::file::{FileHeaderState, Journal};
 use crate::scan::journal::directory::Journals;
+use crate::scan::journal::file::{FileHeaderState, Journal};
 use crate::session::Session;
 
 /// The maximum number of faults that are listed per journal. Further faults are only counted.
@@ -67,21 +67,23 @@ pub(crate) fn faults(journal: &Journal) -> impl Iterator<Item = JournalFault> {
             format!("the records in {} bytes cannot be identified", end - start),
         )
     });
-    let is_in_record = ring.records.iter().any(|record| record.position == ring.torn_start_position);
+    let is_in_record =
+        ring.records.iter().any(|record| record.position == ring.torn_start_position);
     let torn = (ring.torn_start_position < ring.end_position && !is_in_record)
         .then(|| unidentified(ring.torn_start_position, true, "no valid header".to_owned()));
-    let records = ring.records.iter().filter(|record| !record.is_intact).map(|record| JournalFault {
-        what: "record",
-        torn: journal.may_be_torn(record),
-        byte: journal.file_position_of(record.position) + journal_record::LEN as u64,
-        incarnation: Some(record.incarnation),
-        detail: format!(
-            "the batch of incarnation {} with offsets {} to {} does not verify",
-            record.incarnation,
-            record.base_offset,
-            end_offset(record).saturating_sub(1)
-        ),
-    });
+    let records =
+        ring.records.iter().filter(|record| !record.is_intact).map(|record| JournalFault {
+            what: "record",
+            torn: journal.may_be_torn(record),
+            byte: journal.file_position_of(record.position) + journal_record::LEN as u64,
+            incarnation: Some(record.incarnation),
+            detail: format!(
+                "the batch of incarnation {} with offsets {} to {} does not verify",
+                record.incarnation,
+                record.base_offset,
+                end_offset(record).saturating_sub(1)
+            ),
+        });
     head.into_iter().chain(lost).chain(torn).chain(records)
 }
 
@@ -141,7 +143,8 @@ pub(crate) fn json(journal: &Journal) -> Value {
             "closed": head.is_closed,
         })
     });
-    let findings = non_damage_findings(journal).map(|(what, why)| json!({"finding": what, "detail": why}));
+    let findings =
+        non_damage_findings(journal).map(|(what, why)| json!({"finding": what, "detail": why}));
     json!({
         "path": journal.file.path.to_string_lossy(),
         "verdict": journal.verdict().as_str(),

@@ -36,7 +36,10 @@ pub(super) fn bytes_on_disk(session: &mut Session, path: &Path) -> Result<u64, F
 
 /// The messages and bytes that the partition in `dir` has only in its bucket. The bytes are unknown
 /// without a current copy of the bucket's manifest.
-pub(super) fn evicted_messages_and_bytes(dir: &Path, manifest: &TieredManifest) -> (u64, Option<u64>) {
+pub(super) fn evicted_messages_and_bytes(
+    dir: &Path,
+    manifest: &TieredManifest,
+) -> (u64, Option<u64>) {
     let offsets = manifest.log_start..manifest.local.first_offset;
     if offsets.is_empty() {
         return (0, Some(0));

@@ -1,9 +1,9 @@
 //! `ls`: one row per segment, or per topic. It reads only headers; `verify` checks the batches.
 
 pub(crate) mod args;
+mod disk_usage;
 mod summary;
 mod table;
-mod disk_usage;
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -17,15 +17,15 @@ use self::table::SegmentTable;
 use crate::commands::job::report_discovery;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::json::{self, DynWriter};
-use crate::scan::gap_detection::GapDetector;
 use crate::scan::durable_mark::DurableState;
+use crate::scan::gap_detection::GapDetector;
 use crate::scan::headers::{HeaderScanEnd, for_each_header};
 use crate::scan::index_check::{IndexCheck, IndexState};
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::journal::directory::Journals;
+use crate::scan::partition_watcher::{PartitionReadOutcome, PartitionSnapshot, PartitionWatcher};
 use crate::scan::select::Selection;
 use crate::scan::visit::Order;
-use crate::scan::partition_watcher::{PartitionSnapshot, PartitionWatcher, PartitionReadOutcome};
 use crate::session::Session;
 use crate::source::Source;
 use crate::source::discover::{AcceptedInputs, Partition, Segment};
@@ -71,9 +71,10 @@ pub(crate) fn run(session: &mut Session, args: &LsArgs, wide: bool) -> Result<()
     output.begin(&mut session.out, &partitions)?;
     for partition in &partitions {
         Journals::for_partition(session, partition)?.report_losses(session)?;
-        let outcome = watcher.read_unless_replaced(session, [Some(partition)], |session, [snapshot]| {
-            snapshot.map_or(Ok(PartitionListing::default()), |it| read_partition(session, it))
-        })?;
+        let outcome =
+            watcher.read_unless_replaced(session, [Some(partition)], |session, [snapshot]| {
+                snapshot.map_or(Ok(PartitionListing::default()), |it| read_partition(session, it))
+            })?;
         let PartitionReadOutcome::Completed(listing) = outcome else {
             let dir = EscapedPath(&partition.dir);
             session.print_diagnostic(format_args!(
@@ -105,7 +106,9 @@ enum ListingPrinter {
 impl ListingPrinter {
     fn begin(&self, out: DynWriter<'_>, partitions: &[Partition]) -> io::Result<()> {
         match self {
-            ListingPrinter::Json { .. } => write!(out, "{{\"schema\":{JSON_SCHEMA_VERSION},\"segments\":["),
+            ListingPrinter::Json { .. } => {
+                write!(out, "{{\"schema\":{JSON_SCHEMA_VERSION},\"segments\":[")
+            }
             ListingPrinter::Table(table) if partitions.iter().any(|it| !it.segments.is_empty()) => {
                 table.print_titles(out)
             }
@@ -132,7 +135,10 @@ impl ListingPrinter {
             ListingPrinter::Json { is_first_segment: is_empty, backlogs } => {
                 for listed in &listing.segments {
                     write!(out, "{}", if std::mem::take(is_empty) { "\n" } else { ",\n" })?;
-                    json::write(out, &with_stream_and_topic_names(listed.json(partition), partition))?;
+                    json::write(
+                        out,
+                        &with_stream_and_topic_names(listed.json(partition), partition),
+                    )?;
                 }
                 backlogs.extend(listing.backlog.summary().map(|(journal, extent)| {
                     let element = json!({
@@ -149,7 +155,12 @@ impl ListingPrinter {
         Ok(())
     }
 
-    fn end(self, session: &mut Session, summary: Option<UsageSummary>, wide: bool) -> io::Result<()> {
+    fn end(
+        self,
+        session: &mut Session,
+        summary: Option<UsageSummary>,
+        wide: bool,
+    ) -> io::Result<()> {
         let out = &mut session.out;
         let ListingPrinter::Json { backlogs, .. } = self else {
             return summary.map_or(Ok(()), |it| it.print(out, session.style, wide));
@@ -176,7 +187,10 @@ fn with_stream_and_topic_names(mut object: Value, partition: &Partition) -> Valu
 }
 
 /// Reads the headers of all segments, and reports the offsets that are missing.
-fn read_partition(session: &mut Session, snapshot: &PartitionSnapshot) -> Result<PartitionListing, Failure> {
+fn read_partition(
+    session: &mut Session,
+    snapshot: &PartitionSnapshot,
+) -> Result<PartitionListing, Failure> {
     let partition = &snapshot.partition;
     let mut backlog = Backlog::read_and_report_damage(session, partition, &(0..u64::MAX))?;
     let mut coverage =
@@ -187,7 +201,8 @@ fn read_partition(session: &mut Session, snapshot: &PartitionSnapshot) -> Result
         let listed = read_segment(session, partition, segment, &durable);
         let counted = listed.as_ref().ok().filter(|it| it.format_error.is_none());
         coverage.record_segment(session, segment, counted.map(|it| it.messages))?;
-        if let Ok(SegmentSummary { format_error: Some(why), valid_end_position: end, .. }) = &listed {
+        if let Ok(SegmentSummary { format_error: Some(why), valid_end_position: end, .. }) = &listed
+        {
             session.record_damage();
             session.print_diagnostic(format_args!(
                 "{}: invalid batch at {end}: {why}; run corelog-dump verify for details",
@@ -251,13 +266,14 @@ fn summarise_headers(
         valid_end_position: 0,
         format_error: None,
     };
-    let HeaderScanEnd { end_position: end, format_error } = for_each_header(source, |at, header| {
-        index.check_batch(at, header);
-        listed.batches += 1;
-        listed.messages += u64::from(header.message_count);
-        listed.first_header.get_or_insert(*header);
-        listed.last_header = Some(*header);
-    })?;
+    let HeaderScanEnd { end_position: end, format_error } =
+        for_each_header(source, |at, header| {
+            index.check_batch(at, header);
+            listed.batches += 1;
+            listed.messages += u64::from(header.message_count);
+            listed.first_header.get_or_insert(*header);
+            listed.last_header = Some(*header);
+        })?;
     source.check_not_truncated()?;
     let (index, unreadable) = index.finish(end);
     listed.file_bytes = source.len();
@@ -273,7 +289,8 @@ fn is_sealed(partition: &Partition, segment: &Segment) -> bool {
     if partition.segments.iter().any(|other| later(other.offset_in_name)) {
         return true;
     }
-    !partition.has_all_segments && segment_base_offsets(&partition.dir).any(|name| later(Some(name)))
+    !partition.has_all_segments
+        && segment_base_offsets(&partition.dir).any(|name| later(Some(name)))
 }
 
 /// Returns the base offsets in the names of the segment files in `dir`.

@@ -12,10 +12,10 @@ use serde::{Serialize, Serializer};
 use super::{PartitionListing, disk_usage};
 use crate::commands::topic_args::CATALOG_FILE;
 use crate::failure::{EscapedPath, Failure};
-use crate::output::line_wrap::WrappedLine;
 use crate::output::json::DynWriter;
-use crate::output::topic_names::TopicNames;
+use crate::output::line_wrap::WrappedLine;
 use crate::output::style::{Colour, Style};
+use crate::output::topic_names::TopicNames;
 use crate::output::units::HumanBytes;
 use crate::scan::tiered::local_manifest;
 use crate::session::Session;
@@ -94,9 +94,14 @@ impl UsageSummary {
         if partition.has_all_segments && !self.added.insert(canonical_path(dir)) {
             return Ok(());
         }
-        let (path, sums) = (topic_dir(dir), UsageTotals::of_partition(session, partition, listing)?);
+        let (path, sums) =
+            (topic_dir(dir), UsageTotals::of_partition(session, partition, listing)?);
         let row = *self.rows.entry((canonical_path(&path), names.is_some())).or_insert_with(|| {
-            self.topics.push(TopicTotals { path, names: names.clone(), sums: UsageTotals::default() });
+            self.topics.push(TopicTotals {
+                path,
+                names: names.clone(),
+                sums: UsageTotals::default(),
+            });
             self.topics.len() - 1
         });
         self.topics[row].sums.add(sums);
@@ -111,20 +116,24 @@ impl UsageSummary {
         data_dirs: &BTreeSet<PathBuf>,
     ) -> Result<(), Failure> {
         self.topics.sort_by_key(|it| Reverse((it.sums.disk_bytes, it.sums.message_bytes)));
-        for path in
-            data_dirs.iter().flat_map(|data_dir| NON_TOPIC_DIR_ENTRIES.map(|name| data_dir.join(name)))
+        for path in data_dirs
+            .iter()
+            .flat_map(|data_dir| NON_TOPIC_DIR_ENTRIES.map(|name| data_dir.join(name)))
         {
             // Empty directories are not listed.
             if path.read_dir().map_or(path.exists(), |mut entries| entries.next().is_some()) {
-                self.shared
-                    .push(NonTopicDiskUsage { disk_bytes: disk_usage::bytes_on_disk(session, &path)?, path });
+                self.shared.push(NonTopicDiskUsage {
+                    disk_bytes: disk_usage::bytes_on_disk(session, &path)?,
+                    path,
+                });
             }
         }
         Ok(())
     }
 
     pub(super) fn print(&self, out: DynWriter<'_>, style: Style, is_wide: bool) -> io::Result<()> {
-        let size = |bytes: u64| if is_wide { bytes.to_string() } else { HumanBytes(bytes).to_string() };
+        let size =
+            |bytes: u64| if is_wide { bytes.to_string() } else { HumanBytes(bytes).to_string() };
         let mut uses = HashMap::new();
         for names in self.topics.iter().filter_map(|it| it.names.as_ref()) {
             *uses.entry(names.to_string()).or_insert(0) += 1;
@@ -210,7 +219,8 @@ impl UsageTotals {
             sums.disk_bytes = disk_usage::bytes_on_disk(session, &partition.dir)?;
             if let Some(mut manifest) = local_manifest(&partition.dir) {
                 // A segment that was listed and is being evicted counts as local.
-                let first_listed = listing.segments.first().and_then(|it| it.segment.offset_in_name);
+                let first_listed =
+                    listing.segments.first().and_then(|it| it.segment.offset_in_name);
                 let first_local = &mut manifest.local.first_offset;
                 *first_local = first_listed.map_or(*first_local, |it| it.min(*first_local));
                 (sums.evicted_messages, sums.evicted_bytes) =

@@ -10,8 +10,8 @@ use corelog_format::segment_file_name;
 
 use super::SegmentSummary;
 use crate::failure::EscapedPath;
-use crate::output::line_wrap::WrappedLine;
 use crate::output::json::DynWriter;
+use crate::output::line_wrap::WrappedLine;
 use crate::output::style::{Colour, Style};
 use crate::output::time::UtcTimestamp;
 use crate::output::units::HumanBytes;
@@ -54,8 +54,12 @@ impl SegmentTable {
     }
 
     pub(super) fn print_titles(&self, out: DynWriter<'_>) -> io::Result<()> {
-        let row =
-            self.format_row(COLUMN_TITLES.map(String::from), [false; 2], TOPIC_TITLE, Path::new("FILE"));
+        let row = self.format_row(
+            COLUMN_TITLES.map(String::from),
+            [false; 2],
+            TOPIC_TITLE,
+            Path::new("FILE"),
+        );
         writeln!(out, "{}", self.style.paint(Colour::Title, row))
     }
 
@@ -70,7 +74,11 @@ impl SegmentTable {
         // row.
         let is_implied = partition.has_all_segments
             && listed.base_offset().is_some_and(|base| file.ends_with(segment_file_name(base)));
-        self.print_heading_if_changed(out, partition, if is_implied { &partition.dir } else { file })?;
+        self.print_heading_if_changed(
+            out,
+            partition,
+            if is_implied { &partition.dir } else { file },
+        )?;
         let tail = match listed.preallocated_bytes() {
             _ if listed.format_error.is_some() => format!("broken@{}", listed.valid_end_position),
             0 => "-".to_owned(),
@@ -122,7 +130,12 @@ impl SegmentTable {
         writeln!(out, "{}", self.format_row(cells, [false; 2], &topic, journal))
     }
 
-    fn print_heading_if_changed(&mut self, out: DynWriter<'_>, partition: &Partition, path: &Path) -> io::Result<()> {
+    fn print_heading_if_changed(
+        &mut self,
+        out: DynWriter<'_>,
+        partition: &Partition,
+        path: &Path,
+    ) -> io::Result<()> {
         if self.is_wide || self.last_heading_path.as_deref() == Some(path) {
             return Ok(());
         }

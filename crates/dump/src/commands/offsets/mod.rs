@@ -14,8 +14,8 @@ use self::args::OffsetsArgs;
 use crate::commands::job::report_discovery;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::topic_names::TopicNames;
-use crate::scan::gap_detection::last_base_offset;
 use crate::scan::cursor::BatchCursor;
+use crate::scan::gap_detection::last_base_offset;
 use crate::scan::metadata_files::{self, TwoSlotRecord};
 use crate::scan::select::Selection;
 use crate::scan::tiered::local_manifest;
@@ -60,7 +60,8 @@ pub(crate) fn run(session: &mut Session, args: &OffsetsArgs) -> Result<(), Failu
         } else if let Some(entries) = read_stored_offsets(session, &partition.dir)? {
             let stored = entries.into_iter().map(|it| ((it.kind, it.id), it.offset));
             let stored = stored.filter(|(key, _)| args.selects_consumer(partition, *key)).collect();
-            let mut log = PartitionOffsets { partition, retained_offsets: 0..0, stored_offsets: stored };
+            let mut log =
+                PartitionOffsets { partition, retained_offsets: 0..0, stored_offsets: stored };
             if args.consumer_keys(&log).next().is_some() {
                 kinds.extend(args.consumer_keys(&log).map(|(kind, _)| kind));
                 if number < partitions.len() {
@@ -75,7 +76,10 @@ pub(crate) fn run(session: &mut Session, args: &OffsetsArgs) -> Result<(), Failu
         false => print::print_table(&mut session.out, session.style, args, &logs)?,
     }
     let is_group = |key: &ConsumerKey| key.0 == ConsumerKind::ConsumerGroup;
-    if logs.iter().any(|log| log.partition.names.is_none() && log.stored_offsets.keys().any(is_group)) {
+    if logs
+        .iter()
+        .any(|log| log.partition.names.is_none() && log.stored_offsets.keys().any(is_group))
+    {
         session.print_diagnostic(
             "without a readable catalog, a group is listed only where it has stored an offset, so \
              its total may be too low",
@@ -93,9 +97,10 @@ pub(crate) fn run(session: &mut Session, args: &OffsetsArgs) -> Result<(), Failu
         }
         // Consumers are not registered, so a misspelled name is indistinguishable from a new
         // consumer.
-        (_, Some(consumer)) if !kinds.contains(&ConsumerKind::Consumer) => session.print_diagnostic(
-            format_args!("no consumer with the name or id {consumer:?} has stored an offset"),
-        ),
+        (_, Some(consumer)) if !kinds.contains(&ConsumerKind::Consumer) => session
+            .print_diagnostic(format_args!(
+                "no consumer with the name or id {consumer:?} has stored an offset"
+            )),
         _ if logs.is_empty() && !args.json && session.is_clean() => {
             session.print_diagnostic("no groups or stored offsets found")
         }
@@ -127,7 +132,9 @@ impl OffsetsArgs {
     fn consumer_keys(&self, log: &PartitionOffsets<'_>) -> impl Iterator<Item = ConsumerKey> {
         let groups = log.partition.names.iter().flat_map(|names| names.groups.keys());
         let groups = groups.map(|id| (ConsumerKind::ConsumerGroup, *id));
-        groups.filter(|key| self.selects_consumer(log.partition, *key)).chain(log.stored_offsets.keys().copied())
+        groups
+            .filter(|key| self.selects_consumer(log.partition, *key))
+            .chain(log.stored_offsets.keys().copied())
     }
 }
 
@@ -137,7 +144,10 @@ fn group_name(names: Option<&TopicNames>, (kind, id): ConsumerKey) -> Option<&st
 
 /// Reads the entries of the offset table in `dir` or, if there is no table, of Iggy's offset files.
 /// Returns `None` if the table cannot be read, so that the lag is unknown.
-fn read_stored_offsets(session: &mut Session, dir: &Path) -> Result<Option<Vec<OffsetEntry>>, Failure> {
+fn read_stored_offsets(
+    session: &mut Session,
+    dir: &Path,
+) -> Result<Option<Vec<OffsetEntry>>, Failure> {
     let table = metadata_files::read_offset_table(dir);
     let incarnation = local_manifest(dir).map(|it| it.local.incarnation);
     let mut problems = table.problems();
@@ -164,13 +174,18 @@ fn read_stored_offsets(session: &mut Session, dir: &Path) -> Result<Option<Vec<O
     for why in problems {
         session.record_damage();
         let (dir, why) = (EscapedPath(dir), EscapedPath(Path::new(&why)));
-        session.print_diagnostic(format_args!("{dir}: stored offsets may be missing or outdated: {why}"))?;
+        session.print_diagnostic(format_args!(
+            "{dir}: stored offsets may be missing or outdated: {why}"
+        ))?;
     }
     Ok(Some(entries))
 }
 
 /// The offsets from the start of the log to its end.
-fn read_retained_offset_range(session: &mut Session, partition: &Partition) -> Result<Range<u64>, Failure> {
+fn read_retained_offset_range(
+    session: &mut Session,
+    partition: &Partition,
+) -> Result<Range<u64>, Failure> {
     let manifest = local_manifest(&partition.dir);
     let start =
         manifest.map(|it| it.log_start).or_else(|| partition.segments.first()?.offset_in_name);

@@ -10,10 +10,10 @@ use serde::Serialize;
 use super::args::OffsetsArgs;
 use super::{ConsumerKey, PartitionOffsets};
 use crate::failure::EscapedPath;
+use crate::output::json::{self, DynWriter, ListWriter};
 use crate::output::line_wrap::WrappedLine;
-use crate::output::json::{self, ListWriter, DynWriter};
-use crate::output::topic_names::TopicNames;
 use crate::output::style::{Colour, Style};
+use crate::output::topic_names::TopicNames;
 use crate::source::discover::Partition;
 
 /// A consumer or group, and the directory of the partition or topic that it reads.

@@ -10,8 +10,8 @@ use clap::CommandFactory;
 use clap_complete::Shell;
 use serde_json::{Value, json};
 
-use crate::commands::program_info::args::JsonOutputKind;
 use crate::commands::args::Args;
+use crate::commands::program_info::args::JsonOutputKind;
 use crate::failure::Failure;
 use crate::session::Session;
 
@@ -21,11 +21,15 @@ const JOURNAL_SCHEMA: &str = include_str!("../../../schemas/journal.json");
 fn schema_of(output: JsonOutputKind) -> String {
     let text = match output {
         JsonOutputKind::Show => {
-            let lists = [("batches", JsonOutputKind::ShowBatch), ("messages", JsonOutputKind::ShowMessage)];
+            let lists =
+                [("batches", JsonOutputKind::ShowBatch), ("messages", JsonOutputKind::ShowMessage)];
             return document_schema("show --json", &lists);
         }
         JsonOutputKind::IndexShow => {
-            return document_schema("index show --json", &[("entries", JsonOutputKind::IndexEntry)]);
+            return document_schema(
+                "index show --json",
+                &[("entries", JsonOutputKind::IndexEntry)],
+            );
         }
         JsonOutputKind::Verify => {
             let verify = include_str!("../../../schemas/verify.json");
@@ -37,13 +41,18 @@ fn schema_of(output: JsonOutputKind) -> String {
         JsonOutputKind::Index => include_str!("../../../schemas/index.json"),
         JsonOutputKind::IndexEntry => include_str!("../../../schemas/index-entry.json"),
         JsonOutputKind::Ls => {
-            return schema_with_journal_definitions(include_str!("../../../schemas/ls.json"), &["u64", "extent"]);
+            return schema_with_journal_definitions(
+                include_str!("../../../schemas/ls.json"),
+                &["u64", "extent"],
+            );
         }
         JsonOutputKind::Stats => include_str!("../../../schemas/stats.json"),
         JsonOutputKind::Offsets => include_str!("../../../schemas/offsets.json"),
         JsonOutputKind::Hex => include_str!("../../../schemas/hex.json"),
         JsonOutputKind::Diff => include_str!("../../../schemas/diff.json"),
-        JsonOutputKind::ShowBatch | JsonOutputKind::FollowBatch => include_str!("../../../schemas/show-batch.json"),
+        JsonOutputKind::ShowBatch | JsonOutputKind::FollowBatch => {
+            include_str!("../../../schemas/show-batch.json")
+        }
         // All commands that print messages use the same line format.
         JsonOutputKind::ShowMessage | JsonOutputKind::FollowMessage | JsonOutputKind::Extract => {
             include_str!("../../../schemas/show-message.json")

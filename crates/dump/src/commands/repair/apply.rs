@@ -101,7 +101,8 @@ fn replace_segment(
 
 /// Verifies that the copy is clean and has the number of batches that the plan expects.
 fn verify_copy(copy: &Path, partition: &Partition, run: &BatchRun) -> Result<(), Failure> {
-    let mut source = Source::open_for_full_scan(copy, SymlinkPolicy::Refuse, AccessOptions::default())?;
+    let mut source =
+        Source::open_for_full_scan(copy, SymlinkPolicy::Refuse, AccessOptions::default())?;
     let expectations = expectations_for_repaired_segment(partition, run.offsets.start);
     let mut batches = 0;
     let walked = walk(&mut source, expectations, &mut |_| {
@@ -115,7 +116,10 @@ fn verify_copy(copy: &Path, partition: &Partition, run: &BatchRun) -> Result<(),
     Err(Failure::unusable_path(copy, why))
 }
 
-fn expectations_for_repaired_segment(partition: &Partition, first_offset: u64) -> SegmentExpectations {
+fn expectations_for_repaired_segment(
+    partition: &Partition,
+    first_offset: u64,
+) -> SegmentExpectations {
     SegmentExpectations {
         partition_id: partition.id,
         first_offset: Some(first_offset),
@@ -133,7 +137,8 @@ pub(crate) fn rebuild_index(
     log: u64,
 ) -> Result<Option<PathBuf>, Failure> {
     let path = dir.path(&segment_file_name(log));
-    let index = index_build::build_for_log(&path, expectations_for_repaired_segment(partition, log))?;
+    let index =
+        index_build::build_for_log(&path, expectations_for_repaired_segment(partition, log))?;
     let name = index_file_name(log);
     debug_assert!(matches!(corelog_format::parse_file_name(&name), Some((_, FileKind::Index))));
     let written = dir.write_temp(&name, &index.encode())?;

@@ -46,7 +46,8 @@ pub(crate) fn run(
             }
             Err(failure) if failure.is_not_found() => {
                 let durable = path.parent().and_then(|dir| DurableState::read(dir).ok());
-                let is_normal = durable.is_some_and(|(it, _)| is_incomplete_index_expected(segment, &it));
+                let is_normal =
+                    durable.is_some_and(|(it, _)| is_incomplete_index_expected(segment, &it));
                 let state = if is_normal { "not written yet" } else { "missing" };
                 session.print_diagnostic(format_args!("{}: {state}", EscapedPath(&path)))?;
             }
@@ -69,7 +70,9 @@ fn print_entries(
         let entry = IndexEntry::decode(bytes);
         let out = &mut session.out;
         match list {
-            Some(list) => list.write_item_separator(out).and_then(|()| print_json(out, path, &entry))?,
+            Some(list) => {
+                list.write_item_separator(out).and_then(|()| print_json(out, path, &entry))?
+            }
             None if ndjson => print_json(out, path, &entry).and_then(|()| writeln!(out))?,
             None => print_text(out, &entry, style)?,
         }
@@ -108,5 +111,14 @@ fn print_json(out: &mut dyn Write, path: &Path, entry: &IndexEntry) -> io::Resul
     }
     let IndexEntry { base_offset, base_timestamp, position } = *entry;
     let path = &path.to_string_lossy();
-    json::write(out, &IndexEntryJson { schema: JSON_SCHEMA_VERSION, path, base_offset, base_timestamp, position })
+    json::write(
+        out,
+        &IndexEntryJson {
+            schema: JSON_SCHEMA_VERSION,
+            path,
+            base_offset,
+            base_timestamp,
+            position,
+        },
+    )
 }

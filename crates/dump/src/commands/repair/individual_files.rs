@@ -64,7 +64,10 @@ fn rename_hint(name: Option<&str>) -> String {
 }
 
 /// Creates the refusal for a file whose name has no base offset.
-pub(super) fn refusal_for_name_without_offset(path: &Path, first_offset: Option<u64>) -> FileRepairRefusal {
+pub(super) fn refusal_for_name_without_offset(
+    path: &Path,
+    first_offset: Option<u64>,
+) -> FileRepairRefusal {
     FileRepairRefusal::NameHasNoBaseOffset(path.to_path_buf(), first_offset.map(segment_file_name))
 }
 
@@ -76,14 +79,19 @@ pub(super) fn partition_to_repair(
     if partition.has_all_segments {
         return Ok(Ok(Cow::Borrowed(partition)));
     }
-    for Segment { path, offset_in_name: named_offset, symlink_policy: links, is_export, .. } in &partition.segments {
+    for Segment { path, offset_in_name: named_offset, symlink_policy: links, is_export, .. } in
+        &partition.segments
+    {
         if *is_export {
             return Ok(Err(FileRepairRefusal::IsExportFile(path.clone())));
         }
         let mut source = Source::open(path, *links, AccessOptions::default())?;
         if named_offset.is_none() {
             let header = BatchHeader::parse(source.window(0, BATCH_HEADER_LEN as u64)?);
-            return Ok(Err(refusal_for_name_without_offset(path, header.ok().map(|header| header.base_offset))));
+            return Ok(Err(refusal_for_name_without_offset(
+                path,
+                header.ok().map(|header| header.base_offset),
+            )));
         }
     }
     Ok(check_files_form_complete_log(partition).map(Cow::Owned))

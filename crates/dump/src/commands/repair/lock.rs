@@ -39,7 +39,8 @@ pub(crate) enum LockResult {
 /// Returns the files that an engine locks while it uses the partition: the data directory's `LOCK`
 /// file and the segments.
 fn paths_to_lock(partition: &Partition) -> Vec<PathBuf> {
-    let data_dir_lock = metadata_files::data_dir_of_partition(&partition.dir).map(|data| data.join("LOCK"));
+    let data_dir_lock =
+        metadata_files::data_dir_of_partition(&partition.dir).map(|data| data.join("LOCK"));
     let logs = partition.segments.iter().map(|segment| segment.path.clone());
     data_dir_lock.into_iter().chain(logs).collect()
 }

@@ -16,9 +16,9 @@ mod apply;
 pub(crate) mod args;
 mod files;
 pub(crate) mod index_show;
+mod individual_files;
 mod journal_check;
 mod lock;
-mod individual_files;
 mod plan;
 #[cfg(test)]
 mod tests;
@@ -36,8 +36,8 @@ use crate::output::json;
 use crate::scan::durable_mark::{DurableState, ManifestProblem};
 use crate::scan::index_check::IndexState;
 use crate::scan::metadata_files;
-use crate::scan::tiered::TieringState;
 use crate::scan::partition_watcher::PartitionWatcher;
+use crate::scan::tiered::TieringState;
 use crate::session::Session;
 use crate::source::AccessOptions;
 use crate::source::discover::{self, AcceptedInputs, Partition};
@@ -87,7 +87,9 @@ pub(crate) fn run(
         };
         match repair_unless_journal_has_records(session, &partition, options) {
             Ok(RepairOutcome::Finished(done)) => {
-                if done.plan.is_left_to_broker || !done.plan.is_empty() && done.quarantined.is_none() {
+                if done.plan.is_left_to_broker
+                    || !done.plan.is_empty() && done.quarantined.is_none()
+                {
                     session.record_damage();
                 }
                 printer.print_item(session, || done.json(), &*done)?;
@@ -191,7 +193,8 @@ impl PartitionRepairReport {
         let indexes = plan.segments_to_reindex.iter().map(|log| index_file_name(*log));
         actions.extend(indexes.map(|name| action("rebuild_index", &name)));
         actions.extend(
-            plan.new_empty_segment_offset.map(|begin| action("create_segment", &segment_file_name(begin))),
+            plan.new_empty_segment_offset
+                .map(|begin| action("create_segment", &segment_file_name(begin))),
         );
         if let Some(manifest) = &plan.new_manifest {
             let mut item = action("move_mark", "manifest");
@@ -200,7 +203,9 @@ impl PartitionRepairReport {
             item["next_offset"] = json!(manifest.mark.next_offset);
             actions.push(item);
         }
-        actions.extend(plan.gaps_to_record.iter().map(|gap| action("record_gap", &gap_file_name(gap))));
+        actions.extend(
+            plan.gaps_to_record.iter().map(|gap| action("record_gap", &gap_file_name(gap))),
+        );
         let quarantined = self.quarantined.iter().flatten().map(|path| path.to_string_lossy());
         json!({
             "path": self.dir.to_string_lossy(),
@@ -291,7 +296,8 @@ pub struct Repair {
 /// Returns a message if another process has locked one of the partition's files, a file cannot be
 /// read or written, or the partition has records in a journal or belongs to an incomplete backup.
 pub fn repair(dir: &Path, apply: bool) -> Result<Repair, String> {
-    let found = discover::discover_accepting(&[dir.to_path_buf()], AcceptedInputs::PlainFileSegments);
+    let found =
+        discover::discover_accepting(&[dir.to_path_buf()], AcceptedInputs::PlainFileSegments);
     let partition = match (&found.failures[..], &found.partitions[..]) {
         ([], [partition]) => partition,
         ([failure, ..], _) => return Err(failure.to_string()),
@@ -389,7 +395,8 @@ pub(crate) fn check_or_rebuild_indexes(
                 continue;
             }
         };
-        let Some((reports, _)) = verify::verify_partition_unless_replaced(session, watcher, partition)?
+        let Some((reports, _)) =
+            verify::verify_partition_unless_replaced(session, watcher, partition)?
         else {
             continue;
         };
@@ -410,9 +417,11 @@ pub(crate) fn check_or_rebuild_indexes(
             if let (true, true, None) = (is_faulty, rebuild, report.offset_in_name) {
                 session.print_diagnostic(match partition.has_export() {
                     true => format!("{}: an export has no index", EscapedPath(&report.path)),
-                    false => {
-                        individual_files::refusal_for_name_without_offset(&report.path, report.first_offset).to_string()
-                    }
+                    false => individual_files::refusal_for_name_without_offset(
+                        &report.path,
+                        report.first_offset,
+                    )
+                    .to_string(),
                 })?;
             }
             let path = report.path.with_extension("index");
@@ -422,14 +431,18 @@ pub(crate) fn check_or_rebuild_indexes(
                 let object = |state| json!({"path": name, "index": state, "batches": batches});
                 match rebuilt {
                     true => object(state),
-                    false => {
-                        report.index.add_pending_flag_to_json(object(report.index.on_disk_state().as_str()))
-                    }
+                    false => report
+                        .index
+                        .add_pending_flag_to_json(object(report.index.on_disk_state().as_str())),
                 }
             };
             let is_due = rebuild && is_faulty && !rebuilt && report.offset_in_name.is_some();
             let hint = if is_due { "; run with --apply to rebuild it" } else { "" };
-            printer.print_item(session, json, &format!("{state:<9} {}{hint}\n", EscapedPath(&path)))?;
+            printer.print_item(
+                session,
+                json,
+                &format!("{state:<9} {}{hint}\n", EscapedPath(&path)),
+            )?;
         }
     }
     printer.end(session)

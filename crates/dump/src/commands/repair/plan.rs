@@ -108,12 +108,23 @@ impl RepairPlan {
              bucket has no sound copy"
                 .to_owned(),
         );
-        RepairPlan { unresolved_problems: unresolved, is_left_to_broker: true, ..RepairPlan::default() }
+        RepairPlan {
+            unresolved_problems: unresolved,
+            is_left_to_broker: true,
+            ..RepairPlan::default()
+        }
     }
 
     /// Whether the plan changes nothing.
     pub(crate) fn is_empty(&self) -> bool {
-        let RepairPlan { replacements, segments_to_reindex: reindex, new_empty_segment_offset: empty_segment, new_manifest: manifest, gaps_to_record: gaps, .. } = self;
+        let RepairPlan {
+            replacements,
+            segments_to_reindex: reindex,
+            new_empty_segment_offset: empty_segment,
+            new_manifest: manifest,
+            gaps_to_record: gaps,
+            ..
+        } = self;
         gaps.is_empty()
             && replacements.is_empty()
             && reindex.is_empty()
@@ -224,7 +235,8 @@ pub(crate) fn plan_repair(
     // hold the offsets that seem lost.
     if plan.unresolved_problems.is_empty() {
         let lost = plan.lost_offsets.iter().filter_map(|lost| Some(lost.from..lost.to?));
-        plan.gaps_to_record = lost.filter(|gap| !partition.dir.join(gap_file_name(gap)).exists()).collect();
+        plan.gaps_to_record =
+            lost.filter(|gap| !partition.dir.join(gap_file_name(gap)).exists()).collect();
     }
     // A pending index (one that the engine has not finished yet) does not need a repair by itself.
     // But a repair may seal its segment, so any repair also writes these indexes.
@@ -253,7 +265,8 @@ impl SegmentScan {
         } else {
             return false;
         };
-        plan.unresolved_problems.push(format!("{}: left unchanged: {why}", EscapedPath(&segment.path)));
+        plan.unresolved_problems
+            .push(format!("{}: left unchanged: {why}", EscapedPath(&segment.path)));
         true
     }
 
@@ -449,7 +462,10 @@ impl RepairPlan {
         for replacement in &self.replacements {
             let path = EscapedPath(&replacement.path);
             lines.push(format!("{path}: {}", replacement.reason));
-            lines.push(format!("{path}: quarantine the original ({} bytes)", replacement.original_len));
+            lines.push(format!(
+                "{path}: quarantine the original ({} bytes)",
+                replacement.original_len
+            ));
             for run in &replacement.salvaged_runs {
                 let (name, kept) = (segment_file_name(run.offsets.start), &run.byte_range);
                 let (from, to) = (run.offsets.start, run.offsets.end - 1);

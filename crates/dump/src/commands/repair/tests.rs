@@ -126,7 +126,10 @@ fn scenarios() -> Vec<DamageScenario> {
         },
         DamageScenario {
             name: "one batch in the middle",
-            segments_by_base_offset: vec![(0, corrupt_batches(build_log(0, 3), &[1])), (6, build_log(6, 4))],
+            segments_by_base_offset: vec![
+                (0, corrupt_batches(build_log(0, 3), &[1])),
+                (6, build_log(6, 4)),
+            ],
             mark_segment_position_and_offset: Some((6, len(4), 14)),
             expected_base_offsets_and_batch_counts: vec![(0, 1), (4, 1), (6, 4)],
         },
@@ -212,8 +215,15 @@ fn a_repair_interrupted_at_any_step_loses_nothing_and_can_be_rerun() {
                 assert!(contents.contains(bytes), "{name}, {steps} steps: segment {first} is lost");
             }
             assert!(try_repair_with_step_limit(&scratch, usize::MAX), "{name}, {steps} steps");
-            assert!(scratch.files_except_manifest() == uninterrupted.files_except_manifest(), "{name}, {steps} steps");
-            assert_eq!(scratch.durable_mark(), uninterrupted.durable_mark(), "{name}, {steps} steps");
+            assert!(
+                scratch.files_except_manifest() == uninterrupted.files_except_manifest(),
+                "{name}, {steps} steps"
+            );
+            assert_eq!(
+                scratch.durable_mark(),
+                uninterrupted.durable_mark(),
+                "{name}, {steps} steps"
+            );
             assert!(scratch.plan().is_empty(), "{name}, {steps} steps: {:?}", scratch.plan());
             if has_completed {
                 break;
@@ -243,7 +253,8 @@ fn a_durable_mark_moved_by_repair_survives_corruption_of_either_manifest_slot() 
 fn planning_a_repair_changes_no_files() {
     for scenario in scenarios() {
         let scratch = create_partition(&scenario);
-        let (files, contents) = (scratch.files_except_manifest(), scratch.file_contents_including_quarantine().len());
+        let (files, contents) =
+            (scratch.files_except_manifest(), scratch.file_contents_including_quarantine().len());
         assert!(!scratch.plan().is_empty(), "{}", scenario.name);
         let Ok(RepairOutcome::Finished(done)) =
             repair_partition(&scratch.partition(), super::RepairOptions::default())
@@ -251,7 +262,10 @@ fn planning_a_repair_changes_no_files() {
             panic!("{}: the dry run did not finish", scenario.name);
         };
         assert!(done.quarantined.is_none());
-        assert!(scratch.files_except_manifest() == files && scratch.file_contents_including_quarantine().len() == contents);
+        assert!(
+            scratch.files_except_manifest() == files
+                && scratch.file_contents_including_quarantine().len() == contents
+        );
     }
 }
 

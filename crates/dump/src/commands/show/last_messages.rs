@@ -12,8 +12,8 @@ use corelog_format::{Batch, UnverifiedBatch};
 use tempfile::SpooledTempFile;
 
 use crate::failure::Failure;
-use crate::output::topic_names::TopicNames;
 use crate::output::render;
+use crate::output::topic_names::TopicNames;
 use crate::scan::merge_newest_first::visit_newest_first;
 use crate::scan::select::Selection;
 use crate::scan::visit::{BatchLocation, Order, for_each_batch};
@@ -85,8 +85,9 @@ impl<'a> NewestBatches<'a> {
                 return Ok(Flow::Continue);
             };
             count -= 1 + wanted.count() as u64;
-            let origin =
-                *origin_indexes.entry((at.path.to_owned(), at.journal_record_incarnation)).or_insert_with(|| {
+            let origin = *origin_indexes
+                .entry((at.path.to_owned(), at.journal_record_incarnation))
+                .or_insert_with(|| {
                     let names = partitions
                         .iter()
                         .map(|it| it.names.as_deref())
@@ -109,7 +110,11 @@ impl<'a> NewestBatches<'a> {
     }
 
     /// Calls `on` with each batch, oldest first.
-    fn replay(mut self, session: &mut Session, on: &mut SelectedBatchCallback<'_>) -> Result<(), Failure> {
+    fn replay(
+        mut self,
+        session: &mut Session,
+        on: &mut SelectedBatchCallback<'_>,
+    ) -> Result<(), Failure> {
         let (mut bytes, mut flow) = (Vec::new(), Flow::Continue);
         let failed = |error| Failure::io(&temporary_dir().0, "read a temporary copy")(error);
         while self.stack_bytes > 0 && flow == Flow::Continue {
@@ -120,8 +125,14 @@ impl<'a> NewestBatches<'a> {
             self.pop(&mut bytes).map_err(failed)?;
             let batch = UnverifiedBatch::split_first(&bytes).and_then(|(it, _)| it.verify_stored());
             let batch = batch.map_err(|why| failed(io::Error::other(why)))?;
-            let BatchOrigin { ref path, journal_record_incarnation: journal, names } = self.origins[origin as usize];
-            flow = on(session, BatchLocation { path, position, journal_record_incarnation: journal, names }, batch, from)?;
+            let BatchOrigin { ref path, journal_record_incarnation: journal, names } =
+                self.origins[origin as usize];
+            flow = on(
+                session,
+                BatchLocation { path, position, journal_record_incarnation: journal, names },
+                batch,
+                from,
+            )?;
         }
         Ok(())
     }

@@ -71,15 +71,19 @@ impl RowPrinter {
         from: u64,
     ) -> Result<Flow, Failure> {
         let header = batch.header();
-        let mut frames = batch.frames().filter(|frame| render::message_offset(header, frame) >= from);
+        let mut frames =
+            batch.frames().filter(|frame| render::message_offset(header, frame) >= from);
         match self.order {
             _ if self.rows_remaining == 0 => {}
             _ if !self.format.one_row_per_message => {
                 if frames.any(|it| self.selection.matches(header, &it))
                     && self.begin_row_unless_skipped(session)?
                 {
-                    let row_format =
-                        RowFormat { journal_record_incarnation: at.journal_record_incarnation, names: at.names, ..self.format };
+                    let row_format = RowFormat {
+                        journal_record_incarnation: at.journal_record_incarnation,
+                        names: at.names,
+                        ..self.format
+                    };
                     rows::write_batch_row(
                         &mut session.out,
                         at.path,
@@ -113,7 +117,11 @@ impl RowPrinter {
             }
             if self.selection.matches(header, &frame) && self.begin_row_unless_skipped(session)? {
                 let (row_format, style) = (
-                    RowFormat { journal_record_incarnation: at.journal_record_incarnation, names: at.names, ..self.format },
+                    RowFormat {
+                        journal_record_incarnation: at.journal_record_incarnation,
+                        names: at.names,
+                        ..self.format
+                    },
                     session.style,
                 );
                 let row = rows::write_message_row(

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::Stats;
 use super::histogram::Histogram;
-use crate::output::json::{self, JsonFloat, DynWriter};
+use crate::output::json::{self, DynWriter, JsonFloat};
 
 const JSON_SCHEMA_VERSION: u64 = 1;
 

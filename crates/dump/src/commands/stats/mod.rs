@@ -1,18 +1,18 @@
 //! `stats`: the sizes, intervals, delays and rates of the selected data, as charts or JSON.
 
 pub(crate) mod args;
-mod text_charts;
 mod histogram;
 mod json;
-mod time_series;
 mod svg;
+mod text_charts;
+mod time_series;
 
 use std::path::PathBuf;
 
 use corelog_format::{Batch, BatchHeader, Frame};
 
 use crate::failure::{EscapedPath, Failure};
-use crate::output::{render, destination};
+use crate::output::{destination, render};
 use crate::scan::select::Selection;
 use crate::scan::visit::{Order, for_each_batch};
 use crate::scan::walk::Flow;
@@ -184,7 +184,12 @@ impl Stats {
             ("batch_messages", "messages per batch", Unit::Messages, &self.messages_per_batch),
             ("payload_bytes", "payload size", Unit::Bytes, &self.payload_sizes),
             ("gap_us", "time between batches", Unit::Micros, &self.batch_intervals_us),
-            ("delay_us", "producer-to-server delay", Unit::Micros, &self.producer_to_server_delays_us),
+            (
+                "delay_us",
+                "producer-to-server delay",
+                Unit::Micros,
+                &self.producer_to_server_delays_us,
+            ),
         ]
     }
 }

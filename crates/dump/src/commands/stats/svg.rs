@@ -36,11 +36,21 @@ pub(super) fn write(stats: &Stats, file: impl Write) -> io::Result<()> {
          viewBox=\"0 0 {WIDTH} {height}\" font-family=\"sans-serif\" font-size=\"11\">\n\
          <rect width=\"100%\" height=\"100%\" fill=\"#ffffff\"/>"
     )?;
-    let title =
-        format!("{} batches, {} messages, {}", stats.batches, stats.messages, HumanBytes(stats.bytes));
+    let title = format!(
+        "{} batches, {} messages, {}",
+        stats.batches,
+        stats.messages,
+        HumanBytes(stats.bytes)
+    );
     write_text(&mut out, MARGIN, 24, 15, &title)?;
     if let Some((first, last)) = stats.time_range {
-        write_text(&mut out, MARGIN, 42, 11, &format!("{} to {}", UtcTimestamp(first), UtcTimestamp(last)))?;
+        write_text(
+            &mut out,
+            MARGIN,
+            42,
+            11,
+            &format!("{} to {}", UtcTimestamp(first), UtcTimestamp(last)),
+        )?;
     }
     let mut top = 60;
     for (key, name, unit, histogram) in panels {
@@ -78,7 +88,8 @@ pub(super) fn write(stats: &Stats, file: impl Write) -> io::Result<()> {
 
 fn throughput_panel(stats: &Stats) -> Panel {
     const MICROS_PER_SECOND: u64 = 1_000_000;
-    let (start, width) = (stats.throughput.start_timestamp().unwrap_or(0), stats.throughput.interval_us());
+    let (start, width) =
+        (stats.throughput.start_timestamp().unwrap_or(0), stats.throughput.interval_us());
     let rates = stats.throughput.bytes_per_second();
     let (max, count) = (rates.iter().max().copied().unwrap_or(0), rates.len() as u64);
     let time = |number: u64| UtcTimestamp(start.saturating_add(number.saturating_mul(width)));
@@ -93,7 +104,11 @@ fn throughput_panel(stats: &Stats) -> Panel {
     };
     let bar = |(rate, number)| (rate, format!("{}: {}/s", time(number), HumanBytes(rate)));
     Panel {
-        title: format!("bytes per second, up to {}, each bar {}", HumanBytes(max), HumanDuration(width)),
+        title: format!(
+            "bytes per second, up to {}, each bar {}",
+            HumanBytes(max),
+            HumanDuration(width)
+        ),
         bar_values_and_tooltips: rates.into_iter().zip(0..).map(bar).collect(),
         x_tick_labels: (0..=count).filter(|_| count > 0).map(edge).collect(),
         x_title: "server time (UTC)".to_owned(),
@@ -113,7 +128,13 @@ impl Panel {
         for tick in 0..=ticks {
             let y = base - tick * PLOT_HEIGHT / ticks;
             write_line(out, (PLOT_LEFT - 4, y), (right, y), "#dddddd")?;
-            write_axis_label(out, PLOT_LEFT - 8, y + 4, "end", &(self.format_y_label)(tick.saturating_mul(step)))?;
+            write_axis_label(
+                out,
+                PLOT_LEFT - 8,
+                y + 4,
+                "end",
+                &(self.format_y_label)(tick.saturating_mul(step)),
+            )?;
         }
         let count = (self.bar_values_and_tooltips.len() as u64).max(1);
         let edge = |number: u64| PLOT_LEFT + number * PLOT_WIDTH / count;
@@ -129,7 +150,8 @@ impl Panel {
             )?;
         }
         // Only every nth edge is labelled, so that labels do not overlap.
-        let label_width = 12 + 7 * self.x_tick_labels.iter().map(String::len).max().unwrap_or(0) as u64;
+        let label_width =
+            12 + 7 * self.x_tick_labels.iter().map(String::len).max().unwrap_or(0) as u64;
         let nth = (label_width * count).div_ceil(PLOT_WIDTH) as usize;
         for (value, x) in self.x_tick_labels.iter().zip((0..).map(edge)).step_by(nth) {
             write_line(out, (x, base), (x, base + 4), "#555555")?;
@@ -151,13 +173,24 @@ fn tick_step(max: u64) -> u64 {
     steps.find(|step| max.div_ceil(*step) <= 5).unwrap_or(max)
 }
 
-fn write_line(out: &mut impl Write, from: (u64, u64), to: (u64, u64), colour: &str) -> io::Result<()> {
+fn write_line(
+    out: &mut impl Write,
+    from: (u64, u64),
+    to: (u64, u64),
+    colour: &str,
+) -> io::Result<()> {
     let ((x1, y1), (x2, y2)) = (from, to);
     writeln!(out, "<line x1=\"{x1}\" y1=\"{y1}\" x2=\"{x2}\" y2=\"{y2}\" stroke=\"{colour}\"/>")
 }
 
 /// As with [`write_text`], the label is not escaped.
-fn write_axis_label(out: &mut impl Write, x: u64, y: u64, anchor: &str, text: &str) -> io::Result<()> {
+fn write_axis_label(
+    out: &mut impl Write,
+    x: u64,
+    y: u64,
+    anchor: &str,
+    text: &str,
+) -> io::Result<()> {
     writeln!(out, "<text x=\"{x}\" y=\"{y}\" text-anchor=\"{anchor}\">{text}</text>")
 }
 

@@ -55,7 +55,13 @@ fn write_summary(stats: &Stats, out: DynWriter<'_>, style: Style) -> io::Result<
     }
     writeln!(out)?;
     if let Some((first, last)) = stats.time_range {
-        writeln!(out, "  {} to {} ({})", UtcTimestamp(first), UtcTimestamp(last), HumanDuration(last - first))?;
+        writeln!(
+            out,
+            "  {} to {} ({})",
+            UtcTimestamp(first),
+            UtcTimestamp(last),
+            HumanDuration(last - first)
+        )?;
     }
     if stats.payload_bytes > 0 {
         let share = |bytes: u64| bytes as f64 * 100.0 / stats.bytes.max(1) as f64;

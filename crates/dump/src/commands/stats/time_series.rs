@@ -16,7 +16,11 @@ pub(crate) struct ThroughputSeries {
 
 impl Default for ThroughputSeries {
     fn default() -> ThroughputSeries {
-        ThroughputSeries { start_timestamp: None, interval_us: INITIAL_INTERVAL_US, bytes_per_interval: Vec::new() }
+        ThroughputSeries {
+            start_timestamp: None,
+            interval_us: INITIAL_INTERVAL_US,
+            bytes_per_interval: Vec::new(),
+        }
     }
 }
 
@@ -27,7 +31,8 @@ impl ThroughputSeries {
         let since = time.saturating_sub(*self.start_timestamp.get_or_insert(time));
         while since / self.interval_us >= INTERVALS_MAX as u64 {
             self.interval_us *= 2;
-            self.bytes_per_interval = self.bytes_per_interval.chunks(2).map(|pair| pair.iter().sum()).collect();
+            self.bytes_per_interval =
+                self.bytes_per_interval.chunks(2).map(|pair| pair.iter().sum()).collect();
         }
         let at = (since / self.interval_us) as usize;
         if self.bytes_per_interval.len() <= at {

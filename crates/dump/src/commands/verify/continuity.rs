@@ -5,7 +5,7 @@ use std::path::Path;
 
 use corelog_format::{Manifest, segment_file_name};
 
-use crate::commands::verify::report::{SegmentFault, FaultValue, Finding, SegmentReport};
+use crate::commands::verify::report::{FaultValue, Finding, SegmentFault, SegmentReport};
 use crate::scan::durable_mark::DurableState;
 use crate::scan::tiered::TieringState;
 use crate::scan::walk::Verdict;
@@ -19,7 +19,11 @@ use crate::scan::walk::Verdict;
 ///   contains the durable mark.
 /// - If the mark is at the start of a segment, the preceding batches reach up to it.
 /// - Segments that retention has deleted meanwhile do not count as missing.
-pub(crate) fn check_continuity(reports: &mut Vec<SegmentReport>, dir: &Path, durable: &DurableState) {
+pub(crate) fn check_continuity(
+    reports: &mut Vec<SegmentReport>,
+    dir: &Path,
+    durable: &DurableState,
+) {
     let last_with_data = reports.iter().rposition(|report| report.batches > 0).unwrap_or(0);
     for at in 0..last_with_data {
         let start_offset = reports[at + 1].offset_in_name;
@@ -46,18 +50,24 @@ pub(crate) fn check_continuity(reports: &mut Vec<SegmentReport>, dir: &Path, dur
     true => "the segment was evicted; keep the file until the broker has verified its object".to_owned(),
     false => format!("the whole segment is below the first retained offset {first_retained}"),
 };
-                report.findings.push(Finding { kind: "not_retained", position_and_offset: None, detail });
+                report.findings.push(Finding {
+                    kind: "not_retained",
+                    position_and_offset: None,
+                    detail,
+                });
             }
         }
     }
     // Two segments must exist: the one that starts at the manifest's first offset (unless an
     // earlier segment is still present), and the one that contains the durable mark.
     let start_offset = reports.iter().filter_map(|report| report.offset_in_name).min();
-    let first = durable.first_local_offset().filter(|first| start_offset.is_none_or(|at| at > *first));
+    let first =
+        durable.first_local_offset().filter(|first| start_offset.is_none_or(|at| at > *first));
     let marked = durable.durable_mark_segment_offset().filter(|marked| Some(*marked) != first);
     for offset in first.into_iter().chain(marked) {
         let path = dir.join(segment_file_name(offset));
-        let is_missing = !is_file(&path) && !reports.iter().any(|r| r.offset_in_name == Some(offset));
+        let is_missing =
+            !is_file(&path) && !reports.iter().any(|r| r.offset_in_name == Some(offset));
         if is_missing && !is_before_log_start(dir, offset) {
             reports.push(missing_segment_report(&path, offset));
         }
@@ -79,7 +89,15 @@ fn discontinuity_fault(report: &SegmentReport, start_offset: Option<u64>) -> Seg
     };
     let position = report.file_bytes - report.trailing_zero_bytes;
     let (offset, field, resumes_at) = (end_offset, "next_segment", None);
-    SegmentFault { position, offset, field, expected, found, detail, next_valid_position_and_offset: resumes_at }
+    SegmentFault {
+        position,
+        offset,
+        field,
+        expected,
+        found,
+        detail,
+        next_valid_position_and_offset: resumes_at,
+    }
 }
 
 /// Adds a fault if the durable mark is at the start of a segment but the preceding batches end

@@ -29,8 +29,8 @@ use crate::scan::durable_mark::{DurableState, ManifestProblem, report_manifest_p
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::journal::directory::Journals;
 use crate::scan::metadata_files;
-use crate::scan::walk::{VerificationLevel, Verdict};
 use crate::scan::partition_watcher::PartitionWatcher;
+use crate::scan::walk::{Verdict, VerificationLevel};
 use crate::session::Session;
 use crate::source::AccessOptions;
 use crate::source::discover::{Partition, Segment};
@@ -133,7 +133,8 @@ pub(crate) fn run(
     let mut named = data_dirs.iter().filter(|data_dir| named_data_dirs.contains(&data_dir.path));
     let is_incomplete = data_dirs.iter().any(|data_dir| data_dir.incomplete.is_some());
     if is_incomplete
-        || named.any(|data_dir| data_dir.catalog_damage.is_some() || data_dir.clock.is_unrecoverable())
+        || named
+            .any(|data_dir| data_dir.catalog_damage.is_some() || data_dir.clock.is_unrecoverable())
     {
         session.record_damage();
     }
@@ -205,7 +206,8 @@ pub(crate) fn partition_reports(
 ) -> Result<(Vec<SegmentReport>, PartitionReport), Failure> {
     // The caller needs a report even if the partition is purged or deleted meanwhile. An empty
     // watcher never detects that, so the partition is never skipped.
-    let found = verify_partition_unless_replaced(session, &mut PartitionWatcher::new([]), partition)?;
+    let found =
+        verify_partition_unless_replaced(session, &mut PartitionWatcher::new([]), partition)?;
     found.ok_or_else(|| Failure::unusable_path(&partition.dir, "not checked"))
 }
 
@@ -216,7 +218,12 @@ pub(crate) fn verify_partition_unless_replaced(
     watcher: &mut PartitionWatcher<'_>,
     partition: &Partition,
 ) -> Result<Option<(Vec<SegmentReport>, PartitionReport)>, Failure> {
-    let options = VerifyOptions { json: false, level: VerificationLevel::Full, jobs: 1, reports_backlogs: false };
+    let options = VerifyOptions {
+        json: false,
+        level: VerificationLevel::Full,
+        jobs: 1,
+        reports_backlogs: false,
+    };
     let mut found = None;
     let one = std::slice::from_ref(partition);
     verify_each_partition(session, watcher, one, options, &mut |_, reports, partition_info| {
@@ -302,7 +309,8 @@ impl<'w> PartitionResults<'w> {
             self.failures.push((segment, Failure::unusable_path(&segment.path, why)));
         }
         let first = report.faults.items().first();
-        self.rename_hints.extend(first.and_then(|it| export::rename_hint(segment, it.position, it.field)));
+        self.rename_hints
+            .extend(first.and_then(|it| export::rename_hint(segment, it.position, it.field)));
         self.segment_reports.push(*report);
     }
 }
@@ -364,7 +372,11 @@ impl PartitionToVerify<'_> {
     }
 }
 
-fn run_item<'w>(item: &WorkItem<'w>, access: AccessOptions, level: VerificationLevel) -> WorkResult<'w> {
+fn run_item<'w>(
+    item: &WorkItem<'w>,
+    access: AccessOptions,
+    level: VerificationLevel,
+) -> WorkResult<'w> {
     match *item {
         WorkItem::Metadata(work) => {
             work.manifest_result();
@@ -373,7 +385,8 @@ fn run_item<'w>(item: &WorkItem<'w>, access: AccessOptions, level: VerificationL
             WorkResult::Metadata(work, Box::new(partition_info))
         }
         WorkItem::Segment(work, segment) => {
-            let report = segment_report(access, work.partition, segment, work.durable_state(), level);
+            let report =
+                segment_report(access, work.partition, segment, work.durable_state(), level);
             WorkResult::Segment(segment, report.map(Box::new))
         }
     }

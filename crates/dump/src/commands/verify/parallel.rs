@@ -63,7 +63,12 @@ pub(crate) fn run_in_order<T: Sync, R: Send>(
     if jobs == 1 {
         return items.iter().try_for_each(|item| each(work(item)));
     }
-    let state = QueueState { next_item_index: 0, delivered_count: 0, results: BTreeMap::new(), is_stopped: false };
+    let state = QueueState {
+        next_item_index: 0,
+        delivered_count: 0,
+        results: BTreeMap::new(),
+        is_stopped: false,
+    };
     let queue = Queue { state: Mutex::new(state), changed: Condvar::new() };
     thread::scope(|scope| {
         for number in 0..jobs {
@@ -71,8 +76,9 @@ pub(crate) fn run_in_order<T: Sync, R: Send>(
                 let _guard = PanicGuard(&queue);
                 worker(&queue, items, jobs * BUFFERED_RESULTS_PER_JOB, &work);
             };
-            let thread =
-                thread::Builder::new().stack_size(WORKER_STACK_BYTES).spawn_scoped(scope, run_worker);
+            let thread = thread::Builder::new()
+                .stack_size(WORKER_STACK_BYTES)
+                .spawn_scoped(scope, run_worker);
             // Without any worker, run on this thread. If only later workers fail to start, the work
             // merely takes longer.
             if thread.is_err() && number == 0 {

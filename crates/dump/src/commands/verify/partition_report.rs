@@ -12,10 +12,12 @@ use crate::commands::verify::continuity::{current_first_offset, has_new_segment_
 use crate::commands::verify::report::SegmentReport;
 use crate::failure::EscapedPath;
 use crate::output::line_wrap::WrappedLine;
-use crate::scan::gap_detection::AcceptedLosses;
 use crate::scan::durable_mark::DurableState;
+use crate::scan::gap_detection::AcceptedLosses;
 use crate::scan::journal::backlog::{Backlog, RecordSummary};
-use crate::scan::metadata_files::{self, DataDirFiles, IggyConsumerOffsets, SlotState, TwoSlotRecord};
+use crate::scan::metadata_files::{
+    self, DataDirFiles, IggyConsumerOffsets, SlotState, TwoSlotRecord,
+};
 use crate::scan::tiered::TieringState;
 
 /// The maximum number of holes, overlaps, ignored names and findings that are listed.
@@ -102,7 +104,11 @@ impl PartitionReport {
     }
 
     /// Runs the checks that need the reports on all files of the partition.
-    pub(crate) fn run_cross_file_checks(&mut self, reports: &[SegmentReport], durable: &DurableState) {
+    pub(crate) fn run_cross_file_checks(
+        &mut self,
+        reports: &[SegmentReport],
+        durable: &DurableState,
+    ) {
         self.find_holes_and_overlaps(reports, durable);
         if !self.holes.is_empty() {
             let losses = AcceptedLosses::read(&self.path);
@@ -122,17 +128,25 @@ impl PartitionReport {
         );
         let replace =
             |why| format!("tier-manifest {why}; start the broker with --tier to replace it");
-        add_findings("tier_manifest_damaged", tiered.bucket_manifest_copy_error.iter().map(replace).collect());
+        add_findings(
+            "tier_manifest_damaged",
+            tiered.bucket_manifest_copy_error.iter().map(replace).collect(),
+        );
         self.bucket_only_offsets = tiered.evicted_offsets;
         let mut problems = self.consumer_offset_table.problems();
-        if let TwoSlotRecord::Slots([SlotState::Empty, SlotState::Empty], _) = self.consumer_offset_table {
+        if let TwoSlotRecord::Slots([SlotState::Empty, SlotState::Empty], _) =
+            self.consumer_offset_table
+        {
             // An empty file is damage, because the file is renamed into place only after its first
             // table is durable.
             problems.push("is empty".to_owned());
         }
         let named = problems.iter().map(|why| format!("consumer_offsets {why}"));
         add_findings("consumer_offsets_damaged", named.collect());
-        add_findings("consumer_offsets_damaged", std::mem::take(&mut self.iggy_consumer_offsets.problems));
+        add_findings(
+            "consumer_offsets_damaged",
+            std::mem::take(&mut self.iggy_consumer_offsets.problems),
+        );
         let incarnation = self.manifest.value().map(|manifest| manifest.incarnation);
         if let (Some(table), Some(incarnation)) = (self.consumer_offset_table.value(), incarnation)
             && table.incarnation != incarnation
@@ -150,8 +164,10 @@ impl PartitionReport {
         let end = reports.iter().filter_map(SegmentReport::next_offset).max().max(mark);
         let journaled = self.backlog.as_ref().map(|(_, extent)| extent.last_offset + 1);
         let end = end.max(journaled).max(self.lost_in_journal.last().and_then(|lost| lost.to));
-        let stored = self.consumer_offset_table.value().into_iter().flat_map(|table| &table.entries);
-        let highest = stored.map(|entry| entry.offset).max().max(self.iggy_consumer_offsets.highest_offset);
+        let stored =
+            self.consumer_offset_table.value().into_iter().flat_map(|table| &table.entries);
+        let highest =
+            stored.map(|entry| entry.offset).max().max(self.iggy_consumer_offsets.highest_offset);
         if let (Some(highest), Some(end)) = (highest, end)
             && highest >= end.max(1)
             && !reports.iter().any(SegmentReport::is_file_locked)

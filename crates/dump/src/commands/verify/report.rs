@@ -9,11 +9,11 @@ use serde_json::{Value, json};
 
 use crate::commands::verify::partition_report::OffsetRange;
 use crate::failure::EscapedPath;
-use crate::output::line_wrap::WrappedLine;
 use crate::output::json::DisplayString;
+use crate::output::line_wrap::WrappedLine;
 use crate::output::units::PluralizedCount;
 use crate::scan::index_check::IndexState;
-use crate::scan::walk::{VerificationLevel, Verdict};
+use crate::scan::walk::{Verdict, VerificationLevel};
 
 /// The maximum number of faults, and of findings, that are stored per file. Further ones are only
 /// counted, because a hostile file may have one every few hundred bytes.
@@ -181,11 +181,23 @@ pub(crate) enum FaultValue {
 
 impl SegmentFault {
     /// Creates the fault for a format error at file position `at`.
-    pub(crate) fn from_format_error(at: u64, offset: Option<u64>, why: &FormatError) -> SegmentFault {
+    pub(crate) fn from_format_error(
+        at: u64,
+        offset: Option<u64>,
+        why: &FormatError,
+    ) -> SegmentFault {
         let (expected, found) = expected_and_found(why.kind);
         let detail = why.to_string();
         let (position, field) = (at, why.field);
-        SegmentFault { position, offset, field, expected, found, detail, next_valid_position_and_offset: None }
+        SegmentFault {
+            position,
+            offset,
+            field,
+            expected,
+            found,
+            detail,
+            next_valid_position_and_offset: None,
+        }
     }
 }
 
@@ -290,7 +302,8 @@ fn skipped_check_json(SkippedCheck { kind, byte_range: range, detail }: &Skipped
 /// The report as text: a summary line, and one line per fault and finding.
 impl Display for SegmentReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (batches, messages) = (PluralizedCount(self.batches, "batch"), PluralizedCount(self.messages, "message"));
+        let (batches, messages) =
+            (PluralizedCount(self.batches, "batch"), PluralizedCount(self.messages, "message"));
         let mut details = format!("{batches}, {messages}");
         if let (Some(first), Some(last)) = (self.first_offset, self.last_offset) {
             details += &format!(", offsets {first} to {last}");

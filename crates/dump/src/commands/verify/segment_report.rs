@@ -4,11 +4,15 @@
 use corelog_format::{BatchHeader, Findings};
 
 use crate::commands::verify::partition_report::OffsetRange;
-use crate::commands::verify::report::{SegmentFault, Finding, FILE_LOCKED_FINDING_KIND, SegmentReport, SkippedCheck};
+use crate::commands::verify::report::{
+    FILE_LOCKED_FINDING_KIND, Finding, SegmentFault, SegmentReport, SkippedCheck,
+};
 use crate::failure::Failure;
 use crate::scan::durable_mark::{DurableState, segment_expectations};
 use crate::scan::index_check::{IndexCheck, IndexState};
-use crate::scan::walk::{Flow, VerificationLevel, SegmentExpectations, Verdict, WalkEvent, walk_with_verification_level};
+use crate::scan::walk::{
+    Flow, SegmentExpectations, Verdict, VerificationLevel, WalkEvent, walk_with_verification_level,
+};
 use crate::source::discover::{Partition, Segment};
 use crate::source::{AccessOptions, Source, export};
 
@@ -29,7 +33,13 @@ pub(crate) fn segment_report(
     let expectations = segment_expectations(partition, segment, durable);
     source.retry_if_truncated(|source| {
         let reopen_index = || IndexCheck::open(segment, durable, access);
-        build_report(source, segment, index.take().unwrap_or_else(reopen_index), expectations, level)
+        build_report(
+            source,
+            segment,
+            index.take().unwrap_or_else(reopen_index),
+            expectations,
+            level,
+        )
     })
 }
 
@@ -76,7 +86,8 @@ fn build_report(
         let detail = "another process has this file locked and may be writing its tail";
         report.add_finding(FILE_LOCKED_FINDING_KIND, detail.to_string());
     }
-    report.not_checked = skipped_checks(source, expectations, &report, walked.first_unchecked_position);
+    report.not_checked =
+        skipped_checks(source, expectations, &report, walked.first_unchecked_position);
     report.record_unreadable_bytes(source);
     Ok(report)
 }
@@ -140,7 +151,11 @@ impl SegmentReport {
         ];
         for (_, kind, detail) in anomalies.into_iter().filter(|(is, ..)| *is) {
             let location = Some((at, header.base_offset));
-            self.findings.push(Finding { kind, position_and_offset: location, detail: detail.to_string() });
+            self.findings.push(Finding {
+                kind,
+                position_and_offset: location,
+                detail: detail.to_string(),
+            });
         }
     }
 
@@ -148,7 +163,12 @@ impl SegmentReport {
     /// first valid batch after the last fault.
     fn record_first_batch_after_fault(&mut self, location: (u64, u64)) {
         let mut lost = None;
-        if let Some(fault) = self.faults.items_mut().last_mut().filter(|f| f.next_valid_position_and_offset.is_none()) {
+        if let Some(fault) = self
+            .faults
+            .items_mut()
+            .last_mut()
+            .filter(|f| f.next_valid_position_and_offset.is_none())
+        {
             fault.next_valid_position_and_offset = Some(location);
             lost = fault.offset.filter(|from| *from < location.1);
         }
@@ -160,7 +180,11 @@ impl SegmentReport {
     /// Records an open-ended range of lost offsets if the file is corrupt and no batch follows its
     /// last fault.
     fn record_lost_tail(&mut self) {
-        let last = self.faults.items().last().filter(|fault| fault.next_valid_position_and_offset.is_none());
+        let last = self
+            .faults
+            .items()
+            .last()
+            .filter(|fault| fault.next_valid_position_and_offset.is_none());
         if let (Some(from), Verdict::Corrupt) = (last.and_then(|f| f.offset), self.verdict) {
             self.lost_offsets.push(OffsetRange { from, to: None });
         }
@@ -169,7 +193,8 @@ impl SegmentReport {
     /// Marks the file as corrupt if the device failed to read parts of it. These may hold whole
     /// batches, so they are not a torn tail.
     fn record_unreadable_bytes(&mut self, source: &Source) {
-        self.unreadable_bytes = source.unreadable_ranges().iter().map(|lost| lost.end - lost.start).sum();
+        self.unreadable_bytes =
+            source.unreadable_ranges().iter().map(|lost| lost.end - lost.start).sum();
         if self.unreadable_bytes > 0 {
             self.verdict = Verdict::Corrupt;
         }

@@ -119,14 +119,19 @@ pub(super) fn check_startup_files(
             "put back the current one, or on a single node run `corelog-broker rebuild-catalog`";
         fault("catalog.redb", &format!("is older than the journals; {remedy}"));
     }
-    for dir in data_dir.catalog.expected_partition_dirs().filter(|dir| is_partition_dir_lost(&data_dir.path.join(dir))) {
+    for dir in data_dir
+        .catalog
+        .expected_partition_dirs()
+        .filter(|dir| is_partition_dir_lost(&data_dir.path.join(dir)))
+    {
         let remedy = "mount or restore it, or accept its loss with `corelog-broker losses`";
         fault(&dir, &format!("is missing or empty; {remedy}"));
     }
     for StartupFile { file, bytes_max, check, remedy } in STARTUP_FILES {
         // Resolve symbolic links first, because the broker also follows them for these files.
         let path = data_dir.path.join(file);
-        let bytes = path.canonicalize().and_then(|path| metadata_files::read_small_file(&path, bytes_max));
+        let bytes =
+            path.canonicalize().and_then(|path| metadata_files::read_small_file(&path, bytes_max));
         match bytes.map(|bytes| bytes.map_or(Ok(()), |bytes| check(&bytes))) {
             Ok(Ok(())) => {}
             Ok(Err(why @ EnvelopeError::Newer { .. })) => fault(file, &why.to_string()),
@@ -135,7 +140,10 @@ pub(super) fn check_startup_files(
             // Only the broker's user may read the credential files, so a denied read is not a
             // fault.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                session.print_diagnostic(format_args!("{}: not checked: {error}", EscapedPath(&path)))?;
+                session.print_diagnostic(format_args!(
+                    "{}: not checked: {error}",
+                    EscapedPath(&path)
+                ))?;
             }
             Err(error) => fault(file, &format!("cannot be read: {error}; {remedy}")),
         }

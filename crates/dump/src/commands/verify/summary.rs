@@ -31,7 +31,8 @@ impl VerifySummary {
         let has_faults = reports.iter().any(|it| it.verdict != Verdict::Clean);
         self.damaged_partitions += u64::from(has_faults || partition.is_damaged());
         self.accepted_losses += partition.accepted_losses.len() as u64;
-        let evicted = partition.bucket_only_offsets.end.saturating_sub(partition.bucket_only_offsets.start);
+        let evicted =
+            partition.bucket_only_offsets.end.saturating_sub(partition.bucket_only_offsets.start);
         self.bucket_only_offsets = self.bucket_only_offsets.saturating_add(evicted);
     }
 

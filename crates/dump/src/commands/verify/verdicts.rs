@@ -48,7 +48,8 @@ pub fn verdicts(dir: &Path) -> Verdicts {
     let found = discover::discover(&[dir.to_path_buf()]);
     let mut verdicts = Verdicts { ignored: found.ignored_entry_messages, ..Verdicts::default() };
     verdicts.unread.extend(found.failures.iter().map(ToString::to_string));
-    let backups = found.data_dirs.iter().filter_map(|data_dir| IncompleteBackup::detect_in(data_dir));
+    let backups =
+        found.data_dirs.iter().filter_map(|data_dir| IncompleteBackup::detect_in(data_dir));
     verdicts.unread.extend(backups.map(|backup| backup.to_string()));
     let mut session = Session::silent(AccessOptions::default());
     for partition in &found.partitions {

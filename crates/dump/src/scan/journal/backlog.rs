@@ -11,8 +11,8 @@ use std::rc::Rc;
 use corelog_format::{JournalRecord, JournalTear, QUARANTINE_DIR};
 use serde::Serialize;
 
-use super::file::Journal;
 use super::directory::Journals;
+use super::file::Journal;
 use super::reassigned_offsets::first_reassigned_offset;
 use crate::failure::{EscapedPath, Failure, is_missing};
 use crate::scan::durable_mark::{self, DurableState};
@@ -99,7 +99,13 @@ impl ReplaySimulation {
                 Err(failure) if failure.is_not_found() => None,
                 Err(failure) => session.report_failure(failure).map(|()| None)?,
             };
-        Ok(ReplaySimulation { segments_end_offset: end, next_offset: end, lost_offsets: Vec::new(), earlier_torn_writes: tears, first_reassigned_offset: superseded_from })
+        Ok(ReplaySimulation {
+            segments_end_offset: end,
+            next_offset: end,
+            lost_offsets: Vec::new(),
+            earlier_torn_writes: tears,
+            first_reassigned_offset: superseded_from,
+        })
     }
 
     /// Classifies the partition's next record and advances the replay.
@@ -115,8 +121,9 @@ impl ReplaySimulation {
         if end <= self.segments_end_offset {
             return RecordState::InSegment;
         }
-        let torn_at =
-            journal.valid_file_header().and_then(|head| JournalTear::first(&self.earlier_torn_writes, head.salt));
+        let torn_at = journal
+            .valid_file_header()
+            .and_then(|head| JournalTear::first(&self.earlier_torn_writes, head.salt));
         let hidden_tear = torn_at.filter(|offset| *offset < end && !journal.may_be_torn(record));
         self.mark_lost_below(hidden_tear.unwrap_or(0));
         let may_be_torn = hidden_tear.is_some() || journal.may_be_torn(record);
@@ -163,8 +170,11 @@ fn find_log_end_after_durable_mark(
             _ => continue,
         };
         let expectations = durable_mark::segment_expectations(&partition, segment, durable);
-        let start =
-            BatchBoundary { position: at, next_offset: Some(*end), ..BatchBoundary::segment_start(expectations) };
+        let start = BatchBoundary {
+            position: at,
+            next_offset: Some(*end),
+            ..BatchBoundary::segment_start(expectations)
+        };
         segment.open(access)?.retry_if_truncated(|source| {
             if at >= source.len() {
                 return Ok(());
@@ -260,7 +270,9 @@ impl Backlog {
             }
             return Ok(backlog);
         };
-        let Some(journal) = journals.journal_with_newest_record(incarnation) else { return Ok(backlog) };
+        let Some(journal) = journals.journal_with_newest_record(incarnation) else {
+            return Ok(backlog);
+        };
         let records = journal.records_of(incarnation);
         let mut replay = ReplaySimulation::begin(session, &partition.dir, &durable, records)?;
         for record in records {

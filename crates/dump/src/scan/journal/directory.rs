@@ -36,7 +36,11 @@ impl Journals {
         session: &mut Session,
         partition: &Partition,
     ) -> Result<Rc<Journals>, Failure> {
-        match partition.has_all_segments.then(|| metadata_files::data_dir_of_partition(&partition.dir)).flatten() {
+        match partition
+            .has_all_segments
+            .then(|| metadata_files::data_dir_of_partition(&partition.dir))
+            .flatten()
+        {
             Some(root) => Journals::in_dir(session, &root.join(JOURNAL_DIR)),
             None => Ok(Rc::default()),
         }
@@ -111,7 +115,9 @@ impl Journals {
         });
         let paths = (0..count).map(|shard| self.dir.join(journal_file_name(shard.into())));
         let absent = paths.filter(|path| !self.has_read_error && path.symlink_metadata().is_err());
-        present.chain(absent.map(|path| Rc::new(Journal::placeholder_for_missing_file(path)))).collect()
+        present
+            .chain(absent.map(|path| Rc::new(Journal::placeholder_for_missing_file(path))))
+            .collect()
     }
 
     /// The records of one partition, in order.

@@ -87,7 +87,10 @@ impl Journal {
     /// Returns a placeholder for a journal that the catalog lists but that is missing at `path`.
     pub(crate) fn placeholder_for_missing_file(path: PathBuf) -> Journal {
         let why = "the catalog lists this journal, but the file is missing or empty";
-        Journal::new(Segment::without_offset(path, SymlinkPolicy::Refuse), FileHeaderState::Unusable(why.to_owned()))
+        Journal::new(
+            Segment::without_offset(path, SymlinkPolicy::Refuse),
+            FileHeaderState::Unusable(why.to_owned()),
+        )
     }
 
     fn new(file: Segment, head: FileHeaderState) -> Journal {
@@ -116,12 +119,14 @@ impl Journal {
                 head.start = head.start.max(after.start);
                 head.synced = head.synced.max(head.start);
             }
-            let blocks = source.unreadable_ranges().into_iter().flat_map(|range| range.step_by(BLOCK));
+            let blocks =
+                source.unreadable_ranges().into_iter().flat_map(|range| range.step_by(BLOCK));
             let blocks: Vec<u64> =
                 blocks.filter_map(|at| at.checked_sub(JOURNAL_RING_AT)).collect();
             journal.ring = RingContents::scan(&head, &ring, &blocks, journal.is_in_use);
             journal.file_header = FileHeaderState::Valid(head);
-            journal.has_damaged_header_slot = !journal.is_in_use && has_damaged_header_slot(source)?;
+            journal.has_damaged_header_slot =
+                !journal.is_in_use && has_damaged_header_slot(source)?;
         }
         journal.unreadable_bytes = source.unreadable_ranges().iter().map(|r| r.end - r.start).sum();
         Ok(journal)
@@ -137,13 +142,15 @@ impl Journal {
     /// Whether some synced records cannot be identified, so that any of the journal's partitions
     /// may have lost batches.
     pub(crate) fn has_lost_synced_records(&self) -> bool {
-        matches!(self.file_header, FileHeaderState::Unusable(_)) || !self.ring.lost_position_ranges.is_empty()
+        matches!(self.file_header, FileHeaderState::Unusable(_))
+            || !self.ring.lost_position_ranges.is_empty()
     }
 
     /// Whether `record` may be part of an interrupted write. If synced data was lost, the engine
     /// treats no record as torn.
     pub(crate) fn may_be_torn(&self, record: &JournalRecord) -> bool {
-        record.position >= self.ring.torn_start_position && self.ring.lost_position_ranges.is_empty()
+        record.position >= self.ring.torn_start_position
+            && self.ring.lost_position_ranges.is_empty()
     }
 
     pub(crate) fn verdict(&self) -> Verdict {
@@ -179,7 +186,8 @@ impl Journal {
     ) -> Result<Option<T>, Failure> {
         let mut reader = self.reader.borrow_mut();
         if reader.is_none() {
-            match self.file.open(AccessOptions { use_mmap: false, show_progress: false, ..access }) {
+            match self.file.open(AccessOptions { use_mmap: false, show_progress: false, ..access })
+            {
                 Err(failure) if failure.is_not_found() => {}
                 opened => reader.insert(opened?).set_pattern(AccessPattern::Sparse),
             }
@@ -202,7 +210,13 @@ impl RingContents {
     fn scan(head: &JournalHead, bytes: &[u8], unreadable: &[u64], is_live: bool) -> RingContents {
         let JournalScan { records, lost, synced, torn_from, end, .. } =
             scan_journal(head, bytes, unreadable);
-        let mut ring = RingContents { records, lost_position_ranges: lost, synced_position: synced, torn_start_position: torn_from, end_position: end };
+        let mut ring = RingContents {
+            records,
+            lost_position_ranges: lost,
+            synced_position: synced,
+            torn_start_position: torn_from,
+            end_position: end,
+        };
         if is_live {
             // The read races with the engine. A group that was read late may claim that earlier
             // blocks are synced, although those blocks were read before the engine wrote them.
@@ -215,7 +229,8 @@ impl RingContents {
     /// Drops everything from the first damaged record or gap at or above `synced`.
     fn truncate_at_first_damage(&mut self, synced: u64) {
         let broken = self.records.iter().find(|r| !r.is_intact && r.position >= synced);
-        let gap = self.lost_position_ranges.iter().find(|lost| lost.end > synced).map(|lost| lost.start);
+        let gap =
+            self.lost_position_ranges.iter().find(|lost| lost.end > synced).map(|lost| lost.start);
         let breaks = broken.map(|record| record.position).into_iter().chain(gap);
         let end = breaks.fold(self.torn_start_position, u64::min).max(synced);
         (self.synced_position, self.torn_start_position, self.end_position) = (synced, end, end);
@@ -232,7 +247,10 @@ fn has_damaged_header_slot(source: &mut Source) -> Result<bool, Failure> {
     Ok(slots.any(|slot| JournalHead::pick(slot, &[0; SLOT_LEN]).is_err()))
 }
 
-pub(super) fn read_file_header(file: &Segment, source: &mut Source) -> Result<FileHeaderState, Failure> {
+pub(super) fn read_file_header(
+    file: &Segment,
+    source: &mut Source,
+) -> Result<FileHeaderState, Failure> {
     loop {
         let slots = source.window(0, JOURNAL_RING_AT)?;
         let (a, b) = slots.split_at(slots.len().min(SLOT_LEN));

@@ -9,8 +9,8 @@ use corelog_format::layout::journal_group as group;
 use corelog_format::{Batch, JOURNAL_RING_AT, JournalHead};
 use corelog_io::BLOCK;
 
-use super::file::{FileHeaderState, Journal, read_file_header};
 use super::directory::report_loss;
+use super::file::{FileHeaderState, Journal, read_file_header};
 use crate::failure::Failure;
 use crate::scan::visit::BatchLocation;
 use crate::session::Session;
@@ -34,7 +34,8 @@ pub(crate) struct VerifiedRecord<'a> {
 }
 
 /// The callback for each record.
-pub(crate) type OnRecord<'f> = dyn FnMut(&mut Session, VerifiedRecord<'_>) -> Result<(), Failure> + 'f;
+pub(crate) type OnRecord<'f> =
+    dyn FnMut(&mut Session, VerifiedRecord<'_>) -> Result<(), Failure> + 'f;
 
 /// A cursor that reads one journal file as it grows.
 pub(crate) struct JournalFollower {
@@ -58,7 +59,8 @@ impl JournalFollower {
         source.bypass_page_cache();
         // The synced position in the file header lags behind the real one, and stays behind after a
         // crash. If no engine is running, get the real position by scanning the journal.
-        let synced = if source.is_locked() { 0 } else { Journal::read(&file, access)?.ring.synced_position };
+        let synced =
+            if source.is_locked() { 0 } else { Journal::read(&file, access)?.ring.synced_position };
         let (has_lost_head, was_loss_reported) = (false, false);
         Ok(JournalFollower {
             file,
@@ -122,7 +124,8 @@ impl JournalFollower {
             if !is_intact && !is_synced {
                 break;
             }
-            self.position = found.as_ref().map_or(position + BLOCK as u64, |it| it.next_group_position);
+            self.position =
+                found.as_ref().map_or(position + BLOCK as u64, |it| it.next_group_position);
             found.into_iter().flat_map(|it| it.records).try_for_each(|it| on(session, it))?;
             if !is_intact && !is_in_damage {
                 // The engine may have reused this group's space since the file header was read. The
@@ -140,7 +143,10 @@ impl JournalFollower {
     }
 
     /// Returns `None` while the file is being created, or if its header is unusable.
-    fn reread_file_header(&mut self, session: &mut Session) -> Result<Option<JournalHead>, Failure> {
+    fn reread_file_header(
+        &mut self,
+        session: &mut Session,
+    ) -> Result<Option<JournalHead>, Failure> {
         if self.is_file_header_unusable {
             return Ok(None);
         }
@@ -151,7 +157,8 @@ impl JournalFollower {
             self.source.refresh()?;
             match read_file_header(&self.file, &mut self.source)? {
                 FileHeaderState::Valid(head) => {
-                    (self.oldest_position, self.synced_position) = (head.start, self.synced_position.max(head.synced));
+                    (self.oldest_position, self.synced_position) =
+                        (head.start, self.synced_position.max(head.synced));
                     return Ok(Some(head));
                 }
                 FileHeaderState::Blank => return Ok(None),
@@ -188,7 +195,9 @@ fn read_group<'a>(
 ) -> Result<Option<RecordGroup<'a>>, Failure> {
     let byte = JOURNAL_RING_AT + position % head.size;
     let header = head.parse_group(position, source.window(byte, group::LEN as u64)?);
-    let Some((len, _)) = header.filter(|(len, _)| *len <= RECORD_GROUP_BYTES_MAX) else { return Ok(None) };
+    let Some((len, _)) = header.filter(|(len, _)| *len <= RECORD_GROUP_BYTES_MAX) else {
+        return Ok(None);
+    };
     let Some(bytes) = source.window(byte, len)?.get(..len as usize) else { return Ok(None) };
     let (mut records, mut is_intact, mut done) = (Vec::new(), true, group::LEN);
     for (record, batch) in head.group_records(position, len, bytes) {
@@ -197,10 +206,19 @@ fn read_group<'a>(
             journal_record_incarnation: Some(incarnation),
             ..BatchLocation::in_segment(file, batch_byte)
         };
-        records.extend(batch.map(|batch| VerifiedRecord { group_position: position, incarnation, location: at, batch }));
+        records.extend(batch.map(|batch| VerifiedRecord {
+            group_position: position,
+            incarnation,
+            location: at,
+            batch,
+        }));
         is_intact &= record.is_intact;
         done = record.batch.end;
     }
     is_intact &= done == bytes.len();
-    Ok(Some(RecordGroup { records, is_intact, next_group_position: head.next_group(position + len) }))
+    Ok(Some(RecordGroup {
+        records,
+        is_intact,
+        next_group_position: head.next_group(position + len),
+    }))
 }

@@ -39,7 +39,13 @@ impl<'a> BacklogMerge<'a> {
         if order == Order::Backwards {
             remaining.reverse();
         }
-        BacklogMerge { partition, remaining: remaining.into(), selection, order, unvisited_drained_offsets: None }
+        BacklogMerge {
+            partition,
+            remaining: remaining.into(),
+            selection,
+            order,
+            unvisited_drained_offsets: None,
+        }
     }
 
     /// Visits the backlog's batches that come before the segment batch at `offset`, or all
@@ -69,9 +75,16 @@ impl<'a> BacklogMerge<'a> {
                 }
                 let (path, journal) = (&journal.file.path, Some(record.incarnation));
                 match selection.may_match_batch(batch.header()) {
-                    true => {
-                        on(session, BatchLocation { path, position, journal_record_incarnation: journal, names: None }, batch)
-                    }
+                    true => on(
+                        session,
+                        BatchLocation {
+                            path,
+                            position,
+                            journal_record_incarnation: journal,
+                            names: None,
+                        },
+                        batch,
+                    ),
                     false => Ok(Flow::Continue),
                 }
             })?;

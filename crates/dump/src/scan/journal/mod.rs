@@ -3,8 +3,8 @@
 //! segments as one log, and `follower` reads a journal as it grows.
 
 pub(crate) mod backlog;
-pub(crate) mod follower;
-pub(crate) mod file;
-pub(crate) mod merge;
 pub(crate) mod directory;
+pub(crate) mod file;
+pub(crate) mod follower;
+pub(crate) mod merge;
 mod reassigned_offsets;

@@ -63,24 +63,22 @@ fn timestamp_at(
     else {
         return Ok(None);
     };
-    let (expectations, mut timestamp) = (durable_mark::segment_expectations(&partition, segment, durable), None);
+    let (expectations, mut timestamp) =
+        (durable_mark::segment_expectations(&partition, segment, durable), None);
     segment.open(access)?.retry_if_truncated(|source| {
-        let walked =
-            walk_from(
-                source,
-                expectations,
-                BatchBoundary::segment_start(expectations),
-                &mut |event| match event {
-                    WalkEvent::Batch { batch, .. }
-                        if batch.header().end_offset() > Some(offset) =>
-                    {
-                        let header = batch.header();
-                        timestamp = (header.base_offset <= offset).then_some(header.base_timestamp);
-                        Ok(Flow::Stop)
-                    }
-                    _ => Ok(Flow::Continue),
-                },
-            );
+        let walked = walk_from(
+            source,
+            expectations,
+            BatchBoundary::segment_start(expectations),
+            &mut |event| match event {
+                WalkEvent::Batch { batch, .. } if batch.header().end_offset() > Some(offset) => {
+                    let header = batch.header();
+                    timestamp = (header.base_offset <= offset).then_some(header.base_timestamp);
+                    Ok(Flow::Stop)
+                }
+                _ => Ok(Flow::Continue),
+            },
+        );
         walked.map(drop)
     })?;
     Ok(timestamp)

@@ -85,8 +85,11 @@ impl EngineBuilder {
         }
         let bytes = corelog_io::align_down(value as u64);
         let is_automatic = self.journal_on_demand && !self.journal && !self.replica;
-        let settings =
-            JournalSettings { file_bytes: bytes, unjournaled_partitions_max: self.journal_partition_threshold, is_created_on_demand: is_automatic };
+        let settings = JournalSettings {
+            file_bytes: bytes,
+            unjournaled_partitions_max: self.journal_partition_threshold,
+            is_created_on_demand: is_automatic,
+        };
         Ok((self.journal || is_automatic).then_some(settings))
     }
 }

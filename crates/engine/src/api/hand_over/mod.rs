@@ -86,7 +86,10 @@ pub fn hand_over_while(
         progress: Cell::new(progress),
         why_still_pending: pending_reason,
     };
-    block_on(or(run.wait_until_all_is_in_bucket(pending), run.report_progress_until_stalled(timeout, waits)))?;
+    block_on(or(
+        run.wait_until_all_is_in_bucket(pending),
+        run.report_progress_until_stalled(timeout, waits),
+    ))?;
     engine.close_blocking()?;
     Ok(run.progress())
 }
@@ -128,7 +131,10 @@ impl HandOverRun {
         }
     }
 
-    async fn wait_until_all_is_in_bucket(&self, mut pending: VecDeque<(PartitionId, u64)>) -> Result<(), HandOverError> {
+    async fn wait_until_all_is_in_bucket(
+        &self,
+        mut pending: VecDeque<(PartitionId, u64)>,
+    ) -> Result<(), HandOverError> {
         self.fail_if_a_partition_cannot_upload().await?;
         self.wait_for_catalog_upload().await?;
         while !pending.is_empty() {
@@ -188,7 +194,9 @@ impl HandOverRun {
 
     async fn wait_for_catalog_upload(&self) -> Result<(), HandOverError> {
         while self
-            .value_or_record_pending(verify::check_catalog_is_in_bucket(&self.client, &self.tier).await)?
+            .value_or_record_pending(
+                verify::check_catalog_is_in_bucket(&self.client, &self.tier).await,
+            )?
             .is_none()
         {
             Delay::new(PROGRESS_CHECK_INTERVAL).await;

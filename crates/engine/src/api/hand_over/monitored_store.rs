@@ -68,7 +68,8 @@ impl MonitoredStore {
         let Some(segment) = segment_id_from_key(key) else { return request };
         Box::pin(async move {
             request.await?;
-            let StoreActivity { uploaded_bytes, uploaded_bytes_by_segment: uploads, .. } = &mut *monitored.activity();
+            let StoreActivity { uploaded_bytes, uploaded_bytes_by_segment: uploads, .. } =
+                &mut *monitored.activity();
             let max_end = uploads.entry(segment).or_default();
             *uploaded_bytes += end.saturating_sub(*max_end);
             *max_end = end.max(*max_end);
@@ -92,7 +93,8 @@ impl ObjectStore for MonitoredStore {
         let Some(segment) = segment_id_from_key(key) else { return request };
         Box::pin(async move {
             let bytes = request.await?;
-            let StoreActivity { read_bytes, read_bytes_and_len_by_segment: reads, .. } = &mut *monitored.activity();
+            let StoreActivity { read_bytes, read_bytes_and_len_by_segment: reads, .. } =
+                &mut *monitored.activity();
             let (read, len) = reads.entry(segment).or_default();
             *len = end.max(*len);
             if *read < SEGMENT_READS_COUNTED_AS_PROGRESS * *len {
@@ -115,8 +117,12 @@ impl ObjectStore for MonitoredStore {
         let (begun, monitored, key) =
             (self.record_outcome_of(self.store.upload(key)), self.clone(), key.to_owned());
         Box::pin(async move {
-            Ok(Box::new(MonitoredUpload { upload: begun.await?, store: monitored, key, submitted_bytes: 0 })
-                as Box<dyn Upload>)
+            Ok(Box::new(MonitoredUpload {
+                upload: begun.await?,
+                store: monitored,
+                key,
+                submitted_bytes: 0,
+            }) as Box<dyn Upload>)
         })
     }
 

@@ -44,7 +44,8 @@ impl ObjectVerifier {
         log: &LocalLog,
         manifest: &RemoteManifest,
     ) -> Result<(), VerifyError> {
-        let accepted_losses = || log.accepted_lost_offsets.iter().cloned().chain(once(0..manifest.start));
+        let accepted_losses =
+            || log.accepted_lost_offsets.iter().cloned().chain(once(0..manifest.start));
         let listed = manifest.segments.iter().map(|segment| segment.base..segment.end);
         let all = manifest.start..manifest.end();
         let hole = first_uncovered_range(&[all], listed.chain(accepted_losses()));
@@ -52,8 +53,9 @@ impl ObjectVerifier {
         let mut key_under_repair = None;
         for segment in &manifest.segments {
             let key = segment.key(manifest.incarnation, FileKind::Log);
-            let (lost, is_suspect) =
-                self.find_lost_offsets_and_damage((manifest.incarnation, id.partition), segment).await?;
+            let (lost, is_suspect) = self
+                .find_lost_offsets_and_damage((manifest.incarnation, id.partition), segment)
+                .await?;
             let is_repairable = log.has_any_offset(&lost).await.map_err(TierError::from)?;
             if is_suspect || is_repairable {
                 // The result is ignored, because the next check of the bucket shows whether the

@@ -11,9 +11,9 @@ use super::report::HandOverError;
 use crate::api::client::Client;
 use crate::catalog::CatalogCopy;
 use crate::data_dir::{DirContents, read_file_prefix};
-use crate::lifecycle::tier::log_comparison::{LogComparison, compare_logs};
-use crate::lifecycle::tier::local_log::LocalLog;
 use crate::lifecycle::tier::bucket_reader::{has_unconfirmed_owner, read_catalog, read_manifest};
+use crate::lifecycle::tier::local_log::LocalLog;
+use crate::lifecycle::tier::log_comparison::{LogComparison, compare_logs};
 use crate::lifecycle::tier::settings::Tier;
 
 /// Why a check did not pass.
@@ -30,13 +30,19 @@ impl From<TierError> for VerifyError {
     }
 }
 
-fn require_uploaded(holds: bool, describe_missing: impl FnOnce() -> String) -> Result<(), VerifyError> {
+fn require_uploaded(
+    holds: bool,
+    describe_missing: impl FnOnce() -> String,
+) -> Result<(), VerifyError> {
     if holds { Ok(()) } else { Err(VerifyError::NotUploadedYet(describe_missing())) }
 }
 
 /// Checks that this directory owns the bucket, and that the bucket has the current catalog rows and
 /// the embedder's files.
-pub(super) async fn check_catalog_is_in_bucket(client: &Client, tier: &Tier) -> Result<(), VerifyError> {
+pub(super) async fn check_catalog_is_in_bucket(
+    client: &Client,
+    tier: &Tier,
+) -> Result<(), VerifyError> {
     let (dir, outdated) =
         (client.control.reconciler.dir(), || "the bucket's catalog is not current".to_owned());
     let not_owner = || VerifyError::Failed(HandOverError::NotOwner);
@@ -54,7 +60,10 @@ pub(super) async fn check_catalog_is_in_bucket(client: &Client, tier: &Tier) -> 
     let stored = read_catalog(tier).await?.value.ok_or(TierError::NoCatalog)?;
     let file = |name: &str| stored.files.iter().find(|file| file.0 == name).map(|file| &file.1[..]);
     let claim = client.control.catalog.model().bucket_owner_claim().unwrap_or_default();
-    if stored.owner != claim.owner || stored.sequence > claim.sequence || has_unconfirmed_owner(&stored) {
+    if stored.owner != claim.owner
+        || stored.sequence > claim.sequence
+        || has_unconfirmed_owner(&stored)
+    {
         return Err(not_owner());
     }
     require_uploaded(
@@ -116,7 +125,9 @@ pub(super) async fn check_partition_is_in_bucket(
     let published_until = published_end_offset(client, id).await?;
     let manifest = read_manifest(tier, incarnation).await?.value.unwrap_or_default();
     let (ours, theirs) = (bounds.start..bounds.end, manifest.start..manifest.end());
-    require_uploaded(ours == theirs, || format!("{id} has the offsets {ours:?}, the bucket {theirs:?}"))?;
+    require_uploaded(ours == theirs, || {
+        format!("{id} has the offsets {ours:?}, the bucket {theirs:?}")
+    })?;
     require_uploaded(ours.is_empty() || published_until >= bounds.end, || {
         format!("{id} has not sealed and published the offsets from {published_until} on")
     })?;
@@ -127,12 +138,18 @@ pub(super) async fn check_partition_is_in_bucket(
     let keys = tier.store.list(&incarnation.to_string()).await.map_err(TierError::from)?;
     let keys: HashSet<String> = keys.into_iter().map(|(key, _)| key).collect();
     let log = LocalLog::read(dir, id, incarnation, Vec::new()).await.map_err(TierError::from)?;
-    for gap in log.accepted_lost_offsets.iter().filter(|gap| bounds.start < gap.end && gap.end <= bounds.end) {
+    for gap in log
+        .accepted_lost_offsets
+        .iter()
+        .filter(|gap| bounds.start < gap.end && gap.end <= bounds.end)
+    {
         let key = format!("{incarnation}/{}", gap_file_name(gap));
         require_uploaded(keys.contains(&key), || format!("the bucket lacks `{key}` of {id}"))?;
     }
     if let Some(base) = log.first_segment_not_in_manifest(&manifest) {
-        return Err(VerifyError::NotUploadedYet(format!("the bucket lacks segment {base} of {id}")));
+        return Err(VerifyError::NotUploadedYet(format!(
+            "the bucket lacks segment {base} of {id}"
+        )));
     }
     if let LogComparison::Diverged(fork) = compare_logs(&*tier.store, &log, &manifest).await? {
         return Err(failed(TierError::Diverged { offset: fork.offset }.to_string()));

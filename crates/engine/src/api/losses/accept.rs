@@ -67,7 +67,8 @@ impl LossSurvey<'_> {
 
     fn accept_journal_loss(&self, decision: &Decision) -> AcceptResult {
         let loss = decision.find_acceptable_loss(self.journal_losses())?;
-        OperatorDecisionMarker::for_loss_acceptance(&self.dir.journal_dir()).record_reviewed_problems(&loss.evidence)?;
+        OperatorDecisionMarker::for_loss_acceptance(&self.dir.journal_dir())
+            .record_reviewed_problems(&loss.evidence)?;
         Ok(Effective::AfterRestart)
     }
 
@@ -81,8 +82,9 @@ impl LossSurvey<'_> {
     ) -> AcceptResult {
         // Accepting an empty list of ranges changes nothing and verifies no segment. The query
         // serves only to learn the partition's state.
-        let response =
-            self.query_lost_ranges(id, &LossQuery::AcceptEach(Vec::new())).ok_or(AcceptError::TimedOut)?;
+        let response = self
+            .query_lost_ranges(id, &LossQuery::AcceptEach(Vec::new()))
+            .ok_or(AcceptError::TimedOut)?;
         let (is_served, dir) = (response.is_ok(), self.dir.partition_dir(id));
         let loss = decision.find_acceptable_loss(self.partition_losses(id, Some(response))?)?;
         if let LossId::Tail(_, offset) = loss.id {
@@ -90,7 +92,8 @@ impl LossSurvey<'_> {
             return Ok(Effective::Now);
         }
         before_recreating(id).map_err(|error| IoError::new(IoOp::Write, self.dir.root(), error))?;
-        OperatorDecisionMarker::for_loss_acceptance(&dir).record_reviewed_problems(&loss.evidence)?;
+        OperatorDecisionMarker::for_loss_acceptance(&dir)
+            .record_reviewed_problems(&loss.evidence)?;
         if is_served {
             return Ok(Effective::AfterRestart);
         }

@@ -51,10 +51,14 @@ impl<'a> LossSurvey<'a> {
         }
         let (control, survey) =
             (&*client.control, LossSurvey::without_bucket_check(client, timeout));
-        let mut incarnations = Vec::from_iter(control.catalog.model().partitions_by_incarnation().into_keys());
+        let mut incarnations =
+            Vec::from_iter(control.catalog.model().partitions_by_incarnation().into_keys());
         incarnations.sort_unstable();
-        let bucket_status =
-            control.reconciler.opener().bucket_check.verify_bucket_identity(&incarnations, survey.deadline);
+        let bucket_status = control
+            .reconciler
+            .opener()
+            .bucket_check
+            .verify_bucket_identity(&incarnations, survey.deadline);
         Ok(LossSurvey { bucket_status, ..survey })
     }
 
@@ -91,11 +95,12 @@ impl<'a> LossSurvey<'a> {
         let (mut waiting, mut sent) = (partitions.into_iter(), VecDeque::new());
         while losses.len() < LISTED_LOSSES_MAX {
             let next = waiting.by_ref().take(CONCURRENT_PARTITIONS - sent.len());
-            sent.extend(
-                next.map(|it| (it, self.send_if_before_deadline(|| self.shard_client.losses(it.0, query.clone())))),
-            );
+            sent.extend(next.map(|it| {
+                (it, self.send_if_before_deadline(|| self.shard_client.losses(it.0, query.clone())))
+            }));
             let Some(((id, incarnation), call)) = sent.pop_front() else { break };
-            let response = self.wait_retrying_on_busy(call, || self.shard_client.losses(id, query.clone()));
+            let response =
+                self.wait_retrying_on_busy(call, || self.shard_client.losses(id, query.clone()));
             let found = self.partition_losses(id, response);
             if !self.client.control.is_deleted(id, incarnation) {
                 losses.extend(found?);
@@ -125,11 +130,18 @@ impl<'a> LossSurvey<'a> {
         })
     }
 
-    pub(super) fn call_with_deadline<T>(&self, make: impl Fn() -> Call<T, ControlError>) -> ResponseUnlessTimedOut<T> {
+    pub(super) fn call_with_deadline<T>(
+        &self,
+        make: impl Fn() -> Call<T, ControlError>,
+    ) -> ResponseUnlessTimedOut<T> {
         self.wait_retrying_on_busy(self.send_if_before_deadline(&make), make)
     }
 
-    pub(super) fn query_lost_ranges(&self, id: PartitionId, query: &LossQuery) -> ResponseUnlessTimedOut<Vec<LostRange>> {
+    pub(super) fn query_lost_ranges(
+        &self,
+        id: PartitionId,
+        query: &LossQuery,
+    ) -> ResponseUnlessTimedOut<Vec<LostRange>> {
         self.call_with_deadline(|| self.shard_client.losses(id, query.clone()))
     }
 
@@ -163,7 +175,9 @@ impl<'a> LossSurvey<'a> {
         let is_restored = all.iter().any(|journal| journal.is_lost_file_replaced());
         let mut losses = Vec::new();
         for journal in all.iter().filter(|journal| !journal.was_accepted_at_startup) {
-            let state = match OperatorDecisionMarker::for_loss_acceptance(&dir).applies_to_problem(&journal.acceptance_marker_line) {
+            let state = match OperatorDecisionMarker::for_loss_acceptance(&dir)
+                .applies_to_problem(&journal.acceptance_marker_line)
+            {
                 _ if is_restored => LossState::Returned,
                 true => LossState::Accepted,
                 false => LossState::Lost,
@@ -175,8 +189,8 @@ impl<'a> LossSurvey<'a> {
             let mut partitions = Vec::from_iter(live.map(|it| Some(it.0)));
             partitions.extend(partitions.is_empty().then_some(None));
             for partition in partitions {
-                let bounds =
-                    partition.and_then(|id| self.call_with_deadline(|| self.client.log(id).bounds())?.ok());
+                let bounds = partition
+                    .and_then(|id| self.call_with_deadline(|| self.client.log(id).bounds())?.ok());
                 let loss = Loss::starting_at_offset(
                     LossId::Journal,
                     bounds.map_or(0, |it| it.end),
@@ -216,14 +230,18 @@ impl<'a> LossSurvey<'a> {
             Some(Err(error)) => return Err(error),
         };
         let dir = self.dir.partition_dir(id);
-        Ok(losses.into_iter().map(|loss| self.mark_uncertain_if_storage_unreachable(loss, &dir)).collect())
+        Ok(losses
+            .into_iter()
+            .map(|loss| self.mark_uncertain_if_storage_unreachable(loss, &dir))
+            .collect())
     }
 
     /// Describes the loss of a partition's directory. `served_end` is the end of the log, if the
     /// partition is serving messages from the bucket.
     fn directory_loss(&self, id: PartitionId, incarnation: u64, served_end: Option<u64>) -> Loss {
         let cause = "the directory is missing or empty";
-        let mut loss = Loss::starting_at_offset(LossId::Directory(id), served_end.unwrap_or(0), cause);
+        let mut loss =
+            Loss::starting_at_offset(LossId::Directory(id), served_end.unwrap_or(0), cause);
         match self.dir.classify_partition_dir(id) {
             Ok(DirContents::Empty) => {}
             Ok(_) => return Loss { state: LossState::Returned, ..loss },
@@ -245,7 +263,8 @@ impl<'a> LossSurvey<'a> {
         // stays `Lost`, so that the operator can accept the loss again, which retries opening the
         // partition.
         if served_end.is_some()
-            && OperatorDecisionMarker::for_loss_acceptance(&self.dir.partition_dir(id)).applies_to_problem(&loss.evidence)
+            && OperatorDecisionMarker::for_loss_acceptance(&self.dir.partition_dir(id))
+                .applies_to_problem(&loss.evidence)
         {
             loss.state = LossState::Accepted;
         }
@@ -284,7 +303,10 @@ impl<'a> LossSurvey<'a> {
         };
         let entries = list(&self.dir.partition_dir(id)).unwrap_or_default();
         let files = entries.iter().filter_map(segment).collect();
-        SegmentFiles { incarnation: self.incarnation(id).unwrap_or(0), base_offsets_with_changed_flag: files }
+        SegmentFiles {
+            incarnation: self.incarnation(id).unwrap_or(0),
+            base_offsets_with_changed_flag: files,
+        }
     }
 }
 
@@ -299,7 +321,11 @@ impl SegmentFiles {
     /// Returns the [`Loss::evidence`] for the loss of `offsets`. The text changes if the partition
     /// is replaced or a file is restored, which invalidates a decision that was based on it.
     pub(super) fn damage_fingerprint(&self, offsets: &Range<u64>) -> String {
-        let files = self.base_offsets_with_changed_flag.iter().filter(|(base, _)| offsets.contains(base)).count();
+        let files = self
+            .base_offsets_with_changed_flag
+            .iter()
+            .filter(|(base, _)| offsets.contains(base))
+            .count();
         format!("incarnation {} has {files} files there", self.incarnation)
     }
 
@@ -313,7 +339,9 @@ impl SegmentFiles {
 
     /// Whether a file that has changed since the engine started begins within `offsets`.
     fn any_changed_file_begins_in(&self, offsets: Range<u64>) -> bool {
-        self.base_offsets_with_changed_flag.iter().any(|(base, has_changed)| *has_changed && offsets.contains(base))
+        self.base_offsets_with_changed_flag
+            .iter()
+            .any(|(base, has_changed)| *has_changed && offsets.contains(base))
     }
 }
 

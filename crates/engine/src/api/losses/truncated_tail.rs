@@ -56,7 +56,8 @@ impl LossSurvey<'_> {
                 &format!(", {} bytes at {}.{}", file.len(), file.mtime(), file.mtime_nsec());
             causes.extend(self.describe_tail_loss(id, offset, &path)?);
         }
-        let loss = |cause: &String| Loss::starting_at_offset(LossId::Tail(id, offset), offset, cause);
+        let loss =
+            |cause: &String| Loss::starting_at_offset(LossId::Tail(id, offset), offset, cause);
         Ok(causes.iter().map(|cause| Loss { evidence: evidence.clone(), ..loss(cause) }).collect())
     }
 
@@ -103,7 +104,11 @@ impl LossSurvey<'_> {
 
     /// Returns the paths of the numbered copies from earlier truncations at `offset`, followed by
     /// the copy from the latest truncation.
-    fn quarantined_tail_paths(&self, id: PartitionId, offset: u64) -> Result<Vec<PathBuf>, IoError> {
+    fn quarantined_tail_paths(
+        &self,
+        id: PartitionId,
+        offset: u64,
+    ) -> Result<Vec<PathBuf>, IoError> {
         let dir = self.dir.partition_dir(id).join(QUARANTINE_DIR);
         let earlier = earlier_altered_stem(offset) + ".";
         let is_earlier =
@@ -129,7 +134,11 @@ impl LossSurvey<'_> {
 
 /// Returns the batch header with the highest offset in the quarantined tail at `path`. Its batch
 /// may be damaged.
-fn last_batch_header_in_file(path: &Path, id: PartitionId, offset: u64) -> io::Result<Option<BatchHeader>> {
+fn last_batch_header_in_file(
+    path: &Path,
+    id: PartitionId,
+    offset: u64,
+) -> io::Result<Option<BatchHeader>> {
     let (file, mut window) = (File::open(path)?, [0; 16 * BATCH_HEADER_LEN]);
     let (len, mut at, mut last) = (file.metadata()?.len(), 0, None::<BatchHeader>);
     while at < len {

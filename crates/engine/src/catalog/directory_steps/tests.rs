@@ -49,7 +49,10 @@ impl SimulatedMachine {
     }
 
     fn move_to_trash(&mut self, id: PartitionId, incarnation: u64) {
-        assert!(!self.served_incarnations.contains_key(&id), "{id} is moved away while it is served");
+        assert!(
+            !self.served_incarnations.contains_key(&id),
+            "{id} is moved away while it is served"
+        );
         if self.directory_incarnations.get(&id) == Some(&incarnation) {
             self.directory_incarnations.remove(&id);
             self.trashed_incarnations.push(incarnation);
@@ -69,8 +72,11 @@ impl SimulatedMachine {
     /// incarnation that the catalog records.
     fn assert_consistent(&self, why: &str) {
         let model = self.model();
-        let wanted: BTreeMap<_, _> =
-            model.partition_entries().into_iter().map(|entry| (entry.id, entry.incarnation)).collect();
+        let wanted: BTreeMap<_, _> = model
+            .partition_entries()
+            .into_iter()
+            .map(|entry| (entry.id, entry.incarnation))
+            .collect();
         assert_eq!(self.served_incarnations, wanted, "{why}");
         assert_eq!(self.directory_incarnations, wanted, "{why}");
         for incarnation in self.served_incarnations.values() {
@@ -183,7 +189,12 @@ fn only_directories_with_a_tombstone_are_deleted() {
     let (_, plan) = machine.model().remove_partitions(id(0), id(0), 1).unwrap();
     machine.rows.extend(plan.rows);
     machine.crash_and_open();
-    assert_eq!((&machine.trashed_incarnations[..], machine.directory_incarnations.len()), (&[102][..], 4));
-    machine.rows.extend(ChangePlan::default().with_tombstones_dropped(plan.ended_incarnations).rows);
+    assert_eq!(
+        (&machine.trashed_incarnations[..], machine.directory_incarnations.len()),
+        (&[102][..], 4)
+    );
+    machine
+        .rows
+        .extend(ChangePlan::default().with_tombstones_dropped(plan.ended_incarnations).rows);
     assert_eq!(machine.model().directory_tombstones().count(), 0);
 }

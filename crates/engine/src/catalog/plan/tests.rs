@@ -99,7 +99,8 @@ fn partitions_are_added_and_removed_at_the_end() {
     let numbers: Vec<_> = added.created_partitions.iter().map(|entry| entry.id.partition).collect();
     assert_eq!((numbers, added.ended_incarnations), (vec![3, 4], vec![]));
     let (_, removed) = apply_change(&mut model, |m| m.remove_partitions(id(0), id(0), 4));
-    let numbers: Vec<_> = removed.ended_incarnations.iter().map(|ended| ended.id.partition).collect();
+    let numbers: Vec<_> =
+        removed.ended_incarnations.iter().map(|ended| ended.id.partition).collect();
     assert_eq!((numbers, removed.created_partitions), (vec![1, 2, 3, 4], vec![]));
     assert_eq!(model.partition_entries().len(), 1);
     assert_rejected(
@@ -131,7 +132,11 @@ fn a_topic_size_limit_is_divided_among_its_partitions() {
             .collect()
     };
     let entries = model.partition_entries();
-    assert!(entries.iter().all(|entry| entry.retention_and_groups.retention.sealed_bytes == Some(4 << 30)));
+    assert!(
+        entries
+            .iter()
+            .all(|entry| entry.retention_and_groups.retention.sealed_bytes == Some(4 << 30))
+    );
     let (_, more) = apply_change(&mut model, |m| m.add_partitions(id(0), id(0), 2, 1));
     assert_eq!(size_shares(&more), [2 << 30; 4]);
     let (_, many) = apply_change(&mut model, |m| m.add_partitions(id(0), id(0), 996, 1));
@@ -147,9 +152,12 @@ fn adding_partitions_to_a_topic_without_a_size_limit_notifies_only_the_new_ones(
     let mut model = model_with_a_topic();
     apply_change(&mut model, |m| m.create_group(id(0), id(0), "g", 1));
     let (_, more) = apply_change(&mut model, |m| m.add_partitions(id(0), id(0), 2, 1));
-    let notified: Vec<_> = more.retention_and_group_updates.iter().map(|(id, _)| id.partition).collect();
+    let notified: Vec<_> =
+        more.retention_and_group_updates.iter().map(|(id, _)| id.partition).collect();
     assert_eq!(notified, [3, 4]);
-    assert!(more.retention_and_group_updates.iter().all(|(_, topic_state)| *topic_state.groups == [0]));
+    assert!(
+        more.retention_and_group_updates.iter().all(|(_, topic_state)| *topic_state.groups == [0])
+    );
     let (_, fewer) = apply_change(&mut model, |m| m.remove_partitions(id(0), id(0), 1));
     assert!(fewer.retention_and_group_updates.is_empty());
 }
@@ -225,9 +233,16 @@ fn a_group_id_is_never_reused() {
         let (made, _) = apply_change(&mut model, |m| m.create_group(id(0), id(0), "g", 1));
         assert_eq!(made, (0, 0, number));
         let (_, deletion) = apply_change(&mut model, |m| m.delete_group(id(0), id(0), name("g")));
-        assert_eq!(deletion.retention_and_group_updates.len(), 3, "all partitions forget what was stored for it");
+        assert_eq!(
+            deletion.retention_and_group_updates.len(),
+            3,
+            "all partitions forget what was stored for it"
+        );
         assert!(
-            deletion.retention_and_group_updates.iter().all(|(_, topic_state)| topic_state.groups.is_empty())
+            deletion
+                .retention_and_group_updates
+                .iter()
+                .all(|(_, topic_state)| topic_state.groups.is_empty())
         );
     }
     apply_change(&mut model, |m| m.create_group(id(0), id(0), "g", 1));

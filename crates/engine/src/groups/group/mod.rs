@@ -139,7 +139,8 @@ impl Group {
             self.members.push(None);
         }
         let slot = u32::try_from(free).expect("members are limited");
-        self.members[free] = Some(Member { client, owned_partitions: Vec::new(), incoming_partitions: Vec::new() });
+        self.members[free] =
+            Some(Member { client, owned_partitions: Vec::new(), incoming_partitions: Vec::new() });
         self.member_slots_by_client.insert(client, slot);
         self.generation += 1;
         self.rebalance_cooperatively(now_us);
@@ -305,7 +306,10 @@ impl Group {
     /// Returns a copy of the partition's state, unless it is being reassigned. The caller must pass
     /// the copy to [`Group::restore_state_from_fast_path`] before any change of members or partitions, and before any
     /// other call for this partition.
-    pub(super) fn copy_state_for_fast_path(&self, partition: u32) -> Option<FastPathPartitionState> {
+    pub(super) fn copy_state_for_fast_path(
+        &self,
+        partition: u32,
+    ) -> Option<FastPathPartitionState> {
         let entry = self
             .partition_states
             .get(partition as usize)
@@ -318,7 +322,11 @@ impl Group {
         })
     }
 
-    pub(super) fn restore_state_from_fast_path(&mut self, partition: u32, state: &FastPathPartitionState) {
+    pub(super) fn restore_state_from_fast_path(
+        &mut self,
+        partition: u32,
+        state: &FastPathPartitionState,
+    ) {
         let entry = self.partition_in_epoch(partition, state.epoch);
         entry.expect("a partition is not reassigned while it is checked out").progress =
             state.progress;
@@ -348,7 +356,9 @@ impl Group {
         partition: u32,
         epoch: OwnershipEpoch,
     ) -> Option<&mut PartitionState> {
-        self.partition_states.get_mut(partition as usize).filter(|entry| entry.ownership_epoch == epoch.0)
+        self.partition_states
+            .get_mut(partition as usize)
+            .filter(|entry| entry.ownership_epoch == epoch.0)
     }
 
     /// Completes the partition's pending handover if its owner has no running polls and no
@@ -368,7 +378,8 @@ impl Group {
     /// from the old owner's `owned_partitions` and the new owner's `incoming_partitions`.
     fn complete_handover(&mut self, partition: u32) -> u32 {
         let handover = self.partition_states[partition as usize].handover.take();
-        let PendingHandover { target_member_id: to, .. } = handover.expect("the partition has a pending handover");
+        let PendingHandover { target_member_id: to, .. } =
+            handover.expect("the partition has a pending handover");
         self.generation += 1;
         self.assign(partition, to);
         to
@@ -395,9 +406,9 @@ impl Group {
         for (slot, member) in (0..).zip(&mut self.members) {
             let Some(member) = member else { continue };
             member.owned_partitions.retain(|p| states[*p as usize].owner_member_id == slot);
-            member
-                .incoming_partitions
-                .retain(|p| states[*p as usize].handover.is_some_and(|pending| pending.target_member_id == slot));
+            member.incoming_partitions.retain(|p| {
+                states[*p as usize].handover.is_some_and(|pending| pending.target_member_id == slot)
+            });
         }
     }
 }

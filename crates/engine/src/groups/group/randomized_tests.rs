@@ -20,7 +20,14 @@ impl GroupHarness {
     fn new(seed: u64) -> GroupHarness {
         let mut rng = Rng::with_seed(seed);
         let group = Group::new(rng.u32(..12), HANDOVER_TIMEOUT_US);
-        GroupHarness { rng, group, now_us: 0, polls_in_flight: vec![], offset_stores_in_flight: vec![], generation: 0 }
+        GroupHarness {
+            rng,
+            group,
+            now_us: 0,
+            polls_in_flight: vec![],
+            offset_stores_in_flight: vec![],
+            generation: 0,
+        }
     }
 
     fn apply_random_operation(&mut self) {
@@ -31,7 +38,11 @@ impl GroupHarness {
                 let before = (self.group.has_member(client), self.group.generation());
                 self.group.join(client, self.now_us);
                 let counted = self.group.generation() - before.1;
-                assert_eq!(counted, u64::from(!before.0), "only a first join changes the generation");
+                assert_eq!(
+                    counted,
+                    u64::from(!before.0),
+                    "only a first join changes the generation"
+                );
             }
             3 => {
                 let was = self.group.has_member(client);
@@ -51,7 +62,9 @@ impl GroupHarness {
                 }
             }
             13..=20 => {
-                if let Some((partition, epoch)) = take_random(&mut self.rng, &mut self.polls_in_flight) {
+                if let Some((partition, epoch)) =
+                    take_random(&mut self.rng, &mut self.polls_in_flight)
+                {
                     let last = (self.rng.u64(..3) > 0).then(|| self.rng.u64(..50));
                     let has_stored = self.rng.u64(..4) == 0;
                     self.group.end_poll(partition, epoch, last, has_stored);
@@ -63,7 +76,9 @@ impl GroupHarness {
                 }
             }
             24..=26 => {
-                if let Some((partition, epoch)) = take_random(&mut self.rng, &mut self.offset_stores_in_flight) {
+                if let Some((partition, epoch)) =
+                    take_random(&mut self.rng, &mut self.offset_stores_in_flight)
+                {
                     let stored = match self.rng.u64(..8) {
                         0 => None,
                         1 => Some(None),
@@ -81,7 +96,12 @@ impl GroupHarness {
     /// Checks the invariants that must hold after every step.
     fn check_invariants(&mut self) {
         let Group {
-            members, member_slots_by_client: slots_by_client, partition_states, partition_count, generation, ..
+            members,
+            member_slots_by_client: slots_by_client,
+            partition_states,
+            partition_count,
+            generation,
+            ..
         } = &self.group;
         assert!(*generation >= self.generation, "the generation never goes back");
         self.generation = *generation;
@@ -102,18 +122,28 @@ impl GroupHarness {
             all
         };
         let numbered = || (0u32..).zip(partition_states);
-        let owners: Vec<_> = numbered().map(|(number, state)| (number, state.owner_member_id)).collect();
+        let owners: Vec<_> =
+            numbered().map(|(number, state)| (number, state.owner_member_id)).collect();
         assert_eq!(lists(|member| &member.owned_partitions), owners);
         let leaving: Vec<_> = numbered()
-            .filter_map(|(number, state)| state.handover.map(|pending| (number, pending.target_member_id)))
+            .filter_map(|(number, state)| {
+                state.handover.map(|pending| (number, pending.target_member_id))
+            })
             .collect();
         assert_eq!(lists(|member| &member.incoming_partitions), leaving);
         for state in partition_states {
-            let Some(PendingHandover { target_member_id: to, started_at_us: since_us }) = state.handover else { continue };
+            let Some(PendingHandover { target_member_id: to, started_at_us: since_us }) =
+                state.handover
+            else {
+                continue;
+            };
             assert_ne!(to, state.owner_member_id);
             assert!(state.progress.has_uncommitted_work(), "an idle partition was not handed over");
             assert!(self.now_us < since_us + HANDOVER_TIMEOUT_US, "the handover has timed out");
-            assert!(self.group.next_handover_deadline_us <= since_us + HANDOVER_TIMEOUT_US, "the next deadline is too late");
+            assert!(
+                self.group.next_handover_deadline_us <= since_us + HANDOVER_TIMEOUT_US,
+                "the next deadline is too late"
+            );
         }
     }
 

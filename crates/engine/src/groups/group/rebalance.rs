@@ -71,7 +71,8 @@ impl Group {
 
     /// Returns the partitions beyond each member's fair share, taken from the end of its list.
     fn excess_partitions(&self) -> Vec<u32> {
-        let members = u32::try_from(self.member_slots_by_client.len()).expect("members are limited");
+        let members =
+            u32::try_from(self.member_slots_by_client.len()).expect("members are limited");
         let (fair, mut left_over) =
             ((self.partition_count / members) as usize, self.partition_count % members);
         let mut excess = Vec::new();

@@ -24,7 +24,7 @@ enum GroupOperation {
     SetClockUs(u64),
 }
 
-use GroupOperation::{Join, Leave, SetPartitionCount, Poll, Purge, StoreOffset, SetClockUs};
+use GroupOperation::{Join, Leave, Poll, Purge, SetClockUs, SetPartitionCount, StoreOffset};
 
 /// An operation, the expected generation after it, and the partitions that each member may then
 /// poll.
@@ -51,7 +51,11 @@ fn apply_operation(group: &mut Group, step: GroupOperation, now_us: &mut u64) {
     }
 }
 
-fn apply_and_check_assignments(name: &str, partitions: u32, rows: &[OperationAndExpectedState<'_>]) {
+fn apply_and_check_assignments(
+    name: &str,
+    partitions: u32,
+    rows: &[OperationAndExpectedState<'_>],
+) {
     let (mut group, mut now_us) = (Group::new(partitions, HANDOVER_TIMEOUT_US), 0);
     for (number, (step, generation, want)) in rows.iter().enumerate() {
         apply_operation(&mut group, *step, &mut now_us);

@@ -150,8 +150,8 @@ impl PartitionDownload<'_> {
                 && self.store.is_some()
                 && !fs::metadata(&path).is_ok_and(|file| file.len() > segment.bytes)
                 && copier.checksum(&path).ok() != Some(segment.checksum);
-            let Some(end) =
-                bucket_only_prefix_end_offset(snapshot, segment).or(is_replaced.then_some(segment.end))
+            let Some(end) = bucket_only_prefix_end_offset(snapshot, segment)
+                .or(is_replaced.then_some(segment.end))
             else {
                 continue;
             };

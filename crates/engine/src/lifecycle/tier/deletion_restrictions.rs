@@ -3,7 +3,7 @@
 use corelog_format::tier::READ_ONLY_FILE;
 use corelog_storage::Restrictions;
 
-use super::owner_file::{self, was_updated_by_older_release, owns_no_bucket};
+use super::owner_file::{self, owns_no_bucket, was_updated_by_older_release};
 use super::worker::catalog_conflict::CatalogConflict;
 use super::worker::saved_catalog;
 use crate::catalog::CatalogHandle;
@@ -31,7 +31,10 @@ pub(crate) fn load(
     // If the local catalog is older than the saved copy of the bucket's catalog, this suspends
     // retention for the topics in that copy. No engine-wide restriction is then needed, so
     // retention continues for other topics.
-    if has_tier && saved_catalog::load(dir).is_some_and(|saved| catalog.protect_data_if_outdated(&saved.catalog)) {
+    if has_tier
+        && saved_catalog::load(dir)
+            .is_some_and(|saved| catalog.protect_data_if_outdated(&saved.catalog))
+    {
         return;
     }
     let is_catalog_older = claim.zip(owner).is_some_and(|(claim, owner)| {

@@ -49,7 +49,8 @@ pub(crate) async fn compare_logs(
     }
     if comparison == LogComparison::Inconclusive
         && let Some(last) = remote.segments.last().filter(|last| !last.time_goes_back)
-        && let Some(next) = local.last_batch_before(local.first_local_offset.max(last.end) + 1).await?
+        && let Some(next) =
+            local.last_batch_before(local.first_local_offset.max(last.end) + 1).await?
         && next.base_offset >= last.end
         && next.base_timestamp < last.last_timestamp
     {
@@ -102,7 +103,10 @@ impl LocalAndRemoteLogs<'_> {
             };
             below = match self.last_remote_batch(segment, offset + 1).await? {
                 Some(theirs) if theirs == ours => {
-                    return Ok(LogComparison::Same { end_offset: batch_end_offset(&ours), common_batch_timestamp: timestamp });
+                    return Ok(LogComparison::Same {
+                        end_offset: batch_end_offset(&ours),
+                        common_batch_timestamp: timestamp,
+                    });
                 }
                 Some(theirs) if batch_end_offset(&theirs) > offset => return Ok(diverged),
                 _ if (1..timestamp).contains(&latest) => return Ok(diverged),

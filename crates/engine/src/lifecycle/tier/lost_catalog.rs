@@ -9,14 +9,16 @@ use corelog_shard::PartitionId;
 use corelog_storage::TierError;
 
 use super::batch_search::last_batch_in_object;
-use super::bucket_reader::{is_manifest_unusable, dry_run_claim_partition, try_map_concurrently};
+use super::bucket_reader::{dry_run_claim_partition, is_manifest_unusable, try_map_concurrently};
 use super::settings::Tier;
 use crate::groups::GroupId;
 use crate::topic::{PARTITIONS_MAX, TOPICS_MAX};
 
 /// Returns the incarnations that have segments in the bucket, each with the highest generation of
 /// its segments.
-pub(super) async fn list_generations_by_incarnation(tier: &Tier) -> Result<BTreeMap<u64, u64>, TierError> {
+pub(super) async fn list_generations_by_incarnation(
+    tier: &Tier,
+) -> Result<BTreeMap<u64, u64>, TierError> {
     let mut all = BTreeMap::new();
     for (key, _) in tier.store.list("").await? {
         let incarnation = key.split_once('/').and_then(|(directory, _)| directory.parse().ok());

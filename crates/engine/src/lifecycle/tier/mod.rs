@@ -13,15 +13,15 @@
 
 mod batch_search;
 pub(crate) mod bucket_check;
-pub(crate) mod log_comparison;
+pub(crate) mod bucket_reader;
+pub(crate) mod deletion_restrictions;
 pub(crate) mod download;
 pub(crate) mod local_log;
+pub(crate) mod log_comparison;
 mod lost_catalog;
 mod new_data_dir;
 pub(super) mod owner_file;
-pub(crate) mod bucket_reader;
 pub(crate) mod restore;
-pub(crate) mod deletion_restrictions;
 pub(crate) mod settings;
 pub(crate) mod take_over;
 pub(crate) mod worker;

@@ -18,10 +18,11 @@ use corelog_shard::{PartitionId, ShardThread, Unavailable};
 use corelog_storage::{Snapshot, TierError, claim_partition, recorded_gaps, take_over};
 use futures_lite::future::block_on;
 
-use super::new_data_dir::{self, may_hold_messages};
 use super::bucket_reader::{
-    is_manifest_unusable, dry_run_claim_partition, read_catalog, read_manifest, try_map_concurrently,
+    dry_run_claim_partition, is_manifest_unusable, read_catalog, read_manifest,
+    try_map_concurrently,
 };
+use super::new_data_dir::{self, may_hold_messages};
 use super::settings::{Tier, is_embedder_file_name};
 use super::{lost_catalog, owner_file};
 use crate::catalog::{CatalogCopy, CatalogError, CatalogModel, MergeSide, PartitionEntry, now_us};
@@ -263,7 +264,8 @@ fn add_newer_incarnations(
     if layout.partition_incarnations.is_empty() {
         return Ok((remote, Vec::new()));
     }
-    let added = CatalogModel::with_placeholder_names(&layout.partition_incarnations, &layout.groups)?;
+    let added =
+        CatalogModel::with_placeholder_names(&layout.partition_incarnations, &layout.groups)?;
     let merged = model.merge(&added, MergeSide::Local, &mut |_| MergeSide::Local)?.model;
     let RemoteCatalog { partitions, rows, .. } = CatalogCopy::from_model(&merged).to_remote();
     let streams = added.stream_infos().iter().map(|stream| stream.id).collect();
@@ -292,7 +294,8 @@ fn rebuild_catalog(tier: &Tier, found: &BTreeMap<u64, u64>) -> Result<RemoteCata
         Ok::<_, TierError>(manifest.map_or(0, |it| it.generation).max(found[incarnation]))
     })?;
     let generation = generations.into_iter().max().unwrap_or(0) + 1;
-    let model = CatalogModel::with_placeholder_names(&layout.partition_incarnations, &layout.groups)?;
+    let model =
+        CatalogModel::with_placeholder_names(&layout.partition_incarnations, &layout.groups)?;
     Ok(RemoteCatalog { generation, ..CatalogCopy::from_model(&model).to_remote() })
 }
 

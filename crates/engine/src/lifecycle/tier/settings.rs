@@ -152,7 +152,8 @@ impl Tier {
     /// Returns a copy of this tier that retries requests, for one restore, take-over or backup. See
     /// [`Tier::retry_for`].
     pub(crate) fn with_retries(&self) -> Tier {
-        let store = RetryingStore::new(self, RetryPolicy::AllRequestsUntilTimeout(self.retry_timeout));
+        let store =
+            RetryingStore::new(self, RetryPolicy::AllRequestsUntilTimeout(self.retry_timeout));
         Tier { store: Arc::new(store), ..self.clone() }
     }
 
@@ -191,7 +192,9 @@ impl Tier {
             let allowed = format!("a value from {CACHE_BYTES_MIN} (1 MiB) to {CACHE_BYTES_MAX}");
             return Err(InvalidLimit { option: "tier_cache_bytes", value, allowed });
         }
-        if let Some(value) = self.embedder_file_names.iter().position(|name| !is_embedder_file_name(name)) {
+        if let Some(value) =
+            self.embedder_file_names.iter().position(|name| !is_embedder_file_name(name))
+        {
             let allowed = "a plain file name that the engine does not use".to_owned();
             return Err(InvalidLimit { option: "tier file number", value, allowed });
         }

@@ -1,9 +1,9 @@
 //! The thread that keeps the bucket's catalog up to date, and deletes the objects of deleted or
 //! purged partitions.
 
-mod owner_record;
 pub(crate) mod catalog_conflict;
 mod embedder_files;
+mod owner_record;
 mod publisher;
 pub(crate) mod saved_catalog;
 
@@ -143,7 +143,9 @@ impl TierWorker {
         state.confirm_ownership_if_marker_exists();
         if owner_file::may_be_copied_dir(&state.dir) {
             state.ownership.set_provisional(true);
-            state.events.log_bucket_takeover_unconfirmed(&state.dir.root().join(OWNERSHIP_CONFIRMATION_MARKER));
+            state.events.log_bucket_takeover_unconfirmed(
+                &state.dir.root().join(OWNERSHIP_CONFIRMATION_MARKER),
+            );
         }
         let at_startup = state.restore_and_checksum_files();
         let view = TierCatalogView::from_model(&catalog.model());
@@ -270,9 +272,9 @@ impl WorkerState {
 
     fn confirm_ownership_if_marker_exists(&self) {
         if self.data_dir_contains(OWNERSHIP_CONFIRMATION_MARKER) {
-            match owner_file::record_dir_as_original(&self.dir)
-                .and_then(|()| owner_file::remove_top_level_entry(&self.dir, OWNERSHIP_CONFIRMATION_MARKER))
-            {
+            match owner_file::record_dir_as_original(&self.dir).and_then(|()| {
+                owner_file::remove_top_level_entry(&self.dir, OWNERSHIP_CONFIRMATION_MARKER)
+            }) {
                 Ok(()) => {
                     self.request_publication();
                     self.ownership.set_provisional(false);

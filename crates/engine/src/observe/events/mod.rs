@@ -40,7 +40,7 @@ macro_rules! emit {
                     name: $name,
                     target: $target,
                     ::tracing::Level::$level,
-                    { engine = events.engine(), $($fields)* suppressed },
+                    { engine = events.engine_label(), $($fields)* suppressed },
                     $text
                 );
             });
@@ -86,7 +86,13 @@ impl Events {
     /// least `slow_io` count as slow.
     pub(crate) fn new(data: &Path, slow_io: Duration) -> Events {
         let engine = data.display().to_string();
-        Events { inner: Arc::new(SharedState { engine_label: engine, slow_io_threshold: slow_io, rate_limits: Mutex::default() }) }
+        Events {
+            inner: Arc::new(SharedState {
+                engine_label: engine,
+                slow_io_threshold: slow_io,
+                rate_limits: Mutex::default(),
+            }),
+        }
     }
 
     #[cfg(test)]
@@ -111,7 +117,10 @@ impl Events {
     fn check_rate_limit_at(&self, name: &'static str, now: Instant) -> Option<u64> {
         let mut all = self.inner.rate_limits.lock().unwrap_or_else(PoisonError::into_inner);
         let Some((_, state)) = all.iter_mut().find(|(known, _)| *known == name) else {
-            all.push((name, RateLimitState { window_start: now, emitted_in_window: 1, suppressed_events: 0 }));
+            all.push((
+                name,
+                RateLimitState { window_start: now, emitted_in_window: 1, suppressed_events: 0 },
+            ));
             return Some(0);
         };
         if now.saturating_duration_since(state.window_start) >= RATE_LIMIT_WINDOW {

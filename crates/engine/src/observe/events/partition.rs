@@ -82,7 +82,12 @@ impl Events {
             { what, segment, position, }, "corruption found while opening a partition");
     }
 
-    pub(crate) fn log_partition_open_failed(&self, shard: usize, id: PartitionId, error: &OpenError) {
+    pub(crate) fn log_partition_open_failed(
+        &self,
+        shard: usize,
+        id: PartitionId,
+        error: &OpenError,
+    ) {
         emit_for_partition!(self, shard, id, "partition_not_opened", "corelog::open", ERROR,
             { error = %error, }, "cannot open partition; it is unavailable");
     }
@@ -92,7 +97,12 @@ impl Events {
             { panic = message, }, "partition task panicked; the partition is unavailable");
     }
 
-    pub(crate) fn log_damage_found_by_poll(&self, shard: usize, id: PartitionId, error: &PollError) {
+    pub(crate) fn log_damage_found_by_poll(
+        &self,
+        shard: usize,
+        id: PartitionId,
+        error: &PollError,
+    ) {
         let (what, segment, position, resume_offset) = match error {
             PollError::Corrupt { segment, position, resume_offset, .. } => {
                 ("corrupt", *segment, *position, *resume_offset)
@@ -110,7 +120,7 @@ impl Events {
     pub(crate) fn log_partition_poisoned(&self, shard: usize, id: PartitionId, fault: &Fault) {
         let Fault { since_us, error, .. } = fault;
         emit_for_partition!(self, shard, id, "partition_poisoned", "corelog::fault", ERROR,
-            { started_at_us = *since_us, op = error.op.name(), path = %error.path.display(),
+            { since_us = *since_us, op = error.op.name(), path = %error.path.display(),
               error = %error, },
             "disk I/O failed; the partition rejects appends until it is reopened");
     }
@@ -149,19 +159,34 @@ impl Events {
             "this partition's timestamps are ahead of the wall clock, so its messages expire late");
     }
 
-    pub(crate) fn log_durable_mark_write_failed(&self, shard: usize, id: PartitionId, error: &IoError) {
+    pub(crate) fn log_durable_mark_write_failed(
+        &self,
+        shard: usize,
+        id: PartitionId,
+        error: &IoError,
+    ) {
         emit_for_partition!(self, shard, id, "mark_lags", "corelog::fault", WARN,
             { error = %error, },
                 "cannot store the durable mark; the next recovery will scan more data");
     }
 
-    pub(crate) fn log_consumer_offsets_unreadable(&self, shard: usize, id: PartitionId, error: &IoError) {
+    pub(crate) fn log_consumer_offsets_unreadable(
+        &self,
+        shard: usize,
+        id: PartitionId,
+        error: &IoError,
+    ) {
         emit_for_partition!(self, shard, id, "offsets_unread", "corelog::fault", ERROR,
             { path = %error.path.display(), error = %error, },
             "cannot read the stored consumer offsets; appends are rejected until they can be read");
     }
 
-    pub(crate) fn log_consumer_offsets_readable_again(&self, shard: usize, id: PartitionId, damaged: bool) {
+    pub(crate) fn log_consumer_offsets_readable_again(
+        &self,
+        shard: usize,
+        id: PartitionId,
+        damaged: bool,
+    ) {
         emit_for_partition!(self, shard, id, "offsets_read", "corelog::fault", INFO,
             { damaged, }, "stored consumer offsets are readable again");
     }

@@ -73,7 +73,13 @@ impl Events {
         emit!(self, "scrub_started", "corelog::scrub", INFO, { resumed, }, "verifying all partitions");
     }
 
-    pub(crate) fn log_scrub_completed(&self, bytes: u64, damaged: u64, repaired: u64, unchecked: u64) {
+    pub(crate) fn log_scrub_completed(
+        &self,
+        bytes: u64,
+        damaged: u64,
+        repaired: u64,
+        unchecked: u64,
+    ) {
         emit!(self, "scrub_completed", "corelog::scrub", INFO,
             { bytes, damaged, repaired, unchecked, }, "verified all partitions");
     }

@@ -119,7 +119,10 @@ fn many_short_jobs_start_no_extra_threads() {
     // Another thread may take a job only if the machine has stalled the worker for `STALL_TIMEOUT`.
     if let Some(other) = starts.iter().position(|(by_the_worker, _)| !by_the_worker) {
         let last_progress = other.checked_sub(2).map_or(began, |earlier| starts[earlier].1);
-        assert!(starts[other].1 - last_progress >= STALL_TIMEOUT, "another thread took job {other}");
+        assert!(
+            starts[other].1 - last_progress >= STALL_TIMEOUT,
+            "another thread took job {other}"
+        );
     }
     pool.join();
 }

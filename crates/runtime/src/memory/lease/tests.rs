@@ -78,7 +78,8 @@ fn lending_copies_when_the_slots_are_exhausted() {
 fn lending_copies_beyond_the_byte_limit_and_counts_each_buffer_once() {
     let alive = Rc::new(Cell::new(0));
     let leases = Leases::new(8, 100);
-    let (one, two) = (drop_tracked_buffer(&alive, vec![1; 60]), drop_tracked_buffer(&alive, vec![2; 60]));
+    let (one, two) =
+        (drop_tracked_buffer(&alive, vec![1; 60]), drop_tracked_buffer(&alive, vec![2; 60]));
     let first = leases.lend(&one, 0..60);
     let again = leases.lend(&one, 0..1);
     assert_eq!(leases.outstanding_bytes(), 60);
@@ -109,7 +110,8 @@ fn leases_outstanding_at_shutdown_are_leaked_and_stay_readable() {
     thread::spawn(|| {
         let alive = Rc::new(Cell::new(0));
         let leases = Leases::new(4, 1 << 20);
-        let (kept, returned) = (drop_tracked_buffer(&alive, vec![5; 32]), drop_tracked_buffer(&alive, vec![6; 32]));
+        let (kept, returned) =
+            (drop_tracked_buffer(&alive, vec![5; 32]), drop_tracked_buffer(&alive, vec![6; 32]));
         *OUTSTANDING_LEASE.lock().expect("no panic") = Some(leases.lend(&kept, 0..32));
         drop(leases.lend(&returned, 0..32));
         drop((kept, returned));

@@ -11,7 +11,7 @@ use corelog_testkit::wait::until;
 use super::io::{assert_round_trip, filled_buffer, open, read, temp_dir};
 use super::{park_until_woken, poll_once, with_timeout, yield_until_count};
 use crate::ring::io_threads::THREADS_MAX;
-use crate::ring::{Executor, File, Options, readable, spawn, loop_iterations};
+use crate::ring::{Executor, File, Options, loop_iterations, spawn, wait_until_readable};
 
 fn executor() -> Executor {
     let io_thread_cpus = Some(rustix::thread::sched_getaffinity(None).unwrap());

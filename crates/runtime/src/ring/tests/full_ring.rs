@@ -8,10 +8,13 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::rc::Rc;
 
 use super::{
-    executor, park_until_woken, executor_with_two_entry_ring, wait_until_reader_is_closed, with_timeout,
-    yield_until_count,
+    executor, executor_with_two_entry_ring, park_until_woken, wait_until_reader_is_closed,
+    with_timeout, yield_until_count,
 };
-use crate::ring::{Buffer, Executor, File, Options, local_state, readable, spawn, yield_until_io_polled, yield_now};
+use crate::ring::{
+    Buffer, Executor, File, Options, local_state, spawn, wait_until_readable, yield_now,
+    yield_until_io_polled,
+};
 
 fn pipe() -> (OwnedFd, fs::File) {
     let (reader, writer) = rustix::pipe::pipe().expect("a pipe");
@@ -30,7 +33,8 @@ fn a_remote_wakeup_arrives_when_the_first_iteration_fills_the_ring() {
     let executor = Executor::new(options).expect("a ring");
     executor.run(with_timeout(async {
         let (reader, _writer) = pipe();
-        let waits = [(); 2].map(|()| Box::pin(wait_until_readable(reader.as_fd()).expect("it waits")));
+        let waits =
+            [(); 2].map(|()| Box::pin(wait_until_readable(reader.as_fd()).expect("it waits")));
         park_until_woken().await;
         drop(waits);
     }));
@@ -43,7 +47,8 @@ fn entries_that_overflow_the_submission_queue_are_submitted_before_the_loop_slee
         let (ready, mut writer) = pipe();
         writer.write_all(&[1]).expect("it takes a byte");
         // Far more waits than the submission queue holds. None of these ever completes.
-        let waits: Vec<_> = (0..20).map(|_| wait_until_readable(silent.as_fd()).expect("it waits")).collect();
+        let waits: Vec<_> =
+            (0..20).map(|_| wait_until_readable(silent.as_fd()).expect("it waits")).collect();
         with_timeout(wait_until_readable(ready.as_fd()).expect("it waits")).await;
         drop(waits);
     });
@@ -96,7 +101,8 @@ fn pending_readiness_waits_do_not_block_io_and_can_be_cancelled() {
 fn dropped_waits_beyond_the_ring_capacity_close_their_descriptors() {
     executor_with_two_entry_ring(0).run(with_timeout(async {
         let (silent, writer) = pipe();
-        let waits: Vec<_> = (0..140).map(|_| wait_until_readable(silent.as_fd()).expect("it waits")).collect();
+        let waits: Vec<_> =
+            (0..140).map(|_| wait_until_readable(silent.as_fd()).expect("it waits")).collect();
         drop(silent);
         yield_until_io_polled().await;
         drop(waits);
@@ -115,7 +121,8 @@ fn waiting_for_in_flight_io_to_complete_ignores_pending_readiness_waits() {
         yield_until_io_polled().await;
     });
     // The test hangs if this waits for the pipe.
-    local_state::expect_current().run_until_io_completes(std::time::Duration::from_secs(100 * 365 * 86_400));
+    local_state::expect_current()
+        .run_until_io_completes(std::time::Duration::from_secs(100 * 365 * 86_400));
     drop(executor);
     wait_until_reader_is_closed(&writer);
 }

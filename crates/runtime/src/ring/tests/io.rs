@@ -12,8 +12,8 @@ use corelog_io::BLOCK;
 use tempfile::TempDir;
 
 use super::{
-    executor_with_registered_pool, poll_once, run_on_new_executor, spawn_joinable, executor_with_two_entry_ring,
-    wait_until_reader_is_closed, with_timeout, yield_until_count,
+    executor_with_registered_pool, executor_with_two_entry_ring, poll_once, run_on_new_executor,
+    spawn_joinable, wait_until_reader_is_closed, with_timeout, yield_until_count,
 };
 use crate::Polling;
 use crate::ring::{Buffer, Executor, File, Options, spawn, yield_until_io_polled};
@@ -250,7 +250,8 @@ fn the_pool_is_registered_in_chunks_up_to_its_share_of_locked_memory() {
     const MIB: usize = 1 << 20;
     // Only a process that RLIMIT_MEMLOCK does not restrict is sure to be able to register more than
     // one chunk.
-    let chunks = if crate::memory::memlock::lockable_bytes_per_shard(0, 1) == usize::MAX { 3 } else { 1 };
+    let chunks =
+        if crate::memory::memlock::lockable_bytes_per_shard(0, 1) == usize::MAX { 3 } else { 1 };
     let lockable_bytes = usize::from(chunks) * 2 * MIB;
     let dir = temp_dir();
     executor_with_registered_pool(Options {

@@ -1,11 +1,11 @@
 //! Tests of the ring executor.
 
-mod full_ring;
 mod epoll;
+mod full_ring;
 mod io;
+mod remote_wakes;
 mod tasks;
 mod timers;
-mod remote_wakes;
 
 use std::cell::Cell;
 use std::future::{Future, poll_fn};
@@ -15,7 +15,7 @@ use std::sync::mpsc;
 use std::task::{Poll, Waker};
 use std::{fs, mem, thread};
 
-use corelog_testkit::wait::{WAIT_TIMEOUT, until, poll_with_timeout};
+use corelog_testkit::wait::{WAIT_TIMEOUT, poll_with_timeout, until};
 
 use super::{Executor, Options};
 

@@ -6,7 +6,10 @@ use std::rc::Rc;
 use std::task::Poll;
 
 use super::{executor, run_on_new_executor, yield_until_count};
-use crate::ring::{Executor, Options, spawn, yield_until_io_polled, loop_iterations, with_cross_thread_wake_priority, yield_now};
+use crate::ring::{
+    Executor, Options, loop_iterations, spawn, with_cross_thread_wake_priority, yield_now,
+    yield_until_io_polled,
+};
 
 #[test]
 fn tasks_run_in_spawn_order_and_never_inside_spawn() {

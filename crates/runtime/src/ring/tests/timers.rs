@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
-use super::{executor, park_until_woken, poll_once, run_on_new_executor, spawn_joinable, yield_until_count};
+use super::{
+    executor, park_until_woken, poll_once, run_on_new_executor, spawn_joinable, yield_until_count,
+};
 use crate::Polling;
 use crate::ring::{Executor, Options, local_state, sleep, spawn, yield_now};
 
@@ -25,7 +27,11 @@ fn ten_thousand_concurrent_sleeps_all_complete() {
         for ended in (0..10_000).map(start).collect::<Vec<_>>() {
             ended.await.expect("no panic");
         }
-        assert_eq!(local_state::expect_current().timers.len(), 1, "only the test's timeout is left");
+        assert_eq!(
+            local_state::expect_current().timers.len(),
+            1,
+            "only the test's timeout is left"
+        );
     });
 }
 

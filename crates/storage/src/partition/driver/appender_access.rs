@@ -67,7 +67,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         if cfg!(any(debug_assertions, feature = "canary")) {
             self.appender.borrow().check_invariants();
             let is_allowed = self.view.status.allows(Operation::Append);
-            assert!(is_allowed || !self.admits_appends.get(), "appends are admitted although a condition forbids them");
+            assert!(
+                is_allowed || !self.admits_appends.get(),
+                "appends are admitted although a condition forbids them"
+            );
         }
     }
 }

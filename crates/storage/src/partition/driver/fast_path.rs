@@ -34,7 +34,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             true => link.offer_batch(now_us, is_small, period),
             false => OfferResult::Decline,
         };
-        appender.try_journal_fast_path((batch, ack), (now_us, clock.ceiling_us()), offer).then_some(now_us)
+        appender
+            .try_journal_fast_path((batch, ack), (now_us, clock.ceiling_us()), offer)
+            .then_some(now_us)
     }
 
     pub(in crate::partition) fn append_journaled(

@@ -99,7 +99,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// together, and deferring would split that into a separate task for each partition.
     fn should_defer_acks(&self) -> bool {
         self.is_response_task_scheduled.get()
-            || (!self.appender.borrow().is_last_batch_journaled() && self.shared.has_unsubmitted_write())
+            || (!self.appender.borrow().is_last_batch_journaled()
+                && self.shared.has_unsubmitted_write())
     }
 
     /// Runs when the appender has no further action: sends its acknowledgements and wakes the waiting polls.
@@ -222,23 +223,29 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     fn run_action(self: &Rc<Self>, action: Action<BytesOf<P>>) {
         let inner = Rc::clone(self);
         match action {
-            Action::Write { id, bytes, position: at, request } => self.write(id, bytes, at, request),
+            Action::Write { id, bytes, position: at, request } => {
+                self.write(id, bytes, at, request)
+            }
             Action::PushToJournal(batch, urgency) => self.push_to_journal(batch, urgency),
-            Action::FlushJournal(level, end) => {
-                self.journal_link().journal.flush(self.downgrade_to_journaled_partition(), level, end)
-            }
-            Action::AwaitJournalSpace => {
-                self.journal_link().journal.notify_when_space_available(self.downgrade_to_journaled_partition())
-            }
+            Action::FlushJournal(level, end) => self.journal_link().journal.flush(
+                self.downgrade_to_journaled_partition(),
+                level,
+                end,
+            ),
+            Action::AwaitJournalSpace => self
+                .journal_link()
+                .journal
+                .notify_when_space_available(self.downgrade_to_journaled_partition()),
             Action::Drain => self.spawn_drain(),
             Action::OpenFile => {
-                self.spawn_with_panic_cleanup(Appender::on_file_opened, async move { inner.reopen_idle_file().await });
+                self.spawn_with_panic_cleanup(Appender::on_file_opened, async move {
+                    inner.reopen_idle_file().await
+                });
             }
             Action::Sync(mark) => {
-                self.spawn_with_panic_cleanup(
-                    |a| a.on_sync_completed(None),
-                    async move { inner.sync(mark).await },
-                );
+                self.spawn_with_panic_cleanup(|a| a.on_sync_completed(None), async move {
+                    inner.sync(mark).await
+                });
             }
             Action::Allocate(to) => {
                 self.spawn_with_panic_cleanup(|a| a.on_allocation_completed(None), async move {
@@ -281,7 +288,11 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
     }
 
-    fn update_appender_after_delay(self: &Rc<Self>, delay: Duration, change: fn(&mut Appender<P::Disk, A>)) {
+    fn update_appender_after_delay(
+        self: &Rc<Self>,
+        delay: Duration,
+        change: fn(&mut Appender<P::Disk, A>),
+    ) {
         let inner = Rc::clone(self);
         self.spawn(then(self.shared.platform().clock().sleep(delay), move |()| {
             inner.update_appender_and_run_driver(change)
@@ -308,7 +319,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         match outcome {
             Ok(()) => {
                 let moved = self.appender.borrow_mut().on_write_completed(id);
-                if !self.config.enforce_fsync && self.shared.record_write_and_check_sync_due(bytes) {
+                if !self.config.enforce_fsync && self.shared.record_write_and_check_sync_due(bytes)
+                {
                     self.appender.borrow_mut().request_sync();
                 }
                 self.cache_written_chunks();
@@ -347,7 +359,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     async fn sync(self: &Rc<Self>, mark: Mark) {
         let Some(file) = self.active_file() else { return };
         self.view.counters.add(|c| &c.syncs, 1);
-        let synced = match canary::is(Canary::SkippedSync) {
+        let synced = match canary::is_active(Canary::SkippedSync) {
             true => Ok(()),
             false => self.shared.sync_segment(&file).await,
         };
@@ -421,8 +433,12 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let is_first = self.appender.borrow().fault().is_none();
         // If the journal or the directory is already lost, that condition remains the reported
         // cause.
-        let condition =
-            self.view.status.conditions().most_severe_fault_condition().unwrap_or(Condition::Poisoned);
+        let condition = self
+            .view
+            .status
+            .conditions()
+            .most_severe_fault_condition()
+            .unwrap_or(Condition::Poisoned);
         self.set_condition(condition, true);
         let fault = Arc::new(Fault { since_us, error, condition });
         self.appender.borrow_mut().poison(Arc::clone(&fault));

@@ -63,7 +63,9 @@ impl<P: Platform> LogFiles<P> {
         class: IoClass,
         extent: (Range<u64>, u64),
     ) -> Result<SegmentAudit, IoError> {
-        let audit = async || self.audit_segment_file(class, extent.clone(), self.throttle_that_never_delays()).await;
+        let audit = async || {
+            self.audit_segment_file(class, extent.clone(), self.throttle_that_never_delays()).await
+        };
         let confirmed = SegmentAudit::run_twice_if_damaged(extent.0.clone(), audit).await?;
         confirmed.ok_or_else(|| self.inconsistent_reads_error(extent.0.start))
     }
@@ -79,7 +81,10 @@ impl<P: Platform> LogFiles<P> {
     }
 
     /// Returns the intact batches of all sealed files that may hold some of `offsets`.
-    pub(crate) async fn audit_files_covering(&self, offsets: Range<u64>) -> Result<SegmentAudit, IoError> {
+    pub(crate) async fn audit_files_covering(
+        &self,
+        offsets: Range<u64>,
+    ) -> Result<SegmentAudit, IoError> {
         let bases: Vec<u64> = self.segments.borrow().first_offsets().collect();
         let mut all = SegmentAudit::default();
         for file in bases.windows(2).filter(|file| file[0] < offsets.end && file[1] > offsets.start)
@@ -95,9 +100,13 @@ impl<P: Platform> LogFiles<P> {
         segment: RemoteSegment,
     ) -> Result<SegmentAudit, TierError> {
         let (tier, _) = self.bucket().ok_or(TierError::Closed)?;
-        let audit = async || tier.audit(self.segment_object(segment), &self.throttle_that_never_delays()).await;
+        let audit = async || {
+            tier.audit(self.segment_object(segment), &self.throttle_that_never_delays()).await
+        };
         let unstable = || TierError::unavailable("two reads of an object returned different bytes");
-        SegmentAudit::run_twice_if_damaged(segment.base..segment.end, audit).await?.ok_or_else(unstable)
+        SegmentAudit::run_twice_if_damaged(segment.base..segment.end, audit)
+            .await?
+            .ok_or_else(unstable)
     }
 
     pub(crate) fn inconsistent_reads_error(&self, segment: u64) -> IoError {
@@ -106,7 +115,10 @@ impl<P: Platform> LogFiles<P> {
 
     /// If a poll's `error` reports damage or a missing file, returns the segment and the first
     /// offset after the damage.
-    pub(crate) fn damaged_segment_and_resume_offset(&self, error: &PollError) -> Option<(u64, Option<u64>)> {
+    pub(crate) fn damaged_segment_and_resume_offset(
+        &self,
+        error: &PollError,
+    ) -> Option<(u64, Option<u64>)> {
         match *error {
             PollError::Corrupt { segment, resume_offset, .. }
             | PollError::Unreadable { segment, resume_offset, .. } => {
@@ -121,7 +133,10 @@ impl<P: Platform> LogFiles<P> {
     }
 
     /// True if the sealed files hold all of `offsets`.
-    pub(crate) async fn are_offsets_intact_on_disk(&self, offsets: Range<u64>) -> Result<bool, IoError> {
+    pub(crate) async fn are_offsets_intact_on_disk(
+        &self,
+        offsets: Range<u64>,
+    ) -> Result<bool, IoError> {
         Ok(self.audit_files_covering(offsets.clone()).await?.lost_offsets(offsets).next().is_none())
     }
 }

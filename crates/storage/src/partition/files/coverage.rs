@@ -15,7 +15,8 @@ impl<P: Platform> LogFiles<P> {
     /// offset that the cluster has committed. Deletions run concurrently with integrity checks, so
     /// a check must apply this after its last read, or it could report deleted offsets as lost.
     pub(crate) fn clamp_to_retained_offsets(&self, offsets: Range<u64>) -> Range<u64> {
-        offsets.start.max(self.writer_view.extent().start).max(self.visible_start.get())..offsets.end
+        offsets.start.max(self.writer_view.extent().start).max(self.visible_start.get())
+            ..offsets.end
     }
 
     /// The evicted offsets that are known to have no object.
@@ -31,7 +32,10 @@ impl<P: Platform> LogFiles<P> {
     /// The offset ranges of evicted segments whose objects are known to be damaged, except those in
     /// which a loss was accepted. `damaged` holds the first offsets of the segments that were
     /// reported as damaged.
-    pub(crate) fn evicted_offsets_in_damaged_objects(&self, damaged: &BTreeSet<u64>) -> Vec<Range<u64>> {
+    pub(crate) fn evicted_offsets_in_damaged_objects(
+        &self,
+        damaged: &BTreeSet<u64>,
+    ) -> Vec<Range<u64>> {
         let Some(remote) = &self.remote else { return Vec::new() };
         let (manifest, local_start) = (remote.manifest.borrow(), self.local_start_offset());
         let evicted = manifest.segments.iter().take_while(|it| it.base < local_start);
@@ -58,7 +62,9 @@ impl<P: Platform> LogFiles<P> {
         // Unlike a scrub, a backup continues while the partition is stopping.
         let refused = |why| IoError::other(IoOp::Read, &self.location.dir, why);
         let throttle = async |_| self.status.check_not_refused(Operation::Backup).map_err(refused);
-        let audit = async || self.audit_segment_file(IoClass::Repair, (offsets.clone(), bytes), &throttle).await;
+        let audit = async || {
+            self.audit_segment_file(IoClass::Repair, (offsets.clone(), bytes), &throttle).await
+        };
         let audit = SegmentAudit::run_twice_if_damaged(offsets.clone(), audit).await?;
         let audit = audit.ok_or_else(|| self.inconsistent_reads_error(offsets.start))?;
         Ok(audit.lost_offsets(offsets).collect())

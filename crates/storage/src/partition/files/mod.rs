@@ -17,8 +17,10 @@ use super::control::PartitionControl;
 use crate::condition::Operation;
 use crate::dir::PartitionDir;
 use crate::read::{AcceptedLosses, LogView};
+use crate::tier::deletion_permit::{
+    DeletionContext, DeletionDenial, DeletionPermit, DeletionReason,
+};
 use crate::tier::fetch::SegmentObject;
-use crate::tier::deletion_permit::{DeletionContext, DeletionDenial, DeletionPermit, DeletionReason};
 use crate::tier::remote::DamageState;
 
 /// A [`LogView`] with access to the partition's directory and metadata files. It cannot append.

@@ -43,9 +43,11 @@ impl<P: Platform> UploadRound<'_, P> {
             }
         }
         let stored = self.state.stored_manifest.as_ref();
-        let is_inherited = stored.is_none_or(|stored| stored.segments_kept_until_ownership_confirmed.is_some());
-        for (key, gap) in
-            listing.accepted_loss_markers().filter(|(_, gap)| gap.end > manifest.start && !is_inherited)
+        let is_inherited =
+            stored.is_none_or(|stored| stored.segments_kept_until_ownership_confirmed.is_some());
+        for (key, gap) in listing
+            .accepted_loss_markers()
+            .filter(|(_, gap)| gap.end > manifest.start && !is_inherited)
         {
             // All of the bucket's records of accepted losses were copied into the local state when
             // the bucket was first read. If one is missing locally, the acceptance was withdrawn
@@ -83,7 +85,8 @@ impl<P: Platform> UploadRound<'_, P> {
             self.schedule_deletion(garbage, listing.has_key(&garbage_key(incarnation))).await?;
         // If the log was trimmed during the listing, more objects have become garbage. The next
         // round then publishes that trim and scans again.
-        self.state.is_garbage_scan_current = is_complete && remote.manifest.borrow().start == manifest.start;
+        self.state.is_garbage_scan_current =
+            is_complete && remote.manifest.borrow().start == manifest.start;
         self.state.accepted_losses_in_bucket = Some(gaps);
         Ok(())
     }
@@ -122,13 +125,19 @@ impl<P: Platform> UploadRound<'_, P> {
 
     pub(super) async fn collect_garbage(&mut self) -> Result<(), TierError> {
         let is_due = (self.state.garbage.keys.is_empty() && !self.state.is_garbage_scan_current)
-            || self.state.accepted_losses_in_bucket != Some(self.log.accepted_losses.offset_ranges());
+            || self.state.accepted_losses_in_bucket
+                != Some(self.log.accepted_losses.offset_ranges());
         let swept = if is_due { self.scan_for_garbage().await } else { Ok(()) };
-        let Ok(permit) = self.log.deletion_permit(DeletionReason::GarbageCollection) else { return swept };
+        let Ok(permit) = self.log.deletion_permit(DeletionReason::GarbageCollection) else {
+            return swept;
+        };
         self.delete_garbage_after_grace_period(&permit).await.and(swept)
     }
 
-    async fn delete_garbage_after_grace_period(&mut self, _: &DeletionPermit) -> Result<(), TierError> {
+    async fn delete_garbage_after_grace_period(
+        &mut self,
+        _: &DeletionPermit,
+    ) -> Result<(), TierError> {
         let (tier, garbage) = (self.tier, &self.state.garbage);
         let grace = tier.config.delete_after;
         // If `stored_manifest` is `None`, a manifest write has failed, and the manifest must be

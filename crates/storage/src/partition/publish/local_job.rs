@@ -18,7 +18,8 @@ use crate::tier::schedule::TierJob;
 impl<P: Platform> Tiering<P> {
     pub(super) fn is_local_job_due(&self) -> bool {
         let (state, local_start) = (self.state(), self.remote.local_start.get());
-        (!state.has_checked_for_missing_files && self.log.segments.borrow().active_base_offset() > local_start)
+        (!state.has_checked_for_missing_files
+            && self.log.segments.borrow().active_base_offset() > local_start)
             || state.manifest_copy_requests.is_pending()
             || self.age_limit_if_seal_due().is_some()
             || state.eviction_verified_end_offset > local_start
@@ -41,7 +42,8 @@ impl<P: Platform> Tiering<P> {
             .filter(|_| log.is_maintenance_allowed())
             .ok_or(TierError::Closed)?;
         let copied = self.store_manifest_copy().await;
-        if let Some(local_start) = self.evictable_end_offset(self.state().eviction_verified_end_offset)
+        if let Some(local_start) =
+            self.evictable_end_offset(self.state().eviction_verified_end_offset)
             && let Ok(permit) = log.deletion_permit(DeletionReason::Eviction)
         {
             let bounds = ManifestBounds {
@@ -116,7 +118,8 @@ impl<P: Platform> LogFiles<P> {
         let (manifest, segments) = (remote.manifest.borrow(), self.segments.borrow());
         // Segments whose local files are missing count towards the local size too, because a repair
         // would bring those files back.
-        let missing = Some(remote.local_start.get()).filter(|at| *at < segments.first_base_offset());
+        let missing =
+            Some(remote.local_start.get()).filter(|at| *at < segments.first_base_offset());
         let bases = || missing.into_iter().chain(segments.first_offsets());
         let spans = || bases().zip(bases().skip(1));
         let bytes = |(base, end)| match segments.sealed_info(base) {
@@ -150,7 +153,7 @@ impl<P: Platform> LogFiles<P> {
             let is_old = age
                 .zip(tier.config.local_age)
                 .is_some_and(|(age, max)| Duration::from_micros(age) >= max);
-            let is_safe = remote.is_some() || canary::is(Canary::EarlyEviction);
+            let is_safe = remote.is_some() || canary::is_active(Canary::EarlyEviction);
             if !is_safe || !(is_full || is_old || local > tier.config.local_bytes) {
                 break;
             }

@@ -4,12 +4,12 @@
 
 mod garbage;
 mod local_job;
-mod reconcile;
-mod upload_missing;
 mod reappeared_files;
-mod upload_round;
+mod reconcile;
 mod state;
 mod unlisted_objects;
+mod upload_missing;
+mod upload_round;
 mod verify;
 
 use std::cell::{Cell, RefCell};
@@ -18,17 +18,17 @@ use std::time::Duration;
 
 use corelog_io::{Clock, Platform, Spawn};
 
-use self::upload_round::PublisherState;
 use self::state::{BucketEndComparison, PartitionTieringState, STARTUP_BUCKET_TIMEOUT};
-use super::files::LogFiles;
+use self::upload_round::PublisherState;
 use super::control::BoxedTask;
+use super::files::LogFiles;
 use super::repair::Repairer;
 use crate::condition::{Condition, Operation};
 use crate::dir::manifest_copy;
 use crate::notice::Notice;
 use crate::signal::run_with_deadline;
-use crate::tier::remote::RemoteLog;
 use crate::tier::manifest_rebuild::fetch_manifest;
+use crate::tier::remote::RemoteLog;
 use crate::tier::schedule::{TierJob, TieredPartition};
 use crate::tier::{BucketRole, Tier, TierError, TierStats, has_elapsed};
 
@@ -61,7 +61,15 @@ impl<P: Platform> Tiering<P> {
         ));
         let ((publisher, active_bytes), log, repairer) =
             (Default::default(), Rc::clone(log), repairer());
-        let tiering = Rc::new(Self { log, repairer, tier, remote, state, publisher, reported_active_segment_bytes: active_bytes });
+        let tiering = Rc::new(Self {
+            log,
+            repairer,
+            tier,
+            remote,
+            state,
+            publisher,
+            reported_active_segment_bytes: active_bytes,
+        });
         tiering.tier.job_scheduler.register(Rc::<Self>::downgrade(&tiering));
         Some(tiering)
     }
@@ -145,7 +153,10 @@ impl<P: Platform> Tiering<P> {
     }
 
     fn report_active_segment_bytes(&self, bytes: u64) {
-        self.tier.ownership.pressure.record_active_len(self.reported_active_segment_bytes.replace(bytes), bytes);
+        self.tier
+            .ownership
+            .pressure
+            .record_active_len(self.reported_active_segment_bytes.replace(bytes), bytes);
     }
 
     /// Queues the jobs that are due.
@@ -155,12 +166,19 @@ impl<P: Platform> Tiering<P> {
 
     fn schedule(self: &Rc<Self>, job: TierJob) {
         let is_due = || match job {
-            TierJob::FetchLogEndUrgently if !self.state().is_request_waiting_for_bucket_probe => false,
-            TierJob::FetchLogEnd | TierJob::FetchLogEndUrgently => self.state().needs_bucket_probe(self.role()),
+            TierJob::FetchLogEndUrgently if !self.state().is_request_waiting_for_bucket_probe => {
+                false
+            }
+            TierJob::FetchLogEnd | TierJob::FetchLogEndUrgently => {
+                self.state().needs_bucket_probe(self.role())
+            }
             TierJob::UpdateBucket => self.is_upload_round_due(),
             TierJob::SealAndEvict => self.is_local_job_due(),
         };
-        if self.log.is_maintenance_allowed() && self.state().may_queue(job, self.tier.now_us()) && is_due() {
+        if self.log.is_maintenance_allowed()
+            && self.state().may_queue(job, self.tier.now_us())
+            && is_due()
+        {
             self.update(|state| state.mark_queued(job));
             self.tier.queue_job(job, Rc::<Self>::downgrade(self));
         }
@@ -168,13 +186,20 @@ impl<P: Platform> Tiering<P> {
 
     async fn run(self: Rc<Self>, job: TierJob) {
         let result = match job {
-            TierJob::FetchLogEnd | TierJob::FetchLogEndUrgently if self.state().is_probing_bucket => Ok(()),
-            TierJob::FetchLogEnd | TierJob::FetchLogEndUrgently => self.probe_bucket_end_offset().await,
+            TierJob::FetchLogEnd | TierJob::FetchLogEndUrgently
+                if self.state().is_probing_bucket =>
+            {
+                Ok(())
+            }
+            TierJob::FetchLogEnd | TierJob::FetchLogEndUrgently => {
+                self.probe_bucket_end_offset().await
+            }
             TierJob::UpdateBucket => self.run_upload_round().await,
             TierJob::SealAndEvict => self.run_local_job().await,
         };
-        let result =
-            result.map_err(|error| if self.log.is_maintenance_allowed() { error } else { TierError::Closed });
+        let result = result.map_err(|error| {
+            if self.log.is_maintenance_allowed() { error } else { TierError::Closed }
+        });
         self.update(|state| state.record_result(job, &result, self.tier.now_us()));
         self.repairer.schedule_damage_marker_update();
         match &result {
@@ -202,7 +227,8 @@ impl<P: Platform> Tiering<P> {
             }
             None
         };
-        let ((failed_us, took), mut end) = (tier.failed_log_end_fetch_time_and_duration.get(), None);
+        let ((failed_us, took), mut end) =
+            (tier.failed_log_end_fetch_time_and_duration.get(), None);
         let is_needed = || self.state().needs_bucket_probe(self.role());
         if is_needed() && has_elapsed(took * FAILED_PROBE_BACKOFF_FACTOR, failed_us, began_us) {
             let read = run_with_deadline(tier.platform.clock().sleep(STARTUP_BUCKET_TIMEOUT), read);
@@ -211,8 +237,10 @@ impl<P: Platform> Tiering<P> {
             let read = read.await;
             self.update(|state| state.is_probing_bucket = false);
             end = read.ok_or(TierError::Closed)?.flatten();
-            let took = Duration::from_micros(tier.now_us().abs_diff(began_us)).min(STARTUP_BUCKET_TIMEOUT);
-            end.is_none().then(|| tier.failed_log_end_fetch_time_and_duration.set((tier.now_us(), took)));
+            let took =
+                Duration::from_micros(tier.now_us().abs_diff(began_us)).min(STARTUP_BUCKET_TIMEOUT);
+            end.is_none()
+                .then(|| tier.failed_log_end_fetch_time_and_duration.set((tier.now_us(), took)));
         }
         let has_published = !self.remote.manifest.borrow().segments.is_empty();
         match end {
@@ -234,15 +262,21 @@ impl<P: Platform> Tiering<P> {
         if is_ahead {
             self.tier.ownership.set_lags_bucket();
         }
-        let found = if is_ahead { BucketEndComparison::AheadOfLocalLog } else { BucketEndComparison::NotAhead };
+        let found = if is_ahead {
+            BucketEndComparison::AheadOfLocalLog
+        } else {
+            BucketEndComparison::NotAhead
+        };
         self.update(|state| state.bucket_end = found);
     }
 
     /// Runs upload rounds while `is_pending` returns true, unless they fail or the partition may
     /// not write to the bucket.
     pub(super) async fn run_upload_rounds_while(self: &Rc<Self>, is_pending: impl Fn() -> bool) {
-        let may_succeed =
-            || self.state().job(TierJob::UpdateBucket).consecutive_failures < 2 && self.generation().is_some();
+        let may_succeed = || {
+            self.state().job(TierJob::UpdateBucket).consecutive_failures < 2
+                && self.generation().is_some()
+        };
         while is_pending() && may_succeed() && self.log.is_maintenance_allowed() {
             self.schedule(TierJob::UpdateBucket);
             self.tier.platform.clock().sleep(Duration::from_millis(5)).await;

@@ -26,7 +26,8 @@ use crate::tier::deletion_permit::DeletionReason;
 impl<P: Platform> UploadRound<'_, P> {
     /// Processes every local file of an evicted segment, and returns the first error.
     pub(super) async fn process_files_of_evicted_segments(&mut self) -> Result<(), TierError> {
-        let (returned, mut result) = (self.remote.evicted_segments_with_local_file.borrow().clone(), Ok(()));
+        let (returned, mut result) =
+            (self.remote.evicted_segments_with_local_file.borrow().clone(), Ok(()));
         // Newest first, so that each file's range ends where the next file begins.
         for base in returned.into_iter().rev() {
             result = result.and(self.process_file_of_evicted_segment(base).await);
@@ -39,7 +40,11 @@ impl<P: Platform> UploadRound<'_, P> {
     async fn upload_files_missing_from_bucket(&mut self) -> Result<(), TierError> {
         let log = self.log;
         // A replica fills these ranges in `upload_missing_ranges` instead.
-        for hole in log.offsets_missing_from_bucket(false).into_iter().filter(|_| !log.shared.has_replicas()) {
+        for hole in log
+            .offsets_missing_from_bucket(false)
+            .into_iter()
+            .filter(|_| !log.shared.has_replicas())
+        {
             let files = log.local_segments().await;
             for file in files.into_iter().filter(|file| hole.contains(&file.first_offset)) {
                 let file = SealedSegment { end_offset: file.end_offset.min(hole.end), ..file };
@@ -90,9 +95,19 @@ impl<P: Platform> UploadRound<'_, P> {
         let mut next = base.max(self.remote.manifest.borrow().start);
         while next < file.runs.last().map_or(base + 1, |run| run.offsets.end) {
             let Some(segment) = self.log.published_segment(next) else { return Ok(false) };
-            if !self.tier.is_log_intact(self.log.segment_object(segment), &self.log.throttle_that_never_delays()).await?
+            if !self
+                .tier
+                .is_log_intact(
+                    self.log.segment_object(segment),
+                    &self.log.throttle_that_never_delays(),
+                )
+                .await?
                 || (segment.is_damaged
-                    && !self.log.audit_object(segment).await?.has_all_valid_batches_of(file, next..segment.end))
+                    && !self
+                        .log
+                        .audit_object(segment)
+                        .await?
+                        .has_all_valid_batches_of(file, next..segment.end))
             {
                 return Ok(false);
             }
@@ -103,7 +118,11 @@ impl<P: Platform> UploadRound<'_, P> {
 
     /// Whether the bucket holds the same batches as the `file` at `base`. The caller has checked
     /// that the bucket covers the file's offsets.
-    async fn bucket_has_same_batches(&self, base: u64, file: &SegmentAudit) -> Result<bool, TierError> {
+    async fn bucket_has_same_batches(
+        &self,
+        base: u64,
+        file: &SegmentAudit,
+    ) -> Result<bool, TierError> {
         let Some(run) = file.runs.last() else { return Ok(true) };
         if self
             .log
@@ -190,7 +209,10 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         // Keep an object that cannot be read now, because it may hold batches that the file lacks.
         if let Some((segment, _)) = listed.filter(|_| file.lost_offsets(base..end).next().is_some())
-            && !self.tier.is_log_intact(log.segment_object(segment), &log.throttle_that_never_delays()).await?
+            && !self
+                .tier
+                .is_log_intact(log.segment_object(segment), &log.throttle_that_never_delays())
+                .await?
         {
             return Ok(false);
         }
@@ -202,7 +224,8 @@ impl<P: Platform> UploadRound<'_, P> {
         };
         self.state.is_garbage_scan_current = false;
         let uploaded = self.upload_segment(&sealed, self.writable_generation()?).await?;
-        let head = listed.map(|(segment, object)| (manifest_entry_ending_at(segment, object, base), object));
+        let head = listed
+            .map(|(segment, object)| (manifest_entry_ending_at(segment, object, base), object));
         let parts = Vec::from_iter(head.into_iter().chain([(uploaded, file)]));
         self.publish_replacing(base..end, parts.iter().map(|(part, _)| *part).collect()).await?;
         for (part, audit) in parts {
@@ -224,7 +247,9 @@ impl<P: Platform> UploadRound<'_, P> {
         };
         let known = self.remote.manifest.borrow();
         let later = known.from(end).iter().find(|it| !it.is_damaged).map(|it| it.last_timestamp);
-        Ok(next.or(later).map_or(self.log.writer_view.extent().last_timestamp, |us| us.saturating_sub(1)))
+        Ok(next
+            .or(later)
+            .map_or(self.log.writer_view.extent().last_timestamp, |us| us.saturating_sub(1)))
     }
 
     /// Whether the `file` at `base`, of which the bucket has no batch, fits into the log in offsets
@@ -261,7 +286,11 @@ fn ends_with_last_batch(run: &ValidBatchRun, segment: &RemoteSegment) -> bool {
 
 /// Returns the manifest entry of the damaged `segment` without the offsets from `end` on. The entry
 /// is no longer marked as damaged if `object` lacked only these offsets.
-fn manifest_entry_ending_at(segment: RemoteSegment, object: &SegmentAudit, end: u64) -> RemoteSegment {
+fn manifest_entry_ending_at(
+    segment: RemoteSegment,
+    object: &SegmentAudit,
+    end: u64,
+) -> RemoteSegment {
     match &object.runs[..] {
         [run] if run.offsets == (segment.base..end) && run.positions == (0..segment.bytes) => {
             let last_timestamp = if segment.time_goes_back {

@@ -15,7 +15,9 @@ use crate::notice::Notice;
 use crate::partition::SealedSegment;
 use crate::read::ReaderKind;
 use crate::tier::TierError;
-use crate::tier::manifest_merge::{LocalLog, LocalSegment, merge_manifests_with_local_log, union_of_manifests};
+use crate::tier::manifest_merge::{
+    LocalLog, LocalSegment, merge_manifests_with_local_log, union_of_manifests,
+};
 use crate::tier::manifest_rebuild::{FetchedManifest, fetch_manifest, upload_id};
 
 impl<P: Platform> UploadRound<'_, P> {
@@ -25,7 +27,7 @@ impl<P: Platform> UploadRound<'_, P> {
         let FetchedManifest { manifest: mut stored, version, is_missing_or_damaged: is_lost } =
             fetch_manifest(&*tier.store, log.location.incarnation).await?;
         let is_superseded = self.generation.is_some_and(|ours| stored.generation > ours);
-        if is_superseded && !canary::is(Canary::IgnoredGeneration) {
+        if is_superseded && !canary::is_active(Canary::IgnoredGeneration) {
             return Err(tier.ownership.fence());
         }
         if is_lost {
@@ -99,11 +101,12 @@ impl<P: Platform> UploadRound<'_, P> {
             segments_kept_until_ownership_confirmed: inherited,
             ..StoredManifest::default()
         });
-        remote.manifest.borrow_mut().offsets = if log.partition().consumer_offset_entries().is_none() {
-            stored.offsets
-        } else {
-            Vec::new()
-        };
+        remote.manifest.borrow_mut().offsets =
+            if log.partition().consumer_offset_entries().is_none() {
+                stored.offsets
+            } else {
+                Vec::new()
+            };
         self.repairer.find_missing_files().await;
         Ok(())
     }
@@ -117,7 +120,8 @@ impl<P: Platform> UploadRound<'_, P> {
         let (log, remote) = (self.log, self.remote);
         let local = self.describe_local_log().await;
         if self.generation.is_none() {
-            let (known, first) = (remote.manifest.borrow(), log.segments.borrow().first_base_offset());
+            let (known, first) =
+                (remote.manifest.borrow(), log.segments.borrow().first_base_offset());
             let mut merged = union_of_manifests(stored, &known);
             // This node does not own the bucket, whose owner may have different messages at the
             // same offsets. A segment that is known locally is therefore replaced only by a later
@@ -151,7 +155,8 @@ impl<P: Platform> UploadRound<'_, P> {
         // Durably record where the logs diverge, because retention will eventually delete the local
         // files that reveal it.
         if let Some(other) = stored.segments.last() {
-            log.record_history_fork(Fork { offset, epoch: other.last_timestamp.saturating_add(1) }).await?;
+            log.record_history_fork(Fork { offset, epoch: other.last_timestamp.saturating_add(1) })
+                .await?;
         }
         Err(TierError::Diverged { offset })
     }
@@ -177,7 +182,8 @@ impl<P: Platform> UploadRound<'_, P> {
             return Err(behind);
         }
         let Some(last) = stored.segments.iter().rfind(|s| s.bytes > 0) else { return Ok(true) };
-        let audit = self.tier.audit(log.segment_object(*last), &log.throttle_that_never_delays()).await?;
+        let audit =
+            self.tier.audit(log.segment_object(*last), &log.throttle_that_never_delays()).await?;
         let Some(theirs) = audit.runs.last().map(|run| run.last_header) else { return Ok(true) };
         if theirs.base_offset < log.segments.borrow().first_base_offset() {
             // No local file will ever hold that batch, and reads from the bucket are waiting for
@@ -202,7 +208,8 @@ impl<P: Platform> UploadRound<'_, P> {
     ) -> Result<(), TierError> {
         let (log, tiering) = (self.log, self.tiering);
         let (trimmed, durable) = (log.writer_view.extent().start, log.writer_view.durable());
-        let start = remote.unwrap_or(u64::MAX).min(manifest.bounds().local_start_offset).max(trimmed);
+        let start =
+            remote.unwrap_or(u64::MAX).min(manifest.bounds().local_start_offset).max(trimmed);
         log.dir
             .commit_manifest(
                 manifest,
@@ -219,7 +226,10 @@ impl<P: Platform> UploadRound<'_, P> {
     pub(super) async fn describe_local_log(&self) -> LocalLog {
         let (view, mut sealed) = (&self.log.view, self.log.local_segments().await);
         // A segment may have been sealed meanwhile.
-        while sealed.last().is_some_and(|last| last.end_offset < view.segments.borrow().active_base_offset()) {
+        while sealed
+            .last()
+            .is_some_and(|last| last.end_offset < view.segments.borrow().active_base_offset())
+        {
             sealed = self.log.local_segments().await;
         }
         let segments = view.segments.borrow();
@@ -236,6 +246,10 @@ impl<P: Platform> UploadRound<'_, P> {
         };
         sealed.retain(|sealed| sealed.first_offset >= segments.first_base_offset());
         let sealed = sealed.iter().map(describe).collect();
-        LocalLog { sealed, active_base: segments.active_base_offset(), forks: self.log.history_forks() }
+        LocalLog {
+            sealed,
+            active_base: segments.active_base_offset(),
+            forks: self.log.history_forks(),
+        }
     }
 }

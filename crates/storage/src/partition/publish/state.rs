@@ -81,7 +81,11 @@ pub(super) struct JobState {
 
 impl PartitionTieringState {
     pub(super) fn new(opened_us: u64, is_start_unknown: bool) -> PartitionTieringState {
-        PartitionTieringState { opened_us, is_start_offset_unknown: is_start_unknown, ..PartitionTieringState::default() }
+        PartitionTieringState {
+            opened_us,
+            is_start_offset_unknown: is_start_unknown,
+            ..PartitionTieringState::default()
+        }
     }
 
     pub(super) fn job(&self, job: TierJob) -> JobState {
@@ -90,20 +94,25 @@ impl PartitionTieringState {
 
     /// The time until appends stop waiting for the bucket.
     pub(super) fn time_until_startup_deadline(&self, monotonic_us: u64) -> Duration {
-        STARTUP_BUCKET_TIMEOUT.saturating_sub(Duration::from_micros(monotonic_us.abs_diff(self.opened_us)))
+        STARTUP_BUCKET_TIMEOUT
+            .saturating_sub(Duration::from_micros(monotonic_us.abs_diff(self.opened_us)))
     }
 
     /// Whether the bucket's end offset should be read. A failed read is normally not repeated,
     /// because the next upload round reads the manifest anyway. A fenced node runs no upload
     /// rounds, so it does repeat the read.
     pub(super) fn needs_bucket_probe(&self, role: BucketRole) -> bool {
-        let is_repeated = self.bucket_end == BucketEndComparison::ProbeFailed && role == BucketRole::Fenced;
-        role != BucketRole::ReadOnly && (self.bucket_end == BucketEndComparison::NotProbed || is_repeated)
+        let is_repeated =
+            self.bucket_end == BucketEndComparison::ProbeFailed && role == BucketRole::Fenced;
+        role != BucketRole::ReadOnly
+            && (self.bucket_end == BucketEndComparison::NotProbed || is_repeated)
     }
 
     /// False while `job` is queued, or backs off after a failure.
     pub(super) fn may_queue(&self, job: TierJob, now_us: u64) -> bool {
-        let JobState { is_queued, consecutive_failures: failures, last_failure_us: failed_us, .. } = self.job(job);
+        let JobState {
+            is_queued, consecutive_failures: failures, last_failure_us: failed_us, ..
+        } = self.job(job);
         let pause = (RETRY_DELAY_MIN * (1 << failures.min(8)) / 2).min(RETRY_DELAY_MAX);
         !is_queued && (failures == 0 || has_elapsed(pause, failed_us, now_us))
     }
@@ -129,7 +138,8 @@ impl PartitionTieringState {
             }
             Err(TierError::Closed) => {}
             Err(error) => {
-                (state.consecutive_failures, state.last_failure_us) = (state.consecutive_failures.saturating_add(1), now_us);
+                (state.consecutive_failures, state.last_failure_us) =
+                    (state.consecutive_failures.saturating_add(1), now_us);
                 self.is_diverged |= matches!(error, TierError::Diverged { .. });
             }
         }
@@ -144,8 +154,10 @@ impl PartitionTieringState {
         is_stale: bool,
         monotonic_us: u64,
     ) -> [(Condition, bool); 4] {
-        let (job, is_early) =
-            (self.job(TierJob::UpdateBucket), !self.time_until_startup_deadline(monotonic_us).is_zero());
+        let (job, is_early) = (
+            self.job(TierJob::UpdateBucket),
+            !self.time_until_startup_deadline(monotonic_us).is_zero(),
+        );
         // Whether the comparison with the bucket is still expected to happen. A slow or failing
         // local disk only delays it.
         let is_expected = if job.consecutive_failures == 0 {
@@ -159,9 +171,13 @@ impl PartitionTieringState {
             // later take the bucket over.
             (BucketEndComparison::NotAhead, _) | (_, BucketRole::ReadOnly) => (false, false),
             (BucketEndComparison::AheadOfLocalLog, BucketRole::Undecided) => (is_early, !is_early),
-            (BucketEndComparison::AheadOfLocalLog, BucketRole::Owner | BucketRole::Fenced) => (false, true),
+            (BucketEndComparison::AheadOfLocalLog, BucketRole::Owner | BucketRole::Fenced) => {
+                (false, true)
+            }
             _ if is_stale => (is_early, !is_early),
-            (BucketEndComparison::NotProbed | BucketEndComparison::ManifestLost, _) => (is_early, false),
+            (BucketEndComparison::NotProbed | BucketEndComparison::ManifestLost, _) => {
+                (is_early, false)
+            }
             (BucketEndComparison::ProbeFailed, _) => (false, false),
         };
         let may_compare =

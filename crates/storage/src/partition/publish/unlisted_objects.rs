@@ -9,7 +9,9 @@ use corelog_io::Platform;
 use super::upload_round::UploadRound;
 use crate::partition::SealedSegment;
 use crate::tier::TierError;
-use crate::tier::manifest_merge::{LocalLog, LocalSegment, merge_manifests_with_local_log, union_of_manifests};
+use crate::tier::manifest_merge::{
+    LocalLog, LocalSegment, merge_manifests_with_local_log, union_of_manifests,
+};
 use crate::tier::manifest_rebuild::{ObjectListing, upload_id};
 
 impl<P: Platform> UploadRound<'_, P> {
@@ -33,9 +35,14 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         let mut listing = ObjectListing::load(&*tier.store, stored.incarnation).await?;
         listing.evicted_end = remote.local_start.get();
-        listing.accepted_loss_markers().filter(|_| !is_repeated).for_each(|(_, gap)| log.accepted_losses.record(gap));
-        let mut all =
-            RemoteManifest { segments: union_of_manifests(stored, &remote.manifest.borrow()), ..stored.clone() };
+        listing
+            .accepted_loss_markers()
+            .filter(|_| !is_repeated)
+            .for_each(|(_, gap)| log.accepted_losses.record(gap));
+        let mut all = RemoteManifest {
+            segments: union_of_manifests(stored, &remote.manifest.borrow()),
+            ..stored.clone()
+        };
         all.trim(remote.manifest.borrow().start);
         let listed = all.clone();
         listing.replace_damaged_logs(&*tier.store, &mut all).await?;
@@ -91,7 +98,10 @@ impl<P: Platform> UploadRound<'_, P> {
             is_ours && !log.shared.has_replicas() && local.extends_beyond(last)
         });
         let logs = listing.log_objects_from(all.end(), all.generation);
-        let Some(needed) = self.last_object_with_batches_missing_locally(&logs, &local).await? else { return Ok(()) };
+        let Some(needed) = self.last_object_with_batches_missing_locally(&logs, &local).await?
+        else {
+            return Ok(());
+        };
         let first = local.sealed.first().map_or(local.active_base, |first| first.base);
         let bases: BTreeSet<u64> = logs.iter().map(|object| object.base).collect();
         let last = bases.range(..local.active_base.min(needed + 1)).next_back();
@@ -107,7 +117,8 @@ impl<P: Platform> UploadRound<'_, P> {
             // uploaded object would match its local file, and a later comparison would wrongly
             // conclude that the objects before it belong to this log too.
             if self.generation.is_none()
-                || merge_manifests_with_local_log(all, &self.remote.manifest.borrow(), &local).is_err()
+                || merge_manifests_with_local_log(all, &self.remote.manifest.borrow(), &local)
+                    .is_err()
             {
                 end = file.base;
                 break;
@@ -134,7 +145,10 @@ impl<P: Platform> UploadRound<'_, P> {
         loop {
             let mut longer = all.clone();
             listing.extend_manifest(&*tier.store, &mut longer, 0).await?;
-            if longer.end() > marked || merge_manifests_with_local_log(&longer, &remote.manifest.borrow(), &local).is_err() {
+            if longer.end() > marked
+                || merge_manifests_with_local_log(&longer, &remote.manifest.borrow(), &local)
+                    .is_err()
+            {
                 return Ok(());
             }
             *all = longer;
@@ -186,10 +200,13 @@ impl<P: Platform> UploadRound<'_, P> {
         // object begins.
         let next = objects.range(file.base + 1..file.end).next().filter(|_| file.has_damaged_end);
         let end_offset = next.copied().unwrap_or(file.end);
-        if objects.contains(&file.base) && !self.log.are_offsets_intact_on_disk(file.base..end_offset).await? {
+        if objects.contains(&file.base)
+            && !self.log.are_offsets_intact_on_disk(file.base..end_offset).await?
+        {
             return Ok(None);
         }
-        let last_timestamp = file.last_timestamp.unwrap_or(self.log.writer_view.extent().last_timestamp);
+        let last_timestamp =
+            file.last_timestamp.unwrap_or(self.log.writer_view.extent().last_timestamp);
         let (first_offset, bytes) = (file.base, file.bytes);
         let sealed = SealedSegment { first_offset, end_offset, bytes, last_timestamp };
         self.upload_segment(&sealed, self.writable_generation()?).await.map(Some)

@@ -42,9 +42,14 @@ pub(super) struct Backoff {
 impl Backoff {
     /// Returns the visible offset ranges to upload now: those of damaged objects, and holes between
     /// objects.
-    pub(super) fn offset_ranges_due_for_upload<P: Platform>(&self, tiering: &Tiering<P>) -> Vec<Range<u64>> {
+    pub(super) fn offset_ranges_due_for_upload<P: Platform>(
+        &self,
+        tiering: &Tiering<P>,
+    ) -> Vec<Range<u64>> {
         let Tiering { log, repairer, tier, .. } = tiering;
-        if !log.shared.has_replicas() || !has_elapsed(self.pause, self.last_attempt_us, tier.now_us()) {
+        if !log.shared.has_replicas()
+            || !has_elapsed(self.pause, self.last_attempt_us, tier.now_us())
+        {
             return Vec::new();
         }
         let has_peers = repairer.has_peers();
@@ -72,11 +77,15 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         let since_us = self.tier.now_us();
         let rest = BACKOFF_AFTER_SLOW_ATTEMPT_MAX.min(
-            Duration::from_micros(since_us.saturating_sub(began_us)) * BACKOFF_TO_ATTEMPT_DURATION_RATIO,
+            Duration::from_micros(since_us.saturating_sub(began_us))
+                * BACKOFF_TO_ATTEMPT_DURATION_RATIO,
         );
-        let pause = (2 * self.state.reupload_backoff.pause).clamp(BACKOFF_MIN, BACKOFF_MAX).max(rest);
-        self.state.reupload_backoff =
-            Backoff { last_attempt_us: since_us, pause: if rewritten > 0 { BACKOFF_MIN } else { pause } };
+        let pause =
+            (2 * self.state.reupload_backoff.pause).clamp(BACKOFF_MIN, BACKOFF_MAX).max(rest);
+        self.state.reupload_backoff = Backoff {
+            last_attempt_us: since_us,
+            pause: if rewritten > 0 { BACKOFF_MIN } else { pause },
+        };
         Ok(())
     }
 
@@ -85,7 +94,10 @@ impl<P: Platform> UploadRound<'_, P> {
     /// but turns out to hold every batch, because a new upload clears that mark.
     pub(super) async fn should_reupload(&self, offsets: &Range<u64>) -> Result<bool, TierError> {
         let Some(listed) = self.log.published_segment(offsets.start) else { return Ok(true) };
-        let audit = self.tier.audit(self.log.segment_object(listed), &self.log.throttle_that_never_delays()).await?;
+        let audit = self
+            .tier
+            .audit(self.log.segment_object(listed), &self.log.throttle_that_never_delays())
+            .await?;
         let mut is_refused = true;
         for lost in audit.lost_offsets(offsets.clone()) {
             let mut gap = GapFetcher::new(self.repairer, lost.clone());
@@ -104,7 +116,10 @@ impl<P: Platform> UploadRound<'_, P> {
     /// Uploads and publishes new objects for `offsets`, which are either one published segment or a
     /// hole. The objects hold every batch that is intact on the disk or in the bucket, or that
     /// another replica supplies.
-    pub(super) async fn reupload_and_publish(&mut self, offsets: Range<u64>) -> Result<(), TierError> {
+    pub(super) async fn reupload_and_publish(
+        &mut self,
+        offsets: Range<u64>,
+    ) -> Result<(), TierError> {
         let (tier, mut objects) = (self.tier, Vec::new());
         self.state.is_garbage_scan_current = false;
         if let Err(error) = Box::pin(self.upload_range(offsets.clone(), &mut objects)).await {
@@ -139,7 +154,8 @@ impl<P: Platform> UploadRound<'_, P> {
             let _permit = tier.acquire_buffer_permit(TARGET_OBJECT_BYTES).await;
             // End the object at a file boundary, because a file can be evicted only if an object
             // ends where it does.
-            let end = log.segments.borrow().next_base_offset(next).unwrap_or(u64::MAX).min(offsets.end);
+            let end =
+                log.segments.borrow().next_base_offset(next).unwrap_or(u64::MAX).min(offsets.end);
             let (base, mut bytes, mut last_timestamp) = (next, Vec::new(), 0);
             while next < end && bytes.len() < TARGET_OBJECT_BYTES {
                 self.writable_generation()?;
@@ -183,7 +199,9 @@ impl<P: Platform> UploadRound<'_, P> {
             Err(resume) => resume,
         };
         let read = loop {
-            match read::read_batches_from_bucket(self.log, self.remote, offset, READ_CHUNK_BYTES).await {
+            match read::read_batches_from_bucket(self.log, self.remote, offset, READ_CHUNK_BYTES)
+                .await
+            {
                 Err(PollError::Fetching) => {
                     self.tier.platform.clock().sleep(Duration::from_millis(5)).await
                 }
@@ -227,7 +245,9 @@ impl<P: Platform> UploadRound<'_, P> {
         match read {
             Ok(bytes) => Ok(verified_batches(self.log.location.partition_id, &bytes, offset)
                 .map_err(|_| offset + 1)),
-            Err(error) if let Some((_, resume)) = self.log.damaged_segment_and_resume_offset(&error) => {
+            Err(error)
+                if let Some((_, resume)) = self.log.damaged_segment_and_resume_offset(&error) =>
+            {
                 Ok(Err(resume.unwrap_or(u64::MAX).max(offset + 1)))
             }
             Err(error) => Err(TierError::unavailable(error.to_string())),

@@ -88,7 +88,10 @@ impl<P: Platform> Tiering<P> {
             return segments.active_base_offset() > 0
                 || log.awaits_consumer_offset_restore.get()
                 || state.manifest_check_requests.is_pending()
-                || matches!(state.bucket_end, BucketEndComparison::AheadOfLocalLog | BucketEndComparison::ProbeFailed);
+                || matches!(
+                    state.bucket_end,
+                    BucketEndComparison::AheadOfLocalLog | BucketEndComparison::ProbeFailed
+                );
         };
         // In reverse order, the first entry is the segment that holds the visible end. The second
         // is the newest segment that is sealed and wholly visible.
@@ -100,7 +103,9 @@ impl<P: Platform> Tiering<P> {
             || state.is_diverged
             || !remote.evicted_segments_with_local_file.borrow().is_empty()
             || remote.suspect_segments.borrow().values().any(|known| *known != DamageState::Lost)
-            || self.evictable_end_offset(u64::MAX).is_some_and(|due| due > state.eviction_verified_end_offset)
+            || self
+                .evictable_end_offset(u64::MAX)
+                .is_some_and(|due| due > state.eviction_verified_end_offset)
             || !publisher.lost_object_checks.due_segments(self).is_empty()
             || !publisher.reupload_backoff.offset_ranges_due_for_upload(self).is_empty()
             || publisher.accepted_losses_in_bucket != Some(log.accepted_losses.offset_ranges())
@@ -198,7 +203,11 @@ impl<P: Platform> UploadRound<'_, P> {
         // processed.
         returned?;
         let verified = self.verify_possibly_damaged_objects().await;
-        uploaded.and(eviction_check).and(collected).and(verified).and(self.upload_missing_ranges().await)
+        uploaded
+            .and(eviction_check)
+            .and(collected)
+            .and(verified)
+            .and(self.upload_missing_ranges().await)
     }
 
     /// Returns the first offset that has not been uploaded.
@@ -211,7 +220,9 @@ impl<P: Platform> UploadRound<'_, P> {
     /// the bucket.
     pub(super) fn writable_generation(&self) -> Result<u64, TierError> {
         let is_fenced = self.tier.ownership.is_fenced();
-        self.generation.filter(|_| self.log.is_maintenance_allowed() && !is_fenced).ok_or(TierError::Closed)
+        self.generation
+            .filter(|_| self.log.is_maintenance_allowed() && !is_fenced)
+            .ok_or(TierError::Closed)
     }
 
     /// Records `segments` as published, except for any that retention has deleted meanwhile.
@@ -242,13 +253,17 @@ impl<P: Platform> UploadRound<'_, P> {
         // A replica's batches above the visible end may still be truncated.
         let visible = log.visible_end_limit.get();
         sealed.retain(|segment| segment.first_offset >= next && segment.end_offset <= visible);
-        match sealed.iter().position(|segment| self.repairer.expects_repair_from_peers(segment.first_offset)) {
+        match sealed
+            .iter()
+            .position(|segment| self.repairer.expects_repair_from_peers(segment.first_offset))
+        {
             // The first segment is awaiting a repair. `Closed` ends the upload without reporting a
             // failure, and the next periodic check of the partition tries again.
             Some(0) => return Err(TierError::Closed),
             sound => sealed.truncate(sound.unwrap_or(usize::MAX)),
         }
-        sealed.truncate(MAX_SEGMENTS_PER_ROUND.saturating_sub(self.state.unpublished_uploads.len()));
+        sealed
+            .truncate(MAX_SEGMENTS_PER_ROUND.saturating_sub(self.state.unpublished_uploads.len()));
         sealed.retain(|segment| {
             let fits = bytes < MAX_BYTES_PER_ROUND;
             bytes += segment.bytes.unwrap_or(0);
@@ -295,7 +310,13 @@ impl<P: Platform> UploadRound<'_, P> {
             RemoteSegment { base, end, generation, bytes, last_timestamp, ..Default::default() };
         let (file, object) =
             (log.shared.scheduled_file(IoClass::Upload, file), log.segment_object(segment));
-        let local = UploadSource { file, path: &path, object, index_entries: hints, should_continue: &is_wanted };
+        let local = UploadSource {
+            file,
+            path: &path,
+            object,
+            index_entries: hints,
+            should_continue: &is_wanted,
+        };
         is_wanted().then_some(()).ok_or(TierError::Closed)?;
         let uploaded = tier.upload(&local).await?;
         tier.update_stats(|stats| {
@@ -331,8 +352,11 @@ impl<P: Platform> UploadRound<'_, P> {
         manifest.segments.extend(&self.state.unpublished_uploads);
         let listed = manifest.segments.len();
         manifest.trim(manifest.start.max(stored.start_offset));
-        let is_provisional = stored.segments_kept_until_ownership_confirmed.is_some() && tier.ownership.is_provisional();
-        if let Some(inherited) = stored.segments_kept_until_ownership_confirmed.as_ref().filter(|_| is_provisional) {
+        let is_provisional = stored.segments_kept_until_ownership_confirmed.is_some()
+            && tier.ownership.is_provisional();
+        if let Some(inherited) =
+            stored.segments_kept_until_ownership_confirmed.as_ref().filter(|_| is_provisional)
+        {
             let trimmed = inherited.partition_point(|segment| segment.end <= manifest.start);
             manifest.segments.splice(..0, inherited[..trimmed].iter().copied());
             manifest.start = stored.start_offset;
@@ -340,11 +364,14 @@ impl<P: Platform> UploadRound<'_, P> {
         (manifest.generation, manifest.sequence) = (generation, stored.sequence + 1);
         // The log's last timestamp is an upper bound for every batch, including batches that
         // retention has deleted.
-        manifest.last_timestamp = manifest.last_timestamp.max(log.writer_view.extent().last_timestamp);
+        manifest.last_timestamp =
+            manifest.last_timestamp.max(log.writer_view.extent().last_timestamp);
         manifest.offsets = log.partition().consumer_offset_entries().unwrap_or(manifest.offsets);
         let has_dropped = manifest.start > stored.start_offset || manifest.segments.len() < listed;
-        let is_confirmed = stored.segments_kept_until_ownership_confirmed.is_some() && !is_provisional;
-        self.state.is_garbage_scan_current &= !has_dropped && !is_confirmed && !self.state.has_objects_not_in_manifest;
+        let is_confirmed =
+            stored.segments_kept_until_ownership_confirmed.is_some() && !is_provisional;
+        self.state.is_garbage_scan_current &=
+            !has_dropped && !is_confirmed && !self.state.has_objects_not_in_manifest;
         let key = manifest_key(manifest.incarnation);
         let write = tier.store.put_if(&key, manifest.encode().into(), stored.version.as_ref());
         let version = match write.await {
@@ -364,10 +391,11 @@ impl<P: Platform> UploadRound<'_, P> {
             written_at_us: tier.now_us(),
             is_outdated: false,
             is_written_by_this_run: true,
-            segments_kept_until_ownership_confirmed: is_provisional.then(|| manifest.segments.clone()),
+            segments_kept_until_ownership_confirmed: is_provisional
+                .then(|| manifest.segments.clone()),
         });
-        let has_first_offsets =
-            !manifest.offsets.is_empty() && stored.consumer_offsets_checksum == offsets_checksum_of(&[]);
+        let has_first_offsets = !manifest.offsets.is_empty()
+            && stored.consumer_offsets_checksum == offsets_checksum_of(&[]);
         self.tiering.update(|state| {
             state.manifest_copy_requests.requested += u64::from(has_dropped || has_first_offsets)
         });

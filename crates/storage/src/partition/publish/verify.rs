@@ -16,8 +16,8 @@ use crate::partition::repair::CopySource;
 use crate::repair_source::SourceError;
 use crate::segment::audit::SegmentAudit;
 use crate::segment::set::SealedInfo;
-use crate::tier::remote::DamageState;
 use crate::tier::manifest_rebuild::ObjectListing;
+use crate::tier::remote::DamageState;
 use crate::tier::schedule::TierJob;
 use crate::tier::{TierError, has_elapsed};
 
@@ -42,7 +42,8 @@ impl LostObjectChecks {
         let suspects = tiering.remote.suspect_segments.borrow();
         let lost = suspects.iter().filter(|it| *it.1 == DamageState::Lost).map(|it| *it.0);
         lost.filter(|base| {
-            !self.corrupt_base_offsets.contains(base) && !tiering.repairer.is_object_loss_accepted(*base)
+            !self.corrupt_base_offsets.contains(base)
+                && !tiering.repairer.is_object_loss_accepted(*base)
         })
         .filter_map(|base| tiering.log.published_segment(base))
         .collect()
@@ -54,7 +55,7 @@ impl<P: Platform> UploadRound<'_, P> {
     /// evicted. Segments from offset `fresh` on were uploaded in this round, and are not read back.
     pub(super) async fn verify_for_eviction(&mut self, fresh: u64) -> Result<(), TierError> {
         let tiering = self.tiering;
-        let fresh = if canary::is(Canary::UncheckedEviction) { 0 } else { fresh };
+        let fresh = if canary::is_active(Canary::UncheckedEviction) { 0 } else { fresh };
         let Some(due) = tiering.evictable_end_offset(u64::MAX) else { return Ok(()) };
         let (mut next, mut bytes) =
             (tiering.state().eviction_verified_end_offset.max(tiering.remote.local_start.get()), 0);
@@ -168,7 +169,10 @@ impl<P: Platform> UploadRound<'_, P> {
             if !is_sound || end > segment.end {
                 let offsets = segment.base..end;
                 let remote = self.log.audit_object(segment).await?;
-                match (remote.has_all_valid_batches_of(&local, offsets.clone()), local.has_all_valid_batches_of(&remote, offsets)) {
+                match (
+                    remote.has_all_valid_batches_of(&local, offsets.clone()),
+                    local.has_all_valid_batches_of(&remote, offsets),
+                ) {
                     (true, _) => {}
                     // A replica's file boundaries need not match the segment's.
                     (false, _) if log.shared.has_replicas() && !is_same => {
@@ -191,7 +195,11 @@ impl<P: Platform> UploadRound<'_, P> {
     /// Returns the end offset of `segment`, extended over any following `local` batches that no
     /// object holds. On a replica it is not extended, because `upload_missing_ranges` uploads such
     /// batches.
-    fn end_including_unpublished_batches(&self, segment: &RemoteSegment, local: &SegmentAudit) -> u64 {
+    fn end_including_unpublished_batches(
+        &self,
+        segment: &RemoteSegment,
+        local: &SegmentAudit,
+    ) -> u64 {
         let known = self.remote.manifest.borrow();
         let next = known.from(segment.end).first().map_or(u64::MAX, |next| next.base);
         let last = local.runs.last().filter(|_| !self.log.shared.has_replicas());

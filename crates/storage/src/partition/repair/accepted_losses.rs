@@ -39,9 +39,15 @@ impl<P: Platform> Repairer<P> {
 
     /// Withdraws the accepted losses for the offsets that `audit` found intact, so that they cannot
     /// hide new damage there.
-    pub(crate) async fn withdraw_losses_found_intact(&self, audit: &SegmentAudit) -> Result<(), IoError> {
-        for intact in
-            audit.runs.iter().map(|run| &run.offsets).filter(|it| self.log.accepted_losses.overlaps(it))
+    pub(crate) async fn withdraw_losses_found_intact(
+        &self,
+        audit: &SegmentAudit,
+    ) -> Result<(), IoError> {
+        for intact in audit
+            .runs
+            .iter()
+            .map(|run| &run.offsets)
+            .filter(|it| self.log.accepted_losses.overlaps(it))
         {
             let Some(_manifest_lock) = self.log.checkpoints.lock_manifest().await else { break };
             let overlaps = |gap: &&Range<u64>| gap.start < intact.end && intact.start < gap.end;
@@ -66,7 +72,9 @@ impl<P: Platform> Repairer<P> {
         offset: u64,
     ) -> Result<bool, SourceError> {
         let Some(gap) = self.loss_accepted_by_peers(offset).await? else { return Ok(false) };
-        self.adopt_accepted_loss(gap).await.map_err(|error| SourceError::Unavailable(error.to_string()))?;
+        self.adopt_accepted_loss(gap)
+            .await
+            .map_err(|error| SourceError::Unavailable(error.to_string()))?;
         self.log.remote.iter().for_each(|remote| remote.retry_object_repair(offset));
         Ok(true)
     }
@@ -85,7 +93,10 @@ impl<P: Platform> Repairer<P> {
         Ok(accepted.filter(|gap| gap.contains(&offset)))
     }
 
-    pub(super) async fn adopt_accepted_loss(self: &Rc<Self>, gap: Range<u64>) -> Result<(), LogError> {
+    pub(super) async fn adopt_accepted_loss(
+        self: &Rc<Self>,
+        gap: Range<u64>,
+    ) -> Result<(), LogError> {
         self.record_accepted_loss(gap.clone()).await?;
         self.log.remote.iter().for_each(|remote| remote.retry_object_repair(gap.start));
         self.start_or_wake_task();
@@ -93,7 +104,11 @@ impl<P: Platform> Repairer<P> {
     }
 
     /// Whether every part of `offsets` that is missing from `audit` was accepted as lost.
-    pub(super) fn are_all_losses_accepted(&self, audit: &SegmentAudit, offsets: Range<u64>) -> bool {
+    pub(super) fn are_all_losses_accepted(
+        &self,
+        audit: &SegmentAudit,
+        offsets: Range<u64>,
+    ) -> bool {
         audit.lost_offsets(offsets).all(|lost| self.log.accepted_losses.covers(&lost))
     }
 
@@ -108,7 +123,8 @@ impl<P: Platform> Repairer<P> {
         let is_accepted = audit.lost_offsets(offsets.clone()).next().is_some()
             && self.are_all_losses_accepted(audit, offsets);
         let accepted = &mut self.state.borrow_mut().objects_with_accepted_loss;
-        accepted.retain(|base| *base != segment.base && *base >= self.log.writer_view.extent().start);
+        accepted
+            .retain(|base| *base != segment.base && *base >= self.log.writer_view.extent().start);
         accepted.extend(is_accepted.then_some(segment.base));
         is_accepted
     }

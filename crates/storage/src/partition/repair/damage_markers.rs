@@ -33,8 +33,9 @@ impl<P: Platform> Repairer<P> {
         }
         // Damage that recovery has found needs no second check, unless its loss may have been
         // accepted.
-        let is_certain =
-            |offset: &u64| found.contains(offset) && !self.log.accepted_losses.overlaps(&(*offset..u64::MAX));
+        let is_certain = |offset: &u64| {
+            found.contains(offset) && !self.log.accepted_losses.overlaps(&(*offset..u64::MAX))
+        };
         for &offset in found.union(&earlier).filter(|offset| !is_certain(offset)) {
             match self.log.segment_of(offset) {
                 None => {
@@ -52,7 +53,10 @@ impl<P: Platform> Repairer<P> {
         let (_repair_lock, _running) =
             (self.log.shared.acquire_repair_lock().await, self.verification_tasks.begin_task());
         if self.log.status.allows(Operation::LongRead)
-            && let Err(error) = Box::pin(self.verify_and_report_damage(segment, &self.log.throttle_that_never_delays())).await
+            && let Err(error) = Box::pin(
+                self.verify_and_report_damage(segment, &self.log.throttle_that_never_delays()),
+            )
+            .await
             && self.log.is_maintenance_allowed()
         {
             self.log.shared.notify(&Notice::ScrubFailed(&error.into()));
@@ -69,9 +73,13 @@ impl<P: Platform> Repairer<P> {
     ) -> Result<bool, IoError> {
         let find_damage = async || {
             let (offsets, bytes) = self.log.segment_offsets_and_byte_limit(segment);
-            let audit = self.log.audit_segment_file(IoClass::Scrub, (offsets.clone(), bytes), throttle).await?;
+            let audit = self
+                .log
+                .audit_segment_file(IoClass::Scrub, (offsets.clone(), bytes), throttle)
+                .await?;
             self.withdraw_losses_found_intact(&audit).await?;
-            let lost = audit.lost_offsets(offsets).find(|lost| !self.log.accepted_losses.covers(lost));
+            let lost =
+                audit.lost_offsets(offsets).find(|lost| !self.log.accepted_losses.covers(lost));
             let lost = lost.filter(|lost| self.log.segment_of(lost.start) == Some(segment));
             Ok::<_, IoError>(lost.map(|lost| (lost, audit.has_no_bad_bytes())))
         };
@@ -163,7 +171,8 @@ impl<P: Platform> Repairer<P> {
             }
             // A closing or poisoned partition no longer verifies segments, so it keeps their
             // markers.
-            for offset in recorded.difference(&needed).filter(|_| self.log.is_maintenance_allowed()) {
+            for offset in recorded.difference(&needed).filter(|_| self.log.is_maintenance_allowed())
+            {
                 self.log.dir.remove(&SegmentNote::Damaged.file_name(*offset)).await?;
                 self.state.borrow_mut().damage_marker_offsets.remove(offset);
             }

@@ -30,7 +30,9 @@ impl<P: Platform> Repairer<P> {
         (wanted, end): (Option<u64>, u64),
         error: &PollError,
     ) -> Result<Option<Polled<BytesOf<P>>>, PollError> {
-        let Some((segment, resume)) = self.log.damaged_segment_and_resume_offset(error) else { return Ok(None) };
+        let Some((segment, resume)) = self.log.damaged_segment_and_resume_offset(error) else {
+            return Ok(None);
+        };
         let offset = wanted.unwrap_or(segment.min(resume.unwrap_or(end).saturating_sub(1)));
         let offsets = offset..resume.unwrap_or(end);
         let has_source = self.sources().next().is_some();
@@ -62,7 +64,9 @@ impl<P: Platform> Repairer<P> {
                 gap.restrict_sources(true);
             }
             match (gap.fetch(offset).await, error) {
-                (Ok(batches), _) => Some(read::serve_from_fetched_batches(log, &batches, poll, (offset, end))),
+                (Ok(batches), _) => {
+                    Some(read::serve_from_fetched_batches(log, &batches, poll, (offset, end)))
+                }
                 // Return the source's error instead of the file's, because an unavailable source
                 // may recover, unlike a missing file.
                 (Err(SourceError::Unavailable(why)), PollError::Io(file)) if !is_accepted => {
@@ -117,7 +121,8 @@ impl<P: Platform> Repairer<P> {
         time: u64,
         error: &PollError,
     ) -> Result<Option<u64>, PollError> {
-        let resume = self.log.damaged_segment_and_resume_offset(error).and_then(|(_, resume)| resume);
+        let resume =
+            self.log.damaged_segment_and_resume_offset(error).and_then(|(_, resume)| resume);
         let resume = resume.filter(|resume| *resume > self.log.local_start_offset());
         let listed = resume.and_then(|at| {
             Some((at, self.remote_log_if_published_up_to(at)?, self.log.published_segment(at - 1)?))

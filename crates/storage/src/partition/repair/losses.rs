@@ -25,8 +25,8 @@ use crate::read::ReaderKind;
 use crate::repair_source::SourceError;
 use crate::resources::scheduler::IoClass;
 use crate::segment::audit::{SegmentAudit, offsets_of};
-use crate::tier::remote::{DamageState, RemoteLog};
 use crate::tier::manifest_rebuild::fetch_manifest;
+use crate::tier::remote::{DamageState, RemoteLog};
 use crate::tier::{Tier, TierError};
 
 /// A search stops after the segment in which it reaches this many losses.
@@ -96,7 +96,9 @@ impl<P: Platform> Repairer<P> {
         let accepted = || self.log.accepted_losses.offset_ranges().into_iter().map(bare).collect();
         let (wanted, accepts) = match &query {
             LossQuery::Accepted => return Ok(accepted()),
-            LossQuery::Adopt(gap) => return self.adopt_accepted_loss(gap.clone()).await.map(|()| Vec::new()),
+            LossQuery::Adopt(gap) => {
+                return self.adopt_accepted_loss(gap.clone()).await.map(|()| Vec::new());
+            }
             _ if self.log.status.has_condition(Condition::DirectoryLost) => {
                 return Ok(vec![bare(end..u64::MAX)]);
             }
@@ -104,12 +106,19 @@ impl<P: Platform> Repairer<P> {
             LossQuery::AcceptEach(ranges) => (&ranges[..], true),
             LossQuery::Known | LossQuery::All => (std::slice::from_ref(&(0..u64::MAX)), false),
         };
-        let (wanted, reads_all) = (clip_ranges(wanted, start..end).collect(), query != LossQuery::Known);
-        let mut search = LossSearch { offsets_to_verify: wanted, verifies_all_segments: reads_all, ..LossSearch::default() };
+        let (wanted, reads_all) =
+            (clip_ranges(wanted, start..end).collect(), query != LossQuery::Known);
+        let mut search = LossSearch {
+            offsets_to_verify: wanted,
+            verifies_all_segments: reads_all,
+            ..LossSearch::default()
+        };
         // Called for its side effect: it measures the sealed files, which reveals truncated ones.
         self.log.local_segments().await;
         self.find_losses(&mut search, end).await;
-        let LossSearch { offsets_to_verify: mut wanted, mut losses, damaged_segments: damaged, .. } = search;
+        let LossSearch {
+            offsets_to_verify: mut wanted, mut losses, damaged_segments: damaged, ..
+        } = search;
         self.mark_uncertain_if_manifest_unread(&mut losses).await;
         losses.retain_mut(|loss| {
             loss.offsets = self.log.clamp_to_retained_offsets(loss.offsets.clone());
@@ -118,7 +127,8 @@ impl<P: Platform> Repairer<P> {
         for loss in losses.iter().filter(|loss| loss.is_uncertain) {
             wanted.retain(|it| it.end <= loss.offsets.start || loss.offsets.end <= it.start);
         }
-        let gaps = Vec::from_iter(losses.iter().flat_map(|it| clip_ranges(&wanted, it.offsets.clone())));
+        let gaps =
+            Vec::from_iter(losses.iter().flat_map(|it| clip_ranges(&wanted, it.offsets.clone())));
         if accepts && !gaps.is_empty() {
             // Seal and checkpoint first. Otherwise recovery could truncate the log at the damage,
             // and assign the accepted offsets again.
@@ -147,9 +157,13 @@ impl<P: Platform> Repairer<P> {
         let (mut unchecked_end, mut next) = (published.max(self.log.local_start_offset()), 0);
         while search.losses.len() < LOSSES_PER_SEARCH_MAX {
             let rest = self.log.clamp_to_retained_offsets(next..end);
-            let Some(at) = clip_ranges(&search.offsets_to_verify, rest).map(|it| it.start).min() else { break };
+            let Some(at) = clip_ranges(&search.offsets_to_verify, rest).map(|it| it.start).min()
+            else {
+                break;
+            };
             let bucket_end = std::mem::take(&mut unchecked_end);
-            let mut result = if at < bucket_end { self.check_bucket_has_own_manifest().await } else { Ok(()) };
+            let mut result =
+                if at < bucket_end { self.check_bucket_has_own_manifest().await } else { Ok(()) };
             if result.is_err() {
                 next = bucket_end;
             } else if let Some(segment) = self.log.segment_of(at) {
@@ -227,14 +241,20 @@ impl<P: Platform> Repairer<P> {
         segment: u64,
         search: &mut LossSearch,
     ) -> SearchResult {
-        let ((offsets, bytes), earlier) = (self.log.segment_offsets_and_byte_limit(segment), search.losses.len());
+        let ((offsets, bytes), earlier) =
+            (self.log.segment_offsets_and_byte_limit(segment), search.losses.len());
         let ends_early =
             bytes == u64::MAX && self.log.segments.borrow().sealed_info(segment).is_none();
         let is_reported = self.state.borrow().reports_by_segment.contains_key(&segment);
-        if !(search.verifies_all_segments || ends_early || is_reported || self.log.accepted_losses.overlaps(&offsets)) {
+        if !(search.verifies_all_segments
+            || ends_early
+            || is_reported
+            || self.log.accepted_losses.overlaps(&offsets))
+        {
             return Ok(());
         }
-        let audit = self.log.audit_and_confirm_damage(IoClass::Scrub, (offsets.clone(), bytes)).await?;
+        let audit =
+            self.log.audit_and_confirm_damage(IoClass::Scrub, (offsets.clone(), bytes)).await?;
         for lost in
             audit.lost_offsets(offsets.clone()).filter(|_| self.log.segment_of(segment).is_some())
         {
@@ -256,7 +276,9 @@ impl<P: Platform> Repairer<P> {
             true => self.forget_damage(segment),
             false => self.report_damage(segment),
         }
-        search.damaged_segments.extend((search.losses.len() > earlier).then_some((audit, offsets, None)));
+        search
+            .damaged_segments
+            .extend((search.losses.len() > earlier).then_some((audit, offsets, None)));
         Ok(())
     }
 
@@ -331,12 +353,20 @@ impl<P: Platform> Repairer<P> {
 
     /// Marks the `losses` for which a reappeared local file holds a batch. `at` is an offset in
     /// their evicted range.
-    async fn mark_losses_with_reappeared_file(&self, at: u64, losses: &mut [LostRange]) -> SearchResult {
+    async fn mark_losses_with_reappeared_file(
+        &self,
+        at: u64,
+        losses: &mut [LostRange],
+    ) -> SearchResult {
         let remote = self.bucket()?.1;
         for base in remote.local_files_of_evicted_range(at) {
-            let file = self.log.audit_sealed(base..remote.segment_or_gap_offsets_at(base).end.max(base)).await?;
+            let file = self
+                .log
+                .audit_sealed(base..remote.segment_or_gap_offsets_at(base).end.max(base))
+                .await?;
             for loss in &mut *losses {
-                loss.is_returned |= !SegmentAudit::default().has_all_valid_batches_of(&file, loss.offsets.clone());
+                loss.is_returned |=
+                    !SegmentAudit::default().has_all_valid_batches_of(&file, loss.offsets.clone());
                 loss.is_uncertain |= loss.is_returned;
             }
         }

@@ -17,7 +17,8 @@ impl<P: Platform> Repairer<P> {
             return 0;
         }
         let (state, segments) = (self.state.borrow(), self.log.segments.borrow());
-        let messages = |segment| self.count_retained(self.log.segment_offsets_and_byte_limit(segment).0);
+        let messages =
+            |segment| self.count_retained(self.log.segment_offsets_and_byte_limit(segment).0);
         let mut missing = state.repairing_segment_and_messages_left.map_or(0, |(_, left)| left);
         missing += state
             .unresolved_segments()
@@ -29,19 +30,27 @@ impl<P: Platform> Repairer<P> {
                 .rev()
                 .skip(1)
                 .filter(|it| segments.sealed_info(*it).is_none());
-            let absent = self.count_retained(self.log.local_start_offset()..segments.first_base_offset());
+            let absent =
+                self.count_retained(self.log.local_start_offset()..segments.first_base_offset());
             missing = missing.max(absent + unchecked.map(messages).sum::<u64>());
         }
-        let objects =
-            self.log.offsets_missing_from_bucket(true).into_iter().filter(|it| state.may_object_be_repairable(it));
-        let evicted =
-            objects.map(|it| self.count_retained(it.start..it.end.min(self.log.local_start_offset())));
+        let objects = self
+            .log
+            .offsets_missing_from_bucket(true)
+            .into_iter()
+            .filter(|it| state.may_object_be_repairable(it));
+        let evicted = objects
+            .map(|it| self.count_retained(it.start..it.end.min(self.log.local_start_offset())));
         missing + evicted.sum::<u64>()
     }
 
     /// Whether retrying is pointless: either the loss of `lost` was accepted, or `refusal` is
     /// definite and every replica is reachable.
-    pub(crate) async fn is_source_error_final(&self, lost: &Range<u64>, refusal: &SourceError) -> bool {
+    pub(crate) async fn is_source_error_final(
+        &self,
+        lost: &Range<u64>,
+        refusal: &SourceError,
+    ) -> bool {
         let is_read = !matches!(refusal, SourceError::Unavailable(_));
         self.log.accepted_losses.covers(lost)
             || (is_read && self.loss_accepted_by_peers(lost.start).await.is_ok())

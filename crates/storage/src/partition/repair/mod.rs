@@ -7,11 +7,11 @@
 //! makes the decisions, and this module does the I/O.
 
 mod accepted_losses;
+mod damage_markers;
 mod fallback;
 mod losses;
 mod missing_messages;
 mod rebuild;
-mod damage_markers;
 mod source;
 mod state;
 
@@ -32,7 +32,7 @@ use crate::notice::Notice;
 use crate::repair_source::SourceError::{Behind, Damaged, Deleted};
 use crate::repair_source::{RepairError, RepairSource};
 use crate::semaphore::TaskTracker;
-use crate::signal::{Signal, wait_for_either, run_with_deadline};
+use crate::signal::{Signal, run_with_deadline, wait_for_either};
 
 const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(250);
 const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(30);
@@ -181,7 +181,10 @@ impl<P: Platform> Repairer<P> {
     pub(super) fn report_damage(self: &Rc<Self>, offset: u64) {
         if let Some(segment) = self.log.segment_of(offset)
             && self.log.status.allows(Operation::Poll)
-            && self.state.borrow_mut().add_damage_report(segment, self.log.shared.track_damaged_segment())
+            && self
+                .state
+                .borrow_mut()
+                .add_damage_report(segment, self.log.shared.track_damaged_segment())
         {
             self.schedule_damage_marker_update();
             self.start_or_wake_task();
@@ -199,7 +202,8 @@ impl<P: Platform> Repairer<P> {
     /// Drops the reports about segments that were trimmed or evicted.
     pub(super) fn forget_removed_segments(self: &Rc<Self>) {
         let first = self.log.segments.borrow().first_base_offset();
-        let dropped = self.state.borrow_mut().reports_by_segment.extract_if(..first, |_, _| true).count();
+        let dropped =
+            self.state.borrow_mut().reports_by_segment.extract_if(..first, |_, _| true).count();
         if dropped > 0 && self.log.local_start_offset() < first {
             // The offsets before the first segment file are still missing, so report them again.
             self.report_damage(self.log.local_start_offset());
@@ -235,7 +239,8 @@ impl<P: Platform> Repairer<P> {
                 self.attempt_finished.wait().await;
             }
         };
-        wait_for_either(attempted(false), self.log.status.wait_until_refused(Operation::LongRead)).await;
+        wait_for_either(attempted(false), self.log.status.wait_until_refused(Operation::LongRead))
+            .await;
         wait_for_either(attempted(true), self.log.shared.platform().clock().sleep(grace)).await;
         !self.state.borrow().reports_by_segment.contains_key(&segment)
     }
@@ -249,8 +254,9 @@ impl<P: Platform> Repairer<P> {
 
     async fn run(self: Rc<Self>) {
         let (clock, mut backoff) = (self.log.shared.platform().clock(), RETRY_BACKOFF_MIN);
-        let next =
-            |from| self.state.borrow().next_segment(from).filter(|_| self.log.is_maintenance_allowed());
+        let next = |from| {
+            self.state.borrow().next_segment(from).filter(|_| self.log.is_maintenance_allowed())
+        };
         loop {
             let (mut from, mut wasted) = (0, Duration::ZERO);
             while let Some(segment) = next(from) {
@@ -273,7 +279,8 @@ impl<P: Platform> Repairer<P> {
             );
             run_with_deadline(clock.sleep(pause), woken).await;
             let is_now_visible = was_awaiting && self.state.borrow().awaited_visible_end.is_none();
-            backoff = if is_now_visible { RETRY_BACKOFF_MIN } else { RETRY_BACKOFF_MAX.min(2 * backoff) };
+            backoff =
+                if is_now_visible { RETRY_BACKOFF_MIN } else { RETRY_BACKOFF_MAX.min(2 * backoff) };
         }
     }
 
@@ -299,8 +306,7 @@ impl<P: Platform> Repairer<P> {
             }
         }
         if let Err(error) = &result {
-            let is_accepted =
-                matches!(error, RepairError::Source { offsets, .. } if log.accepted_losses.covers(offsets));
+            let is_accepted = matches!(error, RepairError::Source { offsets, .. } if log.accepted_losses.covers(offsets));
             let visible = log.shared.has_replicas().then(|| log.visible_end_limit.get());
             let warns =
                 self.state.borrow_mut().record_failure(segment, error, is_accepted, visible);

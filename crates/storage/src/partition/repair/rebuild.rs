@@ -40,12 +40,15 @@ impl<P: Platform> Repairer<P> {
         } else if !self.reserve_space(0) {
             return Err(RepairError::Postponed);
         }
-        let (began_us, (offsets, bytes)) = (clock.now_us(), log.segment_offsets_and_byte_limit(segment));
+        let (began_us, (offsets, bytes)) =
+            (clock.now_us(), log.segment_offsets_and_byte_limit(segment));
         let audit = log.audit_and_confirm_damage(IoClass::Repair, (offsets.clone(), bytes)).await?;
         *reading = Duration::from_micros(clock.now_us().saturating_sub(began_us));
-        let lost = audit.lost_offsets(offsets.clone()).min_by_key(|lost| log.accepted_losses.covers(lost));
+        let lost =
+            audit.lost_offsets(offsets.clone()).min_by_key(|lost| log.accepted_losses.covers(lost));
         let Some(lost) = lost else { return Ok(()) };
-        let unaccepted = audit.lost_offsets(offsets.clone()).filter(|lost| !log.accepted_losses.covers(lost));
+        let unaccepted =
+            audit.lost_offsets(offsets.clone()).filter(|lost| !log.accepted_losses.covers(lost));
         let missing = unaccepted.map(|lost| self.count_retained(lost)).sum();
         self.state.borrow_mut().record_audit(segment, missing);
         // Try a fetch first, so that nothing is sealed or copied in vain. This also waits for the
@@ -70,7 +73,9 @@ impl<P: Platform> Repairer<P> {
                 Err(RepairError::Postponed)
             };
         }
-        if log.make_segments_immutable_below(offsets.end).await < offsets.end || log.is_pinned_by_snapshot() {
+        if log.make_segments_immutable_below(offsets.end).await < offsets.end
+            || log.is_pinned_by_snapshot()
+        {
             return Err(RepairError::Postponed);
         }
         let is_whole = matches!(&audit.runs[..], [run] if run.positions == (0..audit.bytes))
@@ -154,9 +159,12 @@ impl<P: Platform> Repairer<P> {
         let built = output.build(offsets.clone(), audit).await;
         let manifest_lock = log.checkpoints.lock_manifest().await.ok_or(RepairError::Postponed)?;
         let is_held = log.is_pinned_by_snapshot() || Arc::strong_count(&self.suspend_token) > 1;
-        let is_wanted = log.is_maintenance_allowed() && !is_held && log.segment_of(offsets.start).is_some();
+        let is_wanted =
+            log.is_maintenance_allowed() && !is_held && log.segment_of(offsets.start).is_some();
         let installed = match built {
-            Ok(summary) if is_wanted => self.install_rebuilt_file(offsets.start, audit, summary).await,
+            Ok(summary) if is_wanted => {
+                self.install_rebuilt_file(offsets.start, audit, summary).await
+            }
             built => built.and(Err(RepairError::Postponed)),
         };
         if installed.is_err() {
@@ -255,7 +263,7 @@ impl<P: Platform> ReplacementWriter<'_, P> {
         }
         self.write_buffered(self.unwritten.len()).await?;
         self.file.set_len(self.summary.bytes).await?;
-        if !canary::is(Canary::UnsyncedRepair) {
+        if !canary::is_active(Canary::UnsyncedRepair) {
             self.file.sync().await?;
         }
         self.file.close().await?;
@@ -264,7 +272,11 @@ impl<P: Platform> ReplacementWriter<'_, P> {
 
     /// Appends the batches of `offsets` from another copy, until the file has `bytes_max` bytes.
     /// Returns the offset after the last appended batch.
-    async fn fetch_and_append(&mut self, offsets: Range<u64>, bytes_max: u64) -> Result<u64, RepairError> {
+    async fn fetch_and_append(
+        &mut self,
+        offsets: Range<u64>,
+        bytes_max: u64,
+    ) -> Result<u64, RepairError> {
         let mut next = offsets.start;
         let mut gap = GapFetcher::new(self.repairer, offsets.clone());
         while next < offsets.end {
@@ -286,7 +298,9 @@ impl<P: Platform> ReplacementWriter<'_, P> {
     }
 
     fn reserve_space(&mut self, len: u64) -> Result<(), IoError> {
-        if len > self.reserved_disk_bytes && !self.repairer.reserve_space(len - self.reserved_disk_bytes) {
+        if len > self.reserved_disk_bytes
+            && !self.repairer.reserve_space(len - self.reserved_disk_bytes)
+        {
             let full = ErrorKind::StorageFull.into();
             return Err(IoError::new(IoOp::Allocate, &self.log.location.dir, full));
         }

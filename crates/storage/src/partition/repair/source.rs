@@ -91,13 +91,16 @@ async fn read_bucket<P: Platform>(log: &LogFiles<P>, offset: u64) -> Result<Byte
     let unavailable = |error: PollError| SourceError::Unavailable(error.to_string());
     loop {
         let failure = match log.published_segment(offset) {
-            Some(_) => match read::read_batches_from_bucket(log, remote, offset, FETCH_BYTES).await {
+            Some(_) => match read::read_batches_from_bucket(log, remote, offset, FETCH_BYTES).await
+            {
                 Ok(bytes) => return Ok(bytes),
                 Err(PollError::Fetching) => None,
                 Err(PollError::Corrupt { .. }) => Some(SourceError::Damaged),
                 Err(error) => Some(unavailable(error)),
             },
-            None if offset >= log.segments.borrow().active_base_offset() => return Err(SourceError::Behind),
+            None if offset >= log.segments.borrow().active_base_offset() => {
+                return Err(SourceError::Behind);
+            }
             None => Some(SourceError::Behind),
         };
         match (failure, log.check_loss_is_reportable()) {
@@ -124,20 +127,30 @@ pub(in crate::partition) struct GapFetcher<'a, P: Platform> {
 impl<'a, P: Platform> GapFetcher<'a, P> {
     pub(crate) fn new(repairer: &'a Repairer<P>, offsets: Range<u64>) -> Self {
         let sources = repairer.sources().map(|source| (source, false)).collect();
-        GapFetcher { log: &repairer.log, offsets, next_and_previous_batch: None, sources_with_checked_flag: sources }
+        GapFetcher {
+            log: &repairer.log,
+            offsets,
+            next_and_previous_batch: None,
+            sources_with_checked_flag: sources,
+        }
     }
 
     /// Keeps only the bucket if `to_bucket` is set, and otherwise only the other sources.
     pub(super) fn restrict_sources(&mut self, to_bucket: bool) {
-        self.sources_with_checked_flag.retain(|(source, _)| matches!(source, CopySource::Bucket) == to_bucket);
+        self.sources_with_checked_flag
+            .retain(|(source, _)| matches!(source, CopySource::Bucket) == to_bucket);
     }
 
     /// Fetches batches within the gap, starting at `offset`, from the first source that has them.
     /// The error lists each source's name and reason for failing.
-    pub(super) async fn try_each_source(&mut self, offset: u64) -> Result<Batches, Vec<SourceFailure>> {
+    pub(super) async fn try_each_source(
+        &mut self,
+        offset: u64,
+    ) -> Result<Batches, Vec<SourceFailure>> {
         let mut tried = Vec::new();
         for at in 0..self.sources_with_checked_flag.len() {
-            match (self.fetch_from_source(at, offset).await, &self.sources_with_checked_flag[at].0) {
+            match (self.fetch_from_source(at, offset).await, &self.sources_with_checked_flag[at].0)
+            {
                 (Ok(batches), _) => {
                     // Try this source first next time, so that a source that hangs is not waited
                     // for again.
@@ -165,7 +178,8 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
     /// intact batches between two losses.
     pub(crate) async fn next_available_after(&mut self, mut lost: u64) -> u64 {
         let (end, mut step) = (self.offsets.end, 1);
-        let (mut found, step_max) = (end, end.saturating_sub(lost).div_ceil(LOSS_END_SEARCH_SAMPLES));
+        let (mut found, step_max) =
+            (end, end.saturating_sub(lost).div_ceil(LOSS_END_SEARCH_SAMPLES));
         while lost + 1 < found && self.log.is_maintenance_allowed() {
             let offset =
                 if found < end { lost.midpoint(found) } else { (end - 1).min(lost + step) };
@@ -195,7 +209,8 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
         let earliest = previous.map_or(0, |previous| previous.base_timestamp);
         let latest = next.map_or(u64::MAX, |next| next.base_timestamp);
         // Timestamps assigned by another server may decrease.
-        let is_foreign = self.offsets.start <= self.log.foreign_timestamps.end_offset() && self.log.foreign_timestamps.end_offset() > 0;
+        let is_foreign = self.offsets.start <= self.log.foreign_timestamps.end_offset()
+            && self.log.foreign_timestamps.end_offset() > 0;
         let fits = |(batch, _): &(BatchHeader, Bytes)| {
             offsets_of(batch).end <= self.offsets.end
                 && (is_foreign || (earliest..=latest).contains(&batch.base_timestamp))

@@ -65,8 +65,11 @@ impl DamageReport {
 impl RepairState {
     /// Records that the audit before the repair of `segment` found `missing` messages lost.
     pub(super) fn record_audit(&mut self, segment: u64, missing: u64) {
-        if let Some(report) = self.reports_by_segment.get_mut(&segment).filter(|it| it.may_be_repairable()) {
-            (report.missing_messages, self.repairing_segment_and_messages_left) = (Some(missing), Some((segment, missing)));
+        if let Some(report) =
+            self.reports_by_segment.get_mut(&segment).filter(|it| it.may_be_repairable())
+        {
+            (report.missing_messages, self.repairing_segment_and_messages_left) =
+                (Some(missing), Some((segment, missing)));
         }
     }
 
@@ -82,18 +85,25 @@ impl RepairState {
     /// segment is being repaired now.
     pub(super) fn queued_missing_messages(&self, segment: u64, messages: u64) -> u64 {
         let is_running = self.repairing_segment_and_messages_left.is_some_and(|it| it.0 == segment);
-        let waiting = self.reports_by_segment.get(&segment).filter(|it| it.may_be_repairable() && !is_running);
+        let waiting = self
+            .reports_by_segment
+            .get(&segment)
+            .filter(|it| it.may_be_repairable() && !is_running);
         waiting.map_or(0, |it| it.missing_messages.unwrap_or(messages).min(messages))
     }
 
     /// Whether some segment's batches were found in no source, but not yet often enough to count as
     /// unobtainable.
     pub(super) fn has_fetch_miss_to_retry(&self) -> bool {
-        self.reports_by_segment.values().any(|it| it.may_be_repairable() && it.consecutive_fetch_misses > 0)
+        self.reports_by_segment
+            .values()
+            .any(|it| it.may_be_repairable() && it.consecutive_fetch_misses > 0)
     }
 
     pub(super) fn may_object_be_repairable(&self, offsets: &Range<u64>) -> bool {
-        self.fetch_misses_by_object_range.get(&(offsets.start, offsets.end)).is_none_or(|it| *it < FETCH_MISSES_MAX)
+        self.fetch_misses_by_object_range
+            .get(&(offsets.start, offsets.end))
+            .is_none_or(|it| *it < FETCH_MISSES_MAX)
     }
 
     /// Records `segment` as damaged. Returns whether it was not reported before.
@@ -111,14 +121,18 @@ impl RepairState {
 
     /// The damaged segments whose loss was not accepted.
     pub(super) fn unresolved_segments(&self) -> impl Iterator<Item = u64> {
-        self.reports_by_segment.iter().filter(|(_, it)| it.damaged_count_guard.is_some()).map(|(segment, _)| *segment)
+        self.reports_by_segment
+            .iter()
+            .filter(|(_, it)| it.damaged_count_guard.is_some())
+            .map(|(segment, _)| *segment)
     }
 
     /// Returns the next segment to repair in a pass that has reached the offset `from`. Segments
     /// that were never attempted come first.
     pub(super) fn next_segment(&self, from: u64) -> Option<u64> {
         let new = self.reports_by_segment.iter().find(|(_, it)| !it.is_attempted);
-        new.map(|(segment, _)| *segment).or_else(|| self.unresolved_segments().find(|it| *it >= from))
+        new.map(|(segment, _)| *segment)
+            .or_else(|| self.unresolved_segments().find(|it| *it >= from))
     }
 
     /// Whether `segment` is still waiting for a repair attempt. If `ignores_postponed` is set, a
@@ -129,8 +143,9 @@ impl RepairState {
     }
 
     pub(super) fn is_in_first_repair_attempts(&self, segment: u64) -> bool {
-        let is_early =
-            |it: &DamageReport| it.damaged_count_guard.is_some() && it.failed_attempts <= FAILURES_BEFORE_WARNING;
+        let is_early = |it: &DamageReport| {
+            it.damaged_count_guard.is_some() && it.failed_attempts <= FAILURES_BEFORE_WARNING
+        };
         self.is_running && self.reports_by_segment.get(&segment).is_some_and(is_early)
     }
 
@@ -161,7 +176,8 @@ impl RepairState {
         if report.may_be_repairable() {
             let is_refused =
                 matches!(error, RepairError::Source { why, .. } if !matches!(why, Unavailable(_)));
-            report.consecutive_fetch_misses = if is_refused { report.consecutive_fetch_misses + 1 } else { 0 };
+            report.consecutive_fetch_misses =
+                if is_refused { report.consecutive_fetch_misses + 1 } else { 0 };
         }
         report.failed_attempts = report.failed_attempts.saturating_add(1);
         !is_expected && !is_accepted

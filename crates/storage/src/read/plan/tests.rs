@@ -59,7 +59,7 @@ fn a_poll_begins_at_the_requested_position_but_not_before_the_log_start() {
 
 #[test]
 fn an_offset_is_served_from_memory_if_cached_and_otherwise_from_its_segment() {
-    use PollSource::{EndOfLog, MissingSegment, Memory, Segment};
+    use PollSource::{EndOfLog, Memory, MissingSegment, Segment};
     // (offset, first offset in memory, segment, first segment, expected source). The log ends at
     // offset 100.
     let cases = [
@@ -73,7 +73,11 @@ fn an_offset_is_served_from_memory_if_cached_and_otherwise_from_its_segment() {
         (9, Some(9), None, 10, Memory),
     ];
     for (offset, memory, segment, first, expected) in cases {
-        assert_eq!(choose_poll_source(offset, 100, memory, segment, first), expected, "{offset} {memory:?}");
+        assert_eq!(
+            choose_poll_source(offset, 100, memory, segment, first),
+            expected,
+            "{offset} {memory:?}"
+        );
     }
 }
 
@@ -113,8 +117,13 @@ fn read_windows_end_at_batch_boundaries_where_possible() {
         (UNBOUNDED, 70_000, 0, 15, 140_000, true),
     ];
     for (end, position, at_least, until, to, ends_at_batch) in cases {
-        let bounds =
-            plan_window(&index_with_entries_at(&all), end, position, at_least, make_limits(size, 2 << 20, 0, until));
+        let bounds = plan_window(
+            &index_with_entries_at(&all),
+            end,
+            position,
+            at_least,
+            make_limits(size, 2 << 20, 0, until),
+        );
         let expected = WindowBounds { from: position, to, ends_at_batch_boundary: ends_at_batch };
         assert_eq!(bounds, expected, "{at_least} at {position} to {end}, until {until}");
     }
@@ -123,14 +132,23 @@ fn read_windows_end_at_batch_boundaries_where_possible() {
 #[test]
 fn a_large_window_ends_at_the_index_entry_after_the_last_wanted_offset() {
     let steps: Vec<u64> = (0..100).map(|n| n * 65_000).collect();
-    let end_of =
-        |until| plan_window(&index_with_entries_at(&steps), UNBOUNDED, 0, 0, make_limits(1 << 20, 8 << 20, 0, until)).to;
+    let end_of = |until| {
+        plan_window(
+            &index_with_entries_at(&steps),
+            UNBOUNDED,
+            0,
+            0,
+            make_limits(1 << 20, 8 << 20, 0, until),
+        )
+        .to
+    };
     assert_eq!(
         [end_of(1), end_of(11), end_of(101), end_of(UNBOUNDED)],
         [65_000, 130_000, 715_000, 1_040_000]
     );
     assert_eq!(
-        plan_window(&SparseIndex::default(), UNBOUNDED, 0, 0, make_limits(KIB << 6, 8 << 20, 0, 1)).to,
+        plan_window(&SparseIndex::default(), UNBOUNDED, 0, 0, make_limits(KIB << 6, 8 << 20, 0, 1))
+            .to,
         72 * KIB
     );
 }

@@ -9,7 +9,7 @@ use corelog_io::{BLOCK, File, IoError, Open, Platform, align_up};
 
 use self::rewrite::Rewriter;
 use super::OpenReport;
-use super::step::{SEGMENT_COPY_FILE, COPY_INTENT_FILE, RecoveryStep};
+use super::step::{COPY_INTENT_FILE, RecoveryStep, SEGMENT_COPY_FILE};
 use crate::canary::{self, Canary};
 use crate::config::LogConfig;
 use crate::dir::manifest::ManifestState;
@@ -38,7 +38,14 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
         manifest: Option<ManifestState>,
         report: &'a mut OpenReport,
     ) -> Self {
-        StepExecutor { dir, config, manifest, active_segment: None, manifest_commit_error: None, report }
+        StepExecutor {
+            dir,
+            config,
+            manifest,
+            active_segment: None,
+            manifest_commit_error: None,
+            report,
+        }
     }
 
     pub(super) async fn run(&mut self, mut steps: Vec<RecoveryStep>) -> Result<(), OpenError> {
@@ -46,9 +53,12 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
             steps.is_sorted_by_key(|step| !step.saves_damage_evidence()),
             "the evidence is stored first"
         );
-        if canary::is(Canary::LateEvidence) {
+        if canary::is_active(Canary::LateEvidence) {
             steps.sort_by_key(|step| {
-                matches!(step, RecoveryStep::RecordDamage(_) | RecoveryStep::QuarantineNonCrashDamage { .. })
+                matches!(
+                    step,
+                    RecoveryStep::RecordDamage(_) | RecoveryStep::QuarantineNonCrashDamage { .. }
+                )
             });
         }
         for step in steps {
@@ -116,7 +126,8 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
                 let file = self.segment_file(unsynced.segment).await?;
                 if !file.is_linked().await? {
                     Rewriter::new(dir, unsynced.segment, file).rewrite(&unsynced, len).await?;
-                    self.report.rewritten_bytes += unsynced.positions.end - unsynced.positions.start;
+                    self.report.rewritten_bytes +=
+                        unsynced.positions.end - unsynced.positions.start;
                 }
             }
             RecoveryStep::RestoreFromJournal { position, bytes, file_len: len } => {
@@ -150,13 +161,16 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
             }
             RecoveryStep::CreateManifest => dir.create_manifest().await?,
             RecoveryStep::RewriteManifest => dir.rewrite_manifest(self.manifest()).await?,
-            RecoveryStep::AdvanceDurableMark(mark) => drop(dir.advance_durable_mark(self.manifest(), mark, true).await),
+            RecoveryStep::AdvanceDurableMark(mark) => {
+                drop(dir.advance_durable_mark(self.manifest(), mark, true).await)
+            }
             RecoveryStep::CommitManifest(bounds) => {
                 dir.commit_manifest(self.manifest.get_or_insert(ManifestState::new(bounds)), bounds)
                     .await?
             }
             RecoveryStep::CommitMarkPastDamage(bounds) => {
-                self.manifest_commit_error = dir.commit_manifest(self.manifest(), bounds).await.err()
+                self.manifest_commit_error =
+                    dir.commit_manifest(self.manifest(), bounds).await.err()
             }
         }
         Ok(())
@@ -242,7 +256,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
                 file.set_len(align_up(end.position) + BLOCK as u64).await?;
             }
             file.set_len(end.position).await?;
-            if !canary::is(Canary::UnsyncedCut) {
+            if !canary::is_active(Canary::UnsyncedCut) {
                 file.sync().await?;
             }
         }

@@ -48,8 +48,10 @@ impl ClosedLogChange {
         is_tiered: bool,
     ) -> Vec<RecoveryStep> {
         let mut steps = Vec::from_iter(directory::steps_for_interrupted_repairs(survey));
-        let (begin, finish) =
-            (RecoveryStep::Touch(TRUNCATE_INTENT_FILE.to_owned()), RecoveryStep::Remove(TRUNCATE_INTENT_FILE.to_owned()));
+        let (begin, finish) = (
+            RecoveryStep::Touch(TRUNCATE_INTENT_FILE.to_owned()),
+            RecoveryStep::Remove(TRUNCATE_INTENT_FILE.to_owned()),
+        );
         let truncate = |bounds: ManifestBounds, end| {
             truncation_steps(survey, &survey.segments, bounds.ending_at(end))
         };
@@ -58,7 +60,12 @@ impl ClosedLogChange {
             ClosedLogChange::TruncateDamaged { intact_end: kept, new_segment_offset: end } => {
                 // Truncate the damaged segment before the durable mark moves past it. After a
                 // crash, recovery would not remove batches from a segment before the mark.
-                steps.extend(kept.map(|end| RecoveryStep::TruncateSegment { end, must_replace_by_copy: false }));
+                steps.extend(
+                    kept.map(|end| RecoveryStep::TruncateSegment {
+                        end,
+                        must_replace_by_copy: false,
+                    }),
+                );
                 steps.extend(truncate(
                     bounds,
                     empty_segment_mark(end, kept.map_or(0, |kept| kept.last_timestamp)),
@@ -93,12 +100,15 @@ impl ClosedLogChange {
             }
             ClosedLogChange::ResetToOffset(offset) => {
                 if survey.segments.last().is_some_and(|last| *last >= offset) {
-                    steps.extend(truncate(bounds, empty_segment_mark(bounds.local_start_offset, 0)));
+                    steps
+                        .extend(truncate(bounds, empty_segment_mark(bounds.local_start_offset, 0)));
                 }
                 steps.extend([
                     begin,
                     RecoveryStep::CreateSegment(offset),
-                    RecoveryStep::CommitManifest(ManifestBounds::empty(empty_segment_mark(offset, 0))),
+                    RecoveryStep::CommitManifest(ManifestBounds::empty(empty_segment_mark(
+                        offset, 0,
+                    ))),
                 ]);
                 let segments = survey
                     .segments
@@ -116,7 +126,10 @@ impl ClosedLogChange {
             }
             ClosedLogChange::SkipTo(end) => {
                 let lost = bounds.durable_mark.next_offset;
-                steps.splice(..0, (lost < end.next_offset).then_some(RecoveryStep::RecordDamage(lost)));
+                steps.splice(
+                    ..0,
+                    (lost < end.next_offset).then_some(RecoveryStep::RecordDamage(lost)),
+                );
                 steps.extend([
                     RecoveryStep::CreateSegment(end.segment),
                     RecoveryStep::CommitManifest(bounds.ending_at(end)),
@@ -129,9 +142,16 @@ impl ClosedLogChange {
 }
 
 /// Returns the steps that truncate `segments` at the mark in `bounds`.
-fn truncation_steps(survey: &DirSurvey, segments: &[u64], bounds: ManifestBounds) -> Vec<RecoveryStep> {
-    let (end, mut steps) = (bounds.durable_mark, vec![RecoveryStep::Touch(TRUNCATE_INTENT_FILE.to_owned())]);
-    steps.extend((!canary::is(Canary::HighMark)).then_some(RecoveryStep::CommitManifest(bounds)));
+fn truncation_steps(
+    survey: &DirSurvey,
+    segments: &[u64],
+    bounds: ManifestBounds,
+) -> Vec<RecoveryStep> {
+    let (end, mut steps) =
+        (bounds.durable_mark, vec![RecoveryStep::Touch(TRUNCATE_INTENT_FILE.to_owned())]);
+    steps.extend(
+        (!canary::is_active(Canary::HighMark)).then_some(RecoveryStep::CommitManifest(bounds)),
+    );
     steps.extend(
         segments
             .iter()
@@ -144,9 +164,13 @@ fn truncation_steps(survey: &DirSurvey, segments: &[u64], bounds: ManifestBounds
     steps.extend(gaps.map(gap_file_name).map(RecoveryStep::Remove));
     steps.push(match end.position {
         0 => RecoveryStep::CreateSegment(end.segment),
-        _ => RecoveryStep::TruncateSegment { end, must_replace_by_copy: survey.has_copy_intent_file },
+        _ => {
+            RecoveryStep::TruncateSegment { end, must_replace_by_copy: survey.has_copy_intent_file }
+        }
     });
-    steps.extend([COPY_INTENT_FILE, TRUNCATE_INTENT_FILE].map(|name| RecoveryStep::Remove(name.to_owned())));
+    steps.extend(
+        [COPY_INTENT_FILE, TRUNCATE_INTENT_FILE].map(|name| RecoveryStep::Remove(name.to_owned())),
+    );
     steps
 }
 
@@ -163,7 +187,10 @@ pub(in crate::recover) fn plan_pending_truncation_or_bucket_alignment(
         // A truncation was interrupted. Truncating again at the log's current end repeats every
         // change that may not be durable. One such change is the removal of the next segment, so
         // that file is created and removed again.
-        let mut steps = vec![RecoveryStep::CloseActiveSegment, RecoveryStep::Touch(segment_file_name(end.next_offset))];
+        let mut steps = vec![
+            RecoveryStep::CloseActiveSegment,
+            RecoveryStep::Touch(segment_file_name(end.next_offset)),
+        ];
         steps.extend(truncation_steps(survey, &[end.next_offset], bounds.ending_at(end)));
         return Some(steps);
     }
@@ -185,8 +212,10 @@ pub(in crate::recover) fn plan_pending_truncation_or_bucket_alignment(
         } else {
             steps.push(RecoveryStep::RecordDamage(end.next_offset));
         }
-        let fork =
-            Fork { offset: remote.end(), epoch: bounds.durable_mark.last_timestamp.saturating_add(1) };
+        let fork = Fork {
+            offset: remote.end(),
+            epoch: bounds.durable_mark.last_timestamp.saturating_add(1),
+        };
         steps.extend([RecoveryStep::RecordFork(fork), RecoveryStep::CreateSegment(remote.end())]);
     }
     bounds = bounds.starting_at(bounds.start_offset.max(remote.start));

@@ -20,7 +20,8 @@ pub(in crate::recover) fn plan_directory_preparation(
 ) -> Vec<RecoveryStep> {
     // The process that left these files may have been killed before it synced them. A power cut
     // must not undo anything that this recovery relies on.
-    let mut steps = Vec::from_iter(survey.has_quarantine_dir.then_some(RecoveryStep::SyncQuarantine));
+    let mut steps =
+        Vec::from_iter(survey.has_quarantine_dir.then_some(RecoveryStep::SyncQuarantine));
     steps.extend(
         (survey.has_quarantine_dir || survey.has_intent_file || survey.manifest_may_be_unsynced)
             .then_some(RecoveryStep::SyncDirectory),
@@ -29,13 +30,14 @@ pub(in crate::recover) fn plan_directory_preparation(
     // A commit writes both slots of the manifest, and the cache can show them as equal even though
     // the second write failed. So if the directory shows any sign of a recent commit, the manifest
     // may not be durable.
-    let may_follow_commit =
-        survey.bounds.is_some_and(|ManifestBounds { local_start_offset: local_start, durable_mark: mark, .. }| {
+    let may_follow_commit = survey.bounds.is_some_and(
+        |ManifestBounds { local_start_offset: local_start, durable_mark: mark, .. }| {
             survey.has_intent_file
                 || has_leftovers
                 || !survey.records.evicted_segments_with_local_file.is_empty()
                 || (mark.position == 0 && mark.segment > local_start)
-        });
+        },
+    );
     let mut may_be_unsynced = survey.manifest_may_be_unsynced || may_follow_commit;
     if may_be_unsynced && context.space == DiskSpace::Available {
         steps.push(RecoveryStep::RewriteManifest);
@@ -104,7 +106,11 @@ pub(in crate::recover) fn plan_directory_preparation(
     );
     if let Some(bounds) = bounds_with_mark_past_uploads(survey).filter(|_| !context.is_replica) {
         steps.extend(survey.empty_last_segment.map(RecoveryStep::RecreateSegment));
-        steps.extend([RecoveryStep::CloseActiveSegment, RecoveryStep::SyncDirectory, RecoveryStep::CommitManifest(bounds)]);
+        steps.extend([
+            RecoveryStep::CloseActiveSegment,
+            RecoveryStep::SyncDirectory,
+            RecoveryStep::CommitManifest(bounds),
+        ]);
         survey.bounds = Some(bounds);
     }
     steps
@@ -112,7 +118,9 @@ pub(in crate::recover) fn plan_directory_preparation(
 
 /// Returns the steps that resolve interrupted repairs. The repaired copy is installed if the
 /// original was already moved away, and is removed otherwise.
-pub(super) fn steps_for_interrupted_repairs(survey: &DirSurvey) -> impl Iterator<Item = RecoveryStep> {
+pub(super) fn steps_for_interrupted_repairs(
+    survey: &DirSurvey,
+) -> impl Iterator<Item = RecoveryStep> {
     survey.repaired_segments_and_original_exists.iter().flat_map(|&(segment, has_original)| {
         let name = SegmentNote::Repaired.file_name(segment);
         [

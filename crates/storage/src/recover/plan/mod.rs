@@ -3,8 +3,8 @@
 
 pub(crate) mod closed_log_change;
 pub(super) mod directory;
-pub(super) mod tail;
 pub(crate) mod replay;
+pub(super) mod tail;
 
 use corelog_format::Mark;
 
@@ -63,8 +63,11 @@ impl RecoveryContext<'_> {
     /// Records that a step has failed for lack of space. Returns false if recovery cannot continue
     /// with fewer writes.
     pub(super) fn try_fall_back_to_fewer_writes(&mut self) -> bool {
-        let downgraded =
-            if self.space == DiskSpace::Available { DiskSpace::Full } else { DiskSpace::OverwritesFail };
+        let downgraded = if self.space == DiskSpace::Available {
+            DiskSpace::Full
+        } else {
+            DiskSpace::OverwritesFail
+        };
         // A log cannot be served if it has not been created yet or lags behind its bucket.
         std::mem::replace(&mut self.space, downgraded) < downgraded
             && !self.progress.has_aligned_with_bucket

@@ -38,7 +38,10 @@ pub(in crate::recover) fn quarantine_step(
         batches.len(),
         tear.map(|tear| tear.to_string()).unwrap_or_default()
     );
-    Some(RecoveryStep::QuarantineBatches(name, batches.iter().flat_map(|it| &it.bytes).copied().collect()))
+    Some(RecoveryStep::QuarantineBatches(
+        name,
+        batches.iter().flat_map(|it| &it.bytes).copied().collect(),
+    ))
 }
 
 /// Returns the journaled batches whose offsets recovery is about to skip because of damage.
@@ -55,8 +58,10 @@ pub(super) fn journaled_batches_in_damaged_range(
     if walked.is_proven_synced() {
         return Ok(Vec::new());
     }
-    let (from, to) =
-        (walked.end.next_offset, walked.known_end.max_with(walked.highest_possible_end).next_offset);
+    let (from, to) = (
+        walked.end.next_offset,
+        walked.known_end.max_with(walked.highest_possible_end).next_offset,
+    );
     let is_skipped = |entry: &&BacklogEntry| {
         !entry.bytes.is_empty() && entry.end_offset() > from && entry.base_offset < to
     };
@@ -83,12 +88,19 @@ pub(crate) struct ReplayRun {
 
 /// Returns the journal's copies of the batches between the segments' durable end `from` and their
 /// `end`.
-fn journal_copies_of_unsynced_batches(entries: &[BacklogEntry], from: Mark, end: Mark) -> Vec<BacklogEntry> {
+fn journal_copies_of_unsynced_batches(
+    entries: &[BacklogEntry],
+    from: Mark,
+    end: Mark,
+) -> Vec<BacklogEntry> {
     let (mut next, mut last_us) = (from.next_offset, from.last_timestamp);
     let continues = |entry: &&BacklogEntry| {
         let is_next = entry.base_offset == next && entry.base_timestamp > last_us;
         (next, last_us) = (entry.end_offset(), entry.base_timestamp);
-        is_next && next <= end.next_offset && !entry.bytes.is_empty() && !entry.may_follow_torn_write
+        is_next
+            && next <= end.next_offset
+            && !entry.bytes.is_empty()
+            && !entry.may_follow_torn_write
     };
     let above = entries.iter().skip_while(|entry| entry.end_offset() <= from.next_offset);
     above.take_while(continues).cloned().collect()
@@ -126,12 +138,13 @@ impl ReplayPlan {
     ) -> ReplayPlan {
         let torn_at = salt.and_then(|salt| JournalTear::first(tears, salt));
         torn_at.inspect(|offset| mark_possibly_torn_from(&mut entries, *offset));
-        let copies =
-            unsynced_from.map_or_else(Vec::new, |from| journal_copies_of_unsynced_batches(&entries, from, end));
+        let copies = unsynced_from
+            .map_or_else(Vec::new, |from| journal_copies_of_unsynced_batches(&entries, from, end));
         let (mut runs, mut unreplayed, mut lost) =
             (Vec::new(), Vec::new(), Vec::<Range<u64>>::new());
         let mut run = ReplayRun { start_offset: end.next_offset, entries: Vec::new() };
-        let (mut next, mut last_us, mut timestamp_floor_us) = (run.start_offset, None, end.last_timestamp);
+        let (mut next, mut last_us, mut timestamp_floor_us) =
+            (run.start_offset, None, end.last_timestamp);
         for entry in entries {
             timestamp_floor_us = timestamp_floor_us.max(entry.base_timestamp);
             let is_intact = !entry.bytes.is_empty();
@@ -140,7 +153,8 @@ impl ReplayPlan {
             }
             // The mark of a segment that recovery started after damage holds the time of that
             // recovery, not a batch's timestamp.
-            let has_recovery_timestamp = end.position == 0 && (is_damaged || !entry.may_follow_torn_write);
+            let has_recovery_timestamp =
+                end.position == 0 && (is_damaged || !entry.may_follow_torn_write);
             let after_us =
                 last_us.unwrap_or(if has_recovery_timestamp { 0 } else { end.last_timestamp });
             let fits = is_intact && entry.base_offset >= next && entry.base_timestamp > after_us;
@@ -154,7 +168,10 @@ impl ReplayPlan {
                     Some(gap) if gap.end == next => gap.end = start,
                     _ => lost.push(next..start),
                 }
-                let before = std::mem::replace(&mut run, ReplayRun { start_offset: start, entries: Vec::new() });
+                let before = std::mem::replace(
+                    &mut run,
+                    ReplayRun { start_offset: start, entries: Vec::new() },
+                );
                 runs.extend((!before.entries.is_empty()).then_some(before));
             }
             next = entry.end_offset();
@@ -186,7 +203,8 @@ impl ReplayPlan {
 /// damage may also have destroyed batches below `offset`, so an empty entry is inserted to keep
 /// their offsets reserved.
 fn mark_possibly_torn_from(entries: &mut Vec<BacklogEntry>, offset: u64) {
-    let Some(first) = entries.iter().position(|it| it.end_offset() > offset && !it.may_follow_torn_write)
+    let Some(first) =
+        entries.iter().position(|it| it.end_offset() > offset && !it.may_follow_torn_write)
     else {
         return;
     };

@@ -6,15 +6,15 @@ use corelog_format::{FormatError, Mark, segment_file_name};
 use super::{DiskSpace, PlannedLog, RecoveryContext, replay};
 use crate::dir::manifest::{ManifestBounds, empty_segment_mark};
 use crate::error::OpenError;
+use crate::recover::decision_table::{
+    DataAfterStop, DurabilityProof, RecoveryAction, StopPosition, TailFacts, WalkStopReason,
+    find_rule,
+};
 use crate::recover::step::{RecoveryStep, TRUNCATE_INTENT_FILE};
 use crate::recover::survey::DirSurvey;
 use crate::recover::survey::batch_search::LaterSegmentFile;
 use crate::recover::survey::torn::{SECTOR_BYTES, TRUNCATION_STUB_BYTES};
 use crate::recover::survey::walk::TailWalk;
-use crate::recover::decision_table::{
-    DurabilityProof, DataAfterStop, RecoveryAction, StopPosition, TailFacts, WalkStopReason,
-    find_rule,
-};
 use crate::recover::{OpenDamage, OpenReport, journal_bypass};
 use crate::segment::set::log_path;
 
@@ -67,7 +67,10 @@ pub(in crate::recover) fn plan_restore_from_journal(
     let bytes = journal_bypass::journal_copies_of_damaged_batches(context.journaled, walked)?;
     let range = position..position + bytes.len() as u64;
     (range.end <= len).then(|| {
-        vec![RecoveryStep::QuarantineNonCrashDamage { offset, range }, RecoveryStep::RestoreFromJournal { position, bytes, file_len: len }]
+        vec![
+            RecoveryStep::QuarantineNonCrashDamage { offset, range },
+            RecoveryStep::RestoreFromJournal { position, bytes, file_len: len },
+        ]
     })
 }
 
@@ -83,10 +86,18 @@ pub(in crate::recover) fn plan_tail_recovery(
     }
     let row = walked.rule();
     if report.row.is_empty() {
-        (report.row, report.why, report.recovered_batches) = (row.name, row.reason, walked.batches_above_mark);
+        (report.row, report.why, report.recovered_batches) =
+            (row.name, row.reason, walked.batches_above_mark);
     }
     let (action, has_space) = (row.action, context.space == DiskSpace::Available);
-    let mut plan = TailPlanner { context, survey, tail_walk: walked, action, has_disk_space: has_space, steps: Vec::new() };
+    let mut plan = TailPlanner {
+        context,
+        survey,
+        tail_walk: walked,
+        action,
+        has_disk_space: has_space,
+        steps: Vec::new(),
+    };
     let outcome = match action {
         RecoveryAction::NewSegment => plan.plan_new_segment_after_damage(report)?,
         RecoveryAction::Keep | RecoveryAction::Truncate => plan.plan_log_end_at_walk_stop(),
@@ -101,7 +112,12 @@ pub(in crate::recover) fn plan_tail_recovery(
     assert!(end.next_offset >= walked.end.next_offset, "no walked offset is issued again");
     assert_eq!(outcome.segments.last(), Some(&end.segment), "the log ends in its last segment");
     let is_destructive = |step: &RecoveryStep| {
-        matches!(step, RecoveryStep::SetLen(_) | RecoveryStep::QuarantineSegment { .. } | RecoveryStep::RecreateSegment(_))
+        matches!(
+            step,
+            RecoveryStep::SetLen(_)
+                | RecoveryStep::QuarantineSegment { .. }
+                | RecoveryStep::RecreateSegment(_)
+        )
     };
     assert!(
         has_space || !plan.steps.iter().any(is_destructive),
@@ -158,11 +174,9 @@ impl TailPlanner<'_> {
             return outcome;
         }
         let range = end.position..rest.nonzero_data_end.max(end.position);
-        self.steps.extend(
-            walked
-                .has_non_crash_damage
-                .then(|| RecoveryStep::QuarantineNonCrashDamage { offset: end.next_offset, range: range.clone() }),
-        );
+        self.steps.extend(walked.has_non_crash_damage.then(|| {
+            RecoveryStep::QuarantineNonCrashDamage { offset: end.next_offset, range: range.clone() }
+        }));
         if self.action == RecoveryAction::Truncate {
             let (segment, stem) =
                 (end.segment, format!("{}.from-{}", segment_file_name(end.segment), end.position));
@@ -172,7 +186,8 @@ impl TailPlanner<'_> {
             );
             outcome.truncated_bytes = walked.file_len.saturating_sub(end.position);
         }
-        self.steps.extend(walked.is_hard_linked.then_some(RecoveryStep::BreakHardLink(walked.file_len)));
+        self.steps
+            .extend(walked.is_hard_linked.then_some(RecoveryStep::BreakHardLink(walked.file_len)));
         let len = self.plan_rewrites_and_syncs();
         self.steps.extend(walked.later_files.iter().map(quarantine_step));
         if walked.stop == WalkStopReason::MissingFile {
@@ -183,8 +198,10 @@ impl TailPlanner<'_> {
                 RecoveryStep::Touch(TRUNCATE_INTENT_FILE.to_owned()),
                 RecoveryStep::CreateSegment(end.segment),
             ]);
-            self.steps
-                .extend((!survey.has_intent_file).then(|| RecoveryStep::Remove(TRUNCATE_INTENT_FILE.to_owned())));
+            self.steps.extend(
+                (!survey.has_intent_file)
+                    .then(|| RecoveryStep::Remove(TRUNCATE_INTENT_FILE.to_owned())),
+            );
         } else if end.position == 0 && mark.is_none_or(|mark| mark.segment < end.segment) {
             self.steps.push(RecoveryStep::RecreateSegment(end.segment));
         } else if len != end.position {
@@ -197,7 +214,9 @@ impl TailPlanner<'_> {
             Some(mark) if mark.segment == end.segment && mark.position > 0 => {
                 self.steps.push(RecoveryStep::AdvanceDurableMark(end))
             }
-            Some(_) => self.steps.extend([RecoveryStep::SyncDirectory, RecoveryStep::AdvanceDurableMark(end)]),
+            Some(_) => self
+                .steps
+                .extend([RecoveryStep::SyncDirectory, RecoveryStep::AdvanceDurableMark(end)]),
             None => self.plan_new_manifest(outcome.bounds),
         }
         outcome
@@ -216,7 +235,10 @@ impl TailPlanner<'_> {
         let Mark { segment, position, .. } = self.tail_walk.end;
         let is_preallocated =
             self.action == RecoveryAction::Keep && len.is_multiple_of(SECTOR_BYTES as u64);
-        if !self.context.config.enforce_fsync && !is_preallocated && len > position + TRUNCATION_STUB_BYTES {
+        if !self.context.config.enforce_fsync
+            && !is_preallocated
+            && len > position + TRUNCATION_STUB_BYTES
+        {
             self.steps.push(RecoveryStep::SetLen(position + TRUNCATION_STUB_BYTES));
         } else if len == position + TRUNCATION_STUB_BYTES {
             self.steps.push(RecoveryStep::SyncSegment(segment));
@@ -226,20 +248,30 @@ impl TailPlanner<'_> {
 
     /// Leaves the damage in place, and starts a new segment after every offset that may have been
     /// issued.
-    fn plan_new_segment_after_damage(&mut self, report: &mut OpenReport) -> Result<PlannedLog, OpenError> {
+    fn plan_new_segment_after_damage(
+        &mut self,
+        report: &mut OpenReport,
+    ) -> Result<PlannedLog, OpenError> {
         let TailPlanner { context, survey, tail_walk: walked, .. } = *self;
-        let (at, damage) =
-            (walked.known_end.max_with(walked.highest_possible_end).next_offset, remaining_damage(walked));
+        let (at, damage) = (
+            walked.known_end.max_with(walked.highest_possible_end).next_offset,
+            remaining_damage(walked),
+        );
         if context.space < DiskSpace::OverwritesFail {
-            self.steps.extend(damage.iter().filter_map(OpenDamage::offset).map(RecoveryStep::RecordDamage));
+            self.steps.extend(
+                damage.iter().filter_map(OpenDamage::offset).map(RecoveryStep::RecordDamage),
+            );
         }
         self.steps.extend(replay::quarantine_step(
             &replay::journaled_batches_in_damaged_range(context, walked, &damage)?,
             None,
         ));
         report.add_damage(damage);
-        let (blank, kept): (Vec<LaterSegmentFile>, Vec<LaterSegmentFile>) =
-            walked.later_files.iter().filter(|it| it.segment != at).partition(|it| it.is_zero_filled());
+        let (blank, kept): (Vec<LaterSegmentFile>, Vec<LaterSegmentFile>) = walked
+            .later_files
+            .iter()
+            .filter(|it| it.segment != at)
+            .partition(|it| it.is_zero_filled());
         // A file that already has the new segment's name holds no valid batch, but its bytes are
         // quarantined.
         let conflicting_file = walked
@@ -268,7 +300,10 @@ impl TailPlanner<'_> {
                 && search_result.valid_batches_end == search_result.nonzero_data_end
                 && search_result.first_unreadable_position.is_none()
             {
-                self.steps.push(RecoveryStep::ReleasePreallocatedSpace { segment, len: search_result.nonzero_data_end });
+                self.steps.push(RecoveryStep::ReleasePreallocatedSpace {
+                    segment,
+                    len: search_result.nonzero_data_end,
+                });
             }
             self.steps.push(if conflicting_file.is_some() {
                 RecoveryStep::RecreateSegment(at)
@@ -280,7 +315,10 @@ impl TailPlanner<'_> {
             // Commit even if the new segment file cannot be created. Polls report this end offset,
             // so no lower offset may be issued later.
             Some(_) if self.has_disk_space || (blank.is_empty() && conflicting_file.is_none()) => {
-                self.steps.extend([RecoveryStep::SyncDirectory, RecoveryStep::CommitMarkPastDamage(outcome.bounds)])
+                self.steps.extend([
+                    RecoveryStep::SyncDirectory,
+                    RecoveryStep::CommitMarkPastDamage(outcome.bounds),
+                ])
             }
             None if self.has_disk_space => self.plan_new_manifest(outcome.bounds),
             _ => {}
@@ -309,13 +347,15 @@ impl TailPlanner<'_> {
     /// will move past. Returns the resulting length of the active file.
     fn plan_rewrites_and_syncs(&mut self) -> u64 {
         let (walked, mut active_len) = (self.tail_walk, self.tail_walk.file_len);
-        let tail = if walked.is_proven_synced() { walked.trailing_valid_batches() } else { Vec::new() };
+        let tail =
+            if walked.is_proven_synced() { walked.trailing_valid_batches() } else { Vec::new() };
         for batches in walked.unsynced.iter().chain(&tail) {
             let is_active = batches.segment == walked.end.segment;
             // Zeros after the last batch are truncated along with the rewrite. A damaged file keeps
             // its length, which is part of the evidence of the damage.
             let keeps_len = is_active
-                && (self.action != RecoveryAction::Keep || (walked.has_non_crash_damage && !self.has_disk_space));
+                && (self.action != RecoveryAction::Keep
+                    || (walked.has_non_crash_damage && !self.has_disk_space));
             let len = if keeps_len { batches.file_len } else { batches.positions.end };
             active_len = if is_active { len } else { active_len };
             self.steps.push(RecoveryStep::Rewrite(batches.clone(), len));
@@ -339,7 +379,8 @@ impl TailPlanner<'_> {
 
     /// Gives the log its first manifest, or replaces a damaged one in place.
     fn plan_new_manifest(&mut self, bounds: ManifestBounds) {
-        self.steps.extend((!self.survey.is_manifest_damaged).then_some(RecoveryStep::CreateManifest));
+        self.steps
+            .extend((!self.survey.is_manifest_damaged).then_some(RecoveryStep::CreateManifest));
         self.steps.extend([RecoveryStep::SyncDirectory, RecoveryStep::CommitManifest(bounds)]);
     }
 
@@ -355,15 +396,22 @@ impl TailPlanner<'_> {
             .as_ref()
             .map_or(u64::MAX, |remote| remote.start)
             .min(segments[0]);
-        let adopted =
-            ManifestBounds { start_offset: start, local_start_offset: segments[0], imported_end_offset: mark.next_offset, durable_mark: mark };
+        let adopted = ManifestBounds {
+            start_offset: start,
+            local_start_offset: segments[0],
+            imported_end_offset: mark.next_offset,
+            durable_mark: mark,
+        };
         let bounds = ManifestBounds { durable_mark: mark, ..self.survey.bounds.unwrap_or(adopted) };
         PlannedLog { segments, bounds, ..PlannedLog::default() }
     }
 }
 
 fn quarantine_step(file: &LaterSegmentFile) -> RecoveryStep {
-    RecoveryStep::QuarantineSegment { segment: file.segment, used_bytes: file.search_result.nonzero_data_end }
+    RecoveryStep::QuarantineSegment {
+        segment: file.segment,
+        used_bytes: file.search_result.nonzero_data_end,
+    }
 }
 
 /// Lists the damage that recovery leaves in the log.

@@ -21,8 +21,8 @@ use corelog_format::{
 use corelog_io::{BLOCK, File, IoError, align_down, align_up};
 
 use crate::config::SEGMENT_BYTES_MAX;
-use crate::dir::manifest::empty_segment_mark;
 use crate::dir::extract_range_from_blocks;
+use crate::dir::manifest::empty_segment_mark;
 use crate::segment::scanner::{BatchWalker, Damage, ReadFault};
 
 /// Blocks searched at once: 1 MiB.
@@ -151,7 +151,15 @@ impl<F: File> BatchSearch<F> {
     pub(super) fn new(file: Rc<F>, partition_id: u32, start: Mark, end: u64) -> Self {
         let budgets = std::array::repeat(SearchBudget::of_file(end - start.position));
         let (partition_id, result) = (partition_id.into(), BatchSearchResult::default());
-        BatchSearch { file, partition_id, start, end_position: end, last_trusted_batch_end: start, failed_candidate_budgets: budgets, result }
+        BatchSearch {
+            file,
+            partition_id,
+            start,
+            end_position: end,
+            last_trusted_batch_end: start,
+            failed_candidate_budgets: budgets,
+            result,
+        }
     }
 
     /// Searches the file. `known` is the last position whose offset is known. If some bytes cannot
@@ -181,7 +189,9 @@ impl<F: File> BatchSearch<F> {
                 }
             }
         }
-        if self.result.first_unreadable_position.is_some() || self.failed_candidate_budgets[0].is_used_up() {
+        if self.result.first_unreadable_position.is_some()
+            || self.failed_candidate_budgets[0].is_used_up()
+        {
             self.result.last_run_position_and_offset = None;
             self.result.assume_max_message_count(known, self.result.nonzero_data_end);
         }
@@ -229,7 +239,8 @@ impl<F: File> BatchSearch<F> {
             return Ok(None);
         }
         let run = self.verify_consecutive_batches(at).await?;
-        let (found, budget) = (&mut self.result, &mut self.failed_candidate_budgets[usize::from(is_implausible)]);
+        let (found, budget) =
+            (&mut self.result, &mut self.failed_candidate_budgets[usize::from(is_implausible)]);
         found.bytes_read += run.bytes_read;
         if run.end_bound.is_none() {
             budget.charge(run.bytes_read);
@@ -243,8 +254,10 @@ impl<F: File> BatchSearch<F> {
             self.last_trusted_batch_end.next_offset = next_offset.max(bound.next_offset);
         }
         found.extend_to(bound);
-        found.last_run_position_and_offset = run.newer_format.is_none().then_some((at, header.base_offset));
-        (found.nonzero_data_end, found.valid_batches_end) = (found.nonzero_data_end.max(run.valid_batches_end), run.valid_batches_end);
+        found.last_run_position_and_offset =
+            run.newer_format.is_none().then_some((at, header.base_offset));
+        (found.nonzero_data_end, found.valid_batches_end) =
+            (found.nonzero_data_end.max(run.valid_batches_end), run.valid_batches_end);
         Ok(Some(run.valid_batches_end))
     }
 
@@ -252,7 +265,8 @@ impl<F: File> BatchSearch<F> {
     async fn verify_consecutive_batches(&self, from: u64) -> Result<BatchSearchResult, IoError> {
         let partition_id = Some(self.partition_id);
         let expect = Expect { partition_id, time_may_go_back: true, ..Expect::default() };
-        let mut walker = BatchWalker::new(Rc::clone(&self.file), from, self.end_position, 0, expect, BLOCK);
+        let mut walker =
+            BatchWalker::new(Rc::clone(&self.file), from, self.end_position, 0, expect, BLOCK);
         let mut run = BatchSearchResult::default();
         while run.newer_format.is_none() {
             match walker.next().await {

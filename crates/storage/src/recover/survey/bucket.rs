@@ -24,11 +24,17 @@ pub(crate) async fn fetch_published_manifest<P: Platform>(
     let Some(tier) = shared.tier().filter(|_| !shared.has_replicas()) else { return Ok(None) };
     let failed = |why| IoError::new(IoOp::Fetch, tier.store.location(), why);
     let failed_store = |error: TierError| failed(io::Error::other(error.to_string()));
-    if !has_elapsed(MANIFEST_FETCH_TIMEOUT, tier.recovery_fetch_timed_out_at_us.get(), tier.now_us()) {
+    if !has_elapsed(
+        MANIFEST_FETCH_TIMEOUT,
+        tier.recovery_fetch_timed_out_at_us.get(),
+        tier.now_us(),
+    ) {
         return Err(failed(ErrorKind::TimedOut.into()));
     }
     let fetch = manifest_rebuild::fetch_manifest(&*tier.store, location.incarnation);
-    let Some(fetched) = run_with_deadline(tier.platform.clock().sleep(MANIFEST_FETCH_TIMEOUT), fetch).await else {
+    let Some(fetched) =
+        run_with_deadline(tier.platform.clock().sleep(MANIFEST_FETCH_TIMEOUT), fetch).await
+    else {
         tier.recovery_fetch_timed_out_at_us.set(tier.now_us());
         return Err(failed(ErrorKind::TimedOut.into()));
     };

@@ -1,9 +1,9 @@
 //! Reads the contents of a partition's directory for recovery. Nothing in this module changes a
 //! file.
 
-mod non_crash_damage;
-pub(super) mod bucket;
 pub(super) mod batch_search;
+pub(super) mod bucket;
+mod non_crash_damage;
 mod superseded_batches;
 pub(super) mod torn;
 pub(super) mod walk;
@@ -19,10 +19,10 @@ use corelog_format::{
 };
 use corelog_io::{File, IoError, Platform, found};
 
-use super::step::{SEGMENT_COPY_FILE, COPY_INTENT_FILE, TRUNCATE_INTENT_FILE};
+use super::step::{COPY_INTENT_FILE, SEGMENT_COPY_FILE, TRUNCATE_INTENT_FILE};
 use crate::config::Place;
 use crate::consumers::{
-    CONSUMERS_FILE, INCOMPLETE_OFFSETS_MARKER, CONSUMERS_TEMPORARY_FILE, IGGY_OFFSETS_DIR,
+    CONSUMERS_FILE, CONSUMERS_TEMPORARY_FILE, IGGY_OFFSETS_DIR, INCOMPLETE_OFFSETS_MARKER,
     OffsetFileListing,
 };
 use crate::dir::manifest::{LoadedManifest, MANIFEST_FILE, ManifestBounds, ManifestState};
@@ -101,7 +101,10 @@ impl DirSurvey {
         };
         let mut indexes = Vec::new();
         for (name, is_no_file) in names {
-            if !name.to_str().is_some_and(|name| survey.record_dir_entry(name, !is_no_file, &mut indexes)) {
+            if !name
+                .to_str()
+                .is_some_and(|name| survey.record_dir_entry(name, !is_no_file, &mut indexes))
+            {
                 survey.unrecognised_entries.push(name);
             }
         }
@@ -119,7 +122,11 @@ impl DirSurvey {
                 (survey.bounds, survey.manifest_may_be_unsynced) =
                     (Some(manifest.bounds()), !manifest.are_slots_consistent());
                 let first = survey.first_local_offset(dir, manifest.bounds()).await?;
-                survey.separate_trimmed_and_evicted_files(manifest.bounds().start_offset, first, indexes);
+                survey.separate_trimmed_and_evicted_files(
+                    manifest.bounds().start_offset,
+                    first,
+                    indexes,
+                );
                 if let (Some(remote), Some(&last)) =
                     (&survey.records.remote, survey.segments.last())
                     && manifest.bounds().durable_mark.segment < remote.end()
@@ -178,8 +185,12 @@ impl DirSurvey {
             _ => match parse_file_name(name).ok_or_else(|| SegmentNote::parse(name)) {
                 Ok((segment, FileKind::Log)) => self.segments.push(segment),
                 Ok((segment, FileKind::Index)) => indexes.push(segment),
-                Err(Some((segment, SegmentNote::Repaired))) => self.repaired_segments_and_original_exists.push((segment, false)),
-                Err(Some((offset, SegmentNote::Damaged))) => records.damage_marker_offsets.extend([offset]),
+                Err(Some((segment, SegmentNote::Repaired))) => {
+                    self.repaired_segments_and_original_exists.push((segment, false))
+                }
+                Err(Some((offset, SegmentNote::Damaged))) => {
+                    records.damage_marker_offsets.extend([offset])
+                }
                 Err(_) => return false,
             },
         }
@@ -216,7 +227,12 @@ impl DirSurvey {
 
     /// Removes the files below `first` from the segment list. Files below `start` were trimmed. The
     /// others were only evicted, and may be the last remaining copy.
-    fn separate_trimmed_and_evicted_files(&mut self, start: u64, first: u64, mut indexes: Vec<u64>) {
+    fn separate_trimmed_and_evicted_files(
+        &mut self,
+        start: u64,
+        first: u64,
+        mut indexes: Vec<u64>,
+    ) {
         let (evicted, trimmed): (BTreeSet<u64>, _) = self
             .segments
             .extract_if(.., |segment| *segment < first)

@@ -40,7 +40,8 @@ pub(super) async fn find_non_crash_damage<F: File>(
     // Recovery truncates in two steps, and the first leaves one byte of the old tail. A crash
     // therefore explains such a stub, and also zeros after it, which an interrupted rewrite may
     // add.
-    let is_stub = walked.rest_of_file.nonzero_data_end <= position + TRUNCATION_STUB_BYTES && !config.enforce_fsync;
+    let is_stub = walked.rest_of_file.nonzero_data_end <= position + TRUNCATION_STUB_BYTES
+        && !config.enforce_fsync;
     if let Some(file) = file.filter(|_| walked.stop != WalkStopReason::EndOfBatches && !is_stub) {
         let mut bytes = Vec::new();
         read_sectors(file, position, BATCH_HEADER_LEN as u64, &mut bytes).await?;
@@ -62,7 +63,8 @@ pub(super) async fn find_non_crash_damage<F: File>(
     // - For an `enforce_fsync` topic, invalid bytes in a file of unaligned length, because the file
     //   gets its exact length only after all of its batches are durable.
     let needs_intent = file.is_none() || (config.enforce_fsync && !is_aligned && stored > 0);
-    Ok((has_successor || (needs_intent && !survey.has_intent_file)).then_some(NonCrashDamage::InconsistentFiles))
+    Ok((has_successor || (needs_intent && !survey.has_intent_file))
+        .then_some(NonCrashDamage::InconsistentFiles))
 }
 
 /// Extends `bytes`, which begin at file position `start`, to at least `len` bytes and up to a

@@ -53,15 +53,22 @@ impl DirSurvey {
         let hint = dir.index(segment, index_step).await.at_offset(offset);
         let Some(file) = found(dir.open(&self.file_name(segment)).await)? else { return Ok(None) };
         let (len, file) = (file.len().await?, Rc::new(file));
-        let reached =
-            find_batch_with_last_offset(&file, len, dir.location.partition_id, segment..offset + 1, hint).await?;
+        let reached = find_batch_with_last_offset(
+            &file,
+            len,
+            dir.location.partition_id,
+            segment..offset + 1,
+            hint,
+        )
+        .await?;
         close_if_last_reference(Some(file)).await?;
         Ok(reached.map(|reached| reached.batch.base_timestamp))
     }
 
     /// The timestamp of the last durable batch, if the batch at `offset` was evicted or trimmed.
     fn mark_timestamp_if_offset_removed(&self, offset: u64) -> Option<u64> {
-        let ManifestBounds { local_start_offset: local_start, durable_mark: mark, .. } = self.bounds?;
+        let ManifestBounds { local_start_offset: local_start, durable_mark: mark, .. } =
+            self.bounds?;
         // If the segment was started after a loss, the timestamp in its mark is only an upper
         // bound.
         let may_follow_loss = !self.records.damage_marker_offsets.is_empty()

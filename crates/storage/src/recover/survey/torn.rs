@@ -20,7 +20,8 @@ pub(crate) const TRUNCATION_STUB_BYTES: u64 = 1;
 /// for any frame of up to 8 KiB.
 const BIT_FLIP_SEARCH_BYTES: usize = 1 << 29;
 /// The two length fields of a frame header.
-const FRAME_LENGTH_FIELDS: Range<usize> = frame_header::USER_HEADERS_LENGTH.at..frame_header::RESERVED.at;
+const FRAME_LENGTH_FIELDS: Range<usize> =
+    frame_header::USER_HEADERS_LENGTH.at..frame_header::RESERVED.at;
 
 /// Records which sectors of a batch contain only zeros.
 struct ZeroedSectors {
@@ -109,8 +110,11 @@ fn has_flipped_bit(batch: &mut [u8], range: Range<usize>, blanks: &ZeroedSectors
     let start = range.start;
     let written = |range: Range<usize>| range.filter(|at| !blanks.contains(*at));
     let is_cheap = 8 * written(range.clone()).count() * range.len() <= BIT_FLIP_SEARCH_BYTES;
-    let searched =
-        if is_cheap { range } else { start + FRAME_LENGTH_FIELDS.start..start + FRAME_LENGTH_FIELDS.end };
+    let searched = if is_cheap {
+        range
+    } else {
+        start + FRAME_LENGTH_FIELDS.start..start + FRAME_LENGTH_FIELDS.end
+    };
     written(searched).any(|at| {
         (0..8).any(|bit| {
             batch[at] ^= 1 << bit;

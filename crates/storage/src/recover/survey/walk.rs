@@ -9,19 +9,19 @@ use corelog_format::{
 };
 use corelog_io::{BLOCK, File, IoError, Platform, align_down};
 
+use super::batch_search::{self, BatchSearch, BatchSearchResult, LaterSegmentFile, LogEndBound};
 use super::non_crash_damage::NonCrashDamage;
-use super::batch_search::{self, BatchSearch, BatchSearchResult, LogEndBound, LaterSegmentFile};
 use super::{DirSurvey, non_crash_damage};
 use crate::canary::{self, Canary};
 use crate::config::LogConfig;
 use crate::dir::manifest::empty_segment_mark;
 use crate::dir::{DirReader, read_range_double_checked};
-use crate::recover::journal_bypass;
-use crate::recover::plan::{DiskSpace, RecoveryContext};
 use crate::recover::decision_table::{
-    DurabilityProof, DataAfterStop, RecoveryAction, RecoveryRule, StopPosition, TailFacts,
+    DataAfterStop, DurabilityProof, RecoveryAction, RecoveryRule, StopPosition, TailFacts,
     WalkStopReason, find_rule,
 };
+use crate::recover::journal_bypass;
+use crate::recover::plan::{DiskSpace, RecoveryContext};
 use crate::resources::FileOf;
 use crate::segment::index::SparseIndex;
 use crate::segment::scanner::{BatchWalker, Damage, ReadFault, expect_batch_at_offset};
@@ -106,21 +106,26 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
             walked.walk_segment(dir, config, survey, (segment, locked)).await?;
         } else {
             let later = dir.open(&survey.file_name(segment)).await?;
-            walked
-                .later_files
-                .push(batch_search::search_later_file(later, dir.location.partition_id, segment).await?);
+            walked.later_files.push(
+                batch_search::search_later_file(later, dir.location.partition_id, segment).await?,
+            );
         }
     }
     if let Some(file) = &file {
         walked.search_rest_of_file(dir.location.partition_id, survey, file).await?;
     }
     walked.known_end = walked.known_end.max_with(LogEndBound::from_mark(walked.end));
-    let bounds =
-        walked.later_files.iter().map(LaterSegmentFile::end_bound).chain(walked.rest_of_file.end_bound);
+    let bounds = walked
+        .later_files
+        .iter()
+        .map(LaterSegmentFile::end_bound)
+        .chain(walked.rest_of_file.end_bound);
     walked.highest_possible_end = bounds.fold(walked.highest_possible_end, LogEndBound::max_with);
     walked.bytes_read +=
         walked.remaining_files().map(|file| file.search_result.bytes_read).sum::<u64>();
-    if walked.stop != WalkStopReason::Unreadable && journal_bypass::journal_proves_tail_synced(journaled, &walked) {
+    if walked.stop != WalkStopReason::Unreadable
+        && journal_bypass::journal_proves_tail_synced(journaled, &walked)
+    {
         walked.proof = DurabilityProof::Synced;
     } else if journal_bypass::is_rest_of_tail_in_journal(journaled, &walked) {
         walked.proof = DurabilityProof::Journaled;
@@ -183,7 +188,11 @@ impl TailWalk {
         let is_missing = survey.segments.binary_search(&end.segment).is_err();
         TailWalk {
             end,
-            stop: if is_missing { WalkStopReason::MissingFile } else { WalkStopReason::EndOfBatches },
+            stop: if is_missing {
+                WalkStopReason::MissingFile
+            } else {
+                WalkStopReason::EndOfBatches
+            },
             stop_position: match survey.bounds {
                 Some(_) if is_missing && end.position > 0 => StopPosition::BelowMark,
                 Some(_) => StopPosition::AboveMark,
@@ -222,10 +231,15 @@ impl TailWalk {
     pub(crate) fn trailing_valid_batches(&self) -> Vec<UnsyncedBatches> {
         let (mut tail, mut end) = (Vec::new(), None);
         for file in self.remaining_files() {
-            let BatchSearchResult { last_run_position_and_offset: last_run, valid_batches_end: valid_end, nonzero_data_end: used_end, .. } = file.search_result;
+            let BatchSearchResult {
+                last_run_position_and_offset: last_run,
+                valid_batches_end: valid_end,
+                nonzero_data_end: used_end,
+                ..
+            } = file.search_result;
             let run = last_run.filter(|_| used_end <= valid_end);
-            let continues =
-                end == Some(file.segment) && (file.is_zero_filled() || run == Some((0, file.segment)));
+            let continues = end == Some(file.segment)
+                && (file.is_zero_filled() || run == Some((0, file.segment)));
             if !continues {
                 tail.clear();
             }
@@ -266,8 +280,9 @@ impl TailWalk {
 
     /// Returns the rule of the recovery table that applies.
     pub(crate) fn rule(&self) -> &'static RecoveryRule {
-        let is_unreadable =
-            self.remaining_files().any(|file| file.search_result.first_unreadable_position.is_some());
+        let is_unreadable = self
+            .remaining_files()
+            .any(|file| file.search_result.first_unreadable_position.is_some());
         let following = match &self.later_files[..] {
             later
                 if self.rest_of_file.end_bound.is_some()
@@ -298,7 +313,7 @@ impl TailWalk {
         // from another server are assumed to be synced.
         let may_be_unsynced = survey.bounds.is_some()
             || (survey.is_manifest_damaged && survey.segments.last() == Some(&segment));
-        let trusted = if may_be_unsynced && !canary::is(Canary::TrustedIndex) {
+        let trusted = if may_be_unsynced && !canary::is_active(Canary::TrustedIndex) {
             durable_to
         } else {
             self.file_len
@@ -376,7 +391,9 @@ impl TailWalk {
                     return Ok(self.end.position < durable_to);
                 }
                 Err(ReadFault::Io(error)) => return Err(error),
-                Err(ReadFault::Damage(Damage { why, is_below_durable_mark: below_mark, .. })) => break (why, below_mark),
+                Err(ReadFault::Damage(Damage {
+                    why, is_below_durable_mark: below_mark, ..
+                })) => break (why, below_mark),
             };
             let (position, BatchHeader { base_offset, base_timestamp, .. }) =
                 (found.position, found.header);
@@ -462,11 +479,15 @@ impl TailWalk {
         {
             // The damaged batch may have been acknowledged, so the offsets in its header must not
             // be reused.
-            let bytes =
-                match read_range_double_checked(&**file, position..position + BATCH_HEADER_LEN as u64).await {
-                    Err(error) if error.is_unreadable() => return Ok(()),
-                    read => read?,
-                };
+            let bytes = match read_range_double_checked(
+                &**file,
+                position..position + BATCH_HEADER_LEN as u64,
+            )
+            .await
+            {
+                Err(error) if error.is_unreadable() => return Ok(()),
+                read => read?,
+            };
             let fits = |it: &BatchHeader| {
                 it.base_offset == next_offset && it.batch_length <= self.file_len - position
             };

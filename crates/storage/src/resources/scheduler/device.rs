@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
-use super::estimate::{DeviceEstimate, Estimator, CompletionSample};
+use super::estimate::{CompletionSample, DeviceEstimate, Estimator};
 use super::flushes::FlushPacer;
 
 /// The minimum and maximum period of the check for hung requests. Within these bounds, the period
@@ -124,11 +124,16 @@ impl Device {
         let busy_us = &mut completed.sample.busy_us;
         *busy_us = if self.in_flight_cost > 0 { elapsed_us } else { elapsed_us.min(*busy_us) };
         let own = &mut self.shards[shard];
-        let others = self.in_flight_cost - own.in_flight_cost_by_epoch[0] - own.in_flight_cost_by_epoch[1];
-        (own.in_flight_cost_by_epoch, own.active_until_us) = (cost, now_us + SHARD_ACTIVITY_TIMEOUT_US);
+        let others =
+            self.in_flight_cost - own.in_flight_cost_by_epoch[0] - own.in_flight_cost_by_epoch[1];
+        (own.in_flight_cost_by_epoch, own.active_until_us) =
+            (cost, now_us + SHARD_ACTIVITY_TIMEOUT_US);
         self.in_flight_cost = others + cost[0] + cost[1];
-        self.oldest_completed_request_epoch =
-            self.oldest_completed_request_epoch.into_iter().chain(completed.oldest_request_epoch).min();
+        self.oldest_completed_request_epoch = self
+            .oldest_completed_request_epoch
+            .into_iter()
+            .chain(completed.oldest_request_epoch)
+            .min();
         if self.is_probing_for_hang && self.have_only_newer_requests_completed() {
             self.begin_request_epoch();
         }
@@ -165,7 +170,8 @@ impl Device {
             None => {}
         }
         while !self.budget_requests_with_shard.is_empty()
-            && self.in_flight_cost + self.uncollected_grant_cost < self.estimator.estimate.in_flight_budget
+            && self.in_flight_cost + self.uncollected_grant_cost
+                < self.estimator.estimate.in_flight_budget
         {
             let (bid, bidder) = self.budget_requests_with_shard.remove(0);
             self.grant(bid, bidder, woken);
@@ -182,7 +188,11 @@ impl Device {
     /// Grants the requested cost, plus up to `unreported_cost_max` for further I/O if the budget
     /// allows.
     fn grant(&mut self, bid: BudgetRequest, shard: usize, woken: &mut Vec<Waker>) {
-        let free = self.estimator.estimate.in_flight_budget.saturating_sub(self.in_flight_cost + self.uncollected_grant_cost);
+        let free = self
+            .estimator
+            .estimate
+            .in_flight_budget
+            .saturating_sub(self.in_flight_cost + self.uncollected_grant_cost);
         let cost = free.clamp(bid.cost, bid.cost + self.unreported_cost_max());
         self.shards[shard].uncollected_grant_cost = cost;
         self.uncollected_grant_cost += cost;
@@ -204,8 +214,10 @@ impl Device {
         if !self.is_probing_for_hang {
             self.hang_check_period_us = std::mem::take(&mut self.max_latency_us);
         }
-        self.next_hang_check_at_us =
-            now_us + self.hang_check_period_us.clamp(HANG_CHECK_PERIOD_BOUNDS_US[0], HANG_CHECK_PERIOD_BOUNDS_US[1]);
+        self.next_hang_check_at_us = now_us
+            + self
+                .hang_check_period_us
+                .clamp(HANG_CHECK_PERIOD_BOUNDS_US[0], HANG_CHECK_PERIOD_BOUNDS_US[1]);
         self.is_probing_for_hang
     }
 
@@ -224,7 +236,8 @@ impl Device {
         self.uncollected_grant_cost = 0;
         for shard in &mut self.shards {
             self.in_flight_cost -= shard.in_flight_cost_by_epoch[1];
-            (shard.in_flight_cost_by_epoch, shard.uncollected_grant_cost) = ([0, shard.in_flight_cost_by_epoch[0]], 0);
+            (shard.in_flight_cost_by_epoch, shard.uncollected_grant_cost) =
+                ([0, shard.in_flight_cost_by_epoch[0]], 0);
         }
     }
 }

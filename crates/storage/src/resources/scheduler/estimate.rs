@@ -77,10 +77,17 @@ impl DeviceEstimate {
 
     /// Returns the sample for one completed request. `was_alone` is set if its shard had no other
     /// request in flight.
-    pub(super) fn sample_for_request(&self, request: IoRequest, latency_us: u64, was_alone: bool) -> CompletionSample {
+    pub(super) fn sample_for_request(
+        &self,
+        request: IoRequest,
+        latency_us: u64,
+        was_alone: bool,
+    ) -> CompletionSample {
         let is_synced = request.transfer == Transfer::SyncedWrite;
-        let idle_us = self.idle_latency_us_any_and_synced[usize::from(is_synced)].or(self.idle_latency_us_any_and_synced[0]);
-        let base_us = (2 * idle_us.unwrap_or(0)).clamp(TARGET_LATENCY_BOUNDS_US[0], TARGET_LATENCY_BOUNDS_US[1]);
+        let idle_us = self.idle_latency_us_any_and_synced[usize::from(is_synced)]
+            .or(self.idle_latency_us_any_and_synced[0]);
+        let base_us = (2 * idle_us.unwrap_or(0))
+            .clamp(TARGET_LATENCY_BOUNDS_US[0], TARGET_LATENCY_BOUNDS_US[1]);
         let target_latency_us = match self.active_shards {
             // With many shards, small buffered writes saturate a device at a low data rate. A lower
             // target latency does not reduce their throughput, because they grow while they wait in
@@ -94,7 +101,10 @@ impl DeviceEstimate {
             2 if self.single_shard_budget < IN_FLIGHT_BUDGET_INITIAL => base_us,
             active => base_us + (active.min(3) as u64 - 1) * TARGET_LATENCY_PER_EXTRA_SHARD_US,
         };
-        let target_sum = |us: u64| TargetLatencySum { unweighted_us: us, weighted_by_cost: us * request.cost() as u64 };
+        let target_sum = |us: u64| TargetLatencySum {
+            unweighted_us: us,
+            weighted_by_cost: us * request.cost() as u64,
+        };
         let uncontended_us = (was_alone && request.is_small()).then_some(latency_us);
         CompletionSample {
             requests: 1,
@@ -173,8 +183,11 @@ impl Estimator {
     /// Adds a shard's sample to the current round. `is_alone` is set if no other shard has requests
     /// in flight. Returns true if the round is complete.
     pub(super) fn add_sample(&mut self, sample: &CompletionSample, is_alone: bool) -> bool {
-        for (idle_us, uncontended_us) in
-            self.estimate.idle_latency_us_any_and_synced.iter_mut().zip(sample.uncontended_latency_us)
+        for (idle_us, uncontended_us) in self
+            .estimate
+            .idle_latency_us_any_and_synced
+            .iter_mut()
+            .zip(sample.uncontended_latency_us)
         {
             *idle_us =
                 min_option(*idle_us, uncontended_us.filter(|_| is_alone || idle_us.is_some()));
@@ -195,18 +208,24 @@ impl Estimator {
         // The scheduler may have held requests back to meet a lower target latency than a single
         // shard's. Low latency then does not show that the device can sustain
         // `single_shard_budget`.
-        let is_short = round.had_queued_requests && round.target_latency_sums[0].unweighted_us < round.target_latency_sums[1].unweighted_us;
-        for (at, budget) in
-            [&mut estimate.in_flight_budget, &mut estimate.single_shard_budget].into_iter().enumerate()
+        let is_short = round.had_queued_requests
+            && round.target_latency_sums[0].unweighted_us
+                < round.target_latency_sums[1].unweighted_us;
+        for (at, budget) in [&mut estimate.in_flight_budget, &mut estimate.single_shard_budget]
+            .into_iter()
+            .enumerate()
         {
             let target_sum = round.target_latency_sums[at];
             // A device that meets the target latency has not shown its limit, so its budget is not
             // lowered.
-            let keeps_up = round.total_latency_us < target_sum.unweighted_us && (at == 0 || !is_short);
+            let keeps_up =
+                round.total_latency_us < target_sum.unweighted_us && (at == 0 || !is_short);
             let least = if keeps_up { *budget } else { IN_FLIGHT_BUDGET_MIN };
             let supported = (target_sum.weighted_by_cost / round.busy_us) as usize;
-            self.recent_rounds_with_budgets[0].1[at] = supported.max(least).min(IN_FLIGHT_BUDGET_PER_SHARD_MAX * estimate.active_shards);
-            *budget = self.recent_rounds_with_budgets.iter().map(|round| round.1[at]).fold(0, usize::max);
+            self.recent_rounds_with_budgets[0].1[at] =
+                supported.max(least).min(IN_FLIGHT_BUDGET_PER_SHARD_MAX * estimate.active_shards);
+            *budget =
+                self.recent_rounds_with_budgets.iter().map(|round| round.1[at]).fold(0, usize::max);
         }
         if self.recent_rounds_with_budgets.iter().all(|round| round.0.is_saturated()) {
             self.last_saturated_us = now_us;

@@ -37,10 +37,12 @@ impl FlushPacer {
             self.burst_grace_ends_at_us = now_us + UNFLUSHED_BURST_MAX_US;
         }
         if is_new || self.bytes_since_idle_deadline_reset >= FLUSH_THRESHOLD_BYTES_BOUNDS[0] {
-            (self.bytes_since_idle_deadline_reset, self.idle_deadline_us) = (0, now_us + WRITE_LOAD_IDLE_TIMEOUT_US);
+            (self.bytes_since_idle_deadline_reset, self.idle_deadline_us) =
+                (0, now_us + WRITE_LOAD_IDLE_TIMEOUT_US);
         }
         self.unflushed_bytes += bytes;
-        let is_due = self.unflushed_bytes >= self.threshold_bytes.unwrap_or(FLUSH_THRESHOLD_BYTES_INITIAL)
+        let is_due = self.unflushed_bytes
+            >= self.threshold_bytes.unwrap_or(FLUSH_THRESHOLD_BYTES_INITIAL)
             && now_us >= self.burst_grace_ends_at_us.max(self.running_flush_deadline_us);
         if is_due {
             self.running_flush_deadline_us = now_us + WRITE_LOAD_IDLE_TIMEOUT_US;
@@ -68,7 +70,8 @@ impl FlushPacer {
                 .clamp(FLUSH_THRESHOLD_BYTES_BOUNDS[0], FLUSH_THRESHOLD_BYTES_BOUNDS[1]),
         );
         if took_us > 2 * TARGET_FLUSH_US {
-            (self.burst_grace_ends_at_us, self.idle_deadline_us) = (0, now_us + WRITE_LOAD_IDLE_TIMEOUT_US);
+            (self.burst_grace_ends_at_us, self.idle_deadline_us) =
+                (0, now_us + WRITE_LOAD_IDLE_TIMEOUT_US);
         }
     }
 }

@@ -109,13 +109,16 @@ impl BudgetLease {
     /// choose again.
     pub(super) fn record_queued(&mut self, is_first: bool) {
         self.unreported_completions.sample.had_queued_requests = true;
-        if let Some(waker) = self.waker.as_ref().filter(|_| is_first && self.pending_budget_request.is_some()) {
+        if let Some(waker) =
+            self.waker.as_ref().filter(|_| is_first && self.pending_budget_request.is_some())
+        {
             waker.wake_by_ref();
         }
     }
 
     fn is_report_due(&self, now_us: u64) -> bool {
-        let has_become_idle = self.unreported_completions.cost > 0 && self.sum_in_flight(|load| load.cost) == 0;
+        let has_become_idle =
+            self.unreported_completions.cost > 0 && self.sum_in_flight(|load| load.cost) == 0;
         now_us >= self.expires_us
             || self.unreported_completions.cost > self.unreported_cost_max
             || (has_become_idle && self.has_reported_cost_in_flight)
@@ -124,7 +127,9 @@ impl BudgetLease {
     /// Returns true if the I/O may start. Otherwise the budget request `bid` stays pending at the
     /// device.
     pub(super) fn acquire(&mut self, bid: BudgetRequest, now_us: u64) -> bool {
-        if self.is_report_due(now_us) || (self.remaining_cost < bid.cost && self.pending_budget_request != Some(bid)) {
+        if self.is_report_due(now_us)
+            || (self.remaining_cost < bid.cost && self.pending_budget_request != Some(bid))
+        {
             self.report_and_renew(Some(bid), now_us);
         }
         self.remaining_cost >= bid.cost
@@ -132,7 +137,10 @@ impl BudgetLease {
 
     /// Gives unused budget back to the device for other shards. Called when no request is ready.
     pub(super) fn release_unused_budget(&mut self, now_us: u64) {
-        if self.is_report_due(now_us) || self.pending_budget_request.is_some() || self.remaining_cost > self.unreported_cost_max {
+        if self.is_report_due(now_us)
+            || self.pending_budget_request.is_some()
+            || self.remaining_cost > self.unreported_cost_max
+        {
             self.report_and_renew(None, now_us);
         }
     }
@@ -149,31 +157,47 @@ impl BudgetLease {
     fn report_and_renew(&mut self, bid: Option<BudgetRequest>, now_us: u64) {
         let mut device = lock_ignoring_poison(&self.device);
         let mut catch_up = |generation: u64| {
-            self.current_and_previous_epoch_load = match generation - std::mem::replace(&mut self.request_epoch, generation) {
-                0 => self.current_and_previous_epoch_load,
-                1 => [InFlightLoad::default(), self.current_and_previous_epoch_load[0]],
-                _ => Default::default(),
-            };
+            self.current_and_previous_epoch_load =
+                match generation - std::mem::replace(&mut self.request_epoch, generation) {
+                    0 => self.current_and_previous_epoch_load,
+                    1 => [InFlightLoad::default(), self.current_and_previous_epoch_load[0]],
+                    _ => Default::default(),
+                };
             self.current_and_previous_epoch_load.map(|load| load.cost)
         };
         self.virtual_time = self.virtual_time.max(device.virtual_time);
         device.virtual_time = self.virtual_time;
         let cost = catch_up(device.request_epoch);
-        device.record_shard_report(self.shard_index, std::mem::take(&mut self.unreported_completions), cost, now_us);
+        device.record_shard_report(
+            self.shard_index,
+            std::mem::take(&mut self.unreported_completions),
+            cost,
+            now_us,
+        );
         // The report may have started a new request epoch.
         let cost = catch_up(device.request_epoch);
-        let granted =
-            device.submit_budget_request(self.shard_index, bid, self.waker.as_ref(), &mut self.wakers_to_wake);
-        (self.estimate, self.unreported_cost_max) = (device.estimate(), device.unreported_cost_max());
+        let granted = device.submit_budget_request(
+            self.shard_index,
+            bid,
+            self.waker.as_ref(),
+            &mut self.wakers_to_wake,
+        );
+        (self.estimate, self.unreported_cost_max) =
+            (device.estimate(), device.unreported_cost_max());
         drop(device);
-        self.remaining_cost = if bid.is_some() { granted } else { self.remaining_cost.min(self.unreported_cost_max) };
+        self.remaining_cost =
+            if bid.is_some() { granted } else { self.remaining_cost.min(self.unreported_cost_max) };
         self.pending_budget_request = bid.filter(|_| granted == 0);
         self.has_reported_cost_in_flight = granted > 0 || cost != [0; 2];
         self.expires_us = now_us + LEASE_DURATION_US;
         self.wakers_to_wake.drain(..).for_each(Waker::wake);
     }
 
-    pub(super) fn record_request_start(&mut self, request: IoRequest, now_us: u64) -> StartedRequest {
+    pub(super) fn record_request_start(
+        &mut self,
+        request: IoRequest,
+        now_us: u64,
+    ) -> StartedRequest {
         let was_alone = self.sum_in_flight(|load| load.cost) == 0;
         if was_alone {
             self.busy_since_us = now_us;
@@ -185,24 +209,37 @@ impl BudgetLease {
             self.expires_us = 0;
         }
         self.remaining_cost = self.remaining_cost.saturating_sub(request.cost());
-        StartedRequest { request, started_at_us: now_us, request_epoch: self.request_epoch, was_only_request_in_flight: was_alone }
+        StartedRequest {
+            request,
+            started_at_us: now_us,
+            request_epoch: self.request_epoch,
+            was_only_request_in_flight: was_alone,
+        }
     }
 
     /// Records that a request completed at `now_us`, or was abandoned if that is `None`.
     pub(super) fn record_request_end(&mut self, started: &StartedRequest, now_us: Option<u64>) {
         let request = started.request;
-        if let Some(load) = self.current_and_previous_epoch_load.get_mut((self.request_epoch - started.request_epoch) as usize) {
+        if let Some(load) = self
+            .current_and_previous_epoch_load
+            .get_mut((self.request_epoch - started.request_epoch) as usize)
+        {
             load.apply_request(request, |sum, part| *sum -= part);
         }
         self.unreported_completions.cost += request.cost();
         let Some(now_us) = now_us else { return };
-        let oldest = self.unreported_completions.oldest_request_epoch.get_or_insert(started.request_epoch);
+        let oldest =
+            self.unreported_completions.oldest_request_epoch.get_or_insert(started.request_epoch);
         *oldest = started.request_epoch.min(*oldest);
         let latency_us = now_us.saturating_sub(started.started_at_us);
         if request.transfer != Transfer::Read {
             self.write_latency_us = (15 * self.write_latency_us + latency_us) / 16;
         }
-        let mut sample = self.estimate.sample_for_request(request, latency_us, started.was_only_request_in_flight);
+        let mut sample = self.estimate.sample_for_request(
+            request,
+            latency_us,
+            started.was_only_request_in_flight,
+        );
         sample.busy_us = now_us.saturating_sub(std::mem::replace(&mut self.busy_since_us, now_us));
         self.unreported_completions.sample.add(&sample);
     }

@@ -135,8 +135,9 @@ impl<P: Platform> Shared<P> {
     /// Returns this handle with its I/O scheduled on `device`. See [`corelog_io::File::device`].
     pub(crate) fn on_device(mut self, device: u64) -> Self {
         let new = || Scheduler::new(&self.inner.devices, device, self.inner.limits.flying_bytes);
-        self.scheduler =
-            Rc::clone(self.inner.schedulers_by_device.borrow_mut().entry(device).or_insert_with(new));
+        self.scheduler = Rc::clone(
+            self.inner.schedulers_by_device.borrow_mut().entry(device).or_insert_with(new),
+        );
         self
     }
 
@@ -197,7 +198,10 @@ impl<P: Platform> Shared<P> {
     /// True if enough reads wait to keep the device busy without reading further ahead.
     pub(super) fn is_read_queue_saturated(&self) -> bool {
         let queue = self.scheduler.queue.borrow();
-        queue.waiting_poll_bytes >= self.single_shard_io_budget().min(queue.in_flight_read_bytes_limit(self.monotonic_us()))
+        queue.waiting_poll_bytes
+            >= self
+                .single_shard_io_budget()
+                .min(queue.in_flight_read_bytes_limit(self.monotonic_us()))
     }
 
     /// Queues a request immediately, without waiting for the future to be polled. An urgent
@@ -271,9 +275,10 @@ impl<P: Platform> Shared<P> {
                 Some((request, Waiter::Task(promise))) => {
                     promise.resolve(self.start_request(request, request.queue_lane(), now_us))
                 }
-                Some((request, Waiter::Writer(writer))) => {
-                    writer::resume_with_permission(&writer, WriterPermission::WriteInLane(request.queue_lane()))
-                }
+                Some((request, Waiter::Writer(writer))) => writer::resume_with_permission(
+                    &writer,
+                    WriterPermission::WriteInLane(request.queue_lane()),
+                ),
                 None if let Some(writer) = self.next_throttled_writer() => {
                     writer::resume_with_permission(&writer, WriterPermission::Append)
                 }

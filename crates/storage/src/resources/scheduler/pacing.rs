@@ -54,9 +54,11 @@ impl<P: Platform> Shared<P> {
         // A heavy load is delayed less, so that pacing uses at most half of the allowed write
         // buffering.
         let held_max = self.max_buffered_bytes() as u64 / 2;
-        let fill_us = self.scheduler.pacing.estimate_buffer_fill_us(held_max, self.counts().bytes, now_us);
+        let fill_us =
+            self.scheduler.pacing.estimate_buffer_fill_us(held_max, self.counts().bytes, now_us);
         let wait = Duration::from_micros(next_us.get().saturating_sub(now_us).min(fill_us));
-        let wait = wait.min(flush_after.saturating_mul(WRITE_DELAY_FACTOR_MAX)).min(WRITE_DELAY_MAX);
+        let wait =
+            wait.min(flush_after.saturating_mul(WRITE_DELAY_FACTOR_MAX)).min(WRITE_DELAY_MAX);
         next_us
             .set(now_us + wait.as_micros() as u64 + (1e6 / (TIMED_WRITE_IOPS_SHARE * rate)) as u64);
         wait.max(flush_after)

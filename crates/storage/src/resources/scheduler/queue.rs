@@ -42,7 +42,10 @@ impl<W> FairQueue<W> {
     pub(super) fn new(lease: BudgetLease, write_bytes_max: usize) -> Self {
         FairQueue {
             lease,
-            lanes: std::array::from_fn(|_| Lane { waiting: VecDeque::new(), virtual_start_time: 0 }),
+            lanes: std::array::from_fn(|_| Lane {
+                waiting: VecDeque::new(),
+                virtual_start_time: 0,
+            }),
             stats: Default::default(),
             waiting_requests: 0,
             waiting_poll_bytes: 0,
@@ -71,7 +74,8 @@ impl<W> FairQueue<W> {
     fn is_within_limits(&self, transfer: Transfer, now_us: u64) -> bool {
         match transfer {
             Transfer::Read => {
-                self.lease.sum_in_flight(|load| load.read_bytes) < self.in_flight_read_bytes_limit(now_us)
+                self.lease.sum_in_flight(|load| load.read_bytes)
+                    < self.in_flight_read_bytes_limit(now_us)
             }
             _ => self.lease.sum_in_flight(|load| load.write_bytes) < self.in_flight_write_bytes_max,
         }
@@ -132,7 +136,11 @@ impl<W> FairQueue<W> {
                 let cost =
                     IoRequest { bytes: current_len(waiter).unwrap_or(request.bytes), ..*request }
                         .cost();
-                self.hang_probe_cost_allowance > 0 || self.lease.acquire(BudgetRequest { virtual_finish_time: virtual_finish, cost }, now_us)
+                self.hang_probe_cost_allowance > 0
+                    || self.lease.acquire(
+                        BudgetRequest { virtual_finish_time: virtual_finish, cost },
+                        now_us,
+                    )
             })?;
         self.stats[request.class as usize].delay_us += now_us.saturating_sub(since_us);
         self.waiting_requests -= 1;
@@ -141,9 +149,15 @@ impl<W> FairQueue<W> {
     }
 
     /// Starts `request`, and charges it to the `lane` in which it was scheduled.
-    pub(super) fn record_request_start(&mut self, request: IoRequest, lane: usize, now_us: u64) -> StartedRequest {
+    pub(super) fn record_request_start(
+        &mut self,
+        request: IoRequest,
+        lane: usize,
+        now_us: u64,
+    ) -> StartedRequest {
         self.in_flight_segment_write_bytes += request.segment_write_bytes();
-        self.hang_probe_cost_allowance = self.hang_probe_cost_allowance.saturating_sub(request.cost());
+        self.hang_probe_cost_allowance =
+            self.hang_probe_cost_allowance.saturating_sub(request.cost());
         let due = &mut self.lanes[lane].virtual_start_time;
         self.lease.virtual_time = self.lease.virtual_time.max(*due);
         // A lane that was blocked by the shard's limits also moves up to the current virtual time,

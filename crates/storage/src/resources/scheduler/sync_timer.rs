@@ -54,7 +54,10 @@ impl<P: Platform> Shared<P> {
     /// a fault do not count.
     pub fn unsynced_age_us(&self) -> u64 {
         let schedulers = self.inner.schedulers_by_device.borrow();
-        let oldest_us = schedulers.values().filter_map(|it| it.sync_timer.logs.oldest_unsynced_since_us()).min();
+        let oldest_us = schedulers
+            .values()
+            .filter_map(|it| it.sync_timer.logs.oldest_unsynced_since_us())
+            .min();
         oldest_us.map_or(0, |oldest_us| self.monotonic_us().saturating_sub(oldest_us).max(1))
     }
 
@@ -72,7 +75,8 @@ impl<P: Platform> Shared<P> {
         if !log.unsynced_age_tracker().record_progress(unsynced.start, unsynced.end) {
             return;
         }
-        log.unsynced_age_tracker().update_unsynced_since(self.monotonic_us(), Rc::<L>::downgrade(log));
+        log.unsynced_age_tracker()
+            .update_unsynced_since(self.monotonic_us(), Rc::<L>::downgrade(log));
         if let Some(interval) = self.inner.sync_interval.get()
             && !self.scheduler.sync_timer.is_running.replace(true)
         {

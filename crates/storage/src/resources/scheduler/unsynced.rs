@@ -32,7 +32,12 @@ pub(super) struct UnsyncedLogs {
 impl UnsyncedLogs {
     pub(super) fn register(self: &Rc<Self>) -> UnsyncedAgeTracker {
         let id = self.next_id.replace(self.next_id.get() + 1);
-        UnsyncedAgeTracker { logs: Rc::clone(self), log_id: id, log_end: Cell::new(0), times: Cell::new(None) }
+        UnsyncedAgeTracker {
+            logs: Rc::clone(self),
+            log_id: id,
+            log_end: Cell::new(0),
+            times: Cell::new(None),
+        }
     }
 
     /// When the oldest unsynced batch was appended.
@@ -56,8 +61,19 @@ impl UnsyncedLogs {
         let age = log.unsynced_age_tracker();
         let Some(times) = age.times.get() else { return };
         let is_syncing = self.syncing_log_ids.borrow().contains(&age.log_id);
-        let checkpoint = if is_syncing { times.sampled_log_end_and_time_us } else { (age.log_end.get(), now_us) };
-        age.set(UnsyncedTimes { queued_at_us: now_us, sampled_log_end_and_time_us: checkpoint, ..times }, Rc::downgrade(&log));
+        let checkpoint = if is_syncing {
+            times.sampled_log_end_and_time_us
+        } else {
+            (age.log_end.get(), now_us)
+        };
+        age.set(
+            UnsyncedTimes {
+                queued_at_us: now_us,
+                sampled_log_end_and_time_us: checkpoint,
+                ..times
+            },
+            Rc::downgrade(&log),
+        );
         if !is_syncing {
             let id = age.log_id;
             self.syncing_log_ids.borrow_mut().push(id);
@@ -116,10 +132,20 @@ impl UnsyncedAgeTracker {
     /// batches were synced.
     pub(super) fn update_unsynced_since(&self, now_us: u64, log: Weak<dyn SyncableLog>) {
         let (since_us, queued_us) = match self.times.get() {
-            Some(times) => (times.sampled_log_end_and_time_us.1, times.sampled_log_end_and_time_us.1.max(times.queued_at_us)),
+            Some(times) => (
+                times.sampled_log_end_and_time_us.1,
+                times.sampled_log_end_and_time_us.1.max(times.queued_at_us),
+            ),
             None => (now_us, now_us),
         };
-        self.set(UnsyncedTimes { unsynced_since_us: since_us, queued_at_us: queued_us, sampled_log_end_and_time_us: (self.log_end.get(), now_us) }, log);
+        self.set(
+            UnsyncedTimes {
+                unsynced_since_us: since_us,
+                queued_at_us: queued_us,
+                sampled_log_end_and_time_us: (self.log_end.get(), now_us),
+            },
+            log,
+        );
     }
 
     fn set(&self, times: UnsyncedTimes, log: Weak<dyn SyncableLog>) {

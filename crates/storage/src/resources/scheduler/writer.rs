@@ -77,7 +77,9 @@ pub(crate) struct WriterState {
 
 impl WriterState {
     fn set_queued_bytes(&self, unwritten: usize, is_buffered: bool) {
-        self.totals.unwritten_bytes_of_any_class.update(|all| all + unwritten - self.unwritten_bytes_of_any_class.replace(unwritten));
+        self.totals
+            .unwritten_bytes_of_any_class
+            .update(|all| all + unwritten - self.unwritten_bytes_of_any_class.replace(unwritten));
         let bytes = if is_buffered { unwritten } else { 0 };
         let before = self.buffered_bytes.replace(bytes);
         self.totals.bytes.update(|all| all + bytes - before);
@@ -87,7 +89,9 @@ impl WriterState {
     /// Marks the partition as waiting for `permission`. Returns false if it was already waiting for
     /// it.
     fn begin_waiting(&self, permission: WriterPermission) -> bool {
-        self.awaited_permission_bits.replace(self.awaited_permission_bits.get() | permission.bit()) & permission.bit() == 0
+        self.awaited_permission_bits.replace(self.awaited_permission_bits.get() | permission.bit())
+            & permission.bit()
+            == 0
     }
 }
 
@@ -97,7 +101,10 @@ impl Drop for WriterState {
     }
 }
 
-pub(super) fn resume_with_permission(writer: &Weak<dyn ScheduledWriter>, permission: WriterPermission) {
+pub(super) fn resume_with_permission(
+    writer: &Weak<dyn ScheduledWriter>,
+    permission: WriterPermission,
+) {
     let Some(writer) = writer.upgrade() else { return };
     let state = writer.state();
     state.awaited_permission_bits.update(|bits| bits & !permission.bit());
@@ -139,7 +146,8 @@ impl<P: Platform> Shared<P> {
     ) -> bool {
         writer.state().set_queued_bytes(unwritten, request.class == IoClass::Buffered);
         writer.state().next_write_bytes.set(request.bytes);
-        let is_new = writer.state().begin_waiting(WriterPermission::WriteInLane(request.queue_lane()));
+        let is_new =
+            writer.state().begin_waiting(WriterPermission::WriteInLane(request.queue_lane()));
         if is_new {
             self.enqueue(request, false, Waiter::Writer(Rc::<W>::downgrade(writer)));
         }
@@ -157,7 +165,10 @@ impl<P: Platform> Shared<P> {
         });
         writer.set_queued_bytes(0, false);
         if request.class == IoClass::Buffered {
-            writer.totals.append_credit_bytes.update(|credit| credit.min(0) + 3 * request.bytes as isize / 4);
+            writer
+                .totals
+                .append_credit_bytes
+                .update(|credit| credit.min(0) + 3 * request.bytes as isize / 4);
         }
         self.scheduler.last_write_loop_iteration.set(Some(self.platform().spawn().turns()));
         self.start_request(request, lane, self.monotonic_us())
@@ -166,8 +177,8 @@ impl<P: Platform> Shared<P> {
     /// True if a partition may have `bytes` in write buffers. The shard's devices share the buffers, and a
     /// slow one must not take them all.
     pub(crate) fn may_hold_write_buffers(&self, bytes: usize) -> bool {
-        let held =
-            self.scheduler.buffered.unwritten_bytes_of_any_class.get() + self.scheduler.queue.borrow().in_flight_segment_write_bytes;
+        let held = self.scheduler.buffered.unwritten_bytes_of_any_class.get()
+            + self.scheduler.queue.borrow().in_flight_segment_write_bytes;
         bytes <= REQUEST_OVERHEAD_BYTES
             || held < BUFFERED_BYTES_MAX
             || self.inner.schedulers_by_device.borrow().len() == 1
@@ -182,7 +193,8 @@ impl<P: Platform> Shared<P> {
     /// Whether requests are queued for a device so slow that copying data is cheaper than issuing
     /// another write.
     pub(crate) fn is_congested(&self) -> bool {
-        !self.scheduler.queue.borrow().is_empty() && self.single_shard_io_budget() < IN_FLIGHT_BUDGET_INITIAL
+        !self.scheduler.queue.borrow().is_empty()
+            && self.single_shard_io_budget() < IN_FLIGHT_BUDGET_INITIAL
     }
 
     /// True if `writer` may acknowledge one more batch before writing it. Otherwise it is resumed when it may.
@@ -191,7 +203,8 @@ impl<P: Platform> Shared<P> {
         writer: &Rc<W>,
         bytes: usize,
     ) -> bool {
-        let (state, mut throttled) = (writer.state(), self.scheduler.throttled_writers.borrow_mut());
+        let (state, mut throttled) =
+            (writer.state(), self.scheduler.throttled_writers.borrow_mut());
         if state.granted.get() == Some(WriterPermission::Append) {
             state.granted.set(None);
             if self.is_over_buffering_limit() {
@@ -225,6 +238,9 @@ impl<P: Platform> Shared<P> {
 
     pub(super) fn next_throttled_writer(&self) -> Option<Weak<dyn ScheduledWriter>> {
         let has_credit = self.scheduler.buffered.append_credit_bytes.get() > 0;
-        self.scheduler.throttled_writers.borrow_mut().pop_front_if(|_| has_credit || !self.is_over_buffering_limit())
+        self.scheduler
+            .throttled_writers
+            .borrow_mut()
+            .pop_front_if(|_| has_credit || !self.is_over_buffering_limit())
     }
 }

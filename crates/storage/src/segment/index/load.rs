@@ -69,7 +69,8 @@ impl BoundedIndexBuilder {
         for raw in piece.as_chunks().0 {
             let entry = IndexEntry::decode(raw);
             let key = (entry.base_offset, entry.position);
-            let ascends = self.last_offset_and_position.is_none_or(|last| last.0 < key.0 && last.1 < key.1);
+            let ascends =
+                self.last_offset_and_position.is_none_or(|last| last.0 < key.0 && last.1 < key.1);
             if !ascends || *raw == [0; INDEX_ENTRY_LEN] || entry.position > POSITION_MAX {
                 return false;
             }
@@ -79,7 +80,9 @@ impl BoundedIndexBuilder {
             while self.index.entries().len() > self.max_entries {
                 self.entry_interval_bytes = self.entry_interval_bytes.saturating_mul(2);
                 let all = std::mem::take(&mut self.index);
-                all.entries().iter().for_each(|entry| self.index.record_batch(*entry, self.entry_interval_bytes));
+                all.entries()
+                    .iter()
+                    .for_each(|entry| self.index.record_batch(*entry, self.entry_interval_bytes));
             }
         }
         true
@@ -121,8 +124,15 @@ mod tests {
         assert_eq!(positions(&builder.index), [0, 200, 400, 600, 800]);
         assert!(builder.add_encoded_entries(&encode_entries((20..40).map(|n| (n, n * 50)))));
         assert_eq!(positions(&builder.index), [0, 400, 800, 1200, 1600]);
-        assert!(!builder.add_encoded_entries(&encode_entries([(41, 3_000), (0, 0), (42, 5_000)].into_iter())));
-        assert!(!builder.add_encoded_entries(&encode_entries([(12, 9_000)].into_iter())), "it goes back");
+        assert!(
+            !builder.add_encoded_entries(&encode_entries(
+                [(41, 3_000), (0, 0), (42, 5_000)].into_iter()
+            ))
+        );
+        assert!(
+            !builder.add_encoded_entries(&encode_entries([(12, 9_000)].into_iter())),
+            "it goes back"
+        );
         assert_eq!(positions(&builder.index), [0, 400, 800, 1200, 1600, 3000]);
     }
 
@@ -165,8 +175,13 @@ mod tests {
         let disk = sim.platform().disk().clone();
         let path = Path::new("/0.index");
         sim.run(async {
-            assert_eq!(load_from_path(&disk, path, 4096).await, Some(SparseIndex::default()), "none");
-            write_index_file(&disk, path, encode_entries((0..count).map(|n| (n, n * 5_000))), true).await;
+            assert_eq!(
+                load_from_path(&disk, path, 4096).await,
+                Some(SparseIndex::default()),
+                "none"
+            );
+            write_index_file(&disk, path, encode_entries((0..count).map(|n| (n, n * 5_000))), true)
+                .await;
             let index = load_from_path(&disk, path, 64 << 10).await.unwrap();
             let last = index.entries().last().unwrap();
             assert!(last.position > (count - 20) * 5_000, "{last:?}");
@@ -180,7 +195,8 @@ mod tests {
         let disk = sim.platform().disk().clone();
         let path = Path::new("/0.index");
         sim.run(async {
-            write_index_file(&disk, path, encode_entries((0..200).map(|n| (n, n * 5_000))), false).await;
+            write_index_file(&disk, path, encode_entries((0..200).map(|n| (n, n * 5_000))), false)
+                .await;
             let before = sim.disk().bytes(IoOp::Read);
             assert_eq!(load_from_path(&disk, path, 4096).await.unwrap().entries().len(), 200);
             assert_eq!(sim.disk().bytes(IoOp::Read) - before, 8192);
@@ -196,9 +212,13 @@ mod tests {
             let disk = sim.platform().disk().clone();
             let path = Path::new("/0.index");
             sim.run(async {
-                let file =
-                    write_index_file(&disk, path, encode_entries((0..400).map(|n| (n, n * 500))), false)
-                        .await;
+                let file = write_index_file(
+                    &disk,
+                    path,
+                    encode_entries((0..400).map(|n| (n, n * 500))),
+                    false,
+                )
+                .await;
                 let mut index = load_from_path(&disk, path, step).await.unwrap();
                 assert_eq!(index.is_unsaved(), step > 500, "{step}: some were left out");
                 let entry = IndexEntry { base_offset: 400, base_timestamp: 9, position: 1 << 20 };

@@ -123,7 +123,11 @@ impl SparseIndex {
         let bytes = &encoded[start % INDEX_ENTRY_LEN..];
         buf.as_mut()[..bytes.len()].copy_from_slice(bytes);
         buf.as_mut()[bytes.len()..].fill(0);
-        Some(IndexWrite { file_position: start as u64, bytes: buf.freeze(len), entries_after_write: entries })
+        Some(IndexWrite {
+            file_position: start as u64,
+            bytes: buf.freeze(len),
+            entries_after_write: entries,
+        })
     }
 
     pub(crate) fn mark_saved(&mut self, entries: usize) {

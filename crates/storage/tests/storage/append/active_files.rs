@@ -55,8 +55,8 @@ async fn open_partitions_with_observer(
     observer: &Rc<ReopenFailureRecorder>,
 ) -> (Vec<Log>, Shared<SimPlatform>) {
     let limits = SharedLimits { active_files, cache_bytes: 64 << 10, ..SharedLimits::default() };
-    let shared =
-        Shared::new(platform.clone(), limits).observed_by(Rc::<ReopenFailureRecorder>::clone(observer));
+    let shared = Shared::new(platform.clone(), limits)
+        .observed_by(Rc::<ReopenFailureRecorder>::clone(observer));
     let mut logs = Vec::new();
     for number in 0..count {
         let opened = Log::open(shared.clone(), partition_location(number), config.clone()).await;
@@ -111,7 +111,12 @@ async fn run_random_workload(
 
 /// Checks that the log holds the acknowledged batches in order, and no batch that was never sent. A
 /// batch may be missing only if `must_survive` is false for its acknowledgement level.
-async fn assert_log_matches_appends(log: &Log, sent: &SentAppends, must_survive: impl Fn(Ack) -> bool, what: &str) {
+async fn assert_log_matches_appends(
+    log: &Log,
+    sent: &SentAppends,
+    must_survive: impl Fn(Ack) -> bool,
+    what: &str,
+) {
     let mut next = 0;
     let mut found = Vec::new();
     while next < log.watermarks().appended() {
@@ -157,7 +162,13 @@ fn ten_partitions_share_two_file_handles() {
             }
             for ((log, sent), number) in logs.iter().zip(&sent).zip(0..) {
                 assert!(sent.iter().all(|(_, _, reply)| reply.ok().is_some()), "seed {seed}");
-                assert_log_matches_appends(log, sent, |_| true, &format!("seed {seed}, partition {number}")).await;
+                assert_log_matches_appends(
+                    log,
+                    sent,
+                    |_| true,
+                    &format!("seed {seed}, partition {number}"),
+                )
+                .await;
             }
             wait_for_io(platform).await;
             // Subtract the read handles (`open_handles`), which have their own limit.
@@ -201,8 +212,13 @@ fn a_crash_loses_no_acknowledged_batch_when_partitions_share_one_handle() {
                     true => ack == Ack::Durable || config.enforce_fsync,
                     false => ack != Ack::Appended || config.enforce_fsync,
                 };
-                assert_log_matches_appends(log, sent, must_survive, &format!("seed {seed}, partition {number}"))
-                    .await;
+                assert_log_matches_appends(
+                    log,
+                    sent,
+                    must_survive,
+                    &format!("seed {seed}, partition {number}"),
+                )
+                .await;
             }
             close_all(&logs).await;
         });

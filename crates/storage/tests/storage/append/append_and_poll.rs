@@ -32,7 +32,10 @@ fn polls_return_appended_batches_byte_for_byte() {
                 model.push(bytes, reply.ok().expect("acknowledged after a flush"));
             }
             let marks = log.watermarks();
-            assert_eq!((marks.durable(), marks.appended()), (model.end_offset(), model.end_offset()));
+            assert_eq!(
+                (marks.durable(), marks.appended()),
+                (model.end_offset(), model.end_offset())
+            );
             assert!(log.stats().segments > 1, "segments were rolled");
             model.assert_matches(&log, &mut rng).await;
             log.close().await.unwrap();
@@ -88,7 +91,9 @@ fn poll_start_positions_resolve_the_same_in_memory_and_on_disk() {
                 let log = log.clone();
                 async move {
                     let got = poll(&log, from, 1, 1).await.unwrap();
-                    got.next_offset.checked_sub(u64::from(got.message_count)).filter(|_| got.message_count > 0)
+                    got.next_offset
+                        .checked_sub(u64::from(got.message_count))
+                        .filter(|_| got.message_count > 0)
                 }
             };
             assert_eq!(first(From::First).await, Some(0));
@@ -114,7 +119,8 @@ fn a_poll_from_the_middle_of_a_batch_returns_a_valid_batch() {
     run(4, |platform| async move {
         for (cache_bytes, flush) in [(1 << 20, false), (1 << 20, true), (0, true)] {
             let limits = SharedLimits { cache_bytes, ..SharedLimits::default() };
-            let (log, _) = open_with_limits(&platform, small_segment_config(), limits).await.unwrap();
+            let (log, _) =
+                open_with_limits(&platform, small_segment_config(), limits).await.unwrap();
             let bytes = batch(1, &[300, 0, 5_000, 40, 7]);
             let appended = append_and_flush(&log, &bytes, Ack::Written).await;
             let tail = append_and_flush(&log, &batch(2, &[3_000; 2]), Ack::Appended).await;

@@ -2,12 +2,12 @@
 
 mod active_files;
 mod append_and_poll;
-mod resource_bounds;
 mod concurrent_tasks;
 mod large_offsets;
 mod options;
-mod sync_order;
+mod resource_bounds;
 mod stable_end_offset;
+mod sync_order;
 mod tail_lengths;
 mod write_budget;
 mod write_sizes;

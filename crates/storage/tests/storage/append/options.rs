@@ -24,7 +24,10 @@ fn random_config(rng: &mut Rng) -> LogConfig {
         ),
         enforce_fsync: rng.chance(1, 2),
         messages_required_to_save: choose_random(rng, &[1, 2, 1_024, 16_777_216, 0, u32::MAX]),
-        size_of_messages_required_to_save: choose_random(rng, &[1, 511, 4_097, 1 << 20, 1 << 30, 0]),
+        size_of_messages_required_to_save: choose_random(
+            rng,
+            &[1, 511, 4_097, 1 << 20, 1 << 30, 0],
+        ),
         preallocate_segments: rng.chance(1, 4),
         flush_after: Duration::from_micros(choose_random(rng, &[1, 5_000, 60_000_000, 0])),
         index_step: choose_random(rng, &[4 << 10, 5_000, 64 << 10, 1 << 30, 1]),
@@ -40,8 +43,10 @@ fn check_config_works(config: &LogConfig, seed: u64) {
     sim.run(async {
         let log = open(sim.platform(), config.clone()).await;
         for tag in 0..12 {
-            let payload =
-                choose_random(&mut rng, &[1, 4_096 - BATCH_OVERHEAD_BYTES, 300_000, SEGMENT_LEN - BATCH_OVERHEAD_BYTES]);
+            let payload = choose_random(
+                &mut rng,
+                &[1, 4_096 - BATCH_OVERHEAD_BYTES, 300_000, SEGMENT_LEN - BATCH_OVERHEAD_BYTES],
+            );
             let bytes = batch(tag, &[payload]);
             let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
             model.push(bytes, appended);
@@ -118,7 +123,10 @@ fn batches_as_long_as_a_segment_or_longer_are_not_split() {
                 log.retain(rule).await.unwrap();
                 let sealed: u64 = log.sealed_segments().await.iter().filter_map(|s| s.bytes).sum();
                 assert_eq!(Some(sealed), budget, "{what}");
-                assert_eq!(append_and_flush(&log, &batch(9, &[1]), Ack::Durable).await.base_offset, 6);
+                assert_eq!(
+                    append_and_flush(&log, &batch(9, &[1]), Ack::Durable).await.base_offset,
+                    6
+                );
                 log.close().await.unwrap();
             });
         }

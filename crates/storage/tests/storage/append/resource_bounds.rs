@@ -11,7 +11,8 @@ use corelog_storage::{Ack, From, LogConfig, Partition, Place, Shared, SharedLimi
 fn sim_with_segments(count: u64) -> Sim {
     let sim = Sim::new(count);
     for offset in 0..count {
-        let stored = stamp_batch_header(&batch(offset, &[100]), PARTITION_ID, offset, 5_000 + offset);
+        let stored =
+            stamp_batch_header(&batch(offset, &[100]), PARTITION_ID, offset, 5_000 + offset);
         sim.disk().put(log_file(offset), &stored).unwrap();
     }
     sim
@@ -79,7 +80,10 @@ fn a_descriptor_shortage_returns_errors_and_damages_nothing() {
         let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
         assert_eq!(report.damage, []);
         for offset in 0..100 {
-            assert_eq!(poll(&log, From::Offset(offset), 1, 1).await.unwrap().next_offset, offset + 1);
+            assert_eq!(
+                poll(&log, From::Offset(offset), 1, 1).await.unwrap().next_offset,
+                offset + 1
+            );
         }
         let appended = append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
         assert_eq!(appended.base_offset, 100);
@@ -117,7 +121,8 @@ fn cached_read_handles_are_closed_when_descriptors_run_out() {
         assert!(log.stats().segments > 101, "it rolled: {:?}", log.stats());
         fill(0..30).await;
         let other = Place { dir: default_location().dir.join("other"), ..default_location() };
-        let (other, report) = Log::open(shared.clone(), other, small_segment_config()).await.unwrap();
+        let (other, report) =
+            Log::open(shared.clone(), other, small_segment_config()).await.unwrap();
         assert!(report.created && report.damage.is_empty(), "{report:?}");
         fill(0..30).await;
         other.close().await.unwrap();
@@ -140,7 +145,10 @@ fn readers_at_the_tail_are_served_mostly_from_memory() {
             for (reader, next) in at.iter_mut().enumerate() {
                 if (tag + reader) % (1 + reader * 7) == 0 {
                     while *next < log.readable_end() {
-                        *next = poll(&log, From::Offset(*next), 100, 1 << 20).await.unwrap().next_offset;
+                        *next = poll(&log, From::Offset(*next), 100, 1 << 20)
+                            .await
+                            .unwrap()
+                            .next_offset;
                     }
                 }
             }
@@ -172,7 +180,8 @@ fn buffers_stay_within_the_limits_whatever_the_number_of_partitions() {
             for partition in 0..count {
                 let dir = default_location().dir.with_file_name(partition.to_string());
                 let place = Place { dir, partition_id: partition as u32, ..default_location() };
-                let config = LogConfig { flush_after: Duration::from_secs(60), ..small_segment_config() };
+                let config =
+                    LogConfig { flush_after: Duration::from_secs(60), ..small_segment_config() };
                 let opened = Partition::open(shared.clone(), place, config).await;
                 let (log, _): (Log, _) = opened.unwrap();
                 logs.push(log);

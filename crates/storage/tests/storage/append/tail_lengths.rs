@@ -92,8 +92,14 @@ fn durable_bytes_survive_a_torn_rewrite_of_their_block() {
                 let (log, report) = try_open(sim.platform(), config.clone()).await.unwrap();
                 assert_eq!(report.damage, [], "seed {seed}");
                 let all = log.watermarks().appended();
-                assert!(all >= model.end_offset() && all <= model.end_offset() + 1, "seed {seed}: {all}");
-                assert!(reply.ok().is_none() || all > model.end_offset(), "seed {seed}: acknowledged");
+                assert!(
+                    all >= model.end_offset() && all <= model.end_offset() + 1,
+                    "seed {seed}: {all}"
+                );
+                assert!(
+                    reply.ok().is_none() || all > model.end_offset(),
+                    "seed {seed}: acknowledged"
+                );
                 kept[usize::from(all > model.end_offset())] += 1;
                 model.add_unacknowledged_batches(&log).await;
                 model.assert_matches(&log, &mut Rng::new(seed)).await;

@@ -66,7 +66,8 @@ fn partitions_share_the_write_budget_and_all_appends_complete() {
             // Each partition fills three segments, so it rolls while others hold the write budget.
             let peak = peak_writes_in_flight(&sim, &logs, async {
                 for tag in 0..12 {
-                    replies.extend(logs.iter().map(|log| append_with_written_ack(log, tag, 250_000)));
+                    replies
+                        .extend(logs.iter().map(|log| append_with_written_ack(log, tag, 250_000)));
                 }
                 for log in &logs {
                     log.flush(Ack::Written).await.unwrap();
@@ -102,7 +103,8 @@ fn a_close_waits_for_appends_that_are_queued_for_the_write_budget() {
     sim.run(async {
         let logs = open_partitions(&sim, 1, one_write_in_flight_limits()).await;
         sim.disk().inject(Fault::delay(Duration::from_millis(50)).of(IoOp::Write).times(1));
-        let replies: Vec<_> = (0..3).map(|tag| append_with_written_ack(&logs[0], tag, 150_000)).collect();
+        let replies: Vec<_> =
+            (0..3).map(|tag| append_with_written_ack(&logs[0], tag, 150_000)).collect();
         logs[0].close().await.unwrap();
         for reply in replies {
             assert!(reply.ok().is_some(), "{:?}", reply.get());

@@ -21,9 +21,11 @@ fn streaming_writes_and_allocations_are_aligned_to_the_maximum_write_size() {
     let sim = Sim::new(1);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
-        let (odd, long, mut model) = (batch(1, &[13_000]), batch(2, &[700_000]), LogModel::default());
+        let (odd, long, mut model) =
+            (batch(1, &[13_000]), batch(2, &[700_000]), LogModel::default());
         model.push(odd.clone(), append_and_flush(&log, &odd, Ack::Written).await);
-        let replies: Vec<AppendReply> = (0..40).map(|_| append(&log, &long, Ack::Written)).collect();
+        let replies: Vec<AppendReply> =
+            (0..40).map(|_| append(&log, &long, Ack::Written)).collect();
         log.flush(Ack::Written).await.unwrap();
         let writes = traced_positions_and_lengths(&sim, IoOp::Write);
         assert!(writes.iter().all(|(at, len)| at % MIB + len <= MIB), "{writes:?}");
@@ -53,7 +55,8 @@ fn a_single_batch_below_the_write_size_takes_one_write_at_any_position() {
 fn count_burst_writes(flush_after: Duration) -> u64 {
     let sim = Sim::new(3);
     sim.run(async {
-        let config = LogConfig { flush_after, preallocate_segments: true, ..small_segment_config() };
+        let config =
+            LogConfig { flush_after, preallocate_segments: true, ..small_segment_config() };
         let log = open(sim.platform(), config).await;
         let mut writes = Vec::new();
         for _ in 0..11 {

@@ -131,7 +131,11 @@ pub async fn poll(
     let polled = log.poll(query(from, messages, bytes)).await?;
     let mut joined = Vec::new();
     polled.pieces.iter().for_each(|piece| joined.extend_from_slice(piece.as_ref()));
-    Ok(PollResult { bytes: joined, message_count: polled.messages, next_offset: polled.next_offset })
+    Ok(PollResult {
+        bytes: joined,
+        message_count: polled.messages,
+        next_offset: polled.next_offset,
+    })
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -204,7 +208,12 @@ impl LogModel {
 
 /// Returns a producer's batch as a server stores it: with the given partition id, base offset and
 /// base timestamp in its header, and an updated checksum.
-pub fn stamp_batch_header(bytes: &[u8], partition_id: u32, base_offset: u64, base_timestamp: u64) -> Bytes {
+pub fn stamp_batch_header(
+    bytes: &[u8],
+    partition_id: u32,
+    base_offset: u64,
+    base_timestamp: u64,
+) -> Bytes {
     let mut admitted = corelog_format::admit(bytes).unwrap();
     let header = admitted.stamp(u64::from(partition_id), base_offset, base_timestamp);
     [&header[..], &bytes[header.len()..]].concat().into()
@@ -242,7 +251,11 @@ pub fn file_name(path: &Path) -> String {
 
 /// Opens the log, appends one batch per payload size, and closes it, which makes the batches
 /// durable.
-pub async fn fill_and_close(platform: &SimPlatform, config: LogConfig, payload_sizes: &[usize]) -> LogModel {
+pub async fn fill_and_close(
+    platform: &SimPlatform,
+    config: LogConfig,
+    payload_sizes: &[usize],
+) -> LogModel {
     let log = open(platform, config).await;
     let mut model = LogModel::default();
     for (tag, len) in payload_sizes.iter().enumerate() {

@@ -171,7 +171,10 @@ fn case_above_durable_mark(row: &'static str) -> Option<RecoveryCase> {
                 .unwrap();
             let (stray, _) = builder.add_stray_segment();
             let quarantined = vec![builder.frames_of(3), stray.slice(256..)];
-            RecoveryCase { quarantined_frames: quarantined, ..allow_truncation(builder.build(row, 2, 2, &[0, 1])) }
+            RecoveryCase {
+                quarantined_frames: quarantined,
+                ..allow_truncation(builder.build(row, 2, 2, &[0, 1]))
+            }
         }
         "stray segment" => {
             let builder = CaseBuilder::new(&PAYLOAD_SIZES, KilledBeforeMarkAdvanced);
@@ -206,7 +209,12 @@ fn case_above_durable_mark(row: &'static str) -> Option<RecoveryCase> {
             let most = 2 + (builder.position_of(4) - builder.position_of(2)) / 48;
             let case = builder.build(row, 4, 4, &[0, 1]).expect_batch_skipped(2);
             let faults = vec![bad.over(sector).for_ever()];
-            RecoveryCase { faults, allowed_next_offsets: 4..=most, expected_damage_kinds: &["Unreadable"], ..case }
+            RecoveryCase {
+                faults,
+                allowed_next_offsets: 4..=most,
+                expected_damage_kinds: &["Unreadable"],
+                ..case
+            }
         }
         _ => return None,
     })
@@ -226,12 +234,18 @@ fn case_below_durable_mark(row: &'static str) -> Option<RecoveryCase> {
         "cut short" => {
             let builder = CaseBuilder::new(&PAYLOAD_SIZES, Closed);
             builder.sim.disk().truncate(log_file(1), builder.position_of(3)).unwrap();
-            RecoveryCase { expected_damage_kinds: &["Corrupt"], ..builder.build(row, 3, 4, &[0, 1, 4]) }
+            RecoveryCase {
+                expected_damage_kinds: &["Corrupt"],
+                ..builder.build(row, 3, 4, &[0, 1, 4])
+            }
         }
         "missing segment" => {
             let builder = CaseBuilder::new(&PAYLOAD_SIZES, Closed);
             builder.delete(log_file(1));
-            RecoveryCase { expected_damage_kinds: &["MissingSegment"], ..builder.build(row, 1, 4, &[0, 4]) }
+            RecoveryCase {
+                expected_damage_kinds: &["MissingSegment"],
+                ..builder.build(row, 1, 4, &[0, 4])
+            }
         }
         _ => return None,
     })
@@ -360,7 +374,8 @@ impl RecoveryCase {
         });
         sim.disk().process_kill(7);
         let logs_now = segment_offsets(sim);
-        let new = (self.recovery_table_row == "unreadable").then(|| served.batches.last().unwrap().1.base_offset);
+        let new = (self.recovery_table_row == "unreadable")
+            .then(|| served.batches.last().unwrap().1.base_offset);
         let expected: Vec<u64> = self.expected_segment_offsets.iter().copied().chain(new).collect();
         assert_eq!(logs_now, expected, "{what}");
         self.check_quarantine(sim, what);
@@ -383,7 +398,8 @@ impl RecoveryCase {
             // Without a valid manifest, recovery rewrites a segment in whole blocks and then
             // truncates it to its original length. An interruption between the two steps leaves
             // zero padding.
-            let is_rewritten = !is_first_recovery && self.expected_damage_kinds.contains(&"Manifest");
+            let is_rewritten =
+                !is_first_recovery && self.expected_damage_kinds.contains(&"Manifest");
             let longer = &now[bytes.len()..];
             let zeros = longer.len() <= 4 * 4096 && longer.iter().all(|byte| *byte == 0);
             let is_same = longer.is_empty() || is_rewritten && zeros;

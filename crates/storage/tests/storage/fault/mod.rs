@@ -2,9 +2,9 @@
 
 mod corrupted_reads;
 mod io_errors;
+mod panics;
 mod partition_creation;
 mod read_errors;
-mod slow_io;
 mod resource_exhaustion;
-mod panics;
+mod slow_io;
 mod timestamps_after_fault;

@@ -63,7 +63,10 @@ fn a_panic_inside_the_append_call_reaches_the_caller_without_poisoning() {
         append_with_reply(&log, 0, Ack::Appended);
         log.flush(Ack::Written).await.unwrap();
         let called = || append_with_callback(&log, 1, Ack::Appended, ReplyCallback::Panicking);
-        assert!(catch_unwind(AssertUnwindSafe(called)).is_err(), "the callback runs within the call");
+        assert!(
+            catch_unwind(AssertUnwindSafe(called)).is_err(),
+            "the callback runs within the call"
+        );
         log.flush(Ack::Durable).await.unwrap();
         assert!(log.fault().is_none() && log.watermarks().durable() == 2);
         log.close().await.unwrap();

@@ -8,7 +8,11 @@ use corelog_storage::{Ack, LogConfig, OpenError};
 
 /// Creates a partition with the `nth` operation failing. Returns whether the fault was hit, and the
 /// result.
-async fn create_partition_with_fault(sim: &Sim, code: i32, nth: u64) -> (bool, Result<Log, OpenError>) {
+async fn create_partition_with_fault(
+    sim: &Sim,
+    code: i32,
+    nth: u64,
+) -> (bool, Result<Log, OpenError>) {
     let fault = sim.disk().inject(Fault::fail(code).from_nth(nth));
     let opened = try_open(sim.platform(), LogConfig::default()).await.map(|(log, _)| log);
     let was_hit = sim.disk().hits(fault) > 0;

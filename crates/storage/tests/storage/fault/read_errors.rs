@@ -58,7 +58,10 @@ fn a_poll_returns_correct_data_or_the_error_when_any_operation_fails() {
                     sim.disk().lift(fault);
                     match result {
                         Ok(got) => {
-                            assert_eq!(got.message_count, 1, "{from:?}: an empty answer, {op:?} {nth}");
+                            assert_eq!(
+                                got.message_count, 1,
+                                "{from:?}: an empty answer, {op:?} {nth}"
+                            );
                             let (bytes, appended) = &model.batches[expected];
                             assert_same_batch(&got.batches()[0], bytes, *appended);
                         }

@@ -45,7 +45,11 @@ async fn append_and_count_refusals(logs: &mut [(Log, LogModel)], each: u64, tag:
     for (number, bytes, reply) in calls {
         match reply.get().expect("a flush covers it") {
             Ok(appended) => {
-                assert_eq!(appended.base_offset, logs[number].1.end_offset(), "offsets have no gap");
+                assert_eq!(
+                    appended.base_offset,
+                    logs[number].1.end_offset(),
+                    "offsets have no gap"
+                );
                 logs[number].1.push(bytes, appended);
             }
             Err(AppendError::StorageFull(error)) => {
@@ -65,7 +69,8 @@ fn appends_to_several_partitions_are_refused_until_space_returns() {
     {
         let sim = Sim::new(seed);
         sim.run(async {
-            let config = LogConfig { enforce_fsync, preallocate_segments, ..small_segment_config() };
+            let config =
+                LogConfig { enforce_fsync, preallocate_segments, ..small_segment_config() };
             let mut logs = open_partitions(&sim, 3, &config).await;
             assert_eq!(append_and_count_refusals(&mut logs, 3, 0).await, 0);
             for round in 1..4 {
@@ -76,11 +81,19 @@ fn appends_to_several_partitions_are_refused_until_space_returns() {
                 assert!(full > 10, "round {round}: {full}");
                 for (log, model) in &logs {
                     assert!(log.fault().is_none());
-                    assert_eq!(log.watermarks().appended(), model.end_offset(), "no offset was used");
+                    assert_eq!(
+                        log.watermarks().appended(),
+                        model.end_offset(),
+                        "no offset was used"
+                    );
                     model.assert_matches(log, &mut Rng::new(seed)).await;
                 }
                 sim.disk().set_capacity(u64::MAX);
-                assert_eq!(append_and_count_refusals(&mut logs, 12, round * 5_000).await, 0, "round {round}");
+                assert_eq!(
+                    append_and_count_refusals(&mut logs, 12, round * 5_000).await,
+                    0,
+                    "round {round}"
+                );
             }
             for (log, model) in &logs {
                 model.assert_matches(log, &mut Rng::new(seed)).await;
@@ -220,7 +233,8 @@ fn descriptor_exhaustion_returns_typed_errors_and_is_recoverable() {
     sim.run(async {
         let limits = SharedLimits { cache_bytes: 0, open_files: 2, ..SharedLimits::default() };
         let shared = Shared::new(sim.platform().clone(), limits);
-        let (log, _) = Log::open(shared.clone(), default_location(), small_segment_config()).await.unwrap();
+        let (log, _) =
+            Log::open(shared.clone(), default_location(), small_segment_config()).await.unwrap();
         let mut model = LogModel::default();
         let mut rng = Rng::new(6);
         let (mut appends, mut polls, mut opens, mut unread) = (0, 0, 0, 0);

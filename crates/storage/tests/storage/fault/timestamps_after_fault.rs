@@ -16,7 +16,8 @@ fn timestamps_of_batches_lost_to_a_fault_are_not_reused() {
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log"));
         let lost: Vec<AppendReply> =
             (0..5).map(|tag| append(&log, &batch(tag, &[10]), Ack::Appended)).collect();
-        let last = lost.iter().filter_map(AppendReply::ok).map(|appended| appended.base_timestamp).max();
+        let last =
+            lost.iter().filter_map(AppendReply::ok).map(|appended| appended.base_timestamp).max();
         let last = last.expect("acknowledged when appended");
         assert!(last > kept.base_timestamp);
         assert!(log.flush(Ack::Written).await.is_err(), "the write fails");
@@ -59,7 +60,9 @@ fn a_timestamp_lookup_in_unreadable_data_returns_an_error() {
         let log = open(sim.platform(), LogConfig::default()).await;
         let mut times = Vec::new();
         for tag in 0..3 {
-            times.push(append_and_flush(&log, &batch(tag, &[10]), Ack::Durable).await.base_timestamp);
+            times.push(
+                append_and_flush(&log, &batch(tag, &[10]), Ack::Durable).await.base_timestamp,
+            );
         }
         log.close().await.unwrap();
         let manifest = log_file(0).with_file_name("manifest");

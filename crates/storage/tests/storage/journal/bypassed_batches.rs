@@ -13,10 +13,15 @@ const LARGE_PAYLOAD_BYTES: usize = 70_000;
 /// Appends one durable batch per entry of `sizes`, then restarts with the durable mark below them
 /// all and a bit flipped in each batch whose index is in `damaged`.
 fn restart_with_damage<'a>(sim: &'a Sim, sizes: &[usize], damaged: &[usize]) -> TestShard<'a> {
-    TestShard::try_open(sim, ShardSetup::new(1), append_kill_and_corrupt(sim, sizes, damaged)).unwrap()
+    TestShard::try_open(sim, ShardSetup::new(1), append_kill_and_corrupt(sim, sizes, damaged))
+        .unwrap()
 }
 
-pub(crate) fn append_kill_and_corrupt(sim: &Sim, sizes: &[usize], damaged: &[usize]) -> Vec<LogModel> {
+pub(crate) fn append_kill_and_corrupt(
+    sim: &Sim,
+    sizes: &[usize],
+    damaged: &[usize],
+) -> Vec<LogModel> {
     let mut shard = ShardSetup::new(1).start(sim);
     let initial_manifest = sim.disk().contents("/p0/manifest").unwrap();
     let mut head = None;
@@ -102,10 +107,19 @@ fn two_damaged_batches_cause_truncation_and_a_journal_replay() {
         let sim = Sim::new(1);
         let shard = restart_with_damage(
             &sim,
-            &[LARGE_PAYLOAD_BYTES, LARGE_PAYLOAD_BYTES, SMALL_PAYLOAD_BYTES, SMALL_PAYLOAD_BYTES, LARGE_PAYLOAD_BYTES],
+            &[
+                LARGE_PAYLOAD_BYTES,
+                LARGE_PAYLOAD_BYTES,
+                SMALL_PAYLOAD_BYTES,
+                SMALL_PAYLOAD_BYTES,
+                LARGE_PAYLOAD_BYTES,
+            ],
             &[0, second],
         );
-        assert_eq!((shard.replayed_batch_counts(), shard.open_reports[0].altered.is_some()), (vec![2], true));
+        assert_eq!(
+            (shard.replayed_batch_counts(), shard.open_reports[0].altered.is_some()),
+            (vec![2], true)
+        );
     }
 }
 

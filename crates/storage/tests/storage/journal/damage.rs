@@ -74,7 +74,8 @@ fn later_damage_to_the_journal_does_not_bring_quarantined_batches_back() {
     for appends in 0..2 {
         let sim = Sim::new(1);
         let shard = partly_synced_shard(&sim);
-        let (torn, synced) = (shard.last_payload_byte_position(0, 3), shard.record_header_position(0, 0));
+        let (torn, synced) =
+            (shard.last_payload_byte_position(0, 3), shard.record_header_position(0, 0));
         let mut shard = restart_with_bit_flip(&sim, shard, torn);
         assert_truncated_at_torn_record(&sim, &mut shard, 0);
         shard.append_rounds(appends, 0..1, 100);
@@ -100,7 +101,8 @@ fn a_synced_batch_lost_after_a_torn_write_was_recovered_keeps_its_offset() {
     let mut shard = ShardSetup::new(2).start(&sim);
     shard.append_rounds(3, 0..2, 100);
     (0..2).for_each(|_| shard.append_to_each(0..2, &[100], Ack::Written));
-    let (torn, synced) = (shard.last_payload_byte_position(0, 3), shard.record_header_position(0, 2));
+    let (torn, synced) =
+        (shard.last_payload_byte_position(0, 3), shard.record_header_position(0, 2));
     // The first restart records the torn write, but cannot write the replayed batches to the
     // segment.
     let segment = format!("/p0/{:020}.log", 0);
@@ -138,7 +140,9 @@ fn a_power_cut_loses_only_unsynced_batches() {
     for seed in 0..20 {
         let sim = Sim::new(seed);
         let mut shard = partly_synced_shard(&sim).restart_after_power_cut();
-        assert!(shard.recovered_journal.loss.is_none() && shard.recovered_journal.damaged_batches == 0);
+        assert!(
+            shard.recovered_journal.loss.is_none() && shard.recovered_journal.damaged_batches == 0
+        );
         for (partition, kept) in shard.replayed_batch_counts().into_iter().enumerate() {
             assert!(kept >= 2 && shard.open_reports[partition].damage.is_empty(), "seed {seed}");
             torn += 5 - kept;
@@ -158,19 +162,29 @@ fn journal_corruption_is_harmless_if_the_segment_has_a_copy() {
     shard.append_rounds(1, 0..1, 70_000);
     let byte = shard.last_payload_byte_position(0, 1);
     let shard = restart_with_bit_flip(&sim, shard, byte);
-    assert_eq!((shard.recovered_journal.damaged_batches, shard.replayed_batch_counts()), (1, vec![0, 3]));
+    assert_eq!(
+        (shard.recovered_journal.damaged_batches, shard.replayed_batch_counts()),
+        (1, vec![0, 3])
+    );
     assert!(shard.open_reports.iter().all(|report| report.damage.is_empty() && !report.read_only));
     shard.check_all_partitions();
 }
 
 /// Asserts that the partition serves every acknowledged batch except the one at `lost_offset`, which
 /// returns `Corrupt`.
-pub(super) fn assert_one_batch_lost(sim: &Sim, shard: &TestShard<'_>, partition: usize, lost_offset: usize) {
+pub(super) fn assert_one_batch_lost(
+    sim: &Sim,
+    shard: &TestShard<'_>,
+    partition: usize,
+    lost_offset: usize,
+) {
     let (log, batches) = (&shard.logs[partition], &shard.models[partition].batches);
     assert_eq!(log.watermarks().appended(), batches.len() as u64, "its offset stays taken");
     for (offset, (bytes, appended)) in batches.iter().enumerate() {
         match sim.run(poll(log, From::Offset(offset as u64), 1, 1)) {
-            Ok(got) if offset != lost_offset => assert_same_batch(&got.batches()[0], bytes, *appended),
+            Ok(got) if offset != lost_offset => {
+                assert_same_batch(&got.batches()[0], bytes, *appended)
+            }
             Err(PollError::Corrupt { resume_offset, .. }) if offset == lost_offset => {
                 assert_eq!(resume_offset, Some(lost_offset as u64 + 1));
             }
@@ -189,10 +203,15 @@ fn journal_corruption_without_a_copy_is_reported_and_offsets_are_not_reused() {
         shard.append_rounds(1, 1..2, 100);
         let byte = shard.last_payload_byte_position(0, lost);
         let mut shard = restart_with_bit_flip(&sim, shard, byte);
-        assert!(shard.recovered_journal.loss.is_none() && shard.recovered_journal.damaged_batches == 1);
+        assert!(
+            shard.recovered_journal.loss.is_none() && shard.recovered_journal.damaged_batches == 1
+        );
         let gap = OpenDamage::JournaledBatches { start: lost, end: lost + 1 };
         assert!(shard.open_reports[0].damage.contains(&gap), "{:?}", shard.open_reports[0]);
-        assert_eq!((shard.replayed_batch_counts(), shard.open_reports[0].read_only), (vec![2, 4], false));
+        assert_eq!(
+            (shard.replayed_batch_counts(), shard.open_reports[0].read_only),
+            (vec![2, 4], false)
+        );
         assert!(sim.disk().exists(format!("/p0/{:020}.log", lost + 1)), "a new segment");
         // Check first with the old journal, then with a new one.
         for is_renewed in [false, true] {

@@ -18,7 +18,12 @@ fn numbered_batch(seed: u64, number: u64) -> bytes::Bytes {
     batch(number, &[10, if (seed + number).is_multiple_of(29) { 600_000 } else { 500 }])
 }
 
-fn append_at_expected_offset(shard: &TestShard<'_>, seed: u64, number: u64, ack: Ack) -> AppendReply {
+fn append_at_expected_offset(
+    shard: &TestShard<'_>,
+    seed: u64,
+    number: u64,
+    ack: Ack,
+) -> AppendReply {
     let (position, reply) =
         (Position { incarnation: incarnation_of(0), offset: 2 * number }, AppendReply::default());
     let batch = AdmittedBatch::admit(numbered_batch(seed, number)).unwrap().only_at(position);
@@ -30,7 +35,9 @@ fn append_at_expected_offset(shard: &TestShard<'_>, seed: u64, number: u64, ack:
 /// conflicts, failed appends and journaled batches.
 fn run_retrying_writer(seed: u64, direct_partitions: usize) -> [u64; 3] {
     let (sim, mut rng) = (Sim::new(seed), Rng::new(seed));
-    let mut shard = ShardSetup { max_partitions_without_journal: direct_partitions, ..ShardSetup::new(1) }.start(&sim);
+    let mut shard =
+        ShardSetup { max_partitions_without_journal: direct_partitions, ..ShardSetup::new(1) }
+            .start(&sim);
     let (mut stored, [mut conflicts, mut failures, mut journaled]) = (0, [0; 3]);
     for _round in 0..2_000 {
         let fault = Fault::fail(errno::EIO).of([IoOp::Write, IoOp::Sync][rng.index(2)]);

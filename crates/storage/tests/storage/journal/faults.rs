@@ -10,7 +10,9 @@ use corelog_io::IoOp;
 use corelog_io::sim::{Fault, Sim, errno};
 use corelog_storage::{Ack, AppendError, Condition, OpenDamage};
 
-use super::test_shard::{JOURNAL_FILE, PendingAppend, RING_BYTES, ShardSetup, TestShard, partition_dir};
+use super::test_shard::{
+    JOURNAL_FILE, PendingAppend, RING_BYTES, ShardSetup, TestShard, partition_dir,
+};
 use crate::common::{PARTITION_ID, stamp_batch_header};
 
 fn is_single_poisoned_error(errors: &[AppendError]) -> bool {
@@ -206,7 +208,11 @@ fn a_failed_journal_head_write_poisons_no_synced_partition() {
 fn shard_on_full_disk(sim: &Sim) -> TestShard<'_> {
     let mut shard = ShardSetup::new(2).start(sim);
     sim.disk().set_capacity(sim.disk().used());
-    assert!((0..40).any(|_| shard.try_append_to_each(0..2, 3_000).len() == 2), "{:?}", shard.stats());
+    assert!(
+        (0..40).any(|_| shard.try_append_to_each(0..2, 3_000).len() == 2),
+        "{:?}",
+        shard.stats()
+    );
     assert!(shard.models.iter().all(|model| model.end_offset() > 10));
     assert_storage_full(&mut shard);
     shard

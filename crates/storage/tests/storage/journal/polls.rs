@@ -20,7 +20,10 @@ fn poll_exactly(shard: &TestShard<'_>, offset: u64, messages: u64) -> Vec<u8> {
         let left = (offset + messages - next) as u32;
         let got = shard.run(poll(&shard.logs[0], From::Offset(next), left, 1 << 20)).unwrap();
         let verified: u32 = got.batches().iter().map(|batch| batch.header().message_count).sum();
-        assert!((1..=left).contains(&got.message_count) && verified == got.message_count, "at {next}");
+        assert!(
+            (1..=left).contains(&got.message_count) && verified == got.message_count,
+            "at {next}"
+        );
         next += u64::from(got.message_count);
         assert_eq!(got.next_offset, next);
         bytes.extend(got.bytes);

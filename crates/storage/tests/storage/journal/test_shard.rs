@@ -35,7 +35,13 @@ impl ShardSetup {
     /// Returns a setup in which every small batch is journaled.
     pub(super) fn new(partitions: usize) -> ShardSetup {
         let (config, limits) = (small_segment_config(), SharedLimits::default());
-        ShardSetup { partition_count: partitions, max_partitions_without_journal: 0, config, limits, accepts_journal_loss: false }
+        ShardSetup {
+            partition_count: partitions,
+            max_partitions_without_journal: 0,
+            config,
+            limits,
+            accepts_journal_loss: false,
+        }
     }
 
     pub(super) fn start(self, sim: &Sim) -> TestShard<'_> {
@@ -113,7 +119,8 @@ impl<'a> TestShard<'a> {
                 replay = replay.in_doubt(recovered.loss.clone().unwrap());
             }
             journal.restore(incarnation, replay);
-            let place = Place { dir: format!("/p{number}").into(), incarnation, ..default_location() };
+            let place =
+                Place { dir: format!("/p{number}").into(), incarnation, ..default_location() };
             let config = setup.config.clone();
             let opening = Log::open_journaled(shared.clone(), journal.clone(), place, config);
             let (log, report) = sim.run_until_halt(1 << 24, opening).ok_or(None)??;

@@ -99,7 +99,8 @@ fn the_largest_journaled_batch_size_grows_with_the_ack_level() {
         (17_000, Ack::Durable, true),
     ] {
         let sim = Sim::new(3);
-        let mut shard = ShardSetup { max_partitions_without_journal: 1, ..ShardSetup::new(2) }.start(&sim);
+        let mut shard =
+            ShardSetup { max_partitions_without_journal: 1, ..ShardSetup::new(2) }.start(&sim);
         shard.append_to_each(0..2, &[len], ack);
         assert_eq!(shard.stats().batches > 0, is_journaled, "{len} {ack:?}");
         shard.check_all_partitions();
@@ -137,7 +138,8 @@ fn batches_of_64_kib_bypass_the_journal() {
 #[test]
 fn the_journal_is_bypassed_while_few_partitions_are_active() {
     let sim = Sim::new(4);
-    let mut shard = ShardSetup { max_partitions_without_journal: 8, ..ShardSetup::new(9) }.start(&sim);
+    let mut shard =
+        ShardSetup { max_partitions_without_journal: 8, ..ShardSetup::new(9) }.start(&sim);
     sim.disk().clear_trace();
     shard.append_rounds(5, 0..8, 100);
     assert_eq!((shard.stats().batches, count_calls(&sim, IoOp::Write, JOURNAL_FILE)), (0, 0));
@@ -163,7 +165,8 @@ fn a_partition_switches_between_the_journal_and_its_segment_without_loss() {
                 // Either one large batch or a burst of small batches makes the partition bypass the
                 // journal.
                 let (count, len) = if switch == 0 { (1, 70_000) } else { (8, 10_000) };
-                let burst = (0..count).flat_map(|_| shard.start_appends(0..1, &[len], Ack::Written));
+                let burst =
+                    (0..count).flat_map(|_| shard.start_appends(0..1, &[len], Ack::Written));
                 let burst = burst.collect();
                 assert!(shard.await_replies(burst).is_empty());
                 let before = shard.stats().batches;
@@ -229,7 +232,9 @@ fn journal_wraparounds_lose_nothing_and_replay_nothing_twice() {
             while shard.stats().bytes_written < 6 * RING_BYTES {
                 let ack = [Ack::Appended, Ack::Written, Ack::Durable][rng.index(3)];
                 shard.append_to_each(0..3, &[rng.index(12_000), rng.index(100)], ack);
-                assert!(shard.stats().backlog_bytes <= RING_BYTES && shard.journal_notices().is_empty());
+                assert!(
+                    shard.stats().backlog_bytes <= RING_BYTES && shard.journal_notices().is_empty()
+                );
                 assert!(shard.models[0].end_offset() < 2_000, "the journal is not used");
             }
             shard.append_rounds(1, 0..3, 100);

@@ -35,7 +35,8 @@ fn stored_offsets_persist_and_are_separate_for_consumers_and_groups() {
         let error = log.delete_offset(consumer(1), Ack::Appended).await.unwrap_err();
         assert!(matches!(error, OffsetError::NothingStored), "{error}");
         let stored_offsets = |log: &Log| {
-            [consumer(1), consumer_group(1), consumer(2)].map(|key| log.consumer_offset(key).unwrap())
+            [consumer(1), consumer_group(1), consumer(2)]
+                .map(|key| log.consumer_offset(key).unwrap())
         };
         assert_eq!(stored_offsets(&log), [None, Some(7), Some(0)]);
         log.close().await.unwrap();
@@ -102,7 +103,8 @@ fn the_offset_table_grows_up_to_the_consumer_limit() {
         log.delete_offset(consumer_group(0), Ack::Appended).await.unwrap();
         log.store_offset(consumer(0), 0, Ack::Appended).await.unwrap();
         log.close().await.unwrap();
-        let (log, _) = open_with_limits(sim.platform(), small_segment_config(), limits).await.unwrap();
+        let (log, _) =
+            open_with_limits(sim.platform(), small_segment_config(), limits).await.unwrap();
         for id in 0..600 {
             let stored = log.consumer_offset(consumer(id * 7)).unwrap();
             assert_eq!(stored, Some(if id == 1 { 0 } else { u64::from(id) % 8 }), "{id}");
@@ -160,7 +162,8 @@ fn offsets_of_deleted_groups_do_not_return_after_a_power_cut() {
     sim.disk().power_cut(1);
     sim.run(async {
         let log = open(sim.platform(), small_segment_config()).await;
-        let stored_offsets = [consumer_group(0), consumer_group(1)].map(|key| log.consumer_offset(key).unwrap());
+        let stored_offsets =
+            [consumer_group(0), consumer_group(1)].map(|key| log.consumer_offset(key).unwrap());
         assert_eq!(stored_offsets, [None, Some(1)]);
         log.close().await.unwrap();
     });
@@ -279,7 +282,11 @@ async fn store_random_offsets(sim: &Sim, history: &RefCell<OffsetStoreHistory>, 
         let ack = [Ack::Appended, Ack::Written, Ack::Durable][rng.index(3)];
         append_and_flush(&log, &batch(tag, &[50]), ack).await;
         let id = if rng.below(2) == 0 { rng.below(5) as u32 } else { tag as u32 * 3 + 100 };
-        let is_set = history.borrow().offsets_by_consumer.get(&id).is_some_and(|set| set.last() != Some(&None));
+        let is_set = history
+            .borrow()
+            .offsets_by_consumer
+            .get(&id)
+            .is_some_and(|set| set.last() != Some(&None));
         let value = if is_set && rng.below(8) == 0 { None } else { Some(rng.below(tag + 1)) };
         let number = {
             let mut history = history.borrow_mut();
@@ -297,7 +304,8 @@ async fn store_random_offsets(sim: &Sim, history: &RefCell<OffsetStoreHistory>, 
         }
     }
     log.close().await.unwrap();
-    let all: Vec<_> = history.borrow().offsets_by_consumer.iter().map(|(id, set)| (*id, set.len())).collect();
+    let all: Vec<_> =
+        history.borrow().offsets_by_consumer.iter().map(|(id, set)| (*id, set.len())).collect();
     history.borrow_mut().durable_store_count_by_consumer.extend(all);
 }
 
@@ -324,7 +332,8 @@ fn durable_offsets_survive_a_crash_at_any_point() {
             assert!(report.damage.is_empty(), "seed {seed}: {report:?}");
             let last = log.readable_end().checked_sub(1);
             for (id, set) in &history.offsets_by_consumer {
-                let from = history.durable_store_count_by_consumer.get(id).map_or(0, |count| count - 1);
+                let from =
+                    history.durable_store_count_by_consumer.get(id).map_or(0, |count| count - 1);
                 let stored = log.consumer_offset(consumer(*id)).unwrap();
                 let mut allowed: Vec<_> = set[from..].to_vec();
                 if !history.durable_store_count_by_consumer.contains_key(id) {
@@ -370,7 +379,11 @@ fn an_offset_beyond_the_end_is_clamped_before_any_append() {
         sim.disk().process_kill(1);
         sim.run(async {
             let log = open(sim.platform(), small_segment_config()).await;
-            assert_eq!(log.consumer_offset(consumer_group(1)).unwrap(), Some(last.min(39)), "seed {seed}");
+            assert_eq!(
+                log.consumer_offset(consumer_group(1)).unwrap(),
+                Some(last.min(39)),
+                "seed {seed}"
+            );
             log.close().await.unwrap();
         });
     }

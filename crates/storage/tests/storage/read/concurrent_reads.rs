@@ -19,8 +19,9 @@ fn no_cache_limits() -> SharedLimits {
 fn a_poll_by_time_finds_the_first_batch_that_is_only_in_memory() {
     let sim = Sim::new(1);
     sim.run(async {
-        let (log, _) =
-            open_with_limits(sim.platform(), LogConfig::default(), no_cache_limits()).await.unwrap();
+        let (log, _) = open_with_limits(sim.platform(), LogConfig::default(), no_cache_limits())
+            .await
+            .unwrap();
         append_and_flush(&log, &batch(1, &[1_000]), Ack::Written).await;
         sim.disk().inject(Fault::stall().of(IoOp::Write).on(".log").for_ever());
         let unwritten = append_and_flush(&log, &batch(2, &[1_000]), Ack::Appended).await;
@@ -100,7 +101,8 @@ fn a_poll_that_outlives_its_partition_leaves_no_stale_file_handle() {
     sim.run(async {
         let shared = Shared::new(sim.platform().clone(), no_cache_limits());
         let open = async || {
-            let opened = Log::open(shared.clone(), default_location(), small_segment_config()).await;
+            let opened =
+                Log::open(shared.clone(), default_location(), small_segment_config()).await;
             opened.unwrap().0
         };
         let log = open().await;

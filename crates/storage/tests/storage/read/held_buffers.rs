@@ -50,8 +50,9 @@ fn a_scanning_poll_releases_the_buffers_that_it_has_passed() {
     // Without an index, the poll scans all earlier batches.
     sim.disk().delete(index_file(0)).unwrap();
     sim.run(async {
-        let (log, _) =
-            open_with_limits(sim.platform(), small_segment_config(), no_cache_limits()).await.unwrap();
+        let (log, _) = open_with_limits(sim.platform(), small_segment_config(), no_cache_limits())
+            .await
+            .unwrap();
         sim.disk().set_delay_us(1_000..=1_000);
         let one = poll(&log, From::Offset(40), 1, 1);
         let (got, held) = peak_held_read_bytes(&sim, one).await;
@@ -68,7 +69,8 @@ fn a_poll_over_its_buffer_budget_stops_at_the_end_of_a_segment() {
     let next = segment_offsets(&sim)[1];
     sim.run(async {
         let limits = SharedLimits { held_bytes: 0, ..no_cache_limits() };
-        let (log, _) = open_with_limits(sim.platform(), small_segment_config(), limits).await.unwrap();
+        let (log, _) =
+            open_with_limits(sim.platform(), small_segment_config(), limits).await.unwrap();
         let got = poll(&log, From::Offset(next - 1), u32::MAX, 1 << 20).await.unwrap();
         assert_eq!(got.next_offset, next, "the next segment would have to be waited for");
         model.assert_matches(&log, &mut corelog_io::sim::Rng::new(1)).await;
@@ -199,7 +201,8 @@ fn a_close_succeeds_while_readers_hold_all_buffers() {
         let log = open(sim.platform(), LogConfig::default()).await;
         let mut views = Vec::new();
         while sim.disk().buffers().alloc(4096).is_some() {
-            let offset = append_and_flush(&log, &batch(1, &[3_000]), Ack::Durable).await.base_offset;
+            let offset =
+                append_and_flush(&log, &batch(1, &[3_000]), Ack::Durable).await.base_offset;
             views.push(log.poll(query(From::Offset(offset), 1, 1)).await.unwrap());
             assert!(views.len() < 100, "poll results keep their buffers");
         }

@@ -14,7 +14,12 @@ use corelog_storage::{Ack, From, LogConfig, PollError, Retention, SharedLimits};
 
 /// Writes segments as another server would, with one batch per timestamp and `batches_per_segment` batches per
 /// segment. Returns the batches' base offsets.
-fn write_segments(sim: &Sim, times: &[u64], payload: usize, batches_per_segment: usize) -> Vec<u64> {
+fn write_segments(
+    sim: &Sim,
+    times: &[u64],
+    payload: usize,
+    batches_per_segment: usize,
+) -> Vec<u64> {
     let mut files: Vec<(u64, Vec<u8>)> = Vec::new();
     for (i, time) in times.iter().enumerate() {
         let (bytes, offset) = (batch(i as u64, &[payload; 3]), i as u64 * 3);
@@ -214,7 +219,8 @@ fn lookups_among_unordered_timestamps_find_intact_batches_despite_a_damaged_one(
             for time in timestamps_to_look_up(&times) {
                 let scanned = all.iter().position(|(_, have)| *have >= time);
                 let got = match poll(&log, From::Timestamp(time), 1, 1).await {
-                    Ok(got) => (got.message_count > 0).then(|| got.next_offset - u64::from(got.message_count)),
+                    Ok(got) => (got.message_count > 0)
+                        .then(|| got.next_offset - u64::from(got.message_count)),
                     Err(PollError::Corrupt { resume_offset, .. }) => {
                         hidden += 1;
                         assert_eq!(resume_offset, Some(offsets[damaged + 1]), "{time} {damaged}");

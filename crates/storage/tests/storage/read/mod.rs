@@ -1,12 +1,12 @@
 //! Polls: read-ahead, the cache, indexes and damage.
 
 mod batch_size_limit;
-mod random_concurrent_polls;
 mod concurrent_reads;
 mod damaged_index;
-mod imported_timestamps;
 mod held_buffers;
+mod imported_timestamps;
 mod many_readers;
+mod random_concurrent_polls;
 mod read_ahead;
 mod read_queue;
 mod repeated_polls;

@@ -295,7 +295,8 @@ fn a_poll_over_its_buffer_budget_returns_early_instead_of_waiting() {
     let model = write_6_mb_log(&sim);
     sim.run(async {
         let (log, _) =
-            open_log_and_shard_state(&sim, SharedLimits { held_bytes: 0, ..read_ahead_limits(0) }).await;
+            open_log_and_shard_state(&sim, SharedLimits { held_bytes: 0, ..read_ahead_limits(0) })
+                .await;
         let got = poll(&log, From::First, u32::MAX, 1 << 20).await.unwrap();
         assert!((1..10).contains(&got.message_count), "{}: one window's", got.message_count);
         read_and_compare(&log, &model, 0, BATCH_COUNT).await.unwrap();
@@ -309,8 +310,11 @@ fn a_poll_over_its_buffer_budget_returns_early_instead_of_waiting() {
 #[test]
 fn cached_indexes_are_bounded_per_shard_and_trimming_frees_cached_data() {
     let sim = Sim::new(8);
-    let other =
-        Place { dir: default_location().dir.with_file_name("8"), partition_id: 8, ..default_location() };
+    let other = Place {
+        dir: default_location().dir.with_file_name("8"),
+        partition_id: 8,
+        ..default_location()
+    };
     sim.run(async {
         let limits = SharedLimits { loaded_indexes: 3, ..read_ahead_limits(256 << 10) };
         let shared = Shared::new(sim.platform().clone(), limits);

@@ -12,7 +12,11 @@ use crate::common::*;
 
 /// Opens `count` logs in `/0/`, `/1/` and so on. Each has `batches` batches of 100 KB, none of them
 /// cached.
-async fn create_uncached_logs(sim: &Sim, count: u64, batches: u64) -> (Shared<SimPlatform>, Vec<Log>) {
+async fn create_uncached_logs(
+    sim: &Sim,
+    count: u64,
+    batches: u64,
+) -> (Shared<SimPlatform>, Vec<Log>) {
     let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
     let (bytes, mut logs) = (batch(1, &[1000; 100]), Vec::new());
     for number in 0..count {

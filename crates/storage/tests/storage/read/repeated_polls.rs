@@ -55,11 +55,15 @@ fn a_reader_gets_every_offset_exactly_once_after_reopening() {
                 let sim = Sim::new(round as u64);
                 let mut model = match killed {
                     true => fill_and_kill(&sim, small_segment_config(), &[length]),
-                    false => sim.run(fill_and_close(sim.platform(), small_segment_config(), &[length])),
+                    false => {
+                        sim.run(fill_and_close(sim.platform(), small_segment_config(), &[length]))
+                    }
                 };
                 sim.run(async {
-                    let config =
-                        LogConfig { flush_after: Duration::from_secs(60), ..small_segment_config() };
+                    let config = LogConfig {
+                        flush_after: Duration::from_secs(60),
+                        ..small_segment_config()
+                    };
                     let log = open(sim.platform(), config).await;
                     let count = if is_concurrent { 50 } else { 1 };
                     let (appending, clock) = (log.clone(), sim.clock().clone());

@@ -79,7 +79,8 @@ fn intact_batches_between_two_damaged_ones_are_served() {
             let is_hidden = |offset: u64| offset == first || offset == second;
             sim.run(async {
                 let log = open(sim.platform(), config).await;
-                let rest: Vec<u64> = (0..BATCH_COUNT).filter(|offset| !is_hidden(*offset)).collect();
+                let rest: Vec<u64> =
+                    (0..BATCH_COUNT).filter(|offset| !is_hidden(*offset)).collect();
                 let (offsets, _) = read_skipping_damage(&log).await;
                 assert_eq!(offsets, rest, "batches {first} and {second}, bytes {flipped_bytes:?}");
                 log.close().await.unwrap();

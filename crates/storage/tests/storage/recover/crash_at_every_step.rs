@@ -87,7 +87,10 @@ fn check_recovered_log(sim: &Sim, mut model: LogModel, start: u64, context: &str
             model.batches.retain(|(_, appended)| appended.base_offset >= first);
             assert_eq!(model.batches[0].1.base_offset, first, "{context}");
             let end = log.watermarks().appended();
-            assert!((model.end_offset()..=model.end_offset() + 1).contains(&end), "{context}: {end}");
+            assert!(
+                (model.end_offset()..=model.end_offset() + 1).contains(&end),
+                "{context}: {end}"
+            );
             model.add_unacknowledged_batches(&log).await;
             model.assert_matches(&log, &mut Rng::new(round)).await;
             let bytes = batch(900 + round, &[70]);

@@ -67,7 +67,12 @@ async fn run_random_workload(
 impl Oracle {
     /// Checks a freshly opened log: it must hold every batch that has to survive, and no batch that
     /// was never appended.
-    async fn check_recovered_log(&mut self, log: &Log, sent: &[(Bytes, Ack, AppendReply)], seed: u64) {
+    async fn check_recovered_log(
+        &mut self,
+        log: &Log,
+        sent: &[(Bytes, Ack, AppendReply)],
+        seed: u64,
+    ) {
         let marks = log.watermarks();
         assert!(
             marks.appended() >= self.min_end_offset,
@@ -78,7 +83,11 @@ impl Oracle {
         while next < marks.appended() {
             let got = poll(log, From::Offset(next), u32::MAX, 1 << 20).await;
             let got = got.unwrap_or_else(|error| panic!("seed {seed}: poll at {next}: {error}"));
-            assert!(got.message_count > 0, "seed {seed}: nothing at {next} of {}", marks.appended());
+            assert!(
+                got.message_count > 0,
+                "seed {seed}: nothing at {next} of {}",
+                marks.appended()
+            );
             for batch in got.batches() {
                 let header = *batch.header();
                 assert_eq!(header.base_offset, next, "seed {seed}: dense");
@@ -125,7 +134,12 @@ impl Oracle {
     }
 
     /// Records the acknowledged batches that must survive this kind of crash.
-    fn record_crash(&mut self, sent: &[(Bytes, Ack, AppendReply)], crash: Crash, enforce_fsync: bool) {
+    fn record_crash(
+        &mut self,
+        sent: &[(Bytes, Ack, AppendReply)],
+        crash: Crash,
+        enforce_fsync: bool,
+    ) {
         for (bytes, ack, reply) in sent {
             let Some(appended) = reply.ok() else { continue };
             self.max_timestamp = self.max_timestamp.max(appended.base_timestamp);
@@ -135,7 +149,8 @@ impl Oracle {
                 Crash::PowerCut => level == Ack::Durable,
             };
             if survives {
-                self.required_batches_by_offset.insert(appended.base_offset, (bytes.clone(), appended));
+                self.required_batches_by_offset
+                    .insert(appended.base_offset, (bytes.clone(), appended));
                 let end = appended.base_offset + u64::from(appended.message_count);
                 self.min_end_offset = self.min_end_offset.max(end);
             }

@@ -80,10 +80,7 @@ fn recovery_keeps_only_the_intact_prefix_of_in_flight_writes() {
         assert_recovers_prefix(&sim, &model, 1 + present, &format!("present {states:?}"));
         let quarantined = sim.disk().files().iter().any(|p| p.to_str().unwrap().contains(".from-"));
         let lost_whole = states[present..].contains(&2);
-        assert_eq!(
-            quarantined, lost_whole,
-            "truncated whole batches are quarantined: {states:?}"
-        );
+        assert_eq!(quarantined, lost_whole, "truncated whole batches are quarantined: {states:?}");
     }
 }
 

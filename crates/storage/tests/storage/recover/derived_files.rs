@@ -132,7 +132,8 @@ fn an_outdated_index_or_manifest_loses_no_batch_or_offset() {
             }
             for round in 0..3 {
                 sim.run(async {
-                    let (log, report) = try_open(sim.platform(), dense_index_config()).await.unwrap();
+                    let (log, report) =
+                        try_open(sim.platform(), dense_index_config()).await.unwrap();
                     let is_missing_segment =
                         |d: &OpenDamage| matches!(d, OpenDamage::MissingSegment { .. });
                     let only_missing_segments = report.damage.iter().all(is_missing_segment);
@@ -295,7 +296,8 @@ fn a_damaged_timestamp_in_an_index_does_not_postpone_expiry() {
     // significant byte of the last entry's timestamp.
     let byte = sim.disk().contents(index_file(0)).unwrap().len() as u64 - 10;
     sim.disk().flip_bit(index_file(0), byte, 6).unwrap();
-    let first = sim.run(async { open(sim.platform(), dense_index_config()).await.sealed_segments().await[0] });
+    let first = sim
+        .run(async { open(sim.platform(), dense_index_config()).await.sealed_segments().await[0] });
     let last_batch = model.batches[first.end_offset as usize - 1].1;
     assert_eq!(first.last_timestamp, last_batch.base_timestamp);
 }

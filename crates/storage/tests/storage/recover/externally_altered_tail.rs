@@ -41,7 +41,13 @@ impl KilledPartition {
         });
         let (mut log, end) = (sim.disk().contents(log_file(0)).unwrap(), start + last.len());
         log.truncate(end.next_multiple_of(4096));
-        KilledPartition { config, manifest, segment_contents: log, last_batch_start: start, last_batch_end: end }
+        KilledPartition {
+            config,
+            manifest,
+            segment_contents: log,
+            last_batch_start: start,
+            last_batch_end: end,
+        }
     }
 
     fn sim_with_modified_segment(&self, change: impl FnOnce(&mut Vec<u8>)) -> Sim {
@@ -57,7 +63,9 @@ impl KilledPartition {
     fn recover_and_read_quarantine(&self, sim: &Sim) -> Option<Vec<u8>> {
         let end = sim.run(async { open(sim.platform(), self.config.clone()).await.bounds().end });
         sim.disk().power_cut(1);
-        sim.disk().contents(default_location().dir.join(format!("quarantine/{end:020}.altered"))).ok()
+        sim.disk()
+            .contents(default_location().dir.join(format!("quarantine/{end:020}.altered")))
+            .ok()
     }
 
     fn is_quarantined_as_altered(&self, change: impl FnOnce(&mut Vec<u8>)) -> bool {
@@ -75,7 +83,10 @@ fn every_flipped_bit_of_the_last_batch_is_detected() {
         let killed = KilledPartition::new(enforce_fsync, start, payloads);
         assert!(!killed.is_quarantined_as_altered(|_| {}));
         for bit in sampled_or_all_cases(8 * start..8 * killed.last_batch_end, 7) {
-            assert!(killed.is_quarantined_as_altered(|log| log[bit / 8] ^= 1 << (bit % 8)), "{start}: bit {bit}");
+            assert!(
+                killed.is_quarantined_as_altered(|log| log[bit / 8] ^= 1 << (bit % 8)),
+                "{start}: bit {bit}"
+            );
         }
     }
 }
@@ -132,7 +143,11 @@ fn an_externally_altered_tail_is_quarantined_despite_a_power_cut_at_any_step() {
         let opening = async { drop(open(sim.platform(), killed.config.clone()).await) };
         let is_done = sim.run_until_halt(steps, opening).is_some();
         sim.disk().power_cut(steps);
-        assert_eq!(killed.recover_and_read_quarantine(&sim).unwrap(), killed.segment_contents[600..1500], "{steps}");
+        assert_eq!(
+            killed.recover_and_read_quarantine(&sim).unwrap(),
+            killed.segment_contents[600..1500],
+            "{steps}"
+        );
         if is_done {
             break;
         }
@@ -147,7 +162,9 @@ fn a_torn_tail_does_not_mix_with_the_batches_that_replace_it() {
         let opening = || open(sim.platform(), killed.config.clone());
         let _ = sim.run_until_halt(steps, async { drop(opening().await) });
         sim.disk().process_kill(seed);
-        sim.run(async { append_and_flush(&opening().await, &batch(5, &[6000]), Ack::Written).await });
+        sim.run(async {
+            append_and_flush(&opening().await, &batch(5, &[6000]), Ack::Written).await
+        });
         sim.disk().power_cut(steps * 8 + seed);
         assert_eq!(killed.recover_and_read_quarantine(&sim), None, "{steps} {seed}");
     }
@@ -163,10 +180,16 @@ fn an_outdated_durable_mark_loses_no_intact_batch_of_a_closed_segment() {
         for steps in 1.. {
             let sim = killed.sim_with_modified_segment(|log| {
                 log[byte] ^= 4;
-                log.truncate(if has_rolled { killed.last_batch_start } else { killed.last_batch_end });
+                log.truncate(if has_rolled {
+                    killed.last_batch_start
+                } else {
+                    killed.last_batch_end
+                });
             });
             if has_rolled {
-                sim.disk().put(log_file(1), &killed.segment_contents[killed.last_batch_start..]).unwrap();
+                sim.disk()
+                    .put(log_file(1), &killed.segment_contents[killed.last_batch_start..])
+                    .unwrap();
             }
             let opening = || try_open(sim.platform(), killed.config.clone());
             let is_done = sim.run_until_halt(steps, async { drop(opening().await) }).is_some();
@@ -177,7 +200,10 @@ fn an_outdated_durable_mark_loses_no_intact_batch_of_a_closed_segment() {
                 let lost = poll(&log, From::Offset(0), 1, 1).await;
                 assert!(matches!(lost, Err(PollError::Corrupt { resume_offset: Some(1), .. })));
                 assert_eq!(poll(&log, From::Offset(1), 1, 1).await.unwrap().message_count, 1);
-                assert_eq!(append_and_flush(&log, &batch(3, &[9]), Ack::Durable).await.base_offset, 2);
+                assert_eq!(
+                    append_and_flush(&log, &batch(3, &[9]), Ack::Durable).await.base_offset,
+                    2
+                );
             });
             if is_done {
                 break;

@@ -16,7 +16,7 @@ use corelog_storage::canary::{self, Canary};
 use corelog_storage::{
     Ack, AdmittedBatch, From, Journal, MANIFEST_FILE, Place, Shared, SharedLimits,
 };
-use corelog_testkit::{selected_sample_index, sample_or_full_size};
+use corelog_testkit::{sample_or_full_size, selected_sample_index};
 
 use super::recovery_fixtures::{StartupMode, build_partition_directory};
 use crate::common::*;
@@ -64,13 +64,18 @@ impl RecoveryPlanCase {
             }
             _ => default_location(),
         };
-        RecoveryPlanCase { disk_image: sim.disk().image_of_power_cut(1), startup_mode: startup, location: place }
+        RecoveryPlanCase {
+            disk_image: sim.disk().image_of_power_cut(1),
+            startup_mode: startup,
+            location: place,
+        }
     }
 
     async fn open(&self, sim: &Sim) -> Option<(Log, Shared<SimPlatform>)> {
         let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
         let (place, config) = (self.location.clone(), small_segment_config());
-        if let StartupMode::TruncateOrReset(_) | StartupMode::ExtendWithHoles(_) = self.startup_mode {
+        if let StartupMode::TruncateOrReset(_) | StartupMode::ExtendWithHoles(_) = self.startup_mode
+        {
             shared.open_as_replicas();
         }
         let opened = if let StartupMode::Journaled = self.startup_mode {
@@ -100,7 +105,9 @@ impl RecoveryPlanCase {
     fn run_interrupted(&self, interruptions: &[(u64, Interruption)]) -> Result<Sim, String> {
         let sim = Sim::from_image(1, &self.disk_image);
         match &self.startup_mode {
-            StartupMode::WithHardLinkedSegment(segment) => sim.disk().hard_link(log_file(*segment)).unwrap(),
+            StartupMode::WithHardLinkedSegment(segment) => {
+                sim.disk().hard_link(log_file(*segment)).unwrap()
+            }
             StartupMode::WithFault(fault) => drop(sim.disk().inject(fault.clone())),
             _ => {}
         }
@@ -139,10 +146,14 @@ impl RecoveryPlanCase {
 
     /// Returns the numbers of the operations that can change the disk, in the startup that follows
     /// `interruptions`.
-    fn mutating_operation_numbers(&self, interruptions: &[(u64, Interruption)]) -> Result<Vec<u64>, String> {
+    fn mutating_operation_numbers(
+        &self,
+        interruptions: &[(u64, Interruption)],
+    ) -> Result<Vec<u64>, String> {
         let sim = self.run_interrupted(interruptions)?;
         sim.disk().clear_trace();
-        sim.run(self.run_startup(&sim)).ok_or(format!("{interruptions:?}: the log does not open"))?;
+        sim.run(self.run_startup(&sim))
+            .ok_or(format!("{interruptions:?}: the log does not open"))?;
         let steps = (1..).zip(sim.disk().trace()).filter(|(_, event)| match event.op {
             IoOp::SetLen => event.at.is_some(),
             IoOp::Open => !file_name(&event.path).ends_with("index"),
@@ -155,7 +166,8 @@ impl RecoveryPlanCase {
     /// another recovery. Unless `seed` is a multiple of three, a manifest slot is also damaged
     /// before that recovery.
     fn recovered_state(&self, sim: &Sim, seed: u64) -> Option<RecoveredState> {
-        let (log, disk, reply) = (sim.run(self.run_startup(sim))?, sim.disk(), AppendReply::default());
+        let (log, disk, reply) =
+            (sim.run(self.run_startup(sim))?, sim.disk(), AppendReply::default());
         let next = stamp_batch_header(
             &batch(99, &[10]),
             PARTITION_ID,
@@ -254,7 +266,10 @@ fn check_double_interruptions(kind: &str, pairs: usize) -> Result<(), String> {
 
 fn assert_recovery_converges(kinds: &[&str]) {
     let failed = kinds.iter().filter_map(|kind| {
-        Some(format!("{kind}: {}\n", check_double_interruptions(kind, sample_or_full_size(1, 16)).err()?))
+        Some(format!(
+            "{kind}: {}\n",
+            check_double_interruptions(kind, sample_or_full_size(1, 16)).err()?
+        ))
     });
     let failed: String = failed.collect();
     assert!(failed.is_empty(), "{failed}");
@@ -319,7 +334,10 @@ fn the_convergence_check_fails_when_a_safeguard_is_disabled() {
         (Canary::LateEvidence, "flipped"),
     ] {
         canary::set(Some(safeguard));
-        assert!(check_double_interruptions(kind, 4).is_err(), "{safeguard:?} is not caught by {kind}");
+        assert!(
+            check_double_interruptions(kind, 4).is_err(),
+            "{safeguard:?} is not caught by {kind}"
+        );
     }
     canary::set(None);
 }

@@ -1,11 +1,12 @@
 //! Recovery after crashes and damage.
 
-mod externally_altered_tail;
+mod batch_search_cost;
 mod crash_at_every_step;
 mod crashes;
 mod damage;
 mod derived_files;
 mod durable_mark;
+mod externally_altered_tail;
 mod first_manifest;
 mod garbage_tail;
 mod interrupted_twice;
@@ -20,5 +21,4 @@ mod recovery_fixtures;
 mod recovery_table;
 mod regressions;
 mod reopening;
-mod batch_search_cost;
 mod skipped_damage;

@@ -49,7 +49,9 @@ async fn served_offsets(log: &Log) -> Vec<u64> {
 
 #[test]
 fn a_newest_segment_with_a_damaged_first_header_is_kept_and_appends_continue() {
-    for previous_run in [PreviousShutdown::Closed, PreviousShutdown::Killed, PreviousShutdown::ManifestLost] {
+    for previous_run in
+        [PreviousShutdown::Closed, PreviousShutdown::Killed, PreviousShutdown::ManifestLost]
+    {
         for sizes in [&PAYLOAD_SIZES[..2], &PAYLOAD_SIZES[..]] {
             let context = format!("{previous_run:?}, {} batches in it", sizes.len() - 1);
             let sim = Sim::new(1);
@@ -66,10 +68,12 @@ fn a_newest_segment_with_a_damaged_first_header_is_kept_and_appends_continue() {
             if previous_run != PreviousShutdown::Killed {
                 expected.extend(2..model.end_offset());
             }
-            let least = if previous_run == PreviousShutdown::Closed { model.end_offset() } else { 1 };
+            let least =
+                if previous_run == PreviousShutdown::Closed { model.end_offset() } else { 1 };
             for round in 0..3 {
                 sim.run(async {
-                    let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
+                    let (log, report) =
+                        try_open(sim.platform(), small_segment_config()).await.unwrap();
                     if round == 0 {
                         let is_expected_damage = |d: &OpenDamage| {
                             matches!(d, OpenDamage::Corrupt { segment: 1, position: 0, .. })
@@ -83,12 +87,14 @@ fn a_newest_segment_with_a_damaged_first_header_is_kept_and_appends_continue() {
                         // Recovery quarantines the whole batches that it truncates. It also
                         // quarantines a file without any valid batch if the next segment needs that
                         // file's name.
-                        let moved = previous_run == PreviousShutdown::ManifestLost && sizes.len() == 2;
+                        let moved =
+                            previous_run == PreviousShutdown::ManifestLost && sizes.len() == 2;
                         assert_eq!(report.cut_bytes > 0, is_truncated || moved, "{context}");
                         let is_quarantined = moved || is_truncated && sizes.len() > 2;
                         assert_eq!(report.quarantined.is_empty(), !is_quarantined, "{context}");
                     }
-                    let next = append_and_flush(&log, &batch(90 + round, &[40]), Ack::Durable).await;
+                    let next =
+                        append_and_flush(&log, &batch(90 + round, &[40]), Ack::Durable).await;
                     assert!(next.base_offset >= least, "{context}: {}", next.base_offset);
                     assert!(expected.iter().all(|offset| *offset < next.base_offset), "{context}");
                     expected.push(next.base_offset);
@@ -110,7 +116,9 @@ fn a_newest_segment_with_a_damaged_first_header_is_kept_and_appends_continue() {
 
 #[test]
 fn the_newest_segment_may_be_empty_or_hold_only_zeros() {
-    for previous_run in [PreviousShutdown::Closed, PreviousShutdown::Killed, PreviousShutdown::ManifestLost] {
+    for previous_run in
+        [PreviousShutdown::Closed, PreviousShutdown::Killed, PreviousShutdown::ManifestLost]
+    {
         for zeros in [0, 1, 255, 256, 4096, 9_000, 1 << 20] {
             for sizes in [&[][..], &PAYLOAD_SIZES[..1], &PAYLOAD_SIZES[..]] {
                 let context = format!("{previous_run:?}, {zeros} zeros, {} batches", sizes.len());
@@ -135,14 +143,24 @@ fn the_newest_segment_may_be_empty_or_hold_only_zeros() {
                             [From::Last(1), From::Offset(model.end_offset().saturating_sub(1))]
                         {
                             let got = poll(&log, poll_from, 9, 1).await.unwrap();
-                            assert_eq!(got.message_count, u32::from(model.end_offset() > 0), "{context}");
+                            assert_eq!(
+                                got.message_count,
+                                u32::from(model.end_offset() > 0),
+                                "{context}"
+                            );
                         }
                         assert_eq!(
-                            poll(&log, From::Offset(model.end_offset()), 9, 1).await.unwrap().message_count,
+                            poll(&log, From::Offset(model.end_offset()), 9, 1)
+                                .await
+                                .unwrap()
+                                .message_count,
                             0
                         );
                         let bytes = batch(90 + round, &[40]);
-                        model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
+                        model.push(
+                            bytes.clone(),
+                            append_and_flush(&log, &bytes, Ack::Durable).await,
+                        );
                         model.assert_matches(&log, &mut Rng::new(round)).await;
                     });
                     sim.disk().process_kill(round);
@@ -191,14 +209,20 @@ fn a_crash_at_any_step_of_creating_a_segment_is_recovered() {
                         let (log, report) = try_open(sim.platform(), config.clone()).await.unwrap();
                         assert_eq!(report.damage, [], "{context}");
                         let end = log.watermarks().appended();
-                        assert!((model.end_offset()..=2 + round).contains(&end), "{context}: end {end}");
+                        assert!(
+                            (model.end_offset()..=2 + round).contains(&end),
+                            "{context}: end {end}"
+                        );
                         if round == 0 {
                             lost += u32::from(end == 1);
                             stored += u32::from(end == 2);
                         }
                         model.add_unacknowledged_batches(&log).await;
                         let bytes = batch(90 + round, &[40]);
-                        model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
+                        model.push(
+                            bytes.clone(),
+                            append_and_flush(&log, &bytes, Ack::Durable).await,
+                        );
                         model.assert_matches(&log, &mut Rng::new(round)).await;
                     });
                     sim.disk().power_cut(seed);

@@ -27,7 +27,11 @@ fn a_wrong_index_entry_at_the_end_does_not_change_the_end_offset() {
         sim.run(async {
             let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
             assert_eq!(report.damage, []);
-            assert_eq!(log.watermarks().appended(), model.end_offset(), "the index said {wrong_offset}");
+            assert_eq!(
+                log.watermarks().appended(),
+                model.end_offset(),
+                "the index said {wrong_offset}"
+            );
             let bytes = batch(77, &[10]);
             model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
             model.assert_matches(&log, &mut Rng::new(wrong_offset)).await;
@@ -220,7 +224,8 @@ fn blank_segment_files_are_skipped_and_removed() {
         // lost, so all batches stay above the mark.
         let fault = Fault::lose_write().on("manifest").from_nth(2).for_ever();
         let fault = sim.disk().inject(fault);
-        let model = fill_and_kill(&sim, small_segment_config(), &[500_000, 500_000, 100_000, 10, 20]);
+        let model =
+            fill_and_kill(&sim, small_segment_config(), &[500_000, 500_000, 100_000, 10, 20]);
         sim.disk().lift(fault);
         assert_eq!(segment_offsets(&sim), [0, 3]);
         for blank in [1, 2, 4, 7] {
@@ -249,8 +254,9 @@ fn removal_of_a_stray_segment_is_durable_even_if_the_mark_is_unchanged() {
         for seed in 0..20 {
             let left = sim.disk().image_of_power_cut(seed).files();
             assert!(!left.contains(&log_file(9)), "seed {seed}: {left:?}");
-            let quarantined =
-                left.iter().filter(|path| path.starts_with(default_location().dir.join("quarantine")));
+            let quarantined = left
+                .iter()
+                .filter(|path| path.starts_with(default_location().dir.join("quarantine")));
             // The quarantine holds two files: the stray segment, and the `.altered` record that
             // reports a change which no crash explains.
             assert_eq!(quarantined.count(), 2 * usize::from(!stray.is_empty()), "seed {seed}");

@@ -143,7 +143,11 @@ fn a_bad_sector_below_the_mark_does_not_change_the_end_offset() {
     sim.run(async {
         let (log, report) = try_open(sim.platform(), config.clone()).await.unwrap();
         assert!(matches!(report.damage[..], [OpenDamage::Unreadable { segment: 0, .. }]));
-        assert_eq!(log.watermarks().appended(), model.end_offset(), "the mark knows the next offset");
+        assert_eq!(
+            log.watermarks().appended(),
+            model.end_offset(),
+            "the mark knows the next offset"
+        );
         log.close().await.unwrap();
     });
     sim.disk().lift(fault);

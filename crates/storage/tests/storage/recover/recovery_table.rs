@@ -11,7 +11,7 @@ macro_rules! rows {
             #[test]
             fn $test() {
                 let situation = recovery_case($row);
-                situation.check_recovery(&situation.sim(1), true, $row);
+                situation.check_recovery(&situation.build_sim(1), true, $row);
             }
         )*
     };

@@ -70,7 +70,9 @@ fn a_full_disk_fails_the_open_instead_of_hiding_synced_batches() {
     });
     sim.disk().process_kill(1);
     sim.disk().lift(full);
-    sim.run(async { model.assert_matches(&open(sim.platform(), config).await, &mut Rng::new(1)).await });
+    sim.run(async {
+        model.assert_matches(&open(sim.platform(), config).await, &mut Rng::new(1)).await
+    });
 }
 
 #[test]

@@ -21,9 +21,10 @@ fn a_replica_stores_only_leader_batches_with_the_next_offset_and_a_later_timesta
             (PARTITION_ID, 2, 1_000, "WrongTimestamp { last: 1000, found: 1000 }"),
             (PARTITION_ID, 2, 1 << 63, "WrongTimestamp { last: 1000, found: 9223372036854775808 }"),
         ] {
-            let error = append_from_leader(&log, &stamp_batch_header(&plain, partition, offset, time))
-                .await
-                .unwrap_err();
+            let error =
+                append_from_leader(&log, &stamp_batch_header(&plain, partition, offset, time))
+                    .await
+                    .unwrap_err();
             assert_eq!(format!("{error:?}"), expected);
         }
         let refused = append(&log, &plain, Ack::Appended);
@@ -40,7 +41,9 @@ fn local_timestamps_continue_above_a_future_timestamp_from_the_leader() {
     sim.run(async {
         let log = open(sim.platform(), small_segment_config()).await;
         let future = sim.clock().now_us() + 5_000_000;
-        append_from_leader(&log, &stamp_batch_header(&batch(1, &[10]), PARTITION_ID, 0, future)).await.unwrap();
+        append_from_leader(&log, &stamp_batch_header(&batch(1, &[10]), PARTITION_ID, 0, future))
+            .await
+            .unwrap();
         let own = append_and_flush(&log, &batch(2, &[10]), Ack::Durable).await;
         assert_eq!((own.base_offset, own.base_timestamp), (1, future + 1));
     });
@@ -53,7 +56,9 @@ fn polls_consumer_offsets_and_trims_are_limited_to_the_visible_end() {
         let (log, _) = open_replica(&sim).await;
         append_up_to(&log, 0, 20).await;
         let served = async |from| {
-            poll(&log, from, u32::MAX, 8 << 20).await.map(|got| (got.message_count, got.next_offset))
+            poll(&log, from, u32::MAX, 8 << 20)
+                .await
+                .map(|got| (got.message_count, got.next_offset))
         };
         assert_eq!(served(From::First).await.unwrap(), (0, 0));
         assert_eq!(log.trim(20).await.unwrap().start, 0);

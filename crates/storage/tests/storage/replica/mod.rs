@@ -1,11 +1,11 @@
 //! Replica logs: appends of batches whose offset and timestamp a leader has assigned, the visible
 //! end (the offset up to which consumers may read), truncation and resets.
 
+mod append_and_visibility_rules;
 mod crashes;
 pub(crate) mod holes;
 mod regressions;
 mod repair;
-mod append_and_visibility_rules;
 
 use bytes::Bytes;
 use corelog_io::sim::Sim;

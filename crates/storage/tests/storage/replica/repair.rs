@@ -12,8 +12,8 @@ use corelog_io::sim::{Rng, Sim};
 use corelog_storage::{Ack, From, PollError, RepairSource, SourceError};
 
 use crate::common::{
-    LogModel, PARTITION_ID, stamp_batch_header, consumer, default_location, fill_and_close, log_file, open, poll,
-    scrub_and_count_damage, segment_offsets, small_segment_config,
+    LogModel, PARTITION_ID, consumer, default_location, fill_and_close, log_file, open, poll,
+    scrub_and_count_damage, segment_offsets, small_segment_config, stamp_batch_header,
 };
 
 /// A repair source that holds batches, each with its end offset.
@@ -23,7 +23,8 @@ impl InMemoryRepairSource {
     /// Copies the batches of `model`. Adds `shift_us` to the timestamps from offset `fork` on, to
     /// simulate a diverged log.
     fn from_model(model: &LogModel, fork: u64, shift_us: u64) -> InMemoryRepairSource {
-        let ends = model.batches.iter().skip(1).map(|(_, at)| at.base_offset).chain([model.end_offset()]);
+        let ends =
+            model.batches.iter().skip(1).map(|(_, at)| at.base_offset).chain([model.end_offset()]);
         let stored = model.batches.iter().map(|(bytes, at)| {
             let shift_us = if at.base_offset >= fork { shift_us } else { 0 };
             stamp_batch_header(bytes, PARTITION_ID, at.base_offset, at.base_timestamp + shift_us)
@@ -96,7 +97,8 @@ fn a_scrub_respects_its_rate_limit_and_replaces_a_lost_manifest() {
     sim.run(async {
         let model = fill_and_close(sim.platform(), small_segment_config(), &[300_000; 10]).await;
         let bytes: usize = model.batches.iter().map(|(bytes, _)| bytes.len()).sum();
-        let (log, began_us) = (open(sim.platform(), small_segment_config()).await, sim.clock().now_us());
+        let (log, began_us) =
+            (open(sim.platform(), small_segment_config()).await, sim.clock().now_us());
         sim.disk().delete(&manifest).unwrap();
         assert_eq!(scrub_and_count_damage(&log, bytes as u64 / 10).await, (1, 1));
         assert_eq!((sim.clock().now_us() - began_us) / 1_000_000, 10);
@@ -114,7 +116,13 @@ fn a_scrub_rewrites_damaged_consumer_offsets() {
             log.store_offset(consumer(1), offset, Ack::Durable).await.unwrap();
         }
         sim.disk().flip_bit(&file, 4_096 + 50, 0).unwrap();
-        assert_eq!([scrub_and_count_damage(&log, u64::MAX).await, scrub_and_count_damage(&log, u64::MAX).await], [(1, 1), (0, 0)]);
+        assert_eq!(
+            [
+                scrub_and_count_damage(&log, u64::MAX).await,
+                scrub_and_count_damage(&log, u64::MAX).await
+            ],
+            [(1, 1), (0, 0)]
+        );
         log.close().await.unwrap();
         let log = open(sim.platform(), small_segment_config()).await;
         assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(1));

@@ -104,7 +104,8 @@ fn a_clock_jump_affects_only_the_partition_written_during_it() {
         let ahead = stamp(default_location()).await;
         sim.clock().step(-YEAR_US);
         assert!(
-            stamp(Place { dir: "/other".into(), ..default_location() }).await <= sim.clock().now_us()
+            stamp(Place { dir: "/other".into(), ..default_location() }).await
+                <= sim.clock().now_us()
         );
         assert!(stamp(default_location()).await > ahead);
     });

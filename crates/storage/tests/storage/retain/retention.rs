@@ -54,17 +54,30 @@ fn segments_created_since_opening_expire_by_age() {
         sim.clock().sleep(Duration::from_secs(60)).await;
         let age = Duration::from_micros(sim.clock().now_us() - first.last_timestamp);
         let tick = Duration::from_micros(1);
-        assert_eq!(log.retain(age_based_retention(age + tick)).await.unwrap().segments, 0, "not yet");
+        assert_eq!(
+            log.retain(age_based_retention(age + tick)).await.unwrap().segments,
+            0,
+            "not yet"
+        );
         assert_eq!(log.retain(age_based_retention(age)).await.unwrap().segments, 1, "at the limit");
         // The age limit can change between passes.
         assert_eq!(run_retention_to_completion(&log, age_based_retention(HOUR)).await, 0);
-        assert_eq!(run_retention_to_completion(&log, age_based_retention(Duration::from_secs(50))).await, 4);
+        assert_eq!(
+            run_retention_to_completion(&log, age_based_retention(Duration::from_secs(50))).await,
+            4
+        );
         assert_eq!(segment_offsets(&sim), segments[5..], "the active one stays");
         // Segments that are created later expire too.
         append_batches(&log, &mut model, 40).await;
-        assert_eq!(run_retention_to_completion(&log, age_based_retention(Duration::from_secs(50))).await, 0);
+        assert_eq!(
+            run_retention_to_completion(&log, age_based_retention(Duration::from_secs(50))).await,
+            0
+        );
         sim.clock().sleep(Duration::from_secs(51)).await;
-        assert_eq!(run_retention_to_completion(&log, age_based_retention(Duration::from_secs(50))).await, 2);
+        assert_eq!(
+            run_retention_to_completion(&log, age_based_retention(Duration::from_secs(50))).await,
+            2
+        );
         assert_eq!(segment_offsets(&sim).len(), 1);
     });
 }
@@ -160,7 +173,8 @@ fn zeros_in_an_index_do_not_make_segments_expire_early() {
     for entries in [1, 2, 170, 171, 1_000] {
         for keeps in [true, false] {
             let sim = Sim::new(4);
-            let model = sim.run(fill_and_close(sim.platform(), small_segment_config(), &[60_000; 80]));
+            let model =
+                sim.run(fill_and_close(sim.platform(), small_segment_config(), &[60_000; 80]));
             for first in segment_offsets(&sim) {
                 let mut bytes = sim.disk().contents(index_file(first)).unwrap();
                 bytes.truncate(if keeps { bytes.len() } else { 0 });
@@ -230,7 +244,11 @@ fn damaged_or_unreadable_segments_do_not_block_retention() {
             }
             assert_eq!(log.watermarks().start(), left[0]);
             let got = poll(&log, From::Offset(0), 1, 1).await.unwrap();
-            assert_eq!(got.batches()[0].first_offset(), left[0], "the damaged segments are deleted");
+            assert_eq!(
+                got.batches()[0].first_offset(),
+                left[0],
+                "the damaged segments are deleted"
+            );
             let appended = append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
             assert_eq!(appended.base_offset, model.end_offset());
         });
@@ -259,7 +277,8 @@ fn an_expired_log_keeps_its_next_offset_even_without_index_or_manifest() {
                     sim.disk().set_capacity(u64::MAX);
                 }
                 sim.clock().sleep(HOUR).await;
-                run_retention_to_completion(&log, age_based_retention(Duration::from_secs(1))).await;
+                run_retention_to_completion(&log, age_based_retention(Duration::from_secs(1)))
+                    .await;
                 let marks = log.watermarks();
                 assert_eq!(marks.appended() - marks.start(), u64::from(!empty));
                 assert_eq!(segment_offsets(&sim), [marks.start()]);
@@ -305,7 +324,8 @@ fn preallocation_is_bounded_by_the_segment_size() {
             let log = open(sim.platform(), config.clone()).await;
             let mut rng = Rng::new(7);
             for _ in 0..120 {
-                append_and_flush(&log, &random_batch(&mut rng, MAX_PAYLOAD_BYTES), Ack::Written).await;
+                append_and_flush(&log, &random_batch(&mut rng, MAX_PAYLOAD_BYTES), Ack::Written)
+                    .await;
                 let firsts = segment_offsets(&sim);
                 let (active, sealed) = firsts.split_last().unwrap();
                 let len = sim.disk().contents(log_file(*active)).unwrap().len() as u64;

@@ -40,7 +40,8 @@ fn a_trim_deletes_only_segments_entirely_below_its_offset() {
     let sim = Sim::new(1);
     let (model, segments) = sim.run(async {
         let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
-        let (log, _) = open_with_limits(sim.platform(), small_segment_config(), limits).await.unwrap();
+        let (log, _) =
+            open_with_limits(sim.platform(), small_segment_config(), limits).await.unwrap();
         let mut model = LogModel::default();
         append_batches(&log, &mut model, 70).await;
         let segments = segment_offsets(&sim);
@@ -99,7 +100,8 @@ fn a_fully_trimmed_log_keeps_its_offsets_after_a_power_cut() {
     });
     for cut in 0..2 {
         sim.disk().power_cut(cut);
-        let next = sim.run(async { open(sim.platform(), small_segment_config()).await.watermarks() });
+        let next =
+            sim.run(async { open(sim.platform(), small_segment_config()).await.watermarks() });
         assert_eq!((next.start() + 1, next.appended()), (end, end));
     }
 }
@@ -207,7 +209,8 @@ fn the_start_offset_recovered_after_a_failed_trim_survives_a_power_cut() {
     for seed in 0..16 {
         let sim = Sim::new(seed);
         let (model, start) = sim.run(async {
-            let model = fill_and_close(sim.platform(), small_segment_config(), &[1_100_000, 100]).await;
+            let model =
+                fill_and_close(sim.platform(), small_segment_config(), &[1_100_000, 100]).await;
             let log = open(sim.platform(), small_segment_config()).await;
             sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on("manifest"));
             assert!(matches!(log.trim(u64::MAX).await, Err(TrimError::Manifest(_))));
@@ -231,12 +234,18 @@ fn a_close_rolls_back_a_failed_trim() {
     for (op, nth) in [(IoOp::Close, 1), (IoOp::Open, 2), (IoOp::Write, 2), (IoOp::Close, 2)] {
         let sim = Sim::new(nth);
         sim.run(async {
-            let model = fill_and_close(sim.platform(), small_segment_config(), &[1_100_000, 100]).await;
+            let model =
+                fill_and_close(sim.platform(), small_segment_config(), &[1_100_000, 100]).await;
             let log = open(sim.platform(), small_segment_config()).await;
             sim.disk().inject(Fault::fail(errno::EIO).of(op).on("manifest").from_nth(nth));
             assert!(matches!(log.trim(u64::MAX).await, Err(TrimError::Manifest(_))));
             log.close().await.unwrap();
-            model.assert_matches(&open(sim.platform(), small_segment_config()).await, &mut Rng::new(1)).await;
+            model
+                .assert_matches(
+                    &open(sim.platform(), small_segment_config()).await,
+                    &mut Rng::new(1),
+                )
+                .await;
         });
     }
 }

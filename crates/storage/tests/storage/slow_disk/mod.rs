@@ -1,8 +1,8 @@
 //! Shards on a simulated disk with limited IOPS and bandwidth. All times are virtual.
 
 mod journal;
-mod segment_rolls;
 mod scheduler;
+mod segment_rolls;
 mod shards;
 mod timers;
 

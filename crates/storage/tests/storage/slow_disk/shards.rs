@@ -140,7 +140,10 @@ fn latency_settles_after_the_device_gets_ten_times_slower() {
         let server = TestServer::new(shards, 8);
         server.spawn_bulk_producers(Ack::Appended);
         server.shards[0].run_for_ms(600);
-        server.sim.disk().set_throughput(VOLUME_IOPS_AND_BANDWIDTH.0 / 10, VOLUME_IOPS_AND_BANDWIDTH.1 / 10);
+        server
+            .sim
+            .disk()
+            .set_throughput(VOLUME_IOPS_AND_BANDWIDTH.0 / 10, VOLUME_IOPS_AND_BANDWIDTH.1 / 10);
         server.shards[0].run_for_ms(2_000);
         let (median, _) = server.measure_latency_and_bytes_written(1_000);
         // At the reduced bandwidth, a single 500 KB write takes 40 ms.

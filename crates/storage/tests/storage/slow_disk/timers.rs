@@ -36,7 +36,8 @@ fn a_lone_batch_is_synced_once_after_the_interval_despite_a_long_flush_delay() {
             journal.start();
         }
         let config = LogConfig { flush_after: Duration::from_secs(60), ..LogConfig::default() };
-        let opening = Log::open_journaled(shard.shared.clone(), journal, default_location(), config);
+        let opening =
+            Log::open_journaled(shard.shared.clone(), journal, default_location(), config);
         let logs = [sim.run(opening).unwrap().0];
         let syncs = sim.disk().count(IoOp::Sync);
         append_to_each(&logs);

@@ -1,6 +1,6 @@
 //! Checks that each operation proceeds, waits or fails as `Condition::verdict` specifies for each
 //! state of a partition. A failed operation must succeed after the action that `Condition::remedy`
-//! recommends. The broker's `tier/conditions.rs` checks the same for the broker's commands.
+//! recommends. The broker's `tier/partition_conditions.rs` checks the same for the broker's commands.
 
 use std::path::PathBuf;
 use std::pin::{Pin, pin};
@@ -130,10 +130,14 @@ impl TestWorld {
                     "journal",
                     std::io::Error::other("see `corelog-broker losses`"),
                 );
-                journal
-                    .restore(default_location().incarnation, Replay::default().in_doubt(why.into()));
-                node.log =
-                    Log::open_journaled(shared, journal, default_location(), config).await.unwrap().0;
+                journal.restore(
+                    default_location().incarnation,
+                    Replay::default().in_doubt(why.into()),
+                );
+                node.log = Log::open_journaled(shared, journal, default_location(), config)
+                    .await
+                    .unwrap()
+                    .0;
             }
             Condition::DirectoryLost => {
                 self.restore_disk(&DiskSnapshot::new());

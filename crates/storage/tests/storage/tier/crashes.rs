@@ -98,8 +98,10 @@ fn an_interrupted_eviction_is_not_rolled_back_by_a_power_cut_after_recovery() {
 fn a_restore_that_is_interrupted_at_any_step_can_be_repeated() {
     for steps in 0.. {
         let world = TestWorld::new();
-        let (store, before) =
-            (world.store.shared(), world.sim.run(world.start_with_evicted_segments(2)).1.end_offset());
+        let (store, before) = (
+            world.store.shared(),
+            world.sim.run(world.start_with_evicted_segments(2)).1.end_offset(),
+        );
         world.sim.disk().process_kill(1);
         let restore = async |owner| {
             let (catalog, ()) = take_over(&*store, owner, 0, |_| Ok::<_, TierError>(())).await?;

@@ -9,7 +9,8 @@ use corelog_storage::{Ack, From, LogConfig, OnGap, OpenDamage, Policy, PollError
 
 use super::{TestNode, TestWorld};
 use crate::common::{
-    LogModel, append_and_flush, batch, default_location, index_file, log_file, poll, segment_offsets, try_open,
+    LogModel, append_and_flush, batch, default_location, index_file, log_file, poll,
+    segment_offsets, try_open,
 };
 
 pub(super) fn modify_object(world: &TestWorld, key: &str, modify: impl FnOnce(&mut Vec<u8>)) {

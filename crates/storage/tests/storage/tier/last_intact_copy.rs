@@ -8,7 +8,7 @@ use corelog_io::{IoOp, Platform, Spawn};
 use corelog_storage::{From, OnGap, Policy, PollError};
 
 use super::*;
-use crate::common::{stamp_batch_header, index_file, log_file, poll, segment_offsets};
+use crate::common::{index_file, log_file, poll, segment_offsets, stamp_batch_header};
 
 /// Returns the offsets that a consumer receives if it skips damage.
 async fn served_offsets(node: &TestNode) -> Vec<u64> {
@@ -159,12 +159,14 @@ fn a_file_that_was_empty_when_uploaded_can_be_restored() {
     for stamped_us in [None, Some(77), Some(u64::MAX / 4)] {
         let world = TestWorld::new();
         world.sim.run(async {
-            let (node, mut model, disk) = (world.open_node_without_claim().await, LogModel::default(), world.sim.disk());
+            let (node, mut model, disk) =
+                (world.open_node_without_claim().await, LogModel::default(), world.sim.disk());
             for _ in 0..3 {
                 world.append_segment(&node, &mut model, 5, 1_000).await;
             }
             node.log.close().await.unwrap();
-            let other = stamped_us.map(|us| stamp_batch_header(&batch(1, &[5; 10]), PARTITION_ID, 10, us));
+            let other =
+                stamped_us.map(|us| stamp_batch_header(&batch(1, &[5; 10]), PARTITION_ID, 10, us));
             let returned = other.unwrap_or(disk.contents(log_file(10)).unwrap().into());
             disk.put(log_file(10), &[]).unwrap();
             let node = world.start_node().await;
@@ -235,14 +237,18 @@ fn a_scrub_does_not_count_a_postponed_repair_as_failed() {
 /// Writes four segments, and deletes the `missing` ones before the first upload. Returns the bytes
 /// of all four.
 async fn upload_with_missing_segments(world: &TestWorld, missing: &[u64]) -> [Vec<u8>; 4] {
-    let (node, mut model, disk) = (world.open_node_without_claim().await, LogModel::default(), world.sim.disk());
+    let (node, mut model, disk) =
+        (world.open_node_without_claim().await, LogModel::default(), world.sim.disk());
     for _ in 0..4 {
         world.append_segment(&node, &mut model, 5, 1_000).await;
     }
     node.log.close().await.unwrap();
     let files = [0, 10, 20, 30].map(|base| disk.contents(log_file(base)).unwrap());
     missing.iter().for_each(|base| disk.delete(log_file(*base)).unwrap());
-    assert_eq!(served_offsets_and_damage_after_restart(world).await.0.len(), 40 - 10 * missing.len());
+    assert_eq!(
+        served_offsets_and_damage_after_restart(world).await.0.len(),
+        40 - 10 * missing.len()
+    );
     files
 }
 
@@ -272,10 +278,18 @@ fn files_deleted_before_their_upload_can_be_restored_in_any_order() {
                 }
                 left = &left[returned.len()..];
                 let expected = Vec::from_iter((0..40).filter(|it| !left.contains(&(it / 10 * 10))));
-                assert_eq!(served_offsets_and_damage_after_restart(&world).await.0, expected, "{returned:?} of {missing:?}");
+                assert_eq!(
+                    served_offsets_and_damage_after_restart(&world).await.0,
+                    expected,
+                    "{returned:?} of {missing:?}"
+                );
                 assert_eq!(segment_offsets(&world.sim), [40], "{returned:?} of {missing:?}");
             }
-            assert_eq!(served_offsets_and_damage_after_restart(&world).await, (Vec::from_iter(0..40), 0), "{missing:?}");
+            assert_eq!(
+                served_offsets_and_damage_after_restart(&world).await,
+                (Vec::from_iter(0..40), 0),
+                "{missing:?}"
+            );
         });
     }
 }
@@ -287,7 +301,11 @@ fn a_file_restored_between_upload_and_eviction_is_uploaded() {
         let files = world.sim.run(upload_with_missing_segments(&world, &[base]));
         world.sim.disk().put(log_file(base), &files[base as usize / 10]).unwrap();
         world.config.local_bytes = 0;
-        assert_eq!(world.sim.run(served_offsets_and_damage_after_restart(&world)), (Vec::from_iter(0..40), 0), "{base}");
+        assert_eq!(
+            world.sim.run(served_offsets_and_damage_after_restart(&world)),
+            (Vec::from_iter(0..40), 0),
+            "{base}"
+        );
         assert_eq!(segment_offsets(&world.sim), [40], "{base}");
     }
 }
@@ -299,18 +317,23 @@ fn a_restored_file_that_overlaps_adjacent_segments_is_kept_but_not_served() {
         let (files, disk) = (upload_with_missing_segments(&world, &[10]).await, world.sim.disk());
         let [before, own, after, _] =
             files.each_ref().map(|it| BatchHeader::parse(it).unwrap().base_timestamp);
-        let file = |us, messages| stamp_batch_header(&batch(1, &vec![5; messages]), PARTITION_ID, 10, us);
+        let file =
+            |us, messages| stamp_batch_header(&batch(1, &vec![5; messages]), PARTITION_ID, 10, us);
         let assert_refused = async |bytes: &[u8]| {
             disk.put(log_file(10), bytes).unwrap();
             assert_eq!(
-                (served_offsets_and_damage_after_restart(&world).await.0.len(), segment_offsets(&world.sim)),
+                (
+                    served_offsets_and_damage_after_restart(&world).await.0.len(),
+                    segment_offsets(&world.sim)
+                ),
                 (30, vec![10, 40])
             );
         };
         for other in [file(before, 10), file(after, 10), file(own, 11)] {
             assert_refused(&other).await;
         }
-        disk.put(default_location().dir.join(Fork { offset: 12, epoch: 1 }.file_name()), &[]).unwrap();
+        disk.put(default_location().dir.join(Fork { offset: 12, epoch: 1 }.file_name()), &[])
+            .unwrap();
         assert_refused(&files[1]).await;
     });
 }
@@ -322,7 +345,10 @@ fn a_file_from_a_diverged_log_is_not_deleted_even_if_the_segments_object_is_inta
         evict_and_close(&world).await;
         let other = stamp_batch_header(&batch(1, &[5; 10]), PARTITION_ID, 10, 77);
         world.sim.disk().put(log_file(10), &other).unwrap();
-        assert_eq!(served_offsets_and_damage_after_restart(&world).await, (Vec::from_iter(0..30), 0));
+        assert_eq!(
+            served_offsets_and_damage_after_restart(&world).await,
+            (Vec::from_iter(0..30), 0)
+        );
         assert_eq!(segment_offsets(&world.sim), [10, 30]);
     });
 }

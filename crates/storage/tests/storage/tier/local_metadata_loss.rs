@@ -8,7 +8,8 @@ use corelog_storage::{ACCEPT_LOSS, Ack, From, LogConfig, OpenDamage, Place, Poll
 
 use super::{TestNode, TestWorld};
 use crate::common::{
-    Log, LogModel, append, append_and_flush, batch, consumer, default_location, open, poll, segment_offsets,
+    Log, LogModel, append, append_and_flush, batch, consumer, default_location, open, poll,
+    segment_offsets,
 };
 
 #[test]
@@ -51,8 +52,9 @@ fn a_lost_manifest_is_reported_with_or_without_a_bucket_manifest_copy() {
         world.sim.run(async {
             let (node, _) = world.start_with_evicted_segments(2).await;
             node.log.close().await.unwrap();
-            lost.iter()
-                .for_each(|name| world.sim.disk().delete(default_location().dir.join(name)).unwrap());
+            lost.iter().for_each(|name| {
+                world.sim.disk().delete(default_location().dir.join(name)).unwrap()
+            });
             let opened =
                 Log::open(node.shared.clone(), default_location(), LogConfig::default()).await;
             assert_eq!(opened.unwrap().1.damage, [OpenDamage::Manifest], "{lost:?}");

@@ -41,7 +41,11 @@ fn segments_trimmed_during_a_scrub_or_loss_query_are_not_reported_as_lost() {
                 assert_eq!(log.trim(20).await.unwrap().start, 20)
             });
             match scrubs {
-                true => assert_eq!(scrub_and_count_damaged_and_unchecked(&node).await, (0, 0), "{delay_ms}"),
+                true => assert_eq!(
+                    scrub_and_count_damaged_and_unchecked(&node).await,
+                    (0, 0),
+                    "{delay_ms}"
+                ),
                 false => {
                     assert_eq!(node.log.losses(LossQuery::All).await.unwrap(), [], "{delay_ms}")
                 }
@@ -63,7 +67,10 @@ fn a_scrub_counts_objects_as_unchecked_not_damaged_if_the_whole_bucket_appears_e
             assert_eq!(node.stats().damaged_objects, 0);
             world.store.with(|stored| *stored = objects);
             world.sleep_secs(30).await;
-            assert_eq!((node.stats().damaged_objects, scrub_and_count_damaged_and_unchecked(&node).await), (0, (0, 0)));
+            assert_eq!(
+                (node.stats().damaged_objects, scrub_and_count_damaged_and_unchecked(&node).await),
+                (0, (0, 0))
+            );
             node.assert_serves(&model).await;
         });
     }

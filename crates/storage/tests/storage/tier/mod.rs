@@ -1,19 +1,19 @@
 //! Tiered storage on the simulated disk and store.
 
-mod missing_object_reports;
 mod conditions;
 mod crashes;
 mod damage;
-mod store_failures;
 mod last_intact_copy;
+mod local_metadata_loss;
+mod missing_object_reports;
 mod object_repair;
 mod reads;
 mod regressions;
-mod local_metadata_loss;
 mod repair;
 mod replica;
 mod retention;
 mod startup_deadline;
+mod store_failures;
 mod unlisted_objects;
 
 use std::cell::Cell;
@@ -72,8 +72,12 @@ impl TestWorld {
     }
 
     async fn claim_bucket(&self, node: &TestNode) -> Result<Bucket, TierError> {
-        let mut bucket =
-            Bucket::new(self.store.shared(), Arc::clone(&node.ownership), self.bucket_owner.get(), 0);
+        let mut bucket = Bucket::new(
+            self.store.shared(),
+            Arc::clone(&node.ownership),
+            self.bucket_owner.get(),
+            0,
+        );
         let remote_partition = RemotePartition {
             stream: 1,
             topic: 2,
@@ -109,7 +113,13 @@ impl TestWorld {
 
     /// Appends `batches` batches, each with two messages of `len` bytes. Then waits long enough for
     /// the segment to be sealed and uploaded.
-    async fn append_segment(&self, node: &TestNode, model: &mut LogModel, batches: usize, len: usize) {
+    async fn append_segment(
+        &self,
+        node: &TestNode,
+        model: &mut LogModel,
+        batches: usize,
+        len: usize,
+    ) {
         for _ in 0..batches {
             let bytes = batch(model.end_offset(), &[len, len]);
             model.push(bytes.clone(), append_and_flush(&node.log, &bytes, Ack::Durable).await);

@@ -11,7 +11,9 @@ use corelog_storage::{claim_partition, recorded_gaps};
 
 use super::TestWorld;
 use super::damage::{corrupt_ranges, modify_object, simulate_lossy_repair};
-use crate::common::{LogModel, default_location, log_file, scrub_and_count_damage, segment_offsets};
+use crate::common::{
+    LogModel, default_location, log_file, scrub_and_count_damage, segment_offsets,
+};
 
 const OBJECT_DAMAGE_KINDS: [fn(&TestWorld, &str); 3] = [
     TestWorld::remove_object,
@@ -87,7 +89,10 @@ fn a_scrub_reports_an_evicted_segments_missing_object_until_it_is_restored() {
     let world = TestWorld::new();
     world.sim.run(async {
         let (node, _) = world.start_with_evicted_segments(2).await;
-        assert_eq!((scrub_and_count_damage(&node.log, u64::MAX).await, node.stats().verified_bytes), ((0, 0), 0));
+        assert_eq!(
+            (scrub_and_count_damage(&node.log, u64::MAX).await, node.stats().verified_bytes),
+            ((0, 0), 0)
+        );
         let key = world.object_key(0, FileKind::Log);
         let object = world.read_object(&key);
         world.remove_object(&key);

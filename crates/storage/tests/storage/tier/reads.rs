@@ -31,8 +31,10 @@ fn polls_return_the_same_results_before_and_after_eviction() {
         }
         let times = model.batches.iter().map(|(_, appended)| appended.base_timestamp);
         let starts = times.flat_map(|time| [time, time + 1].map(From::Timestamp));
-        let starts: Vec<From> =
-            starts.chain((0..=model.end_offset()).map(From::Offset)).chain([From::Last(9)]).collect();
+        let starts: Vec<From> = starts
+            .chain((0..=model.end_offset()).map(From::Offset))
+            .chain([From::Last(9)])
+            .collect();
         let mut before = Vec::new();
         for from in &starts {
             before.push(poll(&node.log, *from, 1, 1 << 20).await.unwrap());

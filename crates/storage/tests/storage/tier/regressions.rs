@@ -163,7 +163,11 @@ fn an_interrupted_trim_of_evicted_segments_is_durable_once_it_is_visible() {
         let start = sim.run(world.open_node_without_claim()).log.watermarks().start();
         visible += u32::from(start == 10);
         disk.power_cut(seed + 100);
-        assert_eq!(sim.run(world.open_node_without_claim()).log.watermarks().start(), start, "seed {seed}");
+        assert_eq!(
+            sim.run(world.open_node_without_claim()).log.watermarks().start(),
+            start,
+            "seed {seed}"
+        );
     }
     assert!(visible > 0);
 }
@@ -224,7 +228,10 @@ fn a_lookup_by_time_succeeds_despite_a_damaged_file_and_a_damaged_next_object() 
         delay_repair(&world);
         let node = world.start_node().await;
         let got = poll(&node.log, From::Timestamp(wanted.base_timestamp), 1, 1).await.unwrap();
-        assert_eq!((got.next_offset, node.log.stats().repaired_segments), (wanted.base_offset + 1, 1));
+        assert_eq!(
+            (got.next_offset, node.log.stats().repaired_segments),
+            (wanted.base_offset + 1, 1)
+        );
     });
 }
 

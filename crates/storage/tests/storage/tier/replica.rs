@@ -6,7 +6,7 @@ use bytes::Bytes;
 use corelog_storage::{From, RepairSource, SourceError};
 
 use super::*;
-use crate::common::{stamp_batch_header, poll, scrub_and_count_damage, segment_offsets};
+use crate::common::{poll, scrub_and_count_damage, segment_offsets, stamp_batch_header};
 use crate::replica::holes::{FakePeer, extend_with_holes, missing_ranges};
 use crate::replica::{append_from_leader, append_up_to, read_whole_log};
 
@@ -19,7 +19,8 @@ async fn start_replica_with_visible_end_offset(world: &TestWorld, visible: u64) 
         (Shared::new(world.sim.platform().clone(), SharedLimits::default()), Arc::default());
     shared.open_as_replicas();
     shared.use_tier(world.store.shared(), Arc::clone(&ownership), world.config.clone());
-    let (log, _) = Log::open(shared.clone(), default_location(), LogConfig::default()).await.unwrap();
+    let (log, _) =
+        Log::open(shared.clone(), default_location(), LogConfig::default()).await.unwrap();
     log.set_repair_source(Some(Arc::new(FakePeer(|_| None))));
     log.set_visible(visible);
     let node = TestNode { log, shared, ownership };
@@ -64,7 +65,10 @@ fn lost_and_damaged_objects_are_served_and_restored_from_a_peer() {
         let peer = FakePeer(|offset| (offset >= 6).then_some(SourceError::Damaged));
         node.log.set_repair_source(Some(Arc::new(peer)));
         for offset in [0, 4] {
-            assert_eq!(poll(&node.log, From::Offset(offset), 1, 1).await.unwrap().next_offset, offset + 1);
+            assert_eq!(
+                poll(&node.log, From::Offset(offset), 1, 1).await.unwrap().next_offset,
+                offset + 1
+            );
         }
         assert_whole_log_is_in_bucket(&world, &node, "after polls").await;
         node.log.set_repair_source(Some(Arc::new(FakePeer(|_| None))));

@@ -90,10 +90,14 @@ async fn restart_with_slow_store(
         let dir = default_location().dir.with_file_name(incarnation.to_string());
         let shared = shards[incarnation as usize % shards.len()].clone();
         async move {
-            Log::open(shared, Place { dir, incarnation, ..default_location() }, LogConfig::default())
-                .await
-                .unwrap()
-                .0
+            Log::open(
+                shared,
+                Place { dir, incarnation, ..default_location() },
+                LogConfig::default(),
+            )
+            .await
+            .unwrap()
+            .0
         }
     };
     let (first, second) = (new_shards(), new_shards());

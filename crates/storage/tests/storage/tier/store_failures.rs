@@ -166,7 +166,10 @@ fn after_a_restore_the_former_owner_neither_publishes_nor_evicts_nor_deletes() {
         assert_eq!((world.bucket_manifest(), world.object_count()), (claimed, 6));
         assert_eq!(segment_offsets(&world.sim), [30, 40, 50]);
         node.log.close().await.unwrap();
-        assert!(matches!(world.claim_bucket(&world.open_node_without_claim().await).await, Err(TierError::Fenced)));
+        assert!(matches!(
+            world.claim_bucket(&world.open_node_without_claim().await).await,
+            Err(TierError::Fenced)
+        ));
     });
 }
 

@@ -11,7 +11,9 @@ use corelog_storage::From;
 
 use super::TestWorld;
 use super::damage::modify_object;
-use crate::common::{LogModel, default_location, log_file, poll, scrub_and_count_damage, segment_offsets};
+use crate::common::{
+    LogModel, default_location, log_file, poll, scrub_and_count_damage, segment_offsets,
+};
 
 impl TestWorld {
     fn delete_local_file(&self, name: &str) {
@@ -228,7 +230,8 @@ fn an_outdated_manifest_copy_does_not_shorten_a_segment_in_the_new_manifest() {
     for is_last_file_lost in [false, true] {
         let world = TestWorld::without_eviction();
         world.sim.run(async {
-            let (model, mut older) = (world.publish_and_close().await, world.add_truncated_upload_of_first_segment());
+            let (model, mut older) =
+                (world.publish_and_close().await, world.add_truncated_upload_of_first_segment());
             older.segments.truncate(1);
             world
                 .sim
@@ -248,8 +251,10 @@ fn an_outdated_manifest_copy_does_not_shorten_a_segment_in_the_new_manifest() {
 #[test]
 fn a_file_that_is_longer_than_its_object_is_uploaded_before_eviction() {
     let mut world = TestWorld::without_eviction();
-    let (model, older) =
-        (world.sim.run(world.publish_and_close()), world.add_truncated_upload_of_first_segment().encode());
+    let (model, older) = (
+        world.sim.run(world.publish_and_close()),
+        world.add_truncated_upload_of_first_segment().encode(),
+    );
     world.sim.disk().put(default_location().dir.join(MANIFEST_COPY_FILE), &older).unwrap();
     modify_object(&world, &manifest_key(3), |bytes| *bytes = older);
     world.config.local_bytes = 0;

@@ -11,8 +11,8 @@ use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;
 
 use crate::support::{
-    Fixture, PARTITION, append, assert_messages, open_with_client, wait_for_evicted_segments, wait_for_catalog_upload,
-    wait_for_tier_status,
+    Fixture, PARTITION, append, assert_messages, open_with_client, wait_for_catalog_upload,
+    wait_for_evicted_segments, wait_for_tier_status,
 };
 
 fn put_or_delete_bucket_catalog(fixture: &Fixture, bytes: Option<Bytes>) {
@@ -26,13 +26,16 @@ fn put_or_delete_bucket_catalog(fixture: &Fixture, bytes: Option<Bytes>) {
 /// Runs an engine on the directory `name`, and returns whether it could publish its catalog.
 fn engine_can_upload_catalog(fixture: &Fixture, name: &str) -> bool {
     let (_engine, client) = fixture.open(name);
-    wait_for_tier_status(&client, "decided", |it| it.is_current || it.is_fenced || it.errors > 0).is_current
+    wait_for_tier_status(&client, "decided", |it| it.is_current || it.is_fenced || it.errors > 0)
+        .is_current
 }
 
 #[test]
 fn a_lost_damaged_or_older_catalog_is_replaced_at_startup_and_while_running() {
     let fixture = Fixture::with_evicted_segments();
-    for (name, fault) in [("a", None), ("b", Some("junk".into())), ("c", fixture.bucket_catalog_bytes())] {
+    for (name, fault) in
+        [("a", None), ("b", Some("junk".into())), ("c", fixture.bucket_catalog_bytes())]
+    {
         put_or_delete_bucket_catalog(&fixture, fault.clone());
         assert!(engine_can_upload_catalog(&fixture, "data"), "{name}");
         let (_engine, client) = fixture.open("data");
@@ -105,8 +108,9 @@ fn a_node_cannot_overwrite_the_bucket_catalog_of_another_node_with_the_same_part
     wait_for_catalog_upload(&client);
     client.backup_self_contained(other.path("data"), Some(&fixture.tier())).wait().unwrap();
     engine.close_blocking().unwrap();
-    let generation =
-        |of: &Fixture| RemoteCatalog::decode(&of.bucket_catalog_bytes().unwrap()).unwrap().generation;
+    let generation = |of: &Fixture| {
+        RemoteCatalog::decode(&of.bucket_catalog_bytes().unwrap()).unwrap().generation
+    };
     let publish = || (engine_can_upload_catalog(&other, "data"), generation(&other));
     until("a later generation", publish, |now| now.0 && now.1 > generation(&fixture));
     let before = fixture.bucket_catalog_bytes();
@@ -114,7 +118,9 @@ fn a_node_cannot_overwrite_the_bucket_catalog_of_another_node_with_the_same_part
     wait_for_tier_status(&client, "decided", |it| it.is_current || it.is_fenced);
     engine.close_blocking().unwrap();
     assert!(fixture.bucket_catalog_bytes() == before, "the catalog was replaced");
-    assert!(engine_can_upload_catalog(&fixture, "data") && engine_can_upload_catalog(&other, "data"));
+    assert!(
+        engine_can_upload_catalog(&fixture, "data") && engine_can_upload_catalog(&other, "data")
+    );
 }
 
 #[test]

@@ -11,8 +11,8 @@ use corelog::{PartitionId, TopicConfig, TopicUpdate};
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client, tier_status,
-    wait_for_evicted_segments, wait_for_catalog_upload, wait_for_tier_status,
+    Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client,
+    tier_status, wait_for_catalog_upload, wait_for_evicted_segments, wait_for_tier_status,
 };
 
 fn remove_local_catalog_and_streams(fixture: &Fixture) {

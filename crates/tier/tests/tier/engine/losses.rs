@@ -22,7 +22,8 @@ use futures_lite::future::block_on;
 use tokio::sync::Semaphore;
 
 use crate::support::{
-    Fixture, PARTITION, append, create_orders_topic, open_with_client, wait_for_evicted_segments, wait_for_catalog_upload,
+    Fixture, PARTITION, append, create_orders_topic, open_with_client, wait_for_catalog_upload,
+    wait_for_evicted_segments,
 };
 
 /// A store that counts range reads, and completes them only while `range_read_permits` has a
@@ -68,9 +69,16 @@ impl ObjectStore for ReadCountingStore {
 
 /// Opens the directory with tiering paused, as an offline command does. Also returns the read
 /// counter.
-fn open_with_read_counter(fixture: &Fixture, gate: Arc<Semaphore>) -> (Engine, Client, Arc<AtomicU64>) {
+fn open_with_read_counter(
+    fixture: &Fixture,
+    gate: Arc<Semaphore>,
+) -> (Engine, Client, Arc<AtomicU64>) {
     let reads = Arc::default();
-    let store = ReadCountingStore { store: fixture.store.clone(), range_read_count: Arc::clone(&reads), range_read_permits: gate };
+    let store = ReadCountingStore {
+        store: fixture.store.clone(),
+        range_read_count: Arc::clone(&reads),
+        range_read_permits: gate,
+    };
     let (engine, client) =
         open_with_client(fixture.builder("data").tier(Tier::new(store)).pause_tier());
     (engine, client, reads)
@@ -142,7 +150,8 @@ fn a_data_loss_cannot_be_accepted_even_in_part_while_a_repair_source_is_unavaila
     block_on(fixture.store.delete(&only_segment_object_key(&fixture))).unwrap();
     let (_engine, client) = fixture.open("data");
     client.log(PARTITION).set_repair_source(Some(Arc::new(UnavailableSource))).wait().unwrap();
-    let chosen = [0..4, 2..3].map(|at| Decision { id: LossId::Messages(PARTITION, at), evidence: None });
+    let chosen =
+        [0..4, 2..3].map(|at| Decision { id: LossId::Messages(PARTITION, at), evidence: None });
     let outcomes = accept_losses(&client, &chosen, None, |_| Ok(())).unwrap();
     assert!(outcomes.iter().all(|it| matches!(it, Err(AcceptError::Uncertain))), "{outcomes:?}");
     let ids = Vec::from_iter(find_losses(&client, true).unwrap().into_iter().map(|it| it.id));

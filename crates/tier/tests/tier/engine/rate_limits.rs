@@ -13,7 +13,9 @@ use corelog::tier::store::{Request, Upload, Version};
 use corelog_testkit::wait::until;
 use corelog_tier::{ObjectStore, Store, StoreError, StoreErrorKind};
 
-use crate::support::{Fixture, open_with_client, tier_status, wait_for_catalog_upload, wait_for_tier_status};
+use crate::support::{
+    Fixture, open_with_client, tier_status, wait_for_catalog_upload, wait_for_tier_status,
+};
 
 #[derive(Debug)]
 struct RateLimitedStore {
@@ -31,10 +33,19 @@ fn refused_request<T: 'static>() -> Request<T> {
 impl RateLimitedStore {
     fn new(fixture: &Fixture, interval: Duration) -> RateLimitedStore {
         let (last_writes, fails_reads) = Default::default();
-        RateLimitedStore { store: fixture.store.clone(), min_write_interval: interval, last_write_by_key: last_writes, fails_reads }
+        RateLimitedStore {
+            store: fixture.store.clone(),
+            min_write_interval: interval,
+            last_write_by_key: last_writes,
+            fails_reads,
+        }
     }
 
-    fn write_unless_rate_limited<T: 'static>(&self, key: &str, request: impl FnOnce() -> Request<T>) -> Request<T> {
+    fn write_unless_rate_limited<T: 'static>(
+        &self,
+        key: &str,
+        request: impl FnOnce() -> Request<T>,
+    ) -> Request<T> {
         let mut written = self.last_write_by_key.lock().unwrap();
         if written.get(key).is_some_and(|at| at.elapsed() < self.min_write_interval) {
             return refused_request();
@@ -119,7 +130,9 @@ fn a_file_recreated_during_a_store_outage_does_not_replace_the_buckets_copy() {
     fs::write(&path, "nobody.").unwrap();
     fails_reads.store(false, Ordering::Relaxed);
     wait_for_catalog_upload(&client);
-    assert!(is_stored(&fixture.bucket_catalog_bytes().unwrap()) && tier_status(&client).lost_files == 1);
+    assert!(
+        is_stored(&fixture.bucket_catalog_bytes().unwrap()) && tier_status(&client).lost_files == 1
+    );
     engine.close_blocking().unwrap();
     fs::remove_file(&path).unwrap();
     let _running = open(fixture.tier());

@@ -13,11 +13,12 @@ use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;
 
 use super::{
-    PROCEDURE_TIMEOUT, fixture_with_backup, run_without_bucket, run_with_bucket, tier, try_take_over, upload_all,
-    upload_and_restore,
+    PROCEDURE_TIMEOUT, fixture_with_backup, run_with_bucket, run_without_bucket, tier,
+    try_take_over, upload_all, upload_and_restore,
 };
 use crate::support::{
-    Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client, wait_for_evicted_segments,
+    Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client,
+    wait_for_evicted_segments,
 };
 
 fn partition_file(fixture: &Fixture, name: String) -> PathBuf {
@@ -30,8 +31,10 @@ fn mark_offsets_as_accepted_loss(fixture: &Fixture, offsets: Range<u64>) {
 
 /// The key of the log that holds `offset`.
 fn segment_object_key(fixture: &Fixture, offset: u64) -> String {
-    let (keys, base) =
-        (fixture.object_keys(fixture.incarnations_in_bucket()[0]), format!("/{:020}-", offset / 4 * 4));
+    let (keys, base) = (
+        fixture.object_keys(fixture.incarnations_in_bucket()[0]),
+        format!("/{:020}-", offset / 4 * 4),
+    );
     keys.into_iter().find(|key| key.contains(&base) && key.ends_with(".log")).unwrap()
 }
 
@@ -104,7 +107,9 @@ fn lost_messages_fail_backups_and_bucket_hand_overs_until_the_operator_accepts_t
         block_on(fixture.store.delete(&segment_object_key(&fixture, missing))).unwrap();
     }
     [5, 16].into_iter().for_each(|offset| corrupt_object(&fixture, offset));
-    [0..4, 8..12, 12..16, 16..17, 20..21].into_iter().for_each(|gap| mark_offsets_as_accepted_loss(&fixture, gap));
+    [0..4, 8..12, 12..16, 16..17, 20..21]
+        .into_iter()
+        .for_each(|gap| mark_offsets_as_accepted_loss(&fixture, gap));
     let moved = hand_over(fixture.builder("old"), &tier(&fixture), PROCEDURE_TIMEOUT, |_| {});
     for error in [moved.unwrap_err().to_string(), back_up(&fixture, "refused").unwrap_err()] {
         assert!(

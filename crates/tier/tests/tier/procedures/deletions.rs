@@ -12,12 +12,12 @@ use corelog_tier::{StoreError, StoreErrorKind};
 
 use super::fault_injection::fault_injecting_tier;
 use super::{
-    OTHER_PARTITION, add_topic, bucket_checksums, copy_path, fixture_with_backup, run_without_bucket,
-    run_with_bucket, tier, try_take_over, upload_all, upload_and_restore,
+    OTHER_PARTITION, add_topic, bucket_checksums, copy_path, fixture_with_backup, run_with_bucket,
+    run_without_bucket, tier, try_take_over, upload_all, upload_and_restore,
 };
 use crate::support::{
-    Fixture, PARTITION, append, assert_messages, open_with_client, wait_for_evicted_segments, wait_for_catalog_upload,
-    wait_for_tier_status,
+    Fixture, PARTITION, append, assert_messages, open_with_client, wait_for_catalog_upload,
+    wait_for_evicted_segments, wait_for_tier_status,
 };
 
 fn unavailable_tier(fixture: &Fixture) -> Tier {
@@ -49,7 +49,11 @@ fn a_take_over_recovers_uploaded_messages_that_an_outdated_directory_expired_loc
         (end > 4).then(|| upload_all(&fixture, "old"));
         run_without_bucket(&fixture, "copy", |client| {
             set_expiry(client, "1us");
-            until("the expiry", || client.log(PARTITION).bounds().wait().unwrap().start, |it| *it == 6);
+            until(
+                "the expiry",
+                || client.log(PARTITION).bounds().wait().unwrap().start,
+                |it| *it == 6,
+            );
         });
         try_take_over(&fixture, "copy").unwrap();
         let next = end.max(6);
@@ -102,7 +106,8 @@ fn an_engine_opened_on_a_backup_or_with_tiering_paused_applies_no_retention() {
     ];
     let engines = builders.map(open_with_client);
     engines.iter().for_each(|(_, client)| set_expiry(client, "1us"));
-    let starts = || engines.each_ref().map(|(_, it)| it.log(PARTITION).bounds().wait().unwrap().start);
+    let starts =
+        || engines.each_ref().map(|(_, it)| it.log(PARTITION).bounds().wait().unwrap().start);
     assert_eq!(until("the service's retention", starts, |starts| starts[2] == 6), [0, 0, 6]);
     drop(engines);
     try_take_over(&fixture, "backup").unwrap();

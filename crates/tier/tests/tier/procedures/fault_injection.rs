@@ -28,7 +28,11 @@ pub(super) fn fault_injecting_tier(
 /// Returns a tier that sends each conditional write twice, as happens after a lost response.
 pub(super) fn tier_losing_responses(fixture: &Fixture) -> Tier {
     let gate = Box::new(|_: &str, _| Ok(Duration::ZERO));
-    Tier::new(FaultInjectingStore { store: fixture.store.clone(), fault_hook: gate, sends_conditional_writes_twice: true })
+    Tier::new(FaultInjectingStore {
+        store: fixture.store.clone(),
+        fault_hook: gate,
+        sends_conditional_writes_twice: true,
+    })
 }
 
 type DelayOrFailHook = dyn Fn(&str, bool) -> Result<Duration, StoreError> + Send + Sync;

@@ -42,7 +42,8 @@ fn assert_hand_over_succeeds(partitions: u32, delay: Duration) {
     drop(engine);
     let (slow, began, mut seen) =
         (fault_injecting_tier(&fixture, move |_, _| Ok(delay)), Instant::now(), Vec::new());
-    let done = hand_over(builder("old"), &slow, PROCEDURE_TIMEOUT, |now| seen.push(now.verified)).unwrap();
+    let done =
+        hand_over(builder("old"), &slow, PROCEDURE_TIMEOUT, |now| seen.push(now.verified)).unwrap();
     println!(
         "hand-over of {partitions} partitions at {delay:?} per request: {:?}",
         began.elapsed()
@@ -78,9 +79,11 @@ fn a_hand_over_that_cannot_upload_everything_fails_and_reports_the_cause() {
         assert!(why.contains(cause), "{cause}: {why}");
     };
     let denying = |suffix| {
-        fault_injecting_tier(&fixture, move |key, is_write| match is_write && key.ends_with::<&str>(suffix) {
-            true => Err(StoreError::new(StoreErrorKind::Unavailable, "AccessDenied")),
-            false => Ok(Duration::ZERO),
+        fault_injecting_tier(&fixture, move |key, is_write| {
+            match is_write && key.ends_with::<&str>(suffix) {
+                true => Err(StoreError::new(StoreErrorKind::Unavailable, "AccessDenied")),
+                false => Ok(Duration::ZERO),
+            }
         })
     };
     stalls(fault_injecting_tier(&fixture, |_, _| Ok(PROCEDURE_TIMEOUT)), "catalog");
@@ -103,8 +106,9 @@ fn a_hand_over_that_cannot_upload_everything_fails_and_reports_the_cause() {
 #[test]
 fn a_hand_over_refuses_a_backup_or_a_directory_that_lacks_a_partition() {
     let fixture = fixture_with_backup();
-    let error =
-        |name| hand_over(fixture.builder(name), &tier(&fixture), PROCEDURE_TIMEOUT, |_| {}).unwrap_err();
+    let error = |name| {
+        hand_over(fixture.builder(name), &tier(&fixture), PROCEDURE_TIMEOUT, |_| {}).unwrap_err()
+    };
     assert!(matches!(error("backup"), HandOverError::NotOwner));
     std::fs::remove_dir_all(fixture.path("old/streams")).unwrap();
     assert!(matches!(error("old"), HandOverError::Partition { partition: PARTITION, .. }));

@@ -2,14 +2,14 @@
 //! owner. A hand-over uploads all of the owner's data. A restore creates a data directory from the
 //! bucket, optionally without writing to the bucket (a drill).
 
-mod take_over_catalogs;
 mod damage;
 mod deletions;
-mod restores;
 mod fault_injection;
 mod hand_over;
-mod take_over_logs;
 mod outages;
+mod restores;
+mod take_over_catalogs;
+mod take_over_logs;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -68,7 +68,8 @@ fn run_with_bucket(fixture: &Fixture, name: &str, work: impl FnOnce(&Client)) {
 }
 
 fn upload_all(fixture: &Fixture, name: &str) {
-    corelog::tier::hand_over(fixture.builder(name), &tier(fixture), PROCEDURE_TIMEOUT, |_| {}).unwrap();
+    corelog::tier::hand_over(fixture.builder(name), &tier(fixture), PROCEDURE_TIMEOUT, |_| {})
+        .unwrap();
 }
 
 /// Returns a fixture with the directories `old` and `backup`. Both have six messages in `PARTITION`, the

@@ -11,9 +11,12 @@ use corelog::tier::{CatalogConflict, OnDivergence, hand_over, restore, take_over
 use corelog_tier::{StoreError, StoreErrorKind};
 
 use super::fault_injection::{fault_injecting_tier, tier_losing_responses};
-use super::{PROCEDURE_TIMEOUT, add_topic, fixture_with_backup, run_without_bucket, run_with_bucket};
+use super::{
+    PROCEDURE_TIMEOUT, add_topic, fixture_with_backup, run_with_bucket, run_without_bucket,
+};
 use crate::support::{
-    PARTITION, assert_messages, open_with_client, tier_status, wait_for_catalog_upload, wait_for_tier_status,
+    PARTITION, assert_messages, open_with_client, tier_status, wait_for_catalog_upload,
+    wait_for_tier_status,
 };
 
 #[test]
@@ -39,14 +42,18 @@ fn backups_restores_and_take_overs_retry_every_failed_store_request() {
     restore(fixture.path("first"), &tier_losing_responses(&fixture)).unwrap();
     restore(fixture.path("second"), &tier).unwrap();
     take_over(fixture.path("backup"), &tier, OnDivergence::Refuse).unwrap();
-    run_with_bucket(&fixture, "backup", |client| assert_messages(client, PARTITION, 0..6, 1).clear());
+    run_with_bucket(&fixture, "backup", |client| {
+        assert_messages(client, PARTITION, 0..6, 1).clear()
+    });
 }
 
 #[test]
 fn backup_restore_take_over_and_hand_over_fail_fast_if_the_store_never_responds() {
     let fixture = fixture_with_backup();
     let refusal = StoreError::new(StoreErrorKind::Unavailable, "connection refused");
-    for (reply, cause) in [(Ok(PROCEDURE_TIMEOUT), "did not respond"), (Err(refusal), "connection refused")] {
+    for (reply, cause) in
+        [(Ok(PROCEDURE_TIMEOUT), "did not respond"), (Err(refusal), "connection refused")]
+    {
         let tier = fault_injecting_tier(&fixture, move |_, _| reply.clone())
             .first_response_timeout(Duration::from_millis(50));
         let assert_cause = |error: String| assert!(error.contains(cause), "{error}");
@@ -60,7 +67,8 @@ fn backup_restore_take_over_and_hand_over_fail_fast_if_the_store_never_responds(
                 .wait();
             assert_cause(result.unwrap_err().to_string());
         });
-        let error = hand_over(fixture.builder("old"), &tier, PROCEDURE_TIMEOUT, |_| {}).unwrap_err();
+        let error =
+            hand_over(fixture.builder("old"), &tier, PROCEDURE_TIMEOUT, |_| {}).unwrap_err();
         assert!(error.to_string().contains("no progress for 50ms"), "{error}");
     }
 }
@@ -82,7 +90,9 @@ fn the_grace_period_of_a_deleted_topic_passes_while_the_engine_is_stopped() {
         }
         (tier_status(&client).ended_partitions, fixture.object_keys(incarnation).len())
     };
-    run_without_bucket(&fixture, "old", |client| client.catalog().delete_stream("shop").wait().unwrap());
+    run_without_bucket(&fixture, "old", |client| {
+        client.catalog().delete_stream("shop").wait().unwrap()
+    });
     assert_eq!(run(1000 * DELETION_GRACE_PERIOD, ["a", "b"]), (1, 3));
     std::thread::sleep(DELETION_GRACE_PERIOD);
     assert_eq!(run(1000 * DELETION_GRACE_PERIOD, ["c", "d"]), (1, 3));
@@ -110,7 +120,8 @@ fn discarding_bucket_only_topics_survives_a_restart_before_the_catalog_is_upload
     engine.close_blocking().unwrap();
     assert!(!fixture.path("old/tier-discard").exists());
     run_with_bucket(&fixture, "old", |client| {
-        let compared = wait_for_tier_status(client, "compared", |it| it.is_current || it.is_outdated);
+        let compared =
+            wait_for_tier_status(client, "compared", |it| it.is_current || it.is_outdated);
         assert!(compared.is_current, "{compared:?}");
         assert_messages(client, PARTITION, 0..6, 1);
     });

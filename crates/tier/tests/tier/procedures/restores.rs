@@ -18,10 +18,12 @@ use futures_lite::future::block_on;
 use super::fault_injection::fault_injecting_tier;
 use super::{
     OTHER_PARTITION, add_topic, bucket_checksums, consumer_key, file_checksums,
-    fixture_with_backup, run_without_bucket, run_with_bucket, tier, try_take_over, upload_all,
+    fixture_with_backup, run_with_bucket, run_without_bucket, tier, try_take_over, upload_all,
     upload_and_restore,
 };
-use crate::support::{Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client};
+use crate::support::{
+    Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client,
+};
 
 #[test]
 fn a_read_only_restore_serves_polls_without_writing_and_can_take_over_later() {

@@ -16,12 +16,13 @@ use futures_lite::future::block_on;
 
 use super::fault_injection::fault_injecting_tier;
 use super::{
-    OTHER_PARTITION, add_topic, consumer_key, copy_path, file_checksums, fixture_with_backup,
-    run_without_bucket, run_with_bucket, expect_take_over_error, take_over_keeping_local, try_take_over, upload_all,
-    upload_and_restore,
+    OTHER_PARTITION, add_topic, consumer_key, copy_path, expect_take_over_error, file_checksums,
+    fixture_with_backup, run_with_bucket, run_without_bucket, take_over_keeping_local,
+    try_take_over, upload_all, upload_and_restore,
 };
 use crate::support::{
-    Fixture, PARTITION, append, assert_messages, open_with_client, wait_for_evicted_segments, wait_for_catalog_upload,
+    Fixture, PARTITION, append, assert_messages, open_with_client, wait_for_catalog_upload,
+    wait_for_evicted_segments,
 };
 
 #[test]
@@ -66,7 +67,8 @@ fn taking_the_bucket_back_from_a_copied_data_directory_undoes_the_copys_deletion
         client.store_offset(PARTITION, consumer_key(), 5, Ack::Durable).wait().unwrap();
         let key = format!("{}/manifest", fixture.incarnations_in_bucket()[0]);
         let manifest = || block_on(fixture.store.get(&key)).unwrap().0;
-        let decoded = || RemoteManifest::decode(&manifest(), fixture.incarnations_in_bucket()[0]).unwrap();
+        let decoded =
+            || RemoteManifest::decode(&manifest(), fixture.incarnations_in_bucket()[0]).unwrap();
         until("published", || decoded().offsets, |offsets| !offsets.is_empty());
         client.catalog().delete_topic("shop", "orders").wait().unwrap();
         client.catalog().purge_topic("shop", "returns").wait().unwrap();
@@ -114,7 +116,8 @@ fn a_backup_taking_over_the_bucket_applies_a_later_purge_and_moves_its_old_files
     upload_all(&fixture, "old");
     let before = file_checksums(&fixture.path("backup/streams"));
     let changes = try_take_over(&fixture, "backup").unwrap().changes;
-    let [(PARTITION, Adjustment::SetAside(kept)), (PARTITION, Adjustment::Added(_))] = &changes[..] else {
+    let [(PARTITION, Adjustment::SetAside(kept)), (PARTITION, Adjustment::Added(_))] = &changes[..]
+    else {
         panic!("{changes:?}")
     };
     assert_messages(&upload_and_restore(&fixture, "backup").1, PARTITION, 0..2, 2);
@@ -252,7 +255,8 @@ fn a_cluster_member_can_take_over_a_bucket_only_if_the_bucket_has_no_newer_data(
         client.catalog().import(client.catalog().export()).wait().unwrap()
     });
     try_take_over(&fixture, "member").unwrap();
-    let handed = hand_over(fixture.builder("member"), &fixture.tier(), super::PROCEDURE_TIMEOUT, |_| {});
+    let handed =
+        hand_over(fixture.builder("member"), &fixture.tier(), super::PROCEDURE_TIMEOUT, |_| {});
     assert!(matches!(handed, Err(HandOverError::Member)));
     try_take_over(&fixture, "old").unwrap();
     run_without_bucket(&fixture, "old", |client| append(client, PARTITION, 6..7, 1));
@@ -268,7 +272,9 @@ fn a_copied_directory_records_its_confirmed_ownership_in_the_bucket_before_delet
     let fixture = Fixture::with_evicted_segments();
     let incarnation = fixture.incarnations_in_bucket()[0];
     copy_path(&fixture, "data", "copy");
-    run_without_bucket(&fixture, "copy", |client| client.catalog().delete_stream("shop").wait().unwrap());
+    run_without_bucket(&fixture, "copy", |client| {
+        client.catalog().delete_stream("shop").wait().unwrap()
+    });
     let (marker, store, first) =
         (fixture.path("copy/tier-confirm"), fixture.store.clone(), Once::new());
     let (sender, catalog_at_deletion) = mpsc::channel();

@@ -13,13 +13,14 @@ use corelog::{Ack, BatchBuilder, Client, Message, Poll};
 
 use super::fault_injection::fault_injecting_tier;
 use super::{
-    OTHER_PARTITION, add_topic, bucket_checksums, consumer_key, copy_path, file_checksums,
-    fixture_with_backup, run_without_bucket, run_writable_without_bucket, run_with_bucket, expect_take_over_error,
-    take_over_keeping_local, tier, try_take_over, upload_all, upload_and_restore,
-    with_tier_owner_file_hidden,
+    OTHER_PARTITION, add_topic, bucket_checksums, consumer_key, copy_path, expect_take_over_error,
+    file_checksums, fixture_with_backup, run_with_bucket, run_without_bucket,
+    run_writable_without_bucket, take_over_keeping_local, tier, try_take_over, upload_all,
+    upload_and_restore, with_tier_owner_file_hidden,
 };
 use crate::support::{
-    Fixture, PARTITION, append, assert_messages, open_with_client, wait_for_catalog_upload, wait_for_tier_status,
+    Fixture, PARTITION, append, assert_messages, open_with_client, wait_for_catalog_upload,
+    wait_for_tier_status,
 };
 
 const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
@@ -46,7 +47,9 @@ fn divergence_offset_and_log_ends(error: TakeOverError) -> (u64, u64, u64) {
 #[test]
 fn a_backup_that_takes_over_the_bucket_catches_up_with_it_and_fences_the_running_owner() {
     let fixture = fixture_with_lagging_backup();
-    run_with_bucket(&fixture, "old", |client| assert_eq!(client.trim_to(PARTITION, 4).wait().unwrap().start, 4));
+    run_with_bucket(&fixture, "old", |client| {
+        assert_eq!(client.trim_to(PARTITION, 4).wait().unwrap().start, 4)
+    });
     upload_all(&fixture, "old");
     run_with_bucket(&fixture, "old", |old| {
         let changes = try_take_over(&fixture, "backup").unwrap().changes;
@@ -98,7 +101,10 @@ fn a_take_over_keeps_a_local_log_that_is_ahead_of_the_bucket() {
 fn a_take_over_refuses_diverged_logs_but_either_the_bucket_or_local_log_can_be_chosen() {
     let fixture = fixture_with_lagging_backup();
     run_writable_without_bucket(&fixture, "backup", |client| append(client, PARTITION, 6..10, 2));
-    assert_eq!(divergence_offset_and_log_ends(expect_take_over_error(&fixture, "backup")), (6, 10, 14));
+    assert_eq!(
+        divergence_offset_and_log_ends(expect_take_over_error(&fixture, "backup")),
+        (6, 10, 14)
+    );
     restore(fixture.path("new"), &tier(&fixture)).unwrap();
     run_with_bucket(&fixture, "new", |client| {
         assert_messages(client, PARTITION, 0..14, 1);
@@ -107,7 +113,9 @@ fn a_take_over_refuses_diverged_logs_but_either_the_bucket_or_local_log_can_be_c
 
     let before = bucket_checksums(&fixture);
     let changes = take_over_keeping_local(&fixture, "backup").changes;
-    let [(PARTITION, Adjustment::Forked { offset: 6, kept })] = &changes[..] else { panic!("{changes:?}") };
+    let [(PARTITION, Adjustment::Forked { offset: 6, kept })] = &changes[..] else {
+        panic!("{changes:?}")
+    };
     let (_engine, client) = upload_and_restore(&fixture, "backup");
     assert_messages(&client, PARTITION, 0..6, 1);
     assert_messages(&client, PARTITION, 6..10, 2);
@@ -118,7 +126,10 @@ fn a_take_over_refuses_diverged_logs_but_either_the_bucket_or_local_log_can_be_c
     // The directory `new` was restored before `backup` replaced the bucket's log from offset 6 on,
     // so its log diverges from the bucket's. Although all of its messages are only in the bucket,
     // it can still take the bucket back.
-    assert_eq!(divergence_offset_and_log_ends(expect_take_over_error(&fixture, "new")), (6, 14, 10));
+    assert_eq!(
+        divergence_offset_and_log_ends(expect_take_over_error(&fixture, "new")),
+        (6, 14, 10)
+    );
     take_over_keeping_local(&fixture, "new");
     upload_all(&fixture, "new");
     run_with_bucket(&fixture, "new", |client| drop(assert_messages(client, PARTITION, 0..14, 1)));
@@ -133,13 +144,17 @@ fn a_take_over_includes_journaled_batches_when_comparing_the_local_log_with_the_
     let fixture = fixture_with_backup();
     for name in ["backup", "old"] {
         let builder = fixture.builder(name).journal(true).journal_bytes(1 << 20).journal_above(0);
-        let (_engine, client) = with_tier_owner_file_hidden(&fixture, name, || open_with_client(builder));
+        let (_engine, client) =
+            with_tier_owner_file_hidden(&fixture, name, || open_with_client(builder));
         send(&client, name);
         copy_path(&fixture, name, &format!("killed-{name}"));
         send(&client, "later");
     }
     upload_all(&fixture, "old");
-    assert_eq!(divergence_offset_and_log_ends(expect_take_over_error(&fixture, "killed-backup")), (6, 7, 8));
+    assert_eq!(
+        divergence_offset_and_log_ends(expect_take_over_error(&fixture, "killed-backup")),
+        (6, 7, 8)
+    );
     try_take_over(&fixture, "killed-old").unwrap();
     let (_engine, client) = upload_and_restore(&fixture, "killed-old");
     for (offset, text) in [(6, "old"), (7, "later")] {
@@ -157,7 +172,10 @@ fn a_take_over_moves_aside_a_log_ending_before_the_buckets_unless_it_has_newer_a
     upload_all(&fixture, "old");
     copy_path(&fixture, "backup", "used");
     run_writable_without_bucket(&fixture, "used", |client| append(client, PARTITION, 6..7, 2));
-    assert_eq!(divergence_offset_and_log_ends(expect_take_over_error(&fixture, "used")), (6, 7, 14));
+    assert_eq!(
+        divergence_offset_and_log_ends(expect_take_over_error(&fixture, "used")),
+        (6, 7, 14)
+    );
     let segment =
         file_checksums(&fixture.path("backup").join(PARTITION_DIR).join(format!("{:020}.log", 4)));
     let changes = try_take_over(&fixture, "backup").unwrap().changes;

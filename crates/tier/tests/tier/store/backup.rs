@@ -9,8 +9,8 @@ use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;
 
 use crate::support::{
-    Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client, wait_for_evicted_segments,
-    wait_for_tier_status,
+    Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client,
+    wait_for_evicted_segments, wait_for_tier_status,
 };
 
 const PARTITION_DIR: &str = "data/streams/0/topics/0/partitions/0";
@@ -97,7 +97,8 @@ fn a_backup_stays_incomplete_if_an_object_is_damaged_or_missing() {
         error
     };
     assert!(matches!(fail("no tier", None), BackupError::NoTier { partition: PARTITION }));
-    let (tier, objects) = (fixture.tier(), fixture.object_keys(fixture.incarnations_in_bucket()[0]));
+    let (tier, objects) =
+        (fixture.tier(), fixture.object_keys(fixture.incarnations_in_bucket()[0]));
     let key = objects.iter().find(|key| key.ends_with(".log")).unwrap();
     let intact = block_on(fixture.store.get(key)).unwrap().0;
     let mut flipped = intact.to_vec();

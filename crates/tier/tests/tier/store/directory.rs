@@ -11,7 +11,8 @@ use corelog_tier::{ObjectStore, Store, StoreErrorKind};
 use futures_lite::future::block_on;
 
 use crate::support::{
-    Fixture, PARTITION, append, assert_messages, create_orders_topic, wait_for_evicted_segments, wait_for_catalog_upload,
+    Fixture, PARTITION, append, assert_messages, create_orders_topic, wait_for_catalog_upload,
+    wait_for_evicted_segments,
 };
 
 /// Returns a fixture whose store is the directory `cold`, even if there is an S3 server.

@@ -45,20 +45,22 @@ fn header_value<'a>(head: &'a str, prefix: &str) -> Option<&'a str> {
 
 /// A reply with `content`, or with the range of it that `head` requests.
 pub(super) fn object_response(head: &str, content: &str) -> String {
-    let (status, body) = match header_value(head, "range: bytes=").and_then(|range| range.split_once('-'))
-    {
-        Some((first, last)) => (
-            format!("206 OK\r\ncontent-range: bytes {first}-{last}/{}", content.len()),
-            &content[first.parse().unwrap()..=last.parse().unwrap()],
-        ),
-        None => ("200 OK".to_owned(), content),
-    };
+    let (status, body) =
+        match header_value(head, "range: bytes=").and_then(|range| range.split_once('-')) {
+            Some((first, last)) => (
+                format!("206 OK\r\ncontent-range: bytes {first}-{last}/{}", content.len()),
+                &content[first.parse().unwrap()..=last.parse().unwrap()],
+            ),
+            None => ("200 OK".to_owned(), content),
+        };
     let (tag, len) = (corelog_format::checksum::xxh3(content.as_bytes()), body.len());
     format!("HTTP/1.1 {status}\r\netag: \"{tag}\"\r\ncontent-length: {len}\r\n\r\n{body}")
 }
 
 /// A store whose server calls `reply` with the connection's number and the request's head.
-pub(super) fn store_with_responder(reply: impl Fn(usize, &str) -> String + Send + Sync + 'static) -> Store {
+pub(super) fn store_with_responder(
+    reply: impl Fn(usize, &str) -> String + Send + Sync + 'static,
+) -> Store {
     store_at(listen(move |number, socket| respond(socket, |head| reply(number, head))))
 }
 

@@ -14,13 +14,15 @@ use super::mock::{self, object_response};
 #[test]
 fn a_read_succeeds_when_every_pooled_connection_is_dead() {
     let all_connected = Barrier::new(6);
-    let store = mock::store_with_responder(move |connection, head| match (connection, head.starts_with("put")) {
-        (_, true) => {
-            all_connected.wait();
-            object_response(head, "")
+    let store = mock::store_with_responder(move |connection, head| {
+        match (connection, head.starts_with("put")) {
+            (_, true) => {
+                all_connected.wait();
+                object_response(head, "")
+            }
+            (..6, false) => String::new(),
+            _ => object_response(head, "abcdef"),
         }
-        (..6, false) => String::new(),
-        _ => object_response(head, "abcdef"),
     });
     assert!(
         block_on(join_all((0..6).map(|_| store.put("a", "x".into())))).iter().all(Result::is_ok)

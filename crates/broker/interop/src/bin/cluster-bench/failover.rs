@@ -7,7 +7,7 @@ use iggy::prelude::*;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::{Args, create_topic, create_temp_dir, send, format_median_and_range};
+use crate::{Args, create_temp_dir, create_topic, format_median_and_range, send};
 
 /// Repeatedly kills the leader, and prints the failover times.
 pub async fn measure_failover_times(args: &Args) {
@@ -45,8 +45,16 @@ pub async fn measure_failover_times(args: &Args) {
         times.push((fresh, existing));
         cluster.nodes[leader].spawn(&["--shards", &shards]);
     }
-    println!("  {:44}{}", "new connection, s", format_median_and_range(times.iter().map(|time| time.0), 2));
-    println!("  {:44}{}", "existing client, s", format_median_and_range(times.iter().map(|time| time.1), 2));
+    println!(
+        "  {:44}{}",
+        "new connection, s",
+        format_median_and_range(times.iter().map(|time| time.0), 2)
+    );
+    println!(
+        "  {:44}{}",
+        "existing client, s",
+        format_median_and_range(times.iter().map(|time| time.1), 2)
+    );
 }
 
 /// Starts a new attempt every 200 ms until one succeeds, so that no attempt waits for another's
@@ -55,7 +63,8 @@ async fn write_through_new_connections(endpoints: &[Endpoint]) {
     let mut attempts = JoinSet::new();
     for endpoint in endpoints.iter().cycle() {
         let endpoint = endpoint.clone();
-        attempts.spawn(async move { send_probe_message(&endpoint.login(USER, PASSWORD).await?).await });
+        attempts
+            .spawn(async move { send_probe_message(&endpoint.login(USER, PASSWORD).await?).await });
         let success = async {
             while !matches!(attempts.join_next().await, Some(Ok(Ok(())))) {
                 if attempts.is_empty() {

@@ -36,12 +36,20 @@ async fn main() {
         std::process::exit(2);
     };
     if args.large_batch_count > 0 {
-        let workload = Workload { batches: args.large_batch_count, messages_per_batch: 16, payload_bytes: 64 << 10 };
+        let workload = Workload {
+            batches: args.large_batch_count,
+            messages_per_batch: 16,
+            payload_bytes: 64 << 10,
+        };
         println!("Batches of 1 MiB. Goals: a ratio of 70 %, and under 1.2 device bytes per byte.");
         throughput::compare_cluster_with_single_brokers(&args, workload).await;
     }
     if args.small_batch_count > 0 {
-        let workload = Workload { batches: args.small_batch_count, messages_per_batch: 1, payload_bytes: 1 << 10 };
+        let workload = Workload {
+            batches: args.small_batch_count,
+            messages_per_batch: 1,
+            payload_bytes: 1 << 10,
+        };
         println!("Batches of 1 KiB, for information.");
         throughput::compare_cluster_with_single_brokers(&args, workload).await;
     }
@@ -53,8 +61,15 @@ async fn main() {
 
 fn parse() -> Option<Args> {
     let broker = String::new();
-    let mut args =
-        Args { broker_executable: broker, rounds: 5, producers: 4, large_batch_count: 1000, small_batch_count: 10_000, leader_kills: 5, shards: 1 };
+    let mut args = Args {
+        broker_executable: broker,
+        rounds: 5,
+        producers: 4,
+        large_batch_count: 1000,
+        small_batch_count: 10_000,
+        leader_kills: 5,
+        shards: 1,
+    };
     let mut words = std::env::args().skip(1);
     while let Some(word) = words.next() {
         let (field, least) = match word.as_str() {

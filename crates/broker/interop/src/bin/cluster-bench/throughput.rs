@@ -7,7 +7,7 @@ use corelog_interop::{Cluster, Endpoint, Node, Transport, device_written_bytes};
 use iggy::prelude::*;
 use tokio::task::JoinSet;
 
-use crate::{Args, create_topic, create_temp_dir, send, format_median_and_range};
+use crate::{Args, create_temp_dir, create_topic, format_median_and_range, send};
 
 /// The workload that each node stores in one run.
 #[derive(Clone, Copy)]
@@ -42,7 +42,10 @@ pub async fn compare_cluster_with_single_brokers(args: &Args, workload: Workload
         pairs.push((single, cluster));
     }
     let line = |name: &str, digits, of: &dyn Fn(&RunResult, &RunResult) -> f64| {
-        println!("  {name:44}{}", format_median_and_range(pairs.iter().map(|(s, c)| of(s, c)), digits));
+        println!(
+            "  {name:44}{}",
+            format_median_and_range(pairs.iter().map(|(s, c)| of(s, c)), digits)
+        );
     };
     line("single brokers, MB/s each", 1, &|single, _| single.megabytes_per_second);
     line("cluster, MB/s", 1, &|_, cluster| cluster.megabytes_per_second);
@@ -59,7 +62,8 @@ pub async fn compare_cluster_with_single_brokers(args: &Args, workload: Workload
 
 async fn measure_single_brokers(args: &Args, workload: Workload) -> RunResult {
     let directory = create_temp_dir();
-    let mut nodes = ["a", "b", "c"].map(|name| Node::new(&args.broker_executable, directory.path(), name));
+    let mut nodes =
+        ["a", "b", "c"].map(|name| Node::new(&args.broker_executable, directory.path(), name));
     nodes.iter_mut().for_each(|node| node.spawn(&["--shards", &args.shards.to_string()]));
     nodes.iter_mut().try_for_each(Node::await_listening).unwrap();
     let endpoints = nodes.each_ref().map(|n| Endpoint { address: n.client.address(), ca: None });
@@ -72,7 +76,10 @@ async fn measure_cluster(args: &Args, workload: Workload) -> RunResult {
     cluster.start_and_form(&["--shards", &args.shards.to_string()]).unwrap();
     let leader = cluster.endpoint(cluster.await_ready_leader().unwrap());
     // The measurement lasts until the slower follower has caught up.
-    measure_workload(args, workload, &cluster.nodes, &[leader], || _ = cluster.await_caught_up().unwrap()).await
+    measure_workload(args, workload, &cluster.nodes, &[leader], || {
+        _ = cluster.await_caught_up().unwrap()
+    })
+    .await
 }
 
 async fn measure_workload(
@@ -111,7 +118,8 @@ async fn measure_workload(
     // Wait for background disk writes after the last acknowledgement, so that the write
     // amplification includes them.
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let bytes = f64::from(each * args.producers) * (workload.messages_per_batch * workload.payload_bytes) as f64;
+    let bytes = f64::from(each * args.producers)
+        * (workload.messages_per_batch * workload.payload_bytes) as f64;
     let mut device_bytes: Vec<f64> =
         device_bytes().zip(before).map(|(after, before)| (after - before) as f64 / bytes).collect();
     device_bytes.sort_by(f64::total_cmp);

@@ -5,10 +5,10 @@ use std::time::SystemTime;
 
 use corelog_interop::program_path_from_env;
 
-use crate::fault::{Fault, SCENARIO_FAULT_WEIGHTS, TRANSIENT_FAULT_WEIGHTS};
-use crate::partition_model::LOST_BATCH_VIOLATION;
 use crate::damage_matrix::{self, DamageCase};
 use crate::damage_recovery::UNREPAIRED_VIOLATION;
+use crate::fault::{Fault, SCENARIO_FAULT_WEIGHTS, TRANSIENT_FAULT_WEIGHTS};
+use crate::partition_model::LOST_BATCH_VIOLATION;
 
 pub const USAGE: &str = "\
 Usage: faults [OPTIONS] [FAULTS [SEED]], with CORELOG_BROKER as scripts/cluster-faults.sh sets it
@@ -47,7 +47,8 @@ pub struct Args {
 
 impl Args {
     pub fn parse() -> Option<Args> {
-        let (mut args, mut numbers) = (Args { client_pause_factor: 1, ..Args::default() }, Vec::new());
+        let (mut args, mut numbers) =
+            (Args { client_pause_factor: 1, ..Args::default() }, Vec::new());
         let mut only = None;
         for word in std::env::args().skip(1) {
             match word.split_once('=') {
@@ -64,18 +65,26 @@ impl Args {
             }
         }
         match only {
-            Some(names) => names.split(',').try_for_each(|name| args.select_faults_by_name(name))?,
-            None => args.weighted_fault_kinds = [TRANSIENT_FAULT_WEIGHTS, SCENARIO_FAULT_WEIGHTS].concat(),
+            Some(names) => {
+                names.split(',').try_for_each(|name| args.select_faults_by_name(name))?
+            }
+            None => {
+                args.weighted_fault_kinds =
+                    [TRANSIENT_FAULT_WEIGHTS, SCENARIO_FAULT_WEIGHTS].concat()
+            }
         }
         if args.damage_cases.is_empty() {
             args.damage_cases = damage_matrix::cases();
         }
-        args.weighted_fault_kinds.retain(|(fault, _)| args.uses_simulated_disks || !fault.needs_simulated_disks());
+        args.weighted_fault_kinds
+            .retain(|(fault, _)| args.uses_simulated_disks || !fault.needs_simulated_disks());
         args.fault_count = numbers.first().map_or(500, |&faults| faults as usize);
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
         args.seed = numbers.get(1).copied().unwrap_or(now);
-        let is_valid = numbers.len() <= 2 && args.fault_count > 0 && !args.weighted_fault_kinds.is_empty();
-        is_valid.then(|| Args { broker_executable: program_path_from_env("CORELOG_BROKER"), ..args })
+        let is_valid =
+            numbers.len() <= 2 && args.fault_count > 0 && !args.weighted_fault_kinds.is_empty();
+        is_valid
+            .then(|| Args { broker_executable: program_path_from_env("CORELOG_BROKER"), ..args })
     }
 
     /// Whether `violations` end the campaign. Without a canary any violation does. With a canary,
@@ -91,7 +100,8 @@ impl Args {
         } else if let Some(kind) = kinds.find(|(fault, _)| format!("{fault:?}") == name) {
             self.weighted_fault_kinds.push(*kind);
         } else {
-            self.damage_cases.push(damage_matrix::cases().into_iter().find(|case| case.to_string() == name)?);
+            self.damage_cases
+                .push(damage_matrix::cases().into_iter().find(|case| case.to_string() == name)?);
             self.weighted_fault_kinds.push((Fault::Damage, 1));
         }
         Some(())

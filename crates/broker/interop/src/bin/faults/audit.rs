@@ -5,7 +5,7 @@ use corelog_interop::{Endpoint, PASSWORD, USER, id};
 use iggy::prelude::*;
 
 use crate::catalog_churn::CatalogModel;
-use crate::session::{SLOW_CONSUMER_PARTITION, PARTITIONS, RoundState, STREAM};
+use crate::session::{PARTITIONS, RoundState, SLOW_CONSUMER_PARTITION, STREAM};
 use crate::traffic::{AUTO_COMMIT_CONSUMER, MANUAL_COMMIT_CONSUMER, offsets_and_payloads, poll};
 
 /// Audits `endpoint` and records violations under the label `location`. Returns the catalog as
@@ -30,7 +30,8 @@ pub async fn audit_broker_data(
             let Some(last) = polled.messages.last() else { break };
             end = last.header.offset + 1;
         }
-        shared.record_if_violation(location, shared.partition_model(at).check_no_batch_missing(end));
+        shared
+            .record_if_violation(location, shared.partition_model(at).check_no_batch_missing(end));
         let reader = Consumer::new(id(MANUAL_COMMIT_CONSUMER));
         let found = stored_offset(&client, &reader, &id(STREAM), &id(topic), partition).await?;
         shared.record_if_violation(location, shared.partition_model(at).check_stored_offset(found));
@@ -60,7 +61,10 @@ async fn describe_catalog(client: &IggyClient) -> Result<Vec<String>, IggyError>
             let count = (name != PARTITIONS[SLOW_CONSUMER_PARTITION].0).then_some(messages_count);
             lines.push(format!("topic {number} {name} {created_at:?} {count:?} {options:?}"));
             let topic = id(&name);
-            let mut consumers = vec![Consumer::new(id(MANUAL_COMMIT_CONSUMER)), Consumer::new(id(AUTO_COMMIT_CONSUMER))];
+            let mut consumers = vec![
+                Consumer::new(id(MANUAL_COMMIT_CONSUMER)),
+                Consumer::new(id(AUTO_COMMIT_CONSUMER)),
+            ];
             for group in client.get_consumer_groups(&stream, &topic).await? {
                 lines.push(format!("group {} {} of {name}", group.id, group.name));
                 consumers.push(Consumer::group(id(&group.name)));

@@ -12,9 +12,9 @@ use corelog_io::sim::Rng;
 use crate::harness::Harness;
 use crate::network::LinkState;
 use crate::session::{
-    SLOW_CONSUMER_PARTITION, PARTITIONS, RECOVERY_TIMEOUT, RoundState, partition_directory,
+    PARTITIONS, RECOVERY_TIMEOUT, RoundState, SLOW_CONSUMER_PARTITION, partition_directory,
 };
-use crate::{disk, segment_files, damage_matrix, volumes};
+use crate::{damage_matrix, disk, segment_files, volumes};
 
 /// Restarts a node with an empty `streams/`, and backs it up twice: while it copies its partitions
 /// from the peers, and when it is ready. The first backup may fail. A backup that succeeds must
@@ -29,7 +29,10 @@ pub fn back_up_during_repair_from_peers(
         let missing = harness.cluster.nodes[node].metric("missing_messages");
         harness.log(&format!("  node {node}: backup with {missing:?} messages missing"));
         let path = harness.directory.join("backup");
-        RunningBackup { required_end_offsets: required_ends, ..RunningBackup::start(harness.broker_command(node), path, &harness.shared) }
+        RunningBackup {
+            required_end_offsets: required_ends,
+            ..RunningBackup::start(harness.broker_command(node), path, &harness.shared)
+        }
     };
     harness.await_applied(node, index, RECOVERY_TIMEOUT)?;
     harness.set_all_links_of(node, LinkState::Slow);
@@ -88,8 +91,12 @@ impl RunningBackup {
             Err(why) => return Err(why),
             Ok(_) => {
                 for (at, end) in self.end_offsets_at_start.into_iter().enumerate() {
-                    let log = segment_files::read_log_from_offset(&self.path.join(partition_directory(at)), 0);
-                    let (batches, required) = (segment_files::parse_batches(&log), self.required_end_offsets[at]);
+                    let log = segment_files::read_log_from_offset(
+                        &self.path.join(partition_directory(at)),
+                        0,
+                    );
+                    let (batches, required) =
+                        (segment_files::parse_batches(&log), self.required_end_offsets[at]);
                     let offsets = batches.iter().flat_map(|batch| batch.offsets.clone());
                     let held = offsets.filter(|&offset| offset < required).count() as u64;
                     if held < required {

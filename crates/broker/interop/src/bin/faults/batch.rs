@@ -65,7 +65,9 @@ impl Batch {
         let [number, count, len, index] =
             [0, 8, 16, 24].map(|at| u64::from_le_bytes(head[at..at + 8].try_into().unwrap()));
         let batch = Batch { number, count, len };
-        let fits = index < count && len == payload.len() as u64 && payload.len() < RANDOM_FILLER_BYTES.len();
+        let fits = index < count
+            && len == payload.len() as u64
+            && payload.len() < RANDOM_FILLER_BYTES.len();
         (fits && batch.payload(index) == payload).then_some((batch, index))
     }
 

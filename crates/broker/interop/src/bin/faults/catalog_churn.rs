@@ -36,7 +36,8 @@ impl ExpectedNames {
 
     /// Takes the oldest name for deletion, if there are too many.
     fn take_oldest_if_over_limit(&mut self) -> Option<String> {
-        let name = (self.must_exist.len() > LIVE_TOPICS_OR_USERS_MAX).then(|| self.must_exist.pop_first())??;
+        let name = (self.must_exist.len() > LIVE_TOPICS_OR_USERS_MAX)
+            .then(|| self.must_exist.pop_first())??;
         self.may_exist.insert(name.clone());
         Some(name)
     }
@@ -82,7 +83,10 @@ impl CatalogModel {
                 if polled.messages.is_empty() {
                     break;
                 }
-                found.extend(offsets_and_payloads(&polled).map(|(at, payload)| (at, Batch::parse_batch_and_message_index(payload))));
+                found.extend(
+                    offsets_and_payloads(&polled)
+                        .map(|(at, payload)| (at, Batch::parse_batch_and_message_index(payload))),
+                );
             }
             if found != expected {
                 return Ok(Err(format!("{topic} holds {found:?} instead of {batches:?}")));
@@ -121,9 +125,11 @@ pub async fn churn_topics_and_users(mut session: ClientSession) -> CatalogModel 
             model.users.record_creation(&name, &request_valid_change(&mut session, create).await);
         }
         if let Some(old) = model.users.take_oldest_if_over_limit()
-            && request_valid_change(&mut session, async |client| client.delete_user(&id(&old)).await)
-                .await
-                .is_ok()
+            && request_valid_change(&mut session, async |client| {
+                client.delete_user(&id(&old)).await
+            })
+            .await
+            .is_ok()
         {
             model.users.may_exist.remove(&old);
         }
@@ -144,22 +150,31 @@ async fn add_topic(
 ) -> Result<(), IggyError> {
     let (stream, topic, reader) = (id(STREAM), id(name), Consumer::new(id(MANUAL_COMMIT_CONSUMER)));
     let options = TopicCreateOptions { partitions_count: Some(1), ..TopicCreateOptions::default() };
-    let created = request_valid_change(session, async |c| c.create_topic(&stream, name, &options).await).await;
+    let created =
+        request_valid_change(session, async |c| c.create_topic(&stream, name, &options).await)
+            .await;
     model.topics.record_creation(name, &created);
     created?;
     let mut batches = send_random_batches(session, &topic).await?;
-    request_valid_change(session, async |c| c.create_consumer_group(&stream, &topic, GROUP).await).await?;
-    request_valid_change(session, async |c| c.store_consumer_offset(&reader, &stream, &topic, Some(0), 0).await)
+    request_valid_change(session, async |c| c.create_consumer_group(&stream, &topic, GROUP).await)
         .await?;
+    request_valid_change(session, async |c| {
+        c.store_consumer_offset(&reader, &stream, &topic, Some(0), 0).await
+    })
+    .await?;
     if session.random.once_in(2) {
-        request_valid_change(session, async |client| client.purge_topic(&stream, &topic).await).await?;
+        request_valid_change(session, async |client| client.purge_topic(&stream, &topic).await)
+            .await?;
         batches = send_random_batches(session, &topic).await?;
     }
     model.batches_by_topic.insert(name.to_owned(), batches);
     Ok(())
 }
 
-async fn send_random_batches(session: &mut ClientSession, topic: &Identifier) -> Result<Vec<Batch>, IggyError> {
+async fn send_random_batches(
+    session: &mut ClientSession,
+    topic: &Identifier,
+) -> Result<Vec<Batch>, IggyError> {
     let (stream, to) = (id(STREAM), Partitioning::partition_id(0));
     let mut batches = Vec::new();
     for _ in 0..session.random.within(1..4) {

@@ -19,7 +19,9 @@ pub struct ShiftableClock {
 pub fn compile_preload_library(directory: &Path) -> Result<PathBuf, String> {
     let (source, library) = (directory.join("clock.c"), directory.join("clock.so"));
     fs::write(&source, include_str!("clock.c")).unwrap();
-    run_command(Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).arg("-ldl"))?;
+    run_command(
+        Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).arg("-ldl"),
+    )?;
     Ok(library)
 }
 
@@ -46,7 +48,10 @@ mod tests {
     #[test]
     fn a_process_sees_the_shifted_time() {
         let directory = tempfile::tempdir().unwrap();
-        let clock = ShiftableClock::new(&compile_preload_library(directory.path()).unwrap(), &directory.path().join("shift"));
+        let clock = ShiftableClock::new(
+            &compile_preload_library(directory.path()).unwrap(),
+            &directory.path().join("shift"),
+        );
         let [before, after] = [0, YEAR_SECONDS].map(|seconds| {
             clock.shift(seconds);
             let date = run_command(Command::new("date").arg("+%s").envs(clock.env.clone()));

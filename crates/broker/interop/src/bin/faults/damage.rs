@@ -10,13 +10,13 @@ use std::time::Duration;
 use corelog_interop::wait_for;
 use corelog_io::sim::Rng;
 
+use crate::damage_matrix::{self, Damage, DamageCase};
+use crate::damage_recovery::{UNREPAIRED_VIOLATION, recover_damaged_node};
 use crate::disk::run_command;
 use crate::harness::{Harness, ProcessState};
-use crate::segment_files::{self, RAFT_LOG_DIR};
-use crate::damage_matrix::{self, Damage, DamageCase};
 use crate::random::RngExt;
-use crate::damage_recovery::{UNREPAIRED_VIOLATION, recover_damaged_node};
-use crate::session::{SLOW_CONSUMER_PARTITION, PARTITIONS, partition_directory};
+use crate::segment_files::{self, RAFT_LOG_DIR};
+use crate::session::{PARTITIONS, SLOW_CONSUMER_PARTITION, partition_directory};
 
 /// Applies the next case of the matrix for which some node has a file.
 pub fn inject_next_damage_case(harness: &mut Harness, random: &mut Rng) -> Result<(), String> {
@@ -30,11 +30,17 @@ pub fn inject_next_damage_case(harness: &mut Harness, random: &mut Rng) -> Resul
         let found = pairs.into_iter().find_map(|(node, at)| {
             let (data, bucket) =
                 (&harness.cluster.nodes[node].data, harness.buckets[node].as_deref());
-            Some((node, at, case.pick_path_to_damage(data, bucket, &partition_directory(at), random)?))
+            Some((
+                node,
+                at,
+                case.pick_path_to_damage(data, bucket, &partition_directory(at), random)?,
+            ))
         });
         let Some((node, at, path)) = found else { continue };
         harness.log(&format!("  node {node}: {case}, {}", path.display()));
-        if damage_and_await_recovery(harness, case, node, at, &path, random).map_err(|why| format!("{why} ({case})"))? {
+        if damage_and_await_recovery(harness, case, node, at, &path, random)
+            .map_err(|why| format!("{why} ({case})"))?
+        {
             harness.shared.add_to_counter(&format!("damage: {case}"), 1);
             return Ok(());
         }
@@ -90,7 +96,10 @@ fn damage_and_await_recovery(
     harness.resume_or_restart(node, !random.once_in(4))?;
     if case.may_go_undetected_until_poll() {
         harness.make_leader(node)?;
-        harness.operator.read_all(partition_index).map_err(|why| format!("{UNREPAIRED_VIOLATION}: {why}"))?;
+        harness
+            .operator
+            .read_all(partition_index)
+            .map_err(|why| format!("{UNREPAIRED_VIOLATION}: {why}"))?;
     }
     recover_damaged_node(harness, node, case.is_self_healing)?;
     if random.once_in(4) {
@@ -143,7 +152,11 @@ pub fn inject_bit_rot(
 /// Commits batches on a bare majority and damages one of them in the Raft WAL of `voter`. Then
 /// restarts `voter` with only the nodes that never had the batches, so that they could hold an
 /// election.
-pub fn damage_raft_log_before_election(harness: &mut Harness, voter: usize, random: &mut Rng) -> Result<(), String> {
+pub fn damage_raft_log_before_election(
+    harness: &mut Harness,
+    voter: usize,
+    random: &mut Rng,
+) -> Result<(), String> {
     // Restart the voter with the long checkpoint interval. Damage to its Raft entries would have no
     // effect once a checkpoint covers them.
     harness.halt(&[voter], ProcessState::Dead)?;
@@ -162,7 +175,8 @@ pub fn damage_raft_log_before_election(harness: &mut Harness, voter: usize, rand
     // Prefer to damage the first batch. The voter then loses all of the new entries, so Raft's
     // comparison of logs would not keep it from voting for a lagging node.
     let batch = if random.once_in(3) { random.pick(&sent) } else { sent[0] };
-    let segments = segment_files::files(&harness.cluster.nodes[voter].data.join(RAFT_LOG_DIR), "log");
+    let segments =
+        segment_files::files(&harness.cluster.nodes[voter].data.join(RAFT_LOG_DIR), "log");
     let found = segments.iter().rev().find_map(|path| {
         let bytes = fs::read(path).unwrap();
         let used = &bytes[..segment_files::parse_batches(&bytes).last()?.byte_range.end];

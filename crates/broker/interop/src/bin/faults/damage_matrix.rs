@@ -5,11 +5,13 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use crate::segment_files::{self, RAFT_LOG_DIR};
 use crate::random::RngExt;
+use crate::segment_files::{self, RAFT_LOG_DIR};
 use Damage::{Flipped, Lost, Older, Truncated};
-use TargetDirectory::{Bucket, BucketPartition, Data, RaftLog, Journal, Partition};
-use PathSelector::{AnyWithExtension, AnyButLastWithExtension, LastWithExtension, Named, WholeDirectory};
+use PathSelector::{
+    AnyButLastWithExtension, AnyWithExtension, LastWithExtension, Named, WholeDirectory,
+};
+use TargetDirectory::{Bucket, BucketPartition, Data, Journal, Partition, RaftLog};
 use corelog_io::sim::Rng;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,7 +102,8 @@ pub struct DamageCase {
 /// All cases, in a fixed order that mixes the targets.
 pub fn cases() -> Vec<DamageCase> {
     let mut cases = Vec::new();
-    for (targets, is_self_healing) in [(SELF_HEALING_TARGETS, true), (MANUAL_REPAIR_TARGETS, false)] {
+    for (targets, is_self_healing) in [(SELF_HEALING_TARGETS, true), (MANUAL_REPAIR_TARGETS, false)]
+    {
         for target in targets {
             cases.extend(target.3.iter().map(|&damage| DamageCase {
                 target,
@@ -141,8 +144,12 @@ impl DamageCase {
             WholeDirectory => vec![directory],
             Named(name) => vec![directory.join(name)],
             AnyWithExtension(extension) => segment_files::files(&directory, extension),
-            LastWithExtension(extension) => vec![segment_files::files(&directory, extension).pop()?],
-            AnyButLastWithExtension(extension) => segment_files::files(&directory, extension).split_last()?.1.to_vec(),
+            LastWithExtension(extension) => {
+                vec![segment_files::files(&directory, extension).pop()?]
+            }
+            AnyButLastWithExtension(extension) => {
+                segment_files::files(&directory, extension).split_last()?.1.to_vec()
+            }
         };
         random.shuffle(&mut paths);
         paths.into_iter().find(|path| path.metadata().is_ok_and(|it| it.len() > 0))

@@ -45,15 +45,21 @@ const REMEDY_BY_OUTPUT_PHRASE: &[(&str, Remedy)] = &[
 
 /// Waits until `node` is ready and passes a scrub. Applies the remedies that it recommends, unless
 /// `is_self_healing` is set.
-pub fn recover_damaged_node(harness: &mut Harness, node: usize, is_self_healing: bool) -> Result<(), String> {
+pub fn recover_damaged_node(
+    harness: &mut Harness,
+    node: usize,
+    is_self_healing: bool,
+) -> Result<(), String> {
     let (mut since, mut applied, mut refusal) = (Instant::now(), Vec::new(), String::new());
     while let Err(symptom) = check_health(harness, node) {
         let process = &harness.cluster.nodes[node];
         let advice = format!("{symptom}\n{refusal}\n{}", process.output());
         let waited = if process.pid().is_some() { since.elapsed() } else { Duration::MAX };
-        let named =
-            REMEDY_BY_OUTPUT_PHRASE.iter().find(|it| advice.contains(it.0) && !applied.contains(&it.1));
-        let has_settled = waited > DELAY_BEFORE_REMEDY && !symptom.contains("the node is recovering");
+        let named = REMEDY_BY_OUTPUT_PHRASE
+            .iter()
+            .find(|it| advice.contains(it.0) && !applied.contains(&it.1));
+        let has_settled =
+            waited > DELAY_BEFORE_REMEDY && !symptom.contains("the node is recovering");
         match named.filter(|_| !is_self_healing && has_settled) {
             Some(&(_, remedy)) => {
                 harness.log(&format!("  node {node}: {remedy:?}, after {symptom:?}"));
@@ -64,7 +70,9 @@ pub fn recover_damaged_node(harness: &mut Harness, node: usize, is_self_healing:
                 since = Instant::now();
             }
             None if waited > REPAIR_TIMEOUT => {
-                return Err(format!("{UNREPAIRED_VIOLATION} on node {node} after {applied:?}: {symptom}"));
+                return Err(format!(
+                    "{UNREPAIRED_VIOLATION} on node {node} after {applied:?}: {symptom}"
+                ));
             }
             None => sleep(Duration::from_millis(100) + waited / 8),
         }
@@ -84,7 +92,9 @@ fn check_health(harness: &mut Harness, node: usize) -> Result<(), String> {
         // faster than it is uploaded, and the bucket's copy would never be current.
         harness.shared.is_churn_paused.store(true, Relaxed);
         let metrics = wait_for("a current catalog", DELAY_BEFORE_REMEDY, || {
-            process.http_get("/metrics").filter(|it| it.contains("\ncorelog_tier_catalog_current 1"))
+            process
+                .http_get("/metrics")
+                .filter(|it| it.contains("\ncorelog_tier_catalog_current 1"))
         });
         harness.shared.is_churn_paused.store(false, Relaxed);
         let metrics = metrics.map_err(|_| "the bucket's catalog is not current")?;
@@ -100,7 +110,9 @@ fn check_health(harness: &mut Harness, node: usize) -> Result<(), String> {
 fn apply_remedy(harness: &mut Harness, node: usize, remedy: Remedy) -> Result<String, String> {
     let mut command = harness.broker_command(node);
     let outcome = match remedy {
-        Remedy::Replace => return harness.wipe_and_replace_node(node, true).map(|()| String::new()),
+        Remedy::Replace => {
+            return harness.wipe_and_replace_node(node, true).map(|()| String::new());
+        }
         Remedy::Run(flag) => {
             harness.halt(&[node], ProcessState::Dead).map(|()| run_command(command.arg(flag)))?
         }

@@ -9,9 +9,9 @@ use corelog_io::sim::Rng;
 use iggy::prelude::*;
 
 use crate::harness::{Harness, ProcessState};
-use crate::segment_files;
 use crate::random::RngExt;
 use crate::scratch_stream::{BATCH_BYTES, MIB, ScratchStream, TOPIC};
+use crate::segment_files;
 
 /// The grace period before an object is deleted. It is longer than a node runs between its
 /// restarts.
@@ -20,7 +20,11 @@ const DELETION_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Fills the disks of a majority, but not the leader's. The cluster must refuse sends and still
 /// perform deletions.
-pub fn delete_while_majority_disks_are_full(harness: &mut Harness, leader: usize, random: &mut Rng) -> Result<(), String> {
+pub fn delete_while_majority_disks_are_full(
+    harness: &mut Harness,
+    leader: usize,
+    random: &mut Rng,
+) -> Result<(), String> {
     let (stream, mut small) =
         (ScratchStream::create_filled(harness, 8, random)?, harness.other_nodes(leader));
     random.shuffle(&mut small);
@@ -33,9 +37,9 @@ pub fn delete_while_majority_disks_are_full(harness: &mut Harness, leader: usize
     }
     // Reduce the free space with each send, because a tiered node frees space by evicting segments.
     let is_refused = (0..64).any(|step| {
-        small
-            .iter()
-            .for_each(|&node| harness.disks[node].fill_leaving_free(reserve + 8 * MIB - step * MIB));
+        small.iter().for_each(|&node| {
+            harness.disks[node].fill_leaving_free(reserve + 8 * MIB - step * MIB)
+        });
         sleep(Duration::from_millis(100));
         let reports_refusal =
             |node: &Node| node.readiness().is_some_and(|it| it.contains("sends are refused"));
@@ -54,7 +58,10 @@ pub fn delete_while_majority_disks_are_full(harness: &mut Harness, leader: usize
 
 /// Restarts a tiered node at intervals shorter than its grace period. The node must still delete an
 /// object, but not before the period ends.
-pub fn restart_during_deletion_grace_period(harness: &mut Harness, random: &mut Rng) -> Result<(), String> {
+pub fn restart_during_deletion_grace_period(
+    harness: &mut Harness,
+    random: &mut Rng,
+) -> Result<(), String> {
     let tiered: Vec<_> =
         harness.all_nodes().into_iter().filter(|&it| harness.buckets[it].is_some()).collect();
     let (node, stream) = (random.pick(&tiered), ScratchStream::create_filled(harness, 1, random)?);
@@ -69,7 +76,9 @@ pub fn restart_during_deletion_grace_period(harness: &mut Harness, random: &mut 
         let is_evicted = !partition.join(format!("{:020}.log", 0)).exists();
         segment_files::files(&prefix, "log").into_iter().next().filter(|_| is_evicted)
     })?;
-    harness.cluster.nodes[node].args.push(format!("--tier-delete-after={}s", DELETION_GRACE_PERIOD.as_secs()));
+    harness.cluster.nodes[node]
+        .args
+        .push(format!("--tier-delete-after={}s", DELETION_GRACE_PERIOD.as_secs()));
     restart(harness, random)?;
     let (begin, is_whole) = (Instant::now(), random.once_in(2));
     harness.log(&format!("  deleting {}, with its stream: {is_whole}", object.display()));

@@ -9,7 +9,7 @@ use std::process::Command;
 use corelog_io::sim::Rng;
 use corelog_testkit::block::BlockDevice;
 
-use crate::disk_write_cache::{WriteCachedDiskImage, DEVICE_BYTES, SECTOR_BYTES};
+use crate::disk_write_cache::{DEVICE_BYTES, SECTOR_BYTES, WriteCachedDiskImage};
 
 /// The environment variable that is set once the program runs in its own mount namespace.
 const IN_MOUNT_NAMESPACE_ENV_VAR: &str = "CORELOG_FAULTS_APART";
@@ -83,9 +83,11 @@ impl Disk {
     pub fn fill_leaving_free(&self, bytes: u64) {
         let taken = self.filler_path().metadata().map_or(0, |filler| filler.len());
         let len = taken + self.free_and_total_bytes().0.saturating_sub(bytes);
-        run_command(Command::new("fallocate")
-            .arg(format!("--length={}", len.max(1)))
-            .arg(self.filler_path()))
+        run_command(
+            Command::new("fallocate")
+                .arg(format!("--length={}", len.max(1)))
+                .arg(self.filler_path()),
+        )
         .unwrap();
     }
 

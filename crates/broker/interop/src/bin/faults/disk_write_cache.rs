@@ -69,7 +69,8 @@ impl DeviceBackend for WriteCachedDiskImage {
     }
 
     fn write(&self, offset: u64, data: &[u8], completion: Completion) {
-        let sectors = (offset..).step_by(SECTOR_BYTES).zip(data.chunks(SECTOR_BYTES).map(<[u8]>::to_vec));
+        let sectors =
+            (offset..).step_by(SECTOR_BYTES).zip(data.chunks(SECTOR_BYTES).map(<[u8]>::to_vec));
         self.0.lock().unwrap().unflushed_sectors.extend(sectors);
         completion.complete();
     }

@@ -108,7 +108,11 @@ pub const SCENARIO_FAULT_WEIGHTS: &[(Fault, usize)] = &[
 
 /// Draws `count` faults and groups them into episodes. The faults of an episode overlap and are
 /// healed together. Every kind occurs at least once, if `count` allows it.
-pub fn plan_overlapping_fault_groups(count: usize, kinds: &[(Fault, usize)], random: &mut Rng) -> Vec<Vec<Fault>> {
+pub fn plan_overlapping_fault_groups(
+    count: usize,
+    kinds: &[(Fault, usize)],
+    random: &mut Rng,
+) -> Vec<Vec<Fault>> {
     let weighted: Vec<Fault> = kinds.iter().flat_map(|&(it, weight)| vec![it; weight]).collect();
     let mut faults: Vec<Fault> = kinds.iter().map(|(fault, _)| *fault).collect();
     faults.resize_with(count.max(kinds.len()), || random.pick(&weighted));
@@ -220,7 +224,8 @@ impl Fault {
             Fault::Backup => {
                 harness.log(&format!("  node {any}: backup"));
                 let path = harness.directory.join("backup");
-                harness.backup = Some(RunningBackup::start(harness.broker_command(any), path, &harness.shared));
+                harness.backup =
+                    Some(RunningBackup::start(harness.broker_command(any), path, &harness.shared));
             }
             Fault::ChangeRetention => {
                 harness.set_retention(random.pick(&[
@@ -235,7 +240,10 @@ impl Fault {
             }
             Fault::ClockJump => {
                 let node = random.pick(&[leader, follower]);
-                harness.shift_clock(node, random.pick(&[-YEAR_SECONDS, -3600, -10, 10, 3600, YEAR_SECONDS]));
+                harness.shift_clock(
+                    node,
+                    random.pick(&[-YEAR_SECONDS, -3600, -10, 10, 3600, YEAR_SECONDS]),
+                );
                 sleep(random.millis(500..3000));
                 harness.check_send_and_poll()?;
                 // Reset the clock now. Combined with a second fault, it could leave no majority
@@ -244,14 +252,22 @@ impl Fault {
                 harness.cluster.await_ready_leader()?;
             }
             Fault::ExpireByClock => retention::jump_node_clock_past_expiry(harness, follower)?,
-            Fault::MissLongerExpiry => retention::raise_expiry_while_node_is_isolated(harness, follower)?,
-            Fault::MissDeletion => retention::expire_messages_while_node_is_isolated(harness, follower)?,
+            Fault::MissLongerExpiry => {
+                retention::raise_expiry_while_node_is_isolated(harness, follower)?
+            }
+            Fault::MissDeletion => {
+                retention::expire_messages_while_node_is_isolated(harness, follower)?
+            }
             Fault::JoinWhileHeld => {
                 retention::replace_node_while_consumer_blocks_retention(harness, follower)?
             }
-            Fault::UnequalDisks => deletion::delete_while_majority_disks_are_full(harness, leader, random)?,
+            Fault::UnequalDisks => {
+                deletion::delete_while_majority_disks_are_full(harness, leader, random)?
+            }
             Fault::EmptyStreams => volumes::wipe_streams_dir_of_each_node(harness, random)?,
-            Fault::FullFollower => volumes::make_quorum_depend_on_full_follower(harness, follower, random)?,
+            Fault::FullFollower => {
+                volumes::make_quorum_depend_on_full_follower(harness, follower, random)?
+            }
             Fault::FullVolume => volumes::fill_leaders_streams_volume(harness, any, random)?,
             Fault::StaleVolume => volumes::remount_stale_volume(harness, 0, random)?,
             Fault::StaleVolumeWithLaterSends => volumes::remount_stale_volume(harness, 10, random)?,
@@ -262,10 +278,14 @@ impl Fault {
             Fault::SwapAddresses => {
                 harness.swap_addresses(any, random.pick(&harness.other_nodes(any)), random)?
             }
-            Fault::RestartDuringGrace => deletion::restart_during_deletion_grace_period(harness, random)?,
+            Fault::RestartDuringGrace => {
+                deletion::restart_during_deletion_grace_period(harness, random)?
+            }
             Fault::RotLeader => damage::inject_bit_rot(harness, &[leader], random)?,
             Fault::RotEverywhere => damage::inject_bit_rot(harness, &harness.all_nodes(), random)?,
-            Fault::DamageVoter => damage::damage_raft_log_before_election(harness, follower, random)?,
+            Fault::DamageVoter => {
+                damage::damage_raft_log_before_election(harness, follower, random)?
+            }
             Fault::Damage => damage::inject_next_damage_case(harness, random)?,
         }
         harness.check_logs_for_unexpected_errors()?;

@@ -16,12 +16,12 @@ use tokio::runtime::Handle;
 use crate::args::Args;
 use crate::backup::RunningBackup;
 use crate::clock::{self, ShiftableClock};
-use crate::disk::Disk;
 use crate::damage_matrix::{self, DamageCase};
+use crate::disk::Disk;
 use crate::network::{LinkState, Network};
 use crate::operator_client::{OperatorClient, Retention};
 use crate::random::RngExt;
-use crate::session::{RECOVERY_TIMEOUT, RetryPolicy, RoundState, ClientSession};
+use crate::session::{ClientSession, RECOVERY_TIMEOUT, RetryPolicy, RoundState};
 
 /// The list of damage cases is rotated by this many cases per seed. One round covers about that
 /// many, so rounds with consecutive seeds test different cases.
@@ -87,8 +87,10 @@ impl Harness {
         let mut random = Rng::new(seed).fork();
         let count = args.nodes.unwrap_or(if seed.is_multiple_of(4) { 5 } else { 3 });
         let path = |name, node| directory.join(format!("{name}-{node}"));
-        let disks = (0..count).filter(|_| args.uses_simulated_disks).map(|it| Disk::new(&path("node", it)));
-        let cluster = Cluster::with_nodes(count, &args.broker_executable, directory, Transport::Tcp);
+        let disks =
+            (0..count).filter(|_| args.uses_simulated_disks).map(|it| Disk::new(&path("node", it)));
+        let cluster =
+            Cluster::with_nodes(count, &args.broker_executable, directory, Transport::Tcp);
         let endpoints = (0..count).map(|node| cluster.endpoint(node)).collect();
         let session = ClientSession::new(
             "operator".into(),
@@ -97,8 +99,11 @@ impl Harness {
             shared.clone(),
             random.fork(),
         );
-        let (library, mut cases) = (clock::compile_preload_library(directory)?, args.damage_cases.clone());
-        cases.rotate_left((seed as usize).wrapping_mul(DAMAGE_CASES_PER_SEED) % args.damage_cases.len());
+        let (library, mut cases) =
+            (clock::compile_preload_library(directory)?, args.damage_cases.clone());
+        cases.rotate_left(
+            (seed as usize).wrapping_mul(DAMAGE_CASES_PER_SEED) % args.damage_cases.len(),
+        );
         // Choose the nodes with a journal and those with tiering. Each feature is enabled on at
         // least one node.
         let [has_journal, has_tier] = [(); 2].map(|()| {
@@ -119,7 +124,9 @@ impl Harness {
             shared,
             directory: directory.to_owned(),
             broker_executable: args.broker_executable.clone(),
-            clocks: (0..count).map(|node| ShiftableClock::new(&library, &path("clock", node))).collect(),
+            clocks: (0..count)
+                .map(|node| ShiftableClock::new(&library, &path("clock", node)))
+                .collect(),
             checked_log_bytes: vec![0; count],
             fault_log: File::create(directory.join("faults.log")).unwrap(),
             started_at: Instant::now(),
@@ -130,7 +137,8 @@ impl Harness {
             node.env.clone_from(&harness.clocks[number].env);
             node.env.extend(args.canary.map(|bug| ("CORELOG_CANARY", bug.to_owned())));
             let shards = (1 + (shards + number) % 3).to_string();
-            let mut args = vec!["--cluster-advertise", &node.advertised_peer_address, "--shards", &shards];
+            let mut args =
+                vec!["--cluster-advertise", &node.advertised_peer_address, "--shards", &shards];
             // Registering buffers takes most of the startup time, so keep them small.
             args.extend(["--engine-registered-bytes", "4MiB"]);
             if has_journal(number) {
@@ -179,7 +187,9 @@ impl Harness {
             let from = std::mem::replace(&mut self.checked_log_bytes[node], log.len());
             let is_damaged = std::mem::take(&mut self.is_node_damaged[node]);
             for line in String::from_utf8_lossy(&log[from..]).lines() {
-                if line.contains("panicked") || (line.contains(MAY_HAVE_LOST_ENTRIES_EVENT) && !is_damaged) {
+                if line.contains("panicked")
+                    || (line.contains(MAY_HAVE_LOST_ENTRIES_EVENT) && !is_damaged)
+                {
                     return Err(format!("node {node} had no reason to log: {line}"));
                 }
             }
@@ -190,7 +200,9 @@ impl Harness {
     /// Checks that a send and a poll succeed while the current faults are in effect.
     pub fn check_send_and_poll(&mut self) -> Result<(), String> {
         let begin = Instant::now();
-        self.operator.check_send_and_poll().map_err(|why| format!("a sound majority is down: {why}"))?;
+        self.operator
+            .check_send_and_poll()
+            .map_err(|why| format!("a sound majority is down: {why}"))?;
         self.log(&format!("  served after {:.1?}", begin.elapsed()));
         let seconds = (begin.elapsed().as_secs() + 1).next_power_of_two();
         self.shared.add_to_counter(&format!("served during a fault within {seconds:2} s"), 1);
@@ -332,7 +344,11 @@ impl Harness {
     }
 
     /// Resumes or restarts a node, whatever its state. It may not be listening yet on return.
-    pub fn resume_or_restart(&mut self, node: usize, has_short_checkpoints: bool) -> Result<(), String> {
+    pub fn resume_or_restart(
+        &mut self,
+        node: usize,
+        has_short_checkpoints: bool,
+    ) -> Result<(), String> {
         let process = &mut self.cluster.nodes[node];
         match std::mem::replace(&mut self.process_states[node], ProcessState::Running) {
             ProcessState::Running => return process.check_alive(),
@@ -414,7 +430,8 @@ impl Harness {
         wait_for("the swapped addresses in the status", Duration::from_secs(60), || {
             let status = self.cluster.run_admin_command(a, &["status"]).ok()?;
             let is_listed = |(node, id): (&Node, u64)| {
-                let row = [id.to_string(), node.advertised_peer_address.clone(), node.client.address()];
+                let row =
+                    [id.to_string(), node.advertised_peer_address.clone(), node.client.address()];
                 status.lines().any(|line| line.split_whitespace().take(3).eq(&row))
             };
             self.cluster.nodes.iter().zip(ids).all(is_listed).then_some(())

@@ -9,7 +9,9 @@ use tokio::runtime::Handle;
 
 use crate::batch::Batch;
 use crate::random::RngExt;
-use crate::session::{EXPIRING_PARTITION, SLOW_CONSUMER_PARTITION, PARTITIONS, STREAM, ClientSession};
+use crate::session::{
+    ClientSession, EXPIRING_PARTITION, PARTITIONS, SLOW_CONSUMER_PARTITION, STREAM,
+};
 use crate::traffic;
 
 /// The longest time for which a request may keep failing while a majority is healthy.
@@ -37,12 +39,15 @@ impl OperatorClient {
     /// Sends new batches to the partition at index `partition_index` of [`PARTITIONS`] until one is
     /// acknowledged.
     pub fn send(&mut self, partition_index: usize, is_large: bool) -> Result<Batch, String> {
-        self.retry("a send", async |session| traffic::send(session, partition_index, is_large).await)
+        self.retry("a send", async |session| {
+            traffic::send(session, partition_index, is_large).await
+        })
     }
 
     /// Polls everything that a partition had before this call.
     pub fn read_all(&mut self, partition_index: usize) -> Result<(), String> {
-        let (mut from, end) = (0, self.session.shared.partition_model(partition_index).end_offset());
+        let (mut from, end) =
+            (0, self.session.shared.partition_model(partition_index).end_offset());
         while from < end {
             from = self.poll(partition_index, from, 200)?.map_or(end, |last| last + 1);
         }
@@ -110,9 +115,16 @@ impl OperatorClient {
         self.retry(what, async |session| session.request(&request).await)
     }
 
-    fn poll(&mut self, partition_index: usize, from: u64, count: u32) -> Result<Option<u64>, String> {
+    fn poll(
+        &mut self,
+        partition_index: usize,
+        from: u64,
+        count: u32,
+    ) -> Result<Option<u64>, String> {
         let what = format!("a poll of {:?} from {from}", PARTITIONS[partition_index]);
-        self.retry(&what, async |session| traffic::poll_and_check(session, partition_index, from, count).await)
+        self.retry(&what, async |session| {
+            traffic::poll_and_check(session, partition_index, from, count).await
+        })
     }
 
     fn retry<T>(

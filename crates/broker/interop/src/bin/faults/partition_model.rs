@@ -69,7 +69,8 @@ impl PartitionModel {
 
     /// Records that the change of retention was acknowledged.
     pub fn finish_retention_change(&mut self, retention_time: Option<Duration>) {
-        (self.earlier_retention_cutoff, self.min_retention) = (self.retention_cutoff(), retention_time);
+        (self.earlier_retention_cutoff, self.min_retention) =
+            (self.retention_cutoff(), retention_time);
     }
 
     pub fn record_send(&mut self, batch: Batch) {
@@ -87,7 +88,8 @@ impl PartitionModel {
     pub fn record_refusal(&mut self, batch: Batch) -> Result<(), String> {
         let send = self.find_send(batch)?;
         send.outcome = SendOutcome::Refused;
-        send.base_offset.map_or(Ok(()), |base| Err(format!("{batch:?} was refused but is at {base}")))
+        send.base_offset
+            .map_or(Ok(()), |base| Err(format!("{batch:?} was refused but is at {base}")))
     }
 
     /// Records that the send succeeded. The reply to a repeated request may lack the base offset.
@@ -120,7 +122,8 @@ impl PartitionModel {
             if offset != next {
                 return Err(format!("a poll returned offset {offset} instead of {next}"));
             }
-            let origin = Batch::parse_batch_and_message_index(payload).filter(|(_, index)| *index <= offset);
+            let origin =
+                Batch::parse_batch_and_message_index(payload).filter(|(_, index)| *index <= offset);
             let (batch, index) = origin.ok_or_else(|| format!("message {offset} is damaged"))?;
             self.record_base_offset(batch, offset - index)?;
         }
@@ -133,7 +136,8 @@ impl PartitionModel {
             Some(base) => base + send.batch.count > end.max(self.log_start_offset),
             None => {
                 send.outcome == SendOutcome::Acknowledged
-                    && !(send.min_possible_offset < self.log_start_offset && Some(send.sent_at) < self.retention_cutoff())
+                    && !(send.min_possible_offset < self.log_start_offset
+                        && Some(send.sent_at) < self.retention_cutoff())
             }
         };
         let missing = self.sends_by_batch_number.values().filter(is_missing);
@@ -161,7 +165,10 @@ impl PartitionModel {
         {
             return Ok(());
         }
-        Err(format!("the stored offset is {found:?}, but {:?} was acknowledged", self.acknowledged_consumer_offset))
+        Err(format!(
+            "the stored offset is {found:?}, but {:?} was acknowledged",
+            self.acknowledged_consumer_offset
+        ))
     }
 
     /// Returns the send time before which retention may have deleted batches.
@@ -175,10 +182,17 @@ impl PartitionModel {
     fn check_skipped_offsets_expired(&mut self, offsets: Range<u64>) -> Result<(), String> {
         let (expired, unacknowledged) =
             (self.retention_cutoff(), self.unacknowledged_consumer_offsets.last().copied());
-        let unread =
-            self.acknowledged_consumer_offset.map_or(u64::MAX, |stored| stored.max(unacknowledged.unwrap_or(0)) + 1);
-        let ends = self.batches_by_base_offset.range(..offsets.end).rev().map(|(at, it)| (at + it.count, it));
-        for (end, batch) in ends.take_while(|(end, _)| *end > offsets.start.max(self.log_start_offset)) {
+        let unread = self
+            .acknowledged_consumer_offset
+            .map_or(u64::MAX, |stored| stored.max(unacknowledged.unwrap_or(0)) + 1);
+        let ends = self
+            .batches_by_base_offset
+            .range(..offsets.end)
+            .rev()
+            .map(|(at, it)| (at + it.count, it));
+        for (end, batch) in
+            ends.take_while(|(end, _)| *end > offsets.start.max(self.log_start_offset))
+        {
             let send = &self.sends_by_batch_number[&batch.number];
             if end > unread || Some(send.sent_at) > expired {
                 return Err(send.describe_loss());
@@ -192,7 +206,8 @@ impl PartitionModel {
     }
 
     fn find_send(&mut self, batch: Batch) -> Result<&mut SendRecord, String> {
-        let send = self.sends_by_batch_number.get_mut(&batch.number).filter(|send| send.batch == batch);
+        let send =
+            self.sends_by_batch_number.get_mut(&batch.number).filter(|send| send.batch == batch);
         send.ok_or_else(|| format!("{batch:?} was never sent here"))
     }
 
@@ -225,8 +240,11 @@ impl PartitionModel {
 
 impl SendRecord {
     fn describe_loss(&self) -> String {
-        let what =
-            if self.outcome == SendOutcome::Acknowledged { LOST_BATCH_VIOLATION } else { "lost a polled batch" };
+        let what = if self.outcome == SendOutcome::Acknowledged {
+            LOST_BATCH_VIOLATION
+        } else {
+            "lost a polled batch"
+        };
         format!("{what}: {:?} at {:?}", self.batch, self.base_offset)
     }
 }
@@ -244,7 +262,11 @@ mod tests {
         (ledger, a, b)
     }
 
-    fn check_poll_returning(ledger: &mut PartitionModel, batch: Batch, base: u64) -> Result<(), String> {
+    fn check_poll_returning(
+        ledger: &mut PartitionModel,
+        batch: Batch,
+        base: u64,
+    ) -> Result<(), String> {
         let messages = batch.messages();
         ledger.check_poll(
             base,
@@ -257,9 +279,13 @@ mod tests {
     fn an_unacknowledged_send_may_be_present_or_absent() {
         let (mut ledger, a, b) = model_with_two_sends();
         ledger.record_ack(a, Some(0)).unwrap();
-        assert_eq!(check_poll_returning(&mut ledger, a, 0).and(ledger.check_no_batch_missing(a.count)), Ok(()));
         assert_eq!(
-            check_poll_returning(&mut ledger, b, a.count).and(ledger.check_no_batch_missing(a.count + b.count)),
+            check_poll_returning(&mut ledger, a, 0).and(ledger.check_no_batch_missing(a.count)),
+            Ok(())
+        );
+        assert_eq!(
+            check_poll_returning(&mut ledger, b, a.count)
+                .and(ledger.check_no_batch_missing(a.count + b.count)),
             Ok(())
         );
     }
@@ -270,19 +296,30 @@ mod tests {
         ledger.record_ack(a, None).unwrap();
         assert!(ledger.check_no_batch_missing(0).unwrap_err().starts_with(LOST_BATCH_VIOLATION));
         ledger.record_ack(a, Some(0)).unwrap();
-        assert!(ledger.check_no_batch_missing(a.count - 1).unwrap_err().starts_with(LOST_BATCH_VIOLATION));
-        assert!(check_poll_returning(&mut ledger, b, 0).unwrap_err().starts_with(LOST_BATCH_VIOLATION));
+        assert!(
+            ledger
+                .check_no_batch_missing(a.count - 1)
+                .unwrap_err()
+                .starts_with(LOST_BATCH_VIOLATION)
+        );
+        assert!(
+            check_poll_returning(&mut ledger, b, 0).unwrap_err().starts_with(LOST_BATCH_VIOLATION)
+        );
     }
 
     #[test]
     fn inconsistent_poll_results_are_reported() {
         let (mut ledger, a, b) = model_with_two_sends();
         check_poll_returning(&mut ledger, a, 0).unwrap();
-        assert!(check_poll_returning(&mut ledger, b, 0).unwrap_err().contains("lost a polled batch"));
+        assert!(
+            check_poll_returning(&mut ledger, b, 0).unwrap_err().contains("lost a polled batch")
+        );
         assert!(check_poll_returning(&mut ledger, a, a.count).unwrap_err().contains("both"));
         ledger.record_refusal(b).unwrap();
         assert!(check_poll_returning(&mut ledger, b, a.count).unwrap_err().contains("refused"));
-        assert!(ledger.check_poll(0, ledger.known_offset_range(), []).unwrap_err().contains("empty"));
+        assert!(
+            ledger.check_poll(0, ledger.known_offset_range(), []).unwrap_err().contains("empty")
+        );
         let mut payload = a.messages()[0].payload.to_vec();
         assert!(ledger.check_poll(0, 0..0, [(1, &payload[..])]).unwrap_err().contains("instead"));
         *payload.last_mut().unwrap() ^= 1;
@@ -293,7 +330,8 @@ mod tests {
     fn retention_deletes_only_expired_consumed_batches_which_never_reappear() {
         let (mut ledger, a, _) = model_with_two_sends();
         let is_lost = |it: &mut PartitionModel| {
-            it.check_poll(0, it.known_offset_range(), []).is_err_and(|why| why.starts_with(LOST_BATCH_VIOLATION))
+            it.check_poll(0, it.known_offset_range(), [])
+                .is_err_and(|why| why.starts_with(LOST_BATCH_VIOLATION))
         };
         ledger.record_ack(a, Some(0)).unwrap();
         ledger.begin_retention_change(Some(Duration::from_secs(60)));
@@ -303,7 +341,12 @@ mod tests {
         ledger.record_offset_store_ack(a.count - 2);
         assert!(is_lost(&mut ledger), "its last message is unread");
         ledger.begin_offset_store(a.count - 1);
-        assert_eq!(ledger.check_poll(0, ledger.known_offset_range(), []).and(ledger.check_no_batch_missing(0)), Ok(()));
+        assert_eq!(
+            ledger
+                .check_poll(0, ledger.known_offset_range(), [])
+                .and(ledger.check_no_batch_missing(0)),
+            Ok(())
+        );
         assert!(check_poll_returning(&mut ledger, a, 0).unwrap_err().contains("returned after"));
         let later = Batch::new(&mut Rng::new(2), false);
         ledger.record_send(later);

@@ -9,9 +9,9 @@ use corelog_interop::wait_for;
 
 use crate::clock::YEAR_SECONDS;
 use crate::harness::Harness;
-use crate::partition_model::LOST_BATCH_VIOLATION;
 use crate::network::LinkState;
 use crate::operator_client::{Retention, SHORT_EXPIRY};
+use crate::partition_model::LOST_BATCH_VIOLATION;
 use crate::session::{EXPIRING_PARTITION, SLOW_CONSUMER_PARTITION};
 
 /// Enough time for a node to seal and delete a segment that it considers expired.
@@ -22,7 +22,10 @@ const CLOCK_JUMP_IGNORED_FOR: Duration = Duration::from_secs(30);
 
 /// Replaces `node`, so that the new node receives expired segments long before the consumer offset
 /// that protects them from deletion.
-pub fn replace_node_while_consumer_blocks_retention(harness: &mut Harness, node: usize) -> Result<(), String> {
+pub fn replace_node_while_consumer_blocks_retention(
+    harness: &mut Harness,
+    node: usize,
+) -> Result<(), String> {
     harness.shared.is_slow_consumer_paused.store(true, Ordering::Relaxed);
     harness.set_retention(Retention::Short)?;
     let mut bytes = 0;
@@ -38,7 +41,10 @@ pub fn replace_node_while_consumer_blocks_retention(harness: &mut Harness, node:
 }
 
 /// Raises the message expiry while `node` is cut off.
-pub fn raise_expiry_while_node_is_isolated(harness: &mut Harness, node: usize) -> Result<(), String> {
+pub fn raise_expiry_while_node_is_isolated(
+    harness: &mut Harness,
+    node: usize,
+) -> Result<(), String> {
     harness.set_retention(Retention::Short)?;
     harness.operator.send(EXPIRING_PARTITION, false)?;
     // Send a second batch, whose replication tells the followers that the first one is committed.
@@ -51,7 +57,10 @@ pub fn raise_expiry_while_node_is_isolated(harness: &mut Harness, node: usize) -
 
 /// Messages expire while `node` is cut off, under a short retention that is reverted before the
 /// node returns.
-pub fn expire_messages_while_node_is_isolated(harness: &mut Harness, node: usize) -> Result<(), String> {
+pub fn expire_messages_while_node_is_isolated(
+    harness: &mut Harness,
+    node: usize,
+) -> Result<(), String> {
     harness.set_retention(Retention::Long)?;
     harness.operator.send(EXPIRING_PARTITION, false)?;
     harness.operator.check_start_offsets()?;
@@ -61,7 +70,9 @@ pub fn expire_messages_while_node_is_isolated(harness: &mut Harness, node: usize
     wait_for("expired messages to be deleted", Duration::from_secs(60), || {
         sleep(Duration::from_millis(300));
         let polled = harness.operator.check_start_offsets();
-        (polled.is_err() || harness.shared.partition_model(EXPIRING_PARTITION).known_offset_range().start > start)
+        (polled.is_err()
+            || harness.shared.partition_model(EXPIRING_PARTITION).known_offset_range().start
+                > start)
             .then_some(polled)
     })??;
     harness.set_retention(Retention::Long)?;

@@ -16,13 +16,14 @@ use tokio::task::JoinHandle;
 use crate::catalog_churn::{self, CatalogModel};
 use crate::fault::Fault;
 use crate::harness::{
-    Harness, MAY_HAVE_LOST_ENTRIES_EVENT, ProcessState, SNAPSHOT_RECEIVED_EVENT, SNAPSHOT_STARTED_EVENT,
+    Harness, MAY_HAVE_LOST_ENTRIES_EVENT, ProcessState, SNAPSHOT_RECEIVED_EVENT,
+    SNAPSHOT_STARTED_EVENT,
 };
 use crate::operator_client::Retention;
 use crate::random::RngExt;
 use crate::session::{
-    self, EXPIRING_PARTITION, SLOW_CONSUMER_PARTITION, RECOVERY_TIMEOUT, RetryPolicy, RoundState,
-    ClientSession,
+    self, ClientSession, EXPIRING_PARTITION, RECOVERY_TIMEOUT, RetryPolicy, RoundState,
+    SLOW_CONSUMER_PARTITION,
 };
 use crate::{Args, audit, disk, segment_files, traffic};
 
@@ -78,11 +79,16 @@ impl FaultInjectionRound<'_> {
             self.block_on_with_timeout("a client", client)?;
         }
         let model = self.block_on_with_timeout("the churn", churn)?;
-        let (started, received) =
-            (harness.count_events(SNAPSHOT_STARTED_EVENT), harness.count_events(SNAPSHOT_RECEIVED_EVENT));
+        let (started, received) = (
+            harness.count_events(SNAPSHOT_STARTED_EVENT),
+            harness.count_events(SNAPSHOT_RECEIVED_EVENT),
+        );
         self.shared.add_to_counter("snapshots received", received);
         self.shared.add_to_counter("snapshots interrupted", started - received);
-        self.shared.add_to_counter("starts as a suspect", harness.count_events(MAY_HAVE_LOST_ENTRIES_EVENT));
+        self.shared.add_to_counter(
+            "starts as a suspect",
+            harness.count_events(MAY_HAVE_LOST_ENTRIES_EVENT),
+        );
         self.audit_and_compare_nodes(&mut harness, &model)
     }
 
@@ -98,7 +104,11 @@ impl FaultInjectionRound<'_> {
                 .into_iter()
                 .map(|node| harness.cluster.endpoint(node))
                 .collect();
-            self.shared.last_success_by_client.lock().unwrap().insert(name.to_owned(), Instant::now());
+            self.shared
+                .last_success_by_client
+                .lock()
+                .unwrap()
+                .insert(name.to_owned(), Instant::now());
             ClientSession::new(
                 name.to_owned(),
                 retry_policy,
@@ -170,7 +180,10 @@ impl FaultInjectionRound<'_> {
     ) -> Result<(), String> {
         let audit = |endpoint: &Endpoint, location: &str| {
             let what = format!("the audit of {location}");
-            self.block_on_with_timeout(&what, audit::audit_broker_data(endpoint, location, &self.shared, model))
+            self.block_on_with_timeout(
+                &what,
+                audit::audit_broker_data(endpoint, location, &self.shared, model),
+            )
         };
         sleep(AUTO_COMMIT_WAIT);
         let expected =
@@ -181,14 +194,20 @@ impl FaultInjectionRound<'_> {
         // Self-contained backups also hold the evicted segments, and can be opened as single nodes.
         let mut copies = Vec::new();
         for node in harness.all_nodes() {
-            let copy = Node::new(&self.args.broker_executable, self.directory, &format!("copy-{node}"));
+            let copy =
+                Node::new(&self.args.broker_executable, self.directory, &format!("copy-{node}"));
             std::fs::create_dir_all(&copy.data).unwrap();
             disk::run_command(
                 harness.broker_command(node).args(["--self-contained", "--backup"]).arg(&copy.data),
             )?;
             copies.push(copy);
         }
-        let start = |at| (session::partition_directory(at), self.shared.partition_model(at).known_offset_range().start);
+        let start = |at| {
+            (
+                session::partition_directory(at),
+                self.shared.partition_model(at).known_offset_range().start,
+            )
+        };
         let starts = [SLOW_CONSUMER_PARTITION, EXPIRING_PARTITION].map(start);
         self.shared
             .add_to_counter("messages deleted by retention", starts.iter().map(|it| it.1).sum());

@@ -36,7 +36,8 @@ impl ScratchStream {
         random: &mut Rng,
     ) -> Result<ScratchStream, String> {
         let stream = ScratchStream::create_empty(harness, segment_mib, random)?;
-        (0..=3 * segment_mib * MIB / BATCH_BYTES).try_for_each(|_| stream.send(harness, 1, BATCH_BYTES))?;
+        (0..=3 * segment_mib * MIB / BATCH_BYTES)
+            .try_for_each(|_| stream.send(harness, 1, BATCH_BYTES))?;
         Ok(stream)
     }
 
@@ -85,7 +86,11 @@ impl ScratchStream {
     }
 
     async fn append(&self, client: &IggyClient, count: u64, len: u64) -> Result<(), IggyError> {
-        let batch = Batch::with_size(self.next_batch_number.replace(self.next_batch_number.get() + 1), count, len);
+        let batch = Batch::with_size(
+            self.next_batch_number.replace(self.next_batch_number.get() + 1),
+            count,
+            len,
+        );
         self.model.borrow_mut().record_send(batch);
         let (stream, to) = (id(&self.name), Partitioning::partition_id(0));
         let reply = client.send_messages(&stream, &id(TOPIC), &to, &mut batch.messages()).await?;
@@ -99,11 +104,14 @@ impl ScratchStream {
     pub fn verify_all_messages(&self, harness: &mut Harness) -> Result<(), String> {
         let (mut ledger, mut from) = (self.model.borrow_mut(), 0);
         loop {
-            let (what, bounds) = (format!("a poll of {} from {from}", self.name), ledger.known_offset_range());
+            let (what, bounds) =
+                (format!("a poll of {} from {from}", self.name), ledger.known_offset_range());
             let read = async |it: &IggyClient| poll(it, &self.name, (TOPIC, 0), from, 200).await;
             let polled = harness.operator.request(&what, read)?;
             ledger.check_poll(from, bounds, offsets_and_payloads(&polled))?;
-            let Some(last) = polled.messages.last() else { return ledger.check_no_batch_missing(from) };
+            let Some(last) = polled.messages.last() else {
+                return ledger.check_no_batch_missing(from);
+            };
             from = last.header.offset + 1;
         }
     }

@@ -36,7 +36,10 @@ impl StoredBatch {
 pub fn parse_batches(log: &[u8]) -> Vec<StoredBatch> {
     let (mut found, mut at) = (Vec::new(), 0);
     while let Some(header) = log.get(at..at + BATCH_HEADER_BYTES) {
-        let (base, len) = (read_u64(header, BASE_OFFSET_POSITION), read_u64(header, BATCH_LENGTH_POSITION) as usize);
+        let (base, len) = (
+            read_u64(header, BASE_OFFSET_POSITION),
+            read_u64(header, BATCH_LENGTH_POSITION) as usize,
+        );
         if !(BATCH_HEADER_BYTES..=log.len() - at).contains(&len) {
             break;
         }
@@ -49,8 +52,12 @@ pub fn parse_batches(log: &[u8]) -> Vec<StoredBatch> {
 
 /// Checks that every partition has the same bytes in all data directories, beginning at its offset
 /// in `starts` if it has one. Returns the number of bytes compared per node.
-pub fn compare_partition_bytes(nodes: &[&Path], starts: &BTreeMap<PathBuf, u64>) -> Result<u64, String> {
-    let partitions: BTreeSet<PathBuf> = nodes.iter().flat_map(|node| partition_dirs(node)).collect();
+pub fn compare_partition_bytes(
+    nodes: &[&Path],
+    starts: &BTreeMap<PathBuf, u64>,
+) -> Result<u64, String> {
+    let partitions: BTreeSet<PathBuf> =
+        nodes.iter().flat_map(|node| partition_dirs(node)).collect();
     let mut bytes = 0;
     for partition in partitions {
         let start = starts.get(&partition).copied().unwrap_or(0);
@@ -84,7 +91,8 @@ fn partition_dirs(data: &Path) -> Vec<PathBuf> {
 pub fn read_log_from_offset(partition: &Path, start: u64) -> Vec<u8> {
     let retained = |segment| {
         let mut bytes = fs::read(segment).unwrap();
-        let deleted = parse_batches(&bytes).into_iter().take_while(|batch| batch.offsets.end <= start);
+        let deleted =
+            parse_batches(&bytes).into_iter().take_while(|batch| batch.offsets.end <= start);
         bytes.split_off(deleted.last().map_or(0, |batch| batch.byte_range.end))
     };
     files(partition, "log").into_iter().map(retained).collect::<Vec<_>>().concat()
@@ -104,7 +112,10 @@ pub fn first_segment_after_offset_gap(partition: &Path) -> Option<PathBuf> {
 /// A partition's directory in `bucket`.
 pub fn bucket_prefix(partition: &Path, bucket: &Path) -> Option<PathBuf> {
     let manifest = fs::read(partition.join("manifest")).ok()?;
-    let incarnation = manifest.chunks_exact(4096).map(|slot| read_u64(slot, MANIFEST_INCARNATION_POSITION)).max()?;
+    let incarnation = manifest
+        .chunks_exact(4096)
+        .map(|slot| read_u64(slot, MANIFEST_INCARNATION_POSITION))
+        .max()?;
     Some(bucket.join(incarnation.to_string()))
 }
 
@@ -154,7 +165,10 @@ mod tests {
     fn segment_boundaries_and_deleted_prefixes_may_differ_but_retained_bytes_may_not() {
         let first = data_dir_with_segments(&["ab", "c"]);
         let compare_with = |segments, start| {
-            compare_partition_bytes(&[first.path(), data_dir_with_segments(segments).path()], &[(PARTITION_DIR.into(), start)].into())
+            compare_partition_bytes(
+                &[first.path(), data_dir_with_segments(segments).path()],
+                &[(PARTITION_DIR.into(), start)].into(),
+            )
         };
         assert_eq!(compare_with(&["a", "bc"], 0), Ok(3 * 257));
         assert_eq!(compare_with(&["bc"], 1), Ok(2 * 257));

@@ -175,7 +175,12 @@ impl ClientSession {
             let endpoint = &self.endpoints[self.random.within(0..self.endpoints.len())];
             let login = async {
                 if self.retry_policy == RetryPolicy::FailFast {
-                    return match self.shared.root_access_token.get().filter(|_| !self.random.once_in(16)) {
+                    return match self
+                        .shared
+                        .root_access_token
+                        .get()
+                        .filter(|_| !self.random.once_in(16))
+                    {
                         Some(token) => endpoint.login_with_token(token).await,
                         None => endpoint.login(USER, PASSWORD).await,
                     };

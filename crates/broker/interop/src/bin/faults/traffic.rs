@@ -8,7 +8,7 @@ use iggy::prelude::*;
 
 use crate::batch::Batch;
 use crate::random::RngExt;
-use crate::session::{SLOW_CONSUMER_PARTITION, PARTITIONS, STREAM, ClientSession};
+use crate::session::{ClientSession, PARTITIONS, SLOW_CONSUMER_PARTITION, STREAM};
 
 /// The consumer whose offsets are stored explicitly, and the group that commits automatically.
 pub const MANUAL_COMMIT_CONSUMER: &str = "reader";
@@ -52,7 +52,11 @@ pub async fn produce(mut session: ClientSession) {
 }
 
 /// Sends a new batch to the partition at index `partition_index` of [`PARTITIONS`], and records the outcome.
-pub async fn send(session: &mut ClientSession, partition_index: usize, is_large: bool) -> Result<Batch, IggyError> {
+pub async fn send(
+    session: &mut ClientSession,
+    partition_index: usize,
+    is_large: bool,
+) -> Result<Batch, IggyError> {
     let (shared, batch) = (session.shared.clone(), Batch::new(&mut session.random, is_large));
     let (topic, partition) = PARTITIONS[partition_index];
     let send = async |client: &IggyClient| {
@@ -62,10 +66,16 @@ pub async fn send(session: &mut ClientSession, partition_index: usize, is_large:
     };
     let reply = session.request(send).await;
     if matches!(reply, Err(IggyError::TransientNotAccepted)) {
-        shared.record_if_violation(PARTITIONS[partition_index], shared.partition_model(partition_index).record_refusal(batch));
+        shared.record_if_violation(
+            PARTITIONS[partition_index],
+            shared.partition_model(partition_index).record_refusal(batch),
+        );
     }
     let base = reply?.confirmations.first().map(|confirmed| confirmed.base_offset);
-    shared.record_if_violation(PARTITIONS[partition_index], shared.partition_model(partition_index).record_ack(batch, base));
+    shared.record_if_violation(
+        PARTITIONS[partition_index],
+        shared.partition_model(partition_index).record_ack(batch, base),
+    );
     shared.add_to_counter("acknowledged batches", 1);
     shared.add_to_counter("acknowledged bytes", batch.total_payload_bytes());
     shared.add_to_counter("acknowledged messages", batch.count);
@@ -82,11 +92,16 @@ pub async fn poll_and_check(
 ) -> Result<Option<u64>, IggyError> {
     let shared = session.shared.clone();
     let bounds = shared.partition_model(partition_index).known_offset_range();
-    let polled =
-        session.request(async |it| poll(it, STREAM, PARTITIONS[partition_index], from, count).await).await?;
+    let polled = session
+        .request(async |it| poll(it, STREAM, PARTITIONS[partition_index], from, count).await)
+        .await?;
     shared.record_if_violation(
         PARTITIONS[partition_index],
-        shared.partition_model(partition_index).check_poll(from, bounds, offsets_and_payloads(&polled)),
+        shared.partition_model(partition_index).check_poll(
+            from,
+            bounds,
+            offsets_and_payloads(&polled),
+        ),
     );
     shared.add_to_counter("polled messages", polled.messages.len() as u64);
     let Some(last) = polled.messages.last().map(|last| &last.header) else { return Ok(None) };
@@ -106,7 +121,8 @@ pub async fn commit_consumer_offset(
     partition_index: usize,
     offset: u64,
 ) -> Result<(), IggyError> {
-    let (reader, (topic, partition)) = (Consumer::new(id(MANUAL_COMMIT_CONSUMER)), PARTITIONS[partition_index]);
+    let (reader, (topic, partition)) =
+        (Consumer::new(id(MANUAL_COMMIT_CONSUMER)), PARTITIONS[partition_index]);
     session.shared.partition_model(partition_index).begin_offset_store(offset);
     let store = async |it: &IggyClient| {
         it.store_consumer_offset(&reader, &id(STREAM), &id(topic), Some(partition), offset).await
@@ -147,8 +163,10 @@ pub async fn tail_partitions(mut session: ClientSession, partitions: Vec<usize>)
         };
         if let Ok(found) = session.request(get).await {
             let found = found.map(|info| info.stored_offset);
-            shared
-                .record_if_violation(PARTITIONS[at], shared.partition_model(at).check_stored_offset(found));
+            shared.record_if_violation(
+                PARTITIONS[at],
+                shared.partition_model(at).check_stored_offset(found),
+            );
         }
         // Errors are expected during faults, and the call records the outcome in the partition's
         // model.
@@ -173,7 +191,11 @@ pub async fn consume_without_group(mut session: ClientSession, partition_index: 
         let Some((first, _)) = offsets_and_payloads(&polled).next() else { continue };
         shared.record_if_violation(
             PARTITIONS[partition_index],
-            shared.partition_model(partition_index).check_poll(first, 0..0, offsets_and_payloads(&polled)),
+            shared.partition_model(partition_index).check_poll(
+                first,
+                0..0,
+                offsets_and_payloads(&polled),
+            ),
         );
         shared
             .add_to_counter("polled messages, by the plain consumer", polled.messages.len() as u64);
@@ -200,7 +222,11 @@ pub async fn consume_in_group(mut session: ClientSession, topic: &'static str) {
         let Some(first) = polled.messages.first() else { continue };
         let location = (topic, polled.partition_id);
         let result = match PARTITIONS.iter().position(|partition| *partition == location) {
-            Some(at) => shared.partition_model(at).check_poll(first.header.offset, 0..0, offsets_and_payloads(&polled)),
+            Some(at) => shared.partition_model(at).check_poll(
+                first.header.offset,
+                0..0,
+                offsets_and_payloads(&polled),
+            ),
             None => Err("a poll named an unknown partition".to_owned()),
         };
         shared.record_if_violation(location, result);

@@ -9,15 +9,15 @@ use std::time::Duration;
 use corelog_interop::wait_for;
 use corelog_io::sim::Rng;
 
+use crate::damage_recovery::recover_damaged_node;
 use crate::disk::{Disk, run_command};
 use crate::harness::{Harness, ProcessState};
-use crate::partition_model::LOST_BATCH_VIOLATION;
 use crate::network::LinkState;
+use crate::partition_model::LOST_BATCH_VIOLATION;
 use crate::random::RngExt;
-use crate::damage_recovery::recover_damaged_node;
 use crate::scratch_stream::ScratchStream;
 use crate::session::{SLOW_CONSUMER_PARTITION, partition_directory};
-use crate::{segment_files, damage_matrix};
+use crate::{damage_matrix, segment_files};
 
 const FULL_DISK_DETECTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for a node to apply an entry where the test continues even if it does not.
@@ -29,17 +29,23 @@ const LARGE_PAYLOAD_BYTES: u64 = 70_000;
 const SMALL_PAYLOAD_BYTES: u64 = 100;
 
 /// Restarts each node in turn with an empty `streams/`, as soon as the previous node is ready.
-pub fn wipe_streams_dir_of_each_node(harness: &mut Harness, random: &mut Rng) -> Result<(), String> {
-    harness.all_nodes().into_iter().for_each(|node| harness.set_all_links_of(node, LinkState::Throttled));
+pub fn wipe_streams_dir_of_each_node(
+    harness: &mut Harness,
+    random: &mut Rng,
+) -> Result<(), String> {
+    harness
+        .all_nodes()
+        .into_iter()
+        .for_each(|node| harness.set_all_links_of(node, LinkState::Throttled));
     for node in harness.all_nodes() {
         let data = harness.cluster.nodes[node].data.clone();
         restart_with_replaced_streams_dir(harness, node, None, random)?;
         harness.cluster.await_ready_leader()?;
         // Skip tiered nodes, whose missing segments may be in the bucket.
         let mut kept = (0..SLOW_CONSUMER_PARTITION).filter(|_| harness.buckets[node].is_none());
-        if let Some(path) =
-            kept.find_map(|at| segment_files::first_segment_after_offset_gap(&data.join(partition_directory(at))))
-        {
+        if let Some(path) = kept.find_map(|at| {
+            segment_files::first_segment_after_offset_gap(&data.join(partition_directory(at)))
+        }) {
             return Err(format!("node {node} is ready with a hole before {}", path.display()));
         }
     }
@@ -106,8 +112,13 @@ fn kill_with_unreplicated_batch(
         harness.set_all_links_of(leader, LinkState::Closed);
         let is_acknowledged = stream.send_once(harness, LARGE_PAYLOAD_BYTES);
         harness.halt(&[leader], ProcessState::Dead)?;
-        let log = segment_files::read_log_from_offset(&harness.cluster.nodes[leader].data.join(&stream.directory), 0);
-        let last_bytes = segment_files::parse_batches(&log).last().map_or(0, |last| last.byte_range.len() as u64);
+        let log = segment_files::read_log_from_offset(
+            &harness.cluster.nodes[leader].data.join(&stream.directory),
+            0,
+        );
+        let last_bytes = segment_files::parse_batches(&log)
+            .last()
+            .map_or(0, |last| last.byte_range.len() as u64);
         if !is_acknowledged && last_bytes > LARGE_PAYLOAD_BYTES {
             return Ok(leader);
         }
@@ -148,7 +159,10 @@ pub fn lose_disk_while_others_are_full(
     // Send one more batch, which no checkpoint should cover.
     harness.operator.send(at, true)?;
     harness.halt(returning, ProcessState::Dead)?;
-    if full.iter().all(|&node| harness.await_applied(node, index, BEST_EFFORT_CATCH_UP_WAIT).is_ok()) {
+    if full
+        .iter()
+        .all(|&node| harness.await_applied(node, index, BEST_EFFORT_CATCH_UP_WAIT).is_ok())
+    {
         harness.log("  the full nodes have caught up");
         sleep(RAFT_LOG_PURGE_WAIT);
     }
@@ -159,7 +173,10 @@ pub fn lose_disk_while_others_are_full(
         let _ = harness.await_applied(leader, index + 1, BEST_EFFORT_CATCH_UP_WAIT);
     }
     harness.disks.iter().for_each(Disk::release_space);
-    harness.operator.read_all(at).map_err(|why| format!("{LOST_BATCH_VIOLATION} with one disk: {why}"))?;
+    harness
+        .operator
+        .read_all(at)
+        .map_err(|why| format!("{LOST_BATCH_VIOLATION} with one disk: {why}"))?;
     harness.cluster.await_ready_leader()?;
     harness.wipe_and_replace_node(lost, true)?;
     harness.cluster.await_ready_leader().map(drop)
@@ -167,7 +184,11 @@ pub fn lose_disk_while_others_are_full(
 
 /// Fills a follower's disk so that it falls behind, and then stops other nodes until there is no
 /// majority without it. The cluster must serve again once the follower has space.
-pub fn make_quorum_depend_on_full_follower(harness: &mut Harness, full: usize, random: &mut Rng) -> Result<(), String> {
+pub fn make_quorum_depend_on_full_follower(
+    harness: &mut Harness,
+    full: usize,
+    random: &mut Rng,
+) -> Result<(), String> {
     exhaust_disk(harness, full, random)?;
     let (stream, mut others) =
         (ScratchStream::create_filled(harness, 2, random)?, harness.other_nodes(full));
@@ -193,11 +214,16 @@ pub fn make_quorum_depend_on_full_follower(harness: &mut Harness, full: usize, r
 
 /// Puts the leader's `streams/` on a separate volume and fills that. The node must hand over
 /// leadership without pausing.
-pub fn fill_leaders_streams_volume(harness: &mut Harness, node: usize, random: &mut Rng) -> Result<(), String> {
+pub fn fill_leaders_streams_volume(
+    harness: &mut Harness,
+    node: usize,
+    random: &mut Rng,
+) -> Result<(), String> {
     let point = harness.directory.join(format!("volume-{}", random.next_u64()));
     let (volume, moved) = (Disk::new(&point)?, point.join("streams"));
     let streams = harness.cluster.nodes[node].data.join("streams");
-    let relocate = |from: &Path, to: &Path| run_command(Command::new("mv").arg("-T").args([from, to]));
+    let relocate =
+        |from: &Path, to: &Path| run_command(Command::new("mv").arg("-T").args([from, to]));
     harness.halt(&[node], ProcessState::Stopping)?;
     relocate(&streams, &moved)?;
     fs::create_dir(&streams).unwrap();

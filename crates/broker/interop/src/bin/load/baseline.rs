@@ -8,8 +8,8 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::workload::{HEADER_BYTES, Workload};
 use crate::measurement::{LoadClient, Measurement, MeasurementLimit, measure};
+use crate::workload::{HEADER_BYTES, Workload};
 
 /// The first argument, which makes this program run as a baseline server.
 pub const SERVE_FLAG: &str = "--serve";
@@ -129,7 +129,9 @@ async fn serve_no_op(mut client: TcpStream, broker: String) {
     let mut frame = Vec::new();
     let mut cached_replies: [Option<Vec<u8>>; 2] = [None, None];
     while receive_frame(&mut client, &mut frame).await {
-        let code = u32::from_le_bytes(frame[QUERY_CODE_POSITION..QUERY_CODE_POSITION + 4].try_into().unwrap());
+        let code = u32::from_le_bytes(
+            frame[QUERY_CODE_POSITION..QUERY_CODE_POSITION + 4].try_into().unwrap(),
+        );
         let cache_slot = match (frame[OPERATION_POSITION], code) {
             (SEND_OPERATION, _) => Some(&mut cached_replies[0]),
             (QUERY_OPERATION, POLL_QUERY_CODE) => Some(&mut cached_replies[1]),
@@ -159,7 +161,9 @@ async fn receive_frame(socket: &mut TcpStream, frame: &mut Vec<u8>) -> bool {
     if socket.read_exact(&mut frame[..HEADER_BYTES]).await.is_err() {
         return false;
     }
-    let size = u32::from_le_bytes(frame[FRAME_SIZE_POSITION..FRAME_SIZE_POSITION + 4].try_into().unwrap()) as usize;
+    let size =
+        u32::from_le_bytes(frame[FRAME_SIZE_POSITION..FRAME_SIZE_POSITION + 4].try_into().unwrap())
+            as usize;
     frame.resize(size, 0);
     socket.read_exact(&mut frame[HEADER_BYTES..]).await.is_ok()
 }

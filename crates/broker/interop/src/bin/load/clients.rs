@@ -5,8 +5,8 @@ use iggy::prelude::*;
 
 use crate::Args;
 use crate::baseline::BaselineServer;
-use crate::workload::{self, RequestKind, PAYLOAD_BYTES, Workload};
 use crate::measurement::{LoadClient, Measurement, measure};
+use crate::workload::{self, PAYLOAD_BYTES, RequestKind, Workload};
 
 /// The bytes that are stored for consumers to poll. This exceeds all of the broker's caches.
 const PREFILL_BYTES: u64 = 2_000_000_000;
@@ -77,9 +77,19 @@ impl WorkloadClient {
     async fn poll(&mut self) {
         let polled = self.poll_from(self.next_poll_offset).await;
         if self.checks_replies {
-            workload::verify_polled_messages(&polled, self.next_poll_offset, self.client_index, self.workload.messages_per_stored_batch);
+            workload::verify_polled_messages(
+                &polled,
+                self.next_poll_offset,
+                self.client_index,
+                self.workload.messages_per_stored_batch,
+            );
         }
-        assert_eq!(polled.messages.len(), self.workload.messages_per_request as usize, "at {}", self.next_poll_offset);
+        assert_eq!(
+            polled.messages.len(),
+            self.workload.messages_per_request as usize,
+            "at {}",
+            self.next_poll_offset
+        );
         self.next_poll_offset += u64::from(self.workload.messages_per_request);
         if self.next_poll_offset >= self.poll_end_offset {
             self.next_poll_offset = self.poll_start_offset;
@@ -89,7 +99,10 @@ impl WorkloadClient {
     async fn poll_from(&self, offset: u64) -> PolledMessages {
         let (me, from) = (Consumer::new(id("me")), PollingStrategy::offset(offset));
         let WorkloadClient { client, stream, topic, workload: shape, .. } = self;
-        client.poll_messages(stream, topic, Some(0), &me, &from, shape.messages_per_request, false).await.unwrap()
+        client
+            .poll_messages(stream, topic, Some(0), &me, &from, shape.messages_per_request, false)
+            .await
+            .unwrap()
     }
 
     /// Checks that the topic has as many messages as were sent, and verifies a sample of the
@@ -101,21 +114,34 @@ impl WorkloadClient {
         for batch in (0..batches).step_by((batches as usize / 16).max(1)) {
             let offset = batch * u64::from(self.workload.messages_per_request);
             let polled = self.poll_from(offset).await;
-            workload::verify_polled_messages(&polled, offset, self.client_index, self.workload.messages_per_request);
-            assert_eq!(polled.messages.len(), self.workload.messages_per_request as usize, "at {offset}");
+            workload::verify_polled_messages(
+                &polled,
+                offset,
+                self.client_index,
+                self.workload.messages_per_request,
+            );
+            assert_eq!(
+                polled.messages.len(),
+                self.workload.messages_per_request as usize,
+                "at {offset}"
+            );
         }
     }
 
     /// Creates the topic and sends the messages that the client will poll.
     async fn create_and_prefill_topic(&mut self, prefill_bytes: u64) {
         self.create_topic().await;
-        while self.messages_sent * (PAYLOAD_BYTES as u64) <= prefill_bytes / self.workload.clients as u64 {
+        while self.messages_sent * (PAYLOAD_BYTES as u64)
+            <= prefill_bytes / self.workload.clients as u64
+        {
             self.send().await;
         }
         self.client.flush_unsaved_buffer(&self.stream, &self.topic, 0, false).await.unwrap();
         self.poll_end_offset = self.messages_sent;
         if self.workload.request_kind == RequestKind::PollTail {
-            self.poll_start_offset = self.messages_sent.saturating_sub(POLLED_TAIL_BATCHES * u64::from(self.workload.messages_per_request));
+            self.poll_start_offset = self.messages_sent.saturating_sub(
+                POLLED_TAIL_BATCHES * u64::from(self.workload.messages_per_request),
+            );
             self.next_poll_offset = self.poll_start_offset;
         }
     }
@@ -137,10 +163,17 @@ pub async fn measure_broker(
     args: &Args,
 ) -> Measurement {
     let broker = start_broker(program, transport, args);
-    let prefill_bytes = PREFILL_BYTES.min(MAX_PREFILL_BATCHES * u64::from(workload.messages_per_stored_batch) * PAYLOAD_BYTES as u64);
+    let prefill_bytes = PREFILL_BYTES.min(
+        MAX_PREFILL_BATCHES * u64::from(workload.messages_per_stored_batch) * PAYLOAD_BYTES as u64,
+    );
     let clients = prepare_clients(broker.endpoint(), *workload, prefill_bytes).await;
-    let (outcome, clients) =
-        measure(&args.measurement_limit, broker.pid(), workload.payload_bytes_per_request(), clients).await;
+    let (outcome, clients) = measure(
+        &args.measurement_limit,
+        broker.pid(),
+        workload.payload_bytes_per_request(),
+        clients,
+    )
+    .await;
     if workload.request_kind == RequestKind::Send {
         for client in &clients {
             client.verify_stored_messages().await;
@@ -163,19 +196,27 @@ pub async fn measure_no_op_server(workload: &Workload, args: &Args) -> Measureme
         client.checks_replies = false;
         clients.push(client);
     }
-    measure(&args.measurement_limit, peer.pid(), workload.payload_bytes_per_request(), clients).await.0
+    measure(&args.measurement_limit, peer.pid(), workload.payload_bytes_per_request(), clients)
+        .await
+        .0
 }
 
 /// Creates clients that each have a topic. For a polling workload, the topics are filled with
 /// `prefill_bytes` in total, rounded up to whole batches.
-async fn prepare_clients(endpoint: &Endpoint, workload: Workload, prefill_bytes: u64) -> Vec<WorkloadClient> {
+async fn prepare_clients(
+    endpoint: &Endpoint,
+    workload: Workload,
+    prefill_bytes: u64,
+) -> Vec<WorkloadClient> {
     let filled = (0..workload.clients).map(|number| {
         let endpoint = endpoint.clone();
         tokio::spawn(async move {
             let mut client = WorkloadClient::new(&endpoint, number, workload).await;
             match workload.request_kind {
                 RequestKind::Send => client.create_topic().await,
-                RequestKind::Poll | RequestKind::PollTail => client.create_and_prefill_topic(prefill_bytes).await,
+                RequestKind::Poll | RequestKind::PollTail => {
+                    client.create_and_prefill_topic(prefill_bytes).await
+                }
             }
             client
         })

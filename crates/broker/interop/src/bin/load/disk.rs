@@ -78,17 +78,24 @@ impl RunTimes {
 }
 
 pub async fn run_disk_workloads(args: &Args) {
-    let names =
-        if args.workload_names.is_empty() { DEFAULT_WORKLOADS.map(String::from).to_vec() } else { args.workload_names.clone() };
+    let names = if args.workload_names.is_empty() {
+        DEFAULT_WORKLOADS.map(String::from).to_vec()
+    } else {
+        args.workload_names.clone()
+    };
     println!(
         "Rates and writes per MB run until all is synced; the rest is of a run's second half."
     );
     for name in (0..args.rounds).flat_map(|_| &names) {
-        let load = DiskWorkload::parse(name).expect("a load is named like 8x1/16, 8x1/16@5000 or 8x100/8+");
+        let load = DiskWorkload::parse(name)
+            .expect("a load is named like 8x1/16, 8x1/16@5000 or 8x100/8+");
         let others = args.other_broker_program.iter().map(|other| ("other", other));
         for (label, program) in [("broker", &args.broker_program)].into_iter().chain(others) {
             let broker = start_broker(program, Transport::Tcp, args);
-            println!("{name:15}{label:7}{}", measure_workload(broker, load, args.measurement_limit.time).await);
+            println!(
+                "{name:15}{label:7}{}",
+                measure_workload(broker, load, args.measurement_limit.time).await
+            );
         }
     }
 }
@@ -140,7 +147,8 @@ async fn measure_workload(mut broker: Broker, load: DiskWorkload, time: Duration
         });
     }
     flushes.join_all().await;
-    let (seconds, messages) = (began.elapsed().as_secs_f64(), sends * u64::from(load.messages_per_batch));
+    let (seconds, messages) =
+        (began.elapsed().as_secs_f64(), sends * u64::from(load.messages_per_batch));
     let megabytes = messages as f64 * PAYLOAD_BYTES as f64 / 1e6;
     let (rate, per_megabyte) = (megabytes / seconds, (device_write_count() - first) / megabytes);
     let stored = broker.client().await.get_topic(&stream, &id("bulk")).await.unwrap().unwrap();
@@ -199,7 +207,11 @@ async fn run_latency_probes([sender, poller]: [IggyClient; 2], times: RunTimes) 
         );
         sleep(LATENCY_PROBE_INTERVAL).await;
     }
-    format!("; durable send {}; cold poll {}", format_percentiles(&sends), format_percentiles(&polls))
+    format!(
+        "; durable send {}; cold poll {}",
+        format_percentiles(&sends),
+        format_percentiles(&polls)
+    )
 }
 
 fn format_percentiles(latencies: &Histogram<u64>) -> String {

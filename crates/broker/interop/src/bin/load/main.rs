@@ -17,10 +17,10 @@
 mod baseline;
 mod clients;
 mod disk;
-mod report;
-mod workload;
 mod login_storm;
 mod measurement;
+mod report;
+mod workload;
 
 use std::time::Duration;
 
@@ -95,7 +95,8 @@ async fn run_workloads(args: &Args) {
         args.workload_names.is_empty() || args.workload_names.iter().any(|name| name == shape.name)
     };
     let workloads: Vec<&Workload> = WORKLOADS.iter().filter(is_selected).collect();
-    let mut rows: Vec<WorkloadResults> = workloads.iter().map(|shape| WorkloadResults::new(shape)).collect();
+    let mut rows: Vec<WorkloadResults> =
+        workloads.iter().map(|shape| WorkloadResults::new(shape)).collect();
     let mut servers = vec![MeasuredServer::Broker];
     if !args.skips_baselines {
         servers.extend([MeasuredServer::Echo, MeasuredServer::NoOp]);
@@ -110,11 +111,21 @@ async fn run_workloads(args: &Args) {
                 |program, transport| clients::measure_broker(program, transport, workload, args);
             for turn in 0..servers.len() {
                 match servers[(turn + round) % servers.len()] {
-                    MeasuredServer::Broker => row.broker.push(broker(&args.broker_program, Transport::Tcp).await),
-                    MeasuredServer::Echo => row.echo_server.push(baseline::measure_echo(workload, &args.measurement_limit).await),
-                    MeasuredServer::NoOp => row.no_op_server.push(clients::measure_no_op_server(workload, args).await),
-                    MeasuredServer::BrokerOverTls => row.broker_over_tls.push(broker(&args.broker_program, Transport::Tls).await),
-                    MeasuredServer::OtherBroker(other) => row.other_broker.push(broker(other, Transport::Tcp).await),
+                    MeasuredServer::Broker => {
+                        row.broker.push(broker(&args.broker_program, Transport::Tcp).await)
+                    }
+                    MeasuredServer::Echo => row
+                        .echo_server
+                        .push(baseline::measure_echo(workload, &args.measurement_limit).await),
+                    MeasuredServer::NoOp => {
+                        row.no_op_server.push(clients::measure_no_op_server(workload, args).await)
+                    }
+                    MeasuredServer::BrokerOverTls => {
+                        row.broker_over_tls.push(broker(&args.broker_program, Transport::Tls).await)
+                    }
+                    MeasuredServer::OtherBroker(other) => {
+                        row.other_broker.push(broker(other, Transport::Tcp).await)
+                    }
                 }
             }
         }
@@ -124,7 +135,9 @@ async fn run_workloads(args: &Args) {
         report::print_comparison(&rows, ["TLS", "TCP"], |row| [&row.broker_over_tls, &row.broker]);
     }
     if args.other_broker_program.is_some() {
-        report::print_comparison(&rows, ["broker", "other"], |row| [&row.broker, &row.other_broker]);
+        report::print_comparison(&rows, ["broker", "other"], |row| {
+            [&row.broker, &row.other_broker]
+        });
     }
     if let Some(path) = &args.json_path {
         std::fs::write(path, report::format_json(&rows)).unwrap();
@@ -135,7 +148,10 @@ fn parse_args(words: Vec<String>) -> Result<Args, String> {
     let mut args = Args {
         broker_program: program_path_from_env("CORELOG_BROKER"),
         rounds: 3,
-        measurement_limit: measurement::MeasurementLimit { bytes: 1_000_000_000, time: Duration::from_secs(4) },
+        measurement_limit: measurement::MeasurementLimit {
+            bytes: 1_000_000_000,
+            time: Duration::from_secs(4),
+        },
         workload_names: Vec::new(),
         shards: 2,
         cache_size: None,

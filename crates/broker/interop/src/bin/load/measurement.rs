@@ -66,8 +66,10 @@ pub async fn measure<C: LoadClient>(
     clients: Vec<C>,
 ) -> (Measurement, Vec<C>) {
     let (progress, read_before) = (Arc::new(Progress::default()), device_read_bytes(pid));
-    let tasks: Vec<_> =
-        clients.into_iter().map(|client| tokio::spawn(send_requests_until_stopped(client, progress.clone()))).collect();
+    let tasks: Vec<_> = clients
+        .into_iter()
+        .map(|client| tokio::spawn(send_requests_until_stopped(client, progress.clone())))
+        .collect();
     sleep(WARM_UP).await;
     let requests = || progress.requests.load(Ordering::Relaxed);
     progress.is_measuring.store(true, Ordering::Relaxed);
@@ -101,7 +103,10 @@ pub async fn measure<C: LoadClient>(
     (outcome, clients)
 }
 
-async fn send_requests_until_stopped<C: LoadClient>(mut client: C, progress: Arc<Progress>) -> (C, Histogram<u64>) {
+async fn send_requests_until_stopped<C: LoadClient>(
+    mut client: C,
+    progress: Arc<Progress>,
+) -> (C, Histogram<u64>) {
     let mut latencies = Histogram::new(3).unwrap();
     while !progress.is_stopping.load(Ordering::Relaxed) {
         let started = Instant::now();

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::workload::Workload;
 use crate::measurement::Measurement;
+use crate::workload::Workload;
 
 /// The results of one workload: for each server, one measurement per round.
 pub struct WorkloadResults {
@@ -19,7 +19,15 @@ pub struct WorkloadResults {
 impl WorkloadResults {
     pub fn new(workload: &Workload) -> WorkloadResults {
         let (broker, echo, no_op, tls, other) = Default::default();
-        WorkloadResults { name: workload.name, messages_per_request: workload.messages_per_request, broker, echo_server: echo, no_op_server: no_op, broker_over_tls: tls, other_broker: other }
+        WorkloadResults {
+            name: workload.name,
+            messages_per_request: workload.messages_per_request,
+            broker,
+            echo_server: echo,
+            no_op_server: no_op,
+            broker_over_tls: tls,
+            other_broker: other,
+        }
     }
 }
 
@@ -92,7 +100,11 @@ pub fn print(rows: &[WorkloadResults]) {
 }
 
 /// Prints a table of two series: their medians, and the first as a percentage of the second.
-pub fn print_comparison(rows: &[WorkloadResults], [first, second]: [&str; 2], series: fn(&WorkloadResults) -> [&[Measurement]; 2]) {
+pub fn print_comparison(
+    rows: &[WorkloadResults],
+    [first, second]: [&str; 2],
+    series: fn(&WorkloadResults) -> [&[Measurement]; 2],
+) {
     println!(
         "\n| shape: {first} / {second} | MB/s | p50 us | p99 us | CPU s/GB | clients' | RSS MB |"
     );
@@ -133,5 +145,6 @@ pub fn format_json(rows: &[WorkloadResults]) -> String {
         })
     };
     let shapes: Vec<Value> = rows.iter().map(row).collect();
-    json!({ "schema": 1, "payload_bytes": crate::workload::PAYLOAD_BYTES, "shapes": shapes }).to_string()
+    json!({ "schema": 1, "payload_bytes": crate::workload::PAYLOAD_BYTES, "shapes": shapes })
+        .to_string()
 }

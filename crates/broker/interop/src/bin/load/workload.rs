@@ -57,22 +57,42 @@ pub const WORKLOADS: [Workload; 15] = [
 ];
 
 const fn producer_workload(name: &'static str, clients: usize, batch: u32) -> Workload {
-    Workload { name, clients, messages_per_request: batch, messages_per_stored_batch: batch, request_kind: RequestKind::Send }
+    Workload {
+        name,
+        clients,
+        messages_per_request: batch,
+        messages_per_stored_batch: batch,
+        request_kind: RequestKind::Send,
+    }
 }
 
-const fn consumer_workload(name: &'static str, clients: usize, batch: u32, stored_batch: u32) -> Workload {
-    Workload { name, clients, messages_per_request: batch, messages_per_stored_batch: stored_batch, request_kind: RequestKind::Poll }
+const fn consumer_workload(
+    name: &'static str,
+    clients: usize,
+    batch: u32,
+    stored_batch: u32,
+) -> Workload {
+    Workload {
+        name,
+        clients,
+        messages_per_request: batch,
+        messages_per_stored_batch: stored_batch,
+        request_kind: RequestKind::Poll,
+    }
 }
 
 impl Workload {
     /// Returns the sizes of a request and of its reply on the wire, in bytes.
     pub fn request_and_reply_sizes(&self) -> (usize, usize) {
-        let batch = HEADER_BYTES + self.messages_per_request as usize * (MESSAGE_HEADER_BYTES + PAYLOAD_BYTES);
+        let batch = HEADER_BYTES
+            + self.messages_per_request as usize * (MESSAGE_HEADER_BYTES + PAYLOAD_BYTES);
         // The small constants approximate the rest of each body, such as the stream and topic
         // names.
         match self.request_kind {
             RequestKind::Send => (HEADER_BYTES + 40 + batch, HEADER_BYTES + 24),
-            RequestKind::Poll | RequestKind::PollTail => (HEADER_BYTES + 50, HEADER_BYTES + 16 + batch),
+            RequestKind::Poll | RequestKind::PollTail => {
+                (HEADER_BYTES + 50, HEADER_BYTES + 16 + batch)
+            }
         }
     }
 

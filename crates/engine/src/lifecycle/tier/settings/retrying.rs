@@ -56,7 +56,8 @@ impl RetryingStore {
     /// completes.
     async fn wait_for_first_response_timeout(&self) {
         let is_awaited = || {
-            self.policy != RetryPolicy::OneRetryPerWrite && !self.has_responded.load(Ordering::Relaxed)
+            self.policy != RetryPolicy::OneRetryPerWrite
+                && !self.has_responded.load(Ordering::Relaxed)
         };
         // The first request may be a long download over a slow link, so a one-byte read also probes
         // the store.

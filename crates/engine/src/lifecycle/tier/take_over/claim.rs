@@ -6,12 +6,12 @@ use corelog_io::IoError;
 use corelog_io::store::{StoreErrorKind, Version};
 use corelog_storage::TierError;
 
-use super::report::{Divergence, TakeOverError};
 use super::initial_state::LocalAndBucketCopies;
+use super::report::{Divergence, TakeOverError};
 use super::{OnDivergence, WRITE_ATTEMPTS_MAX};
-use crate::lifecycle::tier::log_comparison::{LogComparison, compare_logs};
-use crate::lifecycle::tier::local_log::LocalLog;
 use crate::lifecycle::tier::bucket_reader::{StoredObject, dry_run_claim_partition, read_manifest};
+use crate::lifecycle::tier::local_log::LocalLog;
+use crate::lifecycle::tier::log_comparison::{LogComparison, compare_logs};
 use crate::lifecycle::tier::settings::Tier;
 
 /// A partition's manifest in the bucket, compared with the local log.

@@ -19,8 +19,8 @@ use crate::catalog::PartitionEntry;
 use crate::data_dir::durable::{self, rename};
 use crate::data_dir::{DataDir, create_dirs, read_file_prefix, sync_dir};
 use crate::lifecycle::backup_copier::{to_io_error, write_new_file};
-use crate::lifecycle::tier::log_comparison::LogComparison;
 use crate::lifecycle::tier::local_log::LocalLog;
+use crate::lifecycle::tier::log_comparison::LogComparison;
 use crate::lifecycle::tier::restore::partition_files;
 
 const OFFSETS_FILE: &str = "consumer_offsets";
@@ -98,7 +98,11 @@ pub(super) fn create_partition_dir(
     let _ = fs::remove_dir_all(&draft);
     create_dirs(&draft)?;
     if let Some(log) = previous {
-        for base in log.segment_base_offsets.iter().filter(|base| (manifest.start..log.end_offset).contains(base)) {
+        for base in log
+            .segment_base_offsets
+            .iter()
+            .filter(|base| (manifest.start..log.end_offset).contains(base))
+        {
             let name = segment_file_name(*base);
             link_or_copy(&log.path.join(&name), &draft.join(name))?;
         }
@@ -109,7 +113,9 @@ pub(super) fn create_partition_dir(
     sync_dir(&draft)?;
     let is_occupied =
         path.is_symlink() || fs::read_dir(&path).is_ok_and(|mut it| it.next().is_some());
-    let kept = is_occupied.then(|| move_partition_dir_aside(dir, entry.id, entry.incarnation)).transpose()?;
+    let kept = is_occupied
+        .then(|| move_partition_dir_aside(dir, entry.id, entry.incarnation))
+        .transpose()?;
     rename(&draft, &path).map(|()| kept)
 }
 
@@ -135,7 +141,11 @@ pub(super) fn adopt_bucket_manifest(
     for fork in &log.recorded_divergences {
         let is_disproved = match comparison {
             LogComparison::Diverged(_) => false,
-            LogComparison::Same { end_offset: end, common_batch_timestamp: timestamp } if fork.excludes(end, timestamp) => true,
+            LogComparison::Same { end_offset: end, common_batch_timestamp: timestamp }
+                if fork.excludes(end, timestamp) =>
+            {
+                true
+            }
             // A fork records where the local log may have reused the bucket's offsets. If the log
             // has no message at or after the fork's offset, none was reused.
             _ => (log.end_offset..manifest.end()).contains(&fork.offset),
@@ -144,7 +154,9 @@ pub(super) fn adopt_bucket_manifest(
             durable::remove(&log.path.join(fork.file_name()))?;
         }
     }
-    if manifest.segments != log.bucket_manifest_copy.segments || manifest.start > log.first_retained_offset {
+    if manifest.segments != log.bucket_manifest_copy.segments
+        || manifest.start > log.first_retained_offset
+    {
         let copy = RemoteManifest { offsets: Vec::new(), ..manifest.clone() };
         replace(&log.path.join(MANIFEST_COPY_FILE), &copy.encode(), 0o644)?;
     }
@@ -154,7 +166,11 @@ pub(super) fn adopt_bucket_manifest(
 /// Moves the start of `log` back to the bucket's start, so that segments that were trimmed only
 /// locally count as evicted.
 pub(super) fn undo_local_trims(log: &LocalLog, manifest: &RemoteManifest) -> Result<(), IoError> {
-    if manifest.segments.first().is_none_or(|first| first.base.max(manifest.start) >= log.first_retained_offset) {
+    if manifest
+        .segments
+        .first()
+        .is_none_or(|first| first.base.max(manifest.start) >= log.first_retained_offset)
+    {
         return Ok(());
     }
     let path = log.path.join(MANIFEST_FILE);
@@ -165,7 +181,11 @@ pub(super) fn undo_local_trims(log: &LocalLog, manifest: &RemoteManifest) -> Res
     let Ok(Some((mut stored, _))) = TieredManifest::pick(a, b) else { return Ok(()) };
     if manifest.end() < log.first_retained_offset {
         // These messages were trimmed before they were uploaded.
-        replace(&log.path.join(gap_file_name(&(manifest.end()..log.first_retained_offset))), &[], 0o644)?;
+        replace(
+            &log.path.join(gap_file_name(&(manifest.end()..log.first_retained_offset))),
+            &[],
+            0o644,
+        )?;
         if log.first_local_offset == log.first_retained_offset {
             // The end of the bucket's log is derived from its last segment, so create an empty
             // segment that stands for the trimmed offsets. Otherwise a restore from the bucket

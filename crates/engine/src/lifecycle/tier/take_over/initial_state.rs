@@ -8,13 +8,13 @@ use corelog_shard::PartitionId;
 use futures_lite::future::block_on;
 
 use super::report::{Divergence, TakeOverError};
-use super::{OnDivergence, MergePrecedence};
+use super::{MergePrecedence, OnDivergence};
 use crate::catalog::{CatalogModel, IdConflict, MergeSide, MergedCatalog};
 use crate::data_dir::{DataDir, DirContents};
-use crate::lifecycle::tier::local_log::{LocalLog, journaled_batches};
 use crate::lifecycle::tier::bucket_reader::{
     StoredObject, has_unconfirmed_owner, read_catalog, read_manifest, try_map_concurrently,
 };
+use crate::lifecycle::tier::local_log::{LocalLog, journaled_batches};
 use crate::lifecycle::tier::settings::Tier;
 use crate::lifecycle::tier::{lost_catalog, owner_file};
 use crate::topic::STREAMS_MAX;
@@ -55,7 +55,10 @@ pub(super) struct LocalAndBucketState {
 }
 
 impl LocalAndBucketState {
-    pub(super) fn collect(dir: &DataDir, tier: &Tier) -> Result<LocalAndBucketState, TakeOverError> {
+    pub(super) fn collect(
+        dir: &DataDir,
+        tier: &Tier,
+    ) -> Result<LocalAndBucketState, TakeOverError> {
         let local = CatalogModel::read(dir)?;
         let mut catalog = block_on(read_catalog(tier))?;
         let mut ids = local.partitions_by_incarnation();
@@ -63,7 +66,10 @@ impl LocalAndBucketState {
         let mut remote = remote.transpose()?.unwrap_or_default();
         // If the two catalogs give one incarnation different partition ids, a restore without a
         // catalog has assigned new ids. Ignore the bucket's catalog in that case.
-        if remote.partitions_by_incarnation().iter().any(|(one, id)| ids.get(one).is_some_and(|ours| ours != id))
+        if remote
+            .partitions_by_incarnation()
+            .iter()
+            .any(|(one, id)| ids.get(one).is_some_and(|ours| ours != id))
         {
             (remote, catalog.value) = Default::default();
         }
@@ -75,7 +81,13 @@ impl LocalAndBucketState {
             catalog.value.iter().flat_map(|it| it.ended.clone()).collect();
         let unknown =
             found.keys().filter(|one| !ids.contains_key(one) && !ended_incarnations.contains(one));
-        let orphans = catalog_for_orphaned_partitions(dir, tier, &local, &remote, unknown.copied().collect())?;
+        let orphans = catalog_for_orphaned_partitions(
+            dir,
+            tier,
+            &local,
+            &remote,
+            unknown.copied().collect(),
+        )?;
         ids.extend(orphans.iter().flat_map(CatalogModel::partitions_by_incarnation));
         let (ids, journaled) = (Vec::from_iter(ids), journaled_batches(dir)?);
         let copies = try_map_concurrently(&ids, async |&(incarnation, id)| {
@@ -132,7 +144,9 @@ impl LocalAndBucketState {
                     || self.owner_id_and_sequence.is_some_and(|(id, _)| id == catalog.owner)
             }
             None if !self.highest_generation_by_incarnation.is_empty() => false,
-            None if self.bucket_catalog_object.version.is_some() || on_divergence == OnDivergence::KeepLocal => {
+            None if self.bucket_catalog_object.version.is_some()
+                || on_divergence == OnDivergence::KeepLocal =>
+            {
                 true
             }
             None => return Err(TakeOverError::EmptyBucket),
@@ -141,7 +155,10 @@ impl LocalAndBucketState {
     }
 
     pub(super) fn precedence(&self) -> MergePrecedence {
-        MergePrecedence { newer_side: self.newer_side(), is_bucket_owner_unconfirmed: self.is_bucket_owner_unconfirmed() }
+        MergePrecedence {
+            newer_side: self.newer_side(),
+            is_bucket_owner_unconfirmed: self.is_bucket_owner_unconfirmed(),
+        }
     }
 
     fn is_bucket_owner_unconfirmed(&self) -> bool {
@@ -155,7 +172,8 @@ impl LocalAndBucketState {
 
     /// True if the bucket has partitions or messages that the directory has never had.
     pub(super) fn is_local_behind(&self) -> bool {
-        self.is_local_catalog_older() || self.copies_by_incarnation.values().any(LocalAndBucketCopies::is_local_behind)
+        self.is_local_catalog_older()
+            || self.copies_by_incarnation.values().any(LocalAndBucketCopies::is_local_behind)
     }
 
     fn is_local_catalog_older(&self) -> bool {
@@ -170,7 +188,10 @@ impl LocalAndBucketState {
         let is_local = match self.owner_id_and_sequence {
             _ if self.local.applied_log_index.is_some() => true,
             Some((id, sequence)) if id == catalog.owner && sequence >= catalog.sequence => {
-                let is_stale = self.local.bucket_owner_claim().is_some_and(|it| it.sequence < catalog.sequence);
+                let is_stale = self
+                    .local
+                    .bucket_owner_claim()
+                    .is_some_and(|it| it.sequence < catalog.sequence);
                 !is_stale && !self.is_local_catalog_older()
             }
             _ if self.is_bucket_owner_unconfirmed() => true,
@@ -191,7 +212,12 @@ impl LocalAndBucketState {
         let mut diverged = Vec::new();
         let mut merged = self.local.merge(&self.remote, newer, &mut |conflict| {
             self.resolve_conflict(conflict, newer, on_divergence).unwrap_or_else(|| {
-                diverged.extend(conflict.remote_incarnations.iter().map(|theirs| self.divergence_for_id_conflict(*theirs)));
+                diverged.extend(
+                    conflict
+                        .remote_incarnations
+                        .iter()
+                        .map(|theirs| self.divergence_for_id_conflict(*theirs)),
+                );
                 MergeSide::Local
             })
         })?;
@@ -212,15 +238,23 @@ impl LocalAndBucketState {
         on_divergence: OnDivergence,
     ) -> Option<MergeSide> {
         let is_unused = |incarnation: &u64| {
-            let LocalAndBucketCopies { log, manifest, .. } = &self.copies_by_incarnation[incarnation];
+            let LocalAndBucketCopies { log, manifest, .. } =
+                &self.copies_by_incarnation[incarnation];
             manifest.value.as_ref().map_or(manifest.version.is_none(), |it| it.end() == 0)
                 && log.as_ref().is_none_or(|log| log.end_offset == 0)
         };
         let is_trusted = newer == MergeSide::Bucket && !self.is_bucket_owner_unconfirmed();
-        let is_replaced = conflict.local_incarnations.iter().any(|incarnation| self.is_deleted_in_bucket(*incarnation))
-            || (is_trusted && (conflict.is_caused_by_remote_purge || conflict.local_incarnations.iter().all(is_unused)));
-        let (keeps_local, is_empty) =
-            (on_divergence == OnDivergence::KeepLocal, conflict.remote_incarnations.iter().all(is_unused));
+        let is_replaced = conflict
+            .local_incarnations
+            .iter()
+            .any(|incarnation| self.is_deleted_in_bucket(*incarnation))
+            || (is_trusted
+                && (conflict.is_caused_by_remote_purge
+                    || conflict.local_incarnations.iter().all(is_unused)));
+        let (keeps_local, is_empty) = (
+            on_divergence == OnDivergence::KeepLocal,
+            conflict.remote_incarnations.iter().all(is_unused),
+        );
         match is_replaced && !(keeps_local && is_empty) {
             true => Some(MergeSide::Bucket),
             false => (keeps_local || is_empty).then_some(MergeSide::Local),
@@ -228,25 +262,36 @@ impl LocalAndBucketState {
     }
 
     fn divergence_for_id_conflict(&self, bucket_incarnation: u64) -> Divergence {
-        let (partition, bucket_end) = (self.copies_by_incarnation[&bucket_incarnation].id, self.copies_by_incarnation[&bucket_incarnation].bucket_end_offset());
+        let (partition, bucket_end) = (
+            self.copies_by_incarnation[&bucket_incarnation].id,
+            self.copies_by_incarnation[&bucket_incarnation].bucket_end_offset(),
+        );
         let ours = self
             .local
             .incarnation(partition)
             .and_then(|incarnation| self.copies_by_incarnation[&incarnation].log.as_ref());
-        Divergence { partition, offset: 0, local_end: ours.map_or(0, |log| log.end_offset), bucket_end }
+        Divergence {
+            partition,
+            offset: 0,
+            local_end: ours.map_or(0, |log| log.end_offset),
+            bucket_end,
+        }
     }
 
     /// Returns the incarnations that have segments but are neither in `merged` nor recorded as
     /// deleted.
     pub(super) fn incarnations_missing_from_catalog(&self, merged: &CatalogModel) -> Vec<u64> {
-        let listed = self.copies_by_incarnation.iter().filter(|(_, copies)| copies.bucket_end_offset() > 0);
+        let listed =
+            self.copies_by_incarnation.iter().filter(|(_, copies)| copies.bucket_end_offset() > 0);
         let mut all: BTreeSet<u64> = listed
             .map(|(incarnation, _)| incarnation)
             .chain(self.highest_generation_by_incarnation.keys())
             .copied()
             .collect();
-        let (live, deleted) =
-            (merged.partitions_by_incarnation(), merged.incarnations_to_delete_from_bucket().collect::<HashSet<_>>());
+        let (live, deleted) = (
+            merged.partitions_by_incarnation(),
+            merged.incarnations_to_delete_from_bucket().collect::<HashSet<_>>(),
+        );
         all.retain(|incarnation| {
             !live.contains_key(incarnation)
                 && !self.is_deleted_in_bucket(*incarnation)
@@ -257,11 +302,14 @@ impl LocalAndBucketState {
 
     /// The highest generation in the bucket.
     pub(super) fn highest_generation(&self) -> u64 {
-        let manifests = self.copies_by_incarnation.values().filter_map(|copies| copies.manifest.value.as_ref());
+        let manifests =
+            self.copies_by_incarnation.values().filter_map(|copies| copies.manifest.value.as_ref());
         let all = manifests
             .map(|manifest| manifest.generation)
             .chain(self.highest_generation_by_incarnation.values().copied());
-        all.chain(self.bucket_catalog_object.value.as_ref().map(|catalog| catalog.generation)).max().unwrap_or(0)
+        all.chain(self.bucket_catalog_object.value.as_ref().map(|catalog| catalog.generation))
+            .max()
+            .unwrap_or(0)
     }
 }
 

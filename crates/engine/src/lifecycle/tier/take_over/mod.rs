@@ -11,9 +11,9 @@
 
 mod claim;
 pub(super) mod files;
+mod initial_state;
 mod plan;
 pub(crate) mod report;
-mod initial_state;
 
 use std::path::Path;
 
@@ -77,7 +77,8 @@ pub fn take_over(
     files::replace(&marker, plan.precedence.encode().as_bytes(), 0o644)?;
     let catalog = loop {
         attempt += 1;
-        let (catalog, before) = (plan.bucket_catalog(id), &plan.initial_state.bucket_catalog_object);
+        let (catalog, before) =
+            (plan.bucket_catalog(id), &plan.initial_state.bucket_catalog_object);
         if before.value.is_none()
             || plan.report.is_copy_overruled
             || !plan.report.unlisted.is_empty()
@@ -94,7 +95,10 @@ pub fn take_over(
         plan = TakeOverPlan::prepare(&dir, tier, on_divergence, Some(plan.precedence))?;
     };
     let report = plan.execute(&catalog)?;
-    owner_file::record_bucket_ownership(&dir, &Owner { id, sequence: catalog.sequence, is_claimed: true })?;
+    owner_file::record_bucket_ownership(
+        &dir,
+        &Owner { id, sequence: catalog.sequence, is_claimed: true },
+    )?;
     owner_file::remove_top_level_entry(&dir, INCOMPLETE_MARKER)?;
     Ok(report)
 }
@@ -138,7 +142,12 @@ impl MergePrecedence {
     }
 
     fn decode(marker: &[u8]) -> Option<MergePrecedence> {
-        let of = |newer| [false, true].map(|is_unconfirmed| MergePrecedence { newer_side: newer, is_bucket_owner_unconfirmed: is_unconfirmed });
+        let of = |newer| {
+            [false, true].map(|is_unconfirmed| MergePrecedence {
+                newer_side: newer,
+                is_bucket_owner_unconfirmed: is_unconfirmed,
+            })
+        };
         [MergeSide::Local, MergeSide::Bucket]
             .into_iter()
             .flat_map(of)

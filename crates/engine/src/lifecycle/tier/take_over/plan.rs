@@ -11,17 +11,17 @@ use corelog_storage::recorded_gaps;
 
 use super::claim::ManifestClaim;
 use super::files;
-use super::report::{Adjustment, TakeOverError, TakenOver};
 use super::initial_state::LocalAndBucketState;
-use super::{OnDivergence, MergePrecedence};
+use super::report::{Adjustment, TakeOverError, TakenOver};
+use super::{MergePrecedence, OnDivergence};
 use crate::catalog::{
     CatalogCopy, CatalogModel, EndedIncarnation, MergeSide, MergedCatalog, PartitionEntry, now_us,
 };
 use crate::data_dir::{DataDir, DirContents, read_file_prefix};
 use crate::groups::GroupId;
-use crate::lifecycle::tier::log_comparison::LogComparison;
-use crate::lifecycle::tier::local_log::LocalLog;
 use crate::lifecycle::tier::bucket_reader::{is_manifest_unusable, try_map_concurrently};
+use crate::lifecycle::tier::local_log::LocalLog;
+use crate::lifecycle::tier::log_comparison::LogComparison;
 use crate::lifecycle::tier::settings::{Tier, is_embedder_file_name};
 
 pub(super) struct TakeOverPlan<'a> {
@@ -58,7 +58,8 @@ impl<'a> TakeOverPlan<'a> {
             merged =
                 survey.local.merge(&CatalogModel::default(), newer, &mut |_| MergeSide::Local)?;
         }
-        let (entries, live_incarnations) = (merged.model.partition_entries(), merged.model.partitions_by_incarnation());
+        let (entries, live_incarnations) =
+            (merged.model.partition_entries(), merged.model.partitions_by_incarnation());
         let examined = try_map_concurrently(&entries, async |entry| {
             let copies = &survey.copies_by_incarnation[&entry.incarnation];
             match ManifestClaim::prepare(
@@ -73,7 +74,8 @@ impl<'a> TakeOverPlan<'a> {
                 examined => Ok(examined),
             }
         })?;
-        let placeholders = survey.orphaned_partitions_catalog.iter().flat_map(CatalogModel::stream_infos);
+        let placeholders =
+            survey.orphaned_partitions_catalog.iter().flat_map(CatalogModel::stream_infos);
         let mut report = TakenOver {
             partitions: entries.len(),
             renamed: std::mem::take(&mut merged.old_and_new_names),
@@ -86,7 +88,9 @@ impl<'a> TakeOverPlan<'a> {
         for (entry, examined) in entries.into_iter().zip(examined) {
             match examined {
                 Ok(claim) => {
-                    diverged.extend(claim.divergence(&survey.copies_by_incarnation[&entry.incarnation]));
+                    diverged.extend(
+                        claim.divergence(&survey.copies_by_incarnation[&entry.incarnation]),
+                    );
                     claims.push((entry, claim));
                 }
                 Err(lost) => report.changes.push((entry.id, Adjustment::Unreadable(lost))),
@@ -144,11 +148,15 @@ impl<'a> TakeOverPlan<'a> {
                 .clone()
                 .store(self.tier, copies, catalog.generation, self.on_divergence, merge_offsets)
                 .await?;
-            let gaps = match claim.manifest.end() > copies.log.as_ref().map_or(0, |log| log.end_offset) {
-                true => recorded_gaps(&*self.tier.store, entry.incarnation).await?,
-                false => Vec::new(),
-            };
-            Ok::<_, TakeOverError>((entry.id, self.align_partition_with_manifest(entry, claim, &gaps)?))
+            let gaps =
+                match claim.manifest.end() > copies.log.as_ref().map_or(0, |log| log.end_offset) {
+                    true => recorded_gaps(&*self.tier.store, entry.incarnation).await?,
+                    false => Vec::new(),
+                };
+            Ok::<_, TakeOverError>((
+                entry.id,
+                self.align_partition_with_manifest(entry, claim, &gaps)?,
+            ))
         })?;
         for (id, changes) in changes {
             self.report.changes.extend(changes.into_iter().map(|change| (id, change)));
@@ -157,7 +165,8 @@ impl<'a> TakeOverPlan<'a> {
         for (name, bytes) in &catalog.files {
             let path = dir.root().join(name);
             let ours = read_file_prefix(&path, bytes.len() + 1)?;
-            if ours != *bytes && (self.precedence.newer_side == MergeSide::Bucket || !path.exists()) {
+            if ours != *bytes && (self.precedence.newer_side == MergeSide::Bucket || !path.exists())
+            {
                 files::save_old_copy(&path)?;
                 // These files may hold credentials.
                 files::replace(&path, bytes, 0o600)?;
@@ -186,23 +195,24 @@ impl<'a> TakeOverPlan<'a> {
         // Normally the local files are kept, and a repair later extends them from the bucket. A
         // repair cannot cross a gap (offsets whose loss was accepted), so recreate the directory if
         // the bucket's log has a gap beyond the local end.
-        let kept = match gaps.iter().any(|gap| log.end_offset < gap.end && gap.end <= manifest.end()) {
-            true => {
-                files::create_partition_dir(self.dir, entry, manifest.clone(), gaps, Some(log))?
-            }
-            false => {
-                files::store_consumer_offsets(log, incarnation, &manifest.offsets)?;
-                let kept = files::adopt_bucket_manifest(log, &manifest, comparison)?;
-                let was_outdated = self.precedence.newer_side == MergeSide::Bucket
-                    || is_extended
-                    || matches!(comparison, LogComparison::Diverged(_));
-                // A cluster member's log start was decided by its cluster, so its trims are kept.
-                if was_outdated && self.initial_state.local.applied_log_index.is_none() {
-                    files::undo_local_trims(log, &manifest)?;
+        let kept =
+            match gaps.iter().any(|gap| log.end_offset < gap.end && gap.end <= manifest.end()) {
+                true => {
+                    files::create_partition_dir(self.dir, entry, manifest.clone(), gaps, Some(log))?
                 }
-                kept
-            }
-        };
+                false => {
+                    files::store_consumer_offsets(log, incarnation, &manifest.offsets)?;
+                    let kept = files::adopt_bucket_manifest(log, &manifest, comparison)?;
+                    let was_outdated = self.precedence.newer_side == MergeSide::Bucket
+                        || is_extended
+                        || matches!(comparison, LogComparison::Diverged(_));
+                    // A cluster member's log start was decided by its cluster, so its trims are kept.
+                    if was_outdated && self.initial_state.local.applied_log_index.is_none() {
+                        files::undo_local_trims(log, &manifest)?;
+                    }
+                    kept
+                }
+            };
         let mut changes = Vec::from_iter(kept.map(Adjustment::SetAside));
         changes.extend(is_extended.then(|| Adjustment::Extended(log.end_offset..manifest.end())));
         if self.initial_state.is_deleted_in_bucket(incarnation) {
@@ -239,7 +249,10 @@ impl<'a> TakeOverPlan<'a> {
                     && (found < incarnation
                         || local.has_tombstone(EndedIncarnation { id, incarnation: found })) =>
             {
-                changes.insert(0, Adjustment::SetAside(files::move_partition_dir_aside(self.dir, id, found)?));
+                changes.insert(
+                    0,
+                    Adjustment::SetAside(files::move_partition_dir_aside(self.dir, id, found)?),
+                );
             }
             _ => return Ok(vec![Adjustment::Unavailable(self.dir.partition_dir(id))]),
         }
@@ -255,9 +268,12 @@ impl<'a> TakeOverPlan<'a> {
         log: &LocalLog,
         manifest: &RemoteManifest,
     ) -> Result<Vec<OffsetEntry>, IoError> {
-        let (ours, is_longer) =
-            (files::read_consumer_offsets(log, entry.incarnation)?, manifest.end() > log.end_offset);
-        let MergePrecedence { newer_side: newer, is_bucket_owner_unconfirmed: is_unconfirmed } = self.precedence;
+        let (ours, is_longer) = (
+            files::read_consumer_offsets(log, entry.incarnation)?,
+            manifest.end() > log.end_offset,
+        );
+        let MergePrecedence { newer_side: newer, is_bucket_owner_unconfirmed: is_unconfirmed } =
+            self.precedence;
         if newer == MergeSide::Local && (is_unconfirmed || (!is_longer && ours.is_some())) {
             return Ok(ours.unwrap_or_default());
         }

@@ -40,7 +40,8 @@ impl CatalogConflict {
     /// # Errors
     /// The decision cannot be stored.
     pub fn discard(&self) -> Result<(), IoError> {
-        OperatorDecisionMarker::new(&self.data_dir, DISCARD_APPROVAL_FILE).record_reviewed_problems(&self.description)
+        OperatorDecisionMarker::new(&self.data_dir, DISCARD_APPROVAL_FILE)
+            .record_reviewed_problems(&self.description)
     }
 
     pub(super) fn between(dir: &DataDir, local: &TierCatalogView, stored: &RemoteCatalog) -> Self {
@@ -57,7 +58,8 @@ impl CatalogConflict {
     }
 
     pub(super) fn is_discard_approved(&self) -> bool {
-        OperatorDecisionMarker::new(&self.data_dir, DISCARD_APPROVAL_FILE).applies_to_problem(&self.description)
+        OperatorDecisionMarker::new(&self.data_dir, DISCARD_APPROVAL_FILE)
+            .applies_to_problem(&self.description)
     }
 
     /// Records the conflict if it is new, and removes any decision about an earlier conflict.
@@ -66,7 +68,8 @@ impl CatalogConflict {
             return Ok(());
         }
         OperatorDecisionMarker::new(&self.data_dir, DISCARD_APPROVAL_FILE).remove()?;
-        OperatorDecisionMarker::new(&self.data_dir, CONFLICT_FILE).record_reviewed_problems(&self.description)
+        OperatorDecisionMarker::new(&self.data_dir, CONFLICT_FILE)
+            .record_reviewed_problems(&self.description)
     }
 }
 
@@ -100,7 +103,8 @@ pub(crate) fn remove_approval_for_other_catalog(
     dir: &DataDir,
     opened: Option<OwnerClaim>,
 ) -> Result<(), IoError> {
-    let decided = OperatorDecisionMarker::new(dir.root(), DISCARD_APPROVAL_FILE).read_reviewed_problems();
+    let decided =
+        OperatorDecisionMarker::new(dir.root(), DISCARD_APPROVAL_FILE).read_reviewed_problems();
     if decided.is_some_and(|it| !it.contains(&format_local_catalog_version(opened))) {
         clear_conflict(dir)
     } else {

@@ -77,7 +77,9 @@ impl WorkerState {
             match self.read_file(name)?.filter(|_| !lost.contains(name)) {
                 Some(bytes) if bytes.is_empty() => drop(files.remove(name)),
                 Some(bytes) => drop(files.insert(name.clone(), bytes)),
-                None if files.contains_key(name) && self.tier.file_validators.contains_key(name) => {
+                None if files.contains_key(name)
+                    && self.tier.file_validators.contains_key(name) =>
+                {
                     withheld += 1;
                     self.events.log_mirrored_file_lost_locally(&self.dir.root().join(name));
                 }
@@ -104,14 +106,18 @@ impl WorkerState {
     pub(super) fn restore_and_checksum_files(&self) -> FilesAtStartup {
         let lost = self.restore_files();
         let sum = |name: &String| Some((name.clone(), xxh3(&self.read_file(name).ok()??)));
-        FilesAtStartup { missing_or_damaged: lost, intact_file_checksums: self.tier.file_validators.keys().filter_map(sum).collect() }
+        FilesAtStartup {
+            missing_or_damaged: lost,
+            intact_file_checksums: self.tier.file_validators.keys().filter_map(sum).collect(),
+        }
     }
 
     /// Restores the files registered with `Tier::checked_file` that are missing or damaged. Returns
     /// the names of the files that could not be restored.
     fn restore_files(&self) -> Vec<String> {
         let is_lost = |name: &&String| matches!(self.read_file(name), Ok(None));
-        let mut lost: Vec<String> = self.tier.file_validators.keys().filter(is_lost).cloned().collect();
+        let mut lost: Vec<String> =
+            self.tier.file_validators.keys().filter(is_lost).cloned().collect();
         if lost.is_empty() {
             return lost;
         }
@@ -143,7 +149,8 @@ impl WorkerState {
     /// Fetches the bucket's catalog. Returns `None` unless this directory wrote it and the store
     /// responds in time.
     fn fetch_catalog(&self) -> Option<RemoteCatalog> {
-        let owner = owner_file::read(&self.dir).ok()?.filter(|it| !owner_file::owns_no_bucket(it))?;
+        let owner =
+            owner_file::read(&self.dir).ok()?.filter(|it| !owner_file::owns_no_bucket(it))?;
         let timeout = async {
             Delay::new(FETCH_TIMEOUT).await;
             None

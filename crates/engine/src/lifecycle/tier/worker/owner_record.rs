@@ -16,7 +16,10 @@ use crate::lifecycle::tier::owner_file;
 impl WorkerState {
     /// Returns the owner record, and the last generation in which this directory owned the bucket.
     /// The generation is 0 if it never did, or has been fenced since.
-    pub(super) fn load_owner_and_generation(&self, view: &TierCatalogView) -> Result<(Owner, u64), IoError> {
+    pub(super) fn load_owner_and_generation(
+        &self,
+        view: &TierCatalogView,
+    ) -> Result<(Owner, u64), IoError> {
         let file = owner_file::read(&self.dir)?;
         if let Some(owner) = file.filter(owner_file::owns_no_bucket) {
             return Ok((owner, 0));
@@ -26,7 +29,10 @@ impl WorkerState {
         let mut owner = match file {
             Some(owner) => owner,
             None => Owner {
-                id: claim.map_or_else(|| owner_file::random_owner_id(&self.dir), |claim| Ok(claim.owner))?,
+                id: claim.map_or_else(
+                    || owner_file::random_owner_id(&self.dir),
+                    |claim| Ok(claim.owner),
+                )?,
                 sequence: 1,
                 is_claimed: uploaded().next().is_some(),
             },
@@ -49,7 +55,11 @@ impl WorkerState {
     /// Raises the sequence number of the catalog's ownership claim to that of `owner`, after a
     /// temporary downgrade. An older release publishes catalogs and advances the owner file without
     /// updating the claim, which would make the local catalog look outdated.
-    pub(super) fn advance_claim_to_owner_sequence(&self, view: &mut TierCatalogView, owner: &Owner) {
+    pub(super) fn advance_claim_to_owner_sequence(
+        &self,
+        view: &mut TierCatalogView,
+        owner: &Owner,
+    ) {
         if let Some(claim) = view.claim.filter(|claim| claim.owner == owner.id)
             && owner_file::was_updated_by_older_release(&self.dir, owner, claim.sequence)
         {

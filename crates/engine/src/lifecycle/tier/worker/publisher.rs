@@ -60,7 +60,8 @@ impl<'a> CatalogPublisher<'a> {
             }
         };
         state.advance_claim_to_owner_sequence(&mut view, &owner);
-        let (store, ownership) = (state.tier.store_retrying_writes_once(), Arc::clone(&state.ownership));
+        let (store, ownership) =
+            (state.tier.store_retrying_writes_once(), Arc::clone(&state.ownership));
         CatalogPublisher {
             state,
             bucket: Bucket::new(store, ownership, owner, now_us()),
@@ -81,7 +82,9 @@ impl<'a> CatalogPublisher<'a> {
         if state.file_fingerprints() != self.published_file_fingerprints {
             state.request_publication();
         }
-        if !state.is_bucket_catalog_current() || self.bucket_catalog_checked_at.elapsed() >= BUCKET_CATALOG_CHECK_INTERVAL {
+        if !state.is_bucket_catalog_current()
+            || self.bucket_catalog_checked_at.elapsed() >= BUCKET_CATALOG_CHECK_INTERVAL
+        {
             let updated = self.update_bucket_catalog().await;
             // A full store may accept the catalog only after objects have been deleted.
             if matches!(updated, Err(TierError::Store(_))) {
@@ -103,7 +106,8 @@ impl<'a> CatalogPublisher<'a> {
             (state.catalog_change_count.load(Ordering::Acquire), state.file_fingerprints());
         let mut view = state
             .run_on_catalog_thread(|writer| Ok(TierCatalogView::from_model(&writer.model())))?;
-        let is_forced = state.data_dir_contains(FORCE_BUCKET_CLAIM_MARKER) && !owner_file::owns_no_bucket(&owner);
+        let is_forced = state.data_dir_contains(FORCE_BUCKET_CLAIM_MARKER)
+            && !owner_file::owns_no_bucket(&owner);
         let examined =
             self.bucket.examine(&view.catalog.partitions, self.generation, is_forced).await;
         let stored = examined.inspect_err(|_| state.request_publication())?;
@@ -182,12 +186,17 @@ impl<'a> CatalogPublisher<'a> {
         {
             let conflict = CatalogConflict::between(&state.dir, view, stored);
             if !conflict.is_discard_approved() {
-                conflict.write_conflict_file().unwrap_or_else(|error| state.events.log_tier_state_write_failed(&error));
+                conflict
+                    .write_conflict_file()
+                    .unwrap_or_else(|error| state.events.log_tier_state_write_failed(&error));
                 if saved_catalog::load(&state.dir).is_none_or(|saved| saved.catalog != *stored) {
                     // The bucket's catalog has changes that were not in its local copy at startup,
                     // so the topics' retention settings in use may be outdated.
                     state.ownership.restrictions.set_policy_unverified();
-                    self.save_local_copy(stored.clone(), view.incarnations_without_directory.clone());
+                    self.save_local_copy(
+                        stored.clone(),
+                        view.incarnations_without_directory.clone(),
+                    );
                 }
                 state.status().is_outdated = true;
                 return Err(TierError::Outdated);
@@ -197,7 +206,9 @@ impl<'a> CatalogPublisher<'a> {
             let owner = self.bucket.owner().id;
             let held = view.claim.filter(|it| it.owner == owner).unwrap_or_default();
             let claim = OwnerClaim { owner, sequence: held.sequence.max(stored.sequence), ..held };
-            state.run_on_catalog_thread(move |writer| writer.tombstone_unknown_incarnations(&unknown, claim))?;
+            state.run_on_catalog_thread(move |writer| {
+                writer.tombstone_unknown_incarnations(&unknown, claim)
+            })?;
             state.events.log_bucket_only_partitions_discarded(partitions);
         }
         self.unverified_startup_catalog = None;
@@ -223,7 +234,8 @@ impl<'a> CatalogPublisher<'a> {
     fn save_local_copy(&self, catalog: RemoteCatalog, pending_directories: Vec<u64>) {
         let state = self.state;
         let is_first = !state.data_dir_contains(ORIGIN_FILE) && !state.ownership.is_provisional();
-        let recorded = if is_first { owner_file::record_dir_as_original(&state.dir) } else { Ok(()) };
+        let recorded =
+            if is_first { owner_file::record_dir_as_original(&state.dir) } else { Ok(()) };
         let copy = SavedCatalog { catalog, unmade: pending_directories };
         if let Err(error) = recorded.and_then(|()| saved_catalog::store(&state.dir, &copy)) {
             state.events.log_tier_state_write_failed(&error);
@@ -237,10 +249,11 @@ impl<'a> CatalogPublisher<'a> {
             ended.iter().copied().filter(|it| !self.deletion_time_by_incarnation.contains_key(it)),
         );
         if !new.is_empty() {
-            for (ended, age) in
-                state.run_on_catalog_thread(move |writer| Ok(writer.start_deletion_grace_periods(&new)))?
-            {
-                self.deletion_time_by_incarnation.insert(ended, Instant::now() + grace.saturating_sub(age));
+            for (ended, age) in state.run_on_catalog_thread(move |writer| {
+                Ok(writer.start_deletion_grace_periods(&new))
+            })? {
+                self.deletion_time_by_incarnation
+                    .insert(ended, Instant::now() + grace.saturating_sub(age));
             }
         }
         state.status().ended_partitions = self.deletion_time_by_incarnation.len() as u64;
