@@ -45,5 +45,5 @@ trap 'mv "$lock" Cargo.lock' EXIT
 for ((round = 1; round <= rounds; round++)); do
     CORELOG_TEST_FULL=1 CARGO_TARGET_DIR="$target" cargo test --quiet \
         --config "patch.crates-io.glommio.path=\"$target/glommio\"" \
-        -p corelog-runtime --lib tests::foreign -- --test-threads=1
+        -p corelog-runtime --lib tests::foreign_thread_wakes -- --test-threads=1
 done
