@@ -219,8 +219,8 @@ impl DurableBench<'_> {
         Ok(())
     }
 
-    /// Runs producers on the shard, each with one append in flight. On `PARTITION_PER_PRODUCER_TOPIC` each has its
-    /// own partition.
+    /// Runs producers on the shard, each with one append in flight. On
+    /// `PARTITION_PER_PRODUCER_TOPIC` each has its own partition.
     fn produce_on_shard(&self, topic: u32, producers: u32) -> Result<PhaseResult, Failed> {
         let first =
             partition(topic, u32::from(topic != PARTITION_PER_PRODUCER_TOPIC && producers > 1));

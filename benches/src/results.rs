@@ -320,7 +320,8 @@ fn merge_latencies<'a>(all: impl Iterator<Item = &'a Latency>) -> Latency {
     })
 }
 
-/// Bytes, messages and operations by completion time, in intervals of [`THROUGHPUT_SAMPLE_INTERVAL`] from `start`.
+/// Bytes, messages and operations by completion time, in intervals of
+/// [`THROUGHPUT_SAMPLE_INTERVAL`] from `start`.
 #[derive(Debug, Clone)]
 pub(crate) struct ThroughputSeries {
     start: Instant,

@@ -164,8 +164,8 @@ impl Ring {
             !self.is_slot_busy[slot],
             "slot {slot} is the kernel's while a request is in flight"
         );
-        // SAFETY: no request on this slot is in flight: `push` sets `is_slot_busy`, which is cleared only
-        // when the read or write has completed.
+        // SAFETY: no request on this slot is in flight: `push` sets `is_slot_busy`, which is
+        // cleared only when the read or write has completed.
         unsafe { self.slots.bytes_mut(slot) }
     }
 

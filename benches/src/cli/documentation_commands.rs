@@ -1,4 +1,4 @@
-//! The commands that describe the program: `schema`, `print_completions` and `print_man_page`.
+//! The commands that describe the program: `schema`, `completions` and `man`.
 
 use std::error::Error;
 use std::process::ExitCode;

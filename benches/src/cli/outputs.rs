@@ -146,8 +146,8 @@ pub(crate) fn print_notice(message: impl Display) {
     let _ = io::stderr().write_all(wrap(&format!("corelog-bench: {message}")).as_bytes());
 }
 
-/// Like `print_notice`, but never wraps the line, so that scripts and log searches see a whole error or
-/// path.
+/// Like `print_notice`, but never wraps the line, so that scripts and log searches see a whole
+/// error or path.
 pub(crate) fn print_notice_unwrapped(message: impl Display) {
     let message = message.to_string().replace(char::is_control, "\u{fffd}");
     let _ = writeln!(io::stderr(), "corelog-bench: {message}");

@@ -23,8 +23,8 @@ pub(crate) struct FailIfCondition {
 enum TestedQuantity {
     /// The change as a percentage of the first result's value.
     PercentChange,
-    /// The change in the metric's unit. `limit_has_explicit_sign` is whether the limit was written with `+` or
-    /// `-`.
+    /// The change in the metric's unit. `limit_has_explicit_sign` is whether the limit was written
+    /// with `+` or `-`.
     AbsoluteChange { limit_has_explicit_sign: bool },
     /// The value in the second result.
     NewValue,

@@ -272,9 +272,9 @@ mod tests {
 
     use super::*;
 
-    /// Returns a result with one row of nine rounds, whose engine values are near `typical_value`. The
-    /// baseline varies by a third around 2,000. If `has_baseline_ratio`, the engine's values vary with the
-    /// baseline.
+    /// Returns a result with one row of nine rounds, whose engine values are near `typical_value`.
+    /// The baseline varies by a third around 2,000. If `has_baseline_ratio`, the engine's values
+    /// vary with the baseline.
     fn microbenchmark_result(
         row_name: &str,
         unit: &str,

@@ -26,8 +26,8 @@ const FIXED_SIZE_TEMPLATE_COUNT: usize = 4;
 /// mean. Fewer are built if they exceed [`TEMPLATE_BYTES_LIMIT`].
 const RANDOM_SIZE_TEMPLATE_COUNT: usize = 64;
 
-/// The approximate limit on the total size of the templates. The first [`FIXED_SIZE_TEMPLATE_COUNT`] are
-/// always built.
+/// The approximate limit on the total size of the templates. The first
+/// [`FIXED_SIZE_TEMPLATE_COUNT`] are always built.
 const TEMPLATE_BYTES_LIMIT: usize = 64 << 20;
 
 /// How many messages a batch has and how large they are. Ranges are half-open and not empty.

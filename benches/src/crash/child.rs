@@ -25,7 +25,7 @@ use crate::run_error::RunError;
 /// sequence number.
 pub(super) const ACK_RECORD_LEN: usize = 2 + 4 + 4;
 
-/// What the child is told. How many batches are there already comes on its standard input.
+/// The child process's arguments. It reads the counts of existing batches from standard input.
 #[derive(Debug, Clone, PartialEq, Eq, clap::Args)]
 pub(crate) struct ChildArgs {
     #[arg(long)]

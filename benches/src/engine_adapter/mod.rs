@@ -53,7 +53,7 @@ pub(crate) struct EngineRequirements {
     pub(crate) allows_crash_recovery: bool,
 }
 
-/// When an append is answered.
+/// The stage at which an append is acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Ack {
     /// Buffered in memory, with its offset assigned
@@ -110,8 +110,8 @@ pub(crate) trait EngineOpener: Sync {
     type Engine: Engine;
 
     /// Opens the data directory `dir`, creating it and the topics if it is absent. Fails if the
-    /// directory was not closed cleanly, unless `allows_crash_recovery` is set. Fails with `Interrupted` if
-    /// the user interrupts the run.
+    /// directory was not closed cleanly, unless `allows_crash_recovery` is set. Fails with
+    /// `Interrupted` if the user interrupts the run.
     fn open(
         &self,
         dir: &Path,

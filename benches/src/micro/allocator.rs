@@ -104,9 +104,9 @@ fn may_be_io_buffer_pool(layout: Layout) -> bool {
 
 // SAFETY: each call is forwarded unchanged to `System` or to `HugePageAlloc`. The choice depends
 // only on the layout's alignment, which is the same when memory is grown or freed, and on
-// `BUFFER_POOL_ALLOCATOR_CHOICE`, which is fixed by the first page-aligned allocation at the latest. The counters
-// are thread-locals without a destructor or lazy initialisation, so accessing them never allocates
-// and is always valid.
+// `BUFFER_POOL_ALLOCATOR_CHOICE`, which is fixed by the first page-aligned allocation at the
+// latest. The counters are thread-locals without a destructor or lazy initialisation, so accessing
+// them never allocates and is always valid.
 unsafe impl GlobalAlloc for BenchAlloc {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         record_allocation();

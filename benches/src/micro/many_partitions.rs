@@ -51,7 +51,8 @@ impl Many<'_> {
     }
 
     /// Appends `batch` once for each number in `numbers`, moving to the next partition after every
-    /// `appends_per_partition` appends, and waits until all are written. Returns batches per second.
+    /// `appends_per_partition` appends, and waits until all are written. Returns batches per
+    /// second.
     pub fn append(
         &self,
         numbers: Range<u32>,

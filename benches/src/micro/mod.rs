@@ -17,7 +17,7 @@
 //! | `allocator` | the global allocator, which counts allocations and can disable huge pages |
 //! | `child` | an engine in a child process that reports its measurements |
 //! | `process` | the process's memory and file descriptors |
-//! | `blame` | attribution of allocations to crates |
+//! | `allocation_site` | attribution of allocations to crates |
 //! | `table` | medians with intervals, as Markdown and as JSON |
 //!
 //! With `--quick`, and in every build with debug assertions, a benchmark runs once on little data

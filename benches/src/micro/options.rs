@@ -33,7 +33,7 @@ pub struct Options {
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
 
-    /// What cargo adds
+    /// Ignored. Accepted because `cargo bench` passes `--bench`.
     #[arg(long, hide = true)]
     bench: bool,
 }

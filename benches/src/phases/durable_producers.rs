@@ -18,8 +18,8 @@ use crate::run_error::RunError;
 const SAMPLES_MIN: u32 = 20;
 
 /// Appends up to `samples` batches (at least 1) from the context's content to partition 0 of
-/// [`BenchmarkTopic::Durable`]. Stops early once `budget` has passed. Calls `on_measurement_start` when measurement starts.
-/// Returns the statistics and the counts of sent batches.
+/// [`BenchmarkTopic::Durable`]. Stops early once `budget` has passed. Calls `on_measurement_start`
+/// when measurement starts. Returns the statistics and the counts of sent batches.
 pub(crate) fn run_single_producer<E: Engine>(
     engine: &E,
     context: RoundContext<'_>,
@@ -50,7 +50,8 @@ pub(crate) fn run_single_producer<E: Engine>(
 
 /// Runs producers that append for `time` to the partitions of [`BenchmarkTopic::Durable`] from
 /// `first_partition` on, each with one batch in flight. `plan` assigns producers to partitions.
-/// Calls `on_measurement_start` when measurement starts. Returns the statistics and the counts of sent batches.
+/// Calls `on_measurement_start` when measurement starts. Returns the statistics and the counts of
+/// sent batches.
 pub(crate) fn run_concurrent_producers<E: Engine>(
     engine: &E,
     context: RoundContext<'_>,
@@ -76,8 +77,8 @@ pub(crate) fn run_concurrent_producers<E: Engine>(
     Ok((stats, sent))
 }
 
-/// Reads back the partitions of [`BenchmarkTopic::Durable`] from `first_partition` on, and verifies every
-/// byte of the batches in `sent`.
+/// Reads back the partitions of [`BenchmarkTopic::Durable`] from `first_partition` on, and verifies
+/// every byte of the batches in `sent`.
 pub(crate) fn read_back_and_verify<E: Engine>(
     engine: &E,
     context: RoundContext<'_>,

@@ -331,7 +331,8 @@ impl<'a, E: Engine> Producer<'a, E> {
         Ok(())
     }
 
-    /// Calls `on_measurement_start` if this producer is responsible for it and the warm-up has ended.
+    /// Calls `on_measurement_start` if this producer is responsible for it and the warm-up has
+    /// ended.
     fn call_start_callback_if_due(&mut self) {
         if self.start_callback_due_at.take_if(|begins| *begins <= Instant::now()).is_some()
             && let Some(begin) = self.load.on_measurement_start

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use corelog_io::sim::Rng;
 
-/// How the moments at which appends are due lie in time.
+/// The distribution of the intervals between scheduled appends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub(crate) enum ArrivalDistribution {
     /// At fixed intervals

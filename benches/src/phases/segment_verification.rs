@@ -220,8 +220,8 @@ impl SegmentReader<'_> {
         }
     }
 
-    /// Returns how many bytes `partial_batch` must hold next: first a header, then the batch length from
-    /// that header.
+    /// Returns how many bytes `partial_batch` must hold next: first a header, then the batch length
+    /// from that header.
     fn header_or_batch_len(&mut self, file_len: u64) -> Result<usize, ReadError> {
         if self.partial_batch.len() < BATCH_HEADER_LEN {
             return Ok(BATCH_HEADER_LEN);

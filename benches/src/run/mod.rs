@@ -1,7 +1,7 @@
 //! Runs the rounds of a benchmark, alternating each engine phase with its raw I/O baseline.
 //!
-//! A round's ratio compares two measurements that are adjacent in time (see `pairs`), and the run's
-//! ratio is the median of the rounds' ratios. Gradual changes in the device's speed therefore
+//! A round's ratio compares two measurements that are adjacent in time (see `paired_runs`), and the
+//! run's ratio is the median of the rounds' ratios. Gradual changes in the device's speed therefore
 //! cancel out. `preset` and `settings` define what a round does, and `round` executes it.
 
 mod disk_fit;

@@ -36,7 +36,8 @@ pub(crate) struct Settings {
     pub(crate) catch_up_consumers: u32,
     /// Whether every producer appends to every partition, in random order.
     pub(crate) shuffle_partitions: bool,
-    /// The Zipf exponent of the load across partitions; 0 is uniform. See `Plan::zipf_skewed`.
+    /// The Zipf exponent of the load across partitions; 0 is uniform. See
+    /// `AppendPlan::zipf_skewed`.
     pub(crate) partition_skew: f64,
     pub(crate) batch_sizes: Sizes,
     pub(crate) ack: Ack,

@@ -58,8 +58,8 @@ fn mann_whitney_critical_u(a: usize, b: usize, alpha: f64) -> Option<usize> {
     found
 }
 
-/// Like `mann_whitney_critical_u`, but uses the normal approximation, for samples that are too large for the
-/// exact distribution.
+/// Like `mann_whitney_critical_u`, but uses the normal approximation, for samples that are too
+/// large for the exact distribution.
 fn approximate_mann_whitney_critical_u(a: usize, b: usize, alpha: f64) -> usize {
     let (a, b) = (a as f64, b as f64);
     let deviation = (a * b * (a + b + 1.0) / 12.0).sqrt();

@@ -81,7 +81,7 @@ pub(crate) async fn handle_command(
 }
 
 /// Returns the status. A node with a problem also reports where its log ends, so that an operator
-/// can choose the most current node for `force-init_cluster`. The applied index is unsuitable for that,
+/// can choose the most current node for `force-init`. The applied index is unsuitable for that,
 /// because a restart sets it back.
 fn report_status(node: Option<&RunningNode>, status: &Status) -> AttemptResult {
     let mut status = status.clone();

@@ -77,7 +77,7 @@ impl RemainingSpace {
         }
     }
 
-    /// Whether the node may store `bytes` from the leader. `is_node_needed_for_commit` means that the
+    /// Whether the node may store `bytes` from the leader. `is_needed_for_commit` means that the
     /// other nodes cannot commit without this one.
     fn can_store(&self, bytes: u64, is_needed_for_commit: bool) -> bool {
         bytes == 0

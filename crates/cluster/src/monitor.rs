@@ -392,8 +392,8 @@ pub(crate) fn choose_next_leader(node: &RunningNode) -> Option<(u64, bool)> {
     health::choose_next_leader(&node.shared.status(), &node.store.peers.recent_reports())
 }
 
-/// Replicates the consumer offsets, and requests that openraft make the [`choose_next_leader`] the leader.
-/// Returns false if this node is not the leader or has no successor.
+/// Replicates the consumer offsets, and requests that openraft make the [`choose_next_leader`] the
+/// leader. Returns false if this node is not the leader or has no successor.
 pub(crate) async fn hand_over_leadership(node: &RunningNode, why: &str) -> bool {
     node.shared.replicate_offsets_now.notify_one();
     tokio::time::sleep(CHECK_INTERVAL).await;

@@ -187,8 +187,8 @@ impl Session {
         Ok(())
     }
 
-    /// Like [`Session::report_failure`], except that a segment that retention has deleted since it was listed
-    /// causes only a notice.
+    /// Like [`Session::report_failure`], except that a segment that retention has deleted since it
+    /// was listed causes only a notice.
     pub(crate) fn report_segment_failure(
         &mut self,
         segment: &Segment,

@@ -15,7 +15,7 @@ pub struct Field {
     pub size: usize,
     /// The field's name in `docs/format.md` and in errors.
     pub name: &'static str,
-    /// How the bytes are read: `u8`, `u16`, `get_u32`, `get_u64`, `get_u128` (all little-endian) or `bytes`.
+    /// How the bytes are read: `u8`, `u16`, `u32`, `u64`, `u128` (all little-endian) or `bytes`.
     pub kind: &'static str,
     /// The field's one-line description in `docs/format.md`.
     pub meaning: &'static str,

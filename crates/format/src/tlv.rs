@@ -187,8 +187,8 @@ mod tests {
         bytes
     }
 
-    /// Validates a block with both `check_structure` and `KeyValuePairs`, asserts that they agree, and
-    /// returns the result.
+    /// Validates a block with both `check_structure` and `KeyValuePairs`, asserts that they agree,
+    /// and returns the result.
     fn count_pairs_with_both_parsers(bytes: &[u8]) -> Result<u32, FormatError> {
         let checked = check_structure(bytes);
         let walked =

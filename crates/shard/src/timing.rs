@@ -1,9 +1,9 @@
 //! Request latency sampling, and the observer that receives latencies and events.
 //!
 //! Reading the clock costs about 25 ns, while a poll of the tail buffer takes only a microsecond. A
-//! thread whose requests are less than [`BUSY_REQUEST_INTERVAL_NS`] apart therefore times only one in
-//! [`REQUESTS_PER_SAMPLE_WHEN_BUSY`] of them; other threads time every request. Each sample is weighted by the
-//! number of requests that it represents. Exact request counts are kept elsewhere.
+//! thread whose requests are less than [`BUSY_REQUEST_INTERVAL_NS`] apart therefore times only one
+//! in [`REQUESTS_PER_SAMPLE_WHEN_BUSY`] of them; other threads time every request. Each sample is
+//! weighted by the number of requests that it represents. Exact request counts are kept elsewhere.
 
 use std::cell::Cell;
 use std::num::NonZeroU64;

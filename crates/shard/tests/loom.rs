@@ -149,7 +149,8 @@ impl Mailbox {
         self.waiting.load(Ordering::Acquire) == 0
     }
 
-    /// Mimics `Receiver::wait_for_message_or` on an executor. Returns when `wanted` messages have arrived.
+    /// Mimics `Receiver::wait_for_message_or` on an executor. Returns when `wanted` messages have
+    /// arrived.
     fn drain(&self, wanted: usize) {
         let parker = Arc::new(Parker(Notify::new()));
         let waker = Waker::from(Arc::clone(&parker));

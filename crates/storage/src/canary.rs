@@ -1,11 +1,11 @@
 //! Deliberate bugs ("canaries") that tests switch on, to prove that the simulator detects them.
 //!
 //! They are compiled only with the feature `canary`, which only the tests of this crate and of
-//! `corelog-sim` enable. In every other build [`is_active`] is the constant `false`. A bug is switched on
-//! for the calling thread only.
+//! `corelog-sim` enable. In every other build [`is_active`] is the constant `false`. A bug is
+//! switched on for the calling thread only.
 //!
-//! To add a canary, add a variant that describes the bug, a `canary::is_active(..)` check where the bug
-//! would occur, and a line in `crates/sim/tests/sim/canaries.rs`.
+//! To add a canary, add a variant that describes the bug, a `canary::is_active(..)` check where the
+//! bug would occur, and a line in `crates/sim/tests/sim/canaries.rs`.
 
 /// A deliberate bug that a test can switch on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

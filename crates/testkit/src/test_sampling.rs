@@ -21,15 +21,16 @@ pub fn selected_sample_index(parts: usize) -> usize {
     sample_or_full_size(sample % parts, 0)
 }
 
-/// `sample` consecutive seeds below `full`, selected by [`selected_sample_index`], or all of them in
-/// release testing.
+/// `sample` consecutive seeds below `full`, selected by [`selected_sample_index`], or all of them
+/// in release testing.
 pub fn sampled_or_all_seeds(sample: u64, full: u64) -> Range<u64> {
     let part = selected_sample_index(full.div_ceil(sample) as usize) as u64;
     let start = (part * sample).min(full - sample);
     sample_or_full_size(start..start + sample, 0..full)
 }
 
-/// One in `stride` of `cases`, selected by [`selected_sample_index`], or all of them in release testing.
+/// One in `stride` of `cases`, selected by [`selected_sample_index`], or all of them in release
+/// testing.
 pub fn sampled_or_all_cases<I: Iterator>(cases: I, stride: usize) -> impl Iterator<Item = I::Item> {
     cases.skip(selected_sample_index(stride)).step_by(sample_or_full_size(stride, 1))
 }

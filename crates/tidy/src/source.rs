@@ -1,6 +1,6 @@
 //! One Rust file as the rules see it: its text, and its code with comments and literals blanked.
 
-/// A Rust source file. Byte positions in `code` and `text` are the same.
+/// A Rust source file. Byte positions in `stripped_code` and `text` are the same.
 pub(crate) struct Source {
     /// The path relative to the repository root, with `/` as the separator.
     pub(crate) path: String,

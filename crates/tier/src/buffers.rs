@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-/// The buffer lengths that are pooled. A pooled buffer's capacity is a multiple of `CAPACITY_STEP_BYTES`.
+/// The buffer lengths that are pooled. A pooled buffer's capacity is a multiple of
+/// `CAPACITY_STEP_BYTES`.
 const POOLED_LENGTHS: std::ops::RangeInclusive<usize> = 2 << 20..=6 << 20;
 const CAPACITY_STEP_BYTES: usize = 512 << 10;
 const IDLE_BUFFERS_MAX: usize = 4;

@@ -55,8 +55,8 @@ impl Node {
         }
     }
 
-    /// Starts the node's process with the additional options `extra_args`. The process is killed when the
-    /// calling thread exits.
+    /// Starts the node's process with the additional options `extra_args`. The process is killed
+    /// when the calling thread exits.
     ///
     /// # Panics
     /// When the node is already running, or the program cannot be run.

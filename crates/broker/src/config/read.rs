@@ -104,7 +104,7 @@ impl Settings {
         &self.warnings
     }
 
-    /// Logs the event `log_option_ignored` for each of the [warnings](Settings::warnings).
+    /// Logs the event `option_ignored` for each of the [warnings](Settings::warnings).
     pub fn log_warnings(&self) {
         self.warnings.iter().for_each(|why| Events::default().log_option_ignored(why));
     }

@@ -44,7 +44,7 @@ impl UnknownVariable {
         unknown.collect()
     }
 
-    /// Logs the event `log_unknown_env_var`.
+    /// Logs the event `variable_unknown`.
     pub fn log(&self) {
         Events::default().log_unknown_env_var(&self.name, self.suggestion.as_deref());
     }

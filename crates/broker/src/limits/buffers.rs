@@ -1,8 +1,8 @@
 //! Buffers for request bodies. They are reused, because the allocator returns large blocks to the
 //! kernel, and receiving into new memory then costs a page fault per page.
 //!
-//! Buffers in use are charged to a [`MemoryBudget`]. Spare ones take only what is left of it, and are freed
-//! when a request needs that memory, so they never make a request wait.
+//! Buffers in use are charged to a [`MemoryBudget`]. Spare ones take only what is left of it, and
+//! are freed when a request needs that memory, so they never make a request wait.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;

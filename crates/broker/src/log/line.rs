@@ -126,8 +126,8 @@ impl Visit for FormattedFields {
     }
 }
 
-/// A writer that escapes quotes, backslashes and control characters, and truncates after `remaining_chars`
-/// characters.
+/// A writer that escapes quotes, backslashes and control characters, and truncates after
+/// `remaining_chars` characters.
 struct EscapingWriter {
     format: LogFormat,
     out: String,

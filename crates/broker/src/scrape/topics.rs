@@ -1,7 +1,7 @@
 //! The size and the traffic of each topic, in a bounded number of series.
 //!
 //! The largest topics have their own size series, and the busiest their own traffic series. All
-//! others share the series `aggregated_traffic`. When a topic gains or loses its own series, the traffic that
+//! others share the series `other`. When a topic gains or loses its own series, the traffic that
 //! was already counted is not moved, so no counter decreases.
 
 use std::cmp::Reverse;
@@ -190,7 +190,7 @@ impl TopicMetrics {
             listed_max,
         );
         for ((key, topic), was_aggregated) in self.topics.iter_mut().zip(was_aggregated) {
-            // Prometheus's `rate()` misses the first value of a series. A topic that leaves `aggregated_traffic`
+            // Prometheus's `rate()` misses the first value of a series. A topic that leaves `other`
             // therefore counts in its own series only from the next scrape.
             let is_own = topic.traffic_rank.has_own_series == Some(true) && !was_aggregated;
             let total = if is_own { &mut topic.traffic } else { &mut self.aggregated_traffic };

@@ -180,7 +180,7 @@ impl Client {
 }
 
 impl Reply {
-    /// Returns the header's `frame_kind` field: 8 for a reply, 13 for an eviction.
+    /// Returns the header's `command` field: 8 for a reply, 13 for an eviction.
     pub(crate) fn frame_kind(&self) -> u8 {
         self.header[60]
     }

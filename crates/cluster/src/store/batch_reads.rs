@@ -180,8 +180,8 @@ impl Store {
         Ok(())
     }
 
-    /// Responds to [`PeerQuery::Batch`]. The responses `Damaged` and `Deleted` imply that this node has
-    /// the entry, but not its batch.
+    /// Responds to [`PeerQuery::Batch`]. The responses `Damaged` and `Deleted` imply that this node
+    /// has the entry, but not its batch.
     pub(crate) async fn serve_batch(&self, index: u64, wanted: &Batch) -> QueryResponse {
         let held = self.state().entries_by_index.get(&index).and_then(|slot| {
             let is_same = batch_of(&slot.entry)?.checksum == wanted.checksum;

@@ -52,8 +52,8 @@ pub(super) struct LogModel {
     enforce_fsync: bool,
     submissions: HashMap<BatchKey, Submission>,
     submission_count: u64,
-    /// The keys submitted in this run. `unverified_earlier_run_keys` holds the keys of earlier runs whose
-    /// data has not been verified since their crash.
+    /// The keys submitted in this run. `unverified_earlier_run_keys` holds the keys of earlier runs
+    /// whose data has not been verified since their crash.
     current_run_keys: Vec<BatchKey>,
     unverified_earlier_run_keys: Vec<BatchKey>,
     /// The batches that were acknowledged or read, by base offset.

@@ -12,8 +12,8 @@ use super::recorder::Recording;
 use super::verify::CHECKPOINT_MARKER;
 use crate::ledger::{Entry, Event, Ledger};
 
-/// A process's parsed standard output. Each entry's `timestamp_us` holds a trace position instead of a
-/// time.
+/// A process's parsed standard output. Each entry's `timestamp_us` holds a trace position instead
+/// of a time.
 #[derive(Debug, Clone, Default)]
 pub struct ProcessOutput {
     /// The entries, in order.

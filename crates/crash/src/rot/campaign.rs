@@ -151,8 +151,8 @@ impl<'a> Campaign<'a> {
         Ok(())
     }
 
-    /// Runs all cases: see `corruption::all_cases` and `file_fault::all_cases`. `progress` is called
-    /// after each round with the number of remaining cases.
+    /// Runs all cases: see `corruption::all_cases` and `file_fault::all_cases`. `progress` is
+    /// called after each round with the number of remaining cases.
     ///
     /// # Errors
     /// The reference directory cannot be read.
@@ -173,7 +173,7 @@ impl<'a> Campaign<'a> {
         Ok(())
     }
 
-    /// Runs a single case, which must [apply to](Case::applies_to) the reference directory.
+    /// Runs a single case, which must [apply to](FaultCase::applies_to) the reference directory.
     pub fn run_case(&mut self, case: FaultCase) {
         self.run_one_round_and_return_rest(vec![case]);
     }

@@ -242,8 +242,8 @@ fn append_round_robin(client: &Client, numbers: Range<u64>) -> Result<(), Append
 }
 
 impl ReferenceDir {
-    /// Runs `program` to write a data directory below `parent` (see [`write_reference_dir`]), and parses
-    /// it.
+    /// Runs `program` to write a data directory below `parent` (see [`write_reference_dir`]), and
+    /// parses it.
     ///
     /// # Errors
     /// The child process failed, or the directory does not have the expected contents.

@@ -26,8 +26,8 @@ fn format_output(output: &Output) -> String {
     format!("{status}\n{stdout}{stderr}")
 }
 
-/// Repeats a campaign until each of the summary counters in `counter_labels` has been non-zero, which
-/// depends on where the cuts fall. A violation fails the test at once.
+/// Repeats a campaign until each of the summary counters in `counter_labels` has been non-zero,
+/// which depends on where the cuts fall. A violation fails the test at once.
 fn rerun_until_counters_nonzero(name: &str, args: &[&str], counter_labels: &[&str]) {
     let mut missing = counter_labels.to_vec();
     for _ in 0..6 {

@@ -49,7 +49,7 @@ pub(crate) struct Args {
 const EXIT_CODES_HELP: &str = "Exit codes: 0 clean, 1 damage, 2 usage or I/O error, 3 repair \
 refused. Data goes to standard output, messages to standard error.";
 
-/// What to do. Each command's help stands on its arguments.
+/// The subcommands. Each one's help text is the doc comment of its arguments struct.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     Ls(LsArgs),

@@ -1,5 +1,5 @@
-//! Resolves and runs the maintenance commands (`verify`, `from_index_command`, `repair`) and the commands that
-//! describe the program (`print_schema`, `print_completions`, `print_man_page`).
+//! Resolves and runs the maintenance commands (`verify`, `index`, `repair`) and the commands that
+//! describe the program (`schema`, `completions`, `man`).
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ use crate::scan::metadata_files::{self, IncompleteBackup};
 use crate::session::Session;
 use crate::source::discover::{self, AcceptedInputs, Discovery, Partition};
 
-/// A maintenance command, or one of `print_schema`, `print_completions` and `print_man_page`, that is ready to run.
+/// A maintenance command, or one of `schema`, `completions` and `man`, that is ready to run.
 pub(crate) enum MaintenanceTask {
     Verify { discovery: Discovery, options: verify::VerifyOptions },
     Index { discovery: Discovery, options: repair::RepairOptions, rebuild: bool },

@@ -10,7 +10,7 @@ use crate::scan::offset_parsing;
 use crate::scan::select::{Selection, UserHeaderFilter};
 use crate::scan::time_range::{self, TimeRange};
 
-/// Flags that select.
+/// The flags that select which batches and messages a command processes.
 #[derive(Debug, Args)]
 pub(crate) struct SelectArgs {
     /// Select offsets: A..B (excluding B), A.., ..B or a single offset.

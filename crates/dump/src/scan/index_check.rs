@@ -56,7 +56,7 @@ impl IndexState {
     }
 
     /// Adds `index_pending` to a JSON object if the index is pending. The key `index` always
-    /// describes [the file](IndexState::file_state).
+    /// describes [the file](IndexState::on_disk_state).
     pub(crate) fn add_pending_flag_to_json(self, mut object: Value) -> Value {
         if let IndexState::Pending { .. } = self {
             object["index_pending"] = true.into();

@@ -20,8 +20,8 @@ const OPEN_FILES_MAX: usize = 128;
 /// after this many bytes have been read.
 const BYTES_READ_BEFORE_CLOSING_FILES: u64 = 32 << 20;
 
-/// Like [`for_each_batch`], but merges the partitions by timestamp, newest first. Within a partition,
-/// offsets descend even if its timestamps do not.
+/// Like [`for_each_batch`], but merges the partitions by timestamp, newest first. Within a
+/// partition, offsets descend even if its timestamps do not.
 pub(crate) fn visit_newest_first(
     session: &mut Session,
     partitions: &[Partition],

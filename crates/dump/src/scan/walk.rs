@@ -49,7 +49,7 @@ pub(crate) enum WalkEvent<'a> {
     },
 }
 
-/// How closely batches are looked at. Layout and place in the log are always checked.
+/// How thoroughly batches are verified. Their layout and position in the log are always checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(crate) enum VerificationLevel {
     /// Check the structure only, without checksums.

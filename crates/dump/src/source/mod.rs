@@ -156,7 +156,8 @@ impl Source {
 
     /// Opens a file for one sequential pass. It is read ahead and never mapped, which spares the
     /// page cache and is safe if the file is truncated. Unreadable blocks are skipped, see
-    /// [`Source::unreadable_ranges`]. A file that an engine has locked is read as by [`Source::open`].
+    /// [`Source::unreadable_ranges`]. A file that an engine has locked is read as by
+    /// [`Source::open`].
     pub(crate) fn open_for_full_scan(
         path: &Path,
         links: SymlinkPolicy,

@@ -35,7 +35,7 @@ pub(crate) struct ReadAhead {
     position: u64,
 }
 
-/// The data of one read, beginning at file position `start`.
+/// The data of one read, beginning at `file_position`.
 #[derive(Debug)]
 struct Chunk {
     file_position: u64,

@@ -13,7 +13,8 @@ use libc::{c_int, c_void, siginfo_t};
 /// The maximum number of guarded mappings. If no slot is free, the file is not mapped.
 const GUARD_SLOT_COUNT: usize = 256;
 
-/// The address range of a mapping, for the signal handler. A slot is free while `start_address` is zero.
+/// The address range of a mapping, for the signal handler. A slot is free while `start_address` is
+/// zero.
 struct GuardSlot {
     start_address: AtomicUsize,
     end_address: AtomicUsize,

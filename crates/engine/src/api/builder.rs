@@ -75,7 +75,7 @@ pub struct EngineBuilder {
     partition_open_rules: PartitionOpenSettings,
 }
 
-/// The recovery results and effective settings of an engine, from [`Engine::open_results`].
+/// The recovery results and effective settings of an engine, from [`Engine::opened`].
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct OpenSummary {
@@ -279,7 +279,7 @@ impl EngineBuilder {
 
     /// Makes [`EngineBuilder::open`] return before the partitions are opened. Each is opened, and
     /// recovered if necessary, on first use or by a background sweep; its requests wait for that.
-    /// [`Engine::open_results`] then lists no recovery results; they are logged as events instead.
+    /// [`Engine::opened`] then lists no recovery results; they are logged as events instead.
     /// Default false.
     pub fn open_lazily(mut self, lazily: bool) -> Self {
         self.partition_open_rules.open_lazily = lazily;
@@ -351,7 +351,7 @@ impl EngineBuilder {
     /// # Errors
     /// `Lock` if another engine has the directory open, `Start` if io_uring or O_DIRECT is required
     /// but unavailable, and `Limit` for an invalid limit. [`OpenError`] lists the others. A damaged
-    /// partition does not fail this call, so check [`Engine::open_results`].
+    /// partition does not fail this call, so check [`Engine::opened`].
     pub fn open(mut self) -> Result<Engine, OpenError> {
         if ShardThread::is_current() {
             return Err(OpenError::OnShard);

@@ -297,8 +297,8 @@ impl CatalogHandle {
     }
 
     /// Returns a number that distinguishes this catalog from others in the process, for the key of
-    /// the thread-local `PartitionFastPathSlot` cache. The number can be reused only after this catalog and
-    /// its groups have been dropped.
+    /// the thread-local `PartitionFastPathSlot` cache. The number can be reused only after this
+    /// catalog and its groups have been dropped.
     pub(crate) fn instance_id(&self) -> usize {
         Arc::as_ptr(&self.model).addr()
     }

@@ -252,10 +252,10 @@ impl QuarantineReader {
         Ok(())
     }
 
-    /// Returns the position at which to resume after the damaged batch at `position`. It uses the batch's
-    /// header and intact frames before it resorts to a search, because a payload may itself contain
-    /// batches. `Walk` in `corelog_format::tier` does the same, but needs to know the file's first
-    /// and last offset.
+    /// Returns the position at which to resume after the damaged batch at `position`. It uses the
+    /// batch's header and intact frames before it resorts to a search, because a payload may itself
+    /// contain batches. `Walk` in `corelog_format::tier` does the same, but needs to know the
+    /// file's first and last offset.
     fn skip_damage(&self, position: u64, header: Option<BatchHeader>) -> io::Result<u64> {
         if let Some(header) = header
             && let Some(next) = self.read_header_at(position + header.batch_length)?

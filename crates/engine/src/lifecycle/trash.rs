@@ -169,7 +169,8 @@ impl Trash {
         }
     }
 
-    /// Frees the space of directories that this run has just discarded. [`Trash::remove_in_background`] completes their deletion.
+    /// Frees the space of directories that this run has just discarded.
+    /// [`Trash::remove_in_background`] completes their deletion.
     pub(crate) fn free_space_now(&self, discarded: &[EndedIncarnation]) {
         for ended in discarded {
             remove_tree(&self.path(*ended), &self.stop);

@@ -12,7 +12,7 @@ use corelog_runtime::{IoObserver, RealDisk};
 
 use super::{Events, Latencies, Timed, ticks};
 
-/// An operation counts as hanging after this multiple of the `slow_io_threshold` threshold.
+/// An operation counts as hanging after this multiple of the `slow_io` threshold.
 const HANG_TO_SLOW_THRESHOLD_RATIO: u32 = 10;
 
 /// Statistics of one shard's file operations.
@@ -22,9 +22,9 @@ pub struct IoStats {
     /// The number of file and directory operations in flight.
     pub under_way: usize,
     /// The number of operations in flight that have been reported as hanging, after running for ten
-    /// times the `slow_io_threshold` threshold.
+    /// times the `slow_io` threshold.
     pub hanging: usize,
-    /// The number of completed operations that reached the `slow_io_threshold` threshold, since the shard
+    /// The number of completed operations that reached the `slow_io` threshold, since the shard
     /// started.
     pub slow: u64,
     /// The number of failed operations, excluding "file not found".

@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     /// A subscriber that records the name, target, level and fields of each event. It panics on the
-    /// event `log_disk_space_available_again`.
+    /// event `storage_back`.
     #[derive(Clone, Default)]
     struct RecordingSubscriber(Arc<Mutex<Vec<String>>>, Arc<Mutex<RecordedFields>>);
 

@@ -212,7 +212,8 @@ fn a_missing_journal_that_is_put_back_loses_nothing() {
     ledger.assert_stored(&client);
 }
 
-/// As [`crash_image_with_journaled_batches`], but the journals are moved to `away`, next to the data directory.
+/// As [`crash_image_with_journaled_batches`], but the journals are moved to `away`, next to the
+/// data directory.
 fn crash_image_without_journals(name: &str) -> (PathBuf, AckedBatches) {
     let (dir, lost) = crash_image_with_journaled_batches(name);
     fs::rename(dir.join("journal"), dir.with_file_name("away")).unwrap();

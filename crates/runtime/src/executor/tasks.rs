@@ -117,8 +117,8 @@ impl Runtime {
         }
     }
 
-    /// Like [`Runtime::run_detached_with_remote_wakes`], but always queues `task` as a separate task of
-    /// the executor.
+    /// Like [`Runtime::run_detached_with_remote_wakes`], but always queues `task` as a separate
+    /// task of the executor.
     pub(crate) fn spawn_with_result<T: 'static>(
         self,
         task: impl Future<Output = io::Result<T>> + 'static,

@@ -324,8 +324,8 @@ impl FileThreadsHandle {
         }
     }
 
-    /// Like [`FileThreadsHandle::run_io`], but fails with `WouldBlock` if all threads hang. Use it only for
-    /// operations that can be skipped without side effects.
+    /// Like [`FileThreadsHandle::run_io`], but fails with `WouldBlock` if all threads hang. Use it
+    /// only for operations that can be skipped without side effects.
     pub(crate) async fn run_unless_all_threads_hang<T: Send + 'static>(
         &self,
         op: IoOp,

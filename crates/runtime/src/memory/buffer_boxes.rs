@@ -29,9 +29,10 @@ pub(crate) trait NativeBuffer: 'static {
 }
 
 /// A shard's unused boxes. A box cannot be empty, so a spare box holds a buffer of one block. When
-/// a box is returned with a larger buffer, that buffer is replaced with one from `placeholder_buffers`.
-/// The placeholder goes back there when the box is next filled. Returning a box thus never
-/// allocates from the runtime, which matters because it may happen outside the executor.
+/// a box is returned with a larger buffer, that buffer is replaced with one from
+/// `placeholder_buffers`. The placeholder goes back there when the box is next filled. Returning a
+/// box thus never allocates from the runtime, which matters because it may happen outside the
+/// executor.
 pub(crate) struct SpareBoxes<M> {
     boxes: RefCell<Vec<Rc<BufferBox<M>>>>,
     placeholder_buffers: RefCell<Vec<M>>,

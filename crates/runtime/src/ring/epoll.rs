@@ -93,8 +93,8 @@ impl Epoll {
     ///
     /// `fd` must stay open until [`Epoll::take_completions`] has returned `key`.
     pub(super) unsafe fn push_readiness_wait(&mut self, fd: RawFd, key: u64) {
-        // SAFETY: the caller keeps `fd` open until `take_completions` has returned `key`, and `complete_wait`
-        // discards this borrow before `take_completions` can return it.
+        // SAFETY: the caller keeps `fd` open until `take_completions` has returned `key`, and
+        // `complete_wait` discards this borrow before `take_completions` can return it.
         let fd = unsafe { BorrowedFd::borrow_raw(fd) };
         if let Some(free) = self.ppoll_waits.iter_mut().find(|slot| slot.is_none()) {
             *free = Some((key, fd));
@@ -151,8 +151,8 @@ impl Epoll {
     }
 
     /// Polls for readiness, sleeping as `wait` allows, and completes the waits that are ready. A
-    /// completed file operation ends the sleep only if [`RemoteWakeQueue::prepare_to_sleep`] was called
-    /// first.
+    /// completed file operation ends the sleep only if [`RemoteWakeQueue::prepare_to_sleep`] was
+    /// called first.
     pub(super) fn wait_for_events(&mut self, wait: WaitLimit) -> io::Result<()> {
         let timeout = match if self.has_completions() { WaitLimit::NonBlocking } else { wait } {
             WaitLimit::NonBlocking if self.pending_wait_count() == 0 => return Ok(()),

@@ -88,8 +88,8 @@ impl IoThreads {
     ///
     /// # Safety
     ///
-    /// The contract of [`Request::perform_blocking`] must hold until the completion with `key` has been
-    /// taken.
+    /// The contract of [`Request::perform_blocking`] must hold until the completion with `key` has
+    /// been taken.
     pub(crate) unsafe fn push(&mut self, request: Request, key: u64) {
         self.in_flight += 1;
         let mut state = self.shared.state();
@@ -108,8 +108,8 @@ impl IoThreads {
             }
         }
         if state.thread_count == 0 {
-            // SAFETY: the caller upholds the contract of `perform_blocking` until the completion has been
-            // taken.
+            // SAFETY: the caller upholds the contract of `perform_blocking` until the completion
+            // has been taken.
             let result = unsafe { request.perform_blocking() };
             return self.shared.complete(&mut state, Completion { op_key: key, result });
         }
@@ -192,8 +192,9 @@ impl PoolShared {
         // On failure the thread shares the shard's CPU, which is slower but correct.
         let _ = rustix::thread::sched_setaffinity(None, &self.cpus);
         while let Some((request, key)) = self.next_request() {
-            // SAFETY: the caller of `push` upholds the contract of `perform_blocking` until the completion
-            // has been taken, and the completion is published only after this call returns.
+            // SAFETY: the caller of `push` upholds the contract of `perform_blocking` until the
+            // completion has been taken, and the completion is published only after this call
+            // returns.
             let result = unsafe { request.perform_blocking() };
             let mut state = self.state();
             self.complete(&mut state, Completion { op_key: key, result });

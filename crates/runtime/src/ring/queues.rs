@@ -68,7 +68,8 @@ impl IoQueues {
         either!(self, it => it.has_events())
     }
 
-    /// See [`Uring::submit_and_wait`]. An error is returned with the name of the system call that failed.
+    /// See [`Uring::submit_and_wait`]. An error is returned with the name of the system call that
+    /// failed.
     pub(super) fn submit_and_wait(
         &mut self,
         wait: WaitLimit,

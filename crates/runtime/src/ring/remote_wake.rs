@@ -1,10 +1,10 @@
 //! The part of an executor that other threads use: a queue for the tasks that they wake, and a way
 //! to wake the event loop.
 //!
-//! The protocol is the same as the mailbox's. The loop sets `is_loop_sleeping`, fences, checks for work
-//! once more, and only then waits. A waking thread pushes its task, fences, and writes to the
-//! eventfd only if `is_loop_sleeping` is set. It clears the flag, so one system call serves all pushes
-//! until the loop is awake.
+//! The protocol is the same as the mailbox's. The loop sets `is_loop_sleeping`, fences, checks for
+//! work once more, and only then waits. A waking thread pushes its task, fences, and writes to the
+//! eventfd only if `is_loop_sleeping` is set. It clears the flag, so one system call serves all
+//! pushes until the loop is awake.
 #![allow(unsafe_code, reason = "a task goes through the list as a raw pointer: docs/unsafe.md")]
 
 use std::mem::ManuallyDrop;

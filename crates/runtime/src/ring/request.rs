@@ -32,8 +32,8 @@ pub(super) struct Transfer {
     pub(super) registered_buffer_index: Option<u16>,
 }
 
-// SAFETY: on another thread the pointer is dereferenced only by `perform_blocking`, whose caller guarantees
-// access to the memory.
+// SAFETY: on another thread the pointer is dereferenced only by `perform_blocking`, whose caller
+// guarantees access to the memory.
 unsafe impl Send for Request {}
 
 /// Caps the length of one read or write, because the kernel transfers less than 2 GiB at a time.

@@ -87,8 +87,8 @@ impl Uring {
     /// # Safety
     ///
     /// The memory and the file that the entry refers to must stay valid and unchanged until
-    /// [`Uring::take_completions`] has returned the completion with `key`. If that never happens, they must
-    /// stay so for ever.
+    /// [`Uring::take_completions`] has returned the completion with `key`. If that never happens,
+    /// they must stay so for ever.
     pub(super) unsafe fn push(&mut self, entry: squeue::Entry, key: u64) {
         self.enqueue(entry.user_data(key));
     }

@@ -20,8 +20,9 @@ const PARTITIONS_PER_YIELD: usize = 64;
 const REPORTED_CONSUMER_LAGS_MAX: usize = 1024;
 
 impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
-    /// Responds with the shard's counters and, if `include_partitions` is set, those of each partition.
-    /// Partitions are processed in chunks, so that even ten thousand do not delay other requests.
+    /// Responds with the shard's counters and, if `include_partitions` is set, those of each
+    /// partition. Partitions are processed in chunks, so that even ten thousand do not delay other
+    /// requests.
     pub(crate) fn serve_stats(
         self: &Rc<Self>,
         include_partitions: bool,

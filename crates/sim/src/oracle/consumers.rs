@@ -364,8 +364,8 @@ impl Oracle {
         others.filter(|(_, history)| !history.is_certainly_absent()).count()
     }
 
-    /// Marks offsets that are older than `OFFSET_DURABLE_AFTER_US` as durable. Called when a process
-    /// without faults ends.
+    /// Marks offsets that are older than `OFFSET_DURABLE_AFTER_US` as durable. Called when a
+    /// process without faults ends.
     pub(crate) fn mark_old_offsets_durable(&mut self, now_us: u64) {
         for history in self.consumers.histories.values_mut() {
             let at_us = history.updates[history.oldest_possibly_current_index].at_us;

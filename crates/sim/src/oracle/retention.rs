@@ -45,8 +45,8 @@ impl Oracle {
         self.retention.rule = Some(rule);
     }
 
-    /// Recomputes `slowest_consumer_offset_bound` from the current consumer offsets, discarding earlier ones.
-    /// Call it only while no operation can move the log's start.
+    /// Recomputes `slowest_consumer_offset_bound` from the current consumer offsets, discarding
+    /// earlier ones. Call it only while no operation can move the log's start.
     pub(crate) fn reset_slowest_consumer_bound(&mut self) {
         self.retention.slowest_consumer_offset_bound = self.consumers.lowest_offset_upper_bound();
     }

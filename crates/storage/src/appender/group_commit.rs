@@ -73,8 +73,8 @@ impl GroupCommit {
 mod tests {
     use super::*;
 
-    /// Counts the yields after 130 writes, if `returning_producers` of the acknowledged producers append
-    /// again during each yield.
+    /// Counts the yields after 130 writes, if `returning_producers` of the acknowledged producers
+    /// append again during each yield.
     fn count_yields(acks: usize, bytes: u64, returning_producers: usize) -> usize {
         let (mut group_commit, mut yields) = (GroupCommit::Inactive(0), 0);
         for _ in 0..130 {

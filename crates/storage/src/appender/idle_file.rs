@@ -36,8 +36,8 @@ impl<D: Disk, A> Appender<D, A> {
             && self.is_quiescent()
     }
 
-    /// Records that the idle file is being closed, until [`Appender::on_idle_file_closed`] is called. Returns
-    /// false if the handle is still needed.
+    /// Records that the idle file is being closed, until [`Appender::on_idle_file_closed`] is
+    /// called. Returns false if the handle is still needed.
     pub(crate) fn begin_closing_idle_file(&mut self) -> bool {
         if !self.is_idle() {
             return false;

@@ -87,7 +87,7 @@ impl<A> PendingRequest<A> {
     }
 }
 
-/// The appends and flushes that wait for the `awaiting_written` or the `awaiting_durable` watermark, each queue in
+/// The appends and flushes that wait for the `written` or the `durable` watermark, each queue in
 /// offset order.
 pub(crate) struct WaitQueues<A> {
     awaiting_written: VecDeque<(u64, Waiter<A>)>,
@@ -105,7 +105,7 @@ impl<A> WaitQueues<A> {
         self.awaiting_durable.shrink_to_fit();
     }
 
-    /// Adds a waiter for `awaiting_written` or `awaiting_durable`. `end_offset` must not be below that of the queue's
+    /// Adds a waiter for `written` or `durable`. `end_offset` must not be below that of the queue's
     /// last waiter.
     pub(crate) fn push(&mut self, ack: Ack, end_offset: u64, waiter: Waiter<A>) {
         let queue = match ack {

@@ -107,8 +107,8 @@ pub(super) enum JournalMode {
 }
 
 impl JournalMode {
-    /// Switches to the mode `to`. Every transition must start or end at `ViaRequestQueue`, and none may
-    /// return to `Replay`.
+    /// Switches to the mode `to`. Every transition must start or end at `ViaRequestQueue`, and none
+    /// may return to `Replay`.
     #[track_caller]
     pub(super) fn switch_to(&mut self, to: JournalMode) {
         let is_allowed = to != JournalMode::Replay

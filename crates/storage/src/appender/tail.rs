@@ -21,8 +21,8 @@ pub(crate) struct Tail<B> {
     end_position: u64,
     /// The first position that is not part of a write yet. It is at most `end_position`.
     dispatched_end_position: u64,
-    /// The partial last block: the bytes from the last block boundary up to `dispatched_end_position`. An
-    /// idle partition keeps only these bytes, and no buffer.
+    /// The partial last block: the bytes from the last block boundary up to
+    /// `dispatched_end_position`. An idle partition keeps only these bytes, and no buffer.
     partial_block: Vec<u8>,
 }
 

@@ -342,8 +342,8 @@ impl<P: Platform> Journal<P> {
         self.core.state.borrow_mut().offer_batch(now_us, benefits, last_active_period)
     }
 
-    /// Calls [`JournaledPartition::on_journal_space_available`] once an offer would no longer return
-    /// [`OfferResult::Wait`].
+    /// Calls [`JournaledPartition::on_journal_space_available`] once an offer would no longer
+    /// return [`OfferResult::Wait`].
     pub(crate) fn notify_when_space_available(&self, partition: Weak<dyn JournaledPartition>) {
         self.core.state.borrow_mut().add_space_waiter(partition);
         self.core.run_steps();

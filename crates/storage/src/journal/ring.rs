@@ -103,8 +103,8 @@ pub(super) struct Ring {
     in_flight_group_writes: VecDeque<(u64, u64, bool)>,
     pub(super) written_position: u64,
     pub(super) synced_position: u64,
-    /// Groups that begin below `write_target_position` must be written, and groups below `sync_target_position` must
-    /// be synced.
+    /// Groups that begin below `write_target_position` must be written, and groups below
+    /// `sync_target_position` must be synced.
     write_target_position: u64,
     sync_target_position: u64,
     /// The duration of the shortest flush timer that is running for the open group.

@@ -65,7 +65,8 @@ pub(super) enum JournalStep {
     /// Yield once, so that other tasks can add records, then call
     /// [`JournalState::on_yield_for_records_ended`].
     YieldForMoreRecords,
-    /// Let the thread submit its writes to the device, then call [`JournalState::on_writes_submitted`].
+    /// Let the thread submit its writes to the device, then call
+    /// [`JournalState::on_writes_submitted`].
     SubmitWrites,
     /// After this time, call [`JournalState::on_flush_timer`] for the group at this position.
     StartFlushTimer(Duration, u64),
@@ -566,7 +567,8 @@ impl JournalState {
         }
     }
 
-    /// Like [`BacklogRegistry::journaled_offsets`], but pending while a sync may still raise the result.
+    /// Like [`BacklogRegistry::journaled_offsets`], but pending while a sync may still raise the
+    /// result.
     pub(super) fn journaled_offsets(&self, incarnation: u64) -> Poll<Option<JournaledOffsets>> {
         let reached = self.backlogs.journaled_offsets(incarnation, self.ring.as_ref());
         let is_synced =

@@ -36,7 +36,8 @@ pub(super) struct JournalLink<P: Platform> {
     pub(super) journal: Journal<P>,
     pub(super) backlog: Rc<RefCell<Backlog>>,
     incarnation: u64,
-    /// The partition's state for [`Journal::record_batch_and_check_if_cheaper`], and that function's last result.
+    /// The partition's state for [`Journal::record_batch_and_check_if_cheaper`], and that
+    /// function's last result.
     last_segment_write_us: Cell<u64>,
     is_journal_cheaper: Cell<bool>,
     /// The replay is complete when the stored mark reaches this offset. `None` if no replay is in

@@ -21,8 +21,8 @@ use crate::notice::Notice;
 use crate::tier::TierError;
 use crate::tier::remote::DamageState;
 
-/// Rate-limit delays below `THROTTLE_SLEEP_MIN` accumulate. Delays above `THROTTLE_SLEEP_MAX` are split, so that a
-/// close need not wait.
+/// Rate-limit delays below `THROTTLE_SLEEP_MIN` accumulate. Delays above `THROTTLE_SLEEP_MAX` are
+/// split, so that a close need not wait.
 const THROTTLE_SLEEP_MIN: Duration = Duration::from_millis(2);
 const THROTTLE_SLEEP_MAX: Duration = Duration::from_millis(100);
 /// A scrub waits this long for a postponed repair, and then counts the damage as not repaired.

@@ -45,7 +45,8 @@ pub(super) struct Cursor<P: Platform> {
     pub(super) next_batch_at: ReadPosition,
     window: Option<Rc<ReadWindow<BytesOf<P>>>>,
     work_since_yield: u64,
-    /// The length of the batch that ended the scan because it exceeds `ReadDemand::batch_bytes_max`.
+    /// The length of the batch that ended the scan because it exceeds
+    /// `ReadDemand::batch_bytes_max`.
     pub(super) oversized_batch_len: Option<u64>,
     /// If the poll already holds batches, it returns them when it meets damage, instead of waiting
     /// for a buffer to confirm the damage with a second read.

@@ -1,6 +1,6 @@
 //! Finds the first batch at or after a given time.
 //!
-//! Foreign batches, which another server has timestamped, come first: see `imported_timestamps`.
+//! Foreign batches, which another server has timestamped, come first: see `foreign_timestamps`.
 //! This server's timestamps ascend, so a binary search over each segment's first batch finds the
 //! segment. The index narrows the range, and the rest is scanned and verified.
 //!

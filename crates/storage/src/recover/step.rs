@@ -65,7 +65,8 @@ pub(super) enum RecoveryStep {
     SyncSegment(u64),
     /// Rewrites the batches in place, sets their file to the given length, and syncs it.
     Rewrite(UnsyncedBatches, u64),
-    /// Writes journaled batches over damaged ones in the active segment, which keeps its length `len`.
+    /// Writes journaled batches over damaged ones in the active segment, which keeps its length
+    /// `file_len`.
     RestoreFromJournal {
         position: u64,
         bytes: Vec<u8>,
@@ -81,13 +82,14 @@ pub(super) enum RecoveryStep {
         segment: u64,
         len: u64,
     },
-    /// Durably truncates a segment and its index at `end`. If `must_replace_by_copy` is set, the file is
-    /// replaced by a shorter copy.
+    /// Durably truncates a segment and its index at `end`. If `must_replace_by_copy` is set, the
+    /// file is replaced by a shorter copy.
     TruncateSegment {
         end: Mark,
         must_replace_by_copy: bool,
     },
-    /// Moves the first `used_bytes` bytes of a segment to quarantine, durably, and removes the zeros after them.
+    /// Moves the first `used_bytes` bytes of a segment to quarantine, durably, and removes the
+    /// zeros after them.
     QuarantineSegment {
         segment: u64,
         used_bytes: u64,

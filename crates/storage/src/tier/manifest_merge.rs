@@ -68,8 +68,8 @@ pub(crate) fn union_of_manifests(
     all
 }
 
-/// Returns the segments of the [`union_of_manifests`] that belong to the local log. The local segments after
-/// them still have to be uploaded.
+/// Returns the segments of the [`union_of_manifests`] that belong to the local log. The local
+/// segments after them still have to be uploaded.
 ///
 /// # Errors
 /// The offset at which `stored` diverges from the local log.

@@ -1,4 +1,5 @@
-//! A loop device whose reads, writes and cache flushes are served by a [`DeviceBackend`] in this process.
+//! A loop device whose reads, writes and cache flushes are served by a [`DeviceBackend`] in this
+//! process.
 //!
 //! Dropping it unmounts and detaches it. If the process is killed the kernel does that, provided that
 //! it has [its own mount namespace](crate::machine::apart).

@@ -110,7 +110,8 @@ impl Process {
     }
 
     /// Standard error so far. A log line may be written after the reply that it describes, so
-    /// assert its presence with [`Process::await_log`], and its absence on the log of an [`ExitedProcess`].
+    /// assert its presence with [`Process::await_log`], and its absence on the log of an
+    /// [`ExitedProcess`].
     pub fn log(&self) -> String {
         self.log.text()
     }

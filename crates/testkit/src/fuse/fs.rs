@@ -60,8 +60,8 @@ impl FuseDisk {
         FuseDisk::mount_with(backing, point, true)
     }
 
-    /// As [`FuseDisk::mount`], but opening a file with O_DIRECT fails with EINVAL, as on some network
-    /// file systems, and other I/O uses the page cache.
+    /// As [`FuseDisk::mount`], but opening a file with O_DIRECT fails with EINVAL, as on some
+    /// network file systems, and other I/O uses the page cache.
     ///
     /// # Errors
     /// As [`FuseDisk::mount`].

@@ -61,8 +61,8 @@ impl Fixture {
         open_with_client(self.builder(name).tier(self.tier()))
     }
 
-    /// Returns a fixture with a closed directory `data`, whose partition `PARTITION` has 9 messages, 8 of
-    /// them evicted.
+    /// Returns a fixture with a closed directory `data`, whose partition `PARTITION` has 9
+    /// messages, 8 of them evicted.
     pub(crate) fn with_evicted_segments() -> Fixture {
         let fixture = Fixture::new();
         let (engine, client) = fixture.open("data");

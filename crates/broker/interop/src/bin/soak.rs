@@ -110,8 +110,8 @@ async fn main() {
     fs::remove_dir_all(directory).unwrap();
 }
 
-/// Sends batches of `fixed_batch_messages` messages, or else of 1 to 200. Each payload has up to 2 KB and is
-/// derived from the message's number.
+/// Sends batches of `fixed_batch_messages` messages, or else of 1 to 200. Each payload has up to 2
+/// KB and is derived from the message's number.
 async fn produce(
     client: IggyClient,
     partition: u32,

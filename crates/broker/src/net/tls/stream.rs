@@ -29,8 +29,8 @@ impl TlsStream {
         self.connection.is_handshaking()
     }
 
-    /// Returns an empty buffer for the ciphertext of about `plaintext_len` bytes. The previous buffer
-    /// must be fully consumed.
+    /// Returns an empty buffer for the ciphertext of about `plaintext_len` bytes. The previous
+    /// buffer must be fully consumed.
     pub(in crate::net) fn prepare_receive_buffer(&mut self, plaintext_len: usize) -> &mut Vec<u8> {
         debug_assert_eq!(self.ciphertext_bytes_consumed, self.ciphertext.len());
         // TLS records add about 0.2 % overhead. Resize the buffer each time, so that an idle

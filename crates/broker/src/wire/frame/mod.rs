@@ -17,7 +17,7 @@ pub(crate) const HEADER_LEN: usize = 256;
 /// The maximum length of a frame in bytes, including its header.
 pub(crate) const FRAME_BYTES_MAX: usize = 64 << 20;
 
-/// The values of the header's `frame_kind` field for the three kinds of frames.
+/// The values of the header's `command` field for the three kinds of frames.
 mod frame_kind {
     pub(super) const REQUEST: u8 = 5;
     pub(super) const REPLY: u8 = 8;

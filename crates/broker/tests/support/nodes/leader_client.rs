@@ -114,8 +114,8 @@ impl TestCluster {
         retry_until_served(|| requests(self.await_leader()))
     }
 
-    /// Like [`TestCluster::retry_on_leader`], but passes a connection to the leader, which is kept for the next
-    /// call.
+    /// Like [`TestCluster::retry_on_leader`], but passes a connection to the leader, which is kept
+    /// for the next call.
     #[track_caller]
     pub(crate) fn retry_with_leader_client<T>(
         &self,
@@ -182,8 +182,8 @@ impl TestCluster {
         }
     }
 
-    /// Sends one message for each offset. Its payload is the offset's [`payload_prefix`] and `len` more
-    /// bytes.
+    /// Sends one message for each offset. Its payload is the offset's [`payload_prefix`] and `len`
+    /// more bytes.
     pub(crate) fn send_messages(&self, offsets: Range<u64>, len: usize) {
         offsets.for_each(|offset| {
             self.send_exactly_once(offset, &(payload_prefix(offset) + &"x".repeat(len)))

@@ -14,7 +14,8 @@ const ATOMIC_BLOCK_FILL_BYTE: u8 = 0xee;
 struct TraceBuilder(DeviceTrace);
 
 impl TraceBuilder {
-    /// Submits a write of `blocks` blocks filled with the byte `fill_byte`, starting at block `block`.
+    /// Submits a write of `blocks` blocks filled with the byte `fill_byte`, starting at block
+    /// `block`.
     fn submit(&mut self, block: u64, blocks: usize, fill_byte: u8) -> usize {
         let bytes = Bytes::from(vec![fill_byte; blocks * BLOCK_BYTES]);
         self.0.push(TraceEntry::Write { device_position: block * BLOCK_BYTES as u64, bytes })

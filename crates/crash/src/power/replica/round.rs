@@ -235,7 +235,7 @@ impl ImageCheckParams {
     }
 }
 
-/// Whether `dir` holds an image that a failed [`round`] has saved.
+/// Whether `dir` holds an image that a failed [`run_round`] has saved.
 pub fn has_saved_image(dir: &Path) -> bool {
     dir.join(CHECK_PARAMS_FILE).exists()
 }
@@ -243,7 +243,7 @@ pub fn has_saved_image(dir: &Path) -> bool {
 /// Checks the image saved in `dir` again.
 ///
 /// # Errors
-/// The errors of [`round`].
+/// The errors of [`run_round`].
 pub fn replay_saved_failure(program: &Path, work: &Path, dir: &Path) -> Result<(), RoundError> {
     let unreadable =
         |error: &dyn fmt::Display| HarnessError::new("read what was kept in", dir, error);

@@ -14,8 +14,8 @@ use crate::mounted_disk::mount_disk;
 
 const BLOCK_BYTES: usize = 4096;
 
-/// Allocates `block_count` blocks for O_DIRECT. Returns the buffer and the index at which the aligned
-/// blocks begin.
+/// Allocates `block_count` blocks for O_DIRECT. Returns the buffer and the index at which the
+/// aligned blocks begin.
 fn aligned_buffer(block_count: usize, byte: u8) -> (Vec<u8>, usize) {
     let memory = vec![byte; (block_count + 1) * BLOCK_BYTES];
     let start = memory.as_ptr().align_offset(BLOCK_BYTES);

@@ -1,7 +1,7 @@
 //! `diff`: compares two logs, or all logs in two directories.
 //!
 //! Two single logs are compared byte by byte (module `by_bytes`) if their bytes line up. Otherwise
-//! logs are compared by offset (module `batches_by_base_offset`), and module `directories` reports the result.
+//! logs are compared by offset (module `by_offset`), and module `directories` reports the result.
 
 pub(crate) mod args;
 mod by_bytes;

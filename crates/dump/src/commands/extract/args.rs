@@ -65,7 +65,7 @@ pub(crate) enum ExtractFormat {
     Ndjson,
 }
 
-/// What divides payloads on their way into a command.
+/// How payloads are delimited when they are piped to a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum PayloadFraming {
     /// A newline after each payload.

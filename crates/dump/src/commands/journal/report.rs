@@ -21,7 +21,7 @@ pub(crate) const LISTED_FAULTS_MAX: usize = 1_000;
 /// A part of a journal that does not verify.
 #[derive(Debug, Serialize)]
 pub(crate) struct JournalFault {
-    /// `file_header`, `unidentified` or `record`.
+    /// `head`, `unidentified` or `record`.
     what: &'static str,
     /// Whether the bytes were not yet synced, so that a crash explains the fault.
     torn: bool,

@@ -67,8 +67,8 @@ impl PartitionDir {
         self.quarantine.join(format!("{name}{QUARANTINE_TEMP_SUFFIX}"))
     }
 
-    /// Writes `bytes` to a synced temporary file and returns its path. [`PartitionDir::rename_into_place`]
-    /// renames it to `name`.
+    /// Writes `bytes` to a synced temporary file and returns its path.
+    /// [`PartitionDir::rename_into_place`] renames it to `name`.
     pub(crate) fn write_temp(&self, name: &str, bytes: &[u8]) -> Result<PathBuf, Failure> {
         let path = self.temp_path(name);
         let written = File::create_new(&path).and_then(|mut file| {

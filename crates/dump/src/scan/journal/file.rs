@@ -1,9 +1,9 @@
 //! Reads one journal file. Its ring is in memory only during the scan; batches are read again on
 //! demand.
 //!
-//! The file header holds the positions `start` and `synced`. A running engine overwrites the ring
-//! below `start` and extends it above `synced`. So invalid data counts as damage only between
-//! `start`, as seen after the read, and `synced`, as seen before the read.
+//! The file header holds the positions `start` and `synced`. A running engine overwrites
+//! the ring below `start` and extends it above `synced`. So invalid data counts as damage
+//! only between `start`, as seen after the read, and `synced`, as seen before the read.
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -59,7 +59,7 @@ pub(crate) struct RingContents {
     /// Ranges that were synced but hold no identifiable records.
     pub(crate) lost_position_ranges: Vec<Range<u64>>,
     pub(crate) synced_position: u64,
-    /// The position of the first invalid data at or above `synced`, or else the end.
+    /// The position of the first invalid data at or above `synced_position`, or else the end.
     pub(crate) torn_start_position: u64,
     pub(crate) end_position: u64,
 }
@@ -226,7 +226,7 @@ impl RingContents {
         ring
     }
 
-    /// Drops everything from the first damaged record or gap at or above `synced`.
+    /// Drops everything from the first damaged record or gap at or above `synced_position`.
     fn truncate_at_first_damage(&mut self, synced: u64) {
         let broken = self.records.iter().find(|r| !r.is_intact && r.position >= synced);
         let gap =

@@ -121,9 +121,9 @@ const CHANGES: [(&str, ChangePlanner); 14] = [
     ("create one in its place", |m| m.create_stream("c", 1).map(|(_, plan)| plan)),
 ];
 
-/// Runs all changes, and crashes during change number `crashing_change` after `steps_before_crash` steps. The commit
-/// counts as the first step, so 0 crashes before the rows are durable. Returns false if that change
-/// has fewer steps.
+/// Runs all changes, and crashes during change number `crashing_change` after `steps_before_crash`
+/// steps. The commit counts as the first step, so 0 crashes before the rows are durable. Returns
+/// false if that change has fewer steps.
 fn run_with_crash(crashing_change: usize, steps_before_crash: usize) -> bool {
     let mut machine = SimulatedMachine::new();
     let mut crashed = false;

@@ -304,8 +304,8 @@ impl Group {
     }
 
     /// Returns a copy of the partition's state, unless it is being reassigned. The caller must pass
-    /// the copy to [`Group::restore_state_from_fast_path`] before any change of members or partitions, and before any
-    /// other call for this partition.
+    /// the copy to [`Group::restore_state_from_fast_path`] before any change of members or
+    /// partitions, and before any other call for this partition.
     pub(super) fn copy_state_for_fast_path(
         &self,
         partition: u32,

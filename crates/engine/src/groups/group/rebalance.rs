@@ -92,7 +92,8 @@ impl Group {
     }
 
     /// Starts moving an owned partition to `to`. It moves at once if the owner has no uncommitted
-    /// work in it. Stale entries remain in the members' lists until [`Group::prune_member_partition_lists`].
+    /// work in it. Stale entries remain in the members' lists until
+    /// [`Group::prune_member_partition_lists`].
     fn start_handover(&mut self, partition: u32, to: u32, now_us: u64) {
         let entry = &mut self.partition_states[partition as usize];
         assert_ne!(entry.owner_member_id, to, "a recipient owns no partitions");

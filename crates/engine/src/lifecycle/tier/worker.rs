@@ -47,7 +47,7 @@ pub struct TierStatus {
     pub is_fenced: bool,
     /// The directory was restored read-only, and never writes to the bucket.
     pub is_read_only: bool,
-    /// The directory may be a copy. It deletes no inherited object until the entry `tier-record_dir_as_original`
+    /// The directory may be a copy. It deletes no inherited object until the entry `tier-confirm`
     /// is created in it, as `corelog-broker tier confirm` does.
     pub is_provisional: bool,
     /// The bucket's catalog has changes that the local one lacks. Nothing is written to the bucket.

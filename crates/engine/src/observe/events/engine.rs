@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::disk::saturating_millis;
 use super::{Events, emit};
 
-/// The fields of the event `log_defaults_scaled_down`: the machine's limits, and the engine's after scaling.
+/// The fields of the event `defaults_scaled`: the machine's limits, and the engine's after scaling.
 pub(crate) struct ScaledDefaults {
     pub(crate) memory_bytes: usize,
     pub(crate) descriptors: usize,

@@ -70,7 +70,8 @@ impl<P: Platform> LogFiles<P> {
         confirmed.ok_or_else(|| self.inconsistent_reads_error(extent.0.start))
     }
 
-    /// Like [`LogFiles::audit_and_confirm_damage`], for the whole sealed file that should hold `offsets`.
+    /// Like [`LogFiles::audit_and_confirm_damage`], for the whole sealed file that should hold
+    /// `offsets`.
     pub(crate) async fn audit_sealed(&self, offsets: Range<u64>) -> Result<SegmentAudit, IoError> {
         self.audit_and_confirm_damage(IoClass::Repair, (offsets, u64::MAX)).await
     }

@@ -164,8 +164,8 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
         Err(tried)
     }
 
-    /// Like `try_each_source`, but returns a single error: the last one other than `Behind`, if there is
-    /// any.
+    /// Like `try_each_source`, but returns a single error: the last one other than `Behind`, if
+    /// there is any.
     pub(crate) async fn fetch(&mut self, offset: u64) -> Result<Batches, SourceError> {
         self.try_each_source(offset).await.map_err(|tried| {
             let mut reasons = tried.into_iter().map(|(_, why)| why);

@@ -24,7 +24,7 @@ pub(super) struct Rewriter<'a, P: Platform> {
     dir: &'a PartitionDir<P>,
     path: PathBuf,
     file: Rc<FileOf<P>>,
-    /// Buffered bytes that will be written at `start`, which is a block boundary.
+    /// Buffered bytes that will be written at `write_position`, which is a block boundary.
     unwritten: Vec<u8>,
     write_position: u64,
 }

@@ -72,15 +72,15 @@ pub(super) struct DirSurvey {
     pub(super) records: PartitionDirMetadata,
     /// Whether the local copy of the bucket's manifest exists, even if it is damaged.
     pub(super) has_remote_manifest_copy: bool,
-    /// The bucket's manifest, fetched only if [`DirSurvey::needs_log_end_from_bucket`]. `Some(None)` if
-    /// the bucket holds nothing.
+    /// The bucket's manifest, fetched only if [`DirSurvey::needs_log_end_from_bucket`].
+    /// `Some(None)` if the bucket holds nothing.
     pub(super) bucket_manifest: Option<Option<RemoteManifest>>,
     /// The last segment, if it is empty and the mark's segment is before the end of the published
     /// segments.
     pub(super) empty_last_segment: Option<u64>,
     pub(super) has_quarantine_dir: bool,
-    /// Whether a truncation or a copy of the last segment was interrupted. `has_copy_intent_file` is set
-    /// only for a copy.
+    /// Whether a truncation or a copy of the last segment was interrupted. `has_copy_intent_file`
+    /// is set only for a copy.
     pub(super) has_intent_file: bool,
     pub(super) has_copy_intent_file: bool,
     /// Whether nothing was ever stored in this directory. Also true after an interrupted creation.

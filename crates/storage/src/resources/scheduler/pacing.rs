@@ -25,7 +25,8 @@ pub(super) struct Pacing {
     unreported_bytes: Cell<usize>,
     /// The earliest time for the shard's next timer-triggered write.
     next_write_us: Cell<u64>,
-    /// The time and the shard's appended bytes when the current measurement of `last_buffer_fill_duration_us` began.
+    /// The time and the shard's appended bytes when the current measurement of
+    /// `last_buffer_fill_duration_us` began.
     buffer_fill_start_us_and_bytes: Cell<(u64, u64)>,
     last_buffer_fill_duration_us: Cell<u64>,
 }

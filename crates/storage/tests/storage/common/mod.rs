@@ -317,8 +317,8 @@ pub fn batch_positions(model: &LogModel) -> Vec<u64> {
     starts
 }
 
-/// Opens the log and checks that exactly the first `surviving_batches` batches of `model` remain. Then appends
-/// one more batch, reopens the log and checks it again.
+/// Opens the log and checks that exactly the first `surviving_batches` batches of `model` remain.
+/// Then appends one more batch, reopens the log and checks it again.
 pub fn assert_recovers_prefix(sim: &Sim, model: &LogModel, surviving_batches: usize, what: &str) {
     sim.run(async {
         let platform = sim.platform();

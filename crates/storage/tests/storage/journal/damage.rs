@@ -170,8 +170,8 @@ fn journal_corruption_is_harmless_if_the_segment_has_a_copy() {
     shard.check_all_partitions();
 }
 
-/// Asserts that the partition serves every acknowledged batch except the one at `lost_offset`, which
-/// returns `Corrupt`.
+/// Asserts that the partition serves every acknowledged batch except the one at `lost_offset`,
+/// which returns `Corrupt`.
 pub(super) fn assert_one_batch_lost(
     sim: &Sim,
     shard: &TestShard<'_>,

@@ -17,9 +17,9 @@ const UNSYNCED_OFFSET: u64 = 39;
 /// A number of consumers that is large enough to make the offsets file grow.
 const CONSUMERS_TO_GROW_FILE: u32 = 400;
 
-/// Kills a process while it stores [`UNSYNCED_OFFSET`], in the old file or, if `grows_file`, in a new
-/// one. The offset is then readable, but a power cut can undo it. Returns `None` if the seed does
-/// not produce that state.
+/// Kills a process while it stores [`UNSYNCED_OFFSET`], in the old file or, if `grows_file`, in a
+/// new one. The offset is then readable, but a power cut can undo it. Returns `None` if the seed
+/// does not produce that state.
 fn kill_during_store(seed: u64, grows_file: bool) -> Option<Sim> {
     let sim = Sim::new(seed);
     sim.run(async {

@@ -12,8 +12,8 @@ use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::{Ack, From, LogConfig, PollError, Retention, SharedLimits};
 
-/// Writes segments as another server would, with one batch per timestamp and `batches_per_segment` batches per
-/// segment. Returns the batches' base offsets.
+/// Writes segments as another server would, with one batch per timestamp and `batches_per_segment`
+/// batches per segment. Returns the batches' base offsets.
 fn write_segments(
     sim: &Sim,
     times: &[u64],

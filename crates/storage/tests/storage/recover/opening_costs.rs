@@ -24,8 +24,8 @@ const COUNTED_IO_OPS: [IoOp; 13] = [
     IoOp::Remove,
 ];
 
-/// Opens the log. Returns the number of disk operations of each kind in `COUNTED_IO_OPS`, and the number of
-/// bytes read.
+/// Opens the log. Returns the number of disk operations of each kind in `COUNTED_IO_OPS`, and the
+/// number of bytes read.
 fn measure_open_io(sim: &Sim, config: &LogConfig) -> ([u64; 13], u64) {
     let now = || (COUNTED_IO_OPS.map(|op| sim.disk().count(op)), sim.disk().bytes(IoOp::Read));
     let before = now();

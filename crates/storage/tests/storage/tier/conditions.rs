@@ -1,6 +1,7 @@
 //! Checks that each operation proceeds, waits or fails as `Condition::verdict` specifies for each
 //! state of a partition. A failed operation must succeed after the action that `Condition::remedy`
-//! recommends. The broker's `tier/partition_conditions.rs` checks the same for the broker's commands.
+//! recommends. The broker's `tier/partition_conditions.rs` checks the same for the broker's
+//! commands.
 
 use std::path::PathBuf;
 use std::pin::{Pin, pin};

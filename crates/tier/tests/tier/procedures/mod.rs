@@ -72,8 +72,8 @@ fn upload_all(fixture: &Fixture, name: &str) {
         .unwrap();
 }
 
-/// Returns a fixture with the directories `old` and `backup`. Both have six messages in `PARTITION`, the
-/// first four of them evicted.
+/// Returns a fixture with the directories `old` and `backup`. Both have six messages in
+/// `PARTITION`, the first four of them evicted.
 fn fixture_with_backup() -> Fixture {
     let fixture = Fixture::new();
     run_with_bucket(&fixture, "old", |client| {

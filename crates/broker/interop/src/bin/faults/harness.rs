@@ -180,7 +180,7 @@ impl Harness {
         logs.map(|log| String::from_utf8_lossy(&log).matches(event).count() as u64).sum()
     }
 
-    /// Checks what the nodes have logged since the last call, and clears `is_damaged`.
+    /// Checks what the nodes have logged since the last call, and clears `is_node_damaged`.
     pub fn check_logs_for_unexpected_errors(&mut self) -> Result<(), String> {
         for node in self.all_nodes() {
             let log = fs::read(&self.cluster.nodes[node].log).unwrap();

@@ -32,7 +32,8 @@ pub const PARTITIONS: [(&str, u32); 7] = [
 pub const SLOW_CONSUMER_PARTITION: usize = 5;
 pub const EXPIRING_PARTITION: usize = 6;
 
-/// The directory of the partition at index `partition_index` of [`PARTITIONS`], relative to a data directory.
+/// The directory of the partition at index `partition_index` of [`PARTITIONS`], relative to a data
+/// directory.
 pub fn partition_directory(partition_index: usize) -> PathBuf {
     let topic = PARTITIONS[..=partition_index].chunk_by(|a, b| a.0 == b.0).count() - 1;
     format!("streams/0/topics/{topic}/partitions/{}", PARTITIONS[partition_index].1).into()

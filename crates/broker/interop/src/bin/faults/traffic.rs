@@ -51,7 +51,8 @@ pub async fn produce(mut session: ClientSession) {
     }
 }
 
-/// Sends a new batch to the partition at index `partition_index` of [`PARTITIONS`], and records the outcome.
+/// Sends a new batch to the partition at index `partition_index` of [`PARTITIONS`], and records the
+/// outcome.
 pub async fn send(
     session: &mut ClientSession,
     partition_index: usize,
@@ -82,8 +83,8 @@ pub async fn send(
     Ok(batch)
 }
 
-/// Polls the partition at index `partition_index` of [`PARTITIONS`] and checks the reply. Returns the last
-/// offset received.
+/// Polls the partition at index `partition_index` of [`PARTITIONS`] and checks the reply. Returns
+/// the last offset received.
 pub async fn poll_and_check(
     session: &mut ClientSession,
     partition_index: usize,
@@ -174,8 +175,8 @@ pub async fn tail_partitions(mut session: ClientSession, partitions: Vec<usize>)
     }
 }
 
-/// Polls the partition at index `partition_index` of [`PARTITIONS`] with auto-commit and sends nothing else, so
-/// that no other request redirects the SDK to a new leader.
+/// Polls the partition at index `partition_index` of [`PARTITIONS`] with auto-commit and sends
+/// nothing else, so that no other request redirects the SDK to a new leader.
 pub async fn consume_without_group(mut session: ClientSession, partition_index: usize) {
     let (shared, (topic, partition)) = (session.shared.clone(), PARTITIONS[partition_index]);
     let (stream, plain, next) =

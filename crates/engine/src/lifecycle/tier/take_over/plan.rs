@@ -206,7 +206,8 @@ impl<'a> TakeOverPlan<'a> {
                     let was_outdated = self.precedence.newer_side == MergeSide::Bucket
                         || is_extended
                         || matches!(comparison, LogComparison::Diverged(_));
-                    // A cluster member's log start was decided by its cluster, so its trims are kept.
+                    // A cluster member's log start was decided by its cluster, so its trims are
+                    // kept.
                     if was_outdated && self.initial_state.local.applied_log_index.is_none() {
                         files::undo_local_trims(log, &manifest)?;
                     }
