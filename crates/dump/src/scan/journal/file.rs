@@ -226,7 +226,7 @@ impl RingContents {
         ring
     }
 
-    /// Drops everything from the first damaged record or gap at or above `synced_position`.
+    /// Drops everything from the first damaged record or gap at or above `synced`.
     fn truncate_at_first_damage(&mut self, synced: u64) {
         let broken = self.records.iter().find(|r| !r.is_intact && r.position >= synced);
         let gap =
