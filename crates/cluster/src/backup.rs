@@ -21,7 +21,7 @@ const CATCH_UP_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// in the data directory `data`.
 ///
 /// `client` is a client of the engine that has `data` open. `cluster` is the directory's cluster
-/// node, if one is running; this call then blocks for up to 10 s while the node catches up.
+/// node, if one is running. Blocks on file I/O, and for up to 10 s while that node catches up.
 pub fn expected_in_backup(data: &Path, client: &Client, cluster: Option<&Cluster>) -> Expected {
     let process = cluster.map(|cluster| NodeCatchUpState {
         is_lagging: !wait_for_catch_up(cluster),

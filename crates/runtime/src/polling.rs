@@ -17,7 +17,7 @@ pub struct Polling {
     /// How long the shard always busy-polls before it sleeps.
     pub spin: Duration,
     /// Whether the shard also busy-polls when it expects a request or an I/O completion soon. It
-    /// stops doing so while such polling is mostly unsuccessful.
+    /// pauses such polling when that wastes more time than it saves.
     pub hybrid: bool,
 }
 

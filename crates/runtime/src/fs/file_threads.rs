@@ -27,6 +27,7 @@ pub const THREADS_MAX: usize = 64;
 /// The maximum number of file systems, besides the data directory's, that get their own thread
 /// pool.
 const DEVICE_POOLS_MAX: usize = 32;
+/// The most workers that each such pool keeps while no job hangs.
 const WORKERS_PER_DEVICE_POOL_MAX: usize = 4;
 
 type Job = Box<dyn FnOnce() + Send>;

@@ -42,9 +42,10 @@ impl<D: Disk, A> Appender<D, A> {
         self.config.segment_bytes.saturating_sub(self.tail.end_position())
     }
 
-    /// Whether an early sync is due. A device flush slows down concurrent writes, so a sync starts
-    /// only when the unsynced bytes reach half of the segment's remaining space. For the first
-    /// sync, that is when a third of the segment is filled.
+    /// Whether an early sync is due. A device flush slows down concurrent writes, so unless a sync
+    /// was requested, the unsynced bytes must reach half of the segment's remaining space, and at
+    /// least `SYNC_INTERVAL_BYTES_MIN`. A large segment is thus first synced when it is a third
+    /// full.
     pub(super) fn is_early_sync_due(&self) -> bool {
         let unsynced = self.written.position.saturating_sub(self.durable.position);
         let is_growing = self.lifecycle.is_open() && !self.roll.blocks_appends();

@@ -22,7 +22,7 @@ fn dir_with_file() -> (TempDir, FastOpenDir, PathBuf) {
     let dir = temp_dir();
     let file = dir.path().join("a");
     fs::write(&file, [1; 5]).expect("it is new");
-    // Bypass `try_new`, which accepts only ext4, so that the tests run on every file system.
+    // Bypass `try_new`, which accepts only ext2/3/4, so that the tests run on every file system.
     let opened = File::open(dir.path()).expect("it is there");
     let device = rustix::fs::fstat(&opened).expect("it is open").st_dev;
     let fast_open_dir = FastOpenDir { path: dir.path().to_owned(), dir: opened.into(), device };

@@ -228,9 +228,9 @@ impl TailPlanner<'_> {
     /// nothing to truncate, and would not sync. A later power cut could then mix the old tail or
     /// length with new batches, which would look like damage that no crash can cause.
     ///
-    /// So the file is truncated in two steps. The first leaves one byte of the old tail, which
-    /// shows the next recovery that the truncation is unfinished. An `enforce_fsync` topic does not
-    /// need this, because it syncs before its first write.
+    /// So the file is truncated in two steps. One byte of the old tail stays until the rest is
+    /// durably removed, and shows the next recovery that the truncation is unfinished. An
+    /// `enforce_fsync` topic does not need this, because it syncs before its first write.
     fn plan_truncation(&mut self, len: u64) {
         let Mark { segment, position, .. } = self.tail_walk.end;
         let is_preallocated =

@@ -332,8 +332,8 @@ impl TailWalk {
             });
             let expect = Expect {
                 after_timestamp: (from.last_timestamp > 0).then_some(from.last_timestamp),
-                // Batches adopted from another server may have decreasing timestamps, and are below
-                // the durable mark. `Self::walk_batches` checks the timestamps above the mark.
+                // Batches adopted from another server may have decreasing timestamps, and can be
+                // below the durable mark. `Self::walk_batches` checks the timestamps above it.
                 time_may_go_back: survey.bounds.is_none() || from.last_timestamp == 0,
                 ..expect_batch_at_offset(dir.location.partition_id, from.next_offset)
             };

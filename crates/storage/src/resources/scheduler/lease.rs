@@ -203,8 +203,8 @@ impl BudgetLease {
             self.busy_since_us = now_us;
         }
         self.current_and_previous_epoch_load[0].apply_request(request, |sum, part| *sum += part);
-        // A request that probes for a hung device starts without budget. Expire the lease, so that
-        // the next call reports its cost to the device.
+        // A probe request, which checks whether earlier requests hang, starts without budget.
+        // Expire the lease, so that the next call reports its cost to the device.
         if request.cost() > self.remaining_cost {
             self.expires_us = 0;
         }
