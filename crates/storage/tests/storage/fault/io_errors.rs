@@ -72,7 +72,7 @@ fn a_failed_sync_is_not_retried_and_acknowledges_no_append() {
             sim.clock().sleep(Duration::from_secs(2)).await;
             let manifest = 2; // The first append's durable mark may still be stored, in one manifest slot.
             assert!(disk.count(IoOp::Sync) + disk.count(IoOp::Write) <= before + manifest);
-            assert!(log.watermarks().durable() < 3);
+            assert_eq!(log.watermarks().durable(), 1);
             appended
         });
         sim.disk().power_cut(seed);

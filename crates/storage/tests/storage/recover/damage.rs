@@ -171,7 +171,7 @@ fn damage_below_the_mark_is_reported_skippable_and_not_truncated() {
             log.close().await.unwrap();
         });
         let after = sim.disk().contents(log_file(0)).unwrap();
-        assert_eq!(&after[..before.len()].len(), &before.len(), "nothing is truncated");
+        assert!(after.len() >= before.len(), "nothing is truncated");
         let differing = before.iter().zip(&after).filter(|(a, b)| a != b).count();
         assert_eq!(differing, 1, "nothing is written over");
         // After a reopen, polls report the same damage.
