@@ -4,7 +4,7 @@
 //! Open the engine as a [state machine](corelog::EngineBuilder::state_machine), start a [`Node`] on
 //! it, and make every change through its [`Cluster`] handle. Read from the engine directly, while
 //! [`Cluster::serves`] returns true. [`administer`] initialises a cluster and changes its members,
-//! and [`restore`] repairs the files that a member's engine needs in order to open.
+//! and [`restore()`] repairs the files that a member's engine needs in order to open.
 //!
 //! | change | how |
 //! | --- | --- |

@@ -65,7 +65,7 @@ impl Budget {
             || (used > 0 && used.saturating_add(bytes) > self.bytes_max)
     }
 
-    /// Releases the capacity that [`Budget::take`] acquired.
+    /// Releases the capacity that [`Budget::try_acquire`] acquired.
     pub(crate) fn release(&self, bytes: usize) {
         self.requests_in_flight.fetch_sub(1, Ordering::SeqCst);
         self.bytes_in_flight.fetch_sub(bytes, Ordering::SeqCst);

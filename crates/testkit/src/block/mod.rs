@@ -2,7 +2,7 @@
 //! process.
 //!
 //! Dropping it unmounts and detaches it. If the process is killed the kernel does that, provided that
-//! it has [its own mount namespace](crate::machine::apart).
+//! it has [its own mount namespace](crate::machine::reexec_in_mount_namespace).
 
 mod file;
 
