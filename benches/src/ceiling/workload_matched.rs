@@ -67,7 +67,7 @@ impl WorkloadMatchedBaseline {
         Ok(rate)
     }
 
-    /// Reads and verifies what `write` wrote, and returns MB/s.
+    /// Reads and verifies the files that `measure_write_mb_per_s` wrote, and returns MB/s.
     pub(crate) fn measure_read_mb_per_s(self, ceiling: &Ceiling) -> Result<f64, CeilingError> {
         self.measure_mb_per_s(ceiling, None)
     }

@@ -31,8 +31,8 @@ pub(crate) struct Input {
     pub(crate) kind: ContentKind,
     /// A temporary copy of the content, if it cannot be read directly from the path.
     pub(crate) spool: Option<Spool>,
-    /// The error that ended the copy early, so that the spool holds only the beginning of the
-    /// content.
+    /// The error that ended the copy early, so that `temporary_copy` holds only the beginning of
+    /// the content.
     pub(crate) read_error: Option<Failure>,
 }
 
@@ -197,7 +197,8 @@ impl<'a> SpoolWriter<'a> {
         })
     }
 
-    /// Copies until the input ends or the spool has `len` bytes. Zeros become holes.
+    /// Copies until the input ends or the temporary file has `len` bytes. Runs of zeros become file
+    /// holes.
     fn copy_until_len(&mut self, len: u64) -> Result<(), Failure> {
         let failed = |error| temporary_copy_error(self.input_path, &self.spool_dir, &error);
         let mut chunk = Vec::new();
