@@ -216,7 +216,7 @@ impl Store {
 /// A file in the quarantine `dir` that is being written.
 struct QuarantineWriter {
     dir: PathBuf,
-    /// The first offset and the end of its batches.
+    /// The first offset and the end of the batches that were written to the file so far.
     written_range: Option<(u64, PartitionLogEnd)>,
 }
 

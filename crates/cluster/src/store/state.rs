@@ -49,7 +49,7 @@ pub(crate) struct EntrySlot {
     /// The offset at which the entry's records begin in the Raft WAL; `None` until they are
     /// written.
     pub(super) wal_offset: Option<u64>,
-    /// Whether the entry's batch is stored in the Raft WAL too, at that offset.
+    /// Whether the entry's batch is stored in the Raft WAL too, at `wal_offset`.
     pub(super) is_batch_inline: bool,
 }
 

@@ -106,7 +106,8 @@ impl Certificate {
         Err(TlsError(TlsErrorKind::File { option: "tls_cert", path: self.chain.clone(), why }))
     }
 
-    /// Returns the files' fingerprint, if they differ from the loaded certificate and key.
+    /// Returns the hashes of the two PEM files, if they differ from those of the loaded certificate
+    /// and key.
     pub(super) fn file_hashes_if_changed(&self) -> Option<PemFileHashes> {
         let found = hash_pem_files([&read(&self.chain), &read(&self.key)]);
         (found != self.current.load().file_hashes).then_some(found)

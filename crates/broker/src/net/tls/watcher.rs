@@ -23,9 +23,10 @@ pub(crate) struct CertificateWatcher {
 #[derive(Default)]
 struct WatcherState {
     events: Events,
-    /// The fingerprint of the changed files at the previous check.
+    /// The hashes of the certificate file and the key file at the previous check, if they differed
+    /// from those of the loaded files.
     last_changed_file_hashes: Option<PemFileHashes>,
-    /// Whether the failure to load those files has been logged.
+    /// Whether the failure to load the files with `file_hashes_awaiting_reload` has been logged.
     has_logged_reload_failure: bool,
     /// The validity that the last warning was about, whether it had expired, and the time of that
     /// warning.

@@ -242,7 +242,8 @@ impl Harness {
         self.running_nodes().into_iter().find(leads)
     }
 
-    /// An entry index that covers everything acknowledged before this call.
+    /// Returns a Raft log index that is at least the index of every write that was acknowledged
+    /// before this call.
     pub fn committed_index(&self) -> Result<u64, String> {
         let applied = || self.cluster.nodes[self.leader()?].metric("applied_index");
         // The metric may predate the latest acknowledgement, so wait until it has increased.
