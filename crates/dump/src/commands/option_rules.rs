@@ -29,8 +29,8 @@ enum ArgumentEffect {
     IgnoredIf(fn(&Invocation<'_>) -> bool, &'static str),
 }
 
-/// A comma-separated list of commands, a comma-separated list of argument ids, and their effect.
-/// All matching rows apply.
+/// A comma-separated list of commands, a comma-separated list of argument ids, and the role of
+/// those arguments. All matching rows apply.
 type ArgumentRule = (&'static str, &'static str, ArgumentEffect);
 
 const COMMANDS_WITH_MESSAGE_FILTERS: &str = "show,follow,stats,extract";
@@ -198,7 +198,7 @@ fn is_output(effect: &ArgumentEffect) -> bool {
     matches!(effect, OutputPath)
 }
 
-/// The argument ids of `command` with their effects.
+/// The argument ids of `command`, each with its role.
 fn effects_of_command(
     command: &str,
 ) -> impl Iterator<Item = (&'static str, &'static ArgumentEffect)> {

@@ -67,7 +67,7 @@ impl ReverseWalk<'_> {
         }
     }
 
-    /// Visits the batches that begin in `from.at..upto`, last first.
+    /// Visits the batches that begin in `from.position..upto`, last first.
     fn walk_range(
         &mut self,
         log: &mut Source,

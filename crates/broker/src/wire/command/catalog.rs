@@ -31,8 +31,8 @@ pub(crate) struct UpdateTopic<'a> {
     pub(crate) options: OptionsBlock<'a>,
 }
 
-/// Identifies a topic. It is the whole body of GET_TOPIC, DELETE_TOPIC, PURGE_TOPIC and
-/// The request body of GET_CONSUMER_GROUPS.
+/// Identifies a topic. It is the whole request body of GET_TOPIC, DELETE_TOPIC, PURGE_TOPIC and
+/// GET_CONSUMER_GROUPS.
 #[derive(Clone, Copy)]
 pub(crate) struct TopicPath<'a> {
     pub(crate) stream: Identifier<'a>,

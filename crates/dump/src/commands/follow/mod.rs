@@ -31,7 +31,7 @@ use crate::scan::select::Selection;
 use crate::session::Session;
 use crate::source::discover::{AcceptedInputs, Partition};
 
-/// The shortest intervals between polls of idle partitions, and between searches for new ones.
+/// The shortest interval between polls of idle partitions.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
 const PARTITION_DISCOVERY_INTERVAL: Duration = Duration::from_millis(400);
 /// The wait after a poll or a partition search is this multiple of the time that it took, within

@@ -20,7 +20,8 @@ use crate::scan::metadata_files::{
 };
 use crate::scan::tiered::TieringState;
 
-/// The maximum number of holes, overlaps, ignored names and findings that are listed.
+/// The maximum number of offset gaps, overlaps, ignored directory entries and findings that are
+/// listed.
 const ITEMS_PER_LIST_MAX: usize = 1_000;
 
 /// The offsets `from..to`. `to` is `None` if the end is unknown.
