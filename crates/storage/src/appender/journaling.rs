@@ -24,8 +24,9 @@ use crate::watermarks::Watermarks;
 #[repr(C)]
 pub(super) struct JournalingState<A> {
     pub(super) mode: JournalMode,
-    /// The fast path requires this, because it does not check that the consumer offsets are loaded.
-    /// An earlier journaled batch proves that they are.
+    /// Appends may bypass the request queue (the fast path) only if this is true. The fast path
+    /// does not check that the consumer offsets are loaded, but an earlier journaled batch proves
+    /// that they are.
     pub(super) has_journaled_since_open: bool,
     /// Whether a drain was requested so that the partition can switch from direct segment writes
     /// back to the journal. The switch requires an empty backlog.

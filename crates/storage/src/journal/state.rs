@@ -42,7 +42,8 @@ const BATCH_AGE_TICKS_MAX: usize = 600;
 /// A journal that is enabled on demand drains a partition after the partition has been idle for
 /// between one and two times this many ticks.
 const IDLE_TICKS_BEFORE_DRAIN: usize = 10;
-/// The most bytes of new batches that drains can allow in advance while the journal is nearly full.
+/// While the journal is nearly full, each completed drain allows some more bytes of new batches.
+/// This caps the allowance that can accumulate.
 const ADMISSION_CREDIT_BYTES_MAX: i64 = 1 << 20;
 /// The length of an activity period, in microseconds. After a small batch, a partition counts as
 /// active for one to two periods.

@@ -30,7 +30,8 @@ pub(super) trait PartitionControl {
     fn seal_if_older(self: Rc<Self>, age: Duration) -> BoxedTask;
     /// Stores the durable mark.
     fn checkpoint(self: Rc<Self>) -> BoxedTask;
-    /// Deletes the segments below `start`, which the bucket has recorded.
+    /// Deletes the segments below `start`, to repeat a trim that the bucket's manifest has already
+    /// recorded.
     fn trim(self: Rc<Self>, start: u64) -> BoxedTask;
     /// Raises the log's start offset to `start`, which the manifest has recorded.
     fn raise_start_offset(&self, start: u64);

@@ -36,7 +36,8 @@ pub(super) struct JournalLink<P: Platform> {
     pub(super) journal: Journal<P>,
     pub(super) backlog: Rc<RefCell<Backlog>>,
     incarnation: u64,
-    /// The partition's state for [`Journal::record_batch_and_check_if_cheaper`], and that
+    /// The arrival time of the batch that began this partition's last segment write, as estimated
+    /// by [`Journal::record_batch_and_check_journal_cheaper`]. `is_journal_cheaper` is that
     /// function's last result.
     last_segment_write_us: Cell<u64>,
     is_journal_cheaper: Cell<bool>,

@@ -585,7 +585,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 .map_or(0, |remote| remote.evicted_segments(local.first_base_offset()).len())
     }
 
-    /// The active segment's file, or `None` if the partition is closed or its file is parked.
+    /// The active segment's file, or `None` if it is not open, for example because it was closed to
+    /// save file descriptors.
     fn active_file(&self) -> Option<Rc<FileOf<P>>> {
         self.file.borrow().as_ref().map(|active| Rc::clone(&active.file))
     }

@@ -73,7 +73,6 @@ impl RequestCounter {
 pub(super) struct JobState {
     /// Whether the job is queued or running.
     pub(super) is_queued: bool,
-    /// Consecutive failures.
     pub(super) consecutive_failures: u32,
     last_failure_us: u64,
     has_disk_error: bool,

@@ -33,7 +33,7 @@ use crate::tier::remote::{DamageState, RemoteLog};
 use crate::tier::upload::UploadSource;
 use crate::tier::{Tier, TierError, has_elapsed};
 
-/// A round uploads up to this many segments, and stops adding more at this many bytes.
+/// The limits of one upload round. No further segment is added once either is reached.
 pub(super) const MAX_SEGMENTS_PER_ROUND: usize = 32;
 pub(super) const MAX_BYTES_PER_ROUND: u64 = 256 << 20;
 
