@@ -346,8 +346,8 @@ impl<P: Platform> SegmentSource<P> {
     }
 }
 
-/// Returns the stage, which determines the order of cache eviction, for a window in use. Only a
-/// sequential reader is expected to read its window again.
+/// Returns the usage state, which determines the order of cache eviction, for a window that a poll
+/// is reading. Only a sequential reader is expected to read its window again.
 fn window_stage_for(demand: &ReadDemand) -> WindowStage {
     if demand.sequential_bytes > 0 { WindowStage::InUse } else { WindowStage::Consumed }
 }

@@ -506,7 +506,7 @@ impl<P: Platform> PartitionInstance<P> {
         self.shared.inner.cache.borrow().windows.find(self.id, segment, position).cloned()
     }
 
-    /// Moves `window` to `stage`, which determines how soon it is evicted.
+    /// Sets the usage state of `window`, which determines how soon it is evicted.
     pub(crate) fn touch_window(
         &self,
         segment: u64,

@@ -23,9 +23,9 @@ type WindowKey = (u64, u64, u64);
 /// The windows of all partitions of a shard.
 pub(crate) struct WindowCache<S> {
     entries: BTreeMap<WindowKey, CachedWindow<S>>,
-    /// For each stage, its windows by sequence number, least recently used first.
+    /// For each usage state, its windows by sequence number, least recently used first.
     lru_order_by_stage: [BTreeMap<u64, WindowKey>; 3],
-    /// For each stage, the memory that its windows occupy.
+    /// For each usage state, the memory that its windows occupy.
     bytes_by_stage: [usize; 3],
     next_lru_sequence: u64,
     current_tick: u64,
@@ -65,7 +65,7 @@ impl<S: SharedBytes> WindowCache<S> {
         self.bytes_by_stage.iter().sum()
     }
 
-    /// The memory that the windows in `stage` occupy, in bytes.
+    /// The memory that the windows in `state` occupy, in bytes.
     pub(crate) fn bytes_in(&self, stage: WindowStage) -> usize {
         self.bytes_by_stage[stage as usize]
     }
@@ -96,7 +96,7 @@ impl<S: SharedBytes> WindowCache<S> {
         windows.find(|window| position < window.bounds.to)
     }
 
-    /// Moves `window` to `stage`, if it is cached.
+    /// Sets the usage state of `window`, if it is cached.
     pub(crate) fn touch(
         &mut self,
         instance: u64,

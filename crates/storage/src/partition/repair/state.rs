@@ -26,7 +26,8 @@ pub(super) struct RepairState {
     pub(super) objects_with_accepted_loss: BTreeSet<u64>,
     /// Whether the repair task is running.
     pub(super) is_running: bool,
-    /// Whether the scan of a replica's segments for holes has started, and whether it has finished.
+    /// Whether a replica's one-time scan for missing or incomplete segment files has started, and
+    /// whether it has finished.
     pub(super) is_hole_scan_started: bool,
     pub(super) is_hole_scan_done: bool,
     /// The segment that is being repaired, and the number of messages left to copy. This may stay

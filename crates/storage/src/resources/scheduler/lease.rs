@@ -124,8 +124,7 @@ impl BudgetLease {
             || (has_become_idle && self.has_reported_cost_in_flight)
     }
 
-    /// Returns true if the I/O may start. Otherwise the budget request `bid` stays pending at the
-    /// device.
+    /// Returns true if the I/O may start. Otherwise `budget_request` stays pending at the device.
     pub(super) fn acquire(&mut self, bid: BudgetRequest, now_us: u64) -> bool {
         if self.is_report_due(now_us)
             || (self.remaining_cost < bid.cost && self.pending_budget_request != Some(bid))

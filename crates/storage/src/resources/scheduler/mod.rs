@@ -228,7 +228,7 @@ impl<P: Platform> Shared<P> {
         }
     }
 
-    /// Waits until the scheduler admits a transfer of `bytes`, and then runs `io`.
+    /// Waits until the scheduler admits a request of `bytes`, and then runs `io`.
     pub(crate) async fn schedule<T>(
         &self,
         kind: (IoClass, Transfer),

@@ -70,7 +70,7 @@ impl<W> FairQueue<W> {
         }
     }
 
-    /// Whether the shard's own limits allow another transfer of this kind.
+    /// Whether the shard's own limits allow another request of this kind.
     fn is_within_limits(&self, transfer: Transfer, now_us: u64) -> bool {
         match transfer {
             Transfer::Read => {

@@ -350,7 +350,7 @@ pub fn assert_recovers_prefix(sim: &Sim, model: &LogModel, surviving_batches: us
     });
 }
 
-/// A receiver of an append result that either records it in a `AppendReply` or panics.
+/// A receiver of an append result that either records it in an `AppendReply` or panics.
 pub enum ReplyCallback {
     Recording(AppendReply),
     Panicking,
