@@ -68,7 +68,6 @@ impl Location {
         }
     }
 
-    /// The URL without its parameters.
     pub(crate) fn url_without_parameters(&self) -> String {
         match &self.kind {
             LocationKind::Directory(path) => path.display().to_string(),

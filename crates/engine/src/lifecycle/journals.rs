@@ -59,7 +59,7 @@ pub(crate) struct JournalSettings {
 }
 
 enum JournalSetupStage {
-    /// The old files are needed until their batches are in the segments.
+    /// The previous run's journal files are kept until their batches are written to the segments.
     Replaying {
         is_delay_logged: bool,
     },

@@ -28,9 +28,10 @@ pub struct TopicOptions {
 /// deletes nothing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct LegacyRetention {
-    /// The active segment never expires.
+    /// Whether `message_expiry` has its format 1 meaning, in which only sealed segments expire.
     pub(crate) expiry: bool,
-    /// Each partition keeps at least a segment plus 64 MiB.
+    /// Whether `max_topic_size` has its format 1 meaning, in which each partition keeps at least
+    /// one segment plus 64 MiB.
     pub(crate) size: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Reading message by message, the lag, and appending polled batches again.
+//! Tests of iterating over polled messages, of the consumer lag that a poll reports, and of
+//! appending polled batches to another partition.
 
 use std::fs;
 

@@ -64,7 +64,8 @@ pub(super) async fn last_batch_in_object(
     find_last_batch(partition, segment.base..below, segment.bytes, &index, read).await
 }
 
-/// Searches from the nearest index entry, and from the start if that finds nothing.
+/// Searches from the nearest index entry. If that finds no intact batch, searches again from the
+/// start of the segment.
 async fn find_last_batch<E>(
     partition: u32,
     offsets: Range<u64>,

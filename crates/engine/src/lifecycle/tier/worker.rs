@@ -93,7 +93,8 @@ struct WorkerState {
     jobs: CatalogJobQueue,
     catalog_change_count: Arc<AtomicU64>,
     events: Events,
-    /// The value of `catalog_change_count` at the last publication, plus one. 0 forces an update.
+    /// One more than the value that `catalog_change_count` had when the catalog was last published
+    /// to the bucket. Setting it to 0 forces another publication.
     published_change_count: AtomicU64,
     /// See [`TierStatus::is_new`]. It is atomic because the broker reads it for every send.
     is_new_data_dir: AtomicBool,

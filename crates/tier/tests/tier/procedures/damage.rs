@@ -29,7 +29,7 @@ fn mark_offsets_as_accepted_loss(fixture: &Fixture, offsets: Range<u64>) {
     fs::write(partition_file(fixture, gap_file_name(&offsets)), "").unwrap();
 }
 
-/// The key of the log that holds `offset`.
+/// Returns the object key of the uploaded `.log` file that holds `offset`.
 fn segment_object_key(fixture: &Fixture, offset: u64) -> String {
     let (keys, base) = (
         fixture.object_keys(fixture.incarnations_in_bucket()[0]),

@@ -1,5 +1,5 @@
-//! Restores that are read-only (drills), that have no catalog, or whose target directory already
-//! has messages.
+//! Restores that are read-only, whose bucket has no catalog, or whose target directory already has
+//! messages.
 
 use std::fs;
 use std::sync::Arc;
