@@ -95,8 +95,8 @@ impl RunResults {
     }
 }
 
-/// Runs all rounds, and reports the progress of all transfers to `live`. Calls `note` at the start
-/// of each step, with the zero-based round and step numbers and the step's name.
+/// Runs all rounds, and reports the progress of all transfers to `live`. Calls `on_step` at the
+/// start of each step, with the zero-based round and step numbers and the step's name.
 pub(crate) fn run<O: EngineOpener>(
     opener: &O,
     settings: &Settings,

@@ -56,7 +56,8 @@ impl JournalUse {
         }
     }
 
-    /// Combines two rounds. Each begins with empty journals, so their laps are not added.
+    /// Combines two rounds. Each round begins with empty journals, so the numbers of journal
+    /// wraparounds (laps) are not summed.
     pub(super) fn plus(self, other: JournalUse) -> JournalUse {
         JournalUse {
             capacity_bytes: self.capacity_bytes,

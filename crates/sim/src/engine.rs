@@ -21,7 +21,8 @@ use crate::world::World;
 
 /// The shards, shared resources and journals of one process.
 pub(crate) struct Engine {
-    /// The caches and limits that the partitions without a shard have in common.
+    /// The caches and limits shared by the partitions that the simulator calls directly instead of
+    /// through a shard.
     shared_resources: Shared<corelog_io::sim::SimPlatform>,
     shards: Shards,
     client: Client,

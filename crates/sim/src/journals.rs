@@ -2,8 +2,9 @@
 //! journals, hand their batches to the shards, open the partitions, remove the old files, then
 //! create and start new journals.
 //!
-//! Each shard has a journal, and the partitions without a shard share another. The catalog is
-//! modelled as an in-memory set of file numbers that survives every crash.
+//! Each shard has a journal. The shardless partitions, which the simulator calls directly instead
+//! of through a shard, share one more. The catalog is modelled as an in-memory set of file numbers
+//! that survives every crash.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -28,7 +29,8 @@ use crate::probes::Probe;
 use crate::world::World;
 
 const JOURNAL_DIR: &str = "/journal";
-/// The file number of the journal that the partitions without a shard share.
+/// The file number of the journal shared by the partitions that the simulator calls directly
+/// instead of through a shard.
 const SHARDLESS_JOURNAL_NUMBER: u32 = 9;
 /// The virtual time within which the journals must accept batches again after all faults have
 /// ended.
@@ -50,8 +52,8 @@ pub(crate) struct PersistentJournalState {
 pub(crate) struct Journals {
     setup: ProcessSetup,
     shards: Shards,
-    /// The journal of the partitions without a shard. `None` if this process has journaling
-    /// disabled and finds no old journals.
+    /// The journal shared by the partitions that the simulator calls directly instead of through a
+    /// shard. `None` if this process has journaling disabled and finds no old journals.
     pub(crate) shardless_journal: Option<Journal<SimPlatform>>,
     are_old_files_replaced: Cell<bool>,
 }
@@ -371,7 +373,8 @@ impl Journals {
         }
     }
 
-    /// Closes the journal of the partitions without a shard.
+    /// Closes the journal shared by the partitions that the simulator calls directly instead of
+    /// through a shard. It does not close the shards' own journals.
     pub(crate) async fn close(&self, world: &World) {
         if let Some(direct) = &self.shardless_journal
             && let Err(error) = direct.close().await

@@ -105,8 +105,8 @@ impl PartitionHandle {
         })
     }
 
-    /// Runs one retention pass on a partition without a shard. Returns `None` for other partitions,
-    /// whose shard does that itself.
+    /// Runs one retention pass on a partition that the simulator calls directly. Returns `None` for
+    /// a partition that a shard owns, because the shard runs retention itself.
     pub(crate) async fn apply_retention(
         &self,
         rule: Retention,

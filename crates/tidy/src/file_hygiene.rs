@@ -30,8 +30,8 @@ pub(crate) fn ignored_tests(source: &Source) -> Vec<Finding> {
         .collect()
 }
 
-/// Machine-specific folders, and the hosts of package registries, which the repository must not
-/// name. The strings are split so that this file does not match them.
+/// Machine-specific folders, which no file in the repository may mention. The strings here and in
+/// `REGISTRY_HOSTS` are split so that the check does not report this file.
 const MACHINE_SPECIFIC_PATHS: &[&str] = &[
     concat!("/wo", "rk/"),
     concat!("/fa", "rm/"),

@@ -104,8 +104,8 @@ async fn trim(world: &World, partition: usize, rng: &mut Rng) {
     check_trim(world, partition, "trim", result, Probe::Trimmed);
 }
 
-/// Sends the topic's retention rule and consumer groups to the partition. A partition without a
-/// shard applies the rule immediately.
+/// Sends the topic's retention rule and consumer groups to the partition. If the simulator calls
+/// the partition directly instead of through a shard, the rule is applied immediately.
 async fn apply_retention(world: &World, partition: usize, rng: &mut Rng) {
     let Some(handle) = world.handle(partition) else { return };
     let params = world.params.partition(partition);

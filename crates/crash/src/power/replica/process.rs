@@ -11,7 +11,7 @@ use super::script::{LogState, PARTITION, ReplicaStep, SEGMENT_BYTES, Script, bat
 use crate::checker::small_engine;
 use crate::topics::create_topic;
 
-/// The checker prints one of these if it finds a backup.
+/// If the checker finds a backup, it prints this line or `INCOMPLETE_BACKUP_LINE`.
 pub(super) const COMPLETE_BACKUP_LINE: &str = "complete backup";
 pub(super) const INCOMPLETE_BACKUP_LINE: &str = "incomplete backup";
 
