@@ -2,14 +2,14 @@
 //! dominates the build time.
 
 mod cli;
-mod consistency;
+mod report_consistency;
 mod fallback;
 mod final_sync;
 mod help;
 mod html_page;
 mod input;
 mod journal;
-mod leftovers;
+mod leftover_files;
 mod options;
 mod overwrite;
 mod partial_results;
@@ -20,4 +20,4 @@ mod series;
 mod signals;
 mod support;
 mod thresholds;
-mod width;
+mod output_width;

@@ -15,7 +15,7 @@ use crate::handle::{
 };
 use crate::journals::Journals;
 use crate::params::{AccessPath, ProcessSetup};
-use crate::probes::Probe;
+use crate::coverage_probes::Probe;
 use crate::purge::move_to_trash;
 use crate::world::World;
 

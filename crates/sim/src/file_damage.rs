@@ -11,7 +11,7 @@ use corelog_io::sim::Rng;
 use corelog_storage::MANIFEST_FILE;
 
 use crate::engine::partition_dir;
-use crate::probes::Probe;
+use crate::coverage_probes::Probe;
 use crate::world::World;
 
 /// Returns the first offset and path of each of a partition's files of one kind.

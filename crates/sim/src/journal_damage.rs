@@ -10,7 +10,7 @@ use corelog_io::sim::Rng;
 
 use crate::engine::incarnation;
 use crate::journals::path;
-use crate::probes::Probe;
+use crate::coverage_probes::Probe;
 use crate::world::World;
 
 /// The records that injected damage has destroyed, by journal number.

@@ -25,7 +25,7 @@ use crate::engine::{check_failure_has_injected_cause, incarnation, partition_id}
 use crate::handle::{AdminOperationError, classify_control_error, classify_open_error};
 use crate::journal_damage::{self, LostRecordsByJournal};
 use crate::params::{AccessPath, ProcessSetup};
-use crate::probes::Probe;
+use crate::coverage_probes::Probe;
 use crate::world::World;
 
 const JOURNAL_DIR: &str = "/journal";

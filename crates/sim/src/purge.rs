@@ -8,7 +8,7 @@ use corelog_io::{Disk, IoError, Platform};
 
 use crate::engine::{Engine, check_failure_has_injected_cause, incarnation, partition_dir};
 use crate::handle::AdminOperationError;
-use crate::probes::Probe;
+use crate::coverage_probes::Probe;
 use crate::world::World;
 
 const TRASH_DIR: &str = "/trash";

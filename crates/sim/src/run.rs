@@ -21,13 +21,13 @@ use crate::batches::ProducerBatch;
 use crate::engine::{Engine, check_failure_has_injected_cause};
 use crate::file_damage;
 use crate::handle::AppendOutcome;
-use crate::idle;
+use crate::idle_checks;
 use crate::injected_faults::InjectedFaults;
 use crate::journal_damage;
 use crate::journals;
 use crate::oracle::Crash;
 use crate::params::Params;
-use crate::probes::{CoverageCounts, Probe};
+use crate::coverage_probes::{CoverageCounts, Probe};
 use crate::purge;
 use crate::replica;
 use crate::world::World;
@@ -439,7 +439,7 @@ async fn run_process(world: &Rc<World>, opened: &Cell<bool>, rng: &mut Rng) {
     for partition in 0..world.partitions.len() {
         read_and_check_whole_log(world, partition, rng).await;
     }
-    idle::check_idle_state(world, &engine).await;
+    idle_checks::check_idle_state(world, &engine).await;
     if rng.chance(1, 2) {
         close_all(world, &engine).await;
     }

@@ -18,7 +18,7 @@ use crate::injected_faults::InjectedFaults;
 use crate::journals::PersistentJournalState;
 use crate::oracle::{ObservedBounds, Oracle, Violation};
 use crate::params::{FaultParams, Params};
-use crate::probes::{CoverageCounts, Probe};
+use crate::coverage_probes::{CoverageCounts, Probe};
 
 /// The simulator's state for one partition.
 pub(crate) struct PartitionState {

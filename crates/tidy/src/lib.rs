@@ -10,7 +10,7 @@ mod finding;
 mod io_isolation;
 mod known_failures;
 mod layers;
-mod manifest;
+mod cargo_manifest;
 mod markdown;
 mod repository;
 mod source;
@@ -41,7 +41,7 @@ fn repository_sources_and_documents_are_loaded() {
 fn manifests_declare_only_allowed_dependencies() {
     let manifests = REPOSITORY.documents_ending_with("Cargo.toml");
     assert_no_findings(
-        manifests.flat_map(|file| manifest::forbidden_dependencies(&file.path, &file.text)),
+        manifests.flat_map(|file| cargo_manifest::forbidden_dependencies(&file.path, &file.text)),
     );
 }
 
@@ -49,7 +49,7 @@ fn manifests_declare_only_allowed_dependencies() {
 fn members_inherit_the_workspace_lints() {
     let manifests = REPOSITORY.documents_ending_with("Cargo.toml");
     assert_no_findings(
-        manifests.flat_map(|file| manifest::missing_workspace_lints(&file.path, &file.text)),
+        manifests.flat_map(|file| cargo_manifest::missing_workspace_lints(&file.path, &file.text)),
     );
 }
 

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use super::image::Image;
 use super::machine::{HarnessError, run};
-use super::recorder::{Recording, RecordingDevice};
+use super::recording_device::{Recording, RecordingDevice};
 
 /// The UUID of every XFS file system created here. XFS stores the UUID in each metadata block, so a
 /// write that contains it is recognized as metadata.

@@ -31,7 +31,7 @@ pub mod cut;
 pub mod device;
 pub mod image;
 pub mod plan;
-pub mod recorder;
+pub mod recording_device;
 pub mod replica;
 pub mod round;
 pub mod stats;

@@ -8,7 +8,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::recorder::Recording;
+use super::recording_device::Recording;
 use super::verify::CHECKPOINT_MARKER;
 use crate::ledger::{Entry, Event, Ledger};
 

@@ -5,7 +5,7 @@ mod directories;
 mod durability;
 mod faults;
 mod images;
-mod running;
+mod executor;
 
 use std::collections::BTreeSet;
 use std::future::{Future, poll_fn};

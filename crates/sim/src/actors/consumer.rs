@@ -12,9 +12,9 @@ use corelog_storage::{Ack, ConsumerKey, From, PollQuery, Watermarks};
 
 use super::reader::poll;
 use crate::handle::PartitionHandle;
-use crate::offset_calls::ConsumerOffsetOutcome;
+use crate::consumer_offset_and_trim_calls::ConsumerOffsetOutcome;
 use crate::oracle::{OffsetValue, PollBounds};
-use crate::probes::Probe;
+use crate::coverage_probes::Probe;
 use crate::world::World;
 
 /// Returns the key of a partition's consumer actor. Even numbers are consumers, and odd numbers are

@@ -9,7 +9,7 @@ use corelog_io::sim::{Fault, Rng, errno};
 
 use crate::engine::partition_dir;
 use crate::file_damage;
-use crate::probes::Probe;
+use crate::coverage_probes::Probe;
 use crate::world::World;
 
 /// The operations that can be made to fail, each with its errno.

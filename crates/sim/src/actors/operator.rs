@@ -11,7 +11,7 @@ use corelog_storage::{Ack, Policy, Trimmed};
 use crate::engine::{Engine, check_failure_has_injected_cause};
 use crate::file_damage;
 use crate::handle::{AdminOperationError, AppendOutcome, PartitionHandle};
-use crate::probes::Probe;
+use crate::coverage_probes::Probe;
 use crate::purge::purge;
 use crate::world::World;
 

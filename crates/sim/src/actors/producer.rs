@@ -13,7 +13,7 @@ use crate::batches::ProducerBatch;
 use crate::engine::{incarnation, now_us};
 use crate::handle::{AppendOutcome, PartitionHandle, classify_shard_append};
 use crate::params::AccessPath;
-use crate::probes::Probe;
+use crate::coverage_probes::Probe;
 use crate::world::World;
 
 /// Sends this producer's appends for one process.

@@ -13,7 +13,7 @@ use corelog_storage::{ConsumerKey, From, PollQuery, Watermarks};
 use crate::file_damage;
 use crate::handle::{PartitionHandle, PollOutcome};
 use crate::oracle::{OffsetValue, PollBounds, PollRequest, PollResponse, PollSummary, Violation};
-use crate::probes::Probe;
+use crate::coverage_probes::Probe;
 use crate::world::World;
 
 /// A wait that is longer than any delay that can be injected into a read.

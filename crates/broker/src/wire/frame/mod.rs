@@ -26,7 +26,7 @@ mod frame_kind {
 
 /// The byte positions of the header fields. The fields before `CLIENT_ID_AT` are common to
 /// requests, replies and evictions.
-mod position {
+mod header_layout {
     pub(super) const FRAME_SIZE_AT: usize = 48;
     pub(super) const FRAME_KIND_AT: usize = 60;
     /// The end of the prefix that a reply echoes from its request.

@@ -1,6 +1,6 @@
 //! Encodes the headers of replies and evictions.
 
-use super::{HEADER_LEN, Request, frame_kind, position};
+use super::{HEADER_LEN, Request, frame_kind, header_layout};
 
 /// The protocol's reasons for evicting a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,39 +49,39 @@ pub(crate) fn encode_reply_header(
     body_len: usize,
 ) -> [u8; HEADER_LEN] {
     let mut header = [0; HEADER_LEN];
-    header[..position::ECHOED_PREFIX_END]
-        .copy_from_slice(&request.header[..position::ECHOED_PREFIX_END]);
+    header[..header_layout::ECHOED_PREFIX_END]
+        .copy_from_slice(&request.header[..header_layout::ECHOED_PREFIX_END]);
     // Clear the echoed checksum fields, because replies have no checksums.
     header[..32].fill(0);
     let len = u32::try_from(HEADER_LEN + body_len).expect("bodies are bounded far below 4 GiB");
-    write_field(&mut header, position::FRAME_SIZE_AT, &len.to_le_bytes());
-    header[position::FRAME_KIND_AT] = frame_kind::REPLY;
-    write_field(&mut header, position::REPLY_CLIENT_ID_AT, &request.client_id.to_le_bytes());
-    write_field(&mut header, position::REPLY_OP_NUMBER_AT, &session.to_le_bytes());
-    write_field(&mut header, position::REPLY_COMMIT_NUMBER_AT, &session.to_le_bytes());
-    header[position::REPLY_TIMESTAMP_AT..position::REPLY_TIMESTAMP_AT + 8]
-        .copy_from_slice(&request.header[position::TIMESTAMP_AT..position::TIMESTAMP_AT + 8]);
+    write_field(&mut header, header_layout::FRAME_SIZE_AT, &len.to_le_bytes());
+    header[header_layout::FRAME_KIND_AT] = frame_kind::REPLY;
+    write_field(&mut header, header_layout::REPLY_CLIENT_ID_AT, &request.client_id.to_le_bytes());
+    write_field(&mut header, header_layout::REPLY_OP_NUMBER_AT, &session.to_le_bytes());
+    write_field(&mut header, header_layout::REPLY_COMMIT_NUMBER_AT, &session.to_le_bytes());
+    header[header_layout::REPLY_TIMESTAMP_AT..header_layout::REPLY_TIMESTAMP_AT + 8]
+        .copy_from_slice(&request.header[header_layout::TIMESTAMP_AT..header_layout::TIMESTAMP_AT + 8]);
     write_field(
         &mut header,
-        position::REPLY_REQUEST_NUMBER_AT,
+        header_layout::REPLY_REQUEST_NUMBER_AT,
         &request.request_number.to_le_bytes(),
     );
-    header[position::REPLY_OPERATION_CODE_AT] = operation;
-    write_field(&mut header, position::REPLY_STATUS_AT, &status.to_le_bytes());
+    header[header_layout::REPLY_OPERATION_CODE_AT] = operation;
+    write_field(&mut header, header_layout::REPLY_STATUS_AT, &status.to_le_bytes());
     header
 }
 
 /// Encodes the frame that evicts `client`. It has no body.
 pub(crate) fn encode_eviction(client: u128, why: ClientEvictionReason) -> [u8; HEADER_LEN] {
     let mut header = [0; HEADER_LEN];
-    write_field(&mut header, position::FRAME_SIZE_AT, &(HEADER_LEN as u32).to_le_bytes());
-    header[position::FRAME_KIND_AT] = frame_kind::EVICTION;
-    write_field(&mut header, position::EVICTION_CLIENT_ID_AT, &client.to_le_bytes());
+    write_field(&mut header, header_layout::FRAME_SIZE_AT, &(HEADER_LEN as u32).to_le_bytes());
+    header[header_layout::FRAME_KIND_AT] = frame_kind::EVICTION;
+    write_field(&mut header, header_layout::EVICTION_CLIENT_ID_AT, &client.to_le_bytes());
     if let ClientEvictionReason::UnsupportedVersion { max, min } = why {
-        write_field(&mut header, position::EVICTION_VERSION_MAX_AT, &max.to_le_bytes());
-        write_field(&mut header, position::EVICTION_VERSION_MIN_AT, &min.to_le_bytes());
+        write_field(&mut header, header_layout::EVICTION_VERSION_MAX_AT, &max.to_le_bytes());
+        write_field(&mut header, header_layout::EVICTION_VERSION_MIN_AT, &min.to_le_bytes());
     }
-    header[position::EVICTION_REASON_AT] = why.code();
+    header[header_layout::EVICTION_REASON_AT] = why.code();
     header
 }
 

@@ -1,6 +1,6 @@
 //! Decodes and validates a request header.
 
-use super::{FRAME_BYTES_MAX, HEADER_LEN, frame_kind, position};
+use super::{FRAME_BYTES_MAX, HEADER_LEN, frame_kind, header_layout};
 use crate::wire::operation::{Operation, Query};
 
 /// A decoded request header.
@@ -52,7 +52,7 @@ pub(crate) enum FrameError {
 /// # Errors
 /// The length is below the header's or above `max`.
 pub(crate) fn frame_len(header: &[u8; HEADER_LEN], max: usize) -> Result<usize, FrameError> {
-    let size = u32_at(header, position::FRAME_SIZE_AT);
+    let size = u32_at(header, header_layout::FRAME_SIZE_AT);
     let len = size as usize;
     if (HEADER_LEN..=max).contains(&len) {
         Ok(len)
@@ -68,19 +68,19 @@ impl Request {
     /// The header is one that the reference server rejects: see [`FrameError`].
     pub(crate) fn decode(header: &[u8; HEADER_LEN]) -> Result<Request, FrameError> {
         frame_len(header, FRAME_BYTES_MAX)?;
-        if header[position::FRAME_KIND_AT] != frame_kind::REQUEST {
-            return Err(FrameError::NotARequest(header[position::FRAME_KIND_AT]));
+        if header[header_layout::FRAME_KIND_AT] != frame_kind::REQUEST {
+            return Err(FrameError::NotARequest(header[header_layout::FRAME_KIND_AT]));
         }
-        let operation = Operation::of(header[position::OPERATION_CODE_AT])
-            .ok_or(FrameError::UnknownOperation(header[position::OPERATION_CODE_AT]))?;
+        let operation = Operation::of(header[header_layout::OPERATION_CODE_AT])
+            .ok_or(FrameError::UnknownOperation(header[header_layout::OPERATION_CODE_AT]))?;
         let request = Request {
             header: *header,
             operation,
-            query_code: u32_at(header, position::QUERY_CODE_AT),
-            client_id: u128_at(header, position::CLIENT_ID_AT),
-            session_number: u64_at(header, position::SESSION_NUMBER_AT),
-            request_number: u64_at(header, position::REQUEST_NUMBER_AT),
-            checksum: u128_at(header, position::REQUEST_CHECKSUM_AT),
+            query_code: u32_at(header, header_layout::QUERY_CODE_AT),
+            client_id: u128_at(header, header_layout::CLIENT_ID_AT),
+            session_number: u64_at(header, header_layout::SESSION_NUMBER_AT),
+            request_number: u64_at(header, header_layout::REQUEST_NUMBER_AT),
+            checksum: u128_at(header, header_layout::REQUEST_CHECKSUM_AT),
         };
         if request.client_id == 0 {
             return Err(FrameError::ZeroClientId);
@@ -122,13 +122,13 @@ mod tests {
 
     fn valid_header() -> [u8; HEADER_LEN] {
         let mut header = [0; HEADER_LEN];
-        header[position::FRAME_SIZE_AT..position::FRAME_SIZE_AT + 4]
+        header[header_layout::FRAME_SIZE_AT..header_layout::FRAME_SIZE_AT + 4]
             .copy_from_slice(&300_u32.to_le_bytes());
-        header[position::FRAME_KIND_AT] = frame_kind::REQUEST;
-        header[position::CLIENT_ID_AT] = 7;
-        header[position::SESSION_NUMBER_AT] = 3;
-        header[position::REQUEST_NUMBER_AT] = 2;
-        header[position::OPERATION_CODE_AT] = 128;
+        header[header_layout::FRAME_KIND_AT] = frame_kind::REQUEST;
+        header[header_layout::CLIENT_ID_AT] = 7;
+        header[header_layout::SESSION_NUMBER_AT] = 3;
+        header[header_layout::REQUEST_NUMBER_AT] = 2;
+        header[header_layout::OPERATION_CODE_AT] = 128;
         header
     }
 
@@ -149,20 +149,20 @@ mod tests {
         type HeaderMutation = fn(&mut [u8; HEADER_LEN]);
         let wrong: [(HeaderMutation, FrameError); 9] = [
             (
-                |h| h[position::FRAME_SIZE_AT..position::FRAME_SIZE_AT + 4].fill(0),
+                |h| h[header_layout::FRAME_SIZE_AT..header_layout::FRAME_SIZE_AT + 4].fill(0),
                 FrameError::InvalidSize { size: 0, max: FRAME_BYTES_MAX },
             ),
             (
-                |h| h[position::FRAME_SIZE_AT + 3] = 4,
+                |h| h[header_layout::FRAME_SIZE_AT + 3] = 4,
                 FrameError::InvalidSize { size: (4 << 24) + 300, max: FRAME_BYTES_MAX },
             ),
-            (|h| h[position::FRAME_KIND_AT] = 8, FrameError::NotARequest(8)),
-            (|h| h[position::OPERATION_CODE_AT] = 0, FrameError::UnknownOperation(0)),
-            (|h| h[position::OPERATION_CODE_AT] = 64, FrameError::UnknownOperation(64)),
-            (|h| h[position::CLIENT_ID_AT] = 0, FrameError::ZeroClientId),
-            (|h| h[position::SESSION_NUMBER_AT] = 0, FrameError::InvalidSessionOrRequestNumber),
-            (|h| h[position::REQUEST_NUMBER_AT] = 0, FrameError::InvalidSessionOrRequestNumber),
-            (|h| h[position::OPERATION_CODE_AT] = 1, FrameError::InvalidSessionOrRequestNumber),
+            (|h| h[header_layout::FRAME_KIND_AT] = 8, FrameError::NotARequest(8)),
+            (|h| h[header_layout::OPERATION_CODE_AT] = 0, FrameError::UnknownOperation(0)),
+            (|h| h[header_layout::OPERATION_CODE_AT] = 64, FrameError::UnknownOperation(64)),
+            (|h| h[header_layout::CLIENT_ID_AT] = 0, FrameError::ZeroClientId),
+            (|h| h[header_layout::SESSION_NUMBER_AT] = 0, FrameError::InvalidSessionOrRequestNumber),
+            (|h| h[header_layout::REQUEST_NUMBER_AT] = 0, FrameError::InvalidSessionOrRequestNumber),
+            (|h| h[header_layout::OPERATION_CODE_AT] = 1, FrameError::InvalidSessionOrRequestNumber),
         ];
         for (number, (set, error)) in wrong.into_iter().enumerate() {
             let mut header = valid_header();
@@ -174,9 +174,9 @@ mod tests {
     #[test]
     fn a_query_header_without_a_session_number_is_accepted() {
         let mut header = valid_header();
-        header[position::OPERATION_CODE_AT] = 2;
-        (header[position::SESSION_NUMBER_AT], header[position::REQUEST_NUMBER_AT]) = (0, 0);
-        header[position::QUERY_CODE_AT] = 100;
+        header[header_layout::OPERATION_CODE_AT] = 2;
+        (header[header_layout::SESSION_NUMBER_AT], header[header_layout::REQUEST_NUMBER_AT]) = (0, 0);
+        header[header_layout::QUERY_CODE_AT] = 100;
         assert_eq!(Request::decode(&header).unwrap().query_code, 100);
     }
 }

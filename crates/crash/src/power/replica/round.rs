@@ -16,7 +16,7 @@ use crate::power::cut::{LOSS_PATTERNS, LossPattern, PowerCut};
 use crate::power::device::{Device, FileSystem};
 use crate::power::image::Image;
 use crate::power::machine::HarnessError;
-use crate::power::recorder::Recording;
+use crate::power::recording_device::Recording;
 use crate::power::round::{Harness, PROCESS_TIMEOUT, RoundError};
 use crate::power::supervisor::{KillLimits, supervise};
 use crate::power::trace::DeviceTrace;

@@ -3,7 +3,7 @@
 //! writes to the bucket (`upload_round`), and sealing and eviction (`local_job`).
 
 mod garbage;
-mod local_job;
+mod local_maintenance;
 mod reappeared_files;
 mod reconcile;
 mod state;

@@ -1,6 +1,6 @@
 //! Appends: ordering, write sizes, write budgets and open files.
 
-mod active_files;
+mod write_handle_limit;
 mod append_and_poll;
 mod concurrent_tasks;
 mod large_offsets;

@@ -6,7 +6,7 @@ use corelog_io::{BLOCK, Clock, Platform};
 use crate::engine::Engine;
 use crate::file_damage;
 use crate::handle::PartitionHandle;
-use crate::probes::Probe;
+use crate::coverage_probes::Probe;
 use crate::world::World;
 
 /// How long the engine is left idle before it is checked. This is long enough for a shard to run
