@@ -8,7 +8,9 @@ fn main() {
     println!("cargo::rerun-if-env-changed=CORELOG_COMMIT");
     let given = env::var("CORELOG_COMMIT").ok().filter(|commit| !commit.is_empty());
     let mut version = env!("CARGO_PKG_VERSION").to_owned();
-    if let Some(commit) = given.or_else(packaged_commit).or_else(checkout_commit) {
+    if let Some(commit) =
+        given.or_else(commit_hash_from_cargo_package).or_else(commit_hash_from_git)
+    {
         println!("cargo::rustc-env=CORELOG_COMMIT={commit}");
         version += &format!(" ({commit})");
     }
@@ -16,7 +18,7 @@ fn main() {
 }
 
 /// The commit that `cargo package` recorded.
-fn packaged_commit() -> Option<String> {
+fn commit_hash_from_cargo_package() -> Option<String> {
     let info = fs::read_to_string(".cargo_vcs_info.json").ok()?;
     let commit = info.split_once(r#""sha1": ""#)?.1.get(..12)?;
     Some(commit.to_owned() + if info.contains(r#""dirty": true"#) { "-dirty" } else { "" })
@@ -24,7 +26,7 @@ fn packaged_commit() -> Option<String> {
 
 /// Returns the commit of this checkout. Debug builds omit it, because otherwise every commit would
 /// trigger a rebuild.
-fn checkout_commit() -> Option<String> {
+fn commit_hash_from_git() -> Option<String> {
     env::var("PROFILE").ok().filter(|profile| profile == "release")?;
     let root = git(&["rev-parse", "--show-toplevel"])?;
     // A copy inside another project's repository must not report that project's commit.

@@ -73,7 +73,7 @@ fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
     for case in SCENARIOS {
         let batch = micro::batches(case.messages_per_batch, case.payload_bytes)?.remove(0);
         let appends = AppendLoad { run, engine: &engine, scenario: case, batch };
-        appends.count_allocations(warm_up, false)?;
+        appends.count_shard_and_caller_allocations(warm_up, false)?;
         let mut add = |label: &str, each: f64| {
             let label = format!("{}: {label}", case.label);
             let goal = if label.ends_with("ours") { "0" } else { "" };
@@ -82,7 +82,7 @@ fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
                 .add(Sample { engine: each, ..Sample::default() });
         };
         for _ in run.rounds() {
-            let (shard, caller) = appends.count_allocations(steady, false)?;
+            let (shard, caller) = appends.count_shard_and_caller_allocations(steady, false)?;
             add("shard's thread", shard as f64 / f64::from(steady));
             if !case.runs_on_shard {
                 add("caller's thread", caller as f64 / f64::from(steady));
@@ -115,7 +115,11 @@ struct AppendLoad<'a> {
 impl AppendLoad<'_> {
     /// Makes `count` appends, one at a time. Returns the number of allocations on the shard's
     /// thread and on the caller's. The shard's count includes allocations for unrelated work.
-    fn count_allocations(&self, count: u32, trace: bool) -> Result<(u64, u64), Failed> {
+    fn count_shard_and_caller_allocations(
+        &self,
+        count: u32,
+        trace: bool,
+    ) -> Result<(u64, u64), Failed> {
         let AppendScenario { runs_on_shard: on_shard, ack, topic, .. } = self.scenario;
         let (to, batch) = (partition(topic, 0), self.batch.clone());
         if on_shard {
@@ -149,7 +153,7 @@ impl AppendLoad<'_> {
     /// Makes `count` traced appends, and attributes the allocations on the shard's thread to call
     /// sites.
     fn allocations_by_site(&self, count: u32) -> Result<AllocationsBySite, Failed> {
-        self.count_allocations(count, true)?;
+        self.count_shard_and_caller_allocations(count, true)?;
         let traces = self.engine.on_shard(|_| async { Ok(traced(false)) })?;
         let mut sites = AllocationsBySite::new();
         for site in traces.iter().filter_map(blame) {

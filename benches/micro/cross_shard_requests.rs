@@ -125,7 +125,10 @@ fn measure_scenario(run: &Run<'_>, scenario: Scenario) -> Result<RoundTripStats,
 }
 
 /// Returns the partitions that `shard` owns if `own` is true, and the other partitions otherwise.
-fn partitions_by_ownership(shard: &ShardContext, own: bool) -> impl Iterator<Item = PartitionId> {
+fn owned_or_unowned_partitions(
+    shard: &ShardContext,
+    own: bool,
+) -> impl Iterator<Item = PartitionId> {
     let all = (0..2 * PRODUCERS_PER_SHARD as u32).map(|number| partition(0, number));
     all.filter(move |id| shard.owns(*id) == own)
 }
@@ -138,7 +141,7 @@ fn start_producers(
     stop: &Arc<AtomicBool>,
     appends: &Arc<AtomicU64>,
 ) {
-    for to in partitions_by_ownership(shard, true) {
+    for to in owned_or_unowned_partitions(shard, true) {
         let (producer, batch) = (shard.clone(), batch.clone());
         let (stop, appends) = (Arc::clone(stop), Arc::clone(appends));
         shard.spawn(async move {
@@ -159,7 +162,7 @@ async fn time_round_trips(
     shard: ShardContext,
     time: Duration,
 ) -> Result<(Latency, Duration), Failed> {
-    let others = Rc::new(partitions_by_ownership(&shard, false).collect::<Vec<_>>());
+    let others = Rc::new(owned_or_unowned_partitions(&shard, false).collect::<Vec<_>>());
     let mut latency = Latency::default();
     // Warm up, and give the producers time to start.
     for to in others.iter().cycle().take(200) {

@@ -19,7 +19,7 @@ const PAYLOAD_BYTES: usize = 100;
 const PRODUCERS: u32 = 64;
 
 /// How long an idle shard busy-polls for work before it sleeps, in `measure_spinning_shard`.
-const SPIN_TIME: Duration = Duration::from_micros(100);
+const SHARD_BUSY_POLL_TIME: Duration = Duration::from_micros(100);
 
 /// The topic with `enforce_fsync`, whose writes use O_DSYNC. A single producer uses partition 0,
 /// and concurrent producers share partition 1.
@@ -115,7 +115,8 @@ impl DurableBench<'_> {
     fn measure_spinning_shard(&self, round: u32, table: &mut Table) -> Result<(), Failed> {
         let dir = self.run.fresh_dir(1)?;
         let interrupt = &self.run.interrupt;
-        let engine = OneShard::open_spinning(&dir, Limits::default(), SPIN_TIME, interrupt)?;
+        let engine =
+            OneShard::open_spinning(&dir, Limits::default(), SHARD_BUSY_POLL_TIME, interrupt)?;
         let config = TopicConfig { enforce_fsync: true, ..TopicConfig::default() };
         engine.topic(DSYNC_TOPIC, config)?;
         let warm_up = DurableBench {

@@ -31,7 +31,7 @@ const BATCHES_PER_PARTITION: u32 = 10;
 /// journal is in use, so the batches bypass it only because of their size.
 const PARTITIONS_FOR_LARGE_BATCHES: u32 = 16;
 /// Disk space that a partition takes beyond its batches.
-const PARTITION_OVERHEAD_BYTES: u64 = 128 << 10;
+const PARTITION_DISK_OVERHEAD_BYTES: u64 = 128 << 10;
 /// A load that still mostly bypasses the journal after this time fails, because it would never fill
 /// the journal often enough to finish.
 const JOURNAL_UNUSED_TIMEOUT: Duration = Duration::from_secs(10);
@@ -204,7 +204,7 @@ struct LoadResult {
     batches: u64,
     elapsed: Duration,
     /// The journal's activity. `None` if the load ran for a fixed time.
-    journal: Option<JournalUse>,
+    journal_usage: Option<JournalUse>,
 }
 
 impl LoadResult {
@@ -217,7 +217,7 @@ impl JournalBench<'_> {
     fn measure_durable_appends(&mut self, partitions: u32) -> Result<(), Failed> {
         let one =
             || Ok(self.produce(true, PRODUCERS, 1, self.stop_after_millis(2000))?.batches_per_s());
-        let (one, spread) = with_baseline_around(one, || {
+        let (one, spread) = measure_between_two_baselines(one, || {
             self.produce(true, PRODUCERS, partitions, StopAfter::JournalWraparounds)
         })?;
         let label = format!("durable 100 B, {PRODUCERS} producers, {partitions} partitions");
@@ -312,7 +312,7 @@ impl JournalBench<'_> {
         };
         let without = || Ok(side(false, self.stop_after_millis(2000))?.batches_per_s());
         let (without, with) =
-            with_baseline_around(without, || side(true, StopAfter::JournalWraparounds))?;
+            measure_between_two_baselines(without, || side(true, StopAfter::JournalWraparounds))?;
         let label = format!("1 KB batches, {partitions} partitions in turn");
         let new =
             |row: Row| row.unit(Unit::MbPerS).beside(NO_JOURNAL_LABEL, Ratio::Times).reach("5 x");
@@ -330,12 +330,18 @@ impl JournalBench<'_> {
         let (dir, partitions) = (self.run.fresh_dir(0)?, self.args.partitions);
         let observe = |step, batches| self.run_child(&dir, step, partitions, batches);
         observe(ChildProcessStep::Prepare, BATCHES_PER_PARTITION)?;
-        let clean =
-            || reported_value(&observe(ChildProcessStep::Clean, BATCHES_PER_PARTITION)?, "served");
-        let (clean, (killed, recovered)) = with_baseline_around(clean, || {
+        let clean = || {
+            value_reported_by_child(
+                &observe(ChildProcessStep::Clean, BATCHES_PER_PARTITION)?,
+                "served",
+            )
+        };
+        let (clean, (killed, recovered)) = measure_between_two_baselines(clean, || {
             let killed = observe(ChildProcessStep::Kill, BATCHES_PER_PARTITION)?;
-            let recovered =
-                observe(ChildProcessStep::Recover, reported_value(&killed, "batches")? as u32)?;
+            let recovered = observe(
+                ChildProcessStep::Recover,
+                value_reported_by_child(&killed, "batches")? as u32,
+            )?;
             // An open with the journal disabled removes the journal files. Do one here, so that the
             // following baseline measurement does not include that work.
             observe(ChildProcessStep::Clean, BATCHES_PER_PARTITION)?;
@@ -347,10 +353,12 @@ impl JournalBench<'_> {
             let baseline = "clean open without the journal";
             let new = |row: Row| row.unit(Unit::Ms).beside(baseline, Ratio::Times).reach(goal);
             let label = format!("{partitions} partitions after SIGKILL: {label}");
-            self.add_sample(&label, new, reported_value(&recovered, name)?, clean);
+            self.add_sample(&label, new, value_reported_by_child(&recovered, name)?, clean);
         }
-        let (fill, backlog) =
-            (reported_value(&killed, "fill")? * 100.0, reported_value(&killed, "backlog")?);
+        let (fill, backlog) = (
+            value_reported_by_child(&killed, "fill")? * 100.0,
+            value_reported_by_child(&killed, "backlog")?,
+        );
         self.table.note(format!(
             "round {}, at SIGKILL: journals {fill:.0} % full, {backlog:.0} MiB not yet drained",
             self.round + 1
@@ -364,7 +372,7 @@ impl JournalBench<'_> {
         self.run.fresh_dir(0)?;
         self.run
             .place
-            .need_space(u64::from(all) * PARTITION_OVERHEAD_BYTES, Some("--partitions"))?;
+            .need_space(u64::from(all) * PARTITION_DISK_OVERHEAD_BYTES, Some("--partitions"))?;
         let side = |partitions| -> Result<child::Told, Failed> {
             let dir = self.run.fresh_dir(0)?;
             let mut reported =
@@ -375,8 +383,8 @@ impl JournalBench<'_> {
                 partitions,
                 BATCHES_PER_PARTITION,
             )?);
-            let times =
-                ["create", "write", "close", "served"].map(|name| reported_value(&reported, name));
+            let times = ["create", "write", "close", "served"]
+                .map(|name| value_reported_by_child(&reported, name));
             reported.push(("total".to_owned(), times.into_iter().sum::<Result<f64, _>>()?));
             Ok(reported)
         };
@@ -396,8 +404,8 @@ impl JournalBench<'_> {
             self.add_sample(
                 &label,
                 new,
-                reported_value(&of_all, name)?,
-                reported_value(&of_few, name)?,
+                value_reported_by_child(&of_all, name)?,
+                value_reported_by_child(&of_few, name)?,
             );
         }
         Ok(())
@@ -460,7 +468,7 @@ impl JournalBench<'_> {
                 }
             };
             if is_over {
-                return Ok(LoadResult { batches, elapsed, journal });
+                return Ok(LoadResult { batches, elapsed, journal_usage: journal });
             }
         }
     }
@@ -501,7 +509,9 @@ impl JournalBench<'_> {
     }
 
     fn add_journal_usage_note(&mut self, label: &str, sustained: &LoadResult) {
-        let LoadResult { batches, elapsed, journal: Some(journal) } = sustained else { return };
+        let LoadResult { batches, elapsed, journal_usage: Some(journal) } = sustained else {
+            return;
+        };
         self.table.note(format!(
             "round {}, {label}: {:.1} laps of {:.0} MiB in {elapsed:.1?}, {} of {batches} batches \
              journaled, {} drains, {} waits for room",
@@ -517,7 +527,7 @@ impl JournalBench<'_> {
 
 /// Runs `baseline` before and after `measured`. Returns the mean of the two baselines, and the
 /// result of `measured`.
-fn with_baseline_around<T>(
+fn measure_between_two_baselines<T>(
     baseline: impl Fn() -> Result<f64, Failed>,
     measured: impl FnOnce() -> Result<T, Failed>,
 ) -> Result<(f64, T), Failed> {
@@ -530,7 +540,7 @@ fn mb_per_s(batches_per_s: f64, batch: &Bytes) -> f64 {
     batches_per_s * batch.len() as f64 / 1e6
 }
 
-fn reported_value(reported: &child::Told, name: &str) -> Result<f64, Failed> {
+fn value_reported_by_child(reported: &child::Told, name: &str) -> Result<f64, Failed> {
     Ok(child::find(reported, name)
         .ok_or_else(|| format!("the measured process reported no {name}"))?)
 }

@@ -16,7 +16,7 @@ use corelog_bench::micro::{
 /// The number of waiting polls.
 const WAITING_POLLS: u32 = 1000;
 /// The polls' timeout, which is longer than the benchmark takes.
-const MAX_WAIT: Duration = Duration::from_secs(3600);
+const POLL_TIMEOUT: Duration = Duration::from_secs(3600);
 
 pub(crate) fn main() -> ExitCode {
     micro::main::<Options>("waits", env!("CARGO_TARGET_TMPDIR"), measure)
@@ -48,7 +48,8 @@ fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
             let name = format!("{label}: CPU while nothing comes, % of one core");
             let sample = Sample { engine: with, beside: Some(without), cpu: None };
             table.row(&name, new).add(sample);
-            let (took, cpu) = measure_waking_all_polls(&client, topic, partitions, calls, &batch)?;
+            let (took, cpu) =
+                measure_wakeup_elapsed_ms_and_cpu_us(&client, topic, partitions, calls, &batch)?;
             end[topic as usize] += 1;
             let sample = |engine| Sample { engine, beside: None, cpu: None };
             let name = format!("{label}: from the first append to the last answer");
@@ -80,7 +81,7 @@ fn start_waiting_polls(
     end_offset: u64,
 ) -> Result<WaitingPolls, Failed> {
     let start_poll = |number| {
-        let poll = Poll::offset(end_offset).max_wait(MAX_WAIT);
+        let poll = Poll::offset(end_offset).max_wait(POLL_TIMEOUT);
         client.poll(partition(topic, number % partitions), poll)
     };
     let calls: WaitingPolls = (0..polls).map(start_poll).collect();
@@ -92,7 +93,7 @@ fn start_waiting_polls(
 
 /// Appends one batch to each partition and waits for all polls. Returns the elapsed milliseconds
 /// and the microseconds of CPU time.
-fn measure_waking_all_polls(
+fn measure_wakeup_elapsed_ms_and_cpu_us(
     client: &Client,
     topic: u32,
     partitions: u32,

@@ -22,7 +22,7 @@ use corelog_bench::micro::{
 /// The open file limit of the measured process.
 const OPEN_FILES_MAX: u64 = 4096;
 /// The number of partitions in the small topic that the large topic is compared with.
-const BASELINE_PARTITIONS: u32 = 8;
+const SMALL_TOPIC_PARTITIONS: u32 = 8;
 /// The number of batches, each with one 1 KB message, that a partition is filled with.
 const BATCHES_PER_PARTITION: u32 = 10;
 /// The number of 1 KB messages in a large batch.
@@ -116,7 +116,7 @@ fn measure(run: &Run<'_>, args: &Args) -> Result<Vec<Table>, Failed> {
                 reported
                     .extend([("raw".into(), raw_writes_per_s(run)?), ("raw_of_few".into(), few)]);
             }
-            add_rows(&mut table, &reported);
+            add_child_result_rows(&mut table, &reported);
         }
         run.place.remove_round(0)?;
     }
@@ -133,9 +133,9 @@ fn raw_writes_per_s(run: &Run<'_>) -> Result<f64, Failed> {
 }
 
 /// Adds the values that a child process reported to their table rows. A value that was also
-/// measured on the topic with `BASELINE_PARTITIONS` partitions gets that measurement as its
+/// measured on the topic with `SMALL_TOPIC_PARTITIONS` partitions gets that measurement as its
 /// baseline.
-fn add_rows(table: &mut Table, reported: &child::Told) {
+fn add_child_result_rows(table: &mut Table, reported: &child::Told) {
     let find = |name: &str| child::find(reported, name);
     for (name, unit, label, goal) in RESULT_ROW_SPECS {
         let Some(engine) = find(name) else { continue };
@@ -186,11 +186,11 @@ fn child_main(args: &Args) -> Result<(), Failed> {
     let batch = micro::batches(1, 1000)?.remove(0);
     match step {
         ChildProcessStep::Create => {
-            measure_idle_cpu()?;
+            measure_idle_cpu_fraction()?;
             child::say("empty", mib(process::resident_bytes()?));
             create_topics(&engine.client(), partitions)?;
             let (client, count) = (engine.client(), partitions * BATCHES_PER_PARTITION);
-            measure_append_rate(&client, BASELINE_PARTITIONS, 0..count, 1, &batch)?;
+            measure_append_rate(&client, SMALL_TOPIC_PARTITIONS, 0..count, 1, &batch)?;
             child::say(
                 "first",
                 measure_append_rate(&client, partitions, 0..count, BATCHES_PER_PARTITION, &batch)?,
@@ -209,16 +209,16 @@ fn child_main(args: &Args) -> Result<(), Failed> {
         ChildProcessStep::Append | ChildProcessStep::Recover => {
             let after = if step == ChildProcessStep::Append { "clean" } else { "killed" };
             let served = engine.opened().partitions;
-            if served != (partitions + BASELINE_PARTITIONS) as usize {
+            if served != (partitions + SMALL_TOPIC_PARTITIONS) as usize {
                 let not = &engine.opened().not_clean;
                 let why = not.iter().find(|(_, result)| result.is_err());
                 return Err(format!(
-                    "{served} of {partitions} + {BASELINE_PARTITIONS} opened: {why:?}"
+                    "{served} of {partitions} + {SMALL_TOPIC_PARTITIONS} opened: {why:?}"
                 )
                 .into());
             }
             child::say(&format!("open_{after}"), ms(opened));
-            let busy = measure_idle_cpu()?;
+            let busy = measure_idle_cpu_fraction()?;
             child::say(&format!("resident_{after}"), mib(process::resident_bytes()?));
             if step == ChildProcessStep::Append {
                 child::say("idle_cpu", busy * 100.0);
@@ -238,7 +238,7 @@ fn child_main(args: &Args) -> Result<(), Failed> {
 
 /// Sleeps, and returns the fraction of a core that the process used in the second half of the
 /// sleep.
-fn measure_idle_cpu() -> Result<f64, Failed> {
+fn measure_idle_cpu_fraction() -> Result<f64, Failed> {
     let half = Duration::from_millis(if cfg!(debug_assertions) { 50 } else { 1500 });
     thread::sleep(half);
     let before = process::cpu_time();
@@ -247,13 +247,13 @@ fn measure_idle_cpu() -> Result<f64, Failed> {
 }
 
 /// Creates topic 0 with `partitions` partitions, 1,000 per request, and topic 1 with
-/// `BASELINE_PARTITIONS`.
+/// `SMALL_TOPIC_PARTITIONS`.
 fn create_topics(client: &Client, partitions: u32) -> Result<(), Failed> {
     let start = Instant::now();
     let longest = Many { client, topic: 0, partitions }.create(&TopicConfig::default())?;
     child::say("create", ms(start.elapsed()));
     child::say("create_longest", ms(longest));
-    Many { client, topic: 1, partitions: BASELINE_PARTITIONS }.create(&TopicConfig::default())?;
+    Many { client, topic: 1, partitions: SMALL_TOPIC_PARTITIONS }.create(&TopicConfig::default())?;
     Ok(())
 }
 
@@ -272,7 +272,7 @@ fn compare_append_rates(client: &Client, partitions: u32, rows: &[String]) -> Re
     // The first append after startup allocates a partition's segment. Keep that out of the
     // measurements.
     let first = micro::batches(1, 1000)?.remove(0);
-    for partition_count in [partitions, BASELINE_PARTITIONS] {
+    for partition_count in [partitions, SMALL_TOPIC_PARTITIONS] {
         measure_append_rate(client, partition_count, 0..partition_count, 1, &first)?;
     }
     let is_wanted = |name: &str| rows.is_empty() || rows.iter().any(|row| row == name);
@@ -284,7 +284,7 @@ fn compare_append_rates(client: &Client, partitions: u32, rows: &[String]) -> Re
             // one stopped.
             let batch_numbers = pair as u32 * count..(pair as u32 + 1) * count;
             for side in [pair, 1 - pair] {
-                let partition_count = if side == 0 { partitions } else { BASELINE_PARTITIONS };
+                let partition_count = if side == 0 { partitions } else { SMALL_TOPIC_PARTITIONS };
                 rates[side] += measure_append_rate(
                     client,
                     partition_count,
@@ -311,7 +311,7 @@ fn measure_append_rate(
 ) -> Result<f64, Failed> {
     Many {
         client,
-        topic: u32::from(partition_count == BASELINE_PARTITIONS),
+        topic: u32::from(partition_count == SMALL_TOPIC_PARTITIONS),
         partitions: partition_count,
     }
     .append(numbers, consecutive, batch)

@@ -43,9 +43,13 @@ fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
                 cpu: Some(cpu),
             });
         };
-        add("on the shard", "500,000 /s", poll_on_shard(&engine, time)?);
-        add("from another thread, 1 at a time", "", poll_from_this_thread(run, &engine, time, 1)?);
-        let many = poll_from_this_thread(run, &engine, time, POLLS_IN_FLIGHT)?;
+        add("on the shard", "500,000 /s", measure_poll_rate_on_shard(&engine, time)?);
+        add(
+            "from another thread, 1 at a time",
+            "",
+            measure_poll_rate_from_this_thread(run, &engine, time, 1)?,
+        );
+        let many = measure_poll_rate_from_this_thread(run, &engine, time, POLLS_IN_FLIGHT)?;
         add("from another thread, 32 outstanding", "", many);
     }
     let (read, copied) = (engine.stats(partition(0, 0))?.disk_read_bytes, engine.copied()?);
@@ -59,7 +63,7 @@ fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
 }
 
 /// Returns the request for poll number `number`.
-fn nth_poll(number: u64) -> Poll {
+fn nth_poll_request(number: u64) -> Poll {
     Poll::offset(number % BATCHES * u64::from(MESSAGES_PER_BATCH)).max_bytes(POLL_BYTES)
 }
 
@@ -72,14 +76,14 @@ fn check_message_count(records: &Records) -> Result<(), Failed> {
 }
 
 /// Makes one poll after another on the shard. Yields regularly, as code on a shard must.
-fn poll_on_shard(engine: &OneShard, time: Duration) -> Result<(f64, Cpu), Failed> {
+fn measure_poll_rate_on_shard(engine: &OneShard, time: Duration) -> Result<(f64, Cpu), Failed> {
     engine.metered(|| {
         engine.on_shard(move |shard| async move {
             let start = Instant::now();
             let mut polls = 0;
             while start.elapsed() < time {
                 for _ in 0..64 {
-                    let records = shard.poll(partition(0, 0), nth_poll(polls)).await?;
+                    let records = shard.poll(partition(0, 0), nth_poll_request(polls)).await?;
                     check_message_count(&records)?;
                     polls += 1;
                 }
@@ -91,7 +95,7 @@ fn poll_on_shard(engine: &OneShard, time: Duration) -> Result<(f64, Cpu), Failed
 }
 
 /// Polls from the calling thread, with `outstanding` polls in flight.
-fn poll_from_this_thread(
+fn measure_poll_rate_from_this_thread(
     run: &Run<'_>,
     engine: &OneShard,
     time: Duration,
@@ -102,7 +106,7 @@ fn poll_from_this_thread(
         let (start, mut begun, mut polls) = (Instant::now(), 0, 0);
         while start.elapsed() < time {
             while calls.in_flight() < outstanding {
-                let call = engine.client().poll(partition(0, 0), nth_poll(begun));
+                let call = engine.client().poll(partition(0, 0), nth_poll_request(begun));
                 begun += 1;
                 if let Some((records, _)) = calls.push(Instant::now(), call) {
                     drop(records?);

@@ -105,7 +105,7 @@ impl fmt::Display for Mismatch {
 #[derive(Debug)]
 pub(crate) struct PartitionChecker<'a> {
     expected_content: &'a Content,
-    round: u32,
+    benchmark_round: u32,
     partition: u32,
     /// The offset of the next expected message.
     next_offset: u64,
@@ -116,7 +116,7 @@ pub(crate) struct PartitionChecker<'a> {
     is_start_offset_known: bool,
     /// Whether retention may delete messages while the log is read, so that the next batch may
     /// start at a later offset.
-    allows_gaps: bool,
+    allows_offset_gaps: bool,
     /// The sequence number of each producer's next batch. `None` if it is unknown until a batch of
     /// that producer arrives.
     next_sequence_by_producer: Vec<Option<u32>>,
@@ -162,12 +162,12 @@ impl<'a> PartitionChecker<'a> {
     ) -> Self {
         PartitionChecker {
             expected_content: content,
-            round,
+            benchmark_round: round,
             partition,
             next_offset: offset,
             messages_checked: 0,
             is_start_offset_known: true,
-            allows_gaps: false,
+            allows_offset_gaps: false,
             next_sequence_by_producer: sequences.iter().copied().map(Some).collect(),
             current_batch: None,
             messages_checked_in_batch: 0,
@@ -178,7 +178,7 @@ impl<'a> PartitionChecker<'a> {
 
     /// Creates a checker for a log whose start may have been deleted. It starts at the offset of
     /// the first batch that it is fed.
-    pub(crate) fn with_unknown_start(
+    pub(crate) fn with_unknown_start_offset(
         content: &'a Content,
         round: u32,
         partition: u32,
@@ -192,14 +192,14 @@ impl<'a> PartitionChecker<'a> {
 
     /// Allows for old messages being deleted while the log is read. If the next batch begins at a
     /// later offset than expected, checking continues there.
-    pub(crate) fn allowing_gaps(mut self) -> Self {
-        self.allows_gaps = true;
+    pub(crate) fn allowing_offset_gaps(mut self) -> Self {
+        self.allows_offset_gaps = true;
         self
     }
 
     /// Makes the checker record the fully verified batches, for
     /// [`PartitionChecker::take_completed_batches`].
-    pub(crate) fn recording_batches(mut self) -> Self {
+    pub(crate) fn recording_completed_batches(mut self) -> Self {
         self.completed_batches = Some(Vec::new());
         self
     }
@@ -268,7 +268,7 @@ impl<'a> PartitionChecker<'a> {
             return Ok(());
         }
         let appended = (0..).zip(appended).map(|(producer, batches)| {
-            let (round, partition) = (self.round, self.partition);
+            let (round, partition) = (self.benchmark_round, self.partition);
             let first = BatchId { round, producer, partition, sequence: 0 };
             self.expected_content.messages_of(first, *batches)
         });
@@ -326,7 +326,7 @@ impl<'a> PartitionChecker<'a> {
     /// expected offset.
     fn skip_offset_gap_if_allowed(&mut self, header: &[u8]) {
         let Ok(BatchHeader { base_offset, .. }) = BatchHeader::parse(header) else { return };
-        if self.allows_gaps && base_offset > self.next_offset {
+        if self.allows_offset_gaps && base_offset > self.next_offset {
             self.next_offset = base_offset;
             self.next_sequence_by_producer.fill(None);
         }
@@ -343,7 +343,7 @@ impl<'a> PartitionChecker<'a> {
             .next_sequence_by_producer
             .get(usize::from(batch.producer))
             .ok_or_else(unknown_batch)?;
-        if batch.round != self.round || batch.partition != self.partition {
+        if batch.round != self.benchmark_round || batch.partition != self.partition {
             return Err(unknown_batch());
         }
         if let Some(expected) = sequence.filter(|sequence| *sequence != batch.sequence) {

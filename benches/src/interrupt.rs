@@ -31,7 +31,7 @@ impl Interrupt {
             flag::register_conditional_shutdown(signal, 130, Arc::clone(&raised))?;
             flag::register(signal, Arc::clone(&raised))?;
         }
-        if !ignores_hangup() {
+        if !is_sighup_ignored() {
             flag::register(SIGHUP, Arc::clone(&raised))?;
         }
         Ok(Interrupt(raised))
@@ -79,7 +79,7 @@ impl Interrupt {
 }
 
 /// Whether SIGHUP is ignored, as under `nohup`.
-fn ignores_hangup() -> bool {
+fn is_sighup_ignored() -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());

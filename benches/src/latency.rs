@@ -10,13 +10,13 @@ const SIGNIFICANT_DIGITS: u8 = 3;
 /// A histogram of operation latencies. Its range grows as needed, and its maximum is exact.
 #[derive(Debug, Clone)]
 pub struct Latency {
-    nanos: Histogram<u64>,
+    histogram_ns: Histogram<u64>,
     max_nanos: u64,
 }
 
 impl Default for Latency {
     fn default() -> Latency {
-        Latency { nanos: empty_histogram(), max_nanos: 0 }
+        Latency { histogram_ns: empty_histogram(), max_nanos: 0 }
     }
 }
 
@@ -31,31 +31,31 @@ impl Latency {
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         // `saturating_record` would clamp the value to the current range instead of growing the
         // histogram.
-        self.nanos.record(nanos.max(1)).expect("a resizing histogram takes every value");
+        self.histogram_ns.record(nanos.max(1)).expect("a resizing histogram takes every value");
         self.max_nanos = self.max_nanos.max(nanos);
     }
 
     /// Adds all samples of `other`.
     pub fn merge(&mut self, other: &Latency) {
-        self.nanos.add(&other.nanos).expect("a resizing histogram takes every value");
+        self.histogram_ns.add(&other.histogram_ns).expect("a resizing histogram takes every value");
         self.max_nanos = self.max_nanos.max(other.max_nanos);
     }
 
     /// Returns the number of operations recorded.
     pub fn count(&self) -> u64 {
-        self.nanos.len()
+        self.histogram_ns.len()
     }
 
     /// Returns the latency at percentile `percent`, in microseconds, or 0 if there are no samples.
     pub fn percentile_us(&self, percent: f64) -> f64 {
-        let nanos = self.nanos.value_at_percentile(percent).min(self.max_nanos);
+        let nanos = self.histogram_ns.value_at_percentile(percent).min(self.max_nanos);
         nanos as f64 / 1000.0
     }
 
     /// Returns the underlying histogram, in nanoseconds, for serialisation. Its maximum is rounded
     /// up.
-    pub(crate) fn nanos(&self) -> &Histogram<u64> {
-        &self.nanos
+    pub(crate) fn histogram_ns(&self) -> &Histogram<u64> {
+        &self.histogram_ns
     }
 
     /// Returns the exact maximum latency in microseconds, or 0 if there are no samples.

@@ -57,7 +57,7 @@ pub(crate) fn check_output_paths(
     inputs: &[&Path],
     working_dir: Option<&Path>,
 ) -> Result<(), String> {
-    if let Some(input) = inputs.iter().find(|input| is_stdout(input)) {
+    if let Some(input) = inputs.iter().find(|input| is_stdout_redirected_to(input)) {
         return Err(format!("standard output is the input {}; use another file", input.display()));
     }
     let working_dir = working_dir.map(resolve_symlinks);
@@ -85,7 +85,7 @@ pub(crate) fn check_output_paths(
 }
 
 /// Whether standard output is redirected to this regular file.
-pub(crate) fn is_stdout(path: &Path) -> bool {
+pub(crate) fn is_stdout_redirected_to(path: &Path) -> bool {
     let stdout = FileIdentity::of(Path::new("/proc/self/fd/1"));
     matches!(stdout, FileIdentity::DeviceAndInode(..)) && stdout == FileIdentity::of(path)
 }
@@ -173,7 +173,9 @@ pub(crate) fn write(
 /// Creates or truncates a file. A file with several hard links is unlinked first, because one of
 /// its other names, which cannot be looked up, may be in a data directory.
 fn create(path: &Path) -> io::Result<File> {
-    if fs::metadata(path).is_ok_and(|file| file.is_file() && file.nlink() > 1) && !is_stdout(path) {
+    if fs::metadata(path).is_ok_and(|file| file.is_file() && file.nlink() > 1)
+        && !is_stdout_redirected_to(path)
+    {
         fs::remove_file(resolve_symlinks(path))?;
     }
     File::create(path)

@@ -22,7 +22,7 @@ impl Wake for ThreadWaker {
 
 /// A set of futures in flight, each with its start time.
 pub struct Outstanding<F> {
-    futures: Vec<(Instant, Pin<Box<F>>)>,
+    start_times_and_futures: Vec<(Instant, Pin<Box<F>>)>,
     waker: Waker,
 }
 
@@ -30,12 +30,12 @@ impl<F: Future> Outstanding<F> {
     /// Creates an empty set. Only the calling thread may wait on it.
     pub fn on_this_thread() -> Outstanding<F> {
         let waker = Waker::from(Arc::new(ThreadWaker(thread::current())));
-        Outstanding { futures: Vec::new(), waker }
+        Outstanding { start_times_and_futures: Vec::new(), waker }
     }
 
     /// Returns the number of futures in flight.
     pub fn in_flight(&self) -> usize {
-        self.futures.len()
+        self.start_times_and_futures.len()
     }
 
     /// Adds a future whose operation began at `since`, and polls it once, so that the engine can
@@ -46,7 +46,7 @@ impl<F: Future> Outstanding<F> {
         match future.as_mut().poll(&mut Context::from_waker(&self.waker)) {
             Poll::Ready(output) => Some((output, since.elapsed())),
             Poll::Pending => {
-                self.futures.push((since, future));
+                self.start_times_and_futures.push((since, future));
                 None
             }
         }
@@ -59,7 +59,7 @@ impl<F: Future> Outstanding<F> {
         &mut self,
         interrupt: &Interrupt,
     ) -> Result<Option<(F::Output, Duration)>, Interrupted> {
-        while !self.futures.is_empty() {
+        while !self.start_times_and_futures.is_empty() {
             if let Some(ended) = self.take_first_ready() {
                 return Ok(Some(ended));
             }
@@ -78,7 +78,7 @@ impl<F: Future> Outstanding<F> {
                 return Some(ended);
             }
             let left = deadline.saturating_duration_since(Instant::now());
-            if self.futures.is_empty() || left.is_zero() {
+            if self.start_times_and_futures.is_empty() || left.is_zero() {
                 return None;
             }
             thread::park_timeout(left);
@@ -87,13 +87,13 @@ impl<F: Future> Outstanding<F> {
 
     fn take_first_ready(&mut self) -> Option<(F::Output, Duration)> {
         let mut context = Context::from_waker(&self.waker);
-        for at in 0..self.futures.len() {
-            let (since, future) = &mut self.futures[at];
+        for at in 0..self.start_times_and_futures.len() {
+            let (since, future) = &mut self.start_times_and_futures[at];
             if let Poll::Ready(output) = future.as_mut().poll(&mut context) {
                 let took = since.elapsed();
                 // `remove` keeps the oldest futures first, and they are the most likely to complete
                 // next.
-                drop(self.futures.remove(at));
+                drop(self.start_times_and_futures.remove(at));
                 return Some((output, took));
             }
         }
@@ -109,9 +109,9 @@ mod tests {
 
     /// A future that is completed by hand through a clone, possibly on another thread.
     #[derive(Clone, Default)]
-    struct ManualFuture(Arc<Mutex<(Option<u32>, Option<Waker>)>>);
+    struct ManuallyCompletedFuture(Arc<Mutex<(Option<u32>, Option<Waker>)>>);
 
-    impl ManualFuture {
+    impl ManuallyCompletedFuture {
         fn complete(&self, value: u32) {
             let mut state = self.0.lock().unwrap();
             state.0 = Some(value);
@@ -121,7 +121,7 @@ mod tests {
         }
     }
 
-    impl Future for ManualFuture {
+    impl Future for ManuallyCompletedFuture {
         type Output = u32;
 
         fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<u32> {
@@ -138,7 +138,8 @@ mod tests {
 
     #[test]
     fn futures_are_returned_as_they_complete_and_none_is_lost() {
-        let futures: Vec<ManualFuture> = (0..100).map(|_| ManualFuture::default()).collect();
+        let futures: Vec<ManuallyCompletedFuture> =
+            (0..100).map(|_| ManuallyCompletedFuture::default()).collect();
         let mut outstanding = Outstanding::on_this_thread();
         for future in &futures {
             assert!(outstanding.push(Instant::now(), future.clone()).is_none());
@@ -174,7 +175,7 @@ mod tests {
 
     #[test]
     fn wait_until_returns_at_the_deadline_or_on_completion() {
-        let future = ManualFuture::default();
+        let future = ManuallyCompletedFuture::default();
         let mut outstanding = Outstanding::on_this_thread();
         assert!(outstanding.wait_until(Instant::now() + Duration::from_secs(60)).is_none());
         assert!(outstanding.push(Instant::now(), future.clone()).is_none());
@@ -190,7 +191,7 @@ mod tests {
     #[test]
     fn an_interrupt_ends_the_wait_for_a_stuck_future() {
         let mut outstanding = Outstanding::on_this_thread();
-        assert!(outstanding.push(Instant::now(), ManualFuture::default()).is_none());
+        assert!(outstanding.push(Instant::now(), ManuallyCompletedFuture::default()).is_none());
         let interrupt = Interrupt::default();
         thread::scope(|scope| {
             scope.spawn(|| interrupt.raise());

@@ -40,13 +40,13 @@ impl Progress {
     }
 
     /// Also shows the throughput that `live` counts.
-    pub(crate) fn with_speed_of(self, live: &LiveCounters) -> Progress {
+    pub(crate) fn with_throughput_display(self, live: &LiveCounters) -> Progress {
         self.bar.set_style(style(live.clone()));
         self
     }
 
     /// Divides each item into `steps` steps, at least 1.
-    pub(crate) fn with_steps(mut self, steps: usize) -> Progress {
+    pub(crate) fn with_steps_per_item(mut self, steps: usize) -> Progress {
         self.steps_per_item = steps as u64;
         self.bar.set_length(self.item_count * self.steps_per_item);
         self
@@ -77,7 +77,7 @@ impl Progress {
     }
 
     /// Hides the progress line while `print` runs.
-    pub(crate) fn suspend<T>(&self, print: impl FnOnce() -> T) -> T {
+    pub(crate) fn hide_while<T>(&self, print: impl FnOnce() -> T) -> T {
         self.bar.suspend(print)
     }
 }
@@ -140,7 +140,7 @@ mod tests {
             progress.begin_item(1);
             assert_eq!(progress.bar.position(), 1);
             assert_eq!(progress.bar.message(), "round 2 of 3");
-            let progress = progress.with_steps(4);
+            let progress = progress.with_steps_per_item(4);
             progress.begin_step(2, 3, "verify");
             assert_eq!((progress.bar.position(), progress.bar.length()), (11, Some(12)));
             assert_eq!(progress.bar.message(), "round 3 of 3: verify");

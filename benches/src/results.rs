@@ -113,12 +113,12 @@ pub(crate) struct PhaseRound {
     /// which has no schedule.
     pub(crate) response_time: Option<Latency>,
     /// The work completed in each interval.
-    pub(crate) series: ThroughputSeries,
+    pub(crate) throughput_series: ThroughputSeries,
     /// The latency that users see, per second: response times in an open loop, otherwise service
     /// times.
     pub(crate) latency_by_second: PerSecondLatencies,
     /// The CPU and other resources that the whole process used during the phase.
-    pub(crate) usage: ResourceUsage,
+    pub(crate) resource_usage: ResourceUsage,
     /// The engine's value of the phase's metric.
     pub(crate) engine_metric_value: f64,
     /// The raw I/O baseline's value in the same round. `None` if the user stopped the run before it
@@ -290,8 +290,8 @@ impl Phase {
 
     /// Returns the journal's activity over all rounds, or `None` if there is no journal or the
     /// phase only reads.
-    pub(crate) fn journal(&self) -> Option<JournalUse> {
-        let used = ResourceUsage::merged(self.rounds.iter().map(|round| &round.usage))?;
+    pub(crate) fn journal_usage(&self) -> Option<JournalUse> {
+        let used = ResourceUsage::merged(self.rounds.iter().map(|round| &round.resource_usage))?;
         used.journal.filter(|_| !self.ack_level.is_empty())
     }
 
@@ -308,7 +308,7 @@ impl Phase {
 
     /// Returns the latency that users see: response times in an open loop, service times in a
     /// closed loop.
-    pub(crate) fn latency(&self) -> Latency {
+    pub(crate) fn user_visible_latency(&self) -> Latency {
         self.response_time().unwrap_or_else(|| self.service_time())
     }
 }
@@ -429,9 +429,9 @@ mod tests {
             messages: 0,
             service_time: Latency::default(),
             response_time: None,
-            series: ThroughputSeries::new(Instant::now()),
+            throughput_series: ThroughputSeries::new(Instant::now()),
             latency_by_second: PerSecondLatencies::new(Instant::now()),
-            usage: ResourceUsage::default(),
+            resource_usage: ResourceUsage::default(),
             engine_metric_value: engine_value,
             baseline_metric_value: baseline_value,
             workload_matched_baseline_mb_per_s: None,

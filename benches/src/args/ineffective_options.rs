@@ -17,13 +17,14 @@ use crate::run::preset::RoundStep;
 type IneffectiveOptionRule<'a> = (&'a str, bool, &'a str);
 
 /// Returns a rule for options that never cause a warning: they always take effect or are rejected.
-const fn always_effective(options: &str) -> IneffectiveOptionRule<'_> {
+const fn rule_for_always_effective_options(options: &str) -> IneffectiveOptionRule<'_> {
     (options, false, "")
 }
 
-const COMMON_OPTIONS: IneffectiveOptionRule<'_> = always_effective("dir keep quiet json");
+const COMMON_OPTIONS: IneffectiveOptionRule<'_> =
+    rule_for_always_effective_options("dir keep quiet json");
 const ENGINE_OPTIONS: IneffectiveOptionRule<'_> =
-    always_effective("runtime shards seed journal journal-bytes");
+    rule_for_always_effective_options("runtime shards seed journal journal-bytes");
 
 const WORKLOAD_OPTIONS: &str = "partitions batch-messages message-size headers ack producers in-flight \
                         enforce-fsync segment-size messages-required-to-save \
@@ -64,7 +65,7 @@ impl ExplicitOptions {
         self.warnings(&[
             COMMON_OPTIONS,
             ENGINE_OPTIONS,
-            always_effective("hdr csv html rounds duration rate arrivals burst"),
+            rule_for_always_effective_options("hdr csv html rounds duration rate arrivals burst"),
             (WORKLOAD_OPTIONS, !run.has_step(RoundStep::Append), no_append),
             (RUN_WORKLOAD_OPTIONS, !run.has_step(RoundStep::Append), no_append),
             (
@@ -115,7 +116,7 @@ impl ExplicitOptions {
             ),
             (
                 "retention-size",
-                runs.iter().all(seals_no_segment),
+                runs.iter().all(run_seals_no_segment),
                 "no effect, because no partition fills a segment in a round; lower \
                  --segment-size or raise --total",
             ),
@@ -134,11 +135,11 @@ impl ExplicitOptions {
 
     pub(crate) fn crash_warnings(&self, settings: &Settings) -> Vec<String> {
         let [ack, buffering] = acknowledgement_rules(settings);
-        let others = always_effective("lives batches");
+        let others = rule_for_always_effective_options("lives batches");
         self.warnings(&[
             COMMON_OPTIONS,
             ENGINE_OPTIONS,
-            always_effective(WORKLOAD_OPTIONS),
+            rule_for_always_effective_options(WORKLOAD_OPTIONS),
             others,
             ack,
             buffering,
@@ -149,7 +150,9 @@ impl ExplicitOptions {
         let total = args.total.0;
         self.warnings(&[
             COMMON_OPTIONS,
-            always_effective("blocks depths rings rounds synced-samples synced-time"),
+            rule_for_always_effective_options(
+                "blocks depths rings rounds synced-samples synced-time",
+            ),
             (
                 "total",
                 args.block_and_depth_combinations()
@@ -169,7 +172,7 @@ impl ExplicitOptions {
     pub(crate) fn verify_warnings(&self, args: &VerifyArgs, partitions: u32) -> Vec<String> {
         let idle = format!("each partition has one reader; use at most {partitions}");
         self.warnings(&[
-            always_effective("quiet json"),
+            rule_for_always_effective_options("quiet json"),
             ("readers", args.readers > partitions, &idle),
         ])
     }
@@ -177,7 +180,7 @@ impl ExplicitOptions {
     pub(crate) fn micro_bench_compare_warnings(&self, args: &MicroBenchCompareArgs) -> Vec<String> {
         let is_invalid = args.least.is_nan() || args.least < 0.0;
         let least = ("least", is_invalid, "no effect; use a percentage of at least 0");
-        self.warnings(&[always_effective("confidence json"), least])
+        self.warnings(&[rule_for_always_effective_options("confidence json"), least])
     }
 
     /// Returns one warning per rule that applies to an option on the command line. Each option
@@ -221,8 +224,8 @@ fn acknowledgement_rules(settings: &Settings) -> [IneffectiveOptionRule<'static>
 
 /// Whether even the busiest partition stays within its first segment, which retention by size
 /// never deletes.
-fn seals_no_segment(run: &Settings) -> bool {
-    let is_even = run.partition_skew == 0.0 && u32::from(run.producers) <= run.partitions;
+fn run_seals_no_segment(run: &Settings) -> bool {
+    let is_even = run.partition_zipf_exponent == 0.0 && u32::from(run.producers) <= run.partitions;
     let shares = u64::from(run.rounds) * if is_even { u64::from(run.partitions) } else { 1 };
     let segment = run.log.segment_bytes.unwrap_or(corelog::TopicConfig::default().segment_bytes);
     run.duration.is_none() && run.log.message_expiry.is_none() && run.total_bytes / shares < segment

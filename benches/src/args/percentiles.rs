@@ -6,7 +6,7 @@ use crate::latency::Latency;
 use crate::units::format_time;
 
 /// The maximum number of percentiles, which must fit on one line.
-const COUNT_MAX: usize = 12;
+const PERCENTILE_COUNT_MAX: usize = 12;
 
 /// Percentiles in ascending order, each at least 0 and below 100. The 100th is the maximum, which
 /// is always shown.
@@ -31,8 +31,8 @@ impl FromStr for Percentiles {
         if !all.is_sorted_by(|a, b| a < b) {
             return Err("list each once, smallest first, for example 50,90,99,99.9".to_owned());
         }
-        if all.len() > COUNT_MAX {
-            return Err(format!("at most {COUNT_MAX} percentiles are allowed"));
+        if all.len() > PERCENTILE_COUNT_MAX {
+            return Err(format!("at most {PERCENTILE_COUNT_MAX} percentiles are allowed"));
         }
         Ok(Percentiles(all))
     }

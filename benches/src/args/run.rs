@@ -187,7 +187,7 @@ pub(crate) struct RunArgs {
 const DEFAULT_ROUNDS: u32 = 9;
 
 /// The number of shards per CPU that `--shards` always allows, regardless of memory.
-const SHARDS_PER_CPU_ALWAYS_ALLOWED: usize = 16;
+const SHARDS_PER_CPU_MAX_WITH_LOW_MEMORY: usize = 16;
 
 /// The number of shards per CPU that `--shards` allows if there is enough memory. With hundreds per
 /// CPU, startup times out.
@@ -203,7 +203,7 @@ const PARTITIONS_WITH_CONSUMERS_MAX: u32 = 1000;
 
 /// The maximum total number of per-partition batch counters over all producers. At 4 bytes each,
 /// they take 1 GB.
-const TOTAL_BATCH_COUNTERS_MAX: u64 = 250_000_000;
+const SENT_BATCH_COUNTERS_MAX: u64 = 250_000_000;
 
 /// The time limit of a run whose length the user did not specify.
 const DEFAULT_RUN_TIME_LIMIT: Duration = Duration::from_secs(50);
@@ -221,7 +221,7 @@ impl RunArgs {
             return Err("--poll-size must be greater than 0".to_owned());
         }
         let shards = self.shards.unwrap_or_else(|| default_shards(cpus));
-        check_shards(shards, cpus, Resources::detect().memory_bytes)?;
+        check_shard_count(shards, cpus, Resources::detect().memory_bytes)?;
         let producers = self.producers.unwrap_or(workload.producers);
         let is_default = self.total.is_none() && self.rounds.is_none() && self.duration.is_none();
         let rounds = if self.duration.is_some() { 1 } else { DEFAULT_ROUNDS };
@@ -239,11 +239,11 @@ impl RunArgs {
             partitions: self.partitions.unwrap_or(workload.partitions),
             producers,
             in_flight_per_producer: self.in_flight.unwrap_or(workload.in_flight_per_producer),
-            consumers: self.consumers.unwrap_or_else(|| producers.into()),
+            poll_phase_consumers: self.consumers.unwrap_or_else(|| producers.into()),
             tail_consumers: self.tail.unwrap_or(workload.tail_consumers),
             catch_up_consumers: self.catch_up.unwrap_or(workload.catch_up_consumers),
             shuffle_partitions: self.shuffle || self.skew.is_some() || workload.shuffle_partitions,
-            partition_skew: self.skew.unwrap_or(0.0),
+            partition_zipf_exponent: self.skew.unwrap_or(0.0),
             batch_sizes: self.batch_and_message_sizes()?,
             ack: self.ack,
             log,
@@ -256,9 +256,9 @@ impl RunArgs {
             warm_up: self.warm_up.0,
             rounds: self.rounds.unwrap_or(rounds),
             time_limit: is_default.then_some(DEFAULT_RUN_TIME_LIMIT),
-            poll_bytes: usize::try_from(self.poll_size.0).unwrap_or(usize::MAX),
+            poll_bytes_max: usize::try_from(self.poll_size.0).unwrap_or(usize::MAX),
             durable_append_samples: self.durable_samples,
-            durable_producers: self.durable_producers,
+            durable_phase_producers: self.durable_producers,
             durable_phase_time: self.durable_time.map(|time| time.0),
             baseline_shape: Shape {
                 block: self.ceiling_block.bytes,
@@ -341,9 +341,9 @@ pub(super) fn default_shards(cpus: usize) -> u16 {
     u16::try_from(cpus / 2).unwrap_or(u16::MAX).clamp(1, 1024)
 }
 
-fn check_shards(shards: u16, cpus: usize, memory_bytes: usize) -> Result<(), String> {
+fn check_shard_count(shards: u16, cpus: usize, memory_bytes: usize) -> Result<(), String> {
     let most = (memory_bytes / SHARD_MEMORY_BYTES_MIN)
-        .clamp(SHARDS_PER_CPU_ALWAYS_ALLOWED * cpus, SHARDS_PER_CPU_MAX * cpus);
+        .clamp(SHARDS_PER_CPU_MAX_WITH_LOW_MEMORY * cpus, SHARDS_PER_CPU_MAX * cpus);
     if usize::from(shards) <= most {
         return Ok(());
     }
@@ -384,7 +384,7 @@ fn check_flag_combinations(settings: &Settings) -> Result<(), String> {
              wait at every partition; use at most {PARTITIONS_WITH_CONSUMERS_MAX}"
         ));
     }
-    if u64::from(producers).pow(2) * u64::from(partitions) > TOTAL_BATCH_COUNTERS_MAX {
+    if u64::from(producers).pow(2) * u64::from(partitions) > SENT_BATCH_COUNTERS_MAX {
         return Err(format!(
             "--producers {producers} with --partitions {partitions} needs gigabytes of memory \
              for per-partition counters; lower one of them"
@@ -406,7 +406,7 @@ mod tests {
 
     use super::*;
     use crate::args::{Cli, Command};
-    use crate::engine_adapter::LogOptions;
+    use crate::engine_adapter::TopicStorageOptions;
 
     fn parse_run(flags: &str) -> Result<(RunArgs, Settings), String> {
         let words = format!("corelog-bench run {flags}");
@@ -429,7 +429,7 @@ mod tests {
             (settings.rate, settings.duration, settings.warm_up),
             (None, None, Duration::ZERO)
         );
-        assert_eq!((settings.ack, settings.log), (Ack::Written, LogOptions::default()));
+        assert_eq!((settings.ack, settings.log), (Ack::Written, TopicStorageOptions::default()));
         assert!(settings.time_limit.is_some());
         let shards = |cpus| args.settings(cpus).unwrap().shards;
         assert_eq!((shards(1), shards(2), shards(64)), (1, 1, 32));
@@ -485,7 +485,11 @@ mod tests {
         );
         let skewed = of("--skew 0.99 --entropy 25");
         assert_eq!(
-            (skewed.shuffle_partitions, skewed.partition_skew, skewed.batch_sizes.entropy_percent),
+            (
+                skewed.shuffle_partitions,
+                skewed.partition_zipf_exponent,
+                skewed.batch_sizes.entropy_percent
+            ),
             (true, 0.99, 25)
         );
         let random = of("--total 1G --rate 10M --arrivals poisson --burst 8");
@@ -554,6 +558,8 @@ mod tests {
         let error = args.settings(2).unwrap_err();
         assert!(error.contains("2 CPUs") && error.contains("lower --shards"), "{error}");
         assert!(parse_run("--shards 32").unwrap().0.settings(2).is_ok());
-        assert!(check_shards(64, 2, 2 << 30).is_ok() && check_shards(64, 2, 1 << 30).is_err());
+        assert!(
+            check_shard_count(64, 2, 2 << 30).is_ok() && check_shard_count(64, 2, 1 << 30).is_err()
+        );
     }
 }

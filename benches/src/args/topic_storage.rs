@@ -3,7 +3,7 @@
 use clap::Args;
 
 use super::units::DurationArg;
-use crate::engine_adapter::LogOptions;
+use crate::engine_adapter::TopicStorageOptions;
 use crate::size::Size;
 
 /// The topic's options. An option that is not given keeps the engine's default.
@@ -49,8 +49,8 @@ pub(crate) struct TopicStorageArgs {
 
 impl TopicStorageArgs {
     /// Returns the topic options that the flags select.
-    pub(super) fn options(&self) -> LogOptions {
-        LogOptions {
+    pub(super) fn options(&self) -> TopicStorageOptions {
+        TopicStorageOptions {
             enforce_fsync: self.enforce_fsync,
             preallocate_segments: self.preallocate,
             segment_bytes: self.segment_size.map(|size| size.0),

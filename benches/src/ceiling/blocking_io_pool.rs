@@ -23,12 +23,12 @@ pub(super) fn uses_blocking_threads() -> bool {
 }
 
 pub(super) struct BlockingRequest {
-    pub(super) slot: usize,
+    pub(super) buffer_slot: usize,
     pub(super) fd: RawFd,
     pub(super) buffer: libc::iovec,
     pub(super) position: u64,
     /// The sync mode of a write, or `None` for a read.
-    pub(super) write_sync: Option<WriteSync>,
+    pub(super) sync_mode_if_write: Option<WriteSync>,
 }
 
 // SAFETY: the request has exclusive use of its buffer until it completes.
@@ -41,7 +41,13 @@ impl BlockingRequest {
     ///
     /// As for [`BlockingIoPool::push`].
     unsafe fn perform(self, done: &Sender<IoCompletion>) {
-        let BlockingRequest { slot, fd, buffer, position, write_sync } = self;
+        let BlockingRequest {
+            buffer_slot: slot,
+            fd,
+            buffer,
+            position,
+            sync_mode_if_write: write_sync,
+        } = self;
         let checked = |result: isize| u32::try_from(result).map_err(|_| io::Error::last_os_error());
         let flags = if write_sync == Some(WriteSync::Dsync) { libc::RWF_DSYNC } else { 0 };
         let call = if write_sync.is_some() { libc::pwritev2 } else { libc::preadv2 };
@@ -53,9 +59,9 @@ impl BlockingRequest {
             Ok(_) => checked(unsafe { libc::fdatasync(fd) } as isize),
             Err(_) => Err(io::Error::from_raw_os_error(libc::ECANCELED)),
         });
-        let _ = done.send(IoCompletion { slot, is_fdatasync: false, result });
+        let _ = done.send(IoCompletion { buffer_slot: slot, is_fdatasync: false, result });
         if let Some(result) = synced {
-            let _ = done.send(IoCompletion { slot, is_fdatasync: true, result });
+            let _ = done.send(IoCompletion { buffer_slot: slot, is_fdatasync: true, result });
         }
     }
 }
@@ -105,7 +111,7 @@ impl BlockingIoPool {
     /// Starts the queued requests, and waits until `min_completions` completions are available.
     pub(super) fn submit(&mut self, min_completions: usize) {
         for request in self.unsubmitted_requests.drain(..) {
-            match request.slot.checked_rem(self.request_senders.len()) {
+            match request.buffer_slot.checked_rem(self.request_senders.len()) {
                 Some(thread) => {
                     self.request_senders[thread].send(request).expect("the thread is running")
                 }

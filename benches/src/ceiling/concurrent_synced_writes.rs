@@ -77,7 +77,7 @@ pub(super) fn measure(
     many: Many,
     time: Duration,
 ) -> Result<ManySynced, CeilingError> {
-    let path = ceiling.synced_writes_path();
+    let path = ceiling.synced_writes_file_path();
     let mut ring = prepare_ring(ceiling, many)?;
     let failed = |position, error| CeilingError::new(Step::Write { position }, &path, error);
     let start = Instant::now();
@@ -94,9 +94,9 @@ pub(super) fn measure(
         ring.submit(1).map_err(|error| failed(0, error))?;
         let more = start.elapsed() < time;
         while let Some(done) = ring.next_completion() {
-            let slot = &mut slots[done.slot];
+            let slot = &mut slots[done.buffer_slot];
             let bytes_written = done.result.map_err(|error| {
-                failed(many.write_position(done.slot, slot.completed_writes), error)
+                failed(many.write_position(done.buffer_slot, slot.completed_writes), error)
             })?;
             assert!(
                 done.is_fdatasync || bytes_written as usize == many.block,
@@ -109,7 +109,7 @@ pub(super) fn measure(
             latency.record(slot.sent_at.elapsed());
             slot.completed_writes += 1;
             if more {
-                slot.queue_next_write(&mut ring, done.slot, many);
+                slot.queue_next_write(&mut ring, done.buffer_slot, many);
             }
         }
         ceiling.check_interrupt(&path)?;
@@ -133,7 +133,7 @@ impl WriteSlotState {
             Method::Dsync => 1,
             Method::LinkedFdatasync => 2,
         };
-        ring.write(
+        ring.queue_write(
             number,
             many.write_position(number, self.completed_writes),
             many.method.to_write_sync(),
@@ -171,7 +171,7 @@ fn prepare_ring(ceiling: &Ceiling, many: Many) -> Result<Ring, CeilingError> {
     let count = layout.file_count(depth);
     let bytes = many.total_file_bytes() / count as u64;
     let path = |number: usize| {
-        ceiling.synced_writes_path().with_extension(format!("{block}-{count}-{number}"))
+        ceiling.synced_writes_file_path().with_extension(format!("{block}-{count}-{number}"))
     };
     let files: Vec<File> = (0..count)
         .map(|number| {
@@ -209,7 +209,7 @@ fn write_block_per_slot(
 ) -> Result<(), CeilingError> {
     let failed = |error| CeilingError::new(Step::Write { position: 0 }, path, error);
     for slot in 0..ring.slot_count() {
-        ring.write(slot, many.write_position(slot, write_number), WriteSync::Unsynced);
+        ring.queue_write(slot, many.write_position(slot, write_number), WriteSync::Unsynced);
     }
     while ring.in_flight() > 0 {
         ring.submit(1).map_err(failed)?;
@@ -250,7 +250,7 @@ mod tests {
         let bytes_per_slot = many.total_file_bytes() as usize / depth;
         let files = layout.file_count(depth);
         let path = |number: usize| {
-            ceiling.synced_writes_path().with_extension(format!("{block}-{files}-{number}"))
+            ceiling.synced_writes_file_path().with_extension(format!("{block}-{files}-{number}"))
         };
         let all: Vec<u8> = (0..files).flat_map(|number| fs::read(path(number)).unwrap()).collect();
         assert_eq!(all.len(), depth * bytes_per_slot);

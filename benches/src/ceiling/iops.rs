@@ -15,7 +15,7 @@ const BLOCKS_PER_FILE: usize = 2048;
 /// the requests in flight non-adjacent so that the kernel cannot merge them.
 const STRIDE_BLOCKS: usize = 37;
 /// This initial period is not counted, because a throttled volume allows a short burst.
-const WARM_UP: Duration = Duration::from_millis(200);
+const WARM_UP_TIME: Duration = Duration::from_millis(200);
 const MEASURED_TIME: Duration = Duration::from_millis(300);
 
 /// Scattered 4 KiB requests per second.
@@ -45,7 +45,7 @@ fn measure_requests_per_s(
     rings: usize,
     writes: bool,
 ) -> Result<f64, CeilingError> {
-    let paths: Vec<_> = (0..rings).map(|ring| ceiling.sequential_path(ring)).collect();
+    let paths: Vec<_> = (0..rings).map(|ring| ceiling.sequential_file_path(ring)).collect();
     let total = AtomicU64::new(0);
     parallel::run_jobs(
         &paths,
@@ -60,22 +60,22 @@ fn measure_requests_per_s(
             let failed = |error| CeilingError::new(Step::Ring, path, error);
             let mut idle: Vec<usize> = (0..QUEUE_DEPTH).collect();
             let (start, mut block, mut count) = (Instant::now(), 0, 0);
-            while start.elapsed() < WARM_UP + MEASURED_TIME {
+            while start.elapsed() < WARM_UP_TIME + MEASURED_TIME {
                 ceiling.check_interrupt(path)?;
                 for slot in idle.drain(..) {
                     block = (block + STRIDE_BLOCKS) % BLOCKS_PER_FILE;
                     let position = (block * BLOCK_BYTES) as u64;
                     match writes {
-                        true => ring.write(slot, position, WriteSync::Unsynced),
-                        false => ring.read(slot, position),
+                        true => ring.queue_write(slot, position, WriteSync::Unsynced),
+                        false => ring.queue_read(slot, position),
                     }
                 }
                 ring.submit(1).map_err(failed)?;
                 while let Some(done) = ring.next_completion() {
                     done.result.map_err(failed)?;
-                    idle.push(done.slot);
+                    idle.push(done.buffer_slot);
                 }
-                if start.elapsed() >= WARM_UP {
+                if start.elapsed() >= WARM_UP_TIME {
                     count += idle.len() as u64;
                 }
             }

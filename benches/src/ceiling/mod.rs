@@ -118,11 +118,11 @@ impl Ceiling {
     /// Like `write_once`, but the final sync is timed, so the device's cache does not inflate the
     /// result.
     pub fn write_durably(&self, bytes: u64, shape: Shape) -> Result<Measured, CeilingError> {
-        Ok(self.write_and_sync(bytes, shape)?.1)
+        Ok(self.measure_write_without_and_with_sync(bytes, shape)?.1)
     }
 
     /// Writes once, and returns the measurement without the final sync and with it.
-    pub(crate) fn write_and_sync(
+    pub(crate) fn measure_write_without_and_with_sync(
         &self,
         bytes: u64,
         shape: Shape,
@@ -178,7 +178,7 @@ impl Ceiling {
     /// Returns the sync methods that are known to be durable on this file system, starting with the
     /// one that needs the fewest I/O requests per write.
     pub fn sync_methods(&self) -> &'static [Method] {
-        Method::durable_methods_for_dir(&self.dir)
+        Method::durable_sync_methods_for_dir(&self.dir)
     }
 
     /// Measures the latency of small synced overwrites, one at a time, with each of the
@@ -195,21 +195,21 @@ impl Ceiling {
     /// Removes the large files that the sequential and mixed measurements created.
     pub fn remove_files(&self, rings: usize) -> Result<(), CeilingError> {
         (0..rings).try_for_each(|ring| {
-            file::remove(&self.sequential_path(ring))?;
-            file::remove(&self.mixed_read_path(ring))
+            file::remove(&self.sequential_file_path(ring))?;
+            file::remove(&self.mixed_workload_read_file_path(ring))
         })
     }
 
-    fn sequential_path(&self, ring: usize) -> PathBuf {
+    fn sequential_file_path(&self, ring: usize) -> PathBuf {
         self.dir.join(format!("sequential-{ring}"))
     }
 
     /// Returns the path of the file that `mixed_once` reads while it writes another.
-    fn mixed_read_path(&self, ring: usize) -> PathBuf {
+    fn mixed_workload_read_file_path(&self, ring: usize) -> PathBuf {
         self.dir.join(format!("beside-{ring}"))
     }
 
-    fn synced_writes_path(&self) -> PathBuf {
+    fn synced_writes_file_path(&self) -> PathBuf {
         self.dir.join("synced")
     }
 

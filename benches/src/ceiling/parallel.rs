@@ -42,7 +42,7 @@ pub(super) fn run_jobs<J: Sync>(
 }
 
 /// Returns the time from the earliest start to the latest end, which is never zero.
-pub(super) fn elapsed(timings: &[RingTiming]) -> Duration {
+pub(super) fn elapsed_across_rings(timings: &[RingTiming]) -> Duration {
     let start = timings.iter().map(|timing| timing.start).min().expect("at least one ring");
     let end = timings.iter().map(|timing| timing.end).max().expect("at least one ring");
     end.duration_since(start).max(Duration::from_nanos(1))

@@ -47,7 +47,7 @@ pub struct Granted {
 #[derive(Debug)]
 pub(crate) struct IoCompletion {
     /// The buffer slot that the request used.
-    pub(crate) slot: usize,
+    pub(crate) buffer_slot: usize,
     /// True for the fdatasync of a linked write and sync.
     pub(crate) is_fdatasync: bool,
     /// The bytes transferred (0 for a sync), or the kernel's error.
@@ -175,12 +175,12 @@ impl Ring {
     }
 
     /// Queues a write of the whole slot to `position`, a multiple of 4096. Sent by `submit`.
-    pub(crate) fn write(&mut self, slot: usize, position: u64, sync: WriteSync) {
+    pub(crate) fn queue_write(&mut self, slot: usize, position: u64, sync: WriteSync) {
         self.queue_request(slot, position, Some(sync));
     }
 
     /// Queues a read of a whole slot from `position`, a multiple of 4096. Sent by `submit`.
-    pub(crate) fn read(&mut self, slot: usize, position: u64) {
+    pub(crate) fn queue_read(&mut self, slot: usize, position: u64) {
         self.queue_request(slot, position, None);
     }
 
@@ -207,14 +207,14 @@ impl Ring {
     pub(crate) fn next_completion(&mut self) -> Option<IoCompletion> {
         let done = match &mut self.backend {
             Backend::Uring(ring) => ring.completion().next().map(|completion| IoCompletion {
-                slot: (completion.user_data() & !USER_DATA_SYNC_BIT) as usize,
+                buffer_slot: (completion.user_data() & !USER_DATA_SYNC_BIT) as usize,
                 is_fdatasync: completion.user_data() & USER_DATA_SYNC_BIT != 0,
                 result: u32::try_from(completion.result())
                     .map_err(|_| io::Error::from_raw_os_error(-completion.result())),
             }),
             Backend::Threads(threads) => threads.next_completion(),
         }?;
-        let IoCompletion { slot, is_fdatasync: is_sync, .. } = done;
+        let IoCompletion { buffer_slot: slot, is_fdatasync: is_sync, .. } = done;
         // Decrement before anything can panic, because `Drop` waits until the count is zero.
         self.in_flight = self.in_flight.checked_sub(1).expect("a completion of no request");
         // A linked sync does not use the slot's memory, so only the read or write frees the slot.
@@ -268,7 +268,15 @@ impl Ring {
                 let fd = self.files[target].as_raw_fd();
                 // SAFETY: the slot is marked busy, so its memory stays mapped and untouched until
                 // the request completes. The file stays open because `Ring` owns it.
-                unsafe { threads.push(BlockingRequest { slot, fd, buffer, position, write_sync }) };
+                unsafe {
+                    threads.push(BlockingRequest {
+                        buffer_slot: slot,
+                        fd,
+                        buffer,
+                        position,
+                        sync_mode_if_write: write_sync,
+                    })
+                };
             }
         }
         self.in_flight += 1 + usize::from(is_linked);
@@ -342,7 +350,7 @@ mod tests {
             ring.submit(1).unwrap();
             while let Some(done) = ring.next_completion() {
                 let transferred = if done.is_fdatasync { 0 } else { BLOCK_BYTES as u32 };
-                assert_eq!(done.result.unwrap(), transferred, "slot {}", done.slot);
+                assert_eq!(done.result.unwrap(), transferred, "slot {}", done.buffer_slot);
             }
         }
     }
@@ -366,9 +374,9 @@ mod tests {
             {
                 let position = (number * BLOCK_BYTES) as u64;
                 ring.idle_slot_mut(0).fill(number as u8 + 1);
-                ring.write(0, position, *sync);
+                ring.queue_write(0, position, *sync);
                 complete_all(&mut ring);
-                ring.read(1, position);
+                ring.queue_read(1, position);
                 complete_all(&mut ring);
                 assert!(ring.idle_slot_mut(1).iter().all(|byte| *byte == number as u8 + 1));
             }
@@ -379,7 +387,7 @@ mod tests {
     #[should_panic(expected = "slot 1 is the kernel's")]
     fn borrowing_a_slot_with_a_request_in_flight_panics() {
         let (mut ring, _dir) = test_ring("ring-busy", true);
-        ring.write(1, 0, WriteSync::Unsynced);
+        ring.queue_write(1, 0, WriteSync::Unsynced);
         ring.idle_slot_mut(1);
     }
 
@@ -387,8 +395,8 @@ mod tests {
     #[should_panic(expected = "slot 1 already has a request")]
     fn a_second_request_on_a_busy_slot_panics() {
         let (mut ring, _dir) = test_ring("ring-twice", true);
-        ring.write(1, 0, WriteSync::Unsynced);
-        ring.read(1, 0);
+        ring.queue_write(1, 0, WriteSync::Unsynced);
+        ring.queue_read(1, 0);
     }
 
     #[test]
@@ -396,9 +404,9 @@ mod tests {
         let (mut ring, dir) = test_ring("ring-drop", true);
         ring.idle_slot_mut(0).fill(7);
         ring.idle_slot_mut(1).fill(8);
-        ring.write(0, 0, WriteSync::LinkedFdatasync);
+        ring.queue_write(0, 0, WriteSync::LinkedFdatasync);
         ring.submit(0).unwrap();
-        ring.write(1, BLOCK_BYTES as u64, WriteSync::Unsynced);
+        ring.queue_write(1, BLOCK_BYTES as u64, WriteSync::Unsynced);
         drop(ring);
         let bytes = fs::read(dir.ceiling_dir().unwrap().join("file")).unwrap();
         assert_eq!(bytes[..BLOCK_BYTES], [7; BLOCK_BYTES]);
@@ -409,10 +417,10 @@ mod tests {
     fn a_failed_write_reports_its_slot_and_cancels_the_linked_sync() {
         let (mut ring, _dir) = test_ring("ring-error", true);
         // O_DIRECT rejects this unaligned position.
-        ring.write(1, 1, WriteSync::LinkedFdatasync);
+        ring.queue_write(1, 1, WriteSync::LinkedFdatasync);
         ring.submit(2).unwrap();
         let write = ring.next_completion().unwrap();
-        assert_eq!((write.slot, write.is_fdatasync), (1, false));
+        assert_eq!((write.buffer_slot, write.is_fdatasync), (1, false));
         assert_eq!(write.result.unwrap_err().raw_os_error(), Some(libc::EINVAL));
         let sync = ring.next_completion().unwrap();
         assert!(sync.is_fdatasync);

@@ -28,7 +28,8 @@ pub(super) fn measure_writes_per_s(
         |paths, ring| write_round_robin(ceiling, ring, paths, shape),
     );
     paths.iter().try_for_each(|path| file::remove(path))?;
-    Ok((paths.len() * WRITES_PER_FILE) as f64 / parallel::elapsed(&timings?).as_secs_f64())
+    Ok((paths.len() * WRITES_PER_FILE) as f64
+        / parallel::elapsed_across_rings(&timings?).as_secs_f64())
 }
 
 /// Creates preallocated files and a ring with one buffer slot per file.
@@ -55,16 +56,16 @@ fn write_round_robin(
         while ring.in_flight() < shape.depth
             && let Some(slot) = idle.pop_front()
         {
-            ring.write(slot, positions[slot], WriteSync::Unsynced);
+            ring.queue_write(slot, positions[slot], WriteSync::Unsynced);
         }
         ceiling.check_interrupt(&paths[0])?;
         ring.submit(1).map_err(|error| CeilingError::new(Step::Ring, &paths[0], error))?;
         while let Some(done) = ring.next_completion() {
-            let (position, path) = (positions[done.slot], &paths[done.slot]);
+            let (position, path) = (positions[done.buffer_slot], &paths[done.buffer_slot]);
             let failed = |error| CeilingError::new(Step::Write { position }, path, error);
-            positions[done.slot] += u64::from(done.result.map_err(failed)?);
-            if positions[done.slot] < (shape.block * WRITES_PER_FILE) as u64 {
-                idle.push_back(done.slot);
+            positions[done.buffer_slot] += u64::from(done.result.map_err(failed)?);
+            if positions[done.buffer_slot] < (shape.block * WRITES_PER_FILE) as u64 {
+                idle.push_back(done.buffer_slot);
             }
         }
     }

@@ -28,7 +28,7 @@ pub(super) fn measure_write(
     shape: Shape,
     chores: Chores,
 ) -> Result<(Measured, Duration), CeilingError> {
-    let mut jobs = ring_jobs(shape, Direction::Write, |ring| ceiling.sequential_path(ring));
+    let mut jobs = ring_jobs(shape, Direction::Write, |ring| ceiling.sequential_file_path(ring));
     for job in &mut jobs {
         job.buffer_count = shape.depth.max(chores.memory / shape.block);
         job.allocation_step_bytes = chores.allocation_step;
@@ -54,9 +54,10 @@ pub(super) fn write_with_periodic_syncs(
     // the depth.
     let sync_plan =
         SyncPlan { in_flight_max: sync_plan.in_flight_max.min(shape.depth as u64), ..sync_plan };
-    let mut jobs = ring_jobs(shape, Direction::Write, |ring| ceiling.sequential_path(ring));
+    let mut jobs = ring_jobs(shape, Direction::Write, |ring| ceiling.sequential_file_path(ring));
     for (ring, job) in jobs.iter_mut().enumerate() {
-        job.syncs = SyncSchedule::new(sync_plan, ring, shape.rings, blocks_per_ring(bytes, shape));
+        job.sync_schedule =
+            SyncSchedule::new(sync_plan, ring, shape.rings, blocks_per_ring(bytes, shape));
     }
     let mut measured = combine_timings(bytes, shape, &run_jobs(ceiling, bytes, shape, &jobs)?);
     let written = Instant::now();
@@ -71,7 +72,7 @@ pub(super) fn measure_read(
     shape: Shape,
     slots: usize,
 ) -> Result<Measured, CeilingError> {
-    let mut jobs = ring_jobs(shape, Direction::Read, |ring| ceiling.sequential_path(ring));
+    let mut jobs = ring_jobs(shape, Direction::Read, |ring| ceiling.sequential_file_path(ring));
     jobs.iter_mut().for_each(|job| job.buffer_count = slots);
     Ok(combine_timings(bytes, shape, &run_jobs(ceiling, bytes, shape, &jobs)?))
 }
@@ -83,11 +84,14 @@ pub(super) fn measure_concurrent_write_and_read(
     bytes: u64,
     shape: Shape,
 ) -> Result<(Measured, Measured), CeilingError> {
-    let old = ring_jobs(shape, Direction::Write, |ring| ceiling.mixed_read_path(ring));
+    let old =
+        ring_jobs(shape, Direction::Write, |ring| ceiling.mixed_workload_read_file_path(ring));
     run_jobs(ceiling, bytes, shape, &old)?;
     sync_files(&old)?;
-    let mut both = ring_jobs(shape, Direction::Write, |ring| ceiling.sequential_path(ring));
-    both.extend(ring_jobs(shape, Direction::Read, |ring| ceiling.mixed_read_path(ring)));
+    let mut both = ring_jobs(shape, Direction::Write, |ring| ceiling.sequential_file_path(ring));
+    both.extend(ring_jobs(shape, Direction::Read, |ring| {
+        ceiling.mixed_workload_read_file_path(ring)
+    }));
     let timings = run_jobs(ceiling, bytes, shape, &both)?;
     let (wrote, read) = timings.split_at(shape.rings);
     Ok((combine_timings(bytes, shape, wrote), combine_timings(bytes, shape, read)))
@@ -104,7 +108,7 @@ struct RingJob {
     source_blocks: Vec<u8>,
     /// See [`Chores::allocation_step`].
     allocation_step_bytes: Option<u64>,
-    syncs: SyncSchedule,
+    sync_schedule: SyncSchedule,
     completed_syncs: AtomicU64,
 }
 
@@ -115,7 +119,7 @@ fn ring_jobs(shape: Shape, direction: Direction, path: impl Fn(usize) -> PathBuf
         buffer_count: shape.depth,
         source_blocks: Vec::new(),
         allocation_step_bytes: None,
-        syncs: SyncSchedule::default(),
+        sync_schedule: SyncSchedule::default(),
         completed_syncs: AtomicU64::new(0),
     };
     (0..shape.rings).map(path).map(job).collect()
@@ -144,7 +148,7 @@ fn run_jobs(
         |job| prepare_ring(job, blocks, shape),
         |job, ring| {
             JobRunner { baseline: ceiling, job, ring, block_bytes: block, copied_blocks: 0 }
-                .transfer_all(blocks, shape.depth)
+                .read_or_write_all_blocks(blocks, shape.depth)
         },
     )
 }
@@ -157,7 +161,7 @@ fn blocks_per_ring(bytes: u64, shape: Shape) -> u64 {
 fn combine_timings(bytes: u64, shape: Shape, timings: &[RingTiming]) -> Measured {
     Measured {
         bytes: blocks_per_ring(bytes, shape) * shape.block as u64 * shape.rings as u64,
-        elapsed: parallel::elapsed(timings),
+        elapsed: parallel::elapsed_across_rings(timings),
         granted: timings[0].kernel_features,
     }
 }
@@ -196,16 +200,16 @@ struct JobRunner<'a> {
 
 impl JobRunner<'_> {
     /// Keeps `depth` requests in flight until `blocks` blocks have been transferred.
-    fn transfer_all(&mut self, blocks: u64, depth: usize) -> Result<(), CeilingError> {
+    fn read_or_write_all_blocks(&mut self, blocks: u64, depth: usize) -> Result<(), CeilingError> {
         let mut positions = vec![0; self.ring.slot_count()];
         // The slot that has been idle longest is used next.
         let mut idle: VecDeque<usize> = (0..positions.len()).collect();
-        let (mut next, mut syncs) = (0, self.job.syncs);
+        let (mut next, mut syncs) = (0, self.job.sync_schedule);
         loop {
             while next < blocks
                 && self.ring.in_flight() < depth + syncs.in_flight() as usize
                 && let Some(&slot) = idle.front()
-                && let Some(sync) = syncs.sync_for_block(next, blocks)
+                && let Some(sync) = syncs.try_schedule_sync_for_block(next, blocks)
             {
                 idle.pop_front();
                 positions[slot] = next * self.block_bytes;
@@ -220,14 +224,16 @@ impl JobRunner<'_> {
             }
             if !self.job.source_blocks.is_empty() {
                 // Like the engine, copy the next blocks while the device is busy.
-                self.ring.submit(0).map_err(|error| self.transfer_error(positions[0], error))?;
+                self.ring
+                    .submit(0)
+                    .map_err(|error| self.read_or_write_error(positions[0], error))?;
                 (next..blocks)
                     .zip(&idle)
                     .take(depth)
                     .for_each(|(at, slot)| self.copy_source_block(at, *slot));
             }
             let waited = self.ring.submit(1);
-            waited.map_err(|error| self.transfer_error(positions[0], error))?;
+            waited.map_err(|error| self.read_or_write_error(positions[0], error))?;
             while let Some(done) = self.ring.next_completion() {
                 if done.is_fdatasync {
                     done.result
@@ -235,9 +241,13 @@ impl JobRunner<'_> {
                     syncs.completed_syncs += 1;
                     continue;
                 }
-                self.check_transfer(done.slot, positions[done.slot], done.result)?;
+                self.check_completed_io(
+                    done.buffer_slot,
+                    positions[done.buffer_slot],
+                    done.result,
+                )?;
                 self.baseline.live_counters.add(self.block_bytes, 0);
-                idle.push_back(done.slot);
+                idle.push_back(done.buffer_slot);
             }
             self.baseline.check_interrupt(&self.job.path)?;
         }
@@ -268,40 +278,42 @@ impl JobRunner<'_> {
     fn queue_request(&mut self, slot: usize, position: u64, sync: WriteSync) {
         match self.job.direction {
             Direction::Write => {
-                stored_position_mut(self.ring.idle_slot_mut(slot))
+                embedded_file_position_mut(self.ring.idle_slot_mut(slot))
                     .copy_from_slice(&position.to_le_bytes());
-                self.ring.write(slot, position, sync);
+                self.ring.queue_write(slot, position, sync);
             }
-            Direction::Read => self.ring.read(slot, position),
+            Direction::Read => self.ring.queue_read(slot, position),
         }
     }
 
     /// Checks that a whole block was transferred and, for a read, that the block starts with its
     /// own file position, as it did when it was written.
-    fn check_transfer(
+    fn check_completed_io(
         &mut self,
         slot: usize,
         position: u64,
         result: io::Result<u32>,
     ) -> Result<(), CeilingError> {
-        let transferred_bytes = result.map_err(|error| self.transfer_error(position, error))?;
+        let transferred_bytes =
+            result.map_err(|error| self.read_or_write_error(position, error))?;
         if u64::from(transferred_bytes) != self.block_bytes {
             let message =
                 format!("only {transferred_bytes} bytes of {} were transferred", self.block_bytes);
-            return Err(self.transfer_error(position, io::Error::other(message)));
+            return Err(self.read_or_write_error(position, io::Error::other(message)));
         }
         if self.job.direction == Direction::Read
-            && *stored_position_mut(self.ring.idle_slot_mut(slot)) != position.to_le_bytes()
+            && *embedded_file_position_mut(self.ring.idle_slot_mut(slot)) != position.to_le_bytes()
         {
             let message = "the block read back differs from the block written";
-            return Err(
-                self.transfer_error(position, io::Error::new(io::ErrorKind::InvalidData, message))
-            );
+            return Err(self.read_or_write_error(
+                position,
+                io::Error::new(io::ErrorKind::InvalidData, message),
+            ));
         }
         Ok(())
     }
 
-    fn transfer_error(&self, position: u64, error: io::Error) -> CeilingError {
+    fn read_or_write_error(&self, position: u64, error: io::Error) -> CeilingError {
         let step = match self.job.direction {
             Direction::Write => Step::Write { position },
             Direction::Read => Step::Read { position },
@@ -311,7 +323,7 @@ impl JobRunner<'_> {
 }
 
 /// Returns the first eight bytes of a block, which store its position in the file.
-fn stored_position_mut(block: &mut [u8]) -> &mut [u8; 8] {
+fn embedded_file_position_mut(block: &mut [u8]) -> &mut [u8; 8] {
     block.first_chunk_mut().expect("a block is at least 4096 bytes")
 }
 
@@ -344,7 +356,7 @@ mod tests {
             assert_eq!(round.bytes, moved, "{bytes} bytes as {shape:?}, round in five buffers");
             let each = moved / rings as u64;
             for ring in 0..rings {
-                let bytes = fs::read(ceiling.sequential_path(ring)).unwrap();
+                let bytes = fs::read(ceiling.sequential_file_path(ring)).unwrap();
                 assert_eq!(bytes.len() as u64, each);
                 for (number, chunk) in bytes.chunks(block).enumerate() {
                     assert_eq!(chunk[..8], ((number * block) as u64).to_le_bytes());
@@ -363,7 +375,7 @@ mod tests {
         let shape = Shape { block: 4 * KIB, depth: 2, rings: 1 };
         let chores = Chores { memory: 20 * KIB, sources: 3, allocation_step: Some(32 << 10) };
         assert_eq!(ceiling.write_with(80 << 10, shape, chores).unwrap().bytes, 80 << 10);
-        let bytes = fs::read(ceiling.sequential_path(0)).unwrap();
+        let bytes = fs::read(ceiling.sequential_file_path(0)).unwrap();
         assert_eq!(bytes.len(), 96 * KIB);
         let blocks: Vec<_> = bytes.chunks(4 * KIB).take(20).map(|block| &block[8..]).collect();
         assert!(blocks.windows(4).all(|four| four[0] == four[3] && four[0] != four[1]));
@@ -404,7 +416,7 @@ mod tests {
         let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
         let shape = Shape { block: 4 * KIB, depth: 2, rings: 1 };
         ceiling.write_once(32 * 1024, shape).unwrap();
-        let path = ceiling.sequential_path(0);
+        let path = ceiling.sequential_file_path(0);
         let mut bytes = fs::read(&path).unwrap();
         bytes[3 * 4096] ^= 1;
         fs::write(&path, bytes).unwrap();
@@ -418,7 +430,8 @@ mod tests {
         let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
         let shape = Shape { block: 8 * KIB, depth: 1, rings: 1 };
         ceiling.write_once(64 * 1024, shape).unwrap();
-        let file = fs::OpenOptions::new().write(true).open(ceiling.sequential_path(0)).unwrap();
+        let file =
+            fs::OpenOptions::new().write(true).open(ceiling.sequential_file_path(0)).unwrap();
         file.set_len(40 * 1024 + 512).unwrap();
         let error = ceiling.read_once(64 * 1024, shape).unwrap_err();
         assert_eq!(error.step, Step::Read { position: 40 * 1024 });

@@ -37,7 +37,11 @@ impl SyncSchedule {
 
     /// Returns how to sync block `number` of `blocks`, or `None` if an earlier sync must complete
     /// first.
-    pub(super) fn sync_for_block(&mut self, number: u64, blocks: u64) -> Option<WriteSync> {
+    pub(super) fn try_schedule_sync_for_block(
+        &mut self,
+        number: u64,
+        blocks: u64,
+    ) -> Option<WriteSync> {
         let SyncPlan { sync_count: syncs, in_flight_max } = self.ring_plan;
         if self.started_syncs == syncs
             || (number + 1) * (syncs + 1) < (self.started_syncs + 1) * blocks
@@ -64,10 +68,13 @@ mod tests {
         let mut schedule = SyncSchedule::new(SyncPlan { sync_count: 2, in_flight_max: 1 }, 0, 1, 6);
         let (plain, synced) = (Some(WriteSync::Unsynced), Some(WriteSync::LinkedFdatasync));
         assert_eq!(
-            [0, 1, 2, 3].map(|at| schedule.sync_for_block(at, 6)),
+            [0, 1, 2, 3].map(|at| schedule.try_schedule_sync_for_block(at, 6)),
             [plain, synced, plain, None]
         );
         schedule.completed_syncs += 1;
-        assert_eq!([3, 4, 5].map(|at| schedule.sync_for_block(at, 6)), [synced, plain, plain]);
+        assert_eq!(
+            [3, 4, 5].map(|at| schedule.try_schedule_sync_for_block(at, 6)),
+            [synced, plain, plain]
+        );
     }
 }

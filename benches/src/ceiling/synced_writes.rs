@@ -38,7 +38,7 @@ pub enum Method {
 impl Method {
     /// Returns the methods that are known to be durable on the file system of `dir`, starting with
     /// the one that needs the fewest I/O requests per write.
-    pub(super) fn durable_methods_for_dir(dir: &Path) -> &'static [Method] {
+    pub(super) fn durable_sync_methods_for_dir(dir: &Path) -> &'static [Method] {
         match SyncMethod::safe_at(dir).contains(&SyncMethod::Dsync) {
             true => &[Method::Dsync, Method::LinkedFdatasync],
             false => &[Method::LinkedFdatasync],
@@ -93,7 +93,7 @@ pub(super) fn measure_latencies(
     samples: u32,
     budget: Duration,
 ) -> Result<Synced, CeilingError> {
-    let path = ceiling.synced_writes_path();
+    let path = ceiling.synced_writes_file_path();
     let mut ring = prepare_ring(&path)?;
     let mut synced = Synced::default();
     let begun = Instant::now();
@@ -153,7 +153,7 @@ fn write_durably(ring: &mut Ring, position: u64, method: Method) -> std::io::Res
 /// Submits one write, with its linked sync if any, to an idle ring and waits for completion.
 fn write_and_wait(ring: &mut Ring, position: u64, sync: WriteSync) -> std::io::Result<()> {
     ring.idle_slot_mut(0)[..8].copy_from_slice(&position.to_le_bytes());
-    ring.write(0, position, sync);
+    ring.queue_write(0, position, sync);
     ring.submit(ring.in_flight())?;
     while ring.in_flight() > 0 {
         match ring.next_completion() {
@@ -188,7 +188,7 @@ mod tests {
             assert_eq!(synced.dsync.count(), u64::from(samples) * u64::from(has_dsync));
             assert_eq!(synced.linked.count(), u64::from(samples));
         }
-        let bytes = fs::read(ceiling.synced_writes_path()).unwrap();
+        let bytes = fs::read(ceiling.synced_writes_file_path()).unwrap();
         assert_eq!(bytes.len() as u64, FILE_BLOCKS * BLOCK_BYTES as u64);
         for (number, block) in bytes.chunks(BLOCK_BYTES).enumerate() {
             assert_eq!(block[..8], ((number * BLOCK_BYTES) as u64).to_le_bytes());

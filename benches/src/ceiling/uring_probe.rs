@@ -16,7 +16,7 @@ pub(crate) struct UringCapabilities {
     pub(crate) required_operation_count: usize,
     /// Whether SINGLE_ISSUER and DEFER_TASKRUN (Linux 6.1) are available. They are the cheapest way
     /// to receive completions.
-    pub(crate) deferred_taskrun: bool,
+    pub(crate) supports_deferred_taskrun: bool,
 }
 
 /// Queries the kernel. Fails if it refuses to create or probe a ring.
@@ -47,7 +47,7 @@ pub(crate) fn uring_capabilities() -> io::Result<UringCapabilities> {
         features: features.iter().filter(|(has, _)| *has).map(|(_, name)| *name).collect(),
         missing_operations: URING_OPERATIONS.iter().filter_map(missing).collect(),
         required_operation_count: URING_OPERATIONS.len(),
-        deferred_taskrun: deferred.is_ok(),
+        supports_deferred_taskrun: deferred.is_ok(),
     })
 }
 

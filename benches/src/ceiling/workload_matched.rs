@@ -85,7 +85,7 @@ impl WorkloadMatchedBaseline {
         ceiling: &Ceiling,
         source: Option<&[u8]>,
     ) -> Result<f64, CeilingError> {
-        let job = |ring| MatchedRingJob {
+        let job = |ring| WorkloadMatchedRingJob {
             raw_baseline: ceiling,
             paths: self.paths(ceiling).skip(ring).step_by(self.ring_count).collect(),
             block_bytes: self.block_bytes,
@@ -95,11 +95,11 @@ impl WorkloadMatchedBaseline {
         let jobs: Vec<_> = (0..self.ring_count).map(job).collect();
         let timings = parallel::run_jobs(
             &jobs,
-            MatchedRingJob::prepare_ring,
-            MatchedRingJob::transfer_all_blocks,
+            WorkloadMatchedRingJob::prepare_ring,
+            WorkloadMatchedRingJob::read_or_write_all_blocks,
         )?;
         let bytes = self.ring_count * self.blocks_per_ring * self.block_bytes;
-        Ok(mb_per_s(bytes as u64, parallel::elapsed(&timings)))
+        Ok(mb_per_s(bytes as u64, parallel::elapsed_across_rings(&timings)))
     }
 }
 
@@ -124,7 +124,7 @@ fn is_intact(block: &[u8], number: usize) -> bool {
 }
 
 /// One ring's share of the work. Its blocks go to its files round-robin.
-struct MatchedRingJob<'a> {
+struct WorkloadMatchedRingJob<'a> {
     raw_baseline: &'a Ceiling,
     paths: Vec<PathBuf>,
     block_bytes: usize,
@@ -133,7 +133,7 @@ struct MatchedRingJob<'a> {
     block_to_write: Option<&'a [u8]>,
 }
 
-impl MatchedRingJob<'_> {
+impl WorkloadMatchedRingJob<'_> {
     fn prepare_ring(&self) -> Result<Ring, CeilingError> {
         let failed = |step| move |error| CeilingError::new(step, &self.paths[0], error);
         let bytes = self.block_count.div_ceil(self.paths.len()) * self.block_bytes;
@@ -147,7 +147,7 @@ impl MatchedRingJob<'_> {
         Ring::with_files(files, slots).map_err(failed(Step::Ring))
     }
 
-    fn transfer_all_blocks(&self, ring: &mut Ring) -> Result<(), CeilingError> {
+    fn read_or_write_all_blocks(&self, ring: &mut Ring) -> Result<(), CeilingError> {
         let mut numbers = vec![0; ring.slot_count()];
         let mut idle: VecDeque<usize> = (0..ring.slot_count()).collect();
         let mut unsent = 0..self.block_count;
@@ -180,14 +180,14 @@ impl MatchedRingJob<'_> {
                 waited.map_err(|error| CeilingError::new(Step::Ring, &self.paths[0], error))?;
                 continue;
             };
-            let number = numbers[done.slot];
+            let number = numbers[done.buffer_slot];
             let transferred = done.result.map_err(|error| self.error_at_block(number, error))?;
             if transferred as usize != self.block_bytes {
                 let message =
                     format!("only {transferred} bytes of {} were transferred", self.block_bytes);
                 return Err(self.error_at_block(number, io::Error::other(message)));
             }
-            completed = Some(done.slot);
+            completed = Some(done.buffer_slot);
         }
     }
 
@@ -200,9 +200,9 @@ impl MatchedRingJob<'_> {
                 buffer.copy_from_slice(source);
                 buffer[..BLOCK_OR_FRAME_HEADER_BYTES]
                     .copy_from_slice(&(number as u64).to_le_bytes());
-                ring.write(slot, position, WriteSync::Unsynced);
+                ring.queue_write(slot, position, WriteSync::Unsynced);
             }
-            None => ring.read(slot, position),
+            None => ring.queue_read(slot, position),
         }
         ring.submit(0)
     }
@@ -234,7 +234,7 @@ mod tests {
     const RAW_BASELINE_SHAPE: Shape = Shape { block: 4096, depth: 4, rings: 2 };
 
     #[test]
-    fn the_matched_baseline_has_one_file_per_partition_up_to_a_limit() {
+    fn the_workload_matched_baseline_has_one_file_per_partition_up_to_a_limit() {
         for (bytes, partitions, expected) in
             [(1 << 30, 1, (1, 1)), (1 << 30, 5, (5, 2)), (1 << 30, 999, (64, 2)), (9000, 9, (3, 2))]
         {
@@ -248,7 +248,7 @@ mod tests {
         let dir = test_dir("matched-buffers");
         let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
         let paths = vec![ceiling.dir.join("only")];
-        let job = MatchedRingJob {
+        let job = WorkloadMatchedRingJob {
             raw_baseline: &ceiling,
             paths,
             block_bytes: 4096,
@@ -256,7 +256,7 @@ mod tests {
             block_to_write: Some(&[0; 4096]),
         };
         let mut ring = job.prepare_ring().unwrap();
-        job.transfer_all_blocks(&mut ring).unwrap();
+        job.read_or_write_all_blocks(&mut ring).unwrap();
         assert_eq!(ring.slot_count(), QUEUE_DEPTH + 1);
     }
 

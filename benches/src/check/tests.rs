@@ -79,8 +79,8 @@ fn the_checker_accepts_a_trimmed_log_that_starts_at_any_batch() {
     let batch = log.len() / 3;
     for deleted in 0..3 {
         let mut checker =
-            PartitionChecker::with_unknown_start(&content, BENCHMARK_ROUND, PARTITION, 2)
-                .recording_batches();
+            PartitionChecker::with_unknown_start_offset(&content, BENCHMARK_ROUND, PARTITION, 2)
+                .recording_completed_batches();
         checker.feed(&log[deleted * batch..]).unwrap();
         assert_eq!(
             (checker.next_offset(), checker.take_completed_batches().len()),
@@ -90,25 +90,29 @@ fn the_checker_accepts_a_trimmed_log_that_starts_at_any_batch() {
         assert!(checker.check_log_end(&[3, 1]).is_err());
     }
     // A batch that is missing from the middle is an error.
-    let mut checker = PartitionChecker::with_unknown_start(&content, BENCHMARK_ROUND, PARTITION, 2);
+    let mut checker =
+        PartitionChecker::with_unknown_start_offset(&content, BENCHMARK_ROUND, PARTITION, 2);
     checker.feed(&log[..batch]).unwrap();
     assert!(checker.feed(&log[2 * batch..]).is_err());
     // A gap is allowed if retention may delete during the read, but the batches after it are still
     // checked.
-    let mut checker = PartitionChecker::with_unknown_start(&content, BENCHMARK_ROUND, PARTITION, 2)
-        .allowing_gaps();
+    let mut checker =
+        PartitionChecker::with_unknown_start_offset(&content, BENCHMARK_ROUND, PARTITION, 2)
+            .allowing_offset_gaps();
     checker.feed(&log[..batch]).unwrap();
     checker.feed(&log[2 * batch..]).unwrap();
     checker.check_log_end(&[2, 1]).unwrap();
-    let mut checker = PartitionChecker::with_unknown_start(&content, BENCHMARK_ROUND, PARTITION, 2)
-        .allowing_gaps();
+    let mut checker =
+        PartitionChecker::with_unknown_start_offset(&content, BENCHMARK_ROUND, PARTITION, 2)
+            .allowing_offset_gaps();
     checker.feed(&log[..batch]).unwrap();
     // Deletion by retention would leave a gap in the offsets. A skipped sequence number without
     // such a gap is therefore an error.
     let early = stored_batch(&content, 0, 2, 2);
     assert!(matches!(checker.feed(&early).unwrap_err().kind, MismatchKind::OutOfOrder { .. }));
     // An empty log is valid only if nothing was appended.
-    let checker = PartitionChecker::with_unknown_start(&content, BENCHMARK_ROUND, PARTITION, 1);
+    let checker =
+        PartitionChecker::with_unknown_start_offset(&content, BENCHMARK_ROUND, PARTITION, 1);
     assert!(checker.check_log_end(&[0]).is_ok() && checker.check_log_end(&[1]).is_err());
 }
 

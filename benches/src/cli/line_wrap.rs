@@ -1,6 +1,6 @@
 //! Wraps the lines of text reports.
 
-const COLUMNS: usize = 120;
+const LINE_WIDTH_MAX: usize = 120;
 /// A run of spaces within this many leading columns separates a label from its text. Continuation
 /// lines are indented past the label.
 const LABEL_WIDTH_MAX: usize = 40;
@@ -15,12 +15,12 @@ pub(super) fn wrap(text: &str) -> String {
             line.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect();
         let padding = line.windows(2).take(LABEL_WIDTH_MAX).rposition(|pair| pair == [' ', ' ']);
         let indent = padding.map_or(0, |at| at + 2) + 2;
-        let (mut rest, mut width) = (&line[..], COLUMNS);
+        let (mut rest, mut width) = (&line[..], LINE_WIDTH_MAX);
         while let Some(at) = break_point(rest, width) {
             wrapped.extend(&rest[..at]);
             wrapped.push('\n');
             wrapped.push_str(&" ".repeat(indent));
-            (rest, width) = (&rest[at + 1..], COLUMNS - indent);
+            (rest, width) = (&rest[at + 1..], LINE_WIDTH_MAX - indent);
         }
         wrapped.extend(rest);
         wrapped.push('\n');

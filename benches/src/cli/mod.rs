@@ -27,7 +27,7 @@ use crate::crash;
 use crate::engine_adapter::engine::CorelogOpener;
 use crate::interrupt::{Interrupt, ShutdownWatchdogGuard};
 use crate::live_throughput::LiveCounters;
-use crate::machine::{Load, Machine, Mount};
+use crate::machine::{BackgroundCpuLoad, Machine, Mount};
 use crate::place::{Place, PlaceError};
 use crate::progress::Progress;
 use crate::report::{Report, end_reason_name, warnings};
@@ -46,7 +46,7 @@ const EXIT_FAILED: u8 = 2;
 const EXIT_INTERRUPTED: u8 = 130;
 
 /// The notice that replaces an empty report.
-const NOTHING_MEASURED: &str = "interrupted before anything was measured";
+const NOTHING_MEASURED_NOTICE: &str = "interrupted before anything was measured";
 
 /// Parses the command line and runs the selected command.
 pub fn main() -> ExitCode {
@@ -54,12 +54,12 @@ pub fn main() -> ExitCode {
     let done = match cli.command {
         Command::Run(args) => match args.preset {
             Preset::Sweep => run_benchmark_series::<run::sweep::SweepPoint>(&args, &given),
-            Preset::Scale => run_benchmark_series::<run::scale::ScalePoint>(&args, &given),
+            Preset::Scale => run_benchmark_series::<run::scale::ShardCountResult>(&args, &given),
             _ => run_engine_benchmark(&args, &given),
         },
         Command::Ceiling(args) => measure_baseline(&args, &given),
         Command::Crash(args) => run_crash_test(&args, &given),
-        Command::Verify(args) => verify_kept_data(&args, &given),
+        Command::Verify(args) => verify_data_of_earlier_run(&args, &given),
         Command::AppendUntilKilled(args) => {
             crash::append_until_killed(&args).map(|()| ExitCode::SUCCESS).map_err(Into::into)
         }
@@ -106,11 +106,15 @@ fn run_engine_benchmark(
     // Declared first so that it outlives the working directory, whose removal on drop can be slow.
     let _slow_stop_guard = print_notice_on_slow_shutdown(&interrupt);
     let mut work_dir = acquire_work_dir(&args.work_dir)?;
-    let machine = Machine { load: Load::sample(), ..Machine::detect(work_dir.path()) };
+    let machine = Machine {
+        background_load: BackgroundCpuLoad::sample(),
+        ..Machine::detect(work_dir.path())
+    };
     let resize_notes = run::shrink_run_to_fit_disk(&mut settings, &work_dir, &interrupt)?;
     let progress = Progress::new("round", settings.rounds, quiet);
     let live = LiveCounters::default();
-    let progress = progress.with_steps(settings.steps.len()).with_speed_of(&live);
+    let progress =
+        progress.with_steps_per_item(settings.steps.len()).with_throughput_display(&live);
     let started = SystemTime::now();
     let mut on_step = |round: u32, step: usize, name: &str| progress.begin_step(round, step, name);
     let result = run::run(&CorelogOpener, &settings, &work_dir, &interrupt, &live, &mut on_step);
@@ -126,7 +130,7 @@ fn run_engine_benchmark(
         percentiles,
     };
     match outcome.is_empty() {
-        true => print_notice(NOTHING_MEASURED),
+        true => print_notice(NOTHING_MEASURED_NOTICE),
         false if quiet => report_rounds_without_appends(&outcome),
         false => print_wrapped(|out| report.print(out))?,
     }
@@ -161,7 +165,10 @@ fn run_benchmark_series<R: SeriesRow>(
     usage::open_hardware_counters();
     let _slow_stop_guard = print_notice_on_slow_shutdown(&interrupt);
     let mut work_dir = acquire_work_dir(&args.work_dir)?;
-    let machine = &Machine { load: Load::sample(), ..Machine::detect(work_dir.path()) };
+    let machine = &Machine {
+        background_load: BackgroundCpuLoad::sample(),
+        ..Machine::detect(work_dir.path())
+    };
     print_line(&format!("{}\n{}", machine.summary_line(), R::heading(&grid[0])))?;
     let mut points = Vec::new();
     let mut run_all = || -> Result<RunEndReason, Box<dyn Error>> {
@@ -204,13 +211,17 @@ fn run_benchmark_series<R: SeriesRow>(
         print_line(&format!("\n{}", warnings.join("\n")))?;
     }
     let end_reason = end_reason?;
-    outputs.write_series(args.preset, &points)?;
+    outputs.write_multi_run_results(args.preset, &points)?;
     Ok(exit_status_for(end_reason))
 }
 
 /// Reports the rounds that measured no append, even with `--quiet`.
 fn report_rounds_without_appends(outcome: &run::RunResults) {
-    outcome.notes.iter().filter(|note| note.contains(run::NO_APPEND_NOTE)).for_each(print_notice);
+    outcome
+        .notes
+        .iter()
+        .filter(|note| note.contains(run::NO_APPENDS_MEASURED_NOTE))
+        .for_each(print_notice);
 }
 
 /// Acquires the working directory, reports the files of earlier runs, and warns if it is not on a
@@ -220,7 +231,7 @@ fn acquire_work_dir(args: &WorkDirArgs) -> Result<Place, PlaceError> {
     work_dir.earlier_run_notices().iter().filter(|_| !args.quiet).for_each(print_notice_unwrapped);
     warn_unless_quiet(
         args,
-        Mount::containing_dir(work_dir.path())
+        Mount::find_for_dir(work_dir.path())
             .and_then(|mount| mount.ram_backed_warning())
             .as_deref(),
     );
@@ -285,7 +296,7 @@ fn run_crash_test(args: &CrashArgs, given: &ExplicitOptions) -> Result<ExitCode,
     Ok(exit_status_for(outcome.end_reason))
 }
 
-fn verify_kept_data(
+fn verify_data_of_earlier_run(
     args: &VerifyArgs,
     given: &ExplicitOptions,
 ) -> Result<ExitCode, Box<dyn Error>> {
@@ -310,18 +321,18 @@ fn verify_kept_data(
     }
     let quiet = outputs.is_quiet();
     let live = LiveCounters::default();
-    let progress = Progress::new("round", kept.len() as u32, quiet).with_speed_of(&live);
+    let progress = Progress::new("round", kept.len() as u32, quiet).with_throughput_display(&live);
     let mut checked = VerifyResults::empty();
     for (number, round) in (0..).zip(kept) {
         progress.begin_item(number);
-        let stats = round.verify(&place, args.readers, &interrupt, &live)?;
+        let stats = round.verify_kept_files(&place, args.readers, &interrupt, &live)?;
         if interrupt.is_raised() {
             checked.end_reason = RunEndReason::Interrupted;
             break;
         }
         let round_result = checked.add(round.round, &stats);
         if !quiet {
-            progress.suspend(|| print_wrapped(|out| round_result.print(out)))?;
+            progress.hide_while(|| print_wrapped(|out| round_result.print(out)))?;
         }
     }
     drop(progress);
@@ -344,12 +355,12 @@ fn measure_baseline(
     let live = LiveCounters::default();
     let ceiling = Ceiling::new(work_dir.ceiling_dir()?, interrupt).with_live_counters(&live);
     let quiet = outputs.is_quiet();
-    let progress = Progress::new("round", args.rounds, quiet).with_speed_of(&live);
+    let progress = Progress::new("round", args.rounds, quiet).with_throughput_display(&live);
     let measured = sweep::measure(&ceiling, args, &mut |number| progress.begin_item(number));
     drop(progress);
     let sweep = measured?;
     match sweep.is_empty() {
-        true => print_notice(NOTHING_MEASURED),
+        true => print_notice(NOTHING_MEASURED_NOTICE),
         false if quiet => {}
         false => print_wrapped(|out| sweep.print(&machine, out))?,
     }

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::line_wrap::wrap;
 use crate::args::{OutputArgs, WorkDirArgs};
-use crate::output_file::{self, is_stdout, write};
+use crate::output_file::{self, is_stdout_redirected_to, write};
 use crate::report::{Report, html};
 use crate::run::preset::Preset;
 
@@ -51,7 +51,8 @@ impl OutputDestinations {
         let json = outputs.json.as_deref().filter(|_| !outputs.writes_json_to_stdout());
         let all: Vec<&Path> = json.into_iter().chain(files.into_iter().flatten()).collect();
         output_file::check_output_paths(&all, &[], args.dir.as_deref())?;
-        let redirected = all.iter().find(|path| is_stdout(path)).map(|path| path.display());
+        let redirected =
+            all.iter().find(|path| is_stdout_redirected_to(path)).map(|path| path.display());
         match &redirected {
             Some(path) if outputs.writes_json_to_stdout() => {
                 return Err(format!("two outputs cannot both go to {path}; use different files"));
@@ -86,7 +87,11 @@ impl OutputDestinations {
     }
 
     /// Writes the JSON and the HTML page of a series of runs.
-    pub(crate) fn write_series(&self, preset: Preset, points: &[Value]) -> Result<(), String> {
+    pub(crate) fn write_multi_run_results(
+        &self,
+        preset: Preset,
+        points: &[Value],
+    ) -> Result<(), String> {
         self.write_json(&serde_json::json!(points))?;
         let Some(path) = &self.html else { return Ok(()) };
         write(path, |out| {
@@ -100,7 +105,7 @@ impl OutputDestinations {
         let json = report.to_json();
         self.write_json(&json)?;
         if let Some(path) = &self.hdr_histogram {
-            write(path, |out| report.write_hdr(out))?;
+            write(path, |out| report.write_hdr_histogram_log(out))?;
         }
         if let Some(path) = &self.csv {
             write(path, |out| report.write_csv(out))?;

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 /// Keys that are expected to vary between runs, and are therefore ignored.
-const VOLATILE_KEYS: [&str; 6] = [
+const IGNORED_VOLATILE_KEYS: [&str; 6] = [
     "machine.free_bytes",
     "machine.used_percent",
     "machine.huge_pages_free",
@@ -29,7 +29,7 @@ pub(super) fn differences(a: &[Value], b: &[Value]) -> Vec<EnvironmentDifference
         collect_differences(area, &first_a[area], &first_b[area], &mut found);
     }
     found.retain(|difference: &EnvironmentDifference| {
-        !VOLATILE_KEYS.contains(&difference.key.as_str())
+        !IGNORED_VOLATILE_KEYS.contains(&difference.key.as_str())
     });
     // Results that predate `--journal` ran without the journal, so null equals false.
     found.retain(|one| one.key != "settings.journal" || one.a == true || one.b == true);

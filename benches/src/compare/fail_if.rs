@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use super::metrics::SYNCED_METRIC_KEY_SUBSTRINGS;
+use super::metrics::KEY_SUBSTRINGS_OF_METRICS_WITH_FINAL_SYNC;
 use super::{Comparison, MetricRow};
 
 /// The prefix of a condition that tests the second result's value instead of the change.
@@ -166,7 +166,7 @@ impl FailIfCondition {
         // metric is an error. A short key such as `mb_per_s` therefore does not match those
         // metrics: the condition must name them explicitly.
         (ends(key) || ends(&short))
-            && SYNCED_METRIC_KEY_SUBSTRINGS
+            && KEY_SUBSTRINGS_OF_METRICS_WITH_FINAL_SYNC
                 .iter()
                 .all(|part| key.contains(part) == self.metric_key.contains(part))
     }

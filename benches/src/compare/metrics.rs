@@ -3,14 +3,15 @@
 
 use serde_json::Value;
 
-use crate::stats::{fraction_of_baseline, median};
+use crate::stats::{fraction_of_baseline_speed, median};
 
 /// The relative difference up to which two values count as equal apart from rounding.
 const ROUNDING_TOLERANCE: f64 = 1e-6;
 
 /// If a metric's timing includes the sync at the end of the append phase, its key contains one of
 /// these strings.
-pub(super) const SYNCED_METRIC_KEY_SUBSTRINGS: [&str; 2] = ["with_sync", "equal_syncs"];
+pub(super) const KEY_SUBSTRINGS_OF_METRICS_WITH_FINAL_SYNC: [&str; 2] =
+    ["with_sync", "equal_syncs"];
 
 /// A metric to compare.
 #[derive(Debug, Clone)]
@@ -39,7 +40,7 @@ enum SampleSource {
     /// The sample is the fraction of the raw I/O baseline's performance that the engine reached.
     /// The two strings are the round's keys for the engine and the baseline. The run's value cannot
     /// be derived from the samples.
-    ShareOfBaseline(&'static str, &'static str),
+    FractionOfBaseline(&'static str, &'static str),
 }
 
 /// A metric's value and samples on one side of a comparison.
@@ -53,7 +54,7 @@ pub(super) struct MetricSamples {
 }
 
 /// Returns every metric that either side has.
-pub(super) fn metrics_in_either_side(a: &[Value], b: &[Value]) -> Vec<Metric> {
+pub(super) fn metrics_in_either_result_set(a: &[Value], b: &[Value]) -> Vec<Metric> {
     let mut names: Vec<&str> = vec!["append", "poll", "durable"];
     for run in a.iter().chain(b) {
         let phases = run["phases"].as_array().into_iter().flatten().filter_map(Value::as_str);
@@ -67,7 +68,7 @@ pub(super) fn metrics_in_either_side(a: &[Value], b: &[Value]) -> Vec<Metric> {
             }
         }
     }
-    let mut metrics = synced_append_metrics();
+    let mut metrics = append_metrics_with_final_sync();
     metrics.extend(names.iter().flat_map(|name| phase_metrics(name)));
     metrics.extend([
         baseline_metric("write_mb_per_s", "append", false),
@@ -75,10 +76,10 @@ pub(super) fn metrics_in_either_side(a: &[Value], b: &[Value]) -> Vec<Metric> {
         baseline_metric("sync_write_p50_us", "durable", true),
     ]);
     metrics.extend(names.iter().map(|name| Metric {
-        key: baseline_share_key(name),
+        key: fraction_of_baseline_json_key(name),
         lower_is_better: false,
         phase: (*name).to_owned(),
-        sample_source: SampleSource::ShareOfBaseline("engine", "ceiling"),
+        sample_source: SampleSource::FractionOfBaseline("engine", "ceiling"),
     }));
     let has = |metric: &Metric, runs: &[Value]| runs.iter().any(|run| metric.value(run).is_some());
     metrics.retain(|metric| has(metric, a) || has(metric, b));
@@ -86,11 +87,11 @@ pub(super) fn metrics_in_either_side(a: &[Value], b: &[Value]) -> Vec<Metric> {
 }
 
 /// Returns the key of the fraction of the raw I/O baseline that a phase reached.
-pub(super) fn baseline_share_key(phase: &str) -> String {
+pub(super) fn fraction_of_baseline_json_key(phase: &str) -> String {
     format!("{phase}.summary.raw.share")
 }
 
-fn synced_append_metrics() -> Vec<Metric> {
+fn append_metrics_with_final_sync() -> Vec<Metric> {
     let metric = |key, sample_source| Metric {
         key: format!("append.{key}"),
         lower_is_better: false,
@@ -102,11 +103,11 @@ fn synced_append_metrics() -> Vec<Metric> {
         metric("with_sync.mb_per_s", SampleSource::MedianOfRounds(engine)),
         metric(
             "summary.with_sync.share",
-            SampleSource::ShareOfBaseline(engine, "ceiling_with_sync_mb_per_s"),
+            SampleSource::FractionOfBaseline(engine, "ceiling_with_sync_mb_per_s"),
         ),
         metric(
             "summary.equal_syncs.share",
-            SampleSource::ShareOfBaseline(engine, "ceiling_equal_syncs_mb_per_s"),
+            SampleSource::FractionOfBaseline(engine, "ceiling_equal_syncs_mb_per_s"),
         ),
     ]
 }
@@ -205,7 +206,7 @@ impl Metric {
                 round[key].as_f64()
             }
             SampleSource::LatencyPercentile(key) => round["latency_us"][key].as_f64(),
-            SampleSource::ShareOfBaseline(engine, raw) => Some(fraction_of_baseline(
+            SampleSource::FractionOfBaseline(engine, raw) => Some(fraction_of_baseline_speed(
                 round[engine].as_f64()?,
                 round[raw].as_f64()?,
                 is_latency_phase(&self.phase),
@@ -220,7 +221,7 @@ impl Metric {
     fn is_value_consistent_with_rounds(&self, rounds: &[f64], value: f64) -> bool {
         let is_near = |a: f64, b: f64| (a - b).abs() <= ROUNDING_TOLERANCE * a.abs().max(b.abs());
         match self.sample_source {
-            SampleSource::ShareOfBaseline(..) => true,
+            SampleSource::FractionOfBaseline(..) => true,
             SampleSource::MedianOfRounds(_) | SampleSource::EngineToBaselineRatio => {
                 median(rounds).is_some_and(|median| is_near(median, value))
             }

@@ -12,7 +12,7 @@ use std::io::{self, Write};
 use serde_json::{Value, json};
 
 use super::environment::{self, EnvironmentDifference};
-use super::{NO_DIFFERENCE_MARGIN, Verdict, is_within_margin, verdict};
+use super::{NEGLIGIBLE_RELATIVE_CHANGE, Verdict, is_within_margin, verdict};
 use crate::report::SCHEMA_VERSION;
 use crate::stats::ratio::estimate_ratio;
 use crate::stats::{median, widen_to_include};
@@ -51,8 +51,8 @@ impl RowComparison {
 #[derive(Debug)]
 pub(crate) struct MicrobenchmarkComparison {
     rows: Vec<RowComparison>,
-    differences: Vec<EnvironmentDifference>,
-    confidence: f64,
+    environment_differences: Vec<EnvironmentDifference>,
+    confidence_level: f64,
     /// Relative changes smaller than this are ignored, even if they are statistically significant.
     min_relative_change: f64,
     /// Warnings about inputs that were not used.
@@ -79,8 +79,8 @@ pub(crate) fn compare_microbenchmark_results(
         |name: &String| compare_row(name, of_a.get(name), of_b.get(name), confidence, min_change);
     Ok(MicrobenchmarkComparison {
         rows: names.into_iter().map(row).collect(),
-        differences: environment::differences(a, b),
-        confidence,
+        environment_differences: environment::differences(a, b),
+        confidence_level: confidence,
         min_relative_change: min_change,
         warnings,
     })
@@ -100,7 +100,7 @@ fn compare_row(
     let change = estimate.map(|estimate| estimate.ratio);
     let is_small = change.is_some_and(|change| (change - 1.0).abs() < min_change);
     let (before, after) = (median_of(a), median_of(b));
-    let margin = NO_DIFFERENCE_MARGIN.max(min_change);
+    let margin = NEGLIGIBLE_RELATIVE_CHANGE.max(min_change);
     let verdict = match both {
         Some(_) if is_small && interval.is_some() => {
             let is_narrow = interval.is_some_and(|interval| is_within_margin(interval, margin));
@@ -195,7 +195,7 @@ impl MicrobenchmarkComparison {
 
     /// Prints the rows that changed, then the number of unchanged rows.
     pub(crate) fn print(&self, out: &mut dyn Write) -> io::Result<()> {
-        for EnvironmentDifference { key, a, b } in &self.differences {
+        for EnvironmentDifference { key, a, b } in &self.environment_differences {
             writeln!(out, "warning: {key} was {a} and is {b}")?;
         }
         let mut unchanged = 0;
@@ -233,7 +233,7 @@ impl MicrobenchmarkComparison {
             "{} rows: {unchanged} unchanged, {unknown} unknown (ratio to the baseline if there is \
              one, otherwise the engine's value; {} % confidence, changes below {} % ignored)",
             self.rows.len(),
-            self.confidence * 100.0,
+            self.confidence_level * 100.0,
             self.min_relative_change * 100.0,
         )
     }
@@ -253,10 +253,10 @@ impl MicrobenchmarkComparison {
         };
         json!({
             "schema": SCHEMA_VERSION,
-            "confidence": self.confidence,
+            "confidence": self.confidence_level,
             "least_percent": self.min_relative_change * 100.0,
             "worse": self.has_regression(),
-            "differences": self.differences,
+            "differences": self.environment_differences,
             "rows": self.rows.iter().map(row).collect::<Vec<_>>(),
         })
     }

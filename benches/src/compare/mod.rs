@@ -31,7 +31,7 @@ const MIN_RUNS_FOR_PER_RUN_SAMPLES: usize = 4;
 
 /// The verdict "no difference" requires a confidence interval that rules out any relative change
 /// larger than this fraction.
-const NO_DIFFERENCE_MARGIN: f64 = 0.1;
+const NEGLIGIBLE_RELATIVE_CHANGE: f64 = 0.1;
 
 /// One side of a comparison: one or more results of the same benchmark.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ pub(crate) struct ResultSet {
 }
 
 impl ResultSet {
-    fn name(&self) -> String {
+    fn joined_file_names(&self) -> String {
         self.file_names.join(", ")
     }
 }
@@ -121,11 +121,11 @@ impl MetricRow {
 pub(crate) struct Comparison {
     old_results_name: String,
     new_results_name: String,
-    confidence: f64,
+    confidence_level: f64,
     /// What the samples are: "rounds" or "runs".
     rounds_or_runs_label: &'static str,
     pub(crate) rows: Vec<MetricRow>,
-    pub(crate) differences: Vec<EnvironmentDifference>,
+    pub(crate) environment_differences: Vec<EnvironmentDifference>,
     pub(crate) warnings: Vec<String>,
 }
 
@@ -135,7 +135,7 @@ pub(crate) fn compare(a: &ResultSet, b: &ResultSet, confidence: f64) -> Comparis
     let mut warnings = Vec::new();
     let mut inconsistent_keys = Vec::new();
     let mut rows = Vec::new();
-    for metric in metrics::metrics_in_either_side(&a.runs, &b.runs) {
+    for metric in metrics::metrics_in_either_result_set(&a.runs, &b.runs) {
         let (of_a, of_b) = (
             metric.samples_in(&a.runs, runs_are_samples),
             metric.samples_in(&b.runs, runs_are_samples),
@@ -149,7 +149,7 @@ pub(crate) fn compare(a: &ResultSet, b: &ResultSet, confidence: f64) -> Comparis
         let ratio = of_a.median_of_runs.zip(of_b.median_of_runs).map(|(a, b)| b / a);
         let interval =
             interval.zip(ratio).map(|(interval, ratio)| widen_to_include(interval, ratio));
-        let verdict = verdict(interval, metric.lower_is_better, NO_DIFFERENCE_MARGIN);
+        let verdict = verdict(interval, metric.lower_is_better, NEGLIGIBLE_RELATIVE_CHANGE);
         rows.push(MetricRow {
             key: metric.key,
             old_value: of_a.median_of_runs,
@@ -167,7 +167,7 @@ pub(crate) fn compare(a: &ResultSet, b: &ResultSet, confidence: f64) -> Comparis
         if side.runs.iter().any(|run| run["program"]["optimised"] == json!(false)) {
             warnings.push(format!(
                 "{} comes from an unoptimised build: use a release build",
-                side.name()
+                side.joined_file_names()
             ));
         }
         for (name, _) in
@@ -189,16 +189,16 @@ pub(crate) fn compare(a: &ResultSet, b: &ResultSet, confidence: f64) -> Comparis
         warnings.push(format!(
             "some rows are too noisy to tell a change of {:.0} % from none: measure more or longer \
              {sample_kind} on an idle machine",
-            NO_DIFFERENCE_MARGIN * 100.0
+            NEGLIGIBLE_RELATIVE_CHANGE * 100.0
         ));
     }
     Comparison {
-        old_results_name: a.name(),
-        new_results_name: b.name(),
-        confidence,
+        old_results_name: a.joined_file_names(),
+        new_results_name: b.joined_file_names(),
+        confidence_level: confidence,
         rounds_or_runs_label: sample_kind,
         rows,
-        differences: environment::differences(&a.runs, &b.runs),
+        environment_differences: environment::differences(&a.runs, &b.runs),
         warnings,
     }
 }
@@ -238,7 +238,7 @@ fn verdict(interval: Option<(f64, f64)>, lower_is_better: bool, margin: f64) -> 
 fn journal_usage_warning(side: &ResultSet) -> Option<String> {
     let journaled = side.runs.iter().filter(|run| run["settings"]["journal"] == true).count();
     if (1..side.runs.len()).contains(&journaled) {
-        return Some(format!("{} mixes runs with and without --journal", side.name()));
+        return Some(format!("{} mixes runs with and without --journal", side.joined_file_names()));
     }
     let is_short = |phase: &Value| {
         let journal = &phase["usage"]["journal"];
@@ -248,7 +248,7 @@ fn journal_usage_warning(side: &ResultSet) -> Option<String> {
     phases.any(is_short).then(|| {
         format!(
             "{} made fewer than {STEADY_LAPS} laps of the journal, which favours it",
-            side.name()
+            side.joined_file_names()
         )
     })
 }
@@ -290,11 +290,11 @@ impl Comparison {
             "schema": SCHEMA_VERSION,
             "a": self.old_results_name,
             "b": self.new_results_name,
-            "confidence": self.confidence,
+            "confidence": self.confidence_level,
             "repeats": self.rounds_or_runs_label,
             "method": "Hodges-Lehmann, unpaired, interval of the Mann-Whitney test",
             "warnings": self.warnings,
-            "differences": self.differences,
+            "differences": self.environment_differences,
             "rows": self.rows.iter().map(row).collect::<Vec<_>>(),
             "fail_if": gates,
         })

@@ -181,7 +181,8 @@ fn environment_differences_are_reported_by_key() {
     b["machine"]["free_bytes"] = json!(2);
     b["settings"]["partitions"] = json!(8);
     let comparison = compare(&single_run_set("a", a.clone()), &single_run_set("b", b), 0.99);
-    let keys: Vec<_> = comparison.differences.iter().map(|one| one.key.as_str()).collect();
+    let keys: Vec<_> =
+        comparison.environment_differences.iter().map(|one| one.key.as_str()).collect();
     assert_eq!(
         keys,
         ["machine.kernel", "machine.cgroup.cpus", "machine.governor", "settings.partitions"]
@@ -193,7 +194,7 @@ fn environment_differences_are_reported_by_key() {
     assert!(!text.contains('\u{1b}') && text.contains("A max, B 1.5\n"), "{text}");
     assert!(
         compare(&single_run_set("a", a.clone()), &single_run_set("b", a), 0.99)
-            .differences
+            .environment_differences
             .is_empty()
     );
 }

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use serde_json::Value;
 
-use super::metrics::baseline_share_key;
+use super::metrics::fraction_of_baseline_json_key;
 use super::{Comparison, FailIfResult, MetricRow};
 
 /// The maximum number of environment differences that are listed. The rest are only counted.
@@ -16,7 +16,7 @@ const UNSYNCED_RATES_NOTE: &str =
 impl Comparison {
     /// Prints the warnings, the table, and the results of the `--fail-if` conditions.
     pub(crate) fn print(&self, gates: &[FailIfResult], out: &mut dyn Write) -> io::Result<()> {
-        let percent = self.confidence * 100.0;
+        let percent = self.confidence_level * 100.0;
         writeln!(out, "A  {}\nB  {}", self.old_results_name, self.new_results_name)?;
         writeln!(
             out,
@@ -27,13 +27,18 @@ impl Comparison {
         for warning in &self.warnings {
             writeln!(out, "warning: {warning}")?;
         }
-        if !self.differences.is_empty() {
+        if !self.environment_differences.is_empty() {
             writeln!(out, "warning: the environments differ:")?;
-            for difference in self.differences.iter().take(ENVIRONMENT_DIFFERENCES_SHOWN_MAX) {
+            for difference in
+                self.environment_differences.iter().take(ENVIRONMENT_DIFFERENCES_SHOWN_MAX)
+            {
                 let (a, b) = (display_value(&difference.a), display_value(&difference.b));
                 writeln!(out, "  {:<36} A {a}, B {b}", difference.key)?;
             }
-            let more = self.differences.len().saturating_sub(ENVIRONMENT_DIFFERENCES_SHOWN_MAX);
+            let more = self
+                .environment_differences
+                .len()
+                .saturating_sub(ENVIRONMENT_DIFFERENCES_SHOWN_MAX);
             if more > 0 {
                 writeln!(out, "  and {more} more; use --json to list all")?;
             }
@@ -70,7 +75,7 @@ impl Comparison {
     /// condition refers to it.
     fn is_row_shown(&self, row: &MetricRow, gates: &[FailIfResult]) -> bool {
         let Some(phase) = row.key.strip_prefix("ratio.") else { return true };
-        let share = baseline_share_key(phase.trim_end_matches("_p50"));
+        let share = fraction_of_baseline_json_key(phase.trim_end_matches("_p50"));
         gates.iter().any(|gate| gate.key == row.key) || self.rows.iter().all(|row| row.key != share)
     }
 }

@@ -55,7 +55,7 @@ impl Sizes {
         }
     }
 
-    fn is_fixed(&self) -> bool {
+    fn are_all_batches_same_size(&self) -> bool {
         self.messages.len() == 1 && self.payload.len() == 1
     }
 }
@@ -112,8 +112,11 @@ impl Content {
 
     /// Creates content for batches of the given `sizes`.
     pub fn of(seed: u64, sizes: &Sizes) -> Result<Content, BuildError> {
-        let count =
-            if sizes.is_fixed() { FIXED_SIZE_TEMPLATE_COUNT } else { RANDOM_SIZE_TEMPLATE_COUNT };
+        let count = if sizes.are_all_batches_same_size() {
+            FIXED_SIZE_TEMPLATE_COUNT
+        } else {
+            RANDOM_SIZE_TEMPLATE_COUNT
+        };
         let mut templates = Vec::with_capacity(count);
         let mut bytes = 0;
         for number in 0..count as u64 {

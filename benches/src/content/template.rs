@@ -24,7 +24,7 @@ pub(super) struct BatchTemplate {
     /// The concatenated checksums of the frames, eight bytes each.
     frame_checksums: Vec<u8>,
     /// The end position of each frame, relative to the start of the first frame.
-    frame_ends: Vec<usize>,
+    frame_end_positions: Vec<usize>,
 }
 
 impl BatchTemplate {
@@ -62,7 +62,7 @@ impl BatchTemplate {
             at += frame.bytes().len();
             frame_ends.push(at);
         }
-        Ok(BatchTemplate { bytes, header, frame_checksums, frame_ends })
+        Ok(BatchTemplate { bytes, header, frame_checksums, frame_end_positions: frame_ends })
     }
 
     /// Returns the whole encoded batch.
@@ -86,13 +86,13 @@ impl BatchTemplate {
 
     /// Returns the length of the first frame in bytes.
     pub(super) fn first_frame_len(&self) -> usize {
-        self.frame_ends[0]
+        self.frame_end_positions[0]
     }
 
     /// Returns the position of frame `index`, relative to the first frame. If `index` is the
     /// message count, returns the end of the last frame.
     pub(super) fn frame_start(&self, index: u32) -> usize {
-        if index == 0 { 0 } else { self.frame_ends[index as usize - 1] }
+        if index == 0 { 0 } else { self.frame_end_positions[index as usize - 1] }
     }
 
     /// Returns the header that the first frame has in batch `id`.

@@ -12,13 +12,13 @@ use rustix::process::{Signal, set_parent_process_death_signal};
 use crate::content::{BatchId, Content, Sizes};
 use crate::engine_adapter::engine::CorelogOpener;
 use crate::engine_adapter::{
-    Ack, BenchmarkTopic, EngineOpener, EngineRequirements, JournalOptions, LogOptions,
+    Ack, BenchmarkTopic, EngineOpener, EngineRequirements, JournalOptions, TopicStorageOptions,
 };
 use crate::interrupt::Interrupt;
 use crate::live_throughput::LiveCounters;
 use crate::phases::RoundContext;
 use crate::phases::plan::{AppendPlan, SentBatchCounts};
-use crate::phases::produce::{self, ProducerLoad, StartBarrier};
+use crate::phases::produce::{self, ProducerWorkload, StartBarrier};
 use crate::run_error::RunError;
 
 /// The length of the record that the child writes for each acknowledgement: producer, partition and
@@ -104,19 +104,20 @@ pub(crate) fn append_until_killed(args: &ChildArgs) -> Result<(), RunError> {
     // Die with the parent, so that no orphan is left running.
     let _ = set_parent_process_death_signal(Some(Signal::KILL));
     let content = Content::of(args.seed, &args.batch_sizes())?;
-    let sent = read_sent_counts(args, &mut io::stdin().lock()).map_err(sent_counts_read_error)?;
+    let sent = read_sent_batch_counts(args, &mut io::stdin().lock())
+        .map_err(sent_batch_counts_read_error)?;
     let in_flight = usize::from(args.producers) * usize::from(args.in_flight);
     let requirements = EngineRequirements {
         runtime: args.runtime,
         shards: args.shards,
-        partitions: args.partitions,
+        main_topic_partitions: args.partitions,
         durable_topic_partitions: 1,
         ack: args.ack,
         // The topics already exist, so these options have no effect.
-        log: LogOptions::default(),
+        topic_storage: TopicStorageOptions::default(),
         journal: args.journal.then_some(JournalOptions { capacity_bytes: args.journal_bytes }),
-        appends_in_flight: in_flight,
-        bytes_in_flight: in_flight.saturating_mul(content.batch_len_max()),
+        appends_in_flight_max: in_flight,
+        bytes_in_flight_max: in_flight.saturating_mul(content.batch_len_max()),
         poll_bytes_max: 1 << 20,
         allows_crash_recovery: false,
     };
@@ -134,7 +135,7 @@ pub(crate) fn append_until_killed(args: &ChildArgs) -> Result<(), RunError> {
         // Ignore errors: if the pipe is closed, the parent no longer needs acknowledgements.
         let _ = out.write_all(&record).and_then(|()| out.flush());
     };
-    let load = ProducerLoad {
+    let load = ProducerWorkload {
         topic: BenchmarkTopic::Written,
         first_partition: 0,
         plan: &plan,
@@ -166,13 +167,13 @@ pub(crate) fn append_until_killed(args: &ChildArgs) -> Result<(), RunError> {
     }
 }
 
-fn sent_counts_read_error(source: io::Error) -> RunError {
+fn sent_batch_counts_read_error(source: io::Error) -> RunError {
     let doing = "reading the counts of earlier batches".to_owned();
     RunError::Engine { operation: doing, source: source.into() }
 }
 
 /// Reads the counts of the batches that are already stored, by partition and producer.
-fn read_sent_counts(args: &ChildArgs, from: &mut impl Read) -> io::Result<SentBatchCounts> {
+fn read_sent_batch_counts(args: &ChildArgs, from: &mut impl Read) -> io::Result<SentBatchCounts> {
     let mut sent = SentBatchCounts::empty(args.producers, args.partitions);
     for partition in 0..args.partitions {
         for producer in 0..args.producers {
@@ -184,8 +185,8 @@ fn read_sent_counts(args: &ChildArgs, from: &mut impl Read) -> io::Result<SentBa
     Ok(sent)
 }
 
-/// Writes the batch counts in the format that `read_sent_counts` reads.
-pub(super) fn write_sent_counts(
+/// Writes the batch counts in the format that `read_sent_batch_counts` reads.
+pub(super) fn write_sent_batch_counts(
     sent: &SentBatchCounts,
     partitions: u32,
     to: &mut impl Write,
@@ -246,8 +247,11 @@ mod tests {
         sent.raise_count_to(4, 0, 70_000);
         sent.raise_count_to(0, 3, 1);
         let mut bytes = Vec::new();
-        write_sent_counts(&sent, 4, &mut bytes).unwrap();
-        assert_eq!(read_sent_counts(&sample_child_args(), &mut bytes.as_slice()).unwrap(), sent);
-        assert!(read_sent_counts(&sample_child_args(), &mut &bytes[1..]).is_err());
+        write_sent_batch_counts(&sent, 4, &mut bytes).unwrap();
+        assert_eq!(
+            read_sent_batch_counts(&sample_child_args(), &mut bytes.as_slice()).unwrap(),
+            sent
+        );
+        assert!(read_sent_batch_counts(&sample_child_args(), &mut &bytes[1..]).is_err());
     }
 }

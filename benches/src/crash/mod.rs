@@ -91,7 +91,7 @@ pub(crate) fn run_kill_and_verify_cycles(
     }
     let mut rng = Rng::new(settings.seed);
     let mut sent = SentBatchCounts::empty(settings.producers, settings.partitions);
-    let (poll_bytes, unwatched) = (settings.poll_bytes, LiveCounters::default());
+    let (poll_bytes, unwatched) = (settings.poll_bytes_max, LiveCounters::default());
     let context = RoundContext {
         content: &content,
         round: 0,
@@ -122,7 +122,8 @@ pub(crate) fn run_kill_and_verify_cycles(
     // interruption, the files hold batches that `sent` does not count.
     if work_dir.keeps() && outcome.end_reason == RunEndReason::Complete {
         let (seed, sizes) = (settings.seed, settings.batch_sizes.clone());
-        KeptRoundRecord { round: 0, seed, sizes, has_retention: false, sent }.save(work_dir)?;
+        KeptRoundRecord { round: 0, seed, batch_sizes: sizes, has_retention: false, sent }
+            .save(work_dir)?;
     }
     Ok(outcome)
 }

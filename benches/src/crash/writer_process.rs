@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use super::child::{ACK_RECORD_LEN, ChildArgs, write_sent_counts};
+use super::child::{ACK_RECORD_LEN, ChildArgs, write_sent_batch_counts};
 use crate::args::APPEND_UNTIL_KILLED_SUBCOMMAND;
 use crate::interrupt::{Interrupt, Interrupted};
 use crate::phases::plan::SentBatchCounts;
@@ -62,12 +62,12 @@ impl WriterProcess<'_> {
             .map_err(failed)?;
         let mut stdin = child.stdin.take().expect("piped");
         let mut stdout = child.stdout.take().expect("piped");
-        let counts_written = write_sent_counts(sent, self.settings.partitions, &mut stdin);
+        let counts_written = write_sent_batch_counts(sent, self.settings.partitions, &mut stdin);
         let ack_count = AtomicU64::new(0);
         let (exit, acked) = thread::scope(|scope| {
             let listener = scope.spawn(|| read_acks(&mut stdout, sent.clone(), &ack_count));
-            let exit =
-                counts_written.and_then(|()| self.wait_and_kill(&mut child, &ack_count, interrupt));
+            let exit = counts_written
+                .and_then(|()| self.wait_for_acks_and_kill(&mut child, &ack_count, interrupt));
             // Always kill the child, because the listener runs until the pipe is closed.
             let _ = child.kill();
             let _ = child.wait();
@@ -82,7 +82,7 @@ impl WriterProcess<'_> {
         }
     }
 
-    fn wait_and_kill(
+    fn wait_for_acks_and_kill(
         &self,
         child: &mut Child,
         ack_count: &AtomicU64,

@@ -2,7 +2,7 @@
 
 use super::disk_probe::RawIoResult;
 use super::{CheckResult, CheckStatus, SystemFacts};
-use crate::machine::{Limit, Load, Machine};
+use crate::machine::{BackgroundCpuLoad, Limit, Machine};
 use crate::size::{format_block_size, format_bytes};
 use crate::units::format_time;
 
@@ -21,7 +21,7 @@ const FREE_DISK_BYTES_RECOMMENDED: u64 = 2 << 30;
 /// The disk usage in percent above which SSDs and file systems slow down.
 const DISK_USAGE_WARNING_PERCENT: f64 = 90.0;
 /// Below this much memory, an engine with default settings is short of buffers.
-const MEMORY_RECOMMENDED: u64 = 1 << 30;
+const MEMORY_BYTES_RECOMMENDED: u64 = 1 << 30;
 /// A synced write that is faster than this many microseconds cannot have reached a real device.
 const PLAUSIBLE_SYNC_LATENCY_MIN_US: f64 = 8.0;
 /// The largest O_DIRECT alignment that the engine's blocks satisfy.
@@ -35,9 +35,9 @@ pub(super) fn run_checks(facts: &SystemFacts) -> Vec<CheckResult> {
         check_uring_operations(machine),
         check_deferred_taskrun(machine),
         check_direct_io(facts),
-        check_alignment(machine),
+        check_direct_io_alignment(machine),
         check_file_system(machine),
-        check_engine(facts),
+        check_engine_append_and_read_back(facts),
         check_runtime(
             "runtime ring",
             facts.disk_probe.ring_runtime_result.as_ref(),
@@ -50,8 +50,8 @@ pub(super) fn run_checks(facts: &SystemFacts) -> Vec<CheckResult> {
         ),
         check_write_cache(facts),
         check_sync_methods(facts),
-        check_scheduler(machine),
-        check_space(machine),
+        check_io_scheduler(machine),
+        check_disk_space(machine),
         check_memlock(facts),
         check_open_files(machine),
         check_huge_pages(machine),
@@ -144,7 +144,7 @@ fn check_deferred_taskrun(machine: &Machine) -> CheckResult {
     let Some(capabilities) = &machine.uring.capabilities else {
         return check_with_unknown_status(name);
     };
-    if capabilities.deferred_taskrun {
+    if capabilities.supports_deferred_taskrun {
         return new_check(name, CheckStatus::Pass, "DEFER_TASKRUN");
     }
     new_check(
@@ -167,7 +167,7 @@ fn check_direct_io(facts: &SystemFacts) -> CheckResult {
     }
 }
 
-fn check_alignment(machine: &Machine) -> CheckResult {
+fn check_direct_io_alignment(machine: &Machine) -> CheckResult {
     let name = "alignment";
     let Some(align) = machine.direct_io_alignment else {
         return new_check(
@@ -227,7 +227,7 @@ fn check_mount(machine: &Machine) -> CheckResult {
     }
 }
 
-fn check_engine(facts: &SystemFacts) -> CheckResult {
+fn check_engine_append_and_read_back(facts: &SystemFacts) -> CheckResult {
     let name = "engine";
     match &facts.disk_probe.default_runtime_result {
         Some(Ok(())) => {
@@ -258,7 +258,8 @@ fn check_write_cache(facts: &SystemFacts) -> CheckResult {
     let device = facts.machine.device.as_ref();
     let cache = device.and_then(|device| device.write_cache.as_deref());
     let fua = device.and_then(|device| device.fua_support_flag).map(|fua| fua > 0);
-    let RawIoResult::Works { synced_p50_us, .. } = facts.disk_probe.raw_io else {
+    let RawIoResult::Works { synced_write_p50_us: synced_p50_us, .. } = facts.disk_probe.raw_io
+    else {
         return new_check(name, CheckStatus::Unknown, "not tested");
     };
     let fua_words = match fua {
@@ -308,21 +309,21 @@ fn check_sync_methods(facts: &SystemFacts) -> CheckResult {
     new_check(name, CheckStatus::Pass, format!("a durable append: {found}"))
 }
 
-fn check_scheduler(machine: &Machine) -> CheckResult {
+fn check_io_scheduler(machine: &Machine) -> CheckResult {
     let name = "I/O scheduler";
     let Some(device) = &machine.device else {
         return new_check(name, CheckStatus::Unknown, "no underlying block device");
     };
     let Some(scheduler) = &device.scheduler else { return check_with_unknown_status(name) };
     let queue = device.name.as_deref().unwrap_or("DISK");
-    match (scheduler.as_str(), device.rotational) {
+    match (scheduler.as_str(), device.rotational_flag) {
         ("bfq", Some(0)) | ("kyber", _) => new_check(name, CheckStatus::Warning, scheduler.clone())
             .with_advice(format!("echo none > /sys/block/{queue}/queue/scheduler")),
         _ => new_check(name, CheckStatus::Pass, scheduler.clone()),
     }
 }
 
-fn check_space(machine: &Machine) -> CheckResult {
+fn check_disk_space(machine: &Machine) -> CheckResult {
     let name = "space";
     let Some(space) = machine.disk_space.filter(|space| space.total_bytes > 0) else {
         return check_with_unknown_status(name);
@@ -364,7 +365,7 @@ fn check_memlock(facts: &SystemFacts) -> CheckResult {
     }
     let advice = "ulimit -l unlimited, LimitMEMLOCK=infinity, or docker run --ulimit memlock=-1";
     let refused =
-        matches!(facts.disk_probe.raw_io, RawIoResult::Works { registered_buffers: false, .. });
+        matches!(facts.disk_probe.raw_io, RawIoResult::Works { has_registered_buffers: false, .. });
     if limit.is_below(MEMLOCK_BYTES_MIN) {
         let needs_glommio = matches!(facts.disk_probe.ring_runtime_result, Some(Err(_)));
         let status = if needs_glommio { CheckStatus::Fail } else { CheckStatus::Warning };
@@ -426,7 +427,7 @@ fn check_memory(machine: &Machine) -> CheckResult {
         }
         _ => format_bytes(bytes),
     };
-    if bytes < MEMORY_RECOMMENDED {
+    if bytes < MEMORY_BYTES_RECOMMENDED {
         return new_check(name, CheckStatus::Warning, found)
             .with_advice("add memory, or run fewer shards (--shards)");
     }
@@ -472,11 +473,11 @@ fn check_governor(machine: &Machine) -> CheckResult {
 
 fn check_load(machine: &Machine) -> CheckResult {
     let name = "load";
-    match machine.load {
+    match machine.background_load {
         None => check_with_unknown_status(name),
         Some(load) if load.is_busy() => {
             new_check(name, CheckStatus::Warning, format!("the machine is busy: {load}"))
-                .with_advice(Load::BUSY_MACHINE_ADVICE)
+                .with_advice(BackgroundCpuLoad::BUSY_MACHINE_ADVICE)
         }
         Some(load) => new_check(name, CheckStatus::Pass, load.to_string()),
     }

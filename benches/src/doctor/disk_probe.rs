@@ -9,7 +9,7 @@ use crate::ceiling::{Ceiling, CeilingError, Step};
 use crate::content::{BatchId, Content, Outbox};
 use crate::engine_adapter::engine::CorelogOpener;
 use crate::engine_adapter::{
-    Ack, BenchmarkTopic, Engine, EngineError, EngineOpener, EngineRequirements, LogOptions,
+    Ack, BenchmarkTopic, Engine, EngineError, EngineOpener, EngineRequirements, TopicStorageOptions,
 };
 use crate::interrupt::Interrupt;
 use crate::latency::Latency;
@@ -25,7 +25,7 @@ const TIME_LIMIT: Duration = Duration::from_secs(1);
 
 /// The results of testing the disk.
 #[derive(Debug, Clone, Default)]
-pub(super) struct DiskProbe {
+pub(super) struct DiskProbeResults {
     pub(super) raw_io: RawIoResult,
     /// Whether the engine, on its default runtime, could store a durable batch and read it back.
     pub(super) default_runtime_result: Option<Result<(), String>>,
@@ -47,15 +47,15 @@ pub(super) enum RawIoResult {
     NoDirectIo(String),
     /// Raw I/O failed for any other reason.
     Failed(String),
-    /// Raw I/O works. `synced_p50_us` is the median latency of a small synced write with the faster
+    /// Raw I/O works. `synced_write_p50_us` is the median latency of a small synced write with the faster
     /// method.
-    Works { synced_p50_us: f64, registered_buffers: bool },
+    Works { synced_write_p50_us: f64, has_registered_buffers: bool },
 }
 
-impl DiskProbe {
+impl DiskProbeResults {
     /// Tests the disk of `work_dir`. Skips the engine if raw I/O already failed, because it would
     /// only repeat that error.
-    pub(super) fn run(work_dir: &Place, interrupt: &Interrupt) -> DiskProbe {
+    pub(super) fn run(work_dir: &Place, interrupt: &Interrupt) -> DiskProbeResults {
         let raw_io = match try_raw_io(work_dir, interrupt) {
             Ok(works) => works,
             Err(error) if error.is_direct_io_unsupported() => {
@@ -82,17 +82,17 @@ impl DiskProbe {
         let safe = SyncMethod::safe_at(work_dir.path());
         let sync_methods = safe.iter().filter(|_| works).zip(2..).map(timed).collect();
         if best == Runtime::Epoll {
-            return DiskProbe {
+            return DiskProbeResults {
                 raw_io,
                 default_runtime_result: tried(0, best),
                 p50_us_by_sync_method: sync_methods,
-                ..DiskProbe::default()
+                ..DiskProbeResults::default()
             };
         }
         let (glommio_runtime, ring_runtime) = (tried(0, Runtime::Glommio), tried(1, Runtime::Ring));
         let engine =
             if best == Runtime::Ring { ring_runtime.clone() } else { glommio_runtime.clone() };
-        DiskProbe {
+        DiskProbeResults {
             raw_io,
             default_runtime_result: engine,
             ring_runtime_result: ring_runtime,
@@ -115,7 +115,10 @@ fn try_raw_io(work_dir: &Place, interrupt: &Interrupt) -> Result<RawIoResult, Ce
     let granted = ceiling.write_once(4 << 20, shape)?.granted;
     ceiling.remove_files(1)?;
     let synced_p50_us = synced.best().1.percentile_us(50.0);
-    Ok(RawIoResult::Works { synced_p50_us, registered_buffers: granted.registered_buffers })
+    Ok(RawIoResult::Works {
+        synced_write_p50_us: synced_p50_us,
+        has_registered_buffers: granted.registered_buffers,
+    })
 }
 
 fn try_append_and_read_back(
@@ -128,13 +131,13 @@ fn try_append_and_read_back(
     let requirements = EngineRequirements {
         runtime,
         shards: 1,
-        partitions: 1,
+        main_topic_partitions: 1,
         durable_topic_partitions: 1,
         ack: Ack::Durable,
-        log: LogOptions::default(),
+        topic_storage: TopicStorageOptions::default(),
         journal: None,
-        appends_in_flight: 1,
-        bytes_in_flight: content.batch_len_max(),
+        appends_in_flight_max: 1,
+        bytes_in_flight_max: content.batch_len_max(),
         poll_bytes_max: 1 << 20,
         allows_crash_recovery: false,
     };

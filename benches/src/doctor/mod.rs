@@ -13,18 +13,18 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use crate::interrupt::Interrupt;
-use crate::machine::{Load, Machine};
+use crate::machine::{BackgroundCpuLoad, Machine};
 use crate::place::Place;
 use crate::report::SCHEMA_VERSION;
 
 use checks::run_checks;
-use disk_probe::DiskProbe;
+use disk_probe::DiskProbeResults;
 
 /// The facts about the machine and the disk that the checks evaluate.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SystemFacts {
     machine: Machine,
-    disk_probe: DiskProbe,
+    disk_probe: DiskProbeResults,
     lacks_fallocate: bool,
 }
 
@@ -74,8 +74,11 @@ pub(crate) struct Diagnosis {
 /// Examines the machine, and tests the disk of `dir` in `work_dir`, a temporary directory inside
 /// it.
 pub(crate) fn diagnose_machine(dir: &Path, work_dir: &Place, interrupt: &Interrupt) -> Diagnosis {
-    let machine = Machine { load: Load::sample(), ..Machine::detect(work_dir.path()) };
-    let trial = DiskProbe::run(work_dir, interrupt);
+    let machine = Machine {
+        background_load: BackgroundCpuLoad::sample(),
+        ..Machine::detect(work_dir.path())
+    };
+    let trial = DiskProbeResults::run(work_dir, interrupt);
     let facts =
         SystemFacts { machine, disk_probe: trial, lacks_fallocate: work_dir.lacks_fallocate() };
     let checks = run_checks(&facts);

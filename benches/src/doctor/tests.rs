@@ -29,7 +29,7 @@ fn suitable_machine() -> SystemFacts {
             capabilities: Some(UringCapabilities {
                 features: vec!["nodrop"],
                 required_operation_count: 23,
-                deferred_taskrun: true,
+                supports_deferred_taskrun: true,
                 ..UringCapabilities::default()
             }),
             setup_error: None,
@@ -53,13 +53,13 @@ fn suitable_machine() -> SystemFacts {
             scheduler: Some("none".into()),
             write_cache: Some("write through".into()),
             fua_support_flag: Some(0),
-            rotational: Some(0),
+            rotational_flag: Some(0),
             ..Device::default()
         }),
-        load: Some(Load { cpu_utilisation: 0.02, load_average: 0.5 }),
+        background_load: Some(BackgroundCpuLoad { cpu_utilisation: 0.02, load_average: 0.5 }),
         ..Machine::default()
     };
-    let raw_io = RawIoResult::Works { synced_p50_us: 40.0, registered_buffers: true };
+    let raw_io = RawIoResult::Works { synced_write_p50_us: 40.0, has_registered_buffers: true };
     let works = || Some(Ok(()));
     let sync_methods = corelog::machine::SyncMethod::ALL
         .iter()
@@ -69,7 +69,7 @@ fn suitable_machine() -> SystemFacts {
     SystemFacts {
         machine,
         lacks_fallocate: false,
-        disk_probe: DiskProbe {
+        disk_probe: DiskProbeResults {
             raw_io,
             default_runtime_result: works(),
             ring_runtime_result: works(),
@@ -115,11 +115,16 @@ fn checks_without_information_are_unknown_rather_than_failed() {
 /// Each case injects one fault into a suitable machine. Only the corresponding check must report
 /// it, with advice.
 #[test]
-fn each_fault_is_reported_only_by_its_own_check() {
+fn each_simulated_machine_problem_is_reported_only_by_the_corresponding_check() {
     type InjectFault = fn(&mut SystemFacts);
     use CheckStatus::{Fail, Warning};
     let cases: [(InjectFault, &str, CheckStatus, &str); 27] = [
-        (|f| f.machine.load.as_mut().unwrap().cpu_utilisation = 1.0, "load", Warning, "idle"),
+        (
+            |f| f.machine.background_load.as_mut().unwrap().cpu_utilisation = 1.0,
+            "load",
+            Warning,
+            "idle",
+        ),
         (|f| deny_io_uring(f, Some(2)), "io_uring", Warning, "io_uring_disabled=0"),
         (|f| deny_io_uring(f, Some(1)), "io_uring", Warning, "io_uring_group"),
         (|f| deny_io_uring(f, Some(0)), "io_uring", Warning, "seccomp"),
@@ -130,7 +135,12 @@ fn each_fault_is_reported_only_by_its_own_check() {
             Warning,
             "newer kernel",
         ),
-        (|f| capabilities_mut(f).deferred_taskrun = false, "io_uring completions", Warning, "6.1"),
+        (
+            |f| capabilities_mut(f).supports_deferred_taskrun = false,
+            "io_uring completions",
+            Warning,
+            "6.1",
+        ),
         (
             |f| f.disk_probe.raw_io = RawIoResult::NoDirectIo("no".into()),
             "O_DIRECT",
@@ -304,7 +314,8 @@ fn space_mut(facts: &mut SystemFacts) -> &mut DiskSpace {
 }
 
 fn set_sync_latency(facts: &mut SystemFacts, synced_p50_us: f64) {
-    facts.disk_probe.raw_io = RawIoResult::Works { synced_p50_us, registered_buffers: true };
+    facts.disk_probe.raw_io =
+        RawIoResult::Works { synced_write_p50_us: synced_p50_us, has_registered_buffers: true };
 }
 
 fn finite_limit(limit: u64) -> Option<Limit<u64>> {

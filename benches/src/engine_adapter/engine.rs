@@ -11,8 +11,8 @@ use corelog::error::{AppendError, PollError};
 use corelog::{Client, Limits, PartitionId, Poll, TopicConfig};
 
 use crate::engine_adapter::{
-    Ack, BenchmarkTopic, Engine, EngineError, EngineOpener, EngineRequirements, LogOptions,
-    PolledRecords,
+    Ack, BenchmarkTopic, Engine, EngineError, EngineOpener, EngineRequirements, PolledRecords,
+    TopicStorageOptions,
 };
 use crate::interrupt::Interrupt;
 use crate::usage::JournalUse;
@@ -134,9 +134,9 @@ fn topic_config(topic: BenchmarkTopic, requirements: &EngineRequirements) -> Top
         let partitions = requirements.durable_topic_partitions;
         return TopicConfig { partitions, enforce_fsync: true, ..default };
     }
-    let log: &LogOptions = &requirements.log;
+    let log: &TopicStorageOptions = &requirements.topic_storage;
     TopicConfig {
-        partitions: requirements.partitions,
+        partitions: requirements.main_topic_partitions,
         enforce_fsync: log.enforce_fsync,
         preallocate_segments: log.preallocate_segments,
         segment_bytes: log.segment_bytes.unwrap_or(default.segment_bytes),
@@ -167,15 +167,16 @@ fn engine_limits(requirements: &EngineRequirements) -> Limits {
         ..
     } = Limits::default();
     Limits {
-        mailbox_requests: mailbox_requests.max(requirements.appends_in_flight),
-        appends_in_flight: appends_in_flight.max(requirements.appends_in_flight),
-        append_bytes_in_flight: append_bytes_in_flight.max(requirements.bytes_in_flight),
+        mailbox_requests: mailbox_requests.max(requirements.appends_in_flight_max),
+        appends_in_flight: appends_in_flight.max(requirements.appends_in_flight_max),
+        append_bytes_in_flight: append_bytes_in_flight.max(requirements.bytes_in_flight_max),
         // Consumers that run during the appends keep a long poll open on every partition.
         // `requirements.appends_in_flight` includes these polls.
-        polls_in_flight: polls_in_flight.max(requirements.appends_in_flight),
+        polls_in_flight: polls_in_flight.max(requirements.appends_in_flight_max),
         poll_bytes: poll_bytes.max(requirements.poll_bytes_max),
-        client_requests_in_flight: client_requests_in_flight.max(requirements.appends_in_flight),
-        client_bytes_in_flight: client_bytes_in_flight.max(requirements.bytes_in_flight),
+        client_requests_in_flight: client_requests_in_flight
+            .max(requirements.appends_in_flight_max),
+        client_bytes_in_flight: client_bytes_in_flight.max(requirements.bytes_in_flight_max),
         ..Limits::default()
     }
 }
@@ -299,7 +300,8 @@ mod tests {
         let (work_dir, interrupt) = (test_dir("subject-interrupt"), Interrupt::default());
         let requirements =
             Settings::for_tests().engine_requirements(&Content::new(1, 1, 100).unwrap(), 1);
-        let requirements = EngineRequirements { shards: 1, partitions: 1_000, ..requirements };
+        let requirements =
+            EngineRequirements { shards: 1, main_topic_partitions: 1_000, ..requirements };
         interrupt.raise();
         assert!(CorelogOpener.open(&work_dir.round_dir(0), requirements, &interrupt).is_err());
         let made = std::fs::read_dir(work_dir.round_dir(0).join("streams/0/topics/0/partitions"));

@@ -32,20 +32,20 @@ pub(crate) struct EngineRequirements {
     pub(crate) runtime: Runtime,
     pub(crate) shards: u16,
     /// The number of partitions of [`BenchmarkTopic::Written`].
-    pub(crate) partitions: u32,
+    pub(crate) main_topic_partitions: u32,
     /// The number of partitions of [`BenchmarkTopic::Durable`].
     pub(crate) durable_topic_partitions: u32,
     /// When appends to [`BenchmarkTopic::Written`] are acknowledged.
     pub(crate) ack: Ack,
     /// The storage options of [`BenchmarkTopic::Written`].
-    pub(crate) log: LogOptions,
+    pub(crate) topic_storage: TopicStorageOptions,
     /// The journal's options, or `None` to run without a journal.
     pub(crate) journal: Option<JournalOptions>,
     /// The maximum number of outstanding appends of all producers. The engine's limits must allow
     /// this many, or the benchmark would measure the limits.
-    pub(crate) appends_in_flight: usize,
+    pub(crate) appends_in_flight_max: usize,
     /// The maximum total size of the outstanding appends.
-    pub(crate) bytes_in_flight: usize,
+    pub(crate) bytes_in_flight_max: usize,
     /// The maximum size of a poll's reply.
     pub(crate) poll_bytes_max: usize,
     /// Whether the previous process may have been killed. If so, it is not an error if a partition
@@ -77,7 +77,7 @@ impl Ack {
 
 /// The storage options of a topic. A field that is `None` selects the engine's default.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct LogOptions {
+pub(crate) struct TopicStorageOptions {
     pub(crate) enforce_fsync: bool,
     pub(crate) preallocate_segments: bool,
     pub(crate) segment_bytes: Option<u64>,
@@ -91,7 +91,7 @@ pub(crate) struct LogOptions {
     pub(crate) skips_read_verification: bool,
 }
 
-impl LogOptions {
+impl TopicStorageOptions {
     /// Whether old segments are deleted, by size or by age.
     pub(crate) fn has_retention(&self) -> bool {
         self.max_topic_size.is_some() || self.message_expiry.is_some()

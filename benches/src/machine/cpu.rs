@@ -19,9 +19,9 @@ pub(crate) struct Cpu {
     pub(crate) usable_cpu_count: Option<u64>,
     pub(crate) governor: Option<String>,
     /// Whether the CPU may run above its nominal frequency.
-    pub(crate) turbo: Option<bool>,
+    pub(crate) is_turbo_enabled: Option<bool>,
     pub(crate) idle_driver: Option<String>,
-    pub(crate) smt: Option<bool>,
+    pub(crate) is_smt_enabled: Option<bool>,
     pub(crate) numa_nodes: Option<u64>,
     /// Whether the CPU reports a hypervisor. `None` if `/proc/cpuinfo` lists no flags.
     pub(crate) is_virtual: Option<bool>,
@@ -46,11 +46,11 @@ impl Cpu {
         let cpu = system.join("cpu");
         Cpu {
             governor: read_trimmed(cpu.join("cpu0/cpufreq/scaling_governor")),
-            turbo: read_number(cpu.join("intel_pstate/no_turbo"))
+            is_turbo_enabled: read_number(cpu.join("intel_pstate/no_turbo"))
                 .map(|no| no == 0)
                 .or_else(|| read_number(cpu.join("cpufreq/boost")).map(|yes| yes == 1)),
             idle_driver: read_trimmed(cpu.join("cpuidle/current_driver")),
-            smt: read_number(cpu.join("smt/active")).map(|active| active == 1),
+            is_smt_enabled: read_number(cpu.join("smt/active")).map(|active| active == 1),
             numa_nodes: fs::read_dir(system.join("node")).ok().map(|entries| {
                 let is_node = |name: &str| {
                     let number = name.strip_prefix("node");
@@ -69,9 +69,9 @@ impl Cpu {
         into.insert("cpu_model".into(), json!(self.model));
         into.insert("cpus".into(), json!(self.usable_cpu_count));
         into.insert("cpu_governor".into(), json!(self.governor));
-        into.insert("cpu_turbo".into(), json!(self.turbo));
+        into.insert("cpu_turbo".into(), json!(self.is_turbo_enabled));
         into.insert("cpu_idle_driver".into(), json!(self.idle_driver));
-        into.insert("smt".into(), json!(self.smt));
+        into.insert("smt".into(), json!(self.is_smt_enabled));
         into.insert("numa_nodes".into(), json!(self.numa_nodes));
         into.insert("virtual".into(), json!(self.is_virtual));
     }
@@ -137,8 +137,8 @@ mod tests {
         }
         let expected = Cpu {
             governor: Some("powersave".into()),
-            turbo: Some(false),
-            smt: Some(true),
+            is_turbo_enabled: Some(false),
+            is_smt_enabled: Some(true),
             numa_nodes: Some(2),
             ..Cpu::default()
         };

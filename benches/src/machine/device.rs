@@ -22,7 +22,7 @@ pub(crate) struct Device {
     /// `write back` or `write through`.
     pub(crate) write_cache: Option<String>,
     pub(crate) fua_support_flag: Option<u64>,
-    pub(crate) rotational: Option<u64>,
+    pub(crate) rotational_flag: Option<u64>,
     pub(crate) logical_block_bytes: Option<u64>,
     pub(crate) physical_block_bytes: Option<u64>,
     pub(crate) queue_depth: Option<u64>,
@@ -51,7 +51,7 @@ pub(crate) fn sysfs_device_dir(dir: &Path) -> Option<PathBuf> {
     whole_disk_sysfs_dir(number).or_else(|| {
         // btrfs and overlayfs report anonymous device numbers, so use the mount's source device
         // instead.
-        let source = super::Mount::containing_dir(dir)?.source;
+        let source = super::Mount::find_for_dir(dir)?.source;
         let device = source.starts_with("/dev/").then(|| device_major_minor(&source)).flatten()?;
         whole_disk_sysfs_dir(device)
     })
@@ -89,7 +89,7 @@ impl Device {
                 .map(|text| parse_bracketed_option(&text).unwrap_or(text)),
             write_cache: read_trimmed(queue("write_cache")),
             fua_support_flag: number("fua"),
-            rotational: number("rotational"),
+            rotational_flag: number("rotational"),
             logical_block_bytes: number("logical_block_size"),
             physical_block_bytes: number("physical_block_size"),
             queue_depth: number("nr_requests"),
@@ -98,7 +98,7 @@ impl Device {
             supports_discard: number("discard_max_bytes").map(|bytes| bytes > 0),
             atomic_write_bytes_max: number("atomic_write_unit_max_bytes"),
             underlying_devices: underlying_devices(&disk.join("slaves")),
-            temperature_celsius: temperature(disk),
+            temperature_celsius: read_temperature_celsius(disk),
         }
     }
 
@@ -111,7 +111,7 @@ impl Device {
             "scheduler": self.scheduler,
             "write_cache": self.write_cache,
             "fua": self.fua_support_flag,
-            "rotational": self.rotational,
+            "rotational": self.rotational_flag,
             "logical_block_bytes": self.logical_block_bytes,
             "physical_block_bytes": self.physical_block_bytes,
             "requests": self.queue_depth,
@@ -135,7 +135,7 @@ fn underlying_devices(slaves: &Path) -> Option<Vec<String>> {
 
 /// Reads the drive's first temperature sensor. NVMe drives have one, as do SATA drives with the
 /// `drivetemp` module.
-fn temperature(disk: &Path) -> Option<f64> {
+fn read_temperature_celsius(disk: &Path) -> Option<f64> {
     let sensors = ["device", "device/hwmon"].map(|dir| disk.join(dir));
     let found = sensors.iter().filter_map(|dir| fs::read_dir(dir).ok()).flatten();
     found.filter_map(Result::ok).find_map(|entry| {

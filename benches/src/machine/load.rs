@@ -12,7 +12,7 @@ const BUSY_CPU_THRESHOLD: f64 = 0.3;
 
 /// The CPU load caused by other programs, sampled while this process sleeps.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Load {
+pub(crate) struct BackgroundCpuLoad {
     /// The utilisation, from 0 to 1, of the CPUs that this process may run on. It includes steal
     /// time.
     pub(crate) cpu_utilisation: f64,
@@ -21,17 +21,19 @@ pub(crate) struct Load {
     pub(crate) load_average: f64,
 }
 
-impl Load {
+impl BackgroundCpuLoad {
     pub(crate) const BUSY_MACHINE_ADVICE: &str =
         "stop other programs, or measure when the machine is idle";
 
     /// Samples the load briefly. If the machine seems busy, samples once more to ignore a short
     /// spike.
-    pub(crate) fn sample() -> Option<Load> {
-        Load::sample_once().filter(|load| !load.is_busy()).or_else(Load::sample_once)
+    pub(crate) fn sample() -> Option<BackgroundCpuLoad> {
+        BackgroundCpuLoad::sample_once()
+            .filter(|load| !load.is_busy())
+            .or_else(BackgroundCpuLoad::sample_once)
     }
 
-    fn sample_once() -> Option<Load> {
+    fn sample_once() -> Option<BackgroundCpuLoad> {
         let allowed = sched_getaffinity(None).ok()?;
         let before = kernel_files::read_trimmed("/proc/stat")?;
         thread::sleep(SAMPLE_DURATION);
@@ -39,7 +41,9 @@ impl Load {
             kernel_files::read_trimmed("/proc/stat")?,
             kernel_files::read_trimmed("/proc/loadavg")?,
         );
-        Load::parse(&before, &after, &average, |cpu| cpu < CpuSet::MAX_CPU && allowed.is_set(cpu))
+        BackgroundCpuLoad::parse(&before, &after, &average, |cpu| {
+            cpu < CpuSet::MAX_CPU && allowed.is_set(cpu)
+        })
     }
 
     fn parse(
@@ -47,15 +51,17 @@ impl Load {
         after: &str,
         average: &str,
         is_allowed: impl Fn(usize) -> bool,
-    ) -> Option<Load> {
+    ) -> Option<BackgroundCpuLoad> {
         let sum = |stat: &str| {
-            let cpus =
-                stat.lines().filter_map(parse_cpu_ticks).filter(|(cpu, ..)| is_allowed(*cpu));
+            let cpus = stat
+                .lines()
+                .filter_map(parse_cpu_busy_and_total_ticks)
+                .filter(|(cpu, ..)| is_allowed(*cpu));
             cpus.fold((0_u64, 0_u64), |sum, (_, busy, all)| (sum.0 + busy, sum.1 + all))
         };
         let (first, last) = (sum(before), sum(after));
         let all = last.1.checked_sub(first.1).filter(|all| *all > 0)?;
-        Some(Load {
+        Some(BackgroundCpuLoad {
             cpu_utilisation: last.0.saturating_sub(first.0) as f64 / all as f64,
             load_average: average.split_whitespace().next()?.parse().ok()?,
         })
@@ -67,12 +73,15 @@ impl Load {
 
     pub(crate) fn warning(self) -> Option<String> {
         self.is_busy().then(|| {
-            format!("The machine was busy before the run ({self}): {}.", Load::BUSY_MACHINE_ADVICE)
+            format!(
+                "The machine was busy before the run ({self}): {}.",
+                BackgroundCpuLoad::BUSY_MACHINE_ADVICE
+            )
         })
     }
 }
 
-impl fmt::Display for Load {
+impl fmt::Display for BackgroundCpuLoad {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -84,7 +93,7 @@ impl fmt::Display for Load {
 }
 
 /// Parses a `cpuN` line of `/proc/stat` into the CPU's number, its busy ticks and its total ticks.
-fn parse_cpu_ticks(line: &str) -> Option<(usize, u64, u64)> {
+fn parse_cpu_busy_and_total_ticks(line: &str) -> Option<(usize, u64, u64)> {
     let mut fields = line.split_whitespace();
     let cpu = fields.next()?.strip_prefix("cpu")?.parse().ok()?;
     // Skip the fields after the eighth: they count virtual machine guest time, which the `user` and
@@ -102,10 +111,11 @@ mod tests {
     fn cpu_utilisation_covers_only_the_cpus_that_this_process_may_use() {
         let before = "cpu 2 2 2 2 2 2 2 2\ncpu0 1 1 1 1 1 1 1 1 0\ncpu1 1 1 1 1 1 1 1 1 0\nctxt 9";
         let after = "cpu 7 2 2 22 12 2 2 7\ncpu0 6 1 1 11 1 1 1 6 5\ncpu1 1 1 1 11 11 1 1 1 0";
-        let load =
-            |allowed_cpu, average| Load::parse(before, after, average, |cpu| cpu == allowed_cpu);
+        let load = |allowed_cpu, average| {
+            BackgroundCpuLoad::parse(before, after, average, |cpu| cpu == allowed_cpu)
+        };
         let used = load(0, "0.25 9 9 1/9 9").unwrap();
-        assert_eq!(used, Load { cpu_utilisation: 0.5, load_average: 0.25 });
+        assert_eq!(used, BackgroundCpuLoad { cpu_utilisation: 0.5, load_average: 0.25 });
         assert!(used.is_busy());
         assert!(!load(1, "15.0").unwrap().is_busy());
         assert_eq!(load(2, "1.0"), None);

@@ -18,7 +18,7 @@ pub(crate) use corelog::machine::Cgroup;
 pub(crate) use cpu::{Cpu, Memory};
 pub(crate) use device::{Device, sysfs_device_dir};
 pub(crate) use kernel_files::Limit;
-pub(crate) use load::Load;
+pub(crate) use load::BackgroundCpuLoad;
 pub(crate) use mount::{DirectIoAlignment, DiskSpace, Mount};
 
 /// Facts about the CPU, kernel, file system and device under a directory.
@@ -26,7 +26,7 @@ pub(crate) use mount::{DirectIoAlignment, DiskSpace, Mount};
 pub(crate) struct Machine {
     pub(crate) cpu: Cpu,
     pub(crate) memory: Memory,
-    pub(crate) kernel: Option<String>,
+    pub(crate) kernel_version: Option<String>,
     pub(crate) os: Option<String>,
     pub(crate) uring: UringSupport,
     pub(crate) cgroup: Cgroup,
@@ -38,13 +38,13 @@ pub(crate) struct Machine {
     pub(crate) device: Option<Device>,
     /// Sampling the load takes time, so `detect` leaves this `None`. Commands that warn about load
     /// fill it in.
-    pub(crate) load: Option<Load>,
+    pub(crate) background_load: Option<BackgroundCpuLoad>,
 }
 
 /// The kernel's support for io_uring.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct UringSupport {
-    /// `kernel.io_uring_disabled`: 0 allows io_uring, 1 allows it for one group only, and 2
+    /// `kernel_version.io_uring_disabled`: 0 allows io_uring, 1 allows it for one group only, and 2
     /// disables it.
     pub(crate) io_uring_disabled_sysctl: Option<u64>,
     /// `None` if the kernel refused to create a ring. `setup_error` then holds the reason.
@@ -58,17 +58,17 @@ impl Machine {
         Machine {
             cpu: Cpu::detect(),
             memory: Memory::detect(),
-            kernel: kernel_files::read_trimmed("/proc/sys/kernel/osrelease"),
+            kernel_version: kernel_files::read_trimmed("/proc/sys/kernel/osrelease"),
             os: kernel_files::read_trimmed("/etc/os-release")
                 .and_then(|text| parse_os_pretty_name(&text)),
             uring: UringSupport::detect(),
             cgroup: Cgroup::look(),
-            file_system: Mount::containing_dir(dir),
+            file_system: Mount::find_for_dir(dir),
             has_ext4_journal: mount::has_ext4_journal(Path::new("/sys"), dir),
             disk_space: mount::disk_space(dir),
             direct_io_alignment: mount::direct_io_alignment(dir),
             device: sysfs_device_dir(dir).map(|disk| Device::from_sysfs(&disk)),
-            load: None,
+            background_load: None,
         }
     }
 
@@ -86,7 +86,7 @@ impl Machine {
         let mut facts = Map::new();
         self.cpu.add_to_json(&mut facts);
         self.memory.add_to_json(&mut facts);
-        facts.insert("kernel".into(), json!(self.kernel));
+        facts.insert("kernel".into(), json!(self.kernel_version));
         facts.insert("os".into(), json!(self.os));
         facts.insert("architecture".into(), json!(std::env::consts::ARCH));
         facts.insert("io_uring".into(), self.uring.to_json());
@@ -127,7 +127,7 @@ impl Machine {
         format!(
             "{} x {cpu_model}, Linux {}; {} on {} (scheduler {}, write cache {}, FUA {}){}",
             or_unknown(self.cpu.usable_cpu_count),
-            or_unknown(self.kernel.as_deref()),
+            or_unknown(self.kernel_version.as_deref()),
             or_unknown(mount.map(|mount| &mount.fs_type)),
             or_unknown(mount.map(|mount| &mount.source)),
             or_unknown(device.and_then(|device| device.scheduler.as_deref())),
@@ -162,7 +162,7 @@ impl UringSupport {
             "refusal": self.setup_error,
             "features": capabilities.map(|capabilities| &capabilities.features),
             "missing_operations": capabilities.map(|capabilities| &capabilities.missing_operations),
-            "deferred_taskrun": capabilities.map(|capabilities| capabilities.deferred_taskrun),
+            "deferred_taskrun": capabilities.map(|capabilities| capabilities.supports_deferred_taskrun),
         })
     }
 }

@@ -20,7 +20,7 @@ pub(crate) struct Mount {
 
 impl Mount {
     /// The mount that holds `dir`, after following symbolic links.
-    pub(crate) fn containing_dir(dir: &Path) -> Option<Mount> {
+    pub(crate) fn find_for_dir(dir: &Path) -> Option<Mount> {
         let dir = fs::canonicalize(dir).ok()?;
         let stat = statx(CWD, &dir, AtFlags::empty(), StatxFlags::BASIC_STATS).ok()?;
         let mountinfo = fs::read_to_string("/proc/self/mountinfo").ok()?;

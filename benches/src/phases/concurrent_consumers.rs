@@ -22,10 +22,10 @@ const POLL_WAIT: Duration = Duration::from_millis(20);
 pub(crate) enum StartPosition {
     /// Start after the batches sent before the phase. Latency is measured per batch, from its
     /// append until the consumer receives it.
-    End,
+    LogTail,
     /// Start at the first message, which is on disk, and read until everything that was sent before
     /// the phase has been read or the producers finish. Latency is measured per poll.
-    Start,
+    FirstMessage,
 }
 
 /// The settings and state that the consumers of a phase share.
@@ -99,14 +99,16 @@ impl<'a, E: Engine> Consumer<'a, E> {
             let end = setup.sent_before_phase.end_offset(partition, content, round);
             let producers = u16::try_from(batches.len()).expect("producers are counted by u16");
             let checker = match setup.start_position {
-                StartPosition::Start => PartitionChecker::new(content, round, partition, producers),
-                StartPosition::End => {
+                StartPosition::FirstMessage => {
+                    PartitionChecker::new(content, round, partition, producers)
+                }
+                StartPosition::LogTail => {
                     PartitionChecker::starting_at(content, round, partition, end, batches)
                 }
             };
             PartitionCursor {
                 partition,
-                checker: checker.recording_batches(),
+                checker: checker.recording_completed_batches(),
                 end_offset_before_phase: end,
             }
         };
@@ -184,7 +186,7 @@ impl<'a, E: Engine> Consumer<'a, E> {
         checker.check_reply_end(records.next_offset())?;
         let messages = checker.next_offset() - before;
         match self.setup.start_position {
-            StartPosition::Start => {
+            StartPosition::FirstMessage => {
                 stats.record(
                     TimedOperation { scheduled_at: None, sent_at, bytes, messages },
                     received_at,
@@ -192,9 +194,9 @@ impl<'a, E: Engine> Consumer<'a, E> {
                 let is_done = checker.next_offset() >= *catch_up_offset || self.producers_done();
                 Ok((!is_done).then_some(number))
             }
-            StartPosition::End => {
+            StartPosition::LogTail => {
                 for id in checker.take_completed_batches() {
-                    self.record_delivery(id, received_at, stats);
+                    self.record_end_to_end_latency(id, received_at, stats);
                 }
                 Ok(Some(number))
             }
@@ -202,7 +204,7 @@ impl<'a, E: Engine> Consumer<'a, E> {
     }
 
     /// Records the end-to-end latency of a batch that reached its consumer.
-    fn record_delivery(&self, id: BatchId, received_at: Instant, stats: &mut PhaseStats) {
+    fn record_end_to_end_latency(&self, id: BatchId, received_at: Instant, stats: &mut PhaseStats) {
         let Some((scheduled_at, sent_at)) = self.setup.send_times.take(id) else { return };
         // Ignore batches that were sent during the warm-up.
         if sent_at < stats.start() {

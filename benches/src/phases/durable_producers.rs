@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::phase_stats::{PhaseStats, TimedOperation};
 use super::poll::{PartitionToRead, read_and_check_partition};
-use super::produce::{self, ProducerLoad, StartBarrier};
+use super::produce::{self, ProducerWorkload, StartBarrier};
 use super::{INTERRUPT_CHECK_INTERVAL, RoundContext};
 use crate::check::PartitionChecker;
 use crate::content::{BatchId, Outbox};
@@ -60,7 +60,7 @@ pub(crate) fn run_concurrent_producers<E: Engine>(
     time: Duration,
     on_measurement_start: &(dyn Fn() + Sync),
 ) -> Result<(PhaseStats, SentBatchCounts), RunError> {
-    let load = ProducerLoad {
+    let load = ProducerWorkload {
         topic: BenchmarkTopic::Durable,
         first_partition,
         plan,

@@ -111,7 +111,7 @@ impl AppendPlan {
 
     /// Returns a cursor over a producer's batches, as pairs of partition and sequence number.
     /// Sequence numbers continue after the batches in `sent`.
-    pub(crate) fn cursor_for(&self, producer: u16, sent: &SentBatchCounts) -> PlanCursor {
+    pub(crate) fn cursor_for_producer(&self, producer: u16, sent: &SentBatchCounts) -> PlanCursor {
         let assignments =
             self.assignments.iter().filter(|assignment| assignment.producer == producer);
         let assignment = |assignment: &ProducerAssignment| {
@@ -144,7 +144,7 @@ impl AppendPlan {
     }
 
     /// Returns the number of producer-partition pairs, which is also the number of warm-up batches.
-    pub(crate) fn assignment_count(&self) -> u64 {
+    pub(crate) fn producer_partition_pair_count(&self) -> u64 {
         self.assignments.len() as u64
     }
 }
@@ -278,7 +278,11 @@ impl SentBatchCounts {
     }
 
     /// Adds the batches that `other` has counted since it was copied from `base`.
-    pub(crate) fn add_increase_between(&mut self, base: &SentBatchCounts, other: &SentBatchCounts) {
+    pub(crate) fn add_batches_sent_since_base(
+        &mut self,
+        base: &SentBatchCounts,
+        other: &SentBatchCounts,
+    ) {
         let rows = self
             .by_partition_and_producer
             .iter_mut()
@@ -313,7 +317,7 @@ mod tests {
     ) -> (HashSet<(u16, u32, u32)>, SentBatchCounts) {
         let (mut seen, mut sent) = (HashSet::new(), before.clone());
         for producer in 0..plan.producers {
-            let mut cursor = plan.cursor_for(producer, before);
+            let mut cursor = plan.cursor_for_producer(producer, before);
             let mut batches = cursor.take_warm_up_batches();
             batches.extend(std::iter::from_fn(|| cursor.next_partition_and_sequence()));
             for (partition, sequence) in batches {
@@ -352,7 +356,7 @@ mod tests {
     #[test]
     fn every_producer_partition_pair_gets_at_least_one_batch_after_its_warm_up() {
         let plan = AppendPlan::new(3, 5, 1);
-        assert_eq!((plan.batches_after_warm_up(), plan.assignment_count()), (5, 5));
+        assert_eq!((plan.batches_after_warm_up(), plan.producer_partition_pair_count()), (5, 5));
     }
 
     #[test]
@@ -362,14 +366,14 @@ mod tests {
         let (_, after) = simulate_sending_all_batches(&plan, &before);
         assert_eq!(after.counts_by_producer(1), [0, 2 * before.counts_by_producer(1)[1]]);
         let mut joined = before.clone();
-        joined.add_increase_between(&before, &after);
+        joined.add_batches_sent_since_base(&before, &after);
         assert_eq!(joined, after);
     }
 
     #[test]
     fn round_robin_order_is_cyclic_and_shuffled_order_is_reproducible() {
         let order = |plan: &AppendPlan| {
-            let mut cursor = plan.cursor_for(0, &SentBatchCounts::empty(1, 4));
+            let mut cursor = plan.cursor_for_producer(0, &SentBatchCounts::empty(1, 4));
             std::iter::from_fn(|| cursor.next_partition_and_sequence())
                 .map(|batch| batch.0)
                 .collect::<Vec<_>>()
@@ -390,7 +394,7 @@ mod tests {
         // Partition 0 gets 1 / (1 + 1/2 + .. + 1/8) = 36.8 %, and partition 1 gets half of that.
         assert!((2930..2960).contains(&of(0)) && (1465..1485).contains(&of(1)), "{sent:?}");
         assert!((1..8).all(|partition| of(partition) < of(partition - 1)), "{sent:?}");
-        let mut cursor = plan.cursor_for(0, &SentBatchCounts::empty(2, 8));
+        let mut cursor = plan.cursor_for_producer(0, &SentBatchCounts::empty(2, 8));
         let partition_order: Vec<u32> = std::iter::from_fn(|| cursor.next_partition_and_sequence())
             .map(|batch| batch.0)
             .collect();

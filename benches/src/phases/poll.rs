@@ -38,8 +38,10 @@ pub(crate) fn poll_and_verify_partitions<E: Engine>(
                 let producers = u16::try_from(batches.len()).expect("producers are counted by u16");
                 let RoundContext { content, round, .. } = context;
                 let checker = if has_retention {
-                    PartitionChecker::with_unknown_start(content, round, partition, producers)
-                        .allowing_gaps()
+                    PartitionChecker::with_unknown_start_offset(
+                        content, round, partition, producers,
+                    )
+                    .allowing_offset_gaps()
                 } else {
                     PartitionChecker::new(content, round, partition, producers)
                 };

@@ -25,7 +25,7 @@ use crate::run_error::RunError;
 
 /// The workload of the producers, and when it ends.
 #[derive(Clone, Copy)]
-pub(crate) struct ProducerLoad<'a> {
+pub(crate) struct ProducerWorkload<'a> {
     pub(crate) topic: BenchmarkTopic,
     /// The topic's partition that corresponds to partition 0 of the plan.
     pub(crate) first_partition: u32,
@@ -76,7 +76,7 @@ pub(crate) struct StartBarrier {
 
 impl StartBarrier {
     /// Creates a barrier for the producers of `load`.
-    pub(crate) fn new(load: &ProducerLoad<'_>) -> StartBarrier {
+    pub(crate) fn new(load: &ProducerWorkload<'_>) -> StartBarrier {
         let warm_up_barrier = Barrier::new(usize::from(load.plan.producers));
         StartBarrier { warm_up_barrier, start: OnceLock::new(), warm_up: load.warm_up }
     }
@@ -87,7 +87,7 @@ impl StartBarrier {
         self.start.get().map(|start| *start + self.warm_up)
     }
 
-    fn wait_for_start(&self, load: &ProducerLoad<'_>) -> Instant {
+    fn wait_for_start(&self, load: &ProducerWorkload<'_>) -> Instant {
         // A producer that failed must also reach the barrier, or the others would wait for ever.
         self.warm_up_barrier.wait();
         *self.start.get_or_init(|| {
@@ -106,7 +106,7 @@ impl StartBarrier {
 pub(crate) fn run_producers<E: Engine>(
     engine: &E,
     context: RoundContext<'_>,
-    load: ProducerLoad<'_>,
+    load: ProducerWorkload<'_>,
     start_barrier: &StartBarrier,
     send_times: Option<&SendTimes>,
     sent: &mut SentBatchCounts,
@@ -125,8 +125,8 @@ pub(crate) fn run_producers<E: Engine>(
                         producer_id: number,
                         send_times,
                         sent: before.clone(),
-                        outstanding,
-                        start_callback_due_at: None,
+                        appends_in_flight: outstanding,
+                        measurement_start_callback_due_at: None,
                     };
                     producer.run(before, start_barrier)
                 })
@@ -139,7 +139,7 @@ pub(crate) fn run_producers<E: Engine>(
     for producer in producers {
         let (stats, its_sent) = producer?;
         all.merge(&stats);
-        sent.add_increase_between(&before, &its_sent);
+        sent.add_batches_sent_since_base(&before, &its_sent);
     }
     // An evenly spaced schedule sends its first append at time zero, so n appends span only n - 1
     // intervals. Wait for one more interval to pass, so that the rate is not overstated.
@@ -167,14 +167,14 @@ type CompletedAppend = (BatchId, TimedOperation, Result<(), EngineError>);
 struct Producer<'a, E> {
     engine: &'a E,
     context: RoundContext<'a>,
-    load: ProducerLoad<'a>,
+    load: ProducerWorkload<'a>,
     producer_id: u16,
     send_times: Option<&'a SendTimes>,
     sent: SentBatchCounts,
-    outstanding: Outstanding<PendingAppend<'a>>,
+    appends_in_flight: Outstanding<PendingAppend<'a>>,
     /// When this producer must call `on_measurement_start`. Set only for producer 0, and only if
     /// `load.warm_up` is not zero; otherwise `StartBarrier` makes the call.
-    start_callback_due_at: Option<Instant>,
+    measurement_start_callback_due_at: Option<Instant>,
 }
 
 impl<'a, E: Engine> Producer<'a, E> {
@@ -192,12 +192,13 @@ impl<'a, E: Engine> Producer<'a, E> {
         if self.load.schedule.is_none() {
             outbox.preallocate_buffers(self.load.in_flight_max_per_producer);
         }
-        let mut cursor = self.load.plan.cursor_for(self.producer_id, before);
+        let mut cursor = self.load.plan.cursor_for_producer(self.producer_id, before);
         let warmed = self.warm_up(&mut outbox, &mut cursor);
         let start = start_barrier.wait_for_start(&self.load);
         warmed?;
-        self.start_callback_due_at = (self.producer_id == 0 && !start_barrier.warm_up.is_zero())
-            .then_some(start + self.load.warm_up);
+        self.measurement_start_callback_due_at = (self.producer_id == 0
+            && !start_barrier.warm_up.is_zero())
+        .then_some(start + self.load.warm_up);
         let mut stats = PhaseStats::new(start + self.load.warm_up);
         self.send_all(&mut outbox, &mut cursor, start, &mut stats)?;
         self.wait_for_outstanding_acks(&mut stats)?;
@@ -242,7 +243,7 @@ impl<'a, E: Engine> Producer<'a, E> {
             let due_at = scheduled_at.unwrap_or_else(Instant::now);
             let over = end.filter(|end| due_at >= *end || Instant::now() >= *end + grace_period);
             let until = over.unwrap_or(due_at);
-            self.wait_until(until, stats)?;
+            self.process_acks_until(until, stats)?;
             if over.is_some() || self.context.interrupt.is_raised() {
                 stats.extend_end_to(until.min(Instant::now()));
                 return Ok(());
@@ -277,7 +278,7 @@ impl<'a, E: Engine> Producer<'a, E> {
         let call = self.engine.append(self.load.topic, topic_partition, batch);
         self.sent.increment(self.producer_id, partition);
         let completion: PendingAppend<'a> = Box::pin(async move { (id, operation, call.await) });
-        match self.outstanding.push(sent_at, completion) {
+        match self.appends_in_flight.push(sent_at, completion) {
             Some((completion, _)) => self.record_ack(completion, stats),
             None => Ok(()),
         }
@@ -299,8 +300,8 @@ impl<'a, E: Engine> Producer<'a, E> {
 
     /// Waits until another append may be sent.
     fn wait_for_capacity(&mut self, stats: &mut PhaseStats) -> Result<(), RunError> {
-        while self.outstanding.in_flight() >= self.load.in_flight_max_per_producer {
-            match self.outstanding.wait_until(Instant::now() + INTERRUPT_CHECK_INTERVAL) {
+        while self.appends_in_flight.in_flight() >= self.load.in_flight_max_per_producer {
+            match self.appends_in_flight.wait_until(Instant::now() + INTERRUPT_CHECK_INTERVAL) {
                 Some((completion, _)) => self.record_ack(completion, stats)?,
                 None if self.context.interrupt.is_raised() => break,
                 None => {}
@@ -310,21 +311,26 @@ impl<'a, E: Engine> Producer<'a, E> {
     }
 
     /// Processes acknowledgements until `deadline`, or until the run is interrupted.
-    fn wait_until(&mut self, deadline: Instant, stats: &mut PhaseStats) -> Result<(), RunError> {
+    fn process_acks_until(
+        &mut self,
+        deadline: Instant,
+        stats: &mut PhaseStats,
+    ) -> Result<(), RunError> {
         while !self.context.interrupt.is_raised() {
-            self.call_start_callback_if_due();
+            self.notify_measurement_start_if_due();
             let now = Instant::now();
             let left = deadline.saturating_duration_since(now);
             if left.is_zero() {
                 break;
             }
-            let begins =
-                self.start_callback_due_at.map(|begins| begins.saturating_duration_since(now));
+            let begins = self
+                .measurement_start_callback_due_at
+                .map(|begins| begins.saturating_duration_since(now));
             let left =
                 left.min(INTERRUPT_CHECK_INTERVAL).min(begins.unwrap_or(INTERRUPT_CHECK_INTERVAL));
-            match self.outstanding.wait_until(Instant::now() + left) {
+            match self.appends_in_flight.wait_until(Instant::now() + left) {
                 Some((completion, _)) => self.record_ack(completion, stats)?,
-                None if self.outstanding.in_flight() == 0 => thread::sleep(left),
+                None if self.appends_in_flight.in_flight() == 0 => thread::sleep(left),
                 None => {}
             }
         }
@@ -333,8 +339,11 @@ impl<'a, E: Engine> Producer<'a, E> {
 
     /// Calls `on_measurement_start` if this producer is responsible for it and the warm-up has
     /// ended.
-    fn call_start_callback_if_due(&mut self) {
-        if self.start_callback_due_at.take_if(|begins| *begins <= Instant::now()).is_some()
+    fn notify_measurement_start_if_due(&mut self) {
+        if self
+            .measurement_start_callback_due_at
+            .take_if(|begins| *begins <= Instant::now())
+            .is_some()
             && let Some(begin) = self.load.on_measurement_start
         {
             begin();
@@ -345,8 +354,8 @@ impl<'a, E: Engine> Producer<'a, E> {
     /// `REPLY_TIMEOUT_AFTER_INTERRUPT`.
     fn wait_for_outstanding_acks(&mut self, stats: &mut PhaseStats) -> Result<(), RunError> {
         let mut stopped = None;
-        while self.outstanding.in_flight() > 0 {
-            match self.outstanding.wait_until(Instant::now() + INTERRUPT_CHECK_INTERVAL) {
+        while self.appends_in_flight.in_flight() > 0 {
+            match self.appends_in_flight.wait_until(Instant::now() + INTERRUPT_CHECK_INTERVAL) {
                 Some((completion, _)) => self.record_ack(completion, stats)?,
                 None if self.context.interrupt.is_raised() => {
                     let since = *stopped.get_or_insert_with(Instant::now);

@@ -58,7 +58,7 @@ impl Schedule {
             mean_burst_interval_s: gap_s,
             rng,
             appends_per_burst: self.appends_per_burst,
-            left_in_burst: self.appends_per_burst,
+            appends_left_in_burst: self.appends_per_burst,
         };
         // Stagger the producers' schedules, so that they do not all send at once.
         let first = match self.arrivals {
@@ -82,17 +82,17 @@ pub(super) struct AppendStartTimes {
     rng: Option<Rng>,
     appends_per_burst: u32,
     /// The number of appends that remain in the current burst.
-    left_in_burst: u32,
+    appends_left_in_burst: u32,
 }
 
 impl AppendStartTimes {
     pub(super) fn next(&mut self) -> Instant {
-        if self.left_in_burst == 0 {
+        if self.appends_left_in_burst == 0 {
             let gap = self.next_burst_interval();
             self.burst_start += gap;
-            self.left_in_burst = self.appends_per_burst;
+            self.appends_left_in_burst = self.appends_per_burst;
         }
-        self.left_in_burst -= 1;
+        self.appends_left_in_burst -= 1;
         self.burst_start
     }
 

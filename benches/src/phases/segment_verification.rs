@@ -29,7 +29,7 @@ const QUEUE_DEPTH: usize = 4;
 
 /// The stored topic to read back, and its expected contents.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct StoredTopic<'a> {
+pub(crate) struct TopicToVerify<'a> {
     /// The directory that holds a directory for each partition.
     pub(crate) dir: &'a Path,
     pub(crate) partitions: u32,
@@ -49,7 +49,7 @@ pub(crate) fn topic_dir(data: &Path, stream: u32, topic: u32) -> PathBuf {
 /// Reads and verifies all partitions, which are divided among the reader threads.
 pub(crate) fn verify_segment_files(
     context: RoundContext<'_>,
-    topic: StoredTopic<'_>,
+    topic: TopicToVerify<'_>,
 ) -> Result<PhaseStats, RunError> {
     let readers = topic.reader_threads.clamp(1, topic.partitions.max(1));
     let start = Instant::now();
@@ -77,24 +77,28 @@ pub(crate) fn verify_segment_files(
 /// Verifies all segments of one partition. Returns false if interrupted.
 fn verify_partition_files(
     context: RoundContext<'_>,
-    topic: StoredTopic<'_>,
+    topic: TopicToVerify<'_>,
     partition: u32,
     stats: &mut PhaseStats,
 ) -> Result<bool, RunError> {
     let RoundContext { content, round, .. } = context;
     let checker = if topic.has_retention {
-        PartitionChecker::with_unknown_start(content, round, partition, topic.producers)
+        PartitionChecker::with_unknown_start_offset(content, round, partition, topic.producers)
     } else {
         PartitionChecker::new(content, round, partition, topic.producers)
     };
     let dir = topic.dir.join(partition.to_string());
-    let mut reader =
-        SegmentReader { checker, path: PathBuf::new(), position: 0, partial_batch: Vec::new() };
+    let mut reader = SegmentReader {
+        checker,
+        path: PathBuf::new(),
+        batch_file_position: 0,
+        partial_batch: Vec::new(),
+    };
     for path in segment_paths(&dir).map_err(|source| read_back_error(&dir, source))? {
         let io = |source| read_back_error(&path, source);
         reader.path.clone_from(&path);
-        (reader.position, reader.partial_batch) = (0, Vec::new());
-        if !reader.read_file(context, stats).map_err(|error| error.into_run_error(io))? {
+        (reader.batch_file_position, reader.partial_batch) = (0, Vec::new());
+        if !reader.read_and_verify_file(context, stats).map_err(|error| error.into_run_error(io))? {
             return Ok(false);
         }
     }
@@ -146,14 +150,14 @@ struct SegmentReader<'a> {
     checker: PartitionChecker<'a>,
     path: PathBuf,
     /// The file position of the first byte of `partial_batch`.
-    position: u64,
+    batch_file_position: u64,
     /// The bytes read so far of the current, incomplete batch.
     partial_batch: Vec<u8>,
 }
 
 impl SegmentReader<'_> {
     /// Reads and checks the file at `self.path`. Returns false if interrupted.
-    fn read_file(
+    fn read_and_verify_file(
         &mut self,
         context: RoundContext<'_>,
         stats: &mut PhaseStats,
@@ -170,7 +174,7 @@ impl SegmentReader<'_> {
         let mut slots: Vec<(Instant, Option<usize>)> = vec![(Instant::now(), None); depth];
         for (slot, state) in slots.iter_mut().enumerate() {
             *state = (Instant::now(), None);
-            ring.read(slot, (slot * BYTES_PER_READ) as u64);
+            ring.queue_read(slot, (slot * BYTES_PER_READ) as u64);
         }
         for block in 0..blocks {
             if context.interrupt.is_raised() {
@@ -195,7 +199,7 @@ impl SegmentReader<'_> {
             let next = block + depth as u64;
             if next < blocks {
                 slots[slot] = (Instant::now(), None);
-                ring.read(slot, next * BYTES_PER_READ as u64);
+                ring.queue_read(slot, next * BYTES_PER_READ as u64);
             }
         }
         if !self.partial_batch.is_empty() {
@@ -207,7 +211,7 @@ impl SegmentReader<'_> {
     /// Consumes the next bytes of the file, whose total length is `file_len`.
     fn feed(&mut self, mut bytes: &[u8], file_len: u64) -> Result<(), ReadError> {
         loop {
-            let needed = self.header_or_batch_len(file_len)?;
+            let needed = self.bytes_needed_for_header_or_batch(file_len)?;
             let (now, rest) = bytes.split_at(bytes.len().min(needed - self.partial_batch.len()));
             self.partial_batch.extend_from_slice(now);
             bytes = rest;
@@ -222,11 +226,11 @@ impl SegmentReader<'_> {
 
     /// Returns how many bytes `partial_batch` must hold next: first a header, then the batch length
     /// from that header.
-    fn header_or_batch_len(&mut self, file_len: u64) -> Result<usize, ReadError> {
+    fn bytes_needed_for_header_or_batch(&mut self, file_len: u64) -> Result<usize, ReadError> {
         if self.partial_batch.len() < BATCH_HEADER_LEN {
             return Ok(BATCH_HEADER_LEN);
         }
-        let left = file_len - self.position;
+        let left = file_len - self.batch_file_position;
         match BatchHeader::parse(&self.partial_batch) {
             Ok(header) if header.batch_length <= BATCH_HEADER_LEN as u64 => {
                 let error = "a batch without a message".to_owned();
@@ -254,7 +258,7 @@ impl SegmentReader<'_> {
         UnverifiedBatch::new(&batch).and_then(UnverifiedBatch::verify).map_err(|error| {
             self.mismatch_error(MismatchKind::InvalidBatch { error: error.to_string() })
         })?;
-        self.position += batch.len() as u64;
+        self.batch_file_position += batch.len() as u64;
         self.partial_batch = batch;
         self.partial_batch.clear();
         Ok(())
@@ -265,7 +269,8 @@ impl SegmentReader<'_> {
     }
 
     fn with_file_position(&self, mismatch: Mismatch) -> ReadError {
-        let location = Some(BatchLocation { path: self.path.clone(), position: self.position });
+        let location =
+            Some(BatchLocation { path: self.path.clone(), position: self.batch_file_position });
         ReadError::Mismatch(Mismatch { location, ..mismatch })
     }
 }
@@ -282,7 +287,7 @@ fn wait_for_read(
         }
         ring.submit(1)?;
         while let Some(done) = ring.next_completion() {
-            slots[done.slot].1 = Some(done.result? as usize);
+            slots[done.buffer_slot].1 = Some(done.result? as usize);
         }
     }
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::RoundContext;
 use super::phase_stats::PhaseStats;
-use super::produce::{self, ProducerLoad, StartBarrier};
+use super::produce::{self, ProducerWorkload, StartBarrier};
 use super::schedule::{ArrivalDistribution, Schedule};
 use crate::content::Content;
 use crate::engine_adapter::{BenchmarkTopic, Engine, EngineError, PolledRecords};
@@ -26,7 +26,7 @@ const STALL_DURATION: Duration = Duration::from_millis(400);
 struct StallingEngine {
     /// The zero-based number of the append that stalls, counting the warm-up appends.
     stalled_append_index: Option<u32>,
-    appends: AtomicU32,
+    append_count: AtomicU32,
     fails_appends: bool,
 }
 
@@ -46,7 +46,7 @@ impl Engine for StallingEngine {
     type Records = EmptyRecords;
 
     async fn append(&self, _: BenchmarkTopic, _: u32, _: Bytes) -> Result<(), EngineError> {
-        if self.stalled_append_index == Some(self.appends.fetch_add(1, Ordering::Relaxed)) {
+        if self.stalled_append_index == Some(self.append_count.fetch_add(1, Ordering::Relaxed)) {
             std::thread::sleep(STALL_DURATION);
         }
         if self.fails_appends { Err("no".into()) } else { Ok(()) }
@@ -79,7 +79,7 @@ impl Engine for StallingEngine {
 fn run_producers(
     engine: &StallingEngine,
     plan: &AppendPlan,
-    load: ProducerLoad<'_>,
+    load: ProducerWorkload<'_>,
 ) -> Result<(PhaseStats, SentBatchCounts), RunError> {
     let content = Content::new(1, 1, 100).unwrap();
     let (interrupt, live) = (Interrupt::default(), LiveCounters::default());
@@ -95,8 +95,8 @@ fn run_producers(
         .map(|stats| (stats, sent))
 }
 
-fn closed_loop_load(plan: &AppendPlan) -> ProducerLoad<'_> {
-    ProducerLoad {
+fn closed_loop_load(plan: &AppendPlan) -> ProducerWorkload<'_> {
+    ProducerWorkload {
         topic: BenchmarkTopic::Written,
         first_partition: 0,
         plan,
@@ -125,7 +125,9 @@ fn schedule_with_interval_ms(ms: u32) -> Schedule {
 fn run_with_stall(schedule: Option<Schedule>) -> PhaseStats {
     let plan = AppendPlan::new(1, 1, 1000);
     let engine = StallingEngine { stalled_append_index: Some(300), ..StallingEngine::default() };
-    run_producers(&engine, &plan, ProducerLoad { schedule, ..closed_loop_load(&plan) }).unwrap().0
+    run_producers(&engine, &plan, ProducerWorkload { schedule, ..closed_loop_load(&plan) })
+        .unwrap()
+        .0
 }
 
 #[test]
@@ -158,7 +160,7 @@ fn a_timed_phase_stops_sending_and_collects_all_acknowledgements() {
     let plan = AppendPlan::new(2, 3, 1).without_batch_limit();
     let engine = StallingEngine::default();
     let load =
-        ProducerLoad { duration: Some(Duration::from_millis(60)), ..closed_loop_load(&plan) };
+        ProducerWorkload { duration: Some(Duration::from_millis(60)), ..closed_loop_load(&plan) };
     let (stats, sent) = run_producers(&engine, &plan, load).unwrap();
     // The 3 warm-up batches, one per partition, were sent but are not counted in the statistics.
     assert_eq!(stats.messages + 3, sent.total());
@@ -167,7 +169,7 @@ fn a_timed_phase_stops_sending_and_collects_all_acknowledgements() {
 #[test]
 fn acknowledgements_during_the_warm_up_are_not_counted() {
     let plan = AppendPlan::new(2, 3, 10);
-    let load = ProducerLoad { warm_up: Duration::from_secs(3_600), ..closed_loop_load(&plan) };
+    let load = ProducerWorkload { warm_up: Duration::from_secs(3_600), ..closed_loop_load(&plan) };
     let (stats, sent) = run_producers(&StallingEngine::default(), &plan, load).unwrap();
     assert!(stats.messages == 0 && sent.total() > 3, "{} of {}", stats.messages, sent.total());
 }
@@ -180,7 +182,7 @@ fn the_measurement_start_callback_is_called_once_after_the_warm_up() {
         let begun = Mutex::new(Vec::new());
         let begin = || begun.lock().unwrap().push(Instant::now());
         let duration = Some(Duration::from_millis(80));
-        let load = ProducerLoad {
+        let load = ProducerWorkload {
             duration,
             warm_up,
             on_measurement_start: Some(&begin),
@@ -225,7 +227,7 @@ fn overdue_appends_are_sent_only_within_the_grace_period() {
     let acked_count = |grace_period| {
         let plan = AppendPlan::new(1, 1, 1).without_batch_limit();
         let engine = StallingEngine { stalled_append_index: Some(1), ..StallingEngine::default() };
-        let load = ProducerLoad {
+        let load = ProducerWorkload {
             schedule: Some(Schedule {
                 overdue_append_grace_period: grace_period,
                 ..schedule_with_interval_ms(5)

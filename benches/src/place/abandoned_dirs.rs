@@ -9,7 +9,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::geteuid;
 
-use super::{MARKER_FILE_NAME, WorkDirRetention, read_marker, remove_run_dirs_and_marker};
+use super::{
+    MARKER_FILE_NAME, WorkDirRetention, read_retention_from_marker_file, remove_run_dirs_and_marker,
+};
 
 /// A directory name that no other run uses, made from the process ID and the time.
 pub(super) fn unique_dir_name() -> String {
@@ -39,13 +41,13 @@ fn remove_if_abandoned(dir: &Path) -> Option<String> {
     // A starting run creates its marker file, locks it, and only then writes its text. Check for
     // that text before locking, or this function could take the lock first and make the starting
     // run fail.
-    read_marker(dir)?;
+    read_retention_from_marker_file(dir)?;
     let marker = File::open(dir.join(MARKER_FILE_NAME)).ok()?;
     flock(&marker, FlockOperation::NonBlockingLockExclusive).ok()?;
     let name = dir.display();
     // Read the marker again: the run may have decided to keep its files just before it released the
     // lock.
-    Some(match read_marker(dir)? {
+    Some(match read_retention_from_marker_file(dir)? {
         WorkDirRetention::Temporary if owner == geteuid().as_raw() => {
             match remove_run_dirs_and_marker(dir).and_then(|()| fs::remove_dir(dir)) {
                 Ok(()) => format!("removed {name}, which a killed run left behind"),

@@ -25,10 +25,10 @@ const MARKER_TEXT: &str = "This directory belongs to corelog-bench, which remove
 
 /// The marker's second line, unless the files are to be kept. If a marker has this line but is not
 /// locked, its run was killed.
-const MARKER_TEMPORARY_LINE: &str = "The files are temporary.\n";
+const MARKER_LINE_FOR_TEMPORARY_FILES: &str = "The files are temporary.\n";
 
 /// Directories that a file system creates itself; a mount point with only these is empty.
-const FILE_SYSTEM_DIRS: [&str; 4] = ["lost+found", ".snapshot", ".snapshots", ".zfs"];
+const DIRS_CREATED_BY_FILE_SYSTEM: [&str; 4] = ["lost+found", ".snapshot", ".snapshots", ".zfs"];
 
 /// The working directory of a run. Dropping it removes the run's files, unless they are to be kept.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl Place {
             Ok(mut entries) => {
                 let is_empty =
                     entries.all(|entry| entry.is_ok_and(|entry| is_created_by_file_system(&entry)));
-                if !is_empty && read_marker(&path).is_none() {
+                if !is_empty && read_retention_from_marker_file(&path).is_none() {
                     return Err(PlaceError::new(
                         &path,
                         WorkDirFailure::NonEmptyWithoutMarkerFile {
@@ -70,7 +70,7 @@ impl Place {
             }
             Err(source) => return Err(PlaceError::new(&path, WorkDirFailure::Read(source))),
         };
-        if read_marker(&path).is_some() {
+        if read_retention_from_marker_file(&path).is_some() {
             leftovers.push(format!("removed the files of an earlier run from {}", dir.display()));
         }
         lock_and_write_marker_file(path, created_directory, keep)?.prepare_for_run(leftovers)
@@ -102,7 +102,7 @@ impl Place {
         if self.keeps_files_on_drop {
             self.locked_marker_file.sync_data()
         } else {
-            self.locked_marker_file.write_all(MARKER_TEMPORARY_LINE.as_bytes())
+            self.locked_marker_file.write_all(MARKER_LINE_FOR_TEMPORARY_FILES.as_bytes())
         }
     }
 
@@ -121,7 +121,7 @@ impl Place {
     pub fn revisit(dir: &Path) -> Result<Place, PlaceError> {
         let path = std::path::absolute(dir)
             .map_err(|source| PlaceError::new(dir, WorkDirFailure::Read(source)))?;
-        if read_marker(&path).is_none() {
+        if read_retention_from_marker_file(&path).is_none() {
             return Err(PlaceError::new(&path, WorkDirFailure::MarkerMissing));
         }
         lock_and_write_marker_file(path, false, true)
@@ -295,11 +295,11 @@ pub(crate) fn is_name_used_by_benchmark(name: &OsStr) -> bool {
 
 /// Whether `dir` is the directory of a run.
 pub(crate) fn has_marker_file(dir: &Path) -> bool {
-    read_marker(dir).is_some()
+    read_retention_from_marker_file(dir).is_some()
 }
 
 fn is_created_by_file_system(entry: &fs::DirEntry) -> bool {
-    FILE_SYSTEM_DIRS.iter().any(|name| entry.file_name() == *name)
+    DIRS_CREATED_BY_FILE_SYSTEM.iter().any(|name| entry.file_name() == *name)
         && entry.file_type().is_ok_and(|kind| kind.is_dir())
 }
 
@@ -311,14 +311,15 @@ enum WorkDirRetention {
 }
 
 /// Reads the marker in `dir`. Returns None if there is no valid marker.
-fn read_marker(dir: &Path) -> Option<WorkDirRetention> {
+fn read_retention_from_marker_file(dir: &Path) -> Option<WorkDirRetention> {
     let path = dir.join(MARKER_FILE_NAME);
     fs::symlink_metadata(&path).ok().filter(fs::Metadata::is_file)?;
-    let (mut text, longest) = (String::new(), MARKER_TEXT.len() + MARKER_TEMPORARY_LINE.len());
+    let (mut text, longest) =
+        (String::new(), MARKER_TEXT.len() + MARKER_LINE_FOR_TEMPORARY_FILES.len());
     File::open(path).ok()?.take(longest as u64 + 1).read_to_string(&mut text).ok()?;
     match text.strip_prefix(MARKER_TEXT)? {
         "" => Some(WorkDirRetention::Kept),
-        MARKER_TEMPORARY_LINE => Some(WorkDirRetention::Temporary),
+        MARKER_LINE_FOR_TEMPORARY_FILES => Some(WorkDirRetention::Temporary),
         _ => None,
     }
 }

@@ -30,7 +30,7 @@ struct HistogramInterval {
 }
 
 impl Report<'_> {
-    pub(crate) fn write_hdr(&self, out: &mut dyn Write) -> io::Result<()> {
+    pub(crate) fn write_hdr_histogram_log(&self, out: &mut dyn Write) -> io::Result<()> {
         let mut intervals = Vec::new();
         for phase in &self.results.phases {
             for round in &phase.rounds {
@@ -45,7 +45,7 @@ impl Report<'_> {
                     tag: format!("{}.service", phase.name),
                     start: round.start_time_in_run,
                     elapsed: round.elapsed,
-                    histogram_ns: round.service_time.nanos().clone(),
+                    histogram_ns: round.service_time.histogram_ns().clone(),
                 }));
             }
         }

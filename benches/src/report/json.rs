@@ -111,8 +111,8 @@ impl Report<'_> {
             "depth": settings.baseline_shape.depth,
             "rings": settings.baseline_shape.rings,
             "matched_files": results.matched_baseline_file_count,
-            "read_iops": results.iops.map(|iops| iops.read),
-            "write_iops": results.iops.map(|iops| iops.write),
+            "read_iops": results.device_iops.map(|iops| iops.read),
+            "write_iops": results.device_iops.map(|iops| iops.write),
             "granted": results.granted_io_features.map(kernel_features_json),
         })
     }
@@ -138,10 +138,10 @@ fn median_over_rounds(phase: &Phase, value_of: impl Fn(&PhaseRound) -> f64) -> O
 }
 
 fn phase_json(phase: &Phase) -> Value {
-    let (service, latency) = (phase.service_time(), phase.latency());
+    let (service, latency) = (phase.service_time(), phase.user_visible_latency());
     let is_append = !phase.ack_level.is_empty();
     let bytes = phase.bytes();
-    let used = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.usage));
+    let used = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.resource_usage));
     let (outstanding, scheduled) = match phase.pacing {
         Pacing::ClosedLoop { outstanding } => (Some(outstanding), None),
         Pacing::OpenLoop { operations_per_s } => (None, Some(operations_per_s)),
@@ -177,13 +177,13 @@ fn phase_json(phase: &Phase) -> Value {
         },
         "matched": phase.compare_with_workload_matched_baseline(),
         "with_sync": phase.throughput_with_final_sync(),
-        "equal_syncs": equal_sync_count_baseline_json(phase),
+        "equal_syncs": same_sync_rate_baseline_json(phase),
         "usage": used.map(|used| used.to_json(bytes, is_append.then_some(bytes))),
         "rounds": phase.rounds.iter().map(round_json).collect::<Vec<_>>(),
     })
 }
 
-fn equal_sync_count_baseline_json(phase: &Phase) -> Option<Value> {
+fn same_sync_rate_baseline_json(phase: &Phase) -> Option<Value> {
     let mut json = json!(phase.same_sync_rate_baseline()?);
     json["ratio_interval_95"] =
         confidence_interval_json(phase.same_sync_rate_ratio_confidence_interval());
@@ -201,15 +201,15 @@ fn round_json(round: &PhaseRound) -> Value {
         "messages_per_s": messages_per_s_of(round),
         "operations_per_s": operations_per_s_of(round),
         "latency_us": percentiles_json(latency),
-        "cpu_percent": round.usage.cpu_percent(),
-        "cpu_s_per_gb": round.usage.cpu_s_per_gb(round.bytes),
+        "cpu_percent": round.resource_usage.cpu_percent(),
+        "cpu_s_per_gb": round.resource_usage.cpu_s_per_gb(round.bytes),
         "engine": round.engine_metric_value,
         "ceiling": round.baseline_metric_value,
         "matched": round.workload_matched_baseline_mb_per_s,
         "with_sync_mb_per_s": round.synced_engine_and_baseline_mb_per_s.map(|(engine, _)| engine),
         "ceiling_with_sync_mb_per_s": round.synced_engine_and_baseline_mb_per_s.map(|(_, raw)| raw),
         "ceiling_equal_syncs_mb_per_s": round.same_sync_rate_baseline.map(|raw| raw.ceiling_mb_per_s),
-        "series": series_json(&round.series, round.elapsed),
+        "series": throughput_series_json(&round.throughput_series, round.elapsed),
     })
 }
 
@@ -227,7 +227,7 @@ fn operations_per_s_of(round: &PhaseRound) -> f64 {
 
 /// Returns the time series as one array per column, which keeps it compact: an hour has 36,000
 /// rows.
-fn series_json(series: &ThroughputSeries, elapsed: Duration) -> Value {
+fn throughput_series_json(series: &ThroughputSeries, elapsed: Duration) -> Value {
     let slots: Vec<_> = series.intervals(elapsed).collect();
     let column = |of: fn(&crate::results::IntervalTotals) -> u64| -> Vec<u64> {
         slots.iter().map(|(_, _, slot)| of(slot)).collect()

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::json::baseline_ratio_json_key;
 use crate::size::format_bytes;
-use crate::stats::{fraction_of_baseline, widen_to_include};
+use crate::stats::{fraction_of_baseline_speed, widen_to_include};
 
 /// A phase's result, compared with each baseline that was measured.
 #[derive(Debug, Serialize)]
@@ -48,8 +48,9 @@ impl PhaseSummary {
         };
         let compare = |engine: Option<f64>, baseline: &Value, ratios: &Value| {
             let (engine, baseline) = (engine?, baseline.as_f64()?);
-            let fraction = fraction_of_baseline(engine, baseline, is_time);
-            let bound = |at: usize| Some(fraction_of_baseline(ratios[at].as_f64()?, 1.0, is_time));
+            let fraction = fraction_of_baseline_speed(engine, baseline, is_time);
+            let bound =
+                |at: usize| Some(fraction_of_baseline_speed(ratios[at].as_f64()?, 1.0, is_time));
             let bounds = bound(0).zip(bound(1));
             let interval_95 = bounds.map(|(a, b)| widen_to_include((a.min(b), a.max(b)), fraction));
             fraction.is_finite().then_some(BaselineComparison {

@@ -48,9 +48,9 @@ fn add_sample_rounds(phase: &mut Phase, bytes: u64, messages: u64, pairs: [(f64,
             // Only the first round has samples, so the merged histogram equals `sample_latency()`.
             service_time: if number == 0 { sample_latency() } else { Latency::default() },
             response_time: None,
-            series,
+            throughput_series: series,
             latency_by_second,
-            usage: ResourceUsage::example_for_tests(bytes / 2),
+            resource_usage: ResourceUsage::example_for_tests(bytes / 2),
             engine_metric_value: engine_value,
             baseline_metric_value: Some(baseline),
             workload_matched_baseline_mb_per_s: (phase.name != "durable")
@@ -91,7 +91,7 @@ fn sample_results() -> RunResults {
             pages: Pages::Transparent,
         }),
         matched_baseline_file_count: Some(4),
-        iops: Some(Iops { read: 480.0, write: 360.0 }),
+        device_iops: Some(Iops { read: 480.0, write: 360.0 }),
         mean_batch_bytes: 1_048_256,
         completed_rounds: 3,
         end_reason: RunEndReason::Complete,
@@ -186,7 +186,7 @@ fn the_histogram_log_is_readable_by_the_hdrhistogram_parser() {
     round.latency_by_second = PerSecondLatencies::new(start);
     round.latency_by_second.record(at(100), Duration::from_millis(7));
     round.latency_by_second.record(at(2400), Duration::from_millis(900));
-    let text = render_to_string(&results, |report, out| report.write_hdr(out));
+    let text = render_to_string(&results, |report, out| report.write_hdr_histogram_log(out));
     let head: Vec<&str> = text.lines().take_while(|line| line.starts_with('#')).collect();
     assert_eq!(
         head,
@@ -215,7 +215,7 @@ fn the_histogram_log_is_readable_by_the_hdrhistogram_parser() {
             ("append", 12, 500),
         ]
     );
-    assert_eq!(&intervals[0].3, sample_latency().nanos());
+    assert_eq!(&intervals[0].3, sample_latency().histogram_ns());
     let maxima = intervals[3..].iter().map(|one| one.3.max() / 1_000_000).collect::<Vec<_>>();
     assert_eq!(maxima, [7, 900]);
 }
@@ -242,11 +242,12 @@ fn an_open_loop_reports_response_time_as_latency_alongside_service_time() {
     assert!(p50("response_latency_us") > 1_400_000.0 && p50("service_latency_us") < 600_000.0);
     assert!(json["poll"]["response_latency_us"].is_null());
 
-    let tags: Vec<String> =
-        parse_hdr_log(&render_to_string(&results, |report, out| report.write_hdr(out)))
-            .into_iter()
-            .map(|(tag, ..)| tag)
-            .collect();
+    let tags: Vec<String> = parse_hdr_log(&render_to_string(&results, |report, out| {
+        report.write_hdr_histogram_log(out)
+    }))
+    .into_iter()
+    .map(|(tag, ..)| tag)
+    .collect();
     assert_eq!(tags[..4], ["append", "append.service", "poll", "durable"]);
     let text = render_to_string(&results, |report, out| report.print(out));
     assert!(text.contains("from its intended start") && text.contains("real start"), "{text}");
@@ -313,7 +314,7 @@ fn throughput_that_drifts_during_a_round_causes_a_warning() {
             let rate = mb_per_s[(interval * 3 / (seconds * 10)) as usize];
             series.record(start + Duration::from_millis(interval * 100), rate * 100_000, 1);
         }
-        (round.elapsed, round.series) = (Duration::from_secs(seconds), series);
+        (round.elapsed, round.throughput_series) = (Duration::from_secs(seconds), series);
         with_report(&results, |report| report.validity_warnings())
     };
     let warnings =
@@ -349,8 +350,8 @@ fn durable_appends_without_a_device_flush_cause_a_warning() {
     let warnings = |write_cache: Option<&str>, fua, flushes| {
         let mut results = sample_results();
         for round in &mut results.phases[2].rounds {
-            round.usage = ResourceUsage::example_for_tests(1);
-            round.usage.device.as_mut().unwrap().flushes = flushes;
+            round.resource_usage = ResourceUsage::example_for_tests(1);
+            round.resource_usage.device.as_mut().unwrap().flushes = flushes;
         }
         let device = crate::machine::Device {
             write_cache: write_cache.map(str::to_owned),
@@ -432,7 +433,7 @@ fn a_run_without_a_complete_round_reports_null_results() {
         synced_write_latencies: Synced::default(),
         granted_io_features: None,
         matched_baseline_file_count: None,
-        iops: None,
+        device_iops: None,
         mean_batch_bytes: 1,
         completed_rounds: 0,
         end_reason: RunEndReason::Interrupted,
@@ -488,9 +489,9 @@ fn the_saturated_resource_is_reported_as_the_bottleneck() {
         let mut results = sample_results();
         for round in &mut results.phases[0].rounds {
             round.elapsed = Duration::from_millis(elapsed_ms);
-            round.usage = ResourceUsage::example_for_tests(mb * 1_000_000);
-            round.usage.device.as_mut().unwrap().writes = writes;
-            round.usage.busiest_thread_cpu_time = Some(Duration::from_millis(thread_ms));
+            round.resource_usage = ResourceUsage::example_for_tests(mb * 1_000_000);
+            round.resource_usage.device.as_mut().unwrap().writes = writes;
+            round.resource_usage.busiest_thread_cpu_time = Some(Duration::from_millis(thread_ms));
         }
         let limit = &with_report(&results, |report| report.to_json())["append"]["limit"];
         assert_eq!(limit["resource"], expected, "{limit}");
@@ -503,8 +504,8 @@ fn the_saturated_resource_is_reported_as_the_bottleneck() {
 #[test]
 fn a_busy_machine_causes_a_warning() {
     let warnings = |cpu_utilisation| {
-        let load = Some(crate::machine::Load { cpu_utilisation, load_average: 15.0 });
-        let machine = &Machine { load, ..Machine::default() };
+        let load = Some(crate::machine::BackgroundCpuLoad { cpu_utilisation, load_average: 15.0 });
+        let machine = &Machine { background_load: load, ..Machine::default() };
         let percentiles = Percentiles::default();
         with_report(&sample_results(), |report| {
             Report { machine, percentiles, ..*report }.validity_warnings()

@@ -98,7 +98,7 @@ impl Report<'_> {
     }
 
     fn print_bottleneck(&self, out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
-        let used = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.usage));
+        let used = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.resource_usage));
         let operations = match used.and_then(|used| used.device_operations_per_s()) {
             Some(rate) => format!("{} device operations/s", format_number(rate)),
             None => "no device counters".to_owned(),
@@ -134,7 +134,8 @@ impl Report<'_> {
 
 /// Prints the phase's resource usage, omitting unknown values.
 fn print_resource_usage(out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
-    let Some(used) = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.usage)) else {
+    let Some(used) = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.resource_usage))
+    else {
         return Ok(());
     };
     let mut parts = Vec::new();
@@ -171,7 +172,7 @@ fn print_resource_usage(out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
 }
 
 fn print_journal_usage(out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
-    match phase.journal() {
+    match phase.journal_usage() {
         None => Ok(()),
         Some(journal) if journal.batches == 0 => writeln!(out, "{:<8} journal not used", ""),
         Some(journal) => writeln!(

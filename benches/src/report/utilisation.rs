@@ -24,12 +24,12 @@ pub(super) struct Utilisation {
 
 impl Report<'_> {
     pub(super) fn utilisation(&self, phase: &Phase) -> Utilisation {
-        let used = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.usage));
+        let used = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.resource_usage));
         let Some(used) = used.filter(|_| phase.is_long_enough_to_analyse()) else {
             return Utilisation::default();
         };
         let wall = used.wall_time.as_secs_f64();
-        let iops = used.device.zip(self.results.iops).map(|(device, iops)| {
+        let iops = used.device.zip(self.results.device_iops).map(|(device, iops)| {
             (device.reads as f64 / iops.read + device.writes as f64 / iops.write) / wall
         });
         let bandwidth = used.device.zip(self.baseline_mb_per_s(phase)).map(|(device, raw)| {

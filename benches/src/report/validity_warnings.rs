@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Report;
-use crate::machine::{Load, Mount};
+use crate::machine::{BackgroundCpuLoad, Mount};
 use crate::results::{IntervalTotals, MEANINGFUL_PHASE_DURATION_MIN, Pacing, Phase, PhaseMetric};
 use crate::run::RunEndReason;
 use crate::stats::{mb_per_s, median};
@@ -32,12 +32,14 @@ impl Report<'_> {
     pub(crate) fn validity_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         warnings.extend(self.machine.file_system.as_ref().and_then(Mount::ram_backed_warning));
-        warnings.extend(self.machine.load.and_then(Load::warning));
+        warnings.extend(self.machine.background_load.and_then(BackgroundCpuLoad::warning));
         warnings.extend(self.more_shards_than_cpus_warning());
         // `--total` is divided among the rounds, so raising only `--rounds` makes each round
         // shorter.
         let (length_setting, more_rounds) = match self.settings.duration {
-            Some(duration) if self.ran_out_of_space(duration) => ("the free space", "--rounds"),
+            Some(duration) if self.did_disk_space_end_appends_early(duration) => {
+                ("the free space", "--rounds")
+            }
             Some(_) => ("--duration", "--rounds"),
             None if self.phase("append").is_none() => ("--durable-time", "--rounds"),
             None => ("--total", "--rounds together with --total"),
@@ -75,14 +77,14 @@ impl Report<'_> {
         })
     }
 
-    fn ran_out_of_space(&self, duration: Duration) -> bool {
+    fn did_disk_space_end_appends_early(&self, duration: Duration) -> bool {
         let is_short = |phase: &Phase| phase.rounds.iter().any(|round| round.elapsed < duration);
         self.results.end_reason != RunEndReason::Interrupted
             && self.phase("append").is_some_and(is_short)
     }
 
     fn unused_journal_warning(&self) -> Option<String> {
-        let journals = self.results.phases.iter().filter_map(Phase::journal);
+        let journals = self.results.phases.iter().filter_map(Phase::journal_usage);
         (journals.map(|journal| journal.batches).max()? == 0).then(|| {
             "No batch went through the journal. It takes batches below 16 KiB (8 KiB with \
              --ack appended, 64 KiB if durable) \
@@ -115,7 +117,7 @@ impl Report<'_> {
         let needs_flush = device.write_cache.as_deref() == Some("write back")
             && device.fua_support_flag.is_some_and(|fua| fua == 0);
         let phase = self.phase("durable").filter(|_| needs_flush)?;
-        let used = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.usage))?;
+        let used = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.resource_usage))?;
         let flushes = used.device?.flushes;
         (flushes == 0 && phase.messages() > 0).then(|| {
             format!(
@@ -131,7 +133,7 @@ impl Report<'_> {
 /// drain it after the measurement has ended, which inflates the result. `length_setting` names what
 /// the user should raise to make the append phase longer.
 fn few_journal_wraparounds_warning(phase: &Phase, length_setting: &str) -> Option<String> {
-    let journal = phase.journal().filter(|journal| journal.batches > 0)?;
+    let journal = phase.journal_usage().filter(|journal| journal.batches > 0)?;
     let length_setting = if phase.name == "append" { length_setting } else { "--durable-time" };
     (journal.laps < STEADY_LAPS).then(|| {
         format!(
@@ -155,7 +157,7 @@ fn unsteady_throughput_warning(phase: &Phase, length_setting: &str) -> Option<St
         return None;
     }
     let third = longest.elapsed / 3;
-    let slots: Vec<_> = longest.series.intervals(longest.elapsed).collect();
+    let slots: Vec<_> = longest.throughput_series.intervals(longest.elapsed).collect();
     let rate = |slots: &[(Duration, Duration, IntervalTotals)]| {
         let bytes = slots.iter().map(|(.., slot)| slot.bytes).sum();
         mb_per_s(bytes, slots.iter().map(|(_, len, _)| *len).sum())

@@ -12,10 +12,10 @@ use crate::size::format_bytes;
 
 /// The time budget in seconds for all transfers, at raw disk speed. A default run should take about
 /// a minute, and the rest of that minute is left for other work.
-const TRANSFER_TIME_BUDGET_SECS: f64 = 33.0;
+const DISK_IO_TIME_BUDGET_SECS: f64 = 33.0;
 /// The maximum number of times that the run's total size is halved. Halving is coarse, so repeated
 /// runs on one disk usually get the same size although the measured speed varies.
-const SIZE_HALVINGS_MAX: u32 = 6;
+const RUN_SIZE_HALVINGS_MAX: u32 = 6;
 /// The number of rounds on a disk that is too slow for even a quarter of the default size. Such a
 /// disk is often a throttled volume, which is briefly faster after each pause. Many short rounds
 /// would mostly measure those bursts, so the run uses a few long rounds.
@@ -42,7 +42,7 @@ pub(crate) fn shrink_run_to_fit_disk(
         return Ok(None);
     }
     let baseline = Ceiling::new(work_dir.ceiling_dir()?, interrupt.clone());
-    let bytes_per_s = match measure_write_speed(&baseline, free / 2).map_err(RunError::from) {
+    let bytes_per_s = match measure_write_bytes_per_s(&baseline, free / 2).map_err(RunError::from) {
         Err(error) if error.is_interrupt() => return Ok(None),
         speed => speed?,
     };
@@ -64,7 +64,7 @@ pub(crate) fn shrink_run_to_fit_disk(
 }
 
 /// Estimates the disk's write speed in bytes per second, with trial writes of at most `bytes_max`.
-fn measure_write_speed(baseline: &Ceiling, bytes_max: u64) -> Result<f64, CeilingError> {
+fn measure_write_bytes_per_s(baseline: &Ceiling, bytes_max: u64) -> Result<f64, CeilingError> {
     let shape = Shape { block: 1 << 20, depth: 4, rings: 1 };
     let mut speed = 0.0;
     for bytes in TRIAL_WRITE_BYTES.into_iter().filter(|bytes| *bytes <= bytes_max) {
@@ -96,14 +96,18 @@ fn choose_total_bytes_and_rounds(
         | RoundStep::DurableSharedPartition
         | RoundStep::DurableSeparatePartitions => 0.0,
     });
-    let by_time = (bytes_per_s * TRANSFER_TIME_BUDGET_SECS / passes.sum::<f64>()) as u64;
+    let by_time = (bytes_per_s * DISK_IO_TIME_BUDGET_SECS / passes.sum::<f64>()) as u64;
     let rounds =
         if by_time < settings.total_bytes / 4 { SLOW_DISK_ROUNDS } else { settings.rounds };
     let logs = 1 + u64::from(has_backlog) + u64::from(settings.has_step(RoundStep::Startup));
     let copies = (kept_rounds.min(rounds.into()) + 1) * logs + 1;
     let by_space = (usable_bytes / copies).saturating_mul(rounds.into());
     let fits = |halvings: &u32| settings.total_bytes >> halvings <= by_time.min(by_space);
-    (settings.total_bytes >> (0..SIZE_HALVINGS_MAX).find(fits).unwrap_or(SIZE_HALVINGS_MAX), rounds)
+    (
+        settings.total_bytes
+            >> (0..RUN_SIZE_HALVINGS_MAX).find(fits).unwrap_or(RUN_SIZE_HALVINGS_MAX),
+        rounds,
+    )
 }
 
 #[cfg(test)]

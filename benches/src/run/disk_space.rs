@@ -11,7 +11,7 @@ const MIB: u64 = 1 << 20;
 const INITIAL_PARTITION_BYTES: u64 = 64 << 10;
 /// The most unused space that a partition holds preallocated. A segment file is extended in steps
 /// before it is full, so this is the largest step plus what is still unused of the step before it.
-const PREALLOCATED_BYTES_MAX: u64 = 37 * MIB;
+const PREALLOCATED_BYTES_PER_PARTITION_MAX: u64 = 37 * MIB;
 /// The space reserved for the catalog, indexes, durable appends and file system metadata.
 const MARGIN_BYTES: u64 = 32 * MIB;
 
@@ -20,7 +20,7 @@ impl Settings {
     pub(crate) fn fixed_overhead_bytes(&self, kept_rounds: u64) -> u64 {
         let synced_baselines = self.steps.iter().map(|step| match step {
             RoundStep::DurableSingleProducer => 8 * MIB,
-            RoundStep::DurableSeparatePartitions => u64::from(self.durable_producers) * MIB,
+            RoundStep::DurableSeparatePartitions => u64::from(self.durable_phase_producers) * MIB,
             _ => 0,
         });
         let segment =
@@ -32,14 +32,15 @@ impl Settings {
             + self.journal_disk_bytes() * kept_rounds
     }
 
-    /// Returns the most space that the engine is expected to allocate in addition to `data` bytes
+    /// Returns the most space that the engine is expected to allocate in addition to `data_bytes` bytes
     /// of appends.
-    pub(super) fn headroom_bytes_for(&self, data: u64) -> u64 {
+    pub(super) fn headroom_bytes_for(&self, data_bytes: u64) -> u64 {
         let partitions = u64::from(self.partitions);
-        let each = (data / partitions).min(PREALLOCATED_BYTES_MAX);
+        let each = (data_bytes / partitions).min(PREALLOCATED_BYTES_PER_PARTITION_MAX);
         // A partition preallocates before it needs the space, each time four times as much as the
         // last time. A small partition can therefore reserve many times the size of its data.
-        MARGIN_BYTES + partitions * (10 * each).min(5 * each + MIB).min(PREALLOCATED_BYTES_MAX)
+        MARGIN_BYTES
+            + partitions * (10 * each).min(5 * each + MIB).min(PREALLOCATED_BYTES_PER_PARTITION_MAX)
     }
 
     /// Returns the largest amount of data that fits into `space` together with its headroom.

@@ -1,4 +1,4 @@
-//! Records what the files of a round contain when they are kept with `--keep`. The `verify` command
+//! Records what the files of a round contain when they are kept with `--keep`. The `verify_kept_files` command
 //! uses these records to check the files later without the engine, for example after a power cut.
 
 use std::fs;
@@ -14,7 +14,7 @@ use crate::live_throughput::LiveCounters;
 use crate::phases::RoundContext;
 use crate::phases::phase_stats::PhaseStats;
 use crate::phases::plan::SentBatchCounts;
-use crate::phases::segment_verification::{self, StoredTopic, topic_dir};
+use crate::phases::segment_verification::{self, TopicToVerify, topic_dir};
 use crate::place::Place;
 use crate::report::{self, build_info_json, end_reason_name};
 use crate::run::RunEndReason;
@@ -27,7 +27,7 @@ use crate::stats::mb_per_s;
 pub(crate) struct KeptRoundRecord {
     pub(crate) round: u32,
     pub(crate) seed: u64,
-    pub(crate) sizes: Sizes,
+    pub(crate) batch_sizes: Sizes,
     pub(crate) has_retention: bool,
     pub(crate) sent: SentBatchCounts,
 }
@@ -65,14 +65,14 @@ impl KeptRoundRecord {
     }
 
     /// Reads the round's files with `readers` threads, and checks every byte.
-    pub(crate) fn verify(
+    pub(crate) fn verify_kept_files(
         &self,
         work_dir: &Place,
         readers: u32,
         interrupt: &Interrupt,
         live: &LiveCounters,
     ) -> Result<PhaseStats, RunError> {
-        let content = Content::of(self.seed, &self.sizes)?;
+        let content = Content::of(self.seed, &self.batch_sizes)?;
         let context = RoundContext {
             content: &content,
             round: self.round,
@@ -80,7 +80,7 @@ impl KeptRoundRecord {
             interrupt,
             live_counters: live,
         };
-        let topic = StoredTopic {
+        let topic = TopicToVerify {
             dir: &topic_dir(&work_dir.round_dir(self.round), 0, 0),
             partitions: self.sent.partitions(),
             reader_threads: readers,
@@ -98,10 +98,10 @@ impl KeptRoundRecord {
             "schema": RECORD_VERSION,
             "round": self.round,
             "seed": self.seed,
-            "batch_messages": [self.sizes.messages.start, self.sizes.messages.end],
-            "message_bytes": [self.sizes.payload.start, self.sizes.payload.end],
-            "user_headers": self.sizes.headers,
-            "entropy_percent": self.sizes.entropy_percent,
+            "batch_messages": [self.batch_sizes.messages.start, self.batch_sizes.messages.end],
+            "message_bytes": [self.batch_sizes.payload.start, self.batch_sizes.payload.end],
+            "user_headers": self.batch_sizes.headers,
+            "entropy_percent": self.batch_sizes.entropy_percent,
             "has_retention": self.has_retention,
             "batches": sent,
         })
@@ -134,7 +134,7 @@ impl KeptRoundRecord {
         Some(KeptRoundRecord {
             round: u32_at("/round")?,
             seed: number("/seed")?,
-            sizes: Sizes { messages, payload, headers, entropy_percent },
+            batch_sizes: Sizes { messages, payload, headers, entropy_percent },
             has_retention: json.get("has_retention")?.as_bool()?,
             sent: SentBatchCounts::from_rows(rows)?,
         })
@@ -164,7 +164,7 @@ impl VerifiedRound {
     }
 }
 
-/// The results of the `verify` command.
+/// The results of the `verify_kept_files` command.
 #[derive(Debug)]
 pub(crate) struct VerifyResults {
     rounds: Vec<VerifiedRound>,
@@ -183,7 +183,7 @@ impl VerifyResults {
         self.rounds.last().expect("one was added")
     }
 
-    /// Returns the `--json` output of `verify`.
+    /// Returns the `--json` output of `verify_kept_files`.
     pub(crate) fn to_json(&self) -> Value {
         let round = |one: &VerifiedRound| {
             json!({
@@ -208,9 +208,9 @@ impl VerifyResults {
     }
 }
 
-fn file_error(doing: &str, path: &Path, source: io::Error) -> RunError {
+fn file_error(operation_name: &str, path: &Path, source: io::Error) -> RunError {
     RunError::Engine {
-        operation: format!("{doing} {}", PathBuf::from(path).display()),
+        operation: format!("{operation_name} {}", PathBuf::from(path).display()),
         source: source.into(),
     }
 }
@@ -224,7 +224,13 @@ mod tests {
         let mut sent = SentBatchCounts::empty(2, 3);
         sent.raise_count_to(1, 2, 77);
         let sizes = Sizes { messages: 1..9, payload: 0..100, headers: 4, entropy_percent: 30 };
-        let record = KeptRoundRecord { round: 3, seed: u64::MAX, sizes, has_retention: true, sent };
+        let record = KeptRoundRecord {
+            round: 3,
+            seed: u64::MAX,
+            batch_sizes: sizes,
+            has_retention: true,
+            sent,
+        };
         let json = record.to_json();
         assert_eq!(KeptRoundRecord::from_json(&json), Some(record));
         for (pointer, value) in [

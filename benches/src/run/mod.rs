@@ -32,10 +32,10 @@ use crate::results::Phase;
 use crate::run_error::RunError;
 
 /// Part of the note that is reported when a round measured no appends.
-pub(crate) const NO_APPEND_NOTE: &str = "no append was acknowledged after the warm-up";
+pub(crate) const NO_APPENDS_MEASURED_NOTE: &str = "no append was acknowledged after the warm-up";
 
 /// The payload size of the single message in each batch of the durable phases.
-pub(crate) const DURABLE_PAYLOAD_BYTES: usize = 100;
+pub(crate) const DURABLE_PHASE_PAYLOAD_BYTES: usize = 100;
 
 /// The default duration of the durable phases with many producers, and of their baselines.
 const DEFAULT_DURABLE_PHASE_TIME: Duration = Duration::from_secs(1);
@@ -64,7 +64,7 @@ pub(crate) struct RunResults {
     pub(crate) matched_baseline_file_count: Option<usize>,
     /// The device's measured IOPS. None if the probe was skipped, as in an interrupted or very
     /// short run.
-    pub(crate) iops: Option<Iops>,
+    pub(crate) device_iops: Option<Iops>,
     pub(crate) mean_batch_bytes: u64,
     pub(crate) completed_rounds: u32,
     pub(crate) end_reason: RunEndReason,
@@ -103,10 +103,10 @@ pub(crate) fn run<O: EngineOpener>(
     work_dir: &Place,
     interrupt: &Interrupt,
     live: &LiveCounters,
-    note: &mut dyn FnMut(u32, usize, &str),
+    on_step: &mut dyn FnMut(u32, usize, &str),
 ) -> Result<RunResults, RunError> {
     let content = Content::of(settings.seed, &settings.batch_sizes)?;
-    let durable_content = Content::new(settings.seed, 1, DURABLE_PAYLOAD_BYTES)?;
+    let durable_content = Content::new(settings.seed, 1, DURABLE_PHASE_PAYLOAD_BYTES)?;
     let batches_per_s = settings.rate.map(|rate| rate.batches_per_s(&content));
     if let Some((per_s, duration)) = batches_per_s.zip(settings.duration) {
         let interval_s = f64::from(settings.appends_per_burst) / per_s;
@@ -134,7 +134,7 @@ pub(crate) fn run<O: EngineOpener>(
         granted_io_features: None,
         matched_baseline_file_count: matched_baseline
             .map(|matched_baseline| matched_baseline.file_count),
-        iops: None,
+        device_iops: None,
         mean_batch_bytes: content.batch_len_mean(),
         completed_rounds: 0,
         end_reason: RunEndReason::Complete,
@@ -161,7 +161,7 @@ pub(crate) fn run<O: EngineOpener>(
         content,
         durable_phase_content: durable_content,
         plan,
-        batches_per_s,
+        target_batches_per_s: batches_per_s,
         baseline,
         baseline_bytes,
         matched_baseline,
@@ -174,7 +174,8 @@ pub(crate) fn run<O: EngineOpener>(
             results.end_reason = RunEndReason::TimeLimit;
             break;
         }
-        match runner.run_round(number, &mut results, &mut |step, name| note(number, step, name)) {
+        match runner.run_round(number, &mut results, &mut |step, name| on_step(number, step, name))
+        {
             Ok(()) => results.completed_rounds += 1,
             Err(error) if error.is_interrupt() => {
                 results.end_reason = RunEndReason::Interrupted;
@@ -195,7 +196,7 @@ pub(crate) fn run<O: EngineOpener>(
                 let note = "The IOPS probe was skipped: free some disk space to measure it.";
                 results.notes.push(note.to_owned());
             }
-            iops => results.iops = Some(iops?),
+            iops => results.device_iops = Some(iops?),
         }
     }
     Ok(results)
@@ -217,7 +218,7 @@ fn choose_round_size(
     let batch_bytes = content.batch_len_mean();
     let kept_rounds = if work_dir.keeps() { u64::from(settings.rounds) } else { 1 };
     let fixed = settings.fixed_overhead_bytes(kept_rounds);
-    let Settings { producers, partitions, seed, partition_skew: skew, .. } = *settings;
+    let Settings { producers, partitions, seed, partition_zipf_exponent: skew, .. } = *settings;
     let plan = |batches| match settings.shuffle_partitions {
         false => AppendPlan::new(producers, partitions, batches),
         true => AppendPlan::zipf_skewed(producers, partitions, batches, seed, skew),
@@ -252,7 +253,9 @@ fn choose_round_size(
         };
         let plan = plan(batches);
         work_dir.need_space(
-            fixed + backlog_factor * baseline_bytes + plan.assignment_count() * batch_bytes,
+            fixed
+                + backlog_factor * baseline_bytes
+                + plan.producer_partition_pair_count() * batch_bytes,
             None,
         )?;
         return Ok(RoundSize {

@@ -16,7 +16,7 @@ const PRODUCERS_PER_SHARD: u16 = 2;
 
 /// The result for one shard count. Unmeasured values are NaN.
 #[derive(Serialize)]
-pub(crate) struct ScalePoint {
+pub(crate) struct ShardCountResult {
     shards: u16,
     partitions: u32,
     producers: u16,
@@ -34,11 +34,11 @@ struct ShardedThroughput {
 }
 
 /// Returns the powers of two below `max`, followed by `max`.
-fn shard_counts(max: u16) -> impl Iterator<Item = u16> {
+fn shard_counts_to_measure(max: u16) -> impl Iterator<Item = u16> {
     (0..u16::BITS).map(|shift| 1 << shift).take_while(move |count| *count < max).chain([max])
 }
 
-impl SeriesRow for ScalePoint {
+impl SeriesRow for ShardCountResult {
     /// The numbers of partitions, clients and bytes grow with the shard count, unless a flag fixes
     /// them.
     fn settings_of_all_runs(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String> {
@@ -60,7 +60,9 @@ impl SeriesRow for ScalePoint {
             }
             Ok(settings)
         };
-        shard_counts(args.shards.unwrap_or(cpus.min(SHARDS_MAX.into()) as u16)).map(run).collect()
+        shard_counts_to_measure(args.shards.unwrap_or(cpus.min(SHARDS_MAX.into()) as u16))
+            .map(run)
+            .collect()
     }
 
     fn heading(first: &Settings) -> String {
@@ -73,18 +75,18 @@ impl SeriesRow for ScalePoint {
         )
     }
 
-    fn new(settings: &Settings, results: &RunResults) -> ScalePoint {
+    fn new(settings: &Settings, results: &RunResults) -> ShardCountResult {
         let Settings { shards, partitions, producers, total_bytes, .. } = *settings;
         let throughput = |name| {
             let total = PhaseThroughput::from_results(results, name);
             ShardedThroughput { mb_per_s_per_shard: total.mb_per_s / f64::from(shards), total }
         };
         let (append, poll) = (throughput("append"), throughput("poll"));
-        ScalePoint { shards, partitions, producers, total_bytes, append, poll }
+        ShardCountResult { shards, partitions, producers, total_bytes, append, poll }
     }
 }
 
-impl fmt::Display for ScalePoint {
+impl fmt::Display for ShardCountResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let columns = |speed: &PhaseThroughput| {
             let per_shard = speed.mb_per_s / f64::from(self.shards);
@@ -104,9 +106,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shards_double_up_to_the_cpu_count() {
-        assert!(shard_counts(1).eq([1]));
-        assert!(shard_counts(8).eq([1, 2, 4, 8]));
-        assert!(shard_counts(24).eq([1, 2, 4, 8, 16, 24]));
+    fn the_measured_shard_counts_double_until_they_reach_the_cpu_count() {
+        assert!(shard_counts_to_measure(1).eq([1]));
+        assert!(shard_counts_to_measure(8).eq([1, 2, 4, 8]));
+        assert!(shard_counts_to_measure(24).eq([1, 2, 4, 8, 16, 24]));
     }
 }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::{RunResults, Settings};
 use crate::args::RunArgs;
 use crate::results::Phase;
-use crate::stats::fraction_of_baseline;
+use crate::stats::fraction_of_baseline_speed;
 
 /// The note above the table that explains the append columns.
 pub(super) const LEGEND: &str = "append includes the final sync, and burst does not";
@@ -52,7 +52,7 @@ impl PhaseThroughput {
     }
 
     fn new(mb_per_s: f64, ceiling_mb_per_s: f64, of_ceiling: f64) -> PhaseThroughput {
-        let share = fraction_of_baseline(mb_per_s, ceiling_mb_per_s, false);
+        let share = fraction_of_baseline_speed(mb_per_s, ceiling_mb_per_s, false);
         PhaseThroughput { mb_per_s, ceiling_mb_per_s, share, of_ceiling, with_sync: None }
     }
 

@@ -5,11 +5,11 @@ use std::time::Duration;
 use corelog::machine::Runtime;
 use serde_json::{Value, json};
 
-use super::DURABLE_PAYLOAD_BYTES;
+use super::DURABLE_PHASE_PAYLOAD_BYTES;
 use super::preset::{Preset, RoundStep};
 use crate::ceiling::Shape;
 use crate::content::{Content, Sizes};
-use crate::engine_adapter::{Ack, EngineRequirements, JournalOptions, LogOptions};
+use crate::engine_adapter::{Ack, EngineRequirements, JournalOptions, TopicStorageOptions};
 use crate::phases::schedule::ArrivalDistribution;
 use crate::results::{Pacing, Phase, PhaseMetric};
 use crate::size;
@@ -29,7 +29,7 @@ pub(crate) struct Settings {
     /// The maximum number of outstanding appends per producer.
     pub(crate) in_flight_per_producer: u16,
     /// The number of consumers in the cold poll phase.
-    pub(crate) consumers: u32,
+    pub(crate) poll_phase_consumers: u32,
     /// The number of consumers that follow the end of the log while producers append.
     pub(crate) tail_consumers: u32,
     /// The number of consumers that catch up from the disk while producers append.
@@ -38,10 +38,10 @@ pub(crate) struct Settings {
     pub(crate) shuffle_partitions: bool,
     /// The Zipf exponent of the load across partitions; 0 is uniform. See
     /// `AppendPlan::zipf_skewed`.
-    pub(crate) partition_skew: f64,
+    pub(crate) partition_zipf_exponent: f64,
     pub(crate) batch_sizes: Sizes,
     pub(crate) ack: Ack,
-    pub(crate) log: LogOptions,
+    pub(crate) log: TopicStorageOptions,
     /// The journal's options; None if the journal is disabled.
     pub(crate) journal: Option<JournalOptions>,
     /// The target rate of an open loop. None for a closed loop, which runs as fast as possible.
@@ -59,12 +59,12 @@ pub(crate) struct Settings {
     pub(crate) rounds: u32,
     /// The time limit of the run. A round is not started if it would probably exceed this limit.
     pub(crate) time_limit: Option<Duration>,
-    pub(crate) poll_bytes: usize,
+    pub(crate) poll_bytes_max: usize,
     /// The number of appends in the single-producer durable phase, and of synced writes in its
     /// baseline.
     pub(crate) durable_append_samples: u32,
     /// The number of producers in the `durable_shared` and `durable_spread` phases.
-    pub(crate) durable_producers: u16,
+    pub(crate) durable_phase_producers: u16,
     /// The duration of the `durable_shared` and `durable_spread` phases; None for the default.
     pub(crate) durable_phase_time: Option<Duration>,
     pub(crate) baseline_shape: Shape,
@@ -97,18 +97,18 @@ impl Settings {
 
     /// Returns the first partition of the `durable_spread` phase. The lower-numbered partitions
     /// belong to the `durable` and `durable_shared` phases.
-    pub(super) fn first_per_producer_partition(&self) -> u32 {
+    pub(super) fn first_partition_of_durable_spread_phase(&self) -> u32 {
         1 + u32::from(self.has_step(RoundStep::DurableSharedPartition))
     }
 
     /// Returns the number of partitions in the topic for durable appends.
     fn durable_topic_partitions(&self) -> u32 {
         let spread = if self.has_step(RoundStep::DurableSeparatePartitions) {
-            self.durable_producers
+            self.durable_phase_producers
         } else {
             0
         };
-        self.first_per_producer_partition() + u32::from(spread)
+        self.first_partition_of_durable_spread_phase() + u32::from(spread)
     }
 
     /// Returns the total number of partitions in the main topic and the topic for durable appends.
@@ -154,14 +154,15 @@ impl Settings {
         EngineRequirements {
             runtime: self.runtime,
             shards: self.shards,
-            partitions: self.partitions,
+            main_topic_partitions: self.partitions,
             durable_topic_partitions: self.durable_topic_partitions(),
             ack: self.ack,
-            log: self.log.clone(),
+            topic_storage: self.log.clone(),
             journal: self.journal,
-            appends_in_flight: appends.max(usize::from(self.durable_producers)) + consumer_polls,
-            bytes_in_flight: appends.saturating_mul(content.batch_len_max()),
-            poll_bytes_max: self.poll_bytes,
+            appends_in_flight_max: appends.max(usize::from(self.durable_phase_producers))
+                + consumer_polls,
+            bytes_in_flight_max: appends.saturating_mul(content.batch_len_max()),
+            poll_bytes_max: self.poll_bytes_max,
             allows_crash_recovery: false,
         }
     }
@@ -173,7 +174,7 @@ impl Settings {
     }
 
     fn phases_of_step(&self, step: RoundStep, batches_per_s: Option<f64>) -> Vec<Phase> {
-        let consumers = self.consumers.min(self.partitions) as usize;
+        let consumers = self.poll_phase_consumers.min(self.partitions) as usize;
         let read = |name, operation| Phase {
             ack_level: "",
             pacing: Pacing::ClosedLoop { outstanding: consumers },
@@ -184,7 +185,7 @@ impl Settings {
             pacing: Pacing::ClosedLoop { outstanding },
             ..empty_phase(name, operation, metric, baseline_name)
         };
-        let many = usize::from(self.durable_producers);
+        let many = usize::from(self.durable_phase_producers);
         match step {
             RoundStep::Append => self.append_phases(batches_per_s),
             RoundStep::Poll => vec![read("poll", "cold poll, every byte checked")],
@@ -265,8 +266,8 @@ impl Settings {
                 "{}: shards {}, producers 1 and {} (closed loop), batches of 1 x {} B",
                 self.preset.name(),
                 self.shards,
-                self.durable_producers,
-                DURABLE_PAYLOAD_BYTES,
+                self.durable_phase_producers,
+                DURABLE_PHASE_PAYLOAD_BYTES,
             );
         }
         let Sizes { messages, payload, headers, entropy_percent } = &self.batch_sizes;
@@ -302,10 +303,10 @@ impl Settings {
             100 => String::new(),
             percent => format!(", {percent} % random"),
         };
-        let skew = if self.partition_skew == 0.0 {
+        let skew = if self.partition_zipf_exponent == 0.0 {
             String::new()
         } else {
-            format!(" (skew {})", self.partition_skew)
+            format!(" (skew {})", self.partition_zipf_exponent)
         };
         format!(
             "{preset}shards {}, partitions {}{skew}, producers {} {pacing}, batches of {} x {} \
@@ -330,11 +331,11 @@ impl Settings {
             "partitions": self.partitions,
             "producers": self.producers,
             "in_flight": self.in_flight_per_producer,
-            "consumers": self.consumers,
+            "consumers": self.poll_phase_consumers,
             "tail_consumers": self.tail_consumers,
             "catch_up_consumers": self.catch_up_consumers,
             "shuffle": self.shuffle_partitions,
-            "skew": self.partition_skew,
+            "skew": self.partition_zipf_exponent,
             "loop": if self.rate.is_some() { "open" } else { "closed" },
             "rate_bytes_per_s": match self.rate {
                 Some(Rate::BytesPerSecond(bytes)) => Some(bytes),
@@ -365,13 +366,13 @@ impl Settings {
             "max_topic_size": log.max_topic_size,
             "message_expiry_us": log.message_expiry.map(|expiry| expiry.as_micros() as u64),
             "verify_reads": !log.skips_read_verification,
-            "poll_bytes": self.poll_bytes,
+            "poll_bytes": self.poll_bytes_max,
             "total_bytes": self.total_bytes,
             "duration_s": self.duration.map(|time| time.as_secs_f64()),
             "warm_up_s": self.warm_up.as_secs_f64(),
             "rounds": self.rounds,
             "durable_samples": self.durable_append_samples,
-            "durable_producers": self.durable_producers,
+            "durable_producers": self.durable_phase_producers,
             "durable_time_s": self.durable_phase_time.map(|time| time.as_secs_f64()),
             "seed": self.seed,
         });
@@ -391,14 +392,14 @@ impl Settings {
             partitions: 4,
             producers: 4,
             in_flight_per_producer: 4,
-            consumers: 4,
+            poll_phase_consumers: 4,
             tail_consumers: 0,
             catch_up_consumers: 0,
             shuffle_partitions: false,
-            partition_skew: 0.0,
+            partition_zipf_exponent: 0.0,
             batch_sizes: Sizes::fixed(1000, 1000),
             ack: Ack::Written,
-            log: LogOptions::default(),
+            log: TopicStorageOptions::default(),
             journal: None,
             rate: None,
             arrivals: ArrivalDistribution::default(),
@@ -408,9 +409,9 @@ impl Settings {
             warm_up: Duration::ZERO,
             rounds: 3,
             time_limit: None,
-            poll_bytes: 2 << 20,
+            poll_bytes_max: 2 << 20,
             durable_append_samples: 300,
-            durable_producers: 64,
+            durable_phase_producers: 64,
             durable_phase_time: None,
             baseline_shape: Shape { block: 1 << 20, depth: 4, rings: 1 },
             seed: 1,

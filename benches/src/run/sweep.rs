@@ -12,7 +12,7 @@ use crate::units::{format_number, format_percent};
 use crate::usage::ResourceUsage;
 
 const BATCH_MESSAGES: [u32; 3] = [10, 100, 1000];
-const READERS: [u32; 5] = [1, 4, 16, 64, 256];
+const READER_COUNTS: [u32; 5] = [1, 4, 16, 64, 256];
 
 /// The column headings of the printed table.
 const HEADING: &str = "batch partitions readers  append MB/s  of raw  burst MB/s  of raw  poll MB/s  of raw  \
@@ -23,7 +23,7 @@ const HEADING: &str = "batch partitions readers  append MB/s  of raw  burst MB/s
 fn grid_settings(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String> {
     let swept = BATCH_MESSAGES.map(|messages| RangeArg(messages..messages + 1)).to_vec();
     let batches = args.batch_messages.clone().map_or(swept, |given| vec![given]);
-    let mut shapes = READERS
+    let mut shapes = READER_COUNTS
         .map(|count| {
             let partitions = args.partitions.unwrap_or(count);
             (partitions, args.consumers.unwrap_or(count).min(partitions))
@@ -77,17 +77,19 @@ impl SeriesRow for SweepPoint {
 
     fn new(settings: &Settings, results: &RunResults) -> SweepPoint {
         let amplification = results.phase("poll").and_then(|phase| {
-            ResourceUsage::merged(phase.rounds.iter().map(|round| &round.usage))?
+            ResourceUsage::merged(phase.rounds.iter().map(|round| &round.resource_usage))?
                 .read_amplification(phase.bytes())
         });
         SweepPoint {
             batch_messages: settings.batch_sizes.messages.start,
             partitions: settings.partitions,
-            readers: settings.consumers,
+            readers: settings.poll_phase_consumers,
             append: PhaseThroughput::from_results(results, "append"),
             poll: PhaseThroughput::from_results(results, "poll"),
             read_amplification: amplification.unwrap_or(f64::NAN),
-            journal_laps: results.phase("append").and_then(|phase| Some(phase.journal()?.laps)),
+            journal_laps: results
+                .phase("append")
+                .and_then(|phase| Some(phase.journal_usage()?.laps)),
         }
     }
 }

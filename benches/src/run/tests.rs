@@ -25,7 +25,7 @@ use crate::results::PhaseMetric;
 enum Fault {
     None,
     /// A bit is flipped at this position in partition 1's second batch.
-    FlipByte(usize),
+    FlipBitAtPosition(usize),
     /// Partition 1's second batch is acknowledged but not stored.
     LoseBatch,
     /// Appends to partition 1 are refused.
@@ -43,7 +43,7 @@ struct InMemoryOpener {
     logs: Arc<Mutex<InMemoryLogs>>,
     fault: Fault,
     interrupt: Interrupt,
-    open_count: AtomicU32,
+    times_opened: AtomicU32,
 }
 
 impl InMemoryOpener {
@@ -52,7 +52,7 @@ impl InMemoryOpener {
             logs: Arc::default(),
             fault,
             interrupt: interrupt.clone(),
-            open_count: AtomicU32::new(0),
+            times_opened: AtomicU32::new(0),
         }
     }
 }
@@ -74,8 +74,10 @@ impl EngineOpener for InMemoryOpener {
         _: &Interrupt,
     ) -> Result<InMemoryEngine, EngineError> {
         std::fs::create_dir_all(dir)?;
-        assert!(requirements.appends_in_flight >= 4 && requirements.bytes_in_flight >= 4 * 942);
-        self.open_count.fetch_add(1, Ordering::Relaxed);
+        assert!(
+            requirements.appends_in_flight_max >= 4 && requirements.bytes_in_flight_max >= 4 * 942
+        );
+        self.times_opened.fetch_add(1, Ordering::Relaxed);
         let (logs, interrupt) = (Arc::clone(&self.logs), self.interrupt.clone());
         Ok(InMemoryEngine { logs, fault: self.fault, interrupt, dir: dir.to_owned() })
     }
@@ -102,7 +104,7 @@ impl InMemoryEngine {
         match self.fault {
             Fault::RefuseAppends if partition == 1 => return Err("refused".into()),
             Fault::LoseBatch if is_victim => return Ok(()),
-            Fault::FlipByte(at) if is_victim => stored[at] ^= 1,
+            Fault::FlipBitAtPosition(at) if is_victim => stored[at] ^= 1,
             // Batch 3 is sent after the warm-up, so the interrupted round has some measurements.
             Fault::InterruptRun if self.dir.ends_with("round-1") && sequence == 3 => {
                 self.interrupt.raise()
@@ -198,13 +200,13 @@ fn small_settings() -> Settings {
         partitions: 3,
         producers: 2,
         in_flight_per_producer: 2,
-        consumers: 2,
+        poll_phase_consumers: 2,
         batch_sizes: Sizes::fixed(7, 50),
         total_bytes: 40_000,
         rounds: 2,
-        poll_bytes: 2000,
+        poll_bytes_max: 2000,
         durable_append_samples: 3,
-        durable_producers: 1,
+        durable_phase_producers: 1,
         baseline_shape: Shape { block: 4096, depth: 2, rings: 2 },
         ..Settings::for_tests()
     }
@@ -219,7 +221,7 @@ fn run_with_fault(name: &str, settings: &Settings, fault: Fault) -> Result<RunRe
     if let (Ok(results), Fault::None) = (&result, fault) {
         // The engine must be reopened before the polls, and before a catch-up, so that reads do not
         // come from its memory.
-        let opened = opener.open_count.load(Ordering::Relaxed);
+        let opened = opener.times_opened.load(Ordering::Relaxed);
         let each = if settings.catch_up_consumers > 0 { 3 } else { 2 };
         assert_eq!(opened, results.completed_rounds * each);
         let left: Vec<_> = work_dir
@@ -251,13 +253,13 @@ fn every_phase_of_every_round_is_measured() {
     assert_eq!(results.mean_batch_bytes, 942);
     let [append, poll, durable] = &results.phases[..] else { panic!("{:?}", results.phases) };
     assert_eq!((append.bytes(), append.messages()), (44 * 942, 44 * 7));
-    assert_eq!(append.latency().count(), 44);
+    assert_eq!(append.user_visible_latency().count(), 44);
     assert_eq!((poll.bytes(), poll.messages()), (50 * 942, 50 * 7));
     // The sync counts cover only the phase, excluding its warm-up, and not the engine's whole
     // lifetime.
-    let syncs = |phase: &Phase| phase.rounds[1].usage.engine_syncs;
+    let syncs = |phase: &Phase| phase.rounds[1].resource_usage.engine_syncs;
     assert_eq!((syncs(append), syncs(poll), syncs(durable)), (Some(22), Some(0), Some(3)));
-    assert_eq!((durable.messages(), durable.latency().count()), (6, 6));
+    assert_eq!((durable.messages(), durable.user_visible_latency().count()), (6, 6));
     assert_eq!(results.synced_write_latencies.linked.count(), 6);
 }
 
@@ -281,7 +283,8 @@ fn a_run_with_several_producers_per_partition_passes_verification() {
 #[test]
 fn a_flipped_byte_is_detected_anywhere_in_a_batch() {
     for at in [0, 40, 255, BATCH_HEADER_LEN, BATCH_HEADER_LEN + 49, 941] {
-        let error = run_with_fault("run-flip", &small_settings(), Fault::FlipByte(at)).unwrap_err();
+        let error = run_with_fault("run-flip", &small_settings(), Fault::FlipBitAtPosition(at))
+            .unwrap_err();
         let RunError::Mismatch(mismatch) = error else { panic!("byte {at}: {error}") };
         assert_eq!((mismatch.partition, mismatch.offset), (1, 7), "byte {at}: {mismatch}");
     }
@@ -344,14 +347,14 @@ fn tail_and_catch_up_consumers_are_measured_and_detect_damage() {
     }
     // Every batch that the append phase measured was also measured on delivery to a consumer.
     assert_eq!(phase("tail").bytes(), phase("append").bytes());
-    assert_eq!(phase("tail").latency().count(), 44);
+    assert_eq!(phase("tail").user_visible_latency().count(), 44);
     // The catch-up consumers read a backlog of 25 batches per round. A poll returns two batches, so
     // the last poll of each of the three partitions may include one newer batch. The poll phase
     // then reads everything.
     let caught_up = phase("catch_up").bytes();
     assert!(caught_up > 0 && caught_up <= (50 + 2 * 3) * 942, "{caught_up}");
     assert_eq!(phase("poll").bytes(), 100 * 942);
-    for fault in [Fault::FlipByte(300), Fault::LoseBatch] {
+    for fault in [Fault::FlipBitAtPosition(300), Fault::LoseBatch] {
         let error = run_with_fault("run-mixed-bad", &mixed, fault).unwrap_err();
         assert!(matches!(error, RunError::Mismatch(_)), "{error}");
     }
@@ -367,7 +370,10 @@ fn a_run_with_random_sizes_and_shuffled_partitions_passes_verification() {
     let results = run_with_fault("run-drawn", &randomised, Fault::None).unwrap();
     let (append, poll) = (results.phase("append").unwrap(), results.phase("poll").unwrap());
     // In both rounds, each of the six producer-partition pairs sends one extra batch as a warm-up.
-    assert_eq!(append.latency().count() + 12, expected_batch_count(&randomised, &results));
+    assert_eq!(
+        append.user_visible_latency().count() + 12,
+        expected_batch_count(&randomised, &results)
+    );
     assert!(poll.messages() > append.messages());
 }
 
@@ -384,7 +390,7 @@ fn expected_batch_count(settings: &Settings, results: &RunResults) -> u64 {
 fn multi_producer_durable_phases_are_measured_in_operations_per_second() {
     let fsync = Settings {
         steps: vec![RoundStep::DurableSharedPartition, RoundStep::DurableSeparatePartitions],
-        durable_producers: 3,
+        durable_phase_producers: 3,
         durable_phase_time: Some(Duration::from_millis(100)),
         rounds: 1,
         ..small_settings()

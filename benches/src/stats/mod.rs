@@ -44,7 +44,7 @@ pub(crate) fn widen_to_include((low, high): (f64, f64), estimate: f64) -> (f64, 
 
 /// Returns the fraction of the baseline's speed that the engine reached. The quotient is inverted
 /// for times, so higher is always better.
-pub(crate) fn fraction_of_baseline(engine: f64, baseline: f64, is_time: bool) -> f64 {
+pub(crate) fn fraction_of_baseline_speed(engine: f64, baseline: f64, is_time: bool) -> f64 {
     if is_time { baseline / engine } else { engine / baseline }
 }
 
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn median_intervals_match_the_binomial_tables() {
+    fn confidence_intervals_of_the_median_match_the_binomial_tables() {
         let upto = |n: i32| (1..=n).map(f64::from).collect::<Vec<_>>();
         assert_eq!(median_interval(&upto(5)), None);
         assert_eq!(median_interval(&upto(6)), Some((1.0, 6.0)));

@@ -19,13 +19,13 @@ pub(crate) struct PerSecondLatencies {
     start: Instant,
     current_second: u64,
     current_histogram: Latency,
-    finished_seconds: Vec<FinishedSecond>,
+    finished_seconds: Vec<FinishedSecondLatencies>,
 }
 
 /// The latencies of a finished second. After a merge, each thread has its own entry for the same
 /// second.
 #[derive(Debug, Clone)]
-struct FinishedSecond {
+struct FinishedSecondLatencies {
     seconds_since_start: u64,
     /// Pairs of a latency in nanoseconds and the number of operations with that latency.
     latency_nanos_and_counts: Vec<(u64, u64)>,
@@ -62,12 +62,12 @@ impl PerSecondLatencies {
     }
 
     /// Returns the values of the current second, if there are any, and resets its histogram.
-    fn take_current_second(&mut self) -> Option<FinishedSecond> {
+    fn take_current_second(&mut self) -> Option<FinishedSecondLatencies> {
         let ended = mem::take(&mut self.current_histogram);
-        let values = ended.nanos().iter_recorded();
+        let values = ended.histogram_ns().iter_recorded();
         let values: Vec<_> =
             values.map(|value| (value.value_iterated_to(), value.count_at_value())).collect();
-        (!values.is_empty()).then_some(FinishedSecond {
+        (!values.is_empty()).then_some(FinishedSecondLatencies {
             seconds_since_start: self.current_second,
             latency_nanos_and_counts: values,
         })
@@ -81,8 +81,10 @@ impl PerSecondLatencies {
     ) -> Vec<(Duration, Duration, Histogram<u64>)> {
         let mut merged: BTreeMap<u64, Histogram<u64>> = BTreeMap::new();
         let filling = self.clone().take_current_second();
-        for FinishedSecond { seconds_since_start: number, latency_nanos_and_counts: values } in
-            self.finished_seconds.iter().chain(&filling)
+        for FinishedSecondLatencies {
+            seconds_since_start: number,
+            latency_nanos_and_counts: values,
+        } in self.finished_seconds.iter().chain(&filling)
         {
             let histogram = merged.entry(*number).or_insert_with(latency::empty_histogram);
             for (nanos, count) in values {
@@ -126,11 +128,11 @@ mod tests {
         let seconds = all.histograms(ms(2500));
         let time_ranges: Vec<_> = seconds.iter().map(|(begin, len, _)| (*begin, *len)).collect();
         assert_eq!(time_ranges, [(ms(0), ms(1000)), (ms(2000), ms(500))]);
-        assert_eq!(&seconds[0].2, by_second[0].nanos());
-        assert_eq!(&seconds[1].2, by_second[2].nanos());
+        assert_eq!(&seconds[0].2, by_second[0].histogram_ns());
+        assert_eq!(&seconds[1].2, by_second[2].histogram_ns());
         let mut sum = latency::empty_histogram();
         seconds.iter().for_each(|(_, _, one)| sum.add(one).unwrap());
-        assert_eq!((&sum, sum.len()), (whole.nanos(), 3 * 1400));
+        assert_eq!((&sum, sum.len()), (whole.histogram_ns(), 3 * 1400));
     }
 
     #[test]

@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_samples_are_rejected_and_tiny_samples_have_no_interval() {
+    fn invalid_samples_are_rejected_and_too_few_values_give_no_confidence_interval() {
         for (a, b) in [
             (vec![], vec![1.0]),
             (vec![1.0], vec![]),

@@ -14,8 +14,8 @@ const SECTOR_BYTES: u64 = 512;
 /// The resource usage of all threads of the process, including threads that have exited.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Rusage {
-    pub(super) user: Duration,
-    pub(super) system: Duration,
+    pub(super) user_cpu_time: Duration,
+    pub(super) system_cpu_time: Duration,
     pub(super) switches_voluntary: u64,
     pub(super) switches_involuntary: u64,
     pub(super) faults_minor: u64,
@@ -30,8 +30,8 @@ impl Rusage {
             Duration::from_secs(count(time.tv_sec())) + Duration::from_micros(count(time.tv_usec()))
         };
         Some(Rusage {
-            user: time(usage.user_time()),
-            system: time(usage.system_time()),
+            user_cpu_time: time(usage.user_time()),
+            system_cpu_time: time(usage.system_time()),
             switches_voluntary: count(usage.voluntary_context_switches()),
             switches_involuntary: count(usage.involuntary_context_switches()),
             faults_minor: count(usage.minor_page_faults()),

@@ -36,7 +36,7 @@ pub(crate) struct UsageMeter {
     device_stat_path: Option<PathBuf>,
     started_at: Instant,
     at_start: CounterSnapshot,
-    thread_times: ThreadCpuTimes,
+    thread_cpu_times_at_start: ThreadCpuTimes,
     /// Whether the peak resident memory was reset at the start, so that the final reading belongs
     /// to this phase.
     peak_rss_was_reset: bool,
@@ -100,7 +100,7 @@ impl UsageMeter {
             device_stat_path: device_stat,
             started_at: Instant::now(),
             at_start: snapshot,
-            thread_times,
+            thread_cpu_times_at_start: thread_times,
             peak_rss_was_reset: peak_was_reset,
         }
     }
@@ -115,7 +115,7 @@ impl UsageMeter {
         );
         used.peak_rss_bytes = self.peak_rss_was_reset.then(kernel::peak_rss_bytes).flatten();
         used.busiest_thread_cpu_time =
-            ThreadCpuTimes::now().busiest_thread_time_since(&self.thread_times);
+            ThreadCpuTimes::now().busiest_thread_time_since(&self.thread_cpu_times_at_start);
         used
     }
 }
@@ -147,8 +147,8 @@ fn usage_between(begin: &CounterSnapshot, end: &CounterSnapshot, wall: Duration)
     let hardware = |end: Option<u64>, begin: Option<u64>| Some(end?.saturating_sub(begin?));
     ResourceUsage {
         wall_time: wall,
-        cpu_user: time(|used| used.user),
-        cpu_system: time(|used| used.system),
+        cpu_user: time(|used| used.user_cpu_time),
+        cpu_system: time(|used| used.system_cpu_time),
         busiest_thread_cpu_time: None,
         switches_voluntary: count(|used| used.switches_voluntary),
         switches_involuntary: count(|used| used.switches_involuntary),

@@ -65,8 +65,8 @@ fn a_missing_counter_stays_unknown_in_sums_and_json() {
 fn usage_is_the_difference_between_two_snapshots() {
     let snapshot = |times: u64| CounterSnapshot {
         rusage: Some(Rusage {
-            user: Duration::from_secs(times),
-            system: Duration::from_secs(2 * times),
+            user_cpu_time: Duration::from_secs(times),
+            system_cpu_time: Duration::from_secs(2 * times),
             switches_voluntary: 3 * times,
             switches_involuntary: 4 * times,
             faults_minor: 5 * times,

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::support::{assert_matches_schema, empty_test_dir, read_json, run_bench};
 
 #[test]
-fn compare_lists_rates_with_final_sync_first_and_fails_on_them_only_if_named_in_full() {
+fn compare_lists_final_sync_rates_first_and_the_fail_if_flag_needs_their_full_key() {
     let dir = empty_test_dir("synced-compare");
     let old: Value = serde_json::from_str(include_str!("../../src/report/golden.json")).unwrap();
     fs::write(dir.join("old"), old.to_string()).unwrap();

@@ -37,7 +37,7 @@ fn latency_is_shown_as_a_percentage_of_baseline_speed_so_that_higher_is_better()
 }
 
 #[test]
-fn the_page_shows_the_overall_p50_latency_and_omits_other_medians_in_the_json() {
+fn the_only_median_latency_shown_for_durable_appends_is_the_overall_p50() {
     let page = render_page("page-median", |run| {
         run["durable"]["latency_us"]["p50"] = json!(4563);
         run["durable"]["figure"]["engine"] = json!(7777);
@@ -55,7 +55,7 @@ fn the_html_page_shows_a_warning_with_its_advice() {
 }
 
 #[test]
-fn the_page_puts_results_before_warnings_with_scaled_units_and_no_conflicting_ratios() {
+fn the_page_shows_results_before_warnings_and_times_in_readable_units() {
     let page = render_page("page-readable", |run| {
         run["doubts"] = json!(["A warning."]);
         run["append"]["matched"]["ratio"] = json!(0.485);

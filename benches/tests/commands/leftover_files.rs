@@ -43,7 +43,7 @@ fn every_command_removes_the_files_of_a_killed_run() {
 }
 
 #[test]
-fn kept_files_of_a_killed_run_are_reported_but_not_removed() {
+fn files_of_a_killed_run_with_the_keep_flag_are_reported_but_not_removed() {
     let dir = empty_test_dir("leftovers-kept");
     let (_, name) = start_long_run(&dir, "--keep");
     assert!(

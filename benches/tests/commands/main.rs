@@ -2,7 +2,6 @@
 //! dominates the build time.
 
 mod cli;
-mod report_consistency;
 mod fallback;
 mod final_sync;
 mod help;
@@ -11,13 +10,14 @@ mod input;
 mod journal;
 mod leftover_files;
 mod options;
+mod output_width;
 mod overwrite;
 mod partial_results;
 mod presets;
+mod report_consistency;
 mod reports;
 mod schema;
 mod series;
 mod signals;
 mod support;
 mod thresholds;
-mod output_width;

@@ -8,10 +8,10 @@ use crate::support::{
     BenchProcess, assert_matches_schema, bench_command, empty_test_dir, read_json, run_bench,
 };
 
-/// Returns the results of nine rounds with the median `middle`, ranging from a fifth of it to five
+/// Returns the results of nine rounds with the median `median`, ranging from a fifth of it to five
 /// times as much.
-fn noisy_round_throughputs(middle: f64) -> [f64; 9] {
-    [0.2, 0.3, 0.5, 0.9, 1.0, 1.1, 2.0, 3.0, 5.0].map(|factor| middle * factor)
+fn noisy_round_throughputs(median: f64) -> [f64; 9] {
+    [0.2, 0.3, 0.5, 0.9, 1.0, 1.1, 2.0, 3.0, 5.0].map(|factor| median * factor)
 }
 
 #[test]

@@ -114,12 +114,12 @@ fn an_unusable_output_path_is_refused_before_the_run() {
     }
 }
 
-/// Writes a result with nine append rounds of about `middle` MB/s.
-fn write_result_with_throughput(path: &Path, middle: f64) {
-    let value = |n: i32| middle * (1.0 + f64::from(n - 4) / 1000.0);
+/// Writes a result with nine append rounds of about `median_mb_per_s` MB/s.
+fn write_result_with_throughput(path: &Path, median_mb_per_s: f64) {
+    let value = |n: i32| median_mb_per_s * (1.0 + f64::from(n - 4) / 1000.0);
     let rounds: Vec<Value> = (0..9).map(|n| json!({"mb_per_s": value(n)})).collect();
     let run = json!({"schema": 1, "phases": ["append"], "machine": {"kernel": "6.18"},
-                     "append": {"mb_per_s": middle, "rounds": rounds}});
+                     "append": {"mb_per_s": median_mb_per_s, "rounds": rounds}});
     fs::write(path, run.to_string()).unwrap();
 }
 
@@ -289,7 +289,7 @@ fn the_sweep_preset_reports_and_charts_every_run() {
 }
 
 #[test]
-fn reports_show_a_second_baseline_and_the_bottleneck_but_accept_results_without_them() {
+fn reports_show_the_workload_matched_baseline_and_bottleneck_only_if_the_json_has_them() {
     fn remove_keys(value: &mut Value, keys: &[&str]) {
         match value {
             Value::Object(map) => {

@@ -27,7 +27,7 @@ fn dir_with_results(name: &str) -> PathBuf {
 }
 
 #[test]
-fn fail_if_tests_the_metric_instead_of_its_change_only_when_prefixed_with_value() {
+fn a_threshold_applies_to_the_change_of_a_metric_unless_it_has_the_value_prefix() {
     let dir = dir_with_results("gates-absolute");
     for (condition, code, warns) in [
         ("value:append.mb_per_s<1000", 1, false),
@@ -44,7 +44,7 @@ fn fail_if_tests_the_metric_instead_of_its_change_only_when_prefixed_with_value(
 }
 
 #[test]
-fn compare_keeps_a_change_inside_its_confidence_interval_and_rates_slower_startup_worse() {
+fn compare_widens_a_confidence_interval_to_include_the_estimate_and_flags_slower_startup() {
     let printed = run_bench(&dir_with_results("gates-interval"), "compare a b --json", 0);
     let rows = &serde_json::from_str::<Value>(&printed).unwrap()["rows"];
     assert_eq!(rows[1]["change_percent"], 800.0);

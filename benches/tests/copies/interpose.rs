@@ -15,7 +15,7 @@ pub(crate) const PAYLOAD_FILL_BYTE: u8 = 0xa7;
 const COUNTED_COPY_BYTES_MIN: usize = 512;
 
 /// The number of bytes that are sampled to decide whether a copy contains payloads.
-const SAMPLED_BYTES_PER_COPY: usize = 31;
+const BYTES_SAMPLED_TO_DETECT_PAYLOAD: usize = 31;
 
 static IS_COUNTING: AtomicBool = AtomicBool::new(false);
 static COPIED_BYTES: AtomicU64 = AtomicU64::new(0);
@@ -45,9 +45,9 @@ unsafe fn count_if_payload(from: *const c_void, len: usize) {
     };
     // Sample several positions, because some fall in message headers. Scatter them, because the
     // headers are evenly spaced.
-    let positions =
-        (1..=SAMPLED_BYTES_PER_COPY).map(|sample| sample.wrapping_mul(0x9e37_79b9_7f4a_7c15) % len);
-    if positions.filter(is_payload).count() > SAMPLED_BYTES_PER_COPY / 2 {
+    let positions = (1..=BYTES_SAMPLED_TO_DETECT_PAYLOAD)
+        .map(|sample| sample.wrapping_mul(0x9e37_79b9_7f4a_7c15) % len);
+    if positions.filter(is_payload).count() > BYTES_SAMPLED_TO_DETECT_PAYLOAD / 2 {
         COPIED_BYTES.fetch_add(len as u64, Ordering::Relaxed);
     }
 }

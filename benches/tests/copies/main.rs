@@ -22,7 +22,7 @@ const PARTITION: PartitionId = PartitionId { stream: 0, topic: 0, partition: 0 }
 const COPIES_PER_BYTE_TOLERANCE: f64 = 0.05;
 
 #[test]
-fn messages_are_copied_once_to_the_device_and_never_to_a_consumer() {
+fn payloads_are_copied_in_memory_once_when_appended_and_never_when_polled() {
     interpose::assert_copy_counting_works();
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("copies");
     let _ = fs::remove_dir_all(&dir);

@@ -21,7 +21,7 @@ use crate::credentials::{self, Authenticator, Hasher, PasswordFileError};
 use crate::data_location;
 use crate::health::Supervisor;
 use crate::limits::{ClientsMay, HeapTrimmer, MemoryPlan};
-use crate::log::Events;
+use crate::log::EventLogger;
 use crate::net::listener;
 use crate::net::poller::SocketPoller;
 use crate::net::port::BoundPort;
@@ -212,7 +212,7 @@ impl Config {
 pub struct Broker {
     supervisor: Supervisor,
     _tls_watcher: Option<CertificateWatcher>,
-    _trimmer: Option<HeapTrimmer>,
+    _heap_trimmer: Option<HeapTrimmer>,
     scrubber: Arc<Scrubber>,
     /// Declared before the engine, so that it is dropped first.
     control_server: Option<backup::ControlServer>,
@@ -302,7 +302,7 @@ impl Broker {
             resources.open_files -= cluster::RESERVED_DESCRIPTORS.min(resources.open_files / 4);
         }
         changes.extend(client_limits.reserve_descriptors(&mut resources));
-        changes.iter().for_each(|change| Events::default().log_limit_adjusted(change));
+        changes.iter().for_each(|change| EventLogger::default().log_limit_adjusted(change));
         let listen_error =
             |address, option| move |error| StartError::Listen { address, option, error };
         let port = BoundPort::bind(config.listen).map_err(listen_error(config.listen, "listen"))?;
@@ -339,13 +339,13 @@ impl Broker {
         metrics_server.iter().for_each(|metrics_server| {
             metrics_server.set_recovery_complete(engine.opened().partitions)
         });
-        data_location::warn_if_suspicious(&config.data, is_new);
+        data_location::warn_if_on_tmpfs_or_nested(&config.data, is_new);
         if is_new && config.journal_on_demand.is_none() {
             auto_journal::create_marker_file(&config.data);
         }
         let is_member = engine.client().catalog().applied().is_some();
         if is_member && pending_node.is_none() {
-            return Err(StartError::Cluster(ClusterError::member_not_configured(&config)));
+            return Err(StartError::Cluster(ClusterError::member_without_cluster_options(&config)));
         }
         if is_member {
             cluster::set_aside_damaged_credentials(&config.data);
@@ -364,7 +364,7 @@ impl Broker {
         let ignored = config.password.as_ref().filter(|_| is_member);
         if ignored.is_some_and(|ignored| !hasher.verify(Some(&root_password.hash), ignored.bytes()))
         {
-            Events::default().log_configured_password_ignored();
+            EventLogger::default().log_configured_password_ignored();
         }
         let (generated_password, is_changed) = (
             root_password.generated.filter(|_| !is_member),
@@ -402,11 +402,11 @@ impl Broker {
         budgets
             .reduced_limit_messages
             .iter()
-            .for_each(|change| Events::default().log_limit_adjusted(change));
+            .for_each(|change| EventLogger::default().log_limit_adjusted(change));
         budgets
             .shortage
             .iter()
-            .for_each(|shortage| Events::default().log_memory_insufficient(shortage));
+            .for_each(|shortage| EventLogger::default().log_memory_insufficient(shortage));
         let mut shared =
             SharedState::new(port.address, config.data, security, client_limits, budgets, shards);
         shared.is_tiered = config.tier.location.is_some();
@@ -434,7 +434,7 @@ impl Broker {
         let mut broker = Broker {
             supervisor,
             _tls_watcher: watcher,
-            _trimmer: trimmer,
+            _heap_trimmer: trimmer,
             scrubber,
             control_server,
             node,
@@ -478,7 +478,7 @@ impl Broker {
 
     /// The address that clients connect to.
     pub fn listen(&self) -> SocketAddr {
-        self.shared.listen
+        self.shared.listen_address
     }
 
     /// The address that serves metrics, if that is enabled.
@@ -544,7 +544,7 @@ impl Broker {
         let (client, shared) = (self.engine.client(), Arc::clone(&self.shared));
         let (stop, stopped) = oneshot::channel();
         self.listener_stop_senders.push(stop);
-        let address = shared.listen;
+        let address = shared.listen_address;
         let started = self.engine.run_on_shard(shard, move |shard: ShardContext| async move {
             let poller = SocketPoller::start(&shard)?;
             let server = ShardServer::new(shard, client, poller, shared);

@@ -22,7 +22,7 @@ pub(crate) struct ClientRegistry {
 struct ConnectionTable {
     connections: BTreeMap<u64, ConnectionEntry>,
     /// The connection on which each client id logged in most recently.
-    latest_connection: HashMap<ClientId, u64>,
+    latest_connection_by_client: HashMap<ClientId, u64>,
     next_connection_number: u64,
 }
 
@@ -45,11 +45,11 @@ struct ConnectionEntry {
 #[derive(Default)]
 struct Liveness {
     /// The time of the last request, in seconds since the registry was created.
-    last_active_secs: AtomicU64,
+    last_request_at_secs: AtomicU64,
     /// Whether the client was silent for so long that its group memberships were ended.
     has_timed_out: AtomicBool,
     /// Whether the client has since logged in on another connection.
-    is_fenced: AtomicBool,
+    is_fenced_by_newer_login: AtomicBool,
 }
 
 /// A connection's entry in the registry. Dropping this removes the entry.
@@ -82,7 +82,7 @@ impl ClientRegistry {
         let number = table.next_connection_number;
         table.next_connection_number += 1;
         let liveness = Arc::new(Liveness::default());
-        liveness.last_active_secs.store(self.elapsed_secs(), Ordering::Relaxed);
+        liveness.last_request_at_secs.store(self.elapsed_secs(), Ordering::Relaxed);
         let entry = ConnectionEntry {
             peer,
             client: None,
@@ -107,7 +107,7 @@ impl ClientRegistry {
         mut release: impl FnMut(ClientId) -> bool,
     ) -> Vec<ClientId> {
         let is_silent = |entry: &ConnectionEntry| {
-            now.saturating_sub(entry.liveness.last_active_secs.load(Ordering::Relaxed))
+            now.saturating_sub(entry.liveness.last_request_at_secs.load(Ordering::Relaxed))
                 > GROUP_MEMBER_TIMEOUT_SECS
         };
         let all = self.lock();
@@ -125,7 +125,7 @@ impl ClientRegistry {
             };
             // Silence on an old connection does not count if the client has since logged in on
             // another one.
-            if table.latest_connection.get(&client) == Some(&number) && release(client) {
+            if table.latest_connection_by_client.get(&client) == Some(&number) && release(client) {
                 entry.liveness.has_timed_out.store(true, Ordering::Relaxed);
                 stale.push(client);
             }
@@ -144,7 +144,7 @@ impl ClientRegistry {
     }
 
     /// Finds a connection by the id that the protocol reports for it.
-    pub(crate) fn find(&self, id: u32) -> Option<(ClientInfo, Option<ClientId>)> {
+    pub(crate) fn find_by_connection_id(&self, id: u32) -> Option<(ClientInfo, Option<ClientId>)> {
         let table = self.lock();
         let mut all = table.connections.iter().map(|(number, entry)| entry.describe(*number));
         all.find(|(connected, _)| connected.id == id)
@@ -153,8 +153,10 @@ impl ClientRegistry {
     /// Whether the latest login of `client` belongs to `user` and has this session number.
     pub(crate) fn is_logged_in(&self, client: ClientId, user: u32, session: u64) -> bool {
         let table = self.lock();
-        let entry =
-            table.latest_connection.get(&client).and_then(|number| table.connections.get(number));
+        let entry = table
+            .latest_connection_by_client
+            .get(&client)
+            .and_then(|number| table.connections.get(number));
         entry.is_some_and(|entry| (entry.user_id, entry.session_number) == (user, session))
     }
 
@@ -193,14 +195,14 @@ impl ConnectionEntry {
 
 impl Registration {
     /// The connection's id in the protocol.
-    pub(crate) fn id(&self) -> u32 {
+    pub(crate) fn connection_id(&self) -> u32 {
         self.connection_number as u32
     }
 
     /// Records a request from the client. Returns false, once, if the client's group memberships
     /// were ended since its previous request because it was silent for too long.
     pub(crate) fn record_activity(&self) -> bool {
-        self.liveness.last_active_secs.store(self.clients.elapsed_secs(), Ordering::Relaxed);
+        self.liveness.last_request_at_secs.store(self.clients.elapsed_secs(), Ordering::Relaxed);
         // Load before swapping: a swap would take the cache line away from other cores on every
         // request.
         !self.liveness.has_timed_out.load(Ordering::Relaxed)
@@ -211,13 +213,13 @@ impl Registration {
     /// other connection with the same client id is fenced from now on.
     pub(crate) fn log_in(&self, client: ClientId, user: u32) -> u64 {
         let mut table = self.clients.lock();
-        let before = table.latest_connection.insert(client, self.connection_number);
+        let before = table.latest_connection_by_client.insert(client, self.connection_number);
         let mut inherited = BTreeSet::new();
         if let Some(entry) = before.and_then(|number| table.connections.get(&number)) {
-            entry.liveness.is_fenced.store(true, Ordering::Release);
+            entry.liveness.is_fenced_by_newer_login.store(true, Ordering::Release);
             inherited.clone_from(&entry.joined_groups);
         }
-        self.liveness.is_fenced.store(false, Ordering::Release);
+        self.liveness.is_fenced_by_newer_login.store(false, Ordering::Release);
         let session = self.clients.last_session_number.fetch_add(1, Ordering::Relaxed) + 1;
         if let Some(entry) = table.connections.get_mut(&self.connection_number) {
             (entry.client, entry.user_id, entry.session_number) = (Some(client), user, session);
@@ -229,7 +231,7 @@ impl Registration {
     /// Whether another connection has since logged in with the same client id. This is checked on
     /// every request, so it takes no lock.
     pub(crate) fn is_fenced(&self) -> bool {
-        self.liveness.is_fenced.load(Ordering::Acquire)
+        self.liveness.is_fenced_by_newer_login.load(Ordering::Acquire)
     }
 
     /// Records a logout. Unless the client is logged in on another connection, `release` is called
@@ -242,8 +244,8 @@ impl Registration {
         let mut table = self.clients.lock();
         let entry = table.connections.get_mut(&self.connection_number);
         let Some(client) = entry.and_then(|entry| entry.client.take()) else { return };
-        if table.latest_connection.get(&client) == Some(&self.connection_number) {
-            table.latest_connection.remove(&client);
+        if table.latest_connection_by_client.get(&client) == Some(&self.connection_number) {
+            table.latest_connection_by_client.remove(&client);
             release(client);
         }
     }
@@ -274,7 +276,7 @@ impl Registration {
         let is_outsider =
             |number| table.connections.get(number).is_some_and(|it| !it.has_joined(member.group));
         (is_outsider(&self.connection_number)
-            && is_outsider(table.latest_connection.get(&member.client)?))
+            && is_outsider(table.latest_connection_by_client.get(&member.client)?))
         .then(act)?
     }
 }
@@ -329,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_group_member_is_reported_as_stale_once() {
+    fn a_silent_group_members_timeout_is_reported_only_on_its_next_request() {
         let clients = Arc::new(ClientRegistry::default());
         let (member, other) = (register(&clients), register(&clients));
         member.log_in(ClientId(1), 0);
@@ -354,14 +356,14 @@ mod tests {
         old.log_in(ClientId(1), 0);
         new.log_in(ClientId(1), 0);
         let late = clients.elapsed_secs() + GROUP_MEMBER_TIMEOUT_SECS + 2;
-        new.liveness.last_active_secs.store(late, Ordering::Relaxed);
+        new.liveness.last_request_at_secs.store(late, Ordering::Relaxed);
         assert_eq!(clients.expire_silent_clients(late, |_| true), []);
     }
 
     /// A client logs out on one shard while it logs in on another. The old connection must never
     /// end the new membership.
     #[test]
-    fn a_login_that_races_with_a_logout_keeps_its_membership() {
+    fn a_logout_does_not_end_the_group_membership_of_a_concurrent_login_of_the_same_client() {
         for _ in 0..2000 {
             let clients = Arc::new(ClientRegistry::default());
             let (old, new) = (register(&clients), register(&clients));
@@ -390,6 +392,9 @@ mod tests {
         assert!(clients.register(peer(), 2).is_none(), "the limit is reached");
         drop(one);
         assert_eq!(clients.connection_count(), 1);
-        assert!(clients.find(0).is_none() && clients.find(1).is_some());
+        assert!(
+            clients.find_by_connection_id(0).is_none()
+                && clients.find_by_connection_id(1).is_some()
+        );
     }
 }

@@ -84,7 +84,7 @@ enum ClusterErrorKind {
 }
 
 impl ClusterError {
-    pub(crate) fn member_not_configured(config: &Config) -> ClusterError {
+    pub(crate) fn member_without_cluster_options(config: &Config) -> ClusterError {
         ClusterErrorKind::MemberWithoutClusterOptions(config.data.clone()).into()
     }
 }
@@ -110,7 +110,7 @@ pub(crate) fn validate_and_load_credentials(
     let is_wildcard = |address: SocketAddr| address.ip().is_unspecified();
     let problem = match options.listen {
         None if corelog_cluster::is_member(&config.data) => {
-            return Err(ClusterError::member_not_configured(config));
+            return Err(ClusterError::member_without_cluster_options(config));
         }
         None if options.secret_file.is_some() || options.tls_ca.is_some() => {
             "a cluster node needs cluster_listen"

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::log::Events;
+use crate::log::EventLogger;
 
 /// Limits on the search for an existing data directory inside a new one.
 const SEARCH_DEPTH_MAX: usize = 3;
@@ -12,20 +12,20 @@ const SEARCHED_ENTRIES_MAX: usize = 1000;
 
 /// Logs a warning if the existing directory `data` is on tmpfs, or is inside or above another data
 /// directory. `is_new` is true if it held no data before this start.
-pub(crate) fn warn_if_suspicious(data: &Path, is_new: bool) {
+pub(crate) fn warn_if_on_tmpfs_or_nested(data: &Path, is_new: bool) {
     let Ok(data) = data.canonicalize() else { return };
     if corelog::file_system_name(&data) == "tmpfs" {
-        Events::default().log_data_on_tmpfs(&data);
+        EventLogger::default().log_data_on_tmpfs(&data);
     }
     // Report the outermost data directory. An inner one may be a cluster node's Raft log, which is
     // itself stored as a data directory.
     if let Some(existing) = data.ancestors().skip(1).filter(|dir| is_data_directory(dir)).last() {
-        Events::default().log_data_dir_inside_another(&data, existing);
+        EventLogger::default().log_data_dir_inside_another(&data, existing);
     } else if is_new
         && !corelog_cluster::is_member(&data)
         && let Some(existing) = find_nested_data_directory(&data)
     {
-        Events::default().log_data_dir_contains_another(&data, &existing);
+        EventLogger::default().log_data_dir_contains_another(&data, &existing);
     }
 }
 

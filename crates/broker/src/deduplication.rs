@@ -13,7 +13,7 @@ use crate::wire::operation::Operation;
 const REMEMBERED_WRITES: usize = 32;
 /// The length of the batch prefix that is hashed. It includes the batch checksum, which covers the
 /// rest.
-const HASHED_BATCH_BYTES: usize = 64;
+const HASHED_BATCH_PREFIX_BYTES: usize = 64;
 
 /// A request's number and a hash of its contents.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -23,7 +23,7 @@ impl WriteFingerprint {
     pub(crate) fn new(number: u64, operation: Operation, body: &[u8]) -> WriteFingerprint {
         let len = match (operation, body.first_chunk()) {
             (Operation::SendMessages, Some(metadata)) => {
-                4 + u32::from_le_bytes(*metadata) as usize + HASHED_BATCH_BYTES
+                4 + u32::from_le_bytes(*metadata) as usize + HASHED_BATCH_PREFIX_BYTES
             }
             _ => body.len(),
         };

@@ -169,7 +169,7 @@ fn run_tier_restore(config: &Config, is_read_only: bool) -> Result<(), Box<dyn s
             ));
         }
     }
-    report_placeholder_streams(&restored.placeholder_streams);
+    report_streams_created_for_unlisted_partitions(&restored.placeholder_streams);
     report_orphaned_bucket_objects(&restored.unlisted);
     if restored.is_catalog_rebuilt {
         print_report_line(
@@ -212,7 +212,7 @@ fn run_tier_take_over(
     for name in &taken.files {
         print_report_line(&format!("Took the file {name:?} from the bucket."));
     }
-    report_placeholder_streams(&taken.placeholder_streams);
+    report_streams_created_for_unlisted_partitions(&taken.placeholder_streams);
     if taken.is_copy_overruled {
         print_report_line(
             "An unconfirmed copy last wrote to the bucket, so this directory keeps its own names, \
@@ -270,7 +270,7 @@ fn print_report_line(line: &str) {
     let _ = writeln!(std::io::stdout(), "{}", escape_control_chars(&line));
 }
 
-fn report_placeholder_streams(streams: &[u32]) {
+fn report_streams_created_for_unlisted_partitions(streams: &[u32]) {
     for stream in streams {
         print_report_line(&format!(
             "The new stream {stream} holds partitions that no catalog listed. Set names and retention \

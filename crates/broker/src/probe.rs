@@ -55,11 +55,11 @@ fn count_accepting_decoders(body: &[u8]) -> usize {
         Flush::decode(body).is_ok(),
         SendMessages::decode(body).is_ok_and(|it| {
             assert!(
-                it.batch_range.start >= 4 && it.batch_range.end == body.len(),
+                it.batch_byte_range.start >= 4 && it.batch_byte_range.end == body.len(),
                 "{:?}",
-                it.batch_range
+                it.batch_byte_range
             );
-            assert!(body.get(it.batch_range).is_some());
+            assert!(body.get(it.batch_byte_range).is_some());
             true
         }),
     ];

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use crate::wire::response::ServerStats;
 
 /// Returns the statistics of this process and its machine, including the disk that holds `data`.
-pub(crate) fn stats(data: &Path, began: SystemTime) -> ServerStats {
+pub(crate) fn collect_server_stats(data: &Path, began: SystemTime) -> ServerStats {
     let status = ProcFields::read("/proc/self/status");
     let memory = ProcFields::read("/proc/meminfo");
     let io = ProcFields::read("/proc/self/io");
@@ -24,7 +24,7 @@ pub(crate) fn stats(data: &Path, began: SystemTime) -> ServerStats {
         process_memory_bytes: status.kib_as_bytes("VmRSS"),
         total_memory_bytes: memory.kib_as_bytes("MemTotal"),
         available_memory_bytes: memory.kib_as_bytes("MemAvailable"),
-        run_time_us: run_time.as_micros() as u64,
+        uptime_us: run_time.as_micros() as u64,
         start_time_us: since_epoch(began).as_micros() as u64,
         read_bytes: io.number("read_bytes"),
         written_bytes: io.number("write_bytes"),
@@ -143,7 +143,8 @@ mod tests {
 
     #[test]
     fn the_statistics_describe_the_current_process() {
-        let stats = stats(Path::new("/"), SystemTime::now() - Duration::from_secs(1));
+        let stats =
+            collect_server_stats(Path::new("/"), SystemTime::now() - Duration::from_secs(1));
         assert_eq!(stats.pid, std::process::id());
         assert!(
             stats.process_memory_bytes > 0 && stats.total_memory_bytes > stats.process_memory_bytes
@@ -156,7 +157,7 @@ mod tests {
         assert!(!stats.hostname.is_empty() && !stats.kernel.is_empty());
         let usage = usage(SystemTime::now());
         assert!(usage.resident_bytes > 0 && usage.open_files > 0 && usage.open_files_max > 0);
-        assert!((1_000_000..60_000_000).contains(&stats.run_time_us));
+        assert!((1_000_000..60_000_000).contains(&stats.uptime_us));
     }
 
     #[test]

@@ -22,19 +22,19 @@ pub(crate) struct Session {
     pub(crate) registration: Registration,
     pub(crate) peer: SocketAddr,
     /// The local address that the client connected to.
-    pub(crate) local: SocketAddr,
+    pub(crate) local_address: SocketAddr,
     groups: Groups,
     /// The current login, if any.
     pub(crate) login: Option<ActiveLogin>,
     /// The round-robin position for the next group poll that names no partition.
     pub(crate) group_poll_partition_cursor: usize,
-    pub(crate) shard_affinity: PartitionAffinity,
+    pub(crate) partition_affinity: PartitionAffinity,
     /// The memory that the current poll has reserved from the budget for oversized batches.
     pub(crate) poll_reservation: PollMemoryReservation,
     /// The set of topic option keys that the client understands.
-    pub(crate) supported_option_keys: OptionKeys,
+    pub(crate) topic_options_known_to_client: OptionKeys,
     /// The named consumer that this connection used last.
-    pub(crate) last_consumer: Option<ConsumerKey>,
+    pub(crate) last_named_consumer: Option<ConsumerKey>,
 }
 
 impl Session {
@@ -48,14 +48,14 @@ impl Session {
         Session {
             registration,
             peer,
-            local,
+            local_address: local,
             groups,
             login: None,
             group_poll_partition_cursor: 0,
-            shard_affinity: PartitionAffinity::default(),
+            partition_affinity: PartitionAffinity::default(),
             poll_reservation: PollMemoryReservation::default(),
-            supported_option_keys: OptionKeys::Both,
-            last_consumer: None,
+            topic_options_known_to_client: OptionKeys::Both,
+            last_named_consumer: None,
         }
     }
 
@@ -87,7 +87,7 @@ pub(crate) struct ActiveLogin {
     pub(crate) client: ClientId,
     /// The client whose group memberships this login uses. It equals `client`, unless the command
     /// ATTACH_CONSUMER_SESSION has attached this login to another client's session.
-    pub(crate) group_member_client: ClientId,
+    pub(crate) client_id_for_groups: ClientId,
     /// The session number, which replies carry.
     pub(crate) session_number: u64,
     pub(crate) principal: Principal,
@@ -106,7 +106,7 @@ impl ActiveLogin {
     ) -> ActiveLogin {
         ActiveLogin {
             client,
-            group_member_client: client,
+            client_id_for_groups: client,
             session_number: session,
             principal,
             recent_writes,

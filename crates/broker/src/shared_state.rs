@@ -13,7 +13,7 @@ use crate::clients::ClientRegistry;
 use crate::credentials::Authenticator;
 use crate::health::{ConsumerNames, Health};
 use crate::limits::{ClientsMay, OversizedBatchBudget, PlannedBudgets};
-use crate::log::Events;
+use crate::log::EventLogger;
 use crate::net::migration::{MigrationQueue, MigrationQuotas};
 use crate::net::tls::Certificate;
 use crate::process_stats;
@@ -22,7 +22,7 @@ use crate::users::UserStore;
 use crate::wire::response::ServerStats;
 
 pub(crate) struct SharedState {
-    pub(crate) listen: SocketAddr,
+    pub(crate) listen_address: SocketAddr,
     /// The `HOST:PORT` that clients are told to connect to, if it is configured.
     pub(crate) advertised_address: Option<String>,
     pub(crate) data_dir: PathBuf,
@@ -35,7 +35,7 @@ pub(crate) struct SharedState {
     pub(crate) max_poll_bytes: usize,
     pub(crate) oversized_batch_budget: OversizedBatchBudget,
     pub(crate) started_at: SystemTime,
-    pub(crate) events: Events,
+    pub(crate) events: EventLogger,
     /// The counters of each shard.
     pub(crate) counters: Box<[ShardCounters]>,
     /// The number of topics that `/metrics` lists. `None` if metrics are disabled; traffic is then
@@ -73,11 +73,11 @@ impl SharedState {
         data: PathBuf,
         SecurityState { authenticator, users, tls }: SecurityState,
         client_limits: ClientsMay,
-        PlannedBudgets { max_poll_bytes: poll_bytes, oversized, .. }: PlannedBudgets,
+        PlannedBudgets { max_poll_bytes: poll_bytes, oversized_batch_budget: oversized, .. }: PlannedBudgets,
         shards: usize,
     ) -> SharedState {
         SharedState {
-            listen,
+            listen_address: listen,
             advertised_address: None,
             data_dir: data,
             authenticator,
@@ -88,7 +88,7 @@ impl SharedState {
             max_poll_bytes: poll_bytes,
             oversized_batch_budget: oversized,
             started_at: SystemTime::now(),
-            events: Events::default(),
+            events: EventLogger::default(),
             counters: (0..shards).map(|_| ShardCounters::default()).collect(),
             max_topics_in_metrics: None,
             migration_queues: (0..shards).map(|_| OnceLock::new()).collect(),
@@ -105,7 +105,7 @@ impl SharedState {
     }
 
     /// Whether this broker serves clients. In a cluster, only the leader does.
-    pub(crate) fn is_serving(&self) -> bool {
+    pub(crate) fn is_standalone_or_serving_leader(&self) -> bool {
         self.cluster.as_ref().is_none_or(Cluster::serves)
     }
 
@@ -120,6 +120,6 @@ impl SharedState {
 
     /// The process statistics that GET_STATS reports.
     pub(crate) fn process_stats(&self) -> ServerStats {
-        process_stats::stats(&self.data_dir, self.started_at)
+        process_stats::collect_server_stats(&self.data_dir, self.started_at)
     }
 }

@@ -65,10 +65,10 @@ pub(crate) async fn commit_address_changes(node: &RunningNode) {
         tokio::time::sleep(ADDRESS_CHECK_INTERVAL).await;
         let is_joint =
             node.raft.metrics().borrow_watched().membership_config.get_joint_config().len() > 1;
-        if is_joint || !node.shared.is_serving() {
+        if is_joint || !node.shared.is_serving_as_leader() {
             continue;
         }
-        let recorded = recorded_addresses(node);
+        let recorded = addresses_in_membership(node);
         let current = current_addresses(node, &recorded);
         if current != recorded
             && node
@@ -83,7 +83,7 @@ pub(crate) async fn commit_address_changes(node: &RunningNode) {
     }
 }
 
-pub(crate) fn recorded_addresses(node: &RunningNode) -> AddressesByNode {
+pub(crate) fn addresses_in_membership(node: &RunningNode) -> AddressesByNode {
     let metrics = node.raft.metrics();
     metrics.borrow_watched().membership_config.nodes().map(|(id, it)| (*id, it.clone())).collect()
 }
@@ -102,7 +102,7 @@ fn current_addresses(node: &RunningNode, recorded: &AddressesByNode) -> Addresse
         own.peer.clone_from(&before.peer);
     }
     for (id, addresses) in [(id, own)].into_iter().chain(observed) {
-        set_addresses(&mut members, id, addresses);
+        set_or_swap_addresses(&mut members, id, addresses);
     }
     members
 }
@@ -110,7 +110,7 @@ fn current_addresses(node: &RunningNode, recorded: &AddressesByNode) -> Addresse
 /// Sets the addresses of the member `id`. If another member was recorded at the new peer address,
 /// the two swap peer addresses. The former address of `id` thus stays among the recorded addresses,
 /// which are the ones probed for unreachable members.
-pub(crate) fn set_addresses(members: &mut AddressesByNode, id: u64, addresses: Addresses) {
+pub(crate) fn set_or_swap_addresses(members: &mut AddressesByNode, id: u64, addresses: Addresses) {
     if let Some(former) = members.remove(&id) {
         let displaced = members.values_mut().filter(|it| it.peer == addresses.peer);
         displaced.for_each(|it| it.peer.clone_from(&former.peer));

@@ -31,10 +31,10 @@ pub(crate) async fn handle_command(
     action: Action,
     is_repeated: bool,
 ) -> Reply {
-    if let (Action::Add(address), Some(node)) = (&action, shared.running()) {
+    if let (Action::Add(address), Some(node)) = (&action, shared.running_node()) {
         address_changes::probe_for_moved_member_at(&node, address).await;
     }
-    let (status, node) = (shared.status(), shared.running());
+    let (status, node) = (shared.status(), shared.running_node());
     let leader = status.leader().filter(|leader| leader.id != status.id);
     let blocked = || {
         Ok(AdminAttemptOutcome::Blocked(
@@ -65,7 +65,7 @@ pub(crate) async fn handle_command(
             Ok(AdminAttemptOutcome::Outside(Status::clone(&status)))
         }
         (Action::Status, node, _) => report_status(node.as_deref(), &status),
-        (action, Some(node), _) if shared.is_serving() && status.role == Role::Leader => {
+        (action, Some(node), _) if shared.is_serving_as_leader() && status.role == Role::Leader => {
             let attempt = tokio::time::timeout(
                 2 * COMMAND_STEP_TIMEOUT,
                 execute_on_leader(&node, &status, action, is_repeated),
@@ -95,7 +95,7 @@ fn report_status(node: Option<&RunningNode>, status: &Status) -> AttemptResult {
 }
 
 async fn init_cluster(node: Arc<RunningNode>) -> AttemptResult {
-    let _joining = node.join_lock.lock().await;
+    let _joining = node.cluster_join_lock.lock().await;
     if node.store.state().hard_state.cluster.is_none() {
         let bootstrapped = node.store.bootstrap(node.shared.options.addresses.clone()).await;
         bootstrapped.map_err(|error| format!("cannot initialise the cluster: {error}"))?;
@@ -108,8 +108,8 @@ fn force_init_cluster(node: &RunningNode, status: &Status) -> AttemptResult {
     let is_suspect = node.store.may_have_lost_entries();
     let is_alone = !is_suspect && monitor::is_sole_voter(&node.raft.metrics().borrow_watched());
     let has_leader =
-        node.shared.is_serving() || status.leader().is_some_and(|it| it.id != status.id);
-    if is_alone && node.shared.is_serving() {
+        node.shared.is_serving_as_leader() || status.leader().is_some_and(|it| it.id != status.id);
+    if is_alone && node.shared.is_serving_as_leader() {
         return Ok(AdminAttemptOutcome::Done(status.clone()));
     } else if !is_alone && has_leader {
         return Err("the cluster has a leader; use `remove` or `replace`".to_owned());
@@ -124,8 +124,8 @@ fn force_init_cluster(node: &RunningNode, status: &Status) -> AttemptResult {
 }
 
 /// Makes this node a member of `cluster`, unless that would destroy data.
-pub(crate) async fn handle_join(node: &RunningNode, cluster: u128) -> Reply {
-    let _joining = node.join_lock.lock().await;
+pub(crate) async fn handle_join_invitation(node: &RunningNode, cluster: u128) -> Reply {
+    let _joining = node.cluster_join_lock.lock().await;
     let (own, id) = node.store.cluster_and_node_id();
     let catalog = &node.store.catalog;
     let joined = match own {
@@ -172,7 +172,7 @@ async fn execute_on_leader(
         return Err(format!("no member has the id or peer address {old:?}; see `status`"));
     }
     let new = match new {
-        Some(address) => match request_join(node, status.id, address).await {
+        Some(address) => match invite_node_to_join(node, status.id, address).await {
             Ok(new) => Some(new),
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 return Err(error.to_string());
@@ -210,8 +210,8 @@ async fn execute_on_leader(
                 )));
             }
             _ => {
-                let mut members = address_changes::recorded_addresses(node);
-                address_changes::set_addresses(&mut members, *id, addresses.clone());
+                let mut members = address_changes::addresses_in_membership(node);
+                address_changes::set_or_swap_addresses(&mut members, *id, addresses.clone());
                 return Ok(commit_membership(node, ChangeMembers::SetNodes(members)).await);
             }
         }
@@ -241,15 +241,18 @@ async fn upgrade_feature_level(node: &RunningNode, status: &Status) -> AttemptRe
     if node.store.state().level < FeatureLevel::HIGHEST {
         let mut others = Vec::new();
         for id in node.store.peers.ids() {
-            match node.store.peers.stored_ranges(id).await {
+            match node.store.peers.query_stored_offset_ranges(id).await {
                 Ok(ranges) => others.extend(ranges),
                 Err(error) => {
                     return Ok(AdminAttemptOutcome::Blocked(format!("node {id}: {error}")));
                 }
             }
         }
-        let starts =
-            node.store.initial_start_offsets(&others).await.map_err(|error| error.to_string())?;
+        let starts = node
+            .store
+            .start_offsets_for_level_upgrade(&others)
+            .await
+            .map_err(|error| error.to_string())?;
         let _ = node.shared.propose(Command::Upgrade(starts)).await;
     }
     Ok(AdminAttemptOutcome::Blocked("the upgrade is not committed yet".to_owned()))
@@ -343,7 +346,11 @@ async fn change_voters(
 }
 
 /// Requests that the node at `peer` join this cluster, and returns its id and addresses.
-async fn request_join(node: &RunningNode, from: u64, peer: String) -> io::Result<(u64, Addresses)> {
+async fn invite_node_to_join(
+    node: &RunningNode,
+    from: u64,
+    peer: String,
+) -> io::Result<(u64, Addresses)> {
     let join = Request::Join { cluster: node.store.state().hard_state.cluster.unwrap_or_default() };
     let (credentials, level) = (&node.shared.options.credentials, node.store.state().level as u32);
     let joined = async {
@@ -368,7 +375,7 @@ fn outcome_for_lagging_learner(
     &Member { id, is_silent, .. }: &Member,
 ) -> AdminAttemptOutcome {
     let peers = &node.store.peers;
-    match peers.progress(id) {
+    match peers.catch_up_progress(id) {
         _ if is_silent => AdminAttemptOutcome::Blocked(format!("node {id} does not answer")),
         Some((progress, advanced))
             if peers.is_disk_nearly_full(id) || advanced.elapsed() > LEARNER_STALL_TIMEOUT =>

@@ -25,12 +25,15 @@ const CATCH_UP_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 pub fn expected_in_backup(data: &Path, client: &Client, cluster: Option<&Cluster>) -> Expected {
     let process = cluster.map(|cluster| NodeCatchUpState {
         is_lagging: !wait_for_catch_up(cluster),
-        awaits_log_confirmation_by_peer: cluster
+        needs_peer_to_verify_partitions: cluster
             .status()
             .problem
             .as_ref()
             .is_some_and(|it| it.contains(WAITING_FOR_PEER_MESSAGE)),
-        is_receiving_snapshot: cluster.0.running().map(|node| node.store.is_receiving_snapshot()),
+        is_receiving_snapshot: cluster
+            .0
+            .running_node()
+            .map(|node| node.store.is_receiving_snapshot()),
     });
     backup_requirements(data, client, &process.unwrap_or_default())
 }
@@ -38,7 +41,7 @@ pub fn expected_in_backup(data: &Path, client: &Client, cluster: Option<&Cluster
 fn wait_for_catch_up(cluster: &Cluster) -> bool {
     let (began, mut goal) = (Instant::now(), None);
     while began.elapsed() < CATCH_UP_TIMEOUT {
-        if let Some(node) = cluster.0.running() {
+        if let Some(node) = cluster.0.running_node() {
             goal = goal.or_else(|| commit_index(&node));
             if node.store.cluster_and_node_id().0.is_none() {
                 return false;
@@ -57,7 +60,7 @@ fn commit_index(node: &RunningNode) -> Option<u64> {
     let (status, metrics) = (node.shared.status(), node.raft.metrics());
     let has_leader = match status.role {
         Role::None => false,
-        Role::Leader => node.shared.is_serving(),
+        Role::Leader => node.shared.is_serving_as_leader(),
         Role::Follower | Role::Learner => status.leader().is_some(),
     };
     let metrics = metrics.borrow_watched();

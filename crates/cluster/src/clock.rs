@@ -21,23 +21,23 @@ pub(crate) fn highest_reached_by_majority<T: Ord>(mut values: Vec<T>, voters: us
 /// The plausible range of the current time. A time outside it is too early, or too late, according
 /// to a majority of the voters' clocks. Both bounds advance with the monotonic clock.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct ClockBounds {
+pub(crate) struct MajorityClockBounds {
     computed_at: Instant,
     earliest_us: u64,
     latest_us: u64,
 }
 
-impl ClockBounds {
+impl MajorityClockBounds {
     /// Computes the bounds from the clock readings of the other voters (`others`). Returns `None`
     /// unless those voters are a majority of all `voters`.
-    pub(crate) fn new(others: Vec<Range<u64>>, voters: usize) -> Option<ClockBounds> {
+    pub(crate) fn new(others: Vec<Range<u64>>, voters: usize) -> Option<MajorityClockBounds> {
         let (lower, mut upper): (Vec<u64>, Vec<u64>) =
             others.into_iter().map(|clock| (clock.start, clock.end)).unzip();
         upper.sort_unstable();
         let latest_us = upper.get(voters / 2)?.saturating_add(SKEW_TOLERANCE_US);
         let earliest_us =
             highest_reached_by_majority(lower, voters)?.saturating_sub(SKEW_TOLERANCE_US);
-        Some(ClockBounds { computed_at: Instant::now(), earliest_us, latest_us })
+        Some(MajorityClockBounds { computed_at: Instant::now(), earliest_us, latest_us })
     }
 
     /// Returns the time within the bounds that is nearest to `own_us`.
@@ -67,7 +67,7 @@ mod tests {
     fn a_clock_is_corrected_only_if_a_majority_disagrees_with_it() {
         let correct = |own: u64, others: &[u64]| {
             let exact = others.iter().map(|hours| hours * HOUR_US..hours * HOUR_US);
-            let bounds = ClockBounds::new(exact.collect(), 3)?;
+            let bounds = MajorityClockBounds::new(exact.collect(), 3)?;
             Some((bounds.clamp_time(own * HOUR_US) + HOUR_US / 2) / HOUR_US)
         };
         assert_eq!([correct(900, &[50, 50]), correct(1, &[50, 50])], [Some(50); 2]);

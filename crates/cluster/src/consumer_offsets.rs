@@ -14,15 +14,15 @@ use corelog::{Ack, Client};
 use futures_util::future::try_join_all;
 
 use crate::entry::{Command, Consumer, LeaderId, PartitionIncarnation};
-use crate::shared_state::{ChangedOffsets, RunningNode};
+use crate::shared_state::{RunningNode, WaitersByChangedOffset};
 use crate::store::retry;
 use crate::sync::lock;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The interval for proposing changed offsets that no caller waits for.
-const COALESCE_INTERVAL: Duration = Duration::from_millis(250);
+const OFFSET_PROPOSAL_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest time that a new leader waits for its engine to accept all replicated offsets.
-const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
+const NEW_LEADER_OFFSET_SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 const CONCURRENT_ENGINE_CALLS_MAX: usize = 256;
 const OFFSETS_PER_ENTRY: usize = 1 << 16;
 
@@ -34,7 +34,8 @@ pub(crate) async fn keep_offsets_in_sync(node: &RunningNode) -> io::Result<()> {
             tokio::time::timeout(CHECK_INTERVAL, node.shared.replicate_offsets_now.notified())
                 .await
                 .is_ok();
-        let applied = node.store.state().applied.last_log_id.map(|last| last.leader_id);
+        let applied =
+            node.store.state().applied_log_id_and_membership.last_log_id.map(|last| last.leader_id);
         // Once a leader has applied an entry of its own term, it has applied the entries of all
         // earlier terms.
         let leader = node
@@ -42,7 +43,7 @@ pub(crate) async fn keep_offsets_in_sync(node: &RunningNode) -> io::Result<()> {
             .filter(|leader| Some(*leader) == applied && !node.store.may_have_lost_entries());
         let ready = *lock(&node.ready_to_serve_term);
         match leader.filter(|_| ready == leader) {
-            Some(_) if !is_due && proposed_at.elapsed() < COALESCE_INTERVAL => {}
+            Some(_) if !is_due && proposed_at.elapsed() < OFFSET_PROPOSAL_INTERVAL => {}
             Some(leader) => {
                 proposed_at = Instant::now();
                 propose_changed_offsets(node, leader).await?;
@@ -56,15 +57,17 @@ pub(crate) async fn keep_offsets_in_sync(node: &RunningNode) -> io::Result<()> {
                 let is_settled =
                     leader.is_none() || node.store.state().stale_consumer_offsets.is_empty();
                 settled_at = if is_settled { Instant::now() } else { settled_at };
-                *lock(&node.ready_to_serve_term) =
-                    leader.filter(|_| is_settled || settled_at.elapsed() > SYNC_TIMEOUT);
+                *lock(&node.ready_to_serve_term) = leader.filter(|_| {
+                    is_settled || settled_at.elapsed() > NEW_LEADER_OFFSET_SYNC_TIMEOUT
+                });
             }
         }
     }
 }
 
 async fn propose_changed_offsets(node: &RunningNode, leader: LeaderId) -> io::Result<()> {
-    let changed: ChangedOffsets = std::mem::take(&mut *lock(&node.shared.changed_offsets));
+    let changed: WaitersByChangedOffset =
+        std::mem::take(&mut *lock(&node.shared.changed_consumer_offsets));
     let (keys, mut offsets) = (changed.keys().copied().collect::<Vec<_>>(), Vec::new());
     for keys in keys.chunks(CONCURRENT_ENGINE_CALLS_MAX) {
         let read = |&(partition, consumer): &(PartitionIncarnation, Consumer)| async move {
@@ -76,8 +79,8 @@ async fn propose_changed_offsets(node: &RunningNode, leader: LeaderId) -> io::Re
         offsets.extend(try_join_all(keys.iter().map(read)).await?.into_iter().flatten());
     }
     for offsets in offsets.chunks(OFFSETS_PER_ENTRY) {
-        if node.write(Command::Offsets(offsets.to_vec()), leader).await.is_err() {
-            let mut again = lock(&node.shared.changed_offsets);
+        if node.propose_in_term(Command::Offsets(offsets.to_vec()), leader).await.is_err() {
+            let mut again = lock(&node.shared.changed_consumer_offsets);
             changed
                 .into_iter()
                 .for_each(|(key, waiters)| again.entry(key).or_default().extend(waiters));
@@ -92,7 +95,7 @@ async fn propose_changed_offsets(node: &RunningNode, leader: LeaderId) -> io::Re
 
 /// Writes the replicated offsets to the engine, overwriting any that were not replicated.
 async fn copy_replicated_to_engine(node: &RunningNode) -> io::Result<()> {
-    let unreplicated = std::mem::take(&mut *lock(&node.shared.changed_offsets));
+    let unreplicated = std::mem::take(&mut *lock(&node.shared.changed_consumer_offsets));
     let (mut stale, is_all_stale) = {
         let mut state = node.store.state();
         // After a restart, the replicated offsets are rebuilt by reapplying the entries below
@@ -190,7 +193,7 @@ where
     F: Future<Output = Result<T, OffsetError>>,
 {
     loop {
-        let client = node.store.client.pinned();
+        let client = node.store.engine_client.pinned();
         if !node.store.is_current_incarnation(partition) {
             return Ok(None);
         }

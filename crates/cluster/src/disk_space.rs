@@ -30,7 +30,7 @@ use crate::store::{Store, WAL_BYPASS_BATCH_BYTES_MIN, WAL_DIRECTORY};
 use crate::sync::{lock, run_blocking};
 
 /// The free space to keep on each disk. The reserve is an eighth of the disk if that is less.
-const RESERVE_BYTES: u64 = 512 << 20;
+const FREE_SPACE_RESERVE_BYTES_MAX: u64 = 512 << 20;
 const BALLAST_BYTES_MAX: u64 = 32 << 20;
 const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -42,12 +42,12 @@ pub(crate) struct RemainingSpace {
     /// The free bytes minus half of the reserve (the space to keep free); it can be negative. The
     /// next field is the same for a quarter of the reserve, below which the node stores no more
     /// batches.
-    bytes_above_half_reserve: i64,
-    bytes_above_quarter_reserve: i64,
+    free_bytes_minus_half_reserve: i64,
+    free_bytes_minus_quarter_reserve: i64,
 }
 
 fn bytes_to_keep_free(volume: &Volume) -> u64 {
-    RESERVE_BYTES.min(volume.total_bytes / 8)
+    FREE_SPACE_RESERVE_BYTES_MAX.min(volume.total_bytes / 8)
 }
 
 impl RemainingSpace {
@@ -60,20 +60,20 @@ impl RemainingSpace {
         let full = volumes.iter().find(|it| it.free_bytes < bytes_to_keep_free(it));
         RemainingSpace {
             dir_on_full_disk: full.map(|it| it.path.clone()),
-            bytes_above_half_reserve: bytes_until_exhausted,
-            bytes_above_quarter_reserve: bytes_until_floor,
+            free_bytes_minus_half_reserve: bytes_until_exhausted,
+            free_bytes_minus_quarter_reserve: bytes_until_floor,
         }
     }
 
     pub(crate) fn is_exhausted(&self) -> bool {
-        self.bytes_above_half_reserve < 0
+        self.free_bytes_minus_half_reserve < 0
     }
 
     pub(crate) fn bytes_available_for_appends(&self) -> u64 {
         if self.dir_on_full_disk.is_some() {
             0
         } else {
-            self.bytes_above_half_reserve.max(0) as u64
+            self.free_bytes_minus_half_reserve.max(0) as u64
         }
     }
 
@@ -82,12 +82,12 @@ impl RemainingSpace {
     fn can_store(&self, bytes: u64, is_needed_for_commit: bool) -> bool {
         bytes == 0
             || !self.is_exhausted()
-            || (is_needed_for_commit && bytes as i64 <= self.bytes_above_quarter_reserve)
+            || (is_needed_for_commit && bytes as i64 <= self.free_bytes_minus_quarter_reserve)
     }
 
     fn consume(&mut self, bytes: u64) {
-        self.bytes_above_half_reserve -= bytes as i64;
-        self.bytes_above_quarter_reserve -= bytes as i64;
+        self.free_bytes_minus_half_reserve -= bytes as i64;
+        self.free_bytes_minus_quarter_reserve -= bytes as i64;
     }
 }
 
@@ -104,8 +104,8 @@ pub(crate) struct DiskSpace {
     /// next field counts only the appends that have completed.
     admitted_append_bytes: AtomicU64,
     completed_append_bytes: AtomicU64,
-    local_append_bytes_limit: AtomicU64,
-    majority_append_bytes_limit: AtomicU64,
+    local_cumulative_bytes_limit: AtomicU64,
+    majority_cumulative_bytes_limit: AtomicU64,
 }
 
 /// The disk space that is reserved for an append in flight. Dropping it counts the append as
@@ -135,8 +135,8 @@ impl DiskSpace {
         lock(&self.remaining).clone()
     }
 
-    pub(crate) fn set_majority_append_bytes_limit(&self, limit: u64) {
-        self.majority_append_bytes_limit.store(limit, Relaxed);
+    pub(crate) fn set_majority_cumulative_bytes_limit(&self, limit: u64) {
+        self.majority_cumulative_bytes_limit.store(limit, Relaxed);
     }
 
     pub(crate) fn completed_append_bytes(&self) -> u64 {
@@ -146,9 +146,9 @@ impl DiskSpace {
     /// Reserves disk space for an append of `len` bytes, if this node and a majority have enough.
     pub(crate) fn try_reserve_for_append(&self, len: usize) -> Option<SpaceReservation<'_>> {
         let limit = self
-            .local_append_bytes_limit
+            .local_cumulative_bytes_limit
             .load(Relaxed)
-            .min(self.majority_append_bytes_limit.load(Relaxed));
+            .min(self.majority_cumulative_bytes_limit.load(Relaxed));
         let add =
             |admitted| Some(admitted + disk_bytes_for_batch(len)).filter(|total| *total <= limit);
         self.admitted_append_bytes
@@ -159,14 +159,14 @@ impl DiskSpace {
 
     pub(crate) fn try_reserve_for_repair(&self, bytes: u64) -> bool {
         let mut capacity = lock(&self.remaining);
-        let fits = bytes as i64 <= capacity.bytes_above_half_reserve;
+        let fits = bytes as i64 <= capacity.free_bytes_minus_half_reserve;
         capacity.consume(if fits { bytes } else { 0 });
         fits
     }
 
     /// Waits until `bytes` from the leader may be stored, and accounts for them. It times out at
     /// the same time as the leader's request.
-    pub(crate) async fn wait_for_space(&self, bytes: u64) -> io::Result<()> {
+    pub(crate) async fn wait_and_reserve_space(&self, bytes: u64) -> io::Result<()> {
         let try_take = || {
             let mut capacity = lock(&self.remaining);
             let fits = capacity.can_store(bytes, self.is_node_needed_for_commit.load(Relaxed));
@@ -221,7 +221,7 @@ impl DiskMonitor {
         };
         let (monitor, mut capacity) = run_blocking(measure).await?;
         capacity.consume(store.state().bytes_not_yet_in_partitions());
-        space.local_append_bytes_limit.store(
+        space.local_cumulative_bytes_limit.store(
             cumulative_append_bytes_limit(completed, capacity.bytes_available_for_appends()),
             Relaxed,
         );
@@ -268,9 +268,10 @@ mod tests {
 
     #[test]
     fn an_append_keeps_its_disk_reservation_until_free_space_is_measured_after_it_completes() {
-        let space = DiskSpace { local_append_bytes_limit: u64::MAX.into(), ..DiskSpace::default() };
+        let space =
+            DiskSpace { local_cumulative_bytes_limit: u64::MAX.into(), ..DiskSpace::default() };
         let measure = |spare| {
-            space.set_majority_append_bytes_limit(cumulative_append_bytes_limit(
+            space.set_majority_cumulative_bytes_limit(cumulative_append_bytes_limit(
                 space.completed_append_bytes(),
                 spare,
             ))

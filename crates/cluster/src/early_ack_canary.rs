@@ -13,7 +13,7 @@ pub(crate) async fn ack_before_replication(
     send: &UnstampedBatch,
 ) -> Option<u64> {
     crate::canary::is_enabled("early-ack").then_some(())?;
-    let node = shared.running().filter(|_| shared.is_serving())?;
+    let node = shared.running_node().filter(|_| shared.is_serving_as_leader())?;
     let first = node.store.state().last_log_id().map_or(0, |last| last.index + 1);
     let (responder, mut response) = ProgressResponder::complete_only();
     let mut flushed = node.store.flushed_below_index.subscribe();
@@ -34,7 +34,7 @@ pub(crate) async fn ack_before_replication(
         tokio::select! {
             _ = flushed.changed() => {}
             response = &mut response => return match response.ok()?.ok()?.data {
-                crate::entry::ApplyOutcome::Stored(base) => Some(base),
+                crate::entry::ApplyOutcome::StoredAtOffset(base) => Some(base),
                 _ => None,
             },
         }

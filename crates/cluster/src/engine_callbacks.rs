@@ -30,7 +30,7 @@ pub(crate) struct NodeCoordinator(pub(crate) Weak<SharedNodeState>);
 
 impl Coordinator for NodeCoordinator {
     fn retention_due(&self, incarnation: u64) {
-        if let Some(shared) = self.0.upgrade().filter(|shared| shared.is_serving()) {
+        if let Some(shared) = self.0.upgrade().filter(|shared| shared.is_serving_as_leader()) {
             let (due, signal) = &shared.incarnations_due_for_retention;
             lock(due).insert(incarnation);
             signal.notify_one();
@@ -42,7 +42,7 @@ impl Coordinator for NodeCoordinator {
     }
 
     fn reserve_for_repair(&self, bytes: u64) -> bool {
-        self.0.upgrade().is_none_or(|shared| shared.space.try_reserve_for_repair(bytes))
+        self.0.upgrade().is_none_or(|shared| shared.disk_space.try_reserve_for_repair(bytes))
     }
 }
 
@@ -61,7 +61,7 @@ impl PeerRepairSource {
         work: impl FnOnce(Arc<RunningNode>, PartitionIncarnation) -> F + Send + 'static,
     ) -> Pin<Box<dyn Future<Output = Result<T, SourceError>>>> {
         let (node, incarnation) =
-            (self.shared.upgrade().and_then(|it| it.running()), self.incarnation);
+            (self.shared.upgrade().and_then(|it| it.running_node()), self.incarnation);
         Box::pin(async move {
             let paused = || SourceError::Unavailable("this node is not replicating".to_owned());
             let node = node.ok_or_else(paused)?;
@@ -104,7 +104,7 @@ async fn fetch_committed_batches(
     let (store, began) = (&node.store, Instant::now());
     // Only batches below this offset are fetched. Above it, the peers may have committed batches
     // that differ from the batches in this node's log.
-    let committed = store.with_partition_progress(partition, |progress| progress.committed_end);
+    let committed = store.with_partition_state(partition, |progress| progress.committed_end_offset);
     if offset >= committed {
         return Err(SourceError::Behind);
     }
@@ -134,7 +134,8 @@ pub(crate) async fn replicate_accepted_data_loss(
     id: PartitionId,
     offsets: Range<u64>,
 ) -> io::Result<()> {
-    let (store, status, log) = (&node.store, node.shared.status(), node.store.client.log(id));
+    let (store, status, log) =
+        (&node.store, node.shared.status(), node.store.engine_client.log(id));
     let Some(incarnation) = store.catalog.incarnation(id) else { return Ok(()) };
     let mut gaps = retry(|| log.accepted_losses()).await.map_err(io::Error::other)?;
     gaps.retain(|gap| gap.start < offsets.end && offsets.start < gap.end);

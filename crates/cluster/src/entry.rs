@@ -189,12 +189,12 @@ impl FeatureLevel {
 pub(crate) enum ApplyOutcome {
     Done,
     /// The batch was stored at this base offset.
-    Stored(u64),
+    StoredAtOffset(u64),
     /// The command had no effect, because its partition was deleted or purged, or the leader
     /// dropped it.
     Discarded,
     /// The command had no effect, because the state from which it was computed has changed since.
-    Outdated,
+    BasedOnOutdatedState,
 }
 
 pub(crate) fn batch_of(entry: &Entry) -> Option<&Batch> {

@@ -19,13 +19,13 @@ const LOG_TARGET: &str = "corelog::cluster";
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-pub(crate) struct Events {
+pub(crate) struct EventLogger {
     /// The subject and time of each recent warning. The subject is a node's id, or 0 for a refused
     /// connection.
     last_warning_by_node: Mutex<Vec<(u64, Instant)>>,
 }
 
-impl Events {
+impl EventLogger {
     fn should_warn(&self, subject: u64) -> bool {
         let mut recent = lock(&self.last_warning_by_node);
         recent.retain(|(_, at)| at.elapsed() < WARNING_INTERVAL);
@@ -42,7 +42,7 @@ impl Events {
         info!(name: "members_changed", target: LOG_TARGET, { voters, learners }, "the cluster's members have changed");
     }
 
-    pub(crate) fn log_snapshot_started(&self, partitions: usize) {
+    pub(crate) fn log_snapshot_catch_up_started(&self, partitions: usize) {
         info!(name: "snapshot_started", target: LOG_TARGET, { partitions }, "catching up from a snapshot");
     }
 
@@ -56,7 +56,7 @@ impl Events {
         }
     }
 
-    pub(crate) fn log_peer_refused(&self, peer: SocketAddr, error: &dyn Display) {
+    pub(crate) fn log_incoming_connection_refused(&self, peer: SocketAddr, error: &dyn Display) {
         if self.should_warn(0) {
             warn!(name: "peer_refused", target: LOG_TARGET, { %peer, %error }, "a connection to the cluster port was refused");
         }
@@ -84,7 +84,7 @@ pub(crate) fn log_waiting_for_catalog() {
     warn!(name: "catalog_wanted", target: LOG_TARGET, "the catalog is lost, damaged or outdated; waiting for the leader's");
 }
 
-pub(crate) fn log_salvage_failed(path: &Path, error: &std::io::Error) {
+pub(crate) fn log_restore_from_quarantine_failed(path: &Path, error: &std::io::Error) {
     warn!(name: "salvage_failed", target: LOG_TARGET, { path = %path.display(), %error }, "quarantined batches were not put back, and need a peer's copy");
 }
 
@@ -92,7 +92,7 @@ pub(crate) fn log_batches_quarantined(path: &Path) {
     warn!(name: "batches_set_aside", target: LOG_TARGET, { path = %path.display() }, "batches that are not known to be committed were moved to quarantine");
 }
 
-pub(crate) fn log_node_impaired(why: &str) {
+pub(crate) fn log_node_unfit_to_lead(why: &str) {
     warn!(name: "node_impaired", target: LOG_TARGET, { why }, "this node leads only if no other can");
 }
 
@@ -116,6 +116,9 @@ pub(crate) fn log_upgrade_available(level: u32) {
     warn!(name: "upgrade_available", target: LOG_TARGET, { level }, "every member supports a higher level; run `corelog-broker cluster upgrade`, after which no node can roll back");
 }
 
-pub(crate) fn log_snapshot_gap(partition: PartitionId, Range { start, end }: Range<u64>) {
+pub(crate) fn log_offsets_missing_from_snapshot(
+    partition: PartitionId,
+    Range { start, end }: Range<u64>,
+) {
     warn!(name: "snapshot_gap", target: LOG_TARGET, { %partition, start, end }, "no reachable node has a sound copy of these offsets");
 }

@@ -23,7 +23,7 @@ pub(crate) struct GroupCommit {
     no_wait_rounds_left: u32,
     /// For how many rounds waiting is suspended after a wait times out. Each timeout doubles this
     /// number, and each successful wait shrinks it.
-    backoff_rounds: u32,
+    no_wait_rounds_after_timeout: u32,
 }
 
 impl GroupCommit {
@@ -55,10 +55,12 @@ impl GroupCommit {
         if self.peak_producers <= AWAITED_PRODUCERS_MAX
             && tokio::time::timeout(PRODUCER_WAIT_TIMEOUT, gather()).await.is_ok()
         {
-            self.backoff_rounds -= self.backoff_rounds.div_ceil(16);
+            self.no_wait_rounds_after_timeout -= self.no_wait_rounds_after_timeout.div_ceil(16);
         } else {
-            self.backoff_rounds = (2 * self.backoff_rounds + 16).min(BACKOFF_ROUNDS_MAX);
-            (self.peak_producers, self.no_wait_rounds_left) = (0, self.backoff_rounds);
+            self.no_wait_rounds_after_timeout =
+                (2 * self.no_wait_rounds_after_timeout + 16).min(BACKOFF_ROUNDS_MAX);
+            (self.peak_producers, self.no_wait_rounds_left) =
+                (0, self.no_wait_rounds_after_timeout);
         }
         group
     }

@@ -30,7 +30,7 @@ impl Cluster {
     /// a lease from a majority. Its engine then shows every acknowledged change. A call costs one
     /// read of the clock.
     pub fn serves(&self) -> bool {
-        self.0.is_serving()
+        self.0.is_serving_as_leader()
     }
 
     /// Returns this node's view of the cluster. [`Status::applied`] includes every change that the
@@ -38,7 +38,7 @@ impl Cluster {
     pub fn status(&self) -> Arc<Status> {
         let mut status = self.0.status();
         let finished =
-            self.0.running().map_or(0, |node| node.store.state().last_fully_applied_index);
+            self.0.running_node().map_or(0, |node| node.store.state().last_fully_applied_index);
         if finished > status.applied {
             let status = Arc::make_mut(&mut status);
             status.lag = status.lag.saturating_sub(finished - status.applied);
@@ -66,10 +66,13 @@ impl Cluster {
         batch: &[u8],
     ) -> Result<u64, WriteError> {
         let admitted = admit(batch)?;
-        let node = self.0.running().ok_or(WriteError::NotAccepted)?;
+        let node = self.0.running_node().ok_or(WriteError::NotAccepted)?;
         let append = pin!(async {
-            let _admission =
-                self.0.space.try_reserve_for_append(batch.len()).ok_or(WriteError::NotAccepted)?;
+            let _admission = self
+                .0
+                .disk_space
+                .try_reserve_for_append(batch.len())
+                .ok_or(WriteError::NotAccepted)?;
             let send = UnstampedBatch {
                 partition: PartitionIncarnation::new(partition, incarnation),
                 validation_proof: admitted,
@@ -82,7 +85,7 @@ impl Cluster {
                 return Ok(base);
             }
             match self.0.propose(Command::Send(Box::new(send))).await? {
-                ApplyOutcome::Stored(base) => Ok(base),
+                ApplyOutcome::StoredAtOffset(base) => Ok(base),
                 _ => Err(WriteError::UnknownPartition),
             }
         });
@@ -98,9 +101,9 @@ impl Cluster {
     /// [`WriteError::Unknown`].
     pub fn catalog(&self) -> Catalog {
         let shared = Arc::clone(&self.0);
-        self.0.client.catalog().proposing(move |proposal| {
+        self.0.engine_client.catalog().proposing(move |proposal| {
             match shared.catalog_proposals.try_reserve() {
-                Ok(permit) if shared.is_serving() => permit.send(proposal),
+                Ok(permit) if shared.is_serving_as_leader() => permit.send(proposal),
                 _ => proposal.refuse(ChangeError::Busy),
             }
         })
@@ -138,9 +141,9 @@ impl Cluster {
         consumer: ConsumerKey,
         waiter: Option<oneshot::Sender<()>>,
     ) {
-        match self.0.client.catalog().incarnation(partition) {
+        match self.0.engine_client.catalog().incarnation(partition) {
             Some(incarnation) => {
-                let mut changed = lock(&self.0.changed_offsets);
+                let mut changed = lock(&self.0.changed_consumer_offsets);
                 let waiters = changed
                     .entry((PartitionIncarnation::new(partition, incarnation), consumer.into()))
                     .or_default();
@@ -164,7 +167,8 @@ impl Cluster {
         incarnation: u64,
         count: u32,
     ) -> Result<(), WriteError> {
-        let node = self.0.running().filter(|_| self.serves()).ok_or(WriteError::NotAccepted)?;
+        let node =
+            self.0.running_node().filter(|_| self.serves()).ok_or(WriteError::NotAccepted)?;
         let (target, runtime) =
             (PartitionIncarnation::new(partition, incarnation), node.runtime.clone());
         let task =
@@ -201,7 +205,7 @@ impl Cluster {
         partition: PartitionId,
         offsets: Range<u64>,
     ) -> io::Result<()> {
-        let node = self.0.running().ok_or_else(|| io::Error::other("this node has paused"))?;
+        let node = self.0.running_node().ok_or_else(|| io::Error::other("this node has paused"))?;
         node.runtime
             .clone()
             .spawn(engine_callbacks::replicate_accepted_data_loss(node, partition, offsets))
@@ -211,7 +215,7 @@ impl Cluster {
     /// Returns the version of the [`Record`](crate::Record). Read the version before reading the
     /// state that a change is based on.
     pub fn record_version(&self) -> u64 {
-        self.0.running().map_or(0, |node| node.store.state().versioned_embedder_state.0)
+        self.0.running_node().map_or(0, |node| node.store.state().versioned_embedder_state.0)
     }
 
     /// Replaces the state of the [`Record`](crate::Record) on every node, if it still has

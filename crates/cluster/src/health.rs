@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use crate::entry::{LeaderId, LogId};
-use crate::net::peers::{ApplyReport, NodeReport};
+use crate::net::peers::{ApplyProgressReport, NodeReport};
 use crate::timing::ElectionTimeout;
 use crate::{Member, Role, Status};
 
@@ -38,16 +38,16 @@ const MAJORITY_DISK_FULL_NO_QUORUM_MESSAGE: &str = "no reachable majority has di
 /// The inputs of a health decision: the node's state at one moment.
 #[derive(Debug, Default)]
 pub(crate) struct NodeView {
-    /// The node's status, without `problem`.
+    /// The node's status, without `not_ready_reasons`.
     pub(crate) status: Status,
     /// The reports of the reachable peers, by node id.
     pub(crate) peer_reports: BTreeMap<u64, NodeReport>,
-    pub(crate) peer_apply_reports: BTreeMap<u64, ApplyReport>,
+    pub(crate) apply_progress_by_peer: BTreeMap<u64, ApplyProgressReport>,
     /// This node's apply progress counter. See
     /// [`Store::apply_progress_counter`](crate::store::Store::apply_progress_counter).
     pub(crate) apply_progress_counter: u64,
     /// The index of the last membership entry in this node's log.
-    pub(crate) membership_index: u64,
+    pub(crate) last_membership_entry_index: u64,
     pub(crate) has_joined_cluster: bool,
     pub(crate) may_have_lost_entries: bool,
     pub(crate) is_serving: bool,
@@ -60,7 +60,7 @@ pub(crate) struct NodeView {
     pub(crate) is_receiving_snapshot: bool,
     /// Whether the node still has to check each partition for missing messages between its
     /// committed start offset and the first offset that is stored locally.
-    pub(crate) needs_missing_prefix_check: bool,
+    pub(crate) may_lack_oldest_messages: bool,
     pub(crate) missing_messages: u64,
     pub(crate) dir_on_full_disk: Option<PathBuf>,
     pub(crate) majority_lacks_disk_space: bool,
@@ -78,7 +78,7 @@ pub(crate) struct NodeView {
 #[derive(Debug)]
 pub(crate) struct HealthDecision {
     /// Every reason why the node is not ready.
-    pub(crate) problem: Option<String>,
+    pub(crate) not_ready_reasons: Option<String>,
     /// Whether the other nodes appear unable to commit without this node.
     pub(crate) is_needed_for_commit: bool,
     pub(crate) should_resume_voting: bool,
@@ -116,7 +116,7 @@ pub(crate) struct HealthTracker {
     is_caught_up: bool,
     /// The entry that this node must apply before it votes again, if it may have lost entries. It
     /// is the last entry of the leader's log according to that leader's first report.
-    catch_up_target: Option<LogId>,
+    entry_to_apply_before_voting: Option<LogId>,
 }
 
 impl HealthTracker {
@@ -128,10 +128,11 @@ impl HealthTracker {
         // its vote, so it knows the latest leader from which it can have accepted entries. That
         // leader's log contains every entry that the node had acknowledged and that may be
         // committed. So it is enough to apply up to the last entry that this leader reports.
-        let mut reported = self.catch_up_target.into_iter().chain(last);
-        self.catch_up_target = reported.find(|it| Some(it.leader_id) == view.voted_for);
-        let has_entries =
-            self.catch_up_target.is_some() && view.last_applied >= self.catch_up_target;
+        let mut reported = self.entry_to_apply_before_voting.into_iter().chain(last);
+        self.entry_to_apply_before_voting =
+            reported.find(|it| Some(it.leader_id) == view.voted_for);
+        let has_entries = self.entry_to_apply_before_voting.is_some()
+            && view.last_applied >= self.entry_to_apply_before_voting;
 
         self.reset_stall_timers_on_progress(view);
         let is_stalled =
@@ -147,7 +148,7 @@ impl HealthTracker {
         let reason_not_to_lead =
             view.reason_not_to_lead().filter(|_| view.is_serving && has_fit_successor);
         HealthDecision {
-            problem: view.not_ready_reasons(self.update_caught_up(view, now) || leads),
+            not_ready_reasons: view.not_ready_reasons(self.update_caught_up(view, now) || leads),
             is_needed_for_commit: committing > COMMIT_WITHOUT_THIS_NODE_TIMEOUT
                 && !leads
                 && role != Role::None,
@@ -165,7 +166,7 @@ impl HealthTracker {
     /// delays commits.
     fn reset_stall_timers_on_progress(&mut self, view: &NodeView) {
         let own = view.status.id;
-        let peers = view.peer_apply_reports.iter().map(|(id, it)| (*id, it.steps));
+        let peers = view.apply_progress_by_peer.iter().map(|(id, it)| (*id, it.steps));
         self.last_apply_progress_by_voter
             .retain(|id, _| view.status.voters().any(|it| it.id == *id));
         for (id, steps) in peers.chain([(own, view.apply_progress_counter)]) {
@@ -192,7 +193,7 @@ impl HealthTracker {
         self.is_caught_up = is_commit_known && has_reached_target && delay <= LAG_TIME_MAX;
         self.is_caught_up
             && (lag_bytes <= LAG_BYTES_MAX || lag == 0)
-            && !view.needs_missing_prefix_check
+            && !view.may_lack_oldest_messages
     }
 }
 
@@ -223,9 +224,9 @@ impl NodeView {
     /// Whether this node was removed from the cluster. A removed node may never receive the entry
     /// that removes it, so the latest membership that a peer reports decides.
     fn is_removed(&self) -> bool {
-        let latest = self.peer_apply_reports.values().max_by_key(|it| it.membership_index);
-        let omits = |it: &ApplyReport| {
-            it.membership_index >= self.membership_index
+        let latest = self.apply_progress_by_peer.values().max_by_key(|it| it.membership_index);
+        let omits = |it: &ApplyProgressReport| {
+            it.membership_index >= self.last_membership_entry_index
                 && !it.members.is_empty()
                 && !it.members.contains(&self.status.id)
         };
@@ -269,13 +270,13 @@ impl NodeView {
         ];
         let needs_peers = !has_quorum || missing > 0;
         let peers = self.status.voters().filter(|it| needs_peers && it.id != self.status.id);
-        let peers = peers.map(|it| self.peer_problem(it, has_quorum));
+        let peers = peers.map(|it| self.describe_peer_problem(it, has_quorum));
         let all: Vec<String> = own.into_iter().chain(peers).flatten().collect();
         (!all.is_empty()).then(|| all.join("; "))
     }
 
     /// Describes why a peer cannot help this node to elect a leader or to copy messages.
-    fn peer_problem(
+    fn describe_peer_problem(
         &self,
         Member { id, addresses, .. }: &Member,
         has_quorum: bool,

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant as _, RaftMetrics};
 
-use crate::clock::{ClockBounds, highest_reached_by_majority, now_us};
+use crate::clock::{MajorityClockBounds, highest_reached_by_majority, now_us};
 use crate::entry::{FeatureLevel, Types, batch_of};
 use crate::health::{self, HealthTracker, NodeView};
 use crate::shared_state::RunningNode;
@@ -51,20 +51,22 @@ pub(crate) async fn monitor_node(node: &RunningNode) -> io::Result<()> {
         let metrics: Metrics = node.raft.metrics().borrow_watched().clone();
         metrics.running_state.clone().map_err(io::Error::other)?;
         update_peers_and_clock_bounds(node, &metrics);
-        let limit = majority_append_bytes_limit(node, &metrics);
-        shared.space.set_majority_append_bytes_limit(limit);
-        shared.set_lease_end(leader_lease_end(node, &metrics).filter(|_| !is_stuck));
+        let limit = majority_cumulative_bytes_limit(node, &metrics);
+        shared.disk_space.set_majority_cumulative_bytes_limit(limit);
+        shared.set_leader_lease_end(leader_lease_end(node, &metrics).filter(|_| !is_stuck));
         node.raft.runtime_config().elect(!node.store.may_have_lost_entries());
-        if shared.is_serving() {
+        if shared.is_serving_as_leader() {
             last_served_at = Instant::now();
-        } else if last_served_at.elapsed() > shared.timing().unreachable_timeout() {
+        } else if last_served_at.elapsed() > shared.election_timeout().unreachable_timeout() {
             shared.abandon_writes_signal.send_replace(());
         }
-        let view = collect_view(node, &metrics, limit == 0);
+        let view = collect_node_view(node, &metrics, limit == 0);
         let decision = health.decide(&view, Instant::now());
-        node.is_fit_to_lead
-            .store(view.reason_not_to_lead().is_none() && decision.problem.is_none(), Relaxed);
-        shared.space.is_node_needed_for_commit.store(decision.is_needed_for_commit, Relaxed);
+        node.is_fit_to_lead.store(
+            view.reason_not_to_lead().is_none() && decision.not_ready_reasons.is_none(),
+            Relaxed,
+        );
+        shared.disk_space.is_node_needed_for_commit.store(decision.is_needed_for_commit, Relaxed);
         is_stuck = decision.is_replication_stalled;
         warned.log_new_warnings(&view);
         if decision.should_resume_voting && clearing_suspect.is_none() {
@@ -79,7 +81,7 @@ pub(crate) async fn monitor_node(node: &RunningNode) -> io::Result<()> {
             hand_over_leadership(node, why).await;
         }
         let snapshots = installed + node.store.state().snapshots_installed;
-        let status = Status { snapshots, problem: decision.problem, ..view.status };
+        let status = Status { snapshots, problem: decision.not_ready_reasons, ..view.status };
         let matched = metrics
             .replication
             .iter()
@@ -127,7 +129,10 @@ impl CheckpointScheduler {
             entries >= CHECKPOINT_AFTER_ENTRIES
                 || ends_staging
                 || state.wal_bytes_since_checkpoint >= CHECKPOINT_AFTER_BYTES
-                || state.checkpoint.as_ref().is_some_and(|stored| stored.level() < state.level)
+                || state
+                    .checkpoint
+                    .as_ref()
+                    .is_some_and(|stored| stored.feature_level() < state.level)
         };
         let mut interval = node.shared.options.checkpoint_every;
         if metrics
@@ -137,7 +142,7 @@ impl CheckpointScheduler {
             .any(|(id, _)| node.store.peers.is_disk_exhausted(*id))
         {
             interval = interval.min(LOW_SPACE_CHECKPOINT_INTERVAL);
-        } else if node.shared.space.remaining().dir_on_full_disk.is_none()
+        } else if node.shared.disk_space.remaining().dir_on_full_disk.is_none()
             && node.store.state().missing_messages > 0
         {
             // This node lacks some messages, so postpone the checkpoint, which would purge Raft
@@ -195,7 +200,7 @@ impl LoggedWarnings {
             (view.reason_not_to_lead(), view.majority_lacks_disk_space, view.slow_network_advice());
         if std::mem::replace(&mut self.reason_not_to_lead, reason_not_to_lead) != reason_not_to_lead
         {
-            reason_not_to_lead.into_iter().for_each(events::log_node_impaired);
+            reason_not_to_lead.into_iter().for_each(events::log_node_unfit_to_lead);
         }
         if !std::mem::replace(&mut self.majority_lacks_disk_space, is_full) && is_full {
             events::log_appends_refused(health::MAJORITY_DISK_FULL_MESSAGE);
@@ -220,7 +225,7 @@ fn update_peers_and_clock_bounds(node: &RunningNode, metrics: &Metrics) {
     let addresses = members.nodes().map(|(id, addresses)| (*id, &addresses.peer)).collect();
     peers.set_members((state.hard_state.cluster.unwrap_or_default(), metrics.id), &addresses);
     let clocks = members.voter_ids().filter_map(|id| peers.estimated_clock_range_us(id)).collect();
-    state.clock_bounds = ClockBounds::new(clocks, members.voter_ids().count());
+    state.clock_bounds = MajorityClockBounds::new(clocks, members.voter_ids().count());
 }
 
 /// Returns the highest value that a majority of every voter set has reached. `value_of` gives each
@@ -236,7 +241,7 @@ fn highest_reached_by_quorum<T: Ord>(
 }
 
 /// On a leader, returns when it sent the last request that the node `id` has acknowledged.
-fn last_acknowledged_at(metrics: &Metrics, id: u64) -> Option<Instant> {
+fn last_acked_request_sent_at(metrics: &Metrics, id: u64) -> Option<Instant> {
     let sent = metrics.heartbeat.as_ref()?.get(&id).copied().flatten();
     let now = Instant::now();
     if id == metrics.id { Some(now) } else { now.checked_sub(sent?.into_inner().elapsed()) }
@@ -251,19 +256,21 @@ fn leader_lease_end(node: &RunningNode, metrics: &Metrics) -> Option<Instant> {
     // to expire.
     let stays = metrics.membership_config.voter_ids().any(|id| id == metrics.id);
     let end = highest_reached_by_quorum(metrics, |id| {
-        Some(last_acknowledged_at(metrics, id)? + node.store.peers.leader_lease_granted_by(id))
+        Some(
+            last_acked_request_sent_at(metrics, id)? + node.store.peers.leader_lease_granted_by(id),
+        )
     });
     end.filter(|_| is_ready && stays && metrics.vote.leader_id == leader)
 }
 
 /// Returns the highest cumulative total of appended bytes for which a majority of the voters has
 /// disk space. Only voters that currently follow this leader count.
-fn majority_append_bytes_limit(node: &RunningNode, metrics: &Metrics) -> u64 {
+fn majority_cumulative_bytes_limit(node: &RunningNode, metrics: &Metrics) -> u64 {
     let peers = &node.store.peers;
     let granted = |id| {
-        last_acknowledged_at(metrics, id)
+        last_acked_request_sent_at(metrics, id)
             .filter(|sent| sent.elapsed() < peers.leader_lease_granted_by(id))?;
-        Some(peers.details_and_append_bytes_at_request(id).map_or(u64::MAX, |(it, done)| {
+        Some(peers.report_details_and_local_append_bytes(id).map_or(u64::MAX, |(it, done)| {
             disk_space::cumulative_append_bytes_limit(done, it.spare_bytes)
         }))
     };
@@ -277,10 +284,12 @@ pub(crate) fn is_sole_voter(metrics: &Metrics) -> bool {
 }
 
 fn is_unresponsive(node: &RunningNode, metrics: &Metrics, id: u64) -> bool {
-    let timeout = node.shared.timing().unreachable_timeout();
+    let timeout = node.shared.election_timeout().unreachable_timeout();
     match &metrics.heartbeat {
         _ if id == metrics.id => false,
-        Some(_) => last_acknowledged_at(metrics, id).is_none_or(|sent| sent.elapsed() > timeout),
+        Some(_) => {
+            last_acked_request_sent_at(metrics, id).is_none_or(|sent| sent.elapsed() > timeout)
+        }
         None if metrics.current_leader != Some(id) => false,
         None => Instant::now()
             .checked_sub(timeout)
@@ -288,7 +297,7 @@ fn is_unresponsive(node: &RunningNode, metrics: &Metrics, id: u64) -> bool {
     }
 }
 
-fn status(node: &RunningNode, metrics: &Metrics) -> Status {
+fn build_status(node: &RunningNode, metrics: &Metrics) -> Status {
     let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
     let member = |(id, addresses): (&u64, &crate::Addresses)| {
         let matched = metrics.replication.as_ref().and_then(|all| all.get(id));
@@ -306,7 +315,9 @@ fn status(node: &RunningNode, metrics: &Metrics) -> Status {
             is_silent: is_unresponsive(node, metrics, *id),
             missing_messages: match *id == metrics.id {
                 true => node.store.state().missing_messages,
-                false => node.store.peers.progress(*id).map_or(0, |it| it.0.missing_messages),
+                false => {
+                    node.store.peers.catch_up_progress(*id).map_or(0, |it| it.0.missing_messages)
+                }
             },
         }
     };
@@ -331,9 +342,9 @@ fn status(node: &RunningNode, metrics: &Metrics) -> Status {
     status
 }
 
-fn collect_view(node: &RunningNode, metrics: &Metrics, is_majority_full: bool) -> NodeView {
+fn collect_node_view(node: &RunningNode, metrics: &Metrics, is_majority_full: bool) -> NodeView {
     let (status, is_receiving_snapshot) =
-        (status(node, metrics), node.store.is_receiving_snapshot());
+        (build_status(node, metrics), node.store.is_receiving_snapshot());
     let apply_steps = node.store.apply_progress_counter();
     let (state, own_us) = (node.store.state(), now_us());
     let uncommitted =
@@ -341,25 +352,25 @@ fn collect_view(node: &RunningNode, metrics: &Metrics, is_majority_full: bool) -
     let has_send = || uncommitted.clone().any(|it| batch_of(it).is_some());
     let other_vote = |id| node.store.peers.recent_report(id).filter(|it| !it.is_suspect).map(drop);
     let level_allows_holes = state.level >= FeatureLevel::Two;
-    let applied_by = |id| Some((id, node.store.peers.progress(id)?.0.applied?));
+    let applied_by = |id| Some((id, node.store.peers.catch_up_progress(id)?.0.applied?));
     NodeView {
         status,
         peer_reports: node.store.peers.recent_reports(),
-        peer_apply_reports: node.store.peers.ids().into_iter().filter_map(applied_by).collect(),
+        apply_progress_by_peer: node.store.peers.ids().into_iter().filter_map(applied_by).collect(),
         apply_progress_counter: apply_steps,
-        membership_index: metrics.membership_config.log_id().map_or(0, |it| it.index),
+        last_membership_entry_index: metrics.membership_config.log_id().map_or(0, |it| it.index),
         has_joined_cluster: state.hard_state.cluster.is_some(),
         may_have_lost_entries: state.hard_state.is_suspect,
-        is_serving: node.shared.is_serving(),
+        is_serving: node.shared.is_serving_as_leader(),
         voted_for: state.hard_state.vote.map(|vote| vote.leader_id),
-        last_applied: state.applied.last_log_id,
+        last_applied: state.applied_log_id_and_membership.last_log_id,
         is_commit_index_known: metrics
             .cluster_committed
             .is_some_and(|it| it.leader_id == metrics.vote.leader_id),
         is_receiving_snapshot,
-        needs_missing_prefix_check: state.needs_missing_prefix_check && level_allows_holes,
+        may_lack_oldest_messages: state.may_lack_oldest_messages && level_allows_holes,
         missing_messages: state.missing_messages,
-        dir_on_full_disk: node.shared.space.remaining().dir_on_full_disk,
+        dir_on_full_disk: node.shared.disk_space.remaining().dir_on_full_disk,
         majority_lacks_disk_space: is_majority_full,
         has_uncommitted_entries: uncommitted.clone().next().is_some(),
         has_append_blocked_on_space: is_majority_full
@@ -403,7 +414,7 @@ pub(crate) async fn hand_over_leadership(node: &RunningNode, why: &str) -> bool 
     };
     // Stop serving first, because the successor does not wait for this node's lease to expire.
     *lock(&node.resigned_term) = Some(leader);
-    node.shared.set_lease_end(None);
+    node.shared.set_leader_lease_end(None);
     events::log_leadership_handover(next, why);
     node.raft.trigger().transfer_leader(next).await.is_ok()
 }

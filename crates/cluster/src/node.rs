@@ -20,7 +20,7 @@ use crate::entry::{ApplyOutcome, Command};
 use crate::error::COMMAND_BYTES_MAX;
 use crate::net::peers::Peers;
 use crate::replicate::peer::PeerClientFactory;
-use crate::serve::accept_all;
+use crate::serve::accept_connections;
 use crate::shared_state::{Raft, RunningNode, SharedNodeState};
 use crate::store::{Store, open_wal};
 use crate::sync::lock;
@@ -45,7 +45,7 @@ pub struct Node {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RequestedState {
     Run,
-    Resign,
+    ResignLeadership,
     Stop,
 }
 
@@ -88,7 +88,9 @@ impl Node {
             (mpsc::channel(QUEUED_CATALOG_PROPOSALS_MAX), watch::channel(RequestedState::Run));
         let shared = Arc::new(SharedNodeState::new(options, client, propose));
         if !canary::is_enabled("local-retention") {
-            shared.client.set_coordinator(Arc::new(NodeCoordinator(Arc::downgrade(&shared))));
+            shared
+                .engine_client
+                .set_coordinator(Arc::new(NodeCoordinator(Arc::downgrade(&shared))));
         }
         let thread = NodeThread {
             shared: Arc::clone(&shared),
@@ -112,13 +114,13 @@ impl Node {
     /// that stopping it does not cost an election timeout. Blocks for up to `timeout`.
     pub fn resign(&self, timeout: Duration) {
         let began = Instant::now();
-        self.requested_state.send_replace(RequestedState::Resign);
+        self.requested_state.send_replace(RequestedState::ResignLeadership);
         let can_hand_over = |status: &Status| {
             status.role == Role::Leader
                 && self
                     .cluster
                     .0
-                    .running()
+                    .running_node()
                     .is_some_and(|node| monitor::choose_next_leader(&node).is_some())
         };
         let is_electing =
@@ -199,13 +201,13 @@ impl NodeThread {
         let mut requested_state = self.requested_state.clone();
         runtime.block_on(async {
             let listener = tokio::net::TcpListener::from_std(self.listener.try_clone()?)?;
-            tokio::spawn(accept_all(listener, Arc::clone(&self.shared)));
+            tokio::spawn(accept_connections(listener, Arc::clone(&self.shared)));
             let shared = Arc::clone(&self.shared);
             let result = tokio::select! {
                 result = work(self) => result,
                 _ = requested_state.wait_for(|requested_state| *requested_state == RequestedState::Stop) => Ok(()),
             };
-            shared.set_lease_end(None);
+            shared.set_leader_lease_end(None);
             result
         })
     }
@@ -220,8 +222,8 @@ impl NodeThread {
         let wal = wal.map_or_else(|| open_wal(&dir, &self.shared.options), Ok)?;
         self.run_while_accepting_peers(async |this| {
             let shared = Arc::clone(&this.shared);
-            let peers = Peers::new(shared.options.credentials.clone(), shared.timing());
-            let (client, record) = (shared.client.clone(), Arc::clone(&this.embedder_state));
+            let peers = Peers::new(shared.options.credentials.clone(), shared.election_timeout());
+            let (client, record) = (shared.engine_client.clone(), Arc::clone(&this.embedder_state));
             let store =
                 Store::open(client, wal.client(), &dir, record, peers, is_force_init).await?;
             if is_force_init && store.is_receiving_snapshot() && !store.may_have_lost_entries() {
@@ -232,17 +234,17 @@ impl NodeThread {
                 return store.force_new_cluster(shared.options.addresses.clone()).await;
             }
             let disk_monitor =
-                DiskMonitor::new(&shared.options.data).measure(&store, &shared.space).await?;
+                DiskMonitor::new(&shared.options.data).measure(&store, &shared.disk_space).await?;
             store.recount_missing_messages().await?;
             let node = Arc::new(start_raft(shared, store).await?);
-            *lock(&node.shared.running) = Some(Arc::clone(&node));
+            *lock(&node.shared.running_node) = Some(Arc::clone(&node));
             tokio::select! {
                 biased;
                 why = node.store.wait_for_failure() => Err(io::Error::other(why)),
                 () = node.restart_signal.notified() => Ok(()),
                 result = consumer_offsets::keep_offsets_in_sync(&node) => result,
                 result = monitor::monitor_node(&node) => result,
-                result = disk_monitor.measure_periodically(&node.store, &node.shared.space) => result,
+                result = disk_monitor.measure_periodically(&node.store, &node.shared.disk_space) => result,
                 result = peer_reports::count_missing_messages_periodically(&node) => result,
                 () = peer_reports::poll_peer_reports(&node) => Ok(()),
                 () = address_changes::probe_for_moved_members(&node) => Ok(()),
@@ -256,10 +258,10 @@ impl NodeThread {
 
     /// Fails all requests that were still pending when `recover_and_run` returned.
     fn clean_up_after_run(&mut self) {
-        self.shared.set_lease_end(None);
-        let ended = lock(&self.shared.running).take();
+        self.shared.set_leader_lease_end(None);
+        let ended = lock(&self.shared.running_node).take();
         ended.into_iter().for_each(|node| node.append_budget.close());
-        lock(&self.shared.changed_offsets).clear();
+        lock(&self.shared.changed_consumer_offsets).clear();
         self.shared.abandon_writes_signal.send_replace(());
         while let Ok(proposal) = self.catalog_proposals.try_recv() {
             proposal.refuse(ChangeError::Busy);
@@ -271,7 +273,7 @@ pub(crate) async fn start_raft(
     shared: Arc<SharedNodeState>,
     store: Store,
 ) -> io::Result<RunningNode> {
-    let (id, config) = (store.cluster_and_node_id().1, shared.timing().raft_config()?);
+    let (id, config) = (store.cluster_and_node_id().1, shared.election_timeout().raft_config()?);
     let network = PeerClientFactory { shared: Arc::clone(&shared), store: store.clone() };
     let raft = Raft::new(id, config, network, store.clone(), store.clone()).await;
     Ok(RunningNode::new(shared, raft.map_err(io::Error::other)?, store))
@@ -281,7 +283,7 @@ pub(crate) async fn start_raft(
 async fn propose_catalog_changes(node: &RunningNode, proposals: &mut mpsc::Receiver<Proposal>) {
     while let Some(proposal) = proposals.recv().await {
         let (shared, _planning) = (&node.shared, node.catalog_and_deletion_lock.lock().await);
-        if !shared.is_serving() {
+        if !shared.is_serving_as_leader() {
             proposal.refuse(ChangeError::Busy);
             continue;
         }
@@ -309,9 +311,9 @@ async fn resign_on_request(
     let _ =
         requested_state.wait_for(|requested_state| *requested_state != RequestedState::Run).await;
     loop {
-        if node.shared.is_serving() {
+        if node.shared.is_serving_as_leader() {
             monitor::hand_over_leadership(node, "it is stopping").await;
         }
-        tokio::time::sleep(node.shared.timing().heartbeat_interval()).await;
+        tokio::time::sleep(node.shared.election_timeout().heartbeat_interval()).await;
     }
 }

@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 use crate::clock::now_us;
 use crate::entry::FeatureLevel;
 use crate::net::peers::{
-    ApplyReport, NodeReport, NodeReportDetails, ProgressReport, QueryResponse,
+    ApplyProgressReport, CatchUpProgressReport, NodeReport, NodeReportDetails, QueryResponse,
 };
 use crate::shared_state::RunningNode;
 
@@ -22,7 +22,7 @@ const MISSING_MESSAGE_COUNT_INTERVAL: Duration = Duration::from_secs(2);
 /// Returns this node's report for a peer that has applied the entries below `applied`.
 pub(crate) fn build_own_report(node: &RunningNode, applied: u64) -> QueryResponse {
     let (is_receiving, capacity) =
-        (node.store.is_receiving_snapshot(), node.shared.space.remaining());
+        (node.store.is_receiving_snapshot(), node.shared.disk_space.remaining());
     let steps = node.store.apply_progress_counter();
     let (leader, status, state) =
         (node.leader_id_if_leading(), node.shared.status(), node.store.state());
@@ -39,17 +39,17 @@ pub(crate) fn build_own_report(node: &RunningNode, applied: u64) -> QueryRespons
         .partitions
         .values()
         .take_while(|_| is_receiving)
-        .map(|progress| progress.committed_end);
-    let membership = &state.applied.last_membership;
+        .map(|progress| progress.committed_end_offset);
+    let membership = &state.applied_log_id_and_membership.last_membership;
     let details = NodeReportDetails {
         spare_bytes: capacity.bytes_available_for_appends(),
         is_exhausted: capacity.is_exhausted(),
         client: node.shared.options.addresses.client.clone(),
-        progress: Some(ProgressReport {
+        progress: Some(CatchUpProgressReport {
             position: (state.next_to_apply(), staged.fold(0, u64::saturating_add)),
             missing_messages: state.missing_messages,
             problem: status.problem.clone(),
-            applied: Some(ApplyReport {
+            applied: Some(ApplyProgressReport {
                 steps,
                 membership_index: membership.log_id().map_or(0, |it| it.index),
                 members: membership.nodes().map(|(id, _)| *id).collect(),
@@ -66,7 +66,7 @@ pub(crate) async fn poll_peer_reports(node: &RunningNode) {
         requests.retain(|_, task| !task.is_finished());
         for id in node.store.peers.ids() {
             let (store, applied) = (node.store.clone(), node.store.state().next_to_apply());
-            let completed = node.shared.space.completed_append_bytes();
+            let completed = node.shared.disk_space.completed_append_bytes();
             requests.entry(id).or_insert_with(|| {
                 tokio::spawn(async move {
                     store.peers.refresh_report(id, applied, completed).await;

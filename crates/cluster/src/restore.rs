@@ -111,7 +111,8 @@ async fn fetch_catalog(options: &Options, history: &StoredClusterMetadata) -> io
 
 /// Responds to [`Request::Catalog`].
 pub(crate) async fn export_catalog(node: &RunningNode, cluster: u128) -> Reply {
-    let leads = node.shared.is_serving() && node.store.state().hard_state.cluster == Some(cluster);
+    let leads = node.shared.is_serving_as_leader()
+        && node.store.state().hard_state.cluster == Some(cluster);
     // Wait until all committed entries are applied, because a follower may have applied one before
     // the leader.
     let committed = node.raft.metrics().borrow_watched().cluster_committed.map(|it| it.index);

@@ -64,7 +64,8 @@ pub(crate) async fn delete_segments(
 ) -> Result<(), WriteError> {
     for _ in 0..DELETE_ATTEMPTS {
         let planning = node.catalog_and_deletion_lock.lock().await;
-        let (planned_at, client) = (node.store.state().next_to_apply(), node.store.client.pinned());
+        let (planned_at, client) =
+            (node.store.state().next_to_apply(), node.store.engine_client.pinned());
         let Some(plan) = plan_deletion(node, partition, Deletion::Oldest(count)).await? else {
             return Ok(());
         };

@@ -24,11 +24,11 @@ use crate::shared_state::{RunningNode, SharedNodeState};
 use crate::{admin, peer_reports, restore};
 
 /// The limits on connections that have not authenticated yet, and on authenticated ones.
-const HANDSHAKES_MAX: usize = 16;
+const CONCURRENT_HANDSHAKES_MAX: usize = 16;
 const CONNECTIONS_MAX: usize = 32;
 
 /// Accepts connections until the runtime shuts down.
-pub(crate) async fn accept_all(listener: TcpListener, shared: Arc<SharedNodeState>) {
+pub(crate) async fn accept_connections(listener: TcpListener, shared: Arc<SharedNodeState>) {
     let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut handshakes = VecDeque::<JoinHandle<()>>::new();
     loop {
@@ -39,7 +39,7 @@ pub(crate) async fn accept_all(listener: TcpListener, shared: Arc<SharedNodeStat
         };
         handshakes.retain(|handshake| !handshake.is_finished());
         // Abort the oldest handshake, so that idle connections cannot lock peers out.
-        if handshakes.len() >= HANDSHAKES_MAX
+        if handshakes.len() >= CONCURRENT_HANDSHAKES_MAX
             && let Some(oldest) = handshakes.pop_front()
         {
             oldest.abort();
@@ -54,8 +54,10 @@ pub(crate) async fn accept_all(listener: TcpListener, shared: Arc<SharedNodeStat
                     let _permit = permit;
                     handle_connection(connection, &shared).await
                 })),
-                (Ok(_), Err(_)) => shared.events.log_peer_refused(from, &"too many connections"),
-                (Err(error), _) => shared.events.log_peer_refused(from, &error),
+                (Ok(_), Err(_)) => {
+                    shared.events.log_incoming_connection_refused(from, &"too many connections")
+                }
+                (Err(error), _) => shared.events.log_incoming_connection_refused(from, &error),
             }
         }));
     }
@@ -75,7 +77,7 @@ async fn handle_connection(
         request => request?,
     };
     let problem = || shared.status().problem.clone().unwrap_or_default();
-    let reply = match (request, shared.running()) {
+    let reply = match (request, shared.running_node()) {
         (Request::Admin { action, is_repeated }, _) => {
             admin::handle_command(shared, action, is_repeated).await
         }
@@ -88,7 +90,9 @@ async fn handle_connection(
         }),
         (Request::Join { .. }, None) => Reply::Admin(AdminAttemptOutcome::Blocked(problem())),
         (_, None) => Reply::Refused(problem()),
-        (Request::Join { cluster }, Some(node)) => admin::handle_join(&node, cluster).await,
+        (Request::Join { cluster }, Some(node)) => {
+            admin::handle_join_invitation(&node, cluster).await
+        }
         (Request::Locate(addresses), Some(node)) => {
             node.store.peers.probe_for_unreachable_peers(&addresses).await;
             Reply::Accepted
@@ -190,7 +194,7 @@ async fn wait_for_disk_space(
     node: &RunningNode,
     request: &mut AppendEntriesRequest<Types>,
 ) -> io::Result<()> {
-    let space = &node.shared.space;
+    let space = &node.shared.disk_space;
     let has_batch = request.entries.iter().any(|entry| batch_of(entry).is_some());
     let is_exhausted = has_batch && space.remaining().is_exhausted();
     if is_exhausted {
@@ -209,7 +213,7 @@ async fn wait_for_disk_space(
             // corrects.
             false => 2 * u64::from(batch.len),
         };
-        space.wait_for_space(needed).await?;
+        space.wait_and_reserve_space(needed).await?;
     }
     Ok(())
 }
@@ -233,9 +237,11 @@ async fn handle_queries(
                     node.store.record_offsets_accepted_as_lost(partition, offsets).await
                 }
                 PeerQuery::StoredRanges => {
-                    QueryResponse::StoredRanges(node.store.stored_ranges().await?)
+                    QueryResponse::StoredRanges(node.store.stored_offset_ranges().await?)
                 }
-                PeerQuery::Batch(index, batch) => node.store.serve_batch(index, &batch).await,
+                PeerQuery::Batch(index, batch) => {
+                    node.store.serve_batch_of_entry(index, &batch).await
+                }
             })
         };
         writer.send(&with_timeout(IO_TIMEOUT, respond).await?, &[], IO_TIMEOUT).await?;

@@ -15,7 +15,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use crate::append_budget::AppendBudget;
 use crate::disk_space::DiskSpace;
 use crate::entry::{ApplyOutcome, Command, Consumer, LeaderId, PartitionIncarnation, Types};
-use crate::events::Events;
+use crate::events::EventLogger;
 use crate::group_commit::GroupCommit;
 use crate::store::Store;
 use crate::sync::lock;
@@ -26,7 +26,7 @@ pub(crate) type Raft = openraft::Raft<Types, Store>;
 
 /// The consumer offsets that have changed in the engine, each with the callers that wait for its
 /// replication.
-pub(crate) type ChangedOffsets =
+pub(crate) type WaitersByChangedOffset =
     HashMap<(PartitionIncarnation, Consumer), Vec<oneshot::Sender<()>>>;
 
 /// An append of at most this many bytes may be delayed for group commit.
@@ -37,25 +37,25 @@ type QueuedWrite = (Command, LeaderId, ProgressResponder<Types, ClientWriteResul
 /// The state that outlives the node's internal restarts, such as after a storage error.
 pub(crate) struct SharedNodeState {
     pub(crate) options: Options,
-    pub(crate) client: Client,
-    pub(crate) events: Events,
+    pub(crate) engine_client: Client,
+    pub(crate) events: EventLogger,
     pub(crate) catalog_proposals: mpsc::Sender<Proposal>,
-    pub(crate) changed_offsets: Mutex<ChangedOffsets>,
-    /// Signalled when the offsets in `changed_offsets` should be replicated without delay.
+    pub(crate) changed_consumer_offsets: Mutex<WaitersByChangedOffset>,
+    /// Signalled when the offsets in `changed_consumer_offsets` should be replicated without delay.
     pub(crate) replicate_offsets_now: Notify,
     /// The incarnations of the partitions whose retention is due, and a signal that the set is not
     /// empty.
     pub(crate) incarnations_due_for_retention: (Mutex<HashSet<u64>>, Notify),
-    pub(crate) space: DiskSpace,
+    pub(crate) disk_space: DiskSpace,
     /// Set by `force-init`: the next run turns this node into a new single-node cluster.
     pub(crate) is_force_init_requested: AtomicBool,
     /// Signalled when callers should stop waiting for their writes in flight.
     pub(crate) abandon_writes_signal: watch::Sender<()>,
     pub(crate) status: Mutex<Arc<Status>>,
-    pub(crate) running: Mutex<Option<Arc<RunningNode>>>,
+    pub(crate) running_node: Mutex<Option<Arc<RunningNode>>>,
     started_at: Instant,
     /// The end of the leader lease. This field and the next are microseconds since `started_at`.
-    lease_end_us: AtomicU64,
+    leader_lease_end_us: AtomicU64,
     last_leader_contact_us: AtomicU64,
 }
 
@@ -72,7 +72,7 @@ pub(crate) struct RunningNode {
     /// Signalled to end this run without an error, so that the next run starts at once.
     pub(crate) restart_signal: Notify,
     /// Held while the node bootstraps or joins a cluster.
-    pub(crate) join_lock: tokio::sync::Mutex<()>,
+    pub(crate) cluster_join_lock: tokio::sync::Mutex<()>,
     /// Held from computing a catalog change or a segment deletion until its proposal has completed.
     /// Both are computed from the current state, which a concurrent one would make outdated.
     pub(crate) catalog_and_deletion_lock: tokio::sync::Mutex<()>,
@@ -80,7 +80,7 @@ pub(crate) struct RunningNode {
     pub(crate) is_fit_to_lead: AtomicBool,
     pub(crate) append_budget: AppendBudget,
     pub(crate) runtime: tokio::runtime::Handle,
-    /// The queue of proposals. Each caller of [`RunningNode::write`] holds a clone of the sender,
+    /// The queue of proposals. Each caller of [`RunningNode::propose_in_term`] holds a clone of the sender,
     /// so that the callers can be counted.
     write_queue: mpsc::Sender<QueuedWrite>,
     pub(crate) started_at: Instant,
@@ -96,29 +96,29 @@ impl SharedNodeState {
             Status { problem: Some("the node is recovering".to_owned()), ..Status::default() };
         SharedNodeState {
             options,
-            client,
-            events: Events::default(),
+            engine_client: client,
+            events: EventLogger::default(),
             catalog_proposals: proposals,
-            changed_offsets: Mutex::default(),
+            changed_consumer_offsets: Mutex::default(),
             replicate_offsets_now: Notify::new(),
             incarnations_due_for_retention: Default::default(),
-            space: DiskSpace::default(),
+            disk_space: DiskSpace::default(),
             is_force_init_requested: AtomicBool::new(false),
             abandon_writes_signal: watch::Sender::new(()),
             status: Mutex::new(Arc::new(status)),
-            running: Mutex::default(),
+            running_node: Mutex::default(),
             started_at: Instant::now(),
-            lease_end_us: AtomicU64::new(0),
+            leader_lease_end_us: AtomicU64::new(0),
             last_leader_contact_us: AtomicU64::new(0),
         }
     }
 
-    pub(crate) fn timing(&self) -> ElectionTimeout {
+    pub(crate) fn election_timeout(&self) -> ElectionTimeout {
         ElectionTimeout(self.options.election_timeout)
     }
 
-    pub(crate) fn running(&self) -> Option<Arc<RunningNode>> {
-        lock(&self.running).clone()
+    pub(crate) fn running_node(&self) -> Option<Arc<RunningNode>> {
+        lock(&self.running_node).clone()
     }
 
     pub(crate) fn status(&self) -> Arc<Status> {
@@ -129,12 +129,12 @@ impl SharedNodeState {
         at.saturating_duration_since(self.started_at).as_micros() as u64
     }
 
-    pub(crate) fn is_serving(&self) -> bool {
-        self.micros_since_start(Instant::now()) < self.lease_end_us.load(Ordering::Acquire)
+    pub(crate) fn is_serving_as_leader(&self) -> bool {
+        self.micros_since_start(Instant::now()) < self.leader_lease_end_us.load(Ordering::Acquire)
     }
 
-    pub(crate) fn set_lease_end(&self, end: Option<Instant>) {
-        self.lease_end_us
+    pub(crate) fn set_leader_lease_end(&self, end: Option<Instant>) {
+        self.leader_lease_end_us
             .store(end.map_or(0, |end| self.micros_since_start(end)), Ordering::Release);
     }
 
@@ -150,11 +150,14 @@ impl SharedNodeState {
     /// Proposes `command` if this node is the serving leader, and waits until it is applied here.
     pub(crate) async fn propose(&self, command: Command) -> Result<ApplyOutcome, WriteError> {
         let mut abandoned = self.abandon_writes_signal.subscribe();
-        let node = self.running().filter(|_| self.is_serving()).ok_or(WriteError::NotAccepted)?;
+        let node = self
+            .running_node()
+            .filter(|_| self.is_serving_as_leader())
+            .ok_or(WriteError::NotAccepted)?;
         let leader = (*lock(&node.ready_to_serve_term)).ok_or(WriteError::NotAccepted)?;
         tokio::select! {
             biased;
-            result = node.write(command, leader) => result,
+            result = node.propose_in_term(command, leader) => result,
             _ = abandoned.changed() => Err(WriteError::Unknown),
         }
     }
@@ -174,7 +177,7 @@ impl RunningNode {
             ready_to_serve_term: ready_term,
             resigned_term,
             restart_signal: restart,
-            join_lock,
+            cluster_join_lock: join_lock,
             catalog_and_deletion_lock: planning_lock,
             is_fit_to_lead,
             append_budget: AppendBudget::new(runtime.clone()),
@@ -194,13 +197,13 @@ impl RunningNode {
     /// earlier terms without storing their batches.
     fn may_be_under_replicated(&self, leader: LeaderId) -> bool {
         let is_current =
-            self.shared.is_serving() && *lock(&self.ready_to_serve_term) == Some(leader);
+            self.shared.is_serving_as_leader() && *lock(&self.ready_to_serve_term) == Some(leader);
         !is_current
             && self.store.peers.ids().into_iter().any(|id| self.store.peers.is_disk_nearly_full(id))
     }
 
     /// Proposes `command` in the term of `leader`, and waits until it is applied or discarded here.
-    pub(crate) async fn write(
+    pub(crate) async fn propose_in_term(
         &self,
         command: Command,
         leader: LeaderId,

@@ -77,7 +77,7 @@ impl BatchGenerator {
 
     /// Limits batches to about `bytes`. The share of small batches does not change.
     #[must_use]
-    pub fn max_batch_bytes(self, bytes: usize) -> BatchGenerator {
+    pub fn with_max_batch_bytes(self, bytes: usize) -> BatchGenerator {
         BatchGenerator { max_batch_bytes: bytes.max(1 << 10), ..self }
     }
 

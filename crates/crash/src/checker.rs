@@ -42,7 +42,7 @@ pub struct CheckStats {
     /// The number of batches read after the first startup.
     pub batches_read: u64,
     /// The number of partitions in which recovery found batches above the durable mark.
-    pub recovered_partitions: u64,
+    pub partitions_with_recovered_tail: u64,
     /// The number of bytes of torn writes that recovery truncated.
     pub truncated_bytes: u64,
     /// The number of files moved to quarantine.
@@ -66,7 +66,7 @@ pub fn small_limits() -> Limits {
 }
 
 /// Returns a builder for the small engine that the harnesses use.
-pub fn small_engine(dir: &Path, shards: usize) -> EngineBuilder {
+pub fn small_engine_builder(dir: &Path, shards: usize) -> EngineBuilder {
     let limits = small_limits();
     let builder = Engine::builder(dir).runtime(crate::runtime::chosen());
     builder.shards(shards).pin(false).huge_pages(false).limits(limits)
@@ -124,7 +124,7 @@ pub fn check_directory_with_progress(
     for id in &served {
         stats.batches_read += check_partition(history, &client, *id)?;
     }
-    check_operator_stream(history, &client)?;
+    check_admin_workload_stream(history, &client)?;
     check_no_damage_reported(history)?;
     on_progress(history);
     if options.check_appends {
@@ -144,7 +144,7 @@ pub fn check_directory_with_progress(
         for id in &served {
             check_partition(history, &engine.client(), *id)?;
         }
-        check_operator_stream(history, &engine.client())?;
+        check_admin_workload_stream(history, &engine.client())?;
         close_engine(history, engine)?;
     }
     check_no_damage_reported(history)?;
@@ -157,7 +157,7 @@ fn check_no_damage_reported(history: &History) -> Result<(), Violation> {
 }
 
 fn open_engine(history: &History, dir: &Path, setup: Setup) -> Result<Engine, Violation> {
-    let opened = open_after_crash(&setup.apply(small_engine(dir, setup.shards)));
+    let opened = open_after_crash(&setup.apply(small_engine_builder(dir, setup.shards)));
     opened.map_err(|error| history.violation("an engine that opens after a crash", error))
 }
 
@@ -176,7 +176,7 @@ fn check_startup_reports(history: &History, engine: &Engine) -> Result<CheckStat
                 history.violation("no corruption after a crash", format!("{report:?}")),
             ));
         }
-        stats.recovered_partitions += u64::from(report.recovered_batches > 0);
+        stats.partitions_with_recovered_tail += u64::from(report.recovered_batches > 0);
         stats.truncated_bytes += report.cut_bytes;
         stats.quarantined_files += report.quarantined.len() as u64;
     }
@@ -202,7 +202,7 @@ fn served_partitions(history: &History, client: &Client) -> Result<Vec<Partition
 
 /// Takes a snapshot of the stream that the simulated operator changes, and checks it against the
 /// history.
-fn check_operator_stream(history: &mut History, client: &Client) -> Result<(), Violation> {
+fn check_admin_workload_stream(history: &mut History, client: &Client) -> Result<(), Violation> {
     let expected = "a state consistent with the changes made";
     let found = read_snapshot(client, history.generator())
         .map_err(|what| history.violation(expected, what))?;
@@ -226,7 +226,7 @@ fn check_partition(
     if marks.durable() != marks.appended() {
         return Err(read_violation(None, &format!("not fully durable: {marks:?}")));
     }
-    let mut verifier = history.verify_log(id, marks.start())?;
+    let mut verifier = history.start_log_verification(id, marks.start())?;
     loop {
         let next = verifier.next_offset();
         let polled = client.poll_blocking(id, Poll::offset(next).max_bytes(MAX_POLL_BYTES));
@@ -249,9 +249,9 @@ fn check_appends(
     partitions: &[PartitionId],
     on_progress: &mut dyn FnMut(&History),
 ) -> Result<(), Violation> {
-    let (key, level) = (history.next_key(CHECKER_PRODUCER_ID), Ack::Durable);
+    let (key, level) = (history.next_unused_batch_key(CHECKER_PRODUCER_ID), Ack::Durable);
     for &partition in partitions {
-        history.record_event(&Event::Submitted { partition, key, level })?;
+        history.record_event(&Event::AppendSubmitted { partition, key, level })?;
     }
     on_progress(history);
     let mut calls = Vec::new();
@@ -281,7 +281,7 @@ fn check_appends(
             Some(Ok(stored)) if stored.key == key && stored.header.base_offset == end => {}
             other => return Err(violation(expected_success, &format!("{other:?}"))),
         }
-        history.record_event(&Event::Acked { partition, key, level, appended })?;
+        history.record_event(&Event::AppendAcked { partition, key, level, appended })?;
     }
     Ok(())
 }

@@ -24,7 +24,7 @@ use std::time::SystemTime;
 use corelog::{Ack, Appended, PartitionId};
 
 use crate::batch_generator::BatchKey;
-use crate::changes::{Change, StreamSnapshot, format_snapshot, parse_snapshot};
+use crate::changes::{AdminChange, StreamSnapshot, format_snapshot, parse_snapshot};
 use crate::setup::JournalStats;
 
 /// Something that happened in the process under test.
@@ -42,7 +42,7 @@ pub enum Event {
     /// The engine is open, and the workload may start.
     EngineOpened,
     /// A batch is about to be submitted. From now on it may be stored.
-    Submitted {
+    AppendSubmitted {
         /// The target partition.
         partition: PartitionId,
         /// The batch's key.
@@ -51,7 +51,7 @@ pub enum Event {
         level: Ack,
     },
     /// An append was acknowledged.
-    Acked {
+    AppendAcked {
         /// The target partition.
         partition: PartitionId,
         /// The batch's key.
@@ -69,7 +69,7 @@ pub enum Event {
         key: BatchKey,
     },
     /// An append failed, and the batch may or may not be stored.
-    Failed {
+    AppendOutcomeUnknown {
         /// The target partition.
         partition: PartitionId,
         /// The batch's key.
@@ -92,20 +92,20 @@ pub enum Event {
         end_offset: u64,
     },
     /// The simulated operator is about to request an administrative change.
-    ChangeRequested(Change),
+    AdminChangeRequested(AdminChange),
     /// The operator's change was acknowledged.
-    ChangeAcked {
+    AdminChangeAcked {
         /// The change.
-        change: Change,
+        change: AdminChange,
         /// For a trim, the first retained offset afterwards. Otherwise 0.
         start_offset_after_trim: u64,
     },
     /// A snapshot of the operator's stream after startup, before this run has changed it. It is
     /// checked against the history.
-    SnapshotObserved(StreamSnapshot),
+    SnapshotReadAfterStartup(StreamSnapshot),
     /// A snapshot of the simulated operator's stream, exported from another process's `History`.
     /// The history that records this event accepts the snapshot as its state without checking it.
-    SnapshotImported(StreamSnapshot),
+    TrustedSnapshotImported(StreamSnapshot),
     /// An increase of the journal counters. It is only used for statistics.
     JournalStatsDelta(JournalStats),
     /// The engine is about to be closed.
@@ -194,11 +194,11 @@ impl fmt::Display for Entry {
         match &self.event {
             Event::EngineOpening => f.write_str("opening"),
             Event::EngineOpened => f.write_str("opened"),
-            Event::Submitted { partition, key, level } => {
+            Event::AppendSubmitted { partition, key, level } => {
                 let (level, BatchKey { producer, number }) = (name(*level), key);
                 write!(f, "offered {} {producer} {number} {level}", of(partition))
             }
-            Event::Acked { partition, key, level, appended } => {
+            Event::AppendAcked { partition, key, level, appended } => {
                 let (level, BatchKey { producer, number }) = (name(*level), key);
                 let Appended { base_offset, base_timestamp, message_count } = appended;
                 write!(f, "acked {} {producer} {number} {level} ", of(partition))?;
@@ -207,7 +207,7 @@ impl fmt::Display for Entry {
             Event::Refused { partition, key: BatchKey { producer, number } } => {
                 write!(f, "refused {} {producer} {number}", of(partition))
             }
-            Event::Failed { partition, key: BatchKey { producer, number } } => {
+            Event::AppendOutcomeUnknown { partition, key: BatchKey { producer, number } } => {
                 write!(f, "failed {} {producer} {number}", of(partition))
             }
             Event::AckLevelReached { partition, end_offset: end, level } => {
@@ -219,12 +219,12 @@ impl fmt::Display for Entry {
             Event::PollServed { partition, end_offset: end } => {
                 write!(f, "served {} {end}", of(partition))
             }
-            Event::ChangeRequested(change) => write!(f, "changing {change}"),
-            Event::ChangeAcked { change, start_offset_after_trim: start } => {
+            Event::AdminChangeRequested(change) => write!(f, "changing {change}"),
+            Event::AdminChangeAcked { change, start_offset_after_trim: start } => {
                 write!(f, "changed {start} {change}")
             }
-            Event::SnapshotObserved(found) => write!(f, "found{}", format_snapshot(found)),
-            Event::SnapshotImported(found) => write!(f, "told{}", format_snapshot(found)),
+            Event::SnapshotReadAfterStartup(found) => write!(f, "found{}", format_snapshot(found)),
+            Event::TrustedSnapshotImported(found) => write!(f, "told{}", format_snapshot(found)),
             Event::JournalStatsDelta(JournalStats {
                 journaled_batches: batches,
                 wraparounds: laps,
@@ -260,11 +260,11 @@ fn parse_entry(line: &str) -> Option<Entry> {
         "opened" => Event::EngineOpened,
         "closing" => Event::EngineClosing,
         "closed" => Event::EngineClosed,
-        "changing" => Event::ChangeRequested(Change::parse(&mut words)?),
+        "changing" => Event::AdminChangeRequested(AdminChange::parse(&mut words)?),
         "changed" => {
             let start = words.next()?.parse().ok()?;
-            Event::ChangeAcked {
-                change: Change::parse(&mut words)?,
+            Event::AdminChangeAcked {
+                change: AdminChange::parse(&mut words)?,
                 start_offset_after_trim: start,
             }
         }
@@ -277,8 +277,8 @@ fn parse_entry(line: &str) -> Option<Entry> {
                 replayed_batches: replayed,
             })
         }
-        "found" => Event::SnapshotObserved(parse_snapshot(&mut words)?),
-        "told" => Event::SnapshotImported(parse_snapshot(&mut words)?),
+        "found" => Event::SnapshotReadAfterStartup(parse_snapshot(&mut words)?),
+        "told" => Event::TrustedSnapshotImported(parse_snapshot(&mut words)?),
         _ => parse_partition_event(verb, parse_partition_id(words.next()?)?, &mut words)?,
     };
     words.next().is_none().then_some(Entry { timestamp_us: at_us, event })
@@ -308,16 +308,16 @@ fn parse_partition_event<'a>(
     let key = BatchKey { producer: parse_next(words)?, number: parse_next(words)? };
     match verb {
         "offered" => {
-            Some(Event::Submitted { partition, key, level: parse_ack_level(words.next()?)? })
+            Some(Event::AppendSubmitted { partition, key, level: parse_ack_level(words.next()?)? })
         }
         "refused" => Some(Event::Refused { partition, key }),
-        "failed" => Some(Event::Failed { partition, key }),
+        "failed" => Some(Event::AppendOutcomeUnknown { partition, key }),
         "acked" => {
             let level = parse_ack_level(words.next()?)?;
             let (base_offset, message_count) = (parse_next(words)?, parse_next(words)?);
             let appended =
                 Appended { base_offset, message_count, base_timestamp: parse_next(words)? };
-            Some(Event::Acked { partition, key, level, appended })
+            Some(Event::AppendAcked { partition, key, level, appended })
         }
         _ => None,
     }
@@ -353,7 +353,7 @@ pub(crate) fn parse_ack_level(word: &str) -> Option<Ack> {
 mod tests {
     use super::*;
 
-    fn all_events() -> Vec<Event> {
+    fn example_events() -> Vec<Event> {
         let (partition, key) = (PartitionId::new(0, 1, 2), BatchKey::new(3, 1, 7));
         let appended = Appended { base_offset: 17, base_timestamp: 99, message_count: 2 };
         let level = Ack::Durable;
@@ -361,19 +361,19 @@ mod tests {
             Event::EngineOpening,
             Event::Recovered { partition, end_offset: 17 },
             Event::EngineOpened,
-            Event::Submitted { partition, key, level: Ack::Appended },
-            Event::Acked { partition, key, level: Ack::Written, appended },
+            Event::AppendSubmitted { partition, key, level: Ack::Appended },
+            Event::AppendAcked { partition, key, level: Ack::Written, appended },
             Event::Refused { partition, key },
-            Event::Failed { partition, key },
+            Event::AppendOutcomeUnknown { partition, key },
             Event::AckLevelReached { partition, end_offset: 19, level },
             Event::PollServed { partition, end_offset: 19 },
-            Event::ChangeRequested(Change::PurgeTopic { topic: 3 }),
-            Event::ChangeAcked {
-                change: Change::Trim { partition, count: 1 },
+            Event::AdminChangeRequested(AdminChange::PurgeTopic { topic: 3 }),
+            Event::AdminChangeAcked {
+                change: AdminChange::Trim { partition, count: 1 },
                 start_offset_after_trim: 17,
             },
-            Event::SnapshotObserved(StreamSnapshot::default()),
-            Event::SnapshotImported(StreamSnapshot::default()),
+            Event::SnapshotReadAfterStartup(StreamSnapshot::default()),
+            Event::TrustedSnapshotImported(StreamSnapshot::default()),
             Event::JournalStatsDelta(JournalStats {
                 journaled_batches: 9,
                 wraparounds: 2,
@@ -388,7 +388,7 @@ mod tests {
     #[test]
     fn events_round_trip_and_a_truncated_last_line_is_ignored() {
         let mut text = Vec::new();
-        for event in all_events() {
+        for event in example_events() {
             event.write(&mut text).expect("writing to a Vec succeeds");
         }
         let text = String::from_utf8(text).expect("it is text");
@@ -396,10 +396,10 @@ mod tests {
             let ledger = Ledger::parse(text).expect("these are entries");
             ledger.entries.into_iter().map(|entry| entry.event).collect()
         };
-        assert_eq!(events(&text), all_events());
+        assert_eq!(events(&text), example_events());
         for end in 0..text.len() {
             let whole = text[..end].matches('\n').count();
-            assert_eq!(events(&text[..end]), all_events()[..whole], "cut at {end}");
+            assert_eq!(events(&text[..end]), example_events()[..whole], "cut at {end}");
         }
     }
 

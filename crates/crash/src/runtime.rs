@@ -16,7 +16,7 @@ static CHOSEN_RUNTIME: OnceLock<Runtime> = OnceLock::new();
 /// # Panics
 ///
 /// If a different runtime has already been chosen.
-pub fn choose(runtime: Option<Runtime>) {
+pub fn set_for_process(runtime: Option<Runtime>) {
     if let Some(runtime) = runtime {
         assert_eq!(*CHOSEN_RUNTIME.get_or_init(|| runtime), runtime, "a process has one runtime");
     }

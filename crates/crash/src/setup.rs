@@ -72,7 +72,7 @@ impl Setup {
 /// bypass the journal for a second, so three seeds in four generate only small batches.
 pub fn batch_generator_for_journal_runs(seed: u64) -> BatchGenerator {
     BatchGenerator::new(seed)
-        .max_batch_bytes([4 << 10, 30 << 10, 4 << 10, 150 << 10][(seed % 4) as usize])
+        .with_max_batch_bytes([4 << 10, 30 << 10, 4 << 10, 150 << 10][(seed % 4) as usize])
 }
 
 /// Counters of journal use. If they are zero, the run has not tested the journals.

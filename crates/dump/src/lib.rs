@@ -37,11 +37,11 @@ pub fn main() -> ExitCode {
     // clap exits here: with code 2 for a usage error, and with 0 for --help and --version.
     let matches = Args::command().get_matches();
     let args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    let warnings = match Invocation::new(&matches).check_arguments() {
+    let warnings = match Invocation::new(&matches).validate_and_collect_warnings() {
         Ok(warnings) => warnings,
         Err(failure) => return session::report_fatal_failure(&failure),
     };
     warnings.iter().for_each(|warning| session::print_to_stderr(warning));
-    let job = commands::job::Job::resolve(args);
-    session::Session::new(job.access, job.style).run(|session| job.run(session))
+    let job = commands::job::ResolvedCommand::from_args(args);
+    session::Session::new(job.file_access, job.style).run(|session| job.run(session))
 }

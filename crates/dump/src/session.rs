@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::rc::Rc;
 
 use crate::failure::{EscapedPath, Failure};
-use crate::output::rows::RowStatus;
+use crate::output::rows::PayloadUtf8Status;
 use crate::output::style::Style;
 use crate::scan::journal::directory::Journals;
 use crate::source::AccessOptions;
@@ -18,7 +18,7 @@ use crate::source::discover::Segment;
 const EXIT_CLEAN: u8 = 0;
 const EXIT_DAMAGE: u8 = 1;
 const EXIT_FAILED: u8 = 2;
-const EXIT_CHANGE_REFUSED: u8 = 3;
+const EXIT_REPAIR_REFUSED: u8 = 3;
 
 /// The maximum number of printed diagnostics that are remembered in order to suppress duplicates.
 const DEDUPLICATED_DIAGNOSTICS_MAX: usize = 100_000;
@@ -28,7 +28,7 @@ pub(crate) struct Session {
     /// Standard output, or a sink if the session is silent.
     pub(crate) out: BufWriter<Box<dyn Write>>,
     /// How files are opened.
-    pub(crate) access: AccessOptions,
+    pub(crate) file_access: AccessOptions,
     /// How text output is styled.
     pub(crate) style: Style,
     /// A cache of the journal directories that were read, by path.
@@ -37,7 +37,7 @@ pub(crate) struct Session {
     pub(crate) offset_gaps_by_partition: Option<HashMap<PathBuf, HashSet<Range<u64>>>>,
     damage_found: bool,
     has_failed: bool,
-    has_refused_change: bool,
+    has_refused_repair: bool,
     has_warned_of_non_utf8_payload: bool,
     /// Collects failure messages in a silent session. `None` if they are printed immediately.
     collected_failures: Option<Vec<String>>,
@@ -62,13 +62,13 @@ impl Session {
         let journals = HashMap::new();
         Session {
             out,
-            access,
+            file_access: access,
             style,
             journal_cache: journals,
             offset_gaps_by_partition: None,
             damage_found,
             has_failed: failed,
-            has_refused_change: refused,
+            has_refused_repair: refused,
             has_warned_of_non_utf8_payload: false,
             collected_failures: None,
             printed_diagnostics: None,
@@ -99,9 +99,9 @@ impl Session {
                 return report_fatal_failure(&failure);
             }
         }
-        ExitCode::from(match (self.has_failed, self.has_refused_change, self.damage_found) {
+        ExitCode::from(match (self.has_failed, self.has_refused_repair, self.damage_found) {
             (true, ..) => EXIT_FAILED,
-            (_, true, _) => EXIT_CHANGE_REFUSED,
+            (_, true, _) => EXIT_REPAIR_REFUSED,
             (.., true) => EXIT_DAMAGE,
             _ => EXIT_CLEAN,
         })
@@ -118,8 +118,8 @@ impl Session {
     }
 
     /// Whether the exit code is still 0.
-    pub(crate) fn is_clean(&self) -> bool {
-        !(self.has_failed || self.has_refused_change || self.damage_found)
+    pub(crate) fn is_exit_code_zero(&self) -> bool {
+        !(self.has_failed || self.has_refused_repair || self.damage_found)
     }
 
     pub(crate) fn has_failed(&self) -> bool {
@@ -132,7 +132,7 @@ impl Session {
     }
 
     /// Records that the partition in `dir` lacks these offsets.
-    pub(crate) fn record_gap(&mut self, dir: &Path, offsets: &Range<u64>) {
+    pub(crate) fn record_offset_gap(&mut self, dir: &Path, offsets: &Range<u64>) {
         match &mut self.offset_gaps_by_partition {
             Some(gaps) => gaps.entry(dir.to_owned()).or_default().extend([offsets.clone()]),
             None => self.record_damage(),
@@ -140,9 +140,14 @@ impl Session {
     }
 
     /// Warns about the first JSON row whose `payload` differs from the stored bytes.
-    pub(crate) fn warn_if_payload_is_not_utf8(&mut self, row: RowStatus) -> Result<(), Failure> {
+    pub(crate) fn warn_if_payload_is_not_utf8(
+        &mut self,
+        row: PayloadUtf8Status,
+    ) -> Result<(), Failure> {
         match row {
-            RowStatus::InvalidUtf8Replaced { offset } if !self.has_warned_of_non_utf8_payload => {
+            PayloadUtf8Status::InvalidUtf8Replaced { offset }
+                if !self.has_warned_of_non_utf8_payload =>
+            {
                 self.has_warned_of_non_utf8_payload = true;
                 self.print_diagnostic(format_args!(
                     "warning: --payload text: the payload at offset {offset} is not UTF-8; such \
@@ -154,11 +159,11 @@ impl Session {
     }
 
     /// Reports that a change was refused, and records that for the exit code.
-    pub(crate) fn report_refused_change(
+    pub(crate) fn report_refused_repair(
         &mut self,
         why: impl std::fmt::Display,
     ) -> Result<(), Failure> {
-        self.has_refused_change = true;
+        self.has_refused_repair = true;
         if let Some(failures) = &mut self.collected_failures {
             failures.push(why.to_string());
         }

@@ -24,7 +24,7 @@ impl Drop for TemporaryFile {
 }
 
 /// Builds a batch of partition 0 as it is stored in a log. Its timestamp increases with its offset.
-pub(crate) fn stored_batch(base_offset: u64, payloads: &[&[u8]]) -> Vec<u8> {
+pub(crate) fn encode_stamped_batch(base_offset: u64, payloads: &[&[u8]]) -> Vec<u8> {
     let mut builder = BatchBuilder::new();
     for payload in payloads {
         builder.push(Message::new(payload)).expect("it fits");

@@ -19,7 +19,7 @@ pub(crate) const FOREVER: Duration = Duration::from_secs(100 * 365 * 86_400);
 pub(crate) const BUSY_RETRY_DELAY: Duration = Duration::from_millis(1);
 /// The highest value that any limit may have.
 const LIMIT_VALUE_MAX: usize = 1 << 40;
-const WRITE_BYTES_MIN: usize = 4 * MIB;
+const WRITE_BUDGET_BYTES_MIN: usize = 4 * MIB;
 
 /// An engine's resource limits, fixed when it opens. At a limit, a request fails with `Busy`,
 /// waits, or receives copies instead of shared buffers, as each field describes.
@@ -122,8 +122,8 @@ impl Default for Limits {
             client_bytes_in_flight: client.bytes_in_flight,
             openings: shard.openings,
             file_threads: 2,
-            group_members: groups.members_max,
-            group_partitions: groups.partitions_max,
+            group_members: groups.total_members_max,
+            group_partitions: groups.total_partitions_max,
             group_patience: groups.reassignment_timeout,
             lease_patience: Duration::from_secs(2),
         }
@@ -167,8 +167,9 @@ impl Limits {
             let allowed = "a power of two from 4096 (4 KiB) to 16777216 (16 MiB)".to_owned();
             return refused("single_write_bytes", single, allowed);
         }
-        let (cache, lease, writes) = (self.cache_bytes, self.lease_bytes, self.write_bytes_min());
-        if self.write_bytes < writes && writes > WRITE_BYTES_MIN {
+        let (cache, lease, writes) =
+            (self.cache_bytes, self.lease_bytes, self.write_budget_bytes_min());
+        if self.write_bytes < writes && writes > WRITE_BUDGET_BYTES_MIN {
             let allowed = format!(
                 "a value from {writes} to {LIMIT_VALUE_MAX}, the sum of cache_bytes ({cache}), lease_bytes \
                  ({lease}) and twice single_write_bytes ({single}); or lower those"
@@ -203,7 +204,7 @@ impl Limits {
                 return refused(option, value, format!("a value from {min} to {max}"));
             }
         }
-        let reads = self.read_bytes_min();
+        let reads = self.read_budget_bytes_min();
         if !(reads..=LIMIT_VALUE_MAX).contains(&self.read_bytes) {
             let largest = largest_read_buffer_bytes();
             let allowed = format!(
@@ -227,15 +228,16 @@ impl Limits {
         }
     }
 
-    pub(crate) fn write_bytes_min(&self) -> usize {
+    pub(crate) fn write_budget_bytes_min(&self) -> usize {
         let reserved = self.cache_bytes.saturating_add(self.lease_bytes);
-        WRITE_BYTES_MIN.max(reserved.saturating_add(self.single_write_bytes.saturating_mul(2)))
+        WRITE_BUDGET_BYTES_MIN
+            .max(reserved.saturating_add(self.single_write_bytes.saturating_mul(2)))
     }
 
     /// Returns the lowest `read_bytes` at which a poll cannot wait for ever. Leases, which may
     /// never be returned, occupy at most twice `lease_bytes`, and the cache evicts only down to its
     /// own limit.
-    pub(crate) fn read_bytes_min(&self) -> usize {
+    pub(crate) fn read_budget_bytes_min(&self) -> usize {
         let wanted = largest_read_buffer_bytes().max(self.cache_bytes);
         wanted.saturating_add(self.lease_bytes.saturating_mul(2))
     }
@@ -280,8 +282,8 @@ impl Limits {
     pub(crate) fn group_limits(&self) -> GroupLimits {
         GroupLimits {
             // A member's id in its group is a u32.
-            members_max: self.group_members.min(u32::MAX as usize),
-            partitions_max: self.group_partitions,
+            total_members_max: self.group_members.min(u32::MAX as usize),
+            total_partitions_max: self.group_partitions,
             reassignment_timeout: self.group_patience.min(FOREVER),
         }
     }

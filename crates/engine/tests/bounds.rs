@@ -100,7 +100,12 @@ fn tagged_batch(tag: u32) -> Bytes {
 
 /// Appends `rounds` batches to each partition of a topic, and waits only after a refusal. Refused
 /// appends are retried. Returns the number of `Busy` refusals.
-fn flood_with_appends(client: &Client, topic: u32, partitions: u32, rounds: u32) -> usize {
+fn flood_with_appends_and_count_refusals(
+    client: &Client,
+    topic: u32,
+    partitions: u32,
+    rounds: u32,
+) -> usize {
     let mut busy = 0;
     let mut calls = std::collections::VecDeque::new();
     for round in 0..rounds {
@@ -148,7 +153,7 @@ fn verify_topic(client: &Client, topic: u32, partitions: u32, rounds: u32) {
 
 /// Starts more long polls than the limit allows, then drops them all. Returns the number that were
 /// refused with `Busy`.
-fn flood_with_long_polls(client: &Client, topic: u32, partitions: u32) -> usize {
+fn flood_with_long_polls_and_count_refusals(client: &Client, topic: u32, partitions: u32) -> usize {
     let start_poll = |number| {
         let poll = Poll::offset(1 << 40).max_wait(Duration::from_secs(3600));
         client.poll(partition_id(topic, number % partitions), poll)
@@ -191,15 +196,15 @@ fn two_thousand_partitions_stay_within_the_memory_and_descriptor_limits() {
     // Warm up, so that all buffers, tables and stacks that the limits allow are already allocated.
     for _ in 0..4 {
         assert!(
-            flood_with_appends(&client, 0, WARM_UP_PARTITIONS, 60) > 0,
+            flood_with_appends_and_count_refusals(&client, 0, WARM_UP_PARTITIONS, 60) > 0,
             "the limit of appends in flight was not met"
         );
     }
     let before = resident_bytes();
     create_topic(&client, "many", PARTITIONS);
-    let busy = flood_with_appends(&client, 1, PARTITIONS, 3);
+    let busy = flood_with_appends_and_count_refusals(&client, 1, PARTITIONS, 3);
     assert!(busy > 0, "the limit of appends in flight was not met");
-    let refused = flood_with_long_polls(&client, 1, PARTITIONS);
+    let refused = flood_with_long_polls_and_count_refusals(&client, 1, PARTITIONS);
     assert!(
         refused >= 2 * POLLS_IN_FLIGHT_MAX * SHARDS,
         "only {refused} of the polls were refused"

@@ -18,7 +18,7 @@ type SeriesNameAndLabels = (String, Vec<(String, String)>);
 
 /// A metrics recorder that stores all descriptions and values.
 #[derive(Default)]
-struct TestRecorder {
+struct InMemoryMetricsRecorder {
     unit_by_metric_name: Mutex<BTreeMap<String, Option<Unit>>>,
     values: Mutex<BTreeMap<SeriesNameAndLabels, Arc<SeriesValue>>>,
 }
@@ -27,7 +27,7 @@ struct TestRecorder {
 struct SeriesValue {
     counter: AtomicU64,
     gauge: Mutex<Option<f64>>,
-    samples: Mutex<Vec<f64>>,
+    histogram_samples: Mutex<Vec<f64>>,
     metric_kind: OnceLock<&'static str>,
 }
 
@@ -57,11 +57,11 @@ impl GaugeFn for SeriesValue {
 
 impl HistogramFn for SeriesValue {
     fn record(&self, value: f64) {
-        self.samples.lock().unwrap().push(value);
+        self.histogram_samples.lock().unwrap().push(value);
     }
 }
 
-impl TestRecorder {
+impl InMemoryMetricsRecorder {
     fn register(&self, key: &Key, kind: &'static str) -> Arc<SeriesValue> {
         assert!(self.unit_by_metric_name.lock().unwrap().contains_key(key.name()), "{key:?}");
         let labels = key.labels().map(|label| (label.key().into(), label.value().into())).collect();
@@ -92,7 +92,7 @@ impl TestRecorder {
     }
 }
 
-impl Recorder for TestRecorder {
+impl Recorder for InMemoryMetricsRecorder {
     fn describe_counter(&self, key: KeyName, unit: Option<Unit>, _: SharedString) {
         self.describe(key, unit);
     }
@@ -165,7 +165,8 @@ fn the_operations_guide_lists_exactly_the_published_metrics() {
     let (engine, client) = open_engine("listed", true);
     let _scrubber = corelog::repair::Scrubber::start(&client, Default::default()).unwrap();
     append_and_count_bytes(&client, 1);
-    let (recorder, mut publisher) = (TestRecorder::default(), Publisher::new().partitions());
+    let (recorder, mut publisher) =
+        (InMemoryMetricsRecorder::default(), Publisher::new().partitions());
     let stats = client.stats_blocking().unwrap();
     metrics::with_local_recorder(&recorder, || publisher.publish(&stats));
     let row = |((name, labels), value): (&SeriesNameAndLabels, &Arc<SeriesValue>)| {
@@ -188,7 +189,7 @@ fn the_operations_guide_lists_exactly_the_published_metrics() {
 #[test]
 fn publishing_records_only_the_changes_since_the_previous_publication() {
     let (engine, client) = open_engine_without_journal("new");
-    let (recorder, mut publisher) = (TestRecorder::default(), Publisher::new());
+    let (recorder, mut publisher) = (InMemoryMetricsRecorder::default(), Publisher::new());
     let mut publish = || {
         let totals = client.totals_blocking().unwrap();
         metrics::with_local_recorder(&recorder, || publisher.publish(&totals));
@@ -212,7 +213,7 @@ fn publishing_records_only_the_changes_since_the_previous_publication() {
         Some(1.0)
     );
     let times = recorder.series("corelog_append_seconds", &[SHARD_LABEL, ("ack", "durable")]);
-    let times = times.samples.lock().unwrap().clone();
+    let times = times.histogram_samples.lock().unwrap().clone();
     assert_eq!(times.len(), 2, "each time once");
     assert!(times.iter().all(|time| (1e-7..60.0).contains(time)), "{times:?}");
     assert_eq!(
@@ -225,7 +226,7 @@ fn publishing_records_only_the_changes_since_the_previous_publication() {
 #[test]
 fn journal_metrics_show_its_usage_and_drain_lag() {
     let (engine, client) = open_engine("journal", true);
-    let (recorder, mut publisher) = (TestRecorder::default(), Publisher::new());
+    let (recorder, mut publisher) = (InMemoryMetricsRecorder::default(), Publisher::new());
     let mut publish = || {
         let totals = client.totals_blocking().unwrap();
         metrics::with_local_recorder(&recorder, || publisher.publish(&totals));
@@ -258,7 +259,7 @@ fn without_a_journal_no_journal_metrics_are_published() {
     let (engine, client) = open_engine_without_journal("plain");
     let mut totals = client.totals_blocking().unwrap();
     engine.close_blocking().unwrap();
-    let (recorder, mut publisher) = (TestRecorder::default(), Publisher::new());
+    let (recorder, mut publisher) = (InMemoryMetricsRecorder::default(), Publisher::new());
     let added = || {
         let values = recorder.values.lock().unwrap();
         let is_added = |name: &str| name.contains("journal") || name.contains("deferred");
@@ -275,7 +276,7 @@ fn without_a_journal_no_journal_metrics_are_published() {
 
 #[test]
 fn counters_never_decrease_across_a_purge_or_a_new_engine() {
-    let recorder = TestRecorder::default();
+    let recorder = InMemoryMetricsRecorder::default();
     for run in 1..=2 {
         let (engine, client) = open_engine_without_journal("lives");
         let mut publisher = Publisher::new().label("engine", "a").partitions();

@@ -11,12 +11,12 @@
 use xxhash_rust::xxh3::Xxh3;
 
 /// The longest input that is hashed with xxhash-rust. Longer input uses twox-hash.
-const SHORT_INPUT_MAX: usize = 128;
+const SHORT_INPUT_BYTES_MAX: usize = 128;
 
 /// XXH3-64 with seed 0 over `bytes`.
 #[inline]
 pub fn xxh3(bytes: &[u8]) -> u64 {
-    if bytes.len() <= SHORT_INPUT_MAX {
+    if bytes.len() <= SHORT_INPUT_BYTES_MAX {
         xxhash_rust::xxh3::xxh3_64(bytes)
     } else {
         twox_hash::XxHash3_64::oneshot(bytes)
@@ -55,13 +55,13 @@ const BUFFER_BYTES: usize = 44 + 8 * 58;
 pub(crate) struct BufferedXxh3 {
     buffer: [u8; BUFFER_BYTES],
     buffered_len: usize,
-    stream: Option<Xxh3>,
+    streaming_hasher: Option<Xxh3>,
 }
 
 impl BufferedXxh3 {
     #[inline]
     pub(crate) fn new() -> Self {
-        BufferedXxh3 { buffer: [0; BUFFER_BYTES], buffered_len: 0, stream: None }
+        BufferedXxh3 { buffer: [0; BUFFER_BYTES], buffered_len: 0, streaming_hasher: None }
     }
 
     /// Appends a piece.
@@ -69,26 +69,26 @@ impl BufferedXxh3 {
     pub(crate) fn push<const N: usize>(&mut self, piece: &[u8; N]) {
         const { assert!(N <= BUFFER_BYTES) };
         if self.buffered_len + N > BUFFER_BYTES {
-            self.flush_to_stream();
+            self.flush_to_streaming_hasher();
         }
         self.buffer[self.buffered_len..self.buffered_len + N].copy_from_slice(piece);
         self.buffered_len += N;
     }
 
     #[cold]
-    fn flush_to_stream(&mut self) {
-        let stream = self.stream.get_or_insert_with(Xxh3::new);
+    fn flush_to_streaming_hasher(&mut self) {
+        let stream = self.streaming_hasher.get_or_insert_with(Xxh3::new);
         stream.update(&self.buffer[..self.buffered_len]);
         self.buffered_len = 0;
     }
 
     /// The hash of everything pushed.
     pub(crate) fn finish(mut self) -> u64 {
-        if self.stream.is_none() {
+        if self.streaming_hasher.is_none() {
             return xxh3(&self.buffer[..self.buffered_len]);
         }
-        self.flush_to_stream();
-        self.stream.map_or(0, |stream| stream.digest())
+        self.flush_to_streaming_hasher();
+        self.streaming_hasher.map_or(0, |stream| stream.digest())
     }
 }
 

@@ -29,7 +29,7 @@ impl<'a> Identifier<'a> {
     pub(crate) fn read(reader: &mut Reader<'a>) -> Result<Self, FormatError> {
         match reader.read_u8("identifier kind")? {
             KIND_NUMERIC => {
-                reader.expect_length(4, "identifier length")?;
+                reader.expect_length_byte(4, "identifier length")?;
                 reader.read_u32("identifier value").map(Identifier::Numeric)
             }
             KIND_STRING => Name::read(reader).map(Identifier::String),

@@ -32,7 +32,7 @@ impl<'a> Name<'a> {
     }
 
     pub(crate) fn read(reader: &mut Reader<'a>) -> Result<Self, FormatError> {
-        reader.length_prefixed_str("name length", "name").map(Name)
+        reader.read_length_prefixed_str("name length", "name").map(Name)
     }
 
     /// Appends the encoding to `out`.

@@ -60,31 +60,34 @@ mod tests {
     use super::*;
 
     /// The file that the Iggy server writes for offset 41.
-    const OFFSET_41_FILE: [u8; 16] =
+    const IGGY_FILE_WITH_OFFSET_41: [u8; 16] =
         [0x29, 0, 0, 0, 0, 0, 0, 0, 0x58, 0x4d, 0x9d, 0x3c, 0xb7, 0xde, 0x96, 0xe0];
 
     #[test]
     fn the_encoding_matches_the_iggy_servers_offset_file() {
         let record = OffsetRecord { offset: 41 };
-        assert_eq!(record.encode(), OFFSET_41_FILE);
-        assert_eq!(OffsetRecord::decode(&OFFSET_41_FILE), Ok(record));
+        assert_eq!(record.encode(), IGGY_FILE_WITH_OFFSET_41);
+        assert_eq!(OffsetRecord::decode(&IGGY_FILE_WITH_OFFSET_41), Ok(record));
     }
 
     #[test]
     fn an_eight_byte_file_decodes_as_an_offset_without_a_checksum() {
-        assert_eq!(OffsetRecord::decode(&OFFSET_41_FILE[..8]), Ok(OffsetRecord { offset: 41 }));
+        assert_eq!(
+            OffsetRecord::decode(&IGGY_FILE_WITH_OFFSET_41[..8]),
+            Ok(OffsetRecord { offset: 41 })
+        );
     }
 
     #[test]
     fn wrong_lengths_and_flipped_bits_are_rejected() {
-        let mut longer = OFFSET_41_FILE.to_vec();
+        let mut longer = IGGY_FILE_WITH_OFFSET_41.to_vec();
         longer.push(0);
         assert!(OffsetRecord::decode(&longer).is_err());
         for len in (0..16).filter(|&len| len != 8) {
-            assert!(OffsetRecord::decode(&OFFSET_41_FILE[..len]).is_err(), "{len} bytes");
+            assert!(OffsetRecord::decode(&IGGY_FILE_WITH_OFFSET_41[..len]).is_err(), "{len} bytes");
         }
         for bit in 0..128 {
-            let mut bytes = OFFSET_41_FILE;
+            let mut bytes = IGGY_FILE_WITH_OFFSET_41;
             bytes[bit / 8] ^= 1 << (bit % 8);
             assert!(OffsetRecord::decode(&bytes).is_err(), "bit {bit}");
         }

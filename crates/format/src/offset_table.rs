@@ -5,7 +5,7 @@ use crate::layout::{offset_entry as entry, offset_table as at, slot_header as he
 use crate::slots::{DEFAULT_VERSION, SLOT_LEN, Slot, SlotContents, SlotError, choose_newer};
 use crate::{ConsumerKind, FormatError, FormatErrorKind, checksum};
 
-const RECORD_NAME: &str = "offset table";
+const RECORD_NAME_IN_ERRORS: &str = "offset table";
 const MAGIC: [u8; 8] = *b"CLOGOFFS";
 
 /// The maximum number of entries in a table, which fills a slot of 16 MiB.
@@ -84,7 +84,7 @@ impl OffsetTable {
     pub fn pick(file: &[u8]) -> Result<Option<(OffsetTable, Slot, usize)>, SlotError> {
         let (a, b) = file.split_at(file.len() / 2);
         let newer = choose_newer(
-            RECORD_NAME,
+            RECORD_NAME_IN_ERRORS,
             |table: &OffsetTable| table.sequence,
             read_slot(a)?,
             read_slot(b)?,
@@ -118,7 +118,7 @@ fn read_slot(slot: &[u8]) -> Result<SlotContents<OffsetTable>, SlotError> {
     };
     let found = head::VERSION.get_u32(fixed);
     if found != DEFAULT_VERSION {
-        return Err(SlotError::UnknownVersion { record: RECORD_NAME, found });
+        return Err(SlotError::UnknownVersion { record: RECORD_NAME_IN_ERRORS, found });
     }
     Ok(match decode_table(slot, fixed) {
         Ok(table) => SlotContents::Valid(table),
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn pick_returns_the_newer_valid_slot() {
+    fn the_table_is_read_from_the_newer_valid_slot() {
         let (old, new) = (sample_table(4, 3), sample_table(5, 250));
         for (a, b, picked) in [(&old, &new, Slot::B), (&new, &old, Slot::A)] {
             let file = [encode_slot(a, 4096), encode_slot(b, 4096)].concat();

@@ -98,14 +98,14 @@ fn limit_error(at: usize, field: &'static str, found: usize, max: usize) -> Form
 /// Makes an options block, entry by entry.
 #[derive(Debug, Default, Clone)]
 pub struct OptionsBuilder {
-    block: Vec<u8>,
+    encoded_options: Vec<u8>,
     entry_count: usize,
 }
 
 impl OptionsBuilder {
     /// An empty block.
     pub const fn new() -> Self {
-        OptionsBuilder { block: Vec::new(), entry_count: 0 }
+        OptionsBuilder { encoded_options: Vec::new(), entry_count: 0 }
     }
 
     /// Adds an entry.
@@ -115,7 +115,7 @@ impl OptionsBuilder {
     /// known code, or the block would exceed [`OPTIONS_ENTRIES_MAX`] or [`OPTIONS_BYTES_MAX`]. The
     /// block is then unchanged.
     pub fn push(&mut self, key: &str, value: HeaderValue<'_>) -> Result<(), FormatError> {
-        let at = self.block.len();
+        let at = self.encoded_options.len();
         if self.entry_count == OPTIONS_ENTRIES_MAX {
             return Err(limit_error(
                 at,
@@ -127,13 +127,13 @@ impl OptionsBuilder {
         if self.block().get(key).is_some() {
             return Err(FormatError::new(at as u64, "key", FormatErrorKind::DuplicateKey));
         }
-        put_pair(&mut self.block, OPTIONS_BYTES_MAX, key, &value)?;
+        put_pair(&mut self.encoded_options, OPTIONS_BYTES_MAX, key, &value)?;
         self.entry_count += 1;
         Ok(())
     }
 
     /// The block so far.
     pub fn block(&self) -> OptionsBlock<'_> {
-        OptionsBlock { bytes: &self.block, entry_count: self.entry_count }
+        OptionsBlock { bytes: &self.encoded_options, entry_count: self.entry_count }
     }
 }

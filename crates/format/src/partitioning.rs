@@ -53,15 +53,16 @@ impl<'a> Partitioning<'a> {
     fn read(reader: &mut Reader<'a>) -> Result<Self, FormatError> {
         match reader.read_u8("partitioning kind")? {
             KIND_BALANCED => {
-                reader.expect_length(0, "partitioning length")?;
+                reader.expect_length_byte(0, "partitioning length")?;
                 Ok(Partitioning::Balanced)
             }
             KIND_PARTITION_ID => {
-                reader.expect_length(4, "partitioning length")?;
+                reader.expect_length_byte(4, "partitioning length")?;
                 reader.read_u32("partition_id").map(Partitioning::PartitionId)
             }
             KIND_MESSAGES_KEY => {
-                let key = reader.length_prefixed_bytes("partitioning length", "messages key")?;
+                let key =
+                    reader.read_length_prefixed_bytes("partitioning length", "messages key")?;
                 Ok(Partitioning::MessagesKey(MessagesKey(key)))
             }
             other => {

@@ -69,7 +69,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a length byte, which must equal `expected`.
-    pub(crate) fn expect_length(
+    pub(crate) fn expect_length_byte(
         &mut self,
         expected: u8,
         field: &'static str,
@@ -87,7 +87,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads `[length u8][value]` with a length of 1..=255.
-    pub(crate) fn length_prefixed_bytes(
+    pub(crate) fn read_length_prefixed_bytes(
         &mut self,
         length_field: &'static str,
         field: &'static str,
@@ -111,12 +111,12 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads `[length u8][value]` with a length of 1..=255 and a value that is UTF-8.
-    pub(crate) fn length_prefixed_str(
+    pub(crate) fn read_length_prefixed_str(
         &mut self,
         length_field: &'static str,
         field: &'static str,
     ) -> Result<&'a str, FormatError> {
-        let value = self.length_prefixed_bytes(length_field, field)?;
+        let value = self.read_length_prefixed_bytes(length_field, field)?;
         std::str::from_utf8(value)
             .map_err(|_| self.error_before_cursor(value.len(), field, FormatErrorKind::NotUtf8))
     }

@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn repeatedly_charging_zero_bytes_still_exhausts_the_header_search_budget() {
+    fn the_search_budget_runs_out_even_if_every_candidate_has_length_zero() {
         let mut budget = SearchBudget::of_file(0);
         for _ in 0..BATCH_BYTES_MAX / BATCH_HEADER_LEN as u64 {
             assert!(!budget.is_used_up());

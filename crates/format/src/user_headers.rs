@@ -147,13 +147,13 @@ pub(crate) fn put_pair(
 /// Makes a block, header by header; `clear` keeps its memory for the next message.
 #[derive(Debug, Default, Clone)]
 pub struct UserHeadersBuilder {
-    block: Vec<u8>,
+    encoded_headers: Vec<u8>,
 }
 
 impl UserHeadersBuilder {
     /// An empty block.
     pub const fn new() -> Self {
-        UserHeadersBuilder { block: Vec::new() }
+        UserHeadersBuilder { encoded_headers: Vec::new() }
     }
 
     /// Adds a header. Duplicate keys are allowed.
@@ -162,16 +162,16 @@ impl UserHeadersBuilder {
     /// The key or data is not 1..=255 bytes long, an `Unknown` value has a known code, or the block
     /// would exceed [`USER_HEADERS_BYTES_MAX`]. The block is then unchanged.
     pub fn push(&mut self, key: &str, value: HeaderValue<'_>) -> Result<(), FormatError> {
-        put_pair(&mut self.block, USER_HEADERS_BYTES_MAX, key, &value)
+        put_pair(&mut self.encoded_headers, USER_HEADERS_BYTES_MAX, key, &value)
     }
 
     /// The block so far.
     pub fn headers(&self) -> UserHeaders<'_> {
-        UserHeaders { bytes: &self.block }
+        UserHeaders { bytes: &self.encoded_headers }
     }
 
     /// Empties the block.
     pub fn clear(&mut self) {
-        self.block.clear();
+        self.encoded_headers.clear();
     }
 }

@@ -272,7 +272,7 @@ fn the_scan_wraps_around_the_end_of_the_ring() {
 }
 
 #[test]
-fn a_closed_journal_is_scanned_only_from_start_to_synced() {
+fn a_closed_journal_is_scanned_only_between_its_start_and_synced_positions() {
     let mut ring = Ring::with_three_groups(2);
     (ring.head.start, ring.head.is_closed) = (BLOCK_BYTES, true);
     assert_eq!(intact_and_damaged_offsets(&ring.scan()), (vec![2, 3], vec![]));

@@ -82,7 +82,7 @@ fn the_version_1_clock_record_encoding_is_stable() {
 }
 
 #[test]
-fn pick_returns_none_if_neither_slot_was_written() {
+fn no_record_is_returned_if_neither_slot_was_written() {
     for a in [&[][..], &ZEROS, &ZEROS[..100]] {
         for b in [&[][..], &ZEROS] {
             assert_eq!(Manifest::pick(a, b), Ok(None));
@@ -92,7 +92,7 @@ fn pick_returns_none_if_neither_slot_was_written() {
 }
 
 #[test]
-fn pick_returns_the_slot_with_the_higher_sequence() {
+fn the_record_is_read_from_the_slot_with_the_higher_sequence_number() {
     for (a, b, slot) in [
         (1, 2, Slot::B),
         (2, 1, Slot::A),

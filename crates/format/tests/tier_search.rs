@@ -133,7 +133,7 @@ fn zeros_inside_a_payload_are_not_mistaken_for_the_segment_end() {
 }
 
 #[test]
-fn batches_inside_a_payload_that_pass_the_end_offset_do_not_hide_later_real_batches() {
+fn batches_embedded_in_a_payload_with_too_high_offsets_do_not_hide_later_real_batches() {
     assert_embedded_batches_are_skipped(4..8, &[]);
 }
 

@@ -11,7 +11,7 @@ use corelog_format::{
 use counting::measure_allocations;
 
 /// Runs every decoder on `bytes`, and iterates over any headers and options found.
-fn decode_all(bytes: &[u8]) {
+fn run_every_decoder(bytes: &[u8]) {
     let _ = black_box(Name::decode(bytes));
     let _ = black_box(Identifier::decode(bytes));
     let _ = black_box(Consumer::decode(bytes));
@@ -49,7 +49,7 @@ fn decoding_allocates_nothing() {
         &[3, 255, 1],
     ];
     for bytes in inputs {
-        let count = measure_allocations(|| decode_all(bytes)).count;
+        let count = measure_allocations(|| run_every_decoder(bytes)).count;
         assert_eq!(count, 0, "{} bytes: {:?}", bytes.len(), &bytes[..bytes.len().min(16)]);
     }
 }

@@ -14,11 +14,11 @@ use crate::{BLOCK, Buf};
 /// A byte budget for buffer memory. It is local to its thread and cheap to clone.
 #[derive(Clone, Debug)]
 pub struct BufPool {
-    budget: Rc<Budget>,
+    budget: Rc<MemoryBudget>,
 }
 
 #[derive(Debug)]
-struct Budget {
+struct MemoryBudget {
     limit_bytes: Cell<usize>,
     used_bytes: Cell<usize>,
     peak_bytes: Cell<usize>,
@@ -28,7 +28,7 @@ impl BufPool {
     /// Creates a pool that allows at most `limit` bytes to be in use at a time.
     pub fn new(limit: usize) -> Self {
         BufPool {
-            budget: Rc::new(Budget {
+            budget: Rc::new(MemoryBudget {
                 limit_bytes: Cell::new(limit),
                 used_bytes: Cell::new(0),
                 peak_bytes: Cell::new(0),
@@ -78,11 +78,11 @@ struct AlignedMemory {
     bytes: Vec<u8>,
     aligned_start: usize,
     len: usize,
-    budget: Option<Rc<Budget>>,
+    budget: Option<Rc<MemoryBudget>>,
 }
 
 impl AlignedMemory {
-    fn new(len: usize, byte: u8, budget: Option<Rc<Budget>>) -> Self {
+    fn new(len: usize, byte: u8, budget: Option<Rc<MemoryBudget>>) -> Self {
         assert!(
             len != 0 && len.is_multiple_of(BLOCK),
             "a buffer's length must be a non-zero multiple of {BLOCK}, not {len}"
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn truncate_only_shortens() {
+    fn truncating_a_buffer_shortens_it_but_never_extends_it() {
         let mut bytes = AlignedBuf::new(BLOCK).freeze(BLOCK);
         bytes.truncate(904);
         assert_eq!(bytes.as_ref().len(), 904);
@@ -225,7 +225,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "freeze(4097)")]
-    fn freeze_panics_on_a_partial_block() {
+    fn freezing_a_buffer_panics_if_the_length_is_not_a_multiple_of_the_block_size() {
         let _ = AlignedBuf::new(2 * BLOCK).freeze(BLOCK + 1);
     }
 

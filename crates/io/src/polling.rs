@@ -35,7 +35,7 @@ const POLLING_PAUSE_MIN_NS: u64 = 8_000_000;
 const POLLING_PAUSE_MAX_NS: u64 = 2_000_000_000;
 /// When a thread has wasted more time on polling than its credit allowed, it pauses polling for at
 /// least the excess times this factor, up to `POLLING_PAUSE_MAX_NS`.
-const PAUSE_NS_PER_OVERSPENT_NS: u64 = 100;
+const POLLING_PAUSE_TO_BUDGET_OVERRUN_RATIO: u64 = 100;
 
 thread_local! {
     static POLLING_ACCOUNT: Cell<BusyPollBudget> = const { Cell::new(BusyPollBudget::INITIAL) };
@@ -62,7 +62,7 @@ impl BusyPollBudget {
                 paused_until_ns: now_ns
                     + debt_ns
                         .unsigned_abs()
-                        .saturating_mul(PAUSE_NS_PER_OVERSPENT_NS)
+                        .saturating_mul(POLLING_PAUSE_TO_BUDGET_OVERRUN_RATIO)
                         .clamp(self.next_pause_ns, POLLING_PAUSE_MAX_NS),
                 next_pause_ns: (2 * self.next_pause_ns).min(POLLING_PAUSE_MAX_NS),
             },

@@ -94,7 +94,7 @@ impl IoMonitor {
     }
 
     /// Makes the task that checks for hung operations end when it is next polled.
-    pub(crate) fn stop(&self) {
+    pub(crate) fn stop_hang_checks(&self) {
         self.is_stopped.set(true);
     }
 

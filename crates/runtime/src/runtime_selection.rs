@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 use super::executor::uring::{self, UringError};
 
 /// The reason why [`Runtime::best_available`] fell back to epoll. Unset until that happens.
-static FALLBACK_NOTICE: OnceLock<String> = OnceLock::new();
+static EPOLL_FALLBACK_REASON: OnceLock<String> = OnceLock::new();
 
 /// Runs the tasks, timers and file I/O of an engine's shards. Select it with
 /// `EngineBuilder::runtime`.
@@ -42,7 +42,7 @@ impl Runtime {
     /// The runtimes that use io_uring. Despite the name, this excludes [`Runtime::Epoll`].
     pub const ALL: [Runtime; 2] = [Runtime::Glommio, Runtime::Ring];
 
-    pub(crate) const ALL_WITH_EPOLL: [Runtime; 3] =
+    pub(crate) const ALL_INCLUDING_EPOLL: [Runtime; 3] =
         [Runtime::Glommio, Runtime::Ring, Runtime::Epoll];
 
     /// The fastest runtime that works here: [`Runtime::Ring`], [`Runtime::Glommio`] if the kernel is
@@ -61,7 +61,7 @@ impl Runtime {
         if check(Runtime::Glommio).is_ok() {
             return Runtime::Glommio;
         }
-        FALLBACK_NOTICE.get_or_init(|| {
+        EPOLL_FALLBACK_REASON.get_or_init(|| {
             format!(
                 "using the epoll runtime, which gives the same guarantees but needs more CPU and \
                  adds tens of microseconds to each disk operation. io_uring is unavailable because \
@@ -75,7 +75,7 @@ impl Runtime {
     /// the cost, and how to allow io_uring. The first engine to open logs it as the event
     /// `runtime_fallback`.
     pub fn fallback_notice(self) -> Option<&'static str> {
-        FALLBACK_NOTICE.get().filter(|_| self == Runtime::Epoll).map(String::as_str)
+        EPOLL_FALLBACK_REASON.get().filter(|_| self == Runtime::Epoll).map(String::as_str)
     }
 
     /// The lower-case name used on command lines and in results.
@@ -98,7 +98,7 @@ impl FromStr for Runtime {
     type Err = UnknownRuntime;
 
     fn from_str(word: &str) -> Result<Runtime, UnknownRuntime> {
-        let named = Runtime::ALL_WITH_EPOLL.into_iter().find(|runtime| runtime.name() == word);
+        let named = Runtime::ALL_INCLUDING_EPOLL.into_iter().find(|runtime| runtime.name() == word);
         named.ok_or_else(|| UnknownRuntime { word: word.to_owned() })
     }
 }
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn runtime_names_round_trip_and_unknown_names_are_rejected() {
-        for runtime in Runtime::ALL_WITH_EPOLL {
+        for runtime in Runtime::ALL_INCLUDING_EPOLL {
             assert_eq!(runtime.to_string().parse(), Ok(runtime));
         }
         let unknown = "tokio".parse::<Runtime>().unwrap_err().to_string();

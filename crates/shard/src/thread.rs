@@ -22,7 +22,7 @@ thread_local! {
 pub struct ShardThread {
     /// Makes the guard `!Send`: it increments a thread-local counter, so it must be dropped on the
     /// same thread.
-    _local: PhantomData<*const ()>,
+    _not_send: PhantomData<*const ()>,
 }
 
 impl ShardThread {
@@ -30,7 +30,7 @@ impl ShardThread {
     #[must_use = "the mark ends when this is dropped"]
     pub fn enter() -> Self {
         SHARD_GUARD_COUNT.with(|shards| shards.set(shards.get() + 1));
-        ShardThread { _local: PhantomData }
+        ShardThread { _not_send: PhantomData }
     }
 
     /// Whether the calling thread is a shard's thread.

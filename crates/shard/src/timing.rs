@@ -80,9 +80,9 @@ pub trait Observer: 'static {
 /// The start time of a sampled request, shifted left by one bit. The lowest bit is set if the
 /// sample represents [`REQUESTS_PER_SAMPLE_WHEN_BUSY`] requests.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct SampledStartTime(NonZeroU64);
+pub(crate) struct SampledRequestStart(NonZeroU64);
 
-impl SampledStartTime {
+impl SampledRequestStart {
     fn time_ns(self) -> u64 {
         self.0.get() >> 1
     }
@@ -101,7 +101,7 @@ pub(crate) struct EventReporter {
 
 /// Measures the latency of a sampled request, on its shard.
 pub(crate) struct RequestTimer {
-    sampled_start: SampledStartTime,
+    sampled_start: SampledRequestStart,
     reporter: EventReporter,
 }
 
@@ -111,12 +111,15 @@ impl EventReporter {
     }
 
     /// Returns a timer for the request, or `None` if the request is not sampled.
-    pub(crate) fn timer(&self, sampled_start: Option<SampledStartTime>) -> Option<RequestTimer> {
+    pub(crate) fn request_timer(
+        &self,
+        sampled_start: Option<SampledRequestStart>,
+    ) -> Option<RequestTimer> {
         sampled_start.map(|sampled_start| RequestTimer { sampled_start, reporter: self.clone() })
     }
 
     /// Reports the time that has elapsed since `sampled_start`.
-    pub(crate) fn report_latency(&self, what: Took, sampled_start: SampledStartTime) {
+    pub(crate) fn report_latency(&self, what: Took, sampled_start: SampledRequestStart) {
         if let (Some(ticks), Some(observer)) = (self.clock, &self.observer) {
             observer.took_weighted(
                 what,
@@ -180,18 +183,18 @@ thread_local! {
 }
 
 /// Returns the current time if this thread's next request is to be timed, otherwise `None`.
-pub(crate) fn start_time_if_sampled(ticks: Option<Ticks>) -> Option<SampledStartTime> {
+pub(crate) fn start_time_if_sampled(ticks: Option<Ticks>) -> Option<SampledRequestStart> {
     let ticks = ticks?;
     SAMPLER.with(|cell| {
         let mut sampler = cell.get();
-        let sampled_start = sampler.sample(ticks);
+        let sampled_start = sampler.start_time_if_sampled(ticks);
         cell.set(sampler);
-        sampled_start.map(SampledStartTime)
+        sampled_start.map(SampledRequestStart)
     })
 }
 
 impl LatencySampler {
-    fn sample(&mut self, ticks: impl FnOnce() -> u64) -> Option<NonZeroU64> {
+    fn start_time_if_sampled(&mut self, ticks: impl FnOnce() -> u64) -> Option<NonZeroU64> {
         if self.requests_until_next_sample > 0 {
             self.requests_until_next_sample -= 1;
             return None;
@@ -227,10 +230,10 @@ mod tests {
         for gap_ns in [10, 10 * BUSY_REQUEST_INTERVAL_NS, 10] {
             let samples = (0..8000).filter_map(|_| {
                 now += gap_ns;
-                sampler.sample(|| now)
+                sampler.start_time_if_sampled(|| now)
             });
             let total: u32 =
-                samples.map(|sample| SampledStartTime(sample).requests_represented()).sum();
+                samples.map(|sample| SampledRequestStart(sample).requests_represented()).sum();
             assert!(total.abs_diff(8000) < REQUESTS_PER_SAMPLE_WHEN_BUSY, "{total}");
         }
     }
@@ -245,7 +248,7 @@ mod tests {
         let mut timed = 0;
         for _ in 0..requests {
             *now += gap_ns;
-            timed += u64::from(sampler.sample(|| *now).is_some());
+            timed += u64::from(sampler.start_time_if_sampled(|| *now).is_some());
         }
         timed
     }

@@ -23,7 +23,7 @@ pub(crate) struct BatchSizes {
 pub(crate) struct ProducerBatch {
     pub(crate) bytes: Bytes,
     /// The end position of each frame, relative to the start of the first frame.
-    pub(crate) frame_ends: Vec<usize>,
+    pub(crate) frame_end_positions: Vec<usize>,
 }
 
 impl ProducerBatch {
@@ -53,17 +53,17 @@ impl ProducerBatch {
             frame_ends.push(builder.batch_length() - BATCH_HEADER_LEN);
         }
         let bytes = builder.finish().expect("at least one message").into();
-        ProducerBatch { bytes, frame_ends }
+        ProducerBatch { bytes, frame_end_positions: frame_ends }
     }
 
     pub(crate) fn message_count(&self) -> usize {
-        self.frame_ends.len()
+        self.frame_end_positions.len()
     }
 
     /// Returns the bytes of the frames `from..to`, as they were sent.
     pub(crate) fn frames(&self, from: usize, to: usize) -> &[u8] {
-        let start = if from == 0 { 0 } else { self.frame_ends[from - 1] };
-        &self.bytes[BATCH_HEADER_LEN + start..BATCH_HEADER_LEN + self.frame_ends[to - 1]]
+        let start = if from == 0 { 0 } else { self.frame_end_positions[from - 1] };
+        &self.bytes[BATCH_HEADER_LEN + start..BATCH_HEADER_LEN + self.frame_end_positions[to - 1]]
     }
 
     /// The header as it was sent.

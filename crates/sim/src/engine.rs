@@ -8,6 +8,7 @@ use corelog_io::{Clock, IoOp, Platform, Spawn, align_down};
 use corelog_shard::{Client, CopyOut, PartitionId, Shard, ShardContext, Shards};
 use corelog_storage::{OpenDamage, OpenReport, Place, Shared};
 
+use crate::coverage_probes::Probe;
 use crate::file_damage;
 use crate::handle::{
     AdminOperationError, IoCause, PartitionHandle, ShardlessPartition, classify_close_error,
@@ -15,7 +16,6 @@ use crate::handle::{
 };
 use crate::journals::Journals;
 use crate::params::{AccessPath, ProcessSetup};
-use crate::coverage_probes::Probe;
 use crate::purge::move_to_trash;
 use crate::world::World;
 
@@ -124,7 +124,7 @@ impl Engine {
         let (handle, report) = opened.inspect_err(|error| {
             world.log_event(&format!("p{partition} open: {error:?}"));
         })?;
-        self.check_recovery_and_publish_handle(world, partition, handle, &report).await;
+        self.check_recovery_and_give_handle_to_actors(world, partition, handle, &report).await;
         Ok(())
     }
 
@@ -204,13 +204,13 @@ impl Engine {
         })?;
         world.record_coverage(Probe::ReopenedInPlace);
         world.record_coverage_if(report.replayed_batches > 0, Probe::ReplayedInPlace);
-        self.check_recovery_and_publish_handle(world, partition, handle, &report).await;
+        self.check_recovery_and_give_handle_to_actors(world, partition, handle, &report).await;
         Ok(())
     }
 
     /// Checks the recovered state against the oracle, then makes the handle available to the
     /// actors.
-    async fn check_recovery_and_publish_handle(
+    async fn check_recovery_and_give_handle_to_actors(
         &self,
         world: &World,
         partition: usize,
@@ -229,7 +229,7 @@ impl Engine {
         world.log_event(&format!("p{partition} stands at {marks:?}"));
         check_reported_damage(world, partition, report);
         let part = &world.partitions[partition];
-        if part.had_read_faults.take() {
+        if part.previous_process_had_read_faults.take() {
             part.oracle
                 .borrow_mut()
                 .infer_damage_skipped_by_recovery(marks.appended(), &report.earlier_damage);
@@ -237,7 +237,7 @@ impl Engine {
         // The consumer offsets file has two slots. Recovery treats one that it cannot read as
         // damaged, so after an injected read error it may recover other offsets than were last
         // stored.
-        let had_read_errors = world.injected_faults.borrow().has_errors_in(IoOp::Read);
+        let had_read_errors = world.injected_faults.borrow().has_errors_for_op(IoOp::Read);
         let checked = part.oracle.borrow_mut().record_open(
             marks,
             had_read_errors,
@@ -315,7 +315,7 @@ impl Engine {
 
     /// Shuts the shards down cleanly, which closes their remaining partitions.
     pub(crate) async fn shut_down(&self, world: &World) {
-        self.journals.close(world).await;
+        self.journals.close_shardless_journal(world).await;
         for index in 0..self.shards.count() {
             match self.shards.close_all(index).await {
                 Err(corelog_shard::ControlError::Unavailable(corelog_shard::Unavailable::Busy)) => {
@@ -333,7 +333,7 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
     let oracle = &world.partitions[partition].oracle;
     let expects_damage = oracle.borrow().expects_damage();
     if report.damage.first() == Some(&OpenDamage::Manifest)
-        && world.injected_faults.borrow().has_errors_in(IoOp::Remove)
+        && world.injected_faults.borrow().has_errors_for_op(IoOp::Remove)
         && let Some((first, _)) =
             crate::file_damage::segment_offsets_and_lengths(world, partition).into_iter().min()
     {
@@ -343,7 +343,7 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
         match damage {
             // A read error hid the rest of the segment during this recovery. The data is not lost.
             OpenDamage::Unreadable { segment, position }
-                if world.injected_faults.borrow().has_errors_in(IoOp::Read) =>
+                if world.injected_faults.borrow().has_errors_for_op(IoOp::Read) =>
             {
                 world.record_coverage(Probe::Unreadable);
                 oracle.borrow_mut().record_damage(*segment, *position..u64::MAX);
@@ -351,28 +351,28 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
             // Each of these files stores its content in two slots. If injected errors make both
             // unreadable, recovery reports the file as damaged.
             OpenDamage::Manifest | OpenDamage::ConsumerOffsets
-                if world.injected_faults.borrow().has_errors_in(IoOp::Read) => {}
+                if world.injected_faults.borrow().has_errors_for_op(IoOp::Read) => {}
             // An earlier trim could not remove some of its segment files, and only the lost
             // manifest recorded that they were trimmed. Recovery takes them for part of the log,
             // and reports the removed ones as missing.
             OpenDamage::MissingSegment { offset }
                 if report.damage[0] == OpenDamage::Manifest
-                    && oracle.borrow().may_be_trimmed(*offset) =>
+                    && oracle.borrow().may_have_been_trimmed(*offset) =>
             {
-                oracle.borrow_mut().record_start_lost_with_manifest(*offset);
+                oracle.borrow_mut().record_start_offset_lost_with_manifest(*offset);
             }
             // The partition's creation failed halfway, leaving no log and a manifest that could not
             // be read. The missing segment never held a message.
             OpenDamage::MissingSegment { offset }
                 if report.damage[0] == OpenDamage::Manifest
-                    && world.injected_faults.borrow().has_errors_in(IoOp::Read)
+                    && world.injected_faults.borrow().has_errors_for_op(IoOp::Read)
                     && oracle.borrow().known_end_offset() <= *offset => {}
             // A torn tail is reported as corruption if recovery could not read the bytes after it,
             // or the manifest with the durable mark. Recovery then cannot prove that truncating is
             // safe.
             OpenDamage::Corrupt { segment, position, .. }
                 if (has_unreadable_bytes_after(world, report, *segment, *position)
-                    || world.injected_faults.borrow().has_errors_in(IoOp::Read)
+                    || world.injected_faults.borrow().has_errors_for_op(IoOp::Read)
                         && report.damage[0] == OpenDamage::Manifest)
                     && oracle.borrow().may_be_torn(*segment, *position) =>
             {
@@ -407,7 +407,8 @@ fn has_unreadable_bytes_after(
         }
         _ => false,
     };
-    world.injected_faults.borrow().has_errors_in(IoOp::Read) && report.damage.iter().any(is_after)
+    world.injected_faults.borrow().has_errors_for_op(IoOp::Read)
+        && report.damage.iter().any(is_after)
 }
 
 /// Updates the oracle with the incarnation, and with the damage that the coming recovery may find.
@@ -416,7 +417,7 @@ fn prepare_oracle_for_open(world: &World, partition: usize) {
     let mut oracle = world.partitions[partition].oracle.borrow_mut();
     oracle.set_incarnation(world.partitions[partition].incarnation.get());
     if oracle.expects_damage() {
-        oracle.update_first_truncatable_offset(
+        oracle.update_first_offset_recovery_may_truncate(
             file_damage::durable_mark(world, partition).unwrap_or_default(),
         );
     }
@@ -464,7 +465,7 @@ pub(crate) fn check_failure_has_injected_cause(
             world.injected_faults.borrow().explains_error(*cause)
                 || is_bit_flip_during_recovery(world, partition, *cause)
         }
-        AdminOperationError::Poisoned(cause) => world.may_poison(partition, *cause),
+        AdminOperationError::Poisoned(cause) => world.is_valid_poisoning_cause(partition, *cause),
         AdminOperationError::Refused | AdminOperationError::Busy => true,
         // `Locked` is never valid, because a close releases the lock before it returns.
         AdminOperationError::Locked

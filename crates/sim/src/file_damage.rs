@@ -10,8 +10,8 @@ use corelog_format::{FileKind, IndexEntry, Manifest, Mark, SLOT_LEN, parse_file_
 use corelog_io::sim::Rng;
 use corelog_storage::MANIFEST_FILE;
 
-use crate::engine::partition_dir;
 use crate::coverage_probes::Probe;
+use crate::engine::partition_dir;
 use crate::world::World;
 
 /// Returns the first offset and path of each of a partition's files of one kind.
@@ -158,9 +158,9 @@ fn corrupt_index(
     disk.put(path, &after).expect("the log's directory exists");
 }
 
-fn encode_index_entries(known: &[(u64, u64, u64)], shift: u64) -> Vec<u8> {
+fn encode_index_entries(known: &[(u64, u64, u64)], position_shift: u64) -> Vec<u8> {
     let entry = |&(base_offset, base_timestamp, position): &(u64, u64, u64)| {
-        IndexEntry { base_offset, base_timestamp, position: position + shift }.encode()
+        IndexEntry { base_offset, base_timestamp, position: position + position_shift }.encode()
     };
     known.iter().flat_map(entry).collect()
 }

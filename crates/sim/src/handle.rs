@@ -23,7 +23,7 @@ use corelog_storage::{
 use crate::oracle::{CorruptionReport, PollBounds, PollResponse};
 
 /// A partition that is used directly, without a shard.
-pub(crate) type ShardlessPartition = Partition<SimPlatform, ResponseSlot>;
+pub(crate) type ShardlessPartition = Partition<SimPlatform, AppendResponseSlot>;
 
 type BoxedFuture<T> = Pin<Box<dyn Future<Output = T>>>;
 
@@ -98,16 +98,16 @@ pub(crate) enum AdminOperationError {
 
 /// Receives the result of an append to a partition that is used without a shard.
 #[derive(Clone, Default)]
-pub(crate) struct ResponseSlot(Rc<RefCell<ResponseSlotState>>);
+pub(crate) struct AppendResponseSlot(Rc<RefCell<AppendResponseSlotState>>);
 
 #[derive(Default)]
-struct ResponseSlotState {
+struct AppendResponseSlotState {
     response: Option<Result<Appended, AppendError>>,
     is_resolved: bool,
     waker: Option<Waker>,
 }
 
-impl Answer for ResponseSlot {
+impl Answer for AppendResponseSlot {
     fn answer(self, result: Result<Appended, AppendError>) {
         let mut state = self.0.borrow_mut();
         assert!(!state.is_resolved, "one append was answered twice");
@@ -119,7 +119,7 @@ impl Answer for ResponseSlot {
     }
 }
 
-impl ResponseSlot {
+impl AppendResponseSlot {
     async fn wait(self) -> Result<Appended, AppendError> {
         poll_fn(|cx| {
             let mut state = self.0.borrow_mut();
@@ -155,7 +155,7 @@ impl PartitionHandle {
                         return Box::pin(async move { bug });
                     }
                 };
-                let slot = ResponseSlot::default();
+                let slot = AppendResponseSlot::default();
                 log.append(batch, ack, slot.clone());
                 Box::pin(async move { classify_append(slot.wait().await) })
             }

@@ -3,10 +3,10 @@
 
 use corelog_io::{BLOCK, Clock, Platform};
 
+use crate::coverage_probes::Probe;
 use crate::engine::Engine;
 use crate::file_damage;
 use crate::handle::PartitionHandle;
-use crate::coverage_probes::Probe;
 use crate::world::World;
 
 /// How long the engine is left idle before it is checked. This is long enough for a shard to run

@@ -60,7 +60,7 @@ impl InjectedFaults {
     }
 
     /// Whether `op` was made to fail.
-    pub(crate) fn has_errors_in(&self, op: IoOp) -> bool {
+    pub(crate) fn has_errors_for_op(&self, op: IoOp) -> bool {
         self.errno_and_op_pairs.iter().any(|(_, of)| *of == op as u8)
     }
 
@@ -89,7 +89,7 @@ impl InjectedFaults {
         // Recovery normally skips unreadable bytes of a segment. If batches from the journal must
         // be replayed at that position, it fails instead, with a read error that has no errno.
         let blocks_replay = self.has_journals
-            && self.has_errors_in(IoOp::Read)
+            && self.has_errors_for_op(IoOp::Read)
             && cause == IoCause { op: IoOp::Read, errno: None, kind: ErrorKind::Other };
         self.was_injected(cause) || descriptors || full || buffers || blocks_replay
     }

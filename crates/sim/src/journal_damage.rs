@@ -8,28 +8,28 @@ use corelog_format::{
 };
 use corelog_io::sim::Rng;
 
-use crate::engine::incarnation;
-use crate::journals::path;
 use crate::coverage_probes::Probe;
+use crate::engine::incarnation;
+use crate::journals::journal_path;
 use crate::world::World;
 
 /// The records that injected damage has destroyed, by journal number.
 pub(crate) type LostRecordsByJournal = BTreeMap<u32, Vec<JournalRecord>>;
 
-fn parse_head(bytes: &[u8]) -> Option<JournalHead> {
+fn parse_journal_header(bytes: &[u8]) -> Option<JournalHead> {
     let (a, b) = bytes.get(..JOURNAL_RING_AT as usize)?.split_at(SLOT_LEN);
     JournalHead::pick(a, b).ok()?.map(|(head, _)| head).filter(JournalHead::is_plausible)
 }
 
 fn scan_journal_file(world: &World, number: u32) -> Option<JournalScan> {
-    let bytes = world.sim.disk().contents(path(number)).ok()?;
-    Some(scan_journal(&parse_head(&bytes)?, &bytes[JOURNAL_RING_AT as usize..], &[]))
+    let bytes = world.sim.disk().contents(journal_path(number)).ok()?;
+    Some(scan_journal(&parse_journal_header(&bytes)?, &bytes[JOURNAL_RING_AT as usize..], &[]))
 }
 
 /// True if the journal was closed and needs no replay.
 pub(crate) fn is_journal_empty(world: &World, number: u32) -> bool {
-    let bytes = world.sim.disk().contents(path(number)).unwrap_or_default();
-    parse_head(&bytes).is_some_and(|head| head.is_empty())
+    let bytes = world.sim.disk().contents(journal_path(number)).unwrap_or_default();
+    parse_journal_header(&bytes).is_some_and(|head| head.is_empty())
 }
 
 /// Flips a bit in a record or in the head of a journal that holds batches, or deletes the file.
@@ -58,10 +58,11 @@ pub(crate) fn damage_journal(world: &World, rng: &mut Rng) {
     world.record_coverage(Probe::JournalDamaged);
     let disk = world.sim.disk();
     if bytes.is_empty() {
-        disk.delete(path(*number)).expect("the journal file exists");
+        disk.delete(journal_path(*number)).expect("the journal file exists");
     }
     for byte in bytes {
-        disk.flip_bit(path(*number), byte, rng.below(8) as u8).expect("the journal file exists");
+        disk.flip_bit(journal_path(*number), byte, rng.below(8) as u8)
+            .expect("the journal file exists");
     }
     let after = scan_journal_file(world, *number).unwrap_or_default();
     let lost_records =

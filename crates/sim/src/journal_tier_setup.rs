@@ -36,7 +36,7 @@ pub(crate) fn claim_bucket(
 }
 
 /// Reads the previous process's journal and passes its batches to the shard for replay.
-pub(crate) async fn restore_journal(
+pub(crate) async fn load_journal_for_replay(
     path: PathBuf,
     exists: &Cell<bool>,
     shards: &Shards,

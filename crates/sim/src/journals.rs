@@ -20,12 +20,12 @@ use corelog_io::{Disk, IoError, IoOp, Platform};
 use corelog_shard::{ControlError, Shards, Unavailable};
 use corelog_storage::{Journal, JournalConfig, JournalNotice, JournalStats, Recovered, Shared};
 
-use crate::actors::lift_faults;
+use crate::actors::clear_faults;
+use crate::coverage_probes::Probe;
 use crate::engine::{check_failure_has_injected_cause, incarnation, partition_id};
 use crate::handle::{AdminOperationError, classify_control_error, classify_open_error};
 use crate::journal_damage::{self, LostRecordsByJournal};
 use crate::params::{AccessPath, ProcessSetup};
-use crate::coverage_probes::Probe;
 use crate::world::World;
 
 const JOURNAL_DIR: &str = "/journal";
@@ -58,7 +58,7 @@ pub(crate) struct Journals {
     are_old_files_replaced: Cell<bool>,
 }
 
-pub(crate) fn path(number: u32) -> PathBuf {
+pub(crate) fn journal_path(number: u32) -> PathBuf {
     Path::new(JOURNAL_DIR).join(journal_file_name(number))
 }
 
@@ -160,7 +160,11 @@ impl Journals {
                     part.oracle.borrow_mut().allow_log_end_at_journal_loss();
                 }
                 if is_affected && !accepts_loss {
-                    let why = IoError::new(IoOp::Read, path(number), io::Error::other("in doubt"));
+                    let why = IoError::new(
+                        IoOp::Read,
+                        journal_path(number),
+                        io::Error::other("in doubt"),
+                    );
                     replay = replay.in_doubt(Arc::new(why));
                     part.is_blocked_by_journal_loss.set(true);
                 }
@@ -197,11 +201,15 @@ impl Journals {
             let failures = world.sim.disk().failures(IoOp::Read);
             let shard = number as usize % self.setup.shards;
             let read = match number {
-                SHARDLESS_JOURNAL_NUMBER => {
-                    direct.read(&path(number)).await.map_err(|error| classify_open_error(&error))
-                }
+                SHARDLESS_JOURNAL_NUMBER => direct
+                    .read(&journal_path(number))
+                    .await
+                    .map_err(|error| classify_open_error(&error)),
                 _ => {
-                    retry_while_busy(world, || self.shards.read_journal(shard, path(number))).await
+                    retry_while_busy(world, || {
+                        self.shards.read_journal(shard, journal_path(number))
+                    })
+                    .await
                 }
             };
             match read {
@@ -219,7 +227,7 @@ impl Journals {
                 Err(_) => break,
             }
             if tries == 3 {
-                lift_faults(world);
+                clear_faults(world);
             }
         }
         None
@@ -290,7 +298,7 @@ impl Journals {
             return Err(io_failure(error));
         }
         for number in journal_numbers_on_disk(world) {
-            disk.remove(&path(number)).await.map_err(io_failure)?;
+            disk.remove(&journal_path(number)).await.map_err(io_failure)?;
         }
         disk.sync_dir(dir).await.map_err(io_failure)?;
         world.journal_state.lost_records.take();
@@ -299,7 +307,7 @@ impl Journals {
             return Ok(());
         };
         for number in self.journal_numbers() {
-            let mut config = JournalConfig::new(path(number), bytes, rng.next_u64());
+            let mut config = JournalConfig::new(journal_path(number), bytes, rng.next_u64());
             config.shards = self.setup.shards as u32;
             config.direct_partitions = self.setup.journal_threshold;
             let create = || self.shards.create_journal(number as usize, config.clone());
@@ -337,7 +345,7 @@ impl Journals {
 
     /// Checks that, within a bounded time, the old files are replaced and every journal accepts
     /// batches. Call it once all faults have ended and no partition is poisoned.
-    pub(crate) async fn check_recovered(&self, world: &World) {
+    pub(crate) async fn check_usable_after_faults(&self, world: &World) {
         if self.shardless_journal.is_none() {
             return;
         }
@@ -375,7 +383,7 @@ impl Journals {
 
     /// Closes the journal shared by the partitions that the simulator calls directly instead of
     /// through a shard. It does not close the shards' own journals.
-    pub(crate) async fn close(&self, world: &World) {
+    pub(crate) async fn close_shardless_journal(&self, world: &World) {
         if let Some(direct) = &self.shardless_journal
             && let Err(error) = direct.close().await
         {

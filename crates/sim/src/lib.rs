@@ -12,10 +12,10 @@
 //! | the sequence of processes, and how each ends | `run` |
 //! | the tasks of a process | `actors`: producers, readers, consumers, operators and a fault injector |
 //! | damage to log and index files | `file_damage` |
-//! | how partitions are opened, purged and called through each API | `engine`, `purge`, `handle`, `offset_calls` |
+//! | how partitions are opened, purged and called through each API | `engine`, `purge`, `handle`, `consumer_offset_and_trim_calls` |
 //! | how journals are replayed, replaced and damaged | `journals`, `journal_damage` |
-//! | the checks | `oracle`; `idle` for an idle engine; `injected_faults` for errors, which all need a cause |
-//! | the rare states that the runs must reach | `probes` |
+//! | the checks | `oracle`; `idle_checks` for an idle engine; `injected_faults` for errors, which all need a cause |
+//! | the rare states that the runs must reach | `coverage_probes` |
 //! | the events that are printed for a failure | `history` |
 //! | the scenario for the replication primitives | `replica` |
 //! | the scenario for tiered storage | `tier` |
@@ -30,6 +30,8 @@
 mod actors;
 mod batches;
 mod campaign;
+mod consumer_offset_and_trim_calls;
+mod coverage_probes;
 mod engine;
 mod file_damage;
 mod handle;
@@ -39,10 +41,8 @@ mod injected_faults;
 mod journal_damage;
 mod journal_tier_setup;
 mod journals;
-mod consumer_offset_and_trim_calls;
 mod oracle;
 mod params;
-mod coverage_probes;
 mod purge;
 pub mod regressions;
 mod replica;

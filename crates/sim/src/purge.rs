@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use corelog_io::{Disk, IoError, Platform};
 
+use crate::coverage_probes::Probe;
 use crate::engine::{Engine, check_failure_has_injected_cause, incarnation, partition_dir};
 use crate::handle::AdminOperationError;
-use crate::coverage_probes::Probe;
 use crate::world::World;
 
 const TRASH_DIR: &str = "/trash";

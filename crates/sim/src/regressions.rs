@@ -9,10 +9,10 @@ use corelog_storage::{Ack, LogConfig, Retention, SEGMENT_BYTES_MIN};
 
 use crate::actors::{consumer_key, delete_segments, record_append_outcome};
 use crate::batches::{BatchSizes, ProducerBatch};
+use crate::consumer_offset_and_trim_calls::ConsumerOffsetOutcome;
 use crate::engine::Engine;
 use crate::file_damage;
 use crate::idle_checks::check_retention;
-use crate::consumer_offset_and_trim_calls::ConsumerOffsetOutcome;
 use crate::oracle::{Crash, OffsetValue};
 use crate::params::{AccessPath, FaultParams, Params};
 use crate::world::World;
@@ -70,7 +70,8 @@ pub fn check_failed_deletion_advances_log_start() {
     world.injected_faults.borrow_mut().record_error(IoOp::Remove, errno::EIO);
     world.sim.run(async {
         delete_segments(&world, 0, || u32::MAX).await;
-        let attempt = oracle.borrow_mut().record_offset_attempt(consumer, OffsetValue::At(0), 0);
+        let attempt =
+            oracle.borrow_mut().record_offset_update_attempt(consumer, OffsetValue::At(0), 0);
         let stored = world.handle(0).unwrap().store_offset(consumer, Some(0), Ack::Durable).await;
         assert!(matches!(stored, ConsumerOffsetOutcome::Ok(())), "{stored:?}");
         oracle.borrow_mut().record_offset_stored(consumer, attempt, true);

@@ -14,10 +14,11 @@ use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::Ack;
 
 use crate::actors::{
-    ActorSet, inject_recovery_faults, lift_faults, read_and_check_whole_log, record_append_outcome,
-    reopen,
+    ActorSet, clear_faults, inject_recovery_faults, read_and_check_whole_log,
+    record_append_outcome, reopen,
 };
 use crate::batches::ProducerBatch;
+use crate::coverage_probes::{CoverageCounts, Probe};
 use crate::engine::{Engine, check_failure_has_injected_cause};
 use crate::file_damage;
 use crate::handle::AppendOutcome;
@@ -27,7 +28,6 @@ use crate::journal_damage;
 use crate::journals;
 use crate::oracle::Crash;
 use crate::params::Params;
-use crate::coverage_probes::{CoverageCounts, Probe};
 use crate::purge;
 use crate::replica;
 use crate::world::World;
@@ -336,7 +336,8 @@ fn run_process_and_crash(world: &Rc<World>, rng: &mut Rng) {
         *part.handle.borrow_mut() = None;
         part.is_reopening.set(false);
         part.is_blocked_by_journal_loss.set(false);
-        part.had_read_faults.set(world.injected_faults.borrow().has_errors_in(IoOp::Read));
+        part.previous_process_had_read_faults
+            .set(world.injected_faults.borrow().has_errors_for_op(IoOp::Read));
         let mut oracle = part.oracle.borrow_mut();
         if world.is_fault_free() {
             oracle.mark_old_offsets_durable(now_us);
@@ -346,7 +347,7 @@ fn run_process_and_crash(world: &Rc<World>, rng: &mut Rng) {
         }
         oracle.record_crash(crash);
     }
-    lift_faults(world);
+    clear_faults(world);
     world.hash_disk_trace();
     if world.params.faults.index_damage {
         file_damage::corrupt_indexes(world, rng);
@@ -410,7 +411,7 @@ async fn run_process(world: &Rc<World>, opened: &Cell<bool>, rng: &mut Rng) {
         .journals
         .load_batches_for_replay(world, world.params.uses_journals && rng.chance(1, 2))
         .await;
-    if !open_all(world, &engine).await {
+    if !open_all_partitions(world, &engine).await {
         return;
     }
     opened.set(true);
@@ -441,7 +442,7 @@ async fn run_process(world: &Rc<World>, opened: &Cell<bool>, rng: &mut Rng) {
     }
     idle_checks::check_idle_state(world, &engine).await;
     if rng.chance(1, 2) {
-        close_all(world, &engine).await;
+        close_all_partitions(world, &engine).await;
     }
 }
 
@@ -494,13 +495,13 @@ async fn check_read_only_after_journal_loss(world: &Rc<World>, engine: &Engine, 
         }
     }
     if rng.chance(1, 2) {
-        close_all(world, engine).await;
+        close_all_partitions(world, engine).await;
     }
 }
 
 /// Opens all partitions, one at a time and before any actor starts. Returns false if one cannot be
 /// opened.
-async fn open_all(world: &World, engine: &Engine) -> bool {
+async fn open_all_partitions(world: &World, engine: &Engine) -> bool {
     for partition in 0..world.partitions.len() {
         let mut tries = 0;
         while let Err(error) = engine.open_partition(world, partition).await {
@@ -509,7 +510,7 @@ async fn open_all(world: &World, engine: &Engine) -> bool {
             }
             tries += 1;
             if tries == 5 {
-                lift_faults(world);
+                clear_faults(world);
             }
             if tries == OPEN_ATTEMPTS_MAX {
                 world.fail(format!("partition {partition} does not open: {error:?}"));
@@ -535,7 +536,7 @@ async fn stop_actors_and_check_liveness(
         world.sleep_us(5_000_000).await;
         engine.journals.record_stall_coverage(world).await;
     }
-    lift_faults(world);
+    clear_faults(world);
     let all = async {
         while actors.running_count() > 0 {
             world.sleep_us(1_000).await;
@@ -553,7 +554,7 @@ async fn stop_actors_and_check_liveness(
             return false;
         }
     }
-    engine.journals.check_recovered(world).await;
+    engine.journals.check_usable_after_faults(world).await;
     !world.has_failed()
 }
 
@@ -587,7 +588,7 @@ async fn append_until_success(
     }
 }
 
-async fn close_all(world: &World, engine: &Engine) {
+async fn close_all_partitions(world: &World, engine: &Engine) {
     for partition in 0..world.partitions.len() {
         if let Err(error) = engine.close_partition(world, partition).await {
             check_failure_has_injected_cause(world, partition, "close", &error);
@@ -602,7 +603,7 @@ async fn run_final_fault_free_process(world: &Rc<World>, rng: &mut Rng) {
     let engine = start_engine(world, rng);
     world.actors_should_stop.set(true);
     engine.journals.load_batches_for_replay(world, true).await;
-    if !open_all(world, &engine).await {
+    if !open_all_partitions(world, &engine).await {
         return;
     }
     replace_journals(world, &engine, rng).await;
@@ -611,8 +612,8 @@ async fn run_final_fault_free_process(world: &Rc<World>, rng: &mut Rng) {
         append_until_success(world, &engine, partition, rng).await;
         read_and_check_whole_log(world, partition, rng).await;
     }
-    engine.journals.check_recovered(world).await;
-    close_all(world, &engine).await;
+    engine.journals.check_usable_after_faults(world).await;
+    close_all_partitions(world, &engine).await;
     let mut files = journals::journal_numbers_on_disk(world).into_iter();
     if let Some(number) = files.find(|number| !journal_damage::is_journal_empty(world, *number)) {
         world.fail(format!("journal {number} is not empty after a clean close"));

@@ -12,13 +12,13 @@ use corelog_io::sim::{Rng, Sim, SimPlatform};
 use corelog_io::{Clock, IoOp, Platform};
 use corelog_storage::Watermarks;
 
+use crate::coverage_probes::{CoverageCounts, Probe};
 use crate::handle::{IoCause, PartitionHandle};
 use crate::history::History;
 use crate::injected_faults::InjectedFaults;
 use crate::journals::PersistentJournalState;
 use crate::oracle::{ObservedBounds, Oracle, Violation};
 use crate::params::{FaultParams, Params};
-use crate::coverage_probes::{CoverageCounts, Probe};
 
 /// The simulator's state for one partition.
 pub(crate) struct PartitionState {
@@ -43,7 +43,7 @@ pub(crate) struct PartitionState {
     pub(crate) saw_storage_full: Cell<bool>,
     /// Read errors were injected into the previous process. Its recovery may have skipped
     /// unreadable bytes and crashed before reporting that.
-    pub(crate) had_read_faults: Cell<bool>,
+    pub(crate) previous_process_had_read_faults: Cell<bool>,
     /// Recovery hit an error and opened the partition read-only.
     pub(crate) read_only: Cell<bool>,
     /// A damaged journal may have lost the partition's last batches, and the operator has not
@@ -90,7 +90,7 @@ impl World {
             has_retention_rule: Cell::new(false),
             poisoned: Cell::new(false),
             saw_storage_full: Cell::new(false),
-            had_read_faults: Cell::new(false),
+            previous_process_had_read_faults: Cell::new(false),
             read_only: Cell::new(false),
             is_blocked_by_journal_loss: Cell::new(false),
         };
@@ -137,7 +137,7 @@ impl World {
 
     /// Whether `cause` is a valid reason for the partition to be poisoned. That includes a recovery
     /// error that left it read-only, and an unaccepted journal loss.
-    pub(crate) fn may_poison(&self, partition: usize, cause: IoCause) -> bool {
+    pub(crate) fn is_valid_poisoning_cause(&self, partition: usize, cause: IoCause) -> bool {
         let injected_faults = self.injected_faults.borrow();
         let part = &self.partitions[partition];
         injected_faults.explains_poisoning(cause)

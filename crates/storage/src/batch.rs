@@ -68,7 +68,7 @@ pub struct AdmittedBatch {
     bytes: Bytes,
     scratch_pool: Option<Scratch>,
     is_stamped: bool,
-    required_position: Option<Position>,
+    required_incarnation_and_offset: Option<Position>,
 }
 
 /// The incarnation and offset at which a conditional append must be stored. It stays valid across
@@ -92,7 +92,7 @@ impl AdmittedBatch {
             bytes,
             scratch_pool: None,
             is_stamped: false,
-            required_position: None,
+            required_incarnation_and_offset: None,
         })
     }
 
@@ -109,7 +109,7 @@ impl AdmittedBatch {
             bytes,
             scratch_pool: scratch,
             is_stamped: false,
-            required_position: None,
+            required_incarnation_and_offset: None,
         })
     }
 
@@ -127,7 +127,7 @@ impl AdmittedBatch {
             bytes,
             scratch_pool: scratch,
             is_stamped: false,
-            required_position: None,
+            required_incarnation_and_offset: None,
         })
     }
 
@@ -148,15 +148,16 @@ impl AdmittedBatch {
     /// Makes the append conditional: the batch is stored at `position` or not at all.
     #[must_use]
     pub fn only_at(self, position: Position) -> Self {
-        AdmittedBatch { required_position: Some(position), ..self }
+        AdmittedBatch { required_incarnation_and_offset: Some(position), ..self }
     }
 
-    pub(crate) fn allows_offset(&self, offset: u64) -> bool {
-        self.required_position.is_none_or(|position| position.offset == offset)
+    pub(crate) fn matches_required_offset(&self, offset: u64) -> bool {
+        self.required_incarnation_and_offset.is_none_or(|position| position.offset == offset)
     }
 
-    pub(crate) fn allows_incarnation(&self, incarnation: impl FnOnce() -> u64) -> bool {
-        self.required_position.is_none_or(|position| position.incarnation == incarnation())
+    pub(crate) fn matches_required_incarnation(&self, incarnation: impl FnOnce() -> u64) -> bool {
+        self.required_incarnation_and_offset
+            .is_none_or(|position| position.incarnation == incarnation())
     }
 
     /// The batch's header, if the batch is already stamped and is to be stored verbatim.
@@ -188,7 +189,7 @@ impl AdmittedBatch {
         base_offset: u64,
         base_timestamp: u64,
     ) -> ([u8; BATCH_HEADER_LEN], BatchHeader, Bytes) {
-        assert!(self.allows_offset(base_offset), "the condition was checked");
+        assert!(self.matches_required_offset(base_offset), "the condition was checked");
         let header = self.admitted.stamp(u64::from(partition_id), base_offset, base_timestamp);
         let fields = *self.admitted.header();
         if let Some(scratch) = self.scratch_pool {

@@ -178,7 +178,7 @@ impl Condition {
     ];
 
     #[rustfmt::skip]
-    fn verdicts_and_remedy(self) -> ([Verdict; Operation::Retain as usize + 1], Remedy) {
+    fn verdict_per_operation_and_remedy(self) -> ([Verdict; Operation::Retain as usize + 1], Remedy) {
         use Remedy::{Operator, Reopen, Retry};
         let (ok, no) = (Verdict::Proceed, Verdict::Fail(self));
         let (read, next) = (Verdict::Wait(Event::BucketRead), Verdict::Wait(Event::Replaced));
@@ -205,12 +205,12 @@ impl Condition {
 
     /// Whether `operation` runs, waits or fails in this condition.
     pub fn verdict(self, operation: Operation) -> Verdict {
-        self.verdicts_and_remedy().0[operation as usize]
+        self.verdict_per_operation_and_remedy().0[operation as usize]
     }
 
     /// Returns how this condition is resolved.
     pub fn remedy(self) -> Remedy {
-        self.verdicts_and_remedy().1
+        self.verdict_per_operation_and_remedy().1
     }
 }
 
@@ -222,7 +222,7 @@ pub(crate) struct ConditionSet(u16);
 const _: () = assert!(Condition::ALL.len() <= u16::BITS as usize);
 
 impl ConditionSet {
-    pub(crate) fn with(self, condition: Condition, holds: bool) -> Self {
+    pub(crate) fn with_membership(self, condition: Condition, holds: bool) -> Self {
         let bit = 1 << condition as u16;
         ConditionSet(if holds { self.0 | bit } else { self.0 & !bit })
     }
@@ -247,7 +247,7 @@ impl ConditionSet {
         [DirectoryLost, JournalLost, Poisoned].into_iter().find(|it| self.contains(*it))
     }
 
-    pub(crate) fn verdict(self, operation: Operation) -> Verdict {
+    pub(crate) fn strictest_verdict(self, operation: Operation) -> Verdict {
         self.iter().map(|it| it.verdict(operation)).max().unwrap_or(Verdict::Proceed)
     }
 }
@@ -270,7 +270,7 @@ impl PartitionStatus {
     /// `Inner::set_condition` may call this.
     pub(crate) fn set(&self, condition: Condition, holds: bool) {
         if self.has_condition(condition) != holds {
-            self.conditions.update(|it| it.with(condition, holds));
+            self.conditions.update(|it| it.with_membership(condition, holds));
             self.changed.raise();
         }
     }
@@ -284,7 +284,7 @@ impl PartitionStatus {
     }
 
     pub(crate) fn verdict(&self, operation: Operation) -> Verdict {
-        self.conditions().verdict(operation)
+        self.conditions().strictest_verdict(operation)
     }
 
     #[inline]

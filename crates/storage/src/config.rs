@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn validation_checks_both_limits_of_each_option_and_names_it() {
+    fn an_option_outside_its_range_is_rejected_with_an_error_that_names_the_option() {
         type OptionSetter = fn(&mut LogConfig, u64);
         let options: &[(&str, OptionSetter, u64, u64)] = &[
             ("segment_size", |c, v| c.segment_bytes = v, SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX),

@@ -82,7 +82,7 @@ macro_rules! counts {
 
             /// The strictest verdict on `operation` among all conditions that hold.
             pub fn verdict(&self, operation: Operation) -> Verdict {
-                self.conditions.verdict(operation)
+                self.conditions.strictest_verdict(operation)
             }
 
             /// Returns only the cumulative counters.
@@ -167,7 +167,7 @@ impl PartitionCounters {
     }
 
     /// Returns a snapshot of the partition's own counters.
-    pub(crate) fn read(&self) -> Counts {
+    pub(crate) fn partition_snapshot(&self) -> Counts {
         self.partition.read()
     }
 }

@@ -4,7 +4,7 @@ use corelog_format::tier::{CATALOG_KEY, ObjectError};
 use corelog_io::IoError;
 use corelog_io::store::{StoreError, StoreErrorKind};
 
-const RECLAIM_ADVICE: &str = "run `corelog-broker tier claim` on its owner's data directory and restart that \
+const REGAIN_BUCKET_OWNERSHIP_ADVICE: &str = "run `corelog-broker tier claim` on its owner's data directory and restart that \
                        node, or run `corelog-broker tier take-over --keep-local` on a backup";
 
 /// Why an upload, a publication, an eviction or a deletion failed. Local data is not affected.
@@ -27,11 +27,11 @@ pub enum TierError {
     /// The bucket has no catalog, although one was expected.
     #[error(
         "the bucket has no object `{CATALOG_KEY}`; check its name and prefix, and that it is \
-         mounted; if the object is lost, {RECLAIM_ADVICE}"
+         mounted; if the object is lost, {REGAIN_BUCKET_OWNERSHIP_ADVICE}"
     )]
     NoCatalog,
     /// The catalog is damaged, and no manifest shows that this data directory owns the bucket.
-    #[error("the object `{CATALOG_KEY}` {why}; to replace it, {RECLAIM_ADVICE}")]
+    #[error("the object `{CATALOG_KEY}` {why}; to replace it, {REGAIN_BUCKET_OWNERSHIP_ADVICE}")]
     CatalogDamaged {
         /// The decoding error.
         why: ObjectError,

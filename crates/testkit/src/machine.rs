@@ -31,7 +31,7 @@ impl HarnessError {
 ///
 /// # Errors
 /// If it cannot be started or fails. The error includes its standard error.
-pub fn run(command: &mut Command) -> Result<String, HarnessError> {
+pub fn run_command(command: &mut Command) -> Result<String, HarnessError> {
     let doing = format!("run {command:?}");
     match command.output() {
         Err(error) => Err(HarnessError { action: doing, reason: error.to_string() }),

@@ -20,7 +20,7 @@ impl MountGuard {
     /// Runs `command` with `point` as its last argument.
     fn mount(&mut self, command: &[&str], point: &Path) {
         fs::create_dir_all(point).expect("the target is writable");
-        run(Command::new(command[0]).args(&command[1..]).arg(point));
+        run_command(Command::new(command[0]).args(&command[1..]).arg(point));
         self.mount_points_and_commands
             .push((point.to_owned(), command.iter().map(ToString::to_string).collect()));
     }
@@ -34,24 +34,28 @@ impl MountGuard {
             until("an unmount", obstacle, Option::is_none);
         }
         for (point, command) in &self.mount_points_and_commands {
-            run(Command::new(&command[0]).args(&command[1..]).arg(point));
+            run_command(Command::new(&command[0]).args(&command[1..]).arg(point));
         }
     }
 
     /// Shuts down the ext4 or XFS on the loop device without a flush, so that unsynced data is
     /// lost.
     pub fn cut_power(&self) {
-        run(Command::new("xfs_io")
-            .args(["-x", "-c", "shutdown"])
-            .arg(&self.mount_points_and_commands[0].0));
+        run_command(
+            Command::new("xfs_io")
+                .args(["-x", "-c", "shutdown"])
+                .arg(&self.mount_points_and_commands[0].0),
+        );
     }
 
     /// Aborts the journal of the ext4 on the loop device. It is then read-only, as after an error, until
     /// [`MountGuard::remount`].
     pub fn abort_ext4_journal(&self) {
-        run(Command::new("mount")
-            .args(["-o", "remount,abort"])
-            .arg(&self.mount_points_and_commands[0].0));
+        run_command(
+            Command::new("mount")
+                .args(["-o", "remount,abort"])
+                .arg(&self.mount_points_and_commands[0].0),
+        );
     }
 
     /// The numbers of reads, writes and flushes that the loop device has completed.
@@ -83,7 +87,7 @@ impl Drop for MountGuard {
 }
 
 /// Runs a program to completion and returns its trimmed standard output.
-pub fn run(command: &mut Command) -> String {
+pub fn run_command(command: &mut Command) -> String {
     let done = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let text = String::from_utf8_lossy(&done.stderr);
     assert!(done.status.success(), "this test needs root and loop devices: {command:?}: {text}");
@@ -111,10 +115,11 @@ pub fn mount_with_sector_size(
     file.set_len(mib << 20).expect("it is sparse");
     let size = sector.to_string();
     let mut losetup = Command::new("losetup");
-    let device = run(losetup.args(["--find", "--show", "--sector-size", &size]).arg(&image));
+    let device =
+        run_command(losetup.args(["--find", "--show", "--sector-size", &size]).arg(&image));
     let mut mounted =
         MountGuard { mount_points_and_commands: Vec::new(), loop_device: Some(device.clone()) };
-    run(Command::new(format!("mkfs.{kind}")).arg("-q").args(options).arg(&device));
+    run_command(Command::new(format!("mkfs.{kind}")).arg("-q").args(options).arg(&device));
     mounted.mount(&["mount", "-t", kind, &device], &point);
     (point, mounted)
 }
@@ -145,7 +150,7 @@ fn mount_overlay_on_ext4(dir: &Path, mib: u64, command: &[&str]) -> (PathBuf, Mo
         fs::create_dir(below.join(name)).expect("it is writable");
         format!("{name}dir={}", below.join(name).display())
     });
-    run(Command::new("sync").arg("-f").arg(&below));
+    run_command(Command::new("sync").arg("-f").arg(&below));
     let point = dir.join("overlay");
     mounted.mount(&[command, &["-o", &layers.join(",")]].concat(), &point);
     (point, mounted)
@@ -165,5 +170,5 @@ pub fn fill_free_space(path: &Path) {
 /// Makes `file` immutable, or mutable again. The kernel then refuses writes even through handles
 /// that are already open.
 pub fn set_immutable(file: &Path, immutable: bool) {
-    run(Command::new("chattr").arg(if immutable { "+i" } else { "-i" }).arg(file));
+    run_command(Command::new("chattr").arg(if immutable { "+i" } else { "-i" }).arg(file));
 }

@@ -34,7 +34,7 @@ const ALLOWED_CRATE_DEPENDENCIES: &[(&str, &[&str])] = &[
 ];
 
 /// Each heavy dependency, and the crates that may declare it, even for tests.
-const HEAVY_DEPENDENCIES: &[(&str, &[&str])] = &[
+const ALLOWED_USERS_OF_HEAVY_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("argon2", &["corelog-broker"]),
     ("async-task", &["corelog-runtime"]),
     ("aws-lc-rs", &["corelog-broker", "corelog-cluster"]),
@@ -111,7 +111,7 @@ fn declared_dependencies<'a>(manifest: &'a DeValue<'_>, text: &str) -> Vec<Depen
     found
 }
 
-/// Checks one manifest against [`ALLOWED_CRATE_DEPENDENCIES`] and [`HEAVY_DEPENDENCIES`].
+/// Checks one manifest against [`ALLOWED_CRATE_DEPENDENCIES`] and [`ALLOWED_USERS_OF_HEAVY_DEPENDENCIES`].
 pub(crate) fn forbidden_dependencies(path: &str, text: &str) -> Vec<Finding> {
     let manifest = parse(path, text);
     let declared = declared_dependencies(&manifest, text);
@@ -136,7 +136,8 @@ pub(crate) fn forbidden_dependencies(path: &str, text: &str) -> Vec<Finding> {
     for Dependency { name, line, is_dev, .. } in declared {
         let is_allowed = match lookup(ALLOWED_CRATE_DEPENDENCIES, name) {
             Some(_) => is_dev || name == host || allowed.contains(&name),
-            None => lookup(HEAVY_DEPENDENCIES, name).is_none_or(|users| users.contains(&host)),
+            None => lookup(ALLOWED_USERS_OF_HEAVY_DEPENDENCIES, name)
+                .is_none_or(|users| users.contains(&host)),
         };
         if !is_allowed {
             let what = format!("{package} may not depend on {name}; see {}", file!());
@@ -169,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upward_dependency_is_reported() {
+    fn a_dependency_on_a_higher_layer_crate_is_reported() {
         assert!(reported_lines("shard", "[dependencies]\ncorelog-io.workspace = true").is_empty());
         assert!(reported_lines("io", "[dev-dependencies]\ncorelog.workspace = true").is_empty());
         for table in ["dependencies", "build-dependencies", "target.'cfg(unix)'.dependencies"] {

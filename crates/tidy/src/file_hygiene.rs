@@ -6,7 +6,7 @@ use crate::source::{Source, starts_with_pattern};
 
 /// Reports a source file that does not start with `//!`. A fuzz target may start with
 /// `#![no_main]`.
-pub(crate) fn missing_header(source: &Source) -> Vec<Finding> {
+pub(crate) fn missing_module_doc_comment(source: &Source) -> Vec<Finding> {
     let Source { path, text, .. } = source;
     let mut findings = Vec::new();
     let is_fuzz_target = path.contains("/fuzz/") && text.starts_with("#![no_main]");
@@ -78,8 +78,9 @@ mod tests {
     use crate::finding::line_numbers;
 
     #[test]
-    fn a_missing_header_is_reported() {
-        let check = |path, text: &str| line_numbers(&missing_header(&Source::new(path, text)));
+    fn a_missing_module_doc_comment_is_reported() {
+        let check =
+            |path, text: &str| line_numbers(&missing_module_doc_comment(&Source::new(path, text)));
         assert!(check("a.rs", "//! x\n").is_empty());
         assert!(check("crates/a/fuzz/fuzz_targets/x.rs", "#![no_main]\n").is_empty());
         for text in ["", "// a\n", "//!\n", "#![no_main]\n", "\n//! a\n"] {

@@ -5,7 +5,7 @@ use crate::source::{Source, starts_with_pattern};
 
 /// Where storage may read a file's length: any number of times in a listed folder, and once in a
 /// listed file. Files are preallocated, so their length is not the end of their data.
-const FILE_LENGTH_READERS: &[&str] = &[
+const PATHS_ALLOWED_TO_READ_FILE_LENGTH: &[&str] = &[
     "recover/",             // determines the logical end of the data, which is not known yet
     "consumers/file.rs",    // bounds the read of a table that has its own length and checksum
     "dir/quarantine.rs",    // compares a quarantined copy, which is not preallocated
@@ -119,21 +119,21 @@ pub(crate) fn forbidden_io_in_recovery_phases(source: &Source) -> Vec<Finding> {
         .collect()
 }
 
-/// Checks that storage reads file lengths only in [`FILE_LENGTH_READERS`].
+/// Checks that storage reads file lengths only in [`PATHS_ALLOWED_TO_READ_FILE_LENGTH`].
 pub(crate) fn disallowed_file_length_reads(source: &Source) -> Vec<Finding> {
     let path = source.path.as_str();
     let Some(file) = path.strip_prefix("crates/storage/src/") else { return vec![] };
     let in_folder = |reader: &&str| reader.ends_with('/') && file.starts_with(reader);
-    if source.is_test() || FILE_LENGTH_READERS.iter().any(in_folder) {
+    if source.is_test() || PATHS_ALLOWED_TO_READ_FILE_LENGTH.iter().any(in_folder) {
         return vec![];
     }
-    let allowed = usize::from(FILE_LENGTH_READERS.contains(&file));
+    let allowed = usize::from(PATHS_ALLOWED_TO_READ_FILE_LENGTH.contains(&file));
     let non_test_code = source.without_test_items();
     let tokens = non_test_code.tokens();
     let length_reads = tokens.iter().enumerate().filter(|(i, token)| {
         starts_with_pattern(&tokens[*i..], ". len ( ) . await") || token.text == "metadata"
     });
-    let what = "a file's length is not the end of its data; see FILE_LENGTH_READERS";
+    let what = "a file's length is not the end of its data; see PATHS_ALLOWED_TO_READ_FILE_LENGTH";
     length_reads
         .skip(allowed)
         .map(|(_, token)| Finding::new(path, source.line_number_at(token.byte_position), what))

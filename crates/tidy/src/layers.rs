@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_to_a_higher_layer_is_reported() {
+    fn using_an_item_from_a_higher_layer_is_reported() {
         for text in [
             "use crate::high::X;",
             "fn f() { crate::high::g() }",

@@ -5,12 +5,12 @@
 //! module. This package depends on none of our crates, so it runs even when they do not compile.
 #![cfg(test)]
 
+mod cargo_manifest;
 mod file_hygiene;
 mod finding;
 mod io_isolation;
 mod known_failures;
 mod layers;
-mod cargo_manifest;
 mod markdown;
 mod repository;
 mod source;
@@ -39,15 +39,15 @@ fn repository_sources_and_documents_are_loaded() {
 
 #[test]
 fn manifests_declare_only_allowed_dependencies() {
-    let manifests = REPOSITORY.documents_ending_with("Cargo.toml");
+    let manifests = REPOSITORY.documents_with_path_suffix("Cargo.toml");
     assert_no_findings(
         manifests.flat_map(|file| cargo_manifest::forbidden_dependencies(&file.path, &file.text)),
     );
 }
 
 #[test]
-fn members_inherit_the_workspace_lints() {
-    let manifests = REPOSITORY.documents_ending_with("Cargo.toml");
+fn workspace_crates_inherit_the_workspace_lints() {
+    let manifests = REPOSITORY.documents_with_path_suffix("Cargo.toml");
     assert_no_findings(
         manifests.flat_map(|file| cargo_manifest::missing_workspace_lints(&file.path, &file.text)),
     );
@@ -80,7 +80,7 @@ fn only_allowlisted_storage_modules_query_file_lengths() {
 
 #[test]
 fn unsafe_code_is_documented() {
-    assert_no_findings(unsafe_list::list_mismatches(
+    assert_no_findings(unsafe_list::mismatches_with_documented_list(
         &REPOSITORY.sources,
         document("docs/unsafe.md"),
     ));
@@ -92,8 +92,8 @@ fn crates_that_need_no_unsafe_code_forbid_it() {
 }
 
 #[test]
-fn source_files_have_a_header() {
-    check_every_source(file_hygiene::missing_header);
+fn source_files_start_with_a_module_doc_comment() {
+    check_every_source(file_hygiene::missing_module_doc_comment);
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn no_file_contains_a_machine_specific_path_or_a_package_registry_host() {
 #[test]
 fn markdown_links_resolve() {
     let texts = |path: &str| REPOSITORY.document(path).map(String::from);
-    let pages = REPOSITORY.documents_ending_with(".md");
+    let pages = REPOSITORY.documents_with_path_suffix(".md");
     assert_no_findings(
         pages.flat_map(|file| markdown::broken_links(&file.path, &file.text, &exists, &texts)),
     );

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use crate::source::Source;
 
 /// A text file that is not Rust.
-pub(crate) struct Document {
+pub(crate) struct NonRustFile {
     pub(crate) path: String,
     pub(crate) text: String,
 }
@@ -17,7 +17,7 @@ pub(crate) struct Repository {
     /// Every Rust file.
     pub(crate) sources: Vec<Source>,
     /// Every other hand-written file: manifests, documents and scripts.
-    pub(crate) documents: Vec<Document>,
+    pub(crate) documents: Vec<NonRustFile>,
 }
 
 pub(crate) static REPOSITORY: LazyLock<Repository> = LazyLock::new(Repository::load);
@@ -36,7 +36,7 @@ impl Repository {
         for (name, is_folder) in sorted_entries(&repository_root().join(folder)) {
             let path = folder.join(&name);
             if is_folder {
-                if !is_generated(&name) && name != ".git" {
+                if !is_generated_folder(&name) && name != ".git" {
                     self.load_folder(&path);
                 }
                 continue;
@@ -52,7 +52,7 @@ impl Repository {
             if extension == "rs" {
                 self.sources.push(Source::new(&path, &text));
             } else {
-                self.documents.push(Document { path, text });
+                self.documents.push(NonRustFile { path, text });
             }
         }
     }
@@ -63,13 +63,16 @@ impl Repository {
         document.map(|document| document.text.as_str())
     }
 
-    pub(crate) fn documents_ending_with(&self, extension: &str) -> impl Iterator<Item = &Document> {
+    pub(crate) fn documents_with_path_suffix(
+        &self,
+        extension: &str,
+    ) -> impl Iterator<Item = &NonRustFile> {
         self.documents.iter().filter(move |document| document.path.ends_with(extension))
     }
 }
 
 /// Whether a folder with this name holds output of the build, the fuzzer or the benchmark.
-fn is_generated(name: &str) -> bool {
+fn is_generated_folder(name: &str) -> bool {
     ["target", "corpus", "artifacts", "coverage"].contains(&name) || name.ends_with(".tmp")
 }
 

@@ -1,13 +1,13 @@
 //! One Rust file as the rules see it: its text, and its code with comments and literals blanked.
 
-/// A Rust source file. Byte positions in `stripped_code` and `text` are the same.
+/// A Rust source file. Byte positions in `code_without_comments_or_literals` and `text` are the same.
 pub(crate) struct Source {
     /// The path relative to the repository root, with `/` as the separator.
     pub(crate) path: String,
     /// The unmodified contents.
     pub(crate) text: String,
     /// The text with comments and the insides of string and char literals turned into spaces.
-    pub(crate) stripped_code: String,
+    pub(crate) code_without_comments_or_literals: String,
 }
 
 /// A word or a single punctuation mark of the code, and its byte position.
@@ -34,7 +34,11 @@ impl Source {
             }
             at = end;
         }
-        Source { path: path.into(), text: text.into(), stripped_code: utf8(code) }
+        Source {
+            path: path.into(),
+            text: text.into(),
+            code_without_comments_or_literals: string_from_utf8(code),
+        }
     }
 
     /// The line number of a byte position, from 1.
@@ -43,7 +47,7 @@ impl Source {
     }
 
     pub(crate) fn tokens(&self) -> Vec<Token<'_>> {
-        tokens(&self.stripped_code)
+        tokens(&self.code_without_comments_or_literals)
     }
 
     /// Whether the whole file is compiled only for tests, examples, fuzzing or benchmarks.
@@ -56,7 +60,7 @@ impl Source {
 
     /// The same file without the items that are compiled for tests only.
     pub(crate) fn without_test_items(&self) -> Source {
-        let mut code = self.stripped_code.clone().into_bytes();
+        let mut code = self.code_without_comments_or_literals.clone().into_bytes();
         let tokens = self.tokens();
         for start in 0..tokens.len() {
             if !is_cfg_test(&tokens[start..]) {
@@ -66,7 +70,11 @@ impl Source {
             let end = item_body_range(&tokens, start).map_or(tokens.len() - 1, |(_, end)| end);
             replace_with_spaces(&mut code[tokens[start].byte_position..=tokens[end].byte_position]);
         }
-        Source { path: self.path.clone(), text: self.text.clone(), stripped_code: utf8(code) }
+        Source {
+            path: self.path.clone(),
+            text: self.text.clone(),
+            code_without_comments_or_literals: string_from_utf8(code),
+        }
     }
 }
 
@@ -218,7 +226,7 @@ fn replace_with_spaces(bytes: &mut [u8]) {
     bytes.iter_mut().filter(|byte| **byte != b'\n').for_each(|byte| *byte = b' ');
 }
 
-fn utf8(bytes: Vec<u8>) -> String {
+fn string_from_utf8(bytes: Vec<u8>) -> String {
     String::from_utf8(bytes).expect("whole characters are blanked")
 }
 
@@ -227,7 +235,7 @@ mod tests {
     use super::*;
 
     fn strip_comments_and_literals(text: &str) -> String {
-        Source::new("x.rs", text).stripped_code
+        Source::new("x.rs", text).code_without_comments_or_literals
     }
 
     #[test]
@@ -246,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn lifetimes_raw_identifiers_and_prefix_like_words_are_not_literals() {
+    fn lifetimes_and_identifiers_are_not_mistaken_for_the_start_of_a_literal() {
         for text in
             ["fn f<'a>(x: &'a str) -> &'a str { x }", "r#type + 1", "var + barb", "'a: loop {}"]
         {

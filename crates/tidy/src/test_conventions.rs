@@ -48,7 +48,7 @@ const SLEEP_CALL_PATTERNS: &[&str] = &[
 ];
 
 /// The tests of these crates run on the simulator, where only `thread::sleep` takes real time.
-const SIMULATED_CRATES: &[&str] =
+const CRATES_TESTED_IN_VIRTUAL_TIME: &[&str] =
     &["crates/io/", "crates/shard/", "crates/sim/", "crates/storage/"];
 
 /// The only file that may name the broker's executable.
@@ -82,7 +82,11 @@ pub(crate) fn unexpected_sleeps(
 /// The lines on which the test code of `source` pauses.
 fn lines_with_test_sleeps(source: &Source) -> Vec<usize> {
     let first_word = |pattern: &&'static str| pattern.split(' ').next().unwrap_or(pattern);
-    if !SLEEP_CALL_PATTERNS.iter().map(first_word).any(|word| source.stripped_code.contains(word)) {
+    if !SLEEP_CALL_PATTERNS
+        .iter()
+        .map(first_word)
+        .any(|word| source.code_without_comments_or_literals.contains(word))
+    {
         return vec![];
     }
     let path = &source.path;
@@ -91,9 +95,11 @@ fn lines_with_test_sleeps(source: &Source) -> Vec<usize> {
         || path.starts_with("crates/testkit/");
     let (tokens, non_test_code) = (source.tokens(), source.without_test_items());
     let is_test = |token: &Token<'_>| {
-        is_all_test || non_test_code.stripped_code.as_bytes()[token.byte_position] == b' '
+        is_all_test
+            || non_test_code.code_without_comments_or_literals.as_bytes()[token.byte_position]
+                == b' '
     };
-    let is_simulated = SIMULATED_CRATES.iter().any(|folder| path.starts_with(folder));
+    let is_simulated = CRATES_TESTED_IN_VIRTUAL_TIME.iter().any(|folder| path.starts_with(folder));
     let is_pause = |i: &usize| {
         let rest = &tokens[*i..];
         if is_simulated {

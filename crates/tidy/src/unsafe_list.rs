@@ -6,7 +6,7 @@ use crate::finding::Finding;
 use crate::source::{Source, starts_with_pattern};
 
 /// The crates that must forbid unsafe code at their root, so that no module can opt in.
-const SAFE_CRATES: &[&str] = &["format", "storage", "shard", "engine"];
+const CRATES_FORBIDDING_UNSAFE: &[&str] = &["format", "storage", "shard", "engine"];
 
 /// The line of a file's first unsafe code, or of an attribute that allows it.
 pub(crate) fn first_unsafe_line(source: &Source) -> Option<usize> {
@@ -27,7 +27,7 @@ pub(crate) fn listed_files(document: &str) -> BTreeSet<String> {
 }
 
 /// Checks that the document lists exactly the files that contain unsafe code.
-pub(crate) fn list_mismatches(sources: &[Source], document: &str) -> Vec<Finding> {
+pub(crate) fn mismatches_with_documented_list(sources: &[Source], document: &str) -> Vec<Finding> {
     let listed = listed_files(document);
     let mut findings = Vec::new();
     let mut seen = BTreeSet::new();
@@ -49,10 +49,12 @@ pub(crate) fn list_mismatches(sources: &[Source], document: &str) -> Vec<Finding
     findings
 }
 
-/// Checks that the root of each crate in [`SAFE_CRATES`] has `#![forbid(unsafe_code)]`. A crate
+/// Checks that the root of each crate in [`CRATES_FORBIDDING_UNSAFE`] has `#![forbid(unsafe_code)]`. A crate
 /// without code is exempt.
 pub(crate) fn missing_forbid_attribute(source: &Source) -> Vec<Finding> {
-    let is_root = SAFE_CRATES.iter().any(|name| source.path == format!("crates/{name}/src/lib.rs"));
+    let is_root = CRATES_FORBIDDING_UNSAFE
+        .iter()
+        .any(|name| source.path == format!("crates/{name}/src/lib.rs"));
     let tokens = source.tokens();
     let forbids = (0..tokens.len())
         .any(|i| starts_with_pattern(&tokens[i..], "# ! [ forbid ( unsafe_code )"));
@@ -71,14 +73,14 @@ mod tests {
 
     fn reported_paths(files: &[(&str, &str)]) -> Vec<String> {
         let sources: Vec<_> = files.iter().map(|(path, text)| Source::new(path, text)).collect();
-        list_mismatches(&sources, SAMPLE_UNSAFE_DOC)
+        mismatches_with_documented_list(&sources, SAMPLE_UNSAFE_DOC)
             .into_iter()
             .map(|finding| finding.path)
             .collect()
     }
 
     #[test]
-    fn a_list_that_matches_the_sources_passes() {
+    fn nothing_is_reported_if_exactly_the_files_with_unsafe_code_are_listed() {
         assert!(
             reported_paths(&[("a.rs", "unsafe { f() }"), ("c.rs", "// unsafe\n\"unsafe\"")])
                 .is_empty()

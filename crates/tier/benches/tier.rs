@@ -44,8 +44,9 @@ fn main() {
         bench.measure_memory();
     }
     if wanted("speed") {
-        let rounds: Vec<[f64; 3]> =
-            (0..ROUNDS).map(|round| bench.measure_throughput_ratios(round % 2 == 0)).collect();
+        let rounds: Vec<[f64; 3]> = (0..ROUNDS)
+            .map(|round| bench.measure_throughput_relative_to_raw_store(round % 2 == 0))
+            .collect();
         for (at, name) in
             ["upload / plain", "read / streamed", "read / in ranges"].into_iter().enumerate()
         {
@@ -199,7 +200,7 @@ impl Bench {
 
     /// Returns the ratios of the upload and sequential read throughput to those of plain
     /// `object_store`.
-    fn measure_throughput_ratios(&self, is_baseline_first: bool) -> [f64; 3] {
+    fn measure_throughput_relative_to_raw_store(&self, is_baseline_first: bool) -> [f64; 3] {
         let first = is_baseline_first.then(|| self.measure_raw_store_throughput());
         let dir = temp_dir();
         let (engine, client) = open_engine(dir.path(), None);

@@ -23,7 +23,7 @@ const ERROR_CAUSE_CHARS_MAX: usize = 400;
 
 pub(crate) struct Backend {
     pub(crate) location_name: String,
-    objects: Arc<dyn ObjectStore>,
+    object_store: Arc<dyn ObjectStore>,
     prefix: Path,
     /// The root path, if the store is a local directory.
     local_root_dir: Option<PathBuf>,
@@ -66,7 +66,7 @@ impl Backend {
         };
         Ok(Backend {
             location_name: location.url_without_parameters(),
-            objects,
+            object_store: objects,
             prefix,
             local_root_dir: root,
             opened_at: SystemTime::now(),
@@ -75,7 +75,7 @@ impl Backend {
         })
     }
 
-    pub(crate) fn is_directory(&self) -> bool {
+    pub(crate) fn is_local_directory(&self) -> bool {
         self.local_root_dir.is_some()
     }
 
@@ -103,7 +103,7 @@ impl Backend {
         let path = self.object_path(key);
         let object = match &self.downloader {
             Some(downloader) => downloader.start_hedged_get(&path, None).await?,
-            None => self.objects.get(&path).await?,
+            None => self.object_store.get(&path).await?,
         };
         if object.meta.size > WHOLE_OBJECT_BYTES_MAX {
             return Err(generic_error(format!(
@@ -128,7 +128,11 @@ impl Backend {
         version.map(Version).ok_or_else(|| generic_error("the server sent no ETag"))
     }
 
-    pub(crate) async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Bytes, Error> {
+    pub(crate) async fn get_range_clamped_to_object(
+        &self,
+        key: &str,
+        range: Range<u64>,
+    ) -> Result<Bytes, Error> {
         let path = self.object_path(key);
         match self.read_range(&path, range.clone()).await {
             // The backend refuses a range that begins at or after the end of the object. Return no
@@ -136,7 +140,7 @@ impl Backend {
             Err(error @ Error::Generic { .. })
                 if error.to_string().to_lowercase().contains("range") =>
             {
-                let len = self.objects.head(&path).await?.size;
+                let len = self.object_store.head(&path).await?.size;
                 if len <= range.start { Ok(Bytes::new()) } else { Err(error) }
             }
             result => result,
@@ -150,7 +154,7 @@ impl Backend {
                     .read_body(path, downloader.start_hedged_get(path, Some(range)).await?)
                     .await
             }
-            None => self.objects.get_range(path, range).await,
+            None => self.object_store.get_range(path, range).await,
         }
     }
 
@@ -161,10 +165,10 @@ impl Backend {
             is_record.then(|| directory::lock_parent_dir(object)).transpose()
         };
         let _lock = self.run_if_local_store(key, lock).await?;
-        self.objects.put(&self.object_path(key), bytes.into()).await.map(drop)
+        self.object_store.put(&self.object_path(key), bytes.into()).await.map(drop)
     }
 
-    pub(crate) async fn put_if(
+    pub(crate) async fn put_if_version_matches(
         &self,
         key: &str,
         bytes: Bytes,
@@ -180,8 +184,10 @@ impl Backend {
                 PutMode::Update(UpdateVersion { e_tag: Some(e_tag), version: None })
             };
             let mode = expected.map_or(PutMode::Create, update);
-            let written =
-                self.objects.put_opts(&self.object_path(key), bytes.into(), mode.into()).await?;
+            let written = self
+                .object_store
+                .put_opts(&self.object_path(key), bytes.into(), mode.into())
+                .await?;
             return self.object_version(&[], written.e_tag);
         }
         let is_at_top = !key.contains('/');
@@ -206,7 +212,7 @@ impl Backend {
         }
         let version = self.object_version(&bytes, None)?;
         self.run_if_local_store(key, |root, _| directory::check_mounted(root)).await?;
-        self.objects.put(&self.object_path(key), bytes.into()).await.map(|_| version)
+        self.object_store.put(&self.object_path(key), bytes.into()).await.map(|_| version)
     }
 
     pub(crate) async fn start_multipart_upload(
@@ -214,7 +220,7 @@ impl Backend {
         key: &str,
     ) -> Result<Box<dyn MultipartUpload>, Error> {
         self.run_if_local_store(key, |root, _| directory::check_mounted(root)).await?;
-        self.objects.put_multipart(&self.object_path(key)).await
+        self.object_store.put_multipart(&self.object_path(key)).await
     }
 
     pub(crate) async fn remove_unfinished_writes(&self, generation: u64) -> Result<(), Error> {
@@ -227,7 +233,7 @@ impl Backend {
     }
 
     pub(crate) async fn delete(&self, key: &str) -> Result<(), Error> {
-        match self.objects.delete(&self.object_path(key)).await {
+        match self.object_store.delete(&self.object_path(key)).await {
             Err(Error::NotFound { .. }) => Ok(()),
             result => result,
         }
@@ -243,7 +249,7 @@ impl Backend {
         let relative = |path: &Path| {
             path.as_ref().get(skipped..).unwrap_or_default().trim_start_matches('/').to_owned()
         };
-        let listed = self.objects.list(Some(&self.object_path(directory)));
+        let listed = self.object_store.list(Some(&self.object_path(directory)));
         listed.map_ok(|object| (relative(&object.location), object.size)).try_collect().await
     }
 

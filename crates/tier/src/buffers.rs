@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 /// The buffer lengths that are pooled. A pooled buffer's capacity is a multiple of
 /// `CAPACITY_STEP_BYTES`.
-const POOLED_LENGTHS: std::ops::RangeInclusive<usize> = 2 << 20..=6 << 20;
+const POOLED_BUFFER_SIZE_RANGE: std::ops::RangeInclusive<usize> = 2 << 20..=6 << 20;
 const CAPACITY_STEP_BYTES: usize = 512 << 10;
 const IDLE_BUFFERS_MAX: usize = 4;
 
@@ -18,7 +18,7 @@ pub(crate) struct BufferPool(Arc<Mutex<Vec<Vec<u8>>>>);
 impl BufferPool {
     /// Returns an empty buffer with capacity for `len` bytes.
     pub(crate) fn take(&self, len: usize) -> Vec<u8> {
-        if !POOLED_LENGTHS.contains(&len) {
+        if !POOLED_BUFFER_SIZE_RANGE.contains(&len) {
             return Vec::with_capacity(len);
         }
         let (mut idle, capacity) = (self.idle_buffers(), len.next_multiple_of(CAPACITY_STEP_BYTES));
@@ -31,7 +31,7 @@ impl BufferPool {
     /// Wraps `buffer` in `Bytes`. A buffer of a pooled length returns to the pool when the last
     /// reference is dropped.
     pub(crate) fn wrap_in_bytes(&self, buffer: Vec<u8>) -> Bytes {
-        match POOLED_LENGTHS.contains(&buffer.len()) {
+        match POOLED_BUFFER_SIZE_RANGE.contains(&buffer.len()) {
             true => Bytes::from_owner(PooledBuffer { buffer, pool: self.clone() }),
             false => buffer.into(),
         }

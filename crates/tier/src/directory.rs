@@ -88,7 +88,7 @@ fn add_path_to_error(path: &Path, error: &io::Error) -> io::Error {
 /// Calls `visit` with the key and path of each entry of `dir`. It descends only into partition
 /// directories, whose names are numbers. Other directories, such as `lost+found`, may be unreadable
 /// or huge.
-fn walk(
+fn visit_store_entries(
     root: &Path,
     dir: &Path,
     visit: &mut impl FnMut(&str, &Path) -> io::Result<()>,
@@ -106,7 +106,7 @@ fn walk(
         let path = entry.map_err(|error| add_path_to_error(dir, &error))?.path();
         let Some(key) = path.strip_prefix(root).ok().and_then(Path::to_str) else { continue };
         if is_number(key) {
-            walk(root, &path, visit)?;
+            visit_store_entries(root, &path, visit)?;
         }
         visit(key, &path).map_err(|error| add_path_to_error(&path, &error))?;
     }
@@ -117,7 +117,7 @@ fn walk(
 /// the entry is named like an object that Corelog writes.
 pub(crate) fn list_keys_and_sizes(root: &Path, dir: &Path) -> io::Result<Vec<(String, u64)>> {
     let mut objects = Vec::new();
-    walk(root, dir, &mut |key, path| {
+    visit_store_entries(root, dir, &mut |key, path| {
         let is_ours = || is_metadata_key(key) || generation_of_key(key).is_some();
         match fs::metadata(path) {
             Ok(file) if file.is_file() && final_key_of_temp_file(key).is_none() => {
@@ -141,7 +141,7 @@ pub(crate) fn remove_unfinished_writes(
     generation: u64,
     opened: SystemTime,
 ) -> io::Result<()> {
-    walk(root, root, &mut |key, path| {
+    visit_store_entries(root, root, &mut |key, path| {
         let Some(target) = final_key_of_temp_file(key) else { return Ok(()) };
         // Keep files that were modified since the store was opened, even if their key has an
         // earlier generation: this run may be rewriting the index of a segment that an earlier run

@@ -18,7 +18,7 @@ use url::Url;
 /// `region=NAME`, and `credentials=role`: see [`Store::open`](crate::Store::open).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Location {
-    text: String,
+    url: String,
     pub(crate) kind: LocationKind,
 }
 
@@ -34,7 +34,7 @@ pub(crate) struct Bucket {
     pub(crate) prefix: Path,
     pub(crate) endpoint: Option<String>,
     pub(crate) region: Option<String>,
-    pub(crate) uses_role: bool,
+    pub(crate) uses_iam_role: bool,
 }
 
 /// The reason why a store cannot be opened. The message never repeats the URL, which may hold a
@@ -104,7 +104,7 @@ impl FromStr for Location {
             // path, because it is more likely a bucket's name.
             _ => return Err(OpenError::Url("expected s3://bucket/prefix, /path or ./path")),
         };
-        Ok(Location { text: text.to_owned(), kind })
+        Ok(Location { url: text.to_owned(), kind })
     }
 }
 
@@ -122,7 +122,7 @@ fn parse_bucket(url: &Url) -> Result<Bucket, OpenError> {
         match &*key {
             "endpoint" => bucket.endpoint = Some(parse_endpoint(&value)?),
             "region" if is_word(&value) => bucket.region = Some(value.into_owned()),
-            "credentials" if value == "role" => bucket.uses_role = true,
+            "credentials" if value == "role" => bucket.uses_iam_role = true,
             _ => {
                 let known = "the parameters are endpoint=URL, region=NAME and credentials=role";
                 return Err(OpenError::Url(known));
@@ -145,7 +145,7 @@ pub(crate) fn parse_endpoint(text: &str) -> Result<String, OpenError> {
 
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
+        f.write_str(&self.url)
     }
 }
 

@@ -49,7 +49,9 @@ pub(crate) fn build_client(
         let Some(key) = key.ok().filter(|_| !value.is_empty()) else { continue };
         // If the URL requests an IAM role, skip static access keys, because the client would prefer
         // them to the role.
-        if bucket.uses_role && matches!(key, Key::AccessKeyId | Key::SecretAccessKey | Key::Token) {
+        if bucket.uses_iam_role
+            && matches!(key, Key::AccessKeyId | Key::SecretAccessKey | Key::Token)
+        {
             continue;
         }
         if !value.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()) {
@@ -67,7 +69,7 @@ pub(crate) fn build_client(
     let has = |key| builder.get_config_value(&key).is_some();
     // Without access keys the client would query the instance metadata service for credentials.
     // That is allowed only if the URL requests a role.
-    if !(bucket.uses_role || (has(Key::AccessKeyId) && has(Key::SecretAccessKey))) {
+    if !(bucket.uses_iam_role || (has(Key::AccessKeyId) && has(Key::SecretAccessKey))) {
         return Err(OpenError::NoCredentials);
     }
     let inherited =

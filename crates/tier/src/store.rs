@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use crate::backend::{Backend, generic_error};
 use crate::location::{Location, OpenError};
 use crate::upload::PartUploader;
-use crate::upload_window::UploadWindow;
+use crate::upload_window::UploadCongestionWindow;
 
 /// The maximum number of requests in flight, each with a connection. Reads for polls have their own
 /// limit, so they do not wait for uploads.
@@ -34,9 +34,9 @@ const TRANSFER_BYTES_PER_SECOND_MIN: u64 = 64 << 10;
 /// The size that is assumed when computing the timeout of a request whose size is unknown: a
 /// listing, the read of a whole object, or the completion of a multipart upload.
 pub(crate) const UNKNOWN_TRANSFER_BYTES_ESTIMATE: u64 = 4 << 20;
-/// Uploads below this length bypass the [`UploadWindow`]. The window estimates the bandwidth from
+/// Uploads below this length bypass the [`UploadCongestionWindow`]. The window estimates the bandwidth from
 /// the duration of uploads, and that of a small upload reflects only the latency.
-const THROTTLED_UPLOAD_BYTES_MIN: usize = 64 << 10;
+const UPLOAD_THROTTLING_THRESHOLD_BYTES: usize = 64 << 10;
 /// How long a request may wait for a connection. It also limits the wait for space in the upload
 /// window, but that wait is extended for as long as other uploads keep succeeding.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(200);
@@ -47,19 +47,19 @@ const CLI_TOOL_S3_RETRIES: usize = 50;
 
 /// The kind of a request, and the number of bytes that it transfers.
 #[derive(Clone, Copy)]
-pub(crate) enum TransferBytes {
+pub(crate) enum RequestKindAndBytes {
     /// A read for a poll.
-    Fetch(u64),
+    ReadForPoll(u64),
     /// The upload of a segment, an index or one part of a multipart upload.
     Upload(usize),
     Other(u64),
 }
 
-impl TransferBytes {
+impl RequestKindAndBytes {
     fn timeout(self) -> Duration {
         let bytes = match self {
-            TransferBytes::Fetch(bytes) | TransferBytes::Other(bytes) => bytes,
-            TransferBytes::Upload(bytes) => bytes as u64,
+            RequestKindAndBytes::ReadForPoll(bytes) | RequestKindAndBytes::Other(bytes) => bytes,
+            RequestKindAndBytes::Upload(bytes) => bytes as u64,
         };
         BASE_REQUEST_TIMEOUT
             + Duration::from_secs(bytes.min(WHOLE_OBJECT_BYTES_MAX) / TRANSFER_BYTES_PER_SECOND_MIN)
@@ -69,15 +69,15 @@ impl TransferBytes {
 /// An object store. Clones share its threads, which end with the last of them.
 #[derive(Clone)]
 pub struct Store {
-    inner: Arc<SharedState>,
+    inner: Arc<StoreInner>,
 }
 
-struct SharedState {
+struct StoreInner {
     backend: Arc<Backend>,
     runtime: Handle,
     read_permits: Arc<Semaphore>,
     write_permits: Arc<Semaphore>,
-    upload_window: Arc<UploadWindow>,
+    upload_window: Arc<UploadCongestionWindow>,
     /// Dropping this sender stops the runtime's threads.
     _stop_runtime_on_drop: tokio::sync::oneshot::Sender<()>,
 }
@@ -93,7 +93,7 @@ impl Store {
     /// # Errors
     /// See [`OpenError`].
     pub fn open(url: &str) -> Result<Store, OpenError> {
-        Store::open_with(url, environment())
+        Store::open_with(url, environment_variables())
     }
 
     /// As [`Store::open`], for a tool that does not retry by itself. A request to S3 is repeated for about 20 s while
@@ -102,7 +102,7 @@ impl Store {
     /// # Errors
     /// See [`OpenError`].
     pub fn open_retrying(url: &str) -> Result<Store, OpenError> {
-        Store::start(url, environment(), CLI_TOOL_S3_RETRIES)
+        Store::start(url, environment_variables(), CLI_TOOL_S3_RETRIES)
     }
 
     /// As [`Store::open`], with `variables` in place of the environment.
@@ -145,9 +145,9 @@ impl Store {
             Semaphore::new(READS_IN_FLIGHT_MAX).into(),
             Semaphore::new(WRITES_IN_FLIGHT_MAX).into(),
         );
-        let window = Arc::new(UploadWindow::new());
+        let window = Arc::new(UploadCongestionWindow::new());
         Ok(Store {
-            inner: Arc::new(SharedState {
+            inner: Arc::new(StoreInner {
                 backend,
                 runtime: handle,
                 read_permits,
@@ -163,15 +163,15 @@ impl Store {
         &self,
         verb: &'static str,
         key: &str,
-        transfer: TransferBytes,
+        transfer: RequestKindAndBytes,
         work: impl FnOnce(Arc<Backend>, String) -> F + Send + 'static,
     ) -> Request<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, object_store::Error>> + Send,
     {
-        let SharedState { backend, runtime, read_permits, write_permits, .. } = &*self.inner;
-        let permits = Arc::clone(if matches!(transfer, TransferBytes::Fetch(_)) {
+        let StoreInner { backend, runtime, read_permits, write_permits, .. } = &*self.inner;
+        let permits = Arc::clone(if matches!(transfer, RequestKindAndBytes::ReadForPoll(_)) {
             read_permits
         } else {
             write_permits
@@ -183,7 +183,7 @@ impl Store {
             let failed = |error| backend.store_error(verb, &key, &error);
             let timeout_error = || Err(failed(generic_error("timed out")));
             let slot = match transfer {
-                TransferBytes::Upload(bytes @ THROTTLED_UPLOAD_BYTES_MIN..) => {
+                RequestKindAndBytes::Upload(bytes @ UPLOAD_THROTTLING_THRESHOLD_BYTES..) => {
                     let Some(slot) = window.reserve(bytes, QUEUE_TIMEOUT).await else {
                         return drop(done.send(timeout_error()));
                     };
@@ -205,7 +205,7 @@ impl Store {
             // A write to a local directory cannot be cancelled, and dropping `work` would release
             // its file lock while the write continues. So wait for it even after the timeout was
             // reported.
-            if has_timed_out && backend.is_directory() {
+            if has_timed_out && backend.is_local_directory() {
                 let _ = work.await;
             }
         });
@@ -220,7 +220,7 @@ impl Store {
     }
 }
 
-fn environment() -> impl Iterator<Item = (String, String)> {
+fn environment_variables() -> impl Iterator<Item = (String, String)> {
     std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
 }
@@ -238,37 +238,40 @@ impl ObjectStore for Store {
         self.spawn_request(
             "read",
             key,
-            TransferBytes::Other(UNKNOWN_TRANSFER_BYTES_ESTIMATE),
+            RequestKindAndBytes::Other(UNKNOWN_TRANSFER_BYTES_ESTIMATE),
             async |backend, key| backend.get(&key).await,
         )
     }
 
     fn get_range(&self, key: &str, range: Range<u64>) -> Request<Bytes> {
-        let transfer = TransferBytes::Fetch(range.end.saturating_sub(range.start));
+        let transfer = RequestKindAndBytes::ReadForPoll(range.end.saturating_sub(range.start));
         self.spawn_request("fetch", key, transfer, async |backend, key| {
-            backend.get_range(&key, range).await
+            backend.get_range_clamped_to_object(&key, range).await
         })
     }
 
     fn put(&self, key: &str, bytes: Bytes) -> Request<()> {
-        let transfer = TransferBytes::Upload(bytes.len());
+        let transfer = RequestKindAndBytes::Upload(bytes.len());
         self.spawn_request("write", key, transfer, async |backend, key| {
             backend.put(&key, bytes).await
         })
     }
 
     fn put_if(&self, key: &str, bytes: Bytes, expected: Option<&Version>) -> Request<Version> {
-        let (expected, transfer) = (expected.cloned(), TransferBytes::Other(bytes.len() as u64));
+        let (expected, transfer) =
+            (expected.cloned(), RequestKindAndBytes::Other(bytes.len() as u64));
         self.spawn_request("write", key, transfer, async |backend, key| {
-            backend.put_if(&key, bytes, expected).await
+            backend.put_if_version_matches(&key, bytes, expected).await
         })
     }
 
     fn upload(&self, key: &str) -> Request<Box<dyn Upload>> {
-        let begun =
-            self.spawn_request("write", key, TransferBytes::Other(0), async |backend, key| {
-                backend.start_multipart_upload(&key).await
-            });
+        let begun = self.spawn_request(
+            "write",
+            key,
+            RequestKindAndBytes::Other(0),
+            async |backend, key| backend.start_multipart_upload(&key).await,
+        );
         let (store, key) = (self.clone(), key.to_owned());
         Box::pin(async move {
             Ok(Box::new(PartUploader::new(store, key, begun.await?)) as Box<dyn Upload>)
@@ -276,7 +279,7 @@ impl ObjectStore for Store {
     }
 
     fn delete(&self, key: &str) -> Request<()> {
-        self.spawn_request("delete", key, TransferBytes::Other(0), async |backend, key| {
+        self.spawn_request("delete", key, RequestKindAndBytes::Other(0), async |backend, key| {
             backend.delete(&key).await
         })
     }
@@ -285,7 +288,7 @@ impl ObjectStore for Store {
         self.spawn_request(
             "list",
             directory,
-            TransferBytes::Other(UNKNOWN_TRANSFER_BYTES_ESTIMATE),
+            RequestKindAndBytes::Other(UNKNOWN_TRANSFER_BYTES_ESTIMATE),
             async |backend, key| backend.list(&key).await,
         )
     }
@@ -294,7 +297,7 @@ impl ObjectStore for Store {
         self.spawn_request(
             "clean",
             "",
-            TransferBytes::Other(UNKNOWN_TRANSFER_BYTES_ESTIMATE),
+            RequestKindAndBytes::Other(UNKNOWN_TRANSFER_BYTES_ESTIMATE),
             async move |backend, _| backend.remove_unfinished_writes(generation).await,
         )
     }
@@ -320,17 +323,22 @@ mod tests {
         let start = |_| {
             let running = Arc::clone(&running);
             // Block this thread, as hashing does, until all requests have started.
-            store.spawn_request("write", "key", TransferBytes::Upload(0), async move |_, _| {
-                let (mut count, changed) = (running.0.lock().unwrap(), &running.1);
-                *count += 1;
-                changed.notify_all();
-                Ok(*changed
-                    .wait_timeout_while(count, BASE_REQUEST_TIMEOUT / 3, |it| {
-                        *it < worker_thread_count()
-                    })
-                    .unwrap()
-                    .0)
-            })
+            store.spawn_request(
+                "write",
+                "key",
+                RequestKindAndBytes::Upload(0),
+                async move |_, _| {
+                    let (mut count, changed) = (running.0.lock().unwrap(), &running.1);
+                    *count += 1;
+                    changed.notify_all();
+                    Ok(*changed
+                        .wait_timeout_while(count, BASE_REQUEST_TIMEOUT / 3, |it| {
+                            *it < worker_thread_count()
+                        })
+                        .unwrap()
+                        .0)
+                },
+            )
         };
         for request in (0..worker_thread_count()).map(start).collect::<Vec<_>>() {
             assert_eq!(futures_lite::future::block_on(request).unwrap(), worker_thread_count());

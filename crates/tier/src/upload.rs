@@ -4,7 +4,7 @@ use bytes::Bytes;
 use corelog_io::store::{Request, Upload};
 use object_store::MultipartUpload;
 
-use crate::store::{Store, TransferBytes, UNKNOWN_TRANSFER_BYTES_ESTIMATE};
+use crate::store::{RequestKindAndBytes, Store, UNKNOWN_TRANSFER_BYTES_ESTIMATE};
 
 pub(crate) struct PartUploader {
     store: Store,
@@ -21,7 +21,7 @@ impl PartUploader {
 
 impl Upload for PartUploader {
     fn part(&mut self, bytes: Bytes) -> Request<()> {
-        let transfer = TransferBytes::Upload(bytes.len());
+        let transfer = RequestKindAndBytes::Upload(bytes.len());
         // `put_part` assigns the part number now, and its future sends the part later.
         let part = self.upload.as_mut().expect("finishing consumes it").put_part(bytes.into());
         self.store.spawn_request("write", &self.key, transfer, |_, _| part)
@@ -32,7 +32,7 @@ impl Upload for PartUploader {
         self.store.spawn_request(
             "write",
             &self.key,
-            TransferBytes::Other(UNKNOWN_TRANSFER_BYTES_ESTIMATE),
+            RequestKindAndBytes::Other(UNKNOWN_TRANSFER_BYTES_ESTIMATE),
             async move |_, _| {
                 let completed = upload.complete().await.map(drop);
                 if completed.is_err() {
@@ -50,7 +50,7 @@ impl Drop for PartUploader {
             drop(self.store.spawn_request(
                 "abort",
                 &self.key,
-                TransferBytes::Other(0),
+                RequestKindAndBytes::Other(0),
                 async move |_, _| upload.abort().await,
             ));
         }

@@ -13,7 +13,7 @@ const TARGET_REQUEST_DURATION: Duration = Duration::from_secs(20);
 /// The size of the window before any speed was measured.
 const INITIAL_WINDOW_BYTES: usize = 32 << 20;
 
-pub(crate) struct UploadWindow {
+pub(crate) struct UploadCongestionWindow {
     /// Admits requests in arrival order.
     admission_order_lock: Mutex<()>,
     state: watch::Sender<WindowState>,
@@ -26,34 +26,34 @@ struct WindowState {
     requests_in_flight: u32,
     successful_requests: u64,
     /// The time that requests have spent in flight, summed over all requests, up to
-    /// `request_time_updated_at`. Its growth during an interval, divided by the interval's length,
+    /// `in_flight_time_updated_at`. Its growth during an interval, divided by the interval's length,
     /// is the average number of concurrent requests.
-    total_request_time: Duration,
-    request_time_updated_at: Option<Instant>,
+    cumulative_in_flight_time: Duration,
+    in_flight_time_updated_at: Option<Instant>,
 }
 
 impl WindowState {
-    fn update_total_request_time(&mut self, now: Instant) {
-        let since = self.request_time_updated_at.replace(now).unwrap_or(now);
-        self.total_request_time += (now - since) * self.requests_in_flight;
+    fn update_cumulative_in_flight_time(&mut self, now: Instant) {
+        let since = self.in_flight_time_updated_at.replace(now).unwrap_or(now);
+        self.cumulative_in_flight_time += (now - since) * self.requests_in_flight;
     }
 }
 
 /// A request's reservation in the window, which is released on drop.
 pub(crate) struct WindowReservation<'a> {
-    window: &'a UploadWindow,
+    window: &'a UploadCongestionWindow,
     bytes: usize,
     started_at: Instant,
-    total_request_time_at_start: Duration,
+    cumulative_in_flight_time_at_start: Duration,
 }
 
-impl UploadWindow {
+impl UploadCongestionWindow {
     pub(crate) fn new() -> Self {
         let state = watch::Sender::new(WindowState {
             limit_bytes: INITIAL_WINDOW_BYTES,
             ..WindowState::default()
         });
-        UploadWindow { admission_order_lock: Mutex::new(()), state }
+        UploadCongestionWindow { admission_order_lock: Mutex::new(()), state }
     }
 
     /// Waits until `bytes` fit into the window, or nothing else is in flight. Returns `None` if no
@@ -70,16 +70,16 @@ impl UploadWindow {
             };
             drop(self.state.subscribe().wait_for(fits).await);
             self.state.send_modify(|state| {
-                state.update_total_request_time(Instant::now());
+                state.update_cumulative_in_flight_time(Instant::now());
                 state.bytes_in_flight += bytes;
                 state.requests_in_flight += 1;
             });
-            let busy_time_at_start = self.state.borrow().total_request_time;
+            let busy_time_at_start = self.state.borrow().cumulative_in_flight_time;
             WindowReservation {
                 window: self,
                 bytes,
                 started_at: Instant::now(),
-                total_request_time_at_start: busy_time_at_start,
+                cumulative_in_flight_time_at_start: busy_time_at_start,
             }
         });
         loop {
@@ -98,8 +98,9 @@ impl WindowReservation<'_> {
     pub(crate) fn finish_and_resize_window(self, has_succeeded: bool) {
         let took = self.started_at.elapsed();
         self.window.state.send_modify(|state| {
-            state.update_total_request_time(self.started_at + took);
-            let concurrency = (state.total_request_time - self.total_request_time_at_start)
+            state.update_cumulative_in_flight_time(self.started_at + took);
+            let concurrency = (state.cumulative_in_flight_time
+                - self.cumulative_in_flight_time_at_start)
                 .div_duration_f64(took);
             let limit = (self.bytes as f64
                 * concurrency
@@ -115,7 +116,7 @@ impl WindowReservation<'_> {
 impl Drop for WindowReservation<'_> {
     fn drop(&mut self) {
         self.window.state.send_modify(|state| {
-            state.update_total_request_time(Instant::now());
+            state.update_cumulative_in_flight_time(Instant::now());
             state.bytes_in_flight -= self.bytes;
             state.requests_in_flight -= 1;
         });
@@ -130,14 +131,14 @@ mod tests {
 
     #[tokio::test]
     async fn the_limit_on_upload_bytes_in_flight_adapts_to_the_measured_network_speed() {
-        let window = UploadWindow::new();
+        let window = UploadCongestionWindow::new();
         let enter = || window.reserve(8 << 20, Duration::from_millis(1));
         for (concurrency, seconds, has_succeeded, parts) in
             [(4, 33.6, true, 2), (1, 0.1, false, 2), (2, 6.2, true, 6), (6, 188.0, false, 1)]
         {
             let slots = join_all((0..concurrency).map(|_| enter())).await;
             let began = Instant::now() - Duration::from_secs_f64(seconds);
-            window.state.send_modify(|state| state.request_time_updated_at = Some(began));
+            window.state.send_modify(|state| state.in_flight_time_updated_at = Some(began));
             for mut slot in slots.into_iter().map(Option::unwrap) {
                 slot.started_at = began;
                 slot.finish_and_resize_window(has_succeeded);

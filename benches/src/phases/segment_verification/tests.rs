@@ -73,7 +73,7 @@ impl SegmentFixture {
         let dir = &self.work_dir.round_dir(0);
         verify_segment_files(
             context,
-            StoredTopic {
+            TopicToVerify {
                 dir,
                 partitions: 2,
                 reader_threads: 2,

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use serde_json::Value;
 
-use super::markup::{escape, format_number, number_at, string_at};
+use super::markup::{escape, format_number, number_at_json_pointer, string_at_json_pointer};
 use super::plot::{Axis, Plot};
 use crate::report::summary::unsynced_rate_label_prefix;
 use crate::stats;
@@ -54,17 +54,17 @@ impl PhaseView<'_> {
 
     /// Whether the phase is measured in MB/s, and so belongs in the throughput chart.
     fn measures_throughput(&self) -> bool {
-        string_at(self.json, "/figure/unit") == "MB/s"
+        string_at_json_pointer(self.json, "/figure/unit") == "MB/s"
     }
 }
 
 /// Returns a round's throughput as a step line that starts at `round_start` seconds, with one
 /// horizontal segment per interval.
 fn throughput_step_line(round: &Value, round_start: f64) -> Points {
-    let interval = number_at(round, "/series/interval_s").unwrap_or(0.1);
+    let interval = number_at_json_pointer(round, "/series/interval_s").unwrap_or(0.1);
     let slots = round["series"]["bytes"].as_array();
     let bytes: Vec<f64> = slots.into_iter().flatten().filter_map(Value::as_f64).collect();
-    let last = number_at(round, "/series/last_interval_s").unwrap_or(interval);
+    let last = number_at_json_pointer(round, "/series/last_interval_s").unwrap_or(interval);
     let mut points = Vec::new();
     for (slot, interval_bytes) in bytes.iter().enumerate() {
         let is_last = slot + 1 == bytes.len();
@@ -86,9 +86,9 @@ fn throughput_step_line(round: &Value, round_start: f64) -> Points {
 fn engine_and_baseline_throughput_lines(phase: &PhaseView<'_>) -> [Points; 2] {
     let (mut engine, mut baselines, mut round_start) = (Vec::new(), Vec::new(), 0.0);
     for round in phase.rounds() {
-        let Some(elapsed) = number_at(round, "/elapsed_s") else { continue };
+        let Some(elapsed) = number_at_json_pointer(round, "/elapsed_s") else { continue };
         engine.extend(throughput_step_line(round, round_start));
-        if let Some(baseline) = number_at(round, "/ceiling") {
+        if let Some(baseline) = number_at_json_pointer(round, "/ceiling") {
             baselines.extend([(round_start, baseline), (round_start + elapsed, baseline)]);
         }
         round_start += elapsed;
@@ -116,7 +116,7 @@ pub(super) fn throughput_chart(phases: &[PhaseView<'_>]) -> Option<String> {
         plot.draw_line(&dashed, baselines);
         plot.draw_line(&phase.css_class(), engine);
         plot.add_legend_entry(&phase.css_class(), &phase.unsynced_rate_legend_label());
-        let baseline_name = string_at(phase.json, "/figure/ceiling_is");
+        let baseline_name = string_at_json_pointer(phase.json, "/figure/ceiling_is");
         plot.add_legend_entry(&dashed, &format!("raw I/O baseline: {baseline_name}"));
     }
     Some(plot.render_html("Throughput over time, with the raw I/O baseline of each round"))
@@ -129,9 +129,10 @@ pub(super) fn baseline_percent_per_round_chart(phases: &[PhaseView<'_>]) -> Opti
             true => ("/with_sync_mb_per_s", "/ceiling_with_sync_mb_per_s"),
             false => ("/engine", "/ceiling"),
         };
-        let (engine, ceiling) = (number_at(round, engine)?, number_at(round, ceiling)?);
+        let (engine, ceiling) =
+            (number_at_json_pointer(round, engine)?, number_at_json_pointer(round, ceiling)?);
         let lower_is_better = phase.json["figure"]["lower_is_better"].as_bool()?;
-        let share = stats::fraction_of_baseline(engine, ceiling, lower_is_better);
+        let share = stats::fraction_of_baseline_speed(engine, ceiling, lower_is_better);
         share.is_finite().then_some(share * 100.0)
     };
     let shares: Vec<(&PhaseView<'_>, Points)> = phases
@@ -234,7 +235,7 @@ pub(super) fn cpu_chart(phases: &[PhaseView<'_>]) -> Option<String> {
     let known: Vec<_> = phases
         .iter()
         .filter_map(|phase| {
-            let usage = |key: &str| number_at(phase.json, &format!("/usage/{key}"));
+            let usage = |key: &str| number_at_json_pointer(phase.json, &format!("/usage/{key}"));
             let wall = usage("wall_s").filter(|wall| *wall > 0.0)?;
             let percent = |key| Some(usage(key)? / wall * 100.0);
             Some((phase, percent("cpu_user_s")?, percent("cpu_system_s")?))

@@ -32,12 +32,12 @@ pub(super) fn quantity_html(value: Option<f64>, unit: &str) -> String {
 }
 
 /// Returns the finite number at the JSON pointer `path`, if there is one.
-pub(super) fn number_at(value: &Value, path: &str) -> Option<f64> {
+pub(super) fn number_at_json_pointer(value: &Value, path: &str) -> Option<f64> {
     value.pointer(path)?.as_f64().filter(|number| number.is_finite())
 }
 
 /// Returns the unescaped string at the JSON pointer `path`, or an empty string if there is none.
-pub(super) fn string_at<'a>(value: &'a Value, path: &str) -> &'a str {
+pub(super) fn string_at_json_pointer<'a>(value: &'a Value, path: &str) -> &'a str {
     value.pointer(path).and_then(Value::as_str).unwrap_or_default()
 }
 

@@ -18,7 +18,10 @@ use serde_json::Value;
 
 use super::warnings::is_interrupted;
 use charts::{PhaseView, measured_phases};
-use markup::{escape, format_number, key_value_table, number_at, quantity_html, string_at};
+use markup::{
+    escape, format_number, key_value_table, number_at_json_pointer, quantity_html,
+    string_at_json_pointer,
+};
 
 const STYLE: &str = include_str!("style.css");
 
@@ -106,7 +109,7 @@ fn html_document(title: &str, body: &str) -> String {
 
 fn title(run: &Value) -> String {
     let machine = &run["machine"];
-    let or = |path: &str, unknown: &'static str| match string_at(machine, path) {
+    let or = |path: &str, unknown: &'static str| match string_at_json_pointer(machine, path) {
         "" => unknown.to_owned(),
         known => known.to_owned(),
     };
@@ -121,14 +124,21 @@ fn page_header(title: &str, run: &Value) -> String {
     let mut header = format!("<header><h1>{}</h1>\n", escape(title));
     let known = |words: String| (!words.trim().is_empty()).then_some(words);
     let machine = &run["machine"];
-    let cpus = number_at(machine, "/cpus").map(|cpus| format!("{} x ", format_number(cpus)));
-    let commit = known(format!(" {}", string_at(run, "/program/commit"))).unwrap_or_default();
+    let cpus =
+        number_at_json_pointer(machine, "/cpus").map(|cpus| format!("{} x ", format_number(cpus)));
+    let commit =
+        known(format!(" {}", string_at_json_pointer(run, "/program/commit"))).unwrap_or_default();
     let parts = [
-        number_at(run, "/started_unix_s").map(format_date),
-        known(format!("{}{}", cpus.unwrap_or_default(), string_at(machine, "/cpu_model"))),
-        known(string_at(machine, "/kernel").to_owned()).map(|kernel| format!("Linux {kernel}")),
-        known(string_at(machine, "/file_system_note").to_owned()),
-        known(format!("corelog-bench {}{commit}", string_at(run, "/program/version"))),
+        number_at_json_pointer(run, "/started_unix_s").map(format_date),
+        known(format!(
+            "{}{}",
+            cpus.unwrap_or_default(),
+            string_at_json_pointer(machine, "/cpu_model")
+        )),
+        known(string_at_json_pointer(machine, "/kernel").to_owned())
+            .map(|kernel| format!("Linux {kernel}")),
+        known(string_at_json_pointer(machine, "/file_system_note").to_owned()),
+        known(format!("corelog-bench {}{commit}", string_at_json_pointer(run, "/program/version"))),
         (run["settings"]["journal"] == true).then(|| "journal".to_owned()),
         is_interrupted(run).then(|| "interrupted".to_owned()),
     ];
@@ -225,12 +235,12 @@ fn render_phase_table(phases: &[PhaseView<'_>], rows: &[RowLabelAndJsonPointer])
     table.push_str("</tr></thead><tbody>");
     // Omit rows for which no phase has a value.
     let is_known = |row: &&RowLabelAndJsonPointer| {
-        phases.iter().any(|phase| number_at(phase.json, row.1).is_some())
+        phases.iter().any(|phase| number_at_json_pointer(phase.json, row.1).is_some())
     };
     for (label, path) in rows.iter().filter(is_known) {
         let _ = write!(table, "<tr><th>{label}</th>");
         for phase in phases {
-            let cell = match number_at(phase.json, path) {
+            let cell = match number_at_json_pointer(phase.json, path) {
                 value if path.contains("latency_us") => quantity_html(value, "us"),
                 value => format_number(
                     value.map_or(f64::NAN, |value| value * unit_conversion_factor(path)),

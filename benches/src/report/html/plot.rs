@@ -93,8 +93,8 @@ fn round_up_tick_spacing(wanted: f64) -> f64 {
 /// A builder for one SVG plot and its legend.
 #[derive(Debug)]
 pub(super) struct Plot {
-    x: Axis,
-    y: Axis,
+    x_axis: Axis,
+    y_axis: Axis,
     svg_elements: String,
     /// The CSS class and label of each legend entry.
     legend_classes_and_labels: Vec<(String, String)>,
@@ -102,15 +102,20 @@ pub(super) struct Plot {
 
 impl Plot {
     pub(super) fn new(x: Axis, y: Axis) -> Plot {
-        Plot { x, y, svg_elements: String::new(), legend_classes_and_labels: Vec::new() }
+        Plot {
+            x_axis: x,
+            y_axis: y,
+            svg_elements: String::new(),
+            legend_classes_and_labels: Vec::new(),
+        }
     }
 
     fn svg_coordinates(&self, (x, y): (f64, f64)) -> (f64, f64) {
         let width = WIDTH - LEFT_MARGIN - RIGHT_MARGIN;
         let height = HEIGHT - TOP_MARGIN - BOTTOM_MARGIN;
         (
-            LEFT_MARGIN + self.x.relative_position(x) * width,
-            TOP_MARGIN + (1.0 - self.y.relative_position(y)) * height,
+            LEFT_MARGIN + self.x_axis.relative_position(x) * width,
+            TOP_MARGIN + (1.0 - self.y_axis.relative_position(y)) * height,
         )
     }
 
@@ -150,8 +155,8 @@ impl Plot {
             escape(description)
         );
         let (right, bottom) = (WIDTH - RIGHT_MARGIN, HEIGHT - BOTTOM_MARGIN);
-        for (value, label) in &self.y.ticks {
-            let (_, y) = self.svg_coordinates((self.x.low, *value));
+        for (value, label) in &self.y_axis.ticks {
+            let (_, y) = self.svg_coordinates((self.x_axis.low, *value));
             let _ = writeln!(
                 svg,
                 "<path class=\"grid\" d=\"M{LEFT_MARGIN} {y:.1}H{right}\"/><text class=\"tick end\" \
@@ -161,8 +166,8 @@ impl Plot {
                 escape(label)
             );
         }
-        for (value, label) in &self.x.ticks {
-            let (x, _) = self.svg_coordinates((*value, self.y.low));
+        for (value, label) in &self.x_axis.ticks {
+            let (x, _) = self.svg_coordinates((*value, self.y_axis.low));
             let _ = writeln!(
                 svg,
                 "<path class=\"grid\" d=\"M{x:.1} {TOP_MARGIN}V{bottom}\"/><text class=\"tick middle\" \
@@ -177,9 +182,9 @@ impl Plot {
             "<text class=\"axis middle\" x=\"{middle}\" y=\"{:.1}\">{}</text><text class=\"axis \
              y middle\" transform=\"translate(14 {:.1}) rotate(-90)\">{}</text>",
             HEIGHT - 8.0,
-            escape(&self.x.title),
+            escape(&self.x_axis.title),
             f64::midpoint(TOP_MARGIN, bottom),
-            escape(&self.y.title)
+            escape(&self.y_axis.title)
         );
         svg.push_str(&self.svg_elements);
         svg.push_str("</svg></div>\n");

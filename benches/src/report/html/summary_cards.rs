@@ -6,7 +6,7 @@ use std::fmt::Write;
 use serde_json::Value;
 
 use super::charts::PhaseView;
-use super::markup::{escape, format_number, quantity_html, string_at};
+use super::markup::{escape, format_number, quantity_html, string_at_json_pointer};
 use crate::report::summary::{
     BaselineComparison, PhaseSummary, sync_counts_line, unsynced_rate_label_prefix,
 };
@@ -26,7 +26,7 @@ pub(super) fn render_summary_cards(run: &Value, phases: &[PhaseView<'_>]) -> Str
 
 fn render_phase_card(run: &Value, phase: &PhaseView<'_>) -> String {
     let PhaseView { name, colour_index: colour, json } = phase;
-    let unit = string_at(json, "/figure/unit");
+    let unit = string_at_json_pointer(json, "/figure/unit");
     let summary = PhaseSummary::from_run_json(run, name);
     let (synced, burst) = (summary.with_sync.as_ref(), unsynced_rate_label_prefix(name));
     let main = synced.map(|synced| synced.engine).or(summary.engine);
@@ -94,7 +94,7 @@ fn render_phase_card(run: &Value, phase: &PhaseView<'_>) -> String {
         latency("p99"),
         latency("p999"),
         latency("max"),
-        escape(string_at(json, "/operation")),
+        escape(string_at_json_pointer(json, "/operation")),
     );
     card
 }

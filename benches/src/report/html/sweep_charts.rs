@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::markup::{format_number, number_at};
+use super::markup::{format_number, number_at_json_pointer};
 use super::plot::{Axis, Plot};
 
 /// Renders all charts. `points` must be ordered by batch size.
@@ -20,7 +20,7 @@ fn render_chart(points: &[Value], title: &str, unit: &str, path: &str) -> String
     if points.iter().all(|point| point.pointer(path).is_none()) {
         return String::new();
     }
-    let value = |point: &Value| number_at(point, path).unwrap_or(f64::NAN);
+    let value = |point: &Value| number_at_json_pointer(point, path).unwrap_or(f64::NAN);
     let lines = || points.chunk_by(|a, b| a["batch_messages"] == b["batch_messages"]);
     let label = |point: &Value| format!("{} / {}", point["readers"], point["partitions"]);
     let positions = || (0..).map(f64::from);

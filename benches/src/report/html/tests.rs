@@ -111,19 +111,21 @@ fn the_page_is_well_formed_and_loads_no_external_resources() {
 #[test]
 fn markup_injected_into_the_json_is_escaped() {
     let attack = "</title><script>alert('x')</script>\"><img src=x onerror=alert(1)>&";
-    fn inject_everywhere(value: &mut Value, attack: &str) {
+    fn inject_markup_into_all_strings(value: &mut Value, attack: &str) {
         match value {
             Value::String(text) => *text = attack.to_owned(),
-            Value::Array(all) => all.iter_mut().for_each(|one| inject_everywhere(one, attack)),
+            Value::Array(all) => {
+                all.iter_mut().for_each(|one| inject_markup_into_all_strings(one, attack))
+            }
             Value::Object(map) => {
-                map.values_mut().for_each(|one| inject_everywhere(one, attack));
+                map.values_mut().for_each(|one| inject_markup_into_all_strings(one, attack));
                 map.insert(attack.to_owned(), json!({ attack: attack }));
             }
             _ => {}
         }
     }
     let mut run = golden_json();
-    inject_everywhere(&mut run, attack);
+    inject_markup_into_all_strings(&mut run, attack);
     run["phases"] = json!(["append", attack]);
     let page = render_page(&run);
     check_well_formed(&page).unwrap();

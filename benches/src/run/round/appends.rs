@@ -13,10 +13,10 @@ use crate::engine_adapter::{BenchmarkTopic, Engine, EngineOpener};
 use crate::phases::concurrent_consumers::{self, ConsumerSetup, StartPosition};
 use crate::phases::phase_stats::PhaseStats;
 use crate::phases::plan::SentBatchCounts;
-use crate::phases::produce::{self, ProducerLoad, SendTimes, StartBarrier};
+use crate::phases::produce::{self, ProducerWorkload, SendTimes, StartBarrier};
 use crate::phases::schedule::Schedule;
 use crate::results::SameSyncRateBaseline;
-use crate::run::NO_APPEND_NOTE;
+use crate::run::NO_APPENDS_MEASURED_NOTE;
 use crate::run_error::RunError;
 use crate::stats::{mb_per_s, overall_rate};
 
@@ -58,8 +58,11 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             self.ensure_engine_open(state)?;
             // This load keeps the time limit of `--duration`. With that flag the plan has enough
             // batches to fill the disk, so only the time limit stops the producers.
-            let load =
-                ProducerLoad { schedule: None, warm_up: Duration::ZERO, ..self.producer_load() };
+            let load = ProducerWorkload {
+                schedule: None,
+                warm_up: Duration::ZERO,
+                ..self.producer_load()
+            };
             let context = self.round_context(state.number, &self.content);
             let engine = state.engine.as_ref().expect("opened above");
             produce::run_producers(
@@ -80,13 +83,14 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             WorkloadMatchedBaseline::measure_write_mb_per_s,
             || {
                 none_if_interrupted(match settings.catch_up_consumers {
-                    0 => self.baseline.write_and_sync(self.baseline_bytes, shape).map(
-                        |(written, synced)| BaselineRun {
+                    0 => self
+                        .baseline
+                        .measure_write_without_and_with_sync(self.baseline_bytes, shape)
+                        .map(|(written, synced)| BaselineRun {
                             writes: written,
                             writes_with_final_sync: Some(synced),
                             concurrent_reads: None,
-                        },
-                    ),
+                        }),
                     _ => self.baseline.mixed_once(self.baseline_bytes, shape).map(
                         |(written, read)| BaselineRun {
                             writes: written,
@@ -155,7 +159,9 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         }
         if append.service_time.count() == 0 && !self.interrupt.is_raised() {
             let length = if settings.duration.is_some() { "--duration" } else { "--total" };
-            results.notes.push(format!("In round {round}, {NO_APPEND_NOTE}. Raise {length}."));
+            results
+                .notes
+                .push(format!("In round {round}, {NO_APPENDS_MEASURED_NOTE}. Raise {length}."));
         }
         // The matched baseline writes without concurrent reads, so it is not comparable to appends
         // during a catch-up.
@@ -229,8 +235,10 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         start_accounting: StartUsageMeterFn<'_>,
     ) -> Result<AppendMeasurements, RunError> {
         let context = self.round_context(round, &self.content);
-        let load =
-            ProducerLoad { on_measurement_start: Some(start_accounting), ..self.producer_load() };
+        let load = ProducerWorkload {
+            on_measurement_start: Some(start_accounting),
+            ..self.producer_load()
+        };
         let (barrier, times, is_over) =
             (StartBarrier::new(&load), SendTimes::default(), AtomicBool::new(false));
         let before = sent.clone();
@@ -245,15 +253,17 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         };
         let (tail, catch_up) = (self.settings.tail_consumers, self.settings.catch_up_consumers);
         thread::scope(|scope| {
-            let consumer_threads = [(StartPosition::End, tail), (StartPosition::Start, catch_up)]
-                .map(|(start_position, count)| {
-                    let follow = follow(start_position, count);
-                    (count > 0).then(|| {
-                        scope.spawn(move || {
-                            concurrent_consumers::run_consumers(engine, context, follow)
+            let consumer_threads =
+                [(StartPosition::LogTail, tail), (StartPosition::FirstMessage, catch_up)].map(
+                    |(start_position, count)| {
+                        let follow = follow(start_position, count);
+                        (count > 0).then(|| {
+                            scope.spawn(move || {
+                                concurrent_consumers::run_consumers(engine, context, follow)
+                            })
                         })
-                    })
-                });
+                    },
+                );
             let recorded_times = (tail > 0).then_some(&times);
             let append =
                 produce::run_producers(engine, context, load, &barrier, recorded_times, sent);
@@ -274,7 +284,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         })
     }
 
-    fn producer_load(&self) -> ProducerLoad<'_> {
+    fn producer_load(&self) -> ProducerWorkload<'_> {
         let settings = self.settings;
         let schedule = |appends_per_s| Schedule {
             appends_per_s,
@@ -283,12 +293,12 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             seed: settings.seed,
             overdue_append_grace_period: OVERDUE_APPEND_GRACE_PERIOD,
         };
-        ProducerLoad {
+        ProducerWorkload {
             topic: BenchmarkTopic::Written,
             first_partition: 0,
             plan: &self.plan,
             in_flight_max_per_producer: self.in_flight_limit(),
-            schedule: self.batches_per_s.map(schedule),
+            schedule: self.target_batches_per_s.map(schedule),
             duration: settings.duration.map(|time| settings.warm_up + time),
             warm_up: settings.warm_up,
             on_measurement_start: None,
@@ -300,7 +310,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
     /// as its memory budget permits, so that late acknowledgements do not delay the schedule.
     pub(super) fn in_flight_limit(&self) -> usize {
         let given = usize::from(self.settings.in_flight_per_producer);
-        if self.batches_per_s.is_none() {
+        if self.target_batches_per_s.is_none() {
             return given;
         }
         let each = OPEN_LOOP_IN_FLIGHT_BYTES_MAX / usize::from(self.settings.producers);

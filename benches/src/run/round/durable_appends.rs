@@ -15,7 +15,7 @@ use crate::run_error::RunError;
 const SINGLE_PRODUCER_TIME_LIMIT: Duration = Duration::from_secs(1);
 
 impl<O: EngineOpener> RoundRunner<'_, O> {
-    pub(super) fn run_durable_phase(
+    pub(super) fn run_durable_single_producer_phase(
         &self,
         state: &mut RoundState<O::Engine>,
         results: &mut RunResults,
@@ -48,12 +48,13 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         Ok(())
     }
 
-    pub(super) fn run_durable_shared_phase(
+    pub(super) fn run_durable_shared_partition_phase(
         &self,
         state: &mut RoundState<O::Engine>,
         results: &mut RunResults,
     ) -> Result<(), RunError> {
-        let plan = AppendPlan::new(self.settings.durable_producers, 1, 1).without_batch_limit();
+        let plan =
+            AppendPlan::new(self.settings.durable_phase_producers, 1, 1).without_batch_limit();
         self.run_durable_producers(
             state,
             results,
@@ -64,26 +65,26 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         )
     }
 
-    pub(super) fn run_durable_spread_phase(
+    pub(super) fn run_durable_separate_partitions_phase(
         &self,
         state: &mut RoundState<O::Engine>,
         results: &mut RunResults,
     ) -> Result<(), RunError> {
-        let producers = self.settings.durable_producers;
+        let producers = self.settings.durable_phase_producers;
         let plan = AppendPlan::new(producers, u32::from(producers), 1).without_batch_limit();
         let raw_baseline = (usize::from(producers), &[Layout::Files, Layout::Regions][..]);
-        let first = self.settings.first_per_producer_partition();
+        let first = self.settings.first_partition_of_durable_spread_phase();
         self.run_durable_producers(state, results, "durable_spread", first, &plan, raw_baseline)
     }
 
-    /// Runs many producers on the partitions from `first` onwards. The baseline is the fastest of
+    /// Runs many producers on the partitions from `first_partition` onwards. The baseline is the fastest of
     /// the given file layouts.
     fn run_durable_producers(
         &self,
         state: &mut RoundState<O::Engine>,
         results: &mut RunResults,
         name: &str,
-        first: u32,
+        first_partition: u32,
         plan: &AppendPlan,
         (depth, layouts): (usize, &[Layout]),
     ) -> Result<(), RunError> {
@@ -107,14 +108,14 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
                     durable_producers::run_concurrent_producers(
                         engine,
                         context,
-                        first,
+                        first_partition,
                         plan,
                         whole,
                         start_accounting,
                     )
                 })
             })?;
-        durable_producers::read_back_and_verify(engine, context, first, &sent)?;
+        durable_producers::read_back_and_verify(engine, context, first_partition, &sent)?;
         self.record_phase(results, name, (stats, used), baseline_rate);
         Ok(())
     }

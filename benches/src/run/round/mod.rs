@@ -18,7 +18,7 @@ use crate::interrupt::Interrupt;
 use crate::live_throughput::LiveCounters;
 use crate::phases::phase_stats::PhaseStats;
 use crate::phases::plan::{AppendPlan, SentBatchCounts};
-use crate::phases::segment_verification::{self, StoredTopic, topic_dir};
+use crate::phases::segment_verification::{self, TopicToVerify, topic_dir};
 use crate::phases::{RoundContext, poll};
 use crate::place::Place;
 use crate::results::{PhaseMetric, PhaseRound};
@@ -42,7 +42,7 @@ pub(super) struct RoundRunner<'a, O> {
     pub(super) durable_phase_content: Content,
     pub(super) plan: AppendPlan,
     /// The scheduled rate; None in a closed loop.
-    pub(super) batches_per_s: Option<f64>,
+    pub(super) target_batches_per_s: Option<f64>,
     pub(super) baseline: Ceiling,
     /// The number of bytes that the raw I/O baseline of the append and poll phases transfers.
     pub(super) baseline_bytes: u64,
@@ -82,12 +82,14 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             match step {
                 RoundStep::Append => self.run_append_phase(&mut state, results)?,
                 RoundStep::Poll => self.run_poll_phase(&mut state, results)?,
-                RoundStep::DurableSingleProducer => self.run_durable_phase(&mut state, results)?,
+                RoundStep::DurableSingleProducer => {
+                    self.run_durable_single_producer_phase(&mut state, results)?
+                }
                 RoundStep::DurableSharedPartition => {
-                    self.run_durable_shared_phase(&mut state, results)?
+                    self.run_durable_shared_partition_phase(&mut state, results)?
                 }
                 RoundStep::DurableSeparatePartitions => {
-                    self.run_durable_spread_phase(&mut state, results)?
+                    self.run_durable_separate_partitions_phase(&mut state, results)?
                 }
                 RoundStep::Startup => self.run_startup_phases(&mut state, results)?,
                 RoundStep::Verify => self.run_verify_phase(&mut state, results)?,
@@ -111,7 +113,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         KeptRoundRecord {
             round,
             seed,
-            sizes: sizes.clone(),
+            batch_sizes: sizes.clone(),
             has_retention: log.has_retention(),
             sent,
         }
@@ -137,7 +139,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             || {
                 self.measure_usage(Some(engine), |start_accounting| {
                     start_accounting();
-                    let (partitions, consumers) = (settings.partitions, settings.consumers);
+                    let (partitions, consumers) =
+                        (settings.partitions, settings.poll_phase_consumers);
                     let has_retention = settings.log.has_retention();
                     poll::poll_and_verify_partitions(
                         engine,
@@ -166,7 +169,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         self.close_engine(state)?;
         let settings = self.settings;
         let context = self.round_context(state.number, &self.content);
-        let topic = StoredTopic {
+        let topic = TopicToVerify {
             dir: &topic_dir(&state.dir, 0, 0),
             partitions: settings.partitions,
             reader_threads: settings.baseline_shape.rings as u32,
@@ -268,7 +271,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
     }
 
     fn round_context<'b>(&'b self, round: u32, content: &'b Content) -> RoundContext<'b> {
-        let poll_bytes = self.settings.poll_bytes;
+        let poll_bytes = self.settings.poll_bytes_max;
         RoundContext {
             content,
             round,
@@ -346,9 +349,9 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             messages,
             service_time,
             response_time,
-            series: throughput_series,
+            throughput_series,
             latency_by_second,
-            usage,
+            resource_usage: usage,
             engine_metric_value: engine_value,
             baseline_metric_value: baseline_value,
             workload_matched_baseline_mb_per_s: None,

@@ -5,21 +5,21 @@ use std::path::{Path, PathBuf};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 
 /// PEM files of a new CA and of a server certificate for `localhost` and `127.0.0.1`.
-pub struct Certificate {
+pub struct CertificateFiles {
     /// The CA certificate that clients must trust.
     pub ca: PathBuf,
     /// The server's certificate.
-    pub leaf: PathBuf,
+    pub server_certificate: PathBuf,
     /// The server's private key.
     pub key: PathBuf,
 }
 
-impl Certificate {
+impl CertificateFiles {
     /// Writes the files into `directory`.
     ///
     /// # Panics
     /// When they cannot be written.
-    pub fn generate(directory: &Path) -> Certificate {
+    pub fn generate(directory: &Path) -> CertificateFiles {
         let mut ca = CertificateParams::default();
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         ca.distinguished_name.push(DnType::CommonName, "Corelog test CA");
@@ -32,9 +32,9 @@ impl Certificate {
             std::fs::write(&path, pem).unwrap();
             path
         };
-        Certificate {
+        CertificateFiles {
             ca: write("ca.pem", ca.pem()),
-            leaf: write("leaf.pem", leaf.pem()),
+            server_certificate: write("leaf.pem", leaf.pem()),
             key: write("key.pem", key.serialize_pem()),
         }
     }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use crate::{Certificate, Endpoint, Node, Transport, wait_for};
+use crate::{CertificateFiles, Endpoint, Node, Transport, wait_for};
 
 /// The longest that healthy nodes may take to elect a leader and catch up.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -15,7 +15,7 @@ pub struct Member {
     /// The node's id.
     pub id: u64,
     /// The address that peers dial.
-    pub peer: String,
+    pub peer_address: String,
     /// `leader`, `follower` or `learner`.
     pub role: String,
 }
@@ -56,14 +56,15 @@ impl Cluster {
         let mut credentials = vec!["--cluster-secret-file".to_owned(), text(&secret)];
         let mut identity = Vec::new();
         let ca = (transport == Transport::Tls).then(|| {
-            let Certificate { ca, leaf, key } = Certificate::generate(directory);
+            let CertificateFiles { ca, server_certificate: leaf, key } =
+                CertificateFiles::generate(directory);
             credentials.extend(["--cluster-tls-ca".to_owned(), text(&ca)]);
             identity = vec!["--tls-cert".into(), text(&leaf), "--tls-key".into(), text(&key)];
             ca
         });
         let node = |number| {
             let mut node = Node::new(program, directory, &format!("node-{number}"));
-            let listen = ["--cluster-listen".to_owned(), node.peer.address()];
+            let listen = ["--cluster-listen".to_owned(), node.peer_port.address()];
             node.args = [&listen[..], &credentials, &identity].concat();
             node
         };
@@ -95,7 +96,7 @@ impl Cluster {
     /// The command failed.
     pub fn run_admin_command(&self, via_node: usize, words: &[&str]) -> Result<String, String> {
         let mut command = Command::new(&self.broker_executable);
-        command.args(["--cluster-listen", &self.nodes[via_node].peer.address()]);
+        command.args(["--cluster-listen", &self.nodes[via_node].peer_port.address()]);
         command.args(&self.credential_args).arg("--cluster").args(words);
         let output = command.output().map_err(|error| format!("{command:?}: {error}"))?;
         if !output.status.success() {
@@ -113,7 +114,7 @@ impl Cluster {
         let text = self.run_admin_command(via_node, &["status"])?;
         let member = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
             [id, peer, _, role, _] => {
-                Some(Member { id: id.parse().ok()?, peer: peer.into(), role: role.into() })
+                Some(Member { id: id.parse().ok()?, peer_address: peer.into(), role: role.into() })
             }
             _ => None,
         };
@@ -129,7 +130,7 @@ impl Cluster {
         let leader = || {
             let mut leaders = Vec::new();
             for (number, node) in self.nodes.iter().enumerate().filter(|(_, n)| n.pid().is_some()) {
-                match node.role()?.as_str() {
+                match node.role_if_ready()?.as_str() {
                     "leader" => leaders.push(number),
                     "follower" => {}
                     _ => return None,
@@ -138,7 +139,7 @@ impl Cluster {
             (leaders.len() == 1).then(|| leaders[0])
         };
         wait_for("one leader and ready followers", READY_TIMEOUT, leader).map_err(|why| {
-            let bodies: Vec<_> = self.nodes.iter().map(Node::readiness).collect();
+            let bodies: Vec<_> = self.nodes.iter().map(Node::ready_endpoint_body).collect();
             format!("{why}; /ready says {bodies:?}")
         })
     }
@@ -149,7 +150,7 @@ impl Cluster {
     /// The wait timed out.
     pub fn await_caught_up(&self) -> Result<u64, String> {
         wait_for("equal applied indexes", READY_TIMEOUT, || {
-            let mut indexes = self.nodes.iter().map(|node| node.metric("applied_index"));
+            let mut indexes = self.nodes.iter().map(|node| node.cluster_metric("applied_index"));
             let first = indexes.next()??;
             indexes.all(|index| index == Some(first)).then_some(first)
         })
@@ -157,6 +158,6 @@ impl Cluster {
 
     /// Returns the client endpoint of `node`.
     pub fn endpoint(&self, node: usize) -> Endpoint {
-        Endpoint { address: self.nodes[node].client.address(), ca: self.ca.clone() }
+        Endpoint { address: self.nodes[node].client_port.address(), ca: self.ca.clone() }
     }
 }

@@ -18,7 +18,7 @@ use corelog_testkit::wait::until;
 use iggy::prelude::*;
 use tempfile::TempDir;
 
-pub use certificate::Certificate;
+pub use certificate::CertificateFiles;
 pub use cluster::{Cluster, Member};
 pub use corelog_testkit::broker::Signal;
 pub use endpoint::{Endpoint, Transport, connect_without_retries};
@@ -64,7 +64,7 @@ impl Broker {
     /// When it cannot be started.
     pub fn start_with(program: &str, transport: Transport, args: &[&str]) -> Broker {
         // Direct I/O needs a real file system.
-        let directory = tempfile::tempdir_in(directory_for_data()).unwrap();
+        let directory = tempfile::tempdir_in(test_data_parent_dir()).unwrap();
         let mut launcher = Launcher::new(program)
             .arg("--data")
             .arg(directory.path().join("data"))
@@ -73,10 +73,10 @@ impl Broker {
             .env("CORELOG_ROOT_PASSWORD", PASSWORD);
         let mut ca = None;
         if transport == Transport::Tls {
-            let certificate = Certificate::generate(directory.path());
+            let certificate = CertificateFiles::generate(directory.path());
             launcher = launcher
                 .arg("--tls-cert")
-                .arg(certificate.leaf)
+                .arg(certificate.server_certificate)
                 .arg("--tls-key")
                 .arg(certificate.key);
             ca = Some(certificate.ca);
@@ -248,7 +248,7 @@ pub fn memory_usage(pid: u32) -> MemoryUsage {
 ///
 /// # Panics
 /// When the directory cannot be created.
-pub fn directory_for_data() -> std::path::PathBuf {
+pub fn test_data_parent_dir() -> std::path::PathBuf {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/data");
     let path = std::env::var_os("CORELOG_TEST_DIR").map_or(path, Into::into);
     std::fs::create_dir_all(&path).unwrap();

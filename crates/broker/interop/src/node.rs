@@ -16,20 +16,20 @@ const START_STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// A node; its process is killed when this is dropped.
 pub struct Node {
     /// The data directory.
-    pub data: PathBuf,
+    pub data_dir: PathBuf,
     /// The log of all its processes.
-    pub log: PathBuf,
+    pub log_file: PathBuf,
     /// Command-line options other than the directory and addresses.
     pub args: Vec<String>,
     /// Environment variables for the node's process.
     pub env: Vec<(&'static str, String)>,
     /// The port for clients.
-    pub client: Port,
+    pub client_port: Port,
     /// The port for peers.
-    pub peer: Port,
+    pub peer_port: Port,
     /// The address that peers dial.
     pub advertised_peer_address: String,
-    metrics: Port,
+    metrics_port: Port,
     broker_executable: String,
     process: Option<Process>,
     /// The output of the last process that has ended.
@@ -41,14 +41,14 @@ impl Node {
     pub fn new(program: &str, directory: &Path, name: &str) -> Node {
         let peer = Port::reserve();
         Node {
-            data: directory.join(name).join("data"),
-            log: directory.join(format!("{name}.log")),
+            data_dir: directory.join(name).join("data"),
+            log_file: directory.join(format!("{name}.log")),
             args: Vec::new(),
             env: Vec::new(),
-            client: Port::reserve(),
+            client_port: Port::reserve(),
             advertised_peer_address: peer.address(),
-            peer,
-            metrics: Port::reserve(),
+            peer_port: peer,
+            metrics_port: Port::reserve(),
             broker_executable: program.to_owned(),
             process: None,
             last_output: String::new(),
@@ -66,13 +66,18 @@ impl Node {
         let launcher = Launcher::new(&self.broker_executable)
             .with_wrapper_command(&["setpriv", "--pdeathsig", "KILL"])
             .arg("--data")
-            .arg(&self.data)
+            .arg(&self.data_dir)
             .args(&self.args)
             .args(extra_args)
-            .args(["--listen", &self.client.address(), "--metrics", &self.metrics.address()])
+            .args([
+                "--listen",
+                &self.client_port.address(),
+                "--metrics",
+                &self.metrics_port.address(),
+            ])
             .envs(&env)
             .env("CORELOG_ROOT_PASSWORD", PASSWORD)
-            .log_to(&self.log);
+            .log_to(&self.log_file);
         self.process = Some(launcher.spawn());
     }
 
@@ -81,7 +86,7 @@ impl Node {
     /// # Errors
     /// The process exited, or the wait timed out.
     pub fn await_listening(&mut self) -> Result<(), String> {
-        let what = format!("the start in {}", self.log.display());
+        let what = format!("the start in {}", self.log_file.display());
         wait_for(&what, START_STOP_TIMEOUT, || match self.check_alive() {
             Ok(()) => self.output().contains("listening on ").then_some(Ok(())),
             ended => Some(ended),
@@ -125,25 +130,25 @@ impl Node {
     /// # Errors
     /// The process exited with an error, or the wait timed out.
     pub fn await_stopped(&mut self) -> Result<(), String> {
-        let what = format!("the graceful stop in {}", self.log.display());
+        let what = format!("the graceful stop in {}", self.log_file.display());
         let status = wait_for(&what, START_STOP_TIMEOUT, || self.try_reap())?;
         if status.success() { Ok(()) } else { Err(self.describe_exit(status)) }
     }
 
     /// Returns the node's role, if the node is ready.
-    pub fn role(&self) -> Option<String> {
+    pub fn role_if_ready(&self) -> Option<String> {
         let reply =
             self.http_get("/ready").filter(|reply| reply.split(' ').nth(1) == Some("200"))?;
         reply.lines().find_map(|line| line.strip_prefix("role: ")).map(str::to_owned)
     }
 
     /// Returns the body of `/ready`, if the node responds.
-    pub fn readiness(&self) -> Option<String> {
+    pub fn ready_endpoint_body(&self) -> Option<String> {
         Some(self.http_get("/ready")?.split_once("\r\n\r\n")?.1.to_owned())
     }
 
     /// Returns the value of `corelog_broker_cluster_NAME`, if the node responds.
-    pub fn metric(&self, name: &str) -> Option<u64> {
+    pub fn cluster_metric(&self, name: &str) -> Option<u64> {
         let name = format!("corelog_broker_cluster_{name}");
         let reply = self.http_get("/metrics")?;
         let line = reply.lines().find(|line| line.split([' ', '{']).next() == Some(&name))?;
@@ -153,7 +158,7 @@ impl Node {
     /// Returns the whole response to an HTTP GET of `path`, if the node responds.
     pub fn http_get(&self, path: &str) -> Option<String> {
         self.pid()?;
-        let mut stream = TcpStream::connect(self.metrics.address()).ok()?;
+        let mut stream = TcpStream::connect(self.metrics_port.address()).ok()?;
         stream.set_read_timeout(Some(Duration::from_secs(1))).ok()?;
         let request = format!("GET {path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).ok()?;
@@ -171,6 +176,6 @@ impl Node {
     fn describe_exit(&self, status: ExitStatus) -> String {
         let output = self.output();
         let last = output.lines().last().unwrap_or_default();
-        format!("the process of {} ended with {status}: {last}", self.log.display())
+        format!("the process of {} ended with {status}: {last}", self.log_file.display())
     }
 }

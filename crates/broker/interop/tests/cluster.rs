@@ -6,8 +6,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use corelog_interop::{
-    Cluster, Endpoint, PASSWORD, Transport, USER, directory_for_data, id, messages,
-    offsets_and_payloads, over_tcp_and_tls, program_path_from_env, until_async,
+    Cluster, Endpoint, PASSWORD, Transport, USER, id, messages, offsets_and_payloads,
+    over_tcp_and_tls, program_path_from_env, test_data_parent_dir, until_async,
 };
 use futures_util::StreamExt;
 use iggy::prelude::*;
@@ -24,7 +24,7 @@ struct ClusterWithTopic {
 
 impl ClusterWithTopic {
     async fn open(transport: Transport, partitions: u32) -> ClusterWithTopic {
-        let directory = tempfile::tempdir_in(directory_for_data()).unwrap();
+        let directory = tempfile::tempdir_in(test_data_parent_dir()).unwrap();
         let mut cluster =
             Cluster::new(&program_path_from_env("CORELOG_BROKER"), directory.path(), transport);
         cluster.start_and_form(&["--shards", "1"]).unwrap();

@@ -18,12 +18,12 @@ async fn create_group(broker: &Broker, partitions: u32) -> IggyClient {
     client
 }
 
-async fn join(client: &IggyClient) {
+async fn join_group(client: &IggyClient) {
     client.join_consumer_group(&id("shop"), &id("orders"), &id("g")).await.unwrap();
 }
 
 /// Returns the partitions that are assigned to each member.
-async fn assignments(client: &IggyClient) -> Vec<Vec<u32>> {
+async fn partitions_per_member(client: &IggyClient) -> Vec<Vec<u32>> {
     let group = client.get_consumer_group(&id("shop"), &id("orders"), &id("g")).await;
     group.unwrap().unwrap().members.into_iter().map(|member| member.partitions).collect()
 }
@@ -34,11 +34,11 @@ async fn partitions_are_rebalanced_when_one_of_three_members_leaves() {
     let a = create_group(&broker, 4).await;
     let (b, c) = (broker.client().await, broker.client().await);
     for client in [&a, &b, &c] {
-        join(client).await;
+        join_group(client).await;
     }
-    assert_eq!(assignments(&a).await, [vec![0, 1], vec![3], vec![2]]);
+    assert_eq!(partitions_per_member(&a).await, [vec![0, 1], vec![3], vec![2]]);
     a.leave_consumer_group(&id("shop"), &id("orders"), &id("g")).await.unwrap();
-    assert_eq!(assignments(&b).await, [vec![0, 2], vec![1, 3]]);
+    assert_eq!(partitions_per_member(&b).await, [vec![0, 2], vec![1, 3]]);
 }
 
 /// Each message is delivered exactly once across the members, although one member leaves midway.
@@ -48,7 +48,7 @@ async fn nothing_is_lost_or_seen_twice_when_a_member_leaves(transport: Transport
     let a = create_group(&broker, 3).await;
     let (b, c) = (broker.client().await, broker.client().await);
     for client in [&a, &b, &c] {
-        join(client).await;
+        join_group(client).await;
     }
     for number in 0..MESSAGES_PER_PARTITION {
         for partition in 0..3 {

@@ -20,8 +20,8 @@ struct Progress {
     messages_acknowledged: AtomicU64,
     /// The last consumer offset whose store was requested, and the last one that was acknowledged,
     /// each plus 1.
-    requested_commit_end_offset: AtomicU64,
-    acked_commit_end_offset: AtomicU64,
+    requested_consumer_offset_plus_one: AtomicU64,
+    acked_consumer_offset_plus_one: AtomicU64,
 }
 
 fn payload_text(partition: u32, number: u64) -> String {
@@ -51,19 +51,19 @@ async fn produce(client: IggyClient, partition: u32, recorded: Arc<Progress>) {
 async fn consume(client: IggyClient, partition: u32, recorded: Arc<Progress>) {
     let me = Consumer::new(id("me"));
     loop {
-        let next = recorded.requested_commit_end_offset.load(Ordering::Relaxed);
+        let next = recorded.requested_consumer_offset_plus_one.load(Ordering::Relaxed);
         let Ok(polled) = poll(&client, partition, next).await else { return };
         verify_polled_messages(&polled, partition, next);
         let Some(last) = polled.messages.last() else { continue };
         let offset = last.header.offset;
-        recorded.requested_commit_end_offset.store(offset + 1, Ordering::Relaxed);
+        recorded.requested_consumer_offset_plus_one.store(offset + 1, Ordering::Relaxed);
         let stored = client
             .store_consumer_offset(&me, &id("shop"), &id("orders"), Some(partition), offset)
             .await;
         if stored.is_err() {
             return;
         }
-        recorded.acked_commit_end_offset.store(offset + 1, Ordering::Relaxed);
+        recorded.acked_consumer_offset_plus_one.store(offset + 1, Ordering::Relaxed);
     }
 }
 
@@ -108,16 +108,16 @@ async fn verify_recovered_partition(client: &IggyClient, partition: u32, recorde
         .unwrap()
         .map_or(0, |info| info.stored_offset + 1);
     let (acknowledged, requested) = (
-        recorded.acked_commit_end_offset.load(Ordering::Relaxed),
-        recorded.requested_commit_end_offset.load(Ordering::Relaxed),
+        recorded.acked_consumer_offset_plus_one.load(Ordering::Relaxed),
+        recorded.requested_consumer_offset_plus_one.load(Ordering::Relaxed),
     );
     assert!(
         (acknowledged..=requested).contains(&stored),
         "partition {partition} has offset {stored} (plus 1) stored; {acknowledged} was answered, \
          {requested} asked for"
     );
-    recorded.requested_commit_end_offset.store(stored, Ordering::Relaxed);
-    recorded.acked_commit_end_offset.store(stored, Ordering::Relaxed);
+    recorded.requested_consumer_offset_plus_one.store(stored, Ordering::Relaxed);
+    recorded.acked_consumer_offset_plus_one.store(stored, Ordering::Relaxed);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -151,7 +151,7 @@ async fn acknowledged_messages_and_offsets_survive_kills() {
         let progress = || {
             (
                 sum(|recorded| &recorded.messages_acknowledged),
-                sum(|recorded| &recorded.acked_commit_end_offset),
+                sum(|recorded| &recorded.acked_consumer_offset_plus_one),
             )
         };
         until("sends and stored offsets", progress, |(sent, stored)| {

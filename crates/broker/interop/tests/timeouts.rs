@@ -20,7 +20,7 @@ async fn clients_fail_over_from_a_silent_host_within_a_minute() {
     let fixture = FailoverFixture::new(ClientRoute::Direct).await;
     fixture.freeze_leader();
     // With a full accept queue, the port ignores new connections like a host without power.
-    let address = fixture.seed.address.parse().unwrap();
+    let address = fixture.seed_endpoint.address.parse().unwrap();
     while TcpStream::connect_timeout(&address, Duration::from_millis(200)).is_ok() {}
     fixture.assert_clients_resume_within(60, "silent").await;
 }

@@ -1,7 +1,7 @@
 //! The SDK over TLS: frames that span many TLS records, and clients whose connection must fail.
 
 use corelog_interop::{
-    Broker, Certificate, Endpoint, PASSWORD, Transport, USER, connect_without_retries, id,
+    Broker, CertificateFiles, Endpoint, PASSWORD, Transport, USER, connect_without_retries, id,
     over_tcp_and_tls,
 };
 use iggy::prelude::*;
@@ -42,7 +42,7 @@ async fn only_a_client_that_trusts_the_certificate_can_connect() {
     let broker = Broker::start_with_transport(Transport::Tls);
     let trusting = broker.endpoint();
     let directory = tempfile::tempdir().unwrap();
-    let other_ca = Some(Certificate::generate(directory.path()).ca);
+    let other_ca = Some(CertificateFiles::generate(directory.path()).ca);
     let plain = Endpoint { ca: None, ..trusting.clone() };
     for (what, builder) in [
         ("another CA", Endpoint { ca: other_ca, ..trusting.clone() }.builder()),

@@ -9,8 +9,8 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use corelog_interop::{
-    Cluster, Endpoint, Signal, Transport, directory_for_data, id, messages, offsets_and_payloads,
-    program_path_from_env, until_async,
+    Cluster, Endpoint, Signal, Transport, id, messages, offsets_and_payloads,
+    program_path_from_env, test_data_parent_dir, until_async,
 };
 use corelog_testkit::wait::until;
 use iggy::prelude::*;
@@ -22,7 +22,7 @@ const BROKER_ARGS: [&str; 4] = ["--shards", "1", "--cluster-checkpoint", "1s"];
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The topics that must keep all messages. The first has no expiry. The second has one, but a
 /// consumer's offset prevents deletion.
-const RETAINED_TOPICS: [&str; 2] = ["lasting", "held"];
+const TOPICS_KEEPING_ALL_MESSAGES: [&str; 2] = ["lasting", "held"];
 
 /// The payload of message `number`. Every eighth is so large that the Raft log stores a reference
 /// to its batch instead of a copy.
@@ -41,7 +41,7 @@ struct LoadGenerator {
     client: IggyClient,
     completed_rounds: u64,
     /// For each topic, the message number at each offset, as the previous audit read it.
-    last_read_numbers_by_topic: RefCell<BTreeMap<&'static str, Vec<u64>>>,
+    audited_message_numbers_by_topic: RefCell<BTreeMap<&'static str, Vec<u64>>>,
     /// The highest start offset that the expiring topic has had.
     expiring_topic_start_offset: Cell<u64>,
 }
@@ -54,7 +54,7 @@ impl LoadGenerator {
         let mut load = LoadGenerator {
             client,
             completed_rounds: 0,
-            last_read_numbers_by_topic: RefCell::default(),
+            audited_message_numbers_by_topic: RefCell::default(),
             expiring_topic_start_offset: Cell::new(0),
         };
         load.client.create_stream("s").await.unwrap();
@@ -141,7 +141,9 @@ impl LoadGenerator {
 
     async fn audit_stored_data(&self) {
         let (client, s, me) = (&self.client, id("s"), Consumer::default());
-        for (topic, stored) in RETAINED_TOPICS.into_iter().zip([self.completed_rounds - 1, 0]) {
+        for (topic, stored) in
+            TOPICS_KEEPING_ALL_MESSAGES.into_iter().zip([self.completed_rounds - 1, 0])
+        {
             let mut numbers = Vec::new();
             while let polled @ [_, ..] = &self.poll(topic, numbers.len() as u64).await[..] {
                 for (offset, text) in polled {
@@ -154,7 +156,7 @@ impl LoadGenerator {
                 }
             }
             let before =
-                self.last_read_numbers_by_topic.borrow_mut().insert(topic, numbers.clone());
+                self.audited_message_numbers_by_topic.borrow_mut().insert(topic, numbers.clone());
             assert!(numbers.starts_with(&before.unwrap_or_default()), "{topic} has changed");
             // A repeated send may be stored twice.
             numbers.dedup();
@@ -209,7 +211,7 @@ impl MixedVersionCluster {
         self.release_by_node[node] = release;
         self.cluster.nodes[node].spawn(&BROKER_ARGS);
         self.cluster.nodes[node].await_listening().unwrap();
-        let applied = |node: usize| self.cluster.nodes[node].metric("applied_index");
+        let applied = |node: usize| self.cluster.nodes[node].cluster_metric("applied_index");
         let goal = applied(self.audit_data_and_find_leader());
         until("the node to catch up", || applied(node), |index| *index >= goal);
     }
@@ -217,11 +219,11 @@ impl MixedVersionCluster {
     /// Restarts the node with `release`, after a downtime so long that it needs a snapshot. All
     /// other nodes must run the other release, so that the snapshot is transferred between
     /// releases.
-    fn restart_from_snapshot(&mut self, node: usize, release: &'static str) {
+    fn restart_and_catch_up_by_snapshot(&mut self, node: usize, release: &'static str) {
         assert!((0..3).all(|other| other == node || self.release_by_node[other] != release));
         let has_snapshot = [6, 12, 24].into_iter().any(|seconds| {
             self.restart(node, release, Duration::from_secs(seconds));
-            self.cluster.nodes[node].metric("snapshots_total") > Some(0)
+            self.cluster.nodes[node].cluster_metric("snapshots_total") > Some(0)
         });
         assert!(has_snapshot);
     }
@@ -251,7 +253,7 @@ fn segment_bytes(data: &Path, topic: usize) -> Vec<u8> {
 
 #[test]
 fn a_cluster_is_upgraded_one_node_at_a_time() {
-    let directory = tempfile::tempdir_in(directory_for_data()).unwrap().keep();
+    let directory = tempfile::tempdir_in(test_data_parent_dir()).unwrap().keep();
     println!("after a failure, the nodes' logs are in {}", directory.display());
     let link = directory.join("corelog-broker");
     select_release(&link, OLD_BROKER_VAR);
@@ -269,10 +271,10 @@ fn a_cluster_is_upgraded_one_node_at_a_time() {
     };
     mixed.audit_data_and_find_leader();
 
-    mixed.restart_from_snapshot(1, NEW_BROKER_VAR);
+    mixed.restart_and_catch_up_by_snapshot(1, NEW_BROKER_VAR);
     mixed.assert_feature_upgrade_is_refused();
     mixed.restart(2, NEW_BROKER_VAR, Duration::ZERO);
-    mixed.restart_from_snapshot(0, OLD_BROKER_VAR);
+    mixed.restart_and_catch_up_by_snapshot(0, OLD_BROKER_VAR);
     mixed.assert_feature_upgrade_is_refused();
     mixed.restart(0, NEW_BROKER_VAR, Duration::ZERO);
 
@@ -291,7 +293,7 @@ fn a_cluster_is_upgraded_one_node_at_a_time() {
     if is_level_one {
         let node = &mut mixed.cluster.nodes[leader];
         until("a refusal", || node.output(), |log| log.contains("use a newer release"));
-        assert!(node.role().is_none() && !node.output().contains("damaged"));
+        assert!(node.role_if_ready().is_none() && !node.output().contains("damaged"));
     } else {
         mixed.release_by_node[leader] = OLD_BROKER_VAR;
         mixed.audit_data_and_find_leader();
@@ -309,11 +311,11 @@ fn a_cluster_is_upgraded_one_node_at_a_time() {
     for node in &mut cluster.nodes {
         node.signal(Signal::TERM);
         node.await_stopped().unwrap();
-        assert!(!fs::read_to_string(&node.log).unwrap().contains("node_suspect"));
+        assert!(!fs::read_to_string(&node.log_file).unwrap().contains("node_suspect"));
     }
-    for (topic, name) in RETAINED_TOPICS.iter().enumerate() {
+    for (topic, name) in TOPICS_KEEPING_ALL_MESSAGES.iter().enumerate() {
         let logs: Vec<_> =
-            cluster.nodes.iter().map(|node| segment_bytes(&node.data, topic)).collect();
+            cluster.nodes.iter().map(|node| segment_bytes(&node.data_dir, topic)).collect();
         assert!(logs.iter().all(|log| !log.is_empty() && *log == logs[0]), "{name} differs");
     }
     fs::remove_dir_all(directory).unwrap();

@@ -68,7 +68,7 @@ async fn a_user_can_be_created_updated_and_deleted(transport: Transport) {
     assert_eq!(user_names(&root).await, ["iggy"]);
 }
 
-async fn send(client: &IggyClient, topic: &str, text: &str) -> u32 {
+async fn send_and_get_error_code(client: &IggyClient, topic: &str, text: &str) -> u32 {
     let to = Partitioning::partition_id(0);
     error_code(client.send_messages(&id("shop"), &id(topic), &to, &mut messages(&[text])).await)
 }
@@ -96,12 +96,12 @@ async fn permissions_apply_at_once(transport: Transport) {
     };
     root.create_user("ada", "first", UserStatus::Active, on_orders(true, false)).await.unwrap();
     let ada = broker.endpoint().login("ada", "first").await.unwrap();
-    assert_eq!(send(&ada, "orders", "permitted").await, 0);
-    assert_eq!(send(&ada, "bills", "denied").await, UNAUTHORIZED);
+    assert_eq!(send_and_get_error_code(&ada, "orders", "permitted").await, 0);
+    assert_eq!(send_and_get_error_code(&ada, "bills", "denied").await, UNAUTHORIZED);
     assert_eq!(poll(&ada, "orders").await, Err(UNAUTHORIZED));
 
     root.update_permissions(&id("ada"), on_orders(false, true)).await.unwrap();
-    assert_eq!(send(&ada, "orders", "denied").await, UNAUTHORIZED);
+    assert_eq!(send_and_get_error_code(&ada, "orders", "denied").await, UNAUTHORIZED);
     assert_eq!(poll(&ada, "orders").await.unwrap(), ["permitted"]);
     assert_eq!(poll(&root, "bills").await, Ok(vec![]));
 

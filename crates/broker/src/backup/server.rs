@@ -116,7 +116,7 @@ impl Drop for ControlServer {
 impl ControlContext {
     /// Runs `reply` on a new thread, and sends its result to `peer`. `reply` returns `None` if the
     /// broker is stopping.
-    fn spawn_reply(
+    fn spawn_command_thread(
         self: &Arc<Self>,
         peer: &UnixStream,
         reply: impl FnOnce(&ControlContext) -> Option<String> + Send + 'static,
@@ -147,7 +147,9 @@ impl ControlContext {
             Ok(ControlCommand::Scrub) => {
                 let reply =
                     |context: &ControlContext| context.scrubber.scrub_now().map(scrub::encode);
-                return self.spawn_reply(&peer, reply).unwrap_or_else(|error| refuse(&peer, error));
+                return self
+                    .spawn_command_thread(&peer, reply)
+                    .unwrap_or_else(|error| refuse(&peer, error));
             }
             Ok(ControlCommand::Losses(request)) => {
                 let reply = move |context: &ControlContext| {
@@ -155,7 +157,9 @@ impl ControlContext {
                     let reply = execute(&context.client, cluster.as_ref(), data, &request);
                     Some(serde_json::to_string(&reply).ok()? + "\n")
                 };
-                return self.spawn_reply(&peer, reply).unwrap_or_else(|error| refuse(&peer, error));
+                return self
+                    .spawn_command_thread(&peer, reply)
+                    .unwrap_or_else(|error| refuse(&peer, error));
             }
             Err(error) => return refuse(&peer, error),
         };

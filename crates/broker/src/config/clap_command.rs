@@ -48,7 +48,7 @@ const SHORT_HELP_OPTIONS: [(&str, &str); 11] = [
 /// appear before or after a subcommand, and so that an option without effect gets a better error
 /// than "unexpected argument".
 pub(super) fn parser() -> Command {
-    legacy_flags::add_to(command_tree(true))
+    legacy_flags::add_hidden_flags_to(command_tree(true))
 }
 
 /// The completion script for `shell`.

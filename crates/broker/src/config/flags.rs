@@ -36,7 +36,7 @@ impl CommandLine {
         let mut parser = clap_command::parser();
         let mut program = parser.try_get_matches_from_mut(add_explicit_switch_values(args))?;
         let TranslatedFlags { subcommand_args: words, prints_config, warnings } =
-            legacy_flags::translate(&program)
+            legacy_flags::translate_to_subcommand(&program)
                 .map_err(|why| parser.error(ErrorKind::ArgumentConflict, why))?;
         let mut subcommand = program.remove_subcommand();
         let is_legacy_form = subcommand.is_none();
@@ -59,7 +59,7 @@ impl CommandLine {
             prints_config,
             warnings,
         };
-        flags.reject_or_warn(flags.describe_unused_flags())?;
+        flags.reject_or_warn_about_mistake(flags.describe_unused_flags())?;
         flags
             .render_completions_or_man_page()?
             .map_or(Ok(flags), |text| Err(ConfigError::Document(text)))
@@ -67,7 +67,10 @@ impl CommandLine {
 
     /// Returns `mistake`, if there is one, as an error. For backward compatibility, a command line
     /// without a subcommand gets only a warning.
-    pub(super) fn reject_or_warn(&mut self, mistake: Option<String>) -> Result<(), clap::Error> {
+    pub(super) fn reject_or_warn_about_mistake(
+        &mut self,
+        mistake: Option<String>,
+    ) -> Result<(), clap::Error> {
         match mistake {
             Some(why) if !self.has_no_subcommand => {
                 let why = format!(

@@ -9,25 +9,25 @@ use crate::backup::socket;
 use crate::tier_decision::was_used_with_bucket;
 
 /// Options that depend on a feature.
-struct FeatureDependency {
+struct FeatureDependentOptions {
     option_key_prefixes: &'static [&'static str],
     is_enabled: fn(&Config) -> bool,
     /// The flag that enables the feature.
     enabling_flag: &'static str,
 }
 
-const DEPENDENCIES: [FeatureDependency; 4] = [
-    FeatureDependency {
+const FEATURE_DEPENDENT_OPTIONS: [FeatureDependentOptions; 4] = [
+    FeatureDependentOptions {
         option_key_prefixes: &["metrics_"],
         is_enabled: |config| config.metrics.is_some(),
         enabling_flag: "--metrics",
     },
-    FeatureDependency {
+    FeatureDependentOptions {
         option_key_prefixes: &["tier_"],
         is_enabled: |config| config.tier.location.is_some(),
         enabling_flag: "--tier",
     },
-    FeatureDependency {
+    FeatureDependentOptions {
         option_key_prefixes: &[
             "cluster_second_secret_file",
             "cluster_election",
@@ -36,7 +36,7 @@ const DEPENDENCIES: [FeatureDependency; 4] = [
         is_enabled: |config| config.cluster.listen.is_some(),
         enabling_flag: "--cluster-listen",
     },
-    FeatureDependency {
+    FeatureDependentOptions {
         option_key_prefixes: &["journal_bytes"],
         is_enabled: |config| config.journal || config.may_start_journal_on_demand(),
         enabling_flag: "--journal true or auto",
@@ -56,7 +56,7 @@ pub(super) fn warnings(command: &Subcommand, settings: &Settings) -> Vec<String>
         }
         _ => return Vec::new(),
     };
-    let flags = OPTIONS.iter().zip(&settings.sources).filter(|(option, source)| {
+    let flags = OPTIONS.iter().zip(&settings.option_sources).filter(|(option, source)| {
         let is_local = option.key == "data" || option.key.starts_with("log_");
         **source == OptionSource::CommandLine && command.uses_option(option.key) && !is_local
     });
@@ -67,16 +67,18 @@ pub(super) fn warnings(command: &Subcommand, settings: &Settings) -> Vec<String>
 /// no warning, because a file that `print-config` wrote lists them all.
 fn disabled_feature_warnings(settings: &Settings) -> Vec<String> {
     let defaults = defaults();
-    let chosen = OPTIONS.iter().zip(&settings.sources).filter(|(option, source)| {
+    let chosen = OPTIONS.iter().zip(&settings.option_sources).filter(|(option, source)| {
         **source == OptionSource::CommandLine
             || (option.to_toml)(settings) != (option.to_toml)(&defaults)
     });
     let warnings = chosen.filter_map(|(option, source)| {
-        let covers = |it: &&FeatureDependency| {
+        let covers = |it: &&FeatureDependentOptions| {
             it.option_key_prefixes.iter().any(|key| option.key.starts_with(key))
         };
-        let off =
-            DEPENDENCIES.iter().find(covers).filter(|it| !(it.is_enabled)(&settings.broker))?;
+        let off = FEATURE_DEPENDENT_OPTIONS
+            .iter()
+            .find(covers)
+            .filter(|it| !(it.is_enabled)(&settings.broker))?;
         let name = match source {
             OptionSource::CommandLine => format!("--{}", option.flag()),
             OptionSource::Environment => option.env_var(),

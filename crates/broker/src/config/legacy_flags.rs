@@ -37,7 +37,7 @@ const SUBCOMMANDS_BY_MODIFIER_FLAG: [(&str, &[&str]); 7] = [
 /// The flag that, combined with a command, prints that command's options instead of running it.
 const PRINT_CONFIG_FLAG: &str = "print-config";
 
-pub(super) fn add_to(program: Command) -> Command {
+pub(super) fn add_hidden_flags_to(program: Command) -> Command {
     let commands = SUBCOMMAND_BY_FLAG.map(|(name, _)| name);
     program.args(flag_names().map(hidden_arg)).group(ArgGroup::new("command").args(commands))
 }
@@ -72,7 +72,7 @@ pub(super) struct TranslatedFlags {
 
 /// # Errors
 /// A flag lacks its command, or is combined with a subcommand.
-pub(super) fn translate(program: &ArgMatches) -> Result<TranslatedFlags, String> {
+pub(super) fn translate_to_subcommand(program: &ArgMatches) -> Result<TranslatedFlags, String> {
     let is_given = |name: &str| program.value_source(name) == Some(ValueSource::CommandLine);
     let values = |name: &str| program.get_raw(name).into_iter().flatten().map(OsString::from);
     if let Some(name) = flag_names().find(|name| is_given(name) && program.subcommand().is_some()) {

@@ -60,7 +60,7 @@ pub struct Settings {
     /// The file with the root password.
     password_file: Option<PathBuf>,
     /// The source of each option's value, in the order of the option table.
-    sources: Vec<OptionSource>,
+    option_sources: Vec<OptionSource>,
     /// Whether the command line names no command, so that the process serves clients.
     runs_server: bool,
     /// Warnings about options that have no effect.

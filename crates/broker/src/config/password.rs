@@ -20,7 +20,8 @@ pub(super) fn load_from_env_or_file(
     is_needed: bool,
 ) -> Result<(), ConfigError> {
     let failed = |name: &str, why| ConfigError::Value { name: name.to_owned(), why };
-    let source = option_index_of(PASSWORD_FILE_OPTION).map(|option| settings.sources[option]);
+    let source =
+        option_index_of(PASSWORD_FILE_OPTION).map(|option| settings.option_sources[option]);
     if let Some(text) = variable.filter(|_| source != Some(OptionSource::CommandLine)) {
         let password = match text.to_str() {
             _ if source == Some(OptionSource::Environment) => {

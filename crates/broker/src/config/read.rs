@@ -9,7 +9,7 @@ use super::{
     ConfigError, OptionSource, Settings, bucket_overlap, file, ignored_options, password, path,
 };
 use crate::PASSWORD_VARIABLE;
-use crate::log::Events;
+use crate::log::EventLogger;
 
 /// Reads the command line, the environment, and the file that one of them names. `variable` looks up
 /// a variable of the environment.
@@ -33,7 +33,7 @@ pub fn read(
         None => variable("CORELOG_CONFIG").map(|text| expand("CORELOG_CONFIG", &text)),
     };
     let mut set = |index: usize, source, text: &OsStr| {
-        settings.sources[index] = source;
+        settings.option_sources[index] = source;
         set_option(&mut settings, &OPTIONS[index], text, variable("HOME"))
     };
     if let Some(path) = named.transpose()? {
@@ -57,8 +57,10 @@ pub fn read(
                 .map_err(|why| ConfigError::Value { name: format!("--{}", option.flag()), why })?;
         }
     }
-    let given =
-        OPTIONS.iter().zip(&settings.sources).filter(|(_, it)| **it != OptionSource::Default);
+    let given = OPTIONS
+        .iter()
+        .zip(&settings.option_sources)
+        .filter(|(_, it)| **it != OptionSource::Default);
     settings.broker.explicitly_set_options = given.map(|(option, _)| option.key).collect();
     settings.broker.grow_cache =
         !settings.broker.explicitly_set_options.contains(&"engine_cache_bytes");
@@ -71,7 +73,7 @@ pub fn read(
     if settings.broker.data.as_os_str().is_empty() && settings.cluster.is_none() {
         return Err(ConfigError::NoData);
     }
-    flags.reject_or_warn(bucket_overlap::output_inside_bucket_error(&settings))?;
+    flags.reject_or_warn_about_mistake(bucket_overlap::output_inside_bucket_error(&settings))?;
     let ineffective = ignored_options::warnings(flags.command(), &settings);
     settings.warnings = [flags.warnings, ineffective].concat();
     Ok(settings)
@@ -106,7 +108,7 @@ impl Settings {
 
     /// Logs the event `option_ignored` for each of the [warnings](Settings::warnings).
     pub fn log_warnings(&self) {
-        self.warnings.iter().for_each(|why| Events::default().log_option_ignored(why));
+        self.warnings.iter().for_each(|why| EventLogger::default().log_option_ignored(why));
     }
 
     /// The effective options and their sources, as a TOML file. The password is omitted.
@@ -120,7 +122,7 @@ impl Settings {
             OptionSource::Environment => option.env_var(),
             OptionSource::CommandLine => format!("--{}", option.flag()),
         };
-        for (option, source) in OPTIONS.iter().zip(&self.sources) {
+        for (option, source) in OPTIONS.iter().zip(&self.option_sources) {
             let from = from(option, *source);
             // Omit the default cache size. If this output is used as a configuration file, an
             // explicit size would keep the cache from being sized from the available memory.

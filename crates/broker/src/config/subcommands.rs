@@ -19,7 +19,7 @@ pub(super) struct Subcommand {
     pub(super) examples: &'static str,
     /// The keys of the options that the command uses, as space-separated lists. A key that ends in
     /// `*` is a prefix.
-    used_option_patterns: &'static [&'static str],
+    applicable_option_key_patterns: &'static [&'static str],
     pub(super) args: fn() -> Vec<Arg>,
 }
 
@@ -45,15 +45,15 @@ impl Subcommand {
 
     /// True if the option with this key can change what the command does.
     pub(super) fn uses_option(&self, key: &str) -> bool {
-        self.option_patterns().any(|pattern| matches(pattern, key))
+        self.option_patterns().any(|pattern| key_matches_pattern(pattern, key))
     }
 
     fn option_patterns(&self) -> impl Iterator<Item = &'static str> {
-        self.used_option_patterns.iter().flat_map(|list| list.split(' '))
+        self.applicable_option_key_patterns.iter().flat_map(|list| list.split(' '))
     }
 }
 
-fn matches(pattern: &str, key: &str) -> bool {
+fn key_matches_pattern(pattern: &str, key: &str) -> bool {
     pattern.strip_suffix('*').map_or(pattern == key, |prefix| key.starts_with(prefix))
 }
 
@@ -93,7 +93,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         examples: "CORELOG_ROOT_PASSWORD=iggy corelog-broker --data data\n\
                    corelog-broker --data data --tls-cert cert.pem --tls-key key.pem\n\
                    corelog-broker backup --data data monday",
-        used_option_patterns: &[ALL_OPTIONS],
+        applicable_option_key_patterns: &[ALL_OPTIONS],
         args: Vec::new,
     },
     Subcommand {
@@ -104,7 +104,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
                   of the backup. With tiering, first run `corelog-broker tier take-over` there.",
         examples: "corelog-broker backup --data data monday\n\
                    corelog-broker backup --config broker.toml --self-contained monday",
-        used_option_patterns: &[DATA_DIR_OPTIONS, ENGINE_OPTIONS, LOG_OPTIONS, "tier"],
+        applicable_option_key_patterns: &[DATA_DIR_OPTIONS, ENGINE_OPTIONS, LOG_OPTIONS, "tier"],
         args: || vec![
             Arg::new("destination").value_name("DEST").required(true)
                 .value_parser(value_parser!(PathBuf)).help("A new or empty directory"),
@@ -117,7 +117,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "The command waits for the result, and fails if damage remains. To check a \
                   stopped directory, use `corelog-dump verify`.",
         examples: "corelog-broker scrub --data data",
-        used_option_patterns: &[DATA_DIR_OPTIONS],
+        applicable_option_key_patterns: &[DATA_DIR_OPTIONS],
         args: Vec::new,
     },
     Subcommand {
@@ -127,7 +127,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
                   options. Otherwise this command opens the directory.",
         examples: "corelog-broker losses --data data --full\n\
                    corelog-broker losses --data data --accept all",
-        used_option_patterns: &[DATA_DIR_OPTIONS, ENGINE_OPTIONS, "tier tier_cache_bytes"],
+        applicable_option_key_patterns: &[DATA_DIR_OPTIONS, ENGINE_OPTIONS, "tier tier_cache_bytes"],
         args: || vec![
             switch("full", "Verify every message, including the evicted ones, not only known damage"),
             Arg::new("accept").long("accept").value_name("ID").num_args(1..).value_delimiter(',')
@@ -143,7 +143,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "Use this on a stopped directory whose catalog is lost or outdated, or to import \
                   an Iggy server's data.",
         examples: "corelog-broker rebuild-catalog --data data",
-        used_option_patterns: &[DATA_DIR_OPTIONS],
+        applicable_option_key_patterns: &[DATA_DIR_OPTIONS],
         args: || vec![
             Arg::new("durability").value_name("DURABILITY").value_parser(DURABILITIES).ignore_case(true)
                 .default_value("persisted").help("The durability of the adopted topics"),
@@ -156,7 +156,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
                   node with its --config, or with --cluster-listen and --cluster-secret-file.",
         examples: "corelog-broker cluster init --config node1.toml\n\
                    corelog-broker cluster add node2.example:8100 --config node1.toml",
-        used_option_patterns: &[],
+        applicable_option_key_patterns: &[],
         args: Vec::new,
     },
     Subcommand {
@@ -164,7 +164,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Print the members, the leader and each node's progress",
         details: "",
         examples: "corelog-broker cluster status --config node1.toml",
-        used_option_patterns: &[CLUSTER_ADMIN_OPTIONS],
+        applicable_option_key_patterns: &[CLUSTER_ADMIN_OPTIONS],
         args: Vec::new,
     },
     Subcommand {
@@ -172,7 +172,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Create a cluster whose only member is this node",
         details: "The node keeps its data. Run this once, on one node, and then add the others.",
         examples: "corelog-broker cluster init --config node1.toml",
-        used_option_patterns: &[CLUSTER_ADMIN_OPTIONS],
+        applicable_option_key_patterns: &[CLUSTER_ADMIN_OPTIONS],
         args: Vec::new,
     },
     Subcommand {
@@ -180,7 +180,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Add a running node that has an empty data directory",
         details: "",
         examples: "corelog-broker cluster add node2.example:8100 --config node1.toml",
-        used_option_patterns: &[CLUSTER_ADMIN_OPTIONS],
+        applicable_option_key_patterns: &[CLUSTER_ADMIN_OPTIONS],
         args: || vec![address_arg()],
     },
     Subcommand {
@@ -189,7 +189,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "Stop it afterwards, but keep its directory until `corelog-broker scrub` succeeds \
                   on the other nodes.",
         examples: "corelog-broker cluster remove node3.example:8100 --config node1.toml",
-        used_option_patterns: &[CLUSTER_ADMIN_OPTIONS],
+        applicable_option_key_patterns: &[CLUSTER_ADMIN_OPTIONS],
         args: || vec![node_arg()],
     },
     Subcommand {
@@ -197,7 +197,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Replace a member with a running, empty node",
         details: "",
         examples: "corelog-broker cluster replace node3:8100 node4:8100 --config node1.toml",
-        used_option_patterns: &[CLUSTER_ADMIN_OPTIONS],
+        applicable_option_key_patterns: &[CLUSTER_ADMIN_OPTIONS],
         args: || vec![node_arg(), address_arg()],
     },
     Subcommand {
@@ -205,7 +205,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Raise the cluster to the highest level that all members support",
         details: "Afterwards, no node can roll back to a release without that level.",
         examples: "corelog-broker cluster upgrade --config node1.toml",
-        used_option_patterns: &[CLUSTER_ADMIN_OPTIONS],
+        applicable_option_key_patterns: &[CLUSTER_ADMIN_OPTIONS],
         args: Vec::new,
     },
     Subcommand {
@@ -214,7 +214,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "The new password comes from CORELOG_ROOT_PASSWORD or --root-password-file.",
         examples: "corelog-broker cluster reset-password --config node1.toml \\\n    \
                    --root-password-file new-password",
-        used_option_patterns: &[CLUSTER_ADMIN_OPTIONS, "root_password_file"],
+        applicable_option_key_patterns: &[CLUSTER_ADMIN_OPTIONS, "root_password_file"],
         args: Vec::new,
     },
     Subcommand {
@@ -222,7 +222,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Continue with this node alone after a majority is lost",
         details: "Messages that only the other nodes had are lost. Read docs/cluster.md first.",
         examples: "corelog-broker cluster force-init --config node1.toml",
-        used_option_patterns: &[CLUSTER_ADMIN_OPTIONS],
+        applicable_option_key_patterns: &[CLUSTER_ADMIN_OPTIONS],
         args: Vec::new,
     },
     Subcommand {
@@ -231,7 +231,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "",
         examples: "corelog-broker tier hand-over --data data --tier s3://logs/node1\n\
                    corelog-broker tier restore --data new --tier s3://logs/node1",
-        used_option_patterns: &[],
+        applicable_option_key_patterns: &[],
         args: Vec::new,
     },
     Subcommand {
@@ -240,7 +240,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "The data directory must be new or empty. The command prints where each log ends. \
                   The former node can then no longer write to the bucket.",
         examples: "corelog-broker tier restore --data new --tier s3://logs/node1",
-        used_option_patterns: &[DATA_DIR_OPTIONS, "tier journal"],
+        applicable_option_key_patterns: &[DATA_DIR_OPTIONS, "tier journal"],
         args: || vec![
             switch("read-only", "Rehearse: neither this command nor a broker on the new directory writes to the bucket"),
         ],
@@ -251,7 +251,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "Use this for a backup or a fenced directory. It adopts what only the bucket has, \
                   and changes nothing if the two have diverged.",
         examples: "corelog-broker tier take-over --data data --tier s3://logs/node1",
-        used_option_patterns: &[DATA_DIR_OPTIONS, ENGINE_OPTIONS, TIERING_OPTIONS],
+        applicable_option_key_patterns: &[DATA_DIR_OPTIONS, ENGINE_OPTIONS, TIERING_OPTIONS],
         args: || vec![
             switch("keep-local", "Where the two have diverged, continue with the local messages. The bucket's are \
                                   kept there, but not served"),
@@ -263,7 +263,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "It uploads and verifies all messages, consumer offsets and users. Follow it with \
                   `corelog-broker tier restore` on the new machine.",
         examples: "corelog-broker tier hand-over --data data --tier s3://logs/node1",
-        used_option_patterns: &[DATA_DIR_OPTIONS, ENGINE_OPTIONS, TIERING_OPTIONS, LOG_OPTIONS],
+        applicable_option_key_patterns: &[DATA_DIR_OPTIONS, ENGINE_OPTIONS, TIERING_OPTIONS, LOG_OPTIONS],
         args: Vec::new,
     },
     Subcommand {
@@ -271,7 +271,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Confirm that a copied or moved directory replaces the original",
         details: "The broker may keep running. The original must stay stopped.",
         examples: "corelog-broker tier confirm --data data",
-        used_option_patterns: &[DATA_DIR_OPTIONS, "tier"],
+        applicable_option_key_patterns: &[DATA_DIR_OPTIONS, "tier"],
         args: Vec::new,
     },
     Subcommand {
@@ -279,7 +279,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Continue in a bucket that is empty or has lost its catalog",
         details: "Restart the broker afterwards.",
         examples: "corelog-broker tier claim --data data",
-        used_option_patterns: &[DATA_DIR_OPTIONS, "tier"],
+        applicable_option_key_patterns: &[DATA_DIR_OPTIONS, "tier"],
         args: Vec::new,
     },
     Subcommand {
@@ -287,7 +287,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Keep an outdated catalog, and DELETE what only the bucket has",
         details: "This applies only after the broker has logged tier_catalog_outdated.",
         examples: "corelog-broker tier discard --data data",
-        used_option_patterns: &[DATA_DIR_OPTIONS, "tier"],
+        applicable_option_key_patterns: &[DATA_DIR_OPTIONS, "tier"],
         args: || vec![switch("yes", "Delete without a prompt")],
     },
     Subcommand {
@@ -295,7 +295,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Check the options, and print them as TOML",
         details: "It takes every option of the server. A comment names the source of each value.",
         examples: "corelog-broker print-config --config broker.toml",
-        used_option_patterns: &[ALL_OPTIONS],
+        applicable_option_key_patterns: &[ALL_OPTIONS],
         args: Vec::new,
     },
     Subcommand {
@@ -303,7 +303,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Print a completion script for a shell",
         details: "",
         examples: "source <(corelog-broker completions bash)",
-        used_option_patterns: &[],
+        applicable_option_key_patterns: &[],
         args: || vec![
             Arg::new("shell").value_name("SHELL").required(true).value_parser(value_parser!(Shell))
                 .help("The shell to generate completions for"),
@@ -314,7 +314,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Print the manual page of the program or of a command",
         details: "",
         examples: "corelog-broker man tier restore | man -l -",
-        used_option_patterns: &[],
+        applicable_option_key_patterns: &[],
         args: || vec![
             Arg::new("command").value_name("COMMAND").num_args(1..)
                 .help("The command, such as `backup` or `tier restore`"),
@@ -331,7 +331,7 @@ mod tests {
     fn every_option_that_a_command_uses_exists() {
         let keys: Vec<_> = OPTIONS.iter().map(|it| it.key).chain(["config"]).collect();
         for pattern in SUBCOMMANDS.iter().flat_map(Subcommand::option_patterns) {
-            assert!(keys.iter().any(|key| matches(pattern, key)), "{pattern}");
+            assert!(keys.iter().any(|key| key_matches_pattern(pattern, key)), "{pattern}");
         }
     }
 }

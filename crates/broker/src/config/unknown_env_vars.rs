@@ -5,7 +5,7 @@ use std::fmt;
 
 use super::options::{OPTIONS, OptionSpec};
 use crate::PASSWORD_VARIABLE;
-use crate::log::Events;
+use crate::log::EventLogger;
 
 const PREFIX: &str = "CORELOG_";
 
@@ -46,7 +46,7 @@ impl UnknownVariable {
 
     /// Logs the event `variable_unknown`.
     pub fn log(&self) {
-        Events::default().log_unknown_env_var(&self.name, self.suggestion.as_deref());
+        EventLogger::default().log_unknown_env_var(&self.name, self.suggestion.as_deref());
     }
 }
 

@@ -23,7 +23,7 @@ pub(super) trait OptionValue: Sized {
 }
 
 /// A size in bytes.
-pub(super) struct Size(pub(super) usize);
+pub(super) struct SizeInBytes(pub(super) usize);
 /// A value that is parsed with [`FromStr`] and formatted with [`Display`].
 pub(super) struct ViaFromStr<T>(pub(super) T);
 /// A limit for which `usize::MAX` means unlimited.
@@ -129,12 +129,12 @@ impl<T: OptionValue> OptionValue for Option<T> {
     }
 }
 
-impl OptionValue for Size {
-    fn parse(text: &str) -> Result<Size, String> {
+impl OptionValue for SizeInBytes {
+    fn parse(text: &str) -> Result<SizeInBytes, String> {
         let wrong =
             || format!("{text:?}: expected a size such as 64MiB, 500kB or a number of bytes");
         let size = ByteSize::from_str(&text.replace('_', "")).map_err(|_| wrong())?;
-        usize::try_from(size.as_u64()).map(Size).map_err(|_| wrong())
+        usize::try_from(size.as_u64()).map(SizeInBytes).map_err(|_| wrong())
     }
 
     fn to_toml(&self) -> Option<String> {
@@ -256,7 +256,7 @@ mod tests {
 
     #[test]
     fn option_values_are_parsed_and_formatted() {
-        let size = |text| Size::parse(text).map(|size| size.to_toml().unwrap());
+        let size = |text| SizeInBytes::parse(text).map(|size| size.to_toml().unwrap());
         assert_eq!(size("64MiB").unwrap(), "\"64MiB\"");
         assert_eq!(size("1 GiB").unwrap(), "\"1GiB\"");
         assert_eq!(size("500 kB").unwrap(), "500000");

@@ -15,7 +15,7 @@ use crate::private_file;
 use crate::root_user::RootPassword;
 
 /// The file's name in the data directory.
-pub(crate) const NAME: &str = "root-password";
+pub(crate) const PASSWORD_HASH_FILE_NAME: &str = "root-password";
 
 /// The hash of the root user's password cannot be read or stored.
 #[derive(Debug, thiserror::Error)]
@@ -49,12 +49,12 @@ pub(crate) fn resolve_root_password(
     given: Option<&RootPassword>,
     hasher: &mut Hasher,
 ) -> Result<ResolvedPassword, PasswordFileError> {
-    let path = data.join(NAME);
+    let path = data.join(PASSWORD_HASH_FILE_NAME);
     let failed = |action, source| {
         PasswordFileError(PasswordFileErrorKind::Io { action, path: path.clone(), source })
     };
     let stored = match fs::read(&path) {
-        Ok(bytes) => Some(decode(&bytes)),
+        Ok(bytes) => Some(parse_stored_hash(&bytes)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => return Err(failed("read", error)),
     };
@@ -81,7 +81,7 @@ pub(crate) fn resolve_root_password(
         }
     };
     let hash = hasher.hash(password.bytes()).map_err(|error| failed("hash", error))?;
-    store_root_password(data, &hash).map_err(|error| failed("store", error))?;
+    store_root_password_hash(data, &hash).map_err(|error| failed("store", error))?;
     Ok(ResolvedPassword {
         hash,
         generated: is_generated.then_some(password),
@@ -89,18 +89,18 @@ pub(crate) fn resolve_root_password(
     })
 }
 
-fn decode(bytes: &[u8]) -> Option<String> {
+fn parse_stored_hash(bytes: &[u8]) -> Option<String> {
     parse(str::from_utf8(bytes).ok()?.trim_end()).map(|hash| hash.to_string())
 }
 
 /// Whether `bytes` hold a well-formed hash. The file has no checksum, so a changed digit is not
 /// detected.
 pub(crate) fn is_well_formed(bytes: &[u8]) -> bool {
-    decode(bytes).is_some()
+    parse_stored_hash(bytes).is_some()
 }
 
-pub(crate) fn store_root_password(data: &Path, hash: &str) -> io::Result<()> {
-    private_file::replace(data, NAME, format!("{hash}\n").as_bytes())
+pub(crate) fn store_root_password_hash(data: &Path, hash: &str) -> io::Result<()> {
+    private_file::replace(data, PASSWORD_HASH_FILE_NAME, format!("{hash}\n").as_bytes())
 }
 
 #[cfg(test)]
@@ -138,9 +138,10 @@ mod tests {
                 && !again.replaced_stored_password
                 && again.matches_password(generated.bytes())
         );
-        let text = fs::read_to_string(dir.path().join(NAME)).unwrap();
+        let text = fs::read_to_string(dir.path().join(PASSWORD_HASH_FILE_NAME)).unwrap();
         assert!(text.starts_with("$argon2id$") && !text.contains(generated.reveal()));
-        let mode = fs::metadata(dir.path().join(NAME)).unwrap().permissions().mode();
+        let mode =
+            fs::metadata(dir.path().join(PASSWORD_HASH_FILE_NAME)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
     }
 
@@ -153,7 +154,7 @@ mod tests {
                 && first.generated.is_none()
                 && first.matches_password(b"first")
         );
-        let text = || fs::read_to_string(dir.path().join(NAME)).unwrap();
+        let text = || fs::read_to_string(dir.path().join(PASSWORD_HASH_FILE_NAME)).unwrap();
         let before = text();
         assert!(
             !resolve_root_password(dir.path(), Some(&password("first")))
@@ -174,7 +175,7 @@ mod tests {
     #[test]
     fn an_invalid_hash_file_is_an_error_unless_a_password_is_configured() {
         let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join(NAME), b"secret\xff").unwrap();
+        fs::write(dir.path().join(PASSWORD_HASH_FILE_NAME), b"secret\xff").unwrap();
         let error =
             resolve_root_password(dir.path(), None).err().expect("the hash is invalid").to_string();
         assert!(error.contains("root-password") && !error.contains("secret"), "{error}");

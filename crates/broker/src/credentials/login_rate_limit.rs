@@ -17,7 +17,7 @@ const RATE_LIMIT_WINDOW: Duration = Duration::from_secs(60);
 /// A leaky bucket of failed logins for each address.
 pub(super) struct LoginRateLimiter {
     /// An address's count of failures drops by one per interval.
-    leak_interval: Duration,
+    failure_decay_interval: Duration,
     /// The time at which all failures of an address will have expired.
     failures_expire_at: HashMap<IpAddr, Instant>,
 }
@@ -26,7 +26,7 @@ impl LoginRateLimiter {
     /// Allows each address `per_minute` failures per minute.
     pub(super) fn new(per_minute: u32) -> LoginRateLimiter {
         LoginRateLimiter {
-            leak_interval: RATE_LIMIT_WINDOW / per_minute,
+            failure_decay_interval: RATE_LIMIT_WINDOW / per_minute,
             failures_expire_at: HashMap::new(),
         }
     }
@@ -36,7 +36,7 @@ impl LoginRateLimiter {
         let Some(clear_at) = self.failures_expire_at.get(&rate_limit_key(address)) else {
             return true;
         };
-        clear_at.saturating_duration_since(now) + self.leak_interval <= RATE_LIMIT_WINDOW
+        clear_at.saturating_duration_since(now) + self.failure_decay_interval <= RATE_LIMIT_WINDOW
     }
 
     /// Records a failed login from `address`. Concurrent failures beyond the allowance also count,
@@ -49,7 +49,7 @@ impl LoginRateLimiter {
             self.evict_addresses(now);
         }
         let clear_at = self.failures_expire_at.entry(address).or_insert(now);
-        *clear_at = (*clear_at).max(now) + self.leak_interval;
+        *clear_at = (*clear_at).max(now) + self.failure_decay_interval;
     }
 
     /// Removes the addresses whose failures have all expired, or else the address whose failures

@@ -13,7 +13,7 @@ mod hash;
 mod login_rate_limit;
 
 pub(crate) use authenticator::{Authenticator, ThrottleReason};
-pub(crate) use file::NAME as FILE_NAME;
+pub(crate) use file::PASSWORD_HASH_FILE_NAME as FILE_NAME;
 pub use file::PasswordFileError;
-pub(crate) use file::{is_well_formed, resolve_root_password, store_root_password};
+pub(crate) use file::{is_well_formed, resolve_root_password, store_root_password_hash};
 pub(crate) use hash::Hasher;

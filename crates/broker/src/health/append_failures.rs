@@ -43,7 +43,7 @@ impl AppendFailures {
         for (id, partition) in stats.shards.iter().flat_map(|shard| &shard.partitions) {
             let Some(error) = errors.remove(id) else { continue };
             let marks = partition.watermarks;
-            if retry_failed_file_access(&error, |first| {
+            if probe_failed_file_access(&error, |first| {
                 (marks.start()..=marks.appended()).contains(&first)
             })
             .is_err()
@@ -70,7 +70,7 @@ impl AppendFailures {
 
 /// Repeats the operation that failed, without changing a file. `in_log` returns whether the segment
 /// with that first offset is still part of the log.
-fn retry_failed_file_access(error: &AppendError, in_log: impl Fn(u64) -> bool) -> io::Result<()> {
+fn probe_failed_file_access(error: &AppendError, in_log: impl Fn(u64) -> bool) -> io::Result<()> {
     let open = |path: &Path| File::options().read(true).write(true).open(path);
     let is_obsolete = |path: &Path| {
         let name = path.file_name().and_then(|name| parse_file_name(name.to_str()?));

@@ -41,7 +41,7 @@ struct SupervisorState {
     /// The reopens in flight. They are polled without blocking, so that a hung one does not delay
     /// the others.
     reopens_in_flight: HashMap<PartitionId, ReopenFuture>,
-    retention_blockers_logged_at: HashMap<(u32, u32, ConsumerKey), Instant>,
+    retention_warning_time_by_consumer: HashMap<(u32, u32, ConsumerKey), Instant>,
     /// The partitions that were already logged as read-only because their journal is lost.
     logged_read_only_partitions: HashSet<PartitionId>,
 }
@@ -59,7 +59,7 @@ impl Supervisor {
                 if let Ok(stats) = client.stats_blocking() {
                     state.log_lost_journals(&shared, &stats);
                     state.reopen_failed_partitions(&client, &stats);
-                    state.log_retention_blockers(&client, &shared, &stats);
+                    state.log_consumers_blocking_retention(&client, &shared, &stats);
                     shared.health.clear_resolved_failures(&stats);
                     shared.health.completed_supervisor_passes.fetch_add(1, Ordering::Relaxed);
                 }
@@ -111,16 +111,17 @@ impl SupervisorState {
         }
     }
 
-    fn log_retention_blockers(
+    fn log_consumers_blocking_retention(
         &mut self,
         client: &Client,
         shared: &SharedState,
         stats: &EngineStats,
     ) {
-        self.retention_blockers_logged_at.retain(|_, at| at.elapsed() < RETENTION_WARNING_INTERVAL);
+        self.retention_warning_time_by_consumer
+            .retain(|_, at| at.elapsed() < RETENTION_WARNING_INTERVAL);
         for (id, partition) in stats.shards.iter().flat_map(|shard| &shard.partitions) {
             let Some(hold) = partition.retention_hold else { continue };
-            self.retention_blockers_logged_at
+            self.retention_warning_time_by_consumer
                 .entry((id.stream, id.topic, hold.consumer))
                 .or_insert_with(|| {
                     let name = shared.consumer_names.lookup(&client.catalog(), *id, hold.consumer);

@@ -15,7 +15,7 @@ pub(crate) struct MemoryBudget {
     capacity_bytes: usize,
     used_bytes: Cell<usize>,
     /// The part of `used_bytes` that is held by permits whose actual size is not known yet.
-    estimated_permit_bytes: Cell<usize>,
+    bytes_acquired_on_estimate: Cell<usize>,
     waiting: RefCell<VecDeque<Rc<Waiter>>>,
     /// The statistics, which other threads can read.
     stats: Arc<BudgetStats>,
@@ -57,7 +57,7 @@ impl MemoryBudget {
         Rc::new(MemoryBudget {
             capacity_bytes: max,
             used_bytes: used,
-            estimated_permit_bytes: provisional_bytes,
+            bytes_acquired_on_estimate: provisional_bytes,
             waiting: RefCell::default(),
             stats,
         })
@@ -68,7 +68,7 @@ impl MemoryBudget {
     }
 
     /// The bytes that are not in use.
-    pub(crate) fn available(&self) -> usize {
+    pub(crate) fn available_bytes(&self) -> usize {
         self.capacity_bytes.saturating_sub(self.used_bytes.get())
     }
 
@@ -92,7 +92,7 @@ impl MemoryBudget {
     pub(crate) async fn acquire_estimated(self: &Rc<Self>, bytes: usize) -> BudgetPermit {
         let mut permit = self.acquire(bytes).await;
         permit.is_size_estimated = true;
-        self.estimated_permit_bytes.set(self.estimated_permit_bytes.get() + bytes);
+        self.bytes_acquired_on_estimate.set(self.bytes_acquired_on_estimate.get() + bytes);
         permit
     }
 
@@ -101,7 +101,7 @@ impl MemoryBudget {
     /// a client.
     pub(crate) fn is_exhausted(&self) -> bool {
         let waiting = self.waiting.borrow();
-        let in_use = self.used_bytes.get() - self.estimated_permit_bytes.get();
+        let in_use = self.used_bytes.get() - self.bytes_acquired_on_estimate.get();
         waiting.front().is_some_and(|next| in_use > 0 && in_use + next.bytes > self.capacity_bytes)
     }
 
@@ -149,8 +149,8 @@ impl BudgetPermit {
     fn mark_size_final(&mut self) {
         if std::mem::take(&mut self.is_size_estimated) {
             self.budget
-                .estimated_permit_bytes
-                .set(self.budget.estimated_permit_bytes.get() - self.bytes);
+                .bytes_acquired_on_estimate
+                .set(self.budget.bytes_acquired_on_estimate.get() - self.bytes);
         }
     }
 }
@@ -272,7 +272,7 @@ mod tests {
         assert!(try_acquire(&budget, 1).is_none());
         drop(two);
         drop(block_on(budget.acquire_estimated(100)));
-        assert_eq!((budget.used_bytes.get(), budget.estimated_permit_bytes.get()), (0, 0));
+        assert_eq!((budget.used_bytes.get(), budget.bytes_acquired_on_estimate.get()), (0, 0));
         assert_eq!(budget.stats.used_bytes.load(Ordering::Relaxed), 0);
     }
 }

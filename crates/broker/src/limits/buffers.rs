@@ -74,7 +74,7 @@ impl BufferPool {
             return spare.buffer;
         }
         let mut spare_bytes: usize = spares.iter().map(|spare| spare.buffer.len()).sum();
-        while spare_bytes > self.budget.available()
+        while spare_bytes > self.budget.available_bytes()
             && let Some(oldest) = spares.pop_front()
         {
             spare_bytes -= oldest.buffer.len();

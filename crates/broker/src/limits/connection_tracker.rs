@@ -65,7 +65,7 @@ impl ConnectionTracker {
 
     /// Begins shutdown. Idle connections close at once, and the others after their current
     /// response.
-    pub(crate) fn stop(&self) {
+    pub(crate) fn begin_shutdown(&self) {
         self.stop_signal.set();
         for (activity, _) in self.connections.borrow().values() {
             if matches!(
@@ -77,13 +77,13 @@ impl ConnectionTracker {
         }
     }
 
-    /// The signal that [`ConnectionTracker::stop`] sets. Only the accept task may wait for it.
+    /// The signal that [`ConnectionTracker::begin_shutdown`] sets. Only the accept task may wait for it.
     pub(crate) fn stop_signal(&self) -> &Signal {
         &self.stop_signal
     }
 
     /// The interval between timeout checks: a fraction of the shortest timeout.
-    pub(crate) fn check_interval(limits: &ClientsMay) -> Duration {
+    pub(crate) fn timeout_check_interval(limits: &ClientsMay) -> Duration {
         let times =
             [limits.login_timeout, limits.idle_timeout, limits.frame_timeout, limits.reply_timeout];
         let shortest = times.into_iter().min().expect("there are four");
@@ -115,7 +115,7 @@ mod tests {
         let tracker = Rc::new(ConnectionTracker::default());
         let (idle, busy) = (tracker.track(), tracker.track());
         busy.activity().record_received(1);
-        tracker.stop();
+        tracker.begin_shutdown();
         assert_eq!(
             block_on(poll_once(idle.activity().close_requested())),
             Some(CloseReason::Stopping)
@@ -138,6 +138,6 @@ mod tests {
         };
         assert_eq!(until("the end", check, Option::is_some), Some(CloseReason::IdleTimeout));
         let limits = ClientsMay { idle_timeout: Duration::from_millis(1), ..limits };
-        assert_eq!(ConnectionTracker::check_interval(&limits), Duration::from_millis(5));
+        assert_eq!(ConnectionTracker::timeout_check_interval(&limits), Duration::from_millis(5));
     }
 }

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use super::buffers::{BufferPool, RequestBodyReservation};
-use super::{BudgetStats, MemoryBudget, SMALL_BODY_MAX};
+use super::{BudgetStats, MemoryBudget, SMALL_BODY_BYTES_MAX};
 
-/// The pool for bodies up to [`SMALL_BODY_MAX`] gets a quarter of the shard's frame memory.
+/// The pool for bodies up to [`SMALL_BODY_BYTES_MAX`] gets a quarter of the shard's frame memory.
 const SMALL_POOL_SIZE_DIVISOR: usize = 4;
 
 /// The budgets and buffers for small and large request bodies.
@@ -27,7 +27,7 @@ impl FrameMemory {
     /// Waits until there is memory for a body of `len` bytes. Cancel-safe.
     pub(crate) async fn reserve(&self, len: usize) -> RequestBodyReservation<'_> {
         let part =
-            if len <= SMALL_BODY_MAX { &self.small_body_pool } else { &self.large_body_pool };
+            if len <= SMALL_BODY_BYTES_MAX { &self.small_body_pool } else { &self.large_body_pool };
         part.reserve(len).await
     }
 
@@ -39,7 +39,7 @@ impl FrameMemory {
 
     /// True if a body of `len` bytes exceeds this shard's memory for large frames.
     pub(crate) fn is_oversized(&self, len: usize) -> bool {
-        len > self.large_body_pool.budget.capacity_bytes().max(SMALL_BODY_MAX)
+        len > self.large_body_pool.budget.capacity_bytes().max(SMALL_BODY_BYTES_MAX)
     }
 
     /// Whether a request is waiting for memory that other connections hold.
@@ -55,18 +55,18 @@ mod tests {
     use futures_lite::future::{block_on, poll_once};
 
     use super::*;
-    use crate::limits::INLINE_BODY_MAX;
+    use crate::limits::UNBUDGETED_BODY_BYTES_MAX;
 
     #[test]
     fn small_and_large_frames_wait_for_separate_budgets() {
         let stats = Arc::default();
-        let max = 8 * SMALL_BODY_MAX;
+        let max = 8 * SMALL_BODY_BYTES_MAX;
         let frames = FrameMemory::new(max, &stats);
         let take = |len| block_on(poll_once(Box::pin(frames.reserve(len))));
-        let small = [(); 2].map(|()| take(SMALL_BODY_MAX).expect("two fit"));
-        let large = [(); 3].map(|()| take(2 * SMALL_BODY_MAX).expect("three fit"));
+        let small = [(); 2].map(|()| take(SMALL_BODY_BYTES_MAX).expect("two fit"));
+        let large = [(); 3].map(|()| take(2 * SMALL_BODY_BYTES_MAX).expect("three fit"));
         assert_eq!(stats.used_bytes.load(Ordering::Relaxed), max as u64);
-        let mut more = Box::pin(frames.reserve(INLINE_BODY_MAX + 1));
+        let mut more = Box::pin(frames.reserve(UNBUDGETED_BODY_BYTES_MAX + 1));
         assert!(block_on(poll_once(&mut more)).is_none() && frames.is_exhausted());
         drop(large);
         assert!(block_on(poll_once(&mut more)).is_none(), "only the large pool has space");

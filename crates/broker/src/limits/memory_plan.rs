@@ -25,7 +25,7 @@ const DEFAULT_JOURNAL_BYTES_MAX: usize = 256 * MIB;
 pub(crate) struct MemoryPlan {
     memory_limit_bytes: usize,
     /// The upper bound on the default frame memory, and also on the default reply memory.
-    default_client_budget_max: usize,
+    default_frame_or_reply_memory_max: usize,
     /// The memory size that the engine scales its default limits to. With those limits, the engine
     /// uses a little over half of this size.
     pub(crate) engine_bytes: usize,
@@ -38,7 +38,7 @@ pub(crate) struct MemoryPlan {
 pub(crate) struct PlannedBudgets {
     /// The maximum number of bytes that a poll returns, unless its first batch is longer.
     pub(crate) max_poll_bytes: usize,
-    pub(crate) oversized: OversizedBatchBudget,
+    pub(crate) oversized_batch_budget: OversizedBatchBudget,
     /// Descriptions of the settings that were reduced.
     pub(crate) reduced_limit_messages: Vec<String>,
     pub(crate) shortage: Option<MemoryShortage>,
@@ -69,7 +69,7 @@ impl MemoryPlan {
         let rest = rest - tiering.saturating_mul(shards).min(rest / 2);
         MemoryPlan {
             memory_limit_bytes: limit,
-            default_client_budget_max: rest / 8,
+            default_frame_or_reply_memory_max: rest / 8,
             engine_bytes: for_engine(rest),
             heap_trim_threshold_bytes: trim_above,
         }
@@ -107,8 +107,10 @@ impl MemoryPlan {
                 REPLY_MEMORY_PER_SHARD,
             ),
         ] {
-            let scaled =
-                default.max(shards * per_shard).min(self.default_client_budget_max).max(MIB);
+            let scaled = default
+                .max(shards * per_shard)
+                .min(self.default_frame_or_reply_memory_max)
+                .max(MIB);
             if is_default(name, *value, default) {
                 set(name, value, scaled);
             }
@@ -154,7 +156,7 @@ impl MemoryPlan {
         let oversized = OversizedBatchBudget::new(spare, is_scarce.then_some(poll_bytes));
         PlannedBudgets {
             max_poll_bytes: poll_bytes,
-            oversized,
+            oversized_batch_budget: oversized,
             reduced_limit_messages: changes,
             shortage,
         }

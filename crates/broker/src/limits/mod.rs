@@ -45,7 +45,7 @@ const MIB: usize = 1 << 20;
 /// The longest body, in bytes, that is received into the connection's own buffer instead of a
 /// shared budget. Small requests are therefore served even when the budgets are exhausted. It also
 /// bounds the memory of unauthenticated clients, whose login takes a few hundred bytes.
-pub(crate) const INLINE_BODY_MAX: usize = RECEIVE_CHUNK_BYTES - HEADER_LEN;
+pub(crate) const UNBUDGETED_BODY_BYTES_MAX: usize = RECEIVE_CHUNK_BYTES - HEADER_LEN;
 
 /// The bytes that a connection reads at a time while the frame's length is unknown. A small frame
 /// takes one system call, and an idle connection holds only this much memory.
@@ -53,7 +53,7 @@ pub(crate) const RECEIVE_CHUNK_BYTES: usize = 4 * KIB;
 
 /// The longest body, in bytes, that uses the budget for small frames, and so never waits for large
 /// ones.
-pub(crate) const SMALL_BODY_MAX: usize = 64 * KIB;
+pub(crate) const SMALL_BODY_BYTES_MAX: usize = 64 * KIB;
 
 /// The resource limits and timeouts for clients. They are fixed when the broker starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -131,7 +131,7 @@ impl ClientsMay {
         let counts = [
             ("connections", self.connections, 1, usize::MAX),
             ("connections_per_shard", self.connections_per_shard, 1, usize::MAX),
-            ("frame_bytes", self.frame_bytes, SMALL_BODY_MAX + HEADER_LEN, FRAME_BYTES_MAX),
+            ("frame_bytes", self.frame_bytes, SMALL_BODY_BYTES_MAX + HEADER_LEN, FRAME_BYTES_MAX),
             ("frame_memory", self.frame_memory, MIB, usize::MAX),
             ("failed_logins", self.failed_logins as usize, 1, u32::MAX as usize),
             ("reply_memory", self.reply_memory, MIB, usize::MAX),
@@ -169,7 +169,7 @@ mod tests {
             ("connections", |limits| limits.connections = 0),
             ("connections_per_shard", |limits| limits.connections_per_shard = 0),
             ("frame_bytes", |limits| limits.frame_bytes = FRAME_BYTES_MAX + 1),
-            ("frame_bytes", |limits| limits.frame_bytes = SMALL_BODY_MAX),
+            ("frame_bytes", |limits| limits.frame_bytes = SMALL_BODY_BYTES_MAX),
             ("frame_memory", |limits| limits.frame_memory = 0),
             ("reply_memory", |limits| limits.reply_memory = MIB - 1),
             ("failed_logins", |limits| limits.failed_logins = 0),

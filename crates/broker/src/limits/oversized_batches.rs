@@ -14,7 +14,7 @@ use super::BudgetStats;
 
 /// How long a poll keeps its reservation without a result, so that a hung read does not block other
 /// polls.
-const RESERVATION_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_RESERVATION_HOLD_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The broker's budget for oversized frames and replies. Waiters are served in order.
 pub(crate) struct OversizedBatchBudget {
@@ -29,12 +29,12 @@ pub(crate) struct OversizedBatchBudget {
     waiter_refcount: Arc<()>,
     /// Cloned by each reservation that is held until a client finishes sending or reading. A
     /// reference count above one shows that such a reservation exists.
-    client_transfer_refcount: Arc<()>,
+    transfers_in_flight_refcount: Arc<()>,
 }
 
 /// Bytes of the budget that are reserved while a frame is received or a reply is sent. They are
 /// released when this is dropped.
-pub(crate) struct TransferReservation {
+pub(crate) struct SocketTransferReservation {
     _permit: OwnedSemaphorePermit,
     _refcount_guard: Option<Arc<()>>,
 }
@@ -53,7 +53,7 @@ impl PollMemoryReservation {
         self.bytes_to_wait_for.is_some()
     }
 
-    /// Awaits `work`. If that takes longer than [`RESERVATION_TIMEOUT`], releases the reserved
+    /// Awaits `work`. If that takes longer than [`POLL_RESERVATION_HOLD_TIME_MAX`], releases the reserved
     /// memory and keeps waiting.
     pub(crate) async fn hold_until_done_or_timeout<T, S: Future<Output = ()>>(
         &mut self,
@@ -64,7 +64,7 @@ impl PollMemoryReservation {
             return work.await;
         }
         let expiry = Box::pin(async {
-            sleep(RESERVATION_TIMEOUT).await;
+            sleep(POLL_RESERVATION_HOLD_TIME_MAX).await;
             self.permit = None;
             std::future::pending().await
         });
@@ -75,7 +75,7 @@ impl PollMemoryReservation {
 /// A part of a reply that holds a reservation until it is sent.
 struct BufferWithReservation {
     buffer: Bytes,
-    _reservation: TransferReservation,
+    _reservation: SocketTransferReservation,
 }
 
 impl AsRef<[u8]> for BufferWithReservation {
@@ -91,7 +91,7 @@ impl OversizedBatchBudget {
             available_bytes: Arc::new(Semaphore::new(bytes)),
             oversized_threshold_bytes: ordinary_batch_max,
             waiter_refcount: Arc::default(),
-            client_transfer_refcount: Arc::default(),
+            transfers_in_flight_refcount: Arc::default(),
         }
     }
 
@@ -122,11 +122,11 @@ impl OversizedBatchBudget {
         &self,
         len: usize,
         stats: &BudgetStats,
-    ) -> TransferReservation {
+    ) -> SocketTransferReservation {
         let permit = self.acquire(self.permits_for_bytes(len), stats).await;
-        TransferReservation {
+        SocketTransferReservation {
             _permit: permit,
-            _refcount_guard: Some(Arc::clone(&self.client_transfer_refcount)),
+            _refcount_guard: Some(Arc::clone(&self.transfers_in_flight_refcount)),
         }
     }
 
@@ -174,9 +174,9 @@ impl OversizedBatchBudget {
             && let Some((mut permit, last)) = reservation.permit.zip(views.last_mut())
         {
             let permit = permit.split(len).unwrap_or(permit);
-            let _reservation = TransferReservation {
+            let _reservation = SocketTransferReservation {
                 _permit: permit,
-                _refcount_guard: Some(Arc::clone(&self.client_transfer_refcount)),
+                _refcount_guard: Some(Arc::clone(&self.transfers_in_flight_refcount)),
             };
             *last = Bytes::from_owner(BufferWithReservation {
                 buffer: std::mem::take(last),
@@ -188,7 +188,7 @@ impl OversizedBatchBudget {
     /// Whether a request is waiting while a transfer to or from a client holds part of the budget.
     pub(crate) fn is_exhausted(&self) -> bool {
         Arc::strong_count(&self.waiter_refcount) > 1
-            && Arc::strong_count(&self.client_transfer_refcount) > 1
+            && Arc::strong_count(&self.transfers_in_flight_refcount) > 1
     }
 
     fn permits_for_bytes(&self, bytes: usize) -> u32 {

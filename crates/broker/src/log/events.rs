@@ -20,7 +20,7 @@ use corelog::streams::Resolved;
 macro_rules! log_event {
     ($events:expr, $name:ident, $level:ident, { $($fields:tt)* }, $text:literal) => {
         if ::tracing::enabled!(target: "corelog::broker", ::tracing::Level::$level)
-            && let Some(suppressed) = $events.$name.allow()
+            && let Some(suppressed) = $events.$name.admit_and_take_suppressed_count()
         {
             ::tracing::event!(
                 name: stringify!($name),
@@ -35,7 +35,7 @@ macro_rules! log_event {
 
 /// Logs the events of one broker. Each field is the rate limiter of the event with that name.
 #[derive(Default)]
-pub(crate) struct Events {
+pub(crate) struct EventLogger {
     broker_listening: RateLimiter,
     broker_draining: RateLimiter,
     broker_stopped: RateLimiter,
@@ -79,7 +79,7 @@ pub(crate) struct Events {
     option_ignored: RateLimiter,
 }
 
-impl Events {
+impl EventLogger {
     pub(crate) fn log_broker_listening(&self, address: SocketAddr, shards: usize) {
         log_event!(self, broker_listening, INFO, { %address, shards, }, "accepting connections");
     }

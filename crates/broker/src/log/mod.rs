@@ -18,7 +18,7 @@ use std::fmt;
 use std::io;
 use std::str::FromStr;
 
-pub(crate) use events::Events;
+pub(crate) use events::EventLogger;
 
 use subscriber::subscriber;
 use writer::LogWriter;

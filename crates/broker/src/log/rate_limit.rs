@@ -30,7 +30,7 @@ impl Default for RateLimiter {
 impl RateLimiter {
     /// Returns `None` if the event must be suppressed, or else the number of events suppressed
     /// since the last logged one.
-    pub(super) fn allow(&self) -> Option<u64> {
+    pub(super) fn admit_and_take_suppressed_count(&self) -> Option<u64> {
         self.admit_in_second(self.created_at.elapsed().as_secs())
     }
 

@@ -128,7 +128,7 @@ fn accept_and_replicate_losses(
 fn loss_row(client: &Client, loss: &Loss, is_member: bool) -> LossRow {
     let Loss { id, cause, tried, .. } = loss;
     let (kind, text) = match loss.state {
-        LossState::Lost => (LossStatus::Lost, describe(client, loss, is_member)),
+        LossState::Lost => (LossStatus::Lost, describe_loss(client, loss, is_member)),
         LossState::Accepted => {
             (LossStatus::Accepted, format!("{id}  accepted; restart the broker to apply it"))
         }
@@ -151,7 +151,7 @@ fn loss_row(client: &Client, loss: &Loss, is_member: bool) -> LossRow {
     LossRow { id: id.to_string(), text, is_uncertain: loss.is_uncertain, kind, evidence }
 }
 
-fn describe(client: &Client, loss: &Loss, is_member: bool) -> String {
+fn describe_loss(client: &Client, loss: &Loss, is_member: bool) -> String {
     let Loss { id, offsets, cause, tried, .. } = loss;
     let (catalog, is_open_ended) = (client.catalog(), offsets.end == u64::MAX);
     let location = loss.partition.and_then(|id| {

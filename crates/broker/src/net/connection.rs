@@ -10,11 +10,11 @@ use bytes::Bytes;
 use futures_lite::future::or;
 
 use crate::limits::{
-    BudgetPermit, CloseReason, ConnectionActivity, INLINE_BODY_MAX, PollMemoryReservation,
+    BudgetPermit, CloseReason, ConnectionActivity, PollMemoryReservation, UNBUDGETED_BODY_BYTES_MAX,
 };
 use crate::net::migration::{MigratingConnection, MigrationQueue};
 use crate::net::socket::Socket;
-use crate::serve::forced_reconnect::{DisconnectReason, RefusalStreak};
+use crate::serve::forced_reconnect::{DisconnectReason, NotLeaderRefusalTimer};
 use crate::serve::{self, ShardServer};
 use crate::session::Session;
 use crate::wire::foreign_protocol::ForeignProtocol;
@@ -108,12 +108,12 @@ pub(crate) async fn run_request_loop(
     if let Some(certificate) = server.shared.tls.as_ref().filter(|_| !socket.is_encrypted()) {
         activity.start_handshake();
         let accepted =
-            Box::pin(socket.accept_tls(certificate.config(), &server.handshake_permits)).await;
+            Box::pin(socket.accept_tls(certificate.config(), &server.tls_handshake_permits)).await;
         if !accepted.map_err(ConnectionError::Handshake)? {
             return Ok(ConnectionExit::Closed);
         }
     }
-    let mut refused = RefusalStreak::default();
+    let mut refused = NotLeaderRefusalTimer::default();
     let mut until_yield = 0..REQUESTS_PER_YIELD;
     loop {
         if until_yield.next().is_none() {
@@ -139,14 +139,14 @@ pub(crate) async fn run_request_loop(
         let body_len = len - HEADER_LEN;
         let mut body = Bytes::new();
         let (mut permit, mut reserved) = (None, None);
-        if body_len > INLINE_BODY_MAX && session.user().is_none() {
+        if body_len > UNBUDGETED_BODY_BYTES_MAX && session.user().is_none() {
             socket.skip(body_len).await?;
             // The body was discarded, so skip its checksum. No response to an unauthenticated
             // client depends on such a long body.
             if let Ok(request) = &mut request {
-                request.checksum = 0;
+                request.body_checksum = 0;
             }
-        } else if body_len > INLINE_BODY_MAX {
+        } else if body_len > UNBUDGETED_BODY_BYTES_MAX {
             activity.start_serving();
             let memory = permit.insert(server.frame_memory.reserve(body_len).await);
             if server.frame_memory.is_oversized(body_len) {
@@ -168,7 +168,8 @@ pub(crate) async fn run_request_loop(
                 && let Ok(request) = &mut request
                 && request.is_poll()
             {
-                (body, request.checksum) = (Bytes::copy_from_slice(&body[..INLINE_BODY_MAX]), 0);
+                (body, request.body_checksum) =
+                    (Bytes::copy_from_slice(&body[..UNBUDGETED_BODY_BYTES_MAX]), 0);
                 reserved = None;
             }
         } else if body_len > 0 {
@@ -181,7 +182,7 @@ pub(crate) async fn run_request_loop(
                 counters.record_request(request.operation, request.query_code);
                 let (response, _reply_permit) =
                     handle_within_reply_budget(server, &mut session, &request, body).await;
-                refused.check_for_disconnect(&server.shared, &request, &response)?;
+                refused.check_connection_may_stay_open(&server.shared, &request, &response)?;
                 activity.set_unauthenticated(session.user().is_none());
                 drop((permit, reserved));
                 activity.start_replying();
@@ -194,7 +195,7 @@ pub(crate) async fn run_request_loop(
             }
             // Send no response, because an invalid header may not even identify the client.
             Err(why) => {
-                counters.ignored_frames.add(1);
+                counters.frames_with_invalid_header.add(1);
                 server.shared.events.log_invalid_frame_ignored(session.peer, &why);
             }
         }
@@ -225,7 +226,7 @@ fn migration_target<'a>(
     session: &mut Session,
     bytes: usize,
 ) -> Option<&'a MigrationQueue> {
-    let partition = session.shard_affinity.record_response(bytes)?;
+    let partition = session.partition_affinity.record_response(bytes)?;
     let shared = &*server.shared;
     // Migration is disabled under a per-shard connection limit, because a full target shard would
     // have to close an established connection.
@@ -236,7 +237,7 @@ fn migration_target<'a>(
     }
     let target = shared.migration_queues[partition.owner(shared.migration_queues.len())].get()?;
     session
-        .shard_affinity
+        .partition_affinity
         .try_reserve_migration_quota(partition, &shared.migration_quotas)
         .then_some(target)
 }
@@ -278,7 +279,8 @@ async fn handle_within_reply_budget(
         // Release any memory that is still reserved for an oversized batch. A poll that waited for
         // that memory may have been refused on its retry, before using it.
         session.poll_reservation = PollMemoryReservation::default();
-        let is_busy = response.has_status(Status::NOT_ACCEPTED) && server.shared.is_serving();
+        let is_busy = response.has_status(Status::NOT_ACCEPTED)
+            && server.shared.is_standalone_or_serving_leader();
         if !(is_busy && server.shared.is_tiered) || server.shared.is_stopping() {
             permit.set_actual_size(response.batch_bytes());
             return (response, Some(permit));
@@ -319,12 +321,12 @@ fn encode_response(
             }
             counters.sent_bytes.add((HEADER_LEN + body.len()) as u64);
             let session_number = session.login.as_ref().map_or(0, |login| login.session_number);
-            let operation = request.operation.reply_code();
+            let operation = request.operation.operation_code_in_reply();
             let header =
                 encode_reply_header(request, operation, session_number, status, body.len());
-            let mut head = Vec::with_capacity(HEADER_LEN + body.encoded_prefix.len());
+            let mut head = Vec::with_capacity(HEADER_LEN + body.bytes_before_batches.len());
             head.extend_from_slice(&header);
-            head.extend_from_slice(&body.encoded_prefix);
+            head.extend_from_slice(&body.bytes_before_batches);
             let mut views = Vec::with_capacity(1 + body.batch_slices.len());
             views.push(Bytes::from(head));
             views.extend(body.batch_slices);

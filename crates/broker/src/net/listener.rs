@@ -82,7 +82,7 @@ pub(crate) fn spawn_timeout_task(server: &Rc<ShardServer>) {
     server.shard.spawn(async move {
         let ShardServer { shard, connections, frame_memory, reply_memory, shared, .. } =
             &*task_server;
-        let interval = ConnectionTracker::check_interval(&shared.client_limits);
+        let interval = ConnectionTracker::timeout_check_interval(&shared.client_limits);
         loop {
             shard.sleep(interval).await;
             let is_oversized_exhausted = shared.oversized_batch_budget.is_exhausted();
@@ -97,12 +97,12 @@ pub(crate) fn spawn_timeout_task(server: &Rc<ShardServer>) {
 }
 
 /// Spawns a task that begins the shard's shutdown when `stopped` fires: see
-/// [`ConnectionTracker::stop`].
+/// [`ConnectionTracker::begin_shutdown`].
 pub(crate) fn spawn_shutdown_task(server: &Rc<ShardServer>, stopped: oneshot::Receiver<()>) {
     let task_server = Rc::clone(server);
     server.shard.spawn(async move {
         if stopped.await.is_ok() {
-            task_server.connections.stop();
+            task_server.connections.begin_shutdown();
         }
     });
 }
@@ -130,7 +130,7 @@ fn serve_accepted_connection(server: &Rc<ShardServer>, accepted: OwnedFd) {
     counters.connections_accepted.add(1);
     let tracked = server.connections.track();
     let socket = Socket::new(accepted, &server.poller, Rc::clone(tracked.activity()));
-    let socket = socket.and_then(|socket| Ok((socket.peer()?, socket.local()?, socket)));
+    let socket = socket.and_then(|socket| Ok((socket.peer_addr()?, socket.local_addr()?, socket)));
     let (peer, local, socket) = match socket {
         Ok(all) => all,
         Err(error) => {
@@ -160,7 +160,7 @@ pub(crate) fn spawn_migration_receiver(server: &Rc<ShardServer>) -> io::Result<(
             registration.readable().await;
             registration.clear_readable();
             queue
-                .take()
+                .take_all()
                 .into_iter()
                 .for_each(|migrating| serve_migrated_connection(&task_server, migrating));
         }

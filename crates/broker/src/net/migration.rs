@@ -39,9 +39,9 @@ pub(crate) struct PartitionAffinity {
     /// The partition of the request that is being served.
     current_partition: Option<PartitionId>,
     /// The partition of the latest consecutive requests, and their count.
-    consecutive_requests: Option<(PartitionId, u32)>,
+    same_partition_request_streak: Option<(PartitionId, u32)>,
     /// The migration quota that the connection would use, based on the largest of
-    /// `consecutive_requests`.
+    /// `same_partition_request_streak`.
     quota_units_needed: usize,
     /// The quota reserved from the partition that the connection last migrated for. It is released
     /// after [`REQUESTS_BEFORE_MIGRATION`] consecutive requests for another partition.
@@ -59,8 +59,10 @@ impl PartitionAffinity {
     /// such as heartbeats, neither count nor reset the count.
     pub(crate) fn record_response(&mut self, bytes: usize) -> Option<PartitionId> {
         let requested = self.current_partition.take()?;
-        let before =
-            self.consecutive_requests.take().filter(|(partition, _)| *partition == requested);
+        let before = self
+            .same_partition_request_streak
+            .take()
+            .filter(|(partition, _)| *partition == requested);
         let units = bytes.div_ceil(REQUEST_BYTES_PER_QUOTA_UNIT);
         if units > MIGRATION_QUOTA_PER_PARTITION {
             return None;
@@ -68,7 +70,7 @@ impl PartitionAffinity {
         let count = before.map_or(0, |(_, count)| count) + 1;
         self.quota_units_needed =
             if count == 1 { units } else { units.max(self.quota_units_needed) };
-        self.consecutive_requests = Some((requested, count % REQUESTS_BEFORE_MIGRATION));
+        self.same_partition_request_streak = Some((requested, count % REQUESTS_BEFORE_MIGRATION));
         self.reserved_quota.take_if(|reservation| {
             count == REQUESTS_BEFORE_MIGRATION && reservation.partition != requested
         });
@@ -158,7 +160,7 @@ impl MigrationQueue {
     }
 
     /// Removes and returns all queued connections.
-    pub(crate) fn take(&self) -> Vec<MigratingConnection> {
+    pub(crate) fn take_all(&self) -> Vec<MigratingConnection> {
         // Reset the eventfd before draining the queue, so that a later connection signals it again.
         // The read fails harmlessly if the counter is 0.
         let _ = rustix::io::read(&self.wakeup_eventfd, &mut [0; 8]);

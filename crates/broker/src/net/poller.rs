@@ -21,11 +21,11 @@ use rustix::event::{Timespec, epoll};
 use rustix::io::Errno;
 
 /// The limit on events per `epoll_wait` call.
-const EVENTS_MAX: usize = 256;
+const EVENTS_PER_EPOLL_WAIT_MAX: usize = 256;
 
 /// The limit on consecutive `epoll_wait` calls before the task waits in the shard's reactor. The
 /// reactor must run regularly, because it delivers disk completions.
-const CONSECUTIVE_POLLS_MAX: u32 = 8;
+const CONSECUTIVE_EPOLL_WAITS_MAX: u32 = 8;
 
 /// The epoll set of one shard. It is local to the shard's thread.
 pub(crate) struct SocketPoller {
@@ -105,12 +105,12 @@ impl SocketPoller {
     }
 
     async fn run(&self, shard: &ShardContext) {
-        let mut events = Vec::with_capacity(EVENTS_MAX);
+        let mut events = Vec::with_capacity(EVENTS_PER_EPOLL_WAIT_MAX);
         let mut rounds = 0;
         loop {
             self.poll_events(&mut events);
             rounds += 1;
-            if events.is_empty() || rounds == CONSECUTIVE_POLLS_MAX {
+            if events.is_empty() || rounds == CONSECUTIVE_EPOLL_WAITS_MAX {
                 self.wait(shard).await;
                 rounds = 0;
             } else {

@@ -20,7 +20,9 @@ use crate::limits::{ConnectionActivity, MemoryBudget, RECEIVE_CHUNK_BYTES};
 use crate::net::poller::SocketPoller;
 use crate::net::tcp::{self, TcpConnection};
 use crate::net::tls::{TlsStream, is_client_hello};
-use crate::wire::foreign_protocol::{ForeignProtocol, LEGACY_PING, LEGACY_REFUSAL};
+use crate::wire::foreign_protocol::{
+    ForeignProtocol, LEGACY_IGGY_PING, LEGACY_IGGY_VERSION_ERROR_REPLY,
+};
 use crate::wire::frame::HEADER_LEN;
 
 /// The limit on buffers per `sendmsg` call. The kernel allows 1,024.
@@ -111,7 +113,7 @@ impl Socket {
             }
             yield_now().await;
             drop(permit);
-            has_responded |= tls.has_output();
+            has_responded |= tls.has_ciphertext_to_send();
             // Flush even if the handshake has failed, so that the client receives the TLS alert.
             let flushed = flush(tcp, tls).await;
             advanced.and(flushed)?;
@@ -135,12 +137,12 @@ impl Socket {
         })
     }
 
-    pub(crate) fn peer(&self) -> io::Result<SocketAddr> {
-        self.tcp.peer()
+    pub(crate) fn peer_addr(&self) -> io::Result<SocketAddr> {
+        self.tcp.peer_addr()
     }
 
-    pub(crate) fn local(&self) -> io::Result<SocketAddr> {
-        self.tcp.local()
+    pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.tcp.local_addr()
     }
 
     /// Refuses the login of a client of the legacy protocol, which may send a ping first. If such a
@@ -150,9 +152,9 @@ impl Socket {
     /// A socket error.
     pub(crate) async fn refuse_legacy_protocol_client(&mut self) -> io::Result<()> {
         for _ in 0..2 {
-            let request = self.receive_body(LEGACY_PING.len()).await?;
-            self.send(vec![Bytes::from_static(LEGACY_REFUSAL)]).await?;
-            if request[..] != LEGACY_PING {
+            let request = self.receive_body(LEGACY_IGGY_PING.len()).await?;
+            self.send(vec![Bytes::from_static(LEGACY_IGGY_VERSION_ERROR_REPLY)]).await?;
+            if request[..] != LEGACY_IGGY_PING {
                 break;
             }
         }
@@ -290,10 +292,10 @@ impl Socket {
     /// A socket error.
     pub(crate) async fn close_gracefully(&mut self) -> io::Result<()> {
         if let Some(tls) = &mut self.tls {
-            tls.close();
+            tls.queue_close_notify();
             flush(&self.tcp, tls).await?;
         }
-        self.tcp.shut_down()?;
+        self.tcp.shut_down_writes()?;
         let mut memory = Vec::with_capacity(RECEIVE_CHUNK_BYTES);
         while self.tcp.receive_into_spare_capacity(&mut memory).await? > 0 {
             memory.clear();
@@ -332,7 +334,7 @@ async fn decrypt(
 
 /// Sends all pending ciphertext.
 async fn flush(tcp: &TcpConnection, tls: &mut TlsStream) -> io::Result<()> {
-    while tls.has_output() {
+    while tls.has_ciphertext_to_send() {
         tcp.send(|mut tcp| tls.write_ciphertext(&mut tcp)).await?;
     }
     Ok(())

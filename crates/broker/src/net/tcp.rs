@@ -56,12 +56,12 @@ impl TcpConnection {
         Ok(self.socket)
     }
 
-    pub(super) fn peer(&self) -> io::Result<SocketAddr> {
+    pub(super) fn peer_addr(&self) -> io::Result<SocketAddr> {
         let peer = getpeername(&self.socket)?.ok_or(io::ErrorKind::NotConnected)?;
         Ok(SocketAddr::try_from(peer)?)
     }
 
-    pub(super) fn local(&self) -> io::Result<SocketAddr> {
+    pub(super) fn local_addr(&self) -> io::Result<SocketAddr> {
         Ok(SocketAddr::try_from(getsockname(&self.socket)?)?)
     }
 
@@ -179,7 +179,7 @@ impl TcpConnection {
         }
     }
 
-    pub(super) fn shut_down(&self) -> io::Result<()> {
+    pub(super) fn shut_down_writes(&self) -> io::Result<()> {
         Ok(shutdown(&self.socket, Shutdown::Write)?)
     }
 }

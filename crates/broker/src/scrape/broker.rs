@@ -7,92 +7,95 @@ use corelog::stats::EngineStats;
 use corelog::streams::Catalog;
 
 use super::counters::{CLOSE_REASONS, ShardCounters, SingleWriterCounter};
-use super::metric_families::{Metric, MetricFamilies, MetricKind};
+use super::metric_families::{MetricDescriptor, MetricFamilies, MetricKind};
 use crate::limits::BudgetStats;
 use crate::process_stats;
 use crate::shared_state::SharedState;
 use crate::wire::operation::{Operation, Query};
 use crate::wire::status::Status;
 
-const CONNECTIONS_ACCEPTED: Metric =
+const CONNECTIONS_ACCEPTED: MetricDescriptor =
     ("corelog_broker_connections_accepted_total", MetricKind::Counter, "Connections accepted.");
-const CONNECTIONS_REFUSED: Metric = (
+const CONNECTIONS_REFUSED: MetricDescriptor = (
     "corelog_broker_connections_refused_total",
     MetricKind::Counter,
     "Connections refused because the connection limit was reached.",
 );
-const CONNECTIONS_MIGRATED: Metric = (
+const CONNECTIONS_MIGRATED: MetricDescriptor = (
     "corelog_broker_connections_moved_total",
     MetricKind::Counter,
     "Connections migrated to this shard because it owns the partition they use.",
 );
-const CONNECTIONS_CLOSED: Metric = (
+const CONNECTIONS_CLOSED: MetricDescriptor = (
     "corelog_broker_connections_ended_total",
     MetricKind::Counter,
     "Connections closed, by reason.",
 );
-const RECEIVED_BYTES: Metric =
+const RECEIVED_BYTES: MetricDescriptor =
     ("corelog_broker_received_bytes_total", MetricKind::Counter, "Frame bytes received.");
-const SENT_BYTES: Metric =
+const SENT_BYTES: MetricDescriptor =
     ("corelog_broker_sent_bytes_total", MetricKind::Counter, "Frame bytes sent.");
-const REQUESTS: Metric =
+const REQUESTS: MetricDescriptor =
     ("corelog_broker_requests_total", MetricKind::Counter, "Requests handled, by command.");
-const IGNORED_FRAMES: Metric = (
+const IGNORED_FRAMES: MetricDescriptor = (
     "corelog_broker_frames_passed_over_total",
     MetricKind::Counter,
     "Frames ignored because their header is invalid.",
 );
-const ERRORS: Metric = (
+const ERRORS: MetricDescriptor = (
     "corelog_broker_errors_total",
     MetricKind::Counter,
     "Error responses, by protocol error code.",
 );
-const SESSION_EVICTIONS: Metric =
+const SESSION_EVICTIONS: MetricDescriptor =
     ("corelog_broker_evictions_total", MetricKind::Counter, "Eviction responses sent to clients.");
-const LOGINS: Metric =
+const LOGINS: MetricDescriptor =
     ("corelog_broker_logins_total", MetricKind::Counter, "Login attempts, by result.");
-const MEMORY: Metric = (
+const MEMORY: MetricDescriptor = (
     "corelog_broker_memory_bytes",
     MetricKind::Gauge,
     "Bytes of the frame and reply memory budgets in use.",
 );
-const MEMORY_WAITS: Metric = (
+const MEMORY_WAITS: MetricDescriptor = (
     "corelog_broker_memory_waits_total",
     MetricKind::Counter,
     "Times a frame or reply waited for its memory budget.",
 );
-const CONNECTIONS: Metric = ("corelog_broker_connections", MetricKind::Gauge, "Open connections.");
-const STOPPING: Metric = (
+const CONNECTIONS: MetricDescriptor =
+    ("corelog_broker_connections", MetricKind::Gauge, "Open connections.");
+const STOPPING: MetricDescriptor = (
     "corelog_broker_stopping",
     MetricKind::Gauge,
     "1 while the broker is shutting down, otherwise 0.",
 );
-const ENGINE_UP: Metric = (
+const ENGINE_UP: MetricDescriptor = (
     "corelog_broker_engine_up",
     MetricKind::Gauge,
     "1 if every shard responded to this scrape; with 0, the engine's series are missing.",
 );
-const HEALTH_CHECKS: Metric = (
+const HEALTH_CHECKS: MetricDescriptor = (
     "corelog_broker_health_checks_total",
     MetricKind::Counter,
     "Completed rounds of the check that reopens failed partitions.",
 );
-const TLS_EXPIRY: Metric = (
+const TLS_EXPIRY: MetricDescriptor = (
     "corelog_broker_tls_certificate_expiry_timestamp_seconds",
     MetricKind::Gauge,
     "When the served TLS certificate or its issuer expires, in seconds since the Unix epoch.",
 );
-const BUILD: Metric =
+const BUILD: MetricDescriptor =
     ("corelog_build_info", MetricKind::Gauge, "Always 1; the label holds the broker version.");
 
-const RESIDENT: Metric =
+const RESIDENT: MetricDescriptor =
     ("process_resident_memory_bytes", MetricKind::Gauge, "Resident memory in bytes.");
-const OPEN_FDS: Metric = ("process_open_fds", MetricKind::Gauge, "Open file descriptors.");
-const MAX_FDS: Metric = ("process_max_fds", MetricKind::Gauge, "Limit on open file descriptors.");
+const OPEN_FDS: MetricDescriptor =
+    ("process_open_fds", MetricKind::Gauge, "Open file descriptors.");
+const MAX_FDS: MetricDescriptor =
+    ("process_max_fds", MetricKind::Gauge, "Limit on open file descriptors.");
 
 /// Renders the broker's and the process's metrics. Every scrape starts with an empty set, so the
 /// series of deleted consumers and partitions disappear.
-pub(super) fn render(
+pub(super) fn render_broker_and_process_metrics(
     shared: &SharedState,
     catalog: &Catalog,
     stats: Option<&EngineStats>,
@@ -119,14 +122,14 @@ pub(super) fn render(
         families.set(TLS_EXPIRY, &[], expiry.unwrap_or_default().as_secs());
     }
     families.set(BUILD, &[("version", env!("CARGO_PKG_VERSION"))], 1);
-    let fractional = set_process_metrics(families, shared);
+    let fractional = set_process_metrics_and_render_fractional(families, shared);
     families.render() + &fractional
 }
 
 fn set_shard_metrics(families: &MetricFamilies, number: usize, counters: &ShardCounters) {
     let label = number.to_string();
     let shard = ("shard", label.as_str());
-    let one = |metric: Metric, count: &SingleWriterCounter| {
+    let one = |metric: MetricDescriptor, count: &SingleWriterCounter| {
         families.set(metric, &[shard], count.get());
     };
     one(CONNECTIONS_ACCEPTED, &counters.connections_accepted);
@@ -134,11 +137,12 @@ fn set_shard_metrics(families: &MetricFamilies, number: usize, counters: &ShardC
     one(CONNECTIONS_MIGRATED, &counters.connections_migrated_in);
     one(RECEIVED_BYTES, &counters.received_bytes);
     one(SENT_BYTES, &counters.sent_bytes);
-    one(IGNORED_FRAMES, &counters.ignored_frames);
+    one(IGNORED_FRAMES, &counters.frames_with_invalid_header);
     one(SESSION_EVICTIONS, &counters.session_evictions);
-    let each = |metric: Metric, key: &'static str, word: &str, count: &SingleWriterCounter| {
-        families.set(metric, &[shard, (key, word)], count.get());
-    };
+    let each =
+        |metric: MetricDescriptor, key: &'static str, word: &str, count: &SingleWriterCounter| {
+            families.set(metric, &[shard, (key, word)], count.get());
+        };
     for ((why, _), count) in CLOSE_REASONS.iter().zip(&counters.connections_closed_by_reason) {
         each(CONNECTIONS_CLOSED, "why", why, count);
     }
@@ -175,7 +179,10 @@ fn set_shard_metrics(families: &MetricFamilies, number: usize, counters: &ShardC
 
 /// Sets the standard `process_*` metrics. The two that have fractional values are returned as text
 /// instead, because the exporter's counters are integers.
-fn set_process_metrics(families: &MetricFamilies, shared: &SharedState) -> String {
+fn set_process_metrics_and_render_fractional(
+    families: &MetricFamilies,
+    shared: &SharedState,
+) -> String {
     let usage = process_stats::usage(shared.started_at);
     families.set(RESIDENT, &[], usage.resident_bytes);
     families.set(OPEN_FDS, &[], usage.open_files);

@@ -8,19 +8,19 @@ use corelog::consumers::{ConsumerKey, ConsumerKind};
 use corelog::stats::{EngineStats, ShardStats};
 use corelog::streams::Catalog;
 
-use super::metric_families::{Metric, MetricFamilies, MetricKind};
+use super::metric_families::{MetricDescriptor, MetricFamilies, MetricKind};
 
-const LAG: Metric = (
+const LAG: MetricDescriptor = (
     "corelog_broker_consumer_lag_messages",
     MetricKind::Gauge,
     "Retained messages of a partition that a consumer or group has not read.",
 );
-const GROUP_LAG: Metric = (
+const GROUP_LAG: MetricDescriptor = (
     "corelog_broker_group_lag_messages",
     MetricKind::Gauge,
     "Retained messages of a topic that a group has not read.",
 );
-const RETENTION_HELD_BYTES: Metric = (
+const RETENTION_HELD_BYTES: MetricDescriptor = (
     "corelog_broker_retention_held_bytes",
     MetricKind::Gauge,
     "Bytes that retention would delete if consumers had read them.",
@@ -44,7 +44,9 @@ pub(super) fn set_lag_metrics(families: &MetricFamilies, catalog: &Catalog, stat
         let holds = shard.partitions.iter().filter_map(|(_, partition)| partition.retention_hold);
         let held = holds.map(|hold| hold.bytes).sum();
         families.set(RETENTION_HELD_BYTES, &[("shard", &shard.shard.to_string())], held);
-        for (Reverse(messages), at, key) in largest_lags(shard, &mut totals) {
+        for (Reverse(messages), at, key) in
+            collect_largest_lags_and_group_totals(shard, &mut totals)
+        {
             let ids = [at.stream, at.topic, at.partition, key.id].map(|id| id.to_string());
             let kind = if key.kind == ConsumerKind::Consumer { "consumer" } else { "group" };
             let labels = [
@@ -68,7 +70,7 @@ pub(super) fn set_lag_metrics(families: &MetricFamilies, catalog: &Catalog, stat
 /// Returns the largest lags of a shard, and adds the lags of all its groups to `totals`. A group
 /// reads every partition of its topic, so it lags by the whole partition until it stores an offset
 /// there.
-fn largest_lags(
+fn collect_largest_lags_and_group_totals(
     shard: &ShardStats,
     totals: &mut GroupLagTotalsByTopic,
 ) -> BinaryHeap<(Reverse<u64>, PartitionId, ConsumerKey)> {

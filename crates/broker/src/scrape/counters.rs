@@ -57,7 +57,7 @@ pub(crate) struct ShardCounters {
     pub(crate) received_bytes: SingleWriterCounter,
     pub(crate) sent_bytes: SingleWriterCounter,
     /// Frames that were ignored because their header is invalid.
-    pub(crate) ignored_frames: SingleWriterCounter,
+    pub(crate) frames_with_invalid_header: SingleWriterCounter,
     /// Requests, indexed by operation code.
     pub(super) requests_by_operation: CounterArray<256>,
     /// Queries, in the order of [`Query::ALL`]. The last element counts unknown codes.

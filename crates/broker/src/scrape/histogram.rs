@@ -20,19 +20,19 @@ const BUCKET_BOUNDS_SECONDS: [f64; 19] = [
 
 /// Histogram families by name.
 #[derive(Default)]
-pub(super) struct Histograms(BTreeMap<String, Family>);
+pub(super) struct Histograms(BTreeMap<String, HistogramFamily>);
 
 #[derive(Default)]
-struct Family {
+struct HistogramFamily {
     help: String,
-    series: Vec<(LabelSet, Arc<Series>)>,
+    series: Vec<(LabelSet, Arc<HistogramSeries>)>,
 }
 
 /// The count per bucket, including `+Inf`, and the sum of the samples.
 #[derive(Default)]
-struct Series(Mutex<([u64; BUCKET_BOUNDS_SECONDS.len() + 1], f64)>);
+struct HistogramSeries(Mutex<([u64; BUCKET_BOUNDS_SECONDS.len() + 1], f64)>);
 
-impl HistogramFn for Series {
+impl HistogramFn for HistogramSeries {
     fn record(&self, seconds: f64) {
         self.record_many(seconds, 1);
     }
@@ -45,7 +45,7 @@ impl HistogramFn for Series {
 }
 
 impl Histograms {
-    pub(super) fn describe(&mut self, name: &str, help: &str) {
+    pub(super) fn set_help_text(&mut self, name: &str, help: &str) {
         help.clone_into(&mut self.0.entry(name.to_owned()).or_default().help);
     }
 

@@ -25,7 +25,7 @@ use crate::shared_state::SharedState;
 use crate::sync::lock;
 
 /// Each connection gets a thread, up to this many. Beyond that, the accepting thread serves it.
-const THREADS_MAX: usize = 32;
+const CONNECTION_THREADS_MAX: usize = 32;
 
 /// The maximum size of a request in bytes.
 const REQUEST_BYTES_MAX: usize = 8 << 10;
@@ -85,7 +85,7 @@ impl MetricsServer {
         });
         let server = MetricsServer { address, inner };
         let inner = Arc::clone(&server.inner);
-        spawn(move || serve(&inner))?;
+        spawn_server_thread(move || run_accept_loop(&inner))?;
         Ok(server)
     }
 
@@ -130,11 +130,11 @@ impl Drop for MetricsServer {
     }
 }
 
-fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
+fn spawn_server_thread(work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
     thread::Builder::new().name("broker-metrics".to_owned()).spawn(work)
 }
 
-fn serve(inner: &Arc<MetricsServerState>) {
+fn run_accept_loop(inner: &Arc<MetricsServerState>) {
     let mut threads: Vec<JoinHandle<()>> = Vec::new();
     loop {
         match inner.listener.accept() {
@@ -144,7 +144,9 @@ fn serve(inner: &Arc<MetricsServerState>) {
                 let (socket, inner) = (Arc::new(socket), Arc::clone(inner));
                 // A failure affects only this client.
                 let work = move || drop(handle_connection(&socket, &inner));
-                match (threads.len() < THREADS_MAX).then(|| spawn(work.clone())) {
+                match (threads.len() < CONNECTION_THREADS_MAX)
+                    .then(|| spawn_server_thread(work.clone()))
+                {
                     Some(Ok(thread)) => threads.push(thread),
                     _ => work(),
                 }
@@ -238,14 +240,14 @@ impl MetricsServerState {
                 (UNAVAILABLE, TEXT, self.startup_status())
             }
             ("/metrics", Some(broker)) => {
-                (OK, "text/plain; version=0.0.4; charset=utf-8", broker.metrics())
+                (OK, "text/plain; version=0.0.4; charset=utf-8", broker.render_metrics())
             }
             ("/health" | "/serving", Some(broker)) => match broker.shared.is_stopping() {
                 false => (OK, TEXT, "serving\n".to_owned()),
                 true => (UNAVAILABLE, TEXT, "stopping\n".to_owned()),
             },
             ("/leader", Some(RunningBroker { shared, .. })) => {
-                match shared.is_serving() && !shared.is_stopping() {
+                match shared.is_standalone_or_serving_leader() && !shared.is_stopping() {
                     true => (OK, TEXT, "leader\n".to_owned()),
                     false => (UNAVAILABLE, TEXT, "not the serving leader\n".to_owned()),
                 }
@@ -295,7 +297,7 @@ impl RunningBroker {
     /// Renders all metrics. If the shards' statistics time out, only the engine's series are
     /// omitted. The other series matter most while a shard is stuck, and a failed scrape would
     /// report the broker as down.
-    fn metrics(&self) -> String {
+    fn render_metrics(&self) -> String {
         let (began, partition_stats) = (Instant::now(), self.client.known_figures());
         let stats = self.stats().inspect_err(|why| self.shared.events.log_scrape_failed(why)).ok();
         let partition_stats =
@@ -310,21 +312,21 @@ impl RunningBroker {
             partition_stats.as_deref(),
         );
         engine.unwrap_or_default()
-            + &broker::render(&self.shared, &catalog, stats.as_ref())
+            + &broker::render_broker_and_process_metrics(&self.shared, &catalog, stats.as_ref())
             + &topics.render()
     }
 }
 
 /// Blocks on `future`, and returns `None` if it does not complete within `time`.
 fn block_on_with_timeout<T>(time: Duration, future: impl Future<Output = T>) -> Option<T> {
-    struct Unpark(Thread);
-    impl Wake for Unpark {
+    struct ThreadUnparkWaker(Thread);
+    impl Wake for ThreadUnparkWaker {
         fn wake(self: Arc<Self>) {
             self.0.unpark();
         }
     }
     let (end, mut future) = (Instant::now() + time, pin!(future));
-    let waker = Waker::from(Arc::new(Unpark(thread::current())));
+    let waker = Waker::from(Arc::new(ThreadUnparkWaker(thread::current())));
     loop {
         if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
             return Some(output);

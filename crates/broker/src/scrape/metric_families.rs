@@ -12,7 +12,7 @@ pub(super) enum MetricKind {
 }
 
 /// A metric's name, type and help text.
-pub(super) type Metric = (&'static str, MetricKind, &'static str);
+pub(super) type MetricDescriptor = (&'static str, MetricKind, &'static str);
 
 /// A set of metric families.
 pub(super) struct MetricFamilies {
@@ -27,7 +27,12 @@ impl Default for MetricFamilies {
 
 impl MetricFamilies {
     /// Sets one series.
-    pub(super) fn set(&self, metric: Metric, labels: &[(&'static str, &str)], value: u64) {
+    pub(super) fn set(
+        &self,
+        metric: MetricDescriptor,
+        labels: &[(&'static str, &str)],
+        value: u64,
+    ) {
         let (name, kind, help) = metric;
         let labels = labels.iter().map(|&(key, value)| Label::new(key, escape_label_value(value)));
         let key = Key::from_parts(name, labels.collect::<Vec<_>>());

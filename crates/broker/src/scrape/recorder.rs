@@ -16,7 +16,7 @@ use super::metric_families::MetricFamilies;
 #[derive(Default)]
 pub(super) struct EngineMetrics {
     publisher: Publisher,
-    recorder: EngineRecorder,
+    recorder: EngineMetricsRecorder,
 }
 
 impl EngineMetrics {
@@ -31,12 +31,12 @@ impl EngineMetrics {
 
 /// Routes counters and gauges to the exporter, and histograms to [`Histograms`].
 #[derive(Default)]
-struct EngineRecorder {
+struct EngineMetricsRecorder {
     families: MetricFamilies,
     histograms: RefCell<Histograms>,
 }
 
-impl Recorder for EngineRecorder {
+impl Recorder for EngineMetricsRecorder {
     fn describe_counter(&self, key: KeyName, unit: Option<Unit>, help: SharedString) {
         self.families.recorder.describe_counter(key, unit, help);
     }
@@ -46,7 +46,7 @@ impl Recorder for EngineRecorder {
     }
 
     fn describe_histogram(&self, key: KeyName, _: Option<Unit>, help: SharedString) {
-        self.histograms.borrow_mut().describe(key.as_str(), &help);
+        self.histograms.borrow_mut().set_help_text(key.as_str(), &help);
     }
 
     fn register_counter(&self, key: &Key, metadata: &Metadata<'_>) -> Counter {

@@ -13,51 +13,51 @@ use corelog::PartitionId;
 use corelog::stats::Figures;
 use corelog::streams::Catalog;
 
-use super::metric_families::{Metric, MetricFamilies, MetricKind};
+use super::metric_families::{MetricDescriptor, MetricFamilies, MetricKind};
 use super::traffic::{TopicKey, Traffic};
 use crate::shared_state::SharedState;
 
-const INFO: Metric = (
+const INFO: MetricDescriptor = (
     "corelog_broker_topic_info",
     MetricKind::Gauge,
     "Always 1; the labels map a topic's ids to names.",
 );
-const LOG_BYTES: Metric = (
+const LOG_BYTES: MetricDescriptor = (
     "corelog_broker_topic_log_bytes",
     MetricKind::Gauge,
     "Bytes of a topic's retained batches, whether in segments, the journal or the object store.",
 );
-const DISK_BYTES: Metric = (
+const DISK_BYTES: MetricDescriptor = (
     "corelog_broker_topic_disk_bytes",
     MetricKind::Gauge,
     "Bytes of a topic's local segment files, including preallocated space.",
 );
-const UNMEASURED: Metric = (
+const UNMEASURED: MetricDescriptor = (
     "corelog_broker_topic_unmeasured_partitions",
     MetricKind::Gauge,
     "Partitions that a topic's sizes leave out, wholly or in part.",
 );
-const MESSAGES_IN: Metric = (
+const MESSAGES_IN: MetricDescriptor = (
     "corelog_broker_topic_messages_in_total",
     MetricKind::Counter,
     "Messages of a topic that this broker has accepted from producers.",
 );
-const BYTES_IN: Metric = (
+const BYTES_IN: MetricDescriptor = (
     "corelog_broker_topic_bytes_in_total",
     MetricKind::Counter,
     "Bytes of a topic's batches that this broker has accepted from producers.",
 );
-const MESSAGES_OUT: Metric = (
+const MESSAGES_OUT: MetricDescriptor = (
     "corelog_broker_topic_messages_out_total",
     MetricKind::Counter,
     "Messages of a topic that this broker has returned to consumers.",
 );
-const BYTES_OUT: Metric = (
+const BYTES_OUT: MetricDescriptor = (
     "corelog_broker_topic_bytes_out_total",
     MetricKind::Counter,
     "Bytes of a topic's batches that this broker has returned to consumers.",
 );
-const AGGREGATED: Metric = (
+const AGGREGATED: MetricDescriptor = (
     "corelog_broker_topics_aggregated",
     MetricKind::Gauge,
     "Topics whose size or traffic is counted under topic=\"other\".",
@@ -71,14 +71,14 @@ const OTHER_LABELS: [(&str, &str); 2] = [("stream", "other"), ("topic", "other")
 /// The per-topic state that is kept between scrapes.
 #[derive(Default)]
 pub(super) struct TopicMetrics {
-    topics: BTreeMap<TopicKey, TopicState>,
+    topics: BTreeMap<TopicKey, TopicMetricsEntry>,
     /// The traffic of topics while they had no series of their own.
-    aggregated_traffic: Traffic,
+    traffic_without_own_series: Traffic,
     last_scrape: Option<Instant>,
 }
 
 #[derive(Default)]
-struct TopicState {
+struct TopicMetricsEntry {
     stream_name: Arc<str>,
     name: Arc<str>,
     partitions: u64,
@@ -133,7 +133,7 @@ impl TopicMetrics {
             for info in catalog.topics(stream.id).unwrap_or_default() {
                 let key =
                     TopicKey { stream: stream.id, topic: info.id, created_us: info.created_us };
-                let topic = TopicState {
+                let topic = TopicMetricsEntry {
                     stream_name: Arc::clone(&stream.name),
                     name: info.name,
                     partitions: info.partitions.len() as u64,
@@ -168,7 +168,10 @@ impl TopicMetrics {
                 topic.size_rank.score = size.disk_bytes;
             }
         }
-        select_top_ranked(self.topics.values_mut().map(|topic| &mut topic.size_rank), listed_max);
+        give_top_ranked_own_series(
+            self.topics.values_mut().map(|topic| &mut topic.size_rank),
+            listed_max,
+        );
     }
 
     fn update_traffic(
@@ -180,12 +183,12 @@ impl TopicMetrics {
         let elapsed = self.last_scrape.replace(now).map_or(Duration::ZERO, |before| now - before);
         let decay = 0.5_f64.powf(elapsed.div_duration_f64(TRAFFIC_RANKING_HALF_LIFE));
         let mut was_aggregated = Vec::with_capacity(self.topics.len());
-        for (key, TopicState { traffic_rank: rank, .. }) in &mut self.topics {
+        for (key, TopicMetricsEntry { traffic_rank: rank, .. }) in &mut self.topics {
             let bytes = recent.get(key).map_or(0, |it| it.bytes_in + it.bytes_out);
             rank.score = (rank.score as f64 * decay) as u64 + bytes;
             was_aggregated.push(rank.has_own_series == Some(false));
         }
-        select_top_ranked(
+        give_top_ranked_own_series(
             self.topics.values_mut().map(|topic| &mut topic.traffic_rank),
             listed_max,
         );
@@ -193,7 +196,8 @@ impl TopicMetrics {
             // Prometheus's `rate()` misses the first value of a series. A topic that leaves `other`
             // therefore counts in its own series only from the next scrape.
             let is_own = topic.traffic_rank.has_own_series == Some(true) && !was_aggregated;
-            let total = if is_own { &mut topic.traffic } else { &mut self.aggregated_traffic };
+            let total =
+                if is_own { &mut topic.traffic } else { &mut self.traffic_without_own_series };
             *total += recent.get(key).copied().unwrap_or_default();
         }
     }
@@ -240,7 +244,7 @@ impl TopicMetrics {
             }
         }
         put_size(&OTHER_LABELS, other);
-        put_traffic(&OTHER_LABELS, self.aggregated_traffic);
+        put_traffic(&OTHER_LABELS, self.traffic_without_own_series);
         // Empty names cannot collide with a real topic.
         put_info(OTHER_LABELS, ["", ""]);
         families.set(AGGREGATED, &[("what", "size")], without_size);
@@ -250,7 +254,7 @@ impl TopicMetrics {
 
 /// Gives the `max` topics with the highest scores their own series. The score of a topic that
 /// already has its own series counts double, so that similar topics do not keep swapping.
-fn select_top_ranked<'a>(ranks: impl Iterator<Item = &'a mut TopicRank>, max: usize) {
+fn give_top_ranked_own_series<'a>(ranks: impl Iterator<Item = &'a mut TopicRank>, max: usize) {
     let mut ranks = Vec::from_iter(ranks);
     ranks.sort_by_key(|rank| match rank.has_own_series {
         Some(true) => Reverse((rank.score.saturating_mul(2), true)),
@@ -269,7 +273,7 @@ mod tests {
     fn a_topic_that_becomes_busiest_gets_its_own_series_and_its_old_counts_stay_aggregated() {
         let keys = [0, 1].map(|topic| TopicKey { stream: 0, topic, created_us: 1 });
         let (mut all, mut now) = (TopicMetrics::default(), Instant::now());
-        all.topics.extend(keys.map(|key| (key, TopicState::default())));
+        all.topics.extend(keys.map(|key| (key, TopicMetricsEntry::default())));
         // The columns are: half-lives since the last scrape, each topic's new bytes, the topic that
         // is expected to have its own series, and the expected counters of both topics and of the
         // aggregate series.
@@ -290,7 +294,7 @@ mod tests {
                 [0, 1].map(|it| Some(it == listed))
             );
             let [first, second] = topics.map(|it| it.traffic.bytes_in);
-            assert_eq!([first, second, all.aggregated_traffic.bytes_in], counters);
+            assert_eq!([first, second, all.traffic_without_own_series.bytes_in], counters);
         }
     }
 }

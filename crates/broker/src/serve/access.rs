@@ -17,13 +17,13 @@ use crate::wire::response::Response;
 use crate::wire::status::{Failure, Status};
 
 /// A stream, and possibly a topic in it.
-type ResourcePath<'a> = (Identifier<'a>, Option<Identifier<'a>>);
+type StreamOrTopicPath<'a> = (Identifier<'a>, Option<Identifier<'a>>);
 
 /// Proof that a request is authorised. If a grant on a single stream or topic authorised it, the
 /// permit records which one. That stream or topic may be deleted or renamed before the request is
 /// executed, and the request must not reach another one that reuses the id or name.
 #[derive(Clone, Copy)]
-pub(super) struct AccessPermit<'a>(Option<(ResourcePath<'a>, Resolved)>);
+pub(super) struct AccessPermit<'a>(Option<(StreamOrTopicPath<'a>, Resolved)>);
 
 impl AccessPermit<'_> {
     /// Checks that the permit covers the topic with these ids; otherwise the client must retry.
@@ -71,7 +71,7 @@ pub(super) fn authorize<'a>(
         session.user().zip(permission_rules::for_command(command)).ok_or_else(|| deny(None))?;
     let PermissionRule::AnyOf(wanted, subject) = rule else { return Ok(AccessPermit(None)) };
     let permissions = user.permissions.as_ref();
-    if permissions.is_some_and(|all| all.global.allows(wanted))
+    if permissions.is_some_and(|all| all.global.allows_any_of(wanted))
         || targets_own_user(user, subject, body)
     {
         return Ok(AccessPermit(None));
@@ -80,7 +80,7 @@ pub(super) fn authorize<'a>(
     let resolved = server.router.resolve(stream, topic);
     let resolved =
         resolved.ok_or_else(|| not_found_response(command, server.not_found_status(stream)))?;
-    match permissions.is_some_and(|all| all.effective_on(resolved).allows(wanted)) {
+    match permissions.is_some_and(|all| all.effective_on(resolved).allows_any_of(wanted)) {
         true => Ok(AccessPermit(Some(((stream, topic), resolved)))),
         false => Err(deny(Some(resolved))),
     }
@@ -91,7 +91,7 @@ fn targets_own_user(user: &User, subject: TargetResource, body: &[u8]) -> bool {
         && Reader::new(body).identifier().is_ok_and(|it| user.is_identified_by(it))
 }
 
-fn decode_resource_path(subject: TargetResource, body: &[u8]) -> Option<ResourcePath<'_>> {
+fn decode_resource_path(subject: TargetResource, body: &[u8]) -> Option<StreamOrTopicPath<'_>> {
     let TopicPath { stream, topic } = match subject {
         TargetResource::Broker | TargetResource::User => return None,
         TargetResource::Stream => return Some((Reader::new(body).identifier().ok()?, None)),
@@ -106,7 +106,7 @@ fn decode_resource_path(subject: TargetResource, body: &[u8]) -> Option<Resource
 /// it for `command`.
 fn refusal_response(command: Command, status: Status) -> Response {
     match command {
-        Command::Operation(operation) if !operation.is_partition_write() => {
+        Command::Operation(operation) if !operation.is_send_or_offset_write() => {
             Response::error_in_body(status)
         }
         _ => Response::error_in_header(status),
@@ -123,7 +123,7 @@ fn not_found_response(command: Command, status: Status) -> Response {
             Response::empty()
         }
         Command::Query(GetTopics) => Response::success(0_u32.to_le_bytes().to_vec()),
-        Command::Operation(operation) if operation.is_partition_write() => {
+        Command::Operation(operation) if operation.is_send_or_offset_write() => {
             Response::error_in_header(Status::RESOURCE_NOT_FOUND)
         }
         _ => refusal_response(command, status),
@@ -141,10 +141,9 @@ pub(super) fn refresh_session_permissions(server: &ShardServer, session: &mut Se
     session.registration.run_unless_fenced(|| {
         for group in server.groups.of(client) {
             let topic = server.resolve_ids(group.stream, Some(group.topic));
-            if !permissions
-                .zip(topic)
-                .is_some_and(|(all, it)| all.effective_on(it).allows(permission_rules::USE_GROUPS))
-            {
+            if !permissions.zip(topic).is_some_and(|(all, it)| {
+                all.effective_on(it).allows_any_of(permission_rules::USE_GROUPS)
+            }) {
                 // Leaving fails only if the group was deleted.
                 let _ = server.groups.leave(Member { group, client });
             }

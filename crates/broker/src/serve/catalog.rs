@@ -15,15 +15,15 @@ use corelog::{PartitionId, TopicConfig};
 /// Partition statistics, with totals per topic and stream. The totals are computed in one pass,
 /// because there may be thousands of streams and this blocks the shard.
 #[derive(Default)]
-struct UsageStats {
+struct StorageUsageStats {
     by_partition: HashMap<PartitionId, Figures>,
     by_stream_and_topic_id: HashMap<(u32, u32), UsageTotals>,
     by_stream_id: HashMap<u32, UsageTotals>,
 }
 
-impl UsageStats {
-    fn from_partitions(all: Vec<(PartitionId, Figures)>) -> UsageStats {
-        let mut usage = UsageStats::default();
+impl StorageUsageStats {
+    fn from_partitions(all: Vec<(PartitionId, Figures)>) -> StorageUsageStats {
+        let mut usage = StorageUsageStats::default();
         for (id, stats) in &all {
             usage.by_stream_and_topic_id.entry((id.stream, id.topic)).or_default().add(stats);
             usage.by_stream_id.entry(id.stream).or_default().add(stats);
@@ -189,7 +189,7 @@ pub(super) async fn get_topics(
     let topics = server.catalog.topics(command::decode_stream_id(body)?).unwrap_or_default();
     let usage = match topics.first() {
         Some(topic) => collect_usage(server, Scope::Stream(topic.stream)).await?,
-        None => UsageStats::default(),
+        None => StorageUsageStats::default(),
     };
     let mut out = Vec::new();
     put_u32(&mut out, u32::try_from(topics.len()).expect("4,096 at most"));
@@ -197,7 +197,12 @@ pub(super) async fn get_topics(
     Ok(Response::success(out))
 }
 
-fn encode_topic_header(out: &mut Vec<u8>, keys: OptionKeys, info: &TopicInfo, usage: &UsageStats) {
+fn encode_topic_header(
+    out: &mut Vec<u8>,
+    keys: OptionKeys,
+    info: &TopicInfo,
+    usage: &StorageUsageStats,
+) {
     response::encode_topic_header(out, keys, info, usage.topic_totals(info));
 }
 
@@ -206,7 +211,7 @@ fn encode_topic_with_partitions(
     out: &mut Vec<u8>,
     keys: OptionKeys,
     info: &TopicInfo,
-    usage: Option<&UsageStats>,
+    usage: Option<&StorageUsageStats>,
 ) {
     match usage {
         Some(usage) => encode_topic_header(out, keys, info, usage),
@@ -223,11 +228,11 @@ fn encode_topic_with_partitions(
     }
 }
 
-async fn collect_usage(server: &ShardServer, scope: Scope) -> Result<UsageStats, Failure> {
+async fn collect_usage(server: &ShardServer, scope: Scope) -> Result<StorageUsageStats, Failure> {
     let stats = server.engine_client.figures(scope).await;
     let stats =
         stats.map_err(|error| Failure::InReplyHeader(status::from_control_error(&error)))?;
-    Ok(UsageStats::from_partitions(stats))
+    Ok(StorageUsageStats::from_partitions(stats))
 }
 
 /// Rejects any option, because streams and users have none.

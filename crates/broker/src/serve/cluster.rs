@@ -116,7 +116,7 @@ fn node_info(member: &Member, is_leader: bool) -> NodeInfo {
 
 /// GET_POLL_ROUTING and GET_CONSUMER_OFFSET_ROUTING. Only the leader handles them, and it serves
 /// every partition.
-pub(super) fn get_routing(
+pub(super) fn handle_routing_query(
     server: &ShardServer,
     session: &Session,
     request: &Request,
@@ -146,12 +146,12 @@ pub(super) fn attach_consumer_session(
     // routing query on its main connection.
     let login =
         session.login.as_mut().filter(|_| server.shared.clients.is_logged_in(client, user, number));
-    login.ok_or(NOT_ACCEPTED)?.group_member_client = client;
+    login.ok_or(NOT_ACCEPTED)?.client_id_for_groups = client;
     Ok(Response::empty())
 }
 
 /// Returns the incarnation of `partition`, if it still belongs to the topic at `path`.
-pub(super) fn checked_incarnation(
+pub(super) fn authorized_partition_incarnation(
     server: &ShardServer,
     permit: AccessPermit<'_>,
     path: TopicPath<'_>,
@@ -178,9 +178,11 @@ pub(super) async fn append_replicated(
 
 /// A guard around an engine call that may change a consumer offset. Dropping it replicates the
 /// offset.
-pub(super) struct OffsetReplicationGuard<'a>(Option<(&'a Cluster, PartitionId, ConsumerKey)>);
+pub(super) struct ConsumerOffsetReplicationGuard<'a>(
+    Option<(&'a Cluster, PartitionId, ConsumerKey)>,
+);
 
-impl<'a> OffsetReplicationGuard<'a> {
+impl<'a> ConsumerOffsetReplicationGuard<'a> {
     /// Creates the guard. It does nothing on a single node, or if `may_change` is false.
     pub(super) fn new(
         server: &'a ShardServer,
@@ -188,7 +190,7 @@ impl<'a> OffsetReplicationGuard<'a> {
         consumer: ConsumerKey,
         may_change: bool,
     ) -> Self {
-        OffsetReplicationGuard(
+        ConsumerOffsetReplicationGuard(
             server
                 .shared
                 .cluster
@@ -210,7 +212,7 @@ impl<'a> OffsetReplicationGuard<'a> {
     }
 }
 
-impl Drop for OffsetReplicationGuard<'_> {
+impl Drop for ConsumerOffsetReplicationGuard<'_> {
     fn drop(&mut self) {
         if let Some((cluster, partition, consumer)) = self.0 {
             cluster.offset_moved(partition, consumer);

@@ -18,13 +18,13 @@ use crate::wire::status::Status;
 
 /// How long a node without contact to a leader responds with `NOT_ACCEPTED` before it closes the
 /// connection. A leader handover takes less time.
-const LEADERLESS_GRACE: Duration = Duration::from_secs(1);
+const LEADERLESS_DISCONNECT_DELAY: Duration = Duration::from_secs(1);
 /// How long a node without a leader refuses logins after it has disconnected a client, which may
 /// reconnect during the election.
 ///
 /// A new client retries its login after 5 s, and learns the other nodes' addresses only once it is
 /// logged in. This period is shorter, so that the retry can succeed.
-const LOGIN_REFUSAL_PERIOD: Duration = Duration::from_secs(4);
+const LOGIN_REFUSAL_PERIOD_AFTER_DISCONNECT: Duration = Duration::from_secs(4);
 
 /// Why a connection is closed instead of getting a response.
 #[derive(Debug, thiserror::Error)]
@@ -39,12 +39,12 @@ pub(crate) enum DisconnectReason {
 
 /// The time at which a connection's current streak of refusals began.
 #[derive(Default)]
-pub(crate) struct RefusalStreak(Option<Instant>);
+pub(crate) struct NotLeaderRefusalTimer(Option<Instant>);
 
-impl RefusalStreak {
+impl NotLeaderRefusalTimer {
     /// Fails if the connection must be closed instead of getting `response`.
     #[inline]
-    pub(crate) fn check_for_disconnect(
+    pub(crate) fn check_connection_may_stay_open(
         &mut self,
         shared: &SharedState,
         request: &Request,
@@ -57,7 +57,8 @@ impl RefusalStreak {
         } else if response.has_status(Status::NOT_ACCEPTED) && !cluster.serves() {
             let waited = self.0.insert(since.unwrap_or_else(Instant::now)).elapsed();
             if !is_routing_query(request)
-                && (waited < LEADERLESS_GRACE || has_heard_leader_within(cluster, LEADERLESS_GRACE))
+                && (waited < LEADERLESS_DISCONNECT_DELAY
+                    || has_heard_leader_within(cluster, LEADERLESS_DISCONNECT_DELAY))
             {
                 return Ok(());
             }
@@ -80,7 +81,8 @@ fn is_routing_query(request: &Request) -> bool {
 /// Whether this node disconnected a client so recently that a login may come from that client
 /// reconnecting.
 pub(super) fn has_recently_disconnected_client(shared: &SharedState) -> bool {
-    lock(&shared.last_failover_disconnect_at).is_some_and(|at| at.elapsed() < LOGIN_REFUSAL_PERIOD)
+    lock(&shared.last_failover_disconnect_at)
+        .is_some_and(|at| at.elapsed() < LOGIN_REFUSAL_PERIOD_AFTER_DISCONNECT)
 }
 
 pub(super) fn has_heard_leader_within(cluster: &Cluster, time: Duration) -> bool {

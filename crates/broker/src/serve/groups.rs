@@ -81,7 +81,7 @@ pub(super) fn leave(
 }
 
 /// SYNC_CONSUMER_GROUP. The response is empty for a non-member or an undecodable request.
-pub(super) fn sync_assignment(
+pub(super) fn get_partition_assignment(
     server: &ShardServer,
     session: &Session,
     body: &[u8],

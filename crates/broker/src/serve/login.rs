@@ -80,7 +80,7 @@ async fn try_login(
             let client = user_scoped_client_id(user.id, request.client_id);
             let number = session.registration.log_in(client, user.id);
             session.login = Some(ActiveLogin::new(client, number, principal, recent_writes));
-            session.supported_option_keys = protocol::option_keys_for_sdk(sdk, sdk_version);
+            session.topic_options_known_to_client = protocol::option_keys_for_sdk(sdk, sdk_version);
             server.shared.events.log_login_succeeded(session.peer, &user.name, sdk, sdk_version);
             number
         }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use corelog::error::{GroupPollError, PollError};
 
 use super::access::AccessPermit;
-use super::cluster::{self, OffsetReplicationGuard};
+use super::cluster::{self, ConsumerOffsetReplicationGuard};
 use super::{HandlerResult, ShardServer, offsets};
 use crate::scrape::{TopicKey, Traffic};
 use crate::session::Session;
@@ -24,11 +24,11 @@ use corelog::{Ack, PartitionId, Poll, Records};
 const UNASSIGNED_PARTITION: u32 = u32::MAX;
 
 /// The limit on partitions that one round-robin poll tries. The next poll continues after them.
-const ROUND_ROBIN_PARTITIONS_MAX: usize = 64;
+const PARTITIONS_TRIED_PER_POLL_MAX: usize = 64;
 
 /// With tiering, a broker with a new data directory accepts sends only after it has read the
 /// bucket. A send that waits for this checks the tiering status at most this many times.
-const TIER_STATUS_CHECKS_MAX: usize = 1000;
+const TIER_STATUS_CHECKS_PER_SEND_MAX: usize = 1000;
 const TIER_STATUS_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// SEND_MESSAGES. If the topic has `enforce_fsync`, the batch is durable before it is acknowledged.
@@ -44,14 +44,15 @@ pub(super) async fn send(
         topic,
         partitioning,
         message_count: messages,
-        metadata_has_declared_len: is_metadata_len_exact,
-        batch_range: batch,
+        is_metadata_len_correct: is_metadata_len_exact,
+        batch_byte_range: batch,
     } = command;
     let shard = server.shard.pinned();
     let is_new = server.shared.is_tiered
         && server.shared.cluster.is_none()
         && server.engine_client.tier_status_if_new().is_some();
-    let refusal = if is_new { Box::pin(wait_for_first_bucket_read(server)).await } else { None };
+    let refusal =
+        if is_new { Box::pin(send_refusal_after_first_bucket_read(server)).await } else { None };
     let routed = server.router.route(topic.stream, topic.topic, &partitioning);
     let partition = routed.ok_or(TARGET_NOT_FOUND)?;
     permit.check_covers_topic(server, partition.stream, partition.topic)?;
@@ -66,12 +67,13 @@ pub(super) async fn send(
     let (key, traffic) =
         (topic_metrics_key(server, partition), Traffic::from_send(messages, batch.len()));
     if let Some(cluster) = &server.shared.cluster {
-        let incarnation = cluster::checked_incarnation(server, permit, topic, partition)?;
+        let incarnation =
+            cluster::authorized_partition_incarnation(server, permit, topic, partition)?;
         let sent =
             Box::pin(cluster::append_replicated(cluster, partition, incarnation, &batch)).await;
         return sent.inspect(|_| record_traffic(server, partition, key, traffic));
     }
-    session.shard_affinity.record_request(partition);
+    session.partition_affinity.record_request(partition);
     match shard.append(partition, batch, Ack::Appended).await {
         Ok(appended) => {
             server.shared.health.record_append_success(partition);
@@ -113,8 +115,8 @@ fn record_traffic(
 /// Waits until tiering has made its first attempt to read the bucket, which a broker with a new
 /// data directory must do before it accepts sends. Returns the reason if sends must still be
 /// refused.
-async fn wait_for_first_bucket_read(server: &ShardServer) -> Option<String> {
-    for _ in 0..TIER_STATUS_CHECKS_MAX {
+async fn send_refusal_after_first_bucket_read(server: &ShardServer) -> Option<String> {
+    for _ in 0..TIER_STATUS_CHECKS_PER_SEND_MAX {
         let status = server.engine_client.tier_status_if_new()?;
         if status.needs_restore || status.errors > 0 || server.shared.is_stopping() {
             break;
@@ -150,10 +152,11 @@ pub(super) async fn poll(
             let Some(query) = build_poll(server, &command, consumer) else {
                 return empty_poll_response(server, partition).await;
             };
-            session.shard_affinity.record_request(partition);
+            session.partition_affinity.record_request(partition);
             let poll = |limit| shard.with_batch_limit(limit).poll(partition, query);
             let polled =
-                poll_within_budget(server, session, &command, partition, consumer, poll).await;
+                poll_within_memory_budget(server, session, &command, partition, consumer, poll)
+                    .await;
             polled.or_else(|error| poll_failure(server, partition, &error))
         }
         ConsumerKind::ConsumerGroup => {
@@ -176,11 +179,11 @@ async fn poll_as_group_member(
     };
     permit.check_covers_topic(server, group.stream, group.topic)?;
     let Some(login) = &session.login else { return refused() };
-    let member = Member { group, client: login.group_member_client };
+    let member = Member { group, client: login.client_id_for_groups };
     let Some(partition) = command.partition else {
         return poll_round_robin(server, session, command, member).await;
     };
-    session.shard_affinity.record_request(PartitionId::new(
+    session.partition_affinity.record_request(PartitionId::new(
         member.group.stream,
         member.group.topic,
         partition,
@@ -201,7 +204,7 @@ async fn poll_round_robin(
     };
     let partitions = assignment.partitions;
     let mut empty = poll_response(0, 0, None);
-    for _ in 0..partitions.len().min(ROUND_ROBIN_PARTITIONS_MAX) {
+    for _ in 0..partitions.len().min(PARTITIONS_TRIED_PER_POLL_MAX) {
         let partition = partitions[session.group_poll_partition_cursor % partitions.len()];
         session.group_poll_partition_cursor = session.group_poll_partition_cursor.wrapping_add(1);
         let response = poll_partition(server, session, command, member, partition).await?;
@@ -236,7 +239,7 @@ async fn poll_partition(
     };
     let poll =
         |limit| shard.with_batch_limit(limit).poll_as(&server.groups, member, partition, query);
-    match poll_within_budget(server, session, command, id, group.consumer(), poll).await {
+    match poll_within_memory_budget(server, session, command, id, group.consumer(), poll).await {
         Ok(response) => Ok(response),
         Err(GroupPollError::Poll(error)) => poll_failure(server, id, &error),
         Err(_) => Ok(poll_response(UNASSIGNED_PARTITION, 0, None)),
@@ -244,17 +247,17 @@ async fn poll_partition(
 }
 
 /// A poll error that may report a batch that is longer than the poll's limit.
-trait MaybeBatchTooLong {
+trait PollErrorExt {
     fn oversized_batch_bytes(&self) -> Option<usize>;
 }
 
-impl MaybeBatchTooLong for PollError {
+impl PollErrorExt for PollError {
     fn oversized_batch_bytes(&self) -> Option<usize> {
         self.batch_too_long()
     }
 }
 
-impl MaybeBatchTooLong for GroupPollError {
+impl PollErrorExt for GroupPollError {
     fn oversized_batch_bytes(&self) -> Option<usize> {
         if let GroupPollError::Poll(error) = self { error.batch_too_long() } else { None }
     }
@@ -265,7 +268,7 @@ impl MaybeBatchTooLong for GroupPollError {
 ///
 /// If that memory is not available yet, the reservation is marked as deferred and the returned
 /// response is a placeholder: the request is handled again later.
-async fn poll_within_budget<E: MaybeBatchTooLong, F: Future<Output = Result<Records, E>>>(
+async fn poll_within_memory_budget<E: PollErrorExt, F: Future<Output = Result<Records, E>>>(
     server: &ShardServer,
     session: &mut Session,
     command: &PollMessages<'_>,
@@ -284,7 +287,7 @@ async fn poll_within_budget<E: MaybeBatchTooLong, F: Future<Output = Result<Reco
     }
     while !claim.must_wait_for_memory() {
         let replication =
-            OffsetReplicationGuard::new(server, partition, consumer, command.auto_commit);
+            ConsumerOffsetReplicationGuard::new(server, partition, consumer, command.auto_commit);
         let limit = oversized.max_pollable_batch_bytes(claim);
         let polled = claim
             .hold_until_done_or_timeout(pin!(poll(limit)), |time| server.shard.sleep(time))
@@ -344,7 +347,7 @@ fn build_poll(
 
 /// Returns a poll response without messages that reports the partition's last offset.
 async fn empty_poll_response(server: &ShardServer, partition: PartitionId) -> HandlerResult {
-    let last = offsets::last_offset(server, partition).await?;
+    let last = offsets::last_visible_message_offset(server, partition).await?;
     Ok(poll_response(partition.partition, last, None))
 }
 
@@ -369,14 +372,14 @@ fn poll_response(partition: u32, last_offset: u64, records: Option<Records>) -> 
     let views = records.map_or_else(Vec::new, Records::into_slices);
     Response::Reply {
         status: 0,
-        body: ResponseBody { encoded_prefix: head, batch_slices: views, error_code: None },
+        body: ResponseBody { bytes_before_batches: head, batch_slices: views, error_code: None },
     }
 }
 
 /// FLUSH_UNSAVED_BUFFER. Writes the partition's buffered batches, and also syncs them if that is
 /// requested.
 pub(super) async fn flush(server: &ShardServer, body: &[u8]) -> HandlerResult {
-    let Flush { topic, partition, is_durable } = Flush::decode(body)?;
+    let Flush { topic, partition, requests_fsync: is_durable } = Flush::decode(body)?;
     let shard = server.shard.pinned();
     let id = server.find_partition(topic, partition).map_err(Failure::InReplyHeader)?;
     let ack = if is_durable { Ack::Durable } else { Ack::Written };

@@ -70,7 +70,7 @@ pub(crate) struct ShardServer {
     /// The memory for replies that have not been sent yet.
     pub(crate) reply_memory: Rc<MemoryBudget>,
     /// A single permit, which serialises the expensive step of TLS handshakes.
-    pub(crate) handshake_permits: Rc<MemoryBudget>,
+    pub(crate) tls_handshake_permits: Rc<MemoryBudget>,
     /// The maximum number of bytes that a poll returns, unless its first batch is longer.
     pub(crate) poll_bytes_max: usize,
 }
@@ -105,7 +105,7 @@ impl ShardServer {
             connections,
             frame_memory,
             reply_memory,
-            handshake_permits: MemoryBudget::new(1, Arc::default()),
+            tls_handshake_permits: MemoryBudget::new(1, Arc::default()),
             poll_bytes_max: poll_bytes,
         })
     }
@@ -133,8 +133,8 @@ pub(crate) async fn handle_request(
     request: &Request,
     body: Bytes,
 ) -> Response {
-    if request.checksum != 0
-        && request.checksum != u128::from(xxh3(&body))
+    if request.body_checksum != 0
+        && request.body_checksum != u128::from(xxh3(&body))
         && !login::is_unsupported_version_login(request, &body)
     {
         return Response::error_in_header(Status::INVALID_FORMAT);
@@ -150,7 +150,7 @@ pub(crate) async fn handle_request(
         return evict_fenced_session(session);
     }
     access::refresh_session_permissions(server, session);
-    if !server.shared.is_serving()
+    if !server.shared.is_standalone_or_serving_leader()
         && let Some(refusal) = Box::pin(cluster::non_leader_refusal(server, session, request)).await
     {
         return refusal;
@@ -162,7 +162,7 @@ pub(crate) async fn handle_request(
         Operation::Register => Box::pin(login::login(server, session, request, &body)).await,
         Operation::Logout => login::logout(session),
         _ if session.login.is_none() => Response::EvictClient(ClientEvictionReason::NoSession),
-        operation if operation.is_partition_write() => {
+        operation if operation.is_send_or_offset_write() => {
             handle_partition_write(server, session, request, &body).await
         }
         operation => {
@@ -227,21 +227,27 @@ async fn handle_query(
         }
         Query::GetConsumerOffset => offsets::get(server, body).await,
         Query::FlushUnsavedBuffer => messages::flush(server, body).await,
-        Query::GetStream => catalog::get_stream(server, session.supported_option_keys, body).await,
+        Query::GetStream => {
+            catalog::get_stream(server, session.topic_options_known_to_client, body).await
+        }
         Query::GetStreams => catalog::get_streams(server).await,
-        Query::GetTopic => catalog::get_topic(server, session.supported_option_keys, body).await,
-        Query::GetTopics => catalog::get_topics(server, session.supported_option_keys, body).await,
+        Query::GetTopic => {
+            catalog::get_topic(server, session.topic_options_known_to_client, body).await
+        }
+        Query::GetTopics => {
+            catalog::get_topics(server, session.topic_options_known_to_client, body).await
+        }
         Query::GetConsumerGroup => groups::get(server, body),
         Query::GetConsumerGroups => groups::get_all(server, body),
-        Query::SyncConsumerGroup => groups::sync_assignment(server, session, body),
+        Query::SyncConsumerGroup => groups::get_partition_assignment(server, session, body),
         Query::GetUser => users::get(server, session, body),
         Query::GetUsers => Ok(users::get_all(server)),
         Query::GetPersonalAccessTokens => users::get_tokens(session),
         Query::GetClusterMetadata => {
-            Ok(Box::pin(cluster::get_metadata(server, session.local)).await)
+            Ok(Box::pin(cluster::get_metadata(server, session.local_address)).await)
         }
         Query::GetPollRouting | Query::GetConsumerOffsetRouting => {
-            cluster::get_routing(server, session, request)
+            cluster::handle_routing_query(server, session, request)
         }
         Query::AttachConsumerSession => cluster::attach_consumer_session(server, session, body),
         other => queries::handle(server, session, other, body).await,
@@ -316,8 +322,13 @@ async fn handle_metadata_change(
         Operation::DeleteStream => catalog::delete_stream(server, guarded_catalog, body).await,
         Operation::PurgeStream => catalog::purge_stream(server, guarded_catalog, body).await,
         Operation::CreateTopic => {
-            catalog::create_topic(server, guarded_catalog, session.supported_option_keys, body)
-                .await
+            catalog::create_topic(
+                server,
+                guarded_catalog,
+                session.topic_options_known_to_client,
+                body,
+            )
+            .await
         }
         Operation::UpdateTopic => catalog::update_topic(server, guarded_catalog, body).await,
         Operation::DeleteTopic => catalog::delete_topic(server, guarded_catalog, body).await,
@@ -328,7 +339,7 @@ async fn handle_metadata_change(
         Operation::CreateConsumerGroup => groups::create(server, guarded_catalog, body).await,
         Operation::DeleteConsumerGroup => groups::delete(server, guarded_catalog, body).await,
         operation if operation.is_user_change() => {
-            users::handle_change(server, session, operation, body).await
+            users::handle_user_change(server, session, operation, body).await
         }
         // Joining and leaving run under the client registry's lock, so that they cannot overlap
         // with a login of the same client on another connection.
@@ -350,12 +361,12 @@ async fn handle_metadata_change(
     };
     // Cache only final outcomes. After a temporary refusal, the client retries the change with the
     // same request number, and must not get that refusal from the cache.
-    let is_final = result.as_ref().err().is_none_or(Failure::is_final);
+    let is_final = result.as_ref().err().is_none_or(Failure::is_permanent);
     let response = result.unwrap_or_else(Response::from);
     if let (Some(login), Response::Reply { body, .. }, true) =
         (&mut session.login, &response, is_final)
     {
-        login.cache_reply(change, body.encoded_prefix[..].into());
+        login.cache_reply(change, body.bytes_before_batches[..].into());
     }
     response
 }
@@ -366,7 +377,7 @@ impl ShardServer {
     fn consumer_key(&self, session: &mut Session, id: Identifier<'_>) -> ConsumerKey {
         let key = ConsumerKey::consumer(id);
         if let Identifier::String(name) = id
-            && session.last_consumer.replace(key) != Some(key)
+            && session.last_named_consumer.replace(key) != Some(key)
         {
             self.shared.consumer_names.remember(key, name.as_str());
         }

@@ -3,7 +3,7 @@
 use corelog::error::GroupOffsetError;
 
 use super::access::AccessPermit;
-use super::cluster::OffsetReplicationGuard;
+use super::cluster::ConsumerOffsetReplicationGuard;
 use super::{HandlerResult, ShardServer, permission_rules};
 use crate::session::Session;
 use crate::wire::command::{ConsumerOffsetPath, MalformedBody, StoreOffset};
@@ -17,7 +17,7 @@ use corelog::{Ack, PartitionId};
 const TARGET_NOT_FOUND: Failure = Failure::InReplyHeader(Status::RESOURCE_NOT_FOUND);
 
 /// The partition and the consumer that an offset belongs to.
-struct OffsetTarget {
+struct ConsumerOffsetTarget {
     partition: PartitionId,
     /// The group, if the offset is a group's.
     group: Option<GroupId>,
@@ -56,12 +56,14 @@ async fn store_or_delete_offset(
     offset: Option<u64>,
 ) -> HandlerResult {
     let (shard, groups) = (server.shard.pinned(), &server.groups);
-    let OffsetTarget { partition, group, consumer } =
+    let ConsumerOffsetTarget { partition, group, consumer } =
         resolve_target(server, path).ok_or(TARGET_NOT_FOUND)?;
     permit.check_covers_topic(server, partition.stream, partition.topic)?;
     let ack = if server.shared.cluster.is_some() { Ack::Appended } else { Ack::Durable };
-    let (number, replication) =
-        (partition.partition, OffsetReplicationGuard::new(server, partition, consumer, true));
+    let (number, replication) = (
+        partition.partition,
+        ConsumerOffsetReplicationGuard::new(server, partition, consumer, true),
+    );
     let write_without_membership = || match offset {
         Some(offset) => shard.store_offset(partition, consumer, offset, ack),
         None => shard.delete_offset(partition, consumer, ack),
@@ -118,7 +120,7 @@ fn submit_if_group_is_empty<T>(
         .permissions
         .as_ref()?
         .effective_on(topic)
-        .allows(permission_rules::SET_EMPTY_GROUP_OFFSETS)
+        .allows_any_of(permission_rules::SET_EMPTY_GROUP_OFFSETS)
     {
         return None;
     }
@@ -133,7 +135,8 @@ pub(super) async fn get(server: &ShardServer, body: &[u8]) -> HandlerResult {
     let Ok(mut path) = ConsumerOffsetPath::decode(body) else { return Ok(Response::empty()) };
     path.partition.get_or_insert(0);
     let shard = server.shard.pinned();
-    let Some(OffsetTarget { partition, consumer, .. }) = resolve_target(server, &path) else {
+    let Some(ConsumerOffsetTarget { partition, consumer, .. }) = resolve_target(server, &path)
+    else {
         return match server.find_topic(path.topic) {
             // The topic and the consumer exist, so it is the partition that is missing.
             Ok(_) if consumer_exists(server, &path) => {
@@ -147,7 +150,7 @@ pub(super) async fn get(server: &ShardServer, body: &[u8]) -> HandlerResult {
     else {
         return Ok(Response::empty());
     };
-    let last = last_offset(server, partition).await?;
+    let last = last_visible_message_offset(server, partition).await?;
     let mut out = Vec::with_capacity(20);
     put_u32(&mut out, partition.partition);
     put_u64(&mut out, last);
@@ -157,7 +160,7 @@ pub(super) async fn get(server: &ShardServer, body: &[u8]) -> HandlerResult {
 
 /// The offset of the last message that polls can see, or 0 for an empty partition, as clients
 /// expect.
-pub(super) async fn last_offset(
+pub(super) async fn last_visible_message_offset(
     server: &ShardServer,
     partition: PartitionId,
 ) -> Result<u64, Failure> {
@@ -176,10 +179,13 @@ pub(super) async fn last_offset(
     Ok(end.saturating_sub(1))
 }
 
-fn resolve_target(server: &ShardServer, path: &ConsumerOffsetPath<'_>) -> Option<OffsetTarget> {
+fn resolve_target(
+    server: &ShardServer,
+    path: &ConsumerOffsetPath<'_>,
+) -> Option<ConsumerOffsetTarget> {
     let partition = server.find_partition(path.topic, path.partition?).ok()?;
     match path.consumer.kind {
-        ConsumerKind::Consumer => Some(OffsetTarget {
+        ConsumerKind::Consumer => Some(ConsumerOffsetTarget {
             partition,
             group: None,
             consumer: ConsumerKey::consumer(path.consumer.id),
@@ -187,7 +193,7 @@ fn resolve_target(server: &ShardServer, path: &ConsumerOffsetPath<'_>) -> Option
         ConsumerKind::ConsumerGroup => {
             let group =
                 server.router.group(path.topic.stream, path.topic.topic, path.consumer.id)?;
-            Some(OffsetTarget { partition, group: Some(group), consumer: group.consumer() })
+            Some(ConsumerOffsetTarget { partition, group: Some(group), consumer: group.consumer() })
         }
     }
 }
@@ -203,7 +209,7 @@ fn consumer_exists(server: &ShardServer, path: &ConsumerOffsetPath<'_>) -> bool 
 
 fn session_as_member(session: &Session, group: GroupId) -> Result<Member, Failure> {
     let login = session.login.as_ref().ok_or(TARGET_NOT_FOUND)?;
-    Ok(Member { group, client: login.group_member_client })
+    Ok(Member { group, client: login.client_id_for_groups })
 }
 
 fn group_offset_status(error: GroupOffsetError) -> Status {

@@ -48,7 +48,7 @@ pub(super) async fn delete_segments(
         server.shared.events.log_consumer_blocks_deletion(id, hold, name.as_deref());
     }
     if let Some(cluster) = &server.shared.cluster {
-        let incarnation = cluster::checked_incarnation(server, permit, topic, id)?;
+        let incarnation = cluster::authorized_partition_incarnation(server, permit, topic, id)?;
         return match cluster.delete_segments(id, incarnation, count).await {
             Ok(()) => Ok(Response::change_succeeded(&[])),
             Err(error) => Err(Failure::InReplyHeader(status::from_cluster_error(error))),

@@ -17,8 +17,8 @@ pub(super) async fn handle(
 ) -> HandlerResult {
     match query {
         Query::GetStats => stats(server).await,
-        Query::DescribeOptions => describe_options(session.supported_option_keys, body),
-        Query::GetMe => describe_client(server, session.registration.id()),
+        Query::DescribeOptions => describe_options(session.topic_options_known_to_client, body),
+        Query::GetMe => describe_client(server, session.registration.connection_id()),
         Query::GetClient => describe_client(server, Reader::new(body).u32()?),
         Query::GetClients => Ok(list_clients(server)),
         _ => Err(Failure::InReplyHeader(Status::FEATURE_UNAVAILABLE)),
@@ -41,7 +41,7 @@ fn describe_options(keys: OptionKeys, body: &[u8]) -> HandlerResult {
 
 /// Describes one client. The response is empty if there is no such client.
 fn describe_client(server: &ShardServer, id: u32) -> HandlerResult {
-    let Some((connected, client)) = server.shared.clients.find(id) else {
+    let Some((connected, client)) = server.shared.clients.find_by_connection_id(id) else {
         return Ok(Response::empty());
     };
     let groups = client.map_or_else(Vec::new, |client| server.groups.of(client));

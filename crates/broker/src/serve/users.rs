@@ -10,7 +10,8 @@ use crate::credentials::ThrottleReason;
 use crate::root_user::{PASSWORD_LEN_RANGE, ROOT_ID};
 use crate::session::Session;
 use crate::users::{
-    CreationTimeLookup, Permissions, Token, User, UserChange, UserChangeError, UserEdit, now_us,
+    Permissions, ResourceCreationTimeLookup, Token, User, UserChange, UserChangeError, UserEdit,
+    now_us,
 };
 use crate::wire::command::{
     ChangePassword, CreateToken, CreateUser, Reader, UpdatePermissions, UpdateUser,
@@ -35,13 +36,13 @@ pub(super) fn get(server: &ShardServer, session: &Session, body: &[u8]) -> Handl
     ))
 }
 
-pub(super) async fn handle_change(
+pub(super) async fn handle_user_change(
     server: &ShardServer,
     session: &Session,
     operation: Operation,
     body: &[u8],
 ) -> HandlerResult {
-    let slot = server.shared.users.begin_change(session_user(session)?.id);
+    let slot = server.shared.users.reserve_in_flight_change(session_user(session)?.id);
     let _slot = slot.map_err(|why| status::from_user_change_error(&why))?;
     match operation {
         Operation::CreateUser => create(server, session, body).await,
@@ -98,7 +99,8 @@ async fn delete(server: &ShardServer, session: &Session, body: &[u8]) -> Handler
 
 /// CHANGE_PASSWORD. A wrong current password counts as a failed login.
 async fn change_password(server: &ShardServer, session: &Session, body: &[u8]) -> HandlerResult {
-    let ChangePassword { user, current, new } = ChangePassword::decode(body)?;
+    let ChangePassword { user, current_password: current, new_password: new } =
+        ChangePassword::decode(body)?;
     let user = find(server, session, user)?;
     let (authenticator, from) = (&server.shared.authenticator, session.peer.ip());
     if !authenticator.verify(from, Some(&user.password), current).await? {
@@ -138,7 +140,7 @@ async fn create_token(server: &ShardServer, session: &Session, body: &[u8]) -> H
     let (token, secret) = token.map_err(|error| change_error_to_failure(server, &error.into()))?;
     let change = UserChange::Edit(session_user(session)?.id, UserEdit::AddToken(token));
     commit_change(server, session, "token created", change).await?;
-    Ok(Response::change_succeeded(&response::encode_secret(&secret)))
+    Ok(Response::change_succeeded(&response::encode_token_secret(&secret)))
 }
 
 async fn delete_token(server: &ShardServer, session: &Session, body: &[u8]) -> HandlerResult {
@@ -170,8 +172,10 @@ fn find(
 }
 
 fn encode_user_details(server: &ShardServer, user: &User) -> Vec<u8> {
-    let permissions =
-        user.permissions.clone().map(|all| all.without_stale_grants(creation_time_lookup(server)));
+    let permissions = user
+        .permissions
+        .clone()
+        .map(|all| all.without_stale_grants(resource_creation_time_lookup(server)));
     let mut out = Vec::new();
     response::encode_user(&mut out, user);
     response::encode_permissions(&mut out, permissions.as_ref());
@@ -184,14 +188,14 @@ fn bind_grants_to_resources(
     mut permissions: Option<Permissions>,
 ) -> Option<Permissions> {
     if let grants @ 1.. =
-        permissions.as_mut()?.bind_grants_to_resources(creation_time_lookup(server))
+        permissions.as_mut()?.bind_grants_to_resources(resource_creation_time_lookup(server))
     {
         server.shared.events.log_grants_on_missing_resources(user, grants);
     }
     permissions
 }
 
-fn creation_time_lookup(server: &ShardServer) -> impl CreationTimeLookup {
+fn resource_creation_time_lookup(server: &ShardServer) -> impl ResourceCreationTimeLookup {
     |stream, topic| {
         server.resolve_ids(stream, topic).map(|it| it.topic.unwrap_or(it.stream).created_us)
     }

@@ -19,7 +19,9 @@ mod user;
 use std::time::SystemTime;
 
 pub use file::UsersFileError;
-pub(crate) use permissions::{CreationTimeLookup, Grant, Grants, PermissionFlags, Permissions};
+pub(crate) use permissions::{
+    Grant, Grants, PermissionFlags, Permissions, ResourceCreationTimeLookup,
+};
 pub(crate) use principal::Principal;
 pub(crate) use store::{DataDirWriteGuard, UserStore};
 pub(crate) use table::{UserChange, UserChangeError, UserEdit};

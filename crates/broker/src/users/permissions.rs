@@ -38,7 +38,7 @@ impl PermissionFlags {
 
     /// Whether any of the `wanted` flags is granted. Each `manage` flag implies the `read` flag in
     /// the next bit.
-    pub(crate) const fn allows(self, wanted: PermissionFlags) -> bool {
+    pub(crate) const fn allows_any_of(self, wanted: PermissionFlags) -> bool {
         const MANAGE_FLAGS_MASK: u16 = 0b0101_0101;
         (self.0 | (self.0 & MANAGE_FLAGS_MASK) << 1) & wanted.0 != 0
     }
@@ -67,8 +67,8 @@ pub(crate) struct Grant {
 
 /// A function that returns the creation time of the stream, or of the topic in it, that currently
 /// has the given id.
-pub(crate) trait CreationTimeLookup: Fn(u32, Option<u32>) -> Option<u64> {}
-impl<F: Fn(u32, Option<u32>) -> Option<u64>> CreationTimeLookup for F {}
+pub(crate) trait ResourceCreationTimeLookup: Fn(u32, Option<u32>) -> Option<u64> {}
+impl<F: Fn(u32, Option<u32>) -> Option<u64>> ResourceCreationTimeLookup for F {}
 
 impl Permissions {
     /// The effective permissions on `target`: the global ones, plus the grants on its stream and
@@ -82,7 +82,10 @@ impl Permissions {
 
     /// Binds each grant to the stream or topic that currently has its id. Returns the number of
     /// grants whose target does not exist.
-    pub(crate) fn bind_grants_to_resources(&mut self, created: impl CreationTimeLookup) -> usize {
+    pub(crate) fn bind_grants_to_resources(
+        &mut self,
+        created: impl ResourceCreationTimeLookup,
+    ) -> usize {
         let mut unbound = 0;
         for (&stream, grant) in &mut self.streams {
             grant.created_us = created(stream, None);
@@ -98,7 +101,10 @@ impl Permissions {
     /// Removes the grants whose stream or topic was deleted or replaced. A client that reads, edits
     /// and writes permissions would otherwise transfer them to a new stream or topic with the same
     /// id.
-    pub(crate) fn without_stale_grants(mut self, created: impl CreationTimeLookup) -> Permissions {
+    pub(crate) fn without_stale_grants(
+        mut self,
+        created: impl ResourceCreationTimeLookup,
+    ) -> Permissions {
         self.streams.retain(|&stream, grant| {
             grant.topics.retain(|&topic, grant| grant.created_us == created(stream, Some(topic)));
             grant.created_us == created(stream, None)

@@ -51,7 +51,7 @@ impl Principal {
     }
 
     /// Whether the login is still valid in `table`, with the same permissions.
-    pub(super) fn is_unchanged_in(&self, table: &UserTable) -> bool {
+    pub(super) fn has_same_access_in(&self, table: &UserTable) -> bool {
         self.valid_user_in(table).is_some_and(|user| user.permissions == self.user.permissions)
     }
 

@@ -31,7 +31,7 @@ type ChangeResult = Result<Arc<User>, UserChangeError>;
 
 /// The users of a broker. Reading takes no lock.
 pub(crate) struct UserStore {
-    published: Arc<PublishedUsers>,
+    shared_table: Arc<SharedUserTable>,
     change_queue: SyncSender<(Principal, UserChange, oneshot::Sender<ChangeResult>)>,
     in_flight_changes_by_user: Mutex<HashMap<u32, usize>>,
 }
@@ -51,7 +51,7 @@ impl Drop for InFlightChangeGuard<'_> {
 /// The current table of users. It is aligned, because every request reads it and it must share no
 /// cache line with frequently written data.
 #[repr(align(128))]
-struct PublishedUsers {
+struct SharedUserTable {
     table: ArcSwap<UserTable>,
     /// Incremented after each replacement of `table`.
     table_version: AtomicU64,
@@ -64,7 +64,7 @@ struct PublishedUsers {
 
 /// The right to write to the data directory. Dropping it waits for the write in progress, so it must be
 /// dropped before the engine unlocks the directory.
-pub(crate) struct DataDirWriteGuard(Arc<PublishedUsers>);
+pub(crate) struct DataDirWriteGuard(Arc<SharedUserTable>);
 
 impl Drop for DataDirWriteGuard {
     fn drop(&mut self) {
@@ -82,10 +82,10 @@ impl UserStore {
         let (table, generation) = (ArcSwap::from_pointee(table), AtomicU64::new(0));
         let (data, cluster) = (Mutex::new(Some(data.to_owned())), Mutex::default());
         let published =
-            Arc::new(PublishedUsers { table, table_version: generation, data_dir: data, cluster });
+            Arc::new(SharedUserTable { table, table_version: generation, data_dir: data, cluster });
         let (changes, waiting) = sync_channel(CHANGE_QUEUE_CAPACITY);
         let users = UserStore {
-            published: Arc::clone(&published),
+            shared_table: Arc::clone(&published),
             change_queue: changes,
             in_flight_changes_by_user: Mutex::default(),
         };
@@ -100,27 +100,27 @@ impl UserStore {
 
     /// Returns the users as the [`Record`] that a cluster replicates.
     pub(crate) fn replicated_record(&self) -> Arc<dyn Record> {
-        Arc::<PublishedUsers>::clone(&self.published)
+        Arc::<SharedUserTable>::clone(&self.shared_table)
     }
 
     /// From now on, changes are made through `cluster`.
     pub(crate) fn enable_replication(&self, cluster: Cluster) {
-        *lock(&self.published.cluster) = Some(cluster);
+        *lock(&self.shared_table.cluster) = Some(cluster);
     }
 
     pub(crate) fn table(&self) -> Arc<UserTable> {
-        self.published.table.load_full()
+        self.shared_table.table.load_full()
     }
 
     /// Returns a counter that increases whenever the table changes. A table that is read afterwards
     /// is at least that new.
     pub(super) fn table_version(&self) -> u64 {
-        self.published.table_version.load(Ordering::Acquire)
+        self.shared_table.table_version.load(Ordering::Acquire)
     }
 
     /// Counts a change against its author's limit. Hold the guard from before any password is
     /// hashed until the change is made.
-    pub(crate) fn begin_change(
+    pub(crate) fn reserve_in_flight_change(
         &self,
         author: u32,
     ) -> Result<InFlightChangeGuard<'_>, UserChangeError> {
@@ -139,7 +139,7 @@ impl UserStore {
     }
 }
 
-impl PublishedUsers {
+impl SharedUserTable {
     fn commit(&self, author: &Principal, change: UserChange) -> ChangeResult {
         let cluster =
             lock(&self.cluster).clone().map(|cluster| (cluster.record_version(), cluster));
@@ -149,7 +149,7 @@ impl PublishedUsers {
         // Refuse the change if the permissions of the requesting user changed while it was queued.
         // Otherwise a queued change could restore permissions that were just revoked. The client
         // retries the change, which is then checked against the new permissions.
-        if !author.is_unchanged_in(&before) {
+        if !author.has_same_access_in(&before) {
             return Err(UserChangeError::Busy);
         }
         let (table, user) = before.apply(change)?;
@@ -171,7 +171,7 @@ impl PublishedUsers {
         let data = lock(&self.data_dir);
         let data = data.as_ref().ok_or(UserChangeError::Busy)?;
         if is_root_password {
-            credentials::store_root_password(data, &user.password)?;
+            credentials::store_root_password_hash(data, &user.password)?;
         } else {
             private_file::replace(data, file::NAME, &bytes)?;
         }
@@ -192,7 +192,7 @@ fn encode_replicated_state(table: &UserTable, file: &[u8]) -> Vec<u8> {
     [hash.as_bytes(), b"\n", file].concat()
 }
 
-impl Record for PublishedUsers {
+impl Record for SharedUserTable {
     fn current(&self) -> Vec<u8> {
         let table = self.table.load();
         encode_replicated_state(&table, &file::encode(&table))
@@ -217,7 +217,7 @@ impl Record for PublishedUsers {
         let data = lock(&self.data_dir);
         let data = data.as_ref().ok_or_else(|| io::Error::other("the broker is stopping"))?;
         private_file::replace(data, file::NAME, users.as_bytes())?;
-        credentials::store_root_password(data, hash)?;
+        credentials::store_root_password_hash(data, hash)?;
         self.publish(
             table
                 .with_root_password(hash.to_owned())

@@ -10,7 +10,7 @@ use super::user::{Token, User};
 use crate::root_user::ROOT_ID;
 
 /// The limit on unexpired tokens per user.
-const TOKENS_MAX: usize = 100;
+const TOKENS_PER_USER_MAX: usize = 100;
 
 pub(crate) struct UserTable {
     /// The id of the next user. Ids are never reused.
@@ -61,7 +61,7 @@ pub(crate) enum UserChangeError {
     CannotRestrictRoot,
     #[error("the user has a token of that name")]
     TokenNameTaken,
-    #[error("a user has at most {TOKENS_MAX} tokens")]
+    #[error("a user has at most {TOKENS_PER_USER_MAX} tokens")]
     TooManyTokens,
     #[error("the users file has reached its size limit; delete users, tokens or permissions")]
     TableFull,
@@ -181,7 +181,7 @@ impl UserTable {
                 if user.tokens.iter().any(|other| other.name == token.name) {
                     return Err(UserChangeError::TokenNameTaken);
                 }
-                if user.tokens.len() >= TOKENS_MAX {
+                if user.tokens.len() >= TOKENS_PER_USER_MAX {
                     return Err(UserChangeError::TooManyTokens);
                 }
                 user.tokens.push(token);

@@ -22,9 +22,9 @@ pub(crate) enum ForeignProtocol {
 }
 
 /// A ping in the legacy protocol, whose requests begin with their length and their code.
-pub(crate) const LEGACY_PING: [u8; 8] = [4, 0, 0, 0, 1, 0, 0, 0];
+pub(crate) const LEGACY_IGGY_PING: [u8; 8] = [4, 0, 0, 0, 1, 0, 0, 0];
 /// A legacy reply: status 7 (invalid version) and no payload.
-pub(crate) const LEGACY_REFUSAL: &[u8] = &[7, 0, 0, 0, 0, 0, 0, 0];
+pub(crate) const LEGACY_IGGY_VERSION_ERROR_REPLY: &[u8] = &[7, 0, 0, 0, 0, 0, 0, 0];
 
 const HTTP_PREFIXES: [&[u8]; 7] =
     [b"GET /", b"HEAD /", b"POST /", b"PUT /", b"DELETE /", b"OPTIONS ", b"PRI * "];

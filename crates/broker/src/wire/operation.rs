@@ -106,7 +106,7 @@ numbers! {
 impl Operation {
     /// The operation code in the reply. For three operations Apache Iggy's server reports an
     /// internal code instead of the request's, and this broker does the same.
-    pub(crate) const fn reply_code(self) -> u8 {
+    pub(crate) const fn operation_code_in_reply(self) -> u8 {
         match self {
             Operation::CreateTopic => 64,
             Operation::CreatePartitions => 65,
@@ -121,7 +121,7 @@ impl Operation {
     }
 
     /// True for sends and offset writes.
-    pub(crate) const fn is_partition_write(self) -> bool {
+    pub(crate) const fn is_send_or_offset_write(self) -> bool {
         self as u8 >= Operation::SendMessages as u8
     }
 }

@@ -10,10 +10,10 @@ pub(crate) const VERSION_MIN: u32 = 11 << 10;
 
 /// The version of Apache Iggy's server that the broker reports as its own, because clients infer
 /// features from it.
-pub(crate) const SERVER_VERSION: &str = "0.9.0-edge.5";
+pub(crate) const EMULATED_IGGY_VERSION: &str = "0.9.0-edge.5";
 
 /// The same server version as a number, with three digits each for minor and patch.
-pub(crate) const SERVER_VERSION_NUMBER: u32 = 9_000;
+pub(crate) const EMULATED_IGGY_VERSION_NUMBER: u32 = 9_000;
 
 /// Whether `version` is supported: at least the oldest version, and not of a later minor version.
 pub(crate) const fn is_supported(version: u32) -> bool {

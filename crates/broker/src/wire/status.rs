@@ -84,7 +84,7 @@ pub(crate) enum Failure {
 
 impl Failure {
     /// Whether the outcome is final. If not, a retry of the same request may succeed.
-    pub(crate) fn is_final(&self) -> bool {
+    pub(crate) fn is_permanent(&self) -> bool {
         match self {
             Failure::InReplyHeader(_) => false,
             Failure::InReplyBody(status) => {
@@ -287,17 +287,17 @@ mod tests {
     #[test]
     fn busy_closed_and_group_full_errors_map_to_retryable_failures() {
         for transient in [ChangeError::Busy, ChangeError::Closed] {
-            assert!(!from_change_error(&transient).is_final(), "{transient}");
+            assert!(!from_change_error(&transient).is_permanent(), "{transient}");
         }
         assert!(
             !Failure::InReplyBody(from_group_error(&GroupError::TooMany {
                 what: "members",
                 max: 1
             }))
-            .is_final()
+            .is_permanent()
         );
         assert!(
-            from_change_error(&ChangeError::TooFewPartitions { asked: 2, there: 1 }).is_final()
+            from_change_error(&ChangeError::TooFewPartitions { asked: 2, there: 1 }).is_permanent()
         );
     }
 }

@@ -17,7 +17,7 @@ use tempfile::TempDir;
 
 use crate::accounts::{USER_PASSWORD, create_token, create_user};
 use crate::client::{Client, join};
-use crate::launch::{PASSWORD_VARIABLE, bare_launcher, broker_launcher, temp_dir};
+use crate::launch::{PASSWORD_VARIABLE, broker_launcher, launcher_without_args, temp_dir};
 use crate::messages::{
     ENCODED_CONSUMER, PollFrom, create_test_topic, encode_poll, encode_topic_path, options_block,
     parse_poll, partition_selector, send,
@@ -75,7 +75,7 @@ fn verify_and_count_messages(client: &mut Client) -> u64 {
 
 /// Returns the backup command. It runs in `dir`, which is not the broker's working directory.
 fn backup_command(dir: &TempDir, data: &str, to: &str) -> Launcher {
-    bare_launcher().working_dir(dir).args(["--data", data, "--backup", to])
+    launcher_without_args().working_dir(dir).args(["--data", data, "--backup", to])
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn an_interrupted_backup_fails_and_its_incomplete_copy_cannot_be_opened() {
         File::create(data.join("ballast")).unwrap().set_len(8 << 30).unwrap();
         let running = backup_command(&dir, "data", "copy").spawn();
         until("copying", || copy.join("ballast").exists(), |exists| *exists);
-        assert_eq!(client.execute(DELETE_TOPIC, &encode_topic_path()).result_code(), 58);
+        assert_eq!(client.execute(DELETE_TOPIC, &encode_topic_path()).body_error_code(), 58);
         backup_command(&dir, "data", "second")
             .run_to_exit()
             .assert_code_and_output(1, "another backup is running");

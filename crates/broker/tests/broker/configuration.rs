@@ -4,7 +4,7 @@ use std::fs;
 
 use tempfile::TempDir;
 
-use crate::launch::{bare_launcher, broker_launcher, log_in, temp_dir};
+use crate::launch::{broker_launcher, launcher_without_args, log_in, temp_dir};
 
 /// The program's working directory. `HOME` is its subdirectory `me`.
 struct WorkDir(TempDir);
@@ -26,7 +26,7 @@ impl WorkDir {
     ) -> (i32, String) {
         let home = self.0.path().join("me");
         fs::write(home.join("b.toml"), file).unwrap();
-        let launcher = bare_launcher()
+        let launcher = launcher_without_args()
             .working_dir(&self.0)
             .env("HOME", &home)
             .env("CORELOG_CONFIG", "me/b.toml");

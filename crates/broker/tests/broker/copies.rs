@@ -28,8 +28,8 @@ const BATCH_SIZES_COUNTS_AND_EXPECTED_COPIES: [(u32, usize, Option<f64>); 3] =
 // payload bytes. Other tests move uninitialised memory that may still hold such bytes, which would
 // be counted too.
 #[test]
-fn a_message_is_copied_once_from_a_socket_to_the_device_and_never_to_a_socket() {
-    let name = "copies::a_message_is_copied_once_from_a_socket_to_the_device_and_never_to_a_socket";
+fn the_broker_copies_message_bytes_once_for_a_send_and_not_at_all_for_a_poll() {
+    let name = "copies::the_broker_copies_message_bytes_once_for_a_send_and_not_at_all_for_a_poll";
     if !corelog_testkit::process::rerun_test_in_own_process(name) {
         return;
     }

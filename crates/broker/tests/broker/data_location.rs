@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use crate::launch::{bare_launcher, broker_launcher, temp_dir};
+use crate::launch::{broker_launcher, launcher_without_args, temp_dir};
 
 /// The warnings about other data directories in one run on `data`, which is relative to `dir`.
-fn run_and_collect_nesting_warnings(dir: &Path, data: &str) -> String {
+fn run_and_collect_nested_data_dir_warnings(dir: &Path, data: &str) -> String {
     let log = broker_launcher(data).working_dir(dir).start().terminate();
     log.lines().filter(|line| line.contains("existing=")).collect()
 }
@@ -14,11 +14,11 @@ fn run_and_collect_nesting_warnings(dir: &Path, data: &str) -> String {
 #[test]
 fn a_parent_or_subdirectory_of_a_data_directory_causes_a_warning() {
     let dir = temp_dir();
-    assert_eq!(run_and_collect_nesting_warnings(dir.path(), "var/lib/first"), "");
+    assert_eq!(run_and_collect_nested_data_dir_warnings(dir.path(), "var/lib/first"), "");
     for (data, event) in
         [("var/lib/first/streams", "data_inside_existing"), ("var", "data_above_existing")]
     {
-        let line = run_and_collect_nesting_warnings(dir.path(), data);
+        let line = run_and_collect_nested_data_dir_warnings(dir.path(), data);
         assert!(line.contains(event), "{data}: {line}");
         let (_, existing) = line.split_once("existing=").unwrap();
         assert!(
@@ -30,7 +30,7 @@ fn a_parent_or_subdirectory_of_a_data_directory_causes_a_warning() {
     // This is the normal layout of a cluster node, whose directory contains that of a second
     // engine.
     assert_eq!(
-        run_and_collect_nesting_warnings(dir.path(), "var"),
+        run_and_collect_nested_data_dir_warnings(dir.path(), "var"),
         "",
         "an established directory may contain others"
     );
@@ -42,11 +42,11 @@ fn no_nested_data_directory_warning_for_a_backup_a_sibling_or_a_self_symlink() {
     fs::create_dir(dir.path().join("second")).unwrap();
     std::os::unix::fs::symlink(".", dir.path().join("second/link")).unwrap();
     let first = broker_launcher("first").working_dir(&dir).start();
-    bare_launcher()
+    launcher_without_args()
         .working_dir(&dir)
         .flags("--data first --backup second/backup")
         .run_to_exit()
         .assert_success();
     first.terminate();
-    assert_eq!(run_and_collect_nesting_warnings(dir.path(), "second"), "");
+    assert_eq!(run_and_collect_nested_data_dir_warnings(dir.path(), "second"), "");
 }

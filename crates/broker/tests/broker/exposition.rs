@@ -34,7 +34,7 @@ fn requests_are_counted_in_valid_exposition_format() {
             &encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::First, 100, false),
         );
     }
-    assert_eq!(client.execute(130, &[2, 1, b'x']).result_code(), 1009);
+    assert_eq!(client.execute(130, &[2, 1, b'x']).body_error_code(), 1009);
     assert_eq!(client.query(9999, &[]).status(), 3);
     assert_eq!(broker.connect().log_in("wrong").eviction_reason(), 9);
     let expected = [
@@ -62,7 +62,7 @@ fn requests_are_counted_in_valid_exposition_format() {
     // Counters keep increasing, and a scrape does not reset them.
     send(&mut client, &partition_selector(0), &["c"]);
     http.await_metric_value("corelog_append_batches_total", 11.0);
-    http.await_get("/metrics?x", 200, "corelog_build_info");
+    http.await_status_and_body("/metrics?x", 200, "corelog_build_info");
     let later = http.metrics().0;
     for (series, value) in &samples.0 {
         let grows = series.split('{').next().unwrap().ends_with("_total");

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 
 use fastrand::Rng;
 
-use crate::client::{Client, HEADER_LEN, encode_name, encode_name_id, join};
+use crate::client::{Client, HEADER_LEN, encode_name, encode_string_id, join};
 use crate::launch::{broker_launcher, proc_status_kib, temp_dir};
 use crate::messages::{
     ENCODED_CONSUMER, PollFrom, create_test_topic, encode_batch, encode_poll, encode_send,
@@ -24,21 +24,21 @@ fn pick<T: Clone>(random: &mut Rng, all: &[T]) -> T {
 
 /// Returns valid requests to mutate, as operation, code and body.
 fn valid_requests() -> Vec<(u8, u32, Vec<u8>)> {
-    let group = join([&encode_topic_path(), &encode_name_id("g")]);
+    let group = join([&encode_topic_path(), &encode_string_id("g")]);
     let ids = join([&[1, 4, 0, 0, 0, 0], &[1, 4, 0, 0, 0, 0]]);
     let options = join([&[2, 13, 0, 0, 0], b"enforce_fsync", &[3, 1, 0, 0, 0, 1]]);
     let offset = join([&ENCODED_CONSUMER, &encode_topic_path(), &[1, 0, 0, 0, 0]]);
     let named_topic =
-        join([&encode_name_id("s"), &4_u32.to_le_bytes(), &encode_name("t"), &options]);
+        join([&encode_string_id("s"), &4_u32.to_le_bytes(), &encode_name("t"), &options]);
     let mut all = vec![
         (128, 0, encode_name("s")),
-        (129, 0, join([&encode_name_id("s"), &encode_name("s")])),
-        (130, 0, encode_name_id("s")),
-        (131, 0, encode_name_id("s")),
+        (129, 0, join([&encode_string_id("s"), &encode_name("s")])),
+        (130, 0, encode_string_id("s")),
+        (131, 0, encode_string_id("s")),
         (132, 0, named_topic),
         (133, 0, join([&ids, &encode_name("orders"), &[]])),
-        (134, 0, join([&encode_name_id("s"), &encode_name_id("t")])),
-        (135, 0, join([&encode_name_id("s"), &encode_name_id("t")])),
+        (134, 0, join([&encode_string_id("s"), &encode_string_id("t")])),
+        (135, 0, join([&encode_string_id("s"), &encode_string_id("t")])),
         (136, 0, join([&ids, &1_u32.to_le_bytes()])),
         (137, 0, join([&ids, &1_u32.to_le_bytes()])),
         (138, 0, join([&ids, &0_u32.to_le_bytes(), &1_u32.to_le_bytes()])),

@@ -2,7 +2,7 @@
 
 use corelog_testkit::wait::until;
 
-use crate::client::{Client, PASSWORD, encode_name, encode_name_id, join};
+use crate::client::{Client, PASSWORD, encode_name, encode_string_id, join};
 use crate::messages::{
     PollFrom, create_test_topic, encode_poll, encode_topic_path, parse_poll, partition_selector,
     send,
@@ -13,7 +13,7 @@ use crate::test_broker::TestBroker;
 const ENCODED_GROUP_CONSUMER: &[u8] = &[2, 2, 1, b'g'];
 
 fn encoded_group_path() -> Vec<u8> {
-    join([&encode_topic_path(), &encode_name_id("g")])
+    join([&encode_topic_path(), &encode_string_id("g")])
 }
 
 fn start_broker_with_group(partitions: u32) -> (TestBroker, Client) {
@@ -47,7 +47,7 @@ fn partitions_are_rebalanced_as_members_join_and_leave() {
     c.execute(148, &encoded_group_path()).expect_ok();
     assert_eq!(assigned_partitions(&mut c), Some(vec![2]));
     a.execute(149, &encoded_group_path()).expect_ok();
-    assert_eq!(a.execute(149, &encoded_group_path()).result_code(), 5006);
+    assert_eq!(a.execute(149, &encoded_group_path()).body_error_code(), 5006);
     assert_eq!(
         (assigned_partitions(&mut b), assigned_partitions(&mut c)),
         (Some(vec![0, 2]), Some(vec![1, 3]))

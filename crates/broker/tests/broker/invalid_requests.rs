@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::client::{Client, PASSWORD, Reply, encode_name, encode_name_id, join};
+use crate::client::{Client, PASSWORD, Reply, encode_name, encode_string_id, join};
 use crate::messages::{
     ENCODED_CONSUMER, PollFrom, STREAM, create_test_topic, encode_batch, encode_poll, encode_send,
     encode_topic_path, parse_poll, partition_selector, send,
@@ -81,44 +81,46 @@ fn invalid_requests_get_the_same_error_codes_as_from_apache_iggy() {
     let broker = TestBroker::start();
     let mut client = broker.log_in();
     create_test_topic(&mut client, 1, &[]);
-    let missing_topic = join([&encode_name_id(STREAM), &encode_name_id("nothing")]);
-    let missing_stream = join([&encode_name_id("nothing"), &encode_name_id("nothing")]);
-    assert_eq!(client.query(200, &encode_name_id("nothing")).body, b"");
+    let missing_topic = join([&encode_string_id(STREAM), &encode_string_id("nothing")]);
+    let missing_stream = join([&encode_string_id("nothing"), &encode_string_id("nothing")]);
+    assert_eq!(client.query(200, &encode_string_id("nothing")).body, b"");
     assert_eq!(client.query(300, &missing_topic).body, b"");
-    assert_eq!(client.query(301, &encode_name_id("nothing")).body, [0; 4]);
-    assert_eq!(client.query(600, &join([&missing_topic, &encode_name_id("g")])).status(), 2010);
+    assert_eq!(client.query(301, &encode_string_id("nothing")).body, [0; 4]);
+    assert_eq!(client.query(600, &join([&missing_topic, &encode_string_id("g")])).status(), 2010);
     assert_eq!(client.query(601, &missing_stream).status(), 1009);
-    assert_eq!(client.query(600, &join([&encode_topic_path(), &encode_name_id("g")])).body, b"");
-    assert_eq!(client.execute(130, &encode_name_id("nothing")).result_code(), 1009);
-    assert_eq!(client.execute(134, &missing_topic).result_code(), 2010);
-    assert_eq!(client.execute(128, &encode_name(STREAM)).result_code(), 1012);
+    assert_eq!(client.query(600, &join([&encode_topic_path(), &encode_string_id("g")])).body, b"");
+    assert_eq!(client.execute(130, &encode_string_id("nothing")).body_error_code(), 1009);
+    assert_eq!(client.execute(134, &missing_topic).body_error_code(), 2010);
+    assert_eq!(client.execute(128, &encode_name(STREAM)).body_error_code(), 1012);
     assert_eq!(
-        client.execute(148, &join([&encode_topic_path(), &encode_name_id("g")])).result_code(),
+        client
+            .execute(148, &join([&encode_topic_path(), &encode_string_id("g")]))
+            .body_error_code(),
         5000
     );
     let segments = join([&encode_topic_path(), &7_u32.to_le_bytes(), &1_u32.to_le_bytes()]);
-    assert_eq!(client.execute(138, &segments).result_code(), 3007);
+    assert_eq!(client.execute(138, &segments).body_error_code(), 3007);
     let poll = encode_poll(&ENCODED_CONSUMER, Some(7), PollFrom::First, 1, false);
     assert_eq!(client.query(100, &poll).status(), 3007);
     assert_eq!(send(&mut client, &partition_selector(7), &["x"]).status(), 20);
     // Invalid options and partition counts.
     let unknown = [&[2, 4, 0, 0, 0][..], b"what", &[3, 1, 0, 0, 0, 1]].concat();
     assert_eq!(client.execute(128, &join([&encode_name("s"), &unknown])).status(), 4041);
-    let many = join([&encode_name_id(STREAM), &1001_u32.to_le_bytes(), &encode_name("t")]);
+    let many = join([&encode_string_id(STREAM), &1001_u32.to_le_bytes(), &encode_name("t")]);
     assert_eq!(client.execute(132, &many).status(), 2015);
     assert_eq!(
         client.execute(136, &join([&encode_topic_path(), &0_u32.to_le_bytes()])).status(),
         2015
     );
     assert_eq!(
-        client.execute(137, &join([&encode_topic_path(), &5_u32.to_le_bytes()])).result_code(),
+        client.execute(137, &join([&encode_topic_path(), &5_u32.to_le_bytes()])).body_error_code(),
         2019
     );
     // An invalid partition count is reported in preference to a missing stream or topic.
     for operation in [136, 137] {
         assert_eq!(client.execute(operation, &join([&missing_stream, &[0; 4]])).status(), 2015);
     }
-    let many = join([&encode_name_id("nothing"), &1001_u32.to_le_bytes(), &encode_name("t")]);
+    let many = join([&encode_string_id("nothing"), &1001_u32.to_le_bytes(), &encode_name("t")]);
     assert_eq!(client.execute(132, &many).status(), 2015);
     // An option that is unknown, immutable or of the wrong type is also reported in preference to a
     // missing stream or topic.
@@ -132,7 +134,10 @@ fn invalid_requests_get_the_same_error_codes_as_from_apache_iggy() {
             );
         }
     }
-    assert_eq!(client.execute(133, &join([&missing_topic, &encode_name("t")])).result_code(), 2010);
+    assert_eq!(
+        client.execute(133, &join([&missing_topic, &encode_name("t")])).body_error_code(),
+        2010
+    );
     // Malformed or unknown commands.
     assert_eq!(client.execute(128, &[]).status(), 3);
     assert_eq!(client.execute(141, &[]).status(), 3);
@@ -153,7 +158,7 @@ fn a_retried_create_stream_request_is_applied_only_once() {
     assert_eq!(client.receive().body, first.body);
     // A different change with the same request number is refused, and does not get the cached
     // reply.
-    for (operation, body) in [(128, encode_name("other")), (130, encode_name_id("s"))] {
+    for (operation, body) in [(128, encode_name("other")), (130, encode_string_id("s"))] {
         let other = client.encode_frame(operation, 0, &body);
         client.send_raw(&other);
         assert_eq!(client.receive().status(), 3, "{operation}");

@@ -9,8 +9,8 @@ use corelog_testkit::broker::{BrokerHttpClient, Process};
 use corelog_testkit::wait::{WAIT_TIMEOUT, until};
 use tempfile::TempDir;
 
-use crate::client::{Client, encode_name, encode_name_id, join};
-use crate::launch::{self, bare_launcher, broker_launcher, log_in};
+use crate::client::{Client, encode_name, encode_string_id, join};
+use crate::launch::{self, broker_launcher, launcher_without_args, log_in};
 use crate::messages::{
     ENCODED_CONSUMER, PollFrom, STREAM, TOPIC, create_test_topic, encode_poll, encode_topic_path,
     options_block, parse_poll, partition_selector, send,
@@ -131,7 +131,7 @@ fn sum_log_field(log: &str, event: &str, field: &str) -> u64 {
 
 /// Runs a command of the program on `data`, and returns all that it printed.
 fn run_broker_command(data: &Path, args: &[&str]) -> String {
-    bare_launcher()
+    launcher_without_args()
         .working_dir(data.parent().unwrap())
         .arg("--data")
         .arg(data)
@@ -149,7 +149,7 @@ fn acknowledged_messages_survive_kills_with_the_journal_on_and_off() {
     let described = running.client.query(GET_TOPIC, &encode_topic_path()).body;
     running.http.await_metric_value("corelog_partitions_deferred", 2.0);
     assert!(!partition_dir(&data, PARTITIONS_WITH_MESSAGES).exists());
-    running.http.await_get("/ready", 200, "");
+    running.http.await_status_and_body("/ready", 200, "");
     drop(running);
 
     let mut running = RunningBroker::start(&data, JOURNAL_FLAGS);
@@ -193,7 +193,11 @@ fn with_lazy_opening_a_missing_partition_directory_fails_readiness_before_any_re
     running.stop();
     fs::remove_dir_all(partition_dir(&data, PARTITIONS_WITH_MESSAGES)).unwrap();
     let mut running = RunningBroker::start(&data, "--open-lazily");
-    running.http.await_get("/ready", 503, &format!("partitions/{PARTITIONS_WITH_MESSAGES}"));
+    running.http.await_status_and_body(
+        "/ready",
+        503,
+        &format!("partitions/{PARTITIONS_WITH_MESSAGES}"),
+    );
     running.assert_messages_per_partition(1);
     assert_eq!(sum_log_field(&running.stop(), "engine_opened", "not_clean"), 0);
     assert!(!data.join("journal").exists());
@@ -224,7 +228,7 @@ fn a_lost_journal_leaves_partitions_read_only_until_the_loss_is_accepted() {
             .status(),
         0
     );
-    let accept = bare_launcher().flags("--losses --accept journal --yes --data").arg(&data);
+    let accept = launcher_without_args().flags("--losses --accept journal --yes --data").arg(&data);
     let output = accept.run_to_exit().assert_success().stdout;
     assert_eq!(
         output.matches("any from 3 on").count(),
@@ -237,18 +241,20 @@ fn a_lost_journal_leaves_partitions_read_only_until_the_loss_is_accepted() {
     let mut running = RunningBroker::start(&data, JOURNAL_FLAGS);
     running.send_through_journal(3..6);
     running.assert_messages_per_partition(6);
-    running.http.await_get("/ready", 200, "");
+    running.http.await_status_and_body("/ready", 200, "");
     assert!(running.stop().contains("journal_loss_accepted"));
     assert!(!data.join("journal/accept-loss").exists());
 }
 
 #[test]
-fn accepting_a_missing_journal_file_does_not_accept_a_damaged_one_that_appears_later() {
+fn accepting_the_loss_of_a_missing_journal_does_not_cover_a_damaged_one_found_later() {
     let (_dir, data) = temp_data_dir();
     RunningBroker::start_with_journaled_messages(&data, 3).stop();
-    let (file, losses) =
-        (data.join("journal/0.journal"), bare_launcher().flags("--losses --data").arg(&data));
-    let accept = bare_launcher().flags("--losses --accept all --yes --data").arg(&data);
+    let (file, losses) = (
+        data.join("journal/0.journal"),
+        launcher_without_args().flags("--losses --data").arg(&data),
+    );
+    let accept = launcher_without_args().flags("--losses --accept all --yes --data").arg(&data);
     fs::remove_file(&file).unwrap();
     let running = RunningBroker::start(&data, JOURNAL_FLAGS);
     accept.run_to_exit().assert_success();
@@ -271,7 +277,7 @@ fn purging_makes_a_topic_writable_after_a_journal_loss() {
     running.client.execute(PURGE_TOPIC, &encode_topic_path()).expect_ok();
     running.send_to_each_partition(0..1);
     running.assert_messages_per_partition(1);
-    running.http.await_get("/ready", 200, "");
+    running.http.await_status_and_body("/ready", 200, "");
 }
 
 #[test]
@@ -315,13 +321,13 @@ fn a_rebuilt_catalog_keeps_journaled_messages_and_warns_of_unused_partitions() {
     let mut running = RunningBroker::start(&data, JOURNAL_FLAGS);
     running
         .client
-        .execute(129, &join([&encode_name_id("stream-0"), &encode_name(STREAM)]))
+        .execute(129, &join([&encode_string_id("stream-0"), &encode_name(STREAM)]))
         .expect_ok();
     running
         .client
         .execute(
             133,
-            &join([&encode_name_id(STREAM), &encode_name_id("topic-0"), &encode_name(TOPIC)]),
+            &join([&encode_string_id(STREAM), &encode_string_id("topic-0"), &encode_name(TOPIC)]),
         )
         .expect_ok();
     running.assert_messages_per_partition(3);
@@ -329,7 +335,7 @@ fn a_rebuilt_catalog_keeps_journaled_messages_and_warns_of_unused_partitions() {
 }
 
 #[test]
-fn a_journal_starts_under_load_by_default_in_a_new_data_directory_or_with_journal_auto() {
+fn auto_mode_starts_a_journal_under_load_and_is_the_default_for_new_data_directories() {
     for (first, second) in [("", ""), ("--journal=false", "--journal=auto")] {
         let (_dir, data) = temp_data_dir();
         let mut running = RunningBroker::start(&data, first);

@@ -253,7 +253,7 @@ fn an_address_with_too_many_failed_logins_is_throttled() {
     }
     // The password is not checked, whether it is right or wrong. The client may retry later.
     for password in ["guess", PASSWORD] {
-        assert_eq!(broker.connect().log_in(password).result_code(), 58, "{password}");
+        assert_eq!(broker.connect().log_in(password).body_error_code(), 58, "{password}");
     }
     broker.http().await_metric_value(r#"corelog_broker_logins_total{result="busy"}"#, 2.0);
     assert_eq!(logged_in.query(201, &[]).status(), 0, "an existing login is not affected");

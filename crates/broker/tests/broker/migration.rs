@@ -114,7 +114,7 @@ fn a_connection_that_migrates_during_a_stop_gets_its_reply_and_closes_cleanly() 
 }
 
 #[test]
-fn a_shared_partition_does_not_attract_every_connection_to_its_shard() {
+fn connections_that_use_the_same_partition_do_not_all_migrate_to_its_shard() {
     let (broker, _) = start_broker_with_topic(usize::MAX);
     let mut clients: Vec<Client> = (0..7).map(|_| broker.log_in()).collect();
     clients

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::client::{encode_name, encode_name_id, join};
+use crate::client::{encode_name, encode_string_id, join};
 use crate::messages::{ENCODED_CONSUMER, PollFrom, encode_batch};
 use crate::test_broker::TestBroker;
 
@@ -18,7 +18,7 @@ fn collect_paths_recursively(dir: &Path, into: &mut Vec<String>) {
 }
 
 #[test]
-fn names_are_stored_verbatim_and_never_used_as_paths() {
+fn client_supplied_names_are_stored_verbatim_and_never_used_as_file_paths() {
     let mut broker = TestBroker::start();
     let umlauts = "ä".repeat(127);
     let longest = "x".repeat(255);
@@ -42,14 +42,17 @@ fn names_are_stored_verbatim_and_never_used_as_paths() {
     let mut client = broker.log_in();
     for text in names {
         client.execute(128, &encode_name(text)).expect_ok();
-        let topic = join([&encode_name_id(text), &1_u32.to_le_bytes(), &encode_name(text)]);
+        let topic = join([&encode_string_id(text), &1_u32.to_le_bytes(), &encode_name(text)]);
         client.execute(132, &topic).expect_ok();
         client
-            .execute(139, &join([&encode_name_id(text), &encode_name_id(text), &encode_name(text)]))
+            .execute(
+                139,
+                &join([&encode_string_id(text), &encode_string_id(text), &encode_name(text)]),
+            )
             .expect_ok();
         let metadata = join([
-            &encode_name_id(text),
-            &encode_name_id(text),
+            &encode_string_id(text),
+            &encode_string_id(text),
             &[2, 4, 0, 0, 0, 0],
             &1_u32.to_le_bytes(),
         ]);
@@ -72,14 +75,14 @@ fn names_are_stored_verbatim_and_never_used_as_paths() {
     broker.restart();
     let mut client = broker.log_in();
     for text in names {
-        let found = client.query(200, &encode_name_id(text)).body;
+        let found = client.query(200, &encode_string_id(text)).body;
         assert_eq!(found[32], text.len() as u8, "{text:?}");
         assert_eq!(&found[33..33 + text.len()], text.as_bytes());
         let mut poll =
             crate::messages::encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 1, false);
         let topic = crate::messages::encode_topic_path();
         let at = poll.windows(topic.len()).position(|window| window == topic).unwrap();
-        poll.splice(at..at + topic.len(), join([&encode_name_id(text), &encode_name_id(text)]));
+        poll.splice(at..at + topic.len(), join([&encode_string_id(text), &encode_string_id(text)]));
         assert_eq!(client.query(100, &poll).body[12..16], 1_u32.to_le_bytes(), "{text:?}");
     }
     assert_eq!(client.execute(128, &[0]).status(), 3, "an empty name is invalid");

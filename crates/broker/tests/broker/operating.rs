@@ -8,9 +8,9 @@ use corelog_testkit::broker::{Process, Signal};
 use corelog_testkit::wait::until;
 use redb::{ReadableDatabase, ReadableTableMetadata, TableDefinition};
 
-use crate::client::{Client, encode_name, encode_name_id, join};
+use crate::client::{Client, encode_name, encode_string_id, join};
 use crate::launch::{
-    PASSWORD_VARIABLE, bare_launcher, broker_launcher, log_in, temp_dir, unique_address,
+    PASSWORD_VARIABLE, broker_launcher, launcher_without_args, log_in, temp_dir, unique_address,
 };
 use crate::messages::{
     ENCODED_CONSUMER, PollFrom, create_test_topic, encode_poll, encode_topic_path, options_block,
@@ -33,8 +33,13 @@ fn send_forty_large_messages(client: &mut Client) {
 fn poll_offsets_and_final_status(broker: &TestBroker, consumer: &str) -> (Vec<u64>, u32) {
     let (mut client, mut offsets) = (broker.log_in(), Vec::new());
     loop {
-        let body =
-            encode_poll(&join([&[1], &encode_name_id(consumer)]), Some(0), PollFrom::Next, 7, true);
+        let body = encode_poll(
+            &join([&[1], &encode_string_id(consumer)]),
+            Some(0),
+            PollFrom::Next,
+            7,
+            true,
+        );
         let reply = client.query(100, &body);
         if reply.status() != 0 || parse_poll(&reply).messages.is_empty() {
             return (offsets, reply.status());
@@ -75,9 +80,9 @@ fn polls_fail_at_damaged_or_missing_messages_unless_repaired_or_skip_damage_is_s
 fn an_unavailable_partition_fails_polls_and_readiness() {
     let mut broker = TestBroker::start_with(|config| config.metrics = Some(config.listen));
     create_test_topic(&mut broker.log_in(), 1, &[]);
-    assert_eq!(broker.http().await_get("/ready", 200, ""), "ready\n");
+    assert_eq!(broker.http().await_status_and_body("/ready", 200, ""), "ready\n");
     broker.restart_with(|config| fs::remove_dir_all(config.data.join(PARTITION_DIR)).unwrap());
-    broker.http().await_get("/ready", 503, PARTITION_DIR);
+    broker.http().await_status_and_body("/ready", 503, PARTITION_DIR);
     assert_eq!(poll_offsets_and_final_status(&broker, "a"), (Vec::new(), 4011));
 }
 
@@ -129,7 +134,7 @@ fn a_stalled_consumer_that_blocks_retention_is_named_in_the_log() {
     let program = broker_launcher(&data).start();
     create_topic_with_stalled_consumer(
         &mut log_in(&program),
-        &join([&[1], &encode_name_id("nightly-export")]),
+        &join([&[1], &encode_string_id("nightly-export")]),
     );
     program.await_log("nightly-export");
 }
@@ -143,7 +148,7 @@ fn consumers_that_block_segment_deletion_are_named_in_the_log() {
     create_test_topic(&mut client, 1, &options);
     send_forty_large_messages(&mut client);
     for (consumer, offset) in [("forgotten", 0), ("straggler", 20), ("finished", 21)] {
-        let consumer = join([&[1], &encode_name_id(consumer)]);
+        let consumer = join([&[1], &encode_string_id(consumer)]);
         let poll = encode_poll(&consumer, Some(0), PollFrom::Offset(offset), 1, true);
         parse_poll(&client.query(100, &poll));
     }
@@ -173,9 +178,9 @@ fn group_lag_includes_partitions_without_a_stored_offset() {
                 .execute(139, &join([&encode_topic_path(), &encode_name(&format!("g{group}"))]))
                 .expect_ok();
         }
-        client.execute(148, &join([&encode_topic_path(), &encode_name_id("g0")])).expect_ok();
+        client.execute(148, &join([&encode_topic_path(), &encode_string_id("g0")])).expect_ok();
         let poll =
-            encode_poll(&join([&[2], &encode_name_id("g0")]), Some(0), PollFrom::First, 5, true);
+            encode_poll(&join([&[2], &encode_string_id("g0")]), Some(0), PollFrom::First, 5, true);
         parse_poll(&client.query(100, &poll));
         let metrics = broker.http().metrics();
         let total =
@@ -196,7 +201,7 @@ fn group_lag_includes_partitions_without_a_stored_offset() {
 #[test]
 fn help_wraps_to_the_terminal() {
     for (flag, columns) in [("-h", 80), ("--help", 80), ("-h", 300)] {
-        let help = bare_launcher()
+        let help = launcher_without_args()
             .arg(flag)
             .env("COLUMNS", columns.to_string())
             .run_to_exit()
@@ -222,7 +227,7 @@ fn the_port_is_free_at_once_after_a_stop_with_a_client_connected() {
 fn a_thousand_partitions_work_under_a_low_open_file_limit() {
     let data = temp_dir();
     // Without `--shards`, the broker has as many shards as the machine has CPUs.
-    let launcher = bare_launcher().flags("--listen 127.0.0.1:0 --data").arg(data.path());
+    let launcher = launcher_without_args().flags("--listen 127.0.0.1:0 --data").arg(data.path());
     let launcher = launcher.env(PASSWORD_VARIABLE, "iggy");
     let program = launcher.with_shell_setup("ulimit -n 1024 && ulimit -Sn 256").start();
     let mut client = log_in(&program);
@@ -239,7 +244,7 @@ fn a_thousand_partitions_work_under_a_low_open_file_limit() {
 
 #[test]
 fn no_extreme_value_of_any_option_panics() {
-    let help = bare_launcher().arg("--help").run_to_exit().assert_success().stdout;
+    let help = launcher_without_args().arg("--help").run_to_exit().assert_success().stdout;
     let mut served = 0;
     for (flag, kind) in help.lines().filter_map(|line| line.trim().split_once(' ')) {
         let values: &[&str] = match kind {
@@ -346,8 +351,13 @@ fn symlinked_data_that_a_deletion_leaves_behind_is_logged() {
 fn a_catalog_rebuild_reports_renamed_streams_and_missing_directories() {
     let data = temp_dir();
     let catalog = data.path().join("catalog.redb");
-    let rebuild =
-        || bare_launcher().flags("--rebuild-catalog --data").arg(data.path()).run_to_exit().stdout;
+    let rebuild = || {
+        launcher_without_args()
+            .flags("--rebuild-catalog --data")
+            .arg(data.path())
+            .run_to_exit()
+            .stdout
+    };
     let (program, mut client) = start_broker_with_one_message(data.path());
     client.execute(129, &join([&ENCODED_STREAM_ID_0, &encode_name("alice")])).expect_ok();
     program.terminate();
@@ -365,7 +375,7 @@ fn a_catalog_rebuild_reports_renamed_streams_and_missing_directories() {
 }
 
 #[test]
-fn readiness_returns_only_when_a_segment_can_be_created_again() {
+fn the_broker_stays_unready_for_as_long_as_it_cannot_create_a_segment() {
     let broker = TestBroker::start_with(|config| config.metrics = Some(config.listen));
     let http = broker.http();
     let mut client = broker.log_in();
@@ -384,9 +394,9 @@ fn readiness_returns_only_when_a_segment_can_be_created_again() {
     // A refused append alone makes `/ready` fail for three seconds. Wait for four health checks,
     // which are a second apart, to show that it keeps failing while the segment cannot be created.
     http.await_metric_increase("corelog_broker_health_checks_total", 4);
-    let why = http.await_get("/ready", 503, "appends are failing");
+    let why = http.await_status_and_body("/ready", 503, "appends are failing");
     assert!(why.contains(PARTITION_DIR), "{why}");
     fs::remove_dir(obstacle).unwrap();
-    http.await_get("/ready", 200, "");
+    http.await_status_and_body("/ready", 200, "");
     assert_eq!(send(&mut client, &partition_selector(0), &["last"]).status(), 0);
 }

@@ -5,7 +5,7 @@ use crate::accounts::{
     self, USER_PASSWORD, create_user_and_log_in, encode_permissions, permissions_of, set_active,
     set_permissions,
 };
-use crate::client::{Client, Reply, encode_name, encode_name_id, join};
+use crate::client::{Client, Reply, encode_name, encode_string_id, join};
 use crate::messages::{
     ENCODED_CONSUMER, PollFrom, STREAM, TOPIC, create_test_topic, encode_batch, encode_poll,
     encode_send, encode_topic_path, partition_selector, send,
@@ -35,7 +35,7 @@ fn commands_with_permitting_flags(round: usize) -> Vec<(Result<u8, u32>, Vec<u8>
     let manage_topic = format!("{FLAGS_TO_CREATE_TOPIC} t.manage_topic");
     let send = format!("{manage_topic} send s.send t.send");
     let (stream, group) =
-        (encode_name_id(STREAM), join([&encode_topic_path(), &encode_name_id("g")]));
+        (encode_string_id(STREAM), join([&encode_topic_path(), &encode_string_id("g")]));
     let (offset, one) =
         (join([&ENCODED_CONSUMER, &encode_topic_path(), &[1, 0, 0, 0, 0]]), 1_u32.to_le_bytes());
     let (new, passwords) =
@@ -45,27 +45,27 @@ fn commands_with_permitting_flags(round: usize) -> Vec<(Result<u8, u32>, Vec<u8>
         (Err(12), vec![], NO_FLAG_NEEDED),
         (Err(13), vec![1], NO_FLAG_NEEDED),
         (Err(20), vec![], NO_FLAG_NEEDED),
-        (Err(31), encode_name_id("alice"), NO_FLAG_NEEDED),
+        (Err(31), encode_string_id("alice"), NO_FLAG_NEEDED),
         (Err(41), vec![], NO_FLAG_NEEDED),
-        (Ok(144), join([&encode_name_id("alice"), &passwords]), NO_FLAG_NEEDED),
+        (Ok(144), join([&encode_string_id("alice"), &passwords]), NO_FLAG_NEEDED),
         (Ok(146), join([&encode_name("token"), &[0; 8]]), NO_FLAG_NEEDED),
         (Ok(147), encode_name("token"), NO_FLAG_NEEDED),
         (Err(10), vec![], FLAGS_TO_READ_SERVERS),
         (Err(11), vec![], FLAGS_TO_READ_SERVERS),
         (Err(21), vec![0; 4], FLAGS_TO_READ_SERVERS),
         (Err(22), vec![], FLAGS_TO_READ_SERVERS),
-        (Err(31), encode_name_id("iggy"), FLAGS_TO_READ_USERS),
-        (Err(31), encode_name_id("nobody"), FLAGS_TO_READ_USERS),
+        (Err(31), encode_string_id("iggy"), FLAGS_TO_READ_USERS),
+        (Err(31), encode_string_id("nobody"), FLAGS_TO_READ_USERS),
         (Err(32), vec![], FLAGS_TO_READ_USERS),
         (
             Ok(141),
             join([&encode_name(&new), &encode_name(USER_PASSWORD), &[1, 0]]),
             FLAGS_TO_MANAGE_USERS,
         ),
-        (Ok(142), join([&encode_name_id("alice"), &[0, 0]]), FLAGS_TO_MANAGE_USERS),
-        (Ok(144), join([&encode_name_id(&new), &passwords]), FLAGS_TO_MANAGE_USERS),
-        (Ok(145), join([&encode_name_id(&new), &[0]]), FLAGS_TO_MANAGE_USERS),
-        (Ok(143), encode_name_id(&new), FLAGS_TO_MANAGE_USERS),
+        (Ok(142), join([&encode_string_id("alice"), &[0, 0]]), FLAGS_TO_MANAGE_USERS),
+        (Ok(144), join([&encode_string_id(&new), &passwords]), FLAGS_TO_MANAGE_USERS),
+        (Ok(145), join([&encode_string_id(&new), &[0]]), FLAGS_TO_MANAGE_USERS),
+        (Ok(143), encode_string_id(&new), FLAGS_TO_MANAGE_USERS),
         (Err(201), vec![], FLAGS_TO_LIST_STREAMS),
         (Err(200), stream.clone(), FLAGS_TO_GET_STREAM),
         (Ok(128), encode_name(&new), FLAGS_TO_CREATE_STREAM),
@@ -108,24 +108,27 @@ fn send_command(client: &mut Client, code: Result<u8, u32>, body: &[u8]) -> Repl
 /// Sends a command and returns its error code, from the field in which clients expect a denial.
 fn send_and_get_error_code(client: &mut Client, code: Result<u8, u32>, body: &[u8]) -> u32 {
     let reply = send_command(client, code, body);
-    if matches!(code, Ok(..160)) { reply.result_code() } else { reply.status() }
+    if matches!(code, Ok(..160)) { reply.body_error_code() } else { reply.status() }
 }
 
 /// Creates the stream, the topic and a group anew, and returns the stream's id.
 fn recreate_stream_and_get_id(root: &mut Client) -> u32 {
-    root.execute(130, &encode_name_id(STREAM));
+    root.execute(130, &encode_string_id(STREAM));
     create_test_topic(root, 1, &[]);
     root.execute(139, &join([&encode_topic_path(), &encode_name("g")])).expect_ok();
     assert_eq!(send(root, &partition_selector(0), &["first"]).status(), 0);
-    u32::from_le_bytes(root.query(200, &encode_name_id(STREAM)).body[..4].try_into().unwrap())
+    u32::from_le_bytes(root.query(200, &encode_string_id(STREAM)).body[..4].try_into().unwrap())
 }
 
 #[test]
 fn each_command_is_allowed_by_exactly_its_documented_flags() {
     let broker = TestBroker::start();
     let (mut root, mut alice) = (broker.log_in(), create_user_and_log_in(&broker, "alice", &[0]));
-    let flags = ["none"].iter().chain(&accounts::GLOBAL_FLAGS).chain(&accounts::STREAM_FLAGS);
-    for (round, flag) in flags.chain(&accounts::TOPIC_FLAGS).enumerate() {
+    let flags = ["none"]
+        .iter()
+        .chain(&accounts::GLOBAL_PERMISSION_NAMES)
+        .chain(&accounts::STREAM_PERMISSION_NAMES);
+    for (round, flag) in flags.chain(&accounts::TOPIC_PERMISSION_NAMES).enumerate() {
         let stream = recreate_stream_and_get_id(&mut root);
         set_permissions(&mut root, "alice", &encode_permissions(&[flag], stream, 0));
         for (code, body, flags) in commands_with_permitting_flags(round) {
@@ -159,7 +162,7 @@ fn the_permission_matrix_lists_every_supported_command() {
 fn a_grant_does_not_apply_to_other_or_recreated_streams_and_topics() {
     let mut broker = TestBroker::start();
     let (mut root, mut alice) = (broker.log_in(), create_user_and_log_in(&broker, "alice", &[0]));
-    let all = [&accounts::STREAM_FLAGS[..], &accounts::TOPIC_FLAGS].concat();
+    let all = [&accounts::STREAM_PERMISSION_NAMES[..], &accounts::TOPIC_PERMISSION_NAMES].concat();
     let assert_all_denied = |alice: &mut Client, case: &str| {
         for (code, body, _) in
             commands_with_permitting_flags(0).iter().filter(|(.., flags)| flags != NO_FLAG_NEEDED)
@@ -169,23 +172,31 @@ fn a_grant_does_not_apply_to_other_or_recreated_streams_and_topics() {
     };
     assert_eq!(recreate_stream_and_get_id(&mut root), 0);
     root.execute(128, &encode_name("other")).expect_ok();
-    root.execute(132, &join([&encode_name_id("other"), &[1, 0, 0, 0], &encode_name(TOPIC)]))
+    root.execute(132, &join([&encode_string_id("other"), &[1, 0, 0, 0], &encode_name(TOPIC)]))
         .expect_ok();
-    root.execute(132, &join([&encode_name_id(STREAM), &[1, 0, 0, 0], &encode_name("other")]))
+    root.execute(132, &join([&encode_string_id(STREAM), &[1, 0, 0, 0], &encode_name("other")]))
         .expect_ok();
     set_permissions(&mut root, "alice", &encode_permissions(&all, 1, 0));
     assert_all_denied(&mut alice, "another stream");
-    set_permissions(&mut root, "alice", &encode_permissions(&accounts::TOPIC_FLAGS, 0, 1));
+    set_permissions(
+        &mut root,
+        "alice",
+        &encode_permissions(&accounts::TOPIC_PERMISSION_NAMES, 0, 1),
+    );
     assert_all_denied(&mut alice, "another topic");
 
-    set_permissions(&mut root, "alice", &encode_permissions(&accounts::TOPIC_FLAGS, 0, 0));
+    set_permissions(
+        &mut root,
+        "alice",
+        &encode_permissions(&accounts::TOPIC_PERMISSION_NAMES, 0, 0),
+    );
     root.execute(134, &encode_topic_path()).expect_ok();
-    root.execute(132, &join([&encode_name_id(STREAM), &[1, 0, 0, 0], &encode_name(TOPIC)]))
+    root.execute(132, &join([&encode_string_id(STREAM), &[1, 0, 0, 0], &encode_name(TOPIC)]))
         .expect_ok();
     assert_all_denied(&mut alice, "the topic's successor");
 
     set_permissions(&mut root, "alice", &encode_permissions(&all, 0, 0));
-    root.execute(131, &encode_name_id(STREAM)).expect_ok();
+    root.execute(131, &encode_string_id(STREAM)).expect_ok();
     broker.restart();
     let (mut root, mut alice) =
         (broker.log_in(), accounts::log_in_as(&broker, &["alice", USER_PASSWORD]));
@@ -202,7 +213,7 @@ fn a_grant_does_not_apply_to_other_or_recreated_streams_and_topics() {
         "it cannot be written back"
     );
 
-    root.execute(130, &encode_name_id(STREAM)).expect_ok();
+    root.execute(130, &encode_string_id(STREAM)).expect_ok();
     set_permissions(&mut root, "alice", &encode_permissions(&all, 0, 0));
     assert_eq!(permissions_of(&mut root, "alice"), encode_permissions(&all, 0, 0));
     assert_eq!(recreate_stream_and_get_id(&mut root), 0);
@@ -230,12 +241,12 @@ fn revoking_access_applies_to_open_connections_and_removes_them_from_consumer_gr
     let broker = TestBroker::start();
     let mut root = broker.log_in();
     recreate_stream_and_get_id(&mut root);
-    let group = join([&encode_topic_path(), &encode_name_id("g")]);
-    type Revoke = fn(&mut Client, &str);
-    let ways: [(&str, Revoke); 3] = [
+    let group = join([&encode_topic_path(), &encode_string_id("g")]);
+    type RevokeAccessFn = fn(&mut Client, &str);
+    let ways: [(&str, RevokeAccessFn); 3] = [
         ("restricted", |root, user| set_permissions(root, user, &[0])),
         ("deleted", |root, user| {
-            assert_eq!(root.execute(143, &encode_name_id(user)).result_code(), 0)
+            assert_eq!(root.execute(143, &encode_string_id(user)).body_error_code(), 0)
         }),
         ("reactivated", |root, user| {
             set_active(root, user, false).expect_ok();
@@ -290,7 +301,7 @@ fn a_queued_deletion_does_not_apply_to_a_new_topic_with_the_same_id() {
     recreate_stream_and_get_id(&mut root);
     set_permissions(&mut root, "alice", &encode_permissions(&["t.manage_topic"], 0, 0));
     let new = |partitions: u32, topic| {
-        join([&encode_name_id(STREAM), &partitions.to_le_bytes(), &encode_name(topic)])
+        join([&encode_string_id(STREAM), &partitions.to_le_bytes(), &encode_name(topic)])
     };
     let mut requests = [
         (&mut slow, 132, new(200, "slow")),
@@ -303,7 +314,7 @@ fn a_queued_deletion_does_not_apply_to_a_new_topic_with_the_same_id() {
         // The shard has picked up the request once it has replied to two later pings.
         (0..2).for_each(|_| drop(root.query(1, &[])));
     }
-    let codes = requests.map(|(client, ..)| client.receive().result_code());
+    let codes = requests.map(|(client, ..)| client.receive().body_error_code());
     assert!(matches!(codes, [0, 0, 0, 2010 | 41]), "{codes:?}");
     assert!(!root.query(300, &encode_topic_path()).body.is_empty());
 }

@@ -27,7 +27,7 @@ fn a_starting_broker_is_healthy_and_reports_its_progress() {
     let http = BrokerHttpClient(unique_address(19_090));
     let _program = broker_launcher(&data).args(["--metrics", &http.0.to_string()]).spawn();
     until("bound", || TcpStream::connect(http.0), Result::is_ok).unwrap();
-    http.await_get("/ready", 503, "3 of 3 partitions opened");
+    http.await_status_and_body("/ready", 503, "3 of 3 partitions opened");
     assert_eq!(http.get("/health"), (200, "starting\n".to_owned()));
     assert_eq!(["/ready", "/serving", "/leader", "/metrics"].map(|it| http.get(it).0), [503; 4]);
 }

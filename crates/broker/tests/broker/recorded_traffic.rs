@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 /// One request and its reply.
-pub(crate) struct Exchange {
+pub(crate) struct RequestReplyPair {
     pub(crate) connection_id: u64,
     pub(crate) seq: u64,
     pub(crate) operation: u8,
@@ -17,16 +17,16 @@ fn crate_path(path: &str) -> PathBuf {
 }
 
 /// All exchanges, in order.
-pub(crate) fn load_exchanges() -> Vec<Exchange> {
+pub(crate) fn load_exchanges() -> Vec<RequestReplyPair> {
     let text = std::fs::read_to_string(crate_path("tests/vectors/exchanges.jsonl")).unwrap();
     text.lines().map(parse_exchange).collect()
 }
 
-fn parse_exchange(line: &str) -> Exchange {
+fn parse_exchange(line: &str) -> RequestReplyPair {
     let value: serde_json::Value = serde_json::from_str(line).unwrap();
     let number = |key: &str| value[key].as_u64().unwrap_or(0);
     let bytes = |key: &str| unhex(value[key].as_str().unwrap());
-    Exchange {
+    RequestReplyPair {
         connection_id: number("connection"),
         seq: number("seq"),
         operation: number("operation") as u8,

@@ -6,8 +6,8 @@ use std::collections::HashMap;
 
 use corelog::machine::Runtime;
 
-use crate::client::{Client, HEADER_LEN, Reply, encode_name_id, join};
-use crate::recorded_traffic::{Exchange, load_exchanges, recorded_batches};
+use crate::client::{Client, HEADER_LEN, Reply, encode_string_id, join};
+use crate::recorded_traffic::{RequestReplyPair, load_exchanges, recorded_batches};
 use crate::reply_fields::parse_reply_fields;
 use crate::test_broker::TestBroker;
 
@@ -52,7 +52,7 @@ fn replay_recorded_traffic(runtime: Runtime) {
 fn send_unrecorded_batches(mut client: Client) {
     for batch in recorded_batches().iter().skip(1) {
         let count = &batch[48..52];
-        let topic = join([&encode_name_id("golden"), &encode_name_id("mixed")]);
+        let topic = join([&encode_string_id("golden"), &encode_string_id("mixed")]);
         let metadata = join([&topic, &[2, 4, 0, 0, 0, 0], count]);
         let body = join([&(metadata.len() as u32).to_le_bytes(), &metadata, batch]);
         let reply = client.execute(160, &body);
@@ -60,8 +60,9 @@ fn send_unrecorded_batches(mut client: Client) {
     }
 }
 
-fn assert_reply_matches_recording(exchange: &Exchange, reply: &Reply) {
-    let Exchange { connection_id: connection, seq, operation, query_code: code, .. } = exchange;
+fn assert_reply_matches_recording(exchange: &RequestReplyPair, reply: &Reply) {
+    let RequestReplyPair { connection_id: connection, seq, operation, query_code: code, .. } =
+        exchange;
     let context = format!("connection {connection}, request {seq} ({operation}/{code})");
     let expected = Reply {
         header: exchange.reply[..HEADER_LEN].to_vec(),

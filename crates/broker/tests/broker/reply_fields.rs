@@ -3,12 +3,12 @@
 //! addresses.
 
 /// The name and bytes of a field that is compared.
-pub(crate) type Field = (String, Vec<u8>);
+pub(crate) type FieldNameAndBytes = (String, Vec<u8>);
 
 /// Parses a reply body sequentially, and collects the fields to compare.
 struct FieldParser<'a> {
     rest: &'a [u8],
-    fields: Vec<Field>,
+    fields: Vec<FieldNameAndBytes>,
     name_prefix: String,
 }
 
@@ -45,7 +45,7 @@ impl<'a> FieldParser<'a> {
         self.capture_field(name, len);
     }
 
-    fn finish(mut self) -> Vec<Field> {
+    fn finish(mut self) -> Vec<FieldNameAndBytes> {
         self.fields.push(("rest".to_owned(), self.rest.to_vec()));
         self.fields
     }
@@ -90,7 +90,7 @@ impl<'a> FieldParser<'a> {
 }
 
 /// Returns the fields of a reply to `operation`. `code` applies only if the operation is a query.
-pub(crate) fn parse_reply_fields(operation: u8, code: u32, body: &[u8]) -> Vec<Field> {
+pub(crate) fn parse_reply_fields(operation: u8, code: u32, body: &[u8]) -> Vec<FieldNameAndBytes> {
     let mut parser = FieldParser::new(body);
     match (operation, code) {
         (1, _) => {

@@ -3,7 +3,7 @@
 
 use corelog::format::{HeaderValue, OptionsBuilder};
 
-use crate::client::{PASSWORD, encode_name, encode_name_id, join};
+use crate::client::{PASSWORD, encode_name, encode_string_id, join};
 use crate::messages::{STREAM, create_test_topic, encode_topic_path, options_block};
 use crate::reply_fields::parse_reply_fields;
 use crate::test_broker::TestBroker;
@@ -75,7 +75,7 @@ fn contradictory_or_unknown_durability_is_refused() {
         &[("consumer_offset_durability", "true")],
     ] {
         let body = join([
-            &encode_name_id(STREAM),
+            &encode_string_id(STREAM),
             &[1, 0, 0, 0],
             &encode_name("t"),
             &options_block(options),

@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use corelog::format::tier::OWNER_FILE;
 use corelog_broker::config::{self, ConfigError, Settings};
 
-use crate::launch::{bare_launcher, broker_launcher, temp_dir};
+use crate::launch::{broker_launcher, launcher_without_args, temp_dir};
 
 fn parse_args(line: &str) -> Result<Settings, ConfigError> {
     let args = ["corelog-broker"].into_iter().chain(line.split_whitespace()).map(OsString::from);
@@ -14,7 +14,7 @@ fn parse_args(line: &str) -> Result<Settings, ConfigError> {
 }
 
 fn help_output(args: &str) -> String {
-    bare_launcher().flags(args).env("COLUMNS", "80").run_to_exit().assert_success().stdout
+    launcher_without_args().flags(args).env("COLUMNS", "80").run_to_exit().assert_success().stdout
 }
 
 /// The paths of all commands below `path`, as the help lists them.
@@ -93,8 +93,10 @@ fn an_inapplicable_option_fails_a_subcommand_but_only_warns_in_its_legacy_flag_f
         let error = parse_args(line).unwrap_err().to_string();
         assert!(error.contains(why), "{line}: {error}");
     }
-    let printed =
-        bare_launcher().flags("--data d --backup to --print-config").run_to_exit().assert_success();
+    let printed = launcher_without_args()
+        .flags("--data d --backup to --print-config")
+        .run_to_exit()
+        .assert_success();
     assert!(printed.stdout.starts_with("# Effective") && printed.log.contains("is not run"));
 }
 
@@ -122,7 +124,7 @@ fn an_option_of_a_feature_that_is_off_gets_a_warning() {
 }
 
 #[test]
-fn commands_warn_that_the_tier_flag_is_ignored_given_a_control_socket_or_owner_file() {
+fn the_tier_flag_gets_a_warning_if_the_data_dir_has_a_control_socket_or_tier_owner_file() {
     let dir = temp_dir();
     let warnings = |command: &str| {
         let line = format!("{command} --tier ./other --data {}", dir.path().display());

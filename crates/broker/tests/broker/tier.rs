@@ -20,7 +20,7 @@ use tempfile::TempDir;
 
 use crate::accounts::{USER_PASSWORD, create_user};
 use crate::client::Client;
-use crate::launch::{bare_launcher, broker_launcher, log_in, temp_dir};
+use crate::launch::{broker_launcher, launcher_without_args, log_in, temp_dir};
 use crate::messages::{
     ENCODED_CONSUMER, PollFrom, create_test_topic, encode_poll, options_block, parse_poll,
     partition_selector, send,
@@ -78,7 +78,7 @@ impl TierFixture {
     }
 
     /// Waits until the local copy of the bucket's catalog names `user`.
-    fn await_user_in_catalog(&self, user: &str) {
+    fn await_user_in_bucket_catalog_copy(&self, user: &str) {
         let read = || fs::read(self.path("data/catalog.tier")).unwrap_or_default();
         until(user, || read().escape_ascii().to_string(), |catalog| catalog.contains(user));
     }
@@ -101,7 +101,7 @@ impl TierFixture {
     }
 
     fn restore_command(&self, data: &str) -> Launcher {
-        let launcher = bare_launcher().arg("--data").arg(self.path(data));
+        let launcher = launcher_without_args().arg("--data").arg(self.path(data));
         launcher.args(["--restore", "--tier", &self.bucket_url]).envs(&AWS_KEYS)
     }
 }
@@ -123,7 +123,7 @@ impl RunningBroker {
     }
 
     /// Checks the messages from offset `next` on, and returns the log's end offset.
-    fn verify_to_end_offset(&mut self, mut next: u64) -> u64 {
+    fn verify_messages_and_get_end_offset(&mut self, mut next: u64) -> u64 {
         loop {
             let messages = parse_poll(&self.client.query(100, &poll_body_from(next))).messages;
             if messages.is_empty() {
@@ -153,8 +153,8 @@ fn a_restore_from_the_bucket_includes_users_and_makes_the_previous_owner_unready
     let fixture = TierFixture::new();
     let mut former = fixture.start_with_evicted_messages(10);
     create_user(&mut former.client, "alice", &[0]).expect_ok();
-    fixture.await_user_in_catalog("alice");
-    assert_eq!(former.verify_to_end_offset(0), 10);
+    fixture.await_user_in_bucket_catalog_copy("alice");
+    assert_eq!(former.verify_messages_and_get_end_offset(0), 10);
     fixture
         .restore_command("new")
         .run_to_exit()
@@ -162,12 +162,12 @@ fn a_restore_from_the_bucket_includes_users_and_makes_the_previous_owner_unready
     assert!(fixture.path("new/root-password").exists());
     fixture.restore_command("new").run_to_exit().assert_code_and_output(1, "is not empty");
     former.send(10..13);
-    former.http.await_get("/ready", 503, "owns the bucket");
+    former.http.await_status_and_body("/ready", 503, "owns the bucket");
     drop(former);
     let mut restored = fixture.start_broker("new", "");
     Client::connect(restored.listen).log_in_with("1.0", &["alice", USER_PASSWORD]).expect_ok();
     restored.send(8..9);
-    assert_eq!(restored.verify_to_end_offset(0), 9);
+    assert_eq!(restored.verify_messages_and_get_end_offset(0), 9);
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn kills_during_uploads_evictions_and_restores_lose_nothing() {
         drop(running);
         running = fixture.start_broker("data", "");
         end += 24;
-        assert_eq!(running.verify_to_end_offset(end - 25), end);
+        assert_eq!(running.verify_messages_and_get_end_offset(end - 25), end);
         running.await_tier_metric("catalog_current", 1);
     }
     drop(running);
@@ -204,7 +204,7 @@ fn kills_during_uploads_evictions_and_restores_lose_nothing() {
             break;
         }
     }
-    assert_eq!(fixture.start_broker("new", "").verify_to_end_offset(0), end);
+    assert_eq!(fixture.start_broker("new", "").verify_messages_and_get_end_offset(0), end);
 }
 
 /// Returns a fixture whose first segment is evicted, and whose store accepts connections but never
@@ -229,7 +229,7 @@ fn polls_that_wait_for_an_unresponsive_object_store_hold_no_reply_memory() {
         .for_each(|client| client.send_raw(&client.encode_frame(2, 100, &poll_body_from(0))));
     running.await_tier_metric("fetches_total", 1);
     running.send(6..12);
-    assert_eq!(running.verify_to_end_offset(4), 12);
+    assert_eq!(running.verify_messages_and_get_end_offset(4), 12);
     for socket in waiting.iter().map(Client::socket) {
         socket.set_nonblocking(true).unwrap();
         assert_eq!(socket.peek(&mut [0]).unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
@@ -278,7 +278,7 @@ fn a_bad_bucket_url_or_missing_credentials_fail_startup_without_printing_secrets
             "tier_seal_after = \"off\"",
         ),
     ] {
-        let launcher = bare_launcher().arg("--data").arg(fixture.path("data")).args(args);
+        let launcher = launcher_without_args().arg("--data").arg(fixture.path("data")).args(args);
         let exit = launcher
             .envs(&[secret, ("AWS_ACCESS_KEY_ID", id)])
             .run_to_exit()

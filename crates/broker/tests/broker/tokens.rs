@@ -15,7 +15,7 @@ fn a_token_acts_as_its_user_until_it_is_deleted() {
         create_user_and_log_in(&broker, "alice", &encode_permissions(&["read_streams"], 0, 0));
     let (token, other) = (create_token(&mut alice, "ci", 0), create_token(&mut alice, "other", 0));
     assert_eq!(token.len(), 68);
-    assert_eq!(alice.execute(146, &join([&encode_name("ci"), &[0; 8]])).result_code(), 51);
+    assert_eq!(alice.execute(146, &join([&encode_name("ci"), &[0; 8]])).body_error_code(), 51);
     assert!(broker.log_in().query(41, &[]).body.is_empty(), "each user has its own");
     let (mut by_token, mut by_other) =
         (log_in_as(&broker, &[&token]), log_in_as(&broker, &[&other]));
@@ -23,7 +23,10 @@ fn a_token_acts_as_its_user_until_it_is_deleted() {
     alice.execute(147, &encode_name("ci")).expect_ok();
     create_token(&mut alice, "ci", 0);
     assert_eq!(by_token.query(201, &[]).status(), 41);
-    assert_eq!(by_token.execute(146, &join([&encode_name("escape"), &[0; 8]])).result_code(), 41);
+    assert_eq!(
+        by_token.execute(146, &join([&encode_name("escape"), &[0; 8]])).body_error_code(),
+        41
+    );
     assert_eq!(by_other.query(201, &[]).status(), 0);
     for _ in 0..3 {
         assert_eq!(broker.connect().log_in_with("1.0", &[&token]).eviction_reason(), 10);
@@ -54,7 +57,7 @@ fn an_expired_token_loses_its_access_and_frees_its_name() {
 }
 
 #[test]
-fn a_user_may_have_100_tokens_and_a_repeated_creation_returns_the_same_one() {
+fn a_user_is_limited_to_100_tokens_and_a_retried_create_request_returns_the_same_token() {
     let broker = TestBroker::start();
     let mut root = broker.log_in();
     (0..99).for_each(|number| drop(create_token(&mut root, &number.to_string(), 0)));

@@ -5,7 +5,7 @@ use std::fs;
 use corelog_testkit::broker::{BrokerHttpClient, Metrics};
 use corelog_testkit::wait::until;
 
-use crate::client::{Client, encode_name, encode_name_id, join};
+use crate::client::{Client, encode_name, encode_string_id, join};
 use crate::launch::{self, log_in, temp_dir};
 use crate::messages::{
     ENCODED_CONSUMER, PollFrom, STREAM, TOPIC, create_test_topic, encode_batch, encode_poll,
@@ -31,7 +31,7 @@ fn create_topic(client: &mut Client, topic: &str) {
     client
         .execute(
             CREATE_TOPIC,
-            &join([&encode_name_id(STREAM), &1_u32.to_le_bytes(), &encode_name(topic)]),
+            &join([&encode_string_id(STREAM), &1_u32.to_le_bytes(), &encode_name(topic)]),
         )
         .expect_ok();
 }
@@ -115,7 +115,7 @@ fn topic_names_are_escaped_in_metric_labels() {
 }
 
 #[test]
-fn topic_sizes_match_the_files_and_a_segment_roll_empties_the_cache() {
+fn topic_size_metrics_match_the_files_and_sealed_segments_are_not_cached_in_memory() {
     let mut broker = start_broker_with_metrics();
     let mut client = broker.log_in();
     create_test_topic(

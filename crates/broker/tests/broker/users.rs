@@ -11,15 +11,15 @@ use crate::accounts::{
     USER_PASSWORD, create_token, create_user, create_user_and_log_in, encode_permissions,
     log_in_as, permissions_of, set_active, set_permissions,
 };
-use crate::client::{Client, PASSWORD, encode_name, encode_name_id, join};
+use crate::client::{Client, PASSWORD, encode_name, encode_string_id, join};
 use crate::launch::{broker_launcher, log_in, temp_dir};
 use crate::messages::options_block;
 use crate::test_broker::TestBroker;
 
 fn change_password(client: &mut Client, user: &str, current: &str, new: &str) -> u32 {
     client
-        .execute(144, &join([&encode_name_id(user), &encode_name(current), &encode_name(new)]))
-        .result_code()
+        .execute(144, &join([&encode_string_id(user), &encode_name(current), &encode_name(new)]))
+        .body_error_code()
 }
 
 fn parse_user_id(body: &[u8]) -> u32 {
@@ -32,7 +32,7 @@ fn a_user_is_created_renamed_deactivated_and_deleted() {
     let mut root = broker.log_in();
     assert_eq!(parse_user_id(create_user(&mut root, "alice", &[0]).expect_ok()), 1);
     assert_eq!(permissions_of(&mut root, "alice"), [0; 4]);
-    root.execute(142, &join([&encode_name_id("alice"), &[1], &encode_name("алиса"), &[0]]))
+    root.execute(142, &join([&encode_string_id("alice"), &[1], &encode_name("алиса"), &[0]]))
         .expect_ok();
     let mut client = broker.connect();
     assert_eq!(client.log_in_with("1.0", &["alice", USER_PASSWORD]).eviction_reason(), 9);
@@ -41,10 +41,10 @@ fn a_user_is_created_renamed_deactivated_and_deleted() {
     set_active(&mut root, "алиса", false).expect_ok();
     broker.restart();
     let mut root = broker.log_in();
-    assert_eq!(root.query(31, &encode_name_id("алиса")).body[12], 2);
+    assert_eq!(root.query(31, &encode_string_id("алиса")).body[12], 2);
     assert_eq!(broker.connect().log_in_with("1.0", &["алиса", USER_PASSWORD]).eviction_reason(), 9);
-    root.execute(143, &encode_name_id("алиса")).expect_ok();
-    assert!(root.query(31, &encode_name_id("алиса")).body.is_empty());
+    root.execute(143, &encode_string_id("алиса")).expect_ok();
+    assert!(root.query(31, &encode_string_id("алиса")).body.is_empty());
     broker.restart();
     assert_eq!(
         parse_user_id(create_user(&mut broker.log_in(), "алиса", &[0]).expect_ok()),
@@ -61,7 +61,7 @@ fn each_invalid_user_change_gets_its_error_code_and_leaves_the_users_file_unchan
     let before = fs::read(broker.directory().join("data/users")).unwrap();
     let new =
         |user: &str, password: &str| join([&encode_name(user), &encode_name(password), &[1, 0]]);
-    let rename = |to: &str| join([&encode_name_id("alice"), &[1], &encode_name(to), &[0]]);
+    let rename = |to: &str| join([&encode_string_id("alice"), &[1], &encode_name(to), &[0]]);
     for (operation, body, code) in [
         (141, new("al", USER_PASSWORD), 43),
         (141, new(&"a".repeat(51), USER_PASSWORD), 43),
@@ -70,33 +70,33 @@ fn each_invalid_user_change_gets_its_error_code_and_leaves_the_users_file_unchan
         (141, new("alice", USER_PASSWORD), 46),
         (142, rename("al"), 43),
         (142, rename("iggy"), 46),
-        (142, join([&encode_name_id("bob"), &[0, 0]]), 20),
-        (142, join([&encode_name_id("iggy"), &[0, 1, 2]]), 49),
-        (143, encode_name_id("iggy"), 48),
-        (143, encode_name_id("bob"), 20),
-        (144, join([&encode_name_id("alice"), &encode_name("wrong"), &encode_name("new")]), 42),
+        (142, join([&encode_string_id("bob"), &[0, 0]]), 20),
+        (142, join([&encode_string_id("iggy"), &[0, 1, 2]]), 49),
+        (143, encode_string_id("iggy"), 48),
+        (143, encode_string_id("bob"), 20),
+        (144, join([&encode_string_id("alice"), &encode_name("wrong"), &encode_name("new")]), 42),
         (
             144,
-            join([&encode_name_id("alice"), &encode_name(USER_PASSWORD), &encode_name("ab")]),
+            join([&encode_string_id("alice"), &encode_name(USER_PASSWORD), &encode_name("ab")]),
             44,
         ),
-        (145, join([&encode_name_id("iggy"), &[0]]), 49),
-        (145, join([&encode_name_id("bob"), &[0]]), 20),
+        (145, join([&encode_string_id("iggy"), &[0]]), 49),
+        (145, join([&encode_string_id("bob"), &[0]]), 20),
         (146, join([&encode_name("t"), &(u64::MAX - 1).to_le_bytes()]), 56),
         (147, encode_name("t"), 20),
     ] {
-        assert_eq!(root.execute(operation, &body).result_code(), code, "{operation} {body:?}");
+        assert_eq!(root.execute(operation, &body).body_error_code(), code, "{operation} {body:?}");
     }
     let topics: Vec<u8> =
         (0..20_000_u32).flat_map(|id| join([&[1], &id.to_le_bytes(), &[1; 4]])).collect();
     let many = join([&[0; 10], &[1, 0, 0, 0, 0], &[0; 6], &topics, &[0, 0]]);
-    let many = join([&encode_name_id("alice"), &[1], &(many.len() as u32).to_le_bytes(), &many]);
+    let many = join([&encode_string_id("alice"), &[1], &(many.len() as u32).to_le_bytes(), &many]);
     let option = options_block(&[("key", "value")]);
     for (operation, body, code) in [
         (141, join([&new("bob", USER_PASSWORD), &option]), 4041),
-        (142, join([&encode_name_id("alice"), &[0, 0], &option]), 4041),
-        (142, join([&encode_name_id("alice"), &[0, 1, 3]]), 3),
-        (145, join([&encode_name_id("alice"), &[1, 255, 255, 255, 255]]), 3),
+        (142, join([&encode_string_id("alice"), &[0, 0], &option]), 4041),
+        (142, join([&encode_string_id("alice"), &[0, 1, 3]]), 3),
+        (145, join([&encode_string_id("alice"), &[1, 255, 255, 255, 255]]), 3),
         (145, many, 3),
     ] {
         assert_eq!(root.execute(operation, &body).status(), code, "{operation}");
@@ -145,7 +145,7 @@ fn a_queued_request_cannot_restore_its_senders_revoked_permissions() {
                 client.send_raw(&client.encode_frame(
                     145,
                     0,
-                    &join([&encode_name_id("mallory"), &admin]),
+                    &join([&encode_string_id("mallory"), &admin]),
                 ));
             }
         }
@@ -156,8 +156,8 @@ fn a_queued_request_cannot_restore_its_senders_revoked_permissions() {
     let mut admin = create_user_and_log_in(&broker, "admin", &admin);
     assert_eq!(
         admin
-            .execute(142, &join([&encode_name_id("iggy"), &[1], &encode_name("hidden"), &[0]]))
-            .result_code(),
+            .execute(142, &join([&encode_string_id("iggy"), &[1], &encode_name("hidden"), &[0]]))
+            .body_error_code(),
         49
     );
 }
@@ -172,7 +172,7 @@ fn a_burst_of_password_changes_by_one_user_is_mostly_refused_as_busy() {
         .iter_mut()
         .for_each(|it| _ = it.log_in_with("1.0", &["mallory", USER_PASSWORD]).expect_ok());
     let body = join([
-        &encode_name_id("mallory"),
+        &encode_string_id("mallory"),
         &encode_name(USER_PASSWORD),
         &encode_name(USER_PASSWORD),
     ]);
@@ -181,7 +181,7 @@ fn a_burst_of_password_changes_by_one_user_is_mostly_refused_as_busy() {
     clients.iter_mut().for_each(|client| client.send_raw(&client.encode_frame(144, 0, &body)));
     program.signal(Signal::CONT);
     let busy =
-        clients.iter_mut().map(|client| client.receive().result_code()).filter(|it| *it == 58);
+        clients.iter_mut().map(|client| client.receive().body_error_code()).filter(|it| *it == 58);
     assert!(busy.count() >= 30);
 }
 
@@ -198,9 +198,9 @@ fn a_full_users_file_refuses_new_users_but_accepts_revocations() {
         fs::write(config.data.join("users"), encode_users(&json)).unwrap();
     });
     let mut root = broker.log_in();
-    assert_eq!(create_user(&mut root, "next", &[0]).result_code(), 55);
+    assert_eq!(create_user(&mut root, "next", &[0]).body_error_code(), 55);
     set_active(&mut root, "alice", false).expect_ok();
-    root.execute(143, &encode_name_id("alice")).expect_ok();
+    root.execute(143, &encode_string_id("alice")).expect_ok();
     create_user(&mut root, "next", &[0]).expect_ok();
 }
 
@@ -218,7 +218,7 @@ fn a_user_change_that_cannot_be_stored_has_no_effect() {
     let broker = TestBroker::start();
     let (mut root, blocker) = (broker.log_in(), broker.directory().join("data/users.new"));
     fs::create_dir(&blocker).unwrap();
-    assert_eq!(create_user(&mut root, "alice", &[0]).result_code(), 1);
+    assert_eq!(create_user(&mut root, "alice", &[0]).body_error_code(), 1);
     assert_eq!(broker.connect().log_in_with("1.0", &["alice", USER_PASSWORD]).eviction_reason(), 9);
     fs::remove_dir(&blocker).unwrap();
     create_user(&mut root, "alice", &[0]).expect_ok();
@@ -231,7 +231,9 @@ fn acknowledged_changes_survive_kills_and_no_secret_is_stored_or_logged() {
     for round in 0..6 {
         let program = broker_launcher(&data).start();
         let mut client = Client::connect(program.listen_address());
-        tokens.iter().for_each(|it| assert_eq!(client.log_in_with("1.0", &[it]).result_code(), 0));
+        tokens
+            .iter()
+            .for_each(|it| assert_eq!(client.log_in_with("1.0", &[it]).body_error_code(), 0));
         client.log_in(PASSWORD).expect_ok();
         create_user(&mut client, &format!("user\n{round}"), &[0]).expect_ok();
         tokens.push(create_token(&mut client, &round.to_string(), 0));

@@ -28,10 +28,10 @@ use corelog_testkit::wait::until;
 
 use crate::client::Client;
 use crate::ledger::PollFailures;
-use crate::node::{EVICT_ALL_FLAGS, JOURNAL_FLAGS, Node, SEAL_IMMEDIATELY_FLAGS};
+use crate::node::{EVICT_ALL_FLAGS, JOURNAL_FLAGS, NodeUnderTest, SEAL_IMMEDIATELY_FLAGS};
 use crate::settings::{parse_env_var, scratch_dir};
 use crate::specimen::{
-    FINAL_CONSUMER_OFFSET, HealthyBaseline, TARGET_PARTITION, run_until_published,
+    FINAL_CONSUMER_OFFSET, PARTITION_TO_DAMAGE, UndamagedNodeFixture, run_until_published,
 };
 
 #[test]
@@ -39,9 +39,10 @@ fn the_previous_release_can_read_append_to_and_restore_data_written_by_this_buil
     let bin: PathBuf = parse_env_var("CORELOG_OLD_BIN").expect("CORELOG_OLD_BIN is not set");
     for flags in [vec![], vec![JOURNAL_FLAGS]] {
         let dir = scratch_dir();
-        let new = Node { flags, ..Node::new(dir.path().join("node")) };
-        let old = Node { bin_dir: bin.clone(), ..new.clone() };
-        let mut specimen = HealthyBaseline::build(&new);
+        let new =
+            NodeUnderTest { broker_flags: flags, ..NodeUnderTest::new(dir.path().join("node")) };
+        let old = NodeUnderTest { bin_dir: bin.clone(), ..new.clone() };
+        let mut specimen = UndamagedNodeFixture::build(&new);
         let steps = [
             (&old, "data"),
             (&new, "data"),
@@ -52,8 +53,8 @@ fn the_previous_release_can_read_append_to_and_restore_data_written_by_this_buil
             (&new, "restored-by-new"),
         ];
         for (step, (release, data)) in steps.into_iter().enumerate() {
-            let node = Node { data_dir: release.root.join(data), ..release.clone() };
-            println!("{} on {data} {:?}", node.bin_dir.display(), node.flags);
+            let node = NodeUnderTest { data_dir: release.root.join(data), ..release.clone() };
+            println!("{} on {data} {:?}", node.bin_dir.display(), node.broker_flags);
             if !node.data_dir.exists() {
                 node.run_broker_command("--restore").unwrap();
             }
@@ -65,10 +66,14 @@ fn the_previous_release_can_read_append_to_and_restore_data_written_by_this_buil
 #[test]
 fn a_topic_deletion_that_the_previous_release_has_not_uploaded_survives_the_upgrade() {
     let dir = scratch_dir();
-    let new = Node { sets_root_password_variable: true, ..Node::new(dir.path().join("node")) };
-    let old = Node { bin_dir: parse_env_var("CORELOG_OLD_BIN").unwrap(), ..new.clone() };
-    let without_bucket = Node { root: Node::new(dir.path().join("other")).root, ..old.clone() };
-    let run = |node: &Node, change: fn(&mut Client)| {
+    let new = NodeUnderTest {
+        sets_root_password_variable: true,
+        ..NodeUnderTest::new(dir.path().join("node"))
+    };
+    let old = NodeUnderTest { bin_dir: parse_env_var("CORELOG_OLD_BIN").unwrap(), ..new.clone() };
+    let without_bucket =
+        NodeUnderTest { root: NodeUnderTest::new(dir.path().join("other")).root, ..old.clone() };
+    let run = |node: &NodeUnderTest, change: fn(&mut Client)| {
         let broker = node.start(&[]).unwrap();
         change(&mut broker.log_in_as_root().unwrap());
         let observe = || {
@@ -86,8 +91,8 @@ fn a_topic_deletion_that_the_previous_release_has_not_uploaded_survives_the_upgr
 
 /// Checks all stored data, then adds a topic and messages, and uploads them.
 fn verify_then_append_and_upload(
-    node: &Node,
-    specimen: &mut HealthyBaseline,
+    node: &NodeUnderTest,
+    specimen: &mut UndamagedNodeFixture,
     step: u32,
     is_current_build: bool,
 ) {
@@ -96,10 +101,10 @@ fn verify_then_append_and_upload(
     broker.await_ready();
     let mut client = broker.log_in_as_root().unwrap();
     assert_eq!(ledger.poll_and_verify(&mut client, &ledger.all_ids()), PollFailures::default());
-    assert_eq!(client.stored_offset(TARGET_PARTITION), Some(FINAL_CONSUMER_OFFSET));
+    assert_eq!(client.stored_offset(PARTITION_TO_DAMAGE), Some(FINAL_CONSUMER_OFFSET));
     assert!(broker.log_in(&[&specimen.user_token]).is_some());
 
-    assert_eq!(ledger.send_and_record(&mut client, TARGET_PARTITION), Ok(15 + u64::from(step)));
+    assert_eq!(ledger.send_and_record(&mut client, PARTITION_TO_DAMAGE), Ok(15 + u64::from(step)));
     client.create_topic(&format!("step-{step}"), 1);
     assert_eq!(ledger.send_and_record(&mut client, (3 + step, 0)), Ok(0));
     if is_current_build {

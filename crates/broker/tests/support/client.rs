@@ -20,7 +20,7 @@ pub(crate) struct Client {
     socket: TcpStream,
     pub(crate) tls: Option<rustls::ClientConnection>,
     pub(crate) id: u128,
-    session: u64,
+    session_number: u64,
     pub(crate) request_number: u64,
 }
 
@@ -37,7 +37,7 @@ impl Client {
         socket.set_nodelay(true).unwrap();
         socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         let id = u128::from(NEXT_CLIENT_ID.fetch_add(1, Ordering::Relaxed)) | 1 << 100;
-        Client { socket, tls: None, id, session: 0, request_number: 0 }
+        Client { socket, tls: None, id, session_number: 0, request_number: 0 }
     }
 
     /// Connects and logs in as root.
@@ -115,7 +115,7 @@ impl Client {
         }
         if operation != 1 {
             frame[168..176].copy_from_slice(&self.request_number.max(1).to_le_bytes());
-            frame[184..192].copy_from_slice(&self.session.max(1).to_le_bytes());
+            frame[184..192].copy_from_slice(&self.session_number.max(1).to_le_bytes());
         }
         frame[176] = operation;
         frame[196..200].copy_from_slice(&code.to_le_bytes());
@@ -165,7 +165,7 @@ impl Client {
         self.request_number = 0;
         let reply = self.try_execute(1, &body)?;
         if reply.body.len() > 16 {
-            self.session = u64::from_le_bytes(reply.body[8..16].try_into().unwrap());
+            self.session_number = u64::from_le_bytes(reply.body[8..16].try_into().unwrap());
         }
         Ok(reply)
     }
@@ -201,7 +201,7 @@ impl Reply {
 
     /// The error code in the result section, which is the list of error codes at the start of the
     /// body. It is 0 on success.
-    pub(crate) fn result_code(&self) -> u32 {
+    pub(crate) fn body_error_code(&self) -> u32 {
         assert_eq!((self.frame_kind(), self.status()), (8, 0), "{self:?}");
         let number = |at: usize| u32::from_le_bytes(self.body[at..at + 4].try_into().unwrap());
         if number(0) == 0 { 0 } else { number(8) }
@@ -210,13 +210,13 @@ impl Reply {
     /// Asserts that the body starts with an empty list of error codes, and returns the payload
     /// after it.
     pub(crate) fn expect_ok(&self) -> &[u8] {
-        assert_eq!(self.result_code(), 0, "{self:?}");
+        assert_eq!(self.body_error_code(), 0, "{self:?}");
         &self.body[4..]
     }
 }
 
 /// Encodes an identifier that refers to a resource by name.
-pub(crate) fn encode_name_id(name: &str) -> Vec<u8> {
+pub(crate) fn encode_string_id(name: &str) -> Vec<u8> {
     let mut bytes = vec![2, name.len() as u8];
     bytes.extend_from_slice(name.as_bytes());
     bytes
@@ -224,7 +224,7 @@ pub(crate) fn encode_name_id(name: &str) -> Vec<u8> {
 
 /// Encodes a name with its length prefix.
 pub(crate) fn encode_name(name: &str) -> Vec<u8> {
-    encode_name_id(name)[1..].to_vec()
+    encode_string_id(name)[1..].to_vec()
 }
 
 /// Concatenates the pieces of a request body.

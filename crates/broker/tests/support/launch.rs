@@ -12,14 +12,14 @@ pub(crate) const BROKER_EXECUTABLE: &str = env!("CARGO_BIN_EXE_corelog-broker");
 pub(crate) const PASSWORD_VARIABLE: &str = "CORELOG_ROOT_PASSWORD";
 
 /// Returns a launcher for the broker executable, without arguments.
-pub(crate) fn bare_launcher() -> Launcher {
+pub(crate) fn launcher_without_args() -> Launcher {
     Launcher::new(BROKER_EXECUTABLE)
 }
 
 /// Returns a launcher for a broker on `data` with one shard, [`PASSWORD`] and a free port. Later
 /// flags override these.
 pub(crate) fn broker_launcher(data: impl AsRef<Path>) -> Launcher {
-    let launcher = bare_launcher().arg("--data").arg(data.as_ref());
+    let launcher = launcher_without_args().arg("--data").arg(data.as_ref());
     launcher.flags("--listen 127.0.0.1:0 --shards 1").env(PASSWORD_VARIABLE, PASSWORD)
 }
 

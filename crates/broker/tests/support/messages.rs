@@ -2,7 +2,7 @@
 
 use corelog_format::UnverifiedBatch;
 
-use crate::client::{Client, Reply, encode_name, encode_name_id, join};
+use crate::client::{Client, Reply, encode_name, encode_string_id, join};
 use corelog::{BatchBuilder, Message};
 
 /// The name of the test topic.
@@ -14,13 +14,13 @@ pub(crate) const STREAM: &str = "shop";
 pub(crate) fn create_test_topic(client: &mut Client, partitions: u32, options: &[u8]) {
     client.execute(128, &encode_name(STREAM)).expect_ok();
     let body =
-        join([&encode_name_id(STREAM), &partitions.to_le_bytes(), &encode_name(TOPIC), options]);
+        join([&encode_string_id(STREAM), &partitions.to_le_bytes(), &encode_name(TOPIC), options]);
     client.execute(132, &body).expect_ok();
 }
 
 /// Encodes the identifiers of the test stream and topic.
 pub(crate) fn encode_topic_path() -> Vec<u8> {
-    join([&encode_name_id(STREAM), &encode_name_id(TOPIC)])
+    join([&encode_string_id(STREAM), &encode_string_id(TOPIC)])
 }
 
 /// Encodes a batch with one message per payload.

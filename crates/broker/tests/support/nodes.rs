@@ -17,7 +17,7 @@ use corelog_testkit::wait::until;
 use tempfile::TempDir;
 
 use crate::client::{Client, PASSWORD};
-use crate::launch::{PASSWORD_VARIABLE, bare_launcher, temp_dir};
+use crate::launch::{PASSWORD_VARIABLE, launcher_without_args, temp_dir};
 
 pub(crate) struct TestCluster {
     processes: [Option<Process>; 5],
@@ -125,8 +125,8 @@ impl TestCluster {
         BrokerHttpClient(self.address_with_port(18110 + node))
     }
 
-    fn base_launcher(&self) -> Launcher {
-        bare_launcher().working_dir(self.dir.path()).env(PASSWORD_VARIABLE, PASSWORD)
+    fn launcher_with_root_password(&self) -> Launcher {
+        launcher_without_args().working_dir(self.dir.path()).env(PASSWORD_VARIABLE, PASSWORD)
     }
 
     /// Spawns a broker on the directory that is named after `node`, with only these `args`.
@@ -135,7 +135,8 @@ impl TestCluster {
             (self.client_address(node), self.http(node).0, 1 + node % 2);
         let flags =
             format!("--data {node} --listen {listen} --metrics {metrics} --shards {shards}");
-        let launcher = self.base_launcher().flags(&flags).args(args).envs(self.env_vars);
+        let launcher =
+            self.launcher_with_root_password().flags(&flags).args(args).envs(self.env_vars);
         self.processes[node] = Some(launcher.log_to(self.path(&format!("{node}.log"))).spawn());
     }
 
@@ -151,7 +152,7 @@ impl TestCluster {
     }
 
     fn await_serving(&self, node: usize) {
-        self.process(node).http().await_get("/serving", 200, "");
+        self.process(node).http().await_status_and_body("/serving", 200, "");
     }
 
     /// Starts a broker with only these `args`.
@@ -206,13 +207,14 @@ impl TestCluster {
     /// Runs the broker executable. Returns its standard output on success, and its standard error
     /// otherwise.
     pub(crate) fn run_broker_cli(&self, args: &[&str]) -> Result<String, String> {
-        run_and_capture_output(&self.base_launcher().args(args))
+        run_and_capture_output(&self.launcher_with_root_password().args(args))
     }
 
     /// Returns a launcher that sends a `cluster` command to `node`.
     pub(crate) fn cluster_command_launcher(&self, node: usize, words: &[&str]) -> Launcher {
-        let launcher =
-            self.base_launcher().args(["--cluster-listen", &self.peer_listen_address(node)]);
+        let launcher = self
+            .launcher_with_root_password()
+            .args(["--cluster-listen", &self.peer_listen_address(node)]);
         launcher.flags("--cluster-secret-file plain cluster").args(words)
     }
 
@@ -260,11 +262,11 @@ impl TestCluster {
     /// Waits until `node` is not ready, for a reason that contains `why`.
     #[track_caller]
     pub(crate) fn await_unready(&self, node: usize, why: &str) -> String {
-        self.http(node).await_get("/ready", 503, why)
+        self.http(node).await_status_and_body("/ready", 503, why)
     }
 
     /// Calls `write` to create a Raft entry, and waits until `node` has stored a new checkpoint.
-    pub(crate) fn await_checkpoint(&self, node: usize, write: impl FnOnce()) {
+    pub(crate) fn write_and_await_checkpoint(&self, node: usize, write: impl FnOnce()) {
         let read = || fs::read(self.data_dir(node).join("cluster/checkpoint")).unwrap();
         let before = read();
         write();
@@ -272,14 +274,14 @@ impl TestCluster {
     }
 
     /// The log of all runs of `node`.
-    pub(crate) fn process_log(&self, node: usize) -> String {
+    pub(crate) fn log_output(&self, node: usize) -> String {
         fs::read_to_string(self.path(&format!("{node}.log"))).unwrap_or_default()
     }
 
     #[track_caller]
-    pub(crate) fn await_log(&self, node: usize, text: &str) -> String {
+    pub(crate) fn await_logged(&self, node: usize, text: &str) -> String {
         let what = format!("{text:?} in the log of node {node}");
-        until(&what, || self.process_log(node), |log| log.contains(text))
+        until(&what, || self.log_output(node), |log| log.contains(text))
     }
 }
 
@@ -295,7 +297,7 @@ impl Drop for TestCluster {
             self.processes.iter().enumerate().filter(|_| std::thread::panicking())
         {
             let current = process.as_ref().map(Process::log).unwrap_or_default();
-            let log = self.process_log(node);
+            let log = self.log_output(node);
             let earlier = log.rsplit_once(&current).map_or(&*log, |(earlier, _)| earlier);
             earlier.lines().for_each(|line| eprintln!("{node}: {line}"));
         }

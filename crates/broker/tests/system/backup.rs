@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use corelog_testkit::broker::Launcher;
-use corelog_testkit::small_disk::run;
+use corelog_testkit::small_disk::run_command;
 
 use crate::launch::BROKER_EXECUTABLE;
 use crate::messages::{create_test_topic, partition_selector, send};
@@ -22,7 +22,7 @@ fn a_backup_as_root_leaves_no_root_owned_files_and_other_users_are_refused() {
     });
     let dir = broker.directory();
     fs::set_permissions(dir, Permissions::from_mode(0o777)).unwrap();
-    run(Command::new("cp").arg(BROKER_EXECUTABLE).arg(dir));
+    run_command(Command::new("cp").arg(BROKER_EXECUTABLE).arg(dir));
     let back_up = |user: u32, data: &str, to: &str| {
         let launcher = Launcher::new(dir.join("corelog-broker")).working_dir(dir).run_as_uid(user);
         let exit = launcher
@@ -39,15 +39,17 @@ fn a_backup_as_root_leaves_no_root_owned_files_and_other_users_are_refused() {
         assert!(!is_done && error.contains("the broker's user"), "{error}");
     }
     assert!(back_up(0, "data", "stopped").0);
-    run(Command::new("chown")
-        .arg("-R")
-        .arg(format!("{DATA_OWNER_UID}:{DATA_OWNER_UID}"))
-        .arg(dir.join("stopped")));
+    run_command(
+        Command::new("chown")
+            .arg("-R")
+            .arg(format!("{DATA_OWNER_UID}:{DATA_OWNER_UID}"))
+            .arg(dir.join("stopped")),
+    );
     let (is_done, error) = back_up(OTHER_USER_UID, "stopped", "refused");
     assert!(!is_done && error.contains("the broker's user"), "{error}");
     assert!(!dir.join("refused").exists());
     let (is_done, error) = back_up(0, "stopped", "copy");
     assert!(is_done, "{error}");
     let mut find = Command::new("find");
-    assert_eq!(run(find.args(["stopped", "copy", "-user", "0"]).current_dir(dir)), "");
+    assert_eq!(run_command(find.args(["stopped", "copy", "-user", "0"]).current_dir(dir)), "");
 }

@@ -48,7 +48,9 @@ fn two_thousand_clients_log_in_at_once_after_a_restart() {
     for client in &mut clients {
         client.send_raw(&client.encode_frame(1, 0, &body));
     }
-    let busy =
-        clients.iter_mut().map(|client| client.receive().result_code()).filter(|code| *code != 0);
+    let busy = clients
+        .iter_mut()
+        .map(|client| client.receive().body_error_code())
+        .filter(|code| *code != 0);
     assert_eq!(busy.count(), 0, "logins were told to retry");
 }

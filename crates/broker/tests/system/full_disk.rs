@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, TopicConfig};
-use corelog_testkit::small_disk::{self, run};
+use corelog_testkit::small_disk::{self, run_command};
 use corelog_testkit::wait::until;
 
 use crate::client::Client;
@@ -19,7 +19,7 @@ use crate::test_broker::TestBroker;
 
 /// The size of the disk, and of the filler file that occupies part of it, in bytes.
 const DISK_BYTES: u64 = 96 << 20;
-const FILLER_BYTES: u64 = 48 << 20;
+const FILLER_FILE_BYTES: u64 = 48 << 20;
 
 const MESSAGES_PER_BATCH: u32 = 64;
 const PAYLOAD_BYTES: usize = 4000;
@@ -69,7 +69,9 @@ fn a_full_disk_refuses_sends_until_space_is_freed_but_still_serves_polls() {
     let dir = temp_dir();
     let (disk, _mounted) = small_disk::mount_ext4(dir.path(), DISK_BYTES >> 20);
     let filler = disk.join("taken");
-    run(Command::new("fallocate").arg("-l").arg(FILLER_BYTES.to_string()).arg(&filler));
+    run_command(
+        Command::new("fallocate").arg("-l").arg(FILLER_FILE_BYTES.to_string()).arg(&filler),
+    );
     let broker =
         TestBroker::start_in(&disk, |config| config.metrics = Some(([127, 0, 0, 1], 0).into()));
     let mut client = broker.log_in();
@@ -91,9 +93,9 @@ fn a_full_disk_refuses_sends_until_space_is_freed_but_still_serves_polls() {
     assert!(sent > 0, "there was no space from the start");
     assert_eq!(verify_and_count_messages(&mut client), sent, "polls still work");
     assert_eq!(send_batch_starting_at(&mut client, sent), 58, "the disk is still full");
-    broker.http().await_get("/ready", 503, "is full");
+    broker.http().await_status_and_body("/ready", 503, "is full");
     fs::remove_file(&filler).unwrap();
-    broker.http().await_get("/ready", 200, "");
+    broker.http().await_status_and_body("/ready", 200, "");
     until("accepted", || send_batch_starting_at(&mut client, sent), |status| *status == 0);
     sent += u64::from(MESSAGES_PER_BATCH);
     for _ in 0..16 {
@@ -129,8 +131,8 @@ fn a_partition_poisoned_by_a_full_btrfs_recovers_when_space_is_freed() {
     };
     until("poisoned", send_one, |status| *status == 1);
     fs::remove_file(&filler).unwrap();
-    run(Command::new("sync").arg("-f").arg(&disk));
-    broker.http().await_get("/ready", 200, "");
+    run_command(Command::new("sync").arg("-f").arg(&disk));
+    broker.http().await_status_and_body("/ready", 200, "");
     let stored = verify_and_count_messages(&mut client);
     assert!(stored >= sent);
     assert_eq!(send_batch_starting_at(&mut client, stored), 0);
@@ -150,7 +152,7 @@ fn a_first_send_to_a_full_disk_is_refused_until_there_is_space() {
     fs::create_dir(&filler).unwrap();
     fs::write(filler.join("file"), vec![1; DISK_BYTES as usize]).expect_err("it fills the disk");
     // The failed write leaves some blocks free, so use them up with directories.
-    run(Command::new("sync").arg("-f").arg(&disk));
+    run_command(Command::new("sync").arg("-f").arg(&disk));
     let _ =
         (0_u32..100_000).find(|number| fs::create_dir(filler.join(number.to_string())).is_err());
     assert_eq!(send_batch_starting_at(&mut client, 0), 58);
@@ -187,7 +189,7 @@ fn a_full_disk_can_be_backed_up_with_a_running_or_stopped_broker() {
         assert!((0..4).all(&mut send));
         fs::write(disk.join("taken"), vec![1; (mib as usize) << 20])
             .expect_err("it fills the disk");
-        run(Command::new("sync").arg("-f").arg(&disk));
+        run_command(Command::new("sync").arg("-f").arg(&disk));
         let _ = (0..2000).find(|number| fs::create_dir(disk.join(number.to_string())).is_err());
         let sent = (4..).find(|number| !send(*number)).unwrap();
         let back_up = |name: &str| {

@@ -9,7 +9,7 @@ use corelog_testkit::broker::Process;
 use corelog_testkit::small_disk;
 use corelog_testkit::wait::until;
 
-use crate::launch::{bare_launcher, broker_launcher, log_in, temp_dir};
+use crate::launch::{broker_launcher, launcher_without_args, log_in, temp_dir};
 use crate::messages::{
     ENCODED_CONSUMER, PollFrom, create_test_topic, encode_poll, options_block, parse_poll,
     partition_selector, send,
@@ -39,7 +39,7 @@ fn polls_and_backups_continue_on_a_read_only_file_system() {
         let launcher = broker_launcher(&data).flags("--metrics 127.0.0.1:0").args(flags);
         let back_up = |name: &str| {
             let copy = dir.path().join(name);
-            bare_launcher()
+            launcher_without_args()
                 .arg("--data")
                 .arg(&data)
                 .arg("--backup")
@@ -91,7 +91,7 @@ fn a_backup_sends_nothing_to_an_abstract_control_socket_bound_by_another_user() 
         UnixListener::bind_addr(&SocketAddr::from_abstract_name(name).unwrap()).unwrap()
     };
     let listener = std::thread::spawn(bind).join().unwrap();
-    bare_launcher()
+    launcher_without_args()
         .arg("--data")
         .arg(&data)
         .arg("--backup")

@@ -43,11 +43,8 @@ fn every_combination_of_inputs_gives_the_expected_decision_and_problem_text() {
             (healthy_view(role), role == Role::Leader, role != Role::None);
         (view.may_have_lost_entries, view.is_receiving_snapshot, view.majority_lacks_disk_space) =
             (suspect, receiving, all_full);
-        (
-            view.is_clock_wrong,
-            view.is_deletion_blocked_by_backup,
-            view.needs_missing_prefix_check,
-        ) = (clock, backup, unchecked);
+        (view.is_clock_wrong, view.is_deletion_blocked_by_backup, view.may_lack_oldest_messages) =
+            (clock, backup, unchecked);
         (view.missing_messages, view.dir_on_full_disk) =
             (missing.into(), full.then(|| "/disk".into()));
         (view.is_serving, view.status.members[1].is_silent) = (leads && !cut_off, cut_off);
@@ -71,11 +68,11 @@ fn every_combination_of_inputs_gives_the_expected_decision_and_problem_text() {
         let mut health = HealthTracker::default();
         for (is_late, now) in [(false, began), (true, began + 2 * STALL_TIMEOUT)] {
             let it = health.decide(&view, now);
-            let names = |text| it.problem.as_ref().is_some_and(|all| all.contains(text));
+            let names = |text| it.not_ready_reasons.as_ref().is_some_and(|all| all.contains(text));
             let yields = view.is_serving && (full || clock || backup) && !unfit && !silent;
             let rules = [
                 reasons.iter().all(|(holds, text)| *holds == names(text)),
-                it.problem.is_some() == reasons.iter().any(|(holds, _)| *holds),
+                it.not_ready_reasons.is_some() == reasons.iter().any(|(holds, _)| *holds),
                 it.handover_reason.is_some() == (yields || (is_late && leads && lags)),
                 it.is_needed_for_commit
                     == (is_late && is_member && !leads && (silent || uncommitted)),
@@ -106,7 +103,7 @@ fn a_node_is_ready_only_while_it_applies_entries_promptly() {
         view.status = Status { applied, lag: lag.unwrap_or(0), lag_bytes: bytes, ..view.status };
         view.is_commit_index_known = lag.is_some();
         let decision = health.decide(&view, began + Duration::from_secs(second));
-        assert_eq!(decision.problem.is_none(), expected, "{second} s, {applied}");
+        assert_eq!(decision.not_ready_reasons.is_none(), expected, "{second} s, {applied}");
     }
 }
 
@@ -146,7 +143,7 @@ fn a_slow_vote_write_causes_advice_to_raise_the_election_timeout() {
 }
 
 #[test]
-fn a_long_running_entry_counts_as_stalled_only_without_apply_progress() {
+fn an_entry_that_is_slow_to_apply_counts_as_stalled_only_if_it_makes_no_progress() {
     let (mut health, mut view, began) =
         (HealthTracker::default(), healthy_view(Role::Leader), Instant::now());
     (view.status.lag, view.has_uncommitted_entries) = (1, true);
@@ -158,7 +155,8 @@ fn a_long_running_entry_counts_as_stalled_only_without_apply_progress() {
         (32, 1, 1, (false, true)),
     ] {
         view.apply_progress_counter = own;
-        view.peer_apply_reports.insert(1, ApplyReport { steps, ..ApplyReport::default() });
+        view.apply_progress_by_peer
+            .insert(1, ApplyProgressReport { steps, ..ApplyProgressReport::default() });
         let it = health.decide(&view, began + Duration::from_secs(second));
         assert_eq!(
             (it.handover_reason.is_some(), it.is_replication_stalled),
@@ -170,12 +168,13 @@ fn a_long_running_entry_counts_as_stalled_only_without_apply_progress() {
 
 #[test]
 fn a_node_counts_as_removed_only_if_the_newest_known_membership_omits_it() {
-    let mut view = NodeView { membership_index: 5, ..healthy_view(Role::Follower) };
+    let mut view = NodeView { last_membership_entry_index: 5, ..healthy_view(Role::Follower) };
     view.status.members[1].is_silent = true;
     for (peer, membership_index, members, expected) in
         [(1, 4, vec![1], false), (1, 6, vec![1], true), (2, 7, vec![0, 1], false)]
     {
-        view.peer_apply_reports.insert(peer, ApplyReport { steps: 0, membership_index, members });
+        view.apply_progress_by_peer
+            .insert(peer, ApplyProgressReport { steps: 0, membership_index, members });
         assert_eq!(
             view.not_ready_reasons(true).unwrap() == REMOVED_MESSAGE,
             expected,

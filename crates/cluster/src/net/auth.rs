@@ -49,8 +49,8 @@ pub struct CredentialsError {
 #[derive(Clone)]
 pub struct Credentials {
     /// Outgoing connections use the first key. Incoming connections may use any of them.
-    keys: Vec<hmac::Key>,
-    tls: Option<Arc<CaFile>>,
+    shared_secret_keys: Vec<hmac::Key>,
+    tls_ca_file: Option<Arc<CaFile>>,
     certificate: Option<CertificateProvider>,
 }
 
@@ -73,7 +73,7 @@ impl Credentials {
         let tls = ca
             .map(|ca| CaFile::load(ca).map(Arc::new).map_err(|why| failed(ca, why)))
             .transpose()?;
-        Ok(Credentials { keys, tls, certificate: None })
+        Ok(Credentials { shared_secret_keys: keys, tls_ca_file: tls, certificate: None })
     }
 
     /// Also accepts peers that dial with the secret in the file `second`, so that a cluster can change
@@ -82,7 +82,7 @@ impl Credentials {
     /// # Errors
     /// The file cannot be read or is invalid.
     pub fn accepting(mut self, second: &Path) -> Result<Credentials, CredentialsError> {
-        self.keys.push(load_key(second)?);
+        self.shared_secret_keys.push(load_key(second)?);
         Ok(self)
     }
 
@@ -98,7 +98,7 @@ impl Credentials {
     }
 
     pub(crate) fn lacks_certificate(&self) -> bool {
-        self.tls.is_some() && self.certificate.is_none()
+        self.tls_ca_file.is_some() && self.certificate.is_none()
     }
 
     pub(crate) async fn dial(&self, from: u64, address: &str) -> io::Result<Connection> {
@@ -106,7 +106,7 @@ impl Credentials {
             let socket =
                 TcpStream::connect(&super::dns_lookup::resolve(address).await?[..]).await?;
             socket.set_nodelay(true)?;
-            let (mut stream, binding): (Box<dyn Duplex>, _) = match &self.tls {
+            let (mut stream, binding): (Box<dyn Duplex>, _) = match &self.tls_ca_file {
                 None => (Box::new(socket), [0; 32]),
                 Some(tls) => {
                     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
@@ -131,14 +131,19 @@ impl Credentials {
             let transcript = [&hello[..], &response, &binding].concat();
             send(
                 &mut stream,
-                hmac::sign(&self.keys[0], &[b"dial", &transcript[..]].concat()).as_ref(),
+                hmac::sign(&self.shared_secret_keys[0], &[b"dial", &transcript[..]].concat())
+                    .as_ref(),
             )
             .await?;
             if stream.read_u8().await? != 1 {
                 return Err(permission_denied("the peer has another cluster secret"));
             }
-            verify_peer_hmac(&self.keys[..1], &mut stream, &[b"accept", &transcript[..]].concat())
-                .await?;
+            verify_peer_hmac(
+                &self.shared_secret_keys[..1],
+                &mut stream,
+                &[b"accept", &transcript[..]].concat(),
+            )
+            .await?;
             Ok(Connection::new(stream))
         })
         .await
@@ -148,7 +153,7 @@ impl Credentials {
         with_timeout(HANDSHAKE_TIMEOUT, async {
             socket.set_nodelay(true)?;
             let (mut stream, binding): (Box<dyn Duplex>, _) =
-                match self.tls.as_ref().and(self.certificate.as_ref()) {
+                match self.tls_ca_file.as_ref().and(self.certificate.as_ref()) {
                     None => {
                         // Send the magic before reading, so that a client that expects TLS can
                         // detect the mismatch.
@@ -166,9 +171,12 @@ impl Credentials {
             send(&mut stream, &nonce).await?;
             let hello: [u8; 48] = read_greeting(&mut stream).await?;
             let transcript = [&hello[..], MAGIC, &nonce, &binding].concat();
-            let key =
-                verify_peer_hmac(&self.keys, &mut stream, &[b"dial", &transcript[..]].concat())
-                    .await;
+            let key = verify_peer_hmac(
+                &self.shared_secret_keys,
+                &mut stream,
+                &[b"dial", &transcript[..]].concat(),
+            )
+            .await;
             if key.is_err() {
                 let _ = send(&mut stream, &[0]).await;
             }

@@ -95,24 +95,24 @@ pub(crate) struct NodeReportDetails {
     /// The address that the node advertises to clients.
     pub(crate) client: String,
     #[serde(with = "crate::codec::optional_last_field")]
-    pub(crate) progress: Option<ProgressReport>,
+    pub(crate) progress: Option<CatchUpProgressReport>,
 }
 
 /// The fields of a report that were added after version 0.1.3.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct ProgressReport {
+pub(crate) struct CatchUpProgressReport {
     /// A measure of how far the node has caught up: the index of its next entry to apply and, while
     /// it receives a snapshot, the sum of its partitions' committed offsets.
     pub(crate) position: (u64, u64),
     pub(crate) missing_messages: u64,
     pub(crate) problem: Option<String>,
     #[serde(with = "crate::codec::optional_last_field")]
-    pub(crate) applied: Option<ApplyReport>,
+    pub(crate) applied: Option<ApplyProgressReport>,
 }
 
 /// The fields of a report that were added after version 0.1.4.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct ApplyReport {
+pub(crate) struct ApplyProgressReport {
     /// The node's apply progress counter. See
     /// [`Store::apply_progress_counter`](crate::store::Store::apply_progress_counter).
     pub(crate) steps: u64,
@@ -125,7 +125,7 @@ pub(crate) struct ApplyReport {
 /// The connections to the other members and their last reports, for one run of the node.
 pub(crate) struct Peers {
     credentials: Credentials,
-    timing: ElectionTimeout,
+    election_timeout: ElectionTimeout,
     /// This node's cluster id and node id.
     own_cluster_and_node_id: Mutex<(u128, u64)>,
     nodes: Mutex<BTreeMap<u64, PeerState>>,
@@ -140,11 +140,11 @@ struct PeerState {
     discovered_address: Option<String>,
     /// The details of the peer's last report, and this node's running total of appended bytes when
     /// it requested that report. The peer's reported free space may not reflect later appends.
-    details_and_append_bytes_at_request: Option<(NodeReportDetails, u64)>,
+    report_details_and_local_append_bytes: Option<(NodeReportDetails, u64)>,
     idle_connections: Vec<(Connection, Instant)>,
     last_report: Option<(NodeReport, Instant)>,
     round_trips: [Duration; ROUND_TRIP_SAMPLES],
-    /// The highest `ProgressReport::position` that the peer has reported, and the time when it
+    /// The highest `CatchUpProgressReport::position` that the peer has reported, and the time when it
     /// first did so.
     highest_reported_progress: Option<((u64, u64), Instant)>,
 }
@@ -154,7 +154,7 @@ impl Peers {
         let (local_identity, nodes) = Default::default();
         Peers {
             credentials,
-            timing,
+            election_timeout: timing,
             own_cluster_and_node_id: local_identity,
             nodes,
             read_permits: Semaphore::new(CONCURRENT_READS_MAX),
@@ -187,7 +187,7 @@ impl Peers {
     /// reports.
     pub(crate) fn recent_report(&self, id: u64) -> Option<NodeReport> {
         let (report, at) = self.with_peer(id, |peer_state| peer_state.last_report)??;
-        (at.elapsed() < self.timing.unreachable_timeout()).then_some(report)
+        (at.elapsed() < self.election_timeout.unreachable_timeout()).then_some(report)
     }
 
     pub(crate) fn recent_reports(&self) -> BTreeMap<u64, NodeReport> {
@@ -212,7 +212,7 @@ impl Peers {
         self.with_peer(id, |peer_state| Addresses {
             peer: peer_state.discovered_address.as_ref().unwrap_or(&recorded.peer).clone(),
             client: peer_state
-                .details_and_append_bytes_at_request
+                .report_details_and_local_append_bytes
                 .as_ref()
                 .map_or(&recorded.client, |(it, _)| &it.client)
                 .clone(),
@@ -236,27 +236,30 @@ impl Peers {
 
     /// Returns the details of a peer's last report, and this node's running total of appended bytes
     /// when it [requested](Peers::refresh_report) that report.
-    pub(crate) fn details_and_append_bytes_at_request(
+    pub(crate) fn report_details_and_local_append_bytes(
         &self,
         id: u64,
     ) -> Option<(NodeReportDetails, u64)> {
-        self.with_peer(id, |peer_state| peer_state.details_and_append_bytes_at_request.clone())?
+        self.with_peer(id, |peer_state| peer_state.report_details_and_local_append_bytes.clone())?
     }
 
     pub(crate) fn is_disk_nearly_full(&self, id: u64) -> bool {
-        self.details_and_append_bytes_at_request(id).is_some_and(|(it, _)| it.spare_bytes == 0)
+        self.report_details_and_local_append_bytes(id).is_some_and(|(it, _)| it.spare_bytes == 0)
     }
 
     pub(crate) fn is_disk_exhausted(&self, id: u64) -> bool {
         self.recent_report(id)
-            .and(self.details_and_append_bytes_at_request(id))
+            .and(self.report_details_and_local_append_bytes(id))
             .is_some_and(|(it, _)| it.is_exhausted)
     }
 
     /// The progress of a reachable node, and when it last advanced.
-    pub(crate) fn progress(&self, id: u64) -> Option<(ProgressReport, Instant)> {
-        let progress =
-            self.recent_report(id).and(self.details_and_append_bytes_at_request(id))?.0.progress?;
+    pub(crate) fn catch_up_progress(&self, id: u64) -> Option<(CatchUpProgressReport, Instant)> {
+        let progress = self
+            .recent_report(id)
+            .and(self.report_details_and_local_append_bytes(id))?
+            .0
+            .progress?;
         Some((progress, self.with_peer(id, |peer_state| peer_state.highest_reported_progress)??.1))
     }
 
@@ -280,11 +283,14 @@ impl Peers {
     /// for no other candidate during that time.
     pub(crate) fn leader_lease_granted_by(&self, id: u64) -> Duration {
         let Some(report) = self.with_peer(id, |peer_state| peer_state.last_report) else {
-            return self.timing.leader_lease_duration();
+            return self.election_timeout.leader_lease_duration();
         };
         let theirs =
             report.map(|(it, _)| ElectionTimeout(Duration::from_millis(it.election_timeout_ms)));
-        theirs.unwrap_or(ElectionTimeout::DEFAULT).min(self.timing).leader_lease_duration()
+        theirs
+            .unwrap_or(ElectionTimeout::DEFAULT)
+            .min(self.election_timeout)
+            .leader_lease_duration()
     }
 
     /// Requests a new report from the peer `id`. This node has applied the entries below `applied`,
@@ -299,14 +305,17 @@ impl Peers {
                 if position > peer_state.highest_reported_progress.map(|it| it.0) {
                     peer_state.highest_reported_progress = position.zip(Some(Instant::now()));
                 }
-                peer_state.details_and_append_bytes_at_request = details.zip(Some(completed));
+                peer_state.report_details_and_local_append_bytes = details.zip(Some(completed));
                 peer_state.round_trips.rotate_right(1);
                 peer_state.round_trips[0] = time;
             });
         }
     }
 
-    pub(crate) async fn stored_ranges(&self, id: u64) -> io::Result<Vec<StoredOffsetRange>> {
+    pub(crate) async fn query_stored_offset_ranges(
+        &self,
+        id: u64,
+    ) -> io::Result<Vec<StoredOffsetRange>> {
         match self.query(id, &PeerQuery::StoredRanges).await?.0 {
             QueryResponse::StoredRanges(ranges) => Ok(ranges),
             _ => Err(unexpected_message()),
@@ -398,9 +407,15 @@ impl Peers {
     async fn connect(&self, id: u64, address: &str) -> io::Result<Connection> {
         let (cluster, from) = *lock(&self.own_cluster_and_node_id);
         let call = Request::Raft { cluster, target: id, call: RaftCall::Queries };
-        Ok(request(&self.credentials, from, address, &call, 2 * self.timing.unreachable_timeout())
-            .await?
-            .1)
+        Ok(request(
+            &self.credentials,
+            from,
+            address,
+            &call,
+            2 * self.election_timeout.unreachable_timeout(),
+        )
+        .await?
+        .1)
     }
 
     /// Returns the response and its round-trip time.
@@ -409,7 +424,7 @@ impl Peers {
         id: u64,
         query: &PeerQuery,
     ) -> io::Result<(QueryResponse, Duration)> {
-        let timeout = 2 * self.timing.unreachable_timeout();
+        let timeout = 2 * self.election_timeout.unreachable_timeout();
         loop {
             let idle = self.with_peer(id, |peer_state| {
                 peer_state
@@ -449,7 +464,7 @@ impl Peers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::ClockBounds;
+    use crate::clock::MajorityClockBounds;
 
     #[test]
     fn clock_reports_that_are_read_late_do_not_mark_the_local_clock_as_wrong() {
@@ -466,7 +481,7 @@ mod tests {
             lock(&peers.nodes).insert(id, peer_state);
         }
         let clocks = [1, 2].map(|id| peers.estimated_clock_range_us(id).unwrap());
-        let bounds = ClockBounds::new(clocks.into(), 3).unwrap();
+        let bounds = MajorityClockBounds::new(clocks.into(), 3).unwrap();
         let agrees = |hours| bounds.clamp_time(hours * HOUR_US) == hours * HOUR_US;
         assert_eq!([4, 6, 7].map(agrees), [false, true, false]);
     }

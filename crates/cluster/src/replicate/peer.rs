@@ -29,9 +29,9 @@ use crate::shared_state::SharedNodeState;
 use crate::store::{Checkpoint, Snapshot, Store};
 
 /// The maximum bytes that are sent to a follower and not yet acknowledged.
-const WINDOW_BYTES: usize = 16 << 20;
+const UNACKED_BYTES_MAX: usize = 16 << 20;
 /// The maximum number of requests that are sent to a follower and not yet acknowledged.
-const WINDOW_REQUESTS: usize = 32;
+const UNACKED_REQUESTS_MAX: usize = 32;
 
 type VoteResult = Result<VoteResponse<Types>, RPCError<Types>>;
 type AppendRpcResult = Result<AppendResult<Types>, RPCError<Types>>;
@@ -101,14 +101,14 @@ impl PeerClient {
         // Use a short timeout for heartbeats on a reused connection. It may be dead, and openraft
         // sends no heartbeat until the previous one has ended.
         let heartbeat_timeout =
-            idle.as_ref().map(|_| self.shared.timing().leader_lease_duration() / 2);
+            idle.as_ref().map(|_| self.shared.election_timeout().leader_lease_duration() / 2);
         let mut connection = match idle {
             Some((connection, _)) => connection,
             None => self.call(RaftCall::Appends).await.map_err(failed)?.1,
         };
         let Connection { reader, writer } = &mut connection;
-        let window = Semaphore::new(WINDOW_BYTES);
-        let (sent, mut awaited) = mpsc::channel(WINDOW_REQUESTS);
+        let window = Semaphore::new(UNACKED_BYTES_MAX);
+        let (sent, mut awaited) = mpsc::channel(UNACKED_REQUESTS_MAX);
         let send = async {
             let sent = sent;
             while let Ok(slot) = sent.reserve().await {
@@ -127,7 +127,7 @@ impl PeerClient {
                     return Err(failed(io::Error::other(why)));
                 }
                 let bytes: usize = entries.iter().map(|entry| estimated_bytes(entry, true)).sum();
-                let permit = window.acquire_many(bytes.min(WINDOW_BYTES) as u32).await;
+                let permit = window.acquire_many(bytes.min(UNACKED_BYTES_MAX) as u32).await;
                 let bodies = entries.iter().filter_map(|entry| batch_of(entry)?.body.as_deref());
                 let bodies: Vec<&[u8]> = bodies.collect();
                 writer.send(&request, &bodies, IO_TIMEOUT).await.map_err(failed)?;
@@ -163,7 +163,7 @@ impl NetStreamAppend<Types> for PeerClient {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
-        let (responses, mut received) = mpsc::channel(WINDOW_REQUESTS);
+        let (responses, mut received) = mpsc::channel(UNACKED_REQUESTS_MAX);
         let drive = stream::once(async move {
             let (mut requests, mut ended) =
                 (commit_pacing::pace_commit_announcements(requests).boxed(), Ok(true));

@@ -62,7 +62,7 @@ pub(crate) async fn send(
     for ((partition, end, _), mut next) in snapshot.partitions.iter().zip(resume_offsets) {
         let end = end.offset;
         while next < end {
-            next = match store.read_committed(*partition, next, CHUNK_BYTES).await? {
+            next = match store.read_committed_from_any_node(*partition, next, CHUNK_BYTES).await? {
                 ReadOutcome::Batches(mut batches) => {
                     batches.retain(|(header, _)| header.base_offset < end);
                     let bodies: Vec<&[u8]> = batches.iter().map(|(_, body)| &body[..]).collect();
@@ -136,26 +136,27 @@ pub(crate) async fn receive(
     {
         return writer.send(&ResumeOffsets::Err(ViaCodec(later)), &[], TRANSFER_TIMEOUT).await;
     }
-    node.shared.events.log_snapshot_started(snapshot.partitions.len());
-    let (resume_offsets, space) = (store.begin_staging(&snapshot).await?, &node.shared.space);
+    node.shared.events.log_snapshot_catch_up_started(snapshot.partitions.len());
+    let (resume_offsets, space) = (store.begin_staging(&snapshot).await?, &node.shared.disk_space);
     writer.send(&ResumeOffsets::Ok(resume_offsets), &[], TRANSFER_TIMEOUT).await?;
     let mut bytes = 0;
     let infer_start = |partition: PartitionIncarnation, next: u64| {
         if level == FeatureLevel::One
-            && next > store.with_partition_progress(partition, |progress| progress.committed_end)
+            && next
+                > store.with_partition_state(partition, |progress| progress.committed_end_offset)
         {
-            store.stage_start_offset(partition, next);
+            store.record_sender_start_offset(partition, next);
         }
     };
     loop {
         let (partition, lens) = match reader.receive(TRANSFER_TIMEOUT).await? {
             SnapshotMessage::Batches(partition, lens) => (partition, lens),
             SnapshotMessage::Start(partition, start) => {
-                store.stage_start_offset(partition, start);
+                store.record_sender_start_offset(partition, start);
                 continue;
             }
             SnapshotMessage::Gap(partition, offsets) => {
-                events::log_snapshot_gap(partition.id(), offsets);
+                events::log_offsets_missing_from_snapshot(partition.id(), offsets);
                 continue;
             }
             SnapshotMessage::End => break,
@@ -172,10 +173,10 @@ pub(crate) async fn receive(
         let first = first.ok_or_else(unexpected_message)?.base_offset;
         let mut needed = chunk;
         if space.remaining().is_exhausted() {
-            store.stage_deletions(&snapshot).await?;
+            store.delete_below_snapshot_start_offsets(&snapshot).await?;
             needed = store.disk_bytes_needed_for_snapshot_batches(partition, &batches).await?;
         }
-        space.wait_for_space(needed).await?;
+        space.wait_and_reserve_space(needed).await?;
         infer_start(partition, first);
         store.stage_batches(partition, batches).await?;
         if (bytes + chunk) / SYNC_INTERVAL_BYTES > bytes / SYNC_INTERVAL_BYTES {

@@ -5,7 +5,7 @@ use std::path::Path;
 use corelog::Client;
 use corelog::backup::Expected;
 
-use super::checkpoint::{COPY_FILE_NAMES, Checkpoint};
+use super::checkpoint::{CHECKPOINT_FILE_NAMES, Checkpoint};
 use super::history_forks::may_have_stale_partition_dir;
 use super::identity::Identity;
 use crate::DIRECTORY;
@@ -16,7 +16,7 @@ pub(crate) struct NodeCatchUpState {
     pub(crate) is_lagging: bool,
     /// Whether startup is waiting for a peer to confirm that the local partitions match the
     /// cluster's.
-    pub(crate) awaits_log_confirmation_by_peer: bool,
+    pub(crate) needs_peer_to_verify_partitions: bool,
     /// Whether a snapshot transfer is still incomplete. This is more accurate than the node's
     /// files: normal replication can supply the rest of an interrupted snapshot, which the files
     /// show only after the next checkpoint.
@@ -35,13 +35,13 @@ pub(crate) fn backup_requirements(
         dir,
         &NodeCatchUpState {
             is_lagging,
-            awaits_log_confirmation_by_peer: is_waiting_for_peer,
+            needs_peer_to_verify_partitions: is_waiting_for_peer,
             is_receiving_snapshot,
         },
     ) = (data.join(DIRECTORY), process);
     let identity = Identity::load(&dir);
     let copies =
-        COPY_FILE_NAMES.iter().filter_map(|name| Checkpoint::read(&dir.join(name)).ok()?);
+        CHECKPOINT_FILE_NAMES.iter().filter_map(|name| Checkpoint::read(&dir.join(name)).ok()?);
     let checkpoint = copies.max_by_key(Checkpoint::last_log_index);
     let index = checkpoint.as_ref().and_then(Checkpoint::last_log_index);
     let problem = match identity {

@@ -14,7 +14,7 @@ use super::wal::InlineBatchReader;
 use crate::entry::{Batch, FeatureLevel, PartitionIncarnation, batch_of};
 use crate::net::peers::{PeerQuery, QueryResponse};
 
-const RESPONSE_BYTES: usize = 1 << 20;
+const RESPONSE_TARGET_BYTES: usize = 1 << 20;
 
 /// The result of reading a partition at an offset.
 pub(crate) enum ReadOutcome {
@@ -63,7 +63,7 @@ impl Store {
             Err(error) => Err(error),
         };
         let level = self.state().level;
-        let start = self.with_partition_progress(partition, |progress| progress.start_offset);
+        let start = self.with_partition_state(partition, |progress| progress.start_offset);
         match result {
             _ if !self.is_current_incarnation(partition) => Ok(ReadOutcome::DeletedBelow(u64::MAX)),
             _ if offset < start => Ok(ReadOutcome::DeletedBelow(start)),
@@ -98,13 +98,13 @@ impl Store {
 
     /// Reads about `bytes` of committed batches at `offset`, from this node or from any peer that
     /// has an intact copy.
-    pub(crate) async fn read_committed(
+    pub(crate) async fn read_committed_from_any_node(
         &self,
         partition: PartitionIncarnation,
         offset: u64,
         bytes: usize,
     ) -> io::Result<ReadOutcome> {
-        let start = self.with_partition_progress(partition, |progress| progress.start_offset);
+        let start = self.with_partition_state(partition, |progress| progress.start_offset);
         if offset < start {
             return Ok(ReadOutcome::DeletedBelow(start));
         }
@@ -125,13 +125,16 @@ impl Store {
         partition: PartitionIncarnation,
         offset: u64,
     ) -> QueryResponse {
-        let committed =
-            self.state().partitions.get(&partition).map_or(0, |progress| progress.committed_end);
+        let committed = self
+            .state()
+            .partitions
+            .get(&partition)
+            .map_or(0, |progress| progress.committed_end_offset);
         if offset >= committed {
             return QueryResponse::Behind;
         }
         build_response(
-            self.read_local_or_quarantined(partition, offset, RESPONSE_BYTES).await,
+            self.read_local_or_quarantined(partition, offset, RESPONSE_TARGET_BYTES).await,
             |header| header.base_offset < committed,
         )
     }
@@ -142,8 +145,11 @@ impl Store {
         partition: PartitionIncarnation,
         offset: u64,
     ) -> QueryResponse {
-        let committed =
-            self.state().partitions.get(&partition).map_or(0, |progress| progress.committed_end);
+        let committed = self
+            .state()
+            .partitions
+            .get(&partition)
+            .map_or(0, |progress| progress.committed_end_offset);
         let Some(log) = self.partition_log(partition).filter(|_| offset < committed) else {
             return QueryResponse::Behind;
         };
@@ -169,7 +175,7 @@ impl Store {
     /// Updates the count of messages that the engine still has to verify or copy from the peers.
     pub(crate) async fn recount_missing_messages(&self) -> io::Result<()> {
         let before = self.state().missing_messages;
-        let stats = retry(|| self.client.stats()).await.map_err(io::Error::other)?;
+        let stats = retry(|| self.engine_client.stats()).await.map_err(io::Error::other)?;
         let all = || stats.shards.iter().flat_map(|shard| &shard.partitions).map(|(_, it)| it);
         // A partition that is being reopened does not report its missing messages, so keep at least
         // the previous count.
@@ -182,10 +188,10 @@ impl Store {
 
     /// Responds to [`PeerQuery::Batch`]. The responses `Damaged` and `Deleted` imply that this node
     /// has the entry, but not its batch.
-    pub(crate) async fn serve_batch(&self, index: u64, wanted: &Batch) -> QueryResponse {
+    pub(crate) async fn serve_batch_of_entry(&self, index: u64, wanted: &Batch) -> QueryResponse {
         let held = self.state().entries_by_index.get(&index).and_then(|slot| {
             let is_same = batch_of(&slot.entry)?.checksum == wanted.checksum;
-            is_same.then(|| slot.wal_offset.filter(|_| slot.is_batch_inline))
+            is_same.then(|| slot.wal_offset.filter(|_| slot.is_batch_stored_in_wal))
         });
         if let Some(Some(at)) = held
             && let Ok(body) = InlineBatchReader::default()

@@ -25,12 +25,12 @@ impl Store {
     pub(crate) async fn bootstrap(&self, addresses: Addresses) -> io::Result<()> {
         let describe = async |&(id, incarnation): &(_, u64)| {
             let (partition, log) =
-                (PartitionIncarnation::new(id, incarnation), self.client.log(id));
-            retry(|| self.client.flush(id, Ack::Durable))
+                (PartitionIncarnation::new(id, incarnation), self.engine_client.log(id));
+            retry(|| self.engine_client.flush(id, Ack::Durable))
                 .await
                 .map_err(partition_error(partition))?;
             let bounds = retry(|| log.bounds()).await.map_err(partition_error(partition))?;
-            self.state().progress_mut(partition).stored_end = bounds.end;
+            self.state().partition_state_mut(partition).stored_end_offset = bounds.end;
             let offsets = retry(|| log.offsets()).await.map_err(partition_error(partition))?;
             let offsets =
                 offsets.into_iter().map(|(consumer, offset)| (consumer.into(), offset)).collect();
@@ -49,15 +49,15 @@ impl Store {
         retry(|| self.catalog.import(export.clone())).await.map_err(io::Error::other)?;
         let id = self.state().hard_state.id;
         let first = LogId::new(LeaderId { term: 0, node_id: id }, 0);
-        let last = self.state().applied.last_log_id.unwrap_or(first);
+        let last = self.state().applied_log_id_and_membership.last_log_id.unwrap_or(first);
         let index = last.index.max(self.catalog.applied().unwrap_or(0));
         let last = Some(LogId::new(last.leader_id, index));
         let checkpoint = Checkpoint {
-            meta: single_node_meta(id, addresses, last)?,
+            meta: single_node_snapshot_meta(id, addresses, last)?,
             catalog: (self.catalog.applied(), export.into()),
             record: (index, self.embedder_state.current().into()),
             partitions,
-            starts: Some(self.initial_start_offsets(&[]).await?),
+            starts: Some(self.start_offsets_for_level_upgrade(&[]).await?),
         };
         self.save_checkpoint(Arc::new(checkpoint)).await?;
         self.assign_new_cluster_id().await
@@ -93,8 +93,11 @@ impl Store {
         }
         {
             let mut state = self.state();
-            state.applied =
-                single_node_meta(state.hard_state.id, addresses, state.applied.last_log_id)?;
+            state.applied_log_id_and_membership = single_node_snapshot_meta(
+                state.hard_state.id,
+                addresses,
+                state.applied_log_id_and_membership.last_log_id,
+            )?;
         }
         self.capture_checkpoint().await.build_snapshot().await.map(drop)
     }
@@ -105,7 +108,7 @@ impl Store {
     }
 }
 
-fn single_node_meta(
+fn single_node_snapshot_meta(
     id: u64,
     addresses: Addresses,
     last: Option<LogId>,

@@ -24,7 +24,7 @@ use crate::sync::run_blocking;
 use crate::{codec, events};
 
 /// The file names of the two copies of the checkpoint.
-pub(crate) const COPY_FILE_NAMES: [&str; 2] = ["checkpoint", "checkpoint.copy"];
+pub(crate) const CHECKPOINT_FILE_NAMES: [&str; 2] = ["checkpoint", "checkpoint.copy"];
 
 pub(crate) type Snapshot = SnapshotOf<Types, Arc<Checkpoint>>;
 
@@ -53,7 +53,7 @@ impl Checkpoint {
         self.meta.last_log_id.map(|last| last.index)
     }
 
-    pub(crate) fn level(&self) -> FeatureLevel {
+    pub(crate) fn feature_level(&self) -> FeatureLevel {
         if self.starts.is_some() { FeatureLevel::Two } else { FeatureLevel::One }
     }
 
@@ -61,8 +61,8 @@ impl Checkpoint {
     ///
     /// # Errors
     /// `InvalidData` if both are damaged.
-    pub(super) fn load(dir: &Path) -> io::Result<Option<Checkpoint>> {
-        let [first, second] = COPY_FILE_NAMES.map(|name| Checkpoint::read(&dir.join(name)));
+    pub(super) fn load_and_repair_copies(dir: &Path) -> io::Result<Option<Checkpoint>> {
+        let [first, second] = CHECKPOINT_FILE_NAMES.map(|name| Checkpoint::read(&dir.join(name)));
         let is_damaged = !matches!(first, Ok(Some(_))) || second.is_err();
         let later = match (first, second) {
             (Ok(Some(first)), Ok(Some(second))) if first.meta == second.meta => {
@@ -107,26 +107,27 @@ impl Checkpoint {
         if let Some(starts) = &self.starts {
             body = postcard::to_extend(starts, body).map_err(io::Error::other)?;
         }
-        let bytes = [&checkpoint_header(self.level() as u32, &body)[..], &body].concat();
+        let bytes = [&checkpoint_header(self.feature_level() as u32, &body)[..], &body].concat();
         let replace =
             |name| corelog::replace_file(&dir.join(name), &format!("{name}.new"), &bytes, 0o600);
-        COPY_FILE_NAMES.into_iter().try_for_each(replace)
+        CHECKPOINT_FILE_NAMES.into_iter().try_for_each(replace)
     }
 
     /// Makes this checkpoint the applied state.
-    pub(super) fn restore(&self, state: &mut StoreState) {
+    pub(super) fn restore_into(&self, state: &mut StoreState) {
         state.partitions.values_mut().for_each(|progress| progress.consumer_offsets.clear());
         for (partition, end, offsets) in &self.partitions {
-            let progress = state.progress_mut(*partition);
+            let progress = state.partition_state_mut(*partition);
             (progress.applied_end, progress.consumer_offsets) = (*end, offsets.clone());
-            progress.committed_end = progress.committed_end.max(end.offset);
+            progress.committed_end_offset = progress.committed_end_offset.max(end.offset);
         }
         for (partition, start) in self.starts.iter().flatten() {
-            let progress = state.progress_mut(*partition);
+            let progress = state.partition_state_mut(*partition);
             progress.start_offset = progress.start_offset.max(*start);
         }
-        (state.level, state.needs_missing_prefix_check) = (self.level(), true);
-        (state.applied, state.versioned_embedder_state) = (self.meta.clone(), self.record.clone());
+        (state.level, state.may_lack_oldest_messages) = (self.feature_level(), true);
+        (state.applied_log_id_and_membership, state.versioned_embedder_state) =
+            (self.meta.clone(), self.record.clone());
         state.recompute_partition_ends_from_entries();
     }
 }
@@ -154,7 +155,11 @@ impl Store {
             if !self.is_current_incarnation(*partition) {
                 return progress.end_in_raft_log != progress.applied_end;
             }
-            let ends = [progress.applied_end.offset, progress.committed_end, progress.stored_end];
+            let ends = [
+                progress.applied_end.offset,
+                progress.committed_end_offset,
+                progress.stored_end_offset,
+            ];
             assert!(
                 ends.is_sorted(),
                 "{}: applied, committed and stored are {ends:?}",
@@ -175,7 +180,7 @@ impl Store {
         state.wal_bytes_since_checkpoint = 0;
         let catalog = (self.catalog.applied(), self.catalog.export().into());
         let checkpoint = Checkpoint {
-            meta: state.applied.clone(),
+            meta: state.applied_log_id_and_membership.clone(),
             catalog,
             record: state.versioned_embedder_state.clone(),
             partitions,
@@ -191,7 +196,7 @@ impl Store {
         let mut pending = PendingCalls::default();
         for partition in partitions {
             pending
-                .submit(Some(*partition), || self.client.flush(partition.id(), Ack::Durable))
+                .submit(Some(*partition), || self.engine_client.flush(partition.id(), Ack::Durable))
                 .await;
             pending.wait_for_all_if_full(self).await?;
         }

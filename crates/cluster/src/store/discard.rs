@@ -18,13 +18,13 @@ use corelog::format::segment_file_name;
 use super::Store;
 use super::batch_reads::ReadOutcome;
 use super::engine_calls::{partition_error, retry};
-use super::state::PartitionProgress;
+use super::state::PartitionState;
 use super::wal::InlineBatchReader;
 use crate::entry::{Batch, FeatureLevel, PartitionIncarnation, PartitionLogEnd};
 use crate::events;
 use crate::sync::run_blocking;
 
-const READ_BYTES: usize = 1 << 20;
+const READ_CHUNK_BYTES: usize = 1 << 20;
 const TEMP_FILE_NAME: &str = "unproven.tmp";
 
 /// Why batches are truncated.
@@ -52,16 +52,17 @@ impl Store {
         start: u64,
     ) -> io::Result<()> {
         let is_decided =
-            self.with_partition_progress(partition, |progress| start <= progress.start_offset);
+            self.with_partition_state(partition, |progress| start <= progress.start_offset);
         assert!(
             is_decided || self.state().level == FeatureLevel::One,
             "the committed start offset is below {start}"
         );
-        retry(|| self.client.log(partition.id()).reset_to(start))
+        retry(|| self.engine_client.log(partition.id()).reset_to(start))
             .await
             .map_err(partition_error(partition))?;
-        self.with_partition_progress(partition, |it| {
-            (it.stored_end, it.committed_end, it.orphaned_batches_end) = (start, start, 0)
+        self.with_partition_state(partition, |it| {
+            (it.stored_end_offset, it.committed_end_offset, it.end_of_batches_without_entries) =
+                (start, start, 0)
         });
         Ok(())
     }
@@ -71,21 +72,22 @@ impl Store {
     /// truncates nothing and records the excess batches as orphaned (without an entry).
     pub(super) async fn truncate_partitions(
         &self,
-        end: impl Fn(&PartitionProgress) -> u64,
+        end: impl Fn(&PartitionState) -> u64,
     ) -> io::Result<()> {
-        self.lower_divergence_offsets(|progress| end(progress).max(progress.committed_end)).await?;
-        let beyond = |(partition, progress): (&PartitionIncarnation, &PartitionProgress)| {
-            let end = end(progress).max(progress.committed_end);
-            (progress.stored_end > end).then_some((*partition, end))
+        self.lower_divergence_offsets(|progress| end(progress).max(progress.committed_end_offset))
+            .await?;
+        let beyond = |(partition, progress): (&PartitionIncarnation, &PartitionState)| {
+            let end = end(progress).max(progress.committed_end_offset);
+            (progress.stored_end_offset > end).then_some((*partition, end))
         };
         let truncations: Vec<_> = self.state().partitions.iter().filter_map(beyond).collect();
         for (partition, end) in
             truncations.into_iter().filter(|(partition, _)| self.is_current_incarnation(*partition))
         {
             if self.may_have_lost_entries() {
-                self.with_partition_progress(partition, |it| {
-                    (it.orphaned_batches_end, it.stored_end) =
-                        (it.orphaned_batches_end.max(it.stored_end), end)
+                self.with_partition_state(partition, |it| {
+                    (it.end_of_batches_without_entries, it.stored_end_offset) =
+                        (it.end_of_batches_without_entries.max(it.stored_end_offset), end)
                 });
             } else {
                 self.truncate_partition(partition, end, DiscardReason::BeyondRaftLogEnd).await?;
@@ -102,8 +104,8 @@ impl Store {
         mut end: u64,
         why: DiscardReason,
     ) -> io::Result<()> {
-        let (committed, physical_end) = self.with_partition_progress(partition, |it| {
-            (it.committed_end, it.end_including_orphaned_batches())
+        let (committed, physical_end) = self.with_partition_state(partition, |it| {
+            (it.committed_end_offset, it.end_including_batches_without_entries())
         });
         let is_stale = matches!(why, DiscardReason::FromAbandonedHistory);
         assert!(
@@ -119,7 +121,7 @@ impl Store {
         } else if is_stale {
             self.copy_to_quarantine(partition, end..physical_end, why).await?;
         }
-        let log = self.client.log(partition.id());
+        let log = self.engine_client.log(partition.id());
         loop {
             // Record that the partition's history diverges at `end`. For stale batches, that was
             // recorded before this call.
@@ -145,7 +147,7 @@ impl Store {
                     DiscardReason::UnverifiableBelow(gap_end),
                 ) if visible > end => {
                     end = visible.min(gap_end);
-                    self.with_partition_progress(partition, |progress| {
+                    self.with_partition_state(partition, |progress| {
                         progress.mark_committed_up_to(end)
                     });
                     if end >= gap_end.min(physical_end) {
@@ -155,8 +157,8 @@ impl Store {
                 (Err(error), _) => return Err(partition_error(partition)(error)),
             }
         }
-        self.with_partition_progress(partition, |progress| {
-            (progress.stored_end, progress.orphaned_batches_end) = (end, 0)
+        self.with_partition_state(partition, |progress| {
+            (progress.stored_end_offset, progress.end_of_batches_without_entries) = (end, 0)
         });
         self.mark_dir_with_latest_generation(partition).await
     }
@@ -170,16 +172,16 @@ impl Store {
         gap: Range<u64>,
         why: DiscardReason,
     ) -> io::Result<()> {
-        let (mut next, physical_end) = self.with_partition_progress(partition, |it| {
-            (gap.start.max(it.start_offset), it.end_including_orphaned_batches())
+        let (mut next, physical_end) = self.with_partition_state(partition, |it| {
+            (gap.start.max(it.start_offset), it.end_including_batches_without_entries())
         });
-        let inline = self.state().inline_batches(partition, next.max(physical_end)..gap.end);
+        let inline = self.state().batches_stored_in_wal(partition, next.max(physical_end)..gap.end);
         if next >= physical_end && inline.is_empty() {
             return Ok(());
         }
         self.flush_partitions(&[partition]).await?;
         // Evicted batches are committed, and stay in the bucket.
-        let bounds = retry(|| self.client.log(partition.id()).bounds())
+        let bounds = retry(|| self.engine_client.log(partition.id()).bounds())
             .await
             .map_err(partition_error(partition))?;
         next = next.max(bounds.local_start);
@@ -188,7 +190,7 @@ impl Store {
             written_range: None,
         };
         while next < physical_end {
-            match self.read_local(partition, next, READ_BYTES).await? {
+            match self.read_local(partition, next, READ_CHUNK_BYTES).await? {
                 ReadOutcome::Batches(batches) => {
                     for (header, body) in batches {
                         let batch = Batch::new(partition, &header);

@@ -27,7 +27,7 @@ use super::peer_batch_fetcher::{PeerBatchFetcher, PeerCopyUnavailable, WAITING_F
 use super::{Store, mark_partition_data_lost};
 use crate::entry::{Batch, PartitionIncarnation, PartitionLogEnd, batch_of};
 
-const READ_BYTES: usize = 1 << 20;
+const READ_CHUNK_BYTES: usize = 1 << 20;
 
 /// The result of comparing a stored batch with the batch that the Raft log has at its offsets.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,7 +38,7 @@ enum BatchMatch {
     /// copy to compare with. That is not conclusive: if a partition has had no append since the
     /// cluster was initialised, the checkpoint's timestamp may come from a recovery instead of from
     /// the batch.
-    DiffersFromCheckpointOnly(PeerCopyUnavailable),
+    TimestampDiffersFromCheckpoint(PeerCopyUnavailable),
     NothingToCompareWith(PeerCopyUnavailable),
 }
 
@@ -48,7 +48,7 @@ pub(super) struct PartitionHistoryCheck<'s> {
     /// For each partition, the batches that the entries describe above its committed offset, in
     /// order.
     batches_in_raft_log: HashMap<PartitionIncarnation, Vec<Batch>>,
-    peer_batches: Mutex<PeerBatchFetcher<'s>>,
+    peer_batch_fetcher: Mutex<PeerBatchFetcher<'s>>,
     /// Whether the operator has run `force-init`, so that the node does not wait for its peers.
     is_force_init: bool,
 }
@@ -58,14 +58,14 @@ impl<'s> PartitionHistoryCheck<'s> {
         let peer_evidence = PeerBatchFetcher::new(store).into();
         let (state, mut entries) = (store.state(), HashMap::<_, Vec<_>>::new());
         for batch in state.entries_by_index.values().filter_map(|slot| batch_of(&slot.entry)) {
-            if batch.base >= state.partitions[&batch.partition].committed_end {
+            if batch.base >= state.partitions[&batch.partition].committed_end_offset {
                 entries.entry(batch.partition).or_default().push(batch.clone());
             }
         }
         PartitionHistoryCheck {
             store,
             batches_in_raft_log: entries,
-            peer_batches: peer_evidence,
+            peer_batch_fetcher: peer_evidence,
             is_force_init,
         }
     }
@@ -83,12 +83,14 @@ impl<'s> PartitionHistoryCheck<'s> {
         let store = self.store;
         // An earlier run has already verified the batches that are visible or evicted.
         let proven = bounds.visible.max(bounds.local_start);
-        let (stale_from, mut end) = (store.first_stale_offset(partition).await?, bounds.end);
+        let (stale_from, mut end) =
+            (store.divergence_offset_if_dir_outdated(partition).await?, bounds.end);
         if let Some(fork) = stale_from {
             end = self.first_unverified_offset(partition, fork.max(proven)..end).await?;
         }
         let last = PartitionLogEnd { offset: end, timestamp: bounds.last_timestamp };
-        let logged = self.logged_batch_at(partition, end.wrapping_sub(1)).map(|it| it.end);
+        let logged =
+            self.batch_in_raft_log_containing(partition, end.wrapping_sub(1)).map(|it| it.end);
         if logged.unwrap_or(self.checkpointed_end(partition)) != last {
             end = self
                 .first_diverging_offset(partition, proven.max(self.start_offset(partition))..end)
@@ -103,7 +105,9 @@ impl<'s> PartitionHistoryCheck<'s> {
             if stale_from.is_none_or(|fork| end < fork) {
                 store.record_new_history_fork(partition, end).await?;
             }
-            store.with_partition_progress(partition, |progress| progress.stored_end = bounds.end);
+            store.with_partition_state(partition, |progress| {
+                progress.stored_end_offset = bounds.end
+            });
             store.truncate_partition(partition, end, DiscardReason::FromAbandonedHistory).await?;
         }
         Ok(())
@@ -127,7 +131,7 @@ impl<'s> PartitionHistoryCheck<'s> {
         let is_sole = self.store.peers.ids().is_empty();
         let (mut next, mut first) = (offsets.start, None);
         while next < offsets.end {
-            let batches = match self.store.read_local(partition, next, READ_BYTES).await? {
+            let batches = match self.store.read_local(partition, next, READ_CHUNK_BYTES).await? {
                 ReadOutcome::Batches(batches) => batches,
                 // Continue after the damage, because a later batch may be the last intact copy.
                 ReadOutcome::MissingUpTo(resume) | ReadOutcome::DeletedBelow(resume) => {
@@ -171,7 +175,7 @@ impl<'s> PartitionHistoryCheck<'s> {
             .and_then(|it| it.last())
             .filter(|_| are_entries_sound);
         let logged = last
-            .map_or(store.with_partition_progress(partition, |it| it.committed_end), |it| {
+            .map_or(store.with_partition_state(partition, |it| it.committed_end_offset), |it| {
                 it.end.offset
             });
         let mut end = offsets.end;
@@ -186,7 +190,7 @@ impl<'s> PartitionHistoryCheck<'s> {
                 // There is nothing to compare the last batch with, and no other sign that it is
                 // stale, so keep it.
                 BatchMatch::NothingToCompareWith(_) if end == offsets.end => break,
-                BatchMatch::DiffersFromCheckpointOnly(PeerCopyUnavailable::Temporary)
+                BatchMatch::TimestampDiffersFromCheckpoint(PeerCopyUnavailable::Temporary)
                 | BatchMatch::NothingToCompareWith(PeerCopyUnavailable::Temporary)
                     if !self.is_force_init =>
                 {
@@ -213,29 +217,33 @@ impl<'s> PartitionHistoryCheck<'s> {
             (Batch::new(partition, header), self.checkpointed_end(partition));
         if end == checkpointed {
             return BatchMatch::Same;
-        } else if let Some(logged) = self.logged_batch_at(partition, end.offset - 1) {
+        } else if let Some(logged) = self.batch_in_raft_log_containing(partition, end.offset - 1) {
             return verdict(logged);
         } else if (base + 1..end.offset).contains(&checkpointed.offset) {
             return BatchMatch::Different;
         }
-        match self.peer_batches.lock().await.committed_batch(partition, base).await {
+        match self.peer_batch_fetcher.lock().await.committed_batch(partition, base).await {
             Ok(committed) => verdict(&committed),
             Err(why) if end.offset == checkpointed.offset => {
-                BatchMatch::DiffersFromCheckpointOnly(why)
+                BatchMatch::TimestampDiffersFromCheckpoint(why)
             }
             Err(why) => BatchMatch::NothingToCompareWith(why),
         }
     }
 
     fn start_offset(&self, partition: PartitionIncarnation) -> u64 {
-        self.store.with_partition_progress(partition, |progress| progress.start_offset)
+        self.store.with_partition_state(partition, |progress| progress.start_offset)
     }
 
     fn checkpointed_end(&self, partition: PartitionIncarnation) -> PartitionLogEnd {
-        self.store.with_partition_progress(partition, |progress| progress.applied_end)
+        self.store.with_partition_state(partition, |progress| progress.applied_end)
     }
 
-    fn logged_batch_at(&self, partition: PartitionIncarnation, offset: u64) -> Option<&Batch> {
+    fn batch_in_raft_log_containing(
+        &self,
+        partition: PartitionIncarnation,
+        offset: u64,
+    ) -> Option<&Batch> {
         let entries = self.batches_in_raft_log.get(&partition)?;
         let at = entries.partition_point(|it| it.end.offset <= offset);
         entries.get(at).filter(|it| it.base <= offset)

@@ -21,7 +21,7 @@ use corelog::{PartitionId, Quarantine, durable};
 
 use super::Store;
 use super::engine_calls::partition_error;
-use super::state::PartitionProgress;
+use super::state::PartitionState;
 use crate::entry::PartitionIncarnation;
 use crate::sync::run_blocking;
 use crate::{DIRECTORY, clock};
@@ -55,7 +55,7 @@ impl HistoryFork {
 }
 
 /// Adds the `latest` fork to the sorted `forks`, and drops the forks that it makes redundant.
-fn merge_latest_fork(forks: &[HistoryFork], latest: HistoryFork) -> Vec<HistoryFork> {
+fn add_fork_and_drop_redundant(forks: &[HistoryFork], latest: HistoryFork) -> Vec<HistoryFork> {
     let mut forks: Vec<_> = forks
         .iter()
         .copied()
@@ -69,7 +69,7 @@ fn merge_latest_fork(forks: &[HistoryFork], latest: HistoryFork) -> Vec<HistoryF
     forks
 }
 
-fn first_stale_offset(forks: &[HistoryFork], generation: u64) -> Option<u64> {
+fn first_divergence_after_generation(forks: &[HistoryFork], generation: u64) -> Option<u64> {
     forks.iter().filter(|it| it.generation > generation).map(|it| it.divergence_offset).min()
 }
 
@@ -122,9 +122,8 @@ impl Store {
         let (dir, mut has_obsolete) = (self.dir.join(FORK_MARKERS_DIR), false);
         for (incarnation, fork) in parse_file_names(&dir, HistoryFork::parse)? {
             match partitions.get(&incarnation) {
-                Some(partition) => self.with_partition_progress(*partition, |progress| {
-                    progress.history_forks.push(fork)
-                }),
+                Some(partition) => self
+                    .with_partition_state(*partition, |progress| progress.history_forks.push(fork)),
                 None => has_obsolete = true,
             }
         }
@@ -139,16 +138,18 @@ impl Store {
 
     /// Returns the offset from which the partition's directory may hold abandoned batches, if its
     /// generation is older than a recorded fork.
-    pub(super) async fn first_stale_offset(
+    pub(super) async fn divergence_offset_if_dir_outdated(
         &self,
         partition: PartitionIncarnation,
     ) -> io::Result<Option<u64>> {
-        let forks =
-            self.with_partition_progress(partition, |progress| progress.history_forks.clone());
+        let forks = self.with_partition_state(partition, |progress| progress.history_forks.clone());
         if forks.is_empty() {
             return Ok(None);
         }
-        Ok(first_stale_offset(&forks, self.partition_dir_generation(partition).await?))
+        Ok(first_divergence_after_generation(
+            &forks,
+            self.partition_dir_generation(partition).await?,
+        ))
     }
 
     /// Records a fork, which marks every copy of the partition's directory as stale from `offset`
@@ -192,9 +193,9 @@ impl Store {
     /// those batches.
     pub(super) async fn lower_divergence_offsets(
         &self,
-        end: impl Fn(&PartitionProgress) -> u64,
+        end: impl Fn(&PartitionState) -> u64,
     ) -> io::Result<()> {
-        let lower = |(partition, progress): (&PartitionIncarnation, &PartitionProgress)| {
+        let lower = |(partition, progress): (&PartitionIncarnation, &PartitionState)| {
             let (latest, offset) = (*progress.history_forks.last()?, end(progress));
             (offset < latest.divergence_offset)
                 .then_some((*partition, HistoryFork { divergence_offset: offset, ..latest }))
@@ -213,10 +214,10 @@ impl Store {
     ) -> io::Result<()> {
         let (dir, old) = (
             self.dir.join(FORK_MARKERS_DIR),
-            self.with_partition_progress(partition, |it| it.history_forks.clone()),
+            self.with_partition_state(partition, |it| it.history_forks.clone()),
         );
         let store = move || {
-            let new = merge_latest_fork(&old, fork);
+            let new = add_fork_and_drop_redundant(&old, fork);
             let path = |fork: &HistoryFork| dir.join(fork.file_name(partition.incarnation()));
             durable::create_dirs(&dir)?;
             for added in new.iter().filter(|it| !old.contains(it)) {
@@ -228,12 +229,12 @@ impl Store {
             Ok(new)
         };
         let forks = run_blocking(store).await.map_err(partition_error(partition))?;
-        self.with_partition_progress(partition, |progress| progress.history_forks = forks);
+        self.with_partition_state(partition, |progress| progress.history_forks = forks);
         Ok(())
     }
 
     fn latest_fork_generation(&self, partition: PartitionIncarnation) -> u64 {
-        self.with_partition_progress(partition, |progress| {
+        self.with_partition_state(partition, |progress| {
             progress.history_forks.last().map_or(0, |it| it.generation)
         })
     }
@@ -266,20 +267,23 @@ mod tests {
     }
 
     #[test]
-    fn compacting_the_fork_list_never_raises_the_first_stale_offset_of_an_old_directory() {
+    fn merging_forks_never_raises_the_offset_from_which_an_old_partition_copy_is_distrusted() {
         let (mut all, mut kept) = (Vec::new(), Vec::new());
         for (generation, offset) in (1..).zip((10..30).chain([25, 40, 5, 6])) {
             all.push(HistoryFork { generation, divergence_offset: offset });
-            kept = merge_latest_fork(&kept, HistoryFork { generation, divergence_offset: offset });
+            kept = add_fork_and_drop_redundant(
+                &kept,
+                HistoryFork { generation, divergence_offset: offset },
+            );
             assert!(kept.len() <= FORKS_PER_PARTITION_MAX);
             for earlier in 0..generation {
                 assert!(
-                    first_stale_offset(&kept, earlier).unwrap()
-                        <= first_stale_offset(&all, earlier).unwrap()
+                    first_divergence_after_generation(&kept, earlier).unwrap()
+                        <= first_divergence_after_generation(&all, earlier).unwrap()
                 );
             }
-            assert_eq!(first_stale_offset(&kept, generation - 1), Some(offset));
-            assert_eq!(first_stale_offset(&kept, generation), None);
+            assert_eq!(first_divergence_after_generation(&kept, generation - 1), Some(offset));
+            assert_eq!(first_divergence_after_generation(&kept, generation), None);
         }
     }
 }

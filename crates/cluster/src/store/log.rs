@@ -60,7 +60,7 @@ impl RaftLogStorage<Types> for Store {
                 entry.log_id
             );
             indexes.push(entry.log_id.index);
-            state.push(EntrySlot { entry, wal_offset: None, is_batch_inline: false });
+            state.push(EntrySlot { entry, wal_offset: None, is_batch_stored_in_wal: false });
         }
         self.write_jobs
             .send(WriteJob { entry_indexes: indexes, callback })
@@ -76,7 +76,7 @@ impl RaftLogStorage<Types> for Store {
         // which must not hold up the heartbeats.
         let end = self.state().last_log_id().map_or(0, |it| it.index);
         self.wait_until_flushed(last.index.min(end)).await;
-        self.state().purge(last);
+        self.state().purge_entries_through(last);
         // Deleting files must not hold up openraft's core.
         let store = self.clone();
         tokio::spawn(async move { store.stop_node_on_error(store.trim_wal().await) });
@@ -94,7 +94,7 @@ impl Store {
         if !self.is_current_incarnation(partition) {
             return Command::Dropped;
         }
-        let tail = state.progress_mut(partition).end_in_raft_log;
+        let tail = state.partition_state_mut(partition).end_in_raft_log;
         let now_us = clock::now_us();
         let timestamp = state
             .clock_bounds
@@ -139,7 +139,7 @@ impl Store {
                 "the node's vote must not decrease"
             );
             let at = wal.add_hard_state(&hard_state, &mut pending).await?;
-            wal.write(&mut pending).await?;
+            wal.submit_buffered_messages(&mut pending).await?;
             pending.wait_for_all(self).await?;
             self.save_identity(|identity| identity.copy_from(&hard_state)).await?;
             self.state().hard_state = hard_state;
@@ -152,9 +152,9 @@ impl Store {
         self.wait_until_all_flushed().await;
         let (mut wal, mut pending) = (self.write_lock.lock().await, PendingCalls::default());
         wal.add_record(&WalRecord::Truncate(from), &mut pending).await?;
-        wal.write(&mut pending).await?;
+        wal.submit_buffered_messages(&mut pending).await?;
         pending.wait_for_all(self).await?;
-        self.state().truncate(from);
+        self.state().truncate_entries_from(from);
         self.flushed_below_index.send_modify(|flushed| *flushed = from.min(*flushed));
         self.truncate_partitions(|progress| progress.end_in_raft_log.offset).await
     }

@@ -23,7 +23,7 @@ impl Store {
     /// Finds the partitions whose stored batches differ from the log's entries, and returns the
     /// lowest index of an entry for such a partition. The lost part of the Raft WAL may have held a
     /// truncation that removed this entry.
-    pub(super) async fn first_entry_of_diverged_partitions(&self) -> io::Result<Option<u64>> {
+    pub(super) async fn lowest_raft_index_of_diverged_partitions(&self) -> io::Result<Option<u64>> {
         let mut spans = std::collections::HashMap::new();
         {
             let state = self.state();
@@ -33,7 +33,7 @@ impl Store {
                 .filter_map(|(at, slot)| Some((*at, batch_of(&slot.entry)?)))
             {
                 if self.is_current_incarnation(batch.partition)
-                    && batch.base < state.partitions[&batch.partition].stored_end
+                    && batch.base < state.partitions[&batch.partition].stored_end_offset
                 {
                     spans.entry(batch.partition).or_insert((index, batch.clone())).1 =
                         batch.clone();
@@ -54,8 +54,9 @@ impl Store {
     pub(crate) async fn clear_lost_entries_flag(&self) -> io::Result<()> {
         let write_guard = self.write_lock.lock().await;
         for partition in self.partitions() {
-            let (stored, unconfirmed_end) = self
-                .with_partition_progress(partition, |it| (it.stored_end, it.orphaned_batches_end));
+            let (stored, unconfirmed_end) = self.with_partition_state(partition, |it| {
+                (it.stored_end_offset, it.end_of_batches_without_entries)
+            });
             if unconfirmed_end > stored {
                 self.truncate_partition(partition, stored, DiscardReason::BeyondRaftLogEnd).await?;
             }
@@ -87,7 +88,7 @@ impl Store {
             .state()
             .entries_by_index
             .values()
-            .filter_map(|it| Some((it.entry.clone(), it.wal_offset?, it.is_batch_inline)))
+            .filter_map(|it| Some((it.entry.clone(), it.wal_offset?, it.is_batch_stored_in_wal)))
             .collect();
         let (mut inline_reader, mut moved) = (InlineBatchReader::default(), Vec::new());
         for (entry, at, is_inline) in written {
@@ -101,7 +102,7 @@ impl Store {
             wal.add_record(&WalRecord::Entry { entry, inline_at, flushed }, &mut pending).await?;
             pending.wait_for_all_if_full(self).await?;
         }
-        wal.write(&mut pending).await?;
+        wal.submit_buffered_messages(&mut pending).await?;
         pending.wait_for_all(self).await?;
         for (index, at) in moved {
             self.state()

@@ -91,7 +91,7 @@ use corelog::streams::Catalog;
 use tokio::sync::{mpsc, watch};
 
 pub(crate) use batch_reads::{ReadOutcome, verified_batches};
-pub(crate) use checkpoint::{COPY_FILE_NAMES as CHECKPOINT_FILES, Checkpoint, Snapshot};
+pub(crate) use checkpoint::{CHECKPOINT_FILE_NAMES as CHECKPOINT_FILES, Checkpoint, Snapshot};
 pub(crate) use data_loss_markers::mark_partition_data_lost;
 pub(crate) use engine_calls::retry;
 pub(crate) use peer_batch_fetcher::WAITING_FOR_PEER_MESSAGE;
@@ -99,8 +99,8 @@ pub(crate) use stored_metadata::StoredClusterMetadata;
 pub(crate) use wal_files::{DIR_NAME as WAL_DIRECTORY, open as open_wal};
 pub(crate) use writer::WAL_BYPASS_BATCH_BYTES_MIN;
 
-use self::state::{PartitionProgress, StoreState};
-use self::wal::Wal;
+use self::state::{PartitionState, StoreState};
+use self::wal::WalWriter;
 use crate::Record;
 use crate::entry::PartitionIncarnation;
 use crate::net::peers::Peers;
@@ -111,7 +111,7 @@ use crate::sync::lock;
 pub(crate) struct Store(Arc<StoreInner>);
 
 pub(crate) struct StoreInner {
-    pub(crate) client: Client,
+    pub(crate) engine_client: Client,
     pub(crate) catalog: Catalog,
     pub(crate) embedder_state: Arc<dyn Record>,
     pub(crate) peers: Peers,
@@ -119,7 +119,7 @@ pub(crate) struct StoreInner {
     state: Mutex<StoreState>,
     /// Held while submitting calls that change the Raft WAL, a partition or the catalog, to keep
     /// them in order. It also owns the Raft WAL's writer.
-    write_lock: tokio::sync::Mutex<Wal>,
+    write_lock: tokio::sync::Mutex<WalWriter>,
     wal_client: Client,
     quarantine: Arc<tokio::sync::Mutex<corelog::Quarantine>>,
     /// Held while the checkpoint file is replaced.
@@ -151,12 +151,12 @@ impl Store {
         (state.hard_state.cluster, state.hard_state.id)
     }
 
-    pub(crate) fn with_partition_progress<T>(
+    pub(crate) fn with_partition_state<T>(
         &self,
         partition: PartitionIncarnation,
-        access: impl FnOnce(&mut PartitionProgress) -> T,
+        access: impl FnOnce(&mut PartitionState) -> T,
     ) -> T {
-        access(self.state().progress_mut(partition))
+        access(self.state().partition_state_mut(partition))
     }
 
     /// Whether the catalog has this incarnation. It is false after a deletion or purge, and until
@@ -179,7 +179,8 @@ impl Store {
     pub(crate) fn partition_log(&self, partition: PartitionIncarnation) -> Option<Log> {
         // The handle is pinned to an incarnation before the check, so a concurrent purge cannot
         // redirect it.
-        Some(self.client.log(partition.id())).filter(|_| self.is_current_incarnation(partition))
+        Some(self.engine_client.log(partition.id()))
+            .filter(|_| self.is_current_incarnation(partition))
     }
 
     /// Returns `result` unchanged. An error also ends this run of the node, because memory and disk

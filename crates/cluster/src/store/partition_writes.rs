@@ -32,7 +32,7 @@ impl Store {
     ) -> bool {
         let state = self.state();
         let lacks_payload =
-            |index: &u64| state.batch(*index).is_some_and(|batch| batch.lacks_payload);
+            |index: &u64| state.batch_of_entry(*index).is_some_and(|batch| batch.lacks_payload);
         state.partitions.get(&partition).is_some_and(|progress| {
             progress.unwritten_batch_entry_indexes.iter().any(lacks_payload)
         })
@@ -49,14 +49,15 @@ impl Store {
         loop {
             let (batch, at) = {
                 let mut state = self.state();
-                let progress = state.progress_mut(partition);
+                let progress = state.partition_state_mut(partition);
                 let Some(index) =
                     progress.unwritten_batch_entry_indexes.pop_front_if(|index| *index <= last)
                 else {
                     break;
                 };
-                let stored = progress.stored_end;
-                let Some(batch) = state.batch(index).filter(|it| it.end.offset > stored) else {
+                let stored = progress.stored_end_offset;
+                let Some(batch) = state.batch_of_entry(index).filter(|it| it.end.offset > stored)
+                else {
                     continue;
                 };
                 (batch.clone(), state.entries_by_index[&index].wal_offset)
@@ -65,7 +66,7 @@ impl Store {
                 resume = batch.end.offset;
                 continue;
             }
-            self.skip_to(partition, resume, pending).await?;
+            self.advance_partition_end_to(partition, resume, pending).await?;
             let body = match batch.body {
                 Some(body) => body,
                 None => {
@@ -80,7 +81,7 @@ impl Store {
             };
             self.store_batch(partition, body, batch.end.offset, Ack::Appended, pending).await;
         }
-        self.skip_to(partition, resume, pending).await
+        self.advance_partition_end_to(partition, resume, pending).await
     }
 
     pub(super) async fn store_batch(
@@ -91,21 +92,24 @@ impl Store {
         ack: Ack,
         pending: &mut PendingCalls,
     ) {
-        let log = self.client.log(partition.id());
+        let log = self.engine_client.log(partition.id());
         pending.submit(Some(partition), || log.append_stamped(body.clone(), ack)).await;
-        let before = std::mem::replace(&mut self.state().progress_mut(partition).stored_end, end);
+        let before = std::mem::replace(
+            &mut self.state().partition_state_mut(partition).stored_end_offset,
+            end,
+        );
         assert!(before < end, "{}: the batch below {end} is stored twice", partition.id());
     }
 
     /// If the partition ends below `offset`, advances it to `offset`. This skips the batches of
     /// entries that came without payload.
-    pub(super) async fn skip_to(
+    pub(super) async fn advance_partition_end_to(
         &self,
         partition: PartitionIncarnation,
         offset: u64,
         pending: &mut PendingCalls,
     ) -> io::Result<()> {
-        if self.state().progress_mut(partition).stored_end >= offset {
+        if self.state().partition_state_mut(partition).stored_end_offset >= offset {
             return Ok(());
         }
         pending.wait_for_all(self).await?;
@@ -123,10 +127,10 @@ impl Store {
         partition: PartitionIncarnation,
         end: u64,
     ) -> io::Result<()> {
-        let stored = self.state().progress_mut(partition).stored_end;
+        let stored = self.state().partition_state_mut(partition).stored_end_offset;
         if stored < end {
             self.mark_missing(partition, stored..end).await?;
-            self.state().progress_mut(partition).stored_end = end;
+            self.state().partition_state_mut(partition).stored_end_offset = end;
         }
         Ok(())
     }
@@ -138,7 +142,7 @@ impl Store {
         partition: PartitionIncarnation,
         offsets: Range<u64>,
     ) -> io::Result<()> {
-        let log = self.client.log(partition.id());
+        let log = self.engine_client.log(partition.id());
         retry(|| log.expect_offsets(offsets.clone())).await.map_err(partition_error(partition))?;
         self.state().missing_messages += offsets.end - offsets.start;
         Ok(())
@@ -150,14 +154,14 @@ impl Store {
         batch: &Batch,
     ) -> io::Result<StoredBatchComparison> {
         let (partition, end) = (batch.partition, batch.end.offset);
-        if self.with_partition_progress(partition, |progress| {
-            progress.end_including_orphaned_batches()
+        if self.with_partition_state(partition, |progress| {
+            progress.end_including_batches_without_entries()
         }) < end
         {
             return Ok(StoredBatchComparison::Different);
         }
         // The stored batch may still be queued for writing.
-        retry(|| self.client.flush(partition.id(), Ack::Written))
+        retry(|| self.engine_client.flush(partition.id(), Ack::Written))
             .await
             .map_err(partition_error(partition))?;
         Ok(match self.read_local(partition, batch.base, 1).await? {
@@ -187,8 +191,8 @@ impl Store {
                 )
                 .await?
             }
-            _ => self.with_partition_progress(batch.partition, |progress| {
-                progress.stored_end = progress.stored_end.max(batch.end.offset)
+            _ => self.with_partition_state(batch.partition, |progress| {
+                progress.stored_end_offset = progress.stored_end_offset.max(batch.end.offset)
             }),
         }
         Ok(comparison)

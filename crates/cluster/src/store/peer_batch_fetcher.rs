@@ -27,7 +27,7 @@ pub(super) struct PeerBatchFetcher<'s> {
     store: &'s Store,
     /// The peers whose request has failed, which are not queried again. The value is true if the
     /// peer refused with [`WAITING_FOR_PEER_MESSAGE`].
-    is_waiting_by_failed_peer: BTreeMap<u64, bool>,
+    failed_peer_awaits_confirmation: BTreeMap<u64, bool>,
     /// The last response, which usually covers the next request too.
     cached_batches: Vec<Batch>,
 }
@@ -41,7 +41,8 @@ impl<'s> PeerBatchFetcher<'s> {
                 EntryPayload::Membership(members) => Some(members),
                 _ => None,
             });
-        let members = logged.unwrap_or(state.applied.last_membership.membership());
+        let members =
+            logged.unwrap_or(state.applied_log_id_and_membership.last_membership.membership());
         let addresses = members.nodes().map(|(id, it)| (*id, &it.peer)).collect();
         store.peers.set_members(
             (state.hard_state.cluster.unwrap_or_default(), state.hard_state.id),
@@ -49,7 +50,7 @@ impl<'s> PeerBatchFetcher<'s> {
         );
         PeerBatchFetcher {
             store,
-            is_waiting_by_failed_peer: BTreeMap::new(),
+            failed_peer_awaits_confirmation: BTreeMap::new(),
             cached_batches: Vec::new(),
         }
     }
@@ -66,7 +67,7 @@ impl<'s> PeerBatchFetcher<'s> {
             return Ok(batch.clone());
         }
         let (mut ids, mut is_behind, mut is_deleted) = (self.store.peers.ids(), false, false);
-        ids.retain(|id| !self.is_waiting_by_failed_peer.contains_key(id));
+        ids.retain(|id| !self.failed_peer_awaits_confirmation.contains_key(id));
         for id in ids {
             match self.store.peers.query(id, &PeerQuery::Committed(partition, offset)).await {
                 Ok((QueryResponse::Batches(bytes), _)) => {
@@ -81,7 +82,7 @@ impl<'s> PeerBatchFetcher<'s> {
                 Ok(_) => is_behind = true,
                 Err(error) => {
                     let is_refusal = error.kind() == io::ErrorKind::PermissionDenied;
-                    self.is_waiting_by_failed_peer.insert(
+                    self.failed_peer_awaits_confirmation.insert(
                         id,
                         is_refusal && error.to_string().contains(WAITING_FOR_PEER_MESSAGE),
                     );
@@ -89,8 +90,8 @@ impl<'s> PeerBatchFetcher<'s> {
             }
         }
         let waiting =
-            self.is_waiting_by_failed_peer.values().filter(|is_waiting| **is_waiting).count();
-        let is_down = waiting < self.is_waiting_by_failed_peer.len();
+            self.failed_peer_awaits_confirmation.values().filter(|is_waiting| **is_waiting).count();
+        let is_down = waiting < self.failed_peer_awaits_confirmation.len();
         // Do not wait for the peers if a majority, including this node, is already waiting for a
         // peer. That would block the cluster for ever.
         let is_majority = 2 * (waiting + 1) > self.store.peers.ids().len() + 1;

@@ -48,7 +48,10 @@ impl RaftLogReader<Types> for Store {
         for (_, slot) in
             self.state().entries_by_index.range(start..).take_while(|(index, _)| **index < end)
         {
-            found.push((slot.entry.clone(), slot.wal_offset.filter(|_| slot.is_batch_inline)));
+            found.push((
+                slot.entry.clone(),
+                slot.wal_offset.filter(|_| slot.is_batch_stored_in_wal),
+            ));
             bytes += estimated_bytes(&slot.entry, true);
             if bytes >= APPEND_REQUEST_TARGET_BYTES {
                 break;
@@ -66,7 +69,7 @@ impl RaftLogReader<Types> for Store {
                         .read_batch(&self.wal_client, at, batch.len as usize)
                         .await
                         .map(Some),
-                    None => self.read_referenced_batch(id, batch).await,
+                    None => self.read_batch_of_entry(id, batch).await,
                 };
                 batch.lacks_payload = matches!(body, Ok(None));
                 batch.body = body.as_ref().ok().cloned().flatten();
@@ -90,7 +93,7 @@ impl RaftLogReader<Types> for Store {
 impl Store {
     /// Reads the batch that the entry `id` refers to, from this node or a peer. `None` means that
     /// the entry is to be sent without payload.
-    async fn read_referenced_batch(&self, id: LogId, batch: &Batch) -> io::Result<Option<Bytes>> {
+    async fn read_batch_of_entry(&self, id: LogId, batch: &Batch) -> io::Result<Option<Bytes>> {
         let began = Instant::now();
         loop {
             match self.read_local(batch.partition, batch.base, 1).await {
@@ -119,7 +122,7 @@ impl Store {
                 // Send the entry without payload. The follower then lacks the batch, like every
                 // other node.
                 if state.level >= FeatureLevel::Two
-                    && id.index >= state.upgrade_entry_index
+                    && id.index >= state.level_upgrade_entry_index
                     && (peer_has_entry || id.index < state.next_to_apply())
                 {
                     return Ok(None);

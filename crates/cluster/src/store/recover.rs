@@ -18,7 +18,7 @@ use super::history_check::PartitionHistoryCheck;
 use super::identity::Identity;
 use super::replay::WalReplay;
 use super::state::{EntrySlot, StoreState};
-use super::wal::{ReplayItem, Wal};
+use super::wal::{ReplayItem, WalWriter};
 use super::{Checkpoint, Store, StoreInner, data_loss_markers, wal_files};
 use crate::entry::{Command, PartitionIncarnation, batch_of};
 use crate::net::peers::Peers;
@@ -58,7 +58,7 @@ impl Store {
         peers: Peers,
         is_force_init: bool,
     ) -> io::Result<Store> {
-        let (checkpoint, mut loss) = match Checkpoint::load(dir) {
+        let (checkpoint, mut loss) = match Checkpoint::load_and_repair_copies(dir) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 (None, Some("the checkpoint is corrupt"))
             }
@@ -67,7 +67,7 @@ impl Store {
         let mut replay = WalReplay::new(
             checkpoint.as_ref().and_then(Checkpoint::last_log_index).map_or(0, |last| last + 1),
         );
-        let writer = Wal::replay(wal_client.clone(), |found| replay.process(found)).await?;
+        let writer = WalWriter::replay(wal_client.clone(), |found| replay.process(found)).await?;
         if wal_files::has_lost_tail(dir, writer.next_offset, replay.next_index())? {
             replay.process(ReplayItem::DamagedUpTo(writer.next_offset));
         }
@@ -88,14 +88,14 @@ impl Store {
         // Ignore the checkpoint of a node without a cluster id. It is left over from an interrupted
         // initialisation.
         if let Some(checkpoint) = checkpoint.filter(|_| is_member) {
-            checkpoint.restore(&mut state);
+            checkpoint.restore_into(&mut state);
             state.last_purged = checkpoint.meta.last_log_id;
             state.checkpoint = Some(Arc::new(checkpoint));
         }
         let (write_jobs, to_write) = mpsc::unbounded_channel();
         let store = Store(Arc::new(StoreInner {
             catalog: client.catalog(),
-            client,
+            engine_client: client,
             embedder_state: record,
             dir: dir.to_owned(),
             state: Mutex::new(state),
@@ -152,7 +152,7 @@ impl Store {
         self.load_forks()?;
         let shortened = self.recover_partitions(is_force_init).await?;
         let contradicted = if self.may_have_lost_entries() {
-            self.first_entry_of_diverged_partitions().await?
+            self.lowest_raft_index_of_diverged_partitions().await?
         } else {
             None
         };
@@ -173,17 +173,17 @@ impl Store {
         for (partition, progress) in
             partitions.iter().filter(|(partition, _)| self.is_current_incarnation(**partition))
         {
-            let allowed = progress.committed_end
-                ..=progress.end_in_raft_log.offset.max(progress.committed_end);
+            let allowed = progress.committed_end_offset
+                ..=progress.end_in_raft_log.offset.max(progress.committed_end_offset);
             assert!(
-                allowed.contains(&progress.stored_end),
+                allowed.contains(&progress.stored_end_offset),
                 "{} does not match the entry log",
                 partition.id()
             );
         }
         for (index, slot) in slots.iter() {
             if let Some(batch) =
-                batch_of(&slot.entry).filter(|it| slot.is_batch_inline || it.lacks_payload)
+                batch_of(&slot.entry).filter(|it| slot.is_batch_stored_in_wal || it.lacks_payload)
             {
                 partitions
                     .entry(batch.partition)
@@ -251,15 +251,15 @@ impl Store {
         let staged = self.state().hard_state.staged.clone();
         for (partition, end) in staged {
             let mut state = self.state();
-            let progress = state.progress_mut(partition);
-            progress.committed_end = progress.committed_end.max(end);
+            let progress = state.partition_state_mut(partition);
+            progress.committed_end_offset = progress.committed_end_offset.max(end);
         }
         let history_check = PartitionHistoryCheck::new(self, is_force_init);
         let recover_one = async |&partition: &PartitionIncarnation| {
-            let (start, committed) = self.with_partition_progress(partition, |progress| {
-                (progress.start_offset, progress.committed_end)
+            let (start, committed) = self.with_partition_state(partition, |progress| {
+                (progress.start_offset, progress.committed_end_offset)
             });
-            let log = self.client.log(partition.id());
+            let log = self.engine_client.log(partition.id());
             history_check
                 .quarantine_diverging_tail(
                     partition,
@@ -270,8 +270,9 @@ impl Store {
                 retry(|| log.set_visible(committed)).await.map_err(partition_error(partition))?;
             // The engine may have stayed open since the previous run. Its visible offset may then
             // be ahead of the checkpoint.
-            self.with_partition_progress(partition, |it| {
-                (it.stored_end, it.committed_end) = (bounds.end, committed.max(bounds.visible))
+            self.with_partition_state(partition, |it| {
+                (it.stored_end_offset, it.committed_end_offset) =
+                    (bounds.end, committed.max(bounds.visible))
             });
             let is_shortened = data_loss_markers::mark_if_committed_batches_lost(
                 &self.dir, partition, bounds.end, committed,
@@ -282,7 +283,7 @@ impl Store {
             io::Result::Ok(is_shortened.then_some(partition))
         };
         let open = async |&partition: &PartitionIncarnation| {
-            retry(|| self.client.log(partition.id()).bounds())
+            retry(|| self.engine_client.log(partition.id()).bounds())
                 .await
                 .map_err(|it| open_error(partition, it))
         };
@@ -313,8 +314,10 @@ impl Store {
             shortened.into_iter().map(|partition| (partition, 0)).collect();
         {
             let state = self.state();
-            for (&index, slot) in
-                state.entries_by_index.range(..next).filter(|(_, slot)| !slot.is_batch_inline)
+            for (&index, slot) in state
+                .entries_by_index
+                .range(..next)
+                .filter(|(_, slot)| !slot.is_batch_stored_in_wal)
             {
                 let Some(batch) = batch_of(&slot.entry)
                     .filter(|it| !it.lacks_payload && self.is_current_incarnation(it.partition))
@@ -322,7 +325,7 @@ impl Store {
                     continue;
                 };
                 let (partition, stored) =
-                    (batch.partition, state.partitions[&batch.partition].stored_end);
+                    (batch.partition, state.partitions[&batch.partition].stored_end_offset);
                 if stored >= batch.end.offset {
                     continue;
                 }
@@ -336,7 +339,7 @@ impl Store {
                     !is_staging
                         || state.entries_by_index.range(index..).any(|(_, it)| is_membership(it))
                 };
-                let uncommitted = state.partitions[&partition].committed_end..=stored;
+                let uncommitted = state.partitions[&partition].committed_end_offset..=stored;
                 if ends.contains_key(&partition)
                     || (index < flushed_below && is_needed())
                     || quarantine
@@ -357,8 +360,8 @@ impl Store {
             // Mark older copies of the partition's directory as stale beyond the end of the Raft
             // log. If the lost volume is mounted again, it may hold batches there that no entry
             // refers to.
-            let logged_end = self.with_partition_progress(partition, |it| {
-                it.end_in_raft_log.offset.max(it.committed_end)
+            let logged_end = self.with_partition_state(partition, |it| {
+                it.end_in_raft_log.offset.max(it.committed_end_offset)
             });
             self.record_new_history_fork(partition, logged_end).await?;
             self.mark_dir_with_latest_generation(partition).await?;

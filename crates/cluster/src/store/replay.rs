@@ -95,7 +95,7 @@ impl WalReplay {
             self.state.push(EntrySlot {
                 entry,
                 wal_offset: Some(inline_at.unwrap_or(at)),
-                is_batch_inline: inline_at.is_some(),
+                is_batch_stored_in_wal: inline_at.is_some(),
             });
         } else {
             self.continuity = EntryContinuity::EntriesMissing;

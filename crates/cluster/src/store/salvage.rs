@@ -30,19 +30,23 @@ impl Store {
         partition: PartitionIncarnation,
         end: u64,
     ) -> io::Result<()> {
-        let (stored, committed) =
-            self.with_partition_progress(partition, |it| (it.stored_end, it.committed_end));
+        let (stored, committed) = self
+            .with_partition_state(partition, |it| (it.stored_end_offset, it.committed_end_offset));
         if stored < end && self.has_quarantine(partition).await {
             // If the node may have lost entries, or holds part of a snapshot, its Raft entries may
             // conflict with the committed batches, so they must not be used to identify quarantined
             // batches.
             let are_entries_unreliable =
                 (self.has_staged_batches() || self.may_have_lost_entries()) && stored < committed;
-            for anchor in
-                self.known_batch_ends(partition, if are_entries_unreliable { 0 } else { u64::MAX })
-            {
+            for anchor in self.batch_ends_known_to_raft(
+                partition,
+                if are_entries_unreliable { 0 } else { u64::MAX },
+            ) {
                 if let Err(error) = self.restore_from_quarantine(partition, anchor, end).await {
-                    events::log_salvage_failed(self.dir.parent().unwrap_or(&self.dir), &error);
+                    events::log_restore_from_quarantine_failed(
+                        self.dir.parent().unwrap_or(&self.dir),
+                        &error,
+                    );
                     break;
                 }
             }
@@ -57,8 +61,9 @@ impl Store {
         anchor: PartitionLogEnd,
         end: u64,
     ) -> io::Result<()> {
-        let (log, stored) =
-            (self.client.log(partition.id()), || self.state().progress_mut(partition).stored_end);
+        let (log, stored) = (self.engine_client.log(partition.id()), || {
+            self.state().partition_state_mut(partition).stored_end_offset
+        });
         let mut next = stored();
         while next < end.min(anchor.offset) {
             let batches = self.read_quarantined(partition, next, anchor).await;
@@ -68,7 +73,7 @@ impl Store {
                     self.extend_with_missing_offsets(partition, header.base_offset).await?;
                     let append = || log.append_stamped(body.clone(), Ack::Appended);
                     retry(append).await.map_err(partition_error(partition))?;
-                    self.state().progress_mut(partition).stored_end =
+                    self.state().partition_state_mut(partition).stored_end_offset =
                         Batch::new(partition, &header).end.offset;
                 }
             }
@@ -94,18 +99,20 @@ impl Store {
             let state = self.state();
             // After a snapshot is installed, the log may still hold uncommitted entries that
             // conflict with it. So trust the entries only if the log contains the last applied one.
-            let last = state.applied.last_log_id?;
+            let last = state.applied_log_id_and_membership.last_log_id?;
             let has_last =
                 state.entries_by_index.get(&last.index).is_some_and(|it| it.entry.log_id == last);
             (
-                state.partitions.get(&partition)?.committed_end,
+                state.partitions.get(&partition)?.committed_end_offset,
                 if has_last { last.index + 1 } else { 0 },
             )
         };
         // The nearest anchor (a batch end that is known to belong to the log) is enough, because a
         // sequence of batches that reaches a later anchor passes through the nearest one.
-        let mut anchor =
-            self.known_batch_ends(partition, applied).into_iter().find(|end| end.offset > offset);
+        let mut anchor = self
+            .batch_ends_known_to_raft(partition, applied)
+            .into_iter()
+            .find(|end| end.offset > offset);
         let mut next = offset;
         while next < anchor.map_or(committed, |it| it.offset) {
             match self.read_local(partition, next, 1).await {
@@ -122,7 +129,7 @@ impl Store {
 
     /// Returns the ends of the batches that the checkpoint, the applied state and the entries below
     /// `index` refer to, in order.
-    fn known_batch_ends(
+    fn batch_ends_known_to_raft(
         &self,
         partition: PartitionIncarnation,
         index: u64,
@@ -155,7 +162,7 @@ impl Store {
     ) -> Batches {
         let anchor = (anchor.offset, anchor.timestamp);
         let read = self.with_quarantine(move |it| {
-            it.read(partition.id(), offset, anchor, events::log_salvage_failed)
+            it.read(partition.id(), offset, anchor, events::log_restore_from_quarantine_failed)
         });
         verified_batches(read.await).collect()
     }

@@ -30,7 +30,7 @@ impl StoreState {
         let ends: HashMap<PartitionIncarnation, PartitionLogEnd> =
             snapshot.partitions.iter().map(|it| (it.0, it.1)).collect();
         for (partition, end) in &ends {
-            self.progress_mut(*partition).snapshot_end = *end;
+            self.partition_state_mut(*partition).end_in_incoming_snapshot = *end;
         }
         let term = snapshot.meta.last_log_id.map(|last| last.leader_id);
         let is_last = |batch: &Batch| ends.get(&batch.partition) == Some(&batch.end);
@@ -47,10 +47,10 @@ impl StoreState {
             else {
                 continue;
             };
-            progress.snapshot_proven_commit_end =
-                progress.snapshot_proven_commit_end.max(batch.end.offset);
-            if is_covered && progress.stored_end >= batch.end.offset {
-                progress.committed_end = progress.committed_end.max(batch.end.offset);
+            progress.committed_end_implied_by_snapshot =
+                progress.committed_end_implied_by_snapshot.max(batch.end.offset);
+            if is_covered && progress.stored_end_offset >= batch.end.offset {
+                progress.committed_end_offset = progress.committed_end_offset.max(batch.end.offset);
             }
         }
     }
@@ -66,14 +66,18 @@ impl Store {
     /// Marks the batches below `gap_end` that are proven to be committed, and copies the small ones
     /// from the Raft WAL into the partition. `next` is the committed batch at `gap_end`. The caller
     /// holds `write_lock`.
-    pub(super) async fn keep_committed_batches_in_gap(
+    pub(super) async fn keep_committed_batches_missing_from_snapshot(
         &self,
         partition: PartitionIncarnation,
         gap_end: u64,
         next: Option<&Batch>,
     ) -> io::Result<()> {
-        let (last, proven, physical_end) = self.with_partition_progress(partition, |it| {
-            (it.snapshot_end, it.snapshot_proven_commit_end, it.end_including_orphaned_batches())
+        let (last, proven, physical_end) = self.with_partition_state(partition, |it| {
+            (
+                it.end_in_incoming_snapshot,
+                it.committed_end_implied_by_snapshot,
+                it.end_including_batches_without_entries(),
+            )
         });
         // Look for the snapshot's last batch in the partition's own data, because this node may
         // have lost the Raft entry for it. If it is there, all earlier batches are committed too.
@@ -82,25 +86,23 @@ impl Store {
                 self.read_local(partition, last.offset - 1, 1).await?
             && Batch::new(partition, &found[0].0).end == last
         {
-            self.with_partition_progress(partition, |progress| {
-                progress.mark_committed_up_to(gap_end)
-            });
+            self.with_partition_state(partition, |progress| progress.mark_committed_up_to(gap_end));
             return Ok(());
         }
         let has_next = next.is_some_and(|batch| self.state().has_entry_for_batch(batch));
         let proven = if has_next { gap_end } else { proven.min(gap_end) };
-        let inline = self.state().inline_batches(partition, physical_end..proven);
+        let inline = self.state().batches_stored_in_wal(partition, physical_end..proven);
         let (mut inline_reader, mut pending) =
             (InlineBatchReader::default(), PendingCalls::default());
         for (batch, at) in inline {
             let body = inline_reader.read_batch(&self.wal_client, at, batch.len as usize).await?;
-            self.skip_to(partition, batch.base, &mut pending).await?;
+            self.advance_partition_end_to(partition, batch.base, &mut pending).await?;
             self.store_batch(partition, body, batch.end.offset, Ack::Appended, &mut pending).await;
             pending.wait_for_all_if_full(self).await?;
         }
         pending.wait_for_all(self).await?;
-        self.with_partition_progress(partition, |progress| {
-            progress.mark_committed_up_to(proven.min(progress.stored_end))
+        self.with_partition_state(partition, |progress| {
+            progress.mark_committed_up_to(proven.min(progress.stored_end_offset))
         });
         Ok(())
     }

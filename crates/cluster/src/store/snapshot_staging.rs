@@ -59,41 +59,44 @@ impl Store {
         self.stop_node_on_error(imported.map_err(io::Error::other))?;
         self.state().infer_committed_batches_from_snapshot(snapshot);
         self.stop_node_on_error(
-            self.lower_divergence_offsets(|progress| progress.committed_end).await,
+            self.lower_divergence_offsets(|progress| progress.committed_end_offset).await,
         )?;
         drop(write_guard);
         let mut state = self.state();
         Ok(snapshot
             .partitions
             .iter()
-            .map(|(partition, ..)| state.progress_mut(*partition).committed_end)
+            .map(|(partition, ..)| state.partition_state_mut(*partition).committed_end_offset)
             .collect())
     }
 
     /// Records that the sender has deleted the batches below `start`, which is not beyond the
     /// snapshot's end.
-    pub(crate) fn stage_start_offset(&self, partition: PartitionIncarnation, start: u64) {
-        self.with_partition_progress(partition, |progress| {
+    pub(crate) fn record_sender_start_offset(&self, partition: PartitionIncarnation, start: u64) {
+        self.with_partition_state(partition, |progress| {
             progress.start_offset = progress.start_offset.max(start)
         });
     }
 
     /// Frees space before the rest of `snapshot` arrives: deletes the batches below its start
     /// offsets, and lets tiering evict segments.
-    pub(crate) async fn stage_deletions(&self, snapshot: &Checkpoint) -> io::Result<()> {
+    pub(crate) async fn delete_below_snapshot_start_offsets(
+        &self,
+        snapshot: &Checkpoint,
+    ) -> io::Result<()> {
         self.sync_staged_batches().await?;
         let (_write_guard, mut pending) = (self.write_lock.lock().await, PendingCalls::default());
         let delete = async {
             for &(partition, start) in snapshot.starts.iter().flatten() {
-                let (committed, physical_end) = self.with_partition_progress(partition, |it| {
-                    (it.committed_end, it.end_including_orphaned_batches())
+                let (committed, physical_end) = self.with_partition_state(partition, |it| {
+                    (it.committed_end_offset, it.end_including_batches_without_entries())
                 });
                 // Local batches that are not visible yet and extend beyond the start offset may
                 // belong to the log, so keep them.
                 let start = if physical_end > start { start.min(committed) } else { start };
                 if self.is_current_incarnation(partition) {
-                    self.stage_start_offset(partition, start);
-                    self.advance_over_gap(partition, start, None).await?;
+                    self.record_sender_start_offset(partition, start);
+                    self.skip_offsets_missing_from_snapshot(partition, start, None).await?;
                     self.raise_start_offsets(&[(partition, start)], &mut pending).await?;
                 }
             }
@@ -128,8 +131,11 @@ impl Store {
     ) -> io::Result<()> {
         let batch =
             Batch::new(partition, &BatchHeader::parse(&body).map_err(partition_error(partition))?);
-        let (base, end, committed) =
-            (batch.base, batch.end.offset, self.state().progress_mut(partition).committed_end);
+        let (base, end, committed) = (
+            batch.base,
+            batch.end.offset,
+            self.state().partition_state_mut(partition).committed_end_offset,
+        );
         if end <= committed {
             return Ok(());
         }
@@ -138,21 +144,21 @@ impl Store {
             && self.compare_with_stored(&batch).await? != StoredBatchComparison::Same
         {
             pending.wait_for_all(self).await?;
-            self.advance_over_gap(partition, base, Some(&batch)).await?;
+            self.skip_offsets_missing_from_snapshot(partition, base, Some(&batch)).await?;
         }
         if base
-            < self.with_partition_progress(partition, |progress| {
-                progress.end_including_orphaned_batches()
+            < self.with_partition_state(partition, |progress| {
+                progress.end_including_batches_without_entries()
             })
         {
             self.truncate_if_stored_batch_differs(&batch).await?;
         }
-        if self.state().progress_mut(partition).stored_end < end {
+        if self.state().partition_state_mut(partition).stored_end_offset < end {
             self.store_batch(partition, body, end, Ack::Appended, pending).await;
         }
         let mut state = self.state();
-        let progress = state.progress_mut(partition);
-        (progress.committed_end, progress.needs_flush) = (end, true);
+        let progress = state.partition_state_mut(partition);
+        (progress.committed_end_offset, progress.needs_flush) = (end, true);
         Ok(())
     }
 
@@ -161,17 +167,17 @@ impl Store {
     ///
     /// Skipped offsets above the partition's start offset are marked for repair from the peers,
     /// unless this node has batches for them that are proven to be committed.
-    async fn advance_over_gap(
+    async fn skip_offsets_missing_from_snapshot(
         &self,
         partition: PartitionIncarnation,
         offset: u64,
         next: Option<&Batch>,
     ) -> io::Result<()> {
-        let start = self.with_partition_progress(partition, |progress| progress.start_offset);
+        let start = self.with_partition_state(partition, |progress| progress.start_offset);
         let committed =
-            || self.with_partition_progress(partition, |progress| progress.committed_end);
+            || self.with_partition_state(partition, |progress| progress.committed_end_offset);
         if offset > committed().max(start) {
-            self.keep_committed_batches_in_gap(partition, offset, next).await?;
+            self.keep_committed_batches_missing_from_snapshot(partition, offset, next).await?;
         }
         if offset > committed() {
             self.truncate_partition(
@@ -188,16 +194,16 @@ impl Store {
             self.reset_partition(partition, start.min(offset)).await?;
         }
         self.extend_with_missing_offsets(partition, offset).await?;
-        self.state().progress_mut(partition).committed_end = offset;
+        self.state().partition_state_mut(partition).committed_end_offset = offset;
         Ok(())
     }
 
     /// Makes the staged batches durable and then visible, so that tiering can free disk space.
     pub(crate) async fn sync_staged_batches(&self) -> io::Result<()> {
         let ahead =
-            |(partition, progress): (&PartitionIncarnation, &super::state::PartitionProgress)| {
-                (progress.committed_end > progress.applied_end.offset)
-                    .then_some((*partition, progress.committed_end))
+            |(partition, progress): (&PartitionIncarnation, &super::state::PartitionState)| {
+                (progress.committed_end_offset > progress.applied_end.offset)
+                    .then_some((*partition, progress.committed_end_offset))
             };
         let staged: Vec<_> = self.state().partitions.iter().filter_map(ahead).collect();
         let partitions: Vec<_> = staged.iter().map(|(partition, _)| *partition).collect();
@@ -210,7 +216,7 @@ impl Store {
             staged.into_iter().filter(|(partition, _)| self.is_current_incarnation(*partition))
         {
             pending
-                .submit(Some(partition), || self.client.log(partition.id()).set_visible(end))
+                .submit(Some(partition), || self.engine_client.log(partition.id()).set_visible(end))
                 .await;
             self.stop_node_on_error(pending.wait_for_all_if_full(self).await)?;
         }
@@ -227,14 +233,14 @@ impl Store {
                 .iter()
                 .filter(|(partition, ..)| self.is_current_incarnation(*partition))
             {
-                self.advance_over_gap(*partition, end.offset, None).await?;
+                self.skip_offsets_missing_from_snapshot(*partition, end.offset, None).await?;
             }
             let has_last = {
                 let state = self.state();
                 let found =
                     snapshot.last_log_index().and_then(|index| state.entries_by_index.get(&index));
                 found.map(|slot| slot.entry.log_id) == snapshot.meta.last_log_id
-                    || state.applied.last_log_id >= snapshot.meta.last_log_id
+                    || state.applied_log_id_and_membership.last_log_id >= snapshot.meta.last_log_id
             };
             // If the log lacks the snapshot's last entry, the batches beyond the snapshot belong to
             // conflicting entries, so truncate them.
@@ -260,10 +266,10 @@ impl Store {
         {
             let mut state = self.state();
             assert!(
-                state.applied.last_log_id <= snapshot.meta.last_log_id,
+                state.applied_log_id_and_membership.last_log_id <= snapshot.meta.last_log_id,
                 "the snapshot is older than the applied state"
             );
-            snapshot.restore(&mut state);
+            snapshot.restore_into(&mut state);
             (state.resync_consumer_offsets_at_index, state.snapshots_installed) =
                 (Some(0), state.snapshots_installed + 1);
         }

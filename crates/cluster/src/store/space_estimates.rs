@@ -53,8 +53,9 @@ impl Store {
         let _write_guard = self.write_lock.lock().await;
         let is_stored = self.is_current_incarnation(batch.partition)
             && (batch.end.offset
-                <= self
-                    .with_partition_progress(batch.partition, |progress| progress.committed_end)
+                <= self.with_partition_state(batch.partition, |progress| {
+                    progress.committed_end_offset
+                })
                 || self.compare_with_stored(batch).await? == StoredBatchComparison::Same);
         Ok(if is_stored { 0 } else { u64::from(batch.len) })
     }

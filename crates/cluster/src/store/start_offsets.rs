@@ -40,7 +40,7 @@ impl Store {
             }
         }
         plans.retain(|(partition, plan)| {
-            let progress = state.progress_mut(*partition);
+            let progress = state.partition_state_mut(*partition);
             let stored = progress
                 .consumer_offsets
                 .iter()
@@ -82,7 +82,7 @@ impl Store {
     ) -> io::Result<()> {
         for &(partition, start) in starts {
             let Some(log) = self.partition_log(partition) else { continue };
-            let start = self.with_partition_progress(partition, |progress| {
+            let start = self.with_partition_state(partition, |progress| {
                 progress.start_offset =
                     progress.start_offset.max(start.min(progress.applied_end.offset));
                 progress.start_offset
@@ -94,7 +94,7 @@ impl Store {
     }
 
     /// Returns the stored range of each partition that has ever had messages.
-    pub(crate) async fn stored_ranges(&self) -> io::Result<Vec<StoredOffsetRange>> {
+    pub(crate) async fn stored_offset_ranges(&self) -> io::Result<Vec<StoredOffsetRange>> {
         let find = async |&partition: &PartitionIncarnation| {
             let Some(log) = self.partition_log(partition) else { return Ok(None) };
             let bounds = match retry(|| log.bounds()).await {
@@ -102,7 +102,7 @@ impl Store {
                 bounds => bounds.map_err(partition_error(partition))?,
             };
             let committed_start =
-                self.with_partition_progress(partition, |progress| progress.start_offset);
+                self.with_partition_state(partition, |progress| progress.start_offset);
             io::Result::Ok(Some(StoredOffsetRange {
                 partition,
                 committed_start,
@@ -111,7 +111,7 @@ impl Store {
         };
         let (mut ranges, mut partitions) = (Vec::new(), self.partitions());
         partitions.retain(|partition| {
-            self.with_partition_progress(*partition, |progress| progress.stored_end > 0)
+            self.with_partition_state(*partition, |progress| progress.stored_end_offset > 0)
         });
         for partitions in partitions.chunks(256) {
             ranges.extend(try_join_all(partitions.iter().map(&find)).await?.into_iter().flatten());
@@ -122,12 +122,12 @@ impl Store {
     /// Returns the start offsets to commit when the cluster enters feature level 2, the first level
     /// that stores them. `others` are the ranges that the peers store. Messages that some nodes
     /// have deleted locally stay in the partition if another node still holds them.
-    pub(crate) async fn initial_start_offsets(
+    pub(crate) async fn start_offsets_for_level_upgrade(
         &self,
         others: &[StoredOffsetRange],
     ) -> io::Result<StartOffsets> {
         let mut all: HashMap<PartitionIncarnation, StoredOffsetRange> =
-            self.stored_ranges().await?.into_iter().map(|it| (it.partition, it)).collect();
+            self.stored_offset_ranges().await?.into_iter().map(|it| (it.partition, it)).collect();
         for other in others {
             let Some(own) = all.get_mut(&other.partition) else { continue };
             own.committed_start = own.committed_start.max(other.committed_start);
@@ -144,7 +144,7 @@ impl Store {
     /// start offset. It does nothing until the entries that may have trimmed them are applied.
     pub(crate) async fn request_repair_of_missing_prefixes(&self) -> io::Result<()> {
         let is_due = |state: &StoreState| {
-            state.needs_missing_prefix_check
+            state.may_lack_oldest_messages
                 && state.level >= FeatureLevel::Two
                 && state.resync_consumer_offsets_at_index.is_none()
                 && !state.hard_state.is_suspect
@@ -153,13 +153,14 @@ impl Store {
             return Ok(());
         }
         let _write_guard = self.write_lock.lock().await;
-        for StoredOffsetRange { partition, committed_start, stored } in self.stored_ranges().await?
+        for StoredOffsetRange { partition, committed_start, stored } in
+            self.stored_offset_ranges().await?
         {
             if stored.start > committed_start {
                 self.mark_missing(partition, committed_start..stored.start).await?;
             }
         }
-        self.state().needs_missing_prefix_check = false;
+        self.state().may_lack_oldest_messages = false;
         Ok(())
     }
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Checkpoint;
 use super::history_forks::HistoryFork;
-use crate::clock::ClockBounds;
+use crate::clock::MajorityClockBounds;
 use crate::entry::{
     Batch, Command, Consumer, Entry, FeatureLevel, LogId, PartitionIncarnation, PartitionLogEnd,
     SnapshotMeta, Vote, batch_of, batch_of_mut, estimated_bytes,
@@ -50,28 +50,28 @@ pub(crate) struct EntrySlot {
     /// written.
     pub(super) wal_offset: Option<u64>,
     /// Whether the entry's batch is stored in the Raft WAL too, at `wal_offset`.
-    pub(super) is_batch_inline: bool,
+    pub(super) is_batch_stored_in_wal: bool,
 }
 
 /// The replication state of one incarnation of a partition.
 #[derive(Default)]
-pub(crate) struct PartitionProgress {
+pub(crate) struct PartitionState {
     /// The partition's end once all entries in the log are applied.
     pub(super) end_in_raft_log: PartitionLogEnd,
     pub(super) applied_end: PartitionLogEnd,
     /// The partition's end offset once the engine calls in flight have completed.
-    pub(super) stored_end: u64,
+    pub(super) stored_end_offset: u64,
     /// The partition's batches below this offset are committed, even if the log's entries disagree.
-    pub(crate) committed_end: u64,
+    pub(crate) committed_end_offset: u64,
     /// The committed start offset. At feature level 1 it is not persisted.
     pub(crate) start_offset: u64,
-    /// The batches from `stored_end` up to this offset are in the partition, but their Raft entries
+    /// The batches from `stored_end_offset` up to this offset are in the partition, but their Raft entries
     /// were lost. They are kept until they can be compared with the leader's.
-    pub(super) orphaned_batches_end: u64,
+    pub(super) end_of_batches_without_entries: u64,
     /// The partition's end in the latest snapshot that has begun to arrive.
-    pub(super) snapshot_end: PartitionLogEnd,
+    pub(super) end_in_incoming_snapshot: PartitionLogEnd,
     /// A snapshot has proved that the entries for the batches below this offset are committed.
-    pub(super) snapshot_proven_commit_end: u64,
+    pub(super) committed_end_implied_by_snapshot: u64,
     /// The indexes of entries whose batches may not be in the partition yet.
     pub(super) unwritten_batch_entry_indexes: VecDeque<u64>,
     /// Whether the partition has applied batches that no checkpoint has flushed.
@@ -82,17 +82,17 @@ pub(crate) struct PartitionProgress {
     pub(crate) consumer_offsets: BTreeMap<Consumer, u64>,
 }
 
-impl PartitionProgress {
+impl PartitionState {
     /// Records that the partition holds committed batches up to `end`.
     pub(super) fn mark_committed_up_to(&mut self, end: u64) {
-        (self.committed_end, self.stored_end) =
-            (self.committed_end.max(end), self.stored_end.max(end));
+        (self.committed_end_offset, self.stored_end_offset) =
+            (self.committed_end_offset.max(end), self.stored_end_offset.max(end));
         self.needs_flush = true;
     }
 
     /// Returns the partition's end, including the batches that have lost their entries.
-    pub(crate) fn end_including_orphaned_batches(&self) -> u64 {
-        self.stored_end.max(self.orphaned_batches_end)
+    pub(crate) fn end_including_batches_without_entries(&self) -> u64 {
+        self.stored_end_offset.max(self.end_of_batches_without_entries)
     }
 }
 
@@ -101,9 +101,9 @@ pub(crate) struct StoreState {
     pub(crate) hard_state: HardState,
     pub(crate) entries_by_index: BTreeMap<u64, EntrySlot>,
     pub(crate) last_purged: Option<LogId>,
-    pub(crate) partitions: HashMap<PartitionIncarnation, PartitionProgress>,
+    pub(crate) partitions: HashMap<PartitionIncarnation, PartitionState>,
     /// The log id of the last applied entry, and the last applied membership.
-    pub(crate) applied: SnapshotMeta,
+    pub(crate) applied_log_id_and_membership: SnapshotMeta,
     /// The index of the last entry that this run has finished applying. It is set before the
     /// proposers are notified.
     pub(crate) last_fully_applied_index: u64,
@@ -126,11 +126,11 @@ pub(crate) struct StoreState {
     pub(crate) snapshots_installed: u64,
     pub(crate) level: FeatureLevel,
     /// The index of the entry that raised the feature level, if it was applied in this run.
-    pub(super) upgrade_entry_index: u64,
+    pub(super) level_upgrade_entry_index: u64,
     /// No entry from this index on changes the catalog.
     pub(super) index_after_last_catalog_change: u64,
     /// Whether a partition's first stored offset may be above its committed start offset.
-    pub(crate) needs_missing_prefix_check: bool,
+    pub(crate) may_lack_oldest_messages: bool,
     /// The engine's last count of the messages to verify or copy from the peers, plus the messages
     /// that were marked as missing after that count.
     pub(crate) missing_messages: u64,
@@ -140,7 +140,7 @@ pub(crate) struct StoreState {
     /// and gets a snapshot instead.
     pub(crate) purge_overdue_below_index: u64,
     /// The bounds on the timestamps that this node assigns to batches.
-    pub(crate) clock_bounds: Option<ClockBounds>,
+    pub(crate) clock_bounds: Option<MajorityClockBounds>,
     /// How long it took to store the last vote.
     pub(crate) vote_save_time: Duration,
     /// The number of completed engine calls that were made to apply entries.
@@ -151,20 +151,20 @@ pub(crate) struct StoreState {
 }
 
 impl StoreState {
-    pub(super) fn progress_mut(
+    pub(super) fn partition_state_mut(
         &mut self,
         partition: PartitionIncarnation,
-    ) -> &mut PartitionProgress {
+    ) -> &mut PartitionState {
         self.partitions.entry(partition).or_default()
     }
 
-    pub(super) fn batch(&self, index: u64) -> Option<&Batch> {
+    pub(super) fn batch_of_entry(&self, index: u64) -> Option<&Batch> {
         batch_of(&self.entries_by_index.get(&index)?.entry)
     }
 
     /// Returns the batches of `partition` that are stored in the Raft WAL and overlap `offsets`,
     /// each with its offset in the Raft WAL.
-    pub(super) fn inline_batches(
+    pub(super) fn batches_stored_in_wal(
         &self,
         partition: PartitionIncarnation,
         offsets: Range<u64>,
@@ -176,7 +176,7 @@ impl StoreState {
         let find = |slot: &EntrySlot| {
             let batch =
                 batch_of(&slot.entry).filter(|it| it.partition == partition && overlaps(it))?;
-            Some((batch.clone(), slot.wal_offset.filter(|_| slot.is_batch_inline)?))
+            Some((batch.clone(), slot.wal_offset.filter(|_| slot.is_batch_stored_in_wal)?))
         };
         self.entries_by_index.values().filter_map(find).collect()
     }
@@ -190,7 +190,7 @@ impl StoreState {
     }
 
     pub(crate) fn next_to_apply(&self) -> u64 {
-        self.applied.last_log_id.map_or(0, |last| last.index + 1)
+        self.applied_log_id_and_membership.last_log_id.map_or(0, |last| last.index + 1)
     }
 
     pub(super) fn next_index(&self) -> u64 {
@@ -209,15 +209,16 @@ impl StoreState {
             .entries_by_index
             .range(self.next_to_apply()..)
             .filter_map(|it| batch_of(&it.1.entry));
-        let stored =
-            |partition| self.partitions.get(&partition).map_or(0, |progress| progress.stored_end);
+        let stored = |partition| {
+            self.partitions.get(&partition).map_or(0, |progress| progress.stored_end_offset)
+        };
         let pending = batches.filter(|it| !it.lacks_payload && it.base >= stored(it.partition));
         pending.map(|it| u64::from(it.len)).sum()
     }
 
     pub(super) fn push(&mut self, slot: EntrySlot) {
         if let Some(batch) = batch_of(&slot.entry) {
-            self.progress_mut(batch.partition).end_in_raft_log = batch.end;
+            self.partition_state_mut(batch.partition).end_in_raft_log = batch.end;
             self.cached_batch_bytes += batch.body.as_ref().map_or(0, Bytes::len);
         }
         if matches!(slot.entry.payload, EntryPayload::Normal(Command::Catalog(_))) {
@@ -230,7 +231,7 @@ impl StoreState {
     }
 
     /// Drops the entries from `index` on.
-    pub(super) fn truncate(&mut self, index: u64) {
+    pub(super) fn truncate_entries_from(&mut self, index: u64) {
         let dropped = self.entries_by_index.split_off(&index);
         assert!(
             index > self.last_fully_applied_index || self.last_fully_applied_index == 0,
@@ -244,7 +245,7 @@ impl StoreState {
     }
 
     /// Drops the entries up to `last`.
-    pub(super) fn purge(&mut self, last: LogId) {
+    pub(super) fn purge_entries_through(&mut self, last: LogId) {
         let kept = self.entries_by_index.split_off(&(last.index + 1));
         let dropped = std::mem::replace(&mut self.entries_by_index, kept);
         self.subtract_cached_bytes(&dropped);

@@ -15,7 +15,7 @@ use tokio::sync::MutexGuard;
 
 use super::checkpoint::PendingCheckpoint;
 use super::engine_calls::{PendingCalls, partition_error, retry};
-use super::wal::Wal;
+use super::wal::WalWriter;
 use super::{Checkpoint, Snapshot, Store};
 use crate::entry::{
     ApplyOutcome, Command, Entry, FeatureLevel, LogId, PartitionIncarnation, SnapshotMeta, Types,
@@ -34,7 +34,8 @@ impl RaftStateMachine<Types> for Store {
     type SnapshotBuilder = PendingCheckpoint;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembershipOf<Types>)> {
-        let SnapshotMeta { last_log_id, last_membership } = self.state().applied.clone();
+        let SnapshotMeta { last_log_id, last_membership } =
+            self.state().applied_log_id_and_membership.clone();
         Ok((last_log_id, last_membership))
     }
 
@@ -92,7 +93,7 @@ impl Store {
                     let apply = || self.catalog.apply(entry.log_id.index, rows.to_vec());
                     (write_guard, applied) = self.change_catalog(write_guard, apply).await;
                     match applied {
-                        Err(ChangeError::Outdated) => ApplyOutcome::Outdated,
+                        Err(ChangeError::Outdated) => ApplyOutcome::BasedOnOutdatedState,
                         applied => {
                             applied.map(|()| ApplyOutcome::Done).map_err(io::Error::other)?
                         }
@@ -102,7 +103,8 @@ impl Store {
                     self.apply_entry(entry, responder.is_some(), &mut touched, &mut pending).await?
                 }
             });
-            let before = self.state().applied.last_log_id.replace(entry.log_id);
+            let before =
+                self.state().applied_log_id_and_membership.last_log_id.replace(entry.log_id);
             assert!(before < Some(entry.log_id), "{} is applied out of order", entry.log_id);
         }
         self.make_applied_batches_visible(&mut touched, &mut pending).await?;
@@ -120,9 +122,9 @@ impl Store {
     /// so that appends and votes can proceed.
     pub(super) async fn change_catalog<'s, F>(
         &'s self,
-        mut write_guard: MutexGuard<'s, Wal>,
+        mut write_guard: MutexGuard<'s, WalWriter>,
         change: impl Fn() -> F,
-    ) -> (MutexGuard<'s, Wal>, Result<(), ChangeError>)
+    ) -> (MutexGuard<'s, WalWriter>, Result<(), ChangeError>)
     where
         F: IntoFuture<Output = Result<(), ChangeError>>,
     {
@@ -139,11 +141,11 @@ impl Store {
         }
     }
 
-    /// Applies one entry. `is_own` means that this node proposed the entry during its current run.
+    /// Applies one entry. `is_own_proposal` means that this node proposed the entry during its current run.
     async fn apply_entry(
         &self,
         entry: &Entry,
-        is_own: bool,
+        is_own_proposal: bool,
         touched: &mut LastEntryIndexByPartition,
         pending: &mut PendingCalls,
     ) -> io::Result<ApplyOutcome> {
@@ -153,7 +155,7 @@ impl Store {
             EntryPayload::Blank => return Ok(ApplyOutcome::Done),
             EntryPayload::Membership(members) => {
                 let members = StoredMembershipOf::<Types>::new(Some(entry.log_id), members.clone());
-                self.state().applied.last_membership = members;
+                self.state().applied_log_id_and_membership.last_membership = members;
                 return Ok(ApplyOutcome::Done);
             }
         };
@@ -164,7 +166,7 @@ impl Store {
                     "entry {index} is applied before it is flushed"
                 );
                 let before = std::mem::replace(
-                    &mut self.state().progress_mut(batch.partition).applied_end,
+                    &mut self.state().partition_state_mut(batch.partition).applied_end,
                     batch.end,
                 );
                 if !self.is_current_incarnation(batch.partition) {
@@ -177,7 +179,7 @@ impl Store {
                     batch.partition.id()
                 );
                 touched.insert(batch.partition, index);
-                return Ok(ApplyOutcome::Stored(batch.base));
+                return Ok(ApplyOutcome::StoredAtOffset(batch.base));
             }
             Command::Dropped => return Ok(ApplyOutcome::Discarded),
             Command::Send(_) | Command::Delete(..) | Command::Catalog(_) => {
@@ -186,14 +188,16 @@ impl Store {
             Command::Offsets(offsets) => {
                 let mut state = self.state();
                 for &(partition, consumer, offset) in offsets {
-                    let stored = &mut state.progress_mut(partition).consumer_offsets;
+                    let stored = &mut state.partition_state_mut(partition).consumer_offsets;
                     match offset {
                         Some(offset) => stored.insert(consumer, offset),
                         None => stored.remove(&consumer),
                     };
                     // Skip this node's own proposals. Its engine stored the offset before it was
                     // proposed, and may have a later one by now.
-                    state.stale_consumer_offsets.extend((!is_own).then_some((partition, consumer)));
+                    state
+                        .stale_consumer_offsets
+                        .extend((!is_own_proposal).then_some((partition, consumer)));
                 }
             }
             Command::Trim(partition, _) if !self.is_current_incarnation(*partition) => {
@@ -206,11 +210,11 @@ impl Store {
             Command::Upgrade(starts) => {
                 self.raise_start_offsets(starts, pending).await?;
                 let mut state = self.state();
-                (state.level, state.upgrade_entry_index, state.needs_missing_prefix_check) =
+                (state.level, state.level_upgrade_entry_index, state.may_lack_oldest_messages) =
                     (FeatureLevel::Two, index, true);
             }
             Command::Record(base, _) if *base != self.state().versioned_embedder_state.0 => {
-                return Ok(ApplyOutcome::Outdated);
+                return Ok(ApplyOutcome::BasedOnOutdatedState);
             }
             Command::Record(_, bytes) if index < self.state().embedder_state_version_at_startup => {
                 self.state().versioned_embedder_state = (index, bytes.clone());
@@ -229,23 +233,23 @@ impl Store {
     ) -> io::Result<()> {
         for (partition, index) in std::mem::take(touched) {
             let (log, end) = (
-                self.client.log(partition.id()),
-                self.state().progress_mut(partition).applied_end.offset,
+                self.engine_client.log(partition.id()),
+                self.state().partition_state_mut(partition).applied_end.offset,
             );
             // Raise the visible offset before appending, because only visible batches may use the
             // journal.
             pending.submit(Some(partition), || log.set_visible(end)).await;
             self.append_pending_batches(partition, index, pending).await?;
             let mut state = self.state();
-            let progress = state.progress_mut(partition);
-            if progress.stored_end < end {
+            let progress = state.partition_state_mut(partition);
+            if progress.stored_end_offset < end {
                 return Err(partition_error(partition)(format!(
                     "it ends at {}, below the applied {end}",
-                    progress.stored_end
+                    progress.stored_end_offset
                 )));
             }
-            (progress.committed_end, progress.needs_flush) =
-                (progress.committed_end.max(end), true);
+            (progress.committed_end_offset, progress.needs_flush) =
+                (progress.committed_end_offset.max(end), true);
         }
         Ok(())
     }

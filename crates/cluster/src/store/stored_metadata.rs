@@ -9,7 +9,7 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 
 use super::identity::Identity;
-use super::wal::{ReplayItem, Wal, WalRecord};
+use super::wal::{ReplayItem, WalRecord, WalWriter};
 use super::{Checkpoint, open_wal};
 use crate::entry::Command;
 use crate::{Addresses, Options};
@@ -30,7 +30,8 @@ impl StoredClusterMetadata {
     /// Loads the metadata as of the last checkpoint. Returns `None` unless the cluster's directory
     /// `dir` has a member's identity and a checkpoint. Blocks.
     pub(crate) fn load_from_checkpoint(dir: &Path) -> Option<StoredClusterMetadata> {
-        let (identity, checkpoint) = (Identity::load(dir)?, Checkpoint::load(dir).ok()??);
+        let (identity, checkpoint) =
+            (Identity::load(dir)?, Checkpoint::load_and_repair_copies(dir).ok()??);
         let members = checkpoint.meta.last_membership.nodes();
         Some(StoredClusterMetadata {
             node_id: identity.id,
@@ -60,6 +61,6 @@ impl StoredClusterMetadata {
                 _ => {}
             }
         };
-        Wal::replay(wal.client(), add).await.map(drop)
+        WalWriter::replay(wal.client(), add).await.map(drop)
     }
 }

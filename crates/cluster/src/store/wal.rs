@@ -1,6 +1,6 @@
 //! The Raft WAL, also called the entry log: the Raft log on disk, stored as the only partition of a
 //! separate small engine. Records are only appended, and each is one message. A batch that is
-//! stored inline in the WAL precedes its entry, in messages with the id [`RAW_CHUNK_MESSAGE_ID`].
+//! stored inline in the WAL precedes its entry, in messages with the id [`PADDING_OR_BATCH_CHUNK_MESSAGE_ID`].
 
 use std::io;
 
@@ -17,7 +17,7 @@ use crate::{clock, codec};
 pub(super) const WAL_PARTITION: PartitionId = PartitionId::new(0, 0, 0);
 /// The id of a message that holds padding or a chunk of an inline batch. Every other message's id
 /// is the version of its record.
-const RAW_CHUNK_MESSAGE_ID: u128 = u128::MAX;
+const PADDING_OR_BATCH_CHUNK_MESSAGE_ID: u128 = u128::MAX;
 pub(super) const MIB: usize = 1 << 20;
 pub(super) const SEGMENT_BYTES: usize = 32 * MIB;
 
@@ -54,7 +54,7 @@ impl WalRecord {
     /// an inline batch.
     pub(super) fn decode(id: u128, payload: &[u8]) -> io::Result<Option<WalRecord>> {
         match id {
-            RAW_CHUNK_MESSAGE_ID => Ok(None),
+            PADDING_OR_BATCH_CHUNK_MESSAGE_ID => Ok(None),
             _ if id <= FeatureLevel::HIGHEST as u128 => {
                 codec::decode("the entry log", payload).map(Some)
             }
@@ -73,7 +73,7 @@ pub(super) enum ReplayItem {
 }
 
 /// The writer of the Raft WAL.
-pub(super) struct Wal {
+pub(super) struct WalWriter {
     client: Client,
     batch: BatchBuilder,
     /// The offset of the next message.
@@ -82,13 +82,13 @@ pub(super) struct Wal {
     last_timestamp: u64,
 }
 
-impl Wal {
+impl WalWriter {
     /// Passes the log's contents to `visit`, in order, and returns a writer that appends after
     /// them.
     pub(super) async fn replay(
         client: Client,
         mut visit: impl FnMut(ReplayItem),
-    ) -> io::Result<Wal> {
+    ) -> io::Result<WalWriter> {
         let bounds =
             retry(|| client.log(WAL_PARTITION).bounds()).await.map_err(io::Error::other)?;
         retry(|| client.flush(WAL_PARTITION, Ack::Durable)).await.map_err(io::Error::other)?;
@@ -111,7 +111,7 @@ impl Wal {
                 }
             }
         }
-        Ok(Wal {
+        Ok(WalWriter {
             client,
             batch: BatchBuilder::new(),
             next_offset,
@@ -127,7 +127,7 @@ impl Wal {
     ) -> io::Result<u64> {
         let at = self.next_offset;
         for chunk in body.chunks(4 * MIB) {
-            self.add_message(RAW_CHUNK_MESSAGE_ID, chunk, pending).await?;
+            self.add_message(PADDING_OR_BATCH_CHUNK_MESSAGE_ID, chunk, pending).await?;
         }
         Ok(at)
     }
@@ -165,9 +165,9 @@ impl Wal {
     ) -> io::Result<()> {
         let padding = vec![0xff; MIB];
         for _ in 0..SEGMENT_BYTES / MIB {
-            self.add_message(RAW_CHUNK_MESSAGE_ID, &padding, pending).await?;
+            self.add_message(PADDING_OR_BATCH_CHUNK_MESSAGE_ID, &padding, pending).await?;
         }
-        self.write(pending).await
+        self.submit_buffered_messages(pending).await
     }
 
     async fn add_message(
@@ -177,7 +177,7 @@ impl Wal {
         pending: &mut PendingCalls,
     ) -> io::Result<()> {
         if self.batch.batch_length() + bytes.len() > MIB {
-            self.write(pending).await?;
+            self.submit_buffered_messages(pending).await?;
         }
         self.batch.push(Message::new(bytes).id(id)).map_err(io::Error::other)?;
         self.next_offset += 1;
@@ -188,7 +188,10 @@ impl Wal {
     ///
     /// The batch is written with an explicit offset. Otherwise it could get the offsets of an
     /// earlier batch that the engine has refused, as on a full disk.
-    pub(super) async fn write(&mut self, pending: &mut PendingCalls) -> io::Result<()> {
+    pub(super) async fn submit_buffered_messages(
+        &mut self,
+        pending: &mut PendingCalls,
+    ) -> io::Result<()> {
         if self.batch.message_count() > 0 {
             let base = self.next_offset - u64::from(self.batch.message_count());
             let mut batch = self.batch.finish().map_err(io::Error::other)?;

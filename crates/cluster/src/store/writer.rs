@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use super::Store;
 use super::engine_calls::{PendingCalls, partition_error};
 use super::partition_writes::StoredBatchComparison;
-use super::wal::{Wal, WalRecord};
+use super::wal::{WalRecord, WalWriter};
 use crate::entry::{Batch, Types, batch_of, estimated_bytes};
 
 /// A batch of at least this many bytes is written only to its partition, and its entry refers to
@@ -44,7 +44,7 @@ impl Store {
                 for index in group.iter().flat_map(|job| &job.entry_indexes) {
                     self.write_entry(&mut wal, *index, &mut pending).await?;
                 }
-                wal.write(&mut pending).await?;
+                wal.submit_buffered_messages(&mut pending).await?;
                 permit.send((group, pending));
             }
             Ok(())
@@ -80,7 +80,7 @@ impl Store {
 
     async fn write_entry(
         &self,
-        wal: &mut Wal,
+        wal: &mut WalWriter,
         index: u64,
         pending: &mut PendingCalls,
     ) -> io::Result<()> {
@@ -93,7 +93,7 @@ impl Store {
             && !self.try_write_directly_to_partition(batch, pending).await?
         {
             self.state()
-                .progress_mut(batch.partition)
+                .partition_state_mut(batch.partition)
                 .unwritten_batch_entry_indexes
                 .push_back(index);
             if let Some(body) = &batch.body {
@@ -110,7 +110,7 @@ impl Store {
         state.wal_bytes_since_checkpoint += bytes;
         let slot =
             state.entries_by_index.get_mut(&index).expect("an entry stays until it is flushed");
-        (slot.wal_offset, slot.is_batch_inline) =
+        (slot.wal_offset, slot.is_batch_stored_in_wal) =
             (Some(inline_at.unwrap_or(at)), inline_at.is_some());
         Ok(())
     }
@@ -129,8 +129,8 @@ impl Store {
         batch: &Batch,
         pending: &mut PendingCalls,
     ) -> io::Result<bool> {
-        let unconfirmed = self.with_partition_progress(batch.partition, |progress| {
-            progress.stored_end..progress.orphaned_batches_end
+        let unconfirmed = self.with_partition_state(batch.partition, |progress| {
+            progress.stored_end_offset..progress.end_of_batches_without_entries
         });
         if unconfirmed.contains(&batch.base)
             && self.is_current_incarnation(batch.partition)
@@ -144,10 +144,10 @@ impl Store {
         };
         let partition = batch.partition;
         self.append_pending_batches(partition, u64::MAX, pending).await?;
-        let stored = self.state().progress_mut(partition).stored_end;
+        let stored = self.state().partition_state_mut(partition).stored_end_offset;
         if stored >= batch.end.offset {
             pending
-                .submit(Some(partition), || self.client.flush(partition.id(), Ack::Durable))
+                .submit(Some(partition), || self.engine_client.flush(partition.id(), Ack::Durable))
                 .await;
         } else {
             self.store_batch(partition, body, batch.end.offset, Ack::Durable, pending).await;

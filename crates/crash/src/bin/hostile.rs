@@ -40,7 +40,7 @@ struct Args {
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    runtime::choose(args.runtime);
+    runtime::set_for_process(args.runtime);
     if args.journal {
         damage_events::install_subscriber();
     }

@@ -72,18 +72,18 @@ struct ConditionalAppendArgs {
 fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|word| word == "once") {
         let args = ConditionalAppendArgs::parse_from(std::env::args_os().skip(1));
-        runtime::choose(args.runtime);
+        runtime::set_for_process(args.runtime);
         let result = args.once.run().inspect_err(|error| eprintln!("corelog-kill: {error}"));
         return ExitCode::from(u8::from(result.is_err()));
     }
     if std::env::args_os().nth(1).is_some_and(|word| word == "life") {
         let args = WriterArgs::parse_from(std::env::args_os().skip(1));
-        runtime::choose(Some(args.runtime));
+        runtime::set_for_process(Some(args.runtime));
         args.life.run();
         return ExitCode::SUCCESS;
     }
     let args = Args::parse();
-    runtime::choose(args.runtime);
+    runtime::set_for_process(args.runtime);
     if args.journal {
         damage_events::install_subscriber();
     }

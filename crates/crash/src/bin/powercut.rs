@@ -102,7 +102,7 @@ struct CampaignArgs {
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    runtime::choose(args.runtime);
+    runtime::set_for_process(args.runtime);
     let done = match args.what {
         PowerCutCommand::Run(run) => run_campaign(run),
         PowerCutCommand::Replay { dir, work } => replay_saved_image(&dir, &work),
@@ -180,8 +180,8 @@ fn run_campaign(run: CampaignArgs) -> Result<(), RoundError> {
             saved_failures_dir: keep,
             fs,
             empty_fs_image: pristine,
-            cuts_per_recording: cuts,
-            ignored_flushes,
+            power_cuts_per_recorded_run: cuts,
+            flushes_ignored_before_cut: ignored_flushes,
             uses_journal: journal,
         };
         harnesses.push((harness, PowerCutStats::default(), replica::ReplicaStats::default()));

@@ -88,7 +88,7 @@ type Error = Box<dyn std::error::Error>;
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    runtime::choose(args.runtime);
+    runtime::set_for_process(args.runtime);
     let done = match &args.child {
         Some(ChildCommand::Write { dir, ending }) => {
             write_reference_dir(dir, (*ending).into(), args.journal).map(|()| true)

@@ -29,7 +29,7 @@ pub use snapshot::read_snapshot;
 pub(crate) use text_format::{format_snapshot, parse_snapshot};
 
 /// The id of the operator's stream.
-pub const OPERATOR_STREAM_ID: u32 = 1;
+pub const ADMIN_WORKLOAD_STREAM_ID: u32 = 1;
 /// The maximum number of topics in the stream at any time.
 const MAX_TOPICS: u32 = 4;
 /// The maximum number of partitions in a topic at any time.
@@ -39,7 +39,7 @@ const CONSUMER_COUNT: u32 = 2;
 
 /// An operation that the operator performs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Change {
+pub enum AdminChange {
     /// Creates a topic with the lowest free id.
     CreateTopic {
         /// The id that the topic must get.
@@ -146,10 +146,10 @@ pub struct BatchLocation {
     pub time: u64,
 }
 
-impl Change {
+impl AdminChange {
     /// Whether this changes the catalog. Such a change is always durable once acknowledged.
     pub fn is_catalog_change(&self) -> bool {
-        !matches!(self, Change::StoreOffset { .. } | Change::Trim { .. })
+        !matches!(self, AdminChange::StoreOffset { .. } | AdminChange::Trim { .. })
     }
 }
 

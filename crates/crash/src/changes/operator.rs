@@ -13,8 +13,8 @@ use corelog_io::sim::Rng;
 
 use super::snapshot::check_not_served;
 use super::{
-    CONSUMER_COUNT, Change, MAX_PARTITIONS, MAX_TOPICS, OPERATOR_STREAM_ID, consumer_key,
-    topic_name,
+    ADMIN_WORKLOAD_STREAM_ID, AdminChange, CONSUMER_COUNT, MAX_PARTITIONS, MAX_TOPICS,
+    consumer_key, topic_name,
 };
 use crate::batch_generator::{BatchGenerator, BatchKey};
 use crate::ledger::Event;
@@ -32,7 +32,7 @@ pub struct SimulatedOperator<'a> {
     random: Rng,
     /// The number of batches submitted in this run, which is also the next batch's sequence number.
     batches_submitted: u32,
-    names_generated: u32,
+    topic_names_generated: u32,
     /// The number of bytes that the operator may still append.
     append_budget_bytes: u64,
 }
@@ -62,7 +62,7 @@ impl<'a> SimulatedOperator<'a> {
             run_number,
             random,
             batches_submitted: 0,
-            names_generated: 0,
+            topic_names_generated: 0,
             append_budget_bytes: remaining_bytes,
         }
     }
@@ -91,7 +91,7 @@ impl<'a> SimulatedOperator<'a> {
     /// already.
     fn ensure_stream(&mut self) -> Result<(), StopReason> {
         let catalog = self.client.catalog();
-        while catalog.stream(OPERATOR_STREAM_ID).is_none() {
+        while catalog.stream(ADMIN_WORKLOAD_STREAM_ID).is_none() {
             let id = catalog.streams().len();
             match catalog.create_stream(&format!("stream {id}")).wait() {
                 Ok(_) | Err(ChangeError::Busy) => {}
@@ -102,7 +102,7 @@ impl<'a> SimulatedOperator<'a> {
     }
 
     fn perform_random_operation(&mut self) -> Result<(), StopReason> {
-        let topics = self.client.catalog().topics(OPERATOR_STREAM_ID).unwrap_or_default();
+        let topics = self.client.catalog().topics(ADMIN_WORKLOAD_STREAM_ID).unwrap_or_default();
         let with_logs: Vec<&TopicInfo> =
             topics.iter().filter(|t| !t.partitions.is_empty()).collect();
         let draw = self.random.below(32);
@@ -112,19 +112,19 @@ impl<'a> SimulatedOperator<'a> {
         let any = &topics[self.random.below(topics.len() as u64) as usize];
         let (topic, count) = (any.id, any.partitions.len() as u32);
         match draw {
-            0 => self.change_catalog(Change::DeleteTopic { topic }),
+            0 => self.change_catalog(AdminChange::DeleteTopic { topic }),
             1 => {
                 let name = self.next_topic_name_suffix();
-                self.change_catalog(Change::RenameTopic { topic, name })
+                self.change_catalog(AdminChange::RenameTopic { topic, name })
             }
-            2 => self.change_catalog(Change::PurgeTopic { topic }),
+            2 => self.change_catalog(AdminChange::PurgeTopic { topic }),
             3 if count < MAX_PARTITIONS => {
                 let count = self.random.between(1, u64::from(MAX_PARTITIONS - count)) as u32;
-                self.change_catalog(Change::AddPartitions { topic, count })
+                self.change_catalog(AdminChange::AddPartitions { topic, count })
             }
             4 if count > 0 => {
                 let count = self.random.between(1, u64::from(count)) as u32;
-                self.change_catalog(Change::RemovePartitions { topic, count })
+                self.change_catalog(AdminChange::RemovePartitions { topic, count })
             }
             _ if with_logs.is_empty() => self.create_topic(&topics),
             _ => {
@@ -137,7 +137,7 @@ impl<'a> SimulatedOperator<'a> {
                 };
                 let one = with_logs[pick(&mut self.random, with_logs.len())];
                 let partition = pick(&mut self.random, one.partitions.len()) as u32;
-                let partition = PartitionId::new(OPERATOR_STREAM_ID, one.id, partition);
+                let partition = PartitionId::new(ADMIN_WORKLOAD_STREAM_ID, one.id, partition);
                 match draw {
                     5..=9 => self.trim(partition),
                     10..=19 => self.store_offset(partition),
@@ -148,8 +148,8 @@ impl<'a> SimulatedOperator<'a> {
     }
 
     fn next_topic_name_suffix(&mut self) -> u64 {
-        self.names_generated += 1;
-        u64::from(self.run_number) << 32 | u64::from(self.names_generated)
+        self.topic_names_generated += 1;
+        u64::from(self.run_number) << 32 | u64::from(self.topic_names_generated)
     }
 
     fn create_topic(&mut self, topics: &[TopicInfo]) -> Result<(), StopReason> {
@@ -161,55 +161,56 @@ impl<'a> SimulatedOperator<'a> {
         let name = self.next_topic_name_suffix();
         let partitions = self.random.below(u64::from(MAX_PARTITIONS)) as u32;
         let enforce_fsync = self.random.once_in(2);
-        self.change_catalog(Change::CreateTopic { topic, name, partitions, enforce_fsync })
+        self.change_catalog(AdminChange::CreateTopic { topic, name, partitions, enforce_fsync })
     }
 
     /// Changes the catalog, and checks that the change took effect.
-    fn change_catalog(&mut self, change: Change) -> Result<(), StopReason> {
-        Event::ChangeRequested(change.clone()).print();
+    fn change_catalog(&mut self, change: AdminChange) -> Result<(), StopReason> {
+        Event::AdminChangeRequested(change.clone()).print();
         while let Err(error) = self.request_change(&change) {
             match error {
                 ChangeError::Busy => thread::sleep(BUSY_RETRY_DELAY),
                 error => return Err(stop_reason(error)),
             }
         }
-        Event::ChangeAcked { change: change.clone(), start_offset_after_trim: 0 }.print();
+        Event::AdminChangeAcked { change: change.clone(), start_offset_after_trim: 0 }.print();
         self.check_applied(&change)
             .map_err(|what| StopReason::Violation(format!("after {change}: {what}")))
     }
 
-    fn request_change(&self, change: &Change) -> Result<(), ChangeError> {
+    fn request_change(&self, change: &AdminChange) -> Result<(), ChangeError> {
         let catalog = self.client.catalog();
         match *change {
-            Change::CreateTopic { topic, name, partitions, enforce_fsync } => {
+            AdminChange::CreateTopic { topic, name, partitions, enforce_fsync } => {
                 let config = TopicConfig {
                     partitions,
                     enforce_fsync,
                     segment_bytes: 1 << 20,
                     ..TopicConfig::default()
                 };
-                let ids =
-                    catalog.create_topic(OPERATOR_STREAM_ID, &topic_name(name), config).wait()?;
-                assert_eq!(ids, (OPERATOR_STREAM_ID, topic), "the lowest free id");
+                let ids = catalog
+                    .create_topic(ADMIN_WORKLOAD_STREAM_ID, &topic_name(name), config)
+                    .wait()?;
+                assert_eq!(ids, (ADMIN_WORKLOAD_STREAM_ID, topic), "the lowest free id");
             }
-            Change::RenameTopic { topic, name } => {
+            AdminChange::RenameTopic { topic, name } => {
                 let nothing = OptionsBuilder::new();
                 let (name, patch) = (topic_name(name), nothing.block());
-                catalog.update_topic(OPERATOR_STREAM_ID, topic, &name, &patch).wait()?;
+                catalog.update_topic(ADMIN_WORKLOAD_STREAM_ID, topic, &name, &patch).wait()?;
             }
-            Change::PurgeTopic { topic } => {
-                catalog.purge_topic(OPERATOR_STREAM_ID, topic).wait()?
+            AdminChange::PurgeTopic { topic } => {
+                catalog.purge_topic(ADMIN_WORKLOAD_STREAM_ID, topic).wait()?
             }
-            Change::DeleteTopic { topic } => {
-                catalog.delete_topic(OPERATOR_STREAM_ID, topic).wait()?
+            AdminChange::DeleteTopic { topic } => {
+                catalog.delete_topic(ADMIN_WORKLOAD_STREAM_ID, topic).wait()?
             }
-            Change::AddPartitions { topic, count } => {
-                catalog.add_partitions(OPERATOR_STREAM_ID, topic, count).wait()?;
+            AdminChange::AddPartitions { topic, count } => {
+                catalog.add_partitions(ADMIN_WORKLOAD_STREAM_ID, topic, count).wait()?;
             }
-            Change::RemovePartitions { topic, count } => {
-                catalog.remove_partitions(OPERATOR_STREAM_ID, topic, count).wait()?;
+            AdminChange::RemovePartitions { topic, count } => {
+                catalog.remove_partitions(ADMIN_WORKLOAD_STREAM_ID, topic, count).wait()?;
             }
-            Change::StoreOffset { .. } | Change::Trim { .. } => {
+            AdminChange::StoreOffset { .. } | AdminChange::Trim { .. } => {
                 unreachable!("not a catalog change")
             }
         }
@@ -217,16 +218,16 @@ impl<'a> SimulatedOperator<'a> {
     }
 
     /// Checks that an acknowledged change is visible to later calls.
-    fn check_applied(&self, change: &Change) -> Result<(), String> {
+    fn check_applied(&self, change: &AdminChange) -> Result<(), String> {
         match *change {
-            Change::CreateTopic { topic, .. } | Change::PurgeTopic { topic } => {
+            AdminChange::CreateTopic { topic, .. } | AdminChange::PurgeTopic { topic } => {
                 let info = self
                     .client
                     .catalog()
-                    .topic(OPERATOR_STREAM_ID, topic)
+                    .topic(ADMIN_WORKLOAD_STREAM_ID, topic)
                     .ok_or("it does not exist")?;
                 for partition in 0..info.partitions.len() as u32 {
-                    let id = PartitionId::new(OPERATOR_STREAM_ID, topic, partition);
+                    let id = PartitionId::new(ADMIN_WORKLOAD_STREAM_ID, topic, partition);
                     match self.client.watermarks_blocking(id) {
                         Ok(marks) if (marks.start(), marks.appended()) == (0, 0) => {}
                         Err(corelog::error::PollError::Closed) => {}
@@ -235,19 +236,19 @@ impl<'a> SimulatedOperator<'a> {
                 }
                 Ok(())
             }
-            Change::DeleteTopic { topic } => {
+            AdminChange::DeleteTopic { topic } => {
                 let all = (0..MAX_PARTITIONS)
-                    .map(|number| PartitionId::new(OPERATOR_STREAM_ID, topic, number));
+                    .map(|number| PartitionId::new(ADMIN_WORKLOAD_STREAM_ID, topic, number));
                 all.into_iter().try_for_each(|id| check_not_served(self.client, id))
             }
-            Change::RemovePartitions { topic, .. } => {
+            AdminChange::RemovePartitions { topic, .. } => {
                 let info = self
                     .client
                     .catalog()
-                    .topic(OPERATOR_STREAM_ID, topic)
+                    .topic(ADMIN_WORKLOAD_STREAM_ID, topic)
                     .ok_or("it does not exist")?;
                 let gone =
-                    PartitionId::new(OPERATOR_STREAM_ID, topic, info.partitions.len() as u32);
+                    PartitionId::new(ADMIN_WORKLOAD_STREAM_ID, topic, info.partitions.len() as u32);
                 check_not_served(self.client, gone)
             }
             _ => Ok(()),
@@ -264,7 +265,7 @@ impl<'a> SimulatedOperator<'a> {
             };
             (self.append_budget_bytes, self.batches_submitted) = (rest, self.batches_submitted + 1);
             let level = self.random.pick(&[Ack::Appended, Ack::Written, Ack::Durable]);
-            Event::Submitted { partition, key, level }.print();
+            Event::AppendSubmitted { partition, key, level }.print();
             let appended = loop {
                 match self.client.append_blocking(partition, batch.clone(), level) {
                     Ok(appended) => break appended,
@@ -275,7 +276,7 @@ impl<'a> SimulatedOperator<'a> {
                     }
                 }
             };
-            Event::Acked { partition, key, level, appended }.print();
+            Event::AppendAcked { partition, key, level, appended }.print();
         }
         Ok(())
     }
@@ -287,7 +288,7 @@ impl<'a> SimulatedOperator<'a> {
             Err(error) => return Err(StopReason::Violation(format!("{partition}: {error}"))),
         };
         // Only store offsets of messages that a poll could have served.
-        let info = self.client.catalog().topic(OPERATOR_STREAM_ID, partition.topic);
+        let info = self.client.catalog().topic(ADMIN_WORKLOAD_STREAM_ID, partition.topic);
         let sync = info.is_some_and(|topic| topic.options.config().enforce_fsync);
         let end = if sync { marks.durable() } else { marks.appended() };
         let consumer_id = self.random.below(u64::from(CONSUMER_COUNT)) as u32;
@@ -301,8 +302,8 @@ impl<'a> SimulatedOperator<'a> {
         if offset.is_none() && !matches!(stored(), Ok(Some(_))) {
             return Ok(());
         }
-        let change = Change::StoreOffset { partition, consumer_id, offset, level };
-        Event::ChangeRequested(change.clone()).print();
+        let change = AdminChange::StoreOffset { partition, consumer_id, offset, level };
+        Event::AdminChangeRequested(change.clone()).print();
         loop {
             let call = match offset {
                 Some(offset) => {
@@ -320,14 +321,14 @@ impl<'a> SimulatedOperator<'a> {
                 Err(error) => return Err(StopReason::Violation(format!("{change}: {error}"))),
             }
         }
-        Event::ChangeAcked { change, start_offset_after_trim: 0 }.print();
+        Event::AdminChangeAcked { change, start_offset_after_trim: 0 }.print();
         Ok(())
     }
 
     fn trim(&mut self, partition: PartitionId) -> Result<(), StopReason> {
         let count = self.random.between(1, 3) as u32;
-        let change = Change::Trim { partition, count };
-        Event::ChangeRequested(change.clone()).print();
+        let change = AdminChange::Trim { partition, count };
+        Event::AdminChangeRequested(change.clone()).print();
         let start = loop {
             match self.client.delete_segments(partition, count).wait() {
                 Ok(trimmed) => break trimmed.start,
@@ -341,7 +342,7 @@ impl<'a> SimulatedOperator<'a> {
                 Err(error) => return Err(StopReason::Violation(format!("{change}: {error}"))),
             }
         };
-        Event::ChangeAcked { change, start_offset_after_trim: start }.print();
+        Event::AdminChangeAcked { change, start_offset_after_trim: start }.print();
         Ok(())
     }
 }

@@ -4,7 +4,7 @@ use corelog::error::PollError;
 use corelog::{Client, PartitionId, Poll};
 
 use super::{
-    BatchLocation, CONSUMER_COUNT, MAX_PARTITIONS, MAX_TOPICS, OPERATOR_STREAM_ID,
+    ADMIN_WORKLOAD_STREAM_ID, BatchLocation, CONSUMER_COUNT, MAX_PARTITIONS, MAX_TOPICS,
     PartitionSnapshot, StreamSnapshot, TopicSnapshot, consumer_key,
 };
 use crate::batch_generator::BatchGenerator;
@@ -18,13 +18,13 @@ const MAX_POLL_BYTES: usize = 1 << 20;
 /// A description of a state that no sequence of changes could produce.
 pub fn read_snapshot(client: &Client, generator: BatchGenerator) -> Result<StreamSnapshot, String> {
     let mut snapshot = StreamSnapshot::default();
-    let topics = client.catalog().topics(OPERATOR_STREAM_ID).unwrap_or_default();
+    let topics = client.catalog().topics(ADMIN_WORKLOAD_STREAM_ID).unwrap_or_default();
     for topic in &topics {
         let number = topic.name.strip_prefix("name ").and_then(|number| number.parse().ok());
         let name = number.ok_or_else(|| format!("a topic is named {:?}", topic.name))?;
         let count = topic.partitions.len() as u32;
-        let ids =
-            (0..count).map(|partition| PartitionId::new(OPERATOR_STREAM_ID, topic.id, partition));
+        let ids = (0..count)
+            .map(|partition| PartitionId::new(ADMIN_WORKLOAD_STREAM_ID, topic.id, partition));
         let partitions =
             ids.map(|id| read_partition(client, generator, id)).collect::<Result<_, _>>()?;
         let enforce_fsync = topic.options.config().enforce_fsync;
@@ -35,7 +35,7 @@ pub fn read_snapshot(client: &Client, generator: BatchGenerator) -> Result<Strea
     for topic in 0..=MAX_TOPICS {
         let count = snapshot.topics.get(&topic).map_or(0, |found| found.partitions.len() as u32);
         for partition in count..=count.max(MAX_PARTITIONS) {
-            check_not_served(client, PartitionId::new(OPERATOR_STREAM_ID, topic, partition))?;
+            check_not_served(client, PartitionId::new(ADMIN_WORKLOAD_STREAM_ID, topic, partition))?;
         }
     }
     Ok(snapshot)

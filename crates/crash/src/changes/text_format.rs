@@ -3,61 +3,66 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::{BatchLocation, Change, PartitionSnapshot, StreamSnapshot, TopicSnapshot};
+use super::{AdminChange, BatchLocation, PartitionSnapshot, StreamSnapshot, TopicSnapshot};
 use crate::batch_generator::BatchKey;
 use crate::ledger::{level_name, parse_ack_level, parse_partition_id, partition_name};
 
-impl fmt::Display for Change {
+impl fmt::Display for AdminChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Change::CreateTopic { topic, name, partitions, enforce_fsync } => {
+            AdminChange::CreateTopic { topic, name, partitions, enforce_fsync } => {
                 write!(f, "create {topic} {name} {partitions} {enforce_fsync}")
             }
-            Change::RenameTopic { topic, name } => write!(f, "rename {topic} {name}"),
-            Change::PurgeTopic { topic } => write!(f, "purge {topic}"),
-            Change::DeleteTopic { topic } => write!(f, "delete {topic}"),
-            Change::AddPartitions { topic, count } => write!(f, "add {topic} {count}"),
-            Change::RemovePartitions { topic, count } => write!(f, "remove {topic} {count}"),
-            Change::StoreOffset { partition, consumer_id, offset, level } => {
+            AdminChange::RenameTopic { topic, name } => write!(f, "rename {topic} {name}"),
+            AdminChange::PurgeTopic { topic } => write!(f, "purge {topic}"),
+            AdminChange::DeleteTopic { topic } => write!(f, "delete {topic}"),
+            AdminChange::AddPartitions { topic, count } => write!(f, "add {topic} {count}"),
+            AdminChange::RemovePartitions { topic, count } => write!(f, "remove {topic} {count}"),
+            AdminChange::StoreOffset { partition, consumer_id, offset, level } => {
                 let (partition, level) = (partition_name(partition), level_name(*level));
                 match offset {
                     Some(offset) => write!(f, "store {partition} {consumer_id} {level} {offset}"),
                     None => write!(f, "forget {partition} {consumer_id} {level}"),
                 }
             }
-            Change::Trim { partition, count } => {
+            AdminChange::Trim { partition, count } => {
                 write!(f, "trim {} {count}", partition_name(partition))
             }
         }
     }
 }
 
-impl Change {
+impl AdminChange {
     /// Parses the `Display` format. Returns `None` for invalid input.
-    pub(crate) fn parse<'a>(words: &mut impl Iterator<Item = &'a str>) -> Option<Change> {
+    pub(crate) fn parse<'a>(words: &mut impl Iterator<Item = &'a str>) -> Option<AdminChange> {
         let verb = words.next()?;
         Some(match verb {
-            "create" => Change::CreateTopic {
+            "create" => AdminChange::CreateTopic {
                 topic: parse_next(words)?,
                 name: parse_next(words)?,
                 partitions: parse_next(words)?,
                 enforce_fsync: parse_next(words)?,
             },
-            "rename" => Change::RenameTopic { topic: parse_next(words)?, name: parse_next(words)? },
-            "purge" => Change::PurgeTopic { topic: parse_next(words)? },
-            "delete" => Change::DeleteTopic { topic: parse_next(words)? },
-            "add" => Change::AddPartitions { topic: parse_next(words)?, count: parse_next(words)? },
-            "remove" => {
-                Change::RemovePartitions { topic: parse_next(words)?, count: parse_next(words)? }
+            "rename" => {
+                AdminChange::RenameTopic { topic: parse_next(words)?, name: parse_next(words)? }
             }
+            "purge" => AdminChange::PurgeTopic { topic: parse_next(words)? },
+            "delete" => AdminChange::DeleteTopic { topic: parse_next(words)? },
+            "add" => {
+                AdminChange::AddPartitions { topic: parse_next(words)?, count: parse_next(words)? }
+            }
+            "remove" => AdminChange::RemovePartitions {
+                topic: parse_next(words)?,
+                count: parse_next(words)?,
+            },
             "store" | "forget" => {
                 let (partition, consumer_id) =
                     (parse_partition_id(words.next()?)?, parse_next(words)?);
                 let level = parse_ack_level(words.next()?)?;
                 let offset = if verb == "store" { Some(parse_next(words)?) } else { None };
-                Change::StoreOffset { partition, consumer_id, offset, level }
+                AdminChange::StoreOffset { partition, consumer_id, offset, level }
             }
-            "trim" => Change::Trim {
+            "trim" => AdminChange::Trim {
                 partition: parse_partition_id(words.next()?)?,
                 count: parse_next(words)?,
             },
@@ -160,22 +165,22 @@ mod tests {
         let partition = PartitionId::new(1, 2, 3);
         let (topic, count, level) = (4, 2, Ack::Written);
         let all = [
-            Change::CreateTopic { topic, name: 7, partitions: 0, enforce_fsync: true },
-            Change::RenameTopic { topic, name: 8 },
-            Change::PurgeTopic { topic },
-            Change::DeleteTopic { topic },
-            Change::AddPartitions { topic, count },
-            Change::RemovePartitions { topic, count },
-            Change::StoreOffset { partition, consumer_id: 1, offset: Some(9), level },
-            Change::StoreOffset { partition, consumer_id: 1, offset: None, level },
-            Change::Trim { partition, count },
+            AdminChange::CreateTopic { topic, name: 7, partitions: 0, enforce_fsync: true },
+            AdminChange::RenameTopic { topic, name: 8 },
+            AdminChange::PurgeTopic { topic },
+            AdminChange::DeleteTopic { topic },
+            AdminChange::AddPartitions { topic, count },
+            AdminChange::RemovePartitions { topic, count },
+            AdminChange::StoreOffset { partition, consumer_id: 1, offset: Some(9), level },
+            AdminChange::StoreOffset { partition, consumer_id: 1, offset: None, level },
+            AdminChange::Trim { partition, count },
         ];
         for change in all {
             let text = change.to_string();
-            assert_eq!(Change::parse(&mut text.split(' ')), Some(change), "{text}");
+            assert_eq!(AdminChange::parse(&mut text.split(' ')), Some(change), "{text}");
         }
         for other in ["", "create 1", "store 1/2/3 1 written", "trim 1/2 1", "erase 1"] {
-            assert_eq!(Change::parse(&mut other.split(' ')), None, "{other}");
+            assert_eq!(AdminChange::parse(&mut other.split(' ')), None, "{other}");
         }
     }
 

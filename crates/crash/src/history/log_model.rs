@@ -52,10 +52,10 @@ pub(super) struct LogModel {
     enforce_fsync: bool,
     submissions: HashMap<BatchKey, Submission>,
     submission_count: u64,
-    /// The keys submitted in this run. `unverified_earlier_run_keys` holds the keys of earlier runs
+    /// The keys submitted in this run. `unverified_batches_of_earlier_runs` holds the keys of earlier runs
     /// whose data has not been verified since their crash.
-    current_run_keys: Vec<BatchKey>,
-    unverified_earlier_run_keys: Vec<BatchKey>,
+    batches_submitted_in_current_run: Vec<BatchKey>,
+    unverified_batches_of_earlier_runs: Vec<BatchKey>,
     /// The batches that were acknowledged or read, by base offset.
     batches_by_offset: BTreeMap<u64, LoggedBatch>,
     /// Everything below this offset must survive a kill. Everything below `durable_end` must
@@ -104,8 +104,8 @@ impl LogModel {
             enforce_fsync,
             submissions: HashMap::new(),
             submission_count: 0,
-            current_run_keys: Vec::new(),
-            unverified_earlier_run_keys: Vec::new(),
+            batches_submitted_in_current_run: Vec::new(),
+            unverified_batches_of_earlier_runs: Vec::new(),
             batches_by_offset: BTreeMap::new(),
             written_end: 0,
             durable_end: 0,
@@ -134,12 +134,12 @@ impl LogModel {
             .collect();
         exported.sort_by_key(|(_, submission)| submission.order);
         let submitted =
-            exported.iter().map(|(key, _)| Event::Submitted { partition, key: **key, level });
+            exported.iter().map(|(key, _)| Event::AppendSubmitted { partition, key: **key, level });
         let acked = self.batches_by_offset.iter().map(|(base, known)| {
             let LoggedBatch { key, end, time } = *known;
             let message_count = (end - base) as u32;
             let appended = Appended { base_offset: *base, base_timestamp: time, message_count };
-            Event::Acked { partition, key, level, appended }
+            Event::AppendAcked { partition, key, level, appended }
         });
         submitted.chain(acked).collect()
     }
@@ -157,7 +157,7 @@ impl LogModel {
             offset_limit: u64::MAX,
         };
         match self.submissions.insert(key, submission) {
-            None => self.current_run_keys.push(key),
+            None => self.batches_submitted_in_current_run.push(key),
             Some(Submission { state: BatchState::Absent, .. }) => {}
             Some(earlier) => {
                 return Err(LogViolation::new(
@@ -235,14 +235,18 @@ impl LogModel {
     }
 
     pub(super) fn record_rejection(&mut self, key: BatchKey) -> Result<(), LogViolation> {
-        self.resolve_submission(key, BatchState::Absent)
+        self.set_pending_batch_state(key, BatchState::Absent)
     }
 
     pub(super) fn record_failure(&mut self, key: BatchKey) -> Result<(), LogViolation> {
-        self.resolve_submission(key, BatchState::Failed)
+        self.set_pending_batch_state(key, BatchState::Failed)
     }
 
-    fn resolve_submission(&mut self, key: BatchKey, state: BatchState) -> Result<(), LogViolation> {
+    fn set_pending_batch_state(
+        &mut self,
+        key: BatchKey,
+        state: BatchState,
+    ) -> Result<(), LogViolation> {
         match self.submissions.get_mut(&key) {
             Some(submission) if submission.state == BatchState::Pending => {
                 submission.state = state;
@@ -363,18 +367,21 @@ impl LogModel {
     /// Records that the log ends at `end` after recovery. Its contents are verified later.
     pub(super) fn record_recovery(&mut self, end: u64) -> Result<(), LogViolation> {
         self.set_recovered_end(end)?;
-        for key in self.current_run_keys.drain(..) {
+        for key in self.batches_submitted_in_current_run.drain(..) {
             self.submissions.get_mut(&key).expect("the batch was submitted").offset_limit = end;
-            self.unverified_earlier_run_keys.push(key);
+            self.unverified_batches_of_earlier_runs.push(key);
         }
         Ok(())
     }
 
     /// Runs the final checks once the whole log has been read, up to `end`.
     fn finish_verification(&mut self, end: u64) -> Result<(), LogViolation> {
-        self.check_no_holes(end)?;
+        self.check_no_gaps_in_producer_sequences(end)?;
         self.set_recovered_end(end)?;
-        for key in self.current_run_keys.drain(..).chain(self.unverified_earlier_run_keys.drain(..))
+        for key in self
+            .batches_submitted_in_current_run
+            .drain(..)
+            .chain(self.unverified_batches_of_earlier_runs.drain(..))
         {
             let submission = self.submissions.get_mut(&key).expect("the batch was submitted");
             if let BatchState::Pending | BatchState::Failed = submission.state {
@@ -408,9 +415,9 @@ impl LogModel {
     /// Checks that each producer has lost only a suffix of its batches. The order of batches is
     /// fixed at submission. So if a batch is stored, each earlier batch of its producer must be
     /// stored too, unless that append was rejected or failed.
-    fn check_no_holes(&self, end: u64) -> Result<(), LogViolation> {
+    fn check_no_gaps_in_producer_sequences(&self, end: u64) -> Result<(), LogViolation> {
         let mut last: HashMap<u32, (u64, u64)> = HashMap::new();
-        for key in &self.current_run_keys {
+        for key in &self.batches_submitted_in_current_run {
             if let Submission { order, state: BatchState::Stored(base), .. } = self.submissions[key]
                 && base < end
             {
@@ -418,7 +425,7 @@ impl LogModel {
                 *seen = (*seen).max((order, base));
             }
         }
-        for key in &self.current_run_keys {
+        for key in &self.batches_submitted_in_current_run {
             let Submission { order, state, .. } = self.submissions[key];
             if let Some((later, base)) = last.get(&key.producer)
                 && state == BatchState::Pending

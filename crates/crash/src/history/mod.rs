@@ -7,8 +7,8 @@
 //! | only a suffix is lost, never a batch from the middle | [`LogVerifier::check_batch`]: offsets are contiguous, and each acknowledged batch is at its offset; [`LogVerifier::finish`]: no producer's batch is missing before a later one |
 //! | batches are unchanged, byte for byte | [`LogVerifier::check_batch`], using `BatchGenerator::identify_and_verify` |
 //! | each producer's order is kept | [`LogVerifier::check_batch`] |
-//! | timestamps strictly increase, also across restarts | [`LogVerifier::check_batch`], [`History::record`] |
-//! | guaranteed offsets are not reassigned | [`History::record`] |
+//! | timestamps strictly increase, also across restarts | [`LogVerifier::check_batch`], [`History::record_ledger`] |
+//! | guaranteed offsets are not reassigned | [`History::record_ledger`] |
 //! | a rejected or lost batch does not reappear | [`LogVerifier::check_batch`] |
 //! | data served after recovery is durable | [`LogVerifier::finish`] requires it to survive the next crash |
 //! | polls of `enforce_fsync` topics end at `durable` | [`Event::PollServed`] marks the data as durable |
@@ -123,14 +123,14 @@ impl History {
     ///
     /// # Errors
     /// An acknowledgement contradicts the earlier events.
-    pub fn record(&mut self, ledger: &Ledger) -> Result<(), Violation> {
+    pub fn record_ledger(&mut self, ledger: &Ledger) -> Result<(), Violation> {
         ledger.entries.iter().try_for_each(|entry| self.record_event(&entry.event))
     }
 
     /// Records one event.
     ///
     /// # Errors
-    /// The errors of [`History::record`].
+    /// The errors of [`History::record_ledger`].
     pub fn record_event(&mut self, event: &Event) -> Result<(), Violation> {
         match *event {
             // The previous run may have been killed, losing anything that was not yet written.
@@ -144,18 +144,18 @@ impl History {
                 self.stream_model.record_clean_shutdown();
                 Ok(())
             }
-            Event::SnapshotObserved(ref found) => self.check_snapshot(found),
-            Event::SnapshotImported(ref found) => {
-                self.stream_model.import_snapshot(found);
+            Event::SnapshotReadAfterStartup(ref found) => self.check_snapshot(found),
+            Event::TrustedSnapshotImported(ref found) => {
+                self.stream_model.import_snapshot_unchecked(found);
                 Ok(())
             }
-            Event::ChangeRequested(_) | Event::ChangeAcked { .. } => {
+            Event::AdminChangeRequested(_) | Event::AdminChangeAcked { .. } => {
                 self.update_stream_model(|model| model.record_event(event))
             }
-            Event::Submitted { partition, .. }
-            | Event::Acked { partition, .. }
-            | Event::Failed { partition, .. }
-                if partition.stream == changes::OPERATOR_STREAM_ID =>
+            Event::AppendSubmitted { partition, .. }
+            | Event::AppendAcked { partition, .. }
+            | Event::AppendOutcomeUnknown { partition, .. }
+                if partition.stream == changes::ADMIN_WORKLOAD_STREAM_ID =>
             {
                 self.update_stream_model(|model| model.record_event(event))
             }
@@ -163,30 +163,32 @@ impl History {
                 Err(self.violation("no violation reported by the writer", what))
             }
             Event::Recovered { partition, end_offset: end } => {
-                self.update_log(partition, |log| log.record_recovery(end))
+                self.update_log_model(partition, |log| log.record_recovery(end))
             }
-            Event::Submitted { partition, key, level } => {
-                self.update_log(partition, |log| log.record_submission(key, level))
+            Event::AppendSubmitted { partition, key, level } => {
+                self.update_log_model(partition, |log| log.record_submission(key, level))
             }
-            Event::Acked { partition, key, appended, .. } => {
-                self.update_log(partition, |log| log.record_ack(key, appended))
+            Event::AppendAcked { partition, key, appended, .. } => {
+                self.update_log_model(partition, |log| log.record_ack(key, appended))
             }
             Event::Refused { partition, key } => {
-                self.update_log(partition, |log| log.record_rejection(key))
+                self.update_log_model(partition, |log| log.record_rejection(key))
             }
-            Event::Failed { partition, key } => {
-                self.update_log(partition, |log| log.record_failure(key))
+            Event::AppendOutcomeUnknown { partition, key } => {
+                self.update_log_model(partition, |log| log.record_failure(key))
             }
             Event::AckLevelReached { partition, end_offset: end, level } => {
-                self.update_log(partition, |log| {
+                self.update_log_model(partition, |log| {
                     log.record_ack_level_reached(end, level);
                     Ok(())
                 })
             }
-            Event::PollServed { partition, end_offset: end } => self.update_log(partition, |log| {
-                log.record_polled_up_to(end);
-                Ok(())
-            }),
+            Event::PollServed { partition, end_offset: end } => {
+                self.update_log_model(partition, |log| {
+                    log.record_polled_up_to(end);
+                    Ok(())
+                })
+            }
         }
     }
 
@@ -211,7 +213,7 @@ impl History {
     /// # Errors
     /// `start` is not 0, although these partitions are never trimmed, or the partition is not
     /// registered.
-    pub fn verify_log(
+    pub fn start_log_verification(
         &mut self,
         id: PartitionId,
         start: u64,
@@ -246,7 +248,7 @@ impl History {
 
     /// Returns a key of `producer` that has not been submitted to any partition, for the checker's
     /// own appends. The process under test derives its keys from its run number instead.
-    pub fn next_key(&self, producer: u32) -> BatchKey {
+    pub fn next_unused_batch_key(&self, producer: u32) -> BatchKey {
         let highest =
             self.logs.values().filter_map(|log| log.highest_sequence_number(producer)).max();
         BatchKey { producer, number: highest.map_or(0, |number| number + 1) }
@@ -256,11 +258,11 @@ impl History {
     /// stored, and the batches that may be stored. Lost batches are omitted, so the other history
     /// treats them as never submitted.
     pub fn export_events(&self) -> Vec<Event> {
-        let imported = Event::SnapshotImported(self.stream_model.snapshot());
+        let imported = Event::TrustedSnapshotImported(self.stream_model.snapshot());
         self.logs.values().flat_map(LogModel::export_events).chain([imported]).collect()
     }
 
-    fn update_log(
+    fn update_log_model(
         &mut self,
         id: PartitionId,
         act: impl FnOnce(&mut LogModel) -> Result<(), LogViolation>,

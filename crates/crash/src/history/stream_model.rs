@@ -13,7 +13,8 @@ use super::log_model::LogViolation;
 use super::{Crash, effective_ack_level};
 use crate::batch_generator::BatchKey;
 use crate::changes::{
-    BatchLocation, Change, OPERATOR_STREAM_ID, PartitionSnapshot, StreamSnapshot, TopicSnapshot,
+    ADMIN_WORKLOAD_STREAM_ID, AdminChange, BatchLocation, PartitionSnapshot, StreamSnapshot,
+    TopicSnapshot,
 };
 use crate::ledger::Event;
 
@@ -30,14 +31,14 @@ pub(super) struct StreamModel {
     /// The lowest acknowledgement level that guarantees that a batch has survived the crashes since
     /// the last snapshot: `Written` after a kill, `Durable` after a power cut. `None` if there was
     /// no crash.
-    min_ack_level_to_survive: Option<Ack>,
+    min_ack_level_surviving_crashes: Option<Ack>,
 }
 
 type Topics = BTreeMap<u32, TopicModel>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Request {
-    Change(Change),
+    Change(AdminChange),
     Append { partition: PartitionId, key: BatchKey, level: Ack },
 }
 
@@ -59,13 +60,13 @@ struct PartitionModel {
     /// The unacknowledged batches that may follow `batches`, in order.
     unacknowledged_keys: Vec<BatchKey>,
     /// Whether an unacknowledged trim may have advanced the start.
-    may_be_trimmed: bool,
-    offsets_by_consumer: BTreeMap<u32, ConsumerOffset>,
+    has_unacknowledged_trim: bool,
+    offsets_by_consumer: BTreeMap<u32, ConsumerOffsetModel>,
 }
 
 /// The values that a consumer's stored offset may have.
 #[derive(Debug, Clone, Default)]
-struct ConsumerOffset {
+struct ConsumerOffsetModel {
     /// The last value that was stored durably.
     durable_value: Option<u64>,
     /// The values stored since then, any of which may have survived a crash.
@@ -76,20 +77,20 @@ impl StreamModel {
     /// Records an event of the operator's stream.
     pub(super) fn record_event(&mut self, event: &Event) -> Result<(), StreamViolation> {
         match event {
-            Event::ChangeRequested(change) => {
+            Event::AdminChangeRequested(change) => {
                 self.unacknowledged.push_back(Request::Change(change.clone()));
                 Ok(())
             }
-            Event::ChangeAcked { change, start_offset_after_trim: start } => {
+            Event::AdminChangeAcked { change, start_offset_after_trim: start } => {
                 self.complete_request(&Request::Change(change.clone()))?;
                 apply_change(&mut self.topics, change, Some(*start))
             }
-            Event::Submitted { partition, key, level } => {
+            Event::AppendSubmitted { partition, key, level } => {
                 let (partition, key, level) = (*partition, *key, *level);
                 self.unacknowledged.push_back(Request::Append { partition, key, level });
                 Ok(())
             }
-            Event::Acked { partition, key, level, appended } => {
+            Event::AppendAcked { partition, key, level, appended } => {
                 let (partition, key, level) = (*partition, *key, *level);
                 self.complete_request(&Request::Append { partition, key, level })?;
                 let (enforce_fsync, part) = fsync_flag_and_partition(&mut self.topics, partition)?;
@@ -97,7 +98,7 @@ impl StreamModel {
                 part.record_ack(key, *appended, level).map_err(|fault| (Some(partition), fault))
             }
             // The append may or may not be stored, so it stays in `unacknowledged`.
-            Event::Failed { .. } => Ok(()),
+            Event::AppendOutcomeUnknown { .. } => Ok(()),
             other => Err((None, LogViolation::new("a valid operator entry", format!("{other:?}")))),
         }
     }
@@ -121,7 +122,7 @@ impl StreamModel {
         for part in topics.flat_map(|topic| &mut topic.partitions) {
             part.batches.iter_mut().for_each(|(_, level)| *level = Ack::Durable);
             for offset in part.offsets_by_consumer.values_mut() {
-                *offset = ConsumerOffset {
+                *offset = ConsumerOffsetModel {
                     durable_value: offset.latest(),
                     non_durable_values: Vec::new(),
                 };
@@ -134,11 +135,11 @@ impl StreamModel {
             Crash::Kill => Ack::Written,
             Crash::PowerCut => Ack::Durable,
         };
-        self.min_ack_level_to_survive = self.min_ack_level_to_survive.max(Some(kept));
+        self.min_ack_level_surviving_crashes = self.min_ack_level_surviving_crashes.max(Some(kept));
     }
 
     /// Replaces the model's state with the snapshot, without checking it.
-    pub(super) fn import_snapshot(&mut self, snapshot: &StreamSnapshot) {
+    pub(super) fn import_snapshot_unchecked(&mut self, snapshot: &StreamSnapshot) {
         *self = StreamModel::default();
         for (id, TopicSnapshot { name_suffix: name, enforce_fsync, partitions }) in &snapshot.topics
         {
@@ -147,10 +148,10 @@ impl StreamModel {
                 TopicModel { name_suffix: *name, enforce_fsync: *enforce_fsync, partitions };
             self.topics.insert(*id, topic);
         }
-        self.adopt_snapshot(snapshot);
+        self.reset_to_snapshot(snapshot);
     }
 
-    /// Returns the known state, in the form that [`StreamModel::import_snapshot`] takes.
+    /// Returns the known state, in the form that [`StreamModel::import_snapshot_unchecked`] takes.
     pub(super) fn snapshot(&self) -> StreamSnapshot {
         let part = |part: &PartitionModel| PartitionSnapshot {
             start_offset: part.start_offset,
@@ -190,7 +191,7 @@ impl StreamModel {
             match self.check_snapshot_against_topics(&topics, snapshot) {
                 Ok(()) => {
                     self.topics = topics;
-                    self.adopt_snapshot(snapshot);
+                    self.reset_to_snapshot(snapshot);
                     return Ok(());
                 }
                 // If no candidate state matches, the closest mismatch is reported. One within a
@@ -256,8 +257,8 @@ impl StreamModel {
         for (id, topic) in topics {
             let observed = &snapshot.topics[id].partitions;
             for ((part, observed), partition) in topic.partitions.iter().zip(observed).zip(0..) {
-                let partition_id = PartitionId::new(OPERATOR_STREAM_ID, *id, partition);
-                part.check_snapshot(observed, self.min_ack_level_to_survive)
+                let partition_id = PartitionId::new(ADMIN_WORKLOAD_STREAM_ID, *id, partition);
+                part.check_snapshot(observed, self.min_ack_level_surviving_crashes)
                     .map_err(|fault| (Some(partition_id), fault))?;
             }
         }
@@ -265,15 +266,15 @@ impl StreamModel {
     }
 
     /// Makes a snapshot that has passed the checks the new known state.
-    fn adopt_snapshot(&mut self, snapshot: &StreamSnapshot) {
+    fn reset_to_snapshot(&mut self, snapshot: &StreamSnapshot) {
         for (id, observed) in &snapshot.topics {
             let topic = self.topics.get_mut(id).expect("the model has the snapshot's topics");
             for (part, observed) in topic.partitions.iter_mut().zip(&observed.partitions) {
-                part.adopt_snapshot(observed);
+                part.reset_to_snapshot(observed);
             }
         }
         self.unacknowledged.clear();
-        self.min_ack_level_to_survive = None;
+        self.min_ack_level_surviving_crashes = None;
     }
 }
 
@@ -301,7 +302,7 @@ fn fsync_flag_and_partition(
 /// possible.
 fn apply_change(
     topics: &mut Topics,
-    change: &Change,
+    change: &AdminChange,
     acked_start: Option<u64>,
 ) -> Result<(), StreamViolation> {
     fn find_topic<'t>(
@@ -313,7 +314,7 @@ fn apply_change(
     }
     let fresh = |count: u32| (0..count).map(|_| PartitionModel::default());
     match change {
-        Change::CreateTopic { topic, name, partitions, enforce_fsync } => {
+        AdminChange::CreateTopic { topic, name, partitions, enforce_fsync } => {
             let partitions = fresh(*partitions).collect();
             let new = TopicModel { name_suffix: *name, enforce_fsync: *enforce_fsync, partitions };
             if topics.insert(*topic, new).is_some() {
@@ -321,47 +322,49 @@ fn apply_change(
                 return Err((None, LogViolation::new("a free id", found)));
             }
         }
-        Change::RenameTopic { topic, name } => find_topic(topics, topic)?.name_suffix = *name,
-        Change::PurgeTopic { topic } => {
+        AdminChange::RenameTopic { topic, name } => find_topic(topics, topic)?.name_suffix = *name,
+        AdminChange::PurgeTopic { topic } => {
             let partitions = &mut find_topic(topics, topic)?.partitions;
             partitions.iter_mut().for_each(|part| *part = PartitionModel::default());
         }
-        Change::DeleteTopic { topic } => {
+        AdminChange::DeleteTopic { topic } => {
             find_topic(topics, topic)?;
             topics.remove(topic);
         }
-        Change::AddPartitions { topic, count } => {
+        AdminChange::AddPartitions { topic, count } => {
             find_topic(topics, topic)?.partitions.extend(fresh(*count))
         }
-        Change::RemovePartitions { topic, count } => {
+        AdminChange::RemovePartitions { topic, count } => {
             let partitions = &mut find_topic(topics, topic)?.partitions;
             partitions.truncate(partitions.len().saturating_sub(*count as usize));
         }
-        Change::StoreOffset { partition, consumer_id, offset, level } => {
+        AdminChange::StoreOffset { partition, consumer_id, offset, level } => {
             let (sync, part) = fsync_flag_and_partition(topics, *partition)?;
             let stored = part.offsets_by_consumer.entry(*consumer_id).or_default();
             match acked_start {
                 Some(_) if effective_ack_level(sync, *level) >= Ack::Written => {
-                    *stored =
-                        ConsumerOffset { durable_value: *offset, non_durable_values: Vec::new() };
+                    *stored = ConsumerOffsetModel {
+                        durable_value: *offset,
+                        non_durable_values: Vec::new(),
+                    };
                 }
                 _ => stored.non_durable_values.push(*offset),
             }
         }
-        Change::Trim { partition, .. } => {
+        AdminChange::Trim { partition, .. } => {
             let (_, part) = fsync_flag_and_partition(topics, *partition)?;
             match acked_start {
                 Some(start) => {
                     part.record_trim(start).map_err(|fault| (Some(*partition), fault))?
                 }
-                None => part.may_be_trimmed = true,
+                None => part.has_unacknowledged_trim = true,
             }
         }
     }
     Ok(())
 }
 
-impl ConsumerOffset {
+impl ConsumerOffsetModel {
     fn latest(&self) -> Option<u64> {
         self.non_durable_values.last().copied().unwrap_or(self.durable_value)
     }
@@ -402,7 +405,8 @@ impl PartitionModel {
     /// Checks and records an acknowledged trim that deleted everything below `start`.
     fn record_trim(&mut self, start: u64) -> Result<(), LogViolation> {
         self.check_start_offset(start, start)?;
-        let lowest = self.offsets_by_consumer.values().filter_map(ConsumerOffset::latest).min();
+        let lowest =
+            self.offsets_by_consumer.values().filter_map(ConsumerOffsetModel::latest).min();
         if lowest.is_some_and(|lowest| start > self.start_offset && start > lowest + 1) {
             let expected = format!("everything above {lowest:?}, which a consumer has stored");
             return Err(LogViolation::at_offset(start, expected, "deleted up to here"));
@@ -437,10 +441,11 @@ impl PartitionModel {
         let first_key_index = first
             .and_then(|first| self.unacknowledged_keys.iter().position(|key| *key == first.key));
         // A trim may have deleted all acknowledged batches, and some unacknowledged ones too.
-        let trimmed_keys =
-            first_key_index.filter(|_| self.may_be_trimmed && known.is_empty()).unwrap_or(0);
+        let trimmed_keys = first_key_index
+            .filter(|_| self.has_unacknowledged_trim && known.is_empty())
+            .unwrap_or(0);
         if observed.start_offset != self.start_offset {
-            if !self.may_be_trimmed {
+            if !self.has_unacknowledged_trim {
                 let expected = format!("{}, as the first retained offset", self.start_offset);
                 return Err(LogViolation::at_offset(
                     self.start_offset,
@@ -503,7 +508,7 @@ impl PartitionModel {
     ) -> Result<(), LogViolation> {
         let clamp_to_end =
             |offset: u64| observed.end_offset.checked_sub(1).map(|last| offset.min(last));
-        let unknown = ConsumerOffset::default();
+        let unknown = ConsumerOffsetModel::default();
         for consumer_id in
             self.offsets_by_consumer.keys().chain(observed.offsets_by_consumer.keys())
         {
@@ -523,7 +528,7 @@ impl PartitionModel {
         Ok(())
     }
 
-    fn adopt_snapshot(&mut self, observed: &PartitionSnapshot) {
+    fn reset_to_snapshot(&mut self, observed: &PartitionSnapshot) {
         self.start_offset = observed.start_offset;
         self.batches = observed.batches.iter().map(|batch| (*batch, Ack::Durable)).collect();
         self.max_timestamp = observed
@@ -531,11 +536,14 @@ impl PartitionModel {
             .last()
             .map_or(self.max_timestamp, |last| last.time.max(self.max_timestamp));
         self.unacknowledged_keys.clear();
-        self.may_be_trimmed = false;
+        self.has_unacknowledged_trim = false;
         let to_durable = |(consumer_id, offset): (&u32, &u64)| {
             (
                 *consumer_id,
-                ConsumerOffset { durable_value: Some(*offset), non_durable_values: Vec::new() },
+                ConsumerOffsetModel {
+                    durable_value: Some(*offset),
+                    non_durable_values: Vec::new(),
+                },
             )
         };
         self.offsets_by_consumer = observed.offsets_by_consumer.iter().map(to_durable).collect();

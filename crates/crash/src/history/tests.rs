@@ -47,7 +47,9 @@ impl Fixture {
 
     fn submit(&mut self, key: BatchKey, level: Ack) {
         let partition = self.id;
-        self.history.record_event(&Event::Submitted { partition, key, level }).expect("it is new");
+        self.history
+            .record_event(&Event::AppendSubmitted { partition, key, level })
+            .expect("it is new");
     }
 
     /// Stores the batch at the log's end, and returns the acknowledgement that an engine would
@@ -64,12 +66,12 @@ impl Fixture {
 
     fn acknowledge(&mut self, key: BatchKey, appended: Appended) -> Result<(), Violation> {
         let (partition, level) = (self.id, Ack::Appended);
-        self.history.record_event(&Event::Acked { partition, key, level, appended })
+        self.history.record_event(&Event::AppendAcked { partition, key, level, appended })
     }
 
     /// Submits, stores and acknowledges the given batches of producer 0.
-    fn append(&mut self, nths: std::ops::Range<u32>, level: Ack) {
-        for nth in nths {
+    fn append(&mut self, batch_numbers: std::ops::Range<u32>, level: Ack) {
+        for nth in batch_numbers {
             self.submit(key(nth), level);
             let appended = self.store(key(nth));
             self.acknowledge(key(nth), appended).expect("the acknowledgement is valid");
@@ -85,7 +87,7 @@ impl Fixture {
     }
 
     fn verify(&mut self) -> Result<u64, Violation> {
-        let mut verifier = self.history.verify_log(self.id, 0)?;
+        let mut verifier = self.history.start_log_verification(self.id, 0)?;
         for stored in &self.stored_batches {
             verifier.check_batch(stored)?;
         }
@@ -279,7 +281,7 @@ fn serving_less_than_the_reported_log_end_is_a_violation() {
 
 /// The offsets are contiguous, but a batch that was submitted before a stored one is missing.
 #[test]
-fn a_hole_in_a_producers_batches_is_a_violation_unless_the_append_failed() {
+fn a_gap_in_a_producers_batch_sequence_is_a_violation_unless_that_append_failed() {
     let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
     fixture.submit(key(0), Ack::Written);
     fixture.submit(key(1), Ack::Written);
@@ -289,7 +291,7 @@ fn a_hole_in_a_producers_batches_is_a_violation_unless_the_append_failed() {
     // A failed append may be missing from the middle.
     let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
     fixture.submit(key(0), Ack::Written);
-    let failed = Event::Failed { partition: NO_FSYNC_PARTITION, key: key(0) };
+    let failed = Event::AppendOutcomeUnknown { partition: NO_FSYNC_PARTITION, key: key(0) };
     fixture.history.record_event(&failed).expect("the batch was submitted");
     fixture.submit(key(1), Ack::Written);
     fixture.store(key(1));
@@ -313,7 +315,7 @@ fn a_batch_stored_twice_is_a_violation() {
 }
 
 #[test]
-fn a_stored_rejected_batch_is_a_violation_unless_it_was_resubmitted() {
+fn a_rejected_batch_found_in_the_log_is_a_violation_unless_it_was_resubmitted() {
     let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
     fixture.submit(key(0), Ack::Written);
     let refused = Event::Refused { partition: NO_FSYNC_PARTITION, key: key(0) };
@@ -401,7 +403,7 @@ fn reassigning_an_offset_or_timestamp_after_a_crash_is_a_violation() {
 }
 
 #[test]
-fn overlapping_acknowledgements_are_a_violation() {
+fn acknowledgements_with_overlapping_offsets_are_a_violation() {
     let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
     fixture.submit(key(0), Ack::Written);
     fixture.submit(key(1), Ack::Written);
@@ -417,8 +419,11 @@ fn an_untrimmed_log_starting_above_zero_is_a_violation() {
     let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
     fixture.append(0..2, Ack::Written);
     fixture.history.record_crash(Crash::Kill);
-    let violation =
-        fixture.history.verify_log(NO_FSYNC_PARTITION, 1).err().expect("nothing was trimmed");
+    let violation = fixture
+        .history
+        .start_log_verification(NO_FSYNC_PARTITION, 1)
+        .err()
+        .expect("nothing was trimmed");
     assert_eq!(violation.offset, Some(0));
 }
 

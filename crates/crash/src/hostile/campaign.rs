@@ -63,7 +63,7 @@ pub struct CampaignStats {
     /// The number of fault periods while an engine was running.
     pub fault_periods: u64,
     /// The number of fault periods during a startup or shutdown.
-    pub faulty_startups_and_shutdowns: u64,
+    pub startups_and_shutdowns_under_faults: u64,
     /// The number of file operations that a fault rule was applied to.
     pub faulted_file_ops: u64,
     /// Appends that were acknowledged.
@@ -236,7 +236,7 @@ impl<'a> Round<'a> {
         mut partition_histories: Histories,
         summary: &mut CampaignStats,
     ) -> Result<Histories, String> {
-        self.write_log(format!("life {run_number}"));
+        self.write_to_step_log(format!("life {run_number}"));
         let with_faults = run_number > 0 && self.random.once_in(2);
         let engine = self.open_engine(with_faults, &partition_histories, summary)?;
         let client = engine.client();
@@ -293,7 +293,7 @@ impl<'a> Round<'a> {
     }
 
     fn inject(&mut self, period: &FaultPeriod) {
-        self.write_log(period.to_string());
+        self.write_to_step_log(period.to_string());
         for rule in &period.rules {
             if let FaultResponse::Errno(errno) | FaultResponse::Held { then: Some(errno) } =
                 rule.fault
@@ -304,7 +304,7 @@ impl<'a> Round<'a> {
         self.disk.inject_faults(&period.rules);
     }
 
-    fn write_log(&mut self, what: String) {
+    fn write_to_step_log(&mut self, what: String) {
         // Ignore write errors: a failure is reported even without the log.
         let _ = writeln!(self.step_log, "  {what}");
     }
@@ -319,7 +319,7 @@ impl<'a> Round<'a> {
     ) -> Result<Engine, String> {
         if self.uses_journal {
             self.setup = Setup::random(&mut self.random);
-            self.write_log(format!("{:?}", self.setup));
+            self.write_to_step_log(format!("{:?}", self.setup));
         }
         self.was_opened_during_faults = with_faults;
         let builder = self.setup.apply(builder(self.dir));
@@ -332,9 +332,9 @@ impl<'a> Round<'a> {
                 true => faults::random_startup_faults_with_journal(&mut self.random),
                 false => faults::random_startup_faults(&mut self.random),
             };
-            self.write_log("startup during faults".to_owned());
+            self.write_to_step_log("startup during faults".to_owned());
             self.inject(&period);
-            summary.faulty_startups_and_shutdowns += 1;
+            summary.startups_and_shutdowns_under_faults += 1;
             let opened = builder.clone().open();
             if let (Ok(engine), true) = (&opened, self.setup.lazy) {
                 // With lazy opening, a partition is opened by its first request, so send one while
@@ -421,9 +421,9 @@ impl<'a> Round<'a> {
         } else {
             self.random_faults()
         };
-        self.write_log("shutdown during faults".to_owned());
+        self.write_to_step_log("shutdown during faults".to_owned());
         self.inject(&period);
-        summary.faulty_startups_and_shutdowns += 1;
+        summary.startups_and_shutdowns_under_faults += 1;
         thread::scope(|scope| {
             let closing = scope.spawn(|| engine.close_blocking());
             thread::sleep(period.duration);
@@ -506,7 +506,7 @@ impl fmt::Display for CampaignStats {
         let CampaignStats {
             rounds,
             fault_periods,
-            faulty_startups_and_shutdowns,
+            startups_and_shutdowns_under_faults: faulty_startups_and_shutdowns,
             faulted_file_ops: affected_ops,
             acked_appends: acked,
             ..

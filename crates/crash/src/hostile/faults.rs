@@ -7,7 +7,7 @@ use std::time::Duration;
 use corelog_io::sim::Rng;
 
 use super::fixture::PARTITIONS_PER_TOPIC;
-use super::{FaultResponse, FileRole, Occurrence, Op, Rule};
+use super::{AffectedOccurrences, FaultResponse, FileRole, Op, Rule};
 
 /// A set of fault rules that are active together for some time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,10 +92,10 @@ pub(super) fn random_workload_faults_with_journal(random: &mut Rng) -> FaultPeri
         _ => return period,
     };
     let when = random.pick(&[
-        Occurrence::Always,
-        Occurrence::Always,
-        Occurrence::Nth(3),
-        Occurrence::From(5),
+        AffectedOccurrences::Always,
+        AffectedOccurrences::Always,
+        AffectedOccurrences::Nth(3),
+        AffectedOccurrences::From(5),
     ]);
     period.rules[0] = Rule::new(op, FileRole::Journal, answer).when(when);
     period
@@ -172,9 +172,9 @@ fn random_rule(random: &mut Rng) -> Rule {
         kind => Rule::new(op, kind, answer),
     };
     let rule = rule.when(match random.below(4) {
-        0 | 1 => Occurrence::Always,
-        2 => Occurrence::Nth(random.below(20)),
-        _ => Occurrence::From(random.below(20)),
+        0 | 1 => AffectedOccurrences::Always,
+        2 => AffectedOccurrences::Nth(random.below(20)),
+        _ => AffectedOccurrences::From(random.below(20)),
     });
     match !random.once_in(4) {
         true => rule.in_partition(random.below(u64::from(PARTITIONS_PER_TOPIC)) as u32),

@@ -18,7 +18,7 @@ pub const FSYNC_TOPIC: u32 = 1;
 
 /// Returns limits small enough for many engines to run on one machine.
 #[must_use]
-pub fn limits() -> Limits {
+pub fn small_limits() -> Limits {
     // Use a single file thread, to test that one hung operation does not block the others.
     Limits { file_threads: 1, ..crate::checker::small_limits() }
 }
@@ -26,13 +26,16 @@ pub fn limits() -> Limits {
 /// Returns a builder for an engine with two shards.
 pub fn builder(dir: &Path) -> EngineBuilder {
     let builder = Engine::builder(dir).runtime(crate::runtime::chosen());
-    builder.shards(2).pin(false).huge_pages(false).limits(limits())
+    builder.shards(2).pin(false).huge_pages(false).limits(small_limits())
 }
 
 /// Returns an empty history for each partition.
 #[must_use]
 pub fn empty_histories(seed: u64, replay: &str) -> Vec<(PartitionId, History)> {
-    empty_histories_with_generator(BatchGenerator::new(seed).max_batch_bytes(100 << 10), replay)
+    empty_histories_with_generator(
+        BatchGenerator::new(seed).with_max_batch_bytes(100 << 10),
+        replay,
+    )
 }
 
 pub(super) fn empty_histories_with_generator(

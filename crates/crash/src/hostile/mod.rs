@@ -14,10 +14,10 @@ mod traffic;
 
 pub use campaign::{Campaign, CampaignFailure, CampaignStats};
 pub use corelog_testkit::fuse::{
-    FaultResponse, FileRole, FuseDisk, Occurrence, Op, Rule, WatchdogGuard,
+    AffectedOccurrences, FaultResponse, FileRole, FuseDisk, Op, Rule, WatchdogGuard,
 };
 pub use fixture::{
     FSYNC_TOPIC, NO_FSYNC_TOPIC, PARTITIONS_PER_TOPIC, builder, create_topics, empty_histories,
-    limits,
+    small_limits,
 };
 pub use traffic::{Traffic, TrafficCounters, TrafficCounts, verify_partition};

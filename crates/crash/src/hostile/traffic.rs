@@ -119,7 +119,7 @@ fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// The state shared by one partition's producer and consumer threads.
-struct PartitionWorkers {
+struct PartitionTrafficState {
     client: Client,
     id: PartitionId,
     generator: BatchGenerator,
@@ -132,7 +132,7 @@ struct PartitionWorkers {
 
 /// A running producer and consumer for each partition.
 pub struct Traffic {
-    workers: Vec<Arc<PartitionWorkers>>,
+    workers: Vec<Arc<PartitionTrafficState>>,
     threads: Vec<JoinHandle<Result<(), Violation>>>,
     is_reopen_allowed: Arc<AtomicBool>,
     should_stop: Arc<AtomicBool>,
@@ -151,7 +151,7 @@ impl Traffic {
         let is_reopen_allowed = Arc::new(AtomicBool::new(true));
         let should_stop = Arc::new(AtomicBool::new(false));
         let pair = |(id, history): (PartitionId, History)| {
-            Arc::new(PartitionWorkers {
+            Arc::new(PartitionTrafficState {
                 client: client.clone(),
                 id,
                 generator: history.generator(),
@@ -198,8 +198,9 @@ impl Traffic {
         for one in ended {
             one.expect("worker threads do not panic")?;
         }
-        let history =
-            |pair: &Arc<PartitionWorkers>| (pair.id, lock_ignoring_poison(&pair.history).clone());
+        let history = |pair: &Arc<PartitionTrafficState>| {
+            (pair.id, lock_ignoring_poison(&pair.history).clone())
+        };
         Ok(self.workers.iter().map(history).collect())
     }
 }
@@ -217,7 +218,7 @@ struct PendingAppend {
     call: Call<Appended, AppendError>,
 }
 
-impl PartitionWorkers {
+impl PartitionTrafficState {
     fn is_stopping(&self) -> bool {
         self.should_stop.load(Ordering::Relaxed)
     }
@@ -255,7 +256,7 @@ impl PartitionWorkers {
     fn submit(&self, run_number: u32, nth: u32) -> Result<PendingAppend, Violation> {
         let key = BatchKey::new(0, run_number, nth);
         let level_index = nth as usize % LEVELS.len();
-        self.record_event(&Event::Submitted {
+        self.record_event(&Event::AppendSubmitted {
             partition: self.id,
             key,
             level: LEVELS[level_index],
@@ -274,7 +275,7 @@ impl PartitionWorkers {
         let error = match pending.call.wait() {
             Ok(appended) => {
                 let level = LEVELS[pending.ack_level_index];
-                self.record_event(&Event::Acked { partition, key, level, appended })?;
+                self.record_event(&Event::AppendAcked { partition, key, level, appended })?;
                 increment(&counters.acked_by_level[pending.ack_level_index]);
                 return Ok(false);
             }
@@ -295,7 +296,7 @@ impl PartitionWorkers {
                 Ok(false)
             }
             AppendError::Storage(storage::AppendError::Poisoned(_)) => {
-                self.record_event(&Event::Failed { partition, key })?;
+                self.record_event(&Event::AppendOutcomeUnknown { partition, key })?;
                 increment(&counters.poisoned_appends);
                 Ok(true)
             }
@@ -413,7 +414,7 @@ pub fn verify_partition(
     if marks.durable() != marks.appended() {
         return Err(read_violation(&format!("not fully durable: {marks:?}")));
     }
-    let mut verifier = history.verify_log(id, marks.start())?;
+    let mut verifier = history.start_log_verification(id, marks.start())?;
     loop {
         let next = verifier.next_offset();
         let polled = client.poll_blocking(id, Poll::offset(next).max_bytes(1 << 20));

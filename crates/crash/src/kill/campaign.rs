@@ -63,11 +63,11 @@ pub struct CampaignStats {
     /// Catalog changes, offset stores and trims that were acknowledged.
     pub acked_admin_changes: u64,
     /// Trims after which the log started above offset 0.
-    pub trims_past_offset_zero: u64,
+    pub trims_leaving_nonzero_start_offset: u64,
     /// Batches that were read and compared.
     pub batches_read: u64,
     /// Partitions in which recovery found batches above the durable mark.
-    pub recovered_partitions: u64,
+    pub partitions_with_recovered_tail: u64,
     /// Bytes of torn writes that recovery truncated.
     pub truncated_bytes: u64,
     /// Files that were moved to quarantine.
@@ -218,7 +218,7 @@ impl RoundRunner<'_> {
         }
         self.history.record_crash(Crash::Kill);
         if self.campaign.copy_data_before_recovery {
-            self.copy_data()?;
+            self.copy_data_dir_for_debugging()?;
         }
         let checks = CheckOptions {
             setup: plan.checker_setup,
@@ -227,7 +227,7 @@ impl RoundRunner<'_> {
         };
         let stats = self.run_checker(checks)?;
         summary.batches_read += stats.batches_read;
-        summary.recovered_partitions += stats.recovered_partitions;
+        summary.partitions_with_recovered_tail += stats.partitions_with_recovered_tail;
         summary.truncated_bytes += stats.truncated_bytes;
         summary.quarantined_files += stats.quarantined_files;
         summary.journal.replayed_batches += stats.replayed_batches;
@@ -284,7 +284,7 @@ impl RoundRunner<'_> {
         let result = result.map_err(|error| CampaignFailure::Io(exe.clone(), error))?;
         self.campaign.append_to_ledger(&result.output)?;
         summary.record_run(planned, result.engine_had_opened, &result.ledger);
-        self.history.record(&result.ledger)?;
+        self.history.record_ledger(&result.ledger)?;
         match result.process_error {
             None => Ok(()),
             Some(wrong) => {
@@ -295,7 +295,7 @@ impl RoundRunner<'_> {
     }
 
     /// Copies the data directory as the killed process left it, for debugging.
-    fn copy_data(&self) -> Result<(), CampaignFailure> {
+    fn copy_data_dir_for_debugging(&self) -> Result<(), CampaignFailure> {
         let (from, to) = (self.campaign.data_dir(), self.campaign.pre_recovery_copy_path());
         remove_dir_if_exists(&to)?;
         let copied = Command::new("cp").args(["-a", "--"]).arg(&from).arg(&to).status();
@@ -316,13 +316,15 @@ impl CampaignStats {
         };
         *self.run_counts_by_kill_phase.entry(name).or_default() += 1;
         for entry in &ledger.entries {
-            self.submitted_batches += u64::from(matches!(entry.event, Event::Submitted { .. }));
-            self.acked_admin_changes += u64::from(matches!(entry.event, Event::ChangeAcked { .. }));
-            self.trims_past_offset_zero += u64::from(matches!(
+            self.submitted_batches +=
+                u64::from(matches!(entry.event, Event::AppendSubmitted { .. }));
+            self.acked_admin_changes +=
+                u64::from(matches!(entry.event, Event::AdminChangeAcked { .. }));
+            self.trims_leaving_nonzero_start_offset += u64::from(matches!(
                 entry.event,
-                Event::ChangeAcked { start_offset_after_trim: 1.., .. }
+                Event::AdminChangeAcked { start_offset_after_trim: 1.., .. }
             ));
-            self.acked_batches += u64::from(matches!(entry.event, Event::Acked { .. }));
+            self.acked_batches += u64::from(matches!(entry.event, Event::AppendAcked { .. }));
             if let Event::JournalStatsDelta(used) = entry.event {
                 self.journal += used;
             }
@@ -342,10 +344,10 @@ impl fmt::Display for CampaignStats {
             ..
         } = self;
         let CampaignStats {
-            recovered_partitions: recovered,
+            partitions_with_recovered_tail: recovered,
             truncated_bytes,
             quarantined_files: quarantined,
-            trims_past_offset_zero: trimmed,
+            trims_leaving_nonzero_start_offset: trimmed,
             ..
         } = self;
         writeln!(f, "{rounds} rounds")?;

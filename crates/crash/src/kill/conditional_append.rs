@@ -15,7 +15,7 @@ use corelog::error::AppendError;
 use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, Poll, Position, TopicConfig};
 use corelog_io::sim::Rng;
 
-use crate::checker::{open_after_crash, small_engine};
+use crate::checker::{open_after_crash, small_engine_builder};
 use crate::runtime;
 use crate::setup::Setup;
 
@@ -84,7 +84,8 @@ impl ConditionalAppendCampaign {
 
     fn open(&self) -> corelog::Result<(Engine, PartitionId)> {
         let setup = Setup::random(&mut Rng::new(self.seed));
-        let engine = open_after_crash(&setup.apply(small_engine(&self.dir.join("once"), 1)))?;
+        let engine =
+            open_after_crash(&setup.apply(small_engine_builder(&self.dir.join("once"), 1)))?;
         let config = TopicConfig { segment_bytes: 1 << 20, ..TopicConfig::default() };
         let partitions = engine.client().catalog().ensure_topic("once", "once", config).wait()?;
         Ok((engine, partitions[0]))

@@ -40,12 +40,12 @@ fn record_response(
     let AppendInfo { partition, key, level } = info;
     match response {
         Ok(appended) => {
-            Event::Acked { partition, key, level, appended }.print();
+            Event::AppendAcked { partition, key, level, appended }.print();
             workload.count_ack();
             true
         }
         Err(AppendError::Closed) => {
-            Event::Failed { partition, key }.print();
+            Event::AppendOutcomeUnknown { partition, key }.print();
             false
         }
         Err(error) => {
@@ -147,8 +147,8 @@ pub(super) fn run_pipelined(producer_id: u32, client: &Client, workload: &Worklo
 fn record_remaining_responses(in_flight: VecDeque<(AppendInfo, Call<Appended, AppendError>)>) {
     for (AppendInfo { partition, key, level }, call) in in_flight {
         match call.wait() {
-            Ok(appended) => Event::Acked { partition, key, level, appended }.print(),
-            Err(_) => Event::Failed { partition, key }.print(),
+            Ok(appended) => Event::AppendAcked { partition, key, level, appended }.print(),
+            Err(_) => Event::AppendOutcomeUnknown { partition, key }.print(),
         }
     }
 }

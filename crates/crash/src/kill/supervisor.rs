@@ -67,7 +67,7 @@ pub(super) fn run_writer_until_kill_point(
         }
     });
 
-    let mut monitor = LedgerMonitor {
+    let mut monitor = WriterOutputMonitor {
         lines,
         kill_point,
         ack_count: 0,
@@ -106,7 +106,7 @@ enum WaitOutcome {
     Exited,
 }
 
-struct LedgerMonitor {
+struct WriterOutputMonitor {
     lines: Receiver<Vec<u8>>,
     kill_point: KillPoint,
     ack_count: u64,
@@ -115,11 +115,11 @@ struct LedgerMonitor {
     engine_has_opened: bool,
 }
 
-impl LedgerMonitor {
+impl WriterOutputMonitor {
     fn wait_for_kill_point(&mut self) -> WaitOutcome {
         let mut deadline = None;
         loop {
-            let idle = if self.writer_may_be_silent() { IDLE_TIMEOUT } else { HANG_TIMEOUT };
+            let idle = if self.writer_may_be_idle() { IDLE_TIMEOUT } else { HANG_TIMEOUT };
             let wait =
                 deadline.map_or(idle, |at: Instant| at.saturating_duration_since(Instant::now()));
             match self.lines.recv_timeout(wait) {
@@ -130,7 +130,7 @@ impl LedgerMonitor {
                 }
                 Err(RecvTimeoutError::Disconnected) => return WaitOutcome::Exited,
                 Err(RecvTimeoutError::Timeout)
-                    if deadline.is_some() || self.writer_may_be_silent() =>
+                    if deadline.is_some() || self.writer_may_be_idle() =>
                 {
                     return WaitOutcome::KillPointReached;
                 }
@@ -143,7 +143,7 @@ impl LedgerMonitor {
     }
 
     /// Whether the writer may be silent: its engine is open, and no shutdown is planned.
-    fn writer_may_be_silent(&self) -> bool {
+    fn writer_may_be_idle(&self) -> bool {
         self.engine_has_opened && self.kill_point.acks_before_shutdown().is_none()
     }
 
@@ -158,11 +158,11 @@ impl LedgerMonitor {
                 self.engine_has_opened = true;
                 if let KillPoint::Running(after) = kill_point { Some(after) } else { None }
             }
-            (Event::Acked { .. }, KillPoint::AfterAcks(nth, after)) => {
+            (Event::AppendAcked { .. }, KillPoint::AfterAcks(nth, after)) => {
                 self.ack_count += 1;
                 (self.ack_count == nth).then_some(after)
             }
-            (Event::ChangeRequested(change), KillPoint::DuringChange(nth, after))
+            (Event::AdminChangeRequested(change), KillPoint::DuringChange(nth, after))
                 if change.is_catalog_change() =>
             {
                 self.catalog_change_count += 1;

@@ -13,7 +13,7 @@ use corelog_io::sim::Rng;
 
 use crate::batch_generator::{BatchGenerator, BatchKey};
 use crate::changes::{SimulatedOperator, read_snapshot};
-use crate::checker::{open_after_crash, small_engine};
+use crate::checker::{open_after_crash, small_engine_builder};
 use crate::damage_events;
 use crate::ledger::Event;
 use crate::runtime;
@@ -99,7 +99,7 @@ impl WriterRun {
             damage_events::install_subscriber();
         }
         Event::EngineOpening.print();
-        let builder = self.setup.apply(small_engine(&self.data, self.setup.shards));
+        let builder = self.setup.apply(small_engine_builder(&self.data, self.setup.shards));
         let engine = match open_after_crash(&builder) {
             Ok(engine) => engine,
             Err(error) => {
@@ -128,7 +128,7 @@ impl WriterRun {
         }
         let generator = generator_for_seed(self.seed, self.journal);
         match read_snapshot(&engine.client(), generator) {
-            Ok(found) => Event::SnapshotObserved(found).print(),
+            Ok(found) => Event::SnapshotReadAfterStartup(found).print(),
             Err(what) => return Event::Violation(what).print(),
         }
         if let Some(event) = damage_events::take_first_report() {
@@ -179,7 +179,7 @@ impl WriterRun {
             }));
         }
         let Some(acks) = self.close_after else { wait_to_be_killed() };
-        while workload.acks.load(Ordering::Relaxed) < acks && workload.has_byte_budget() {
+        while workload.acks.load(Ordering::Relaxed) < acks && workload.has_byte_budget_left() {
             thread::sleep(SHUTDOWN_CHECK_INTERVAL);
         }
         // The workload continues during the shutdown. Each request must succeed or fail, and never
@@ -214,7 +214,7 @@ impl Workload {
         self.should_stop.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn has_byte_budget(&self) -> bool {
+    pub(super) fn has_byte_budget_left(&self) -> bool {
         self.submitted_bytes.load(Ordering::Relaxed) < PRODUCER_BYTES_PER_RUN
     }
 
@@ -231,7 +231,7 @@ impl Workload {
         producer: u32,
         nth: u32,
     ) -> Option<AppendRequest> {
-        if self.is_stopping() || !self.has_byte_budget() {
+        if self.is_stopping() || !self.has_byte_budget_left() {
             return None;
         }
         let partition = random.pick(&self.partitions);
@@ -239,7 +239,7 @@ impl Workload {
         let key = BatchKey::new(producer, self.run_number, nth);
         let batch = self.generator.batch(partition, key);
         self.submitted_bytes.fetch_add(batch.len() as u64, Ordering::Relaxed);
-        Event::Submitted { partition, key, level }.print();
+        Event::AppendSubmitted { partition, key, level }.print();
         Some(AppendRequest { partition, key, level, batch })
     }
 }

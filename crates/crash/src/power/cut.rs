@@ -9,12 +9,12 @@ use std::fmt;
 
 use corelog_io::sim::Rng;
 
-use super::image::Image;
+use super::image::DiskImage;
 use super::trace::{DeviceTrace, TracedWrite};
 
 /// Which unflushed writes survive a power cut. Reports call this the cut's "shape".
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LossPattern {
+pub enum WriteLossPattern {
     /// No write survives.
     KeepNone,
     /// All writes survive.
@@ -29,24 +29,24 @@ pub enum LossPattern {
     KeepOne,
     /// A random subset of each write's aligned 512-byte sectors survives. Writes that the file
     /// system needs to be atomic are torn at 4096 bytes instead.
-    Torn512,
+    TearInto512ByteSectors,
     /// A random subset of each write's aligned 4096-byte blocks survives.
-    Torn4096,
+    TearInto4096ByteBlocks,
     /// A random subset survives, and writes that were in flight together may be reordered.
     Reordered,
 }
 
 /// Every loss pattern, with its name in reports.
-pub const LOSS_PATTERNS: [(LossPattern, &str); 9] = [
-    (LossPattern::KeepNone, "none"),
-    (LossPattern::KeepAll, "all"),
-    (LossPattern::KeepPrefix, "prefix"),
-    (LossPattern::KeepRandomSubset, "any"),
-    (LossPattern::KeepAllButOne, "all-but-one"),
-    (LossPattern::KeepOne, "one"),
-    (LossPattern::Torn512, "torn-512"),
-    (LossPattern::Torn4096, "torn-4096"),
-    (LossPattern::Reordered, "reordered"),
+pub const LOSS_PATTERNS: [(WriteLossPattern, &str); 9] = [
+    (WriteLossPattern::KeepNone, "none"),
+    (WriteLossPattern::KeepAll, "all"),
+    (WriteLossPattern::KeepPrefix, "prefix"),
+    (WriteLossPattern::KeepRandomSubset, "any"),
+    (WriteLossPattern::KeepAllButOne, "all-but-one"),
+    (WriteLossPattern::KeepOne, "one"),
+    (WriteLossPattern::TearInto512ByteSectors, "torn-512"),
+    (WriteLossPattern::TearInto4096ByteBlocks, "torn-4096"),
+    (WriteLossPattern::Reordered, "reordered"),
 ];
 
 /// The parameters of one simulated power cut.
@@ -55,7 +55,7 @@ pub struct PowerCut {
     /// The number of trace entries before the cut. Reports call this the cut's "place".
     pub trace_position: usize,
     /// Which unflushed writes survive.
-    pub pattern: LossPattern,
+    pub pattern: WriteLossPattern,
     /// The seed for the pattern's random choices.
     pub seed: u64,
     /// For the harness's self-test: this many flushes before the cut have no effect, as on a disk
@@ -83,23 +83,23 @@ impl PowerCut {
     /// If the trace ends before the cut's position.
     pub fn build_image(
         &self,
-        base: &Image,
+        base: &DiskImage,
         trace: &DeviceTrace,
         survives_tearing: impl Fn(u64, &[u8]) -> bool,
-    ) -> Image {
+    ) -> DiskImage {
         let mut random = Rng::new(self.seed);
-        let flushed = trace.last_effective_flush(self.trace_position, self.ignored_flushes);
+        let flushed = trace.last_unignored_flush_index(self.trace_position, self.ignored_flushes);
         let is_flushed = |write: &TracedWrite<'_>| write.is_flushed_by(flushed);
         let mut writes = trace.writes_before(self.trace_position);
-        if self.pattern == LossPattern::Reordered {
+        if self.pattern == WriteLossPattern::Reordered {
             // Each write takes effect at a random moment between its submission and its completion.
             writes.sort_by_cached_key(|write| {
-                let until = write.completion_index.unwrap_or(self.trace_position);
+                let until = write.completion_trace_index.unwrap_or(self.trace_position);
                 // The trace indices are doubled, so that the random moment can also fall between
                 // two entries. It always precedes the write's completion, and so any write
                 // submitted after that.
-                2 * write.submission_index as u64
-                    + random.below(2 * (until - write.submission_index) as u64)
+                2 * write.submission_trace_index as u64
+                    + random.below(2 * (until - write.submission_trace_index) as u64)
             });
         }
         let unflushed = writes.iter().filter(|write| !is_flushed(write)).count() as u64;
@@ -120,41 +120,51 @@ impl PowerCut {
 
 /// Decides for each unflushed write in turn whether it survives.
 struct UnflushedWriteFilter {
-    pattern: LossPattern,
+    pattern: WriteLossPattern,
     /// The probability, in per cent, that a write or a piece of a torn write survives.
     kept_percent: u64,
     /// The index of the only write that `KeepOne` keeps, the only one that `KeepAllButOne` loses,
     /// or the first one that `KeepPrefix` loses.
-    target_write_index: u64,
+    write_index_selected_by_pattern: u64,
     /// The index of the next unflushed write.
     next_write_index: u64,
 }
 
 impl UnflushedWriteFilter {
-    fn random(pattern: LossPattern, unflushed: u64, random: &mut Rng) -> Self {
+    fn random(pattern: WriteLossPattern, unflushed: u64, random: &mut Rng) -> Self {
         let kept_percent = random.pick(&[10, 50, 90]);
         UnflushedWriteFilter {
             pattern,
             kept_percent,
-            target_write_index: random.below(unflushed + 1),
+            write_index_selected_by_pattern: random.below(unflushed + 1),
             next_write_index: 0,
         }
     }
 
-    fn apply(&mut self, write: &TracedWrite<'_>, sector: u64, image: &mut Image, random: &mut Rng) {
+    fn apply(
+        &mut self,
+        write: &TracedWrite<'_>,
+        sector: u64,
+        image: &mut DiskImage,
+        random: &mut Rng,
+    ) {
         let number = self.next_write_index;
         self.next_write_index += 1;
         let kept = match self.pattern {
-            LossPattern::KeepNone => false,
-            LossPattern::KeepAll => true,
-            LossPattern::KeepPrefix => number < self.target_write_index,
-            LossPattern::KeepAllButOne => number != self.target_write_index,
-            LossPattern::KeepOne => number == self.target_write_index,
-            LossPattern::KeepRandomSubset | LossPattern::Reordered => {
+            WriteLossPattern::KeepNone => false,
+            WriteLossPattern::KeepAll => true,
+            WriteLossPattern::KeepPrefix => number < self.write_index_selected_by_pattern,
+            WriteLossPattern::KeepAllButOne => number != self.write_index_selected_by_pattern,
+            WriteLossPattern::KeepOne => number == self.write_index_selected_by_pattern,
+            WriteLossPattern::KeepRandomSubset | WriteLossPattern::Reordered => {
                 random.below(100) < self.kept_percent
             }
-            LossPattern::Torn512 => return self.apply_torn_write(write, sector, image, random),
-            LossPattern::Torn4096 => return self.apply_torn_write(write, 4096, image, random),
+            WriteLossPattern::TearInto512ByteSectors => {
+                return self.apply_torn_write(write, sector, image, random);
+            }
+            WriteLossPattern::TearInto4096ByteBlocks => {
+                return self.apply_torn_write(write, 4096, image, random);
+            }
         };
         if kept {
             image.write(write.device_position, write.bytes);
@@ -166,7 +176,7 @@ impl UnflushedWriteFilter {
         &self,
         write: &TracedWrite<'_>,
         size: u64,
-        image: &mut Image,
+        image: &mut DiskImage,
         random: &mut Rng,
     ) {
         let end = write.device_position + write.bytes.len() as u64;

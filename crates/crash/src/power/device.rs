@@ -7,9 +7,9 @@ use std::process::Command;
 use corelog_testkit::block::BlockDevice;
 use tempfile::TempDir;
 
-use super::image::Image;
-use super::machine::{HarnessError, run};
-use super::recording_device::{Recording, RecordingDevice};
+use super::image::DiskImage;
+use super::machine::{HarnessError, run_command};
+use super::recording_device::{DeviceRecording, RecordingDevice};
 
 /// The UUID of every XFS file system created here. XFS stores the UUID in each metadata block, so a
 /// write that contains it is recognized as metadata.
@@ -68,8 +68,8 @@ impl FileSystem {
     ///
     /// # Errors
     /// A step failed on this host. The error names the step.
-    pub fn create_image(self, work: &Path) -> Result<Image, HarnessError> {
-        let device = Device::attach(Image::new(self.device_bytes()), work, 0)?;
+    pub fn create_image(self, work: &Path) -> Result<DiskImage, HarnessError> {
+        let device = RecordedLoopDevice::attach(DiskImage::new(self.device_bytes()), work, 0)?;
         let mut command = Command::new(self.mkfs_program());
         match self {
             // Disable lazy initialization, so that the kernel does not write inode tables or the
@@ -81,26 +81,30 @@ impl FileSystem {
                 command.args(["-q", "-f", "-K", "-m"]).arg(format!("uuid={XFS_UUID}"))
             }
         };
-        run(command.arg(device.block.device_path()))?;
+        run_command(command.arg(device.block.device_path()))?;
         device.detach()
     }
 }
 
 /// An attached, recorded loop device, and the file system mounted on it.
 #[derive(Debug)]
-pub struct Device {
+pub struct RecordedLoopDevice {
     /// Declared first, so that it is unmounted before `dir` is removed.
     block: BlockDevice,
-    recording: Recording,
+    recording: DeviceRecording,
     dir: TempDir,
 }
 
-impl Device {
+impl RecordedLoopDevice {
     /// Attaches a device that holds `image`, with its mount points below `work`.
     ///
     /// # Errors
     /// The directories, the FUSE mount or the loop device cannot be set up.
-    pub fn attach(image: Image, work: &Path, seed: u64) -> Result<Device, HarnessError> {
+    pub fn attach(
+        image: DiskImage,
+        work: &Path,
+        seed: u64,
+    ) -> Result<RecordedLoopDevice, HarnessError> {
         let dir = tempfile::Builder::new().prefix("device-").tempdir_in(work);
         let dir = dir.map_err(|error| HarnessError::new("make a directory", work, &error))?;
         let (fuse, point) = (dir.path().join("fuse"), dir.path().join("disk"));
@@ -109,7 +113,7 @@ impl Device {
         }
         let failed = |error| HarnessError::new("start the recorder of", &fuse, &error);
         let (recorder, recording) = RecordingDevice::new(image, seed).map_err(failed)?;
-        Ok(Device { block: BlockDevice::attach(recorder, &fuse)?, recording, dir })
+        Ok(RecordedLoopDevice { block: BlockDevice::attach(recorder, &fuse)?, recording, dir })
     }
 
     /// Mounts the device's file system, which replays the file system's journal. Returns the mount
@@ -129,7 +133,7 @@ impl Device {
     }
 
     /// Returns a handle to the device's recording.
-    pub fn recording(&self) -> Recording {
+    pub fn recording(&self) -> DeviceRecording {
         self.recording.clone()
     }
 
@@ -137,7 +141,7 @@ impl Device {
     ///
     /// # Errors
     /// The mount or the device is still in use.
-    pub fn detach(mut self) -> Result<Image, HarnessError> {
+    pub fn detach(mut self) -> Result<DiskImage, HarnessError> {
         self.block.detach()?;
         Ok(self.recording.image())
     }

@@ -12,19 +12,19 @@ const BLOCK_BYTES: usize = 4096;
 
 /// The contents of a fixed-size device. Unwritten bytes are zero.
 #[derive(Debug, Clone)]
-pub struct Image {
+pub struct DiskImage {
     blocks: HashMap<u64, Arc<[u8; BLOCK_BYTES]>>,
     len: u64,
 }
 
-impl Image {
+impl DiskImage {
     /// Creates an empty device of `len` bytes.
     ///
     /// # Panics
     /// Unless `len` is a multiple of 4096.
     pub fn new(len: u64) -> Self {
         assert!(len.is_multiple_of(BLOCK_BYTES as u64), "{len} bytes are not whole blocks");
-        Image { blocks: HashMap::new(), len }
+        DiskImage { blocks: HashMap::new(), len }
     }
 
     /// Returns the device's size in bytes.
@@ -80,13 +80,13 @@ impl Image {
         Ok(())
     }
 
-    /// Reads an image that [`Image::save`] has written.
+    /// Reads an image that [`DiskImage::save`] has written.
     ///
     /// # Errors
     /// The file's I/O errors.
     pub fn load(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
-        let mut image = Image::new(file.metadata()?.len());
+        let mut image = DiskImage::new(file.metadata()?.len());
         let mut bytes = vec![0; 256 * BLOCK_BYTES];
         let mut at = 0;
         while at < image.len {
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn reads_return_written_bytes_at_any_alignment() {
-        let mut image = Image::new(16 * BLOCK_BYTES as u64);
+        let mut image = DiskImage::new(16 * BLOCK_BYTES as u64);
         let mut plain = vec![0u8; 16 * BLOCK_BYTES];
         for (number, (at, len)) in
             [(0, 512), (4_000, 200), (8_192, 4_096), (3_584, 9_728), (65_024, 512)]
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn a_clone_is_unaffected_by_later_writes() {
-        let mut image = Image::new(2 * BLOCK_BYTES as u64);
+        let mut image = DiskImage::new(2 * BLOCK_BYTES as u64);
         image.write(0, &[1; 600]);
         let before = image.clone();
         image.write(512, &[2; 512]);
@@ -160,10 +160,10 @@ mod tests {
     #[test]
     fn an_image_round_trips_through_a_file() {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
-        let mut image = Image::new(600 * BLOCK_BYTES as u64);
+        let mut image = DiskImage::new(600 * BLOCK_BYTES as u64);
         image.write(300 * BLOCK_BYTES as u64 + 512, &[7; 5_000]);
         image.save(file.path()).expect("it is written");
-        let loaded = Image::load(file.path()).expect("it is read");
+        let loaded = DiskImage::load(file.path()).expect("it is read");
         assert_eq!((loaded.len, loaded.blocks), (image.len, image.blocks));
     }
 }

@@ -13,7 +13,7 @@
 //! | [`image`] | the contents of a device |
 //! | [`trace`] | a device's writes, completions and flushes, in order |
 //! | [`cut`] | builds an image that a power cut at a given trace position may leave |
-//! | [`recorder`] | the device's backing store: a FUSE file that records a trace |
+//! | [`recording_device`] | the device's backing store: a FUSE file that records a trace |
 //! | [`device`] | the loop device on that file, and the file system on the device |
 //! | [`machine`] | the harness's requirements on the host |
 //! | [`plan`] | the engine, topics and load generated from a seed |

@@ -41,8 +41,11 @@ impl WorkloadPlan {
     /// Generates the plan for `seed`.
     pub fn generate(seed: u64, journal: bool) -> WorkloadPlan {
         let mut random = Rng::from_words(&[seed, 1]);
-        let generator =
-            BatchGenerator::new(seed).max_batch_bytes(random.pick(&[4 << 10, 30 << 10, 300 << 10]));
+        let generator = BatchGenerator::new(seed).with_max_batch_bytes(random.pick(&[
+            4 << 10,
+            30 << 10,
+            300 << 10,
+        ]));
         let generator = if journal { batch_generator_for_journal_runs(seed) } else { generator };
         // A device flush makes all completed writes durable, whichever partition caused it. A
         // missing sync is therefore easiest to detect when no other partition syncs.

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_io::sim::Rng;
-use corelog_testkit::block::{Completion, DeviceBackend};
+use corelog_testkit::block::{DeviceBackend, PendingWriteReply};
 
-use super::image::Image;
+use super::image::DiskImage;
 use super::trace::{DeviceTrace, TraceEntry};
 
 /// The longest that a completion is held back, so that later ones can overtake it.
@@ -21,16 +21,16 @@ const MAX_COMPLETION_DELAY_US: u64 = 400;
 #[derive(Debug)]
 pub struct DeviceState {
     /// The current contents, including unflushed writes.
-    pub image: Image,
+    pub image: DiskImage,
     /// All events so far.
     pub trace: DeviceTrace,
 }
 
 /// A shared handle to the state of a device that is being recorded.
 #[derive(Debug, Clone)]
-pub struct Recording(Arc<Mutex<DeviceState>>);
+pub struct DeviceRecording(Arc<Mutex<DeviceState>>);
 
-impl Recording {
+impl DeviceRecording {
     fn lock(&self) -> MutexGuard<'_, DeviceState> {
         self.0.lock().expect("the lock is not poisoned")
     }
@@ -46,7 +46,7 @@ impl Recording {
     }
 
     /// Returns the current contents, including unflushed writes.
-    pub fn image(&self) -> Image {
+    pub fn image(&self) -> DiskImage {
         self.lock().image.clone()
     }
 
@@ -58,14 +58,14 @@ impl Recording {
 
 /// A block device medium that records all writes and flushes.
 pub struct RecordingDevice {
-    recording: Recording,
+    recording: DeviceRecording,
     completions: Sender<PendingCompletion>,
 }
 
 /// A write that has been applied to the image, but not yet reported as complete.
 struct PendingCompletion {
-    write_entry_index: usize,
-    completion: Completion,
+    write_index_in_trace: usize,
+    completion: PendingWriteReply,
 }
 
 impl RecordingDevice {
@@ -74,9 +74,9 @@ impl RecordingDevice {
     ///
     /// # Errors
     /// The completion thread cannot be started.
-    pub fn new(image: Image, seed: u64) -> io::Result<(RecordingDevice, Recording)> {
+    pub fn new(image: DiskImage, seed: u64) -> io::Result<(RecordingDevice, DeviceRecording)> {
         let record = DeviceState { image, trace: DeviceTrace::default() };
-        let recording = Recording(Arc::new(Mutex::new(record)));
+        let recording = DeviceRecording(Arc::new(Mutex::new(record)));
         let (completions, waiting) = mpsc::channel();
         let thread_recording = recording.clone();
         thread::Builder::new()
@@ -92,7 +92,11 @@ impl RecordingDevice {
 /// A write that completes between these two moments counts as flushed, although the flush need not
 /// cover it. The opposite error cannot happen: a write that the trace shows as unflushed really was
 /// unflushed.
-fn complete_writes(recording: &Recording, waiting: &Receiver<PendingCompletion>, mut random: Rng) {
+fn complete_writes(
+    recording: &DeviceRecording,
+    waiting: &Receiver<PendingCompletion>,
+    mut random: Rng,
+) {
     while let Ok(first) = waiting.recv() {
         let mut completions = vec![first];
         if random.once_in(4) {
@@ -101,7 +105,7 @@ fn complete_writes(recording: &Recording, waiting: &Receiver<PendingCompletion>,
         completions.extend(waiting.try_iter());
         while !completions.is_empty() {
             let next = random.below(completions.len() as u64) as usize;
-            let PendingCompletion { write_entry_index: write, completion } =
+            let PendingCompletion { write_index_in_trace: write, completion } =
                 completions.swap_remove(next);
             recording.lock().trace.push(TraceEntry::WriteCompleted { write_entry_index: write });
             completion.complete();
@@ -118,14 +122,15 @@ impl DeviceBackend for RecordingDevice {
         self.recording.lock().image.read(at, into);
     }
 
-    fn write(&self, at: u64, data: &[u8], completion: Completion) {
+    fn write(&self, at: u64, data: &[u8], completion: PendingWriteReply) {
         let bytes = Bytes::copy_from_slice(data);
         let mut record = self.recording.lock();
         record.image.write(at, data);
         let write = record.trace.push(TraceEntry::Write { device_position: at, bytes });
         drop(record);
         // The send cannot fail: the completion thread runs until the recorder is dropped.
-        let _ = self.completions.send(PendingCompletion { write_entry_index: write, completion });
+        let _ =
+            self.completions.send(PendingCompletion { write_index_in_trace: write, completion });
     }
 
     fn flush(&self) {

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use corelog_io::sim::Rng;
 
-use super::cut::{LOSS_PATTERNS, LossPattern, PowerCut};
-use super::device::{Device, FileSystem};
-use super::image::Image;
+use super::cut::{LOSS_PATTERNS, PowerCut, WriteLossPattern};
+use super::device::{FileSystem, RecordedLoopDevice};
+use super::image::DiskImage;
 use super::machine::HarnessError;
 use super::plan::WorkloadPlan;
 use super::stats::{PowerCutStats, parse_check_stats};
-use super::supervisor::{KillLimits, ProcessOutput, ProcessResult, supervise};
+use super::supervisor::{ChildProcessLimits, ProcessOutput, ProcessResult, supervise};
 use super::trace::DeviceTrace;
 use crate::checker::CheckStats;
 use crate::history::LOST_ACK_REPORT_PHRASE;
@@ -46,11 +46,11 @@ pub struct Harness {
     /// The file system on the device.
     pub fs: FileSystem,
     /// The image of a device with a newly created file system.
-    pub empty_fs_image: Image,
+    pub empty_fs_image: DiskImage,
     /// The number of power cuts per recording.
-    pub cuts_per_recording: usize,
+    pub power_cuts_per_recorded_run: usize,
     /// For the harness's self-test: the number of flushes before each cut that have no effect.
-    pub ignored_flushes: usize,
+    pub flushes_ignored_before_cut: usize,
     /// Whether the engine uses journals.
     pub uses_journal: bool,
 }
@@ -75,7 +75,7 @@ impl From<HarnessError> for RoundError {
 
 /// A process's recorded run: the initial image, the device's trace and the process's output.
 struct RecordedRun {
-    initial_image: Image,
+    initial_image: DiskImage,
     trace: DeviceTrace,
     output: ProcessOutput,
     /// The cuts that led to `initial_image`, for reports.
@@ -93,14 +93,14 @@ impl Harness {
         let plan = WorkloadPlan::generate(seed, self.uses_journal);
         let recorded = self.record_workload(seed, &plan)?;
         stats.recorded_workloads += 1;
-        stats.acks += recorded.output.ack_positions().len() as u64;
+        stats.acks += recorded.output.ack_trace_positions().len() as u64;
         for entry in &recorded.output.ledger_entries {
             if let Event::JournalStatsDelta(used) = entry.event {
                 stats.journal += used;
             }
         }
         let mut random = Rng::from_words(&[seed, 3]);
-        for _ in 0..self.cuts_per_recording {
+        for _ in 0..self.power_cuts_per_recorded_run {
             self.cut_power_and_check(seed, &plan, &recorded, &mut random, stats)?;
         }
         Ok(())
@@ -108,13 +108,14 @@ impl Harness {
 
     /// Runs the engine on a fresh file system.
     fn record_workload(&self, seed: u64, plan: &WorkloadPlan) -> Result<RecordedRun, RoundError> {
-        let mut device = Device::attach(self.empty_fs_image.clone(), &self.work_dir, seed)?;
+        let mut device =
+            RecordedLoopDevice::attach(self.empty_fs_image.clone(), &self.work_dir, seed)?;
         let point = device.mount(self.fs)?;
         let recording = device.recording();
         let lasts = plan.run_durations[0];
         let time_after_open =
             (plan.run_durations.len() == 1 && !plan.ends_cleanly).then_some(lasts);
-        let limits = KillLimits {
+        let limits = ChildProcessLimits {
             timeout: PROCESS_TIMEOUT,
             max_time_after_open: time_after_open,
             max_bytes_written: MAX_RECORDED_BYTES,
@@ -155,10 +156,10 @@ impl Harness {
         let cut = self.random_cut(recorded, random);
         let nested = !recorded.earlier_power_cuts.is_empty();
         let ledger = match nested {
-            false => recorded.output.ledger_for_cut_at(cut.trace_position),
+            false => recorded.output.ledger_for_power_cut_at(cut.trace_position),
             true => recorded
                 .output
-                .checker_ledger_for_cut_at(cut.trace_position, &recorded.initial_ledger),
+                .checker_ledger_for_power_cut_at(cut.trace_position, &recorded.initial_ledger),
         };
         let fs = self.fs;
         let image = cut.build_image(&recorded.initial_image, &recorded.trace, |at, b| {
@@ -173,7 +174,8 @@ impl Harness {
             // append is detected. Ignoring them can also cause other failures, such as a corrupt
             // file. Skip those.
             Err(RoundError::Violation { report })
-                if self.ignored_flushes > 0 && !report.contains(LOST_ACK_REPORT_PHRASE) =>
+                if self.flushes_ignored_before_cut > 0
+                    && !report.contains(LOST_ACK_REPORT_PHRASE) =>
             {
                 return Ok(());
             }
@@ -183,7 +185,7 @@ impl Harness {
             }
         };
         stats.images_checked += 1;
-        stats.cuts_during_recovery += u64::from(nested);
+        stats.power_cuts_during_recovery += u64::from(nested);
         stats.unflushed_writes +=
             recorded.trace.count_unflushed_before(cut.trace_position, cut.ignored_flushes) as u64;
         stats.add(&check_stats);
@@ -204,7 +206,7 @@ impl Harness {
     /// where many writes are unflushed, because bugs are most likely to show there.
     fn random_cut(&self, recorded: &RecordedRun, random: &mut Rng) -> PowerCut {
         let end = recorded.trace.entries().len();
-        let ack_positions = recorded.output.ack_positions();
+        let ack_positions = recorded.output.ack_trace_positions();
         let flushes: Vec<usize> = recorded.trace.flushes_before(end).collect();
         let anywhere = |random: &mut Rng| random.below(end as u64 + 1) as usize;
         let position = match random.below(8) {
@@ -214,20 +216,22 @@ impl Harness {
             _ => {
                 let some: Vec<usize> = (0..6).map(|_| anywhere(random)).collect();
                 let unflushed = |position: &usize| {
-                    recorded.trace.count_unflushed_before(*position, self.ignored_flushes)
+                    recorded
+                        .trace
+                        .count_unflushed_before(*position, self.flushes_ignored_before_cut)
                 };
                 some.into_iter().max_by_key(unflushed).unwrap_or(end)
             }
         };
         let pattern = match random.once_in(4) {
-            true => LossPattern::KeepNone,
+            true => WriteLossPattern::KeepNone,
             false => random.pick(&LOSS_PATTERNS).0,
         };
         PowerCut {
             trace_position: position.min(end),
             pattern,
             seed: random.next_u64(),
-            ignored_flushes: self.ignored_flushes,
+            ignored_flushes: self.flushes_ignored_before_cut,
         }
     }
 
@@ -237,7 +241,7 @@ impl Harness {
         plan: &WorkloadPlan,
         case: &ImageToCheck<'_>,
     ) -> Result<(DeviceTrace, ProcessOutput, CheckStats), RoundError> {
-        let mut device = Device::attach(case.image.clone(), &self.work_dir, case.seed)?;
+        let mut device = RecordedLoopDevice::attach(case.image.clone(), &self.work_dir, case.seed)?;
         let point = device.mount(self.fs)?;
         let recording = device.recording();
         let ledger = tempfile::NamedTempFile::new_in(&self.work_dir)
@@ -249,7 +253,7 @@ impl Harness {
             .arg("verify")
             .arg(plan.generator.seed().to_string());
         command.arg(point.join("data")).arg(ledger.path()).args(self.journal_flag());
-        let limits = KillLimits {
+        let limits = ChildProcessLimits {
             timeout: PROCESS_TIMEOUT,
             max_time_after_open: None,
             max_bytes_written: u64::MAX,
@@ -337,7 +341,7 @@ impl Harness {
             "\n  rerun this seed (timing will differ): corelog-powercut run --fs {} --seed \
              {seed} --rounds 1 --cuts {}{}\n  (add {} to either command)",
             self.fs.name(),
-            self.cuts_per_recording,
+            self.power_cuts_per_recorded_run,
             self.journal_flag_suffix(),
             runtime::command_line_flag()
         );
@@ -349,7 +353,7 @@ impl Harness {
 struct ImageToCheck<'a> {
     seed: u64,
     cuts: &'a [PowerCut],
-    image: &'a Image,
+    image: &'a DiskImage,
     ledger: &'a Ledger,
 }
 
@@ -367,7 +371,7 @@ pub fn replay_saved_failure(program: &Path, work: &Path, dir: &Path) -> Result<(
     let fs = [FileSystem::Ext4, FileSystem::Xfs].into_iter().find(|known| known.name() == fs);
     let fs = fs.ok_or_else(|| unreadable(&about))?;
     let seed: u64 = seed.parse().map_err(|_| unreadable(&about))?;
-    let image = Image::load(&dir.join("image")).map_err(|error| unreadable(&error))?;
+    let image = DiskImage::load(&dir.join("image")).map_err(|error| unreadable(&error))?;
     let text = fs::read_to_string(dir.join("ledger")).map_err(|error| unreadable(&error))?;
     let ledger = Ledger::parse(&text).map_err(|error| unreadable(&error))?;
     let harness = Harness {
@@ -376,8 +380,8 @@ pub fn replay_saved_failure(program: &Path, work: &Path, dir: &Path) -> Result<(
         saved_failures_dir: dir.to_owned(),
         fs,
         empty_fs_image: image.clone(),
-        cuts_per_recording: 1,
-        ignored_flushes: 0,
+        power_cuts_per_recorded_run: 1,
+        flushes_ignored_before_cut: 0,
         uses_journal: journal,
     };
     let case = ImageToCheck { seed, cuts: &[], image: &image, ledger: &ledger };

@@ -15,13 +15,13 @@ pub struct PowerCutStats {
     /// The number of images checked.
     pub images_checked: u64,
     /// How many of the images came from a cut during the check of another image.
-    pub cuts_during_recovery: u64,
+    pub power_cuts_during_recovery: u64,
     /// Writes that no flush covered, in all images.
     pub unflushed_writes: u64,
     /// Batches that were read back.
     pub batches_read: u64,
     /// Partitions in which recovery found batches above the durable mark.
-    pub recovered_partitions: u64,
+    pub partitions_with_recovered_tail: u64,
     /// Bytes of torn writes that recovery truncated.
     pub truncated_bytes: u64,
     /// Files that were moved to quarantine.
@@ -35,14 +35,14 @@ impl PowerCutStats {
     pub(super) fn add(&mut self, stats: &CheckStats) {
         let CheckStats {
             batches_read: batches,
-            recovered_partitions: recovered,
+            partitions_with_recovered_tail: recovered,
             truncated_bytes,
             quarantined_files: quarantined,
             replayed_batches: replayed,
         } = stats;
         self.journal.replayed_batches += replayed;
         self.batches_read += batches;
-        self.recovered_partitions += recovered;
+        self.partitions_with_recovered_tail += recovered;
         self.truncated_bytes += truncated_bytes;
         self.quarantined_files += quarantined;
     }
@@ -54,13 +54,13 @@ impl fmt::Display for PowerCutStats {
             recorded_workloads: recordings,
             acks,
             images_checked: images,
-            cuts_during_recovery: nested_cuts,
+            power_cuts_during_recovery: nested_cuts,
             unflushed_writes,
             ..
         } = self;
         let PowerCutStats {
             batches_read: batches,
-            recovered_partitions: recovered,
+            partitions_with_recovered_tail: recovered,
             truncated_bytes,
             quarantined_files: quarantined,
             ..
@@ -91,7 +91,7 @@ impl fmt::Display for PowerCutStats {
 pub fn format_check_stats(stats: &CheckStats) -> String {
     let CheckStats {
         batches_read: batches,
-        recovered_partitions: recovered,
+        partitions_with_recovered_tail: recovered,
         truncated_bytes,
         quarantined_files: quarantined,
         replayed_batches: replayed,
@@ -108,7 +108,7 @@ pub(super) fn parse_check_stats(line: &str) -> Option<CheckStats> {
     };
     Some(CheckStats {
         batches_read: batches,
-        recovered_partitions: recovered,
+        partitions_with_recovered_tail: recovered,
         truncated_bytes,
         quarantined_files: quarantined,
         replayed_batches: replayed,
@@ -123,7 +123,7 @@ mod tests {
     fn check_statistics_round_trip_through_text() {
         let stats = CheckStats {
             batches_read: 1,
-            recovered_partitions: 2,
+            partitions_with_recovered_tail: 2,
             truncated_bytes: 3,
             quarantined_files: u64::MAX,
             replayed_batches: 5,

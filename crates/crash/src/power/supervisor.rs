@@ -8,8 +8,8 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::recording_device::Recording;
-use super::verify::CHECKPOINT_MARKER;
+use super::recording_device::DeviceRecording;
+use super::verify::CHECKPOINT_END_LINE;
 use crate::ledger::{Entry, Event, Ledger};
 
 /// A process's parsed standard output. Each entry's `timestamp_us` holds a trace position instead
@@ -19,18 +19,18 @@ pub struct ProcessOutput {
     /// The entries, in order.
     pub ledger_entries: Vec<Entry>,
     /// For each checkpoint marker, the number of entries before it and its trace position.
-    checkpoint_indexes_and_positions: Vec<(usize, u64)>,
+    checkpoint_ledger_and_trace_positions: Vec<(usize, u64)>,
     /// The lines that are not ledger entries.
     pub non_ledger_lines: Vec<String>,
 }
 
 impl ProcessOutput {
-    fn record(&mut self, line: String, position: u64) {
+    fn record_line(&mut self, line: String, position: u64) {
         match line.parse::<Entry>() {
             Ok(entry) => self.ledger_entries.push(Entry { timestamp_us: position, ..entry }),
-            Err(_) if line == CHECKPOINT_MARKER => {
-                self.checkpoint_indexes_and_positions.push((self.ledger_entries.len(), position))
-            }
+            Err(_) if line == CHECKPOINT_END_LINE => self
+                .checkpoint_ledger_and_trace_positions
+                .push((self.ledger_entries.len(), position)),
             Err(_) => self.non_ledger_lines.push(line),
         }
     }
@@ -38,12 +38,12 @@ impl ProcessOutput {
     /// Returns the ledger that a cut at `position` is checked against. Later acknowledgements are
     /// omitted. Submissions, rejections and failures are always included, because their lines may
     /// have been read late.
-    pub fn ledger_for_cut_at(&self, position: usize) -> Ledger {
+    pub fn ledger_for_power_cut_at(&self, position: usize) -> Ledger {
         let is_included = |entry: &&Entry| match entry.event {
-            Event::Submitted { .. }
-            | Event::ChangeRequested(_)
+            Event::AppendSubmitted { .. }
+            | Event::AdminChangeRequested(_)
             | Event::Refused { .. }
-            | Event::Failed { .. } => true,
+            | Event::AppendOutcomeUnknown { .. } => true,
             _ => entry.timestamp_us <= position as u64,
         };
         Ledger { entries: self.ledger_entries.iter().filter(is_included).cloned().collect() }
@@ -51,9 +51,9 @@ impl ProcessOutput {
 
     /// Returns the ledger for a cut at `position` during a checker's run: its last checkpoint
     /// before the cut (or `before` if there is none), plus all of its submissions.
-    pub fn checker_ledger_for_cut_at(&self, position: usize, before: &Ledger) -> Ledger {
+    pub fn checker_ledger_for_power_cut_at(&self, position: usize, before: &Ledger) -> Ledger {
         let until = self
-            .checkpoint_indexes_and_positions
+            .checkpoint_ledger_and_trace_positions
             .iter()
             .rposition(|(_, at)| *at <= position as u64);
         let mut entries = match until {
@@ -61,12 +61,13 @@ impl ProcessOutput {
             Some(known) => {
                 let from = known
                     .checked_sub(1)
-                    .map_or(0, |before| self.checkpoint_indexes_and_positions[before].0);
-                self.ledger_entries[from..self.checkpoint_indexes_and_positions[known].0].to_vec()
+                    .map_or(0, |before| self.checkpoint_ledger_and_trace_positions[before].0);
+                self.ledger_entries[from..self.checkpoint_ledger_and_trace_positions[known].0]
+                    .to_vec()
             }
         };
         let submission = |entry: &Entry| match entry.event {
-            Event::Submitted { partition, key, .. } => Some((partition, key)),
+            Event::AppendSubmitted { partition, key, .. } => Some((partition, key)),
             _ => None,
         };
         let mut submitted: HashSet<_> = entries.iter().filter_map(submission).collect();
@@ -79,18 +80,18 @@ impl ProcessOutput {
     }
 
     /// Returns the trace positions of all acknowledgements and checkpoints.
-    pub fn ack_positions(&self) -> Vec<usize> {
+    pub fn ack_trace_positions(&self) -> Vec<usize> {
         let acks = self.ledger_entries.iter().filter(|entry| {
             matches!(
                 entry.event,
-                Event::Acked { .. }
-                    | Event::ChangeAcked { .. }
+                Event::AppendAcked { .. }
+                    | Event::AdminChangeAcked { .. }
                     | Event::AckLevelReached { .. }
                     | Event::PollServed { .. }
             )
         });
         let checkpoints =
-            self.checkpoint_indexes_and_positions.iter().map(|(_, position)| *position);
+            self.checkpoint_ledger_and_trace_positions.iter().map(|(_, position)| *position);
         acks.map(|entry| entry.timestamp_us)
             .chain(checkpoints)
             .map(|position| position as usize)
@@ -100,7 +101,7 @@ impl ProcessOutput {
 
 /// The limits at which a child process is killed.
 #[derive(Debug, Clone, Copy)]
-pub struct KillLimits {
+pub struct ChildProcessLimits {
     /// The total run time after which the process is considered hung.
     pub timeout: Duration,
     /// How long the process may run after it has opened its engine.
@@ -128,8 +129,8 @@ pub struct ProcessResult {
 /// The process cannot be started.
 pub fn supervise(
     command: &mut Command,
-    recording: &Recording,
-    limits: KillLimits,
+    recording: &DeviceRecording,
+    limits: ChildProcessLimits,
 ) -> std::io::Result<ProcessResult> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn()?;
@@ -141,7 +142,7 @@ pub fn supervise(
         for line in stdout.into_iter().flat_map(|out| BufReader::new(out).lines()) {
             let Ok(line) = line else { break };
             let position = reader_recording.trace_position() as u64;
-            output.record(line, position);
+            output.record_line(line, position);
             if output.ledger_entries.last().is_some_and(|entry| entry.event == Event::EngineOpened)
             {
                 let _ = opened.send(());
@@ -164,8 +165,8 @@ pub fn supervise(
 
 fn wait_for_exit_or_kill(
     child: &mut Child,
-    recording: &Recording,
-    limits: KillLimits,
+    recording: &DeviceRecording,
+    limits: ChildProcessLimits,
     has_opened: &std::sync::mpsc::Receiver<()>,
 ) -> std::io::Result<(Option<ExitStatus>, bool)> {
     let began = Instant::now();
@@ -199,24 +200,27 @@ mod tests {
 
     const PARTITION: PartitionId = PartitionId::new(0, 0, 0);
 
-    fn submitted(nth: u32) -> Event {
-        Event::Submitted {
+    fn submitted_event(nth: u32) -> Event {
+        Event::AppendSubmitted {
             partition: PARTITION,
             key: BatchKey::new(0, 0, nth),
             level: Ack::Durable,
         }
     }
 
-    fn acked(nth: u32) -> Event {
+    fn acked_event(nth: u32) -> Event {
         let appended = Appended { base_offset: nth.into(), base_timestamp: 1, message_count: 1 };
         let (partition, key) = (PARTITION, BatchKey::new(0, 0, nth));
-        Event::Acked { partition, key, level: Ack::Durable, appended }
+        Event::AppendAcked { partition, key, level: Ack::Durable, appended }
     }
 
     fn record(output: &mut ProcessOutput, position: u64, events: &[Event]) {
         for event in events {
             // The line's own timestamp is ignored, and replaced by the trace position.
-            output.record(Entry { timestamp_us: 99, event: event.clone() }.to_string(), position);
+            output.record_line(
+                Entry { timestamp_us: 99, event: event.clone() }.to_string(),
+                position,
+            );
         }
     }
 
@@ -227,18 +231,21 @@ mod tests {
     #[test]
     fn the_ledger_for_a_power_cut_has_all_submissions_but_only_earlier_acknowledgements() {
         let mut output = ProcessOutput::default();
-        record(&mut output, 10, &[Event::EngineOpened, submitted(0), acked(0)]);
-        record(&mut output, 20, &[submitted(1), acked(1)]);
-        output.record("verdict 1 2 3 4".to_owned(), 21);
-        assert_eq!(events(&output.ledger_for_cut_at(9)), [submitted(0), submitted(1)]);
+        record(&mut output, 10, &[Event::EngineOpened, submitted_event(0), acked_event(0)]);
+        record(&mut output, 20, &[submitted_event(1), acked_event(1)]);
+        output.record_line("verdict 1 2 3 4".to_owned(), 21);
         assert_eq!(
-            events(&output.ledger_for_cut_at(10)),
-            [Event::EngineOpened, submitted(0), acked(0), submitted(1)],
+            events(&output.ledger_for_power_cut_at(9)),
+            [submitted_event(0), submitted_event(1)]
+        );
+        assert_eq!(
+            events(&output.ledger_for_power_cut_at(10)),
+            [Event::EngineOpened, submitted_event(0), acked_event(0), submitted_event(1)],
             "an acknowledgement read at position 10 applies to cuts from 10 on"
         );
-        assert_eq!(output.ledger_for_cut_at(20).entries.len(), 5);
+        assert_eq!(output.ledger_for_power_cut_at(20).entries.len(), 5);
         assert_eq!(
-            (output.ack_positions(), output.non_ledger_lines),
+            (output.ack_trace_positions(), output.non_ledger_lines),
             (vec![10, 20], vec!["verdict 1 2 3 4".into()])
         );
     }
@@ -246,18 +253,18 @@ mod tests {
     #[test]
     fn a_power_cut_while_the_checker_runs_is_verified_against_its_last_checkpoint() {
         let mut output = ProcessOutput::default();
-        let before = Ledger { entries: vec![Entry { timestamp_us: 3, event: submitted(7) }] };
-        record(&mut output, 10, &[submitted(0), acked(0)]);
-        output.record(CHECKPOINT_MARKER.to_owned(), 11);
-        record(&mut output, 20, &[submitted(0), submitted(5), acked(0)]);
-        output.record(CHECKPOINT_MARKER.to_owned(), 21);
-        let at = |position| events(&output.checker_ledger_for_cut_at(position, &before));
+        let before = Ledger { entries: vec![Entry { timestamp_us: 3, event: submitted_event(7) }] };
+        record(&mut output, 10, &[submitted_event(0), acked_event(0)]);
+        output.record_line(CHECKPOINT_END_LINE.to_owned(), 11);
+        record(&mut output, 20, &[submitted_event(0), submitted_event(5), acked_event(0)]);
+        output.record_line(CHECKPOINT_END_LINE.to_owned(), 21);
+        let at = |position| events(&output.checker_ledger_for_power_cut_at(position, &before));
         assert_eq!(
             at(10),
-            [submitted(7), submitted(0), submitted(5)],
+            [submitted_event(7), submitted_event(0), submitted_event(5)],
             "no checkpoint was complete yet"
         );
-        assert_eq!(at(11), [submitted(0), acked(0), submitted(5)]);
-        assert_eq!(at(21), [submitted(0), submitted(5), acked(0)]);
+        assert_eq!(at(11), [submitted_event(0), acked_event(0), submitted_event(5)]);
+        assert_eq!(at(21), [submitted_event(0), submitted_event(5), acked_event(0)]);
     }
 }

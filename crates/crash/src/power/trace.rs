@@ -61,12 +61,12 @@ impl DeviceTrace {
                     writes.push(TracedWrite {
                         device_position: *at,
                         bytes,
-                        submission_index: number,
-                        completion_index: None,
+                        submission_trace_index: number,
+                        completion_trace_index: None,
                     });
                 }
                 TraceEntry::WriteCompleted { write_entry_index: write } => {
-                    writes[number_of[*write]].completion_index = Some(number)
+                    writes[number_of[*write]].completion_trace_index = Some(number)
                 }
                 TraceEntry::Flush => {}
             }
@@ -76,13 +76,17 @@ impl DeviceTrace {
 
     /// Returns the index of the last flush before `position`, skipping the latest
     /// `ignored_flushes`.
-    pub fn last_effective_flush(&self, position: usize, ignored_flushes: usize) -> Option<usize> {
+    pub fn last_unignored_flush_index(
+        &self,
+        position: usize,
+        ignored_flushes: usize,
+    ) -> Option<usize> {
         self.flushes_before(position).rev().nth(ignored_flushes)
     }
 
     /// Returns the number of writes before `position` that no flush covers.
     pub fn count_unflushed_before(&self, position: usize, ignored_flushes: usize) -> usize {
-        let flushed = self.last_effective_flush(position, ignored_flushes);
+        let flushed = self.last_unignored_flush_index(position, ignored_flushes);
         self.writes_before(position).iter().filter(|write| !write.is_flushed_by(flushed)).count()
     }
 
@@ -101,14 +105,14 @@ pub struct TracedWrite<'a> {
     /// The data written.
     pub bytes: &'a Bytes,
     /// The index of the write's submission entry.
-    pub submission_index: usize,
+    pub submission_trace_index: usize,
     /// The index of the write's completion entry, or `None` if it was still in flight.
-    pub completion_index: Option<usize>,
+    pub completion_trace_index: Option<usize>,
 }
 
 impl TracedWrite<'_> {
     /// Whether this write completed before the flush at `flush_index` in the trace.
     pub fn is_flushed_by(&self, flush_index: Option<usize>) -> bool {
-        self.completion_index.is_some() && self.completion_index < flush_index
+        self.completion_trace_index.is_some() && self.completion_trace_index < flush_index
     }
 }

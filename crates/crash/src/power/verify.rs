@@ -14,7 +14,7 @@ use crate::history::{Crash, History, Violation};
 use crate::ledger::{Event, Ledger};
 
 /// The line that ends a checkpoint.
-pub const CHECKPOINT_MARKER: &str = "known";
+pub const CHECKPOINT_END_LINE: &str = "known";
 
 /// Checks the data directory `dir` against the ledger in the file `ledger`.
 ///
@@ -35,7 +35,7 @@ fn check_against_ledger(
     for (id, enforce_fsync) in plan.partitions_with_fsync_flag() {
         history.add_partition(id, enforce_fsync);
     }
-    history.record(ledger)?;
+    history.record_ledger(ledger)?;
     history.record_crash(Crash::PowerCut);
     let topics_created = ledger.entries.iter().any(|entry| entry.event == Event::EngineOpened);
     let [setup, again] = plan.checker_setups(ledger.entries.len() as u64);
@@ -65,5 +65,5 @@ fn print_checkpoint(history: &History, topics_created: bool) {
     for event in history.export_events() {
         event.print();
     }
-    println!("{CHECKPOINT_MARKER}");
+    println!("{CHECKPOINT_END_LINE}");
 }

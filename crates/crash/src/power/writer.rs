@@ -15,7 +15,7 @@ use corelog_io::sim::Rng;
 use super::plan::WorkloadPlan;
 use crate::batch_generator::BatchKey;
 use crate::changes::{SimulatedOperator, read_snapshot};
-use crate::checker::small_engine;
+use crate::checker::small_engine_builder;
 use crate::ledger::Event;
 use crate::setup::JournalStats;
 use crate::topics::create_topic;
@@ -30,7 +30,7 @@ const OPERATOR_BYTES_PER_RUN: u64 = 4 << 20;
 pub fn run_workload(plan: &WorkloadPlan, dir: &Path) -> Result<(), String> {
     for (run_number, duration) in plan.run_durations.iter().enumerate() {
         Event::EngineOpening.print();
-        let builder = plan.setup(run_number).apply(small_engine(dir, plan.shards));
+        let builder = plan.setup(run_number).apply(small_engine_builder(dir, plan.shards));
         let builder = plan
             .sync_method(run_number)
             .into_iter()
@@ -44,7 +44,7 @@ pub fn run_workload(plan: &WorkloadPlan, dir: &Path) -> Result<(), String> {
             }
         }
         if plan.makes_admin_changes {
-            Event::SnapshotObserved(read_snapshot(&client, plan.generator)?).print();
+            Event::SnapshotReadAfterStartup(read_snapshot(&client, plan.generator)?).print();
         }
         Event::EngineOpened.print();
         let killed = run_number + 1 == plan.run_durations.len() && !plan.ends_cleanly;
@@ -127,7 +127,7 @@ impl Producer<'_> {
             let key = BatchKey::new(self.id, run_number, nth);
             let level = self.plan.random_level(&mut random);
             let batch = self.plan.generator.batch(partition, key);
-            Event::Submitted { partition, key, level }.print();
+            Event::AppendSubmitted { partition, key, level }.print();
             self.in_flight.push_back((key, level, self.client.append(partition, batch, level)));
             while self.in_flight.len() >= self.plan.max_in_flight {
                 self.await_oldest_response()?;
@@ -148,7 +148,7 @@ impl Producer<'_> {
         let Some((key, level, call)) = self.in_flight.pop_front() else { return Ok(()) };
         let partition = self.partition;
         match call.wait() {
-            Ok(appended) => Event::Acked { partition, key, level, appended }.print(),
+            Ok(appended) => Event::AppendAcked { partition, key, level, appended }.print(),
             Err(AppendError::Busy) => Event::Refused { partition, key }.print(),
             Err(error) => return Err(format!("{partition}: {error}")),
         }

@@ -33,15 +33,15 @@ use super::working_copy::WorkingCopy;
 const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
 /// The kind of fault in random rounds rotates with this period. The last round of each rotation
 /// damages a top-level file (the catalog, clock or lock file).
-const ROUNDS_PER_FAULT_ROTATION: u64 = 5;
+const ROUNDS_PER_CYCLE_OF_FAULT_KINDS: u64 = 5;
 /// This many rounds of each rotation damage a journal, if the reference directory has any.
-const JOURNAL_ROUNDS_PER_ROTATION: u64 = 3;
+const JOURNAL_FAULT_ROUNDS_PER_CYCLE: u64 = 3;
 /// How many times in a row the engine opens each damaged data directory.
 const ENGINE_STARTS_PER_ROUND: u32 = 2;
 
 /// Injects faults into copies of a reference directory, and checks how the engine handles them.
 pub struct Campaign<'a> {
-    reference: &'a ReferenceDir,
+    undamaged_dir: &'a ReferenceDir,
     working_copy: WorkingCopy,
     rng: Rng,
     summary: CampaignStats,
@@ -102,7 +102,14 @@ impl<'a> Campaign<'a> {
         let summary =
             CampaignStats { journal: reference.journal_stats, ..CampaignStats::default() };
         let (rng, failures) = (Rng::new(seed), Vec::new());
-        Ok(Campaign { reference, working_copy, rng, summary, failures, max_failures })
+        Ok(Campaign {
+            undamaged_dir: reference,
+            working_copy,
+            rng,
+            summary,
+            failures,
+            max_failures,
+        })
     }
 
     /// Returns the statistics so far.
@@ -126,19 +133,21 @@ impl<'a> Campaign<'a> {
             {
                 break;
             }
-            if !self.reference.journals.is_empty()
-                && round % ROUNDS_PER_FAULT_ROTATION < JOURNAL_ROUNDS_PER_ROTATION
+            if !self.undamaged_dir.journals.is_empty()
+                && round % ROUNDS_PER_CYCLE_OF_FAULT_KINDS < JOURNAL_FAULT_ROUNDS_PER_CYCLE
             {
                 let nth = self.summary.journal_cases;
-                let case = journal_fault::random_case(self.reference, &mut self.rng, nth);
+                let case = journal_fault::random_case(self.undamaged_dir, &mut self.rng, nth);
                 self.run_case(case);
                 continue;
             }
             let mut cases = Vec::new();
             let targets_engine_files =
-                round % ROUNDS_PER_FAULT_ROTATION == ROUNDS_PER_FAULT_ROTATION - 1;
-            for _ in 0..if targets_engine_files { 1 } else { 3 * self.reference.partitions.len() } {
-                let (reference, rng) = (self.reference, &mut self.rng);
+                round % ROUNDS_PER_CYCLE_OF_FAULT_KINDS == ROUNDS_PER_CYCLE_OF_FAULT_KINDS - 1;
+            for _ in
+                0..if targets_engine_files { 1 } else { 3 * self.undamaged_dir.partitions.len() }
+            {
+                let (reference, rng) = (self.undamaged_dir, &mut self.rng);
                 cases.push(match (targets_engine_files, rng.below(4)) {
                     (_, 0) => file_fault::random_case(reference, rng, targets_engine_files),
                     (true, _) => corruption::random_top_level_file_case(reference, rng)?,
@@ -146,7 +155,7 @@ impl<'a> Campaign<'a> {
                 });
             }
             // A case is dropped if an earlier case of this round damages the same partition.
-            self.run_one_round_and_return_rest(cases);
+            self.run_round_and_return_remaining_cases(cases);
         }
         Ok(())
     }
@@ -160,14 +169,14 @@ impl<'a> Campaign<'a> {
         &mut self,
         mut progress: impl FnMut(CampaignStats, usize),
     ) -> io::Result<()> {
-        let (reference, rng) = (self.reference, &mut self.rng);
+        let (reference, rng) = (self.undamaged_dir, &mut self.rng);
         let mut cases = file_fault::all_cases(reference, rng, false);
         cases.extend(file_fault::all_cases(reference, rng, true));
         cases.extend(journal_fault::all_cases(reference, rng));
         cases.extend(corruption::all_top_level_file_cases(reference, rng)?);
         cases.extend(corruption::all_cases(reference)?);
         while !cases.is_empty() && !self.has_reached_failure_limit() {
-            cases = self.run_one_round_and_return_rest(cases);
+            cases = self.run_round_and_return_remaining_cases(cases);
             progress(self.summary, cases.len());
         }
         Ok(())
@@ -175,7 +184,7 @@ impl<'a> Campaign<'a> {
 
     /// Runs a single case, which must [apply to](FaultCase::applies_to) the reference directory.
     pub fn run_case(&mut self, case: FaultCase) {
-        self.run_one_round_and_return_rest(vec![case]);
+        self.run_round_and_return_remaining_cases(vec![case]);
     }
 
     fn has_reached_failure_limit(&self) -> bool {
@@ -184,16 +193,16 @@ impl<'a> Campaign<'a> {
 
     /// Runs one round with the first case and all others that can share the round. Returns the
     /// remaining cases.
-    fn run_one_round_and_return_rest(&mut self, cases: Vec<FaultCase>) -> Vec<FaultCase> {
+    fn run_round_and_return_remaining_cases(&mut self, cases: Vec<FaultCase>) -> Vec<FaultCase> {
         let mut round: Vec<(FaultCase, Vec<(usize, ExpectedDamage)>)> = Vec::new();
         let (mut rest, mut engine_file_case) = (Vec::new(), None);
-        let mut taken = vec![false; self.reference.partitions.len()];
+        let mut taken = vec![false; self.undamaged_dir.partitions.len()];
         for case in cases {
             if engine_file_case.is_some() || taken.iter().all(|taken| *taken) {
                 rest.push(case);
                 continue;
             }
-            match case.expected_damage(self.reference) {
+            match case.expected_damage(self.undamaged_dir) {
                 None if round.is_empty() => engine_file_case = Some(case),
                 Some(all) if all.iter().all(|(number, _)| !taken[*number]) => {
                     all.iter().for_each(|(number, _)| taken[*number] = true);
@@ -223,10 +232,10 @@ impl<'a> Campaign<'a> {
         self.working_copy.restore().map_err(|error| harness_failure("restore", &error))?;
         TOP_LEVEL_FILES.iter().for_each(|file| self.working_copy.mark_dirty(file.as_ref()));
         for case in round.iter().map(|(case, _)| case).chain(engine_file_case) {
-            case.affected_paths(self.reference)
+            case.affected_paths(self.undamaged_dir)
                 .iter()
                 .for_each(|path| self.working_copy.mark_dirty(path));
-            let applied = case.apply(self.reference, self.working_copy.dir());
+            let applied = case.apply(self.undamaged_dir, self.working_copy.dir());
             applied.map_err(|error| harness_failure(&case.to_string(), &error))?;
         }
         // A journal fault counts as affecting every partition, so it never shares a round with
@@ -244,7 +253,7 @@ impl<'a> Campaign<'a> {
         let all: Vec<String> = round.iter().map(|(case, _)| case.to_string()).collect();
         let all_case_names = engine_file_case.map_or(all.join(", "), FaultCase::to_string);
         let mut checkers: Vec<(String, PartitionChecker<'_>)> = Vec::new();
-        for (number, partition) in self.reference.partitions.iter().enumerate() {
+        for (number, partition) in self.undamaged_dir.partitions.iter().enumerate() {
             let (case, expect) = match case_by_partition.remove(&number) {
                 Some((case, expect)) => (case, expect),
                 None => (all_case_names.clone(), &untouched),
@@ -261,7 +270,7 @@ impl<'a> Campaign<'a> {
         // same ways.
         let mut setups =
             Rng::from_words(&all_case_names.bytes().map(u64::from).collect::<Vec<_>>());
-        let has_journals = !self.reference.journals.is_empty();
+        let has_journals = !self.undamaged_dir.journals.is_empty();
         let mut setup = || match (has_journals, journal_damage) {
             (false, _) => Setup::without_journal(1),
             // Checking damage to a partition's files needs the startup's report, so do not open
@@ -282,7 +291,7 @@ impl<'a> Campaign<'a> {
         let Some(fault) = journal_damage else { return Ok(()) };
         let expects = || round.iter().flat_map(|(_, all)| all).map(|(_, expect)| expect);
         self.summary.cases_with_journal_gap +=
-            u64::from(expects().any(|expect| expect.has_journal_gap));
+            u64::from(expects().any(|expect| expect.must_report_lost_journal_batches));
         if expects().any(|expect| expect.must_be_read_only) {
             self.summary.cases_with_read_only_partitions += 1;
             let accept = self.working_copy.dir().join(JOURNAL_DIR).join(ACCEPT_LOSS_MARKER_DIR);
@@ -291,8 +300,10 @@ impl<'a> Campaign<'a> {
             checkers.iter_mut().for_each(|(_, checker)| checker.mark_journal_loss_accepted());
             self.open_engine_and_check(&mut checkers, setup(), engine_file_case, &all_case_names)?;
         }
-        let remains =
-            fault.check_quarantine_and_marker_cleanup(self.reference, self.working_copy.dir());
+        let remains = fault.check_quarantine_and_accept_loss_marker_removal(
+            self.undamaged_dir,
+            self.working_copy.dir(),
+        );
         remains.map_err(|reason| CaseFailure { case: all_case_names, reason })
     }
 
@@ -324,7 +335,7 @@ impl<'a> Campaign<'a> {
         self.summary.journal += JournalStats::at_startup(&engine);
         for (case, checker) in &mut *checkers {
             let partition_open_result = if setup.lazy {
-                PartitionOpenResult::Deferred
+                PartitionOpenResult::DeferredUntilFirstUse
             } else {
                 open_result(&engine, checker)
             };

@@ -18,7 +18,7 @@ use super::reference_dir::{ReferencePartition, StoredBatch, generate_batch, pars
 const MAX_POLL_BYTES: usize = 1 << 20;
 /// The number of random batches per partition that are looked up by timestamp, in addition to those
 /// near the damage.
-const RANDOM_TIME_LOOKUPS: usize = 4;
+const RANDOM_TIMESTAMP_LOOKUPS: usize = 4;
 
 /// Returns a builder for a small engine. One shard is enough, because partitions are checked one at
 /// a time.
@@ -37,7 +37,7 @@ pub(super) struct PartitionChecker<'a> {
     /// not truncated, and those appended since.
     expected_batches: Vec<(Option<usize>, StoredBatch)>,
     /// Offsets below this one must not be assigned again.
-    assigned_end_offset: u64,
+    first_unassigned_offset: u64,
     /// The highest timestamp assigned so far.
     max_timestamp: u64,
     batches_appended: u64,
@@ -51,7 +51,7 @@ pub(super) struct PartitionChecker<'a> {
 pub(super) enum PartitionOpenResult<'a> {
     Clean,
     /// The partition is opened on first use, so there is no report.
-    Deferred,
+    DeferredUntilFirstUse,
     NotClean(&'a OpenReport),
     Failed(&'a ControlError),
 }
@@ -80,7 +80,7 @@ impl<'a> PartitionChecker<'a> {
             allowed_damage,
             dump_tool_verdict: dump_verdict,
             expected_batches: expected.map(|(number, stored)| (Some(number), stored)).collect(),
-            assigned_end_offset: partition.end_offset(),
+            first_unassigned_offset: partition.end_offset(),
             max_timestamp: partition.batches.last().map_or(0, |last| last.base_timestamp),
             batches_appended: 0,
             is_first_run: true,
@@ -128,9 +128,9 @@ impl<'a> PartitionChecker<'a> {
                 return Err(format!("its log is intact but was reported as corrupt: {report:?}"));
             }
             PartitionOpenResult::Clean | PartitionOpenResult::NotClean(_) => {
-                self.check_journal_report(report_of(open_result))?
+                self.check_journal_loss_is_reported(report_of(open_result))?
             }
-            PartitionOpenResult::Deferred => {}
+            PartitionOpenResult::DeferredUntilFirstUse => {}
         }
         let read = self.read_to_end(client, 0)?;
         if self.is_first_run {
@@ -149,10 +149,13 @@ impl<'a> PartitionChecker<'a> {
     }
 
     /// Checks that the startup's report names the journal's losses.
-    fn check_journal_report(&self, report: Option<&OpenReport>) -> Result<(), Violation> {
+    fn check_journal_loss_is_reported(&self, report: Option<&OpenReport>) -> Result<(), Violation> {
         let damage = report.map_or(&[][..], |report| &report.damage);
         let is_gap = |damage: &OpenDamage| matches!(damage, OpenDamage::JournaledBatches { .. });
-        if self.is_first_run && self.allowed_damage.has_journal_gap && !damage.iter().any(is_gap) {
+        if self.is_first_run
+            && self.allowed_damage.must_report_lost_journal_batches
+            && !damage.iter().any(is_gap)
+        {
             return Err(format!("lost journaled batches were not reported: {report:?}"));
         }
         let is_reported = damage.contains(&OpenDamage::Journal);
@@ -194,7 +197,7 @@ impl<'a> PartitionChecker<'a> {
             .filter(|(_, stored)| !read.served_base_offsets.contains(&stored.base_offset));
         let (missing, reported_corrupt) = (missing.count(), !read.corrupt_offset_ranges.is_empty());
         let reported = match open_result {
-            PartitionOpenResult::Clean | PartitionOpenResult::Deferred => false,
+            PartitionOpenResult::Clean | PartitionOpenResult::DeferredUntilFirstUse => false,
             PartitionOpenResult::Failed(_) => true,
             PartitionOpenResult::NotClean(report) => {
                 let has_skipped_files =
@@ -264,8 +267,8 @@ impl<'a> PartitionChecker<'a> {
             if served.contains(&base) {
                 continue;
             }
-            let is_damaged =
-                number.is_some_and(|number| self.allowed_damage.damaged_batches.contains(&number));
+            let is_damaged = number
+                .is_some_and(|number| self.allowed_damage.damaged_batch_indexes.contains(&number));
             if reported_corrupt.iter().any(|gap| gap.start <= base && stored.end_offset <= gap.end)
             {
                 match is_damaged {
@@ -300,7 +303,7 @@ impl<'a> PartitionChecker<'a> {
         }
         self.expected_batches.retain(|(_, stored)| !truncated.contains(&stored.base_offset));
         if !truncated.is_empty() {
-            self.assigned_end_offset = read.end_offset;
+            self.first_unassigned_offset = read.end_offset;
         }
         Ok(())
     }
@@ -312,9 +315,9 @@ impl<'a> PartitionChecker<'a> {
             Some(last) => last,
             None => return BTreeSet::new(),
         };
-        let damaged = self.allowed_damage.damaged_batches.iter().next().copied();
+        let damaged = self.allowed_damage.damaged_batch_indexes.iter().next().copied();
         let near = damaged.map_or(0..0, |damaged| damaged.saturating_sub(1)..damaged + 3);
-        let drawn = (0..RANDOM_TIME_LOOKUPS).map(|_| rng.below(last as u64 + 1) as usize);
+        let drawn = (0..RANDOM_TIMESTAMP_LOOKUPS).map(|_| rng.below(last as u64 + 1) as usize);
         near.chain(drawn).chain([0, last]).map(|number| number.min(last)).collect()
     }
 
@@ -356,8 +359,8 @@ impl<'a> PartitionChecker<'a> {
         let bytes = generate_batch(id, number);
         let appended = client.append_blocking(id, bytes.clone(), Ack::Durable);
         let appended = appended.map_err(|error| format!("an append: {error}"))?;
-        if appended.base_offset < self.assigned_end_offset {
-            let (given, end) = (appended.base_offset, self.assigned_end_offset);
+        if appended.base_offset < self.first_unassigned_offset {
+            let (given, end) = (appended.base_offset, self.first_unassigned_offset);
             return Err(format!("offset {given} was assigned twice, {end} is the end"));
         }
         if appended.base_timestamp <= self.max_timestamp {
@@ -365,14 +368,14 @@ impl<'a> PartitionChecker<'a> {
         }
         self.batches_appended += 1;
         self.max_timestamp = appended.base_timestamp;
-        self.assigned_end_offset = appended.base_offset + u64::from(appended.message_count);
+        self.first_unassigned_offset = appended.base_offset + u64::from(appended.message_count);
         self.expected_batches.push((
             None,
             StoredBatch {
                 segment_base_offset: 0,
                 position: 0,
                 base_offset: appended.base_offset,
-                end_offset: self.assigned_end_offset,
+                end_offset: self.first_unassigned_offset,
                 base_timestamp: appended.base_timestamp,
                 bytes,
             },

@@ -17,7 +17,7 @@ use super::reference_dir::{ReferenceDir, ReferencePartition};
 const SECTOR_BYTES: u64 = 512;
 /// The number of bytes that the fields of a manifest or clock slot occupy. The rest of the slot is
 /// zero, but is covered by the checksum too.
-const MANIFEST_OR_CLOCK_FIELD_BYTES: u64 = 96;
+const MANIFEST_OR_CLOCK_SLOT_USED_BYTES: u64 = 96;
 /// The files at the top of the data directory, which belong to no partition.
 pub(super) const TOP_LEVEL_FILES: [&str; 3] = ["catalog.redb", "clock", "LOCK"];
 
@@ -137,7 +137,7 @@ pub(super) fn random_case(reference: &ReferenceDir, rng: &mut Rng) -> io::Result
         }
         13..=14 => {
             let slot = rng.below(2) * SLOT_LEN as u64;
-            (partition.manifest_path(), slot..slot + MANIFEST_OR_CLOCK_FIELD_BYTES, false)
+            (partition.manifest_path(), slot..slot + MANIFEST_OR_CLOCK_SLOT_USED_BYTES, false)
         }
         _ => (partition.manifest_path(), 0..2 * SLOT_LEN as u64, rng.below(2) == 0),
     };
@@ -156,7 +156,7 @@ pub(super) fn random_top_level_file_case(
     let file = PathBuf::from(rng.pick(&TOP_LEVEL_FILES));
     let len = fs::metadata(reference.dir.join(&file))?.len();
     let byte = match (file.as_os_str() == "clock", rng.below(2)) {
-        (true, 0) => rng.below(2) * SLOT_LEN as u64 + rng.below(MANIFEST_OR_CLOCK_FIELD_BYTES),
+        (true, 0) => rng.below(2) * SLOT_LEN as u64 + rng.below(MANIFEST_OR_CLOCK_SLOT_USED_BYTES),
         _ => rng.below(len.max(1)),
     };
     // Most of the catalog's pages are empty, so pick a non-zero byte.
@@ -207,7 +207,7 @@ pub(super) fn all_cases(reference: &ReferenceDir) -> io::Result<Vec<FaultCase>> 
             }
         };
         for slot in [0, SLOT_LEN as u64] {
-            bits(&partition.manifest_path(), slot..slot + MANIFEST_OR_CLOCK_FIELD_BYTES);
+            bits(&partition.manifest_path(), slot..slot + MANIFEST_OR_CLOCK_SLOT_USED_BYTES);
         }
         for (segment_index, (segment, _)) in partition.segment_offsets_and_lens.iter().enumerate() {
             let of: Vec<_> =
@@ -261,7 +261,7 @@ pub(super) fn all_top_level_file_cases(
             let bits = match name {
                 "catalog.redb" if contents[byte as usize] == 0 => 0..0,
                 "catalog.redb" => 0..1,
-                "clock" if byte % SLOT_LEN as u64 >= MANIFEST_OR_CLOCK_FIELD_BYTES => 0..0,
+                "clock" if byte % SLOT_LEN as u64 >= MANIFEST_OR_CLOCK_SLOT_USED_BYTES => 0..0,
                 _ => 0..8,
             };
             for bit in bits {

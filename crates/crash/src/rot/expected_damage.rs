@@ -10,7 +10,7 @@ use super::reference_dir::ReferencePartition;
 pub(super) struct ExpectedDamage {
     /// The indices of the batches whose bytes are changed or missing. They may be reported as
     /// corrupt instead of being served.
-    pub(super) damaged_batches: BTreeSet<usize>,
+    pub(super) damaged_batch_indexes: BTreeSet<usize>,
     /// Batches from this index on are above the durable mark, so recovery may truncate them as a
     /// torn tail. It must report that, and keep the intact ones in quarantine.
     pub(super) may_truncate_from_batch: Option<usize>,
@@ -26,7 +26,7 @@ pub(super) struct ExpectedDamage {
     /// then look as if they were never written, so they may be missing without a report.
     pub(super) may_lose_batches_silently: bool,
     /// Journaled batches with known offsets are lost. The first startup must report them.
-    pub(super) has_journal_gap: bool,
+    pub(super) must_report_lost_journal_batches: bool,
     /// The journal may have lost the partition's last batches, so the partition must be read-only
     /// until the loss is accepted.
     pub(super) must_be_read_only: bool,
@@ -73,7 +73,7 @@ impl ExpectedDamage {
             self.may_truncate_from_batch =
                 Some(self.may_truncate_from_batch.map_or(first, |cut| cut.min(first)));
         }
-        self.damaged_batches.extend(touched);
+        self.damaged_batch_indexes.extend(touched);
     }
 
     /// Allows for a whole segment being changed or missing.
@@ -82,7 +82,7 @@ impl ExpectedDamage {
     }
 
     pub(super) fn leaves_log_intact(&self) -> bool {
-        self.damaged_batches.is_empty()
+        self.damaged_batch_indexes.is_empty()
             && self.may_truncate_from_batch.is_none()
             && !self.may_report_errors
     }

@@ -29,7 +29,7 @@ pub(super) struct FileFault {
     partition_index: usize,
     /// The segment's index in the partition or, for a top-level file, an index into
     /// `TOP_LEVEL_FILES`.
-    segment_or_file_index: usize,
+    segment_or_top_level_file_index: usize,
     seed: u64,
 }
 
@@ -143,7 +143,7 @@ pub(super) fn random_case(
                 kind,
                 target,
                 partition_index: partition,
-                segment_or_file_index: segment,
+                segment_or_top_level_file_index: segment,
                 seed,
             }));
         }
@@ -170,7 +170,7 @@ pub(super) fn all_cases(
                     kind,
                     target,
                     partition_index: partition,
-                    segment_or_file_index: segment,
+                    segment_or_top_level_file_index: segment,
                     seed,
                 };
                 cases.push(FaultCase(Fault::WholeFile(one)));
@@ -192,7 +192,7 @@ impl FileFault {
             kind,
             target,
             partition_index: partition,
-            segment_or_file_index: segment,
+            segment_or_top_level_file_index: segment,
             seed,
         })
     }
@@ -216,13 +216,13 @@ impl FileFault {
 
     fn segment_base_offset(&self, partition: &ReferencePartition) -> u64 {
         partition.segment_offsets_and_lens
-            [self.segment_or_file_index % partition.segment_offsets_and_lens.len()]
+            [self.segment_or_top_level_file_index % partition.segment_offsets_and_lens.len()]
         .0
     }
 
     fn next_segment_base_offset(&self, partition: &ReferencePartition) -> u64 {
         partition.segment_offsets_and_lens
-            [(self.segment_or_file_index + 1) % partition.segment_offsets_and_lens.len()]
+            [(self.segment_or_top_level_file_index + 1) % partition.segment_offsets_and_lens.len()]
         .0
     }
 
@@ -233,9 +233,9 @@ impl FileFault {
             TargetFile::Index => owner.index_path(self.segment_base_offset(owner)),
             TargetFile::Manifest => owner.manifest_path(),
             TargetFile::PartitionDir => owner.dir.clone(),
-            TargetFile::TopLevel => {
-                PathBuf::from(TOP_LEVEL_FILES[self.segment_or_file_index % TOP_LEVEL_FILES.len()])
-            }
+            TargetFile::TopLevel => PathBuf::from(
+                TOP_LEVEL_FILES[self.segment_or_top_level_file_index % TOP_LEVEL_FILES.len()],
+            ),
         }
     }
 
@@ -266,7 +266,7 @@ impl FileFault {
         let across = dir.join(match self.target {
             TargetFile::Log | TargetFile::Index => {
                 let there = FileFault {
-                    segment_or_file_index: self.segment_or_file_index
+                    segment_or_top_level_file_index: self.segment_or_top_level_file_index
                         % other.segment_offsets_and_lens.len(),
                     ..self.clone()
                 };
@@ -299,7 +299,7 @@ impl FileFault {
             }
             CopiedFromOtherPartition => fs::copy(across, path).map(drop),
             ReplacedByOlderVersion if self.target == TargetFile::Log => {
-                truncate(&path, self.stale_segment_len(owner))
+                truncate(&path, self.older_segment_version_len(owner))
             }
             ReplacedByOlderVersion => roll_back_manifest(&path),
             Truncated => truncate(&path, self.seed % len()?.max(1)),
@@ -341,7 +341,7 @@ impl FileFault {
     }
 
     /// Returns the length of a stale copy of the segment, which ends at a batch boundary.
-    fn stale_segment_len(&self, owner: &ReferencePartition) -> u64 {
+    fn older_segment_version_len(&self, owner: &ReferencePartition) -> u64 {
         let segment = self.segment_base_offset(owner);
         let batches: Vec<_> =
             owner.batches.iter().filter(|b| b.segment_base_offset == segment).collect();
@@ -375,7 +375,7 @@ impl FileFault {
         let segment = self.segment_base_offset(owner);
         match (self.kind, self.target) {
             (Missing, TargetFile::PartitionDir) => {
-                expect.damaged_batches = (0..owner.batches.len()).collect();
+                expect.damaged_batch_indexes = (0..owner.batches.len()).collect();
                 expect.may_restart_empty = true;
             }
             (
@@ -398,9 +398,11 @@ impl FileFault {
                 expect.add_whole_segment(owner, segment);
                 expect.add_whole_segment(owner, self.next_segment_base_offset(owner));
             }
-            (ReplacedByOlderVersion, TargetFile::Log) => {
-                expect.add_byte_range(owner, segment, self.stale_segment_len(owner)..u64::MAX)
-            }
+            (ReplacedByOlderVersion, TargetFile::Log) => expect.add_byte_range(
+                owner,
+                segment,
+                self.older_segment_version_len(owner)..u64::MAX,
+            ),
             (Truncated, TargetFile::Log) => {
                 let len = owner
                     .segment_offsets_and_lens
@@ -424,7 +426,7 @@ impl FileFault {
                 let hidden = owner.batches.iter().enumerate();
                 let hidden =
                     hidden.filter(|(_, b)| b.segment_base_offset == segment && b.end_offset > from);
-                expect.damaged_batches = hidden.map(|(number, _)| number).collect();
+                expect.damaged_batch_indexes = hidden.map(|(number, _)| number).collect();
             }
             (Missing, TargetFile::Index | TargetFile::Manifest)
             | (
@@ -475,7 +477,7 @@ impl fmt::Display for FileFault {
         write!(
             f,
             "{kind} {target} {} {} {}",
-            self.partition_index, self.segment_or_file_index, self.seed
+            self.partition_index, self.segment_or_top_level_file_index, self.seed
         )
     }
 }

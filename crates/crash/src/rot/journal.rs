@@ -33,9 +33,9 @@ pub(super) struct UndamagedJournal {
 /// The byte ranges of one record in the journal file.
 #[derive(Debug)]
 pub(super) struct RecordLocation {
-    pub(super) write_group_header: Range<usize>,
-    pub(super) header: Range<usize>,
-    pub(super) batch: Range<usize>,
+    pub(super) write_group_header_range: Range<usize>,
+    pub(super) record_header_range: Range<usize>,
+    pub(super) batch_byte_range: Range<usize>,
     /// The index of the record's partition. `batch_index` is the batch's index within that
     /// partition.
     pub(super) partition_index: usize,
@@ -46,24 +46,25 @@ fn journal_path(shard: usize) -> PathBuf {
     Path::new(JOURNAL_DIR).join(journal_file_name(shard as u32))
 }
 
-fn newest_valid_head(slot_a: &[u8], slot_b: &[u8]) -> io::Result<JournalHead> {
+fn newest_valid_file_header(slot_a: &[u8], slot_b: &[u8]) -> io::Result<JournalHead> {
     let picked = JournalHead::pick(slot_a, slot_b).map_err(io::Error::other)?;
     picked.map(|(head, _)| head).ok_or_else(|| io::Error::other("a journal has no head"))
 }
 
 fn scan(bytes: &[u8]) -> io::Result<(JournalHead, JournalScan)> {
     let (slots, ring) = bytes.split_at(JOURNAL_RING_AT as usize);
-    let head = newest_valid_head(&slots[..SLOT_LEN], &slots[SLOT_LEN..])?;
+    let head = newest_valid_file_header(&slots[..SLOT_LEN], &slots[SLOT_LEN..])?;
     Ok((head, scan_journal(&head, ring, &[])))
 }
 
 /// Whether both copies (slots) of the journal's file header mark every record as synced. Only then
 /// does recovery report damage to any record as corruption, and not as a torn write.
-pub(super) fn head_marks_all_records_synced(root: &Path, shard: usize) -> io::Result<bool> {
+pub(super) fn file_header_marks_all_records_synced(root: &Path, shard: usize) -> io::Result<bool> {
     let bytes = fs::read(root.join(journal_path(shard)))?;
     let Ok((_, scan)) = scan(&bytes) else { return Ok(false) };
-    let has_caught_up =
-        |slot: &[u8]| newest_valid_head(slot, slot).is_ok_and(|head| head.synced == scan.end);
+    let has_caught_up = |slot: &[u8]| {
+        newest_valid_file_header(slot, slot).is_ok_and(|head| head.synced == scan.end)
+    };
     Ok(bytes.chunks(SLOT_LEN).take(2).all(has_caught_up))
 }
 
@@ -98,9 +99,9 @@ impl UndamagedJournal {
             let batch_index = partitions[partition].add_journaled_batch(&bytes[batch.clone()])?;
             let group_header = byte(group)..byte(group) + journal_group::LEN;
             records.push(RecordLocation {
-                write_group_header: group_header,
-                header,
-                batch,
+                write_group_header_range: group_header,
+                record_header_range: header,
+                batch_byte_range: batch,
                 partition_index: partition,
                 batch_index,
             });

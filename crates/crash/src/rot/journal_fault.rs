@@ -28,7 +28,7 @@ const SECTOR_BYTES: usize = 512;
 const BLOCK_BYTES: usize = 4096;
 const RING_START_POSITION: usize = JOURNAL_RING_AT as usize;
 /// The number of bytes at the start of a slot of the journal's head that hold its fields.
-const HEAD_SLOT_USED_BYTES: usize = 72;
+const FILE_HEADER_USED_BYTES: usize = 72;
 /// The directory that an operator creates to accept a loss of journaled batches, which makes the
 /// affected partitions writable again.
 pub(super) const ACCEPT_LOSS_MARKER_DIR: &str = "accept-loss";
@@ -43,48 +43,48 @@ pub(super) struct JournalFault {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum JournalFaultKind {
-    Removed,
+    FileRemoved,
     /// A bit flips in one of the two copies of the journal's file header.
-    BitFlipInOneHeadSlot,
+    BitFlipInOneFileHeaderCopy,
     /// A bit flips in both copies of the journal's file header.
-    BitFlipInBothHeadSlots,
+    BitFlipInBothFileHeaderCopies,
     /// A bit flips in a batch that is only in the journal.
-    BitFlipInBatch,
+    BitFlipInUndrainedBatch,
     /// A bit flips in a partition's last batch, which is only in the journal.
     BitFlipInLastBatch,
     /// A bit flips in a batch that the segment has too.
     BitFlipInDrainedBatch,
     BitFlipInRecordHeader,
     BitFlipInLastRecordHeader,
-    BitFlipInGroupHeader,
-    BitFlipInLastGroupHeader,
+    BitFlipInWriteGroupHeader,
+    BitFlipInLastWriteGroupHeader,
     /// A sector of a record reads as zeros.
     ZeroedSector,
     /// The file ends within a record.
-    Truncated,
+    TruncatedInsideRecord,
     /// The file ends before its ring buffer begins.
     TruncatedBeforeRing,
     /// Both copies of the journal's file header read as zeros.
-    ZeroedHead,
+    ZeroedFileHeader,
     /// A bit flips anywhere in the ring buffer.
     BitFlipAnywhereInRing,
 }
 
 const FAULT_KINDS: [(JournalFaultKind, &str); 15] = [
-    (JournalFaultKind::Removed, "removed"),
-    (JournalFaultKind::BitFlipInOneHeadSlot, "slot"),
-    (JournalFaultKind::BitFlipInBothHeadSlots, "head"),
-    (JournalFaultKind::BitFlipInBatch, "batch"),
+    (JournalFaultKind::FileRemoved, "removed"),
+    (JournalFaultKind::BitFlipInOneFileHeaderCopy, "slot"),
+    (JournalFaultKind::BitFlipInBothFileHeaderCopies, "head"),
+    (JournalFaultKind::BitFlipInUndrainedBatch, "batch"),
     (JournalFaultKind::BitFlipInLastBatch, "last-batch"),
     (JournalFaultKind::BitFlipInDrainedBatch, "drained-batch"),
     (JournalFaultKind::BitFlipInRecordHeader, "record-header"),
     (JournalFaultKind::BitFlipInLastRecordHeader, "last-record-header"),
-    (JournalFaultKind::BitFlipInGroupHeader, "group-header"),
-    (JournalFaultKind::BitFlipInLastGroupHeader, "last-group-header"),
+    (JournalFaultKind::BitFlipInWriteGroupHeader, "group-header"),
+    (JournalFaultKind::BitFlipInLastWriteGroupHeader, "last-group-header"),
     (JournalFaultKind::ZeroedSector, "sector"),
-    (JournalFaultKind::Truncated, "truncated"),
+    (JournalFaultKind::TruncatedInsideRecord, "truncated"),
     (JournalFaultKind::TruncatedBeforeRing, "emptied"),
-    (JournalFaultKind::ZeroedHead, "blank-head"),
+    (JournalFaultKind::ZeroedFileHeader, "blank-head"),
     (JournalFaultKind::BitFlipAnywhereInRing, "ring"),
 ];
 
@@ -110,7 +110,7 @@ enum RecordState {
     BatchDamaged,
     /// The batch is intact, and recovery can find it although a header in its group is damaged.
     RecoverableDespiteBadHeader,
-    Unidentifiable,
+    DamagedBeyondIdentification,
 }
 
 /// The effect of a fault on a journal's records.
@@ -118,7 +118,7 @@ struct JournalDamage {
     record_states: Vec<RecordState>,
     /// Set if some loss cannot be attributed to a partition: the index of the first record after
     /// that loss.
-    first_record_after_loss: Option<usize>,
+    first_record_after_unattributable_loss: Option<usize>,
 }
 
 impl JournalFault {
@@ -145,8 +145,8 @@ impl JournalFault {
     pub(super) fn apply(&self, reference: &ReferenceDir, dir: &Path) -> io::Result<()> {
         let path = dir.join(self.file(reference));
         match self.kind {
-            JournalFaultKind::Removed => fs::remove_file(path),
-            _ => fs::write(path, self.damaged_bytes(reference)),
+            JournalFaultKind::FileRemoved => fs::remove_file(path),
+            _ => fs::write(path, self.file_contents_after_fault(reference)),
         }
     }
 
@@ -161,7 +161,7 @@ impl JournalFault {
             let batches = &reference.partitions[record.partition_index].batches;
             let is_drained = batches[record.batch_index].is_in_segment();
             match self.kind {
-                JournalFaultKind::BitFlipInBatch => !is_drained,
+                JournalFaultKind::BitFlipInUndrainedBatch => !is_drained,
                 JournalFaultKind::BitFlipInLastBatch => {
                     !is_drained && record.batch_index + 1 == batches.len()
                 }
@@ -172,13 +172,13 @@ impl JournalFault {
         let candidates: Vec<&RecordLocation> = records.iter().filter(is_candidate).collect();
         match self.kind {
             JournalFaultKind::BitFlipInLastRecordHeader
-            | JournalFaultKind::BitFlipInLastGroupHeader => records.last(),
+            | JournalFaultKind::BitFlipInLastWriteGroupHeader => records.last(),
             _ => (!candidates.is_empty()).then(|| rng.pick(&candidates)),
         }
     }
 
     /// Returns the file's contents after the fault.
-    fn damaged_bytes(&self, reference: &ReferenceDir) -> Vec<u8> {
+    fn file_contents_after_fault(&self, reference: &ReferenceDir) -> Vec<u8> {
         let mut bytes = self.journal(reference).bytes.to_vec();
         let (mut rng, ring) = (Rng::new(self.seed), RING_START_POSITION..bytes.len());
         let target = self.target_record(reference, &mut rng);
@@ -189,29 +189,33 @@ impl JournalFault {
                 JournalFaultKind::BitFlipInRecordHeader
                 | JournalFaultKind::BitFlipInLastRecordHeader,
                 Some(record),
-            ) => record.header.clone(),
+            ) => record.record_header_range.clone(),
             (
-                JournalFaultKind::BitFlipInGroupHeader | JournalFaultKind::BitFlipInLastGroupHeader,
+                JournalFaultKind::BitFlipInWriteGroupHeader
+                | JournalFaultKind::BitFlipInLastWriteGroupHeader,
                 Some(one),
-            ) => one.write_group_header.clone(),
-            (JournalFaultKind::ZeroedSector | JournalFaultKind::Truncated, Some(one)) => {
-                one.header.start..one.batch.end
-            }
-            (_, Some(record)) => record.batch.clone(),
+            ) => one.write_group_header_range.clone(),
+            (
+                JournalFaultKind::ZeroedSector | JournalFaultKind::TruncatedInsideRecord,
+                Some(one),
+            ) => one.record_header_range.start..one.batch_byte_range.end,
+            (_, Some(record)) => record.batch_byte_range.clone(),
         };
         let (at, bit, field) =
-            (within(target_range), 1 << within(0..8), within(0..HEAD_SLOT_USED_BYTES));
+            (within(target_range), 1 << within(0..8), within(0..FILE_HEADER_USED_BYTES));
         match self.kind {
-            JournalFaultKind::Removed => bytes.clear(),
-            JournalFaultKind::BitFlipInOneHeadSlot => bytes[within(0..2) * SLOT_LEN + field] ^= bit,
-            JournalFaultKind::BitFlipInBothHeadSlots => {
+            JournalFaultKind::FileRemoved => bytes.clear(),
+            JournalFaultKind::BitFlipInOneFileHeaderCopy => {
+                bytes[within(0..2) * SLOT_LEN + field] ^= bit
+            }
+            JournalFaultKind::BitFlipInBothFileHeaderCopies => {
                 [0, SLOT_LEN].into_iter().for_each(|slot| bytes[slot + field] ^= bit)
             }
-            JournalFaultKind::ZeroedHead => bytes[..RING_START_POSITION].fill(0),
+            JournalFaultKind::ZeroedFileHeader => bytes[..RING_START_POSITION].fill(0),
             JournalFaultKind::ZeroedSector => {
                 bytes[at / SECTOR_BYTES * SECTOR_BYTES..][..SECTOR_BYTES].fill(0)
             }
-            JournalFaultKind::Truncated => bytes.truncate(at),
+            JournalFaultKind::TruncatedInsideRecord => bytes.truncate(at),
             JournalFaultKind::TruncatedBeforeRing => {
                 bytes.truncate([0, 100, RING_START_POSITION][within(0..3)])
             }
@@ -221,7 +225,7 @@ impl JournalFault {
     }
 
     fn assess_damage(&self, reference: &ReferenceDir) -> JournalDamage {
-        let (journal, after) = (self.journal(reference), self.damaged_bytes(reference));
+        let (journal, after) = (self.journal(reference), self.file_contents_after_fault(reference));
         let is_changed =
             |range: &Range<usize>| after.get(range.clone()) != journal.bytes.get(range.clone());
         let is_head_lost =
@@ -230,22 +234,25 @@ impl JournalFault {
         let mut hidden_group = None;
         for record in &journal.records {
             // Recovery locates a record by the lengths in the preceding headers of its group.
-            if is_changed(&record.write_group_header) || is_changed(&record.header) {
-                broken_group = Some(&record.write_group_header);
+            if is_changed(&record.write_group_header_range)
+                || is_changed(&record.record_header_range)
+            {
+                broken_group = Some(&record.write_group_header_range);
             }
-            let changed = record.header.clone().filter(|at| is_changed(&(*at..at + 1))).count();
-            if broken_group == Some(&record.write_group_header)
-                && (changed > 1 || is_changed(&record.batch))
+            let changed =
+                record.record_header_range.clone().filter(|at| is_changed(&(*at..at + 1))).count();
+            if broken_group == Some(&record.write_group_header_range)
+                && (changed > 1 || is_changed(&record.batch_byte_range))
             {
                 hidden_group = broken_group;
             }
             record_states.push(
-                match is_head_lost || broken_group == Some(&record.write_group_header) {
+                match is_head_lost || broken_group == Some(&record.write_group_header_range) {
                     true if !is_head_lost && hidden_group != broken_group => {
                         RecordState::RecoverableDespiteBadHeader
                     }
-                    true => RecordState::Unidentifiable,
-                    false if is_changed(&record.batch) => RecordState::BatchDamaged,
+                    true => RecordState::DamagedBeyondIdentification,
+                    false if is_changed(&record.batch_byte_range) => RecordState::BatchDamaged,
                     false => RecordState::Intact,
                 },
             );
@@ -261,24 +268,33 @@ impl JournalFault {
                 .rposition(|state| {
                     matches!(
                         state,
-                        RecordState::RecoverableDespiteBadHeader | RecordState::Unidentifiable
+                        RecordState::RecoverableDespiteBadHeader
+                            | RecordState::DamagedBeyondIdentification
                     )
                 })
                 .map(|at| at + 1),
         };
-        JournalDamage { record_states, first_record_after_loss }
+        JournalDamage {
+            record_states,
+            first_record_after_unattributable_loss: first_record_after_loss,
+        }
     }
 
     /// Returns the expected damage for each partition.
     pub(super) fn expected_damage(&self, reference: &ReferenceDir) -> Vec<(usize, ExpectedDamage)> {
-        let (journal, JournalDamage { record_states, first_record_after_loss }) =
-            (self.journal(reference), self.assess_damage(reference));
+        let (
+            journal,
+            JournalDamage {
+                record_states,
+                first_record_after_unattributable_loss: first_record_after_loss,
+            },
+        ) = (self.journal(reference), self.assess_damage(reference));
         let of = |number: usize| {
             let batches = &reference.partitions[number].batches;
             let own =
                 || journal.records.iter().enumerate().filter(|(_, r)| r.partition_index == number);
-            let last_known =
-                own().rfind(|(at, _)| record_states[*at] != RecordState::Unidentifiable);
+            let last_known = own()
+                .rfind(|(at, _)| record_states[*at] != RecordState::DamagedBeyondIdentification);
             let last_known = last_known.map(|(at, _)| at);
             let mut expect = ExpectedDamage::default();
             for (at, record) in own() {
@@ -289,9 +305,9 @@ impl JournalFault {
                 {
                     continue;
                 }
-                expect.damaged_batches.insert(record.batch_index);
+                expect.damaged_batch_indexes.insert(record.batch_index);
                 if last_known.is_some_and(|last| at <= last) {
-                    expect.has_journal_gap = true;
+                    expect.must_report_lost_journal_batches = true;
                 } else {
                     expect.may_truncate_from_batch.get_or_insert(record.batch_index);
                     expect.may_lose_batches_silently = true;
@@ -307,14 +323,16 @@ impl JournalFault {
 
     /// Checks the state after the last run: the journal is in quarantine exactly if it was damaged,
     /// and `accept-loss` has been removed.
-    pub(super) fn check_quarantine_and_marker_cleanup(
+    pub(super) fn check_quarantine_and_accept_loss_marker_removal(
         &self,
         reference: &ReferenceDir,
         dir: &Path,
     ) -> Result<(), String> {
-        let JournalDamage { record_states, first_record_after_loss } =
-            self.assess_damage(reference);
-        let (dir, damaged) = (dir.join(JOURNAL_DIR), self.damaged_bytes(reference));
+        let JournalDamage {
+            record_states,
+            first_record_after_unattributable_loss: first_record_after_loss,
+        } = self.assess_damage(reference);
+        let (dir, damaged) = (dir.join(JOURNAL_DIR), self.file_contents_after_fault(reference));
         if dir.join(ACCEPT_LOSS_MARKER_DIR).exists() {
             return Err(format!(
                 "{ACCEPT_LOSS_MARKER_DIR} was not removed, and would cover a later loss"

@@ -20,7 +20,7 @@ use crate::batch_generator::{BatchGenerator, BatchKey};
 use crate::runtime;
 use crate::setup::{JournalStats, Setup};
 
-use super::journal::{UndamagedJournal, head_marks_all_records_synced};
+use super::journal::{UndamagedJournal, file_header_marks_all_records_synced};
 
 /// Enough batches for two sealed segments of 1 MiB and a third of about 100 KiB.
 const BATCHES_PER_PARTITION: u64 = 500;
@@ -33,14 +33,14 @@ const DURABLE_MARK_CATCH_UP_TIME: Duration = Duration::from_millis(1_200);
 const MAX_IN_FLIGHT: usize = 32;
 /// The batches' timestamps are this far ahead of the system clock, so the next run depends on the
 /// clock record to keep timestamps increasing.
-const CLOCK_AHEAD_US: u64 = 3_600_000_000;
+const TIMESTAMPS_AHEAD_OF_CLOCK_US: u64 = 3_600_000_000;
 
 /// The writer's setup if journals are used. The last `TAIL_BATCH_COUNT` batches of all partitions
 /// fill less than half of each journal, so they do not trigger a drain.
 const JOURNAL_SETUP: Setup = Setup { shards: 2, journal_bytes: Some(768 << 10), lazy: false };
 /// How long to wait for a journal's file header to mark all records as synced. The engine updates
 /// the header once a second.
-const JOURNAL_HEAD_UPDATE_TIMEOUT: Duration = Duration::from_secs(30);
+const JOURNAL_HEADER_UPDATE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The `segment_base_offset` of a batch that is only in a journal. It sorts after all real
 /// segments.
 const NOT_IN_ANY_SEGMENT: u64 = u64::MAX;
@@ -134,7 +134,7 @@ fn partition_ids() -> Vec<PartitionId> {
 /// Generates batch `number` of a partition, as its producer sends it.
 pub(super) fn generate_batch(id: PartitionId, number: u64) -> Bytes {
     BatchGenerator::new(SEED)
-        .max_batch_bytes(MAX_BATCH_BYTES)
+        .with_max_batch_bytes(MAX_BATCH_BYTES)
         .batch(id, BatchKey::new(0, 0, number as u32))
 }
 
@@ -150,7 +150,7 @@ fn reference_batch(id: PartitionId, number: u64, journal: bool) -> Bytes {
     if !(journal && is_large) {
         return generate_batch(id, number);
     }
-    let generator = BatchGenerator::new(SEED).max_batch_bytes(100 << 10);
+    let generator = BatchGenerator::new(SEED).with_max_batch_bytes(100 << 10);
     let mut batches = (0..).map(|nth| generator.batch(id, BatchKey::new(1, number as u32, nth)));
     batches.find(|batch| batch.len() >= JOURNAL_BATCH_BYTES).expect("some are that large")
 }
@@ -169,7 +169,7 @@ pub fn write_reference_dir(
     // With journals, do not set the engine's clock ahead. Until the system clock caught up, the
     // timestamps would barely advance, so the engine would see all batches as one burst, and bursts
     // bypass the journal.
-    let ceiling_us = if journal { now } else { now + CLOCK_AHEAD_US };
+    let ceiling_us = if journal { now } else { now + TIMESTAMPS_AHEAD_OF_CLOCK_US };
     let mut clock = ClockRecord { sequence: 1, ceiling_us }.encode().to_vec();
     clock.resize(2 * SLOT_LEN, 0);
     fs::create_dir_all(dir)?;
@@ -193,9 +193,9 @@ pub fn write_reference_dir(
         println!("written {batches} {laps}");
         return Ok(());
     }
-    let deadline = Instant::now() + JOURNAL_HEAD_UPDATE_TIMEOUT;
+    let deadline = Instant::now() + JOURNAL_HEADER_UPDATE_TIMEOUT;
     for shard in (0..setup.shards).filter(|_| journal) {
-        while !head_marks_all_records_synced(dir, shard)? {
+        while !file_header_marks_all_records_synced(dir, shard)? {
             if Instant::now() > deadline {
                 return Err(format!("the head of journal {shard} does not catch up").into());
             }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use corelog::{Ack, PartitionId, TopicConfig};
 use corelog_crash::batch_generator::{BatchGenerator, BatchKey};
-use corelog_crash::checker::{CheckOptions, CheckStats, check_directory, small_engine};
+use corelog_crash::checker::{CheckOptions, CheckStats, check_directory, small_engine_builder};
 use corelog_crash::history::{Crash, History};
 use corelog_crash::ledger::Event;
 use corelog_crash::setup::Setup;
@@ -33,20 +33,20 @@ fn write_data_dir(name: &str) -> (PathBuf, History) {
     let generator = BatchGenerator::new(1);
     let mut history = History::new(generator, "this test");
     history.add_partition(PARTITION, false);
-    let engine = small_engine(&dir, 1).open().expect("a fresh directory opens");
+    let engine = small_engine_builder(&dir, 1).open().expect("a fresh directory opens");
     let client = engine.client();
     let config = TopicConfig { segment_bytes: 1 << 20, ..TopicConfig::default() };
     corelog_crash::topics::create_topic(&client, 0, 0, config).expect("the topic is new");
     for nth in 0..BATCHES {
         let (key, level) = (key(nth), Ack::Appended);
         history
-            .record_event(&Event::Submitted { partition: PARTITION, key, level })
+            .record_event(&Event::AppendSubmitted { partition: PARTITION, key, level })
             .expect("it is new");
         let appended = client
             .append_blocking(PARTITION, generator.batch(PARTITION, key), level)
             .expect("it fits");
         history
-            .record_event(&Event::Acked { partition: PARTITION, key, level, appended })
+            .record_event(&Event::AppendAcked { partition: PARTITION, key, level, appended })
             .expect("the acknowledgement is valid");
     }
     engine.close_blocking().expect("nothing is wrong");
@@ -76,12 +76,12 @@ fn the_checker_detects_an_acknowledged_batch_that_was_never_stored() {
     let end = history.known_end_offset(PARTITION);
     let (key, level) = (key(BATCHES), Ack::Written);
     history
-        .record_event(&Event::Submitted { partition: PARTITION, key, level })
+        .record_event(&Event::AppendSubmitted { partition: PARTITION, key, level })
         .expect("it is new");
     let appended =
         corelog::Appended { base_offset: end, base_timestamp: u64::MAX, message_count: 1 };
     history
-        .record_event(&Event::Acked { partition: PARTITION, key, level, appended })
+        .record_event(&Event::AppendAcked { partition: PARTITION, key, level, appended })
         .expect("recorded");
     let violation = check_directory(&mut history, &dir, ALL_CHECKS).expect_err("a missing batch");
     assert_eq!(

@@ -43,16 +43,16 @@ use crate::source::discover::{self, AcceptedInputs, Discovery, Partition};
 use crate::source::{AccessOptions, kind};
 
 /// A resolved command that is ready to run.
-pub(crate) struct Job {
+pub(crate) struct ResolvedCommand {
     /// How files are opened.
-    pub(crate) access: AccessOptions,
+    pub(crate) file_access: AccessOptions,
     /// How text output is styled.
     pub(crate) style: Style,
     warnings: Vec<String>,
-    task: Task,
+    task: SubcommandTask,
 }
 
-enum Task {
+enum SubcommandTask {
     Ls { args: LsArgs, wide: bool },
     Show { discovery: Discovery, row_printer: RowPrinter },
     Hex { discovery: Discovery, target: SearchTarget, options: HexOptions },
@@ -61,7 +61,7 @@ enum Task {
     Diff(DiffArgs),
     Offsets(OffsetsArgs),
     Extract { discovery: Discovery, selection: Selection, target: extract::ExtractDestination },
-    HexRecord { path: PathBuf, position: u64, options: HexOptions },
+    HexIndexOrManifest { path: PathBuf, position: u64, options: HexOptions },
     Journal(JournalArgs),
     Bucket(BucketArgs),
     Maintenance(MaintenanceTask),
@@ -69,17 +69,19 @@ enum Task {
     DecodeStdin { wire_type: WireType },
 }
 
-impl Task {
+impl SubcommandTask {
     /// Whether the task continues even if the reader of its output closes the pipe. That is
     /// necessary if its exit code reports the result of checking the whole input.
     fn continues_after_closed_pipe(&self) -> bool {
         match self {
-            Task::Diff(_) | Task::Bucket(_) | Task::DecodeArgument { .. } => true,
-            Task::Journal(args) => !args.prints_messages(),
-            Task::Maintenance(maintenance) => matches!(
+            SubcommandTask::Diff(_)
+            | SubcommandTask::Bucket(_)
+            | SubcommandTask::DecodeArgument { .. } => true,
+            SubcommandTask::Journal(args) => !args.prints_messages(),
+            SubcommandTask::Maintenance(maintenance) => matches!(
                 maintenance,
                 MaintenanceTask::Verify { .. }
-                    | MaintenanceTask::Index { .. }
+                    | MaintenanceTask::IndexCheckOrRebuild { .. }
                     | MaintenanceTask::Repair { .. }
             ),
             _ => false,
@@ -87,9 +89,9 @@ impl Task {
     }
 }
 
-impl Job {
+impl ResolvedCommand {
     /// Finds the files under the given paths. Errors are kept, and reported when the job runs.
-    pub(crate) fn resolve(args: Args) -> Job {
+    pub(crate) fn from_args(args: Args) -> ResolvedCommand {
         let select = match &args.command {
             Command::Show(args) => Some(&args.select),
             Command::Follow(args) => Some(&args.select),
@@ -99,9 +101,11 @@ impl Job {
         };
         let warnings = select.map(|select| select.warnings(now_us())).unwrap_or_default();
         let task = match args.command {
-            Command::Ls(ls) => Task::Ls { args: ls, wide: args.wide },
-            Command::Show(show) => Task::Show {
-                discovery: show.topics.discover(&show.paths, AcceptedInputs::SegmentsFromAnySource),
+            Command::Ls(ls) => SubcommandTask::Ls { args: ls, wide: args.wide },
+            Command::Show(show) => SubcommandTask::Show {
+                discovery: show
+                    .topics
+                    .discover_partitions(&show.paths, AcceptedInputs::SegmentsFromAnySource),
                 row_printer: RowPrinter {
                     format: RowFormat {
                         ndjson: show.json || show.rows.ndjson,
@@ -120,41 +124,55 @@ impl Job {
             },
             Command::Hex(hex) => hex_task(hex),
             Command::Follow(follow) => follow_task(follow),
-            Command::Stats(StatsArgs { paths, topics, select, svg, json }) => Task::Stats {
-                discovery: topics.discover(&paths, AcceptedInputs::SegmentsFromAnySource),
-                selection: select.resolve(now_us()),
-                output: stats::StatsOutputOptions { json, svg },
-            },
-            Command::Diff(args) => Task::Diff(args),
-            Command::Offsets(args) => Task::Offsets(args),
+            Command::Stats(StatsArgs { paths, topics, select, svg, json }) => {
+                SubcommandTask::Stats {
+                    discovery: topics
+                        .discover_partitions(&paths, AcceptedInputs::SegmentsFromAnySource),
+                    selection: select.resolve(now_us()),
+                    output: stats::StatsOutputOptions { json, svg },
+                }
+            }
+            Command::Diff(args) => SubcommandTask::Diff(args),
+            Command::Offsets(args) => SubcommandTask::Offsets(args),
             Command::Extract(extract) => extract_task(extract),
-            Command::Verify(args) => Task::Maintenance(MaintenanceTask::from_verify_args(args)),
-            Command::Journal(args) => Task::Journal(args),
-            Command::Bucket(args) => Task::Bucket(args),
+            Command::Verify(args) => {
+                SubcommandTask::Maintenance(MaintenanceTask::from_verify_args(args))
+            }
+            Command::Journal(args) => SubcommandTask::Journal(args),
+            Command::Bucket(args) => SubcommandTask::Bucket(args),
             Command::Index(args) => {
-                Task::Maintenance(MaintenanceTask::from_index_command(args.command))
+                SubcommandTask::Maintenance(MaintenanceTask::from_index_command(args.command))
             }
-            Command::Repair(args) => Task::Maintenance(MaintenanceTask::from_repair_args(&args)),
-            Command::Schema(args) => Task::Maintenance(MaintenanceTask::Schema(args.output)),
+            Command::Repair(args) => {
+                SubcommandTask::Maintenance(MaintenanceTask::from_repair_args(&args))
+            }
+            Command::Schema(args) => {
+                SubcommandTask::Maintenance(MaintenanceTask::Schema(args.output))
+            }
             Command::Completions(args) => {
-                Task::Maintenance(MaintenanceTask::Completions(args.shell))
+                SubcommandTask::Maintenance(MaintenanceTask::Completions(args.shell))
             }
-            Command::Man(args) => Task::Maintenance(MaintenanceTask::Man(args.command)),
+            Command::Man(args) => SubcommandTask::Maintenance(MaintenanceTask::Man(args.command)),
             Command::Decode(DecodeArgs { wire_type, hex }) if hex.is_empty() || hex == ["-"] => {
-                Task::DecodeStdin { wire_type }
+                SubcommandTask::DecodeStdin { wire_type }
             }
             Command::Decode(DecodeArgs { wire_type, hex }) => {
-                Task::DecodeArgument { wire_type, hex: hex.join(" ") }
+                SubcommandTask::DecodeArgument { wire_type, hex: hex.join(" ") }
             }
         };
-        let progress = !matches!(task, Task::Show { .. } | Task::Follow { .. });
+        let progress = !matches!(task, SubcommandTask::Show { .. } | SubcommandTask::Follow { .. });
         let access = AccessOptions {
             use_mmap: !args.no_mmap,
             use_direct_io: args.direct,
             ignore_locks: false,
             show_progress: progress,
         };
-        Job { access, style: Style::for_stdout(args.color, args.wide), warnings, task }
+        ResolvedCommand {
+            file_access: access,
+            style: Style::for_stdout(args.color, args.wide),
+            warnings,
+            task,
+        }
     }
 
     pub(crate) fn run(self, session: &mut Session) -> Result<(), Failure> {
@@ -165,13 +183,13 @@ impl Job {
             session.print_diagnostic(warning)?;
         }
         match self.task {
-            Task::Ls { args, wide } => ls::run(session, &args, wide),
-            Task::Show { discovery: found, row_printer: rows } => {
-                let partitions = report_discovery(session, found)?;
+            SubcommandTask::Ls { args, wide } => ls::run(session, &args, wide),
+            SubcommandTask::Show { discovery: found, row_printer: rows } => {
+                let partitions = report_discovery_problems(session, found)?;
                 show::run(session, &partitions, rows)
             }
-            Task::Hex { discovery: found, target, options } => {
-                let partitions = report_discovery(session, found)?;
+            SubcommandTask::Hex { discovery: found, target, options } => {
+                let partitions = report_discovery_problems(session, found)?;
                 for partition in &partitions {
                     Backlog::read(session, partition)?
                         .report_omitted_by_command(session, partition, "hex")?;
@@ -181,49 +199,51 @@ impl Job {
                     _ => hex::run(session, &partitions, target, options),
                 }
             }
-            Task::Follow { path, topics, from, row_printer: rows } => {
+            SubcommandTask::Follow { path, topics, from, row_printer: rows } => {
                 follow::run(session, &path, &topics, from, rows)
             }
-            Task::Stats { discovery: found, selection, output } => {
-                let partitions = report_discovery(session, found)?;
+            SubcommandTask::Stats { discovery: found, selection, output } => {
+                let partitions = report_discovery_problems(session, found)?;
                 stats::run(session, &partitions, &selection, &output)
             }
-            Task::Diff(args) => diff::run(session, &args),
-            Task::Offsets(args) => offsets::run(session, &args),
-            Task::Extract { discovery: found, selection, target } => {
-                let partitions = report_discovery(session, found)?;
+            SubcommandTask::Diff(args) => diff::run(session, &args),
+            SubcommandTask::Offsets(args) => offsets::run(session, &args),
+            SubcommandTask::Extract { discovery: found, selection, target } => {
+                let partitions = report_discovery_problems(session, found)?;
                 extract::run(session, &partitions, &selection, target)
             }
-            Task::HexRecord { path, position: at, options } => {
+            SubcommandTask::HexIndexOrManifest { path, position: at, options } => {
                 hex::show_index_or_manifest_record(session, &path, at, options)
             }
-            Task::Journal(args) => journal::run(session, &args),
-            Task::Bucket(args) => bucket::run(session, &args),
-            Task::Maintenance(maintenance) => maintenance.run(session),
-            Task::DecodeArgument { wire_type, hex } => {
+            SubcommandTask::Journal(args) => journal::run(session, &args),
+            SubcommandTask::Bucket(args) => bucket::run(session, &args),
+            SubcommandTask::Maintenance(maintenance) => maintenance.run(session),
+            SubcommandTask::DecodeArgument { wire_type, hex } => {
                 decode::decode_argument(session, wire_type, hex)
             }
-            Task::DecodeStdin { wire_type } => decode::decode_stdin(session, wire_type),
+            SubcommandTask::DecodeStdin { wire_type } => decode::decode_stdin(session, wire_type),
         }
     }
 }
 
-fn hex_task(hex: HexArgs) -> Task {
+fn hex_task(hex: HexArgs) -> SubcommandTask {
     let HexArgs { path, offset, at, all, json } = hex;
     let options = HexOptions { show_all_frames: all, json };
     let has_fixed_size_records =
         kind::has_index_name(&path) || path.file_name().is_some_and(|name| name == "manifest");
     match (at, offset) {
-        (Some(at), _) if has_fixed_size_records => Task::HexRecord { path, position: at, options },
+        (Some(at), _) if has_fixed_size_records => {
+            SubcommandTask::HexIndexOrManifest { path, position: at, options }
+        }
         (at, offset) => {
             let target = at.map(SearchTarget::Position).or(offset.map(SearchTarget::Offset));
             let target = target.unwrap_or(SearchTarget::Position(0));
-            Task::Hex { discovery: discover::discover(&[path]), target, options }
+            SubcommandTask::Hex { discovery: discover::discover(&[path]), target, options }
         }
     }
 }
 
-fn follow_task(follow: FollowArgs) -> Task {
+fn follow_task(follow: FollowArgs) -> SubcommandTask {
     let rows = RowPrinter {
         format: RowFormat { ndjson: follow.json || follow.rows.ndjson, ..follow.rows.row_format() },
         selection: Selection {
@@ -235,10 +255,15 @@ fn follow_task(follow: FollowArgs) -> Task {
         rows_remaining: follow.limit.unwrap_or(u64::MAX),
         json_list: None,
     };
-    Task::Follow { path: follow.path, topics: follow.topics, from: follow.from, row_printer: rows }
+    SubcommandTask::Follow {
+        path: follow.path,
+        topics: follow.topics,
+        from: follow.from,
+        row_printer: rows,
+    }
 }
 
-fn extract_task(extract: ExtractArgs) -> Task {
+fn extract_task(extract: ExtractArgs) -> SubcommandTask {
     let ExtractArgs { paths, topics, select, tail, format, output, payload, pipe, framing } =
         extract;
     let output = output.filter(|path| !is_stdout(path));
@@ -249,8 +274,8 @@ fn extract_task(extract: ExtractArgs) -> Task {
         }
     };
     let selection = Selection { last_messages_count: tail, ..select.resolve(now_us()) };
-    Task::Extract {
-        discovery: topics.discover(&paths, AcceptedInputs::SegmentsFromAnySource),
+    SubcommandTask::Extract {
+        discovery: topics.discover_partitions(&paths, AcceptedInputs::SegmentsFromAnySource),
         selection,
         target,
     }
@@ -263,7 +288,7 @@ fn now_us() -> u64 {
 }
 
 /// Reports the ignored entries, missing files and failures in `found`, and returns its partitions.
-pub(crate) fn report_discovery(
+pub(crate) fn report_discovery_problems(
     session: &mut Session,
     found: Discovery,
 ) -> Result<Vec<Partition>, Failure> {

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap_complete::Shell;
 
-use crate::commands::job::report_discovery;
+use crate::commands::job::report_discovery_problems;
 use crate::commands::program_info;
 use crate::commands::program_info::args::JsonOutputKind;
 use crate::commands::repair;
@@ -22,7 +22,7 @@ use crate::source::discover::{self, AcceptedInputs, Discovery, Partition};
 /// A maintenance command, or one of `schema`, `completions` and `man`, that is ready to run.
 pub(crate) enum MaintenanceTask {
     Verify { discovery: Discovery, options: verify::VerifyOptions },
-    Index { discovery: Discovery, options: repair::RepairOptions, rebuild: bool },
+    IndexCheckOrRebuild { discovery: Discovery, options: repair::RepairOptions, rebuild: bool },
     IndexShow { discovery: Discovery, ndjson: bool, json: bool },
     Repair { discovery: Discovery, options: repair::RepairOptions },
     Schema(JsonOutputKind),
@@ -44,12 +44,12 @@ impl MaintenanceTask {
             // other than data directories, because `verify` itself lists the files that a data
             // directory lacks.
             let found = match paths.iter().any(|it| it.is_dir() && !discover::is_data_dir(it)) {
-                true => topics.discover(&paths, AcceptedInputs::SegmentsFromAnySource),
+                true => topics.discover_partitions(&paths, AcceptedInputs::SegmentsFromAnySource),
                 false => discover::discover(&paths),
             };
             return MaintenanceTask::Verify { discovery: found, options };
         }
-        let mut found = topics.discover(&paths, AcceptedInputs::SegmentsFromAnySource);
+        let mut found = topics.discover_partitions(&paths, AcceptedInputs::SegmentsFromAnySource);
         // Skip the checks of whole data directories, as if the user had named only the selected
         // partition directories.
         found.data_dirs.clear();
@@ -69,8 +69,10 @@ impl MaintenanceTask {
             IndexCommand::Check(args) => (args.paths, false, args.json, false),
             IndexCommand::Rebuild(args) => (args.paths, args.apply, args.json, true),
             IndexCommand::Show(args) => {
-                let found =
-                    discover::discover_accepting(&args.paths, AcceptedInputs::SegmentsAndIndexes);
+                let found = discover::discover_accepted_inputs(
+                    &args.paths,
+                    AcceptedInputs::SegmentsAndIndexes,
+                );
                 return MaintenanceTask::IndexShow {
                     discovery: found,
                     ndjson: args.ndjson,
@@ -85,8 +87,8 @@ impl MaintenanceTask {
         } else {
             AcceptedInputs::SegmentsFromAnySource
         };
-        MaintenanceTask::Index {
-            discovery: discover::discover_accepting(&paths, accept),
+        MaintenanceTask::IndexCheckOrRebuild {
+            discovery: discover::discover_accepted_inputs(&paths, accept),
             options,
             rebuild,
         }
@@ -99,7 +101,10 @@ impl MaintenanceTask {
             ignore_bucket: args.ignore_bucket,
         };
         MaintenanceTask::Repair {
-            discovery: discover::discover_accepting(&args.paths, AcceptedInputs::PlainFileSegments),
+            discovery: discover::discover_accepted_inputs(
+                &args.paths,
+                AcceptedInputs::PlainFileSegments,
+            ),
             options,
         }
     }
@@ -108,18 +113,18 @@ impl MaintenanceTask {
         match self {
             MaintenanceTask::Verify { discovery: found, options } => {
                 let data_dirs = found.data_dirs.clone();
-                let partitions = report_discovery(session, found)?;
+                let partitions = report_discovery_problems(session, found)?;
                 verify::run(session, &partitions, &data_dirs, options)
             }
-            MaintenanceTask::Index { discovery: found, options, rebuild } => {
+            MaintenanceTask::IndexCheckOrRebuild { discovery: found, options, rebuild } => {
                 let partitions = match rebuild {
                     true => repairable_partitions(session, found)?,
-                    false => report_discovery(session, found)?,
+                    false => report_discovery_problems(session, found)?,
                 };
                 repair::check_or_rebuild_indexes(session, &partitions, options, rebuild)
             }
             MaintenanceTask::IndexShow { discovery: found, ndjson, json } => {
-                let partitions = report_discovery(session, found)?;
+                let partitions = report_discovery_problems(session, found)?;
                 index_show::run(session, &partitions, ndjson, json)
             }
             MaintenanceTask::Repair { discovery: found, options } => {
@@ -140,7 +145,7 @@ fn log_path_for_index(path: PathBuf) -> PathBuf {
     if is_index && !path.is_dir() && log.is_file() { log } else { path }
 }
 
-/// Like [`report_discovery`], but refuses incomplete backups and leaves out their partitions.
+/// Like [`report_discovery_problems`], but refuses incomplete backups and leaves out their partitions.
 fn repairable_partitions(
     session: &mut Session,
     found: Discovery,
@@ -150,7 +155,7 @@ fn repairable_partitions(
         .iter()
         .filter_map(|data_dir| IncompleteBackup::detect_in(data_dir))
         .collect();
-    let mut partitions = report_discovery(session, found)?;
+    let mut partitions = report_discovery_problems(session, found)?;
     partitions.retain(|partition| {
         let backup = metadata_files::enclosing_incomplete_backup(&partition.dir);
         let is_repairable = backup.is_none();
@@ -158,7 +163,7 @@ fn repairable_partitions(
         is_repairable
     });
     for backup in refused {
-        session.report_refused_change(backup)?;
+        session.report_refused_repair(backup)?;
     }
     Ok(partitions)
 }

@@ -14,10 +14,10 @@ use crate::failure::Failure;
 use crate::output::{destination, protected_paths};
 use crate::source::input;
 
-use ArgumentEffect::{AlwaysApplies, IgnoredIf, InputPath, OutputPath};
+use ArgumentRole::{AlwaysApplies, IgnoredIf, InputPath, OutputPath};
 
 /// How an argument takes effect.
-enum ArgumentEffect {
+enum ArgumentRole {
     /// The argument takes effect in every combination that clap accepts.
     AlwaysApplies,
     /// The argument names something that the command reads.
@@ -31,13 +31,12 @@ enum ArgumentEffect {
 
 /// A comma-separated list of commands, a comma-separated list of argument ids, and the role of
 /// those arguments. All matching rows apply.
-type ArgumentRule = (&'static str, &'static str, ArgumentEffect);
+type ArgumentRule = (&'static str, &'static str, ArgumentRole);
 
 const COMMANDS_WITH_MESSAGE_FILTERS: &str = "show,follow,stats,extract";
 /// The commands that open no segment, index or journal.
 const COMMANDS_WITHOUT_FILES: &str = "bucket,decode,schema,completions,man";
-const NOT_APPLICABLE: ArgumentEffect =
-    IgnoredIf(|_| true, "has no effect on this command; omit it");
+const NOT_APPLICABLE: ArgumentRole = IgnoredIf(|_| true, "has no effect on this command; omit it");
 
 const ARGUMENT_RULES: &[ArgumentRule] = &[
     // Paths.
@@ -64,7 +63,7 @@ const ARGUMENT_RULES: &[ArgumentRule] = &[
         "ls,show,hex,stats,diff,extract,verify,journal,index check,index show",
         "direct",
         IgnoredIf(
-            |it| it.paths(is_input).iter().any(|path| input::needs_temporary_copy(path)),
+            |it| it.path_arguments(is_input).iter().any(|path| input::needs_temporary_copy(path)),
             "has no effect on pipes and compressed files, which are copied; pass a plain file",
         ),
     ),
@@ -92,8 +91,8 @@ const ARGUMENT_RULES: &[ArgumentRule] = &[
         "color",
         NOT_APPLICABLE,
     ),
-    ("ls,show,follow,journal", "wide", TEXT_ONLY),
-    ("ls,show,follow,journal,hex,stats,offsets,diff,index show", "color", TEXT_ONLY),
+    ("ls,show,follow,journal", "wide", IGNORED_WITH_JSON),
+    ("ls,show,follow,journal,hex,stats,offsets,diff,index show", "color", IGNORED_WITH_JSON),
     (
         "journal",
         "wide,color",
@@ -106,7 +105,7 @@ const ARGUMENT_RULES: &[ArgumentRule] = &[
         "stats",
         "color",
         IgnoredIf(
-            |it| it.paths(is_output).iter().any(|path| destination::is_stdout(path)),
+            |it| it.path_arguments(is_output).iter().any(|path| destination::is_stdout(path)),
             "has no effect on SVG; omit it",
         ),
     ),
@@ -170,7 +169,7 @@ const ARGUMENT_RULES: &[ArgumentRule] = &[
         IgnoredIf(
             |it| {
                 it.has_value("format", "ndjson")
-                    && it.paths(is_output).iter().any(|path| path.is_dir())
+                    && it.path_arguments(is_output).iter().any(|path| path.is_dir())
             },
             "is a directory, so the NDJSON file is named like a segment; pass a file name",
         ),
@@ -187,21 +186,21 @@ const ARGUMENT_RULES: &[ArgumentRule] = &[
     ("man", "command", AlwaysApplies),
 ];
 
-const TEXT_ONLY: ArgumentEffect =
+const IGNORED_WITH_JSON: ArgumentRole =
     IgnoredIf(|it| it.has_any_option("json,ndjson"), "has no effect on JSON; omit it");
 
-fn is_input(effect: &ArgumentEffect) -> bool {
+fn is_input(effect: &ArgumentRole) -> bool {
     matches!(effect, InputPath)
 }
 
-fn is_output(effect: &ArgumentEffect) -> bool {
+fn is_output(effect: &ArgumentRole) -> bool {
     matches!(effect, OutputPath)
 }
 
 /// The argument ids of `command`, each with its role.
-fn effects_of_command(
+fn argument_roles_of_command(
     command: &str,
-) -> impl Iterator<Item = (&'static str, &'static ArgumentEffect)> {
+) -> impl Iterator<Item = (&'static str, &'static ArgumentRole)> {
     let rows = ARGUMENT_RULES
         .iter()
         .filter(move |(commands, ..)| commands.split(',').any(|it| it == command));
@@ -226,18 +225,19 @@ impl<'a> Invocation<'a> {
 
     /// Fails if writing an output could harm stored data. Otherwise returns warnings about ignored
     /// options and misplaced output files.
-    pub(crate) fn check_arguments(&self) -> Result<Vec<String>, Failure> {
-        let inputs = self.paths(is_input);
+    pub(crate) fn validate_and_collect_warnings(&self) -> Result<Vec<String>, Failure> {
+        let inputs = self.path_arguments(is_input);
         let mut misplaced = Vec::new();
-        for output in self.paths(is_output) {
+        for output in self.path_arguments(is_output) {
             misplaced.extend(protected_paths::check_output_path_is_safe(&output, &inputs)?);
         }
-        let ignored = effects_of_command(&self.command).filter_map(|(id, effect)| match effect {
-            IgnoredIf(is_ignored, why) if self.is_option_requested(id) && is_ignored(self) => {
-                Some(format!("warning: --{} {why}", id.replace('_', "-")))
-            }
-            _ => None,
-        });
+        let ignored =
+            argument_roles_of_command(&self.command).filter_map(|(id, effect)| match effect {
+                IgnoredIf(is_ignored, why) if self.is_option_requested(id) && is_ignored(self) => {
+                    Some(format!("warning: --{} {why}", id.replace('_', "-")))
+                }
+                _ => None,
+            });
         Ok(ignored
             .chain(misplaced)
             .chain(protected_paths::check_stdout_redirect_is_safe(&inputs)?)
@@ -261,8 +261,8 @@ impl<'a> Invocation<'a> {
         self.matches.get_raw(id).into_iter().flatten().any(|raw| raw == value)
     }
 
-    fn paths(&self, is_wanted: fn(&ArgumentEffect) -> bool) -> Vec<PathBuf> {
-        let ids = effects_of_command(&self.command).filter(|(_, effect)| is_wanted(effect));
+    fn path_arguments(&self, is_wanted: fn(&ArgumentRole) -> bool) -> Vec<PathBuf> {
+        let ids = argument_roles_of_command(&self.command).filter(|(_, effect)| is_wanted(effect));
         ids.filter_map(|(id, _)| self.matches.get_raw(id)).flatten().map(PathBuf::from).collect()
     }
 }
@@ -297,7 +297,7 @@ mod tests {
         let commands = ARGUMENT_RULES.iter().flat_map(|(commands, ..)| commands.split(','));
         let listed: BTreeSet<String> = commands
             .flat_map(|command| {
-                effects_of_command(command).map(move |(id, _)| format!("{command}: {id}"))
+                argument_roles_of_command(command).map(move |(id, _)| format!("{command}: {id}"))
             })
             .collect();
         let differences: Vec<_> = defined.symmetric_difference(&listed).collect();

@@ -22,7 +22,7 @@ pub(crate) struct SelectArgs {
     #[arg(long, value_name = "A..B", value_parser = time_range::parse, allow_hyphen_values = true)]
     time: Option<TimeRange>,
     /// Select messages with this id: a number or a UUID. Repeat to match any of several.
-    #[arg(long, value_name = "ID", value_parser = parse_message_id)]
+    #[arg(long, value_name = "ID", value_parser = parse_message_id_in_both_byte_orders)]
     id: Vec<[u128; 2]>,
     /// Select messages with this user header key, or key and value. Repeat to require several.
     #[arg(long, value_name = "K[=V]", value_parser = UserHeaderFilter::parse)]
@@ -40,7 +40,7 @@ pub(crate) struct SelectArgs {
 
 /// Parses a message id into the two values that it may denote. Clients store a UUID either as a
 /// little-endian number or byte for byte, so both byte orders must match.
-fn parse_message_id(text: &str) -> Result<[u128; 2], String> {
+fn parse_message_id_in_both_byte_orders(text: &str) -> Result<[u128; 2], String> {
     if let Some(id) = offset_parsing::parse_number(text) {
         return Ok([id, id]);
     }
@@ -83,8 +83,8 @@ impl SelectArgs {
             timestamps: self.time.map_or(0..u64::MAX, |time| time.resolve(now)),
             message_ids: self.id.into_iter().flatten().collect(),
             user_header_filters: self.key,
-            grep: self.grep.map(with_case),
-            not_grep: self.not_grep.map(with_case),
+            payload_must_match: self.grep.map(with_case),
+            payload_must_not_match: self.not_grep.map(with_case),
             last_messages_count: None,
             partition_end_offsets: Default::default(),
         }

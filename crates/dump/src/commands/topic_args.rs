@@ -35,8 +35,12 @@ type CatalogsByDataDir = BTreeMap<PathBuf, Result<Topics, String>>;
 
 impl TopicArgs {
     /// Finds the selected partitions under `paths`, with their names if the catalog is readable.
-    pub(crate) fn discover(&self, paths: &[PathBuf], accept: AcceptedInputs) -> Discovery {
-        let mut found = discover::discover_accepting(paths, accept);
+    pub(crate) fn discover_partitions(
+        &self,
+        paths: &[PathBuf],
+        accept: AcceptedInputs,
+    ) -> Discovery {
+        let mut found = discover::discover_accepted_inputs(paths, accept);
         let mut catalogs = add_names_from_catalogs(&mut found);
         if self.has_stream_or_topic_filter() {
             self.select_by_name(&mut found, &catalogs);
@@ -79,14 +83,17 @@ impl TopicArgs {
                 .extend(IncompleteBackup::detect_in(data_dir).map(|it| it.to_string()));
             let lost = topics
                 .as_ref()
-                .map(|it| self.missing_paths(&roots, data_dir, it))
+                .map(|it| self.missing_partition_and_journal_paths(&roots, data_dir, it))
                 .unwrap_or_default();
             // A running engine updates its catalog before it deletes files, so read the catalog
             // again to confirm the loss.
             if !lost.is_empty()
                 && let Ok(now) = Topics::read(&data_dir.join(CATALOG_FILE))
             {
-                for path in self.missing_paths(&roots, data_dir, &now).intersection(&lost) {
+                for path in self
+                    .missing_partition_and_journal_paths(&roots, data_dir, &now)
+                    .intersection(&lost)
+                {
                     found.missing_data_messages.push(format!(
                         "{}: missing, with any messages in it; restore it, or accept its loss with \
                          `corelog-broker losses`",
@@ -111,10 +118,10 @@ impl TopicArgs {
     fn selected_topic_keys(&self, topics: &Topics) -> BTreeSet<u32> {
         let mut all: Vec<_> = topics.keys_and_names().collect();
         if let Some(stream) = &self.stream {
-            all = matching_topics(&all, NameLevel::Stream, stream);
+            all = matching_topics(&all, NamedResourceKind::Stream, stream);
         }
         if let Some(topic) = &self.topic {
-            let plain = matching_topics(&all, NameLevel::Topic, topic);
+            let plain = matching_topics(&all, NamedResourceKind::Topic, topic);
             all = if plain.is_empty() { topics_by_qualified_name(&all, topic) } else { plain };
         }
         all.into_iter().map(|(key, _)| key).collect()
@@ -164,7 +171,7 @@ impl TopicArgs {
 
     /// Returns the selected partition directories under `roots`, and the journal files, that are
     /// missing from `data_dir`.
-    fn missing_paths(
+    fn missing_partition_and_journal_paths(
         &self,
         roots: &[PathBuf],
         data_dir: &Path,
@@ -245,7 +252,7 @@ impl TopicArgs {
 type TopicKeyAndNames<'a> = (u32, &'a TopicNames);
 
 #[derive(Clone, Copy)]
-enum NameLevel {
+enum NamedResourceKind {
     Stream,
     Topic,
 }
@@ -254,12 +261,12 @@ enum NameLevel {
 /// name matches, `wanted` is taken as an id.
 fn matching_topics<'a>(
     all: &[TopicKeyAndNames<'a>],
-    level: NameLevel,
+    level: NamedResourceKind,
     wanted: &str,
 ) -> Vec<TopicKeyAndNames<'a>> {
     let name_and_id = |&(key, names): &TopicKeyAndNames<'a>| match level {
-        NameLevel::Stream => (&names.stream_name, key >> 12),
-        NameLevel::Topic => (&names.topic_name, key & 0xfff),
+        NamedResourceKind::Stream => (&names.stream_name, key >> 12),
+        NamedResourceKind::Topic => (&names.topic_name, key & 0xfff),
     };
     let is_name = all.iter().any(|it| name_and_id(it).0 == wanted);
     let is_wanted = |topic: &TopicKeyAndNames<'a>| {
@@ -280,8 +287,8 @@ fn topics_by_qualified_name<'a>(
     }
     let split_at = |(at, _): (usize, &str)| {
         matching_topics(
-            &matching_topics(all, NameLevel::Stream, &wanted[..at]),
-            NameLevel::Topic,
+            &matching_topics(all, NamedResourceKind::Stream, &wanted[..at]),
+            NamedResourceKind::Topic,
             &wanted[at + 1..],
         )
     };
@@ -304,7 +311,7 @@ pub(super) fn add_names_from_catalogs(found: &mut Discovery) -> CatalogsByDataDi
 
 /// Returns the partition's directory, even if the named files are in its quarantine.
 fn partition_dir(Partition { dir, .. }: &Partition) -> &Path {
-    dir.parent().filter(|_| dir.ends_with(discover::QUARANTINE)).unwrap_or(dir)
+    dir.parent().filter(|_| dir.ends_with(discover::QUARANTINE_DIR)).unwrap_or(dir)
 }
 
 /// Returns the data directory that contains `dir`, if `dir` is one of the five directories along

@@ -57,7 +57,9 @@ pub(crate) fn annotate_batch(bytes: &[u8], on: &mut SpanCallback<'_>) {
     for field in batch_header::FIELDS {
         let error = frames.header_field_error(header, body, &field);
         match error {
-            Some(_) if field == batch_header::RESERVED => annotate_reserved(header, on),
+            Some(_) if field == batch_header::RESERVED => {
+                annotate_reserved_header_bytes(header, on)
+            }
             error => on(field_span(header, 0, &field, EnclosingStructure::BatchHeader, error)),
         }
     }
@@ -160,7 +162,7 @@ impl FrameRanges {
 /// Annotates reserved header bytes that are not all zero. Newer producers store additional fields
 /// there (`producer_section`). If that section's flag is set, its fields are named, and the bytes
 /// between them become separate spans.
-fn annotate_reserved(header: &[u8], on: &mut SpanCallback<'_>) {
+fn annotate_reserved_header_bytes(header: &[u8], on: &mut SpanCallback<'_>) {
     let field = batch_header::RESERVED;
     let has_producer_section = read_number(header, &producer_section::FLAG) != 0;
     let named: &[Field] = if has_producer_section { &producer_section::FIELDS } else { &[] };

@@ -72,18 +72,18 @@ pub(crate) fn write_line(out: DynWriter<'_>, value: &impl Serialize) -> io::Resu
 
 /// Serialises a value's `Display` text as a string, such as a number too wide for JSON readers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct DisplayString<T>(pub(crate) T);
+pub(crate) struct SerializeViaDisplay<T>(pub(crate) T);
 
-impl<T: Display> Serialize for DisplayString<T> {
+impl<T: Display> Serialize for SerializeViaDisplay<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(&self.0)
     }
 }
 
 /// Serialises the items of the iterator that the closure returns, one at a time.
-pub(crate) struct LazySeq<F>(pub(crate) F);
+pub(crate) struct LazyJsonArray<F>(pub(crate) F);
 
-impl<F: Fn() -> I, I: Iterator<Item: Serialize>> Serialize for LazySeq<F> {
+impl<F: Fn() -> I, I: Iterator<Item: Serialize>> Serialize for LazyJsonArray<F> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(self.0())
     }
@@ -144,10 +144,10 @@ mod tests {
     fn objects_keep_their_key_order_and_nest() {
         let list = json!(["x\"\n", Hex(&[0, 0xAB])]);
         assert_eq!(
-            to_json(json!({"z": 1, "b": null, "c": list, "d": DisplayString(u128::MAX)})),
+            to_json(json!({"z": 1, "b": null, "c": list, "d": SerializeViaDisplay(u128::MAX)})),
             r#"{"z":1,"b":null,"c":["x\"\n","00ab"],"d":"340282366920938463463374607431768211455"}"#
         );
-        assert_eq!(to_json(LazySeq(|| 1..4)), "[1,2,3]");
+        assert_eq!(to_json(LazyJsonArray(|| 1..4)), "[1,2,3]");
     }
 
     #[test]

@@ -7,7 +7,7 @@ pub(crate) const LINE_WIDTH_MAX: usize = 120;
 
 /// The indentation of continuation lines. It equals the width of a report's first column, which
 /// holds a verdict such as `clean` or `corrupt`.
-const INDENT: usize = 10;
+const CONTINUATION_LINE_INDENT: usize = 10;
 
 /// Prints as `subject: details`. If that is too wide, the details go on indented lines of their own.
 /// The subject is never split, so that a path in it can be copied.
@@ -21,8 +21,8 @@ impl Display for WrappedLine {
             return f.write_str(&line);
         }
         write!(f, "{subject}:")?;
-        wrap_lines(details, LINE_WIDTH_MAX - INDENT)
-            .try_for_each(|line| write!(f, "\n{:INDENT$}{line}", ""))
+        wrap_lines(details, LINE_WIDTH_MAX - CONTINUATION_LINE_INDENT)
+            .try_for_each(|line| write!(f, "\n{:CONTINUATION_LINE_INDENT$}{line}", ""))
     }
 }
 

@@ -8,13 +8,13 @@ use crate::failure::EscapedPath;
 use crate::output::units::HumanBytes;
 
 /// Files up to this length are read too quickly to need a progress line.
-const LARGE_FILE_BYTES: u64 = 1 << 30;
+const SHOW_PROGRESS_ABOVE_FILE_BYTES: u64 = 1 << 30;
 
 const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The progress line for one file.
 #[derive(Debug)]
-pub(crate) struct Progress {
+pub(crate) struct FileReadProgress {
     path: PathBuf,
     file_len: u64,
     started: Instant,
@@ -22,12 +22,12 @@ pub(crate) struct Progress {
     update_count: u32,
 }
 
-impl Progress {
+impl FileReadProgress {
     /// Returns `None` unless the file is large and standard error is a terminal.
-    pub(crate) fn for_file(path: &Path, len: u64) -> Option<Progress> {
-        let shown = len > LARGE_FILE_BYTES && std::io::stderr().is_terminal();
+    pub(crate) fn for_file(path: &Path, len: u64) -> Option<FileReadProgress> {
+        let shown = len > SHOW_PROGRESS_ABOVE_FILE_BYTES && std::io::stderr().is_terminal();
         let path = path.to_path_buf();
-        shown.then(|| Progress {
+        shown.then(|| FileReadProgress {
             path,
             file_len: len,
             started: Instant::now(),
@@ -56,7 +56,7 @@ impl Progress {
     }
 }
 
-impl Drop for Progress {
+impl Drop for FileReadProgress {
     fn drop(&mut self) {
         if self.last_printed.is_some() {
             let _ = write!(std::io::stderr(), "\r\x1b[K");

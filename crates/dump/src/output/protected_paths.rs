@@ -38,7 +38,7 @@ pub(crate) fn check_output_path_is_safe(
     };
     match describe_enclosing_protected_dir(dir, is_reserved_name, inputs) {
         Some(location) if is_reserved_name => {
-            Err(write_refused_error(output, &format!("into {location}")))
+            Err(protected_path_error(output, &format!("into {location}")))
         }
         location => Ok(location.map(|location| {
             format!(
@@ -56,7 +56,7 @@ pub(crate) fn check_stdout_redirect_is_safe(inputs: &[PathBuf]) -> Result<Option
     let Some(file) = fs::metadata(link).ok().filter(Metadata::is_file) else { return Ok(None) };
     let name = Path::new("standard output");
     if let Some(input) = inputs.iter().find_map(|input| find_same_file(input, &file)) {
-        return Err(write_refused_error(name, &format!("to the input {}", EscapedPath(&input))));
+        return Err(protected_path_error(name, &format!("to the input {}", EscapedPath(&input))));
     }
     let Ok(path) = link.canonicalize() else { return Ok(None) };
     let is_reserved_name = discover::has_reserved_name(&path);
@@ -66,7 +66,7 @@ pub(crate) fn check_stdout_redirect_is_safe(inputs: &[PathBuf]) -> Result<Option
                 0 => " (the shell has created or emptied that file; if it is new, delete it)",
                 _ => "",
             };
-            Err(write_refused_error(
+            Err(protected_path_error(
                 name,
                 &format!("to {} in {location}{note}", EscapedPath(&path)),
             ))
@@ -78,7 +78,7 @@ pub(crate) fn check_stdout_redirect_is_safe(inputs: &[PathBuf]) -> Result<Option
     }
 }
 
-fn write_refused_error(output: &Path, location: &str) -> Failure {
+fn protected_path_error(output: &Path, location: &str) -> Failure {
     Failure::unusable_path(
         output,
         format!("refusing to write {location}; choose another directory"),
@@ -102,7 +102,8 @@ fn describe_enclosing_protected_dir(
     // protected, not its other subdirectories.
     let is_data_dir = |dir: &&PathBuf| {
         DATA_DIR_MARKER_FILES.iter().any(|name| dir.join(name).exists())
-            || (**dir == real || enclosing.contains(&dir.join("streams"))) && has_streams(dir)
+            || (**dir == real || enclosing.contains(&dir.join("streams")))
+                && has_stream_directories(dir)
     };
     if let Some(dir) = enclosing.iter().find(is_data_dir) {
         return described("data directory", dir);
@@ -158,7 +159,7 @@ fn is_partition(dir: &Path) -> bool {
     }
 }
 
-fn has_streams(dir: &Path) -> bool {
+fn has_stream_directories(dir: &Path) -> bool {
     has_entry(&dir.join("streams"), |stream| stream.join("topics").is_dir())
 }
 
@@ -172,7 +173,7 @@ fn find_same_file(input: &Path, file: &Metadata) -> Option<PathBuf> {
     let mut dirs = if file.nlink() > 1 { vec![input.to_owned()] } else { Vec::new() };
     let mut visited = std::collections::HashSet::new();
     while let Some(dir) = dirs.pop() {
-        for (entry, _) in discover::list(&dir).unwrap_or_default() {
+        for (entry, _) in discover::sorted_dir_entries(&dir).unwrap_or_default() {
             let path = entry.path();
             let Ok(metadata) = fs::metadata(&path) else { continue };
             if metadata.is_dir() && visited.insert(device_and_inode(&metadata)) {

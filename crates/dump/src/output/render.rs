@@ -12,7 +12,7 @@ use corelog_format::{
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::output::json::{DisplayString, Hex, JsonFloat, LazySeq};
+use crate::output::json::{Hex, JsonFloat, LazyJsonArray, SerializeViaDisplay};
 
 /// `{"kind": "numeric" | "string", "value": ..}`
 pub(crate) fn identifier_json(id: &Identifier<'_>) -> Value {
@@ -57,21 +57,21 @@ pub(crate) fn polling_strategy_json(strategy: PollingStrategy) -> Value {
 /// One entry in a list of user headers or options.
 #[derive(Serialize)]
 #[serde(untagged)]
-enum HeaderEntry<'a> {
+enum UserHeaderEntry<'a> {
     Pair {
-        key: HeaderKey<'a>,
+        key: UserHeaderKey<'a>,
         #[serde(flatten)]
         value: TypedHeaderValue<'a>,
     },
     Malformed {
-        error: DisplayString<FormatError>,
+        error: SerializeViaDisplay<FormatError>,
         block: Hex<'a>,
     },
 }
 
 #[derive(Serialize)]
 #[serde(untagged)]
-enum HeaderKey<'a> {
+enum UserHeaderKey<'a> {
     String(&'a str),
     Other(TypedHeaderValue<'a>),
 }
@@ -97,8 +97,8 @@ enum JsonScalar<'a> {
     Bool(bool),
     Int(i64),
     Uint(u64),
-    WideInt(DisplayString<i128>),
-    WideUint(DisplayString<u128>),
+    WideInt(SerializeViaDisplay<i128>),
+    WideUint(SerializeViaDisplay<u128>),
     Float(JsonFloat),
 }
 
@@ -117,8 +117,8 @@ fn typed_value(header_value: HeaderValue<'_>) -> TypedHeaderValue<'_> {
         HeaderValue::Uint16(value) => JsonScalar::Uint(value.into()),
         HeaderValue::Uint32(value) => JsonScalar::Uint(value.into()),
         HeaderValue::Uint64(value) => JsonScalar::Uint(value),
-        HeaderValue::Int128(value) => JsonScalar::WideInt(DisplayString(value)),
-        HeaderValue::Uint128(value) => JsonScalar::WideUint(DisplayString(value)),
+        HeaderValue::Int128(value) => JsonScalar::WideInt(SerializeViaDisplay(value)),
+        HeaderValue::Uint128(value) => JsonScalar::WideUint(SerializeViaDisplay(value)),
         HeaderValue::Float32(value) => JsonScalar::Float(JsonFloat(value.into())),
         HeaderValue::Float64(value) => JsonScalar::Float(JsonFloat(value)),
     });
@@ -135,25 +135,26 @@ fn typed_value(header_value: HeaderValue<'_>) -> TypedHeaderValue<'_> {
 
 /// Renders one header as `{"key", "kind", "value"}`.
 pub(crate) fn user_header_json<'a>(key: &'a str, value: HeaderValue<'a>) -> impl Serialize {
-    HeaderEntry::Pair { key: HeaderKey::String(key), value: typed_value(value) }
+    UserHeaderEntry::Pair { key: UserHeaderKey::String(key), value: typed_value(value) }
 }
 
 /// Renders the user headers of a stored message as a list. Nothing is omitted: a key that is not a
 /// string is rendered as a typed value, and a malformed block ends with
 /// `{"error": .., "block": hex}`.
 pub(crate) fn user_headers_json(headers: UserHeaders<'_>) -> impl Serialize {
-    LazySeq(move || {
+    LazyJsonArray(move || {
         headers.untyped().map(move |pair| match pair {
             Ok((HeaderValue::String(key), value)) => {
-                HeaderEntry::Pair { key: HeaderKey::String(key), value: typed_value(value) }
+                UserHeaderEntry::Pair { key: UserHeaderKey::String(key), value: typed_value(value) }
             }
-            Ok((key, value)) => HeaderEntry::Pair {
-                key: HeaderKey::Other(typed_value(key)),
+            Ok((key, value)) => UserHeaderEntry::Pair {
+                key: UserHeaderKey::Other(typed_value(key)),
                 value: typed_value(value),
             },
-            Err(error) => {
-                HeaderEntry::Malformed { error: DisplayString(error), block: Hex(headers.bytes()) }
-            }
+            Err(error) => UserHeaderEntry::Malformed {
+                error: SerializeViaDisplay(error),
+                block: Hex(headers.bytes()),
+            },
         })
     })
 }
@@ -166,7 +167,7 @@ pub(crate) struct BatchHeaderJson {
     base_timestamp: u64,
     origin_timestamp: u64,
     batch_length: u64,
-    batch_checksum: DisplayString<u64>,
+    batch_checksum: SerializeViaDisplay<u64>,
     message_count: u32,
 }
 
@@ -178,7 +179,7 @@ impl From<&BatchHeader> for BatchHeaderJson {
             base_timestamp: header.base_timestamp,
             origin_timestamp: header.origin_timestamp,
             batch_length: header.batch_length,
-            batch_checksum: DisplayString(header.batch_checksum),
+            batch_checksum: SerializeViaDisplay(header.batch_checksum),
             message_count: header.message_count,
         }
     }
@@ -191,14 +192,14 @@ pub(crate) fn message_json<'a>(
 ) -> impl Serialize + use<'a> {
     #[derive(Serialize)]
     struct Message<H> {
-        id: DisplayString<u128>,
+        id: SerializeViaDisplay<u128>,
         offset: u64,
         origin_timestamp: u64,
         payload_length: usize,
         user_headers: H,
     }
     Message {
-        id: DisplayString(frame.id()),
+        id: SerializeViaDisplay(frame.id()),
         offset: message_offset(header, frame),
         origin_timestamp: origin_timestamp(header, frame),
         payload_length: frame.payload().len(),

@@ -11,7 +11,7 @@ use clap::ValueEnum;
 use corelog_format::{BatchHeader, Frame};
 use serde::Serialize;
 
-use crate::output::json::{self, DisplayString, DynWriter, Hex};
+use crate::output::json::{self, DynWriter, Hex, SerializeViaDisplay};
 use crate::output::render::{self, BatchHeaderJson, UserHeadersDisplay};
 use crate::output::style::{Colour, Style};
 use crate::output::time::UtcTimestamp;
@@ -40,13 +40,13 @@ pub(crate) struct RowFormat<'a> {
 
 /// Marks a row as coming from a journal.
 #[derive(Serialize)]
-struct JournalOriginJson {
+struct JournalRecordInfoJson {
     incarnation: u64,
 }
 
 impl RowFormat<'_> {
-    fn journal_origin(self) -> Option<JournalOriginJson> {
-        self.journal_record_incarnation.map(|incarnation| JournalOriginJson { incarnation })
+    fn journal_record_info(self) -> Option<JournalRecordInfoJson> {
+        self.journal_record_incarnation.map(|incarnation| JournalRecordInfoJson { incarnation })
     }
 
     /// Prefixes a text line with `journal` if its batch comes from a journal.
@@ -84,7 +84,7 @@ struct BatchRow<'a> {
     path: Cow<'a, str>,
     position: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    journal: Option<JournalOriginJson>,
+    journal: Option<JournalRecordInfoJson>,
     #[serde(flatten)]
     names: Option<&'a TopicNames>,
     #[serde(flatten)]
@@ -97,7 +97,7 @@ struct MessageRow<'a, M> {
     partition_id: u64,
     batch_position: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    journal: Option<JournalOriginJson>,
+    journal: Option<JournalRecordInfoJson>,
     #[serde(flatten)]
     names: Option<&'a TopicNames>,
     base_timestamp: u64,
@@ -110,15 +110,15 @@ struct MessageRow<'a, M> {
     payload_base64: Option<Base64<'a>>,
 }
 
-type Base64<'a> = DisplayString<Base64Display<'a, 'static, GeneralPurpose>>;
+type Base64<'a> = SerializeViaDisplay<Base64Display<'a, 'static, GeneralPurpose>>;
 
 fn base64(bytes: &[u8]) -> Base64<'_> {
-    DisplayString(Base64Display::new(bytes, &STANDARD))
+    SerializeViaDisplay(Base64Display::new(bytes, &STANDARD))
 }
 
 /// Whether the row of a message needs a warning. Pass it to `Session::warn_if_payload_is_not_utf8`.
 #[must_use]
-pub(crate) enum RowStatus {
+pub(crate) enum PayloadUtf8Status {
     NoWarningNeeded,
     /// The row is JSON, and invalid UTF-8 in its `payload` was replaced.
     InvalidUtf8Replaced {
@@ -154,7 +154,7 @@ pub(crate) fn write_batch_row(
 ) -> io::Result<()> {
     if row_format.ndjson {
         let (path, journal, header) =
-            (path.to_string_lossy(), row_format.journal_origin(), header.into());
+            (path.to_string_lossy(), row_format.journal_record_info(), header.into());
         let names = row_format.names;
         let row =
             BatchRow { schema: JSON_SCHEMA_VERSION, path, position: at, journal, names, header };
@@ -195,7 +195,7 @@ pub(crate) fn write_message_row(
     frame: &Frame<'_>,
     row_format: RowFormat<'_>,
     style: Style,
-) -> io::Result<RowStatus> {
+) -> io::Result<PayloadUtf8Status> {
     if row_format.ndjson {
         let payload = encode(frame.payload(), row_format.payload_encoding);
         let is_lossy = matches!(payload, Some(EncodedPayload::Text(Cow::Owned(_))));
@@ -203,7 +203,7 @@ pub(crate) fn write_message_row(
             schema: JSON_SCHEMA_VERSION,
             partition_id: header.partition_id,
             batch_position: at,
-            journal: row_format.journal_origin(),
+            journal: row_format.journal_record_info(),
             names: row_format.names,
             base_timestamp: header.base_timestamp,
             message: render::message_json(header, frame),
@@ -213,9 +213,9 @@ pub(crate) fn write_message_row(
         row_format.write_json(out, &row)?;
         let offset = render::message_offset(header, frame);
         return Ok(if is_lossy {
-            RowStatus::InvalidUtf8Replaced { offset }
+            PayloadUtf8Status::InvalidUtf8Replaced { offset }
         } else {
-            RowStatus::NoWarningNeeded
+            PayloadUtf8Status::NoWarningNeeded
         });
     }
     row_format.write_journal_label(out, style)?;
@@ -241,7 +241,7 @@ pub(crate) fn write_message_row(
         write!(out, " {} {}", name("headers"), UserHeadersDisplay(frame.user_headers()))?;
     }
     write_text_payload(out, frame.payload(), row_format.payload_encoding, style)?;
-    out.write_all(b"\n").map(|()| RowStatus::NoWarningNeeded)
+    out.write_all(b"\n").map(|()| PayloadUtf8Status::NoWarningNeeded)
 }
 
 fn write_text_payload(
@@ -257,7 +257,7 @@ fn write_text_payload(
             write!(out, " {}", style.paint(Colour::UserData, format_args!("{text:?}")))
         }
         Some(EncodedPayload::Hex(hex)) => write!(out, " {hex}"),
-        Some(EncodedPayload::Base64(DisplayString(base64))) => write!(out, " {base64}"),
+        Some(EncodedPayload::Base64(SerializeViaDisplay(base64))) => write!(out, " {base64}"),
     }
 }
 

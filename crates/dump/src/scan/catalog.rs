@@ -31,7 +31,7 @@ pub(crate) struct Catalog {
     /// The next incarnation to be issued. No partition has this one or a later one.
     pub(crate) next_incarnation: Option<u64>,
     /// The catalog's version, if the engine of this release cannot open it.
-    pub(crate) unknown_version: Option<u64>,
+    pub(crate) unsupported_format_version: Option<u64>,
     /// The keys of the partitions that have had a directory: `stream << 32 | topic << 20 | partition`.
     partition_keys_with_dirs: Vec<u64>,
 }
@@ -111,7 +111,7 @@ pub(super) fn read_catalog_tables(read: &ReadTransaction) -> Result<Catalog, Box
     let meta = read.open_table(TableDefinition::<&str, u64>::new("meta"))?;
     let version = meta.get("version")?.ok_or("no format version")?.value();
     if !SUPPORTED_VERSIONS.contains(&version) {
-        return Ok(Catalog { unknown_version: Some(version), ..Catalog::default() });
+        return Ok(Catalog { unsupported_format_version: Some(version), ..Catalog::default() });
     }
     let next_incarnation = meta.get("next_incarnation")?.map(|next| next.value());
     let journal_count = meta.get("journals")?.map_or(0, |count| count.value());
@@ -123,7 +123,7 @@ pub(super) fn read_catalog_tables(read: &ReadTransaction) -> Result<Catalog, Box
     Ok(Catalog {
         journal_count,
         next_incarnation,
-        unknown_version: None,
+        unsupported_format_version: None,
         partition_keys_with_dirs: created,
     })
 }

@@ -26,7 +26,7 @@ const BUFFERED_ENTRIES_MAX: usize = 1 << 19;
 const REFILL_GROWTH_FACTOR: usize = 16;
 
 /// A verified batch and where it is stored.
-pub(crate) struct BatchEntry {
+pub(crate) struct LocatedBatchHeader {
     pub(crate) file: Rc<Segment>,
     pub(crate) position: u64,
     /// For a batch in a journal, the incarnation of its partition.
@@ -34,7 +34,7 @@ pub(crate) struct BatchEntry {
     pub(crate) header: BatchHeader,
 }
 
-impl BatchEntry {
+impl LocatedBatchHeader {
     pub(crate) fn offsets(&self) -> Range<u64> {
         self.header.base_offset..self.header.end_offset().unwrap_or(u64::MAX)
     }
@@ -46,11 +46,11 @@ pub(crate) struct BatchCursor<'a> {
     order: Order,
     /// The selected offsets that no refill has read yet.
     remaining_offsets: Range<u64>,
-    buffered_entries: VecDeque<BatchEntry>,
+    buffered_entries: VecDeque<LocatedBatchHeader>,
     batches_per_refill: usize,
     batches_per_refill_max: usize,
     /// In a file written by `extract`, the sort key of the last entry that was buffered.
-    last_export_sort_key: Option<(u64, u64)>,
+    last_buffered_sort_key_in_export_file: Option<(u64, u64)>,
 }
 
 impl<'a> BatchCursor<'a> {
@@ -69,11 +69,14 @@ impl<'a> BatchCursor<'a> {
             buffered_entries: VecDeque::new(),
             batches_per_refill: 1,
             batches_per_refill_max: (BUFFERED_ENTRIES_MAX / count).max(1),
-            last_export_sort_key: None,
+            last_buffered_sort_key_in_export_file: None,
         }
     }
 
-    pub(crate) fn next(&mut self, session: &mut Session) -> Result<Option<BatchEntry>, Failure> {
+    pub(crate) fn next(
+        &mut self,
+        session: &mut Session,
+    ) -> Result<Option<LocatedBatchHeader>, Failure> {
         if self.buffered_entries.is_empty() && !self.remaining_offsets.is_empty() {
             // Successive refills may read the same bytes, so avoid reporting the same damage twice.
             session.suppress_duplicate_diagnostics();
@@ -103,7 +106,7 @@ impl<'a> BatchCursor<'a> {
             selection,
             order,
             batches_per_refill_max: pass_len_max,
-            last_export_sort_key: last_sort_key,
+            last_buffered_sort_key_in_export_file: last_sort_key,
             ..
         } = *self;
         let (file, mut sorted) = (Rc::new(file.clone()), BTreeMap::new());
@@ -117,7 +120,7 @@ impl<'a> BatchCursor<'a> {
             if Some(sort_key) > last_sort_key && selection.matches_any_message(&batch) {
                 sorted.insert(
                     sort_key,
-                    BatchEntry {
+                    LocatedBatchHeader {
                         file: Rc::clone(&file),
                         position,
                         journal_record_incarnation: None,
@@ -133,7 +136,7 @@ impl<'a> BatchCursor<'a> {
         if sorted.len() < pass_len_max {
             self.remaining_offsets = 0..0;
         }
-        self.last_export_sort_key = sorted.keys().next_back().copied();
+        self.last_buffered_sort_key_in_export_file = sorted.keys().next_back().copied();
         self.buffered_entries.extend(sorted.into_values());
         Ok(())
     }
@@ -149,12 +152,15 @@ impl<'a> BatchCursor<'a> {
                     Some(last) if last.file.path == at.path => Rc::clone(&last.file),
                     _ => Rc::new(match partition.segments.iter().find(|it| it.path == at.path) {
                         Some(segment) => segment.clone(),
-                        None => Segment::without_offset(at.path.to_owned(), SymlinkPolicy::Refuse),
+                        None => Segment::without_offset_in_name(
+                            at.path.to_owned(),
+                            SymlinkPolicy::Refuse,
+                        ),
                     }),
                 };
                 let (position, journal, header) =
                     (at.position, at.journal_record_incarnation, *batch.header());
-                entries.push_back(BatchEntry {
+                entries.push_back(LocatedBatchHeader {
                     file,
                     position,
                     journal_record_incarnation: journal,

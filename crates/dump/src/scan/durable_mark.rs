@@ -45,7 +45,7 @@ impl DurableState {
             Err(failure) if failure.is_not_found() => return Ok((none, None)),
             Err(failure) => return Err(failure),
         };
-        let bytes = source.window(0, 2 * SLOT_LEN as u64)?;
+        let bytes = source.read_window(0, 2 * SLOT_LEN as u64)?;
         let split = bytes.len().min(SLOT_LEN);
         let (slot_a, rest) = bytes.split_at(split);
         let slot_b = &rest[..rest.len().min(SLOT_LEN)];
@@ -71,7 +71,7 @@ impl DurableState {
 
     /// Returns the file position from which `segment` is known to have been written by a Corelog
     /// engine, and not imported from an Iggy server. `u64::MAX` if there is no such position.
-    pub(crate) fn first_position_written_by_engine(&self, segment: &Segment) -> u64 {
+    pub(crate) fn first_position_written_by_corelog(&self, segment: &Segment) -> u64 {
         match self.compare_with_mark(segment) {
             Some((Ordering::Greater, _)) => 0,
             Some((Ordering::Equal, mark)) => mark.position,
@@ -125,14 +125,14 @@ pub(crate) fn segment_expectations(
         partition_id: partition.id,
         first_offset: segment.offset_in_name,
         durable_len: durable.durable_len(segment),
-        monotonic_time_from_position: durable.first_position_written_by_engine(segment),
+        monotonic_time_from_position: durable.first_position_written_by_corelog(segment),
         is_export_file: segment.is_export,
     }
 }
 
 /// Reads the partition's manifest and reports any problem with it. A missing manifest is not an
 /// error, because an Iggy server writes none.
-pub(crate) fn read_and_report_problems(
+pub(crate) fn read_manifest_and_report_problems(
     session: &mut Session,
     dir: &Path,
 ) -> Result<DurableState, Failure> {

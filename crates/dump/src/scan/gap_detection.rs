@@ -19,7 +19,7 @@ const OFFSETS_EVICTED_MESSAGE: &str = "were moved to the bucket before they coul
 
 /// One end of a gap.
 #[derive(Clone, Copy)]
-struct GapEdge {
+struct OffsetGapBound {
     offset: u64,
     /// The timestamp of the adjacent batch, if it bounds the timestamps in the gap.
     adjacent_batch_timestamp: Option<u64>,
@@ -29,7 +29,7 @@ struct GapEdge {
 ///
 /// Create it before opening the segments, because it reads the durable mark and expects the
 /// segments to reach it. A mark that was read later could be beyond the data that the pass sees.
-pub(crate) struct GapDetector {
+pub(crate) struct OffsetGapDetector {
     dir: PathBuf,
     incarnation: Option<u64>,
     selected_offsets: Range<u64>,
@@ -45,19 +45,19 @@ pub(crate) struct GapDetector {
     /// The requested offsets before the start of the log. Cleared once they have been reported.
     trimmed_offsets: Range<u64>,
     /// The offset that the pass has reached, or `None` if it is unknown.
-    read_up_to: Option<GapEdge>,
+    read_up_to: Option<OffsetGapBound>,
     /// The offset at which the pass must end.
-    expected_end: GapEdge,
+    expected_end: OffsetGapBound,
     accepted_losses: OnceCell<AcceptedLosses>,
 }
 
-impl GapDetector {
+impl OffsetGapDetector {
     pub(crate) fn new(
         partition: &Partition,
         backlog: &Backlog,
         selection: &Selection,
         order: Order,
-    ) -> GapDetector {
+    ) -> OffsetGapDetector {
         let Partition { dir, segments, .. } = partition;
         let manifest = local_manifest(dir);
         let last = last_base_offset(partition);
@@ -65,13 +65,13 @@ impl GapDetector {
         let ordered_from = manifest.map_or(u64::MAX, |it| it.local.adopted_end);
         let has_rolled =
             || discover::relist_partition(dir).is_some_and(|now| last_base_offset(&now) > last);
-        let mut end = GapEdge { offset: last.unwrap_or(0), adjacent_batch_timestamp: None };
+        let mut end = OffsetGapBound { offset: last.unwrap_or(0), adjacent_batch_timestamp: None };
         if let Some(mark) = manifest.map(|it| it.local.mark)
             && mark.next_offset >= end.offset
             && (Some(mark.segment) <= last || !has_rolled())
         {
             let time = mark.last_timestamp.checked_add(1).filter(|_| ordered_from <= start);
-            end = GapEdge { offset: mark.next_offset, adjacent_batch_timestamp: time };
+            end = OffsetGapBound { offset: mark.next_offset, adjacent_batch_timestamp: time };
         }
         // If the user passed individual segment files, gaps between them are intended and are not
         // reported. The exception is when the files are all of the partition's segments, as with
@@ -83,9 +83,9 @@ impl GapDetector {
                 && discover::relist_partition(dir)
                     .is_some_and(|all| bases(&all) == bases(partition));
         let trimmed = if is_whole && selection.has_explicit_offset_range { 0..start } else { 0..0 };
-        let start = GapEdge { offset: start, adjacent_batch_timestamp: None };
+        let start = OffsetGapBound { offset: start, adjacent_batch_timestamp: None };
         let (reached, goal) = if order == Order::Forwards { (start, end) } else { (end, start) };
-        GapDetector {
+        OffsetGapDetector {
             dir: dir.clone(),
             incarnation: manifest.map(|it| it.local.incarnation),
             selected_offsets: if is_whole { selection.offsets.clone() } else { 0..0 },
@@ -94,7 +94,7 @@ impl GapDetector {
             monotonic_time_from_offset: ordered_from,
             first_expected_offset: u64::MAX,
             journaled_offsets: backlog
-                .summary()
+                .journal_path_and_summary()
                 .map_or(0..0, |(_, it)| it.first_offset..it.last_offset + 1),
             trimmed_offsets: intersection(&trimmed, &selection.offsets),
             read_up_to: Some(reached),
@@ -113,7 +113,7 @@ impl GapDetector {
         let (low, high) = self.unread_bounds();
         low.offset = low.offset.min(offsets.start);
         if high.offset < offsets.end {
-            *high = GapEdge { offset: offsets.end, adjacent_batch_timestamp: None };
+            *high = OffsetGapBound { offset: offsets.end, adjacent_batch_timestamp: None };
         }
     }
 
@@ -130,10 +130,10 @@ impl GapDetector {
         let known = high.offset;
         match now.map(|now| first_base_offset(&now)) {
             Some(offset) if offset >= known => {
-                *high = GapEdge { offset, adjacent_batch_timestamp: None }
+                *high = OffsetGapBound { offset, adjacent_batch_timestamp: None }
             }
             _ if known < self.selected_offsets.end => {
-                session.record_gap(&self.dir, &(known..self.selected_offsets.end));
+                session.record_offset_gap(&self.dir, &(known..self.selected_offsets.end));
                 let dir = EscapedPath(&self.dir);
                 session.print_diagnostic(format_args!(
                     "{dir}: any offsets from {known} on {OFFSETS_DELETED_MESSAGE}"
@@ -145,7 +145,7 @@ impl GapDetector {
     }
 
     /// Returns the lower and the upper end of the offsets that the pass still has to read.
-    fn unread_bounds(&mut self) -> (&mut GapEdge, &mut GapEdge) {
+    fn unread_bounds(&mut self) -> (&mut OffsetGapBound, &mut OffsetGapBound) {
         let reached = self.read_up_to.get_or_insert(self.expected_end);
         match self.order {
             Order::Forwards => (reached, &mut self.expected_end),
@@ -193,7 +193,7 @@ impl GapDetector {
 
     /// Records that there is nothing more to read.
     pub(crate) fn finish(&mut self, session: &mut Session) -> Result<(), Failure> {
-        let GapEdge { offset, adjacent_batch_timestamp: time } = self.expected_end;
+        let OffsetGapBound { offset, adjacent_batch_timestamp: time } = self.expected_end;
         self.record_read_range(session, offset..offset, time)
     }
 
@@ -221,8 +221,8 @@ impl GapDetector {
             ))?;
         }
         let (start, end) = (
-            GapEdge { offset: read.start, adjacent_batch_timestamp: time },
-            GapEdge { offset: read.end, adjacent_batch_timestamp: time },
+            OffsetGapBound { offset: read.start, adjacent_batch_timestamp: time },
+            OffsetGapBound { offset: read.end, adjacent_batch_timestamp: time },
         );
         let (low, high, offset) = match self.order {
             Order::Forwards => {
@@ -234,7 +234,7 @@ impl GapDetector {
                 (end, high, high.offset.min(read.start))
             }
         };
-        self.read_up_to = Some(GapEdge { offset, adjacent_batch_timestamp: time });
+        self.read_up_to = Some(OffsetGapBound { offset, adjacent_batch_timestamp: time });
         let gap = intersection(&(low.offset..high.offset), &self.selected_offsets);
         let is_selected = !gap.is_empty()
             && low
@@ -281,7 +281,7 @@ impl GapDetector {
             ] {
                 let unread = intersection(&intersection(&expected, removed), &outside_journal);
                 if !unread.is_empty() {
-                    session.record_gap(&self.dir, &unread);
+                    session.record_offset_gap(&self.dir, &unread);
                     session.print_diagnostic(format_args!(
                         "{} {how}",
                         self.describe_offsets(&unread)
@@ -295,7 +295,7 @@ impl GapDetector {
                     true => " (accepted loss)",
                     false => " or unreadable; run corelog-dump verify on this directory",
                 };
-                session.record_gap(&self.dir, &lost);
+                session.record_offset_gap(&self.dir, &lost);
                 session.print_diagnostic(format_args!(
                     "{} are missing{note}",
                     self.describe_offsets(&lost)
@@ -330,7 +330,7 @@ pub(crate) struct AcceptedLosses(Vec<Range<u64>>);
 
 impl AcceptedLosses {
     pub(crate) fn read(dir: &Path) -> AcceptedLosses {
-        let entries = discover::list(dir).unwrap_or_default().into_iter();
+        let entries = discover::sorted_dir_entries(dir).unwrap_or_default().into_iter();
         let gaps = entries.filter_map(|(it, _)| parse_gap_file_name(it.file_name().to_str()?));
         AcceptedLosses(gaps.collect())
     }

@@ -10,7 +10,7 @@ use crate::source::Source;
 
 /// Where the headers end, and why.
 #[derive(Debug)]
-pub(crate) struct HeaderScanEnd {
+pub(crate) struct HeaderScanResult {
     /// The file position after the last batch.
     pub(crate) end_position: u64,
     /// The error at that position, unless the file ends there or only zeros follow.
@@ -21,11 +21,11 @@ pub(crate) struct HeaderScanEnd {
 pub(crate) fn for_each_header(
     source: &mut Source,
     mut on: impl FnMut(u64, &BatchHeader),
-) -> Result<HeaderScanEnd, Failure> {
+) -> Result<HeaderScanResult, Failure> {
     let mut at = 0;
     while at < source.len() {
         let left = source.len() - at;
-        match parse_complete_batch_header(source.window(at, BATCH_HEADER_LEN as u64)?, left) {
+        match parse_complete_batch_header(source.read_window(at, BATCH_HEADER_LEN as u64)?, left) {
             Ok(header) => {
                 on(at, &header);
                 at += header.batch_length;
@@ -37,24 +37,25 @@ pub(crate) fn for_each_header(
                     continue;
                 }
                 source.check_not_truncated()?;
-                return Ok(HeaderScanEnd {
+                return Ok(HeaderScanResult {
                     end_position: at,
                     format_error: (!zeros).then(|| why.inside(at)),
                 });
             }
         }
     }
-    Ok(HeaderScanEnd { end_position: at, format_error: None })
+    Ok(HeaderScanResult { end_position: at, format_error: None })
 }
 
 /// Fails if the batch at `at` has a newer format. The batch is verified, because only valid
 /// checksums distinguish a newer format from damage.
 fn refuse_newer_format(source: &mut Source, at: u64) -> Result<(), Failure> {
-    let Ok(header) = BatchHeader::parse_any(source.window(at, BATCH_HEADER_LEN as u64)?) else {
+    let Ok(header) = BatchHeader::parse_any(source.read_window(at, BATCH_HEADER_LEN as u64)?)
+    else {
         return Ok(());
     };
     let mut scan = Scan::new(at, source.len(), 0, Expect::default());
-    match scan.next(source.window(at, header.batch_length)?) {
+    match scan.next(source.read_window(at, header.batch_length)?) {
         Step::Torn { why, .. } if why.is_newer_format() => {
             Err(Failure::unusable_path(source.path(), why.to_string()))
         }

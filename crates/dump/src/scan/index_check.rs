@@ -47,7 +47,7 @@ impl IndexState {
     }
 
     /// Returns the state of the file itself: `Pending` becomes `Stale` or `Missing`.
-    pub(crate) const fn on_disk_state(self) -> IndexState {
+    pub(crate) const fn with_pending_as_stale_or_missing(self) -> IndexState {
         match self {
             IndexState::Pending { has_file: true } => IndexState::Stale,
             IndexState::Pending { has_file: false } => IndexState::Missing,
@@ -82,7 +82,7 @@ pub(crate) fn is_incomplete_index_expected(segment: &Segment, durable: &DurableS
 /// Compares index entries with batches in a single pass. Both are in ascending order, so memory use
 /// is constant.
 #[derive(Debug)]
-pub(crate) struct IndexCheck<'a> {
+pub(crate) struct IndexChecker<'a> {
     segment: &'a Segment,
     durable: &'a DurableState,
     index_file: Option<Source>,
@@ -97,7 +97,7 @@ pub(crate) struct IndexCheck<'a> {
     read_error: Option<Failure>,
 }
 
-impl<'a> IndexCheck<'a> {
+impl<'a> IndexChecker<'a> {
     /// Opens the index of `segment`. An absent or unreadable file is not an error, but is recorded
     /// in the [`IndexState`]. Call this before opening the log, so that a growing index does not
     /// appear to be ahead of it.
@@ -113,7 +113,7 @@ impl<'a> IndexCheck<'a> {
             Err(failure) => (None, IndexState::Bad, Some(failure)),
         };
         let (next_entry_position, batches, next_offset, damaged_from) = (0, 0, 0, None);
-        IndexCheck {
+        IndexChecker {
             segment,
             durable,
             index_file: source,
@@ -214,7 +214,7 @@ impl<'a> IndexCheck<'a> {
         let (Some(source), IndexState::Ok) = (&mut self.index_file, self.state) else {
             return None;
         };
-        match source.window(self.next_entry_position, ENTRY_BYTES) {
+        match source.read_window(self.next_entry_position, ENTRY_BYTES) {
             Ok(window) => window.first_chunk().map(IndexEntry::decode),
             Err(failure) => {
                 self.state = IndexState::Bad;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use corelog_format::{Batch, UnverifiedBatch};
 
 use crate::failure::Failure;
-use crate::scan::cursor::{BatchCursor, BatchEntry};
+use crate::scan::cursor::{BatchCursor, LocatedBatchHeader};
 use crate::scan::select::Selection;
 use crate::scan::visit::{BatchLocation, OnBatch, Order, for_each_batch};
 use crate::scan::walk::Flow;
@@ -34,21 +34,22 @@ pub(crate) fn visit_newest_first(
     }
     let cursor = |log| BatchCursor::new(log, selection, Order::Backwards, logs.len());
     let mut cursors: Vec<BatchCursor<'_>> = logs.iter().map(cursor).collect();
-    let keyed = |log, entry: BatchEntry| ((entry.header.base_timestamp, log), entry);
+    let keyed = |log, entry: LocatedBatchHeader| ((entry.header.base_timestamp, log), entry);
     let mut heads = BTreeMap::new();
     for (log, cursor) in cursors.iter_mut().enumerate() {
         heads.extend(cursor.next(session)?.map(|entry| keyed(log, entry)));
     }
     let (mut files, mut retried) = (OpenFiles::default(), None);
     while let Some(((_, log), entry)) = heads.pop_last() {
-        let BatchEntry { ref file, position, journal_record_incarnation: journal, .. } = entry;
+        let LocatedBatchHeader { ref file, position, journal_record_incarnation: journal, .. } =
+            entry;
         let at = BatchLocation {
             path: &file.path,
             position,
             journal_record_incarnation: journal,
             names: logs[log].names.as_deref(),
         };
-        match files.read(&entry, session.access) {
+        match files.read(&entry, session.file_access) {
             Ok(batch) => {
                 if on(session, at, batch)? == Flow::Stop {
                     break;
@@ -88,8 +89,12 @@ struct OpenFiles {
 
 impl OpenFiles {
     /// Reads and verifies the batch of `entry` again.
-    fn read(&mut self, entry: &BatchEntry, access: AccessOptions) -> Result<Batch<'_>, Failure> {
-        let BatchEntry { file, position, header, .. } = entry;
+    fn read(
+        &mut self,
+        entry: &LocatedBatchHeader,
+        access: AccessOptions,
+    ) -> Result<Batch<'_>, Failure> {
+        let LocatedBatchHeader { file, position, header, .. } = entry;
         if self.sources.len() > OPEN_FILES_MAX || self.read_bytes > BYTES_READ_BEFORE_CLOSING_FILES
         {
             *self = OpenFiles::default();
@@ -101,7 +106,7 @@ impl OpenFiles {
         }
         let source = self.sources.get_mut(&file.path).expect("inserted above");
         source.set_pattern(AccessPattern::Sparse);
-        let bytes = source.window(*position, header.batch_length)?;
+        let bytes = source.read_window(*position, header.batch_length)?;
         match UnverifiedBatch::split_first(bytes).and_then(|(batch, _)| batch.verify_stored()) {
             Ok(batch) if batch.header() == header => Ok(batch),
             _ => Err(Failure::unusable_path(

@@ -224,13 +224,13 @@ pub(crate) struct DataDirFiles {
     pub(crate) lock: LockFileState,
     pub(crate) clock: TwoSlotRecord<ClockRecord>,
     /// The length of the catalog file, or `None` if it is missing.
-    pub(crate) catalog_bytes: Option<u64>,
+    pub(crate) catalog_file_len: Option<u64>,
     /// The reason why the catalog could not be read.
     pub(crate) catalog_damage: Option<String>,
     /// The contents of the catalog, or an empty catalog if it could not be read.
     pub(crate) catalog: Catalog,
     /// Set if the directory is a backup that was not completed.
-    pub(crate) incomplete: Option<IncompleteBackup>,
+    pub(crate) incomplete_backup: Option<IncompleteBackup>,
 }
 
 /// A data directory that is a backup which was interrupted or is still being written.
@@ -336,10 +336,10 @@ pub(crate) fn read_data_dir_files(path: &Path) -> Option<DataDirFiles> {
             path: path.to_path_buf(),
             lock,
             clock,
-            catalog_bytes,
+            catalog_file_len: catalog_bytes,
             catalog_damage,
             catalog,
-            incomplete,
+            incomplete_backup: incomplete,
         }
     })
 }

@@ -11,7 +11,7 @@ use crate::scan::catalog;
 
 /// Why two partitions with the same ids do not hold the same log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ReplacementCause {
+pub(crate) enum IncarnationChangeCause {
     /// The topic or its stream was deleted, and a new one got the id.
     TopicRecreated,
     /// The partition was removed from its topic, and another was added.
@@ -32,7 +32,7 @@ struct PartitionIdentity {
 }
 
 /// The identities of all partitions in one catalog.
-pub(super) struct CatalogIdentities {
+pub(super) struct CatalogPartitionIdentities {
     /// The first incarnation that the catalog issued. Copies of a catalog share this value.
     first_incarnation: u64,
     partitions_by_key: BTreeMap<u64, PartitionIdentity>,
@@ -40,12 +40,15 @@ pub(super) struct CatalogIdentities {
     tombstone_keys_and_incarnations: BTreeSet<(u64, u64)>,
 }
 
-impl CatalogIdentities {
-    pub(super) fn read(path: &Path) -> Result<CatalogIdentities, String> {
-        catalog::query(catalog::read_consistent_copy(path)?, CatalogIdentities::from_tables)
+impl CatalogPartitionIdentities {
+    pub(super) fn read(path: &Path) -> Result<CatalogPartitionIdentities, String> {
+        catalog::query(
+            catalog::read_consistent_copy(path)?,
+            CatalogPartitionIdentities::from_tables,
+        )
     }
 
-    fn from_tables(read: &ReadTransaction) -> Result<CatalogIdentities, Box<dyn Error>> {
+    fn from_tables(read: &ReadTransaction) -> Result<CatalogPartitionIdentities, Box<dyn Error>> {
         let meta = read.open_table(TableDefinition::<&str, u64>::new("meta"))?;
         let first_incarnation =
             meta.get("first_incarnation")?.ok_or("no first incarnation")?.value();
@@ -71,7 +74,7 @@ impl CatalogIdentities {
                 }
             }
         }
-        Ok(CatalogIdentities {
+        Ok(CatalogPartitionIdentities {
             first_incarnation,
             partitions_by_key: partitions,
             tombstone_keys_and_incarnations: tombstones,
@@ -91,26 +94,26 @@ impl CatalogIdentities {
     /// broker's). The logs must then be compared as usual.
     pub(super) fn explain_incarnation_mismatch(
         &self,
-        other: &CatalogIdentities,
+        other: &CatalogPartitionIdentities,
         key: u64,
         incarnations: [u64; 2],
-    ) -> Option<ReplacementCause> {
+    ) -> Option<IncarnationChangeCause> {
         let (ours, theirs) =
             (self.partitions_by_key.get(&key)?, other.partitions_by_key.get(&key)?);
         if [ours.incarnation, theirs.incarnation] != incarnations {
             None
         } else if self.first_incarnation != other.first_incarnation {
-            self.shares_a_partition_with(other).then_some(ReplacementCause::Unknown)
+            self.shares_a_partition_with(other).then_some(IncarnationChangeCause::Unknown)
         } else if ours.topic_created_us != theirs.topic_created_us {
-            Some(ReplacementCause::TopicRecreated)
+            Some(IncarnationChangeCause::TopicRecreated)
         } else if ours.created_us != theirs.created_us {
-            Some(ReplacementCause::PartitionRecreated)
+            Some(IncarnationChangeCause::PartitionRecreated)
         } else {
-            Some(ReplacementCause::Purged)
+            Some(IncarnationChangeCause::Purged)
         }
     }
 
-    fn shares_a_partition_with(&self, other: &CatalogIdentities) -> bool {
+    fn shares_a_partition_with(&self, other: &CatalogPartitionIdentities) -> bool {
         self.partitions_by_key.iter().any(|(key, ours)| {
             other
                 .partitions_by_key

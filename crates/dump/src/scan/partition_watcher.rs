@@ -15,7 +15,7 @@ use corelog_format::TieredManifest;
 use crate::failure::{EscapedPath, Failure};
 use crate::scan::journal::directory::Journals;
 use crate::scan::metadata_files::data_dir_of_partition;
-use crate::scan::partition_identity::{CatalogIdentities, ReplacementCause};
+use crate::scan::partition_identity::{CatalogPartitionIdentities, IncarnationChangeCause};
 use crate::scan::tiered::local_manifest;
 use crate::scan::topics::partition_key;
 use crate::session::Session;
@@ -50,7 +50,7 @@ pub(crate) enum PartitionReadOutcome<T> {
 }
 
 /// The modification time of a catalog file before it was read, and the catalog if it was readable.
-type CachedCatalog = (SystemTime, Option<Rc<CatalogIdentities>>);
+type CachedCatalog = (SystemTime, Option<Rc<CatalogPartitionIdentities>>);
 
 /// Detects partitions that are created, purged or deleted while a command runs, by remembering the
 /// incarnation that each directory had at the start.
@@ -89,17 +89,17 @@ impl<'a> PartitionWatcher<'a> {
         // Flush so that earlier output precedes any diagnostics. A write error will recur at the
         // next write.
         let _ = session.out.flush();
-        let mut attempt = Session::new(session.access, session.style);
+        let mut attempt = Session::new(session.file_access, session.style);
         attempt.journal_cache = session.journal_cache.clone();
         let result = read(&mut attempt, snapshots.each_ref().map(Option::as_ref));
         // Damage may be due to a deletion in progress: if an engine cannot move a directory away,
         // it empties the directory in place and deletes the manifest last.
-        let is_suspect = result.is_err() || !attempt.is_clean();
+        let is_suspect = result.is_err() || !attempt.is_exit_code_zero();
         let mut is_replaced = |it| {
             is_suspect && self.is_being_created_or_deleted(it) || self.has_incarnation_changed(it)
         };
         if let Some(index) = listed.iter().position(|it| it.is_some_and(&mut is_replaced)) {
-            if let Some(partition) = listed[index].filter(|_| !attempt.is_clean()) {
+            if let Some(partition) = listed[index].filter(|_| !attempt.is_exit_code_zero()) {
                 let dir = EscapedPath(&partition.dir);
                 session.print_diagnostic(format_args!(
                     "{dir}: it changed; disregard the messages about it"
@@ -113,7 +113,7 @@ impl<'a> PartitionWatcher<'a> {
             // is not needed.
             std::mem::swap(&mut attempt.out, &mut session.out);
             *session = attempt;
-        } else if !attempt.is_clean() {
+        } else if !attempt.is_exit_code_zero() {
             session.record_damage();
         }
         result.map(PartitionReadOutcome::Completed)
@@ -121,7 +121,7 @@ impl<'a> PartitionWatcher<'a> {
 
     /// Whether an engine has created, purged or deleted `partition` since the command began, or is
     /// doing so now.
-    pub(crate) fn is_replaced(&mut self, partition: &Partition) -> bool {
+    pub(crate) fn was_created_purged_or_deleted(&mut self, partition: &Partition) -> bool {
         let Some(first_seen) = self.initial_incarnations.get(partition.dir.as_path()) else {
             return false;
         };
@@ -133,11 +133,11 @@ impl<'a> PartitionWatcher<'a> {
 
     /// Returns the reason why two partitions with the same ids hold different logs, if their
     /// catalogs record one.
-    pub(crate) fn replacement_cause(
+    pub(crate) fn incarnation_change_cause(
         &mut self,
         a: &Partition,
         b: &Partition,
-    ) -> Option<ReplacementCause> {
+    ) -> Option<IncarnationChangeCause> {
         let incarnations = [self.initial_incarnation(a)?, self.initial_incarnation(b)?];
         if incarnations[0] == incarnations[1] {
             return None;
@@ -186,11 +186,11 @@ impl<'a> PartitionWatcher<'a> {
 
     /// Returns the current catalog of the partition's data directory. It is cached until the file
     /// changes.
-    fn catalog(&mut self, partition: &Partition) -> Option<Rc<CatalogIdentities>> {
+    fn catalog(&mut self, partition: &Partition) -> Option<Rc<CatalogPartitionIdentities>> {
         let path = data_dir_of_partition(&partition.dir)?.join("catalog.redb");
         let modified = path.metadata().and_then(|it| it.modified()).ok()?;
         if self.catalogs.get(&path).is_none_or(|(cached, _)| *cached != modified) {
-            let identities = CatalogIdentities::read(&path).ok().map(Rc::new);
+            let identities = CatalogPartitionIdentities::read(&path).ok().map(Rc::new);
             self.catalogs.insert(path.clone(), (modified, identities));
         }
         self.catalogs[&path].1.clone()

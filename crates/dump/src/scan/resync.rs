@@ -13,7 +13,7 @@ const FRAME_HEADER_BYTES: u64 = FRAME_HEADER_LEN as u64;
 
 /// The result of a search for the next batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ResyncResult {
+pub(crate) enum NextBatchSearchResult {
     /// A batch that verifies and may follow the last intact batch (the anchor) begins at this
     /// position.
     FoundAt(u64),
@@ -25,20 +25,20 @@ pub(crate) enum ResyncResult {
 
 /// The limits on the work of all searches in one file.
 #[derive(Debug)]
-pub(crate) struct ResyncBudget {
+pub(crate) struct NextBatchSearchBudget {
     /// The budget for candidates that turn out not to be valid batches.
-    false_candidates: SearchBudget,
+    for_invalid_batches: SearchBudget,
     /// The budget for searching past a valid batch that may be embedded in a payload. Once the
     /// budget is used up, the first such batch is accepted.
-    ambiguous_candidates: SearchBudget,
+    for_batches_possibly_in_payloads: SearchBudget,
 }
 
-impl ResyncBudget {
+impl NextBatchSearchBudget {
     /// Returns the budget for a file of `len` bytes.
-    pub(crate) fn for_file_len(len: u64) -> ResyncBudget {
-        ResyncBudget {
-            false_candidates: SearchBudget::of_file(len),
-            ambiguous_candidates: SearchBudget::of_file(len),
+    pub(crate) fn for_file_len(len: u64) -> NextBatchSearchBudget {
+        NextBatchSearchBudget {
+            for_invalid_batches: SearchBudget::of_file(len),
+            for_batches_possibly_in_payloads: SearchBudget::of_file(len),
         }
     }
 }
@@ -69,13 +69,13 @@ pub(crate) fn find_next_batch(
     source: &mut Source,
     mut from: u64,
     anchor: Option<Anchor>,
-    budget: &mut ResyncBudget,
-) -> Result<ResyncResult, Failure> {
-    let miss_budget = &mut budget.false_candidates;
+    budget: &mut NextBatchSearchBudget,
+) -> Result<NextBatchSearchResult, Failure> {
+    let miss_budget = &mut budget.for_invalid_batches;
     loop {
-        let here = verified_batch(source, from, miss_budget)?;
-        if here.is_some_and(|header| may_follow_anchor(&header, anchor)) {
-            return Ok(ResyncResult::FoundAt(from));
+        let here = verified_batch_header_at(source, from, miss_budget)?;
+        if here.is_some_and(|header| may_follow_last_valid_batch(&header, anchor)) {
+            return Ok(NextBatchSearchResult::FoundAt(from));
         }
         match here {
             Some(misplaced) => from += misplaced.batch_length,
@@ -86,13 +86,13 @@ pub(crate) fn find_next_batch(
     if let Some(damaged_header) = damaged_header {
         let (next, expected_offset) =
             (from + damaged_header.batch_length, anchor.map(|anchor| anchor.next_offset));
-        let successor_offset =
-            verified_successor(source, next, anchor, miss_budget)?.map(|header| header.base_offset);
+        let successor_offset = verified_successor_header_at(source, next, anchor, miss_budget)?
+            .map(|header| header.base_offset);
         if successor_offset.is_some()
             && (successor_offset == damaged_header.end_offset()
                 || successor_offset == expected_offset)
         {
-            return Ok(ResyncResult::FoundAt(next));
+            return Ok(NextBatchSearchResult::FoundAt(next));
         }
     }
     // The damaged batch's header is trusted only if it has the expected offset.
@@ -100,8 +100,10 @@ pub(crate) fn find_next_batch(
         |header: &BatchHeader| anchor.is_none_or(|a| a.next_offset == header.base_offset);
     let header = damaged_header.filter(has_expected_offset);
     let frames_end = end_of_frames(source, from, header, miss_budget)?;
-    if frames_end > from && verified_successor(source, frames_end, anchor, miss_budget)?.is_some() {
-        return Ok(ResyncResult::FoundAt(frames_end));
+    if frames_end > from
+        && verified_successor_header_at(source, frames_end, anchor, miss_budget)?.is_some()
+    {
+        return Ok(NextBatchSearchResult::FoundAt(frames_end));
     }
     // Ignore the length in the header if it reaches past the end of the file. The extent of the
     // damaged batch is then known only from `frames_end`.
@@ -131,23 +133,29 @@ fn search_bytewise(
     source: &mut Source,
     damaged: DamagedBatch,
     anchor: Option<Anchor>,
-    budget: &mut ResyncBudget,
-) -> Result<ResyncResult, Failure> {
+    budget: &mut NextBatchSearchBudget,
+) -> Result<NextBatchSearchResult, Failure> {
     let from = damaged.start_position;
     let mut at = from.saturating_add(1);
     let mut first_ambiguous = None;
     loop {
-        at = source.position_after_hole(at);
+        at = source.position_after_file_hole(at);
         let begun = at;
         if source.len().saturating_sub(at) < HEADER_BYTES {
-            return Ok(first_ambiguous.map_or(ResyncResult::NotFound, ResyncResult::FoundAt));
+            return Ok(first_ambiguous
+                .map_or(NextBatchSearchResult::NotFound, NextBatchSearchResult::FoundAt));
         }
-        let window = source.window(at, HEADER_BYTES)?;
+        let window = source.read_window(at, HEADER_BYTES)?;
         match next_any_header(window) {
             None => at += window.len() as u64 - (HEADER_BYTES - 1),
             Some((candidate, _)) => {
                 at += candidate as u64;
-                let header = verified_successor(source, at, anchor, &mut budget.false_candidates)?;
+                let header = verified_successor_header_at(
+                    source,
+                    at,
+                    anchor,
+                    &mut budget.for_invalid_batches,
+                )?;
                 let found = header.map(|header| CandidateBatch {
                     preceding_damage: damaged,
                     position: at,
@@ -155,9 +163,11 @@ fn search_bytewise(
                 });
                 at = match found.map(|found| found.classify(source, anchor, budget)).transpose()? {
                     None => at + 1,
-                    Some(CandidateKind::BelongsToLog) => return Ok(ResyncResult::FoundAt(at)),
-                    Some(CandidateKind::EmbeddedInPayload { end_position: end }) => end,
-                    Some(CandidateKind::PossiblyEmbedded { end_position: end }) => {
+                    Some(CandidateBatchKind::BelongsToLog) => {
+                        return Ok(NextBatchSearchResult::FoundAt(at));
+                    }
+                    Some(CandidateBatchKind::EmbeddedInPayload { end_position: end }) => end,
+                    Some(CandidateBatchKind::PossiblyEmbeddedInPayload { end_position: end }) => {
                         first_ambiguous.get_or_insert(at);
                         end
                     }
@@ -165,18 +175,19 @@ fn search_bytewise(
             }
         }
         if let Some(first) = first_ambiguous {
-            budget.ambiguous_candidates.charge(at - begun);
+            budget.for_batches_possibly_in_payloads.charge(at - begun);
             // An ambiguous candidate may be embedded in the damaged batch's payload. After
             // `BATCH_BYTES_MAX` bytes that batch must have ended, so stop looking for a better
             // candidate.
-            if budget.ambiguous_candidates.is_used_up() || at - from > BATCH_BYTES_MAX {
-                return Ok(ResyncResult::FoundAt(first));
+            if budget.for_batches_possibly_in_payloads.is_used_up() || at - from > BATCH_BYTES_MAX {
+                return Ok(NextBatchSearchResult::FoundAt(first));
             }
         }
-        if budget.false_candidates.is_used_up() {
-            return Ok(
-                first_ambiguous.map_or(ResyncResult::BudgetExhaustedAt(at), ResyncResult::FoundAt)
-            );
+        if budget.for_invalid_batches.is_used_up() {
+            return Ok(first_ambiguous.map_or(
+                NextBatchSearchResult::BudgetExhaustedAt(at),
+                NextBatchSearchResult::FoundAt,
+            ));
         }
     }
 }
@@ -189,7 +200,7 @@ struct CandidateBatch {
 }
 
 /// Whether a batch found after damage belongs to the log or is embedded in a payload.
-enum CandidateKind {
+enum CandidateBatchKind {
     /// The batch belongs to the log, for one of these reasons: its offset is consistent with the
     /// number of skipped bytes; consecutive batches lead from it to the end of the file, or past
     /// the end of the damaged batch; or it is too close to a batch boundary to be inside a payload.
@@ -198,7 +209,7 @@ enum CandidateKind {
     EmbeddedInPayload { end_position: u64 },
     /// The batch may belong to the log or be inside a payload. The consecutive batches that start
     /// with it end at `end_position`.
-    PossiblyEmbedded { end_position: u64 },
+    PossiblyEmbeddedInPayload { end_position: u64 },
 }
 
 impl CandidateBatch {
@@ -206,8 +217,8 @@ impl CandidateBatch {
         &self,
         source: &mut Source,
         anchor: Option<Anchor>,
-        budget: &mut ResyncBudget,
-    ) -> Result<CandidateKind, Failure> {
+        budget: &mut NextBatchSearchBudget,
+    ) -> Result<CandidateBatchKind, Failure> {
         let CandidateBatch {
             preceding_damage:
                 DamagedBatch {
@@ -218,32 +229,32 @@ impl CandidateBatch {
             position: at,
             header,
         } = self;
-        if let Some(end) = self.enclosing_frame_end(source, &mut budget.false_candidates)? {
-            return Ok(CandidateKind::EmbeddedInPayload { end_position: end });
+        if let Some(end) = self.enclosing_frame_end(source, &mut budget.for_invalid_batches)? {
+            return Ok(CandidateBatchKind::EmbeddedInPayload { end_position: end });
         }
         if at < known_end {
             let end = consecutive_batches_end(source, *at, header, known_end + 1)?;
             return Ok(if end > *known_end {
-                CandidateKind::BelongsToLog
+                CandidateBatchKind::BelongsToLog
             } else {
-                CandidateKind::EmbeddedInPayload { end_position: end }
+                CandidateBatchKind::EmbeddedInPayload { end_position: end }
             });
         }
         if !may_be_payload(at - next_batch_at) {
-            return Ok(CandidateKind::BelongsToLog);
+            return Ok(CandidateBatchKind::BelongsToLog);
         }
-        let has_budget = !budget.ambiguous_candidates.is_used_up();
+        let has_budget = !budget.for_batches_possibly_in_payloads.is_used_up();
         let Some(anchor) = anchor.filter(|_| has_budget) else {
-            return Ok(CandidateKind::BelongsToLog);
+            return Ok(CandidateBatchKind::BelongsToLog);
         };
         if anchor.classify(header, at - from) == Continuity::Follows {
-            return Ok(CandidateKind::BelongsToLog);
+            return Ok(CandidateBatchKind::BelongsToLog);
         }
         let end = consecutive_batches_end(source, *at, header, u64::MAX)?;
         Ok(if source.is_zero_to_end(end)? {
-            CandidateKind::BelongsToLog
+            CandidateBatchKind::BelongsToLog
         } else {
-            CandidateKind::PossiblyEmbedded { end_position: end }
+            CandidateBatchKind::PossiblyEmbeddedInPayload { end_position: end }
         })
     }
 
@@ -260,12 +271,13 @@ impl CandidateBatch {
         else {
             return Ok(None);
         };
-        let stated = Frame::stated(source.window(begins, FRAME_HEADER_BYTES)?).map(|(_, len)| len);
+        let stated =
+            Frame::stated(source.read_window(begins, FRAME_HEADER_BYTES)?).map(|(_, len)| len);
         let holds = |len: &u64| {
             (FRAME_HEADER_BYTES + self.header.batch_length..=BATCH_BYTES_MAX).contains(len)
         };
         let Some(len) = stated.filter(holds) else { return Ok(None) };
-        if Frame::whole(source.window(begins, len)?).is_some() {
+        if Frame::whole(source.read_window(begins, len)?).is_some() {
             return Ok(Some(begins + len));
         }
         miss_budget.charge(len);
@@ -289,22 +301,26 @@ fn consecutive_batches_end(
     };
     let mut end = at + header.batch_length;
     while end < stop_at {
-        let Some(header) = batch_at(source, end, next)? else { break };
+        let Some(header) = expected_batch_header_at(source, end, next)? else { break };
         (end, next.next_offset) = (end + header.batch_length, header.end_offset());
     }
     Ok(end)
 }
 
 /// The header of the batch at `at`, if it verifies and is as expected.
-fn batch_at(source: &mut Source, at: u64, expect: Expect) -> Result<Option<BatchHeader>, Failure> {
+fn expected_batch_header_at(
+    source: &mut Source,
+    at: u64,
+    expect: Expect,
+) -> Result<Option<BatchHeader>, Failure> {
     let len = source.len();
-    let Ok(header) = BatchHeader::parse_any(source.window(at, HEADER_BYTES)?) else {
+    let Ok(header) = BatchHeader::parse_any(source.read_window(at, HEADER_BYTES)?) else {
         return Ok(None);
     };
     if len - at < header.batch_length {
         return Ok(None);
     }
-    let window = source.window(at, header.batch_length)?;
+    let window = source.read_window(at, header.batch_length)?;
     let is_batch = match Scan::new(at, len, 0, expect).next(window) {
         Step::Torn { why, .. } => why.is_newer_format(),
         step => matches!(step, Step::Batch { .. }),
@@ -324,14 +340,14 @@ fn end_of_frames(
 ) -> Result<u64, Failure> {
     let mut at = from.saturating_add(HEADER_BYTES);
     for index in 0.. {
-        let Some((delta, len)) = Frame::stated(source.window(at, FRAME_HEADER_BYTES)?) else {
+        let Some((delta, len)) = Frame::stated(source.read_window(at, FRAME_HEADER_BYTES)?) else {
             break;
         };
         let Some(end) = at.checked_add(len).filter(|_| len <= BATCH_BYTES_MAX) else { break };
         let matches_header = header.is_some_and(|header| {
             delta == index && index < header.message_count && end <= from + header.batch_length
         });
-        if !matches_header && Frame::whole(source.window(at, len)?).is_none() {
+        if !matches_header && Frame::whole(source.read_window(at, len)?).is_none() {
             budget.charge(len);
             break;
         }
@@ -347,37 +363,39 @@ fn header_at(
     from: u64,
     anchor: Option<Anchor>,
 ) -> Result<Option<BatchHeader>, Failure> {
-    let header = BatchHeader::parse_any(source.window(from, HEADER_BYTES)?).ok();
+    let header = BatchHeader::parse_any(source.read_window(from, HEADER_BYTES)?).ok();
     Ok(header.filter(|header| anchor.is_none_or(|a| a.partition_id == header.partition_id)))
 }
 
 /// Whether a batch with this header may come after the last intact batch, which `anchor` describes.
-fn may_follow_anchor(header: &BatchHeader, anchor: Option<Anchor>) -> bool {
+fn may_follow_last_valid_batch(header: &BatchHeader, anchor: Option<Anchor>) -> bool {
     anchor.is_none_or(|anchor| anchor.precedes(header))
 }
 
 /// Returns the header of the batch at `at`, if the batch verifies and may follow the last intact
 /// batch, which `anchor` describes.
-fn verified_successor(
+fn verified_successor_header_at(
     source: &mut Source,
     at: u64,
     anchor: Option<Anchor>,
     budget: &mut SearchBudget,
 ) -> Result<Option<BatchHeader>, Failure> {
-    match BatchHeader::parse_any(source.window(at, HEADER_BYTES)?) {
-        Ok(header) if may_follow_anchor(&header, anchor) => verified_batch(source, at, budget),
+    match BatchHeader::parse_any(source.read_window(at, HEADER_BYTES)?) {
+        Ok(header) if may_follow_last_valid_batch(&header, anchor) => {
+            verified_batch_header_at(source, at, budget)
+        }
         _ => Ok(None),
     }
 }
 
 /// Returns the header of the batch at `at`, if the batch verifies. A failed check is charged to the
 /// budget.
-fn verified_batch(
+fn verified_batch_header_at(
     source: &mut Source,
     at: u64,
     budget: &mut SearchBudget,
 ) -> Result<Option<BatchHeader>, Failure> {
-    let Ok(header) = BatchHeader::parse_any(source.window(at, HEADER_BYTES)?) else {
+    let Ok(header) = BatchHeader::parse_any(source.read_window(at, HEADER_BYTES)?) else {
         return Ok(None);
     };
     if source.len() - at < header.batch_length {
@@ -391,7 +409,7 @@ fn verified_batch(
         after_timestamp: None,
         time_may_go_back: true,
     };
-    let window = source.window(at, header.batch_length)?;
+    let window = source.read_window(at, header.batch_length)?;
     let checked_bytes = match Scan::new(at, len, 0, expect).next(window) {
         Step::Batch { .. } => return Ok(Some(header)),
         // Accept a batch in a newer format, so that the caller resumes at it and reports that

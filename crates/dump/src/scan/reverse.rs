@@ -148,14 +148,14 @@ impl ReverseWalk<'_> {
 mod tests {
     use super::*;
     use crate::source::{AccessOptions, SymlinkPolicy};
-    use crate::testing::{TemporaryFile, stored_batch};
+    use crate::testing::{TemporaryFile, encode_stamped_batch};
 
     #[test]
     fn all_batches_are_visited_in_reverse_however_few_batch_positions_may_be_buffered() {
         let (mut bytes, mut expected) = (Vec::new(), Vec::new());
         for number in 0..300u64 {
             expected.push((bytes.len() as u64, number));
-            bytes.extend(stored_batch(number, &[&[7; 3][..(number % 4) as usize]]));
+            bytes.extend(encode_stamped_batch(number, &[&[7; 3][..(number % 4) as usize]]));
         }
         expected.reverse();
         let file = TemporaryFile::create("reversed", &bytes);

@@ -95,7 +95,7 @@ impl Index {
     }
 
     fn entry(&mut self, number: u64) -> Option<IndexEntry> {
-        let window = self.source.window(number * ENTRY_BYTES, ENTRY_BYTES).ok()?;
+        let window = self.source.read_window(number * ENTRY_BYTES, ENTRY_BYTES).ok()?;
         window.first_chunk().map(IndexEntry::decode)
     }
 
@@ -139,7 +139,8 @@ fn walk_headers_to_position(
     let mut here = from;
     log.set_pattern(AccessPattern::Sparse);
     while here.position < to {
-        let Ok(header) = BatchHeader::parse(log.window(here.position, BATCH_HEADER_LEN as u64)?)
+        let Ok(header) =
+            BatchHeader::parse(log.read_window(here.position, BATCH_HEADER_LEN as u64)?)
         else {
             return Ok(None);
         };
@@ -164,7 +165,7 @@ fn entry_matches_batch(
     entry: &IndexEntry,
 ) -> Result<bool, Failure> {
     let at = entry.position;
-    let Ok(header) = BatchHeader::parse(log.window(at, BATCH_HEADER_LEN as u64)?) else {
+    let Ok(header) = BatchHeader::parse(log.read_window(at, BATCH_HEADER_LEN as u64)?) else {
         return Ok(false);
     };
     let named = header.base_offset == entry.base_offset
@@ -173,7 +174,7 @@ fn entry_matches_batch(
     if !named || header.batch_length > log.len() - at {
         return Ok(false);
     }
-    let window = log.window(at, header.batch_length)?;
+    let window = log.read_window(at, header.batch_length)?;
     let batch = UnverifiedBatch::split_first(window).and_then(|(batch, _)| batch.verify_stored());
     Ok(batch.is_ok())
 }

@@ -25,9 +25,9 @@ pub(crate) struct Selection {
     /// A message must have all of these user headers.
     pub(crate) user_header_filters: Vec<UserHeaderFilter>,
     /// A pattern that the payload must match.
-    pub(crate) grep: Option<Regex>,
+    pub(crate) payload_must_match: Option<Regex>,
     /// A pattern that the payload must not match.
-    pub(crate) not_grep: Option<Regex>,
+    pub(crate) payload_must_not_match: Option<Regex>,
     /// If set, only this many of the newest selected messages are wanted (`--tail`). The commands
     /// apply this limit themselves; [`Selection::matches`] ignores it.
     pub(crate) last_messages_count: Option<u64>,
@@ -54,8 +54,8 @@ impl Selection {
             timestamps: times,
             message_ids: ids,
             user_header_filters: keys,
-            grep: None,
-            not_grep: None,
+            payload_must_match: None,
+            payload_must_not_match: None,
             last_messages_count: None,
             partition_end_offsets: Arc::default(),
         }
@@ -96,8 +96,11 @@ impl Selection {
             && (offset < self.offsets.end || self.offsets.end == u64::MAX)
             && (self.message_ids.is_empty() || self.message_ids.contains(&frame.id()))
             && self.user_header_filters.iter().all(|key| key.matches(frame))
-            && self.grep.as_ref().is_none_or(|grep| grep.is_match(frame.payload()))
-            && !self.not_grep.as_ref().is_some_and(|grep| grep.is_match(frame.payload()))
+            && self.payload_must_match.as_ref().is_none_or(|grep| grep.is_match(frame.payload()))
+            && !self
+                .payload_must_not_match
+                .as_ref()
+                .is_some_and(|grep| grep.is_match(frame.payload()))
     }
 
     /// The selected messages of `batch` from the offset `from` on.

@@ -8,7 +8,7 @@ use corelog_format::{SLOT_LEN, TieredManifest, gap_file_name};
 use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
 
 use crate::scan::metadata_files::{data_dir_of_partition, read_small_file};
-use crate::source::discover::list;
+use crate::source::discover::sorted_dir_entries;
 
 /// The tiering records of one partition.
 #[derive(Debug)]
@@ -17,7 +17,7 @@ pub(crate) struct TieringState {
     /// Retained offsets that have no local files.
     pub(crate) evicted_offsets: Range<u64>,
     /// The reason why the local copy of the bucket manifest is unusable.
-    pub(crate) bucket_manifest_copy_error: Option<String>,
+    pub(crate) cached_bucket_manifest_error: Option<String>,
     published: PublishedSegments,
 }
 
@@ -46,7 +46,7 @@ impl TieringState {
                 .map_err(|why| why.to_string())
         });
         let published = match &copy {
-            Some(Ok(copy)) => PublishedSegments::Known(intact_segments(dir, copy)),
+            Some(Ok(copy)) => PublishedSegments::Known(usable_bucket_segments(dir, copy)),
             _ if is_tiered => PublishedSegments::PossiblyAnyBelowOffset(
                 manifest.map_or(u64::MAX, |it| it.local.mark.segment),
             ),
@@ -55,7 +55,7 @@ impl TieringState {
         TieringState {
             dir: dir.to_owned(),
             evicted_offsets: evicted,
-            bucket_manifest_copy_error: copy.and_then(Result::err),
+            cached_bucket_manifest_error: copy.and_then(Result::err),
             published,
         }
     }
@@ -88,8 +88,8 @@ pub(crate) fn local_manifest(dir: &Path) -> Option<TieredManifest> {
     Some(TieredManifest::pick(slots.next()?, slots.next().unwrap_or_default()).ok()??.0)
 }
 
-fn intact_segments(dir: &Path, copy: &RemoteManifest) -> Vec<RemoteSegment> {
-    let entries = list(dir).unwrap_or_default().into_iter();
+fn usable_bucket_segments(dir: &Path, copy: &RemoteManifest) -> Vec<RemoteSegment> {
+    let entries = sorted_dir_entries(dir).unwrap_or_default().into_iter();
     let forks: Vec<_> =
         entries.filter_map(|(it, _)| Fork::parse(it.file_name().to_str()?)).collect();
     let is_sound = |it: &RemoteSegment| {

@@ -11,7 +11,7 @@ use crate::output::topic_names::TopicNames;
 use crate::scan::catalog::{self, Catalog};
 use crate::scan::durable_mark::DurableState;
 
-const RECORD_VERSION: [u8; 2] = 2_u16.to_le_bytes();
+const CATALOG_RECORD_VERSION: [u8; 2] = 2_u16.to_le_bytes();
 
 /// The topics of one data directory.
 pub(crate) struct Topics {
@@ -106,7 +106,7 @@ fn read_names<K: Ord + for<'a> Key<SelfType<'a> = K> + 'static>(
     for row in read.open_table(TableDefinition::<K, &[u8]>::new(table))?.iter()? {
         let (key, record) = row?;
         let record = record.value();
-        let length = record.get(length_at).filter(|_| record.starts_with(&RECORD_VERSION));
+        let length = record.get(length_at).filter(|_| record.starts_with(&CATALOG_RECORD_VERSION));
         let name = length.and_then(|length| record.get(name_at..name_at + usize::from(*length)));
         let name = name.ok_or("a record is too short or from a newer release")?;
         names.insert(key.value(), str::from_utf8(name)?.to_owned());

@@ -9,7 +9,7 @@ use corelog_format::Batch;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::topic_names::TopicNames;
 use crate::scan::durable_mark::{self, DurableState};
-use crate::scan::gap_detection::{GapDetector, segment_base_offset_range};
+use crate::scan::gap_detection::{OffsetGapDetector, segment_base_offset_range};
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::journal::merge::BacklogMerge;
 use crate::scan::reverse::ReverseWalk;
@@ -88,7 +88,7 @@ pub(crate) fn for_each_batch(
 }
 
 /// Visits the segments and the backlog of one partition. `expected` is passed to
-/// [`GapDetector::expect_offsets`].
+/// [`OffsetGapDetector::expect_offsets`].
 pub(super) fn visit_partition(
     session: &mut Session,
     partition: &Partition,
@@ -98,19 +98,25 @@ pub(super) fn visit_partition(
     order: Order,
     on: &mut OnBatch<'_>,
 ) -> Result<Flow, Failure> {
-    let coverage = &mut GapDetector::new(partition, &backlog, selection, order);
+    let coverage = &mut OffsetGapDetector::new(partition, &backlog, selection, order);
     if let Some(offsets) = expected.or_else(|| segment_base_offset_range(partition)) {
         coverage.expect_offsets(offsets);
     }
     let mut merge = BacklogMerge::new(partition, backlog, selection, order);
-    let durable = durable_mark::read_and_report_problems(session, &partition.dir)?;
+    let durable = durable_mark::read_manifest_and_report_problems(session, &partition.dir)?;
     let mut segments = selected_segments(partition, selection);
     if order == Order::Backwards {
         segments.reverse();
     }
     for segment in segments {
-        let mut visit =
-            SegmentVisit { session, partition, segment, durable: &durable, selection, coverage };
+        let mut visit = SegmentBatchVisitor {
+            session,
+            partition,
+            segment,
+            durable: &durable,
+            selection,
+            gap_detector: coverage,
+        };
         let visited = visit.visit_batches(order, &mut |session, at, batch| {
             let flow = merge.visit_batches_before(session, Some(batch.header().base_offset), on)?;
             if flow == Flow::Continue { on(session, at, batch) } else { Ok(flow) }
@@ -151,13 +157,13 @@ pub(crate) fn selected_segments<'a>(
 }
 
 /// The context for visiting one segment.
-struct SegmentVisit<'a> {
+struct SegmentBatchVisitor<'a> {
     session: &'a mut Session,
     partition: &'a Partition,
     segment: &'a Segment,
     durable: &'a DurableState,
     selection: &'a Selection,
-    coverage: &'a mut GapDetector,
+    gap_detector: &'a mut OffsetGapDetector,
 }
 
 /// How far a segment has been visited, so that the visit can resume if the file is truncated
@@ -166,18 +172,18 @@ struct VisitProgress {
     /// In a forward visit, the boundary after the last visited batch.
     resume_at: Option<BatchBoundary>,
     /// In a backward visit, only batches before this offset remain to be visited.
-    end_offset: u64,
+    unvisited_end_offset: u64,
     /// In a forward visit, the position of the last reported damage.
     last_damage_position: Option<u64>,
 }
 
-impl SegmentVisit<'_> {
+impl SegmentBatchVisitor<'_> {
     fn visit_batches(&mut self, order: Order, on: &mut OnBatch<'_>) -> Result<Flow, Failure> {
-        let (segment, access) = (self.segment, self.session.access);
+        let (segment, access) = (self.segment, self.session.file_access);
         let mut source = segment.open(access)?;
         let mut progress = VisitProgress {
             resume_at: None,
-            end_offset: self.selection.offsets.end,
+            unvisited_end_offset: self.selection.offsets.end,
             last_damage_position: None,
         };
         let flow = source.retry_if_truncated(|source| {
@@ -191,7 +197,7 @@ impl SegmentVisit<'_> {
         })?;
         // This fails if the file was truncated while it was memory-mapped. The truncated part then
         // reads as zeros, which may already have been printed.
-        source.refresh()?;
+        source.refresh_len_and_discard_buffer()?;
         Ok(flow)
     }
 
@@ -202,13 +208,13 @@ impl SegmentVisit<'_> {
         progress: &mut VisitProgress,
         on: &mut OnBatch<'_>,
     ) -> Result<Flow, Failure> {
-        let SegmentVisit { partition, segment, durable, selection, .. } = *self;
+        let SegmentBatchVisitor { partition, segment, durable, selection, .. } = *self;
         let expectations = durable_mark::segment_expectations(partition, segment, durable);
         let times_rise = durable.has_increasing_timestamps(segment);
         let can_skip_start =
             selection.offsets.start > 0 || times_rise && selection.timestamps.start > 0;
         let mut index = match can_skip_start || order == Order::Backwards {
-            true => Index::open(&segment.path, segment.symlink_policy, self.session.access),
+            true => Index::open(&segment.path, segment.symlink_policy, self.session.file_access),
             false => None,
         };
         let start = match &mut index {
@@ -221,7 +227,7 @@ impl SegmentVisit<'_> {
         if progress.resume_at.is_none()
             && let Some(offset) = start.and_then(|it| it.next_offset)
         {
-            self.coverage.skip_before(offset);
+            self.gap_detector.skip_before(offset);
         }
         let start = start.unwrap_or(BatchBoundary::segment_start(expectations));
         match order {
@@ -240,7 +246,14 @@ impl SegmentVisit<'_> {
         progress: &mut VisitProgress,
         on: &mut OnBatch<'_>,
     ) -> Result<Flow, Failure> {
-        let SegmentVisit { session, segment, selection, durable, coverage, .. } = self;
+        let SegmentBatchVisitor {
+            session,
+            segment,
+            selection,
+            durable,
+            gap_detector: coverage,
+            ..
+        } = self;
         let times_rise = durable.has_increasing_timestamps(segment);
         let mut flow = Flow::Continue;
         walk_from(source, expectations, start, &mut |event| {
@@ -276,13 +289,13 @@ impl SegmentVisit<'_> {
         progress: &mut VisitProgress,
         on: &mut OnBatch<'_>,
     ) -> Result<Flow, Failure> {
-        let SegmentVisit { session, segment, selection, coverage, .. } = self;
+        let SegmentBatchVisitor { session, segment, selection, gap_detector: coverage, .. } = self;
         // Both callbacks need the session, but never at the same time.
         let session = std::cell::RefCell::new(&mut **session);
         let mut reversed = ReverseWalk {
             expectations,
             lowest_boundary: first,
-            end_offset: progress.end_offset,
+            end_offset: progress.unvisited_end_offset,
             on_damage: &mut |event| {
                 report_segment_damage(&mut session.borrow_mut(), segment, &event)
             },
@@ -297,7 +310,7 @@ impl SegmentVisit<'_> {
                     )?,
                     false => Flow::Continue,
                 };
-                progress.end_offset = header.base_offset;
+                progress.unvisited_end_offset = header.base_offset;
                 Ok(flow)
             },
         };
@@ -315,6 +328,6 @@ pub(crate) fn report_segment_damage(
     session.record_damage();
     let path = EscapedPath(&segment.path);
     session.print_diagnostic(format_args!("{path}: damage at {at}: {why}"))?;
-    export::rename_hint(segment, *at, why.field)
+    export::hint_to_rename_possible_export(segment, *at, why.field)
         .map_or(Ok(()), |hint| session.print_diagnostic(hint))
 }

@@ -7,7 +7,7 @@ use corelog_format::{
 };
 
 use crate::failure::Failure;
-use crate::scan::resync::{self, ResyncBudget, ResyncResult};
+use crate::scan::resync::{self, NextBatchSearchBudget, NextBatchSearchResult};
 use crate::source::Source;
 
 /// What a segment must contain according to its path and its partition's manifest.
@@ -36,7 +36,7 @@ pub(crate) enum WalkEvent<'a> {
         position: u64,
         batch: Batch<'a>,
         /// Irregularities of the batch that are not damage.
-        findings: Findings,
+        non_damage_findings: Findings,
     },
     /// Bytes that are not the expected batch.
     Damage {
@@ -136,7 +136,7 @@ impl BatchBoundary {
 }
 
 /// Walks a whole segment. Memory use is one read window, which grows to at most a batch. Time is
-/// linear in the file's length, and [`ResyncBudget`] bounds the extra work for crafted input.
+/// linear in the file's length, and [`NextBatchSearchBudget`] bounds the extra work for crafted input.
 pub(crate) fn walk(
     source: &mut Source,
     expectations: SegmentExpectations,
@@ -179,7 +179,7 @@ fn walk_from_with_verification_level(
     start: BatchBoundary,
     on: &mut dyn FnMut(WalkEvent<'_>) -> Result<Flow, Failure>,
 ) -> Result<WalkResult, Failure> {
-    let mut budget = ResyncBudget::for_file_len(source.len());
+    let mut budget = NextBatchSearchBudget::for_file_len(source.len());
     let mut state = WalkState::starting_at(start);
     if expectations.is_export_file {
         state.expect_any_batch();
@@ -198,9 +198,9 @@ fn walk_from_with_verification_level(
         // loop.
         let search_from = if resumed_at == Some(broken) { broken + 1 } else { broken };
         match resync::find_next_batch(source, search_from, state.last_valid_batch, &mut budget)? {
-            ResyncResult::FoundAt(next) => resumed_at = Some(next),
-            ResyncResult::NotFound => return Ok(state.result(0, None)),
-            ResyncResult::BudgetExhaustedAt(at) => return Ok(state.result(0, Some(at))),
+            NextBatchSearchResult::FoundAt(next) => resumed_at = Some(next),
+            NextBatchSearchResult::NotFound => return Ok(state.result(0, None)),
+            NextBatchSearchResult::BudgetExhaustedAt(at) => return Ok(state.result(0, Some(at))),
         }
         state.resume_after_damage();
     }
@@ -375,13 +375,13 @@ fn scan_until_damage(
         // The scan is skipping zeros. Holes that the file system reports are not read, so a huge
         // sparse file is cheap.
         if scan.position() > end {
-            let data = source.position_after_hole(scan.position());
+            let data = source.position_after_file_hole(scan.position());
             if data >= len && end >= expectations.durable_len {
                 return Ok(ScanOutcome::ReachedEnd { position: end });
             }
             scan.pass_hole(data);
         }
-        let (at, why, durable) = match scan.next(source.window(scan.position(), need)?) {
+        let (at, why, durable) = match scan.next(source.read_window(scan.position(), need)?) {
             Step::Batch { at, batch, findings } => {
                 if let Some(why) =
                     state.check_batch_against_manifest(expectations, at, batch.header(), findings)
@@ -400,7 +400,9 @@ fn scan_until_damage(
                     scan = state.start_scan(end, len, expectations, level);
                 }
                 need = BATCH_HEADER_LEN as u64;
-                if on(WalkEvent::Batch { position: at, batch, findings })? == Flow::Stop {
+                if on(WalkEvent::Batch { position: at, batch, non_damage_findings: findings })?
+                    == Flow::Stop
+                {
                     return Ok(ScanOutcome::StoppedByCallback);
                 }
                 continue;

@@ -21,7 +21,7 @@ use corelog_format::{
 use crate::failure::{EscapedPath, Failure};
 use crate::output::topic_names::TopicNames;
 use crate::source::export;
-use crate::source::input::{self, Input, Spool};
+use crate::source::input::{self, Input, TemporaryCopy};
 use crate::source::kind::{self, ContentKind};
 use crate::source::{AccessOptions, Source, SymlinkPolicy};
 
@@ -34,7 +34,7 @@ pub(crate) struct Segment {
     /// Whether the path may be a symbolic link.
     pub(crate) symlink_policy: SymlinkPolicy,
     /// A temporary copy of the content, if the file is a pipe or compressed.
-    pub(crate) spool: Option<Spool>,
+    pub(crate) temporary_copy: Option<TemporaryCopy>,
     /// Whether the file is an index, not a log. Only with [`AcceptedInputs::SegmentsAndIndexes`].
     pub(crate) is_index: bool,
     /// Whether the file is an export (the output of `extract`) whose batches are not consecutive,
@@ -50,19 +50,19 @@ impl Segment {
             path,
             offset_in_name: named_offset,
             symlink_policy: links,
-            spool: None,
+            temporary_copy: None,
             is_index: false,
             is_export: false,
         }
     }
 
     /// A file whose name states no offset, such as a journal.
-    pub(crate) fn without_offset(path: PathBuf, links: SymlinkPolicy) -> Segment {
+    pub(crate) fn without_offset_in_name(path: PathBuf, links: SymlinkPolicy) -> Segment {
         Segment {
             path,
             offset_in_name: None,
             symlink_policy: links,
-            spool: None,
+            temporary_copy: None,
             is_index: false,
             is_export: false,
         }
@@ -70,7 +70,7 @@ impl Segment {
 
     /// Opens the file, or its temporary copy if it has one.
     pub(crate) fn open(&self, access: AccessOptions) -> Result<Source, Failure> {
-        match &self.spool {
+        match &self.temporary_copy {
             Some(spool) => spool.open(&self.path, access),
             None => Source::open(&self.path, self.symlink_policy, access),
         }
@@ -130,7 +130,7 @@ pub(crate) struct Discovery {
 const DIRECTORY_LEVELS: [&str; 3] = ["streams", "topics", "partitions"];
 
 /// The directory for damaged files, in a partition and in `journal/`.
-pub(crate) const QUARANTINE: &str = corelog_format::QUARANTINE_DIR;
+pub(crate) const QUARANTINE_DIR: &str = corelog_format::QUARANTINE_DIR;
 
 /// The other files of a partition directory, which are skipped without a message. `quarantine`
 /// holds copies that recovery set aside, and is not part of the log.
@@ -144,7 +144,7 @@ const KNOWN_PARTITION_ENTRIES: [&str; 13] = [
     "consumer_offsets.partial",
     "consumer_offsets.tmp",
     "offsets",
-    QUARANTINE,
+    QUARANTINE_DIR,
     "superblock.a",
     "superblock.b",
     "purge.gen",
@@ -170,7 +170,7 @@ pub(crate) enum AcceptedInputs {
 
 /// Finds the segments under `paths`, for a command that only reads them.
 pub(crate) fn discover(paths: &[PathBuf]) -> Discovery {
-    discover_accepting(paths, AcceptedInputs::SegmentsFromAnySource)
+    discover_accepted_inputs(paths, AcceptedInputs::SegmentsFromAnySource)
 }
 
 /// Lists the partition in `dir` again. Returns `None` if it is gone.
@@ -186,11 +186,11 @@ pub(crate) fn is_data_dir(dir: &Path) -> bool {
 }
 
 pub(crate) fn is_quarantine(dir: &Path) -> bool {
-    dir.canonicalize().is_ok_and(|dir| dir.ends_with(QUARANTINE))
+    dir.canonicalize().is_ok_and(|dir| dir.ends_with(QUARANTINE_DIR))
 }
 
 /// Finds the files of the accepted kinds under `paths`.
-pub(crate) fn discover_accepting(paths: &[PathBuf], accept: AcceptedInputs) -> Discovery {
+pub(crate) fn discover_accepted_inputs(paths: &[PathBuf], accept: AcceptedInputs) -> Discovery {
     let mut found = Discovery::default();
     for path in paths {
         let result = match !input::is_stdin(path) && path.is_dir() {
@@ -211,7 +211,7 @@ impl Discovery {
 
     /// Adds a path that the user named and that is not a directory.
     fn add_file_argument(&mut self, path: &Path, accept: AcceptedInputs) -> Result<(), Failure> {
-        let Input { kind, spool, read_error } =
+        let Input { kind, temporary_copy: spool, read_error } =
             input::open(path, accept == AcceptedInputs::PlainFileSegments)?;
         let refusal = match kind {
             ContentKind::Segment => None,
@@ -225,7 +225,7 @@ impl Discovery {
             return Err(Failure::unusable_path(path, format!("not a segment: {why}")));
         }
         self.failures.extend(read_error);
-        if spool.as_ref().is_some_and(Spool::is_empty) {
+        if spool.as_ref().is_some_and(TemporaryCopy::is_empty) {
             self.ignored_entry_messages.push(format!("{}: the input is empty", EscapedPath(path)));
         }
         let named = path.file_name().and_then(OsStr::to_str).and_then(parse_file_name);
@@ -239,17 +239,17 @@ impl Discovery {
         let (path, is_index) = (path.to_path_buf(), kind == ContentKind::Index);
         let segment = Segment {
             offset_in_name: named_offset,
-            spool,
+            temporary_copy: spool,
             is_index,
-            ..Segment::without_offset(path, SymlinkPolicy::Follow)
+            ..Segment::without_offset_in_name(path, SymlinkPolicy::Follow)
         };
         let is_export = !is_index && export::is_export(&segment);
-        self.add_file(dir, segment, is_export);
+        self.add_standalone_file(dir, segment, is_export);
         Ok(())
     }
 
     /// Adds a file that is read without the rest of its directory.
-    fn add_file(&mut self, dir: &Path, mut segment: Segment, is_export: bool) {
+    fn add_standalone_file(&mut self, dir: &Path, mut segment: Segment, is_export: bool) {
         if is_export {
             self.ignored_entry_messages.push(format!(
                 "{}: {}",
@@ -259,7 +259,7 @@ impl Discovery {
             segment = Segment { offset_in_name: None, is_export, ..segment };
         }
         match self.partitions.iter_mut().find(|p| p.dir == dir && !p.has_all_segments) {
-            Some(partition) => partition.add(segment),
+            Some(partition) => partition.insert_segment(segment),
             None => self.partitions.push(Partition {
                 dir: dir.to_path_buf(),
                 id: partition_id(dir),
@@ -296,7 +296,7 @@ impl Discovery {
             // This is not a partition, so do not report its entries as ignored.
             self.partitions.pop();
             self.ignored_entry_messages.truncate(ignored);
-            let why = match list(dir)?
+            let why = match sorted_dir_entries(dir)?
                 .iter()
                 .any(|(it, _)| kind::journal_shard(&it.path()).is_some())
             {
@@ -321,7 +321,7 @@ impl Discovery {
         if exports.is_empty() || !partition.segments.is_empty() {
             self.partitions.push(partition);
         }
-        exports.into_iter().for_each(|export| self.add_file(dir, export, true));
+        exports.into_iter().for_each(|export| self.add_standalone_file(dir, export, true));
     }
 
     /// Adds a partition's quarantine. Its copies may overlap, so they are read as separate files.
@@ -333,7 +333,7 @@ impl Discovery {
         let is_index = accept == AcceptedInputs::SegmentsAndIndexes;
         let wanted = if is_index { FileKind::Index } else { FileKind::Log };
         let mut segments = Vec::new();
-        for (entry, file_type) in list(dir)? {
+        for (entry, file_type) in sorted_dir_entries(dir)? {
             let path = entry.path();
             match kind::quarantined_kind(&path) {
                 None => self.record_ignored(&path, "not a complete copy from a segment"),
@@ -341,7 +341,7 @@ impl Discovery {
                 Some(kind) if kind == wanted => {
                     segments.push(Segment {
                         is_index,
-                        ..Segment::without_offset(path, SymlinkPolicy::Refuse)
+                        ..Segment::without_offset_in_name(path, SymlinkPolicy::Refuse)
                     });
                 }
                 Some(_) => {}
@@ -367,7 +367,7 @@ impl Discovery {
     fn add_numbered_children(&mut self, dir: &Path) -> Result<(), Failure> {
         let is_partitions = dir.file_name() == Some(OsStr::new("partitions"));
         let mut children = Vec::new();
-        for (entry, kind) in list(dir)? {
+        for (entry, kind) in sorted_dir_entries(dir)? {
             match entry.file_name().to_str().and_then(parse_id) {
                 // The engine follows links to directories. A dangling link is an error.
                 Some(id) if kind.is_dir() || entry.path().is_dir() => {
@@ -406,7 +406,7 @@ impl Discovery {
     fn add_partition(&mut self, dir: &Path) -> Result<(), Failure> {
         let (mut segments, mut indexes) = (Vec::new(), Vec::new());
         let ignored_before = self.ignored_entry_messages.len();
-        for (entry, kind) in list(dir)? {
+        for (entry, kind) in sorted_dir_entries(dir)? {
             let (name, path) = (entry.file_name(), entry.path());
             match name.to_str().and_then(parse_file_name) {
                 Some(_) if !kind.is_file() => self.record_ignored(&path, "not a regular file"),
@@ -447,7 +447,7 @@ impl Partition {
     }
 
     /// Inserts a segment that the user named, in order of offset. Duplicates are ignored.
-    fn add(&mut self, segment: Segment) {
+    fn insert_segment(&mut self, segment: Segment) {
         if self.segments.iter().any(|other| other.path == segment.path) {
             return;
         }
@@ -465,7 +465,7 @@ pub(crate) fn has_reserved_name(path: &Path) -> bool {
     let mut known =
         KNOWN_PARTITION_ENTRIES.iter().chain(&DATA_DIR_MARKER_FILES).chain(&BROKER_FILES);
     let is_internal = |dir: &Path| {
-        dir.ends_with(QUARANTINE)
+        dir.ends_with(QUARANTINE_DIR)
             || dir.ends_with("cluster") && dir.with_file_name("catalog.redb").exists()
             || dir.ends_with("offsets/consumers")
             || dir.ends_with("offsets/groups")
@@ -491,7 +491,7 @@ fn is_auxiliary_file_name(name: &str) -> bool {
 }
 
 /// Lists a directory's entries with their types, sorted by name. Symbolic links are not followed.
-pub(crate) fn list(dir: &Path) -> Result<Vec<(DirEntry, FileType)>, Failure> {
+pub(crate) fn sorted_dir_entries(dir: &Path) -> Result<Vec<(DirEntry, FileType)>, Failure> {
     let mut entries = Vec::new();
     for entry in std::fs::read_dir(dir).map_err(Failure::io(dir, "list"))? {
         let entry = entry.map_err(Failure::io(dir, "list"))?;

@@ -14,13 +14,13 @@ use super::discover::{Segment, partition_id};
 use super::mmap::AccessPattern;
 use super::{AccessOptions, Source, input, kind};
 use crate::failure::{EscapedPath, Failure};
-use crate::scan::resync::{self, ResyncBudget, ResyncResult};
+use crate::scan::resync::{self, NextBatchSearchBudget, NextBatchSearchResult};
 
 /// The extension of the empty file that marks `{offset}.log` as an export.
 const MARKER_EXTENSION: &str = "export";
 
 /// From this batch length on, reading only the headers is faster than reading everything.
-const SPARSE_READ_BATCH_BYTES_MIN: u64 = 128 << 10;
+const HEADER_ONLY_SCAN_BATCH_BYTES_MIN: u64 = 128 << 10;
 
 /// The notice that commands print when they read an export.
 pub(crate) const READ_AS_EXPORT_NOTICE: &str =
@@ -50,12 +50,16 @@ pub(super) fn is_export(file: &Segment) -> bool {
     let path = if input::is_stdin(&file.path) { Path::new("/proc/self/fd/0") } else { &file.path };
     may_be_export(path)
         && path.canonicalize().ok().is_none_or(|target| may_be_export(&target))
-        && has_discontinuity(file).unwrap_or(false)
+        && has_nonconsecutive_batches(file).unwrap_or(false)
 }
 
 /// Returns the advice to rename `file`, if the apparent damage in header field `field` at
 /// `position` could mean that it is an export with a segment's name and no marker file.
-pub(crate) fn rename_hint(file: &Segment, position: u64, field: &str) -> Option<String> {
+pub(crate) fn hint_to_rename_possible_export(
+    file: &Segment,
+    position: u64,
+    field: &str,
+) -> Option<String> {
     let is_jump = position > 0 && ["partition_id", "base_offset"].contains(&field);
     (is_jump && file.offset_in_name.is_some() && is_outside_partition(&file.path)).then(|| {
         let path = EscapedPath(&file.path);
@@ -72,11 +76,11 @@ fn is_outside_partition(path: &Path) -> bool {
 
 /// Whether the file has no trailing zeros and its intact batches are discontinuous: they belong to
 /// different partitions, or two adjacent ones have non-consecutive offsets.
-fn has_discontinuity(file: &Segment) -> Result<bool, Failure> {
+fn has_nonconsecutive_batches(file: &Segment) -> Result<bool, Failure> {
     // Looking up the file's lock is slow, and makes no difference here.
     let mut source = file.open(AccessOptions { ignore_locks: true, ..AccessOptions::default() })?;
     // All readers of a temporary copy share its file status flags, so do not set O_DIRECT on one.
-    if file.spool.is_none() {
+    if file.temporary_copy.is_none() {
         source.bypass_page_cache();
     }
     source.set_pattern(AccessPattern::Sparse);
@@ -84,29 +88,29 @@ fn has_discontinuity(file: &Segment) -> Result<bool, Failure> {
     let mut previous: Option<BatchHeader> = None;
     // The partition id of the first intact batch.
     let mut partition = None;
-    let mut budget = ResyncBudget::for_file_len(source.len());
+    let mut budget = NextBatchSearchBudget::for_file_len(source.len());
     // Fewer bytes than a header may be a truncated header, and are ignored.
     while source.len() - at >= BATCH_HEADER_LEN as u64 {
-        let parsed = BatchHeader::parse(source.window(at, BATCH_HEADER_LEN as u64)?);
+        let parsed = BatchHeader::parse(source.read_window(at, BATCH_HEADER_LEN as u64)?);
         let Some(header) = parsed.ok().filter(|it| it.batch_length <= source.len() - at) else {
             if source.is_zero_to_end(at)? {
                 return Ok(false);
             }
             match resync::find_next_batch(&mut source, at, None, &mut budget)? {
-                ResyncResult::FoundAt(next) if next > at => (at, previous) = (next, None),
+                NextBatchSearchResult::FoundAt(next) if next > at => (at, previous) = (next, None),
                 _ => break,
             }
             continue;
         };
         let before = previous.filter(|it| !are_consecutive(it, &header));
         let is_new = before.is_some() || partition != Some(header.partition_id);
-        if !has_jump && is_new && is_intact(&mut source, at, &header)? {
+        if !has_jump && is_new && is_batch_intact(&mut source, at, &header)? {
             has_jump = *partition.get_or_insert(header.partition_id) != header.partition_id;
             if let Some(before) = before {
-                has_jump |= is_intact(&mut source, at - before.batch_length, &before)?;
+                has_jump |= is_batch_intact(&mut source, at - before.batch_length, &before)?;
             }
         }
-        let is_large = header.batch_length >= SPARSE_READ_BATCH_BYTES_MIN;
+        let is_large = header.batch_length >= HEADER_ONLY_SCAN_BATCH_BYTES_MIN;
         source.set_pattern(if is_large {
             AccessPattern::Sparse
         } else {
@@ -122,7 +126,7 @@ pub(crate) fn are_consecutive(previous: &BatchHeader, next: &BatchHeader) -> boo
     previous.partition_id == next.partition_id && previous.end_offset() == Some(next.base_offset)
 }
 
-fn is_intact(source: &mut Source, at: u64, header: &BatchHeader) -> Result<bool, Failure> {
-    let bytes = source.window(at, header.batch_length)?;
+fn is_batch_intact(source: &mut Source, at: u64, header: &BatchHeader) -> Result<bool, Failure> {
+    let bytes = source.read_window(at, header.batch_length)?;
     Ok(UnverifiedBatch::split_first(bytes).and_then(|(batch, _)| batch.verify_stored()).is_ok())
 }

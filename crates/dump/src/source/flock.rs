@@ -59,14 +59,14 @@ fn look_up_lock(stat: Result<Statx, Errno>) -> FlockStatus {
 }
 
 /// The major and minor number of a device.
-type Device = (u32, u32);
+type DeviceMajorMinor = (u32, u32);
 
 /// The values that identify a file.
 #[derive(Debug, Clone, Copy)]
 struct Inode {
     number: u64,
     /// The device that stat reports.
-    device: Device,
+    device: DeviceMajorMinor,
     /// The mount id, which is not available before Linux 5.8.
     mount_id: Option<u64>,
 }
@@ -89,7 +89,7 @@ impl Inode {
 /// Returns the devices on which /proc/locks lists a held flock for this inode number. A line reads
 /// `1: FLOCK ADVISORY WRITE 708 fe:00:4294 0 EOF`, with the device in hexadecimal. A waiter has
 /// `->` after `1:` and is skipped.
-fn devices_with_flock(locks: &str, inode: u64) -> impl Iterator<Item = Device> {
+fn devices_with_flock(locks: &str, inode: u64) -> impl Iterator<Item = DeviceMajorMinor> {
     locks.lines().filter_map(move |line| {
         let mut words = line.split_ascii_whitespace().skip(1);
         if words.next() != Some("FLOCK") {
@@ -105,7 +105,7 @@ fn devices_with_flock(locks: &str, inode: u64) -> impl Iterator<Item = Device> {
 
 /// Returns the device number that /proc/locks uses for a mount. On btrfs it differs from the one
 /// that stat reports. A line of `mounts` reads `27 1 254:0 / / rw,relatime - ext4 /dev/vda rw`.
-fn device_of_mount(mounts: &str, mount: u64) -> Option<Device> {
+fn device_of_mount(mounts: &str, mount: u64) -> Option<DeviceMajorMinor> {
     mounts.lines().find_map(|line| {
         let mut words = line.split_ascii_whitespace();
         if words.next()?.parse() != Ok(mount) {
@@ -120,7 +120,7 @@ fn device_of_mount(mounts: &str, mount: u64) -> Option<Device> {
 mod tests {
     use super::*;
 
-    const LOCKS: &str = "1: FLOCK  ADVISORY  WRITE 708 fe:00:4294 0 EOF\n\
+    const SAMPLE_PROC_LOCKS: &str = "1: FLOCK  ADVISORY  WRITE 708 fe:00:4294 0 EOF\n\
                          2: POSIX  ADVISORY  WRITE 709 fe:00:5000 0 EOF\n\
                          3: -> FLOCK  ADVISORY  WRITE 710 fe:00:6000 0 EOF\n\
                          4: FLOCK  ADVISORY  READ 711 08:1f:4294 0 EOF\n";
@@ -128,15 +128,15 @@ mod tests {
     #[test]
     fn only_held_flocks_on_the_inode_are_matched() {
         let devices = |locks, inode| devices_with_flock(locks, inode).collect::<Vec<_>>();
-        assert_eq!(devices(LOCKS, 4294), [(254, 0), (8, 31)]);
-        assert_eq!(devices(LOCKS, 429), [], "a prefix of an inode number");
-        assert_eq!(devices(LOCKS, 5000), [], "a POSIX lock, not an flock");
-        assert_eq!(devices(LOCKS, 6000), [], "a waiter");
+        assert_eq!(devices(SAMPLE_PROC_LOCKS, 4294), [(254, 0), (8, 31)]);
+        assert_eq!(devices(SAMPLE_PROC_LOCKS, 429), [], "a prefix of an inode number");
+        assert_eq!(devices(SAMPLE_PROC_LOCKS, 5000), [], "a POSIX lock, not an flock");
+        assert_eq!(devices(SAMPLE_PROC_LOCKS, 6000), [], "a waiter");
         assert!(devices("", 1).is_empty() && devices("junk\n:::\n1: FLOCK 1:2\n", 1).is_empty());
     }
 
     #[test]
-    fn the_device_of_a_mount_is_found() {
+    fn a_mount_id_is_resolved_to_its_device_number_from_mountinfo() {
         let mounts = "22 27 0:21 / /proc rw - proc proc rw\n27 1 254:0 / / rw - ext4 /dev/vda rw\n";
         assert_eq!(device_of_mount(mounts, 27), Some((254, 0)));
         assert_eq!(device_of_mount(mounts, 22), Some((0, 21)));
@@ -146,12 +146,12 @@ mod tests {
 
     #[test]
     fn a_lock_on_the_same_inode_number_of_another_disk_is_ignored() {
-        const MOUNTS: &str = "27 1 254:0 / / rw - ext4 /dev/vda rw\n\
+        const SAMPLE_MOUNTINFO: &str = "27 1 254:0 / / rw - ext4 /dev/vda rw\n\
                               31 1 8:16 / /b rw - ext4 /dev/sdb rw\n\
                               40 1 8:31 / /c rw - btrfs /dev/sdc rw\n";
         let is_listed = |device, mount| {
             Inode { number: 4294, device, mount_id: mount }
-                .is_listed_in_proc_locks(LOCKS, || Some(MOUNTS.to_owned()))
+                .is_listed_in_proc_locks(SAMPLE_PROC_LOCKS, || Some(SAMPLE_MOUNTINFO.to_owned()))
         };
         assert!(is_listed((254, 0), Some(27)));
         assert!(!is_listed((8, 16), Some(31)));
@@ -160,7 +160,9 @@ mod tests {
         // If the mount is unknown, any lock on the inode number counts.
         assert!(is_listed((8, 16), None) && is_listed((8, 16), Some(99)));
         let alone = Inode { number: 4295, device: (254, 0), mount_id: Some(27) };
-        assert!(!alone.is_listed_in_proc_locks(LOCKS, || panic!("no lock has this number")));
+        assert!(
+            !alone.is_listed_in_proc_locks(SAMPLE_PROC_LOCKS, || panic!("no lock has this number"))
+        );
     }
 
     #[test]

@@ -23,14 +23,14 @@ use crate::failure::{EscapedPath, Failure};
 /// How long to wait for a named pipe to get a writer.
 const PIPE_WRITER_TIMEOUT: Timespec = Timespec { tv_sec: 3, tv_nsec: 0 };
 
-const CHUNK_BYTES: u64 = 256 << 10;
+const COPY_CHUNK_BYTES: u64 = 256 << 10;
 
 /// A file from the command line, with its identified kind of content.
 #[derive(Debug)]
 pub(crate) struct Input {
     pub(crate) kind: ContentKind,
     /// A temporary copy of the content, if it cannot be read directly from the path.
-    pub(crate) spool: Option<Spool>,
+    pub(crate) temporary_copy: Option<TemporaryCopy>,
     /// The error that ended the copy early, so that `temporary_copy` holds only the beginning of
     /// the content.
     pub(crate) read_error: Option<Failure>,
@@ -38,17 +38,17 @@ pub(crate) struct Input {
 
 /// An unnamed temporary file with the content of a pipe or a compressed file.
 #[derive(Debug, Clone)]
-pub(crate) struct Spool(Arc<File>);
+pub(crate) struct TemporaryCopy(Arc<File>);
 
-impl PartialEq for Spool {
-    fn eq(&self, other: &Spool) -> bool {
+impl PartialEq for TemporaryCopy {
+    fn eq(&self, other: &TemporaryCopy) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 }
 
-impl Eq for Spool {}
+impl Eq for TemporaryCopy {}
 
-impl Spool {
+impl TemporaryCopy {
     /// Opens the temporary copy. Error messages refer to it as `path`.
     pub(crate) fn open(&self, path: &Path, access: AccessOptions) -> Result<Source, Failure> {
         let file = self.0.try_clone().map_err(Failure::io(path, "open"))?;
@@ -74,7 +74,7 @@ pub(crate) fn needs_temporary_copy(path: &Path) -> bool {
     let is_gzip = |mut source: Source| {
         source.bypass_page_cache();
         source.set_pattern(AccessPattern::Sparse);
-        source.window(0, BATCH_HEADER_LEN as u64).is_ok_and(kind::is_gzip)
+        source.read_window(0, BATCH_HEADER_LEN as u64).is_ok_and(kind::is_gzip)
     };
     is_stdin(path)
         || std::fs::metadata(path).is_ok_and(|metadata| {
@@ -92,7 +92,11 @@ pub(crate) fn open(path: &Path, in_place: bool) -> Result<Input, Failure> {
         Err(Failure::unusable_path(path, why))
     };
     if is_stdin(path) {
-        return if in_place { refuse("standard input") } else { spool(path, open_stdin(path)?) };
+        return if in_place {
+            refuse("standard input")
+        } else {
+            copy_to_temporary_file(path, open_stdin(path)?)
+        };
     }
     let file_type = std::fs::metadata(path).map_err(Failure::io(path, "open"))?.file_type();
     if file_type.is_fifo() {
@@ -106,8 +110,10 @@ pub(crate) fn open(path: &Path, in_place: bool) -> Result<Input, Failure> {
     let assumed = kind::journal_shard(path).map_or(ContentKind::Segment, |_| ContentKind::Journal);
     match kind::identify(path, &mut source).unwrap_or(assumed) {
         ContentKind::Gzip if in_place => refuse("a compressed file"),
-        ContentKind::Gzip => spool(path, File::open(path).map_err(Failure::io(path, "open"))?),
-        kind => Ok(Input { kind, spool: None, read_error: None }),
+        ContentKind::Gzip => {
+            copy_to_temporary_file(path, File::open(path).map_err(Failure::io(path, "open"))?)
+        }
+        kind => Ok(Input { kind, temporary_copy: None, read_error: None }),
     }
 }
 
@@ -132,8 +138,8 @@ fn open_pipe(path: &Path) -> Result<Input, Failure> {
     let ready = poll(&mut [PollFd::new(&file, PollFlags::IN)], Some(&PIPE_WRITER_TIMEOUT));
     let timed_out = ready.map_err(failed)? == 0;
     rustix::fs::fcntl_setfl(&file, OFlags::empty()).map_err(failed)?;
-    let input = spool(path, file)?;
-    if timed_out && input.spool.as_ref().is_some_and(Spool::is_empty) {
+    let input = copy_to_temporary_file(path, file)?;
+    if timed_out && input.temporary_copy.as_ref().is_some_and(TemporaryCopy::is_empty) {
         return Err(Failure::unusable_path(
             path,
             "nothing writes to this pipe; start the writer first",
@@ -144,7 +150,7 @@ fn open_pipe(path: &Path) -> Result<Input, Failure> {
 
 /// Copies `file` to a temporary file, and decompresses it if it is gzip. Stops early if the content
 /// is not a segment, index or journal.
-fn spool(path: &Path, mut file: File) -> Result<Input, Failure> {
+fn copy_to_temporary_file(path: &Path, mut file: File) -> Result<Input, Failure> {
     let mut head = Vec::new();
     let read = (&mut file).take(BATCH_HEADER_LEN as u64).read_to_end(&mut head);
     read.map_err(Failure::io(path, "read"))?;
@@ -154,9 +160,9 @@ fn spool(path: &Path, mut file: File) -> Result<Input, Failure> {
         true => (Box::new(MultiGzDecoder::new(raw)), "decompress"),
         false => (Box::new(raw), "read"),
     };
-    let mut copier = SpoolWriter::new(path, from)?;
+    let mut copier = TemporaryCopyWriter::new(path, from)?;
     copier.copy_until_len(HEADER_SEARCH_BYTES)?;
-    let kind = kind::identify(path, &mut copier.to.open(path, AccessOptions::default())?)?;
+    let kind = kind::identify(path, &mut copier.destination.open(path, AccessOptions::default())?)?;
     let is_wanted =
         matches!(kind, ContentKind::Segment | ContentKind::Index | ContentKind::Journal);
     if is_wanted {
@@ -164,34 +170,36 @@ fn spool(path: &Path, mut file: File) -> Result<Input, Failure> {
     }
     match copier.read_error.map(Failure::io(path, action)) {
         Some(failure) if !is_wanted || copier.copied_bytes == 0 => Err(failure),
-        read_error => Ok(Input { kind, spool: Some(copier.to), read_error }),
+        read_error => Ok(Input { kind, temporary_copy: Some(copier.destination), read_error }),
     }
 }
 
-struct SpoolWriter<'a> {
+struct TemporaryCopyWriter<'a> {
     input_path: &'a Path,
-    from: Box<dyn Read>,
-    to: Spool,
-    spool_dir: PathBuf,
+    reader: Box<dyn Read>,
+    destination: TemporaryCopy,
+    temporary_dir: PathBuf,
     copied_bytes: u64,
     /// The read error that ended the copy.
     read_error: Option<io::Error>,
 }
 
-impl<'a> SpoolWriter<'a> {
-    fn new(path: &'a Path, from: Box<dyn Read>) -> Result<SpoolWriter<'a>, Failure> {
-        let (mut dir, is_chosen) = temporary_dir();
+impl<'a> TemporaryCopyWriter<'a> {
+    fn new(path: &'a Path, from: Box<dyn Read>) -> Result<TemporaryCopyWriter<'a>, Failure> {
+        let (mut dir, is_chosen) = temporary_dir_and_is_user_chosen();
         let mut file = tempfile::tempfile_in(&dir);
         if file.is_err() && !is_chosen {
             dir = PathBuf::from("/tmp");
             file = tempfile::tempfile_in(&dir);
         }
-        let to = Spool(Arc::new(file.map_err(|error| temporary_copy_error(path, &dir, &error))?));
-        Ok(SpoolWriter {
+        let to = TemporaryCopy(Arc::new(
+            file.map_err(|error| temporary_copy_error(path, &dir, &error))?,
+        ));
+        Ok(TemporaryCopyWriter {
             input_path: path,
-            from,
-            to,
-            spool_dir: dir,
+            reader: from,
+            destination: to,
+            temporary_dir: dir,
             copied_bytes: 0,
             read_error: None,
         })
@@ -200,25 +208,26 @@ impl<'a> SpoolWriter<'a> {
     /// Copies until the input ends or the temporary file has `len` bytes. Runs of zeros become file
     /// holes.
     fn copy_until_len(&mut self, len: u64) -> Result<(), Failure> {
-        let failed = |error| temporary_copy_error(self.input_path, &self.spool_dir, &error);
+        let failed = |error| temporary_copy_error(self.input_path, &self.temporary_dir, &error);
         let mut chunk = Vec::new();
         while self.copied_bytes < len && self.read_error.is_none() {
             chunk.clear();
-            self.read_error = (&mut self.from).take(CHUNK_BYTES).read_to_end(&mut chunk).err();
+            self.read_error =
+                (&mut self.reader).take(COPY_CHUNK_BYTES).read_to_end(&mut chunk).err();
             if chunk.is_empty() {
                 break;
             }
             if first_nonzero(&chunk).is_some() {
-                self.to.0.write_all_at(&chunk, self.copied_bytes).map_err(failed)?;
+                self.destination.0.write_all_at(&chunk, self.copied_bytes).map_err(failed)?;
             }
             self.copied_bytes += chunk.len() as u64;
         }
-        self.to.0.set_len(self.copied_bytes).map_err(failed)
+        self.destination.0.set_len(self.copied_bytes).map_err(failed)
     }
 }
 
 /// The directory for temporary copies, and whether the user chose it.
-pub(crate) fn temporary_dir() -> (PathBuf, bool) {
+pub(crate) fn temporary_dir_and_is_user_chosen() -> (PathBuf, bool) {
     // /tmp is often held in memory, so the default is /var/tmp.
     let is_chosen = std::env::var_os("TMPDIR").is_some_and(|dir| !dir.is_empty());
     (if is_chosen { std::env::temp_dir() } else { PathBuf::from("/var/tmp") }, is_chosen)

@@ -22,11 +22,11 @@ pub(crate) const COMPRESSED_TWICE_MESSAGE: &str =
 
 /// The first bytes of each of the two header slots at the start of a journal file.
 const JOURNAL_MAGIC: &[u8] = b"CLOGJRNL";
-const HEAD_BYTES: usize = 4096;
+const SNIFFED_PREFIX_BYTES: usize = 4096;
 const SEARCH_WINDOW_BYTES: u64 = 1 << 20;
 
 /// Other file formats: the position and bytes of each signature, and the message for the user.
-const FOREIGN_SIGNATURES: [(usize, &[u8], &str); 7] = [
+const OTHER_FORMAT_SIGNATURES: [(usize, &[u8], &str); 7] = [
     (0, b"\x28\xb5\x2f\xfd", "it is compressed with zstd; pipe it in with zstd -dc"),
     (0, b"\xfd7zXZ\0", "it is compressed with xz; pipe it in with xz -dc"),
     (4, b"1AY&SY", "it is compressed with bzip2; pipe it in with bzip2 -dc"),
@@ -97,8 +97,8 @@ pub(super) fn name_without_copy_suffix(path: &Path) -> Option<&str> {
 
 /// Identifies the content of `source`, which is called `path`.
 pub(super) fn identify(path: &Path, source: &mut Source) -> Result<ContentKind, Failure> {
-    let head = source.window(0, HEAD_BYTES as u64)?;
-    let head = head[..head.len().min(HEAD_BYTES)].to_vec();
+    let head = source.read_window(0, SNIFFED_PREFIX_BYTES as u64)?;
+    let head = head[..head.len().min(SNIFFED_PREFIX_BYTES)].to_vec();
     if BatchHeader::parse_any(&head).is_ok() {
         return Ok(ContentKind::Segment);
     }
@@ -107,7 +107,7 @@ pub(super) fn identify(path: &Path, source: &mut Source) -> Result<ContentKind, 
     }
     let is_at = |at: usize, magic| head.get(at..).is_some_and(|rest| rest.starts_with(magic));
     if let Some((.., what)) =
-        FOREIGN_SIGNATURES.into_iter().find(|(at, magic, _)| is_at(*at, *magic))
+        OTHER_FORMAT_SIGNATURES.into_iter().find(|(at, magic, _)| is_at(*at, *magic))
     {
         return Ok(ContentKind::Other(what));
     }
@@ -118,7 +118,7 @@ pub(super) fn identify(path: &Path, source: &mut Source) -> Result<ContentKind, 
     if !is_text && kind_from_name(path) == Some(FileKind::Log) {
         return Ok(ContentKind::Segment);
     }
-    let second_slot = source.window(SLOT_LEN as u64, JOURNAL_MAGIC.len() as u64)?;
+    let second_slot = source.read_window(SLOT_LEN as u64, JOURNAL_MAGIC.len() as u64)?;
     if second_slot.starts_with(JOURNAL_MAGIC) || !is_text && journal_shard(path).is_some() {
         return Ok(ContentKind::Journal);
     }
@@ -129,7 +129,7 @@ pub(super) fn identify(path: &Path, source: &mut Source) -> Result<ContentKind, 
     let header = &head[..head.len().min(BATCH_HEADER_LEN)];
     let has_reserved = header.windows(64).any(|run| first_nonzero(run).is_none());
     let is_log = path.extension().is_some_and(|extension| extension == "log");
-    Ok(match is_log && has_reserved || has_header_or_is_blank(source)? {
+    Ok(match is_log && has_reserved || has_batch_header_or_only_zeros(source)? {
         true => ContentKind::Segment,
         false if is_text => ContentKind::Other("it contains text"),
         false => ContentKind::Other(NO_HEADER_MESSAGE),
@@ -151,11 +151,11 @@ fn is_index(head: &[u8]) -> bool {
         && entries.is_sorted_by_key(|entry| entry.position)
 }
 
-fn has_header_or_is_blank(source: &mut Source) -> Result<bool, Failure> {
+fn has_batch_header_or_only_zeros(source: &mut Source) -> Result<bool, Failure> {
     let (mut at, mut is_blank) = (0, true);
     while at < source.len().min(HEADER_SEARCH_BYTES) {
         // Windows overlap, so that no header is split.
-        let mut window = source.window(at, SEARCH_WINDOW_BYTES + BATCH_HEADER_LEN as u64)?;
+        let mut window = source.read_window(at, SEARCH_WINDOW_BYTES + BATCH_HEADER_LEN as u64)?;
         is_blank &= first_nonzero(window).is_none();
         if window.contains(&0) {
             while let Some(found) = next_header(window) {

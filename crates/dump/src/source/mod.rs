@@ -29,7 +29,7 @@ use rustix::fs::{Mode, OFlags, SeekFrom};
 use corelog_format::first_nonzero;
 
 use crate::failure::Failure;
-use crate::output::progress::Progress;
+use crate::output::progress::FileReadProgress;
 
 use flock::FlockStatus;
 use mmap::{AccessPattern, Mapping};
@@ -44,7 +44,7 @@ const SEQUENTIAL_READ_BYTES: u64 = 1 << 20;
 const SPARSE_READ_BYTES: u64 = 4096;
 
 /// The number of attempts to read a file that shrinks during the read.
-const ATTEMPTS_IF_TRUNCATED: u32 = 3;
+const READ_ATTEMPTS_IF_TRUNCATED: u32 = 3;
 
 /// How many times, and at what interval, data that may be a write in progress is read again.
 const REREADS_MAX: u32 = 100;
@@ -74,7 +74,7 @@ pub(crate) enum SymlinkPolicy {
 }
 
 /// An open file that is read as borrowed byte slices ("windows"). Nothing is read beyond its length
-/// at open or at the last `refresh`.
+/// at open or at the last `refresh_len_and_discard_buffer`.
 #[derive(Debug)]
 pub(crate) struct Source {
     path: PathBuf,
@@ -84,14 +84,14 @@ pub(crate) struct Source {
     backend: Backend,
     bytes_per_read: u64,
     pattern: AccessPattern,
-    progress: Option<Progress>,
+    progress: Option<FileReadProgress>,
     rereads_left: u32,
 }
 
 enum Backend {
     Mapped(Mapping),
-    Read(BlockReader),
-    Whole(WholeFileReader),
+    Buffered(BlockReader),
+    FullScan(WholeFileReader),
 }
 
 impl Source {
@@ -135,9 +135,10 @@ impl Source {
             Some(mapping) => Backend::Mapped(mapping),
             // Plain reads also work if the file system cannot map files or the address space is too
             // small.
-            None => Backend::Read(BlockReader::new()),
+            None => Backend::Buffered(BlockReader::new()),
         };
-        let progress = access.show_progress.then(|| Progress::for_file(path, len)).flatten();
+        let progress =
+            access.show_progress.then(|| FileReadProgress::for_file(path, len)).flatten();
         let path = path.to_path_buf();
         let (pattern, step_bytes) = (AccessPattern::Sequential, SEQUENTIAL_READ_BYTES);
         let rereads_left = REREADS_MAX;
@@ -169,7 +170,7 @@ impl Source {
 
     fn with_full_scan_backend(mut self, access: AccessOptions) -> Source {
         if self.lock_status == FlockStatus::Unlocked && !access.use_direct_io {
-            self.backend = Backend::Whole(WholeFileReader::new(self.len));
+            self.backend = Backend::FullScan(WholeFileReader::new(self.len));
         }
         self
     }
@@ -178,12 +179,12 @@ impl Source {
     /// filled with 0xFF, which is never a valid batch header.
     pub(crate) fn unreadable_ranges(&self) -> Vec<Range<u64>> {
         match &self.backend {
-            Backend::Mapped(_) | Backend::Read(_) => Vec::new(),
-            Backend::Whole(whole) => whole.unreadable_ranges(),
+            Backend::Mapped(_) | Backend::Buffered(_) => Vec::new(),
+            Backend::FullScan(whole) => whole.unreadable_ranges(),
         }
     }
 
-    /// The length of the file at open or at the last `refresh`.
+    /// The length of the file at open or at the last `refresh_len_and_discard_buffer`.
     pub(crate) fn len(&self) -> u64 {
         self.len
     }
@@ -197,8 +198,8 @@ impl Source {
     pub(crate) fn bytes_read(&self) -> u64 {
         match &self.backend {
             Backend::Mapped(_) => 0,
-            Backend::Read(reader) => reader.bytes_read,
-            Backend::Whole(whole) => whole.bytes_read(),
+            Backend::Buffered(reader) => reader.bytes_read,
+            Backend::FullScan(whole) => whole.bytes_read(),
         }
     }
 
@@ -222,7 +223,7 @@ impl Source {
     /// Returns at least `len` bytes from file position `at`, or fewer at the end of the file.
     /// Buffered or mapped bytes cost no read or copy. Otherwise this needs about `max(len, 1 MiB)`
     /// of memory.
-    pub(crate) fn window(&mut self, at: u64, len: u64) -> Result<&[u8], Failure> {
+    pub(crate) fn read_window(&mut self, at: u64, len: u64) -> Result<&[u8], Failure> {
         let at = at.min(self.len);
         let end = at.saturating_add(len).min(self.len);
         let ahead = end.max(at.saturating_add(self.bytes_per_read).min(self.len));
@@ -231,16 +232,16 @@ impl Source {
         }
         match &mut self.backend {
             Backend::Mapped(map) if map.was_truncated() => {
-                Err(shrank_error(&self.file, &self.path, self.len))
+                Err(file_shrank_error(&self.file, &self.path, self.len))
             }
             Backend::Mapped(map) => Ok(&map[at as usize..ahead as usize]),
-            Backend::Read(reader) => {
+            Backend::Buffered(reader) => {
                 let of = FileRef { file: &self.file, path: &self.path, len: self.len };
-                reader.window(&of, at, end, ahead)
+                reader.read_window(&of, at, end, ahead)
             }
-            Backend::Whole(whole) => {
+            Backend::FullScan(whole) => {
                 let of = FileRef { file: &self.file, path: &self.path, len: self.len };
-                whole.window(&of, at, end, ahead)
+                whole.read_window(&of, at, end, ahead)
             }
         }
     }
@@ -251,7 +252,7 @@ impl Source {
         let metadata = self.file.metadata().map_err(Failure::io(&self.path, "stat"))?;
         let was_truncated = matches!(&self.backend, Backend::Mapped(map) if map.was_truncated());
         if was_truncated || metadata.len() < self.len {
-            return Err(shrank_error(&self.file, &self.path, self.len));
+            return Err(file_shrank_error(&self.file, &self.path, self.len));
         }
         Ok(())
     }
@@ -275,21 +276,21 @@ impl Source {
 
     /// Updates the file's length and discards buffered bytes. Fails if the file was truncated while
     /// mapped, because zeros may have been mistaken for its content.
-    pub(crate) fn refresh(&mut self) -> Result<(), Failure> {
+    pub(crate) fn refresh_len_and_discard_buffer(&mut self) -> Result<(), Failure> {
         let metadata = self.file.metadata().map_err(Failure::io(&self.path, "stat"))?;
         let len = metadata.len();
         match &mut self.backend {
             Backend::Mapped(map) if map.was_truncated() => {
-                return Err(shrank_error(&self.file, &self.path, self.len));
+                return Err(file_shrank_error(&self.file, &self.path, self.len));
             }
             Backend::Mapped(_) if len == self.len => {}
             // The file is changing, so switch from the mapping to reads.
             Backend::Mapped(_) => {
                 self.bypass_page_cache();
-                self.backend = Backend::Read(BlockReader::new());
+                self.backend = Backend::Buffered(BlockReader::new());
             }
-            Backend::Read(reader) => reader.discard_buffer(),
-            Backend::Whole(whole) => whole.reset(len),
+            Backend::Buffered(reader) => reader.discard_buffer(),
+            Backend::FullScan(whole) => whole.reset(len),
         }
         self.len = len;
         Ok(())
@@ -309,7 +310,7 @@ impl Source {
         self.rereads_left -= 1;
         std::thread::sleep(REREAD_INTERVAL);
         self.check_not_truncated()?;
-        self.refresh()?;
+        self.refresh_len_and_discard_buffer()?;
         Ok(true)
     }
 
@@ -320,9 +321,9 @@ impl Source {
         &mut self,
         mut read: impl FnMut(&mut Source) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        for _ in 1..ATTEMPTS_IF_TRUNCATED {
+        for _ in 1..READ_ATTEMPTS_IF_TRUNCATED {
             match read(self) {
-                Err(Failure::FileShrank { .. }) => self.refresh()?,
+                Err(Failure::FileShrank { .. }) => self.refresh_len_and_discard_buffer()?,
                 done => return done,
             }
         }
@@ -331,7 +332,7 @@ impl Source {
 
     /// Returns the first position at or after `at` that is not in a hole, or the file's length if
     /// only a hole remains. Returns `at` if the file system does not report holes.
-    pub(crate) fn position_after_hole(&self, at: u64) -> u64 {
+    pub(crate) fn position_after_file_hole(&self, at: u64) -> u64 {
         match rustix::fs::seek(&self.file, SeekFrom::Data(at)) {
             Ok(data) => data.clamp(at, self.len.max(at)),
             Err(rustix::io::Errno::NXIO) => self.len.max(at),
@@ -342,8 +343,8 @@ impl Source {
     /// Whether only zeros are left from `at` on. Holes are not read.
     pub(crate) fn is_zero_to_end(&mut self, mut at: u64) -> Result<bool, Failure> {
         loop {
-            at = self.position_after_hole(at);
-            let window = self.window(at, 1)?;
+            at = self.position_after_file_hole(at);
+            let window = self.read_window(at, 1)?;
             if window.is_empty() {
                 return Ok(true);
             }
@@ -370,7 +371,7 @@ fn enable_direct_io(file: &File, path: &Path, is_required: bool) -> Result<(), F
 }
 
 /// Returns the error for a file that has become shorter than `old_len`.
-fn shrank_error(file: &File, path: &Path, old_len: u64) -> Failure {
+fn file_shrank_error(file: &File, path: &Path, old_len: u64) -> Failure {
     let new_len = file.metadata().map_or(0, |metadata| metadata.len());
     Failure::FileShrank { path: path.to_path_buf(), old_len, new_len }
 }
@@ -379,8 +380,8 @@ impl std::fmt::Debug for Backend {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Backend::Mapped(_) => "Mapped",
-            Backend::Read(_) => "Read",
-            Backend::Whole(_) => "Whole",
+            Backend::Buffered(_) => "Read",
+            Backend::FullScan(_) => "Whole",
         })
     }
 }

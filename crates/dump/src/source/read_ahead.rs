@@ -16,7 +16,7 @@ use rustix::fs::{Mode, OFlags};
 /// The size of one read. Larger reads are no faster, and smaller ones need more system calls.
 pub(crate) const CHUNK_BYTES: u64 = 1 << 20;
 /// The number of reader threads, each with one read in flight.
-const THREADS: usize = 4;
+const READER_THREAD_COUNT: usize = 4;
 /// The maximum number of chunks in memory per file, including chunks being read.
 const CHUNKS_AHEAD: u64 = 8;
 /// A small stack is enough, because the threads only read into heap buffers.
@@ -57,7 +57,7 @@ struct Shared {
     file_len: u64,
     state: Mutex<State>,
     /// Signalled when a chunk has been read or consumed, and on shutdown.
-    changed: Condvar,
+    state_changed: Condvar,
 }
 
 #[derive(Debug)]
@@ -107,10 +107,10 @@ impl ReadAhead {
             buffered_file: file.try_clone()?,
             file_len: len,
             state: Mutex::new(state),
-            changed: Condvar::new(),
+            state_changed: Condvar::new(),
         });
         let mut threads = Vec::new();
-        for _ in 0..THREADS {
+        for _ in 0..READER_THREAD_COUNT {
             let shared = Arc::clone(&shared);
             let thread =
                 thread::Builder::new().name("read ahead".to_string()).stack_size(STACK_BYTES);
@@ -146,7 +146,7 @@ impl ReadAhead {
 impl Drop for ReadAhead {
     fn drop(&mut self) {
         self.shared.lock().is_stopped = true;
-        self.shared.changed.notify_all();
+        self.shared.state_changed.notify_all();
         for thread in self.threads.drain(..) {
             // The reader threads do not panic, so there is no result to report.
             let _ = thread.join();
@@ -165,7 +165,7 @@ impl Shared {
         let mut state = self.lock();
         state.free_buffers.extend(previous.map(|chunk| chunk.buffer));
         state.consumer_position = start;
-        self.changed.notify_all();
+        self.state_changed.notify_all();
         if start >= self.file_len {
             return Ok(None);
         }
@@ -173,7 +173,7 @@ impl Shared {
             if let Some(read) = state.ready_chunks_by_position.remove(&start) {
                 return read.map(Some);
             }
-            state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state = self.state_changed.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
     }
 
@@ -185,7 +185,7 @@ impl Shared {
                 return;
             }
             if state.next_read_position >= state.consumer_position + CHUNKS_AHEAD * CHUNK_BYTES {
-                state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+                state = self.state_changed.wait(state).unwrap_or_else(PoisonError::into_inner);
                 continue;
             }
             let start = state.next_read_position;
@@ -195,7 +195,7 @@ impl Shared {
             let read = self.read(buffer.unwrap_or_else(ChunkBuffer::new), start);
             state = self.lock();
             state.ready_chunks_by_position.insert(start, read);
-            self.changed.notify_all();
+            self.state_changed.notify_all();
         }
     }
 

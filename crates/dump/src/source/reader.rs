@@ -46,7 +46,7 @@ impl BlockReader {
 
     /// Returns the bytes from `at` up to at least `end`. If they are not buffered, reads up to
     /// `ahead`. Requires `at <= end <= ahead <= input.len`.
-    pub(super) fn window(
+    pub(super) fn read_window(
         &mut self,
         input: &FileRef<'_>,
         at: u64,

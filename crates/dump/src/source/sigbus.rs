@@ -48,8 +48,8 @@ pub(crate) struct SigbusGuard {
 impl SigbusGuard {
     /// Guards `start..end`. Returns `None` if all slots are in use.
     pub(crate) fn register(start: usize, end: usize) -> Option<SigbusGuard> {
-        static INSTALLED: Once = Once::new();
-        INSTALLED.call_once(|| {
+        static HANDLER_INSTALLED: Once = Once::new();
+        HANDLER_INSTALLED.call_once(|| {
             // SAFETY: `sysconf` only queries a system constant.
             let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
             PAGE_BYTES.store(usize::try_from(page_bytes).unwrap_or(4096), Ordering::Relaxed);

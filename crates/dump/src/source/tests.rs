@@ -5,7 +5,7 @@ use std::io::Write;
 use super::*;
 use crate::testing::TemporaryFile;
 
-const MAPPED: AccessOptions = AccessOptions {
+const MMAP_ACCESS: AccessOptions = AccessOptions {
     use_mmap: true,
     use_direct_io: false,
     ignore_locks: false,
@@ -38,7 +38,7 @@ fn mapped_and_buffered_windows_return_the_same_bytes() {
             (3_000_000, 1),
             (u64::MAX, u64::MAX),
         ] {
-            let window = source.window(at, len).expect("a window");
+            let window = source.read_window(at, len).expect("a window");
             let start = (at as usize).min(bytes.len());
             let least = (len as usize).min(bytes.len() - start);
             assert!(window.len() >= least, "map {map}: {at}, {len}");
@@ -53,7 +53,7 @@ fn reading_a_file_that_has_shrunk_is_an_error() {
     let access = AccessOptions::default();
     let mut source = Source::open(&file.0, SymlinkPolicy::Refuse, access).expect("opened");
     File::options().write(true).open(&file.0).and_then(|f| f.set_len(100)).expect("truncated");
-    let error = source.window(0, 256).expect_err("shrunk");
+    let error = source.read_window(0, 256).expect_err("shrunk");
     assert!(matches!(error, Failure::FileShrank { old_len: 5000, new_len: 100, .. }), "{error}");
 }
 
@@ -61,15 +61,17 @@ fn reading_a_file_that_has_shrunk_is_an_error() {
 #[test]
 fn truncating_a_mapped_file_is_an_error_instead_of_sigbus() {
     let file = TemporaryFile::create("cut", &vec![7; 1 << 20]);
-    let mut source = Source::open(&file.0, SymlinkPolicy::Refuse, MAPPED).expect("opened");
+    let mut source = Source::open(&file.0, SymlinkPolicy::Refuse, MMAP_ACCESS).expect("opened");
     assert!(source.check_not_truncated().is_ok());
-    let other = Source::open(&file.0, SymlinkPolicy::Refuse, MAPPED).expect("opened");
+    let other = Source::open(&file.0, SymlinkPolicy::Refuse, MMAP_ACCESS).expect("opened");
     File::options().write(true).open(&file.0).and_then(|f| f.set_len(5000)).expect("truncated");
-    let window = source.window(4000, 1 << 20).expect("nothing was touched yet");
+    let window = source.read_window(4000, 1 << 20).expect("nothing was touched yet");
     assert_eq!((window[0], window[900_000]), (7, 0), "the truncated part reads as zeros");
-    for error in
-        [source.window(0, 1).map(|_| ()), source.check_not_truncated(), other.check_not_truncated()]
-    {
+    for error in [
+        source.read_window(0, 1).map(|_| ()),
+        source.check_not_truncated(),
+        other.check_not_truncated(),
+    ] {
         let error = error.expect_err("shrunk");
         assert!(
             matches!(error, Failure::FileShrank { old_len: 1_048_576, new_len: 5000, .. }),
@@ -83,11 +85,11 @@ fn a_read_of_a_truncated_file_is_retried_a_limited_number_of_times() {
     let file = TemporaryFile::create("again", &vec![7; 1 << 20]);
     let truncate = |len| File::options().write(true).open(&file.0).and_then(|f| f.set_len(len));
     let read = |source: &mut Source| {
-        let len = source.window(0, u64::MAX)?.len();
+        let len = source.read_window(0, u64::MAX)?.len();
         source.check_not_truncated()?;
         Ok(len as u64)
     };
-    for access in [AccessOptions::default(), MAPPED] {
+    for access in [AccessOptions::default(), MMAP_ACCESS] {
         File::create(&file.0).and_then(|mut f| f.write_all(&[7; 9000])).expect("written");
         let mut source = Source::open(&file.0, SymlinkPolicy::Refuse, access).expect("opened");
         let mut attempts = 0;
@@ -109,17 +111,17 @@ fn a_read_of_a_truncated_file_is_retried_a_limited_number_of_times() {
         let mut attempts = 0;
         let done: Result<(), _> = source.retry_if_truncated(|source| {
             attempts += 1;
-            source.refresh()?;
+            source.refresh_len_and_discard_buffer()?;
             Err(Failure::unusable_path(&file.0, "never again"))
         });
         assert!(done.is_err() && attempts == 1, "only truncation causes a retry");
     }
     // Once a mapping has returned zeros for truncated pages, a retry does not clear the error.
     File::create(&file.0).and_then(|mut f| f.write_all(&vec![7; 1 << 20])).expect("written");
-    let mut source = Source::open(&file.0, SymlinkPolicy::Refuse, MAPPED).expect("opened");
+    let mut source = Source::open(&file.0, SymlinkPolicy::Refuse, MMAP_ACCESS).expect("opened");
     let done = source.retry_if_truncated(|source| {
         truncate(5000).expect("truncated");
-        let _ = source.window(4000, 1 << 20).map(|window| window[900_000]);
+        let _ = source.read_window(4000, 1 << 20).map(|window| window[900_000]);
         source.check_not_truncated()
     });
     assert!(matches!(done, Err(Failure::FileShrank { old_len: 1_048_576, .. })), "{done:?}");
@@ -131,7 +133,7 @@ fn symlinks_are_followed_only_if_the_policy_allows_it() {
     let link = TemporaryFile::create("link", b"");
     std::fs::remove_file(&link.0).expect("removed");
     std::os::unix::fs::symlink(&file.0, &link.0).expect("linked");
-    let access = MAPPED;
+    let access = MMAP_ACCESS;
     assert!(Source::open(&link.0, SymlinkPolicy::Follow, access).is_ok());
     assert!(Source::open(&link.0, SymlinkPolicy::Refuse, access).is_err());
 }
@@ -139,7 +141,7 @@ fn symlinks_are_followed_only_if_the_policy_allows_it() {
 #[test]
 fn devices_and_directories_are_refused() {
     for path in ["/dev/null", "/"] {
-        let open = Source::open(Path::new(path), SymlinkPolicy::Follow, MAPPED);
+        let open = Source::open(Path::new(path), SymlinkPolicy::Follow, MMAP_ACCESS);
         assert!(matches!(open, Err(Failure::UnusablePath { .. })), "{path}");
     }
 }
@@ -149,10 +151,10 @@ fn seeking_for_data_skips_a_hole_at_the_end_of_a_sparse_file() {
     let file = TemporaryFile::create("hole", &[1; 4096]);
     let len = 1 << 40;
     File::options().write(true).open(&file.0).and_then(|f| f.set_len(len)).expect("sparse");
-    let source = Source::open(&file.0, SymlinkPolicy::Refuse, MAPPED).expect("opened");
-    assert_eq!(source.position_after_hole(0), 0);
+    let source = Source::open(&file.0, SymlinkPolicy::Refuse, MMAP_ACCESS).expect("opened");
+    assert_eq!(source.position_after_file_hole(0), 0);
     // A file system without SEEK_DATA reports data everywhere, which is correct but slower.
-    let next = source.position_after_hole(1 << 20);
+    let next = source.position_after_file_hole(1 << 20);
     assert!(next == len || next == 1 << 20, "{next}");
 }
 

@@ -20,7 +20,7 @@ const SEQUENTIAL_BYTES_BEFORE_READ_AHEAD: u64 = 4 << 20;
 /// readable.
 const BLOCK_BYTES: u64 = 4096;
 /// The byte that replaces unreadable data. Repeated, it never forms a valid batch length.
-const UNREADABLE_FILL: u8 = 0xFF;
+const UNREADABLE_FILL_BYTE: u8 = 0xFF;
 /// The maximum number of unreadable blocks that are recorded (256 MiB). Further ones are skipped
 /// without being listed.
 const UNREADABLE_BLOCKS_MAX: usize = 65_536;
@@ -41,7 +41,7 @@ pub(super) struct WholeFileReader {
     /// The number of bytes read in order since the last seek.
     bytes_since_last_seek: u64,
     /// Numbers of blocks that could not be read.
-    unreadable_blocks: BTreeSet<u64>,
+    unreadable_block_numbers: BTreeSet<u64>,
 }
 
 impl WholeFileReader {
@@ -55,7 +55,7 @@ impl WholeFileReader {
             bytes_read: 0,
             read_ahead,
             bytes_since_last_seek: SEQUENTIAL_BYTES_BEFORE_READ_AHEAD,
-            unreadable_blocks,
+            unreadable_block_numbers: unreadable_blocks,
         }
     }
 
@@ -72,7 +72,7 @@ impl WholeFileReader {
     /// Returns the byte ranges that could not be read, with adjacent blocks merged.
     pub(super) fn unreadable_ranges(&self) -> Vec<Range<u64>> {
         let mut ranges: Vec<Range<u64>> = Vec::new();
-        for block in &self.unreadable_blocks {
+        for block in &self.unreadable_block_numbers {
             let (start, end) = (block * BLOCK_BYTES, (block + 1) * BLOCK_BYTES);
             match ranges.last_mut() {
                 Some(last) if last.end == start => last.end = end,
@@ -84,7 +84,7 @@ impl WholeFileReader {
 
     /// Returns the bytes from `at` up to at least `end`. If they are not buffered, reads up to
     /// `ahead`.
-    pub(super) fn window(
+    pub(super) fn read_window(
         &mut self,
         input: &FileRef<'_>,
         at: u64,
@@ -167,7 +167,7 @@ impl WholeFileReader {
     }
 
     /// Reads one block of a range whose read failed. If this block is unreadable, records it and
-    /// fills it with `UNREADABLE_FILL`.
+    /// fills it with `UNREADABLE_FILL_BYTE`.
     fn read_block_or_mark_unreadable(&mut self, file: &File, position: u64, want: usize) -> usize {
         let to_next = (BLOCK_BYTES - position % BLOCK_BYTES) as usize;
         let len = to_next.min(want - self.filled_bytes);
@@ -175,9 +175,9 @@ impl WholeFileReader {
         match file.read_at(into, position) {
             Ok(n) if n > 0 => n,
             _ => {
-                into.fill(UNREADABLE_FILL);
-                if self.unreadable_blocks.len() < UNREADABLE_BLOCKS_MAX {
-                    self.unreadable_blocks.insert(position / BLOCK_BYTES);
+                into.fill(UNREADABLE_FILL_BYTE);
+                if self.unreadable_block_numbers.len() < UNREADABLE_BLOCKS_MAX {
+                    self.unreadable_block_numbers.insert(position / BLOCK_BYTES);
                 }
                 len
             }
@@ -205,15 +205,15 @@ mod tests {
         let file = File::open(path).expect("our own memory");
         let input = FileRef { file: &file, path, len: 3 * BLOCK_BYTES - 100 };
         let mut whole = WholeFileReader::new(input.len);
-        let window = whole.window(&input, 10, 5000, input.len).expect("stepped over");
+        let window = whole.read_window(&input, 10, 5000, input.len).expect("stepped over");
         assert!(
             window.len() as u64 == input.len - 10
-                && window.iter().all(|byte| *byte == UNREADABLE_FILL)
+                && window.iter().all(|byte| *byte == UNREADABLE_FILL_BYTE)
         );
         assert_eq!(whole.unreadable_ranges(), [Range { start: 0, end: 3 * BLOCK_BYTES }]);
         // Reading the same blocks again adds no range.
         whole.reset(input.len);
-        whole.window(&input, 0, 100, 100).expect("stepped over");
+        whole.read_window(&input, 0, 100, 100).expect("stepped over");
         assert_eq!(whole.unreadable_ranges().len(), 1);
     }
 
@@ -231,7 +231,8 @@ mod tests {
         for (from, want) in runs.clone().chain(jumps).chain(runs) {
             let end = (from + want).min(len);
             let ahead = (from + want.max(1 << 20)).min(len);
-            let window = whole.window(&input, from as u64, end as u64, ahead as u64).expect("read");
+            let window =
+                whole.read_window(&input, from as u64, end as u64, ahead as u64).expect("read");
             assert!(window.len() >= end - from && window == &bytes[from..from + window.len()]);
             at += window.len();
         }

@@ -82,7 +82,7 @@ fn an_empty_offset_range_causes_a_warning() {
 }
 
 #[test]
-fn an_id_may_be_a_uuid_in_either_byte_order() {
+fn a_message_id_argument_may_be_a_uuid_in_either_byte_order() {
     const ID: u128 = 0x0192_3e4f_89ab_7cde_8f01_2345_6789_abcd;
     let mut builder = BatchBuilder::new();
     for id in [ID, 7, ID.swap_bytes()] {
@@ -159,7 +159,7 @@ fn a_mistyped_flag_or_command_gets_a_suggestion() {
 fn json_escapes_every_control_character() {
     let text = "a\u{9b}2J\u{7f}\u{85}\u{1b}é\u{a0}";
     let mut segment = Segment::new(0, 0, &[]);
-    segment.push(0, &[text.into()]);
+    segment.push_batch(0, &[text.into()]);
     let scratch = ScratchDir::new();
     let log = segment.write(&scratch, "p\u{9d}");
     let run = |args: &[&str]| {

@@ -47,14 +47,14 @@ fn an_intact_bucket_and_its_data_directory_are_listed_and_verified() {
 
 #[test]
 fn each_kind_of_damage_is_reported_with_its_object_key() {
-    type Damage = fn(&Path);
-    let flip: Damage = |path| {
+    type InjectDamage = fn(&Path);
+    let flip: InjectDamage = |path| {
         let mut bytes = fs::read(path).unwrap();
         *bytes.last_mut().unwrap() ^= 1;
         fs::write(path, bytes).unwrap();
     };
-    let remove: Damage = |path| fs::remove_file(path).unwrap();
-    let shorten: Damage = |path| fs::write(path, "abc").unwrap();
+    let remove: InjectDamage = |path| fs::remove_file(path).unwrap();
+    let shorten: InjectDamage = |path| fs::write(path, "abc").unwrap();
     for (object, damage, needs_download, detail) in [
         ("log", flip, true, "has 1 unreadable messages, from offset 7"),
         ("log", remove, false, "is missing"),

@@ -13,10 +13,10 @@ use crate::support::{ScratchDir, Segment, batch, dump, iggy_fixture_log, verify_
 
 /// Verifies bytes as a segment that begins with offset 0.
 fn verify_bytes(bytes: &[u8]) -> Value {
-    verify_bytes_at_offset(0, bytes)
+    verify_bytes_with_first_offset(0, bytes)
 }
 
-fn verify_bytes_at_offset(first_offset: u64, bytes: &[u8]) -> Value {
+fn verify_bytes_with_first_offset(first_offset: u64, bytes: &[u8]) -> Value {
     let scratch = ScratchDir::new();
     let path = scratch.write_file(&segment_file_name(first_offset), bytes);
     let json = dump(["verify", "--json", path.to_str().expect("UTF-8")]);
@@ -265,9 +265,9 @@ fn duplicate_foreign_missing_and_swapped_batches_are_damage() {
 #[test]
 fn a_file_name_that_contradicts_the_first_offset_is_corruption() {
     let segment = Segment::new(0, 100, &[2, 2]);
-    assert_verdict(&verify_bytes_at_offset(100, &segment.bytes), "clean", 2, None);
+    assert_verdict(&verify_bytes_with_first_offset(100, &segment.bytes), "clean", 2, None);
     for wrong in [0, 99, 101, 5000] {
-        let report = verify_bytes_at_offset(wrong, &segment.bytes);
+        let report = verify_bytes_with_first_offset(wrong, &segment.bytes);
         assert_verdict(&report, "corrupt", 2, Some(0));
         let fault = json!({
             "position": 0, "offset": wrong, "field": "base_offset", "expected": wrong, "found": 100,
@@ -284,8 +284,8 @@ fn a_file_name_that_contradicts_the_first_offset_is_corruption() {
 fn batches_inside_a_damaged_payload_are_not_counted() {
     let mut segment = Segment::new(0, 0, &[1]);
     let inner = batch(0, 50, 1_700_000_000_000_500, &[vec![1; 100], vec![2; 100]]);
-    segment.push(0, &[[&[7; 30][..], &inner, &inner].concat()]);
-    segment.push(0, &[vec![3; 60]]);
+    segment.push_batch(0, &[[&[7; 30][..], &inner, &inner].concat()]);
+    segment.push_batch(0, &[vec![3; 60]]);
     let bytes = with_bit_flipped(&segment.bytes, segment.batch_ranges[1].start + 256 + 48 + 10);
     let report = verify_bytes(&bytes);
     assert_verdict(&report, "corrupt", 2, Some(segment.batch_ranges[1].start));
@@ -296,13 +296,13 @@ fn batches_inside_a_damaged_payload_are_not_counted() {
 /// the message. Whichever part of the outer batch is damaged, reading must resume at a real batch
 /// of the log.
 #[test]
-fn embedded_batches_are_never_mistaken_for_log_batches() {
+fn batches_embedded_in_payloads_are_never_mistaken_for_log_batches() {
     let time = 1_700_000_000_000_500;
     let mut segment = Segment::new(0, 0, &[2]);
     let embedded: Vec<Vec<u8>> = (2..6).map(|o| batch(0, o, time + o, &[vec![9; 120]])).collect();
-    segment.push(0, &embedded);
+    segment.push_batch(0, &embedded);
     for _ in 0..3 {
-        segment.push(0, &[vec![3; 60], vec![4; 61]]);
+        segment.push_batch(0, &[vec![3; 60], vec![4; 61]]);
     }
     let [first, outer, rest @ ..] = &segment.batch_ranges[..] else { panic!("five batches") };
     let frames = outer.start + 256;
@@ -358,7 +358,7 @@ fn a_torn_message_that_embeds_a_whole_batch_is_still_a_torn_tail() {
             inner.clone(),
             [&inner[..], &[6; 700]].concat(),
         ];
-        segment.push(0, &messages);
+        segment.push_batch(0, &messages);
         let last = segment.batch_ranges[1].clone();
         let torn_at = |bytes: &[u8], what: &str| {
             let path = scratch.write_file(&segment_file_name(0), bytes);
@@ -448,22 +448,22 @@ fn batches_shifted_by_inserted_or_missing_bytes_are_still_read() {
 fn offsets_near_integer_limits_are_verified_correctly() {
     for first in [(1 << 32) - 3, (1 << 63) - 3, u64::MAX - 5] {
         let segment = Segment::new(0, first, &[2, 3]);
-        let report = verify_bytes_at_offset(first, &segment.bytes);
+        let report = verify_bytes_with_first_offset(first, &segment.bytes);
         assert_verdict(&report, "clean", 2, None);
         assert_eq!(report["last_offset"], first + 4);
-        let report = verify_bytes_at_offset(first, &with_bit_flipped(&segment.bytes, 300));
+        let report = verify_bytes_with_first_offset(first, &with_bit_flipped(&segment.bytes, 300));
         assert_verdict(&report, "corrupt", 1, Some(0));
     }
     // The last message's offset would overflow u64, so the batch is invalid.
     let past = batch(0, u64::MAX - 1, 5, &[vec![1], vec![2], vec![3]]);
-    assert_eq!(verify_bytes_at_offset(u64::MAX - 1, &past)["batches"], 0);
+    assert_eq!(verify_bytes_with_first_offset(u64::MAX - 1, &past)["batches"], 0);
 }
 
 #[test]
 fn without_a_manifest_a_timestamp_regression_is_reported_but_is_not_damage() {
     let mut segment = Segment::new(0, 0, &[2]);
     segment.last_timestamp -= 1000;
-    segment.push(0, &[vec![1; 50]]);
+    segment.push_batch(0, &[vec![1; 50]]);
     let report = verify_bytes(&segment.bytes);
     assert_verdict(&report, "clean", 2, None);
     let finding = &report["findings"][0];

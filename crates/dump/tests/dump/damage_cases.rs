@@ -276,7 +276,7 @@ fn all_cases() -> DamageCases {
 }
 
 /// Runs `verify --json` and returns its document, with the temporary path replaced by ".".
-fn verify_report(scratch: &ScratchDir) -> Value {
+fn run_verify_json(scratch: &ScratchDir) -> Value {
     let path = scratch.path().to_str().expect("UTF-8");
     let output = dump(["verify", "--json", path]);
     let document = output.json();
@@ -297,7 +297,7 @@ fn verify_output_for_every_kind_of_damage_matches_the_snapshot() {
     for (name, make) in all_cases().0 {
         let scratch = ScratchDir::new();
         make(&scratch);
-        let document = verify_report(&scratch);
+        let document = run_verify_json(&scratch);
         writeln!(text, "{name}").expect("a String grows");
         for list in ["files", "partitions"] {
             for item in document[list].as_array().expect("a list") {
@@ -319,7 +319,7 @@ fn verify_output_for_every_kind_of_damage_matches_the_snapshot() {
 }
 
 /// Returns the total number of valid batches in a `verify` document.
-fn readable_batches(document: &Value) -> u64 {
+fn readable_batch_count(document: &Value) -> u64 {
     let files = document["files"].as_array().expect("a list").iter();
     files.map(|file| file["batches"].as_u64().expect("a number")).sum()
 }
@@ -333,9 +333,9 @@ fn repairs_keep_readable_batches_and_leave_no_fault_except_offset_gaps() {
         let scratch = ScratchDir::new();
         make(&scratch);
         let path = scratch.path().to_str().expect("UTF-8");
-        let before = verify_report(&scratch);
+        let before = run_verify_json(&scratch);
         let plan = dump(["repair", "--json", path]);
-        assert_eq!(before, verify_report(&scratch), "{name}: a plan changed something");
+        assert_eq!(before, run_verify_json(&scratch), "{name}: a plan changed something");
         let plan = plan.json();
         assert_matches_schema(&plan, "repair");
         let done = dump(["repair", "--apply", "--json", path]);
@@ -347,13 +347,13 @@ fn repairs_keep_readable_batches_and_leave_no_fault_except_offset_gaps() {
         repaired += u32::from(actions > 0);
         let again = dump(["repair", path]).expect_exit(0);
         assert!(again.out.contains("nothing to repair"), "{name}: {again:?}");
-        let after = verify_report(&scratch);
+        let after = run_verify_json(&scratch);
         // The number of readable batches may change where batches are duplicated, or where whole
         // files overlap or are swapped.
         let twice =
             ["duplicate/", "swapped/", "overlap/"].iter().any(|kind| name.starts_with(kind));
         assert!(
-            twice || readable_batches(&after) == readable_batches(&before),
+            twice || readable_batch_count(&after) == readable_batch_count(&before),
             "{name}: {before}\n{after}"
         );
         for file in after["files"].as_array().expect("a list") {

@@ -109,7 +109,7 @@ fn mismatched_or_missing_paths_are_an_error() {
     diff(&a, &scratch.path().join("missing.log")).expect_exit(2);
 }
 
-fn diff_shared_offsets(flags: &[&str], a: &Path, b: &Path) -> RunOutput {
+fn run_diff_with_shared_flag(flags: &[&str], a: &Path, b: &Path) -> RunOutput {
     let words = ["diff", "--shared"].iter().chain(flags).map(Path::new);
     dump(words.chain([a, b]))
 }
@@ -132,7 +132,7 @@ fn recreated_or_purged_partitions_are_not_compared_with_their_older_backup() {
         client.append_messages(id, [Message::new(b"new")], Ack::Durable).wait().unwrap();
     }
     let document =
-        diff_shared_offsets(&["--json"], data.path(), backup.path()).expect_exit(0).json();
+        run_diff_with_shared_flag(&["--json"], data.path(), backup.path()).expect_exit(0).json();
     assert_matches_schema(&document, "diff");
     let partitions = document["partitions"].as_array().unwrap();
     let (topics, purged) = ("different_topics", "purged");
@@ -143,14 +143,14 @@ fn recreated_or_purged_partitions_are_not_compared_with_their_older_backup() {
     let text = "different topics with the same id, shop/refunds in A and shop/orders in B";
     for level in ["", "streams/0/topics/0/partitions/1"] {
         let (a, b) = (data.path().join(level), backup.path().join(level));
-        assert!(diff_shared_offsets(&[], &a, &b).expect_exit(0).out.contains(text));
+        assert!(run_diff_with_shared_flag(&[], &a, &b).expect_exit(0).out.contains(text));
         assert!(dump([Path::new("diff"), &a, &b]).expect_exit(1).out.contains(text));
     }
 
     // Another broker's data and a misplaced partition directory are real differences.
     let (other, _engine) = populated_engine(false);
     assert!(
-        diff_shared_offsets(&[], other.path(), backup.path())
+        run_diff_with_shared_flag(&[], other.path(), backup.path())
             .expect_exit(1)
             .out
             .contains("differ in 8 of 8")
@@ -161,7 +161,7 @@ fn recreated_or_purged_partitions_are_not_compared_with_their_older_backup() {
         fs::copy(partition(1).join(name), partition(0).join(name)).unwrap();
     }
     assert!(
-        diff_shared_offsets(&[], data.path(), backup.path())
+        run_diff_with_shared_flag(&[], data.path(), backup.path())
             .expect_exit(1)
             .out
             .contains("0 to 0 differ")
@@ -268,17 +268,17 @@ fn the_shared_flag_compares_only_the_offsets_that_both_files_contain() {
     let a = scratch.write_file("a.log", &whole.bytes[..whole.batch_ranges[2].start]);
     let b = scratch.write_file("b.log", &whole.bytes[whole.batch_ranges[1].start..]);
     assert!(
-        diff_shared_offsets(&[], &a, &b)
+        run_diff_with_shared_flag(&[], &a, &b)
             .expect_exit(0)
             .out
             .contains("all 3 compared messages match")
     );
     assert_eq!(
-        diff_shared_offsets(&["--json"], &a, &a).expect_exit(0).json()["shared_equal"],
+        run_diff_with_shared_flag(&["--json"], &a, &a).expect_exit(0).json()["shared_equal"],
         true
     );
     let other = scratch.write_file("c.log", &Segment::new(0, 2, &[2]).bytes);
-    let out = diff_shared_offsets(&["--color", "always"], &a, &other).expect_exit(1).out;
+    let out = run_diff_with_shared_flag(&["--color", "always"], &a, &other).expect_exit(1).out;
     assert!(out.contains("\x1b[1;31mlogs differ in 1 of 1"), "{out}");
 }
 
@@ -293,13 +293,13 @@ fn a_blank_partition_without_a_manifest_is_tolerated_only_while_an_engine_runs()
     fs::create_dir(&partition).unwrap();
     fs::write(partition.join(segment_file_name(0)), "").unwrap();
     assert!(
-        diff_shared_offsets(&[], data.path(), backup.path())
+        run_diff_with_shared_flag(&[], data.path(), backup.path())
             .expect_exit(1)
             .out
             .contains("differ in 1 of 8")
     );
     let lock = fs::File::open(data.path().join("LOCK")).unwrap();
     lock.lock().unwrap();
-    diff_shared_offsets(&[], data.path(), backup.path()).expect_exit(0);
+    run_diff_with_shared_flag(&[], data.path(), backup.path()).expect_exit(0);
     dump([Path::new("index"), Path::new("check"), data.path()]).expect_exit(0);
 }

@@ -230,8 +230,8 @@ fn a_mark_inside_a_batch_or_a_timestamp_regression_above_it_is_corruption() {
     let scratch = ScratchDir::new();
     let mut segment = Segment::new(0, 0, &[2, 2]);
     segment.last_timestamp -= 1000;
-    segment.push(0, &[vec![1; 50]]);
-    segment.push(0, &[vec![1; 50]]);
+    segment.push_batch(0, &[vec![1; 50]]);
+    segment.push_batch(0, &[vec![1; 50]]);
     let path = segment.write(&scratch, "p");
     let second = segment.batch_ranges[1].clone();
     for (mark, verdict, fault) in [

@@ -23,7 +23,7 @@ fn write_topic(scratch: &ScratchDir) -> PathBuf {
     scratch.path().join("topic")
 }
 
-fn export(flags: &[&str], path: &Path) -> Vec<u8> {
+fn extract_raw_bytes(flags: &[&str], path: &Path) -> Vec<u8> {
     let output = dump_command().arg("extract").args(flags).arg(path).output().unwrap();
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     output.stdout
@@ -36,10 +36,10 @@ fn shown_payloads(flags: &[&str], path: &Path, code: i32) -> String {
 }
 
 #[test]
-fn an_export_of_several_partitions_reads_like_its_source() {
+fn reading_an_export_of_several_partitions_gives_the_same_messages_as_its_source() {
     let scratch = ScratchDir::new();
     let topic = write_topic(&scratch);
-    let bytes = export(&[], &topic);
+    let bytes = extract_raw_bytes(&[], &topic);
     // An export is the plain concatenation of the batches, as in earlier releases.
     let log = |id| fs::read(topic.join(format!("partitions/{id}/{:020}.log", 0))).unwrap();
     assert!(bytes == [log(0), log(1), log(2)].concat());
@@ -47,7 +47,7 @@ fn an_export_of_several_partitions_reads_like_its_source() {
     for flags in [&[][..], &["--offset", "1..2"], &["--reverse"], &["--tail", "5"]] {
         assert_eq!(shown_payloads(flags, &file, 0), shown_payloads(flags, &topic, 0), "{flags:?}");
     }
-    assert!(export(&[], &file) == bytes);
+    assert!(extract_raw_bytes(&[], &file) == bytes);
     let stats = |path| dump(with_path(&["stats", "--json"], path)).expect_exit(0).json();
     assert_eq!(stats(&file), stats(&topic));
     for input in [bytes.clone(), gzip(&bytes)] {
@@ -61,11 +61,13 @@ fn an_export_of_several_partitions_reads_like_its_source() {
 fn an_export_with_gaps_or_repeats_is_read_whole() {
     let scratch = ScratchDir::new();
     let topic = write_topic(&scratch);
-    let file = scratch.write_file("export", &export(&["--grep", "0-2|1-0|2-3"], &topic));
+    let file = scratch.write_file("export", &extract_raw_bytes(&["--grep", "0-2|1-0|2-3"], &topic));
     assert_eq!(shown_payloads(&[], &file, 0), "0-2 0-3 1-0 1-1 2-2 2-3");
     assert!(dump(with_path(&["hex", "--offset", "0"], &file)).expect_exit(0).out.contains("1-0"));
-    let twice =
-        scratch.write_file("twice", &export(&["--offset", "2", file.to_str().unwrap()], &topic));
+    let twice = scratch.write_file(
+        "twice",
+        &extract_raw_bytes(&["--offset", "2", file.to_str().unwrap()], &topic),
+    );
     assert_eq!(shown_payloads(&["--offset", "3"], &twice, 0), "0-3 2-3 0-3 1-3 2-3");
 }
 
@@ -74,7 +76,7 @@ fn an_export_with_the_name_of_a_segment_gets_a_marker_file() {
     let scratch = ScratchDir::new();
     let (topic, dir) = (write_topic(&scratch), scratch.path().join("out"));
     fs::create_dir(&dir).unwrap();
-    export(&["-o", dir.to_str().unwrap()], &topic);
+    extract_raw_bytes(&["-o", dir.to_str().unwrap()], &topic);
     let file = dir.join(format!("{:020}.log", 0));
     for path in [&dir, &file] {
         assert_eq!(shown_payloads(&[], path, 0), shown_payloads(&[], &topic, 0));
@@ -93,7 +95,7 @@ fn an_export_with_the_name_of_a_segment_gets_a_marker_file() {
 #[test]
 fn damage_in_an_export_is_reported_and_skipped() {
     let scratch = ScratchDir::new();
-    let mut bytes = export(&[], &write_topic(&scratch));
+    let mut bytes = extract_raw_bytes(&[], &write_topic(&scratch));
     let batch_len = bytes.len() / 6;
     let truncated = scratch.write_file("cut", &bytes[..bytes.len() - 1]);
     assert_eq!(shown_payloads(&["--offset", "2"], &truncated, 1), "0-2 1-2");
@@ -112,7 +114,7 @@ fn damage_in_an_export_is_reported_and_skipped() {
 #[test]
 fn diff_index_and_show_warn_about_operations_that_do_not_apply_to_an_export() {
     let scratch = ScratchDir::new();
-    let bytes = export(&[], &write_topic(&scratch));
+    let bytes = extract_raw_bytes(&[], &write_topic(&scratch));
     let (all, part) = (
         scratch.write_file("all", &bytes),
         scratch.write_file("part", &bytes[..bytes.len() / 3 * 2]),

@@ -74,8 +74,8 @@ fn ndjson_output_equals_the_output_of_show() {
 fn payloads_are_piped_through_a_command() {
     let scratch = ScratchDir::new();
     let mut segment = Segment::new(0, 0, &[]);
-    segment.push(0, &[b"one".to_vec(), b"two".to_vec(), Vec::new()]);
-    segment.push(0, &[b"three\nlines\n".to_vec()]);
+    segment.push_batch(0, &[b"one".to_vec(), b"two".to_vec(), Vec::new()]);
+    segment.push_batch(0, &[b"three\nlines\n".to_vec()]);
     let path = segment.write(&scratch, "p");
     let pipe =
         |command: &str, more: &[&str]| extract(&[&["--pipe", command], more].concat(), &path);
@@ -100,7 +100,7 @@ fn piping_to_a_command_uses_bounded_memory() {
     let scratch = ScratchDir::new();
     let mut segment = Segment::new(0, 0, &[]);
     while segment.bytes.len() < 64 << 20 {
-        segment.push(0, &vec![vec![b'x'; 60_000]; 8]);
+        segment.push_batch(0, &vec![vec![b'x'; 60_000]; 8]);
     }
     let path = segment.write(&scratch, "p");
     let script = "ulimit -d 24576 && exec \"$@\"";

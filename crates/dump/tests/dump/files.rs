@@ -29,7 +29,7 @@ const READ_ONLY_COMMANDS: [&[&str]; 13] = [
 ];
 
 /// Returns the path from a file's report.
-fn path_of(file: &Value) -> &Path {
+fn path_in_file_report(file: &Value) -> &Path {
     Path::new(file["path"].as_str().expect("a path"))
 }
 
@@ -152,7 +152,7 @@ fn files_that_are_not_segments_are_reported_and_ignored() {
     }
     let files = verify(&partition, 0);
     assert_eq!(files.len(), 1);
-    assert!(path_of(&files[0]).ends_with("00000000000000000000.log"));
+    assert!(path_in_file_report(&files[0]).ends_with("00000000000000000000.log"));
 }
 
 /// A symbolic link in a partition directory is never followed. This test covers a link in place of
@@ -197,7 +197,9 @@ fn verify_accepts_every_level_of_a_data_directory() {
     let files = verify(&scratch.path().join("streams/0/topics/0"), 0);
     let partitions: Vec<&str> = files
         .iter()
-        .map(|file| path_of(file).parent().and_then(Path::file_name).expect("a directory"))
+        .map(|file| {
+            path_in_file_report(file).parent().and_then(Path::file_name).expect("a directory")
+        })
         .map(|name| name.to_str().expect("UTF-8"))
         .collect();
     assert_eq!(partitions, ["0", "1", "2", "10"]);

@@ -5,7 +5,7 @@ use crate::support::{ScratchDir, Segment, dump};
 /// Tries every subset of the `show` flags that affect presentation and not selection (Kafka PR
 /// 4396).
 #[test]
-fn every_combination_of_flags_prints_every_row() {
+fn show_prints_every_row_with_any_combination_of_formatting_flags() {
     let scratch = ScratchDir::new();
     let segment = Segment::new(0, 0, &[3, 1, 7, 2]);
     let path = segment.write(&scratch, "p");

@@ -84,7 +84,7 @@ impl FollowProcess {
     }
 
     /// Sends SIGINT, as Ctrl-C does, and returns the exit code and standard error.
-    pub(crate) fn interrupt(mut self) -> (Option<i32>, String) {
+    pub(crate) fn send_sigint_and_wait(mut self) -> (Option<i32>, String) {
         let pid = Pid::from_child(&self.child);
         kill_process(pid, Signal::INT).expect("a signal");
         let status = self.child.wait().expect("it ends");
@@ -169,7 +169,7 @@ fn new_messages_are_printed_across_segment_rolls() {
         follower.expect_offsets(10..12);
     }
     for follower in [all, from_four, tail] {
-        assert_eq!(follower.interrupt(), (Some(0), String::new()));
+        assert_eq!(follower.send_sigint_and_wait(), (Some(0), String::new()));
     }
     assert!(sealed.exists());
 }
@@ -185,7 +185,7 @@ fn offsets_that_retention_deletes_before_they_are_read_are_reported() {
         Segment::new(0, 6, &[2]).write(&scratch, ".");
     });
     follower.expect_offsets(6..8);
-    let (code, err) = follower.interrupt();
+    let (code, err) = follower.send_sigint_and_wait();
     assert!(code == Some(1) && err.contains("offsets 2 to 5 were deleted"), "{code:?} {err}");
 }
 
@@ -200,7 +200,7 @@ fn damage_in_a_sealed_segment_is_reported_even_without_a_batch_header() {
     Segment::new(0, 4, &[2]).write(&scratch, ".");
     let mut follower = FollowProcess::start(scratch.path(), &["--from", "start"]);
     follower.expect_offsets(2..6);
-    let (code, err) = follower.interrupt();
+    let (code, err) = follower.send_sigint_and_wait();
     assert_eq!(code, Some(1));
     assert!([0, end].iter().all(|at| err.contains(&format!("damage at {at}:"))), "{err}");
 }
@@ -219,7 +219,7 @@ fn follow_restarts_at_offset_zero_after_a_purge() {
     let mut active = ActiveSegment::create(&dir, 0);
     active.write_up_to(&new, new.bytes.len());
     follower.expect_offsets(0..3);
-    let (code, err) = follower.interrupt();
+    let (code, err) = follower.send_sigint_and_wait();
     assert!(code == Some(0) && err.contains("restarting at offset 0"), "{err}");
 }
 
@@ -234,7 +234,7 @@ fn persistent_damage_is_reported_and_skipped() {
     let mut follower = FollowProcess::start(&dir, &["--from", "start"]);
     follower.expect_offsets(0..2);
     follower.expect_offsets(4..6);
-    let (code, err) = follower.interrupt();
+    let (code, err) = follower.send_sigint_and_wait();
     assert!(code == Some(1) && err.contains("damage at"), "{code:?} {err}");
 }
 
@@ -298,7 +298,7 @@ fn following_a_topic_includes_newly_added_partitions() {
         write(id, base);
         follower.expect_offsets(base..base + 2);
     }
-    assert_eq!(follower.interrupt(), (Some(0), String::new()));
+    assert_eq!(follower.send_sigint_and_wait(), (Some(0), String::new()));
 }
 
 #[test]

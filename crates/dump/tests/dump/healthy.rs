@@ -18,7 +18,7 @@ const DATA_DIR: &str = "var/lib/corelog/production";
 const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
 const FIRST_PARTITION: PartitionId = PartitionId::new(0, 0, 0);
 
-const PROBLEM_WORDS: &str = "missing stale bad broken corrupt damage torn lost invalid differ incomplete \
+const WORDS_THAT_INDICATE_A_PROBLEM: &str = "missing stale bad broken corrupt damage torn lost invalid differ incomplete \
                       fail finding warning error ignor needs";
 
 /// The commands that work on any data directory.
@@ -48,7 +48,7 @@ fn run_dump_in(scratch: &ScratchDir, words: &str) -> RunOutput {
     RunOutput { code: output.status.code(), out, err }
 }
 
-/// Runs the commands on `dir`, and asserts that each succeeds, prints none of the `PROBLEM_WORDS`,
+/// Runs the commands on `dir`, and asserts that each succeeds, prints none of the `WORDS_THAT_INDICATE_A_PROBLEM`,
 /// and prints no table wider than 120 columns.
 fn assert_no_problem_reported(state: &str, scratch: &ScratchDir, commands: &[&str], dir: &str) {
     let mut faults = Vec::new();
@@ -57,7 +57,9 @@ fn assert_no_problem_reported(state: &str, scratch: &ScratchDir, commands: &[&st
         if command.starts_with("extract") {
             out.clear();
         }
-        let is_alarm = |word: &str| PROBLEM_WORDS.split(' ').any(|alarm| word.starts_with(alarm));
+        let is_alarm = |word: &str| {
+            WORDS_THAT_INDICATE_A_PROBLEM.split(' ').any(|alarm| word.starts_with(alarm))
+        };
         let alarm = out.lines().chain(err.lines()).find(|line| line.split(' ').any(is_alarm));
         // Batches and messages are printed one per line, however long that is.
         let is_table = !command.starts_with("show") && !command.ends_with("--messages");

@@ -52,7 +52,7 @@ fn a_message_is_found_by_offset_or_by_byte_position() {
 }
 
 #[test]
-fn the_damaged_field_is_marked() {
+fn the_hex_dump_of_a_damaged_batch_marks_the_invalid_field() {
     let scratch = ScratchDir::new();
     let good = Segment::new(3, 100, &[2, 2, 2]);
     let second = good.batch_ranges[1].clone();
@@ -125,7 +125,7 @@ fn the_requested_batch_is_shown_among_several_damaged_ones() {
 }
 
 #[test]
-fn a_missing_or_ambiguous_target_is_an_error() {
+fn a_missing_out_of_range_or_ambiguous_offset_or_position_argument_is_an_error() {
     let scratch = ScratchDir::new();
     let segment = Segment::new(0, 0, &[2, 2]);
     let path = segment.write(&scratch, "p");
@@ -171,7 +171,7 @@ fn index_entries_and_manifest_slots_are_annotated() {
 fn truncation_during_printing_does_not_change_the_output() {
     let scratch = ScratchDir::new();
     let mut segment = Segment::new(0, 0, &[]);
-    segment.push(0, &[vec![0xA7; 400_000], vec![0xB8; 400_000]]);
+    segment.push_batch(0, &[vec![0xA7; 400_000], vec![0xB8; 400_000]]);
     let path = segment.write(&scratch, "p");
     let args = ["--all", "--offset", "1"];
     let undisturbed = run_hex(&args, &path).expect_exit(0);

@@ -108,11 +108,11 @@ fn a_batch_after_a_huge_hole_is_found() {
 
 /// The file is truncated while the program is blocked on its output.
 #[test]
-fn truncation_during_a_read_is_an_error_if_mapped_and_damage_otherwise() {
+fn a_file_truncated_mid_read_is_an_error_with_mmap_and_reported_as_damage_without() {
     let scratch = ScratchDir::new();
     let mut segment = Segment::new(0, 0, &[]);
     while segment.bytes.len() < 8 << 20 {
-        segment.push(0, &vec![vec![b'x'; 100]; 10]);
+        segment.push_batch(0, &vec![vec![b'x'; 100]; 10]);
     }
     for flags in [&[][..], &["--no-mmap"], &["--direct"]] {
         let path = segment.write(&scratch, "p");
@@ -161,7 +161,7 @@ fn truncation_during_a_read_is_an_error_if_mapped_and_damage_otherwise() {
 }
 
 #[test]
-fn direct_reads_give_the_same_output() {
+fn output_is_the_same_with_and_without_o_direct() {
     let scratch = ScratchDir::new();
     let path = Segment::new(0, 0, &[2, 3, 4, 5]).write(&scratch, "p");
     for command in COMMANDS {

@@ -21,7 +21,7 @@ const RING_BYTES: u64 = 256 << 10;
 
 /// A hand-built journal file. Each group (one write) has one record and occupies 4 KiB.
 struct JournalBuilder {
-    head: JournalHead,
+    file_header: JournalHead,
     bytes: Vec<u8>,
     next_write_position: u64,
 }
@@ -39,28 +39,29 @@ impl JournalBuilder {
             is_closed,
         };
         JournalBuilder {
-            head,
+            file_header: head,
             bytes: vec![0; RING_START_POSITION + RING_BYTES as usize],
             next_write_position: 0,
         }
     }
 
     /// Appends a group (one journal write) with one record. The group's header stores
-    /// `self.head.synced` as the position up to which the journal was synced.
-    fn push(&mut self, incarnation: u64, batch: &[u8]) {
+    /// `self.file_header.synced` as the position up to which the journal was synced.
+    fn push_record_group(&mut self, incarnation: u64, batch: &[u8]) {
         let header = BatchHeader::parse(batch).unwrap();
-        let record = self.head.record_header(self.next_write_position + 28, incarnation, &header);
-        let group = self.head.group_header(
+        let record =
+            self.file_header.record_header(self.next_write_position + 28, incarnation, &header);
+        let group = self.file_header.group_header(
             self.next_write_position,
             76 + batch.len() as u32,
-            self.head.synced,
+            self.file_header.synced,
         );
         let bytes = [&group[..], &record, batch].concat();
         self.bytes[RING_START_POSITION + (self.next_write_position % RING_BYTES) as usize..]
             [..bytes.len()]
             .copy_from_slice(&bytes);
         self.next_write_position =
-            self.head.next_group(self.next_write_position + bytes.len() as u64);
+            self.file_header.next_group(self.next_write_position + bytes.len() as u64);
     }
 
     /// Flips a bit at byte `at` of the group with this number.
@@ -69,22 +70,27 @@ impl JournalBuilder {
     }
 
     fn file_bytes(&self) -> Vec<u8> {
-        [&self.head.encode()[..], &self.head.encode(), &self.bytes[RING_START_POSITION..]].concat()
+        [
+            &self.file_header.encode()[..],
+            &self.file_header.encode(),
+            &self.bytes[RING_START_POSITION..],
+        ]
+        .concat()
     }
 }
 
 /// A partition of five batches with two messages each. The segment holds the first two batches, and
 /// the durable mark covers only the first. The journal holds the last four, followed by one batch
 /// of a deleted partition.
-struct Fixture {
+struct JournaledPartitionFixture {
     scratch: ScratchDir,
-    complete_log: Segment,
+    segment_with_all_batches: Segment,
     journal: JournalBuilder,
 }
 
-impl Fixture {
+impl JournaledPartitionFixture {
     /// Creates the fixture with the first `synced` of the journal's five groups marked as synced.
-    fn new(synced: u64) -> Fixture {
+    fn new(synced: u64) -> JournaledPartitionFixture {
         let (scratch, log) = (ScratchDir::new(), Segment::new(0, 0, &[2; 5]));
         Segment::new(0, 0, &[2; 2]).write(&scratch, PARTITION_DIR);
         let marked = Segment::new(0, 0, &[2]);
@@ -94,17 +100,17 @@ impl Fixture {
         );
         let mut journal = JournalBuilder::new();
         for range in &log.batch_ranges[1..] {
-            journal.push(1, &log.bytes[range.clone()]);
+            journal.push_record_group(1, &log.bytes[range.clone()]);
         }
-        journal.push(99, &batch(3, 0, 5, &[b"deleted".to_vec()]));
-        journal.head.synced = synced * 4096;
+        journal.push_record_group(99, &batch(3, 0, 5, &[b"deleted".to_vec()]));
+        journal.file_header.synced = synced * 4096;
         let catalog = redb::Database::create(scratch.path().join("catalog.redb")).unwrap();
         let write = catalog.begin_write().unwrap();
         let meta = redb::TableDefinition::<&str, u64>::new("meta");
         write.open_table(meta).unwrap().insert("version", 4).unwrap();
         write.open_table(redb::TableDefinition::<u64, &[u8]>::new("partitions")).unwrap();
         write.commit().unwrap();
-        let data = Fixture { scratch, complete_log: log, journal };
+        let data = JournaledPartitionFixture { scratch, segment_with_all_batches: log, journal };
         data.write_journal();
         data
     }
@@ -151,7 +157,7 @@ fn batch_count_and_offset_range(summary: &Value) -> Value {
 
 #[test]
 fn journal_records_are_classified_by_comparison_with_the_segments() {
-    let data = Fixture::new(5);
+    let data = JournaledPartitionFixture::new(5);
     for path in ["", "journal", "journal/0.journal"] {
         let report = journal_report(&data.scratch.path().join(path), 0);
         assert_eq!((&report["verdict"], &report["state"]), (&json!("clean"), &json!("not_closed")));
@@ -174,9 +180,9 @@ fn journal_records_are_classified_by_comparison_with_the_segments() {
 
 #[test]
 fn stale_journal_records_whose_offsets_were_reused_are_not_part_of_the_log() {
-    let (data, mut old) = (Fixture::new(5), JournalBuilder::new());
+    let (data, mut old) = (JournaledPartitionFixture::new(5), JournalBuilder::new());
     for offset in 2..6 {
-        old.push(1, &batch(0, offset, offset, &[b"old".to_vec()]));
+        old.push_record_group(1, &batch(0, offset, offset, &[b"old".to_vec()]));
     }
     data.scratch.write_file("journal/1.journal", &old.file_bytes());
     assert_eq!(data.shown_offsets(&[], 0), Vec::from_iter(0..10));
@@ -189,7 +195,7 @@ fn stale_journal_records_whose_offsets_were_reused_are_not_part_of_the_log() {
 
 #[test]
 fn a_journal_copy_is_read_under_any_name_and_from_a_pipe() {
-    let data = Fixture::new(5);
+    let data = JournaledPartitionFixture::new(5);
     let copy = data.scratch.write_file("copy", &data.journal.file_bytes());
     assert_eq!(
         field_of_each(&journal_report(&copy, 0)["records"], "state"),
@@ -216,7 +222,7 @@ fn damage_is_torn_above_the_synced_position_and_corrupt_below() {
     // Flip a bit in a payload, the record header or the group header of the batch with offsets 6
     // and 7.
     for (at, what) in [(400, "record"), (40, "unidentified"), (3, "unidentified")] {
-        let mut torn = Fixture::new(2);
+        let mut torn = JournaledPartitionFixture::new(2);
         torn.journal.flip_bit_in_group(2, at);
         torn.write_journal();
         let report = torn.journal_report(1);
@@ -227,9 +233,9 @@ fn damage_is_torn_above_the_synced_position_and_corrupt_below() {
         assert_eq!(torn.shown_offsets(&[], 0), [0, 1, 2, 3, 4, 5]);
         torn.run_dump(&["verify"], "", 1);
 
-        let mut corrupt = Fixture::new(3);
+        let mut corrupt = JournaledPartitionFixture::new(3);
         corrupt.journal.flip_bit_in_group(2, at);
-        corrupt.journal.head.synced = 5 * 4096;
+        corrupt.journal.file_header.synced = 5 * 4096;
         corrupt.write_journal();
         let report = corrupt.journal_report(1);
         assert_eq!(report["verdict"], "corrupt");
@@ -243,7 +249,7 @@ fn damage_is_torn_above_the_synced_position_and_corrupt_below() {
 
 #[test]
 fn a_damaged_journal_record_loses_nothing_if_its_batch_is_in_a_segment() {
-    let mut data = Fixture::new(5);
+    let mut data = JournaledPartitionFixture::new(5);
     data.journal.flip_bit_in_group(0, 400);
     data.write_journal();
     let report = data.journal_report(1);
@@ -254,7 +260,7 @@ fn a_damaged_journal_record_loses_nothing_if_its_batch_is_in_a_segment() {
 
 #[test]
 fn a_journal_is_readable_with_one_header_slot_damaged_but_not_with_both() {
-    let data = Fixture::new(5);
+    let data = JournaledPartitionFixture::new(5);
     let mut file = data.journal.file_bytes();
     file[..4096].fill(7);
     let copy = journal_report(&data.scratch.write_file("copy", &file), 0);
@@ -274,11 +280,11 @@ fn a_locked_journal_tolerates_writes_in_flight_but_not_corruption() {
     // Simulate a read that races with the engine: group 2 looks damaged because it was read before
     // its write completed, while the last group, which was read later, states that group 2 was
     // synced.
-    let mut data = Fixture::new(2);
+    let mut data = JournaledPartitionFixture::new(2);
     data.journal.flip_bit_in_group(2, 3);
-    data.journal.head.synced = 5 * 4096;
-    data.journal.push(99, &batch(3, 1, 6, &[b"late".to_vec()]));
-    data.journal.head.synced = 2 * 4096;
+    data.journal.file_header.synced = 5 * 4096;
+    data.journal.push_record_group(99, &batch(3, 1, 6, &[b"late".to_vec()]));
+    data.journal.file_header.synced = 2 * 4096;
     let engine = File::open(data.write_journal()).unwrap();
     assert_eq!(data.journal_report(1)["verdict"], "corrupt");
     flock(&engine, FlockOperation::LockExclusive).unwrap();
@@ -291,7 +297,7 @@ fn a_locked_journal_tolerates_writes_in_flight_but_not_corruption() {
 
 #[test]
 fn ls_and_verify_report_batches_that_are_only_in_the_journal() {
-    let data = Fixture::new(5);
+    let data = JournaledPartitionFixture::new(5);
     for path in ["", "streams/0", PARTITION_DIR] {
         let listed = data.run_dump(&["ls", "--json"], path, 0).json();
         assert_matches_schema(&listed, "ls");
@@ -320,7 +326,7 @@ fn ls_and_verify_report_batches_that_are_only_in_the_journal() {
 
 #[test]
 fn show_extract_and_stats_include_the_backlog() {
-    let data = Fixture::new(3);
+    let data = JournaledPartitionFixture::new(3);
     assert_eq!(data.shown_offsets(&[], 0), Vec::from_iter(0..10));
     assert_eq!(data.shown_offsets(&["--reverse"], 0), Vec::from_iter((0..10).rev()));
     assert_eq!(data.shown_offsets(&["--offset", "3..7"], 0), [3, 4, 5, 6]);
@@ -339,13 +345,13 @@ fn show_extract_and_stats_include_the_backlog() {
     let elsewhere = ScratchDir::new();
     let copy = elsewhere.path().join("copy");
     data.run_dump(&["extract", "-o", copy.to_str().unwrap()], PARTITION_DIR, 0);
-    assert!(fs::read(copy).unwrap() == data.complete_log.bytes);
+    assert!(fs::read(copy).unwrap() == data.segment_with_all_batches.bytes);
     assert_eq!(data.run_dump(&["stats", "--json"], PARTITION_DIR, 0).json()["messages"], 10);
 }
 
 #[test]
 fn batches_torn_while_draining_to_a_segment_are_read_from_the_journal() {
-    let data = Fixture::new(5);
+    let data = JournaledPartitionFixture::new(5);
     let mut drained = Segment::new(0, 0, &[2; 4]);
     drained.bytes[drained.batch_ranges[2].start + 320] ^= 1;
     drained.write(&data.scratch, PARTITION_DIR);
@@ -355,7 +361,7 @@ fn batches_torn_while_draining_to_a_segment_are_read_from_the_journal() {
 
 #[test]
 fn follow_reports_damage_in_a_journal_and_continues_after_it() {
-    let mut data = Fixture::new(5);
+    let mut data = JournaledPartitionFixture::new(5);
     data.journal.flip_bit_in_group(2, 3);
     data.write_journal();
     let output =
@@ -369,7 +375,7 @@ fn follow_reports_damage_in_a_journal_and_continues_after_it() {
 
 #[test]
 fn follow_waits_for_a_journal_write_in_flight() {
-    let mut data = Fixture::new(2);
+    let mut data = JournaledPartitionFixture::new(2);
     let complete = data.journal.file_bytes();
     data.journal.flip_bit_in_group(2, 400);
     let engine = File::options().write(true).open(data.write_journal()).unwrap();
@@ -378,12 +384,12 @@ fn follow_waits_for_a_journal_write_in_flight() {
     follower.expect_offsets(5..6);
     engine.write_all_at(&complete, 0).unwrap();
     follower.expect_offsets(6..10);
-    assert_eq!(follower.interrupt(), (Some(0), String::new()));
+    assert_eq!(follower.send_sigint_and_wait(), (Some(0), String::new()));
 }
 
 #[test]
 fn commands_that_read_only_segments_report_the_omitted_backlog() {
-    let data = Fixture::new(5);
+    let data = JournaledPartitionFixture::new(5);
     let other = data.scratch.path().join(PARTITION_DIR);
     for args in [&["diff", other.to_str().unwrap()][..], &["hex", "--offset", "0"]] {
         let err = data.run_dump(args, PARTITION_DIR, 0).err;
@@ -393,7 +399,8 @@ fn commands_that_read_only_segments_report_the_omitted_backlog() {
 
 #[test]
 fn the_journal_is_ignored_when_the_argument_is_a_single_segment_file() {
-    let (data, log) = (Fixture::new(5), format!("{PARTITION_DIR}/00000000000000000000.log"));
+    let (data, log) =
+        (JournaledPartitionFixture::new(5), format!("{PARTITION_DIR}/00000000000000000000.log"));
     let outputs = || {
         [
             &["ls"][..],
@@ -414,7 +421,7 @@ fn the_journal_is_ignored_when_the_argument_is_a_single_segment_file() {
 
 #[test]
 fn using_the_wrong_command_suggests_the_right_one() {
-    let data = Fixture::new(5);
+    let data = JournaledPartitionFixture::new(5);
     data.scratch.write_file("copy.log", &data.journal.file_bytes());
     for path in ["journal/0.journal", "journal", "copy.log"] {
         for command in ["ls", "show", "verify", "hex --at=0", "stats", "follow", "repair"] {
@@ -429,7 +436,7 @@ fn using_the_wrong_command_suggests_the_right_one() {
 
 #[test]
 fn repair_is_refused_until_the_journal_is_replayed() {
-    let mut data = Fixture::new(5);
+    let mut data = JournaledPartitionFixture::new(5);
     let mut torn = Segment::new(0, 0, &[2; 2]);
     torn.bytes.pop();
     let log = torn.write(&data.scratch, PARTITION_DIR);
@@ -441,7 +448,7 @@ fn repair_is_refused_until_the_journal_is_replayed() {
     assert!(fs::read(&log).unwrap() == torn.bytes);
     // Advance the journal's start past this partition's four records, as if they had been drained.
     // Only the record of another partition remains.
-    data.journal.head.start = 4 * 4096;
+    data.journal.file_header.start = 4 * 4096;
     data.write_journal();
     data.run_dump(&["repair", "--apply"], "", 0);
     assert_eq!(fs::read(&log).unwrap().len(), torn.batch_ranges[0].end);
@@ -449,23 +456,25 @@ fn repair_is_refused_until_the_journal_is_replayed() {
 
 #[test]
 fn without_a_manifest_show_warns_and_repair_is_refused() {
-    let data = Fixture::new(5);
+    let data = JournaledPartitionFixture::new(5);
     fs::remove_file(data.scratch.path().join(PARTITION_DIR).join("manifest")).unwrap();
     assert!(data.run_dump(&["show"], PARTITION_DIR, 0).err.contains("cannot be identified"));
     data.run_dump(&["repair"], PARTITION_DIR, 3);
 }
 
 #[test]
-fn quarantined_journals_and_batches_are_read_only_when_named() {
-    let mut data = Fixture::new(5);
+fn quarantined_journals_and_batches_are_skipped_unless_given_as_arguments() {
+    let mut data = JournaledPartitionFixture::new(5);
     data.journal.flip_bit_in_group(2, 400);
     data.scratch
         .write_file("journal/quarantine/0.journal.1795983746000000", &data.journal.file_bytes());
     fs::create_dir(data.scratch.path().join("journal/accept-loss")).unwrap();
     let strays =
         format!("{PARTITION_DIR}/quarantine/00000000000000000006.log.journal-1700000000000004-2.0");
-    data.scratch
-        .write_file(&strays, &data.complete_log.bytes[data.complete_log.batch_ranges[3].start..]);
+    data.scratch.write_file(
+        &strays,
+        &data.segment_with_all_batches.bytes[data.segment_with_all_batches.batch_ranges[3].start..],
+    );
     assert_eq!(data.run_dump(&["verify"], "", 0).err, "");
     let err = data.run_dump(&["journal"], "", 0).err;
     assert!(err.lines().count() == 1 && err.contains("damaged journals"), "{err}");
@@ -477,13 +486,13 @@ fn quarantined_journals_and_batches_are_read_only_when_named() {
 }
 
 #[test]
-fn a_journal_head_with_an_oversized_ring_is_reported_as_damage() {
+fn a_journal_header_that_declares_an_oversized_ring_is_reported_as_damage() {
     let (scratch, mut journal) = (ScratchDir::new(), JournalBuilder::new());
-    (journal.head.size, journal.head.synced) = (JOURNAL_BYTES_MAX, JOURNAL_BYTES_MAX);
+    (journal.file_header.size, journal.file_header.synced) = (JOURNAL_BYTES_MAX, JOURNAL_BYTES_MAX);
     let report_of_short = journal_report(&scratch.write_file("short", &journal.file_bytes()), 1);
     assert_eq!(field_of_each(&report_of_short["faults"], "what"), json!(["unidentified"]));
     assert_eq!(report_of_short["findings"][0]["finding"], "truncated");
-    journal.head.size = u64::MAX;
+    journal.file_header.size = u64::MAX;
     assert_eq!(
         journal_report(&scratch.write_file("vast", &journal.file_bytes()), 1)["state"],
         "lost"
@@ -493,13 +502,13 @@ fn a_journal_head_with_an_oversized_ring_is_reported_as_damage() {
 #[test]
 fn only_the_first_thousand_journal_faults_are_listed() {
     let (scratch, mut journal) = (ScratchDir::new(), JournalBuilder::new());
-    journal.head.synced = RING_BYTES;
+    journal.file_header.synced = RING_BYTES;
     let path = scratch.write_file("many", &journal.file_bytes());
     let mut empty = BatchHeader::parse(&batch(0, 0, 1, &[vec![1]])).unwrap();
     empty.batch_length = 0;
-    let mut group = journal.head.group_header(0, 28 + 5000 * 48, 0).to_vec();
+    let mut group = journal.file_header.group_header(0, 28 + 5000 * 48, 0).to_vec();
     for incarnation in 0..5000 {
-        group.extend(journal.head.record_header(group.len() as u64, incarnation, &empty));
+        group.extend(journal.file_header.record_header(group.len() as u64, incarnation, &empty));
     }
     File::options()
         .write(true)
@@ -516,24 +525,27 @@ fn only_the_first_thousand_journal_faults_are_listed() {
 }
 
 #[test]
-fn records_quarantined_as_torn_are_skipped_only_if_the_journal_salt_matches() {
-    let mut data = Fixture::new(3);
+fn records_are_listed_as_not_replayed_only_if_quarantined_from_the_same_journal() {
+    let mut data = JournaledPartitionFixture::new(3);
     data.journal.flip_bit_in_group(2, 400);
-    data.journal.head.synced = 5 * 4096;
+    data.journal.file_header.synced = 5 * 4096;
     data.write_journal();
-    let salt = data.journal.head.salt;
+    let salt = data.journal.file_header.salt;
     for (salt, last) in [(salt + 1, json!(null)), (salt, json!(9))] {
         let name =
             format!("{PARTITION_DIR}/quarantine/{:020}.log.journal-7-1-torn-{:020}-{salt}.0", 8, 6);
-        data.scratch
-            .write_file(&name, &data.complete_log.bytes[data.complete_log.batch_ranges[4].start..]);
+        data.scratch.write_file(
+            &name,
+            &data.segment_with_all_batches.bytes
+                [data.segment_with_all_batches.batch_ranges[4].start..],
+        );
         assert_eq!(data.journal_report(1)["partitions"][0]["not_replayed"]["last_offset"], last);
     }
 }
 
 #[test]
 fn a_quarantine_that_cannot_be_listed_is_reported() {
-    let data = Fixture::new(3);
+    let data = JournaledPartitionFixture::new(3);
     data.write_journal();
     let quarantine = data.scratch.path().join(PARTITION_DIR).join("quarantine");
     std::os::unix::fs::symlink(&quarantine, &quarantine).unwrap();

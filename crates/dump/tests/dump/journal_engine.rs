@@ -59,7 +59,7 @@ fn shown_offsets(scratch: &ScratchDir) -> Vec<u64> {
 }
 
 #[test]
-fn a_crash_leaves_a_backlog_that_opening_and_closing_removes() {
+fn a_backlog_left_by_a_crash_is_reported_until_the_engine_is_reopened_and_closed() {
     let (scratch, crashed) = (ScratchDir::new(), ScratchDir::new());
     let engine = open_with_topic(&scratch);
     let client = engine.client();
@@ -181,7 +181,7 @@ fn follow_prints_each_message_once_while_a_journal_starts_wraps_and_is_replaced(
                 > Some(2 * RING_BYTES as u64)
         );
     }
-    assert_eq!(follower.interrupt(), (Some(0), String::new()));
+    assert_eq!(follower.send_sigint_and_wait(), (Some(0), String::new()));
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn follow_finds_the_journaled_messages_of_new_and_purged_partitions() {
     client.catalog().purge_topic("s", "t").wait().unwrap();
     check(0, 0);
     check(0, 1);
-    for (code, err) in followers.map(FollowProcess::interrupt) {
+    for (code, err) in followers.map(FollowProcess::send_sigint_and_wait) {
         assert!(code == Some(0) && err.contains("restarting at offset 0"), "{err}");
     }
 }
@@ -224,7 +224,7 @@ fn follow_reports_offsets_trimmed_from_a_new_or_purged_partition() {
             client.delete_segments(PartitionId::new(0, 0, partition), 1).wait().unwrap();
         });
         follower.expect_offsets(2..3);
-        let (code, err) = follower.interrupt();
+        let (code, err) = follower.send_sigint_and_wait();
         assert!(code == Some(1) && err.contains("offsets 0 to 1 were deleted"), "{code:?} {err}");
     }
 }

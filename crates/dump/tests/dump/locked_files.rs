@@ -21,7 +21,7 @@ fn wait_until_unlocked(path: &Path) {
 }
 
 #[test]
-fn a_locked_file_is_verified_and_reported_as_held() {
+fn verify_checks_a_locked_file_and_reports_that_a_process_holds_its_lock() {
     let scratch = ScratchDir::new();
     let path = Segment::new(0, 0, &[2, 2]).write(&scratch, "p");
     let engine = File::open(&path).expect("opened");

@@ -51,7 +51,7 @@ fn every_read_command_reports_a_missing_segment() {
 }
 
 #[test]
-fn missing_offsets_are_reported_only_if_they_are_selected() {
+fn missing_offsets_are_reported_only_if_they_are_in_the_requested_range() {
     let scratch = partition_without_segment(4);
     for show in ["show", "show --reverse"] {
         let run = |filter| run_dump_on(&scratch, &format!("{show} {filter}"));
@@ -141,7 +141,7 @@ fn verify_of_a_topic_reports_its_missing_partitions() {
 }
 
 #[test]
-fn a_gap_between_named_files_suggests_verifying_their_directory() {
+fn an_offset_gap_between_file_arguments_prints_a_hint_to_verify_their_directory() {
     let scratch = partition_without_segment(4);
     let [a, b] = [0, 8].map(|base| scratch.path().join(segment_file_name(base)));
     assert!(

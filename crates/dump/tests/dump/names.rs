@@ -153,7 +153,7 @@ fn a_name_that_cannot_be_resolved_is_an_error() {
 }
 
 #[test]
-fn an_outdated_catalog_does_not_name_a_new_topic_with_a_reused_id() {
+fn a_deleted_topics_name_in_a_stale_catalog_does_not_select_a_new_topic_with_its_id() {
     let (scratch, engine) = populated_engine(false);
     let outdated = fs::read(scratch.path().join("catalog.redb")).unwrap();
     let (client, mut batch) = (engine.client(), BatchBuilder::new());

@@ -22,7 +22,7 @@ fn read_files_recursively(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     paths.flat_map(files).collect()
 }
 
-fn run_in(dir: &Path, words: &str) -> Output {
+fn run_dump_in(dir: &Path, words: &str) -> Output {
     dump_command().args(words.split(' ')).current_dir(dir).output().unwrap()
 }
 
@@ -44,8 +44,8 @@ fn outputs_with_reserved_names_are_refused_in_input_and_data_directories() {
     symlink(&partition, other.path().join("link")).unwrap();
     symlink(data.path(), other.path().join("data")).unwrap();
     let before = read_files_recursively(other.path());
-    assert_refused(&run_in(&partition, "extract -o . ."));
-    assert_refused(&run_in(&partition, "stats --svg ../9 ."));
+    assert_refused(&run_dump_in(&partition, "extract -o . ."));
+    assert_refused(&run_dump_in(&partition, "stats --svg ../9 ."));
     for words in [
         "extract --offset 2.. -o link copy",
         "extract -o link/../9 copy",
@@ -58,14 +58,14 @@ fn outputs_with_reserved_names_are_refused_in_input_and_data_directories() {
         "extract --offset 2.. -o copy moved",
         "extract --offset 2.. -o copy copy/00000000000000000000.log",
     ] {
-        assert_refused(&run_in(other.path(), words));
+        assert_refused(&run_dump_in(other.path(), words));
     }
     assert!(read_files_recursively(other.path()) == before);
     // These output paths only pass through a protected directory, or add a harmless file beside a
     // copied segment, so they are allowed.
     for words in ["extract -o moved/../x moved", "extract -o copy/x copy/00000000000000000000.log"]
     {
-        let output = run_in(other.path(), words);
+        let output = run_dump_in(other.path(), words);
         assert!(
             output.status.success() && !output.stderr.starts_with(b"corelog-dump: warning"),
             "{words}: {output:?}"
@@ -73,7 +73,7 @@ fn outputs_with_reserved_names_are_refused_in_input_and_data_directories() {
     }
     // No engine uses these names and earlier releases allowed them, so they only cause a warning.
     for words in ["stats --svg data/x.svg data", "extract -o copy/y copy"] {
-        let output = run_in(other.path(), words);
+        let output = run_dump_in(other.path(), words);
         assert!(output.status.success() && output.stderr.starts_with(b"corelog-dump: warning"));
     }
 }
@@ -105,7 +105,7 @@ fn standard_output_may_not_be_an_input_or_a_file_of_a_partition() {
 fn json_keeps_the_bytes_of_a_payload_that_is_not_utf8() {
     let scratch = ScratchDir::new();
     let mut segment = Segment::new(0, 0, &[]);
-    segment.push(0, &["\u{fffd}".into(), b"a\xff".to_vec(), b"\xc3".to_vec()]);
+    segment.push_batch(0, &["\u{fffd}".into(), b"a\xff".to_vec(), b"\xc3".to_vec()]);
     let log = segment.write(&scratch, "p");
     for command in [
         "show --ndjson",

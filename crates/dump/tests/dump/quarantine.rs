@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use crate::support::{ScratchDir, Segment, dump, verify, with_path};
 
 #[test]
-fn every_finished_quarantine_copy_is_read_and_none_is_changed() {
+fn commands_read_every_fully_written_file_in_a_quarantine_and_modify_none() {
     let (scratch, segment) = (ScratchDir::new(), Segment::new(0, 5, &[2]));
     segment.write(&scratch, "p");
     let dir = scratch.path().join("p/quarantine");

@@ -160,8 +160,8 @@ fn a_repair_does_not_salvage_batches_embedded_in_a_message_payload() {
     let mut segment = Segment::new(7, 0, &[2]);
     let time = segment.last_timestamp;
     let embedded = |offset| batch(7, offset, time + offset, &[vec![5; 90]]);
-    segment.push(7, &[embedded(2), embedded(3), embedded(4)]);
-    segment.push(7, &[vec![6; 70]]);
+    segment.push_batch(7, &[embedded(2), embedded(3), embedded(4)]);
+    segment.push_batch(7, &[vec![6; 70]]);
     // Destroy the batch header, so that the batch's length is unknown.
     let start = segment.batch_ranges[1].start;
     segment.bytes[start..start + 256].fill(0xA5);

@@ -11,13 +11,13 @@ use crate::support::{ScratchDir, Segment, dump, dump_with_input, iggy_fixture_lo
 struct Schema(boon::Schemas, boon::SchemaIndex);
 
 impl Schema {
-    fn compile_named(output: &str) -> Schema {
-        const ID: &str = "urn:corelog-dump:schema";
+    fn compile_for_output(output: &str) -> Schema {
+        const SCHEMA_URI: &str = "urn:corelog-dump:schema";
         let (mut compiler, mut schemas) = (boon::Compiler::new(), boon::Schemas::new());
         compiler
-            .add_resource(ID, dump(["schema", output]).expect_exit(0).json())
+            .add_resource(SCHEMA_URI, dump(["schema", output]).expect_exit(0).json())
             .expect("a schema");
-        let index = compiler.compile(ID, &mut schemas).expect("a valid schema");
+        let index = compiler.compile(SCHEMA_URI, &mut schemas).expect("a valid schema");
         Schema(schemas, index)
     }
 
@@ -33,7 +33,7 @@ pub(crate) fn assert_matches_schema(value: &Value, output: &str) {
     let error = COMPILED.with_borrow_mut(|compiled| {
         compiled
             .entry(output.to_owned())
-            .or_insert_with(|| Schema::compile_named(output))
+            .or_insert_with(|| Schema::compile_for_output(output))
             .validation_error(value)
     });
     if let Some(why) = error {
@@ -43,7 +43,7 @@ pub(crate) fn assert_matches_schema(value: &Value, output: &str) {
 
 #[test]
 fn the_validator_rejects_invalid_documents() {
-    let schema = Schema::compile_named("verify");
+    let schema = Schema::compile_for_output("verify");
     let good = json!({"schema": 1, "files": [], "partitions": [], "data": []});
     assert_eq!(schema.validation_error(&good), None);
     for (name, value) in [
@@ -182,7 +182,7 @@ fn ls_stats_hex_and_diff_output_match_their_schemas() {
 #[test]
 fn decoded_values_match_their_schema() {
     let rows = std::fs::read_to_string(vectors_dir().join("wire.jsonl")).expect("the vectors");
-    let schema = Schema::compile_named("decode");
+    let schema = Schema::compile_for_output("decode");
     let mut by_type = std::collections::BTreeMap::<String, String>::new();
     for row in rows.lines() {
         let row: Value = serde_json::from_str(row).expect("JSON");

@@ -127,7 +127,7 @@ fn id_key_and_grep_filters_select_the_matching_messages() {
 fn payloads_are_printed_as_hex_base64_or_escaped_text() {
     let scratch = ScratchDir::new();
     let mut segment = Segment::new(0, 0, &[]);
-    segment.push(0, &[b"a\x1b\xffz".to_vec(), Vec::new()]);
+    segment.push_batch(0, &[b"a\x1b\xffz".to_vec(), Vec::new()]);
     let path = segment.write(&scratch, "p");
     let payload = |shape: &str| -> Vec<Value> {
         let lines = shown_messages(&path, &["--payload", shape]);
@@ -200,10 +200,10 @@ fn show_reverse_skips_a_damaged_batch_and_reports_it_once() {
 
 /// A log of 41 batches, one of which has whole batches embedded in a payload, as when it mirrors
 /// another log. The offsets of the embedded batches end where those of the next real batch begin.
-/// `entries_for_embedded_batches` are incorrect index entries that point to the embedded batches.
+/// `index_entries_of_embedded_batches` are incorrect index entries that point to the embedded batches.
 struct LogWithEmbeddedBatches {
     segment: Segment,
-    entries_for_embedded_batches: Vec<IndexEntry>,
+    index_entries_of_embedded_batches: Vec<IndexEntry>,
 }
 
 impl LogWithEmbeddedBatches {
@@ -221,7 +221,7 @@ impl LogWithEmbeddedBatches {
         // The last embedded batch ends where the outer batch ends, so the next real batch appears
         // to follow the embedded one.
         let position = segment.bytes.len();
-        segment.push(5, &[b"x".to_vec(), b"y".to_vec(), b"z".to_vec(), chain.clone()]);
+        segment.push_batch(5, &[b"x".to_vec(), b"y".to_vec(), b"z".to_vec(), chain.clone()]);
         let inside = segment.bytes.len() - chain.len();
         assert!(inside > position);
         let embedded_entries = starts
@@ -234,16 +234,16 @@ impl LogWithEmbeddedBatches {
             })
             .collect();
         for _ in 0..20 {
-            segment.push(5, &[b"behind".to_vec(), b"it".to_vec()]);
+            segment.push_batch(5, &[b"behind".to_vec(), b"it".to_vec()]);
         }
-        LogWithEmbeddedBatches { segment, entries_for_embedded_batches: embedded_entries }
+        LogWithEmbeddedBatches { segment, index_entries_of_embedded_batches: embedded_entries }
     }
 }
 
 /// Whatever the index contains, every query has the same result as without an index.
 #[test]
 fn an_incorrect_index_does_not_change_query_results() {
-    let LogWithEmbeddedBatches { segment, entries_for_embedded_batches: embedded_entries } =
+    let LogWithEmbeddedBatches { segment, index_entries_of_embedded_batches: embedded_entries } =
         LogWithEmbeddedBatches::new();
     let correct = segment.index.clone();
     let changed = |change: &dyn Fn(&mut Vec<IndexEntry>)| {
@@ -335,7 +335,7 @@ fn the_time_filter_finds_batches_with_unordered_timestamps() {
     let mut segment = Segment::new(0, 0, &[]);
     for time in [100, 300, 50, 200, 400] {
         segment.last_timestamp = time - 1;
-        segment.push(0, &[b"x".to_vec()]);
+        segment.push_batch(0, &[b"x".to_vec()]);
     }
     let path = segment.write(&scratch, "p");
     let at = |flag: &str| -> Vec<u64> {

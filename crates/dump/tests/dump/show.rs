@@ -85,7 +85,7 @@ fn memory_does_not_grow_with_the_file() {
     let mut segment = Segment::new(0, 0, &[]);
     while segment.bytes.len() < 64 << 20 {
         let payloads: Vec<Vec<u8>> = one.chunks(60_000).take(8).map(<[u8]>::to_vec).collect();
-        segment.push(0, &payloads);
+        segment.push_batch(0, &payloads);
     }
     let path = segment.write(&scratch, "p");
     for command in ["show", "verify", "ls"] {

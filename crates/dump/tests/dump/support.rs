@@ -175,13 +175,13 @@ impl Segment {
         };
         for count in batches {
             let payloads: Vec<Vec<u8>> = (0..*count).map(|i| payload(i, *count)).collect();
-            segment.push(partition_id, &payloads);
+            segment.push_batch(partition_id, &payloads);
         }
         segment
     }
 
     /// Appends one batch with these payloads, and an index entry for it.
-    pub(crate) fn push(&mut self, partition_id: u64, payloads: &[Vec<u8>]) {
+    pub(crate) fn push_batch(&mut self, partition_id: u64, payloads: &[Vec<u8>]) {
         let timestamp = self.last_timestamp + 1;
         let batch = batch(partition_id, self.next_offset, timestamp, payloads);
         let position = self.bytes.len();

@@ -31,7 +31,7 @@ fn write_long_sparse_log(scratch: &ScratchDir) -> PathBuf {
     path
 }
 
-fn open_terminal() -> (File, File) {
+fn open_pty_pair() -> (File, File) {
     let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
     grantpt(&master).and_then(|()| unlockpt(&master)).expect("unlocked");
     let name = ptsname(&master, Vec::new()).expect("a name");
@@ -52,7 +52,7 @@ fn read_terminal(mut master: File) -> String {
 fn terminal_rows_are_shortened_and_piped_rows_keep_every_field() {
     let (scratch, _engine) = crate::names::populated_engine(true);
     let on_terminal = |words: &str| {
-        let (master, terminal) = open_terminal();
+        let (master, terminal) = open_pty_pair();
         let words = words.split(' ').chain(["--color", "never"]);
         let mut child =
             dump_command().args(words).arg(scratch.path()).stdout(terminal).spawn().unwrap();
@@ -73,7 +73,7 @@ fn terminal_rows_are_shortened_and_piped_rows_keep_every_field() {
 fn progress_is_shown_on_a_terminal_and_then_cleared() {
     let scratch = ScratchDir::new();
     let path = write_long_sparse_log(&scratch);
-    let (master, terminal) = open_terminal();
+    let (master, terminal) = open_pty_pair();
     let mut child = dump_command()
         .args(["verify", "--json"])
         .arg(&path)

@@ -38,7 +38,7 @@ fn flip_last_byte(path: &Path) {
 }
 
 #[test]
-fn evicted_offsets_are_reported_and_tier_repair_files_are_recognised() {
+fn verify_reports_evicted_offsets_and_does_not_warn_about_fork_or_repair_files() {
     let (_scratch, dir) = evicted_partition(4, 4);
     let fork = Fork { offset: 8, epoch: 1 }.file_name();
     for name in [&fork, "repair.tmp", "00000000000000000004.repaired"] {
@@ -59,7 +59,7 @@ fn evicted_offsets_are_reported_and_tier_repair_files_are_recognised() {
 }
 
 #[test]
-fn repair_accepts_the_loss_of_published_messages_only_on_request() {
+fn repair_records_uploaded_messages_as_lost_only_with_the_ignore_bucket_flag() {
     let remove: fn(&Path) = |path| fs::remove_file(path).unwrap();
     for (damage, has_copy, lost, text) in [
         (remove, true, 4..8, "offsets 4 to 7 are in the bucket"),

@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::pcap::{Capture, Connection, LINK_TYPE_RAW_IP, LINK_TYPE_USER0};
 
 /// A recorded request and its reply.
-struct Exchange {
+struct RequestAndReply {
     connection_id: u16,
     operation: u64,
     command_code: Option<u64>,
@@ -20,7 +20,7 @@ struct Exchange {
 }
 
 /// Returns the requests and replies that were recorded between a real client and an Iggy server.
-fn recorded_exchanges() -> Vec<Exchange> {
+fn recorded_exchanges() -> Vec<RequestAndReply> {
     let unhex = |value: &Value| -> Vec<u8> {
         let text = value.as_str().expect("hex").as_bytes();
         let digit = |byte: u8| (byte as char).to_digit(16).expect("a digit") as u8;
@@ -29,7 +29,7 @@ fn recorded_exchanges() -> Vec<Exchange> {
     let rows = include_str!("../vectors/exchanges.jsonl").lines();
     rows.map(|row| {
         let row: Value = serde_json::from_str(row).expect("JSON");
-        Exchange {
+        RequestAndReply {
             connection_id: row["connection"].as_u64().expect("a number") as u16,
             operation: row["operation"].as_u64().expect("a number"),
             command_code: row["code"].as_u64(),
@@ -53,7 +53,7 @@ fn parse_batches(mut bytes: &[u8]) -> Vec<Batch<'_>> {
 
 /// Returns the batches of an exchange. They follow the metadata in a send request, and a 16-byte
 /// prefix in a poll reply.
-fn batches_in_exchange(exchange: &Exchange) -> Vec<Batch<'_>> {
+fn batches_in_exchange(exchange: &RequestAndReply) -> Vec<Batch<'_>> {
     let body = &exchange.request[256..];
     match (exchange.operation, exchange.command_code) {
         (160, _) => {

@@ -25,7 +25,7 @@ pub struct Backup {
     result_receiver: Result<oneshot::Receiver<BackupResult>, BackupError>,
 }
 
-/// Clears the engine's `backing_up` flag when dropped, which allows deletions and the next backup.
+/// Clears the engine's `is_backup_running` flag when dropped, which allows deletions and the next backup.
 struct BackupRunningGuard(Arc<AtomicBool>);
 
 impl Drop for BackupRunningGuard {
@@ -65,10 +65,10 @@ impl Client {
             false => EvictedSegmentPolicy::Omit,
         };
         let (control, path) = (Arc::clone(&self.control), path.to_owned());
-        if control.backing_up.swap(true, Ordering::AcqRel) {
+        if control.is_backup_running.swap(true, Ordering::AcqRel) {
             return Backup { result_receiver: Err(BackupError::Running) };
         }
-        let running = BackupRunningGuard(Arc::clone(&control.backing_up));
+        let running = BackupRunningGuard(Arc::clone(&control.is_backup_running));
         let ((done, outcome), destination) = (oneshot::channel(), path.clone());
         let spawned = thread::Builder::new().name("corelog-backup".to_owned()).spawn(move || {
             let client = control.shards.client(&ClientLimits::default());

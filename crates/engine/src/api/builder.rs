@@ -29,14 +29,14 @@ use crate::lifecycle::backup::reject_incomplete_backup;
 use crate::lifecycle::error::OpenError;
 use crate::lifecycle::journals::Journals;
 use crate::lifecycle::partition_opener::{PartitionOpenResult, PartitionOpenSettings};
-use crate::lifecycle::progress::{OpenProgress, ProgressListener, ProgressTracker};
-use crate::lifecycle::reconcile::{Reconciler, StartupResult};
+use crate::lifecycle::progress::{OpenProgress, ProgressListener, StartupProgressTracker};
+use crate::lifecycle::reconcile::{PartitionReconciler, StartupResult};
 use crate::lifecycle::tier::settings::Tier;
 use crate::lifecycle::tier::worker::{TierWorker, catalog_conflict};
 use crate::lifecycle::tier::{deletion_restrictions, restore};
 use crate::limits::{FOREVER, InvalidLimit, Limits};
 use crate::machine::Resources;
-use crate::observe::{Events, PanicStats, ScaledDefaults, ticks, was_shut_down_cleanly};
+use crate::observe::{EventLogger, PanicStats, ScaledDefaultLimits, ticks, was_shut_down_cleanly};
 
 /// The default threshold for logging a file operation as slow. A healthy device never takes this
 /// long, even for a queued 16 MiB write.
@@ -64,15 +64,15 @@ pub struct EngineBuilder {
     progress_listener: Option<ProgressListener>,
     resources: Option<Resources>,
     use_larger_cache: bool,
-    replica: bool,
-    journal: bool,
+    is_replica: bool,
+    is_journal_enabled: bool,
     journal_on_demand: bool,
     journal_bytes: Option<usize>,
-    journal_partition_threshold: Option<usize>,
+    unjournaled_partitions_max: Option<usize>,
     tier: Option<Tier>,
     is_tier_paused: bool,
     runs_one_offline_command: bool,
-    partition_open_rules: PartitionOpenSettings,
+    partition_open_settings: PartitionOpenSettings,
 }
 
 /// The recovery results and effective settings of an engine, from [`Engine::opened`].
@@ -103,7 +103,7 @@ pub struct OpenSummary {
 }
 
 impl OpenSummary {
-    fn log_engine_opened(&self, events: &Events, shards: usize, took: Duration) {
+    fn log_engine_opened(&self, events: &EventLogger, shards: usize, took: Duration) {
         let (not_clean, direct_io) = (self.not_clean.len(), !self.without_direct_io);
         events.log_engine_opened(shards, self.partitions, not_clean, self.runtime, direct_io, took);
         if let Some(notice) = self.runtime.fallback_notice() {
@@ -131,15 +131,15 @@ impl EngineBuilder {
             progress_listener: None,
             resources: None,
             use_larger_cache: false,
-            replica: false,
-            journal: false,
+            is_replica: false,
+            is_journal_enabled: false,
             journal_on_demand: false,
             journal_bytes: None,
-            journal_partition_threshold: None,
+            unjournaled_partitions_max: None,
             tier: None,
             is_tier_paused: false,
             runs_one_offline_command: false,
-            partition_open_rules: PartitionOpenSettings::default(),
+            partition_open_settings: PartitionOpenSettings::default(),
         }
     }
 
@@ -255,14 +255,14 @@ impl EngineBuilder {
     /// To let a partition whose files are lost restart at offset 0, call
     /// [`accept_loss`](crate::repair::accept_loss).
     pub fn strict_directories(mut self, strict: bool) -> Self {
-        self.partition_open_rules.strict_directories = strict;
+        self.partition_open_settings.refuses_missing_or_unknown_dirs = strict;
         self
     }
 
     /// Opens every partition as a [replica](crate::replication): it accepts only stamped batches, and
     /// hides messages until they are made visible. The files do not record this. Default false.
     pub fn replica(mut self, replica: bool) -> Self {
-        self.replica = replica;
+        self.is_replica = replica;
         self
     }
 
@@ -273,7 +273,7 @@ impl EngineBuilder {
     /// then use the [journal](Self::journal) and [tiering](Self::tier). A topic's durability options are
     /// left to the embedder: only the `Ack` of a call counts.
     pub fn state_machine(mut self, state_machine: bool) -> Self {
-        self.partition_open_rules.is_replicated_state_machine = state_machine;
+        self.partition_open_settings.is_replicated_state_machine = state_machine;
         self
     }
 
@@ -282,7 +282,7 @@ impl EngineBuilder {
     /// [`Engine::opened`] then lists no recovery results; they are logged as events instead.
     /// Default false.
     pub fn open_lazily(mut self, lazily: bool) -> Self {
-        self.partition_open_rules.open_lazily = lazily;
+        self.partition_open_settings.open_lazily = lazily;
         self
     }
 
@@ -291,7 +291,7 @@ impl EngineBuilder {
     /// a [state machine](Self::state_machine). Without a tier, polls of messages that were evicted
     /// earlier fail.
     pub fn tier(mut self, tier: Tier) -> Self {
-        (self.tier, self.partition_open_rules.tiered) = (Some(tier), true);
+        (self.tier, self.partition_open_settings.tiered) = (Some(tier), true);
         self
     }
 
@@ -313,14 +313,14 @@ impl EngineBuilder {
 
     /// Sets how polls behave at offsets that cannot be served. Default: [`OnGap::Fail`].
     pub fn on_gap(mut self, on_gap: OnGap) -> Self {
-        self.partition_open_rules.base_partition_policy.on_gap = on_gap;
+        self.partition_open_settings.base_partition_policy.on_gap = on_gap;
         self
     }
 
     /// Lets retention delete messages that consumers have not read. Default false: retention stops
     /// at the lowest stored consumer offset.
     pub fn retention_ignores_consumers(mut self, ignore: bool) -> Self {
-        self.partition_open_rules.base_partition_policy.ignore_consumers = ignore;
+        self.partition_open_settings.base_partition_policy.ignore_consumers = ignore;
         self
     }
 
@@ -360,7 +360,7 @@ impl EngineBuilder {
         // `state_machine` overrides `replica`. From here on, `replica` is true only for a plain
         // replica, which may truncate any batch. A state machine never truncates a batch that it
         // has made visible.
-        self.replica &= !self.partition_open_rules.is_replicated_state_machine;
+        self.is_replica &= !self.partition_open_settings.is_replicated_state_machine;
         self.limits.validate()?;
         let resources = self.resources.unwrap_or_else(Resources::detect);
         let (count, cpus) = self.shard_and_cpu_counts(&resources)?;
@@ -375,17 +375,17 @@ impl EngineBuilder {
         restore::reject_incomplete_restore_or_take_over(&dir)?;
         let lock = DirLock::acquire_with_access(&dir, settings.is_replica)?;
 
-        let events = Events::new(dir.root(), self.slow_io_threshold);
+        let events = EventLogger::new(dir.root(), self.slow_io_threshold);
         let scaled_limits = resources.fit(self.limits.clone(), count);
         if is_reduced || scaled_limits != self.limits {
-            events.log_defaults_scaled_down(&scaled_defaults_for_log(
+            events.log_defaults_scaled_down(&scaled_defaults_for_logging(
                 &resources,
                 count,
                 &scaled_limits,
             ));
         }
         self.limits = if self.use_larger_cache {
-            resources.grow_cache(scaled_limits, count)
+            resources.limits_with_enlarged_cache(scaled_limits, count)
         } else {
             scaled_limits
         };
@@ -403,38 +403,44 @@ impl EngineBuilder {
         let runtime = ShardThreads::start(options, main)?;
         let facts = runtime.facts().clone();
         // From here on, an early return drops this guard, which shuts the shards down.
-        let guard = StartupGuard { shards: &shards, shard_threads: Some(runtime) };
-        fail_if_catalog_lost(&dir, self.partition_open_rules.strict_directories)?;
+        let guard = StopShardsOnDrop { shards: &shards, shard_threads: Some(runtime) };
+        fail_if_catalog_lost(&dir, self.partition_open_settings.refuses_missing_or_unknown_dirs)?;
         catalog_conflict::remove_stale_discard_approval(&dir).map_err(OpenError::Directory)?;
         let catalog =
             CatalogHandle::open(&dir.catalog_path(), self.limits.group_limits(), &events)?;
-        catalog_conflict::remove_approval_for_other_catalog(
+        catalog_conflict::remove_discard_approval_if_catalog_changed(
             &dir,
             catalog.model().bucket_owner_claim(),
         )
         .map_err(OpenError::Directory)?;
         let is_tier_configured = self.tier.is_some() || self.is_tier_paused;
-        deletion_restrictions::load(&dir, &catalog, is_tier_configured, &ownership.restrictions);
+        deletion_restrictions::set_from_local_records(
+            &dir,
+            &catalog,
+            is_tier_configured,
+            &ownership.restrictions,
+        );
         let journals = Journals::recover(
             dir.clone(),
             shards.clone(),
             events.clone(),
             journal,
-            self.partition_open_rules.accept_journal_loss,
+            self.partition_open_settings.accept_journal_loss,
             &catalog.model(),
         )?;
         // A replica cannot truncate its logs until the journals of the previous run are replayed.
         // Replaying requires open partitions, so disable lazy opening while a replay is
         // outstanding.
-        self.partition_open_rules.open_lazily &= !self.replica || journals.is_setup_complete();
+        self.partition_open_settings.open_lazily &=
+            !self.is_replica || journals.is_setup_complete();
         let runtime = guard.disarm();
 
-        let progress_tracker = Arc::new(ProgressTracker::default());
+        let progress_tracker = Arc::new(StartupProgressTracker::default());
         let (jobs, journal_dir) = (catalog.jobs(), dir.journal_dir());
-        let reconciler = Reconciler::new(
+        let reconciler = PartitionReconciler::new(
             dir,
             shards.clone(),
-            self.partition_open_rules,
+            self.partition_open_settings,
             self.tier.as_ref(),
             jobs.clone(),
             journals,
@@ -448,8 +454,9 @@ impl EngineBuilder {
         } = progress_tracker.run_with_reports(self.progress_listener.as_ref(), || {
             let (reconciler, progress_tracker) =
                 (Arc::clone(&reconciler), Arc::clone(&progress_tracker));
-            catalog
-                .run_at_startup(move |writer| reconciler.open_at_startup(writer, &progress_tracker))
+            catalog.run_startup_job_and_wait(move |writer| {
+                reconciler.open_at_startup(writer, &progress_tracker)
+            })
         });
         let opened = OpenSummary {
             unlisted,
@@ -457,7 +464,7 @@ impl EngineBuilder {
             without_direct_io: !facts.direct,
             runtime: self.runtime,
             shards: facts.shards.iter().map(|shard| (shard.placement.cpu(), shard.pages)).collect(),
-            ..open_summary(opened, deferred)
+            ..summarize_partition_opens(opened, deferred)
         };
         let (tier, dir) = (self.tier.take(), reconciler.dir().clone());
         let (tiering, tiering_error) = match TierWorker::start(
@@ -479,7 +486,7 @@ impl EngineBuilder {
             reconciler: Arc::clone(&reconciler),
             panics,
             retention_coordinator: coordinator,
-            backing_up: Arc::default(),
+            is_backup_running: Arc::default(),
             scrub_status: None.into(),
             direct_io: facts.direct,
             runtime: self.runtime,
@@ -492,7 +499,7 @@ impl EngineBuilder {
         if progress_tracker.is_cancelled() {
             return Err(OpenError::Cancelled);
         }
-        if self.replica && !reconciler.journals().is_setup_complete() {
+        if self.is_replica && !reconciler.journals().is_setup_complete() {
             return Err(OpenError::JournalNotReplayed { path: journal_dir });
         }
         tiering_error
@@ -506,11 +513,12 @@ impl EngineBuilder {
         resources: &Resources,
         shards: usize,
     ) -> Result<ShardSettings, InvalidLimit> {
-        if self.tier.is_some() && self.replica {
+        if self.tier.is_some() && self.is_replica {
             let allowed = "either `tier` or `replica`".to_owned();
             return Err(InvalidLimit { option: "replica", value: 1, allowed });
         }
-        let is_replica = self.replica || self.partition_open_rules.is_replicated_state_machine;
+        let is_replica =
+            self.is_replica || self.partition_open_settings.is_replicated_state_machine;
         let mut settings = ShardSettings {
             is_replica,
             sync_interval: self.sync_interval,
@@ -550,7 +558,7 @@ impl EngineBuilder {
         shards: &Shards,
         job_queues: &Arc<[JobQueue<ShardContext>]>,
         panics: &Arc<PanicStats>,
-        events: &Events,
+        events: &EventLogger,
     ) -> RuntimeOptions {
         let (monitored_shards, panics, panic_events) =
             (shards.clone(), Arc::clone(panics), events.clone());
@@ -593,18 +601,18 @@ impl EngineBuilder {
 }
 
 /// Shuts the running shards down when dropped, in case a later step of startup fails.
-struct StartupGuard<'a> {
+struct StopShardsOnDrop<'a> {
     shards: &'a Shards,
     shard_threads: Option<ShardThreads>,
 }
 
-impl StartupGuard<'_> {
+impl StopShardsOnDrop<'_> {
     fn disarm(mut self) -> ShardThreads {
         self.shard_threads.take().expect("taken once")
     }
 }
 
-impl Drop for StartupGuard<'_> {
+impl Drop for StopShardsOnDrop<'_> {
     fn drop(&mut self) {
         if let Some(runtime) = self.shard_threads.take() {
             let close_calls: Vec<_> =
@@ -615,7 +623,7 @@ impl Drop for StartupGuard<'_> {
     }
 }
 
-fn open_summary(opened: Vec<PartitionOpenResult>, deferred: usize) -> OpenSummary {
+fn summarize_partition_opens(opened: Vec<PartitionOpenResult>, deferred: usize) -> OpenSummary {
     let partitions = deferred + opened.iter().filter(|(_, result)| result.is_ok()).count();
     let is_clean =
         |opened: &PartitionOpenResult| opened.1.as_ref().is_ok_and(was_shut_down_cleanly);
@@ -623,20 +631,20 @@ fn open_summary(opened: Vec<PartitionOpenResult>, deferred: usize) -> OpenSummar
     OpenSummary { partitions, deferred, not_clean, ..OpenSummary::default() }
 }
 
-fn scaled_defaults_for_log(
+fn scaled_defaults_for_logging(
     resources: &Resources,
     shards: usize,
     limits: &Limits,
-) -> ScaledDefaults {
+) -> ScaledDefaultLimits {
     let Limits { active_files, open_files, write_bytes, cache_bytes, .. } = *limits;
     let (memory_bytes, descriptors) = (resources.memory_bytes, resources.open_files);
-    ScaledDefaults {
-        memory_bytes,
-        descriptors,
+    ScaledDefaultLimits {
+        machine_memory_bytes: memory_bytes,
+        descriptor_limit: descriptors,
         shards,
-        active_files,
-        open_files,
-        write_bytes,
+        active_segment_files_max: active_files,
+        open_files_max: open_files,
+        write_buffer_bytes: write_bytes,
         cache_bytes,
     }
 }

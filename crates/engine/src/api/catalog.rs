@@ -43,7 +43,7 @@ use crate::topic::{TopicOptions, TopicUpdate};
 pub struct Catalog {
     pub(super) control: Arc<EngineControl>,
     precondition: Option<IdentityPrecondition>,
-    pub(super) proposer: Option<ProposalHandler>,
+    pub(super) proposal_handler: Option<ProposalHandler>,
 }
 
 /// The precondition of [`Catalog::only_if`]: a stream or topic path, and the identity that it must
@@ -66,7 +66,7 @@ pub enum Ident {
 
 impl Catalog {
     pub(crate) fn new(control: Arc<EngineControl>) -> Catalog {
-        Catalog { control, precondition: None, proposer: None }
+        Catalog { control, precondition: None, proposal_handler: None }
     }
 
     /// Returns a handle whose changes fail with [`ChangeError::Unknown`] unless, when they are
@@ -88,7 +88,7 @@ impl Catalog {
     pub fn create_stream(&self, name: &str) -> Change<StreamInfo> {
         let (name, now_us) = (name.to_owned(), crate::catalog::now_us());
         self.submit_change(move |model| {
-            let (id, plan) = model.create_stream(&name, now_us)?;
+            let (id, plan) = model.plan_create_stream(&name, now_us)?;
             let info = StreamInfo { id, name: name.into(), created_us: now_us, topics: 0 };
             Ok((info, plan))
         })
@@ -100,7 +100,9 @@ impl Catalog {
     /// `NameTaken` if another stream has the name.
     pub fn rename_stream(&self, stream: impl Into<Ident>, name: &str) -> Change<()> {
         let (stream, name) = (stream.into(), name.to_owned());
-        self.submit_change(move |model| model.rename_stream(stream.to_wire_identifier()?, &name))
+        self.submit_change(move |model| {
+            model.plan_rename_stream(stream.to_wire_identifier()?, &name)
+        })
     }
 
     /// Deletes a stream with its topics and all their messages.
@@ -109,7 +111,7 @@ impl Catalog {
     /// `BackupRunning` during a backup.
     pub fn delete_stream(&self, stream: impl Into<Ident>) -> Change<()> {
         let stream = stream.into();
-        self.submit_change(move |model| model.delete_stream(stream.to_wire_identifier()?))
+        self.submit_change(move |model| model.plan_delete_stream(stream.to_wire_identifier()?))
     }
 
     /// Purges every topic of a stream, like [`Catalog::purge_topic`].
@@ -118,7 +120,7 @@ impl Catalog {
     /// `BackupRunning` during a backup.
     pub fn purge_stream(&self, stream: impl Into<Ident>) -> Change<()> {
         let stream = stream.into();
-        self.submit_change(move |model| model.purge_stream(stream.to_wire_identifier()?))
+        self.submit_change(move |model| model.plan_purge_stream(stream.to_wire_identifier()?))
     }
 
     /// Creates a topic with its partitions. Returns the ids of the stream and the topic.
@@ -135,7 +137,7 @@ impl Catalog {
         let (stream, name, options) = (stream.into(), name.to_owned(), options.into());
         let now_us = crate::catalog::now_us();
         self.submit_change(move |model| {
-            model.create_topic(stream.to_wire_identifier()?, &name, &options, now_us)
+            model.plan_create_topic(stream.to_wire_identifier()?, &name, &options, now_us)
         })
     }
 
@@ -156,7 +158,7 @@ impl Catalog {
     ) -> Change<Vec<PartitionId>> {
         let (stream, topic, options) = (stream.to_owned(), topic.to_owned(), options.into());
         let now_us = crate::catalog::now_us();
-        self.submit_change(move |model| model.ensure_topic(&stream, &topic, &options, now_us))
+        self.submit_change(move |model| model.plan_ensure_topic(&stream, &topic, &options, now_us))
     }
 
     /// Renames a topic or changes its settings, atomically. The settings are in effect on
@@ -182,7 +184,11 @@ impl Catalog {
     ) -> Change<(u32, u32)> {
         let (stream, topic) = (stream.into(), topic.into());
         self.submit_change(move |model| {
-            model.alter_topic(stream.to_wire_identifier()?, topic.to_wire_identifier()?, &update)
+            model.plan_alter_topic(
+                stream.to_wire_identifier()?,
+                topic.to_wire_identifier()?,
+                &update,
+            )
         })
     }
 
@@ -202,7 +208,7 @@ impl Catalog {
         let patch = patch.bytes().to_vec();
         self.submit_change(move |model| {
             let patch = OptionsBlock::decode(&patch).expect("copied from a valid block");
-            model.update_topic(
+            model.plan_update_topic(
                 stream.to_wire_identifier()?,
                 topic.to_wire_identifier()?,
                 &name,
@@ -218,7 +224,7 @@ impl Catalog {
     pub fn delete_topic(&self, stream: impl Into<Ident>, topic: impl Into<Ident>) -> Change<()> {
         let (stream, topic) = (stream.into(), topic.into());
         self.submit_change(move |model| {
-            model.delete_topic(stream.to_wire_identifier()?, topic.to_wire_identifier()?)
+            model.plan_delete_topic(stream.to_wire_identifier()?, topic.to_wire_identifier()?)
         })
     }
 
@@ -229,7 +235,7 @@ impl Catalog {
     pub fn purge_topic(&self, stream: impl Into<Ident>, topic: impl Into<Ident>) -> Change<()> {
         let (stream, topic) = (stream.into(), topic.into());
         self.submit_change(move |model| {
-            model.purge_topic(stream.to_wire_identifier()?, topic.to_wire_identifier()?)
+            model.plan_purge_topic(stream.to_wire_identifier()?, topic.to_wire_identifier()?)
         })
     }
 
@@ -249,7 +255,7 @@ impl Catalog {
         let (stream, topic) = (stream.into(), topic.into());
         let now_us = crate::catalog::now_us();
         self.submit_change(move |model| {
-            model.add_partitions(
+            model.plan_add_partitions(
                 stream.to_wire_identifier()?,
                 topic.to_wire_identifier()?,
                 count,
@@ -272,7 +278,7 @@ impl Catalog {
     ) -> Change<(u32, u32)> {
         let (stream, topic) = (stream.into(), topic.into());
         self.submit_change(move |model| {
-            model.remove_partitions(
+            model.plan_remove_partitions(
                 stream.to_wire_identifier()?,
                 topic.to_wire_identifier()?,
                 count,
@@ -293,7 +299,7 @@ impl Catalog {
         let (stream, topic, name) = (stream.into(), topic.into(), name.to_owned());
         let now_us = crate::catalog::now_us();
         self.submit_change(move |model| {
-            model.create_group(
+            model.plan_create_group(
                 stream.to_wire_identifier()?,
                 topic.to_wire_identifier()?,
                 &name,
@@ -311,7 +317,7 @@ impl Catalog {
     ) -> Change<()> {
         let (stream, topic, group) = (stream.into(), topic.into(), group.into());
         self.submit_change(move |model| {
-            model.delete_group(
+            model.plan_delete_group(
                 stream.to_wire_identifier()?,
                 topic.to_wire_identifier()?,
                 group.to_wire_identifier()?,
@@ -384,7 +390,7 @@ impl Catalog {
     ) -> Option<PartitionId> {
         let (stream, topic) = (stream.into(), topic.into());
         let model = self.control.catalog.model();
-        model.partition(
+        model.find_partition_id(
             stream.to_wire_identifier().ok()?,
             topic.to_wire_identifier().ok()?,
             partition,
@@ -402,7 +408,7 @@ impl Catalog {
     ) -> Option<PartitionId> {
         let (stream, topic) = (stream.into(), topic.into());
         let model = self.control.catalog.model();
-        model.route(
+        model.choose_partition(
             stream.to_wire_identifier().ok()?,
             topic.to_wire_identifier().ok()?,
             partitioning,
@@ -418,7 +424,7 @@ impl Catalog {
             condition.map_or(Ok(()), |condition| condition.check(model))?;
             plan(model)
         };
-        let Some(proposer) = &self.proposer else {
+        let Some(proposer) = &self.proposal_handler else {
             return Change::new(self.control.submit_catalog_change(plan));
         };
         let (proposal, receiver) = Proposal::new(&self.control, plan);
@@ -430,7 +436,9 @@ impl Catalog {
 impl IdentityPrecondition {
     fn check(&self, model: &CatalogModel) -> Result<(), ChangeError> {
         let topic = self.topic.as_ref().map(Ident::to_wire_identifier).transpose()?;
-        if model.resolve(self.stream.to_wire_identifier()?, topic) == Some(self.expected_identity) {
+        if model.resolve_identity(self.stream.to_wire_identifier()?, topic)
+            == Some(self.expected_identity)
+        {
             return Ok(());
         }
         let (what, ident) = match &self.topic {

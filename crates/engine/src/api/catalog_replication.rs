@@ -33,7 +33,7 @@ impl Proposal {
             let planned = allowed.and_then(|()| {
                 let model = control.catalog.model();
                 let (value, plan) = plan(&model)?;
-                plan.refuse_deletion_during_backup(&control.backing_up)?;
+                plan.refuse_deletion_during_backup(&control.is_backup_running)?;
                 Ok((value, model.encode_proposal(&plan)))
             });
             match planned {
@@ -82,7 +82,7 @@ impl Catalog {
     #[must_use]
     pub fn proposing(&self, proposer: impl Fn(Proposal) + Send + Sync + 'static) -> Catalog {
         let mut catalog = self.clone();
-        catalog.proposer = Some(Arc::new(proposer));
+        catalog.proposal_handler = Some(Arc::new(proposer));
         catalog
     }
 
@@ -107,13 +107,13 @@ impl Catalog {
     /// A counter that rises with each partition that a change opens, closes or removes. It distinguishes a
     /// long change from a stalled one.
     pub fn progress(&self) -> u64 {
-        self.control.reconciler.completed_steps()
+        self.control.reconciler.completed_step_count()
     }
 
     /// Returns the whole catalog, encoded, with the index from [`Catalog::applied`] (0 if there is
     /// none).
     pub fn export(&self) -> Vec<u8> {
-        self.control.catalog.model().export()
+        self.control.catalog.model().export_replicated_rows()
     }
 
     /// Makes this catalog equal to an exported one, in one transaction. **Partitions that it does

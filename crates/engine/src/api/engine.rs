@@ -125,7 +125,7 @@ impl Engine {
                 let enqueued =
                     job_queue.push_with_reply(run::job_with_reply(code, &response), &response);
                 enqueued.map_err(|refused| match refused {
-                    EnqueueError::Busy => RunError::Busy,
+                    EnqueueError::Full => RunError::Busy,
                     EnqueueError::Closed => RunError::Closed,
                 })
             }
@@ -215,12 +215,12 @@ fn close(running: RunningEngine) -> Result<(), CloseError> {
     let reconciler = Arc::clone(&control.reconciler);
     let _ = control.catalog.submit(move |writer| {
         reconciler.run_deferred_work(writer, true);
-        reconciler.close();
+        reconciler.stop_trash_thread();
         writer.drop_directory_tombstones(reconciler.take_completed_deletions());
     });
     control.catalog.close();
     control.reconciler.stop_background_work();
-    control.reconciler.close();
+    control.reconciler.stop_trash_thread();
     let reports = close_shards(&control.shards);
     // Each shard normally closes its own job queue, but not if its thread died.
     control.job_queues.iter().for_each(JobQueue::close);

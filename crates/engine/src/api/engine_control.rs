@@ -14,10 +14,10 @@ use crate::catalog::{
     CatalogHandle, CatalogModel, CatalogQueueError, CatalogWriter, ChangeError, ChangePlan,
 };
 use crate::jobs::user_tasks::JobQueue;
-use crate::lifecycle::reconcile::Reconciler;
+use crate::lifecycle::reconcile::PartitionReconciler;
 use crate::lifecycle::scrub_record::ScrubStatus;
 use crate::lifecycle::tier::worker::TierWorker;
-use crate::observe::{Events, IoStats, Latencies, PanicStats};
+use crate::observe::{EventLogger, IoStats, Latencies, PanicStats};
 
 /// The engine state that all clients share.
 pub(crate) struct EngineControl {
@@ -25,15 +25,15 @@ pub(crate) struct EngineControl {
     pub(crate) job_queues: Arc<[JobQueue<ShardContext>]>,
     pub(crate) catalog: CatalogHandle,
     pub(crate) tiering: Option<TierWorker>,
-    pub(crate) reconciler: Arc<Reconciler>,
+    pub(crate) reconciler: Arc<PartitionReconciler>,
     pub(crate) panics: Arc<PanicStats>,
     pub(crate) retention_coordinator: corelog_storage::CoordinatorSlot,
     /// Whether a backup is running, during which no partition may be deleted or purged.
-    pub(crate) backing_up: Arc<AtomicBool>,
+    pub(crate) is_backup_running: Arc<AtomicBool>,
     pub(crate) scrub_status: Mutex<Option<ScrubStatus>>,
     pub(crate) direct_io: bool,
     pub(crate) runtime: Runtime,
-    pub(crate) events: Events,
+    pub(crate) events: EventLogger,
 }
 
 /// A pending request for one shard's statistics.
@@ -74,8 +74,9 @@ impl EngineControl {
     ) -> Result<oneshot::Receiver<Result<T, ChangeError>>, ChangeError> {
         let is_lazy = self.reconciler.journals().creates_partition_dirs_lazily();
         let plan = move |model: &CatalogModel| {
-            plan(model)
-                .map(|(response, plan)| (response, plan.with_lazy_directory_rows(model, is_lazy)))
+            plan(model).map(|(response, plan)| {
+                (response, plan.with_pending_directory_marks(model, is_lazy))
+            })
         };
         self.submit_commit_job(plan, |response, _, _| response)
     }
@@ -103,7 +104,8 @@ impl EngineControl {
         S: 'static,
     {
         let (done, response) = oneshot::channel();
-        let (reconciler, backing_up) = (Arc::clone(&self.reconciler), Arc::clone(&self.backing_up));
+        let (reconciler, backing_up) =
+            (Arc::clone(&self.reconciler), Arc::clone(&self.is_backup_running));
         let job = move |writer: &CatalogWriter| {
             let changed = writer.commit_change(|model| {
                 let (response, plan) = plan(model)?;
@@ -113,7 +115,7 @@ impl EngineControl {
             let _ = done.send(changed.and_then(|(response, mut plan)| {
                 let response = complete(response, &writer.model(), &mut plan);
                 let applied = reconciler.apply_plan(&writer.model(), &plan);
-                reconciler.record_open_results(writer);
+                reconciler.record_opened_partitions_in_catalog(writer);
                 applied.map(|()| response)
             }));
         };
@@ -130,7 +132,8 @@ impl EngineControl {
         id: PartitionId,
     ) -> Result<oneshot::Receiver<Result<OpenReport, ReopenError>>, ReopenError> {
         let (done, response) = oneshot::channel();
-        let (reconciler, backing_up) = (Arc::clone(&self.reconciler), Arc::clone(&self.backing_up));
+        let (reconciler, backing_up) =
+            (Arc::clone(&self.reconciler), Arc::clone(&self.is_backup_running));
         let job = move |writer: &CatalogWriter| {
             // Refuse during a backup. Only the partitions that were open when the backup began know
             // that they must keep their files until these are copied.
@@ -219,12 +222,13 @@ impl EngineControl {
 
 fn open_failed_partition(
     writer: &CatalogWriter,
-    reconciler: &Reconciler,
+    reconciler: &PartitionReconciler,
     id: PartitionId,
 ) -> Result<OpenReport, ReopenError> {
     let entry = writer.model().partition_entry(id);
     let entry = entry.ok_or(Unavailable::UnknownPartition(id))?;
-    let opened = reconciler.open_all(&writer.model(), vec![entry]).pop().map(|(_, result)| result);
-    reconciler.record_open_results(writer);
+    let opened =
+        reconciler.open_partitions(&writer.model(), vec![entry]).pop().map(|(_, result)| result);
+    reconciler.record_opened_partitions_in_catalog(writer);
     opened.expect("one result per entry").map_err(ReopenError::Partition)
 }

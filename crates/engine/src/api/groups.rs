@@ -11,7 +11,7 @@ use crate::api::member_futures::{AuthorizedMemberCall, MemberPoll, MemberStore};
 use crate::api::poll::Poll;
 use crate::groups::{
     Assignment, ClientId, GroupDetails, GroupError, GroupId, GroupOffsetError, GroupPollError,
-    Member, OwnershipEpoch, PartitionFastPathSlot, Roster,
+    GroupRoster, Member, OwnershipEpoch, PartitionFastPathSlot,
 };
 
 /// Manages consumer group membership. Get one from [`Client::groups`](crate::Client::groups).
@@ -197,7 +197,7 @@ impl Groups {
     fn with_group_roster<T>(
         &self,
         group: GroupId,
-        operation: impl FnOnce(&Roster) -> Result<T, GroupError>,
+        operation: impl FnOnce(&GroupRoster) -> Result<T, GroupError>,
     ) -> Result<T, GroupError> {
         // `model` holds the catalog's lock while `operation` runs, so that no client can join a
         // group that is being deleted.

@@ -49,7 +49,7 @@ struct PollCompletionGuard {
     member_call: AuthorizedMemberCall,
     /// Whether the poll also stores the offset of the messages that it returns.
     auto_commit: bool,
-    is_reported_to_group: bool,
+    is_completion_reported: bool,
 }
 
 impl MemberPoll {
@@ -63,7 +63,7 @@ impl MemberPoll {
         poll: PollCall,
         auto_commit: bool,
     ) -> MemberPoll {
-        let guard = PollCompletionGuard { member_call, auto_commit, is_reported_to_group: false };
+        let guard = PollCompletionGuard { member_call, auto_commit, is_completion_reported: false };
         MemberPoll {
             state: MemberPollState::InFlight(InFlightPoll {
                 poll,
@@ -139,7 +139,7 @@ impl PollCompletionGuard {
     fn finish(mut self, result: Result<Records, PollError>) -> Result<Records, GroupPollError> {
         let records = result.map_err(GroupPollError::Poll)?;
         let last = (!records.is_empty()).then(|| records.next_offset() - 1);
-        self.is_reported_to_group = true;
+        self.is_completion_reported = true;
         let AuthorizedMemberCall { partition_slot: slot, client, ownership_epoch } =
             &self.member_call;
         match slot.end_poll(*client, *ownership_epoch, last, self.auto_commit) {
@@ -153,7 +153,7 @@ impl PollCompletionGuard {
 
 impl Drop for PollCompletionGuard {
     fn drop(&mut self) {
-        if self.is_reported_to_group {
+        if self.is_completion_reported {
             return;
         }
         let AuthorizedMemberCall { partition_slot: slot, client, ownership_epoch } =
@@ -188,7 +188,7 @@ enum OffsetStoreState {
 pub(super) struct OffsetStoreCompletionGuard {
     member_call: AuthorizedMemberCall,
     offset_to_store: Option<u64>,
-    is_reported_to_group: bool,
+    is_completion_reported: bool,
 }
 
 impl MemberStore {
@@ -210,7 +210,7 @@ impl MemberStore {
                 OffsetStoreCompletionGuard {
                     member_call,
                     offset_to_store: offset,
-                    is_reported_to_group: is_reported,
+                    is_completion_reported: is_reported,
                 },
             ),
         }
@@ -258,10 +258,10 @@ impl OffsetStoreCompletionGuard {
             // The offset is in effect, even if it is not durable.
             Ok(()) | Err(OffsetError::Storage(storage::OffsetError::Io(_))) => {
                 slot.end_offset_store(*ownership_epoch, Some(self.offset_to_store));
-                self.is_reported_to_group = true;
+                self.is_completion_reported = true;
             }
             // The partition rejected the request, so the stored offset is unchanged.
-            Err(OffsetError::Storage(_)) => self.is_reported_to_group = true,
+            Err(OffsetError::Storage(_)) => self.is_completion_reported = true,
             // The outcome is unknown, which `drop` reports.
             Err(_) => {}
         }
@@ -271,7 +271,7 @@ impl OffsetStoreCompletionGuard {
 
 impl Drop for OffsetStoreCompletionGuard {
     fn drop(&mut self) {
-        if !self.is_reported_to_group {
+        if !self.is_completion_reported {
             let AuthorizedMemberCall { partition_slot: slot, ownership_epoch, .. } =
                 &self.member_call;
             slot.end_offset_store(*ownership_epoch, None);

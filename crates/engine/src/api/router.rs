@@ -20,7 +20,7 @@ const CACHE_ENTRIES_MAX: usize = 4096;
 pub struct Router {
     control: Arc<EngineControl>,
     catalog_change_count: Arc<AtomicU64>,
-    cached_change_count: Cell<u64>,
+    change_count_when_cached: Cell<u64>,
     cache_key_buffer: RefCell<Vec<u8>>,
     route_cache: RefCell<BTreeMap<Vec<u8>, TopicRoute>>,
     identity_cache: RefCell<BTreeMap<Vec<u8>, Option<Resolved>>>,
@@ -33,7 +33,7 @@ impl Router {
         Router {
             control,
             catalog_change_count,
-            cached_change_count: Cell::new(0),
+            change_count_when_cached: Cell::new(0),
             cache_key_buffer: RefCell::default(),
             route_cache: RefCell::default(),
             identity_cache: RefCell::default(),
@@ -71,7 +71,7 @@ impl Router {
         if let Some(resolved) = known.get(&*key) {
             return *resolved;
         }
-        let resolved = self.control.catalog.model().resolve(stream, topic);
+        let resolved = self.control.catalog.model().resolve_identity(stream, topic);
         known.insert(key.clone(), resolved);
         resolved
     }
@@ -103,7 +103,8 @@ impl Router {
         let mut groups = self.group_id_cache.borrow_mut();
         let entries = topics.len().max(resolved.len()).max(groups.len());
         let changes = self.catalog_change_count.load(Ordering::Acquire);
-        if self.cached_change_count.replace(changes) != changes || entries > CACHE_ENTRIES_MAX {
+        if self.change_count_when_cached.replace(changes) != changes || entries > CACHE_ENTRIES_MAX
+        {
             topics.clear();
             resolved.clear();
             groups.clear();

@@ -18,7 +18,7 @@ use crate::lifecycle::scrub_record::{ScrubProgress, ScrubReport, ScrubStatus};
 const IDLE_AND_RETRY_DELAY: Duration = Duration::from_millis(250);
 const SAVE_PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum number of attempts to scrub a partition that is busy or being reopened.
-const ATTEMPTS_MAX: usize = 8;
+const SCRUB_ATTEMPTS_MAX: usize = 8;
 
 /// When and how fast a [`Scrubber`] reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,7 +85,7 @@ impl Scrubber {
             let is_stopped = block_on(or(async { stopped.await.is_err() }, async {
                 worker.run_until_engine_closes().await.is_some()
             }));
-            if is_stopped && worker.progress.resume_at.is_some() {
+            if is_stopped && worker.progress.resume_partition_and_offset.is_some() {
                 worker.save_progress();
             }
         })?;
@@ -123,7 +123,7 @@ impl Drop for Scrubber {
 impl EngineControl {
     /// Returns the partitions and their incarnations, sorted by id. Partitions that were never used
     /// are left out, because a request would create their directories.
-    pub(crate) fn used_partition_incarnations(&self) -> Vec<(PartitionId, u64)> {
+    pub(crate) fn incarnations_of_ever_used_partitions(&self) -> Vec<(PartitionId, u64)> {
         let model = self.catalog.model();
         let all = model.partitions_by_incarnation().into_iter();
         let mut all: Vec<_> = all
@@ -142,7 +142,7 @@ impl EngineControl {
     /// Whether the partition was deleted or purged. The catalog records a deletion before the
     /// partition closes. So if a read failed because of a deletion, this returns true afterwards,
     /// and the caller can ignore that error.
-    pub(crate) fn is_deleted(&self, id: PartitionId, incarnation: u64) -> bool {
+    pub(crate) fn is_incarnation_deleted(&self, id: PartitionId, incarnation: u64) -> bool {
         self.catalog.model().incarnation(id) != Some(incarnation)
     }
 
@@ -171,12 +171,12 @@ impl ScrubWorker {
     async fn run_until_engine_closes(&mut self) -> Option<()> {
         loop {
             let age = Duration::from_micros(now_us().abs_diff(self.progress.last_pass_began_us));
-            let is_due = self.progress.resume_at.is_none()
+            let is_due = self.progress.resume_partition_and_offset.is_none()
                 && self.options.every.is_some_and(|every| age >= every);
             if self.take_new_scrub_requests() || is_due {
                 self.restart_pass();
             }
-            if let Some(from) = self.progress.resume_at {
+            if let Some(from) = self.progress.resume_partition_and_offset {
                 self.run_pass(from).await?;
             }
             Delay::new(IDLE_AND_RETRY_DELAY).await;
@@ -191,20 +191,27 @@ impl ScrubWorker {
 
     fn restart_pass(&mut self) {
         let (resume_at, report) = (Some((PartitionId::new(0, 0, 0), 0)), ScrubReport::default());
-        self.progress =
-            ScrubProgress { last_pass_began_us: now_us(), resume_at, report, ..self.progress };
+        self.progress = ScrubProgress {
+            last_pass_began_us: now_us(),
+            resume_partition_and_offset: resume_at,
+            report,
+            ..self.progress
+        };
     }
 
     async fn run_pass(&mut self, (first, offset): (PartitionId, u64)) -> Option<()> {
         self.control.events.log_scrub_started(self.progress.report != ScrubReport::default());
         self.publish_status(&Scrubbed::default());
         let mut last_saved: Option<Instant> = None;
-        for (id, incarnation) in
-            self.control.used_partition_incarnations().into_iter().filter(|it| it.0 >= first)
+        for (id, incarnation) in self
+            .control
+            .incarnations_of_ever_used_partitions()
+            .into_iter()
+            .filter(|it| it.0 >= first)
         {
             let mut next = Some(if id == first { offset } else { 0 });
             while let Some(offset) = next {
-                self.progress.resume_at = Some((id, offset));
+                self.progress.resume_partition_and_offset = Some((id, offset));
                 let step = self.scrub_segment(id, incarnation, offset).await?;
                 if last_saved.is_none_or(|at| at.elapsed() >= SAVE_PROGRESS_INTERVAL) {
                     self.save_progress();
@@ -219,7 +226,8 @@ impl ScrubWorker {
                 next = step.next;
             }
         }
-        (self.progress.resume_at, self.progress.last_pass_completed_us) = (None, now_us());
+        (self.progress.resume_partition_and_offset, self.progress.last_pass_completed_us) =
+            (None, now_us());
         self.save_progress();
         self.publish_status(&Scrubbed::default());
         let report @ ScrubReport { bytes, damaged, repaired, unchecked } = self.progress.report;
@@ -239,7 +247,7 @@ impl ScrubWorker {
             attempts += 1;
             match self.client.scrub(id, offset, self.options.bytes_per_second).await {
                 Err(ControlError::Unavailable(Unavailable::Closed)) => return None,
-                _ if self.control.is_deleted(id, incarnation) => return Some(skipped),
+                _ if self.control.is_incarnation_deleted(id, incarnation) => return Some(skipped),
                 Ok(step) => return Some(step),
                 // The partition is still being created.
                 Err(ControlError::Unavailable(Unavailable::UnknownPartition(_))) => {
@@ -248,7 +256,7 @@ impl ScrubWorker {
                 Err(error @ ControlError::Unavailable(Unavailable::PartitionFailed(_))) => {
                     break error;
                 }
-                Err(error) if attempts == ATTEMPTS_MAX => break error,
+                Err(error) if attempts == SCRUB_ATTEMPTS_MAX => break error,
                 Err(_) => Delay::new(IDLE_AND_RETRY_DELAY).await,
             }
         };
@@ -259,8 +267,10 @@ impl ScrubWorker {
 
     fn publish_status(&self, step: &Scrubbed) {
         if let Some(status) = &mut *self.control.scrub_status() {
-            (status.is_running, status.completed_us) =
-                (self.progress.resume_at.is_some(), self.progress.last_pass_completed_us);
+            (status.is_running, status.completed_us) = (
+                self.progress.resume_partition_and_offset.is_some(),
+                self.progress.last_pass_completed_us,
+            );
             status.total.add(step);
         }
     }

@@ -236,7 +236,7 @@ impl ShardContext {
     /// Spawns a detached task on this shard. A panic ends only that task. Closing the engine drops
     /// unfinished tasks.
     pub fn spawn(&self, task: impl Future<Output = ()> + 'static) {
-        self.inner.spawn(self.user_tasks.track(task));
+        self.inner.spawn(self.user_tasks.make_cancellable(task));
     }
 
     /// Like [`ShardContext::spawn`], and returns a future of the task's result. The task runs even

@@ -101,8 +101,8 @@ async fn run_shard(
             }
         }
     };
-    spawn.spawn(user_tasks.track(job_dispatcher));
-    spawn.spawn(user_tasks.track(shard.watch_files()));
+    spawn.spawn(user_tasks.make_cancellable(job_dispatcher));
+    spawn.spawn(user_tasks.make_cancellable(shard.watch_files()));
     shard.run().await;
     job_queues[index].close();
     user_tasks.cancel_all().await;

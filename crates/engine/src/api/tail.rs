@@ -66,7 +66,7 @@ pub struct Tail {
     buffered: Messages,
     state: TailState,
     /// The number of consecutive retries, which determines the backoff.
-    retries: u32,
+    consecutive_retries: u32,
     /// The number of consecutive polls that found the partition not open.
     partition_not_open_retries: u32,
 }
@@ -107,7 +107,7 @@ impl Client {
             query,
             buffered: Messages::default(),
             state: TailState::Idle,
-            retries: 0,
+            consecutive_retries: 0,
             partition_not_open_retries: 0,
         };
         if matches!(query.from, Start::Last(_)) {
@@ -146,19 +146,19 @@ impl Tail {
         };
     }
 
-    fn start_at(&mut self, offset: u64) {
+    fn set_next_poll_offset(&mut self, offset: u64) {
         (self.query.from, self.state) = (Start::Offset(offset), TailState::Idle);
     }
 
     fn back_off(&mut self) {
-        let pause = Duration::from_millis(2_u64.saturating_pow(self.retries));
-        self.retries = self.retries.saturating_add(1);
+        let pause = Duration::from_millis(2_u64.saturating_pow(self.consecutive_retries));
+        self.consecutive_retries = self.consecutive_retries.saturating_add(1);
         self.state = TailState::BackingOff(Delay::new(pause.min(BACKOFF_MAX)));
     }
 
     /// Fails if the partition was deleted or purged. The catalog changes before the shard does, so
     /// passing this check after a poll proves that the records belong to the original incarnation.
-    fn check_incarnation(&self) -> Result<(), TailError> {
+    fn fail_if_deleted_or_purged(&self) -> Result<(), TailError> {
         match (self.incarnation, self.client.incarnation(self.partition)) {
             (None, _) => Err(PollError::UnknownPartition(self.partition).into()),
             (_, None) => Err(TailError::Deleted(self.partition)),
@@ -178,7 +178,7 @@ impl Tail {
         if records.is_empty() && sent.elapsed() < LONG_POLL_TIMEOUT / 2 {
             return self.back_off();
         }
-        (self.retries, self.partition_not_open_retries) = (0, 0);
+        (self.consecutive_retries, self.partition_not_open_retries) = (0, 0);
         (self.buffered, self.state) = (records.into_iter(), TailState::Idle);
     }
 
@@ -209,16 +209,15 @@ impl Tail {
             }
             match &mut self.state {
                 TailState::Idle => {
-                    self.check_incarnation()?;
+                    self.fail_if_deleted_or_purged()?;
                     self.send_request();
                 }
                 TailState::ReadingBounds { call, messages_before_end: before_end } => {
                     let (bounds, before_end) = (ready!(Pin::new(call).poll(cx)), *before_end);
-                    self.check_incarnation()?;
+                    self.fail_if_deleted_or_purged()?;
                     match bounds {
-                        Ok(bounds) => {
-                            self.start_at(bounds.visible.saturating_sub(before_end.into()))
-                        }
+                        Ok(bounds) => self
+                            .set_next_poll_offset(bounds.visible.saturating_sub(before_end.into())),
                         Err(ControlError::Unavailable(why)) => {
                             self.handle_poll_error(why.into())?
                         }
@@ -227,7 +226,7 @@ impl Tail {
                 }
                 TailState::Polling { call, sent_at: sent } => {
                     let (polled, sent) = (ready!(Pin::new(call).poll(cx)), *sent);
-                    self.check_incarnation()?;
+                    self.fail_if_deleted_or_purged()?;
                     match polled {
                         Ok(records) => self.handle_records(records, sent),
                         Err(error) => self.handle_poll_error(error)?,

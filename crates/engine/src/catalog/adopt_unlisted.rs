@@ -9,13 +9,14 @@ use super::named_map::{HasName, NamedMap};
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 use super::row::Row;
 use super::{CatalogError, CatalogModel, ChangePlan, EndedIncarnation, now_us};
-use crate::data_dir::{DirContents, partition_path};
+use crate::data_dir::{PartitionDirContents, relative_partition_path};
 use crate::groups::GroupId;
 use crate::topic::{
-    PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX, STREAMS_MAX, TOPICS_MAX, TopicOptions,
+    PARTITIONS_PER_REQUEST_MAX, PARTITIONS_PER_TOPIC_MAX, STREAMS_MAX, TOPICS_PER_STREAM_MAX,
+    TopicOptions,
 };
 
-type PartitionDirectories = [(PartitionId, DirContents)];
+type PartitionDirectories = [(PartitionId, PartitionDirContents)];
 /// The adopted topics, by stream and topic id. Each value is the number of the topic's partitions
 /// that have no directory and start empty.
 type MissingDirCountByTopic = BTreeMap<(u32, u32), u32>;
@@ -24,7 +25,7 @@ impl CatalogModel {
     /// Plans the rows to write after partitions were opened. They record that every incarnation
     /// below `first_uncreated` (or every issued one, if it is `None`) has its directory. They also
     /// add those of `groups` whose ids the catalog has never issued.
-    pub(crate) fn plan_created_dirs_and_unlisted_groups(
+    pub(crate) fn plan_recording_created_dirs_and_unlisted_groups(
         &self,
         first_uncreated: Option<u64>,
         groups: &BTreeSet<GroupId>,
@@ -32,7 +33,7 @@ impl CatalogModel {
         let mut plan = ChangePlan::default();
         let below = first_uncreated.unwrap_or(self.persisted_next_incarnation);
         if below > self.dirs_created_below_incarnation {
-            plan.rows.push(Row::DirectoriesCreatedBelow(below));
+            plan.rows.push(Row::DirectoriesCreatedBelowIncarnation(below));
         }
         for &GroupId { stream, topic: topic_id, group: id } in groups {
             let topic = self.streams.get(stream).and_then(|stream| stream.topics.get(topic_id));
@@ -41,7 +42,7 @@ impl CatalogModel {
             };
             let record = Some(TopicRecord { next_group_id: id + 1, ..topic.record.clone() });
             plan.rows.push(Row::Topic { stream, id: topic_id, record });
-            let name = unused_name(Some(&topic.groups), "group", id);
+            let name = unused_placeholder_name(Some(&topic.groups), "group", id);
             let record = Some(GroupRecord { created_us: now_us(), name });
             plan.rows.push(Row::Group { stream, topic: topic_id, id, record });
         }
@@ -61,10 +62,12 @@ impl CatalogModel {
         let (mut unlisted, mut plan) = (Vec::new(), ChangePlan::default());
         for &(partition, contents) in found {
             match contents {
-                DirContents::Incarnation(incarnation) => match owners.get(&incarnation) {
+                PartitionDirContents::ManifestWithIncarnation(incarnation) => match owners
+                    .get(&incarnation)
+                {
                     Some(owner) if *owner == partition => continue,
                     Some(owner) => {
-                        let path = partition_path(*owner);
+                        let path = relative_partition_path(*owner);
                         let why = match found.contains(&(*owner, contents)) {
                             true => {
                                 format!("it is a copy of {path}; move one of them out of streams/")
@@ -80,7 +83,8 @@ impl CatalogModel {
                         incarnation,
                     })),
                 },
-                DirContents::SegmentsWithoutManifest | DirContents::Damaged
+                PartitionDirContents::SegmentsWithoutManifest
+                | PartitionDirContents::DamagedManifest
                     if !self.has_partition(partition) => {}
                 _ => continue,
             }
@@ -104,7 +108,8 @@ impl CatalogModel {
         let replaced = unlisted.iter().filter_map(|(id, _)| self.partition_entry(*id));
         let replaced =
             replaced.filter(|entry| self.is_directory_creation_pending(entry.incarnation));
-        plan.rows.extend(replaced.map(|entry| Row::DirectoryPending(entry.incarnation, false)));
+        plan.rows
+            .extend(replaced.map(|entry| Row::DirectoryCreationPending(entry.incarnation, false)));
         plan.rows.push(Row::NextIncarnation(next));
         Ok((topics, plan))
     }
@@ -123,7 +128,7 @@ impl CatalogModel {
         let id = dirs[0].0.stream;
         let listed = &self.streams.get(id)?.record;
         let surviving = found.iter().filter_map(|(partition, contents)| match contents {
-            DirContents::Incarnation(found_incarnation)
+            PartitionDirContents::ManifestWithIncarnation(found_incarnation)
                 if partition.stream == id && owners.contains_key(found_incarnation) =>
             {
                 Some(*found_incarnation)
@@ -131,12 +136,12 @@ impl CatalogModel {
             _ => None,
         });
         let is_owner = surviving.min().is_some_and(|oldest| {
-            !dirs.iter().any(|dir| matches!(dir.1, DirContents::Incarnation(found_incarnation) if found_incarnation < oldest))
+            !dirs.iter().any(|dir| matches!(dir.1, PartitionDirContents::ManifestWithIncarnation(found_incarnation) if found_incarnation < oldest))
         });
         if is_owner || *listed.name == format!("stream-{id}") {
             return None;
         }
-        let name = unused_name(Some(&self.streams), "stream", id);
+        let name = unused_placeholder_name(Some(&self.streams), "stream", id);
         Some(Row::Stream { id, record: Some(StreamRecord { name, ..listed.clone() }) })
     }
 
@@ -159,7 +164,7 @@ impl CatalogModel {
         // been deleted and its id reused. A new topic must not inherit the listed topic's name,
         // retention or groups, or its partitions that have no directory.
         let is_replaced = dirs[0].0.partition == 0;
-        let mut before = listed.map_or(0, TopicRecord::partitions);
+        let mut before = listed.map_or(0, TopicRecord::partition_count);
         if let Some(topic) = topics.and_then(|topics| topics.get(id)).filter(|_| is_replaced) {
             let groups = topic.groups.iter().map(|(group, _)| group);
             rows.extend(groups.map(|group| Row::Group {
@@ -178,22 +183,23 @@ impl CatalogModel {
         let added = dirs.iter().filter(|(id, _)| id.partition >= before).count() as u32;
         let missing = count - before - added;
         if stream >= STREAMS_MAX
-            || id >= TOPICS_MAX
-            || count > PARTITIONS_MAX
+            || id >= TOPICS_PER_STREAM_MAX
+            || count > PARTITIONS_PER_TOPIC_MAX
             || (missing > PARTITIONS_PER_REQUEST_MAX && !allow_many_missing_dirs)
         {
             let why = "its id is out of range; move it away".to_owned();
             return Err(CatalogError::NotAdopted { partition: last, why });
         }
         if topics.is_none() {
-            let name = unused_name(Some(&self.streams), "stream", stream);
+            let name = unused_placeholder_name(Some(&self.streams), "stream", stream);
             rows.push(Row::Stream { id: stream, record: Some(StreamRecord { created_us, name }) });
         }
         let record = listed.filter(|_| !is_replaced).cloned().unwrap_or_else(|| {
-            let (name, options) = (unused_name(topics, "topic", id), Arc::new(options.clone()));
+            let (name, options) =
+                (unused_placeholder_name(topics, "topic", id), Arc::new(options.clone()));
             TopicRecord { created_us, name, options, next_group_id: 0 }
         });
-        let record = record.with_partitions(count);
+        let record = record.with_partition_count(count);
         if let Err(error) = record.options.config().validate() {
             return Err(CatalogError::NotAdopted { partition: last, why: error.to_string() });
         }
@@ -201,7 +207,9 @@ impl CatalogModel {
         for number in 0..count {
             let found = dirs.binary_search_by_key(&number, |(id, _)| id.partition);
             let incarnation = match found.map(|at| dirs[at].1) {
-                Ok(DirContents::Incarnation(found_incarnation)) => found_incarnation,
+                Ok(PartitionDirContents::ManifestWithIncarnation(found_incarnation)) => {
+                    found_incarnation
+                }
                 _ if number < before => continue,
                 _ => std::mem::replace(next_incarnation, *next_incarnation + 1),
             };
@@ -213,7 +221,11 @@ impl CatalogModel {
 }
 
 /// Returns an unused placeholder name, such as `topic-3`, or `topic-3-2` if that is taken.
-fn unused_name<T: HasName>(siblings: Option<&NamedMap<T>>, kind: &str, id: u32) -> Arc<str> {
+fn unused_placeholder_name<T: HasName>(
+    siblings: Option<&NamedMap<T>>,
+    kind: &str,
+    id: u32,
+) -> Arc<str> {
     let others = (2_u64..).map(|copy| format!("{kind}-{id}-{copy}"));
     let mut names = std::iter::once(format!("{kind}-{id}")).chain(others);
     let is_unused = |name: &String| siblings.is_none_or(|named| named.id_of(name).is_none());

@@ -18,16 +18,19 @@ const PAGE_BYTES: usize = 4096;
 /// Creates two streams with one topic each, and copies the still open file to `killed`, as a kill
 /// would leave it.
 fn write_catalog_as_left_by_crash(path: &Path, killed: &Path) {
-    let catalog = CatalogHandle::open(path, GroupLimits::default(), &Events::for_test()).unwrap();
+    let catalog =
+        CatalogHandle::open(path, GroupLimits::default(), &EventLogger::for_test()).unwrap();
     for stream in 0..2 {
         let (done, finished) = mpsc::channel();
         let change = move |writer: &CatalogWriter| {
             let name = ["first", "second"][stream as usize];
-            writer.commit_change(|model| model.create_stream(name, 1)).unwrap();
+            writer.commit_change(|model| model.plan_create_stream(name, 1)).unwrap();
             let config = TopicConfig { partitions: 3, ..TopicConfig::default() };
             let options = TopicOptions::from(config);
             let stream = Identifier::Numeric(stream);
-            writer.commit_change(|model| model.create_topic(stream, name, &options, 2)).unwrap();
+            writer
+                .commit_change(|model| model.plan_create_topic(stream, name, &options, 2))
+                .unwrap();
             done.send(()).unwrap();
         };
         catalog.submit(change).unwrap();
@@ -37,13 +40,13 @@ fn write_catalog_as_left_by_crash(path: &Path, killed: &Path) {
 }
 
 #[test]
-fn a_bit_flip_after_a_kill_never_silently_undoes_a_change() {
+fn a_bit_flip_in_the_catalog_of_a_killed_process_never_silently_undoes_a_commit() {
     let dir = tempfile::tempdir().unwrap();
     let (path, killed) = (dir.path().join("catalog.redb"), dir.path().join("killed.redb"));
     write_catalog_as_left_by_crash(&path, &killed);
     let intact = fs::read(&killed).unwrap();
     let entries = |path: &Path| {
-        let catalog = CatalogHandle::open(path, GroupLimits::default(), &Events::for_test())?;
+        let catalog = CatalogHandle::open(path, GroupLimits::default(), &EventLogger::for_test())?;
         Ok::<_, CatalogError>(catalog.model().partition_entries().len())
     };
     assert_eq!(entries(&killed).unwrap(), 6);

@@ -11,16 +11,17 @@ use corelog_shard::PartitionId;
 
 use super::row::Row;
 use super::{
-    CatalogCopy, CatalogError, CatalogHandle, CatalogModel, CatalogWriter, now_us, remote_encoding,
+    CatalogError, CatalogHandle, CatalogModel, CatalogSnapshot, CatalogWriter, now_us,
+    remote_encoding,
 };
 
 /// The catalog's record of which data directory owns the bucket. It is stored in the same file as
 /// the catalog's rows, so its `sequence` also shows whether those rows are older than the bucket's.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct OwnerClaim {
-    pub(crate) owner: u64,
+pub(crate) struct BucketOwnerClaim {
+    pub(crate) owner_id: u64,
     /// The rows include every change that was published to the bucket up to this sequence number.
-    pub(crate) sequence: u64,
+    pub(crate) published_sequence: u64,
     /// The last ownership generation that this data directory held, or 0.
     pub(crate) generation: u64,
     /// Whether another owner of the bucket has been seen since this claim was made.
@@ -28,17 +29,17 @@ pub(crate) struct OwnerClaim {
 }
 
 /// A snapshot of the local catalog in the bucket's format, for comparing and publishing.
-pub(crate) struct TierCatalogView {
+pub(crate) struct LocalCatalogInBucketFormat {
     /// The partitions, rows and tombstones.
     pub(crate) catalog: RemoteCatalog,
     pub(crate) incarnations_without_directory: Vec<u64>,
-    pub(crate) claim: Option<OwnerClaim>,
+    pub(crate) claim: Option<BucketOwnerClaim>,
     is_replicated: bool,
 }
 
-impl TierCatalogView {
-    pub(crate) fn from_model(model: &CatalogModel) -> TierCatalogView {
-        let mut catalog = CatalogCopy::from_model(model).to_remote();
+impl LocalCatalogInBucketFormat {
+    pub(crate) fn from_model(model: &CatalogModel) -> LocalCatalogInBucketFormat {
+        let mut catalog = CatalogSnapshot::from_model(model).to_remote();
         // A rebuild or a take-over may have restored a deleted partition, whose tombstone must not
         // be published.
         let live: HashSet<u64> = catalog.partitions.iter().map(|p| p.incarnation).collect();
@@ -47,7 +48,7 @@ impl TierCatalogView {
             .filter(|ended| !live.contains(ended))
             .collect();
         let pending_directories = model.incarnations_awaiting_directory.iter().copied().collect();
-        TierCatalogView {
+        LocalCatalogInBucketFormat {
             catalog,
             incarnations_without_directory: pending_directories,
             claim: model.bucket_owner_claim,
@@ -56,12 +57,12 @@ impl TierCatalogView {
     }
 
     /// Whether the bucket's catalog, `stored`, has changes that this catalog has never seen.
-    /// `expects_claim` is false if an up-to-date catalog may lack an [`OwnerClaim`], as after a
+    /// `expects_claim` is false if an up-to-date catalog may lack an [`BucketOwnerClaim`], as after a
     /// restore or an upgrade.
-    pub(crate) fn is_behind(&self, stored: &RemoteCatalog, expects_claim: bool) -> bool {
+    pub(crate) fn lacks_changes_of(&self, stored: &RemoteCatalog, expects_claim: bool) -> bool {
         let (ours, theirs) = (&self.catalog.rows, &stored.rows);
         let is_descendant = match self.claim {
-            Some(claim) => claim.sequence >= stored.sequence,
+            Some(claim) => claim.published_sequence >= stored.sequence,
             None => {
                 !expects_claim
                     && remote_encoding::first_incarnation(ours)
@@ -83,10 +84,10 @@ impl TierCatalogView {
     /// Whether `saved` is more recent than this catalog, so that a rebuild should start from
     /// `saved`.
     pub(crate) fn is_superseded_by(&self, saved: &RemoteCatalog) -> bool {
-        let is_later = self.claim.is_some_and(|claim| claim.sequence >= saved.sequence);
+        let is_later = self.claim.is_some_and(|claim| claim.published_sequence >= saved.sequence);
         !self.is_replicated
             && !is_later
-            && (self.is_behind(saved, true) || !self.unknown_incarnations(saved).is_empty())
+            && (self.lacks_changes_of(saved, true) || !self.unknown_incarnations(saved).is_empty())
     }
 }
 
@@ -94,9 +95,12 @@ impl CatalogHandle {
     /// If this catalog is older than `saved`, suspends retention and reserves the ids that only
     /// `saved` has, so that a rebuild loses nothing. Both last until the engine closes. Call it
     /// before any partition opens. Returns whether the catalog is older.
-    pub(crate) fn protect_data_if_outdated(&self, saved: &RemoteCatalog) -> bool {
+    pub(crate) fn suspend_retention_and_reserve_ids_if_outdated(
+        &self,
+        saved: &RemoteCatalog,
+    ) -> bool {
         let mut model = self.model.write().unwrap_or_else(PoisonError::into_inner);
-        if !TierCatalogView::from_model(&model).is_behind(saved, true) {
+        if !LocalCatalogInBucketFormat::from_model(&model).lacks_changes_of(saved, true) {
             return false;
         }
         for p in &saved.partitions {
@@ -105,7 +109,7 @@ impl CatalogHandle {
                 model.reserved_partition_ids.insert(id);
             }
             if let Ok(topic) = model.topic_mut(p.stream, p.topic) {
-                topic.options_without_retention =
+                topic.options_while_retention_suspended =
                     Some(Arc::new(topic.record.options.without_retention()));
             }
         }
@@ -113,22 +117,29 @@ impl CatalogHandle {
     }
 
     /// Makes every deletion leave a tombstone for the bucket.
-    pub(crate) fn set_tiered(&self) {
+    pub(crate) fn enable_bucket_tombstones(&self) {
         self.model.write().unwrap_or_else(PoisonError::into_inner).is_tiered = true;
     }
 }
 
 impl CatalogWriter {
-    pub(crate) fn set_claim(&self, claim: OwnerClaim) -> Result<(), CatalogError> {
+    pub(crate) fn commit_bucket_owner_claim(
+        &self,
+        claim: BucketOwnerClaim,
+    ) -> Result<(), CatalogError> {
         if self.model().bucket_owner_claim == Some(claim) {
             return Ok(());
         }
-        self.commit_without_counting_change(vec![Row::BucketClaim(claim)])
+        self.commit_without_incrementing_change_count(vec![Row::BucketClaim(claim)])
     }
 
-    pub(crate) fn set_fenced(&self, owner: u64) -> Result<(), CatalogError> {
+    pub(crate) fn mark_bucket_claim_fenced(&self, owner: u64) -> Result<(), CatalogError> {
         let claim = self.model().bucket_owner_claim.unwrap_or_default();
-        self.set_claim(OwnerClaim { owner, is_fenced: true, ..claim })
+        self.commit_bucket_owner_claim(BucketOwnerClaim {
+            owner_id: owner,
+            is_fenced: true,
+            ..claim
+        })
     }
 
     /// Discards the bucket's extra partitions in one transaction: the `unknown` incarnations get
@@ -136,15 +147,17 @@ impl CatalogWriter {
     pub(crate) fn tombstone_unknown_incarnations(
         &self,
         unknown: &[u64],
-        claim: OwnerClaim,
+        claim: BucketOwnerClaim,
     ) -> Result<(), CatalogError> {
         let tombstones = unknown.iter().map(|ended| Row::BucketTombstone(*ended, true));
-        self.commit_without_counting_change(tombstones.chain([Row::BucketClaim(claim)]).collect())
+        self.commit_without_incrementing_change_count(
+            tombstones.chain([Row::BucketClaim(claim)]).collect(),
+        )
     }
 
     /// Drops the tombstones of incarnations whose objects are deleted.
     pub(crate) fn drop_bucket_tombstones(&self, incarnations: &[u64]) -> Result<(), CatalogError> {
-        self.commit_without_counting_change(
+        self.commit_without_incrementing_change_count(
             incarnations.iter().map(|ended| Row::BucketTombstone(*ended, false)).collect(),
         )
     }
@@ -159,19 +172,19 @@ impl CatalogWriter {
                 .deletion_grace_start_us_by_incarnation
                 .get(&ended)
                 .and_then(|us| now_us.checked_sub(*us));
-            rows.extend(age_us.is_none().then_some(Row::GracePeriodStart(ended, now_us)));
+            rows.extend(age_us.is_none().then_some(Row::DeletionGracePeriodStart(ended, now_us)));
             ages.push((ended, Duration::from_micros(age_us.unwrap_or(0))));
         }
         if !rows.is_empty() {
             // A failure only prolongs the grace periods, and the store has already logged it.
-            let _ = self.commit_without_counting_change(rows);
+            let _ = self.commit_without_incrementing_change_count(rows);
         }
         ages
     }
 
     /// Commits rows without incrementing the change count, because a counted change would be
     /// published to the bucket again.
-    fn commit_without_counting_change(&self, rows: Vec<Row>) -> Result<(), CatalogError> {
+    fn commit_without_incrementing_change_count(&self, rows: Vec<Row>) -> Result<(), CatalogError> {
         self.store.commit(&rows, || self.model().rows())?;
         let mut model = self.model.write().unwrap_or_else(PoisonError::into_inner);
         rows.into_iter().try_for_each(|row| model.apply(row)).map_err(CatalogError::damaged)
@@ -179,11 +192,20 @@ impl CatalogWriter {
 }
 
 /// Creates the catalog file `path` from the local copy of the bucket's catalog.
-pub(crate) fn create_from_saved(path: &Path, saved: &SavedCatalog) -> Result<(), CatalogError> {
+pub(crate) fn create_file_from_saved_bucket_catalog(
+    path: &Path,
+    saved: &SavedCatalog,
+) -> Result<(), CatalogError> {
     let RemoteCatalog { owner, sequence, generation, .. } = saved.catalog;
-    let mut copy = CatalogCopy::from_remote(&saved.catalog.rows)?;
-    copy.rows.push(Row::BucketClaim(OwnerClaim { owner, sequence, generation, is_fenced: false }));
-    copy.rows
-        .extend(saved.unmade.iter().map(|incarnation| Row::DirectoryPending(*incarnation, true)));
+    let mut copy = CatalogSnapshot::from_bucket_rows(&saved.catalog.rows)?;
+    copy.rows.push(Row::BucketClaim(BucketOwnerClaim {
+        owner_id: owner,
+        published_sequence: sequence,
+        generation,
+        is_fenced: false,
+    }));
+    copy.rows.extend(
+        saved.unmade.iter().map(|incarnation| Row::DirectoryCreationPending(*incarnation, true)),
+    );
     copy.write(path)
 }

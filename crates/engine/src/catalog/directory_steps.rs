@@ -22,19 +22,21 @@ use super::{CatalogModel, PartitionEntry};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum DirectoryStep {
     /// Stops serving the partition, and closes its files.
-    Close(PartitionId),
+    ClosePartition(PartitionId),
     /// Durably moves the directory to the trash, if it belongs to this incarnation.
     MoveToTrash(EndedIncarnation),
     /// Starts serving the partition, and creates its directory if it is missing.
-    Open(PartitionEntry),
+    OpenPartition(PartitionEntry),
 }
 
 /// Returns the steps that apply a committed change. Old incarnations are closed and moved to the
 /// trash before new ones are opened.
 pub(crate) fn steps_after_change(plan: &ChangePlan) -> Vec<DirectoryStep> {
-    let closes = plan.ended_incarnations.iter().map(|ended| DirectoryStep::Close(ended.id));
+    let closes =
+        plan.ended_incarnations.iter().map(|ended| DirectoryStep::ClosePartition(ended.id));
     let moves = plan.ended_incarnations.iter().map(|ended| DirectoryStep::MoveToTrash(*ended));
-    let opens = plan.created_partitions.iter().map(|entry| DirectoryStep::Open(entry.clone()));
+    let opens =
+        plan.created_partitions.iter().map(|entry| DirectoryStep::OpenPartition(entry.clone()));
     closes.chain(moves).chain(opens).collect()
 }
 
@@ -43,7 +45,7 @@ pub(crate) fn startup_steps(model: &CatalogModel) -> Vec<DirectoryStep> {
     model
         .directory_tombstones()
         .map(DirectoryStep::MoveToTrash)
-        .chain(model.partition_entries().into_iter().map(DirectoryStep::Open))
+        .chain(model.partition_entries().into_iter().map(DirectoryStep::OpenPartition))
         .collect()
 }
 

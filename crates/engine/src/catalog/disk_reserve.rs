@@ -25,7 +25,7 @@ pub(super) fn reserve_disk_space(catalog: &Path) {
         {
             let _ = fallocate(&file, FallocateFlags::KEEP_SIZE, 0, 2 * metadata.len());
         }
-    } else if free_bytes(catalog) >= 4 * RESERVE_FILE_BYTES
+    } else if available_disk_bytes(catalog) >= 4 * RESERVE_FILE_BYTES
         && let Ok(file) = options.create(true).open(catalog.with_extension("reserve"))
     {
         let _ = fallocate(&file, FallocateFlags::empty(), 0, RESERVE_FILE_BYTES);
@@ -38,7 +38,7 @@ pub(super) fn release_space_if_disk_full(catalog: &Path) {
     let path = catalog.with_extension("reserve");
     if let Ok(metadata) = fs::symlink_metadata(&path)
         && metadata.is_file()
-        && free_bytes(catalog) < RESERVE_FILE_BYTES / 4
+        && available_disk_bytes(catalog) < RESERVE_FILE_BYTES / 4
         && let Ok(file) = File::options().write(true).open(&path)
     {
         // The file is one extent, which btrfs frees only as a whole and only at a sync.
@@ -48,6 +48,6 @@ pub(super) fn release_space_if_disk_full(catalog: &Path) {
     }
 }
 
-fn free_bytes(path: &Path) -> u64 {
+fn available_disk_bytes(path: &Path) -> u64 {
     rustix::fs::statvfs(path).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }

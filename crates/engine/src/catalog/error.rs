@@ -8,7 +8,7 @@ use corelog_io::IoError;
 use corelog_shard::{ControlError, PartitionId};
 use corelog_storage::ConfigError;
 
-use crate::data_dir::partition_path;
+use crate::data_dir::relative_partition_path;
 use crate::topic::{InvalidTopic, OptionError};
 
 /// The catalog could not be read or written. A requested change was not applied, and can be retried
@@ -47,7 +47,7 @@ pub enum CatalogError {
         found: u32,
     },
     /// A rebuild cannot adopt a directory; nothing was changed.
-    #[error("cannot adopt {}: {why}", partition_path(*.partition))]
+    #[error("cannot adopt {}: {why}", relative_partition_path(*.partition))]
     NotAdopted {
         /// The partition that the directory's path refers to.
         partition: PartitionId,
@@ -160,7 +160,7 @@ pub enum ChangeError {
     #[error(
         "{} holds data that the catalog does not list: move it away and restart, or on a single \
          node run `corelog-broker rebuild-catalog` to adopt it",
-        partition_path(*.partition)
+        relative_partition_path(*.partition)
     )]
     Unlisted {
         /// The partition.
@@ -207,7 +207,7 @@ impl From<InvalidTopic> for ChangeError {
     fn from(error: InvalidTopic) -> Self {
         match error {
             InvalidTopic::Option(error) => ChangeError::Option(error),
-            InvalidTopic::Config(error) => ChangeError::Config(error),
+            InvalidTopic::LogConfig(error) => ChangeError::Config(error),
         }
     }
 }

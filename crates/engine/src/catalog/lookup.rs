@@ -32,7 +32,7 @@ impl CatalogModel {
         Some(stream.info(id))
     }
 
-    pub(crate) fn resolve(
+    pub(crate) fn resolve_identity(
         &self,
         stream: Identifier<'_>,
         topic: Option<Identifier<'_>>,
@@ -88,7 +88,7 @@ impl CatalogModel {
         Some(topic.groups.get(id)?.info(stream_id, topic_id, id))
     }
 
-    pub(crate) fn route(
+    pub(crate) fn choose_partition(
         &self,
         stream: Identifier<'_>,
         topic: Identifier<'_>,
@@ -109,7 +109,7 @@ impl CatalogModel {
         let (stream, parent) = self.find_stream(stream)?;
         let (topic, found) = parent.find_topic(topic)?;
         let (partitions, round_robin) =
-            (found.record.partitions(), Arc::clone(&found.round_robin_counter));
+            (found.record.partition_count(), Arc::clone(&found.round_robin_counter));
         Some(TopicRoute {
             stream,
             topic,
@@ -118,7 +118,7 @@ impl CatalogModel {
         })
     }
 
-    pub(crate) fn partition(
+    pub(crate) fn find_partition_id(
         &self,
         stream: Identifier<'_>,
         topic: Identifier<'_>,

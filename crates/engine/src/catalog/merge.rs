@@ -71,12 +71,12 @@ impl MergeItem for Topic {
 }
 
 /// A stream, topic or group of the merged catalog, with its local and remote versions.
-struct ItemVersions<'a, T> {
+struct LocalAndRemoteItem<'a, T> {
     id: u32,
     local: Option<&'a T>,
     remote: Option<&'a T>,
     /// The version whose name and options apply, and its side.
-    chosen: (&'a T, MergeSide),
+    winning_version: (&'a T, MergeSide),
 }
 
 struct Merger<'a> {
@@ -106,8 +106,8 @@ impl CatalogModel {
         let rows = vec![
             Row::FirstIncarnation(firsts.into_iter().filter(|first| *first > 0).min().unwrap_or(1)),
             Row::NextIncarnation(self.next_incarnation.max(remote.next_incarnation)),
-            Row::DirectoriesCreatedBelow(self.dirs_created_below_incarnation),
-            Row::JournalCount(self.journal_file_count()),
+            Row::DirectoriesCreatedBelowIncarnation(self.dirs_created_below_incarnation),
+            Row::JournalFileCount(self.journal_file_count()),
         ];
         let (renamed, conflicting_groups) = Default::default();
         let mut merger = Merger {
@@ -119,7 +119,7 @@ impl CatalogModel {
             conflicting_groups,
         };
         for (stream, name) in merger.merge_items(Some(&self.streams), Some(&remote.streams)) {
-            let record = Some(StreamRecord { name, ..stream.chosen.0.record.clone() });
+            let record = Some(StreamRecord { name, ..stream.winning_version.0.record.clone() });
             merger.rows.push(Row::Stream { id: stream.id, record });
             let [ours, theirs] = [stream.local, stream.remote].map(|side| Some(&side?.topics));
             for (topic, name) in merger.merge_items(ours, theirs) {
@@ -154,10 +154,10 @@ impl CatalogModel {
             .filter(|incarnation| live.contains_key(incarnation));
         let deleted =
             self.directory_tombstones().filter(|ended| !live.contains_key(&ended.incarnation));
-        let pending = pending.map(|incarnation| Row::DirectoryPending(*incarnation, true));
+        let pending = pending.map(|incarnation| Row::DirectoryCreationPending(*incarnation, true));
         pending
             .chain(deleted.map(Row::DirectoryTombstone))
-            .chain(self.applied_log_index.map(Row::AppliedIndex))
+            .chain(self.applied_log_index.map(Row::AppliedLogIndex))
             .collect()
     }
 
@@ -172,7 +172,7 @@ impl Merger<'_> {
         &mut self,
         local: Option<&'a NamedMap<T>>,
         remote: Option<&'a NamedMap<T>>,
-    ) -> Vec<(ItemVersions<'a, T>, Arc<str>)> {
+    ) -> Vec<(LocalAndRemoteItem<'a, T>, Arc<str>)> {
         let mut pairs = Vec::new();
         for (id, mut local, remote) in pair_by_id(local, remote) {
             let mut remote = remote.filter(|theirs| {
@@ -212,7 +212,12 @@ impl Merger<'_> {
                 }
             }
             let chosen = pick_preferring_side(side, local, remote);
-            pairs.extend(chosen.map(|chosen| ItemVersions { id, local, remote, chosen }));
+            pairs.extend(chosen.map(|chosen| LocalAndRemoteItem {
+                id,
+                local,
+                remote,
+                winning_version: chosen,
+            }));
         }
         self.assign_unique_names(T::KIND, pairs)
     }
@@ -221,15 +226,18 @@ impl Merger<'_> {
     fn assign_unique_names<'a, T: HasName>(
         &mut self,
         kind: &str,
-        pairs: Vec<ItemVersions<'a, T>>,
-    ) -> Vec<(ItemVersions<'a, T>, Arc<str>)> {
-        let name_of = |pair: &ItemVersions<'a, T>| Arc::clone(pair.chosen.0.name());
+        pairs: Vec<LocalAndRemoteItem<'a, T>>,
+    ) -> Vec<(LocalAndRemoteItem<'a, T>, Arc<str>)> {
+        let name_of = |pair: &LocalAndRemoteItem<'a, T>| Arc::clone(pair.winning_version.0.name());
         let all: HashSet<_> = pairs.iter().map(name_of).collect();
-        let newer: HashSet<_> =
-            pairs.iter().filter(|pair| pair.chosen.1 == self.newer_side).map(name_of).collect();
+        let newer: HashSet<_> = pairs
+            .iter()
+            .filter(|pair| pair.winning_version.1 == self.newer_side)
+            .map(name_of)
+            .collect();
         let named = pairs.into_iter().map(|pair| {
             let name = name_of(&pair);
-            if pair.chosen.1 == self.newer_side || !newer.contains(&name) {
+            if pair.winning_version.1 == self.newer_side || !newer.contains(&name) {
                 return (pair, name);
             }
             let mut names = (1_u64..).map(|copy| format!("{kind}-{}-{copy}", pair.id));
@@ -240,7 +248,7 @@ impl Merger<'_> {
         named.collect()
     }
 
-    fn merge_topic(&mut self, stream: u32, topic: &ItemVersions<'_, Topic>, name: Arc<str>) {
+    fn merge_topic(&mut self, stream: u32, topic: &LocalAndRemoteItem<'_, Topic>, name: Arc<str>) {
         let mut partitions = Vec::new();
         for number in 0_u32.. {
             let [ours, theirs] = [topic.local, topic.remote]
@@ -256,7 +264,7 @@ impl Merger<'_> {
                             && ours.incarnation < theirs.incarnation,
                     })
                 }
-                _ => topic.chosen.1,
+                _ => topic.winning_version.1,
             };
             let Some((record, _)) = pick_preferring_side(side, ours, theirs) else { break };
             let id = PartitionId::new(stream, topic.id, number);
@@ -264,19 +272,19 @@ impl Merger<'_> {
         }
         let sides = [topic.local, topic.remote].into_iter().flatten();
         let next_group = sides.map(|side| side.record.next_group_id).max().unwrap_or(0);
-        let record = topic.chosen.0.record.with_partitions(partitions.len() as u32);
+        let record = topic.winning_version.0.record.with_partition_count(partitions.len() as u32);
         let record = Some(TopicRecord { name, next_group_id: next_group, ..record });
         self.rows.push(Row::Topic { stream, id: topic.id, record });
         self.rows.extend(partitions);
         self.merge_groups(stream, topic);
     }
 
-    fn merge_groups(&mut self, stream: u32, topic: &ItemVersions<'_, Topic>) {
+    fn merge_groups(&mut self, stream: u32, topic: &LocalAndRemoteItem<'_, Topic>) {
         let [ours, theirs] = [topic.local, topic.remote].map(|side| Some(&side?.groups));
-        let (Topic { record: chosen_topic, .. }, side) = topic.chosen;
+        let (Topic { record: chosen_topic, .. }, side) = topic.winning_version;
         let is_rebuilt = topic.local.zip(topic.remote);
         let is_rebuilt = is_rebuilt.is_some_and(|(a, b)| a.created_us() != b.created_us());
-        let mut pairs: Vec<ItemVersions<'_, Group>> = Vec::new();
+        let mut pairs: Vec<LocalAndRemoteItem<'_, Group>> = Vec::new();
         for (id, local, remote) in pair_by_id(ours, theirs) {
             if !is_rebuilt && local.zip(remote).is_some_and(|(a, b)| a.name() != b.name()) {
                 self.conflicting_groups.insert(GroupId::new(stream, topic.id, id));
@@ -286,9 +294,16 @@ impl Merger<'_> {
             let is_alive =
                 |(_, of): &(&Group, MergeSide)| *of == side || id >= chosen_topic.next_group_id;
             let chosen = pick_preferring_side(side, local, remote).filter(is_alive);
-            pairs.extend(chosen.map(|chosen| ItemVersions { id, local, remote, chosen }));
+            pairs.extend(chosen.map(|chosen| LocalAndRemoteItem {
+                id,
+                local,
+                remote,
+                winning_version: chosen,
+            }));
         }
-        for (ItemVersions { id, chosen, .. }, name) in self.assign_unique_names("group", pairs) {
+        for (LocalAndRemoteItem { id, winning_version: chosen, .. }, name) in
+            self.assign_unique_names("group", pairs)
+        {
             let record = Some(GroupRecord { name, ..chosen.0.record.clone() });
             self.rows.push(Row::Group { stream, topic: topic.id, id, record });
         }

@@ -52,7 +52,9 @@ use corelog_io::{IoError, IoOp};
 use corelog_shard::{Follow, PartitionId};
 use corelog_storage::LogConfig;
 
-pub(crate) use bucket_state::{OwnerClaim, TierCatalogView, create_from_saved};
+pub(crate) use bucket_state::{
+    BucketOwnerClaim, LocalCatalogInBucketFormat, create_file_from_saved_bucket_catalog,
+};
 pub(crate) use directory_steps::{DirectoryStep, startup_steps, steps_after_change};
 pub use error::{CatalogError, CatalogItem, ChangeError};
 pub use info::{GroupInfo, Identity, Resolved, StreamInfo, TopicInfo};
@@ -61,12 +63,12 @@ pub(crate) use merge::{IdConflict, MergeSide, MergedCatalog};
 pub(crate) use model::CatalogModel;
 pub(crate) use plan::{ChangePlan, EndedIncarnation};
 pub(crate) use replica_restore::SurvivingLocalState;
-pub(crate) use snapshot::CatalogCopy;
+pub(crate) use snapshot::CatalogSnapshot;
 use store::CatalogStore;
 
-use crate::data_dir::{DataDir, DirContents};
+use crate::data_dir::{DataDir, PartitionDirContents};
 use crate::groups::{GroupLimits, MembershipRegistry};
-use crate::observe::Events;
+use crate::observe::EventLogger;
 
 /// The capacity of the catalog thread's job queue. Further jobs fail with `Busy`.
 const QUEUED_JOBS_MAX: usize = 256;
@@ -83,8 +85,8 @@ pub(crate) fn fail_if_catalog_lost(dir: &DataDir, strict: bool) -> Result<(), Ca
         return Ok(());
     }
     let needs_catalog = |id: &PartitionId| match dir.classify_partition_dir(*id) {
-        Ok(DirContents::Empty) => false,
-        Ok(DirContents::SegmentsWithoutManifest) => strict,
+        Ok(PartitionDirContents::Empty) => false,
+        Ok(PartitionDirContents::SegmentsWithoutManifest) => strict,
         _ => true,
     };
     dir.list_partitions().0.into_iter().find(needs_catalog).map_or(Ok(()), |id| {
@@ -160,7 +162,7 @@ impl CatalogWriter {
     fn open(
         path: &Path,
         memberships: Arc<MembershipRegistry>,
-        events: Events,
+        events: EventLogger,
     ) -> Result<CatalogWriter, CatalogError> {
         let store = CatalogStore::open(path, now_us(), events)?;
         let model = CatalogModel::load(store.rows()?, memberships);
@@ -185,7 +187,7 @@ impl CatalogWriter {
     ) -> Result<(T, ChangePlan), ChangeError> {
         // Only this thread changes the model, so the plan stays valid after the read lock is
         // released.
-        let (value, mut plan) = plan(&read_model(&self.model))?;
+        let (value, mut plan) = plan(&lock_model_for_reading(&self.model))?;
         if plan.is_empty() {
             return Ok((value, plan));
         }
@@ -196,7 +198,7 @@ impl CatalogWriter {
                     .map(|it| row::Row::BucketTombstone(it.incarnation, true)),
             );
         }
-        self.store.commit(&plan.rows, || read_model(&self.model).rows())?;
+        self.store.commit(&plan.rows, || lock_model_for_reading(&self.model).rows())?;
         let mut model = self.model.write().unwrap_or_else(PoisonError::into_inner);
         for row in std::mem::take(&mut plan.rows) {
             model.apply(row).expect("the rows of a plan fit the model that it was made of");
@@ -229,22 +231,27 @@ impl CatalogWriter {
 
     /// Reserves the ids and incarnations of directories that the catalog does not list, so that
     /// they are not issued again.
-    pub(crate) fn reserve_ids_of_unlisted_dirs(&self, found: &[(PartitionId, DirContents)]) {
+    pub(crate) fn reserve_ids_of_unlisted_dirs(
+        &self,
+        found: &[(PartitionId, PartitionDirContents)],
+    ) {
         let mut model = self.model.write().unwrap_or_else(PoisonError::into_inner);
         for (id, contents) in found {
             model.reserved_partition_ids.insert(*id);
-            if let DirContents::Incarnation(incarnation @ ..INCARNATION_MAX) = *contents {
+            if let PartitionDirContents::ManifestWithIncarnation(incarnation @ ..INCARNATION_MAX) =
+                *contents
+            {
                 model.next_incarnation = model.next_incarnation.max(incarnation + 1);
             }
         }
     }
 
     pub(crate) fn model(&self) -> RwLockReadGuard<'_, CatalogModel> {
-        read_model(&self.model)
+        lock_model_for_reading(&self.model)
     }
 }
 
-fn read_model(model: &RwLock<CatalogModel>) -> RwLockReadGuard<'_, CatalogModel> {
+fn lock_model_for_reading(model: &RwLock<CatalogModel>) -> RwLockReadGuard<'_, CatalogModel> {
     model.read().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -254,7 +261,7 @@ impl CatalogHandle {
     pub(crate) fn open(
         path: &Path,
         groups: GroupLimits,
-        events: &Events,
+        events: &EventLogger,
     ) -> Result<CatalogHandle, CatalogError> {
         let memberships = Arc::new(MembershipRegistry::new(groups));
         let (opened, open_result) = mpsc::channel();
@@ -285,7 +292,7 @@ impl CatalogHandle {
 
     /// Locks the in-memory model for reading. Hold the guard only briefly, and never while waiting.
     pub(crate) fn model(&self) -> RwLockReadGuard<'_, CatalogModel> {
-        read_model(&self.model)
+        lock_model_for_reading(&self.model)
     }
 
     /// Appends `job` to the queue without blocking.
@@ -308,7 +315,7 @@ impl CatalogHandle {
     }
 
     /// Runs `job` and waits for its result. Only for startup, while the job queue is empty.
-    pub(crate) fn run_at_startup<T: Send + 'static>(
+    pub(crate) fn run_startup_job_and_wait<T: Send + 'static>(
         &self,
         job: impl FnOnce(&CatalogWriter) -> T + Send + 'static,
     ) -> T {

@@ -11,9 +11,9 @@ use corelog_shard::{Follow, PartitionId};
 use super::named_map::{HasName, NamedMap};
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 use super::row::Row;
-use super::{EndedIncarnation, OwnerClaim, PartitionEntry};
-use crate::data_dir::DirContents;
-use crate::groups::{GroupId, MembershipRegistry, Roster};
+use super::{BucketOwnerClaim, EndedIncarnation, PartitionEntry};
+use crate::data_dir::PartitionDirContents;
+use crate::groups::{GroupId, GroupRoster, MembershipRegistry};
 use crate::topic::TopicOptions;
 
 /// The in-memory catalog: all streams with their topics, partitions and consumer groups.
@@ -44,7 +44,7 @@ pub(crate) struct CatalogModel {
     /// the bucket began.
     pub(super) deletion_grace_start_us_by_incarnation: BTreeMap<u64, u64>,
     /// The ownership claim that was last published to the bucket.
-    pub(super) bucket_owner_claim: Option<OwnerClaim>,
+    pub(super) bucket_owner_claim: Option<BucketOwnerClaim>,
     /// Whether the data directory has or had a bucket. Not persisted.
     pub(super) is_tiered: bool,
     /// Ids whose directories hold data that the catalog does not list. Not persisted.
@@ -68,14 +68,14 @@ pub(super) struct Topic {
     pub(super) round_robin_counter: Arc<AtomicU32>,
     /// The topic's options with retention disabled. They override the stored options if the bucket
     /// has a newer catalog, so that outdated retention settings delete nothing. Not persisted.
-    pub(super) options_without_retention: Option<Arc<TopicOptions>>,
+    pub(super) options_while_retention_suspended: Option<Arc<TopicOptions>>,
 }
 
 #[derive(Debug)]
 pub(super) struct Group {
     pub(super) record: GroupRecord,
     /// The group's current members. Not persisted.
-    pub(super) roster: Arc<Roster>,
+    pub(super) roster: Arc<GroupRoster>,
 }
 
 impl HasName for Stream {
@@ -109,7 +109,7 @@ impl CatalogModel {
         }
         for (stream_id, stream) in model.streams.iter() {
             for (topic_id, topic) in stream.topics.iter() {
-                let (found, wanted) = (topic.partitions.len(), topic.record.partitions());
+                let (found, wanted) = (topic.partitions.len(), topic.record.partition_count());
                 if found as u64 != u64::from(wanted) {
                     return Err(format!(
                         "stream {stream_id}, topic {topic_id} has {found} of {wanted} partitions"
@@ -128,13 +128,15 @@ impl CatalogModel {
             Row::NextIncarnation(next) => {
                 (self.next_incarnation, self.persisted_next_incarnation) = (next, next)
             }
-            Row::DirectoriesCreatedBelow(below) => self.dirs_created_below_incarnation = below,
-            Row::JournalCount(count) => self.journal_file_count = count,
-            Row::AppliedIndex(index) => self.applied_log_index = Some(index),
-            Row::DirectoryPending(incarnation, true) => {
+            Row::DirectoriesCreatedBelowIncarnation(below) => {
+                self.dirs_created_below_incarnation = below
+            }
+            Row::JournalFileCount(count) => self.journal_file_count = count,
+            Row::AppliedLogIndex(index) => self.applied_log_index = Some(index),
+            Row::DirectoryCreationPending(incarnation, true) => {
                 _ = self.incarnations_awaiting_directory.insert(incarnation)
             }
-            Row::DirectoryPending(incarnation, false) => {
+            Row::DirectoryCreationPending(incarnation, false) => {
                 _ = self.incarnations_awaiting_directory.remove(&incarnation)
             }
             Row::BucketTombstone(incarnation, is_ended) => {
@@ -144,7 +146,7 @@ impl CatalogModel {
                     false => self.incarnations_to_delete_from_bucket.remove(&incarnation),
                 };
             }
-            Row::GracePeriodStart(incarnation, us) => {
+            Row::DeletionGracePeriodStart(incarnation, us) => {
                 _ = self.deletion_grace_start_us_by_incarnation.insert(incarnation, us)
             }
             Row::BucketClaim(claim) => {
@@ -167,14 +169,14 @@ impl CatalogModel {
                 let topic_item = self.topic_mut(stream, topic)?;
                 let is_applied = match record {
                     Some(record) => {
-                        let count = topic_item.record.partitions();
+                        let count = topic_item.record.partition_count();
                         let roster =
-                            Roster::new(GroupId::new(stream, topic, id), count, &memberships);
+                            GroupRoster::new(GroupId::new(stream, topic, id), count, &memberships);
                         topic_item.groups.insert(id, Group { record, roster })
                     }
                     None => {
                         let removed = topic_item.groups.remove(id);
-                        removed.map(|group| group.roster.close()).is_some()
+                        removed.map(|group| group.roster.on_group_deleted()).is_some()
                     }
                 };
                 if !is_applied {
@@ -193,16 +195,16 @@ impl CatalogModel {
         let mut rows = vec![
             Row::FirstIncarnation(self.first_incarnation),
             Row::NextIncarnation(self.next_incarnation),
-            Row::DirectoriesCreatedBelow(self.dirs_created_below_incarnation),
+            Row::DirectoriesCreatedBelowIncarnation(self.dirs_created_below_incarnation),
         ];
         rows.extend(
-            (self.journal_file_count > 0).then_some(Row::JournalCount(self.journal_file_count)),
+            (self.journal_file_count > 0).then_some(Row::JournalFileCount(self.journal_file_count)),
         );
-        rows.extend(self.applied_log_index.map(Row::AppliedIndex));
+        rows.extend(self.applied_log_index.map(Row::AppliedLogIndex));
         rows.extend(
             self.incarnations_awaiting_directory
                 .iter()
-                .map(|incarnation| Row::DirectoryPending(*incarnation, true)),
+                .map(|incarnation| Row::DirectoryCreationPending(*incarnation, true)),
         );
         rows.extend(self.directory_tombstones().map(Row::DirectoryTombstone));
         rows.extend(
@@ -212,7 +214,7 @@ impl CatalogModel {
         rows.extend(
             self.deletion_grace_start_us_by_incarnation
                 .iter()
-                .map(|(ended, us)| Row::GracePeriodStart(*ended, *us)),
+                .map(|(ended, us)| Row::DeletionGracePeriodStart(*ended, *us)),
         );
         rows.extend(self.bucket_owner_claim.map(Row::BucketClaim));
         for (id, stream) in self.streams.iter() {
@@ -275,7 +277,7 @@ impl CatalogModel {
     }
 
     pub(super) fn find_stream(&self, stream: Identifier<'_>) -> Option<(u32, &Stream)> {
-        let id = self.streams.find(stream)?;
+        let id = self.streams.resolve_id(stream)?;
         self.streams.get(id).map(|stream| (id, stream))
     }
 
@@ -284,7 +286,7 @@ impl CatalogModel {
     }
 
     /// Returns the members of a consumer group, if the group exists.
-    pub(crate) fn roster(&self, id: GroupId) -> Option<&Arc<Roster>> {
+    pub(crate) fn roster(&self, id: GroupId) -> Option<&Arc<GroupRoster>> {
         let topic = self.streams.get(id.stream)?.topics.get(id.topic)?;
         topic.groups.get(id.group).map(|group| &group.roster)
     }
@@ -310,18 +312,19 @@ impl CatalogModel {
         self.incarnations_to_delete_from_bucket.iter().copied()
     }
 
-    pub(crate) fn has_tombstone(&self, ended: EndedIncarnation) -> bool {
+    pub(crate) fn has_directory_tombstone(&self, ended: EndedIncarnation) -> bool {
         self.directory_tombstones.contains(&ended)
     }
 
     /// True if a directory with these contents holds data that is not recorded as deleted.
-    pub(crate) fn holds_live_data(&self, id: PartitionId, contents: DirContents) -> bool {
+    pub(crate) fn holds_live_data(&self, id: PartitionId, contents: PartitionDirContents) -> bool {
         match contents {
-            DirContents::Empty => false,
-            DirContents::Incarnation(incarnation) => {
-                !self.has_tombstone(EndedIncarnation { id, incarnation })
+            PartitionDirContents::Empty => false,
+            PartitionDirContents::ManifestWithIncarnation(incarnation) => {
+                !self.has_directory_tombstone(EndedIncarnation { id, incarnation })
             }
-            DirContents::SegmentsWithoutManifest | DirContents::Damaged => true,
+            PartitionDirContents::SegmentsWithoutManifest
+            | PartitionDirContents::DamagedManifest => true,
         }
     }
 
@@ -345,7 +348,7 @@ impl CatalogModel {
         self.partition_entries().into_iter().map(|entry| (entry.incarnation, entry.id)).collect()
     }
 
-    pub(crate) fn has_issued(&self, incarnation: u64) -> bool {
+    pub(crate) fn has_issued_incarnation(&self, incarnation: u64) -> bool {
         (self.first_incarnation..self.persisted_next_incarnation).contains(&incarnation)
     }
 
@@ -399,7 +402,7 @@ impl Stream {
                     partitions: Vec::new(),
                     groups: NamedMap::default(),
                     round_robin_counter: Arc::default(),
-                    options_without_retention: None,
+                    options_while_retention_suspended: None,
                 };
                 self.topics.insert(id, topic)
             }
@@ -408,7 +411,7 @@ impl Stream {
     }
 
     pub(super) fn find_topic(&self, topic: Identifier<'_>) -> Option<(u32, &Topic)> {
-        let id = self.topics.find(topic)?;
+        let id = self.topics.resolve_id(topic)?;
         self.topics.get(id).map(|topic| (id, topic))
     }
 }
@@ -416,11 +419,11 @@ impl Stream {
 impl Topic {
     /// Returns the options that currently apply to the topic's partitions.
     fn options(&self) -> &Arc<TopicOptions> {
-        self.options_without_retention.as_ref().unwrap_or(&self.record.options)
+        self.options_while_retention_suspended.as_ref().unwrap_or(&self.record.options)
     }
 
     fn set_record(&mut self, record: TopicRecord) {
-        let (before, after) = (self.record.partitions(), record.partitions());
+        let (before, after) = (self.record.partition_count(), record.partition_count());
         self.record = record;
         if before != after {
             self.groups.iter().for_each(|(_, group)| group.roster.set_partition_count(after));
@@ -448,7 +451,7 @@ impl Topic {
     /// groups.
     fn retention_and_groups(&self) -> Follow {
         let groups = self.groups.iter().map(|(id, _)| id).collect();
-        let retention = self.options().config().retention();
+        let retention = self.options().config().partition_retention();
         Follow { retention, groups, next_group: self.record.next_group_id }
     }
 }

@@ -39,7 +39,7 @@ impl<T: HasName> NamedMap<T> {
 
     /// Returns the id of the item that `identifier` refers to. A name that consists of digits is
     /// not treated as an id.
-    pub(super) fn find(&self, identifier: Identifier<'_>) -> Option<u32> {
+    pub(super) fn resolve_id(&self, identifier: Identifier<'_>) -> Option<u32> {
         match identifier {
             Identifier::Numeric(id) => self.by_id.contains_key(&id).then_some(id),
             Identifier::String(name) => self.ids_by_name.get(name.as_str()).copied(),
@@ -170,11 +170,12 @@ mod tests {
         assert!(insert(&mut named, 0, "7"));
         assert!(insert(&mut named, 7, "zero"));
         assert!(!insert(&mut named, 1, "7"));
-        let by_name =
-            |named: &NamedMap<Item>, name| named.find(Identifier::String(Name::new(name).unwrap()));
+        let by_name = |named: &NamedMap<Item>, name| {
+            named.resolve_id(Identifier::String(Name::new(name).unwrap()))
+        };
         assert_eq!(by_name(&named, "7"), Some(0));
-        assert_eq!(named.find(Identifier::Numeric(7)), Some(7));
-        assert_eq!(named.find(Identifier::Numeric(1)), None);
+        assert_eq!(named.resolve_id(Identifier::Numeric(7)), Some(7));
+        assert_eq!(named.resolve_id(Identifier::Numeric(1)), None);
         let rename = |named: &mut NamedMap<Item>, id, to: &str| {
             let name: Arc<str> = to.into();
             named.update(id, &Arc::clone(&name), |item| item.0 = name)

@@ -12,10 +12,10 @@ use corelog_shard::PartitionId;
 
 use super::row::Row;
 use super::store::{self, CatalogStore};
-use super::{CatalogCopy, CatalogError, CatalogModel, OwnerClaim, catch_panic, now_us};
-use crate::data_dir::{DataDir, DirContents};
+use super::{BucketOwnerClaim, CatalogError, CatalogModel, CatalogSnapshot, catch_panic, now_us};
+use crate::data_dir::{DataDir, PartitionDirContents};
 use crate::groups::GroupId;
-use crate::observe::Events;
+use crate::observe::EventLogger;
 use crate::topic::TopicConfig;
 
 impl CatalogModel {
@@ -28,7 +28,7 @@ impl CatalogModel {
         }
         let rows = catch_panic(|| {
             fs::copy(&path, &copy).map_err(|source| IoError::new(IoOp::Write, &copy, source))?;
-            CatalogStore::open(&copy, now_us(), Events::new(dir.root(), Duration::MAX))?.rows()
+            CatalogStore::open(&copy, now_us(), EventLogger::new(dir.root(), Duration::MAX))?.rows()
         });
         for temporary in [copy.with_extension("reserve"), copy] {
             let _ = fs::remove_file(temporary);
@@ -40,8 +40,8 @@ impl CatalogModel {
     }
 
     /// Builds the model from the encoded rows of a bucket's catalog.
-    pub(crate) fn from_remote(rows: &[u8]) -> Result<CatalogModel, CatalogError> {
-        let rows = CatalogCopy::from_remote(rows)?.rows;
+    pub(crate) fn from_bucket_rows(rows: &[u8]) -> Result<CatalogModel, CatalogError> {
+        let rows = CatalogSnapshot::from_bucket_rows(rows)?.rows;
         CatalogModel::load(rows, Arc::default()).map_err(CatalogError::damaged)
     }
 
@@ -59,7 +59,9 @@ impl CatalogModel {
         let model = load(vec![Row::FirstIncarnation(next), Row::NextIncarnation(next)])?;
         let found: Vec<_> = found
             .iter()
-            .map(|(id, incarnation)| (*id, DirContents::Incarnation(*incarnation)))
+            .map(|(id, incarnation)| {
+                (*id, PartitionDirContents::ManifestWithIncarnation(*incarnation))
+            })
             .collect();
         let options = TopicConfig { enforce_fsync: true, ..TopicConfig::default() }.into();
         let model = load(
@@ -67,12 +69,16 @@ impl CatalogModel {
                 .concat(),
         )?;
         load(
-            [model.rows(), model.plan_created_dirs_and_unlisted_groups(None, groups).rows].concat(),
+            [
+                model.rows(),
+                model.plan_recording_created_dirs_and_unlisted_groups(None, groups).rows,
+            ]
+            .concat(),
         )
     }
 
     /// Returns the ownership claim that this catalog last published to its bucket.
-    pub(crate) fn bucket_owner_claim(&self) -> Option<OwnerClaim> {
+    pub(crate) fn bucket_owner_claim(&self) -> Option<BucketOwnerClaim> {
         self.bucket_owner_claim
     }
 
@@ -85,7 +91,12 @@ impl CatalogModel {
     ) -> Result<(), CatalogError> {
         let (&RemoteCatalog { owner, sequence, generation, .. }, mut rows) =
             (published, self.rows());
-        rows.push(Row::BucketClaim(OwnerClaim { owner, sequence, generation, is_fenced: false }));
+        rows.push(Row::BucketClaim(BucketOwnerClaim {
+            owner_id: owner,
+            published_sequence: sequence,
+            generation,
+            is_fenced: false,
+        }));
         store::create(path, &rows)
     }
 }

@@ -15,8 +15,8 @@ use super::named_map::NamedMap;
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 use super::row::Row;
 use crate::topic::{
-    LegacyRetention, PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX, STREAMS_MAX, TOPICS_MAX,
-    TopicOptions, TopicUpdate,
+    LegacyRetention, PARTITIONS_PER_REQUEST_MAX, PARTITIONS_PER_TOPIC_MAX, STREAMS_MAX,
+    TOPICS_PER_STREAM_MAX, TopicOptions, TopicUpdate,
 };
 
 /// The effects of one catalog change. The rows are written in one transaction. Once they are
@@ -46,7 +46,7 @@ type PlanResult<T> = Result<(T, ChangePlan), ChangeError>;
 
 impl CatalogModel {
     /// Plans a new stream, and returns its id.
-    pub(crate) fn create_stream(&self, name: &str, now_us: u64) -> PlanResult<u32> {
+    pub(crate) fn plan_create_stream(&self, name: &str, now_us: u64) -> PlanResult<u32> {
         let name = validate_name(name)?;
         if let Some(id) = self.streams.id_of(&name) {
             return Err(ChangeError::NameTaken {
@@ -68,7 +68,7 @@ impl CatalogModel {
         Ok((id, ChangePlan { rows: vec![Row::Stream { id, record }], ..ChangePlan::default() }))
     }
 
-    pub(crate) fn rename_stream(&self, stream: Identifier<'_>, name: &str) -> PlanResult<()> {
+    pub(crate) fn plan_rename_stream(&self, stream: Identifier<'_>, name: &str) -> PlanResult<()> {
         let (id, stream) = self.require_stream(stream)?;
         let name = validate_name(name)?;
         if let Some(other) = self.streams.id_of(&name)
@@ -82,7 +82,7 @@ impl CatalogModel {
     }
 
     /// Plans the deletion of a stream with all its topics.
-    pub(crate) fn delete_stream(&self, stream: Identifier<'_>) -> PlanResult<()> {
+    pub(crate) fn plan_delete_stream(&self, stream: Identifier<'_>) -> PlanResult<()> {
         let (id, stream) = self.require_stream(stream)?;
         let mut plan = ChangePlan::default();
         for (topic_id, topic) in stream.topics.iter() {
@@ -93,19 +93,19 @@ impl CatalogModel {
     }
 
     /// Plans the purge of all partitions of a stream.
-    pub(crate) fn purge_stream(&self, stream: Identifier<'_>) -> PlanResult<()> {
+    pub(crate) fn plan_purge_stream(&self, stream: Identifier<'_>) -> PlanResult<()> {
         let (id, stream) = self.require_stream(stream)?;
         let mut plan = ChangePlan::default();
         let mut allocator = IncarnationAllocator::new(self);
         for (topic_id, topic) in stream.topics.iter() {
             plan.purge_topic(id, topic_id, topic, &mut allocator);
         }
-        allocator.record_counter_in(&mut plan);
+        allocator.add_next_incarnation_row(&mut plan);
         Ok(((), plan))
     }
 
     /// Plans a new topic, and returns the ids of the stream and the topic.
-    pub(crate) fn create_topic(
+    pub(crate) fn plan_create_topic(
         &self,
         stream: Identifier<'_>,
         name: &str,
@@ -121,12 +121,12 @@ impl CatalogModel {
                 id,
             });
         }
-        self.plan_new_topic(stream_id, &stream.topics, name, options, now_us)
+        self.plan_topic_with_checked_name(stream_id, &stream.topics, name, options, now_us)
     }
 
     /// Returns the partitions of a topic, and plans the creation of the topic and its stream if
     /// they do not exist.
-    pub(crate) fn ensure_topic(
+    pub(crate) fn plan_ensure_topic(
         &self,
         stream: &str,
         name: &str,
@@ -137,7 +137,7 @@ impl CatalogModel {
         let ((stream, before), topics) =
             match self.find_stream(Identifier::String(Name::new(stream)?)) {
                 Some((id, found)) => ((id, ChangePlan::default()), &found.topics),
-                None => (self.create_stream(stream, now_us)?, &no_topics),
+                None => (self.plan_create_stream(stream, now_us)?, &no_topics),
             };
         let ids = |topic, count| {
             (0..count).map(|number| PartitionId::new(stream, topic, number)).collect()
@@ -145,16 +145,17 @@ impl CatalogModel {
         if let Some(id) = topics.id_of(&name)
             && let Some(topic) = topics.get(id)
         {
-            topic.record.options.check_fixed_settings_match(options)?;
-            return Ok((ids(id, topic.record.partitions()), before));
+            topic.record.options.check_immutable_settings_match(options)?;
+            return Ok((ids(id, topic.record.partition_count()), before));
         }
-        let ((_, id), mut plan) = self.plan_new_topic(stream, topics, name, options, now_us)?;
+        let ((_, id), mut plan) =
+            self.plan_topic_with_checked_name(stream, topics, name, options, now_us)?;
         plan.rows.splice(..0, before.rows);
         Ok((ids(id, options.config().partitions), plan))
     }
 
     /// Plans a new topic among `topics`. The caller has checked that `name` is unused.
-    fn plan_new_topic(
+    fn plan_topic_with_checked_name(
         &self,
         stream_id: u32,
         topics: &NamedMap<Topic>,
@@ -173,7 +174,7 @@ impl CatalogModel {
         let id = check_id_limit(
             CatalogItem::Topic,
             topics.lowest_unreserved_id(is_reserved),
-            TOPICS_MAX,
+            TOPICS_PER_STREAM_MAX,
         )?;
         let options = Arc::new(options.clone().with_legacy_retention(LegacyRetention::default()));
         let record = TopicRecord { created_us: now_us, name, options, next_group_id: 0 };
@@ -182,12 +183,12 @@ impl CatalogModel {
         plan.rows.push(row);
         let mut allocator = IncarnationAllocator::new(self);
         plan.create_partitions(stream_id, id, &record, 0..count, &mut allocator, now_us);
-        allocator.record_counter_in(&mut plan);
+        allocator.add_next_incarnation_row(&mut plan);
         Ok(((stream_id, id), plan))
     }
 
     /// Plans setting a topic's name, and the options that `patch` contains.
-    pub(crate) fn update_topic(
+    pub(crate) fn plan_update_topic(
         &self,
         stream: Identifier<'_>,
         topic: Identifier<'_>,
@@ -217,7 +218,7 @@ impl CatalogModel {
         Ok(((stream_id, id), plan))
     }
 
-    pub(crate) fn alter_topic(
+    pub(crate) fn plan_alter_topic(
         &self,
         stream: Identifier<'_>,
         topic: Identifier<'_>,
@@ -226,10 +227,10 @@ impl CatalogModel {
         let (_, found) = require_topic(self.require_stream(stream)?.1, topic)?;
         let name = update.name.as_deref().unwrap_or(&found.record.name);
         let patch = update.to_options_block(found.record.options.config())?;
-        self.update_topic(stream, topic, name, &patch.block())
+        self.plan_update_topic(stream, topic, name, &patch.block())
     }
 
-    pub(crate) fn delete_topic(
+    pub(crate) fn plan_delete_topic(
         &self,
         stream: Identifier<'_>,
         topic: Identifier<'_>,
@@ -243,7 +244,7 @@ impl CatalogModel {
 
     /// Plans the purge of all partitions of a topic. Offsets restart at 0 and stored consumer
     /// offsets are deleted, but the groups are kept.
-    pub(crate) fn purge_topic(
+    pub(crate) fn plan_purge_topic(
         &self,
         stream: Identifier<'_>,
         topic: Identifier<'_>,
@@ -253,12 +254,12 @@ impl CatalogModel {
         let mut plan = ChangePlan::default();
         let mut allocator = IncarnationAllocator::new(self);
         plan.purge_topic(stream_id, id, topic, &mut allocator);
-        allocator.record_counter_in(&mut plan);
+        allocator.add_next_incarnation_row(&mut plan);
         Ok(((), plan))
     }
 
     /// Plans `count` new partitions after the existing ones.
-    pub(crate) fn add_partitions(
+    pub(crate) fn plan_add_partitions(
         &self,
         stream: Identifier<'_>,
         topic: Identifier<'_>,
@@ -268,10 +269,13 @@ impl CatalogModel {
         let (stream_id, stream) = self.require_stream(stream)?;
         let (id, topic) = require_topic(stream, topic)?;
         check_partitions_per_request(count, 1)?;
-        let before = topic.record.partitions();
+        let before = topic.record.partition_count();
         let after = before + count;
-        if after > PARTITIONS_MAX {
-            return Err(ChangeError::Full { what: CatalogItem::Partition, max: PARTITIONS_MAX });
+        if after > PARTITIONS_PER_TOPIC_MAX {
+            return Err(ChangeError::Full {
+                what: CatalogItem::Partition,
+                max: PARTITIONS_PER_TOPIC_MAX,
+            });
         }
         if let Some(partition) =
             self.first_reserved_id_from(PartitionId::new(stream_id, id, before))
@@ -279,19 +283,19 @@ impl CatalogModel {
         {
             return Err(ChangeError::Unlisted { partition });
         }
-        let record = topic.record.with_partitions(after);
+        let record = topic.record.with_partition_count(after);
         record.options.config().check_cross_option_constraints()?;
         let mut plan = ChangePlan::default();
         plan.rows.push(Row::Topic { stream: stream_id, id, record: Some(record.clone()) });
         let mut allocator = IncarnationAllocator::new(self);
         plan.create_partitions(stream_id, id, &record, before..after, &mut allocator, now_us);
-        allocator.record_counter_in(&mut plan);
-        plan.queue_partition_count_updates(stream_id, id, topic, &record);
+        allocator.add_next_incarnation_row(&mut plan);
+        plan.queue_updates_for_new_partition_count(stream_id, id, topic, &record);
         Ok(((stream_id, id), plan))
     }
 
     /// Plans the deletion of the last `count` partitions.
-    pub(crate) fn remove_partitions(
+    pub(crate) fn plan_remove_partitions(
         &self,
         stream: Identifier<'_>,
         topic: Identifier<'_>,
@@ -300,21 +304,21 @@ impl CatalogModel {
         let (stream_id, stream) = self.require_stream(stream)?;
         let (id, topic) = require_topic(stream, topic)?;
         check_partitions_per_request(count, 1)?;
-        let existing = topic.record.partitions();
+        let existing = topic.record.partition_count();
         let Some(after) = existing.checked_sub(count) else {
             return Err(ChangeError::TooFewPartitions { asked: count, there: existing });
         };
         let mut plan = ChangePlan::default();
         plan.delete_partitions(stream_id, id, topic, after);
-        let record = topic.record.with_partitions(after);
-        plan.queue_partition_count_updates(stream_id, id, topic, &record);
+        let record = topic.record.with_partition_count(after);
+        plan.queue_updates_for_new_partition_count(stream_id, id, topic, &record);
         plan.rows.push(Row::Topic { stream: stream_id, id, record: Some(record) });
         Ok(((stream_id, id), plan))
     }
 
     /// Plans a new consumer group, and returns the ids of the stream, the topic and the group. The
     /// group's id was never used before in this topic.
-    pub(crate) fn create_group(
+    pub(crate) fn plan_create_group(
         &self,
         stream: Identifier<'_>,
         topic: Identifier<'_>,
@@ -341,7 +345,7 @@ impl CatalogModel {
         Ok(((stream_id, topic_id, id), ChangePlan { rows, ..ChangePlan::default() }))
     }
 
-    pub(crate) fn delete_group(
+    pub(crate) fn plan_delete_group(
         &self,
         stream: Identifier<'_>,
         topic: Identifier<'_>,
@@ -351,7 +355,7 @@ impl CatalogModel {
         let (topic_id, topic) = require_topic(stream, topic)?;
         let id = topic
             .groups
-            .find(group)
+            .resolve_id(group)
             .ok_or_else(|| unknown_item_error(CatalogItem::ConsumerGroup, group))?;
         let row = Row::Group { stream: stream_id, topic: topic_id, id, record: None };
         let mut plan = ChangePlan { rows: vec![row], ..ChangePlan::default() };
@@ -403,32 +407,38 @@ impl ChangePlan {
     }
 
     /// Adds rows that clear the pending-directory mark of these incarnations.
-    pub(crate) fn with_lazy_directory_rows_removed(mut self, incarnations: Vec<u64>) -> ChangePlan {
+    pub(crate) fn with_pending_directory_marks_cleared(
+        mut self,
+        incarnations: Vec<u64>,
+    ) -> ChangePlan {
         self.rows.extend(
-            incarnations.into_iter().map(|incarnation| Row::DirectoryPending(incarnation, false)),
+            incarnations
+                .into_iter()
+                .map(|incarnation| Row::DirectoryCreationPending(incarnation, false)),
         );
         self
     }
 
     /// Adds a row with the number of journal files, if `count` is given.
     pub(crate) fn with_journal_file_count(mut self, count: Option<u32>) -> ChangePlan {
-        self.rows.extend(count.map(Row::JournalCount));
+        self.rows.extend(count.map(Row::JournalFileCount));
         self
     }
 
     /// If `is_lazy`, marks the directories of the new partitions as pending, to be created on first
     /// use. Always clears that mark for the incarnations that end.
-    pub(crate) fn with_lazy_directory_rows(
+    pub(crate) fn with_pending_directory_marks(
         mut self,
         model: &CatalogModel,
         is_lazy: bool,
     ) -> ChangePlan {
         let created = self.created_partitions.iter().filter(|_| is_lazy);
-        self.rows.extend(created.map(|entry| Row::DirectoryPending(entry.incarnation, true)));
+        self.rows
+            .extend(created.map(|entry| Row::DirectoryCreationPending(entry.incarnation, true)));
         let ended = self.ended_incarnations.iter().map(|ended| ended.incarnation);
         let unused =
             ended.filter(|incarnation| model.is_directory_creation_pending(*incarnation)).collect();
-        self.with_lazy_directory_rows_removed(unused)
+        self.with_pending_directory_marks_cleared(unused)
     }
 
     fn end_incarnation(&mut self, ended: EndedIncarnation) {
@@ -447,11 +457,11 @@ impl ChangePlan {
     ) {
         for partition in partitions {
             let id = PartitionId::new(stream, topic, partition);
-            let incarnation = allocator.next();
+            let incarnation = allocator.allocate();
             let new = Some(PartitionRecord { incarnation, created_us: now_us });
             self.rows.push(Row::Partition { id, record: new });
             let (config, retention) =
-                (record.options.config(), record.options.config().retention());
+                (record.options.config(), record.options.config().partition_retention());
             let topic_state = Follow { retention, ..Follow::default() };
             self.created_partitions.push(PartitionEntry {
                 id,
@@ -465,7 +475,7 @@ impl ChangePlan {
     /// Queues the updates for a change of the partition count. New partitions need the list of
     /// groups. Existing partitions need an update only if the topic has a size limit, because their
     /// share of it changes.
-    fn queue_partition_count_updates(
+    fn queue_updates_for_new_partition_count(
         &mut self,
         stream: u32,
         id: u32,
@@ -473,13 +483,13 @@ impl ChangePlan {
         record: &TopicRecord,
     ) {
         let is_limited = record.options.config().max_topic_size.is_some();
-        let first = if is_limited { 0 } else { topic.record.partitions() };
+        let first = if is_limited { 0 } else { topic.record.partition_count() };
         self.queue_retention_and_group_updates(
             stream,
             id,
             topic,
             record,
-            first..record.partitions(),
+            first..record.partition_count(),
         );
     }
 
@@ -494,11 +504,11 @@ impl ChangePlan {
         partitions: Range<u32>,
     ) {
         let retention = topic
-            .options_without_retention
+            .options_while_retention_suspended
             .as_ref()
             .unwrap_or(&record.options)
             .config()
-            .retention();
+            .partition_retention();
         let groups: Arc<[u32]> = topic.groups.iter().map(|(group, _)| group).collect();
         self.retention_and_group_updates.extend(partitions.map(|partition| {
             let groups = Arc::clone(&groups);
@@ -535,7 +545,7 @@ impl ChangePlan {
     ) {
         for (old, record) in topic.partition_entries(stream, id, 0).zip(&topic.partitions) {
             self.end_incarnation(EndedIncarnation { id: old.id, incarnation: old.incarnation });
-            let incarnation = allocator.next();
+            let incarnation = allocator.allocate();
             let record = Some(PartitionRecord { incarnation, ..*record });
             self.rows.push(Row::Partition { id: old.id, record });
             self.created_partitions.push(PartitionEntry { incarnation, ..old });
@@ -545,24 +555,27 @@ impl ChangePlan {
 
 /// Allocates unique incarnation numbers for one plan.
 struct IncarnationAllocator {
-    first: u64,
-    next: u64,
+    first_incarnation: u64,
+    next_incarnation: u64,
 }
 
 impl IncarnationAllocator {
     fn new(model: &CatalogModel) -> IncarnationAllocator {
-        IncarnationAllocator { first: model.next_incarnation, next: model.next_incarnation }
+        IncarnationAllocator {
+            first_incarnation: model.next_incarnation,
+            next_incarnation: model.next_incarnation,
+        }
     }
 
-    fn next(&mut self) -> u64 {
-        self.next += 1;
-        self.next - 1
+    fn allocate(&mut self) -> u64 {
+        self.next_incarnation += 1;
+        self.next_incarnation - 1
     }
 
     /// Adds the new value of the counter to `plan`, so that no allocated number is ever reused.
-    fn record_counter_in(self, plan: &mut ChangePlan) {
-        if self.next != self.first {
-            plan.rows.push(Row::NextIncarnation(self.next));
+    fn add_next_incarnation_row(self, plan: &mut ChangePlan) {
+        if self.next_incarnation != self.first_incarnation {
+            plan.rows.push(Row::NextIncarnation(self.next_incarnation));
         }
     }
 }

@@ -11,61 +11,63 @@ use corelog_format::{Compression, Name, OptionsBlock};
 use corelog_storage::LogConfig;
 
 use super::CatalogError;
-use crate::topic::{LegacyRetention, NO_LIMIT, PARTITIONS_MAX, TopicConfig, TopicOptions};
+use crate::topic::{
+    LegacyRetention, NO_LIMIT, PARTITIONS_PER_TOPIC_MAX, TopicConfig, TopicOptions,
+};
 
 /// The version that this build writes and the only one it reads.
 pub(super) const VERSION: u16 = 2;
 
 /// The byte position and length of a field in a record.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Field {
+pub(super) struct FieldLayout {
     position: usize,
     len: usize,
 }
 
-const fn field(position: usize, len: usize) -> Field {
-    Field { position, len }
+const fn field(position: usize, len: usize) -> FieldLayout {
+    FieldLayout { position, len }
 }
 
 /// The fixed fields of a stream record or a group record. The name follows them.
 mod stream_or_group {
-    use super::{Field, field};
-    pub(super) const VERSION: Field = field(0, 2);
-    pub(super) const NAME_LEN: Field = field(2, 1);
-    pub(super) const RESERVED: Field = field(3, 5);
-    pub(super) const CREATED_US: Field = field(8, 8);
+    use super::{FieldLayout, field};
+    pub(super) const VERSION: FieldLayout = field(0, 2);
+    pub(super) const NAME_LEN: FieldLayout = field(2, 1);
+    pub(super) const RESERVED: FieldLayout = field(3, 5);
+    pub(super) const CREATED_US: FieldLayout = field(8, 8);
     pub(super) const LEN: usize = 16;
 }
 
 /// The fields of a topic's record. The name follows, then the explicit options.
 mod topic {
-    use super::{Field, field};
-    pub(super) const VERSION: Field = field(0, 2);
-    pub(super) const FLAGS: Field = field(2, 2);
-    pub(super) const PARTITIONS: Field = field(4, 4);
-    pub(super) const CREATED_US: Field = field(8, 8);
-    pub(super) const SEGMENT_BYTES: Field = field(16, 8);
-    pub(super) const MESSAGES_REQUIRED_TO_SAVE: Field = field(24, 4);
-    pub(super) const NAME_LEN: Field = field(28, 1);
-    pub(super) const COMPRESSION: Field = field(29, 1);
-    pub(super) const RESERVED: Field = field(30, 2);
-    pub(super) const BYTES_REQUIRED_TO_SAVE: Field = field(32, 8);
-    pub(super) const FLUSH_AFTER_US: Field = field(40, 8);
-    pub(super) const INDEX_STEP: Field = field(48, 8);
-    pub(super) const MESSAGE_EXPIRY_US: Field = field(56, 8);
-    pub(super) const MAX_TOPIC_SIZE: Field = field(64, 8);
-    pub(super) const NEXT_GROUP_ID: Field = field(72, 4);
-    pub(super) const EXPLICIT_OPTIONS_LEN: Field = field(76, 4);
+    use super::{FieldLayout, field};
+    pub(super) const VERSION: FieldLayout = field(0, 2);
+    pub(super) const FLAGS: FieldLayout = field(2, 2);
+    pub(super) const PARTITIONS: FieldLayout = field(4, 4);
+    pub(super) const CREATED_US: FieldLayout = field(8, 8);
+    pub(super) const SEGMENT_BYTES: FieldLayout = field(16, 8);
+    pub(super) const MESSAGES_REQUIRED_TO_SAVE: FieldLayout = field(24, 4);
+    pub(super) const NAME_LEN: FieldLayout = field(28, 1);
+    pub(super) const COMPRESSION: FieldLayout = field(29, 1);
+    pub(super) const RESERVED: FieldLayout = field(30, 2);
+    pub(super) const BYTES_REQUIRED_TO_SAVE: FieldLayout = field(32, 8);
+    pub(super) const FLUSH_AFTER_US: FieldLayout = field(40, 8);
+    pub(super) const INDEX_STEP: FieldLayout = field(48, 8);
+    pub(super) const MESSAGE_EXPIRY_US: FieldLayout = field(56, 8);
+    pub(super) const MAX_TOPIC_SIZE: FieldLayout = field(64, 8);
+    pub(super) const NEXT_GROUP_ID: FieldLayout = field(72, 4);
+    pub(super) const EXPLICIT_OPTIONS_LEN: FieldLayout = field(76, 4);
     pub(super) const LEN: usize = 80;
 }
 
 /// The fields of a partition's record.
 mod partition {
-    use super::{Field, field};
-    pub(super) const VERSION: Field = field(0, 2);
-    pub(super) const RESERVED: Field = field(2, 6);
-    pub(super) const INCARNATION: Field = field(8, 8);
-    pub(super) const CREATED_US: Field = field(16, 8);
+    use super::{FieldLayout, field};
+    pub(super) const VERSION: FieldLayout = field(0, 2);
+    pub(super) const RESERVED: FieldLayout = field(2, 6);
+    pub(super) const INCARNATION: FieldLayout = field(8, 8);
+    pub(super) const CREATED_US: FieldLayout = field(16, 8);
     pub(super) const LEN: usize = 24;
 }
 
@@ -106,7 +108,7 @@ pub(crate) struct GroupRecord {
     pub(crate) name: Arc<str>,
 }
 
-impl Field {
+impl FieldLayout {
     fn get(self, bytes: &[u8]) -> u64 {
         let mut wide = [0; 8];
         wide[..self.len].copy_from_slice(&bytes[self.position..self.position + self.len]);
@@ -126,7 +128,7 @@ fn check_fixed_part(
     record: &'static str,
     bytes: &[u8],
     len: usize,
-    reserved: Field,
+    reserved: FieldLayout,
 ) -> Result<(), CatalogError> {
     let version = bytes.first_chunk().map(|first| u16::from_le_bytes(*first));
     match version {
@@ -151,7 +153,7 @@ fn check_fixed_part(
 }
 
 /// Splits the bytes after a record's fixed part into a name of `name_len` bytes and the rest.
-fn name_and_rest<'a>(
+fn split_off_name<'a>(
     record: &'static str,
     tail: &'a [u8],
     name_len: u64,
@@ -179,7 +181,7 @@ fn decode_stream_or_group(
 ) -> Result<(u64, Arc<str>), CatalogError> {
     check_fixed_part(record, bytes, stream_or_group::LEN, stream_or_group::RESERVED)?;
     let name_len = stream_or_group::NAME_LEN.get(bytes);
-    let (name, rest) = name_and_rest(record, &bytes[stream_or_group::LEN..], name_len)?;
+    let (name, rest) = split_off_name(record, &bytes[stream_or_group::LEN..], name_len)?;
     if !rest.is_empty() {
         return Err(CatalogError::damaged(format!("a {record} record is too long")));
     }
@@ -209,13 +211,13 @@ impl GroupRecord {
 }
 
 impl TopicRecord {
-    pub(crate) fn partitions(&self) -> u32 {
+    pub(crate) fn partition_count(&self) -> u32 {
         self.options.config().partitions
     }
 
-    pub(super) fn with_partitions(&self, partitions: u32) -> TopicRecord {
+    pub(super) fn with_partition_count(&self, partitions: u32) -> TopicRecord {
         let mut options = TopicOptions::clone(&self.options);
-        options.set_partitions(partitions);
+        options.set_partition_count(partitions);
         TopicRecord { options: Arc::new(options), ..self.clone() }
     }
 
@@ -225,10 +227,13 @@ impl TopicRecord {
         let flags = flag(config.enforce_fsync, FLAG_ENFORCE_FSYNC)
             | flag(config.preallocate_segments, FLAG_PREALLOCATE)
             | flag(config.verify_reads, FLAG_VERIFY_READS)
-            | flag(!self.options.legacy_retention().expiry, FLAG_ROLL_BY_AGE)
-            | flag(!self.options.legacy_retention().size, FLAG_EXACT_SIZE_RETENTION);
+            | flag(!self.options.legacy_retention().active_segment_never_expires, FLAG_ROLL_BY_AGE)
+            | flag(
+                !self.options.legacy_retention().has_legacy_minimum_size,
+                FLAG_EXACT_SIZE_RETENTION,
+            );
         let mut bytes = vec![0; topic::LEN];
-        let mut put = |field: Field, value: u64| field.put(&mut bytes, value);
+        let mut put = |field: FieldLayout, value: u64| field.put(&mut bytes, value);
         put(topic::VERSION, u64::from(VERSION));
         put(topic::FLAGS, flags);
         put(topic::PARTITIONS, u64::from(config.partitions));
@@ -253,7 +258,7 @@ impl TopicRecord {
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, CatalogError> {
         check_fixed_part("topic", bytes, topic::LEN, topic::RESERVED)?;
-        let get = |field: Field| field.get(bytes);
+        let get = |field: FieldLayout| field.get(bytes);
         let damaged = |why: String| CatalogError::damaged(format!("a topic record {why}"));
         let flags = get(topic::FLAGS);
         if flags
@@ -266,7 +271,7 @@ impl TopicRecord {
         {
             return Err(damaged(format!("has the flags {flags:#x}")));
         }
-        let (name, explicit) = name_and_rest("topic", &bytes[topic::LEN..], get(topic::NAME_LEN))?;
+        let (name, explicit) = split_off_name("topic", &bytes[topic::LEN..], get(topic::NAME_LEN))?;
         if explicit.len() as u64 != get(topic::EXPLICIT_OPTIONS_LEN) {
             return Err(damaged(format!("has {} bytes of options", explicit.len())));
         }
@@ -295,14 +300,14 @@ impl TopicRecord {
             ..TopicConfig::new(get(topic::PARTITIONS) as u32, &log)
         };
         config.validate().map_err(|error| damaged(format!("is not allowed: {error}")))?;
-        if config.partitions > PARTITIONS_MAX {
+        if config.partitions > PARTITIONS_PER_TOPIC_MAX {
             return Err(damaged(format!("has {} partitions", config.partitions)));
         }
         let options = TopicOptions::from_stored(config, &explicit)
             .ok_or_else(|| damaged("has unknown options".to_owned()))?
             .with_legacy_retention(LegacyRetention {
-                expiry: flags & FLAG_ROLL_BY_AGE == 0,
-                size: flags & FLAG_EXACT_SIZE_RETENTION == 0,
+                active_segment_never_expires: flags & FLAG_ROLL_BY_AGE == 0,
+                has_legacy_minimum_size: flags & FLAG_EXACT_SIZE_RETENTION == 0,
             });
         Ok(TopicRecord {
             created_us: get(topic::CREATED_US),

@@ -10,7 +10,7 @@ use corelog_shard::PartitionId;
 
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 use super::row::Row;
-use super::{CatalogCopy, CatalogError, CatalogModel, row_key};
+use super::{CatalogError, CatalogModel, CatalogSnapshot, row_key};
 use crate::topic::STREAMS_MAX;
 
 const TAG_FIRST_INCARNATION: u8 = 1;
@@ -22,7 +22,7 @@ const TAG_GROUP: u8 = 6;
 /// This tag is exchanged only between replicas, and is never written to the bucket.
 const TAG_APPLIED_INDEX: u8 = 7;
 
-impl CatalogCopy {
+impl CatalogSnapshot {
     /// Returns the partitions and encoded rows to publish to the bucket.
     pub(crate) fn to_remote(&self) -> RemoteCatalog {
         let rows = encode(&self.rows);
@@ -35,13 +35,13 @@ impl CatalogCopy {
 
     /// Decodes the bucket's rows as the catalog of a restored data directory, in which every
     /// partition's directory counts as created.
-    pub(crate) fn from_remote(bytes: &[u8]) -> Result<CatalogCopy, CatalogError> {
+    pub(crate) fn from_bucket_rows(bytes: &[u8]) -> Result<CatalogSnapshot, CatalogError> {
         let damaged =
             |why: String| CatalogError::Damaged { path: Path::new(CATALOG_KEY).into(), why };
         let mut model =
             CatalogModel::load(decode(bytes, damaged)?, Arc::default()).map_err(damaged)?;
         model.dirs_created_below_incarnation = model.next_incarnation;
-        Ok(CatalogCopy::from_model(&model))
+        Ok(CatalogSnapshot::from_model(&model))
     }
 }
 
@@ -53,7 +53,7 @@ pub(super) fn encode(rows: &[Row]) -> Vec<u8> {
         let (tag, key, record) = match row {
             Row::FirstIncarnation(first) => (TAG_FIRST_INCARNATION, *first, None),
             Row::NextIncarnation(next) => (TAG_NEXT_INCARNATION, *next, None),
-            Row::AppliedIndex(index) => (TAG_APPLIED_INDEX, *index, None),
+            Row::AppliedLogIndex(index) => (TAG_APPLIED_INDEX, *index, None),
             Row::Stream { id, record } => {
                 (TAG_STREAM, (*id).into(), record.as_ref().map(StreamRecord::encode))
             }
@@ -96,7 +96,7 @@ pub(super) fn decode(
         rows.push(match tag {
             TAG_FIRST_INCARNATION => Row::FirstIncarnation(key),
             TAG_NEXT_INCARNATION => Row::NextIncarnation(key),
-            TAG_APPLIED_INDEX => Row::AppliedIndex(key),
+            TAG_APPLIED_INDEX => Row::AppliedLogIndex(key),
             TAG_STREAM if key >= u64::from(STREAMS_MAX) => {
                 return Err(damaged(format!("a stream has the id {key}")));
             }
@@ -129,18 +129,21 @@ pub(super) fn decode(
 
 /// True if `ours` has every stream, topic, partition and group of `theirs`, unchanged.
 pub(super) fn includes_all_items(ours: &[u8], theirs: &[u8]) -> bool {
-    let ours: HashSet<_> = encoded_rows(ours).collect();
-    let mut items = encoded_rows(theirs).filter(|(tag, ..)| (TAG_STREAM..=TAG_GROUP).contains(tag));
+    let ours: HashSet<_> = iter_encoded_rows(ours).collect();
+    let mut items =
+        iter_encoded_rows(theirs).filter(|(tag, ..)| (TAG_STREAM..=TAG_GROUP).contains(tag));
     items.all(|row| ours.contains(&row))
 }
 
 /// Returns the first incarnation in `rows`, which identifies the original catalog that they descend
 /// from.
 pub(super) fn first_incarnation(rows: &[u8]) -> Option<u64> {
-    encoded_rows(rows).find(|(tag, ..)| *tag == TAG_FIRST_INCARNATION).map(|(_, first, _)| first)
+    iter_encoded_rows(rows)
+        .find(|(tag, ..)| *tag == TAG_FIRST_INCARNATION)
+        .map(|(_, first, _)| first)
 }
 
-fn encoded_rows(bytes: &[u8]) -> impl Iterator<Item = (u8, u64, &[u8])> {
+fn iter_encoded_rows(bytes: &[u8]) -> impl Iterator<Item = (u8, u64, &[u8])> {
     let rows = std::iter::successors(split_first_row(bytes), |(.., rest)| split_first_row(rest));
     rows.map(|(tag, key, record, _)| (tag, key, record))
 }

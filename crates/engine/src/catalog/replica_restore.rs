@@ -8,25 +8,27 @@ use corelog_format::tier::{RemoteCatalog, SavedCatalog};
 use corelog_shard::PartitionId;
 
 use super::row::Row;
-use super::{CatalogError, CatalogModel, EndedIncarnation, OwnerClaim, remote_encoding, store};
-use crate::data_dir::DirContents;
+use super::{
+    BucketOwnerClaim, CatalogError, CatalogModel, EndedIncarnation, remote_encoding, store,
+};
+use crate::data_dir::PartitionDirContents;
 
 /// What remains on the replica's own disk. An export has no rows that describe local files, so a
 /// restore rebuilds those rows from this state.
 pub(crate) struct SurvivingLocalState<'a> {
     /// The partition directories that are not empty, sorted by id.
-    pub(crate) directories: &'a [(PartitionId, DirContents)],
+    pub(crate) directories: &'a [(PartitionId, PartitionDirContents)],
     /// Earlier exports and planned changes, as encoded rows.
     pub(crate) encoded_row_history: &'a [&'a [u8]],
     pub(crate) journal_count: u32,
     pub(crate) saved_bucket_catalog: Option<SavedCatalog>,
     /// The previous catalog's record of who owns the bucket, if that catalog is readable.
-    pub(crate) bucket_claim: Option<OwnerClaim>,
+    pub(crate) bucket_claim: Option<BucketOwnerClaim>,
 }
 
 impl CatalogModel {
     /// Replaces the catalog file `path`, atomically and durably.
-    pub(crate) fn restore(
+    pub(crate) fn restore_file_from_export(
         path: &Path,
         export: &[u8],
         surviving: SurvivingLocalState<'_>,
@@ -44,8 +46,8 @@ impl CatalogModel {
         let (live, mut rows, mut known) =
             (model.partitions_by_incarnation(), model.rows(), HashSet::new());
         rows.extend([
-            Row::DirectoriesCreatedBelow(model.next_incarnation),
-            Row::JournalCount(journal_count),
+            Row::DirectoriesCreatedBelowIncarnation(model.next_incarnation),
+            Row::JournalFileCount(journal_count),
         ]);
         for bytes in history {
             known.extend(decode(bytes)?.into_iter().filter_map(|row| match row {
@@ -53,9 +55,9 @@ impl CatalogModel {
                 _ => None,
             }));
         }
-        let has_ended = |it: &u64| model.has_issued(*it) && !live.contains_key(it);
+        let has_ended = |it: &u64| model.has_issued_incarnation(*it) && !live.contains_key(it);
         for &(id, contents) in directories {
-            if let DirContents::Incarnation(incarnation) = contents
+            if let PartitionDirContents::ManifestWithIncarnation(incarnation) = contents
                 && known.contains(&incarnation)
                 && has_ended(&incarnation)
             {
@@ -68,14 +70,23 @@ impl CatalogModel {
             .binary_search_by_key(*id, |it| it.0)
             .map(|at| directories[at].1)
         {
-            Ok(contents) => matches!(contents, DirContents::Incarnation(it) if has_ended(&it)),
+            Ok(contents) => {
+                matches!(contents, PartitionDirContents::ManifestWithIncarnation(it) if has_ended(&it))
+            }
             Err(_) => !known.contains(incarnation),
         };
-        rows.extend(live.iter().filter(is_pending).map(|(it, _)| Row::DirectoryPending(*it, true)));
+        rows.extend(
+            live.iter().filter(is_pending).map(|(it, _)| Row::DirectoryCreationPending(*it, true)),
+        );
         if let Some(SavedCatalog { catalog, .. }) = saved_bucket_catalog {
             let RemoteCatalog { owner, sequence, generation, .. } = catalog;
             let is_fenced = claim.is_some_and(|claim| claim.is_fenced);
-            rows.push(Row::BucketClaim(OwnerClaim { owner, sequence, generation, is_fenced }));
+            rows.push(Row::BucketClaim(BucketOwnerClaim {
+                owner_id: owner,
+                published_sequence: sequence,
+                generation,
+                is_fenced,
+            }));
             let listed = catalog.partitions.iter().map(|it| it.incarnation);
             let ended = listed.filter(|it| known.contains(it)).chain(catalog.ended);
             rows.extend(ended.filter(has_ended).map(|it| Row::BucketTombstone(it, true)));

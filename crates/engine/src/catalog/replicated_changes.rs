@@ -14,14 +14,14 @@ impl CatalogModel {
     /// Encodes `plan` for the replicas. The first row is the log index at which it was planned.
     pub(crate) fn encode_proposal(&self, plan: &ChangePlan) -> Vec<u8> {
         let base =
-            remote_encoding::encode(&[Row::AppliedIndex(self.applied_log_index.unwrap_or(0))]);
+            remote_encoding::encode(&[Row::AppliedLogIndex(self.applied_log_index.unwrap_or(0))]);
         [base, remote_encoding::encode(&plan.rows)].concat()
     }
 
     /// Encodes the rows that are the same on all replicas.
-    pub(crate) fn export(&self) -> Vec<u8> {
+    pub(crate) fn export_replicated_rows(&self) -> Vec<u8> {
         let mut rows = self.rows();
-        rows.extend(self.applied_log_index.is_none().then_some(Row::AppliedIndex(0)));
+        rows.extend(self.applied_log_index.is_none().then_some(Row::AppliedLogIndex(0)));
         remote_encoding::encode(&rows)
     }
 
@@ -37,7 +37,9 @@ impl CatalogModel {
         }
         let mut rows = remote_encoding::decode(bytes, CatalogError::damaged)?;
         match rows.first_mut() {
-            Some(Row::AppliedIndex(base)) if self.applied_log_index == Some(*base) => *base = index,
+            Some(Row::AppliedLogIndex(base)) if self.applied_log_index == Some(*base) => {
+                *base = index
+            }
             _ => return Err(ChangeError::Outdated),
         }
         let ended = rows.iter().filter_map(|row| match row {
@@ -86,7 +88,7 @@ impl CatalogModel {
         rows.extend(
             lowest
                 .filter(|lowest| *lowest < self.dirs_created_below_incarnation)
-                .map(Row::DirectoriesCreatedBelow),
+                .map(Row::DirectoriesCreatedBelowIncarnation),
         );
         rows.extend(ended.iter().copied().map(Row::DirectoryTombstone));
         ChangePlan { rows, ended_incarnations: ended, ..ChangePlan::default() }
@@ -126,12 +128,12 @@ impl ChangePlan {
             _ => None,
         });
         let affected = AffectedItems { created_partitions, changed_topic_ids: topics.collect() };
-        let mut plan = self.with_lazy_directory_rows(model, false);
+        let mut plan = self.with_pending_directory_marks(model, false);
         plan.rows.extend(
             incarnations
                 .into_iter()
                 .filter(|_| is_lazy)
-                .map(|candidate| Row::DirectoryPending(candidate, true)),
+                .map(|candidate| Row::DirectoryCreationPending(candidate, true)),
         );
         (affected, plan)
     }

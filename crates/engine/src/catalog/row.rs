@@ -3,7 +3,7 @@
 use corelog_shard::PartitionId;
 
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
-use super::{EndedIncarnation, OwnerClaim};
+use super::{BucketOwnerClaim, EndedIncarnation};
 
 /// One row of the catalog. A `record` of `None` deletes the row.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,14 +32,14 @@ pub(crate) enum Row {
     /// The incarnation that the next partition gets.
     NextIncarnation(u64),
     /// Every partition with a lower incarnation has had its directory created.
-    DirectoriesCreatedBelow(u64),
+    DirectoriesCreatedBelowIncarnation(u64),
     /// The number of journal files that may hold batches.
-    JournalCount(u32),
+    JournalFileCount(u32),
     /// Whether this incarnation's directory is still to be created, on first use. This is an
-    /// exception to [`Row::DirectoriesCreatedBelow`].
-    DirectoryPending(u64, bool),
+    /// exception to [`Row::DirectoriesCreatedBelowIncarnation`].
+    DirectoryCreationPending(u64, bool),
     /// The index, in the replicated log, of the last applied change.
-    AppliedIndex(u64),
+    AppliedLogIndex(u64),
     /// Marks this incarnation's directory for deletion.
     DirectoryTombstone(EndedIncarnation),
     /// Removes a directory's tombstone, because the deletion is complete.
@@ -48,7 +48,7 @@ pub(crate) enum Row {
     BucketTombstone(u64, bool),
     /// When the grace period for this deleted incarnation's objects began, in microseconds. Any
     /// [`Row::BucketTombstone`] for the incarnation removes it.
-    GracePeriodStart(u64, u64),
+    DeletionGracePeriodStart(u64, u64),
     /// The ownership claim that was last published to the bucket.
-    BucketClaim(OwnerClaim),
+    BucketClaim(BucketOwnerClaim),
 }

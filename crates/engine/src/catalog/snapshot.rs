@@ -5,13 +5,13 @@ use std::path::Path;
 use super::row::Row;
 use super::{CatalogError, CatalogModel, PartitionEntry, store};
 
-pub(crate) struct CatalogCopy {
+pub(crate) struct CatalogSnapshot {
     pub(super) rows: Vec<Row>,
     pub(crate) partitions: Vec<PartitionEntry>,
 }
 
-impl CatalogCopy {
-    pub(crate) fn from_model(model: &CatalogModel) -> CatalogCopy {
+impl CatalogSnapshot {
+    pub(crate) fn from_model(model: &CatalogModel) -> CatalogSnapshot {
         let mut rows = model.rows();
         // Omit the rows that describe only this data directory. A backup has no pending deletions
         // and no journals, and has a directory for every partition. It belongs to no cluster and
@@ -20,15 +20,15 @@ impl CatalogCopy {
             !matches!(
                 row,
                 Row::DirectoryTombstone(_)
-                    | Row::DirectoryPending(..)
-                    | Row::JournalCount(_)
-                    | Row::AppliedIndex(_)
+                    | Row::DirectoryCreationPending(..)
+                    | Row::JournalFileCount(_)
+                    | Row::AppliedLogIndex(_)
                     | Row::BucketTombstone(..)
-                    | Row::GracePeriodStart(..)
+                    | Row::DeletionGracePeriodStart(..)
                     | Row::BucketClaim(_)
             )
         });
-        CatalogCopy { rows, partitions: model.partition_entries() }
+        CatalogSnapshot { rows, partitions: model.partition_entries() }
     }
 
     /// Creates the catalog file `path`, atomically and durably.

@@ -22,13 +22,13 @@ use redb::{
 
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 use super::row::Row;
-use super::{CatalogError, EndedIncarnation, OwnerClaim, disk_reserve, row_key};
+use super::{BucketOwnerClaim, CatalogError, EndedIncarnation, disk_reserve, row_key};
 use crate::data_dir::durable;
-use crate::observe::Events;
+use crate::observe::EventLogger;
 
 /// The newest catalog version, which replicated catalogs use. A version defines the tables and
 /// their keys.
-const VERSION: u64 = 5;
+const VERSION_LATEST: u64 = 5;
 /// The version of a catalog that has journals or pending directories, but is not replicated.
 const VERSION_JOURNALED: u64 = 4;
 /// The version of a catalog that has no journals and no pending directories, and is not replicated.
@@ -48,25 +48,25 @@ const GROUPS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("groups");
 /// Tombstones: a partition's key and its incarnation.
 const DIRECTORY_TOMBSTONES: TableDefinition<'_, (u64, u64), ()> = TableDefinition::new("deleted");
 
-/// See [`Row::DirectoryPending`]. Since version 4.
+/// See [`Row::DirectoryCreationPending`]. Since version 4.
 const PENDING_DIRECTORIES: TableDefinition<'_, u64, ()> = TableDefinition::new("unmade");
 
 /// See [`Row::BucketTombstone`]. Only a tiered directory has this table, in any version; older
 /// releases ignore it.
 const BUCKET_TOMBSTONES: TableDefinition<'_, u64, ()> = TableDefinition::new("tier_ended");
-/// See [`Row::GracePeriodStart`]. Only a tiered directory has this table.
+/// See [`Row::DeletionGracePeriodStart`]. Only a tiered directory has this table.
 const DELETION_GRACE_PERIOD_STARTS: TableDefinition<'_, u64, u64> =
     TableDefinition::new("tier_ended_since");
 /// The keys of the fields of [`Row::BucketClaim`]. Only a tiered directory has them.
 const META_BUCKET_CLAIM_KEYS: [&str; 4] =
     ["tier_owner", "tier_sequence", "tier_generation", "tier_fenced"];
 
-/// See [`Row::JournalCount`]. Absent if the count is 0.
+/// See [`Row::JournalFileCount`]. Absent if the count is 0.
 const META_JOURNAL_COUNT: &str = "journals";
-/// See [`Row::AppliedIndex`]. Only version 5 has it.
+/// See [`Row::AppliedLogIndex`]. Only version 5 has it.
 const META_APPLIED_INDEX: &str = "applied";
-/// See [`Row::DirectoriesCreatedBelow`].
-const META_DIRECTORIES_CREATED_BELOW: &str = "created_below";
+/// See [`Row::DirectoriesCreatedBelowIncarnation`].
+const META_DIRECTORIES_CREATED_BELOW_INCARNATION: &str = "created_below";
 const META_VERSION: &str = "version";
 /// The first incarnation that this catalog issued. Directories with a lower incarnation belong to
 /// another catalog.
@@ -83,7 +83,7 @@ pub(crate) struct CatalogStore {
     /// rewrite the file.
     is_memory_copy: Cell<bool>,
     path: PathBuf,
-    events: Events,
+    events: EventLogger,
 }
 
 impl CatalogStore {
@@ -91,7 +91,7 @@ impl CatalogStore {
     pub(super) fn open(
         path: &Path,
         now_us: u64,
-        events: Events,
+        events: EventLogger,
     ) -> Result<CatalogStore, CatalogError> {
         // Do not follow symbolic links: a dangling link must not cause an empty catalog to be
         // created.
@@ -132,11 +132,11 @@ impl CatalogStore {
         let meta = read.open_table(META).map_err(|e| self.convert_error(e))?;
         let version = meta.get(META_VERSION).map_err(|e| self.convert_error(e))?.map(|v| v.value());
         match version {
-            Some(VERSION_MIN..=VERSION) => Ok(()),
-            Some(found) if found > VERSION => Err(CatalogError::Newer {
+            Some(VERSION_MIN..=VERSION_LATEST) => Ok(()),
+            Some(found) if found > VERSION_LATEST => Err(CatalogError::Newer {
                 what: "catalog",
                 found: u32::try_from(found).unwrap_or(u32::MAX),
-                known: VERSION as u32,
+                known: VERSION_LATEST as u32,
             }),
             Some(found @ 1..VERSION_MIN) => Err(CatalogError::Older { found: found as u32 }),
             found => Err(self.damaged_error(format!("its version is {found:?}"))),
@@ -163,9 +163,10 @@ impl CatalogStore {
         }
         rows.extend([Row::FirstIncarnation(first), Row::NextIncarnation(next)]);
 
-        let created =
-            meta.get(META_DIRECTORIES_CREATED_BELOW).map_err(|e| self.convert_error(e))?;
-        rows.extend(created.map(|below| Row::DirectoriesCreatedBelow(below.value())));
+        let created = meta
+            .get(META_DIRECTORIES_CREATED_BELOW_INCARNATION)
+            .map_err(|e| self.convert_error(e))?;
+        rows.extend(created.map(|below| Row::DirectoriesCreatedBelowIncarnation(below.value())));
         if number(META_VERSION)? > VERSION_MIN {
             let deleted =
                 read.open_table(DIRECTORY_TOMBSTONES).map_err(|e| self.convert_error(e))?;
@@ -178,19 +179,19 @@ impl CatalogStore {
             }
         }
         if number(META_VERSION)? > VERSION_JOURNALED {
-            rows.push(Row::AppliedIndex(number(META_APPLIED_INDEX)?));
+            rows.push(Row::AppliedLogIndex(number(META_APPLIED_INDEX)?));
         }
         if number(META_VERSION)? > VERSION_UNJOURNALED {
             if let Some(count) = meta.get(META_JOURNAL_COUNT).map_err(|e| self.convert_error(e))? {
                 let count = u16::try_from(count.value());
                 let count =
                     count.map_err(|_| self.damaged_error("it has too many journals".into()))?;
-                rows.push(Row::JournalCount(count.into()));
+                rows.push(Row::JournalFileCount(count.into()));
             }
             let pending_directories =
                 read.open_table(PENDING_DIRECTORIES).map_err(|e| self.convert_error(e))?;
             for row in pending_directories.iter().map_err(|e| self.convert_error(e))? {
-                rows.push(Row::DirectoryPending(
+                rows.push(Row::DirectoryCreationPending(
                     row.map_err(|e| self.convert_error(e))?.0.value(),
                     true,
                 ));
@@ -199,9 +200,9 @@ impl CatalogStore {
         if meta.get(META_BUCKET_CLAIM_KEYS[0]).map_err(|e| self.convert_error(e))?.is_some() {
             let [owner, sequence, generation, fenced] = META_BUCKET_CLAIM_KEYS.map(number);
             let (owner, sequence, generation) = (owner?, sequence?, generation?);
-            rows.push(Row::BucketClaim(OwnerClaim {
-                owner,
-                sequence,
+            rows.push(Row::BucketClaim(BucketOwnerClaim {
+                owner_id: owner,
+                published_sequence: sequence,
                 generation,
                 is_fenced: fenced? != 0,
             }));
@@ -230,7 +231,7 @@ impl CatalogStore {
                     .map_err(|e| self.convert_error(e))?
                 {
                     let (incarnation, us) = row.map_err(|e| self.convert_error(e))?;
-                    rows.push(Row::GracePeriodStart(incarnation.value(), us.value()));
+                    rows.push(Row::DeletionGracePeriodStart(incarnation.value(), us.value()));
                 }
             }
         }
@@ -281,7 +282,9 @@ impl CatalogStore {
         if rows.iter().any(|row| {
             matches!(
                 row,
-                Row::DirectoryTombstone(_) | Row::BucketClaim(_) | Row::GracePeriodStart(..)
+                Row::DirectoryTombstone(_)
+                    | Row::BucketClaim(_)
+                    | Row::DeletionGracePeriodStart(..)
             )
         }) {
             disk_reserve::release_space_if_disk_full(&self.path);
@@ -357,7 +360,9 @@ fn put_rows(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
     let is_newer = |row: &Row| {
         matches!(
             row,
-            Row::JournalCount(1..) | Row::DirectoryPending(_, true) | Row::AppliedIndex(_)
+            Row::JournalFileCount(1..)
+                | Row::DirectoryCreationPending(_, true)
+                | Row::AppliedLogIndex(_)
         )
     };
     let is_plain = was_plain && !rows.iter().any(is_newer);
@@ -365,32 +370,40 @@ fn put_rows(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
         if is_plain { None } else { Some(write.open_table(PENDING_DIRECTORIES)?) };
     for row in rows {
         match row {
-            Row::JournalCount(0) => drop(meta.remove(META_JOURNAL_COUNT)?),
-            Row::JournalCount(count) => drop(meta.insert(META_JOURNAL_COUNT, u64::from(*count))?),
-            Row::DirectoryPending(incarnation, is_pending) => match &mut pending_directories {
-                Some(pending_directories) if *is_pending => {
-                    drop(pending_directories.insert(incarnation, ())?)
+            Row::JournalFileCount(0) => drop(meta.remove(META_JOURNAL_COUNT)?),
+            Row::JournalFileCount(count) => {
+                drop(meta.insert(META_JOURNAL_COUNT, u64::from(*count))?)
+            }
+            Row::DirectoryCreationPending(incarnation, is_pending) => {
+                match &mut pending_directories {
+                    Some(pending_directories) if *is_pending => {
+                        drop(pending_directories.insert(incarnation, ())?)
+                    }
+                    Some(pending_directories) => drop(pending_directories.remove(incarnation)?),
+                    None => {}
                 }
-                Some(pending_directories) => drop(pending_directories.remove(incarnation)?),
-                None => {}
-            },
-            Row::AppliedIndex(index) => drop(meta.insert(META_APPLIED_INDEX, index)?),
+            }
+            Row::AppliedLogIndex(index) => drop(meta.insert(META_APPLIED_INDEX, index)?),
             Row::FirstIncarnation(first) => drop(meta.insert(META_FIRST_INCARNATION, first)?),
             Row::NextIncarnation(next) => drop(meta.insert(META_NEXT_INCARNATION, next)?),
-            Row::DirectoriesCreatedBelow(below) => {
-                drop(meta.insert(META_DIRECTORIES_CREATED_BELOW, below)?)
+            Row::DirectoriesCreatedBelowIncarnation(below) => {
+                drop(meta.insert(META_DIRECTORIES_CREATED_BELOW_INCARNATION, below)?)
             }
             Row::BucketTombstone(incarnation, is_ended) => {
                 write.open_table(DELETION_GRACE_PERIOD_STARTS)?.remove(incarnation)?;
                 let mut ended = write.open_table(BUCKET_TOMBSTONES)?;
                 if *is_ended { ended.insert(incarnation, ()) } else { ended.remove(incarnation) }?;
             }
-            Row::GracePeriodStart(incarnation, us) => {
+            Row::DeletionGracePeriodStart(incarnation, us) => {
                 write.open_table(DELETION_GRACE_PERIOD_STARTS)?.insert(incarnation, us)?;
             }
             Row::BucketClaim(claim) => {
-                let values =
-                    [claim.owner, claim.sequence, claim.generation, claim.is_fenced.into()];
+                let values = [
+                    claim.owner_id,
+                    claim.published_sequence,
+                    claim.generation,
+                    claim.is_fenced.into(),
+                ];
                 for (key, value) in META_BUCKET_CLAIM_KEYS.into_iter().zip(values) {
                     meta.insert(key, value)?;
                 }
@@ -426,7 +439,7 @@ fn put_rows(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
     let mut version = VERSION_UNJOURNALED;
     if let Some(pending_directories) = pending_directories {
         match pending_directories.first()?.is_some() || meta.get(META_JOURNAL_COUNT)?.is_some() {
-            _ if meta.get(META_APPLIED_INDEX)?.is_some() => version = VERSION,
+            _ if meta.get(META_APPLIED_INDEX)?.is_some() => version = VERSION_LATEST,
             true => version = VERSION_JOURNALED,
             false => drop(write.delete_table(pending_directories)?),
         }
@@ -492,7 +505,7 @@ pub(super) fn create(path: &Path, rows: &[Row]) -> Result<(), CatalogError> {
 /// Incarnations start at the creation time, so that if a lost catalog is replaced, no old directory
 /// is mistaken for a partition of the new catalog.
 fn empty_catalog_rows(now_us: u64) -> [Row; 3] {
-    [Row::FirstIncarnation, Row::NextIncarnation, Row::DirectoriesCreatedBelow]
+    [Row::FirstIncarnation, Row::NextIncarnation, Row::DirectoriesCreatedBelowIncarnation]
         .map(|row| row(now_us.max(1)))
 }
 

@@ -8,7 +8,7 @@ use super::*;
 use crate::topic::{TopicConfig, TopicOptions};
 
 fn open(path: &Path) -> Result<CatalogHandle, CatalogError> {
-    CatalogHandle::open(path, GroupLimits::default(), &Events::for_test())
+    CatalogHandle::open(path, GroupLimits::default(), &EventLogger::for_test())
 }
 
 /// Makes a change on the catalog's thread and waits for it.
@@ -27,11 +27,12 @@ fn create_stream_and_topic(
     name: &'static str,
     partitions: u32,
 ) -> Vec<PartitionEntry> {
-    let (stream, _) = commit_change(catalog, move |model| model.create_stream(name, 1)).unwrap();
+    let (stream, _) =
+        commit_change(catalog, move |model| model.plan_create_stream(name, 1)).unwrap();
     let config = TopicConfig { partitions, enforce_fsync: true, ..TopicConfig::default() };
     let options = TopicOptions::from(config);
     let stream = Identifier::Numeric(stream);
-    commit_change(catalog, move |model| model.create_topic(stream, name, &options, 2))
+    commit_change(catalog, move |model| model.plan_create_topic(stream, name, &options, 2))
         .unwrap()
         .1
         .created_partitions
@@ -50,7 +51,7 @@ fn created_items_survive_a_reopen_and_have_unique_incarnations() {
     let first = create_stream_and_topic(&catalog, "first", 3);
     let second = create_stream_and_topic(&catalog, "second", 1_000);
     let (group, _) = commit_change(&catalog, |model| {
-        model.create_group(Identifier::Numeric(1), Identifier::Numeric(0), "readers", 3)
+        model.plan_create_group(Identifier::Numeric(1), Identifier::Numeric(0), "readers", 3)
     })
     .unwrap();
     assert_eq!((first.len(), second.len(), group), (3, 1_000, (1, 0, 0)));
@@ -92,15 +93,16 @@ fn loading_the_rows_of_a_model_reproduces_the_model() {
     let dir = tempfile::tempdir().unwrap();
     let catalog = open(&dir.path().join("catalog.redb")).unwrap();
     create_stream_and_topic(&catalog, "first", 3);
-    commit_change(&catalog, |model| model.create_stream("empty", 1)).unwrap();
+    commit_change(&catalog, |model| model.plan_create_stream("empty", 1)).unwrap();
     create_stream_and_topic(&catalog, "third", 2);
     for name in ["readers", "others"] {
         let stream = Identifier::Numeric(2);
-        let made =
-            move |model: &CatalogModel| model.create_group(stream, Identifier::Numeric(0), name, 3);
+        let made = move |model: &CatalogModel| {
+            model.plan_create_group(stream, Identifier::Numeric(0), name, 3)
+        };
         commit_change(&catalog, made).unwrap();
     }
-    commit_change(&catalog, |model| model.delete_stream(Identifier::Numeric(0))).unwrap();
+    commit_change(&catalog, |model| model.plan_delete_stream(Identifier::Numeric(0))).unwrap();
     let again = CatalogModel::load(catalog.model().rows(), Arc::default()).unwrap();
     assert_eq!(
         sorted_words(&format!("{again:?}")),
@@ -123,14 +125,14 @@ fn a_deleted_stream_stays_deleted_after_a_reopen() {
     create_stream_and_topic(&catalog, "first", 3);
     let kept = create_stream_and_topic(&catalog, "second", 2);
     commit_change(&catalog, |model| {
-        model.create_group(Identifier::Numeric(0), Identifier::Numeric(0), "readers", 3)
+        model.plan_create_group(Identifier::Numeric(0), Identifier::Numeric(0), "readers", 3)
     })
     .unwrap();
-    commit_change(&catalog, |model| model.delete_stream(Identifier::Numeric(0))).unwrap();
+    commit_change(&catalog, |model| model.plan_delete_stream(Identifier::Numeric(0))).unwrap();
     drop(catalog);
     let catalog = open(&path).unwrap();
     assert_eq!(entries(&catalog), kept);
-    let (id, _) = commit_change(&catalog, |model| model.create_stream("third", 1)).unwrap();
+    let (id, _) = commit_change(&catalog, |model| model.plan_create_stream("third", 1)).unwrap();
     assert_eq!(id, 0, "the lowest free one");
 }
 
@@ -249,9 +251,9 @@ fn a_rejected_change_leaves_the_model_unchanged() {
     create_stream_and_topic(&catalog, "a", 2);
     let before = format!("{:?}", catalog.model());
     for error in [
-        commit_change(&catalog, |model| model.create_stream("a", 1)).map(drop).unwrap_err(),
-        commit_change(&catalog, |model| model.create_stream("", 1)).map(drop).unwrap_err(),
-        commit_change(&catalog, |model| model.delete_stream(Identifier::Numeric(5)))
+        commit_change(&catalog, |model| model.plan_create_stream("a", 1)).map(drop).unwrap_err(),
+        commit_change(&catalog, |model| model.plan_create_stream("", 1)).map(drop).unwrap_err(),
+        commit_change(&catalog, |model| model.plan_delete_stream(Identifier::Numeric(5)))
             .map(drop)
             .unwrap_err(),
     ] {

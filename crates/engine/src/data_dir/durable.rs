@@ -14,7 +14,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use corelog_io::{IoError, IoOp};
 
-use super::list;
+use super::list_dir;
 
 #[cfg(test)]
 mod tests;
@@ -30,7 +30,8 @@ const DIR_MODE: u32 = 0o755;
 pub fn replace(path: &Path, temporary: &str, bytes: &[u8], mode: u32) -> Result<(), IoError> {
     let temporary = path.with_file_name(temporary);
     ignore_missing(fs::remove_file(&temporary)).map_err(to_io_error(IoOp::Remove, &temporary))?;
-    write_new(&temporary, bytes, mode).map_err(to_io_error(IoOp::Write, &temporary))?;
+    write_and_sync_new_file(&temporary, bytes, mode)
+        .map_err(to_io_error(IoOp::Write, &temporary))?;
     change_entry_and_sync(IoOp::Rename, path, EntryKind::File, || fs::rename(&temporary, path))
 }
 
@@ -71,7 +72,7 @@ pub fn overwrite(path: &Path, bytes: &[u8], mode: u32) -> Result<(), IoError> {
 /// Those of the file system.
 pub fn create_marker(path: &Path, text: &str) -> Result<(), IoError> {
     create_entry_and_sync(IoOp::Write, path, EntryKind::File, || {
-        write_new(path, text.as_bytes(), FILE_MODE)
+        write_and_sync_new_file(path, text.as_bytes(), FILE_MODE)
     })
 }
 
@@ -105,9 +106,13 @@ pub fn create_dirs(dir: &Path) -> Result<(), IoError> {
 /// # Errors
 /// Those of the file system. After a failed sync it is moved back, if possible.
 pub fn rename(from: &Path, to: &Path) -> Result<(), IoError> {
-    let open = |path| Directory::open(parent(path)).map_err(to_io_error(IoOp::Rename, from));
+    let open = |path| {
+        OpenDirectory::open(parent_or_current_dir(path)).map_err(to_io_error(IoOp::Rename, from))
+    };
     let target = open(to)?;
-    let source = (parent(from) != parent(to)).then(|| open(from)).transpose()?;
+    let source = (parent_or_current_dir(from) != parent_or_current_dir(to))
+        .then(|| open(from))
+        .transpose()?;
     fs::rename(from, to).map_err(to_io_error(IoOp::Rename, from))?;
     let synced = target.sync().and_then(|()| source.map_or(Ok(()), |source| source.sync()));
     synced.inspect_err(|_| drop(fs::rename(to, from)))
@@ -119,7 +124,7 @@ pub fn rename(from: &Path, to: &Path) -> Result<(), IoError> {
 /// Those of the file system.
 pub fn remove(path: &Path) -> Result<bool, IoError> {
     let existed = path.symlink_metadata().is_ok();
-    let Some(kind) = prepare_removal(path)? else { return Ok(false) };
+    let Some(kind) = find_or_recreate_entry_to_remove(path)? else { return Ok(false) };
     change_entry_and_sync(IoOp::Remove, path, kind, || ignore_missing(kind.remove(path)))
         .map(|()| existed)
 }
@@ -129,13 +134,14 @@ pub fn remove(path: &Path) -> Result<bool, IoError> {
 /// # Errors
 /// Those of the file system.
 pub fn remove_matching(dir: &Path, matches: impl Fn(&str) -> bool) -> Result<(), IoError> {
-    let mut paths: Vec<PathBuf> = list(dir)?.iter().map(fs::DirEntry::path).collect();
-    paths.extend(unsynced_paths().keys().filter(|path| parent(path) == dir).cloned());
+    let mut paths: Vec<PathBuf> = list_dir(dir)?.iter().map(fs::DirEntry::path).collect();
+    paths
+        .extend(unsynced_paths().keys().filter(|path| parent_or_current_dir(path) == dir).cloned());
     paths.retain(|path| path.file_name().and_then(OsStr::to_str).is_some_and(&matches));
-    let directory = Directory::open(dir).map_err(to_io_error(IoOp::Open, dir))?;
+    let directory = OpenDirectory::open(dir).map_err(to_io_error(IoOp::Open, dir))?;
     let mut removed = Vec::new();
     for path in &paths {
-        let Some(kind) = prepare_removal(path)? else { continue };
+        let Some(kind) = find_or_recreate_entry_to_remove(path)? else { continue };
         let result = match kind {
             EntryKind::File => fs::remove_file(path),
             EntryKind::Directory => fs::remove_dir_all(path),
@@ -150,7 +156,7 @@ pub fn remove_matching(dir: &Path, matches: impl Fn(&str) -> bool) -> Result<(),
 /// have left unsynced. After an error the caller must recreate the entries or abandon them, because
 /// a second sync may succeed without making them durable.
 pub(crate) fn sync_dir(dir: &Path) -> Result<(), IoError> {
-    Directory::open(dir).map_err(to_io_error(IoOp::SyncDir, dir))?.sync()
+    OpenDirectory::open(dir).map_err(to_io_error(IoOp::SyncDir, dir))?.sync()
 }
 
 #[derive(Clone, Copy)]
@@ -176,15 +182,15 @@ fn unsynced_paths() -> MutexGuard<'static, BTreeMap<PathBuf, EntryKind>> {
 }
 
 /// A directory that is opened before it is changed, so that a lack of descriptors cannot prevent the sync.
-struct Directory<'a> {
+struct OpenDirectory<'a> {
     path: &'a Path,
     file: File,
 }
 
-impl<'a> Directory<'a> {
+impl<'a> OpenDirectory<'a> {
     fn open(path: &'a Path) -> io::Result<Self> {
         let file = File::options().read(true).custom_flags(libc::O_DIRECTORY).open(path)?;
-        Ok(Directory { path, file })
+        Ok(OpenDirectory { path, file })
     }
 
     fn sync(&self) -> Result<(), IoError> {
@@ -218,7 +224,8 @@ fn change_entry_and_sync(
     kind: EntryKind,
     apply: impl FnOnce() -> io::Result<()>,
 ) -> Result<(), IoError> {
-    let directory = Directory::open(parent(path)).map_err(to_io_error(op, path))?;
+    let directory =
+        OpenDirectory::open(parent_or_current_dir(path)).map_err(to_io_error(op, path))?;
     apply().map_err(to_io_error(op, path))?;
     directory.sync_and_update_unsynced_paths(&[(path, kind)])
 }
@@ -230,7 +237,8 @@ fn create_entry_and_sync(
     kind: EntryKind,
     make: impl FnOnce() -> io::Result<()>,
 ) -> Result<(), IoError> {
-    let directory = Directory::open(parent(path)).map_err(to_io_error(op, path))?;
+    let directory =
+        OpenDirectory::open(parent_or_current_dir(path)).map_err(to_io_error(op, path))?;
     if unsynced_paths().contains_key(path) {
         match ignore_missing(kind.remove(path)) {
             // A directory that already has entries cannot be recreated, so only sync again.
@@ -254,7 +262,7 @@ fn create_entry_and_sync(
 /// Returns the kind of entry to remove at `path`, if there is one. If the sync of an earlier
 /// removal failed, the entry is first created again, empty, so that the next sync has a removal to
 /// cover.
-fn prepare_removal(path: &Path) -> Result<Option<EntryKind>, IoError> {
+fn find_or_recreate_entry_to_remove(path: &Path) -> Result<Option<EntryKind>, IoError> {
     match fs::symlink_metadata(path) {
         Ok(found) => Ok(Some(if found.is_dir() { EntryKind::Directory } else { EntryKind::File })),
         Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -272,13 +280,13 @@ fn prepare_removal(path: &Path) -> Result<Option<EntryKind>, IoError> {
     }
 }
 
-fn write_new(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+fn write_and_sync_new_file(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let mut file = File::options().write(true).create_new(true).mode(mode).open(path)?;
     file.write_all(bytes)?;
     file.sync_all()
 }
 
-fn parent(path: &Path) -> &Path {
+fn parent_or_current_dir(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 

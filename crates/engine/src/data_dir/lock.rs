@@ -24,8 +24,8 @@ const PID_BYTES_MAX: u64 = 32;
 #[derive(Debug)]
 pub(crate) struct DirLock {
     /// `None` if a read-only directory has no `LOCK`, as in a backup.
-    file: Option<File>,
-    dir: File,
+    lock_file: Option<File>,
+    locked_dir: File,
 }
 
 /// The data directory could not be locked.
@@ -86,7 +86,7 @@ impl DirLock {
         {
             return Err(IoError::new(IoOp::Write, &path, source).into());
         }
-        Ok(DirLock { file, dir: directory })
+        Ok(DirLock { lock_file: file, locked_dir: directory })
     }
 }
 
@@ -94,7 +94,7 @@ impl Drop for DirLock {
     /// Unlocks explicitly, `LOCK` first. A forked child has copies of the descriptors until it
     /// calls `exec`, which may be never, so closing the descriptors would not release the locks.
     fn drop(&mut self) {
-        for file in self.file.iter().chain([&self.dir]) {
+        for file in self.lock_file.iter().chain([&self.locked_dir]) {
             // The error is ignored, because the descriptor is closed anyway.
             let _ = flock(file, FlockOperation::Unlock);
         }
@@ -164,8 +164,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let lock = lock_dir(dir.path()).unwrap();
         // Duplicate the descriptors, as a fork would. They share the open file descriptions.
-        let inherited =
-            [lock.file.as_ref().unwrap().try_clone().unwrap(), lock.dir.try_clone().unwrap()];
+        let inherited = [
+            lock.lock_file.as_ref().unwrap().try_clone().unwrap(),
+            lock.locked_dir.try_clone().unwrap(),
+        ];
         assert!(lock_dir(dir.path()).is_err());
         drop(lock);
         lock_dir(dir.path()).unwrap();

@@ -34,15 +34,15 @@ const LOCK_FILE: &str = "LOCK";
 
 /// The kind of data that a partition's directory holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum DirContents {
+pub(crate) enum PartitionDirContents {
     /// No messages and no manifest, or no directory.
     Empty,
     /// Segments without a manifest, as an Iggy server writes them.
     SegmentsWithoutManifest,
     /// A manifest that cannot be decoded.
-    Damaged,
+    DamagedManifest,
     /// A manifest with this incarnation.
-    Incarnation(u64),
+    ManifestWithIncarnation(u64),
 }
 
 /// The data directory of one engine, as an absolute path: the process may change its working
@@ -93,7 +93,10 @@ impl DataDir {
     }
 
     /// Classifies a partition's directory by its manifest, or by its files if it has no manifest.
-    pub(crate) fn classify_partition_dir(&self, id: PartitionId) -> Result<DirContents, IoError> {
+    pub(crate) fn classify_partition_dir(
+        &self,
+        id: PartitionId,
+    ) -> Result<PartitionDirContents, IoError> {
         let dir = self.partition_dir(id);
         let slots = read_file_prefix(&dir.join(MANIFEST_FILE), 2 * SLOT_LEN)?;
         let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
@@ -103,12 +106,14 @@ impl DataDir {
             if first > 0 || !entry.metadata().is_ok_and(|file| file.len() == 0))
         };
         Ok(match Manifest::pick(a, b) {
-            Ok(Some((manifest, _))) => DirContents::Incarnation(manifest.incarnation),
-            Err(_) => DirContents::Damaged,
-            Ok(None) if list(&dir)?.iter().any(holds_messages) => {
-                DirContents::SegmentsWithoutManifest
+            Ok(Some((manifest, _))) => {
+                PartitionDirContents::ManifestWithIncarnation(manifest.incarnation)
             }
-            Ok(None) => DirContents::Empty,
+            Err(_) => PartitionDirContents::DamagedManifest,
+            Ok(None) if list_dir(&dir)?.iter().any(holds_messages) => {
+                PartitionDirContents::SegmentsWithoutManifest
+            }
+            Ok(None) => PartitionDirContents::Empty,
         })
     }
 
@@ -149,12 +154,12 @@ impl DataDir {
 
     /// Returns the directory of a partition. The path is built from ids only, never from names.
     pub(crate) fn partition_dir(&self, id: PartitionId) -> PathBuf {
-        self.root.join(partition_path(id))
+        self.root.join(relative_partition_path(id))
     }
 }
 
 /// The directory of a partition, relative to the data directory.
-pub(crate) fn partition_path(id: PartitionId) -> String {
+pub(crate) fn relative_partition_path(id: PartitionId) -> String {
     let PartitionId { stream, topic, partition } = id;
     format!("streams/{stream}/topics/{topic}/partitions/{partition}")
 }
@@ -216,7 +221,7 @@ const FILE_SYSTEM_RESERVED_NAMES: [&str; 6] =
 
 /// Returns the entries of `dir`, except those that belong to the file system. The list is empty if
 /// `dir` does not exist.
-pub(crate) fn list(dir: &Path) -> Result<Vec<fs::DirEntry>, IoError> {
+pub(crate) fn list_dir(dir: &Path) -> Result<Vec<fs::DirEntry>, IoError> {
     use io::ErrorKind::{NotADirectory, NotFound};
     let is_listed = |entry: &io::Result<fs::DirEntry>| {
         !entry
@@ -233,7 +238,7 @@ pub(crate) fn list(dir: &Path) -> Result<Vec<fs::DirEntry>, IoError> {
 /// Returns the sorted ids that name a directory, or a link to a directory, in `dir`.
 fn numeric_subdirectories(dir: &Path) -> Result<Vec<u32>, IoError> {
     let mut numbers = Vec::new();
-    for entry in list(dir)? {
+    for entry in list_dir(dir)? {
         let name = entry.file_name();
         let number = name.to_str().and_then(|name| name.parse::<u32>().ok());
         if let Some(number) = number

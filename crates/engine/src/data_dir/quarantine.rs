@@ -20,13 +20,13 @@ use corelog_format::{
 };
 use corelog_shard::PartitionId;
 
-use super::partition_path;
+use super::relative_partition_path;
 
 /// The approximate size limit of one [`Quarantine::read`]. That call searches at most
-/// `FILES_SEARCHED_MAX` files: those that begin closest to the batch that its caller knows to be
+/// `FILES_SEARCHED_PER_READ_MAX` files: those that begin closest to the batch that its caller knows to be
 /// valid.
 const READ_BYTES_SOFT_MAX: u64 = 1 << 20;
-const FILES_SEARCHED_MAX: usize = 16;
+const FILES_SEARCHED_PER_READ_MAX: usize = 16;
 /// The distance in bytes between index entries. All indexes are dropped when they exceed
 /// `INDEX_ENTRIES_MAX` entries in total.
 const INDEX_STEP_BYTES: u64 = 16 << 10;
@@ -40,7 +40,7 @@ pub struct Quarantine {
     root: PathBuf,
     /// The runs found in each file, by path and modification time, so that each version of a file
     /// is scanned only once.
-    batch_runs_by_file: HashMap<(PathBuf, SystemTime), Vec<BatchRun>>,
+    batch_runs_by_file: HashMap<(PathBuf, SystemTime), Vec<ContiguousBatchRun>>,
     index_entry_count: usize,
 }
 
@@ -53,7 +53,7 @@ struct QuarantinedFile {
 
 /// A run of intact batches whose offsets and file positions are consecutive.
 #[derive(Debug, Default)]
-struct BatchRun {
+struct ContiguousBatchRun {
     /// A sparse index of base offsets and file positions. It always includes the first batch.
     offset_to_position_index: Vec<(u64, u64)>,
     /// The offset and the file position after the last batch.
@@ -72,7 +72,7 @@ impl Quarantine {
 
     /// True if the partition's quarantine is known to hold no part of a segment.
     pub fn is_empty(&self, id: PartitionId) -> bool {
-        self.files(id, Some(QuarantineKind::Batches)).is_ok_and(|files| files.is_empty())
+        self.list_files(id, Some(QuarantineKind::Batches)).is_ok_and(|files| files.is_empty())
     }
 
     /// Returns the offsets at which recovery has truncated damage that a crash cannot explain.
@@ -81,7 +81,7 @@ impl Quarantine {
     /// The quarantine cannot be listed.
     pub fn altered(&self, id: PartitionId) -> io::Result<Vec<u64>> {
         Ok(self
-            .files(id, Some(QuarantineKind::Altered))?
+            .list_files(id, Some(QuarantineKind::Altered))?
             .iter()
             .map(|file| file.lowest_offset)
             .collect())
@@ -97,8 +97,9 @@ impl Quarantine {
         id: PartitionId,
         mut visit: impl FnMut(&[u8], &Batch<'_>),
     ) -> io::Result<()> {
-        self.files(id, None)?.iter().try_for_each(|file| {
-            QuarantineReader::open(&file.path)?.scan(id, |_, before, batch| visit(before, batch))
+        self.list_files(id, None)?.iter().try_for_each(|file| {
+            QuarantineReader::open(&file.path)?
+                .for_each_intact_batch(id, |_, before, batch| visit(before, batch))
         })
     }
 
@@ -117,11 +118,11 @@ impl Quarantine {
             *self = Quarantine::new(&self.root);
         }
         let files = self
-            .files(id, Some(QuarantineKind::Batches))
+            .list_files(id, Some(QuarantineKind::Batches))
             .inspect_err(|error| report(&self.dir(id), error));
         let mut earliest = (u64::MAX, Vec::new());
         let closest = files.iter().flatten().rev().filter(|file| file.lowest_offset < proof.0);
-        for QuarantinedFile { path, .. } in closest.take(FILES_SEARCHED_MAX) {
+        for QuarantinedFile { path, .. } in closest.take(FILES_SEARCHED_PER_READ_MAX) {
             match self.read_batches_from_file(id, path, offset, proof) {
                 Ok(Some((first, bytes))) if first <= offset => return bytes.into(),
                 Ok(Some(found)) if found.0 < earliest.0 => earliest = found,
@@ -145,7 +146,7 @@ impl Quarantine {
         if !self.batch_runs_by_file.contains_key(&key) {
             // If the scan fails, the runs found before the error stay cached and usable.
             let runs = self.batch_runs_by_file.entry(key.clone()).or_default();
-            reader.scan(id, |at, _, batch| {
+            reader.for_each_intact_batch(id, |at, _, batch| {
                 let header = batch.header();
                 let start = (header.base_offset, at);
                 let mut run =
@@ -163,18 +164,18 @@ impl Quarantine {
                 runs.push(run);
             })?;
         }
-        let may_prove = |run: &&BatchRun| {
+        let may_prove = |run: &&ContiguousBatchRun| {
             offset.max(run.offset_to_position_index[0].0) < end
                 && end <= run.end_offset_and_position.0
         };
         for run in self.batch_runs_by_file[&key].iter().filter(may_prove) {
-            let (last_at, last) = reader.seek(run, end - 1)?;
+            let (last_at, last) = reader.find_batch_by_offset(run, end - 1)?;
             if (last.end_offset(), last.base_timestamp) == (Some(end), timestamp) {
-                let (at, first) = reader.seek(run, offset)?;
+                let (at, first) = reader.find_batch_by_offset(run, offset)?;
                 let len = (last_at + last.batch_length - at)
                     .min(READ_BYTES_SOFT_MAX)
                     .max(first.batch_length);
-                return Ok(Some((first.base_offset, reader.read(at, len)?)));
+                return Ok(Some((first.base_offset, reader.read_zero_padded(at, len)?)));
             }
         }
         Ok(None)
@@ -182,11 +183,11 @@ impl Quarantine {
 
     /// The partition's quarantine directory, which may not exist.
     pub fn dir(&self, id: PartitionId) -> PathBuf {
-        self.root.join(partition_path(id)).join(QUARANTINE_DIR)
+        self.root.join(relative_partition_path(id)).join(QUARANTINE_DIR)
     }
 
     /// Returns the files of one `kind`, or all files, sorted by offset.
-    fn files(
+    fn list_files(
         &self,
         id: PartitionId,
         kind: Option<QuarantineKind>,
@@ -229,7 +230,7 @@ impl QuarantineReader {
 
     /// Visits each intact batch with its position and the bytes before it. Stops early if the
     /// search budget runs out, which happens if many damaged ranges look like batch headers.
-    fn scan(
+    fn for_each_intact_batch(
         &self,
         id: PartitionId,
         mut visit: impl FnMut(u64, &[u8], &Batch<'_>),
@@ -239,7 +240,7 @@ impl QuarantineReader {
             let header =
                 self.read_header_at(at)?.filter(|it| it.partition_id == u64::from(id.partition));
             let (len, lead) = (header.map_or(0, |it| it.batch_length), at.min(FRAME_HEADER_BYTES));
-            let bytes = self.read(at - lead, lead + len)?;
+            let bytes = self.read_zero_padded(at - lead, lead + len)?;
             let (before, bytes) = bytes.split_at(lead as usize);
             if let Ok(batch) = UnverifiedBatch::new(bytes).and_then(UnverifiedBatch::verify_stored)
             {
@@ -263,11 +264,14 @@ impl QuarantineReader {
         {
             return Ok(position + header.batch_length);
         }
-        let frames =
-            skip_sound_frames(self.len - position, |from, len| self.read(position + from, len))?;
+        let frames = skip_sound_frames(self.len - position, |from, len| {
+            self.read_zero_padded(position + from, len)
+        })?;
         let mut from = position + frames.map_or(1, |(end, _)| end);
         while from < self.len {
-            if let Some((found, _)) = next_any_header(&self.read(from, 16 * BATCH_HEADER_BYTES)?) {
+            if let Some((found, _)) =
+                next_any_header(&self.read_zero_padded(from, 16 * BATCH_HEADER_BYTES)?)
+            {
                 return Ok(from + found as u64);
             }
             from += 15 * BATCH_HEADER_BYTES;
@@ -276,7 +280,11 @@ impl QuarantineReader {
     }
 
     /// The position and header of the first batch of `run` that ends after `offset`.
-    fn seek(&self, run: &BatchRun, offset: u64) -> io::Result<(u64, BatchHeader)> {
+    fn find_batch_by_offset(
+        &self,
+        run: &ContiguousBatchRun,
+        offset: u64,
+    ) -> io::Result<(u64, BatchHeader)> {
         let mut at = run.offset_to_position_index
             [run.offset_to_position_index.partition_point(|it| it.0 <= offset).saturating_sub(1)]
         .1;
@@ -289,16 +297,19 @@ impl QuarantineReader {
         }
     }
 
-    fn read_header_at(&self, at: u64) -> io::Result<Option<BatchHeader>> {
-        Ok(BatchHeader::parse_any(&self.read(at, BATCH_HEADER_BYTES)?).ok())
+    fn read_header_at(&self, position: u64) -> io::Result<Option<BatchHeader>> {
+        Ok(BatchHeader::parse_any(&self.read_zero_padded(position, BATCH_HEADER_BYTES)?).ok())
     }
 
-    /// Reads `len` bytes at position `at`. Bytes beyond the end of the file read as zeros, because
+    /// Reads `len` bytes at position `position`. Bytes beyond the end of the file read as zeros, because
     /// trailing zeros were stripped when the data was copied into the quarantine.
-    fn read(&self, at: u64, len: u64) -> io::Result<Vec<u8>> {
+    fn read_zero_padded(&self, position: u64, len: u64) -> io::Result<Vec<u8>> {
         self.search_budget.borrow_mut().charge(len);
         let mut bytes = vec![0; len as usize];
-        self.file.read_exact_at(&mut bytes[..self.len.saturating_sub(at).min(len) as usize], at)?;
+        self.file.read_exact_at(
+            &mut bytes[..self.len.saturating_sub(position).min(len) as usize],
+            position,
+        )?;
         Ok(bytes)
     }
 }

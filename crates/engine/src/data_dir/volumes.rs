@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::list;
+use super::list_dir;
 
 const RESCAN_INTERVAL: Duration = Duration::from_secs(30);
 /// The number of directory levels from `streams` down to a partition's directory.
@@ -53,25 +53,27 @@ impl Volumes {
             (self.dirs_by_device, self.last_scan) = (BTreeMap::new(), Some(Instant::now()));
             self.dirs_without_partitions
                 .iter()
-                .for_each(|dir| find_devices(dir, 0, &mut self.dirs_by_device));
+                .for_each(|dir| collect_dirs_by_device(dir, 0, &mut self.dirs_by_device));
             for data in &self.data_dirs {
                 match data.join("streams") {
-                    streams if streams.exists() => {
-                        find_devices(&streams, PARTITION_DIR_DEPTH, &mut self.dirs_by_device)
-                    }
-                    _ => find_devices(data, 0, &mut self.dirs_by_device),
+                    streams if streams.exists() => collect_dirs_by_device(
+                        &streams,
+                        PARTITION_DIR_DEPTH,
+                        &mut self.dirs_by_device,
+                    ),
+                    _ => collect_dirs_by_device(data, 0, &mut self.dirs_by_device),
                 }
             }
         }
         self.dirs_by_device
             .values()
-            .flat_map(|dir| measure(dir))
+            .flat_map(|dir| measure_volume_space(dir))
             .filter(|it| it.total_bytes > 0)
             .collect()
     }
 }
 
-fn measure(dir: &Path) -> io::Result<Volume> {
+fn measure_volume_space(dir: &Path) -> io::Result<Volume> {
     let disk = rustix::fs::statvfs(dir)?;
     let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
     Ok(Volume {
@@ -85,15 +87,15 @@ fn device_number(dir: &Path) -> Option<u64> {
     dir.metadata().ok().filter(|it| it.is_dir()).map(|it| it.dev())
 }
 
-fn find_devices(dir: &Path, depth: usize, found: &mut BTreeMap<u64, PathBuf>) {
+fn collect_dirs_by_device(dir: &Path, depth: usize, found: &mut BTreeMap<u64, PathBuf>) {
     let Some(device) = device_number(dir) else { return };
     found.entry(device).or_insert_with(|| dir.to_owned());
     let Some(depth) = depth.checked_sub(1) else { return };
     let is_ours =
         |name: &str| matches!(name, "topics" | "partitions") || name.parse::<u32>().is_ok();
-    for entry in list(dir).unwrap_or_default() {
+    for entry in list_dir(dir).unwrap_or_default() {
         if entry.file_name().to_str().is_some_and(is_ours) {
-            find_devices(&entry.path(), depth, found);
+            collect_dirs_by_device(&entry.path(), depth, found);
         }
     }
 }

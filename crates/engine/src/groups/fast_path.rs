@@ -12,23 +12,23 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use super::group::{FastPathPartitionState, Group};
 use super::progress::{PartitionProgress, StoredOffsetState};
-use super::{ClientId, GroupError, GroupId, Member, OwnershipEpoch, Roster};
+use super::{ClientId, GroupError, GroupId, GroupRoster, Member, OwnershipEpoch};
 
 /// The maximum number of slots in one thread's cache. A full cache is cleared.
 const CACHED_SLOTS_MAX: usize = 1 << 14;
 
 /// The cache key: a catalog's identity, a group in that catalog, and a partition number.
-type SlotCacheKey = (usize, GroupId, u32);
+type CatalogGroupPartitionKey = (usize, GroupId, u32);
 
 thread_local! {
-    static CACHE: RefCell<HashMap<SlotCacheKey, Weak<PartitionFastPathSlot>>> = RefCell::default();
+    static CACHE: RefCell<HashMap<CatalogGroupPartitionKey, Weak<PartitionFastPathSlot>>> = RefCell::default();
 }
 
 /// The state of one partition in one group, while it is checked out of the group for the fast path.
-/// Its methods mirror those of [`Roster`].
+/// Its methods mirror those of [`GroupRoster`].
 #[repr(align(128))]
 pub(crate) struct PartitionFastPathSlot {
-    roster: Weak<Roster>,
+    roster: Weak<GroupRoster>,
     group: GroupId,
     partition: u32,
     state: Mutex<Option<FastPathPartitionState>>,
@@ -36,7 +36,7 @@ pub(crate) struct PartitionFastPathSlot {
 
 impl PartitionFastPathSlot {
     pub(super) fn new(
-        roster: &Arc<Roster>,
+        roster: &Arc<GroupRoster>,
         group: GroupId,
         partition: u32,
         state: Option<FastPathPartitionState>,
@@ -48,7 +48,7 @@ impl PartitionFastPathSlot {
     /// Returns the slot from this thread's cache if it is still current, and otherwise calls
     /// `find`.
     pub(crate) fn get_cached_or_find<E>(
-        key: SlotCacheKey,
+        key: CatalogGroupPartitionKey,
         find: impl FnOnce() -> Result<Arc<PartitionFastPathSlot>, E>,
     ) -> Result<Arc<PartitionFastPathSlot>, E> {
         // The thread-local cache may already be destroyed if the thread is exiting.
@@ -96,12 +96,20 @@ impl PartitionFastPathSlot {
         &self,
         client: ClientId,
         epoch: OwnershipEpoch,
-        last: Option<u64>,
-        has_stored: bool,
+        last_delivered_offset: Option<u64>,
+        has_stored_offset: bool,
     ) -> Result<(), GroupError> {
-        match self.update_if_epoch_matches(epoch, |progress| progress.end_poll(last, has_stored)) {
+        match self.update_if_epoch_matches(epoch, |progress| {
+            progress.end_poll(last_delivered_offset, has_stored_offset)
+        }) {
             true => Ok(()),
-            false => self.roster(client)?.end_poll(client, self.partition, epoch, last, has_stored),
+            false => self.roster(client)?.end_poll(
+                client,
+                self.partition,
+                epoch,
+                last_delivered_offset,
+                has_stored_offset,
+            ),
         }
     }
 
@@ -140,7 +148,7 @@ impl PartitionFastPathSlot {
     }
 
     /// Returns the group's roster, or `NotMember` if the group has been deleted.
-    fn roster(&self, client: ClientId) -> Result<Arc<Roster>, GroupError> {
+    fn roster(&self, client: ClientId) -> Result<Arc<GroupRoster>, GroupError> {
         self.roster.upgrade().ok_or(GroupError::NotMember(Member { group: self.group, client }))
     }
 
@@ -159,12 +167,15 @@ mod tests {
 
     const GROUP: GroupId = GroupId::new(0, 0, 0);
 
-    fn roster() -> Arc<Roster> {
+    fn new_roster() -> Arc<GroupRoster> {
         let limits = GroupLimits { reassignment_timeout: Duration::MAX, ..GroupLimits::default() };
-        Roster::new(GROUP, 4, &Arc::new(MembershipRegistry::new(limits)))
+        GroupRoster::new(GROUP, 4, &Arc::new(MembershipRegistry::new(limits)))
     }
 
-    fn slot(roster: &Arc<Roster>, partition: u32) -> Arc<PartitionFastPathSlot> {
+    fn cached_fast_path_slot(
+        roster: &Arc<GroupRoster>,
+        partition: u32,
+    ) -> Arc<PartitionFastPathSlot> {
         PartitionFastPathSlot::get_cached_or_find((0, GROUP, partition), || {
             Ok::<_, ()>(roster.fast_path_slot(partition))
         })
@@ -173,11 +184,11 @@ mod tests {
 
     #[test]
     fn repeated_polls_without_a_rebalance_take_the_group_lock_once_per_partition() {
-        let (roster, client) = (roster(), ClientId(1));
+        let (roster, client) = (new_roster(), ClientId(1));
         roster.join(client).unwrap();
         LOCKS.set(0);
         for number in 0..100 {
-            let slot = slot(&roster, number % 4);
+            let slot = cached_fast_path_slot(&roster, number % 4);
             let (epoch, _) = slot.begin_poll(client).unwrap();
             slot.record_offset_lookup(epoch, None);
             slot.end_poll(client, epoch, Some(7), false).unwrap();
@@ -189,7 +200,8 @@ mod tests {
     #[test]
     fn a_group_behaves_the_same_with_and_without_the_fast_path() {
         for seed in 0..200 {
-            let (mut rng, fast, plain) = (fastrand::Rng::with_seed(seed), roster(), roster());
+            let (mut rng, fast, plain) =
+                (fastrand::Rng::with_seed(seed), new_roster(), new_roster());
             let (mut polls, mut stores) = (Vec::new(), Vec::new());
             for _ in 0..400 {
                 let (client, partition) = (ClientId(rng.u128(..3)), rng.u32(..4));
@@ -202,13 +214,13 @@ mod tests {
                         [&fast, &plain].iter().for_each(|it| it.set_partition_count(partition + 2))
                     }
                     5..18 => {
-                        let slot = slot(&fast, partition);
+                        let slot = cached_fast_path_slot(&fast, partition);
                         let result = slot.begin_poll(client);
                         assert_eq!(result, plain.begin_poll(client, partition), "{seed}");
                         polls.extend(result.map(|(epoch, _)| (slot, client, epoch)));
                     }
                     18..26 => {
-                        let slot = slot(&fast, partition);
+                        let slot = cached_fast_path_slot(&fast, partition);
                         let result = slot.begin_offset_store(client);
                         assert_eq!(result, plain.begin_offset_store(client, partition), "{seed}");
                         stores.extend(result.map(|epoch| (slot, epoch)));

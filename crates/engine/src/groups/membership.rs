@@ -1,6 +1,6 @@
 //! The group memberships of the whole engine: their limits, and the groups of each client.
 //!
-//! A [`Roster`] holds one group's members under a lock. It is kept in the catalog's model, next to
+//! A [`GroupRoster`] holds one group's members under a lock. It is kept in the catalog's model, next to
 //! the group's record. The memberships therefore end when the group is deleted, and the group sees
 //! a change of its topic's partitions at the same moment as other readers of the catalog.
 //!
@@ -21,9 +21,9 @@ use super::{
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct GroupLimits {
     /// The maximum number of memberships.
-    pub(crate) members_max: usize,
+    pub(crate) total_members_max: usize,
     /// The maximum number of partitions, summed over all groups that have members.
-    pub(crate) partitions_max: usize,
+    pub(crate) total_partitions_max: usize,
     /// How long a member may keep a partition that is being reassigned to another member.
     pub(crate) reassignment_timeout: Duration,
 }
@@ -31,8 +31,8 @@ pub(crate) struct GroupLimits {
 impl Default for GroupLimits {
     fn default() -> Self {
         GroupLimits {
-            members_max: 16_384,
-            partitions_max: 1 << 22,
+            total_members_max: 16_384,
+            total_partitions_max: 1 << 22,
             reassignment_timeout: Duration::from_secs(30),
         }
     }
@@ -42,11 +42,11 @@ impl Default for GroupLimits {
 pub(crate) struct MembershipRegistry {
     limits: GroupLimits,
     created_at: Instant,
-    usage: Mutex<MembershipUsage>,
+    quota_usage: Mutex<MembershipQuotaUsage>,
 }
 
 #[derive(Debug, Default)]
-struct MembershipUsage {
+struct MembershipQuotaUsage {
     member_count: usize,
     partition_count: usize,
     groups_by_client: HashMap<ClientId, BTreeSet<GroupId>>,
@@ -60,7 +60,7 @@ impl Default for MembershipRegistry {
 
 impl MembershipRegistry {
     pub(crate) fn new(limits: GroupLimits) -> MembershipRegistry {
-        MembershipRegistry { limits, created_at: Instant::now(), usage: Mutex::default() }
+        MembershipRegistry { limits, created_at: Instant::now(), quota_usage: Mutex::default() }
     }
 
     /// The groups in which `client` is a member.
@@ -71,7 +71,7 @@ impl MembershipRegistry {
 
     fn add_member(&self, member: Member) -> Result<(), GroupError> {
         let mut usage = self.lock();
-        let max = self.limits.members_max;
+        let max = self.limits.total_members_max;
         if usage.member_count >= max {
             return Err(GroupError::TooMany { what: "group members", max });
         }
@@ -93,10 +93,10 @@ impl MembershipRegistry {
 
     /// Changes a group's share of the partition total from `before` to `after`. Fails if an
     /// increase would exceed the limit.
-    fn update_partition_count(&self, before: u32, after: u32) -> Result<(), GroupError> {
+    fn resize_partition_quota(&self, before: u32, after: u32) -> Result<(), GroupError> {
         let mut usage = self.lock();
         let others = usage.partition_count - before as usize;
-        let (sum, max) = (others + after as usize, self.limits.partitions_max);
+        let (sum, max) = (others + after as usize, self.limits.total_partitions_max);
         if after > before && sum > max {
             return Err(GroupError::TooMany { what: "partitions in groups with members", max });
         }
@@ -104,12 +104,12 @@ impl MembershipRegistry {
         Ok(())
     }
 
-    fn now_us(&self) -> u64 {
+    fn elapsed_us(&self) -> u64 {
         u64::try_from(self.created_at.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    fn lock(&self) -> MutexGuard<'_, MembershipUsage> {
-        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, MembershipQuotaUsage> {
+        self.quota_usage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -122,7 +122,7 @@ impl fmt::Debug for MembershipRegistry {
 }
 
 /// A group's members. Membership is not persisted, so clients must join again after a restart.
-pub(crate) struct Roster {
+pub(crate) struct GroupRoster {
     id: GroupId,
     registry: Arc<MembershipRegistry>,
     group: Mutex<Group>,
@@ -131,16 +131,16 @@ pub(crate) struct Roster {
     fast_path_slots: Mutex<HashMap<u32, Arc<PartitionFastPathSlot>>>,
 }
 
-impl Roster {
+impl GroupRoster {
     pub(crate) fn new(
         id: GroupId,
         partitions: u32,
         registry: &Arc<MembershipRegistry>,
-    ) -> Arc<Roster> {
+    ) -> Arc<GroupRoster> {
         let timeout_us =
             u64::try_from(registry.limits.reassignment_timeout.as_micros()).unwrap_or(u64::MAX);
         let group = Mutex::new(Group::new(partitions, timeout_us));
-        Arc::new(Roster {
+        Arc::new(GroupRoster {
             id,
             registry: Arc::clone(registry),
             group,
@@ -149,22 +149,22 @@ impl Roster {
     }
 
     pub(crate) fn join(&self, client: ClientId) -> Result<Assignment, GroupError> {
-        let mut group = self.lock_with_all_partitions();
+        let mut group = self.lock_and_reclaim_all_fast_path_states();
         if !group.has_member(client) {
             self.registry.add_member(self.member(client))?;
             if group.is_empty()
-                && let Err(error) = self.registry.update_partition_count(0, group.partition_count())
+                && let Err(error) = self.registry.resize_partition_quota(0, group.partition_count())
             {
                 self.registry.remove_member(self.member(client));
                 return Err(error);
             }
-            group.join(client, self.registry.now_us());
+            group.join(client, self.registry.elapsed_us());
         }
         Ok(group.assignment(client).expect("it is a member now"))
     }
 
     pub(crate) fn leave(&self, client: ClientId) -> Result<(), GroupError> {
-        let mut group = self.lock_with_all_partitions();
+        let mut group = self.lock_and_reclaim_all_fast_path_states();
         if !group.leave(client) {
             return Err(GroupError::NotMember(self.member(client)));
         }
@@ -176,11 +176,13 @@ impl Roster {
     }
 
     pub(crate) fn current_assignment(&self, client: ClientId) -> Result<Assignment, GroupError> {
-        self.lock().assignment(client).map_err(|_| GroupError::NotMember(self.member(client)))
+        self.lock_and_complete_overdue_handovers()
+            .assignment(client)
+            .map_err(|_| GroupError::NotMember(self.member(client)))
     }
 
     pub(crate) fn details(&self) -> GroupDetails {
-        let group = self.lock();
+        let group = self.lock_and_complete_overdue_handovers();
         GroupDetails {
             generation: group.generation(),
             partitions: group.partition_count(),
@@ -193,7 +195,7 @@ impl Roster {
         client: ClientId,
         partition: u32,
     ) -> Result<(OwnershipEpoch, bool), GroupError> {
-        let begun = self.lock_with_partition(partition).begin_poll(client, partition);
+        let begun = self.lock_and_reclaim_fast_path_state(partition).begin_poll(client, partition);
         begun.map_err(|reason| self.fencing_error(reason, client, partition))
     }
 
@@ -203,7 +205,8 @@ impl Roster {
         epoch: OwnershipEpoch,
         stored: Option<u64>,
     ) {
-        self.lock_with_partition(partition).record_offset_lookup(partition, epoch, stored);
+        self.lock_and_reclaim_fast_path_state(partition)
+            .record_offset_lookup(partition, epoch, stored);
     }
 
     /// Ends a poll. Fails if the partition was reassigned while the poll was in flight.
@@ -212,11 +215,11 @@ impl Roster {
         client: ClientId,
         partition: u32,
         epoch: OwnershipEpoch,
-        last: Option<u64>,
-        has_stored: bool,
+        last_delivered_offset: Option<u64>,
+        has_stored_offset: bool,
     ) -> Result<(), GroupError> {
-        let mut group = self.lock_with_partition(partition);
-        if group.end_poll(partition, epoch, last, has_stored) {
+        let mut group = self.lock_and_reclaim_fast_path_state(partition);
+        if group.end_poll(partition, epoch, last_delivered_offset, has_stored_offset) {
             return Ok(());
         }
         let reason = if group.has_member(client) {
@@ -232,7 +235,8 @@ impl Roster {
         client: ClientId,
         partition: u32,
     ) -> Result<OwnershipEpoch, GroupError> {
-        let begun = self.lock_with_partition(partition).begin_offset_store(client, partition);
+        let begun =
+            self.lock_and_reclaim_fast_path_state(partition).begin_offset_store(client, partition);
         begun.map_err(|reason| self.fencing_error(reason, client, partition))
     }
 
@@ -242,7 +246,7 @@ impl Roster {
         epoch: OwnershipEpoch,
         stored: Option<Option<u64>>,
     ) {
-        self.lock_with_partition(partition).end_offset_store(partition, epoch, stored);
+        self.lock_and_reclaim_fast_path_state(partition).end_offset_store(partition, epoch, stored);
     }
 
     fn fencing_error(&self, reason: FencingReason, client: ClientId, partition: u32) -> GroupError {
@@ -257,9 +261,9 @@ impl Roster {
     /// Sets the partition count of the group's topic. If that exceeds the engine-wide limit, all
     /// members are removed, and get the limit error when they try to join again.
     pub(crate) fn set_partition_count(&self, count: u32) {
-        let mut group = self.lock_with_all_partitions();
+        let mut group = self.lock_and_reclaim_all_fast_path_states();
         if !group.is_empty()
-            && self.registry.update_partition_count(group.partition_count(), count).is_err()
+            && self.registry.resize_partition_quota(group.partition_count(), count).is_err()
         {
             self.remove_all_members(&mut group);
         }
@@ -268,13 +272,13 @@ impl Roster {
 
     /// Records that a partition of the group's topic was purged.
     pub(crate) fn on_purge(&self, partition: u32) {
-        self.lock_with_partition(partition).on_purge(partition);
+        self.lock_and_reclaim_fast_path_state(partition).on_purge(partition);
     }
 
     /// Removes all members because the group was deleted. Calls in flight then fail with
     /// `NotMember`.
-    pub(crate) fn close(&self) {
-        let mut group = self.lock_with_all_partitions();
+    pub(crate) fn on_group_deleted(&self) {
+        let mut group = self.lock_and_reclaim_all_fast_path_states();
         if !group.is_empty() {
             self.remove_all_members(&mut group);
         }
@@ -285,12 +289,12 @@ impl Roster {
             self.registry.remove_member(self.member(client));
         }
         self.release_partition_quota(group);
-        group.clear();
+        group.remove_all_members();
     }
 
     fn release_partition_quota(&self, group: &Group) {
         self.registry
-            .update_partition_count(group.partition_count(), 0)
+            .resize_partition_quota(group.partition_count(), 0)
             .expect("a decrease cannot exceed the limit");
     }
 
@@ -301,7 +305,7 @@ impl Roster {
     /// Returns the slot of `partition`. The slot is empty unless the partition has an owner and is
     /// not being reassigned.
     pub(crate) fn fast_path_slot(self: &Arc<Self>, partition: u32) -> Arc<PartitionFastPathSlot> {
-        let group = self.lock();
+        let group = self.lock_and_complete_overdue_handovers();
         let new = |state| PartitionFastPathSlot::new(self, self.id, partition, state);
         match group.copy_state_for_fast_path(partition) {
             None => new(None),
@@ -316,8 +320,8 @@ impl Roster {
     }
 
     /// Locks the group, after moving the state of all partitions from their slots back into it.
-    fn lock_with_all_partitions(&self) -> MutexGuard<'_, Group> {
-        let mut group = self.lock();
+    fn lock_and_reclaim_all_fast_path_states(&self) -> MutexGuard<'_, Group> {
+        let mut group = self.lock_and_complete_overdue_handovers();
         std::mem::take(&mut *self.lock_fast_path_slots())
             .values()
             .for_each(|slot| slot.return_state_to_group(&mut group));
@@ -325,8 +329,8 @@ impl Roster {
     }
 
     /// Locks the group, after moving the state of `partition` from its slot back into it.
-    fn lock_with_partition(&self, partition: u32) -> MutexGuard<'_, Group> {
-        let mut group = self.lock();
+    fn lock_and_reclaim_fast_path_state(&self, partition: u32) -> MutexGuard<'_, Group> {
+        let mut group = self.lock_and_complete_overdue_handovers();
         if let Some(slot) = self.lock_fast_path_slots().remove(&partition) {
             slot.return_state_to_group(&mut group);
         }
@@ -334,17 +338,17 @@ impl Roster {
     }
 
     /// Locks the group, and completes the reassignments that have timed out.
-    fn lock(&self) -> MutexGuard<'_, Group> {
+    fn lock_and_complete_overdue_handovers(&self) -> MutexGuard<'_, Group> {
         let mut group = self.group.lock().unwrap_or_else(PoisonError::into_inner);
         #[cfg(test)]
         LOCKS.set(LOCKS.get() + 1);
-        group.expire_handovers(self.registry.now_us());
+        group.complete_overdue_handovers(self.registry.elapsed_us());
         group
     }
 }
 
 /// Omits the members, as the implementation for [`MembershipRegistry`] does.
-impl fmt::Debug for Roster {
+impl fmt::Debug for GroupRoster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Roster").field("id", &self.id).finish_non_exhaustive()
     }
@@ -365,14 +369,14 @@ mod tests {
     fn two_rosters_with_limits(
         members: usize,
         partitions: usize,
-    ) -> (Arc<MembershipRegistry>, [Arc<Roster>; 2]) {
+    ) -> (Arc<MembershipRegistry>, [Arc<GroupRoster>; 2]) {
         let reassignment_timeout = Duration::from_secs(30);
         let registry = Arc::new(MembershipRegistry::new(GroupLimits {
-            members_max: members,
-            partitions_max: partitions,
+            total_members_max: members,
+            total_partitions_max: partitions,
             reassignment_timeout,
         }));
-        let rosters = [0, 1].map(|group| Roster::new(GroupId::new(0, 0, group), 4, &registry));
+        let rosters = [0, 1].map(|group| GroupRoster::new(GroupId::new(0, 0, group), 4, &registry));
         (registry, rosters)
     }
 
@@ -382,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn the_member_limit_is_enforced_and_leaving_or_closing_frees_capacity() {
+    fn the_member_limit_is_enforced_and_leaving_or_deleting_a_group_frees_capacity() {
         let (registry, [first, second]) = two_rosters_with_limits(3, 100);
         for client in [1, 2] {
             first.join(ClientId(client)).unwrap();
@@ -399,7 +403,7 @@ mod tests {
             (member_partition_and_client_counts(&registry), registry.groups_of(CLIENT)),
             ((2, 4, 2), vec![first.id])
         );
-        first.close();
+        first.on_group_deleted();
         assert_eq!(
             (member_partition_and_client_counts(&registry), registry.groups_of(CLIENT)),
             ((0, 0, 0), vec![])

@@ -25,7 +25,7 @@ use corelog_storage::ConsumerKey;
 pub use error::{GroupError, GroupOffsetError, GroupPollError};
 pub(crate) use fast_path::PartitionFastPathSlot;
 pub(crate) use group::OwnershipEpoch;
-pub(crate) use membership::{GroupLimits, MembershipRegistry, Roster};
+pub(crate) use membership::{GroupLimits, GroupRoster, MembershipRegistry};
 
 /// A consumer group's address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

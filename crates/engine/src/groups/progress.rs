@@ -50,12 +50,12 @@ impl PartitionProgress {
         self.stored_offset == StoredOffsetState::Unknown
     }
 
-    /// Ends a poll that delivered messages up to offset `last`. `has_stored` is true if the poll
+    /// Ends a poll that delivered messages up to offset `last_delivered_offset`. `has_stored_offset` is true if the poll
     /// also committed that offset.
-    pub(super) fn end_poll(&mut self, last: Option<u64>, has_stored: bool) {
+    pub(super) fn end_poll(&mut self, last_delivered_offset: Option<u64>, has_stored_offset: bool) {
         self.polls_in_flight = self.polls_in_flight.checked_sub(1).expect("each poll ends once");
-        self.last_delivered_offset = self.last_delivered_offset.max(last);
-        if has_stored && let Some(last) = last {
+        self.last_delivered_offset = self.last_delivered_offset.max(last_delivered_offset);
+        if has_stored_offset && let Some(last) = last_delivered_offset {
             self.raise_stored_offset(last);
         }
     }

@@ -36,7 +36,7 @@ pub(crate) struct ReplySlot<T> {
 }
 
 /// A type-erased reply that can be cancelled.
-pub(crate) trait CancelReply: Send + Sync {
+pub(crate) trait CancellableReply: Send + Sync {
     /// Drops the sender, which wakes the waiting caller with an error. Does nothing if the reply
     /// was sent.
     fn cancel(&self);
@@ -59,7 +59,7 @@ impl<T> ReplySlot<T> {
     }
 }
 
-impl<T: Send> CancelReply for ReplySlot<T> {
+impl<T: Send> CancellableReply for ReplySlot<T> {
     fn cancel(&self) {
         drop(self.take_sender());
     }

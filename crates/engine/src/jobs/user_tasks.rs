@@ -14,9 +14,9 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Poll, Waker};
 
-use crate::jobs::run::{CancelReply, ReplySlot};
+use crate::jobs::run::{CancellableReply, ReplySlot};
 
-/// The maximum number of queued jobs per shard. Further jobs are rejected with `Busy`.
+/// The maximum number of queued jobs per shard. Further jobs are rejected with `Full`.
 const QUEUED_JOBS_MAX: usize = 1024;
 
 /// A closure that is called on the shard with its context `C`. The returned future runs on that
@@ -38,8 +38,8 @@ impl<C> Default for JobQueue<C> {
                 jobs,
                 waker: None,
                 closed: false,
-                replies,
-                prune_replies_at_len: 0,
+                reply_slots: replies,
+                reply_slots_prune_threshold: 0,
             }),
         }
     }
@@ -50,25 +50,25 @@ struct JobQueueState<C> {
     waker: Option<Waker>,
     closed: bool,
     /// The reply slots of submitted jobs. Dead references are pruned when the length reaches
-    /// `prune_replies_at_len`.
-    replies: Vec<Weak<dyn CancelReply>>,
-    prune_replies_at_len: usize,
+    /// `reply_slots_prune_threshold`.
+    reply_slots: Vec<Weak<dyn CancellableReply>>,
+    reply_slots_prune_threshold: usize,
 }
 
 impl<C> JobQueueState<C> {
-    fn register_reply(&mut self, reply: Weak<dyn CancelReply>) {
-        if self.replies.len() >= self.prune_replies_at_len {
-            self.replies.retain(|reply| reply.strong_count() > 0);
-            self.prune_replies_at_len = (2 * self.replies.len()).max(64);
+    fn register_reply(&mut self, reply: Weak<dyn CancellableReply>) {
+        if self.reply_slots.len() >= self.reply_slots_prune_threshold {
+            self.reply_slots.retain(|reply| reply.strong_count() > 0);
+            self.reply_slots_prune_threshold = (2 * self.reply_slots.len()).max(64);
         }
-        self.replies.push(reply);
+        self.reply_slots.push(reply);
     }
 }
 
 /// The reason why a job was not queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EnqueueError {
-    Busy,
+    Full,
     Closed,
 }
 
@@ -80,7 +80,7 @@ impl<C> JobQueue<C> {
             return Err(EnqueueError::Closed);
         }
         if state.jobs.len() >= QUEUED_JOBS_MAX {
-            return Err(EnqueueError::Busy);
+            return Err(EnqueueError::Full);
         }
         state.jobs.push_back(job);
         let waker = state.waker.take();
@@ -135,7 +135,7 @@ impl<C> JobQueue<C> {
     /// stopped or died without dropping them. May be called repeatedly, from any thread.
     pub(crate) fn close_and_cancel(&self) {
         self.close();
-        let replies = std::mem::take(&mut self.lock().replies);
+        let replies = std::mem::take(&mut self.lock().reply_slots);
         replies.iter().filter_map(Weak::upgrade).for_each(|reply| reply.cancel());
     }
 
@@ -156,7 +156,7 @@ struct TaskRegistry {
     /// The waker of each live task, indexed by the task's slot.
     slots: RefCell<Vec<TaskSlot>>,
     free_slots: RefCell<Vec<usize>>,
-    live_tasks: Cell<usize>,
+    live_task_count: Cell<usize>,
     shutdown_waker: RefCell<Option<Waker>>,
 }
 
@@ -170,7 +170,7 @@ enum TaskSlot {
 impl UserTasks {
     /// Wraps `task` so that [`UserTasks::cancel_all`] cancels it. A panic while polling propagates,
     /// for the spawner to catch. A panic while dropping the cancelled task is caught here.
-    pub(crate) fn track<F>(&self, task: F) -> impl Future<Output = ()> + use<F>
+    pub(crate) fn make_cancellable<F>(&self, task: F) -> impl Future<Output = ()> + use<F>
     where
         F: Future<Output = ()> + 'static,
     {
@@ -205,7 +205,7 @@ impl UserTasks {
         });
         wakers.for_each(Waker::wake);
         poll_fn(|cx| {
-            if self.registry.live_tasks.get() == 0 {
+            if self.registry.live_task_count.get() == 0 {
                 return Poll::Ready(());
             }
             self.registry.shutdown_waker.replace(Some(cx.waker().clone()));
@@ -217,7 +217,7 @@ impl UserTasks {
 
 impl TaskRegistry {
     fn allocate_slot(&self) -> usize {
-        self.live_tasks.set(self.live_tasks.get() + 1);
+        self.live_task_count.set(self.live_task_count.get() + 1);
         let mut slots = self.slots.borrow_mut();
         let slot = self.free_slots.borrow_mut().pop().unwrap_or_else(|| {
             slots.push(TaskSlot::Free);
@@ -253,8 +253,8 @@ impl Drop for TaskRegistration {
             self.registry.free_slots.borrow_mut().push(self.slot);
         }
         drop(removed);
-        self.registry.live_tasks.set(self.registry.live_tasks.get() - 1);
-        if self.registry.live_tasks.get() == 0 {
+        self.registry.live_task_count.set(self.registry.live_task_count.get() - 1);
+        if self.registry.live_task_count.get() == 0 {
             let waiter = self.registry.shutdown_waker.take();
             waiter.into_iter().for_each(Waker::wake);
         }
@@ -268,7 +268,7 @@ mod tests {
 
     use super::*;
 
-    fn poll<T>(future: Pin<&mut impl Future<Output = T>>) -> Poll<T> {
+    fn poll_once<T>(future: Pin<&mut impl Future<Output = T>>) -> Poll<T> {
         future.poll(&mut Context::from_waker(Waker::noop()))
     }
 
@@ -277,35 +277,35 @@ mod tests {
         let user_tasks = UserTasks::default();
         let held = Rc::new(());
         let inside = Rc::clone(&held);
-        let mut task = pin!(user_tasks.track(async move {
+        let mut task = pin!(user_tasks.make_cancellable(async move {
             std::future::pending::<()>().await;
             drop(inside);
         }));
-        let mut done = pin!(user_tasks.track(async {}));
-        assert!(poll(done.as_mut()).is_ready());
-        assert!(poll(task.as_mut()).is_pending());
+        let mut done = pin!(user_tasks.make_cancellable(async {}));
+        assert!(poll_once(done.as_mut()).is_ready());
+        assert!(poll_once(task.as_mut()).is_pending());
         let other = user_tasks.clone();
         let mut cancel = pin!(other.cancel_all());
-        assert!(poll(cancel.as_mut()).is_pending(), "a task is still here");
-        assert!(poll(task.as_mut()).is_ready());
+        assert!(poll_once(cancel.as_mut()).is_pending(), "a task is still here");
+        assert!(poll_once(task.as_mut()).is_ready());
         assert_eq!(Rc::strong_count(&held), 1, "what it owned is dropped");
-        assert!(poll(cancel.as_mut()).is_ready());
-        let mut late = pin!(user_tasks.track(async { panic!("it must not run") }));
-        assert!(poll(late.as_mut()).is_ready());
+        assert!(poll_once(cancel.as_mut()).is_ready());
+        let mut late = pin!(user_tasks.make_cancellable(async { panic!("it must not run") }));
+        assert!(poll_once(late.as_mut()).is_ready());
     }
 
     #[test]
     fn a_task_dropped_before_its_first_poll_is_unregistered() {
         let user_tasks = UserTasks::default();
-        drop(user_tasks.track(async {}));
-        assert!(poll(pin!(user_tasks.cancel_all())).is_ready());
+        drop(user_tasks.make_cancellable(async {}));
+        assert!(poll_once(pin!(user_tasks.cancel_all())).is_ready());
     }
 
     #[test]
     fn the_slots_of_finished_tasks_are_reused() {
         let user_tasks = UserTasks::default();
         for _ in 0..100 {
-            assert!(poll(pin!(user_tasks.track(async {}))).is_ready());
+            assert!(poll_once(pin!(user_tasks.make_cancellable(async {}))).is_ready());
         }
         assert_eq!(user_tasks.registry.slots.borrow().len(), 1);
     }
@@ -317,11 +317,11 @@ mod tests {
         for _ in 0..QUEUED_JOBS_MAX {
             queue.push(job()).unwrap();
         }
-        assert_eq!(queue.push(job()), Err(EnqueueError::Busy));
-        assert!(matches!(poll(pin!(queue.next())), Poll::Ready(Some(_))));
+        assert_eq!(queue.push(job()), Err(EnqueueError::Full));
+        assert!(matches!(poll_once(pin!(queue.next())), Poll::Ready(Some(_))));
         queue.close();
         assert_eq!(queue.push(job()), Err(EnqueueError::Closed));
-        assert!(matches!(poll(pin!(queue.next())), Poll::Ready(None)));
+        assert!(matches!(poll_once(pin!(queue.next())), Poll::Ready(None)));
     }
 
     #[test]
@@ -331,7 +331,7 @@ mod tests {
         let (done, reply) = oneshot::channel::<u8>();
         let slot = ReplySlot::new(done);
         queue.push_with_reply(job(), &slot).unwrap();
-        std::mem::forget(poll(pin!(queue.next())));
+        std::mem::forget(poll_once(pin!(queue.next())));
         queue.close_and_cancel();
         assert!(reply.recv().is_err());
         drop(slot);
@@ -339,8 +339,8 @@ mod tests {
         let queue = JobQueue::default();
         for _ in 0..1_000 {
             queue.push_with_reply(job(), &ReplySlot::new(oneshot::channel::<u8>().0)).unwrap();
-            drop(poll(pin!(queue.next())));
+            drop(poll_once(pin!(queue.next())));
         }
-        assert!(queue.lock().replies.len() <= 64);
+        assert!(queue.lock().reply_slots.len() <= 64);
     }
 }

@@ -29,14 +29,14 @@ use super::error::OpenError;
 use super::tier::owner_file;
 use super::tier::settings::Tier;
 use crate::catalog::{
-    CatalogCopy, CatalogError, CatalogJobQueue, CatalogModel, CatalogQueueError, PartitionEntry,
+    CatalogError, CatalogJobQueue, CatalogModel, CatalogQueueError, CatalogSnapshot, PartitionEntry,
 };
-use crate::data_dir::{DataDir, create_dirs, durable, list, sync_dir};
-use crate::lifecycle::reconcile::Reconciler;
+use crate::data_dir::{DataDir, create_dirs, durable, list_dir, sync_dir};
+use crate::lifecycle::reconcile::PartitionReconciler;
 use crate::limits::BUSY_RETRY_DELAY;
 
 /// The maximum number of concurrent snapshot requests. Each one flushes a partition.
-const SNAPSHOTS_IN_FLIGHT: usize = 64;
+const SNAPSHOTS_IN_FLIGHT_MAX: usize = 64;
 
 const INCOMPLETE_MARKER_TEXT: &str =
     "This backup is being written, was interrupted or lacks messages. Do not restore it.\n";
@@ -154,7 +154,7 @@ pub(crate) fn reject_incomplete_backup(dir: &DataDir) -> Result<(), OpenError> {
 /// Copies the data directory to `to`. The caller must prevent partitions from being deleted
 /// meanwhile.
 pub(crate) fn back_up(
-    reconciler: &Reconciler,
+    reconciler: &PartitionReconciler,
     to: &Path,
     client: &Client,
     jobs: &CatalogJobQueue,
@@ -166,9 +166,9 @@ pub(crate) fn back_up(
     let catalog = copy_catalog(jobs)?;
     // Take all snapshots before copying, so that they show nearly the same point in time.
     let mut snapshots = Vec::with_capacity(catalog.partitions.len());
-    for entries in catalog.partitions.chunks(SNAPSHOTS_IN_FLIGHT) {
+    for entries in catalog.partitions.chunks(SNAPSHOTS_IN_FLIGHT_MAX) {
         snapshots.extend(take_snapshots(client, entries, |entry| {
-            is_partition_unused(reconciler, jobs, entry)
+            was_partition_never_used(reconciler, jobs, entry)
         })?);
     }
     let is_closed = || jobs.is_closed();
@@ -191,7 +191,8 @@ pub(crate) fn back_up(
                 destination_dir: &to,
                 is_engine_closed: &is_closed,
             };
-            downloaded_bytes += download.run(&mut snapshot, &from, &mut copier)?;
+            downloaded_bytes +=
+                download.download_missing_or_damaged_segments(&mut snapshot, &from, &mut copier)?;
         }
         shortfall.missing.extend(snapshot.missing().into_iter().map(|it| (entry.id, it)));
         let (messages, bytes) = remote::bucket_only_messages_and_bytes(&snapshot);
@@ -219,7 +220,7 @@ pub(crate) fn back_up(
     Ok(BackupReport {
         path: to.root().to_owned(),
         partitions: catalog.partitions.len(),
-        linked_bytes: copier.linked_bytes,
+        linked_bytes: copier.hard_linked_bytes,
         copied_bytes: copier.copied_bytes,
         downloaded_bytes,
         omitted_messages,
@@ -237,7 +238,7 @@ fn create_destination(from: &DataDir, to: &Path) -> Result<DataDir, BackupError>
     {
         return Err(BackupError::InsideData { path });
     }
-    if !list(&path)?.is_empty() {
+    if !list_dir(&path)?.is_empty() {
         return Err(BackupError::NotEmpty { path });
     }
     let is_new = !path.exists();
@@ -260,11 +261,11 @@ fn resolve_symlinks(path: &Path) -> PathBuf {
 
 /// Copies the catalog on the catalog's thread. No change is then half applied, and every partition
 /// in the copy has been opened.
-pub(super) fn copy_catalog(jobs: &CatalogJobQueue) -> Result<CatalogCopy, BackupError> {
-    read_model(jobs, CatalogCopy::from_model)
+pub(super) fn copy_catalog(jobs: &CatalogJobQueue) -> Result<CatalogSnapshot, BackupError> {
+    query_catalog_model(jobs, CatalogSnapshot::from_model)
 }
 
-fn read_model<T: Send + 'static>(
+fn query_catalog_model<T: Send + 'static>(
     jobs: &CatalogJobQueue,
     read: impl Fn(&CatalogModel) -> T + Copy + Send + 'static,
 ) -> Result<T, BackupError> {
@@ -280,8 +281,8 @@ fn read_model<T: Send + 'static>(
 
 /// Whether the partition was never used: neither the catalog, the journals nor its files show that
 /// its creation was completed.
-fn is_partition_unused(
-    reconciler: &Reconciler,
+fn was_partition_never_used(
+    reconciler: &PartitionReconciler,
     jobs: &CatalogJobQueue,
     &PartitionEntry { id, incarnation, .. }: &PartitionEntry,
 ) -> bool {
@@ -290,9 +291,11 @@ fn is_partition_unused(
             && fs::read(file.path())
                 .is_ok_and(|bytes| is_left_by_interrupted_creation(&bytes, incarnation))
     };
-    read_model(jobs, move |model| model.is_directory_creation_pending(incarnation)).unwrap_or(false)
+    query_catalog_model(jobs, move |model| model.is_directory_creation_pending(incarnation))
+        .unwrap_or(false)
         && !reconciler.journals().partitions_to_replay.contains(&id)
-        && list(&reconciler.dir().partition_dir(id)).is_ok_and(|files| files.iter().all(is_blank))
+        && list_dir(&reconciler.dir().partition_dir(id))
+            .is_ok_and(|files| files.iter().all(is_blank))
 }
 
 /// Whether `bytes` is what an interrupted partition creation leaves in a file: zeros, or only the
@@ -352,7 +355,7 @@ fn copy_top_level_files(
     from: &DataDir,
     to: &DataDir,
 ) -> Result<(), IoError> {
-    for entry in list(from.root())? {
+    for entry in list_dir(from.root())? {
         let (name, path) = (entry.file_name(), entry.path());
         let begins = |prefix: &str| name.as_encoded_bytes().starts_with(prefix.as_bytes());
         let is_own = path == from.lock_path() || begins("catalog.") || begins(OWNER_FILE);

@@ -24,7 +24,7 @@ pub(super) struct Copier<'a> {
     /// The read buffer. It has one spare block, so that a chunk can be aligned for direct I/O.
     buffer: Vec<u8>,
     is_cancelled: &'a dyn Fn() -> bool,
-    pub(super) linked_bytes: u64,
+    pub(super) hard_linked_bytes: u64,
     pub(super) copied_bytes: u64,
 }
 
@@ -44,7 +44,7 @@ impl<'a> Copier<'a> {
         Copier {
             buffer: vec![0; CHUNK_BYTES + BLOCK],
             is_cancelled,
-            linked_bytes: 0,
+            hard_linked_bytes: 0,
             copied_bytes: 0,
         }
     }
@@ -66,7 +66,7 @@ impl<'a> Copier<'a> {
                 continue;
             }
             match fs::hard_link(&log, &link).and_then(|()| fs::metadata(&link)) {
-                Ok(file) => self.linked_bytes += file.len(),
+                Ok(file) => self.hard_linked_bytes += file.len(),
                 // The destination is on another file system, or on one without hard links.
                 Err(_) => self.copy_file(&log, &link, None)?,
             }

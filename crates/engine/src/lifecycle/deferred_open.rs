@@ -13,12 +13,12 @@ use std::time::{Duration, Instant};
 
 use corelog_shard::{Bell, Deferred, PartitionId, Shards};
 
-use super::partition_opener::{call_with_retry, retry_while_busy};
+use super::partition_opener::{call_retrying_while_busy, retry_while_busy};
 use crate::catalog::{CatalogJobQueue, CatalogQueueError, CatalogWriter};
 
 /// The number of partitions that are opened together in the background. The first request for an
 /// unopened partition may have to wait until one such batch is open.
-const BACKGROUND_OPEN_BATCH_SIZE: usize = 128;
+const PARTITIONS_PER_BACKGROUND_OPEN: usize = 128;
 /// The delay before retrying a job that the catalog rejected or that did not complete.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
@@ -27,15 +27,15 @@ const CATALOG_UPDATE_DELAY_MAX: Duration = Duration::from_secs(1);
 
 pub(super) struct DeferredPartitionOpener {
     shards: Shards,
-    wakeup: SyncSender<()>,
-    state: Mutex<DeferredState>,
+    wakeup_sender: SyncSender<()>,
+    state: Mutex<DeferredOpenerState>,
 }
 
-struct DeferredState {
+struct DeferredOpenerState {
     unopened_partitions: HashMap<PartitionId, BackgroundOpenPriority>,
     /// The partitions to open in the background. Queue 0 is served first, and holds those with
     /// batches in a journal of the previous run. Queue 1 holds the other partitions with data.
-    background_open_queues: [VecDeque<PartitionId>; 2],
+    background_queues_by_priority: [VecDeque<PartitionId>; 2],
     /// When a partition was first opened after the catalog last recorded the newly created
     /// directories.
     catalog_update_pending_since: Option<Instant>,
@@ -46,33 +46,33 @@ struct DeferredState {
 /// When the background sweep opens a deferred partition that receives no request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum BackgroundOpenPriority {
-    First,
-    Later,
+    High,
+    Low,
     /// The partition has no directory, so only a request opens it.
-    Never,
+    OnRequestOnly,
 }
 
 impl DeferredPartitionOpener {
     pub(super) fn new(shards: Shards) -> Self {
         let (wakeup, wakeup_receiver) = mpsc::sync_channel(1);
         let (deferred, sweep_queues) = Default::default();
-        let state = DeferredState {
+        let state = DeferredOpenerState {
             unopened_partitions: deferred,
-            background_open_queues: sweep_queues,
+            background_queues_by_priority: sweep_queues,
             catalog_update_pending_since: None,
             wakeup_receiver: Some(wakeup_receiver),
             thread: None,
         };
-        DeferredPartitionOpener { shards, wakeup, state: Mutex::new(state) }
+        DeferredPartitionOpener { shards, wakeup_sender: wakeup, state: Mutex::new(state) }
     }
 
-    fn state(&self) -> MutexGuard<'_, DeferredState> {
+    fn state(&self) -> MutexGuard<'_, DeferredOpenerState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns a callback that wakes the helper thread.
     pub(super) fn wakeup_callback(&self) -> Bell {
-        let wakeup = self.wakeup.clone();
+        let wakeup = self.wakeup_sender.clone();
         Arc::new(move || wakeup.try_send(()).unwrap_or_default())
     }
 
@@ -81,25 +81,28 @@ impl DeferredPartitionOpener {
         let mut state = self.state();
         for &(partition, sweep) in partitions {
             state.unopened_partitions.insert(partition, sweep);
-            if sweep != BackgroundOpenPriority::Never {
-                state.background_open_queues[usize::from(sweep == BackgroundOpenPriority::Later)]
-                    .push_back(partition);
+            if sweep != BackgroundOpenPriority::OnRequestOnly {
+                state.background_queues_by_priority
+                    [usize::from(sweep == BackgroundOpenPriority::Low)]
+                .push_back(partition);
             }
-            let deferred = Deferred { partition, is_empty: sweep == BackgroundOpenPriority::Never };
+            let deferred =
+                Deferred { partition, is_empty: sweep == BackgroundOpenPriority::OnRequestOnly };
             by_shard[self.shards.owner(partition)].push(deferred);
         }
         drop(state);
         let wakeup = self.wakeup_callback();
         for (shard, partitions) in by_shard.iter().enumerate().filter(|(_, all)| !all.is_empty()) {
             // Ignore the error: requests to a stopped shard fail anyway.
-            let _ =
-                call_with_retry(|| self.shards.defer(shard, partitions.clone(), wakeup.clone()));
+            let _ = call_retrying_while_busy(|| {
+                self.shards.defer(shard, partitions.clone(), wakeup.clone())
+            });
         }
     }
 
     /// Forgets a closed partition. Its shard need not be notified: closing the partition has
     /// already removed it from the shard's deferred partitions.
-    pub(super) fn forget(&self, id: PartitionId) {
+    pub(super) fn forget_closed_partition(&self, id: PartitionId) {
         self.state().unopened_partitions.remove(&id);
     }
 
@@ -111,14 +114,15 @@ impl DeferredPartitionOpener {
         is_closing: bool,
     ) -> Vec<(PartitionId, BackgroundOpenPriority)> {
         if self.state().unopened_partitions.is_empty() {
-            self.state().background_open_queues = Default::default();
+            self.state().background_queues_by_priority = Default::default();
             return Vec::new();
         }
-        let wanted = |shard| call_with_retry(|| self.shards.wanted(shard)).unwrap_or_default();
+        let wanted =
+            |shard| call_retrying_while_busy(|| self.shards.wanted(shard)).unwrap_or_default();
         let mut due: Vec<_> = (0..self.shards.count()).flat_map(wanted).collect();
-        let DeferredState {
+        let DeferredOpenerState {
             unopened_partitions: deferred,
-            background_open_queues: sweep_queues,
+            background_queues_by_priority: sweep_queues,
             ..
         } = &mut *self.state();
         if is_closing {
@@ -126,7 +130,7 @@ impl DeferredPartitionOpener {
         } else if let (true, Some(sweep)) =
             (due.is_empty(), sweep_queues.iter_mut().find(|s| !s.is_empty()))
         {
-            due.extend(sweep.drain(..BACKGROUND_OPEN_BATCH_SIZE.min(sweep.len())));
+            due.extend(sweep.drain(..PARTITIONS_PER_BACKGROUND_OPEN.min(sweep.len())));
         }
         due.iter().filter_map(|id| deferred.remove_entry(id)).collect()
     }
@@ -148,12 +152,12 @@ impl DeferredPartitionOpener {
 
     /// Whether any partition with batches in a journal of the previous run is still queued to be
     /// opened.
-    pub(super) fn has_pending_replays(&self) -> bool {
-        !self.state().background_open_queues[0].is_empty()
+    pub(super) fn has_pending_journal_replays(&self) -> bool {
+        !self.state().background_queues_by_priority[0].is_empty()
     }
 
     pub(super) fn has_pending_background_opens(&self) -> bool {
-        self.state().background_open_queues.iter().any(|sweep| !sweep.is_empty())
+        self.state().background_queues_by_priority.iter().any(|sweep| !sweep.is_empty())
     }
 
     /// Starts the helper thread. It runs `job` on the catalog's thread after each wake-up, and when
@@ -184,7 +188,7 @@ impl DeferredPartitionOpener {
 
     /// Stops the helper thread. Call it after the catalog has been closed.
     pub(super) fn stop(&self) {
-        let _ = self.wakeup.try_send(());
+        let _ = self.wakeup_sender.try_send(());
         let thread = self.state().thread.take();
         if let Some(thread) = thread {
             let _ = thread.join();

@@ -30,11 +30,12 @@ use corelog_storage::{JournalConfig, OpenError as StorageError, Recovered, Repla
 use super::error::OpenError;
 use super::operator_decision::OperatorDecisionMarker;
 use super::partition_opener::{
-    LOCK_RETRY_DELAY, LOCK_TIMEOUT, call_with_retry, retry_while_busy, wait_with_retry,
+    SEGMENT_LOCK_RETRY_DELAY, SEGMENT_LOCK_TIMEOUT, call_retrying_while_busy, retry_while_busy,
+    wait_retrying_while_busy,
 };
 use crate::catalog::{CatalogModel, CatalogWriter, EndedIncarnation, now_us};
-use crate::data_dir::{DataDir, create_dirs, durable, list};
-use crate::observe::Events;
+use crate::data_dir::{DataDir, create_dirs, durable, list_dir};
+use crate::observe::EventLogger;
 
 /// The interval between checks of whether the old journals have been replayed.
 const REPLAY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -43,9 +44,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Automatic journals, which are created on demand, together take at most the free disk space
 /// divided by this number. They are not created if that would shrink each one below
-/// `AUTOMATIC_JOURNAL_BYTES_MIN`.
+/// `ON_DEMAND_JOURNAL_BYTES_MIN`.
 const FREE_SPACE_TO_JOURNAL_RATIO_MIN: u64 = 16;
-const AUTOMATIC_JOURNAL_BYTES_MIN: u64 = 16 << 20;
+const ON_DEMAND_JOURNAL_BYTES_MIN: u64 = 16 << 20;
 
 type BoxedError = Box<dyn std::error::Error>;
 
@@ -61,10 +62,10 @@ pub(crate) struct JournalSettings {
 enum JournalSetupStage {
     /// The previous run's journal files are kept until their batches are written to the segments.
     Replaying {
-        is_delay_logged: bool,
+        is_slow_replay_logged: bool,
     },
     /// An attempt to replace the journal files failed at this time.
-    Failed(Instant),
+    FailedAt(Instant),
     /// Batches may have been lost. The old files are kept until the operator accepts the loss.
     AwaitingLossAcceptance,
     /// No journal files exist, because automatic journals are not needed yet or do not fit on the
@@ -84,7 +85,7 @@ pub(crate) struct JournalLoss {
     /// Whether the loss was already accepted at startup, and has therefore been applied.
     pub(crate) was_accepted_at_startup: bool,
     /// The lost file's path, and its metadata at startup.
-    lost_file_at_startup: Option<(PathBuf, Option<FileLenInodeMtime>)>,
+    lost_file_metadata_at_startup: Option<(PathBuf, Option<FileLenInodeMtime>)>,
 }
 
 /// A file's length, inode and modification time (seconds and nanoseconds).
@@ -100,7 +101,7 @@ fn file_len_inode_mtime(path: &Path) -> Option<FileLenInodeMtime> {
 impl JournalLoss {
     /// Whether the lost journal file has been restored or replaced since startup.
     pub(crate) fn is_lost_file_replaced(&self) -> bool {
-        let Some((path, at_startup)) = &self.lost_file_at_startup else { return false };
+        let Some((path, at_startup)) = &self.lost_file_metadata_at_startup else { return false };
         file_len_inode_mtime(path).is_some_and(|now| Some(now) != *at_startup)
     }
 }
@@ -108,7 +109,7 @@ impl JournalLoss {
 pub(crate) struct Journals {
     dir: DataDir,
     shards: Shards,
-    events: Events,
+    events: EventLogger,
     settings: Option<JournalSettings>,
     /// Whether this run has journals or has old ones to replay.
     is_enabled_or_has_old_files: bool,
@@ -132,16 +133,16 @@ impl Journals {
     pub(crate) fn recover(
         dir: DataDir,
         shards: Shards,
-        events: Events,
+        events: EventLogger,
         settings: Option<JournalSettings>,
         accepts_loss: bool,
         model: &CatalogModel,
     ) -> Result<Journals, OpenError> {
-        let mut numbers = journal_numbers(&dir).map_err(OpenError::Directory)?;
+        let mut numbers = journal_numbers_on_disk(&dir).map_err(OpenError::Directory)?;
         numbers.extend(0..model.journal_file_count());
         let is_used = settings.is_some() || !numbers.is_empty();
         let stage = if is_used {
-            JournalSetupStage::Replaying { is_delay_logged: false }
+            JournalSetupStage::Replaying { is_slow_replay_logged: false }
         } else {
             JournalSetupStage::Done
         };
@@ -160,12 +161,12 @@ impl Journals {
             stage,
         };
         if is_used {
-            journals.distribute_replays(&numbers, model)?;
+            journals.send_recovered_batches_to_shards(&numbers, model)?;
         }
         Ok(journals)
     }
 
-    fn distribute_replays(
+    fn send_recovered_batches_to_shards(
         &mut self,
         numbers: &BTreeSet<u32>,
         model: &CatalogModel,
@@ -177,15 +178,16 @@ impl Journals {
         let mut replays = vec![Vec::new(); self.shards.count()];
         let read = |number: u32| {
             let shard = number as usize % self.shards.count();
-            self.shards.read_journal(shard, self.path(number))
+            self.shards.read_journal(shard, self.journal_file_path(number))
         };
         let calls: Vec<_> = numbers.iter().map(|number| (*number, read(*number))).collect();
         let (mut all, mut unlisted) = (Vec::new(), 0);
         for (number, first) in calls {
-            let (mut result, started) = (wait_with_retry(first, || read(number)), Instant::now());
-            while is_file_locked_error(&result) && started.elapsed() < LOCK_TIMEOUT {
-                thread::sleep(LOCK_RETRY_DELAY);
-                result = call_with_retry(|| read(number));
+            let (mut result, started) =
+                (wait_retrying_while_busy(first, || read(number)), Instant::now());
+            while is_file_locked_error(&result) && started.elapsed() < SEGMENT_LOCK_TIMEOUT {
+                thread::sleep(SEGMENT_LOCK_RETRY_DELAY);
+                result = call_retrying_while_busy(|| read(number));
             }
             all.push((number, result.map_err(OpenError::Journal)?));
         }
@@ -204,9 +206,11 @@ impl Journals {
                     }
                     self.partitions_to_replay.extend((replay.batches() > 0).then_some(*id));
                     replays[self.shards.owner(*id)].push((incarnation, replay));
-                } else if !model.has_issued(incarnation) || is_rebuilt {
+                } else if !model.has_issued_incarnation(incarnation) || is_rebuilt {
                     if model.was_issued_by_newer_catalog(incarnation) {
-                        return Err(OpenError::CatalogOlderThanJournal { path: self.path(number) });
+                        return Err(OpenError::CatalogOlderThanJournal {
+                            path: self.journal_file_path(number),
+                        });
                     }
                     // The partition belongs to a lost or replaced catalog, and the current catalog
                     // has not adopted it.
@@ -223,7 +227,7 @@ impl Journals {
         if unlisted > 0 && is_tiered {
             let cause =
                 format!("{unlisted} partitions have journaled batches, but are not in the catalog");
-            if !self.record_loss(JournalLoss {
+            if !self.record_loss_and_check_accepted(JournalLoss {
                 acceptance_marker_line: cause.clone(),
                 cause,
                 ..Default::default()
@@ -232,14 +236,14 @@ impl Journals {
             }
         }
         for (shard, replays) in replays.into_iter().enumerate() {
-            call_with_retry(|| self.shards.restore_journal(shard, replays.clone()))
+            call_retrying_while_busy(|| self.shards.restore_journal(shard, replays.clone()))
                 .map_err(OpenError::Journal)?;
         }
         Ok(())
     }
 
     /// Records a loss and returns whether it is accepted. If it is not, the old files are kept.
-    fn record_loss(&mut self, loss: JournalLoss) -> bool {
+    fn record_loss_and_check_accepted(&mut self, loss: JournalLoss) -> bool {
         let is_applied = self.accepts_loss_automatically
             || self.loss_acceptance_marker().applies_to_problem(&loss.acceptance_marker_line);
         if !is_applied {
@@ -263,7 +267,7 @@ impl Journals {
         model: &CatalogModel,
         live: &HashMap<u64, PartitionId>,
     ) -> BTreeMap<u64, Replay> {
-        let path = self.path(number);
+        let path = self.journal_file_path(number);
         if recovered.is_absent && number < model.journal_file_count() {
             let why = io::Error::other("the journal is missing or empty");
             recovered.loss = Some(Arc::new(IoError::new(IoOp::Read, &path, why)));
@@ -295,7 +299,7 @@ impl Journals {
         ids.sort_unstable();
         let version = file_len_inode_mtime(&path);
         let bytes = version.map_or(0, |(len, ..)| len);
-        if self.record_loss(JournalLoss {
+        if self.record_loss_and_check_accepted(JournalLoss {
             cause: loss.to_string(),
             acceptance_marker_line: format!(
                 "{} has {bytes} bytes: {}",
@@ -303,7 +307,7 @@ impl Journals {
                 loss.source
             ),
             affected_partitions: ids,
-            lost_file_at_startup: Some((path.clone(), version)),
+            lost_file_metadata_at_startup: Some((path.clone(), version)),
             was_accepted_at_startup: false,
         }) {
             self.events.log_journal_loss_accepted(&loss, affected.len());
@@ -330,7 +334,7 @@ impl Journals {
         recovered.replays
     }
 
-    fn path(&self, number: u32) -> PathBuf {
+    fn journal_file_path(&self, number: u32) -> PathBuf {
         self.dir.journal_dir().join(journal_file_name(number))
     }
 
@@ -354,8 +358,9 @@ impl Journals {
         if self.settings.is_some_and(|settings| settings.is_created_on_demand) {
             for shard in 0..self.shards.count() {
                 // This fails only if the shard has stopped.
-                let _ =
-                    call_with_retry(|| self.shards.automate_journal(shard, Arc::clone(&wakeup)));
+                let _ = call_retrying_while_busy(|| {
+                    self.shards.automate_journal(shard, Arc::clone(&wakeup))
+                });
             }
         }
     }
@@ -375,7 +380,7 @@ impl Journals {
             / FREE_SPACE_TO_JOURNAL_RATIO_MIN
             / self.shards.count() as u64;
         let bytes = settings.file_bytes.min(corelog_io::align_down(share));
-        (bytes >= settings.file_bytes.min(AUTOMATIC_JOURNAL_BYTES_MIN))
+        (bytes >= settings.file_bytes.min(ON_DEMAND_JOURNAL_BYTES_MIN))
             .then_some(JournalSettings { file_bytes: bytes, ..settings })
     }
 
@@ -408,14 +413,14 @@ impl Journals {
         match &mut *stage {
             JournalSetupStage::CreationDeferred if settings.is_none() => return standby,
             JournalSetupStage::AwaitingLossAcceptance | JournalSetupStage::Done => return None,
-            JournalSetupStage::Failed(at) if at.elapsed() < RETRY_DELAY => {
+            JournalSetupStage::FailedAt(at) if at.elapsed() < RETRY_DELAY => {
                 return Some(REPLAY_CHECK_INTERVAL);
             }
-            JournalSetupStage::Failed(_) | JournalSetupStage::CreationDeferred => {}
-            JournalSetupStage::Replaying { is_delay_logged: was_reported } => {
+            JournalSetupStage::FailedAt(_) | JournalSetupStage::CreationDeferred => {}
+            JournalSetupStage::Replaying { is_slow_replay_logged: was_reported } => {
                 let replays = |shard| {
                     Some(
-                        call_with_retry(|| self.shards.totals(shard))
+                        call_retrying_while_busy(|| self.shards.totals(shard))
                             .ok()?
                             .journal
                             .map_or(0, |it| it.replays),
@@ -436,7 +441,7 @@ impl Journals {
         });
         if let Err(error) = replaced {
             self.events.log_journal_start_failed(&*error);
-            *stage = JournalSetupStage::Failed(Instant::now());
+            *stage = JournalSetupStage::FailedAt(Instant::now());
             return Some(REPLAY_CHECK_INTERVAL);
         }
         if settings.is_none() && self.is_enabled() && !is_closing {
@@ -450,8 +455,8 @@ impl Journals {
     fn remove_old_files(&self, writer: &CatalogWriter) -> Result<(), BoxedError> {
         writer.set_journal_file_count(0)?;
         let dir = self.dir.journal_dir();
-        for number in journal_numbers(&self.dir)? {
-            let path = self.path(number);
+        for number in journal_numbers_on_disk(&self.dir)? {
+            let path = self.journal_file_path(number);
             if self.file_numbers_to_quarantine.contains(&number)
                 && file_len_inode_mtime(&path).is_some()
             {
@@ -489,7 +494,8 @@ impl Journals {
         let count = self.shards.count();
         let create = |shard: usize| {
             let salt = RandomState::new().hash_one(shard);
-            let mut config = JournalConfig::new(self.path(shard as u32), settings.file_bytes, salt);
+            let mut config =
+                JournalConfig::new(self.journal_file_path(shard as u32), settings.file_bytes, salt);
             config.shards = count as u32;
             let default =
                 if settings.is_created_on_demand { usize::MAX } else { config.direct_partitions };
@@ -501,7 +507,7 @@ impl Journals {
         let created: Vec<_> = calls
             .into_iter()
             .enumerate()
-            .map(|(shard, call)| wait_with_retry(call, || create(shard)))
+            .map(|(shard, call)| wait_retrying_while_busy(call, || create(shard)))
             .collect();
         let created = created.into_iter().collect::<Result<(), _>>().map_err(BoxedError::from);
         if let Err(error) = created.and_then(|()| Ok(writer.set_journal_file_count(count as u32)?))
@@ -509,14 +515,14 @@ impl Journals {
             // Truncate the new files, which would otherwise use the last space on a full disk.
             // Unlinking does not free the space of an open file.
             for number in 0..count as u32 {
-                let _ = fs::File::create(self.path(number));
+                let _ = fs::File::create(self.journal_file_path(number));
             }
             return Err(error);
         }
         for shard in 0..count {
             // This fails only if the shard has stopped. Ignore it, because a retry would remove the
             // running journals.
-            let _ = call_with_retry(|| self.shards.start_journal(shard));
+            let _ = call_retrying_while_busy(|| self.shards.start_journal(shard));
         }
         self.events.log_journal_started(&self.dir.journal_dir(), settings.file_bytes);
         Ok(())
@@ -524,9 +530,9 @@ impl Journals {
 }
 
 /// Returns the shard numbers for which a journal file exists.
-pub(super) fn journal_numbers(dir: &DataDir) -> Result<BTreeSet<u32>, IoError> {
+pub(super) fn journal_numbers_on_disk(dir: &DataDir) -> Result<BTreeSet<u32>, IoError> {
     let number = |entry: &fs::DirEntry| parse_journal_file_name(entry.file_name().to_str()?);
-    Ok(list(&dir.journal_dir())?.iter().filter_map(number).collect())
+    Ok(list_dir(&dir.journal_dir())?.iter().filter_map(number).collect())
 }
 
 /// The timestamp of each incarnation's last batch in any of the `journals`.

@@ -38,7 +38,7 @@ impl OperatorDecisionMarker {
     }
 
     /// Whether the marker exists but lists no problems, which means that it applies to any problem.
-    pub(crate) fn applies_to_any_problem(&self) -> bool {
+    pub(crate) fn applies_to_all_problems(&self) -> bool {
         fs::metadata(&self.path).is_ok_and(|it| it.is_dir() || it.len() == 0)
     }
 
@@ -49,17 +49,17 @@ impl OperatorDecisionMarker {
         (!text.is_empty()).then(|| text.trim_end().to_owned())
     }
 
-    /// Whether the operator's decision applies to the problem described by the line `evidence`.
-    pub(crate) fn applies_to_problem(&self, evidence: &str) -> bool {
-        self.applies_to_any_problem()
+    /// Whether the operator's decision applies to the problem described by the line `problem_line`.
+    pub(crate) fn applies_to_problem(&self, problem_line: &str) -> bool {
+        self.applies_to_all_problems()
             || self
                 .read_reviewed_problems()
-                .is_some_and(|named| named.lines().any(|line| line == evidence))
+                .is_some_and(|named| named.lines().any(|line| line == problem_line))
     }
 
     /// Replaces the marker atomically and durably. A crash must not leave it empty, because an
     /// empty marker applies to any problem.
-    pub(crate) fn record_reviewed_problems(&self, evidence: &str) -> Result<(), IoError> {
+    pub(crate) fn record_reviewed_problems(&self, problem_lines: &str) -> Result<(), IoError> {
         create_dirs(&self.dir)?;
         if self.path.is_dir() {
             self.remove()?;
@@ -67,7 +67,7 @@ impl OperatorDecisionMarker {
         durable::replace(
             &self.path,
             TEMPORARY_FILE,
-            format!("{evidence}\n").as_bytes(),
+            format!("{problem_lines}\n").as_bytes(),
             durable::FILE_MODE,
         )
     }

@@ -14,33 +14,33 @@ use corelog_shard::{
 use corelog_storage::{ACCEPT_LOSS, MANIFEST_FILE, OpenError, OpenReport, Place, Policy};
 
 use crate::catalog::{CatalogModel, EndedIncarnation, PartitionEntry, now_us};
-use crate::data_dir::{DataDir, DirContents, create_dirs};
+use crate::data_dir::{DataDir, PartitionDirContents, create_dirs};
 use crate::groups::GroupId;
 use crate::lifecycle::operator_decision::OperatorDecisionMarker;
-use crate::lifecycle::progress::ProgressTracker;
-use crate::lifecycle::tier::bucket_check::{BucketCheck, BucketCheckError, STORE_TIMEOUT};
+use crate::lifecycle::progress::StartupProgressTracker;
+use crate::lifecycle::tier::bucket_check::{BucketCheckError, BucketChecker, OBJECT_STORE_TIMEOUT};
 use crate::lifecycle::tier::settings::Tier;
 use crate::lifecycle::trash::Trash;
 use crate::limits::BUSY_RETRY_DELAY;
-use crate::observe::Events;
+use crate::observe::EventLogger;
 
 /// The maximum number of partitions being opened at a time, across all shards. Each shard also has
 /// its own limit.
 const OPENS_IN_FLIGHT_MAX: usize = 512;
 /// How long to wait for a segment's lock. A killed process holds its locks until the kernel has
 /// completed its last writes, which may be after the process has exited.
-pub(super) const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
-pub(super) const LOCK_RETRY_DELAY: Duration = Duration::from_millis(5);
+pub(super) const SEGMENT_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const SEGMENT_LOCK_RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// Opens partitions, and does the parts of that work that cannot run on a shard. Its methods block.
 pub(crate) struct PartitionOpener {
     dir: DataDir,
     shards: Shards,
     pub(crate) settings: PartitionOpenSettings,
-    pub(crate) bucket_check: BucketCheck,
+    pub(crate) bucket_checker: BucketChecker,
     /// When this opener was created. No partition was opened earlier.
     pub(crate) created_at_us: u64,
-    events: Events,
+    events: EventLogger,
     state: Mutex<OpenerState>,
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct PartitionOpener {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct PartitionOpenSettings {
     /// See [`EngineBuilder::strict_directories`](crate::EngineBuilder::strict_directories).
-    pub(crate) strict_directories: bool,
+    pub(crate) refuses_missing_or_unknown_dirs: bool,
     /// See [`EngineBuilder::open_lazily`](crate::EngineBuilder::open_lazily).
     pub(crate) open_lazily: bool,
     /// See [`EngineBuilder::state_machine`](crate::EngineBuilder::state_machine).
@@ -73,7 +73,7 @@ struct OpenerState {
     /// The consumer groups that have offsets stored in a partition, but were created after this
     /// copy of the catalog was written.
     groups_missing_from_catalog: BTreeSet<GroupId>,
-    /// When the object store last timed out. For `STORE_TIMEOUT` afterwards, partitions are opened
+    /// When the object store last timed out. For `OBJECT_STORE_TIMEOUT` afterwards, partitions are opened
     /// without querying the store.
     object_store_timed_out_at: Option<Instant>,
 }
@@ -85,16 +85,16 @@ impl PartitionOpener {
     pub(crate) fn new(
         dir: DataDir,
         shards: Shards,
-        rules: PartitionOpenSettings,
+        open_settings: PartitionOpenSettings,
         tier: Option<&Tier>,
-        events: Events,
+        events: EventLogger,
     ) -> PartitionOpener {
-        let (bucket, started_us) = (BucketCheck::new(dir.clone(), tier), now_us());
+        let (bucket, started_us) = (BucketChecker::new(dir.clone(), tier), now_us());
         PartitionOpener {
             dir,
             shards,
-            settings: rules,
-            bucket_check: bucket,
+            settings: open_settings,
+            bucket_checker: bucket,
             created_at_us: started_us,
             events,
             state: Mutex::default(),
@@ -109,7 +109,7 @@ impl PartitionOpener {
         model: &CatalogModel,
         trash: &Trash,
         entries: Vec<PartitionEntry>,
-        progress: &ProgressTracker,
+        progress: &StartupProgressTracker,
         on_result: impl Fn(&PartitionOpenResult),
     ) -> Vec<PartitionOpenResult> {
         progress.set_total(entries.len());
@@ -161,9 +161,9 @@ impl PartitionOpener {
         // partition's directory must already exist, that root is therefore set to `dir` itself, so
         // that opening fails instead of creating the directory.
         let was_created = model.was_directory_created(entry.incarnation);
-        let mut must_exist = self.settings.strict_directories && was_created;
+        let mut must_exist = self.settings.refuses_missing_or_unknown_dirs && was_created;
         let is_lost = must_exist && self.has_unaccepted_loss(entry);
-        if !self.settings.strict_directories
+        if !self.settings.refuses_missing_or_unknown_dirs
             && self.settings.tiered
             && was_created
             && self.has_unaccepted_loss(entry)
@@ -172,7 +172,7 @@ impl PartitionOpener {
             // bucket's copy.
             must_exist = create_dirs(&dir).is_ok();
         } else if is_lost {
-            self.events.log_partition_unavailable(&dir);
+            self.events.log_partition_directory_missing(&dir);
         }
         let location = Place {
             root: if must_exist { dir.clone() } else { self.dir.root().to_owned() },
@@ -198,7 +198,7 @@ impl PartitionOpener {
         let dir = self.dir.partition_dir(entry.id);
         // Check the manifest's size first, so that a normal startup reads no manifest twice.
         !fs::metadata(dir.join(MANIFEST_FILE)).is_ok_and(|manifest| manifest.len() > 0)
-            && matches!(self.dir.classify_partition_dir(entry.id), Ok(DirContents::Empty))
+            && matches!(self.dir.classify_partition_dir(entry.id), Ok(PartitionDirContents::Empty))
             && !self.is_loss_accepted(
                 &OperatorDecisionMarker::for_loss_acceptance(&dir),
                 entry.incarnation,
@@ -210,13 +210,17 @@ impl PartitionOpener {
     /// holds, and this run may use a different object store from the one that the operator checked,
     /// or none.
     fn is_loss_accepted(&self, marker: &OperatorDecisionMarker, incarnation: u64) -> bool {
-        let recently_timed_out =
-            self.state().object_store_timed_out_at.is_some_and(|at| at.elapsed() < STORE_TIMEOUT);
+        let recently_timed_out = self
+            .state()
+            .object_store_timed_out_at
+            .is_some_and(|at| at.elapsed() < OBJECT_STORE_TIMEOUT);
         if recently_timed_out || marker.read_reviewed_problems().is_none() {
-            return marker.applies_to_any_problem();
+            return marker.applies_to_all_problems();
         }
-        let found =
-            self.bucket_check.describe_lost_directory(incarnation, Instant::now() + STORE_TIMEOUT);
+        let found = self.bucket_checker.bucket_end_offset_and_loss_description(
+            incarnation,
+            Instant::now() + OBJECT_STORE_TIMEOUT,
+        );
         self.state().object_store_timed_out_at =
             (found == Err(BucketCheckError::TimedOut)).then(Instant::now);
         found.is_ok_and(|(_, evidence)| marker.applies_to_problem(&evidence))
@@ -228,17 +232,17 @@ impl PartitionOpener {
         trash: &Trash,
         entry: &PartitionEntry,
         call: Call<OpenReport, ControlError>,
-        progress: &ProgressTracker,
+        progress: &StartupProgressTracker,
     ) -> PartitionOpenResult {
         let (id, begin) = (entry.id, || self.start_open(model, entry));
-        let mut result = wait_with_retry(call, begin);
-        let deadline = Instant::now() + LOCK_TIMEOUT;
+        let mut result = wait_retrying_while_busy(call, begin);
+        let deadline = Instant::now() + SEGMENT_LOCK_TIMEOUT;
         while matches!(as_storage_open_error(&result), Some(OpenError::Locked { .. }))
             && Instant::now() < deadline
             && !progress.is_cancelled()
         {
-            thread::sleep(LOCK_RETRY_DELAY);
-            result = wait_with_retry(begin(), begin);
+            thread::sleep(SEGMENT_LOCK_RETRY_DELAY);
+            result = wait_retrying_while_busy(begin(), begin);
         }
         if let Some(error @ OpenError::Locked { .. }) = as_storage_open_error(&result) {
             self.events.log_partition_open_failed(self.shards.owner(id), id, error);
@@ -246,11 +250,11 @@ impl PartitionOpener {
         let was_created = model.was_directory_created(entry.incarnation);
         if let Some(incarnation) = unexpected_incarnation(&result)
             && self.is_obsolete_incarnation(entry, incarnation)
-            && !(self.settings.strict_directories && was_created)
+            && !(self.settings.refuses_missing_or_unknown_dirs && was_created)
         {
             let found = EndedIncarnation { id, incarnation };
-            let cleared = match model.has_tombstone(found) {
-                true => trash.discard(model, found).map(|()| {
+            let cleared = match model.has_directory_tombstone(found) {
+                true => trash.discard_partition_dir(model, found).map(|()| {
                     self.events.log_directory_deletion_resumed(&self.dir.partition_dir(id));
                     trash.remove_in_background(vec![found]);
                 }),
@@ -260,7 +264,7 @@ impl PartitionOpener {
             };
             result = cleared
                 .map_err(|error| open_failure_from_io_error(id, error))
-                .and_then(|()| wait_with_retry(begin(), begin));
+                .and_then(|()| wait_retrying_while_busy(begin(), begin));
         }
         if let Ok(report) = &mut result {
             let dir = self.dir.partition_dir(id);
@@ -270,13 +274,17 @@ impl PartitionOpener {
             if report.created && (was_created || is_unknown) {
                 // On a replica, a loss acceptance marker that names no specific loss means that the
                 // directory was recreated on purpose, to be refilled from other replicas.
-                match self.settings.is_replicated_state_machine && marker.applies_to_any_problem() {
+                match self.settings.is_replicated_state_machine && marker.applies_to_all_problems()
+                {
                     true => self.events.log_partition_refilling_from_replicas(&dir),
                     false => self.events.log_partition_files_lost(&dir),
                 }
             }
             report.ignored.retain(|name| name != ACCEPT_LOSS || marker.remove().is_err());
-            report.ignored.iter().for_each(|name| self.events.log_file_ignored(&dir.join(name)));
+            report
+                .ignored
+                .iter()
+                .for_each(|name| self.events.log_non_regular_file_ignored(&dir.join(name)));
             // On a read-only file system, a new partition is served without a directory.
             if !report.created || report.replay_errno != Some(libc::EROFS) {
                 self.state().incarnations_awaiting_directory.remove(&entry.incarnation);
@@ -309,7 +317,7 @@ impl PartitionOpener {
         let is_newer =
             |group: &u32| (entry.retention_and_groups.next_group..u32::MAX).contains(group);
         let newer: Vec<u32> = report.stored_groups.iter().copied().filter(is_newer).collect();
-        if self.settings.strict_directories && !newer.is_empty() {
+        if self.settings.refuses_missing_or_unknown_dirs && !newer.is_empty() {
             self.state()
                 .groups_missing_from_catalog
                 .extend(newer.iter().map(|id| GroupId::new(stream, topic, *id)));
@@ -397,7 +405,7 @@ pub(super) fn is_out_of_space(result: &Result<OpenReport, ControlError>) -> bool
 }
 
 /// Waits for `call`, and repeats it with `again` while the shard's mailbox is full.
-pub(crate) fn wait_with_retry<T>(
+pub(crate) fn wait_retrying_while_busy<T>(
     mut call: Call<T, ControlError>,
     again: impl Fn() -> Call<T, ControlError>,
 ) -> Result<T, ControlError> {
@@ -413,10 +421,10 @@ pub(crate) fn wait_with_retry<T>(
 }
 
 /// Makes a call and waits for its result, retrying while it fails with `Busy`.
-pub(crate) fn call_with_retry<T>(
+pub(crate) fn call_retrying_while_busy<T>(
     make: impl Fn() -> Call<T, ControlError>,
 ) -> Result<T, ControlError> {
-    wait_with_retry(make(), make)
+    wait_retrying_while_busy(make(), make)
 }
 
 /// Returns the storage layer's error, if that is why the partition did not open.

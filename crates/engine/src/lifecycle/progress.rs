@@ -53,13 +53,13 @@ impl fmt::Debug for ProgressListener {
 
 /// Counts partitions as they are opened, and records whether startup was cancelled.
 #[derive(Debug, Default)]
-pub(crate) struct ProgressTracker {
+pub(crate) struct StartupProgressTracker {
     total_partitions: AtomicUsize,
     finished_partitions: AtomicUsize,
     cancelled: AtomicBool,
 }
 
-impl ProgressTracker {
+impl StartupProgressTracker {
     pub(crate) fn set_total(&self, partitions: usize) {
         self.total_partitions.store(partitions, Ordering::Relaxed);
     }
@@ -117,7 +117,8 @@ mod tests {
 
     #[test]
     fn the_listener_receives_progress_reports_and_can_cancel_startup() {
-        let (tracker, reports) = (ProgressTracker::default(), Arc::new(Mutex::new(Vec::new())));
+        let (tracker, reports) =
+            (StartupProgressTracker::default(), Arc::new(Mutex::new(Vec::new())));
         tracker.set_total(3);
         let notes = Arc::clone(&reports);
         let listener = ProgressListener::new(move |progress| {
@@ -136,7 +137,7 @@ mod tests {
 
     #[test]
     fn a_panic_in_the_listener_is_caught_and_cancels_startup() {
-        let tracker = ProgressTracker::default();
+        let tracker = StartupProgressTracker::default();
         let listener = ProgressListener::new(|_| panic!("in a listener"));
         let work = || {
             until("the listener stops it", || &tracker, |tracker| tracker.is_cancelled());
@@ -151,7 +152,7 @@ mod tests {
 
     #[test]
     fn without_a_progress_listener_startup_runs_and_is_not_cancelled() {
-        let tracker = ProgressTracker::default();
+        let tracker = StartupProgressTracker::default();
         assert_eq!(tracker.run_with_reports(None, || 1), 1);
         assert!(!tracker.is_cancelled());
     }

@@ -13,15 +13,15 @@ use corelog_io::{IoError, IoOp};
 use corelog_shard::PartitionId;
 
 use crate::catalog::{
-    CatalogError, CatalogHandle, CatalogModel, CatalogWriter, ChangeError, ChangePlan, StreamInfo,
-    TierCatalogView, TopicInfo, create_from_saved,
+    CatalogError, CatalogHandle, CatalogModel, CatalogWriter, ChangeError, ChangePlan,
+    LocalCatalogInBucketFormat, StreamInfo, TopicInfo, create_file_from_saved_bucket_catalog,
 };
 use crate::data_dir::lock::DirLock;
-use crate::data_dir::{DataDir, DirContents, durable, list, read_file_prefix};
+use crate::data_dir::{DataDir, PartitionDirContents, durable, list_dir, read_file_prefix};
 use crate::groups::{GroupId, GroupLimits};
 use crate::lifecycle::error::OpenError;
 use crate::lifecycle::tier::worker::saved_catalog;
-use crate::observe::Events;
+use crate::observe::EventLogger;
 use crate::topic::TopicOptions;
 
 /// The result of [`rebuild_catalog`].
@@ -88,17 +88,17 @@ pub fn rebuild_catalog(
     chown_to_owner(&dir.lock_path())?;
     let (found, groups) = scan_partitions(&dir).map_err(OpenError::Directory)?;
     let (catalog, draft) = (dir.catalog_path(), dir.catalog_path().with_extension("rebuild"));
-    let journals = super::journals::journal_numbers(&dir).map_err(OpenError::Directory)?;
+    let journals = super::journals::journal_numbers_on_disk(&dir).map_err(OpenError::Directory)?;
     let journals = journals.last().map(|last| last.saturating_add(1).min(u16::MAX.into()));
     let adopted = open_catalog_working_copy(&dir, &draft).and_then(|(handle, source)| {
         let streams = handle.model().stream_infos();
-        let topics = handle.run_at_startup(move |writer| {
+        let topics = handle.run_startup_job_and_wait(move |writer| {
             add_directories_to_catalog(writer, &found, &groups, &options, journals)
         })?;
         let rebuilt = build_report(&handle.model(), &dir, streams, topics);
         Ok((
-            Rebuilt { is_from_bucket: source == RebuildSource::SavedBucketCatalog, ..rebuilt },
-            source == RebuildSource::LocalCatalog,
+            Rebuilt { is_from_bucket: source == StartingCatalog::SavedFromBucket, ..rebuilt },
+            source == StartingCatalog::Local,
         ))
     });
     let _ = chown_to_owner(&catalog.with_extension("reserve"));
@@ -146,7 +146,7 @@ fn build_report(
     let missing = model.partition_entries().into_iter().filter_map(|entry| {
         let path = dir.partition_dir(entry.id);
         let is_emptied = model.was_directory_created(entry.incarnation)
-            && matches!(dir.classify_partition_dir(entry.id), Ok(DirContents::Empty));
+            && matches!(dir.classify_partition_dir(entry.id), Ok(PartitionDirContents::Empty));
         (is_emptied || !(path.is_dir() || model.is_directory_creation_pending(entry.incarnation)))
             .then_some(path)
     });
@@ -159,9 +159,9 @@ fn to_open_error(op: IoOp, path: &Path) -> impl FnOnce(io::Error) -> OpenError {
 
 /// The catalog from which a rebuild starts.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum RebuildSource {
-    LocalCatalog,
-    SavedBucketCatalog,
+enum StartingCatalog {
+    Local,
+    SavedFromBucket,
     Empty,
 }
 
@@ -169,14 +169,14 @@ enum RebuildSource {
 fn open_catalog_working_copy(
     dir: &DataDir,
     draft: &Path,
-) -> Result<(CatalogHandle, RebuildSource), OpenError> {
-    let events = Events::new(dir.root(), Duration::MAX);
+) -> Result<(CatalogHandle, StartingCatalog), OpenError> {
+    let events = EventLogger::new(dir.root(), Duration::MAX);
     let open = || CatalogHandle::open(draft, GroupLimits::default(), &events);
     let _ = fs::remove_file(draft);
     let saved = saved_catalog::load(dir);
     let is_superseded = |model: &CatalogModel| {
         saved.as_ref().is_some_and(|saved| {
-            TierCatalogView::from_model(model).is_superseded_by(&saved.catalog)
+            LocalCatalogInBucketFormat::from_model(model).is_superseded_by(&saved.catalog)
         })
     };
     if dir.catalog_path().is_file() {
@@ -185,16 +185,16 @@ fn open_catalog_working_copy(
         match open() {
             Err(CatalogError::Damaged { .. } | CatalogError::Store(_)) => {}
             Ok(handle) if is_superseded(&handle.model()) => {}
-            opened => return Ok((opened?, RebuildSource::LocalCatalog)),
+            opened => return Ok((opened?, StartingCatalog::Local)),
         }
         fs::remove_file(draft).map_err(to_open_error(IoOp::Remove, draft))?;
     }
-    let Some(saved) = saved else { return Ok((open()?, RebuildSource::Empty)) };
-    create_from_saved(draft, &saved)?;
-    Ok((open()?, RebuildSource::SavedBucketCatalog))
+    let Some(saved) = saved else { return Ok((open()?, StartingCatalog::Empty)) };
+    create_file_from_saved_bucket_catalog(draft, &saved)?;
+    Ok((open()?, StartingCatalog::SavedFromBucket))
 }
 
-type DirectoryScan = (Vec<(PartitionId, DirContents)>, BTreeSet<GroupId>);
+type DirectoryScan = (Vec<(PartitionId, PartitionDirContents)>, BTreeSet<GroupId>);
 
 /// Returns every partition directory, and the groups that have offsets in them.
 fn scan_partitions(dir: &DataDir) -> Result<DirectoryScan, IoError> {
@@ -206,8 +206,8 @@ fn scan_partitions(dir: &DataDir) -> Result<DirectoryScan, IoError> {
         found.push(match dir.classify_partition_dir(id)? {
             // A directory that has files but no messages is an empty Iggy partition. Adopt it,
             // because the partition count affects routing by key.
-            DirContents::Empty if !list(&path)?.is_empty() => {
-                (id, DirContents::SegmentsWithoutManifest)
+            PartitionDirContents::Empty if !list_dir(&path)?.is_empty() => {
+                (id, PartitionDirContents::SegmentsWithoutManifest)
             }
             contents => (id, contents),
         });
@@ -224,7 +224,7 @@ fn scan_partitions(dir: &DataDir) -> Result<DirectoryScan, IoError> {
                     .collect()
             }
             _ => {
-                let files = list(&path.join("offsets/groups"))?.into_iter();
+                let files = list_dir(&path.join("offsets/groups"))?.into_iter();
                 files.filter_map(|file| file.file_name().to_str()?.parse().ok()).collect()
             }
         };
@@ -236,7 +236,7 @@ fn scan_partitions(dir: &DataDir) -> Result<DirectoryScan, IoError> {
 
 fn add_directories_to_catalog(
     writer: &CatalogWriter,
-    found: &[(PartitionId, DirContents)],
+    found: &[(PartitionId, PartitionDirContents)],
     groups: &BTreeSet<GroupId>,
     options: &TopicOptions,
     journals: Option<u32>,
@@ -252,7 +252,7 @@ fn add_directories_to_catalog(
     apply(plan.with_journal_file_count(journals))?;
     let is_listed = |group: &&GroupId| writer.model().roster(**group).is_some();
     let unlisted: Vec<_> = groups.iter().filter(|group| !is_listed(group)).collect();
-    let plan = writer.model().plan_created_dirs_and_unlisted_groups(Some(0), groups);
+    let plan = writer.model().plan_recording_created_dirs_and_unlisted_groups(Some(0), groups);
     apply(plan)?;
     for group in unlisted.into_iter().filter(is_listed) {
         topics.entry((group.stream, group.topic)).or_default();

@@ -16,18 +16,18 @@ use crate::catalog::{
     CatalogJobQueue, CatalogModel, CatalogWriter, ChangeError, ChangePlan, DirectoryStep,
     EndedIncarnation, PartitionEntry, startup_steps, steps_after_change,
 };
-use crate::data_dir::{DataDir, DirContents, list};
+use crate::data_dir::{DataDir, PartitionDirContents, list_dir};
 use crate::lifecycle::deferred_open::{BackgroundOpenPriority, DeferredPartitionOpener};
 use crate::lifecycle::journals::Journals;
 use crate::lifecycle::partition_opener::{
     PartitionOpenResult, PartitionOpenSettings, PartitionOpener, is_io_error, is_out_of_space,
     open_failure_from_io_error, retry_while_busy, unexpected_incarnation,
 };
-use crate::lifecycle::progress::ProgressTracker;
+use crate::lifecycle::progress::StartupProgressTracker;
 use crate::lifecycle::tier::settings::Tier;
 use crate::lifecycle::trash::Trash;
 use crate::limits::BUSY_RETRY_DELAY;
-use crate::observe::Events;
+use crate::observe::EventLogger;
 
 /// The maximum number of partitions being closed at a time.
 const CLOSES_IN_FLIGHT_MAX: usize = 512;
@@ -55,7 +55,7 @@ pub(crate) struct StartupResult {
 }
 
 /// Opens, closes and deletes partitions to match the catalog.
-pub(crate) struct Reconciler {
+pub(crate) struct PartitionReconciler {
     dir: DataDir,
     shards: Shards,
     opener: PartitionOpener,
@@ -63,48 +63,49 @@ pub(crate) struct Reconciler {
     journals: Journals,
     deferred_opener: DeferredPartitionOpener,
     open_settings: PartitionOpenSettings,
-    events: Events,
+    events: EventLogger,
     /// See [`Catalog::progress`](crate::streams::Catalog::progress).
-    completed_steps: AtomicU64,
+    completed_step_count: AtomicU64,
 }
 
-impl Reconciler {
+impl PartitionReconciler {
     pub(crate) fn new(
         dir: DataDir,
         shards: Shards,
-        rules: PartitionOpenSettings,
+        settings: PartitionOpenSettings,
         tier: Option<&Tier>,
         jobs: CatalogJobQueue,
         journals: Journals,
-        events: Events,
-    ) -> Reconciler {
-        let opener = PartitionOpener::new(dir.clone(), shards.clone(), rules, tier, events.clone());
-        Reconciler {
+        events: EventLogger,
+    ) -> PartitionReconciler {
+        let opener =
+            PartitionOpener::new(dir.clone(), shards.clone(), settings, tier, events.clone());
+        PartitionReconciler {
             trash: Trash::new(dir.clone(), jobs, events.clone()),
             deferred_opener: DeferredPartitionOpener::new(shards.clone()),
             journals,
             dir,
             shards,
             opener,
-            open_settings: rules,
+            open_settings: settings,
             events,
-            completed_steps: AtomicU64::new(0),
+            completed_step_count: AtomicU64::new(0),
         }
     }
 
-    pub(crate) fn completed_steps(&self) -> u64 {
-        self.completed_steps.load(Ordering::Relaxed)
+    pub(crate) fn completed_step_count(&self) -> u64 {
+        self.completed_step_count.load(Ordering::Relaxed)
     }
 
     fn record_step_completed(&self) {
-        self.completed_steps.fetch_add(1, Ordering::Relaxed);
+        self.completed_step_count.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Completes recorded deletions, and opens or defers every partition of the catalog.
     pub(crate) fn open_at_startup(
         &self,
         writer: &CatalogWriter,
-        tracker: &ProgressTracker,
+        tracker: &StartupProgressTracker,
     ) -> StartupResult {
         let model = writer.model();
         let (mut entries, mut discarded) = (Vec::new(), Vec::new());
@@ -112,8 +113,8 @@ impl Reconciler {
             match step {
                 // The directory is already in the trash. Anything at its old path was created
                 // afterwards.
-                DirectoryStep::MoveToTrash(ended) if self.trash.path(ended).exists() => {
-                    self.events.log_directory_deletion_resumed(&self.trash.path(ended));
+                DirectoryStep::MoveToTrash(ended) if self.trash.path_in_trash(ended).exists() => {
+                    self.events.log_directory_deletion_resumed(&self.trash.path_in_trash(ended));
                     discarded.push(ended);
                 }
                 DirectoryStep::MoveToTrash(ended) => {
@@ -128,8 +129,8 @@ impl Reconciler {
                     }
                     discarded.push(ended);
                 }
-                DirectoryStep::Open(entry) => entries.push(entry),
-                DirectoryStep::Close(_) => {}
+                DirectoryStep::OpenPartition(entry) => entries.push(entry),
+                DirectoryStep::ClosePartition(_) => {}
             }
         }
         let mut unlisted = self.dirs_missing_from_catalog(&model);
@@ -139,8 +140,8 @@ impl Reconciler {
             self.defer_partition_opens(&model, &mut entries, self.open_settings.open_lazily);
         let opened = self.opener.open_all(&model, &self.trash, entries, tracker, |_| {});
         let deleted: BTreeSet<_> =
-            model.directory_tombstones().map(|ended| self.trash.path(ended)).collect();
-        let in_trash = list(&self.dir.trash_dir()).unwrap_or_default().into_iter();
+            model.directory_tombstones().map(|ended| self.trash.path_in_trash(ended)).collect();
+        let in_trash = list_dir(&self.dir.trash_dir()).unwrap_or_default().into_iter();
         paths.extend(in_trash.map(|entry| entry.path()).filter(|path| !deleted.contains(path)));
         paths.iter().for_each(|path| {
             self.events.log_directory_not_in_catalog(path, model.applied_log_index.is_some())
@@ -148,13 +149,13 @@ impl Reconciler {
         drop(model);
         self.trash.remove_in_background(discarded);
         unlisted.retain(|(_, contents)| {
-            self.open_settings.strict_directories
-                || *contents != DirContents::SegmentsWithoutManifest
+            self.open_settings.refuses_missing_or_unknown_dirs
+                || *contents != PartitionDirContents::SegmentsWithoutManifest
         });
         unlisted.extend(dirs_with_unexpected_incarnation(&opened));
         writer.reserve_ids_of_unlisted_dirs(&unlisted);
-        self.record_open_results(writer);
-        if !tracker.is_cancelled() && !self.deferred_opener.has_pending_replays() {
+        self.record_opened_partitions_in_catalog(writer);
+        if !tracker.is_cancelled() && !self.deferred_opener.has_pending_journal_replays() {
             self.journals.replace_files_if_replayed(writer, false);
         }
         StartupResult {
@@ -181,9 +182,9 @@ impl Reconciler {
                 && !has_replay
                 && matches!(self.dir.partition_dir(id).try_exists(), Ok(false));
             let sweep = match (is_unused, is_lazy) {
-                (true, _) => BackgroundOpenPriority::Never,
-                (false, true) if has_replay => BackgroundOpenPriority::First,
-                (false, true) => BackgroundOpenPriority::Later,
+                (true, _) => BackgroundOpenPriority::OnRequestOnly,
+                (false, true) if has_replay => BackgroundOpenPriority::High,
+                (false, true) => BackgroundOpenPriority::Low,
                 (false, false) => return true,
             };
             deferred.push((id, sweep));
@@ -221,15 +222,20 @@ impl Reconciler {
         let entries = due.iter().filter_map(|(id, _)| model.partition_entry(*id)).collect();
         let admit =
             |(id, _): &PartitionOpenResult| self.deferred_opener.release_waiting_requests(*id);
-        let opened =
-            self.opener.open_all(&model, &self.trash, entries, &ProgressTracker::default(), admit);
+        let opened = self.opener.open_all(
+            &model,
+            &self.trash,
+            entries,
+            &StartupProgressTracker::default(),
+            admit,
+        );
         drop(model);
         // If a directory could not be created, as for lack of space or descriptors, defer the
         // partition again so that the next request retries.
         let not_created: BTreeSet<_> =
             opened.iter().filter(|o| is_io_error(&o.1)).map(|o| o.0).collect();
         let again = due.into_iter().filter(|(id, priority)| {
-            *priority == BackgroundOpenPriority::Never && not_created.contains(id)
+            *priority == BackgroundOpenPriority::OnRequestOnly && not_created.contains(id)
         });
         self.deferred_opener.defer(&again.collect::<Vec<_>>());
         writer.reserve_ids_of_unlisted_dirs(
@@ -237,9 +243,9 @@ impl Reconciler {
         );
         let record_after = self.deferred_opener.schedule_catalog_update(!opened.is_empty());
         if is_closing || record_after == Some(Duration::ZERO) {
-            self.record_open_results(writer);
+            self.record_opened_partitions_in_catalog(writer);
         }
-        let can_replace = !self.deferred_opener.has_pending_replays();
+        let can_replace = !self.deferred_opener.has_pending_journal_replays();
         let pause = can_replace
             .then(|| self.journals.replace_files_if_replayed(writer, is_closing))
             .flatten();
@@ -262,23 +268,34 @@ impl Reconciler {
 
     /// Returns the directories that hold data but are not in the catalog. An unreadable directory
     /// counts as damaged.
-    fn dirs_missing_from_catalog(&self, model: &CatalogModel) -> Vec<(PartitionId, DirContents)> {
+    fn dirs_missing_from_catalog(
+        &self,
+        model: &CatalogModel,
+    ) -> Vec<(PartitionId, PartitionDirContents)> {
         let (found, errors) = self.dir.list_partitions();
         errors.iter().for_each(|error| self.events.log_directory_unreadable(error));
         let orphans = found.into_iter().filter(|id| !model.has_partition(*id));
-        let orphans = orphans
-            .map(|id| (id, self.dir.classify_partition_dir(id).unwrap_or(DirContents::Damaged)));
+        let orphans = orphans.map(|id| {
+            (
+                id,
+                self.dir
+                    .classify_partition_dir(id)
+                    .unwrap_or(PartitionDirContents::DamagedManifest),
+            )
+        });
         orphans.filter(|(id, contents)| model.holds_live_data(*id, *contents)).collect()
     }
 
     /// Records in the catalog the directories and groups that were found while opening partitions.
     /// A failure is ignored: the catalog logs it, and the next startup finds them again.
-    pub(crate) fn record_open_results(&self, writer: &CatalogWriter) {
+    pub(crate) fn record_opened_partitions_in_catalog(&self, writer: &CatalogWriter) {
         let (uncreated, groups) = self.opener.take_catalog_updates();
         let plan = writer
             .model()
-            .plan_created_dirs_and_unlisted_groups(uncreated, &groups)
-            .with_lazy_directory_rows_removed(self.opener.take_incarnations_with_new_directory());
+            .plan_recording_created_dirs_and_unlisted_groups(uncreated, &groups)
+            .with_pending_directory_marks_cleared(
+                self.opener.take_incarnations_with_new_directory(),
+            );
         if !plan.is_empty() && writer.commit_change(|_| Ok(((), plan))).is_ok() {
             groups.iter().for_each(|group| self.events.log_consumer_group_recovered(*group));
         }
@@ -305,11 +322,11 @@ impl Reconciler {
             .forget_incarnations(plan.ended_incarnations.iter().map(|ended| ended.incarnation));
         for step in steps_after_change(plan) {
             match step {
-                DirectoryStep::Close(id) => closes.push(id),
+                DirectoryStep::ClosePartition(id) => closes.push(id),
                 DirectoryStep::MoveToTrash(ended) => {
-                    self.close_all(std::mem::take(&mut closes));
+                    self.close_partitions(std::mem::take(&mut closes));
                     self.record_step_completed();
-                    self.deferred_opener.forget(ended.id);
+                    self.deferred_opener.forget_closed_partition(ended.id);
                     self.journals.discard_batches(ended);
                     if !model.has_partition(ended.id) {
                         retry_while_busy(|| self.shards.retire(ended.id));
@@ -327,17 +344,17 @@ impl Reconciler {
                         }
                     }
                 }
-                DirectoryStep::Open(entry) => to_open.push(entry),
+                DirectoryStep::OpenPartition(entry) => to_open.push(entry),
             }
         }
         self.defer_partition_opens(model, &mut to_open, false);
-        let mut results = self.open_all(model, to_open);
+        let mut results = self.open_partitions(model, to_open);
         if !discarded.is_empty() && results.iter().any(|(_, opened)| is_out_of_space(opened)) {
             // A purge on a full disk needs the space of the old logs for the new ones.
             self.trash.free_space_now(&discarded);
             let refused = results.extract_if(.., |(_, opened)| is_out_of_space(opened));
             let again = refused.filter_map(|(id, _)| model.partition_entry(id)).collect();
-            results.extend(self.open_all(model, again));
+            results.extend(self.open_partitions(model, again));
         }
         self.trash.remove_in_background(discarded);
         for (partition, opened) in results {
@@ -351,7 +368,7 @@ impl Reconciler {
         failed.map_or(Ok(()), Err)
     }
 
-    pub(crate) fn open_all(
+    pub(crate) fn open_partitions(
         &self,
         model: &CatalogModel,
         entries: Vec<PartitionEntry>,
@@ -360,7 +377,7 @@ impl Reconciler {
             model,
             &self.trash,
             entries,
-            &ProgressTracker::default(),
+            &StartupProgressTracker::default(),
             |(_, result)| {
                 // A failed partition is retried indefinitely, so a failure does not count as
                 // progress.
@@ -382,22 +399,22 @@ impl Reconciler {
     }
 
     /// Stops the thread that empties the trash.
-    pub(crate) fn close(&self) {
-        self.trash.close();
+    pub(crate) fn stop_trash_thread(&self) {
+        self.trash.stop_removal_thread();
     }
 
     /// Closes the partitions. Errors are ignored, because their data is about to be deleted.
-    fn close_all(&self, ids: Vec<PartitionId>) {
+    fn close_partitions(&self, ids: Vec<PartitionId>) {
         for run in ids.chunks(CLOSES_IN_FLIGHT_MAX) {
             let calls: Vec<_> = run.iter().map(|id| (*id, self.shards.close(*id))).collect();
             for (id, call) in calls {
-                self.close_one(id, call);
+                self.wait_for_partition_close(id, call);
                 self.record_step_completed();
             }
         }
     }
 
-    fn close_one(&self, id: PartitionId, mut call: Call<(), ControlError>) {
+    fn wait_for_partition_close(&self, id: PartitionId, mut call: Call<(), ControlError>) {
         let deadline = Instant::now() + CLOSE_TIMEOUT;
         while let Err(error) = call.wait() {
             let again = match error {
@@ -423,20 +440,24 @@ impl Reconciler {
     ) -> Result<bool, IoError> {
         // The path may already hold a newer incarnation, or files that were put there from outside.
         let should_discard = match self.dir.classify_partition_dir(ended.id) {
-            Ok(DirContents::Incarnation(found)) => found == ended.incarnation,
+            Ok(PartitionDirContents::ManifestWithIncarnation(found)) => found == ended.incarnation,
             Err(error) if if_unidentified == UnidentifiedDirAction::Keep => return Err(error),
             _ => if_unidentified == UnidentifiedDirAction::Discard,
         };
-        if should_discard { self.trash.discard(model, ended).map(|()| true) } else { Ok(false) }
+        if should_discard {
+            self.trash.discard_partition_dir(model, ended).map(|()| true)
+        } else {
+            Ok(false)
+        }
     }
 }
 
 /// Returns the directories that did not open because they belong to another incarnation.
 fn dirs_with_unexpected_incarnation(
     opened: &[PartitionOpenResult],
-) -> impl Iterator<Item = (PartitionId, DirContents)> {
+) -> impl Iterator<Item = (PartitionId, PartitionDirContents)> {
     let found = |(id, result): &PartitionOpenResult| {
-        Some((*id, DirContents::Incarnation(unexpected_incarnation(result)?)))
+        Some((*id, PartitionDirContents::ManifestWithIncarnation(unexpected_incarnation(result)?)))
     };
     opened.iter().filter_map(found)
 }

@@ -13,9 +13,9 @@ use super::tier::worker::saved_catalog;
 use super::trash::rename_with_kept_suffix;
 use crate::catalog::{CatalogError, CatalogHandle, CatalogModel, SurvivingLocalState};
 use crate::data_dir::lock::DirLock;
-use crate::data_dir::{DataDir, DirContents, create_dirs};
+use crate::data_dir::{DataDir, PartitionDirContents, create_dirs};
 use crate::groups::GroupLimits;
-use crate::observe::Events;
+use crate::observe::EventLogger;
 
 /// The data directory of a [state machine](crate::EngineBuilder::state_machine) before its engine opens.
 /// It holds the directory's lock, and all methods block.
@@ -24,7 +24,7 @@ pub struct OfflineReplica {
     /// The catalog, or `None` if it is lost or damaged.
     catalog: Option<CatalogHandle>,
     /// The partition directories that are not empty, sorted by id.
-    directories: Vec<(PartitionId, DirContents)>,
+    directories: Vec<(PartitionId, PartitionDirContents)>,
     _lock: DirLock,
 }
 
@@ -39,11 +39,11 @@ impl OfflineReplica {
         let lock = DirLock::acquire(&dir)?;
         let (ids, mut errors) = dir.list_partitions();
         errors.pop().map_or(Ok(()), Err).map_err(OpenError::Directory)?;
-        let directories = ids
-            .into_iter()
-            .map(|id| (id, dir.classify_partition_dir(id).unwrap_or(DirContents::Damaged)));
+        let directories = ids.into_iter().map(|id| {
+            (id, dir.classify_partition_dir(id).unwrap_or(PartitionDirContents::DamagedManifest))
+        });
         let mut directories: Vec<_> =
-            directories.filter(|(_, it)| *it != DirContents::Empty).collect();
+            directories.filter(|(_, it)| *it != PartitionDirContents::Empty).collect();
         directories.sort_unstable_by_key(|(id, _)| *id);
         Ok(OfflineReplica { catalog: open_catalog(&dir)?, dir, directories, _lock: lock })
     }
@@ -59,7 +59,7 @@ impl OfflineReplica {
         let Some(model) = self.catalog.as_ref().map(CatalogHandle::model) else { return false };
         self.directories
             .iter()
-            .any(|it| matches!(it.1, DirContents::Incarnation(it) if model.was_issued_by_newer_catalog(it)))
+            .any(|it| matches!(it.1, PartitionDirContents::ManifestWithIncarnation(it) if model.was_issued_by_newer_catalog(it)))
     }
 
     /// Replaces the catalog atomically with an [export](crate::streams::Catalog::export) that has
@@ -73,7 +73,8 @@ impl OfflineReplica {
     /// The rows are invalid, or the file cannot be written.
     pub fn replace_catalog(&mut self, export: &[u8], history: &[&[u8]]) -> Result<(), OpenError> {
         let (path, previous) = (self.dir.catalog_path(), self.catalog.take());
-        let journals = super::journals::journal_numbers(&self.dir).map_err(OpenError::Directory)?;
+        let journals =
+            super::journals::journal_numbers_on_disk(&self.dir).map_err(OpenError::Directory)?;
         let remains = SurvivingLocalState {
             directories: &self.directories,
             encoded_row_history: history,
@@ -85,7 +86,7 @@ impl OfflineReplica {
         };
         let mut names = (1_u64..).map(|copy| path.with_extension(format!("redb.old-{copy}")));
         let _ = names.find(|name| !name.exists()).map(|name| fs::hard_link(&path, name));
-        CatalogModel::restore(&path, export, remains)?;
+        CatalogModel::restore_file_from_export(&path, export, remains)?;
         self.catalog = open_catalog(&self.dir)?;
         Ok(())
     }
@@ -99,17 +100,21 @@ impl OfflineReplica {
         let all =
             Vec::from_iter(model.partition_entries().into_iter().map(|it| (it.id, it.incarnation)));
         let current: HashSet<u64> = all.iter().map(|it| it.1).collect();
-        let is_lost = |&(id, incarnation): &(PartitionId, u64)| match self.contents(id) {
-            DirContents::Empty => true,
-            DirContents::Incarnation(found) => found < incarnation && !current.contains(&found),
-            DirContents::SegmentsWithoutManifest | DirContents::Damaged => false,
-        };
+        let is_lost =
+            |&(id, incarnation): &(PartitionId, u64)| match self.partition_dir_contents(id) {
+                PartitionDirContents::Empty => true,
+                PartitionDirContents::ManifestWithIncarnation(found) => {
+                    found < incarnation && !current.contains(&found)
+                }
+                PartitionDirContents::SegmentsWithoutManifest
+                | PartitionDirContents::DamagedManifest => false,
+            };
         all.into_iter().filter(|it| model.was_directory_created(it.1) && is_lost(it)).collect()
     }
 
-    fn contents(&self, id: PartitionId) -> DirContents {
+    fn partition_dir_contents(&self, id: PartitionId) -> PartitionDirContents {
         let at = self.directories.binary_search_by_key(&id, |it| it.0);
-        at.map_or(DirContents::Empty, |at| self.directories[at].1)
+        at.map_or(PartitionDirContents::Empty, |at| self.directories[at].1)
     }
 
     /// Lets the next startup create a lost partition again, so that it can be repaired from other replicas.
@@ -119,13 +124,13 @@ impl OfflineReplica {
     /// Its directory cannot be created, for example because a link leads to a volume that is not mounted.
     pub fn recreate(&self, id: PartitionId) -> Result<(), OpenError> {
         let entry = self.catalog.as_ref().and_then(|catalog| catalog.model().partition_entry(id));
-        if let (Some(entry), Ok(DirContents::Incarnation(found))) =
+        if let (Some(entry), Ok(PartitionDirContents::ManifestWithIncarnation(found))) =
             (entry, self.dir.classify_partition_dir(id))
             && found < entry.incarnation
         {
             let kept = rename_with_kept_suffix(&self.dir.partition_dir(id))
                 .map_err(OpenError::Directory)?;
-            Events::new(self.dir.root(), Duration::MAX)
+            EventLogger::new(self.dir.root(), Duration::MAX)
                 .log_unknown_directory_moved_aside(id, &kept);
         }
         create_dirs(&self.dir.partition_dir(id).join(ACCEPT_LOSS)).map_err(OpenError::Directory)
@@ -133,7 +138,7 @@ impl OfflineReplica {
 }
 
 fn open_catalog(dir: &DataDir) -> Result<Option<CatalogHandle>, CatalogError> {
-    let (path, events) = (dir.catalog_path(), Events::new(dir.root(), Duration::MAX));
+    let (path, events) = (dir.catalog_path(), EventLogger::new(dir.root(), Duration::MAX));
     match path.exists().then(|| CatalogHandle::open(&path, GroupLimits::default(), &events)) {
         Some(Err(CatalogError::Damaged { .. } | CatalogError::Store(_))) => Ok(None),
         opened => opened.transpose(),

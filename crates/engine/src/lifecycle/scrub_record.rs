@@ -53,7 +53,7 @@ pub(crate) struct ScrubProgress {
     pub(crate) last_pass_began_us: u64,
     pub(crate) last_pass_completed_us: u64,
     /// The partition and offset at which the pass continues; `None` between passes.
-    pub(crate) resume_at: Option<(PartitionId, u64)>,
+    pub(crate) resume_partition_and_offset: Option<(PartitionId, u64)>,
     pub(crate) report: ScrubReport,
 }
 
@@ -81,7 +81,7 @@ impl ScrubProgress {
         Some(ScrubProgress {
             last_pass_began_us: began_us,
             last_pass_completed_us: completed_us,
-            resume_at,
+            resume_partition_and_offset: resume_at,
             report: ScrubReport { bytes, damaged, repaired, unchecked },
         })
     }
@@ -91,7 +91,7 @@ impl ScrubProgress {
         let ScrubProgress {
             last_pass_began_us: began_us,
             last_pass_completed_us: completed_us,
-            resume_at,
+            resume_partition_and_offset: resume_at,
             report,
         } = self;
         let ScrubReport { bytes, damaged, repaired, unchecked } = report;

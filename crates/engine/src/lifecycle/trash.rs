@@ -21,8 +21,8 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
 use crate::catalog::{CatalogJobQueue, CatalogModel, CatalogQueueError, EndedIncarnation};
-use crate::data_dir::{DataDir, DirContents, create_dirs, durable, list, sync_dir};
-use crate::observe::Events;
+use crate::data_dir::{DataDir, PartitionDirContents, create_dirs, durable, list_dir, sync_dir};
+use crate::observe::EventLogger;
 
 /// The entries of a partition's directory, other than segments, gap records and the manifest.
 const PARTITION_AUXILIARY_FILE_NAMES: [&str; 7] = [
@@ -39,28 +39,35 @@ const PARTITION_AUXILIARY_FILE_NAMES: [&str; 7] = [
 pub(crate) struct Trash {
     dir: DataDir,
     jobs: CatalogJobQueue,
-    events: Events,
-    stop: Arc<AtomicBool>,
+    events: EventLogger,
+    stop_requested: Arc<AtomicBool>,
     /// The deletions that are complete and durable, whose tombstones the catalog may drop.
     completed_deletions: Arc<Mutex<Vec<EndedIncarnation>>>,
     removal_thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Trash {
-    pub(crate) fn new(dir: DataDir, jobs: CatalogJobQueue, events: Events) -> Trash {
+    pub(crate) fn new(dir: DataDir, jobs: CatalogJobQueue, events: EventLogger) -> Trash {
         let (stop, completed_deletions, remover) = Default::default();
-        Trash { dir, jobs, events, stop, completed_deletions, removal_thread: remover }
+        Trash {
+            dir,
+            jobs,
+            events,
+            stop_requested: stop,
+            completed_deletions,
+            removal_thread: remover,
+        }
     }
 
     /// Returns the path in the trash for the directory of `ended`.
-    pub(crate) fn path(&self, ended: EndedIncarnation) -> PathBuf {
+    pub(crate) fn path_in_trash(&self, ended: EndedIncarnation) -> PathBuf {
         let EndedIncarnation { id: PartitionId { stream, topic, partition }, incarnation } = ended;
         self.dir.trash_dir().join(format!("{stream}-{topic}-{partition}-{incarnation}"))
     }
 
     /// Durably moves a deleted partition's directory to the trash. A directory that cannot be moved
     /// (a link, a mount point, another file system, a full disk) is emptied in place.
-    pub(crate) fn discard(
+    pub(crate) fn discard_partition_dir(
         &self,
         model: &CatalogModel,
         ended: EndedIncarnation,
@@ -81,7 +88,7 @@ impl Trash {
         if from.is_symlink() {
             return remove_partition_files_in_place(&from);
         }
-        match self.rename(&from, &self.path(ended)) {
+        match self.rename_into_trash(&from, &self.path_in_trash(ended)) {
             Err(error) if is_immovable(&error) => remove_partition_files_in_place(&from)?,
             moved => moved?,
         }
@@ -140,7 +147,7 @@ impl Trash {
     pub(crate) fn remove_symlink_to_empty_dir(&self, id: PartitionId) {
         let link = self.dir.partition_dir(id);
         if link.is_symlink()
-            && matches!(self.dir.classify_partition_dir(id), Ok(DirContents::Empty))
+            && matches!(self.dir.classify_partition_dir(id), Ok(PartitionDirContents::Empty))
         {
             let _ = fs::remove_file(link);
         }
@@ -150,10 +157,10 @@ impl Trash {
     /// The engine never removes it from there.
     pub(crate) fn move_aside_and_keep(&self, found: EndedIncarnation) -> Result<PathBuf, IoError> {
         let mut names =
-            (1_u64..).map(|copy| self.path(found).with_extension(format!("kept-{copy}")));
+            (1_u64..).map(|copy| self.path_in_trash(found).with_extension(format!("kept-{copy}")));
         let to = names.find(|path| !path.exists()).expect("there are unused names");
         let from = self.dir.partition_dir(found.id);
-        match self.rename(&from, &to) {
+        match self.rename_into_trash(&from, &to) {
             Err(error) if error.source.kind() == io::ErrorKind::CrossesDevices => {
                 rename_with_kept_suffix(&from)
             }
@@ -161,7 +168,7 @@ impl Trash {
         }
     }
 
-    fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {
+    fn rename_into_trash(&self, from: &Path, to: &Path) -> Result<(), IoError> {
         create_dirs(&self.dir.trash_dir())?;
         match durable::rename(from, to) {
             Err(error) if error.is_not_found() && !from.exists() => Ok(()),
@@ -173,7 +180,7 @@ impl Trash {
     /// [`Trash::remove_in_background`] completes their deletion.
     pub(crate) fn free_space_now(&self, discarded: &[EndedIncarnation]) {
         for ended in discarded {
-            remove_tree(&self.path(*ended), &self.stop);
+            remove_tree(&self.path_in_trash(*ended), &self.stop_requested);
         }
         // A file system reuses freed blocks only after it has committed their release, so force a
         // commit.
@@ -184,16 +191,17 @@ impl Trash {
     /// failed removal.
     pub(crate) fn remove_in_background(&self, discarded: Vec<EndedIncarnation>) {
         let mut remover = self.removal_thread.lock().unwrap_or_else(PoisonError::into_inner);
-        if discarded.is_empty() || self.stop.load(Ordering::Relaxed) {
+        if discarded.is_empty() || self.stop_requested.load(Ordering::Relaxed) {
             return;
         }
         let source =
             |ended: &EndedIncarnation| Some(self.dir.partition_dir(ended.id).parent()?.to_owned());
         let sources: BTreeSet<PathBuf> = discarded.iter().filter_map(source).collect();
         let mut work: Vec<_> =
-            discarded.into_iter().map(|ended| (ended, self.path(ended))).collect();
+            discarded.into_iter().map(|ended| (ended, self.path_in_trash(ended))).collect();
         let (before, trash, jobs) = (remover.take(), self.dir.trash_dir(), self.jobs.clone());
-        let (stop, removed) = (Arc::clone(&self.stop), Arc::clone(&self.completed_deletions));
+        let (stop, removed) =
+            (Arc::clone(&self.stop_requested), Arc::clone(&self.completed_deletions));
         let spawned = thread::Builder::new().name("corelog-trash".to_owned()).spawn(move || {
             if let Some(before) = before {
                 let _ = before.join();
@@ -219,12 +227,12 @@ impl Trash {
 
     /// Returns the deletions that were completed since the last call.
     pub(crate) fn take_completed_deletions(&self) -> Vec<EndedIncarnation> {
-        take_all(&self.completed_deletions)
+        take_incarnations(&self.completed_deletions)
     }
 
     /// Stops the background removal after the current file, and waits for its thread.
-    pub(crate) fn close(&self) {
-        self.stop.store(true, Ordering::Relaxed);
+    pub(crate) fn stop_removal_thread(&self) {
+        self.stop_requested.store(true, Ordering::Relaxed);
         let remover = self.removal_thread.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(remover) = remover {
             let _ = remover.join();
@@ -234,7 +242,7 @@ impl Trash {
 
 impl Drop for Trash {
     fn drop(&mut self) {
-        self.close();
+        self.stop_removal_thread();
     }
 }
 
@@ -246,7 +254,7 @@ fn drop_tombstones(
 ) {
     while !stop.load(Ordering::Relaxed) {
         let removed = Arc::clone(removed);
-        if jobs.submit(move |writer| writer.drop_directory_tombstones(take_all(&removed)))
+        if jobs.submit(move |writer| writer.drop_directory_tombstones(take_incarnations(&removed)))
             != Err(CatalogQueueError::Busy)
         {
             break;
@@ -255,14 +263,14 @@ fn drop_tombstones(
     }
 }
 
-fn take_all(removed: &Mutex<Vec<EndedIncarnation>>) -> Vec<EndedIncarnation> {
+fn take_incarnations(removed: &Mutex<Vec<EndedIncarnation>>) -> Vec<EndedIncarnation> {
     std::mem::take(&mut removed.lock().unwrap_or_else(PoisonError::into_inner))
 }
 
 /// Fails if another engine is writing to `dir`, which can happen if the data directory was copied
 /// with its symbolic links.
 fn check_no_other_writer(dir: &Path) -> Result<(), IoError> {
-    let paths = list(dir)?.into_iter().map(|entry| entry.path());
+    let paths = list_dir(dir)?.into_iter().map(|entry| entry.path());
     let logs = paths.filter(|path| path.extension() == Some("log".as_ref()) && path.is_file());
     let Some(active) = logs.max().and_then(|path| fs::File::open(path).ok()) else {
         return Ok(());
@@ -303,7 +311,7 @@ fn unused_sibling_path(path: &Path, label: &str, number: u64) -> PathBuf {
 /// Removes `dir` file by file, so that shutdown can interrupt it. Returns whether the directory is
 /// gone.
 fn remove_tree(dir: &Path, stop: &AtomicBool) -> bool {
-    let files = if dir.is_symlink() { Vec::new() } else { list(dir).unwrap_or_default() };
+    let files = if dir.is_symlink() { Vec::new() } else { list_dir(dir).unwrap_or_default() };
     for file in files {
         if stop.load(Ordering::Relaxed) {
             return false;

@@ -32,7 +32,7 @@ impl<T: Copy + PartialOrd> Quota<T> {
 }
 
 /// The trimmed text of a kernel file; `None` if it is absent, unreadable or empty.
-fn read(path: impl AsRef<Path>) -> Option<String> {
+fn read_trimmed_file(path: impl AsRef<Path>) -> Option<String> {
     let text = std::fs::read_to_string(path).ok()?.trim_end().to_owned();
     (!text.is_empty()).then_some(text)
 }
@@ -62,7 +62,7 @@ const V1_UNLIMITED_MEMORY_THRESHOLD: u64 = i64::MAX as u64 - 65_535;
 impl Cgroup {
     /// Reads this process's limits from `/sys/fs/cgroup`.
     pub fn look() -> Cgroup {
-        let own = read("/proc/self/cgroup").unwrap_or_default();
+        let own = read_trimmed_file("/proc/self/cgroup").unwrap_or_default();
         Cgroup::read(Path::new("/sys/fs/cgroup"), &own)
     }
 
@@ -83,7 +83,7 @@ impl Cgroup {
             version: None,
             memory_bytes: strictest(v2.memory_limit("memory.max"), v1.memory_limit()),
             memory_high_bytes: v2.memory_limit("memory.high"),
-            cpus: strictest(v2.cpus(), v1.cpus()),
+            cpus: strictest(v2.cpu_quota(), v1.cpu_quota()),
             cpuset: v2.cpuset().or_else(|| v1.cpuset()),
             io: v2.io_limits().or_else(|| v1.io_limits()),
         };
@@ -128,7 +128,7 @@ fn io_limit_lines(dirs: &[PathBuf], names: &[&str]) -> Option<Vec<String>> {
     let found: Vec<_> = files.filter(|(path, _)| path.exists()).collect();
     (!found.is_empty()).then(|| {
         let lines = found.iter().flat_map(|(path, name)| {
-            let text = read(path).unwrap_or_default();
+            let text = read_trimmed_file(path).unwrap_or_default();
             let line = |line: &str| format!("{name} {line}");
             text.lines().map(line).collect::<Vec<_>>()
         });
@@ -154,12 +154,12 @@ impl V2Hierarchy {
     fn has_controllers(&self) -> bool {
         self.group_and_ancestor_dirs
             .iter()
-            .any(|dir| read(dir.join("cgroup.controllers")).is_some())
+            .any(|dir| read_trimmed_file(dir.join("cgroup.controllers")).is_some())
     }
 
     fn memory_limit(&self, name: &str) -> Option<Quota<u64>> {
         strictest_in_dirs(&self.group_and_ancestor_dirs, |dir| {
-            match read(dir.join(name))?.as_str() {
+            match read_trimmed_file(dir.join(name))?.as_str() {
                 "max" => Some(Quota::Max),
                 bytes => bytes.parse().ok().map(Quota::At),
             }
@@ -167,9 +167,9 @@ impl V2Hierarchy {
     }
 
     /// Parses `cpu.max`, which holds the quota and the period in microseconds.
-    fn cpus(&self) -> Option<Quota<f64>> {
+    fn cpu_quota(&self) -> Option<Quota<f64>> {
         strictest_in_dirs(&self.group_and_ancestor_dirs, |dir| {
-            let text = read(dir.join("cpu.max"))?;
+            let text = read_trimmed_file(dir.join("cpu.max"))?;
             match text.split_once(' ')? {
                 ("max", _) => Some(Quota::Max),
                 (quota, period) => parse_cpu_quota(quota, period),
@@ -178,7 +178,9 @@ impl V2Hierarchy {
     }
 
     fn cpuset(&self) -> Option<String> {
-        self.group_and_ancestor_dirs.iter().find_map(|dir| read(dir.join("cpuset.cpus.effective")))
+        self.group_and_ancestor_dirs
+            .iter()
+            .find_map(|dir| read_trimmed_file(dir.join("cpuset.cpus.effective")))
     }
 
     fn io_limits(&self) -> Option<Vec<String>> {
@@ -193,7 +195,7 @@ struct V1Hierarchies<'a> {
 }
 
 impl V1Hierarchies<'_> {
-    fn dirs(&self, controller: &str) -> Vec<PathBuf> {
+    fn group_and_ancestor_dirs(&self, controller: &str) -> Vec<PathBuf> {
         let line = self
             .controllers_and_group_paths
             .iter()
@@ -207,14 +209,16 @@ impl V1Hierarchies<'_> {
     }
 
     fn has_controllers(&self) -> bool {
-        ["memory", "cpu", "blkio"].iter().any(|controller| !self.dirs(controller).is_empty())
+        ["memory", "cpu", "blkio"]
+            .iter()
+            .any(|controller| !self.group_and_ancestor_dirs(controller).is_empty())
     }
 
     fn memory_limit(&self) -> Option<Quota<u64>> {
-        strictest_in_dirs(&self.dirs("memory"), |dir| {
-            let own: u64 = read(dir.join("memory.limit_in_bytes"))?.parse().ok()?;
+        strictest_in_dirs(&self.group_and_ancestor_dirs("memory"), |dir| {
+            let own: u64 = read_trimmed_file(dir.join("memory.limit_in_bytes"))?.parse().ok()?;
             // A container cannot see its parents' directories, but their limit shows here.
-            let stat = read(dir.join("memory.stat")).unwrap_or_default();
+            let stat = read_trimmed_file(dir.join("memory.stat")).unwrap_or_default();
             let inherited = stat
                 .lines()
                 .find_map(|line| line.strip_prefix("hierarchical_memory_limit ")?.parse().ok());
@@ -223,26 +227,27 @@ impl V1Hierarchies<'_> {
         })
     }
 
-    fn cpus(&self) -> Option<Quota<f64>> {
-        strictest_in_dirs(&self.dirs("cpu"), |dir| {
-            let quota = read(dir.join("cpu.cfs_quota_us"))?;
+    fn cpu_quota(&self) -> Option<Quota<f64>> {
+        strictest_in_dirs(&self.group_and_ancestor_dirs("cpu"), |dir| {
+            let quota = read_trimmed_file(dir.join("cpu.cfs_quota_us"))?;
             if quota.starts_with('-') {
                 return Some(Quota::Max);
             }
-            parse_cpu_quota(&quota, &read(dir.join("cpu.cfs_period_us"))?)
+            parse_cpu_quota(&quota, &read_trimmed_file(dir.join("cpu.cfs_period_us"))?)
         })
     }
 
     fn cpuset(&self) -> Option<String> {
-        let dirs = self.dirs("cpuset");
+        let dirs = self.group_and_ancestor_dirs("cpuset");
         dirs.iter().find_map(|dir| {
-            read(dir.join("cpuset.effective_cpus")).or_else(|| read(dir.join("cpuset.cpus")))
+            read_trimmed_file(dir.join("cpuset.effective_cpus"))
+                .or_else(|| read_trimmed_file(dir.join("cpuset.cpus")))
         })
     }
 
     fn io_limits(&self) -> Option<Vec<String>> {
         io_limit_lines(
-            &self.dirs("blkio"),
+            &self.group_and_ancestor_dirs("blkio"),
             &[
                 "blkio.throttle.read_bps_device",
                 "blkio.throttle.write_bps_device",

@@ -8,14 +8,14 @@ use crate::limits::{Limits, largest_read_buffer_bytes};
 const MIB: usize = 1 << 20;
 /// The memory per shard at or above which the default buffer sizes are not scaled down. The buffers
 /// take about half of it.
-const SHARD_MEMORY_FOR_DEFAULT_LIMITS: usize = 256 * MIB;
+const SHARD_MEMORY_NEEDED_FOR_DEFAULT_LIMITS: usize = 256 * MIB;
 /// The default shard count leaves each shard at least this much memory.
 const SHARD_MEMORY_MIN: usize = 128 * MIB;
 /// The maximum size per shard to which the buffer pool is grown.
 const ENLARGED_BUFFER_POOL_BYTES_MAX: usize = 128 * MIB;
 /// The number of descriptors per shard at or above which the default file limits are not scaled
 /// down.
-const SHARD_FDS_FOR_DEFAULT_LIMITS: usize = 2048;
+const SHARD_FDS_NEEDED_FOR_DEFAULT_LIMITS: usize = 2048;
 /// The default shard count leaves each shard at least this many descriptors.
 const SHARD_FDS_MIN: usize = 64;
 /// The descriptors reserved for a shard's rings and timers.
@@ -91,7 +91,7 @@ impl Resources {
         self
     }
 
-    fn is_explicit(&self, limit: &str) -> bool {
+    fn is_set_explicitly(&self, limit: &str) -> bool {
         Resources::SCALED
             .iter()
             .zip(self.is_limit_set_explicitly)
@@ -121,22 +121,26 @@ impl Resources {
         // Opening a partition reads its last batch. If memory is too small for every shard to hold
         // a batch of the maximum size, each shard opens one partition at a time.
         let is_memory_scarce = shards > 1 && memory < largest_read_buffer_bytes();
-        if is_memory_scarce && limits.openings == default.openings && !self.is_explicit("openings")
+        if is_memory_scarce
+            && limits.openings == default.openings
+            && !self.is_set_explicitly("openings")
         {
             limits.openings = 1;
         }
         let files = self.open_files.saturating_sub(RESERVED_NON_SHARD_FDS) / shards;
-        let files = files.saturating_sub(RUNTIME_FDS_PER_SHARD).min(SHARD_FDS_FOR_DEFAULT_LIMITS);
+        let files =
+            files.saturating_sub(RUNTIME_FDS_PER_SHARD).min(SHARD_FDS_NEEDED_FOR_DEFAULT_LIMITS);
         for (name, value, default) in [
             ("active_files", &mut limits.active_files, default.active_files),
             ("open_files", &mut limits.open_files, default.open_files),
             ("openings", &mut limits.openings, default.openings),
         ] {
-            if *value == default && !self.is_explicit(name) {
-                *value = (default * files / SHARD_FDS_FOR_DEFAULT_LIMITS).max(1);
+            if *value == default && !self.is_set_explicitly(name) {
+                *value = (default * files / SHARD_FDS_NEEDED_FOR_DEFAULT_LIMITS).max(1);
             }
         }
-        let divisor = SHARD_MEMORY_FOR_DEFAULT_LIMITS.div_ceil(memory).next_power_of_two().min(16);
+        let divisor =
+            SHARD_MEMORY_NEEDED_FOR_DEFAULT_LIMITS.div_ceil(memory).next_power_of_two().min(16);
         for (name, value, default) in [
             ("registered_bytes", &mut limits.registered_bytes, default.registered_bytes),
             ("cache_bytes", &mut limits.cache_bytes, default.cache_bytes),
@@ -147,15 +151,17 @@ impl Resources {
                 default.append_bytes_in_flight,
             ),
         ] {
-            if *value == default && !self.is_explicit(name) {
+            if *value == default && !self.is_set_explicitly(name) {
                 *value /= divisor;
             }
         }
-        if limits.write_bytes == default.write_bytes && !self.is_explicit("write_bytes") {
-            let least = limits.write_bytes_min().min(default.write_bytes);
+        if limits.write_bytes == default.write_bytes && !self.is_set_explicitly("write_bytes") {
+            let least = limits.write_budget_bytes_min().min(default.write_bytes);
             limits.write_bytes = (default.write_bytes / divisor).max(least);
         }
-        if divisor > 1 && limits.read_bytes == default.read_bytes && !self.is_explicit("read_bytes")
+        if divisor > 1
+            && limits.read_bytes == default.read_bytes
+            && !self.is_set_explicitly("read_bytes")
         {
             // The read budget must always fit one batch of the maximum size, so only the rest of it
             // is scaled down. That rest is then too small for a second such batch.
@@ -163,7 +169,7 @@ impl Resources {
                 + default.cache_bytes
                 + default.shared_storage_limits().held_bytes;
             let scaled = largest_read_buffer_bytes() + rest / divisor;
-            limits.read_bytes = scaled.max(limits.read_bytes_min().min(default.read_bytes));
+            limits.read_bytes = scaled.max(limits.read_budget_bytes_min().min(default.read_bytes));
         }
         limits
     }
@@ -171,12 +177,12 @@ impl Resources {
     /// Returns `limits` with a larger cache, if the buffer limits are at their defaults and a
     /// sixteenth of the memory is enough for it. The pool grows by the same amount, because buffers
     /// outside the pool cost page faults.
-    pub(crate) fn grow_cache(&self, limits: Limits, shards: usize) -> Limits {
+    pub(crate) fn limits_with_enlarged_cache(&self, limits: Limits, shards: usize) -> Limits {
         let buffers =
             |of: &Limits| (of.cache_bytes, of.write_bytes, of.read_bytes, of.registered_bytes);
         let names = ["cache_bytes", "write_bytes", "read_bytes", "registered_bytes"];
         if buffers(&limits) != buffers(&Limits::default())
-            || names.iter().any(|it| self.is_explicit(it))
+            || names.iter().any(|it| self.is_set_explicitly(it))
         {
             return limits;
         }
@@ -267,8 +273,8 @@ mod tests {
     #[test]
     fn the_cache_grows_with_memory_unless_a_buffer_limit_is_set() {
         let cache = |memory, limits, shards| {
-            let limits =
-                resources_in_cgroup("max 100000", memory, 1 << 20).grow_cache(limits, shards);
+            let limits = resources_in_cgroup("max 100000", memory, 1 << 20)
+                .limits_with_enlarged_cache(limits, shards);
             limits.validate().unwrap();
             limits.cache_bytes / MIB
         };

@@ -234,7 +234,8 @@ fn publish_metrics<S>(
 ) {
     published.resize(metrics.len(), 0);
     for (metric, published) in metrics.iter().zip(published) {
-        let (key, value) = (Key::from_parts(metric.name, labels.to_vec()), (metric.value)(source));
+        let (key, value) =
+            (Key::from_parts(metric.name, labels.to_vec()), (metric.read_value)(source));
         match metric.kind {
             MetricKind::Counter => {
                 // A reopened partition restarts its counters from 0.

@@ -25,7 +25,7 @@ pub(super) struct Metric<S> {
     pub(super) unit: Unit,
     pub(super) description: &'static str,
     /// Reads the value in `unit`, except that a gauge of seconds is read in microseconds.
-    pub(super) value: fn(&S) -> u64,
+    pub(super) read_value: fn(&S) -> u64,
 }
 
 /// A latency histogram, in seconds.
@@ -41,7 +41,7 @@ const fn counter<S>(
     value: fn(&S) -> u64,
     description: &'static str,
 ) -> Metric<S> {
-    Metric { name, kind: MetricKind::Counter, unit, description, value }
+    Metric { name, kind: MetricKind::Counter, unit, description, read_value: value }
 }
 
 const fn gauge<S>(
@@ -50,7 +50,7 @@ const fn gauge<S>(
     value: fn(&S) -> u64,
     description: &'static str,
 ) -> Metric<S> {
-    Metric { name, kind: MetricKind::Gauge, unit, description, value }
+    Metric { name, kind: MetricKind::Gauge, unit, description, read_value: value }
 }
 
 use Unit::{Bytes, Count, Seconds};

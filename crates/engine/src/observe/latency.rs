@@ -9,8 +9,8 @@ use corelog_io::IoOp;
 use hdrhistogram::Histogram;
 
 /// The bounds of a histogram. Durations outside them are clamped.
-const SHORTEST_NS: u64 = 64;
-const LONGEST_NS: u64 = 60_000_000_000;
+const HISTOGRAM_MIN_NS: u64 = 64;
+const HISTOGRAM_MAX_NS: u64 = 60_000_000_000;
 /// With two digits, a reported value is within 1 % of the true value.
 const SIGNIFICANT_DIGITS: u8 = 2;
 
@@ -76,7 +76,8 @@ pub struct Latency {
 
 impl Latency {
     fn new() -> Latency {
-        let histogram = Histogram::new_with_bounds(SHORTEST_NS, LONGEST_NS, SIGNIFICANT_DIGITS);
+        let histogram =
+            Histogram::new_with_bounds(HISTOGRAM_MIN_NS, HISTOGRAM_MAX_NS, SIGNIFICANT_DIGITS);
         Latency { histogram: histogram.expect("the bounds are in order") }
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use corelog_io::IoOp;
 use corelog_runtime::{IoObserver, RealDisk};
 
-use super::{Events, Latencies, Timed, ticks};
+use super::{EventLogger, Latencies, Timed, ticks};
 
 /// An operation counts as hanging after this multiple of the `slow_io` threshold.
 const HANG_TO_SLOW_THRESHOLD_RATIO: u32 = 10;
@@ -34,9 +34,9 @@ pub struct IoStats {
 /// One shard's latency histograms and file operation counters. Local to the shard's thread.
 pub(crate) struct ShardLatencyMeter {
     shard: usize,
-    events: Events,
+    events: EventLogger,
     latencies: RefCell<Latencies>,
-    in_flight: RefCell<OperationSlab>,
+    io_in_flight: RefCell<OperationSlab>,
     slow_io_count: Cell<u64>,
     io_error_count: Cell<u64>,
 }
@@ -55,16 +55,16 @@ struct InFlightOperation {
     path: Rc<Path>,
     position: Option<u64>,
     /// Whether the operation has been reported as hanging.
-    is_hanging: bool,
+    is_hang_reported: bool,
 }
 
 impl ShardLatencyMeter {
-    pub(crate) fn new(shard: usize, events: Events) -> ShardLatencyMeter {
+    pub(crate) fn new(shard: usize, events: EventLogger) -> ShardLatencyMeter {
         ShardLatencyMeter {
             shard,
             events,
             latencies: RefCell::new(Latencies::new()),
-            in_flight: RefCell::default(),
+            io_in_flight: RefCell::default(),
             slow_io_count: Cell::new(0),
             io_error_count: Cell::new(0),
         }
@@ -80,7 +80,7 @@ impl ShardLatencyMeter {
         self.shard
     }
 
-    pub(crate) fn events(&self) -> &Events {
+    pub(crate) fn events(&self) -> &EventLogger {
         &self.events
     }
 
@@ -97,13 +97,13 @@ impl ShardLatencyMeter {
         now: u64,
         threshold: Duration,
     ) -> Option<(IoOp, Rc<Path>, Option<u64>, Duration)> {
-        let mut in_flight = self.in_flight.borrow_mut();
+        let mut in_flight = self.io_in_flight.borrow_mut();
         while let Some(operation) = in_flight.slots.get_mut(*next_index) {
             *next_index += 1;
             let Some(operation) = operation else { continue };
             let elapsed = Duration::from_nanos(now.saturating_sub(operation.started_ns));
-            if elapsed >= threshold && !operation.is_hanging {
-                operation.is_hanging = true;
+            if elapsed >= threshold && !operation.is_hang_reported {
+                operation.is_hang_reported = true;
                 return Some((
                     operation.op,
                     Rc::clone(&operation.path),
@@ -116,14 +116,14 @@ impl ShardLatencyMeter {
     }
 
     pub(crate) fn snapshot(&self) -> (Latencies, IoStats) {
-        let in_flight = self.in_flight.borrow();
+        let in_flight = self.io_in_flight.borrow();
         let stats = IoStats {
             under_way: in_flight.slots.len() - in_flight.free_slots.len(),
             hanging: in_flight
                 .slots
                 .iter()
                 .flatten()
-                .filter(|operation| operation.is_hanging)
+                .filter(|operation| operation.is_hang_reported)
                 .count(),
             slow: self.slow_io_count.get(),
             errors: self.io_error_count.get(),
@@ -139,9 +139,9 @@ impl IoObserver for ShardLatencyMeter {
             op,
             path: Rc::clone(path),
             position,
-            is_hanging: false,
+            is_hang_reported: false,
         };
-        let in_flight = &mut *self.in_flight.borrow_mut();
+        let in_flight = &mut *self.io_in_flight.borrow_mut();
         match in_flight.free_slots.pop() {
             Some(id) => {
                 in_flight.slots[id] = Some(operation);
@@ -157,7 +157,7 @@ impl IoObserver for ShardLatencyMeter {
     fn end(&self, id: usize, failed: bool) {
         self.io_error_count.set(self.io_error_count.get() + u64::from(failed));
         let operation = {
-            let in_flight = &mut *self.in_flight.borrow_mut();
+            let in_flight = &mut *self.io_in_flight.borrow_mut();
             in_flight.free_slots.push(id);
             in_flight.slots[id].take().expect("it ends once")
         };
@@ -166,7 +166,8 @@ impl IoObserver for ShardLatencyMeter {
         let duration = Duration::from_nanos(ns);
         if duration >= self.events.slow_io_threshold() {
             self.slow_io_count.set(self.slow_io_count.get() + 1);
-            let InFlightOperation { op, path, position, is_hanging, .. } = operation;
+            let InFlightOperation { op, path, position, is_hang_reported: is_hanging, .. } =
+                operation;
             self.events.log_slow_io(self.shard, op, &path, position, duration, is_hanging);
         }
     }
@@ -185,7 +186,7 @@ impl IoObserver for ShardLatencyMeter {
             let (op, path, position, elapsed) = operation;
             self.events.log_hung_io(self.shard, op, &path, position, elapsed);
         }
-        let in_flight = self.in_flight.borrow();
+        let in_flight = self.io_in_flight.borrow();
         in_flight.slots.len() > in_flight.free_slots.len()
     }
 }
@@ -197,16 +198,16 @@ mod tests {
 
     use super::*;
 
-    fn meter(slow: Duration) -> (Rc<ShardLatencyMeter>, Rc<Path>) {
+    fn meter_and_test_path(slow: Duration) -> (Rc<ShardLatencyMeter>, Rc<Path>) {
         (
-            Rc::new(ShardLatencyMeter::new(3, Events::new(Path::new("data"), slow))),
+            Rc::new(ShardLatencyMeter::new(3, EventLogger::new(Path::new("data"), slow))),
             Path::new("a.log").into(),
         )
     }
 
     #[test]
     fn operations_are_timed_by_kind_and_counted_while_in_flight() {
-        let (meter, path) = meter(Duration::from_secs(3600));
+        let (meter, path) = meter_and_test_path(Duration::from_secs(3600));
         let (read, write) = (
             ObservedOperation::begin(meter.clone(), IoOp::Read, &path, Some(0)),
             ObservedOperation::begin(meter.clone(), IoOp::Write, &path, None),
@@ -231,7 +232,7 @@ mod tests {
 
     #[test]
     fn a_hanging_operation_is_reported_once_and_then_counted_as_slow() {
-        let (meter, path) = meter(Duration::from_micros(100));
+        let (meter, path) = meter_and_test_path(Duration::from_micros(100));
         let hanging_sync = ObservedOperation::begin(meter.clone(), IoOp::Sync, &path, None);
         let check_for_hangs = || {
             assert!(meter.report_hangs());

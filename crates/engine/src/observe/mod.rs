@@ -20,7 +20,7 @@ mod shard_observer;
 use corelog_storage::OpenReport;
 
 pub(crate) use corelog_runtime::ticks;
-pub(crate) use events::{Events, ScaledDefaults};
+pub(crate) use events::{EventLogger, ScaledDefaultLimits};
 pub use latency::{Latencies, Latency, Timed};
 pub use meter::IoStats;
 pub(crate) use meter::ShardLatencyMeter;

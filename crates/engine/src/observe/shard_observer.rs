@@ -33,7 +33,7 @@ impl ShardObserver {
                 events.log_consumer_offsets_readable_again(shard, id, *damaged)
             }
             Notice::FilesRemoved(path) => events.log_files_removed_externally(shard, id, path),
-            Notice::FilesReturned => events.log_removed_files_restored(shard, id),
+            Notice::FilesReturned => events.log_removed_files_reappeared(shard, id),
             Notice::NoFile(error) => events.log_segment_open_failed(shard, id, error),
             Notice::GapSkipped { from, resume } => {
                 events.log_poll_skipped_gap(shard, id, *from, *resume)
@@ -128,7 +128,7 @@ mod tests {
     use tracing::span::{Attributes, Id, Record};
     use tracing::{Event, Metadata, Subscriber};
 
-    use super::super::Events;
+    use super::super::EventLogger;
     use super::*;
 
     /// A subscriber that records the name, target, level and fields of each event. It panics on the
@@ -176,7 +176,7 @@ mod tests {
         let (subscriber, panics) =
             (RecordingSubscriber::default(), Arc::new(PanicStats::default()));
         let observer = ShardObserver::new(
-            Rc::new(ShardLatencyMeter::new(2, Events::for_test())),
+            Rc::new(ShardLatencyMeter::new(2, EventLogger::for_test())),
             Arc::clone(&panics),
         );
         let partition = PartitionId::new(0, 1, 2);

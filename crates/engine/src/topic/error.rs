@@ -1,6 +1,6 @@
 //! The errors for invalid topic options. After such an error, nothing was created or changed.
 
-use super::PREALLOCATED_BYTES_MAX;
+use super::PREALLOCATED_BYTES_PER_TOPIC_MAX;
 
 /// Why an options block or a [`TopicConfig`](crate::TopicConfig) is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -42,7 +42,7 @@ pub enum OptionError {
     /// The topic would preallocate more space than allowed.
     #[error(
         "preallocate_segments with {partitions} partitions of {segment_size} bytes would \
-         allocate more than {PREALLOCATED_BYTES_MAX} bytes: choose smaller segments or fewer \
+         allocate more than {PREALLOCATED_BYTES_PER_TOPIC_MAX} bytes: choose smaller segments or fewer \
          partitions"
     )]
     Preallocation {

@@ -22,11 +22,11 @@ pub use update::TopicUpdate;
 /// The exclusive upper bound of stream ids.
 pub(crate) const STREAMS_MAX: u32 = 1 << 20;
 /// The exclusive upper bound of topic ids within a stream.
-pub(crate) const TOPICS_MAX: u32 = 1 << 12;
+pub(crate) const TOPICS_PER_STREAM_MAX: u32 = 1 << 12;
 /// The maximum number of partitions in one topic.
-pub(crate) const PARTITIONS_MAX: u32 = 1_000_000;
+pub(crate) const PARTITIONS_PER_TOPIC_MAX: u32 = 1_000_000;
 /// The maximum number of bytes that all partitions of a topic may preallocate together.
-pub(crate) const PREALLOCATED_BYTES_MAX: u64 = 64 << 30;
+pub(crate) const PREALLOCATED_BYTES_PER_TOPIC_MAX: u64 = 64 << 30;
 /// The maximum number of partitions that one request may create.
 pub(crate) const PARTITIONS_PER_REQUEST_MAX: u32 = 1_000;
 
@@ -34,7 +34,7 @@ pub(crate) const PARTITIONS_PER_REQUEST_MAX: u32 = 1_000;
 /// release do not affect existing topics.
 ///
 /// [`Catalog::create_topic`](crate::streams::Catalog::create_topic) rejects a value outside its
-/// range with `PartitionsPerRequest`, `Option` or `Config`.
+/// range with `PartitionsPerRequest`, `Option` or `LogConfig`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicConfig {
     /// The initial number of partitions, 0..=1,000. More can be added later. Default 1.
@@ -101,7 +101,7 @@ impl TopicConfig {
 
     /// Returns each partition's retention limits. The size limit is the partition's share of the
     /// topic's size, but at least one segment plus the largest possible batch.
-    pub(crate) fn retention(&self) -> Retention {
+    pub(crate) fn partition_retention(&self) -> Retention {
         let least = self.segment_bytes + BATCH_BYTES_MAX;
         let part = |bytes: u64| (bytes / u64::from(self.partitions.max(1))).max(least);
         Retention { expiry: self.message_expiry, sealed_bytes: self.max_topic_size.map(part) }
@@ -127,13 +127,13 @@ pub(crate) enum InvalidTopic {
     /// A topic option is invalid.
     Option(OptionError),
     /// A setting of the partitions' logs is invalid.
-    Config(ConfigError),
+    LogConfig(ConfigError),
 }
 
 impl TopicConfig {
     /// Checks that all values are within their limits. Call it before changing anything.
     pub(crate) fn validate(&self) -> Result<(), InvalidTopic> {
-        self.log_config().validate().map_err(InvalidTopic::Config)?;
+        self.log_config().validate().map_err(InvalidTopic::LogConfig)?;
         validate_expiry(self.message_expiry).map_err(InvalidTopic::Option)?;
         self.check_cross_option_constraints().map_err(InvalidTopic::Option)
     }
@@ -155,7 +155,7 @@ impl fmt::Display for InvalidTopic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             InvalidTopic::Option(error) => error.fmt(f),
-            InvalidTopic::Config(error) => error.fmt(f),
+            InvalidTopic::LogConfig(error) => error.fmt(f),
         }
     }
 }

@@ -122,7 +122,7 @@ impl TopicOption {
     }
 
     /// Returns a description of the allowed values, for error messages.
-    pub(crate) const fn allowed_values(self) -> &'static str {
+    pub(crate) const fn allowed_values_description(self) -> &'static str {
         match self {
             TopicOption::CompressionAlgorithm => "\"none\" or \"gzip\"",
             TopicOption::MessageExpiry => {

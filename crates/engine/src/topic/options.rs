@@ -13,14 +13,14 @@ use corelog_storage::Policy;
 use super::error::OptionError;
 use super::option::{DURABILITY_PERSISTED, NO_LIMIT, OptionKeys, TopicOption};
 use super::value::OptionValue;
-use super::{PREALLOCATED_BYTES_MAX, TopicConfig};
+use super::{PREALLOCATED_BYTES_PER_TOPIC_MAX, TopicConfig};
 
 /// The options of a topic, with defaults filled in for those that were not set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicOptions {
     config: TopicConfig,
-    explicit: ExplicitValues,
-    legacy: LegacyRetention,
+    explicitly_set_values: ExplicitlySetValuesByKey,
+    legacy_retention: LegacyRetention,
 }
 
 /// Flags for the retention options of a topic that was created with on-disk format 1, in which they
@@ -29,19 +29,23 @@ pub struct TopicOptions {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct LegacyRetention {
     /// Whether `message_expiry` has its format 1 meaning, in which only sealed segments expire.
-    pub(crate) expiry: bool,
+    pub(crate) active_segment_never_expires: bool,
     /// Whether `max_topic_size` has its format 1 meaning, in which each partition keeps at least
     /// one segment plus 64 MiB.
-    pub(crate) size: bool,
+    pub(crate) has_legacy_minimum_size: bool,
 }
 
 /// The explicitly set options: the type code and bytes of each value, by key. Options blocks are
 /// encoded in this order.
-type ExplicitValues = BTreeMap<&'static str, (u8, Box<[u8]>)>;
+type ExplicitlySetValuesByKey = BTreeMap<&'static str, (u8, Box<[u8]>)>;
 
 impl TopicOptions {
     fn without_explicit_values(config: TopicConfig) -> Self {
-        TopicOptions { config, explicit: ExplicitValues::new(), legacy: LegacyRetention::default() }
+        TopicOptions {
+            config,
+            explicitly_set_values: ExplicitlySetValuesByKey::new(),
+            legacy_retention: LegacyRetention::default(),
+        }
     }
 
     /// Resolves the options block for a new topic with `partitions` partitions. Values are
@@ -69,7 +73,7 @@ impl TopicOptions {
                 });
             }
             options.config.set(option, parsed);
-            options.set_explicit(option, parsed.to_canonical(option));
+            options.record_explicitly_set_value(option, parsed.to_canonical(option));
         }
         options.config.check_cross_option_constraints()?;
         Ok(options)
@@ -91,11 +95,13 @@ impl TopicOptions {
             let parsed =
                 option.parse_value(value).ok_or_else(|| invalid_value_error(option, value))?;
             if parsed != OptionValue::ServerDefault {
-                options.legacy.expiry &= option != TopicOption::MessageExpiry;
-                options.legacy.size &= option != TopicOption::MaxTopicSize;
+                options.legacy_retention.active_segment_never_expires &=
+                    option != TopicOption::MessageExpiry;
+                options.legacy_retention.has_legacy_minimum_size &=
+                    option != TopicOption::MaxTopicSize;
                 options.config.set(option, parsed);
             }
-            options.set_explicit(option, value);
+            options.record_explicitly_set_value(option, value);
         }
         options.config.check_cross_option_constraints()?;
         Ok(options)
@@ -103,7 +109,7 @@ impl TopicOptions {
 
     /// Fails if a setting that is fixed at creation differs in `other`. The error names the first
     /// such setting.
-    pub(crate) fn check_fixed_settings_match(&self, other: &Self) -> Result<(), OptionError> {
+    pub(crate) fn check_immutable_settings_match(&self, other: &Self) -> Result<(), OptionError> {
         macro_rules! compare_fields {
             ($($field:ident),*) => {{
                 // Exhaustive, so that a new field cannot be forgotten.
@@ -137,7 +143,7 @@ impl TopicOptions {
 
     /// The values that were set explicitly, as an encoded options block, sorted by key.
     pub fn explicit(&self) -> Vec<u8> {
-        let values = self.explicit.iter();
+        let values = self.explicitly_set_values.iter();
         encode_options_block(
             values.map(|(key, (code, bytes))| (*key, HeaderValue::from_parts(*code, bytes))),
         )
@@ -155,7 +161,7 @@ impl TopicOptions {
         let (mut explicit, mut derived) = (BTreeMap::new(), BTreeMap::new());
         for option in keys.options() {
             let key = option.key();
-            match self.explicit.get(key) {
+            match self.explicitly_set_values.get(key) {
                 Some((code, bytes)) => explicit.insert(key, HeaderValue::from_parts(*code, bytes)),
                 None if self.is_set_by_alias(option) => {
                     explicit.insert(key, self.config.get(option).to_canonical(option))
@@ -168,7 +174,8 @@ impl TopicOptions {
 
     /// Whether `consumer_offset_durability` is `persisted`; `None` if it was not given.
     pub fn persisted_offsets(&self) -> Option<bool> {
-        let (_, value) = self.explicit.get(TopicOption::ConsumerOffsetDurability.key())?;
+        let (_, value) =
+            self.explicitly_set_values.get(TopicOption::ConsumerOffsetDurability.key())?;
         Some(**value == *DURABILITY_PERSISTED.as_bytes())
     }
 
@@ -180,14 +187,15 @@ impl TopicOptions {
             TopicOption::EnforceFsync => TopicOption::Durability,
             _ => return false,
         };
-        self.explicit.contains_key(alias.key())
+        self.explicitly_set_values.contains_key(alias.key())
     }
 
     /// Returns the engine-wide `policy` with this topic's settings applied.
     pub(crate) fn apply_to_policy(&self, mut policy: Policy) -> Policy {
-        let size = self.config.max_topic_size.filter(|_| !self.legacy.size);
+        let size =
+            self.config.max_topic_size.filter(|_| !self.legacy_retention.has_legacy_minimum_size);
         policy.sealed_bytes = size.map(|bytes| bytes / u64::from(self.config.partitions.max(1)));
-        policy.roll_by_age = !self.legacy.expiry;
+        policy.roll_by_age = !self.legacy_retention.active_segment_never_expires;
         policy.durable_offsets = self.persisted_offsets() == Some(true);
         policy
     }
@@ -199,11 +207,11 @@ impl TopicOptions {
     }
 
     pub(crate) fn legacy_retention(&self) -> LegacyRetention {
-        self.legacy
+        self.legacy_retention
     }
 
     pub(crate) fn with_legacy_retention(self, legacy: LegacyRetention) -> Self {
-        TopicOptions { legacy, ..self }
+        TopicOptions { legacy_retention: legacy, ..self }
     }
 
     /// Rebuilds the options from their stored form. `explicit` is a block from
@@ -211,21 +219,21 @@ impl TopicOptions {
     pub(crate) fn from_stored(config: TopicConfig, explicit: &OptionsBlock<'_>) -> Option<Self> {
         let mut options = TopicOptions::without_explicit_values(config);
         for (key, value) in explicit.iter() {
-            options.set_explicit(TopicOption::from_key(key)?, value);
+            options.record_explicitly_set_value(TopicOption::from_key(key)?, value);
         }
         Some(options)
     }
 
-    pub(crate) fn set_partitions(&mut self, partitions: u32) {
+    pub(crate) fn set_partition_count(&mut self, partitions: u32) {
         self.config.partitions = partitions;
     }
 
-    fn set_explicit(&mut self, option: TopicOption, value: HeaderValue<'_>) {
+    fn record_explicitly_set_value(&mut self, option: TopicOption, value: HeaderValue<'_>) {
         let mut field = Vec::new();
         value.encode(&mut field).expect("decoded and canonical values can be encoded");
         // Strip the header of the encoding `[kind: 1][length: 4][data]`.
         let data = field.split_off(5).into_boxed_slice();
-        self.explicit.insert(option.key(), (value.code(), data));
+        self.explicitly_set_values.insert(option.key(), (value.code(), data));
     }
 }
 
@@ -237,7 +245,7 @@ impl From<TopicConfig> for TopicOptions {
         for option in OptionKeys::EnforceFsync.options() {
             let value = options.config.get(option);
             if value != defaults.get(option) {
-                options.set_explicit(option, value.to_canonical(option));
+                options.record_explicitly_set_value(option, value.to_canonical(option));
             }
         }
         options
@@ -314,7 +322,7 @@ impl TopicConfig {
         }
         let partitions = self.partitions;
         let reserved = segment_size.saturating_mul(partitions.into());
-        if self.preallocate_segments && reserved > PREALLOCATED_BYTES_MAX {
+        if self.preallocate_segments && reserved > PREALLOCATED_BYTES_PER_TOPIC_MAX {
             return Err(OptionError::Preallocation { segment_size, partitions });
         }
         Ok(())
@@ -326,7 +334,7 @@ fn parse_key(key: &str) -> Result<TopicOption, OptionError> {
 }
 
 fn invalid_value_error(option: TopicOption, value: HeaderValue<'_>) -> OptionError {
-    let (key, allowed) = (option.key(), option.allowed_values());
+    let (key, allowed) = (option.key(), option.allowed_values_description());
     OptionError::Value { key, found: format!("{value:?}"), allowed }
 }
 

@@ -22,7 +22,7 @@ fn decode_hex(text: &str) -> Vec<u8> {
 /// The expected blocks come from recorded responses of Iggy 0.11 to two `CreateTopic` requests
 /// (connections 0 and 2 of the `iggy-0.11` test vectors) and one `UpdateTopic` (connection 12).
 #[test]
-fn encoded_blocks_match_the_iggy_servers_responses() {
+fn encoded_topic_options_match_the_iggy_servers_responses() {
     const COMPRESSION_OPTION_HEX: &str =
         "0215000000636f6d7072657373696f6e5f616c676f726974686d02040000006e6f6e65";
     const FSYNC_OPTION_HEX: &str = "020d000000656e666f7263655f6673796e63030100000000";
@@ -93,7 +93,7 @@ fn encoded_blocks_match_the_iggy_servers_responses() {
 }
 
 #[test]
-fn creation_canonicalises_values_and_an_update_keeps_them_as_sent() {
+fn topic_creation_canonicalises_option_values_but_an_update_keeps_them_as_sent() {
     let requested = options_block(&[("max_topic_size", HeaderValue::String("2 GiB"))]);
     let created = TopicOptions::resolve(1, &requested.block()).unwrap();
     let stored = created.explicit();
@@ -147,7 +147,7 @@ fn errors_identify_the_invalid_option() {
 }
 
 #[test]
-fn config_values_that_differ_from_the_defaults_become_explicit() {
+fn non_default_config_values_count_as_explicitly_set_options() {
     let config = TopicConfig {
         partitions: 7,
         enforce_fsync: true,
@@ -189,7 +189,7 @@ fn validating_a_config_names_the_out_of_range_option() {
 }
 
 #[test]
-fn all_options_are_described_and_only_topics_have_any() {
+fn every_topic_option_has_a_description_and_streams_and_users_have_no_options() {
     let described = describe_options(OptionScope::Topic);
     assert_eq!(
         described.iter().map(|option| option.key).collect::<Vec<_>>(),

@@ -9,8 +9,8 @@ use corelog_storage::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 
 use super::option::{DURABILITY_PERSISTED, DURABILITY_REPLICATED, NO_LIMIT, TopicOption};
 
-const FLUSH_MESSAGES_MAX: u32 = 16_777_216;
-const FLUSH_BYTES_MAX: u64 = 1 << 30;
+const FLUSH_THRESHOLD_MESSAGES_MAX: u32 = 16_777_216;
+const FLUSH_THRESHOLD_BYTES_MAX: u64 = 1 << 30;
 const NEVER_EXPIRE_SPELLINGS: [&str; 5] =
     ["unlimited", "none", "None", "Unlimited", "never_expire"];
 const SERVER_DEFAULT_SPELLINGS: [&str; 4] =
@@ -41,7 +41,7 @@ impl TopicOption {
             TopicOption::Durability | TopicOption::ConsumerOffsetDurability => {
                 parse_durability_is_persisted(value).map(OptionValue::Flag)
             }
-            TopicOption::MessageExpiry => parse_expiry(value).map(server_default_if_zero),
+            TopicOption::MessageExpiry => parse_expiry_us(value).map(server_default_if_zero),
             TopicOption::MaxTopicSize => parse_topic_size(value).map(server_default_if_zero),
             TopicOption::SegmentSize => {
                 let bytes = parse_size(value)?;
@@ -51,7 +51,7 @@ impl TopicOption {
             }
             TopicOption::SizeOfMessagesRequiredToSave => {
                 let bytes = parse_size(value)?;
-                (bytes <= FLUSH_BYTES_MAX).then(|| server_default_if_zero(bytes))
+                (bytes <= FLUSH_THRESHOLD_BYTES_MAX).then(|| server_default_if_zero(bytes))
             }
             TopicOption::MessagesRequiredToSave => {
                 let messages = match value {
@@ -59,7 +59,7 @@ impl TopicOption {
                     HeaderValue::String(text) => parse_decimal(text)?,
                     _ => return None,
                 };
-                (1..=FLUSH_MESSAGES_MAX)
+                (1..=FLUSH_THRESHOLD_MESSAGES_MAX)
                     .contains(&messages)
                     .then(|| OptionValue::Number(messages.into()))
             }
@@ -122,7 +122,7 @@ fn parse_decimal(text: &str) -> Option<u32> {
 }
 
 /// Parses an expiry into microseconds. 0 means the server's default.
-fn parse_expiry(value: HeaderValue<'_>) -> Option<u64> {
+fn parse_expiry_us(value: HeaderValue<'_>) -> Option<u64> {
     let text = match value {
         HeaderValue::Uint64(us) => return Some(us),
         HeaderValue::String(text) => text,
@@ -211,16 +211,16 @@ mod tests {
             (O::EnforceFsync, HeaderValue::from_parts(3, &[1, 0]), None),
             (O::MessagesRequiredToSave, Uint32(0), None),
             (O::MessagesRequiredToSave, Uint32(1), Some(Number(1))),
-            (O::MessagesRequiredToSave, Uint32(FLUSH_MESSAGES_MAX), Some(Number(FLUSH_MESSAGES_MAX.into()))),
-            (O::MessagesRequiredToSave, Uint32(FLUSH_MESSAGES_MAX + 1), None),
+            (O::MessagesRequiredToSave, Uint32(FLUSH_THRESHOLD_MESSAGES_MAX), Some(Number(FLUSH_THRESHOLD_MESSAGES_MAX.into()))),
+            (O::MessagesRequiredToSave, Uint32(FLUSH_THRESHOLD_MESSAGES_MAX + 1), None),
             (O::MessagesRequiredToSave, Text("4097"), Some(Number(4097))),
             (O::MessagesRequiredToSave, Text("+1"), None),
             (O::MessagesRequiredToSave, Text("4294967296"), None),
             (O::MessagesRequiredToSave, Uint64(1), None),
             (O::SizeOfMessagesRequiredToSave, Uint64(0), Some(ServerDefault)),
             (O::SizeOfMessagesRequiredToSave, Uint64(1), Some(Number(1))),
-            (O::SizeOfMessagesRequiredToSave, Uint64(FLUSH_BYTES_MAX), Some(Number(FLUSH_BYTES_MAX))),
-            (O::SizeOfMessagesRequiredToSave, Uint64(FLUSH_BYTES_MAX + 1), None),
+            (O::SizeOfMessagesRequiredToSave, Uint64(FLUSH_THRESHOLD_BYTES_MAX), Some(Number(FLUSH_THRESHOLD_BYTES_MAX))),
+            (O::SizeOfMessagesRequiredToSave, Uint64(FLUSH_THRESHOLD_BYTES_MAX + 1), None),
             (O::SizeOfMessagesRequiredToSave, Text("1 MiB"), Some(Number(1 << 20))),
             (O::SizeOfMessagesRequiredToSave, Raw(&[1]), None),
             (O::PreallocateSegments, Text("true"), Some(Flag(true))),

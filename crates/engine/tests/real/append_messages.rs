@@ -5,8 +5,8 @@ use corelog::{Ack, BatchBuilder, HeaderValue, Message};
 use futures_lite::future::block_on;
 
 use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, fresh_dir, open_with_topic, poll_all, reopen_clean,
-    small_segments,
+    PARTITION, SentBatch, assert_same_batches, fresh_dir, open_with_topic, poll_to_end,
+    reopen_and_assert_clean_shutdown, small_segments_config,
 };
 
 fn messages(count: usize) -> impl Iterator<Item = Message<'static>> {
@@ -19,7 +19,7 @@ fn messages(count: usize) -> impl Iterator<Item = Message<'static>> {
 #[test]
 fn every_append_api_stores_the_same_bytes_as_the_batch_builder() {
     let dir = fresh_dir("append_messages");
-    let (engine, client) = open_with_topic(&dir, 2, small_segments());
+    let (engine, client) = open_with_topic(&dir, 2, small_segments_config());
     let (mut sent, mut producer) = (Vec::new(), client.producer(PARTITION));
     for count in [1, 2, 100] {
         let on_shard = |index| {
@@ -34,17 +34,18 @@ fn every_append_api_stores_the_same_bytes_as_the_batch_builder() {
             on_shard(1).unwrap(),
         ] {
             let bytes = BatchBuilder::build(messages(count)).unwrap().into();
-            sent.push(SentBatch { bytes, appended: result.unwrap() });
+            sent.push(SentBatch { bytes, acknowledgement: result.unwrap() });
         }
     }
     engine.close_blocking().unwrap();
-    let (_engine, client) = reopen_clean(&dir, 1);
-    assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
+    let (_engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
+    assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
 }
 
 #[test]
 fn appending_messages_that_cannot_form_a_valid_batch_fails_and_stores_nothing() {
-    let (_engine, client) = open_with_topic(&fresh_dir("append_no_batch"), 1, small_segments());
+    let (_engine, client) =
+        open_with_topic(&fresh_dir("append_no_batch"), 1, small_segments_config());
     let refusal = |messages: &[Message<'_>]| {
         let sent =
             client.producer(PARTITION).send_messages_blocking(messages.to_vec(), Ack::Written);
@@ -69,7 +70,8 @@ fn appending_messages_that_cannot_form_a_valid_batch_fails_and_stores_nothing() 
 
 #[test]
 fn a_task_that_sends_borrowed_messages_can_move_to_another_thread() {
-    let (_engine, client) = open_with_topic(&fresh_dir("append_in_task"), 1, small_segments());
+    let (_engine, client) =
+        open_with_topic(&fresh_dir("append_in_task"), 1, small_segments_config());
     let (mut producer, lines) = (client.producer(PARTITION), ["one", "two"].map(String::from));
     let task = async move {
         let messages = lines.iter().map(|line| Message::new(line.as_bytes()));

@@ -21,7 +21,7 @@ fn backups_during_appends_open_cleanly_and_contain_all_durable_batches() {
     let dir = fresh_dir("backup_live");
     let data = dir.join("data");
     let (_engine, client) =
-        open_with_topic(&data, 2, TopicConfig { partitions: 3, ..small_segments() });
+        open_with_topic(&data, 2, TopicConfig { partitions: 3, ..small_segments_config() });
     fs::write(data.join("root-password"), "secret").unwrap();
     fs::set_permissions(data.join("root-password"), fs::Permissions::from_mode(0o600)).unwrap();
     client.catalog().create_group(0, 0, "billing").wait().unwrap();
@@ -62,9 +62,9 @@ fn backups_during_appends_open_cleanly_and_contain_all_durable_batches() {
         assert_eq!(&*restored.catalog().group(0, 0, 0).unwrap().name, "billing");
         assert_eq!(restored.offset(PARTITION, ConsumerKey::group(0)).wait().unwrap(), Some(round));
         for (id, before) in ids.into_iter().zip(before) {
-            let held = poll_all(&restored, id, 0, 1 << 20);
+            let held = poll_to_end(&restored, id, 0, 1 << 20);
             assert!(held.len() as u64 >= before, "{} of {before}", held.len());
-            assert!(poll_all(&client, id, 0, 1 << 20).starts_with(&held));
+            assert!(poll_to_end(&client, id, 0, 1 << 20).starts_with(&held));
         }
     }
 }
@@ -88,7 +88,7 @@ fn truncating_a_hard_linked_segment_does_not_change_the_other_copy() {
 }
 
 #[test]
-fn recovery_unshares_a_hard_linked_segment_before_it_becomes_active_again() {
+fn recovery_copies_a_hard_linked_segment_before_it_becomes_active_again() {
     let dir = fresh_dir("backup_recovery");
     let (data, backup) = (dir.join("data"), dir.join("backup"));
     let (engine, client) = open_replica(&data, 6);
@@ -106,7 +106,7 @@ fn recovery_unshares_a_hard_linked_segment_before_it_becomes_active_again() {
 #[test]
 fn a_running_backup_blocks_purges_and_other_backups() {
     let dir = fresh_dir("backup_exclusion");
-    let (engine, client) = open_with_topic(&dir.join("data"), 1, small_segments());
+    let (engine, client) = open_with_topic(&dir.join("data"), 1, small_segments_config());
     // Block the shard, so that the backup cannot get its snapshot.
     let (release, held) = std::sync::mpsc::channel::<()>();
     let (entered, has_entered) = std::sync::mpsc::channel();
@@ -151,7 +151,7 @@ fn a_failed_backup_cannot_be_opened_and_invalid_destinations_are_refused() {
 fn a_backup_with_missing_data_is_incomplete_until_the_loss_is_accepted() {
     let dir = fresh_dir("backup_holes");
     let data = dir.join("data");
-    let (engine, client) = open_with_topic(&data, 1, small_segments());
+    let (engine, client) = open_with_topic(&data, 1, small_segments_config());
     for tag in 0..18 {
         client.append_blocking(PARTITION, tagged_batch(tag, 1, 300_000), Ack::Written).unwrap();
     }
@@ -159,13 +159,13 @@ fn a_backup_with_missing_data_is_incomplete_until_the_loss_is_accepted() {
     let file = |segment| partition_dir(&data, PARTITION).join(segment_file_name(segment));
     fs::remove_file(file(0)).unwrap();
     fs::File::options().write(true).open(file(8)).unwrap().set_len(700_000).unwrap();
-    let (_engine, client) = reopen_clean(&data, 1);
+    let (_engine, client) = reopen_and_assert_clean_shutdown(&data, 1);
     let error = client.backup(dir.join("partial")).wait().unwrap_err();
     let BackupError::Incomplete { shortfall, marker } = error else { panic!("{error}") };
     assert_eq!(shortfall.missing, [(PARTITION, 0..4), (PARTITION, 10..12)]);
     fs::remove_file(marker).unwrap();
-    let (_copy, copy) = reopen_clean(&dir.join("partial"), 1);
-    assert_eq!(poll_all(&copy, PARTITION, 12, 1 << 20).len(), 6);
+    let (_copy, copy) = reopen_and_assert_clean_shutdown(&dir.join("partial"), 1);
+    assert_eq!(poll_to_end(&copy, PARTITION, 12, 1 << 20).len(), 6);
     for (id, offsets) in shortfall.missing {
         accept_loss(&client, &LossId::Messages(id, offsets)).unwrap();
     }
@@ -183,5 +183,5 @@ fn a_backup_of_a_replica_that_lacks_messages_fails_even_after_a_restart() {
     client.log(PARTITION).expect_offsets(0..2_000).wait().unwrap();
     assert_incomplete(&client, "running");
     engine.close_blocking().unwrap();
-    assert_incomplete(&reopen_clean(&dir.join("data"), 1).1, "stopped");
+    assert_incomplete(&reopen_and_assert_clean_shutdown(&dir.join("data"), 1).1, "stopped");
 }

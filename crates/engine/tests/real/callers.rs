@@ -10,7 +10,8 @@ use corelog::{Ack, Poll, TopicConfig};
 use corelog_testkit::wait::{WAIT_TIMEOUT, until};
 
 use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, fresh_dir, open_with_topic, poll_all, tagged_batch,
+    PARTITION, SentBatch, assert_same_batches, fresh_dir, open_with_topic, poll_to_end,
+    tagged_batch,
 };
 
 #[tokio::test]
@@ -27,7 +28,7 @@ async fn the_engine_can_be_used_from_tokio() {
         let bytes = tagged_batch(tag, 2, 500);
         let task = tokio::spawn(client.append(PARTITION, bytes.clone(), Ack::Durable));
         let appended = task.await.expect("it does not panic").expect("it fits");
-        sent.push(SentBatch { bytes, appended });
+        sent.push(SentBatch { bytes, acknowledgement: appended });
     }
     client.flush(PARTITION, Ack::Durable).await.expect("the disk works");
     assert_eq!(client.watermarks(PARTITION).await.expect("it is open").durable(), 40);
@@ -55,10 +56,10 @@ fn the_engine_can_be_used_from_plain_threads() {
                 let append = |tag| {
                     let bytes = tagged_batch(tag, 3, 200);
                     let appended = client.append_blocking(id, bytes.clone(), Ack::Written);
-                    SentBatch { bytes, appended: appended.expect("it fits") }
+                    SentBatch { bytes, acknowledgement: appended.expect("it fits") }
                 };
                 let sent: Vec<_> = (0..100).map(append).collect();
-                assert_same_batches(id, &sent, &poll_all(&client, id, 0, 10_000));
+                assert_same_batches(id, &sent, &poll_to_end(&client, id, 0, 10_000));
             });
         }
     });
@@ -66,7 +67,7 @@ fn the_engine_can_be_used_from_plain_threads() {
 }
 
 #[test]
-fn code_on_a_shard_can_use_local_and_remote_partitions() {
+fn code_on_a_shard_can_use_its_own_and_other_shards_partitions() {
     let dir = fresh_dir("on_shard");
     let (engine, client) =
         open_with_topic(&dir, 2, TopicConfig { partitions: 2, ..Default::default() });
@@ -89,7 +90,7 @@ fn code_on_a_shard_can_use_local_and_remote_partitions() {
     assert_eq!(block_on(run).expect("it runs to its end"), 1, "one of two partitions is its own");
     for partition in 0..2 {
         let id = corelog::PartitionId { partition, ..PARTITION };
-        assert_eq!(poll_all(&client, id, 0, 1 << 20).len(), 10);
+        assert_eq!(poll_to_end(&client, id, 0, 1 << 20).len(), 10);
     }
     engine.close_blocking().expect("nothing is wrong");
 }
@@ -159,7 +160,7 @@ fn a_panic_in_a_user_task_does_not_stop_the_shard() {
     let stats = || client.stats_blocking().expect("the shard lives");
     let stats = until("the task panics", stats, |stats| stats.panics > 0);
     assert!(stats.panic.as_ref().is_some_and(|text| text.contains("with records")), "{stats:?}");
-    assert_eq!(poll_all(&client, PARTITION, 0, 1 << 20).len(), 1);
+    assert_eq!(poll_to_end(&client, PARTITION, 0, 1 << 20).len(), 1);
     assert!(matches!(
         block_on(engine.run_on_shard(9, |_| async {})),
         Err(RunError::NoSuchShard { index: 9, shards: 1 })
@@ -215,7 +216,7 @@ pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
 
 /// Dropping an append's future, before or after its first poll, loses only the acknowledgement.
 #[test]
-fn dropped_appends_leave_no_gap_or_duplicate_in_the_log() {
+fn dropping_append_futures_leaves_no_gap_or_duplicate_in_the_log() {
     let dir = fresh_dir("dropped_append");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     for tag in 0..50 {
@@ -231,7 +232,7 @@ fn dropped_appends_leave_no_gap_or_duplicate_in_the_log() {
     }
     let last =
         client.append_blocking(PARTITION, tagged_batch(99, 1, 10), Ack::Durable).expect("it fits");
-    let stored = poll_all(&client, PARTITION, 0, 1 << 20);
+    let stored = poll_to_end(&client, PARTITION, 0, 1 << 20);
     assert_eq!(stored.len() as u64, last.base_offset + 1, "all in a row, none twice");
     engine.close_blocking().expect("nothing is wrong");
 }

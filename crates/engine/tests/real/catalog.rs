@@ -8,12 +8,12 @@ use corelog::streams::Ident;
 use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 
 use crate::support::{
-    PARTITION, builder, file_names, fresh_dir, poll_all, reopen_clean, small_segments,
-    tagged_batch, wait_for_trash_to_shrink_to,
+    PARTITION, builder, file_names, fresh_dir, poll_to_end, reopen_and_assert_clean_shutdown,
+    small_segments_config, tagged_batch, wait_for_trash_to_shrink_to,
 };
 
 fn topic_config(partitions: u32) -> TopicConfig {
-    TopicConfig { partitions, ..small_segments() }
+    TopicConfig { partitions, ..small_segments_config() }
 }
 
 /// Appends a batch whose payload contains `tag`, and returns its offset.
@@ -25,7 +25,7 @@ fn append_tagged_batch(client: &Client, id: PartitionId, tag: u64) -> u64 {
 }
 
 fn batch_count(client: &Client, id: PartitionId) -> usize {
-    poll_all(client, id, 0, 1 << 20).len()
+    poll_to_end(client, id, 0, 1 << 20).len()
 }
 
 /// These are the per-partition statistics that a broker reports in its responses.
@@ -97,7 +97,7 @@ fn a_deleted_topic_is_gone_at_once_and_a_topic_that_reuses_its_id_is_empty() {
     assert_eq!(batch_count(&client, PARTITION), 0);
     assert_eq!(append_tagged_batch(&client, PARTITION, 7), 0);
     engine.close_blocking().expect("nothing is wrong");
-    let (engine, client) = reopen_clean(&dir, 1);
+    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     assert_eq!(batch_count(&client, PARTITION), 1);
     assert_eq!(client.catalog().topics("s").expect("it is there").len(), 1);
     engine.close_blocking().expect("nothing is wrong");
@@ -128,7 +128,7 @@ fn a_purge_empties_only_the_selected_topic_or_stream() {
     drop(out);
     wait_for_trash_to_shrink_to(&dir, 0);
     engine.close_blocking().expect("nothing is wrong");
-    let (engine, client) = reopen_clean(&dir, 1);
+    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     assert_eq!([PARTITION, last, other].map(|id| batch_count(&client, id)), [1, 0, 5]);
     client.catalog().purge_stream("s").wait().expect("it is there");
     assert_eq!([PARTITION, last, other].map(|id| batch_count(&client, id)), [0, 0, 0]);
@@ -158,7 +158,7 @@ fn only_the_highest_numbered_partitions_are_added_and_removed() {
     catalog.add_partitions("s", "t", 1).wait().expect("there is room");
     assert_eq!([0, 1].map(|partition| batch_count(&client, id(partition))), [1, 0]);
     engine.close_blocking().expect("nothing is wrong");
-    let (engine, client) = reopen_clean(&dir, 3);
+    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 3);
     assert_eq!([0, 1].map(|partition| batch_count(&client, id(partition))), [1, 0]);
     engine.close_blocking().expect("nothing is wrong");
 }
@@ -209,7 +209,7 @@ fn stream_topic_and_group_names_are_never_used_as_paths() {
     let mut found = file_names(&dir.join("streams"), "");
     found.sort_by_key(|name| name.parse::<u32>().expect("only ids are directories"));
     assert_eq!(found, numbers);
-    let (engine, client) = reopen_clean(&dir, 1);
+    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     for (id, name) in (0..).zip(strange) {
         let found = client.catalog().stream(Ident::Id(id)).expect("it is there");
         assert_eq!(&*found.name, name);
@@ -243,7 +243,7 @@ fn partition_directories_that_are_not_in_the_catalog_are_reported_and_kept() {
     fs::remove_file(partitions.join("8/manifest")).expect("it is there");
     fs::create_dir_all(partitions.join("notes")).expect("the target is writable");
 
-    let (engine, client) = reopen_clean(&dir, 1);
+    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     assert_eq!(engine.opened().partitions, 2);
     assert_eq!(batch_count(&client, PARTITION), 1);
     assert_eq!(engine.opened().unlisted, ["7", "8"].map(|name| partitions.join(name)));
@@ -261,7 +261,7 @@ fn partition_directories_that_are_not_in_the_catalog_are_reported_and_kept() {
 /// A topic is created at a path that holds another engine's data. That data is moved to the trash
 /// and kept there.
 #[test]
-fn data_that_belongs_to_another_catalog_is_kept_in_the_trash() {
+fn creating_a_topic_over_another_engines_data_keeps_that_data_in_the_trash() {
     let (older, dir) = (fresh_dir("catalog_older"), fresh_dir("catalog_younger"));
     let create = |client: &Client| {
         client.catalog().create_stream("s").wait().expect("it is new");
@@ -279,7 +279,7 @@ fn data_that_belongs_to_another_catalog_is_kept_in_the_trash() {
     assert_eq!(batch_count(&client, PARTITION), 0);
     client.catalog().purge_topic("s", "t").wait().expect("it is there");
     engine.close_blocking().expect("nothing is wrong");
-    let (engine, _) = reopen_clean(&dir, 1);
+    let (engine, _) = reopen_and_assert_clean_shutdown(&dir, 1);
     wait_for_trash_to_shrink_to(&dir, 1);
     engine.close_blocking().expect("nothing is wrong");
     let kept = file_names(&dir.join("trash"), "");

@@ -11,8 +11,8 @@ use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 use corelog_format::Manifest;
 
 use crate::support::{
-    builder, fresh_dir, reopen_clean, small_segments, tagged_batch, verified_batches,
-    wait_for_trash_to_shrink_to,
+    builder, fresh_dir, reopen_and_assert_clean_shutdown, small_segments_config, tagged_batch,
+    verified_batches, wait_for_trash_to_shrink_to,
 };
 
 type CatalogChange = fn(&Client) -> Result<(), ChangeError>;
@@ -34,7 +34,7 @@ const CATALOG_CHANGES: [(&str, CatalogChange); 8] = [
 ];
 
 fn topic_config(partitions: u32) -> TopicConfig {
-    TopicConfig { partitions, ..small_segments() }
+    TopicConfig { partitions, ..small_segments_config() }
 }
 
 /// Creates two streams. The first has two topics, with three partitions and one partition. Every
@@ -154,7 +154,7 @@ fn assert_only_expected_partition_dirs(data: &Path, wanted: &BTreeMap<PathBuf, u
 /// Applies `change` to the data directory `data`. Returns the contents of the catalog file right
 /// after the commit, when it still has the tombstones of the directories to delete.
 fn commit_change_and_read_catalog(data: &Path, change: CatalogChange) -> Vec<u8> {
-    let (engine, client) = reopen_clean(data, 1);
+    let (engine, client) = reopen_and_assert_clean_shutdown(data, 1);
     // Deleting a partition moves its directory into `trash/`. A regular file at that path makes the
     // move fail after the commit, so the tombstones stay in the catalog.
     fs::write(data.join("trash"), "").expect("nothing was deleted yet");
@@ -175,7 +175,7 @@ fn startup_completes_a_catalog_change_after_a_crash_at_any_step() {
     for (number, (what, change)) in CATALOG_CHANGES.iter().enumerate() {
         let [live, after] = ["live", "after"].map(|name| root.join(format!("{name}_{number}")));
         copy_dir(&before, &live);
-        let (engine, client) = reopen_clean(&live, 1);
+        let (engine, client) = reopen_and_assert_clean_shutdown(&live, 1);
         change(&client).unwrap_or_else(|error| panic!("{what}: {error}"));
         let wanted = batches_by_partition(&client);
         engine.close_blocking().expect("nothing is wrong");

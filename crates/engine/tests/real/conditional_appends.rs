@@ -7,8 +7,8 @@ use corelog::{Ack, Client, Position};
 use futures_lite::future::block_on;
 
 use crate::support::{
-    PARTITION, builder, create_topic, fresh_dir, open_with_topic, reopen_clean, small_segments,
-    tagged_batch,
+    PARTITION, builder, create_topic, fresh_dir, open_with_topic, reopen_and_assert_clean_shutdown,
+    small_segments_config, tagged_batch,
 };
 
 fn append_position_at(client: &Client, offset: u64) -> Position {
@@ -21,7 +21,7 @@ fn exactly_one_racing_writer_wins_each_offset() {
         let engine = builder(&fresh_dir(&format!("race_{journal}")), 1).journal(journal);
         let engine = engine.journal_bytes(1 << 20).journal_above(0).open().unwrap();
         let client = engine.client();
-        create_topic(&client, small_segments());
+        create_topic(&client, small_segments_config());
         let wins = |offset: &u64| match client
             .append_if(
                 PARTITION,
@@ -53,10 +53,10 @@ fn exactly_one_racing_writer_wins_each_offset() {
 #[test]
 fn an_expected_append_position_is_valid_after_a_restart_but_not_a_purge_or_deletion() {
     let dir = fresh_dir("positions");
-    let (engine, client) = open_with_topic(&dir, 1, small_segments());
+    let (engine, client) = open_with_topic(&dir, 1, small_segments_config());
     let first = append_position_at(&client, 0);
     drop(engine);
-    let (engine, client) = reopen_clean(&dir, 1);
+    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     let append = |position| {
         block_on(engine.run_on_shard(0, move |shard| {
             shard.append_if(PARTITION, position, tagged_batch(0, 1, 9), Ack::Durable)
@@ -70,7 +70,7 @@ fn an_expected_append_position_is_valid_after_a_restart_but_not_a_purge_or_delet
     assert!(matches!(append(first), Err(Replaced)));
     let purged = append_position_at(&client, 0);
     client.catalog().delete_topic(0, 0).wait().unwrap();
-    create_topic(&client, small_segments());
+    create_topic(&client, small_segments_config());
     assert!(matches!([first, purged].map(append), [Err(Replaced), Err(Replaced)]));
     assert_eq!(append(append_position_at(&client, 0)).unwrap().base_offset, 0);
 }

@@ -11,7 +11,8 @@ use corelog_format::{HeaderValue, OptionsBuilder};
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    PARTITION, file_names, fresh_dir, partition_dir, reopen_clean, small_segments, tagged_batch,
+    PARTITION, file_names, fresh_dir, partition_dir, reopen_and_assert_clean_shutdown,
+    small_segments_config, tagged_batch,
 };
 use crate::support::{
     builder, create_topic, open_with_topic, wait_for_retention_pass, wait_for_segment_count,
@@ -59,7 +60,7 @@ fn a_consumer_resumes_from_its_stored_offset_after_a_restart() {
     };
     engine.close_blocking().expect("nothing is wrong");
 
-    let (engine, client) = reopen_clean(&dir, 1);
+    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     assert_eq!(next(&client, readers), Some(8));
     assert_eq!(next(&client, consumer_key(7)), Some(3));
     assert_eq!(next(&client, consumer_key(8)), Some(0));
@@ -95,7 +96,7 @@ fn offsets_and_groups_survive_changes_of_the_shard_count() {
     ids.iter().for_each(|id| store(&client, *id, 0));
     engine.close_blocking().expect("nothing is wrong");
     for (round, shards) in [(1, 5), (2, 1), (3, 4), (4, 2)] {
-        let (engine, client) = reopen_clean(&dir, shards);
+        let (engine, client) = reopen_and_assert_clean_shutdown(&dir, shards);
         let known = client.catalog().group(0, 0, "readers").expect("groups stay");
         assert_eq!(known.id, readers);
         for id in &ids {
@@ -157,7 +158,7 @@ fn a_long_poll_is_woken_by_an_append_and_does_not_delay_closing() {
 #[test]
 fn an_updated_expiry_takes_effect_but_keeps_unread_messages() {
     let dir = fresh_dir("consumers_retention");
-    let (engine, client) = open_with_topic(&dir, 1, small_segments());
+    let (engine, client) = open_with_topic(&dir, 1, small_segments_config());
     let catalog = client.catalog();
     let (_, _, id) = catalog.create_group(0, 0, "readers").wait().expect("it is new");
     for tag in 0..80 {
@@ -181,7 +182,7 @@ fn an_updated_expiry_takes_effect_but_keeps_unread_messages() {
     engine.close_blocking().expect("nothing is wrong");
 
     // The updated options still apply after a restart.
-    let (engine, client) = reopen_clean(&dir, 1);
+    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     for tag in 0..40 {
         append_tagged_batch(&client, PARTITION, tag, 60_000);
     }
@@ -194,7 +195,7 @@ fn an_updated_expiry_takes_effect_but_keeps_unread_messages() {
 fn an_updated_size_limit_takes_effect_without_a_restart() {
     let dir = fresh_dir("consumers_size");
     let (engine, client) =
-        open_with_topic(&dir, 1, TopicConfig { partitions: 2, ..small_segments() });
+        open_with_topic(&dir, 1, TopicConfig { partitions: 2, ..small_segments_config() });
     for tag in 0..30 {
         append_tagged_batch(&client, PARTITION, tag, 1 << 20);
     }
@@ -230,7 +231,7 @@ fn stored_offsets_are_deleted_with_their_group_partition_or_topic() {
     let dir = fresh_dir("consumers_deleted");
     let engine = builder(&dir, 1).open().expect("a fresh directory opens");
     let client = engine.client();
-    let config = TopicConfig { partitions: 2, ..small_segments() };
+    let config = TopicConfig { partitions: 2, ..small_segments_config() };
     create_topic(&client, config.clone());
     let last = PartitionId { partition: 1, ..PARTITION };
     let fill = |client: &Client| {
@@ -267,7 +268,7 @@ fn stored_offsets_are_deleted_with_their_group_partition_or_topic() {
     assert_starts_at_zero(&client, last, consumer_key(7));
     engine.close_blocking().expect("nothing is wrong");
 
-    let (engine, client) = reopen_clean(&dir, 1);
+    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     assert_starts_at_zero(&client, PARTITION, new);
     assert_starts_at_zero(&client, last, consumer_key(7));
     assert_eq!(client.offset(PARTITION, consumer_key(7)).wait().expect("it is known"), Some(10));
@@ -279,7 +280,7 @@ fn stored_offsets_are_deleted_with_their_group_partition_or_topic() {
         assert_starts_at_zero(&client, id, consumer_key(7));
     }
     engine.close_blocking().expect("nothing is wrong");
-    let (engine, client) = reopen_clean(&dir, 1);
+    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     for id in [PARTITION, last] {
         assert_starts_at_zero(&client, id, consumer_key(7));
     }

@@ -6,9 +6,11 @@ use std::path::Path;
 use corelog::error::{LockError, OpenError};
 use corelog::{Ack, TopicConfig};
 
-use crate::support::{PARTITION, builder, fresh_dir, open_with_topic, reopen_clean, tagged_batch};
+use crate::support::{
+    PARTITION, builder, fresh_dir, open_with_topic, reopen_and_assert_clean_shutdown, tagged_batch,
+};
 
-fn open_error(dir: &Path) -> OpenError {
+fn expect_open_error(dir: &Path) -> OpenError {
     let error = builder(dir, 1).open().map(drop).expect_err("it must be refused");
     let text = error.to_string();
     assert!(text.contains(&dir.display().to_string()), "the directory is named: {text}");
@@ -21,16 +23,16 @@ fn a_missing_directory_is_created_with_its_parents() {
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     client.append_blocking(PARTITION, tagged_batch(1, 1, 1), Ack::Durable).expect("it fits");
     engine.close_blocking().expect("nothing is wrong");
-    reopen_clean(&dir, 1).0.close_blocking().expect("nothing is wrong");
+    reopen_and_assert_clean_shutdown(&dir, 1).0.close_blocking().expect("nothing is wrong");
 }
 
 #[test]
 fn a_data_directory_path_that_is_a_file_is_reported() {
     let dir = fresh_dir("a_file");
     fs::write(&dir, b"not a directory").expect("the target is writable");
-    let text = open_error(&dir).to_string();
+    let text = expect_open_error(&dir).to_string();
     assert!(text.contains("Not a directory"), "{text}");
-    let text = open_error(&dir.join("below")).to_string();
+    let text = expect_open_error(&dir.join("below")).to_string();
     assert!(text.contains("Not a directory"), "{text}");
     fs::remove_file(&dir).expect("it is there");
 }
@@ -49,7 +51,7 @@ fn a_data_directory_can_be_opened_by_only_one_engine() {
             .expect("it fits");
     }
     let here = std::process::id();
-    let error = open_error(&one);
+    let error = expect_open_error(&one);
     assert!(
         matches!(&error, OpenError::Lock(LockError::Held { pid: Some(pid), .. }) if *pid == here),
         "{error}"
@@ -57,13 +59,13 @@ fn a_data_directory_can_be_opened_by_only_one_engine() {
     // The directory stays locked if the lock file is removed, and if it is opened through a
     // symbolic link.
     fs::remove_file(one.join("LOCK")).expect("it is there");
-    assert!(matches!(open_error(&one), OpenError::Lock(LockError::Held { .. })));
+    assert!(matches!(expect_open_error(&one), OpenError::Lock(LockError::Held { .. })));
     let link = fresh_dir("engine_link");
     std::os::unix::fs::symlink(&one, &link).expect("the target is writable");
-    assert!(matches!(open_error(&link), OpenError::Lock(LockError::Held { .. })));
+    assert!(matches!(expect_open_error(&link), OpenError::Lock(LockError::Held { .. })));
     fs::remove_file(&link).expect("it is there");
     first.close_blocking().expect("nothing is wrong");
-    reopen_clean(&one, 1).0.close_blocking().expect("nothing is wrong");
+    reopen_and_assert_clean_shutdown(&one, 1).0.close_blocking().expect("nothing is wrong");
     second.close_blocking().expect("nothing is wrong");
 }
 

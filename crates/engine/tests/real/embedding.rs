@@ -19,8 +19,8 @@ use corelog_format::{Expect, Step, scan};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::support::{
-    PARTITION, builder, file_names, fresh_dir, open_with_topic, partition_dir, poll_all,
-    reopen_clean, small_segments, tagged_batch, verified_batches,
+    PARTITION, builder, file_names, fresh_dir, open_with_topic, partition_dir, poll_to_end,
+    reopen_and_assert_clean_shutdown, small_segments_config, tagged_batch, verified_batches,
 };
 
 fn append_tagged_batch(client: &Client, tag: u64, len: usize) -> u64 {
@@ -65,7 +65,7 @@ fn polling_does_not_advance_the_stored_offset() {
 #[test]
 fn a_full_segment_is_followed_by_another_and_overwrites_nothing() {
     let dir = fresh_dir("full_segment");
-    let (engine, client) = open_with_topic(&dir, 1, small_segments());
+    let (engine, client) = open_with_topic(&dir, 1, small_segments_config());
     append_tagged_batch(&client, 0, 100);
     let first =
         client.poll_blocking(PARTITION, Poll::first().max_messages(1)).expect("it is served");
@@ -79,7 +79,7 @@ fn a_full_segment_is_followed_by_another_and_overwrites_nothing() {
         }
     }
     assert!(tag > 3 * (1 << 20) / 60_400, "each is filled: {tag}");
-    assert_eq!(poll_all(&client, PARTITION, 0, 1 << 20).len() as u64, tag);
+    assert_eq!(poll_to_end(&client, PARTITION, 0, 1 << 20).len() as u64, tag);
     let again =
         client.poll_blocking(PARTITION, Poll::first().max_messages(1)).expect("it is served");
     assert_eq!(verified_batches(&again), first);
@@ -93,7 +93,7 @@ fn a_full_segment_is_followed_by_another_and_overwrites_nothing() {
 fn a_reader_polling_by_offset_continues_across_segment_rolls_and_deleted_segments() {
     const MESSAGES: u64 = 130;
     let dir = fresh_dir("cursor");
-    let (engine, client) = open_with_topic(&dir, 1, small_segments());
+    let (engine, client) = open_with_topic(&dir, 1, small_segments_config());
     let done = AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| {
@@ -138,10 +138,10 @@ fn a_reader_polling_by_offset_continues_across_segment_rolls_and_deleted_segment
     engine.close_blocking().expect("nothing is wrong");
 }
 
-type FileSnapshot = BTreeMap<PathBuf, (SystemTime, Vec<u8>)>;
+type MtimeAndContentsByPath = BTreeMap<PathBuf, (SystemTime, Vec<u8>)>;
 
 /// Adds every file and directory below `dir` to `files`, with its modification time and contents.
-fn snapshot_files(dir: &Path, files: &mut FileSnapshot) {
+fn snapshot_files(dir: &Path, files: &mut MtimeAndContentsByPath) {
     let changed = |path: &Path| fs::metadata(path).and_then(|data| data.modified()).expect("time");
     files.insert(dir.to_owned(), (changed(dir), Vec::new()));
     for entry in fs::read_dir(dir).expect("it is there").flatten() {
@@ -156,7 +156,7 @@ fn snapshot_files(dir: &Path, files: &mut FileSnapshot) {
 }
 
 /// Returns the complete batches of partition `PARTITION`, read directly from its segment files.
-fn scan_segment_files(dir: &Path) -> Vec<Vec<u8>> {
+fn read_batches_from_segment_files(dir: &Path) -> Vec<Vec<u8>> {
     let mut found = Vec::new();
     for log in file_names(&partition_dir(dir, PARTITION), ".log") {
         let bytes = fs::read(partition_dir(dir, PARTITION).join(log)).expect("it can be read");
@@ -175,29 +175,29 @@ fn scan_segment_files(dir: &Path) -> Vec<Vec<u8>> {
 #[test]
 fn reading_segment_files_directly_finds_durable_batches_and_changes_nothing() {
     let dir = fresh_dir("read_beside");
-    let (engine, client) = open_with_topic(&dir, 1, small_segments());
+    let (engine, client) = open_with_topic(&dir, 1, small_segments_config());
     for tag in 0..40 {
         append_tagged_batch(&client, tag, 60_000);
     }
     client.flush_blocking(PARTITION, Ack::Durable).expect("the disk works");
-    let served = poll_all(&client, PARTITION, 0, 1 << 20);
-    assert!(scan_segment_files(&dir) == served, "beside an engine that runs");
+    let served = poll_to_end(&client, PARTITION, 0, 1 << 20);
+    assert!(read_batches_from_segment_files(&dir) == served, "beside an engine that runs");
     // The direct read has not disturbed the engine.
     append_tagged_batch(&client, 40, 60_000);
-    let stored = poll_all(&client, PARTITION, 0, 1 << 20);
+    let stored = poll_to_end(&client, PARTITION, 0, 1 << 20);
     engine.close_blocking().expect("nothing is wrong");
 
     for index in file_names(&partition_dir(&dir, PARTITION), ".index") {
         fs::remove_file(partition_dir(&dir, PARTITION).join(index)).expect("it is there");
     }
-    let (mut before, mut after) = (FileSnapshot::new(), FileSnapshot::new());
+    let (mut before, mut after) = (MtimeAndContentsByPath::new(), MtimeAndContentsByPath::new());
     snapshot_files(&dir, &mut before);
-    assert!(scan_segment_files(&dir) == stored, "without an index");
+    assert!(read_batches_from_segment_files(&dir) == stored, "without an index");
     snapshot_files(&dir, &mut after);
     assert!(before == after);
     // The engine rebuilds the missing indexes.
-    let (engine, client) = reopen_clean(&dir, 1);
-    assert!(poll_all(&client, PARTITION, 0, 1 << 20) == stored);
+    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
+    assert!(poll_to_end(&client, PARTITION, 0, 1 << 20) == stored);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -240,7 +240,7 @@ fn a_slow_startup_reports_progress_and_can_be_cancelled() {
     assert_eq!((progress.done, progress.partitions), (0, 3), "the first partition blocks all");
     for engine in [engine, builder(&other, 1).open().expect("the lock went")] {
         assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
-        assert_eq!(poll_all(&engine.client(), PARTITION, 0, 1 << 20).len(), 1);
+        assert_eq!(poll_to_end(&engine.client(), PARTITION, 0, 1 << 20).len(), 1);
         engine.close_blocking().expect("nothing is wrong");
     }
 }

@@ -6,15 +6,17 @@ use std::time::Duration;
 use corelog::error::{ChangeError, OptionError};
 use corelog::{Ack, TopicConfig};
 
-use crate::support::{builder, fresh_dir, reopen_clean, small_segments, tagged_batch};
+use crate::support::{
+    builder, fresh_dir, reopen_and_assert_clean_shutdown, small_segments_config, tagged_batch,
+};
 
 #[test]
 fn concurrent_and_repeated_ensure_topic_calls_return_the_same_partitions() {
     let dir = fresh_dir("ensure_race");
     for run in 1..=2 {
-        let (_engine, client) = reopen_clean(&dir, 2);
+        let (_engine, client) = reopen_and_assert_clean_shutdown(&dir, 2);
         let (catalog, config) =
-            (client.catalog(), TopicConfig { partitions: 3, ..small_segments() });
+            (client.catalog(), TopicConfig { partitions: 3, ..small_segments_config() });
         thread::scope(|scope| {
             for topic in ["a", "b"].repeat(4) {
                 scope.spawn({
@@ -40,18 +42,18 @@ fn ensure_topic_checks_only_immutable_options_and_creates_nothing_on_failure() {
     let engine = builder(&fresh_dir("ensure_options"), 1).open().unwrap();
     let catalog = engine.client().catalog();
     let ensure = |config: TopicConfig| catalog.ensure_topic("shop", "orders", config).wait();
-    ensure(TopicConfig { segment_bytes: 1, ..small_segments() }).unwrap_err();
+    ensure(TopicConfig { segment_bytes: 1, ..small_segments_config() }).unwrap_err();
     assert_eq!(catalog.streams(), []);
-    let ids = ensure(small_segments()).unwrap();
+    let ids = ensure(small_segments_config()).unwrap();
     let (before, message_expiry) = (catalog.topic("shop", "orders"), Some(Duration::from_secs(1)));
     assert_eq!(
-        ensure(TopicConfig { partitions: 2, message_expiry, ..small_segments() }).unwrap(),
+        ensure(TopicConfig { partitions: 2, message_expiry, ..small_segments_config() }).unwrap(),
         ids
     );
     for (config, name) in [
         (TopicConfig::default(), "segment_bytes"),
-        (TopicConfig { enforce_fsync: true, ..small_segments() }, "enforce_fsync"),
-        (TopicConfig { verify_reads: false, ..small_segments() }, "verify_reads"),
+        (TopicConfig { enforce_fsync: true, ..small_segments_config() }, "enforce_fsync"),
+        (TopicConfig { verify_reads: false, ..small_segments_config() }, "verify_reads"),
     ] {
         assert!(
             matches!(ensure(config), Err(ChangeError::Option(OptionError::Fixed { key })) if key == name)

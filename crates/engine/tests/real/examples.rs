@@ -7,7 +7,8 @@ use std::os::unix::fs::FileExt;
 use corelog::{Ack, PartitionId, TopicConfig};
 
 use crate::support::{
-    PARTITION, builder, fresh_dir, open_with_topic, partition_dir, small_segments, tagged_batch,
+    PARTITION, builder, fresh_dir, open_with_topic, partition_dir, small_segments_config,
+    tagged_batch,
 };
 
 macro_rules! example {
@@ -51,7 +52,7 @@ fn the_tail_example_resumes_from_its_stored_offset() {
 #[test]
 fn the_recover_example_reports_damage_and_reads_the_rest() {
     let dir = fresh_dir("example_recover");
-    let config = TopicConfig { partitions: 3, ..small_segments() };
+    let config = TopicConfig { partitions: 3, ..small_segments_config() };
     let (engine, client) = open_with_topic(&dir, 1, config);
     let id = |partition| PartitionId { partition, ..PARTITION };
     for partition in 0..3 {

@@ -9,7 +9,8 @@ use corelog::{Ack, Engine, Limits, TopicConfig};
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, create_topic, poll_all, rerun_in_child, tagged_batch,
+    PARTITION, SentBatch, assert_same_batches, create_topic, poll_to_end,
+    rerun_test_in_child_process, tagged_batch,
 };
 
 /// Returns the resident anonymous memory in MiB, which excludes the test binary.
@@ -50,7 +51,9 @@ fn assert_pool_starts_small_and_grows(dir: &Path, shards: usize) {
         let send = |tag, len| {
             let bytes = tagged_batch(tag, 1, len);
             SentBatch {
-                appended: client.append_blocking(PARTITION, bytes.clone(), Ack::Written).unwrap(),
+                acknowledgement: client
+                    .append_blocking(PARTITION, bytes.clone(), Ack::Written)
+                    .unwrap(),
                 bytes,
             }
         };
@@ -64,7 +67,11 @@ fn assert_pool_starts_small_and_grows(dir: &Path, shards: usize) {
         });
         engine.close_blocking().unwrap();
         let engine = builder.open().unwrap();
-        assert_same_batches(PARTITION, &sent, &poll_all(&engine.client(), PARTITION, 0, 4 << 20));
+        assert_same_batches(
+            PARTITION,
+            &sent,
+            &poll_to_end(&engine.client(), PARTITION, 0, 4 << 20),
+        );
         let has_grown = |now: &usize| at_first == 0 || *now > at_first;
         until(&format!("{runtime}: growth by reads"), io_uring_buffer_bytes, has_grown);
         engine.close_blocking().unwrap();
@@ -73,9 +80,10 @@ fn assert_pool_starts_small_and_grows(dir: &Path, shards: usize) {
 
 #[test]
 fn buffer_pools_start_small_and_grow_under_load() {
-    let Some(dir) =
-        rerun_in_child("footprint::buffer_pools_start_small_and_grow_under_load", &["env"])
-    else {
+    let Some(dir) = rerun_test_in_child_process(
+        "footprint::buffer_pools_start_small_and_grow_under_load",
+        &["env"],
+    ) else {
         return;
     };
     assert_pool_starts_small_and_grows(&dir, 1);
@@ -83,9 +91,10 @@ fn buffer_pools_start_small_and_grow_under_load() {
 
 #[test]
 fn prefault_makes_buffer_pools_resident_at_startup() {
-    let Some(dir) =
-        rerun_in_child("footprint::prefault_makes_buffer_pools_resident_at_startup", &["env"])
-    else {
+    let Some(dir) = rerun_test_in_child_process(
+        "footprint::prefault_makes_buffer_pools_resident_at_startup",
+        &["env"],
+    ) else {
         return;
     };
     for runtime in [Runtime::Ring, Runtime::Epoll] {
@@ -103,7 +112,7 @@ fn buffer_pools_grow_despite_a_low_memlock_limit() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
     let name = "footprint::buffer_pools_grow_despite_a_low_memlock_limit";
-    let Some(dir) = rerun_in_child(name, &["env"]) else { return };
+    let Some(dir) = rerun_test_in_child_process(name, &["env"]) else { return };
     let mut sets = capabilities(None).unwrap();
     sets.effective.remove(CapabilitySet::IPC_LOCK);
     set_capabilities(None, sets).unwrap();

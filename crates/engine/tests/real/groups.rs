@@ -14,7 +14,8 @@ use corelog::{Ack, Client, Engine, Limits, PartitionId, Poll, Records, TopicConf
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    PARTITION, builder, fresh_dir, open_with_topic, reopen_clean, small_limits, tagged_batch,
+    PARTITION, builder, fresh_dir, open_with_topic, reopen_and_assert_clean_shutdown, small_limits,
+    tagged_batch,
 };
 
 const GROUP: GroupId = GroupId::new(0, 0, 0);
@@ -40,7 +41,7 @@ fn poll_from_group_offset() -> Poll {
 }
 
 /// Polls as `member` from the group's stored offset, and returns the offsets of the messages.
-fn poll_offsets(
+fn poll_and_return_offsets(
     client: &Client,
     member: Member,
     partition: u32,
@@ -68,7 +69,7 @@ fn assert_poll_refused<T: std::fmt::Debug>(result: Result<T, GroupPollError>, wa
 }
 
 #[track_caller]
-fn assert_offset_refused(result: Result<(), GroupOffsetError>, want: GroupError) {
+fn assert_offset_request_refused(result: Result<(), GroupOffsetError>, want: GroupError) {
     match result {
         Err(GroupOffsetError::Group(error)) => assert_eq!(error, want),
         other => panic!("{other:?} is not {want:?}"),
@@ -81,7 +82,7 @@ struct SharedConsumerState {
     unconsumed_messages: AtomicI64,
     /// The members that have yet to join, in reverse order, as `(threshold, member)`. Each joins
     /// when `unconsumed_messages` falls to its threshold.
-    pending_joins_by_threshold: Mutex<Vec<(i64, Member)>>,
+    members_to_join_at_unconsumed_count: Mutex<Vec<(i64, Member)>>,
 }
 
 /// Polls each partition assigned to `me` once, and returns the partition and offset of each
@@ -113,7 +114,7 @@ fn consume_assigned_partitions_once(
             progress.unconsumed_messages.load(Ordering::SeqCst) <= *at
         };
         if let Some((_, member)) =
-            progress.pending_joins_by_threshold.lock().expect("no panic").pop_if(is_due)
+            progress.members_to_join_at_unconsumed_count.lock().expect("no panic").pop_if(is_due)
         {
             client.groups().join(member).expect("there is room");
         }
@@ -153,7 +154,7 @@ fn each_message_goes_to_exactly_one_member() {
         let progress = SharedConsumerState {
             auto_commit,
             unconsumed_messages: total.into(),
-            pending_joins_by_threshold: Mutex::new(joining.collect()),
+            members_to_join_at_unconsumed_count: Mutex::new(joining.collect()),
         };
         client.groups().join(member(0)).expect("there is room");
         let got: Vec<Vec<_>> = thread::scope(|scope| {
@@ -196,30 +197,36 @@ fn requests_of_non_members_and_non_owners_are_refused_with_the_reason() {
     let not_member = GroupError::NotMember(MEMBER_A);
     assert_eq!(groups.sync(MEMBER_A), Err(not_member.clone()));
     assert_eq!(groups.leave(MEMBER_A), Err(not_member.clone()));
-    assert_poll_refused(poll_offsets(&client, MEMBER_A, 1), not_member.clone());
-    assert_offset_refused(
+    assert_poll_refused(poll_and_return_offsets(&client, MEMBER_A, 1), not_member.clone());
+    assert_offset_request_refused(
         client.store_offset_as(MEMBER_A, 1, 0, Ack::Durable).wait(),
         not_member.clone(),
     );
-    assert_offset_refused(client.delete_offset_as(MEMBER_A, 1, Ack::Durable).wait(), not_member);
+    assert_offset_request_refused(
+        client.delete_offset_as(MEMBER_A, 1, Ack::Durable).wait(),
+        not_member,
+    );
     let elsewhere = Member { group: GroupId::new(0, 0, 1), ..MEMBER_A };
     assert_eq!(groups.join(elsewhere), Err(GroupError::Unknown(elsewhere.group)));
-    assert_poll_refused(poll_offsets(&client, elsewhere, 0), GroupError::Unknown(elsewhere.group));
+    assert_poll_refused(
+        poll_and_return_offsets(&client, elsewhere, 0),
+        GroupError::Unknown(elsewhere.group),
+    );
 
     assert_eq!(groups.join(MEMBER_A).expect("there is room").partitions, [0, 1]);
-    assert_eq!(poll_offsets(&client, MEMBER_A, 1).expect("it is A's"), [0, 1, 2]);
+    assert_eq!(poll_and_return_offsets(&client, MEMBER_A, 1).expect("it is A's"), [0, 1, 2]);
     assert_eq!(groups.join(MEMBER_B).expect("there is room").partitions, [], "1 is under way");
     let leaving = GroupError::Leaving { member: MEMBER_A, partition: 1 };
-    assert_poll_refused(poll_offsets(&client, MEMBER_A, 1), leaving);
+    assert_poll_refused(poll_and_return_offsets(&client, MEMBER_A, 1), leaving);
     let (member, partition) = (MEMBER_B, 1);
     assert_poll_refused(
-        poll_offsets(&client, MEMBER_B, 1),
+        poll_and_return_offsets(&client, MEMBER_B, 1),
         GroupError::NotOwner { member, partition },
     );
     let stored = client.store_offset_as(MEMBER_B, 1, 0, Ack::Durable).wait();
-    assert_offset_refused(stored, GroupError::NotOwner { member, partition });
+    assert_offset_request_refused(stored, GroupError::NotOwner { member, partition });
     let deleted = client.delete_offset_as(MEMBER_B, 1, Ack::Durable).wait();
-    assert_offset_refused(deleted, GroupError::NotOwner { member, partition });
+    assert_offset_request_refused(deleted, GroupError::NotOwner { member, partition });
 
     // The partition moves to B only after A has stored the offset of its last polled message.
     client.store_offset_as(MEMBER_A, 1, 1, Ack::Appended).wait().expect("it is A's");
@@ -233,9 +240,9 @@ fn requests_of_non_members_and_non_owners_are_refused_with_the_reason() {
     assert_eq!(assigned_partitions(&client, MEMBER_B), [], "what was refused does not count");
     client.store_offset_as(MEMBER_A, 1, 2, Ack::Appended).wait().expect("it is A's");
     assert_eq!(assigned_partitions(&client, MEMBER_B), [1]);
-    assert_eq!(poll_offsets(&client, MEMBER_B, 1).expect("it is B's"), [0; 0]);
+    assert_eq!(poll_and_return_offsets(&client, MEMBER_B, 1).expect("it is B's"), [0; 0]);
     append(&client, 1, 1);
-    assert_eq!(poll_offsets(&client, MEMBER_B, 1).expect("it is B's"), [3]);
+    assert_eq!(poll_and_return_offsets(&client, MEMBER_B, 1).expect("it is B's"), [3]);
 
     let missing = PartitionId { partition: 2, ..PARTITION };
     match client.poll_as(MEMBER_A, 2, poll_from_group_offset()).wait() {
@@ -274,9 +281,12 @@ fn uncommitted_messages_of_a_disconnected_member_are_redelivered() {
     assert_eq!(groups.disconnect(MEMBER_A.client), 1);
     assert_eq!((groups.of(MEMBER_A.client), groups.disconnect(MEMBER_A.client)), (vec![], 0));
     assert_eq!(assigned_partitions(&client, MEMBER_B), [0, 1]);
-    assert_eq!(poll_offsets(&client, MEMBER_B, 1).expect("it is B's"), [2, 3]);
-    assert_eq!(poll_offsets(&client, MEMBER_B, 0).expect("it is B's"), [0, 1, 2, 3]);
-    assert_poll_refused(poll_offsets(&client, MEMBER_A, 1), GroupError::NotMember(MEMBER_A));
+    assert_eq!(poll_and_return_offsets(&client, MEMBER_B, 1).expect("it is B's"), [2, 3]);
+    assert_eq!(poll_and_return_offsets(&client, MEMBER_B, 0).expect("it is B's"), [0, 1, 2, 3]);
+    assert_poll_refused(
+        poll_and_return_offsets(&client, MEMBER_A, 1),
+        GroupError::NotMember(MEMBER_A),
+    );
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -293,7 +303,7 @@ fn a_member_that_never_commits_loses_the_partition_after_the_timeout() {
     append(&client, 1, 1);
     let groups = client.groups();
     groups.join(MEMBER_A).expect("there is room");
-    assert_eq!(poll_offsets(&client, MEMBER_A, 1).expect("it is A's"), [0]);
+    assert_eq!(poll_and_return_offsets(&client, MEMBER_A, 1).expect("it is A's"), [0]);
     let begun = Instant::now();
     groups.join(MEMBER_B).expect("there is room");
     let third = Member { client: ClientId(3), ..MEMBER_A };
@@ -307,8 +317,8 @@ fn a_member_that_never_commits_loses_the_partition_after_the_timeout() {
     assert!(begun.elapsed() >= timeout, "{:?}", begun.elapsed());
     let (member, partition) = (MEMBER_A, 1);
     let late = client.store_offset_as(MEMBER_A, 1, 0, Ack::Durable).wait();
-    assert_offset_refused(late, GroupError::NotOwner { member, partition });
-    assert_eq!(poll_offsets(&client, MEMBER_B, 1).expect("it is B's"), [0]);
+    assert_offset_request_refused(late, GroupError::NotOwner { member, partition });
+    assert_eq!(poll_and_return_offsets(&client, MEMBER_B, 1).expect("it is B's"), [0]);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -338,7 +348,7 @@ fn a_long_poll_is_refused_after_its_partition_is_reassigned() {
     assert_eq!(offsets(&stores.wait().expect("it is stored")), [0]);
     let (member, partition) = (MEMBER_A, 1);
     assert_poll_refused(waits.wait(), GroupError::NotOwner { member, partition });
-    assert_eq!(poll_offsets(&client, c, 1).expect("it is C's"), [0; 0]);
+    assert_eq!(poll_and_return_offsets(&client, c, 1).expect("it is C's"), [0; 0]);
 
     // A dropped poll no longer delays the reassignment.
     let dropped = client.poll_as(c, 1, long);
@@ -362,18 +372,21 @@ fn a_restart_clears_group_members_but_keeps_stored_offsets() {
     client.store_offset_as(MEMBER_A, 0, 9, Ack::Appended).wait().expect("it is A's");
     engine.close_blocking().expect("nothing is wrong");
 
-    let (engine, client) = reopen_clean(&dir, 1);
+    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     let groups = client.groups();
     let details = groups.details(GROUP).expect("the group is there");
     assert_eq!((details.generation, details.partitions, details.members), (0, 2, vec![]));
-    assert_poll_refused(poll_offsets(&client, MEMBER_A, 0), GroupError::NotMember(MEMBER_A));
+    assert_poll_refused(
+        poll_and_return_offsets(&client, MEMBER_A, 0),
+        GroupError::NotMember(MEMBER_A),
+    );
     assert_eq!(groups.of(MEMBER_A.client), []);
     assert_eq!(
         groups.join(MEMBER_B).expect("there is room").partitions,
         [0, 1],
         "no assignment survives the restart"
     );
-    assert_eq!(poll_offsets(&client, MEMBER_B, 0).expect("it is B's"), [0; 0]);
+    assert_eq!(poll_and_return_offsets(&client, MEMBER_B, 0).expect("it is B's"), [0; 0]);
     // B polls messages of partition 1 that are already committed. Only uncommitted messages delay a
     // reassignment, so A gets the partition as soon as it joins.
     append(&client, 1, 1);
@@ -404,14 +417,14 @@ fn assignments_follow_added_and_removed_partitions_and_survive_a_purge() {
         (vec![0, 2, 4], vec![1, 3])
     );
     append(&client, 4, 2);
-    assert_eq!(poll_offsets(&client, MEMBER_A, 4).expect("it is A's"), [0, 1]);
+    assert_eq!(poll_and_return_offsets(&client, MEMBER_A, 4).expect("it is A's"), [0, 1]);
     let generation = groups.sync(MEMBER_A).expect("it is a member").generation;
 
     catalog.purge_topic(0, 0).wait().expect("it is there");
     assert_eq!(groups.sync(MEMBER_A).expect("members stay").generation, generation);
-    assert_eq!(poll_offsets(&client, MEMBER_A, 4).expect("it is A's"), [0; 0]);
+    assert_eq!(poll_and_return_offsets(&client, MEMBER_A, 4).expect("it is A's"), [0; 0]);
     append(&client, 4, 1);
-    assert_eq!(poll_offsets(&client, MEMBER_A, 4).expect("it is A's"), [0]);
+    assert_eq!(poll_and_return_offsets(&client, MEMBER_A, 4).expect("it is A's"), [0]);
 
     catalog.remove_partitions(0, 0, 4).wait().expect("they are there");
     assert_eq!(

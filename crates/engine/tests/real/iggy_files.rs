@@ -6,8 +6,8 @@ use std::path::Path;
 use corelog::{Ack, Poll, TopicConfig};
 
 use crate::support::{
-    PARTITION, file_names, fresh_dir, open_with_topic, partition_dir, poll_all, reopen_clean,
-    tagged_batch,
+    PARTITION, file_names, fresh_dir, open_with_topic, partition_dir, poll_to_end,
+    reopen_and_assert_clean_shutdown, tagged_batch,
 };
 
 /// A partition directory that the Iggy server wrote: 1,548 messages in 20 batches.
@@ -28,7 +28,11 @@ fn a_segment_written_by_iggy_is_served_unchanged_and_accepts_appends() {
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     let marks = client.watermarks_blocking(PARTITION).expect("it is open");
     assert_eq!((marks.start(), marks.durable(), marks.appended()), (0, 1_548, 1_548));
-    assert_eq!(poll_all(&client, PARTITION, 0, 50_000).concat(), written, "as the server wrote it");
+    assert_eq!(
+        poll_to_end(&client, PARTITION, 0, 50_000).concat(),
+        written,
+        "as the server wrote it"
+    );
     let last = client.poll_blocking(PARTITION, Poll::last(1)).expect("nothing is damaged");
     assert_eq!((last.first_offset(), last.next_offset()), (Some(1_547), 1_548));
     let before = last.batches().next().expect("one").expect("a header").header().base_timestamp;
@@ -39,8 +43,8 @@ fn a_segment_written_by_iggy_is_served_unchanged_and_accepts_appends() {
     assert!(appended.base_timestamp > before);
     engine.close_blocking().expect("nothing is wrong");
 
-    let (engine, client) = reopen_clean(&dir, 2);
-    let stored = poll_all(&client, PARTITION, 0, 1 << 20).concat();
+    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 2);
+    let stored = poll_to_end(&client, PARTITION, 0, 1 << 20).concat();
     assert_eq!(stored[..written.len()], written, "still as the server wrote it");
     engine.close_blocking().expect("nothing is wrong");
     assert_eq!(

@@ -31,15 +31,15 @@ fn journal_files(dir: &Path) -> Vec<String> {
 }
 
 /// Asserts that releases without journal support could read everything in the closed directory.
-fn assert_readable_without_journal(dir: &Path, ledger: &AckedBatches) {
-    assert_eq!((catalog_version(dir), dir.join("journal").exists()), (3, false));
-    for (id, sent) in &ledger.0 {
+fn assert_readable_without_journal(dir: &Path, acked_batches: &AckedBatches) {
+    assert_eq!((catalog_format_version(dir), dir.join("journal").exists()), (3, false));
+    for (id, sent) in &acked_batches.0 {
         let segment = partition_dir(dir, *id).join(format!("{:020}.log", 0));
         let bytes: usize = sent.iter().map(|sent| sent.bytes.len()).sum();
         assert_eq!(fs::metadata(segment).unwrap().len(), bytes as u64, "{id}");
     }
-    let (_engine, client) = reopen_clean(dir, 1);
-    ledger.assert_stored(&client);
+    let (_engine, client) = reopen_and_assert_clean_shutdown(dir, 1);
+    acked_batches.assert_stored(&client);
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn toggling_the_journal_after_a_clean_close_loses_nothing() {
         ledger.assert_stored(&client);
         engine.close_blocking().unwrap();
         match is_on {
-            true => assert_eq!((catalog_version(&dir), journal_files(&dir).len()), (4, 2)),
+            true => assert_eq!((catalog_format_version(&dir), journal_files(&dir).len()), (4, 2)),
             false => assert_readable_without_journal(&dir, &ledger),
         }
     }
@@ -92,16 +92,16 @@ fn enabling_the_journal_after_a_crash_loses_nothing() {
     ledger.append_and_record(&client, &first_partitions(4), 2, 100);
     let (engine, client) =
         open_engine(journaled_builder(&copy_as_crash_image(&client, &dir, "journaled"), 2));
-    assert_eq!(replayed_batches(&engine), 8);
+    assert_eq!(replayed_batch_count(&engine), 8);
     ledger.assert_stored(&client);
 }
 
 #[test]
 fn disabling_the_journal_after_a_crash_replays_it_and_downgrades_the_catalog_format() {
     let (dir, mut ledger) = crash_image_with_journaled_batches("journal_disable");
-    assert_eq!(catalog_version(&dir), 4);
+    assert_eq!(catalog_format_version(&dir), 4);
     let (engine, client) = open_engine(builder(&dir, 2).strict_directories(true));
-    assert_eq!((replayed_batches(&engine), dir.join("journal").exists()), (12, false));
+    assert_eq!((replayed_batch_count(&engine), dir.join("journal").exists()), (12, false));
     ledger.append_and_record(&client, &first_partitions(4), 1, 100);
     engine.close_blocking().unwrap();
     assert_readable_without_journal(&dir, &ledger);
@@ -117,7 +117,7 @@ fn replay_survives_changes_of_the_shard_count_and_journal_size() {
     for (shards, bytes, len) in [(3, 1 << 20, 100), (1, 4 << 20, 21_500), (2, 256 << 10, 100)] {
         let (engine, client) =
             open_engine(journaled_builder(&dir, shards).journal_bytes(bytes + 100));
-        assert_eq!((replayed_batches(&engine), journal_files(&dir).len()), (pending, shards));
+        assert_eq!((replayed_batch_count(&engine), journal_files(&dir).len()), (pending, shards));
         let len_on_disk = fs::metadata(dir.join("journal/0.journal")).unwrap().len();
         assert_eq!(len_on_disk, JOURNAL_RING_AT + bytes as u64);
         ledger.append_and_record(&client, &first_partitions(4), 3, len);
@@ -142,7 +142,7 @@ fn a_journal_that_wraps_several_times_loses_nothing_and_drains_on_close() {
     assert!(sum_journal_statistic(&client, |stats| stats.drains) >= 16);
     ledger.assert_stored(&client);
     engine.close_blocking().unwrap();
-    reopen_clean(&dir, 1).0.close_blocking().unwrap();
+    reopen_and_assert_clean_shutdown(&dir, 1).0.close_blocking().unwrap();
     assert_readable_without_journal(&dir, &ledger);
 }
 
@@ -160,7 +160,7 @@ fn assert_read_only(client: &Client, ids: &[PartitionId]) {
         );
         let text = error.to_string();
         assert!(text.contains("0.journal") && text.contains("corelog-broker losses"), "{text}");
-        assert!(poll_all(client, *id, 0, 1 << 20).is_empty());
+        assert!(poll_to_end(client, *id, 0, 1 << 20).is_empty());
     }
 }
 
@@ -256,7 +256,7 @@ fn a_lost_journal_that_reappears_is_replayed_only_into_partitions_without_new_ap
         ledger.append_and_record(&client, &first_partitions(4), 1, 100);
         ledger.assert_stored(&client);
         assert_eq!(
-            (replayed_batches(&engine), sum_journal_statistic(&client, |stats| stats.batches)),
+            (replayed_batch_count(&engine), sum_journal_statistic(&client, |stats| stats.batches)),
             (3, 4)
         );
         for (id, _) in reused {
@@ -327,7 +327,7 @@ fn a_damaged_journal_batch_is_reported_as_corrupt_and_the_journal_is_quarantined
         panic!("{error}");
     };
     assert_eq!(resume_offset, Some(2));
-    assert_same_batches(victim, &sent[2..], &poll_all(&client, victim, 2, 1 << 20));
+    assert_same_batches(victim, &sent[2..], &poll_to_end(&client, victim, 2, 1 << 20));
     assert_eq!(
         client.append_blocking(victim, tagged_batch(0, 1, 1), Ack::Durable).unwrap().base_offset,
         3
@@ -381,7 +381,7 @@ fn journaled_batches_are_replayed_after_the_catalog_is_rebuilt() {
         }
         assert_eq!(rebuild_catalog(&dir, TopicConfig::default()).unwrap().topics.len(), 1);
         let (engine, client) = open_engine(journaled_builder(&dir, 2).strict_directories(true));
-        assert_eq!(replayed_batches(&engine), 12, "started first: {is_started_first}");
+        assert_eq!(replayed_batch_count(&engine), 12, "started first: {is_started_first}");
         ledger.append_and_record(&client, &first_partitions(4), 1, 100);
         ledger.assert_stored(&client);
     }
@@ -421,14 +421,14 @@ fn purged_and_deleted_backlogs_are_released_and_never_replayed() {
     wait_for_trash_to_shrink_to(&dir, 0);
     let dir = copy_as_crash_image(&client, &dir, "crashed");
     let (engine, client) = open_engine(journaled_builder(&dir, 1).strict_directories(true));
-    assert_eq!((replayed_batches(&engine), engine.opened().partitions), (4, 3));
+    assert_eq!((replayed_batch_count(&engine), engine.opened().partitions), (4, 3));
     assert!(!partition_dir(&dir, deleted).exists() && engine.opened().unlisted.is_empty());
     assert_eq!(journal_files(&dir), ["0.journal"]);
     ledger.assert_stored(&client);
 }
 
 #[test]
-fn a_replica_replays_the_journals_that_it_finds() {
+fn opening_in_replica_mode_replays_existing_journals() {
     let (dir, _) = crash_image_with_journaled_batches("journal_replica");
     let (_engine, client) = open_engine(builder(&dir, 1).replica(true).open_lazily(true));
     assert!(!dir.join("journal").exists());
@@ -454,7 +454,7 @@ fn invalid_journal_settings_are_refused_before_anything_is_created() {
 #[test]
 fn no_thread_or_descriptor_outlives_the_engine() {
     let name = "journal::no_thread_or_descriptor_outlives_the_engine";
-    let Some(dir) = rerun_in_child(name, &["env"]) else { return };
+    let Some(dir) = rerun_test_in_child_process(name, &["env"]) else { return };
     let entries = |path| fs::read_dir(path).unwrap().flatten().map(|entry| entry.path());
     let files = || {
         let targets = entries("/proc/self/fd").filter_map(|number| fs::read_link(number).ok());

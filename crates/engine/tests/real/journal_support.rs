@@ -10,7 +10,7 @@ use corelog::{Ack, Client, Engine, EngineBuilder, PartitionId, TopicConfig};
 use redb::{ReadableDatabase, TableDefinition};
 
 use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, builder, create_topic, poll_all, tagged_batch,
+    PARTITION, SentBatch, assert_same_batches, builder, create_topic, poll_to_end, tagged_batch,
 };
 
 pub(crate) const JOURNAL_BYTES: usize = 512 << 10;
@@ -63,7 +63,7 @@ impl AckedBatches {
             for (id, call, bytes) in ids.iter().map(send).collect::<Vec<_>>() {
                 let (appended, sent) = (call.wait().unwrap(), self.0.entry(id).or_default());
                 assert_eq!(appended.base_offset, sent.len() as u64, "{id}");
-                sent.push(SentBatch { bytes, appended });
+                sent.push(SentBatch { bytes, acknowledgement: appended });
             }
         }
     }
@@ -71,7 +71,7 @@ impl AckedBatches {
     /// Asserts that each partition holds exactly the acknowledged batches.
     pub(crate) fn assert_stored(&self, client: &Client) {
         for (id, sent) in &self.0 {
-            assert_same_batches(*id, sent, &poll_all(client, *id, 0, 1 << 20));
+            assert_same_batches(*id, sent, &poll_to_end(client, *id, 0, 1 << 20));
         }
     }
 }
@@ -85,7 +85,7 @@ pub(crate) fn sum_journal_statistic(
 }
 
 /// Returns the number of batches that were replayed from journals at startup.
-pub(crate) fn replayed_batches(engine: &Engine) -> u64 {
+pub(crate) fn replayed_batch_count(engine: &Engine) -> u64 {
     let reports = engine.opened().not_clean.iter().map(|(_, report)| report.as_ref().unwrap());
     reports.map(|report| report.replayed_batches).sum()
 }
@@ -101,7 +101,7 @@ pub(crate) fn copy_as_crash_image(client: &Client, dir: &Path, name: &str) -> Pa
 }
 
 /// Returns the format version of the catalog in a closed directory.
-pub(crate) fn catalog_version(dir: &Path) -> u64 {
+pub(crate) fn catalog_format_version(dir: &Path) -> u64 {
     let copy = dir.with_extension("redb");
     fs::copy(dir.join("catalog.redb"), &copy).unwrap();
     let database = redb::Database::open(&copy).unwrap();

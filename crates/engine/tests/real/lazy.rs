@@ -64,7 +64,7 @@ fn unused_partitions_have_statistics_but_no_directory() {
     );
     ledger.append_and_record(&client, &first_partitions(4), 1, 100);
     engine.close_blocking().unwrap();
-    assert_eq!(catalog_version(&dir), 3);
+    assert_eq!(catalog_format_version(&dir), 3);
 }
 
 #[test]
@@ -104,13 +104,14 @@ fn requests_keep_their_order_while_the_partition_directory_is_being_created() {
         sent.iter().map(|b| client.append(PARTITION, b.clone(), Ack::Appended)).collect();
     let flushed = client.flush(PARTITION, Ack::Durable);
     let pending = sent.into_iter().zip(calls);
-    let sent: Vec<_> =
-        pending.map(|(bytes, call)| SentBatch { bytes, appended: call.wait().unwrap() }).collect();
+    let sent: Vec<_> = pending
+        .map(|(bytes, call)| SentBatch { bytes, acknowledgement: call.wait().unwrap() })
+        .collect();
     flushed.wait().unwrap();
     assert_eq!(client.watermarks_blocking(PARTITION).unwrap().durable(), 100);
     assert_eq!(waiting.wait().unwrap().first_offset(), Some(0));
-    assert!(sent.iter().map(|sent| sent.appended.base_offset).eq(0..100));
-    assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
+    assert!(sent.iter().map(|sent| sent.acknowledgement.base_offset).eq(0..100));
+    assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
 }
 
 #[test]
@@ -146,11 +147,12 @@ fn appends_to_unused_partitions_survive_an_immediate_close() {
     engine.close_blocking().unwrap();
     let mut ledger = AckedBatches::default();
     for (id, call) in calls {
-        ledger
-            .0
-            .insert(id, vec![SentBatch { bytes: bytes.clone(), appended: call.wait().unwrap() }]);
+        ledger.0.insert(
+            id,
+            vec![SentBatch { bytes: bytes.clone(), acknowledgement: call.wait().unwrap() }],
+        );
     }
-    let (_engine, client) = reopen_clean(&dir, 1);
+    let (_engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     ledger.assert_stored(&client);
 }
 
@@ -231,10 +233,10 @@ fn unused_partitions_can_be_purged_removed_and_deleted() {
     assert!(matches!(polled, Ok(0) | Err(PollError::UnknownPartition(_))), "{polled:?}");
     assert_eq!((unopened_partition_count(&client), partitions_with_directories(&dir)), (0, vec![]));
     engine.close_blocking().unwrap();
-    let (engine, _) = reopen_clean(&dir, 1);
+    let (engine, _) = reopen_and_assert_clean_shutdown(&dir, 1);
     assert_eq!((engine.opened().partitions, engine.opened().unlisted.len()), (0, 0));
     engine.close_blocking().unwrap();
-    assert_eq!(catalog_version(&dir), 3);
+    assert_eq!(catalog_format_version(&dir), 3);
 }
 
 /// Returns a crash image of eight partitions with two batches each.
@@ -258,7 +260,7 @@ fn open_lazily_recovers_each_partition_before_its_first_request() {
         assert_eq!(message_counts(&client, Scope::All), [2, 2, 2, 2, 2, 2, 2, 3]);
         ledger.assert_stored(&client);
         engine.close_blocking().unwrap();
-        assert_eq!(catalog_version(&dir), if is_on { 4 } else { 3 });
+        assert_eq!(catalog_format_version(&dir), if is_on { 4 } else { 3 });
     }
 }
 
@@ -271,7 +273,7 @@ fn open_lazily_opens_partitions_in_the_background_and_then_starts_the_journal() 
     assert_eq!(unopened_partition_count(&client), 0);
     ledger.append_and_record(&client, &first_partitions(8), 1, 100);
     let (engine, client) = open_engine(builder(&copy_as_crash_image(&client, &dir, "again"), 1));
-    assert_eq!(replayed_batches(&engine), 8);
+    assert_eq!(replayed_batch_count(&engine), 8);
     ledger.assert_stored(&client);
 }
 
@@ -302,8 +304,12 @@ fn open_lazily_may_be_followed_at_once_by_a_close_a_backup_or_a_purge() {
             _ => {}
         }
         engine.close_blocking().unwrap();
-        assert_eq!((catalog_version(&dir), dir.join("journal").exists()), (3, false), "{step}");
-        let (_engine, client) = reopen_clean(&dir, 1);
+        assert_eq!(
+            (catalog_format_version(&dir), dir.join("journal").exists()),
+            (3, false),
+            "{step}"
+        );
+        let (_engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
         ledger.assert_stored(&client);
     }
 }

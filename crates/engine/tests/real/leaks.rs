@@ -13,8 +13,8 @@ use corelog::{Ack, Client, Poll, TopicConfig};
 use crate::callers::block_on;
 use crate::chosen;
 use crate::support::{
-    PARTITION, builder, create_topic, open_with_topic, poll_all, rerun_in_child, small_limits,
-    small_segments, tagged_batch, wait_until_idle,
+    PARTITION, builder, create_topic, open_with_topic, poll_to_end, rerun_test_in_child_process,
+    small_limits, small_segments_config, tagged_batch, wait_until_idle,
 };
 
 fn open_descriptor_count() -> usize {
@@ -31,9 +31,9 @@ fn resident_kib() -> u64 {
 /// and some tasks per shard, because it never drops its tasks' references to the eventfd. Corelog's
 /// buffers and state must not leak.
 #[test]
-fn a_hundred_restarts_leak_one_descriptor_per_shard_and_little_memory() {
-    let name = "leaks::a_hundred_restarts_leak_one_descriptor_per_shard_and_little_memory";
-    let Some(dir) = rerun_in_child(name, &["env"]) else { return };
+fn each_restart_leaks_at_most_one_descriptor_per_shard_and_little_memory() {
+    let name = "leaks::each_restart_leaks_at_most_one_descriptor_per_shard_and_little_memory";
+    let Some(dir) = rerun_test_in_child_process(name, &["env"]) else { return };
     const SHARDS: usize = 2;
     const RESTARTS: usize = 100;
     const REGISTERED_BUFFERS_KIB: usize = 4 << 10;
@@ -108,8 +108,8 @@ fn start_and_drop_calls(client: &Client, first_tag: u64) {
 #[test]
 fn thousands_of_dropped_futures_leak_nothing() {
     let name = "leaks::thousands_of_dropped_futures_leak_nothing";
-    let Some(dir) = rerun_in_child(name, &["env"]) else { return };
-    let (engine, client) = open_with_topic(&dir, 1, small_segments());
+    let Some(dir) = rerun_test_in_child_process(name, &["env"]) else { return };
+    let (engine, client) = open_with_topic(&dir, 1, small_segments_config());
     for tag in 0..700 {
         client
             .append_blocking(PARTITION, tagged_batch(tag, 1, 4_000), Ack::Appended)
@@ -133,6 +133,6 @@ fn thousands_of_dropped_futures_leak_nothing() {
     // A dropped append may be stored, but at most once, and the log has no gaps.
     let last =
         client.append_blocking(PARTITION, tagged_batch(0, 1, 10), Ack::Durable).expect("it fits");
-    assert_eq!(poll_all(&client, PARTITION, 0, 1 << 20).len() as u64, last.base_offset + 1);
+    assert_eq!(poll_to_end(&client, PARTITION, 0, 1 << 20).len() as u64, last.base_offset + 1);
     engine.close_blocking().expect("nothing is wrong");
 }

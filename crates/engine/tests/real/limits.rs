@@ -11,8 +11,8 @@ use corelog::{Ack, Client, Limits, Poll, TopicConfig};
 use crate::chosen;
 use crate::support::{
     PARTITION, SentBatch, assert_same_batches, builder, create_topic, file_names, fresh_dir,
-    open_with_topic, partition_dir, poll_all, rerun_in_child, small_limits, small_segments,
-    tagged_batch,
+    open_with_topic, partition_dir, poll_to_end, rerun_test_in_child_process, small_limits,
+    small_segments_config, tagged_batch,
 };
 
 /// Returns the sorted paths below `dir` that this process has open.
@@ -27,7 +27,7 @@ fn open_files_below(dir: &Path) -> Vec<PathBuf> {
 fn append_tagged_batch(client: &Client, tag: u64) -> SentBatch {
     let bytes = tagged_batch(tag, 2, 30_000);
     let appended = client.append_blocking(PARTITION, bytes.clone(), Ack::Durable).expect("it fits");
-    SentBatch { bytes, appended }
+    SentBatch { bytes, acknowledgement: appended }
 }
 
 /// Sets the soft descriptor limit of this process.
@@ -43,8 +43,10 @@ fn set_descriptor_limit(to: u64) {
 #[test]
 fn descriptor_exhaustion_causes_errors_but_the_engine_recovers() {
     let name = "limits::descriptor_exhaustion_causes_errors_but_the_engine_recovers";
-    let Some(dir) = rerun_in_child(name, &["prlimit", "--nofile=64:1024"]) else { return };
-    let (engine, client) = open_with_topic(&dir, 1, small_segments());
+    let Some(dir) = rerun_test_in_child_process(name, &["prlimit", "--nofile=64:1024"]) else {
+        return;
+    };
+    let (engine, client) = open_with_topic(&dir, 1, small_segments_config());
     let mut sent: Vec<_> = (0..2_000).map(|tag| append_tagged_batch(&client, tag)).collect();
     assert!(
         file_names(&partition_dir(&dir, PARTITION), ".log").len() > 100,
@@ -54,7 +56,7 @@ fn descriptor_exhaustion_causes_errors_but_the_engine_recovers() {
     // of them, so cached files must be closed.
     let read_far_apart = |client: &Client, sent: &[SentBatch]| {
         for number in (0..sent.len()).step_by(19) {
-            let at = sent[number].appended.base_offset;
+            let at = sent[number].acknowledgement.base_offset;
             let records = client.poll_blocking(PARTITION, Poll::offset(at).max_messages(1));
             assert_eq!(records.expect("it is read").first_offset(), Some(at));
         }
@@ -79,7 +81,7 @@ fn descriptor_exhaustion_causes_errors_but_the_engine_recovers() {
     assert!(error.to_string().contains("os error 24"), "{error}");
     // The test now holds nearly all descriptors, so polls may fail.
     for number in (0..sent.len()).step_by(190) {
-        let at = sent[number].appended.base_offset;
+        let at = sent[number].acknowledgement.base_offset;
         match client.poll_blocking(PARTITION, Poll::offset(at).max_messages(1)) {
             Ok(records) => assert_eq!(records.first_offset(), Some(at)),
             Err(error) => assert!(error.to_string().contains("os error 24"), "{error}"),
@@ -88,12 +90,12 @@ fn descriptor_exhaustion_causes_errors_but_the_engine_recovers() {
     drop(taken);
     set_descriptor_limit(1_024);
     sent.extend((3_000..3_040).map(|tag| append_tagged_batch(&client, tag)));
-    assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
+    assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
     let again = client.catalog().create_topic(0, "again", config()).wait();
     again.expect("there is room again");
     engine.close_blocking().expect("nothing is wrong");
     let engine = builder(&dir, 1).open().expect("it opens again");
-    assert_same_batches(PARTITION, &sent, &poll_all(&engine.client(), PARTITION, 0, 1 << 20));
+    assert_same_batches(PARTITION, &sent, &poll_to_end(&engine.client(), PARTITION, 0, 1 << 20));
     engine.close_blocking().expect("nothing is wrong");
     assert_eq!(open_files_below(&dir), [] as [PathBuf; 0]);
 }
@@ -102,7 +104,9 @@ fn descriptor_exhaustion_causes_errors_but_the_engine_recovers() {
 /// which would close the file of another thread that has reused the number.
 #[test]
 fn every_descriptor_is_closed_once() {
-    let Some(dir) = rerun_in_child("limits::every_descriptor_is_closed_once", &["env"]) else {
+    let Some(dir) =
+        rerun_test_in_child_process("limits::every_descriptor_is_closed_once", &["env"])
+    else {
         return;
     };
     let data = dir.join("data");
@@ -134,7 +138,7 @@ fn every_descriptor_is_closed_once() {
             let engine = builder(&data, 1).limits(limits).open().expect("it opens");
             let client = engine.client();
             if round == 0 {
-                create_topic(&client, small_segments());
+                create_topic(&client, small_segments_config());
             }
             for tag in 0..60 {
                 append_tagged_batch(&client, round << 32 | tag);
@@ -163,7 +167,9 @@ fn every_descriptor_is_closed_once() {
 #[test]
 fn a_zero_memlock_limit_fails_startup_only_on_glommio() {
     let name = "limits::a_zero_memlock_limit_fails_startup_only_on_glommio";
-    let Some(dir) = rerun_in_child(name, &["prlimit", "--memlock=0:0"]) else { return };
+    let Some(dir) = rerun_test_in_child_process(name, &["prlimit", "--memlock=0:0"]) else {
+        return;
+    };
     if chosen::runtime_under_test() != Runtime::Glommio {
         let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
         append_tagged_batch(&client, 1);
@@ -181,7 +187,9 @@ fn a_zero_memlock_limit_fails_startup_only_on_glommio() {
 #[test]
 fn too_few_descriptors_for_the_shards_is_reported_with_the_limit() {
     let name = "limits::too_few_descriptors_for_the_shards_is_reported_with_the_limit";
-    let Some(dir) = rerun_in_child(name, &["prlimit", "--nofile=100:100"]) else { return };
+    let Some(dir) = rerun_test_in_child_process(name, &["prlimit", "--nofile=100:100"]) else {
+        return;
+    };
     let error = builder(&dir, 60).open().map(drop).expect_err("each needs some");
     let text = error.to_string();
     for part in ["os error 24", "RLIMIT_NOFILE", "fewer shards"] {
@@ -214,11 +222,12 @@ fn memory_bound_bytes(limits: &Limits, poll_bytes: usize) -> u64 {
 #[test]
 fn memory_is_bounded_by_the_limits_and_not_by_the_data() {
     let name = "limits::memory_is_bounded_by_the_limits_and_not_by_the_data";
-    let Some(dir) = rerun_in_child(name, &["env"]) else { return };
+    let Some(dir) = rerun_test_in_child_process(name, &["env"]) else { return };
     const PARTITIONS: u32 = 64;
     const TOTAL_BYTES: u64 = 512 << 20;
     const POLL_BYTES: usize = 4 << 20;
-    let config = TopicConfig { partitions: PARTITIONS, segment_bytes: 4 << 20, ..small_segments() };
+    let config =
+        TopicConfig { partitions: PARTITIONS, segment_bytes: 4 << 20, ..small_segments_config() };
     let (engine, client) = open_with_topic(&dir, 1, config);
     let max_bytes = memory_bound_bytes(&small_limits(), POLL_BYTES);
     assert!(TOTAL_BYTES > 3 * max_bytes, "{} MiB", max_bytes >> 20);
@@ -273,7 +282,7 @@ fn the_largest_batch_can_be_polled_while_all_leases_are_held() {
     // Each of these batches is slightly longer than a power of two, so it wastes almost half of its
     // read buffer. The last of them shares a segment with the maximum-size batch that follows. That
     // batch therefore starts at an unaligned position, and needs the largest possible buffer.
-    let (engine, client) = open_with_topic(&dir, 1, small_segments());
+    let (engine, client) = open_with_topic(&dir, 1, small_segments_config());
     for tag in 0..41 {
         let bytes = tagged_batch(tag, 1, (512 << 10) + 8_192);
         client.append_blocking(PARTITION, bytes, Ack::Written).expect("it fits");

@@ -38,12 +38,12 @@ fn append_with_written_ack(client: &Client, id: PartitionId, tag: u64) {
 }
 
 /// Returns the first byte of each payload in a partition.
-fn stored_first_payload_bytes(client: &Client, id: PartitionId) -> Vec<u8> {
+fn first_byte_of_each_stored_payload(client: &Client, id: PartitionId) -> Vec<u8> {
     let records = client.poll_blocking(id, Poll::first()).expect("it is served");
-    first_payload_bytes(&records)
+    first_byte_of_each_payload(&records)
 }
 
-fn first_payload_bytes(records: &Records) -> Vec<u8> {
+fn first_byte_of_each_payload(records: &Records) -> Vec<u8> {
     let tag = |batch: corelog_shard::RecordBatch<'_>| {
         batch.verify().expect("whole").frames().map(|frame| frame.payload()[0]).collect::<Vec<_>>()
     };
@@ -134,8 +134,8 @@ fn assert_executor_death_is_isolated(runtime: Runtime) {
     let late = client.append_blocking(lost, tagged_batch(99), Ack::Written);
     assert!(matches!(late, Err(AppendError::Closed)), "{late:?}");
     append_with_written_ack(&client, alive, 10);
-    assert_eq!(stored_first_payload_bytes(&client, alive), (0..11).collect::<Vec<_>>());
-    assert_eq!(first_payload_bytes(&held), (0..10).collect::<Vec<_>>());
+    assert_eq!(first_byte_of_each_stored_payload(&client, alive), (0..11).collect::<Vec<_>>());
+    assert_eq!(first_byte_of_each_payload(&held), (0..10).collect::<Vec<_>>());
     match engine.close_blocking() {
         Err(CloseError::Incomplete { partitions, shards, clock: None }) => {
             assert!(partitions.is_empty(), "the other one's are in order: {partitions:?}");
@@ -150,15 +150,15 @@ fn assert_executor_death_is_isolated(runtime: Runtime) {
         }
         other => panic!("{other:?}"),
     }
-    assert_eq!(first_payload_bytes(&held), (0..10).collect::<Vec<_>>(), "for ever");
+    assert_eq!(first_byte_of_each_payload(&held), (0..10).collect::<Vec<_>>(), "for ever");
 
     // Open a copy, because the dead executor still holds the locks of the original.
     copy_dir(&data, &dir.join("copy"));
     let engine = builder(runtime, &dir.join("copy")).open().expect("it opens");
     let client = engine.client();
-    let found = stored_first_payload_bytes(&client, lost);
+    let found = first_byte_of_each_stored_payload(&client, lost);
     assert!(found.len() >= 10, "{found:?}");
     assert_eq!(found, (0..found.len() as u8).collect::<Vec<_>>());
-    assert_eq!(stored_first_payload_bytes(&client, alive), (0..11).collect::<Vec<_>>());
+    assert_eq!(first_byte_of_each_stored_payload(&client, alive), (0..11).collect::<Vec<_>>());
     engine.close_blocking().expect("nothing is wrong");
 }

@@ -11,7 +11,8 @@ use corelog::{
 };
 
 use crate::support::{
-    PARTITION, fresh_dir, open_with_topic, partition_dir, reopen_clean, tagged_batch,
+    PARTITION, fresh_dir, open_with_topic, partition_dir, reopen_and_assert_clean_shutdown,
+    tagged_batch,
 };
 
 /// Builds a batch in which message `n` has id `100 + n`, origin timestamp `5000 - n`, payload
@@ -72,7 +73,7 @@ fn every_offset_range_is_read_correctly_from_memory_and_from_disk() {
             }
         }
         engine.close_blocking().unwrap();
-        (engine, client) = reopen_clean(&dir, 1);
+        (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     }
 }
 
@@ -131,7 +132,7 @@ fn messages_in_an_iggy_segment_get_consecutive_offsets_despite_wrong_offset_delt
 }
 
 #[test]
-fn the_lag_is_zero_at_and_beyond_the_end_of_the_log() {
+fn a_poll_at_or_beyond_the_end_of_the_log_reports_zero_lag() {
     let (_engine, client) = open_with_topic(&fresh_dir("messages_lag"), 1, TopicConfig::default());
     client.append_blocking(PARTITION, tagged_batch(0, 5, 10), Ack::Appended).unwrap();
     let poll =
@@ -166,7 +167,7 @@ fn a_batch_polled_from_its_middle_can_be_appended_again() {
 }
 
 #[test]
-fn a_corrupt_batch_is_still_rejected_after_conversion_for_appending_again() {
+fn re_encoding_a_corrupt_polled_batch_does_not_make_it_valid_for_appending() {
     let mut damaged = with_wrong_offset_deltas(numbered_batch(0..2, 10));
     let appendable = |bytes: &[u8]| {
         UnverifiedBatch::new(bytes).unwrap().verify_layout().unwrap().to_appendable()

@@ -12,7 +12,7 @@ use corelog::streams::rebuild_catalog;
 use corelog::{Ack, Client, Engine, PartitionId, TopicConfig, TopicUpdate};
 
 use crate::support::{
-    PARTITION, builder, file_names, fresh_dir, open_with_topic, partition_dir, poll_all,
+    PARTITION, builder, file_names, fresh_dir, open_with_topic, partition_dir, poll_to_end,
     tagged_batch, wait_for_retention_pass,
 };
 
@@ -38,7 +38,8 @@ fn topic_summaries(dir: &Path) -> Vec<String> {
     let (client, mut all) = (engine.client(), Vec::new());
     for stream in client.catalog().streams() {
         for topic in client.catalog().topics(stream.id).unwrap() {
-            let batches = poll_all(&client, PartitionId::new(stream.id, topic.id, 0), 0, 1 << 20);
+            let batches =
+                poll_to_end(&client, PartitionId::new(stream.id, topic.id, 0), 0, 1 << 20);
             all.push(format!("{}/{}={}", stream.name, topic.name, batches.len()));
         }
     }
@@ -46,18 +47,18 @@ fn topic_summaries(dir: &Path) -> Vec<String> {
 }
 
 /// Runs `change`, then puts back the catalog from before it.
-fn change_then_restore_catalog(dir: &Path, change: impl FnOnce(&Client)) {
+fn apply_change_then_restore_old_catalog(dir: &Path, change: impl FnOnce(&Client)) {
     let saved = fs::read(dir.join("catalog.redb")).unwrap();
     change(&open_with_strict_directories(dir).client());
     fs::write(dir.join("catalog.redb"), saved).unwrap();
 }
 
 #[test]
-fn an_old_catalog_neither_serves_nor_deletes_newer_topics() {
+fn an_engine_with_an_outdated_catalog_neither_serves_nor_deletes_newer_topics() {
     for strict in [false, true] {
         let dir = fresh_dir(&format!("old_catalog_{strict}"));
         create_filled_topic(&open_with_strict_directories(&dir).client(), "old", 1);
-        change_then_restore_catalog(&dir, |client| {
+        apply_change_then_restore_old_catalog(&dir, |client| {
             create_filled_topic(client, "a", 2);
             create_filled_topic(client, "b", 3);
         });
@@ -81,12 +82,14 @@ fn an_old_catalog_neither_serves_nor_deletes_newer_topics() {
 fn an_outdated_catalog_does_not_serve_a_newer_topic_that_reused_a_topic_id() {
     let dir = fresh_dir("reused_id");
     create_filled_topic(&open_with_strict_directories(&dir).client(), "old", 1);
-    change_then_restore_catalog(&dir, |client| {
+    apply_change_then_restore_old_catalog(&dir, |client| {
         client.catalog().delete_topic("s", "old").wait().unwrap();
         create_filled_topic(client, "secret", 2);
     });
     assert_eq!(open_with_strict_directories(&dir).opened().partitions, 0);
-    change_then_restore_catalog(&dir, |client| client.catalog().delete_stream("s").wait().unwrap());
+    apply_change_then_restore_old_catalog(&dir, |client| {
+        client.catalog().delete_stream("s").wait().unwrap()
+    });
     rebuild_catalog(&dir, TopicConfig::default()).unwrap();
     assert_eq!(topic_summaries(&dir), ["stream-0/topic-0=2"]);
 }
@@ -95,7 +98,7 @@ fn an_outdated_catalog_does_not_serve_a_newer_topic_that_reused_a_topic_id() {
 fn rebuilding_an_outdated_catalog_recovers_newer_partitions_and_group_offsets() {
     let dir = fresh_dir("old_catalog_parts");
     create_filled_topic(&open_with_strict_directories(&dir).client(), "t", 3);
-    change_then_restore_catalog(&dir, |client| {
+    apply_change_then_restore_old_catalog(&dir, |client| {
         client.catalog().add_partitions("s", "t", 1).wait().unwrap();
         client.catalog().create_group("s", "t", "g").wait().unwrap();
         client.store_offset(PARTITION, ConsumerKey::group(0), 1, Ack::Durable).wait().unwrap();
@@ -145,7 +148,7 @@ fn an_iggy_data_directory_is_refused_until_a_catalog_is_built_for_it() {
     rebuild_catalog(&dir, TopicConfig::default()).unwrap();
     let engine = builder(&dir, 1).open().unwrap();
     assert_eq!(engine.opened().partitions, 2);
-    assert!(poll_all(&engine.client(), id, 0, 1 << 20).concat() == written);
+    assert!(poll_to_end(&engine.client(), id, 0, 1 << 20).concat() == written);
     assert_eq!(engine.client().offset(id, ConsumerKey::group(4)).wait().unwrap(), Some(77));
 }
 
@@ -218,7 +221,7 @@ fn a_directory_copy_cannot_delete_a_symlinked_partition_that_the_original_uses()
 }
 
 #[test]
-fn a_rebuilt_topic_inherits_nothing_from_the_previous_owner_of_its_id() {
+fn after_a_catalog_rebuild_a_topic_inherits_nothing_from_an_older_topic_with_its_id() {
     let dir = fresh_dir("replaced_topic");
     create_filled_topic(&open_with_strict_directories(&dir).client(), "old", 1);
     open_with_strict_directories(&dir)
@@ -233,7 +236,7 @@ fn a_rebuilt_topic_inherits_nothing_from_the_previous_owner_of_its_id() {
         .create_group("s", "old", "billing")
         .wait()
         .unwrap();
-    change_then_restore_catalog(&dir, |client| {
+    apply_change_then_restore_old_catalog(&dir, |client| {
         client.catalog().delete_topic("s", "old").wait().unwrap();
         create_filled_topic(client, "new", 2);
         client.catalog().create_group("s", "new", "audit").wait().unwrap();
@@ -297,7 +300,7 @@ fn a_catalog_rebuild_resets_the_name_of_a_stream_that_holds_another_streams_topi
 }
 
 #[test]
-fn a_rebuild_distinguishes_a_copied_directory_from_a_moved_one() {
+fn a_catalog_rebuild_distinguishes_a_copied_directory_from_a_moved_one() {
     let dir = fresh_dir("copied_partition");
     create_filled_topic(&open_with_strict_directories(&dir).client(), "t", 1);
     let error = || rebuild_catalog(&dir, TopicConfig::default()).unwrap_err().to_string();

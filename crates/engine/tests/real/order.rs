@@ -8,26 +8,26 @@ use corelog::error::AppendError;
 use corelog::{Ack, Appended, Poll, TopicConfig};
 
 use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, builder, fresh_dir, open_with_topic, poll_all,
-    small_limits, small_segments, tagged_batch,
+    PARTITION, SentBatch, assert_same_batches, builder, fresh_dir, open_with_topic, poll_to_end,
+    small_limits, small_segments_config, tagged_batch,
 };
 
 #[test]
 fn pipelined_appends_keep_their_order() {
     let dir = fresh_dir("pipelined");
-    let (engine, client) = open_with_topic(&dir, 2, small_segments());
+    let (engine, client) = open_with_topic(&dir, 2, small_segments_config());
     let bytes: Vec<_> = (0..1_000).map(|tag| tagged_batch(tag, 2, 1_000)).collect();
     let call = |bytes: &bytes::Bytes| client.append(PARTITION, bytes.clone(), Ack::Written);
     let calls: Vec<_> = bytes.iter().map(call).collect();
     let await_ack = |(bytes, call): (&bytes::Bytes, Call<Appended, AppendError>)| SentBatch {
         bytes: bytes.clone(),
-        appended: call.wait().expect("it fits"),
+        acknowledgement: call.wait().expect("it fits"),
     };
     let sent: Vec<_> = bytes.iter().zip(calls).map(await_ack).collect();
     for (number, sent) in sent.iter().enumerate() {
-        assert_eq!(sent.appended.base_offset, 2 * number as u64);
+        assert_eq!(sent.acknowledgement.base_offset, 2 * number as u64);
     }
-    assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
+    assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -60,7 +60,7 @@ fn a_producer_keeps_its_order_across_busy_errors() {
     offsets.extend(in_flight.into_iter().map(|call| call.wait().expect("it fits").base_offset));
     assert!(busy > 0, "the limit was never met");
     assert_eq!(offsets, (0..500).collect::<Vec<_>>());
-    let stored = poll_all(&client, PARTITION, 0, 1 << 20);
+    let stored = poll_to_end(&client, PARTITION, 0, 1 << 20);
     for (tag, stored) in (0..500).zip(&stored) {
         assert!(stored[256..] == tagged_batch(tag, 1, 300)[256..], "batch {tag}");
     }
@@ -74,7 +74,7 @@ fn sixteen_concurrent_appenders_get_unique_contiguous_offsets() {
     const THREADS: u64 = 16;
     const BATCHES_PER_THREAD: u64 = 1_000;
     let dir = fresh_dir("sixteen");
-    let (engine, client) = open_with_topic(&dir, 2, small_segments());
+    let (engine, client) = open_with_topic(&dir, 2, small_segments_config());
     let mut acks: Vec<(u64, u32, u64)> = std::thread::scope(|scope| {
         let append_all = |thread: u64, client: corelog::Client| {
             let mut in_flight = VecDeque::new();
@@ -145,7 +145,7 @@ fn sixteen_concurrent_appenders_get_unique_contiguous_offsets() {
 #[test]
 fn readers_see_no_gap_while_producers_append() {
     let dir = fresh_dir("no_gap");
-    let (engine, client) = open_with_topic(&dir, 2, small_segments());
+    let (engine, client) = open_with_topic(&dir, 2, small_segments_config());
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let producers: Vec<_> = (0..2)

@@ -5,8 +5,8 @@ use corelog::{Ack, PartitionId, Poll, ShardContext};
 
 use crate::callers::block_on;
 use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, poll_all, reopen_clean, rerun_in_child,
-    small_segments, tagged_batch,
+    PARTITION, SentBatch, assert_same_batches, poll_to_end, reopen_and_assert_clean_shutdown,
+    rerun_test_in_child_process, small_segments_config, tagged_batch,
 };
 use crate::support::{open_with_topic, verified_batches, wait_until_idle};
 
@@ -59,13 +59,15 @@ async fn panic_with_io_in_flight(shard: ShardContext, tag: u64) {
 #[test]
 fn a_panic_with_leases_held_and_io_in_flight_affects_only_its_task() {
     let name = "panics::a_panic_with_leases_held_and_io_in_flight_affects_only_its_task";
-    let Some(dir) = rerun_in_child(name, &["env", "MALLOC_PERTURB_=165"]) else { return };
-    let config = corelog::TopicConfig { partitions: 2, ..small_segments() };
+    let Some(dir) = rerun_test_in_child_process(name, &["env", "MALLOC_PERTURB_=165"]) else {
+        return;
+    };
+    let config = corelog::TopicConfig { partitions: 2, ..small_segments_config() };
     let (engine, client) = open_with_topic(&dir, 2, config);
     let append = |id, tag| {
         let bytes = tagged_batch(tag, 1, 60_000);
         let appended = client.append_blocking(id, bytes.clone(), Ack::Written).expect("it fits");
-        SentBatch { bytes, appended }
+        SentBatch { bytes, acknowledgement: appended }
     };
     let first: Vec<_> = (0..20).map(|tag| append(PARTITION, tag)).collect();
     append(OTHER_PARTITION, 0);
@@ -89,14 +91,14 @@ fn a_panic_with_leases_held_and_io_in_flight_affects_only_its_task() {
     // caller.
     let stats = wait_until_idle(&client, 8);
     assert!(stats.shards.iter().all(|shard| shard.failed.is_empty()), "no partition was hurt");
-    let stored = [PARTITION, OTHER_PARTITION].map(|id| poll_all(&client, id, 0, 1 << 20));
-    // A dropped append may be stored, but at most once, intact and in order. `poll_all` verifies
+    let stored = [PARTITION, OTHER_PARTITION].map(|id| poll_to_end(&client, id, 0, 1 << 20));
+    // A dropped append may be stored, but at most once, intact and in order. `poll_to_end` verifies
     // that.
     assert!(stored[0].len() >= 20 + 24 && stored[1].len() > 24);
     engine.close_blocking().expect("the shards end in order");
-    let (engine, client) = reopen_clean(&dir, 1);
+    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     for (id, before) in [PARTITION, OTHER_PARTITION].into_iter().zip(&stored) {
-        assert!(poll_all(&client, id, 0, 1 << 20) == *before, "{id}");
+        assert!(poll_to_end(&client, id, 0, 1 << 20) == *before, "{id}");
     }
     engine.close_blocking().expect("nothing is wrong");
 }

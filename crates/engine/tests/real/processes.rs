@@ -8,12 +8,12 @@ use corelog::error::{LockError, OpenError};
 use corelog::{Ack, TopicConfig};
 
 use crate::support::{
-    PARTITION, builder, child_test_command, fresh_dir, open_with_topic, poll_all, reopen_clean,
-    tagged_batch, test_dir_if_child_process,
+    PARTITION, builder, child_test_command, fresh_dir, open_with_topic, poll_to_end,
+    reopen_and_assert_clean_shutdown, tagged_batch, test_dir_if_child_process,
 };
 
 /// The number of batches that the child process appends.
-const BATCHES: u64 = 20;
+const BATCHES_APPENDED_BY_CHILD: u64 = 20;
 
 /// A child process that is killed when this is dropped.
 struct KillOnDrop(Child);
@@ -28,7 +28,7 @@ impl Drop for KillOnDrop {
 /// Runs in the child process: opens the directory, appends, prints `holding` and waits for ever.
 fn keep_directory_locked_forever(dir: &Path) -> ! {
     let (_engine, client) = open_with_topic(dir, 1, TopicConfig::default());
-    for tag in 0..BATCHES {
+    for tag in 0..BATCHES_APPENDED_BY_CHILD {
         client
             .append_blocking(PARTITION, tagged_batch(tag, 1, 5_000), Ack::Written)
             .expect("it fits");
@@ -42,12 +42,13 @@ fn keep_directory_locked_forever(dir: &Path) -> ! {
 /// The second process is refused, and the error names the holder's pid. After the holder is killed,
 /// its stale lock file blocks no other process, and its written batches are intact.
 #[test]
-fn a_second_process_is_kept_out_until_the_first_is_gone() {
+fn a_second_process_cannot_open_the_data_directory_until_the_first_has_exited() {
     if let Some(dir) = test_dir_if_child_process() {
         keep_directory_locked_forever(&dir);
     }
     let dir = fresh_dir("two_processes");
-    let name = "processes::a_second_process_is_kept_out_until_the_first_is_gone";
+    let name =
+        "processes::a_second_process_cannot_open_the_data_directory_until_the_first_has_exited";
     let started =
         child_test_command(name, &[], &dir).stderr(Stdio::piped()).stdout(Stdio::null()).spawn();
     let mut holder = KillOnDrop(started.expect("it can be started"));
@@ -63,8 +64,12 @@ fn a_second_process_is_kept_out_until_the_first_is_gone() {
     let stale = std::fs::read_to_string(dir.join("LOCK")).expect("nobody has removed it");
     assert_eq!(stale.trim(), other.to_string());
     let engine = builder(&dir, 1).open().expect("nobody has it any more");
-    let stored = poll_all(&engine.client(), PARTITION, 0, 1 << 20);
-    assert_eq!(stored.len() as u64, BATCHES, "all acknowledged batches are stored");
+    let stored = poll_to_end(&engine.client(), PARTITION, 0, 1 << 20);
+    assert_eq!(
+        stored.len() as u64,
+        BATCHES_APPENDED_BY_CHILD,
+        "all acknowledged batches are stored"
+    );
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -89,6 +94,6 @@ fn a_child_process_inherits_no_engine_descriptors() {
         .collect();
     assert!(ours.is_empty(), "{ours:?}");
     engine.close_blocking().expect("nothing is wrong");
-    reopen_clean(&dir, 1).0.close_blocking().expect("nothing is wrong");
+    reopen_and_assert_clean_shutdown(&dir, 1).0.close_blocking().expect("nothing is wrong");
     drop(program);
 }

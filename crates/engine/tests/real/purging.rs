@@ -13,8 +13,8 @@ use corelog_testkit::sample_or_full_size;
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    PARTITION, builder, fresh_dir, open_with_topic, partition_dir, reopen_clean, small_segments,
-    tagged_batch, verified_batches,
+    PARTITION, builder, fresh_dir, open_with_topic, partition_dir,
+    reopen_and_assert_clean_shutdown, small_segments_config, tagged_batch, verified_batches,
 };
 
 const CONSUMER: ConsumerKey = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
@@ -86,7 +86,7 @@ fn poll_and_verify_until_stopped(
 #[test]
 fn polls_never_return_batches_from_before_a_purge() {
     let dir = fresh_dir("emptying_meanwhile");
-    let (engine, client) = open_with_topic(&dir, 2, small_segments());
+    let (engine, client) = open_with_topic(&dir, 2, small_segments_config());
     let (round, end) = (AtomicU64::new(1), AtomicBool::new(false));
     let served = [0; 3].map(AtomicU64::new);
     thread::scope(|scope| {
@@ -167,7 +167,7 @@ fn a_partition_with_a_damaged_manifest_can_be_purged_or_deleted() {
 fn stored_offsets_are_deleted_with_a_removed_partition() {
     let dir = fresh_dir("emptying_stored");
     let (engine, client) =
-        open_with_topic(&dir, 1, TopicConfig { partitions: 2, ..small_segments() });
+        open_with_topic(&dir, 1, TopicConfig { partitions: 2, ..small_segments_config() });
     let id = PartitionId { partition: 1, ..PARTITION };
     let catalog = client.catalog();
     let append =
@@ -184,7 +184,7 @@ fn stored_offsets_are_deleted_with_a_removed_partition() {
     assert_eq!((first.first_offset(), first.messages()), (Some(0), 1));
     drop(first);
     engine.close_blocking().expect("nothing is wrong");
-    let (engine, client) = reopen_clean(&dir, 1);
+    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     assert_eq!(client.offset(id, CONSUMER).wait().expect("it is known"), None);
     engine.close_blocking().expect("nothing is wrong");
 }

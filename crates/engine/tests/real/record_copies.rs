@@ -4,13 +4,13 @@ use corelog::{Ack, Client, Limits, Poll, Records, TopicConfig};
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    PARTITION, builder, fresh_dir, open_with_topic, reopen_clean, small_limits, tagged_batch,
-    verified_batches,
+    PARTITION, builder, fresh_dir, open_with_topic, reopen_and_assert_clean_shutdown, small_limits,
+    tagged_batch, verified_batches,
 };
 
 /// Returns the number of leases, the buffer bytes that they keep alive, and how often reply data
 /// was copied instead of leased.
-fn lease_count_bytes_and_copies(client: &Client) -> (usize, usize, u64) {
+fn lease_count_leased_bytes_and_copy_count(client: &Client) -> (usize, usize, u64) {
     let memory = client.totals_blocking().expect("it is open").memory[0];
     (memory.leases, memory.lease_bytes, memory.copied)
 }
@@ -20,7 +20,7 @@ fn concatenated_bytes(records: &Records) -> Vec<u8> {
 }
 
 /// Returns the length, message count and offsets of `records`.
-fn length_count_and_offsets(records: &Records) -> (usize, u32, Option<u64>, u64, u64) {
+fn byte_len_message_count_and_offsets(records: &Records) -> (usize, u32, Option<u64>, u64, u64) {
     let (first, next, end) = (records.first_offset(), records.next_offset(), records.end_offset());
     (records.len(), records.messages(), first, next, end)
 }
@@ -30,17 +30,17 @@ fn length_count_and_offsets(records: &Records) -> (usize, u32, Option<u64>, u64,
 fn assert_copy_releases_leases(client: &Client, sent: &[u8]) -> Records {
     let poll = || client.poll_blocking(PARTITION, Poll::first()).expect("nothing is damaged");
     let records = poll();
-    let (leases, bytes, copied) = lease_count_bytes_and_copies(client);
+    let (leases, bytes, copied) = lease_count_leased_bytes_and_copy_count(client);
     assert!(leases > 0 && bytes >= records.len() && copied == 0, "{leases}, {bytes}, {copied}");
     let owned = records.to_owned();
     assert_eq!(
-        lease_count_bytes_and_copies(client),
+        lease_count_leased_bytes_and_copy_count(client),
         (leases, bytes, 0),
         "the records still hold theirs"
     );
     assert_eq!(
-        (length_count_and_offsets(&owned), owned.slices().len()),
-        (length_count_and_offsets(&records), 1)
+        (byte_len_message_count_and_offsets(&owned), owned.slices().len()),
+        (byte_len_message_count_and_offsets(&records), 1)
     );
     assert!(concatenated_bytes(&owned) == concatenated_bytes(&records), "the bytes are the same");
     assert!(concatenated_bytes(&owned) == sent, "and are those of the log");
@@ -48,7 +48,11 @@ fn assert_copy_releases_leases(client: &Client, sent: &[u8]) -> Records {
     let (theirs, ours) = (address_range(&records), address_range(&owned));
     assert!(theirs.end <= ours.start || ours.end <= theirs.start, "memory of its own");
     drop(records);
-    assert_eq!(lease_count_bytes_and_copies(client), (0, 0, 0), "the copy holds no lease");
+    assert_eq!(
+        lease_count_leased_bytes_and_copy_count(client),
+        (0, 0, 0),
+        "the copy holds no lease"
+    );
     owned
 }
 
@@ -69,7 +73,7 @@ fn copying_records_releases_their_leases_and_keeps_the_bytes() {
     let of_memory = assert_copy_releases_leases(&client, &sent);
     engine.close_blocking().expect("nothing is wrong");
 
-    let (engine, client) = reopen_clean(&dir, 1);
+    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     let of_files = assert_copy_releases_leases(&client, &sent);
     assert!(client.totals_blocking().expect("it is open").shards[0].counts.disk_reads > 0);
     engine.close_blocking().expect("nothing is wrong");
@@ -97,25 +101,28 @@ fn polls_return_copies_while_the_lease_budget_is_exhausted() {
         || client.poll_blocking(PARTITION, Poll::first().max_messages(3)).expect("it is served");
     let mut kept = vec![poll()];
     let one = concatenated_bytes(&kept[0]);
-    while lease_count_bytes_and_copies(&client).2 == 0 {
+    while lease_count_leased_bytes_and_copy_count(&client).2 == 0 {
         assert!(kept.len() < 4, "two leases are all there are");
         kept.push(poll());
     }
-    let out = lease_count_bytes_and_copies(&client);
+    let out = lease_count_leased_bytes_and_copy_count(&client);
     assert_eq!(out.0, 2, "the limit");
     kept.push(poll());
-    let more = lease_count_bytes_and_copies(&client);
+    let more = lease_count_leased_bytes_and_copy_count(&client);
     assert!((more.0, more.1) == (out.0, out.1) && more.2 > out.2, "{more:?} after {out:?}");
     assert!(kept.iter().all(|records| concatenated_bytes(records) == one), "a copy or not");
     drop(kept);
     until(
         "the leases come back",
-        || lease_count_bytes_and_copies(&client),
+        || lease_count_leased_bytes_and_copy_count(&client),
         |(leases, ..)| *leases == 0,
     );
     let view = poll();
     assert_eq!(
-        (lease_count_bytes_and_copies(&client).0 > 0, lease_count_bytes_and_copies(&client).2),
+        (
+            lease_count_leased_bytes_and_copy_count(&client).0 > 0,
+            lease_count_leased_bytes_and_copy_count(&client).2
+        ),
         (true, more.2),
         "lent again"
     );

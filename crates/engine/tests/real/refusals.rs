@@ -5,7 +5,7 @@ use corelog::error::{AppendError, CatalogItem, ChangeError, FormatError, PollErr
 use corelog::{Ack, PartitionId, Poll, TopicConfig};
 use corelog_format::checksum::xxh3;
 
-use crate::support::{PARTITION, fresh_dir, open_with_topic, poll_all, tagged_batch};
+use crate::support::{PARTITION, fresh_dir, open_with_topic, poll_to_end, tagged_batch};
 
 /// Recomputes a batch's checksums, so that validation reaches the checks that follow them.
 fn recompute_checksums(bytes: &mut [u8]) {
@@ -81,7 +81,7 @@ fn a_malformed_batch_is_refused_with_its_field_and_byte_position() {
     client
         .append_blocking(PARTITION, tagged_batch(1, 3, 50), Ack::Written)
         .expect("the engine lives on");
-    assert_eq!(poll_all(&client, PARTITION, 0, 1 << 20).len(), 1);
+    assert_eq!(poll_to_end(&client, PARTITION, 0, 1 << 20).len(), 1);
     engine.close_blocking().expect("nothing is wrong");
 }
 

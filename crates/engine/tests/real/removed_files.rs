@@ -16,14 +16,14 @@ use crate::journal_support::{
 };
 use crate::support::{
     PARTITION, SentBatch, assert_same_batches, builder, create_topic, file_names, fresh_dir,
-    open_with_topic, partition_dir, poll_all, reopen_clean, rerun_in_child, small_limits,
-    small_segments, tagged_batch,
+    open_with_topic, partition_dir, poll_to_end, reopen_and_assert_clean_shutdown,
+    rerun_test_in_child_process, small_limits, small_segments_config, tagged_batch,
 };
 
 fn append_tagged_batch(client: &Client, id: PartitionId, tag: u64) -> SentBatch {
     let bytes = tagged_batch(tag, 1, 60_000);
     let appended = client.append_blocking(id, bytes.clone(), Ack::Durable).expect("it fits");
-    SentBatch { bytes, appended }
+    SentBatch { bytes, acknowledgement: appended }
 }
 
 /// A segment and its index are removed while the engine runs. Whether or not the engine has them
@@ -37,7 +37,7 @@ fn removing_a_sealed_segment_fails_only_the_polls_that_need_it() {
     let open = || builder(&dir, 1).limits(limits.clone()).open().expect("it opens");
     let engine = open();
     let client = engine.client();
-    create_topic(&client, TopicConfig { partitions: 2, ..small_segments() });
+    create_topic(&client, TopicConfig { partitions: 2, ..small_segments_config() });
     let neighbour = PartitionId { partition: 1, ..PARTITION };
     let mut sent: Vec<_> =
         (0..100).map(|tag| append_tagged_batch(&client, PARTITION, tag)).collect();
@@ -71,7 +71,7 @@ fn removing_a_sealed_segment_fails_only_the_polls_that_need_it() {
     // A handle that is still open can serve the removed file once more.
     assert!(refused >= missing && served >= 2 * (100 - missing), "{served} and {refused}");
     sent.extend((100..140).map(|tag| append_tagged_batch(&client, PARTITION, tag)));
-    assert_same_batches(neighbour, &beside, &poll_all(&client, neighbour, 0, 1 << 20));
+    assert_same_batches(neighbour, &beside, &poll_to_end(&client, neighbour, 0, 1 << 20));
     client.delete_segments(PARTITION, 1).wait().expect("the oldest one is there");
     let closed = engine.close_blocking();
     closed.expect("a sealed segment is not needed to close");
@@ -88,7 +88,7 @@ fn removing_a_sealed_segment_fails_only_the_polls_that_need_it() {
     assert_same_batches(
         PARTITION,
         &sent[resume_at as usize..],
-        &poll_all(&client, PARTITION, resume_at, 1 << 20),
+        &poll_to_end(&client, PARTITION, resume_at, 1 << 20),
     );
     // Deleting segments works across the gap.
     client.delete_segments(PARTITION, 2).wait().expect("nothing is wrong");
@@ -96,7 +96,7 @@ fn removing_a_sealed_segment_fails_only_the_polls_that_need_it() {
         client.poll_blocking(PARTITION, Poll::first()).expect("it is served").first_offset();
     assert!(first >= Some(resume_at), "{first:?}");
     engine.close_blocking().expect("nothing is wrong");
-    let (engine, client) = reopen_clean(&dir, 1);
+    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     assert_eq!(client.watermarks_blocking(PARTITION).expect("it is open").appended(), 140);
     engine.close_blocking().expect("nothing is wrong");
 }
@@ -109,7 +109,7 @@ fn an_unrepairable_partition_is_reported_and_can_be_purged_or_deleted() {
         let dir = fresh_dir(&format!("beyond_repair_{how}"));
         let engine = builder(&dir, 1).open().expect("a fresh directory opens");
         let client = engine.client();
-        create_topic(&client, TopicConfig { partitions: 2, ..small_segments() });
+        create_topic(&client, TopicConfig { partitions: 2, ..small_segments_config() });
         let whole = PartitionId { partition: 1, ..PARTITION };
         let sent = [append_tagged_batch(&client, whole, 1)];
         append_tagged_batch(&client, PARTITION, 2);
@@ -135,7 +135,7 @@ fn an_unrepairable_partition_is_reported_and_can_be_purged_or_deleted() {
             Some(PARTITION),
             "the catalog still has it"
         );
-        assert_same_batches(whole, &sent, &poll_all(&client, whole, 0, 1 << 20));
+        assert_same_batches(whole, &sent, &poll_to_end(&client, whole, 0, 1 << 20));
 
         match how {
             "purge" => client.catalog().purge_topic(0, 0).wait().map(drop),
@@ -143,14 +143,14 @@ fn an_unrepairable_partition_is_reported_and_can_be_purged_or_deleted() {
         }
         .unwrap_or_else(|error| panic!("{how}: {error}"));
         if how == "delete" {
-            create_topic(&client, small_segments());
+            create_topic(&client, small_segments_config());
         }
         let mut sent = vec![append_tagged_batch(&client, PARTITION, 3)];
-        assert_eq!(sent[0].appended.base_offset, 0);
+        assert_eq!(sent[0].acknowledgement.base_offset, 0);
         engine.close_blocking().expect("nothing is wrong");
-        let (engine, client) = reopen_clean(&dir, 1);
+        let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
         sent.push(append_tagged_batch(&client, PARTITION, 4));
-        assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
+        assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
         engine.close_blocking().expect("nothing is wrong");
     }
 }
@@ -160,14 +160,14 @@ fn an_unrepairable_partition_is_reported_and_can_be_purged_or_deleted() {
 #[test]
 fn a_poll_by_timestamp_reports_the_first_of_two_emptied_segments_as_corrupt() {
     let dir = fresh_dir("emptied_segments");
-    let (engine, client) = open_with_topic(&dir, 1, small_segments());
+    let (engine, client) = open_with_topic(&dir, 1, small_segments_config());
     let sent = Vec::from_iter((0..60).map(|tag| append_tagged_batch(&client, PARTITION, tag)));
     engine.close_blocking().unwrap();
     let files = partition_dir(&dir, PARTITION);
     fs::remove_file(files.join("manifest")).unwrap();
     file_names(&files, ".log")[..2].iter().for_each(|log| fs::write(files.join(log), []).unwrap());
     let engine = builder(&dir, 1).open().unwrap();
-    let poll = Poll::timestamp(sent[0].appended.base_timestamp);
+    let poll = Poll::timestamp(sent[0].acknowledgement.base_timestamp);
     let error = engine.client().poll_blocking(PARTITION, poll).map(drop).unwrap_err();
     let is_first =
         matches!(error, PollError::Storage(storage::PollError::Corrupt { segment: 0, .. }));
@@ -176,12 +176,12 @@ fn a_poll_by_timestamp_reports_the_first_of_two_emptied_segments_as_corrupt() {
 
 const EXPECTED_ERROR_ADVICE: &str = "move the original back";
 
-fn first_segment(dir: &Path, id: PartitionId) -> PathBuf {
+fn first_segment_path(dir: &Path, id: PartitionId) -> PathBuf {
     partition_dir(dir, id).join(format!("{:020}.log", 0))
 }
 
 /// Waits until exactly the `expected` partitions of a single shard report removed files.
-fn wait_for_files_removed_condition(client: &Client, expected: &[PartitionId]) {
+fn wait_until_partitions_report_removed_files(client: &Client, expected: &[PartitionId]) {
     let removed = || {
         let all = client.stats_blocking().unwrap().shards.remove(0).partitions.into_iter();
         Vec::from_iter(all.filter(|it| it.1.condition == Condition::FilesRemoved).map(|it| it.0))
@@ -212,10 +212,10 @@ fn only_partitions_whose_active_segment_is_gone_refuse_appends() {
     let dir = fresh_dir("active_removed").join("data");
     let (_engine, client) = open_with_partitions(builder(&dir, 1), 4);
     AckedBatches::default().append_and_record(&client, &first_partitions(4), 1, 100);
-    fs::remove_file(first_segment(&dir, nth_partition(0))).unwrap();
-    replace_with_copy(&first_segment(&dir, nth_partition(1)));
+    fs::remove_file(first_segment_path(&dir, nth_partition(0))).unwrap();
+    replace_with_copy(&first_segment_path(&dir, nth_partition(1)));
     fs::rename(partition_dir(&dir, nth_partition(2)), dir.with_file_name("away")).unwrap();
-    wait_for_files_removed_condition(&client, &first_partitions(3));
+    wait_until_partitions_report_removed_files(&client, &first_partitions(3));
     for id in first_partitions(3) {
         assert_files_removed_error(client.append_blocking(
             id,
@@ -232,24 +232,24 @@ fn only_partitions_whose_active_segment_is_gone_refuse_appends() {
 #[test]
 fn a_data_directory_that_is_moved_back_loses_nothing() {
     let dir = fresh_dir("data_moved").join("data");
-    let (engine, client) = open_with_topic(&dir, 1, small_segments());
+    let (engine, client) = open_with_topic(&dir, 1, small_segments_config());
     let mut sent = Vec::from_iter((0..20).map(|tag| append_tagged_batch(&client, PARTITION, tag)));
     fs::rename(&dir, dir.with_file_name("away")).unwrap();
-    wait_for_files_removed_condition(&client, &[PARTITION]);
+    wait_until_partitions_report_removed_files(&client, &[PARTITION]);
     assert_files_removed_error(client.delete_segments(PARTITION, 1).wait());
     fs::rename(dir.with_file_name("away"), &dir).unwrap();
-    wait_for_files_removed_condition(&client, &[]);
+    wait_until_partitions_report_removed_files(&client, &[]);
     sent.extend((20..40).map(|tag| append_tagged_batch(&client, PARTITION, tag)));
     engine.close_blocking().unwrap();
-    let (_engine, client) = reopen_clean(&dir, 1);
-    assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
+    let (_engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
+    assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
 }
 
 #[test]
 fn a_segment_roll_is_refused_if_the_active_segment_file_was_removed() {
     let dir = fresh_dir("removed_before_roll");
-    let (_engine, client) = open_with_topic(&dir, 1, small_segments());
-    fs::remove_file(first_segment(&dir, PARTITION)).unwrap();
+    let (_engine, client) = open_with_topic(&dir, 1, small_segments_config());
+    fs::remove_file(first_segment_path(&dir, PARTITION)).unwrap();
     let send = |tag| {
         client.append_blocking(PARTITION, tagged_batch(tag, 1, 600_000), Ack::Written).map(drop)
     };
@@ -264,9 +264,10 @@ fn an_idle_partition_does_not_append_to_a_replaced_segment() {
     let (_engine, client) = open_with_partitions(builder(&dir, 1).limits(limits), 2);
     append_tagged_batch(&client, PARTITION, 0);
     append_tagged_batch(&client, nth_partition(1), 0);
-    let is_unlocked = || fs::File::open(first_segment(&dir, PARTITION)).unwrap().try_lock().is_ok();
+    let is_unlocked =
+        || fs::File::open(first_segment_path(&dir, PARTITION)).unwrap().try_lock().is_ok();
     until("a parked segment", is_unlocked, |it| *it);
-    replace_with_copy(&first_segment(&dir, PARTITION));
+    replace_with_copy(&first_segment_path(&dir, PARTITION));
     assert_files_removed_error(client.append_blocking(
         PARTITION,
         tagged_batch(1, 1, 1),
@@ -275,12 +276,12 @@ fn an_idle_partition_does_not_append_to_a_replaced_segment() {
 }
 
 #[test]
-fn the_batches_of_a_removed_journal_are_drained() {
+fn journaled_batches_reach_their_segments_even_if_the_journal_file_is_removed() {
     let (dir, mut ledger) = (fresh_dir("journal_removed").join("data"), AckedBatches::default());
     let (_engine, client) = open_with_partitions(journaled_builder(&dir, 1), 2);
     ledger.append_and_record(&client, &first_partitions(2), 3, 100);
     fs::remove_file(dir.join("journal/0.journal")).unwrap();
-    wait_for_files_removed_condition(&client, &first_partitions(2));
+    wait_until_partitions_report_removed_files(&client, &first_partitions(2));
     assert_files_removed_error(client.append_blocking(
         PARTITION,
         tagged_batch(0, 1, 1),
@@ -300,7 +301,9 @@ fn the_batches_of_a_removed_journal_are_drained() {
 fn reopening_a_partition_does_not_replace_a_removed_log_with_an_empty_one() {
     let name =
         "removed_files::reopening_a_partition_does_not_replace_a_removed_log_with_an_empty_one";
-    let Some(dir) = rerun_in_child(name, &["sh", "-c", "trap '' XFSZ; exec \"$@\"", "sh"]) else {
+    let Some(dir) =
+        rerun_test_in_child_process(name, &["sh", "-c", "trap '' XFSZ; exec \"$@\"", "sh"])
+    else {
         return;
     };
     let (data, away) = (dir.join("data"), dir.join("away"));
@@ -320,6 +323,6 @@ fn reopening_a_partition_does_not_replace_a_removed_log_with_an_empty_one() {
     fs::rename(&away, partition_dir(&data, PARTITION)).unwrap();
     client.reopen_partition_blocking(PARTITION).unwrap();
     // The append that failed may have been stored too.
-    assert!(append_tagged_batch(&client, PARTITION, 2).appended.base_offset > 0);
-    assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20)[..1]);
+    assert!(append_tagged_batch(&client, PARTITION, 2).acknowledgement.base_offset > 0);
+    assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20)[..1]);
 }

@@ -16,15 +16,15 @@ use corelog_storage::{RepairSource, SourceError};
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    PARTITION, fresh_dir, open_with_topic, partition_dir, poll_all, reopen_clean, small_segments,
-    tagged_batch,
+    PARTITION, fresh_dir, open_with_topic, partition_dir, poll_to_end,
+    reopen_and_assert_clean_shutdown, small_segments_config, tagged_batch,
 };
 
 fn append_and_read_back(client: &Client) -> Vec<Vec<u8>> {
     for tag in 0..30 {
         client.append_blocking(PARTITION, tagged_batch(tag, 1, 300_000), Ack::Written).unwrap();
     }
-    poll_all(client, PARTITION, 0, 1 << 20)
+    poll_to_end(client, PARTITION, 0, 1 << 20)
 }
 
 #[track_caller]
@@ -38,7 +38,7 @@ fn wait_for_scrub_status(
 #[test]
 fn two_logs_repair_each_other_and_fail_where_both_are_damaged() {
     let dirs = ["repair-a", "repair-b"].map(fresh_dir);
-    let engines = dirs.each_ref().map(|dir| open_with_topic(dir, 1, small_segments()));
+    let engines = dirs.each_ref().map(|dir| open_with_topic(dir, 1, small_segments_config()));
     let stored = append_and_read_back(&engines[0].1);
     for batch in &stored {
         engines[1].1.log(PARTITION).append_stamped(batch.clone(), Ack::Written).wait().unwrap();
@@ -56,7 +56,7 @@ fn two_logs_repair_each_other_and_fail_where_both_are_damaged() {
             .write_all_at(b"damage", at)
             .unwrap();
     }
-    let engines = dirs.each_ref().map(|dir| reopen_clean(dir, 1));
+    let engines = dirs.each_ref().map(|dir| reopen_and_assert_clean_shutdown(dir, 1));
     for (copy, (_, client)) in engines.iter().enumerate() {
         let other = Arc::new(engines[1 - copy].1.log(PARTITION));
         client.log(PARTITION).set_repair_source(Some(other)).wait().unwrap();
@@ -78,7 +78,7 @@ fn two_logs_repair_each_other_and_fail_where_both_are_damaged() {
 #[test]
 fn a_due_scrub_starts_by_itself_and_resumes_after_a_restart() {
     let dir = fresh_dir("scrub-resumes");
-    let (engine, client) = open_with_topic(&dir, 1, small_segments());
+    let (engine, client) = open_with_topic(&dir, 1, small_segments_config());
     let bytes = append_and_read_back(&client).concat().len() as u64;
     assert_eq!(client.stats_blocking().unwrap().scrub, None);
     let mut options = ScrubOptions::default();
@@ -88,7 +88,7 @@ fn a_due_scrub_starts_by_itself_and_resumes_after_a_restart() {
     let before = wait_for_scrub_status(&client, |status| status.total.bytes > 0).total.bytes;
     drop((scrubber, engine));
 
-    let (_engine, client) = reopen_clean(&dir, 1);
+    let (_engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     let scrubber = Scrubber::start(&client, ScrubOptions::default()).unwrap();
     let after = wait_for_scrub_status(&client, |status| status.completed_us > 0).total.bytes;
     assert!(after > 0 && before + after <= bytes, "{before} and {after} of {bytes}");
@@ -96,17 +96,17 @@ fn a_due_scrub_starts_by_itself_and_resumes_after_a_restart() {
 }
 
 /// A repair source that signals each read, and blocks it until the catalog differs from
-/// `initial_catalog_export`.
+/// `initial_catalog_bytes`.
 struct BlockingRepairSource {
     read_started: mpsc::Sender<()>,
     catalog: Catalog,
-    initial_catalog_export: Vec<u8>,
+    initial_catalog_bytes: Vec<u8>,
 }
 
 impl RepairSource for BlockingRepairSource {
     fn read(&self, _: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
         let _ = self.read_started.send(());
-        until("the deletion", || self.catalog.export(), |it| *it != self.initial_catalog_export);
+        until("the deletion", || self.catalog.export(), |it| *it != self.initial_catalog_bytes);
         Box::pin(std::future::ready(Err(SourceError::Unavailable("deleted".to_owned()))))
     }
 }
@@ -115,7 +115,7 @@ impl RepairSource for BlockingRepairSource {
 fn scrubs_and_loss_scans_report_no_damage_for_a_topic_deleted_or_purged_meanwhile() {
     for (purges, scrubs) in [(true, false), (true, true), (false, false), (false, true)] {
         let dir = fresh_dir(&format!("check-deleted-{purges}-{scrubs}"));
-        let (_engine, client) = open_with_topic(&dir, 1, small_segments());
+        let (_engine, client) = open_with_topic(&dir, 1, small_segments_config());
         client.append_blocking(PARTITION, tagged_batch(0, 1, 300_000), Ack::Durable).unwrap();
         let path = partition_dir(&dir, PARTITION).join(segment_file_name(0));
         File::options().write(true).open(path).unwrap().write_all_at(b"damage", 1_000).unwrap();
@@ -124,7 +124,7 @@ fn scrubs_and_loss_scans_report_no_damage_for_a_topic_deleted_or_purged_meanwhil
         let source = BlockingRepairSource {
             read_started: reads,
             catalog: client.catalog(),
-            initial_catalog_export: before,
+            initial_catalog_bytes: before,
         };
         client.log(PARTITION).set_repair_source(Some(Arc::new(source))).wait().unwrap();
         let deletion = thread::spawn(move || {

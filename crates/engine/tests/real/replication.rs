@@ -26,7 +26,7 @@ pub(crate) fn leader_batch_at(term: u64, offset: u64) -> Vec<u8> {
 pub(crate) fn open_replica(dir: &Path, end: u64) -> (Engine, Client) {
     let engine = builder(dir, 1).replica(true).open().unwrap();
     let client = engine.client();
-    create_topic(&client, small_segments());
+    create_topic(&client, small_segments_config());
     for offset in 0..end {
         client
             .log(PARTITION)
@@ -45,12 +45,12 @@ pub(crate) fn segment_files(dir: &Path) -> Vec<(String, Vec<u8>)> {
 }
 
 #[test]
-fn the_mirror_example_makes_equal_files_and_follows_retention() {
+fn the_mirror_example_writes_identical_segment_files_and_repeats_the_sources_trims() {
     let (source, copy) = (fresh_dir("mirror_source"), fresh_dir("mirror_copy"));
     assert_eq!(mirror::run_example(&source, &copy).unwrap(), 100);
     assert_eq!(segment_files(&copy).len(), 2);
     assert!(segment_files(&source) == segment_files(&copy));
-    let (engine, client) = reopen_clean(&source, 1);
+    let (engine, client) = reopen_and_assert_clean_shutdown(&source, 1);
     for tag in 0..12 {
         client.append_blocking(PARTITION, tagged_batch(tag, 1, 300_000), Ack::Written).unwrap();
     }
@@ -86,14 +86,14 @@ fn requests_keep_their_order_across_a_truncation() {
             .all(|batch| *batch == leader_batch_at(1, 2))
     );
     assert!(
-        poll_all(&client, PARTITION, 0, 1)
+        poll_to_end(&client, PARTITION, 0, 1)
             == [leader_batch_at(0, 0), leader_batch_at(0, 1), leader_batch_at(1, 2)]
     );
 }
 
 #[test]
 fn an_engine_that_is_not_a_replica_refuses_to_truncate_visible_messages() {
-    let (_engine, client) = open_with_topic(&fresh_dir("ordinary_cut"), 1, small_segments());
+    let (_engine, client) = open_with_topic(&fresh_dir("ordinary_cut"), 1, small_segments_config());
     for tag in 0..2 {
         client.append_blocking(PARTITION, tagged_batch(tag, 1, 10), Ack::Written).unwrap();
     }

@@ -15,7 +15,8 @@ use corelog_testkit::wait::{WAIT_TIMEOUT, poll_with_timeout};
 use crate::callers::block_on;
 use crate::support::{
     PARTITION, SentBatch, assert_same_batches, builder, file_names, fresh_dir, open_with_topic,
-    partition_dir, poll_all, reopen_clean, small_segments, tagged_batch,
+    partition_dir, poll_to_end, reopen_and_assert_clean_shutdown, small_segments_config,
+    tagged_batch,
 };
 
 const HOUR_US: u64 = 3_600_000_000;
@@ -28,25 +29,25 @@ fn now_us() -> u64 {
 fn append_tagged_batch(client: &corelog::Client, tag: u64) -> SentBatch {
     let bytes = tagged_batch(tag, 2, 3_000);
     let appended = client.append_blocking(PARTITION, bytes.clone(), Ack::Written).expect("it fits");
-    SentBatch { bytes, appended }
+    SentBatch { bytes, acknowledgement: appended }
 }
 
 #[test]
-fn dropping_without_a_close_loses_nothing_that_was_written() {
+fn dropping_an_engine_without_closing_it_loses_no_written_batch() {
     let dir = fresh_dir("dropped");
     let mut sent = Vec::new();
     for round in 0..3 {
         let (engine, client) = match round {
             0 => open_with_topic(&dir, 2, TopicConfig::default()),
-            _ => reopen_clean(&dir, 2),
+            _ => reopen_and_assert_clean_shutdown(&dir, 2),
         };
         sent.extend((0..50).map(|tag| append_tagged_batch(&client, tag)));
         drop(engine);
         let gone = client.append_blocking(PARTITION, tagged_batch(1, 1, 1), Ack::Written);
         assert!(matches!(gone, Err(AppendError::Closed)), "{gone:?}");
     }
-    let (engine, client) = reopen_clean(&dir, 2);
-    assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
+    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 2);
+    assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -71,7 +72,7 @@ fn clients_of_a_closed_engine_get_a_closed_error() {
 #[test]
 fn appends_in_flight_during_a_close_are_stored_or_refused() {
     let dir = fresh_dir("close_under_load");
-    let (engine, client) = open_with_topic(&dir, 1, small_segments());
+    let (engine, client) = open_with_topic(&dir, 1, small_segments_config());
     let calls: Vec<_> = (0..500)
         .map(|tag| client.append(PARTITION, tagged_batch(tag, 1, 2_000), Ack::Durable))
         .collect();
@@ -80,7 +81,7 @@ fn appends_in_flight_during_a_close_are_stored_or_refused() {
     let stored = results.iter().take_while(|result| result.is_ok()).count();
     let refused = results.iter().skip(stored).all(|a| matches!(a, Err(AppendError::Closed)));
     assert!(refused, "a prefix is stored, the rest refused");
-    let (engine, client) = reopen_clean(&dir, 1);
+    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     assert_eq!(
         client.watermarks_blocking(PARTITION).expect("it is open").appended(),
         stored as u64
@@ -134,7 +135,7 @@ fn an_engine_dropped_or_closed_on_a_shard_shuts_down_in_the_background() {
         assert!(matches!(ran, Ok(()) | Err(RunError::Closed)), "{how}: {ran:?}");
     }
     let engine = open_when_unlocked(&dir);
-    assert_same_batches(PARTITION, &sent, &poll_all(&engine.client(), PARTITION, 0, 1 << 20));
+    assert_same_batches(PARTITION, &sent, &poll_to_end(&engine.client(), PARTITION, 0, 1 << 20));
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -144,7 +145,7 @@ fn an_engine_dropped_or_closed_on_a_shard_shuts_down_in_the_background() {
 #[test]
 fn the_engine_opens_and_serves_intact_data_despite_damaged_partitions() {
     let dir = fresh_dir("damaged_partition");
-    let config = TopicConfig { partitions: 4, ..small_segments() };
+    let config = TopicConfig { partitions: 4, ..small_segments_config() };
     let (engine, client) = open_with_topic(&dir, 2, config);
     let id = |partition| PartitionId { partition, ..PARTITION };
     for partition in 0..4 {
@@ -182,7 +183,7 @@ fn the_engine_opens_and_serves_intact_data_despite_damaged_partitions() {
     assert!(error.contains("version 9") && error.contains("manifest"), "{error}");
 
     let client = engine.client();
-    assert_eq!(poll_all(&client, id(0), 0, 1 << 20).len(), 20);
+    assert_eq!(poll_to_end(&client, id(0), 0, 1 << 20).len(), 20);
     client.append_blocking(id(0), tagged_batch(1, 1, 10), Ack::Written).expect("it is whole");
     let records = client.poll_blocking(id(1), Poll::first()).expect("up to the damage");
     assert!(records.messages() > 5 && records.messages() < 20, "{records:?}");
@@ -255,7 +256,7 @@ fn partitions_with_swapped_directories_or_manifests_fail_to_open_and_stay_unchan
         engine.close_blocking().expect("what is open closes in order");
         assert!(!dir.join("trash").exists(), "nothing was moved");
         swap();
-        let (engine, client) = reopen_clean(&dir, 1);
+        let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
         assert_eq!(client.watermarks_blocking(PARTITION).expect("it is open").appended(), 2);
         engine.close_blocking().expect("nothing is wrong");
     }
@@ -274,7 +275,7 @@ fn a_missing_catalog_is_reported_and_not_recreated() {
     assert!(error.contains("catalog.redb") && error.contains("restore a copy"), "{error}");
     assert!(!catalog.exists());
     fs::rename(&copy, &catalog).expect("it is there");
-    let (engine, client) = reopen_clean(&dir, 1);
+    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     assert_eq!(client.watermarks_blocking(PARTITION).expect("it is open").appended(), 2);
     engine.close_blocking().expect("nothing is wrong");
 }
@@ -286,19 +287,19 @@ fn after_a_crash_timestamps_start_at_the_recorded_upper_bound() {
     let dir = fresh_dir("clock_ceiling");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     let first = append_tagged_batch(&client, 1);
-    assert!(first.appended.base_timestamp.abs_diff(now_us()) < HOUR_US / 60);
+    assert!(first.acknowledgement.base_timestamp.abs_diff(now_us()) < HOUR_US / 60);
     engine.close_blocking().expect("nothing is wrong");
     let ceiling_us = now_us() + HOUR_US;
     let record = ClockRecord { sequence: 1 << 40, ceiling_us };
     fs::write(dir.join("clock"), record.encode()).expect("it can be written");
-    let (engine, client) = reopen_clean(&dir, 1);
+    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     let second = append_tagged_batch(&client, 2);
-    assert!(second.appended.base_timestamp >= ceiling_us);
+    assert!(second.acknowledgement.base_timestamp >= ceiling_us);
     engine.close_blocking().expect("nothing is wrong");
     // Timestamps do not go back after a clean close either.
-    let (engine, client) = reopen_clean(&dir, 1);
+    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     let third = append_tagged_batch(&client, 3);
-    assert!(third.appended.base_timestamp > second.appended.base_timestamp);
+    assert!(third.acknowledgement.base_timestamp > second.acknowledgement.base_timestamp);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -312,14 +313,17 @@ fn timestamps_keep_increasing_after_stored_timestamps_in_the_future() {
     engine.close_blocking().expect("nothing is wrong");
     let record = ClockRecord { sequence: 1 << 40, ceiling_us: now_us() + HOUR_US };
     fs::write(dir.join("clock"), record.encode()).expect("it can be written");
-    let (engine, client) = reopen_clean(&dir, 1);
+    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     let ahead = append_tagged_batch(&client, 1);
     engine.close_blocking().expect("nothing is wrong");
 
     fs::remove_file(dir.join("clock")).expect("it is there");
-    let (engine, client) = reopen_clean(&dir, 1);
+    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     let later = append_tagged_batch(&client, 2);
-    assert!(later.appended.base_timestamp > ahead.appended.base_timestamp, "the clock was lost");
+    assert!(
+        later.acknowledgement.base_timestamp > ahead.acknowledgement.base_timestamp,
+        "the clock was lost"
+    );
     engine.close_blocking().expect("nothing is wrong");
 
     // Timestamps also keep increasing if a new topic takes over the segment, with no `clock` file,
@@ -329,7 +333,10 @@ fn timestamps_keep_increasing_after_stored_timestamps_in_the_future() {
     }
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     let adopted = append_tagged_batch(&client, 3);
-    assert!(adopted.appended.base_timestamp > later.appended.base_timestamp, "it was adopted");
-    assert_eq!(adopted.appended.base_offset, 6);
+    assert!(
+        adopted.acknowledgement.base_timestamp > later.acknowledgement.base_timestamp,
+        "it was adopted"
+    );
+    assert_eq!(adopted.acknowledgement.base_offset, 6);
     engine.close_blocking().expect("nothing is wrong");
 }

@@ -4,7 +4,7 @@ use corelog::machine::Runtime;
 use corelog::{Ack, PartitionId, TopicConfig};
 
 use crate::support::{
-    SentBatch, assert_same_batches, builder, create_topic, fresh_dir, poll_all, tagged_batch,
+    SentBatch, assert_same_batches, builder, create_topic, fresh_dir, poll_to_end, tagged_batch,
 };
 
 /// Each runtime serves the other runtimes' data byte for byte, appends to it and closes it. The
@@ -31,17 +31,17 @@ fn all_runtimes_can_open_the_same_directory_in_turn() {
             create_topic(&client, config);
         }
         for (id, sent) in ids.iter().zip(&mut sent) {
-            assert_same_batches(*id, sent, &poll_all(&client, *id, 0, 300_000));
+            assert_same_batches(*id, sent, &poll_to_end(&client, *id, 0, 300_000));
             for number in 0..30 {
                 // Batch sizes range from less than one block to many blocks.
                 let bytes =
                     tagged_batch(turn * 1_000 + number, 1 + number as u32 % 5, 100 << (number % 9));
                 let ack = [Ack::Appended, Ack::Written, Ack::Durable][number as usize % 3];
                 let appended = client.append_blocking(*id, bytes.clone(), ack).expect("it fits");
-                sent.push(SentBatch { bytes, appended });
+                sent.push(SentBatch { bytes, acknowledgement: appended });
             }
             // This reads both from the tail buffer and from files.
-            assert_same_batches(*id, sent, &poll_all(&client, *id, 0, 300_000));
+            assert_same_batches(*id, sent, &poll_to_end(&client, *id, 0, 300_000));
         }
         engine.close_blocking().expect("nothing is wrong");
     }

@@ -8,12 +8,12 @@ use corelog::{Ack, Engine, Limits, PartitionId, TopicConfig};
 use futures_lite::future::{block_on, poll_once, zip};
 
 use crate::support::{
-    PARTITION, builder, create_topic, fresh_dir, small_limits, small_segments, tagged_batch,
+    PARTITION, builder, create_topic, fresh_dir, small_limits, small_segments_config, tagged_batch,
 };
 
 fn open_engine(name: &str, limits: Limits) -> Engine {
     let engine = builder(&fresh_dir(name), 2).limits(limits).open().unwrap();
-    create_topic(&engine.client(), TopicConfig { partitions: 4, ..small_segments() });
+    create_topic(&engine.client(), TopicConfig { partitions: 4, ..small_segments_config() });
     engine
 }
 
@@ -64,7 +64,7 @@ fn waiting_sends_proceed_in_order_and_a_dropped_one_stores_nothing() {
 }
 
 #[test]
-fn an_unpolled_send_does_not_block_another_client() {
+fn a_send_future_that_is_not_polled_does_not_block_another_client() {
     let engine = open_engine("send_parked", Limits { appends_in_flight: 1, ..small_limits() });
     let [mut producer, mut other] = [(); 2].map(|()| engine.client().producer(PARTITION));
     let mut parked =

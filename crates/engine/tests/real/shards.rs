@@ -8,13 +8,14 @@ use corelog::{Ack, Client, PartitionId, TopicConfig};
 use crate::chosen;
 use crate::support::{
     PARTITION, SentBatch, assert_same_batches, builder, file_names, fresh_dir, open_with_topic,
-    partition_dir, poll_all, reopen_clean, small_limits, small_segments, tagged_batch,
+    partition_dir, poll_to_end, reopen_and_assert_clean_shutdown, small_limits,
+    small_segments_config, tagged_batch,
 };
 
-type SentByPartition = HashMap<PartitionId, Vec<SentBatch>>;
+type SentBatchesByPartition = HashMap<PartitionId, Vec<SentBatch>>;
 
 /// Appends three rounds of batches to every partition, with several in flight at once.
-fn append_to_all(client: &Client, ids: &[PartitionId], all: &mut SentByPartition) {
+fn append_to_all(client: &Client, ids: &[PartitionId], all: &mut SentBatchesByPartition) {
     for round in 0..3 {
         let calls: Vec<_> = ids
             .iter()
@@ -26,14 +27,14 @@ fn append_to_all(client: &Client, ids: &[PartitionId], all: &mut SentByPartition
             .collect();
         for (id, bytes, call) in calls {
             let appended = call.wait().expect("it fits");
-            all.entry(id).or_default().push(SentBatch { bytes, appended });
+            all.entry(id).or_default().push(SentBatch { bytes, acknowledgement: appended });
         }
     }
 }
 
-fn assert_all_stored(client: &Client, all: &SentByPartition) {
+fn assert_all_stored(client: &Client, all: &SentBatchesByPartition) {
     for (id, sent) in all {
-        assert_same_batches(*id, sent, &poll_all(client, *id, 0, 1 << 20));
+        assert_same_batches(*id, sent, &poll_to_end(client, *id, 0, 1 << 20));
     }
 }
 
@@ -41,7 +42,7 @@ fn assert_all_stored(client: &Client, all: &SentByPartition) {
 fn partitions_are_independent_and_any_number_of_shards_opens_them() {
     // In a process of its own, because 16 shards need many descriptors.
     let name = "shards::partitions_are_independent_and_any_number_of_shards_opens_them";
-    let Some(dir) = crate::support::rerun_in_child(name, &[]) else { return };
+    let Some(dir) = crate::support::rerun_test_in_child_process(name, &[]) else { return };
     let (engine, client) =
         open_with_topic(&dir, 3, TopicConfig { partitions: 40, ..Default::default() });
     let more = TopicConfig { partitions: 5, enforce_fsync: true, ..TopicConfig::default() };
@@ -50,7 +51,7 @@ fn partitions_are_independent_and_any_number_of_shards_opens_them() {
         .map(|partition| PartitionId { partition, ..PARTITION })
         .chain((0..5).map(|partition| PartitionId::new(0, 1, partition)))
         .collect();
-    let mut all = SentByPartition::new();
+    let mut all = SentBatchesByPartition::new();
     append_to_all(&client, &ids, &mut all);
     assert_all_stored(&client, &all);
     let stats = client.stats_blocking().expect("it is open");
@@ -60,7 +61,7 @@ fn partitions_are_independent_and_any_number_of_shards_opens_them() {
     engine.close_blocking().expect("nothing is wrong");
 
     for shards in [1, 2, 5, 16] {
-        let (engine, client) = reopen_clean(&dir, shards);
+        let (engine, client) = reopen_and_assert_clean_shutdown(&dir, shards);
         assert_eq!((engine.shards(), engine.opened().partitions), (shards, 45));
         assert_all_stored(&client, &all);
         append_to_all(&client, &ids, &mut all);
@@ -75,7 +76,7 @@ fn partitions_are_independent_and_any_number_of_shards_opens_them() {
 fn concurrently_written_partitions_on_one_shard_keep_their_own_batches() {
     const PARTITIONS: u32 = 8;
     let dir = fresh_dir("eight_under_load");
-    let config = TopicConfig { partitions: PARTITIONS, ..small_segments() };
+    let config = TopicConfig { partitions: PARTITIONS, ..small_segments_config() };
     let (engine, client) = open_with_topic(&dir, 1, config);
     let append_all = |id: PartitionId| {
         let append = |tag: u64| {
@@ -87,13 +88,13 @@ fn concurrently_written_partitions_on_one_shard_keep_their_own_batches() {
         for tags in (0..600).collect::<Vec<u64>>().chunks(20) {
             let calls: Vec<_> = tags.iter().map(|tag| append(*tag)).collect();
             for (bytes, call) in calls {
-                sent.push(SentBatch { bytes, appended: call.wait().expect("it fits") });
+                sent.push(SentBatch { bytes, acknowledgement: call.wait().expect("it fits") });
             }
         }
         (id, sent)
     };
     let ids = (0..PARTITIONS).map(|partition| PartitionId { partition, ..PARTITION });
-    let all: SentByPartition = std::thread::scope(|scope| {
+    let all: SentBatchesByPartition = std::thread::scope(|scope| {
         let threads: Vec<_> = ids.map(|id| scope.spawn(move || append_all(id))).collect();
         threads.into_iter().map(|thread| thread.join().expect("no panic")).collect()
     });
@@ -125,7 +126,7 @@ fn concurrently_written_partitions_on_one_shard_keep_their_own_batches() {
 
 /// Runs `test` on a thread that is restricted to one CPU. The threads that it starts inherit the
 /// restriction.
-fn on_one_cpu(test: impl FnOnce() + Send) {
+fn run_on_one_cpu(test: impl FnOnce() + Send) {
     std::thread::scope(|scope| {
         let run = || {
             let allowed = rustix::thread::sched_getaffinity(None).expect("it can be asked");
@@ -142,11 +143,11 @@ fn on_one_cpu(test: impl FnOnce() + Send) {
 }
 
 #[test]
-fn one_cpu_is_enough_for_one_shard_and_for_more() {
-    on_one_cpu(|| {
+fn an_engine_with_one_or_several_shards_works_on_a_single_cpu() {
+    run_on_one_cpu(|| {
         let dir = fresh_dir("one_cpu");
         let ids: Vec<_> = (0..4).map(|partition| PartitionId { partition, ..PARTITION }).collect();
-        let mut all = SentByPartition::new();
+        let mut all = SentBatchesByPartition::new();
         for (number, shards) in [Some(1), Some(2), None].into_iter().enumerate() {
             let builder = corelog::Engine::builder(&dir).runtime(chosen::runtime_under_test());
             let mut builder = builder.limits(small_limits());

@@ -77,18 +77,18 @@ fn replicas_of_a_catalog_agree_on_every_kind_of_change() {
             && !partition_dir(&dir, nth_partition(2)).exists()
     );
     engine.close_blocking().unwrap();
-    assert_eq!(catalog_version(&dir), 5);
-    let (_engine, follower) = reopen_clean(&dir, 1);
+    assert_eq!(catalog_format_version(&dir), 5);
+    let (_engine, follower) = reopen_and_assert_clean_shutdown(&dir, 1);
     let catalog_state =
         |it: &Catalog| (it.applied(), it.streams(), it.topics(0), it.incarnations());
     assert_eq!(catalog_state(&follower.catalog()), catalog_state(&leader.catalog()));
     let backup = fresh_dir("catalog_backup");
     follower.backup(&backup).wait().unwrap();
-    assert_eq!(catalog_version(&backup), 3);
+    assert_eq!(catalog_format_version(&backup), 3);
 }
 
 #[test]
-fn a_proposal_changes_nothing_until_it_is_applied_and_applies_once() {
+fn a_proposed_catalog_change_takes_effect_only_when_applied_and_only_once() {
     let (_engine, client) = open_node("catalog_proposals");
     let catalog = client.catalog();
     catalog.import(catalog.export()).wait().unwrap();
@@ -133,7 +133,7 @@ fn a_catalog_import_keeps_partition_data_even_if_stream_names_were_swapped() {
 }
 
 #[test]
-fn only_visible_batches_are_journaled_so_a_replay_cannot_undo_a_truncation() {
+fn only_consumer_visible_batches_are_journaled_so_a_replay_cannot_undo_a_truncation() {
     let dir = fresh_dir("state_machine_journal").join("data");
     let (_engine, client) = open_with_partitions(journaled_builder(&dir, 1).state_machine(true), 1);
     let stamped = |tag, offset| {

@@ -6,8 +6,8 @@ use corelog::stats::{Counts, EngineStats, Timed};
 use corelog::{Ack, Client, Limits, PartitionId, Poll, TopicConfig};
 
 use crate::support::{
-    PARTITION, builder, create_topic, fresh_dir, open_with_topic, reopen_clean, small_limits,
-    small_segments, tagged_batch,
+    PARTITION, builder, create_topic, fresh_dir, open_with_topic, reopen_and_assert_clean_shutdown,
+    small_limits, small_segments_config, tagged_batch,
 };
 
 fn stats(client: &Client) -> EngineStats {
@@ -16,11 +16,11 @@ fn stats(client: &Client) -> EngineStats {
 
 /// Keeps this thread below 50,000 requests per second. Above that rate only a sample of requests is
 /// timed.
-fn sleep_to_avoid_latency_sampling() {
+fn sleep_so_every_request_is_timed() {
     std::thread::sleep(Duration::from_micros(50));
 }
 
-fn first_shard_counts(client: &Client) -> Counts {
+fn first_shard_counters(client: &Client) -> Counts {
     client.totals_blocking().expect("it is open").shards[0].counts
 }
 
@@ -34,7 +34,7 @@ fn at_a_low_request_rate_every_append_and_poll_is_counted_and_has_its_latency_re
         let batch = tagged_batch(tag, 3, 1000);
         bytes += batch.len() as u64;
         client.append_blocking(PARTITION, batch, Ack::Durable).expect("it fits");
-        sleep_to_avoid_latency_sampling();
+        sleep_so_every_request_is_timed();
     }
     assert!(client.append_blocking(PARTITION, vec![0; 300], Ack::Written).is_err());
     let records = client.poll_blocking(PARTITION, Poll::first()).expect("it is there");
@@ -92,7 +92,7 @@ fn append_latency_is_recorded_by_acknowledgement_level() {
     let timed = || kinds.map(|kind| stats(&client).latencies[0][kind].count());
     for (tag, ack) in [(0, Ack::Appended), (1, Ack::Written), (2, Ack::Durable)] {
         let before = timed();
-        sleep_to_avoid_latency_sampling();
+        sleep_so_every_request_is_timed();
         client.append_blocking(PARTITION, tagged_batch(tag, 1, 10), ack).expect("it fits");
         let mut wanted = before;
         wanted[tag as usize] += 1;
@@ -104,18 +104,18 @@ fn append_latency_is_recorded_by_acknowledgement_level() {
 #[test]
 fn sealed_and_deleted_segments_and_file_reads_are_counted() {
     let dir = fresh_dir("statistics_files");
-    let (engine, client) = open_with_topic(&dir, 1, small_segments());
+    let (engine, client) = open_with_topic(&dir, 1, small_segments_config());
     for tag in 0..5 {
         client
             .append_blocking(PARTITION, tagged_batch(tag, 1, 600_000), Ack::Written)
             .expect("it fits");
     }
     client.flush_blocking(PARTITION, Ack::Durable).expect("nothing is wrong");
-    assert_eq!(first_shard_counts(&client).sealed_segments, 2);
+    assert_eq!(first_shard_counters(&client).sealed_segments, 2);
     engine.close_blocking().expect("nothing is wrong");
 
-    let (engine, client) = reopen_clean(&dir, 1);
-    assert_eq!(first_shard_counts(&client), Counts::default(), "counters start at 0");
+    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
+    assert_eq!(first_shard_counters(&client), Counts::default(), "counters start at 0");
     let records =
         client.poll_blocking(PARTITION, Poll::first().max_messages(1)).expect("it is there");
     assert_eq!(records.messages(), 1);
@@ -128,7 +128,7 @@ fn sealed_and_deleted_segments_and_file_reads_are_counted() {
     assert!(latencies[Timed::FileOperation].count() > 0, "files were opened");
     assert!(now.shards[0].open_handles >= 1);
     assert_eq!(client.delete_segments(PARTITION, 2).wait().expect("there are two").segments, 2);
-    assert_eq!(first_shard_counts(&client).dropped_segments, 2);
+    assert_eq!(first_shard_counters(&client).dropped_segments, 2);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -149,7 +149,7 @@ fn shard_totals_include_purged_and_deleted_partitions() {
     assert_eq!(all.shards[0].partitions.len(), 71);
     assert!(all.shards[0].partitions.is_sorted_by_key(|(id, _)| *id));
     let of_each: u64 = all.shards[0].partitions.iter().map(|(_, partition)| partition.bytes).sum();
-    assert_eq!((of_each, first_shard_counts(&client).bytes), (bytes, bytes));
+    assert_eq!((of_each, first_shard_counters(&client).bytes), (bytes, bytes));
 
     client.catalog().purge_topic(0, 1).wait().expect("it is there");
     client

@@ -54,7 +54,7 @@ pub(crate) fn child_test_command(name: &str, wrapper: &[&str], dir: &Path) -> Co
 
 /// In the parent, runs the test `name` again with [`child_test_command`] and returns `None`. In the
 /// child, returns the test directory.
-pub(crate) fn rerun_in_child(name: &str, wrapper: &[&str]) -> Option<PathBuf> {
+pub(crate) fn rerun_test_in_child_process(name: &str, wrapper: &[&str]) -> Option<PathBuf> {
     if let Some(dir) = test_dir_if_child_process() {
         return Some(dir);
     }
@@ -107,7 +107,7 @@ pub(crate) fn create_topic(client: &Client, config: TopicConfig) {
 }
 
 /// Opens a directory, and asserts that it was closed cleanly.
-pub(crate) fn reopen_clean(dir: &Path, shards: usize) -> (Engine, Client) {
+pub(crate) fn reopen_and_assert_clean_shutdown(dir: &Path, shards: usize) -> (Engine, Client) {
     let engine = builder(dir, shards).open().expect("what was closed opens");
     assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
     let client = engine.client();
@@ -115,7 +115,7 @@ pub(crate) fn reopen_clean(dir: &Path, shards: usize) -> (Engine, Client) {
 }
 
 /// Returns a topic configuration with the smallest segment size.
-pub(crate) fn small_segments() -> TopicConfig {
+pub(crate) fn small_segments_config() -> TopicConfig {
     TopicConfig { segment_bytes: 1 << 20, ..TopicConfig::default() }
 }
 
@@ -137,11 +137,11 @@ pub(crate) fn tagged_batch(tag: u64, count: u32, len: usize) -> Bytes {
 #[derive(Debug, Clone)]
 pub(crate) struct SentBatch {
     pub(crate) bytes: Bytes,
-    pub(crate) appended: Appended,
+    pub(crate) acknowledgement: Appended,
 }
 
 /// Polls from `offset` to the end of the log, and returns the bytes of each batch.
-pub(crate) fn poll_all(
+pub(crate) fn poll_to_end(
     client: &Client,
     id: PartitionId,
     offset: u64,
@@ -178,7 +178,7 @@ pub(crate) fn assert_same_batches(id: PartitionId, sent: &[SentBatch], stored: &
         assert!(sent.bytes[BATCH_HEADER_LEN..] == stored[BATCH_HEADER_LEN..], "batch {number}");
         let header = BatchHeader::parse(stored).expect("it was verified");
         let sent_header = BatchHeader::parse(&sent.bytes).expect("it was admitted");
-        let Appended { base_offset, base_timestamp, message_count } = sent.appended;
+        let Appended { base_offset, base_timestamp, message_count } = sent.acknowledgement;
         let want = BatchHeader {
             partition_id: u64::from(id.partition),
             base_offset,
@@ -251,7 +251,7 @@ pub(crate) fn wait_for_retention_pass(client: &Client) {
     let last =
         PartitionId::new(0, client.catalog().topics(0).expect("it is there").len() as u32, 0);
     let (message_expiry, max_topic_size) = (Some(Duration::from_secs(3_600)), Some(1 << 20));
-    create_topic(client, TopicConfig { message_expiry, max_topic_size, ..small_segments() });
+    create_topic(client, TopicConfig { message_expiry, max_topic_size, ..small_segments_config() });
     let append =
         |len| client.append_blocking(last, tagged_batch(0, 1, len), Ack::Written).expect("it fits");
     append(10);

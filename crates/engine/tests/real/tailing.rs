@@ -41,16 +41,16 @@ fn take_offsets(tail: &mut BlockingTail, count: usize) -> Vec<u64> {
     tail.take(count).map(|record| record.unwrap().offset()).collect()
 }
 
-fn remaining_items(tail: BlockingTail) -> OffsetsOrErrors {
+fn remaining_offsets_or_errors(tail: BlockingTail) -> OffsetsOrErrors {
     tail.map(|record| record.map(|record| record.offset())).collect()
 }
 
 /// Starts a tail at the end of the partition on another thread, and waits until its long poll has
 /// begun.
-fn spawn_waiting_tail(client: &Client) -> JoinHandle<OffsetsOrErrors> {
+fn spawn_waiting_tailing_reader(client: &Client) -> JoinHandle<OffsetsOrErrors> {
     let mut tail = client.tail_blocking(PARTITION, Poll::last(1));
     assert_eq!(take_offsets(&mut tail, 1), [4]);
-    let thread = thread::spawn(move || remaining_items(tail));
+    let thread = thread::spawn(move || remaining_offsets_or_errors(tail));
     until("the tail waits", || shard_stats(client).polls_in_flight, |polls| *polls == 1);
     thread
 }
@@ -60,7 +60,7 @@ fn is_pending(tail: &mut Tail) -> bool {
 }
 
 #[test]
-fn a_tail_starts_at_the_requested_position_and_follows_appends() {
+fn a_tailing_reader_starts_at_the_requested_position_and_follows_appends() {
     let (_engine, client) = open_with_five_messages("tail_starts");
     let starts = [Poll::first(), Poll::offset(3), Poll::last(1), Poll::last(0), Poll::offset(7)];
     let tails = starts.map(|start| client.tail_blocking(PARTITION, start.max_messages(2)));
@@ -71,7 +71,7 @@ fn a_tail_starts_at_the_requested_position_and_follows_appends() {
 }
 
 #[test]
-fn a_tail_from_the_end_sees_the_very_next_append() {
+fn a_tailing_reader_started_at_the_log_end_sees_the_very_next_append() {
     let (_engine, client) = open_with_five_messages("tail_next_append");
     for offset in (5..405).step_by(2) {
         let (first, second) = (tagged_batch(0, 1, 10), tagged_batch(0, 1, 10));
@@ -83,7 +83,7 @@ fn a_tail_from_the_end_sees_the_very_next_append() {
 }
 
 #[test]
-fn a_tail_from_a_future_timestamp_skips_earlier_appends() {
+fn a_tailing_reader_started_at_a_future_timestamp_skips_earlier_appends() {
     let (_engine, client) = open_with_five_messages("tail_future");
     let start = append_and_get_timestamp(&client, 1) + 300_000;
     let mut tail = client.tail_blocking(PARTITION, Poll::timestamp(start));
@@ -97,7 +97,7 @@ fn a_tail_from_a_future_timestamp_skips_earlier_appends() {
 }
 
 #[test]
-fn a_tail_polls_only_on_demand_and_waits_in_one_long_poll() {
+fn a_tailing_reader_polls_only_on_demand_and_waits_in_one_long_poll() {
     let (_engine, client) = open_with_five_messages("tail_demand");
     let mut tail = client.tail(PARTITION, Poll::first().max_messages(2));
     block_on(tail.next()).unwrap().unwrap();
@@ -133,38 +133,39 @@ fn a_tailing_reader_backs_off_and_retries_while_its_polls_are_refused_as_busy() 
 }
 
 #[test]
-fn closing_the_engine_ends_a_tail_without_an_error() {
+fn closing_the_engine_ends_a_tailing_reader_without_an_error() {
     let (engine, client) = open_with_five_messages("tail_close");
-    let tail = spawn_waiting_tail(&client);
+    let tail = spawn_waiting_tailing_reader(&client);
     engine.close_blocking().unwrap();
     assert!(matches!(tail.join().unwrap()[..], []));
     assert!(client.tail_blocking(PARTITION, Poll::first()).next().is_none());
 }
 
 #[test]
-fn deletion_ends_a_tail_with_one_error() {
+fn a_tailing_reader_ends_with_one_error_when_its_partition_is_deleted() {
     let (_engine, client) = open_with_five_messages("tail_delete");
-    let tail = spawn_waiting_tail(&client);
+    let tail = spawn_waiting_tailing_reader(&client);
     client.catalog().delete_topic(0, 0).wait().unwrap();
     assert!(matches!(tail.join().unwrap()[..], [Err(TailError::Deleted(PARTITION))]));
-    let unknown = remaining_items(client.tail_blocking(PartitionId::new(3, 3, 3), Poll::first()));
+    let unknown =
+        remaining_offsets_or_errors(client.tail_blocking(PartitionId::new(3, 3, 3), Poll::first()));
     assert!(matches!(unknown[..], [Err(TailError::Poll(PollError::UnknownPartition(_)))]));
 }
 
 #[test]
-fn a_tail_never_continues_in_a_purged_partition() {
+fn a_tailing_reader_never_continues_in_a_purged_partition() {
     let (_engine, client) = open_with_five_messages("tail_purge");
     let mut idle = client.tail_blocking(PARTITION, Poll::first());
     assert_eq!(take_offsets(&mut idle, 5).len(), 5);
-    let tail = spawn_waiting_tail(&client);
+    let tail = spawn_waiting_tailing_reader(&client);
     client.catalog().purge_topic(0, 0).wait().unwrap();
     append_and_get_timestamp(&client, 10);
     assert!(matches!(tail.join().unwrap()[..], [Err(TailError::Purged(PARTITION))]));
-    assert!(matches!(remaining_items(idle)[..], [Err(TailError::Purged(PARTITION))]));
+    assert!(matches!(remaining_offsets_or_errors(idle)[..], [Err(TailError::Purged(PARTITION))]));
 }
 
 #[test]
-fn damage_ends_a_tail_with_the_offset_to_resume_at() {
+fn a_tailing_reader_stops_at_damage_and_reports_the_offset_to_resume_at() {
     let dir = fresh_dir("tail_damage");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     for tag in 0..10 {
@@ -176,7 +177,7 @@ fn damage_ends_a_tail_with_the_offset_to_resume_at() {
     log.write_all_at(&[0xEE; 64], 8_000).unwrap();
     let engine = builder(&dir, 1).open().unwrap();
     let client = engine.client();
-    let items = remaining_items(client.tail_blocking(PARTITION, Poll::first()));
+    let items = remaining_offsets_or_errors(client.tail_blocking(PARTITION, Poll::first()));
     let [Ok(0), Err(TailError::Poll(PollError::Storage(error)))] = &items[..] else {
         panic!("{items:?}")
     };
@@ -184,10 +185,10 @@ fn damage_ends_a_tail_with_the_offset_to_resume_at() {
 }
 
 #[test]
-fn on_a_shard_an_async_tail_works_and_a_blocking_tail_is_refused() {
+fn on_a_shard_an_async_tailing_reader_works_and_a_blocking_one_is_refused() {
     let (engine, client) = open_with_five_messages("tail_on_shard");
     let task = engine.run_on_shard(0, move |_| async move {
-        let blocked = remaining_items(client.tail_blocking(PARTITION, Poll::first()));
+        let blocked = remaining_offsets_or_errors(client.tail_blocking(PARTITION, Poll::first()));
         let first = client.tail(PARTITION, Poll::offset(2)).next().await;
         (blocked, first.unwrap().unwrap().offset())
     });

@@ -12,14 +12,14 @@ use corelog_testkit::sample_or_full_size;
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    PARTITION, builder, create_topic, file_names, fresh_dir, partition_dir, reopen_clean,
-    tagged_batch, wait_for_segment_count,
+    PARTITION, builder, create_topic, file_names, fresh_dir, partition_dir,
+    reopen_and_assert_clean_shutdown, tagged_batch, wait_for_segment_count,
 };
 
-/// A partition of the topic without the option under test. `PARTITION_WITH_OPTION` belongs to the
+/// A partition of the topic without the option under test. `PARTITION_WITH_TESTED_OPTION` belongs to the
 /// topic that sets it.
 const BASELINE_PARTITION: PartitionId = PARTITION;
-const PARTITION_WITH_OPTION: PartitionId = PartitionId::new(0, 1, 0);
+const PARTITION_WITH_TESTED_OPTION: PartitionId = PartitionId::new(0, 1, 0);
 
 fn open_with_two_topics(
     name: &str,
@@ -75,9 +75,9 @@ fn every_topic_option_has_its_documented_effect() {
     check_expiry_and_size_limit();
     check_segment_size_and_preallocation();
     check_flush_thresholds();
-    check_enforce_fsync();
-    check_index_step();
-    check_verify_reads();
+    check_enforce_fsync_option();
+    check_index_step_option();
+    check_verify_reads_option();
 }
 
 fn check_partitions_and_compression() {
@@ -89,7 +89,7 @@ fn check_partitions_and_compression() {
     assert_eq!((config(0).partitions, config(1).partitions), (1, 3));
     assert_eq!(config(0).compression_algorithm, Compression::None);
     assert_eq!(config(1).compression_algorithm, Compression::Gzip);
-    let last = PartitionId { partition: 2, ..PARTITION_WITH_OPTION };
+    let last = PartitionId { partition: 2, ..PARTITION_WITH_TESTED_OPTION };
     assert_eq!(append_tagged_batch(&client, last, 1, 10, Ack::Written), 0);
     let unknown = PartitionId { partition: 1, ..BASELINE_PARTITION };
     assert!(client.append_blocking(unknown, tagged_batch(1, 1, 10), Ack::Written).is_err());
@@ -101,9 +101,9 @@ fn check_expiry_and_size_limit() {
     let (engine, client, dir) = open_with_two_topics("expiry", base_config(), old);
     for tag in 0..60 {
         append_tagged_batch(&client, BASELINE_PARTITION, tag, 60_000, Ack::Appended);
-        append_tagged_batch(&client, PARTITION_WITH_OPTION, tag, 60_000, Ack::Appended);
+        append_tagged_batch(&client, PARTITION_WITH_TESTED_OPTION, tag, 60_000, Ack::Appended);
     }
-    wait_for_segment_count(&dir, PARTITION_WITH_OPTION, |count| count == 1);
+    wait_for_segment_count(&dir, PARTITION_WITH_TESTED_OPTION, |count| count == 1);
     assert_eq!(segment_count(&dir, BASELINE_PARTITION), 4);
     engine.close_blocking().expect("nothing is wrong");
 
@@ -112,10 +112,10 @@ fn check_expiry_and_size_limit() {
     let (engine, client, dir) = open_with_two_topics("max_size", base_config(), large);
     for tag in 0..20 {
         append_tagged_batch(&client, BASELINE_PARTITION, tag, 1 << 20, Ack::Appended);
-        append_tagged_batch(&client, PARTITION_WITH_OPTION, tag, 1 << 20, Ack::Appended);
+        append_tagged_batch(&client, PARTITION_WITH_TESTED_OPTION, tag, 1 << 20, Ack::Appended);
     }
-    wait_for_segment_count(&dir, PARTITION_WITH_OPTION, |count| count <= 2);
-    assert_eq!(segment_count(&dir, PARTITION_WITH_OPTION), 2, "and no others");
+    wait_for_segment_count(&dir, PARTITION_WITH_TESTED_OPTION, |count| count <= 2);
+    assert_eq!(segment_count(&dir, PARTITION_WITH_TESTED_OPTION), 2, "and no others");
     assert_eq!(segment_count(&dir, BASELINE_PARTITION), 20);
     engine.close_blocking().expect("nothing is wrong");
     let _ = fs::remove_dir_all(dir);
@@ -126,10 +126,13 @@ fn check_segment_size_and_preallocation() {
     let (engine, client, dir) = open_with_two_topics("segment_size", base_config(), larger);
     for tag in 0..60 {
         append_tagged_batch(&client, BASELINE_PARTITION, tag, 60_000, Ack::Written);
-        append_tagged_batch(&client, PARTITION_WITH_OPTION, tag, 60_000, Ack::Written);
+        append_tagged_batch(&client, PARTITION_WITH_TESTED_OPTION, tag, 60_000, Ack::Written);
     }
     assert_eq!(
-        (segment_count(&dir, BASELINE_PARTITION), segment_count(&dir, PARTITION_WITH_OPTION)),
+        (
+            segment_count(&dir, BASELINE_PARTITION),
+            segment_count(&dir, PARTITION_WITH_TESTED_OPTION)
+        ),
         (4, 2)
     );
     engine.close_blocking().expect("nothing is wrong");
@@ -141,7 +144,7 @@ fn check_segment_size_and_preallocation() {
         let log = partition_dir(&dir, id).join("00000000000000000000.log");
         fs::metadata(log).expect("it is there").len()
     };
-    let (plain, whole) = (len(BASELINE_PARTITION), len(PARTITION_WITH_OPTION));
+    let (plain, whole) = (len(BASELINE_PARTITION), len(PARTITION_WITH_TESTED_OPTION));
     assert!(plain < 1 << 20, "{plain} bytes");
     assert_eq!(whole, 1 << 20);
     engine.close_blocking().expect("nothing is wrong");
@@ -162,65 +165,72 @@ fn check_flush_thresholds() {
         let (engine, client, _) = open_with_two_topics(name, base_config(), other);
         for tag in 0..10 {
             append_tagged_batch(&client, BASELINE_PARTITION, tag, 100, Ack::Appended);
-            append_tagged_batch(&client, PARTITION_WITH_OPTION, tag, 100, Ack::Appended);
+            append_tagged_batch(&client, PARTITION_WITH_TESTED_OPTION, tag, 100, Ack::Appended);
         }
-        until(name, || written_offset(&client, PARTITION_WITH_OPTION), |written| *written > 0);
+        until(
+            name,
+            || written_offset(&client, PARTITION_WITH_TESTED_OPTION),
+            |written| *written > 0,
+        );
         assert_eq!(written_offset(&client, BASELINE_PARTITION), 0, "{name}");
         engine.close_blocking().expect("nothing is wrong");
     }
 }
 
-fn check_enforce_fsync() {
+fn check_enforce_fsync_option() {
     let synced = TopicConfig { enforce_fsync: true, ..base_config() };
     let (engine, client, _) = open_with_two_topics("enforce_fsync", base_config(), synced);
     let durable = |id| {
         append_tagged_batch(&client, id, 1, 100, Ack::Appended);
         client.watermarks_blocking(id).expect("it is open").durable()
     };
-    assert_eq!((durable(BASELINE_PARTITION), durable(PARTITION_WITH_OPTION)), (0, 1));
+    assert_eq!((durable(BASELINE_PARTITION), durable(PARTITION_WITH_TESTED_OPTION)), (0, 1));
     engine.close_blocking().expect("nothing is wrong");
 }
 
-fn check_index_step() {
+fn check_index_step_option() {
     let dense = TopicConfig { index_step: 4096, ..base_config() };
     let (engine, client, dir) = open_with_two_topics("index_step", base_config(), dense);
     for tag in 0..100 {
         append_tagged_batch(&client, BASELINE_PARTITION, tag, 5_000, Ack::Appended);
-        append_tagged_batch(&client, PARTITION_WITH_OPTION, tag, 5_000, Ack::Appended);
+        append_tagged_batch(&client, PARTITION_WITH_TESTED_OPTION, tag, 5_000, Ack::Appended);
     }
     engine.close_blocking().expect("nothing is wrong");
     let entries = |id| {
         let index = partition_dir(&dir, id).join("00000000000000000000.index");
         fs::read(index).expect("it is there").len() / INDEX_ENTRY_LEN
     };
-    assert_eq!((entries(BASELINE_PARTITION), entries(PARTITION_WITH_OPTION)), (9, 100));
+    assert_eq!((entries(BASELINE_PARTITION), entries(PARTITION_WITH_TESTED_OPTION)), (9, 100));
 }
 
 /// A damaged payload on disk is detected, unless `verify_reads` is off. Then it is served
 /// unchecked.
-fn check_verify_reads() {
+fn check_verify_reads_option() {
     let (engine, client, dir) = open_with_two_topics(
         "verify_reads",
         base_config(),
         TopicConfig { verify_reads: false, ..base_config() },
     );
-    for id in [BASELINE_PARTITION, PARTITION_WITH_OPTION] {
+    for id in [BASELINE_PARTITION, PARTITION_WITH_TESTED_OPTION] {
         // Append enough batches that recovery, which checks only the last ones, misses the damage.
         for tag in 0..40 {
             append_tagged_batch(&client, id, tag, 5_000, Ack::Appended);
         }
     }
     engine.close_blocking().expect("nothing is wrong");
-    for id in [BASELINE_PARTITION, PARTITION_WITH_OPTION] {
+    for id in [BASELINE_PARTITION, PARTITION_WITH_TESTED_OPTION] {
         let log = partition_dir(&dir, id).join("00000000000000000000.log");
         let log = fs::OpenOptions::new().write(true).open(log).expect("it is there");
         log.write_all_at(&[0xEE; 4], 3_000).expect("it can be written");
     }
-    let (engine, client) = reopen_clean(&dir, 1);
+    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     let first = Poll::first().max_messages(2);
     assert!(client.poll_blocking(BASELINE_PARTITION, first).is_err());
     assert_eq!(
-        client.poll_blocking(PARTITION_WITH_OPTION, first).expect("nobody looked").messages(),
+        client
+            .poll_blocking(PARTITION_WITH_TESTED_OPTION, first)
+            .expect("nobody looked")
+            .messages(),
         2
     );
     engine.close_blocking().expect("nothing is wrong");
@@ -239,7 +249,7 @@ fn disk_usage_is_bounded_per_segment_and_tiny_for_idle_partitions() {
     // Run in a child process: this test needs many descriptors, and the glommio shards of other
     // tests may have used up too many in this process.
     let name = "topic_options::disk_usage_is_bounded_per_segment_and_tiny_for_idle_partitions";
-    let Some(_) = crate::support::rerun_in_child(name, &[]) else { return };
+    let Some(_) = crate::support::rerun_test_in_child_process(name, &[]) else { return };
     for enforce_fsync in [false, true] {
         for preallocate_segments in [false, true] {
             let name = format!("space_{enforce_fsync}_{preallocate_segments}");
@@ -269,7 +279,7 @@ fn disk_usage_is_bounded_per_segment_and_tiny_for_idle_partitions() {
             for partition in [0, 1, 50, 99] {
                 let taken = allocated_bytes(&partition_dir(
                     &dir,
-                    PartitionId { partition, ..PARTITION_WITH_OPTION },
+                    PartitionId { partition, ..PARTITION_WITH_TESTED_OPTION },
                 ));
                 // Only the manifest, which consists of two 4 KiB slots, uses space.
                 assert!(taken <= 8_192, "{name}: {taken} bytes of an idle partition");

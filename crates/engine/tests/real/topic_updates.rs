@@ -6,7 +6,9 @@ use corelog::error::{ChangeError, OptionError};
 use corelog::streams::Compression;
 use corelog::{Client, TopicConfig, TopicUpdate};
 
-use crate::support::{fresh_dir, open_with_topic, reopen_clean, small_segments};
+use crate::support::{
+    fresh_dir, open_with_topic, reopen_and_assert_clean_shutdown, small_segments_config,
+};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -22,12 +24,12 @@ fn alter_topic(client: &Client, update: TopicUpdate) -> Result<(u32, u32), Chang
 #[test]
 fn an_update_changes_only_what_it_sets_and_is_durable() {
     let dir = fresh_dir("alter_topic");
-    let (engine, client) = open_with_topic(&dir, 1, small_segments());
+    let (engine, client) = open_with_topic(&dir, 1, small_segments_config());
     alter_topic(&client, TopicUpdate::new().message_expiry(HOUR).max_topic_size(4 << 20)).unwrap();
     let mut config = TopicConfig {
         message_expiry: Some(HOUR),
         max_topic_size: Some(4 << 20),
-        ..small_segments()
+        ..small_segments_config()
     };
     assert_eq!(name_and_config(&client), ("0".into(), config.clone()));
 
@@ -35,7 +37,7 @@ fn an_update_changes_only_what_it_sets_and_is_durable() {
     alter_topic(&client, update.message_expiry(None)).unwrap();
     alter_topic(&client, TopicUpdate::new()).unwrap();
     engine.close_blocking().unwrap();
-    let (_engine, client) = reopen_clean(&dir, 1);
+    let (_engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     (config.message_expiry, config.compression_algorithm) = (None, Compression::Gzip);
     assert_eq!(name_and_config(&client), ("orders".into(), config));
     alter_topic(&client, TopicUpdate::new().max_topic_size(None)).unwrap();
@@ -44,7 +46,8 @@ fn an_update_changes_only_what_it_sets_and_is_durable() {
 
 #[test]
 fn an_invalid_update_changes_nothing() {
-    let (_engine, client) = open_with_topic(&fresh_dir("alter_invalid"), 1, small_segments());
+    let (_engine, client) =
+        open_with_topic(&fresh_dir("alter_invalid"), 1, small_segments_config());
     let renamed = || TopicUpdate::new().name("other");
     for expiry in [Duration::ZERO, Duration::from_nanos(1_500), Duration::MAX] {
         let error = alter_topic(&client, renamed().message_expiry(expiry)).unwrap_err();
@@ -56,5 +59,5 @@ fn an_invalid_update_changes_nothing() {
     }
     let missing = client.catalog().alter_topic(0, "missing", renamed()).wait();
     assert!(matches!(missing, Err(ChangeError::Unknown { .. })));
-    assert_eq!(name_and_config(&client), ("0".into(), small_segments()));
+    assert_eq!(name_and_config(&client), ("0".into(), small_segments_config()));
 }

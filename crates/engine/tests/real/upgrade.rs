@@ -8,9 +8,12 @@ use corelog::format::{HeaderValue, Identifier, OptionsBuilder};
 use corelog::{Ack, Client, PartitionId};
 use corelog_testkit::wait::until;
 
-use crate::journal_support::{catalog_version, journaled_builder, open_engine, replayed_batches};
+use crate::journal_support::{
+    catalog_format_version, journaled_builder, open_engine, replayed_batch_count,
+};
 use crate::support::{
-    PARTITION, builder, fresh_dir, partition_dir, poll_all, tagged_batch, wait_for_retention_pass,
+    PARTITION, builder, fresh_dir, partition_dir, poll_to_end, tagged_batch,
+    wait_for_retention_pass,
 };
 
 const EXPIRING_PARTITION: PartitionId = PartitionId::new(0, 1, 0);
@@ -45,7 +48,7 @@ fn every_released_format_opens_intact_after_a_close_and_after_a_kill() {
             assert_eq!(client.offset(PARTITION, consumer).wait().unwrap(), Some(3));
             for partition in 0..2 {
                 let id = PartitionId { partition, ..PARTITION };
-                let stored = poll_all(&client, id, 0, 1 << 20);
+                let stored = poll_to_end(&client, id, 0, 1 << 20);
                 assert_eq!(stored.len(), 11 + appended);
                 for (offset, batch) in stored[..11].iter().enumerate() {
                     assert!(batch.ends_with(format!("orders/{partition}/{offset}").as_bytes()));
@@ -62,9 +65,9 @@ fn the_journal_of_format_3_is_replayed_and_its_unused_partitions_are_not_lost() 
     let (dir, idle) = (unpack_fixture(3, "journal"), PartitionId::new(0, 1, 0));
     for (ending, batches) in [("closed", 0), ("killed", 12)] {
         let dir = dir.join(ending);
-        assert_eq!(catalog_version(&dir), 4);
+        assert_eq!(catalog_format_version(&dir), 4);
         let (engine, client) = open_engine(journaled_builder(&dir, 3).strict_directories(true));
-        assert_eq!((replayed_batches(&engine), engine.opened().deferred), (batches, 2));
+        assert_eq!((replayed_batch_count(&engine), engine.opened().deferred), (batches, 2));
         assert!(!partition_dir(&dir, idle).exists() && !dir.join("journal/quarantine").exists());
         assert_eq!(
             client.append_blocking(idle, tagged_batch(1, 1, 1), Ack::Durable).unwrap().base_offset,
@@ -90,7 +93,7 @@ fn retention_options_from_format_1_delete_nothing_until_they_are_updated() {
     wait_for_retention_pass(&client);
     assert_eq!(
         [EXPIRING_PARTITION, SIZE_LIMITED_PARTITION]
-            .map(|id| poll_all(&client, id, 0, 1 << 20).len()),
+            .map(|id| poll_to_end(&client, id, 0, 1 << 20).len()),
         [10, 40]
     );
     update(&client, "expiring", "message_expiry", "1s");

@@ -12,7 +12,7 @@ use corelog_testkit::small_disk;
 
 use crate::support::{
     PARTITION, SentBatch, assert_same_batches, builder, create_topic, file_names, fresh_dir,
-    partition_dir, poll_all, small_segments, tagged_batch,
+    partition_dir, poll_to_end, small_segments_config, tagged_batch,
 };
 
 fn open_engine(dir: &Path) -> Engine {
@@ -30,10 +30,10 @@ fn run_workload(disk: &Path, what: &str) {
             let running = open_engine(&dir);
             let client = running.client();
             if round == 0 {
-                let config = TopicConfig { enforce_fsync, ..small_segments() };
+                let config = TopicConfig { enforce_fsync, ..small_segments_config() };
                 create_topic(&client, config);
             }
-            assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
+            assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
             for number in 0..40_u64 {
                 let tag = round << 32 | number;
                 let bytes =
@@ -41,9 +41,9 @@ fn run_workload(disk: &Path, what: &str) {
                 let ack = if number % 3 == 0 { Ack::Durable } else { Ack::Written };
                 let appended = client.append_blocking(PARTITION, bytes.clone(), ack);
                 let appended = appended.unwrap_or_else(|error| panic!("{what}: {error}"));
-                sent.push(SentBatch { bytes, appended });
+                sent.push(SentBatch { bytes, acknowledgement: appended });
             }
-            assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
+            assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
             match round {
                 1 => drop(running),
                 _ => running.close_blocking().expect("nothing is wrong"),
@@ -55,7 +55,7 @@ fn run_workload(disk: &Path, what: &str) {
 }
 
 /// Mounts a file system below a fresh directory, runs the workload on it and unmounts it.
-fn test_on_file_system(
+fn run_workload_on_file_system(
     what: &str,
     make: impl Fn(&Path) -> (std::path::PathBuf, small_disk::MountGuard),
 ) {
@@ -70,7 +70,7 @@ fn test_on_file_system(
 fn the_engine_works_on_ext4_with_both_sector_sizes() {
     for sector in [512, 4096] {
         let make = |dir: &Path| small_disk::mount_with_sector_size(dir, "ext4", &[], 400, sector);
-        test_on_file_system(&format!("ext4 {sector}"), make);
+        run_workload_on_file_system(&format!("ext4 {sector}"), make);
     }
 }
 
@@ -78,17 +78,17 @@ fn the_engine_works_on_ext4_with_both_sector_sizes() {
 fn the_engine_works_on_xfs_with_both_sector_sizes() {
     for sector in [512, 4096] {
         let make = |dir: &Path| small_disk::mount_with_sector_size(dir, "xfs", &[], 400, sector);
-        test_on_file_system(&format!("xfs {sector}"), make);
+        run_workload_on_file_system(&format!("xfs {sector}"), make);
     }
 }
 
 #[test]
 fn the_engine_works_on_btrfs_tmpfs_and_overlay() {
-    test_on_file_system("btrfs", |dir| {
+    run_workload_on_file_system("btrfs", |dir| {
         small_disk::mount_with_sector_size(dir, "btrfs", &[], 400, 4096)
     });
-    test_on_file_system("tmpfs", |dir| small_disk::mount_tmpfs(dir, 64));
-    test_on_file_system("overlay", |dir| small_disk::mount_overlay(dir, 400));
+    run_workload_on_file_system("tmpfs", |dir| small_disk::mount_tmpfs(dir, 64));
+    run_workload_on_file_system("overlay", |dir| small_disk::mount_overlay(dir, 400));
 }
 
 /// Preallocation extends the file's length, because a length that grew with each append would add a
@@ -102,7 +102,7 @@ fn preallocated_space_extends_the_file_and_is_released_on_sealing() {
         let dir = fresh_dir(&format!("reserved_{preallocate_segments}"));
         let running = builder(&dir, 1).open().expect("a fresh directory opens");
         let client = running.client();
-        let config = TopicConfig { preallocate_segments, ..small_segments() };
+        let config = TopicConfig { preallocate_segments, ..small_segments_config() };
         create_topic(&client, config);
         let logs = partition_dir(&dir, PARTITION);
         let (mut last, mut lengths) = (String::new(), Vec::new());

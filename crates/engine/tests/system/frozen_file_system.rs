@@ -11,7 +11,7 @@ use corelog_testkit::small_disk;
 use corelog_testkit::wait::WAIT_TIMEOUT;
 
 use crate::support::{
-    builder, create_topic, fresh_dir, small_limits, small_segments, tagged_batch,
+    builder, create_topic, fresh_dir, small_limits, small_segments_config, tagged_batch,
 };
 
 fn fsfreeze(flag: &str, disk: &Path) {
@@ -29,7 +29,7 @@ fn partitions_on_a_frozen_file_system_do_not_block_other_partitions() {
         builder(&data, 1).limits(Limits { active_files: 200, ..small_limits() }).open().unwrap();
     let client = engine.client();
     create_topic(&client, TopicConfig { partitions: FROZEN_PARTITIONS, ..TopicConfig::default() });
-    create_topic(&client, small_segments());
+    create_topic(&client, small_segments_config());
     let send = |number| {
         client.append(PartitionId::new(0, 0, number), tagged_batch(0, 1, 100), Ack::Written)
     };

@@ -10,14 +10,14 @@ use corelog_testkit::wait::until;
 use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, fresh_dir, open_with_topic, partition_dir, poll_all,
-    reopen_clean, tagged_batch,
+    PARTITION, SentBatch, assert_same_batches, fresh_dir, open_with_topic, partition_dir,
+    poll_to_end, reopen_and_assert_clean_shutdown, tagged_batch,
 };
 
 fn append(client: &Client, tag: u64, ack: Ack) -> Result<SentBatch, AppendError> {
     let bytes = tagged_batch(tag, 1, 60_000);
     let appended = client.append_blocking(PARTITION, bytes.clone(), ack)?;
-    Ok(SentBatch { bytes, appended })
+    Ok(SentBatch { bytes, acknowledgement: appended })
 }
 
 /// Appends until an append is refused, and returns the error.
@@ -59,16 +59,16 @@ fn appends_fail_on_a_full_disk_and_resume_without_reopening() {
             let refused = append_until_refused(&client, &mut sent, Ack::Written);
             assert!(matches!(refused, storage::AppendError::StorageFull(_)), "{refused}");
             assert!(refused.to_string().contains("streams"), "it says where: {refused}");
-            assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
+            assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
         }
         fs::remove_file(&filler).expect("it is there");
         for tag in 1_000..1_060 {
             sent.push(append(&client, tag, Ack::Durable).expect("space is back"));
         }
-        assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
+        assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
         engine.close_blocking().expect("nothing is wrong");
-        let (engine, client) = reopen_clean(&data, 1);
-        assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
+        let (engine, client) = reopen_and_assert_clean_shutdown(&data, 1);
+        assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
         engine.close_blocking().expect("nothing is wrong");
     }
 }
@@ -99,7 +99,7 @@ fn a_failed_write_poisons_the_partition_until_it_is_reopened() {
         let storage::AppendError::Poisoned(fault) = &refused else { panic!("{refused}") };
         assert!(fault.to_string().contains(log.to_str().expect("UTF-8")), "{fault}");
         assert_eq!(sent.len(), 20);
-        assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
+        assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
         assert!(append(&client, 99, Ack::Appended).is_err());
         let still = client.reopen_partition_blocking(PARTITION);
         assert!(still.is_err(), "it cannot be recovered while writes are refused");
@@ -107,12 +107,12 @@ fn a_failed_write_poisons_the_partition_until_it_is_reopened() {
 
         let report = client.reopen_partition_blocking(PARTITION).expect("writes work again");
         assert_eq!(report.damage, []);
-        assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
+        assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
         sent.push(append(&client, 1_000, Ack::Durable).expect("it takes appends"));
-        assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
+        assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
         engine.close_blocking().expect("nothing is wrong any more");
-        let (engine, client) = reopen_clean(&data, 1);
-        assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
+        let (engine, client) = reopen_and_assert_clean_shutdown(&data, 1);
+        assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
         engine.close_blocking().expect("nothing is wrong");
     }
 }
@@ -136,7 +136,7 @@ fn an_engine_starts_reads_and_deletes_on_a_full_disk() {
         fill_free_space(&disk.join("filler"));
         let engine = crate::support::builder(&data, 1).open().unwrap();
         let client = engine.client();
-        assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
+        assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
         fill_free_space(&disk.join("more"));
         client
             .catalog()
@@ -208,7 +208,7 @@ fn operations_that_free_space_work_on_a_completely_full_disk() {
         // Restart first, so that the partitions have no preallocated space that the purge could
         // free by closing them.
         engine.close_blocking().unwrap();
-        let (_engine, client) = reopen_clean(&disk.join("data"), 1);
+        let (_engine, client) = reopen_and_assert_clean_shutdown(&disk.join("data"), 1);
         let catalog = client.catalog();
         take_all();
         catalog.purge_topic(0, 0).wait().unwrap();

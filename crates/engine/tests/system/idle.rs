@@ -21,7 +21,7 @@ fn an_idle_engine_does_no_io() {
     client.append_blocking(PARTITION, tagged_batch(1, 1, 100), Ack::Durable).unwrap();
     // Retry, because the durable mark is stored in the background after the append.
     let requests = || {
-        small_disk::run(Command::new("sync").arg("-f").arg(&point));
+        small_disk::run_command(Command::new("sync").arg("-f").arg(&point));
         let before = disk.read_write_flush_counts();
         std::thread::sleep(IDLE_INTERVAL);
         (before, disk.read_write_flush_counts())

@@ -12,7 +12,7 @@ use corelog_testkit::small_disk::{self, set_immutable};
 
 use crate::support::{
     PARTITION, SentBatch, assert_same_batches, builder, create_topic, file_names, fresh_dir,
-    open_with_topic, partition_dir, poll_all, reopen_clean, tagged_batch,
+    open_with_topic, partition_dir, poll_to_end, reopen_and_assert_clean_shutdown, tagged_batch,
 };
 
 const CONSUMER: ConsumerKey = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
@@ -74,12 +74,12 @@ fn a_read_only_directory_is_served_and_takes_changes_when_it_is_writable_again()
     client.catalog().delete_topic(0, 0).wait().unwrap_err();
     assert_eq!(client.poll_blocking(PARTITION, Poll::first()).unwrap().messages(), 1);
 
-    small_disk::run(Command::new("mount").args(["-o", "remount,bind,rw"]).arg(&dir));
+    small_disk::run_command(Command::new("mount").args(["-o", "remount,bind,rw"]).arg(&dir));
     client.reopen_partition_blocking(PARTITION).unwrap();
     client.append_blocking(PARTITION, tagged_batch(2, 1, 1), Ack::Durable).unwrap();
     client.catalog().create_stream("later").wait().unwrap();
     engine.close_blocking().unwrap();
-    let (_engine, client) = reopen_clean(&dir, 1);
+    let (_engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     assert!(client.catalog().stream("later").is_some());
     assert_eq!(client.poll_blocking(PARTITION, Poll::first()).unwrap().messages(), 2);
 }
@@ -88,7 +88,7 @@ fn a_read_only_directory_is_served_and_takes_changes_when_it_is_writable_again()
 /// every batch. With the journal on, the second partition has no directory, because directories are
 /// then created on first use.
 #[test]
-fn data_on_an_aborted_ext4_can_still_be_polled_and_backed_up() {
+fn data_can_still_be_polled_and_backed_up_after_ext4_aborts_and_refuses_writes() {
     for (journal, enforce_fsync) in [(false, false), (false, true), (true, false), (true, true)] {
         println!("journal {journal}, enforce_fsync {enforce_fsync}");
         let dir = fresh_dir(&format!("aborted_{journal}_{enforce_fsync}"));
@@ -111,15 +111,15 @@ fn data_on_an_aborted_ext4_can_still_be_polled_and_backed_up() {
             let bytes = tagged_batch(tag, 1, 100);
             client
                 .append_blocking(PARTITION, bytes.clone(), Ack::Durable)
-                .map(|appended| SentBatch { bytes, appended })
+                .map(|appended| SentBatch { bytes, acknowledgement: appended })
         };
         let sent: Vec<_> = (0..5).map(|tag| append(tag).unwrap()).collect();
         set_immutable(&manifest, false);
-        small_disk::run(Command::new("sync").arg("-f").arg(&disk));
+        small_disk::run_command(Command::new("sync").arg("-f").arg(&disk));
         mounted.abort_ext4_journal();
         assert!(append(5).is_err());
         let check = |client: &Client| {
-            assert_same_batches(PARTITION, &sent, &poll_all(client, PARTITION, 0, 1 << 20));
+            assert_same_batches(PARTITION, &sent, &poll_to_end(client, PARTITION, 0, 1 << 20));
             assert!(
                 client.poll_blocking(PartitionId::new(0, 0, 1), Poll::first()).unwrap().is_empty()
             );
@@ -127,7 +127,7 @@ fn data_on_an_aborted_ext4_can_still_be_polled_and_backed_up() {
         let check_with_backup = |client: &Client, name: &str| {
             check(client);
             client.backup(dir.join(name)).wait().unwrap();
-            let (_copy, client) = reopen_clean(&dir.join(name), 1);
+            let (_copy, client) = reopen_and_assert_clean_shutdown(&dir.join(name), 1);
             check(&client);
         };
         client.reopen_partition_blocking(PARTITION).unwrap_err();
@@ -184,7 +184,7 @@ fn a_partly_failed_purge_is_reported_and_completed_later() {
         client.append_blocking(PARTITION, tagged_batch(9, 1, 9), Ack::Durable).expect("it fits");
     assert_eq!(appended.base_offset, 0);
     engine.close_blocking().expect("nothing is wrong");
-    let (engine, client) = reopen_clean(&data, 1);
+    let (engine, client) = reopen_and_assert_clean_shutdown(&data, 1);
     assert_eq!(client.poll_blocking(PARTITION, Poll::first()).expect("it is served").messages(), 1);
     // A repeated purge also succeeds without a restart, even though the failed purges create
     // incarnations that never get a directory.
@@ -208,7 +208,7 @@ fn a_topic_linked_to_another_file_system_can_be_purged_and_deleted() {
     client.append_blocking(PARTITION, tagged_batch(1, 1, 1), Ack::Written).unwrap();
     client.catalog().purge_topic(0, 0).wait().unwrap();
     drop(engine);
-    let (_engine, client) = reopen_clean(&data, 1);
+    let (_engine, client) = reopen_and_assert_clean_shutdown(&data, 1);
     assert!(client.poll_blocking(PARTITION, Poll::first()).unwrap().is_empty());
     client.catalog().delete_topic(0, 0).wait().unwrap();
     assert!(!data.join("streams/0/topics/0").is_symlink());

@@ -11,7 +11,7 @@ use corelog_testkit::fuse::{FaultResponse, FuseDisk, Op, Rule};
 use corelog_testkit::small_disk;
 
 use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, builder, fresh_dir, poll_all, tagged_batch,
+    PARTITION, SentBatch, assert_same_batches, builder, fresh_dir, poll_to_end, tagged_batch,
 };
 
 /// ext4 with `data=journal` accepts O_DIRECT and buffers the writes, as btrfs does on some kernels.
@@ -21,9 +21,10 @@ fn startup_reports_a_file_system_that_silently_buffers_o_direct_writes() {
         let dir = fresh_dir(&format!("buffered_direct_io_{is_buffered}"));
         let (point, _disk) =
             small_disk::mount_with_sector_size(&dir, "ext4", &["-O", "has_journal"], 64, 512);
-        let device = small_disk::run(Command::new("findmnt").args(["-no", "SOURCE"]).arg(&point));
-        small_disk::run(Command::new("umount").arg(&point));
-        small_disk::run(Command::new("mount").args(["-o", option, &device]).arg(&point));
+        let device =
+            small_disk::run_command(Command::new("findmnt").args(["-no", "SOURCE"]).arg(&point));
+        small_disk::run_command(Command::new("umount").arg(&point));
+        small_disk::run_command(Command::new("mount").args(["-o", option, &device]).arg(&point));
         let engine = builder(&point.join("data"), 1).open().unwrap();
         assert_eq!(engine.opened().without_direct_io, is_buffered);
     }
@@ -72,17 +73,17 @@ fn missing_direct_io_is_an_error_or_a_reported_fallback() {
         let bytes = tagged_batch(tag, 2, 20_000);
         let ack = if tag % 3 == 0 { Ack::Durable } else { Ack::Written };
         let appended = client.append_blocking(PARTITION, bytes.clone(), ack).expect("it fits");
-        SentBatch { bytes, appended }
+        SentBatch { bytes, acknowledgement: appended }
     };
     let sent: Vec<_> = (0..60).map(append).collect();
-    assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
+    assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
     let stats = client.stats_blocking().expect("it is open");
     assert!(!stats.direct_io, "and the statistics say so");
     engine.close_blocking().expect("nothing is wrong");
 
     let engine = preferred().expect("it opens again");
     assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
-    assert_same_batches(PARTITION, &sent, &poll_all(&engine.client(), PARTITION, 0, 1 << 20));
+    assert_same_batches(PARTITION, &sent, &poll_to_end(&engine.client(), PARTITION, 0, 1 << 20));
     engine.close_blocking().expect("nothing is wrong");
     drop(mounted);
 }

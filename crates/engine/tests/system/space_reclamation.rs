@@ -9,7 +9,7 @@ use corelog_testkit::small_disk::{self, MountGuard};
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    PARTITION, fresh_dir, open_with_topic, small_segments, tagged_batch, verified_batches,
+    PARTITION, fresh_dir, open_with_topic, small_segments_config, tagged_batch, verified_batches,
     wait_for_trash_to_shrink_to,
 };
 
@@ -21,12 +21,12 @@ const TEN_SEGMENTS_BYTES: u64 = 10 << 20;
 struct TestDisk {
     data_dir: PathBuf,
     mount_point: PathBuf,
-    _mounted: MountGuard,
+    _mount_guard: MountGuard,
 }
 
 fn mount_disk(name: &str) -> TestDisk {
     let (mount_point, mounted) = small_disk::mount_ext4(&fresh_dir(name), 128);
-    TestDisk { data_dir: mount_point.join("data"), mount_point, _mounted: mounted }
+    TestDisk { data_dir: mount_point.join("data"), mount_point, _mount_guard: mounted }
 }
 
 fn free_bytes(mount_point: &Path) -> u64 {
@@ -56,7 +56,7 @@ fn fill_partition(client: &Client, id: PartitionId) {
 /// Opens an engine with a topic of `partitions` partitions. Fills and reads each partition, so that
 /// its files are open.
 fn open_with_filled_partitions(disk: &TestDisk, partitions: u32) -> (Engine, Client) {
-    let config = TopicConfig { partitions, ..small_segments() };
+    let config = TopicConfig { partitions, ..small_segments_config() };
     let (engine, client) = open_with_topic(&disk.data_dir, 1, config);
     for partition in 0..partitions {
         let id = PartitionId { partition, ..PARTITION };
@@ -129,7 +129,7 @@ fn purging_or_deleting_partitions_topics_and_streams_frees_their_space() {
     drop(records);
     wait_for_free_bytes(&disk.mount_point, full + TEN_SEGMENTS_BYTES, "a topic that was deleted");
 
-    crate::support::create_topic(&client, small_segments());
+    crate::support::create_topic(&client, small_segments_config());
     fill_partition(&client, PARTITION);
     let full = free_bytes(&disk.mount_point);
     catalog.delete_stream(0).wait().expect("it is there");

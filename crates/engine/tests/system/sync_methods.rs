@@ -10,15 +10,15 @@ use corelog_testkit::small_disk::{self, MountGuard};
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, builder, create_topic, fresh_dir, poll_all,
+    PARTITION, SentBatch, assert_same_batches, builder, create_topic, fresh_dir, poll_to_end,
     tagged_batch,
 };
 
 /// If no sync method is configured, the engine measures each one to choose among them. This many
 /// appends are enough to complete those measurements.
 const APPENDS: u64 = 400;
-const ONE_FLUSH_PER_APPEND: Range<u64> = APPENDS..APPENDS * 5 / 4;
-const AT_LEAST_ONE_FLUSH_PER_APPEND: Range<u64> = APPENDS..u64::MAX;
+const FLUSH_COUNT_IF_ONE_PER_APPEND: Range<u64> = APPENDS..APPENDS * 5 / 4;
+const FLUSH_COUNT_IF_AT_LEAST_ONE_PER_APPEND: Range<u64> = APPENDS..u64::MAX;
 
 /// For every runtime and sync method, makes durable appends in the directory `data(case)`. Checks
 /// that the number of device flushes on `disk` is within `flushes`, and that all appends survive
@@ -50,7 +50,7 @@ fn check_all_sync_methods(
                 let bytes = tagged_batch(tag, 1, 100);
                 let appended =
                     client.append_blocking(PARTITION, bytes.clone(), Ack::Durable).unwrap();
-                SentBatch { bytes, appended }
+                SentBatch { bytes, acknowledgement: appended }
             };
             let sent: Vec<_> = (0..APPENDS).map(append).collect();
             let flushed = disk.read_write_flush_counts()[2] - before;
@@ -60,7 +60,7 @@ fn check_all_sync_methods(
             assert_same_batches(
                 PARTITION,
                 &sent,
-                &poll_all(&open().client(), PARTITION, 0, 1 << 20),
+                &poll_to_end(&open().client(), PARTITION, 0, 1 << 20),
             );
             assert!(flushes.contains(&flushed), "{flushed} flushes for {APPENDS} appends");
         }
@@ -71,16 +71,19 @@ fn check_sync_methods_on_journalling_fs(kind: &str, options: &[&str]) {
     let dir = fresh_dir(&format!("sync_methods_{kind}"));
     let (point, disk) = small_disk::mount_with_sector_size(&dir, kind, options, 400, 512);
     assert_eq!(SyncMethod::safe_at(&point), SyncMethod::ALL);
-    check_all_sync_methods(&disk, ONE_FLUSH_PER_APPEND, MountGuard::cut_power, |case| {
+    check_all_sync_methods(&disk, FLUSH_COUNT_IF_ONE_PER_APPEND, MountGuard::cut_power, |case| {
         point.join(case)
     });
 }
 
 fn check_sync_methods_on_stacked_fs(name: &str, mount: fn(&Path, u64) -> (PathBuf, MountGuard)) {
     let (point, disk) = mount(&fresh_dir(name), 400);
-    check_all_sync_methods(&disk, AT_LEAST_ONE_FLUSH_PER_APPEND, MountGuard::cut_power, |case| {
-        point.join(case)
-    });
+    check_all_sync_methods(
+        &disk,
+        FLUSH_COUNT_IF_AT_LEAST_ONE_PER_APPEND,
+        MountGuard::cut_power,
+        |case| point.join(case),
+    );
     assert_eq!(SyncMethod::safe_at(&point), [SyncMethod::WriteThenSync]);
 }
 
@@ -110,8 +113,8 @@ fn by_default_the_periodic_sync_makes_a_single_append_durable() {
     disk.remount();
     assert_same_batches(
         PARTITION,
-        &[SentBatch { bytes, appended }],
-        &poll_all(&open().client(), PARTITION, 0, 1 << 20),
+        &[SentBatch { bytes, acknowledgement: appended }],
+        &poll_to_end(&open().client(), PARTITION, 0, 1 << 20),
     );
 }
 
@@ -122,7 +125,12 @@ fn on_btrfs_every_durable_append_is_flushed() {
     let (point, disk) =
         small_disk::mount_with_sector_size(&fresh_dir("sync_btrfs"), "btrfs", &[], 800, 4096);
     assert_eq!(SyncMethod::safe_at(&point), [SyncMethod::WriteThenSync]);
-    check_all_sync_methods(&disk, AT_LEAST_ONE_FLUSH_PER_APPEND, |_| (), |case| point.join(case));
+    check_all_sync_methods(
+        &disk,
+        FLUSH_COUNT_IF_AT_LEAST_ONE_PER_APPEND,
+        |_| (),
+        |case| point.join(case),
+    );
 }
 
 #[test]
@@ -139,12 +147,17 @@ fn on_fuse_durable_appends_survive_a_power_cut() {
 fn with_streams_symlinked_to_fuse_durable_appends_survive_a_power_cut() {
     let dir = fresh_dir("sync_methods_linked");
     let (point, disk) = small_disk::mount_fuse_overlay(&dir, 400);
-    check_all_sync_methods(&disk, AT_LEAST_ONE_FLUSH_PER_APPEND, MountGuard::cut_power, |case| {
-        let (data, streams) = (dir.join(case), point.join(case));
-        builder(&data, 1).open().unwrap().close_blocking().unwrap();
-        let _ = std::fs::remove_dir(data.join("streams"));
-        std::fs::create_dir(&streams).unwrap();
-        symlink(streams, data.join("streams")).unwrap();
-        data
-    });
+    check_all_sync_methods(
+        &disk,
+        FLUSH_COUNT_IF_AT_LEAST_ONE_PER_APPEND,
+        MountGuard::cut_power,
+        |case| {
+            let (data, streams) = (dir.join(case), point.join(case));
+            builder(&data, 1).open().unwrap().close_blocking().unwrap();
+            let _ = std::fs::remove_dir(data.join("streams"));
+            std::fs::create_dir(&streams).unwrap();
+            symlink(streams, data.join("streams")).unwrap();
+            data
+        },
+    );
 }

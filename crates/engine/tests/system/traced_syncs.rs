@@ -21,7 +21,7 @@ const KERNEL_TRACEPOINTS: [&str; 4] = [
     "iomap/iomap_dio_complete",
     "ext4/ext4_sync_file_exit",
 ];
-const SMALL_APPENDS: usize = 100;
+const SMALL_APPEND_COUNT: usize = 100;
 
 #[derive(Debug)]
 enum TracedCall {
@@ -47,7 +47,7 @@ struct KernelTrace {
 impl KernelTrace {
     fn start(mount: PathBuf, file_system: &Path) -> KernelTrace {
         fs::create_dir(&mount).unwrap();
-        small_disk::run(Command::new("mount").args(["-t", "tracefs", "none"]).arg(&mount));
+        small_disk::run_command(Command::new("mount").args(["-t", "tracefs", "none"]).arg(&mount));
         let device = fs::metadata(file_system).unwrap().dev();
         let instance = mount.join(format!("instances/corelog-{}-{device}", std::process::id()));
         fs::create_dir_all(&instance).unwrap();
@@ -164,7 +164,7 @@ fn assert_dsync_only_for_overwrites(runtime: Runtime) {
         let config =
             TopicConfig { enforce_fsync: true, segment_bytes: 1 << 20, ..TopicConfig::default() };
         create_topic(&client, config);
-        for len in [100; SMALL_APPENDS].into_iter().chain([204_800; 8]) {
+        for len in [100; SMALL_APPEND_COUNT].into_iter().chain([204_800; 8]) {
             client.append_blocking(PARTITION, tagged_batch(1, 1, len), Ack::Durable).unwrap();
             trace.write_control_file("trace_marker", "appended");
         }
@@ -179,7 +179,7 @@ fn assert_dsync_only_for_overwrites(runtime: Runtime) {
             // An append can skip the fdatasync only if it overwrites blocks that were zeroed and
             // synced in advance. In the journal, these begin 32 blocks after the first write, so
             // expect only some of the appends to skip it.
-            assert!(fast >= SMALL_APPENDS / 3, "only {fast} appends took the fast path");
+            assert!(fast >= SMALL_APPEND_COUNT / 3, "only {fast} appends took the fast path");
         }
     }
 }

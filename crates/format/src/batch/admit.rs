@@ -21,7 +21,7 @@ pub struct Admitted {
     header: BatchHeader,
     /// The input of the batch checksum: the covered header fields, then the frame checksums. Empty
     /// if the batch has a single message.
-    checksum_input: Vec<u8>,
+    batch_checksum_input: Vec<u8>,
     /// The frame checksum if the batch has a single message, which avoids an allocation.
     single_frame_checksum: [u8; CHECKSUM_LEN],
 }
@@ -97,7 +97,8 @@ fn validate_batch<const HASH_FRAMES: bool>(
         }
         Ok(())
     })?;
-    let mut admitted = Admitted { header, checksum_input, single_frame_checksum };
+    let mut admitted =
+        Admitted { header, batch_checksum_input: checksum_input, single_frame_checksum };
     check_batch_checksum(&header, admitted.compute_batch_checksum())?;
     Ok(admitted)
 }
@@ -151,8 +152,11 @@ impl Admitted {
     fn compute_batch_checksum(&mut self) -> u64 {
         let mut single = [0; CHECKSUMMED_HEADER_LEN + CHECKSUM_LEN];
         single[CHECKSUMMED_HEADER_LEN..].copy_from_slice(&self.single_frame_checksum);
-        let sums =
-            if self.checksum_input.is_empty() { &mut single[..] } else { &mut self.checksum_input };
+        let sums = if self.batch_checksum_input.is_empty() {
+            &mut single[..]
+        } else {
+            &mut self.batch_checksum_input
+        };
         sums[..CHECKSUMMED_HEADER_LEN].copy_from_slice(&self.header.checksummed_bytes());
         checksum::xxh3(sums)
     }
@@ -167,6 +171,6 @@ impl Admitted {
 
     /// Returns the internal buffer, for reuse by the next [`admit_with`].
     pub fn into_scratch(self) -> Vec<u8> {
-        self.checksum_input
+        self.batch_checksum_input
     }
 }

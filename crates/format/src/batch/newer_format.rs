@@ -10,9 +10,9 @@ use crate::{FormatError, FormatErrorKind};
 
 /// The byte ranges of the producer section's flag, producer id, epoch and sequence. The batch
 /// checksum covers them.
-const PRODUCER_FIELDS: [Range<usize>; 4] = [52..53, 56..64, 64..66, 68..72];
+const PRODUCER_FIELD_BYTE_RANGES: [Range<usize>; 4] = [52..53, 56..64, 64..66, 68..72];
 /// From this byte on, a header of any known format is zero.
-pub(crate) const PRODUCER_SECTION_END: usize = PRODUCER_FIELDS[3].end;
+pub(crate) const PRODUCER_SECTION_END: usize = PRODUCER_FIELD_BYTE_RANGES[3].end;
 
 impl BatchHeader {
     /// As [`BatchHeader::parse`], but also accepts a header with a producer section, which it
@@ -23,9 +23,10 @@ impl BatchHeader {
     pub fn parse_any(bytes: &[u8]) -> Result<Self, FormatError> {
         Self::parse(bytes).or_else(|why| {
             let header = bytes.first_chunk::<BATCH_HEADER_LEN>();
-            let mut plain =
-                *header.filter(|header| header[PRODUCER_FIELDS[0].start] == 1).ok_or(why)?;
-            PRODUCER_FIELDS.into_iter().for_each(|field| plain[field].fill(0));
+            let mut plain = *header
+                .filter(|header| header[PRODUCER_FIELD_BYTE_RANGES[0].start] == 1)
+                .ok_or(why)?;
+            PRODUCER_FIELD_BYTE_RANGES.into_iter().for_each(|field| plain[field].fill(0));
             Self::parse(&plain).map_err(|_| why)
         })
     }
@@ -36,13 +37,14 @@ impl BatchHeader {
 pub(crate) fn detect_newer_format(header: &BatchHeader, batch: &[u8]) -> Option<FormatError> {
     let mut sums = BufferedXxh3::new();
     sums.push(&header.checksummed_bytes());
-    PRODUCER_FIELDS.into_iter().flatten().for_each(|at| sums.push(&[batch[at]]));
+    PRODUCER_FIELD_BYTE_RANGES.into_iter().flatten().for_each(|at| sums.push(&[batch[at]]));
     let frames = for_each_frame(batch, header.message_count, |located| {
         sums.push(located.frame.checksum_bytes());
         located.frame.check_checksum(located.position)
     });
     let kind =
         FormatErrorKind::NewerFormat { len: header.batch_length, end_offset: header.end_offset()? };
-    let why = FormatError::new(PRODUCER_FIELDS[0].start as u64, "idempotent_producer", kind);
+    let why =
+        FormatError::new(PRODUCER_FIELD_BYTE_RANGES[0].start as u64, "idempotent_producer", kind);
     (frames.is_ok() && sums.finish() == header.batch_checksum).then_some(why)
 }

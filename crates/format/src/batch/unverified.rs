@@ -60,20 +60,23 @@ impl<'a> UnverifiedBatch<'a> {
     /// The first violation, with its byte position in the batch.
     pub fn verify(self) -> Result<Batch<'a>, FormatError> {
         let mut first_delta = 0;
-        self.verify_with(BatchConformance::default(), |located, conformance, sums| {
-            let delta = u64::from(located.frame.offset_delta());
-            if located.index == 0 {
-                first_delta = delta;
-            }
-            located.frame.check_checksum(located.position)?;
-            located
-                .frame
-                .check_offset_delta(located.position, first_delta + u64::from(located.index))?;
-            located.frame.check_user_headers(located.position)?;
-            conformance.offset_deltas_match_indices &= delta == u64::from(located.index);
-            sums.push(located.frame.checksum_bytes());
-            Ok(())
-        })
+        self.verify_with_frame_callback(
+            FrameWellFormedness::default(),
+            |located, conformance, sums| {
+                let delta = u64::from(located.frame.offset_delta());
+                if located.index == 0 {
+                    first_delta = delta;
+                }
+                located.frame.check_checksum(located.position)?;
+                located
+                    .frame
+                    .check_offset_delta(located.position, first_delta + u64::from(located.index))?;
+                located.frame.check_user_headers(located.position)?;
+                conformance.offset_deltas_match_indices &= delta == u64::from(located.index);
+                sums.push(located.frame.checksum_bytes());
+                Ok(())
+            },
+        )
     }
 
     /// Verifies a batch from a segment: layout, reserved bytes and both kinds of checksums. The
@@ -83,12 +86,15 @@ impl<'a> UnverifiedBatch<'a> {
     /// # Errors
     /// The first violation, with its byte position in the batch.
     pub fn verify_stored(self) -> Result<Batch<'a>, FormatError> {
-        self.verify_with(BatchConformance::default(), |located, conformance, sums| {
-            located.frame.check_checksum(located.position)?;
-            conformance.record_frame(located);
-            sums.push(located.frame.checksum_bytes());
-            Ok(())
-        })
+        self.verify_with_frame_callback(
+            FrameWellFormedness::default(),
+            |located, conformance, sums| {
+                located.frame.check_checksum(located.position)?;
+                conformance.record_frame(located);
+                sums.push(located.frame.checksum_bytes());
+                Ok(())
+            },
+        )
     }
 
     /// Like [`UnverifiedBatch::verify_stored`], but checks no checksums. The frames can be
@@ -97,7 +103,7 @@ impl<'a> UnverifiedBatch<'a> {
     /// # Errors
     /// The first violation, with its byte position in the batch.
     pub fn verify_layout(self) -> Result<Batch<'a>, FormatError> {
-        let mut conformance = BatchConformance::default();
+        let mut conformance = FrameWellFormedness::default();
         for_each_frame(self.bytes, self.header.message_count, |located| {
             conformance.record_frame(located);
             Ok(())
@@ -111,22 +117,25 @@ impl<'a> UnverifiedBatch<'a> {
     /// # Errors
     /// The first violation, with its byte position in the batch.
     pub fn verify_batch_checksum(self) -> Result<Batch<'a>, FormatError> {
-        self.verify_with(BatchConformance::default(), |located, conformance, sums| {
-            conformance.record_frame(located);
-            sums.push(located.frame.checksum_bytes());
-            Ok(())
-        })
+        self.verify_with_frame_callback(
+            FrameWellFormedness::default(),
+            |located, conformance, sums| {
+                conformance.record_frame(located);
+                sums.push(located.frame.checksum_bytes());
+                Ok(())
+            },
+        )
     }
 
     /// Calls `each` for every frame, then verifies the batch checksum over the frame checksums that
     /// `each` has collected.
     #[inline(always)]
-    fn verify_with(
+    fn verify_with_frame_callback(
         self,
-        mut conformance: BatchConformance,
+        mut conformance: FrameWellFormedness,
         mut each: impl FnMut(
             &LocatedFrame<'a>,
-            &mut BatchConformance,
+            &mut FrameWellFormedness,
             &mut BufferedXxh3,
         ) -> Result<(), FormatError>,
     ) -> Result<Batch<'a>, FormatError> {
@@ -139,25 +148,25 @@ impl<'a> UnverifiedBatch<'a> {
         Ok(self.into_batch(conformance))
     }
 
-    fn into_batch(self, conformance: BatchConformance) -> Batch<'a> {
+    fn into_batch(self, conformance: FrameWellFormedness) -> Batch<'a> {
         Batch::new(self.header, self.bytes, conformance)
     }
 }
 
 /// Records whether a batch has irregularities that do not count as damage.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct BatchConformance {
+pub(super) struct FrameWellFormedness {
     pub(super) offset_deltas_match_indices: bool,
     pub(super) user_headers_well_formed: bool,
 }
 
-impl Default for BatchConformance {
+impl Default for FrameWellFormedness {
     fn default() -> Self {
-        BatchConformance { offset_deltas_match_indices: true, user_headers_well_formed: true }
+        FrameWellFormedness { offset_deltas_match_indices: true, user_headers_well_formed: true }
     }
 }
 
-impl BatchConformance {
+impl FrameWellFormedness {
     #[inline(always)]
     fn record_frame(&mut self, located: &LocatedFrame<'_>) {
         self.offset_deltas_match_indices &= located.frame.offset_delta() == located.index;

@@ -2,7 +2,7 @@
 
 use std::iter::FusedIterator;
 
-use super::unverified::BatchConformance;
+use super::unverified::FrameWellFormedness;
 use super::{BATCH_HEADER_LEN, BatchHeader, Frame};
 
 /// A batch that was verified through [`super::UnverifiedBatch`], and whose frames can be read.
@@ -10,12 +10,16 @@ use super::{BATCH_HEADER_LEN, BatchHeader, Frame};
 pub struct Batch<'a> {
     header: BatchHeader,
     bytes: &'a [u8],
-    conformance: BatchConformance,
+    frame_well_formedness: FrameWellFormedness,
 }
 
 impl<'a> Batch<'a> {
-    pub(super) fn new(header: BatchHeader, bytes: &'a [u8], conformance: BatchConformance) -> Self {
-        Batch { header, bytes, conformance }
+    pub(super) fn new(
+        header: BatchHeader,
+        bytes: &'a [u8],
+        conformance: FrameWellFormedness,
+    ) -> Self {
+        Batch { header, bytes, frame_well_formedness: conformance }
     }
 
     /// The header.
@@ -37,13 +41,13 @@ impl<'a> Batch<'a> {
     /// Whether the `offset_delta`s are 0, 1, 2, ..., as producers must send them. This can be false
     /// for a slice, or for a batch that the Iggy server stored.
     pub fn deltas_are_index(&self) -> bool {
-        self.conformance.offset_deltas_match_indices
+        self.frame_well_formedness.offset_deltas_match_indices
     }
 
     /// True if all user headers are well-formed. It can be false only for a batch that an Iggy
     /// server stored.
     pub fn user_headers_well_formed(&self) -> bool {
-        self.conformance.user_headers_well_formed
+        self.frame_well_formedness.user_headers_well_formed
     }
 
     /// Offset of the first message: `base_offset` plus the first frame's `offset_delta`, or

@@ -1,8 +1,8 @@
 //! The bucket's catalog, and the local record of a data directory's ownership of the bucket.
 
 use super::envelope::{
-    ObjectError, RecordWriter, check_range, checked_id, decode_record, read_bytes, read_list,
-    read_u64s,
+    ObjectError, RecordWriter, check_range, checked_id, decode_record, read_length_prefixed_bytes,
+    read_list, read_u64s,
 };
 use crate::{FormatError, FormatErrorKind};
 
@@ -56,10 +56,10 @@ impl RemoteCatalog {
             out.put_u64s([p.stream.into(), p.topic.into(), p.partition.into(), p.incarnation]);
         });
         out.put_list(&self.ended, |out, incarnation| out.put_u64s([*incarnation]));
-        out.put_bytes(&self.rows);
+        out.put_length_prefixed_bytes(&self.rows);
         out.put_list(&self.files, |out, (name, content)| {
-            out.put_bytes(name.as_bytes());
-            out.put_bytes(content);
+            out.put_length_prefixed_bytes(name.as_bytes());
+            out.put_length_prefixed_bytes(content);
         });
         out.finish()
     }
@@ -79,11 +79,11 @@ impl RemoteCatalog {
                 Ok(RemotePartition { stream, topic, partition, incarnation })
             })?;
             let ended = read_list(reader, "ended", |reader| reader.read_u64("incarnation"))?;
-            let rows = read_bytes(reader, "rows")?.to_vec();
+            let rows = read_length_prefixed_bytes(reader, "rows")?.to_vec();
             let files = read_list(reader, "files", |reader| {
-                let name = str::from_utf8(read_bytes(reader, "name")?)
+                let name = str::from_utf8(read_length_prefixed_bytes(reader, "name")?)
                     .map_err(|_| FormatError::new(0, "name", FormatErrorKind::NotUtf8))?;
-                Ok((name.to_owned(), read_bytes(reader, "file")?.to_vec()))
+                Ok((name.to_owned(), read_length_prefixed_bytes(reader, "file")?.to_vec()))
             })?;
             Ok(RemoteCatalog { owner, generation, sequence, partitions, ended, rows, files })
         })

@@ -6,7 +6,7 @@ use crate::{FormatError, FormatErrorKind, checksum};
 
 const VERSION: u64 = 1;
 /// The checksum covers everything from this byte on.
-const CHECKSUMMED_FROM: usize = 16;
+const CHECKSUMMED_RANGE_START: usize = 16;
 
 /// Why a record cannot be used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -34,7 +34,7 @@ impl RecordWriter {
         self.0.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
     }
 
-    pub(super) fn put_bytes(&mut self, bytes: &[u8]) {
+    pub(super) fn put_length_prefixed_bytes(&mut self, bytes: &[u8]) {
         self.put_u64s([bytes.len() as u64]);
         self.0.extend_from_slice(bytes);
     }
@@ -45,8 +45,8 @@ impl RecordWriter {
     }
 
     pub(super) fn finish(mut self) -> Vec<u8> {
-        let sum = checksum::xxh3(&self.0[CHECKSUMMED_FROM..]);
-        self.0[8..CHECKSUMMED_FROM].copy_from_slice(&sum.to_le_bytes());
+        let sum = checksum::xxh3(&self.0[CHECKSUMMED_RANGE_START..]);
+        self.0[8..CHECKSUMMED_RANGE_START].copy_from_slice(&sum.to_le_bytes());
         self.0
     }
 }
@@ -59,7 +59,8 @@ pub(super) fn decode_record<'a, T>(
 ) -> Result<T, ObjectError> {
     let ([found, stored, version], _) =
         Reader::decode_prefix(bytes, |reader| read_u64s(reader, "header"))?;
-    let (expected, sum) = (u64::from_le_bytes(magic), checksum::xxh3(&bytes[CHECKSUMMED_FROM..]));
+    let (expected, sum) =
+        (u64::from_le_bytes(magic), checksum::xxh3(&bytes[CHECKSUMMED_RANGE_START..]));
     if found != expected {
         return Err(
             FormatError::new(0, "magic", FormatErrorKind::Mismatch { expected, found }).into()
@@ -89,7 +90,7 @@ pub(super) fn read_u64s<const N: usize>(
     Ok(numbers)
 }
 
-pub(super) fn read_bytes<'a>(
+pub(super) fn read_length_prefixed_bytes<'a>(
     reader: &mut Reader<'a>,
     field: &'static str,
 ) -> Result<&'a [u8], FormatError> {

@@ -1,6 +1,8 @@
 //! The record of a partition's objects that are waiting to be deleted.
 
-use super::envelope::{ObjectError, RecordWriter, decode_record, read_bytes, read_list};
+use super::envelope::{
+    ObjectError, RecordWriter, decode_record, read_length_prefixed_bytes, read_list,
+};
 use crate::{FormatError, FormatErrorKind};
 
 const MAGIC: [u8; 8] = *b"CLOGTGAR";
@@ -25,7 +27,7 @@ impl Garbage {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = RecordWriter::new(MAGIC);
         out.put_u64s([self.since_us]);
-        out.put_list(&self.keys, |out, key| out.put_bytes(key.as_bytes()));
+        out.put_list(&self.keys, |out, key| out.put_length_prefixed_bytes(key.as_bytes()));
         out.finish()
     }
 
@@ -37,7 +39,7 @@ impl Garbage {
         decode_record(object, MAGIC, |reader| {
             let since_us = reader.read_u64("since")?;
             let keys = read_list(reader, "keys", |reader| {
-                String::from_utf8(read_bytes(reader, "key")?.to_vec())
+                String::from_utf8(read_length_prefixed_bytes(reader, "key")?.to_vec())
                     .map_err(|_| FormatError::new(0, "key", FormatErrorKind::NotUtf8))
             })?;
             Ok(Garbage { since_us, keys })

@@ -1,7 +1,9 @@
 //! Records of tiered storage at the top of a data directory.
 
 use super::RemoteCatalog;
-use super::envelope::{ObjectError, RecordWriter, decode_record, read_bytes, read_list, read_u64s};
+use super::envelope::{
+    ObjectError, RecordWriter, decode_record, read_length_prefixed_bytes, read_list, read_u64s,
+};
 
 /// The name of the file in the data directory that stores the [`Origin`].
 pub const ORIGIN_FILE: &str = "tier-owner.origin";
@@ -58,7 +60,7 @@ impl SavedCatalog {
     /// Encodes the file's contents.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = RecordWriter::new(SAVED_CATALOG_MAGIC);
-        out.put_bytes(&self.catalog.encode());
+        out.put_length_prefixed_bytes(&self.catalog.encode());
         out.put_list(&self.unmade, |out, incarnation| out.put_u64s([*incarnation]));
         out.finish()
     }
@@ -69,7 +71,7 @@ impl SavedCatalog {
     /// It is damaged or of a newer version.
     pub fn decode(file: &[u8]) -> Result<Self, ObjectError> {
         let (catalog, unmade) = decode_record(file, SAVED_CATALOG_MAGIC, |reader| {
-            let catalog = read_bytes(reader, "catalog")?;
+            let catalog = read_length_prefixed_bytes(reader, "catalog")?;
             Ok((catalog, read_list(reader, "unmade", |reader| reader.read_u64("incarnation"))?))
         })?;
         Ok(SavedCatalog { catalog: RemoteCatalog::decode(catalog)?, unmade })

@@ -49,25 +49,25 @@ pub struct Walk {
     partition_id: u64,
     unreported_offsets: Range<u64>,
     /// The byte positions that have not been examined yet.
-    unexamined_range: Range<u64>,
+    unexamined_byte_range: Range<u64>,
     index_hints: Vec<IndexEntry>,
-    /// The base offset that the batch at `unexamined_range.start` should have. `None` while
+    /// The base offset that the batch at `unexamined_byte_range.start` should have. `None` while
     /// searching for a header after damage.
     expected_offset: Option<u64>,
     /// The damage that will be reported when the next intact batch, or the end, is reached.
     unreported_loss: Option<Lost>,
     /// Consecutive batches that were found by searching after damage, and the position of the first
     /// one. They are not reported yet, because they might be embedded in a message payload.
-    unconfirmed_batch_run: Option<(u64, Vec<Found>)>,
+    unconfirmed_batches_after_damage: Option<(u64, Vec<Found>)>,
     /// Consecutive batches that were found by searching after damage and that end at the expected
     /// end offset. They might be embedded in a payload, so they are discarded if a different batch
     /// follows. Otherwise `finish` reports them.
-    candidate_final_batches: Vec<Found>,
+    unconfirmed_batches_reaching_end_offset: Vec<Found>,
     /// The number of bytes that were hashed for batches that failed verification. It is counted to
     /// bound the work of searching for headers after damage.
-    invalid_bytes_hashed: u64,
+    bytes_hashed_for_invalid_batches: u64,
     /// The byte range that has been passed to `feed`.
-    received_range: Range<u64>,
+    received_byte_range: Range<u64>,
     /// Input that is buffered because the next step needs `bytes_needed` bytes, which have not all
     /// arrived.
     buffered_input: Vec<u8>,
@@ -85,14 +85,14 @@ impl Walk {
         Walk {
             partition_id: partition_id.into(),
             expected_offset: Some(offsets.start),
-            received_range: positions.start..positions.start,
+            received_byte_range: positions.start..positions.start,
             unreported_offsets: offsets,
-            unexamined_range: positions,
+            unexamined_byte_range: positions,
             index_hints,
             unreported_loss: None,
-            unconfirmed_batch_run: None,
-            candidate_final_batches: Vec::new(),
-            invalid_bytes_hashed: 0,
+            unconfirmed_batches_after_damage: None,
+            unconfirmed_batches_reaching_end_offset: Vec::new(),
+            bytes_hashed_for_invalid_batches: 0,
             buffered_input: Vec::new(),
             bytes_needed: 0,
         }
@@ -103,33 +103,33 @@ impl Walk {
     pub fn feed(&mut self, mut bytes: &[u8], found: &mut impl FnMut(Found)) {
         let mut carry = std::mem::take(&mut self.buffered_input);
         while !carry.is_empty() {
-            let missing = self.bytes_needed.saturating_sub(self.unexamined_len());
+            let missing = self.bytes_needed.saturating_sub(self.received_unexamined_len());
             let unfed = bytes;
             let more;
             (more, bytes) = bytes.split_at(missing.min(bytes.len()));
             carry.reserve(missing);
             carry.extend_from_slice(more);
-            self.received_range.end += more.len() as u64;
+            self.received_byte_range.end += more.len() as u64;
             if more.len() < missing {
                 self.buffered_input = carry;
                 return;
             }
-            self.advance(&carry, found);
-            if self.unexamined_len() <= more.len() {
+            self.examine_received_bytes(&carry, found);
+            if self.received_unexamined_len() <= more.len() {
                 // The unexamined bytes are all in the caller's slice too, so continue there without
                 // copying.
-                bytes = &unfed[more.len() - self.unexamined_len()..];
-                self.received_range.end -= self.unexamined_len() as u64;
+                bytes = &unfed[more.len() - self.received_unexamined_len()..];
+                self.received_byte_range.end -= self.received_unexamined_len() as u64;
                 carry.clear();
-            } else if self.unexamined_len() <= carry.len() / 2 {
+            } else if self.received_unexamined_len() <= carry.len() / 2 {
                 // Compact the buffer only when half of it is consumed. Compacting after every short
                 // step would take quadratic time.
-                carry.drain(..carry.len() - self.unexamined_len());
+                carry.drain(..carry.len() - self.received_unexamined_len());
             }
         }
-        self.received_range.end += bytes.len() as u64;
-        self.advance(bytes, found);
-        carry.extend_from_slice(&bytes[bytes.len() - self.unexamined_len()..]);
+        self.received_byte_range.end += bytes.len() as u64;
+        self.examine_received_bytes(bytes, found);
+        carry.extend_from_slice(&bytes[bytes.len() - self.received_unexamined_len()..]);
         self.buffered_input = carry;
     }
 
@@ -138,15 +138,17 @@ impl Walk {
         // The input may be shorter than expected. Shrink the byte range to what was received.
         // Otherwise a damaged length field could leave the walk waiting for more bytes, and the
         // intact batches that are already buffered would not be reported.
-        (self.unexamined_range.end, self.bytes_needed) =
-            (self.unexamined_range.end.min(self.received_range.end), 0);
+        (self.unexamined_byte_range.end, self.bytes_needed) =
+            (self.unexamined_byte_range.end.min(self.received_byte_range.end), 0);
         self.feed(&[], found);
-        for item in std::mem::take(&mut self.candidate_final_batches) {
+        for item in std::mem::take(&mut self.unconfirmed_batches_reaching_end_offset) {
             self.report_batch_or_defer_loss(item, found);
         }
         if !self.unreported_offsets.is_empty() {
-            let (position, kind) =
-                (self.unexamined_range.start, FormatErrorKind::Truncated { needed: 1, have: 0 });
+            let (position, kind) = (
+                self.unexamined_byte_range.start,
+                FormatErrorKind::Truncated { needed: 1, have: 0 },
+            );
             let why = FormatError::new(position, "batch_header", kind);
             let lost = self.unreported_loss.unwrap_or(Lost { offsets: 0..0, position, why });
             found(Found::Lost(Lost { offsets: self.unreported_offsets, ..lost }));
@@ -154,22 +156,22 @@ impl Walk {
     }
 
     fn is_done(&self) -> bool {
-        self.unreported_offsets.is_empty() || self.unexamined_range.is_empty()
+        self.unreported_offsets.is_empty() || self.unexamined_byte_range.is_empty()
     }
 
     /// The number of bytes that were fed and are still needed.
-    fn unexamined_len(&self) -> usize {
+    fn received_unexamined_len(&self) -> usize {
         if self.is_done() {
             0
         } else {
-            (self.received_range.end - self.unexamined_range.start) as usize
+            (self.received_byte_range.end - self.unexamined_byte_range.start) as usize
         }
     }
 
     /// Advances as far as possible through `bytes`, which are the most recently fed bytes.
-    fn advance(&mut self, bytes: &[u8], found: &mut impl FnMut(Found)) {
+    fn examine_received_bytes(&mut self, bytes: &[u8], found: &mut impl FnMut(Found)) {
         while !self.is_done() {
-            let window = &bytes[bytes.len() - self.unexamined_len()..];
+            let window = &bytes[bytes.len() - self.received_unexamined_len()..];
             let window = &window[..self.clamp_to_remaining(window.len())];
             let stepped = match self.expected_offset {
                 Some(offset) => self.consume_batch(window, offset, found),
@@ -185,7 +187,7 @@ impl Walk {
 
     /// Limits `len` to the number of bytes remaining in the range.
     fn clamp_to_remaining(&self, len: usize) -> usize {
-        (self.unexamined_range.end - self.unexamined_range.start).min(len as u64) as usize
+        (self.unexamined_byte_range.end - self.unexamined_byte_range.start).min(len as u64) as usize
     }
 
     /// Returns the bytes of the batch header at `at`, which may be incomplete at the end of the
@@ -202,7 +204,7 @@ impl Walk {
         offset: u64,
         found: &mut impl FnMut(Found),
     ) -> Result<(), NeedBytes> {
-        let position = self.unexamined_range.start;
+        let position = self.unexamined_byte_range.start;
         let (item, (len, next)) = match self.verify_batch(window, offset)? {
             Ok(header) => (
                 Found::Batch(header, position),
@@ -215,36 +217,39 @@ impl Walk {
                 let frame =
                     window.get(extent.0.max(BATCH_HEADER_LEN)..).filter(|_| extent.1.is_none());
                 let hashed = frame.and_then(Frame::stated).map_or(0, |(_, len)| len);
-                self.invalid_bytes_hashed += declared_len.max(hashed).min(window.len() as u64);
+                self.bytes_hashed_for_invalid_batches +=
+                    declared_len.max(hashed).min(window.len() as u64);
                 (Found::Lost(Lost { offsets: offset..offset, position, why }), extent)
             }
         };
         if let Found::Batch(header, _) = &item
-            && !contains_batch(&self.candidate_final_batches, header)
+            && !contains_batch(&self.unconfirmed_batches_reaching_end_offset, header)
         {
-            self.candidate_final_batches.clear();
+            self.unconfirmed_batches_reaching_end_offset.clear();
         }
         let is_confirmed = |(start, _): &(u64, _)| {
             position - start > BATCH_BYTES_MAX || self.matches_index_entry(position, offset)
         };
-        if self.unconfirmed_batch_run.as_ref().is_some_and(is_confirmed) {
+        if self.unconfirmed_batches_after_damage.as_ref().is_some_and(is_confirmed) {
             self.accept_unconfirmed_batches(found);
         }
-        match &mut self.unconfirmed_batch_run {
+        match &mut self.unconfirmed_batches_after_damage {
             Some((_, run)) => run.push(item),
             None => self.report_batch_or_defer_loss(item, found),
         }
-        self.unexamined_range.start += len as u64;
+        self.unexamined_byte_range.start += len as u64;
         self.expected_offset = next.filter(|next| *next < self.unreported_offsets.end);
         if next == Some(self.unreported_offsets.end) {
-            match self.unconfirmed_batch_run.take() {
-                Some((_, run)) if run.len() >= self.candidate_final_batches.len() => {
-                    self.candidate_final_batches = run
+            match self.unconfirmed_batches_after_damage.take() {
+                Some((_, run))
+                    if run.len() >= self.unconfirmed_batches_reaching_end_offset.len() =>
+                {
+                    self.unconfirmed_batches_reaching_end_offset = run
                 }
                 // An earlier, longer run of batches also ends at the expected end offset. Keep that
                 // run and discard this one.
                 Some(_) => {}
-                None => self.unexamined_range.end = self.unexamined_range.start,
+                None => self.unexamined_byte_range.end = self.unexamined_byte_range.start,
             }
         }
         Ok(())
@@ -256,7 +261,7 @@ impl Walk {
         window: &[u8],
         offset: u64,
     ) -> Result<Result<BatchHeader, FormatError>, NeedBytes> {
-        let Range { start, end } = self.unexamined_range;
+        let Range { start, end } = self.unexamined_byte_range;
         if let Err(why) = BatchHeader::parse_any(self.header_at(window, 0)?) {
             return Ok(Err(why.inside(start)));
         }
@@ -336,29 +341,29 @@ impl Walk {
             } else {
                 window.len().saturating_sub(BATCH_HEADER_LEN - 1)
             };
-            self.unexamined_range.start += searched as u64;
+            self.unexamined_byte_range.start += searched as u64;
             return if searched > 0 {
                 Ok(())
             } else {
                 Err(NeedBytes(self.clamp_to_remaining(16 * BATCH_HEADER_LEN)))
             };
         };
-        self.unexamined_range.start += at as u64;
-        let (position, offset) = (self.unexamined_range.start, header.base_offset);
+        self.unexamined_byte_range.start += at as u64;
+        let (position, offset) = (self.unexamined_byte_range.start, header.base_offset);
         let skipped =
             position - self.unreported_loss.as_ref().expect("a search follows damage").position;
-        let is_within_budget =
-            self.invalid_bytes_hashed / 4 <= position - self.received_range.start + BATCH_BYTES_MAX;
+        let is_within_budget = self.bytes_hashed_for_invalid_batches / 4
+            <= position - self.received_byte_range.start + BATCH_BYTES_MAX;
         let is_plausible = is_within_budget
             && (skipped == 0 || may_follow(self.unreported_offsets.start, skipped, offset));
         if header.partition_id == self.partition_id
             && (self.unreported_offsets.start + 1..self.unreported_offsets.end).contains(&offset)
             && (is_plausible || self.matches_index_entry(position, offset))
         {
-            (self.expected_offset, self.unconfirmed_batch_run) =
+            (self.expected_offset, self.unconfirmed_batches_after_damage) =
                 (Some(offset), Some((position, Vec::new())));
         } else {
-            self.unexamined_range.start += 1;
+            self.unexamined_byte_range.start += 1;
         }
         Ok(())
     }
@@ -370,8 +375,10 @@ impl Walk {
 
     /// Accepts the unconfirmed run of batches and reports its items.
     fn accept_unconfirmed_batches(&mut self, found: &mut impl FnMut(Found)) {
-        self.candidate_final_batches.clear();
-        for item in self.unconfirmed_batch_run.take().into_iter().flat_map(|(_, run)| run) {
+        self.unconfirmed_batches_reaching_end_offset.clear();
+        for item in
+            self.unconfirmed_batches_after_damage.take().into_iter().flat_map(|(_, run)| run)
+        {
             self.report_batch_or_defer_loss(item, found);
         }
     }

@@ -249,7 +249,7 @@ fn a_built_and_stamped_batch_matches_the_test_vector() {
 }
 
 #[test]
-fn a_reused_scratch_buffer_does_not_affect_the_result() {
+fn validating_with_a_reused_scratch_buffer_gives_the_same_stamped_header() {
     let mut random = Rng::new(7);
     let mut scratch = Vec::new();
     for _ in 0..50 {

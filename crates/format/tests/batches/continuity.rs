@@ -105,7 +105,7 @@ fn irregularities_per_batch(steps: &[Step<'_>]) -> Vec<Findings> {
 }
 
 #[test]
-fn a_non_increasing_timestamp_is_flagged_but_accepted_if_time_may_go_back() {
+fn a_scan_configured_to_allow_non_increasing_timestamps_accepts_and_flags_them() {
     let times = [1000, 900, 900, 950, 2000];
     let file: Vec<u8> =
         (0..).zip(times).flat_map(|(index, time)| stamped_batch(3, 2 * index, time)).collect();

@@ -58,7 +58,7 @@ fn slicing_a_slice_equals_slicing_the_original_batch() {
 
 #[test]
 #[expect(clippy::reversed_empty_ranges, reason = "that is what is refused")]
-fn empty_and_out_of_bounds_ranges_return_none() {
+fn slicing_with_an_empty_or_out_of_bounds_range_returns_none() {
     let small = fixtures::small_batch();
     let batch = verified_batch(&small);
     for range in [0..0, 1..1, 2..2, 1..0, 0..3, 2..3, u32::MAX..u32::MAX, 0..u32::MAX] {

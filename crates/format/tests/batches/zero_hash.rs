@@ -6,7 +6,7 @@ pub(crate) const XXH3_SECRET_PREFIX: [u64; 2] = [0xbe4b_a423_396c_feb8, 0x1cad_2
 
 /// Inverts XXH3's final avalanche step for inputs of 17 to 128 bytes, and returns the accumulator
 /// that yields `hash`. Every operation in that step is invertible.
-fn invert_avalanche(hash: u64) -> u64 {
+fn invert_xxh3_avalanche(hash: u64) -> u64 {
     const PRIME: u64 = 0x1656_6791_9e37_79f9;
     // Computes the inverse modulo 2^64. Each Newton iteration doubles the number of correct bits,
     // and an odd number is its own inverse modulo 8.
@@ -34,7 +34,7 @@ pub(crate) fn force_zero_hash(
         }
     };
     put(bytes, secret);
-    let rest = invert_avalanche(hash(bytes));
+    let rest = invert_xxh3_avalanche(hash(bytes));
     put(bytes, [secret[0] ^ rest.wrapping_neg(), secret[1] ^ 1]);
     assert_eq!(hash(bytes), 0, "the construction holds");
 }

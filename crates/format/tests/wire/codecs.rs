@@ -24,7 +24,7 @@ pub(crate) struct Codec {
 }
 
 /// Returns the codec for the `type` of a test vector.
-pub(crate) fn for_type(kind: &str) -> &'static Codec {
+pub(crate) fn for_type_name(kind: &str) -> &'static Codec {
     CODECS.iter().find(|codec| codec.type_name == kind).expect("a type of the vectors' table")
 }
 
@@ -104,7 +104,7 @@ fn encode_to_vec(encode: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 fn decode_headers(bytes: &[u8]) -> Result<Value, FormatError> {
     UserHeaders::decode(bytes)?
         .iter()
-        .map(|header| header.map(|(key, value)| json::header(key, &value)))
+        .map(|header| header.map(|(key, value)| json::user_header(key, &value)))
         .collect::<Result<_, _>>()
         .map(Value::Array)
 }
@@ -120,7 +120,7 @@ fn reencode_headers(bytes: &[u8]) -> Result<Vec<u8>, FormatError> {
 
 fn decode_options(bytes: &[u8]) -> Result<Value, FormatError> {
     let block = OptionsBlock::decode(bytes)?;
-    Ok(block.iter().map(|(key, value)| json::header(key, &value)).collect())
+    Ok(block.iter().map(|(key, value)| json::user_header(key, &value)).collect())
 }
 
 fn reencode_options(bytes: &[u8]) -> Result<Vec<u8>, FormatError> {

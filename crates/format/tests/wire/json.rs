@@ -44,7 +44,7 @@ pub(crate) fn polling_strategy(strategy: &PollingStrategy) -> Value {
     json!({"kind": kind, "value": strategy.value})
 }
 
-pub(crate) fn header(key: &str, value: &HeaderValue<'_>) -> Value {
+pub(crate) fn user_header(key: &str, value: &HeaderValue<'_>) -> Value {
     let kind = value.kind().map_or("unknown", |kind| kind.name());
     let plain = match value {
         HeaderValue::Raw(bytes) => json!(hex(bytes)),
@@ -92,7 +92,7 @@ fn message(batch: &Batch<'_>, frame: &Frame<'_>) -> Value {
         .user_headers()
         .iter()
         .map(|entry| entry.expect("keys of the vectors are strings"))
-        .map(|(key, value)| header(key, &value))
+        .map(|(key, value)| user_header(key, &value))
         .collect();
     json!({
         "id": frame.id().to_string(),

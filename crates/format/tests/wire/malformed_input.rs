@@ -20,7 +20,7 @@ fn decode_and_assert_round_trip(codec: &Codec, bytes: &[u8]) -> Result<(), Forma
 #[test]
 fn truncated_input_is_rejected_unless_it_ends_between_key_value_pairs() {
     for row in vector_file::valid_non_batch_vectors().filter(|row| row.bytes.len() < 4096) {
-        let codec = codecs::for_type(&row.type_name);
+        let codec = codecs::for_type_name(&row.type_name);
         for length in 0..row.bytes.len() {
             let result = decode_and_assert_round_trip(codec, &row.bytes[..length]);
             let whole_pairs = codec.count_consumed_bytes.is_none()
@@ -43,11 +43,13 @@ fn is_key_value_pair_boundary(block: &[u8], length: usize) -> bool {
 #[test]
 fn decoding_a_value_from_the_start_of_a_longer_input_leaves_the_trailing_bytes() {
     for row in vector_file::valid_non_batch_vectors() {
-        let Some(prefix) = codecs::for_type(&row.type_name).count_consumed_bytes else { continue };
+        let Some(prefix) = codecs::for_type_name(&row.type_name).count_consumed_bytes else {
+            continue;
+        };
         let longer = [&row.bytes[..], &[0xff, 0, 1]].concat();
         assert_eq!(prefix(&longer), Ok(row.bytes.len()), "line {}", row.line_number);
         assert!(
-            decode_and_assert_round_trip(codecs::for_type(&row.type_name), &longer).is_err(),
+            decode_and_assert_round_trip(codecs::for_type_name(&row.type_name), &longer).is_err(),
             "line {}",
             row.line_number
         );
@@ -57,7 +59,7 @@ fn decoding_a_value_from_the_start_of_a_longer_input_leaves_the_trailing_bytes()
 #[test]
 fn a_flipped_bit_is_rejected_or_decodes_to_a_different_value() {
     for row in vector_file::valid_non_batch_vectors().filter(|row| row.bytes.len() < 1024) {
-        let codec = codecs::for_type(&row.type_name);
+        let codec = codecs::for_type_name(&row.type_name);
         let original = (codec.decode_to_json)(&row.bytes).expect("a good row").to_string();
         let mut bytes = row.bytes.clone();
         for index in 0..bytes.len() {

@@ -9,7 +9,7 @@ use super::{codecs, vector_file};
 fn valid_vectors_decode_to_their_value_and_round_trip() {
     let mut seen = 0;
     for row in vector_file::valid_non_batch_vectors() {
-        let codec = codecs::for_type(&row.type_name);
+        let codec = codecs::for_type_name(&row.type_name);
         let value = (codec.decode_to_json)(&row.bytes);
         assert_eq!(value.ok(), row.expected_value, "line {}, {}", row.line_number, row.type_name);
         assert_eq!(
@@ -30,7 +30,7 @@ fn invalid_vectors_fail_with_the_expected_error() {
         if row.expected_value.is_some() || row.type_name == "batch" {
             continue;
         }
-        let error = (codecs::for_type(&row.type_name).decode_to_json)(&row.bytes).expect_err(
+        let error = (codecs::for_type_name(&row.type_name).decode_to_json)(&row.bytes).expect_err(
             &format!("line {}, {}: {}", row.line_number, row.type_name, row.defect_description),
         );
         assert!(error.at <= row.bytes.len() as u64, "line {}: {error}", row.line_number);

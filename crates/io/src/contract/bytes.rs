@@ -119,7 +119,7 @@ pub(super) async fn concurrent_writes_and_reads_all_succeed<P: Platform>(case: T
 
 pub(super) async fn large_transfers_are_complete<P: Platform>(case: TestContext<P>) {
     const BLOCKS: usize = 256;
-    let mut buf = case.buffer(BLOCKS);
+    let mut buf = case.alloc_buffer(BLOCKS);
     for (i, word) in buf.as_mut().chunks_exact_mut(8).enumerate() {
         word.copy_from_slice(&(i as u64).to_le_bytes());
     }

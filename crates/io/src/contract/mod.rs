@@ -146,12 +146,12 @@ impl<P: Platform> TestContext<P> {
         file
     }
 
-    fn buffer(&self, blocks: usize) -> BufOf<P> {
+    fn alloc_buffer(&self, blocks: usize) -> BufOf<P> {
         self.disk().alloc(blocks * BLOCK).expect("the suite needs 4 MiB of buffers")
     }
 
     fn filled_bytes(&self, blocks: usize, fill: u8) -> BytesOf<P> {
-        let mut buf = self.buffer(blocks);
+        let mut buf = self.alloc_buffer(blocks);
         buf.as_mut().fill(fill);
         buf.freeze(blocks * BLOCK)
     }

@@ -8,7 +8,7 @@ use super::*;
 pub(super) async fn buffers_are_aligned_and_do_not_overlap<P: Platform>(case: TestContext<P>) {
     let mut held = Vec::new();
     for blocks in [1, 2, 3, 16, 64, 1, 5] {
-        let buf = case.buffer(blocks);
+        let buf = case.alloc_buffer(blocks);
         assert_eq!(buf.as_ref().len(), blocks * BLOCK);
         let address = buf.as_ref().as_ptr().addr();
         assert!(address.is_multiple_of(BLOCK), "{blocks} blocks at {address:#x}");
@@ -28,7 +28,7 @@ pub(super) async fn buffers_are_aligned_and_do_not_overlap<P: Platform>(case: Te
 
 pub(super) async fn freeze_keeps_exactly_the_requested_length<P: Platform>(case: TestContext<P>) {
     for kept in [0, 1, 3, 4] {
-        let mut buf = case.buffer(4);
+        let mut buf = case.alloc_buffer(4);
         for (i, block) in buf.as_mut().chunks_exact_mut(BLOCK).enumerate() {
             block.fill(i as u8 + 1);
         }

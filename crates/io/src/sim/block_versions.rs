@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use super::Rng;
-use super::power_cut::SurvivalPolicy;
+use super::power_cut::UnsyncedSurvivalPolicy;
 use crate::BLOCK;
 
 /// The bytes of one block.
@@ -16,7 +16,7 @@ pub(super) fn zeroed_block() -> Block {
     Rc::from([0; BLOCK].as_slice())
 }
 
-pub(super) fn zeroed_from(block: &Block, from: usize) -> Block {
+pub(super) fn copy_with_zeroed_suffix(block: &Block, from: usize) -> Block {
     let mut bytes = block.to_vec();
     bytes[from..].fill(0);
     Rc::from(bytes)
@@ -110,10 +110,10 @@ impl UnsyncedBlockVersions {
                     rest.clear(); // This write supersedes all older versions on the medium.
                 }
                 (true, BlockChange::TruncatedAt(from, _)) => {
-                    base = base.filter(|_| *from != 0).map(|b| zeroed_from(&b, *from));
+                    base = base.filter(|_| *from != 0).map(|b| copy_with_zeroed_suffix(&b, *from));
                     for older in &mut rest {
                         if let BlockChange::Data(data) = &mut older.change {
-                            *data = zeroed_from(data, *from);
+                            *data = copy_with_zeroed_suffix(data, *from);
                         }
                     }
                 }
@@ -139,7 +139,7 @@ impl UnsyncedBlockVersions {
         &self,
         base: &Block,
         truncations_up_to: SeqNo,
-        policy: SurvivalPolicy,
+        policy: UnsyncedSurvivalPolicy,
         rng: &mut Rng,
     ) -> Block {
         let mut block = base.to_vec();

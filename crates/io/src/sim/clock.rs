@@ -17,7 +17,7 @@ const INITIAL_WALL_TIME_US: i64 = 1_700_000_000_000_000;
 /// How far ahead of the clock the timestamp upper bound is set. It is raised again when the clock
 /// comes within `TIMESTAMP_BOUND_RENEWAL_MARGIN_US` of it. This mimics the engine, which persists a
 /// new bound about once a second.
-const TIMESTAMP_BOUND_LEAD_US: u64 = 2_000_000;
+const TIMESTAMP_BOUND_AHEAD_OF_CLOCK_US: u64 = 2_000_000;
 const TIMESTAMP_BOUND_RENEWAL_MARGIN_US: u64 = 1_000_000;
 
 /// The simulated wall clock. Clones share the same state.
@@ -95,7 +95,7 @@ impl Clock for SimClock {
         if !self.wall.is_upper_bound_frozen.get()
             && self.wall.timestamp_upper_bound_us.get() < now + TIMESTAMP_BOUND_RENEWAL_MARGIN_US
         {
-            self.wall.timestamp_upper_bound_us.set(now + TIMESTAMP_BOUND_LEAD_US);
+            self.wall.timestamp_upper_bound_us.set(now + TIMESTAMP_BOUND_AHEAD_OF_CLOCK_US);
         }
         self.wall.timestamp_upper_bound_us.get()
     }

@@ -34,7 +34,7 @@ impl Image {
 
     /// All bytes of a file.
     pub fn contents(&self, path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
-        let ino = self.tree.find(path.as_ref())?;
+        let ino = self.tree.resolve_path(path.as_ref())?;
         match self.tree.node(ino) {
             Some(Node::File(content)) => Ok(content.visible_bytes()),
             _ => Err(io::Error::from_raw_os_error(errno::EISDIR)),

@@ -30,7 +30,7 @@ impl SimDisk {
 
     /// Whether a file, directory or link exists at `path`.
     pub fn exists(&self, path: impl AsRef<Path>) -> bool {
-        self.inner.state.borrow().tree.find(path.as_ref()).is_ok()
+        self.inner.state.borrow().tree.resolve_path(path.as_ref()).is_ok()
     }
 
     /// Creates a file and its parent directories. If the file exists, replaces its contents, also
@@ -38,13 +38,13 @@ impl SimDisk {
     pub fn put(&self, path: impl AsRef<Path>, bytes: &[u8]) -> io::Result<()> {
         let path = path.as_ref();
         if self.exists(path) {
-            self.with_file(path, |content| content.replace(bytes))?;
+            self.with_file(path, |content| content.replace_durably(bytes))?;
             self.inner.state.borrow_mut().recompute_used_space();
             return Ok(());
         }
         let mut state = self.inner.state.borrow_mut();
         let mut content = FileContent::default();
-        content.replace(bytes);
+        content.replace_durably(bytes);
         let space = content.allocated_bytes();
         state.tree.insert_durably(path, Node::File(content))?;
         state.used_bytes += space;
@@ -87,7 +87,7 @@ impl SimDisk {
         self.with_file(path.as_ref(), |content| {
             let mut bytes = content.visible_bytes();
             bytes.resize(usize::try_from(len).expect("a simulated file fits in memory"), 0);
-            content.replace(&bytes);
+            content.replace_durably(&bytes);
         })?;
         self.inner.state.borrow_mut().recompute_used_space();
         Ok(())
@@ -99,7 +99,7 @@ impl SimDisk {
     /// There is no such file.
     pub fn hard_link(&self, path: impl AsRef<Path>) -> io::Result<()> {
         let mut state = self.inner.state.borrow_mut();
-        let ino = state.tree.find(path.as_ref())?;
+        let ino = state.tree.resolve_path(path.as_ref())?;
         state.hard_linked_inodes.insert(ino);
         Ok(())
     }
@@ -136,7 +136,7 @@ impl SimDisk {
         access: impl FnOnce(&mut FileContent) -> T,
     ) -> io::Result<T> {
         let mut state = self.inner.state.borrow_mut();
-        let ino = state.tree.find(path)?;
+        let ino = state.tree.resolve_path(path)?;
         match state.tree.node(ino) {
             Some(Node::File(_)) => Ok(access(state.tree.content_mut(ino))),
             _ => Err(io::Error::from_raw_os_error(errno::EISDIR)),

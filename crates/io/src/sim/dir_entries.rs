@@ -63,7 +63,11 @@ impl UnsyncedDirChanges {
     }
 
     /// Handles a successful sync of `dir`. Returns the updates that become durable, in order.
-    pub(super) fn take_synced(&mut self, dir: Ino, sync_started_at: SeqNo) -> Vec<EntryUpdate> {
+    pub(super) fn take_updates_covered_by_sync(
+        &mut self,
+        dir: Ino,
+        sync_started_at: SeqNo,
+    ) -> Vec<EntryUpdate> {
         for change in
             self.list.iter_mut().filter(|c| c.applied_at < sync_started_at && !c.sync_failed)
         {

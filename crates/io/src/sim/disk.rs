@@ -12,7 +12,7 @@ use super::executor::Executor;
 use super::fault::errno;
 use super::file::SimFile;
 use super::file_content::FileContent;
-use super::state::{Completion, DiskState, FileHandle, OpOutcome, stale_handle_error};
+use super::state::{DiskState, FileHandle, OpCompletion, OpOutcome, stale_handle_error};
 use super::submit::{DiskRequest, all_or_nothing_effect};
 use super::tree::Node;
 use crate::aligned::{AlignedBuf, AlignedBytes, BufPool};
@@ -103,7 +103,7 @@ impl Disk for SimDisk {
     async fn list(&self, dir: &Path) -> Result<Vec<(OsString, bool)>, IoError> {
         let path = dir.to_path_buf();
         self.submit_atomic(DiskRequest::on_path(IoOp::List, dir), move |state, _| {
-            let dir = state.tree.find_dir(&path)?;
+            let dir = state.tree.resolve_dir(&path)?;
             let mut names = state.tree.list(dir)?;
             // Shuffle the names, so that callers cannot rely on an order.
             for last in (1..names.len()).rev() {
@@ -117,13 +117,13 @@ impl Disk for SimDisk {
     async fn create_dir(&self, dir: &Path) -> Result<(), IoError> {
         let path = dir.to_path_buf();
         self.submit_atomic(DiskRequest::on_path(IoOp::CreateDir, dir), move |state, _| {
-            if let Ok(ino) = state.tree.find(&path) {
+            if let Ok(ino) = state.tree.resolve_path(&path) {
                 return match state.tree.node(ino) {
                     Some(Node::Dir { .. }) => Ok(()),
                     _ => os_error(errno::EEXIST),
                 };
             }
-            let (parent, name) = state.tree.parent(&path)?;
+            let (parent, name) = state.tree.resolve_parent_and_name(&path)?;
             let now = state.next_seq();
             state.tree.create(parent, name, Node::empty_dir(), now);
             Ok(())
@@ -144,7 +144,7 @@ impl Disk for SimDisk {
         }
         // Resolve the path at submission, so that a concurrent rename does not change which
         // directory is synced.
-        let found = self.inner.state.borrow().tree.find_dir(dir);
+        let found = self.inner.state.borrow().tree.resolve_dir(dir);
         let request = DiskRequest::on_path(IoOp::SyncDir, dir);
         self.submit(&request, move |state, completion| match found {
             Ok(dir) => state.complete_sync_dir(dir, completion),
@@ -171,11 +171,11 @@ impl Disk for SimDisk {
     async fn remove(&self, path: &Path) -> Result<(), IoError> {
         let removed_path = path.to_path_buf();
         self.submit_atomic(DiskRequest::on_path(IoOp::Remove, path), move |state, _| {
-            let ino = state.tree.find(&removed_path)?;
+            let ino = state.tree.resolve_path(&removed_path)?;
             if matches!(state.tree.node(ino), Some(Node::Dir { .. })) {
                 return os_error(errno::EISDIR);
             }
-            let (dir, name) = state.tree.parent(&removed_path)?;
+            let (dir, name) = state.tree.resolve_parent_and_name(&removed_path)?;
             let now = state.next_seq();
             if let Some(ino) = state.tree.unlink(dir, name, now) {
                 state.on_unlinked(ino);
@@ -188,13 +188,13 @@ impl Disk for SimDisk {
     async fn remove_dir(&self, dir: &Path) -> Result<(), IoError> {
         let removed_path = dir.to_path_buf();
         self.submit_atomic(DiskRequest::on_path(IoOp::Remove, dir), move |state, _| {
-            let ino = state.tree.find(&removed_path)?;
+            let ino = state.tree.resolve_path(&removed_path)?;
             match state.tree.node(ino) {
                 Some(Node::Dir { .. }) if state.tree.list(ino)?.is_empty() => {}
                 Some(Node::Dir { .. }) => return os_error(errno::ENOTEMPTY),
                 _ => return os_error(errno::ENOTDIR),
             }
-            let (dir, name) = state.tree.parent(&removed_path)?;
+            let (dir, name) = state.tree.resolve_parent_and_name(&removed_path)?;
             let now = state.next_seq();
             state.tree.unlink(dir, name, now);
             Ok(())
@@ -206,7 +206,7 @@ impl Disk for SimDisk {
 /// Applies an open operation. Returns the handle's id, or `Ok(Err(_))` if the file is locked.
 fn complete_open(
     state: &mut DiskState,
-    completion: Completion,
+    completion: OpCompletion,
     path: &Path,
     how: Open,
     is_caller_waiting: bool,
@@ -214,7 +214,7 @@ fn complete_open(
     if state.handles.len() >= state.limits.open_files_max {
         return os_error(errno::EMFILE);
     }
-    let (dir, name) = state.tree.parent(path)?;
+    let (dir, name) = state.tree.resolve_parent_and_name(path)?;
     let ino = match (state.tree.child(dir, name), how.create_new) {
         (Some(_), true) => return os_error(errno::EEXIST),
         (None, false) => return os_error(errno::ENOENT),

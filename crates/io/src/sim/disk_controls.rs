@@ -163,7 +163,7 @@ impl SimDisk {
 
     /// Clears the trace, but not the counters.
     pub fn clear_trace(&self) {
-        self.inner.state.borrow_mut().trace.clear();
+        self.inner.state.borrow_mut().trace.clear_events();
     }
 
     /// Returns the byte ranges that silent write faults ([`Fault::lose_write`],

@@ -232,7 +232,10 @@ impl Faults {
     }
 
     /// Returns the faults that affect this request, and updates their skip and hit counters.
-    pub(super) fn trigger(&mut self, request: &DiskRequest<'_>) -> Vec<(FaultId, FaultEffect)> {
+    pub(super) fn trigger_matching(
+        &mut self,
+        request: &DiskRequest<'_>,
+    ) -> Vec<(FaultId, FaultEffect)> {
         let mut triggered = Vec::new();
         for injected in self.list.iter_mut().filter(|f| !f.is_deactivated) {
             if !injected.fault.matches(request) {

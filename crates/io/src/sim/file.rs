@@ -8,7 +8,7 @@ use super::dir_entries::Ino;
 use super::disk::SimDisk;
 use super::fault::errno;
 use super::file_content::InFlightWrite;
-use super::state::{Completion, OpOutcome};
+use super::state::{OpCompletion, OpOutcome};
 use super::submit::{DiskRequest, all_or_nothing_effect};
 use crate::aligned::AlignedBytes;
 use crate::{BLOCK, Buf, File, IoError, IoOp};
@@ -83,8 +83,11 @@ impl SimFile {
 
     fn check_no_overlapping_write(&self, ino: Ino, at: u64, len: usize) {
         let state = self.disk.inner.state.borrow();
-        let other =
-            state.tree.content(ino).overlapping_write(at, len).map(|w| (w.position, w.bytes.len()));
+        let other = state
+            .tree
+            .content(ino)
+            .find_overlapping_in_flight_write(at, len)
+            .map(|w| (w.position, w.bytes.len()));
         drop(state);
         if let Some((other_at, other_len)) = other {
             self.panic_on_contract_violation(&format!(
@@ -109,7 +112,7 @@ impl File for SimFile {
         }
         let Some(ino) = self.ino() else { return Err(self.stale_handle_error(IoOp::Read).at(at)) };
         let reads = self.disk.inner.read_buffers.clone();
-        let effect = all_or_nothing_effect(move |state, completion: Completion| {
+        let effect = all_or_nothing_effect(move |state, completion: OpCompletion| {
             let mut buf = reads.alloc(len).expect("reads have no limit");
             let mut rng = state.rng.fork();
             let count = state.tree.content(ino).read(at, len, &mut rng, buf.as_mut());
@@ -131,12 +134,12 @@ impl File for SimFile {
         let Some(ino) = self.ino() else { return Err(self.stale_handle_error(IoOp::Write).at(at)) };
         self.check_no_overlapping_write(ino, at, len);
         let dsync = self.disk.inner.state.borrow().handles[&self.handle_id].dsync;
-        let pending = self.disk.submit_with(
+        let pending = self.disk.prepare_and_submit(
             &self.build_request(IoOp::Write, Some(at), len),
             |state, op_id| {
                 if len != 0 {
                     let bytes = Rc::from(bytes.as_ref());
-                    state.tree.content_mut(ino).in_flight.push(InFlightWrite {
+                    state.tree.content_mut(ino).in_flight_writes.push(InFlightWrite {
                         op_id,
                         position: at,
                         bytes,
@@ -172,7 +175,7 @@ impl File for SimFile {
         self.check_writable("allocate");
         let Some(ino) = self.ino() else { return Err(self.stale_handle_error(IoOp::Allocate)) };
         let effect = all_or_nothing_effect(move |state, _| {
-            let needs = state.tree.content(ino).space_needed_for(len);
+            let needs = state.tree.content(ino).extra_bytes_needed_to_allocate(len);
             let used = state.used_bytes.saturating_add(needs);
             if used > state.limits.capacity_bytes {
                 return Err(std::io::Error::from_raw_os_error(errno::ENOSPC));
@@ -194,7 +197,7 @@ impl File for SimFile {
             let mut state = self.disk.inner.state.borrow_mut();
             let free = state.limits.capacity_bytes.saturating_sub(state.used_bytes);
             let reached = reserved.saturating_add(crate::align_down(free));
-            let needs = state.tree.content(ino).space_needed_for(reached.min(len));
+            let needs = state.tree.content(ino).extra_bytes_needed_to_allocate(reached.min(len));
             if reserved < reached && reached < len && needs <= free {
                 state.used_bytes += needs;
                 let now = state.next_seq();
@@ -211,7 +214,9 @@ impl File for SimFile {
             let state = self.disk.inner.state.borrow();
             let content = state.tree.content(ino);
             let shrinks = len < content.len();
-            shrinks.then(|| content.write_extending_beyond(len).map(|w| w.position)).flatten()
+            shrinks
+                .then(|| content.find_in_flight_write_ending_beyond(len).map(|w| w.position))
+                .flatten()
         };
         if let Some(at) = conflicting_write {
             self.panic_on_contract_violation(&format!(

@@ -14,8 +14,10 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use super::Rng;
-use super::block_versions::{Block, SeqNo, UnsyncedBlockVersions, zeroed_block, zeroed_from};
-use super::power_cut::{SECTOR_BYTES, SurvivalPolicy};
+use super::block_versions::{
+    Block, SeqNo, UnsyncedBlockVersions, copy_with_zeroed_suffix, zeroed_block,
+};
+use super::power_cut::{SECTOR_BYTES, UnsyncedSurvivalPolicy};
 use crate::BLOCK;
 
 #[derive(Clone)]
@@ -44,7 +46,7 @@ pub(super) struct FileContent {
     unsynced_len_changes: Vec<LenChange>,
     /// The number of blocks at the start of the file that are allocated, whether written or not.
     preallocated_blocks: u64,
-    pub(super) in_flight: Vec<InFlightWrite>,
+    pub(super) in_flight_writes: Vec<InFlightWrite>,
 }
 
 fn block_index_of(at: u64) -> u64 {
@@ -81,7 +83,7 @@ impl FileContent {
                 Some(block) => piece.copy_from_slice(&block[..piece.len()]),
                 None => piece.fill(0),
             }
-            for write in &self.in_flight {
+            for write in &self.in_flight_writes {
                 let first = block_index_of(write.position);
                 let Some(new) = number
                     .checked_sub(first)
@@ -100,20 +102,26 @@ impl FileContent {
     }
 
     /// Returns a write in flight that overlaps `len` bytes at `at`, if there is one.
-    pub(super) fn overlapping_write(&self, at: u64, len: usize) -> Option<&InFlightWrite> {
+    pub(super) fn find_overlapping_in_flight_write(
+        &self,
+        at: u64,
+        len: usize,
+    ) -> Option<&InFlightWrite> {
         let end = at + len as u64;
-        self.in_flight.iter().find(|w| w.position < end && at < w.position + w.bytes.len() as u64)
+        self.in_flight_writes
+            .iter()
+            .find(|w| w.position < end && at < w.position + w.bytes.len() as u64)
     }
 
     /// Returns a write in flight that extends beyond `len`, if there is one.
-    pub(super) fn write_extending_beyond(&self, len: u64) -> Option<&InFlightWrite> {
-        self.in_flight.iter().find(|w| w.position + w.bytes.len() as u64 > len)
+    pub(super) fn find_in_flight_write_ending_beyond(&self, len: u64) -> Option<&InFlightWrite> {
+        self.in_flight_writes.iter().find(|w| w.position + w.bytes.len() as u64 > len)
     }
 
     /// Removes and returns the write in flight with the given operation id.
-    pub(super) fn take_in_flight(&mut self, op_id: u64) -> Option<InFlightWrite> {
-        let at = self.in_flight.iter().position(|w| w.op_id == op_id)?;
-        Some(self.in_flight.swap_remove(at))
+    pub(super) fn take_in_flight_write(&mut self, op_id: u64) -> Option<InFlightWrite> {
+        let at = self.in_flight_writes.iter().position(|w| w.op_id == op_id)?;
+        Some(self.in_flight_writes.swap_remove(at))
     }
 
     /// Applies a whole write. It becomes visible, but is not durable yet.
@@ -126,14 +134,14 @@ impl FileContent {
 
     /// Applies every write in flight, ordered after all completed operations.
     pub(super) fn apply_in_flight_writes(&mut self) {
-        for write in std::mem::take(&mut self.in_flight) {
+        for write in std::mem::take(&mut self.in_flight_writes) {
             self.apply_write(write.position, &write.bytes, SeqNo::MAX);
         }
     }
 
     /// Applies a random subset of a write's sectors, because it failed or its process died.
     pub(super) fn apply_partial_write(&mut self, at: u64, bytes: &[u8], now: SeqNo, rng: &mut Rng) {
-        let policy = SurvivalPolicy::random(rng);
+        let policy = UnsyncedSurvivalPolicy::random(rng);
         let mut end = 0;
         for (i, data) in bytes.chunks_exact(BLOCK).enumerate() {
             let number = block_index_of(at) + i as u64;
@@ -175,7 +183,7 @@ impl FileContent {
     }
 
     /// The additional bytes of disk space that [`FileContent::allocate`] needs for `len`.
-    pub(super) fn space_needed_for(&self, len: u64) -> u64 {
+    pub(super) fn extra_bytes_needed_to_allocate(&self, len: u64) -> u64 {
         let blocks = len.div_ceil(BLOCK as u64);
         let new = blocks.saturating_sub(self.preallocated_blocks);
         let written = match new {
@@ -204,7 +212,7 @@ impl FileContent {
             if from == 0 {
                 self.visible_blocks.remove(&number);
             } else if let Some(block) = self.visible_blocks.get_mut(&number) {
-                *block = zeroed_from(block, from);
+                *block = copy_with_zeroed_suffix(block, from);
             }
             self.unsynced_blocks.entry(number).or_default().push_truncation(from, now);
         }
@@ -287,8 +295,8 @@ impl FileContent {
 
     /// Simulates a power cut. No write may be in flight.
     pub(super) fn power_cut(&mut self, rng: &mut Rng) {
-        assert!(self.in_flight.is_empty(), "writes in flight outlive a power cut");
-        let policy = SurvivalPolicy::random(rng);
+        assert!(self.in_flight_writes.is_empty(), "writes in flight outlive a power cut");
+        let policy = UnsyncedSurvivalPolicy::random(rng);
         let kept = policy.surviving_prefix_len(rng, self.unsynced_len_changes.len());
         let truncations_up_to = self.persist_len_changes(kept.checked_sub(1));
         for (number, versions) in std::mem::take(&mut self.unsynced_blocks) {
@@ -310,7 +318,7 @@ impl FileContent {
         if partial != 0
             && let Some(block) = self.durable_blocks.get_mut(&block_index_of(self.durable_len))
         {
-            *block = zeroed_from(block, partial);
+            *block = copy_with_zeroed_suffix(block, partial);
         }
     }
 
@@ -332,7 +340,7 @@ impl FileContent {
 
     /// Replaces the whole contents durably. Tests use this to create, replace and truncate files
     /// directly.
-    pub(super) fn replace(&mut self, bytes: &[u8]) {
+    pub(super) fn replace_durably(&mut self, bytes: &[u8]) {
         self.unsynced_blocks.clear();
         self.unsynced_len_changes.clear();
         self.durable_blocks.clear();

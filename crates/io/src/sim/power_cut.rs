@@ -14,7 +14,7 @@ pub(super) const SECTOR_BYTES: usize = 512;
 /// expose durability bugs, and an independent random choice per change would almost never produce
 /// them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct SurvivalPolicy {
+pub(super) struct UnsyncedSurvivalPolicy {
     kept_changes: KeptChanges,
     /// The unit in which a write is kept or lost: 512 or 4,096 bytes.
     atomic_write_bytes: usize,
@@ -25,17 +25,17 @@ enum KeptChanges {
     Nothing,
     Everything,
     /// Each change is kept independently, with this probability in eighths.
-    ProbabilityInEighths(u64),
+    EachWithChanceOutOfEight(u64),
 }
 
-impl SurvivalPolicy {
+impl UnsyncedSurvivalPolicy {
     pub(super) fn random(rng: &mut Rng) -> Self {
         let keep = match rng.below(8) {
             0 => KeptChanges::Nothing,
             1 => KeptChanges::Everything,
-            _ => KeptChanges::ProbabilityInEighths(rng.between(1, 7)),
+            _ => KeptChanges::EachWithChanceOutOfEight(rng.between(1, 7)),
         };
-        SurvivalPolicy {
+        UnsyncedSurvivalPolicy {
             kept_changes: keep,
             atomic_write_bytes: if rng.chance(1, 2) { SECTOR_BYTES } else { BLOCK },
         }
@@ -46,7 +46,7 @@ impl SurvivalPolicy {
         match self.kept_changes {
             KeptChanges::Nothing => false,
             KeptChanges::Everything => true,
-            KeptChanges::ProbabilityInEighths(eighths) => rng.chance(eighths, 8),
+            KeptChanges::EachWithChanceOutOfEight(eighths) => rng.chance(eighths, 8),
         }
     }
 
@@ -55,7 +55,7 @@ impl SurvivalPolicy {
         match self.kept_changes {
             KeptChanges::Nothing => 0,
             KeptChanges::Everything => count,
-            KeptChanges::ProbabilityInEighths(_) => rng.index(count + 1),
+            KeptChanges::EachWithChanceOutOfEight(_) => rng.index(count + 1),
         }
     }
 
@@ -66,8 +66,8 @@ impl SurvivalPolicy {
         match self.kept_changes {
             KeptChanges::Nothing => 0,
             KeptChanges::Everything => count,
-            KeptChanges::ProbabilityInEighths(_) if rng.chance(1, 4) => rng.index(count + 1),
-            KeptChanges::ProbabilityInEighths(eighths) => {
+            KeptChanges::EachWithChanceOutOfEight(_) if rng.chance(1, 4) => rng.index(count + 1),
+            KeptChanges::EachWithChanceOutOfEight(eighths) => {
                 if rng.chance(eighths, 8) {
                     count
                 } else {

@@ -31,7 +31,7 @@ pub(super) enum OpOutcome {
 
 /// The context that is passed to an operation when it completes.
 #[derive(Clone, Copy)]
-pub(super) struct Completion {
+pub(super) struct OpCompletion {
     pub(super) op_id: u64,
     /// The sequence number of its submission.
     pub(super) submitted_at: SeqNo,
@@ -41,7 +41,7 @@ pub(super) struct Completion {
 /// The callback that completes an operation. It updates the disk, stores the result, and returns
 /// the waker to wake and the error number, if any.
 pub(super) type CompletionCallback =
-    Box<dyn FnOnce(&mut DiskState, Completion) -> (Option<Waker>, Option<i32>)>;
+    Box<dyn FnOnce(&mut DiskState, OpCompletion) -> (Option<Waker>, Option<i32>)>;
 
 /// An operation in flight.
 pub(super) struct InFlightOp {
@@ -174,7 +174,7 @@ impl DiskState {
         let outcome = outcome.unwrap_or(op.outcome);
         let (waker, errno) = (op.on_completion)(
             self,
-            Completion { op_id: id, submitted_at: op.submitted_at, outcome },
+            OpCompletion { op_id: id, submitted_at: op.submitted_at, outcome },
         );
         let ended = self.next_seq();
         self.trace.record_completion(op.kind, op.trace_index, ended, errno);
@@ -221,7 +221,7 @@ impl DiskState {
             return;
         }
         let open: BTreeSet<Ino> = self.handles.values().map(|h| h.ino).collect();
-        self.tree.forget_unreachable(&open);
+        self.tree.drop_unreachable_inodes(&open);
         let tree = &self.tree;
         self.unlinked_inodes.retain(|ino| tree.node(*ino).is_some());
     }

@@ -60,9 +60,9 @@ type ChangeCallback = Box<dyn FnMut(&Objects)>;
 
 /// The store. Clones share its objects.
 #[derive(Clone)]
-pub struct SimStore(Rc<Inner>);
+pub struct SimStore(Rc<SimStoreInner>);
 
-struct Inner {
+struct SimStoreInner {
     platform: SimPlatform,
     rng: RefCell<Rng>,
     objects: RefCell<Objects>,
@@ -73,7 +73,7 @@ struct Inner {
 impl SimStore {
     /// An empty store without faults.
     pub fn new(platform: &SimPlatform, seed: u64) -> Self {
-        SimStore(Rc::new(Inner {
+        SimStore(Rc::new(SimStoreInner {
             platform: platform.clone(),
             rng: RefCell::new(Rng::new(seed)),
             objects: RefCell::default(),

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker};
 use super::disk::SimDisk;
 use super::executor::ScheduledEventKey;
 use super::fault::{FaultEffect, FaultId};
-use super::state::{Completion, DiskState, InFlightOp, OpOutcome, stale_handle_error};
+use super::state::{DiskState, InFlightOp, OpCompletion, OpOutcome, stale_handle_error};
 use crate::{IoError, IoOp};
 
 /// A request to the simulated disk.
@@ -83,17 +83,17 @@ impl SimDisk {
     pub(super) fn submit<T: 'static>(
         &self,
         request: &DiskRequest<'_>,
-        effect: impl FnOnce(&mut DiskState, Completion) -> io::Result<T> + 'static,
+        effect: impl FnOnce(&mut DiskState, OpCompletion) -> io::Result<T> + 'static,
     ) -> OpFuture<T> {
-        self.submit_with(request, |_, _| (), effect)
+        self.prepare_and_submit(request, |_, _| (), effect)
     }
 
     /// Like `submit`, but first calls `prepare` with the operation's id.
-    pub(super) fn submit_with<T: 'static>(
+    pub(super) fn prepare_and_submit<T: 'static>(
         &self,
         request: &DiskRequest<'_>,
         prepare: impl FnOnce(&mut DiskState, u64),
-        effect: impl FnOnce(&mut DiskState, Completion) -> io::Result<T> + 'static,
+        effect: impl FnOnce(&mut DiskState, OpCompletion) -> io::Result<T> + 'static,
     ) -> OpFuture<T> {
         let slot = Rc::new(ResultSlot::new());
         let future = OpFuture { slot: Rc::clone(&slot) };
@@ -122,7 +122,7 @@ impl SimDisk {
             self.apply_faults(state, request);
         slot.injects_panic.set(injects_panic);
         prepare(state, id);
-        let on_completion = move |state: &mut DiskState, completion: Completion| {
+        let on_completion = move |state: &mut DiskState, completion: OpCompletion| {
             let result = effect(state, completion);
             let errno = result.as_ref().err().and_then(io::Error::raw_os_error);
             slot.result.set(Some(result));
@@ -166,7 +166,7 @@ impl SimDisk {
             );
         let (outcome, stalled_by) = (OpOutcome::Normal, Vec::new());
         let mut plan = CombinedFaultEffects { outcome, stalled_by, delay_us, injects_panic: false };
-        for (fault, effect) in state.faults.trigger(request) {
+        for (fault, effect) in state.faults.trigger_matching(request) {
             match effect {
                 FaultEffect::FailWithErrno(errno) => plan.outcome = OpOutcome::FailWithErrno(errno),
                 FaultEffect::LoseWrite => plan.outcome = OpOutcome::LoseWrite,
@@ -202,7 +202,7 @@ impl SimDisk {
     pub(super) async fn submit_atomic<T: 'static>(
         &self,
         request: DiskRequest<'_>,
-        effect: impl FnOnce(&mut DiskState, Completion) -> io::Result<T> + 'static,
+        effect: impl FnOnce(&mut DiskState, OpCompletion) -> io::Result<T> + 'static,
     ) -> Result<T, IoError> {
         let (op, path) = (request.op, request.path.to_path_buf());
         self.submit(&request, all_or_nothing_effect(effect))
@@ -224,8 +224,8 @@ impl SimDisk {
 /// Wraps `effect` as an atomic operation. An injected failure skips it, and a crash applies it
 /// fully or not at all.
 pub(super) fn all_or_nothing_effect<T>(
-    effect: impl FnOnce(&mut DiskState, Completion) -> io::Result<T>,
-) -> impl FnOnce(&mut DiskState, Completion) -> io::Result<T> {
+    effect: impl FnOnce(&mut DiskState, OpCompletion) -> io::Result<T>,
+) -> impl FnOnce(&mut DiskState, OpCompletion) -> io::Result<T> {
     move |state, completion| match completion.outcome {
         OpOutcome::FailWithErrno(errno) => Err(io::Error::from_raw_os_error(errno)),
         OpOutcome::Crashed { took_effect: applied, .. } => {

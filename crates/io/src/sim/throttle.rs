@@ -16,7 +16,7 @@ pub(super) struct Throttle {
     /// Bytes per second at which a sync drains the write cache.
     pub(super) flush_bytes_per_second: Option<u64>,
     pub(super) requests_wait_for_flush: bool,
-    write_cache_bytes: u64,
+    unflushed_bytes: u64,
     /// The virtual time at which all submitted requests will have been served.
     busy_until_us: u64,
     flushing_until_us: u64,
@@ -57,9 +57,9 @@ impl DeviceThrottles {
             device.busy_until_us += (bytes * 1_000_000 / bandwidth).max(1_000_000 / operations);
         }
         match (op, device.flush_bytes_per_second) {
-            (IoOp::Write, Some(_)) => device.write_cache_bytes += bytes,
+            (IoOp::Write, Some(_)) => device.unflushed_bytes += bytes,
             (IoOp::Sync | IoOp::SyncDir, Some(rate)) => {
-                let flush_us = std::mem::take(&mut device.write_cache_bytes) * 1_000_000 / rate;
+                let flush_us = std::mem::take(&mut device.unflushed_bytes) * 1_000_000 / rate;
                 device.flushing_until_us =
                     device.flushing_until_us.max(device.busy_until_us) + flush_us;
                 if device.requests_wait_for_flush {

@@ -111,7 +111,7 @@ impl Trace {
     }
 
     /// Clears the events, but not the counters.
-    pub(super) fn clear(&mut self) {
+    pub(super) fn clear_events(&mut self) {
         self.dropped_events += self.events.len() as u64;
         self.events.clear();
     }

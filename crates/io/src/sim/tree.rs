@@ -15,7 +15,7 @@ use super::block_versions::SeqNo;
 use super::dir_entries::{Entries, EntryUpdate, Ino, UnsyncedDirChanges};
 use super::fault::errno;
 use super::file_content::FileContent;
-use super::power_cut::SurvivalPolicy;
+use super::power_cut::UnsyncedSurvivalPolicy;
 
 pub(super) const ROOT: Ino = 1;
 
@@ -82,7 +82,7 @@ impl DirTree {
     }
 
     /// Resolves `path` to its inode, without following symbolic links.
-    pub(super) fn find(&self, path: &Path) -> io::Result<Ino> {
+    pub(super) fn resolve_path(&self, path: &Path) -> io::Result<Ino> {
         let mut at = ROOT;
         for name in path_components(path)? {
             at = *self.entries(at)?.get(name).ok_or_else(|| os_error(errno::ENOENT))?;
@@ -90,13 +90,16 @@ impl DirTree {
         Ok(at)
     }
 
-    pub(super) fn find_dir(&self, path: &Path) -> io::Result<Ino> {
-        let ino = self.find(path)?;
+    pub(super) fn resolve_dir(&self, path: &Path) -> io::Result<Ino> {
+        let ino = self.resolve_path(path)?;
         self.entries(ino).map(|_| ino)
     }
 
     /// The directory that holds the last component of `path`, and that component.
-    pub(super) fn parent<'p>(&self, path: &'p Path) -> io::Result<(Ino, &'p OsStr)> {
+    pub(super) fn resolve_parent_and_name<'p>(
+        &self,
+        path: &'p Path,
+    ) -> io::Result<(Ino, &'p OsStr)> {
         let mut components = path_components(path)?;
         let last = components.pop().ok_or_else(|| os_error(errno::EINVAL))?;
         let mut at = ROOT;
@@ -139,8 +142,8 @@ impl DirTree {
 
     /// Renames `from` to `to`, and returns the inode that was replaced, if any.
     pub(super) fn rename(&mut self, from: &Path, to: &Path, now: SeqNo) -> io::Result<Option<Ino>> {
-        let (from_dir, from_name) = self.parent(from)?;
-        let (to_dir, to_name) = self.parent(to)?;
+        let (from_dir, from_name) = self.resolve_parent_and_name(from)?;
+        let (to_dir, to_name) = self.resolve_parent_and_name(to)?;
         let moved = self.child(from_dir, from_name).ok_or_else(|| os_error(errno::ENOENT))?;
         let replaced = self.child(to_dir, to_name);
         if replaced == Some(moved) {
@@ -193,7 +196,7 @@ impl DirTree {
     /// Handles a successful sync of `dir`, which covers the changes that were applied before it
     /// started.
     pub(super) fn persist_changes_before(&mut self, dir: Ino, sync_started_at: SeqNo) {
-        let done = self.unsynced_changes.take_synced(dir, sync_started_at);
+        let done = self.unsynced_changes.take_updates_covered_by_sync(dir, sync_started_at);
         self.make_durable(&done);
     }
 
@@ -221,7 +224,7 @@ impl DirTree {
 
     /// Simulates a power cut on all directories and files.
     pub(super) fn power_cut(&mut self, rng: &mut Rng) {
-        let policy = SurvivalPolicy::random(rng);
+        let policy = UnsyncedSurvivalPolicy::random(rng);
         let kept = self.unsynced_changes.take_selected(|_| policy.should_keep_change(rng));
         self.make_durable(&kept);
         self.unsynced_changes = UnsyncedDirChanges::default();
@@ -232,11 +235,11 @@ impl DirTree {
                 Node::Symlink => {}
             }
         }
-        self.forget_unreachable(&BTreeSet::new());
+        self.drop_unreachable_inodes(&BTreeSet::new());
     }
 
     /// Drops inodes that are not open and have no visible, pending or durable name.
-    pub(super) fn forget_unreachable(&mut self, open: &BTreeSet<Ino>) {
+    pub(super) fn drop_unreachable_inodes(&mut self, open: &BTreeSet<Ino>) {
         let mut reached = open.clone();
         let mut todo = vec![ROOT];
         todo.extend(self.unsynced_changes.referenced_inodes());
@@ -308,8 +311,8 @@ impl DirTree {
 
     /// Removes a name durably, at once.
     pub(super) fn remove_durably(&mut self, path: &Path) -> io::Result<Ino> {
-        let ino = self.find(path)?;
-        let (dir, name) = self.parent(path)?;
+        let ino = self.resolve_path(path)?;
+        let (dir, name) = self.resolve_parent_and_name(path)?;
         self.set_entry_durably(dir, name, None);
         Ok(ino)
     }

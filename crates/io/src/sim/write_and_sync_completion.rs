@@ -5,7 +5,7 @@ use std::io;
 use super::block_versions::SeqNo;
 use super::dir_entries::Ino;
 use super::fault::errno;
-use super::state::{Completion, DiskState, OpOutcome, stale_handle_error};
+use super::state::{DiskState, OpCompletion, OpOutcome, stale_handle_error};
 use crate::BLOCK;
 
 impl DiskState {
@@ -14,10 +14,10 @@ impl DiskState {
         &mut self,
         ino: Ino,
         dsync: bool,
-        completion: Completion,
+        completion: OpCompletion,
     ) -> io::Result<()> {
         let now = self.next_seq();
-        let Some(write) = self.tree.content_mut(ino).take_in_flight(completion.op_id) else {
+        let Some(write) = self.tree.content_mut(ino).take_in_flight_write(completion.op_id) else {
             return Ok(()); // An empty write is never recorded as in flight.
         };
         let mut at = write.position;
@@ -90,7 +90,7 @@ impl DiskState {
         self.used_bytes += content.allocated_bytes() - before;
     }
 
-    pub(super) fn complete_sync(&mut self, ino: Ino, completion: Completion) -> io::Result<()> {
+    pub(super) fn complete_sync(&mut self, ino: Ino, completion: OpCompletion) -> io::Result<()> {
         let content = self.tree.content_mut(ino);
         match completion.outcome {
             OpOutcome::FailWithErrno(errno) => {
@@ -110,7 +110,11 @@ impl DiskState {
         }
     }
 
-    pub(super) fn complete_sync_dir(&mut self, dir: Ino, completion: Completion) -> io::Result<()> {
+    pub(super) fn complete_sync_dir(
+        &mut self,
+        dir: Ino,
+        completion: OpCompletion,
+    ) -> io::Result<()> {
         match completion.outcome {
             OpOutcome::FailWithErrno(errno) => {
                 self.tree.mark_sync_failed(dir, completion.submitted_at);

@@ -76,7 +76,7 @@ fn a_removal_that_was_not_synced_may_be_undone() {
 }
 
 #[test]
-fn a_rename_is_atomic_and_needs_both_directories_synced() {
+fn a_rename_is_atomic_and_is_durable_only_once_both_directories_are_synced() {
     let moved = async |sim: &Sim, synced: &[&str]| {
         for dir in ["/from", "/to"] {
             sim.disk().create_dir(Path::new(dir)).await.expect("create directory");

@@ -90,7 +90,7 @@ fn a_dsync_write_supersedes_an_unsynced_write_of_the_same_block() {
 }
 
 #[test]
-fn a_dsync_write_makes_the_file_length_up_to_it_durable() {
+fn a_dsync_write_makes_the_file_length_durable_up_to_the_end_of_the_write() {
     let left = contents_after_power_cuts("/a", async |sim| {
         let plain = create_durable_file(sim.disk(), "/a", 1, 1).await;
         let dsync = open(sim.disk(), "/a", DSYNC).await;

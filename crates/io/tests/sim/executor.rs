@@ -212,7 +212,7 @@ fn a_task_that_cuts_the_power_is_dropped_at_its_next_yield() {
 }
 
 #[test]
-fn a_halt_stops_at_the_selected_write_and_earlier_writes_survive() {
+fn halting_the_simulation_at_the_nth_write_keeps_the_earlier_synced_writes() {
     let sim = Sim::new(4);
     for nth in 1..=3 {
         sim.disk().inject(Fault::halt().of(IoOp::Write).from_nth(nth));

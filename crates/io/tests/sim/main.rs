@@ -3,9 +3,9 @@
 mod contract;
 mod directories;
 mod durability;
+mod executor;
 mod faults;
 mod images;
-mod executor;
 
 use std::collections::BTreeSet;
 use std::future::{Future, poll_fn};

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_worker_limit_applies_to_later_rings_of_the_thread() {
+    fn the_io_uring_worker_limit_applies_to_rings_that_the_thread_creates_later() {
         let limits = std::thread::spawn(|| {
             configure_iowq_workers(&allowed_cpus().unwrap()).unwrap();
             let mut limits = [0, 0];

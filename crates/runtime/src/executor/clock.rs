@@ -40,7 +40,7 @@ struct ClockReading {
     /// The wall time, ignoring recent forward jumps.
     trusted_wall_us: u64,
     /// After a jump, the wall clock is not trusted until the time since boot reaches this value.
-    trust_wall_at_uptime_us: u64,
+    wall_untrusted_until_uptime_us: u64,
 }
 
 impl ClockReading {
@@ -49,7 +49,7 @@ impl ClockReading {
             wall_us: wall,
             uptime_us: boot,
             trusted_wall_us: wall,
-            trust_wall_at_uptime_us: boot,
+            wall_untrusted_until_uptime_us: boot,
         }
     }
 
@@ -61,7 +61,7 @@ impl ClockReading {
         {
             Some(settled) => ClockReading {
                 trusted_wall_us: settled,
-                trust_wall_at_uptime_us: self.uptime_us + FORWARD_JUMP_TRUST_DELAY_US,
+                wall_untrusted_until_uptime_us: self.uptime_us + FORWARD_JUMP_TRUST_DELAY_US,
                 ..self
             },
             None => self,
@@ -78,8 +78,8 @@ impl ClockReading {
         let elapsed = boot.saturating_sub(self.uptime_us);
         let drift = wall.wrapping_sub(self.wall_us).wrapping_sub(elapsed).cast_signed();
         let jump = (drift.unsigned_abs() > JUMP_THRESHOLD_US).then_some(drift);
-        let trusted_from =
-            jump.map_or(self.trust_wall_at_uptime_us, |_| boot + FORWARD_JUMP_TRUST_DELAY_US);
+        let trusted_from = jump
+            .map_or(self.wall_untrusted_until_uptime_us, |_| boot + FORWARD_JUMP_TRUST_DELAY_US);
         let settled = match boot >= trusted_from {
             true => wall,
             false => wall.min(self.trusted_wall_us.saturating_add(elapsed)),
@@ -89,7 +89,7 @@ impl ClockReading {
                 wall_us: wall,
                 uptime_us: boot,
                 trusted_wall_us: settled,
-                trust_wall_at_uptime_us: trusted_from,
+                wall_untrusted_until_uptime_us: trusted_from,
             },
             jump,
         )
@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_expires_right_after_a_boot() {
+    fn the_time_used_for_retention_is_zero_right_after_a_boot() {
         let (now, year) = (1 << 50, 1 << 45);
         let wrong = ClockReading::initial(now + year, 5_000_000);
         assert_eq!(wrong.now_for_retention_us(), 0);

@@ -21,7 +21,7 @@ use crate::fs::fast_open::FastOpenDir;
 use crate::fs::file_system::FileSystem;
 use crate::fs::file_threads::FileThreadsHandle;
 use crate::fs::fileops::panic_text;
-use crate::fs::handle::HandleFactory;
+use crate::fs::handle::FileHandleFactory;
 use crate::fs::volume::Volumes;
 use crate::fs::writer::WriteOptions;
 use crate::glommio::executor::GlommioExecutor;
@@ -38,7 +38,7 @@ pub(crate) struct ShardSetup {
     pub(crate) placement: CpuPlacement,
     pub(crate) allowed_cpus: Vec<usize>,
     pub(crate) options: RuntimeOptions,
-    pub(crate) file_ops: FileThreadsHandle,
+    pub(crate) file_threads: FileThreadsHandle,
     /// The heartbeat that the watchdog monitors. Only glommio executors use it.
     pub(crate) heartbeat: Arc<Heartbeat>,
     pub(crate) uses_direct_io: bool,
@@ -49,7 +49,7 @@ pub(crate) struct ShardSetup {
     pub(crate) fast_open_dir: Weak<FastOpenDir>,
     /// A `/proc/self/fd` path to the temporary file with which direct I/O support was probed. The
     /// thread that starts the shards keeps that descriptor open.
-    pub(crate) probe_file_path: PathBuf,
+    pub(crate) direct_io_probe_path: PathBuf,
 }
 
 /// The executor of one runtime, owned by a shard's thread.
@@ -62,7 +62,7 @@ pub(crate) trait Executor: Sized {
     fn buffer_pool_page_kind(&self) -> PoolPages;
 
     /// Returns the factory for this executor's file handles. Must be called only once.
-    fn take_handle_factory(&mut self) -> HandleFactory;
+    fn take_file_handle_factory(&mut self) -> FileHandleFactory;
 
     /// Runs `main` to completion. Other threads may wake spawned tasks, but must not wake `main`
     /// itself.
@@ -71,7 +71,7 @@ pub(crate) trait Executor: Sized {
     /// Shuts the executor down, after all I/O has completed. A last iteration of its event loop
     /// drops tasks that are still sleeping, and finishes closes that were not awaited. `tasks` is
     /// `None` if `run` was never called.
-    fn shut_down(self, handle_factory: Option<HandleFactory>, tasks: Option<&RealSpawn>);
+    fn shut_down(self, handle_factory: Option<FileHandleFactory>, tasks: Option<&RealSpawn>);
 
     /// Leaks the executor and all its memory, because the kernel may still write into that memory.
     fn leak(self);
@@ -122,7 +122,7 @@ fn run_shard_on_executor<E: Executor>(
     };
     let _ = ready.send(Ok(properties));
     if start.recv().is_err() {
-        let handle_factory = shard.executor.take_handle_factory();
+        let handle_factory = shard.executor.take_file_handle_factory();
         shard.executor.shut_down(Some(handle_factory), None);
         return ShardExit::Clean;
     }
@@ -163,7 +163,7 @@ fn prepare_shard<E: Executor>(mut setup: ShardSetup) -> Result<PreparedShard<E>,
 /// awaited; and only then drop the executor.
 fn run_and_shut_down<E: Executor>(shard: PreparedShard<E>, main: &ShardMain) -> ShardExit {
     let PreparedShard { setup, mut executor } = shard;
-    let (runtime, handle_factory) = (setup.options.runtime, executor.take_handle_factory());
+    let (runtime, handle_factory) = (setup.options.runtime, executor.take_file_handle_factory());
     let (options, number, main) = (&setup.options, setup.shard_index, Arc::clone(main));
     let observer = (options.io_observer)(number);
     let open_mode = (setup.uses_direct_io, setup.fast_open_dir.upgrade());
@@ -175,7 +175,7 @@ fn run_and_shut_down<E: Executor>(shard: PreparedShard<E>, main: &ShardMain) -> 
         setup.data_file_system.kind,
         cpus,
     );
-    let volumes = Volumes::new(setup.data_file_system.device, setup.file_ops, writes);
+    let volumes = Volumes::new(setup.data_file_system.device, setup.file_threads, writes);
     let io = Rc::new(ShardIo::new(
         runtime,
         volumes,
@@ -211,11 +211,11 @@ fn run_and_shut_down<E: Executor>(shard: PreparedShard<E>, main: &ShardMain) -> 
                 Ok(())
             });
             let ended = ended.await;
-            io.phase.set(ShardPhase::Draining);
+            io.phase.set(ShardPhase::FinishingInFlightIo);
             io.in_flight.wait_idle().await;
             wait_for_leases(&io, options.lease_timeout).await;
             io.phase.set(ShardPhase::Stopped);
-            io.monitor.stop();
+            io.monitor.stop_hang_checks();
             ended.map_err(|panic| panic.to_string())
         })
     }));

@@ -7,7 +7,7 @@ use super::affinity;
 use super::lifecycle::{Executor, ShardSetup};
 use super::placement::CpuPlacement;
 use super::spawn::RealSpawn;
-use crate::fs::handle::HandleFactory;
+use crate::fs::handle::FileHandleFactory;
 use crate::memory::huge_pages::{PoolPages, SmallBecause};
 use crate::memory::memlock;
 use crate::ring;
@@ -28,15 +28,15 @@ impl Executor for RingExecutor {
             setup.placement = CpuPlacement::Unpinned;
         }
         let options = ring::Options {
-            pool_bytes: setup.options.pool_bytes,
-            lockable_bytes: memlock::lockable_bytes_per_shard(
+            buffer_pool_bytes: setup.options.pool_bytes,
+            memlock_bytes_max: memlock::lockable_bytes_per_shard(
                 setup.options.pool_bytes,
                 setup.options.shards,
             ),
             huge_pages: setup.options.huge_pages,
             prefault: setup.options.prefault,
             polling: setup.options.polling,
-            io_thread_cpus: (setup.options.runtime == Runtime::Epoll)
+            epoll_io_thread_cpus: (setup.options.runtime == Runtime::Epoll)
                 .then(|| affinity::cpu_set_of(&setup.allowed_cpus)),
             ..ring::Options::default()
         };
@@ -47,19 +47,19 @@ impl Executor for RingExecutor {
     fn buffer_pool_page_kind(&self) -> PoolPages {
         match self.executor.pool_registration_error() {
             Some(_) => PoolPages::Small(SmallBecause::NotRegistered),
-            None => self.executor.pool_pages(),
+            None => self.executor.buffer_pool_page_kind(),
         }
     }
 
-    fn take_handle_factory(&mut self) -> HandleFactory {
-        HandleFactory::Ring
+    fn take_file_handle_factory(&mut self) -> FileHandleFactory {
+        FileHandleFactory::Ring
     }
 
     fn run<T>(&self, main: impl Future<Output = T>) -> T {
         self.executor.run(main)
     }
 
-    fn shut_down(self, _handle_factory: Option<HandleFactory>, tasks: Option<&RealSpawn>) {
+    fn shut_down(self, _handle_factory: Option<FileHandleFactory>, tasks: Option<&RealSpawn>) {
         if let Some(tasks) = tasks {
             tasks.shut_down();
         }

@@ -28,7 +28,7 @@ pub struct RealSpawn {
     runtime: Runtime,
     shard: usize,
     hook: PanicHook,
-    before_task_poll: fn(),
+    before_task_poll_hook: fn(),
     is_shut_down: Rc<Cell<bool>>,
 }
 
@@ -39,7 +39,7 @@ impl RealSpawn {
             runtime,
             shard,
             hook,
-            before_task_poll: before_poll,
+            before_task_poll_hook: before_poll,
             is_shut_down: Rc::default(),
         }
     }
@@ -54,13 +54,13 @@ impl RealSpawn {
     /// Returns a future that completes when `fd`, a descriptor of the embedding application, is
     /// readable.
     pub fn readable(&self, fd: BorrowedFd<'_>) -> io::Result<impl Future<Output = ()> + 'static> {
-        self.runtime.readable(fd)
+        self.runtime.wait_until_readable(fd)
     }
 }
 
 impl Spawn for RealSpawn {
     fn spawn(&self, task: impl Future<Output = ()> + 'static) {
-        let task = catch_panic(PollMailboxFirst { task, before_poll: self.before_task_poll });
+        let task = catch_panic(PollMailboxFirst { task, before_poll: self.before_task_poll_hook });
         self.runtime.queue_task(SupervisedTask { task, spawner: self.clone() });
     }
 

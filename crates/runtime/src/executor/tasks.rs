@@ -34,7 +34,7 @@ impl Runtime {
     }
 
     /// Returns a future that completes when `fd` is readable. See `ShardContext::readable`.
-    pub(crate) fn readable(
+    pub(crate) fn wait_until_readable(
         self,
         fd: BorrowedFd<'_>,
     ) -> io::Result<impl Future<Output = ()> + 'static> {

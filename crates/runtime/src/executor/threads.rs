@@ -17,7 +17,7 @@ use super::lifecycle::{self, ShardSetup, StartupResult};
 use super::placement::{self, CpuPlacement, Pinning};
 use super::spawn::PanicHook;
 use super::uring;
-use crate::fs::direct_io_probe::{self, DirectIo, DirectIoProbe, ProbeFallback};
+use crate::fs::direct_io_probe::{self, DirectIo, DirectIoProbeResult, ProbeFallback};
 use crate::fs::disk::MemoryLimits;
 use crate::fs::fast_open::FastOpenDir;
 use crate::fs::file_threads::FileThreads;
@@ -152,7 +152,7 @@ impl ShardThreads {
     pub(crate) fn start_with_probe_result(
         options: RuntimeOptions,
         main: ShardMain,
-        probed: DirectIoProbe,
+        probed: DirectIoProbeResult,
     ) -> Result<ShardThreads, StartError> {
         let allowed = usable_cpus(options.cpus.as_deref()).map_err(StartError::Cpus)?;
         let (file_threads, ops) =
@@ -177,12 +177,12 @@ impl ShardThreads {
             placement,
             allowed_cpus: allowed.clone(),
             options: options.clone(),
-            file_ops: ops.clone(),
+            file_threads: ops.clone(),
             heartbeat: Arc::default(),
             uses_direct_io: probed.accepts_o_direct,
             data_file_system: probed.file_system,
             fast_open_dir: fast_open_dir.as_ref().map(Arc::downgrade).unwrap_or_default(),
-            probe_file_path: template.clone(),
+            direct_io_probe_path: template.clone(),
         };
         let setups: Vec<_> = placements.into_iter().enumerate().map(setup).collect();
         // Create a new heartbeat for each launch, so that a replacement thread does not share one
@@ -195,14 +195,15 @@ impl ShardThreads {
         let timeout = start_timeout(setups.len(), allowed.len());
         let mut ready = Vec::with_capacity(setups.len());
         for (shard, setup) in launched.into_iter().zip(&setups) {
-            ready.push(shard.wait_ready_or_replace(timeout, || launch(setup))?);
+            ready.push(shard.wait_until_ready_or_relaunch(timeout, || launch(setup))?);
         }
         let (mut shards, mut shard_properties) = (Vec::new(), Vec::new());
         for (shard, facts) in ready {
             shard_properties.push(facts);
             shards.push(shard.signal_start()?);
         }
-        let facts = RuntimeProperties { direct: probed.bypasses_cache, shards: shard_properties };
+        let facts =
+            RuntimeProperties { direct: probed.bypasses_page_cache, shards: shard_properties };
         Ok(ShardThreads {
             shards,
             watchdog,
@@ -250,7 +251,7 @@ fn start_timeout(shards: usize, cpus: usize) -> Duration {
 struct StartingShard {
     shard: usize,
     ready: mpsc::Receiver<StartupResult>,
-    start_signal: mpsc::Sender<()>,
+    start_signal_sender: mpsc::Sender<()>,
     thread: JoinHandle<ShardExit>,
 }
 
@@ -262,13 +263,13 @@ impl StartingShard {
         let main = Arc::clone(main);
         let body = move || lifecycle::run_shard(setup, &ready_sender, &start, &main);
         let thread = thread::Builder::new().name(name).spawn(body).map_err(StartError::Thread)?;
-        Ok(StartingShard { shard, ready, start_signal, thread })
+        Ok(StartingShard { shard, ready, start_signal_sender: start_signal, thread })
     }
 
     /// Waits until the shard's thread is ready. If that takes longer than `timeout`, it launches a
     /// replacement thread, because before Linux 6.0 glommio may never run its first task (see
     /// `glommio/interrupt.rs`). The abandoned thread exits by itself if it ever becomes ready.
-    fn wait_ready_or_replace(
+    fn wait_until_ready_or_relaunch(
         mut self,
         mut timeout: Duration,
         launch_replacement: impl Fn() -> Result<StartingShard, StartError>,
@@ -289,7 +290,7 @@ impl StartingShard {
     }
 
     fn signal_start(self) -> Result<JoinHandle<ShardExit>, StartError> {
-        match self.start_signal.send(()) {
+        match self.start_signal_sender.send(()) {
             Ok(()) => Ok(self.thread),
             Err(_) => Err(self.into_exit_error()),
         }
@@ -317,7 +318,7 @@ mod tests {
         StartingShard {
             shard: 7,
             ready,
-            start_signal,
+            start_signal_sender: start_signal,
             thread: thread::spawn(move || body(ready_sender)),
         }
     }
@@ -330,7 +331,7 @@ mod tests {
     fn a_thread_that_exits_during_startup_is_reported_with_the_cause() {
         let panics = starting_shard(|_ready_sender| panic!("for want of luck"));
         let error = panics
-            .wait_ready_or_replace(Duration::MAX, panic_if_thread_is_replaced)
+            .wait_until_ready_or_relaunch(Duration::MAX, panic_if_thread_is_replaced)
             .map(drop)
             .unwrap_err();
         let text = error.to_string();
@@ -355,8 +356,10 @@ mod tests {
             Ok(never())
         };
         let timeout = Duration::from_millis(1);
-        let error =
-            never().wait_ready_or_replace(timeout, launch_replacement).map(drop).unwrap_err();
+        let error = never()
+            .wait_until_ready_or_relaunch(timeout, launch_replacement)
+            .map(drop)
+            .unwrap_err();
         assert_eq!(replaced.get(), START_ATTEMPTS);
         let text = error.to_string();
         assert!(text.contains("shard 7") && text.contains("fewer shards"), "{text}");

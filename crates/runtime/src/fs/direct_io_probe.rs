@@ -25,11 +25,11 @@ pub enum DirectIo {
 
 /// The result of the O_DIRECT probe.
 #[derive(Debug)]
-pub(crate) struct DirectIoProbe {
+pub(crate) struct DirectIoProbeResult {
     /// Whether files can be opened with O_DIRECT.
     pub(crate) accepts_o_direct: bool,
     /// Whether writes really bypass the page cache.
-    pub(crate) bypasses_cache: bool,
+    pub(crate) bypasses_page_cache: bool,
     /// The file system of the data directory.
     pub(crate) file_system: FileSystem,
     /// An unlinked file of one block, which glommio can open to detect the device's properties.
@@ -77,7 +77,7 @@ pub(crate) fn probe(
     dir: &Path,
     policy: DirectIo,
     fallback: ProbeFallback,
-) -> Result<DirectIoProbe, DirectIoError> {
+) -> Result<DirectIoProbeResult, DirectIoError> {
     match try_probe(dir, true, fallback) {
         Err((step, source)) if source.raw_os_error() == Some(libc::EINVAL) => match policy {
             DirectIo::Required => {
@@ -94,7 +94,7 @@ pub(crate) fn probe(
 pub(crate) fn probe_buffered(
     dir: &Path,
     fallback: ProbeFallback,
-) -> Result<DirectIoProbe, DirectIoError> {
+) -> Result<DirectIoProbeResult, DirectIoError> {
     try_probe(dir, false, fallback).map_err(|(step, source)| probe_error(dir, step, source))
 }
 
@@ -114,7 +114,7 @@ fn try_probe(
     dir: &Path,
     direct: bool,
     fallback: ProbeFallback,
-) -> Result<DirectIoProbe, (&'static str, io::Error)> {
+) -> Result<DirectIoProbeResult, (&'static str, io::Error)> {
     let flag = if direct { OFlags::DIRECT } else { OFlags::empty() };
     let (file, is_direct_probe) = match write_and_read_back_block(dir, flag) {
         Err((step, error)) => {
@@ -132,7 +132,12 @@ fn try_probe(
     let bypasses_cache = direct && !(file_system.kind.may_buffer_direct_writes() && is_buffered());
     let file =
         if is_direct_probe { file } else { create_memfd().map_err(|error| ("open", error))? };
-    Ok(DirectIoProbe { accepts_o_direct: direct, bypasses_cache, file_system, file })
+    Ok(DirectIoProbeResult {
+        accepts_o_direct: direct,
+        bypasses_page_cache: bypasses_cache,
+        file_system,
+        file,
+    })
 }
 
 /// Writes one block to a temporary file and reads it back. The file is unlinked as soon as it is

@@ -17,11 +17,11 @@ use super::file::RealFile;
 use super::file_identity;
 use super::file_system::FileSystem;
 use super::fileops;
-use super::handle::HandleFactory;
+use super::handle::FileHandleFactory;
 use super::inflight::{InFlightCounter, InFlightGuard};
 use super::volume::Volumes;
-use crate::memory::budget::{Budget, Charge};
-use crate::memory::buffer::{BufferCache, RealBuf, RealBytes};
+use crate::memory::budget::{Budget, BudgetCharge};
+use crate::memory::buffer::{BufferAllocator, RealBuf, RealBytes};
 use crate::memory::lease::Leases;
 use crate::observer::{IoMonitor, IoObserver, ObservedOperation};
 use crate::runtime_selection::Runtime;
@@ -43,9 +43,9 @@ pub(crate) struct ShardIo {
     pub(crate) in_flight: InFlightCounter,
     pub(crate) phase: Cell<ShardPhase>,
     pub(crate) leases: Leases<RealBytes>,
-    write_budget: Budget,
-    pub(crate) buffer_cache: BufferCache,
-    read_budget: Budget,
+    write_buffer_budget: Budget,
+    pub(crate) buffer_allocator: BufferAllocator,
+    read_buffer_budget: Budget,
     /// Whether a task is periodically reclaiming returned leases.
     is_lease_reclaim_task_running: Cell<bool>,
     /// Whether files are opened with O_DIRECT.
@@ -55,7 +55,7 @@ pub(crate) struct ShardIo {
     pub(crate) fast_open_dir: RefCell<Option<Arc<FastOpenDir>>>,
     /// Taken out at shutdown so that it can be closed even if leftover state of a failed partition
     /// keeps `self` alive.
-    pub(crate) handle_factory: RefCell<Option<HandleFactory>>,
+    pub(crate) handle_factory: RefCell<Option<FileHandleFactory>>,
     pub(crate) monitor: Rc<IoMonitor>,
     /// The number of reads that had to wait for a buffer.
     read_buffer_wait_count: Cell<u64>,
@@ -68,7 +68,7 @@ pub(crate) enum ShardPhase {
     Running,
     /// Operations in flight complete and files can be closed, but new operations are refused.
     /// Otherwise dropping the executor could free a buffer that the kernel is still filling.
-    Draining,
+    FinishingInFlightIo,
     /// The executor's event loop has exited, so no task can be spawned.
     Stopped,
 }
@@ -113,7 +113,7 @@ impl ShardIo {
     pub(crate) fn new(
         runtime: Runtime,
         volumes: Volumes,
-        handle_factory: HandleFactory,
+        handle_factory: FileHandleFactory,
         (direct, fast_open_dir): (bool, Option<Arc<FastOpenDir>>),
         limits: MemoryLimits,
         observer: Rc<dyn IoObserver>,
@@ -124,9 +124,9 @@ impl ShardIo {
             in_flight: InFlightCounter::default(),
             phase: Cell::new(ShardPhase::Running),
             leases: Leases::new(limits.lease_slots, limits.lease_bytes),
-            write_budget: Budget::new(limits.write_bytes),
-            buffer_cache: BufferCache::new(runtime),
-            read_budget: Budget::new(limits.read_bytes),
+            write_buffer_budget: Budget::new(limits.write_bytes),
+            buffer_allocator: BufferAllocator::new(runtime),
+            read_buffer_budget: Budget::new(limits.read_bytes),
             is_lease_reclaim_task_running: Cell::new(false),
             uses_direct_io: direct,
             fast_open_dir: RefCell::new(fast_open_dir),
@@ -140,20 +140,23 @@ impl ShardIo {
     pub(crate) fn begin_operation(&self) -> io::Result<InFlightGuard> {
         match self.phase.get() {
             ShardPhase::Running => Ok(self.in_flight.begin()),
-            ShardPhase::Draining | ShardPhase::Stopped => {
+            ShardPhase::FinishingInFlightIo | ShardPhase::Stopped => {
                 Err(io::Error::other("the shard is shutting down"))
             }
         }
     }
 
     /// Reserves read budget for `len` bytes. If none is free, waits in FIFO order.
-    pub(crate) async fn reserve_read_budget(self: &Rc<Self>, len: usize) -> io::Result<Charge> {
-        if let Some(charge) = self.read_budget.try_take(len) {
+    pub(crate) async fn reserve_read_budget(
+        self: &Rc<Self>,
+        len: usize,
+    ) -> io::Result<BudgetCharge> {
+        if let Some(charge) = self.read_buffer_budget.try_reserve(len) {
             return Ok(charge);
         }
         self.read_buffer_wait_count.set(self.read_buffer_wait_count.get() + 1);
         self.leases.reclaim_returned();
-        let mut taken = pin!(self.read_budget.take(len));
+        let mut taken = pin!(self.read_buffer_budget.reserve(len));
         let taken = poll_fn(|cx| {
             let taken = taken.as_mut().poll(cx);
             // Start the task that reclaims leases only after this read has joined the wait queue.
@@ -188,7 +191,7 @@ impl ShardIo {
             loop {
                 this.runtime.sleep(LEASE_RECLAIM_INTERVAL).await;
                 this.leases.reclaim_returned();
-                if !this.read_budget.has_waiters() {
+                if !this.read_buffer_budget.has_waiters() {
                     break;
                 }
             }
@@ -209,7 +212,7 @@ impl RealDisk {
     }
 
     /// Runs `work` and records its duration.
-    async fn timed<T>(
+    async fn run_and_record_latency<T>(
         &self,
         op: IoOp,
         path: &Path,
@@ -243,7 +246,7 @@ impl RealDisk {
     /// Returns the bytes in use by write buffers and by read buffers.
     #[cfg(test)]
     pub fn bytes_held(&self) -> (usize, usize) {
-        (self.io.write_budget.used_bytes(), self.io.read_budget.used_bytes())
+        (self.io.write_buffer_budget.used_bytes(), self.io.read_buffer_budget.used_bytes())
     }
 
     /// Returns the shard's current buffer usage, after reclaiming returned leases.
@@ -251,10 +254,10 @@ impl RealDisk {
         let leases = &self.io.leases;
         leases.reclaim_returned();
         MemoryUse {
-            write_bytes: self.io.write_budget.used_bytes(),
-            write_bytes_max: self.io.write_budget.limit_bytes(),
-            read_bytes: self.io.read_budget.used_bytes(),
-            read_bytes_max: self.io.read_budget.limit_bytes(),
+            write_bytes: self.io.write_buffer_budget.used_bytes(),
+            write_bytes_max: self.io.write_buffer_budget.limit_bytes(),
+            read_bytes: self.io.read_buffer_budget.used_bytes(),
+            read_bytes_max: self.io.read_buffer_budget.limit_bytes(),
             read_waits: self.io.read_buffer_wait_count.get(),
             leases: leases.outstanding_count(),
             lease_bytes: leases.outstanding_bytes(),
@@ -270,9 +273,9 @@ impl Disk for RealDisk {
 
     fn alloc(&self, len: usize) -> Option<RealBuf> {
         let io = &self.io;
-        RealBuf::alloc(&io.write_budget, &io.buffer_cache, len).or_else(|| {
+        RealBuf::alloc(&io.write_buffer_budget, &io.buffer_allocator, len).or_else(|| {
             io.leases.reclaim_returned();
-            RealBuf::alloc(&io.write_budget, &io.buffer_cache, len)
+            RealBuf::alloc(&io.write_buffer_budget, &io.buffer_allocator, len)
         })
     }
 
@@ -284,22 +287,23 @@ impl Disk for RealDisk {
             if let Some(opened) = fast_open_dir
                 .and_then(|fast_open_dir| fast_open_dir.open_if_path_is_cached(path, flags))
             {
-                return opened
-                    .map(|opened| (file_identity::file_id(&opened.0, open_options), opened, None));
+                return opened.map(|opened| {
+                    (file_identity::file_id_if_locked(&opened.0, open_options), opened, None)
+                });
             }
             let (primary_device, ops) =
-                (volumes.data_dir_device, volumes.data_dir_volume.file_ops.clone());
+                (volumes.data_dir_device, volumes.data_dir_volume.file_threads.clone());
             let open = move |path: &Path| {
                 let opened = fileops::open(path, flags, direct)?;
                 let device =
                     rustix::fs::fstat(&opened.0).map_or(primary_device, |stat| stat.st_dev);
                 let other = (device != primary_device)
                     .then(|| (FileSystem::of_file(&opened.0), ops.for_device(device)));
-                Ok((file_identity::file_id(&opened.0, open_options), opened, other))
+                Ok((file_identity::file_id_if_locked(&opened.0, open_options), opened, other))
             };
-            volumes.file_ops_for(path).run_unless_all_threads_hang(IoOp::Open, path, open).await
+            volumes.file_threads_for(path).run_unless_all_threads_hang(IoOp::Open, path, open).await
         };
-        let (id, (fd, len), other) = self.timed(IoOp::Open, path, opening).await?;
+        let (id, (fd, len), other) = self.run_and_record_latency(IoOp::Open, path, opening).await?;
         let volume = volumes.register_opened_file(path, other);
         let failed = |source| IoError::new(IoOp::Open, path, source);
         let _opening = self.io.begin_operation().map_err(failed)?;
@@ -312,10 +316,10 @@ impl Disk for RealDisk {
     }
 
     async fn list(&self, dir: &Path) -> Result<Vec<(OsString, bool)>, IoError> {
-        self.timed(
+        self.run_and_record_latency(
             IoOp::List,
             dir,
-            self.io.volumes.file_ops_for(dir).run_io(IoOp::List, dir, fileops::list),
+            self.io.volumes.file_threads_for(dir).run_io(IoOp::List, dir, fileops::list_dir),
         )
         .await
     }
@@ -324,7 +328,7 @@ impl Disk for RealDisk {
     /// and would make an idle engine appear to be doing I/O.
     async fn look_up(&self, paths: Vec<PathBuf>) -> Vec<Lookup> {
         let Some(first) = paths.first() else { return Vec::new() };
-        let (ops, count) = (self.io.volumes.file_ops_for(first), paths.len());
+        let (ops, count) = (self.io.volumes.file_threads_for(first), paths.len());
         let found = ops
             .run(move || paths.iter().map(|path| file_identity::look_up_file_id(path)).collect());
         found.await.unwrap_or_else(|_| vec![Lookup::Unknown; count])
@@ -332,32 +336,53 @@ impl Disk for RealDisk {
 
     async fn create_dir(&self, dir: &Path) -> Result<(), IoError> {
         let op = IoOp::CreateDir;
-        self.timed(op, dir, self.io.volumes.file_ops_for(dir).run_io(op, dir, fileops::create_dir))
-            .await
+        self.run_and_record_latency(
+            op,
+            dir,
+            self.io.volumes.file_threads_for(dir).run_io(op, dir, fileops::create_dir),
+        )
+        .await
     }
 
     async fn sync_dir(&self, dir: &Path) -> Result<(), IoError> {
         let op = IoOp::SyncDir;
-        self.timed(op, dir, self.io.volumes.file_ops_for(dir).run_io(op, dir, fileops::sync_dir))
-            .await
+        self.run_and_record_latency(
+            op,
+            dir,
+            self.io.volumes.file_threads_for(dir).run_io(op, dir, fileops::sync_dir),
+        )
+        .await
     }
 
     async fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {
         let (op, to) = (IoOp::Rename, to.to_path_buf());
         let rename = move |from: &Path| fileops::rename(from, &to);
-        self.timed(op, from, self.io.volumes.file_ops_for(from).run_io(op, from, rename)).await
+        self.run_and_record_latency(
+            op,
+            from,
+            self.io.volumes.file_threads_for(from).run_io(op, from, rename),
+        )
+        .await
     }
 
     async fn remove(&self, path: &Path) -> Result<(), IoError> {
         let op = IoOp::Remove;
-        self.timed(op, path, self.io.volumes.file_ops_for(path).run_io(op, path, fileops::remove))
-            .await
+        self.run_and_record_latency(
+            op,
+            path,
+            self.io.volumes.file_threads_for(path).run_io(op, path, fileops::remove),
+        )
+        .await
     }
 
     async fn remove_dir(&self, dir: &Path) -> Result<(), IoError> {
         let op = IoOp::Remove;
-        self.timed(op, dir, self.io.volumes.file_ops_for(dir).run_io(op, dir, fileops::remove_dir))
-            .await
+        self.run_and_record_latency(
+            op,
+            dir,
+            self.io.volumes.file_threads_for(dir).run_io(op, dir, fileops::remove_dir),
+        )
+        .await
     }
 }
 

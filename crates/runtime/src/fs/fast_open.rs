@@ -60,7 +60,7 @@ impl FastOpenDir {
         let (flags, mode) = (fileops::open_flags(open_options, true), Mode::empty());
         let resolve = ResolveFlags::CACHED | ResolveFlags::NO_XDEV;
         let fd = rustix::fs::openat2(&self.dir, below, flags, mode, resolve);
-        Some(fileops::finish_open(fd.ok()?, path, open_options, true))
+        Some(fileops::validate_and_lock_opened_file(fd.ok()?, path, open_options, true))
     }
 
     /// Whether the last reference to `fd`'s file may be dropped on this thread. That requires a

@@ -8,7 +8,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 
 use super::file::FileOpGuard;
 use crate::memory::buffer::RealBytes;
-use crate::ring::{IoThreads, Request};
+use crate::ring::{FileIoRequest, IoThreads};
 
 /// Runs `job` on a file thread with the file's descriptor. Dropping the future does not stop the
 /// job, and the file stays open until the job has finished.
@@ -17,7 +17,7 @@ pub(crate) async fn run_on_file_thread_with_fd<T: Send + 'static>(
     job: impl FnOnce(BorrowedFd<'_>) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let number = op_guard.handle().as_fd().as_raw_fd();
-    let (runtime, ops) = (op_guard.shard().runtime, op_guard.volume().file_ops.clone());
+    let (runtime, ops) = (op_guard.shard_io().runtime, op_guard.volume().file_threads.clone());
     let task = async move {
         let job = move || {
             // SAFETY: `number` is the descriptor of the file that `op_guard` keeps open, and this
@@ -33,7 +33,7 @@ pub(crate) async fn run_on_file_thread_with_fd<T: Send + 'static>(
     runtime.run_detached_with_remote_wakes(task).await?
 }
 
-/// Like [`Handle::write`](super::handle::Handle::write), but makes a blocking call on `thread`,
+/// Like [`Handle::write`](super::handle::RuntimeFileHandle::write), but makes a blocking call on `thread`,
 /// which must be idle.
 pub(super) async fn write_on_thread(
     thread: IoThreads,
@@ -44,7 +44,7 @@ pub(super) async fn write_on_thread(
 ) -> (IoThreads, io::Result<usize>) {
     let mut kept = ManuallyDrop::new((thread, bytes.clone(), file.keep_open_guard()));
     let (thread, bytes, _) = &mut *kept;
-    let request = Request::write(
+    let request = FileIoRequest::write(
         file.handle().as_fd(),
         &bytes.as_ref()[done..],
         at + done as u64,

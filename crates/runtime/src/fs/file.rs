@@ -14,16 +14,16 @@ use rustix::fs::FlockOperation;
 use super::disk::{ShardIo, ShardPhase};
 use super::fd;
 use super::fileops::{self, retry_on_eintr};
-use super::handle::Handle;
+use super::handle::RuntimeFileHandle;
 use super::inflight::{InFlightCounter, InFlightGuard};
-use super::short_io::{CompleteRead, read_all};
+use super::short_io::{FullReadData, read_all};
 use super::sync_coalescer::SyncCoalescer;
 use super::sync_method::SyncMethod;
 use super::synced_blocks::SyncedBlocks;
 use super::volume::Volume;
 use super::writer::WritePlan;
 use crate::executor::spawn::catch_panic;
-use crate::memory::budget::Charge;
+use crate::memory::budget::BudgetCharge;
 use crate::memory::buffer::RealBytes;
 use crate::observer::ObservedOperation;
 
@@ -43,7 +43,7 @@ pub struct RealFile {
 /// The state that all operations on a file share. Dropping the last reference closes the file.
 struct OpenFile {
     /// `None` only while the file is being closed.
-    handle: Option<Handle>,
+    handle: Option<RuntimeFileHandle>,
     path: Rc<Path>,
     open_options: Open,
     /// The file's length when it was opened. Cleared by the first operation.
@@ -51,7 +51,7 @@ struct OpenFile {
     /// The file's length when it was opened, if no other handle appends to it. Cleared by the first
     /// operation that is not a read.
     len_if_unmodified: Cell<Option<u64>>,
-    shard: Rc<ShardIo>,
+    shard_io: Rc<ShardIo>,
     volume: Rc<Volume>,
     in_flight: InFlightCounter,
     sync_coalescer: SyncCoalescer,
@@ -62,8 +62,8 @@ struct OpenFile {
 /// reference must be dropped before the counters report that the file is idle.
 pub(crate) struct FileOpGuard {
     file: Rc<OpenFile>,
-    _file_guard: InFlightGuard,
-    _shard_guard: InFlightGuard,
+    _file_in_flight_guard: InFlightGuard,
+    _shard_in_flight_guard: InFlightGuard,
 }
 
 impl RealFile {
@@ -72,7 +72,7 @@ impl RealFile {
         shard: Rc<ShardIo>,
         volume: Rc<Volume>,
         path: &Path,
-        handle: Handle,
+        handle: RuntimeFileHandle,
         open_options: Open,
         len_at_open: u64,
     ) -> RealFile {
@@ -84,7 +84,7 @@ impl RealFile {
             open_options,
             len_at_open,
             len_if_unmodified: known_len,
-            shard,
+            shard_io: shard,
             volume,
             in_flight,
             sync_coalescer: SyncCoalescer::default(),
@@ -105,15 +105,19 @@ impl RealFile {
     fn begin_read(&self) -> io::Result<FileOpGuard> {
         self.file.len_at_open.set(None);
         let file = Rc::clone(&self.file);
-        let (file_guard, shard_guard) = (file.in_flight.begin(), file.shard.begin_operation()?);
-        Ok(FileOpGuard { file, _file_guard: file_guard, _shard_guard: shard_guard })
+        let (file_guard, shard_guard) = (file.in_flight.begin(), file.shard_io.begin_operation()?);
+        Ok(FileOpGuard {
+            file,
+            _file_in_flight_guard: file_guard,
+            _shard_in_flight_guard: shard_guard,
+        })
     }
 
     fn error(&self, op: IoOp, source: io::Error) -> IoError {
         IoError::new(op, &self.file.path, source)
     }
 
-    async fn on_file_thread<T: Send + 'static>(
+    async fn run_on_file_thread<T: Send + 'static>(
         &self,
         op: IoOp,
         job: impl FnOnce(BorrowedFd<'_>) -> io::Result<T> + Send + 'static,
@@ -128,7 +132,7 @@ impl RealFile {
 }
 
 impl OpenFile {
-    fn handle(&self) -> &Handle {
+    fn handle(&self) -> &RuntimeFileHandle {
         self.handle.as_ref().expect("only the last owner takes it")
     }
 }
@@ -136,12 +140,12 @@ impl OpenFile {
 impl Drop for OpenFile {
     fn drop(&mut self) {
         let Some(handle) = self.handle.take() else { return };
-        if self.shard.phase.get() == ShardPhase::Stopped {
+        if self.shard_io.phase.get() == ShardPhase::Stopped {
             // The event loop has exited, so no task can be spawned. Dropping the handle closes it;
             // glommio does that when its executor runs once more.
             return;
         }
-        let (runtime, shard) = (self.shard.runtime, Rc::clone(&self.shard));
+        let (runtime, shard) = (self.shard_io.runtime, Rc::clone(&self.shard_io));
         let (volume, open_options, guard) =
             (Rc::clone(&self.volume), self.open_options, shard.in_flight.begin());
         let closing = async move {
@@ -163,7 +167,7 @@ impl Drop for OpenFile {
 async fn close_idle_file(
     shard: &ShardIo,
     volume: &Volume,
-    handle: Handle,
+    handle: RuntimeFileHandle,
     open_options: Open,
 ) -> io::Result<()> {
     if open_options.short && !open_options.lock {
@@ -185,7 +189,7 @@ async fn close_idle_file(
     let closed = handle.close().await;
     if let Some(duplicate) = duplicate {
         volume
-            .file_ops
+            .file_threads
             .run(move || {
                 if open_options.lock {
                     unlock(duplicate.as_fd());
@@ -208,7 +212,7 @@ impl File for RealFile {
     async fn read_at(&self, at: u64, len: usize) -> Result<RealBytes, IoError> {
         let failed = |source| self.error(IoOp::Read, source).at(at);
         check_block_alignment(at, len).map_err(failed)?;
-        let charge = self.file.shard.reserve_read_budget(len).await.map_err(failed)?;
+        let charge = self.file.shard_io.reserve_read_budget(len).await.map_err(failed)?;
         let op_guard = self.begin_read().map_err(failed)?;
         let operation = op_guard.start_timing(IoOp::Read, Some(at));
         let read = async move {
@@ -216,7 +220,7 @@ impl File for RealFile {
             operation.end(read.is_err());
             read
         };
-        self.file.shard.runtime.run_detached(read).await.map_err(failed)
+        self.file.shard_io.runtime.run_detached(read).await.map_err(failed)
     }
 
     async fn write_at(&self, bytes: RealBytes, at: u64) -> Result<(), IoError> {
@@ -233,9 +237,9 @@ impl File for RealFile {
         };
         let written = match method {
             SyncMethod::Thread => {
-                self.file.shard.runtime.run_detached_with_remote_wakes(write).await
+                self.file.shard_io.runtime.run_detached_with_remote_wakes(write).await
             }
-            _ => self.file.shard.runtime.run_detached(write).await,
+            _ => self.file.shard_io.runtime.run_detached(write).await,
         };
         written.map_err(failed)
     }
@@ -288,7 +292,7 @@ impl File for RealFile {
             operation.end(synced.is_err());
             synced
         };
-        self.file.shard.runtime.run_detached(sync).await.map_err(failed)
+        self.file.shard_io.runtime.run_detached(sync).await.map_err(failed)
     }
 
     async fn allocate(&self, len: u64) -> Result<(), IoError> {
@@ -296,12 +300,13 @@ impl File for RealFile {
     }
 
     async fn extend(&self, reserved: u64, len: u64) -> Result<(), IoError> {
-        self.on_file_thread(IoOp::Allocate, move |fd| fileops::allocate(fd, reserved, len)).await
+        self.run_on_file_thread(IoOp::Allocate, move |fd| fileops::preallocate(fd, reserved, len))
+            .await
     }
 
     async fn set_len(&self, len: u64) -> Result<(), IoError> {
         self.file.synced_blocks.clear();
-        self.on_file_thread(IoOp::SetLen, move |fd| {
+        self.run_on_file_thread(IoOp::SetLen, move |fd| {
             retry_on_eintr(|| rustix::fs::ftruncate(fd, len))
         })
         .await
@@ -320,10 +325,10 @@ impl File for RealFile {
         // If the shard has a `fast_open_dir`, device 0 (the data directory's file system) is ext2,
         // ext3 or ext4, where fstat does not block. Avoid the round trip to a file thread there,
         // because every partition calls this at startup.
-        if self.device() == 0 && self.file.shard.fast_open_dir.borrow().is_some() {
+        if self.device() == 0 && self.file.shard_io.fast_open_dir.borrow().is_some() {
             return is_linked(self.file.handle().as_fd()).map_err(|e| self.error(IoOp::Open, e));
         }
-        self.on_file_thread(IoOp::Open, is_linked).await
+        self.run_on_file_thread(IoOp::Open, is_linked).await
     }
 
     async fn len(&self) -> Result<u64, IoError> {
@@ -334,7 +339,7 @@ impl File for RealFile {
         }
         // Use fstat on the descriptor. glommio would query the path, which may refer to another
         // file by now.
-        self.on_file_thread(IoOp::SetLen, move |fd| {
+        self.run_on_file_thread(IoOp::SetLen, move |fd| {
             let stat = rustix::fs::fstat(fd)?;
             u64::try_from(stat.st_size).map_err(io::Error::other)
         })
@@ -349,7 +354,7 @@ impl File for RealFile {
             failed(io::Error::other("an operation started while the file was closing"))
         })?;
         let handle = file.handle.take().expect("only the last owner takes it");
-        let (shard, volume) = (Rc::clone(&file.shard), Rc::clone(&file.volume));
+        let (shard, volume) = (Rc::clone(&file.shard_io), Rc::clone(&file.volume));
         let (runtime, open_options, guard) =
             (shard.runtime, file.open_options, shard.in_flight.begin());
         let closing = async move {
@@ -380,23 +385,27 @@ fn check_block_alignment(at: u64, len: usize) -> io::Result<()> {
 impl FileOpGuard {
     /// Starts timing the operation, until the returned guard is dropped.
     fn start_timing(&self, op: IoOp, position: Option<u64>) -> ObservedOperation {
-        self.file.shard.start_timing(op, &self.file.path, position)
+        self.file.shard_io.start_timing(op, &self.file.path, position)
     }
 
     /// Returns the file's handle, which stays open as long as `self` exists.
-    pub(crate) fn handle(&self) -> &Handle {
+    pub(crate) fn handle(&self) -> &RuntimeFileHandle {
         self.file.handle()
     }
 
-    pub(crate) fn shard(&self) -> &ShardIo {
-        &self.file.shard
+    pub(crate) fn shard_io(&self) -> &ShardIo {
+        &self.file.shard_io
     }
 
-    async fn read(&self, at: u64, len: usize, charge: Charge) -> io::Result<RealBytes> {
+    async fn read(&self, at: u64, len: usize, charge: BudgetCharge) -> io::Result<RealBytes> {
         let once = async |at, len| self.handle().read(at, len).await;
         Ok(match read_all(at, len, self.file.len_if_unmodified.get(), once).await? {
-            CompleteRead::FromOneCall(piece) => self.shard().buffer_cache.wrap_read(piece, charge),
-            CompleteRead::Concatenated(bytes) => self.shard().buffer_cache.copy_of(&bytes, charge),
+            FullReadData::FromOneCall(piece) => {
+                self.shard_io().buffer_allocator.wrap_read_data(piece, charge)
+            }
+            FullReadData::Concatenated(bytes) => {
+                self.shard_io().buffer_allocator.copy_of(&bytes, charge)
+            }
         })
     }
 
@@ -420,7 +429,7 @@ impl FileOpGuard {
     fn plan_write(&self, bytes: &RealBytes, at: u64) -> WritePlan {
         let len = bytes.as_ref().len();
         let is_overwrite = self.synced_blocks().covers(&(at..at + len as u64));
-        self.volume().writer.plan(self.file.open_options, len, is_overwrite)
+        self.volume().writer.plan_write(self.file.open_options, len, is_overwrite)
     }
 
     async fn write(&self, plan: WritePlan, bytes: RealBytes, at: u64) -> io::Result<()> {

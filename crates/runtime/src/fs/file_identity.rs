@@ -10,7 +10,7 @@ use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
 use super::fileops::retry_on_eintr;
 
 /// See [`corelog_io::File::id`].
-pub(super) fn file_id(fd: impl AsFd, open_options: Open) -> Option<FileId> {
+pub(super) fn file_id_if_locked(fd: impl AsFd, open_options: Open) -> Option<FileId> {
     open_options.lock.then(|| stat_file_id(fd, Path::new("")).ok()?)?
 }
 

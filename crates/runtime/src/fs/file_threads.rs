@@ -45,7 +45,7 @@ pub(crate) struct FileThreads {
 
 struct ThreadPool {
     /// The number of permanent workers, not counting the monitor.
-    worker_count: usize,
+    permanent_worker_count: usize,
     queue: Mutex<JobQueue>,
     /// Wakes an idle worker.
     wake_worker: Condvar,
@@ -91,7 +91,7 @@ impl FileThreads {
         };
         let [wake_worker, wake_monitor, thread_exited] = [(); 3].map(|()| Condvar::new());
         let pool = Arc::new(ThreadPool {
-            worker_count,
+            permanent_worker_count: worker_count,
             queue: Mutex::new(queue),
             wake_worker,
             wake_stall_monitor: wake_monitor,
@@ -188,11 +188,11 @@ impl ThreadPool {
     fn next_job(&self) -> Option<Job> {
         let mut queue = self.queue();
         loop {
-            if let Some(job) = queue.take() {
+            if let Some(job) = queue.pop_job() {
                 self.start_stall_timer(&queue);
                 return Some(job);
             }
-            if queue.is_shutting_down || queue.thread_count > self.worker_count + 1 {
+            if queue.is_shutting_down || queue.thread_count > self.permanent_worker_count + 1 {
                 return None;
             }
             queue.idle_workers += 1;
@@ -221,7 +221,7 @@ impl ThreadPool {
             let waited = self.wake_stall_monitor.wait_timeout(queue, left);
             queue = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
-        let job = queue.take();
+        let job = queue.pop_job();
         queue.is_stall_timer_running = false;
         queue.has_stall_monitor = queue.thread_count < THREADS_MAX;
         if queue.has_stall_monitor {
@@ -241,7 +241,7 @@ impl ThreadPool {
 }
 
 impl JobQueue {
-    fn take(&mut self) -> Option<Job> {
+    fn pop_job(&mut self) -> Option<Job> {
         let job = self.jobs.pop_front()?;
         self.last_progress = Instant::now();
         Some(job)
@@ -262,8 +262,9 @@ impl FileThreadsHandle {
         let mut others = self.pool.device_pools();
         if !others.contains_key(&device)
             && others.len() < DEVICE_POOLS_MAX
-            && let Ok((threads, _)) =
-                FileThreads::start(self.pool.worker_count.min(WORKERS_PER_DEVICE_POOL_MAX))
+            && let Ok((threads, _)) = FileThreads::start(
+                self.pool.permanent_worker_count.min(WORKERS_PER_DEVICE_POOL_MAX),
+            )
         {
             others.insert(device, threads);
         }

@@ -44,11 +44,11 @@ pub(crate) fn open(
     let mode = Mode::from_raw_mode(0o644);
     let fd = retry_on_eintr(|| rustix::fs::open(path, open_flags(open_options, direct), mode))
         .map_err(|source| IoError::new(IoOp::Open, path, source))?;
-    finish_open(fd, path, open_options, direct)
+    validate_and_lock_opened_file(fd, path, open_options, direct)
 }
 
 /// Returns the flags for opening a file. NONBLOCK keeps the thread from blocking if a FIFO has a
-/// segment's name. [`finish_open`] clears it again, because io_uring returns EAGAIN on non-blocking
+/// segment's name. [`validate_and_lock_opened_file`] clears it again, because io_uring returns EAGAIN on non-blocking
 /// descriptors.
 pub(crate) fn open_flags(open_options: Open, direct: bool) -> OFlags {
     let mut flags = OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
@@ -64,7 +64,7 @@ pub(crate) fn open_flags(open_options: Open, direct: bool) -> OFlags {
 
 /// The second half of [`open`]: checks that `fd` is a regular file, clears NONBLOCK, and takes the
 /// lock if requested.
-pub(crate) fn finish_open(
+pub(crate) fn validate_and_lock_opened_file(
     fd: OwnedFd,
     path: &Path,
     open_options: Open,
@@ -89,7 +89,7 @@ pub(crate) fn finish_open(
 /// On a file system without fallocate (some FUSE ones, NFS before 4.2), zeros are written from the
 /// end of the file instead. That does not fill earlier holes, but an append-only engine leaves
 /// none.
-pub(crate) fn allocate(fd: BorrowedFd<'_>, from: u64, len: u64) -> io::Result<()> {
+pub(crate) fn preallocate(fd: BorrowedFd<'_>, from: u64, len: u64) -> io::Result<()> {
     let Some(last) = len.checked_sub(1) else { return Ok(()) };
     // An empty range would not extend the file.
     let from = from.min(last);
@@ -123,7 +123,7 @@ fn write_zeros(fd: BorrowedFd<'_>, len: u64) -> io::Result<()> {
 
 /// Returns the names in `dir`, each with a flag that is true for anything but a regular file, such
 /// as a directory.
-pub(crate) fn list(dir: &Path) -> Result<Vec<(OsString, bool)>, IoError> {
+pub(crate) fn list_dir(dir: &Path) -> Result<Vec<(OsString, bool)>, IoError> {
     let failed = |source: io::Error| IoError::new(IoOp::List, dir, source);
     let mut names = Vec::new();
     for entry in fs::read_dir(dir).map_err(failed)? {

@@ -13,41 +13,41 @@ use crate::memory::buffer_boxes::NativeBuffer;
 use crate::ring;
 
 /// An open file.
-pub(crate) enum Handle {
+pub(crate) enum RuntimeFileHandle {
     Glommio(DmaFile),
     Ring(ring::File),
 }
 
 /// Turns descriptors into file handles of the shard's runtime.
-pub(crate) enum HandleFactory {
+pub(crate) enum FileHandleFactory {
     /// Holds an open `DmaFile`. A new handle is made by duplicating it and replacing the
     /// duplicate's descriptor. See [`fd::dma_file_from_fd`].
     Glommio(DmaFile),
     Ring,
 }
 
-impl HandleFactory {
+impl FileHandleFactory {
     /// Returns a handle whose I/O goes through the open file description of `fd`.
-    pub(crate) fn handle_from_fd(&self, fd: OwnedFd, device: u64) -> io::Result<Handle> {
+    pub(crate) fn handle_from_fd(&self, fd: OwnedFd, device: u64) -> io::Result<RuntimeFileHandle> {
         match self {
-            HandleFactory::Glommio(template) => {
-                fd::dma_file_from_fd(template, fd).map(Handle::Glommio)
+            FileHandleFactory::Glommio(template) => {
+                fd::dma_file_from_fd(template, fd).map(RuntimeFileHandle::Glommio)
             }
-            HandleFactory::Ring => ring::File::from_fd(fd, device).map(Handle::Ring),
+            FileHandleFactory::Ring => ring::File::from_fd(fd, device).map(RuntimeFileHandle::Ring),
         }
     }
 }
 
-impl Handle {
+impl RuntimeFileHandle {
     /// Issues one read of up to `len` bytes at `at`. Both must be multiples of the block size.
     pub(crate) async fn read(&self, at: u64, len: usize) -> io::Result<ReadData> {
         match self {
-            Handle::Glommio(file) => {
+            RuntimeFileHandle::Glommio(file) => {
                 // Use the aligned call, because `read_at` can return bytes beyond the end of the
                 // file.
                 file.read_at_aligned(at, len).await.map(ReadData::Glommio).map_err(os_error)
             }
-            Handle::Ring(file) => {
+            RuntimeFileHandle::Ring(file) => {
                 let (read, buffer) = file.read_at(ring::Buffer::alloc(len), at, len).await;
                 read.map(|len| ReadData::Ring(buffer, len))
             }
@@ -65,19 +65,23 @@ impl Handle {
     ) -> io::Result<usize> {
         let to = at + done as u64;
         match (self, bytes.as_write_source()) {
-            (Handle::Ring(file), Some(RuntimeBuffer::Ring(shared))) => {
+            (RuntimeFileHandle::Ring(file), Some(RuntimeBuffer::Ring(shared))) => {
                 file.write(shared.data(), done, to, with_dsync).await
             }
-            (Handle::Ring(file), _) => {
+            (RuntimeFileHandle::Ring(file), _) => {
                 file.write(&copy_unwritten_bytes(bytes, done), 0, to, with_dsync).await
             }
-            (Handle::Glommio(_), _) if with_dsync => unreachable!("glommio syncs by descriptor"),
-            (Handle::Glommio(file), Some(RuntimeBuffer::Glommio(shared))) if done == 0 => {
+            (RuntimeFileHandle::Glommio(_), _) if with_dsync => {
+                unreachable!("glommio syncs by descriptor")
+            }
+            (RuntimeFileHandle::Glommio(file), Some(RuntimeBuffer::Glommio(shared)))
+                if done == 0 =>
+            {
                 file.write_rc_at(Rc::clone(shared.data()), to).await.map_err(os_error)
             }
             // glommio can write only a whole `DmaBuffer`. The remainder of a short write must
             // therefore be copied into a new one, as must bytes that are held in a read buffer.
-            (Handle::Glommio(file), _) => file
+            (RuntimeFileHandle::Glommio(file), _) => file
                 .write_rc_at(copy_unwritten_bytes::<DmaBuffer>(bytes, done), to)
                 .await
                 .map_err(os_error),
@@ -86,25 +90,25 @@ impl Handle {
 
     pub(crate) async fn fdatasync(&self) -> io::Result<()> {
         match self {
-            Handle::Glommio(file) => file.fdatasync().await.map_err(os_error),
-            Handle::Ring(file) => file.fdatasync().await,
+            RuntimeFileHandle::Glommio(file) => file.fdatasync().await.map_err(os_error),
+            RuntimeFileHandle::Ring(file) => file.fdatasync().await,
         }
     }
 
     /// Closes the file, which must have no I/O in flight.
     pub(crate) async fn close(self) -> io::Result<()> {
         match self {
-            Handle::Glommio(file) => file.close().await.map_err(os_error),
-            Handle::Ring(file) => file.close(),
+            RuntimeFileHandle::Glommio(file) => file.close().await.map_err(os_error),
+            RuntimeFileHandle::Ring(file) => file.close(),
         }
     }
 }
 
-impl AsFd for Handle {
+impl AsFd for RuntimeFileHandle {
     fn as_fd(&self) -> BorrowedFd<'_> {
         match self {
-            Handle::Glommio(file) => fd::borrow_fd(file),
-            Handle::Ring(file) => file.as_fd(),
+            RuntimeFileHandle::Glommio(file) => fd::borrow_fd(file),
+            RuntimeFileHandle::Ring(file) => file.as_fd(),
         }
     }
 }

@@ -10,7 +10,7 @@ const IO_ATTEMPTS_MAX: usize = 1024;
 
 /// The bytes of a complete read.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum CompleteRead<R> {
+pub(crate) enum FullReadData<R> {
     /// A single call returned all the bytes. This is the usual case.
     FromOneCall(R),
     /// The bytes of several calls, concatenated.
@@ -29,7 +29,7 @@ pub(crate) async fn read_all<R: AsRef<[u8]>>(
     len: usize,
     file_len: Option<u64>,
     once: impl AsyncFn(u64, usize) -> io::Result<R>,
-) -> io::Result<CompleteRead<R>> {
+) -> io::Result<FullReadData<R>> {
     let first = read_with_retries(&once, at, len).await?;
     let mut joined = Vec::new();
     // Each pass adds at least one byte, so `len` bounds the loop.
@@ -50,9 +50,9 @@ pub(crate) async fn read_all<R: AsRef<[u8]>>(
         joined.extend_from_slice(new);
     }
     Ok(if joined.is_empty() {
-        CompleteRead::FromOneCall(first)
+        FullReadData::FromOneCall(first)
     } else {
-        CompleteRead::Concatenated(joined)
+        FullReadData::Concatenated(joined)
     })
 }
 
@@ -136,7 +136,7 @@ mod tests {
         len: usize,
         limits: &[usize],
         known: Option<u64>,
-    ) -> (usize, CompleteRead<Vec<u8>>) {
+    ) -> (usize, FullReadData<Vec<u8>>) {
         let (file, calls) = (file_contents(size), RefCell::new(0));
         let once = async |at: u64, len: usize| {
             let limit = limits.get(*calls.borrow()).copied();
@@ -155,7 +155,7 @@ mod tests {
     #[test]
     fn read_all_completes_short_and_interrupted_reads() {
         let f = file_contents(9 * BLOCK_LEN);
-        type ShortReadCase = (usize, usize, &'static [usize], usize, CompleteRead<Vec<u8>>);
+        type ShortReadCase = (usize, usize, &'static [usize], usize, FullReadData<Vec<u8>>);
         let cases: [ShortReadCase; 10] = [
             // One call returns everything.
             (
@@ -163,7 +163,7 @@ mod tests {
                 4 * BLOCK_LEN,
                 &[],
                 1,
-                CompleteRead::FromOneCall(f[..4 * BLOCK_LEN].to_vec()),
+                FullReadData::FromOneCall(f[..4 * BLOCK_LEN].to_vec()),
             ),
             // A second call confirms the end of the file, wherever it is.
             (
@@ -171,30 +171,30 @@ mod tests {
                 4 * BLOCK_LEN,
                 &[],
                 2,
-                CompleteRead::FromOneCall(f[..2 * BLOCK_LEN + 7].to_vec()),
+                FullReadData::FromOneCall(f[..2 * BLOCK_LEN + 7].to_vec()),
             ),
             (
                 2 * BLOCK_LEN,
                 4 * BLOCK_LEN,
                 &[],
                 2,
-                CompleteRead::FromOneCall(f[..2 * BLOCK_LEN].to_vec()),
+                FullReadData::FromOneCall(f[..2 * BLOCK_LEN].to_vec()),
             ),
-            (0, 4 * BLOCK_LEN, &[], 2, CompleteRead::FromOneCall(vec![])),
+            (0, 4 * BLOCK_LEN, &[], 2, FullReadData::FromOneCall(vec![])),
             // One short read, then two short reads, at block boundaries.
             (
                 9 * BLOCK_LEN,
                 4 * BLOCK_LEN,
                 &[BLOCK_LEN],
                 2,
-                CompleteRead::Concatenated(f[..4 * BLOCK_LEN].to_vec()),
+                FullReadData::Concatenated(f[..4 * BLOCK_LEN].to_vec()),
             ),
             (
                 9 * BLOCK_LEN,
                 8 * BLOCK_LEN,
                 &[BLOCK_LEN, 3 * BLOCK_LEN],
                 3,
-                CompleteRead::Concatenated(f[..8 * BLOCK_LEN].to_vec()),
+                FullReadData::Concatenated(f[..8 * BLOCK_LEN].to_vec()),
             ),
             // Short reads inside a block, which look like the end of the file, and short reads near
             // the real end.
@@ -203,21 +203,21 @@ mod tests {
                 4 * BLOCK_LEN,
                 &[BLOCK_LEN + 512],
                 2,
-                CompleteRead::Concatenated(f[..4 * BLOCK_LEN].to_vec()),
+                FullReadData::Concatenated(f[..4 * BLOCK_LEN].to_vec()),
             ),
             (
                 4 * BLOCK_LEN + 9,
                 8 * BLOCK_LEN,
                 &[7, BLOCK_LEN + 7, BLOCK_LEN - 1],
                 5,
-                CompleteRead::Concatenated(f[..4 * BLOCK_LEN + 9].to_vec()),
+                FullReadData::Concatenated(f[..4 * BLOCK_LEN + 9].to_vec()),
             ),
             (
                 4 * BLOCK_LEN + 9,
                 8 * BLOCK_LEN,
                 &[BLOCK_LEN],
                 3,
-                CompleteRead::Concatenated(f[..4 * BLOCK_LEN + 9].to_vec()),
+                FullReadData::Concatenated(f[..4 * BLOCK_LEN + 9].to_vec()),
             ),
             // Interrupted before the first read and between reads.
             (
@@ -225,7 +225,7 @@ mod tests {
                 4 * BLOCK_LEN,
                 &[0, BLOCK_LEN, 0],
                 4,
-                CompleteRead::Concatenated(f[..4 * BLOCK_LEN].to_vec()),
+                FullReadData::Concatenated(f[..4 * BLOCK_LEN].to_vec()),
             ),
         ];
         for (size, len, limits, calls, want) in cases {
@@ -247,7 +247,7 @@ mod tests {
             None,
         );
         assert_eq!(calls, blocks);
-        assert!(bytes == CompleteRead::Concatenated(file_contents(blocks * BLOCK_LEN)));
+        assert!(bytes == FullReadData::Concatenated(file_contents(blocks * BLOCK_LEN)));
     }
 
     #[test]
@@ -255,15 +255,15 @@ mod tests {
         let (size, known) = (2 * BLOCK_LEN + 7, Some(2 * BLOCK_LEN as u64 + 7));
         assert_eq!(
             read_with_scripted_limits(size, 4 * BLOCK_LEN, &[], known),
-            (1, CompleteRead::FromOneCall(file_contents(size)))
+            (1, FullReadData::FromOneCall(file_contents(size)))
         );
         assert_eq!(
             read_with_scripted_limits(size, 4 * BLOCK_LEN, &[BLOCK_LEN + 7], known),
-            (2, CompleteRead::Concatenated(file_contents(size)))
+            (2, FullReadData::Concatenated(file_contents(size)))
         );
         assert_eq!(
             read_with_scripted_limits(3 * BLOCK_LEN, 4 * BLOCK_LEN, &[size + 1], known),
-            (3, CompleteRead::Concatenated(file_contents(3 * BLOCK_LEN)))
+            (3, FullReadData::Concatenated(file_contents(3 * BLOCK_LEN)))
         );
     }
 
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transfer_fails_on_errors_or_lack_of_progress() {
+    fn a_read_or_write_fails_on_errors_or_lack_of_progress() {
         // After a short write, the next call reports the cause.
         let (from, result) =
             write_with_scripted_results(4 * BLOCK_LEN, &[Ok(2 * BLOCK_LEN), Err(libc::ENOSPC)]);

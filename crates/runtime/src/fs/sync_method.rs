@@ -52,7 +52,7 @@ impl SyncMethod {
 const WRITES_PER_LATENCY_WINDOW: u64 = 6;
 /// The minimum and maximum number of latency windows between two comparisons of all sync methods.
 /// The interval grows fourfold each time a comparison selects the same method again.
-const COMPARISON_INTERVAL_WINDOWS_MIN_MAX: [u32; 2] = [32, 1024];
+const WINDOWS_BETWEEN_COMPARISONS_MIN_MAX: [u32; 2] = [32, 1024];
 /// The sync methods are compared again early if writes have become this many times slower.
 const SLOWDOWN_FACTOR_TO_REMEASURE: u64 = 3;
 
@@ -76,14 +76,14 @@ impl LatencyWindow {
 pub(super) struct SyncMethodChooser {
     /// The candidates. The first needs the least CPU, so another is chosen only if its latency is
     /// more than 20 % lower.
-    methods: &'static [SyncMethod],
-    /// No other method is tried while `methods[0]` is in use and its latency is below this.
+    candidate_methods: &'static [SyncMethod],
+    /// No other method is tried while `candidate_methods[0]` is in use and its latency is below this.
     acceptable_latency_us: u64,
     chosen_method: SyncMethod,
     /// The chosen method's latency when the methods were last compared. Slowdowns are measured
     /// against it.
     baseline_latency_us: u64,
-    windows: [LatencyWindow; SyncMethod::ALL.len()],
+    latency_windows_by_method: [LatencyWindow; SyncMethod::ALL.len()],
     is_comparing_methods: bool,
     windows_since_comparison: u32,
     windows_between_comparisons: u32,
@@ -92,23 +92,23 @@ pub(super) struct SyncMethodChooser {
 impl SyncMethodChooser {
     pub(super) fn new(methods: &'static [SyncMethod], fast_enough_us: u64) -> Self {
         SyncMethodChooser {
-            methods,
+            candidate_methods: methods,
             acceptable_latency_us: fast_enough_us,
             chosen_method: methods[0],
             baseline_latency_us: 0,
-            windows: Default::default(),
+            latency_windows_by_method: Default::default(),
             is_comparing_methods: false,
             windows_since_comparison: 0,
-            windows_between_comparisons: COMPARISON_INTERVAL_WINDOWS_MIN_MAX[0],
+            windows_between_comparisons: WINDOWS_BETWEEN_COMPARISONS_MIN_MAX[0],
         }
     }
 
     fn latency_us(&self, method: SyncMethod) -> Option<u64> {
-        self.windows[method as usize].trimmed_mean_us()
+        self.latency_windows_by_method[method as usize].trimmed_mean_us()
     }
 
     fn next_untried_method(&self) -> Option<SyncMethod> {
-        self.methods
+        self.candidate_methods
             .iter()
             .copied()
             .find(|method| self.is_comparing_methods && self.latency_us(*method).is_none())
@@ -118,8 +118,8 @@ impl SyncMethodChooser {
         self.next_untried_method().unwrap_or(self.chosen_method)
     }
 
-    pub(super) fn record(&mut self, method: SyncMethod, took_us: u64) {
-        let window = &mut self.windows[method as usize];
+    pub(super) fn record_write_latency(&mut self, method: SyncMethod, took_us: u64) {
+        let window = &mut self.latency_windows_by_method[method as usize];
         window.writes += 1;
         window.sum_us += took_us;
         window.slowest_us = window.slowest_us.max(took_us);
@@ -132,11 +132,13 @@ impl SyncMethodChooser {
             true => self.choose_fastest_method(),
             false => self.start_comparison_if_due(latency_us),
         }
-        self.windows = Default::default();
+        self.latency_windows_by_method = Default::default();
     }
 
     fn start_comparison_if_due(&mut self, latency_us: u64) {
-        if self.chosen_method == self.methods[0] && latency_us < self.acceptable_latency_us {
+        if self.chosen_method == self.candidate_methods[0]
+            && latency_us < self.acceptable_latency_us
+        {
             // Lower the baseline, so that a later slowdown from this latency triggers a comparison
             // of the methods.
             self.baseline_latency_us = self.baseline_latency_us.min(latency_us);
@@ -147,23 +149,26 @@ impl SyncMethodChooser {
             && latency_us > SLOWDOWN_FACTOR_TO_REMEASURE * self.baseline_latency_us
         {
             (self.is_comparing_methods, self.windows_between_comparisons) =
-                (true, COMPARISON_INTERVAL_WINDOWS_MIN_MAX[0]);
+                (true, WINDOWS_BETWEEN_COMPARISONS_MIN_MAX[0]);
         } else if self.windows_since_comparison >= self.windows_between_comparisons {
             (self.is_comparing_methods, self.windows_between_comparisons) = (
                 true,
-                COMPARISON_INTERVAL_WINDOWS_MIN_MAX[1].min(4 * self.windows_between_comparisons),
+                WINDOWS_BETWEEN_COMPARISONS_MIN_MAX[1].min(4 * self.windows_between_comparisons),
             );
         }
     }
 
     fn choose_fastest_method(&mut self) {
-        let measured =
-            self.methods.iter().filter_map(|method| Some((*method, self.latency_us(*method)?)));
-        let best =
-            measured.min_by_key(|(method, us)| us * if *method == self.methods[0] { 4 } else { 5 });
+        let measured = self
+            .candidate_methods
+            .iter()
+            .filter_map(|method| Some((*method, self.latency_us(*method)?)));
+        let best = measured.min_by_key(|(method, us)| {
+            us * if *method == self.candidate_methods[0] { 4 } else { 5 }
+        });
         let (method, latency_us) = best.expect("every method has been measured");
         if method != self.chosen_method {
-            self.windows_between_comparisons = COMPARISON_INTERVAL_WINDOWS_MIN_MAX[0];
+            self.windows_between_comparisons = WINDOWS_BETWEEN_COMPARISONS_MIN_MAX[0];
         }
         (self.chosen_method, self.baseline_latency_us) = (method, latency_us);
         (self.is_comparing_methods, self.windows_since_comparison) = (false, 0);
@@ -185,7 +190,7 @@ mod tests {
         for _ in 0..writes {
             let method = chooser.method_for_next_write();
             uses[method as usize] += 1;
-            chooser.record(method, latencies_us[method as usize]);
+            chooser.record_write_latency(method, latencies_us[method as usize]);
         }
         uses
     }

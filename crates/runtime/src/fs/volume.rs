@@ -10,8 +10,8 @@ use corelog_io::BLOCK;
 
 use super::file_system::FileSystem;
 use super::file_threads::FileThreadsHandle;
-use super::writer::{WriteOptions, Writer};
-use crate::memory::budget::{Budget, Charge};
+use super::writer::{VolumeWriter, WriteOptions};
+use crate::memory::budget::{Budget, BudgetCharge};
 
 /// The limit on writes and syncs in flight on each file system other than the data directory's.
 /// Each such operation may block one of the shard's 64 io_uring kernel workers, and a hung file
@@ -21,8 +21,8 @@ const IN_FLIGHT_WRITES_MAX: usize = 24;
 pub(super) struct Volume {
     /// See [`corelog_io::File::device`].
     pub(super) device: u64,
-    pub(super) file_ops: FileThreadsHandle,
-    pub(super) writer: Writer,
+    pub(super) file_threads: FileThreadsHandle,
+    pub(super) writer: VolumeWriter,
     /// A semaphore for writes and syncs, built on a byte budget: each permit is `BLOCK` bytes.
     /// `None` means no limit.
     write_permits: Option<Budget>,
@@ -31,13 +31,18 @@ pub(super) struct Volume {
 impl Volume {
     fn new(device: u64, file_ops: FileThreadsHandle, options: WriteOptions) -> Rc<Volume> {
         let permits = (device != 0).then(|| Budget::new(IN_FLIGHT_WRITES_MAX * BLOCK));
-        Rc::new(Volume { device, file_ops, writer: Writer::new(options), write_permits: permits })
+        Rc::new(Volume {
+            device,
+            file_threads: file_ops,
+            writer: VolumeWriter::new(options),
+            write_permits: permits,
+        })
     }
 
     /// Waits until a write or sync may start. The operation counts against the limit until the
     /// result is dropped.
-    pub(super) async fn acquire_write_permit(&self) -> Option<Charge> {
-        self.write_permits.as_ref()?.take(BLOCK).await.ok()
+    pub(super) async fn acquire_write_permit(&self) -> Option<BudgetCharge> {
+        self.write_permits.as_ref()?.reserve(BLOCK).await.ok()
     }
 }
 
@@ -70,10 +75,10 @@ impl Volumes {
     }
 
     /// Returns the file threads to use for an operation on `path`.
-    pub(super) fn file_ops_for(&self, path: &Path) -> FileThreadsHandle {
+    pub(super) fn file_threads_for(&self, path: &Path) -> FileThreadsHandle {
         let directories = self.volumes_by_directory.borrow();
         let known = path.ancestors().take(2).find_map(|dir| directories.get(dir));
-        known.unwrap_or(&self.data_dir_volume).file_ops.clone()
+        known.unwrap_or(&self.data_dir_volume).file_threads.clone()
     }
 
     /// Records that a file was opened at `path`, and returns its volume. `other` is its file system

@@ -52,7 +52,7 @@ enum SyncMode {
 pub(crate) struct WriteOptions {
     runtime: Runtime,
     /// The configured method. With `None`, the methods are measured and the fastest is chosen.
-    method: Option<SyncMethod>,
+    configured_sync_method: Option<SyncMethod>,
     /// Whether files have `O_DIRECT` and their file system [honours the dsync
     /// flags](FileSystemKind::honours_dsync).
     trusts_dsync: bool,
@@ -75,7 +75,7 @@ impl WriteOptions {
         let may_use_thread = kind.allows_writes_on_helper_thread();
         WriteOptions {
             runtime,
-            method,
+            configured_sync_method: method,
             trusts_dsync,
             may_write_on_helper_thread: may_use_thread,
             helper_thread_cpus: cpus,
@@ -94,7 +94,7 @@ impl WriteOptions {
     }
 
     fn sync_mode(&self, open_options: Open, overwrites_synced_blocks: bool) -> SyncMode {
-        match (self.method, self.runtime) {
+        match (self.configured_sync_method, self.runtime) {
             _ if !open_options.dsync => SyncMode::Never,
             _ if !(self.trusts_dsync && overwrites_synced_blocks) => SyncMode::Fdatasync,
             // `short` marks a small file that is opened for a single write, which would gain
@@ -115,7 +115,7 @@ impl WriteOptions {
     fn candidate_methods(&self, sync_mode: SyncMode) -> &'static [SyncMethod] {
         // On epoll, every write already runs on a thread.
         let tries_thread = self.may_write_on_helper_thread && self.runtime != Runtime::Epoll;
-        match (self.method, tries_thread, sync_mode) {
+        match (self.configured_sync_method, tries_thread, sync_mode) {
             (Some(Thread), ..)
                 if self.may_write_on_helper_thread || sync_mode == SyncMode::Never =>
             {
@@ -131,7 +131,7 @@ impl WriteOptions {
     }
 }
 
-pub(super) struct Writer {
+pub(super) struct VolumeWriter {
     options: WriteOptions,
     /// Indexed by [`SyncMode`], and then by size class (small or large).
     choosers_by_mode_and_size: [[RefCell<SyncMethodChooser>; 2]; 4],
@@ -146,12 +146,12 @@ pub(super) struct WritePlan {
     pub(super) method: SyncMethod,
     sync_mode: SyncMode,
     /// The write's size class, if its latency is to be measured.
-    latency_sample_size_class: Option<usize>,
+    size_class_if_timed: Option<usize>,
     _in_flight: InFlightGuard,
 }
 
-impl Writer {
-    pub(super) fn new(options: WriteOptions) -> Writer {
+impl VolumeWriter {
+    pub(super) fn new(options: WriteOptions) -> VolumeWriter {
         let all = [
             SyncMode::Never,
             SyncMode::Fdatasync,
@@ -168,7 +168,7 @@ impl Writer {
                 RefCell::new(SyncMethodChooser::new(options.candidate_methods(sync_mode), us))
             })
         });
-        Writer {
+        VolumeWriter {
             options,
             choosers_by_mode_and_size: choosers,
             writes_in_flight: InFlightCounter::default(),
@@ -176,7 +176,7 @@ impl Writer {
         }
     }
 
-    pub(super) fn plan(
+    pub(super) fn plan_write(
         &self,
         open_options: Open,
         len: usize,
@@ -196,7 +196,7 @@ impl Writer {
         WritePlan {
             method,
             sync_mode,
-            latency_sample_size_class: measured_size_class,
+            size_class_if_timed: measured_size_class,
             _in_flight: self.writes_in_flight.begin(),
         }
     }
@@ -237,11 +237,11 @@ impl Writer {
         } else {
             write.await?;
         }
-        if let Some(size) = plan.latency_sample_size_class {
+        if let Some(size) = plan.size_class_if_timed {
             let took_us = ticks().saturating_sub(began_ns) / 1_000;
             self.choosers_by_mode_and_size[plan.sync_mode as usize][size]
                 .borrow_mut()
-                .record(plan.method, took_us);
+                .record_write_latency(plan.method, took_us);
         }
         Ok(())
     }

@@ -19,7 +19,7 @@ use super::watchdog::Heartbeat;
 use crate::executor::lifecycle::{Executor, ShardSetup};
 use crate::executor::placement::CpuPlacement;
 use crate::executor::spawn::RealSpawn;
-use crate::fs::handle::HandleFactory;
+use crate::fs::handle::FileHandleFactory;
 use crate::memory::huge_pages::PoolPages;
 use crate::start_error::StartError;
 
@@ -60,8 +60,11 @@ impl Executor for GlommioExecutor {
                 options.prefault,
             );
             let timers = Timers::start(Arc::clone(&heartbeat))?;
-            let template =
-                OpenOptions::new().read(true).write(true).dma_open(&setup.probe_file_path).await;
+            let template = OpenOptions::new()
+                .read(true)
+                .write(true)
+                .dma_open(&setup.direct_io_probe_path)
+                .await;
             Ok((template.map_err(os_error::<()>)?, pool, timers, pages))
         });
         let (template, pool, timers, pages) = opened.map_err(|error| {
@@ -82,8 +85,8 @@ impl Executor for GlommioExecutor {
         self.pool_pages
     }
 
-    fn take_handle_factory(&mut self) -> HandleFactory {
-        HandleFactory::Glommio(
+    fn take_file_handle_factory(&mut self) -> FileHandleFactory {
+        FileHandleFactory::Glommio(
             self.file_handle_template.take().expect("the template is taken only once"),
         )
     }
@@ -97,7 +100,7 @@ impl Executor for GlommioExecutor {
     /// Sleeping tasks are woken and dropped first. glommio leaks a task that is still waiting when
     /// its executor is dropped, along with everything it holds: a buffer keeps the whole pool
     /// alive, and a partition keeps the shard alive.
-    fn shut_down(self, handle_factory: Option<HandleFactory>, tasks: Option<&RealSpawn>) {
+    fn shut_down(self, handle_factory: Option<FileHandleFactory>, tasks: Option<&RealSpawn>) {
         let GlommioExecutor { pool, executor, timers, heartbeat, .. } = self;
         executor.run(async {
             if let Some(tasks) = tasks {
@@ -145,8 +148,8 @@ fn build_executor(setup: &ShardSetup, placement: Placement) -> io::Result<LocalE
 /// Closes the template file explicitly. Dropping it would leave the close to the executor, which
 /// may exit first. The file would then stay open until the process ends, and its file system could
 /// not be unmounted.
-async fn close_file_handle_template(handle_factory: Option<HandleFactory>) {
-    if let Some(HandleFactory::Glommio(template)) = handle_factory {
+async fn close_file_handle_template(handle_factory: Option<FileHandleFactory>) {
+    if let Some(FileHandleFactory::Glommio(template)) = handle_factory {
         // The file is unlinked and holds no data, so an error does not matter.
         let _ = template.close().await;
     }

@@ -18,19 +18,19 @@ use std::task::{Wake, Waker};
 
 /// Holds a thread's `/proc` `syscall` file. Unlike a thread id, the open file can never refer to a
 /// later thread.
-struct RingInterrupter(File);
+struct IoUringWaitInterrupter(File);
 
 /// A waker that ends the calling thread's wait on a ring. Drop it before that ring is closed.
 pub(super) fn waker_for_this_thread() -> Waker {
     match File::open("/proc/thread-self/syscall") {
-        Ok(file) => Arc::new(RingInterrupter(file)).into(),
+        Ok(file) => Arc::new(IoUringWaitInterrupter(file)).into(),
         Err(_) => Waker::noop().clone(),
     }
 }
 
-impl RingInterrupter {
+impl IoUringWaitInterrupter {
     /// The ring on which the thread is blocked, if any.
-    fn ring_thread_is_blocked_on(&self) -> Option<RawFd> {
+    fn io_uring_fd_blocking_thread(&self) -> Option<RawFd> {
         let mut line = [0; 256];
         let len = self.0.read_at(&mut line, 0).ok()?;
         let mut words = str::from_utf8(&line[..len]).ok()?.split(' ');
@@ -39,10 +39,10 @@ impl RingInterrupter {
     }
 }
 
-impl Wake for RingInterrupter {
+impl Wake for IoUringWaitInterrupter {
     fn wake(self: Arc<Self>) {
-        if let Some(ring) = self.ring_thread_is_blocked_on() {
-            process_io_uring_fds()
+        if let Some(ring) = self.io_uring_fd_blocking_thread() {
+            list_open_io_uring_fds()
                 .into_iter()
                 .flatten()
                 .find(|polled| cancel_request_on_fd(ring, *polled));
@@ -51,7 +51,7 @@ impl Wake for RingInterrupter {
 }
 
 /// Returns the descriptors of all io_uring instances in this process.
-fn process_io_uring_fds() -> Option<Vec<RawFd>> {
+fn list_open_io_uring_fds() -> Option<Vec<RawFd>> {
     let ring = |entry: fs::DirEntry| {
         fs::read_link(entry.path()).ok().filter(|to| to.as_os_str() == "anon_inode:[io_uring]")?;
         entry.file_name().to_str()?.parse().ok()

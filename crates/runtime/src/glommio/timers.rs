@@ -4,7 +4,7 @@
 //! it after each wake-up. That is two system calls per cycle, and the second delays the task that
 //! the I/O has woken. A pending read of a timerfd costs nothing until it completes.
 //!
-//! There are two timerfds. `alarm_fd` is set to the earliest deadline of a sleep. `heartbeat_fd`
+//! There are two timerfds. `alarm_timerfd` is set to the earliest deadline of a sleep. `heartbeat_timerfd`
 //! ticks for ever, because glommio can park while tasks are ready to run. It arms its preempt
 //! timer, and checks whether that has fired *before* it runs the first task. If the thread was
 //! descheduled in between for longer than the timer (200 us; a busy neighbour is enough), glommio
@@ -39,7 +39,7 @@ use super::fd;
 use super::watchdog::Heartbeat;
 
 /// The number of reads that wait for the next heartbeat tick.
-const HEARTBEAT_READER_TASKS: usize = 8;
+const HEARTBEAT_TIMERFD_READER_COUNT: usize = 8;
 
 /// The heartbeat period while the shard is busy. It bounds the length of a stall.
 const BUSY_HEARTBEAT_PERIOD: Duration = Duration::from_millis(1);
@@ -59,12 +59,12 @@ thread_local! {
 /// The timers of this thread's executor. They must outlive the executor, because its rings read
 /// from the descriptors.
 pub(crate) struct Timers {
-    alarm_fd: OwnedFd,
-    heartbeat_fd: OwnedFd,
+    alarm_timerfd: OwnedFd,
+    heartbeat_timerfd: OwnedFd,
     /// The wakers of sleeping tasks, by deadline and a sequence number that breaks ties.
     sleepers: RefCell<BTreeMap<(Instant, u64), Waker>>,
     next_sleeper_id: Cell<u64>,
-    /// The deadline that `alarm_fd` is set to.
+    /// The deadline that `alarm_timerfd` is set to.
     alarm_deadline: Cell<Option<Instant>>,
     heartbeat_period: Cell<Duration>,
     /// The executor's count of task polls at the last tick.
@@ -81,8 +81,8 @@ impl Timers {
     /// [`Timers::stop`].
     pub(crate) fn start(heartbeat: Arc<Heartbeat>) -> io::Result<Rc<Timers>> {
         let timers = Rc::new(Timers {
-            alarm_fd: timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?,
-            heartbeat_fd: timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?,
+            alarm_timerfd: timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?,
+            heartbeat_timerfd: timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?,
             sleepers: RefCell::default(),
             next_sleeper_id: Cell::new(0),
             alarm_deadline: Cell::new(None),
@@ -100,14 +100,16 @@ impl Timers {
         });
         let queued = glommio::spawn_local_into(asleep, TaskQueueHandle::default());
         queued.expect("the default queue is always there").detach();
-        set_timerfd(&timers.heartbeat_fd, BUSY_HEARTBEAT_PERIOD, BUSY_HEARTBEAT_PERIOD)?;
+        set_timerfd(&timers.heartbeat_timerfd, BUSY_HEARTBEAT_PERIOD, BUSY_HEARTBEAT_PERIOD)?;
         CURRENT.replace(Rc::downgrade(&timers));
-        for _ in 0..HEARTBEAT_READER_TASKS {
-            spawn_tick_reader(&timers, &timers.heartbeat_fd, |timers| {
+        for _ in 0..HEARTBEAT_TIMERFD_READER_COUNT {
+            spawn_timerfd_reader(&timers, &timers.heartbeat_timerfd, |timers| {
                 timers.on_heartbeat(executor_counts().task_polls)
             });
         }
-        spawn_tick_reader(&timers, &timers.alarm_fd, |timers| timers.on_alarm(Instant::now()));
+        spawn_timerfd_reader(&timers, &timers.alarm_timerfd, |timers| {
+            timers.on_alarm(Instant::now())
+        });
         Ok(timers)
     }
 
@@ -122,14 +124,14 @@ impl Timers {
     /// glommio's own timers provide the heartbeat from here until the executor is dropped. Their
     /// tasks are leaked too, but they hold nothing.
     pub(crate) async fn stop(&self) {
-        for beat in 1..=HEARTBEAT_READER_TASKS as u32 {
+        for beat in 1..=HEARTBEAT_TIMERFD_READER_COUNT as u32 {
             glommio::spawn_local(run_fallback_heartbeat(BUSY_HEARTBEAT_PERIOD * beat)).detach();
         }
         self.is_stopping.set(true);
         let (soon, until) = (Duration::from_micros(20), Instant::now() + STOP_TIMEOUT);
         // A tick completes only one pending read, so make both timerfds tick rapidly.
-        let ticking = set_timerfd(&self.heartbeat_fd, soon, soon)
-            .and_then(|()| set_timerfd(&self.alarm_fd, soon, soon));
+        let ticking = set_timerfd(&self.heartbeat_timerfd, soon, soon)
+            .and_then(|()| set_timerfd(&self.alarm_timerfd, soon, soon));
         while ticking.is_ok() && self.timerfd_reader_count.get() > 0 && Instant::now() < until {
             // This module's `sleep` cannot be used, because it depends on the alarm.
             glommio::timer::sleep(Duration::from_micros(100)).await;
@@ -152,7 +154,7 @@ impl Timers {
         if self.heartbeat_period.replace(period) != period {
             // This cannot fail with a valid descriptor and time. If it did, the old period would
             // remain.
-            let _ = set_timerfd(&self.heartbeat_fd, period, period);
+            let _ = set_timerfd(&self.heartbeat_timerfd, period, period);
         }
     }
 
@@ -180,7 +182,7 @@ impl Timers {
         }
         // This cannot fail with a valid descriptor and time. If it did, the sleep would last until
         // the alarm next fires.
-        let _ = set_timerfd(&self.alarm_fd, at.saturating_duration_since(now), Duration::ZERO);
+        let _ = set_timerfd(&self.alarm_timerfd, at.saturating_duration_since(now), Duration::ZERO);
         self.alarm_deadline.set(Some(at));
     }
 }
@@ -194,7 +196,7 @@ impl Drop for Timers {
 }
 
 /// Spawns a task that calls `on_tick` each time the timerfd `fd` ticks.
-fn spawn_tick_reader(timers: &Rc<Timers>, fd: &OwnedFd, on_tick: fn(&Timers)) {
+fn spawn_timerfd_reader(timers: &Rc<Timers>, fd: &OwnedFd, on_tick: fn(&Timers)) {
     let file = fd::timerfd_reader(fd.as_fd());
     timers.timerfd_reader_count.set(timers.timerfd_reader_count.get() + 1);
     let timers = Rc::downgrade(timers);
@@ -297,8 +299,8 @@ mod tests {
     fn unstarted_timers() -> Timers {
         let fd = || timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC).expect("fd");
         Timers {
-            alarm_fd: fd(),
-            heartbeat_fd: fd(),
+            alarm_timerfd: fd(),
+            heartbeat_timerfd: fd(),
             sleepers: RefCell::default(),
             next_sleeper_id: Cell::new(0),
             alarm_deadline: Cell::new(None),

@@ -57,7 +57,7 @@ impl Heartbeat {
     }
 
     /// Wakes the task while holding the lock, so that the executor cannot be dropped meanwhile.
-    fn wake(&self) {
+    fn wake_executor(&self) {
         self.lock().iter().for_each(Waker::wake_by_ref);
     }
 
@@ -155,7 +155,7 @@ impl WatchedExecutor {
         let is_due = self.checks_since_last_beat.is_power_of_two()
             || self.checks_since_last_beat.is_multiple_of(CHECKS_BETWEEN_WAKES_MAX);
         if self.checks_since_last_beat > 0 && is_due {
-            self.heartbeat.wake();
+            self.heartbeat.wake_executor();
         }
     }
 }

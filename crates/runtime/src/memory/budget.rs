@@ -31,7 +31,7 @@ struct Waiter {
 }
 
 /// Bytes reserved from a [`Budget`]. Dropping the charge releases them.
-pub(crate) struct Charge {
+pub(crate) struct BudgetCharge {
     state: Rc<BudgetState>,
     bytes: usize,
 }
@@ -61,22 +61,22 @@ impl Budget {
     }
 
     /// Reserves budget for a buffer of `len` bytes, or returns `None` if not enough is free.
-    /// Waiters in [`Budget::take`] have priority.
-    pub(crate) fn try_take(&self, len: usize) -> Option<Charge> {
+    /// Waiters in [`Budget::reserve`] have priority.
+    pub(crate) fn try_reserve(&self, len: usize) -> Option<BudgetCharge> {
         if self.has_waiters() {
             return None;
         }
-        self.state.take(allocated_bytes_for(len))
+        self.state.reserve_if_available(allocated_bytes_for(len))
     }
 
     /// Reserves budget for a buffer of `len` bytes, waiting in FIFO order. Cancel-safe: dropping
     /// the future leaves the queue, or releases bytes that were already granted.
-    pub(crate) async fn take(&self, len: usize) -> Result<Charge, OverLimit> {
+    pub(crate) async fn reserve(&self, len: usize) -> Result<BudgetCharge, OverLimit> {
         let bytes = allocated_bytes_for(len);
         if bytes > self.state.limit_bytes {
             return Err(OverLimit { bytes, limit: self.state.limit_bytes });
         }
-        if let Some(charge) = self.try_take(len) {
+        if let Some(charge) = self.try_reserve(len) {
             return Ok(charge);
         }
         let waiter = Rc::new(Waiter {
@@ -100,7 +100,7 @@ impl Budget {
             Poll::Ready(())
         })
         .await;
-        Ok(Charge { state: Rc::clone(&self.state), bytes })
+        Ok(BudgetCharge { state: Rc::clone(&self.state), bytes })
     }
 
     /// Returns the size of the budget in bytes.
@@ -113,18 +113,18 @@ impl Budget {
         self.state.used_bytes.get()
     }
 
-    /// Whether any task is waiting in [`Budget::take`].
+    /// Whether any task is waiting in [`Budget::reserve`].
     pub(crate) fn has_waiters(&self) -> bool {
         !self.state.waiters.borrow().is_empty()
     }
 }
 
 impl BudgetState {
-    fn take(self: &Rc<Self>, bytes: usize) -> Option<Charge> {
+    fn reserve_if_available(self: &Rc<Self>, bytes: usize) -> Option<BudgetCharge> {
         let used =
             self.used_bytes.get().checked_add(bytes).filter(|used| *used <= self.limit_bytes)?;
         self.used_bytes.set(used);
-        Some(Charge { state: Rc::clone(self), bytes })
+        Some(BudgetCharge { state: Rc::clone(self), bytes })
     }
 
     fn release(&self, bytes: usize) {
@@ -155,13 +155,13 @@ impl BudgetState {
     }
 }
 
-impl Charge {
+impl BudgetCharge {
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 }
 
-impl Drop for Charge {
+impl Drop for BudgetCharge {
     fn drop(&mut self) {
         self.state.release(self.bytes);
     }
@@ -202,12 +202,12 @@ mod tests {
     #[test]
     fn charges_count_against_the_limit_until_dropped() {
         let budget = Budget::new(3 * BLOCK);
-        let one = budget.try_take(BLOCK).expect("room for one");
-        let two = budget.try_take(2 * BLOCK).expect("room for two more");
-        assert!(budget.try_take(BLOCK).is_none(), "over the limit");
+        let one = budget.try_reserve(BLOCK).expect("room for one");
+        let two = budget.try_reserve(2 * BLOCK).expect("room for two more");
+        assert!(budget.try_reserve(BLOCK).is_none(), "over the limit");
         drop(one);
         assert_eq!(budget.used_bytes(), 2 * BLOCK);
-        assert!(budget.try_take(BLOCK).is_some());
+        assert!(budget.try_reserve(BLOCK).is_some());
         drop(two);
         assert_eq!(budget.used_bytes(), 0);
     }
@@ -223,7 +223,7 @@ mod tests {
     #[test]
     fn a_request_larger_than_the_budget_is_refused_not_queued() {
         let budget = Budget::new(4 * BLOCK);
-        let refused = poll_once(pin!(budget.take(5 * BLOCK)));
+        let refused = poll_once(pin!(budget.reserve(5 * BLOCK)));
         let want = OverLimit { bytes: 8 * BLOCK, limit: 4 * BLOCK };
         assert!(matches!(refused, Poll::Ready(Err(got)) if got == want));
         assert!(!budget.has_waiters());
@@ -232,12 +232,12 @@ mod tests {
     #[test]
     fn waiters_are_served_in_order_even_if_a_later_request_fits() {
         let budget = Budget::new(4 * BLOCK);
-        let held = budget.try_take(2 * BLOCK).expect("room");
-        let mut large = Box::pin(budget.take(4 * BLOCK));
-        let mut small = Box::pin(budget.take(BLOCK));
+        let held = budget.try_reserve(2 * BLOCK).expect("room");
+        let mut large = Box::pin(budget.reserve(4 * BLOCK));
+        let mut small = Box::pin(budget.reserve(BLOCK));
         assert!(poll_once(large.as_mut()).is_pending());
         assert!(poll_once(small.as_mut()).is_pending(), "it must not pass the large one");
-        assert!(budget.try_take(BLOCK).is_none(), "nor may a third");
+        assert!(budget.try_reserve(BLOCK).is_none(), "nor may a third");
         drop(held);
         let Poll::Ready(Ok(got)) = poll_once(large.as_mut()) else {
             panic!("the large one's turn")
@@ -250,9 +250,9 @@ mod tests {
     #[test]
     fn cancelling_a_waiter_unblocks_the_next_waiter() {
         let budget = Budget::new(4 * BLOCK);
-        let _held = budget.try_take(2 * BLOCK).expect("room");
-        let mut large = Box::pin(budget.take(4 * BLOCK));
-        let mut small = Box::pin(budget.take(BLOCK));
+        let _held = budget.try_reserve(2 * BLOCK).expect("room");
+        let mut large = Box::pin(budget.reserve(4 * BLOCK));
+        let mut small = Box::pin(budget.reserve(BLOCK));
         assert!(poll_once(large.as_mut()).is_pending());
         assert!(poll_once(small.as_mut()).is_pending());
         drop(large);
@@ -262,8 +262,8 @@ mod tests {
     #[test]
     fn dropping_a_granted_waiter_releases_its_bytes() {
         let budget = Budget::new(BLOCK);
-        let held = budget.try_take(BLOCK).expect("room");
-        let mut waiting = Box::pin(budget.take(BLOCK));
+        let held = budget.try_reserve(BLOCK).expect("room");
+        let mut waiting = Box::pin(budget.reserve(BLOCK));
         assert!(poll_once(waiting.as_mut()).is_pending());
         drop(held);
         assert_eq!(budget.used_bytes(), BLOCK, "granted at once");

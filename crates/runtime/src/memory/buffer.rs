@@ -8,8 +8,8 @@ use std::rc::Rc;
 use corelog_io::{BLOCK, Buf, align_up};
 use glommio::io::{DmaBuffer, ReadResult};
 
-use super::budget::{Budget, Charge};
-use super::buffer_boxes::{NativeBuffer, SharedBuffer, SpareBoxes};
+use super::budget::{Budget, BudgetCharge};
+use super::buffer_boxes::{BufferBoxPool, NativeBuffer, SharedBuffer};
 use crate::ring;
 use crate::runtime_selection::Runtime;
 
@@ -35,7 +35,7 @@ enum BytesOwner {
     GlommioRead {
         #[expect(dead_code, reason = "held for the bytes that it keeps in their place")]
         result: ReadResult,
-        charge: Rc<Charge>,
+        charge: Rc<BudgetCharge>,
     },
     /// An empty read, which needs no memory.
     Empty,
@@ -48,10 +48,10 @@ pub(crate) enum RuntimeBuffer {
     Ring(SharedBuffer<ring::Buffer>),
 }
 
-/// A shard's [`SpareBoxes`], for the buffer type of its runtime.
-pub(crate) enum BufferCache {
-    Glommio(Rc<SpareBoxes<DmaBuffer>>),
-    Ring(Rc<SpareBoxes<ring::Buffer>>),
+/// A shard's [`BufferBoxPool`], for the buffer type of its runtime.
+pub(crate) enum BufferAllocator {
+    Glommio(Rc<BufferBoxPool<DmaBuffer>>),
+    Ring(Rc<BufferBoxPool<ring::Buffer>>),
 }
 
 /// The data returned by one read call.
@@ -61,23 +61,25 @@ pub(crate) enum ReadData {
     Ring(ring::Buffer, usize),
 }
 
-impl BufferCache {
-    pub(crate) fn new(runtime: Runtime) -> BufferCache {
+impl BufferAllocator {
+    pub(crate) fn new(runtime: Runtime) -> BufferAllocator {
         match runtime {
-            Runtime::Glommio => BufferCache::Glommio(SpareBoxes::new()),
-            Runtime::Ring | Runtime::Epoll => BufferCache::Ring(SpareBoxes::new()),
+            Runtime::Glommio => BufferAllocator::Glommio(BufferBoxPool::new()),
+            Runtime::Ring | Runtime::Epoll => BufferAllocator::Ring(BufferBoxPool::new()),
         }
     }
 
-    fn allocate(&self, len: usize, charge: Charge) -> RuntimeBuffer {
+    fn allocate(&self, len: usize, charge: BudgetCharge) -> RuntimeBuffer {
         match self {
-            BufferCache::Glommio(spares) => RuntimeBuffer::Glommio(spares.allocate(len, charge)),
-            BufferCache::Ring(spares) => RuntimeBuffer::Ring(spares.allocate(len, charge)),
+            BufferAllocator::Glommio(spares) => {
+                RuntimeBuffer::Glommio(spares.allocate(len, charge))
+            }
+            BufferAllocator::Ring(spares) => RuntimeBuffer::Ring(spares.allocate(len, charge)),
         }
     }
 
     /// Wraps the data of a read. `charge` covers the whole buffer that was read into.
-    pub(crate) fn wrap_read(&self, data: ReadData, charge: Charge) -> RealBytes {
+    pub(crate) fn wrap_read_data(&self, data: ReadData, charge: BudgetCharge) -> RealBytes {
         let len = data.as_ref().len();
         match (self, data) {
             _ if len == 0 => RealBytes::new(&[], BytesOwner::Empty),
@@ -85,17 +87,17 @@ impl BufferCache {
                 let (start, charge) = (NonNull::from(&*result).cast(), Rc::new(charge));
                 RealBytes { start, len, owner: BytesOwner::GlommioRead { result, charge } }
             }
-            (BufferCache::Ring(spares), ReadData::Ring(buffer, _)) => {
+            (BufferAllocator::Ring(spares), ReadData::Ring(buffer, _)) => {
                 RealBytes::from_buffer(RuntimeBuffer::Ring(spares.wrap(buffer, charge)), len)
             }
-            (BufferCache::Glommio(_), ReadData::Ring(..)) => {
+            (BufferAllocator::Glommio(_), ReadData::Ring(..)) => {
                 unreachable!("a shard has one runtime")
             }
         }
     }
 
     /// A copy of `bytes`, charged to `charge`.
-    pub(crate) fn copy_of(&self, bytes: &[u8], charge: Charge) -> RealBytes {
+    pub(crate) fn copy_of(&self, bytes: &[u8], charge: BudgetCharge) -> RealBytes {
         let whole = usize::try_from(align_up(bytes.len() as u64)).unwrap_or(usize::MAX);
         let mut copy = self.allocate(whole, charge);
         copy.unique_bytes_mut()[..bytes.len()].copy_from_slice(bytes);
@@ -131,14 +133,14 @@ impl RealBuf {
     /// exhausted. Call it on an executor's thread. The buffer may contain old data.
     pub(crate) fn alloc(
         budget: &Budget,
-        buffer_cache: &BufferCache,
+        buffer_cache: &BufferAllocator,
         len: usize,
     ) -> Option<RealBuf> {
         assert!(
             len > 0 && len.is_multiple_of(BLOCK),
             "a buffer of {len} bytes is not a whole number of blocks"
         );
-        let charge = budget.try_take(len)?;
+        let charge = budget.try_reserve(len)?;
         Some(RealBuf { buffer: buffer_cache.allocate(len, charge) })
     }
 }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use corelog_io::BLOCK;
 
-use super::budget::Charge;
+use super::budget::BudgetCharge;
 
 /// The maximum number of spare boxes, and also of placeholder buffers. Together they take up to 512
 /// KiB outside the budget.
@@ -33,8 +33,8 @@ pub(crate) trait NativeBuffer: 'static {
 /// `placeholder_buffers`. The placeholder goes back there when the box is next filled. Returning a
 /// box thus never allocates from the runtime, which matters because it may happen outside the
 /// executor.
-pub(crate) struct SpareBoxes<M> {
-    boxes: RefCell<Vec<Rc<BufferBox<M>>>>,
+pub(crate) struct BufferBoxPool<M> {
+    spare_boxes: RefCell<Vec<Rc<BufferBox<M>>>>,
     placeholder_buffers: RefCell<Vec<M>>,
 }
 
@@ -49,8 +49,8 @@ struct BufferBox<M> {
 struct InUseState<M> {
     /// The buffer's length before it was truncated.
     capacity: usize,
-    charge: Charge,
-    return_to: Rc<SpareBoxes<M>>,
+    charge: BudgetCharge,
+    return_to: Rc<BufferBoxPool<M>>,
 }
 
 /// A box in use. Dropping the last clone releases the memory and recycles the box.
@@ -62,19 +62,22 @@ impl<M: NativeBuffer> Clone for SharedBuffer<M> {
     }
 }
 
-impl<M: NativeBuffer> SpareBoxes<M> {
-    pub(crate) fn new() -> Rc<SpareBoxes<M>> {
-        Rc::new(SpareBoxes { boxes: RefCell::default(), placeholder_buffers: RefCell::default() })
+impl<M: NativeBuffer> BufferBoxPool<M> {
+    pub(crate) fn new() -> Rc<BufferBoxPool<M>> {
+        Rc::new(BufferBoxPool {
+            spare_boxes: RefCell::default(),
+            placeholder_buffers: RefCell::default(),
+        })
     }
 
     /// Returns a box with a buffer of `len` bytes, charged to `charge`. If the pool has no free
     /// range of that size, the memory comes from the global allocator. That is slower, but counts
     /// against the same budget.
-    pub(crate) fn allocate(self: &Rc<Self>, len: usize, charge: Charge) -> SharedBuffer<M> {
-        let spare = self.boxes.borrow_mut().pop();
+    pub(crate) fn allocate(self: &Rc<Self>, len: usize, charge: BudgetCharge) -> SharedBuffer<M> {
+        let spare = self.spare_boxes.borrow_mut().pop();
         let boxed = match spare {
             Some(spare) if len == BLOCK => spare,
-            Some(spare) => self.put_buffer_in_spare(spare, M::alloc(len)),
+            Some(spare) => self.put_buffer_in_spare_box(spare, M::alloc(len)),
             None => {
                 if len != BLOCK {
                     self.store_placeholder_buffer(M::alloc(BLOCK));
@@ -86,16 +89,16 @@ impl<M: NativeBuffer> SpareBoxes<M> {
     }
 
     /// Puts `data` into a box, charged to `charge`.
-    pub(crate) fn wrap(self: &Rc<Self>, data: M, charge: Charge) -> SharedBuffer<M> {
-        let (len, spare) = (data.bytes().len(), self.boxes.borrow_mut().pop());
+    pub(crate) fn wrap(self: &Rc<Self>, data: M, charge: BudgetCharge) -> SharedBuffer<M> {
+        let (len, spare) = (data.bytes().len(), self.spare_boxes.borrow_mut().pop());
         let boxed = match spare {
-            Some(spare) => self.put_buffer_in_spare(spare, data),
+            Some(spare) => self.put_buffer_in_spare_box(spare, data),
             None => Rc::new(BufferBox { data: Rc::new(data), in_use: None }),
         };
         self.mark_in_use(boxed, len, charge)
     }
 
-    fn put_buffer_in_spare(&self, mut spare: Rc<BufferBox<M>>, data: M) -> Rc<BufferBox<M>> {
+    fn put_buffer_in_spare_box(&self, mut spare: Rc<BufferBox<M>>, data: M) -> Rc<BufferBox<M>> {
         let boxed = Rc::get_mut(&mut spare).expect("nobody shares a spare");
         let placeholder = Rc::get_mut(&mut boxed.data).expect("nobody shares a spare's buffer");
         self.store_placeholder_buffer(std::mem::replace(placeholder, data));
@@ -106,7 +109,7 @@ impl<M: NativeBuffer> SpareBoxes<M> {
         self: &Rc<Self>,
         mut boxed: Rc<BufferBox<M>>,
         len: usize,
-        charge: Charge,
+        charge: BudgetCharge,
     ) -> SharedBuffer<M> {
         let checkout = InUseState { capacity: len, charge, return_to: Rc::clone(self) };
         Rc::get_mut(&mut boxed).expect("nobody shares a spare").in_use = Some(checkout);
@@ -123,7 +126,7 @@ impl<M: NativeBuffer> SpareBoxes<M> {
     /// Prepares a returned box for reuse by making `data` one block long. Returns false if the box
     /// cannot be kept as a spare.
     fn prepare_for_reuse(&self, data: &mut M, capacity: usize) -> bool {
-        if self.boxes.borrow().len() >= SPARE_BOXES_MAX {
+        if self.spare_boxes.borrow().len() >= SPARE_BOXES_MAX {
             return false;
         }
         if capacity == BLOCK && data.bytes().len() == BLOCK {
@@ -170,7 +173,7 @@ impl<M: NativeBuffer> Drop for SharedBuffer<M> {
         if let Some(data) = Rc::get_mut(&mut boxed.data)
             && spares.prepare_for_reuse(data, capacity)
         {
-            spares.boxes.borrow_mut().push(Rc::clone(&self.0));
+            spares.spare_boxes.borrow_mut().push(Rc::clone(&self.0));
         }
         // Release the charge last, because that may wake tasks that are waiting for budget.
         drop(charge);

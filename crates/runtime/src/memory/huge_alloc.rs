@@ -32,7 +32,7 @@ pub(crate) fn huge_page_bytes() -> usize {
 pub struct HugePageAlloc;
 
 /// Returns the huge-page-aligned layout to use if `layout` looks like a buffer pool.
-fn huge_page_layout_if_pool(layout: Layout) -> Option<Layout> {
+fn huge_page_layout_if_buffer_pool(layout: Layout) -> Option<Layout> {
     if layout.align() == 4096 && layout.size() >= huge_page_bytes() {
         Layout::from_size_align(layout.size(), huge_page_bytes()).ok()
     } else {
@@ -46,7 +46,7 @@ fn huge_page_layout_if_pool(layout: Layout) -> Option<Layout> {
 // default implementation.
 unsafe impl GlobalAlloc for HugePageAlloc {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        let Some(pool) = huge_page_layout_if_pool(layout) else {
+        let Some(pool) = huge_page_layout_if_buffer_pool(layout) else {
             // SAFETY: the caller upholds the contract of `alloc`, and `layout` is passed on
             // unchanged.
             return unsafe { System.alloc(layout) };
@@ -64,11 +64,11 @@ unsafe impl GlobalAlloc for HugePageAlloc {
 
     unsafe fn dealloc(&self, start: *mut u8, layout: Layout) {
         // SAFETY: this is the same layout that `alloc` passed to `System` for `layout`.
-        unsafe { System.dealloc(start, huge_page_layout_if_pool(layout).unwrap_or(layout)) }
+        unsafe { System.dealloc(start, huge_page_layout_if_buffer_pool(layout).unwrap_or(layout)) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        if huge_page_layout_if_pool(layout).is_none() {
+        if huge_page_layout_if_buffer_pool(layout).is_none() {
             // SAFETY: the caller upholds the contract of `alloc_zeroed`, and `layout` is passed on
             // unchanged.
             return unsafe { System.alloc_zeroed(layout) };
@@ -86,7 +86,9 @@ unsafe impl GlobalAlloc for HugePageAlloc {
     unsafe fn realloc(&self, start: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         // SAFETY: the caller guarantees that `size` and the alignment form a valid layout.
         let new = unsafe { Layout::from_size_align_unchecked(size, layout.align()) };
-        if huge_page_layout_if_pool(layout).is_none() && huge_page_layout_if_pool(new).is_none() {
+        if huge_page_layout_if_buffer_pool(layout).is_none()
+            && huge_page_layout_if_buffer_pool(new).is_none()
+        {
             // SAFETY: the caller upholds the contract of `realloc`. Neither layout is a pool's, so
             // `System` uses both unchanged.
             return unsafe { System.realloc(start, layout, size) };
@@ -134,10 +136,10 @@ mod tests {
     }
 
     #[test]
-    fn only_large_page_aligned_allocations_count_as_pools() {
+    fn only_allocations_that_are_large_and_page_aligned_count_as_buffer_pools() {
         let huge = huge_page_bytes();
-        assert!(huge_page_layout_if_pool(layout(huge, 8)).is_none());
-        assert!(huge_page_layout_if_pool(layout(huge - 1, 4096)).is_none());
-        assert_eq!(huge_page_layout_if_pool(layout(huge, 4096)), Some(layout(huge, huge)));
+        assert!(huge_page_layout_if_buffer_pool(layout(huge, 8)).is_none());
+        assert!(huge_page_layout_if_buffer_pool(layout(huge - 1, 4096)).is_none());
+        assert_eq!(huge_page_layout_if_buffer_pool(layout(huge, 4096)), Some(layout(huge, huge)));
     }
 }

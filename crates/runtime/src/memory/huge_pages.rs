@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn huge_pages_are_counted_only_in_overlapping_mappings() {
+    fn huge_pages_are_counted_only_in_mappings_that_overlap_the_given_range() {
         let smaps = "1000000-1800000 rw-p 00000000 00:00 0 \nAnonHugePages:      6144 kB\n\
                      2000000-2200000 rw-p 00000000 00:00 0 \nAnonHugePages:      2048 kB\n";
         assert_eq!(huge_page_bytes_in_range(smaps, 0x100_0000, 8 << 20), 6 << 20);

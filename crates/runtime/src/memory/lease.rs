@@ -52,7 +52,7 @@ const NO_SLOT: u32 = u32::MAX;
 pub(crate) struct Leases<T: Lendable> {
     returned_slots: Arc<ReturnedSlotStack>,
     /// The buffer that each slot keeps alive.
-    slot_values: RefCell<Vec<Option<T>>>,
+    lent_buffers_by_slot: RefCell<Vec<Option<T>>>,
     free_slots: RefCell<Vec<u32>>,
     /// The number of outstanding leases on each buffer, by the buffer's address. A buffer that is
     /// lent to a hundred readers counts against the budget only once.
@@ -65,11 +65,11 @@ pub(crate) struct Leases<T: Lendable> {
 /// A lock-free stack of returned slots, linked by slot index.
 struct ReturnedSlotStack {
     head: AtomicU32,
-    next: Box<[AtomicU32]>,
+    next_slot_links: Box<[AtomicU32]>,
 }
 
 /// The borrower's side of a lease, which a `Bytes` owns.
-struct LeaseView {
+struct LeasedSlice {
     start: NonNull<u8>,
     len: usize,
     slot: u32,
@@ -79,9 +79,9 @@ struct LeaseView {
 // SAFETY: a view only reads memory that, by the contract of `Lendable`, any thread may read as long
 // as the slot holds its value. The slot is emptied only after the view has been dropped. The view
 // never drops any part of the value itself.
-unsafe impl Send for LeaseView {}
+unsafe impl Send for LeasedSlice {}
 
-impl AsRef<[u8]> for LeaseView {
+impl AsRef<[u8]> for LeasedSlice {
     fn as_ref(&self) -> &[u8] {
         // SAFETY: `start` and `len` describe a part of the slot's value, which outlives `self`: the
         // slot is reclaimed only after `drop` below has pushed it onto the stack. If the shard ends
@@ -90,7 +90,7 @@ impl AsRef<[u8]> for LeaseView {
     }
 }
 
-impl Drop for LeaseView {
+impl Drop for LeasedSlice {
     fn drop(&mut self) {
         self.returned_slots.push(self.slot);
     }
@@ -100,7 +100,7 @@ impl ReturnedSlotStack {
     fn push(&self, slot: u32) {
         let mut head = self.head.load(Ordering::Relaxed);
         loop {
-            self.next[slot as usize].store(head, Ordering::Relaxed);
+            self.next_slot_links[slot as usize].store(head, Ordering::Relaxed);
             // Release ordering: all reads through the view, and the store of the link, happen
             // before the shard sees the slot.
             match self.head.compare_exchange_weak(head, slot, Ordering::Release, Ordering::Relaxed)
@@ -114,7 +114,7 @@ impl ReturnedSlotStack {
     /// Empties the stack and returns its head. Slots are never popped individually, so there is no
     /// ABA problem: a slot is on the stack at most once, and is pushed again only after it was lent
     /// again.
-    fn take_all(&self) -> u32 {
+    fn detach_all_and_return_head(&self) -> u32 {
         if self.head.load(Ordering::Relaxed) == NO_SLOT {
             return NO_SLOT;
         }
@@ -130,9 +130,9 @@ impl<T: Lendable> Leases<T> {
         Leases {
             returned_slots: Arc::new(ReturnedSlotStack {
                 head: AtomicU32::new(NO_SLOT),
-                next: (0..slots).map(|_| AtomicU32::new(NO_SLOT)).collect(),
+                next_slot_links: (0..slots).map(|_| AtomicU32::new(NO_SLOT)).collect(),
             }),
-            slot_values: RefCell::new((0..slots).map(|_| None).collect()),
+            lent_buffers_by_slot: RefCell::new((0..slots).map(|_| None).collect()),
             free_slots: RefCell::new((0..slots).rev().collect()),
             lease_counts_by_address: RefCell::new(HashMap::with_capacity(slots as usize)),
             pinned_bytes: Cell::new(0),
@@ -154,7 +154,7 @@ impl<T: Lendable> Leases<T> {
             self.fallback_copy_count.set(self.fallback_copy_count.get() + 1);
             return Bytes::copy_from_slice(part);
         };
-        let view = LeaseView {
+        let view = LeasedSlice {
             start: NonNull::from(part).cast(),
             len: part.len(),
             slot,
@@ -176,16 +176,16 @@ impl<T: Lendable> Leases<T> {
         let slot = self.free_slots.borrow_mut().pop()?;
         *buffers.entry(buffer).or_insert(0) += 1;
         self.pinned_bytes.set(bytes);
-        self.slot_values.borrow_mut()[slot as usize] = Some(from.clone());
+        self.lent_buffers_by_slot.borrow_mut()[slot as usize] = Some(from.clone());
         Some(slot)
     }
 
     /// Reclaims every lease that was dropped, and returns their number.
     pub(crate) fn reclaim_returned(&self) -> usize {
-        let mut slot = self.returned_slots.take_all();
+        let mut slot = self.returned_slots.detach_all_and_return_head();
         let mut count = 0;
         while slot != NO_SLOT {
-            let next = self.returned_slots.next[slot as usize].load(Ordering::Relaxed);
+            let next = self.returned_slots.next_slot_links[slot as usize].load(Ordering::Relaxed);
             self.vacate_slot(slot);
             slot = next;
             count += 1;
@@ -194,8 +194,9 @@ impl<T: Lendable> Leases<T> {
     }
 
     fn vacate_slot(&self, slot: u32) {
-        let value =
-            self.slot_values.borrow_mut()[slot as usize].take().expect("a lease returns once");
+        let value = self.lent_buffers_by_slot.borrow_mut()[slot as usize]
+            .take()
+            .expect("a lease returns once");
         let (buffer, len) = address_and_pinned_bytes(&value);
         let mut buffers = self.lease_counts_by_address.borrow_mut();
         let count = buffers.get_mut(&buffer).expect("a lent buffer is counted");
@@ -214,7 +215,7 @@ impl<T: Lendable> Leases<T> {
     /// Returns the number of leases that have not been reclaimed. It is exact right after
     /// [`Leases::reclaim_returned`].
     pub(crate) fn outstanding_count(&self) -> usize {
-        self.returned_slots.next.len() - self.free_slots.borrow().len()
+        self.returned_slots.next_slot_links.len() - self.free_slots.borrow().len()
     }
 
     /// Bytes of distinct buffers that leases pin.
@@ -237,7 +238,7 @@ impl<T: Lendable> Drop for Leases<T> {
     fn drop(&mut self) {
         self.reclaim_returned();
         // Outstanding leases may still be read, so their memory is leaked.
-        for value in self.slot_values.get_mut().drain(..).flatten() {
+        for value in self.lent_buffers_by_slot.get_mut().drain(..).flatten() {
             std::mem::forget(value);
         }
     }

@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pools_leave_part_of_the_memlock_limit_for_rings() {
+    fn buffer_pools_leave_part_of_the_memlock_limit_for_io_uring_queues() {
         assert_eq!(divide_limit_among_shards(8 << 20, 64 << 20, 1), 0);
         assert_eq!(divide_limit_among_shards(128 << 20, 64 << 20, 4), 28 << 20);
     }

@@ -3,13 +3,13 @@
 use std::fmt;
 
 use super::local_state;
-use super::memory::Memory;
-use super::queues::IoQueues;
+use super::memory::AlignedAllocation;
+use super::queues::IoBackend;
 
 /// Whole blocks of memory with a single owner, from the executor's registered pool if that has
 /// space. It may be dropped at any time on its thread, even after the executor.
 pub(crate) struct Buffer {
-    memory: Memory,
+    memory: AlignedAllocation,
     len: usize,
 }
 
@@ -19,9 +19,9 @@ impl Buffer {
     /// allocator.
     pub(crate) fn alloc(len: usize) -> Buffer {
         let local = local_state::current();
-        let memory = Memory::new(local.as_ref().map(|local| &local.pool), len);
+        let memory = AlignedAllocation::new(local.as_ref().map(|local| &local.pool), len);
         if let (Some(index), Some(local)) = (memory.chunk_to_register(), &local)
-            && let Some(ring) = local.io_queues.borrow_mut().as_mut().and_then(IoQueues::uring)
+            && let Some(ring) = local.io_backend.borrow_mut().as_mut().and_then(IoBackend::uring)
         {
             // The buffer also works unregistered.
             let _ = local.pool.register_chunk(ring, index);
@@ -48,7 +48,7 @@ impl Buffer {
         self.len = len;
     }
 
-    pub(super) fn memory(&self) -> &Memory {
+    pub(super) fn memory(&self) -> &AlignedAllocation {
         &self.memory
     }
 }

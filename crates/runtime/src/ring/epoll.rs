@@ -18,12 +18,12 @@ use rustix::thread::CpuSet;
 
 use super::io_threads::IoThreads;
 use super::remote_wake::RemoteWakeQueue;
-use super::request::{Completion, FileOperation, Request, WaitLimit};
+use super::request::{Completion, FileIoRequest, FileOperation, WaitLimit};
 
 /// Up to this many readiness waits are passed to `ppoll` instead of being added to the epoll set.
 /// The embedding application typically waits for one epoll set of its own. Nesting that set in ours
 /// would make the kernel walk all its members under a global lock.
-const PPOLL_WAITS_MAX: usize = 4;
+const PPOLL_READINESS_WAITS_MAX: usize = 4;
 
 /// The key of the eventfd through which other threads wake the loop.
 const WAKE_EVENTFD_KEY: u64 = u64::MAX;
@@ -32,13 +32,13 @@ pub(super) struct Epoll {
     epoll_fd: OwnedFd,
     /// One pool per device and direction (true for reads), so that slow syncs do not delay reads
     /// and one disk does not delay another.
-    pools_by_device_and_is_read: BTreeMap<(u64, bool), IoThreads>,
+    io_threads_by_device_and_is_read: BTreeMap<(u64, bool), IoThreads>,
     remote_wakes: Arc<RemoteWakeQueue>,
     io_thread_cpus: CpuSet,
-    ppoll_waits: [Option<(u64, BorrowedFd<'static>)>; PPOLL_WAITS_MAX],
-    epoll_waits: HashMap<u64, BorrowedFd<'static>>,
+    readiness_waits_in_ppoll: [Option<(u64, BorrowedFd<'static>)>; PPOLL_READINESS_WAITS_MAX],
+    readiness_waits_in_epoll: HashMap<u64, BorrowedFd<'static>>,
     /// Completed readiness waits that the event loop has not taken yet.
-    completed_waits: VecDeque<Completion>,
+    completed_readiness_waits: VecDeque<Completion>,
 }
 
 impl Epoll {
@@ -57,12 +57,12 @@ impl Epoll {
         let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(1_000));
         Ok(Epoll {
             epoll_fd: set,
-            pools_by_device_and_is_read: BTreeMap::new(),
+            io_threads_by_device_and_is_read: BTreeMap::new(),
             remote_wakes: Arc::clone(remote),
             io_thread_cpus: cpus,
-            ppoll_waits: [None; PPOLL_WAITS_MAX],
-            epoll_waits: HashMap::new(),
-            completed_waits: VecDeque::new(),
+            readiness_waits_in_ppoll: [None; PPOLL_READINESS_WAITS_MAX],
+            readiness_waits_in_epoll: HashMap::new(),
+            completed_readiness_waits: VecDeque::new(),
         })
     }
 
@@ -71,7 +71,7 @@ impl Epoll {
     /// # Safety
     ///
     /// The same contract as for [`IoThreads::push`].
-    pub(super) unsafe fn push(&mut self, request: Request, key: u64) {
+    pub(super) unsafe fn push(&mut self, request: FileIoRequest, key: u64) {
         let is_read = matches!(request.operation, FileOperation::Read(_));
         let name = if is_read { "corelog-read" } else { "corelog-write" };
         let new = || {
@@ -81,8 +81,10 @@ impl Epoll {
                 self.io_thread_cpus,
             )
         };
-        let threads =
-            self.pools_by_device_and_is_read.entry((request.device, is_read)).or_insert_with(new);
+        let threads = self
+            .io_threads_by_device_and_is_read
+            .entry((request.device, is_read))
+            .or_insert_with(new);
         // SAFETY: the caller upholds the contract of `IoThreads::push`.
         unsafe { threads.push(request, key) };
     }
@@ -94,52 +96,54 @@ impl Epoll {
     /// `fd` must stay open until [`Epoll::take_completions`] has returned `key`.
     pub(super) unsafe fn push_readiness_wait(&mut self, fd: RawFd, key: u64) {
         // SAFETY: the caller keeps `fd` open until `take_completions` has returned `key`, and
-        // `complete_wait` discards this borrow before `take_completions` can return it.
+        // `complete_readiness_wait` discards this borrow before `take_completions` can return it.
         let fd = unsafe { BorrowedFd::borrow_raw(fd) };
-        if let Some(free) = self.ppoll_waits.iter_mut().find(|slot| slot.is_none()) {
+        if let Some(free) = self.readiness_waits_in_ppoll.iter_mut().find(|slot| slot.is_none()) {
             *free = Some((key, fd));
         } else if let Err(error) =
             epoll::add(&self.epoll_fd, fd, EventData::new_u64(key), EventFlags::IN)
         {
             // epoll rejects some descriptors, such as regular files, which are always readable.
-            self.completed_waits
+            self.completed_readiness_waits
                 .push_back(Completion { op_key: key, result: -error.raw_os_error() });
         } else {
-            self.epoll_waits.insert(key, fd);
+            self.readiness_waits_in_epoll.insert(key, fd);
         }
     }
 
     /// Completes a wait, unless it has completed already.
-    fn complete_wait(&mut self, key: u64, result: i32) {
+    fn complete_readiness_wait(&mut self, key: u64, result: i32) {
         if let Some(slot) =
-            self.ppoll_waits.iter_mut().find(|slot| slot.is_some_and(|it| it.0 == key))
+            self.readiness_waits_in_ppoll.iter_mut().find(|slot| slot.is_some_and(|it| it.0 == key))
         {
             *slot = None;
-        } else if let Some(fd) = self.epoll_waits.remove(&key) {
+        } else if let Some(fd) = self.readiness_waits_in_epoll.remove(&key) {
             // Remove it explicitly: closing a duplicated descriptor does not remove it from the
             // epoll set.
             let _ = epoll::delete(&self.epoll_fd, fd);
         } else {
             return;
         }
-        self.completed_waits.push_back(Completion { op_key: key, result });
+        self.completed_readiness_waits.push_back(Completion { op_key: key, result });
     }
 
-    fn pending_wait_count(&self) -> usize {
-        self.ppoll_waits.iter().flatten().count() + self.epoll_waits.len()
+    fn pending_readiness_wait_count(&self) -> usize {
+        self.readiness_waits_in_ppoll.iter().flatten().count() + self.readiness_waits_in_epoll.len()
     }
 
     pub(super) fn outstanding_ops(&self) -> usize {
-        self.outstanding_file_ops() + self.pending_wait_count() + self.completed_waits.len()
+        self.outstanding_file_ops()
+            + self.pending_readiness_wait_count()
+            + self.completed_readiness_waits.len()
     }
 
     pub(super) fn outstanding_file_ops(&self) -> usize {
-        self.pools_by_device_and_is_read.values().map(IoThreads::in_flight).sum()
+        self.io_threads_by_device_and_is_read.values().map(IoThreads::in_flight).sum()
     }
 
     fn has_completions(&self) -> bool {
-        !self.completed_waits.is_empty()
-            || self.pools_by_device_and_is_read.values().any(IoThreads::has_completions)
+        !self.completed_readiness_waits.is_empty()
+            || self.io_threads_by_device_and_is_read.values().any(IoThreads::has_completions)
     }
 
     pub(super) fn has_events(&mut self) -> bool {
@@ -147,7 +151,7 @@ impl Epoll {
         // it.
         self.has_completions()
             || self.wait_for_events(WaitLimit::NonBlocking).is_err()
-            || !self.completed_waits.is_empty()
+            || !self.completed_readiness_waits.is_empty()
     }
 
     /// Polls for readiness, sleeping as `wait` allows, and completes the waits that are ready. A
@@ -155,20 +159,20 @@ impl Epoll {
     /// called first.
     pub(super) fn wait_for_events(&mut self, wait: WaitLimit) -> io::Result<()> {
         let timeout = match if self.has_completions() { WaitLimit::NonBlocking } else { wait } {
-            WaitLimit::NonBlocking if self.pending_wait_count() == 0 => return Ok(()),
+            WaitLimit::NonBlocking if self.pending_readiness_wait_count() == 0 => return Ok(()),
             WaitLimit::NonBlocking => Some(Timespec::default()),
             WaitLimit::AtMost(time) => Timespec::try_from(time).ok(),
             WaitLimit::Forever => None,
         };
-        match self.poll(timeout.as_ref()) {
+        match self.poll_fd_readiness(timeout.as_ref()) {
             Ok(()) | Err(Errno::INTR | Errno::NOMEM) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 
-    fn poll(&mut self, timeout: Option<&Timespec>) -> Result<(), Errno> {
-        let ppoll_waits = self.ppoll_waits;
-        let mut fds = [self.epoll_fd.as_fd(); PPOLL_WAITS_MAX + 1];
+    fn poll_fd_readiness(&mut self, timeout: Option<&Timespec>) -> Result<(), Errno> {
+        let ppoll_waits = self.readiness_waits_in_ppoll;
+        let mut fds = [self.epoll_fd.as_fd(); PPOLL_READINESS_WAITS_MAX + 1];
         let mut len = 1;
         for (_, fd) in ppoll_waits.iter().flatten() {
             fds[len] = *fd;
@@ -179,36 +183,37 @@ impl Epoll {
         let [is_set_ready, are_ready @ ..] = fds.map(|fd| !fd.revents().is_empty());
         for ((key, _), is_ready) in ppoll_waits.into_iter().flatten().zip(are_ready) {
             if is_ready {
-                self.complete_wait(key, 0);
+                self.complete_readiness_wait(key, 0);
             }
         }
         if is_set_ready {
             let mut events = [MaybeUninit::uninit(); 64];
             for event in epoll::wait(&self.epoll_fd, &mut events, Some(&Timespec::default()))?.0 {
-                self.complete_wait({ event.data }.u64(), 0);
+                self.complete_readiness_wait({ event.data }.u64(), 0);
             }
         }
         Ok(())
     }
 
     pub(super) fn take_completions(&mut self, into: &mut [Completion]) -> usize {
-        let count = self.completed_waits.len().min(into.len());
+        let count = self.completed_readiness_waits.len().min(into.len());
         into.iter_mut()
-            .zip(self.completed_waits.drain(..count))
+            .zip(self.completed_readiness_waits.drain(..count))
             .for_each(|(slot, completion)| *slot = completion);
-        self.pools_by_device_and_is_read
+        self.io_threads_by_device_and_is_read
             .values_mut()
             .fold(count, |count, pool| count + pool.take_completions(&mut into[count..]))
     }
 
     pub(super) fn cancel_wait(&mut self, key: u64) {
-        self.complete_wait(key, -libc::ECANCELED);
+        self.complete_readiness_wait(key, -libc::ECANCELED);
     }
 
     pub(super) fn cancel_all(&mut self) {
-        let ppoll_waits = self.ppoll_waits.iter().flatten().map(|(key, _)| key);
-        let keys: Vec<u64> = ppoll_waits.chain(self.epoll_waits.keys()).copied().collect();
+        let ppoll_waits = self.readiness_waits_in_ppoll.iter().flatten().map(|(key, _)| key);
+        let keys: Vec<u64> =
+            ppoll_waits.chain(self.readiness_waits_in_epoll.keys()).copied().collect();
         keys.into_iter().for_each(|key| self.cancel_wait(key));
-        self.pools_by_device_and_is_read.values_mut().for_each(IoThreads::cancel_queued);
+        self.io_threads_by_device_and_is_read.values_mut().for_each(IoThreads::cancel_queued);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Each iteration collects wake-ups and due timers, runs tasks, submits their I/O and reaps
 //! completions. An idle loop submits and waits in one system call. Neither tasks nor I/O can delay
-//! the other for longer than [`TIME_SLICE`] plus one task poll.
+//! the other for longer than [`TASK_TIME_PER_ITERATION`] plus one task poll.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -11,8 +11,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use super::local_state::{self, LocalState};
-use super::queues::IoQueues;
+use super::local_state::{self, LocalExecutorState};
+use super::queues::IoBackend;
 use super::request::{Completion, WaitLimit};
 use super::tasks::{ReadyTask, ignore_panic};
 use crate::polling::{Polling, SCHEDULER};
@@ -21,19 +21,19 @@ use crate::polling::{Polling, SCHEDULER};
 const TASKS_PER_ITERATION: usize = 32;
 
 /// An iteration starts no further task once it has run tasks for this long.
-const TIME_SLICE: Duration = Duration::from_micros(50);
+const TASK_TIME_PER_ITERATION: Duration = Duration::from_micros(50);
 
 /// The number of completions that are reaped at a time.
 const COMPLETIONS_PER_REAP: usize = 64;
 
 /// How long to wait for abandoned operations when `run` ends. When the executor is dropped, it
 /// waits this long again before cancelling them.
-pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const IN_FLIGHT_IO_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long to wait for cancelled operations to complete, before leaking their memory.
-const CANCEL_TIMEOUT: Duration = Duration::from_secs(10);
+const CANCELLED_IO_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl LocalState {
+impl LocalExecutorState {
     /// Collects the tasks that other threads have woken, and fires due timers.
     pub(super) fn begin_iteration(&self) {
         self.collect_remote_wakes();
@@ -46,13 +46,13 @@ impl LocalState {
     }
 
     fn collect_remote_wakes(&self) {
-        self.remote_wakes.take_all(|ready| self.remote_run_queue.borrow_mut().push_back(ready));
+        self.remote_wakes.take_all(|ready| self.remotely_woken_tasks.borrow_mut().push_back(ready));
     }
 
     /// Returns the next task to run. Tasks woken by other threads alternate with local ones,
     /// because those threads are waiting for a response.
     fn next_task(&self) -> Option<ReadyTask> {
-        let (mut first, mut second) = (&self.remote_run_queue, &self.run_queue);
+        let (mut first, mut second) = (&self.remotely_woken_tasks, &self.run_queue);
         if self.task_polls.get() % 2 == 1 {
             mem::swap(&mut first, &mut second);
         }
@@ -62,7 +62,7 @@ impl LocalState {
 
     /// Returns the number of tasks that are ready to run.
     fn ready_task_count(&self) -> usize {
-        self.remote_run_queue.borrow().len() + self.run_queue.borrow().len()
+        self.remotely_woken_tasks.borrow().len() + self.run_queue.borrow().len()
     }
 
     /// Runs tasks until none is ready or the iteration's limits are reached. Tasks that other
@@ -72,7 +72,7 @@ impl LocalState {
         for _ in 0..TASKS_PER_ITERATION {
             let Some(ready) = self.next_task() else { return };
             self.task_polls.set(self.task_polls.get() + 1);
-            let until = *until.get_or_insert_with(|| Instant::now() + TIME_SLICE);
+            let until = *until.get_or_insert_with(|| Instant::now() + TASK_TIME_PER_ITERATION);
             ignore_panic(|| _ = ready.run());
             if !self.iteration_end_waiters.borrow().is_empty() || Instant::now() >= until {
                 return;
@@ -119,7 +119,7 @@ impl LocalState {
 
     /// Busy-polls as long as the policy allows. Returns whether work has arrived.
     fn busy_poll_for_work(&self, polling: Polling, is_idle: &dyn Fn() -> bool) -> bool {
-        let in_flight = self.count_ops(IoQueues::outstanding_file_ops);
+        let in_flight = self.count_ops(IoBackend::outstanding_file_ops);
         let has_changed =
             self.ops_in_flight_when_last_idle.replace(Some(in_flight)) != Some(in_flight);
         let expected = polling.event_to_busy_poll_for(in_flight, has_changed);
@@ -130,7 +130,7 @@ impl LocalState {
             if !is_submitted.replace(true) {
                 self.submit_and_wait(WaitLimit::NonBlocking);
             }
-            self.has_events() || !is_idle() || timer.is_some_and(|at| at <= Instant::now())
+            self.has_io_events() || !is_idle() || timer.is_some_and(|at| at <= Instant::now())
         };
         let found = expected.is_some_and(|expected| SCHEDULER.poll(expected, has_work));
         if found {
@@ -140,12 +140,12 @@ impl LocalState {
         found
     }
 
-    fn has_events(&self) -> bool {
-        self.io_queues.borrow_mut().as_mut().is_some_and(IoQueues::has_events)
+    fn has_io_events(&self) -> bool {
+        self.io_backend.borrow_mut().as_mut().is_some_and(IoBackend::has_events)
     }
 
     fn submit_and_wait(&self, wait: WaitLimit) {
-        let entered = match &mut *self.io_queues.borrow_mut() {
+        let entered = match &mut *self.io_backend.borrow_mut() {
             Some(queues) => queues.submit_and_wait(wait),
             None => Ok(()),
         };
@@ -156,10 +156,10 @@ impl LocalState {
 
     /// Wakes the tasks whose operations have completed.
     fn reap_completions(&self) {
-        let before = self.count_ops(IoQueues::outstanding_file_ops);
+        let before = self.count_ops(IoBackend::outstanding_file_ops);
         let mut batch = [Completion { op_key: 0, result: 0 }; COMPLETIONS_PER_REAP];
         loop {
-            let count = match &mut *self.io_queues.borrow_mut() {
+            let count = match &mut *self.io_backend.borrow_mut() {
                 Some(queues) => queues.take_completions(&mut batch),
                 None => 0,
             };
@@ -168,13 +168,13 @@ impl LocalState {
                 break;
             }
         }
-        if self.count_ops(IoQueues::outstanding_file_ops) < before {
+        if self.count_ops(IoBackend::outstanding_file_ops) < before {
             self.ops_in_flight_when_last_idle.set(None);
         }
     }
 
-    fn count_ops(&self, count: impl Fn(&IoQueues) -> usize) -> usize {
-        self.io_queues.borrow().as_ref().map_or(0, count)
+    fn count_ops(&self, count: impl Fn(&IoBackend) -> usize) -> usize {
+        self.io_backend.borrow().as_ref().map_or(0, count)
     }
 
     /// Runs the tasks that are ready, and continues until no file operation is in flight or
@@ -187,7 +187,7 @@ impl LocalState {
             let before = self.task_polls.get();
             self.run_tasks();
             ready = ready.saturating_sub(self.task_polls.get() - before);
-            let is_over = (ready == 0 && self.count_ops(IoQueues::outstanding_file_ops) == 0)
+            let is_over = (ready == 0 && self.count_ops(IoBackend::outstanding_file_ops) == 0)
                 || Instant::now() >= until;
             // Always finish the iteration, because some tasks may be waiting for its end.
             self.end_iteration(Polling::default(), Some(until), &|| is_over);
@@ -200,7 +200,7 @@ impl LocalState {
     /// Drops every task. Returns false if a task could not be dropped in time, because another
     /// thread stalled while waking it.
     pub(super) fn try_drop_all_tasks(&self) -> bool {
-        let until = Instant::now() + DRAIN_TIMEOUT;
+        let until = Instant::now() + IN_FLIGHT_IO_WAIT_TIMEOUT;
         loop {
             // Wake every task, so that it can be taken from the run queue and dropped.
             for waker in self.live_tasks.all_wakers() {
@@ -225,12 +225,12 @@ impl LocalState {
     pub(super) fn finish_or_cancel_io(&self) -> bool {
         let wait_for_ops = |timeout: Duration, cancel: bool| {
             let until = Instant::now() + timeout;
-            while self.count_ops(IoQueues::outstanding_ops) > 0 {
+            while self.count_ops(IoBackend::outstanding_ops) > 0 {
                 let now = Instant::now();
                 if now >= until {
                     return false;
                 }
-                if cancel && let Some(queues) = &mut *self.io_queues.borrow_mut() {
+                if cancel && let Some(queues) = &mut *self.io_backend.borrow_mut() {
                     queues.cancel_all();
                 }
                 // This also submits operations that did not fit into the ring earlier. They can
@@ -244,7 +244,8 @@ impl LocalState {
             }
             true
         };
-        wait_for_ops(DRAIN_TIMEOUT, false) || wait_for_ops(CANCEL_TIMEOUT, true)
+        wait_for_ops(IN_FLIGHT_IO_WAIT_TIMEOUT, false)
+            || wait_for_ops(CANCELLED_IO_WAIT_TIMEOUT, true)
     }
 }
 

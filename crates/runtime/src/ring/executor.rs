@@ -17,11 +17,11 @@ use rustix::event::{EventfdFlags, eventfd};
 use rustix::thread::CpuSet;
 
 use super::epoll::Epoll;
-use super::event_loop::DRAIN_TIMEOUT;
-use super::local_state::{self, LocalState};
+use super::event_loop::IN_FLIGHT_IO_WAIT_TIMEOUT;
+use super::local_state::{self, LocalExecutorState};
 use super::memory::BufferPool;
 use super::ops::OpTable;
-use super::queues::IoQueues;
+use super::queues::IoBackend;
 use super::remote_wake::RemoteWakeQueue;
 use super::tasks::{LiveTasks, ignore_panic};
 use super::timers::Timers;
@@ -38,35 +38,35 @@ pub(crate) struct Options {
     /// overflow queue.
     pub(crate) submission_queue_entries: u32,
     /// The size to which the buffer pool may grow.
-    pub(crate) pool_bytes: usize,
+    pub(crate) buffer_pool_bytes: usize,
     /// How many bytes of the pool may be registered with the ring.
-    pub(crate) lockable_bytes: usize,
+    pub(crate) memlock_bytes_max: usize,
     /// Whether to put the pool on huge pages if possible.
     pub(crate) huge_pages: bool,
     /// Whether the whole pool is resident from the start.
     pub(crate) prefault: bool,
     pub(crate) polling: Polling,
     /// If set, the executor uses epoll instead of io_uring, and its I/O threads run on these CPUs.
-    pub(crate) io_thread_cpus: Option<CpuSet>,
+    pub(crate) epoll_io_thread_cpus: Option<CpuSet>,
 }
 
 impl Default for Options {
     fn default() -> Options {
         Options {
             submission_queue_entries: 256,
-            pool_bytes: 0,
-            lockable_bytes: usize::MAX,
+            buffer_pool_bytes: 0,
+            memlock_bytes_max: usize::MAX,
             huge_pages: true,
             prefault: false,
             polling: Polling { hybrid: true, ..Polling::default() },
-            io_thread_cpus: None,
+            epoll_io_thread_cpus: None,
         }
     }
 }
 
 /// A single-threaded executor. Dropping it drops its tasks, and completes or cancels its I/O.
 pub(crate) struct Executor {
-    local: Rc<LocalState>,
+    local: Rc<LocalExecutorState>,
     polling: Polling,
     /// The result of registering the pool's memory with the ring.
     pool_registration_result: io::Result<()>,
@@ -82,26 +82,26 @@ impl Executor {
         }
         let event = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         let remote = Arc::new(RemoteWakeQueue::new(event));
-        let mut queues = match options.io_thread_cpus {
-            Some(cpus) => IoQueues::Epoll(Epoll::new(&remote, cpus)?),
-            None => IoQueues::Uring(Uring::new(
+        let mut queues = match options.epoll_io_thread_cpus {
+            Some(cpus) => IoBackend::Epoll(Epoll::new(&remote, cpus)?),
+            None => IoBackend::Uring(Uring::new(
                 options.submission_queue_entries,
                 remote.eventfd().as_raw_fd(),
             )?),
         };
-        let pool = BufferPool::new(options.pool_bytes, options.huge_pages)?;
+        let pool = BufferPool::new(options.buffer_pool_bytes, options.huge_pages)?;
         if options.prefault {
             pool.prefault();
         }
         let registration = queues
             .uring()
-            .map_or(Ok(()), |ring| pool.register_with_ring(ring, options.lockable_bytes));
-        let local = Rc::new(LocalState {
+            .map_or(Ok(()), |ring| pool.register_with_ring(ring, options.memlock_bytes_max));
+        let local = Rc::new(LocalExecutorState {
             remote_wakes: remote,
             run_queue: RefCell::new(VecDeque::new()),
-            remote_run_queue: RefCell::new(VecDeque::new()),
+            remotely_woken_tasks: RefCell::new(VecDeque::new()),
             live_tasks: LiveTasks::default(),
-            io_queues: RefCell::new(Some(queues)),
+            io_backend: RefCell::new(Some(queues)),
             ops: OpTable::default(),
             timers: Rc::new(Timers::default()),
             pool,
@@ -121,8 +121,8 @@ impl Executor {
     }
 
     /// Returns the type of memory pages that back the pool.
-    pub(crate) fn pool_pages(&self) -> PoolPages {
-        self.local.pool.pages()
+    pub(crate) fn buffer_pool_page_kind(&self) -> PoolPages {
+        self.local.pool.page_kind()
     }
 
     /// Returns the error that kept the pool from being registered with the ring, if any.
@@ -134,15 +134,15 @@ impl Executor {
     #[cfg(test)]
     pub(crate) fn io_uring_enter_count(&self) -> u64 {
         self.local
-            .io_queues
+            .io_backend
             .borrow_mut()
             .as_mut()
-            .and_then(IoQueues::uring)
+            .and_then(IoBackend::uring)
             .map_or(0, |ring| ring.io_uring_enter_count())
     }
 
     /// Runs `main` to completion, along with spawned tasks. Then runs the ready tasks once more,
-    /// and waits up to [`DRAIN_TIMEOUT`] for operations in flight. Unfinished tasks continue in the
+    /// and waits up to [`IN_FLIGHT_IO_WAIT_TIMEOUT`] for operations in flight. Unfinished tasks continue in the
     /// next call.
     ///
     /// # Panics
@@ -150,7 +150,7 @@ impl Executor {
     /// If `main` panics, or if the kernel fails a call that drives the ring.
     pub(crate) fn run<T>(&self, main: impl Future<Output = T>) -> T {
         let local = &self.local;
-        let woken = Arc::new(MainWaker {
+        let woken = Arc::new(MainFutureWaker {
             is_woken: AtomicBool::new(true),
             remote_wakes: Arc::clone(&local.remote_wakes),
         });
@@ -166,18 +166,18 @@ impl Executor {
             local.run_tasks();
             local.end_iteration(self.polling, None, &|| woken.is_woken.load(Ordering::Acquire));
         };
-        local.run_until_io_completes(DRAIN_TIMEOUT);
+        local.run_until_io_completes(IN_FLIGHT_IO_WAIT_TIMEOUT);
         output
     }
 }
 
 /// The waker of the future that was passed to [`Executor::run`].
-struct MainWaker {
+struct MainFutureWaker {
     is_woken: AtomicBool,
     remote_wakes: Arc<RemoteWakeQueue>,
 }
 
-impl Wake for MainWaker {
+impl Wake for MainFutureWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
@@ -186,7 +186,7 @@ impl Wake for MainWaker {
         // Use `swap`, because a plain store would end the release sequence of an earlier wake-up
         // from another thread.
         self.is_woken.swap(true, Ordering::Release);
-        self.remote_wakes.wake();
+        self.remote_wakes.wake_event_loop();
     }
 }
 
@@ -201,7 +201,7 @@ impl Drop for Executor {
         drop(mem::take(&mut *local.iteration_end_waiters.borrow_mut()));
         local_state::replace_current(None);
         if ended && dropped {
-            let queues = local.io_queues.borrow_mut().take();
+            let queues = local.io_backend.borrow_mut().take();
             drop(queues);
             local.pool.forget_registrations();
         } else {

@@ -6,10 +6,10 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, IntoRawFd, OwnedFd};
 use std::rc::Rc;
 
 use super::buffer::Buffer;
-use super::local_state::{self, LocalState};
-use super::ops::{Op, OpResources};
-use super::queues::IoQueues;
-use super::request::{FileOperation, Request, Transfer, WaitLimit, capped_transfer_len};
+use super::local_state::{self, LocalExecutorState};
+use super::ops::{OpFuture, OpResources};
+use super::queues::IoBackend;
+use super::request::{FileIoRequest, FileOperation, ReadWriteArgs, WaitLimit, capped_transfer_len};
 
 /// A transfer of at least this many bytes is submitted at once with its own system call, so that
 /// the device works while the shard copies or verifies the next one.
@@ -26,7 +26,7 @@ pub(super) struct FileInner {
     /// Taken out only to be closed.
     fd: Option<OwnedFd>,
     device: u64,
-    local: Rc<LocalState>,
+    local: Rc<LocalExecutorState>,
 }
 
 impl File {
@@ -56,9 +56,10 @@ impl File {
         len: usize,
     ) -> (io::Result<usize>, Buffer) {
         assert!(len <= buffer.len(), "a read of {len} bytes to {buffer:?}");
-        let (memory, fixed_index) = (buffer.memory().pointer(), buffer.memory().registered_index());
-        let read = FileOperation::Read(Transfer {
-            memory,
+        let (memory, fixed_index) =
+            (buffer.memory().pointer(), buffer.memory().registered_buffer_index());
+        let read = FileOperation::Read(ReadWriteArgs {
+            buffer_ptr: memory,
             len: capped_transfer_len(len),
             file_position: at,
             registered_buffer_index: fixed_index,
@@ -89,9 +90,14 @@ impl File {
         assert!(from < bytes.len(), "a write from {from} of {bytes:?}");
         let memory = bytes.memory().pointer().wrapping_add(from);
         let (len, fixed_index) =
-            (capped_transfer_len(bytes.len() - from), bytes.memory().registered_index());
+            (capped_transfer_len(bytes.len() - from), bytes.memory().registered_buffer_index());
         let write = FileOperation::Write(
-            Transfer { memory, len, file_position: at, registered_buffer_index: fixed_index },
+            ReadWriteArgs {
+                buffer_ptr: memory,
+                len,
+                file_position: at,
+                registered_buffer_index: fixed_index,
+            },
             with_dsync,
         );
         let (bytes, file) = (Some(Rc::clone(bytes)), Rc::clone(&self.inner));
@@ -127,26 +133,29 @@ impl File {
     ///
     /// # Safety
     ///
-    /// The same contract as for [`Op::start`].
+    /// The same contract as for [`OpFuture::start`].
     async unsafe fn submit_and_wait(
         &self,
         action: FileOperation,
         resources: OpResources,
     ) -> (io::Result<usize>, OpResources) {
-        let request =
-            Request { fd: self.as_fd().as_raw_fd(), device: self.inner.device, operation: action };
+        let request = FileIoRequest {
+            fd: self.as_fd().as_raw_fd(),
+            device: self.inner.device,
+            operation: action,
+        };
         let is_large = resources
             .write_source
             .as_deref()
             .or(resources.read_destination.as_ref())
             .is_some_and(|it| it.len() >= IMMEDIATE_SUBMIT_MIN_BYTES);
-        // SAFETY: the caller upholds the contract of `Op::start`.
-        let op = match unsafe { Op::start(&self.inner.local, request, resources) } {
+        // SAFETY: the caller upholds the contract of `OpFuture::start`.
+        let op = match unsafe { OpFuture::start(&self.inner.local, request, resources) } {
             Ok(op) => op,
             Err((error, resources)) => return (Err(error), resources),
         };
         if is_large
-            && let Some(IoQueues::Uring(ring)) = &mut *self.inner.local.io_queues.borrow_mut()
+            && let Some(IoBackend::Uring(ring)) = &mut *self.inner.local.io_backend.borrow_mut()
         {
             // The event loop's next call to `submit_and_wait` reports any failure.
             let _ = ring.submit_and_wait(WaitLimit::NonBlocking);

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use rustix::thread::CpuSet;
 
 use super::remote_wake::RemoteWakeQueue;
-use super::request::{Completion, Request};
+use super::request::{Completion, FileIoRequest};
 
 /// The maximum number of threads in a pool, which is also its queue depth at the device. Threads
 /// start on demand.
@@ -48,13 +48,13 @@ struct PoolShared {
 
 #[derive(Default)]
 struct PoolState {
-    queued_requests_with_keys: VecDeque<(Request, u64)>,
+    queued_requests_with_keys: VecDeque<(FileIoRequest, u64)>,
     completions: VecDeque<Completion>,
     waker: Option<Waker>,
     thread_count: usize,
     idle_threads: usize,
     /// The most threads that were needed at once, in this period and the previous one.
-    peak_threads_by_period: [usize; 2],
+    current_and_previous_peak_threads: [usize; 2],
     peak_period_start: Option<Instant>,
     is_closed: bool,
 }
@@ -88,18 +88,19 @@ impl IoThreads {
     ///
     /// # Safety
     ///
-    /// The contract of [`Request::perform_blocking`] must hold until the completion with `key` has
+    /// The contract of [`FileIoRequest::perform_blocking`] must hold until the completion with `key` has
     /// been taken.
-    pub(crate) unsafe fn push(&mut self, request: Request, key: u64) {
+    pub(crate) unsafe fn push(&mut self, request: FileIoRequest, key: u64) {
         self.in_flight += 1;
         let mut state = self.shared.state();
         let needed = (self.in_flight - state.completions.len()).min(THREADS_MAX);
-        state.peak_threads_by_period[0] = state.peak_threads_by_period[0].max(needed);
+        state.current_and_previous_peak_threads[0] =
+            state.current_and_previous_peak_threads[0].max(needed);
         if state.thread_count < needed
             && self.last_spawn_failure.is_none_or(|at| at.elapsed() >= SPAWN_RETRY_DELAY)
         {
             self.threads.retain(|thread| !thread.is_finished());
-            match self.shared.spawn() {
+            match self.shared.spawn_worker() {
                 Ok(thread) => {
                     self.threads.push(thread);
                     state.thread_count += 1;
@@ -181,7 +182,7 @@ impl PoolShared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn spawn(self: &Arc<Self>) -> io::Result<JoinHandle<()>> {
+    fn spawn_worker(self: &Arc<Self>) -> io::Result<JoinHandle<()>> {
         let shared = Arc::clone(self);
         let builder =
             thread::Builder::new().name(self.thread_name.to_owned()).stack_size(STACK_BYTES);
@@ -201,21 +202,22 @@ impl PoolShared {
             let waker = state.waker.take();
             drop(state);
             waker.into_iter().for_each(Waker::wake);
-            self.remote_wakes.iter().for_each(|remote| remote.wake());
+            self.remote_wakes.iter().for_each(|remote| remote.wake_event_loop());
         }
     }
 
     /// Waits for the next request. Returns `None` if this thread should exit.
-    fn next_request(&self) -> Option<(Request, u64)> {
+    fn next_request(&self) -> Option<(FileIoRequest, u64)> {
         let mut state = self.state();
         while state.queued_requests_with_keys.is_empty() {
             if state.peak_period_start.is_none_or(|began| began.elapsed() >= IDLE_THREAD_TIMEOUT) {
-                (state.peak_period_start, state.peak_threads_by_period) =
-                    (Some(Instant::now()), [0, state.peak_threads_by_period[0]]);
+                (state.peak_period_start, state.current_and_previous_peak_threads) =
+                    (Some(Instant::now()), [0, state.current_and_previous_peak_threads[0]]);
             }
             if state.is_closed
                 || state.thread_count
-                    > state.peak_threads_by_period[0].max(state.peak_threads_by_period[1])
+                    > state.current_and_previous_peak_threads[0]
+                        .max(state.current_and_previous_peak_threads[1])
             {
                 state.thread_count -= 1;
                 return None;

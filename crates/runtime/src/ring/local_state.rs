@@ -8,25 +8,25 @@ use std::task::Waker;
 
 use super::memory::BufferPool;
 use super::ops::OpTable;
-use super::queues::IoQueues;
+use super::queues::IoBackend;
 use super::remote_wake::RemoteWakeQueue;
 use super::tasks::{LiveTasks, ReadyTask};
 use super::timers::Timers;
 
 thread_local! {
-    static CURRENT: RefCell<Option<Rc<LocalState>>> = const { RefCell::new(None) };
+    static CURRENT: RefCell<Option<Rc<LocalExecutorState>>> = const { RefCell::new(None) };
 }
 
 /// One executor's thread-local state. Files hold a reference to it, so it may outlive the executor.
-pub(super) struct LocalState {
+pub(super) struct LocalExecutorState {
     pub(super) remote_wakes: Arc<RemoteWakeQueue>,
     /// The ready tasks, in FIFO order.
     pub(super) run_queue: RefCell<VecDeque<ReadyTask>>,
     /// The ready tasks that other threads have woken, in FIFO order.
-    pub(super) remote_run_queue: RefCell<VecDeque<ReadyTask>>,
+    pub(super) remotely_woken_tasks: RefCell<VecDeque<ReadyTask>>,
     pub(super) live_tasks: LiveTasks,
     /// `None` once the executor has been dropped.
-    pub(super) io_queues: RefCell<Option<IoQueues>>,
+    pub(super) io_backend: RefCell<Option<IoBackend>>,
     pub(super) ops: OpTable,
     pub(super) timers: Rc<Timers>,
     pub(super) pool: Rc<BufferPool>,
@@ -44,7 +44,7 @@ pub(super) struct LocalState {
 
 /// Returns the state of this thread's executor. `None` if there is no executor, or the thread is
 /// exiting.
-pub(super) fn current() -> Option<Rc<LocalState>> {
+pub(super) fn current() -> Option<Rc<LocalExecutorState>> {
     CURRENT.try_with(|current| current.borrow().clone()).ok().flatten()
 }
 
@@ -53,11 +53,13 @@ pub(super) fn current() -> Option<Rc<LocalState>> {
 /// # Panics
 ///
 /// If the thread has no executor.
-pub(super) fn expect_current() -> Rc<LocalState> {
+pub(super) fn expect_current() -> Rc<LocalExecutorState> {
     current().expect("this thread has no ring executor")
 }
 
 /// Sets or clears this thread's executor state, and returns the previous one.
-pub(super) fn replace_current(local: Option<Rc<LocalState>>) -> Option<Rc<LocalState>> {
+pub(super) fn replace_current(
+    local: Option<Rc<LocalExecutorState>>,
+) -> Option<Rc<LocalExecutorState>> {
     CURRENT.replace(local)
 }

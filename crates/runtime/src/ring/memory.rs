@@ -20,14 +20,14 @@ use crate::memory::huge_pages::{self, PoolPages};
 
 /// The smallest unit of registration. It is large enough for the buffers of ordinary reads and
 /// writes.
-const CHUNK_BYTES_MIN: usize = 2 << 20;
+const REGISTERED_CHUNK_BYTES_MIN: usize = 2 << 20;
 /// The size limit of a ring's buffer table on Linux 5.13.
-const CHUNKS_MAX: usize = 1024;
+const REGISTERED_CHUNKS_MAX: usize = 1024;
 
 /// Whether a chunk is registered with the ring.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ChunkRegistration {
-    Unused,
+    NotYetRegistered,
     Registered,
     RefusedByKernel,
 }
@@ -44,7 +44,7 @@ pub(super) struct BufferPool {
     chunk_bytes_log2: u32,
     /// The state of each chunk that may be registered, by its index in the ring's buffer table.
     chunks: RefCell<Vec<ChunkRegistration>>,
-    pages: PoolPages,
+    page_kind: PoolPages,
 }
 
 impl BufferPool {
@@ -66,7 +66,11 @@ impl BufferPool {
         let allocator = RefCell::new(BuddyAllocator::new(blocks));
         // SAFETY: the range is within our own mapping, and no part of it has been allocated yet.
         let pages = unsafe { huge_pages::request_huge_pages(start, len, huge) };
-        let chunk_shift = len.div_ceil(CHUNKS_MAX).max(CHUNK_BYTES_MIN).next_power_of_two().ilog2();
+        let chunk_shift = len
+            .div_ceil(REGISTERED_CHUNKS_MAX)
+            .max(REGISTERED_CHUNK_BYTES_MIN)
+            .next_power_of_two()
+            .ilog2();
         let chunks = RefCell::default();
         Ok(Rc::new(BufferPool {
             mapping_start: map,
@@ -76,19 +80,20 @@ impl BufferPool {
             allocator,
             chunk_bytes_log2: chunk_shift,
             chunks,
-            pages,
+            page_kind: pages,
         }))
     }
 
     /// Makes all free memory resident.
     pub(super) fn prefault(self: &Rc<Self>) {
-        let mut blocks: Vec<_> = std::iter::from_fn(|| Memory::from_pool(self, BLOCK)).collect();
+        let mut blocks: Vec<_> =
+            std::iter::from_fn(|| AlignedAllocation::from_pool(self, BLOCK)).collect();
         blocks.iter_mut().for_each(|block| block.bytes_mut()[0] = 0);
     }
 
     /// Returns the type of memory pages that back the pool.
-    pub(super) fn pages(&self) -> PoolPages {
-        self.pages
+    pub(super) fn page_kind(&self) -> PoolPages {
+        self.page_kind
     }
 
     /// Allows the first `lockable` bytes to be registered with `ring`, and registers the first
@@ -105,7 +110,7 @@ impl BufferPool {
             return Err(io::Error::other("RLIMIT_MEMLOCK is too low"));
         }
         ring.create_buffer_table(count)?;
-        self.chunks.replace(vec![ChunkRegistration::Unused; count]);
+        self.chunks.replace(vec![ChunkRegistration::NotYetRegistered; count]);
         self.register_chunk(ring, 0)
     }
 
@@ -142,7 +147,7 @@ impl Drop for BufferPool {
 }
 
 /// Block-aligned memory, a whole number of blocks long, with a single owner.
-pub(super) struct Memory {
+pub(super) struct AlignedAllocation {
     start: NonNull<u8>,
     len: usize,
     origin: MemoryOrigin,
@@ -158,18 +163,19 @@ enum MemoryOrigin {
     Heap(Layout),
 }
 
-impl Memory {
+impl AlignedAllocation {
     /// Allocates `len` bytes from `pool`, or from the heap if the pool has no free range of that
     /// size. The memory may contain old data.
-    pub(super) fn new(pool: Option<&Rc<BufferPool>>, len: usize) -> Memory {
+    pub(super) fn new(pool: Option<&Rc<BufferPool>>, len: usize) -> AlignedAllocation {
         assert!(
             len > 0 && len.is_multiple_of(BLOCK),
             "a buffer of {len} bytes is not a whole number of blocks"
         );
-        pool.and_then(|pool| Memory::from_pool(pool, len)).unwrap_or_else(|| Memory::from_heap(len))
+        pool.and_then(|pool| AlignedAllocation::from_pool(pool, len))
+            .unwrap_or_else(|| AlignedAllocation::from_heap(len))
     }
 
-    fn from_pool(pool: &Rc<BufferPool>, len: usize) -> Option<Memory> {
+    fn from_pool(pool: &Rc<BufferPool>, len: usize) -> Option<AlignedAllocation> {
         let order = (len / BLOCK).checked_next_power_of_two()?.ilog2() as u8;
         if order > ORDER_MAX {
             return None;
@@ -178,7 +184,7 @@ impl Memory {
         // SAFETY: the allocated range is within the pool's mapping, so the pointer is in bounds and
         // not null.
         let start = unsafe { NonNull::new_unchecked(pool.aligned_start.add(at as usize * BLOCK)) };
-        Some(Memory {
+        Some(AlignedAllocation {
             start,
             len,
             origin: MemoryOrigin::Pool {
@@ -189,28 +195,28 @@ impl Memory {
         })
     }
 
-    fn from_heap(len: usize) -> Memory {
+    fn from_heap(len: usize) -> AlignedAllocation {
         let layout = Layout::from_size_align(len, BLOCK).expect("a length that memory can have");
         // SAFETY: the length is not zero. The memory is zeroed because it must be initialised
         // before it is exposed as a byte slice.
         let start = unsafe { alloc_zeroed(layout) };
         let start = NonNull::new(start).unwrap_or_else(|| handle_alloc_error(layout));
-        Memory { start, len, origin: MemoryOrigin::Heap(layout) }
+        AlignedAllocation { start, len, origin: MemoryOrigin::Heap(layout) }
     }
 
     /// Returns the memory's index in the ring's buffer table, if it is registered.
-    pub(super) fn registered_index(&self) -> Option<u16> {
-        self.chunk_in_state(ChunkRegistration::Registered)
+    pub(super) fn registered_buffer_index(&self) -> Option<u16> {
+        self.chunk_index_if_in_state(ChunkRegistration::Registered)
     }
 
     /// Returns the index of the memory's chunk, if that chunk has yet to be registered.
     pub(super) fn chunk_to_register(&self) -> Option<u16> {
-        self.chunk_in_state(ChunkRegistration::Unused)
+        self.chunk_index_if_in_state(ChunkRegistration::NotYetRegistered)
     }
 
     /// Returns the index of the chunk that contains all of this memory, if there is one and it is
     /// in `state`.
-    fn chunk_in_state(&self, state: ChunkRegistration) -> Option<u16> {
+    fn chunk_index_if_in_state(&self, state: ChunkRegistration) -> Option<u16> {
         let MemoryOrigin::Pool { pool, first_block: at, .. } = &self.origin else { return None };
         // A range is aligned to its size, so a range that fits into a chunk never spans two.
         let index = (*at as usize * BLOCK) >> pool.chunk_bytes_log2;
@@ -238,7 +244,7 @@ impl Memory {
     }
 }
 
-impl Drop for Memory {
+impl Drop for AlignedAllocation {
     fn drop(&mut self) {
         match &self.origin {
             MemoryOrigin::Pool { pool, first_block: at, buddy_order: order } => {
@@ -257,7 +263,7 @@ mod tests {
     #[test]
     fn allocations_are_aligned_and_disjoint_and_overflow_to_the_heap() {
         let pool = BufferPool::new(8 * BLOCK, false).expect("a pool");
-        let mut all: Vec<_> = (0..9).map(|_| Memory::new(Some(&pool), BLOCK)).collect();
+        let mut all: Vec<_> = (0..9).map(|_| AlignedAllocation::new(Some(&pool), BLOCK)).collect();
         for (number, memory) in all.iter_mut().enumerate() {
             assert!(memory.pointer().addr().is_multiple_of(BLOCK));
             assert_eq!(memory.bytes(), [0; BLOCK]);
@@ -269,15 +275,21 @@ mod tests {
         assert!(matches!(all[7].origin, MemoryOrigin::Pool { .. }));
         assert!(matches!(all[8].origin, MemoryOrigin::Heap(_)), "the pool has only eight blocks");
         all.clear();
-        assert!(matches!(Memory::new(Some(&pool), 8 * BLOCK).origin, MemoryOrigin::Pool { .. }));
-        assert!(matches!(Memory::new(Some(&pool), 9 * BLOCK).origin, MemoryOrigin::Heap(_)));
-        assert!(matches!(Memory::new(None, BLOCK).origin, MemoryOrigin::Heap(_)));
+        assert!(matches!(
+            AlignedAllocation::new(Some(&pool), 8 * BLOCK).origin,
+            MemoryOrigin::Pool { .. }
+        ));
+        assert!(matches!(
+            AlignedAllocation::new(Some(&pool), 9 * BLOCK).origin,
+            MemoryOrigin::Heap(_)
+        ));
+        assert!(matches!(AlignedAllocation::new(None, BLOCK).origin, MemoryOrigin::Heap(_)));
     }
 
     #[test]
     fn an_allocation_stays_valid_after_the_pool_handle_is_dropped() {
         let pool = BufferPool::new(4 << 20, true).expect("a pool");
-        let mut memory = Memory::new(Some(&pool), 3 * BLOCK);
+        let mut memory = AlignedAllocation::new(Some(&pool), 3 * BLOCK);
         drop(pool);
         memory.bytes_mut().fill(9);
         assert_eq!(memory.bytes(), [9; 3 * BLOCK]);
@@ -286,6 +298,6 @@ mod tests {
     #[test]
     fn an_empty_pool_falls_back_to_the_heap() {
         let pool = BufferPool::new(BLOCK - 1, true).expect("a pool");
-        assert!(matches!(Memory::new(Some(&pool), BLOCK).origin, MemoryOrigin::Heap(_)));
+        assert!(matches!(AlignedAllocation::new(Some(&pool), BLOCK).origin, MemoryOrigin::Heap(_)));
     }
 }

@@ -13,9 +13,9 @@ use std::task::{Context, Poll, Waker};
 
 use super::buffer::Buffer;
 use super::file::FileInner;
-use super::local_state::LocalState;
-use super::queues::IoQueues;
-use super::request::{Completion, Request};
+use super::local_state::LocalExecutorState;
+use super::queues::IoBackend;
+use super::request::{Completion, FileIoRequest};
 use super::tasks::ignore_panic;
 
 /// The resources that an operation keeps alive, because the kernel may use them until it completes.
@@ -45,7 +45,7 @@ enum Slot {
     /// Queued or submitted, and not yet completed.
     InFlight {
         resources: OpResources,
-        waiter: Waiter,
+        waiter: OpFutureState,
     },
     Completed {
         resources: OpResources,
@@ -53,7 +53,7 @@ enum Slot {
     },
 }
 
-enum Waiter {
+enum OpFutureState {
     /// The operation's future has not been polled yet.
     NotPolled,
     Waiting(Waker),
@@ -76,7 +76,7 @@ impl Slots {
 impl OpTable {
     fn insert(&self, resources: OpResources) -> usize {
         let slots = &mut *self.slots.borrow_mut();
-        let slot = Slot::InFlight { resources, waiter: Waiter::NotPolled };
+        let slot = Slot::InFlight { resources, waiter: OpFutureState::NotPolled };
         match slots.free_keys.pop() {
             Some(key) => {
                 slots.by_key[key] = slot;
@@ -98,13 +98,13 @@ impl OpTable {
             unreachable!("an operation completes only once")
         };
         let mut deferred = (None, None);
-        if matches!(waiter, Waiter::Dropped) {
+        if matches!(waiter, OpFutureState::Dropped) {
             slots.free_keys.push(key);
             deferred.1 = Some(resources);
         } else {
             *slot = Slot::Completed { resources, result: completion.result };
         }
-        if let Waiter::Waiting(waker) = waiter {
+        if let OpFutureState::Waiting(waker) = waiter {
             deferred.0 = Some(waker);
         }
         drop(slots);
@@ -119,13 +119,13 @@ impl OpTable {
 
 /// A future for a queued or submitted operation, which resolves to the kernel's result. Dropping it
 /// early loses the result, but does not cancel the operation or free its resources.
-pub(super) struct Op {
-    local: Rc<LocalState>,
+pub(super) struct OpFuture {
+    local: Rc<LocalExecutorState>,
     /// `None` once the result has been returned.
     slot_key: Option<usize>,
 }
 
-impl Op {
+impl OpFuture {
     /// Queues `request`.
     ///
     /// # Safety
@@ -133,34 +133,34 @@ impl Op {
     /// The request must refer only to the memory and the file that `resources` holds. That memory
     /// must not move when `resources` is moved.
     pub(super) unsafe fn start(
-        local: &Rc<LocalState>,
-        request: Request,
+        local: &Rc<LocalExecutorState>,
+        request: FileIoRequest,
         resources: OpResources,
-    ) -> Result<Op, (io::Error, OpResources)> {
+    ) -> Result<OpFuture, (io::Error, OpResources)> {
         // SAFETY: `start_with` keeps the memory and the file that the request refers to alive until
         // it completes.
-        Op::start_with(local, resources, |queues, key| unsafe { queues.push(request, key) })
+        OpFuture::start_with(local, resources, |queues, key| unsafe { queues.push(request, key) })
     }
 
     /// Calls `push` to queue an operation, and holds `resources` until [`OpTable::complete`]
     /// receives its completion. If no completion arrives, the resources are leaked along with the
     /// queues.
     fn start_with(
-        local: &Rc<LocalState>,
+        local: &Rc<LocalExecutorState>,
         resources: OpResources,
-        push: impl FnOnce(&mut IoQueues, u64),
-    ) -> Result<Op, (io::Error, OpResources)> {
-        let mut queues = local.io_queues.borrow_mut();
+        push: impl FnOnce(&mut IoBackend, u64),
+    ) -> Result<OpFuture, (io::Error, OpResources)> {
+        let mut queues = local.io_backend.borrow_mut();
         let Some(queues) = &mut *queues else {
             return Err((io::Error::other("the executor has ended"), resources));
         };
         let key = local.ops.insert(resources);
         push(queues, key as u64);
-        Ok(Op { local: Rc::clone(local), slot_key: Some(key) })
+        Ok(OpFuture { local: Rc::clone(local), slot_key: Some(key) })
     }
 }
 
-impl Future for Op {
+impl Future for OpFuture {
     type Output = (i32, OpResources);
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<(i32, OpResources)> {
@@ -169,7 +169,7 @@ impl Future for Op {
         let new = cx.waker().clone();
         let mut slots = self.local.ops.slots.borrow_mut();
         if let Slot::InFlight { waiter, .. } = &mut slots.by_key[key] {
-            let old = mem::replace(waiter, Waiter::Waiting(new));
+            let old = mem::replace(waiter, OpFutureState::Waiting(new));
             drop(slots);
             drop(old);
             return Poll::Pending;
@@ -184,7 +184,7 @@ impl Future for Op {
 /// A wait for a descriptor to become readable. It may never complete and has no side effects, so
 /// dropping it cancels it.
 pub(super) struct ReadinessWait {
-    op: Op,
+    op: OpFuture,
 }
 
 impl ReadinessWait {
@@ -194,13 +194,13 @@ impl ReadinessWait {
     ///
     /// `fd` must be the descriptor of the file that `resources` holds.
     pub(super) unsafe fn start(
-        local: &Rc<LocalState>,
+        local: &Rc<LocalExecutorState>,
         fd: RawFd,
         resources: OpResources,
     ) -> Result<ReadinessWait, (io::Error, OpResources)> {
         // SAFETY: `start_with` holds `resources`, which keep the descriptor open until the wait
         // completes.
-        let op = Op::start_with(local, resources, |queues, key| unsafe {
+        let op = OpFuture::start_with(local, resources, |queues, key| unsafe {
             queues.push_readiness_wait(fd, key)
         })?;
         Ok(ReadinessWait { op })
@@ -220,20 +220,20 @@ impl Drop for ReadinessWait {
         let Some(key) = self.op.slot_key else { return };
         let local = &self.op.local;
         if matches!(local.ops.slots.borrow().by_key[key], Slot::InFlight { .. })
-            && let Some(queues) = &mut *local.io_queues.borrow_mut()
+            && let Some(queues) = &mut *local.io_backend.borrow_mut()
         {
             queues.cancel_wait(key as u64);
         }
     }
 }
 
-impl Drop for Op {
+impl Drop for OpFuture {
     fn drop(&mut self) {
         let Some(key) = self.slot_key else { return };
         let mut slots = self.local.ops.slots.borrow_mut();
         let deferred = match &mut slots.by_key[key] {
-            Slot::InFlight { waiter, .. } => (mem::replace(waiter, Waiter::Dropped), None),
-            _ => (Waiter::Dropped, Some(slots.remove_completed(key))),
+            Slot::InFlight { waiter, .. } => (mem::replace(waiter, OpFutureState::Dropped), None),
+            _ => (OpFutureState::Dropped, Some(slots.remove_completed(key))),
         };
         drop(slots);
         drop(deferred);

@@ -5,11 +5,11 @@ use std::io;
 use std::os::fd::RawFd;
 
 use super::epoll::Epoll;
-use super::request::{Completion, Request, WaitLimit};
+use super::request::{Completion, FileIoRequest, WaitLimit};
 use super::uring::Uring;
 
 /// The I/O backend of an executor. See [`Uring`] for the documentation of the methods.
-pub(super) enum IoQueues {
+pub(super) enum IoBackend {
     Uring(Uring),
     Epoll(Epoll),
 }
@@ -17,18 +17,18 @@ pub(super) enum IoQueues {
 macro_rules! either {
     ($queues:expr, $it:ident => $call:expr) => {
         match $queues {
-            IoQueues::Uring($it) => $call,
-            IoQueues::Epoll($it) => $call,
+            IoBackend::Uring($it) => $call,
+            IoBackend::Epoll($it) => $call,
         }
     };
 }
 
-impl IoQueues {
+impl IoBackend {
     /// Returns the ring, for registering memory. `None` on epoll.
     pub(super) fn uring(&mut self) -> Option<&mut Uring> {
         match self {
-            IoQueues::Uring(ring) => Some(ring),
-            IoQueues::Epoll(_) => None,
+            IoBackend::Uring(ring) => Some(ring),
+            IoBackend::Epoll(_) => None,
         }
     }
 
@@ -36,13 +36,13 @@ impl IoQueues {
     ///
     /// The same contract as for [`Uring::push`].
     #[inline]
-    pub(super) unsafe fn push(&mut self, request: Request, key: u64) {
+    pub(super) unsafe fn push(&mut self, request: FileIoRequest, key: u64) {
         // SAFETY: the caller keeps the request's memory and file valid until its completion is
         // taken, as both backends require.
         unsafe {
             match self {
-                IoQueues::Uring(ring) => ring.push(request.to_submission_entry(), key),
-                IoQueues::Epoll(epoll) => epoll.push(request, key),
+                IoBackend::Uring(ring) => ring.push(request.to_submission_entry(), key),
+                IoBackend::Epoll(epoll) => epoll.push(request, key),
             }
         }
     }
@@ -75,10 +75,10 @@ impl IoQueues {
         wait: WaitLimit,
     ) -> Result<(), (&'static str, io::Error)> {
         match self {
-            IoQueues::Uring(ring) => {
+            IoBackend::Uring(ring) => {
                 ring.submit_and_wait(wait).map_err(|error| ("io_uring_enter", error))
             }
-            IoQueues::Epoll(epoll) => {
+            IoBackend::Epoll(epoll) => {
                 epoll.wait_for_events(wait).map_err(|error| ("epoll_wait", error))
             }
         }

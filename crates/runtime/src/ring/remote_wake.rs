@@ -59,12 +59,12 @@ impl RemoteWakeQueue {
                 Err(now) => head = now,
             }
         }
-        self.wake();
+        self.wake_event_loop();
     }
 
     /// Wakes the event loop if it is sleeping. The caller must already have published the work that
     /// the loop should find.
-    pub(super) fn wake(&self) {
+    pub(super) fn wake_event_loop(&self) {
         fence(Ordering::SeqCst);
         let sleeps = self.is_loop_sleeping.load(Ordering::Relaxed);
         if sleeps && self.is_loop_sleeping.swap(false, Ordering::Relaxed) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use io_uring::types::{Fd, FsyncFlags};
 use io_uring::{opcode, squeue};
 
-pub(crate) struct Request {
+pub(crate) struct FileIoRequest {
     pub(super) fd: RawFd,
     /// Selects the pool of I/O threads on the epoll runtime.
     pub(super) device: u64,
@@ -17,15 +17,15 @@ pub(crate) struct Request {
 
 #[derive(Clone, Copy)]
 pub(super) enum FileOperation {
-    Read(Transfer),
+    Read(ReadWriteArgs),
     /// A write, with `RWF_DSYNC` if the flag is true.
-    Write(Transfer, bool),
+    Write(ReadWriteArgs, bool),
     Fdatasync,
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Transfer {
-    pub(super) memory: *mut u8,
+pub(super) struct ReadWriteArgs {
+    pub(super) buffer_ptr: *mut u8,
     pub(super) len: u32,
     pub(super) file_position: u64,
     /// The memory's index in the ring's table, if it is registered.
@@ -34,7 +34,7 @@ pub(super) struct Transfer {
 
 // SAFETY: on another thread the pointer is dereferenced only by `perform_blocking`, whose caller
 // guarantees access to the memory.
-unsafe impl Send for Request {}
+unsafe impl Send for FileIoRequest {}
 
 /// Caps the length of one read or write, because the kernel transfers less than 2 GiB at a time.
 /// The caller sees a short transfer, and issues another request for the rest.
@@ -42,16 +42,21 @@ pub(super) fn capped_transfer_len(len: usize) -> u32 {
     len.min(1 << 30) as u32
 }
 
-impl Request {
+impl FileIoRequest {
     /// Creates a request that writes from unregistered memory.
-    pub(crate) fn write(fd: BorrowedFd<'_>, bytes: &[u8], at: u64, with_dsync: bool) -> Request {
-        let transfer = Transfer {
-            memory: bytes.as_ptr().cast_mut(),
+    pub(crate) fn write(
+        fd: BorrowedFd<'_>,
+        bytes: &[u8],
+        at: u64,
+        with_dsync: bool,
+    ) -> FileIoRequest {
+        let transfer = ReadWriteArgs {
+            buffer_ptr: bytes.as_ptr().cast_mut(),
             len: capped_transfer_len(bytes.len()),
             file_position: at,
             registered_buffer_index: None,
         };
-        Request {
+        FileIoRequest {
             fd: fd.as_raw_fd(),
             device: 0,
             operation: FileOperation::Write(transfer, with_dsync),
@@ -62,8 +67,8 @@ impl Request {
     pub(super) fn to_submission_entry(&self) -> squeue::Entry {
         let fd = Fd(self.fd);
         match self.operation {
-            FileOperation::Read(Transfer {
-                memory,
+            FileOperation::Read(ReadWriteArgs {
+                buffer_ptr: memory,
                 len,
                 file_position: at,
                 registered_buffer_index: fixed_index,
@@ -72,7 +77,12 @@ impl Request {
                 None => opcode::Read::new(fd, memory, len).offset(at).build(),
             },
             FileOperation::Write(
-                Transfer { memory, len, file_position: at, registered_buffer_index: fixed_index },
+                ReadWriteArgs {
+                    buffer_ptr: memory,
+                    len,
+                    file_position: at,
+                    registered_buffer_index: fixed_index,
+                },
                 with_dsync,
             ) => {
                 let sync = if with_dsync { libc::RWF_DSYNC } else { 0 };
@@ -99,10 +109,16 @@ impl Request {
         // and free of conflicting accesses.
         let result = unsafe {
             match self.operation {
-                FileOperation::Read(Transfer { memory, len, file_position: at, .. }) => {
-                    libc::pread(self.fd, memory.cast(), len as usize, at.cast_signed())
-                }
-                FileOperation::Write(Transfer { memory, len, file_position: at, .. }, true) => {
+                FileOperation::Read(ReadWriteArgs {
+                    buffer_ptr: memory,
+                    len,
+                    file_position: at,
+                    ..
+                }) => libc::pread(self.fd, memory.cast(), len as usize, at.cast_signed()),
+                FileOperation::Write(
+                    ReadWriteArgs { buffer_ptr: memory, len, file_position: at, .. },
+                    true,
+                ) => {
                     let piece = libc::iovec { iov_base: memory.cast(), iov_len: len as usize };
                     match libc::pwritev2(self.fd, &piece, 1, at.cast_signed(), libc::RWF_DSYNC) {
                         // Some emulators and sandboxes lack `pwritev2`.
@@ -118,9 +134,10 @@ impl Request {
                         count => count,
                     }
                 }
-                FileOperation::Write(Transfer { memory, len, file_position: at, .. }, false) => {
-                    libc::pwrite(self.fd, memory.cast(), len as usize, at.cast_signed())
-                }
+                FileOperation::Write(
+                    ReadWriteArgs { buffer_ptr: memory, len, file_position: at, .. },
+                    false,
+                ) => libc::pwrite(self.fd, memory.cast(), len as usize, at.cast_signed()),
                 FileOperation::Fdatasync => libc::fdatasync(self.fd) as isize,
             }
         };

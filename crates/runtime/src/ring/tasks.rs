@@ -18,7 +18,7 @@ use std::task::{Context, Poll, Waker};
 
 use async_task::{Builder, Runnable};
 
-use super::local_state::{self, LocalState};
+use super::local_state::{self, LocalExecutorState};
 use super::remote_wake::{NextTaskLink, RemoteWakeQueue};
 
 /// A task that is ready to run.
@@ -64,7 +64,7 @@ impl LiveTasks {
 /// A task's entry in [`LiveTasks`], which is removed on drop.
 struct LiveTaskGuard {
     slot: usize,
-    local: Rc<LocalState>,
+    local: Rc<LocalExecutorState>,
 }
 
 impl Drop for LiveTaskGuard {
@@ -147,8 +147,11 @@ pub(crate) fn with_cross_thread_wake_priority(wakes: impl FnOnce()) {
 fn schedule(remote: &Arc<RemoteWakeQueue>, ready: ReadyTask) {
     let elsewhere = match local_state::current() {
         Some(local) if Arc::ptr_eq(&local.remote_wakes, remote) => {
-            let queue =
-                if HAS_REMOTE_PRIORITY.get() { &local.remote_run_queue } else { &local.run_queue };
+            let queue = if HAS_REMOTE_PRIORITY.get() {
+                &local.remotely_woken_tasks
+            } else {
+                &local.run_queue
+            };
             queue.borrow_mut().push_back(ready);
             None
         }

@@ -18,7 +18,7 @@ const READINESS_WAIT_KEY_BIT: u64 = 1 << 62;
 /// The `user_data` values of internal entries. The keys of operations count up from 0.
 const EVENTFD_KEY: u64 = u64::MAX;
 const CANCEL_ALL_KEY: u64 = u64::MAX - 1;
-const CANCEL_WAIT_KEY: u64 = u64::MAX - 2;
+const CANCEL_READINESS_WAIT_KEY: u64 = u64::MAX - 2;
 
 /// The completion queue slots that are reserved for internal entries.
 const RESERVED_COMPLETION_SLOTS: usize = 8;
@@ -33,9 +33,9 @@ pub(super) struct Uring {
     /// The number of operations that are in the submission queue or submitted.
     in_flight: usize,
     /// How many of `in_flight` are readiness waits or their cancellations.
-    readiness_waits: usize,
-    /// The limit on operations in flight, not counting `readiness_waits`.
-    in_flight_max: usize,
+    readiness_waits_in_flight: usize,
+    /// The limit on operations in flight, not counting `readiness_waits_in_flight`.
+    file_ops_in_flight_max: usize,
     /// The eventfd through which other threads wake the event loop.
     eventfd: RawFd,
     /// Whether a multishot poll is armed on the eventfd.
@@ -59,8 +59,8 @@ impl Uring {
             ring,
             overflow_queue: VecDeque::new(),
             in_flight: 0,
-            readiness_waits: 0,
-            in_flight_max,
+            readiness_waits_in_flight: 0,
+            file_ops_in_flight_max: in_flight_max,
             eventfd,
             is_eventfd_armed: false,
             io_uring_enter_count: 0,
@@ -114,13 +114,13 @@ impl Uring {
 
     fn has_capacity(&mut self, entry: &squeue::Entry) -> bool {
         let is_within_limit = is_readiness_wait(entry.get_user_data())
-            || self.file_ops_in_flight() < self.in_flight_max;
+            || self.file_ops_in_flight() < self.file_ops_in_flight_max;
         is_within_limit && !self.ring.submission().is_full()
     }
 
     /// Returns the number of operations in flight, not counting readiness waits.
     fn file_ops_in_flight(&self) -> usize {
-        self.in_flight - self.readiness_waits
+        self.in_flight - self.readiness_waits_in_flight
     }
 
     /// Pushes an entry onto the submission queue. The caller has checked that there is capacity.
@@ -129,7 +129,7 @@ impl Uring {
         // completion has been taken.
         if unsafe { self.ring.submission().push(entry) }.is_ok() {
             self.in_flight += 1;
-            self.readiness_waits += usize::from(is_readiness_wait(entry.get_user_data()));
+            self.readiness_waits_in_flight += usize::from(is_readiness_wait(entry.get_user_data()));
         } else {
             self.overflow_queue.push_front(entry.clone());
         }
@@ -183,17 +183,17 @@ impl Uring {
         // submitted so far may never complete, and then nothing would wake the loop to submit the
         // rest.
         while self.flush_overflow_queue() {
-            self.enter_once(WaitLimit::NonBlocking)?;
+            self.call_io_uring_enter(WaitLimit::NonBlocking)?;
             if self.ring.submission().is_full() {
                 // The kernel is short of resources and accepted nothing. The next iteration
                 // retries.
                 return Ok(());
             }
         }
-        self.enter_once(wait)
+        self.call_io_uring_enter(wait)
     }
 
-    fn enter_once(&mut self, wait: WaitLimit) -> io::Result<()> {
+    fn call_io_uring_enter(&mut self, wait: WaitLimit) -> io::Result<()> {
         let (queued, needs_enter) = {
             let entries = self.ring.submission();
             (entries.len(), entries.taskrun() || entries.cq_overflow())
@@ -241,12 +241,12 @@ impl Uring {
             match completion.user_data() {
                 EVENTFD_KEY => self.is_eventfd_armed = cqueue::more(completion.flags()),
                 CANCEL_ALL_KEY => {}
-                CANCEL_WAIT_KEY => {
+                CANCEL_READINESS_WAIT_KEY => {
                     self.in_flight -= 1;
-                    self.readiness_waits -= 1;
+                    self.readiness_waits_in_flight -= 1;
                 }
                 number => {
-                    self.readiness_waits -= usize::from(is_readiness_wait(number));
+                    self.readiness_waits_in_flight -= usize::from(is_readiness_wait(number));
                     into[count] = Completion {
                         op_key: number & !READINESS_WAIT_KEY_BIT,
                         result: completion.result(),
@@ -266,7 +266,7 @@ impl Uring {
         self.enqueue(
             opcode::AsyncCancel::new(key | READINESS_WAIT_KEY_BIT)
                 .build()
-                .user_data(CANCEL_WAIT_KEY),
+                .user_data(CANCEL_READINESS_WAIT_KEY),
         );
     }
 

@@ -13,7 +13,7 @@ const CREATE: Open =
     Open { write: true, create_new: true, dsync: false, lock: false, short: false };
 
 /// Polls `future` once to start its operation, and then drops it.
-fn start_and_drop<T>(future: impl Future<Output = T>) {
+fn poll_once_and_drop<T>(future: impl Future<Output = T>) {
     let polled = pin!(future).poll(&mut Context::from_waker(Waker::noop()));
     assert!(matches!(polled, Poll::Pending), "it cannot be done yet");
 }
@@ -26,7 +26,7 @@ fn a_write_completes_after_its_future_is_dropped() {
         let file = disk.open(&path, CREATE).await.expect("create");
         for block in 0..16 {
             let bytes = pattern_buffer(disk, 64 * BLOCK, block as u8);
-            start_and_drop(file.write_at(bytes, block * 64 * BLOCK as u64));
+            poll_once_and_drop(file.write_at(bytes, block * 64 * BLOCK as u64));
         }
         // Closing waits for the writes, although their futures were dropped.
         file.close().await.expect("close");
@@ -50,7 +50,7 @@ fn abandoned_reads_complete_before_the_executor_is_dropped() {
             file.write_at(pattern_buffer(disk, MIB, 1), 0).await.expect("write");
             for at in 0..64 {
                 let len = if at % 2 == 0 { 4 * BLOCK } else { 16 * BLOCK };
-                start_and_drop(file.read_at(at * 4 * BLOCK as u64, len));
+                poll_once_and_drop(file.read_at(at * 4 * BLOCK as u64, len));
             }
             // The file is dropped with the reads in flight, and the main future ends here.
         });
@@ -67,7 +67,7 @@ fn a_shard_exits_only_after_its_writes_complete() {
             let disk = platform.disk();
             let file = disk.open(&dir.join("file"), CREATE).await.expect("create");
             for block in 0..BLOCK_COUNT {
-                start_and_drop(
+                poll_once_and_drop(
                     file.write_at(pattern_buffer(disk, BLOCK, block as u8), (block * BLOCK) as u64),
                 );
             }

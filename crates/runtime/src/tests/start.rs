@@ -18,7 +18,7 @@ fn expect_start_error(options: RuntimeOptions) -> StartError {
 }
 
 #[test]
-fn every_shard_runs_and_gets_its_number() {
+fn every_shard_runs_the_main_function_with_its_own_index() {
     for_each_runtime(|runtime| {
         let dir = fresh_dir(runtime, "numbers");
         let seen = Arc::new(Mutex::new(Vec::new()));

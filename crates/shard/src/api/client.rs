@@ -18,7 +18,7 @@ use crate::transport::client_budget::ClientBudget;
 use crate::transport::records::Records;
 use crate::transport::reply::{Call, CallAndReply};
 use crate::transport::request::{PartitionOp, ReaderKind, Request};
-use crate::transport::router::{MailboxRoute, Route, ShardHandle, Shards};
+use crate::transport::router::{MailboxRoute, RequestRoute, ShardHandle, Shards};
 
 /// For a batch of up to this many bytes, the append's future keeps a reference to the batch, so
 /// that the caller's thread frees it and not the shard. That is cheaper, because an allocation this
@@ -60,7 +60,7 @@ pub(crate) enum UnsentBatch {
     /// Unverified bytes whose header already holds a partition id, offset and timestamp, which the
     /// append preserves.
     WithAssignedOffsets(Bytes),
-    Conditional(Bytes, Position),
+    WithExpectedPosition(Bytes, Position),
     Verified(AdmittedBatch),
 }
 
@@ -73,7 +73,7 @@ impl UnsentBatch {
         match self {
             UnsentBatch::Unverified(bytes)
             | UnsentBatch::WithAssignedOffsets(bytes)
-            | UnsentBatch::Conditional(bytes, _) => bytes,
+            | UnsentBatch::WithExpectedPosition(bytes, _) => bytes,
             UnsentBatch::Verified(batch) => batch.bytes(),
         }
     }
@@ -86,7 +86,7 @@ impl UnsentBatch {
             UnsentBatch::WithAssignedOffsets(bytes) => {
                 UnsentBatch::Unverified(bytes).verify(scratch).map(AdmittedBatch::already_stamped)
             }
-            UnsentBatch::Conditional(bytes, position) => {
+            UnsentBatch::WithExpectedPosition(bytes, position) => {
                 UnsentBatch::Unverified(bytes).verify(scratch).map(|batch| batch.only_at(position))
             }
             UnsentBatch::Verified(batch) => Ok(batch),
@@ -115,7 +115,7 @@ impl Client {
         Client { pinned_deletion_epoch: Some(self.deletion_epoch(&MailboxRoute)), ..self.clone() }
     }
 
-    pub(crate) fn deletion_epoch(&self, route: &impl Route) -> u64 {
+    pub(crate) fn deletion_epoch(&self, route: &impl RequestRoute) -> u64 {
         route
             .pinned_deletion_epoch()
             .or(self.pinned_deletion_epoch)
@@ -150,7 +150,7 @@ impl Client {
     ) -> AppendCall {
         let kept = (batch.len() <= FREE_ON_CALLER_THREAD_BYTES_MAX).then(|| batch.bytes().clone());
         let mut call = self.append_via(&MailboxRoute, partition, batch, ack).0;
-        call.batch_to_free = kept;
+        call.batch_to_free_on_caller_thread = kept;
         call
     }
 
@@ -175,7 +175,13 @@ impl Client {
         bytes: Bytes,
         ack: Ack,
     ) -> AppendCall {
-        self.append_via(&MailboxRoute, partition, UnsentBatch::Conditional(bytes, position), ack).0
+        self.append_via(
+            &MailboxRoute,
+            partition,
+            UnsentBatch::WithExpectedPosition(bytes, position),
+            ack,
+        )
+        .0
     }
 
     /// The blocking form of [`Client::append`]. On a shard's own thread nothing is appended.
@@ -295,7 +301,7 @@ impl Client {
     /// with the refused call.
     pub(crate) fn append_via(
         &self,
-        route: &impl Route,
+        route: &impl RequestRoute,
         partition: PartitionId,
         batch: UnsentBatch,
         ack: Ack,
@@ -304,12 +310,13 @@ impl Client {
         // Reserve capacity before verifying the batch, so that an overloaded engine does not verify
         // batches that it will refuse.
         let waiting = handle.append_replies.budget().waiters.reserved_capacity().requests;
-        let capacity = match route.is_full(handle, waiting) && !handle.append_replies.is_closed() {
-            true => Err(Unavailable::Busy),
-            false => handle
-                .append_replies
-                .try_acquire_permit(Some((&self.budget, handle.index)), batch.len()),
-        };
+        let capacity =
+            match route.is_mailbox_full(handle, waiting) && !handle.append_replies.is_closed() {
+                true => Err(Unavailable::Busy),
+                false => handle
+                    .append_replies
+                    .try_acquire_permit(Some((&self.budget, handle.index)), batch.len()),
+            };
         let permit = match capacity {
             Ok(permit) => permit,
             Err(why) => return (Call::refused(why.into()), Some(batch)),
@@ -326,7 +333,12 @@ impl Client {
         }
     }
 
-    pub(crate) fn flush_via(&self, route: &impl Route, id: PartitionId, ack: Ack) -> FlushCall {
+    pub(crate) fn flush_via(
+        &self,
+        route: &impl RequestRoute,
+        id: PartitionId,
+        ack: Ack,
+    ) -> FlushCall {
         let (handle, client) = (self.shards.owner_handle(id), Some(&self.budget));
         handle.call(&handle.flush_replies, client, route, |reply| {
             Request::PartitionOp(id, self.deletion_epoch(route), PartitionOp::Flush { ack, reply })
@@ -335,7 +347,7 @@ impl Client {
 
     pub(crate) fn poll_via(
         &self,
-        route: &impl Route,
+        route: &impl RequestRoute,
         id: PartitionId,
         query: PollQuery,
     ) -> PollCall {
@@ -353,7 +365,7 @@ impl Client {
 
     pub(crate) fn store_offset_via(
         &self,
-        route: &impl Route,
+        route: &impl RequestRoute,
         id: PartitionId,
         consumer: ConsumerKey,
         offset: Option<u64>,
@@ -371,7 +383,7 @@ impl Client {
 
     pub(crate) fn consumer_offset_via(
         &self,
-        route: &impl Route,
+        route: &impl RequestRoute,
         id: PartitionId,
         consumer: ConsumerKey,
     ) -> Call<Option<u64>, OffsetError> {
@@ -385,7 +397,11 @@ impl Client {
         })
     }
 
-    pub(crate) fn watermarks_via(&self, route: &impl Route, id: PartitionId) -> WatermarksCall {
+    pub(crate) fn watermarks_via(
+        &self,
+        route: &impl RequestRoute,
+        id: PartitionId,
+    ) -> WatermarksCall {
         let (handle, client) = (self.shards.owner_handle(id), Some(&self.budget));
         handle.call(&handle.watermark_replies, client, route, |reply| {
             Request::PartitionOp(id, self.deletion_epoch(route), PartitionOp::Watermarks { reply })
@@ -395,7 +411,7 @@ impl Client {
 
 /// Delivers an append to its shard. If delivery fails, the batch is returned too.
 pub(super) fn deliver_append(
-    route: &impl Route,
+    route: &impl RequestRoute,
     handle: &ShardHandle,
     (partition, epoch): (PartitionId, u64),
     batch: AdmittedBatch,

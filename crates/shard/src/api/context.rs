@@ -16,8 +16,8 @@ use crate::placement::PartitionId;
 use crate::transport::records::Lend;
 use crate::transport::reply::Call;
 use crate::transport::request::Request;
-use crate::transport::router::{Route, ShardHandle};
-use crate::worker::shard::{BytesOf, Shard, ShardState};
+use crate::transport::router::{RequestRoute, ShardHandle};
+use crate::worker::shard::{DiskBytesOf, Shard, ShardState};
 
 /// Like [`Client`], for code that runs on a shard's thread. Partitions of this shard are called
 /// directly, without a mailbox or a wake-up. Requests for other partitions go through their shard's
@@ -25,7 +25,7 @@ use crate::worker::shard::{BytesOf, Shard, ShardState};
 ///
 /// Direct calls overtake requests that wait in the mailbox. If all appends to a partition come
 /// through contexts of its shard, they are stored in call order.
-pub struct ShardContext<P: Platform, L: Lend<BytesOf<P>>> {
+pub struct ShardContext<P: Platform, L: Lend<DiskBytesOf<P>>> {
     state: Rc<ShardState<P, L>>,
     client: Rc<Client>,
     send_queues: Rc<PartitionSendQueues>,
@@ -33,13 +33,13 @@ pub struct ShardContext<P: Platform, L: Lend<BytesOf<P>>> {
     polled_batch_bytes_max: u32,
 }
 
-impl<P: Platform, L: Lend<BytesOf<P>>> Route for ShardContext<P, L> {
+impl<P: Platform, L: Lend<DiskBytesOf<P>>> RequestRoute for ShardContext<P, L> {
     fn deliver(&self, to: &ShardHandle, request: Request) -> Option<(Request, Unavailable)> {
         self.state.deliver(to, request)
     }
 
-    fn is_full(&self, to: &ShardHandle, reserved: usize) -> bool {
-        self.state.is_full(to, reserved)
+    fn is_mailbox_full(&self, to: &ShardHandle, reserved: usize) -> bool {
+        self.state.is_mailbox_full(to, reserved)
     }
 
     fn bypasses_mailbox(&self, to: &ShardHandle) -> bool {
@@ -55,7 +55,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Route for ShardContext<P, L> {
     }
 }
 
-impl<P: Platform, L: Lend<BytesOf<P>>> Clone for ShardContext<P, L> {
+impl<P: Platform, L: Lend<DiskBytesOf<P>>> Clone for ShardContext<P, L> {
     fn clone(&self) -> Self {
         ShardContext {
             state: Rc::clone(&self.state),
@@ -66,14 +66,14 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Clone for ShardContext<P, L> {
     }
 }
 
-impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
+impl<P: Platform, L: Lend<DiskBytesOf<P>>> Shard<P, L> {
     /// Creates a context, with its own limits, for code that runs on this shard.
     pub fn context(&self, limits: &ClientLimits) -> ShardContext<P, L> {
         ShardContext::new(Rc::clone(&self.state), limits)
     }
 }
 
-impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
+impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardContext<P, L> {
     fn new(state: Rc<ShardState<P, L>>, limits: &ClientLimits) -> Self {
         let client = state.endpoint.shards.client(limits);
         ShardContext {
@@ -138,7 +138,9 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
         bytes: Bytes,
         ack: Ack,
     ) -> AppendCall {
-        self.client.append_via(self, partition, UnsentBatch::Conditional(bytes, position), ack).0
+        self.client
+            .append_via(self, partition, UnsentBatch::WithExpectedPosition(bytes, position), ack)
+            .0
     }
 
     /// As [`Producer::send`](crate::Producer::send).

@@ -12,7 +12,7 @@ use corelog_storage::{
 use crate::api::client::{AppendCall, Client, PollCall, UnsentBatch};
 use crate::error::{ControlError, OffsetError, Unavailable};
 use crate::placement::PartitionId;
-use crate::transport::reply::{Call, Reply, ReplyTable};
+use crate::transport::reply::{Call, ReplySender, ReplyTable};
 use crate::transport::request::{LogChange, PartitionOp, ReaderKind, Request};
 use crate::transport::router::MailboxRoute;
 
@@ -145,7 +145,7 @@ impl Client {
         &self,
         id: PartitionId,
         replies: &Arc<ReplyTable<V, E>>,
-        make_op: impl FnOnce(Reply<V, E>) -> PartitionOp,
+        make_op: impl FnOnce(ReplySender<V, E>) -> PartitionOp,
     ) -> Call<V, E> {
         self.shards().owner_handle(id).call(replies, Some(&self.budget), &MailboxRoute, |reply| {
             Request::PartitionOp(id, self.deletion_epoch(&MailboxRoute), make_op(reply))

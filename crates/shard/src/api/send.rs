@@ -14,7 +14,7 @@ use crate::placement::PartitionId;
 use crate::transport::budget::Permit;
 use crate::transport::client_budget::ClientBudget;
 use crate::transport::reply::CallAndReply;
-use crate::transport::router::{MailboxRoute, Route, ShardHandle};
+use crate::transport::router::{MailboxRoute, RequestRoute, ShardHandle};
 use crate::transport::wait_queue::{Ticket, WaitQueue};
 
 type SendResult = Result<AppendCall, AppendError>;
@@ -44,7 +44,7 @@ impl Client {
     /// Queues the batch as soon as it fits. Cancel-safe: nothing is queued before this completes.
     pub(crate) async fn send_via(
         &self,
-        route: &impl Route,
+        route: &impl RequestRoute,
         partition: PartitionId,
         batch: UnsentBatch,
         ack: Ack,
@@ -60,7 +60,7 @@ impl Client {
     /// futures are not being polled.
     pub(super) async fn send_in_order(
         &self,
-        route: &impl Route,
+        route: &impl RequestRoute,
         order: &PartitionSendQueues,
         partition: PartitionId,
         bytes: Bytes,
@@ -92,7 +92,7 @@ impl Client {
 
     fn try_send(
         &self,
-        route: &impl Route,
+        route: &impl RequestRoute,
         partition: PartitionId,
         batch: UnsentBatch,
         ack: Ack,
@@ -105,7 +105,7 @@ impl Client {
 
     async fn wait_and_send(
         &self,
-        route: &impl Route,
+        route: &impl RequestRoute,
         partition: PartitionId,
         mut batch: UnsentBatch,
         ack: Ack,
@@ -154,9 +154,9 @@ async fn reserve_append_capacity(
             Permit::take_ignoring_waiters(appends.budget(), &mut charge, len)
         })
         .await;
-    let has_capacity = || is_direct || !MailboxRoute.is_full(&handle, 0);
+    let has_capacity = || is_direct || !MailboxRoute.is_mailbox_full(&handle, 0);
     let slot = ticket
-        .wait_for_turn_and_acquire(|| if has_capacity() { appends.take_slot() } else { None })
+        .wait_for_turn_and_acquire(|| if has_capacity() { appends.allocate_slot() } else { None })
         .await;
     Ok(([ticket, turn], appends.start_call_in_slot(slot, permit)?))
 }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Waker;
 
-use crate::transport::remote_wake::{RemoteWakeQueue, wake};
+use crate::transport::remote_wake::{RemoteWakeQueue, wake_ignoring_panic};
 
 thread_local! {
     static CURRENT_SHARD: RefCell<Option<CurrentShard>> = const { RefCell::new(None) };
@@ -99,7 +99,7 @@ impl Waiter {
             {
                 wake_queue.send(waker);
             }
-            _ => wake(waker),
+            _ => wake_ignoring_panic(waker),
         }
     }
 }

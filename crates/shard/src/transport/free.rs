@@ -14,18 +14,18 @@ const NO_SLOT: u32 = u32::MAX;
 /// would take four billion changes during one preemption.
 pub(crate) struct FreeStack {
     /// Tag in the upper half, slot number in the lower.
-    head: AtomicU64,
+    tagged_head: AtomicU64,
 }
 
 impl FreeStack {
     pub(crate) fn new() -> Self {
-        FreeStack { head: AtomicU64::new(pack(0, NO_SLOT)) }
+        FreeStack { tagged_head: AtomicU64::new(pack(0, NO_SLOT)) }
     }
 
     /// Pops a slot, or returns `None` if the stack is empty. `link(n)` returns the link of slot
     /// `n`.
     pub(crate) fn pop<'a>(&self, link: impl Fn(u32) -> &'a AtomicU32) -> Option<u32> {
-        let mut head = self.head.load(Ordering::Acquire);
+        let mut head = self.tagged_head.load(Ordering::Acquire);
         loop {
             let (tag, slot) = unpack(head);
             if slot == NO_SLOT {
@@ -35,7 +35,12 @@ impl FreeStack {
             // then fails.
             let below = link(slot).load(Ordering::Relaxed);
             let new = pack(tag.wrapping_add(1), below);
-            match self.head.compare_exchange_weak(head, new, Ordering::AcqRel, Ordering::Acquire) {
+            match self.tagged_head.compare_exchange_weak(
+                head,
+                new,
+                Ordering::AcqRel,
+                Ordering::Acquire,
+            ) {
                 Ok(_) => return Some(slot),
                 Err(now) => head = now,
             }
@@ -44,12 +49,17 @@ impl FreeStack {
 
     /// Puts `slot` on top. It must not be on the stack.
     pub(crate) fn push<'a>(&self, slot: u32, link: impl Fn(u32) -> &'a AtomicU32) {
-        let mut head = self.head.load(Ordering::Relaxed);
+        let mut head = self.tagged_head.load(Ordering::Relaxed);
         loop {
             let (tag, top) = unpack(head);
             link(slot).store(top, Ordering::Relaxed);
             let new = pack(tag.wrapping_add(1), slot);
-            match self.head.compare_exchange_weak(head, new, Ordering::AcqRel, Ordering::Relaxed) {
+            match self.tagged_head.compare_exchange_weak(
+                head,
+                new,
+                Ordering::AcqRel,
+                Ordering::Relaxed,
+            ) {
                 Ok(_) => return,
                 Err(now) => head = now,
             }

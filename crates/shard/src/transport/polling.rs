@@ -73,7 +73,7 @@ mod tests {
         NOW_NS.replace(NOW_NS.get() + ns)
     }
 
-    fn with_shard_on_cpu_0(yield_cpu: fn()) -> BusyPollState {
+    fn poll_state_with_shard_on_cpu_0(yield_cpu: fn()) -> BusyPollState {
         CPU.set(0);
         BusyPollState::new(Scheduler {
             ticks: || advance_clock(1_000),
@@ -90,7 +90,7 @@ mod tests {
     /// Runs 10,000 waits, one per millisecond, for a response that takes `response_ns`. Returns how
     /// many of them busy-polled.
     fn count_waits_that_busy_poll(waiter: WaitFn, response_ns: u64, yield_cpu: fn()) -> usize {
-        let polling = with_shard_on_cpu_0(yield_cpu);
+        let polling = poll_state_with_shard_on_cpu_0(yield_cpu);
         CPU.set(1);
         let polls = |_: &u32| {
             let began_ns = advance_clock(1_000_000) + 1_000_000;
@@ -128,8 +128,8 @@ mod tests {
     }
 
     #[test]
-    fn a_configured_polling_time_is_always_used_without_yielding() {
-        let scheduler = with_shard_on_cpu_0(|| panic!("it yielded")).scheduler;
+    fn a_configured_busy_poll_duration_always_applies_and_never_yields_the_cpu() {
+        let scheduler = poll_state_with_shard_on_cpu_0(|| panic!("it yielded")).scheduler;
         for _ in 0..100 {
             let began_ns = advance_clock(0);
             assert!(!scheduler.poll(Expected::Anything(Duration::from_millis(1)), || false));
@@ -139,8 +139,8 @@ mod tests {
     }
 
     #[test]
-    fn busy_polling_needs_a_blocked_caller_on_another_cpu() {
-        let polling = with_shard_on_cpu_0(|| {});
+    fn a_shard_and_its_blocked_caller_busy_poll_only_if_they_are_on_different_cpus() {
+        let polling = poll_state_with_shard_on_cpu_0(|| {});
         for cpu in [0, 1] {
             CPU.set(cpu);
             let before_ns = advance_clock(0);

@@ -131,7 +131,7 @@ impl Records {
     /// Iterates over the batches. A batch within one slice is borrowed; one that spans slices is
     /// copied.
     pub fn batches(&self) -> Batches<'_> {
-        Batches { slices: &self.slices, slice_offset: 0, position: 0 }
+        Batches { slices: &self.slices, position_in_first_slice: 0, consumed_bytes: 0 }
     }
 
     /// Copies the records into one owned slice. The shard's buffers are released when `self` is
@@ -225,10 +225,10 @@ impl RecordBatch<'_> {
 /// to the start of the records.
 #[derive(Debug, Clone)]
 pub struct Batches<'a> {
-    /// The unread slices. The first is read from `slice_offset` onwards.
+    /// The unread slices. The first is read from `position_in_first_slice` onwards.
     slices: &'a [Bytes],
-    slice_offset: usize,
-    position: u64,
+    position_in_first_slice: usize,
+    consumed_bytes: u64,
 }
 
 impl<'a> Iterator for Batches<'a> {
@@ -238,7 +238,7 @@ impl<'a> Iterator for Batches<'a> {
         if self.slices.is_empty() {
             return None;
         }
-        let batch = self.read();
+        let batch = self.read_next_batch();
         if batch.is_err() {
             self.slices = &[];
         }
@@ -247,8 +247,8 @@ impl<'a> Iterator for Batches<'a> {
 }
 
 impl<'a> Batches<'a> {
-    fn read(&mut self) -> Result<RecordBatch<'a>, FormatError> {
-        let start = self.position;
+    fn read_next_batch(&mut self) -> Result<RecordBatch<'a>, FormatError> {
+        let start = self.consumed_bytes;
         let inside = |error: FormatError| error.inside(start);
         let header = self.peek(BATCH_HEADER_LEN).map_err(inside)?;
         let header = BatchHeader::parse(&header).map_err(inside)?;
@@ -263,7 +263,7 @@ impl<'a> Batches<'a> {
     /// Returns the next `len` bytes: borrowed if they are within one slice, otherwise copied.
     fn peek(&self, len: usize) -> Result<Cow<'a, [u8]>, FormatError> {
         let (first, rest) = self.slices.split_first().map_or((&[][..], &[][..]), |(f, r)| (f, r));
-        let first = &first[self.slice_offset.min(first.len())..];
+        let first = &first[self.position_in_first_slice.min(first.len())..];
         if let Some(bytes) = first.get(..len) {
             return Ok(Cow::Borrowed(bytes));
         }
@@ -282,12 +282,12 @@ impl<'a> Batches<'a> {
     }
 
     fn skip(&mut self, len: usize) {
-        self.position += len as u64;
-        self.slice_offset += len;
+        self.consumed_bytes += len as u64;
+        self.position_in_first_slice += len;
         while let Some((first, rest)) = self.slices.split_first()
-            && self.slice_offset >= first.len()
+            && self.position_in_first_slice >= first.len()
         {
-            self.slice_offset -= first.len();
+            self.position_in_first_slice -= first.len();
             self.slices = rest;
         }
     }

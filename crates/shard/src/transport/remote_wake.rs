@@ -44,7 +44,7 @@ impl RemoteWakeQueue {
     /// calls it instead.
     pub(crate) fn send(&self, waker: Waker) {
         if let Err(waker) = self.wakers.push(waker) {
-            return wake(waker);
+            return wake_ignoring_panic(waker);
         }
         // A fence is needed between the push above and the load of `is_closed` below (see the
         // module documentation). `notify` begins with one.
@@ -61,7 +61,7 @@ impl RemoteWakeQueue {
     /// Calls the wakers that were queued before this call. Called by the shard.
     pub(crate) fn wake_queued(&self) {
         for _ in 0..self.wakers.len() {
-            self.wakers.pop().into_iter().for_each(wake);
+            self.wakers.pop().into_iter().for_each(wake_ignoring_panic);
         }
     }
 
@@ -75,14 +75,14 @@ impl RemoteWakeQueue {
 
     fn wake_until_empty(&self) {
         while let Some(waker) = self.wakers.pop() {
-            wake(waker);
+            wake_ignoring_panic(waker);
         }
     }
 }
 
 /// Calls `waker` and catches any panic. A waker runs the client's code, and a panic there must not
 /// take the partition that is sending the response out of service.
-pub(crate) fn wake(waker: Waker) {
+pub(crate) fn wake_ignoring_panic(waker: Waker) {
     // The panic hook has already reported the message, so the error is ignored.
     let _ = catch_panic(|| waker.wake());
 }

@@ -1,6 +1,6 @@
 //! Carries responses back to callers, through a table of slots that is independent of any executor.
 //!
-//! A request carries a [`Reply`] and its caller holds a [`Call`]; both refer to the same slot. The
+//! A request carries a [`ReplySender`] and its caller holds a [`Call`]; both refer to the same slot. The
 //! slot, not the request, stores the caller's waker and its permit. [`ReplyTable::fail_all`] can
 //! therefore complete every call even if the shard's executor died, or was leaked, while it held
 //! the requests.
@@ -46,7 +46,7 @@ pub(crate) struct ReplyTable<V, E> {
 pub(crate) type CancelCallback = Box<dyn Fn(u32) + Send + Sync>;
 
 /// The two ends of a slot: the caller's and the shard's.
-pub(crate) type CallAndReply<V, E> = (Call<V, E>, Reply<V, E>);
+pub(crate) type CallAndReply<V, E> = (Call<V, E>, ReplySender<V, E>);
 
 struct Slot<V, E> {
     state: Mutex<SlotState<V, E>>,
@@ -122,12 +122,12 @@ impl<V, E: From<Unavailable>> ReplyTable<V, E> {
         self: &Arc<Self>,
         permit: Permit,
     ) -> Result<CallAndReply<V, E>, Unavailable> {
-        self.start_call_in_slot(self.take_slot().ok_or(Unavailable::Busy)?, permit)
+        self.start_call_in_slot(self.allocate_slot().ok_or(Unavailable::Busy)?, permit)
     }
 
     /// Allocates a slot for [`ReplyTable::start_call_in_slot`]. Returns `None` while callers keep
     /// too many unread responses.
-    pub(crate) fn take_slot(&self) -> Option<u32> {
+    pub(crate) fn allocate_slot(&self) -> Option<u32> {
         self.slab.take()
     }
 
@@ -147,9 +147,12 @@ impl<V, E: From<Unavailable>> ReplyTable<V, E> {
             *state = SlotState::Waiting { waiter: None, permit, notify_on_cancel: false };
             self.slab.get(slot).is_completed.store(false, Ordering::Relaxed);
         }
-        let caller_slot = ReplyReceiver { replies: Arc::clone(self), slot };
-        let reply = Reply { replies: Arc::clone(self), slot, sent: false };
-        Ok((Call { state: CallState::Waiting(caller_slot), batch_to_free: None }, reply))
+        let caller_slot = ReplyReceiver { table: Arc::clone(self), slot };
+        let reply = ReplySender { table: Arc::clone(self), slot, sent: false };
+        Ok((
+            Call { state: CallState::Waiting(caller_slot), batch_to_free_on_caller_thread: None },
+            reply,
+        ))
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -157,14 +160,14 @@ impl<V, E: From<Unavailable>> ReplyTable<V, E> {
     }
 
     /// Refuses new calls from now on. Calls in flight still complete.
-    pub(crate) fn close(&self) {
+    pub(crate) fn refuse_new_calls(&self) {
         self.closed.store(true, Ordering::SeqCst);
     }
 
     /// Fails all pending and future calls with `Closed`. Callable from any thread, any number of
     /// times.
     pub(crate) fn fail_all(&self) {
-        self.close();
+        self.refuse_new_calls();
         for slot in self.slab.iter() {
             let mut state = slot.state.lock().unwrap_or_else(PoisonError::into_inner);
             match mem::take(&mut *state) {
@@ -224,17 +227,17 @@ fn wake(waiter: Option<Waiter>) {
 }
 
 /// The shard's end of a slot. If it is dropped without a response, the call fails with `Closed`.
-pub(crate) struct Reply<V, E: From<Unavailable>> {
-    replies: Arc<ReplyTable<V, E>>,
+pub(crate) struct ReplySender<V, E: From<Unavailable>> {
+    table: Arc<ReplyTable<V, E>>,
     slot: u32,
     sent: bool,
 }
 
-impl<V, E: From<Unavailable>> Reply<V, E> {
+impl<V, E: From<Unavailable>> ReplySender<V, E> {
     /// Completes the call with `result` and wakes the caller.
     pub(crate) fn send(mut self, result: Result<V, E>) {
         self.sent = true;
-        self.replies.complete(self.slot, result);
+        self.table.complete(self.slot, result);
     }
 
     /// The slot's number, which is unique among the pending requests of one kind to one shard.
@@ -245,7 +248,7 @@ impl<V, E: From<Unavailable>> Reply<V, E> {
     /// Whether the caller no longer waits for the response. If it still waits, this also arranges
     /// for the table's cancel callback to run when the call is dropped.
     pub(crate) fn is_cancelled(&self) -> bool {
-        match &mut *self.replies.lock(self.slot) {
+        match &mut *self.table.lock(self.slot) {
             SlotState::Waiting { notify_on_cancel, .. } => {
                 *notify_on_cancel = true;
                 false
@@ -255,10 +258,10 @@ impl<V, E: From<Unavailable>> Reply<V, E> {
     }
 }
 
-impl<V, E: From<Unavailable>> Drop for Reply<V, E> {
+impl<V, E: From<Unavailable>> Drop for ReplySender<V, E> {
     fn drop(&mut self) {
         if !self.sent {
-            self.replies.complete(self.slot, Err(Unavailable::Closed.into()));
+            self.table.complete(self.slot, Err(Unavailable::Closed.into()));
         }
     }
 }
@@ -272,7 +275,7 @@ pub struct Call<V, E> {
     state: CallState<V, E>,
     /// A reference to a small batch, kept so that the caller's thread frees it. Freeing it on the
     /// shard would contend for the allocator's lock.
-    pub(crate) batch_to_free: Option<bytes::Bytes>,
+    pub(crate) batch_to_free_on_caller_thread: Option<bytes::Bytes>,
 }
 
 enum CallState<V, E> {
@@ -284,7 +287,7 @@ enum CallState<V, E> {
 
 impl<V, E> Call<V, E> {
     pub(crate) fn refused(error: E) -> Self {
-        Call { state: CallState::Refused(error), batch_to_free: None }
+        Call { state: CallState::Refused(error), batch_to_free_on_caller_thread: None }
     }
 
     /// Returns the error if the request was rejected without being queued. Awaiting the call then
@@ -307,7 +310,7 @@ impl<V, E: From<Unavailable>> Call<V, E> {
         if self.refusal().is_none() && ShardThread::is_current() {
             return Err(Unavailable::OnShard.into());
         }
-        if let CallState::Waiting(ReplyReceiver { replies, slot }) = &self.state
+        if let CallState::Waiting(ReplyReceiver { table: replies, slot }) = &self.state
             && let Some(polling) = replies.busy_poll.get()
         {
             let flag = &replies.slab.get(*slot).is_completed;
@@ -359,7 +362,7 @@ impl<V, E: fmt::Debug> fmt::Debug for Call<V, E> {
 /// The caller's end of a reply slot. Dropping it frees the slot. If the response is still pending,
 /// the shard frees the slot instead when it responds.
 struct ReplyReceiver<V, E> {
-    replies: Arc<ReplyTable<V, E>>,
+    table: Arc<ReplyTable<V, E>>,
     slot: u32,
 }
 
@@ -368,7 +371,7 @@ impl<V, E> ReplyReceiver<V, E> {
     /// `Err(self)`.
     fn poll(self, cx: &Context<'_>) -> Result<Result<V, E>, Self> {
         let new_waiter = Waiter::new(cx.waker().clone());
-        let mut state = self.replies.lock(self.slot);
+        let mut state = self.table.lock(self.slot);
         match mem::take(&mut *state) {
             SlotState::Waiting { waiter: old, permit, notify_on_cancel } => {
                 *state = SlotState::Waiting { waiter: Some(new_waiter), permit, notify_on_cancel };
@@ -390,25 +393,25 @@ impl<V, E> ReplyReceiver<V, E> {
 
 impl<V, E> Drop for ReplyReceiver<V, E> {
     fn drop(&mut self) {
-        let mut state = self.replies.lock(self.slot);
+        let mut state = self.table.lock(self.slot);
         match mem::take(&mut *state) {
             SlotState::Waiting { waiter, permit, notify_on_cancel } => {
                 *state = SlotState::DroppedByCaller { permit };
                 drop(state);
                 drop(waiter);
-                if let (true, Some(on_cancel)) = (notify_on_cancel, &self.replies.on_cancel) {
+                if let (true, Some(on_cancel)) = (notify_on_cancel, &self.table.on_cancel) {
                     on_cancel(self.slot);
                 }
             }
             SlotState::Completed(unread) => {
                 drop(state);
-                self.replies.free_slot(self.slot);
+                self.table.free_slot(self.slot);
                 drop(unread);
             }
             // `poll` has already taken the response.
             SlotState::Free => {
                 drop(state);
-                self.replies.free_slot(self.slot);
+                self.table.free_slot(self.slot);
             }
             SlotState::DroppedByCaller { .. } => unreachable!("the receiver is dropped only once"),
         }

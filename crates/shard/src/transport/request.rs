@@ -11,10 +11,10 @@ use corelog_storage::{
 
 use crate::error::{AppendError, ControlError, OffsetError, PollError, Unavailable};
 use crate::placement::PartitionId;
-use crate::timing::{RequestTimer, SampledStartTime, Took};
+use crate::timing::{RequestTimer, SampledRequestStart, Took};
 use crate::transport::control_types::{Bell, CloseReport, Deferred, Scope, ShardStats};
 use crate::transport::records::Records;
-use crate::transport::reply::Reply;
+use crate::transport::reply::ReplySender;
 
 /// A request to a shard. Batch bytes are passed by reference, so no variant exceeds a few cache
 /// lines.
@@ -26,46 +26,46 @@ pub(crate) enum Request {
     /// Reports that the partition was deleted. The `u64` is the new deletion epoch (the number of
     /// deletions so far). Requests for this id that carry an earlier epoch are refused.
     MarkPartitionDeleted(PartitionId, u64),
-    Open(Box<OpenRequest>),
+    OpenPartition(Box<OpenRequest>),
     Close {
         partition: PartitionId,
-        reply: Reply<(), ControlError>,
+        reply: ReplySender<(), ControlError>,
     },
     /// Runs recovery on a poisoned partition, so that it accepts appends again.
     Reopen {
         partition: PartitionId,
-        reply: Reply<OpenReport, ControlError>,
+        reply: ReplySender<OpenReport, ControlError>,
     },
     Stats {
         /// Whether to include the statistics of each partition.
         include_partitions: bool,
-        reply: Reply<ShardStats, ControlError>,
+        reply: ReplySender<ShardStats, ControlError>,
     },
     StorageUsage {
         scope: Scope,
-        reply: Reply<Vec<(PartitionId, Figures)>, ControlError>,
+        reply: ReplySender<Vec<(PartitionId, Figures)>, ControlError>,
     },
     CachedStorageUsage {
-        reply: Reply<Vec<(PartitionId, Figures)>, ControlError>,
+        reply: ReplySender<Vec<(PartitionId, Figures)>, ControlError>,
     },
-    CloseAll {
-        reply: Reply<CloseReport, ControlError>,
+    ShutDown {
+        reply: ReplySender<CloseReport, ControlError>,
     },
     /// The caller has dropped the poll that uses this reply slot.
     PollCancelled(u32),
     Journal(Box<JournalRequest>),
-    DeferOpening(Box<(Vec<Deferred>, Bell)>, Reply<(), ControlError>),
-    ListPartitionsToOpen(Reply<Vec<PartitionId>, ControlError>),
+    DeferPartitionOpens(Box<(Vec<Deferred>, Bell)>, ReplySender<(), ControlError>),
+    ListPartitionsToOpen(ReplySender<Vec<PartitionId>, ControlError>),
     FinishDeferredOpen(PartitionId),
 }
 
 /// An operation on the shard's `Journal`.
 pub(crate) enum JournalRequest {
-    Read(PathBuf, Reply<Recovered, ControlError>),
-    RegisterReplays(Vec<(u64, Replay)>, Reply<(), ControlError>),
-    Create(JournalConfig, Reply<(), ControlError>),
-    Start(Reply<(), ControlError>),
-    EnableOnDemand(Bell, Reply<(), ControlError>),
+    ReadForRecovery(PathBuf, ReplySender<Recovered, ControlError>),
+    RegisterReplays(Vec<(u64, Replay)>, ReplySender<(), ControlError>),
+    Create(JournalConfig, ReplySender<(), ControlError>),
+    Start(ReplySender<(), ControlError>),
+    EnableOnDemand(Bell, ReplySender<(), ControlError>),
     DiscardIncarnation(u64),
 }
 
@@ -89,80 +89,80 @@ pub(crate) enum PartitionOp {
     Append {
         batch: AdmittedBatch,
         ack: Ack,
-        sampled_start: Option<SampledStartTime>,
-        reply: Reply<Appended, AppendError>,
+        sampled_start: Option<SampledRequestStart>,
+        reply: ReplySender<Appended, AppendError>,
     },
     Flush {
         ack: Ack,
-        reply: Reply<(), AppendError>,
+        reply: ReplySender<(), AppendError>,
     },
     Poll {
         query: PollQuery,
         reader: ReaderKind,
-        sampled_start: Option<SampledStartTime>,
-        reply: Reply<Records, PollError>,
+        sampled_start: Option<SampledRequestStart>,
+        reply: ReplySender<Records, PollError>,
     },
     Watermarks {
-        reply: Reply<Watermarks, PollError>,
+        reply: ReplySender<Watermarks, PollError>,
     },
     /// Stores a consumer's offset, or deletes it if `offset` is `None`.
     StoreOffset {
         consumer: ConsumerKey,
         offset: Option<u64>,
         ack: Ack,
-        reply: Reply<(), OffsetError>,
+        reply: ReplySender<(), OffsetError>,
     },
     GetOffset {
         consumer: ConsumerKey,
-        reply: Reply<Option<u64>, OffsetError>,
+        reply: ReplySender<Option<u64>, OffsetError>,
     },
     ListOffsets {
-        reply: Reply<Vec<(ConsumerKey, u64)>, OffsetError>,
+        reply: ReplySender<Vec<(ConsumerKey, u64)>, OffsetError>,
     },
     DeleteSegments {
         count: u32,
-        reply: Reply<Trimmed, ControlError>,
+        reply: ReplySender<Trimmed, ControlError>,
     },
     Trim {
         up_to_offset: u64,
-        reply: Reply<Trimmed, ControlError>,
+        reply: ReplySender<Trimmed, ControlError>,
     },
     /// Raises the start offset, below which messages are hidden and then deleted.
     SetStartOffset {
         start: u64,
-        reply: Reply<LogBounds, ControlError>,
+        reply: ReplySender<LogBounds, ControlError>,
     },
     ComputeStartAfterDeletion {
         deletion: corelog_storage::Deletion,
-        reply: Reply<Option<corelog_storage::PlannedStart>, ControlError>,
+        reply: ReplySender<Option<corelog_storage::PlannedStart>, ControlError>,
     },
     ListConsumersBlockingDeletion {
         segment_count: u32,
-        reply: Reply<Vec<corelog_storage::RetentionHold>, ControlError>,
+        reply: ReplySender<Vec<corelog_storage::RetentionHold>, ControlError>,
     },
     SetVisibleEndOffset {
         end: u64,
-        reply: Reply<LogBounds, ControlError>,
+        reply: ReplySender<LogBounds, ControlError>,
     },
     ApplyLogChange {
         change: LogChange,
-        reply: Reply<LogBounds, ControlError>,
+        reply: ReplySender<LogBounds, ControlError>,
     },
     Snapshot {
-        reply: Reply<Box<Snapshot>, ControlError>,
+        reply: ReplySender<Box<Snapshot>, ControlError>,
     },
     ListLostRanges {
         query: corelog_storage::LossQuery,
-        reply: Reply<Vec<corelog_storage::LostRange>, ControlError>,
+        reply: ReplySender<Vec<corelog_storage::LostRange>, ControlError>,
     },
     Scrub {
         offset: u64,
         bytes_per_second: u64,
-        reply: Reply<corelog_storage::Scrubbed, ControlError>,
+        reply: ReplySender<corelog_storage::Scrubbed, ControlError>,
     },
     SetRepairSource {
         source: Option<Arc<dyn corelog_storage::RepairSource>>,
-        reply: Reply<LogBounds, ControlError>,
+        reply: ReplySender<LogBounds, ControlError>,
     },
     /// Updates the partition's topic settings. It has no response.
     SetTopicSettings(Follow),
@@ -189,7 +189,7 @@ pub(crate) struct OpenRequest {
     pub(crate) config: LogConfig,
     /// Whether the partition's directory is missing or empty.
     pub(crate) is_directory_lost: bool,
-    pub(crate) reply: Reply<OpenReport, ControlError>,
+    pub(crate) reply: ReplySender<OpenReport, ControlError>,
 }
 
 impl Request {
@@ -202,7 +202,7 @@ impl Request {
     }
 
     /// The request's start time, if it is sampled for timing.
-    pub(crate) fn sampled_start(&self) -> Option<SampledStartTime> {
+    pub(crate) fn sampled_start(&self) -> Option<SampledRequestStart> {
         match self {
             Request::PartitionOp(
                 _,
@@ -217,23 +217,23 @@ impl Request {
     pub(crate) fn refuse(self, why: Unavailable) -> Option<AdmittedBatch> {
         match self {
             Request::PartitionOp(_, _, op) => return op.refuse(why),
-            Request::Open(opening) => opening.reply.send(Err(why.into())),
+            Request::OpenPartition(opening) => opening.reply.send(Err(why.into())),
             Request::Close { reply, .. } => reply.send(Err(why.into())),
             Request::Reopen { reply, .. } => reply.send(Err(why.into())),
             Request::Stats { reply, .. } => reply.send(Err(why.into())),
             Request::StorageUsage { reply, .. } | Request::CachedStorageUsage { reply } => {
                 reply.send(Err(why.into()));
             }
-            Request::CloseAll { reply } => reply.send(Err(why.into())),
+            Request::ShutDown { reply } => reply.send(Err(why.into())),
             Request::Journal(request) => match *request {
-                JournalRequest::Read(_, reply) => reply.send(Err(why.into())),
+                JournalRequest::ReadForRecovery(_, reply) => reply.send(Err(why.into())),
                 JournalRequest::RegisterReplays(_, reply)
                 | JournalRequest::Create(_, reply)
                 | JournalRequest::EnableOnDemand(_, reply)
                 | JournalRequest::Start(reply) => reply.send(Err(why.into())),
                 JournalRequest::DiscardIncarnation(_) => {}
             },
-            Request::DeferOpening(_, reply) => reply.send(Err(why.into())),
+            Request::DeferPartitionOpens(_, reply) => reply.send(Err(why.into())),
             Request::ListPartitionsToOpen(reply) => reply.send(Err(why.into())),
             Request::PollCancelled(_)
             | Request::MarkPartitionDeleted(..)
@@ -277,7 +277,7 @@ impl PartitionOp {
 
 /// The reply handle through which a partition acknowledges an append.
 pub(crate) struct AppendReply {
-    pub(crate) reply: Reply<Appended, AppendError>,
+    pub(crate) reply: ReplySender<Appended, AppendError>,
     pub(crate) ack: Ack,
     /// `Some` if the append is sampled for timing.
     pub(crate) timer: Option<RequestTimer>,

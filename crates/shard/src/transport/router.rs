@@ -10,13 +10,13 @@ use corelog_storage::{
 use crate::error::{AppendError, ControlError, OffsetError, PollError, Unavailable};
 use crate::limits::ShardLimits;
 use crate::placement::PartitionId;
-use crate::timing::{SampledStartTime, Ticks, start_time_if_sampled};
+use crate::timing::{SampledRequestStart, Ticks, start_time_if_sampled};
 use crate::transport::client_budget::ClientBudget;
 use crate::transport::control_types::{CloseReport, Scope, ShardStats};
 use crate::transport::mailbox::{Receiver, SendError, Sender, mailbox};
 use crate::transport::records::Records;
 use crate::transport::remote_wake::RemoteWakeQueue;
-use crate::transport::reply::{Call, CancelCallback, Reply, ReplyTable};
+use crate::transport::reply::{Call, CancelCallback, ReplySender, ReplyTable};
 use crate::transport::request::{Follow, OpenRequest, PartitionOp, Request};
 use crate::transport::watchdog::Watchdog;
 
@@ -155,7 +155,7 @@ impl Shards {
     ) -> Call<OpenReport, ControlError> {
         let handle = self.owner_handle(partition);
         handle.call(&handle.open_replies, None, &MailboxRoute, |reply| {
-            Request::Open(Box::new(OpenRequest {
+            Request::OpenPartition(Box::new(OpenRequest {
                 partition,
                 location,
                 config,
@@ -305,7 +305,7 @@ impl Shards {
     /// When there is no such shard.
     pub fn close_all(&self, index: usize) -> Call<CloseReport, ControlError> {
         let handle = &self.handles[index];
-        handle.call(&handle.shutdown_replies, None, &MailboxRoute, |reply| Request::CloseAll {
+        handle.call(&handle.shutdown_replies, None, &MailboxRoute, |reply| Request::ShutDown {
             reply,
         })
     }
@@ -317,7 +317,7 @@ impl Shards {
     /// # Panics
     /// When there is no such shard.
     pub fn fail_all(&self, index: usize) {
-        self.handles[index].fail_all();
+        self.handles[index].fail_all_calls();
     }
 
     pub(super) fn handle(&self, index: usize) -> &ShardHandle {
@@ -330,13 +330,13 @@ impl Shards {
 }
 
 /// How a request gets to its shard.
-pub(crate) trait Route {
+pub(crate) trait RequestRoute {
     /// Delivers `request`. On failure, returns the request and the reason.
     fn deliver(&self, to: &ShardHandle, request: Request) -> Option<(Request, Unavailable)>;
 
     /// Whether the mailbox has no free space beyond `reserved` requests. Callers use it to avoid
     /// preparing a request that would be refused.
-    fn is_full(&self, to: &ShardHandle, reserved: usize) -> bool;
+    fn is_mailbox_full(&self, to: &ShardHandle, reserved: usize) -> bool;
 
     fn bypasses_mailbox(&self, _to: &ShardHandle) -> bool {
         false
@@ -358,7 +358,7 @@ pub(crate) trait Route {
 /// The route through the shard's mailbox, which works from any thread.
 pub(crate) struct MailboxRoute;
 
-impl Route for MailboxRoute {
+impl RequestRoute for MailboxRoute {
     fn deliver(&self, to: &ShardHandle, request: Request) -> Option<(Request, Unavailable)> {
         match to.mailbox.try_send(request) {
             Ok(()) => None,
@@ -370,7 +370,7 @@ impl Route for MailboxRoute {
         }
     }
 
-    fn is_full(&self, to: &ShardHandle, reserved: usize) -> bool {
+    fn is_mailbox_full(&self, to: &ShardHandle, reserved: usize) -> bool {
         let is_full =
             to.mailbox.is_full() || (reserved > 0 && to.mailbox.free_capacity() <= reserved);
         if is_full {
@@ -384,7 +384,7 @@ impl Seat {
     /// Fails all calls with `Closed` and drops the queued requests. The queue would otherwise keep
     /// their batches in memory until the last client is dropped.
     pub(crate) fn close(&self) {
-        self.handle.fail_all();
+        self.handle.fail_all_calls();
         while self.inbox.pop().is_some() {}
     }
 }
@@ -403,7 +403,8 @@ impl ShardHandle {
     ) -> (Arc<Self>, Receiver<Request>) {
         let (sender, inbox) = mailbox(limits.mailbox_requests);
         let has_missed_cancellation = Arc::new(AtomicBool::new(false));
-        let cancel_callback = cancel_notifier(sender.clone(), Arc::clone(&has_missed_cancellation));
+        let cancel_callback =
+            poll_cancellation_callback(sender.clone(), Arc::clone(&has_missed_cancellation));
         let wake_queue = RemoteWakeQueue::new(limits.mailbox_requests, inbox.sleep_state());
         let is_watchdog_due = Arc::new(AtomicBool::new(false));
         let (is_due, sleep) = (Arc::clone(&is_watchdog_due), inbox.sleep_state());
@@ -454,7 +455,7 @@ impl ShardHandle {
     }
 
     /// Returns the current time if the request being made is to be timed.
-    pub(crate) fn start_time_if_sampled(&self) -> Option<SampledStartTime> {
+    pub(crate) fn start_time_if_sampled(&self) -> Option<SampledRequestStart> {
         start_time_if_sampled(self.clock)
     }
 
@@ -472,8 +473,8 @@ impl ShardHandle {
         &self,
         replies: &Arc<ReplyTable<V, E>>,
         client: Option<&Arc<ClientBudget>>,
-        route: &impl Route,
-        make: impl FnOnce(Reply<V, E>) -> Request,
+        route: &impl RequestRoute,
+        make: impl FnOnce(ReplySender<V, E>) -> Request,
     ) -> Call<V, E> {
         let client = client.map(|budget| (&**budget, self.index));
         match replies.try_acquire_permit(client, 0).and_then(|permit| replies.start_call(permit)) {
@@ -491,31 +492,31 @@ impl ShardHandle {
 
     /// Refuses all new calls. Calls in flight still complete.
     pub(crate) fn refuse_new_calls(&self) {
-        self.append_replies.close();
+        self.append_replies.refuse_new_calls();
         self.watchdog.close();
-        self.poll_replies.close();
-        self.flush_replies.close();
-        self.watermark_replies.close();
-        self.store_offset_replies.close();
-        self.get_offset_replies.close();
-        self.planned_start_replies.close();
-        self.retention_hold_replies.close();
-        self.lost_range_replies.close();
-        self.scrub_replies.close();
-        self.trim_replies.close();
-        self.log_bounds_replies.close();
-        self.list_offsets_replies.close();
-        self.snapshot_replies.close();
-        self.open_replies.close();
-        self.control_replies.close();
-        self.journal_read_replies.close();
-        self.partitions_to_open_replies.close();
-        self.stats_replies.close();
-        self.storage_usage_replies.close();
-        self.shutdown_replies.close();
+        self.poll_replies.refuse_new_calls();
+        self.flush_replies.refuse_new_calls();
+        self.watermark_replies.refuse_new_calls();
+        self.store_offset_replies.refuse_new_calls();
+        self.get_offset_replies.refuse_new_calls();
+        self.planned_start_replies.refuse_new_calls();
+        self.retention_hold_replies.refuse_new_calls();
+        self.lost_range_replies.refuse_new_calls();
+        self.scrub_replies.refuse_new_calls();
+        self.trim_replies.refuse_new_calls();
+        self.log_bounds_replies.refuse_new_calls();
+        self.list_offsets_replies.refuse_new_calls();
+        self.snapshot_replies.refuse_new_calls();
+        self.open_replies.refuse_new_calls();
+        self.control_replies.refuse_new_calls();
+        self.journal_read_replies.refuse_new_calls();
+        self.partitions_to_open_replies.refuse_new_calls();
+        self.stats_replies.refuse_new_calls();
+        self.storage_usage_replies.refuse_new_calls();
+        self.shutdown_replies.refuse_new_calls();
     }
 
-    pub(crate) fn fail_all(&self) {
+    pub(crate) fn fail_all_calls(&self) {
         self.wake_queue.close();
         self.append_replies.fail_all();
         self.watchdog.close();
@@ -544,7 +545,7 @@ impl ShardHandle {
 
 /// Returns a callback that notifies the shard when a caller drops a long poll. The callback sets
 /// `missed` if the mailbox is full.
-fn cancel_notifier(mailbox: Sender<Request>, missed: Arc<AtomicBool>) -> CancelCallback {
+fn poll_cancellation_callback(mailbox: Sender<Request>, missed: Arc<AtomicBool>) -> CancelCallback {
     Box::new(move |slot| {
         if let Err(SendError::Full(_)) = mailbox.try_send(Request::PollCancelled(slot)) {
             missed.store(true, Ordering::Release);

@@ -24,7 +24,7 @@ pub(crate) struct Slab<S> {
     chunks: [OnceLock<Box<[Entry<S>]>>; CHUNKS_MAX],
     first_chunk_slots_log2: u32,
     chunks_max: usize,
-    free: FreeStack,
+    free_slots: FreeStack,
     /// The number of chunks allocated so far.
     chunk_count: Mutex<usize>,
 }
@@ -45,10 +45,10 @@ impl<S: Default> Slab<S> {
             chunks: std::array::from_fn(|_| OnceLock::new()),
             first_chunk_slots_log2: first_chunk_bits,
             chunks_max: (1 + capacity_bits - first_chunk_bits + GROWTH_FACTOR_MAX_LOG2) as usize,
-            free: FreeStack::new(),
+            free_slots: FreeStack::new(),
             chunk_count: Mutex::new(0),
         };
-        if let Some(first) = slab.grow() {
+        if let Some(first) = slab.grow_and_take_slot() {
             slab.release(first);
         }
         slab
@@ -57,12 +57,14 @@ impl<S: Default> Slab<S> {
     /// Allocates a slot for the caller's exclusive use. Returns `None` if all slots are in use and
     /// the slab cannot grow further.
     pub(crate) fn take(&self) -> Option<u32> {
-        self.free.pop(|slot| &self.entry(slot).next_free_slot).or_else(|| self.grow())
+        self.free_slots
+            .pop(|slot| &self.entry(slot).next_free_slot)
+            .or_else(|| self.grow_and_take_slot())
     }
 
     /// Releases a slot that [`Slab::take`] returned.
     pub(crate) fn release(&self, slot: u32) {
-        self.free.push(slot, |slot| &self.entry(slot).next_free_slot);
+        self.free_slots.push(slot, |slot| &self.entry(slot).next_free_slot);
     }
 
     /// Returns the item in `slot`, which must be a number that [`Slab::take`] has returned.
@@ -98,10 +100,10 @@ impl<S: Default> Slab<S> {
 
     /// Allocates the next chunk and returns its first slot. This is rare, so concurrent callers
     /// simply wait for the lock.
-    fn grow(&self) -> Option<u32> {
+    fn grow_and_take_slot(&self) -> Option<u32> {
         let mut chunk_count = self.chunk_count.lock().unwrap_or_else(PoisonError::into_inner);
         // Another thread may have grown the slab while this one waited.
-        if let Some(slot) = self.free.pop(|slot| &self.entry(slot).next_free_slot) {
+        if let Some(slot) = self.free_slots.pop(|slot| &self.entry(slot).next_free_slot) {
             return Some(slot);
         }
         let first = match *chunk_count {

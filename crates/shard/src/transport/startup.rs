@@ -9,7 +9,7 @@ use corelog_storage::{JournalConfig, Recovered, Replay};
 use crate::error::{ControlError, Unavailable};
 use crate::placement::PartitionId;
 use crate::transport::control_types::{Bell, Deferred};
-use crate::transport::reply::{Call, Reply};
+use crate::transport::reply::{Call, ReplySender};
 use crate::transport::request::{JournalRequest, Request};
 use crate::transport::router::{MailboxRoute, Shards};
 
@@ -19,7 +19,7 @@ impl Shards {
     pub fn read_journal(&self, index: usize, path: PathBuf) -> Call<Recovered, ControlError> {
         let handle = self.handle(index);
         handle.call(&handle.journal_read_replies, None, &MailboxRoute, |reply| {
-            Request::Journal(Box::new(JournalRequest::Read(path, reply)))
+            Request::Journal(Box::new(JournalRequest::ReadForRecovery(path, reply)))
         })
     }
 
@@ -31,25 +31,25 @@ impl Shards {
         index: usize,
         replays: Vec<(u64, Replay)>,
     ) -> Call<(), ControlError> {
-        self.call_journal(index, |reply| JournalRequest::RegisterReplays(replays, reply))
+        self.send_journal_request(index, |reply| JournalRequest::RegisterReplays(replays, reply))
     }
 
     /// Puts the journal of shard `index` into automatic mode, in which batches go through the
     /// journal only when that is estimated to be cheaper than writing them to their segments. The
     /// journal calls `bell` to request that its file be created.
     pub fn automate_journal(&self, index: usize, bell: Bell) -> Call<(), ControlError> {
-        self.call_journal(index, |reply| JournalRequest::EnableOnDemand(bell, reply))
+        self.send_journal_request(index, |reply| JournalRequest::EnableOnDemand(bell, reply))
     }
 
     /// Creates the journal of shard `index`.
     pub fn create_journal(&self, index: usize, config: JournalConfig) -> Call<(), ControlError> {
-        self.call_journal(index, |reply| JournalRequest::Create(config, reply))
+        self.send_journal_request(index, |reply| JournalRequest::Create(config, reply))
     }
 
     /// Starts the journal of shard `index`, so that it accepts batches. [`Shards::close_all`]
     /// closes it.
     pub fn start_journal(&self, index: usize) -> Call<(), ControlError> {
-        self.call_journal(index, JournalRequest::Start)
+        self.send_journal_request(index, JournalRequest::Start)
     }
 
     /// Discards the journaled batches of a partition that is closed and deleted.
@@ -73,7 +73,7 @@ impl Shards {
         bell: Bell,
     ) -> Call<(), ControlError> {
         let handle = self.handle(index);
-        let request = |reply| Request::DeferOpening(Box::new((partitions, bell)), reply);
+        let request = |reply| Request::DeferPartitionOpens(Box::new((partitions, bell)), reply);
         handle.call(&handle.control_replies, None, &MailboxRoute, request)
     }
 
@@ -98,10 +98,10 @@ impl Shards {
         self.send_without_reply(id, Request::FinishDeferredOpen(id))
     }
 
-    fn call_journal(
+    fn send_journal_request(
         &self,
         index: usize,
-        make: impl FnOnce(Reply<(), ControlError>) -> JournalRequest,
+        make: impl FnOnce(ReplySender<(), ControlError>) -> JournalRequest,
     ) -> Call<(), ControlError> {
         let handle = self.handle(index);
         let request = |reply| Request::Journal(Box::new(make(reply)));

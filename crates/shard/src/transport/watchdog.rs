@@ -30,9 +30,9 @@ pub struct Watchdog {
 
 #[derive(Default)]
 struct WatchdogState {
-    entries: BTreeMap<u64, WatchedFuture>,
+    futures_by_id: BTreeMap<u64, WatchedFuture>,
     last_id: u64,
-    is_running: bool,
+    is_timer_task_running: bool,
     is_closed: bool,
 }
 
@@ -111,15 +111,15 @@ impl Watchdog {
         .await
     }
 
-    fn register(self: &Arc<Self>, entry: WatchedFuture) -> Option<Registration> {
+    fn register(self: &Arc<Self>, entry: WatchedFuture) -> Option<WatchedFutureGuard> {
         let mut state = self.lock();
         if state.is_closed {
             return None;
         }
         state.last_id += 1;
         let id = state.last_id;
-        state.entries.insert(id, entry);
-        Some(Registration(Arc::new(EntryWaker { watchdog: Arc::clone(self), id })))
+        state.futures_by_id.insert(id, entry);
+        Some(WatchedFutureGuard(Arc::new(WatchedFutureWaker { watchdog: Arc::clone(self), id })))
     }
 
     /// Checks the watched futures at intervals, until every future that was woken has been polled
@@ -137,20 +137,23 @@ impl Watchdog {
     /// is needed.
     fn expire_unpolled_futures(&self) -> bool {
         let (mut state, mut overdue, mut others) = (self.lock(), Vec::new(), Vec::new());
-        for (id, entry) in state.entries.iter_mut().filter(|(_, entry)| entry.waiter.is_none()) {
+        for (id, entry) in
+            state.futures_by_id.iter_mut().filter(|(_, entry)| entry.waiter.is_none())
+        {
             match entry.grace_ticks_left {
                 0 => overdue.push(*id),
                 _ => entry.grace_ticks_left -= 1,
             }
         }
-        let overdue: Vec<_> = overdue.iter().filter_map(|id| state.entries.remove(id)).collect();
+        let overdue: Vec<_> =
+            overdue.iter().filter_map(|id| state.futures_by_id.remove(id)).collect();
         if !overdue.is_empty() {
             // Wake all other waiters too, so that every unpolled future is detected within one more
             // grace period, instead of one period per future.
-            others.extend(state.entries.values_mut().filter_map(|entry| entry.waiter.take()));
+            others.extend(state.futures_by_id.values_mut().filter_map(|entry| entry.waiter.take()));
         }
-        let is_running = state.entries.values().any(|entry| entry.waiter.is_none());
-        state.is_running = is_running;
+        let is_running = state.futures_by_id.values().any(|entry| entry.waiter.is_none());
+        state.is_timer_task_running = is_running;
         drop(state);
         drop(overdue);
         others.into_iter().for_each(Waiter::wake);
@@ -162,7 +165,7 @@ impl Watchdog {
     pub fn close(&self) {
         let mut state = self.lock();
         state.is_closed = true;
-        let entries = mem::take(&mut state.entries);
+        let entries = mem::take(&mut state.futures_by_id);
         drop(state);
         entries.into_values().filter_map(|entry| entry.waiter).for_each(Waiter::wake);
     }
@@ -175,17 +178,17 @@ impl Watchdog {
 
 /// The waker of a watched future. It wakes the task that owns the future, and starts the grace
 /// period within which that task must poll it.
-struct EntryWaker {
+struct WatchedFutureWaker {
     watchdog: Arc<Watchdog>,
     id: u64,
 }
 
-impl Wake for EntryWaker {
+impl Wake for WatchedFutureWaker {
     fn wake(self: Arc<Self>) {
         let mut state = self.watchdog.lock();
-        let waiter = state.entries.get_mut(&self.id).and_then(|entry| entry.waiter.take());
+        let waiter = state.futures_by_id.get_mut(&self.id).and_then(|entry| entry.waiter.take());
         let Some(waiter) = waiter else { return };
-        let was_running = mem::replace(&mut state.is_running, true);
+        let was_running = mem::replace(&mut state.is_timer_task_running, true);
         drop(state);
         waiter.wake();
         if !was_running {
@@ -195,24 +198,24 @@ impl Wake for EntryWaker {
 }
 
 /// A guard that removes a watched future's entry when it is dropped.
-struct Registration(Arc<EntryWaker>);
+struct WatchedFutureGuard(Arc<WatchedFutureWaker>);
 
-impl Registration {
+impl WatchedFutureGuard {
     /// Records that the future was polled, and resets its grace period. Returns false if its entry
     /// was removed.
     fn reset_grace_period(&self, waker: &Waker, grace: u32) -> bool {
         let mut waiter = Some(Waiter::new(waker.clone()));
         let mut state = self.0.watchdog.lock();
-        let Some(entry) = state.entries.get_mut(&self.0.id) else { return false };
+        let Some(entry) = state.futures_by_id.get_mut(&self.0.id) else { return false };
         mem::swap(&mut entry.waiter, &mut waiter);
         entry.grace_ticks_left = grace;
         true
     }
 }
 
-impl Drop for Registration {
+impl Drop for WatchedFutureGuard {
     fn drop(&mut self) {
-        let entry = self.0.watchdog.lock().entries.remove(&self.0.id);
+        let entry = self.0.watchdog.lock().futures_by_id.remove(&self.0.id);
         drop(entry);
     }
 }

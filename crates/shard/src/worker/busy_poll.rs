@@ -7,9 +7,9 @@ use corelog_io::{Platform, Spawn};
 
 use crate::transport::polling::{BusyPollState, Expected, Scheduler};
 use crate::transport::records::Lend;
-use crate::worker::shard::{BytesOf, Shard, ShardState};
+use crate::worker::shard::{DiskBytesOf, Shard, ShardState};
 
-impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
+impl<P: Platform, L: Lend<DiskBytesOf<P>>> Shard<P, L> {
     /// Lets this shard, and a thread that blocks on it, busy-poll briefly before they sleep.
     pub fn poll_before_sleeping(&self, scheduler: Scheduler) {
         let (handle, polling) =

@@ -13,13 +13,13 @@ use crate::placement::PartitionId;
 use crate::transport::control_types::{Bell, Deferred, Scope};
 use crate::transport::records::Lend;
 use crate::transport::request::PartitionOp;
-use crate::worker::shard::{BytesOf, ShardState};
+use crate::worker::shard::{DiskBytesOf, ShardState};
 
 /// A request for storage usage has to open the deferred partitions that it covers. It asks for at
 /// most this many at a time.
 const CONCURRENT_OPEN_REQUESTS_MAX: usize = 64;
 /// How often a request for storage usage checks whether the partitions that it needs are open.
-const OPEN_CHECK_INTERVAL: Duration = Duration::from_millis(1);
+const OPEN_COMPLETION_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 struct UnopenedPartition {
     /// The queued operations. The in-flight limits bound their number.
@@ -29,13 +29,13 @@ struct UnopenedPartition {
 }
 
 #[derive(Default)]
-pub(crate) struct LazilyOpenedPartitions {
+pub(crate) struct UnopenedPartitions {
     entries: RefCell<BTreeMap<PartitionId, UnopenedPartition>>,
     partitions_to_open: RefCell<Vec<PartitionId>>,
     on_open_request: RefCell<Option<Bell>>,
 }
 
-impl LazilyOpenedPartitions {
+impl UnopenedPartitions {
     pub(crate) fn len(&self) -> usize {
         self.entries.borrow().len()
     }
@@ -118,9 +118,13 @@ impl LazilyOpenedPartitions {
     }
 }
 
-impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
+impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
     pub(crate) fn finish_deferred_open(self: &Rc<Self>, id: PartitionId) {
-        self.deferred.remove(id).into_iter().flatten().for_each(|op| self.dispatch(id, op));
+        self.unopened_partitions
+            .remove(id)
+            .into_iter()
+            .flatten()
+            .for_each(|op| self.dispatch_partition_op(id, op));
     }
 
     /// Requests that the partitions `ids` be opened. Waits until each has been opened, has failed
@@ -128,14 +132,19 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
     pub(crate) async fn wait_until_opened(&self, ids: &[PartitionId]) {
         for ids in ids.chunks(CONCURRENT_OPEN_REQUESTS_MAX) {
             for id in ids {
-                if let Some(entry) = self.deferred.entries.borrow_mut().get_mut(id) {
-                    self.deferred.request_open(*id, entry);
+                if let Some(entry) = self.unopened_partitions.entries.borrow_mut().get_mut(id) {
+                    self.unopened_partitions.request_open(*id, entry);
                 }
             }
-            let is_waiting =
-                |id| self.deferred.entries.borrow().get(id).is_some_and(|g| g.is_open_requested);
+            let is_waiting = |id| {
+                self.unopened_partitions
+                    .entries
+                    .borrow()
+                    .get(id)
+                    .is_some_and(|g| g.is_open_requested)
+            };
             while ids.iter().any(is_waiting) && !self.is_shutting_down() {
-                self.platform().clock().sleep(OPEN_CHECK_INTERVAL).await;
+                self.platform().clock().sleep(OPEN_COMPLETION_CHECK_INTERVAL).await;
             }
         }
     }

@@ -12,7 +12,7 @@ use corelog_storage::Partition;
 use crate::panics::catch_panic_async;
 use crate::placement::PartitionId;
 use crate::transport::records::Lend;
-use crate::worker::shard::{BytesOf, Shard, ShardState};
+use crate::worker::shard::{DiskBytesOf, Shard, ShardState};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of partitions that are checked per interval. Any others are checked in the
@@ -23,12 +23,12 @@ const PATH_LOOKUPS_PER_DISK_REQUEST: usize = 64;
 /// The subject of a file check. Each target has at most one check in flight, so a device that hangs
 /// delays only its own checks.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum CheckTarget {
+enum FileCheckTarget {
     Journal,
-    Device(Option<u64>),
+    SegmentsOnDevice(Option<u64>),
 }
 
-impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
+impl<P: Platform, L: Lend<DiskBytesOf<P>>> Shard<P, L> {
     /// Detects files that are removed, moved or replaced while they are in use. The future never
     /// completes: run it beside [`Shard::run`], and drop it afterwards.
     pub fn watch_files(&self) -> impl Future<Output = ()> + use<P, L> {
@@ -36,9 +36,9 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
     }
 }
 
-impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
+impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
     async fn watch_for_removed_files(self: Rc<Self>) {
-        let mut checks: BTreeMap<CheckTarget, Pin<Box<dyn Future<Output = ()> + '_>>> =
+        let mut checks: BTreeMap<FileCheckTarget, Pin<Box<dyn Future<Output = ()> + '_>>> =
             BTreeMap::new();
         let mut unchecked = Vec::new();
         loop {
@@ -50,7 +50,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
             .await;
             if let Some(journal) = self.journal.get() {
                 checks
-                    .entry(CheckTarget::Journal)
+                    .entry(FileCheckTarget::Journal)
                     .or_insert_with(|| Box::pin(journal.check_file()));
             }
             if unchecked.is_empty() {
@@ -59,7 +59,10 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
             let mut by_device = BTreeMap::<_, Vec<_>>::new();
             for id in unchecked.drain(unchecked.len().saturating_sub(PARTITIONS_PER_CHECK_MAX)..) {
                 if let Some(partition) = self.partitions.borrow().get_if_open(id) {
-                    by_device.entry(CheckTarget::Device(partition.device())).or_default().push(id);
+                    by_device
+                        .entry(FileCheckTarget::SegmentsOnDevice(partition.device()))
+                        .or_default()
+                        .push(id);
                 }
             }
             for (device, ids) in by_device {

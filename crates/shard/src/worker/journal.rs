@@ -9,9 +9,9 @@ use corelog_storage::{Journal, OpenError};
 use crate::error::ControlError;
 use crate::transport::records::Lend;
 use crate::transport::request::JournalRequest;
-use crate::worker::shard::{BytesOf, ShardState};
+use crate::worker::shard::{DiskBytesOf, ShardState};
 
-impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
+impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
     fn ensure_journal(&self) -> Journal<P> {
         let new = || {
             let reporter = self.reporter.clone();
@@ -22,11 +22,11 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         self.journal.get_or_init(new).clone()
     }
 
-    pub(crate) fn serve_journal(self: &Rc<Self>, request: JournalRequest) {
+    pub(crate) fn serve_journal_request(self: &Rc<Self>, request: JournalRequest) {
         let journal = self.ensure_journal();
         let failed = |error: OpenError| ControlError::Journal(Arc::new(error));
         match request {
-            JournalRequest::Read(path, reply) => {
+            JournalRequest::ReadForRecovery(path, reply) => {
                 self.spawn(async move { reply.send(journal.read(&path).await.map_err(failed)) });
             }
             JournalRequest::RegisterReplays(replays, reply) => {

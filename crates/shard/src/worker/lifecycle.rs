@@ -18,14 +18,14 @@ use crate::placement::PartitionId;
 use crate::timing::ShardNotice;
 use crate::transport::control_types::CloseReport;
 use crate::transport::records::Lend;
-use crate::transport::reply::Reply;
+use crate::transport::reply::ReplySender;
 use crate::transport::request::OpenRequest;
 use crate::worker::partitions::OpenPartition;
-use crate::worker::shard::{BytesOf, ShardState};
+use crate::worker::shard::{DiskBytesOf, ShardState};
 use crate::worker::tasks::TaskCounter;
 
 /// How long a shutdown waits for requests in flight before it begins to close partitions.
-const SHUTDOWN_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+const SHUTDOWN_REQUEST_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The outcome of closing a partition: the storage layer's result, or a panic.
 enum CloseOutcome {
@@ -33,10 +33,10 @@ enum CloseOutcome {
     Panicked(PartitionFailure),
 }
 
-impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
+impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
     /// Opens a partition as soon as the limit on concurrent opens allows. From now on, requests to
     /// the partition wait until it is open.
-    pub(crate) fn open(self: &Rc<Self>, request: OpenRequest) {
+    pub(crate) fn serve_open_request(self: &Rc<Self>, request: OpenRequest) {
         let begun = self.partitions.borrow_mut().begin_opening(request.partition);
         if let Err(error) = begun {
             return request.reply.send(Err(error));
@@ -57,7 +57,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
                 reply,
             }) = next
             {
-                reply.send(state.open_one(partition, location, config, is_lost).await);
+                reply.send(state.open_partition(partition, location, config, is_lost).await);
                 next = state.queued_opens.borrow_mut().pop_front();
             }
             state.running_opens.set(state.running_opens.get() - 1);
@@ -77,7 +77,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
                 let (id, location, config) = request;
                 let begun = state.partitions.borrow_mut().begin_opening(id);
                 let result = match begun {
-                    Ok(()) => state.open_one(id, location, config, false).await,
+                    Ok(()) => state.open_partition(id, location, config, false).await,
                     Err(error) => Err(error),
                 };
                 results.borrow_mut().push((number, (id, result)));
@@ -116,14 +116,14 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
 
     /// Opens a partition that `begin_opening` has marked as opening, then serves the requests that
     /// waited for it.
-    async fn open_one(
+    async fn open_partition(
         self: &Rc<Self>,
         id: PartitionId,
         location: Place,
         config: LogConfig,
         is_lost: bool,
     ) -> Result<OpenReport, ControlError> {
-        self.forget_retention(id);
+        self.remove_retention_rule(id);
         let shared = match self.reporter.partition_observer(id) {
             Some(observer) => self.shared_storage.observed_by(observer),
             None => self.shared_storage.clone(),
@@ -165,7 +165,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
             Err(reason) => (Err(reason.clone()), Err(reason)),
         };
         let waiting = self.partitions.borrow_mut().finish_open(id, entry);
-        waiting.into_iter().for_each(|op| self.dispatch(id, op));
+        waiting.into_iter().for_each(|op| self.dispatch_partition_op(id, op));
         match result {
             Ok(report) => {
                 self.reporter.report_event(id, &ShardNotice::Opened { report: &report, reopened });
@@ -179,11 +179,15 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         }
     }
 
-    pub(crate) fn close(self: &Rc<Self>, id: PartitionId, reply: Reply<(), ControlError>) {
-        let was_deferred = self.deferred.remove_and_refuse_queued_ops(id);
+    pub(crate) fn serve_close_request(
+        self: &Rc<Self>,
+        id: PartitionId,
+        reply: ReplySender<(), ControlError>,
+    ) {
+        let was_deferred = self.unopened_partitions.remove_and_refuse_queued_ops(id);
         let begun = self.partitions.borrow_mut().begin_closing(id);
         if begun.is_ok() {
-            self.forget_retention(id);
+            self.remove_retention_rule(id);
         }
         let partition = match begun {
             Ok(Some(partition)) => partition,
@@ -193,7 +197,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         };
         let state = Rc::clone(self);
         self.spawn(async move {
-            reply.send(match state.close_one(id, partition).await {
+            reply.send(match state.close_partition(id, partition).await {
                 CloseOutcome::Done(result) => result.map_err(ControlError::Close),
                 CloseOutcome::Panicked(failure) => {
                     Err(Unavailable::PartitionFailed(failure).into())
@@ -202,7 +206,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         });
     }
 
-    async fn close_one(&self, id: PartitionId, partition: OpenPartition<P>) -> CloseOutcome {
+    async fn close_partition(&self, id: PartitionId, partition: OpenPartition<P>) -> CloseOutcome {
         match catch_panic_async(partition.close()).await {
             Ok(result) => {
                 self.partitions.borrow_mut().finish_close(id);
@@ -222,7 +226,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
             .open_partitions()
             .iter()
             .for_each(|(_, partition)| partition.end_waits());
-        self.wait_for_tasks(SHUTDOWN_DRAIN_TIMEOUT).await;
+        self.wait_for_tasks(SHUTDOWN_REQUEST_WAIT_TIMEOUT).await;
         let report = Rc::new(RefCell::new(CloseReport::default()));
         self.close_all_partitions(&report).await;
         self.tasks.wait_until_idle().await;
@@ -259,7 +263,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
             async move {
                 let begun = state.partitions.borrow_mut().begin_closing(id);
                 let Ok(Some(partition)) = begun else { return };
-                match state.close_one(id, partition).await {
+                match state.close_partition(id, partition).await {
                     CloseOutcome::Done(Ok(())) => results.borrow_mut().closed += 1,
                     CloseOutcome::Done(Err(error)) => results.borrow_mut().failed.push((id, error)),
                     CloseOutcome::Panicked(_) => {}

@@ -11,21 +11,21 @@ use crate::error::{ControlError, FailureReason};
 use crate::panics::catch_panic_async;
 use crate::placement::PartitionId;
 use crate::transport::records::Lend;
-use crate::transport::reply::Reply;
+use crate::transport::reply::ReplySender;
 use crate::transport::request::LogChange;
 use crate::worker::partitions::OpenPartition;
-use crate::worker::shard::{BytesOf, ShardState};
+use crate::worker::shard::{DiskBytesOf, ShardState};
 
 /// The partition instance that replaces the old one after a change, or why it could not be opened.
 type ReopenResult<P> = Result<(OpenPartition<P>, OpenReport), FailureReason>;
 
-impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
-    pub(crate) fn change_log(
+impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
+    pub(crate) fn serve_log_change_request(
         self: &Rc<Self>,
         id: PartitionId,
         old: OpenPartition<P>,
         change: LogChange,
-        reply: Reply<LogBounds, ControlError>,
+        reply: ReplySender<LogBounds, ControlError>,
     ) {
         let paused = self.partitions.borrow_mut().pause(id);
         if let Err(error) = paused {
@@ -33,7 +33,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         }
         let state = Rc::clone(self);
         self.spawn(async move {
-            let done = catch_panic_async(apply_change(&old, change)).await;
+            let done = catch_panic_async(apply_change_and_reopen(&old, change)).await;
             match done.unwrap_or_else(|message| Ok(Some(Err(FailureReason::Panicked(message))))) {
                 Ok(Some(successor)) => {
                     // Read the bounds before the queued requests change them.
@@ -43,7 +43,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
                 unchanged => {
                     let result = unchanged.map(|_| old.bounds()).map_err(ControlError::Log);
                     let waiting = state.partitions.borrow_mut().finish_open(id, Ok(old));
-                    waiting.into_iter().for_each(|op| state.dispatch(id, op));
+                    waiting.into_iter().for_each(|op| state.dispatch_partition_op(id, op));
                     reply.send(result);
                 }
             }
@@ -52,7 +52,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
 }
 
 /// Applies `change` and reopens the partition. Returns `None` if there is nothing to change.
-async fn apply_change<P: Platform>(
+async fn apply_change_and_reopen<P: Platform>(
     old: &OpenPartition<P>,
     change: LogChange,
 ) -> Result<Option<ReopenResult<P>>, LogError> {

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, Waker};
 
 use crate::error::Unavailable;
-use crate::transport::reply::Reply;
+use crate::transport::reply::ReplySender;
 
 /// The wakers of this shard's long polls, keyed by reply slot.
 #[derive(Default)]
@@ -27,7 +27,7 @@ impl LongPolls {
     /// completes without waiting is never cancelled.
     pub(crate) async fn run_unless_cancelled<V, E: From<Unavailable>, T>(
         &self,
-        reply: &Reply<V, E>,
+        reply: &ReplySender<V, E>,
         work: impl Future<Output = T>,
     ) -> Option<T> {
         let (mut work, entry) =

@@ -21,7 +21,7 @@ enum PartitionState<P: Platform> {
     /// The partition is being truncated, reset or recovered, which will replace this
     /// `OpenPartition`. Until then, requests are queued in order, and statistics and health are
     /// read from the old one.
-    Paused(OpenPartition<P>, Vec<PartitionOp>),
+    PausedForReplacement(OpenPartition<P>, Vec<PartitionOp>),
     /// The partition has had a fault, and its I/O must end before it is recovered. It serves polls
     /// until then.
     QuiescingForReopen(OpenPartition<P>),
@@ -34,7 +34,7 @@ impl<P: Platform> PartitionState<P> {
         match self {
             PartitionState::Serving(it)
             | PartitionState::QuiescingForReopen(it)
-            | PartitionState::Paused(it, _) => Some(it),
+            | PartitionState::PausedForReplacement(it, _) => Some(it),
             PartitionState::Opening(..) | PartitionState::Closing | PartitionState::Failed(_) => {
                 None
             }
@@ -49,7 +49,7 @@ impl<P: Platform> PartitionState<P> {
             }
             PartitionState::Serving(_)
             | PartitionState::QuiescingForReopen(_)
-            | PartitionState::Paused(..)
+            | PartitionState::PausedForReplacement(..)
             | PartitionState::Closing => None,
         }
     }
@@ -81,7 +81,10 @@ impl<P: Platform> Partitions<P> {
             Some(
                 PartitionState::Serving(partition) | PartitionState::QuiescingForReopen(partition),
             ) => RouteResult::Ready(partition.clone(), op),
-            Some(PartitionState::Opening(waiting, _) | PartitionState::Paused(_, waiting)) => {
+            Some(
+                PartitionState::Opening(waiting, _)
+                | PartitionState::PausedForReplacement(_, waiting),
+            ) => {
                 waiting.push(op);
                 RouteResult::Queued
             }
@@ -109,7 +112,7 @@ impl<P: Platform> Partitions<P> {
     /// Makes requests to an open partition wait, until [`Partitions::finish_open`] is called.
     pub(crate) fn pause(&mut self, id: PartitionId) -> Result<(), ControlError> {
         let partition = self.get_if_serving(id).ok_or(ControlError::InUse(id))?;
-        self.entries.insert(id, PartitionState::Paused(partition, Vec::new()));
+        self.entries.insert(id, PartitionState::PausedForReplacement(partition, Vec::new()));
         Ok(())
     }
 
@@ -122,9 +125,10 @@ impl<P: Platform> Partitions<P> {
     ) -> Vec<PartitionOp> {
         let entry = opened.map_or_else(PartitionState::Failed, PartitionState::Serving);
         match self.entries.insert(id, entry) {
-            Some(PartitionState::Opening(waiting, _) | PartitionState::Paused(_, waiting)) => {
-                waiting
-            }
+            Some(
+                PartitionState::Opening(waiting, _)
+                | PartitionState::PausedForReplacement(_, waiting),
+            ) => waiting,
             _ => panic!("{id} was opened without being reserved"),
         }
     }
@@ -161,7 +165,11 @@ impl<P: Platform> Partitions<P> {
     }
 
     /// Takes an open partition out of service.
-    pub(crate) fn fail(&mut self, id: PartitionId, reason: FailureReason) -> PartitionFailure {
+    pub(crate) fn mark_failed(
+        &mut self,
+        id: PartitionId,
+        reason: FailureReason,
+    ) -> PartitionFailure {
         let failure = failure(id, &reason);
         if let Some(
             entry @ (PartitionState::Serving(_)
@@ -193,7 +201,7 @@ impl<P: Platform> Partitions<P> {
             }
             Some(
                 PartitionState::Opening(..)
-                | PartitionState::Paused(..)
+                | PartitionState::PausedForReplacement(..)
                 | PartitionState::QuiescingForReopen(_)
                 | PartitionState::Closing,
             ) => Err(ControlError::InUse(id)),
@@ -225,7 +233,7 @@ impl<P: Platform> Partitions<P> {
             }
             Some(
                 PartitionState::Opening(..)
-                | PartitionState::Paused(..)
+                | PartitionState::PausedForReplacement(..)
                 | PartitionState::QuiescingForReopen(_)
                 | PartitionState::Closing,
             ) => Err(ControlError::InUse(id)),
@@ -244,7 +252,7 @@ impl<P: Platform> Partitions<P> {
     pub(crate) fn begin_recovery(&mut self, id: PartitionId) -> Result<(), ControlError> {
         match self.entries.get_mut(&id) {
             Some(PartitionState::QuiescingForReopen(old)) => {
-                let paused = PartitionState::Paused(old.clone(), Vec::new());
+                let paused = PartitionState::PausedForReplacement(old.clone(), Vec::new());
                 self.entries.insert(id, paused);
                 Ok(())
             }

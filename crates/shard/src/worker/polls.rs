@@ -14,10 +14,10 @@ use crate::panics::{catch_panic, catch_panic_async};
 use crate::placement::PartitionId;
 use crate::timing::{RequestTimer, ShardNotice, Took};
 use crate::transport::records::{Lend, Records};
-use crate::transport::reply::Reply;
+use crate::transport::reply::ReplySender;
 use crate::transport::request::{PartitionOp, ReaderKind};
 use crate::worker::partitions::OpenPartition;
-use crate::worker::shard::{BytesOf, ShardState};
+use crate::worker::shard::{DiskBytesOf, ShardState};
 
 /// The number of bytes that consecutive polls may return inline. The next poll then runs as a task,
 /// so that a polling loop on the shard lets other tasks run.
@@ -52,13 +52,13 @@ impl InlinePollLimiter {
         self.bytes_served_since_yield.get() < INLINE_POLL_BUDGET_BYTES && !would_overtake
     }
 
-    fn on_task_start(&self, id: PartitionId, query: &PollQuery) {
+    fn record_poll_task_start(&self, id: PartitionId, query: &PollQuery) {
         if uses_consumer_offset(query) {
             *self.tasks_using_consumer_offsets.borrow_mut().entry(id).or_default() += 1;
         }
     }
 
-    fn on_task_end(&self, id: PartitionId, query: &PollQuery) {
+    fn record_poll_task_end(&self, id: PartitionId, query: &PollQuery) {
         let mut tasks = self.tasks_using_consumer_offsets.borrow_mut();
         if uses_consumer_offset(query)
             && let Some(count @ 2..) = tasks.remove(&id)
@@ -73,15 +73,15 @@ impl InlinePollLimiter {
     }
 }
 
-impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
-    pub(crate) fn poll(
+impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
+    pub(crate) fn serve_poll(
         self: &Rc<Self>,
         id: PartitionId,
         partition: OpenPartition<P>,
         mut query: PollQuery,
         reader: ReaderKind,
         mut timer: Option<RequestTimer>,
-        reply: Reply<Records, PollError>,
+        reply: ReplySender<Records, PollError>,
     ) {
         query.max_bytes = query.max_bytes.min(self.endpoint.limits.poll_bytes);
         if let ReaderKind::Consumer(batch_max) = reader
@@ -97,7 +97,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
                 return self.reply_to_poll(id, polled, reply);
             }
         }
-        self.inline_poll_limiter.on_task_start(id, &query);
+        self.inline_poll_limiter.record_poll_task_start(id, &query);
         let state = Rc::clone(self);
         self.spawn(async move {
             let lent = async {
@@ -113,10 +113,10 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
                     state.long_polls.run_unless_cancelled(&reply, catch_panic_async(lent)).await
                 }
             };
-            state.inline_poll_limiter.on_task_end(id, &query);
+            state.inline_poll_limiter.record_poll_task_end(id, &query);
             match polled {
                 Some(Ok(Err(corelog_storage::PollError::Closed))) if partition.is_replaced() => {
-                    state.dispatch(
+                    state.dispatch_partition_op(
                         id,
                         PartitionOp::Poll { query, reader, sampled_start: None, reply },
                     );
@@ -136,7 +136,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         &self,
         id: PartitionId,
         reader: ReaderKind,
-        polled: Result<Polled<BytesOf<P>>, corelog_storage::PollError>,
+        polled: Result<Polled<DiskBytesOf<P>>, corelog_storage::PollError>,
         timer: Option<RequestTimer>,
     ) -> Result<Records, corelog_storage::PollError> {
         use corelog_storage::PollError::{Corrupt, Unreadable};
@@ -166,7 +166,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         &self,
         id: PartitionId,
         polled: Result<Result<Records, corelog_storage::PollError>, Arc<str>>,
-        reply: Reply<Records, PollError>,
+        reply: ReplySender<Records, PollError>,
     ) {
         reply.send(match polled {
             Ok(Err(corelog_storage::PollError::Fetching)) => Err(PollError::Busy),

@@ -10,29 +10,33 @@ use crate::error::{ControlError, FailureReason, Unavailable};
 use crate::panics::catch_panic_async;
 use crate::placement::PartitionId;
 use crate::transport::records::Lend;
-use crate::transport::reply::Reply;
+use crate::transport::reply::ReplySender;
 use crate::worker::partitions::OpenPartition;
-use crate::worker::shard::{BytesOf, ShardState};
+use crate::worker::shard::{DiskBytesOf, ShardState};
 
-impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
+impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
     /// Closes the poisoned instance and recovers the partition. Fails with `NotPoisoned` if it has
     /// had no fault.
-    pub(crate) fn reopen(self: &Rc<Self>, id: PartitionId, reply: Reply<OpenReport, ControlError>) {
+    pub(crate) fn serve_reopen_request(
+        self: &Rc<Self>,
+        id: PartitionId,
+        reply: ReplySender<OpenReport, ControlError>,
+    ) {
         let begun = self.partitions.borrow_mut().begin_quiescing(id);
         let old = match begun {
             Ok(old) => old,
             Err(ControlError::Unavailable(Unavailable::UnknownPartition(_)))
-                if self.deferred.contains(id) =>
+                if self.unopened_partitions.contains(id) =>
             {
                 return reply.send(Err(ControlError::NotPoisoned(id)));
             }
             Err(error) => return reply.send(Err(error)),
         };
         let state = Rc::clone(self);
-        self.spawn(async move { reply.send(state.reopen_one(id, old).await) });
+        self.spawn(async move { reply.send(state.reopen_partition(id, old).await) });
     }
 
-    async fn reopen_one(
+    async fn reopen_partition(
         self: &Rc<Self>,
         id: PartitionId,
         old: OpenPartition<P>,

@@ -15,8 +15,8 @@ use crate::panics::catch_panic_async;
 use crate::placement::PartitionId;
 use crate::timing::ShardNotice;
 use crate::transport::records::Lend;
-use crate::transport::reply::Reply;
-use crate::worker::shard::{BytesOf, ShardState};
+use crate::transport::reply::ReplySender;
+use crate::worker::shard::{DiskBytesOf, ShardState};
 
 const PASS_INTERVAL: Duration = Duration::from_millis(900);
 
@@ -34,7 +34,7 @@ impl RetentionRules {
     }
 }
 
-impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
+impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
     /// Sets the retention rule of partition `id`, and starts the retention task if necessary.
     pub(crate) fn set_retention(self: &Rc<Self>, id: PartitionId, rule: Retention) {
         if rule.keeps_all() {
@@ -61,7 +61,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
 
     /// Removes the partition's rule when it is opened or closed. The next instance with this id may
     /// belong to another topic, so it must not inherit the rule.
-    pub(crate) fn forget_retention(&self, id: PartitionId) {
+    pub(crate) fn remove_retention_rule(&self, id: PartitionId) {
         self.retention_rules.rules.borrow_mut().remove(&id);
     }
 
@@ -103,13 +103,15 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         id: PartitionId,
         work: impl Future<Output = Result<V, E>> + 'static,
         error: fn(E) -> ControlError,
-        reply: Reply<V, ControlError>,
+        reply: ReplySender<V, ControlError>,
     ) {
         let state = Rc::clone(self);
         self.spawn(async move {
             reply.send(match catch_panic_async(work).await {
                 Ok(result) => result.map_err(error),
-                Err(message) => Err(partition_failed(state.fail_partition(id, message)).into()),
+                Err(message) => {
+                    Err(partition_failed_error(state.fail_partition(id, message)).into())
+                }
             });
         });
     }
@@ -119,18 +121,20 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         self: &Rc<Self>,
         id: PartitionId,
         stored: impl Future<Output = Result<(), corelog_storage::OffsetError>> + 'static,
-        reply: Reply<(), OffsetError>,
+        reply: ReplySender<(), OffsetError>,
     ) {
         let state = Rc::clone(self);
         self.spawn(async move {
             reply.send(match catch_panic_async(stored).await {
                 Ok(result) => result.map_err(OffsetError::Storage),
-                Err(message) => Err(partition_failed(state.fail_partition(id, message)).into()),
+                Err(message) => {
+                    Err(partition_failed_error(state.fail_partition(id, message)).into())
+                }
             });
         });
     }
 }
 
-fn partition_failed(failure: PartitionFailure) -> Unavailable {
+fn partition_failed_error(failure: PartitionFailure) -> Unavailable {
     Unavailable::PartitionFailed(failure)
 }

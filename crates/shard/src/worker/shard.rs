@@ -30,11 +30,11 @@ use crate::timing::{EventReporter, Observer, ShardNotice, Took};
 use crate::transport::control_types::CloseReport;
 use crate::transport::current::{self, PollMailbox};
 use crate::transport::records::Lend;
-use crate::transport::remote_wake::wake;
-use crate::transport::reply::Reply;
+use crate::transport::remote_wake::wake_ignoring_panic;
+use crate::transport::reply::ReplySender;
 use crate::transport::request::{AppendReply, OpenRequest, PartitionOp, Request};
-use crate::transport::router::{MailboxRoute, Route, Seat, ShardHandle};
-use crate::worker::deferred_open::LazilyOpenedPartitions;
+use crate::transport::router::{MailboxRoute, RequestRoute, Seat, ShardHandle};
+use crate::worker::deferred_open::UnopenedPartitions;
 use crate::worker::deletion_epoch::DeletedPartitionIds;
 use crate::worker::long_polls::LongPolls;
 use crate::worker::partitions::{Partitions, RouteResult};
@@ -42,13 +42,13 @@ use crate::worker::polls::InlinePollLimiter;
 use crate::worker::retention::RetentionRules;
 use crate::worker::tasks::TaskCounter;
 
-pub(crate) type BytesOf<P> = <<P as Platform>::Disk as Disk>::Bytes;
+pub(crate) type DiskBytesOf<P> = <<P as Platform>::Disk as Disk>::Bytes;
 
 /// A shard on its own thread. [`Shard::run`] is its main loop.
 ///
 /// If it is dropped before `run` has completed, all pending calls fail with `Closed`. Data that was
 /// appended but not yet written is then in the same state as after a crash.
-pub struct Shard<P: Platform, L: Lend<BytesOf<P>>> {
+pub struct Shard<P: Platform, L: Lend<DiskBytesOf<P>>> {
     pub(crate) state: Rc<ShardState<P, L>>,
 }
 
@@ -58,11 +58,11 @@ pub(crate) struct ShardState<P: Platform, L> {
     pub(crate) buffer_lender: L,
     pub(crate) partitions: RefCell<Partitions<P>>,
     deleted_partition_ids: RefCell<DeletedPartitionIds>,
-    pub(crate) deferred: LazilyOpenedPartitions,
+    pub(crate) unopened_partitions: UnopenedPartitions,
     pub(crate) journal: OnceCell<Journal<P>>,
     pub(crate) tasks: TaskCounter,
     /// The main loop's waker, while the loop waits for its mailbox.
-    idle_waker: RefCell<Option<Waker>>,
+    main_loop_waker: RefCell<Option<Waker>>,
     /// Polls that wait for messages.
     pub(crate) long_polls: Rc<LongPolls>,
     pub(crate) inline_poll_limiter: InlinePollLimiter,
@@ -70,7 +70,7 @@ pub(crate) struct ShardState<P: Platform, L> {
     pub(crate) queued_opens: RefCell<VecDeque<OpenRequest>>,
     pub(crate) running_opens: Cell<usize>,
     /// Set by the first request to close the shard.
-    shutdown_reply: RefCell<Option<Reply<CloseReport, ControlError>>>,
+    shutdown_reply: RefCell<Option<ReplySender<CloseReport, ControlError>>>,
     pub(crate) request_count: Cell<u64>,
     pub(crate) mailbox_drain_count: Cell<u64>,
     pub(crate) retention_rules: RetentionRules,
@@ -87,7 +87,7 @@ pub(crate) struct MailboxDrainStats {
     pub(crate) appended_bytes: usize,
 }
 
-impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
+impl<P: Platform, L: Lend<DiskBytesOf<P>>> Shard<P, L> {
     /// Creates the shard for the endpoint `seat`, on the calling thread. Its partitions share
     /// `limits`.
     pub fn new(seat: Seat, platform: P, lender: L, limits: SharedLimits) -> Self {
@@ -119,10 +119,10 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
             buffer_lender: lender,
             partitions: RefCell::new(Partitions::new()),
             deleted_partition_ids: RefCell::default(),
-            deferred: LazilyOpenedPartitions::default(),
+            unopened_partitions: UnopenedPartitions::default(),
             journal: OnceCell::new(),
             tasks: TaskCounter::default(),
-            idle_waker: RefCell::default(),
+            main_loop_waker: RefCell::default(),
             long_polls: Rc::default(),
             inline_poll_limiter: InlinePollLimiter::default(),
             queued_opens: RefCell::default(),
@@ -210,7 +210,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
     }
 }
 
-impl<P: Platform, L: Lend<BytesOf<P>>> Drop for Shard<P, L> {
+impl<P: Platform, L: Lend<DiskBytesOf<P>>> Drop for Shard<P, L> {
     /// Fails all pending calls now, because contexts and tasks may keep the state alive
     /// indefinitely.
     fn drop(&mut self) {
@@ -239,7 +239,7 @@ impl<P: Platform, L> ShardState<P, L> {
         poll_fn(|cx| {
             let ready = ready.as_mut().poll(cx);
             let new_waker = ready.is_pending().then(|| cx.waker().clone());
-            let old = self.idle_waker.replace(new_waker);
+            let old = self.main_loop_waker.replace(new_waker);
             drop(old);
             ready
         })
@@ -271,7 +271,8 @@ impl<P: Platform, L> ShardState<P, L> {
 
     /// Takes a partition that panicked out of service.
     pub(crate) fn fail_partition(&self, id: PartitionId, message: Arc<str>) -> PartitionFailure {
-        let failure = self.partitions.borrow_mut().fail(id, FailureReason::Panicked(message));
+        let failure =
+            self.partitions.borrow_mut().mark_failed(id, FailureReason::Panicked(message));
         self.reporter.report_event(id, &ShardNotice::Failed(&failure));
         failure
     }
@@ -280,12 +281,12 @@ impl<P: Platform, L> ShardState<P, L> {
         self.shutdown_reply.borrow().is_some()
     }
 
-    pub(crate) fn take_shutdown_reply(&self) -> Option<Reply<CloseReport, ControlError>> {
+    pub(crate) fn take_shutdown_reply(&self) -> Option<ReplySender<CloseReport, ControlError>> {
         self.shutdown_reply.borrow_mut().take()
     }
 }
 
-impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
+impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
     /// Serves requests from the mailbox, until it is empty or `ShardLimits::run_requests` or
     /// `run_bytes` is reached.
     pub(crate) fn drain_mailbox(self: &Rc<Self>) -> MailboxDrainStats {
@@ -328,29 +329,29 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
             {
                 op.refuse(Unavailable::UnknownPartition(id));
             }
-            Request::PartitionOp(partition, _, op) => self.dispatch(partition, op),
+            Request::PartitionOp(partition, _, op) => self.dispatch_partition_op(partition, op),
             Request::MarkPartitionDeleted(id, epoch) => {
                 self.deleted_partition_ids.borrow_mut().insert(id, epoch)
             }
-            Request::Open(opening) => self.open(*opening),
-            Request::Close { partition, reply } => self.close(partition, reply),
-            Request::Reopen { partition, reply } => self.reopen(partition, reply),
+            Request::OpenPartition(opening) => self.serve_open_request(*opening),
+            Request::Close { partition, reply } => self.serve_close_request(partition, reply),
+            Request::Reopen { partition, reply } => self.serve_reopen_request(partition, reply),
             Request::Stats { include_partitions, reply } => {
                 self.serve_stats(include_partitions, reply)
             }
             Request::StorageUsage { scope, reply } => self.serve_usage(scope, reply),
             Request::CachedStorageUsage { reply } => self.serve_cached_usage(reply),
-            Request::Journal(request) => self.serve_journal(*request),
-            Request::DeferOpening(deferral, reply) => {
-                self.deferred.defer_opening(deferral.0, deferral.1);
+            Request::Journal(request) => self.serve_journal_request(*request),
+            Request::DeferPartitionOpens(deferral, reply) => {
+                self.unopened_partitions.defer_opening(deferral.0, deferral.1);
                 reply.send(Ok(()));
             }
             Request::ListPartitionsToOpen(reply) => {
-                reply.send(Ok(self.deferred.partitions_to_open()))
+                reply.send(Ok(self.unopened_partitions.partitions_to_open()))
             }
             Request::FinishDeferredOpen(partition) => self.finish_deferred_open(partition),
             Request::PollCancelled(slot) => self.long_polls.wake_cancelled(slot),
-            Request::CloseAll { reply } => {
+            Request::ShutDown { reply } => {
                 self.endpoint.handle.refuse_new_calls();
                 // If two shutdown requests race, the later reply is dropped, which fails its call
                 // with `Closed`.
@@ -361,8 +362,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
 
     /// Passes an operation to its partition if that is open. Otherwise the operation is queued or
     /// refused.
-    pub(crate) fn dispatch(self: &Rc<Self>, id: PartitionId, op: PartitionOp) {
-        let Some(op) = self.deferred.queue_if_deferred(id, op) else { return };
+    pub(crate) fn dispatch_partition_op(self: &Rc<Self>, id: PartitionId, op: PartitionOp) {
+        let Some(op) = self.unopened_partitions.queue_if_deferred(id, op) else { return };
         let routed = self.partitions.borrow_mut().route(id, op);
         let (partition, op) = match routed {
             RouteResult::Ready(partition, op) => (partition, op),
@@ -376,14 +377,22 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
             // A panic drops the reply, which fails the call with `Closed`. The batch may or may not
             // be stored.
             PartitionOp::Append { batch, ack, sampled_start, reply } => catch_panic(|| {
-                let reply = AppendReply { reply, ack, timer: self.reporter.timer(sampled_start) };
+                let reply =
+                    AppendReply { reply, ack, timer: self.reporter.request_timer(sampled_start) };
                 partition.append(batch, ack, reply);
             }),
             // Start the flush inline, so that it is ordered directly after the earlier appends.
             PartitionOp::Flush { ack, reply } => catch_panic(|| partition.flush(ack))
                 .map(|flushed| self.spawn_flush(id, flushed, reply)),
             PartitionOp::Poll { query, reader, sampled_start, reply } => {
-                self.poll(id, partition, query, reader, self.reporter.timer(sampled_start), reply);
+                self.serve_poll(
+                    id,
+                    partition,
+                    query,
+                    reader,
+                    self.reporter.request_timer(sampled_start),
+                    reply,
+                );
                 Ok(())
             }
             PartitionOp::StoreOffset { consumer, offset, ack, reply } => {
@@ -435,7 +444,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
                 reply.send(Ok(partition.bounds()));
             }),
             PartitionOp::ApplyLogChange { change, reply } => {
-                self.change_log(id, partition, change, reply);
+                self.serve_log_change_request(id, partition, change, reply);
                 Ok(())
             }
             PartitionOp::Snapshot { reply } => catch_panic(|| partition.snapshot()).map(|taken| {
@@ -478,7 +487,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         self: &Rc<Self>,
         id: PartitionId,
         flushed: impl Future<Output = Result<(), corelog_storage::AppendError>> + 'static,
-        reply: Reply<(), AppendError>,
+        reply: ReplySender<(), AppendError>,
     ) {
         let state = Rc::clone(self);
         self.spawn(async move {
@@ -492,11 +501,11 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
     }
 }
 
-impl<P: Platform, L: Lend<BytesOf<P>>> PollMailbox for Rc<ShardState<P, L>> {
+impl<P: Platform, L: Lend<DiskBytesOf<P>>> PollMailbox for Rc<ShardState<P, L>> {
     fn poll_mailbox(&self) {
         self.endpoint.handle.wake_queue.wake_queued();
         // If the main loop is not idle, it will run soon and check the mailbox itself.
-        if self.endpoint.inbox.is_empty() || self.idle_waker.borrow().is_none() {
+        if self.endpoint.inbox.is_empty() || self.main_loop_waker.borrow().is_none() {
             return;
         }
         // Serve the requests immediately, because the main loop would run only after all other
@@ -505,15 +514,15 @@ impl<P: Platform, L: Lend<BytesOf<P>>> PollMailbox for Rc<ShardState<P, L>> {
         let reached_byte_limit =
             self.drain_mailbox().appended_bytes >= self.endpoint.limits.run_bytes;
         if reached_byte_limit || !self.endpoint.inbox.is_empty() {
-            let idle_waker = self.idle_waker.take();
-            idle_waker.into_iter().for_each(wake);
+            let idle_waker = self.main_loop_waker.take();
+            idle_waker.into_iter().for_each(wake_ignoring_panic);
         }
     }
 }
 
 /// The route for code on the shard: its own partitions are called directly, and others through
 /// their shard's mailbox.
-impl<P: Platform, L: Lend<BytesOf<P>>> Route for Rc<ShardState<P, L>> {
+impl<P: Platform, L: Lend<DiskBytesOf<P>>> RequestRoute for Rc<ShardState<P, L>> {
     fn deliver(&self, to: &ShardHandle, request: Request) -> Option<(Request, Unavailable)> {
         if self.bypasses_mailbox(to) {
             self.serve(request);
@@ -522,8 +531,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Route for Rc<ShardState<P, L>> {
         MailboxRoute.deliver(to, request)
     }
 
-    fn is_full(&self, to: &ShardHandle, reserved: usize) -> bool {
-        !self.bypasses_mailbox(to) && MailboxRoute.is_full(to, reserved)
+    fn is_mailbox_full(&self, to: &ShardHandle, reserved: usize) -> bool {
+        !self.bypasses_mailbox(to) && MailboxRoute.is_mailbox_full(to, reserved)
     }
 
     fn bypasses_mailbox(&self, to: &ShardHandle) -> bool {

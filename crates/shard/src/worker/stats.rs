@@ -10,8 +10,8 @@ use corelog_storage::Journal;
 use crate::error::{ControlError, PartitionFailure};
 use crate::transport::control_types::{ConsumerLag, ShardStats};
 use crate::transport::records::Lend;
-use crate::transport::reply::Reply;
-use crate::worker::shard::{BytesOf, ShardState};
+use crate::transport::reply::ReplySender;
+use crate::worker::shard::{DiskBytesOf, ShardState};
 
 /// The number of partitions to process before yielding to other tasks.
 const PARTITIONS_PER_YIELD: usize = 64;
@@ -19,18 +19,18 @@ const PARTITIONS_PER_YIELD: usize = 64;
 /// The maximum number of consumer lags that a shard reports.
 const REPORTED_CONSUMER_LAGS_MAX: usize = 1024;
 
-impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
+impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
     /// Responds with the shard's counters and, if `include_partitions` is set, those of each
     /// partition. Partitions are processed in chunks, so that even ten thousand do not delay other
     /// requests.
     pub(crate) fn serve_stats(
         self: &Rc<Self>,
         include_partitions: bool,
-        reply: Reply<ShardStats, ControlError>,
+        reply: ReplySender<ShardStats, ControlError>,
     ) {
         if !include_partitions {
             let failed = self.partitions.borrow().failures();
-            return reply.send(Ok(self.totals(failed)));
+            return reply.send(Ok(self.shard_wide_stats(failed)));
         }
         let state = Rc::clone(self);
         self.spawn(async move {
@@ -68,13 +68,13 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
                 }
                 state.yield_now().await;
             }
-            let totals = state.totals(failed);
+            let totals = state.shard_wide_stats(failed);
             let tasks = totals.tasks - 1;
             reply.send(Ok(ShardStats { partitions: all, consumers, groups, tasks, ..totals }));
         });
     }
 
-    fn totals(&self, failed: Vec<PartitionFailure>) -> ShardStats {
+    fn shard_wide_stats(&self, failed: Vec<PartitionFailure>) -> ShardStats {
         let (handle, shared) = (&self.endpoint.handle, &self.shared_storage);
         let (appends_in_flight, append_bytes_in_flight) =
             handle.append_replies.budget().in_flight();
@@ -104,7 +104,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
             cached_bytes: shared.cached_bytes(),
             open_handles: shared.open_handles(),
             active_handles: shared.active_handles(),
-            deferred: self.deferred.len(),
+            deferred: self.unopened_partitions.len(),
             journal: self.journal.get().map(Journal::stats).filter(|stats| !stats.is_on_standby),
             tier: shared.tier_stats(),
         }

@@ -11,8 +11,8 @@ use crate::panics::catch_panic_async;
 use crate::placement::PartitionId;
 use crate::transport::control_types::Scope;
 use crate::transport::records::Lend;
-use crate::transport::reply::Reply;
-use crate::worker::shard::{BytesOf, ShardState};
+use crate::transport::reply::ReplySender;
+use crate::worker::shard::{DiskBytesOf, ShardState};
 
 /// The number of partitions to process before yielding to other tasks.
 const PARTITIONS_PER_YIELD: usize = 64;
@@ -22,14 +22,14 @@ const PARTITIONS_PER_YIELD: usize = 64;
 const SEGMENT_SIZE_WAIT_ATTEMPTS_MAX: usize = 50;
 const SEGMENT_SIZE_WAIT_INTERVAL: Duration = Duration::from_millis(5);
 
-impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
+impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
     /// Responds with the storage usage of the open partitions in `scope`, sorted by id.
     pub(crate) fn serve_usage(
         self: &Rc<Self>,
         scope: Scope,
-        reply: Reply<Vec<(PartitionId, Figures)>, ControlError>,
+        reply: ReplySender<Vec<(PartitionId, Figures)>, ControlError>,
     ) {
-        let unopened = self.deferred.ids_in_scope(scope, false);
+        let unopened = self.unopened_partitions.ids_in_scope(scope, false);
         if unopened.is_empty() {
             return self.serve_usage_without_opening(scope, reply);
         }
@@ -46,11 +46,11 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
     fn serve_usage_without_opening(
         self: &Rc<Self>,
         scope: Scope,
-        reply: Reply<Vec<(PartitionId, Figures)>, ControlError>,
+        reply: ReplySender<Vec<(PartitionId, Figures)>, ControlError>,
     ) {
         let state = Rc::clone(self);
         let partitions = self.partitions.borrow();
-        let mut empty_deferred = self.deferred.ids_in_scope(scope, true);
+        let mut empty_deferred = self.unopened_partitions.ids_in_scope(scope, true);
         empty_deferred.retain(|id| partitions.get_if_open(*id).is_none());
         let selected: Vec<_> = match scope {
             Scope::Partition(id) => {
@@ -84,7 +84,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
     /// wait for unknown segment sizes is bounded, so a slow disk delays the response only briefly.
     pub(crate) fn serve_cached_usage(
         self: &Rc<Self>,
-        reply: Reply<Vec<(PartitionId, Figures)>, ControlError>,
+        reply: ReplySender<Vec<(PartitionId, Figures)>, ControlError>,
     ) {
         let state = Rc::clone(self);
         self.spawn(async move {
@@ -106,7 +106,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
 
     async fn collect_cached_usage(&self) -> Vec<(PartitionId, Figures)> {
         let mut ids = self.partitions.borrow().ids();
-        let empty_deferred = self.deferred.ids_in_scope(Scope::All, true);
+        let empty_deferred = self.unopened_partitions.ids_in_scope(Scope::All, true);
         ids.extend(&empty_deferred);
         ids.sort_unstable();
         ids.dedup();

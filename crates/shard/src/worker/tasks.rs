@@ -13,7 +13,7 @@ pub(crate) struct TaskCounter {
 #[derive(Default)]
 struct TaskCounterState {
     running: Cell<usize>,
-    waiter: RefCell<Option<Waker>>,
+    idle_waiter: RefCell<Option<Waker>>,
 }
 
 /// A guard that counts one running task. It is dropped when the task ends, panics or is dropped by
@@ -37,7 +37,7 @@ impl TaskCounter {
             if self.running() == 0 {
                 return Poll::Ready(());
             }
-            let old = self.inner.waiter.replace(Some(cx.waker().clone()));
+            let old = self.inner.idle_waiter.replace(Some(cx.waker().clone()));
             drop(old);
             Poll::Pending
         })
@@ -49,7 +49,7 @@ impl Drop for TaskGuard {
     fn drop(&mut self) {
         self.0.running.set(self.0.running.get() - 1);
         if self.0.running.get() == 0 {
-            let waiter = self.0.waiter.take();
+            let waiter = self.0.idle_waiter.take();
             waiter.into_iter().for_each(Waker::wake);
         }
     }

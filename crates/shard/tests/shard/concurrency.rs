@@ -108,7 +108,7 @@ fn a_slow_sync_delays_only_the_appends_that_wait_for_it() {
 /// flush concurrently, and the flush timer runs too. Nothing may be stored twice or misplaced, and
 /// each flush must cover the appends before it.
 #[test]
-fn flushes_from_many_tasks_store_everything_once() {
+fn concurrent_flushes_store_each_batch_exactly_once() {
     for seed in 0..10 {
         let sim = Sim::new(seed);
         sim.run(async {
@@ -150,7 +150,7 @@ fn flushes_from_many_tasks_store_everything_once() {
 /// while the log rolls over to new segments and closes. Neither operation may wait for them, and
 /// they must stay readable.
 #[test]
-fn held_records_block_neither_segment_rollover_nor_close() {
+fn poll_results_that_a_reader_still_holds_block_neither_segment_rollover_nor_close() {
     let sim = Sim::new(4);
     sim.run(async {
         let shards = start_shards(&sim, 1, &corelog_shard::ShardLimits::default());

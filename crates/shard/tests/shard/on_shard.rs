@@ -17,7 +17,7 @@ use corelog_shard::{
 use corelog_storage::{Ack, SharedLimits};
 
 #[test]
-fn a_context_calls_its_own_partitions_directly_and_others_by_mailbox() {
+fn a_shard_context_calls_its_own_partitions_directly_and_others_by_mailbox() {
     let sim = Sim::new(1);
     sim.run(async {
         let limits = ShardLimits { mailbox_requests: 1, ..ShardLimits::default() };
@@ -72,7 +72,7 @@ fn a_context_calls_its_own_partitions_directly_and_others_by_mailbox() {
 /// A task that drains the mailbox may receive the shutdown request while the shard's main loop
 /// sleeps.
 #[test]
-fn a_shutdown_request_drained_by_a_task_still_stops_the_main_loop() {
+fn a_shutdown_request_that_another_task_takes_from_the_mailbox_stops_the_main_loop() {
     for seed in 0..20 {
         let sim = Sim::new(seed);
         sim.run(async {
@@ -91,7 +91,7 @@ fn a_shutdown_request_drained_by_a_task_still_stops_the_main_loop() {
 }
 
 #[test]
-fn a_context_runs_tasks_on_its_shard() {
+fn tasks_spawned_through_a_shard_context_run_on_its_shard() {
     let sim = Sim::new(2);
     sim.run(async {
         let (shards, seats) = Shards::new(1, &ShardLimits::default());
@@ -114,11 +114,11 @@ fn a_context_runs_tasks_on_its_shard() {
 }
 
 /// A lender that counts its outstanding leases, as a real runtime does.
-struct CountingLender(Arc<AtomicUsize>);
+struct LeaseCountingLender(Arc<AtomicUsize>);
 
 struct Lease(Vec<u8>, Arc<AtomicUsize>);
 
-impl<B: AsRef<[u8]>> Lend<B> for CountingLender {
+impl<B: AsRef<[u8]>> Lend<B> for LeaseCountingLender {
     fn lend(&self, bytes: B, range: Range<usize>) -> Bytes {
         self.0.fetch_add(1, Ordering::Relaxed);
         Bytes::from_owner(Lease(bytes.as_ref()[range].to_vec(), Arc::clone(&self.0)))
@@ -138,14 +138,14 @@ impl Drop for Lease {
 }
 
 #[test]
-fn leases_are_returned_wherever_their_records_are_dropped() {
+fn leases_are_returned_whichever_thread_drops_the_poll_result() {
     let sim = Sim::new(3);
     sim.run(async {
         let outstanding = Arc::new(AtomicUsize::new(0));
         let lent = || outstanding.load(Ordering::Relaxed);
         let (shards, seats) = Shards::new(1, &ShardLimits::default());
         let seat = seats.into_iter().next().unwrap();
-        let lender = CountingLender(Arc::clone(&outstanding));
+        let lender = LeaseCountingLender(Arc::clone(&outstanding));
         let shard = Shard::new(seat, sim.platform().clone(), lender, SharedLimits::default());
         shard.open_all(vec![(id(0), location_of(id(0)), config())]).await;
         sim.platform().spawn().spawn(shard.run());

@@ -147,7 +147,7 @@ fn client_limits(requests: usize, bytes: usize) -> ClientLimits {
 
 /// An overloaded shard refuses a batch before verifying it, so even invalid bytes get `Busy`.
 #[test]
-fn busy_is_returned_before_the_batch_is_verified() {
+fn an_overloaded_shard_refuses_an_append_as_busy_before_verifying_its_batch() {
     let (shards, _seat) = shard_with_mailbox_capacity(1);
     let client = shards.client(&ClientLimits::default());
     let _first = client.append(id(0), batch([1]), Ack::Appended);

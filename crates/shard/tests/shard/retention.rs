@@ -11,7 +11,7 @@ use corelog_shard::{Client, ClientLimits, Follow, Shards};
 use corelog_storage::{Ack, ConsumerKey, Place, Retention};
 
 /// The time within which a retention rule is promised to take effect.
-const RETENTION_DEADLINE: Duration = Duration::from_secs(1);
+const RULE_TAKES_EFFECT_WITHIN: Duration = Duration::from_secs(1);
 const SEGMENT_BYTES: u64 = 1 << 20;
 
 /// A batch of nearly half a segment.
@@ -69,7 +69,7 @@ fn a_new_retention_rule_takes_effect_within_a_second() {
                 sim.clock().sleep(Duration::from_millis(3_600 + after_ms)).await;
                 assert_eq!(start_offset(&client).await, 0, "no retention limit is exceeded yet");
                 set_retention(&shards, 0, rule);
-                sim.clock().sleep(RETENTION_DEADLINE).await;
+                sim.clock().sleep(RULE_TAKES_EFFECT_WITHIN).await;
                 let trimmed_start = start_offset(&client).await;
                 assert!(
                     trimmed_start > 0,
@@ -77,7 +77,7 @@ fn a_new_retention_rule_takes_effect_within_a_second() {
                 );
                 // One pass deletes a limited number of segments. Later passes delete the rest that
                 // the rule allows.
-                sim.clock().sleep(3 * RETENTION_DEADLINE).await;
+                sim.clock().sleep(3 * RULE_TAKES_EFFECT_WITHIN).await;
                 let (rest, end) = (start_offset(&client).await, 40);
                 match rule.sealed_bytes {
                     None => assert!(rest >= end - 3, "{rest}: all sealed ones are old"),
@@ -96,17 +96,17 @@ fn a_removed_retention_rule_deletes_no_more_segments() {
         let (shards, client) = setup_with_sealed_segments(&sim).await;
         let rule = Retention { expiry: None, sealed_bytes: Some(10 * SEGMENT_BYTES) };
         set_retention(&shards, 0, rule);
-        sim.clock().sleep(2 * RETENTION_DEADLINE).await;
+        sim.clock().sleep(2 * RULE_TAKES_EFFECT_WITHIN).await;
         let trimmed_start = start_offset(&client).await;
         assert!(trimmed_start > 0);
         set_retention(&shards, 0, Retention::default());
         for number in 40..60 {
             client.append(id(0), large_batch(number), Ack::Durable).await.unwrap();
         }
-        sim.clock().sleep(5 * RETENTION_DEADLINE).await;
+        sim.clock().sleep(5 * RULE_TAKES_EFFECT_WITHIN).await;
         assert_eq!(start_offset(&client).await, trimmed_start);
         set_retention(&shards, 0, rule);
-        sim.clock().sleep(RETENTION_DEADLINE).await;
+        sim.clock().sleep(RULE_TAKES_EFFECT_WITHIN).await;
         assert!(start_offset(&client).await > trimmed_start, "the rule applies again");
         close_shards(&shards).await;
     });
@@ -130,10 +130,10 @@ fn a_retention_rule_is_discarded_when_its_partition_is_closed() {
             for number in 0..40 {
                 client.append(id(0), large_batch(number), Ack::Durable).await.unwrap();
             }
-            sim.clock().sleep(5 * RETENTION_DEADLINE).await;
+            sim.clock().sleep(5 * RULE_TAKES_EFFECT_WITHIN).await;
             assert_eq!(start_offset(&client).await, 0, "{after_ms} ms: no rule is set");
             set_retention(&shards, 0, by_size);
-            sim.clock().sleep(RETENTION_DEADLINE).await;
+            sim.clock().sleep(RULE_TAKES_EFFECT_WITHIN).await;
             assert!(start_offset(&client).await > 0, "{after_ms} ms: the rule is set");
             close_shards(&shards).await;
         });
@@ -142,7 +142,7 @@ fn a_retention_rule_is_discarded_when_its_partition_is_closed() {
 
 /// Messages that a consumer group has not read hold back retention, until the group is deleted.
 #[test]
-fn unread_messages_are_retained_until_their_group_is_deleted() {
+fn messages_that_a_consumer_group_has_not_read_are_retained_until_the_group_is_deleted() {
     let sim = Sim::new(3);
     sim.run(async {
         let (shards, client) = setup_with_sealed_segments(&sim).await;
@@ -151,11 +151,11 @@ fn unread_messages_are_retained_until_their_group_is_deleted() {
         client.store_offset(id(0), reader, 20, Ack::Durable).await.unwrap();
         let follow = Follow { retention: rule, groups: [0].into(), next_group: 1 };
         shards.follow(id(0), follow.clone()).unwrap();
-        sim.clock().sleep(4 * RETENTION_DEADLINE).await;
+        sim.clock().sleep(4 * RULE_TAKES_EFFECT_WITHIN).await;
         let held = start_offset(&client).await;
         assert!((15..=21).contains(&held), "{held}: trimmed up to the first unread segment");
         shards.follow(id(0), Follow { groups: [].into(), ..follow }).unwrap();
-        sim.clock().sleep(RETENTION_DEADLINE).await;
+        sim.clock().sleep(RULE_TAKES_EFFECT_WITHIN).await;
         assert!(start_offset(&client).await > held);
         close_shards(&shards).await;
     });

@@ -111,7 +111,7 @@ async fn sleep_ms(sim: &Sim, millis: u64) {
 }
 
 #[test]
-fn unpolled_sends_release_their_reservations_and_complete_later() {
+fn send_futures_that_are_not_polled_lose_their_reserved_capacity_but_complete_later() {
     let (default_limits, one) = (ClientLimits::default, batch([0]).len());
     for (shard_limit, client_limit) in [
         (ShardLimits { appends_in_flight: 1, ..ShardLimits::default() }, default_limits()),

@@ -177,7 +177,7 @@ impl<B: AsRef<[u8]>> Lend<B> for PanickingLender {
 /// One partition panics in an append and another in a poll. Each is out of service until it is
 /// opened again, and keeps its data. The shard and the third partition are unaffected.
 #[test]
-fn a_panic_takes_one_partition_out_of_service() {
+fn a_panic_in_an_append_or_poll_takes_only_that_partition_out_of_service() {
     let sim = Sim::new(3);
     sim.run(async {
         let (clock_armed, lender_armed) = (Rc::new(Cell::new(false)), Rc::new(Cell::new(false)));

@@ -11,10 +11,10 @@ use corelog_io::{Clock, Platform};
 use corelog_storage::{Ack, ConsumerKey, From, PollQuery, Watermarks};
 
 use super::reader::poll;
-use crate::handle::PartitionHandle;
 use crate::consumer_offset_and_trim_calls::ConsumerOffsetOutcome;
-use crate::oracle::{OffsetValue, PollBounds};
 use crate::coverage_probes::Probe;
+use crate::handle::PartitionHandle;
+use crate::oracle::{OffsetValue, PollBounds};
 use crate::world::World;
 
 /// Returns the key of a partition's consumer actor. Even numbers are consumers, and odd numbers are
@@ -76,7 +76,7 @@ async fn store_offset(
     let before = poll_bounds(world, partition, handle, marks);
     let (next, incarnation) = {
         let oracle = world.partitions[partition].oracle.borrow();
-        (oracle.known_offset(consumer), oracle.incarnation())
+        (oracle.stored_offset_if_known(consumer), oracle.incarnation())
     };
     let (min_offset, end) = match (params.rewinds, next) {
         (true, _) | (false, Some(None)) => (0, before.allowed_end + 1),
@@ -95,7 +95,7 @@ async fn store_offset(
     let (attempt, is_at_limit) = {
         let mut oracle = world.partitions[partition].oracle.borrow_mut();
         let is_at_limit = oracle.other_consumer_count(consumer) >= world.params.limits.consumers;
-        (oracle.record_offset_attempt(consumer, value, now_us), is_at_limit)
+        (oracle.record_offset_update_attempt(consumer, value, now_us), is_at_limit)
     };
     let attempts_before = world.partitions[partition].oracle.borrow().offset_update_attempts();
     let outcome = handle.store_offset(consumer, Some(offset), ack).await;
@@ -143,7 +143,10 @@ async fn delete_offset(
     let (attempt, may_have_no_offset) = {
         let mut oracle = world.partitions[partition].oracle.borrow_mut();
         let may_have_no_offset = oracle.may_have_no_offset(consumer);
-        (oracle.record_offset_attempt(consumer, OffsetValue::Absent, now_us), may_have_no_offset)
+        (
+            oracle.record_offset_update_attempt(consumer, OffsetValue::Absent, now_us),
+            may_have_no_offset,
+        )
     };
     let outcome = handle.store_offset(consumer, None, ack).await;
     world.log_event(&format!(
@@ -187,9 +190,8 @@ async fn check_stored_offset(
                 Err(violation) => Some(violation),
             }
         }
-        other => {
-            (!is_normal_or_injected(world, &other)).then(|| format!("{other:?} without a cause"))
-        }
+        other => (!is_normal_outcome_or_injected_error(world, &other))
+            .then(|| format!("{other:?} without a cause")),
     };
     drop(oracle);
     if let Some(violation) = violation {
@@ -227,7 +229,7 @@ fn record_offset_outcome(
     let part = &world.partitions[partition];
     let mut oracle = part.oracle.borrow_mut();
     let durable = ack == Ack::Durable || world.params.partition(partition).config.enforce_fsync;
-    let is_valid = is_normal_or_injected(world, outcome);
+    let is_valid = is_normal_outcome_or_injected_error(world, outcome);
     match outcome {
         ConsumerOffsetOutcome::Ok(()) => {
             if durable {
@@ -241,15 +243,17 @@ fn record_offset_outcome(
         }
         ConsumerOffsetOutcome::TooManyConsumers => {
             world.record_coverage(Probe::TooManyConsumers);
-            oracle.record_offset_refusal(consumer, attempt);
+            oracle.record_offset_update_refusal(consumer, attempt);
         }
         ConsumerOffsetOutcome::OutOfRange | ConsumerOffsetOutcome::NothingStored => {
             world.record_coverage(Probe::OffsetRefused);
-            oracle.record_offset_refusal(consumer, attempt);
+            oracle.record_offset_update_refusal(consumer, attempt);
         }
         ConsumerOffsetOutcome::Busy
         | ConsumerOffsetOutcome::UnknownPartition
-        | ConsumerOffsetOutcome::Unreadable(_) => oracle.record_offset_refusal(consumer, attempt),
+        | ConsumerOffsetOutcome::Unreadable(_) => {
+            oracle.record_offset_update_refusal(consumer, attempt)
+        }
         ConsumerOffsetOutcome::Closed
         | ConsumerOffsetOutcome::Unopened(_)
         | ConsumerOffsetOutcome::Bug(_) => {}
@@ -261,7 +265,10 @@ fn record_offset_outcome(
 }
 
 /// Whether the outcome is normal, or is an error that an injected fault explains.
-fn is_normal_or_injected<T>(world: &World, outcome: &ConsumerOffsetOutcome<T>) -> bool {
+fn is_normal_outcome_or_injected_error<T>(
+    world: &World,
+    outcome: &ConsumerOffsetOutcome<T>,
+) -> bool {
     match outcome {
         ConsumerOffsetOutcome::NotDurable(cause)
         | ConsumerOffsetOutcome::Unreadable(cause)

@@ -7,9 +7,9 @@ use std::time::Duration;
 use corelog_io::IoOp;
 use corelog_io::sim::{Fault, Rng, errno};
 
+use crate::coverage_probes::Probe;
 use crate::engine::partition_dir;
 use crate::file_damage;
-use crate::coverage_probes::Probe;
 use crate::world::World;
 
 /// The operations that can be made to fail, each with its errno.
@@ -38,8 +38,8 @@ enum FaultKind {
     TemporaryIoStall,
     IoError,
     DiskFull,
-    FewDescriptors,
-    FewBuffers,
+    FileDescriptorShortage,
+    BufferShortage,
     ClockDisturbance,
     BitFlip,
     LostOrMisdirectedWrite,
@@ -56,8 +56,8 @@ pub(super) async fn inject_faults(world: Rc<World>, mut rng: Rng) {
         (faults.io_errors, FaultKind::IoError),
         (faults.io_errors, FaultKind::IoError),
         (faults.disk_full, FaultKind::DiskFull),
-        (faults.descriptor_shortage, FaultKind::FewDescriptors),
-        (faults.buffer_shortage, FaultKind::FewBuffers),
+        (faults.descriptor_shortage, FaultKind::FileDescriptorShortage),
+        (faults.buffer_shortage, FaultKind::BufferShortage),
         (faults.clock_jumps, FaultKind::ClockDisturbance),
         (faults.bit_flips, FaultKind::BitFlip),
         (faults.bad_writes, FaultKind::LostOrMisdirectedWrite),
@@ -81,8 +81,8 @@ pub(super) async fn inject_faults(world: Rc<World>, mut rng: Rng) {
             FaultKind::TemporaryIoStall => stall_operations(&world, &mut rng).await,
             FaultKind::IoError => fail_operations(&world, &mut rng),
             FaultKind::DiskFull => fill_disk(&world, &mut rng).await,
-            FaultKind::FewDescriptors => limit_descriptors(&world, &mut rng).await,
-            FaultKind::FewBuffers => limit_buffers(&world, &mut rng).await,
+            FaultKind::FileDescriptorShortage => limit_descriptors(&world, &mut rng).await,
+            FaultKind::BufferShortage => limit_buffers(&world, &mut rng).await,
             FaultKind::ClockDisturbance => disturb_clock(&world, &mut rng).await,
             FaultKind::BitFlip => {
                 let partition = rng.index(world.partitions.len());
@@ -153,7 +153,7 @@ pub(crate) fn inject_recovery_faults(world: &World, rng: &mut Rng) {
 }
 
 /// Lifts all injected faults and resource limits.
-pub(crate) fn lift_faults(world: &World) {
+pub(crate) fn clear_faults(world: &World) {
     let disk = world.sim.disk();
     disk.lift_all();
     disk.set_capacity(u64::MAX);

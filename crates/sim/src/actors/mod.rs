@@ -18,7 +18,7 @@ use crate::engine::Engine;
 use crate::world::World;
 
 pub(crate) use consumer::consumer_key;
-pub(crate) use fault_injector::{inject_recovery_faults, lift_faults};
+pub(crate) use fault_injector::{clear_faults, inject_recovery_faults};
 pub(crate) use operator::{delete_segments, reopen};
 pub(crate) use producer::record_append_outcome;
 pub(crate) use reader::read_and_check_whole_log;

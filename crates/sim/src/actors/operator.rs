@@ -8,10 +8,10 @@ use corelog_io::sim::Rng;
 use corelog_shard::Follow;
 use corelog_storage::{Ack, Policy, Trimmed};
 
+use crate::coverage_probes::Probe;
 use crate::engine::{Engine, check_failure_has_injected_cause};
 use crate::file_damage;
 use crate::handle::{AdminOperationError, AppendOutcome, PartitionHandle};
-use crate::coverage_probes::Probe;
 use crate::purge::purge;
 use crate::world::World;
 
@@ -59,7 +59,7 @@ async fn flush(world: &World, partition: usize, rng: &mut Rng) {
         }
         AppendOutcome::Poisoned(cause) => {
             part.poisoned.set(true);
-            world.may_poison(partition, cause)
+            world.is_valid_poisoning_cause(partition, cause)
         }
         // A sync needs the segment file, so a partition that has closed it to save descriptors must
         // open it again.
@@ -169,7 +169,7 @@ pub(crate) async fn delete_segments(world: &World, partition: usize, count: impl
     let count = count();
     {
         let mut oracle = part.oracle.borrow_mut();
-        oracle.record_deletion_request();
+        oracle.record_segment_deletion_request();
         if !part.has_retention_rule.get() {
             oracle.reset_slowest_consumer_bound();
         }

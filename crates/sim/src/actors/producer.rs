@@ -10,10 +10,10 @@ use corelog_storage::{Ack, Appended};
 
 use super::ActorSet;
 use crate::batches::ProducerBatch;
+use crate::coverage_probes::Probe;
 use crate::engine::{incarnation, now_us};
 use crate::handle::{AppendOutcome, PartitionHandle, classify_shard_append};
 use crate::params::AccessPath;
-use crate::coverage_probes::Probe;
 use crate::world::World;
 
 /// Sends this producer's appends for one process.
@@ -200,7 +200,7 @@ pub(crate) fn record_append_outcome(
         AppendOutcome::Poisoned(cause) => {
             world.record_coverage(Probe::Poisoned);
             part.poisoned.set(true);
-            (Ok(()), world.may_poison(partition, cause))
+            (Ok(()), world.is_valid_poisoning_cause(partition, cause))
         }
         AppendOutcome::Unopened(cause) => (Ok(()), injected_faults.explains_error(cause)),
         // An injected fault has kept a purge from moving the old directory away.

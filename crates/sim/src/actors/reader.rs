@@ -10,10 +10,10 @@ use corelog_io::sim::Rng;
 use corelog_io::{Clock, IoOp, Platform};
 use corelog_storage::{ConsumerKey, From, PollQuery, Watermarks};
 
+use crate::coverage_probes::Probe;
 use crate::file_damage;
 use crate::handle::{PartitionHandle, PollOutcome};
 use crate::oracle::{OffsetValue, PollBounds, PollRequest, PollResponse, PollSummary, Violation};
-use crate::coverage_probes::Probe;
 use crate::world::World;
 
 /// A wait that is longer than any delay that can be injected into a read.
@@ -26,7 +26,7 @@ pub(super) async fn run_reader(world: Rc<World>, partition: usize, mut rng: Rng)
     while !world.actors_should_stop.get() {
         world.sleep_us(1 + rng.below(params.max_pause_us * 2 + 100)).await;
         let Some(handle) = world.handle(partition) else { continue };
-        let times = world.partitions[partition].oracle.borrow().timestamps();
+        let times = world.partitions[partition].oracle.borrow().known_batch_timestamps();
         let end = world.partitions[partition].oracle.borrow().known_end_offset();
         let from = match rng.below(8) {
             0 => From::First,
@@ -68,7 +68,7 @@ pub(super) async fn poll(
     let read = world.sim.disk().count(IoOp::Read);
     let PollQuery { from, max_messages, max_bytes, .. } = query;
     let stored_offset = match from {
-        From::Next(consumer) => part.oracle.borrow().known_offset(consumer),
+        From::Next(consumer) => part.oracle.borrow().stored_offset_if_known(consumer),
         _ => None,
     };
     let deletion_version = part.oracle.borrow().group_deletion_version();
@@ -146,21 +146,21 @@ fn record_poll_coverage(world: &World, summary: PollSummary, is_next: bool) {
     if summary.has_unacknowledged_batch {
         world.record_coverage(Probe::UnacknowledgedBatchSurvived);
     }
-    if summary.is_timestamp_checked {
+    if summary.was_timestamp_lookup_checked {
         world.record_coverage(Probe::TimestampPoll);
     }
 }
 
 /// The auto-commit of a poll, if it requested one.
-struct AutoCommit(Option<CommitAttempt>);
+struct AutoCommit(Option<OffsetCommitAttempt>);
 
-struct CommitAttempt {
+struct OffsetCommitAttempt {
     consumer: ConsumerKey,
     attempt_number: usize,
     /// Other consumers may already have reached the consumer limit when the poll began.
     was_at_consumer_limit: bool,
     /// The number of attempts to store an offset when the poll began.
-    offset_attempts_at_start: u64,
+    offset_update_attempts_at_start: u64,
 }
 
 impl AutoCommit {
@@ -171,12 +171,13 @@ impl AutoCommit {
         let mut oracle = world.partitions[partition].oracle.borrow_mut();
         AutoCommit(consumer.map(|consumer| {
             // The committed offset is unknown until the response arrives.
-            let number = oracle.record_offset_attempt(consumer, OffsetValue::Unknown, now_us);
-            CommitAttempt {
+            let number =
+                oracle.record_offset_update_attempt(consumer, OffsetValue::Unknown, now_us);
+            OffsetCommitAttempt {
                 consumer,
                 attempt_number: number,
                 was_at_consumer_limit: was_at_limit,
-                offset_attempts_at_start: oracle.offset_update_attempts(),
+                offset_update_attempts_at_start: oracle.offset_update_attempts(),
             }
         }))
     }
@@ -188,11 +189,11 @@ impl AutoCommit {
         outcome: &PollOutcome,
         is_interrupted: bool,
     ) {
-        let Some(CommitAttempt {
+        let Some(OffsetCommitAttempt {
             consumer,
             attempt_number: number,
             was_at_consumer_limit: was_at_limit,
-            offset_attempts_at_start: attempts_before,
+            offset_update_attempts_at_start: attempts_before,
         }) = self.0
         else {
             return;
@@ -214,7 +215,7 @@ impl AutoCommit {
                 oracle.record_auto_commit(consumer, number, response.next_offset - 1, may_fail);
             }
             PollOutcome::Closed | PollOutcome::Unopened(_) | PollOutcome::Bug(_) => {}
-            _ => oracle.record_offset_refusal(consumer, number),
+            _ => oracle.record_offset_update_refusal(consumer, number),
         }
     }
 }
@@ -408,7 +409,7 @@ pub(crate) async fn read_and_check_whole_log(world: &World, partition: usize, rn
             _ if tries < 1_000 => {
                 tries += 1;
                 if tries == 100 {
-                    super::lift_faults(world);
+                    super::clear_faults(world);
                 }
                 world.sleep_us(1_000).await;
             }

@@ -41,11 +41,11 @@ struct OffsetHistory {
     /// Attempts to store an offset are numbered consecutively, and this is the number of
     /// `updates[0]`. Opening the partition rebuilds `updates`, after which responses to
     /// lower-numbered attempts are ignored.
-    first_attempt_number: usize,
+    attempt_number_of_first_update: usize,
     /// The current value is that of the update at this index of `updates`, or of a later one.
-    oldest_possibly_current_index: usize,
+    oldest_possibly_current_update_index: usize,
     /// The value after a crash is that of the update at this index of `updates`, or of a later one.
-    oldest_recoverable_index: usize,
+    last_durable_update_index: usize,
     /// Nothing was stored since the partition was opened, so a read returns the value recovered
     /// from disk.
     is_unchanged_since_open: bool,
@@ -61,9 +61,9 @@ impl Default for OffsetHistory {
         let updates = vec![OffsetUpdate { value: OffsetValue::Absent, at_us: 0 }];
         OffsetHistory {
             updates,
-            first_attempt_number: 0,
-            oldest_possibly_current_index: 0,
-            oldest_recoverable_index: 0,
+            attempt_number_of_first_update: 0,
+            oldest_possibly_current_update_index: 0,
+            last_durable_update_index: 0,
             is_unchanged_since_open: false,
             was_unreadable: false,
             is_group_deletion_pending: false,
@@ -73,7 +73,7 @@ impl Default for OffsetHistory {
 
 impl OffsetHistory {
     fn possible_values(&self) -> impl Iterator<Item = OffsetValue> + '_ {
-        self.updates[self.oldest_possibly_current_index..].iter().map(|update| update.value)
+        self.updates[self.oldest_possibly_current_update_index..].iter().map(|update| update.value)
     }
 
     fn is_certainly_absent(&self) -> bool {
@@ -116,9 +116,9 @@ impl ConsumerOffsets {
     pub(super) fn record_open(&mut self, end: u64, had_read_errors: bool, at_us: u64) -> u64 {
         let mut lowered = 0;
         for history in self.histories.values_mut() {
-            let first_attempt = history.first_attempt_number + history.updates.len();
+            let first_attempt = history.attempt_number_of_first_update + history.updates.len();
             let mut updates: Vec<OffsetUpdate> =
-                history.updates.split_off(history.oldest_recoverable_index);
+                history.updates.split_off(history.last_durable_update_index);
             for update in &mut updates {
                 update.at_us = at_us;
                 if let OffsetValue::At(offset) = &mut update.value {
@@ -135,7 +135,7 @@ impl ConsumerOffsets {
             updates.dedup_by_key(|update| update.value);
             *history = OffsetHistory {
                 updates,
-                first_attempt_number: first_attempt,
+                attempt_number_of_first_update: first_attempt,
                 is_unchanged_since_open: true,
                 was_unreadable: had_read_errors,
                 ..OffsetHistory::default()
@@ -154,19 +154,19 @@ impl ConsumerOffsets {
     pub(super) fn record_close(&mut self) {
         let history = self.histories.values_mut().filter(|history| !history.was_unreadable);
         history.for_each(|history| {
-            history.oldest_recoverable_index = history.oldest_possibly_current_index
+            history.last_durable_update_index = history.oldest_possibly_current_update_index
         });
     }
 
     /// Returns an upper bound of the lowest stored offset, or `None` unless some consumer certainly
     /// has an offset.
-    pub(super) fn lowest_offset_upper_bound(&self) -> Option<u64> {
+    pub(super) fn slowest_consumer_offset_upper_bound(&self) -> Option<u64> {
         self.histories.values().filter_map(OffsetHistory::highest_possible_offset).min()
     }
 
     /// Returns a lower bound of the lowest stored offset, or `None` if certainly no consumer has an
     /// offset.
-    pub(super) fn lowest_offset_lower_bound(&self) -> Option<u64> {
+    pub(super) fn slowest_consumer_offset_lower_bound(&self) -> Option<u64> {
         let least = |value| match value {
             OffsetValue::Absent => None,
             OffsetValue::At(offset) => Some(offset),
@@ -183,7 +183,7 @@ impl ConsumerOffsets {
 impl Oracle {
     /// Records that `consumer` is about to store `value`. No other actor may store an offset for
     /// it. Returns the attempt's number.
-    pub(crate) fn record_offset_attempt(
+    pub(crate) fn record_offset_update_attempt(
         &mut self,
         consumer: ConsumerKey,
         value: OffsetValue,
@@ -193,17 +193,19 @@ impl Oracle {
         let history = self.consumers.history_mut(consumer);
         history.is_unchanged_since_open = false;
         history.updates.push(OffsetUpdate { value, at_us });
-        let attempt = history.first_attempt_number + history.updates.len() - 1;
+        let attempt = history.attempt_number_of_first_update + history.updates.len() - 1;
         self.raise_slowest_consumer_bound();
         attempt
     }
 
     /// Records that the attempt changed nothing.
-    pub(crate) fn record_offset_refusal(&mut self, consumer: ConsumerKey, attempt: usize) {
+    pub(crate) fn record_offset_update_refusal(&mut self, consumer: ConsumerKey, attempt: usize) {
         let history = self.consumers.history_mut(consumer);
-        let Some(attempt) = attempt.checked_sub(history.first_attempt_number) else { return };
+        let Some(attempt) = attempt.checked_sub(history.attempt_number_of_first_update) else {
+            return;
+        };
         if attempt < history.updates.len()
-            && history.oldest_possibly_current_index < attempt
+            && history.oldest_possibly_current_update_index < attempt
             && !history.is_group_deletion_pending
         {
             history.updates.remove(attempt);
@@ -219,14 +221,17 @@ impl Oracle {
         durable: bool,
     ) {
         let history = self.consumers.history_mut(consumer);
-        let Some(attempt) = attempt.checked_sub(history.first_attempt_number) else { return };
+        let Some(attempt) = attempt.checked_sub(history.attempt_number_of_first_update) else {
+            return;
+        };
         if history.is_group_deletion_pending || attempt >= history.updates.len() {
             return;
         }
-        history.oldest_possibly_current_index = history.oldest_possibly_current_index.max(attempt);
+        history.oldest_possibly_current_update_index =
+            history.oldest_possibly_current_update_index.max(attempt);
         history.was_unreadable = false;
         if durable {
-            history.oldest_recoverable_index = history.oldest_recoverable_index.max(attempt);
+            history.last_durable_update_index = history.last_durable_update_index.max(attempt);
         }
         self.raise_slowest_consumer_bound();
     }
@@ -252,7 +257,9 @@ impl Oracle {
         may_fail: bool,
     ) {
         let history = self.consumers.history_mut(consumer);
-        let Some(attempt) = attempt.checked_sub(history.first_attempt_number) else { return };
+        let Some(attempt) = attempt.checked_sub(history.attempt_number_of_first_update) else {
+            return;
+        };
         let Some(OffsetValue::Unknown) = history.updates.get(attempt).map(|update| update.value)
         else {
             return;
@@ -263,7 +270,7 @@ impl Oracle {
         }
         let at_us = history.updates[attempt].at_us;
         let before: Vec<OffsetValue> = history.updates
-            [history.oldest_possibly_current_index..attempt]
+            [history.oldest_possibly_current_update_index..attempt]
             .iter()
             .map(|update| update.value)
             .collect();
@@ -281,7 +288,7 @@ impl Oracle {
         let mut seen = BTreeSet::new();
         after.retain(|value| seen.insert(*value));
         history.updates.truncate(attempt);
-        history.oldest_possibly_current_index = history.updates.len();
+        history.oldest_possibly_current_update_index = history.updates.len();
         history.updates.extend(after.into_iter().map(|value| OffsetUpdate { value, at_us }));
     }
 
@@ -312,13 +319,13 @@ impl Oracle {
             && newest != Some(value)
             && newest != Some(OffsetValue::Unknown);
         if !history.is_group_deletion_pending && still_holds {
-            let at_us = history.updates[history.oldest_possibly_current_index..]
+            let at_us = history.updates[history.oldest_possibly_current_update_index..]
                 .iter()
                 .map(|update| update.at_us)
                 .max()
                 .unwrap_or(0);
             history.updates.push(OffsetUpdate { value, at_us });
-            history.oldest_possibly_current_index = history.updates.len() - 1;
+            history.oldest_possibly_current_update_index = history.updates.len() - 1;
             self.raise_slowest_consumer_bound();
         }
         Ok(is_older)
@@ -336,7 +343,7 @@ impl Oracle {
 
     /// Returns the consumer's stored offset: `Some(None)` if it has none, and `None` if the oracle
     /// is not certain.
-    pub(crate) fn known_offset(&self, consumer: ConsumerKey) -> Option<Option<u64>> {
+    pub(crate) fn stored_offset_if_known(&self, consumer: ConsumerKey) -> Option<Option<u64>> {
         let Some(history) = self.consumers.histories.get(&sort_key(consumer)) else {
             return Some(None);
         };
@@ -368,10 +375,11 @@ impl Oracle {
     /// process without faults ends.
     pub(crate) fn mark_old_offsets_durable(&mut self, now_us: u64) {
         for history in self.consumers.histories.values_mut() {
-            let at_us = history.updates[history.oldest_possibly_current_index].at_us;
+            let at_us = history.updates[history.oldest_possibly_current_update_index].at_us;
             if !history.was_unreadable && at_us.saturating_add(OFFSET_DURABLE_AFTER_US) <= now_us {
-                history.oldest_recoverable_index =
-                    history.oldest_recoverable_index.max(history.oldest_possibly_current_index);
+                history.last_durable_update_index = history
+                    .last_durable_update_index
+                    .max(history.oldest_possibly_current_update_index);
             }
         }
     }

@@ -29,7 +29,7 @@ pub(super) struct KnownDamage {
     segment_first_offsets: BTreeSet<u64>,
     /// The next recovery may truncate the log from this offset, because it treats damage above the
     /// durable mark as a torn tail.
-    first_truncatable_offset: Option<u64>,
+    first_offset_recovery_may_truncate: Option<u64>,
     /// The offset ranges whose batches were lost to journal damage.
     offsets_lost_from_journal: Vec<Range<u64>>,
     /// The first offset that was lost to journal damage since the last recovery.
@@ -45,21 +45,24 @@ impl KnownDamage {
     /// Lowers `guaranteed_end` to the first offset at which damage allows the log to end.
     pub(super) fn required_end_offset(&self, guaranteed_end: u64) -> u64 {
         let loss = self.journal_loss_start_offset.filter(|_| self.log_may_end_at_journal_loss);
-        self.first_truncatable_offset.into_iter().chain(loss).fold(guaranteed_end, u64::min)
+        self.first_offset_recovery_may_truncate
+            .into_iter()
+            .chain(loss)
+            .fold(guaranteed_end, u64::min)
     }
 
     /// Returns the first offsets of the segments that begin at or before `offset`, followed by
     /// `offset` itself.
-    pub(super) fn segments_up_to(&self, offset: u64) -> Vec<u64> {
+    pub(super) fn segment_boundaries_up_to(&self, offset: u64) -> Vec<u64> {
         self.segment_first_offsets.range(..=offset).copied().chain([offset]).collect()
     }
 
-    fn segment_of(&self, offset: u64) -> u64 {
+    fn first_offset_of_segment_containing(&self, offset: u64) -> u64 {
         self.segment_first_offsets.range(..=offset).next_back().copied().unwrap_or(0)
     }
 
     /// Returns the damaged byte ranges of a segment.
-    fn ranges_in(&self, segment: u64) -> impl Iterator<Item = &Range<u64>> {
+    fn damaged_byte_ranges_in(&self, segment: u64) -> impl Iterator<Item = &Range<u64>> {
         self.damaged_bytes_by_segment
             .iter()
             .filter(move |(of, _)| *of == segment)
@@ -86,7 +89,7 @@ impl Oracle {
     /// batches that it replayed from the journal. The gap is allowed only if injected damage let
     /// recovery truncate the log at or before it.
     pub(crate) fn record_replay_gap(&mut self, gap: Range<u64>) {
-        if self.damage.first_truncatable_offset.is_some_and(|from| from <= gap.start) {
+        if self.damage.first_offset_recovery_may_truncate.is_some_and(|from| from <= gap.start) {
             self.damage.offsets_lost_from_journal.push(gap);
         }
     }
@@ -112,9 +115,10 @@ impl Oracle {
     /// damaged.
     pub(crate) fn infer_damage_skipped_by_recovery(&mut self, end: u64, recorded: &[u64]) {
         let unacknowledged = self.sent.iter().filter(|sent| sent.state == BatchState::Unknown);
-        let max_messages: usize = unacknowledged.map(|sent| sent.batch.frame_ends.len()).sum();
+        let max_messages: usize =
+            unacknowledged.map(|sent| sent.batch.frame_end_positions.len()).sum();
         let known = self.known_end_offset();
-        let segment = self.damage.segment_of(known.saturating_sub(1));
+        let segment = self.damage.first_offset_of_segment_containing(known.saturating_sub(1));
         if end > known + max_messages as u64 || (end > known && recorded.contains(&segment)) {
             let position = self
                 .batch_offsets_and_byte_ranges(segment)
@@ -136,7 +140,7 @@ impl Oracle {
 
     /// Computes the offset from which the coming recovery may truncate the log, given the durable
     /// `mark`.
-    pub(crate) fn update_first_truncatable_offset(&mut self, mark: Mark) {
+    pub(crate) fn update_first_offset_recovery_may_truncate(&mut self, mark: Mark) {
         let mut truncatable_from = None;
         for (segment, bytes) in &self.damage.damaged_bytes_by_segment {
             let above = match segment.cmp(&mark.segment) {
@@ -145,26 +149,27 @@ impl Oracle {
                 std::cmp::Ordering::Greater => 0,
             };
             if bytes.end > above && bytes.end != u64::MAX {
-                let touched = self.first_affected_offset(*segment, bytes.start.max(above));
+                let touched =
+                    self.first_offset_affected_by_damage_at(*segment, bytes.start.max(above));
                 truncatable_from =
                     Some(truncatable_from.map_or(touched, |from: u64| from.min(touched)));
             }
         }
-        self.damage.first_truncatable_offset = truncatable_from;
+        self.damage.first_offset_recovery_may_truncate = truncatable_from;
     }
 
     /// Records that a bit flipped during recovery, when the durable mark was `mark`. Recovery may
     /// have read the byte before or after the flip.
     pub(crate) fn record_bit_flip_during_open(&mut self, mark: Mark) {
-        let before = self.damage.first_truncatable_offset;
-        self.update_first_truncatable_offset(mark);
-        let both = [before, self.damage.first_truncatable_offset];
-        self.damage.first_truncatable_offset = both.into_iter().flatten().min();
+        let before = self.damage.first_offset_recovery_may_truncate;
+        self.update_first_offset_recovery_may_truncate(mark);
+        let both = [before, self.damage.first_offset_recovery_may_truncate];
+        self.damage.first_offset_recovery_may_truncate = both.into_iter().flatten().min();
     }
 
     /// Records that recovery has finished, with the log ending at `end`.
     pub(super) fn reset_allowed_losses_after_open(&mut self, end: u64) {
-        self.damage.first_truncatable_offset = None;
+        self.damage.first_offset_recovery_may_truncate = None;
         (self.damage.journal_loss_start_offset, self.damage.log_may_end_at_journal_loss) =
             (None, false);
         self.damage
@@ -175,7 +180,7 @@ impl Oracle {
 
     /// Returns the base offset of the first batch in `segment` that ends after `position`, or else
     /// the end of its known batches.
-    fn first_affected_offset(&self, segment: u64, position: u64) -> u64 {
+    fn first_offset_affected_by_damage_at(&self, segment: u64, position: u64) -> u64 {
         let mut last = segment;
         for (base, end, bytes) in self.batch_offsets_and_byte_ranges(segment) {
             if bytes.end > position {
@@ -209,8 +214,8 @@ impl Oracle {
                 }
                 let len = self.sent[entry.batch_number].batch.bytes.len() as u64;
                 let bytes = position..position + len;
-                (next, position) = (entry.end, bytes.end);
-                Some((*base, entry.end, bytes))
+                (next, position) = (entry.end_offset, bytes.end);
+                Some((*base, entry.end_offset, bytes))
             },
         )
     }
@@ -218,12 +223,12 @@ impl Oracle {
     /// Whether damage may hide the message at `offset`: its segment is damaged at or before its
     /// batch, or a journal lost it.
     fn may_be_hidden_by_damage(&self, offset: u64) -> bool {
-        let segment = self.damage.segment_of(offset);
+        let segment = self.damage.first_offset_of_segment_containing(offset);
         let batch = self.batch_offsets_and_byte_ranges(segment).find(|(_, end, _)| *end > offset);
         // If the oracle does not know the batch's position in the file, any damage in the segment
         // may precede the batch and hide it.
         let end = batch.map_or(u64::MAX, |(_, _, bytes)| bytes.end);
-        self.damage.ranges_in(segment).any(|damaged| damaged.start < end)
+        self.damage.damaged_byte_ranges_in(segment).any(|damaged| damaged.start < end)
             || self.damage.offsets_lost_from_journal.iter().any(|lost| lost.contains(&offset))
     }
 
@@ -256,7 +261,8 @@ impl Oracle {
     }
 
     pub(super) fn damage_explains_gap(&self, from: u64, to: u64) -> bool {
-        (from..to).contains(&self.damage.segment_of(to)) || self.may_be_hidden_by_damage(from)
+        (from..to).contains(&self.damage.first_offset_of_segment_containing(to))
+            || self.may_be_hidden_by_damage(from)
     }
 
     /// Returns the base offset, timestamp and position of each known batch of a segment, as an

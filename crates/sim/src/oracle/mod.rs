@@ -60,10 +60,10 @@ struct SentBatch {
 
 /// A batch in the log.
 #[derive(Debug, Clone, Copy)]
-struct LogEntry {
+struct StoredBatch {
     batch_number: usize,
     timestamp: u64,
-    end: u64,
+    end_offset: u64,
 }
 
 /// The model of one partition's guarantees.
@@ -75,12 +75,12 @@ pub(crate) struct Oracle {
     /// The number of append calls so far, including retries.
     append_call_count: usize,
     /// The batches that are known to be in the log, by base offset.
-    batches_by_base_offset: BTreeMap<u64, LogEntry>,
+    batches_by_base_offset: BTreeMap<u64, StoredBatch>,
     retention: retention::RetentionState,
     consumers: consumers::ConsumerOffsets,
     /// The partition's current incarnation.
     incarnation: u64,
-    append_calls_before_incarnation: usize,
+    append_calls_in_earlier_incarnations: usize,
     /// Everything below this offset must survive a kill.
     end_offset_surviving_kill: u64,
     /// Everything below this offset must survive a power cut.
@@ -117,7 +117,7 @@ impl Oracle {
             retention: retention::RetentionState::default(),
             consumers: consumers::ConsumerOffsets::default(),
             incarnation: 1,
-            append_calls_before_incarnation: 0,
+            append_calls_in_earlier_incarnations: 0,
             end_offset_surviving_kill: 0,
             end_offset_surviving_power_cut: 0,
             flushed_appends_by_ack_level: [0; 2],
@@ -214,7 +214,7 @@ impl Oracle {
             .batches_by_base_offset
             .values()
             .filter(|entry| self.sent[entry.batch_number].append_call_index < calls);
-        if let Some(end) = covered.map(|entry| entry.end).max() {
+        if let Some(end) = covered.map(|entry| entry.end_offset).max() {
             self.record_ack_level_reached(end, ack);
         }
     }
@@ -303,7 +303,8 @@ impl Oracle {
                 self.highest_timestamp_at_open
             ));
         }
-        self.batches_by_base_offset.insert(base, LogEntry { batch_number, timestamp, end });
+        self.batches_by_base_offset
+            .insert(base, StoredBatch { batch_number, timestamp, end_offset: end });
         self.sent[batch_number].state = BatchState::StoredAtOffset(base);
         self.highest_timestamp = self.highest_timestamp.max(timestamp);
         Ok(())
@@ -322,14 +323,14 @@ impl Oracle {
         let before = self.batches_by_base_offset.range(..base).next_back();
         let after = self.batches_by_base_offset.range(base..).next();
         if let Some((at, entry)) = before
-            && (entry.end > base
+            && (entry.end_offset > base
                 || order(entry.batch_number) >= order(batch_number)
                 || entry.timestamp >= time)
         {
             return Err(format!(
                 "batch {batch_number} at {base}..{end}, time {time}, does not follow batch {} at {at}..{}, \
                  time {}",
-                entry.batch_number, entry.end, entry.timestamp
+                entry.batch_number, entry.end_offset, entry.timestamp
             ));
         }
         if let Some((at, entry)) = after
@@ -340,7 +341,7 @@ impl Oracle {
             return Err(format!(
                 "batch {batch_number} at {base}..{end}, time {time}, does not precede batch {} at {at}..{}, \
                  time {}",
-                entry.batch_number, entry.end, entry.timestamp
+                entry.batch_number, entry.end_offset, entry.timestamp
             ));
         }
         Ok(())
@@ -348,11 +349,11 @@ impl Oracle {
 
     /// Returns the end offset of the last batch that is known to be in the log.
     pub(crate) fn known_end_offset(&self) -> u64 {
-        self.batches_by_base_offset.last_key_value().map_or(0, |(_, entry)| entry.end)
+        self.batches_by_base_offset.last_key_value().map_or(0, |(_, entry)| entry.end_offset)
     }
 
     /// Returns the timestamps of the batches that are known to be in the log.
-    pub(crate) fn timestamps(&self) -> Vec<u64> {
+    pub(crate) fn known_batch_timestamps(&self) -> Vec<u64> {
         self.batches_by_base_offset.values().map(|entry| entry.timestamp).collect()
     }
 }

@@ -55,7 +55,7 @@ pub(crate) struct PollSummary {
     /// acknowledged.
     pub(crate) has_unacknowledged_batch: bool,
     /// The poll was by timestamp, and its first batch was checked against the known timestamps.
-    pub(crate) is_timestamp_checked: bool,
+    pub(crate) was_timestamp_lookup_checked: bool,
 }
 
 impl Oracle {
@@ -161,17 +161,18 @@ impl Oracle {
                         "begins at {first} of time {stamped:?}, before {time} ({request:?})"
                     ));
                 }
-                summary.is_timestamp_checked = true;
+                summary.was_timestamp_lookup_checked = true;
                 Ok(())
             }
             (None, _) => {
                 // A batch that was trimmed during the poll need not be found.
                 let mut kept = self.batches_by_base_offset.range(request.before.start..);
-                let kept =
-                    kept.find(|(_, entry)| entry.timestamp >= time && entry.end > after.start);
+                let kept = kept
+                    .find(|(_, entry)| entry.timestamp >= time && entry.end_offset > after.start);
                 match kept {
                     Some((base, entry))
-                        if request.max_messages > 0 && entry.end <= request.before.required_end =>
+                        if request.max_messages > 0
+                            && entry.end_offset <= request.before.required_end =>
                     {
                         let what = format!("nothing at time {time}, but offset {base} is there");
                         Err(format!("{what} ({request:?})"))

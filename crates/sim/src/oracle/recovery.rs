@@ -55,14 +55,14 @@ impl Oracle {
             sent: std::mem::take(&mut self.sent),
             append_call_count: self.append_call_count,
             append_calls_before_open: self.append_call_count,
-            append_calls_before_incarnation: self.append_call_count,
+            append_calls_in_earlier_incarnations: self.append_call_count,
             ..Oracle::new(self.partition_id, self.enforce_fsync)
         };
     }
 
     /// Whether the batch was sent to an earlier incarnation of the partition.
     pub(super) fn is_from_old_incarnation(&self, batch_number: usize) -> bool {
-        self.sent[batch_number].append_call_index < self.append_calls_before_incarnation
+        self.sent[batch_number].append_call_index < self.append_calls_in_earlier_incarnations
     }
 
     /// Checks that a recovered log that ends at `end` includes every guaranteed batch.
@@ -88,7 +88,7 @@ impl Oracle {
         self.check_recovered_end_offset(end)?;
         let mut losses = RecoveryLosses::default();
         if let Some((base, entry)) = self.batches_by_base_offset.range(..end).next_back()
-            && entry.end > end
+            && entry.end_offset > end
             && !self.damage.has_any()
         {
             return Err(format!(
@@ -127,7 +127,7 @@ impl Oracle {
             if *base != next && !self.damage_explains_gap(next, *base) {
                 return Err(format!("offsets {next} to {base} are missing"));
             }
-            next = entry.end;
+            next = entry.end_offset;
         }
         if next < end && !self.damage_explains_gap(next, end) {
             return Err(format!("offsets {next} to {end} are missing"));

@@ -17,9 +17,9 @@ pub(super) struct RetentionState {
     /// The highest start that the partition has reported.
     pub(super) start_offset: u64,
     /// The highest offset up to which a trim was requested.
-    max_trim_offset: u64,
+    highest_requested_trim_offset: u64,
     /// A deletion of segments by count was requested.
-    was_deletion_requested: bool,
+    was_segment_deletion_requested: bool,
     /// The rule that was in force, if any.
     rule: Option<Retention>,
     /// Retention and deletions must not remove messages after this offset, because the slowest
@@ -33,12 +33,13 @@ pub(super) struct RetentionState {
 impl Oracle {
     /// Records a request to trim up to this offset, which allows the start to advance from now on.
     pub(crate) fn record_trim_request(&mut self, up_to: u64) {
-        self.retention.max_trim_offset = self.retention.max_trim_offset.max(up_to);
+        self.retention.highest_requested_trim_offset =
+            self.retention.highest_requested_trim_offset.max(up_to);
     }
 
     /// Records a request to delete segments by count.
-    pub(crate) fn record_deletion_request(&mut self) {
-        self.retention.was_deletion_requested = true;
+    pub(crate) fn record_segment_deletion_request(&mut self) {
+        self.retention.was_segment_deletion_requested = true;
     }
 
     pub(crate) fn set_retention_rule(&mut self, rule: Retention) {
@@ -48,14 +49,15 @@ impl Oracle {
     /// Recomputes `slowest_consumer_offset_bound` from the current consumer offsets, discarding
     /// earlier ones. Call it only while no operation can move the log's start.
     pub(crate) fn reset_slowest_consumer_bound(&mut self) {
-        self.retention.slowest_consumer_offset_bound = self.consumers.lowest_offset_upper_bound();
+        self.retention.slowest_consumer_offset_bound =
+            self.consumers.slowest_consumer_offset_upper_bound();
     }
 
     /// Raises `slowest_consumer_offset_bound` if the lowest stored offset may have increased.
     pub(super) fn raise_slowest_consumer_bound(&mut self) {
         self.retention.slowest_consumer_offset_bound = match (
             self.retention.slowest_consumer_offset_bound,
-            self.consumers.lowest_offset_upper_bound(),
+            self.consumers.slowest_consumer_offset_upper_bound(),
         ) {
             (Some(before), Some(now)) => Some(before.max(now)),
             _ => None,
@@ -69,11 +71,11 @@ impl Oracle {
 
     /// Whether the message at `offset` may have been trimmed: it is below the start, or an
     /// interrupted operation may have moved the start.
-    pub(crate) fn may_be_trimmed(&self, offset: u64) -> bool {
+    pub(crate) fn may_have_been_trimmed(&self, offset: u64) -> bool {
         let RetentionState {
             start_offset: start,
-            max_trim_offset,
-            was_deletion_requested,
+            highest_requested_trim_offset: max_trim_offset,
+            was_segment_deletion_requested: was_deletion_requested,
             rule,
             ..
         } = self.retention;
@@ -82,10 +84,10 @@ impl Oracle {
 
     /// Records that the manifest is lost while files of trimmed segments remain. The log may appear
     /// to begin at any of them, with a hole at `offset`.
-    pub(crate) fn record_start_lost_with_manifest(&mut self, offset: u64) {
+    pub(crate) fn record_start_offset_lost_with_manifest(&mut self, offset: u64) {
         self.retention.start_offset = 0;
         // Any segment before the hole may be partly missing.
-        for segment in self.damage.segments_up_to(offset) {
+        for segment in self.damage.segment_boundaries_up_to(offset) {
             self.record_damage(segment, 0..u64::MAX);
         }
     }
@@ -105,7 +107,7 @@ impl Oracle {
     /// no poll has returned yet.
     fn may_be_batch_boundary(&self, start: u64) -> bool {
         let before = self.batches_by_base_offset.range(..start).next_back();
-        let is_gap = before.is_none_or(|(_, entry)| entry.end <= start);
+        let is_gap = before.is_none_or(|(_, entry)| entry.end_offset <= start);
         let has_unacknowledged = self.sent.iter().any(|sent| sent.state == BatchState::Unknown);
         self.batches_by_base_offset.contains_key(&start) || is_gap && has_unacknowledged
     }
@@ -131,9 +133,9 @@ impl Oracle {
         {
             return Err(format!("the log was trimmed to {start}, where no batch begins"));
         }
-        if start > self.retention.max_trim_offset {
+        if start > self.retention.highest_requested_trim_offset {
             let RetentionState {
-                was_deletion_requested,
+                was_segment_deletion_requested: was_deletion_requested,
                 rule,
                 slowest_consumer_offset_bound: consumer_barrier,
                 ..
@@ -164,9 +166,9 @@ impl Oracle {
         start: u64,
         latest_us: u64,
     ) -> Result<(), Violation> {
-        // Batches below `max_trim_offset` may have been deleted by an explicit trim, so only later
+        // Batches below `highest_requested_trim_offset` may have been deleted by an explicit trim, so only later
         // batches must have expired.
-        let trimmed = from.max(self.retention.max_trim_offset);
+        let trimmed = from.max(self.retention.highest_requested_trim_offset);
         let unexpired = rule.expiry.and_then(|expiry| {
             let expiry_us = expiry.as_micros() as u64;
             let mut gone = self.batches_by_base_offset.range(trimmed.min(start)..start);
@@ -206,7 +208,7 @@ impl Oracle {
         }
         let first = segments.first().filter(|_| segments.len() > 1)?.0;
         let end = segments[1].0;
-        let lowest = self.consumers.lowest_offset_lower_bound();
+        let lowest = self.consumers.slowest_consumer_offset_lower_bound();
         if lowest.is_some_and(|lowest| end > lowest + 1) {
             return None;
         }
@@ -214,7 +216,7 @@ impl Oracle {
             .batches_by_base_offset
             .range(first..end)
             .next_back()
-            .filter(|(_, last)| last.end == end);
+            .filter(|(_, last)| last.end_offset == end);
         let is_old = rule.expiry.is_some_and(|expiry| {
             last.is_some_and(|(_, last)| last.timestamp + (expiry.as_micros() as u64) < now_us)
         });

@@ -164,9 +164,9 @@ fn only_batches_affected_by_injected_damage_may_be_skipped_or_truncated() {
     // Damage below the durable mark allows no truncation. Damage above it allows truncation from
     // the damaged batch on.
     let mark = |position| corelog_format::Mark { position, ..Default::default() };
-    oracle.update_first_truncatable_offset(mark(second + 1_000));
+    oracle.update_first_offset_recovery_may_truncate(mark(second + 1_000));
     oracle.check_recovered_end_offset(1).unwrap_err();
-    oracle.update_first_truncatable_offset(mark(second));
+    oracle.update_first_offset_recovery_may_truncate(mark(second));
     oracle.check_recovered_end_offset(0).unwrap_err();
     oracle.check_recovered_end_offset(1).unwrap();
     // A bit flip during recovery does not revoke a truncation that was already allowed.
@@ -196,7 +196,7 @@ fn the_log_start_may_advance_only_by_a_trim_a_deletion_or_a_retention_rule() {
     moved(|_| {}, 1, 99).unwrap_err();
     moved(|oracle| oracle.record_trim_request(1), 1, 99).unwrap();
     moved(|oracle| oracle.record_trim_request(1), 2, 99).unwrap_err();
-    moved(Oracle::record_deletion_request, 2, 99).unwrap();
+    moved(Oracle::record_segment_deletion_request, 2, 99).unwrap();
     // By age: the batches have the times 10, 11 and 12.
     let by_age = |oracle: &mut Oracle| {
         let expiry = Some(std::time::Duration::from_micros(5));
@@ -221,13 +221,14 @@ fn the_log_start_may_advance_only_by_a_trim_a_deletion_or_a_retention_rule() {
 }
 
 #[test]
-fn a_deletion_must_keep_messages_that_a_consumer_has_not_read() {
+fn a_segment_deletion_must_keep_messages_that_a_consumer_has_not_read() {
     let moved = |stored: u64, start: u64| {
         let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
-        let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(stored), 1);
+        let attempt =
+            oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(stored), 1);
         oracle.record_offset_stored(consumer_key(1), attempt, false);
         oracle.reset_slowest_consumer_bound();
-        oracle.record_deletion_request();
+        oracle.record_segment_deletion_request();
         oracle.record_trim(start, 99)
     };
     moved(0, 1).unwrap();
@@ -237,11 +238,12 @@ fn a_deletion_must_keep_messages_that_a_consumer_has_not_read() {
     // counts.
     let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
     for stored in [2, 0] {
-        let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(stored), 1);
+        let attempt =
+            oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(stored), 1);
         oracle.record_offset_stored(consumer_key(1), attempt, false);
     }
     oracle.reset_slowest_consumer_bound();
-    oracle.record_deletion_request();
+    oracle.record_segment_deletion_request();
     oracle.record_trim(2, 99).unwrap_err();
 }
 
@@ -255,7 +257,7 @@ fn a_log_start_offset_at_which_no_batch_can_begin_is_rejected() {
             let call = if number + 1 == offsets.len() { 2 } else { number };
             oracle.record_ack(call, single_message_ack(*offset, 10 + *offset)).unwrap();
         }
-        oracle.record_deletion_request();
+        oracle.record_segment_deletion_request();
         oracle.record_trim(start, 99)
     };
     begins(&[0, 1, 2], 1).unwrap();
@@ -280,7 +282,8 @@ fn a_consumer_offset_that_no_store_or_recovery_can_have_produced_is_rejected() {
     let after = |end: u64, reported: Option<u64>| {
         let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
         for (stored, durable) in [(0, false), (1, true), (2, false)] {
-            let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(stored), 1);
+            let attempt =
+                oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(stored), 1);
             oracle.record_offset_stored(consumer_key(1), attempt, durable);
         }
         oracle.consumers.record_open(end, false, 1);
@@ -296,16 +299,16 @@ fn a_consumer_offset_that_no_store_or_recovery_can_have_produced_is_rejected() {
     after(0, Some(0)).unwrap_err();
     // Without a crash, the last stored offset counts and a refused store has no effect.
     let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
-    let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(1), 1);
+    let attempt = oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(1), 1);
     oracle.record_offset_stored(consumer_key(1), attempt, false);
-    let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(2), 1);
-    oracle.record_offset_refusal(consumer_key(1), attempt);
-    assert_eq!(oracle.known_offset(consumer_key(1)), Some(Some(1)));
+    let attempt = oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(2), 1);
+    oracle.record_offset_update_refusal(consumer_key(1), attempt);
+    assert_eq!(oracle.stored_offset_if_known(consumer_key(1)), Some(Some(1)));
     check_offset(&mut oracle, consumer_key(1), Some(2)).unwrap_err();
     check_offset(&mut oracle, consumer_key(1), Some(1)).unwrap();
     check_offset(&mut oracle, consumer_key(2), None).unwrap();
     // Auto-commit never lowers the offset.
-    let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::Unknown, 1);
+    let attempt = oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::Unknown, 1);
     oracle.record_auto_commit(consumer_key(1), attempt, 0, false);
     check_offset(&mut oracle, consumer_key(1), Some(0)).unwrap_err();
     check_offset(&mut oracle, consumer_key(1), Some(1)).unwrap();
@@ -317,14 +320,15 @@ fn a_consumer_offset_that_no_store_or_recovery_can_have_produced_is_rejected() {
 fn a_consumer_offset_unreadable_in_one_recovery_may_return_later_unless_overwritten() {
     let later = |store: bool, had_read_errors: bool| {
         let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
-        let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(1), 1);
+        let attempt = oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(1), 1);
         oracle.record_offset_stored(consumer_key(1), attempt, true);
         oracle.consumers.record_open(3, had_read_errors, 1);
         if had_read_errors {
             check_offset(&mut oracle, consumer_key(1), None)?;
         }
         if store {
-            let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(2), 2);
+            let attempt =
+                oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(2), 2);
             oracle.record_offset_stored(consumer_key(1), attempt, true);
         }
         oracle.consumers.record_close();
@@ -338,9 +342,9 @@ fn a_consumer_offset_unreadable_in_one_recovery_may_return_later_unless_overwrit
 }
 
 #[test]
-fn an_offset_read_during_a_group_deletion_may_be_stale() {
+fn the_oracle_accepts_a_stale_offset_read_while_its_consumer_group_is_being_deleted() {
     let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
-    let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(1), 1);
+    let attempt = oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(1), 1);
     oracle.record_offset_stored(consumer_key(1), attempt, true);
     let changes_at_request = oracle.group_deletion_version();
     oracle.set_offset_deletion_pending(consumer_key(1), true);
@@ -355,7 +359,7 @@ fn an_offset_read_during_a_group_deletion_may_be_stale() {
 }
 
 #[test]
-fn a_written_batch_is_never_torn_and_is_trimmed_only_on_request() {
+fn the_oracle_allows_no_tearing_or_unrequested_trim_of_a_batch_acknowledged_as_written() {
     let mut oracle = oracle_with_pending_appends([Ack::Written; 3]);
     for number in 0..2 {
         oracle.record_ack(number, single_message_ack(number as u64, 10 + number as u64)).unwrap();
@@ -364,18 +368,21 @@ fn a_written_batch_is_never_torn_and_is_trimmed_only_on_request() {
     assert!(!oracle.may_be_torn(0, 0) && !oracle.may_be_torn(0, len(0)));
     assert!(oracle.may_be_torn(0, len(0) + len(1)));
     // A hole in the log counts as trimmed only if a trim was requested.
-    assert!(!oracle.may_be_trimmed(0));
+    assert!(!oracle.may_have_been_trimmed(0));
     oracle.record_trim_request(1);
-    assert!(oracle.may_be_trimmed(0) && !oracle.may_be_trimmed(1));
+    assert!(oracle.may_have_been_trimmed(0) && !oracle.may_have_been_trimmed(1));
 }
 
 #[test]
 fn a_new_incarnation_keeps_no_batches_or_offsets_of_the_old_one() {
     let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
-    let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(1), 1);
+    let attempt = oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(1), 1);
     oracle.record_offset_stored(consumer_key(1), attempt, true);
     oracle.set_incarnation(2);
-    assert_eq!((oracle.known_end_offset(), oracle.known_offset(consumer_key(1))), (0, Some(None)));
+    assert_eq!(
+        (oracle.known_end_offset(), oracle.stored_offset_if_known(consumer_key(1))),
+        (0, Some(None))
+    );
     // A late acknowledgement for the old incarnation is ignored, but serving one of its batches is
     // a violation.
     oracle.record_ack(1, single_message_ack(1, 11)).unwrap();
@@ -390,7 +397,8 @@ fn a_consumer_offset_recovered_after_a_kill_must_be_durable_after_a_delay_or_a_c
     let later = |aged_us: Option<u64>, closed: bool, reported: u64| {
         let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
         for (offset, durable) in [(0, true), (1, false)] {
-            let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(offset), 1);
+            let attempt =
+                oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(offset), 1);
             oracle.record_offset_stored(consumer_key(1), attempt, durable);
         }
         oracle.consumers.record_crash();
@@ -416,11 +424,11 @@ fn a_consumer_offset_recovered_after_a_kill_must_be_durable_after_a_delay_or_a_c
 #[test]
 fn a_late_refusal_of_an_offset_store_from_before_a_reopen_cancels_no_newer_update() {
     let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
-    let stored = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(0), 1);
+    let stored = oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(0), 1);
     oracle.record_offset_stored(consumer_key(1), stored, true);
-    let late = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(1), 1);
+    let late = oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(1), 1);
     oracle.consumers.record_open(3, false, 2);
-    oracle.record_offset_attempt(consumer_key(1), OffsetValue::Absent, 3);
-    oracle.record_offset_refusal(consumer_key(1), late);
+    oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::Absent, 3);
+    oracle.record_offset_update_refusal(consumer_key(1), late);
     assert!(oracle.may_have_no_offset(consumer_key(1)));
 }

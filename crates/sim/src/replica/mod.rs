@@ -25,7 +25,7 @@ use corelog_storage::Cut;
 
 use crate::run::panic_message;
 use crate::{Failure, Probe, Report, Scenario};
-use process::Process;
+use process::SimulatedProcess;
 use requests::Request;
 use world::World;
 
@@ -81,7 +81,7 @@ fn run_processes(world: &World, rng: &mut Rng) -> CheckResult {
     let last = rng.between(4, 8);
     for number in 0..=last {
         world.log_event(&format!("process {number} starts"))?;
-        let mut process = Process::start(world, rng.fork());
+        let mut process = SimulatedProcess::start(world, rng.fork());
         // Two parts of a run have no faults: the first process's open, which creates the partition,
         // and the whole last process, which checks the final state.
         let ended =

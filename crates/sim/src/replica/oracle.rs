@@ -159,7 +159,7 @@ impl LogModel {
     }
 
     /// Whether the read's result matches a part of this log that the reader is allowed to see.
-    fn contains(&self, ReadResult { offsets, content }: &ReadResult) -> bool {
+    fn matches_read_result(&self, ReadResult { offsets, content }: &ReadResult) -> bool {
         let mut batches = self.overlapping_batches(offsets);
         match content {
             ReadContent::MissingOffsets => {
@@ -186,7 +186,7 @@ impl LogModel {
     }
 
     /// Whether `request` may return `read` from this log.
-    fn may_return(&self, request: &Request, read: &ReadResult) -> bool {
+    fn is_valid_read_result_for(&self, request: &Request, read: &ReadResult) -> bool {
         let (from, limit) = match *request {
             Request::Poll(query) => (query.from, self.visible),
             Request::ReadBatches(query) => (query.from, u64::MAX),
@@ -207,7 +207,7 @@ impl LogModel {
         match (read.offsets.is_empty(), from) {
             (true, _) => latest >= self.durable.min(limit),
             (false, From::Offset(offset)) if read.offsets.end <= offset => false,
-            (false, _) => read.offsets.start <= latest && self.contains(read),
+            (false, _) => read.offsets.start <= latest && self.matches_read_result(read),
         }
     }
 }
@@ -219,9 +219,9 @@ pub(super) struct Oracle {
     pending: VecDeque<Request>,
     /// Every state that the log may have had while the current group of pipelined requests ran:
     /// those before the first request, followed by those after each response.
-    log_states_during_pipeline: Vec<LogModel>,
+    log_states_during_pipelined_requests: Vec<LogModel>,
     /// The reads among the current pipelined requests, each with an index into
-    /// `log_states_during_pipeline`. A read's result must match the state at that index or a later
+    /// `log_states_during_pipelined_requests`. A read's result must match the state at that index or a later
     /// one.
     unchecked_reads: Vec<(usize, Request, ReadResult)>,
 }
@@ -233,13 +233,13 @@ impl Oracle {
             enforce_fsync,
             possible_logs: vec![LogModel::default()],
             pending,
-            log_states_during_pipeline: past_logs,
+            log_states_during_pipelined_requests: past_logs,
             unchecked_reads: reads,
         }
     }
 
     /// Returns the only possible log. Valid only if no request has an unknown outcome.
-    pub(super) fn log(&self) -> &LogModel {
+    pub(super) fn only_possible_log(&self) -> &LogModel {
         &self.possible_logs[0]
     }
 
@@ -260,7 +260,7 @@ impl Oracle {
 
     /// True if `offset` is visible and retained, and no pending request deletes anything.
     pub(super) fn must_retain_offset(&self, offset: u64) -> bool {
-        (self.log().start..self.log().visible).contains(&offset)
+        (self.only_possible_log().start..self.only_possible_log().visible).contains(&offset)
             && !self
                 .pending
                 .iter()
@@ -278,7 +278,7 @@ impl Oracle {
 
     pub(super) fn record_request(&mut self, request: Request) {
         if self.pending.is_empty() {
-            self.log_states_during_pipeline.clone_from(&self.possible_logs);
+            self.log_states_during_pipelined_requests.clone_from(&self.possible_logs);
         }
         self.pending.push_back(request);
     }
@@ -297,15 +297,18 @@ impl Oracle {
                 self.possible_logs
             ));
         }
-        self.log_states_during_pipeline.extend_from_slice(&logs);
+        self.log_states_during_pipelined_requests.extend_from_slice(&logs);
         self.possible_logs = logs;
         Ok(())
     }
 
     /// Records that the oldest pending request succeeded.
     pub(super) fn record_success(&mut self, reply: SuccessReply) -> CheckResult {
-        let (enforce_fsync, index, request) =
-            (self.enforce_fsync, self.log_states_during_pipeline.len(), self.pending[0].clone());
+        let (enforce_fsync, index, request) = (
+            self.enforce_fsync,
+            self.log_states_during_pipelined_requests.len(),
+            self.pending[0].clone(),
+        );
         self.apply_oldest_pending_request(|log, request| {
             let mut log = log.after_request(request)?;
             match (request, &reply) {
@@ -369,8 +372,8 @@ impl Oracle {
             self.record_unknown_outcome()?;
         }
         for (index, request, read) in self.unchecked_reads.drain(..) {
-            let logs = &self.log_states_during_pipeline[index..];
-            if !logs.iter().any(|log| log.may_return(&request, &read)) {
+            let logs = &self.log_states_during_pipelined_requests[index..];
+            if !logs.iter().any(|log| log.is_valid_read_result_for(&request, &read)) {
                 return Err(format!("{request:?} returned {read:?}, which is wrong for {logs:?}"));
             }
         }
@@ -403,7 +406,7 @@ impl Oracle {
                 && end >= log.written
                 && log.is_batch_boundary(start)
                 && log.is_batch_boundary(end)
-                && read.iter().all(|part| log.contains(part))
+                && read.iter().all(|part| log.matches_read_result(part))
         };
         let Some(log) = self.possible_logs.iter().find(fits) else {
             return Err(format!(

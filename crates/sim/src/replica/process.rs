@@ -39,7 +39,7 @@ const FAULT_POINTS: &[(IoOp, &str, u64)] = &[
     (IoOp::Rename, "", 1),
 ];
 
-pub(super) struct Process<'a> {
+pub(super) struct SimulatedProcess<'a> {
     world: &'a World,
     rng: Rng,
     shards: Shards,
@@ -51,7 +51,7 @@ pub(super) struct Process<'a> {
     pub(super) has_just_truncated: bool,
 }
 
-impl<'a> Process<'a> {
+impl<'a> SimulatedProcess<'a> {
     pub(super) fn start(world: &'a World, rng: Rng) -> Self {
         let (shards, endpoints) = Shards::new(1, &ShardLimits::default());
         let platform = world.sim.platform();
@@ -70,7 +70,7 @@ impl<'a> Process<'a> {
         }
         let client = shards.client(&ClientLimits::default());
         let (errors, halt, is_recovering, has_just_truncated) = Default::default();
-        Process {
+        SimulatedProcess {
             world,
             rng,
             shards,
@@ -93,7 +93,7 @@ impl<'a> Process<'a> {
     pub(super) async fn run(&mut self, exists: bool, has_faults: bool) -> CheckResult {
         let world = self.world;
         if world.is_journaled {
-            let restored = journal_tier_setup::restore_journal(
+            let restored = journal_tier_setup::load_journal_for_replay(
                 JOURNAL_PATH.into(),
                 &world.journal_file_exists,
                 &self.shards,
@@ -119,7 +119,8 @@ impl<'a> Process<'a> {
         world.backlog.take();
         for _ in 0..self.rng.between(1, 5) {
             if let Some(peers) = &world.peers {
-                peers.copy_from(world.oracle.borrow().log(), || self.rng.chance(1, 5));
+                peers
+                    .copy_from(world.oracle.borrow().only_possible_log(), || self.rng.chance(1, 5));
             }
             if world.tier.is_some() && self.rng.chance(1, 2) {
                 self.wait_for_upload_start().await;
@@ -160,8 +161,10 @@ impl<'a> Process<'a> {
     /// Fills and seals a segment, then makes it visible just before a slow journal drain, so that
     /// its upload and eviction overtake the drain.
     async fn race_upload_with_slow_drain(&mut self, has_faults: bool) -> CheckResult<bool> {
-        let script =
-            Request::requests_to_fill_segment(self.world.oracle.borrow().log(), &mut self.rng);
+        let script = Request::requests_to_fill_segment(
+            self.world.oracle.borrow().only_possible_log(),
+            &mut self.rng,
+        );
         if !self.run_pipelined_requests(script, has_faults).await? {
             return Ok(false);
         }
@@ -171,8 +174,10 @@ impl<'a> Process<'a> {
         for op in [IoOp::Write, IoOp::Sync] {
             self.world.sim.disk().inject(Fault::delay(Duration::from_secs(1)).of(op).on(".log"));
         }
-        let script =
-            Request::requests_to_force_drain(self.world.oracle.borrow().log(), &mut self.rng);
+        let script = Request::requests_to_force_drain(
+            self.world.oracle.borrow().only_possible_log(),
+            &mut self.rng,
+        );
         self.run_pipelined_requests(script, has_faults).await
     }
 
@@ -198,9 +203,12 @@ impl<'a> Process<'a> {
         if world.peers.is_none() && world.tier.is_none() {
             return Ok(());
         }
-        let LogModel { start, end, .. } = *world.oracle.borrow().log();
+        let LogModel { start, end, .. } = *world.oracle.borrow().only_possible_log();
         self.make_visible_up_to(end).await?;
-        world.peers.iter().for_each(|peers| peers.copy_from(world.oracle.borrow().log(), || false));
+        world
+            .peers
+            .iter()
+            .for_each(|peers| peers.copy_from(world.oracle.borrow().only_possible_log(), || false));
         self.sleep_us(60_000_000).await;
         world.oracle.borrow_mut().record_missing_offsets_repaired();
         world
@@ -248,7 +256,7 @@ impl<'a> Process<'a> {
         has_faults: bool,
     ) -> CheckResult<bool> {
         let (world, mut calls) = (self.world, Vec::new());
-        let mut expected = world.oracle.borrow().log().clone();
+        let mut expected = world.oracle.borrow().only_possible_log().clone();
         let mut widest = expected.clone();
         let count = if script.is_empty() { 1 + self.rng.index(8) } else { script.len() };
         let script = if !script.is_empty() {
@@ -269,8 +277,8 @@ impl<'a> Process<'a> {
                 widest = widest.after_request(&request).unwrap_or(widest);
             } else if widest.truncates_inside_missing_batch(&request) {
                 continue;
-            } else if world.has_consensus_workload() {
-                request = request.adapt_to_consensus_workload(&expected, &mut self.rng);
+            } else if world.has_raft_like_workload() {
+                request = request.adapt_to_raft_like_workload(&expected, &mut self.rng);
             }
             expected = expected.after_request(&request).unwrap_or(expected);
             match request {
@@ -316,7 +324,7 @@ impl<'a> Process<'a> {
             let mut oracle = world.oracle.borrow_mut();
             match response {
                 Ok(SuccessReply::Snapshot(snapshot)) => {
-                    if snapshot.end().next_offset < oracle.log().end
+                    if snapshot.end().next_offset < oracle.only_possible_log().end
                         && !self.has_injected_error_fired()
                     {
                         return Err(format!("{snapshot:?} lacks earlier appends"));
@@ -367,7 +375,7 @@ impl<'a> Process<'a> {
     /// the oracle's previous state, so call it before the oracle records the response.
     fn record_response_coverage(&mut self, request: &Request, response: &Response) {
         let oracle = self.world.oracle.borrow();
-        let (log, follows_truncation) = (oracle.log(), self.has_just_truncated);
+        let (log, follows_truncation) = (oracle.only_possible_log(), self.has_just_truncated);
         self.has_just_truncated = matches!(
             (request, response),
             (Request::TruncateOrReset(_) | Request::ExpectOffsets { .. }, Ok(_))
@@ -435,11 +443,11 @@ impl<'a> Process<'a> {
                 }
                 Ok(_) if self.compare_with_oracle(is_in_place).await? => {
                     self.is_recovering = false;
-                    if self.world.has_consensus_workload() {
+                    if self.world.has_raft_like_workload() {
                         self.make_visible_up_to(committed).await?;
                     }
                     if let Some(peers) = &self.world.peers {
-                        peers.copy_from(self.world.oracle.borrow().log(), || true);
+                        peers.copy_from(self.world.oracle.borrow().only_possible_log(), || true);
                         self.client
                             .set_repair_source(PARTITION_ID, Some(peers.clone()))
                             .await

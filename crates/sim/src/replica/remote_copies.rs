@@ -20,9 +20,9 @@ pub(super) const INCARNATION: u64 = 1;
 
 /// The committed batches that the peers hold. A damaged batch has no bytes.
 #[derive(Default)]
-pub(super) struct Peers(Mutex<Vec<(Range<u64>, Option<Bytes>)>>);
+pub(super) struct BatchesOnPeers(Mutex<Vec<(Range<u64>, Option<Bytes>)>>);
 
-impl Peers {
+impl BatchesOnPeers {
     /// Replaces the peers' batches with the visible batches of `log`.
     pub(super) fn copy_from(&self, log: &LogModel, mut is_damaged: impl FnMut() -> bool) {
         let visible = log.batches.iter().filter(|batch| batch.offsets.end <= log.visible);
@@ -32,7 +32,7 @@ impl Peers {
     }
 }
 
-impl RepairSource for Peers {
+impl RepairSource for BatchesOnPeers {
     fn read(&self, offset: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
         let held = self.0.lock().expect("one thread");
         Box::pin(std::future::ready(
@@ -44,20 +44,20 @@ impl RepairSource for Peers {
     }
 }
 
-pub(super) struct Tier {
+pub(super) struct SimulatedBucket {
     pub(super) store: SimStore,
     pub(super) config: TierConfig,
     pub(super) owner: Rc<Cell<Owner>>,
 }
 
-impl Tier {
+impl SimulatedBucket {
     pub(super) fn random(sim: &Sim, rng: &mut Rng) -> Self {
         let mut config = TierConfig::default();
         config.local_bytes = choose_one_of(rng, &[0, 0, 0, 2 << 20]);
         config.seal_after = rng.chance(1, 3).then_some(Duration::from_millis(50));
         config.delete_after = Duration::from_millis(choose_one_of(rng, &[0, 1_000]));
         let owner = Rc::new(Cell::new(Owner { id: 1, sequence: 0, is_claimed: false }));
-        Tier { store: SimStore::new(sim.platform(), rng.next_u64()), config, owner }
+        SimulatedBucket { store: SimStore::new(sim.platform(), rng.next_u64()), config, owner }
     }
 
     fn manifest(&self) -> RemoteManifest {

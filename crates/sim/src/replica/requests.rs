@@ -128,7 +128,7 @@ impl Request {
     /// Adapts the request to what a consensus protocol such as Raft sends. It resets the log only
     /// to a higher offset, and often makes offsets visible (commits them) before this replica has
     /// their batches.
-    pub(super) fn adapt_to_consensus_workload(self, log: &LogModel, rng: &mut Rng) -> Self {
+    pub(super) fn adapt_to_raft_like_workload(self, log: &LogModel, rng: &mut Rng) -> Self {
         match self {
             Request::TruncateOrReset(Cut::Reset(_)) => {
                 Request::TruncateOrReset(Cut::Reset(log.end + 1_000))

@@ -14,7 +14,7 @@ use corelog_storage::{LogConfig, SEGMENT_BYTES_MIN, SharedLimits, Snapshot};
 
 use super::CheckResult;
 use super::oracle::{Oracle, ReadContent, ReadResult};
-use super::remote_copies::{Peers, Tier};
+use super::remote_copies::{BatchesOnPeers, SimulatedBucket};
 use crate::history::History;
 use crate::journal_tier_setup::BacklogState;
 use crate::params::choose_one_of;
@@ -33,10 +33,10 @@ pub(super) struct World {
     pub(super) is_journaled: bool,
     pub(super) journal_file_exists: Cell<bool>,
     pub(super) backlog: Cell<BacklogState>,
-    pub(super) tier: Option<Tier>,
+    pub(super) tier: Option<SimulatedBucket>,
     /// The other replicas, from which missing batches are fetched. Only runs with peers create
     /// offsets without batches.
-    pub(super) peers: Option<Arc<Peers>>,
+    pub(super) peers: Option<Arc<BatchesOnPeers>>,
     /// The segments that are hard-linked into a backup.
     segments_linked_into_backup: RefCell<BTreeSet<PathBuf>>,
 }
@@ -69,7 +69,7 @@ impl World {
             ..SharedLimits::default()
         };
         let sim = Sim::new(rng.next_u64());
-        let tier = rng.chance(1, 3).then(|| Tier::random(&sim, rng));
+        let tier = rng.chance(1, 3).then(|| SimulatedBucket::random(&sim, rng));
         World {
             is_journaled: rng.chance(1, if tier.is_some() { 2 } else { 4 }),
             journal_file_exists: Cell::default(),
@@ -88,7 +88,7 @@ impl World {
 
     /// Whether the run models a replicated state machine, in which no process may replace a batch
     /// that was once visible.
-    pub(super) fn has_consensus_workload(&self) -> bool {
+    pub(super) fn has_raft_like_workload(&self) -> bool {
         self.is_journaled || self.tier.is_some()
     }
 

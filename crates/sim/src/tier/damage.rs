@@ -21,10 +21,10 @@ use crate::params::choose_one_of;
 #[derive(Default, PartialEq, Eq)]
 pub(super) struct InjectedDamage {
     /// The first offsets of the damaged local segments.
-    pub(super) local_segment_offsets: BTreeSet<u64>,
+    pub(super) damaged_local_segment_offsets: BTreeSet<u64>,
     /// The first offsets of the segments whose log object in the bucket is damaged.
-    pub(super) log_object_offsets: BTreeSet<u64>,
-    pub(super) index_object_offsets: BTreeSet<u64>,
+    pub(super) segments_with_damaged_log_object: BTreeSet<u64>,
+    pub(super) segments_with_damaged_index_object: BTreeSet<u64>,
     was_manifest_rolled_back: bool,
     pub(super) is_local_manifest_damaged: bool,
     pub(super) is_bucket_manifest_copy_damaged: bool,
@@ -33,7 +33,7 @@ pub(super) struct InjectedDamage {
 }
 
 impl InjectedDamage {
-    pub(super) fn is_none(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         *self == InjectedDamage::default()
     }
 
@@ -54,8 +54,8 @@ impl InjectedDamage {
 
     /// Whether an object in the bucket is damaged, so that a restore may lack published messages.
     pub(super) fn is_bucket_damaged(&self) -> bool {
-        !self.log_object_offsets.is_empty()
-            || !self.index_object_offsets.is_empty()
+        !self.segments_with_damaged_log_object.is_empty()
+            || !self.segments_with_damaged_index_object.is_empty()
             || self.bucket_manifest_replacement.is_some()
     }
 }
@@ -74,20 +74,23 @@ fn damage_bytes(bytes: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
 
 impl World {
     /// Damages random files and objects. The local manifest is damaged only if the last process
-    /// finished all its work (`was_settled`), because without the manifest recovery cannot
+    /// finished all its work (`had_finished_background_work`), because without the manifest recovery cannot
     /// distinguish a torn tail from damage.
-    pub(super) fn inject_damage(&self, rng: &mut Rng, was_settled: bool) {
+    pub(super) fn inject_damage(&self, rng: &mut Rng, had_finished_background_work: bool) {
         let segments = self.published_manifest.borrow().segments.clone();
         if self.is_restoring.get() || segments.is_empty() {
             return;
         }
-        let local_start = self.first_local_offset(&self.expected_owner_state());
+        let local_start = self.first_local_offset(&self.expected_bucket_owner_state());
         let local = &segments[segments.partition_point(|segment| segment.base < local_start)..];
         for _ in 0..rng.between(1, 4) {
             match rng.below(12) {
                 0..7 if !local.is_empty() => self.damage_segment(choose_one_of(rng, local), rng),
                 7 => self.damage_object(choose_one_of(rng, &segments), FileKind::Index, rng),
-                8 | 9 if was_settled || !self.expected_owner_state().has_rebuilt_manifest.get() => {
+                8 | 9
+                    if had_finished_background_work
+                        || !self.expected_bucket_owner_state().has_rebuilt_manifest.get() =>
+                {
                     let copy = self.read_file(MANIFEST_COPY_FILE).unwrap_or_default();
                     self.replace_file(
                         MANIFEST_COPY_FILE,
@@ -101,16 +104,16 @@ impl World {
                 _ => {}
             }
         }
-        if was_settled
+        if had_finished_background_work
             && !self.damage.borrow().must_keep_local_manifest_intact()
             && rng.chance(1, 2)
         {
             self.replace_file("manifest", rng.chance(1, 2).then(|| vec![7; 2 * SLOT_LEN]));
             self.damage.borrow_mut().is_local_manifest_damaged = true;
-            self.expected_owner_state().has_rebuilt_manifest.set(true);
+            self.expected_bucket_owner_state().has_rebuilt_manifest.set(true);
             self.record_coverage(Probe::LocalManifestLost);
         }
-        self.expected_owner_state()
+        self.expected_bucket_owner_state()
             .earlier_bucket_manifest
             .replace(Some(self.published_manifest.borrow().encode()));
     }
@@ -119,14 +122,14 @@ impl World {
         let name = segment_file_name(segment.base);
         // Never damage both copies of a segment, even after a repair. A power cut or a lost
         // manifest can undo the repair.
-        let is_damaged = self.damage.borrow().local_segment_offsets.contains(&segment.base)
-            || self.damage.borrow().log_object_offsets.contains(&segment.base);
+        let is_damaged = self.damage.borrow().damaged_local_segment_offsets.contains(&segment.base)
+            || self.damage.borrow().segments_with_damaged_log_object.contains(&segment.base);
         let Some(bytes) = self.read_file(&name).filter(|_| !is_damaged) else { return };
         if rng.chance(2, 5) {
             return self.damage_object(segment, FileKind::Log, rng);
         }
         self.replace_file(&name, damage_bytes(&bytes, rng));
-        self.damage.borrow_mut().local_segment_offsets.insert(segment.base);
+        self.damage.borrow_mut().damaged_local_segment_offsets.insert(segment.base);
     }
 
     fn damage_object(&self, segment: RemoteSegment, kind: FileKind, rng: &mut Rng) {
@@ -136,8 +139,8 @@ impl World {
             self.read_object(&key).and_then(|bytes| damage_bytes(&bytes, rng)),
         );
         let InjectedDamage {
-            log_object_offsets: log_objects,
-            index_object_offsets: index_objects,
+            segments_with_damaged_log_object: log_objects,
+            segments_with_damaged_index_object: index_objects,
             ..
         } = &mut *self.damage.borrow_mut();
         let damaged = if kind == FileKind::Log { log_objects } else { index_objects };
@@ -155,9 +158,9 @@ impl World {
     }
 
     fn roll_back_or_damage_manifest(&self, manifest: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
-        let older = self.expected_owner_state().earlier_bucket_manifest.borrow().clone();
+        let older = self.expected_bucket_owner_state().earlier_bucket_manifest.borrow().clone();
         let older = older.filter(|_| {
-            !self.expected_owner_state().has_rebuilt_manifest.get() && rng.chance(1, 3)
+            !self.expected_bucket_owner_state().has_rebuilt_manifest.get() && rng.chance(1, 3)
         });
         self.damage.borrow_mut().was_manifest_rolled_back |= older.is_some();
         older
@@ -166,7 +169,10 @@ impl World {
     }
 
     fn read_file(&self, name: &str) -> Option<Vec<u8>> {
-        self.sim.disk().contents(format!("{}/{name}", self.expected_owner_state().dir())).ok()
+        self.sim
+            .disk()
+            .contents(format!("{}/{name}", self.expected_bucket_owner_state().dir()))
+            .ok()
     }
 
     fn read_object(&self, key: &str) -> Option<Bytes> {
@@ -175,7 +181,7 @@ impl World {
 
     fn replace_file(&self, name: &str, bytes: Option<Vec<u8>>) {
         let (disk, path) =
-            (self.sim.disk(), format!("{}/{name}", self.expected_owner_state().dir()));
+            (self.sim.disk(), format!("{}/{name}", self.expected_bucket_owner_state().dir()));
         let Some(before) = self.read_file(name) else { return };
         self.log_event(&format!(
             "damaged {path}: {:?} of {} bytes",
@@ -205,7 +211,7 @@ impl World {
         if copy.as_ref().is_none_or(|copy| copy.segments != stored.segments) {
             return Err(format!("the copy of {stored:?} was not repaired: {copy:?}"));
         }
-        let ledger = self.expected_owner_state();
+        let ledger = self.expected_bucket_owner_state();
         if stored.end() != ledger.durable_end.get()
             || stored.start < ledger.lowest_allowed_start.get()
         {

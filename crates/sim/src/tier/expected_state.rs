@@ -12,7 +12,7 @@ use corelog_io::sim::Rng;
 pub(super) struct ExpectedNodeState {
     pub(super) node_number: usize,
     /// The node's durable record of its ownership of the bucket.
-    pub(super) owner: Cell<Owner>,
+    pub(super) bucket_owner_record: Cell<Owner>,
     /// The first offset written by each of this node's predecessors and by the node itself, indexed
     /// by node number.
     pub(super) first_written_offset_by_node: Vec<u64>,
@@ -39,7 +39,7 @@ impl ExpectedNodeState {
     pub(super) fn for_first_node() -> ExpectedNodeState {
         ExpectedNodeState {
             node_number: 0,
-            owner: Cell::new(Owner { id: 0, sequence: 0, is_claimed: false }),
+            bucket_owner_record: Cell::new(Owner { id: 0, sequence: 0, is_claimed: false }),
             first_written_offset_by_node: vec![0],
             durable_end: Cell::new(0),
             lowest_allowed_start: Cell::new(0),
@@ -63,7 +63,7 @@ impl ExpectedNodeState {
         timestamps.split_off(&end);
         ExpectedNodeState {
             node_number: self.node_number + 1,
-            owner: Cell::new(owner),
+            bucket_owner_record: Cell::new(owner),
             first_written_offset_by_node: self
                 .first_written_offset_by_node
                 .iter()

@@ -8,19 +8,19 @@ use corelog_io::sim::Event;
 use super::expected_state::ExpectedNodeState;
 use crate::journal_tier_setup::BacklogState;
 
-pub(super) fn path(ledger: &ExpectedNodeState) -> PathBuf {
-    Path::new("/").join(journal_file_name(ledger.node_number as u32))
+pub(super) fn path(node_state: &ExpectedNodeState) -> PathBuf {
+    Path::new("/").join(journal_file_name(node_state.node_number as u32))
 }
 
 /// Returns the state of the journal's backlog after the disk operation `event`.
 pub(super) fn backlog_after(
     backlog: BacklogState,
-    ledger: &ExpectedNodeState,
+    node_state: &ExpectedNodeState,
     event: &Event,
 ) -> BacklogState {
     backlog.after_disk_event(
         event,
-        &path(ledger),
-        ledger.segment_offset_from_path(&event.path).is_some(),
+        &path(node_state),
+        node_state.segment_offset_from_path(&event.path).is_some(),
     )
 }

@@ -43,8 +43,10 @@ pub(crate) fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
     let result = world
         .check_no_violation()
         .and(caught.unwrap_or_else(|panic| Err(panic_message(panic.as_ref()))));
-    let (history, params) =
-        (world.history.borrow(), format!("{:#?}\njournal: {}", world.tier, world.is_journaled));
+    let (history, params) = (
+        world.history.borrow(),
+        format!("{:#?}\njournal: {}", world.tier_config, world.is_journaled),
+    );
     let hash = history.hash();
     let failure = |violation| Failure {
         scenario: Scenario::Tier,
@@ -85,7 +87,7 @@ fn run_processes(world: &World, rng: &mut Rng) -> CheckResult {
         // A restore from the bucket alone must recover the whole log.
         let end = node.expected.durable_end.get();
         world.restore_node_from_bucket().await?;
-        let restored = Node::start(world, world.expected_owner_state()).await?;
+        let restored = Node::start(world, world.expected_bucket_owner_state()).await?;
         if restored.expected.durable_end.get() != end {
             return Err(format!("restored up to {} of {end}", restored.expected.durable_end.get()));
         }
@@ -100,13 +102,13 @@ fn run_processes(world: &World, rng: &mut Rng) -> CheckResult {
         .unwrap_or(Err("the last process is stuck".into()))?;
     world.crash(rng.chance(1, 2), rng.next_u64())?;
     let checked =
-        world.sim.run_until_halt(TASK_POLLS_MAX, run_node_that_must_not_delete(world, rng));
+        world.sim.run_until_halt(TASK_POLLS_MAX, run_node_and_check_it_deletes_nothing(world, rng));
     checked.ok_or("a process that may not delete is stuck")?
 }
 
 /// Runs a node that may be outdated or serves a one-off command, and checks that it deletes
 /// nothing.
-async fn run_node_that_must_not_delete(world: &World, rng: &mut Rng) -> CheckResult {
+async fn run_node_and_check_it_deletes_nothing(world: &World, rng: &mut Rng) -> CheckResult {
     let mode = choose_one_of(
         rng,
         &[StartMode::OneOff, StartMode::Backup, StartMode::Fenced, StartMode::StaleCopy],
@@ -116,7 +118,7 @@ async fn run_node_that_must_not_delete(world: &World, rng: &mut Rng) -> CheckRes
     if mode != StartMode::StaleCopy {
         world.set_store_faults(choose_one_of(rng, &[0, 10, 100]), rng.fork());
     }
-    Node::start_as(world, world.expected_owner_state(), mode)
+    Node::start_as(world, world.expected_bucket_owner_state(), mode)
         .await?
         .check_deletes_nothing(mode)
         .await
@@ -130,8 +132,8 @@ async fn run_node_until_idle<'a>(world: &'a World, rng: &mut Rng) -> CheckResult
     if world.is_restoring.get() {
         world.restore_node_from_bucket().await?;
     }
-    let node = Node::start(world, world.expected_owner_state()).await?;
-    if !world.damage.borrow().is_none() && rng.chance(1, 2) {
+    let node = Node::start(world, world.expected_bucket_owner_state()).await?;
+    if !world.damage.borrow().is_empty() && rng.chance(1, 2) {
         node.read_all(rng).await?;
     }
     node.finish_background_work().await?;
@@ -144,11 +146,12 @@ async fn run_faulty_process(world: &World, mut rng: Rng) -> CheckResult {
     if world.is_restoring.get() {
         world.restore_node_from_bucket().await?;
     }
-    let node = Node::start(world, world.expected_owner_state()).await?;
+    let node = Node::start(world, world.expected_bucket_owner_state()).await?;
     let disk = world.sim.disk();
     for _ in 0..rng.below(3) {
         node.has_disk_faults.set(true);
-        let is_repair = !world.damage.borrow().local_segment_offsets.is_empty() && rng.chance(2, 3);
+        let is_repair =
+            !world.damage.borrow().damaged_local_segment_offsets.is_empty() && rng.chance(2, 3);
         let (op, part) = choose_one_of(
             &mut rng,
             if is_repair { REPAIR_FAULT_POINTS } else { PUBLISH_FAULT_POINTS },
@@ -183,7 +186,7 @@ async fn run_faulty_process(world: &World, mut rng: Rng) -> CheckResult {
                 return Ok(());
             }
             world.restore_node_from_bucket().await?;
-            let restored = Node::start(world, world.expected_owner_state()).await?;
+            let restored = Node::start(world, world.expected_bucket_owner_state()).await?;
             restored.run_workload(&mut rng, 30, true).await
         }
     });

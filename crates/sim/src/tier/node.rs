@@ -55,19 +55,19 @@ pub(super) struct Node<'a> {
 impl<'a> Node<'a> {
     pub(super) async fn start(
         world: &'a World,
-        ledger: Rc<ExpectedNodeState>,
+        expected_state: Rc<ExpectedNodeState>,
     ) -> CheckResult<Self> {
-        Self::start_as(world, ledger, StartMode::Service).await
+        Self::start_as(world, expected_state, StartMode::Service).await
     }
 
     pub(super) async fn start_as(
         world: &'a World,
-        ledger: Rc<ExpectedNodeState>,
+        expected_state: Rc<ExpectedNodeState>,
         mode: StartMode,
     ) -> CheckResult<Self> {
-        world.log_event(&format!("node {} starts as {mode:?}", ledger.node_number));
+        world.log_event(&format!("node {} starts as {mode:?}", expected_state.node_number));
         let (platform, ownership) = (world.sim.platform(), Arc::<Ownership>::default());
-        let mut owner = ledger.owner.get();
+        let mut owner = expected_state.bucket_owner_record.get();
         match mode {
             StartMode::Service | StartMode::StaleCopy => {}
             StartMode::OneOff => ownership.restrictions.set_one_off(),
@@ -80,26 +80,26 @@ impl<'a> Node<'a> {
         let (shards, endpoints) = Shards::new(1, &ShardLimits::default());
         for endpoint in endpoints {
             let shard = Shard::new(endpoint, platform.clone(), CopyOut, SharedLimits::default());
-            shard.use_tier(world.store.shared(), Arc::clone(&ownership), world.tier.clone());
+            shard.use_tier(world.store.shared(), Arc::clone(&ownership), world.tier_config.clone());
             platform.spawn().spawn(shard.run());
         }
-        let owned = Rc::clone(&ledger);
+        let owned = Rc::clone(&expected_state);
         let bucket = Bucket::new(world.store.shared(), Arc::clone(&ownership), owner, 0);
         journal_tier_setup::claim_bucket(&world.sim, bucket, INCARNATION, move |owner| {
-            owned.owner.set(owner)
+            owned.bucket_owner_record.set(owner)
         });
         let location = Place {
             root: "/".into(),
-            dir: ledger.dir().into(),
+            dir: expected_state.dir().into(),
             partition_id: 0,
             incarnation: INCARNATION,
         };
         let config = LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() };
         let open = async {
             if world.is_journaled {
-                journal_tier_setup::restore_journal(
-                    journal::path(&ledger),
-                    &ledger.has_journal,
+                journal_tier_setup::load_journal_for_replay(
+                    journal::path(&expected_state),
+                    &expected_state.has_journal,
                     &shards,
                 )
                 .await?;
@@ -109,8 +109,8 @@ impl<'a> Node<'a> {
             if world.is_journaled {
                 journal_tier_setup::replace_journal(
                     &world.sim,
-                    journal::path(&ledger),
-                    &ledger.has_journal,
+                    journal::path(&expected_state),
+                    &expected_state.has_journal,
                     &shards,
                 )
                 .await?;
@@ -119,16 +119,16 @@ impl<'a> Node<'a> {
         };
         let report = open.await.map_err(|error| format!("the start failed: {error}"))?;
         world.log_event(&format!("opened: {}, {:?}", report.row, report.damage));
-        if !report.damage.is_empty() && world.damage.borrow().is_none() {
+        if !report.damage.is_empty() && world.damage.borrow().is_empty() {
             return Err(format!("recovery reports {:?} without damage", report.damage));
         }
         world.backlog.take();
         let client = shards.client(&ClientLimits::default());
         Ok(Node {
-            was_start_offset_lost: ledger.has_rebuilt_manifest.get()
+            was_start_offset_lost: expected_state.has_rebuilt_manifest.get()
                 && world.damage.borrow().is_bucket_manifest_copy_damaged,
             world,
-            expected: ledger,
+            expected: expected_state,
             shards,
             client,
             ownership,
@@ -142,14 +142,14 @@ impl<'a> Node<'a> {
     }
 
     pub(super) fn has_claimed_bucket(&self) -> bool {
-        self.expected.owner.get().is_claimed
+        self.expected.bucket_owner_record.get().is_claimed
     }
 
     fn is_start_offset_estimated(&self) -> bool {
         // `World::damage` describes only the current owner. A restore clears it, although the
         // former owner's files stay damaged.
         let is_replaced =
-            self.world.expected_owner_state().node_number != self.expected.node_number;
+            self.world.expected_bucket_owner_state().node_number != self.expected.node_number;
         self.was_start_offset_lost
             && (is_replaced || self.world.damage.borrow().is_bucket_manifest_copy_damaged)
     }
@@ -210,7 +210,7 @@ impl<'a> Node<'a> {
         let scrubbed = self.client.scrub(PARTITION_ID, offset, 100 << 20).await;
         let scrubbed = scrubbed.map_err(|error| format!("a scrub failed: {error}"))?;
         self.world.log_event(&format!("at {offset}: {scrubbed:?}"));
-        if scrubbed.damaged > 0 && self.world.damage.borrow().is_none() {
+        if scrubbed.damaged > 0 && self.world.damage.borrow().is_empty() {
             return Err(format!("a scrub at {offset} reports {scrubbed:?} without damage"));
         }
         (scrubbed.repaired > 0).then(|| self.world.record_coverage(Probe::ScrubRepaired));
@@ -225,7 +225,7 @@ impl<'a> Node<'a> {
         let is_blocked = self.world.has_store_faults.get()
             || (self.has_disk_faults.get() && matches!(from, From::Timestamp(_)));
         self.may_read_flipped_bits.get()
-            || (is_blocked && !self.world.damage.borrow().local_segment_offsets.is_empty())
+            || (is_blocked && !self.world.damage.borrow().damaged_local_segment_offsets.is_empty())
     }
 
     async fn append(&self, end: u64, count: u64) -> CheckResult {

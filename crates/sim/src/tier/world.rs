@@ -29,7 +29,7 @@ pub(super) const INCARNATION: u64 = 7;
 pub(super) struct World {
     pub(super) sim: Sim,
     pub(super) store: SimStore,
-    pub(super) tier: TierConfig,
+    pub(super) tier_config: TierConfig,
     pub(super) is_journaled: bool,
     pub(super) backlog: Cell<BacklogState>,
     pub(super) history: Rc<RefCell<History>>,
@@ -40,7 +40,7 @@ pub(super) struct World {
     pub(super) damage: Rc<RefCell<InjectedDamage>>,
     /// The last manifest that a node has written to the bucket.
     pub(super) published_manifest: Rc<RefCell<RemoteManifest>>,
-    expected_owner_state: RefCell<Rc<ExpectedNodeState>>,
+    expected_bucket_owner_state: RefCell<Rc<ExpectedNodeState>>,
     restore_attempts: Cell<u64>,
     /// The first violated invariant of the bucket or the disk.
     violation: Rc<RefCell<Option<String>>>,
@@ -68,10 +68,10 @@ fn check_bucket_invariants(
         let [log, index] =
             [FileKind::Log, FileKind::Index].map(|kind| segment.key(INCARNATION, kind));
         let has_log = objects.get(&log).is_some_and(|log| log.len() as u64 == segment.bytes);
-        let is_whole = damage.log_object_offsets.contains(&segment.base)
+        let is_whole = damage.segments_with_damaged_log_object.contains(&segment.base)
             || has_log
                 && (objects.contains_key(&index)
-                    || damage.index_object_offsets.contains(&segment.base));
+                    || damage.segments_with_damaged_index_object.contains(&segment.base));
         if !is_whole || segment.is_damaged || segment.base != next {
             return Err(format!(
                 "after offset {next}, the manifest lists a bad segment: {segment:?}"
@@ -127,11 +127,11 @@ impl World {
             history,
             probes: RefCell::new(CoverageCounts::new(Scenario::Tier)),
             is_restoring: Cell::new(false),
-            expected_owner_state: RefCell::new(Rc::new(ExpectedNodeState::for_first_node())),
+            expected_bucket_owner_state: RefCell::new(Rc::new(ExpectedNodeState::for_first_node())),
             restore_attempts: Cell::new(0),
             sim,
             store,
-            tier,
+            tier_config: tier,
             violation,
             damage,
             published_manifest: published,
@@ -145,17 +145,17 @@ impl World {
 
     pub(super) fn log_event(&self, event: &str) {
         let mut history = self.history.borrow_mut();
-        let (trace, ledger) = (self.sim.disk().trace(), self.expected_owner_state());
+        let (trace, node_state) = (self.sim.disk().trace(), self.expected_bucket_owner_state());
         let now_us = self.sim.clock().elapsed().as_micros() as u64;
         history.hash_disk_events(&trace);
         for event in &trace {
-            self.backlog.update(|backlog| backlog_after(backlog, &ledger, event));
+            self.backlog.update(|backlog| backlog_after(backlog, &node_state, event));
             if event.op == IoOp::Rename && event.path.ends_with("repair.tmp") {
                 self.record_coverage(Probe::FileRepaired);
             }
             if event.path.ends_with("repair.tmp")
-                && event.path.starts_with(ledger.dir())
-                && self.damage.borrow().local_segment_offsets.is_empty()
+                && event.path.starts_with(node_state.dir())
+                && self.damage.borrow().damaged_local_segment_offsets.is_empty()
             {
                 self.violation
                     .borrow_mut()
@@ -166,8 +166,8 @@ impl World {
                 history.record(now_us, &format!("    {op:?} {}, errno {errno:?}", path.display()));
             }
             let is_eviction = event.op == IoOp::Remove
-                && ledger.segment_offset_from_path(&event.path)
-                    >= Some(ledger.highest_allowed_start.get());
+                && node_state.segment_offset_from_path(&event.path)
+                    >= Some(node_state.highest_allowed_start.get());
             (is_eviction && self.backlog.get() == BacklogState::Draining)
                 .then(|| self.record_coverage(Probe::EvictedInDrain));
         }
@@ -180,8 +180,8 @@ impl World {
     }
 
     /// Returns the expected state of the newest node, which owns the bucket.
-    pub(super) fn expected_owner_state(&self) -> Rc<ExpectedNodeState> {
-        Rc::clone(&self.expected_owner_state.borrow())
+    pub(super) fn expected_bucket_owner_state(&self) -> Rc<ExpectedNodeState> {
+        Rc::clone(&self.expected_bucket_owner_state.borrow())
     }
 
     /// Injects a fault into `percent` per cent of the store's requests.
@@ -206,14 +206,14 @@ impl World {
         });
     }
 
-    fn local_manifest(&self, ledger: &ExpectedNodeState) -> Option<TieredManifest> {
-        let bytes = self.sim.disk().contents(format!("{}/manifest", ledger.dir())).ok()?;
+    fn local_manifest(&self, node_state: &ExpectedNodeState) -> Option<TieredManifest> {
+        let bytes = self.sim.disk().contents(format!("{}/manifest", node_state.dir())).ok()?;
         let (a, b) = bytes.split_at_checked(SLOT_LEN)?;
         Some(TieredManifest::pick(a, b).ok()??.0)
     }
 
-    pub(super) fn first_local_offset(&self, ledger: &ExpectedNodeState) -> u64 {
-        self.local_manifest(ledger).map_or(0, |manifest| manifest.local.first_offset)
+    pub(super) fn first_local_offset(&self, node_state: &ExpectedNodeState) -> u64 {
+        self.local_manifest(node_state).map_or(0, |manifest| manifest.local.first_offset)
     }
 
     pub(super) fn count_objects_not_in_manifest(&self) -> usize {
@@ -227,7 +227,7 @@ impl World {
     /// published or trimmed.
     pub(super) fn crash(&self, is_power_cut: bool, seed: u64) -> CheckResult {
         self.log_event(if is_power_cut { "power cut" } else { "kill" });
-        let (disk, ledger) = (self.sim.disk(), self.expected_owner_state());
+        let (disk, ledger) = (self.sim.disk(), self.expected_bucket_owner_state());
         if is_power_cut {
             disk.power_cut(seed)
         } else {
@@ -269,7 +269,7 @@ impl World {
     /// Restores a new node from the bucket, retrying while the store fails.
     pub(super) async fn restore_node_from_bucket(&self) -> CheckResult {
         self.is_restoring.set(true);
-        let (store, former) = (self.store.shared(), self.expected_owner_state());
+        let (store, former) = (self.store.shared(), self.expected_bucket_owner_state());
         let (owner, manifest) = loop {
             self.restore_attempts.update(|count| count + 1);
             let id = self.restore_attempts.get();
@@ -300,7 +300,7 @@ impl World {
         // The new machine's clock lags by two seconds.
         self.sim.clock().step(-2_000_000);
         self.damage.take();
-        self.expected_owner_state.replace(Rc::new(ledger));
+        self.expected_bucket_owner_state.replace(Rc::new(ledger));
         self.is_restoring.set(false);
         self.record_coverage(Probe::Restored);
         Ok(())

@@ -43,7 +43,7 @@ fn assert_loses_batches(canary: Canary) {
 }
 
 #[test]
-fn an_early_append_acknowledgement_is_caught() {
+fn acknowledging_an_append_as_written_while_it_is_only_in_memory_is_caught() {
     let failure = first_failure(Canary::EarlyAck);
     assert!(failure.violation.contains("was promised"), "{failure}");
 }
@@ -88,7 +88,7 @@ fn deleting_a_trimmed_segment_before_the_new_start_offset_is_durable_is_caught()
 }
 
 #[test]
-fn an_early_consumer_offset_acknowledgement_is_caught() {
+fn acknowledging_a_consumer_offset_as_durable_while_it_is_only_in_memory_is_caught() {
     let failure = first_failure(Canary::EarlyOffset);
     let violation = &failure.violation;
     assert!(violation.contains("has stored") || violation.contains("begins at"), "{failure}");

@@ -78,9 +78,9 @@ async fn run_day(day: &Rc<DayFixture>) {
     day.shards.follow(ID, Follow { retention, ..Follow::default() }).unwrap();
     let actors = Rc::new(());
     let spawn = day.sim.platform().spawn().harness();
-    spawn.spawn(track_actor(&actors, produce(Rc::clone(day))));
+    spawn.spawn(count_actor_while_running(&actors, produce(Rc::clone(day))));
     for number in 0..3 {
-        spawn.spawn(track_actor(&actors, consume(Rc::clone(day), number)));
+        spawn.spawn(count_actor_while_running(&actors, consume(Rc::clone(day), number)));
     }
     let mut rng = Rng::new(5);
     let (mut baseline, mut clock_shift) = (ResourceBaseline::default(), 0);
@@ -116,7 +116,7 @@ async fn run_day(day: &Rc<DayFixture>) {
 }
 
 /// Wraps `actor` so that it holds a reference to `actors` until it ends.
-fn track_actor(
+fn count_actor_while_running(
     actors: &Rc<()>,
     actor: impl Future<Output = ()> + 'static,
 ) -> impl Future<Output = ()> + 'static {

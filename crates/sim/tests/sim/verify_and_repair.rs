@@ -629,7 +629,7 @@ fn after_a_repair_polls_miss_only_the_offsets_that_the_repair_reported_as_lost()
         assert!(report.cut_bytes == 0 && report.quarantined.is_empty(), "{}", what());
         if files.manifest.is_some() {
             assert!(report.damage.is_empty(), "{}", what());
-            assert!(appended >= durable_end(&files), "{}", what());
+            assert!(appended >= durable_end_offset(&files), "{}", what());
         }
         // The repair must have announced every hole that polls report.
         for corrupt in &read.corrupt_ranges {
@@ -644,7 +644,7 @@ fn after_a_repair_polls_miss_only_the_offsets_that_the_repair_reported_as_lost()
     assert!(rounds < 200 || u64::from(repaired) > rounds / 2, "{repaired}");
 }
 
-fn durable_end(files: &PartitionFiles) -> u64 {
+fn durable_end_offset(files: &PartitionFiles) -> u64 {
     let manifest = files.manifest.as_deref().expect("one with a manifest");
     let picked = Manifest::pick(&manifest[..SLOT_LEN], &manifest[SLOT_LEN..]);
     picked.ok().flatten().map_or(files.next_offset, |(manifest, _)| manifest.mark.next_offset)

@@ -13,11 +13,11 @@ use std::time::Duration;
 use corelog_io::BLOCK;
 
 /// The longest buffer that is allocated speculatively for a burst that may recur, in bytes.
-const BURST_BYTES_MAX: u64 = 64 << 10;
+const SPECULATIVE_BUFFER_BYTES_MAX: u64 = 64 << 10;
 
 /// Buffers are allocated speculatively only if `flush_after` is at most this long. An oversized
 /// buffer is held for `flush_after`, while other partitions may be waiting for buffers.
-const MAX_FLUSH_DELAY_FOR_OVERSIZED_BUFFERS: Duration = Duration::from_millis(20);
+const MAX_FLUSH_DELAY_FOR_SPECULATIVE_BUFFERS: Duration = Duration::from_millis(20);
 
 pub(super) struct TailBufferSizing {
     max_write_bytes: usize,
@@ -33,8 +33,11 @@ pub(super) struct TailBufferSizing {
 impl TailBufferSizing {
     /// Creates the state for writes of up to `max_write_bytes`, which must be a power of two.
     pub(super) fn new(max_write_bytes: usize, flush_after: Duration) -> TailBufferSizing {
-        let max_burst_bytes =
-            if flush_after <= MAX_FLUSH_DELAY_FOR_OVERSIZED_BUFFERS { BURST_BYTES_MAX } else { 0 };
+        let max_burst_bytes = if flush_after <= MAX_FLUSH_DELAY_FOR_SPECULATIVE_BUFFERS {
+            SPECULATIVE_BUFFER_BYTES_MAX
+        } else {
+            0
+        };
         TailBufferSizing {
             max_write_bytes,
             max_burst_bytes,
@@ -71,7 +74,7 @@ impl TailBufferSizing {
     /// Returns the length of the tail buffer that begins at file position `start`, and how much of
     /// it may be filled. The buffer begins with the `partial_block_len` bytes of the file's last,
     /// partial block, and `waiting_bytes` are waiting to be copied into it.
-    pub(super) fn next_buffer_and_usable_len(
+    pub(super) fn next_buffer_total_and_usable_len(
         &self,
         start: u64,
         partial_block_len: usize,
@@ -79,7 +82,8 @@ impl TailBufferSizing {
         limit: usize,
     ) -> (usize, usize) {
         let largest = self.max_write_bytes(limit);
-        let guessed = (partial_block_len + self.expected_burst_bytes).min(BURST_BYTES_MAX as usize);
+        let guessed = (partial_block_len + self.expected_burst_bytes)
+            .min(SPECULATIVE_BUFFER_BYTES_MAX as usize);
         let wanted =
             (partial_block_len + waiting_bytes).max(guessed).max(self.doubled_last_buffer_bytes);
         let buffer = wanted.clamp(BLOCK, largest).next_power_of_two();

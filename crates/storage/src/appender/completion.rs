@@ -10,31 +10,31 @@ use super::Appender;
 use super::prealloc::Preallocation;
 use super::requests::{PendingRequest, ReadyResponse};
 use super::states::{RollEvent, RollState};
-use super::tail::Tail;
+use super::tail::BufferedSegmentTail;
 use crate::batch::Ack;
 use crate::error::{AppendError, Fault};
 
 impl<D: Disk, A> Appender<D, A> {
-    /// Handles the completion of write `id`. Returns whether `written` has advanced.
+    /// Handles the completion of write `id`. Returns whether `written_end` has advanced.
     pub(crate) fn on_write_completed(&mut self, id: u64) -> bool {
         let Some(position) = self.writes.on_completed(id) else { return false };
-        let (before, ready_before) = (self.written.position, self.ready_responses.len());
+        let (before, ready_before) = (self.written_end.position, self.ready_responses.len());
         while let Some(end) = self.unwritten_batch_ends.pop_front_if(|end| end.position <= position)
         {
-            self.written = end;
+            self.written_end = end;
         }
-        if self.written.position == before {
+        if self.written_end.position == before {
             return false;
         }
-        self.watermarks.raise(Ack::Written, self.written.next_offset);
+        self.watermarks.raise(Ack::Written, self.written_end.next_offset);
         if self.config.enforce_fsync {
             // With `enforce_fsync`, every write is synchronous, so it is durable when it completes.
-            self.set_durable(self.written);
+            self.advance_durable_end(self.written_end);
         }
         self.complete_waiters();
         self.group_commit.on_write_completed(
             self.ready_responses.len() - ready_before,
-            self.written.position - before,
+            self.written_end.position - before,
         );
         true
     }
@@ -42,21 +42,21 @@ impl<D: Disk, A> Appender<D, A> {
     /// The id of the first write that has not completed. Write ids equal the chunk numbers in
     /// `TailCache`.
     pub(crate) fn first_incomplete_write_id(&self) -> u64 {
-        self.writes.first_id()
+        self.writes.first_incomplete_id()
     }
 
     /// Handles the completion of a sync that covered `mark`. `None` means that the sync failed.
     pub(crate) fn on_sync_completed(&mut self, mark: Option<Mark>) {
         self.mark_operation_finished(|in_flight| &mut in_flight.syncing);
         if let Some(mark) = mark {
-            self.set_durable(mark);
+            self.advance_durable_end(mark);
             self.complete_waiters();
         }
     }
 
-    fn set_durable(&mut self, mark: Mark) {
-        if mark.next_offset >= self.durable.next_offset {
-            self.durable = mark;
+    fn advance_durable_end(&mut self, mark: Mark) {
+        if mark.next_offset >= self.durable_end.next_offset {
+            self.durable_end = mark;
             self.watermarks.raise(Ack::Durable, mark.next_offset);
         }
     }
@@ -66,7 +66,7 @@ impl<D: Disk, A> Appender<D, A> {
         // acknowledged.
         if self.fault.is_none() {
             self.complete_journal_waiters();
-            let (written, durable) = (self.written.next_offset, self.durable.next_offset);
+            let (written, durable) = (self.written_end.next_offset, self.durable_end.next_offset);
             self.waiters.complete_waiters_up_to(written, durable, &mut self.ready_responses);
         }
     }
@@ -110,7 +110,7 @@ impl<D: Disk, A> Appender<D, A> {
         if self.is_draining() {
             self.abort_drain(error);
         } else if matches!(self.pending_requests.front(), Some(PendingRequest::Append { .. })) {
-            self.refuse_first_pending(error);
+            self.refuse_first_pending_request(error);
         }
     }
 
@@ -120,7 +120,7 @@ impl<D: Disk, A> Appender<D, A> {
             self.roll == RollState::Sealing || self.is_closed(),
             "only a roll or a close seals a segment"
         );
-        self.set_durable(mark);
+        self.advance_durable_end(mark);
         // The truncation has freed the space that was preallocated after the end.
         self.preallocation = Preallocation::new(mark.position, &self.config);
         self.complete_waiters();
@@ -144,10 +144,10 @@ impl<D: Disk, A> Appender<D, A> {
             self.writes.is_empty() && self.unwritten_batch_ends.is_empty(),
             "a seal waits for all writes"
         );
-        assert_eq!(mark.next_offset, self.appended.next_offset);
-        (self.appended, self.written) = (mark, mark);
-        self.set_durable(mark);
-        self.tail = Tail::new(0, &[]);
+        assert_eq!(mark.next_offset, self.appended_end.next_offset);
+        (self.appended_end, self.written_end) = (mark, mark);
+        self.advance_durable_end(mark);
+        self.tail = BufferedSegmentTail::new(0, &[]);
         self.preallocation = Preallocation::new(allocated_bytes, &self.config);
         self.complete_waiters();
     }
@@ -177,7 +177,7 @@ impl<D: Disk, A> Appender<D, A> {
 
     pub(crate) fn on_retry_timer(&mut self) {
         self.mark_operation_finished(|in_flight| &mut in_flight.has_retry_timer);
-        self.early_sync.advance_throttle_position();
+        self.early_sync.raise_append_position_limit();
     }
 
     /// Records a fatal I/O error, fails all queued and waiting requests, and refuses further
@@ -188,11 +188,13 @@ impl<D: Disk, A> Appender<D, A> {
             return;
         }
         self.waiters.fail_all(&fault, &mut self.ready_responses);
-        self.leave_fast_path();
+        self.leave_journal_fast_path();
         if let Some(journaling) = &mut self.journaling {
             journaling.waiters.fail_all(&fault, &mut self.ready_responses);
         }
-        if let Some((_, responder)) = self.current_batch.take().and_then(|current| current.waiter) {
+        if let Some((_, responder)) =
+            self.batch_being_copied.take().and_then(|current| current.waiter)
+        {
             let error = AppendError::Poisoned(Arc::clone(&fault));
             self.ready_responses.push_back(ReadyResponse::Append(responder, Err(error)));
         }
@@ -204,7 +206,7 @@ impl<D: Disk, A> Appender<D, A> {
         self.fault = Some(fault);
     }
 
-    /// After a fault, frees the buffers that will never be written and returns the final `written`
+    /// After a fault, frees the buffers that will never be written and returns the final `written_end`
     /// mark. No poll reads beyond that mark. Returns `None` if there is no fault or a write is
     /// still in flight.
     pub(crate) fn discard_unwritten(&mut self) -> Option<Mark> {
@@ -213,7 +215,7 @@ impl<D: Disk, A> Appender<D, A> {
         }
         self.writes.discard_all();
         self.tail.discard_buffer();
-        Some(self.written)
+        Some(self.written_end)
     }
 
     /// Records that write `id` has failed and is no longer in flight.

@@ -9,7 +9,7 @@ use corelog_io::Disk;
 
 use super::requests::{PendingRequest, Waiter};
 use super::states::JournalMode;
-use super::{Appender, CurrentBatch, StepContext, StepResult};
+use super::{Appender, BatchBeingCopied, StepContext, StepResult};
 use crate::batch::Ack;
 use crate::error::AppendError;
 use crate::journal::backlog::BacklogEntry;
@@ -23,7 +23,9 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     pub(super) fn is_draining(&self) -> bool {
-        self.journaling.as_ref().is_some_and(|j| j.drain_target_offset > self.appended.next_offset)
+        self.journaling
+            .as_ref()
+            .is_some_and(|j| j.drain_target_offset > self.appended_end.next_offset)
     }
 
     /// The location in the segment that `entry` gets if it is copied next.
@@ -37,12 +39,15 @@ impl<D: Disk, A> Appender<D, A> {
     pub(super) fn next_batch_to_drain(&self) -> Option<(BatchLocation, Bytes)> {
         let journaling = self.journaling.as_ref().filter(|_| self.is_draining())?;
         let backlog = journaling.backlog.borrow();
-        let entry = backlog.entries_after(self.appended.next_offset).next()?;
+        let entry = backlog.entries_ending_after(self.appended_end.next_offset).next()?;
         Some((self.planned_segment_location(entry), entry.bytes.clone()))
     }
 
     /// Copies more of the backlog. Returns `None` if no drain is in progress.
-    pub(super) fn drain(&mut self, context: &StepContext<'_, D>) -> Option<StepResult<D::Bytes>> {
+    pub(super) fn continue_drain(
+        &mut self,
+        context: &StepContext<'_, D>,
+    ) -> Option<StepResult<D::Bytes>> {
         if self.is_draining() && !context.is_file_open {
             return Some(
                 self.request_file_reopen().map_or(StepResult::Blocked, StepResult::Perform),
@@ -61,26 +66,26 @@ impl<D: Disk, A> Appender<D, A> {
             return Some(step);
         }
         assert_eq!(
-            location.base_offset, self.appended.next_offset,
+            location.base_offset, self.appended_end.next_offset,
             "the backlog continues the log"
         );
         if bytes.len() <= self.tail.free_bytes() {
-            self.copy_whole_batches(context);
+            self.copy_backlog_batches_that_fit(context);
             return Some(StepResult::Progressed);
         }
         let header = *bytes.first_chunk::<BATCH_HEADER_LEN>().expect("a batch has a header");
         debug_assert!(BatchHeader::parse(&header).is_ok());
-        self.current_batch =
-            Some(CurrentBatch { header, bytes, copied_bytes: 0, location, waiter: None });
+        self.batch_being_copied =
+            Some(BatchBeingCopied { header, bytes, copied_bytes: 0, location, waiter: None });
         Some(StepResult::Progressed)
     }
 
     /// Copies batches from the backlog for as long as they fit into the tail buffer and the
     /// segment.
-    fn copy_whole_batches(&mut self, context: &StepContext<'_, D>) {
+    fn copy_backlog_batches_that_fit(&mut self, context: &StepContext<'_, D>) {
         let backlog = Rc::clone(&self.journaling_state_mut().backlog);
         let backlog = backlog.borrow();
-        let entries = backlog.entries_after(self.appended.next_offset);
+        let entries = backlog.entries_ending_after(self.appended_end.next_offset);
         context
             .tail_cache
             .borrow_mut()
@@ -98,7 +103,7 @@ impl<D: Disk, A> Appender<D, A> {
         }
         // The tail buffer is written in a single write, so `written` never stops between these
         // batches, and only the end of the last one is recorded.
-        self.unwritten_batch_ends.push_back(self.appended);
+        self.unwritten_batch_ends.push_back(self.appended_end);
     }
 
     /// Starts a drain. Resolves `promise` when all batches appended so far are durable in the
@@ -108,7 +113,7 @@ impl<D: Disk, A> Appender<D, A> {
         if let Some(error) = self.refusal_error() {
             return self.ready_responses.push_back(waiter.into_error_response(error));
         }
-        if end <= self.durable.next_offset {
+        if end <= self.durable_end.next_offset {
             return self.ready_responses.push_back(waiter.into_response());
         }
         self.journaling.iter_mut().for_each(|journaling| {
@@ -121,14 +126,14 @@ impl<D: Disk, A> Appender<D, A> {
     pub(super) fn abort_drain(&mut self, error: AppendError) {
         let Some(journaling) = &mut self.journaling else { return };
         (journaling.drain_target_offset, journaling.drain_failure) = (0, Some(error.clone()));
-        self.leave_fast_path();
+        self.leave_journal_fast_path();
         self.waiters.fail_durable_waiters_above(
-            self.appended.next_offset,
+            self.appended_end.next_offset,
             &error,
             &mut self.ready_responses,
         );
         if !matches!(self.pending_requests.front(), Some(PendingRequest::Close)) {
-            self.refuse_first_pending(error);
+            self.refuse_first_pending_request(error);
         }
     }
 

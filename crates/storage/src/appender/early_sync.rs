@@ -14,12 +14,12 @@ use super::Appender;
 const SYNC_INTERVAL_BYTES_MIN: u64 = 8 << 20;
 /// The bytes by which a throttled partition may advance per retry. There is about one retry per
 /// millisecond.
-const THROTTLED_BYTES_PER_RETRY: u64 = 128 << 10;
+const THROTTLE_ALLOWANCE_BYTES_PER_RETRY: u64 = 128 << 10;
 
 #[derive(Default)]
 pub(super) struct EarlySyncState {
     /// During a sync, batches that begin after this position are throttled.
-    throttle_position: u64,
+    append_position_limit_during_sync: u64,
     /// Whether the scheduler has requested a flush of the device's cache.
     is_requested: bool,
 }
@@ -28,12 +28,12 @@ impl EarlySyncState {
     /// Records that a sync begins while the log ends at position `end`, with `left` bytes remaining
     /// in the segment.
     pub(super) fn on_sync_started(&mut self, end: u64, left: u64) {
-        self.throttle_position = end + (left / 3).max(SYNC_INTERVAL_BYTES_MIN);
+        self.append_position_limit_during_sync = end + (left / 3).max(SYNC_INTERVAL_BYTES_MIN);
         self.is_requested = false;
     }
 
-    pub(super) fn advance_throttle_position(&mut self) {
-        self.throttle_position += THROTTLED_BYTES_PER_RETRY;
+    pub(super) fn raise_append_position_limit(&mut self) {
+        self.append_position_limit_during_sync += THROTTLE_ALLOWANCE_BYTES_PER_RETRY;
     }
 }
 
@@ -47,7 +47,7 @@ impl<D: Disk, A> Appender<D, A> {
     /// least `SYNC_INTERVAL_BYTES_MIN`. A large segment is thus first synced when it is a third
     /// full.
     pub(super) fn is_early_sync_due(&self) -> bool {
-        let unsynced = self.written.position.saturating_sub(self.durable.position);
+        let unsynced = self.written_end.position.saturating_sub(self.durable_end.position);
         let is_growing = self.lifecycle.is_open() && !self.roll.blocks_appends();
         let is_large =
             unsynced >= (self.remaining_segment_bytes() / 2).max(SYNC_INTERVAL_BYTES_MIN);
@@ -59,6 +59,7 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     pub(super) fn is_throttled_by_sync(&self) -> bool {
-        self.in_flight.syncing && self.tail.end_position() > self.early_sync.throttle_position
+        self.in_flight.syncing
+            && self.tail.end_position() > self.early_sync.append_position_limit_during_sync
     }
 }

@@ -33,7 +33,7 @@ pub(super) struct JournalingState<A> {
     pub(super) is_drain_requested: bool,
     /// The offset after the last journaled batch, and that batch's timestamp.
     pub(super) journaled_end_offset: u64,
-    pub(super) last_timestamp: u64,
+    pub(super) last_journaled_timestamp_us: u64,
     /// The bytes of the backlog that are not copied into the tail buffer yet.
     pub(super) undrained_bytes: usize,
     pub(super) traffic: TrafficStats,
@@ -59,14 +59,14 @@ impl<D: Disk, A> Appender<D, A> {
     ) {
         let (end, uncopied_bytes) = (backlog.borrow().end_offset(), backlog.borrow().bytes());
         let last_timestamp =
-            backlog.borrow().entries_after(0).last().map_or(0, |last| last.base_timestamp);
+            backlog.borrow().entries_ending_after(0).last().map_or(0, |last| last.base_timestamp);
         self.watermarks.set_appended(end.max(self.watermarks.appended()));
         self.journaling = Some(JournalingState {
             mode: if is_replay { JournalMode::Replay } else { JournalMode::ViaRequestQueue },
             has_journaled_since_open: false,
             is_drain_requested: false,
             journaled_end_offset: end,
-            last_timestamp,
+            last_journaled_timestamp_us: last_timestamp,
             undrained_bytes: uncopied_bytes,
             traffic: TrafficStats::default(),
             waiters: WaitQueues::new(),
@@ -87,11 +87,11 @@ impl<D: Disk, A> Appender<D, A> {
             let (backlog, progress) = (journaling.backlog.borrow(), &journaling.progress);
             marks.raise(
                 Ack::Written,
-                backlog.end_offset_below_position(progress.written_position.get()),
+                backlog.end_offset_below_ring_position(progress.written_position.get()),
             );
             marks.raise(
                 Ack::Durable,
-                backlog.end_offset_below_position(progress.synced_position.get()),
+                backlog.end_offset_below_ring_position(progress.synced_position.get()),
             );
         }
         marks
@@ -101,7 +101,7 @@ impl<D: Disk, A> Appender<D, A> {
         self.journaling.as_mut().expect("the appender has a journal")
     }
 
-    pub(crate) fn is_on_fast_path(&self) -> bool {
+    pub(crate) fn is_on_journal_fast_path(&self) -> bool {
         self.is_in_mode(JournalMode::FastPath)
     }
 
@@ -122,18 +122,19 @@ impl<D: Disk, A> Appender<D, A> {
     /// Panics if the appender's cached state is inconsistent.
     pub(crate) fn check_invariants(&self) {
         assert!(
-            !self.is_on_fast_path() || self.may_bypass_request_queue(),
+            !self.is_on_journal_fast_path() || self.may_bypass_request_queue(),
             "on the fast path although its conditions do not hold"
         );
         assert!(
             self.pending_bytes == 0 || !self.pending_requests.is_empty(),
             "an empty queue has bytes"
         );
-        let ends = [self.durable, self.written, self.appended].map(|mark| mark.next_offset);
+        let ends =
+            [self.durable_end, self.written_end, self.appended_end].map(|mark| mark.next_offset);
         assert!(ends.is_sorted(), "durable, written and appended are {ends:?}");
     }
 
-    pub(super) fn leave_fast_path(&mut self) {
+    pub(super) fn leave_journal_fast_path(&mut self) {
         self.journaling
             .iter_mut()
             .for_each(|journaling| journaling.mode.leave_if_in(JournalMode::FastPath));
@@ -173,14 +174,15 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// The timestamp of the log's last batch.
     pub(crate) fn last_timestamp(&self) -> u64 {
-        let journaled = self.journaling.as_ref().map_or(0, |journaling| journaling.last_timestamp);
-        self.appended.last_timestamp.max(journaled).max(self.last_repaired_timestamp_us)
+        let journaled =
+            self.journaling.as_ref().map_or(0, |journaling| journaling.last_journaled_timestamp_us);
+        self.appended_end.last_timestamp.max(journaled).max(self.max_repaired_batch_timestamp_us)
     }
 
     /// Records the timestamp of a batch that was repaired in a sealed segment. If the repair filled
     /// a hole, that batch may be the log's last.
     pub(crate) fn record_repaired_batch_timestamp(&mut self, timestamp: u64) {
-        self.last_repaired_timestamp_us = self.last_repaired_timestamp_us.max(timestamp);
+        self.max_repaired_batch_timestamp_us = self.max_repaired_batch_timestamp_us.max(timestamp);
     }
 
     /// Records that the batches below `end` have reached `level` in the journal.

@@ -50,20 +50,20 @@ use corelog_io::Disk;
 
 use self::buffer_sizing::TailBufferSizing;
 use self::early_sync::EarlySyncState;
-use self::group_commit::GroupCommit;
+use self::group_commit::GroupCommitState;
 use self::journaling::JournalingState;
 use self::prealloc::Preallocation;
 use self::requests::{PendingRequest, ReadyResponse, WaitQueues, Waiter};
 use self::routing::Route;
 pub(crate) use self::scheduling::WriteScheduling;
 use self::states::{Lifecycle, RollEvent, RollState};
-use self::tail::Tail;
+use self::tail::BufferedSegmentTail;
 use self::writes::WriteQueue;
 use crate::batch::Ack;
 use crate::canary::{self, Canary};
 use crate::config::{LogConfig, SharedLimits};
 use crate::error::{AppendError, Fault};
-use crate::journal::{FlushUrgency, OfferResult, StampedBatch};
+use crate::journal::{BatchOfferDecision, FlushUrgency, StampedBatch};
 use crate::resources::scheduler::IoRequest;
 use crate::resources::tail_cache::{BatchLocation, Chunk, TailCache};
 use crate::segment::index::SparseIndex;
@@ -80,7 +80,7 @@ pub(crate) enum Action<S> {
     /// Sync the active file, then call [`Appender::on_sync_completed`].
     Sync(Mark),
     /// Allocate the active file up to this length, then call [`Appender::on_allocation_completed`].
-    Allocate(u64),
+    AllocateFileUpTo(u64),
     /// Seal the active segment and create the next one. No I/O is in flight.
     Seal,
     /// Close the files. No I/O is in flight, and no more requests are accepted.
@@ -112,18 +112,18 @@ pub(crate) struct StepContext<'a, D: Disk> {
     pub(crate) index: &'a RefCell<SparseIndex>,
     /// Reads the clock. It is called lazily, because most steps do not need the time.
     pub(crate) now_us: &'a dyn Fn() -> u64,
-    pub(crate) max_timestamp_us: u64,
+    pub(crate) max_assignable_timestamp_us: u64,
     /// The end of the messages that polls may see. No batch below this offset is ever truncated.
     pub(crate) visible_end_offset: u64,
     pub(crate) scheduler: &'a dyn WriteScheduling,
     /// Whether the active segment's file is open.
     pub(crate) is_file_open: bool,
     /// Offers a small batch to the journal. See `Journal::offer_batch`.
-    pub(crate) offer_to_journal: &'a dyn Fn(u64, bool, &mut u64) -> OfferResult,
+    pub(crate) offer_to_journal: &'a dyn Fn(u64, bool, &mut u64) -> BatchOfferDecision,
 }
 
 /// A stamped batch that is being copied into the tail buffer.
-struct CurrentBatch<A> {
+struct BatchBeingCopied<A> {
     header: [u8; BATCH_HEADER_LEN],
     bytes: Bytes,
     copied_bytes: usize,
@@ -157,30 +157,30 @@ pub(crate) struct Appender<D: Disk, A> {
     /// the latest timestamps were lost or truncated.
     timestamp_floor_us: u64,
     /// The latest timestamp of any batch that a repair has restored.
-    last_repaired_timestamp_us: u64,
+    max_repaired_batch_timestamp_us: u64,
     counters: PartitionCounters,
     fault: Option<Arc<Fault>>,
     pub(crate) ready_responses: VecDeque<ReadyResponse<A>>,
-    appended: Mark,
+    appended_end: Mark,
     journaling: Option<JournalingState<A>>,
     buffer_sizing: TailBufferSizing,
-    group_commit: GroupCommit,
+    group_commit: GroupCommitState,
     pending_requests: VecDeque<PendingRequest<A>>,
     pending_bytes: usize,
-    current_batch: Option<CurrentBatch<A>>,
-    tail: Tail<D::Buf>,
+    batch_being_copied: Option<BatchBeingCopied<A>>,
+    tail: BufferedSegmentTail<D::Buf>,
     writes: WriteQueue<D::Bytes>,
     waiters: WaitQueues<A>,
     /// The end marks of batches that are appended but not written yet. A drain may record only the
     /// end of the last batch in each tail buffer.
     unwritten_batch_ends: VecDeque<Mark>,
-    written: Mark,
-    durable: Mark,
+    written_end: Mark,
+    durable_end: Mark,
     preallocation: Preallocation,
     early_sync: EarlySyncState,
     in_flight: InFlightOperations,
     /// The number of messages in the tail buffer that are not part of a write yet.
-    undispatched_messages: u64,
+    messages_in_tail_buffer: u64,
     is_flush_due: bool,
     roll: RollState,
     lifecycle: Lifecycle,
@@ -206,25 +206,25 @@ impl<D: Disk, A> Appender<D, A> {
         Appender {
             partition_id,
             buffer_sizing: TailBufferSizing::new(limits.write_bytes, config.flush_after),
-            group_commit: GroupCommit::Inactive(0),
+            group_commit: GroupCommitState::Inactive(0),
             pending_requests: VecDeque::new(),
             pending_bytes: 0,
-            current_batch: None,
-            tail: Tail::new(end.position, last_block),
+            batch_being_copied: None,
+            tail: BufferedSegmentTail::new(end.position, last_block),
             writes: WriteQueue::new(limits.writes_in_flight),
             waiters: WaitQueues::new(),
             unwritten_batch_ends: VecDeque::new(),
-            appended: end,
-            written: end,
-            durable: end,
+            appended_end: end,
+            written_end: end,
+            durable_end: end,
             watermarks: Watermarks::new(start, end.next_offset),
             timestamp_floor_us: 0,
-            last_repaired_timestamp_us: 0,
+            max_repaired_batch_timestamp_us: 0,
             preallocation: Preallocation::new(end.position, &config),
             early_sync: EarlySyncState::default(),
             config,
             in_flight: InFlightOperations::default(),
-            undispatched_messages: 0,
+            messages_in_tail_buffer: 0,
             is_flush_due: false,
             roll: RollState::NotRolling,
             lifecycle: Lifecycle::Open,
@@ -237,11 +237,11 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Configures a new appender whose log is known to be durable only up to `mark`.
     pub(crate) fn with_durable_mark(mut self, mark: Mark) -> Self {
-        let (start, end) = (self.watermarks.start(), self.written.next_offset);
+        let (start, end) = (self.watermarks.start(), self.written_end.next_offset);
         self.watermarks = Watermarks::new(start, mark.next_offset.max(start));
         self.watermarks.set_appended(end);
         self.watermarks.set_written(end);
-        self.durable = mark;
+        self.durable_end = mark;
         self
     }
 
@@ -255,19 +255,19 @@ impl<D: Disk, A> Appender<D, A> {
         self.watermarks.start()
     }
 
-    pub(crate) fn durable(&self) -> Mark {
-        self.durable
+    pub(crate) fn durable_end(&self) -> Mark {
+        self.durable_end
     }
 
-    pub(crate) fn written(&self) -> Mark {
-        self.written
+    pub(crate) fn written_end(&self) -> Mark {
+        self.written_end
     }
 
-    pub(crate) fn appended(&self) -> Mark {
-        self.appended
+    pub(crate) fn appended_end(&self) -> Mark {
+        self.appended_end
     }
 
-    pub(crate) fn tail(&self) -> &Tail<D::Buf> {
+    pub(crate) fn tail(&self) -> &BufferedSegmentTail<D::Buf> {
         &self.tail
     }
 
@@ -275,7 +275,7 @@ impl<D: Disk, A> Appender<D, A> {
         self.writes.in_flight()
     }
 
-    pub(crate) fn waiting_appends(&self) -> usize {
+    pub(crate) fn pending_request_count(&self) -> usize {
         self.pending_requests.len()
     }
 
@@ -311,7 +311,7 @@ impl<D: Disk, A> Appender<D, A> {
     /// Queues a request after the earlier requests, or refuses it immediately if the partition is
     /// poisoned or closed.
     pub(crate) fn push(&mut self, request: PendingRequest<A>) {
-        self.leave_fast_path();
+        self.leave_journal_fast_path();
         match (self.refusal_error(), request) {
             // A poisoned partition can still be closed, to release its file handles.
             (Some(_), PendingRequest::Close) => self.lifecycle.advance(Lifecycle::Closing),
@@ -338,8 +338,10 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     /// Seals the active segment before it is full, unless it is empty.
-    pub(crate) fn roll_early(&mut self) {
-        if self.appended.position > 0 && self.refusal_error().is_none() && !self.roll.is_in_flight()
+    pub(crate) fn roll_segment_before_full(&mut self) {
+        if self.appended_end.position > 0
+            && self.refusal_error().is_none()
+            && !self.roll.is_in_flight()
         {
             self.roll.apply(RollEvent::Requested);
         }
@@ -367,7 +369,7 @@ impl<D: Disk, A> Appender<D, A> {
             if self.fault.is_some() {
                 return self.close_if_quiescent();
             }
-            if let Some(index) = self.writes.next_dispatchable()
+            if let Some(index) = self.writes.next_dispatchable_index()
                 && let Some(request) = self.admit_write(context, self.writes.file_range(index))
             {
                 let (id, bytes, at) = self.writes.dispatch(index);
@@ -378,7 +380,7 @@ impl<D: Disk, A> Appender<D, A> {
                 StepResult::Perform(action) => return Some(action),
                 StepResult::Blocked => {}
             }
-            if self.group_commit.begin_yield() {
+            if self.group_commit.begin_yield_if_due() {
                 return Some(Action::YieldForGroupCommit);
             }
             if self.is_partial_buffer_write_due()
@@ -400,7 +402,7 @@ impl<D: Disk, A> Appender<D, A> {
                 self.in_flight.syncing = true;
                 self.early_sync
                     .on_sync_started(self.tail.end_position(), self.remaining_segment_bytes());
-                return Some(Action::Sync(self.written));
+                return Some(Action::Sync(self.written_end));
             }
             if self.roll == RollState::SealDue && self.is_quiescent() {
                 if !context.is_file_open {
@@ -416,7 +418,7 @@ impl<D: Disk, A> Appender<D, A> {
                     is_write_awaited: !self.waiters.is_empty(),
                 });
             }
-            if !self.tail.is_dirty() && self.current_batch.is_none() {
+            if !self.tail.is_dirty() && self.batch_being_copied.is_none() {
                 self.tail.release_buffer_if_clean();
             }
             return self.close_if_quiescent();
@@ -425,32 +427,32 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Continues to copy the current batch, or starts on the next batch or request.
     fn process_next_request(&mut self, context: &StepContext<'_, D>) -> StepResult<D::Bytes> {
-        if self.current_batch.as_ref().is_some_and(|current| current.waiter.is_some()) {
-            return self.copy_current_batch(context);
+        if self.batch_being_copied.as_ref().is_some_and(|current| current.waiter.is_some()) {
+            return self.copy_batch_into_tail_buffer(context);
         }
-        self.convert_conflicting_append_to_flush();
+        self.defer_offset_conflict_until_flushed();
         // The journal accepts batches even while a drain or a roll is in progress.
-        let is_direct = match self.route_first_pending(context) {
-            Route::Handled(step) => return step,
+        let is_direct = match self.route_first_pending_request(context) {
+            Route::HandledByJournal(step) => return step,
             route => matches!(route, Route::Segment),
         };
-        if self.current_batch.is_some() {
-            return self.copy_current_batch(context);
+        if self.batch_being_copied.is_some() {
+            return self.copy_batch_into_tail_buffer(context);
         }
         if self.roll.blocks_appends() {
             return StepResult::Blocked;
         }
-        if let Some(step) = self.drain(context) {
+        if let Some(step) = self.continue_drain(context) {
             return step;
         }
         match self.pending_requests.front().filter(|_| is_direct) {
             None | Some(PendingRequest::Close) if !context.is_file_open => StepResult::Blocked,
-            None | Some(PendingRequest::Close) => self.allocate_ahead(),
+            None | Some(PendingRequest::Close) => self.preallocate_file_if_due(),
             Some(PendingRequest::Flush { .. }) => {
                 if let Some(PendingRequest::Flush { ack, waiter }) =
                     self.pending_requests.pop_front()
                 {
-                    self.acknowledge_or_wait(self.effective_ack(ack), waiter);
+                    self.acknowledge_or_wait(self.effective_ack_level(ack), waiter);
                 }
                 StepResult::Progressed
             }
@@ -460,13 +462,13 @@ impl<D: Disk, A> Appender<D, A> {
             Some(PendingRequest::Append { batch, .. }) => {
                 let (len, count) = (batch.len() as u64, batch.message_count());
                 let continues =
-                    |header| self.check_continues_log(header, self.appended.next_offset);
+                    |header| self.check_continues_log(header, self.appended_end.next_offset);
                 match batch.stamped_header().map(continues).transpose() {
                     Ok(existing_timestamp) => {
-                        self.stamp_first_pending(context, len, count, existing_timestamp)
+                        self.stamp_first_pending_batch(context, len, count, existing_timestamp)
                     }
                     Err(error) => {
-                        self.refuse_first_pending(error);
+                        self.refuse_first_pending_request(error);
                         StepResult::Progressed
                     }
                 }
@@ -485,17 +487,17 @@ impl<D: Disk, A> Appender<D, A> {
         );
     }
 
-    fn effective_ack(&self, ack: Ack) -> Ack {
+    fn effective_ack_level(&self, ack: Ack) -> Ack {
         if self.config.enforce_fsync { Ack::Durable } else { ack }
     }
 
     fn acknowledge_or_wait(&mut self, ack: Ack, waiter: Waiter<A>) {
-        let end = self.appended.next_offset;
+        let end = self.appended_end.next_offset;
         let reached = match ack {
             Ack::Appended => true,
             _ if canary::is_active(Canary::EarlyAck) => true,
-            Ack::Written => end <= self.written.next_offset,
-            Ack::Durable => end <= self.durable.next_offset,
+            Ack::Written => end <= self.written_end.next_offset,
+            Ack::Durable => end <= self.durable_end.next_offset,
         };
         if reached {
             self.ready_responses.push_back(waiter.into_response());
@@ -504,7 +506,7 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    fn refuse_first_pending(&mut self, error: AppendError) {
+    fn refuse_first_pending_request(&mut self, error: AppendError) {
         if let Some(request) = self.pending_requests.pop_front() {
             if let PendingRequest::Append { batch, .. } = &request {
                 self.pending_bytes -= batch.len();
@@ -521,7 +523,7 @@ impl<D: Disk, A> Appender<D, A> {
         StepResult::Perform(Action::StartRetryTimer)
     }
 
-    fn allocate_ahead(&mut self) -> StepResult<D::Bytes> {
+    fn preallocate_file_if_due(&mut self) -> StepResult<D::Bytes> {
         let Some(to) = self.preallocation.file_len_to_allocate_ahead(self.tail.end_position())
         else {
             return StepResult::Blocked;
@@ -533,14 +535,14 @@ impl<D: Disk, A> Appender<D, A> {
             return StepResult::Blocked;
         }
         self.in_flight.allocating = true;
-        StepResult::Perform(Action::Allocate(to))
+        StepResult::Perform(Action::AllocateFileUpTo(to))
     }
 
     fn is_partial_buffer_write_due(&self) -> bool {
         // If a request waits for the only unwritten batch, the buffer with the end of that batch
         // can be written while the write of its beginning is still in flight.
         let is_single_awaited_batch = self.unwritten_batch_ends.len() == 1
-            && self.current_batch.is_none()
+            && self.batch_being_copied.is_none()
             && self.pending_requests.is_empty()
             && !self.waiters.is_empty();
         if !self.tail.is_dirty()
@@ -551,12 +553,12 @@ impl<D: Disk, A> Appender<D, A> {
         }
         let unsent_bytes = self.tail.end_position() - self.tail.dispatched_end_position();
         // A request that waits for an offset above `written` needs the tail buffer to be written.
-        self.waiters.highest_awaited_offset() > self.written.next_offset
+        self.waiters.highest_awaited_offset() > self.written_end.next_offset
             || self.is_flush_due
             || self.next_batch_awaits_sync()
             || self.roll.blocks_appends()
             || !self.lifecycle.is_open()
-            || self.undispatched_messages >= u64::from(self.config.messages_required_to_save)
+            || self.messages_in_tail_buffer >= u64::from(self.config.messages_required_to_save)
             || unsent_bytes >= self.config.size_of_messages_required_to_save
     }
 
@@ -570,7 +572,7 @@ impl<D: Disk, A> Appender<D, A> {
         };
         let handle = busy.opening_file || busy.closing_idle_file;
         let busy = handle || busy.allocating || busy.syncing || self.roll.is_in_flight();
-        self.current_batch.is_none() && written && !busy
+        self.batch_being_copied.is_none() && written && !busy
     }
 
     fn close_if_quiescent(&mut self) -> Option<Action<D::Bytes>> {
@@ -593,7 +595,7 @@ impl<D: Disk, A> Appender<D, A> {
     /// Moves the tail's new bytes to the write queue, and to the tail cache for readers.
     fn queue_tail_write(&mut self, tail_cache: &RefCell<TailCache<D::Bytes>>) {
         let was_full = self.tail.is_full();
-        let Some(write) = self.tail.take_write() else { return };
+        let Some(write) = self.tail.take_buffer_for_write() else { return };
         let (buffer_start, from, end, memory_bytes) =
             (write.start_position, write.new_data_position, write.end_position, write.buffer_len);
         self.buffer_sizing.record_queued_buffer(end - from, memory_bytes, was_full);
@@ -608,7 +610,7 @@ impl<D: Disk, A> Appender<D, A> {
         tail_cache.borrow_mut().push_chunk(chunk);
         // The bytes before the new ones were copied from the previous write's partial last block.
         self.counters.add(|c| &c.bytes_carried, from - buffer_start);
-        self.undispatched_messages = 0;
+        self.messages_in_tail_buffer = 0;
         self.writes.push(write);
     }
 }

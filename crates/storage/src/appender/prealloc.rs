@@ -21,7 +21,7 @@ const ZERO_FILL_STEP_BYTES_MAX: u64 = 4 << 20;
 
 /// Zero-filling saves a metadata update per write. At or above this mean batch length, it costs
 /// more than it saves.
-const ZERO_FILL_BATCH_BYTES_MAX: u64 = 128 << 10;
+const MAX_MEAN_BATCH_BYTES_FOR_ZERO_FILL: u64 = 128 << 10;
 /// Steps of at least this length end at a multiple of it. After the first such step, they are exact
 /// powers of two, which ext4 aligns on the device. Writes that are aligned in the file are then
 /// aligned on the device too.
@@ -73,7 +73,7 @@ impl Preallocation {
 
     /// True if new space is worth filling with zeros.
     pub(crate) fn should_zero_fill(&self) -> bool {
-        self.enforces_fsync && self.mean_batch_bytes < ZERO_FILL_BATCH_BYTES_MAX
+        self.enforces_fsync && self.mean_batch_bytes < MAX_MEAN_BATCH_BYTES_FOR_ZERO_FILL
     }
 
     fn max_step_bytes(&self) -> u64 {
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn preallocation_allocates_exactly_the_segment_size() {
+    fn with_the_preallocate_option_the_first_allocation_covers_the_whole_segment() {
         let config = LogConfig {
             segment_bytes: 1 << 20,
             preallocate_segments: true,

@@ -28,7 +28,7 @@ pub(crate) enum PendingRequest<A> {
 pub(crate) enum Waiter<A> {
     Append(A, Appended),
     /// A conditional append that found the log ending at this offset.
-    ConflictingAppend(A, u64),
+    AppendWithOffsetConflict(A, u64),
     Flush(Promise<Result<(), AppendError>>),
 }
 
@@ -57,7 +57,7 @@ impl<A> Waiter<A> {
     pub(crate) fn into_response(self) -> ReadyResponse<A> {
         match self {
             Waiter::Append(responder, appended) => ReadyResponse::Append(responder, Ok(appended)),
-            Waiter::ConflictingAppend(responder, end) => {
+            Waiter::AppendWithOffsetConflict(responder, end) => {
                 ReadyResponse::Append(responder, Err(AppendError::Conflict(end)))
             }
             Waiter::Flush(promise) => ReadyResponse::Flush(promise, Ok(())),
@@ -66,7 +66,7 @@ impl<A> Waiter<A> {
 
     pub(crate) fn into_error_response(self, error: AppendError) -> ReadyResponse<A> {
         match self {
-            Waiter::Append(responder, _) | Waiter::ConflictingAppend(responder, _) => {
+            Waiter::Append(responder, _) | Waiter::AppendWithOffsetConflict(responder, _) => {
                 ReadyResponse::Append(responder, Err(error))
             }
             Waiter::Flush(promise) => ReadyResponse::Flush(promise, Err(error)),

@@ -17,11 +17,11 @@ use crate::canary::{self, Canary};
 use crate::config::LogConfig;
 use crate::error::AppendError;
 use crate::journal::backlog::BacklogEntry;
-use crate::journal::{BatchArrival, FlushUrgency, OfferResult, StampedBatch};
+use crate::journal::{BatchArrival, BatchOfferDecision, FlushUrgency, StampedBatch};
 use crate::watermarks::Watermarks;
 
 /// Batches that arrive within this many microseconds count as one burst.
-const BURST_DURATION_US: u64 = 5_000;
+const BURST_WINDOW_US: u64 = 5_000;
 /// After a burst that is large enough for its own write, batches go to the segment for this many
 /// microseconds.
 const JOURNAL_BYPASS_DURATION_US: u64 = 1_000_000;
@@ -36,7 +36,7 @@ const SMALL_BATCH_BYTES: usize = 8 << 10;
 pub(super) struct TrafficStats {
     /// The number of the last period in which this partition was counted. The journal counts the
     /// active partitions in each period, and uses this to count each only once.
-    last_active_period: u64,
+    last_active_period_number: u64,
     burst_start_us: u64,
     journal_bypass_start_us: Option<u64>,
     burst_bytes: usize,
@@ -46,7 +46,7 @@ pub(super) struct TrafficStats {
 
 impl TrafficStats {
     fn record_batch(&mut self, len: usize, now_us: u64) {
-        if now_us.abs_diff(self.burst_start_us) >= BURST_DURATION_US {
+        if now_us.abs_diff(self.burst_start_us) >= BURST_WINDOW_US {
             (self.burst_start_us, self.burst_bytes) = (now_us, 0);
         }
         self.burst_bytes += len;
@@ -69,7 +69,7 @@ pub(super) enum Route<S> {
     Segment,
     /// The request stays in the queue for now.
     Wait,
-    Handled(StepResult<S>),
+    HandledByJournal(StepResult<S>),
 }
 
 /// A stamped batch for the journal, its urgency, and its response if that can be sent immediately.
@@ -83,18 +83,18 @@ impl<D: Disk, A> Appender<D, A> {
         &mut self,
         (batch, ack): (&AdmittedBatch, Ack),
         (now_us, max_timestamp_us): (u64, u64),
-        offer: impl FnOnce(u64, bool, &mut u64) -> OfferResult,
+        offer: impl FnOnce(u64, bool, &mut u64) -> BatchOfferDecision,
     ) -> bool {
         let earliest_us = self.min_next_timestamp();
         let Some(journaling) = &mut self.journaling else { return false };
         journaling.traffic.record_batch(batch.len(), now_us);
         let is_eligible = journaling.mode == JournalMode::FastPath
             && batch.stamped_header().is_none()
-            && batch.allows_offset(journaling.journaled_end_offset)
+            && batch.matches_required_offset(journaling.journaled_end_offset)
             && earliest_us.max(now_us) <= max_timestamp_us
             && journaling.journaled_end_offset.checked_add(batch.message_count().into()).is_some();
         if is_eligible
-            && self.offer_to_journal(batch.len(), ack, now_us, offer) == OfferResult::Accept
+            && self.offer_to_journal(batch.len(), ack, now_us, offer) == BatchOfferDecision::Accept
         {
             return true;
         }
@@ -116,7 +116,7 @@ impl<D: Disk, A> Appender<D, A> {
         let is_small = bytes < JOURNAL_BATCH_BYTES
             && !self.journaling.as_ref()?.traffic.bypasses_journal(now_us);
         let flush_after =
-            (self.effective_ack(ack) == Ack::Appended).then_some(self.config.flush_after);
+            (self.effective_ack_level(ack) == Ack::Appended).then_some(self.config.flush_after);
         is_small.then(|| BatchArrival {
             now_us,
             bytes,
@@ -136,27 +136,30 @@ impl<D: Disk, A> Appender<D, A> {
         len: usize,
         ack: Ack,
         now_us: u64,
-        offer: impl FnOnce(u64, bool, &mut u64) -> OfferResult,
-    ) -> OfferResult {
+        offer: impl FnOnce(u64, bool, &mut u64) -> BatchOfferDecision,
+    ) -> BatchOfferDecision {
         let limit = if ack == Ack::Written { 2 * SMALL_BATCH_BYTES } else { SMALL_BATCH_BYTES };
         // Hysteresis: the limit is a quarter higher for a partition that already uses the journal,
         // so that it does not keep switching between the journal and the segment.
         let small_batch_bytes = limit + if self.is_last_batch_journaled() { limit / 4 } else { 0 };
-        let is_durable = self.effective_ack(ack) == Ack::Durable;
+        let is_durable = self.effective_ack_level(ack) == Ack::Durable;
         match self.journaling.as_mut().map(|journaling| &mut journaling.traffic) {
             Some(traffic) if len < JOURNAL_BATCH_BYTES && !traffic.bypasses_journal(now_us) => {
                 offer(
                     now_us,
                     traffic.mean_batch_bytes < small_batch_bytes || is_durable,
-                    &mut traffic.last_active_period,
+                    &mut traffic.last_active_period_number,
                 )
             }
-            _ => OfferResult::Decline,
+            _ => BatchOfferDecision::Decline,
         }
     }
 
     /// Routes the request at the front of the queue, and handles it if it belongs to the journal.
-    pub(super) fn route_first_pending(&mut self, context: &StepContext<'_, D>) -> Route<D::Bytes> {
+    pub(super) fn route_first_pending_request(
+        &mut self,
+        context: &StepContext<'_, D>,
+    ) -> Route<D::Bytes> {
         let Some(journaling) = &mut self.journaling else { return Route::Segment };
         journaling.mode.leave_if_in(JournalMode::AwaitsSegmentSync);
         let route = match self.pending_requests.front() {
@@ -172,7 +175,9 @@ impl<D: Disk, A> Appender<D, A> {
                 return Route::Segment;
             }
             Some(PendingRequest::Close) => Route::Segment,
-            Some(&PendingRequest::Flush { ack, .. }) => self.route_flush(self.effective_ack(ack)),
+            Some(&PendingRequest::Flush { ack, .. }) => {
+                self.route_flush(self.effective_ack_level(ack))
+            }
             Some(PendingRequest::Append { .. })
                 if journaling.mode == JournalMode::AwaitsSpace && self.lifecycle.is_open() =>
             {
@@ -202,10 +207,10 @@ impl<D: Disk, A> Appender<D, A> {
         };
         if is_reached {
             self.ready_responses.push_back(waiter.into_response());
-            return Route::Handled(StepResult::Progressed);
+            return Route::HandledByJournal(StepResult::Progressed);
         }
         self.journaling_state_mut().waiters.push(ack, end, waiter);
-        Route::Handled(StepResult::Perform(Action::FlushJournal(ack, end)))
+        Route::HandledByJournal(StepResult::Perform(Action::FlushJournal(ack, end)))
     }
 
     fn route_append(
@@ -218,39 +223,42 @@ impl<D: Disk, A> Appender<D, A> {
             self.is_in_mode(JournalMode::Replay) || self.drain_failure().is_some();
         if must_use_segment
             || !self.lifecycle.is_open()
-            || !self.may_journal_first_pending(context.visible_end_offset)
+            || !self.may_journal_first_pending_batch(context.visible_end_offset)
         {
             return Route::Segment;
         }
         let (now_us, ends_in_journal) = ((context.now_us)(), self.is_last_batch_journaled());
         let are_predecessors_safe = ends_in_journal
-            || self.durable.next_offset == self.watermarks.appended()
+            || self.durable_end.next_offset == self.watermarks.appended()
             || canary::is_active(Canary::UnanchoredJournal);
         let offer = self.offer_to_journal(len, ack, now_us, context.offer_to_journal);
         let journaling = self.journaling_state_mut();
         match offer {
-            OfferResult::Decline => Route::Segment,
+            BatchOfferDecision::Decline => Route::Segment,
             // A backlog must hold consecutive offsets. Batches went directly to the segment after
             // those in the current backlog, so that backlog must be drained before a new batch is
             // journaled.
             _ if !ends_in_journal && journaling.backlog.borrow().first().is_some() => {
                 match std::mem::replace(&mut journaling.is_drain_requested, true) {
                     true => Route::Segment,
-                    false => Route::Handled(StepResult::Perform(Action::Drain)),
+                    false => Route::HandledByJournal(StepResult::Perform(Action::Drain)),
                 }
             }
             _ if !are_predecessors_safe => {
                 journaling.mode.switch_to(JournalMode::AwaitsSegmentSync);
                 Route::Wait
             }
-            OfferResult::Wait => {
+            BatchOfferDecision::Wait => {
                 journaling.mode.switch_to(JournalMode::AwaitsSpace);
-                Route::Handled(StepResult::Perform(Action::AwaitJournalSpace))
+                Route::HandledByJournal(StepResult::Perform(Action::AwaitJournalSpace))
             }
-            OfferResult::Accept => {
-                match self.journal_first_pending(now_us, context.max_timestamp_us) {
+            BatchOfferDecision::Accept => {
+                match self.stamp_first_pending_batch_for_journal(
+                    now_us,
+                    context.max_assignable_timestamp_us,
+                ) {
                     StepResult::Blocked => Route::Wait,
-                    step => Route::Handled(step),
+                    step => Route::HandledByJournal(step),
                 }
             }
         }
@@ -258,7 +266,7 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Returns false for an already stamped batch that does not continue the log, or that is not
     /// visible yet. Such a batch may still be truncated, and a journal replay would bring it back.
-    fn may_journal_first_pending(&self, visible: u64) -> bool {
+    fn may_journal_first_pending_batch(&self, visible: u64) -> bool {
         let Some(PendingRequest::Append { batch, .. }) = self.pending_requests.front() else {
             return true;
         };
@@ -270,7 +278,7 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Stamps the batch at the front of the queue for the journal, if offsets and a timestamp are
     /// available for it.
-    fn journal_first_pending(
+    fn stamp_first_pending_batch_for_journal(
         &mut self,
         now_us: u64,
         max_timestamp_us: u64,
@@ -280,7 +288,7 @@ impl<D: Disk, A> Appender<D, A> {
         };
         let next_offset = self.watermarks.appended();
         if next_offset.checked_add(batch.message_count().into()).is_none() {
-            self.refuse_first_pending(AppendError::OffsetsExhausted { next_offset });
+            self.refuse_first_pending_request(AppendError::OffsetsExhausted { next_offset });
             return StepResult::Progressed;
         }
         if batch.stamped_header().is_none()
@@ -320,7 +328,7 @@ impl<D: Disk, A> Appender<D, A> {
         }
         self.watermarks.set_appended(end);
         self.count_appended_batch(message_count, bytes.len() as u64);
-        let awaited_level = self.effective_ack(ack);
+        let awaited_level = self.effective_ack_level(ack);
         let urgency = FlushUrgency {
             ack: if is_due(self.watermarks, &self.config) {
                 awaited_level.max(Ack::Written)
@@ -328,10 +336,11 @@ impl<D: Disk, A> Appender<D, A> {
                 awaited_level
             },
             flush_after: self.config.flush_after,
-            flush_bytes: self.config.size_of_messages_required_to_save,
+            flush_threshold_bytes: self.config.size_of_messages_required_to_save,
         };
         let journaling = self.journaling_state_mut();
-        (journaling.journaled_end_offset, journaling.last_timestamp) = (end, base_timestamp);
+        (journaling.journaled_end_offset, journaling.last_journaled_timestamp_us) =
+            (end, base_timestamp);
         journaling.undrained_bytes += bytes.len();
         journaling.has_journaled_since_open = true;
         let waiter =

@@ -7,7 +7,7 @@ use corelog_io::{Disk, align_down, align_up};
 
 use super::{Appender, StepContext};
 use crate::batch::Ack;
-use crate::resources::scheduler::{IoClass, IoRequest, Transfer};
+use crate::resources::scheduler::{IoClass, IoKind, IoRequest};
 
 /// The scheduler's methods that the appender uses. After a refusal, the scheduler resumes the
 /// partition's driver once the partition may proceed.
@@ -28,8 +28,9 @@ pub(crate) trait WriteScheduling {
 
 impl<D: Disk, A> Appender<D, A> {
     fn io_class(&self) -> IoClass {
-        let copying = self.current_batch.as_ref().and_then(|current| current.waiter.as_ref());
-        let is_awaited = copying.is_some_and(|(ack, _)| self.effective_ack(*ack) > Ack::Appended);
+        let copying = self.batch_being_copied.as_ref().and_then(|current| current.waiter.as_ref());
+        let is_awaited =
+            copying.is_some_and(|(ack, _)| self.effective_ack_level(*ack) > Ack::Appended);
         if self.is_last_batch_journaled() {
             IoClass::Drain
         } else if !self.waiters.is_empty()
@@ -44,7 +45,7 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     pub(super) fn unwritten_bytes(&self) -> usize {
-        (self.tail.end_position() - self.written.position) as usize
+        (self.tail.end_position() - self.written_end.position) as usize
     }
 
     /// The request that writes `range` of the segment, if it may start now.
@@ -55,7 +56,7 @@ impl<D: Disk, A> Appender<D, A> {
     ) -> Option<IoRequest> {
         let request = IoRequest {
             class: self.io_class(),
-            transfer: Transfer::write(self.config.enforce_fsync),
+            kind: IoKind::write(self.config.enforce_fsync),
             bytes: (align_up(range.end) - align_down(range.start)) as usize,
         };
         context.scheduler.may_write(request, self.unwritten_bytes()).then_some(request)

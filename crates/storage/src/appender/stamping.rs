@@ -5,7 +5,7 @@ use corelog_io::{BLOCK, Disk, align_down};
 
 use super::requests::{PendingRequest, Waiter};
 use super::states::{RollEvent, RollState};
-use super::{Action, Appender, CurrentBatch, StepContext, StepResult};
+use super::{Action, Appender, BatchBeingCopied, StepContext, StepResult};
 use crate::batch::{Ack, Appended};
 use crate::error::AppendError;
 use crate::resources::tail_cache::BatchLocation;
@@ -42,16 +42,16 @@ impl<D: Disk, A> Appender<D, A> {
     /// into a flush that reports the conflict on completion. A producer that retries an append
     /// treats a conflict as proof that its earlier attempt is stored, so the conflict must not be
     /// reported before the log has reached the requested durability level.
-    pub(super) fn convert_conflicting_append_to_flush(&mut self) {
+    pub(super) fn defer_offset_conflict_until_flushed(&mut self) {
         let end = self.watermarks.appended();
-        let conflicts = |request: &mut PendingRequest<A>| matches!(request, PendingRequest::Append { batch, .. } if !batch.allows_offset(end));
+        let conflicts = |request: &mut PendingRequest<A>| matches!(request, PendingRequest::Append { batch, .. } if !batch.matches_required_offset(end));
         if let Some(PendingRequest::Append { batch, ack, responder }) =
             self.pending_requests.pop_front_if(conflicts)
         {
             self.pending_bytes -= batch.len();
             self.pending_requests.push_front(PendingRequest::Flush {
                 ack,
-                waiter: Waiter::ConflictingAppend(responder, end),
+                waiter: Waiter::AppendWithOffsetConflict(responder, end),
             });
         }
     }
@@ -72,13 +72,13 @@ impl<D: Disk, A> Appender<D, A> {
         let to = self.preallocation.required_file_len(end + len)?;
         Some(match std::mem::replace(&mut self.in_flight.allocating, true) {
             true => StepResult::Blocked,
-            false => StepResult::Perform(Action::Allocate(to)),
+            false => StepResult::Perform(Action::AllocateFileUpTo(to)),
         })
     }
 
     /// Stamps the batch at the front of the queue, unless it must wait for disk space, buffer
     /// capacity or a timestamp. `existing_timestamp` is set for a batch that is already stamped.
-    pub(super) fn stamp_first_pending(
+    pub(super) fn stamp_first_pending_batch(
         &mut self,
         context: &StepContext<'_, D>,
         len: u64,
@@ -92,20 +92,22 @@ impl<D: Disk, A> Appender<D, A> {
             return self.retry_later();
         }
         if let Some(PendingRequest::Append { ack, .. }) = self.pending_requests.front()
-            && self.effective_ack(*ack) == Ack::Appended
+            && self.effective_ack_level(*ack) == Ack::Appended
             && !context.scheduler.may_ack_before_write(len as usize)
         {
             return StepResult::Blocked;
         }
         let end = self.tail.end_position();
-        let base_offset = self.appended.next_offset;
+        let base_offset = self.appended_end.next_offset;
         let Some(next_offset) = base_offset.checked_add(u64::from(count)) else {
-            self.refuse_first_pending(AppendError::OffsetsExhausted { next_offset: base_offset });
+            self.refuse_first_pending_request(AppendError::OffsetsExhausted {
+                next_offset: base_offset,
+            });
             return StepResult::Progressed;
         };
         let earliest = self.min_next_timestamp();
         let base_timestamp = existing_timestamp.unwrap_or_else(|| (context.now_us)().max(earliest));
-        if existing_timestamp.is_none() && base_timestamp > context.max_timestamp_us {
+        if existing_timestamp.is_none() && base_timestamp > context.max_assignable_timestamp_us {
             return self.retry_later();
         }
         let Some(PendingRequest::Append { batch, ack, responder }) =
@@ -119,7 +121,7 @@ impl<D: Disk, A> Appender<D, A> {
         let location =
             BatchLocation { base_offset, base_timestamp, message_count: count, position: end, len };
         debug_assert_eq!(location.end_offset(), next_offset);
-        self.current_batch = Some(CurrentBatch {
+        self.batch_being_copied = Some(BatchBeingCopied {
             header,
             bytes,
             copied_bytes: 0,
@@ -129,23 +131,23 @@ impl<D: Disk, A> Appender<D, A> {
         StepResult::Progressed
     }
 
-    pub(super) fn copy_current_batch(
+    pub(super) fn copy_batch_into_tail_buffer(
         &mut self,
         context: &StepContext<'_, D>,
     ) -> StepResult<D::Bytes> {
-        let Some(current) = &self.current_batch else { return StepResult::Blocked };
+        let Some(current) = &self.batch_being_copied else { return StepResult::Blocked };
         let left = current.bytes.len() - current.copied_bytes;
         if self.tail.is_full() && !self.try_grow_tail_buffer(context, left) {
             self.queue_tail_write(context.tail_cache);
             return StepResult::Progressed;
         }
-        if self.tail.free_bytes() == 0 && self.writes.is_backed_up() {
+        if self.tail.free_bytes() == 0 && self.writes.is_full() {
             return StepResult::Blocked;
         }
         if self.tail.free_bytes() == 0 && !self.allocate_tail_buffer(context, left) {
             return self.retry_later();
         }
-        let Some(current) = &mut self.current_batch else { return StepResult::Blocked };
+        let Some(current) = &mut self.batch_being_copied else { return StepResult::Blocked };
         let (header, bytes) = (&current.header[..], &current.bytes[..]);
         if current.copied_bytes < BATCH_HEADER_LEN {
             current.copied_bytes += self.tail.copy_from(&header[current.copied_bytes..]);
@@ -154,7 +156,7 @@ impl<D: Disk, A> Appender<D, A> {
             current.copied_bytes += self.tail.copy_from(&bytes[current.copied_bytes..]);
         }
         if current.copied_bytes == bytes.len() {
-            self.finish_current_batch(context);
+            self.finish_copied_batch(context);
         }
         StepResult::Progressed
     }
@@ -167,7 +169,7 @@ impl<D: Disk, A> Appender<D, A> {
         if !context.scheduler.may_hold_buffer_bytes(self.unwritten_bytes() + waiting_bytes) {
             return false;
         }
-        let (mut capacity, usable) = self.buffer_sizing.next_buffer_and_usable_len(
+        let (mut capacity, usable) = self.buffer_sizing.next_buffer_total_and_usable_len(
             start,
             carry,
             waiting_bytes,
@@ -196,7 +198,7 @@ impl<D: Disk, A> Appender<D, A> {
     /// written is already visible to polls, but cannot be read from the disk, so the chunk with its
     /// beginning must stay cached.
     fn evict_written_from_tail_cache(&self, context: &StepContext<'_, D>) -> bool {
-        if self.written.position < self.appended.position {
+        if self.written_end.position < self.appended_end.position {
             return false;
         }
         let mut tail_cache = context.tail_cache.borrow_mut();
@@ -219,8 +221,8 @@ impl<D: Disk, A> Appender<D, A> {
             self.tail.end_position(),
             "a batch ends where it was planned to end"
         );
-        self.appended = Mark {
-            segment: self.appended.segment,
+        self.appended_end = Mark {
+            segment: self.appended_end.segment,
             position: location.end_position(),
             next_offset: location.end_offset(),
             last_timestamp: location.base_timestamp,
@@ -230,7 +232,7 @@ impl<D: Disk, A> Appender<D, A> {
         {
             journaling.undrained_bytes -= location.len as usize;
         }
-        self.undispatched_messages += u64::from(location.message_count);
+        self.messages_in_tail_buffer += u64::from(location.message_count);
         context.tail_cache.borrow_mut().push_batch(location);
         let BatchLocation { base_offset, base_timestamp, position, .. } = location;
         let entry = IndexEntry { base_offset, base_timestamp, position };
@@ -238,17 +240,20 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     /// Completes the append of the current batch, after its last byte was copied.
-    fn finish_current_batch(&mut self, context: &StepContext<'_, D>) {
-        let Some(current) = self.current_batch.take() else { return };
+    fn finish_copied_batch(&mut self, context: &StepContext<'_, D>) {
+        let Some(current) = self.batch_being_copied.take() else { return };
         let location = current.location;
         self.record_copied_batch(context, location);
-        self.unwritten_batch_ends.push_back(self.appended);
+        self.unwritten_batch_ends.push_back(self.appended_end);
         let Some((ack, responder)) = current.waiter else { return };
-        self.watermarks.set_appended(self.appended.next_offset);
+        self.watermarks.set_appended(self.appended_end.next_offset);
         self.count_appended_batch(location.message_count, location.len);
         let BatchLocation { base_offset, base_timestamp, message_count, .. } = location;
         let appended = Appended { base_offset, base_timestamp, message_count };
-        self.acknowledge_or_wait(self.effective_ack(ack), Waiter::Append(responder, appended));
+        self.acknowledge_or_wait(
+            self.effective_ack_level(ack),
+            Waiter::Append(responder, appended),
+        );
     }
 
     pub(super) fn count_appended_batch(&self, messages: u32, bytes: u64) {

@@ -18,7 +18,7 @@ impl<D: Disk, A> Appender<D, A> {
     pub(crate) fn unsynced_offsets(&self) -> Range<u64> {
         match self.config.enforce_fsync || self.fault.is_some() || !self.lifecycle.is_open() {
             true => 0..0,
-            false => self.durable.next_offset..self.appended.next_offset,
+            false => self.durable_end.next_offset..self.appended_end.next_offset,
         }
     }
 
@@ -28,7 +28,8 @@ impl<D: Disk, A> Appender<D, A> {
         if !self.unsynced_offsets().is_empty() {
             // A drain may already be waiting for batches that it has yet to copy, and waiters must
             // stay in offset order.
-            let end = self.appended.next_offset.max(self.waiters.highest_awaited_durable_offset());
+            let end =
+                self.appended_end.next_offset.max(self.waiters.highest_awaited_durable_offset());
             self.waiters.push(Ack::Durable, end, Waiter::Flush(promise));
         }
     }
@@ -41,10 +42,11 @@ impl<D: Disk, A> Appender<D, A> {
     pub(super) fn is_sync_due(&self, has_file: bool) -> bool {
         // True if the data that the first waiter needs is not written yet. A sync that started now
         // would then satisfy no waiter, and a second sync would have to follow.
-        let is_early = self.waiters.lowest_awaited_durable_offset() > self.written.next_offset;
-        let is_wanted = (self.waiters.highest_awaited_durable_offset() > self.durable.next_offset
+        let is_early = self.waiters.lowest_awaited_durable_offset() > self.written_end.next_offset;
+        let is_wanted = (self.waiters.highest_awaited_durable_offset()
+            > self.durable_end.next_offset
             && !is_early)
-            || (self.next_batch_awaits_sync() && self.written == self.appended)
+            || (self.next_batch_awaits_sync() && self.written_end == self.appended_end)
             || (has_file && self.is_early_sync_due());
         // A drain of several writes should be synced only once, after its last write.
         let splits_drain = is_early && self.is_last_batch_journaled();
@@ -55,6 +57,6 @@ impl<D: Disk, A> Appender<D, A> {
             && self.roll != RollState::Sealing
             && !splits_drain
             && is_wanted
-            && self.written.next_offset > self.durable.next_offset
+            && self.written_end.next_offset > self.durable_end.next_offset
     }
 }

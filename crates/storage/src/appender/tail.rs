@@ -15,7 +15,7 @@ const COPY_PIECE_BYTES: usize = 1024;
 
 /// The end of the active segment, which is not part of a write yet. Positions are byte positions in
 /// the segment's file.
-pub(crate) struct Tail<B> {
+pub(crate) struct BufferedSegmentTail<B> {
     buffer: Option<TailBuffer<B>>,
     /// The logical end of the segment, where the next byte is appended.
     end_position: u64,
@@ -45,13 +45,13 @@ pub(crate) struct TailWrite<S> {
     pub(crate) buffer_len: usize,
 }
 
-impl<B: Buf> Tail<B> {
+impl<B: Buf> BufferedSegmentTail<B> {
     /// Creates a tail that ends at `end`. `last_block` holds the file's bytes from the last block
     /// boundary up to `end`.
     pub(crate) fn new(end: u64, last_block: &[u8]) -> Self {
         let kept = (end - align_down(end)) as usize;
         assert_eq!(last_block.len(), kept, "the partial block must end at the logical end {end}");
-        Tail {
+        BufferedSegmentTail {
             buffer: None,
             end_position: end,
             dispatched_end_position: end,
@@ -137,7 +137,7 @@ impl<B: Buf> Tail<B> {
     }
 
     /// The bytes that are not part of a write yet, for readers. They begin at
-    /// [`Tail::dispatched_end_position`].
+    /// [`BufferedSegmentTail::dispatched_end_position`].
     pub(crate) fn undispatched_bytes(&self) -> &[u8] {
         match &self.buffer {
             Some(window) => {
@@ -151,7 +151,7 @@ impl<B: Buf> Tail<B> {
 
     /// Takes the buffer for writing, padded with zeros to a block boundary, and keeps a copy of the
     /// partial last block for the next buffer. Returns `None` if there are no new bytes.
-    pub(crate) fn take_write(&mut self) -> Option<TailWrite<B::Bytes>> {
+    pub(crate) fn take_buffer_for_write(&mut self) -> Option<TailWrite<B::Bytes>> {
         if !self.is_dirty() {
             return None;
         }
@@ -223,13 +223,13 @@ mod tests {
 
     #[test]
     fn a_partial_last_block_is_padded_with_zeros_and_repeated_in_the_next_write() {
-        let mut tail = Tail::new(4094, &[7; 4094]);
+        let mut tail = BufferedSegmentTail::new(4094, &[7; 4094]);
         assert_eq!((tail.free_bytes(), tail.is_dirty()), (0, false));
         tail.install_buffer(junk_buffer(2), usize::MAX);
         assert_eq!(tail.free_bytes(), 8192 - 4094);
         assert_eq!(tail.copy_from(&[9; 10]), 10);
         assert_eq!(tail.undispatched_bytes(), &[9; 10]);
-        let write = tail.take_write().unwrap();
+        let write = tail.take_buffer_for_write().unwrap();
         assert_eq!(
             (write.start_position, write.new_data_position, write.end_position, write.bytes.len()),
             (0, 4094, 4104, 8192)
@@ -243,7 +243,7 @@ mod tests {
         );
         tail.install_buffer(junk_buffer(1), usize::MAX);
         tail.copy_from(&[3]);
-        let write = tail.take_write().unwrap();
+        let write = tail.take_buffer_for_write().unwrap();
         assert_eq!(
             (write.start_position, write.new_data_position, write.end_position),
             (4096, 4104, 4105)
@@ -253,25 +253,25 @@ mod tests {
 
     #[test]
     fn writing_a_full_buffer_leaves_no_partial_block_for_the_next_write() {
-        let mut tail = Tail::new(0, &[]);
+        let mut tail = BufferedSegmentTail::new(0, &[]);
         tail.install_buffer(junk_buffer(1), usize::MAX);
         assert_eq!(tail.copy_from(&[1; 5000]), 4096);
         assert!(tail.is_full());
-        let write = tail.take_write().unwrap();
+        let write = tail.take_buffer_for_write().unwrap();
         assert_eq!((write.start_position, write.end_position, write.bytes.len()), (0, 4096, 4096));
         assert_eq!(tail.partial_block_len(), 0);
-        assert!(tail.take_write().is_none());
+        assert!(tail.take_buffer_for_write().is_none());
     }
 
     #[test]
     fn a_buffer_without_new_bytes_can_be_replaced_by_a_larger_one() {
-        let mut tail = Tail::new(10, &[1; 10]);
+        let mut tail = BufferedSegmentTail::new(10, &[1; 10]);
         tail.install_buffer(junk_buffer(1), usize::MAX);
         tail.install_buffer(junk_buffer(4), usize::MAX);
         assert_eq!(tail.free_bytes(), 4 * 4096 - 10);
         tail.copy_from(&[2; 5]);
         assert_eq!(
-            &tail.take_write().unwrap().bytes[..15],
+            &tail.take_buffer_for_write().unwrap().bytes[..15],
             &[1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 2, 2, 2, 2, 2]
         );
     }

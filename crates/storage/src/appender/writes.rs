@@ -29,7 +29,7 @@ struct SegmentWrite<S> {
 pub(crate) struct WriteQueue<S> {
     queue: VecDeque<SegmentWrite<S>>,
     /// The id of the first write in the queue. Ids are consecutive and never reused.
-    first_id: u64,
+    first_incomplete_id: u64,
     in_flight: usize,
     in_flight_limit: usize,
 }
@@ -38,7 +38,7 @@ impl<S> WriteQueue<S> {
     /// Creates a queue that allows up to `in_flight_limit` writes in flight.
     pub(crate) fn new(in_flight_limit: usize) -> Self {
         assert!(in_flight_limit > 0, "at least one write must be allowed in flight");
-        WriteQueue { queue: VecDeque::new(), first_id: 0, in_flight: 0, in_flight_limit }
+        WriteQueue { queue: VecDeque::new(), first_incomplete_id: 0, in_flight: 0, in_flight_limit }
     }
 
     /// Whether no write is queued or in flight.
@@ -49,7 +49,7 @@ impl<S> WriteQueue<S> {
     /// Whether the queue has reached its maximum length, so that no more buffers may be filled.
     /// Without this limit, a partition with a hung write would take all of the shard's buffers and
     /// starve the other partitions.
-    pub(crate) fn is_backed_up(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.queue.len() >= 2 * self.in_flight_limit
     }
 
@@ -58,8 +58,8 @@ impl<S> WriteQueue<S> {
     }
 
     /// The id of the first write that has not completed.
-    pub(crate) fn first_id(&self) -> u64 {
-        self.first_id
+    pub(crate) fn first_incomplete_id(&self) -> u64 {
+        self.first_incomplete_id
     }
 
     /// Frees the queue's unused capacity.
@@ -89,12 +89,13 @@ impl<S> WriteQueue<S> {
     /// A write waits only for its predecessor, and only if they share a block. That is enough even
     /// if three writes share a block, because the second is dispatched only after the first has
     /// completed.
-    pub(crate) fn next_dispatchable(&self) -> Option<usize> {
+    pub(crate) fn next_dispatchable_index(&self) -> Option<usize> {
         if self.in_flight == self.in_flight_limit {
             return None;
         }
         let is_queued = |write: &SegmentWrite<S>| matches!(write.state, WriteState::Queued(_));
-        (0..self.queue.len()).find(|&i| is_queued(&self.queue[i]) && self.has_no_block_conflict(i))
+        (0..self.queue.len())
+            .find(|&i| is_queued(&self.queue[i]) && self.shares_no_block_with_incomplete_write(i))
     }
 
     /// The bytes of the file that write `index` covers, without its padding.
@@ -103,7 +104,7 @@ impl<S> WriteQueue<S> {
     }
 
     /// Whether write `index` shares no block with an incomplete earlier write.
-    fn has_no_block_conflict(&self, index: usize) -> bool {
+    fn shares_no_block_with_incomplete_write(&self, index: usize) -> bool {
         let Some(before) = index.checked_sub(1).map(|index| &self.queue[index]) else {
             return true;
         };
@@ -119,7 +120,7 @@ impl<S> WriteQueue<S> {
             panic!("only a queued write is dispatched");
         };
         self.in_flight += 1;
-        (self.first_id + index as u64, bytes, write.start_position)
+        (self.first_incomplete_id + index as u64, bytes, write.start_position)
     }
 
     /// Records that a write has failed. It is no longer in flight, and the completed prefix never
@@ -137,7 +138,8 @@ impl<S> WriteQueue<S> {
     /// Records that write `id` has completed. Returns the new end of the completed prefix, if it
     /// has advanced.
     pub(crate) fn on_completed(&mut self, id: u64) -> Option<u64> {
-        let index = usize::try_from(id - self.first_id).expect("ids count from the queue's front");
+        let index = usize::try_from(id - self.first_incomplete_id)
+            .expect("ids count from the queue's front");
         let state = &mut self.queue[index].state;
         assert!(matches!(state, WriteState::Dispatched), "a completion for a write not in flight");
         *state = WriteState::Done;
@@ -148,7 +150,7 @@ impl<S> WriteQueue<S> {
         {
             end = Some(write.end_position);
             self.queue.pop_front();
-            self.first_id += 1;
+            self.first_incomplete_id += 1;
         }
         end
     }
@@ -170,7 +172,7 @@ mod tests {
 
     /// Dispatches the next write that is ready, and returns its id.
     fn dispatch_next(writes: &mut WriteQueue<u64>) -> Option<u64> {
-        writes.next_dispatchable().map(|index| writes.dispatch(index).0)
+        writes.next_dispatchable_index().map(|index| writes.dispatch(index).0)
     }
 
     #[test]

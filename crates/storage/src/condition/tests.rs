@@ -17,7 +17,7 @@ enum Precondition {
     /// The disk accepts writes.
     DiskWritable,
     /// The open files are at their paths.
-    FilesAtTheirPaths,
+    FilesNotMovedOrRemoved,
     /// The directory was not lost.
     DirectoryIntact,
     /// No batch was lost with a journal.
@@ -25,11 +25,11 @@ enum Precondition {
     /// The consumer offsets are known.
     ConsumerOffsetsKnown,
     /// There is no sign that the bucket already holds the next offset.
-    NextOffsetNotInBucket,
+    BucketNotAheadOfLocalLog,
     /// There is no sign that a newer copy has superseded the directory.
     DirectoryNotOutdated,
     /// The comparison of the files with the bucket is not pending.
-    ComparedWithBucket,
+    LocalLogReconciledWithBucket,
     /// No messages remain to be copied from other replicas.
     ReplicaComplete,
 }
@@ -38,25 +38,28 @@ fn violated_preconditions(condition: Condition) -> &'static [Precondition] {
     match condition {
         Serving => &[],
         NoStore => &[ObjectStoreReachable],
-        Reconciling => &[ComparedWithBucket],
-        Starting => &[ComparedWithBucket, NextOffsetNotInBucket, DirectoryNotOutdated],
+        Reconciling => &[LocalLogReconciledWithBucket],
+        Starting => &[LocalLogReconciledWithBucket, BucketNotAheadOfLocalLog, DirectoryNotOutdated],
         Refilling => &[ReplicaComplete],
         Stopping => &[NotStopping],
         Closed => &[Open, NotStopping],
         OffsetsUnread => &[ConsumerOffsetsKnown],
-        RestoredBackup | BehindBucket => &[NextOffsetNotInBucket, DirectoryNotOutdated],
+        RestoredBackup | BehindBucket => &[BucketNotAheadOfLocalLog, DirectoryNotOutdated],
         Diverged => &[DirectoryNotOutdated],
         Poisoned => &[DiskWritable],
         JournalLost => &[JournalIntact],
         DirectoryLost => &[DirectoryIntact],
-        FilesRemoved => &[FilesAtTheirPaths],
+        FilesRemoved => &[FilesNotMovedOrRemoved],
     }
 }
 
 fn required_preconditions() -> [(Operation, Vec<Precondition>); Retain as usize + 1] {
     let writing = |preconditions: &[Precondition]| {
-        [&[Open, DiskWritable, FilesAtTheirPaths, DirectoryIntact, JournalIntact], preconditions]
-            .concat()
+        [
+            &[Open, DiskWritable, FilesNotMovedOrRemoved, DirectoryIntact, JournalIntact],
+            preconditions,
+        ]
+        .concat()
     };
     [
         (Poll, vec![Open]),
@@ -65,29 +68,32 @@ fn required_preconditions() -> [(Operation, Vec<Precondition>); Retain as usize 
         (Maintain, writing(&[NotStopping])),
         // Rule 1: delete data, or assign offsets, only if the partition's state is known to be up
         // to date.
-        (Append, writing(&[ConsumerOffsetsKnown, NextOffsetNotInBucket])),
+        (Append, writing(&[ConsumerOffsetsKnown, BucketNotAheadOfLocalLog])),
         (Trim, writing(&[DirectoryNotOutdated])),
-        (Retain, writing(&[DirectoryNotOutdated, ComparedWithBucket, ConsumerOffsetsKnown])),
+        (
+            Retain,
+            writing(&[DirectoryNotOutdated, LocalLogReconciledWithBucket, ConsumerOffsetsKnown]),
+        ),
         // Rule 2: a log that may be incomplete or diverged is not ready.
         (
             Ready,
             writing(&[
                 NotStopping,
                 ConsumerOffsetsKnown,
-                NextOffsetNotInBucket,
+                BucketNotAheadOfLocalLog,
                 DirectoryNotOutdated,
                 ReplicaComplete,
             ]),
         ),
         // Rule 3: accept no loss while another copy may exist. In addition to these preconditions,
         // the code that lists lost ranges looks for each range in the other copies.
-        (ConfirmLoss, vec![NotStopping, FilesAtTheirPaths, ComparedWithBucket]),
+        (ConfirmLoss, vec![NotStopping, FilesNotMovedOrRemoved, LocalLogReconciledWithBucket]),
         (
             AcceptLoss,
             vec![
                 NotStopping,
-                FilesAtTheirPaths,
-                ComparedWithBucket,
+                FilesNotMovedOrRemoved,
+                LocalLogReconciledWithBucket,
                 DirectoryNotOutdated,
                 DiskWritable,
             ],
@@ -97,7 +103,13 @@ fn required_preconditions() -> [(Operation, Vec<Precondition>); Retain as usize 
         // missing.
         (
             Backup,
-            vec![Open, FilesAtTheirPaths, DirectoryIntact, ConsumerOffsetsKnown, ReplicaComplete],
+            vec![
+                Open,
+                FilesNotMovedOrRemoved,
+                DirectoryIntact,
+                ConsumerOffsetsKnown,
+                ReplicaComplete,
+            ],
         ),
         (
             HandOver,
@@ -106,7 +118,7 @@ fn required_preconditions() -> [(Operation, Vec<Precondition>); Retain as usize 
                 ObjectStoreReachable,
                 ConsumerOffsetsKnown,
                 DirectoryNotOutdated,
-                ComparedWithBucket,
+                LocalLogReconciledWithBucket,
                 ReplicaComplete,
             ]),
         ),

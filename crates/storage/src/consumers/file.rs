@@ -12,7 +12,7 @@ use corelog_io::{Buf, Disk, File, IoError, IoOp, Open, Platform, found};
 
 use crate::dir::manifest::OPEN_FOR_SLOT_WRITE;
 use crate::dir::{PartitionDir, read_range_double_checked, write_padded};
-use crate::resources::scheduler::{IoClass, Transfer};
+use crate::resources::scheduler::{IoClass, IoKind};
 use crate::resources::{FileOf, Shared};
 
 /// The name of the consumer offsets file in a partition's directory.
@@ -31,12 +31,12 @@ const READ_BYTES_MAX: usize = 1 << 20;
 
 /// The number of entries up to which an offset table fits into one 512-byte sector, which a device
 /// writes atomically.
-const ENTRIES_IN_SECTOR: usize = (512 - offset_table::LEN) / offset_entry::LEN;
+const MAX_ENTRIES_IN_ONE_SECTOR: usize = (512 - offset_table::LEN) / offset_entry::LEN;
 
 /// The state of the offsets file. The file has two slots, and each write of the offset table
 /// replaces the older one.
 #[derive(Debug, Default)]
-pub(crate) struct OffsetsFile {
+pub(crate) struct OffsetsFileState {
     sequence: u64,
     next_slot: Slot,
     /// The length of each slot in bytes, or 0 if the next write must create a new file.
@@ -46,7 +46,7 @@ pub(crate) struct OffsetsFile {
     needs_sync: bool,
     /// If slot B is blank, the number of entries that slot A had at startup. Releases up to 0.1.4
     /// left slot B unallocated, so writing it may fail on a full disk.
-    entry_count_if_slot_b_blank: Option<usize>,
+    first_slot_entry_count_if_second_blank: Option<usize>,
 }
 
 /// The result of loading the consumer offsets from a partition's directory.
@@ -55,7 +55,7 @@ pub(crate) enum LoadedOffsets {
     Absent,
     Stored(Vec<OffsetEntry>),
     /// Offsets that were read from Iggy's offset files.
-    Imported(Vec<OffsetEntry>),
+    ImportedFromIggy(Vec<OffsetEntry>),
     /// The offsets could not be read because of an I/O error.
     Unreadable(IoError),
     /// The file was written by a newer release.
@@ -64,7 +64,7 @@ pub(crate) enum LoadedOffsets {
 
 /// Which of the consumer offset files exist in the partition's directory.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct OffsetFileListing {
+pub(crate) struct OffsetFilePresence {
     /// Whether this is a retry, after the offsets could not be read when the partition was opened.
     is_read_retry: bool,
     /// Whether [`CONSUMERS_FILE`] exists.
@@ -78,10 +78,10 @@ pub(crate) struct OffsetFileListing {
     pub(crate) has_iggy_dir: bool,
 }
 
-impl OffsetFileListing {
+impl OffsetFilePresence {
     /// The value for a retry, which does not list the directory and so tries every file that may
     /// hold offsets.
-    pub(crate) const ASSUMED_ON_READ_RETRY: OffsetFileListing = OffsetFileListing {
+    pub(crate) const ASSUMED_ON_READ_RETRY: OffsetFilePresence = OffsetFilePresence {
         is_read_retry: true,
         has_offsets_file: true,
         has_temporary_file: false,
@@ -98,10 +98,10 @@ pub(crate) async fn load<P: Platform>(
     shared: &Shared<P>,
     dir: &Path,
     incarnation: u64,
-    listed: OffsetFileListing,
-) -> (LoadedOffsets, OffsetsFile, bool) {
+    listed: OffsetFilePresence,
+) -> (LoadedOffsets, OffsetsFileState, bool) {
     let (disk, path) = (shared.platform().disk(), dir.join(CONSUMERS_FILE));
-    let (mut offsets_file, mut is_damaged) = (OffsetsFile::default(), false);
+    let (mut offsets_file, mut is_damaged) = (OffsetsFileState::default(), false);
     let mut read = async || {
         let bytes = if listed.has_offsets_file {
             read_offsets_file(disk, dir, listed.is_read_retry).await?
@@ -116,12 +116,13 @@ pub(crate) async fn load<P: Platform>(
             Some(Ok(Some((stored, slot, slot_len)))) if stored.incarnation == incarnation => {
                 let is_blank = bytes.iter().flatten().skip(slot_len).all(|byte| *byte == 0);
                 let slot_len = if listed.has_temporary_file { 0 } else { slot_len };
-                offsets_file = OffsetsFile {
+                offsets_file = OffsetsFileState {
                     sequence: stored.sequence,
                     next_slot: slot.other(),
                     slot_len,
                     needs_sync: true,
-                    entry_count_if_slot_b_blank: is_blank.then_some(stored.entries.len()),
+                    first_slot_entry_count_if_second_blank: is_blank
+                        .then_some(stored.entries.len()),
                 };
                 LoadedOffsets::Stored(stored.entries)
             }
@@ -202,10 +203,14 @@ async fn import_iggy_offsets<D: Disk>(disk: &D, dir: &Path) -> Result<LoadedOffs
             }
         }
     }
-    Ok(if entries.is_empty() { LoadedOffsets::Absent } else { LoadedOffsets::Imported(entries) })
+    Ok(if entries.is_empty() {
+        LoadedOffsets::Absent
+    } else {
+        LoadedOffsets::ImportedFromIggy(entries)
+    })
 }
 
-impl OffsetsFile {
+impl OffsetsFileState {
     /// Makes the file that was found at startup durable. If the sync fails, the contents on disk
     /// are unknown, so the next write creates a new file.
     pub(crate) async fn sync_after_startup<P: Platform>(
@@ -217,13 +222,13 @@ impl OffsetsFile {
         }
         let opened = dir
             .shared
-            .open(&dir.path(CONSUMERS_FILE), Open { dsync: false, ..OPEN_FOR_SLOT_WRITE })
+            .open_file(&dir.path(CONSUMERS_FILE), Open { dsync: false, ..OPEN_FOR_SLOT_WRITE })
             .await;
         if opened.as_ref().is_err_and(IoError::is_not_found) {
             self.recreate_on_next_store();
         }
         let file = opened?;
-        if self.entry_count_if_slot_b_blank.is_some() && self.slot_len > 0 {
+        if self.first_slot_entry_count_if_second_blank.is_some() && self.slot_len > 0 {
             // Allocate slot B, which older releases left sparse. An error is ignored, because on a
             // full disk `store` may still be able to use slot A.
             let _ = file.allocate(2 * self.slot_len as u64).await;
@@ -256,16 +261,16 @@ impl OffsetsFile {
             let mut buf = dir.shared.alloc_with_retry(slot_len, &path).await?;
             stored.encode(&mut buf.as_mut()[..slot_len]);
             let at = if slot == Slot::A { 0 } else { slot_len as u64 };
-            let kind = (IoClass::Metadata, Transfer::SyncedWrite);
+            let kind = (IoClass::Metadata, IoKind::SyncedWrite);
             dir.shared.write_at(kind, file, buf.freeze(slot_len), at).await
         };
         // If the file was removed, fall through and create it again.
         if need <= self.slot_len
-            && let Some(file) = found(dir.shared.open(&path, OPEN_FOR_SLOT_WRITE).await)?
+            && let Some(file) = found(dir.shared.open_file(&path, OPEN_FOR_SLOT_WRITE).await)?
         {
             let is_atomic = self
-                .entry_count_if_slot_b_blank
-                .is_some_and(|old| old.max(stored.entries.len()) <= ENTRIES_IN_SECTOR);
+                .first_slot_entry_count_if_second_blank
+                .is_some_and(|old| old.max(stored.entries.len()) <= MAX_ENTRIES_IN_ONE_SECTOR);
             match write(&file, self.next_slot).await {
                 Err(error) if error.is_full() && is_atomic => {
                     // Even a failed write may have stored this sequence number, so a later write of
@@ -277,7 +282,7 @@ impl OffsetsFile {
                 written => written?,
             }
             file.close().await?;
-            (self.sequence, self.next_slot, self.entry_count_if_slot_b_blank) =
+            (self.sequence, self.next_slot, self.first_slot_entry_count_if_second_blank) =
                 (sequence, self.next_slot.other(), None);
             return Ok(());
         }
@@ -297,7 +302,7 @@ impl OffsetsFile {
                 // The old file stays in use. Remove the temporary file, because the next startup
                 // would take it as a sign of a failed rename, and needlessly recreate the offsets
                 // file.
-                dir.remove_incomplete(CONSUMERS_TEMPORARY_FILE).await;
+                dir.remove_incomplete_file(CONSUMERS_TEMPORARY_FILE).await;
             }
             return Err(error);
         }
@@ -305,8 +310,13 @@ impl OffsetsFile {
         // Their slot lengths may differ, so no slot could safely be overwritten.
         self.recreate_on_next_store();
         dir.rename(CONSUMERS_TEMPORARY_FILE, CONSUMERS_FILE).await?;
-        dir.leave_marker_on_error(dir.sync().await, CONSUMERS_TEMPORARY_FILE).await?;
-        *self = OffsetsFile { sequence, next_slot: Slot::B, slot_len, ..OffsetsFile::default() };
+        dir.create_marker_if_sync_failed(dir.sync().await, CONSUMERS_TEMPORARY_FILE).await?;
+        *self = OffsetsFileState {
+            sequence,
+            next_slot: Slot::B,
+            slot_len,
+            ..OffsetsFileState::default()
+        };
         Ok(())
     }
 

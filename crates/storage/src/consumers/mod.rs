@@ -30,10 +30,10 @@ pub use error::OffsetError;
 pub(crate) use file::{
     CONSUMERS_FILE, CONSUMERS_TEMPORARY_FILE, IGGY_OFFSETS_DIR, INCOMPLETE_OFFSETS_MARKER,
 };
-pub(crate) use file::{LoadedOffsets, OffsetFileListing, OffsetsFile, load};
+pub(crate) use file::{LoadedOffsets, OffsetFilePresence, OffsetsFileState, load};
 use reread::OffsetsReadFailure;
 pub(crate) use reread::RereadsOffsets;
-pub(crate) use store::{OffsetsOwner, StoresOffsets};
+pub(crate) use store::{PartitionWithOffsets, StoresOffsets};
 
 /// The stored offsets of one partition.
 pub(crate) struct ConsumerOffsets {
@@ -49,11 +49,11 @@ struct OffsetsState {
     offsets: BTreeMap<ConsumerKey, u64>,
     /// The state of the offsets file. [`store::OffsetWriter`] moves it out while it writes, and
     /// puts it back afterwards.
-    file: OffsetsFile,
+    file: OffsetsFileState,
     /// Set while the stored offsets are unknown, because their file could not be read.
     read_failure: Option<OffsetsReadFailure>,
     /// The end of the log when it was opened. Stored offsets at or above it refer to lost messages.
-    initial_log_end: u64,
+    log_end_offset_at_open: u64,
     groups: KnownGroups,
     /// Whether the marker file [`INCOMPLETE_OFFSETS_MARKER`] exists.
     has_incomplete_offsets_marker: bool,
@@ -75,14 +75,14 @@ impl ConsumerOffsets {
     /// Also returns whether they must be stored before the log is used.
     pub(crate) fn new(
         loaded: LoadedOffsets,
-        file: OffsetsFile,
-        listed: OffsetFileListing,
+        file: OffsetsFileState,
+        listed: OffsetFilePresence,
         initial_log_end: u64,
     ) -> (Self, bool) {
         // The lowest durable offset is not known yet, so assume 0, which protects every message.
         let mut state = OffsetsState {
             file,
-            initial_log_end,
+            log_end_offset_at_open: initial_log_end,
             lowest_durable_offset: Some(0),
             ..OffsetsState::default()
         };
@@ -131,7 +131,10 @@ impl ConsumerOffsets {
         [self.lowest_offset(), stored].into_iter().flatten().min()
     }
 
-    pub(crate) fn get(&self, key: ConsumerKey) -> Result<Option<u64>, Arc<IoError>> {
+    pub(crate) fn offset_even_if_closed(
+        &self,
+        key: ConsumerKey,
+    ) -> Result<Option<u64>, Arc<IoError>> {
         self.read_error().map_or_else(|| Ok(self.state.borrow().offsets.get(&key).copied()), Err)
     }
 }
@@ -181,7 +184,7 @@ impl OffsetsState {
                 (Vec::new(), false)
             }
             LoadedOffsets::Stored(entries) => (entries, false),
-            LoadedOffsets::Imported(entries) => (entries, true),
+            LoadedOffsets::ImportedFromIggy(entries) => (entries, true),
             LoadedOffsets::Unreadable(error) | LoadedOffsets::NewerFormat(error) => {
                 self.read_failure =
                     Some(OffsetsReadFailure { error: Arc::new(error), is_retryable });
@@ -192,10 +195,10 @@ impl OffsetsState {
         for OffsetEntry { kind, id, offset } in entries {
             // An empty log has no messages that could have been consumed, so its offsets are
             // dropped.
-            if let Some(last) = self.initial_log_end.checked_sub(1) {
+            if let Some(last) = self.log_end_offset_at_open.checked_sub(1) {
                 self.offsets.insert(ConsumerKey { kind, id }, offset.min(last));
             }
-            must_store |= offset >= self.initial_log_end;
+            must_store |= offset >= self.log_end_offset_at_open;
         }
         self.last_change_sequence =
             self.last_durable_sequence + u64::from(must_store || !is_known_durable);

@@ -12,7 +12,7 @@ use std::time::Duration;
 use corelog_io::{Clock, IoError, Platform, Spawn};
 
 use super::store::OffsetWriter;
-use super::{ConsumerOffsets, OffsetFileListing, OffsetsOwner, StoresOffsets, load};
+use super::{ConsumerOffsets, OffsetFilePresence, PartitionWithOffsets, StoresOffsets, load};
 use crate::notice::Notice;
 
 /// The time between two attempts.
@@ -33,13 +33,13 @@ impl ConsumerOffsets {
     }
 }
 
-/// Retries the read of an [`OffsetsOwner`]'s unreadable offsets.
-pub(crate) trait RereadsOffsets: OffsetsOwner {
+/// Retries the read of an [`PartitionWithOffsets`]'s unreadable offsets.
+pub(crate) trait RereadsOffsets: PartitionWithOffsets {
     /// If the offsets are unreadable, reports that and schedules a retry.
     fn handle_unreadable_offsets(self: &Rc<Self>) {
-        let Some(why) = self.consumers().read_error() else { return };
+        let Some(why) = self.consumer_offsets().read_error() else { return };
         self.set_offsets_unreadable(true);
-        self.dir().shared.notify(&Notice::OffsetsUnread(&why));
+        self.dir().shared.notify_observer(&Notice::OffsetsUnread(&why));
         self.schedule_offsets_reread();
     }
 
@@ -47,7 +47,7 @@ pub(crate) trait RereadsOffsets: OffsetsOwner {
     /// dropped meanwhile.
     fn schedule_offsets_reread(self: &Rc<Self>) {
         {
-            let state = self.consumers().state.borrow();
+            let state = self.consumer_offsets().state.borrow();
             if state.is_closed
                 || state.read_failure.as_ref().is_none_or(|failure| !failure.is_retryable)
             {
@@ -66,7 +66,7 @@ pub(crate) trait RereadsOffsets: OffsetsOwner {
     }
 
     async fn reread_offsets(self: &Rc<Self>) {
-        let state = &self.consumers().state;
+        let state = &self.consumer_offsets().state;
         if state.borrow().is_closed {
             return;
         }
@@ -77,14 +77,16 @@ pub(crate) trait RereadsOffsets: OffsetsOwner {
             &self.dir().shared,
             &location.dir,
             location.incarnation,
-            OffsetFileListing::ASSUMED_ON_READ_RETRY,
+            OffsetFilePresence::ASSUMED_ON_READ_RETRY,
         )
         .await;
         writer.file = offsets_file;
         let must_store = state.borrow_mut().apply_loaded(loaded);
         let is_read = match must_store {
             None => false,
-            Some(must_store) => !must_store || writer.store().await.is_ok(),
+            Some(must_store) => {
+                !must_store || writer.store_offsets_and_notify_waiters().await.is_ok()
+            }
         };
         drop(writer);
         if !is_read {
@@ -97,8 +99,8 @@ pub(crate) trait RereadsOffsets: OffsetsOwner {
         }
         self.set_offsets_unreadable(false);
         self.store_offsets_soon();
-        self.dir().shared.notify(&Notice::OffsetsRead { damaged });
+        self.dir().shared.notify_observer(&Notice::OffsetsRead { damaged });
     }
 }
 
-impl<O: OffsetsOwner> RereadsOffsets for O {}
+impl<O: PartitionWithOffsets> RereadsOffsets for O {}

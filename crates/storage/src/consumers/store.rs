@@ -7,7 +7,9 @@ use std::time::Duration;
 use corelog_format::{ConsumerKind, OffsetEntry, OffsetTable};
 use corelog_io::{Clock, IoError, Platform};
 
-use super::{ConsumerOffsets, INCOMPLETE_OFFSETS_MARKER, OffsetError, OffsetsFile, OffsetsState};
+use super::{
+    ConsumerOffsets, INCOMPLETE_OFFSETS_MARKER, OffsetError, OffsetsFileState, OffsetsState,
+};
 use crate::batch::Ack;
 use crate::canary::{self, Canary};
 use crate::consumer_key::ConsumerKey;
@@ -18,12 +20,12 @@ use crate::signal::{Promise, wait_for_either};
 const STORE_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// The interface that consumer offsets need from their partition.
-pub(crate) trait OffsetsOwner: Sized + 'static {
+pub(crate) trait PartitionWithOffsets: Sized + 'static {
     type Platform: Platform;
 
-    fn consumers(&self) -> &ConsumerOffsets;
+    fn consumer_offsets(&self) -> &ConsumerOffsets;
     /// The offset at which polls end.
-    fn end_offset(&self) -> u64;
+    fn readable_end_offset(&self) -> u64;
     /// True if every offset is durable before it is acknowledged.
     fn requires_durable_offsets(&self) -> bool;
     /// Runs a task whose panic poisons the partition.
@@ -38,12 +40,12 @@ pub(crate) trait OffsetsOwner: Sized + 'static {
     fn dir(&self) -> &PartitionDir<Self::Platform>;
 }
 
-/// Changes offsets and writes them to their file, on behalf of an [`OffsetsOwner`].
-pub(crate) trait StoresOffsets: OffsetsOwner {
+/// Changes offsets and writes them to their file, on behalf of an [`PartitionWithOffsets`].
+pub(crate) trait StoresOffsets: PartitionWithOffsets {
     /// Commits an offset for a poll with auto-commit. It never lowers the offset, and does not wait
     /// for durability.
     fn auto_commit_offset(self: &Rc<Self>, key: ConsumerKey, offset: u64) {
-        let before = self.consumers().get(key);
+        let before = self.consumer_offsets().offset_even_if_closed(key);
         if before.is_ok_and(|before| before.is_none_or(|before| before < offset)) {
             // This fails if there are too many consumers or the log is closing. The next poll then
             // starts at the old offset again.
@@ -56,15 +58,15 @@ pub(crate) trait StoresOffsets: OffsetsOwner {
     /// Requests a write even if no offset has changed, so that the write removes the marker
     /// [`INCOMPLETE_OFFSETS_MARKER`].
     fn on_offsets_restored(self: &Rc<Self>) {
-        self.consumers().state.borrow_mut().last_change_sequence += 1;
+        self.consumer_offsets().state.borrow_mut().last_change_sequence += 1;
         self.store_offsets_soon();
     }
 
     /// Sets an offset in memory, and returns the sequence number of the change.
     fn set_offset_in_memory(&self, key: ConsumerKey, offset: u64) -> Result<u64, OffsetError> {
-        let end = self.end_offset();
+        let end = self.readable_end_offset();
         let max = self.dir().shared.limits().consumers;
-        let mut state = self.consumers().state.borrow_mut();
+        let mut state = self.consumer_offsets().state.borrow_mut();
         state.check_usable()?;
         if offset >= end {
             return Err(OffsetError::OutOfRange { offset, last: end.checked_sub(1) });
@@ -92,7 +94,7 @@ pub(crate) trait StoresOffsets: OffsetsOwner {
         let waits = changed.map(|change| {
             self.store_offsets_soon();
             (is_durable && !canary::is_active(Canary::EarlyOffset))
-                .then(|| self.consumers().wait_until_durable(change))
+                .then(|| self.consumer_offsets().wait_until_durable(change))
         });
         async move {
             match waits? {
@@ -104,7 +106,7 @@ pub(crate) trait StoresOffsets: OffsetsOwner {
 
     /// Starts a task that writes the changed offsets, unless one is already running.
     fn store_offsets_soon(self: &Rc<Self>) {
-        let state = self.consumers().state.borrow();
+        let state = self.consumer_offsets().state.borrow();
         if state.has_writer_task || state.is_durable() || state.is_closed {
             return;
         }
@@ -113,14 +115,14 @@ pub(crate) trait StoresOffsets: OffsetsOwner {
         self.spawn_with_panic_guard(async move {
             let inner = Rc::clone(&writer.owner);
             loop {
-                let store_requested = inner.consumers().store_requested.wait();
-                if inner.consumers().state.borrow().durability_waiters.is_empty() {
+                let store_requested = inner.consumer_offsets().store_requested.wait();
+                if inner.consumer_offsets().state.borrow().durability_waiters.is_empty() {
                     let sleep = inner.dir().shared.platform().clock().sleep(STORE_DELAY_MAX);
                     wait_for_either(sleep, store_requested).await;
                 }
                 // After a failure, the next iteration of the loop retries.
-                let _ = writer.store().await;
-                let state = inner.consumers().state.borrow();
+                let _ = writer.store_offsets_and_notify_waiters().await;
+                let state = inner.consumer_offsets().state.borrow();
                 if state.is_closed || state.is_durable() {
                     break;
                 }
@@ -130,16 +132,16 @@ pub(crate) trait StoresOffsets: OffsetsOwner {
 
     /// Stores the offsets immediately, at startup or at a close.
     async fn store_offsets_now(self: &Rc<Self>) -> Result<(), IoError> {
-        OffsetWriter::begin(self).store().await
+        OffsetWriter::begin(self).store_offsets_and_notify_waiters().await
     }
 
     /// Waits until the current offsets are durable, or an attempt to store them has failed.
     async fn flush_offset_changes(self: &Rc<Self>) {
-        let state = &self.consumers().state;
+        let state = &self.consumer_offsets().state;
         if state.borrow().check_usable().is_ok() && !state.borrow().is_durable() {
             let change = state.borrow().last_change_sequence;
             self.store_offsets_soon();
-            self.consumers().wait_until_durable(change).await;
+            self.consumer_offsets().wait_until_durable(change).await;
         }
     }
 
@@ -147,7 +149,7 @@ pub(crate) trait StoresOffsets: OffsetsOwner {
     /// progress. Returns whether it did.
     async fn scrub_offsets(self: &Rc<Self>) -> Result<bool, IoError> {
         self.flush_offset_changes().await;
-        let state = &self.consumers().state;
+        let state = &self.consumer_offsets().state;
         let (stored, must_exist) =
             (state.borrow().last_durable_sequence, !state.borrow().offsets.is_empty());
         let disk = self.dir().shared.platform().disk();
@@ -168,7 +170,7 @@ pub(crate) trait StoresOffsets: OffsetsOwner {
 
     /// Refuses further changes and stores the remaining ones, because the partition is closing.
     async fn close_offsets(self: &Rc<Self>) -> Result<(), IoError> {
-        let ConsumerOffsets { state, store_requested, writer_finished } = self.consumers();
+        let ConsumerOffsets { state, store_requested, writer_finished } = self.consumer_offsets();
         state.borrow_mut().is_closed = true;
         while state.borrow().has_writer_task {
             let writer_finished = writer_finished.wait();
@@ -180,7 +182,7 @@ pub(crate) trait StoresOffsets: OffsetsOwner {
     }
 }
 
-impl<O: OffsetsOwner> StoresOffsets for O {}
+impl<O: PartitionWithOffsets> StoresOffsets for O {}
 
 impl ConsumerOffsets {
     /// Requests an immediate write of the offsets. The future completes when `change` is durable,
@@ -198,22 +200,22 @@ impl ConsumerOffsets {
 
 /// The exclusive right to write the offsets file. Dropping it, even by a panic, lets the next
 /// writer start and fails the requests that still wait.
-pub(super) struct OffsetWriter<O: OffsetsOwner> {
+pub(super) struct OffsetWriter<O: PartitionWithOffsets> {
     owner: Rc<O>,
-    pub(super) file: OffsetsFile,
+    pub(super) file: OffsetsFileState,
 }
 
-impl<O: OffsetsOwner> OffsetWriter<O> {
+impl<O: PartitionWithOffsets> OffsetWriter<O> {
     pub(super) fn begin(owner: &Rc<O>) -> Self {
-        let mut state = owner.consumers().state.borrow_mut();
+        let mut state = owner.consumer_offsets().state.borrow_mut();
         state.has_writer_task = true;
         OffsetWriter { owner: Rc::clone(owner), file: std::mem::take(&mut state.file) }
     }
 
     /// Writes `entries`. While lost offsets have yet to be restored from the bucket, the new file
     /// would look complete to the next startup, so a marker file records that it is not.
-    async fn write(&mut self, entries: Vec<OffsetEntry>) -> Result<(), IoError> {
-        let (dir, state) = (self.owner.dir(), &self.owner.consumers().state);
+    async fn write_entries(&mut self, entries: Vec<OffsetEntry>) -> Result<(), IoError> {
+        let (dir, state) = (self.owner.dir(), &self.owner.consumer_offsets().state);
         let (is_partial, is_marked) =
             (self.owner.awaits_offset_restore(), state.borrow().has_incomplete_offsets_marker);
         if is_partial && !is_marked {
@@ -230,9 +232,10 @@ impl<O: OffsetsOwner> OffsetWriter<O> {
     }
 
     /// Stores all current offsets durably, and responds to the requests that wait for that.
-    pub(super) async fn store(&mut self) -> Result<(), IoError> {
+    pub(super) async fn store_offsets_and_notify_waiters(&mut self) -> Result<(), IoError> {
         let inner = Rc::clone(&self.owner);
-        let (state, entries) = (&inner.consumers().state, inner.consumers().entries());
+        let (state, entries) =
+            (&inner.consumer_offsets().state, inner.consumer_offsets().entries());
         let OffsetsState {
             last_change_sequence: change,
             last_written_sequence: last_written_change,
@@ -241,7 +244,7 @@ impl<O: OffsetsOwner> OffsetWriter<O> {
         let lowest = entries.iter().map(|entry| entry.offset).min();
         let result = match change == last_written_change {
             true => self.file.sync_after_startup(self.owner.dir()).await,
-            false => self.write(entries).await,
+            false => self.write_entries(entries).await,
         };
         let mut state = state.borrow_mut();
         if result.is_ok() {
@@ -258,15 +261,15 @@ impl<O: OffsetsOwner> OffsetWriter<O> {
     }
 }
 
-impl<O: OffsetsOwner> Drop for OffsetWriter<O> {
+impl<O: PartitionWithOffsets> Drop for OffsetWriter<O> {
     fn drop(&mut self) {
-        let mut state = self.owner.consumers().state.borrow_mut();
+        let mut state = self.owner.consumer_offsets().state.borrow_mut();
         (state.has_writer_task, state.file) = (false, std::mem::take(&mut self.file));
         // After a panic no task would respond to these requests, so they fail.
         let abandoned =
             (!state.is_durable()).then(|| std::mem::take(&mut state.durability_waiters));
         drop(state);
         drop(abandoned);
-        self.owner.consumers().writer_finished.raise();
+        self.owner.consumer_offsets().writer_finished.raise();
     }
 }

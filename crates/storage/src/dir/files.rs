@@ -7,7 +7,7 @@ use corelog_io::{BLOCK, Buf, File, IoError, Open, Platform, align_down, align_up
 
 use super::PartitionDir;
 use crate::resources::{BytesOf, FileOf, Shared};
-use crate::segment::audit::READ_BYTES;
+use crate::segment::audit::READ_CHUNK_BYTES;
 
 /// The contents of a new file.
 pub(crate) enum FileContent<'a, F> {
@@ -40,8 +40,8 @@ impl<P: Platform> PartitionDir<P> {
             FileContent::RangeOfFile(_, range) => range.end - range.start,
         };
         let written = async {
-            for at in (0..len).step_by(READ_BYTES as usize) {
-                let end = len.min(at + READ_BYTES);
+            for at in (0..len).step_by(READ_CHUNK_BYTES as usize) {
+                let end = len.min(at + READ_CHUNK_BYTES);
                 let piece = match &content {
                     FileContent::Bytes(bytes) => &bytes[at as usize..end as usize],
                     FileContent::RangeOfFile(from, range) => {
@@ -57,7 +57,7 @@ impl<P: Platform> PartitionDir<P> {
         };
         let written = written.await;
         if written.is_err() {
-            self.remove_incomplete(name).await;
+            self.remove_incomplete_file(name).await;
         }
         written
     }

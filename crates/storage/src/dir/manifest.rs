@@ -13,7 +13,7 @@ use corelog_io::{Buf, File, IoError, Open, Platform, found};
 use super::{PartitionDir, read_tolerating_bad_blocks};
 use crate::canary::{self, Canary};
 use crate::error::OpenError;
-use crate::resources::scheduler::{IoClass, Transfer};
+use crate::resources::scheduler::{IoClass, IoKind};
 
 /// Name of the manifest in a partition's directory: slot A at byte 0, slot B at 4096.
 pub const MANIFEST_FILE: &str = "manifest";
@@ -37,7 +37,7 @@ pub(crate) struct ManifestBounds {
     pub(crate) local_start_offset: u64,
     /// Batches below this offset may have been written by another server, so their timestamps may
     /// not be in order.
-    pub(crate) imported_end_offset: u64,
+    pub(crate) foreign_timestamps_end_offset: u64,
     /// The durable mark, below which everything was synced.
     pub(crate) durable_mark: Mark,
 }
@@ -48,12 +48,12 @@ impl ManifestBounds {
         ManifestBounds {
             start_offset: mark.next_offset,
             local_start_offset: mark.next_offset,
-            imported_end_offset: 0,
+            foreign_timestamps_end_offset: 0,
             durable_mark: mark,
         }
     }
 
-    pub(crate) fn starting_at(self, start: u64) -> ManifestBounds {
+    pub(crate) fn with_start_offset(self, start: u64) -> ManifestBounds {
         ManifestBounds {
             start_offset: start,
             local_start_offset: self.local_start_offset.max(start),
@@ -65,10 +65,10 @@ impl ManifestBounds {
     pub(crate) fn ending_at(self, mark: Mark) -> ManifestBounds {
         let is_empty = self.local_start_offset == mark.next_offset;
         ManifestBounds {
-            imported_end_offset: if is_empty {
+            foreign_timestamps_end_offset: if is_empty {
                 0
             } else {
-                self.imported_end_offset.min(mark.next_offset)
+                self.foreign_timestamps_end_offset.min(mark.next_offset)
             },
             durable_mark: mark,
             ..self
@@ -79,7 +79,7 @@ impl ManifestBounds {
         ManifestBounds {
             start_offset: log_start,
             local_start_offset: local.first_offset,
-            imported_end_offset: local.adopted_end,
+            foreign_timestamps_end_offset: local.adopted_end,
             durable_mark: local.mark,
         }
     }
@@ -139,7 +139,7 @@ impl<P: Platform> PartitionDir<P> {
     /// Reads the manifest. A newer version or another incarnation is an error; damage is not.
     pub(crate) async fn load_manifest(&self) -> Result<LoadedManifest, OpenError> {
         let path = self.path(MANIFEST_FILE);
-        let opened = self.shared.open(&path, Open { short: true, ..Open::default() }).await;
+        let opened = self.shared.open_file(&path, Open { short: true, ..Open::default() }).await;
         let Some(file) = found(opened)? else { return Ok(LoadedManifest::Missing) };
         let (slots, _) = read_tolerating_bad_blocks(&file, 0, 2 * SLOT_LEN).await?;
         let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
@@ -308,17 +308,17 @@ impl<P: Platform> PartitionDir<P> {
         let ManifestBounds {
             start_offset: log_start,
             local_start_offset: first_offset,
-            imported_end_offset: adopted_end,
+            foreign_timestamps_end_offset: adopted_end,
             durable_mark: mark,
         } = bounds;
         assert!(log_start <= first_offset, "only retained offsets are local");
         assert!(first_offset <= mark.next_offset, "only durable offsets are trimmed or evicted");
         let (shared, path) = (&self.shared, self.path(MANIFEST_FILE));
-        let file = match shared.open(&path, how).await {
+        let file = match shared.open_file(&path, how).await {
             Err(error) if error.is_not_found() => {
                 Box::pin(self.create_manifest()).await?;
                 self.sync().await?;
-                shared.open(&path, how).await?
+                shared.open_file(&path, how).await?
             }
             opened => opened?,
         };
@@ -331,7 +331,7 @@ impl<P: Platform> PartitionDir<P> {
         };
         let mut buf = shared.alloc_with_retry(SLOT_LEN, &path).await?;
         buf.as_mut().copy_from_slice(&TieredManifest { local, log_start }.encode());
-        let kind = (IoClass::Metadata, Transfer::write(how.dsync));
+        let kind = (IoClass::Metadata, IoKind::write(how.dsync));
         shared.write_at(kind, &file, buf.freeze(SLOT_LEN), slot.position()).await?;
         file.close().await
     }

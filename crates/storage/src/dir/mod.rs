@@ -123,7 +123,7 @@ impl<P: Platform> PartitionDir<P> {
     /// Creates an empty file, unless the name exists.
     pub(crate) async fn touch(&self, name: &str) -> Result<(), IoError> {
         self.check_not_failed()?;
-        self.create_empty(name).await.map(drop)
+        self.create_empty_file_if_absent(name).await.map(drop)
     }
 
     /// Durably creates an empty marker file. A file from an earlier attempt is replaced, because
@@ -131,7 +131,7 @@ impl<P: Platform> PartitionDir<P> {
     /// succeeded, and later steps may rely on the marker.
     pub(crate) async fn create_marker_file(&self, name: &str) -> Result<(), IoError> {
         self.check_not_failed()?;
-        if !self.create_empty(name).await? {
+        if !self.create_empty_file_if_absent(name).await? {
             let temporary = format!("{name}{MARKER_TEMPORARY_SUFFIX}");
             self.recreate(&temporary, Open { short: true, ..Open::default() })
                 .await?
@@ -142,28 +142,28 @@ impl<P: Platform> PartitionDir<P> {
         }
         let synced = self.sync().await;
         if synced.is_err() {
-            self.remove_incomplete(name).await;
+            self.remove_incomplete_file(name).await;
         }
         synced
     }
 
     /// Returns `synced`. If that is an error, it first tries to create the empty file
     /// `marker_name`, which makes the next recovery repeat the change.
-    pub(crate) async fn leave_marker_on_error(
+    pub(crate) async fn create_marker_if_sync_failed(
         &self,
         synced: Result<(), IoError>,
         marker_name: &str,
     ) -> Result<(), IoError> {
         if synced.is_err() {
-            let _ = self.create_empty(marker_name).await;
+            let _ = self.create_empty_file_if_absent(marker_name).await;
         }
         synced
     }
 
     /// Creates an empty file. Returns false if the name already exists.
-    async fn create_empty(&self, name: &str) -> Result<bool, IoError> {
+    async fn create_empty_file_if_absent(&self, name: &str) -> Result<bool, IoError> {
         let how = Open { create_new: true, short: true, ..Open::default() };
-        match self.shared.open(&self.path(name), how).await {
+        match self.shared.open_file(&self.path(name), how).await {
             Err(error) if error.source.kind() == ErrorKind::AlreadyExists => Ok(false),
             created => created?.close().await.map(|()| true),
         }
@@ -181,7 +181,7 @@ impl<P: Platform> PartitionDir<P> {
     }
 
     /// Tries to remove a file whose creation was not completed, even after a failed sync.
-    pub(crate) async fn remove_incomplete(&self, name: &str) {
+    pub(crate) async fn remove_incomplete_file(&self, name: &str) {
         let _ = self.disk().remove(&self.path(name)).await;
     }
 

@@ -9,7 +9,7 @@ use corelog_io::{Disk, File, IoError, Platform, found};
 
 use super::{DirReader, FileContent, PartitionDir, read_range_double_checked};
 use crate::resources::FileOf;
-use crate::segment::audit::READ_BYTES;
+use crate::segment::audit::READ_CHUNK_BYTES;
 
 impl<P: Platform> PartitionDir<P> {
     pub(crate) async fn sync_quarantine(&self) -> Result<(), IoError> {
@@ -57,8 +57,9 @@ impl<P: Platform> PartitionDir<P> {
             // then truncated the tail.
             let Some((file, at)) = &tail else { return Ok(self.path(&name)) };
             if !is_identical_copy(copy, file, at).await? {
-                let (_, numbered) =
-                    self.list_quarantined_copies(&earlier_altered_stem(offset)).await?;
+                let (_, numbered) = self
+                    .quarantined_copy_names_and_next_name(&earlier_altered_stem(offset))
+                    .await?;
                 self.rename(&name, &numbered).await?;
             }
         }
@@ -75,7 +76,7 @@ impl<P: Platform> PartitionDir<P> {
         file: &FileOf<P>,
         range: Range<u64>,
     ) -> Result<PathBuf, IoError> {
-        let (copies, mut name) = self.list_quarantined_copies(stem).await?;
+        let (copies, mut name) = self.quarantined_copy_names_and_next_name(stem).await?;
         for copy in copies {
             // An identical copy is overwritten, because the sync of its directory entry may have
             // failed.
@@ -89,7 +90,7 @@ impl<P: Platform> PartitionDir<P> {
 
     /// Returns the names of the numbered copies of `stem` in quarantine, and the name for the next
     /// copy.
-    pub(crate) async fn list_quarantined_copies(
+    pub(crate) async fn quarantined_copy_names_and_next_name(
         &self,
         stem: &str,
     ) -> Result<(Vec<String>, String), IoError> {
@@ -107,8 +108,8 @@ async fn is_identical_copy<F: File>(
     original: &F,
     range: &Range<u64>,
 ) -> Result<bool, IoError> {
-    for at in range.clone().step_by(READ_BYTES as usize) {
-        let end = range.end.min(at + READ_BYTES);
+    for at in range.clone().step_by(READ_CHUNK_BYTES as usize) {
+        let end = range.end.min(at + READ_CHUNK_BYTES);
         let ours = read_range_double_checked(copy, at - range.start..end - range.start).await;
         match (ours, read_range_double_checked(original, at..end).await) {
             (Ok(ours), Ok(theirs)) if ours == theirs => {}

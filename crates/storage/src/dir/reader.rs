@@ -31,23 +31,26 @@ impl<'a, P: Platform> DirReader<'a, P> {
     }
 
     pub(crate) async fn open(&self, name: &str) -> Result<FileOf<P>, IoError> {
-        self.dir.shared.open(&self.dir.path(name), Open::default()).await
+        self.dir.shared.open_file(&self.dir.path(name), Open::default()).await
     }
 
     /// Opens and locks a segment. The file is writable only because the same locked handle is later
     /// used to apply the recovery plan, and then to append.
-    pub(crate) async fn lock_segment(
+    pub(crate) async fn open_and_lock_segment(
         &self,
         segment: u64,
         dsync: bool,
     ) -> Result<FileOf<P>, IoError> {
-        self.dir.lock_segment(segment, dsync).await
+        self.dir.open_and_lock_segment(segment, dsync).await
     }
 
     /// Locks a segment on a read-only file system.
-    pub(crate) async fn lock_segment_read_only(&self, segment: u64) -> Result<FileOf<P>, IoError> {
+    pub(crate) async fn open_and_lock_segment_read_only(
+        &self,
+        segment: u64,
+    ) -> Result<FileOf<P>, IoError> {
         let path = self.dir.path(&segment_file_name(segment));
-        self.dir.shared.open(&path, Open { lock: true, ..Open::default() }).await
+        self.dir.shared.open_file(&path, Open { lock: true, ..Open::default() }).await
     }
 
     /// Whether the file system is really read-only: `error` says so, and the manifest cannot be
@@ -57,7 +60,7 @@ impl<'a, P: Platform> DirReader<'a, P> {
             return false;
         }
         let how = Open { dsync: false, ..manifest::OPEN_FOR_SLOT_WRITE };
-        match self.dir.shared.open(&self.dir.path(manifest::MANIFEST_FILE), how).await {
+        match self.dir.shared.open_file(&self.dir.path(manifest::MANIFEST_FILE), how).await {
             Ok(file) => {
                 let _ = file.close().await;
                 false
@@ -66,18 +69,20 @@ impl<'a, P: Platform> DirReader<'a, P> {
         }
     }
 
-    pub(crate) async fn manifest(&self) -> Result<manifest::LoadedManifest, OpenError> {
+    pub(crate) async fn load_manifest(&self) -> Result<manifest::LoadedManifest, OpenError> {
         self.dir.load_manifest().await
     }
 
-    pub(crate) async fn remote_manifest(&self) -> Result<Option<RemoteManifest>, IoError> {
+    pub(crate) async fn load_bucket_manifest_copy(
+        &self,
+    ) -> Result<Option<RemoteManifest>, IoError> {
         manifest_copy::load(self.dir.disk(), &self.location.dir, self.location.incarnation).await
     }
 
     /// The index of `segment`; empty if it cannot be read.
-    pub(crate) async fn index(&self, segment: u64, step: u64) -> SparseIndex {
+    pub(crate) async fn load_index(&self, segment: u64, step: u64) -> SparseIndex {
         let path = self.dir.path(&index_file_name(segment));
-        index::load(self.dir.shared.open(&path, index::OPEN_OPTIONS).await, step)
+        index::load(self.dir.shared.open_file(&path, index::OPEN_OPTIONS).await, step)
             .await
             .unwrap_or_default()
     }

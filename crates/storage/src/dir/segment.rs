@@ -18,13 +18,13 @@ pub(crate) enum CreateSegmentError {
 
 impl<P: Platform> PartitionDir<P> {
     /// Opens a segment for writing, and locks it.
-    pub(crate) async fn lock_segment(
+    pub(crate) async fn open_and_lock_segment(
         &self,
         segment: u64,
         dsync: bool,
     ) -> Result<FileOf<P>, IoError> {
         let how = Open { write: true, dsync, lock: true, ..Open::default() };
-        self.shared.open(&self.path(&segment_file_name(segment)), how).await
+        self.shared.open_file(&self.path(&segment_file_name(segment)), how).await
     }
 
     /// Creates an empty, locked segment, durably. An empty file from a failed attempt is reused.
@@ -36,7 +36,9 @@ impl<P: Platform> PartitionDir<P> {
         let how = Open { write: true, dsync, lock: true, ..Open::default() };
         let (file, exists) = match self.create(&segment_file_name(segment), how).await {
             Err(error) if error.source.kind() == ErrorKind::AlreadyExists => (
-                self.lock_segment(segment, dsync).await.map_err(CreateSegmentError::Retryable)?,
+                self.open_and_lock_segment(segment, dsync)
+                    .await
+                    .map_err(CreateSegmentError::Retryable)?,
                 Some(error),
             ),
             created => (created.map_err(CreateSegmentError::Retryable)?, None),

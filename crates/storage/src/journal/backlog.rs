@@ -69,12 +69,12 @@ impl Backlog {
     }
 
     /// The batches that end after `offset`.
-    pub(crate) fn entries_after(&self, offset: u64) -> Iter<'_, BacklogEntry> {
+    pub(crate) fn entries_ending_after(&self, offset: u64) -> Iter<'_, BacklogEntry> {
         self.entries.range(self.entries.partition_point(|entry| entry.end_offset() <= offset)..)
     }
 
     /// The offset after the last batch whose group begins below `position`; 0 if there is none.
-    pub(crate) fn end_offset_below_position(&self, position: u64) -> u64 {
+    pub(crate) fn end_offset_below_ring_position(&self, position: u64) -> u64 {
         let count = match self.entries.back() {
             Some(last) if last.ring_position < position => self.entries.len(),
             _ => self.entries.partition_point(|entry| entry.ring_position < position),

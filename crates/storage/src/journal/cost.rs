@@ -11,19 +11,19 @@ use crate::resources::scheduler::DeviceCapacity;
 
 const MEASUREMENT_PERIOD_US: u64 = 100_000;
 /// With fewer segment writes per period than this, no device is loaded enough to need the journal.
-const SEGMENT_WRITES_PER_PERIOD_MIN: f64 = 25.0;
+const MIN_WRITES_PER_PERIOD_TO_USE_JOURNAL: f64 = 25.0;
 /// The minimum number of segment writes that one journal write must replace. The second, higher
 /// minimum applies if acknowledgements wait for the writes and the device is fast, because such a
 /// device runs the segment writes in parallel.
-const SEGMENT_WRITES_PER_JOURNAL_WRITE_MIN: f64 = 1.4;
-const PARALLEL_WRITES_PER_JOURNAL_WRITE_MIN: f64 = 4.0;
+const MIN_WRITE_COALESCING_RATIO: f64 = 1.4;
+const MIN_COALESCING_RATIO_FOR_PARALLEL_WRITES: f64 = 4.0;
 /// A device is short of IOPS if it gives a shard fewer than this.
-const LOW_IOPS: f64 = 5_000.0;
+const LOW_IOPS_THRESHOLD: f64 = 5_000.0;
 /// The journal writes each byte twice and syncs it, so it achieves only this fraction of the
 /// device's bandwidth.
-const JOURNAL_BANDWIDTH_FRACTION: f64 = 0.35;
+const JOURNAL_BANDWIDTH_EFFICIENCY: f64 = 0.35;
 /// Bytes per second that a shard is assumed to get until that is measured.
-const ASSUMED_BYTES_PER_SECOND: f64 = 80e6;
+const ASSUMED_DEVICE_BYTES_PER_SECOND: f64 = 80e6;
 /// The journal is cheaper if segment writes would on average be shorter than `SMALL_WRITE_BYTES`
 /// and the device has spare bandwidth. On a device that has spare IOPS but no spare bandwidth, they
 /// must be shorter than `TINY_WRITE_BYTES`.
@@ -32,15 +32,15 @@ const TINY_WRITE_BYTES: f64 = 8_192.0;
 /// The factor by which the thresholds favour the journal while it is in use. This avoids frequent
 /// switches between the journal and direct segment writes, each of which costs every partition a
 /// sync or a drain.
-const HYSTERESIS: f64 = 1.2;
+const JOURNAL_SWITCH_HYSTERESIS_FACTOR: f64 = 1.2;
 /// The number of periods for which the journal stays in use without being cheaper. A period in
 /// which it is more expensive counts as ten.
 const PERIODS_BEFORE_LEAVING_JOURNAL: u64 = 100;
 /// The journal's file is worth creating once the journal would have saved this many writes.
-const SAVED_WRITES_TO_CREATE_JOURNAL: u64 = 500;
+const MIN_AVOIDABLE_WRITES_TO_CREATE_JOURNAL: u64 = 500;
 /// If a partition's batches are further apart than this many microseconds, each would need its own
 /// drain, so the journal would save no writes.
-pub(super) const RARE_BATCH_GAP_US: u64 = 10_000_000;
+pub(super) const MAX_BATCH_INTERVAL_FOR_JOURNAL_US: u64 = 10_000_000;
 
 /// The arrival of a small batch, as input to the cost model.
 #[derive(Clone, Copy)]
@@ -54,19 +54,19 @@ pub(crate) struct BatchArrival {
 }
 
 #[derive(Default)]
-struct PeriodCounts {
+struct MeasurementPeriodCounts {
     bytes: usize,
     active_partitions: u64,
-    segment_writes: u64,
-    journal_writes: u64,
+    writes_needed_without_journal: u64,
+    writes_needed_with_journal: u64,
 }
 
 /// The cost statistics for one class of a shard's batches: those that may be buffered, or those
 /// whose acknowledgement waits for the write (awaited).
 #[derive(Default)]
-struct BatchClassCosts {
+struct JournalCostEstimator {
     period_number: u64,
-    counts: PeriodCounts,
+    counts: MeasurementPeriodCounts,
     last_journal_write_us: u64,
     was_journal_cheaper: bool,
     /// The number of periods for which the journal stays in use; 0 if it is not in use.
@@ -74,17 +74,24 @@ struct BatchClassCosts {
     writes_saved_by_journal: u64,
 }
 
-impl BatchClassCosts {
+impl JournalCostEstimator {
     /// Whether the journal is cheaper than segment writes for this period's batches. Returns `None`
     /// if it makes no difference.
     fn is_journal_cheaper(&self, is_awaited: bool, device: DeviceCapacity) -> Option<bool> {
-        let (bytes, writes) = (self.counts.bytes as f64, self.counts.segment_writes as f64);
-        let margin = if self.periods_left_using_journal > 0 { HYSTERESIS } else { 1.0 };
-        let low_iops = device.requests_per_second.filter(|rate| *rate < LOW_IOPS);
-        let bandwidth = device.bytes_per_second.unwrap_or(ASSUMED_BYTES_PER_SECOND);
+        let (bytes, writes) =
+            (self.counts.bytes as f64, self.counts.writes_needed_without_journal as f64);
+        let margin = if self.periods_left_using_journal > 0 {
+            JOURNAL_SWITCH_HYSTERESIS_FACTOR
+        } else {
+            1.0
+        };
+        let low_iops = device.requests_per_second.filter(|rate| *rate < LOW_IOPS_THRESHOLD);
+        let bandwidth = device.bytes_per_second.unwrap_or(ASSUMED_DEVICE_BYTES_PER_SECOND);
         let rate = bytes * 1e6 / MEASUREMENT_PERIOD_US as f64;
-        let is_light =
-            rate < margin * JOURNAL_BANDWIDTH_FRACTION * bandwidth.min(ASSUMED_BYTES_PER_SECOND);
+        let is_light = rate
+            < margin
+                * JOURNAL_BANDWIDTH_EFFICIENCY
+                * bandwidth.min(ASSUMED_DEVICE_BYTES_PER_SECOND);
         // On a saturated device, a write that no request waits for is delayed by about one
         // measurement period, and collects more batches meanwhile. Each partition then needs only
         // about one write per period.
@@ -92,24 +99,24 @@ impl BatchClassCosts {
         let is_cheaper = match low_iops {
             _ if is_light && bytes <= margin * SMALL_WRITE_BYTES * writes => true,
             Some(requests) => {
-                bytes / (JOURNAL_BANDWIDTH_FRACTION * bandwidth)
+                bytes / (JOURNAL_BANDWIDTH_EFFICIENCY * bandwidth)
                     <= margin * fewest_writes / requests
             }
             None => bytes <= margin * TINY_WRITE_BYTES * writes,
         };
         let min_write_ratio = if is_awaited && low_iops.is_none() {
-            PARALLEL_WRITES_PER_JOURNAL_WRITE_MIN
+            MIN_COALESCING_RATIO_FOR_PARALLEL_WRITES
         } else {
-            SEGMENT_WRITES_PER_JOURNAL_WRITE_MIN
+            MIN_WRITE_COALESCING_RATIO
         };
         let is_shared = margin * writes
-            >= SEGMENT_WRITES_PER_PERIOD_MIN
-                .max(min_write_ratio * self.counts.journal_writes as f64);
+            >= MIN_WRITES_PER_PERIOD_TO_USE_JOURNAL
+                .max(min_write_ratio * self.counts.writes_needed_with_journal as f64);
         // If segment writes saturate the device, backpressure can slow the producers so much that
         // their batches seem too far apart to share journal writes. Detect this from the IOPS in
         // use, so that the journal can still be chosen.
         let is_throttled = !is_awaited
-            && fewest_writes >= PARALLEL_WRITES_PER_JOURNAL_WRITE_MIN
+            && fewest_writes >= MIN_COALESCING_RATIO_FOR_PARALLEL_WRITES
             && low_iops.is_some_and(|requests| {
                 2.0 * fewest_writes * 1e6 / MEASUREMENT_PERIOD_US as f64 >= requests
             });
@@ -125,8 +132,8 @@ impl BatchClassCosts {
             Some(true) if was_cheaper => {
                 self.periods_left_using_journal = PERIODS_BEFORE_LEAVING_JOURNAL;
                 self.writes_saved_by_journal += counts
-                    .segment_writes
-                    .saturating_sub(counts.journal_writes)
+                    .writes_needed_without_journal
+                    .saturating_sub(counts.writes_needed_with_journal)
                     .max(counts.active_partitions);
             }
             Some(false) => {
@@ -143,13 +150,13 @@ impl BatchClassCosts {
 }
 
 #[derive(Default)]
-pub(super) struct CostModel([BatchClassCosts; 2]);
+pub(super) struct CostModel([JournalCostEstimator; 2]);
 
 impl CostModel {
     /// Records `batch`, and returns whether it is cheaper in the journal. `last_segment_write_us`
     /// is the partition's state: the arrival time of the batch that began its last segment write,
     /// or 0.
-    pub(super) fn record_batch(
+    pub(super) fn record_batch_and_check_journal_cheaper(
         &mut self,
         batch: BatchArrival,
         last_segment_write_us: &mut u64,
@@ -169,23 +176,26 @@ impl CostModel {
         let gather_us =
             batch.flush_after.map_or(device.write_latency_us, |after| after.as_micros() as u64);
         let is_rare = *last_segment_write_us > 0
-            && now_us.abs_diff(*last_segment_write_us) > RARE_BATCH_GAP_US + gather_us;
+            && now_us.abs_diff(*last_segment_write_us)
+                > MAX_BATCH_INTERVAL_FOR_JOURNAL_US + gather_us;
         class.counts.bytes += batch.bytes;
         if now_us.abs_diff(*last_segment_write_us) >= gather_us {
             class.counts.active_partitions += u64::from(
                 std::mem::replace(last_segment_write_us, now_us) / MEASUREMENT_PERIOD_US != period,
             );
-            class.counts.segment_writes += 1;
+            class.counts.writes_needed_without_journal += 1;
         }
         if now_us.abs_diff(class.last_journal_write_us) >= gather_us {
             class.last_journal_write_us = now_us;
-            class.counts.journal_writes += 1;
+            class.counts.writes_needed_with_journal += 1;
         }
         (class.periods_left_using_journal > 0 || stays) && !is_rare
     }
 
     /// Whether the journal has been cheaper for long enough to justify creating its file.
     pub(super) fn is_journal_worth_creating(&self) -> bool {
-        self.0.iter().any(|class| class.writes_saved_by_journal >= SAVED_WRITES_TO_CREATE_JOURNAL)
+        self.0
+            .iter()
+            .any(|class| class.writes_saved_by_journal >= MIN_AVOIDABLE_WRITES_TO_CREATE_JOURNAL)
     }
 }

@@ -12,7 +12,7 @@ use super::file::JournalFile;
 use super::state::{JournalState, JournalStep, MAINTENANCE_TICK_INTERVAL};
 use super::{Journal, JournalCore, JournalNotice, JournaledPartition};
 use crate::batch::Ack;
-use crate::resources::scheduler::{SyncableLog, TimedSyncGuard, UnsyncedAgeTracker};
+use crate::resources::scheduler::{InFlightSyncGuard, SyncableLog, UnsyncedAgeTracker};
 
 /// The journal already syncs its written records once a second. The shard's sync timer, which uses
 /// this trait, matters only if the configured sync interval is shorter, or if a long `flush_after`
@@ -22,7 +22,7 @@ impl<P: Platform> SyncableLog for JournalCore<P> {
         &self.unsynced_age
     }
 
-    fn sync_all(self: Rc<Self>, _sync: TimedSyncGuard) {
+    fn sync_all(self: Rc<Self>, _sync: InFlightSyncGuard) {
         Journal { core: self }.request_flush(Ack::Durable);
     }
 }
@@ -83,10 +83,10 @@ impl<P: Platform> JournalCore<P> {
                     core.state.borrow_mut().on_sync_completed(is_ok.then_some(position))
                 },
             ),
-            JournalStep::StoreHead(head) => self.spawn_io(
-                async move |_, file| file.store_head(head).await,
+            JournalStep::StoreFileHeader(head) => self.spawn_io(
+                async move |_, file| file.store_file_header(head).await,
                 move |core, is_ok| {
-                    if core.state.borrow_mut().on_head_stored(is_ok.then_some(head)) {
+                    if core.state.borrow_mut().on_file_header_stored(is_ok.then_some(head)) {
                         (core.observer)(&JournalNotice::Resumed);
                     }
                 },
@@ -103,9 +103,10 @@ impl<P: Platform> JournalCore<P> {
                 .update_state_after_delay(self.shared.write_delay(time), move |s| {
                     s.on_flush_timer(position)
                 }),
-            JournalStep::StartTickTimer => {
-                self.update_state_after_delay(MAINTENANCE_TICK_INTERVAL, JournalState::tick)
-            }
+            JournalStep::StartMaintenanceTimer => self.update_state_after_delay(
+                MAINTENANCE_TICK_INTERVAL,
+                JournalState::on_maintenance_tick,
+            ),
             JournalStep::Drain(partition) => self
                 .update_state_after(caught(partition.drain(), drop), JournalState::on_drain_ended),
             JournalStep::NotifyProgress(partition, level, end) => {

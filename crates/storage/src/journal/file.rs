@@ -11,7 +11,7 @@ use corelog_io::{Buf, Disk, File, FileId, IoError, IoOp, Open, Platform, align_u
 
 use super::JournalConfig;
 use super::ring::RecordGroup;
-use crate::resources::scheduler::{IoClass, Transfer};
+use crate::resources::scheduler::{IoClass, IoKind};
 use crate::resources::{FileOf, Shared};
 
 /// The journal file, opened twice: with and without `O_DSYNC`.
@@ -26,7 +26,7 @@ pub(super) struct JournalFile<P: Platform> {
     /// The `O_DSYNC` handle. It writes the head. It also writes a group that must be durable, if
     /// all earlier groups are durable already.
     dsync_handle: FileOf<P>,
-    head_sequence: Cell<u64>,
+    file_header_sequence: Cell<u64>,
 }
 
 impl<P: Platform> JournalFile<P> {
@@ -44,20 +44,20 @@ impl<P: Platform> JournalFile<P> {
             return Err(IoError::new(IoOp::Allocate, path, why));
         }
         let how = Open { write: true, create_new: true, lock: true, ..Open::default() };
-        let handle = shared.open(&path, how).await?;
+        let handle = shared.open_file(&path, how).await?;
         handle.allocate(JOURNAL_RING_AT + size).await?;
         handle.sync().await?;
         let how = Open { write: true, dsync: true, ..Open::default() };
-        let dsync_handle = shared.open(&path, how).await?;
+        let dsync_handle = shared.open_file(&path, how).await?;
         let file = JournalFile {
             shared: shared.clone(),
             path,
             handle,
             dsync_handle,
-            head_sequence: Cell::new(0),
+            file_header_sequence: Cell::new(0),
             is_removed: Cell::new(false),
         };
-        file.store_head(head).await?;
+        file.store_file_header(head).await?;
         if let Some(dir) = file.path.parent() {
             shared.platform().disk().sync_dir(dir).await?;
         }
@@ -66,39 +66,42 @@ impl<P: Platform> JournalFile<P> {
 
     /// Stores `head` in both slots, so that damage to one slot cannot bring back an older start
     /// position whose records were overwritten.
-    pub(super) async fn store_head(&self, head: JournalHead) -> Result<(), IoError> {
+    pub(super) async fn store_file_header(&self, head: JournalHead) -> Result<(), IoError> {
         // After a failure the same slot is written next, because the other slot may be the only
         // valid one.
         for _ in 0..2 {
-            let sequence = self.head_sequence.get() + 1;
+            let sequence = self.file_header_sequence.get() + 1;
             let slot = if sequence.is_multiple_of(2) { Slot::B } else { Slot::A };
             let bytes = JournalHead { sequence, ..head }.encode();
             let range = slot.position()..slot.position() + SLOT_LEN as u64;
-            self.write_pieces(true, range, |_, into| into.copy_from_slice(&bytes)).await?;
-            self.head_sequence.set(sequence);
+            self.write_range_in_chunks(true, range, |_, into| into.copy_from_slice(&bytes)).await?;
+            self.file_header_sequence.set(sequence);
         }
         Ok(())
     }
 
     pub(super) async fn write(&self, group: &RecordGroup) -> Result<(), IoError> {
         let range = group.file_offset..group.file_offset + align_up(group.len);
-        self.write_pieces(group.needs_dsync, range, |done, into| group.copy_into(done, into)).await
+        self.write_range_in_chunks(group.needs_dsync, range, |done, into| {
+            group.copy_into(done, into)
+        })
+        .await
     }
 
     pub(super) async fn write_zeros(&self, range: Range<u64>) -> Result<(), IoError> {
-        self.write_pieces(true, range, |_, into| into.fill(0)).await
+        self.write_range_in_chunks(true, range, |_, into| into.fill(0)).await
     }
 
     /// Writes `range`, in pieces if buffers are scarce. `fill` receives each piece's offset within
     /// the range, and its buffer.
-    async fn write_pieces(
+    async fn write_range_in_chunks(
         &self,
-        is_synced: bool,
+        needs_dsync: bool,
         range: Range<u64>,
         fill: impl Fn(usize, &mut [u8]),
     ) -> Result<(), IoError> {
-        let file = if is_synced { &self.dsync_handle } else { &self.handle };
-        let kind = (IoClass::Journal, Transfer::write(is_synced));
+        let file = if needs_dsync { &self.dsync_handle } else { &self.handle };
+        let kind = (IoClass::Journal, IoKind::write(needs_dsync));
         let (mut done, len) = (0, (range.end - range.start) as usize);
         while done < len {
             // Retry on a timeout: like an append, a journal write waits indefinitely for a buffer.

@@ -53,7 +53,7 @@ use corelog_io::{IoError, Platform};
 pub(crate) use cost::BatchArrival;
 pub use recovered::{Recovered, Replay};
 pub(crate) use ring::FlushUrgency;
-pub(crate) use state::OfferResult;
+pub(crate) use state::BatchOfferDecision;
 
 use self::backlog::{Backlog, BacklogEntry};
 use self::cost::CostModel;
@@ -198,7 +198,7 @@ struct JournalCore<P: Platform> {
     file: RefCell<Option<Rc<JournalFile<P>>>>,
     /// `None` unless batches are routed by cost.
     cost_model: RefCell<Option<CostModel>>,
-    on_file_needed: Cell<Option<Box<dyn FnOnce()>>>,
+    file_creation_callback: Cell<Option<Box<dyn FnOnce()>>>,
     is_running_steps: Cell<bool>,
     unsynced_age: UnsyncedAgeTracker,
     /// Raised whenever the driver has run out of steps.
@@ -215,7 +215,7 @@ impl<P: Platform> Journal<P> {
             state: RefCell::default(),
             file: RefCell::default(),
             cost_model: RefCell::default(),
-            on_file_needed: Cell::default(),
+            file_creation_callback: Cell::default(),
             is_running_steps: Cell::new(false),
             became_idle: Rc::default(),
             observer: Box::new(observer),
@@ -229,7 +229,7 @@ impl<P: Platform> Journal<P> {
     pub fn automate(&self, on_need: impl FnOnce() + 'static) {
         self.core.state.borrow_mut().is_enabled_on_demand = true;
         self.core.cost_model.borrow_mut().get_or_insert_default();
-        self.core.on_file_needed.set(Some(Box::new(on_need)));
+        self.core.file_creation_callback.set(Some(Box::new(on_need)));
     }
 
     /// Reads any shard's journal file from an earlier run, and makes its records durable.
@@ -237,12 +237,12 @@ impl<P: Platform> Journal<P> {
     /// # Errors
     /// The file is locked, is of a newer release, or cannot be read for a reason other than damage.
     pub async fn read(&self, path: &Path) -> Result<Recovered, OpenError> {
-        recovered::read(&self.core.shared, path).await
+        recovered::recover_journal_file(&self.core.shared, path).await
     }
 
     /// Makes the partition of `incarnation` replay these batches when it is opened.
     pub fn restore(&self, incarnation: u64, replay: Replay) {
-        self.core.state.borrow_mut().backlogs.restore(incarnation, replay);
+        self.core.state.borrow_mut().backlogs.register_recovered_backlog(incarnation, replay);
     }
 
     /// Discards the batches of a partition that is closed and deleted.
@@ -289,7 +289,7 @@ impl<P: Platform> Journal<P> {
         let head = core.state.borrow_mut().stop();
         let Some(file) = core.file.take() else { return Ok(()) };
         if let Some(head) = head {
-            file.store_head(head).await?;
+            file.store_file_header(head).await?;
         }
         match Rc::into_inner(file) {
             Some(file) => file.close().await,
@@ -309,19 +309,19 @@ impl<P: Platform> Journal<P> {
     /// Records a small batch in the cost model, and returns whether it is cheaper in the journal
     /// than in its segment. `last_segment_write_us` is state that the partition keeps between
     /// calls, initially 0.
-    pub(crate) fn record_batch_and_check_if_cheaper(
+    pub(crate) fn record_batch_and_check_journal_cheaper(
         &self,
         batch: BatchArrival,
         last_segment_write_us: &mut u64,
     ) -> bool {
         let Some(cost_model) = &mut *self.core.cost_model.borrow_mut() else { return false };
-        let is_cheaper = cost_model.record_batch(
+        let is_cheaper = cost_model.record_batch_and_check_journal_cheaper(
             batch,
             last_segment_write_us,
             self.core.shared.device_capacity(),
         );
         if cost_model.is_journal_worth_creating()
-            && let Some(on_need) = self.core.on_file_needed.take()
+            && let Some(on_need) = self.core.file_creation_callback.take()
         {
             on_need();
         }
@@ -331,25 +331,25 @@ impl<P: Platform> Journal<P> {
     /// Returns whether the journal accepts a batch now. The first flag of `benefits` is true if the
     /// batch is small or durable, so that its partition counts towards the threshold
     /// [`JournalConfig::direct_partitions`]. The second is the result of
-    /// [`Journal::record_batch_and_check_if_cheaper`]. `last_active_period` is state that the
+    /// [`Journal::record_batch_and_check_journal_cheaper`]. `last_active_period` is state that the
     /// partition keeps between calls, initially 0.
     pub(crate) fn offer_batch(
         &self,
         now_us: u64,
         benefits: (bool, bool),
         last_active_period: &mut u64,
-    ) -> OfferResult {
+    ) -> BatchOfferDecision {
         self.core.state.borrow_mut().offer_batch(now_us, benefits, last_active_period)
     }
 
     /// Calls [`JournaledPartition::on_journal_space_available`] once an offer would no longer
-    /// return [`OfferResult::Wait`].
+    /// return [`BatchOfferDecision::Wait`].
     pub(crate) fn notify_when_space_available(&self, partition: Weak<dyn JournaledPartition>) {
         self.core.state.borrow_mut().add_space_waiter(partition);
         self.core.run_steps();
     }
 
-    /// Adds the batch for which [`Journal::offer_batch`] has just returned [`OfferResult::Accept`].
+    /// Adds the batch for which [`Journal::offer_batch`] has just returned [`BatchOfferDecision::Accept`].
     pub(crate) fn push(&self, owner: BatchOwner<'_>, batch: StampedBatch, urgency: FlushUrgency) {
         self.core.state.borrow_mut().push(owner, batch, urgency);
         self.core.run_steps();
@@ -410,8 +410,13 @@ impl<P: Platform> Journal<P> {
 
     /// Whether the partition must record that it assigns the offsets of lost messages again (see
     /// [`Replay::forked`]). This clears the flag.
-    pub(crate) fn take_offset_reuse_flag(&self, incarnation: u64) -> bool {
-        self.core.state.borrow_mut().backlogs.incarnations_reusing_offsets.remove(&incarnation)
+    pub(crate) fn take_pending_history_fork(&self, incarnation: u64) -> bool {
+        self.core
+            .state
+            .borrow_mut()
+            .backlogs
+            .incarnations_with_pending_history_fork
+            .remove(&incarnation)
     }
 
     /// Returns the batches that a partition must replay as it opens, from an earlier run or an

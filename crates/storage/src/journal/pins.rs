@@ -45,7 +45,7 @@ pub(super) struct BacklogRegistry {
     possible_loss_by_incarnation: HashMap<u64, Arc<IoError>>,
     /// The partitions that have yet to record a fork: a point from which offsets are assigned again
     /// after an accepted loss.
-    pub(super) incarnations_reusing_offsets: std::collections::HashSet<u64>,
+    pub(super) incarnations_with_pending_history_fork: std::collections::HashSet<u64>,
     /// Bytes of the pinned backlogs.
     backlog_bytes: u64,
 }
@@ -60,7 +60,7 @@ impl BacklogRegistry {
         self.backlog_bytes
     }
 
-    pub(super) fn pin_count(&self) -> usize {
+    pub(super) fn backlogs_in_ring_count(&self) -> usize {
         self.pinned_positions_and_incarnations.len()
     }
 
@@ -69,7 +69,7 @@ impl BacklogRegistry {
     }
 
     /// The oldest position that is still needed.
-    pub(super) fn oldest_position(&self) -> Option<u64> {
+    pub(super) fn oldest_pinned_ring_position(&self) -> Option<u64> {
         self.pinned_positions_and_incarnations.first().map(|(position, _)| *position)
     }
 
@@ -94,17 +94,17 @@ impl BacklogRegistry {
             };
             let earlier = self.backlogs_by_incarnation.insert(owner.incarnation, registered);
             assert!(earlier.is_none(), "two partitions have incarnation {}", owner.incarnation);
-            self.pin(entry.ring_position, owner.incarnation);
+            self.pin_ring_position(entry.ring_position, owner.incarnation);
         }
         backlog.push(entry);
     }
 
-    fn pin(&mut self, position: u64, incarnation: u64) {
+    fn pin_ring_position(&mut self, position: u64, incarnation: u64) {
         self.pinned_positions_and_incarnations.insert((position, incarnation));
         self.pins_without_drain_request.insert((position, incarnation));
     }
 
-    fn unpin(&mut self, position: u64, incarnation: u64) {
+    fn unpin_ring_position(&mut self, position: u64, incarnation: u64) {
         self.pinned_positions_and_incarnations.remove(&(position, incarnation));
         self.pins_without_drain_request.remove(&(position, incarnation));
     }
@@ -121,19 +121,19 @@ impl BacklogRegistry {
             registered.backlog.borrow().first().map(|entry| entry.ring_position);
         let after = registered.pinned_ring_position;
         self.backlog_bytes -= released;
-        self.unpin(before, incarnation);
+        self.unpin_ring_position(before, incarnation);
         match after {
-            Some(position) => self.pin(position, incarnation),
+            Some(position) => self.pin_ring_position(position, incarnation),
             None => drop(self.backlogs_by_incarnation.remove(&incarnation)),
         }
         released
     }
 
     /// Schedules a drain for each partition that has no batch at or after `position`.
-    pub(super) fn schedule_idle_drains(&mut self, position: u64) {
+    pub(super) fn schedule_drains_of_idle_partitions(&mut self, position: u64) {
         let is_idle = |(_, incarnation): &(u64, u64)| {
             let backlog = self.backlogs_by_incarnation[incarnation].backlog.borrow();
-            backlog.end_offset_below_position(position) == backlog.end_offset()
+            backlog.end_offset_below_ring_position(position) == backlog.end_offset()
         };
         self.pins_of_idle_partitions = self
             .pins_without_drain_request
@@ -185,7 +185,7 @@ impl BacklogRegistry {
             .collect()
     }
 
-    pub(super) fn restore(&mut self, incarnation: u64, replay: Replay) {
+    pub(super) fn register_recovered_backlog(&mut self, incarnation: u64, replay: Replay) {
         if !replay.entries.is_empty() {
             let backlog = Rc::new(RefCell::new(Backlog::new(replay.entries)));
             let (is_unsynced, salt) = (replay.is_unsynced, Some(replay.journal_salt));
@@ -198,7 +198,8 @@ impl BacklogRegistry {
             };
             self.backlogs_by_incarnation.entry(incarnation).or_insert(registered);
         }
-        self.incarnations_reusing_offsets.extend(replay.reuses_lost_offsets.then_some(incarnation));
+        self.incarnations_with_pending_history_fork
+            .extend(replay.reuses_lost_offsets.then_some(incarnation));
         self.possible_loss_by_incarnation
             .extend(replay.possible_loss.map(|possible_loss| (incarnation, possible_loss)));
     }
@@ -210,7 +211,7 @@ impl BacklogRegistry {
         let Some(registered) = self.backlogs_by_incarnation.get_mut(&incarnation) else {
             return (Vec::new(), None, possible_loss);
         };
-        let entries = registered.backlog.borrow().entries_after(0).cloned().collect();
+        let entries = registered.backlog.borrow().entries_ending_after(0).cloned().collect();
         (
             entries,
             registered.partition.take().and_then(|partition| partition.upgrade()),
@@ -231,14 +232,14 @@ impl BacklogRegistry {
         };
         let backlog = registered.backlog.borrow();
         if registered.pinned_ring_position.is_none() {
-            let end = backlog.entries_after(0).map(BacklogEntry::end_offset).max();
+            let end = backlog.entries_ending_after(0).map(BacklogEntry::end_offset).max();
             return end
                 .filter(|_| !registered.is_unsynced_in_old_journal)
                 .map(JournaledOffsets::all_durable);
         }
         ring.map(|ring| JournaledOffsets {
-            written: backlog.end_offset_below_position(ring.written_position),
-            durable: backlog.end_offset_below_position(ring.synced_position),
+            written: backlog.end_offset_below_ring_position(ring.written_position),
+            durable: backlog.end_offset_below_ring_position(ring.synced_position),
             end_offset: backlog.end_offset(),
         })
     }
@@ -252,7 +253,7 @@ impl BacklogRegistry {
             self.backlogs_by_incarnation.remove(&incarnation)
         {
             self.backlog_bytes -= backlog.borrow().bytes() as u64;
-            self.unpin(position, incarnation);
+            self.unpin_ring_position(position, incarnation);
         }
     }
 }

@@ -11,7 +11,7 @@ use corelog_format::{
 use corelog_io::{File, IoError, IoOp, Open, Platform, align_down, align_up, found};
 
 use super::backlog::BacklogEntry;
-use super::salvage::salvage;
+use super::salvage::salvage_intact_batches;
 use crate::dir::{read_tolerating_bad_blocks, write_padded};
 use crate::error::OpenError;
 use crate::resources::{FileOf, Shared};
@@ -75,7 +75,7 @@ pub struct Recovered {
     /// unknown.
     pub loss: Option<Arc<IoError>>,
     /// The position at which the last lost range ends.
-    loss_end_position: u64,
+    last_lost_range_end_position: u64,
 }
 
 impl Recovered {
@@ -85,7 +85,8 @@ impl Recovered {
     /// partition's entry from `replays`.
     pub fn may_have_lost(&self, incarnation: u64) -> bool {
         let last = self.replays.get(&incarnation).and_then(|replay| replay.entries.last());
-        self.loss.is_some() && last.is_none_or(|entry| entry.ring_position < self.loss_end_position)
+        self.loss.is_some()
+            && last.is_none_or(|entry| entry.ring_position < self.last_lost_range_end_position)
     }
 
     fn loss_error(path: &Path, why: String) -> Option<Arc<IoError>> {
@@ -93,17 +94,17 @@ impl Recovered {
     }
 }
 
-pub(super) async fn read<P: Platform>(
+pub(super) async fn recover_journal_file<P: Platform>(
     shared: &Shared<P>,
     path: &Path,
 ) -> Result<Recovered, OpenError> {
     let absent = Recovered { is_absent: true, ..Recovered::default() };
     // The lock ensures that the writes of a killed process have finished.
     let how = Open { write: true, lock: true, ..Open::default() };
-    let mut opened = shared.open(path, how).await;
+    let mut opened = shared.open_file(path, how).await;
     let is_read_only = opened.as_ref().is_err_and(IoError::is_read_only);
     if is_read_only {
-        opened = shared.open(path, Open { write: false, ..how }).await;
+        opened = shared.open_file(path, Open { write: false, ..how }).await;
     }
     let Some(file) = found(opened)? else { return Ok(absent) };
     let recovered = read_opened_file(shared, &file, path, is_read_only).await;
@@ -146,7 +147,7 @@ async fn read_opened_file<P: Platform>(
         let at = JOURNAL_RING_AT + first.start % head.size;
         recovered.loss =
             Recovered::loss_error(path, format!("the journal is damaged at byte {at}"));
-        recovered.loss_end_position = last.end;
+        recovered.last_lost_range_end_position = last.end;
     }
     // A failed sync is not an error here, because replaying the batches into their segments makes
     // them durable too. The failure matters only if that replay also fails.
@@ -174,7 +175,9 @@ async fn read_opened_file<P: Platform>(
             may_follow_lost_records: !scan.lost.is_empty(),
         });
     }
-    for (incarnation, entry) in scan.lost.iter().flat_map(|lost| salvage(&head, &ring, lost)) {
+    for (incarnation, entry) in
+        scan.lost.iter().flat_map(|lost| salvage_intact_batches(&head, &ring, lost))
+    {
         let entries = &mut recovered.replays.entry(incarnation).or_default().entries;
         entries.insert(entries.partition_point(|it| it.ring_position < entry.ring_position), entry);
     }

@@ -20,7 +20,7 @@ impl<P: Platform> Journal<P> {
         let Some(is_removed) = found.and_then(|it| it.is_removed(file.id())) else { return };
         file.is_removed.set(is_removed);
         if is_removed {
-            self.core.state.borrow_mut().drain_all();
+            self.core.state.borrow_mut().request_drain_of_all_backlogs();
             self.core.run_steps();
         }
     }

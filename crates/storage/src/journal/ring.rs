@@ -1,7 +1,7 @@
 //! The journal's ring buffer. It collects records into groups, each of which is one write, and
 //! tracks the written and synced prefix of the groups. It does no I/O.
 //!
-//! `head.start <= written_position <= open_group.ring_position`, and `synced_position <=
+//! `stored_file_header.start <= written_position <= open_group.ring_position`, and `synced_position <=
 //! written_position`. Each of these is the position at which a group begins.
 
 use std::collections::VecDeque;
@@ -18,7 +18,7 @@ use crate::batch::Ack;
 use crate::canary::{self, Canary};
 
 /// The maximum length of a group, in bytes. A full group is written immediately.
-const GROUP_BYTES_MAX: u64 = 512 << 10;
+const RECORD_GROUP_BYTES_MAX: u64 = 512 << 10;
 /// The maximum number of group writes in flight.
 const WRITES_IN_FLIGHT_MAX: usize = 8;
 /// The maximum number of bytes that may wait to be written.
@@ -28,7 +28,7 @@ const UNSYNCED_BYTES_MAX: u64 = 16 << 20;
 /// During the first lap of the ring, zeros are written this far ahead of small durable groups, in
 /// pieces of this size. That makes the groups' writes faster, because overwriting blocks needs no
 /// update of file system metadata.
-const ZERO_FILL_BYTES: u64 = 1 << 20;
+const ZERO_FILL_AHEAD_BYTES: u64 = 1 << 20;
 /// For groups of at least this many bytes, zero-filling costs more than it saves.
 const MAX_GROUP_BYTES_FOR_ZERO_FILL: u64 = 128 << 10;
 
@@ -40,7 +40,7 @@ pub(crate) struct FlushUrgency {
     /// The batch is written after this time at the latest.
     pub(crate) flush_after: Duration,
     /// The batch is written at the latest when its group has this many bytes.
-    pub(crate) flush_bytes: u64,
+    pub(crate) flush_threshold_bytes: u64,
 }
 
 /// A partition that waits for its batches below `end_offset` to be written or synced.
@@ -95,7 +95,7 @@ impl RecordGroup {
 
 pub(super) struct Ring {
     /// The journal's head, as it is stored in both slots.
-    pub(super) head: JournalHead,
+    pub(super) stored_file_header: JournalHead,
     open_group: RecordGroup,
     queued_groups: VecDeque<RecordGroup>,
     /// The dispatched groups, each with its position, the next group's position, and whether its
@@ -108,10 +108,10 @@ pub(super) struct Ring {
     write_target_position: u64,
     sync_target_position: u64,
     /// The duration of the shortest flush timer that is running for the open group.
-    running_flush_delay: Option<Duration>,
+    shortest_running_flush_timer: Option<Duration>,
     flush_timer_to_start: Option<Duration>,
     /// The end of the zero-filled space, and the range of the zero-fill that is in flight.
-    zeroed_end: u64,
+    zero_filled_end_position: u64,
     zero_fill_in_flight: Option<Range<u64>>,
     needs_zero_fill: bool,
     /// The partitions that wait for a write and for a sync, respectively, each with the position of
@@ -130,14 +130,14 @@ impl Ring {
             synced_position: head.start,
             write_target_position: 0,
             sync_target_position: 0,
-            running_flush_delay: None,
+            shortest_running_flush_timer: None,
             flush_timer_to_start: None,
-            zeroed_end: head.start,
+            zero_filled_end_position: head.start,
             zero_fill_in_flight: None,
             needs_zero_fill: false,
             write_waiters: VecDeque::new(),
             sync_waiters: VecDeque::new(),
-            head,
+            stored_file_header: head,
         }
     }
 
@@ -145,17 +145,20 @@ impl Ring {
     pub(super) fn end_position(&self) -> u64 {
         match self.open_group.records.is_empty() {
             true => self.open_group.ring_position,
-            false => self.head.next_group(self.open_group.ring_position + self.open_group.len),
+            false => self
+                .stored_file_header
+                .next_group(self.open_group.ring_position + self.open_group.len),
         }
     }
 
     /// Whether a record of the maximum length would fit without overwriting records at or after the
     /// start position in the stored head.
     pub(super) fn has_space(&self) -> bool {
-        self.end_position() + JOURNAL_GROUP_ROOM <= self.head.start + self.head.size
+        self.end_position() + JOURNAL_GROUP_ROOM
+            <= self.stored_file_header.start + self.stored_file_header.size
     }
 
-    pub(super) fn is_backed_up(&self, limit: Option<u64>) -> bool {
+    pub(super) fn has_too_many_unwritten_bytes(&self, limit: Option<u64>) -> bool {
         self.open_group.ring_position - self.written_position
             >= limit.unwrap_or(u64::MAX).min(UNWRITTEN_BYTES_MAX)
     }
@@ -169,22 +172,30 @@ impl Ring {
         urgency: FlushUrgency,
     ) -> u64 {
         let len = (journal_record::LEN + bytes.len()) as u64;
-        let lap_left = JOURNAL_RING_AT + self.head.size - self.open_group.file_offset;
-        if self.open_group.len + len > lap_left.min(GROUP_BYTES_MAX).min(self.head.size / 8) {
+        let lap_left = JOURNAL_RING_AT + self.stored_file_header.size - self.open_group.file_offset;
+        if self.open_group.len + len
+            > lap_left.min(RECORD_GROUP_BYTES_MAX).min(self.stored_file_header.size / 8)
+        {
             self.close_group();
         }
         let position = self.open_group.ring_position;
-        let header = self.head.record_header(position + self.open_group.len, incarnation, batch);
+        let header = self.stored_file_header.record_header(
+            position + self.open_group.len,
+            incarnation,
+            batch,
+        );
         self.open_group.records.push((header, bytes.clone()));
         self.open_group.len += len;
         self.open_group.needs_dsync &= urgency.ack == Ack::Durable;
-        let is_due = self.open_group.len >= urgency.flush_bytes;
+        let is_due = self.open_group.len >= urgency.flush_threshold_bytes;
         match if is_due { urgency.ack.max(Ack::Written) } else { urgency.ack } {
             Ack::Appended
-                if self.running_flush_delay.is_none_or(|timer| urgency.flush_after < timer) =>
+                if self
+                    .shortest_running_flush_timer
+                    .is_none_or(|timer| urgency.flush_after < timer) =>
             {
-                self.running_flush_delay = Some(urgency.flush_after);
-                self.flush_timer_to_start = self.running_flush_delay;
+                self.shortest_running_flush_timer = Some(urgency.flush_after);
+                self.flush_timer_to_start = self.shortest_running_flush_timer;
             }
             level => self.request_flush(level),
         }
@@ -201,13 +212,13 @@ impl Ring {
     }
 
     /// An exclusive upper bound for the positions of all groups that have records.
-    pub(super) fn position_above_last_group_start(&self) -> u64 {
+    pub(super) fn flush_target_covering_all_records(&self) -> u64 {
         self.open_group.ring_position + u64::from(!self.open_group.records.is_empty())
     }
 
     /// Requests that all records pushed so far reach `level`.
     pub(super) fn request_flush(&mut self, level: Ack) {
-        let below = self.position_above_last_group_start();
+        let below = self.flush_target_covering_all_records();
         if level >= Ack::Written {
             self.write_target_position = below;
         }
@@ -238,17 +249,20 @@ impl Ring {
     }
 
     /// The number of records in the open group if all of them must be durable, and otherwise 0.
-    pub(super) fn open_group_dsync_records(&self) -> usize {
+    pub(super) fn open_group_record_count_if_dsync(&self) -> usize {
         if self.open_group.needs_dsync { self.open_group.record_count() } else { 0 }
     }
 
     /// Queues the open group for writing, unless it is empty, and opens a new one.
     pub(super) fn close_group(&mut self) {
         if !self.open_group.records.is_empty() {
-            let next =
-                RecordGroup::new(&self.head, self.end_position(), self.open_group.records.len());
+            let next = RecordGroup::new(
+                &self.stored_file_header,
+                self.end_position(),
+                self.open_group.records.len(),
+            );
             self.queued_groups.push_back(std::mem::replace(&mut self.open_group, next));
-            (self.running_flush_delay, self.flush_timer_to_start) = (None, None);
+            (self.shortest_running_flush_timer, self.flush_timer_to_start) = (None, None);
         }
     }
 
@@ -258,11 +272,14 @@ impl Ring {
         let mut group = self.queued_groups.pop_front_if(|g| {
             self.in_flight_group_writes.len() < WRITES_IN_FLIGHT_MAX && is_free(g)
         })?;
-        group.header =
-            self.head.group_header(group.ring_position, group.len as u32, self.synced_position);
+        group.header = self.stored_file_header.group_header(
+            group.ring_position,
+            group.len as u32,
+            self.synced_position,
+        );
         group.needs_dsync &= self.synced_position == group.ring_position;
         self.needs_zero_fill = group.needs_dsync && group.len < MAX_GROUP_BYTES_FOR_ZERO_FILL;
-        let next = self.head.next_group(group.ring_position + group.len);
+        let next = self.stored_file_header.next_group(group.ring_position + group.len);
         self.in_flight_group_writes.push_back((group.ring_position, next, false));
         Some(group)
     }
@@ -272,13 +289,15 @@ impl Ring {
         if !std::mem::take(&mut self.needs_zero_fill) || self.zero_fill_in_flight.is_some() {
             return None;
         }
-        let from = self.zeroed_end.max(self.end_position() + MAX_GROUP_BYTES_FOR_ZERO_FILL);
-        if from >= self.head.size.min(self.end_position() + ZERO_FILL_BYTES) {
+        let from =
+            self.zero_filled_end_position.max(self.end_position() + MAX_GROUP_BYTES_FOR_ZERO_FILL);
+        if from >= self.stored_file_header.size.min(self.end_position() + ZERO_FILL_AHEAD_BYTES) {
             return None;
         }
-        self.zeroed_end = self.head.size.min(from + ZERO_FILL_BYTES);
-        self.zero_fill_in_flight = Some(from..self.zeroed_end);
-        Some(JOURNAL_RING_AT + from..JOURNAL_RING_AT + self.zeroed_end)
+        self.zero_filled_end_position =
+            self.stored_file_header.size.min(from + ZERO_FILL_AHEAD_BYTES);
+        self.zero_fill_in_flight = Some(from..self.zero_filled_end_position);
+        Some(JOURNAL_RING_AT + from..JOURNAL_RING_AT + self.zero_filled_end_position)
     }
 
     pub(super) fn on_zero_fill_completed(&mut self) {

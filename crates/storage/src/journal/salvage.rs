@@ -16,7 +16,7 @@ use super::backlog::BacklogEntry;
 
 /// Returns the intact batches that can be found in the range `lost`, with their incarnations. It
 /// may not find all of them.
-pub(super) fn salvage(
+pub(super) fn salvage_intact_batches(
     head: &JournalHead,
     ring: &Bytes,
     lost: &Range<u64>,
@@ -38,7 +38,8 @@ pub(super) fn salvage(
 fn record_at(head: &JournalHead, ring: &Bytes, position: u64) -> Option<(u64, BacklogEntry)> {
     let (stored, rest) = ring.get((position % head.size) as usize..)?.split_first_chunk()?;
     let (batch, after) = UnverifiedBatch::split_first(rest).ok()?;
-    let incarnation = find_incarnation(head, position, stored, batch.header())?;
+    let incarnation =
+        infer_incarnation_from_damaged_header(head, position, stored, batch.header())?;
     let &BatchHeader { base_offset, base_timestamp, message_count, .. } = batch.header();
     base_offset.checked_add(message_count.into())?;
     batch.verify().ok()?;
@@ -57,7 +58,7 @@ fn record_at(head: &JournalHead, ring: &Bytes, position: u64) -> Option<(u64, Ba
 
 /// Finds the incarnation for which the computed record header of `batch` differs from `stored` in
 /// at most one byte.
-fn find_incarnation(
+fn infer_incarnation_from_damaged_header(
     head: &JournalHead,
     position: u64,
     stored: &[u8; journal_record::LEN],

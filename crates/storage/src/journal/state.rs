@@ -20,7 +20,7 @@ use corelog_format::{BATCH_HEADER_LEN, JOURNAL_GROUP_ROOM, JournalHead};
 use corelog_io::IoError;
 
 use super::arena::Arena;
-use super::cost::RARE_BATCH_GAP_US;
+use super::cost::MAX_BATCH_INTERVAL_FOR_JOURNAL_US;
 use super::pins::BacklogRegistry;
 use super::ring::{FlushUrgency, JournalWaiter, RecordGroup, Ring};
 use super::write_overlap::AppendWriteOverlapEstimator;
@@ -38,20 +38,20 @@ pub(super) const MAINTENANCE_TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// appends go to their segments.
 const TICKS_UNTIL_STALLED: u32 = 3;
 /// A batch is drained after this many ticks at the latest.
-const BATCH_AGE_TICKS_MAX: usize = 600;
+const MAX_BATCH_AGE_TICKS_BEFORE_DRAIN: usize = 600;
 /// A journal that is enabled on demand drains a partition after the partition has been idle for
 /// between one and two times this many ticks.
 const IDLE_TICKS_BEFORE_DRAIN: usize = 10;
 /// While the journal is nearly full, each completed drain allows some more bytes of new batches.
 /// This caps the allowance that can accumulate.
-const ADMISSION_CREDIT_BYTES_MAX: i64 = 1 << 20;
+const MAX_ADMISSIBLE_BYTES_WHILE_NEARLY_FULL: i64 = 1 << 20;
 /// The length of an activity period, in microseconds. After a small batch, a partition counts as
 /// active for one to two periods.
-const ACTIVITY_PERIOD_US: u64 = 1_000_000;
+const PARTITION_ACTIVITY_PERIOD_US: u64 = 1_000_000;
 
 /// The journal's decision on a small batch that is offered to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OfferResult {
+pub(crate) enum BatchOfferDecision {
     Accept,
     Wait,
     /// The batch must go to its segment.
@@ -73,9 +73,9 @@ pub(super) enum JournalStep {
     StartFlushTimer(Duration, u64),
     /// Sync the file, which is written up to this position.
     Sync(u64),
-    StoreHead(JournalHead),
-    /// After [`MAINTENANCE_TICK_INTERVAL`], call [`JournalState::tick`].
-    StartTickTimer,
+    StoreFileHeader(JournalHead),
+    /// After [`MAINTENANCE_TICK_INTERVAL`], call [`JournalState::on_maintenance_tick`].
+    StartMaintenanceTimer,
     NotifyProgress(Weak<dyn JournaledPartition>, Ack, u64),
     NotifyFailure(JournalWaiter, Rc<IoError>),
     NotifySpaceAvailable(Weak<dyn JournaledPartition>),
@@ -110,8 +110,8 @@ struct InFlightJournalSteps {
     yielding_for_records: bool,
     write_submission: WriteSubmissionState,
     syncing: bool,
-    storing_head: bool,
-    has_tick_timer: bool,
+    storing_file_header: bool,
+    has_maintenance_timer: bool,
 }
 
 /// Counts the partitions that received small batches in this period and the one before.
@@ -123,7 +123,7 @@ struct ActivePartitionCounter {
 
 impl ActivePartitionCounter {
     fn mark_active_and_count(&mut self, now_us: u64, last_active_period: &mut u64) -> usize {
-        let period = now_us / ACTIVITY_PERIOD_US + 1;
+        let period = now_us / PARTITION_ACTIVITY_PERIOD_US + 1;
         if period != self.period_number {
             self.previous_and_current_counts = [
                 if period == self.period_number + 1 {
@@ -153,7 +153,7 @@ pub(super) struct JournalState {
     /// The number of bytes that may wait to be written, based on the device's current speed.
     pub(super) unwritten_bytes_max: Option<u64>,
     tick_count: usize,
-    last_accepted_us: u64,
+    last_batch_accepted_us: u64,
     /// Whether the last pause in traffic was short. If so, backlogs are not drained as soon as
     /// traffic stops, because draining in every short pause would cost more writes than the journal
     /// saves.
@@ -165,18 +165,18 @@ pub(super) struct JournalState {
     /// start position stored in the file's head is beyond all records.
     fault: Option<Rc<IoError>>,
     /// The partitions that have yet to be notified of the fault.
-    partitions_to_fail: VecDeque<JournalWaiter>,
+    partitions_to_notify_of_fault: VecDeque<JournalWaiter>,
     is_stalled: bool,
     max_partitions_without_journal: usize,
     active_partitions: ActivePartitionCounter,
     space_waiters: VecDeque<Weak<dyn JournaledPartition>>,
     /// The number of bytes that may still be admitted while the journal is nearly full. Drains add
     /// to it.
-    admission_credit_bytes: i64,
+    admissible_bytes_while_nearly_full: i64,
     /// The number of consecutive ticks in which partitions waited for space and the journal made no
     /// progress.
     ticks_without_progress: u32,
-    is_head_write_due: bool,
+    is_file_header_write_due: bool,
     /// The ring's end position at each recent tick, oldest first.
     ring_end_at_recent_ticks: VecDeque<u64>,
     /// Batches below this position are due to be drained, however much space is free.
@@ -186,8 +186,8 @@ pub(super) struct JournalState {
 
 /// Drains begin when fewer than this many bytes are free. The later they begin, the larger each
 /// drain's write is.
-fn free_bytes_to_start_draining(ring: &Ring) -> u64 {
-    (ring.head.size / 4).max(2 * JOURNAL_GROUP_ROOM)
+fn drain_threshold_free_bytes(ring: &Ring) -> u64 {
+    (ring.stored_file_header.size / 4).max(2 * JOURNAL_GROUP_ROOM)
 }
 
 impl JournalState {
@@ -206,27 +206,31 @@ impl JournalState {
         self.ring.as_mut().expect("a running journal has a ring")
     }
 
-    fn is_active(&self) -> bool {
+    fn is_running_and_healthy(&self) -> bool {
         self.phase == JournalPhase::Running && self.fault.is_none() && !self.is_stalled
     }
 
     /// The oldest position that is needed or still being written.
     fn oldest_needed_position(&self, ring: &Ring) -> u64 {
-        let oldest =
-            self.backlogs.oldest_position().filter(|_| !canary::is_active(Canary::EarlyReuse));
+        let oldest = self
+            .backlogs
+            .oldest_pinned_ring_position()
+            .filter(|_| !canary::is_active(Canary::EarlyReuse));
         oldest.map_or(ring.written_position, |oldest| oldest.min(ring.written_position))
     }
 
     fn is_nearly_full(&self, ring: &Ring) -> bool {
         ring.end_position() - self.oldest_needed_position(ring)
-            > ring.head.size - free_bytes_to_start_draining(ring) / 2
+            > ring.stored_file_header.size - drain_threshold_free_bytes(ring) / 2
     }
 
     fn can_accept_batch(&self, ring: &Ring) -> bool {
-        let is_paced = self.admission_credit_bytes <= 0
+        let is_paced = self.admissible_bytes_while_nearly_full <= 0
             && self.in_flight.drains > 0
             && self.is_nearly_full(ring);
-        ring.has_space() && !ring.is_backed_up(self.unwritten_bytes_max) && !is_paced
+        ring.has_space()
+            && !ring.has_too_many_unwritten_bytes(self.unwritten_bytes_max)
+            && !is_paced
     }
 
     pub(super) fn offer_batch(
@@ -234,26 +238,28 @@ impl JournalState {
         now_us: u64,
         (is_small, is_cheaper): (bool, bool),
         last_active_period: &mut u64,
-    ) -> OfferResult {
+    ) -> BatchOfferDecision {
         let is_wanted = self.max_partitions_without_journal == 0
             || (is_small
                 && self.active_partitions.mark_active_and_count(now_us, last_active_period)
                     > self.max_partitions_without_journal)
             || is_cheaper;
         match &self.ring {
-            Some(ring) if is_wanted && self.is_active() => match self.can_accept_batch(ring) {
-                true => {
-                    let pause_us =
-                        now_us.abs_diff(std::mem::replace(&mut self.last_accepted_us, now_us));
-                    if pause_us >= MAINTENANCE_TICK_INTERVAL.as_micros() as u64 {
-                        self.is_traffic_bursty = pause_us <= RARE_BATCH_GAP_US;
+            Some(ring) if is_wanted && self.is_running_and_healthy() => {
+                match self.can_accept_batch(ring) {
+                    true => {
+                        let pause_us = now_us
+                            .abs_diff(std::mem::replace(&mut self.last_batch_accepted_us, now_us));
+                        if pause_us >= MAINTENANCE_TICK_INTERVAL.as_micros() as u64 {
+                            self.is_traffic_bursty = pause_us <= MAX_BATCH_INTERVAL_FOR_JOURNAL_US;
+                        }
+                        self.overlap_estimator.record_append(now_us);
+                        BatchOfferDecision::Accept
                     }
-                    self.overlap_estimator.record_append(now_us);
-                    OfferResult::Accept
+                    false => BatchOfferDecision::Wait,
                 }
-                false => OfferResult::Wait,
-            },
-            _ => OfferResult::Decline,
+            }
+            _ => BatchOfferDecision::Decline,
         }
     }
 
@@ -272,8 +278,8 @@ impl JournalState {
         entry.bytes = self.arena.copy_batch(&header.encode(), &entry.bytes[BATCH_HEADER_LEN..]);
         entry.ring_position = self.ring().push(owner.incarnation, &header, &entry.bytes, urgency);
         self.counts.batches += 1;
-        if self.admission_credit_bytes > 0 {
-            self.admission_credit_bytes -= entry.bytes.len() as i64;
+        if self.admissible_bytes_while_nearly_full > 0 {
+            self.admissible_bytes_while_nearly_full -= entry.bytes.len() as i64;
         }
         if awaited_level > Ack::Appended {
             let waiter = JournalWaiter {
@@ -294,7 +300,7 @@ impl JournalState {
     /// The positions that wait for a sync. Nothing is synced after a fault.
     pub(super) fn unsynced_positions(&self) -> Range<u64> {
         let ring = self.ring.as_ref().filter(|_| self.fault.is_none());
-        ring.map_or(0..0, |ring| ring.synced_position..ring.position_above_last_group_start())
+        ring.map_or(0..0, |ring| ring.synced_position..ring.flush_target_covering_all_records())
     }
 
     pub(super) fn request_flush(&mut self, level: Ack) {
@@ -308,11 +314,13 @@ impl JournalState {
         // all other backlogs are drained, which suggests the ratio of free bytes to backlog bytes.
         // Twice that is still safe, because the ratio is recomputed after each drain, and falls as
         // the free space is used.
-        let free =
-            ring.head.size.saturating_sub(ring.end_position() - self.oldest_needed_position(ring));
+        let free = ring
+            .stored_file_header
+            .size
+            .saturating_sub(ring.end_position() - self.oldest_needed_position(ring));
         let ratio = (2.0 * free as f64 / self.backlogs.backlog_bytes().max(1) as f64).min(4.0);
-        self.admission_credit_bytes = ADMISSION_CREDIT_BYTES_MAX
-            .min(self.admission_credit_bytes + (released as f64 * ratio) as i64);
+        self.admissible_bytes_while_nearly_full = MAX_ADMISSIBLE_BYTES_WHILE_NEARLY_FULL
+            .min(self.admissible_bytes_while_nearly_full + (released as f64 * ratio) as i64);
         self.counts.drains += 1;
         self.ticks_without_progress = 0;
     }
@@ -331,7 +339,7 @@ impl JournalState {
     fn next_io_step(&mut self) -> Option<JournalStep> {
         let ring = self.ring.as_mut().filter(|_| self.fault.is_none())?;
         if ring.should_close_group()
-            && self.overlap_estimator.should_write_now(ring.open_group_dsync_records())
+            && self.overlap_estimator.should_write_now(ring.open_group_record_count_if_dsync())
         {
             ring.close_group();
             self.in_flight.write_submission = WriteSubmissionState::Due;
@@ -369,18 +377,20 @@ impl JournalState {
             return Some(JournalStep::NotifyProgress(partition, level, end_offset));
         }
         if let Some(fault) = &self.fault
-            && let Some(waiter) = self.partitions_to_fail.pop_front()
+            && let Some(waiter) = self.partitions_to_notify_of_fault.pop_front()
         {
             return Some(JournalStep::NotifyFailure(waiter, Rc::clone(fault)));
         }
         let ring = self.ring.as_ref()?;
-        if !self.space_waiters.is_empty() && (!self.is_active() || self.can_accept_batch(ring)) {
+        if !self.space_waiters.is_empty()
+            && (!self.is_running_and_healthy() || self.can_accept_batch(ring))
+        {
             return self.space_waiters.pop_front().map(JournalStep::NotifySpaceAvailable);
         }
         let below = match self.fault {
             Some(_) => u64::MAX,
-            None => (ring.end_position() + free_bytes_to_start_draining(ring))
-                .saturating_sub(ring.head.size)
+            None => (ring.end_position() + drain_threshold_free_bytes(ring))
+                .saturating_sub(ring.stored_file_header.size)
                 .max(self.drain_below_position),
         };
         if self.in_flight.drains < CONCURRENT_DRAINS_MAX
@@ -402,14 +412,16 @@ impl JournalState {
         if self.phase == JournalPhase::Closing {
             return None;
         }
-        let head =
-            self.current_head(ring).filter(|head| *head != ring.head || self.fault.is_some());
-        if let Some(head) = head.filter(|_| !self.in_flight.storing_head) {
-            let freed = head.start - ring.head.start;
-            let is_needed = freed >= ring.head.size / 32 || (freed > 0 && !ring.has_space());
-            if self.is_head_write_due || (is_needed && self.fault.is_none()) {
-                (self.in_flight.storing_head, self.is_head_write_due) = (true, false);
-                return Some(JournalStep::StoreHead(head));
+        let head = self
+            .current_file_header(ring)
+            .filter(|head| *head != ring.stored_file_header || self.fault.is_some());
+        if let Some(head) = head.filter(|_| !self.in_flight.storing_file_header) {
+            let freed = head.start - ring.stored_file_header.start;
+            let is_needed =
+                freed >= ring.stored_file_header.size / 32 || (freed > 0 && !ring.has_space());
+            if self.is_file_header_write_due || (is_needed && self.fault.is_none()) {
+                (self.in_flight.storing_file_header, self.is_file_header_write_due) = (true, false);
+                return Some(JournalStep::StoreFileHeader(head));
             }
         }
         if self.fault.is_none() {
@@ -422,22 +434,28 @@ impl JournalState {
                 return Some(JournalStep::ReportStalled);
             }
         }
-        let is_idle = self.backlogs.pin_count() == 0
+        let is_idle = self.backlogs.backlogs_in_ring_count() == 0
             && ring.synced_position == ring.end_position()
             && head.is_none();
-        (!is_idle && !std::mem::replace(&mut self.in_flight.has_tick_timer, true))
-            .then_some(JournalStep::StartTickTimer)
+        (!is_idle && !std::mem::replace(&mut self.in_flight.has_maintenance_timer, true))
+            .then_some(JournalStep::StartMaintenanceTimer)
     }
 
     /// The head that describes the ring now. After a fault, this is `None` until the whole ring is
     /// unused.
-    fn current_head(&self, ring: &Ring) -> Option<JournalHead> {
+    fn current_file_header(&self, ring: &Ring) -> Option<JournalHead> {
         let start = match self.fault {
             None => self.oldest_needed_position(ring),
-            Some(_) if self.backlogs.pin_count() == 0 && self.is_ring_idle() => ring.end_position(),
+            Some(_) if self.backlogs.backlogs_in_ring_count() == 0 && self.is_ring_idle() => {
+                ring.end_position()
+            }
             Some(_) => return None,
         };
-        Some(JournalHead { start, synced: ring.synced_position.max(start), ..ring.head })
+        Some(JournalHead {
+            start,
+            synced: ring.synced_position.max(start),
+            ..ring.stored_file_header
+        })
     }
 
     fn is_ring_idle(&self) -> bool {
@@ -492,16 +510,16 @@ impl JournalState {
 
     /// Records that `head` was stored, or with `None` that storing it failed. Returns whether this
     /// ends a fault.
-    pub(super) fn on_head_stored(&mut self, head: Option<JournalHead>) -> bool {
-        self.in_flight.storing_head = false;
+    pub(super) fn on_file_header_stored(&mut self, head: Option<JournalHead>) -> bool {
+        self.in_flight.storing_file_header = false;
         let Some(head) = head else { return false };
-        let is_unused = self.backlogs.pin_count() == 0
+        let is_unused = self.backlogs.backlogs_in_ring_count() == 0
             && self.is_ring_idle()
             && head.start == self.ring().end_position();
         let is_repaired = is_unused && self.fault.take().is_some();
         match is_repaired {
             true => (self.ring, self.is_stalled) = (Some(Ring::new(head)), false),
-            false => self.ring().head = head,
+            false => self.ring().stored_file_header = head,
         }
         self.ticks_without_progress = 0;
         is_repaired
@@ -512,7 +530,7 @@ impl JournalState {
     }
 
     /// Makes every batch that is in the ring now due for a drain.
-    pub(super) fn drain_all(&mut self) {
+    pub(super) fn request_drain_of_all_backlogs(&mut self) {
         self.drain_below_position = self.ring().end_position();
     }
 
@@ -525,19 +543,21 @@ impl JournalState {
         self.counts.faults += 1;
         let is_first = self.fault.is_none();
         if is_first {
-            (self.fault, self.partitions_to_fail) =
+            (self.fault, self.partitions_to_notify_of_fault) =
                 (Some(Rc::new(error.duplicate())), self.backlogs.waiters_for_all_partitions());
         }
         is_first
     }
 
-    pub(super) fn tick(&mut self) {
-        (self.in_flight.has_tick_timer, self.is_head_write_due) = (false, true);
+    pub(super) fn on_maintenance_tick(&mut self) {
+        (self.in_flight.has_maintenance_timer, self.is_file_header_write_due) = (false, true);
         self.ticks_without_progress =
             if self.space_waiters.is_empty() { 0 } else { self.ticks_without_progress + 1 };
         self.ring().request_sync_of_written();
         let end = self.ring().end_position();
-        if self.ring_end_at_recent_ticks.back() == Some(&end) || self.backlogs.pin_count() == 0 {
+        if self.ring_end_at_recent_ticks.back() == Some(&end)
+            || self.backlogs.backlogs_in_ring_count() == 0
+        {
             self.arena.shrink();
         }
         self.tick_count += 1;
@@ -551,10 +571,10 @@ impl JournalState {
             && let Some(earlier) =
                 self.ring_end_at_recent_ticks.iter().nth_back(IDLE_TICKS_BEFORE_DRAIN - 1)
         {
-            self.backlogs.schedule_idle_drains(*earlier);
+            self.backlogs.schedule_drains_of_idle_partitions(*earlier);
         }
         self.ring_end_at_recent_ticks.push_back(end);
-        if self.ring_end_at_recent_ticks.len() > BATCH_AGE_TICKS_MAX {
+        if self.ring_end_at_recent_ticks.len() > MAX_BATCH_AGE_TICKS_BEFORE_DRAIN {
             self.drain_below_position = self
                 .drain_below_position
                 .max(self.ring_end_at_recent_ticks.pop_front().unwrap_or_default());
@@ -584,29 +604,33 @@ impl JournalState {
     pub(super) fn is_quiescent(&self) -> bool {
         let is_synced =
             self.ring.as_ref().is_none_or(|ring| ring.synced_position == ring.end_position());
-        self.is_ring_idle() && !self.in_flight.storing_head && (is_synced || self.fault.is_some())
+        self.is_ring_idle()
+            && !self.in_flight.storing_file_header
+            && (is_synced || self.fault.is_some())
     }
 
     /// Stops the journal, and returns the final head to store, if there is one.
     pub(super) fn stop(&mut self) -> Option<JournalHead> {
         self.phase = JournalPhase::Stopped;
-        let head = self.current_head(self.ring.as_ref()?)?;
+        let head = self.current_file_header(self.ring.as_ref()?)?;
         Some(JournalHead { is_closed: true, ..head })
     }
 
     pub(super) fn stats(&self, now_us: u64) -> JournalStats {
         let ring = self.ring.as_ref();
         JournalStats {
-            is_active: self.is_active(),
+            is_active: self.is_running_and_healthy(),
             is_on_standby: self.is_enabled_on_demand
                 && ring.is_none()
                 && self.backlogs.pending_replay_count() == 0,
-            capacity_bytes: ring.map_or(0, |ring| ring.head.size),
+            capacity_bytes: ring.map_or(0, |ring| ring.stored_file_header.size),
             used_bytes: ring.map_or(0, |ring| {
-                ring.head.size.min(ring.end_position() - self.oldest_needed_position(ring))
+                ring.stored_file_header
+                    .size
+                    .min(ring.end_position() - self.oldest_needed_position(ring))
             }),
             backlog_bytes: self.backlogs.backlog_bytes(),
-            backlog_partitions: self.backlogs.pin_count(),
+            backlog_partitions: self.backlogs.backlogs_in_ring_count(),
             drain_lag_us: self
                 .backlogs
                 .oldest_timestamp()

@@ -9,39 +9,42 @@
 pub(super) struct AppendWriteOverlapEstimator {
     /// Moving averages in microseconds: the time per append while acknowledged producers append
     /// again, and the duration of a durable write.
-    mean_append_us: f32,
-    mean_write_us: f32,
+    mean_append_interval_us: f32,
+    mean_write_duration_us: f32,
     /// When the last batch was appended or the last write ended.
     last_append_or_write_us: u64,
     /// The number of records in the last durable group whose producers have not appended again yet.
-    expected_appends: usize,
+    appends_expected_from_acked_producers: usize,
 }
 
 impl AppendWriteOverlapEstimator {
     pub(super) fn record_append(&mut self, now_us: u64) {
         let gap = now_us.abs_diff(std::mem::replace(&mut self.last_append_or_write_us, now_us));
-        if self.expected_appends > 0 {
-            self.expected_appends -= 1;
-            self.mean_append_us +=
-                ((gap as f32).min(self.mean_write_us) - self.mean_append_us) / 512.0;
+        if self.appends_expected_from_acked_producers > 0 {
+            self.appends_expected_from_acked_producers -= 1;
+            self.mean_append_interval_us += ((gap as f32).min(self.mean_write_duration_us)
+                - self.mean_append_interval_us)
+                / 512.0;
         }
     }
 
     pub(super) fn record_write(&mut self, records: usize, began_us: u64, now_us: u64) {
         // Limit the sample, so that a single stall of the device does not distort the average for
         // long.
-        let took_us = (now_us.abs_diff(began_us) as f32).min(2.0 * self.mean_write_us + 100.0);
-        self.mean_write_us += (took_us - self.mean_write_us) / 8.0;
-        (self.expected_appends, self.last_append_or_write_us) = (records, now_us);
+        let took_us =
+            (now_us.abs_diff(began_us) as f32).min(2.0 * self.mean_write_duration_us + 100.0);
+        self.mean_write_duration_us += (took_us - self.mean_write_duration_us) / 8.0;
+        (self.appends_expected_from_acked_producers, self.last_append_or_write_us) =
+            (records, now_us);
     }
 
     /// Whether a group of `records` should be written immediately, overlapping with the remaining
     /// appends. A small group should not, because it would occupy the device for little benefit.
     pub(super) fn should_write_now(&self, records: usize) -> bool {
-        let round = records + self.expected_appends;
-        self.expected_appends > 0
+        let round = records + self.appends_expected_from_acked_producers;
+        self.appends_expected_from_acked_producers > 0
             && 5 * records >= 2 * round
-            && round as f32 * self.mean_append_us > self.mean_write_us
+            && round as f32 * self.mean_append_interval_us > self.mean_write_duration_us
     }
 }
 

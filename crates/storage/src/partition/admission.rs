@@ -51,7 +51,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         use Condition::*;
         let detailed = match condition {
             Stopping | Closed => Some(AppendError::Closed),
-            OffsetsUnread => self.consumers.read_error().map(AppendError::Offsets),
+            OffsetsUnread => self.consumer_offsets.read_error().map(AppendError::Offsets),
             Poisoned | JournalLost | DirectoryLost => {
                 self.appender.borrow().fault().cloned().map(AppendError::Poisoned)
             }
@@ -71,7 +71,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         if let Some(tiering) =
             self.tiering.as_ref().filter(|_| !self.delayed_requests.borrow().is_empty())
         {
-            tiering.prioritize_bucket_probe();
+            tiering.prioritize_bucket_end_offset_probe();
         }
     }
 

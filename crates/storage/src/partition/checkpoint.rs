@@ -23,7 +23,7 @@ const CHECKPOINT_LAG_BYTES_MAX: u64 = 64 << 20;
 /// A partition that uses the journal stores its index only when it has this many new entries. Fewer
 /// are not worth the I/O: besides the write itself, truncating the index file to its exact length
 /// costs a read and a second write. Recovery scans the part of the segment that is not indexed.
-const UNSAVED_INDEX_ENTRIES_MIN: usize = 12;
+const MIN_NEW_ENTRIES_TO_SAVE_INDEX: usize = 12;
 const CHECKPOINT_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// An async lock for the manifest state, and the state of scheduled checkpoints. Only the holder of
@@ -37,9 +37,9 @@ pub(super) struct CheckpointState {
     manifest_unlocked: Rc<Signal>,
     stored_mark: Cell<Mark>,
     /// Whether a task will store the mark when its timer expires.
-    has_timed_checkpoint: Cell<bool>,
+    is_timed_checkpoint_scheduled: Cell<bool>,
     /// Whether a task will store the mark as soon as it gets the lock.
-    has_immediate_checkpoint: Cell<bool>,
+    is_immediate_checkpoint_scheduled: Cell<bool>,
     /// Whether the last attempt to store the mark failed. If so, the next attempt waits for the
     /// timer.
     last_store_failed: Cell<bool>,
@@ -78,7 +78,11 @@ impl CheckpointState {
     /// Returns the flag that records whether an immediate checkpoint or a timed checkpoint is
     /// scheduled. One of each kind is enough.
     fn checkpoint_scheduled_flag(&self, is_immediate: bool) -> &Cell<bool> {
-        if is_immediate { &self.has_immediate_checkpoint } else { &self.has_timed_checkpoint }
+        if is_immediate {
+            &self.is_immediate_checkpoint_scheduled
+        } else {
+            &self.is_timed_checkpoint_scheduled
+        }
     }
 
     pub(super) async fn wait_until_closed(&self) {
@@ -114,7 +118,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         if self.journal_link.as_ref().is_some_and(|link| link.is_draining()) {
             return;
         }
-        let durable = self.appender.borrow().durable();
+        let durable = self.appender.borrow().durable_end();
         let checkpoints = &self.files.checkpoints;
         let stored = checkpoints.stored_mark.get();
         let lags_far = durable.segment != stored.segment
@@ -141,7 +145,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     async fn store_checkpoint(&self, guard: Option<ManifestGuard<'_>>) {
         let Some(guard) = guard else { return };
-        let durable = self.appender.borrow().durable();
+        let durable = self.appender.borrow().durable_end();
         let skips_index = durable == self.files.checkpoints.stored_mark()
             || (self.appender.borrow().is_last_batch_journaled() && !self.is_index_save_due());
         // An error is ignored. The stored mark then lags until the next sync, which is always safe.
@@ -154,7 +158,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// Stores the index of the segment that was just sealed, and then the mark.
     pub(super) async fn checkpoint_after_seal(&self, sealed: u64, index: &SparseIndex) {
         let Some(guard) = self.files.save_sealed_index(sealed, index, true).await else { return };
-        let mark = self.appender.borrow().durable();
+        let mark = self.appender.borrow().durable_end();
         // An error is ignored. The stored mark then lags until the next sync, which is always safe.
         let _ = self.store_index_and_mark(guard, mark, false).await;
     }
@@ -162,7 +166,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// Stores the mark and the active index now, and returns the mark. `None` if the partition is closed.
     pub(super) async fn checkpoint_with_index(&self) -> Option<Mark> {
         let guard = self.files.checkpoints.lock_manifest().await?;
-        let mark = self.appender.borrow().durable();
+        let mark = self.appender.borrow().durable_end();
         // An error is ignored, because it is always safe for the stored mark to lag.
         let _ = self.store_index_and_mark(guard, mark, false).await;
         Some(mark)
@@ -172,16 +176,16 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// new entries.
     pub(super) async fn checkpoint_after_drain(&self) {
         let Some(guard) = self.files.checkpoints.lock_manifest().await else { return };
-        let mark = self.appender.borrow().durable();
+        let mark = self.appender.borrow().durable_end();
         if self.is_index_save_due() {
-            let _ = self.save_index(false).await;
+            let _ = self.save_active_index(false).await;
         }
         // An error is ignored, because the drain is retried if the stored mark lags.
         let _ = self.store_mark(guard, mark, false).await;
     }
 
     fn is_index_save_due(&self) -> bool {
-        self.view.active_index.borrow().unsaved_entries() >= UNSAVED_INDEX_ENTRIES_MIN
+        self.view.active_index.borrow().unsaved_entries() >= MIN_NEW_ENTRIES_TO_SAVE_INDEX
     }
 
     /// Stores the index and the mark for the last time, at `end`. After a fault, `end` is `None`.
@@ -189,14 +193,14 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// nothing below it.
     pub(super) async fn checkpoint_on_close(&self, end: Option<Mark>) -> Result<(), IoError> {
         let Some(guard) = self.files.checkpoints.lock_manifest().await else { return Ok(()) };
-        let mark = end.unwrap_or(self.appender.borrow().durable());
+        let mark = end.unwrap_or(self.appender.borrow().durable_end());
         let result = self.store_index_and_mark(guard, mark, end.is_some()).await;
         if !self.files.checkpoints.is_durable_mark_frozen
             && !self.files.checkpoints.last_store_failed.get()
             && let Some(mut guard) = self.files.checkpoints.lock_manifest().await
             && let Err(error) = self.files.dir.copy_mark_to_older_slot(&mut guard.manifest).await
         {
-            self.shared.notify(&Notice::MarkLags(&error));
+            self.shared.notify_observer(&Notice::MarkLags(&error));
         }
         self.files.checkpoints.close();
         result
@@ -211,7 +215,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         syncs_index: bool,
     ) -> Result<(), IoError> {
         // The index is a hint: if it cannot be stored now, it is stored or rebuilt later.
-        let _ = self.save_index(syncs_index).await;
+        let _ = self.save_active_index(syncs_index).await;
         self.store_mark(guard, mark, true).await
     }
 
@@ -232,14 +236,14 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         };
         self.files.checkpoints.last_store_failed.set(result.is_err());
         if let Err(error) = &result {
-            self.shared.notify(&Notice::MarkLags(error));
+            self.shared.notify_observer(&Notice::MarkLags(error));
         }
         self.release_journaled_batches(manifest.bounds().durable_mark.next_offset);
         result
     }
 
     /// Brings the index file of the active segment up to date.
-    async fn save_index(&self, syncs_index: bool) -> Result<(), IoError> {
+    async fn save_active_index(&self, syncs_index: bool) -> Result<(), IoError> {
         let active = self.view.segments.borrow().active_base_offset();
         let write = self.view.active_index.borrow().prepare_write(|len| self.shared.alloc(len));
         let Some(write) = write else { return Ok(()) };
@@ -282,7 +286,7 @@ impl<P: Platform> LogFiles<P> {
         let shared = &self.shared;
         let path = index_path(&self.location.dir, segment);
         let how = Open { write: true, ..index::OPEN_OPTIONS };
-        let file = match shared.open(&path, how).await {
+        let file = match shared.open_file(&path, how).await {
             Err(error) if error.is_not_found() => {
                 self.dir.create(&index_file_name(segment), how).await?
             }

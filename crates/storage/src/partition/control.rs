@@ -78,9 +78,9 @@ impl<P: Platform, A: Answer> PartitionControl for Inner<P, A> {
     }
 
     fn consumer_offset_entries(&self) -> Option<Vec<OffsetEntry>> {
-        let is_complete = self.consumers.read_error().is_none()
+        let is_complete = self.consumer_offsets.read_error().is_none()
             && !self.files.awaits_consumer_offset_restore.get();
-        is_complete.then(|| self.consumers.entries())
+        is_complete.then(|| self.consumer_offsets.entries())
     }
 
     fn restore_consumer_offsets(self: Rc<Self>, entries: &[OffsetEntry]) {
@@ -88,7 +88,7 @@ impl<P: Platform, A: Answer> PartitionControl for Inner<P, A> {
         for &OffsetEntry { kind, id, offset } in entries {
             self.auto_commit_offset(ConsumerKey { kind, id }, offset.min(last));
         }
-        if self.consumers.read_error().is_none()
+        if self.consumer_offsets.read_error().is_none()
             && self.files.awaits_consumer_offset_restore.replace(false)
         {
             self.on_offsets_restored();

@@ -21,12 +21,13 @@ use crate::condition::Condition;
 use crate::error::AppendError;
 use crate::journal::backlog::{Backlog, BacklogEntry};
 use crate::journal::{
-    BatchArrival, BatchOwner, FlushUrgency, Journal, JournaledPartition, OfferResult, StampedBatch,
+    BatchArrival, BatchOfferDecision, BatchOwner, FlushUrgency, Journal, JournaledPartition,
+    StampedBatch,
 };
 use crate::signal::Promise;
 
 /// A backlog of this many bytes is drained, however empty the journal is.
-const BACKLOG_BYTES_MAX: usize = 1 << 20;
+const DRAIN_THRESHOLD_BACKLOG_BYTES: usize = 1 << 20;
 /// The first and the longest delay before a failed drain is retried. The delay doubles after each
 /// failure.
 const MIN_AND_MAX_RETRY_DELAY: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(8)];
@@ -70,7 +71,7 @@ impl<P: Platform> JournalLink<P> {
         }
     }
 
-    pub(super) fn attach<A>(&self, appender: &mut Appender<P::Disk, A>) {
+    pub(super) fn attach_to_appender<A>(&self, appender: &mut Appender<P::Disk, A>) {
         let is_replay = self.replay_end_offset.get().is_some();
         appender.attach_journal(self.journal.progress(), Rc::clone(&self.backlog), is_replay);
     }
@@ -78,7 +79,7 @@ impl<P: Platform> JournalLink<P> {
     pub(super) fn record_arrival(&self, batch: BatchArrival) {
         let mut write_us = self.last_segment_write_us.get();
         self.is_journal_cheaper
-            .set(self.journal.record_batch_and_check_if_cheaper(batch, &mut write_us));
+            .set(self.journal.record_batch_and_check_journal_cheaper(batch, &mut write_us));
         self.last_segment_write_us.set(write_us);
     }
 
@@ -87,7 +88,7 @@ impl<P: Platform> JournalLink<P> {
         now_us: u64,
         is_small: bool,
         last_active_period: &mut u64,
-    ) -> OfferResult {
+    ) -> BatchOfferDecision {
         self.journal.offer_batch(
             now_us,
             (is_small, self.is_journal_cheaper.get()),
@@ -157,9 +158,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.journal_link.as_ref().expect("the partition has a journal")
     }
 
-    pub(super) fn downgrade_to_journaled_partition(
-        self: &Rc<Self>,
-    ) -> Weak<dyn JournaledPartition> {
+    pub(super) fn weak_ref_for_journal(self: &Rc<Self>) -> Weak<dyn JournaledPartition> {
         Rc::<Self>::downgrade(self)
     }
 
@@ -170,10 +169,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let owner = BatchOwner {
             incarnation: link.incarnation,
             backlog: &link.backlog,
-            partition: self.downgrade_to_journaled_partition(),
+            partition: self.weak_ref_for_journal(),
         };
         link.journal.push(owner, batch, urgency);
-        if uncopied >= BACKLOG_BYTES_MAX && !link.is_draining() {
+        if uncopied >= DRAIN_THRESHOLD_BACKLOG_BYTES && !link.is_draining() {
             self.spawn_drain();
         }
     }
@@ -188,7 +187,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             appender.bypass_journal(self.shared.platform().clock().now_us())
         });
         if self.journal_link().backlog.borrow().end_offset()
-            > self.appender.borrow().written().next_offset
+            > self.appender.borrow().written_end().next_offset
         {
             // The flush waits for the segment's sync, but not for the index and the mark to be
             // stored.
@@ -235,7 +234,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             let Some(inner) = weak.upgrade() else { return };
             inner.journal_link().retry_delay.set(None);
             inner.spawn(then(
-                drain_or_retry(&inner, MIN_AND_MAX_RETRY_DELAY[1].min(2 * after)),
+                drain_with_retry_delay(&inner, MIN_AND_MAX_RETRY_DELAY[1].min(2 * after)),
                 drop,
             ));
         });
@@ -251,10 +250,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 pub(super) fn drain<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
 ) -> impl Future<Output = Result<(), AppendError>> + use<P, A> {
-    drain_or_retry(inner, MIN_AND_MAX_RETRY_DELAY[0])
+    drain_with_retry_delay(inner, MIN_AND_MAX_RETRY_DELAY[0])
 }
 
-fn drain_or_retry<P: Platform, A: Answer>(
+fn drain_with_retry_delay<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
     retry_after: Duration,
 ) -> impl Future<Output = Result<(), AppendError>> + use<P, A> {
@@ -265,7 +264,7 @@ fn drain_or_retry<P: Platform, A: Answer>(
     async move {
         inner.run_driver();
         if canary::is_active(Canary::UnsyncedDrain) {
-            let copied = inner.appender.borrow().appended().next_offset;
+            let copied = inner.appender.borrow().appended_end().next_offset;
             inner.release_journaled_batches(copied);
         }
         let result = done.await.unwrap_or(Err(AppendError::Closed));
@@ -279,7 +278,7 @@ fn drain_or_retry<P: Platform, A: Answer>(
             inner.schedule_drain_retry(retry_after);
         }
         // Syncs that completed during the drain did not schedule a checkpoint, so schedule one now.
-        if inner.appender.borrow().durable() != stored && !is_over {
+        if inner.appender.borrow().durable_end() != stored && !is_over {
             inner.schedule_checkpoint();
         }
         result

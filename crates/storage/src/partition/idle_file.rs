@@ -12,12 +12,14 @@ use crate::appender::Appender;
 use crate::batch::Answer;
 use crate::notice::Notice;
 use crate::resources::FileOf;
-use crate::resources::open_files::{ActiveFile, HandleCloseResult, HandleHolder, HandlePermit};
+use crate::resources::open_files::{
+    ActiveSegmentHandle, HandleCloseResult, HandleHolder, HandlePermit,
+};
 use crate::resources::scheduler::close_if_last_reference;
 
 impl<P: Platform, A: Answer> HandleHolder for Inner<P, A> {
     fn try_close_idle_handle(self: Rc<Self>) -> HandleCloseResult {
-        match &*self.file.borrow() {
+        match &*self.active_file.borrow() {
             None => return HandleCloseResult::NoHandle,
             // A task that has just finished its I/O may still hold the handle briefly.
             Some(active) if Rc::strong_count(&active.file) > 1 => return HandleCloseResult::Busy,
@@ -30,8 +32,8 @@ impl<P: Platform, A: Answer> HandleHolder for Inner<P, A> {
             self.flush_to_release_file_handle();
             return HandleCloseResult::Busy;
         }
-        let active = self.file.borrow_mut().take();
-        let ActiveFile { file, permit } = active.expect("the file was checked above");
+        let active = self.active_file.borrow_mut().take();
+        let ActiveSegmentHandle { file, permit } = active.expect("the file was checked above");
         let (permit, inner) = (permit.into_closing(), Rc::clone(&self));
         self.spawn_with_panic_cleanup(Appender::on_idle_file_closed, async move {
             inner.close_idle_file(file, permit).await
@@ -60,7 +62,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     /// Reopens the active segment for the requests that are waiting for its handle.
     pub(super) async fn reopen_idle_file(self: &Rc<Self>) {
-        let permit = self.shared.active_files().acquire_permit().await;
+        let permit = self.shared.write_handle_limiter().acquire_permit().await;
         match self.open_active_segment().await {
             Ok(file) => {
                 self.set_active_file(Rc::new(file), permit);
@@ -68,7 +70,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             }
             Err(error) => {
                 drop(permit);
-                self.shared.notify(&Notice::NoFile(&error));
+                self.shared.notify_observer(&Notice::NoFile(&error));
                 self.update_appender(|appender| appender.on_open_failed(Arc::new(error)));
             }
         }
@@ -78,35 +80,35 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// Whether the log, ending at `end`, is in the state that a clean close leaves: its file has
     /// the exact length and is durable, and its mark and index are stored. This also holds for a
     /// log that was opened and never appended to.
-    pub(super) fn are_files_finalized(&self, end: Mark) -> bool {
+    pub(super) fn are_files_in_cleanly_closed_state(&self, end: Mark) -> bool {
         let appender = self.appender.borrow();
         appender.allocated_bytes() == end.position
-            && appender.durable() == end
+            && appender.durable_end() == end
             && self.files.checkpoints.stored_mark() == end
-            && !self.view.active_index.borrow().is_unsaved()
+            && !self.view.active_index.borrow().has_unsaved_changes()
     }
 
     /// Opens and locks the active segment's file again.
     pub(super) async fn open_active_segment(self: &Rc<Self>) -> Result<FileOf<P>, IoError> {
         let active = self.view.segments.borrow().active_base_offset();
-        let file = self.files.dir.lock_segment(active, self.config.enforce_fsync).await?;
-        self.verify_active_file(Lookup::Found(file.id()))?;
+        let file = self.files.dir.open_and_lock_segment(active, self.config.enforce_fsync).await?;
+        self.check_active_file_not_removed(Lookup::Found(file.id()))?;
         Ok(file)
     }
 
     /// Registers the active segment's `file`, which recovery opened, with the shard's open-file
     /// limit.
     pub(super) fn register_active_file(self: &Rc<Self>, file: Rc<FileOf<P>>) {
-        let active_files = self.shared.active_files();
+        let active_files = self.shared.write_handle_limiter();
         self.set_active_file(file, active_files.issue_permit_ignoring_limit());
         active_files.close_surplus_handles();
     }
 
     /// Stores `file` as the active segment's handle, together with its open-file `permit`.
     pub(super) fn set_active_file(self: &Rc<Self>, file: Rc<FileOf<P>>, permit: HandlePermit) {
-        *self.file.borrow_mut() = Some(ActiveFile { file, permit });
+        *self.active_file.borrow_mut() = Some(ActiveSegmentHandle { file, permit });
         let holder: Weak<Self> = Rc::downgrade(self);
-        self.shared.active_files().register_holder(holder);
+        self.shared.write_handle_limiter().register_holder(holder);
     }
 
     /// Writes buffered data now, so that a partition waiting for a file handle does not also wait
@@ -119,22 +121,23 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     /// If another partition is waiting for a file handle and this one has become idle, schedules a
     /// scan that closes idle partitions' files. The scan runs after the current task has finished.
-    pub(super) fn schedule_idle_file_scan(self: &Rc<Self>) {
-        let active_files = self.shared.active_files();
+    pub(super) fn schedule_closing_of_idle_files(self: &Rc<Self>) {
+        let active_files = self.shared.write_handle_limiter();
         if !active_files.needs_more_handles_closed()
-            || (self.journal_link.is_some() && self.file.borrow().is_none())
+            || (self.journal_link.is_some() && self.active_file.borrow().is_none())
         {
             return;
         }
         self.flush_to_release_file_handle();
-        if !self.appender.borrow().is_idle() || !active_files.try_schedule_idle_scan() {
+        if !self.appender.borrow().is_idle() || !active_files.try_mark_idle_handle_scan_scheduled()
+        {
             return;
         }
         let (active_files, spawn) = (Rc::clone(active_files), self.shared.platform().spawn());
         let yielded = spawn.yield_now();
         spawn.spawn(async move {
             yielded.await;
-            active_files.run_idle_scan();
+            active_files.run_idle_handle_scan();
         });
     }
 }

@@ -30,7 +30,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// Returns the size of the log. Like [`Partition::sealed_segments`], the first call reads the
     /// end of each segment that was sealed before the partition was opened. Cancel-safe.
     pub async fn figures(&self) -> Figures {
-        self.inner.files.local_segments().await;
+        self.inner.files.local_sealed_segments().await;
         self.known_figures()
     }
 
@@ -38,7 +38,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     pub fn known_figures(&self) -> Figures {
         let (view, appender) = (&self.inner.view, self.inner.appender.borrow());
         let segments = view.segments.borrow();
-        let sealed: u64 = segments.sealed_bytes().flatten().sum();
+        let sealed: u64 = segments.sealed_file_sizes().flatten().sum();
         let evicted = view.remote.as_ref().map_or(0, |remote| {
             remote
                 .evicted_segments(segments.first_base_offset())
@@ -46,14 +46,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 .map(|segment| segment.bytes)
                 .sum()
         });
-        let (active, end) = (appender.appended().position, view.visible_end());
+        let (active, end) = (appender.appended_end().position, view.visible_end());
         Figures {
             segments: self.inner.segment_count(),
             bytes: evicted + sealed + active + appender.undrained_bytes() as u64,
             messages: end.saturating_sub(appender.start_offset().max(view.visible_start.get())),
             last_offset: end.checked_sub(1),
             disk_bytes: sealed + active.max(appender.allocated_bytes()),
-            unmeasured_segments: segments.sealed_bytes().filter(Option::is_none).count(),
+            unmeasured_segments: segments.sealed_file_sizes().filter(Option::is_none).count(),
         }
     }
 }

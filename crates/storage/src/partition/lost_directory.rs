@@ -6,11 +6,11 @@
 
 use corelog_io::{IoError, IoOp, Platform};
 
-use super::{InitialState, Partition};
+use super::{Partition, StateAfterRecovery};
 use crate::batch::Answer;
 use crate::condition::Condition;
 use crate::config::{LogConfig, Place};
-use crate::consumers::{ConsumerOffsets, LoadedOffsets, OffsetFileListing, OffsetsFile};
+use crate::consumers::{ConsumerOffsets, LoadedOffsets, OffsetFilePresence, OffsetsFileState};
 use crate::dir::manifest::{ManifestBounds, ManifestState, empty_segment_mark};
 use crate::error::OpenError;
 use crate::recover::{
@@ -37,8 +37,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let offsets = LoadedOffsets::Stored(remote.offsets.clone());
         let (consumers, _) = ConsumerOffsets::new(
             offsets,
-            OffsetsFile::default(),
-            OffsetFileListing::default(),
+            OffsetsFileState::default(),
+            OffsetFilePresence::default(),
             remote.end(),
         );
         let end = empty_segment_mark(remote.end(), remote.last_timestamp);
@@ -53,20 +53,24 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let opened = OpenedLog {
             segments: vec![end.segment],
             end,
-            index: Default::default(),
+            active_index: Default::default(),
             active_file: None,
             partial_last_block: Vec::new(),
-            manifest: ManifestState::new(ManifestBounds::empty(end).starting_at(remote.start)),
-            records: PartitionDirMetadata {
+            manifest: ManifestState::new(
+                ManifestBounds::empty(end).with_start_offset(remote.start),
+            ),
+            dir_metadata: PartitionDirMetadata {
                 accepted_losses: accepted_gaps,
-                remote: Some(Box::new(remote)),
+                bucket_manifest_copy: Some(Box::new(remote)),
                 ..PartitionDirMetadata::default()
             },
             read_only_cause: Some(fault.duplicate()),
             unsynced_from: None,
         };
-        let initial =
-            InitialState { condition: Condition::DirectoryLost, ..InitialState::new(opened) };
+        let initial = StateAfterRecovery {
+            condition: Condition::DirectoryLost,
+            ..StateAfterRecovery::new(opened)
+        };
         let inner = Self::build_inner(shared, location, config, initial, consumers);
         // Refuse every change to the directory, so that consumer offsets are kept in memory only.
         inner.files.dir.record_first_failure(&fault);

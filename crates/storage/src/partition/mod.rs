@@ -55,7 +55,7 @@ use self::driver::AppenderCell;
 use self::files::LogFiles;
 use self::publish::Tiering;
 use self::repair::Repairer;
-use self::retention::RetentionBlockState;
+use self::retention::BlockingConsumerState;
 use crate::appender::Appender;
 use crate::appender::requests::{PendingRequest, Waiter};
 use crate::batch::{Ack, AdmittedBatch, Answer};
@@ -71,7 +71,7 @@ use crate::policy::Policy;
 use crate::read::{AcceptedLosses, BatchSlicer, ForeignTimestamps, LogView};
 use crate::recover::{OpenDamage, OpenReport, OpenedLog};
 use crate::repair_source::RepairSource;
-use crate::resources::open_files::ActiveFile;
+use crate::resources::open_files::ActiveSegmentHandle;
 use crate::resources::scheduler::{UnsyncedAgeTracker, WriterState};
 use crate::resources::tail_cache::TailCache;
 use crate::resources::{FileOf, Shared};
@@ -118,10 +118,10 @@ struct Inner<P: Platform, A: Answer> {
     delayed_requests: RefCell<VecDeque<PendingRequest<A>>>,
     /// The active segment's file. `None` while it is closed to save descriptors, after a fault
     /// during recovery, and after the partition is closed.
-    file: RefCell<Option<ActiveFile<FileOf<P>>>>,
+    active_file: RefCell<Option<ActiveSegmentHandle<FileOf<P>>>>,
     /// The identity of the active segment's file, which is kept while the file is closed to save
     /// descriptors.
-    file_id: Cell<Option<FileId>>,
+    active_file_id: Cell<Option<FileId>>,
     /// The device of the active segment; `None` if recovery opened no segment for writing.
     device_id: Option<u64>,
     /// Whether the file was used since the last attempt to close it as idle.
@@ -129,12 +129,12 @@ struct Inner<P: Platform, A: Answer> {
     writer: WriterState,
     unsynced_age: UnsyncedAgeTracker,
     policy: Cell<Policy>,
-    retention_block: RetentionBlockState,
-    consumers: ConsumerOffsets,
+    retention_blocker: BlockingConsumerState,
+    consumer_offsets: ConsumerOffsets,
     close_promise: RefCell<Option<Promise<Result<(), CloseError>>>>,
     /// The number of the first chunk (written tail buffer) that is not charged to the shard's cache
     /// budget yet.
-    first_chunk_not_charged_to_cache: Cell<u64>,
+    next_tail_chunk_to_cache: Cell<u64>,
     /// Whether appends are refused for lack of disk space. The observer is notified only when this
     /// changes.
     is_storage_full: Cell<bool>,
@@ -151,7 +151,7 @@ struct Inner<P: Platform, A: Answer> {
 }
 
 /// The state from which a partition is assembled after recovery.
-struct InitialState<P: Platform> {
+struct StateAfterRecovery<P: Platform> {
     opened: OpenedLog<P>,
     journal_link: Option<JournalLink<P>>,
     /// Where the log ends once all journaled batches are replayed.
@@ -162,10 +162,10 @@ struct InitialState<P: Platform> {
     condition: Condition,
 }
 
-impl<P: Platform> InitialState<P> {
+impl<P: Platform> StateAfterRecovery<P> {
     fn new(opened: OpenedLog<P>) -> Self {
         let end = opened.end.next_offset;
-        InitialState {
+        StateAfterRecovery {
             end_offset_after_replay: end,
             opened,
             journal_link: None,
@@ -199,12 +199,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         location: Place,
         config: LogConfig,
     ) -> Result<(Self, OpenReport), OpenError> {
-        Self::open_with(shared, None, location, config, None).await
+        Self::open_with_optional_journal(shared, None, location, config, None).await
     }
 
     /// Opens the partition, with or without a journal. `synced` is how far an earlier, poisoned
     /// instance of the partition had synced the segments.
-    async fn open_with(
+    async fn open_with_optional_journal(
         shared: Shared<P>,
         journal: Option<Journal<P>>,
         mut location: Place,
@@ -222,9 +222,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             return Self::recover_and_replay(shared, journal, location, config, synced).await;
         }
         let (opened, mut report) = recover(&shared, &location, &config, &[], synced).await?;
-        let partition =
-            Self::finish_opening(shared, location, config, InitialState::new(opened), &mut report)
-                .await;
+        let partition = Self::finish_opening(
+            shared,
+            location,
+            config,
+            StateAfterRecovery::new(opened),
+            &mut report,
+        )
+        .await;
         Ok((partition, report))
     }
 
@@ -232,12 +237,13 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         shared: Shared<P>,
         location: Place,
         config: LogConfig,
-        mut initial: InitialState<P>,
+        mut initial: StateAfterRecovery<P>,
         report: &mut OpenReport,
     ) -> Self {
-        let shared =
-            shared.on_device(initial.opened.active_file.as_ref().map_or(0, |file| file.device()));
-        let listed = initial.opened.records.offset_files;
+        let shared = shared.with_scheduler_for_device(
+            initial.opened.active_file.as_ref().map_or(0, |file| file.device()),
+        );
+        let listed = initial.opened.dir_metadata.consumer_offset_files;
         let (loaded, offsets_file, damaged) =
             crate::consumers::load(&shared, &location.dir, location.incarnation, listed).await;
         if damaged {
@@ -252,10 +258,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         };
         let (consumers, must_store) = ConsumerOffsets::new(loaded, offsets_file, listed, end);
         report.stored_groups = consumers.group_ids();
-        let recorded_damage = std::mem::take(&mut initial.opened.records.damage_marker_offsets);
+        let recorded_damage =
+            std::mem::take(&mut initial.opened.dir_metadata.damage_marker_offsets);
         // The offsets file is normally absent if no consumer has stored an offset. It counts as
         // missing only if the local copy of the bucket manifest lists consumer offsets.
-        let copy = initial.opened.records.remote.as_ref();
+        let copy = initial.opened.dir_metadata.bucket_manifest_copy.as_ref();
         let is_missing =
             !listed.has_offsets_file && copy.is_some_and(|copy| !copy.offsets.is_empty());
         let is_lost = is_missing
@@ -288,20 +295,20 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         shared: Shared<P>,
         location: Place,
         config: LogConfig,
-        start: InitialState<P>,
+        start: StateAfterRecovery<P>,
         consumers: ConsumerOffsets,
     ) -> Rc<Inner<P, A>> {
-        let InitialState { opened, journal_link, timestamp_floor_us, condition, .. } = start;
+        let StateAfterRecovery { opened, journal_link, timestamp_floor_us, condition, .. } = start;
         let ManifestBounds {
             start_offset: start,
             local_start_offset: local_start,
-            imported_end_offset: adopted_end,
+            foreign_timestamps_end_offset: adopted_end,
             ..
         } = opened.manifest.bounds();
         // A manifest that was rebuilt from the local files starts at the first of them, although
         // the bucket may hold earlier segments.
         let is_start_unknown = shared.tier().is_some()
-            && opened.records.remote.is_none()
+            && opened.dir_metadata.bucket_manifest_copy.is_none()
             && start == local_start
             && (1..=adopted_end).contains(&start);
         let start = if is_start_unknown { 0 } else { start };
@@ -318,18 +325,18 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         )
         .with_timestamp_floor(shared.last_timestamp_us(&location).max(timestamp_floor_us))
         .with_durable_mark(opened.unsynced_from.unwrap_or(opened.end));
-        journal_link.iter().for_each(|journal_link| journal_link.attach(&mut appender));
+        journal_link.iter().for_each(|journal_link| journal_link.attach_to_appender(&mut appender));
         let backlog = journal_link.as_ref().map(|journal_link| Rc::clone(&journal_link.backlog));
         let appender = Rc::new(RefCell::new(appender));
         let remote = (shared.tier().is_some() || start < local_start).then(|| {
             let empty =
                 || RemoteManifest { incarnation: location.incarnation, ..Default::default() };
-            let known = opened.records.remote.map_or_else(empty, |known| *known);
+            let known = opened.dir_metadata.bucket_manifest_copy.map_or_else(empty, |known| *known);
             Rc::new(RemoteLog::new(
                 known,
                 start,
                 local_start,
-                opened.records.evicted_segments_with_local_file,
+                opened.dir_metadata.evicted_segments_with_local_file,
             ))
         });
         let segments = opened.segments.into_iter().map(Segment::new).collect();
@@ -341,11 +348,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             counters: instance.counters.clone(),
             writer_view: appender.clone(),
             segments: RefCell::new(Segments::new(segments)),
-            active_index: RefCell::new(opened.index),
+            active_index: RefCell::new(opened.active_index),
             tail_cache: Rc::new(RefCell::new(TailCache::new(opened.end.position))),
             backlog,
             remote,
-            hints: RefCell::default(),
+            reader_hints: RefCell::default(),
             slicer: BatchSlicer::default(),
             foreign_timestamps: ForeignTimestamps::new(
                 adopted_end,
@@ -365,8 +372,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                     opened.manifest,
                     opened.read_only_cause.is_some(),
                 ),
-                accepted_losses: AcceptedLosses::new(opened.records.accepted_losses),
-                history_forks: RefCell::new(opened.records.forks),
+                accepted_losses: AcceptedLosses::new(opened.dir_metadata.accepted_losses),
+                history_forks: RefCell::new(opened.dir_metadata.forks),
                 awaits_consumer_offset_restore: Cell::new(false),
                 snapshot_pin: RefCell::default(),
                 segment_replacement_count: Cell::new(0),
@@ -376,23 +383,23 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let shared_repairer = || Rc::clone(repairer.get_or_init(|| Repairer::new(&files)));
             Inner {
                 appender: AppenderCell::new(appender),
-                file: RefCell::new(None),
-                file_id: Cell::new(opened.active_file.as_ref().and_then(|file| file.id())),
+                active_file: RefCell::new(None),
+                active_file_id: Cell::new(opened.active_file.as_ref().and_then(|file| file.id())),
                 device_id: opened.active_file.as_ref().map(|file| file.device()),
                 was_file_recently_used: Cell::new(false),
                 writer: shared.new_writer_state(),
                 unsynced_age: shared.new_unsynced_age_tracker(),
                 policy: Cell::default(),
-                retention_block: RetentionBlockState::default(),
+                retention_blocker: BlockingConsumerState::default(),
                 is_timestamp_ahead_of_clock: Cell::new(false),
-                consumers,
+                consumer_offsets: consumers,
                 admits_appends: Cell::new(true),
                 delayed_requests: RefCell::default(),
                 readable_end_changed: Rc::default(),
                 last_signaled_readable_end: Cell::new(opened.end.next_offset),
                 is_response_task_scheduled: Cell::new(false),
                 close_promise: RefCell::default(),
-                first_chunk_not_charged_to_cache: Cell::new(0),
+                next_tail_chunk_to_cache: Cell::new(0),
                 is_storage_full: Cell::new(false),
                 is_replaced_by_new_instance: Cell::new(false),
                 is_durable_end_unknown: Cell::new(opened.unsynced_from.is_some()),
@@ -426,15 +433,15 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// batch reaches `ack`, if possible before this returns. If the call has started a write, the
     /// response is deferred to the next event-loop iteration, so that the write is submitted first.
     pub fn append(&self, batch: AdmittedBatch, ack: Ack, responder: A) {
-        if !batch.allows_incarnation(|| self.inner.view.location.incarnation) {
+        if !batch.matches_required_incarnation(|| self.inner.view.location.incarnation) {
             let request = PendingRequest::Append { batch, ack, responder };
             return self.inner.submit_or_refuse(request, Some(AppendError::Replaced));
         }
         if let Some(link) =
             self.inner.journal_link.as_ref().filter(|_| self.inner.admits_appends.get())
-            && let Some(now_us) = self.inner.now_us_if_fast_path_accepts(link, &batch, ack)
+            && let Some(now_us) = self.inner.try_admit_to_journal_fast_path(link, &batch, ack)
         {
-            return self.inner.append_journaled(batch, ack, responder, now_us);
+            return self.inner.append_via_journal(batch, ack, responder, now_us);
         }
         self.inner.was_file_recently_used.set(true);
         let is_unstamped = self.inner.shared.has_replicas() && batch.stamped_header().is_none();
@@ -552,19 +559,27 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     pub fn stats(&self) -> PartitionStats {
         let inner = &self.inner;
         let is_replica = inner.shared.has_replicas();
-        let missing_messages = if is_replica { inner.repairer().missing_messages() } else { 0 };
-        let conditions =
-            inner.view.status.conditions().with(Condition::Refilling, missing_messages > 0);
+        let missing_messages =
+            if is_replica { inner.repairer().missing_message_count() } else { 0 };
+        let conditions = inner
+            .view
+            .status
+            .conditions()
+            .with_membership(Condition::Refilling, missing_messages > 0);
         let appender = inner.appender.borrow();
         PartitionStats {
             missing_messages,
             readable_messages: self.readable_end().saturating_sub(self.watermarks().start()),
             segments: inner.segment_count(),
             writes_in_flight: appender.writes_in_flight(),
-            waiting_appends: appender.waiting_appends(),
+            waiting_appends: appender.pending_request_count(),
             storage_full: inner.is_storage_full.get(),
-            retention_hold: inner.retention_block.blocking_consumer.get(),
-            ..PartitionStats::new(appender.watermarks(), conditions, inner.view.counters.read())
+            retention_hold: inner.retention_blocker.blocking_consumer.get(),
+            ..PartitionStats::new(
+                appender.watermarks(),
+                conditions,
+                inner.view.counters.partition_snapshot(),
+            )
         }
     }
 }
@@ -588,6 +603,6 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// The active segment's file, or `None` if it is not open, for example because it was closed to
     /// save file descriptors.
     fn active_file(&self) -> Option<Rc<FileOf<P>>> {
-        self.file.borrow().as_ref().map(|active| Rc::clone(&active.file))
+        self.active_file.borrow().as_ref().map(|active| Rc::clone(&active.file))
     }
 }

@@ -9,13 +9,13 @@ use super::{Inner, Partition};
 use crate::batch::{Ack, Answer};
 use crate::condition::Condition;
 use crate::consumer_key::ConsumerKey;
-use crate::consumers::{ConsumerOffsets, OffsetError, OffsetsOwner, StoresOffsets};
+use crate::consumers::{ConsumerOffsets, OffsetError, PartitionWithOffsets, StoresOffsets};
 use crate::dir::PartitionDir;
 
 impl<P: Platform, A: Answer> Partition<P, A> {
     /// Returns every consumer and group with its stored offset.
     pub fn consumer_offsets(&self) -> Vec<(ConsumerKey, u64)> {
-        self.inner.consumers.all()
+        self.inner.consumer_offsets.all()
     }
 
     /// Like [`Partition::consumer_offsets`], but fails if the offsets file could not be read.
@@ -25,7 +25,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 
     /// Returns the offset stored for a consumer or group, or `None` if there is none.
     pub fn consumer_offset(&self, consumer: ConsumerKey) -> Result<Option<u64>, OffsetError> {
-        self.inner.consumers.offset(consumer)
+        self.inner.consumer_offsets.offset(consumer)
     }
 
     /// Stores `offset`, the offset of the last message that `consumer` has processed. It may be
@@ -59,7 +59,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         consumer: ConsumerKey,
         ack: Ack,
     ) -> impl Future<Output = Result<(), OffsetError>> + use<P, A> {
-        let changed = self.inner.consumers.remove(consumer);
+        let changed = self.inner.consumer_offsets.remove(consumer);
         self.inner.acknowledge_offset_change(changed, ack)
     }
 
@@ -67,20 +67,20 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// `next_id` are never reused, so no further offsets are stored for such deleted groups. The
     /// change becomes durable within a second.
     pub fn keep_groups(&self, existing_ids: &Arc<[u32]>, next_id: u32) {
-        if self.inner.consumers.retain_groups(existing_ids, next_id) {
+        if self.inner.consumer_offsets.retain_groups(existing_ids, next_id) {
             self.inner.store_offsets_soon();
         }
     }
 }
 
-impl<P: Platform, A: Answer> OffsetsOwner for Inner<P, A> {
+impl<P: Platform, A: Answer> PartitionWithOffsets for Inner<P, A> {
     type Platform = P;
 
-    fn consumers(&self) -> &ConsumerOffsets {
-        &self.consumers
+    fn consumer_offsets(&self) -> &ConsumerOffsets {
+        &self.consumer_offsets
     }
 
-    fn end_offset(&self) -> u64 {
+    fn readable_end_offset(&self) -> u64 {
         self.view.visible_end()
     }
 

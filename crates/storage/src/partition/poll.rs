@@ -36,7 +36,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// Damage after the first returned batch ends the reply early. Damage at the start position is
     /// returned as an error. Cancel-safe.
     pub fn poll(&self, query: PollQuery) -> impl Future<Output = PollResult<P>> {
-        self.poll_as(ReaderKind::Consumer, query)
+        self.poll_for_reader_kind(ReaderKind::Consumer, query)
     }
 
     /// As [`Partition::poll`], but ends before a batch of more than `batch_max` bytes. If that is the
@@ -46,16 +46,16 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         query: PollQuery,
         batch_max: usize,
     ) -> impl Future<Output = PollResult<P>> {
-        self.poll_as(ReaderKind::with_batch_limit(batch_max), query)
+        self.poll_for_reader_kind(ReaderKind::with_batch_size_limit(batch_max), query)
     }
 
     /// As [`Partition::poll`], for replication: every batch is whole and as stored, also above the
     /// visible end. It commits no offset and skips no gap. Cancel-safe.
     pub async fn read_batches(&self, query: PollQuery) -> PollResult<P> {
-        self.poll_as(ReaderKind::Replicator, PollQuery { commit: None, ..query }).await
+        self.poll_for_reader_kind(ReaderKind::Replicator, PollQuery { commit: None, ..query }).await
     }
 
-    async fn poll_as(&self, reader: ReaderKind, query: PollQuery) -> PollResult<P> {
+    async fn poll_for_reader_kind(&self, reader: ReaderKind, query: PollQuery) -> PollResult<P> {
         let counters = &self.inner.view.counters;
         counters.add(|c| &c.polls, 1);
         let polled = match query.max_wait.is_zero() || query.max_messages == 0 {
@@ -83,9 +83,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         query: PollQuery,
         batch_max: usize,
     ) -> Option<Polled<BytesOf<P>>> {
-        let resolved = self.inner.resolve_start(query).ok()?;
-        let polled =
-            read::poll_memory(&self.inner.view, resolved, ReaderKind::with_batch_limit(batch_max))?;
+        let resolved = self.inner.resolve_start_from_consumer_offset(query).ok()?;
+        let polled = read::poll_memory(
+            &self.inner.view,
+            resolved,
+            ReaderKind::with_batch_size_limit(batch_max),
+        )?;
         self.inner.view.counters.add(|c| &c.polls, 1);
         self.commit_offset_and_update_counters(query, &polled);
         Some(polled)
@@ -104,9 +107,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 impl<P: Platform, A: Answer> Inner<P, A> {
     /// Returns `query` with a `From::Next` start replaced by the offset after the consumer's stored
     /// one.
-    fn resolve_start(&self, query: PollQuery) -> Result<PollQuery, PollError> {
+    fn resolve_start_from_consumer_offset(&self, query: PollQuery) -> Result<PollQuery, PollError> {
         let From::Next(consumer) = query.from else { return Ok(query) };
-        let stored = self.consumers.get(consumer).map_err(PollError::Offsets)?;
+        let stored =
+            self.consumer_offsets.offset_even_if_closed(consumer).map_err(PollError::Offsets)?;
         let from = stored.map_or(From::First, |stored| From::Offset(stored.saturating_add(1)));
         Ok(PollQuery { from, ..query })
     }
@@ -132,7 +136,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     async fn poll_once(self: &Rc<Self>, reader: ReaderKind, query: PollQuery) -> PollResult<P> {
-        let mut query = self.resolve_start(query)?;
+        let mut query = self.resolve_start_from_consumer_offset(query)?;
         loop {
             let (start, end) = self.view.readable_range(reader)?;
             let versions = self.eviction_and_repair_counters();
@@ -177,7 +181,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     /// Whether `error` says that a replica's segment ends early, although no repair is refilling
     /// the segment and the loss of offset `wanted` was not accepted.
-    fn is_unexpected_hole(self: &Rc<Self>, error: &PollError, wanted: Option<u64>) -> bool {
+    fn is_unexpected_offset_gap(self: &Rc<Self>, error: &PollError, wanted: Option<u64>) -> bool {
         let PollError::Corrupt { segment, why, .. } = error else { return false };
         why.kind == SEGMENT_ENDED_EARLY
             && self.shared.has_replicas()
@@ -204,7 +208,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         };
         let (wanted, repairer) = (query.from.offset(start, end), self.repairer());
         if reader != ReaderKind::Replicator
-            && self.is_unexpected_hole(&error, wanted)
+            && self.is_unexpected_offset_gap(&error, wanted)
             && !has_changed()?
         {
             self.view.counters.add(|c| &c.corrupt_reads, 1);
@@ -222,11 +226,11 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             return Ok(ControlFlow::Continue(From::Offset(offset)));
         }
         if let Some(wanted) = wanted {
-            repairer.lower_resume_offset_from_copies(wanted, reader, &mut error).await;
+            repairer.lower_resume_offset_using_other_copies(wanted, reader, &mut error).await;
         }
         let damage = self.files.damaged_segment_and_resume_offset(&error);
         if damage.is_some() {
-            repairer.wait_until_damage_persisted().await;
+            repairer.wait_until_damage_markers_stored().await;
         }
         if has_changed()? {
             return Ok(ControlFlow::Continue(query.from));
@@ -246,7 +250,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let mut resume =
             self.files.accepted_losses.resume_offset(rule, wanted, resume, end).ok_or(error)?;
         if self.files.accepted_losses.record_skip(resume) {
-            self.shared.notify(&Notice::GapSkipped { from: wanted, resume });
+            self.shared.notify_observer(&Notice::GapSkipped { from: wanted, resume });
         }
         // Damage may have stopped a lookup by time before it reached its target, so skip the
         // batches that are older than the target.
@@ -264,19 +268,19 @@ impl<D: Disk, A> WriterView for RefCell<Appender<D, A>> {
     fn extent(&self) -> LogExtent {
         let appender = self.borrow();
         LogExtent {
-            start: appender.start_offset(),
+            start_offset: appender.start_offset(),
             visible_end: appender.readable_end_offset(),
-            written: appender.written(),
+            written_end: appender.written_end(),
             last_timestamp: appender.last_timestamp(),
         }
     }
 
-    fn appended(&self) -> Mark {
-        self.borrow().appended()
+    fn appended_end(&self) -> Mark {
+        self.borrow().appended_end()
     }
 
-    fn durable(&self) -> Mark {
-        self.borrow().durable()
+    fn durable_end(&self) -> Mark {
+        self.borrow().durable_end()
     }
 
     fn unsubmitted_bytes(&self, positions: Range<u64>) -> Ref<'_, [u8]> {

@@ -16,7 +16,7 @@ use super::files::LogFiles;
 use crate::condition::Operation;
 use crate::resources::scheduler::IoClass;
 use crate::segment::index::SparseIndex;
-use crate::segment::scanner::{BatchWalker, expect_batch_at_offset};
+use crate::segment::scanner::{BatchWalker, scan_expectation_for_offset};
 
 const READ_CHUNK_BYTES: usize = 256 << 10;
 
@@ -49,7 +49,7 @@ async fn build_index<P: Platform>(
 ) -> Option<SparseIndex> {
     let file = log.instance.open_for_reading(segment, &log.log_path(segment)).await.ok()?;
     let file = Rc::new(log.shared.scheduled_file(IoClass::Repair, file));
-    let expect = expect_batch_at_offset(log.location.partition_id, segment);
+    let expect = scan_expectation_for_offset(log.location.partition_id, segment);
     // Checking the layout is enough, because a poll verifies an entry's batch when it uses the
     // entry.
     let walker = BatchWalker::new(file, 0, u64::MAX, u64::MAX, expect, READ_CHUNK_BYTES);

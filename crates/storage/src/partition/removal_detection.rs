@@ -59,7 +59,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// Returns the path that must exist, if any. A failed recovery may not have created an empty
     /// active segment, or the directory of an empty log.
     fn path_to_check_for_removal(&self) -> Option<PathBuf> {
-        let end = self.appender.borrow().written();
+        let end = self.appender.borrow().written_end();
         if self.view.status.has_condition(Condition::DirectoryLost) {
             None
         } else if self.device_id.is_some() || end.position > 0 {
@@ -74,13 +74,16 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     pub(super) async fn check_not_removed_before_roll(self: &Rc<Self>) -> Result<(), IoError> {
         let paths = Vec::from_iter(self.path_to_check_for_removal());
         let found = self.shared.platform().disk().look_up(paths).await;
-        found.into_iter().try_for_each(|found| self.verify_active_file(found))
+        found.into_iter().try_for_each(|found| self.check_active_file_not_removed(found))
     }
 
     /// Fails if `found`, the result of looking up the active segment's path, is not that segment's
     /// file.
-    pub(super) fn verify_active_file(self: &Rc<Self>, found: Lookup) -> Result<(), IoError> {
-        if found.is_removed(self.file_id.get()) != Some(true) {
+    pub(super) fn check_active_file_not_removed(
+        self: &Rc<Self>,
+        found: Lookup,
+    ) -> Result<(), IoError> {
+        if found.is_removed(self.active_file_id.get()) != Some(true) {
             return Ok(());
         }
         self.update_removed_condition(found);
@@ -90,14 +93,16 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     fn update_removed_condition(self: &Rc<Self>, found: Lookup) {
         let journal = self.journal_link.as_ref().and_then(|link| link.journal.path_if_removed());
-        match (found.is_removed(self.file_id.get()), journal) {
-            (Some(true), _) => self.set_removed_path(self.path_to_check_for_removal().as_deref()),
+        match (found.is_removed(self.active_file_id.get()), journal) {
+            (Some(true), _) => {
+                self.set_removed_condition(self.path_to_check_for_removal().as_deref())
+            }
             (None, None) => {}
-            (_, journal) => self.set_removed_path(journal.as_deref()),
+            (_, journal) => self.set_removed_condition(journal.as_deref()),
         }
     }
 
-    fn set_removed_path(self: &Rc<Self>, path: Option<&Path>) {
+    fn set_removed_condition(self: &Rc<Self>, path: Option<&Path>) {
         let (status, is_removed) = (&self.view.status, path.is_some());
         // Ignore a closed partition: a deletion, purge or truncation closes it first, and then
         // removes files on purpose.
@@ -106,7 +111,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         {
             return;
         }
-        self.shared.notify(&path.map_or(Notice::FilesReturned, Notice::FilesRemoved));
+        self.shared.notify_observer(&path.map_or(Notice::FilesReturned, Notice::FilesRemoved));
         Rc::clone(self).set_conditions(&[(Condition::FilesRemoved, is_removed)]);
         if !is_removed {
             self.tiering.iter().for_each(|tiering| tiering.schedule_due_jobs());

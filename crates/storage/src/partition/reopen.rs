@@ -4,7 +4,7 @@
 //! are unknown. After a failed sync, data that can be read may not survive a power cut. So
 //! everything above the durable mark is read, verified and written again
 //! (`recover/execute/rewrite`), and data that does not verify is truncated. Batches that were
-//! acknowledged as `written` or `durable` are preserved.
+//! acknowledged as `written` or `durable_end` are preserved.
 
 use corelog_format::Mark;
 use corelog_io::Platform;
@@ -42,7 +42,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         {
             return Err(ReopenError::Closed);
         }
-        let synced = self.inner.appender.borrow().durable();
+        let synced = self.inner.appender.borrow().durable_end();
         self.open_new_instance(Some(synced)).await.map_err(ReopenError::Open)
     }
 
@@ -68,8 +68,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             return Box::pin(Self::open_lost(inner.shared.clone(), location, config)).await;
         }
         let journal = inner.journal_link.as_ref().map(|link| link.journal.clone());
-        let (partition, report) =
-            Self::open_with(inner.shared.clone(), journal, location, config, synced).await?;
+        let (partition, report) = Self::open_with_optional_journal(
+            inner.shared.clone(),
+            journal,
+            location,
+            config,
+            synced,
+        )
+        .await?;
         let new = &partition.inner;
         if let Some((new, old)) = new.tiering.as_ref().zip(inner.tiering.as_ref()) {
             new.inherit_bucket_state(old);

@@ -5,7 +5,7 @@ use corelog_format::tier::Fork;
 use corelog_io::{IoError, Platform};
 
 use super::drain::{JournalLink, drain};
-use super::{InitialState, Partition, recover};
+use super::{Partition, StateAfterRecovery, recover};
 use crate::batch::{Ack, Answer};
 use crate::canary::{self, Canary};
 use crate::condition::Condition;
@@ -16,7 +16,7 @@ use crate::error::{AppendError, OpenError};
 use crate::journal::backlog::BacklogEntry;
 use crate::journal::{Journal, JournaledOffsets};
 use crate::recover::plan::closed_log_change::ClosedLogChange;
-use crate::recover::plan::replay::{ReplayPlan, ReplayRun};
+use crate::recover::plan::replay::{ConsecutiveBatches, ReplayPlan};
 use crate::recover::{OpenDamage, OpenReport, apply_change, quarantine_batches};
 use crate::resources::Shared;
 
@@ -34,7 +34,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         location: Place,
         config: LogConfig,
     ) -> Result<(Self, OpenReport), OpenError> {
-        Self::open_with(shared, Some(journal), location, config, None).await
+        Self::open_with_optional_journal(shared, Some(journal), location, config, None).await
     }
 
     /// Recovers the segments, and replays what `journal` holds for them.
@@ -49,28 +49,32 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let (opened, mut report) = recover(&shared, &location, &config, &entries, synced).await?;
         let condition =
             if journal_error.is_some() { Condition::JournalLost } else { Condition::Serving };
-        let start = InitialState { condition, ..InitialState::new(opened) };
+        let start = StateAfterRecovery { condition, ..StateAfterRecovery::new(opened) };
         let partition = if entries.is_empty() {
-            let start = InitialState {
+            let start = StateAfterRecovery {
                 journal_link: Some(JournalLink::new(journal, location.incarnation, None)),
                 ..start
             };
             Self::finish_opening(shared, location, config, start, &mut report).await
         } else {
             let is_damaged = !report.damage.is_empty();
-            let (salt, tears) =
-                (journal.replayed_journal_salt(location.incarnation), &start.opened.records.tears);
+            let (salt, tears) = (
+                journal.replayed_journal_salt(location.incarnation),
+                &start.opened.dir_metadata.tears,
+            );
             let marks = (start.opened.end, start.opened.unsynced_from);
-            let superseded = entries
-                .split_off(entries.len() - start.opened.records.superseded_journal_batch_count);
+            let superseded = entries.split_off(
+                entries.len() - start.opened.dir_metadata.superseded_journal_batch_count,
+            );
             let mut plan = ReplayPlan::new(entries, marks, is_damaged, salt, tears);
-            plan.unreplayed.extend(superseded.into_iter().filter(|entry| !entry.bytes.is_empty()));
+            plan.batches_not_to_replay
+                .extend(superseded.into_iter().filter(|entry| !entry.bytes.is_empty()));
             Box::pin(Self::replay(shared, journal, location, config, start, plan, &mut report))
                 .await?
         };
         let (inner, bounds) = (&partition.inner, partition.bounds());
         let fork = Fork { offset: bounds.end, epoch: bounds.last_timestamp.saturating_add(1) };
-        if inner.journal_link().journal.take_offset_reuse_flag(inner.view.location.incarnation)
+        if inner.journal_link().journal.take_pending_history_fork(inner.view.location.incarnation)
             && !inner.shared.has_replicas()
             && let Err(error) = inner.files.record_history_fork(fork).await
         {
@@ -89,15 +93,15 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         journal: Journal<P>,
         location: Place,
         config: LogConfig,
-        InitialState { mut opened, condition, .. }: InitialState<P>,
+        StateAfterRecovery { mut opened, condition, .. }: StateAfterRecovery<P>,
         plan: ReplayPlan,
         report: &mut OpenReport,
     ) -> Result<Self, OpenError> {
         let ReplayPlan {
-            runs,
+            batch_sequences: runs,
             end_offset: end,
             batches_unsynced_in_segments: mut unsynced_copies,
-            unreplayed,
+            batches_not_to_replay: unreplayed,
             tear,
             lost_offsets: lost,
             timestamp_floor_us,
@@ -116,7 +120,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             (opened, _) if opened.end.next_offset == end => Ok(opened),
             _ => Err(OpenError::from(replayed_batches_lost_error(&location))),
         };
-        for ReplayRun { start_offset: start, mut entries } in runs {
+        for ConsecutiveBatches { start_offset: start, mut entries } in runs {
             let first_us = entries.first().map(|entry| entry.base_timestamp);
             let last_us = opened.end.last_timestamp;
             if start != opened.end.next_offset || first_us.is_some_and(|first| first <= last_us) {
@@ -129,7 +133,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 apply_change(
                     &dir,
                     &config,
-                    ClosedLogChange::SkipTo(empty_segment_mark(start, before_us)),
+                    ClosedLogChange::SkipToNewSegment(empty_segment_mark(start, before_us)),
                 )
                 .await?;
                 opened = recover_to(start).await?;
@@ -156,7 +160,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             }
             let journal_link =
                 Some(JournalLink::new(journal.clone(), location.incarnation, Some((entries, end))));
-            let begin = InitialState {
+            let begin = StateAfterRecovery {
                 opened,
                 journal_link,
                 end_offset_after_replay: end,

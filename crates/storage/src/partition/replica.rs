@@ -49,7 +49,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if self.inner.policy.get().ignore_consumers {
             self.report_unread_messages_deleted(previous.max(self.watermarks().start())..start);
         }
-        if trim::start_after_trim(&self.inner, start).is_none() {
+        if trim::start_offset_after_trim(&self.inner, start).is_none() {
             return;
         }
         let partition = self.clone();

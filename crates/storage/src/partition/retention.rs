@@ -25,23 +25,24 @@ const MAX_SEGMENTS_PER_PASS: usize = 16;
 const REPORTED_BLOCKING_CONSUMERS_MAX: usize = 16;
 
 /// How often blocked retention is reported, in microseconds.
-const BLOCKED_REPORT_INTERVAL_US: u64 = 600_000_000;
+const BLOCKED_RETENTION_REPORT_INTERVAL_US: u64 = 600_000_000;
 
 /// The consumer that blocked the last retention pass, and when a blocking consumer was last
 /// reported.
 #[derive(Default)]
-pub(super) struct RetentionBlockState {
+pub(super) struct BlockingConsumerState {
     pub(super) blocking_consumer: Cell<Option<RetentionHold>>,
     last_reported_consumer_and_time_us: Cell<Option<(ConsumerKey, u64)>>,
 }
 
-impl RetentionBlockState {
+impl BlockingConsumerState {
     /// Records that a consumer blocks retention. Returns whether that should be reported now.
-    fn record_and_check_report_due(&self, hold: RetentionHold, now_us: u64) -> bool {
+    fn record_blocker_and_check_report_due(&self, hold: RetentionHold, now_us: u64) -> bool {
         self.blocking_consumer.set(Some(hold));
         let is_due =
             self.last_reported_consumer_and_time_us.get().is_none_or(|(consumer, at_us)| {
-                consumer != hold.consumer || now_us.abs_diff(at_us) >= BLOCKED_REPORT_INTERVAL_US
+                consumer != hold.consumer
+                    || now_us.abs_diff(at_us) >= BLOCKED_RETENTION_REPORT_INTERVAL_US
             });
         if is_due {
             self.last_reported_consumer_and_time_us.set(Some((hold.consumer, now_us)));
@@ -82,7 +83,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// Applies `policy` from now on.
     pub fn set_policy(&self, policy: Policy) {
         self.inner.policy.set(policy);
-        self.inner.retention_block.blocking_consumer.set(None);
+        self.inner.retention_blocker.blocking_consumer.set(None);
     }
 
     /// Deletes the oldest segments that exceed the limits of `rule`, in the same way as
@@ -109,13 +110,13 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
         let due = self.segments_due_for_deletion(rule, u64::MAX).await;
         if let Some(coordinator) = self.inner.shared.coordinator() {
-            if self.start_after_deleting(&due, !policy.ignore_consumers).is_some() {
+            if self.log_start_after_deleting(&due, !policy.ignore_consumers).is_some() {
                 coordinator.retention_due(self.inner.view.location.incarnation);
             }
             // Trim again up to the start offset that the coordinator has set. A segment below it
             // may still have been active at that time, and so could not be deleted.
             let start = self.inner.view.visible_start.get();
-            return match trim::start_after_trim(&self.inner, start) {
+            return match trim::start_offset_after_trim(&self.inner, start) {
                 Some(_) => self.trim(start).await,
                 None => Ok(self.empty_trim_result()),
             };
@@ -129,23 +130,23 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         match deletion {
             Deletion::Retention { now_us } => {
                 let spares_unread = !self.inner.policy.get().ignore_consumers;
-                self.start_after_deleting(
+                self.log_start_after_deleting(
                     &self.segments_due_for_deletion(rule, now_us).await,
                     spares_unread,
                 )
             }
             Deletion::Oldest(count) => {
-                self.start_after_deleting(&self.oldest_segments(count).await, true)
+                self.log_start_after_deleting(&self.oldest_segments(count).await, true)
             }
         }
     }
 
-    fn start_after_deleting(
+    fn log_start_after_deleting(
         &self,
         due: &[SealedSegment],
         spares_unread: bool,
     ) -> Option<PlannedStart> {
-        let lowest = self.inner.consumers.lowest_offset().filter(|_| spares_unread);
+        let lowest = self.inner.consumer_offsets.lowest_offset().filter(|_| spares_unread);
         let limit = lowest.map_or(u64::MAX, |lowest| lowest.saturating_add(1));
         let limit = limit.min(self.inner.view.visible_end_limit.get());
         let offset = due.iter().map(|segment| segment.end_offset).rfind(|end| *end <= limit)?;
@@ -168,22 +169,30 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     ) -> Vec<SealedSegment> {
         let (policy, mut sealed) = (self.inner.policy.get(), self.visible_sealed_segments().await);
         let now_us = self.inner.shared.platform().clock().settled_us().min(latest_us);
-        let by_age = self.count_fully_expired(&sealed, rule.expiry, now_us).await;
+        let by_age =
+            self.count_segments_with_all_batches_expired(&sealed, rule.expiry, now_us).await;
         let by_size = count_segments_over_size_limit(&sealed, rule.sealed_bytes);
         let by_policy = count_segments_over_size_limit(&sealed, policy.sealed_bytes)
             .min(sealed.len().saturating_sub(1));
         let count = by_age.max(by_size.min(MAX_SEGMENTS_PER_PASS)).max(by_policy);
-        let due = count_expired(&sealed, rule.expiry, now_us).max(by_size).max(by_policy);
+        let due = count_segments_with_last_batch_expired(&sealed, rule.expiry, now_us)
+            .max(by_size)
+            .max(by_policy);
         match self.slowest_blocking_consumer(&sealed[..due]) {
             // Do not update the blocking consumer in two cases. The retention pass after a seal is
             // called with an empty `rule`, so it does not know which segments have expired. And if
             // the policy ignores consumers, none can block retention.
             _ if rule.keeps_all() || policy.ignore_consumers => {}
-            Some(hold) if self.inner.retention_block.record_and_check_report_due(hold, now_us) => {
-                self.inner.shared.notify(&Notice::RetentionBlocked(hold));
+            Some(hold)
+                if self
+                    .inner
+                    .retention_blocker
+                    .record_blocker_and_check_report_due(hold, now_us) =>
+            {
+                self.inner.shared.notify_observer(&Notice::RetentionBlocked(hold));
             }
             Some(_) => {}
-            None => self.inner.retention_block.blocking_consumer.set(None),
+            None => self.inner.retention_blocker.blocking_consumer.set(None),
         }
         sealed.truncate(count);
         sealed
@@ -208,11 +217,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 clock.sleep(Duration::from_millis(1)).await;
             }
         }
-        let last_us = inner.appender.borrow().appended().last_timestamp;
+        let last_us = inner.appender.borrow().appended_end().last_timestamp;
         let first_us =
             inner.view.active_index.borrow().entries().first().map(|entry| entry.base_timestamp);
         if has_expired(first_us.unwrap_or(last_us).min(last_us)) {
-            inner.update_appender_and_run_driver(|appender| appender.roll_early());
+            inner.update_appender_and_run_driver(|appender| appender.roll_segment_before_full());
             for _ in (0..1000).take_while(|_| inner.appender.borrow().is_rolling()) {
                 clock.sleep(Duration::from_millis(1)).await;
             }
@@ -260,7 +269,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let offsets = self.consumer_offsets().into_iter();
         let overtaken = offsets.filter(|(_, offset)| deleted.contains(&(offset + 1)));
         if let Some((consumer, offset)) = overtaken.min_by_key(|(_, offset)| *offset) {
-            self.inner.shared.notify(&Notice::ConsumerOvertaken { consumer, offset });
+            self.inner.shared.notify_observer(&Notice::ConsumerOvertaken { consumer, offset });
         }
     }
 
@@ -296,14 +305,15 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// Timestamps assigned by another server may decrease, so the last batch of such a segment need
     /// not be its newest. All of its batches are therefore checked before it is deleted. That reads
     /// the segment once, and a pass reads at most one segment.
-    async fn count_fully_expired(
+    async fn count_segments_with_all_batches_expired(
         &self,
         sealed: &[SealedSegment],
         expiry: Option<Duration>,
         now_us: u64,
     ) -> usize {
         let foreign = &self.inner.view.foreign_timestamps;
-        let by_end = count_expired(sealed, expiry, now_us).min(MAX_SEGMENTS_PER_PASS);
+        let by_end = count_segments_with_last_batch_expired(sealed, expiry, now_us)
+            .min(MAX_SEGMENTS_PER_PASS);
         let mut has_walked = false;
         for (index, segment) in sealed[..by_end].iter().enumerate() {
             if segment.first_offset >= foreign.end_offset() {
@@ -321,7 +331,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             // A segment that cannot be read is kept until a later pass.
             let Ok(latest) = latest else { return index };
             let last_timestamp = segment.last_timestamp.max(latest);
-            if count_expired(&[SealedSegment { last_timestamp, ..*segment }], expiry, now_us) == 0 {
+            if count_segments_with_last_batch_expired(
+                &[SealedSegment { last_timestamp, ..*segment }],
+                expiry,
+                now_us,
+            ) == 0
+            {
                 return index;
             }
         }
@@ -335,7 +350,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 
 /// Returns how many of the oldest segments have an expired last batch. Counting stops at the first
 /// segment that does not.
-fn count_expired(sealed: &[SealedSegment], expiry: Option<Duration>, now_us: u64) -> usize {
+fn count_segments_with_last_batch_expired(
+    sealed: &[SealedSegment],
+    expiry: Option<Duration>,
+    now_us: u64,
+) -> usize {
     let Some(expiry) = expiry else { return 0 };
     let expiry_us = u64::try_from(expiry.as_micros()).unwrap_or(u64::MAX);
     // A timestamp of 0 means that the age is unknown.
@@ -383,12 +402,22 @@ mod tests {
             [(10, 19, 0), (10, 20, 1), (10, 30, 2), (10, 99, 2), (10, 100, 4), (u64::MAX, 9, 0)]
         {
             let expiry = Some(Duration::from_micros(expiry));
-            assert_eq!(count_expired(&segments, expiry, now), count, "{expiry:?} at {now}");
+            assert_eq!(
+                count_segments_with_last_batch_expired(&segments, expiry, now),
+                count,
+                "{expiry:?} at {now}"
+            );
         }
-        assert_eq!(count_expired(&segments, None, u64::MAX), 0);
+        assert_eq!(count_segments_with_last_batch_expired(&segments, None, u64::MAX), 0);
         let zero = segments_from_sizes_and_timestamps(&[(None, 0), (None, 1)]);
-        assert_eq!(count_expired(&zero, Some(Duration::from_micros(1)), 1000), 0);
-        assert_eq!(count_expired(&segments, Some(Duration::MAX), u64::MAX), 0);
+        assert_eq!(
+            count_segments_with_last_batch_expired(&zero, Some(Duration::from_micros(1)), 1000),
+            0
+        );
+        assert_eq!(
+            count_segments_with_last_batch_expired(&segments, Some(Duration::MAX), u64::MAX),
+            0
+        );
     }
 
     #[test]

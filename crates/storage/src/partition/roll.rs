@@ -28,15 +28,15 @@ use crate::dir::CreateSegmentError;
 use crate::error::{AppendError, CloseError};
 use crate::notice::Notice;
 use crate::resources::FileOf;
-use crate::resources::open_files::ActiveFile;
+use crate::resources::open_files::ActiveSegmentHandle;
 use crate::resources::scheduler::close_if_last_reference;
 use crate::segment::index::SparseIndex;
 use crate::segment::set::SealedInfo;
 
 /// Seals the active segment and starts the next one. Appends resume as soon as the new segment
 /// exists. A close also waits until the index and the mark are stored.
-pub(super) async fn seal<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
-    let end = inner.appender.borrow().appended();
+pub(super) async fn roll_and_checkpoint<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
+    let end = inner.appender.borrow().appended_end();
     if let Some(index) = seal_and_start_next(inner, end).await {
         inner.run_driver();
         inner.checkpoint_after_seal(end.segment, &index).await;
@@ -79,7 +79,7 @@ async fn seal_and_start_next<P: Platform, A: Answer>(
         Err(CreateSegmentError::Retryable(error)) => {
             match error.is_full() {
                 true => inner.report_disk_full(&error),
-                false => inner.shared.notify(&Notice::NoFile(&error)),
+                false => inner.shared.notify_observer(&Notice::NoFile(&error)),
             }
             inner.update_appender(|appender| appender.on_roll_failed(error));
         }
@@ -102,7 +102,7 @@ async fn truncate_and_sync_active_file<P: Platform, A: Answer>(
             let file = Rc::new(inner.open_active_segment().await?);
             inner.set_active_file(
                 Rc::clone(&file),
-                inner.shared.active_files().issue_permit_ignoring_limit(),
+                inner.shared.write_handle_limiter().issue_permit_ignoring_limit(),
             );
             file
         }
@@ -127,16 +127,16 @@ fn activate_next_segment<P: Platform, A: Answer>(
         segments.push(mark.segment);
     }
     inner.view.instance.cache_index(sealed.segment, &index);
-    inner.view.tail_cache.borrow_mut().start_segment();
-    inner.file_id.set(file.id());
-    if let Some(active) = &mut *inner.file.borrow_mut() {
+    inner.view.tail_cache.borrow_mut().reset_for_new_segment();
+    inner.active_file_id.set(file.id());
+    if let Some(active) = &mut *inner.active_file.borrow_mut() {
         active.file = Rc::new(file);
     }
     inner.update_appender(|appender| appender.on_rolled(mark, 0));
     inner.view.counters.add(|c| &c.sealed_segments, 1);
     inner.report_space_available();
     let (segment, bytes, next) = (sealed.segment, sealed.position, mark.segment);
-    inner.shared.notify(&Notice::Sealed { segment, bytes, next });
+    inner.shared.notify_observer(&Notice::Sealed { segment, bytes, next });
     index
 }
 
@@ -167,7 +167,7 @@ pub(super) async fn close<P: Platform, A: Answer>(
     }
     // Polls read through their own handles, so this is the last reference, and closing it releases
     // the file lock.
-    if let Some(ActiveFile { file, permit: _permit }) = inner.file.take() {
+    if let Some(ActiveSegmentHandle { file, permit: _permit }) = inner.active_file.take() {
         result = result.and(close_if_last_reference(Some(file)).await.map_err(CloseError::from));
     }
     // Remember the last timestamp, so that timestamps keep increasing even if the log is unreadable
@@ -177,13 +177,13 @@ pub(super) async fn close<P: Platform, A: Answer>(
     if stamped <= inner.shared.platform().clock().ceiling_us() {
         inner.shared.record_last_timestamp(&inner.view.location, stamped);
     }
-    inner.view.instance.release_all();
+    inner.view.instance.release_cached_resources();
     result
 }
 
 async fn close_cleanly<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) -> Result<(), CloseError> {
-    let end = inner.appender.borrow().appended();
-    if inner.are_files_finalized(end) {
+    let end = inner.appender.borrow().appended_end();
+    if inner.are_files_in_cleanly_closed_state(end) {
         return Ok(inner.checkpoint_on_close(Some(end)).await?);
     }
     if let Err(error) = truncate_and_sync_active_file(inner, end).await {

@@ -55,10 +55,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// # Errors
     /// The partition was closed.
     pub async fn scrub(&self, offset: u64, bytes_per_second: u64) -> Result<Scrubbed, LogError> {
-        self.inner.run_until_closed(self.scrub_step(offset, bytes_per_second)).await
+        self.inner.run_until_closed(self.scrub_one_segment(offset, bytes_per_second)).await
     }
 
-    async fn scrub_step(&self, offset: u64, bytes_per_second: u64) -> Result<Scrubbed, LogError> {
+    async fn scrub_one_segment(
+        &self,
+        offset: u64,
+        bytes_per_second: u64,
+    ) -> Result<Scrubbed, LogError> {
         let (inner, repairer) = (&self.inner, self.inner.repairer());
         let (pending_delay, result) = Default::default();
         let scrub = Scrub {
@@ -69,7 +73,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             result,
         };
         let offset = offset.max(self.watermarks().start());
-        let next = match inner.files.segment_of(offset) {
+        let next = match inner.files.base_offset_of_segment_containing(offset) {
             Some(segment) => scrub.check_local_segment(segment).await,
             None => {
                 let known = inner.view.bucket().map(|(_, remote)| remote.manifest.borrow());
@@ -81,10 +85,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         };
         match (next, &inner.tiering) {
             (Some(next), Some(tiering)) => {
-                scrub.report_if_failed(scrub.check_objects(tiering, offset..next).await)
+                scrub.report_if_failed(scrub.check_bucket_objects(tiering, offset..next).await)
             }
             (Some(_), None) => {}
-            (None, _) => scrub.report_if_failed(scrub.check_manifests().await),
+            (None, _) => scrub.report_if_failed(scrub.scrub_manifests_and_consumer_offsets().await),
         }
         if next.is_some_and(|next| inner.files.clamp_to_retained_offsets(offset..next).is_empty()) {
             scrub.result.replace_with(|it| Scrubbed { bytes: it.bytes, ..Scrubbed::default() });
@@ -95,7 +99,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             .await
             .map_err(|_| AppendError::Closed)?;
         if next.is_none() && inner.view.status.has_condition(Condition::DirectoryLost) {
-            scrub.count_damage(false);
+            scrub.record_damage(false);
         }
         Ok(Scrubbed { next, ..scrub.result.take() })
     }
@@ -111,7 +115,7 @@ struct Scrub<'a, P: Platform, A: Answer> {
 }
 
 impl<P: Platform, A: Answer> Scrub<'_, P, A> {
-    async fn count_and_throttle(&self, bytes: u64) -> Result<(), IoError> {
+    async fn count_bytes_and_throttle(&self, bytes: u64) -> Result<(), IoError> {
         self.result.borrow_mut().bytes += bytes;
         self.throttle(bytes).await
     }
@@ -130,7 +134,7 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
         self.inner.files.throttle_that_never_delays()(bytes).await
     }
 
-    fn count_damage(&self, is_repaired: bool) {
+    fn record_damage(&self, is_repaired: bool) {
         self.result.borrow_mut().damaged += 1;
         self.result.borrow_mut().repaired += u64::from(is_repaired);
     }
@@ -140,7 +144,7 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
             outcome.err().filter(|_| self.inner.view.status.allows(Operation::LongRead))
         {
             self.result.borrow_mut().unchecked += 1;
-            self.inner.shared.notify(&Notice::ScrubFailed(&error));
+            self.inner.shared.notify_observer(&Notice::ScrubFailed(&error));
         }
     }
 
@@ -150,11 +154,14 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
         let (offsets, bytes) = self.inner.files.segment_offsets_and_byte_limit(segment);
         match self
             .repairer
-            .verify_and_report_damage(segment, &async |len| self.count_and_throttle(len).await)
+            .verify_and_report_damage(segment, &async |len| {
+                self.count_bytes_and_throttle(len).await
+            })
             .await
         {
-            Ok(true) => self
-                .count_damage(self.repairer.await_attempt(segment, POSTPONED_REPAIR_TIMEOUT).await),
+            Ok(true) => self.record_damage(
+                self.repairer.wait_for_repair_attempt(segment, POSTPONED_REPAIR_TIMEOUT).await,
+            ),
             verified => self.report_if_failed(verified.map(drop).map_err(TierError::from)),
         }
         (bytes == u64::MAX).then_some(offsets.end)
@@ -168,22 +175,26 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
         if unknown.contains(&offsets.start) {
             return Err(TierError::unavailable("the bucket's manifest has not been read"));
         }
-        if log.published_segment(offsets.start).is_none()
+        if log.published_segment_containing(offsets.start).is_none()
             && let Some(hole) = log
-                .evicted_offsets_without_object()
+                .evicted_offsets_missing_from_bucket()
                 .into_iter()
                 .find(|it| it.contains(&offsets.start))
             && let Some(Range { start, end }) =
                 log.accepted_losses.first_uncovered(log.clamp_to_retained_offsets(hole))
         {
-            log.shared.notify(&Notice::ScrubFoundDamage { segment: offsets.start, start, end });
-            self.count_damage(false);
+            log.shared.notify_observer(&Notice::ScrubFoundDamage {
+                segment: offsets.start,
+                start,
+                end,
+            });
+            self.record_damage(false);
         }
         Ok(())
     }
 
     /// Checks the published segments that begin within `offsets`.
-    async fn check_objects(
+    async fn check_bucket_objects(
         &self,
         tiering: &Rc<Tiering<P>>,
         mut offsets: Range<u64>,
@@ -197,39 +208,45 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
                 return Ok(());
             };
             offsets.start = segment.end;
-            let damage_state = || remote.suspect_segments.borrow().get(&segment.base).copied();
-            let object = inner.files.segment_object(segment);
+            let damage_state =
+                || remote.possibly_damaged_segments.borrow().get(&segment.base).copied();
+            let object = inner.files.bucket_object_for_segment(segment);
             if inner.files.accepted_losses.overlaps(&(segment.base..segment.end)) {
-                let audit =
-                    tier.audit(object, &async |len| self.count_and_throttle(len).await).await?;
+                let audit = tier
+                    .audit(object, &async |len| self.count_bytes_and_throttle(len).await)
+                    .await?;
                 self.repairer.withdraw_losses_found_intact(&audit).await?;
-                self.repairer.update_object_loss_acceptance(&segment, &audit);
+                self.repairer.record_whether_object_loss_accepted(&segment, &audit);
             }
             let is_local = || segment.end > inner.files.local_start_offset();
             let has_log = if is_local() || damage_state().is_some() || segment.bytes == 0 {
-                tier.is_log_intact(object, &async |len| self.count_and_throttle(len).await).await?
+                tier.is_log_intact(object, &async |len| self.count_bytes_and_throttle(len).await)
+                    .await?
             } else {
                 tier.has_full_length(object).await?
             };
             if has_log && tier.has_valid_index(object).await? {
-                remote.suspect_segments.borrow_mut().remove(&segment.base);
+                remote.possibly_damaged_segments.borrow_mut().remove(&segment.base);
                 // The object was uploaded with damage, but an operator may since have restored the
                 // local file from a backup.
                 if segment.is_damaged && is_local() {
                     remote.request_verification(segment.base);
                 }
-            } else if inner.files.published_segment(segment.base) == Some(segment) {
-                remote.suspect_segments.borrow_mut().insert(segment.base, DamageState::Unchecked);
+            } else if inner.files.published_segment_containing(segment.base) == Some(segment) {
+                remote
+                    .possibly_damaged_segments
+                    .borrow_mut()
+                    .insert(segment.base, DamageState::AwaitingVerification);
                 let is_pending = || damage_state().is_some_and(|known| known != DamageState::Lost);
                 tiering.run_upload_rounds_while(is_pending).await;
                 if !self.repairer.is_object_loss_accepted(segment.base) {
-                    self.count_damage(damage_state().is_none());
+                    self.record_damage(damage_state().is_none());
                 }
             }
         }
     }
 
-    async fn check_manifests(&self) -> Result<(), TierError> {
+    async fn scrub_manifests_and_consumer_offsets(&self) -> Result<(), TierError> {
         let inner = self.inner;
         let Some(mut manifest_lock) = inner
             .files
@@ -245,14 +262,14 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
         {
             let manifest = &mut manifest_lock.manifest;
             inner.files.dir.commit_manifest(manifest, manifest.bounds()).await?;
-            self.count_damage(true);
+            self.record_damage(true);
         }
         drop(manifest_lock);
         // A damaged offsets file signals that the offsets must be restored from the bucket, so it
         // is not rewritten before then.
         let is_awaited = inner.tiering.as_ref().is_some_and(|it| it.state().lacks_consumer_offsets);
         if !is_awaited && inner.scrub_offsets().await? {
-            self.count_damage(true);
+            self.record_damage(true);
         }
         if let Some(tiering) = &inner.tiering {
             tiering.scrub_manifests().await;

@@ -50,7 +50,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// The first call reads the index and the last index step of each segment that was sealed
     /// before the partition was opened. Later calls do no I/O. Cancel-safe.
     pub async fn sealed_segments(&self) -> Vec<SealedSegment> {
-        let local = self.inner.files.local_segments().await;
+        let local = self.inner.files.local_sealed_segments().await;
         let Some(remote) = &self.inner.view.remote else { return local };
         let first = self.inner.view.segments.borrow().first_base_offset();
         let evicted = remote.evicted_segments(first);
@@ -63,7 +63,7 @@ type FileWithLen<P> = (Rc<FileOf<P>>, u64);
 
 impl<P: Platform> LogFiles<P> {
     /// The sealed segments that have local files.
-    pub(super) async fn local_segments(&self) -> Vec<SealedSegment> {
+    pub(super) async fn local_sealed_segments(&self) -> Vec<SealedSegment> {
         let firsts: Vec<u64> = self.segments.borrow().first_offsets().collect();
         let mut sealed = Vec::with_capacity(firsts.len());
         for pair in firsts.windows(2) {
@@ -87,7 +87,7 @@ impl<P: Platform> LogFiles<P> {
                 let info = SealedInfo { bytes, last_timestamp };
                 self.segments.borrow_mut().set_sealed_info(first_offset, info);
             }
-            let log_last_timestamp = self.writer_view.appended().last_timestamp;
+            let log_last_timestamp = self.writer_view.appended_end().last_timestamp;
             let last_timestamp = last_timestamp.unwrap_or(log_last_timestamp);
             sealed.push(SealedSegment { first_offset, end_offset, bytes, last_timestamp });
         }
@@ -96,8 +96,11 @@ impl<P: Platform> LogFiles<P> {
 
     /// Opens a segment's log file, and returns it with its length. Returns `None` if the file is
     /// missing.
-    pub(super) async fn open_log(&self, segment: u64) -> Result<Option<FileWithLen<P>>, IoError> {
-        let opened = found(self.shared.open(&self.log_path(segment), Open::default()).await)?;
+    pub(super) async fn open_segment_file(
+        &self,
+        segment: u64,
+    ) -> Result<Option<FileWithLen<P>>, IoError> {
+        let opened = found(self.shared.open_file(&self.log_path(segment), Open::default()).await)?;
         let Some(file) = opened.map(Rc::new) else { return Ok(None) };
         Ok(Some((Rc::clone(&file), file.len().await?)))
     }
@@ -109,17 +112,17 @@ impl<P: Platform> LogFiles<P> {
         first: u64,
         end: u64,
     ) -> Result<(Option<u64>, Option<u64>), IoError> {
-        let Some(file) = self.open_log(first).await? else {
+        let Some(file) = self.open_segment_file(first).await? else {
             return Ok((self.bucket().map(|_| 0), None));
         };
-        let hint = self.stored_index(first).await.entries().last().copied();
-        let reached = self.scan_batches_to_end_offset(&file, first..end, hint).await?;
+        let hint = self.load_index(first).await.entries().last().copied();
+        let reached = self.find_last_batch_in_file(&file, first..end, hint).await?;
         let last = reached.filter(|it| it.batch.end_offset() == Some(end));
         Ok((Some(file.1), last.map(|it| it.max_timestamp_us)))
     }
 
     /// Calls [`find_batch_with_last_offset`] for a file of this log.
-    pub(super) async fn scan_batches_to_end_offset(
+    pub(super) async fn find_last_batch_in_file(
         &self,
         (file, len): &FileWithLen<P>,
         offsets: Range<u64>,

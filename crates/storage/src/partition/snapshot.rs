@@ -30,11 +30,11 @@ pub struct Snapshot {
     visible_start_offset: u64,
     /// Durable batches after the mark that are only in the journal, because they could not be
     /// drained.
-    journaled: Vec<BacklogEntry>,
-    remote: Option<RemoteManifest>,
+    batches_only_in_journal: Vec<BacklogEntry>,
+    bucket_manifest: Option<RemoteManifest>,
     sealed_base_offsets: Vec<u64>,
     consumer_offsets: Vec<OffsetEntry>,
-    accepted_losses: Vec<Range<u64>>,
+    accepted_lost_offset_ranges: Vec<Range<u64>>,
     history_forks: Vec<Fork>,
     damaged_segment_base_offsets: BTreeSet<u64>,
     /// The offsets that neither a file nor an evicted segment's object holds, including accepted
@@ -58,14 +58,14 @@ impl Snapshot {
             manifest,
             log_start: remote.start,
             visible_start_offset: 0,
-            journaled: Vec::new(),
+            batches_only_in_journal: Vec::new(),
             consumer_offsets: std::mem::take(&mut remote.offsets)
                 .into_iter()
                 .filter_map(lowered)
                 .collect(),
-            remote: Some(remote),
+            bucket_manifest: Some(remote),
             sealed_base_offsets: Vec::new(),
-            accepted_losses: Vec::new(),
+            accepted_lost_offset_ranges: Vec::new(),
             damaged_segment_base_offsets: BTreeSet::new(),
             missing_offset_ranges: Vec::new(),
             history_forks: vec![Fork { offset: end, epoch: last_timestamp.saturating_add(1) }],
@@ -89,12 +89,12 @@ impl Snapshot {
     /// Durable batches after [`Snapshot::end`] that are only in the journal, as on a full disk. In the
     /// copy they form a segment of their own.
     pub fn journaled(&self) -> impl Iterator<Item = &[u8]> {
-        self.journaled.iter().map(|entry| &entry.bytes[..])
+        self.batches_only_in_journal.iter().map(|entry| &entry.bytes[..])
     }
 
     /// The published segments that the partition knows of.
     pub fn remote(&self) -> Option<&RemoteManifest> {
-        self.remote.as_ref()
+        self.bucket_manifest.as_ref()
     }
 
     /// The offsets that were evicted from the disk.
@@ -104,7 +104,7 @@ impl Snapshot {
 
     /// Returns the offset ranges that a backup need not hold: deleted offsets and accepted losses.
     pub fn given_up(&self) -> impl Iterator<Item = Range<u64>> {
-        self.accepted_losses
+        self.accepted_lost_offset_ranges
             .iter()
             .cloned()
             .chain(std::iter::once(0..self.log_start.max(self.visible_start_offset)))
@@ -119,7 +119,8 @@ impl Snapshot {
         let mut missing = self.missing_offset_ranges.clone();
         // Offsets with an intact object are not missing, because a restored copy can repair its
         // files from the bucket.
-        let published = self.remote.iter().flat_map(|it| it.from(self.manifest.first_offset));
+        let published =
+            self.bucket_manifest.iter().flat_map(|it| it.from(self.manifest.first_offset));
         let sound = published.filter(|it| !it.is_damaged).map(|it| it.base..it.end);
         self.given_up().chain(sound).for_each(|covered| subtract(&mut missing, &covered));
         missing.sort_unstable_by_key(|it| it.start);
@@ -158,11 +159,11 @@ impl Snapshot {
     pub fn make_self_contained(&mut self, unordered_end: u64) {
         self.manifest.first_offset = self.log_start;
         self.manifest.adopted_end = self.manifest.adopted_end.max(unordered_end);
-        self.remote = None;
+        self.bucket_manifest = None;
     }
 
     fn end_including_journaled(&self) -> Mark {
-        self.journaled.last().map_or(self.end(), |last| Mark {
+        self.batches_only_in_journal.last().map_or(self.end(), |last| Mark {
             segment: self.end().next_offset,
             position: self.journaled().map(|batch| batch.len() as u64).sum(),
             next_offset: last.end_offset(),
@@ -179,9 +180,11 @@ impl Snapshot {
             TieredManifest { local, log_start: self.log_start }.encode()
         });
         let mut files = vec![(MANIFEST_FILE.to_owned(), slots.concat())];
-        let remote = self.remote.iter().filter(|remote| !remote.segments.is_empty());
+        let remote = self.bucket_manifest.iter().filter(|remote| !remote.segments.is_empty());
         files.extend(remote.map(|remote| (MANIFEST_COPY_FILE.to_owned(), remote.encode())));
-        files.extend(self.accepted_losses.iter().map(|gap| (gap_file_name(gap), Vec::new())));
+        files.extend(
+            self.accepted_lost_offset_ranges.iter().map(|gap| (gap_file_name(gap), Vec::new())),
+        );
         files.extend(self.history_forks.iter().map(|fork| (fork.file_name(), Vec::new())));
         files.extend(
             self.damaged_segment_base_offsets
@@ -225,7 +228,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         inner.files.snapshot_pin.replace(Arc::downgrade(&pin));
         // The consumer offsets are read before the flush, so that none is beyond the durable
         // prefix.
-        let offsets = inner.check_allowed(Operation::Backup).map(|()| inner.consumers.entries());
+        let offsets =
+            inner.check_allowed(Operation::Backup).map(|()| inner.consumer_offsets.entries());
         let flushed = self.flush(Ack::Durable);
         async move {
             let offsets = offsets?;
@@ -237,7 +241,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let ends = inner.appender.borrow().watermarks();
             let (mark, end) =
                 match inner.is_durable_end_unknown.get() && ends.written() > ends.durable() {
-                    true => (inner.appender.borrow().written(), ends.written()),
+                    true => (inner.appender.borrow().written_end(), ends.written()),
                     false => (mark, ends.durable()),
                 };
             let journaled = match drained {
@@ -270,11 +274,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 manifest,
                 log_start,
                 visible_start_offset: inner.view.visible_start.get(),
-                journaled,
-                remote,
+                batches_only_in_journal: journaled,
+                bucket_manifest: remote,
                 sealed_base_offsets: sealed,
                 consumer_offsets: offsets,
-                accepted_losses: gaps.collect(),
+                accepted_lost_offset_ranges: gaps.collect(),
                 history_forks: inner.files.history_forks(),
                 damaged_segment_base_offsets: inner
                     .repairer
@@ -284,7 +288,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 missing_offset_ranges: Vec::new(),
                 _deletion_blocker: pin,
             };
-            snapshot.missing_offset_ranges = Box::pin(inner.find_holes(&snapshot)).await?;
+            snapshot.missing_offset_ranges =
+                Box::pin(inner.find_missing_offset_ranges(&snapshot)).await?;
             Ok(snapshot)
         }
     }
@@ -292,11 +297,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 
 impl<P: Platform, A: Answer> Inner<P, A> {
     /// Returns the offset ranges that the files of `snapshot` should hold but do not.
-    async fn find_holes(&self, snapshot: &Snapshot) -> Result<Vec<Range<u64>>, AppendError> {
+    async fn find_missing_offset_ranges(
+        &self,
+        snapshot: &Snapshot,
+    ) -> Result<Vec<Range<u64>>, AppendError> {
         let (log, end) = (&self.files, snapshot.end());
         let bases = [&snapshot.sealed_base_offsets[..], &[end.segment]].concat();
         let mut holes = [
-            log.evicted_offsets_without_object(),
+            log.evicted_offsets_missing_from_bucket(),
             log.evicted_offsets_in_damaged_objects(&snapshot.damaged_segment_base_offsets),
         ]
         .concat();
@@ -305,7 +313,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             holes.push(snapshot.end_including_journaled().next_offset..u64::MAX);
         }
         // This measures the sealed files, which reveals those that end early.
-        log.local_segments().await;
+        log.local_sealed_segments().await;
         let sealed = bases.windows(2).map(|pair| (pair[0]..pair[1], u64::MAX));
         for (offsets, bytes) in sealed.chain([(end.segment..end.next_offset, end.position)]) {
             let is_short =
@@ -327,7 +335,11 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// The batches from `offset` to `end`, if the backlog has them all.
     fn backlog_batches_between(&self, offset: u64, end: u64) -> Option<Vec<BacklogEntry>> {
         let entries: Vec<BacklogEntry> = self.view.query_backlog(|backlog| {
-            backlog.entries_after(offset).take_while(|e| e.end_offset() <= end).cloned().collect()
+            backlog
+                .entries_ending_after(offset)
+                .take_while(|e| e.end_offset() <= end)
+                .cloned()
+                .collect()
         });
         let follow = |next, e: &BacklogEntry| (e.base_offset == next).then(|| e.end_offset());
         (entries.iter().try_fold(offset, follow)? == end).then_some(entries)

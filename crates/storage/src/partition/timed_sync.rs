@@ -6,7 +6,7 @@ use corelog_io::Platform;
 
 use super::Inner;
 use crate::batch::Answer;
-use crate::resources::scheduler::{SyncableLog, TimedSyncGuard, UnsyncedAgeTracker};
+use crate::resources::scheduler::{InFlightSyncGuard, SyncableLog, UnsyncedAgeTracker};
 use crate::signal::Promise;
 
 impl<P: Platform, A: Answer> SyncableLog for Inner<P, A> {
@@ -14,7 +14,7 @@ impl<P: Platform, A: Answer> SyncableLog for Inner<P, A> {
         &self.unsynced_age
     }
 
-    fn sync_all(self: Rc<Self>, sync: TimedSyncGuard) {
+    fn sync_all(self: Rc<Self>, sync: InFlightSyncGuard) {
         Rc::clone(&self).spawn(async move {
             let (promise, synced) = Promise::new();
             self.update_appender_and_run_driver(|appender| appender.sync_segment(promise));

@@ -92,7 +92,11 @@ async fn trim<P: Platform, A: Answer>(
     let spares_unread = reason.keeps_unconsumed() && !canary::is_active(Canary::IgnoredBarrier);
     let read_to = |lowest: Option<u64>| lowest.map_or(u64::MAX, |lowest| lowest.saturating_add(1));
     if spares_unread
-        && start_after_trim(inner, up_to.min(read_to(inner.consumers.lowest_offset()))).is_some()
+        && start_offset_after_trim(
+            inner,
+            up_to.min(read_to(inner.consumer_offsets.lowest_offset())),
+        )
+        .is_some()
     {
         // The consumer offsets that allow this deletion must be durable first, or a crash could
         // move them back.
@@ -116,13 +120,14 @@ async fn trim<P: Platform, A: Answer>(
     // A close waits for a trim that holds the manifest lock.
     let manifest = &mut manifest_lock.as_mut().ok_or(TrimError::Closed)?.manifest;
     // A consumer may have stored a lower offset while this task waited for the manifest lock.
-    let up_to = up_to
-        .min(read_to(inner.consumers.lowest_current_or_durable_offset().filter(|_| spares_unread)));
+    let up_to = up_to.min(read_to(
+        inner.consumer_offsets.lowest_current_or_durable_offset().filter(|_| spares_unread),
+    ));
     let (durable, start) =
-        (inner.appender.borrow().durable(), inner.appender.borrow().start_offset());
+        (inner.appender.borrow().durable_end(), inner.appender.borrow().start_offset());
     // Never delete a segment that is not fully durable, even if another segment follows it.
     let up_to = up_to.min(durable.segment).min(inner.view.visible_end_limit.get());
-    let Some((first, permit)) = start_after_trim(inner, up_to).zip(permit) else {
+    let Some((first, permit)) = start_offset_after_trim(inner, up_to).zip(permit) else {
         return Ok(Trimmed { start, segments: 0 });
     };
     if inner.files.is_pinned_by_snapshot() {
@@ -133,18 +138,19 @@ async fn trim<P: Platform, A: Answer>(
             inner.view.segments.borrow().first_offsets().take_while(|s| *s < first).collect();
         let _ = inner.files.dir.remove_segments(&early).await;
     }
-    let bounds = ManifestBounds { durable_mark: durable, ..manifest.bounds() }.starting_at(first);
+    let bounds =
+        ManifestBounds { durable_mark: durable, ..manifest.bounds() }.with_start_offset(first);
     inner.files.dir.commit_manifest(manifest, bounds).await.map_err(TrimError::Manifest)?;
     inner.update_appender(|appender| appender.on_trimmed(first));
     let before = inner.segment_count();
     let dropped = inner.files.stop_serving_segments_below(first);
     if let Some(remote) = &inner.view.remote {
         remote.manifest.borrow_mut().trim(first);
-        remote.local_start.set(manifest.bounds().local_start_offset);
+        remote.local_start_offset.set(manifest.bounds().local_start_offset);
     }
     let segments = before - inner.segment_count();
     inner.view.counters.add(|c| &c.dropped_segments, segments as u64);
-    inner.shared.notify(&Notice::Dropped { start: first, segments });
+    inner.shared.notify_observer(&Notice::Dropped { start: first, segments });
     inner.repairer.get().inspect(|repairer| repairer.forget_removed_segments());
     let removed = inner.files.remove_segment_files(&dropped, &permit).await;
     removed.map_err(|error| TrimError::Remove { start: first, error })?;
@@ -153,7 +159,7 @@ async fn trim<P: Platform, A: Answer>(
 
 /// Returns the log's start after deleting the segments entirely below `up_to`, or `None` if there
 /// are no such segments.
-pub(super) fn start_after_trim<P: Platform, A: Answer>(
+pub(super) fn start_offset_after_trim<P: Platform, A: Answer>(
     inner: &Inner<P, A>,
     up_to: u64,
 ) -> Option<u64> {

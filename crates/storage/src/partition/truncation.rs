@@ -48,9 +48,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// # Errors
     /// See [`LogError`].
     pub async fn plan_cut(&self, cut: Cut) -> Result<CutPlan, LogError> {
-        let _repair_guard = self.quiesce().await?;
+        let _repair_guard = self.quiesce_and_suspend_repairs().await?;
         let (Cut::Truncate(offset) | Cut::Reset(offset)) = cut;
-        let last = self.inner.appender.borrow().appended();
+        let last = self.inner.appender.borrow().appended_end();
         let (start, end) = (self.watermarks().start(), last.next_offset);
         let visible = self.inner.view.visible_end_limit.get().clamp(start, end);
         // Evicted batches were visible when they were uploaded, and must not be truncated. The
@@ -100,15 +100,17 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if start <= offsets.start && offsets.end <= self.watermarks().appended() {
             return Ok(None);
         }
-        let _repair_guard = self.quiesce().await?;
-        let plan =
-            ClosedLogChange::ExtendToCoverOffsets(self.inner.appender.borrow().appended(), offsets);
+        let _repair_guard = self.quiesce_and_suspend_repairs().await?;
+        let plan = ClosedLogChange::ExtendToCoverOffsets(
+            self.inner.appender.borrow().appended_end(),
+            offsets,
+        );
         Ok(Some(CutPlan { plan, _repair_suspension: _repair_guard }))
     }
 
     /// Waits until the segment files hold every batch and no longer change. Returns a guard that
     /// keeps repairs suspended.
-    async fn quiesce(&self) -> Result<Arc<()>, LogError> {
+    async fn quiesce_and_suspend_repairs(&self) -> Result<Arc<()>, LogError> {
         self.flush(Ack::Written).await?;
         if self.inner.journal_link.is_some() {
             super::drain::drain(&self.inner).await?;
@@ -154,15 +156,15 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 impl<P: Platform> LogFiles<P> {
     /// Plans the truncation of the log at `offset`, which must be above the log's start.
     async fn plan_truncation(&self, offset: u64) -> Result<ClosedLogChange, LogError> {
-        let holding = |offset| self.segments.borrow().containing(offset);
+        let holding = |offset| self.segments.borrow().segment_containing(offset);
         let (segment, begins_segment) = (holding(offset - 1), holding(offset) == Some(offset));
         let hint = match segment {
             Some(sealed) if sealed < self.segments.borrow().active_base_offset() => {
-                self.stored_index(sealed).await.at_offset(offset - 1)
+                self.load_index(sealed).await.entry_at_or_below_offset(offset - 1)
             }
-            _ => self.active_index.borrow().at_offset(offset - 1),
+            _ => self.active_index.borrow().entry_at_or_below_offset(offset - 1),
         };
-        Ok(match self.find_mark_at_offset(offset, hint).await? {
+        Ok(match self.find_batch_boundary_at_offset(offset, hint).await? {
             // `offset` begins a segment, so the previous segment stays sealed.
             mark if begins_segment => ClosedLogChange::Truncate(empty_segment_mark(
                 offset,
@@ -170,7 +172,7 @@ impl<P: Platform> LogFiles<P> {
             )),
             Some(mark) => ClosedLogChange::Truncate(mark),
             None => ClosedLogChange::TruncateDamaged {
-                intact_end: self.last_intact_mark_below(offset).await?,
+                intact_end: self.end_of_last_intact_batch_below(offset).await?,
                 new_segment_offset: offset,
             },
         })
@@ -178,31 +180,38 @@ impl<P: Platform> LogFiles<P> {
 
     /// The end of the last intact batch below `offset`, in the segment that should hold
     /// `offset - 1`.
-    async fn last_intact_mark_below(&self, offset: u64) -> Result<Option<Mark>, LogError> {
-        let Some(segment) = self.segments.borrow().containing(offset - 1) else { return Ok(None) };
+    async fn end_of_last_intact_batch_below(&self, offset: u64) -> Result<Option<Mark>, LogError> {
+        let Some(segment) = self.segments.borrow().segment_containing(offset - 1) else {
+            return Ok(None);
+        };
         let audit = self
             .audit_and_confirm_damage(IoClass::Repair, self.segment_offsets_and_byte_limit(segment))
             .await?;
         let Some(run) = audit.runs.iter().rfind(|run| run.offsets.start < offset) else {
-            return Ok(self.open_log(segment).await?.map(|_| empty_segment_mark(segment, 0)));
+            return Ok(self
+                .open_segment_file(segment)
+                .await?
+                .map(|_| empty_segment_mark(segment, 0)));
         };
         let (base_offset, position) = (run.offsets.start, run.positions.start);
         let from = IndexEntry { base_offset, base_timestamp: 0, position };
-        let found = self.find_mark_at_offset(offset.min(run.offsets.end), Some(from)).await?;
+        let found =
+            self.find_batch_boundary_at_offset(offset.min(run.offsets.end), Some(from)).await?;
         Ok(Some(found.ok_or_else(|| self.inconsistent_reads_error(segment))?))
     }
 
     /// The mark at the end of the batch that ends at `offset`, or `None` if damage keeps a scan
     /// from reaching it.
-    async fn find_mark_at_offset(
+    async fn find_batch_boundary_at_offset(
         &self,
         offset: u64,
         hint: Option<IndexEntry>,
     ) -> Result<Option<Mark>, LogError> {
-        let Some(segment) = self.segments.borrow().containing(offset - 1) else { return Ok(None) };
-        let Some(file) = self.open_log(segment).await? else { return Ok(None) };
-        let Some(last) = self.scan_batches_to_end_offset(&file, segment..offset, hint).await?
-        else {
+        let Some(segment) = self.segments.borrow().segment_containing(offset - 1) else {
+            return Ok(None);
+        };
+        let Some(file) = self.open_segment_file(segment).await? else { return Ok(None) };
+        let Some(last) = self.find_last_batch_in_file(&file, segment..offset, hint).await? else {
             return Ok(None);
         };
         let (position, last_timestamp) = (last.end_position, last.batch.base_timestamp);

@@ -4,18 +4,18 @@
 use corelog_io::Platform;
 
 use super::LogView;
-use super::select::{BatchDecision, Selection};
+use super::select::{BatchDecision, PollSelection};
 use crate::resources::BytesOf;
 
 /// Adds batches from the backlog until the selection is full. The backlog must hold the selection's
 /// next offset.
 pub(super) fn serve_from_backlog<P: Platform>(
     view: &LogView<P>,
-    selection: &mut Selection<BytesOf<P>>,
+    selection: &mut PollSelection<BytesOf<P>>,
 ) {
     let Some(backlog) = &view.backlog else { return };
     let (backlog, mut run) = (backlog.borrow(), Vec::new());
-    for entry in backlog.entries_after(selection.next_offset()) {
+    for entry in backlog.entries_ending_after(selection.next_offset()) {
         let bytes = &entry.bytes[..];
         match selection.offer_batch(entry.base_offset, entry.message_count, bytes.len() as u64) {
             BatchDecision::Skip => {}

@@ -14,23 +14,23 @@ use super::plan::ReadDemand;
 use super::segment_source::{ReadPosition, SegmentSource};
 use crate::resources::BytesOf;
 use crate::resources::read_window::ReadWindow;
-use crate::resources::window_cache::WindowStage;
-use crate::segment::scanner::{ReadFault, expect_batch_at_offset, truncation_error};
+use crate::resources::window_cache::WindowUsageState;
+use crate::segment::scanner::{ReadFault, scan_expectation_for_offset, truncation_error};
 
 /// The amount of verification between two yields to other tasks, in bytes: about 100 us. Each
-/// message counts as `WORK_PER_MESSAGE` extra bytes, so a 1 MiB batch of 1,000 messages uses up the
+/// message counts as `VERIFY_COST_PER_MESSAGE` extra bytes, so a 1 MiB batch of 1,000 messages uses up the
 /// whole budget.
-const WORK_BETWEEN_YIELDS: u64 = 1 << 20;
-const WORK_PER_MESSAGE: u64 = 512;
+const VERIFY_COST_BETWEEN_YIELDS: u64 = 1 << 20;
+const VERIFY_COST_PER_MESSAGE: u64 = 512;
 /// The work charged for an already verified batch. A poll may pass tens of thousands of them, so it
 /// yields after every 512.
-const WORK_PER_VERIFIED_BATCH: u64 = WORK_BETWEEN_YIELDS / 512;
+const COST_PER_ALREADY_VERIFIED_BATCH: u64 = VERIFY_COST_BETWEEN_YIELDS / 512;
 
 /// A batch that passed verification and has the expected offset.
 pub(super) struct CursorBatch<S> {
     pub(super) header: BatchHeader,
     pub(super) bytes: S,
-    pub(super) range: Range<usize>,
+    pub(super) range_in_buffer: Range<usize>,
 }
 
 /// An iterator over the batches of a segment. It is always at a batch boundary.
@@ -44,13 +44,13 @@ pub(super) struct Cursor<P: Platform> {
     /// verified.
     pub(super) next_batch_at: ReadPosition,
     window: Option<Rc<ReadWindow<BytesOf<P>>>>,
-    work_since_yield: u64,
+    verify_cost_since_yield: u64,
     /// The length of the batch that ended the scan because it exceeds
     /// `ReadDemand::batch_bytes_max`.
     pub(super) oversized_batch_len: Option<u64>,
     /// If the poll already holds batches, it returns them when it meets damage, instead of waiting
     /// for a buffer to confirm the damage with a second read.
-    pub(super) poll_has_batches: bool,
+    pub(super) has_poll_collected_batches: bool,
 }
 
 impl<P: Platform> Cursor<P> {
@@ -61,9 +61,9 @@ impl<P: Platform> Cursor<P> {
             rejected_index_entries: 0,
             next_batch_at: start,
             window: None,
-            work_since_yield: 0,
+            verify_cost_since_yield: 0,
             oversized_batch_len: None,
-            poll_has_batches: false,
+            has_poll_collected_batches: false,
         }
     }
 
@@ -72,7 +72,7 @@ impl<P: Platform> Cursor<P> {
     }
 
     /// Whether the scan began at an index entry, and has not passed a batch yet.
-    pub(super) fn is_at_index_entry(&self) -> bool {
+    pub(super) fn is_at_starting_index_entry(&self) -> bool {
         self.scan_start.is_from_index && self.next_batch_at.position == self.scan_start.position
     }
 
@@ -116,26 +116,28 @@ impl<P: Platform> Cursor<P> {
     /// Releases the window if it has been read to its end, or if the batch `is_last` in its
     /// segment.
     ///
-    /// `run` is the number of bytes that this reader has read sequentially. If that exceeds its
+    /// `sequential_bytes` is the number of bytes that this reader has read sequentially. If that exceeds its
     /// share of the cache, and no other reader will soon need the window, the window is also
     /// evicted. This keeps other readers' data cached, and the device fills a few reused buffers
     /// faster than many different ones.
-    pub(super) fn release_consumed_window(&self, run: u64, is_last: bool) {
+    pub(super) fn release_consumed_window(&self, sequential_bytes: u64, is_last: bool) {
         let SegmentSource { view, segment, .. } = &self.source;
         let cache = view.shared.limits().cache_bytes as u64;
-        let Some(window) =
-            self.window.as_ref().filter(|w| is_last || self.next_batch_at.position >= w.bounds.to)
+        let Some(window) = self
+            .window
+            .as_ref()
+            .filter(|w| is_last || self.next_batch_at.position >= w.bounds.end_position)
         else {
             return;
         };
-        let hints = view.hints.borrow();
+        let hints = view.reader_hints.borrow();
         let readers = if hints.is_empty() { view.shared.sequential_readers() as u64 } else { 1 };
-        let drops = run > cache / readers
+        let drops = sequential_bytes > cache / readers
             && !hints.has_reader_close_behind(*segment, self.next_batch_at.position, cache);
         drop(hints);
         match drops {
             true => view.instance.remove_window(*segment, window),
-            false => view.instance.touch_window(*segment, window, WindowStage::Consumed),
+            false => view.instance.touch_window(*segment, window, WindowUsageState::Consumed),
         }
     }
 
@@ -145,8 +147,8 @@ impl<P: Platform> Cursor<P> {
         &mut self,
         demand: &ReadDemand,
     ) -> Result<Option<CursorBatch<BytesOf<P>>>, ReadFault> {
-        if self.work_since_yield >= WORK_BETWEEN_YIELDS {
-            self.work_since_yield = 0;
+        if self.verify_cost_since_yield >= VERIFY_COST_BETWEEN_YIELDS {
+            self.verify_cost_since_yield = 0;
             self.source.view.shared.platform().spawn().yield_now().await;
         }
         let left = self.source.end_position.saturating_sub(self.next_batch_at.position);
@@ -180,7 +182,7 @@ impl<P: Platform> Cursor<P> {
                         self.source.view.counters.add(|c| &c.corrupt_reads, 1);
                     }
                     let range = range.start..range.start + header.batch_length as usize;
-                    return Ok(Some(CursorBatch { header, bytes, range }));
+                    return Ok(Some(CursorBatch { header, bytes, range_in_buffer: range }));
                 }
                 Err(why) => why,
             };
@@ -190,8 +192,8 @@ impl<P: Platform> Cursor<P> {
             self.source.view.instance.remove_window(self.source.segment, &window);
             (self.window, need) = (None, left.min(BATCH_HEADER_LEN as u64));
             if std::mem::replace(&mut is_retry, true)
-                || self.is_at_index_entry()
-                || self.poll_has_batches
+                || self.is_at_starting_index_entry()
+                || self.has_poll_collected_batches
             {
                 return Err(ReadFault::corrupt(at, why));
             }
@@ -210,13 +212,13 @@ impl<P: Platform> Cursor<P> {
             return Ok(Rc::clone(window));
         }
         // Release the old window before waiting for the next one. Otherwise the poll would wait
-        // while holding a buffer that `HeldBuffers` does not count.
+        // while holding a buffer that `BuffersHeldByPoll` does not count.
         let is_urgent = self.window.is_some();
         if let Some(left) = self.window.take() {
             self.source.view.instance.touch_window(
                 self.source.segment,
                 &left,
-                WindowStage::Consumed,
+                WindowUsageState::Consumed,
             );
         }
         let window =
@@ -251,9 +253,10 @@ impl<P: Platform> Cursor<P> {
         if !is_known || header.base_offset != self.next_batch_at.offset {
             self.verify_batch(rest)?;
             window.mark_verified(positions.clone());
-            self.work_since_yield += len + u64::from(header.message_count) * WORK_PER_MESSAGE;
+            self.verify_cost_since_yield +=
+                len + u64::from(header.message_count) * VERIFY_COST_PER_MESSAGE;
         } else {
-            self.work_since_yield += WORK_PER_VERIFIED_BATCH;
+            self.verify_cost_since_yield += COST_PER_ALREADY_VERIFIED_BATCH;
         }
         let offset = header.base_offset + u64::from(header.message_count);
         self.next_batch_at = ReadPosition { position: positions.end, offset, is_from_index: false };
@@ -263,7 +266,8 @@ impl<P: Platform> Cursor<P> {
     /// Verifies the batch and its offset with the scanner that the whole engine uses.
     fn verify_batch(&self, rest: &[u8]) -> Result<(), FormatError> {
         let view = &self.source.view;
-        let expect = expect_batch_at_offset(view.location.partition_id, self.next_batch_at.offset);
+        let expect =
+            scan_expectation_for_offset(view.location.partition_id, self.next_batch_at.offset);
         let scan =
             Scan::new(self.next_batch_at.position, self.source.end_position, u64::MAX, expect);
         let mut scan = if view.config.verify_reads { scan } else { scan.layout_only() };

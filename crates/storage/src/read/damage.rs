@@ -13,15 +13,15 @@ use super::segment_source::ReadPosition;
 use crate::error::{
     MISSING_SEGMENT_ERROR_FIELD, PollError, SEGMENT_ENDED_EARLY, newer_format_error,
 };
-use crate::segment::audit::{READ_BYTES, UNREADABLE_FILL_BYTE};
+use crate::segment::audit::{READ_CHUNK_BYTES, UNREADABLE_FILL_BYTE};
 use crate::segment::scanner::{Damage, ReadFault};
 
 /// A read request for a single batch, without read-ahead.
 pub(super) const ONE_BATCH: ReadDemand = ReadDemand {
-    bytes: 0,
+    reply_bytes_left: 0,
     until_offset: 0,
-    skip_bytes: 0,
-    sequential_bytes: 0,
+    bytes_before_first_batch_max: 0,
+    sequentially_read_bytes: 0,
     batch_bytes_max: u64::MAX,
 };
 
@@ -35,14 +35,18 @@ pub(super) async fn error_with_resume_offset<P: Platform>(
     cursor: &Cursor<P>,
     fault: ReadFault,
 ) -> PollError {
-    let next_intact =
-        if fault.affects_only_this_range() { next_intact_batch(cursor).await } else { Ok(None) };
-    next_intact.map_or_else(PollError::Io, |next_intact| poll_error(cursor, fault, next_intact))
+    let next_intact = if fault.affects_only_requested_bytes() {
+        next_intact_batch(cursor).await
+    } else {
+        Ok(None)
+    };
+    next_intact
+        .map_or_else(PollError::Io, |next_intact| fault_to_poll_error(cursor, fault, next_intact))
 }
 
 /// Like `error_with_resume_offset`, for a caller that has already searched for the next intact
 /// batch.
-pub(super) fn poll_error<P: Platform>(
+pub(super) fn fault_to_poll_error<P: Platform>(
     cursor: &Cursor<P>,
     fault: ReadFault,
     next_intact: Option<ReadPosition>,
@@ -83,7 +87,7 @@ pub(super) async fn next_intact_batch<P: Platform>(
     cursor: &Cursor<P>,
 ) -> Result<Option<ReadPosition>, IoError> {
     let (source, mut at) = (&cursor.source, cursor.next_batch_at.position);
-    let (view, written) = (&source.view, source.view.writer_view.extent().written);
+    let (view, written) = (&source.view, source.view.writer_view.extent().written_end);
     let sealed_end = view.segments.borrow().next_base_offset(source.segment);
     let (offset_end, end) =
         sealed_end.map_or((written.next_offset, written.position), |it| (it, u64::MAX));
@@ -122,7 +126,7 @@ pub(super) async fn next_intact_batch<P: Platform>(
             }
         };
         walk.feed(&bytes, &mut note);
-        (at, step) = (at + bytes.len() as u64, READ_BYTES.min(4 * step));
+        (at, step) = (at + bytes.len() as u64, READ_CHUNK_BYTES.min(4 * step));
     }
     walk.finish(&mut note);
     // After too many unreadable bytes, only the index can show where to continue.

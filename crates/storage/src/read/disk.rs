@@ -11,10 +11,10 @@ use super::damage::{self, segment_ended_early_error};
 use super::plan::ReadDemand;
 use super::reader_hints::ReaderHint;
 use super::segment_source::{ReadPosition, SegmentSource};
-use super::select::{BatchDecision, Selection};
+use super::select::{BatchDecision, PollSelection};
 use crate::error::PollError;
 use crate::resources::window_cache::READER_IDLE_AFTER_TICKS;
-use crate::resources::{BytesOf, HeldBuffers};
+use crate::resources::{BuffersHeldByPoll, BytesOf};
 
 /// The minimum and maximum number of bytes to verify in advance for a reader's next poll. Fewer are
 /// not worthwhile, and more would delay other tasks.
@@ -25,19 +25,19 @@ const VERIFY_AHEAD_BYTES_MIN_MAX: [u64; 2] = [64 << 10, 2 << 20];
 pub(super) async fn serve_from_segment<P: Platform>(
     view: &Rc<LogView<P>>,
     segment: u64,
-    selection: &mut Selection<BytesOf<P>>,
-    held: &mut HeldBuffers<P>,
+    selection: &mut PollSelection<BytesOf<P>>,
+    held: &mut BuffersHeldByPoll<P>,
 ) -> Result<(), PollError> {
     let wanted = selection.next_offset();
-    let hint = view.hints.borrow_mut().take(wanted, segment);
-    let _reading = view.hints.borrow().track_active_poll();
+    let hint = view.reader_hints.borrow_mut().take(wanted, segment);
+    let _reading = view.reader_hints.borrow().track_active_poll();
     let (mut looked_up, mut reader) = (hint.is_none(), refresh_reader_hint(view, hint));
     let source = SegmentSource::open_with_hint(view, segment, &reader).await?;
     let start = match looked_up {
-        true => source.start_from_index(|index| index.at_offset(wanted)),
+        true => source.scan_start_from_index(|index| index.entry_at_or_below_offset(wanted)),
         false => ReadPosition {
             position: reader.position,
-            offset: reader.base_offset,
+            offset: reader.batch_base_offset,
             is_from_index: false,
         },
     };
@@ -46,7 +46,7 @@ pub(super) async fn serve_from_segment<P: Platform>(
     let mut cursor = Cursor::new(source, start);
     let mut found = next_batch(&mut cursor, &want, wanted).await?;
     let after = view.segments.borrow().next_base_offset(segment);
-    let (mut resume_at, run_before) = (None, reader.sequential_bytes);
+    let (mut resume_at, run_before) = (None, reader.sequentially_read_bytes);
     while let Some(batch) = found {
         let (begin, end) = (
             cursor.next_batch_at.position - batch.header.batch_length,
@@ -55,15 +55,15 @@ pub(super) async fn serve_from_segment<P: Platform>(
         let taken =
             select_from_batch(selection, &view.slicer, &batch, cursor.window_memory_bytes(), held);
         if taken > 0 && std::mem::take(&mut looked_up) {
-            view.record_index_lookup(
+            view.flag_index_if_sparse_or_wrong(
                 segment,
                 begin - cursor.scan_start.position,
                 cursor.rejected_index_entries > 0,
             );
         }
         let next = selection.next_offset();
-        (reader.sequential_bytes, reader.recently_read_bytes) =
-            (reader.sequential_bytes + taken, reader.recently_read_bytes + taken);
+        (reader.sequentially_read_bytes, reader.recently_read_bytes) =
+            (reader.sequentially_read_bytes + taken, reader.recently_read_bytes + taken);
         reader.last_batch_bytes = batch.header.batch_length;
         let is_finished = batch.header.end_offset() == Some(next);
         resume_at = match is_finished {
@@ -77,7 +77,7 @@ pub(super) async fn serve_from_segment<P: Platform>(
         // then depend on where the poll began.
         let is_last = after.is_some() && batch.header.end_offset() >= after;
         if is_finished {
-            cursor.release_consumed_window(reader.sequential_bytes, is_last);
+            cursor.release_consumed_window(reader.sequentially_read_bytes, is_last);
         }
         if is_last || selection.is_done() || should_end_poll(selection, &cursor, held) {
             break;
@@ -85,7 +85,7 @@ pub(super) async fn serve_from_segment<P: Platform>(
         // The selected part of the batch is accounted for in `held`, so this reference can be
         // released.
         drop(batch);
-        cursor.poll_has_batches = next > wanted;
+        cursor.has_poll_collected_batches = next > wanted;
         want = self::estimate_read_demand(selection, 0, &reader);
         found = self::next_batch(&mut cursor, &want, wanted).await?;
     }
@@ -96,14 +96,14 @@ pub(super) async fn serve_from_segment<P: Platform>(
     if let Some((base_offset, position)) = resume_at {
         if reader.is_counted_as_sequential {
             cursor.read_ahead(&ReadDemand {
-                bytes: 0,
-                sequential_bytes: reader.recently_read_bytes,
+                reply_bytes_left: 0,
+                sequentially_read_bytes: reader.recently_read_bytes,
                 ..want
             });
             // Verifying the next poll's batches in advance uses the shard's idle time while a
             // single reader processes its reply. With several readers, the shard spends that time
             // serving the others.
-            let served = reader.sequential_bytes - run_before;
+            let served = reader.sequentially_read_bytes - run_before;
             if view.shared.sequential_readers() == 1
                 && view.config.verify_reads
                 && served >= VERIFY_AHEAD_BYTES_MIN_MAX[0]
@@ -115,11 +115,11 @@ pub(super) async fn serve_from_segment<P: Platform>(
             }
         }
         let index = cursor.source.index_excerpt(position);
-        view.hints.borrow_mut().put(ReaderHint {
+        view.reader_hints.borrow_mut().put(ReaderHint {
             next_offset: next,
             segment,
             position,
-            base_offset,
+            batch_base_offset: base_offset,
             index_excerpt: index,
             ..reader
         });
@@ -147,7 +147,7 @@ fn refresh_reader_hint<P: Platform>(view: &LogView<P>, hint: Option<ReaderHint>)
         };
     }
     if idle > 0 || !hint.is_counted_as_sequential {
-        view.shared.count_sequential_reader();
+        view.shared.record_sequential_reader();
     }
     ReaderHint {
         last_poll_tick: tick,
@@ -167,24 +167,26 @@ async fn next_batch<P: Platform>(
     loop {
         match cursor.next(want).await {
             Ok(found) => return Ok(found),
-            Err(fault) if !fault.affects_only_this_range() => {
-                return Err(damage::poll_error(cursor, fault, None));
+            Err(fault) if !fault.affects_only_requested_bytes() => {
+                return Err(damage::fault_to_poll_error(cursor, fault, None));
             }
-            Err(_) if cursor.is_at_index_entry() => cursor.restart_at_earlier_index_entry(),
+            Err(_) if cursor.is_at_starting_index_entry() => {
+                cursor.restart_at_earlier_index_entry()
+            }
             Err(fault) => match damage::next_intact_batch(cursor).await? {
                 Some(start) if start.offset <= wanted => cursor.seek(start),
-                resume => return Err(damage::poll_error(cursor, fault, resume)),
+                resume => return Err(damage::fault_to_poll_error(cursor, fault, resume)),
             },
         }
     }
 }
 
 fn estimate_read_demand<S: corelog_io::SharedBytes>(
-    selection: &Selection<S>,
+    selection: &PollSelection<S>,
     skip_bytes: u64,
     reader: &ReaderHint,
 ) -> ReadDemand {
-    let (bytes, until_offset) = (selection.bytes_left() as u64, selection.until_offset());
+    let (bytes, until_offset) = (selection.bytes_left() as u64, selection.offset_upper_bound());
     // A poll's byte limit is a poor estimate of how much it will read. A sequential reader's recent
     // rate is a better one.
     let (bytes, sequential_bytes) = if reader.is_counted_as_sequential {
@@ -193,33 +195,33 @@ fn estimate_read_demand<S: corelog_io::SharedBytes>(
         (bytes, 0)
     };
     ReadDemand {
-        bytes,
+        reply_bytes_left: bytes,
         until_offset,
-        skip_bytes,
-        sequential_bytes,
+        bytes_before_first_batch_max: skip_bytes,
+        sequentially_read_bytes: sequential_bytes,
         batch_bytes_max: selection.batch_bytes_max,
     }
 }
 
 /// Adds the selected part of `batch` to the reply, and returns its length in bytes.
 fn select_from_batch<P: Platform>(
-    selection: &mut Selection<BytesOf<P>>,
+    selection: &mut PollSelection<BytesOf<P>>,
     slices: &BatchSlicer,
     batch: &CursorBatch<BytesOf<P>>,
     window_memory_bytes: usize,
-    held: &mut HeldBuffers<P>,
+    held: &mut BuffersHeldByPoll<P>,
 ) -> u64 {
     let header = &batch.header;
     let had = selection.piece_count();
-    let start = batch.range.start;
+    let start = batch.range_in_buffer.start;
     let range = match selection.offer_batch(
         header.base_offset,
         header.message_count,
         header.batch_length,
     ) {
-        BatchDecision::Whole => batch.range.clone(),
+        BatchDecision::Whole => batch.range_in_buffer.clone(),
         BatchDecision::Part(messages) => {
-            let bytes = &batch.bytes.as_ref()[batch.range.clone()];
+            let bytes = &batch.bytes.as_ref()[batch.range_in_buffer.clone()];
             let slice =
                 slices.slice(messages, |at, into| into.copy_from_slice(&bytes[at..][..into.len()]));
             selection.push_header(&slice);
@@ -227,7 +229,7 @@ fn select_from_batch<P: Platform>(
         }
         BatchDecision::Skip | BatchDecision::Stop => return 0,
     };
-    selection.push_view(&batch.bytes, range.clone());
+    selection.push_shared_range(&batch.bytes, range.clone());
     if selection.piece_count() > had {
         held.add(window_memory_bytes);
     }
@@ -236,9 +238,9 @@ fn select_from_batch<P: Platform>(
 
 /// Whether the poll has enough data, or should not wait for more.
 fn should_end_poll<P: Platform>(
-    selection: &mut Selection<BytesOf<P>>,
+    selection: &mut PollSelection<BytesOf<P>>,
     cursor: &Cursor<P>,
-    held: &HeldBuffers<P>,
+    held: &BuffersHeldByPoll<P>,
 ) -> bool {
     let len = cursor.peek_batch_len();
     if len.is_none() && held.is_over_limit() {

@@ -17,10 +17,10 @@ use super::damage;
 use super::segment_source::{ReadPosition, SegmentSource};
 use crate::error::PollError;
 use crate::resources::scheduler::IoClass;
-use crate::segment::scanner::{BatchWalker, ReadFault, expect_batch_at_offset};
+use crate::segment::scanner::{BatchWalker, ReadFault, scan_expectation_for_offset};
 use crate::signal::Signal;
 
-const READ_BYTES: usize = 256 << 10;
+const READ_CHUNK_BYTES: usize = 256 << 10;
 /// The maximum number of samples per segment, at 24 bytes each. Beyond that, their spacing is
 /// doubled.
 const TIME_SAMPLES_PER_SEGMENT_MAX: usize = 1 << 10;
@@ -77,9 +77,9 @@ impl ForeignTimestamps {
 
 /// Marks a scan as finished when dropped, so that another poll takes over if the scanning poll is
 /// cancelled.
-struct ScanGuard<'a>(&'a ForeignTimestamps);
+struct FinishScanOnDrop<'a>(&'a ForeignTimestamps);
 
-impl Drop for ScanGuard<'_> {
+impl Drop for FinishScanOnDrop<'_> {
     fn drop(&mut self) {
         self.0.is_scanning.set(false);
         self.0.scan_finished.raise();
@@ -170,7 +170,7 @@ pub(super) async fn get_or_build_time_index<P: Platform>(
             scan_finished.await;
             continue;
         }
-        let _scan_guard = ScanGuard(foreign);
+        let _scan_guard = FinishScanOnDrop(foreign);
         let times = Rc::new(scan_timestamps(view, segment).await?);
         if !times.has_read_errors && segment >= view.segments.borrow().first_base_offset() {
             foreign.time_index_by_segment.borrow_mut().insert(segment, Rc::clone(&times));
@@ -211,7 +211,7 @@ async fn scan_timestamps<P: Platform>(
     while let Some(mut at) = from {
         let file = view.instance.open_for_reading(segment, &view.log_path(segment)).await?;
         let source = SegmentSource::open(view, segment).await?;
-        let expect = expect_batch_at_offset(view.location.partition_id, at.offset);
+        let expect = scan_expectation_for_offset(view.location.partition_id, at.offset);
         let file = Rc::new(view.shared.scheduled_file(IoClass::Poll, file));
         let mut walker = BatchWalker::new(
             file,
@@ -219,7 +219,7 @@ async fn scan_timestamps<P: Platform>(
             source.end_position,
             source.end_position,
             expect,
-            READ_BYTES,
+            READ_CHUNK_BYTES,
         );
         let fault = loop {
             match walker.next().await {

@@ -7,24 +7,24 @@ use bytes::Bytes;
 use corelog_io::Platform;
 
 use super::LogView;
-use super::select::{BatchDecision, Selection};
+use super::select::{BatchDecision, PollSelection};
 use crate::resources::BytesOf;
 
 /// A batch of up to this many bytes can be sliced in a few microseconds.
-const FAST_SLICE_BYTES_MAX: u64 = 64 << 10;
+const LARGE_BATCH_THRESHOLD_BYTES: u64 = 64 << 10;
 
 /// Whether `offset` is inside a long batch, so that slicing there may have to scan the whole batch.
 pub(super) fn is_inside_large_batch<P: Platform>(view: &LogView<P>, offset: u64) -> bool {
     let tail = view.tail_cache.borrow();
     let batch = tail.batch_index_for_offset(offset).map(|index| tail.batches()[index]);
-    batch.is_some_and(|batch| batch.base_offset < offset && batch.len > FAST_SLICE_BYTES_MAX)
+    batch.is_some_and(|batch| batch.base_offset < offset && batch.len > LARGE_BATCH_THRESHOLD_BYTES)
 }
 
 /// Adds batches from memory until the selection is full, if its next offset is in memory. Memory
 /// extends to the end of the log, so this completes the poll.
 pub(super) fn serve_from_tail_buffer<P: Platform>(
     view: &LogView<P>,
-    selection: &mut Selection<BytesOf<P>>,
+    selection: &mut PollSelection<BytesOf<P>>,
 ) {
     let tail = view.tail_cache.borrow();
     let Some(first) = tail.batch_index_for_offset(selection.next_offset()) else { return };
@@ -37,9 +37,10 @@ pub(super) fn serve_from_tail_buffer<P: Platform>(
             BatchDecision::Whole => run.end = batch.end_position(),
             BatchDecision::Part(messages) => {
                 let position = |at: usize| batch.position + at as u64;
-                let slice =
-                    view.slicer.slice(messages, |at, into| copy_range(view, position(at), into));
-                push_range(view, selection, run);
+                let slice = view
+                    .slicer
+                    .slice(messages, |at, into| copy_from_tail_buffer(view, position(at), into));
+                add_byte_range_to_selection(view, selection, run);
                 selection.push_header(&slice);
                 run = position(slice.frames.start)..position(slice.frames.end);
             }
@@ -48,27 +49,28 @@ pub(super) fn serve_from_tail_buffer<P: Platform>(
             break;
         }
     }
-    push_range(view, selection, run);
+    add_byte_range_to_selection(view, selection, run);
 }
 
-/// Adds the bytes at the file positions `run` to the selection.
-fn push_range<P: Platform>(
+/// Adds the bytes at the file positions `positions` to the selection.
+fn add_byte_range_to_selection<P: Platform>(
     view: &LogView<P>,
-    selection: &mut Selection<BytesOf<P>>,
-    run: Range<u64>,
+    selection: &mut PollSelection<BytesOf<P>>,
+    positions: Range<u64>,
 ) {
     let tail = view.tail_cache.borrow();
-    let rest =
-        tail.visit_range(run.start, run.end, |bytes, range| selection.push_view(bytes, range));
-    if rest < run.end {
+    let rest = tail.visit_range(positions.start, positions.end, |bytes, range| {
+        selection.push_shared_range(bytes, range)
+    });
+    if rest < positions.end {
         selection.push_copied(Bytes::copy_from_slice(
-            &view.writer_view.unsubmitted_bytes(rest..run.end),
+            &view.writer_view.unsubmitted_bytes(rest..positions.end),
         ));
     }
 }
 
 /// Fills `into` with the bytes at position `from`.
-fn copy_range<P: Platform>(view: &LogView<P>, from: u64, into: &mut [u8]) {
+fn copy_from_tail_buffer<P: Platform>(view: &LogView<P>, from: u64, into: &mut [u8]) {
     let (to, mut filled) = (from + into.len() as u64, 0);
     let rest = view.tail_cache.borrow().visit_range(from, to, |bytes, range| {
         into[filled..][..range.len()].copy_from_slice(&bytes.as_ref()[range.clone()]);

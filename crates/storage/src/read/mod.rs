@@ -31,7 +31,7 @@ pub(crate) use batch_slicer::BatchSlicer;
 pub(crate) use foreign_timestamps::{ForeignTimestamps, max_foreign_timestamp};
 pub(crate) use other_copies::{read_batches_from_bucket, serve_from_fetched_batches};
 pub(crate) use reader_hints::ReaderHints;
-pub(crate) use remote::published_offset_at_time;
+pub(crate) use remote::offset_at_time_in_bucket;
 pub(crate) use view::{LogExtent, LogView, ReaderKind, WriterView};
 
 use crate::consumer_key::ConsumerKey;
@@ -39,7 +39,7 @@ use crate::error::PollError;
 use crate::journal::backlog::Backlog;
 use crate::resources::BytesOf;
 use plan::{PollSource, PollStart};
-use select::Selection;
+use select::PollSelection;
 
 /// The start position of a poll. It is clamped to the retained, readable range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -163,31 +163,31 @@ pub(crate) fn poll_memory<P: Platform>(
     let (start, end) = view.readable_range(reader).ok()?;
     let from = query.from.offset(start, end)?;
     let is_in_memory =
-        matches!(current_source(view, from, end), PollSource::Memory | PollSource::Backlog);
+        matches!(poll_source_for_offset(view, from, end), PollSource::Memory | PollSource::Backlog);
     if query.max_messages == 0 || !is_in_memory {
         return None;
     }
-    let mut selection = Selection::new(from, end, query.max_messages, query.max_bytes);
-    if [from, selection.until_offset()]
+    let mut selection = PollSelection::new(from, end, query.max_messages, query.max_bytes);
+    if [from, selection.offset_upper_bound()]
         .into_iter()
         .any(|boundary| memory::is_inside_large_batch(view, boundary))
     {
         return None;
     }
     selection.batch_bytes_max = reader.batch_bytes_max();
-    while !selection.is_done() && serve_memory(view, &mut selection, end) {}
+    while !selection.is_done() && serve_from_memory(view, &mut selection, end) {}
     selection.into_reply(Served::FromMemory).ok()
 }
 
 /// Serves from the tail buffer or the backlog, whichever holds the next offset. Returns whether
 /// anything was served.
-fn serve_memory<P: Platform>(
+fn serve_from_memory<P: Platform>(
     view: &LogView<P>,
-    into: &mut Selection<BytesOf<P>>,
+    into: &mut PollSelection<BytesOf<P>>,
     end: u64,
 ) -> bool {
     let before = into.next_offset();
-    match current_source(view, before, end) {
+    match poll_source_for_offset(view, before, end) {
         PollSource::Memory => memory::serve_from_tail_buffer(view, into),
         PollSource::Backlog => backlog::serve_from_backlog(view, into),
         _ => {}
@@ -210,22 +210,24 @@ pub(crate) async fn poll<P: Platform>(
         // in-memory poll small, which matters because it is moved several times before it runs.
         PollStart::Time(time) => Box::pin(offset_at_time(view, time, start, end))
             .await?
-            .clamp(start, view.visibility_limit(reader, start)),
+            .clamp(start, view.first_hidden_offset(reader, start)),
     };
-    let mut selection = Selection::new(from, end, query.max_messages, query.max_bytes);
+    let mut selection = PollSelection::new(from, end, query.max_messages, query.max_bytes);
     selection.keeps_batches_whole = reader == ReaderKind::Replicator;
     selection.batch_bytes_max = reader.batch_bytes_max();
-    let (mut held, mut served) = (view.shared.track_held_buffers(), Served::FromMemory);
+    let (mut held, mut served) = (view.shared.track_buffers_held_by_poll(), Served::FromMemory);
     while !selection.is_done() {
-        let step = match current_source(view, selection.next_offset(), end) {
+        let step = match poll_source_for_offset(view, selection.next_offset(), end) {
             // The source is chosen again after each step, because the batches that follow the
             // backlog may no longer be in the tail buffer.
-            PollSource::Memory | PollSource::Backlog if serve_memory(view, &mut selection, end) => {
+            PollSource::Memory | PollSource::Backlog
+                if serve_from_memory(view, &mut selection, end) =>
+            {
                 Ok(())
             }
             PollSource::EndOfLog | PollSource::Memory | PollSource::Backlog => break,
             // While polls hold too many buffers, reading the next segment would have to wait. See
-            // `HeldBuffers::is_over_limit`.
+            // `BuffersHeldByPoll::is_over_limit`.
             PollSource::Segment(_) if selection.has_messages() && held.is_over_limit() => break,
             PollSource::Segment(segment) => {
                 served = Served::FromFiles;
@@ -258,7 +260,7 @@ pub(crate) async fn poll<P: Platform>(
 }
 
 /// Returns the source that currently serves `offset`.
-fn current_source<P: Platform>(view: &LogView<P>, offset: u64, end: u64) -> PollSource {
+fn poll_source_for_offset<P: Platform>(view: &LogView<P>, offset: u64, end: u64) -> PollSource {
     if offset < end && view.query_backlog(|backlog| backlog.contains_offset(offset)) {
         return PollSource::Backlog;
     }
@@ -268,7 +270,7 @@ fn current_source<P: Platform>(view: &LogView<P>, offset: u64, end: u64) -> Poll
         offset,
         end,
         memory,
-        segments.containing(offset),
+        segments.segment_containing(offset),
         segments.first_base_offset(),
     ) {
         PollSource::MissingSegment(first) if view.remote.is_some() => PollSource::Remote(first),
@@ -289,14 +291,14 @@ async fn offset_at_time<P: Platform>(
     loop {
         let first = view.segments.borrow().first_base_offset();
         let last = remote.evicted_segments(first).last().copied();
-        if let Some(offset) = remote::published_offset_at_time(view, remote, time, || {
+        if let Some(offset) = remote::offset_at_time_in_bucket(view, remote, time, || {
             view.segments.borrow().first_base_offset()
         })
         .await?
         {
             return Ok(offset.max(start));
         }
-        let local = start.max(last.map_or(0, |last| last.end)).max(remote.local_start.get());
+        let local = start.max(last.map_or(0, |last| last.end)).max(remote.local_start_offset.get());
         let found = local_offset_at_time(view, time, local, end).await?;
         if found <= local && !remote.evicted_offsets_not_in_manifest().is_empty() {
             remote::wait_until_evicted_segments_listed(view, remote).await?;
@@ -331,13 +333,13 @@ async fn local_offset_at_time<P: Platform>(
         time_lookup::ForeignTimeLookup::NotFound(damaged_ends) => damaged_ends,
     };
     let ours = start.max(view.foreign_timestamps.end_offset());
-    let found = offset_at_time_in_own_batches(view, time, ours, end).await?;
+    let found = offset_at_time_in_non_foreign_batches(view, time, ours, end).await?;
     // Damage at the end of a segment's foreign batches (those that another server timestamped) may
     // hide an earlier match. That matters only if the search above matched the very first batch
     // that this server timestamped, or no batch at all.
     let damaged_ends = if found <= ours || found >= end { &damaged_ends[..] } else { &[] };
     fail_if_hole_precedes(
-        time_lookup::find_in_segments(view, damaged_ends, time)
+        time_lookup::find_offset_at_time_in_segments(view, damaged_ends, time)
             .await?
             .map_or(found, |hidden| hidden.max(start)),
     )
@@ -345,7 +347,7 @@ async fn local_offset_at_time<P: Platform>(
 
 /// Returns the offset of the first batch at or after `time` among the batches that this server has
 /// timestamped, or `end` if there is none.
-async fn offset_at_time_in_own_batches<P: Platform>(
+async fn offset_at_time_in_non_foreign_batches<P: Platform>(
     view: &Rc<LogView<P>>,
     time: u64,
     start: u64,
@@ -365,8 +367,8 @@ async fn offset_at_time_in_own_batches<P: Platform>(
         if let Some(offset) = view.query_backlog(journaled) {
             return Ok(offset.max(start));
         }
-        let written = view.writer_view.extent().written.next_offset;
-        if let Some(offset) = time_lookup::find_in_own_batches(view, time, start).await? {
+        let written = view.writer_view.extent().written_end.next_offset;
+        if let Some(offset) = time_lookup::find_in_non_foreign_batches(view, time, start).await? {
             return Ok(offset);
         }
         // The batch is not in the data that was written when the search began. So it is in memory,
@@ -381,7 +383,7 @@ async fn offset_at_time_in_own_batches<P: Platform>(
         {
             return Ok(offset);
         }
-        if view.writer_view.extent().written.next_offset == written {
+        if view.writer_view.extent().written_end.next_offset == written {
             return Ok(end);
         }
     }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use corelog_format::BatchHeader;
 use corelog_io::Platform;
 
-use super::select::{BatchDecision, Selection};
+use super::select::{BatchDecision, PollSelection};
 use super::{LogView, PollQuery, Polled, ReaderKind, Served, remote};
 use crate::error::PollError;
 use crate::resources::BytesOf;
@@ -18,7 +18,7 @@ pub(crate) async fn read_batches_from_bucket<P: Platform>(
     offset: u64,
     max_bytes: usize,
 ) -> Result<Bytes, PollError> {
-    let mut selection = Selection::new(offset, u64::MAX, u32::MAX, max_bytes);
+    let mut selection = PollSelection::new(offset, u64::MAX, u32::MAX, max_bytes);
     selection.keeps_batches_whole = true;
     remote::serve_from_bucket(view, remote, &mut selection, u64::MAX, max_bytes).await?;
     Ok(selection.finish().pieces.iter().map(AsRef::as_ref).collect::<Vec<_>>().concat().into())
@@ -31,7 +31,7 @@ pub(crate) fn serve_from_fetched_batches<P: Platform>(
     (query, reader): (PollQuery, ReaderKind),
     (from, end): (u64, u64),
 ) -> Result<Polled<BytesOf<P>>, PollError> {
-    let mut selection = Selection::new(from, end, query.max_messages, query.max_bytes);
+    let mut selection = PollSelection::new(from, end, query.max_messages, query.max_bytes);
     selection.keeps_batches_whole = reader == ReaderKind::Replicator;
     selection.batch_bytes_max = reader.batch_bytes_max();
     for (header, batch) in batches {

@@ -83,15 +83,15 @@ pub(crate) fn choose_poll_source(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ReadDemand {
     /// The number of bytes that the poll may still return.
-    pub(crate) bytes: u64,
+    pub(crate) reply_bytes_left: u64,
     /// The first offset that the poll does not return.
     pub(crate) until_offset: u64,
     /// The maximum number of bytes between an index entry and the first batch that the poll
     /// returns.
-    pub(crate) skip_bytes: u64,
+    pub(crate) bytes_before_first_batch_max: u64,
     /// The bytes that the reader has recently read in sequence, or 0 if it is not known to be
     /// sequential.
-    pub(crate) sequential_bytes: u64,
+    pub(crate) sequentially_read_bytes: u64,
     /// The scan stops before a batch of more than this many bytes, unless that batch has been read
     /// already.
     pub(crate) batch_bytes_max: u64,
@@ -101,10 +101,10 @@ pub(crate) struct ReadDemand {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct WindowLimits {
     /// The normal size of a window in bytes, in whole blocks.
-    size: u64,
+    window_bytes: u64,
     /// The size in bytes up to which a window may grow in order to reach the next index entry, for
     /// example across one long batch.
-    size_for_large_batch: u64,
+    window_bytes_for_large_batch: u64,
     /// How many bytes to read ahead of the reader's position.
     read_ahead_bytes: u64,
     /// The first offset that need not be read.
@@ -112,30 +112,33 @@ pub(crate) struct WindowLimits {
     /// If set, windows have this length instead of ending at index entries, which are too far
     /// apart.
     fixed_window_bytes: Option<u64>,
-    /// Whether the reader's batches are known to fit into `size`.
+    /// Whether the reader's batches are known to fit into `window_bytes`.
     batches_fit_in_window: bool,
 }
 
 impl WindowLimits {
     /// Limits the window size to `size` bytes, rounded up to a power of two.
     pub(crate) fn with_size_at_most(self, size: u64) -> WindowLimits {
-        WindowLimits { size: self.size.min(size.next_power_of_two().max(BLOCK as u64)), ..self }
+        WindowLimits {
+            window_bytes: self.window_bytes.min(size.next_power_of_two().max(BLOCK as u64)),
+            ..self
+        }
     }
 
     /// Adjusts the limits for a reader that may keep `share` bytes in the cache, and whose last
     /// batch had `batch` bytes (0 if unknown). Buffer sizes are powers of two, so a window may cost
     /// twice its length.
-    pub(crate) fn for_cache_share(self, share: u64, batch: u64) -> WindowLimits {
+    pub(crate) fn fit_to_cache_share(self, share: u64, batch: u64) -> WindowLimits {
         let whole = 1 << share.max(WINDOW_BYTES_MIN / 2).ilog2();
         if whole <= WINDOW_BYTES_MIN && batch > 0 {
             let stride = Some(((whole - BLOCK as u64) / batch).max(1) * batch);
             return WindowLimits { fixed_window_bytes: stride, read_ahead_bytes: 0, ..self };
         }
-        let size = self.size.min((whole / 2).max(2 * WINDOW_BYTES_MIN));
+        let size = self.window_bytes.min((whole / 2).max(2 * WINDOW_BYTES_MIN));
         let cost = size.max((batch + BLOCK as u64).next_power_of_two());
         let ahead = (share / cost).saturating_sub(1) * cost / 2;
         WindowLimits {
-            size,
+            window_bytes: size,
             read_ahead_bytes: self.read_ahead_bytes.min(ahead),
             batches_fit_in_window: batch > 0 && cost == size,
             ..self
@@ -146,25 +149,35 @@ impl WindowLimits {
 impl ReadDemand {
     /// Returns window limits that cover this poll and, for a sequential reader, its next polls.
     /// Read-ahead is limited to what was already read in sequence, so a reader that stops early
-    /// wastes little. `step` is the log's index step.
-    pub(crate) fn window_limits(&self, limits: &SharedLimits, step: u64) -> WindowLimits {
+    /// wastes little. `index_step` is the log's index step.
+    pub(crate) fn window_limits(&self, limits: &SharedLimits, index_step: u64) -> WindowLimits {
         let (window_max, ahead_max) = (limits.read_bytes as u64, limits.read_ahead_bytes as u64);
-        let size = self.bytes.saturating_add(self.skip_bytes).max(self.sequential_bytes);
+        let size = self
+            .reply_bytes_left
+            .saturating_add(self.bytes_before_first_batch_max)
+            .max(self.sequentially_read_bytes);
         let size =
             size.clamp(WINDOW_BYTES_MIN, window_max.max(WINDOW_BYTES_MIN)).next_power_of_two();
-        let until_offset = if self.sequential_bytes > 0 { u64::MAX } else { self.until_offset };
-        let read_ahead_bytes =
-            self.bytes.saturating_add(self.skip_bytes).max(self.sequential_bytes).min(ahead_max);
+        let until_offset =
+            if self.sequentially_read_bytes > 0 { u64::MAX } else { self.until_offset };
+        let read_ahead_bytes = self
+            .reply_bytes_left
+            .saturating_add(self.bytes_before_first_batch_max)
+            .max(self.sequentially_read_bytes)
+            .min(ahead_max);
         let size = size.min(window_max.next_power_of_two()).max(BLOCK as u64);
         // Index entries that are further apart than a window usually enclose one long batch. That
         // must be read whole anyway, so the window may grow. But the configured index interval,
-        // `step`, may itself exceed a window. Then the window grows only for a reader that has
+        // `index_step`, may itself exceed a window. Then the window grows only for a reader that has
         // already read that much in sequence.
-        let extended_size =
-            if step <= size.max(self.sequential_bytes) { (2 * ahead_max).max(size) } else { size };
+        let extended_size = if index_step <= size.max(self.sequentially_read_bytes) {
+            (2 * ahead_max).max(size)
+        } else {
+            size
+        };
         WindowLimits {
-            size,
-            size_for_large_batch: extended_size,
+            window_bytes: size,
+            window_bytes_for_large_batch: extended_size,
             read_ahead_bytes,
             until_offset,
             fixed_window_bytes: None,
@@ -190,32 +203,36 @@ pub(crate) fn plan_window(
     let stop = unwanted.map_or(end, |entry| entry.position.min(end));
     let fits = |to: u64, len: u64| align_up(to).saturating_sub(base) <= len;
     let first = entries.first().map(|entry| entry.position).filter(|first| *first < end);
-    let fitting =
-        entries.partition_point(|e| e.position <= stop && fits(e.position, window_limits.size));
+    let fitting = entries
+        .partition_point(|e| e.position <= stop && fits(e.position, window_limits.window_bytes));
     let bounds = if let Some(stride) = window_limits.fixed_window_bytes {
         WindowBounds {
-            from: position,
-            to: (position + stride).min(end),
+            start_position: position,
+            end_position: (position + stride).min(end),
             ends_at_batch_boundary: false,
         }
-    } else if fits(stop, window_limits.size) {
-        WindowBounds { from: position, to: stop, ends_at_batch_boundary: true }
+    } else if fits(stop, window_limits.window_bytes) {
+        WindowBounds { start_position: position, end_position: stop, ends_at_batch_boundary: true }
     } else if let Some(last) = fitting.checked_sub(1) {
-        WindowBounds { from: position, to: entries[last].position, ends_at_batch_boundary: true }
+        WindowBounds {
+            start_position: position,
+            end_position: entries[last].position,
+            ends_at_batch_boundary: true,
+        }
     } else if let Some(first) =
-        first.filter(|first| fits(*first, window_limits.size_for_large_batch))
+        first.filter(|first| fits(*first, window_limits.window_bytes_for_large_batch))
     {
-        WindowBounds { from: position, to: first, ends_at_batch_boundary: true }
+        WindowBounds { start_position: position, end_position: first, ends_at_batch_boundary: true }
     } else {
         // A batch as long as the window may begin and end inside a block, so allow one more block
         // on each side.
         let slack = if window_limits.batches_fit_in_window { 0 } else { 2 * BLOCK as u64 };
-        let to = (base + window_limits.size + slack).min(end);
-        WindowBounds { from: position, to, ends_at_batch_boundary: false }
+        let to = (base + window_limits.window_bytes + slack).min(end);
+        WindowBounds { start_position: position, end_position: to, ends_at_batch_boundary: false }
     };
     let need = position.saturating_add(at_least).min(end);
-    if bounds.to < need {
-        WindowBounds { from: position, to: need, ends_at_batch_boundary: true }
+    if bounds.end_position < need {
+        WindowBounds { start_position: position, end_position: need, ends_at_batch_boundary: true }
     } else {
         bounds
     }
@@ -230,12 +247,17 @@ pub(crate) fn largest_window_within_demand(
     demand: &ReadDemand,
     size: u64,
 ) -> Option<WindowBounds> {
-    let limit = position.saturating_add(demand.bytes).min(align_down(position) + size).min(end);
+    let limit =
+        position.saturating_add(demand.reply_bytes_left).min(align_down(position) + size).min(end);
     let entries = index.entries();
     let count =
         entries.partition_point(|e| e.position <= limit && e.base_offset <= demand.until_offset);
     let to = entries[..count].last()?.position;
-    (to > position).then_some(WindowBounds { from: position, to, ends_at_batch_boundary: true })
+    (to > position).then_some(WindowBounds {
+        start_position: position,
+        end_position: to,
+        ends_at_batch_boundary: true,
+    })
 }
 
 /// Returns the next window to read ahead for a reader at `position`, after the windows that are
@@ -256,7 +278,7 @@ pub(crate) fn next_read_ahead(
             Some(_) => return None,
             None => {
                 let wanted = index
-                    .at_position(at)
+                    .entry_at_or_below_position(at)
                     .is_none_or(|e| e.base_offset < window_limits.until_offset);
                 return wanted.then(|| plan_window(index, end, at, 0, window_limits));
             }

@@ -24,10 +24,10 @@ pub(crate) struct ReaderHint {
     /// The file position of the batch that holds `next_offset`.
     pub(crate) position: u64,
     /// Offset of the first message of that batch.
-    pub(crate) base_offset: u64,
+    pub(crate) batch_base_offset: u64,
     /// Bytes that the reader has read in sequence.
-    pub(crate) sequential_bytes: u64,
-    /// Like `sequential_bytes`, but halved at every tick of the shard's coarse read clock: roughly
+    pub(crate) sequentially_read_bytes: u64,
+    /// Like `sequentially_read_bytes`, but halved at every tick of the shard's coarse read clock: roughly
     /// the bytes that the reader reads in one to two seconds.
     pub(crate) recently_read_bytes: u64,
     /// The length of the last batch that the reader has read.
@@ -49,7 +49,7 @@ pub(crate) struct ReaderHints {
     recent: VecDeque<ReaderHint>,
     /// Cloned by each poll that is reading files. Such a poll has removed its hint, so its position
     /// is unknown.
-    active_poll_token: Rc<()>,
+    active_poll_refcount: Rc<()>,
 }
 
 impl ReaderHints {
@@ -62,9 +62,13 @@ impl ReaderHints {
         let hint = self.recent.remove(self.recent.iter().position(continues)?)?;
         Some(match hint.segment == segment {
             true => hint,
-            false => {
-                ReaderHint { segment, position: 0, base_offset: next, index_excerpt: None, ..hint }
-            }
+            false => ReaderHint {
+                segment,
+                position: 0,
+                batch_base_offset: next,
+                index_excerpt: None,
+                ..hint
+            },
         })
     }
 
@@ -88,7 +92,7 @@ impl ReaderHints {
 
     /// Counts a poll as reading files until the returned guard is dropped.
     pub(crate) fn track_active_poll(&self) -> Rc<()> {
-        Rc::clone(&self.active_poll_token)
+        Rc::clone(&self.active_poll_refcount)
     }
 
     /// Whether another reader may be within `distance` bytes behind the calling poll, which is at
@@ -100,7 +104,7 @@ impl ReaderHints {
         distance: u64,
     ) -> bool {
         let near = position.saturating_sub(distance)..=position;
-        Rc::strong_count(&self.active_poll_token) > 2
+        Rc::strong_count(&self.active_poll_refcount) > 2
             || self.recent.iter().any(|h| h.segment == segment && near.contains(&h.position))
     }
 
@@ -119,8 +123,8 @@ mod tests {
             next_offset: next,
             segment,
             position: next * 100,
-            base_offset: next,
-            sequential_bytes: 5,
+            batch_base_offset: next,
+            sequentially_read_bytes: 5,
             ..ReaderHint::default()
         }
     }

@@ -14,7 +14,7 @@ use corelog_io::{Clock, IoError, IoOp, Platform, Spawn};
 
 use super::LogView;
 use super::damage::missing_segment_error;
-use super::select::{BatchDecision, Selection};
+use super::select::{BatchDecision, PollSelection};
 use crate::condition::Operation;
 use crate::error::PollError;
 use crate::resources::BytesOf;
@@ -28,7 +28,7 @@ use crate::tier::remote::{DamageState, RemoteLog};
 /// other requests.
 const WAITING_POLLS_MAX: u64 = 512;
 /// A poll that has collected this many bytes does not wait for more.
-const REPLY_WITHOUT_WAITING_BYTES: usize = 256 << 10;
+const ENOUGH_BYTES_TO_REPLY_EARLY: usize = 256 << 10;
 /// A reader that has read this many bytes in sequence is expected to read the rest of a fetched
 /// range too.
 const SEQUENTIAL_READER_THRESHOLD_BYTES: u64 = 32 << 20;
@@ -40,7 +40,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 pub(super) async fn serve_from_bucket<P: Platform>(
     view: &LogView<P>,
     remote: &RemoteLog,
-    selection: &mut Selection<BytesOf<P>>,
+    selection: &mut PollSelection<BytesOf<P>>,
     first: u64,
     max_bytes: usize,
 ) -> Result<(), PollError> {
@@ -51,7 +51,7 @@ pub(super) async fn serve_from_bucket<P: Platform>(
         None if remote.evicted_offsets_not_in_manifest().contains(&offset) => {
             return wait_until_evicted_segments_listed(view, remote).await;
         }
-        _ if offset < remote.local_start.get()
+        _ if offset < remote.local_start_offset.get()
             && !remote.confirm_loss_or_request_manifest(offset, false) =>
         {
             return wait_for_manifest(view, remote, || {
@@ -68,18 +68,18 @@ pub(super) async fn serve_from_bucket<P: Platform>(
     };
     let reader = RemoteSegmentReader::new(view, remote, segment)?;
     let (tier, may_wait) =
-        (reader.tier, max_bytes - selection.bytes_left() < REPLY_WITHOUT_WAITING_BYTES);
+        (reader.tier, max_bytes - selection.bytes_left() < ENOUGH_BYTES_TO_REPLY_EARLY);
     let attempt = || {
         let entry = tier.get_or_fetch_range(reader.object, offset, false)?;
         let served = select_batches(
             view,
             tier,
             tier.cached_batches(&entry)?,
-            entry.preceding_sequential_bytes >= SEQUENTIAL_READER_THRESHOLD_BYTES,
+            entry.bytes_read_sequentially_before >= SEQUENTIAL_READER_THRESHOLD_BYTES,
             selection,
         );
         let Ok(is_past_half) = served else { return Ok(served.map(drop)) };
-        if is_past_half || entry.preceding_sequential_bytes > 0 {
+        if is_past_half || entry.bytes_read_sequentially_before > 0 {
             tier.read_ahead(&entry, |offset| {
                 let segment =
                     *remote.manifest.borrow().holding(offset).filter(|_| offset < first)?;
@@ -105,13 +105,13 @@ fn select_batches<P: Platform>(
     tier: &Tier<P>,
     batches: &FetchedBatches,
     is_sequential_reader: bool,
-    selection: &mut Selection<BytesOf<P>>,
+    selection: &mut PollSelection<BytesOf<P>>,
 ) -> Result<bool, Lost> {
     let FetchedBatches { bytes, locations, damaged_ranges: lost } = batches;
     if let Some(lost) = lost.iter().find(|lost| lost.offsets.contains(&selection.next_offset())) {
         return Err(lost.clone());
     }
-    let add = |selection: &mut Selection<BytesOf<P>>, range: std::ops::Range<usize>| {
+    let add = |selection: &mut PollSelection<BytesOf<P>>, range: std::ops::Range<usize>| {
         tier.update_stats(|stats| stats.served_bytes += range.len() as u64);
         // A small part is copied, so that a short reply does not keep a large buffer alive beyond
         // the cache's budget.
@@ -150,7 +150,7 @@ fn select_batches<P: Platform>(
 
 /// Returns the offset of the first batch at or after `time`, among the published segments that end
 /// at or below the offset `limit`.
-pub(crate) async fn published_offset_at_time<P: Platform>(
+pub(crate) async fn offset_at_time_in_bucket<P: Platform>(
     view: &LogView<P>,
     remote: &RemoteLog,
     time: u64,
@@ -299,12 +299,12 @@ impl<'a, P: Platform> RemoteSegmentReader<'a, P> {
                 Ok(done) => return Ok(done),
                 Err(CacheMiss::Fetching(arrival)) => Some(arrival),
                 Err(CacheMiss::RetryLater) => None,
-                Err(CacheMiss::Missing)
+                Err(CacheMiss::ObjectMissing)
                     if !self.remote.confirm_loss_or_request_manifest(segment.base, false) =>
                 {
                     None
                 }
-                Err(CacheMiss::Missing) => return Err(self.missing_object_error()),
+                Err(CacheMiss::ObjectMissing) => return Err(self.missing_object_error()),
                 Err(CacheMiss::Failed(error))
                     if error.kind == StoreErrorKind::Conflict
                         && !has_timed_out
@@ -365,7 +365,7 @@ impl<'a, P: Platform> RemoteSegmentReader<'a, P> {
         }
         self.view.counters.add(|c| &c.corrupt_reads, 1);
         if !self.object.segment.is_damaged {
-            self.remote.raise_damage_state(self.object.segment.base, DamageState::FoundByPoll);
+            self.remote.escalate_damage_state(self.object.segment.base, DamageState::FoundByPoll);
         }
         let (segment, resume_offset) = (self.object.segment.base, Some(lost.offsets.end));
         PollError::Corrupt { segment, position: lost.position, resume_offset, why: lost.why }

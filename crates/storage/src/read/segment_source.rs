@@ -12,10 +12,10 @@ use crate::dir::read_range_double_checked;
 use crate::error::PollError;
 use crate::resources::read_window::{ReadWindow, WindowBounds};
 use crate::resources::scheduler::IoClass;
-use crate::resources::window_cache::WindowStage;
+use crate::resources::window_cache::WindowUsageState;
 use crate::resources::{BytesOf, FileOf};
 use crate::segment::index::{self, SparseIndex};
-use crate::segment::scanner::expect_batch_at_offset;
+use crate::segment::scanner::scan_expectation_for_offset;
 use crate::segment::set::index_path;
 
 /// The number of index entries that a reader keeps between polls. They cover 16 MiB of log by
@@ -87,7 +87,7 @@ impl<P: Platform> SegmentSource<P> {
     ) -> Result<Self, PollError> {
         let is_active = || segment == view.segments.borrow().active_base_offset();
         let end = match is_active() {
-            true => view.writer_view.extent().written.position,
+            true => view.writer_view.extent().written_end.position,
             false => u64::MAX,
         };
         let file = view.instance.open_for_reading(segment, &view.log_path(segment)).await?;
@@ -111,7 +111,7 @@ impl<P: Platform> SegmentSource<P> {
     /// correct.
     async fn load_index(view: &Rc<LogView<P>>, segment: u64) -> Rc<SparseIndex> {
         let path = index_path(&view.location.dir, segment);
-        let opened = view.shared.open(&path, Open::default()).await;
+        let opened = view.shared.open_file(&path, Open::default()).await;
         let opened = opened.map(|file| view.shared.scheduled_file(IoClass::Poll, file));
         let loaded = index::load(opened, view.config.index_step).await;
         let Some(index) = loaded else { return Rc::default() };
@@ -141,7 +141,7 @@ impl<P: Platform> SegmentSource<P> {
 
     /// Returns the position of the index entry that `find` selects, or else the start of the
     /// segment.
-    pub(super) fn start_from_index(
+    pub(super) fn scan_start_from_index(
         &self,
         find: impl FnOnce(&SparseIndex) -> Option<IndexEntry>,
     ) -> ReadPosition {
@@ -157,7 +157,7 @@ impl<P: Platform> SegmentSource<P> {
         start: ReadPosition,
         wrong_entries: u32,
     ) -> ReadPosition {
-        self.start_from_index(|index| {
+        self.scan_start_from_index(|index| {
             let entries = index.entries();
             let below = entries.partition_point(|entry| entry.position < start.position);
             let back = 1usize.checked_shl(wrong_entries.saturating_sub(1))?;
@@ -182,8 +182,11 @@ impl<P: Platform> SegmentSource<P> {
         loop {
             let found = self.view.instance.cached_window(self.segment, position).filter(|window| {
                 let is_useful = window.covers(position, at_least) && !window.is_failed();
-                let stage =
-                    if is_useful { window_stage_for(demand) } else { WindowStage::Consumed };
+                let stage = if is_useful {
+                    window_usage_state_for(demand)
+                } else {
+                    WindowUsageState::Consumed
+                };
                 self.view.instance.touch_window(self.segment, window, stage);
                 is_useful
             });
@@ -192,7 +195,7 @@ impl<P: Platform> SegmentSource<P> {
                 self.start_read(position, at_least, is_minimal, demand, is_urgent)
             });
             self.read_ahead(&window, position, demand);
-            window.read_finished().await;
+            window.wait_until_read_finished().await;
             self.view.shared.wait_for_read_submission().await;
             if window.bytes().is_some() {
                 return Ok(window);
@@ -234,7 +237,7 @@ impl<P: Platform> SegmentSource<P> {
         demand
             .window_limits(shared.limits(), self.view.config.index_step)
             .with_size_at_most(self.window_bytes_max())
-            .for_cache_share(shared.cache_bytes_per_reader(), self.last_batch_bytes)
+            .fit_to_cache_share(shared.cache_bytes_per_reader(), self.last_batch_bytes)
     }
 
     fn window_bytes_max(&self) -> u64 {
@@ -255,8 +258,8 @@ impl<P: Platform> SegmentSource<P> {
         let window_limits = self.window_limits(demand);
         let bounds = match is_minimal {
             true => WindowBounds {
-                from: position,
-                to: position + at_least,
+                start_position: position,
+                end_position: position + at_least,
                 ends_at_batch_boundary: false,
             },
             false => self.with_index(|index| {
@@ -274,11 +277,12 @@ impl<P: Platform> SegmentSource<P> {
                 self.window_bytes_max(),
             )
         });
-        let (bounds, stage) =
-            match consumed.filter(|consumed| !is_minimal && consumed.to > bounds.to) {
-                Some(consumed) => (consumed, WindowStage::Consumed),
-                None => (bounds, window_stage_for(demand)),
-            };
+        let (bounds, stage) = match consumed
+            .filter(|consumed| !is_minimal && consumed.end_position > bounds.end_position)
+        {
+            Some(consumed) => (consumed, WindowUsageState::Consumed),
+            None => (bounds, window_usage_state_for(demand)),
+        };
         let window = Rc::new(ReadWindow::new(bounds, self.end_position));
         self.view.instance.start_read(self.segment, &window, &self.file, stage, is_urgent);
         window
@@ -297,11 +301,11 @@ impl<P: Platform> SegmentSource<P> {
             return;
         }
         // The current window may not be in the cache, so it is not looked up there.
-        let cached_at = |at| match at < window.bounds.to {
-            true => Some((window.bounds.to, true)),
+        let cached_at = |at| match at < window.bounds.end_position {
+            true => Some((window.bounds.end_position, true)),
             false => {
                 let window = self.view.instance.cached_window(self.segment, at)?;
-                Some((window.bounds.to, window.bounds.ends_at_batch_boundary))
+                Some((window.bounds.end_position, window.bounds.ends_at_batch_boundary))
             }
         };
         let next = || {
@@ -315,7 +319,7 @@ impl<P: Platform> SegmentSource<P> {
                 self.segment,
                 &window,
                 &self.file,
-                WindowStage::ReadAhead,
+                WindowUsageState::ReadAhead,
                 false,
             ) {
                 return;
@@ -328,8 +332,10 @@ impl<P: Platform> SegmentSource<P> {
     /// itself.
     pub(super) fn spawn_verification_for_next_poll(&self, at: ReadPosition, bytes: u64) {
         let (view, segment) = (Rc::clone(&self.view), self.segment);
-        let (expect, until) =
-            (expect_batch_at_offset(view.location.partition_id, at.offset), at.position + bytes);
+        let (expect, until) = (
+            scan_expectation_for_offset(view.location.partition_id, at.offset),
+            at.position + bytes,
+        );
         let mut scan = Scan::new(at.position, self.end_position, u64::MAX, expect);
         self.view.shared.platform().spawn().spawn(async move {
             view.shared.wait_for_read_submission().await;
@@ -348,6 +354,10 @@ impl<P: Platform> SegmentSource<P> {
 
 /// Returns the usage state, which determines the order of cache eviction, for a window that a poll
 /// is reading. Only a sequential reader is expected to read its window again.
-fn window_stage_for(demand: &ReadDemand) -> WindowStage {
-    if demand.sequential_bytes > 0 { WindowStage::InUse } else { WindowStage::Consumed }
+fn window_usage_state_for(demand: &ReadDemand) -> WindowUsageState {
+    if demand.sequentially_read_bytes > 0 {
+        WindowUsageState::InUse
+    } else {
+        WindowUsageState::Consumed
+    }
 }

@@ -11,7 +11,7 @@ use crate::error::PollError;
 
 /// If fewer bytes than this remain in its limit, a poll that already has messages ends instead of
 /// reading more.
-const MIN_BYTES_FOR_ANOTHER_READ: usize = 64 << 10;
+const MIN_BYTES_LEFT_FOR_ANOTHER_READ: usize = 64 << 10;
 
 /// What to do with a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,15 +27,15 @@ pub(crate) enum BatchDecision {
 }
 
 /// Collects a reply within the limits of its query.
-pub(crate) struct Selection<S> {
+pub(crate) struct PollSelection<S> {
     next_offset: u64,
-    end_offset: u64,
+    log_end_offset: u64,
     messages_left: u32,
     bytes_left: usize,
     first_offset: Option<u64>,
-    messages: u32,
+    selected_message_count: u32,
     stopped: bool,
-    pieces: Vec<Piece<S>>,
+    reply_pieces: Vec<Piece<S>>,
     /// Whether a batch is returned whole if any of its messages is selected.
     pub(crate) keeps_batches_whole: bool,
     /// The poll ends before a batch of more than this many bytes, without reading it.
@@ -43,17 +43,17 @@ pub(crate) struct Selection<S> {
     oversized_batch_len: Option<u64>,
 }
 
-impl<S: SharedBytes> Selection<S> {
+impl<S: SharedBytes> PollSelection<S> {
     pub(crate) fn new(from: u64, end: u64, max_messages: u32, max_bytes: usize) -> Self {
-        Selection {
+        PollSelection {
             next_offset: from,
-            end_offset: end,
+            log_end_offset: end,
             messages_left: max_messages,
             bytes_left: max_bytes,
             first_offset: None,
-            messages: 0,
+            selected_message_count: 0,
             stopped: false,
-            pieces: Vec::new(),
+            reply_pieces: Vec::new(),
             keeps_batches_whole: false,
             batch_bytes_max: u64::MAX,
             oversized_batch_len: None,
@@ -70,13 +70,13 @@ impl<S: SharedBytes> Selection<S> {
     }
 
     /// Returns an upper bound on the offsets that this poll serves, exclusive.
-    pub(crate) fn until_offset(&self) -> u64 {
-        self.end_offset.min(self.next_offset.saturating_add(u64::from(self.messages_left)))
+    pub(crate) fn offset_upper_bound(&self) -> u64 {
+        self.log_end_offset.min(self.next_offset.saturating_add(u64::from(self.messages_left)))
     }
 
     /// Returns the number of pieces in the reply so far.
     pub(crate) fn piece_count(&self) -> usize {
-        self.pieces.len()
+        self.reply_pieces.len()
     }
 
     /// Ends the selection, unless it is still empty.
@@ -90,7 +90,7 @@ impl<S: SharedBytes> Selection<S> {
     pub(crate) fn stop_unless_next_batch_fits(&mut self, len: Option<u64>) -> bool {
         let fits = match len {
             Some(len) => usize::try_from(len).is_ok_and(|len| len <= self.bytes_left),
-            None => self.bytes_left >= MIN_BYTES_FOR_ANOTHER_READ,
+            None => self.bytes_left >= MIN_BYTES_LEFT_FOR_ANOTHER_READ,
         };
         self.stopped |= self.has_messages() && !fits;
         self.stopped
@@ -111,11 +111,11 @@ impl<S: SharedBytes> Selection<S> {
     }
 
     pub(crate) fn has_messages(&self) -> bool {
-        self.messages > 0
+        self.selected_message_count > 0
     }
 
     pub(crate) fn is_done(&self) -> bool {
-        self.stopped || self.messages_left == 0 || self.next_offset >= self.end_offset
+        self.stopped || self.messages_left == 0 || self.next_offset >= self.log_end_offset
     }
 
     /// Decides how much to return of the batch with `count` messages from offset `base` and `len`
@@ -126,8 +126,9 @@ impl<S: SharedBytes> Selection<S> {
             return BatchDecision::Skip;
         }
         let low = self.next_offset.max(base);
-        let high =
-            batch_end.min(self.end_offset).min(low.saturating_add(u64::from(self.messages_left)));
+        let high = batch_end
+            .min(self.log_end_offset)
+            .min(low.saturating_add(u64::from(self.messages_left)));
         let len = usize::try_from(len).unwrap_or(usize::MAX);
         let too_long = self.has_messages() && len > self.bytes_left;
         if self.is_done() || low >= high || too_long {
@@ -142,7 +143,7 @@ impl<S: SharedBytes> Selection<S> {
         // Both differences are within one batch, so they fit in a `u32`.
         let (from, to) = ((low - base) as u32, (high - base) as u32);
         self.first_offset.get_or_insert(low);
-        self.messages += to - from;
+        self.selected_message_count += to - from;
         self.messages_left = self.messages_left.saturating_sub(to - from);
         self.bytes_left = self.bytes_left.saturating_sub(len);
         self.next_offset = high;
@@ -151,36 +152,36 @@ impl<S: SharedBytes> Selection<S> {
 
     /// Adds a range of a shared buffer. A range that is adjacent to the last piece extends that
     /// piece.
-    pub(crate) fn push_view(&mut self, bytes: &S, range: Range<usize>) {
-        if let Some(Piece::View { bytes: last, range: before }) = self.pieces.last_mut()
+    pub(crate) fn push_shared_range(&mut self, bytes: &S, range: Range<usize>) {
+        if let Some(Piece::View { bytes: last, range: before }) = self.reply_pieces.last_mut()
             && before.end == range.start
             && std::ptr::eq(last.as_ref(), bytes.as_ref())
         {
             before.end = range.end;
             return;
         }
-        self.pieces.push(Piece::View { bytes: bytes.clone(), range });
+        self.reply_pieces.push(Piece::View { bytes: bytes.clone(), range });
     }
 
     /// Adds bytes that are not shared.
     pub(crate) fn push_copied(&mut self, bytes: Bytes) {
         if !bytes.is_empty() {
-            self.pieces.push(Piece::Copied(bytes));
+            self.reply_pieces.push(Piece::Copied(bytes));
         }
     }
 
     /// Adds the header of a slice; its frames follow.
     pub(crate) fn push_header(&mut self, slice: &Slice) {
-        self.pieces.push(Piece::Header(Box::new(slice.header)));
+        self.reply_pieces.push(Piece::Header(Box::new(slice.header)));
     }
 
     pub(crate) fn finish(self) -> Polled<S> {
         Polled {
-            pieces: self.pieces,
-            messages: self.messages,
+            pieces: self.reply_pieces,
+            messages: self.selected_message_count,
             first_offset: self.first_offset,
             next_offset: self.next_offset,
-            end_offset: self.end_offset,
+            end_offset: self.log_end_offset,
             served: Served::FromMemory,
         }
     }
@@ -191,7 +192,7 @@ mod tests {
     use super::*;
     use std::rc::Rc;
 
-    type TestSelection = Selection<Rc<[u8]>>;
+    type TestSelection = PollSelection<Rc<[u8]>>;
 
     /// Offers the selection consecutive batches of 10 messages and 100 bytes, starting at offset 0.
     fn offer_batches_until_done(
@@ -231,8 +232,9 @@ mod tests {
     }
 
     #[test]
-    fn a_selection_stops_before_a_read_that_is_unlikely_to_fit() {
-        let mut selection = TestSelection::new(0, 100, u32::MAX, MIN_BYTES_FOR_ANOTHER_READ + 200);
+    fn a_poll_stops_reading_if_the_next_batch_is_unlikely_to_fit_its_byte_limit() {
+        let mut selection =
+            TestSelection::new(0, 100, u32::MAX, MIN_BYTES_LEFT_FOR_ANOTHER_READ + 200);
         assert!(
             !selection.stop_unless_next_batch_fits(Some(u64::MAX)),
             "the first batch is served, however long"
@@ -240,7 +242,8 @@ mod tests {
         selection.offer_batch(0, 10, 100);
         assert!(!selection.stop_unless_next_batch_fits(None));
         assert!(
-            !selection.stop_unless_next_batch_fits(Some(MIN_BYTES_FOR_ANOTHER_READ as u64 + 100))
+            !selection
+                .stop_unless_next_batch_fits(Some(MIN_BYTES_LEFT_FOR_ANOTHER_READ as u64 + 100))
         );
         selection.offer_batch(10, 10, 101);
         assert!(selection.stop_unless_next_batch_fits(None));
@@ -252,10 +255,10 @@ mod tests {
         let buffer: Rc<[u8]> = (0..100u8).collect();
         let other: Rc<[u8]> = (0..100u8).collect();
         let mut selection = TestSelection::new(0, 1, 1, 1);
-        selection.push_view(&buffer, 0..10);
-        selection.push_view(&buffer, 10..20);
-        selection.push_view(&other, 20..30);
-        selection.push_view(&other, 40..50);
+        selection.push_shared_range(&buffer, 0..10);
+        selection.push_shared_range(&buffer, 10..20);
+        selection.push_shared_range(&other, 20..30);
+        selection.push_shared_range(&other, 40..50);
         let ranges: Vec<_> = selection.finish().pieces.iter().map(|p| p.as_ref().len()).collect();
         assert_eq!(ranges, [20, 10, 10]);
     }

@@ -46,10 +46,10 @@ pub(super) async fn find_in_foreign_batches<P: Platform>(
         let times = foreign_timestamps::get_or_build_time_index(view, segment).await?;
         let this = [(segment, Rc::clone(&times))];
         if times.has_batch_at_or_after(time)
-            && let Some(found) = find_in_segments(view, &this, time).await?
+            && let Some(found) = find_offset_at_time_in_segments(view, &this, time).await?
         {
             let hidden = if found == segment {
-                find_in_segments(view, &damaged_ends, time).await?
+                find_offset_at_time_in_segments(view, &damaged_ends, time).await?
             } else {
                 None
             };
@@ -65,7 +65,7 @@ pub(super) async fn find_in_foreign_batches<P: Platform>(
 }
 
 /// The offset of the first batch of `segments` at or after `time`.
-pub(super) async fn find_in_segments<P: Platform>(
+pub(super) async fn find_offset_at_time_in_segments<P: Platform>(
     view: &Rc<LogView<P>>,
     segments: &[(u64, Rc<TimeIndex>)],
     time: u64,
@@ -82,7 +82,7 @@ pub(super) async fn find_in_segments<P: Platform>(
 
 /// Returns the offset of the first batch at or after `time` among the written batches that this
 /// server has timestamped. The caller has already established that no foreign batch matches.
-pub(super) async fn find_in_own_batches<P: Platform>(
+pub(super) async fn find_in_non_foreign_batches<P: Platform>(
     view: &Rc<LogView<P>>,
     time: u64,
     start: u64,
@@ -106,7 +106,7 @@ pub(super) async fn find_in_own_batches<P: Platform>(
     }
     for segment in segments.split_off(low.saturating_sub(1)) {
         let source = SegmentSource::open(view, segment).await?;
-        let from = scan_start_in_own_batches(&source, time);
+        let from = scan_start_in_non_foreign_batches(&source, time);
         if let Some(offset) = scan_for_time(source, from, time).await? {
             return clamp_to_log_start(view, offset, start).map(Some);
         }
@@ -137,7 +137,10 @@ fn clamp_to_log_start<P: Platform>(
 
 /// Returns a position in the segment before which no batch timestamped by this server is at or
 /// after `time`.
-fn scan_start_in_own_batches<P: Platform>(source: &SegmentSource<P>, time: u64) -> ReadPosition {
+fn scan_start_in_non_foreign_batches<P: Platform>(
+    source: &SegmentSource<P>,
+    time: u64,
+) -> ReadPosition {
     let foreign = &source.view.foreign_timestamps;
     let older = source
         .with_index(|index| index.last_entry_before_time(foreign.end_offset(), time))
@@ -162,7 +165,7 @@ async fn first_readable_timestamp<P: Platform>(
         let mut cursor = Cursor::new(source, origin);
         match cursor.next(&ONE_BATCH).await {
             Ok(found) => return Ok(found.map(|batch| (at, batch.header.base_timestamp))),
-            Err(fault) if fault.affects_only_this_range() => {}
+            Err(fault) if fault.affects_only_requested_bytes() => {}
             Err(fault) => return Err(error_with_resume_offset(&cursor, fault).await),
         }
     }
@@ -176,14 +179,17 @@ async fn scan_for_time<P: Platform>(
     time: u64,
 ) -> Result<Option<u64>, PollError> {
     let after = source.view.segments.borrow().next_base_offset(source.segment);
-    let demand =
-        ReadDemand { bytes: source.view.config.index_step, until_offset: u64::MAX, ..ONE_BATCH };
+    let demand = ReadDemand {
+        reply_bytes_left: source.view.config.index_step,
+        until_offset: u64::MAX,
+        ..ONE_BATCH
+    };
     let mut cursor = Cursor::new(source, start);
     loop {
-        let is_at_index_entry = cursor.is_at_index_entry();
+        let is_at_index_entry = cursor.is_at_starting_index_entry();
         match cursor.next(&demand).await.map(|found| found.map(|batch| batch.header)) {
             // The index entry is wrong, or its batch is damaged.
-            Err(fault) if fault.affects_only_this_range() && is_at_index_entry => {
+            Err(fault) if fault.affects_only_requested_bytes() && is_at_index_entry => {
                 cursor.restart_at_earlier_index_entry()
             }
             Err(fault) => return Err(error_with_resume_offset(&cursor, fault).await),

@@ -25,9 +25,9 @@ use crate::tier::remote::RemoteLog;
 pub(crate) trait WriterView {
     fn extent(&self) -> LogExtent;
 
-    /// The end of the batches appended to the segments. `durable` is the end of the synced ones.
-    fn appended(&self) -> Mark;
-    fn durable(&self) -> Mark;
+    /// The end of the batches appended to the segments. `durable_end` is the end of the synced ones.
+    fn appended_end(&self) -> Mark;
+    fn durable_end(&self) -> Mark;
 
     /// Borrows bytes of the active segment that have not been submitted in a write yet. Do not hold
     /// the borrow across an await.
@@ -40,20 +40,21 @@ pub(crate) enum ReaderKind {
     /// Receives only the messages that it selects, and only below the visible end.
     Consumer,
     /// A consumer that cannot accept a batch larger than this many bytes.
-    ConsumerWithBatchLimit(u32),
+    ConsumerWithBatchSizeLimit(u32),
     /// Receives whole batches, even above the visible end, and never skips a gap.
     Replicator,
 }
 
 impl ReaderKind {
     /// Returns a consumer that accepts batches of up to `batch_max` bytes.
-    pub(crate) fn with_batch_limit(batch_max: usize) -> ReaderKind {
-        u32::try_from(batch_max).map_or(ReaderKind::Consumer, ReaderKind::ConsumerWithBatchLimit)
+    pub(crate) fn with_batch_size_limit(batch_max: usize) -> ReaderKind {
+        u32::try_from(batch_max)
+            .map_or(ReaderKind::Consumer, ReaderKind::ConsumerWithBatchSizeLimit)
     }
 
     pub(super) fn batch_bytes_max(self) -> u64 {
         match self {
-            ReaderKind::ConsumerWithBatchLimit(bytes) => bytes.into(),
+            ReaderKind::ConsumerWithBatchSizeLimit(bytes) => bytes.into(),
             ReaderKind::Consumer | ReaderKind::Replicator => u64::MAX,
         }
     }
@@ -63,11 +64,11 @@ impl ReaderKind {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LogExtent {
     /// First retained offset.
-    pub(crate) start: u64,
+    pub(crate) start_offset: u64,
     /// The offset below which messages meet the topic's durability requirement and may be polled.
     pub(crate) visible_end: u64,
     /// The end of the data that has been written to the device.
-    pub(crate) written: Mark,
+    pub(crate) written_end: Mark,
     /// Timestamp of the last appended batch.
     pub(crate) last_timestamp: u64,
 }
@@ -90,7 +91,7 @@ pub(crate) struct LogView<P: Platform> {
     /// The log's uploaded segments. Set if an object store is configured or already holds segments
     /// of this log.
     pub(crate) remote: Option<Rc<RemoteLog>>,
-    pub(crate) hints: RefCell<ReaderHints>,
+    pub(crate) reader_hints: RefCell<ReaderHints>,
     pub(crate) slicer: BatchSlicer,
     pub(crate) foreign_timestamps: ForeignTimestamps,
     /// A segment whose index proved wrong or too sparse in a lookup. The partition takes this value
@@ -110,19 +111,21 @@ impl<P: Platform> LogView<P> {
         if !self.status.allows(Operation::Poll) {
             return Err(PollError::Closed);
         }
-        let end = self.readable_end(extent).min(self.visibility_limit(reader, extent.start));
+        let end =
+            self.readable_end(extent).min(self.first_hidden_offset(reader, extent.start_offset));
         Ok(match reader {
-            ReaderKind::Consumer | ReaderKind::ConsumerWithBatchLimit(_) => {
-                (extent.start.max(self.visible_start.get().min(end)), end)
+            ReaderKind::Consumer | ReaderKind::ConsumerWithBatchSizeLimit(_) => {
+                (extent.start_offset.max(self.visible_start.get().min(end)), end)
             }
-            ReaderKind::Replicator => (extent.start, end),
+            ReaderKind::Replicator => (extent.start_offset, end),
         })
     }
 
     /// The offset at which consumers' polls end.
     pub(crate) fn visible_end(&self) -> u64 {
         let extent = self.writer_view.extent();
-        self.readable_end(extent).min(self.visibility_limit(ReaderKind::Consumer, extent.start))
+        self.readable_end(extent)
+            .min(self.first_hidden_offset(ReaderKind::Consumer, extent.start_offset))
     }
 
     /// The object store and this log's remote state, if a store is configured.
@@ -142,7 +145,7 @@ impl<P: Platform> LogView<P> {
     /// Checks that damaged messages may be reported as lost. Fails while the bucket's manifest
     /// could still list a copy of them. The error is `Fetching` if the partition is going to read
     /// that manifest.
-    pub(crate) fn check_loss_is_reportable(&self) -> Result<(), PollError> {
+    pub(crate) fn check_damage_may_be_reported_as_loss(&self) -> Result<(), PollError> {
         match self.status.verdict(Operation::ConfirmLoss) {
             Verdict::Wait(_) => {
                 self.check_status_allows(Operation::Maintain).and(Err(PollError::Fetching))
@@ -152,9 +155,9 @@ impl<P: Platform> LogView<P> {
     }
 
     /// The first offset that is hidden from `reader`, in a log that begins at `start`.
-    pub(crate) fn visibility_limit(&self, reader: ReaderKind, start: u64) -> u64 {
+    pub(crate) fn first_hidden_offset(&self, reader: ReaderKind, start: u64) -> u64 {
         match reader {
-            ReaderKind::Consumer | ReaderKind::ConsumerWithBatchLimit(_) => {
+            ReaderKind::Consumer | ReaderKind::ConsumerWithBatchSizeLimit(_) => {
                 self.visible_end_limit.get().max(start)
             }
             ReaderKind::Replicator => u64::MAX,
@@ -165,7 +168,7 @@ impl<P: Platform> LogView<P> {
     /// partly on disk and partly in the tail buffer. That batch and all later ones become readable
     /// only once it is written.
     pub(crate) fn readable_end(&self, extent: LogExtent) -> u64 {
-        let written = extent.written.next_offset.max(self.query_backlog(Backlog::end_offset));
+        let written = extent.written_end.next_offset.max(self.query_backlog(Backlog::end_offset));
         if extent.visible_end > written && !self.tail_cache.borrow().holds_all_from(written) {
             return written;
         }
@@ -180,7 +183,12 @@ impl<P: Platform> LogView<P> {
     /// Records that a batch of `segment` was found `distance` bytes after its index entry. Marks
     /// the index for a rebuild if that is too far, or if some entries did not point at a batch
     /// (`had_bad_entries`).
-    pub(super) fn record_index_lookup(&self, segment: u64, distance: u64, had_bad_entries: bool) {
+    pub(super) fn flag_index_if_sparse_or_wrong(
+        &self,
+        segment: u64,
+        distance: u64,
+        had_bad_entries: bool,
+    ) {
         if had_bad_entries || distance >= 2 * self.config.index_step {
             self.segment_needing_index_rebuild.set(Some(segment));
         }
@@ -189,9 +197,9 @@ impl<P: Platform> LogView<P> {
     /// Drops the cached state of all sealed segments. Called when one of their files was replaced.
     pub(crate) fn invalidate_sealed_caches(&self) {
         let active = self.segments.borrow().active_base_offset();
-        self.hints.borrow_mut().forget_segments_before(active);
+        self.reader_hints.borrow_mut().forget_segments_before(active);
         self.foreign_timestamps.forget_segments_before(active);
-        self.instance.release_segments_below(active);
+        self.instance.drop_caches_of_segments_below(active);
     }
 
     pub(crate) fn log_path(&self, segment: u64) -> PathBuf {

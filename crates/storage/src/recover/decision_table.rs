@@ -60,10 +60,10 @@ pub(crate) enum DataAfterStop {
 /// The findings about a log's tail that determine the recovery action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TailFacts {
-    pub(crate) stop: WalkStopReason,
+    pub(crate) stop_reason: WalkStopReason,
     pub(crate) position: StopPosition,
     pub(crate) proof: DurabilityProof,
-    pub(crate) following: DataAfterStop,
+    pub(crate) data_after_stop: DataAfterStop,
 }
 
 /// The action that recovery takes on a log's tail.
@@ -78,15 +78,15 @@ pub(crate) enum RecoveryAction {
     Truncate,
     /// Leave all data in place, and continue in a new segment after every offset that may have been
     /// issued.
-    NewSegment,
+    ContinueInNewSegment,
 }
 
 /// One row of the decision table. It applies if each fact has one of the listed values.
 pub(crate) struct RecoveryRule {
     pub(crate) name: &'static str,
-    stop: &'static [WalkStopReason],
-    position: &'static [PositionPattern],
-    following: &'static [DataAfterStop],
+    stop_reasons: &'static [WalkStopReason],
+    stop_positions: &'static [PositionPattern],
+    data_after_stop: &'static [DataAfterStop],
     pub(crate) action: RecoveryAction,
     /// The reason for the action, as shown to operators.
     pub(crate) reason: &'static str,
@@ -107,7 +107,7 @@ const ANY_POSITION: &[PositionPattern] =
     &[BELOW_MARK, PROVEN_SYNCED, ABOVE_MARK, MANIFEST_ABSENT, MANIFEST_DAMAGED];
 const JOURNALED: &[DurabilityProof] = &[DurabilityProof::Journaled];
 const UNJOURNALED: &[DurabilityProof] = &[DurabilityProof::None, DurabilityProof::Synced];
-const NO_MARK_UNJOURNALED: &[PositionPattern] =
+const NO_USABLE_MANIFEST_AND_UNJOURNALED: &[PositionPattern] =
     &[(StopPosition::NoManifest, UNJOURNALED), (StopPosition::ManifestDamaged, UNJOURNALED)];
 const ANY_DATA_AFTER_STOP: &[DataAfterStop] =
     &[DataAfterStop::Nothing, DataAfterStop::ZeroFilledFiles, DataAfterStop::PossibleBatches];
@@ -116,138 +116,138 @@ const ANY_DATA_AFTER_STOP: &[DataAfterStop] =
 pub(crate) const RULES: &[RecoveryRule] = &[
     RecoveryRule {
         name: "new",
-        stop: &[WalkStopReason::MissingFile],
-        position: &[MANIFEST_ABSENT],
-        following: ANY_DATA_AFTER_STOP,
+        stop_reasons: &[WalkStopReason::MissingFile],
+        stop_positions: &[MANIFEST_ABSENT],
+        data_after_stop: ANY_DATA_AFTER_STOP,
         action: RecoveryAction::Create,
         reason: "no data exists; files left by an interrupted creation are reused",
     },
     RecoveryRule {
         name: "whole",
-        stop: &[WalkStopReason::EndOfBatches],
-        position: &[ABOVE_MARK],
-        following: &[DataAfterStop::Nothing, DataAfterStop::ZeroFilledFiles],
+        stop_reasons: &[WalkStopReason::EndOfBatches],
+        stop_positions: &[ABOVE_MARK],
+        data_after_stop: &[DataAfterStop::Nothing, DataAfterStop::ZeroFilledFiles],
         action: RecoveryAction::Keep,
         reason: "the log is intact; preallocated empty files are removed",
     },
     RecoveryRule {
         name: "adopted",
-        stop: &[WalkStopReason::EndOfBatches],
-        position: &[MANIFEST_ABSENT, MANIFEST_DAMAGED],
-        following: &[DataAfterStop::Nothing],
+        stop_reasons: &[WalkStopReason::EndOfBatches],
+        stop_positions: &[MANIFEST_ABSENT, MANIFEST_DAMAGED],
+        data_after_stop: &[DataAfterStop::Nothing],
         action: RecoveryAction::Keep,
         reason: "the log is intact and has no manifest; one is created",
     },
     RecoveryRule {
         name: "torn tail",
-        stop: &[WalkStopReason::IncompleteBatch, WalkStopReason::Damage],
-        position: &[
+        stop_reasons: &[WalkStopReason::IncompleteBatch, WalkStopReason::Damage],
+        stop_positions: &[
             ABOVE_MARK,
             (StopPosition::NoManifest, JOURNALED),
             (StopPosition::ManifestDamaged, JOURNALED),
         ],
-        following: ANY_DATA_AFTER_STOP,
+        data_after_stop: ANY_DATA_AFTER_STOP,
         action: RecoveryAction::Truncate,
         reason: "a write was interrupted; its remains must not reappear after new batches",
     },
     RecoveryRule {
         name: "stray segment",
-        stop: &[WalkStopReason::EndOfBatches],
-        position: &[ABOVE_MARK],
-        following: &[DataAfterStop::PossibleBatches],
+        stop_reasons: &[WalkStopReason::EndOfBatches],
+        stop_positions: &[ABOVE_MARK],
+        data_after_stop: &[DataAfterStop::PossibleBatches],
         action: RecoveryAction::Truncate,
         reason: "a later file does not continue the log, so it is treated like a torn tail",
     },
     RecoveryRule {
         name: "begun again",
-        stop: &[WalkStopReason::MissingFile],
-        position: &[ABOVE_MARK],
-        following: ANY_DATA_AFTER_STOP,
+        stop_reasons: &[WalkStopReason::MissingFile],
+        stop_positions: &[ABOVE_MARK],
+        data_after_stop: ANY_DATA_AFTER_STOP,
         action: RecoveryAction::Truncate,
         reason: "the mark is at the start of the missing file, so it held no synced data",
     },
     RecoveryRule {
         name: "corrupt",
-        stop: &[WalkStopReason::IncompleteBatch, WalkStopReason::Damage],
-        position: &[BELOW_MARK, PROVEN_SYNCED],
-        following: ANY_DATA_AFTER_STOP,
-        action: RecoveryAction::NewSegment,
+        stop_reasons: &[WalkStopReason::IncompleteBatch, WalkStopReason::Damage],
+        stop_positions: &[BELOW_MARK, PROVEN_SYNCED],
+        data_after_stop: ANY_DATA_AFTER_STOP,
+        action: RecoveryAction::ContinueInNewSegment,
         reason: "synced bytes changed, which no crash causes; nothing is truncated or repaired",
     },
     RecoveryRule {
         name: "cut short",
-        stop: &[WalkStopReason::EndOfBatches],
-        position: &[BELOW_MARK, PROVEN_SYNCED],
-        following: ANY_DATA_AFTER_STOP,
-        action: RecoveryAction::NewSegment,
+        stop_reasons: &[WalkStopReason::EndOfBatches],
+        stop_positions: &[BELOW_MARK, PROVEN_SYNCED],
+        data_after_stop: ANY_DATA_AFTER_STOP,
+        action: RecoveryAction::ContinueInNewSegment,
         reason: "the log ends before the mark: synced batches are lost and their offsets are not reused",
     },
     RecoveryRule {
         name: "missing segment",
-        stop: &[WalkStopReason::MissingFile],
-        position: &[BELOW_MARK, PROVEN_SYNCED],
-        following: ANY_DATA_AFTER_STOP,
-        action: RecoveryAction::NewSegment,
+        stop_reasons: &[WalkStopReason::MissingFile],
+        stop_positions: &[BELOW_MARK, PROVEN_SYNCED],
+        data_after_stop: ANY_DATA_AFTER_STOP,
+        action: RecoveryAction::ContinueInNewSegment,
         reason: "the file that holds the mark is missing; its offsets are not reused",
     },
     RecoveryRule {
         name: "unreadable",
-        stop: &[WalkStopReason::Unreadable],
-        position: ANY_POSITION,
-        following: ANY_DATA_AFTER_STOP,
-        action: RecoveryAction::NewSegment,
+        stop_reasons: &[WalkStopReason::Unreadable],
+        stop_positions: ANY_POSITION,
+        data_after_stop: ANY_DATA_AFTER_STOP,
+        action: RecoveryAction::ContinueInNewSegment,
         reason: "a read error does not prove a torn write: acknowledged batches may be there",
     },
     RecoveryRule {
         name: "incomplete batch",
-        stop: &[WalkStopReason::IncompleteBatch],
-        position: NO_MARK_UNJOURNALED,
-        following: &[DataAfterStop::Nothing],
+        stop_reasons: &[WalkStopReason::IncompleteBatch],
+        stop_positions: NO_USABLE_MANIFEST_AND_UNJOURNALED,
+        data_after_stop: &[DataAfterStop::Nothing],
         action: RecoveryAction::Truncate,
         reason: "without a mark, only an incomplete last batch may be truncated",
     },
     RecoveryRule {
         name: "incomplete batch inside",
-        stop: &[WalkStopReason::IncompleteBatch],
-        position: NO_MARK_UNJOURNALED,
-        following: &[DataAfterStop::ZeroFilledFiles, DataAfterStop::PossibleBatches],
-        action: RecoveryAction::NewSegment,
+        stop_reasons: &[WalkStopReason::IncompleteBatch],
+        stop_positions: NO_USABLE_MANIFEST_AND_UNJOURNALED,
+        data_after_stop: &[DataAfterStop::ZeroFilledFiles, DataAfterStop::PossibleBatches],
+        action: RecoveryAction::ContinueInNewSegment,
         reason: "data follows it, so its length is damaged rather than torn",
     },
     RecoveryRule {
         name: "damage without a mark",
-        stop: &[WalkStopReason::Damage],
-        position: NO_MARK_UNJOURNALED,
-        following: ANY_DATA_AFTER_STOP,
-        action: RecoveryAction::NewSegment,
+        stop_reasons: &[WalkStopReason::Damage],
+        stop_positions: NO_USABLE_MANIFEST_AND_UNJOURNALED,
+        data_after_stop: ANY_DATA_AFTER_STOP,
+        action: RecoveryAction::ContinueInNewSegment,
         reason: "without a mark, a torn write cannot be told from damage, so it counts as damage",
     },
     RecoveryRule {
         name: "gap without a mark",
-        stop: &[WalkStopReason::EndOfBatches],
-        position: &[MANIFEST_ABSENT, MANIFEST_DAMAGED],
-        following: &[DataAfterStop::ZeroFilledFiles, DataAfterStop::PossibleBatches],
-        action: RecoveryAction::NewSegment,
+        stop_reasons: &[WalkStopReason::EndOfBatches],
+        stop_positions: &[MANIFEST_ABSENT, MANIFEST_DAMAGED],
+        data_after_stop: &[DataAfterStop::ZeroFilledFiles, DataAfterStop::PossibleBatches],
+        action: RecoveryAction::ContinueInNewSegment,
         reason: "a later file's name shows that stored batches are missing",
     },
     RecoveryRule {
         name: "no log left",
-        stop: &[WalkStopReason::MissingFile],
-        position: &[MANIFEST_DAMAGED],
-        following: ANY_DATA_AFTER_STOP,
-        action: RecoveryAction::NewSegment,
+        stop_reasons: &[WalkStopReason::MissingFile],
+        stop_positions: &[MANIFEST_DAMAGED],
+        data_after_stop: ANY_DATA_AFTER_STOP,
+        action: RecoveryAction::ContinueInNewSegment,
         reason: "a manifest exists without a log: the log restarts, and this is reported",
     },
 ];
 
 impl RecoveryRule {
     fn applies_to(&self, facts: TailFacts) -> bool {
-        self.stop.contains(&facts.stop)
+        self.stop_reasons.contains(&facts.stop_reason)
             && self
-                .position
+                .stop_positions
                 .iter()
                 .any(|(at, proofs)| *at == facts.position && proofs.contains(&facts.proof))
-            && self.following.contains(&facts.following)
+            && self.data_after_stop.contains(&facts.data_after_stop)
     }
 }
 
@@ -275,10 +275,10 @@ mod tests {
             for &(position, proofs) in ANY_POSITION {
                 for &proof in proofs {
                     all.extend(ANY_DATA_AFTER_STOP.iter().map(|&following| TailFacts {
-                        stop,
+                        stop_reason: stop,
                         position,
                         proof,
-                        following,
+                        data_after_stop: following,
                     }));
                 }
             }
@@ -309,14 +309,22 @@ mod tests {
                 facts.position == StopPosition::AboveMark && facts.proof == DurabilityProof::Synced;
             if is_proven
                 || facts.position == StopPosition::BelowMark
-                || facts.stop == WalkStopReason::Unreadable
+                || facts.stop_reason == WalkStopReason::Unreadable
             {
-                assert_eq!(find_rule(facts).action, RecoveryAction::NewSegment, "{facts:?}");
+                assert_eq!(
+                    find_rule(facts).action,
+                    RecoveryAction::ContinueInNewSegment,
+                    "{facts:?}"
+                );
             }
         }
     }
 
-    fn format_cell<T: Copy>(of: &[T], all: usize, word: impl Fn(T) -> &'static str) -> String {
+    fn format_markdown_cell<T: Copy>(
+        of: &[T],
+        all: usize,
+        word: impl Fn(T) -> &'static str,
+    ) -> String {
         if of.len() == all {
             return "any".into();
         }
@@ -330,40 +338,40 @@ mod tests {
             "| --- | --- | --- | --- | --- | --- |".to_owned(),
         ];
         for row in RULES {
-            let stop = format_cell(row.stop, ALL_STOP_REASONS.len(), |stop| match stop {
-                WalkStopReason::EndOfBatches => "at the end",
-                WalkStopReason::IncompleteBatch => "in an incomplete batch",
-                WalkStopReason::Damage => "at damage",
-                WalkStopReason::Unreadable => "at an unreadable sector",
-                WalkStopReason::MissingFile => "before it begins: no file",
-            });
-            let position = format_cell(row.position, ANY_POSITION.len(), |case| match case {
-                BELOW_MARK => "below the mark",
-                PROVEN_SYNCED => "proven",
-                ABOVE_MARK => "above the mark",
-                MANIFEST_ABSENT => "absent",
-                MANIFEST_DAMAGED => "lost",
-                (StopPosition::NoManifest, JOURNALED) => "absent (journaled)",
-                (StopPosition::ManifestDamaged, JOURNALED) => "lost (journaled)",
-                (StopPosition::NoManifest, UNJOURNALED) => "absent (not journaled)",
-                (StopPosition::ManifestDamaged, UNJOURNALED) => "lost (not journaled)",
-                _ => panic!("{case:?} has no description"),
-            });
+            let stop =
+                format_markdown_cell(row.stop_reasons, ALL_STOP_REASONS.len(), |stop| match stop {
+                    WalkStopReason::EndOfBatches => "at the end",
+                    WalkStopReason::IncompleteBatch => "in an incomplete batch",
+                    WalkStopReason::Damage => "at damage",
+                    WalkStopReason::Unreadable => "at an unreadable sector",
+                    WalkStopReason::MissingFile => "before it begins: no file",
+                });
+            let position =
+                format_markdown_cell(row.stop_positions, ANY_POSITION.len(), |case| match case {
+                    BELOW_MARK => "below the mark",
+                    PROVEN_SYNCED => "proven",
+                    ABOVE_MARK => "above the mark",
+                    MANIFEST_ABSENT => "absent",
+                    MANIFEST_DAMAGED => "lost",
+                    (StopPosition::NoManifest, JOURNALED) => "absent (journaled)",
+                    (StopPosition::ManifestDamaged, JOURNALED) => "lost (journaled)",
+                    (StopPosition::NoManifest, UNJOURNALED) => "absent (not journaled)",
+                    (StopPosition::ManifestDamaged, UNJOURNALED) => "lost (not journaled)",
+                    _ => panic!("{case:?} has no description"),
+                });
             let following =
-                format_cell(
-                    row.following,
-                    ANY_DATA_AFTER_STOP.len(),
-                    |following| match following {
+                format_markdown_cell(row.data_after_stop, ANY_DATA_AFTER_STOP.len(), |following| {
+                    match following {
                         DataAfterStop::Nothing => "nothing",
                         DataAfterStop::ZeroFilledFiles => "blank files",
                         DataAfterStop::PossibleBatches => "bytes",
-                    },
-                );
+                    }
+                });
             let action = match row.action {
                 RecoveryAction::Create => "create",
                 RecoveryAction::Keep => "keep",
                 RecoveryAction::Truncate => "truncate",
-                RecoveryAction::NewSegment => "new segment",
+                RecoveryAction::ContinueInNewSegment => "new segment",
             };
             let (name, why) = (row.name, row.reason);
             lines.push(format!(

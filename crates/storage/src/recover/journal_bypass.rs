@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use super::survey::batch_search::LaterSegmentFile;
-use super::survey::walk::TailWalk;
+use super::survey::walk::TailWalkResult;
 use crate::journal::backlog::BacklogEntry;
 
 /// The first range of offsets, from `next` on, that bypassed the journal and is therefore known to
@@ -31,8 +31,11 @@ fn first_range_that_bypassed_journal(
 /// Whether the damage and the first of the log's trailing valid batches are in the same range of
 /// offsets that bypassed the journal. That range was synced, so leaving the damage in place neither
 /// hides a journaled batch nor keeps a torn write.
-pub(super) fn journal_proves_tail_synced(journaled: &[BacklogEntry], walked: &TailWalk) -> bool {
-    let (stop, tail) = (walked.end.next_offset, walked.trailing_valid_batches());
+pub(super) fn journal_proves_tail_synced(
+    journaled: &[BacklogEntry],
+    walked: &TailWalkResult,
+) -> bool {
+    let (stop, tail) = (walked.intact_end.next_offset, walked.trailing_valid_batches());
     let gap = first_range_that_bypassed_journal(journaled, stop).filter(|gap| gap.start == stop);
     gap.zip(tail.first()).is_some_and(|(gap, first)| gap.contains(&first.first_offset))
 }
@@ -41,9 +44,9 @@ pub(super) fn journal_proves_tail_synced(journaled: &[BacklogEntry], walked: &Ta
 /// Truncating at the damage would lose those later batches, which the journal does not hold.
 pub(super) fn journal_copies_of_damaged_batches(
     journaled: &[BacklogEntry],
-    walked: &TailWalk,
+    walked: &TailWalkResult,
 ) -> Option<Vec<u8>> {
-    let stop = walked.end.next_offset;
+    let stop = walked.intact_end.next_offset;
     let gap = first_range_that_bypassed_journal(journaled, stop)
         .filter(|gap| gap.start < walked.highest_possible_end.next_offset)?;
     let limit = walked.later_files.first().map_or(gap.start, |later| later.segment.min(gap.start));
@@ -60,18 +63,23 @@ pub(super) fn journal_copies_of_damaged_batches(
 
 /// Whether the journal holds every offset and every byte that may be in use after the point where
 /// the walk stopped. If so, truncating there loses nothing, whether or not those bytes were synced.
-pub(super) fn is_rest_of_tail_in_journal(journaled: &[BacklogEntry], walked: &TailWalk) -> bool {
-    let (mut next, mut last_us) = (walked.end.next_offset, walked.end.last_timestamp);
-    let mut position = walked.end.position;
-    for entry in journaled.iter().skip_while(|entry| entry.base_offset < walked.end.next_offset) {
+pub(super) fn is_rest_of_tail_in_journal(
+    journaled: &[BacklogEntry],
+    walked: &TailWalkResult,
+) -> bool {
+    let (mut next, mut last_us) = (walked.intact_end.next_offset, walked.intact_end.last_timestamp);
+    let mut position = walked.intact_end.position;
+    for entry in
+        journaled.iter().skip_while(|entry| entry.base_offset < walked.intact_end.next_offset)
+    {
         if entry.base_offset != next || entry.base_timestamp <= last_us || entry.bytes.is_empty() {
             break;
         }
         (next, last_us) = (entry.end_offset(), entry.base_timestamp);
         position += entry.bytes.len() as u64;
     }
-    next > walked.end.next_offset
-        && next >= walked.known_end.max_with(walked.highest_possible_end).next_offset
+    next > walked.intact_end.next_offset
+        && next >= walked.lowest_possible_end.max_with(walked.highest_possible_end).next_offset
         && position >= walked.rest_of_file.nonzero_data_end
         && walked.later_files.iter().all(LaterSegmentFile::is_zero_filled)
 }

@@ -31,10 +31,10 @@ use corelog_io::{Clock, IoError, IoOp, Platform};
 use self::decision_table::RecoveryAction;
 use self::execute::StepExecutor;
 use self::plan::closed_log_change::ClosedLogChange;
-use self::plan::{DiskSpace, RecoveryContext};
+use self::plan::{DiskWritability, RecoveryContext};
 use self::step::RecoveryStep;
 use self::survey::DirSurvey;
-use self::survey::walk::{self, TailWalk};
+use self::survey::walk::{self, TailWalkResult};
 use crate::config::{LogConfig, Place};
 use crate::dir::manifest::{MANIFEST_FILE, ManifestState};
 use crate::dir::{DirReader, PartitionDir};
@@ -51,12 +51,12 @@ pub(crate) struct OpenedLog<P: Platform> {
     pub(crate) end: Mark,
     /// The active segment's index. The next field is that segment's locked file, which can be
     /// `None` only if `read_only_cause` is set.
-    pub(crate) index: SparseIndex,
+    pub(crate) active_index: SparseIndex,
     pub(crate) active_file: Option<Rc<FileOf<P>>>,
     /// The bytes of the active segment from its last block boundary to its end.
     pub(crate) partial_last_block: Vec<u8>,
     pub(crate) manifest: ManifestState,
-    pub(crate) records: PartitionDirMetadata,
+    pub(crate) dir_metadata: PartitionDirMetadata,
     /// The error that makes the partition refuse appends.
     pub(crate) read_only_cause: Option<IoError>,
     /// The end of the durable data, if that is before `end`. Set only if `read_only_cause` is.
@@ -96,8 +96,8 @@ pub(crate) async fn open<P: Platform>(
         is_replica: shared.has_replicas(),
         is_tiered: shared.tier().is_some(),
         now_us: clock.now_us(),
-        timestamp_limit_us: clock.ceiling_us(),
-        space: DiskSpace::Available,
+        assigned_timestamp_upper_bound_us: clock.ceiling_us(),
+        disk_writability: DiskWritability::Writable,
         progress: plan::RecoveryProgress::default(),
     };
     let (mut report, mut fault) = (OpenReport::default(), None);
@@ -108,7 +108,7 @@ pub(crate) async fn open<P: Platform>(
             survey.read_recorded_journal_tears(&reader).await?;
         }
         if round == 0 {
-            report.earlier_damage.extend(&survey.records.damage_marker_offsets);
+            report.earlier_damage.extend(&survey.dir_metadata.damage_marker_offsets);
             // Skip journaled batches whose offsets the log has since assigned to other messages. On
             // a replica, replication decides which batches to keep instead.
             if !context.is_replica
@@ -118,12 +118,13 @@ pub(crate) async fn open<P: Platform>(
                 context.journaled = &journaled[..first];
             }
         }
-        survey.records.superseded_journal_batch_count = journaled.len() - context.journaled.len();
+        survey.dir_metadata.superseded_journal_batch_count =
+            journaled.len() - context.journaled.len();
         let mut executor = StepExecutor::new(&dir, config, manifest, &mut report);
         match run_recovery_round(&mut context, survey, &mut executor).await {
             Ok(Some(mut opened)) => {
                 opened.read_only_cause = fault.or(opened.read_only_cause);
-                if context.space == DiskSpace::ReadOnly {
+                if context.disk_writability == DiskWritability::ReadOnly {
                     // If the durable end is unknown, any valid batch may have been acknowledged and is served.
                     opened.unsynced_from.get_or_insert(opened.end);
                     report.replay_errno = opened
@@ -139,7 +140,7 @@ pub(crate) async fn open<P: Platform>(
             }
             Ok(None) => {}
             Err(OpenError::Io(error))
-                if error.is_full() && context.try_fall_back_to_fewer_writes() =>
+                if error.is_full() && context.try_degrade_after_disk_full() =>
             {
                 fault = Some(error)
             }
@@ -163,40 +164,41 @@ async fn run_recovery_round<P: Platform>(
     executor: &mut StepExecutor<'_, P>,
 ) -> Result<Option<OpenedLog<P>>, OpenError> {
     let (shared, dir) = (&executor.dir.shared, &DirReader::new(executor.dir));
-    context.progress.is_creating_log = survey.is_new;
+    context.progress.is_creating_log = survey.is_new_partition;
     if !context.is_replica && survey.needs_log_end_from_bucket(context.location) {
-        survey.bucket_manifest =
+        survey.fetched_bucket_manifest =
             Some(Box::pin(fetch_published_manifest(shared, context.location)).await?);
     }
     let steps = plan::directory::plan_directory_preparation(context, &mut survey, executor.report);
-    let is_read_only = context.space == DiskSpace::ReadOnly;
+    let is_read_only = context.disk_writability == DiskWritability::ReadOnly;
     let needs_write =
         || IoError::new(IoOp::Write, &dir.location.dir, ErrorKind::ReadOnlyFilesystem.into());
     if !is_read_only {
         executor.run(steps).await?;
     }
-    let mut continued = TailWalk::default();
-    let (steps, outcome) = if survey.is_new {
-        plan::tail::plan_creation(&survey, executor.report)
+    let mut continued = TailWalkResult::default();
+    let (steps, outcome) = if survey.is_new_partition {
+        plan::tail::plan_log_creation(&survey, executor.report)
     } else {
         let (walked, file) = walk::walk_tail(dir, context, &survey).await?;
-        executor.active_segment = file.map(|file| (walked.end.segment, file));
+        executor.active_segment = file.map(|file| (walked.intact_end.segment, file));
         executor.report.bytes_read += walked.bytes_read;
         if let Some(steps) = plan::tail::plan_restore_from_journal(context, &walked) {
             if is_read_only {
                 return Err(needs_write().into());
             }
             executor.run(steps).await?;
-            context.progress.last_journal_restore_offset = Some(walked.end.next_offset);
+            context.progress.last_journal_restore_offset = Some(walked.intact_end.next_offset);
             return Ok(None);
         }
         let planned = plan::tail::plan_tail_recovery(context, &survey, &walked, executor.report)?;
-        if walked.rule().action != RecoveryAction::NewSegment {
+        if walked.rule().action != RecoveryAction::ContinueInNewSegment {
             continued = walked;
         }
         planned
     };
-    let published_end = survey.records.remote.as_ref().map_or(0, |remote| remote.end());
+    let published_end =
+        survey.dir_metadata.bucket_manifest_copy.as_ref().map_or(0, |remote| remote.end());
     if !is_read_only {
         executor.run(steps).await?;
     } else if outcome.bounds.durable_mark.next_offset < published_end {
@@ -205,25 +207,26 @@ async fn run_recovery_round<P: Platform>(
         return Err(needs_write().into());
     }
     executor.report.cut_bytes += outcome.truncated_bytes;
-    if context.space == DiskSpace::Available
+    if context.disk_writability == DiskWritability::Writable
         && executor.manifest_commit_error.is_none()
-        && let Some(steps) = plan::closed_log_change::plan_pending_truncation_or_bucket_alignment(
-            context,
-            &survey,
-            &outcome,
-            executor.report,
-        )
+        && let Some(steps) =
+            plan::closed_log_change::plan_pending_truncation_or_bucket_reconciliation(
+                context,
+                &survey,
+                &outcome,
+                executor.report,
+            )
     {
         return executor.run(steps).await.map(|()| None);
     }
     Ok(Some(OpenedLog {
         segments: outcome.segments,
         end: outcome.bounds.durable_mark,
-        index: continued.index,
+        active_index: continued.index,
         active_file: executor.active_segment.take().map(|(_, file)| file),
         partial_last_block: continued.partial_last_block,
         manifest: executor.manifest.take().unwrap_or(ManifestState::new(outcome.bounds)),
-        records: survey.records,
+        dir_metadata: survey.dir_metadata,
         read_only_cause: executor
             .manifest_commit_error
             .take()

@@ -17,7 +17,7 @@ use crate::dir::manifest::ManifestBounds;
 /// segment's name and length.
 pub(super) const TRUNCATE_INTENT_FILE: &str = "cut.tmp";
 /// Like `TRUNCATE_INTENT_FILE`, but also covers the replacement of the last segment by a copy.
-pub(super) const COPY_INTENT_FILE: &str = "unlink.tmp";
+pub(super) const SEGMENT_COPY_INTENT_FILE: &str = "unlink.tmp";
 /// The temporary name of a segment's replacement while it is being written.
 pub(super) const SEGMENT_COPY_FILE: &str = "segment.tmp";
 
@@ -28,23 +28,23 @@ pub(super) enum RecoveryStep {
     /// Records durably that the segment with this offset is damaged.
     RecordDamage(u64),
     /// Quarantines bytes of the active segment whose damage cannot have been caused by a crash.
-    /// `offset` is the log's end offset before those bytes.
+    /// `log_end_offset` is the log's end offset before those bytes.
     QuarantineNonCrashDamage {
-        offset: u64,
-        range: Range<u64>,
+        log_end_offset: u64,
+        byte_range: Range<u64>,
     },
     /// Quarantines a byte range of a segment, in a file named `file_stem` plus a sequence number.
     QuarantineRange {
         segment: u64,
         file_stem: String,
-        range: Range<u64>,
+        byte_range: Range<u64>,
     },
     /// Quarantines journaled batches in a file with the given name.
     QuarantineBatches(String, Vec<u8>),
 
     CreateDirectory,
     /// Creates an empty file.
-    Touch(String),
+    CreateEmptyFile(String),
     RecordFork(Fork),
     /// Replaces a file atomically.
     ReplaceFile(&'static str, Vec<u8>),
@@ -64,7 +64,7 @@ pub(super) enum RecoveryStep {
     CloseActiveSegment,
     SyncSegment(u64),
     /// Rewrites the batches in place, sets their file to the given length, and syncs it.
-    Rewrite(UnsyncedBatches, u64),
+    RewriteInPlace(UnsyncedBatches, u64),
     /// Writes journaled batches over damaged ones in the active segment, which keeps its length
     /// `file_len`.
     RestoreFromJournal {
@@ -76,7 +76,7 @@ pub(super) enum RecoveryStep {
     /// length.
     BreakHardLink(u64),
     /// Sets the length of the active segment, durably.
-    SetLen(u64),
+    SetActiveSegmentLen(u64),
     /// Truncates a segment to `len` if only preallocated space follows.
     ReleasePreallocatedSpace {
         segment: u64,

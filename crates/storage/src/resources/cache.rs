@@ -13,18 +13,18 @@ use std::rc::{Rc, Weak};
 use corelog_io::SharedBytes;
 
 use super::read_window::ReadWindow;
-use super::reader_count::ReaderCount;
-use super::tail_cache::{ChunkUsage, TailCache};
-use super::window_cache::{READER_IDLE_AFTER_TICKS, WindowCache, WindowStage};
+use super::reader_count::SequentialReaderCounter;
+use super::tail_cache::{ChunkMemoryUsage, TailCache};
+use super::window_cache::{READER_IDLE_AFTER_TICKS, WindowCache, WindowUsageState};
 
 pub(super) struct BufferCache<S> {
     limit_bytes: usize,
     /// The written chunks of all tails, oldest first. Some may already have been dropped, for
     /// example after a segment roll.
-    chunks: VecDeque<CachedChunk<S>>,
-    chunk_usage: Rc<ChunkUsage>,
+    tail_chunks: VecDeque<CachedChunk<S>>,
+    chunk_memory_usage: Rc<ChunkMemoryUsage>,
     pub(super) windows: WindowCache<S>,
-    pub(super) readers: ReaderCount,
+    pub(super) readers: SequentialReaderCounter,
     /// The tick (second) at which a poll was last served from a partition's cached tail.
     pub(super) last_tail_read_tick: u64,
 }
@@ -66,26 +66,26 @@ impl<S: SharedBytes> BufferCache<S> {
     pub(super) fn new(limit: usize) -> Self {
         BufferCache {
             limit_bytes: limit,
-            chunks: VecDeque::new(),
-            chunk_usage: Rc::default(),
+            tail_chunks: VecDeque::new(),
+            chunk_memory_usage: Rc::default(),
             windows: WindowCache::new(),
-            readers: ReaderCount::default(),
+            readers: SequentialReaderCounter::default(),
             last_tail_read_tick: 0,
         }
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.chunk_usage.bytes.get() + self.windows.bytes()
+        self.chunk_memory_usage.bytes.get() + self.windows.bytes()
     }
 
     pub(super) fn push_chunk(&mut self, tail_cache: &Rc<RefCell<TailCache<S>>>, number: u64) {
         // Prune the entries of dropped chunks. Eviction also removes them, but runs only while the
         // cache is full.
-        if self.chunks.len() > 2 * self.chunk_usage.chunks.get() {
-            self.chunks.retain(CachedChunk::is_in_memory);
+        if self.tail_chunks.len() > 2 * self.chunk_memory_usage.chunks.get() {
+            self.tail_chunks.retain(CachedChunk::is_in_memory);
         }
-        tail_cache.borrow_mut().add_chunk_to_usage(number, &self.chunk_usage);
-        self.chunks
+        tail_cache.borrow_mut().charge_chunk_memory(number, &self.chunk_memory_usage);
+        self.tail_chunks
             .push_back(CachedChunk { tail_cache: Rc::downgrade(tail_cache), chunk_number: number });
     }
 
@@ -95,7 +95,7 @@ impl<S: SharedBytes> BufferCache<S> {
             self.readers.tick() <= self.last_tail_read_tick + READER_IDLE_AFTER_TICKS;
         self.limit_bytes
             - self
-                .chunk_usage
+                .chunk_memory_usage
                 .bytes
                 .get()
                 .min(self.limit_bytes / if has_tail_readers { 2 } else { 8 })
@@ -105,16 +105,18 @@ impl<S: SharedBytes> BufferCache<S> {
     /// reader count, so a minimum share applies while most of the budget is unused.
     pub(super) fn bytes_per_reader(&self) -> usize {
         let budget = self.read_window_budget_bytes();
-        let needed = self.windows.bytes() - self.windows.bytes_in(WindowStage::Consumed);
+        let needed = self.windows.bytes() - self.windows.bytes_in_state(WindowUsageState::Consumed);
         let floor = if needed < budget / 2 { budget.min(128 << 10) } else { 0 };
         (budget / self.readers.count()).max(floor)
     }
 
     /// True if `window` can be read ahead without evicting a window that is still needed.
     pub(super) fn can_read_ahead(&self, window: &ReadWindow<S>) -> bool {
-        let ahead = self.windows.bytes_in(WindowStage::ReadAhead) + window.memory_bytes();
+        let ahead =
+            self.windows.bytes_in_state(WindowUsageState::ReadAhead) + window.memory_bytes();
         ahead <= self.limit_bytes / 2
-            && ahead + self.windows.bytes_in(WindowStage::InUse) <= self.read_window_budget_bytes()
+            && ahead + self.windows.bytes_in_state(WindowUsageState::InUse)
+                <= self.read_window_budget_bytes()
     }
 
     /// Evicts one buffer, if a budget is exceeded.
@@ -122,11 +124,11 @@ impl<S: SharedBytes> BufferCache<S> {
         if self.bytes() <= self.limit_bytes {
             return None;
         }
-        let allowed = match self.windows.bytes_in(WindowStage::Consumed) {
+        let allowed = match self.windows.bytes_in_state(WindowUsageState::Consumed) {
             0 => self.read_window_budget_bytes(),
             _ => self.limit_bytes / 2,
         };
-        if self.windows.bytes() > allowed || self.chunk_usage.chunks.get() == 0 {
+        if self.windows.bytes() > allowed || self.chunk_memory_usage.chunks.get() == 0 {
             return self.windows.evict().map(EvictedBuffer::Window);
         }
         self.evict_chunk()
@@ -134,7 +136,7 @@ impl<S: SharedBytes> BufferCache<S> {
 
     /// Evicts the oldest written chunk.
     pub(super) fn evict_chunk(&mut self) -> Option<EvictedBuffer<S>> {
-        let CachedChunk { tail_cache, chunk_number: number } = self.chunks.pop_front()?;
+        let CachedChunk { tail_cache, chunk_number: number } = self.tail_chunks.pop_front()?;
         Some(EvictedBuffer::Chunk { tail_cache, chunk_number: number })
     }
 }
@@ -149,7 +151,11 @@ mod tests {
 
     fn window(from: u64, blocks: u64) -> Rc<ReadWindow<Rc<[u8]>>> {
         Rc::new(ReadWindow::new(
-            WindowBounds { from, to: from + blocks * 4096, ends_at_batch_boundary: true },
+            WindowBounds {
+                start_position: from,
+                end_position: from + blocks * 4096,
+                ends_at_batch_boundary: true,
+            },
             u64::MAX,
         ))
     }
@@ -196,7 +202,7 @@ mod tests {
             let tail_cache = Rc::new(RefCell::new(TailCache::new(0)));
             (0..chunks).for_each(|_| cache_one_block_chunk(&mut cache, &tail_cache));
             for n in 0..windows {
-                cache.windows.insert(1, 0, &window(n * 4096, 1), WindowStage::Consumed);
+                cache.windows.insert(1, 0, &window(n * 4096, 1), WindowUsageState::Consumed);
             }
             assert_eq!(
                 evict_all_excess(&mut cache),
@@ -214,9 +220,9 @@ mod tests {
         for _ in 0..100 {
             (0..3).for_each(|_| cache_one_block_chunk(&mut cache, &busy));
             assert_eq!((evict_all_excess(&mut cache), cache.bytes()), (String::new(), 4 * 4096));
-            busy.borrow_mut().start_segment();
+            busy.borrow_mut().reset_for_new_segment();
             assert_eq!(cache.bytes(), 4096);
-            assert!(cache.chunks.len() <= 9, "{}", cache.chunks.len());
+            assert!(cache.tail_chunks.len() <= 9, "{}", cache.tail_chunks.len());
         }
         cache_one_block_chunk(&mut cache, &busy);
         busy.borrow_mut().clear();
@@ -229,9 +235,9 @@ mod tests {
         let mut cache = TestCache::new(8 * 4096);
         assert!(cache.can_read_ahead(&window(0, 4)) && !cache.can_read_ahead(&window(0, 5)));
         let first = window(0, 3);
-        cache.windows.insert(1, 0, &first, WindowStage::ReadAhead);
+        cache.windows.insert(1, 0, &first, WindowUsageState::ReadAhead);
         assert!(!cache.can_read_ahead(&window(4 * 4096, 1)), "three blocks cost four");
-        cache.windows.touch(1, 0, &first, WindowStage::InUse);
+        cache.windows.touch(1, 0, &first, WindowUsageState::InUse);
         assert!(cache.can_read_ahead(&window(4 * 4096, 4)));
     }
 }

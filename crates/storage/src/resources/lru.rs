@@ -5,11 +5,11 @@ use std::rc::Rc;
 
 /// The id of an open partition instance, and the first offset of one of its segments. A path would
 /// not do, because it can refer to a different file once a partition is recreated with the same id.
-pub(super) type SegmentKey = (u64, u64);
+pub(super) type InstanceIdAndBaseOffset = (u64, u64);
 
-/// An LRU cache of at most `entries_max` values, indexed by [`SegmentKey`].
+/// An LRU cache of at most `entries_max` values, indexed by [`InstanceIdAndBaseOffset`].
 pub(super) struct SegmentLru<T> {
-    entries: HashMap<SegmentKey, (Rc<T>, u64)>,
+    entries: HashMap<InstanceIdAndBaseOffset, (Rc<T>, u64)>,
     access_counter: u64,
     entries_max: usize,
 }
@@ -23,14 +23,14 @@ impl<T> SegmentLru<T> {
         self.entries.len()
     }
 
-    pub(super) fn get(&mut self, key: SegmentKey) -> Option<Rc<T>> {
+    pub(super) fn get(&mut self, key: InstanceIdAndBaseOffset) -> Option<Rc<T>> {
         self.access_counter += 1;
         let (value, used) = self.entries.get_mut(&key)?;
         *used = self.access_counter;
         Some(Rc::clone(value))
     }
 
-    pub(super) fn put(&mut self, key: SegmentKey, value: &Rc<T>) {
+    pub(super) fn put(&mut self, key: InstanceIdAndBaseOffset, value: &Rc<T>) {
         while self.entries.len() >= self.entries_max && !self.entries.contains_key(&key) {
             let oldest = self.entries.iter().min_by_key(|(_, (_, used))| *used);
             let Some(oldest) = oldest.map(|(key, _)| *key) else { break };
@@ -47,7 +47,7 @@ impl<T> SegmentLru<T> {
         self.entries.remove(&key).and_then(|(value, _)| Rc::into_inner(value))
     }
 
-    pub(super) fn retain(&mut self, keep: impl Fn(SegmentKey) -> bool) {
+    pub(super) fn retain(&mut self, keep: impl Fn(InstanceIdAndBaseOffset) -> bool) {
         self.entries.retain(|key, _| keep(*key));
     }
 }

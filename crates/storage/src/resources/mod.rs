@@ -22,9 +22,9 @@ use corelog_io::{BLOCK, Clock, Disk, File, IoError, IoOp, Open, Platform, Spawn,
 
 use self::open_files::WriteHandleLimiter;
 use self::read_window::ReadWindow;
-use self::scheduler::{Devices, IoClass, IoTicket, Scheduler, Transfer};
+use self::scheduler::{Devices, InFlightIoGuard, IoClass, IoKind, Scheduler};
 use self::tail_cache::TailCache;
-use self::window_cache::WindowStage;
+use self::window_cache::WindowUsageState;
 use crate::config::{LogConfig, Place, SharedLimits};
 use crate::coordinator::{Coordinator, CoordinatorSlot};
 use crate::notice::{Notice, Observer};
@@ -40,7 +40,7 @@ const ALLOC_RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// The number of idle handles to close when file descriptors run out. Opening a file briefly needs
 /// two.
-const HANDLES_TO_RECLAIM: usize = 4;
+const HANDLES_TO_CLOSE_WHEN_OUT_OF_FDS: usize = 4;
 
 pub(crate) type BytesOf<P> = <<P as Platform>::Disk as Disk>::Bytes;
 pub(crate) type FileOf<P> = <<P as Platform>::Disk as Disk>::File;
@@ -67,21 +67,21 @@ struct SharedInner<P: Platform> {
     limits: SharedLimits,
     cache: RefCell<BufferCache<BytesOf<P>>>,
     read_handles: RefCell<SegmentLru<FileOf<P>>>,
-    active_files: Rc<WriteHandleLimiter>,
+    write_handle_limiter: Rc<WriteHandleLimiter>,
     indexes: RefCell<SegmentLru<SparseIndex>>,
     /// The bytes of buffers held by polls in progress.
     bytes_held_by_polls: Cell<usize>,
     /// Maps the id of each open partition instance to its first segment that is not trimmed.
-    first_segment_by_open_instance: RefCell<HashMap<u64, u64>>,
-    last_instance_id: Cell<u64>,
+    first_segment_by_partition_instance: RefCell<HashMap<u64, u64>>,
+    last_partition_instance_id: Cell<u64>,
     /// The task that rebuilds an index holds a clone, so that only one rebuild runs at a time.
-    index_rebuild_token: Rc<()>,
+    index_rebuild_lock: Rc<()>,
     repairs: repair_limits::RepairLimits,
     devices: Devices,
     schedulers_by_device: RefCell<BTreeMap<u64, Rc<Scheduler<P>>>>,
     /// One block reserved for writes that must make progress, because readers may hold all other
     /// buffers.
-    spare_block: RefCell<Option<<P::Disk as Disk>::Buf>>,
+    reserved_write_block: RefCell<Option<<P::Disk as Disk>::Buf>>,
     /// Incarnation and last timestamp of each partition that had a fault or was closed.
     incarnation_and_last_timestamp_by_dir: RefCell<HashMap<PathBuf, (u64, u64)>>,
     /// The counters of all partitions, summed since the shard started.
@@ -118,16 +118,16 @@ impl<P: Platform> Shared<P> {
         let inner = SharedInner {
             cache: RefCell::new(BufferCache::new(limits.cache_bytes)),
             read_handles: RefCell::new(SegmentLru::new(limits.open_files)),
-            active_files: WriteHandleLimiter::new(limits.active_files),
+            write_handle_limiter: WriteHandleLimiter::new(limits.active_files),
             indexes: RefCell::new(SegmentLru::new(limits.loaded_indexes)),
             bytes_held_by_polls: Cell::new(0),
-            first_segment_by_open_instance: RefCell::default(),
-            last_instance_id: Cell::new(0),
-            index_rebuild_token: Rc::default(),
+            first_segment_by_partition_instance: RefCell::default(),
+            last_partition_instance_id: Cell::new(0),
+            index_rebuild_lock: Rc::default(),
             repairs: repair_limits::RepairLimits::default(),
             devices,
             schedulers_by_device: RefCell::new([(0, Rc::clone(&scheduler))].into()),
-            spare_block: RefCell::default(),
+            reserved_write_block: RefCell::default(),
             incarnation_and_last_timestamp_by_dir: RefCell::default(),
             counters: Rc::default(),
             poisoned_partitions: Cell::new(0),
@@ -177,8 +177,8 @@ impl<P: Platform> Shared<P> {
         Rc::clone(&recent[0])
     }
 
-    pub(crate) fn active_files(&self) -> &Rc<WriteHandleLimiter> {
-        &self.inner.active_files
+    pub(crate) fn write_handle_limiter(&self) -> &Rc<WriteHandleLimiter> {
+        &self.inner.write_handle_limiter
     }
 
     /// The platform that provides the disk, the clock and the task executor.
@@ -203,7 +203,7 @@ impl<P: Platform> Shared<P> {
 
     /// The number of active segments' handles that are open for writing.
     pub fn active_handles(&self) -> usize {
-        self.inner.active_files.len()
+        self.inner.write_handle_limiter.open_handle_count()
     }
 
     /// The number of sealed segments' indexes that are in memory.
@@ -213,7 +213,7 @@ impl<P: Platform> Shared<P> {
 
     /// The number of open partitions, including poisoned ones.
     pub fn open_partitions(&self) -> usize {
-        self.inner.first_segment_by_open_instance.borrow().len()
+        self.inner.first_segment_by_partition_instance.borrow().len()
     }
 
     /// The number of partitions that refuse appends after a fault.
@@ -254,10 +254,10 @@ impl<P: Platform> Shared<P> {
     ) -> Result<<P::Disk as Disk>::Buf, IoError> {
         for _ in 0..ALLOC_ATTEMPTS {
             if let Some(buf) = self.alloc(len) {
-                self.refill_spare_block();
+                self.refill_reserved_write_block();
                 return Ok(buf);
             }
-            let spare = self.inner.spare_block.borrow_mut().take_if(|_| len <= BLOCK);
+            let spare = self.inner.reserved_write_block.borrow_mut().take_if(|_| len <= BLOCK);
             if let Some(spare) = spare {
                 return Ok(spare);
             }
@@ -267,8 +267,8 @@ impl<P: Platform> Shared<P> {
     }
 
     /// Reserves a spare block, if none is reserved and one is free.
-    fn refill_spare_block(&self) {
-        let mut spare = self.inner.spare_block.borrow_mut();
+    fn refill_reserved_write_block(&self) {
+        let mut spare = self.inner.reserved_write_block.borrow_mut();
         if spare.is_none() {
             *spare = self.inner.platform.disk().alloc(BLOCK);
         }
@@ -294,7 +294,7 @@ impl<P: Platform> Shared<P> {
 
     /// Opens a file. If file descriptors have run out, it closes idle cached handles and retries
     /// once.
-    pub(crate) async fn open(&self, path: &Path, options: Open) -> Result<FileOf<P>, IoError> {
+    pub(crate) async fn open_file(&self, path: &Path, options: Open) -> Result<FileOf<P>, IoError> {
         let disk = self.inner.platform.disk();
         match disk.open(path, options).await {
             Err(error) if self.reclaim_descriptors(&error).await => disk.open(path, options).await,
@@ -309,7 +309,7 @@ impl<P: Platform> Shared<P> {
             return false;
         }
         let mut closed = false;
-        for _ in 0..HANDLES_TO_RECLAIM {
+        for _ in 0..HANDLES_TO_CLOSE_WHEN_OUT_OF_FDS {
             let idle = self.inner.read_handles.borrow_mut().take_oldest_unreferenced();
             let Some(idle) = idle else { break };
             // The file was only read, so a close error does not matter. The descriptor is freed
@@ -317,14 +317,14 @@ impl<P: Platform> Shared<P> {
             let _ = idle.close().await;
             closed = true;
         }
-        closed || self.inner.active_files.close_one_idle_handle().await
+        closed || self.inner.write_handle_limiter.close_one_idle_handle().await
     }
 
     /// Acquires the shard's exclusive token for rebuilding an index. Returns `None` if another task
     /// holds it.
     pub(crate) fn try_begin_index_rebuild(&self) -> Option<Rc<()>> {
-        (Rc::strong_count(&self.inner.index_rebuild_token) == 1)
-            .then(|| Rc::clone(&self.inner.index_rebuild_token))
+        (Rc::strong_count(&self.inner.index_rebuild_lock) == 1)
+            .then(|| Rc::clone(&self.inner.index_rebuild_lock))
     }
 
     /// Advances the cache's clock for a poll that reads from files, and returns the current tick.
@@ -336,8 +336,8 @@ impl<P: Platform> Shared<P> {
     }
 
     /// Counts a sequential reader. Call it on the reader's first poll in each tick (second).
-    pub(crate) fn count_sequential_reader(&self) {
-        self.inner.cache.borrow_mut().readers.add();
+    pub(crate) fn record_sequential_reader(&self) {
+        self.inner.cache.borrow_mut().readers.record_reader();
     }
 
     /// The number of sequential readers that polled recently, but at least one.
@@ -397,10 +397,10 @@ impl<P: Platform> Shared<P> {
     /// Registers a newly opened partition.
     pub(crate) fn register_partition_instance(&self) -> PartitionInstance<P> {
         let counters = PartitionCounters::with_shard_totals(&self.inner.counters);
-        let id = self.inner.last_instance_id.get() + 1;
-        self.inner.last_instance_id.set(id);
-        self.inner.first_segment_by_open_instance.borrow_mut().insert(id, 0);
-        self.refill_spare_block();
+        let id = self.inner.last_partition_instance_id.get() + 1;
+        self.inner.last_partition_instance_id.set(id);
+        self.inner.first_segment_by_partition_instance.borrow_mut().insert(id, 0);
+        self.refill_reserved_write_block();
         PartitionInstance {
             shared: self.clone(),
             id,
@@ -410,8 +410,8 @@ impl<P: Platform> Shared<P> {
     }
 
     /// Returns a tracker for the buffers that a new poll holds. It starts at zero bytes.
-    pub(crate) fn track_held_buffers(&self) -> HeldBuffers<P> {
-        HeldBuffers { shared: self.clone(), bytes: 0 }
+    pub(crate) fn track_buffers_held_by_poll(&self) -> BuffersHeldByPoll<P> {
+        BuffersHeldByPoll { shared: self.clone(), bytes: 0 }
     }
 
     /// Returns a clone of this handle for a partition that reports its events to `observer`.
@@ -422,7 +422,7 @@ impl<P: Platform> Shared<P> {
         shared
     }
 
-    pub(crate) fn notify(&self, notice: &Notice<'_>) {
+    pub(crate) fn notify_observer(&self, notice: &Notice<'_>) {
         if let Some(observer) = &self.observer {
             observer.notice(notice);
         }
@@ -430,12 +430,12 @@ impl<P: Platform> Shared<P> {
 }
 
 /// Counts the buffers that a poll holds while it may wait for more.
-pub(crate) struct HeldBuffers<P: Platform> {
+pub(crate) struct BuffersHeldByPoll<P: Platform> {
     shared: Shared<P>,
     bytes: usize,
 }
 
-impl<P: Platform> HeldBuffers<P> {
+impl<P: Platform> BuffersHeldByPoll<P> {
     pub(crate) fn add(&mut self, bytes: usize) {
         self.bytes += bytes;
         let held = &self.shared.inner.bytes_held_by_polls;
@@ -450,7 +450,7 @@ impl<P: Platform> HeldBuffers<P> {
     }
 }
 
-impl<P: Platform> Drop for HeldBuffers<P> {
+impl<P: Platform> Drop for BuffersHeldByPoll<P> {
     fn drop(&mut self) {
         let held = &self.shared.inner.bytes_held_by_polls;
         held.set(held.get() - self.bytes);
@@ -478,7 +478,7 @@ impl<P: Platform> PartitionInstance<P> {
         if let Some(file) = inner.read_handles.borrow_mut().get(key) {
             return Ok(file);
         }
-        let file = Rc::new(self.shared.open(path, Open::default()).await?);
+        let file = Rc::new(self.shared.open_file(path, Open::default()).await?);
         if self.may_cache(segment) {
             inner.read_handles.borrow_mut().put(key, &file);
         }
@@ -503,7 +503,13 @@ impl<P: Platform> PartitionInstance<P> {
         segment: u64,
         position: u64,
     ) -> Option<Rc<ReadWindow<BytesOf<P>>>> {
-        self.shared.inner.cache.borrow().windows.find(self.id, segment, position).cloned()
+        self.shared
+            .inner
+            .cache
+            .borrow()
+            .windows
+            .window_containing(self.id, segment, position)
+            .cloned()
     }
 
     /// Sets the usage state of `window`, which determines how soon it is evicted.
@@ -511,9 +517,9 @@ impl<P: Platform> PartitionInstance<P> {
         &self,
         segment: u64,
         window: &Rc<ReadWindow<BytesOf<P>>>,
-        stage: WindowStage,
+        state: WindowUsageState,
     ) {
-        self.shared.inner.cache.borrow_mut().windows.touch(self.id, segment, window, stage);
+        self.shared.inner.cache.borrow_mut().windows.touch(self.id, segment, window, state);
     }
 
     /// Starts reading `window` from `file`, and caches it for all readers. Returns false if it is a
@@ -526,11 +532,11 @@ impl<P: Platform> PartitionInstance<P> {
         segment: u64,
         window: &Rc<ReadWindow<BytesOf<P>>>,
         file: &Rc<FileOf<P>>,
-        stage: WindowStage,
+        state: WindowUsageState,
         is_urgent: bool,
     ) -> bool {
         let has_space = || self.shared.inner.cache.borrow().can_read_ahead(window);
-        if stage == WindowStage::ReadAhead
+        if state == WindowUsageState::ReadAhead
             && (!self.may_cache(segment) || !has_space() || self.shared.is_read_queue_saturated())
         {
             return false;
@@ -540,7 +546,7 @@ impl<P: Platform> PartitionInstance<P> {
             self.shared.evict_all_read_windows();
         } else if self.may_cache(segment) {
             let mut cache = self.shared.inner.cache.borrow_mut();
-            let before = cache.windows.insert(self.id, segment, window, stage);
+            let before = cache.windows.insert(self.id, segment, window, state);
             // Freeing memory may re-enter the cache, so end the borrow first. See `trim_cache`.
             drop(cache);
             drop(before);
@@ -549,11 +555,14 @@ impl<P: Platform> PartitionInstance<P> {
         let (window, file) = (Rc::clone(window), Rc::clone(file));
         let counters = self.counters.clone();
         let class =
-            if stage == WindowStage::ReadAhead { IoClass::ReadAhead } else { IoClass::Poll };
-        let admitted = self.shared.admit((class, Transfer::Read), window.len(), is_urgent);
+            if state == WindowUsageState::ReadAhead { IoClass::ReadAhead } else { IoClass::Poll };
+        let admitted =
+            self.shared.request_io_admission((class, IoKind::Read), window.len(), is_urgent);
         self.shared.platform().spawn().spawn(async move {
             let admitted = admitted.await;
-            let len = window.read(file, || admitted.into_iter().for_each(IoTicket::complete)).await;
+            let len = window
+                .read(file, || admitted.into_iter().for_each(InFlightIoGuard::complete))
+                .await;
             counters.add(|c| &c.disk_reads, 1);
             counters.add(|c| &c.disk_read_bytes, len as u64);
         });
@@ -571,27 +580,33 @@ impl<P: Platform> PartitionInstance<P> {
     /// is closed.
     pub(crate) fn stop_caching_segments_below(&self, first: u64) {
         if let Some(kept) =
-            self.shared.inner.first_segment_by_open_instance.borrow_mut().get_mut(&self.id)
+            self.shared.inner.first_segment_by_partition_instance.borrow_mut().get_mut(&self.id)
         {
             *kept = first;
         }
-        self.release_segments_below(first);
+        self.drop_caches_of_segments_below(first);
     }
 
     /// Releases all cached resources of this instance, and stops caching new ones. Each file closes
     /// after its last read.
-    pub(crate) fn release_all(&self) {
-        if self.shared.inner.first_segment_by_open_instance.borrow_mut().remove(&self.id).is_some()
+    pub(crate) fn release_cached_resources(&self) {
+        if self
+            .shared
+            .inner
+            .first_segment_by_partition_instance
+            .borrow_mut()
+            .remove(&self.id)
+            .is_some()
         {
             if self.is_counted_as_poisoned.get() {
                 self.shared.inner.poisoned_partitions.update(|count| count - 1);
             }
-            self.release_segments_below(u64::MAX);
+            self.drop_caches_of_segments_below(u64::MAX);
         }
     }
 
     /// Drops the handles, indexes and windows of the segments below `first`.
-    pub(crate) fn release_segments_below(&self, first: u64) {
+    pub(crate) fn drop_caches_of_segments_below(&self, first: u64) {
         let inner = &self.shared.inner;
         let is_kept = |(instance, segment)| instance != self.id || segment >= first;
         inner.read_handles.borrow_mut().retain(is_kept);
@@ -603,7 +618,7 @@ impl<P: Platform> PartitionInstance<P> {
     fn may_cache(&self, segment: u64) -> bool {
         self.shared
             .inner
-            .first_segment_by_open_instance
+            .first_segment_by_partition_instance
             .borrow()
             .get(&self.id)
             .is_some_and(|first| segment >= *first)
@@ -612,6 +627,6 @@ impl<P: Platform> PartitionInstance<P> {
 
 impl<P: Platform> Drop for PartitionInstance<P> {
     fn drop(&mut self) {
-        self.release_all();
+        self.release_cached_resources();
     }
 }

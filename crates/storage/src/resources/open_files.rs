@@ -29,7 +29,7 @@ pub(crate) struct WriteHandleLimiter {
     /// Tasks that wait for any idle handle to be closed, and do not need its permit.
     handle_close_waiters: RefCell<VecDeque<Promise<()>>>,
     /// Whether a task is already scheduled to look for idle handles to close.
-    is_idle_scan_scheduled: Cell<bool>,
+    is_idle_handle_scan_scheduled: Cell<bool>,
 }
 
 /// A partition that holds a write handle.
@@ -51,12 +51,12 @@ pub(crate) enum HandleCloseResult {
 
 /// The right to keep one write handle open. When dropped, it passes to the first waiter.
 pub(crate) struct HandlePermit {
-    active_files: Rc<WriteHandleLimiter>,
+    limiter: Rc<WriteHandleLimiter>,
     is_closing: bool,
 }
 
 /// The write handle of an active segment, with its permit.
-pub(crate) struct ActiveFile<F> {
+pub(crate) struct ActiveSegmentHandle<F> {
     pub(crate) file: Rc<F>,
     pub(crate) permit: HandlePermit,
 }
@@ -70,12 +70,12 @@ impl WriteHandleLimiter {
             holders: RefCell::default(),
             permit_waiters: RefCell::default(),
             handle_close_waiters: RefCell::default(),
-            is_idle_scan_scheduled: Cell::new(false),
+            is_idle_handle_scan_scheduled: Cell::new(false),
         })
     }
 
     /// The number of open handles, including those that are being closed.
-    pub(crate) fn len(&self) -> usize {
+    pub(crate) fn open_handle_count(&self) -> usize {
         self.issued_permits.get()
     }
 
@@ -83,7 +83,7 @@ impl WriteHandleLimiter {
     /// [`WriteHandleLimiter::close_surplus_handles`] afterwards.
     pub(crate) fn issue_permit_ignoring_limit(self: &Rc<Self>) -> HandlePermit {
         self.issued_permits.set(self.issued_permits.get() + 1);
-        HandlePermit { active_files: Rc::clone(self), is_closing: false }
+        HandlePermit { limiter: Rc::clone(self), is_closing: false }
     }
 
     /// Acquires a permit, waiting if all are in use. Cancel-safe.
@@ -139,13 +139,13 @@ impl WriteHandleLimiter {
 
     /// Returns true if the caller must schedule a scan for idle handles, and false if one is
     /// already scheduled.
-    pub(crate) fn try_schedule_idle_scan(&self) -> bool {
-        !self.is_idle_scan_scheduled.replace(true)
+    pub(crate) fn try_mark_idle_handle_scan_scheduled(&self) -> bool {
+        !self.is_idle_handle_scan_scheduled.replace(true)
     }
 
-    /// Runs the scan that was scheduled with `try_schedule_idle_scan`.
-    pub(crate) fn run_idle_scan(&self) {
-        self.is_idle_scan_scheduled.set(false);
+    /// Runs the scan that was scheduled with `try_mark_idle_handle_scan_scheduled`.
+    pub(crate) fn run_idle_handle_scan(&self) {
+        self.is_idle_handle_scan_scheduled.set(false);
         self.close_surplus_handles();
     }
 
@@ -173,14 +173,14 @@ impl HandlePermit {
     /// Marks the permit's handle as being closed.
     pub(crate) fn into_closing(mut self) -> HandlePermit {
         self.is_closing = true;
-        self.active_files.closing_handles.set(self.active_files.closing_handles.get() + 1);
+        self.limiter.closing_handles.set(self.limiter.closing_handles.get() + 1);
         self
     }
 }
 
 impl Drop for HandlePermit {
     fn drop(&mut self) {
-        let active_files = &self.active_files;
+        let active_files = &self.limiter;
         if self.is_closing {
             active_files.closing_handles.set(active_files.closing_handles.get() - 1);
             let waiter = active_files.handle_close_waiters.borrow_mut().pop_front();
@@ -230,13 +230,13 @@ mod tests {
     }
 
     fn register_fake_holder(
-        active_files: &Rc<WriteHandleLimiter>,
+        limiter: &Rc<WriteHandleLimiter>,
         permit: HandlePermit,
     ) -> Rc<FakeHolder> {
         let fake =
             Rc::new(FakeHolder { permit: RefCell::new(Some(permit)), busy: Cell::new(false) });
         let weak: Weak<FakeHolder> = Rc::downgrade(&fake);
-        active_files.register_holder(weak);
+        limiter.register_holder(weak);
         fake
     }
 
@@ -264,14 +264,18 @@ mod tests {
         assert!(active_files.needs_more_handles_closed());
         first.busy.set(false);
         assert!(
-            active_files.try_schedule_idle_scan() && !active_files.try_schedule_idle_scan(),
+            active_files.try_mark_idle_handle_scan_scheduled()
+                && !active_files.try_mark_idle_handle_scan_scheduled(),
             "only one scan is scheduled at a time"
         );
-        active_files.run_idle_scan();
+        active_files.run_idle_handle_scan();
         let got = poll_once(wanted).expect("the first holder has become idle");
-        assert_eq!((active_files.len(), active_files.needs_more_handles_closed()), (2, false));
+        assert_eq!(
+            (active_files.open_handle_count(), active_files.needs_more_handles_closed()),
+            (2, false)
+        );
         drop((got, third.permit.take()));
-        assert_eq!(active_files.len(), 0);
+        assert_eq!(active_files.open_handle_count(), 0);
     }
 
     #[test]
@@ -284,11 +288,11 @@ mod tests {
         drop(cancelled);
         drop(only);
         assert!(poll_once(remaining).is_some());
-        assert_eq!(active_files.len(), 0);
+        assert_eq!(active_files.open_handle_count(), 0);
     }
 
     #[test]
-    fn no_permit_is_granted_until_the_count_is_below_the_limit() {
+    fn no_permit_is_granted_until_the_open_handle_count_is_below_the_limit() {
         let active_files = WriteHandleLimiter::new(1);
         let opened =
             register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit());
@@ -311,7 +315,7 @@ mod tests {
             active_files.issue_permit_ignoring_limit(),
         );
         assert_eq!(poll_once(pin!(active_files.close_one_idle_handle())), Some(true));
-        assert_eq!((active_files.len(), holder.permit.borrow().is_none()), (1, true));
+        assert_eq!((active_files.open_handle_count(), holder.permit.borrow().is_none()), (1, true));
     }
 
     #[test]
@@ -325,6 +329,6 @@ mod tests {
         let holder =
             register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit());
         assert_eq!(poll_once(pin!(active_files.close_one_idle_handle())), Some(true));
-        assert_eq!((active_files.len(), holder.permit.borrow().is_none()), (0, true));
+        assert_eq!((active_files.open_handle_count(), holder.permit.borrow().is_none()), (0, true));
     }
 }

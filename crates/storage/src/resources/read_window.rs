@@ -13,10 +13,10 @@ use crate::signal::Signal;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct WindowBounds {
     /// A batch begins here.
-    pub(crate) from: u64,
+    pub(crate) start_position: u64,
     /// Where the next window begins.
-    pub(crate) to: u64,
-    /// Whether a batch begins at `to`, according to the index. If not, only the reader can find the
+    pub(crate) end_position: u64,
+    /// Whether a batch begins at `end_position`, according to the index. If not, only the reader can find the
     /// next batch boundary, so nothing is read ahead after this window.
     pub(crate) ends_at_batch_boundary: bool,
 }
@@ -25,13 +25,13 @@ pub(crate) struct WindowBounds {
 ///
 /// | name | position |
 /// | --- | --- |
-/// | `buffer_file_position` | the start of the buffer, which is the block that contains `from` |
-/// | `from` | where a batch is expected to begin |
-/// | `to` | where the next window begins |
-/// | `written_end` | the written end of the file when the read was planned; later bytes are never served |
+/// | `buffer_file_position` | the start of the buffer, which is the block that contains `start_position` |
+/// | `start_position` | where a batch is expected to begin |
+/// | `end_position` | where the next window begins |
+/// | `segment_written_end_position` | the written end of the file when the read was planned; later bytes are never served |
 pub(crate) struct ReadWindow<S> {
     pub(crate) bounds: WindowBounds,
-    written_end: u64,
+    segment_written_end_position: u64,
     /// Set when the read ends. It holds `None` if the read failed or was dropped.
     bytes: OnceCell<Option<S>>,
     error: Cell<Option<IoError>>,
@@ -47,22 +47,22 @@ impl<S: SharedBytes> ReadWindow<S> {
         let (bytes, error, read_finished) = Default::default();
         ReadWindow {
             bounds,
-            written_end,
+            segment_written_end_position: written_end,
             bytes,
             error,
             read_finished,
-            verified_range: Cell::new((bounds.from, bounds.from)),
+            verified_range: Cell::new((bounds.start_position, bounds.start_position)),
         }
     }
 
     /// File position of the buffer's first byte.
     pub(crate) fn buffer_file_position(&self) -> u64 {
-        align_down(self.bounds.from)
+        align_down(self.bounds.start_position)
     }
 
     /// The length of the read in bytes, which is a whole number of blocks.
     pub(crate) fn len(&self) -> usize {
-        (align_up(self.bounds.to) - self.buffer_file_position()) as usize
+        (align_up(self.bounds.end_position) - self.buffer_file_position()) as usize
     }
 
     /// The memory that the window occupies. Buffer sizes are powers of two.
@@ -82,7 +82,8 @@ impl<S: SharedBytes> ReadWindow<S> {
     /// Returns the range of the window's buffer `bytes` that may be served, starting at file
     /// position `position`.
     pub(crate) fn buffer_range_from(&self, bytes: &S, position: u64) -> Range<usize> {
-        let end = (self.buffer_file_position() + bytes.as_ref().len() as u64).min(self.written_end);
+        let end = (self.buffer_file_position() + bytes.as_ref().len() as u64)
+            .min(self.segment_written_end_position);
         let from = position.clamp(self.buffer_file_position(), end);
         (from - self.buffer_file_position()) as usize..(end - self.buffer_file_position()) as usize
     }
@@ -90,10 +91,12 @@ impl<S: SharedBytes> ReadWindow<S> {
     /// Whether the window will provide `len` bytes from `position`, or all the bytes up to an
     /// earlier end of the file.
     pub(crate) fn covers(&self, position: u64, len: u64) -> bool {
-        let (read_end, need) =
-            (align_up(self.bounds.to).min(self.written_end), position.saturating_add(len));
+        let (read_end, need) = (
+            align_up(self.bounds.end_position).min(self.segment_written_end_position),
+            position.saturating_add(len),
+        );
         let is_short = matches!(self.bytes.get(), Some(Some(it)) if it.as_ref().len() < self.len());
-        (self.bounds.from..read_end).contains(&position) && (need <= read_end || is_short)
+        (self.bounds.start_position..read_end).contains(&position) && (need <= read_end || is_short)
     }
 
     /// Whether the batch at `range` has been verified. The caller must know that a batch begins
@@ -129,7 +132,7 @@ impl<S: SharedBytes> ReadWindow<S> {
     }
 
     /// Waits until the read has succeeded or failed. Cancel-safe.
-    pub(crate) async fn read_finished(&self) {
+    pub(crate) async fn wait_until_read_finished(&self) {
         if self.bytes.get().is_none() {
             self.read_finished.wait().await;
         }
@@ -156,8 +159,10 @@ mod tests {
     use super::*;
 
     fn window(from: u64, to: u64, written_end: u64, bytes: usize) -> ReadWindow<Rc<[u8]>> {
-        let window =
-            ReadWindow::new(WindowBounds { from, to, ends_at_batch_boundary: true }, written_end);
+        let window = ReadWindow::new(
+            WindowBounds { start_position: from, end_position: to, ends_at_batch_boundary: true },
+            written_end,
+        );
         window.bytes.set(Some(vec![7; bytes].into())).unwrap();
         window
     }

@@ -3,14 +3,14 @@
 /// The number of readers seen in the current tick and in the previous one. A tick is one second of
 /// the wall clock, which may jump in either direction.
 #[derive(Default)]
-pub(super) struct ReaderCount {
+pub(super) struct SequentialReaderCounter {
     last_wall_clock_second: u64,
     tick: u64,
     readers_this_tick: usize,
     readers_previous_tick: usize,
 }
 
-impl ReaderCount {
+impl SequentialReaderCounter {
     /// Advances to the time `now_us`, and returns the current tick.
     pub(super) fn advance_clock(&mut self, now_us: u64) -> u64 {
         let second = now_us / 1_000_000;
@@ -25,7 +25,7 @@ impl ReaderCount {
     }
 
     /// Counts a reader's first poll in this tick.
-    pub(super) fn add(&mut self) {
+    pub(super) fn record_reader(&mut self) {
         self.readers_this_tick += 1;
     }
 

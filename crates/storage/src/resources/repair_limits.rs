@@ -9,7 +9,7 @@ use crate::semaphore::{Semaphore, SemaphorePermit};
 
 /// The maximum number of polls that read from a repair source at the same time. Each holds a few
 /// MiB.
-const REPAIR_SOURCE_POLLS_MAX: usize = 16;
+const CONCURRENT_REPAIR_SOURCE_POLLS_MAX: usize = 16;
 
 pub(super) struct RepairLimits {
     source_poll_permits: Rc<Semaphore>,
@@ -21,7 +21,7 @@ pub(super) struct RepairLimits {
 impl Default for RepairLimits {
     fn default() -> Self {
         RepairLimits {
-            source_poll_permits: Semaphore::new(REPAIR_SOURCE_POLLS_MAX),
+            source_poll_permits: Semaphore::new(CONCURRENT_REPAIR_SOURCE_POLLS_MAX),
             repair_lock: Semaphore::new(1),
             damaged_segment_refcount: Rc::default(),
         }

@@ -43,14 +43,14 @@ pub(crate) struct Chunk<S> {
 
 /// The number and total size of the chunks that count against a cache's budget.
 #[derive(Default)]
-pub(super) struct ChunkUsage {
+pub(super) struct ChunkMemoryUsage {
     pub(super) chunks: Cell<usize>,
     pub(super) bytes: Cell<usize>,
 }
 
-/// One chunk's share of [`ChunkUsage`]. It is subtracted automatically when the chunk is dropped.
+/// One chunk's share of [`ChunkMemoryUsage`]. It is subtracted automatically when the chunk is dropped.
 pub(crate) struct ChunkUsageGuard {
-    total: Rc<ChunkUsage>,
+    total: Rc<ChunkMemoryUsage>,
     bytes: usize,
 }
 
@@ -94,7 +94,7 @@ impl<S: SharedBytes> TailCache<S> {
     }
 
     /// Empties the cache for a new, empty segment.
-    pub(crate) fn start_segment(&mut self) {
+    pub(crate) fn reset_for_new_segment(&mut self) {
         self.first_chunk_number += self.chunks.len() as u64;
         self.chunks.clear();
         self.batches.clear();
@@ -130,7 +130,7 @@ impl<S: SharedBytes> TailCache<S> {
     }
 
     /// Adds chunk `number`, which must be in memory, to `total` for as long as it stays there.
-    pub(super) fn add_chunk_to_usage(&mut self, number: u64, total: &Rc<ChunkUsage>) {
+    pub(super) fn charge_chunk_memory(&mut self, number: u64, total: &Rc<ChunkMemoryUsage>) {
         let chunk = &mut self.chunks[(number - self.first_chunk_number) as usize];
         total.chunks.update(|chunks| chunks + 1);
         total.bytes.update(|bytes| bytes + chunk.memory_bytes);

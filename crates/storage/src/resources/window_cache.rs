@@ -18,22 +18,22 @@ const WINDOWS_CHECKED_PER_LOOKUP_MAX: usize = 8;
 
 /// Identifies a window by the partition instance, the segment's first offset, and the window's
 /// start position.
-type WindowKey = (u64, u64, u64);
+type InstanceSegmentPositionKey = (u64, u64, u64);
 
 /// The windows of all partitions of a shard.
 pub(crate) struct WindowCache<S> {
-    entries: BTreeMap<WindowKey, CachedWindow<S>>,
+    entries: BTreeMap<InstanceSegmentPositionKey, CachedWindow<S>>,
     /// For each usage state, its windows by sequence number, least recently used first.
-    lru_order_by_stage: [BTreeMap<u64, WindowKey>; 3],
+    lru_order_by_usage_state: [BTreeMap<u64, InstanceSegmentPositionKey>; 3],
     /// For each usage state, the memory that its windows occupy.
-    bytes_by_stage: [usize; 3],
+    bytes_by_usage_state: [usize; 3],
     next_lru_sequence: u64,
     current_tick: u64,
 }
 
 /// How much a window is still needed. The variants are in eviction order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum WindowStage {
+pub(crate) enum WindowUsageState {
     /// No sequential reader is known to need it.
     Consumed,
     /// It was read ahead, and its reader has not reached it.
@@ -46,15 +46,15 @@ struct CachedWindow<S> {
     window: Rc<ReadWindow<S>>,
     lru_sequence: u64,
     last_used_tick: u64,
-    stage: WindowStage,
+    usage_state: WindowUsageState,
 }
 
 impl<S: SharedBytes> WindowCache<S> {
     pub(crate) fn new() -> Self {
         WindowCache {
             entries: BTreeMap::new(),
-            lru_order_by_stage: Default::default(),
-            bytes_by_stage: [0; 3],
+            lru_order_by_usage_state: Default::default(),
+            bytes_by_usage_state: [0; 3],
             next_lru_sequence: 0,
             current_tick: 0,
         }
@@ -62,29 +62,30 @@ impl<S: SharedBytes> WindowCache<S> {
 
     /// The memory that all windows occupy, in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes_by_stage.iter().sum()
+        self.bytes_by_usage_state.iter().sum()
     }
 
     /// The memory that the windows in `state` occupy, in bytes.
-    pub(crate) fn bytes_in(&self, stage: WindowStage) -> usize {
-        self.bytes_by_stage[stage as usize]
+    pub(crate) fn bytes_in_state(&self, state: WindowUsageState) -> usize {
+        self.bytes_by_usage_state[state as usize]
     }
 
     /// Advances the clock to `tick`, and marks the windows of idle readers as consumed.
     pub(crate) fn advance_clock(&mut self, tick: u64) {
         self.current_tick = tick;
-        for stage in [WindowStage::ReadAhead, WindowStage::InUse] {
-            while let Some((_, &key)) = self.lru_order_by_stage[stage as usize].first_key_value()
+        for stage in [WindowUsageState::ReadAhead, WindowUsageState::InUse] {
+            while let Some((_, &key)) =
+                self.lru_order_by_usage_state[stage as usize].first_key_value()
                 && self.entries[&key].last_used_tick + READER_IDLE_AFTER_TICKS < tick
             {
                 let window = Rc::clone(&self.entries[&key].window);
-                self.insert(key.0, key.1, &window, WindowStage::Consumed);
+                self.insert(key.0, key.1, &window, WindowUsageState::Consumed);
             }
         }
     }
 
     /// Returns the window that should contain the batch at `position`.
-    pub(crate) fn find(
+    pub(crate) fn window_containing(
         &self,
         instance: u64,
         segment: u64,
@@ -93,7 +94,7 @@ impl<S: SharedBytes> WindowCache<S> {
         let before = self.entries.range((instance, segment, 0)..=(instance, segment, position));
         let mut windows =
             before.rev().take(WINDOWS_CHECKED_PER_LOOKUP_MAX).map(|(_, entry)| &entry.window);
-        windows.find(|window| position < window.bounds.to)
+        windows.find(|window| position < window.bounds.end_position)
     }
 
     /// Sets the usage state of `window`, if it is cached.
@@ -102,15 +103,16 @@ impl<S: SharedBytes> WindowCache<S> {
         instance: u64,
         segment: u64,
         window: &Rc<ReadWindow<S>>,
-        stage: WindowStage,
+        state: WindowUsageState,
     ) {
-        let Some(entry) = self.entries.get(&(instance, segment, window.bounds.from)) else {
+        let Some(entry) = self.entries.get(&(instance, segment, window.bounds.start_position))
+        else {
             return;
         };
         if Rc::ptr_eq(&entry.window, window)
-            && (entry.stage, entry.last_used_tick) != (stage, self.current_tick)
+            && (entry.usage_state, entry.last_used_tick) != (state, self.current_tick)
         {
-            self.insert(instance, segment, window, stage);
+            self.insert(instance, segment, window, state);
         }
     }
 
@@ -120,21 +122,21 @@ impl<S: SharedBytes> WindowCache<S> {
         instance: u64,
         segment: u64,
         window: &Rc<ReadWindow<S>>,
-        stage: WindowStage,
+        state: WindowUsageState,
     ) -> Option<Rc<ReadWindow<S>>> {
-        let key = (instance, segment, window.bounds.from);
+        let key = (instance, segment, window.bounds.start_position);
         let before = self.take(key);
         let sequence = self.next_lru_sequence;
         self.next_lru_sequence += 1;
-        self.bytes_by_stage[stage as usize] += window.memory_bytes();
-        self.lru_order_by_stage[stage as usize].insert(sequence, key);
+        self.bytes_by_usage_state[state as usize] += window.memory_bytes();
+        self.lru_order_by_usage_state[state as usize].insert(sequence, key);
         self.entries.insert(
             key,
             CachedWindow {
                 window: Rc::clone(window),
                 lru_sequence: sequence,
                 last_used_tick: self.current_tick,
-                stage,
+                usage_state: state,
             },
         );
         before
@@ -147,7 +149,7 @@ impl<S: SharedBytes> WindowCache<S> {
         segment: u64,
         window: &Rc<ReadWindow<S>>,
     ) -> Option<Rc<ReadWindow<S>>> {
-        let key = (instance, segment, window.bounds.from);
+        let key = (instance, segment, window.bounds.start_position);
         let entry = self.entries.get(&key)?;
         if Rc::ptr_eq(&entry.window, window) { self.take(key) } else { None }
     }
@@ -156,7 +158,7 @@ impl<S: SharedBytes> WindowCache<S> {
     pub(crate) fn evict(&mut self) -> Option<Rc<ReadWindow<S>>> {
         // Among windows that are still needed, evict the newest. Readers poll in rotation, so
         // evicting the oldest would make every reader miss as soon as their windows do not all fit.
-        let [consumed, ahead, current] = &self.lru_order_by_stage;
+        let [consumed, ahead, current] = &self.lru_order_by_usage_state;
         let least =
             consumed.first_key_value().or(ahead.last_key_value()).or(current.last_key_value());
         self.take(*least?.1)
@@ -169,15 +171,15 @@ impl<S: SharedBytes> WindowCache<S> {
         first: u64,
     ) -> Vec<Rc<ReadWindow<S>>> {
         let below = self.entries.range((instance, 0, 0)..(instance, first, 0));
-        let keys: Vec<WindowKey> = below.map(|(key, _)| *key).collect();
+        let keys: Vec<InstanceSegmentPositionKey> = below.map(|(key, _)| *key).collect();
         keys.into_iter().filter_map(|key| self.take(key)).collect()
     }
 
-    fn take(&mut self, key: WindowKey) -> Option<Rc<ReadWindow<S>>> {
-        let CachedWindow { window, lru_sequence: sequence, stage, .. } =
+    fn take(&mut self, key: InstanceSegmentPositionKey) -> Option<Rc<ReadWindow<S>>> {
+        let CachedWindow { window, lru_sequence: sequence, usage_state: stage, .. } =
             self.entries.remove(&key)?;
-        self.bytes_by_stage[stage as usize] -= window.memory_bytes();
-        self.lru_order_by_stage[stage as usize].remove(&sequence);
+        self.bytes_by_usage_state[stage as usize] -= window.memory_bytes();
+        self.lru_order_by_usage_state[stage as usize].remove(&sequence);
         Some(window)
     }
 }
@@ -197,23 +199,23 @@ mod tests {
         is_consumed: bool,
     ) {
         let window = Rc::new(ReadWindow::new(
-            WindowBounds { from, to, ends_at_batch_boundary: true },
+            WindowBounds { start_position: from, end_position: to, ends_at_batch_boundary: true },
             u64::MAX,
         ));
         windows.insert(
             instance,
             0,
             &window,
-            if is_consumed { WindowStage::Consumed } else { WindowStage::ReadAhead },
+            if is_consumed { WindowUsageState::Consumed } else { WindowUsageState::ReadAhead },
         );
     }
 
     fn evict_and_get_start(windows: &mut TestWindowCache) -> Option<u64> {
-        windows.evict().map(|window| window.bounds.from)
+        windows.evict().map(|window| window.bounds.start_position)
     }
 
     #[test]
-    fn find_returns_the_nearest_window_that_contains_the_position() {
+    fn a_lookup_returns_the_nearest_window_that_contains_the_position() {
         let mut windows = TestWindowCache::new();
         insert_window(&mut windows, 1, 0, 100_000, true);
         insert_window(&mut windows, 1, 10_000, 20_000, true);
@@ -229,19 +231,21 @@ mod tests {
             (2, 5_000, None),
             (3, 0, None),
         ] {
-            let found = windows.find(instance, 0, position).map(|window| window.bounds.from);
+            let found = windows
+                .window_containing(instance, 0, position)
+                .map(|window| window.bounds.start_position);
             assert_eq!(found, from, "instance {instance} at {position}");
         }
-        assert!(windows.find(1, 7, 0).is_none(), "another segment");
+        assert!(windows.window_containing(1, 7, 0).is_none(), "another segment");
     }
 
     #[test]
     fn consumed_windows_are_evicted_first_then_read_ahead_then_those_in_use() {
         let mut windows = TestWindowCache::new();
         (0..5).for_each(|n| insert_window(&mut windows, 1, n << 12, (n + 1) << 12, n >= 3));
-        let first = Rc::clone(windows.find(1, 0, 0).unwrap());
-        windows.touch(1, 0, &first, WindowStage::InUse);
-        assert_eq!(windows.bytes_by_stage, [8_192, 8_192, 4_096]);
+        let first = Rc::clone(windows.window_containing(1, 0, 0).unwrap());
+        windows.touch(1, 0, &first, WindowUsageState::InUse);
+        assert_eq!(windows.bytes_by_usage_state, [8_192, 8_192, 4_096]);
         assert_eq!(
             [(); 5].map(|()| evict_and_get_start(&mut windows).unwrap() >> 12),
             [3, 4, 2, 1, 0]
@@ -254,31 +258,40 @@ mod tests {
         let mut windows = TestWindowCache::new();
         insert_window(&mut windows, 9, 0, 4_096, false);
         windows.advance_clock(READER_IDLE_AFTER_TICKS);
-        assert_eq!(windows.bytes_in(WindowStage::Consumed), 0, "the reader is not idle yet");
+        assert_eq!(
+            windows.bytes_in_state(WindowUsageState::Consumed),
+            0,
+            "the reader is not idle yet"
+        );
         windows.advance_clock(READER_IDLE_AFTER_TICKS + 1);
-        assert_eq!(windows.bytes_in(WindowStage::Consumed), 4_096, "the reader is idle");
+        assert_eq!(windows.bytes_in_state(WindowUsageState::Consumed), 4_096, "the reader is idle");
     }
 
     #[test]
     fn insert_replaces_a_window_at_the_same_position_and_trim_spares_other_partitions() {
         let mut windows = TestWindowCache::new();
-        let bounds = WindowBounds { from: 0, to: 4_096, ends_at_batch_boundary: true };
+        let bounds =
+            WindowBounds { start_position: 0, end_position: 4_096, ends_at_batch_boundary: true };
         for (instance, segment) in [(1, 0), (1, 10), (1, 20), (2, 0)] {
             windows.insert(
                 instance,
                 segment,
                 &Rc::new(ReadWindow::new(bounds, u64::MAX)),
-                WindowStage::ReadAhead,
+                WindowUsageState::ReadAhead,
             );
         }
-        let again = Rc::new(ReadWindow::new(WindowBounds { to: 8_192, ..bounds }, u64::MAX));
-        let before = windows.insert(2, 0, &again, WindowStage::Consumed).unwrap();
-        assert_eq!((before.bounds.to, windows.bytes()), (4_096, 3 * 4_096 + 8_192));
+        let again =
+            Rc::new(ReadWindow::new(WindowBounds { end_position: 8_192, ..bounds }, u64::MAX));
+        let before = windows.insert(2, 0, &again, WindowUsageState::Consumed).unwrap();
+        assert_eq!((before.bounds.end_position, windows.bytes()), (4_096, 3 * 4_096 + 8_192));
         assert!(windows.remove(2, 0, &before).is_none(), "not the one that is kept");
         assert_eq!(windows.remove_segments_below(1, 20).len(), 2);
-        assert!(windows.find(1, 20, 0).is_some() && windows.find(2, 0, 0).is_some());
+        assert!(
+            windows.window_containing(1, 20, 0).is_some()
+                && windows.window_containing(2, 0, 0).is_some()
+        );
         assert_eq!(windows.remove_segments_below(1, u64::MAX).len(), 1);
         assert!(windows.remove(2, 0, &again).is_some());
-        assert_eq!((windows.bytes(), windows.bytes_in(WindowStage::ReadAhead)), (0, 0));
+        assert_eq!((windows.bytes(), windows.bytes_in_state(WindowUsageState::ReadAhead)), (0, 0));
     }
 }

@@ -7,7 +7,7 @@ use corelog_format::{BatchHeader, FormatError, IndexEntry};
 use corelog_io::{BLOCK, File, IoError, align_up};
 
 /// Bytes that are read and verified at once.
-pub(crate) const READ_BYTES: u64 = 256 << 10;
+pub(crate) const READ_CHUNK_BYTES: u64 = 256 << 10;
 /// The filler for unreadable bytes. It is not zero, because a batch might really contain zeros
 /// there and pass verification.
 pub(crate) const UNREADABLE_FILL_BYTE: u8 = 0xa5;
@@ -30,7 +30,7 @@ pub(crate) struct SegmentAudit {
     /// The timestamp of the first valid batch.
     pub(crate) first_timestamp: Option<u64>,
     /// The length of the copy.
-    pub(crate) bytes: u64,
+    pub(crate) segment_len: u64,
     /// Set if some of the data that seems damaged is in a newer format.
     pub(crate) newer_format: Option<FormatError>,
 }
@@ -38,7 +38,8 @@ pub(crate) struct SegmentAudit {
 impl SegmentAudit {
     /// Whether the file is missing, is empty, or consists of one run of valid batches.
     pub(crate) fn has_no_bad_bytes(&self) -> bool {
-        self.bytes == 0 || matches!(&self.runs[..], [run] if run.positions == (0..self.bytes))
+        self.segment_len == 0
+            || matches!(&self.runs[..], [run] if run.positions == (0..self.segment_len))
     }
 
     /// Audits the first `bytes` of `file`, which should hold `offsets`. `pace` is awaited with the
@@ -50,14 +51,16 @@ impl SegmentAudit {
         hints: Vec<IndexEntry>,
         pace: impl AsyncFn(u64) -> Result<(), IoError>,
     ) -> Result<SegmentAudit, IoError> {
-        let mut audit = SegmentAudit { bytes, ..SegmentAudit::default() };
+        let mut audit = SegmentAudit { segment_len: bytes, ..SegmentAudit::default() };
         let mut walk = Walk::new(partition_id, offsets, 0..bytes, hints);
         let (mut at, mut unreadable_below) = (0, 0);
         while at < bytes {
-            let step = if at < unreadable_below { BLOCK as u64 } else { READ_BYTES };
+            let step = if at < unreadable_below { BLOCK as u64 } else { READ_CHUNK_BYTES };
             let len = step.min(bytes - at);
             let mut feed = |read: &[u8]| {
-                walk.feed(&read[..read.len().min(len as usize)], &mut |found| audit.record(&found));
+                walk.feed(&read[..read.len().min(len as usize)], &mut |found| {
+                    audit.record_batch_or_lost_range(&found)
+                });
             };
             match file.read_at(at, align_up(len) as usize).await {
                 Ok(read) => feed(read.as_ref()),
@@ -71,7 +74,7 @@ impl SegmentAudit {
             at += len;
             pace(len).await?;
         }
-        walk.finish(&mut |found| audit.record(&found));
+        walk.finish(&mut |found| audit.record_batch_or_lost_range(&found));
         Ok(audit)
     }
 
@@ -91,7 +94,7 @@ impl SegmentAudit {
     }
 
     /// Records the next batch or lost range that a walk has found.
-    pub(crate) fn record(&mut self, found: &Found) {
+    pub(crate) fn record_batch_or_lost_range(&mut self, found: &Found) {
         let (last_header, position) = match found {
             Found::Batch(header, position) => (*header, *position),
             Found::Lost(lost) => {

@@ -10,7 +10,7 @@ use corelog_format::{
 use corelog_io::{File, IoError, align_down, align_up};
 
 /// The number of bytes read at once while walking from an index entry to a batch.
-const READ_BYTES: usize = 64 << 10;
+const READ_CHUNK_BYTES: usize = 64 << 10;
 
 /// A valid batch that continues the log, and the buffer that contains it.
 pub(crate) struct ScannedBatch<S> {
@@ -45,7 +45,7 @@ impl ReadFault {
 
     /// Whether the fault affects only the requested bytes, so that other parts of the file may
     /// still be readable.
-    pub(crate) fn affects_only_this_range(&self) -> bool {
+    pub(crate) fn affects_only_requested_bytes(&self) -> bool {
         match self {
             ReadFault::Io(error) => error.is_unreadable(),
             ReadFault::Damage(_) => true,
@@ -60,7 +60,7 @@ pub(crate) fn truncation_error(at: u64, needed: u64, have: u64) -> FormatError {
 
 /// Returns the scan's expectation that the next batch begins at `offset`. Timestamps are not
 /// checked, because they may go back in a log adopted from another server.
-pub(crate) fn expect_batch_at_offset(partition_id: u32, offset: u64) -> Expect {
+pub(crate) fn scan_expectation_for_offset(partition_id: u32, offset: u64) -> Expect {
     let (partition_id, next_offset) = (Some(partition_id.into()), Some(offset));
     Expect { partition_id, next_offset, after_timestamp: None, time_may_go_back: true }
 }
@@ -141,8 +141,8 @@ impl<F: File> BatchWalker<F> {
                 Step::End { .. } => return Ok(None),
                 Step::Torn { at, why } => Err(damage(at, why, false)),
                 Step::Corrupt { at, why } => Err(damage(at, why, true)),
-                Step::NeedBytes { len } if retry.is_none() => self.read(len, 0).await,
-                Step::NeedBytes { len } => self.read(len, self.bytes_per_read).await,
+                Step::NeedBytes { len } if retry.is_none() => self.fill_buffer(len, 0).await,
+                Step::NeedBytes { len } => self.fill_buffer(len, self.bytes_per_read).await,
             };
             match retry.take_if(|_| matches!(result, Err(ReadFault::Damage(_)))) {
                 Some(scan) => (self.scan, self.buffer_position_and_bytes) = (scan, None),
@@ -152,7 +152,7 @@ impl<F: File> BatchWalker<F> {
     }
 
     /// Reads at least `len` bytes from the scan's position, and up to `ahead` if the file has them.
-    async fn read(&mut self, len: u64, ahead: usize) -> Result<(), ReadFault> {
+    async fn fill_buffer(&mut self, len: u64, ahead: usize) -> Result<(), ReadFault> {
         let position = self.scan.position();
         let start = align_down(position);
         let needed = align_up(position.saturating_add(len)) - start;
@@ -202,8 +202,8 @@ pub(crate) async fn find_batch_with_last_offset<F: File>(
     let hint =
         hint.filter(|it| it.base_offset < offsets.end).map(|it| (it.base_offset, it.position));
     for (offset, at) in hint.into_iter().chain([(offsets.start, 0)]) {
-        let (expect, mut max_timestamp_us) = (expect_batch_at_offset(partition_id, offset), 0);
-        let mut walker = BatchWalker::new(Rc::clone(file), at, len, len, expect, READ_BYTES);
+        let (expect, mut max_timestamp_us) = (scan_expectation_for_offset(partition_id, offset), 0);
+        let mut walker = BatchWalker::new(Rc::clone(file), at, len, len, expect, READ_CHUNK_BYTES);
         loop {
             let batch = match walker.next().await {
                 Ok(Some(found)) => found.header,

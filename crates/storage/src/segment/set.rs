@@ -99,7 +99,7 @@ impl Segments {
     /// Returns the first offset of the oldest segment that remains if all segments entirely below
     /// `up_to` are dropped. The active segment always remains.
     pub(crate) fn start_offset_after_trim(&self, up_to: u64) -> u64 {
-        self.containing(up_to)
+        self.segment_containing(up_to)
             .unwrap_or_else(|| self.first_base_offset())
             .min(self.active_base_offset())
     }
@@ -115,7 +115,7 @@ impl Segments {
     }
 
     /// The segment whose range holds `offset`: the last that starts at or below it.
-    pub(crate) fn containing(&self, offset: u64) -> Option<u64> {
+    pub(crate) fn segment_containing(&self, offset: u64) -> Option<u64> {
         let next_index = self.list.partition_point(|segment| segment.first_offset <= offset);
         next_index.checked_sub(1).map(|index| self.list[index].first_offset)
     }
@@ -153,7 +153,7 @@ impl Segments {
     }
 
     /// The length of each sealed segment's file, or `None` if it was not measured yet.
-    pub(crate) fn sealed_bytes(&self) -> impl Iterator<Item = Option<u64>> + '_ {
+    pub(crate) fn sealed_file_sizes(&self) -> impl Iterator<Item = Option<u64>> + '_ {
         self.list[..self.list.len() - 1].iter().map(|segment| segment.file_bytes)
     }
 }
@@ -165,10 +165,10 @@ mod tests {
     #[test]
     fn an_offset_maps_to_the_segment_whose_range_contains_it() {
         let segments = Segments::new([10, 20, 40].map(Segment::new).into());
-        assert_eq!(segments.containing(9), None);
-        assert_eq!(segments.containing(10), Some(10));
-        assert_eq!(segments.containing(39), Some(20));
-        assert_eq!(segments.containing(u64::MAX), Some(40));
+        assert_eq!(segments.segment_containing(9), None);
+        assert_eq!(segments.segment_containing(10), Some(10));
+        assert_eq!(segments.segment_containing(39), Some(20));
+        assert_eq!(segments.segment_containing(u64::MAX), Some(40));
         assert_eq!(
             (segments.next_base_offset(10), segments.next_base_offset(40)),
             (Some(20), None)

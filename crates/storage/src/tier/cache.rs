@@ -21,10 +21,10 @@ use crate::signal::{Signal, SignalWait};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a fetched entry is pinned for the poll that requested it, and how long a failed fetch
 /// is cached.
-const FETCH_RESULT_HOLD_TIME: Duration = Duration::from_secs(1);
+const FETCH_RESULT_RETENTION_TIME: Duration = Duration::from_secs(1);
 /// The minimum cost of an entry in bytes, which bounds the number of entries.
 const ENTRY_COST_BYTES_MIN: u64 = 16 << 10;
-const RANGE_BYTES_PER_READER_MIN: u64 = 64 << 10;
+const FETCH_BYTES_PER_READER_MIN: u64 = 64 << 10;
 
 /// The partition's incarnation, whether the entry is an index, and the entry's first offset.
 pub(crate) type CacheKey = (u64, bool, u64);
@@ -34,7 +34,7 @@ pub(crate) enum FetchedContent {
     Index(Vec<IndexEntry>),
     Batches(FetchedBatches),
     /// The object is missing.
-    Missing,
+    ObjectMissing,
     Failed(StoreError),
 }
 
@@ -63,19 +63,19 @@ pub(crate) struct CacheEntry {
     pub(crate) end_offset: u64,
     pub(crate) len: u64,
     /// The number of bytes that were read sequentially before this entry.
-    pub(crate) preceding_sequential_bytes: u64,
+    pub(crate) bytes_read_sequentially_before: u64,
     /// Whether read-ahead has already been started from this entry.
     pub(crate) has_started_read_ahead: Cell<bool>,
     content: OnceCell<FetchedContent>,
     fetch_finished: Rc<Signal>,
     fetched_at_us: Cell<u64>,
     last_used_at_us: Cell<u64>,
-    stage: Cell<EntryStage>,
+    usage_state: Cell<EntryUsageState>,
     cost_bytes: Cell<u64>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum EntryStage {
+enum EntryUsageState {
     /// A poll has requested the entry and has not read it yet.
     #[default]
     Requested,
@@ -90,18 +90,22 @@ impl CacheEntry {
     pub(crate) fn content(&self, now_us: u64) -> Result<&FetchedContent, SignalWait> {
         self.last_used_at_us.set(now_us);
         let content = self.content.get();
-        self.stage.set(if content.is_some() { EntryStage::InUse } else { EntryStage::Requested });
+        self.usage_state.set(if content.is_some() {
+            EntryUsageState::InUse
+        } else {
+            EntryUsageState::Requested
+        });
         content.ok_or_else(|| self.fetch_finished.wait())
     }
 
     /// Stores the result of the entry's fetch, and wakes the waiting polls.
-    pub(super) fn fill(&self, content: FetchedContent, now_us: u64) {
+    pub(super) fn complete_fetch(&self, content: FetchedContent, now_us: u64) {
         let cost = match &content {
             FetchedContent::Index(index) => size_of_val(&index[..]),
             FetchedContent::Batches(batches) => {
                 batches.bytes.len() + size_of_val(&batches.locations[..])
             }
-            FetchedContent::Missing | FetchedContent::Failed(_) => 0,
+            FetchedContent::ObjectMissing | FetchedContent::Failed(_) => 0,
         };
         self.cost_bytes.set((cost as u64).max(ENTRY_COST_BYTES_MIN));
         self.fetched_at_us.set(now_us);
@@ -111,26 +115,28 @@ impl CacheEntry {
     }
 
     pub(crate) fn mark_consumed(&self) {
-        self.stage.set(EntryStage::Consumed);
+        self.usage_state.set(EntryUsageState::Consumed);
     }
 
     fn is_still_needed(&self, now_us: u64) -> bool {
         self.content.get().is_none()
-            || (self.stage.get() != EntryStage::Consumed
+            || (self.usage_state.get() != EntryUsageState::Consumed
                 && !has_elapsed(IDLE_TIMEOUT, self.last_used_at_us.get(), now_us))
     }
 
     fn is_pinned(&self, now_us: u64) -> bool {
         self.content.get().is_none()
-            || (self.stage.get() == EntryStage::Requested
-                && !has_elapsed(FETCH_RESULT_HOLD_TIME, self.fetched_at_us.get(), now_us))
+            || (self.usage_state.get() == EntryUsageState::Requested
+                && !has_elapsed(FETCH_RESULT_RETENTION_TIME, self.fetched_at_us.get(), now_us))
     }
 
     /// Whether a cached failure or damaged range has expired. These expire soon, because the store
     /// may have recovered.
-    fn has_expired(&self, now_us: u64) -> bool {
+    fn is_expired_failure(&self, now_us: u64) -> bool {
         let lifetime = match self.content.get() {
-            Some(FetchedContent::Failed(_) | FetchedContent::Missing) => FETCH_RESULT_HOLD_TIME,
+            Some(FetchedContent::Failed(_) | FetchedContent::ObjectMissing) => {
+                FETCH_RESULT_RETENTION_TIME
+            }
             Some(FetchedContent::Batches(batches)) if !batches.damaged_ranges.is_empty() => {
                 IDLE_TIMEOUT
             }
@@ -156,11 +162,15 @@ impl RemoteCache {
 
     /// Returns the entry that contains the offset in `key`, for the same partition and kind (index
     /// or batches).
-    pub(crate) fn find(&self, key: CacheKey, now_us: u64) -> Option<Rc<CacheEntry>> {
+    pub(crate) fn entry_containing_offset(
+        &self,
+        key: CacheKey,
+        now_us: u64,
+    ) -> Option<Rc<CacheEntry>> {
         let mut entries = self.entries.borrow_mut();
         let (found, entry) = entries.range((key.0, key.1, 0)..=key).next_back()?;
         let (found, entry) = (*found, Rc::clone(entry));
-        if entry.has_expired(now_us) {
+        if entry.is_expired_failure(now_us) {
             entries.remove(&found);
             return None;
         }
@@ -179,15 +189,15 @@ impl RemoteCache {
     }
 
     /// The largest range size at which the cache can hold one range for every reader.
-    pub(super) fn range_bytes_per_reader(&self, now_us: u64) -> u64 {
+    pub(super) fn max_fetch_bytes_per_reader(&self, now_us: u64) -> u64 {
         let live =
             self.entries.borrow().values().filter(|entry| entry.is_still_needed(now_us)).count();
-        (self.limit_bytes * 3 / 4 / (live as u64 + 1)).max(RANGE_BYTES_PER_READER_MIN)
+        (self.limit_bytes * 3 / 4 / (live as u64 + 1)).max(FETCH_BYTES_PER_READER_MIN)
     }
 
     /// Inserts an entry that is about to be fetched, evicting others as needed. Returns `None` if
     /// there is currently no space.
-    pub(super) fn reserve(
+    pub(super) fn reserve_entry_for_fetch(
         &self,
         key: CacheKey,
         (end_offset, len, sequential_bytes): (u64, u64, u64),
@@ -218,13 +228,16 @@ impl RemoteCache {
             let Some(oldest) = oldest.map(|(key, _)| *key) else { break };
             bytes -= entries.remove(&oldest).map_or(0, |entry| entry.cost_bytes.get());
         }
-        let stage =
-            Cell::new(if is_read_ahead { EntryStage::InUse } else { EntryStage::Requested });
+        let stage = Cell::new(if is_read_ahead {
+            EntryUsageState::InUse
+        } else {
+            EntryUsageState::Requested
+        });
         let entry = Rc::new(CacheEntry {
             end_offset,
             len,
-            preceding_sequential_bytes: sequential_bytes,
-            stage,
+            bytes_read_sequentially_before: sequential_bytes,
+            usage_state: stage,
             cost_bytes: cost.into(),
             ..CacheEntry::default()
         });

@@ -87,7 +87,7 @@ impl DeletionReason {
 /// partition.
 #[derive(Default)]
 pub(crate) struct DeletionContext {
-    pub(crate) conditions: ConditionSet,
+    pub(crate) partition_conditions: ConditionSet,
     /// The partition's consumer offsets are lost, and have yet to be restored from the bucket.
     pub(crate) awaits_consumer_offset_restore: bool,
     pub(crate) is_disk_full: bool,
@@ -117,10 +117,12 @@ impl DeletionPermit {
         use Condition::{BehindBucket, Closed, Diverged, OffsetsUnread, RestoredBackup, Starting};
         // `Closed` can be ignored. A close waits for a deletion that holds the manifest lock, and
         // later deletions cannot acquire the lock.
-        let conditions = context.conditions.with(Closed, false);
+        let conditions = context.partition_conditions.with_membership(Closed, false);
         let bucket_conditions = [Starting, RestoredBackup, Diverged, BehindBucket];
-        let local = bucket_conditions.into_iter().fold(conditions, |all, it| all.with(it, false));
-        if let Verdict::Fail(condition) = local.verdict(Operation::Trim) {
+        let local = bucket_conditions
+            .into_iter()
+            .fold(conditions, |all, it| all.with_membership(it, false));
+        if let Verdict::Fail(condition) = local.strictest_verdict(Operation::Trim) {
             return Err(DeletionDenial::PartitionUnusable(condition));
         }
         let (restrictions, is_set) =
@@ -128,7 +130,7 @@ impl DeletionPermit {
         let is_service = !is_set(&restrictions.is_one_off_command);
         let is_current = !ownership.is_fenced()
             && !is_set(&restrictions.has_lost_bucket_ownership)
-            && conditions.verdict(Operation::Trim) == Verdict::Proceed;
+            && conditions.strictest_verdict(Operation::Trim) == Verdict::Proceed;
         let lacks_offsets = reason.keeps_unconsumed()
             && (context.awaits_consumer_offset_restore || conditions.contains(OffsetsUnread));
         let is_allowed = match reason {
@@ -140,7 +142,7 @@ impl DeletionPermit {
             _ if !is_current || lacks_offsets => false,
             DeletionReason::TrimRequested { .. } => true,
             DeletionReason::Retention { .. } => {
-                let may_retain = match conditions.verdict(Operation::Retain) {
+                let may_retain = match conditions.strictest_verdict(Operation::Retain) {
                     Verdict::Proceed => true,
                     // Retention normally waits for the object store. On a full disk it proceeds, so
                     // that an unresponsive store cannot keep the disk full.

@@ -21,9 +21,9 @@ const SEAL_REQUEST_LIFETIME: Duration = Duration::from_secs(2);
 /// The demand for disk space, shared by all shards.
 #[derive(Debug, Default)]
 pub(crate) struct DiskPressure {
-    /// The number of non-empty active segments. `active_bytes` is their total size.
+    /// The number of non-empty active segments. `active_segment_bytes` is their total size.
     active_segments: AtomicU64,
-    active_bytes: AtomicU64,
+    active_segment_bytes: AtomicU64,
     eviction_requested_at_us: AtomicU64,
     seal_requested_at_us: AtomicU64,
     seal_above_bytes: AtomicU64,
@@ -31,15 +31,17 @@ pub(crate) struct DiskPressure {
 
 impl DiskPressure {
     /// Counts a change in the length of a partition's active segment.
-    pub(crate) fn record_active_len(&self, before: u64, now: u64) {
+    pub(crate) fn record_active_segment_len_change(&self, before: u64, now: u64) {
         if before != now {
-            self.active_bytes.fetch_add(now.wrapping_sub(before), Relaxed);
+            self.active_segment_bytes.fetch_add(now.wrapping_sub(before), Relaxed);
             self.active_segments.fetch_add(now.min(1).wrapping_sub(before.min(1)), Relaxed);
         }
     }
 
     pub(crate) fn report_free_space(&self, free_bytes: u64, disk_bytes: u64, now_us: u64) {
-        if free_bytes < LOW_SPACE_BYTES.max(disk_bytes / 10).min(self.active_bytes.load(Relaxed)) {
+        if free_bytes
+            < LOW_SPACE_BYTES.max(disk_bytes / 10).min(self.active_segment_bytes.load(Relaxed))
+        {
             self.request_seal_and_eviction(now_us);
         } else if free_bytes < LOW_SPACE_BYTES.min(disk_bytes / 6) {
             self.request_eviction(now_us);
@@ -51,7 +53,8 @@ impl DiskPressure {
     }
 
     pub(crate) fn request_seal_and_eviction(&self, now_us: u64) {
-        let mean = self.active_bytes.load(Relaxed) / self.active_segments.load(Relaxed).max(1);
+        let mean =
+            self.active_segment_bytes.load(Relaxed) / self.active_segments.load(Relaxed).max(1);
         self.seal_above_bytes.store(mean / 2, Relaxed);
         self.seal_requested_at_us.store(now_us, Relaxed);
         self.request_eviction(now_us);

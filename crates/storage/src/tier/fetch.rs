@@ -17,12 +17,12 @@ use super::Tier;
 use super::cache::{CacheEntry, FetchedBatch, FetchedBatches, FetchedContent};
 use crate::signal::SignalWait;
 
-/// The size of a fetch for a sequential reader. Other readers fetch `FIRST_RANGE_BYTES`.
-pub(super) const SEQUENTIAL_RANGE_BYTES: u64 = 4 << 20;
-const FIRST_RANGE_BYTES: u64 = 1 << 20;
+/// The size of a fetch for a sequential reader. Other readers fetch `NON_SEQUENTIAL_FETCH_BYTES`.
+pub(super) const SEQUENTIAL_FETCH_BYTES: u64 = 4 << 20;
+const NON_SEQUENTIAL_FETCH_BYTES: u64 = 1 << 20;
 /// On a slow link, ranges shrink until they arrive in this time, well within a poll's timeout.
 const TARGET_FETCH_DURATION_US: u64 = 2_000_000;
-const RANGE_BYTES_MIN: u64 = 128 << 10;
+const FETCH_BYTES_MIN: u64 = 128 << 10;
 /// The read-ahead distance is an eighth of the bytes read sequentially, up to this many ranges of
 /// the maximum size.
 const READ_AHEAD_FULL_SIZE_RANGES_MAX: u64 = 4;
@@ -46,7 +46,7 @@ pub(crate) enum CacheMiss {
     /// are waiting for.
     RetryLater,
     /// The object does not exist.
-    Missing,
+    ObjectMissing,
     Failed(StoreError),
 }
 
@@ -54,7 +54,7 @@ impl FetchedContent {
     fn to_miss(&self) -> CacheMiss {
         match self {
             FetchedContent::Failed(error) => CacheMiss::Failed(error.clone()),
-            _ => CacheMiss::Missing,
+            _ => CacheMiss::ObjectMissing,
         }
     }
 }
@@ -70,15 +70,17 @@ impl<P: Platform> Tier<P> {
     ) -> Result<Rc<CacheEntry>, CacheMiss> {
         let (key, now_us, segment) =
             ((object.incarnation, false, offset), self.now_us(), object.segment);
-        if let Some(entry) = self.cache.find(key, now_us) {
+        if let Some(entry) = self.cache.entry_containing_offset(key, now_us) {
             return Ok(entry);
         }
-        let before =
-            offset.checked_sub(1).and_then(|last| self.cache.find((key.0, false, last), now_us));
+        let before = offset
+            .checked_sub(1)
+            .and_then(|last| self.cache.entry_containing_offset((key.0, false, last), now_us));
         let sequential_bytes =
-            before.map_or(0, |before| before.preceding_sequential_bytes + before.len);
-        let wanted = if sequential_bytes == 0 { FIRST_RANGE_BYTES } else { SEQUENTIAL_RANGE_BYTES };
-        let share = self.cache.range_bytes_per_reader(now_us).min(self.max_range_bytes.get());
+            before.map_or(0, |before| before.bytes_read_sequentially_before + before.len);
+        let wanted =
+            if sequential_bytes == 0 { NON_SEQUENTIAL_FETCH_BYTES } else { SEQUENTIAL_FETCH_BYTES };
+        let share = self.cache.max_fetch_bytes_per_reader(now_us).min(self.max_fetch_bytes.get());
         let cached = self.cache.next_cached_offset(key).unwrap_or(u64::MAX);
         let is_uncached = self
             .cache
@@ -92,8 +94,12 @@ impl<P: Platform> Tier<P> {
             })?,
         };
         let extent = (offsets.end, positions.end - positions.start, sequential_bytes);
-        let entry =
-            self.cache.reserve((key.0, false, offsets.start), extent, is_read_ahead, now_us);
+        let entry = self.cache.reserve_entry_for_fetch(
+            (key.0, false, offsets.start),
+            extent,
+            is_read_ahead,
+            now_us,
+        );
         let entry = entry.ok_or(CacheMiss::RetryLater)?;
         self.spawn_fetch(&entry, async move |it| {
             it.fetch_batches(object, offsets, positions, hints).await
@@ -121,13 +127,13 @@ impl<P: Platform> Tier<P> {
     ) -> Result<T, CacheMiss> {
         let (segment, now_us) = (object.segment, self.now_us());
         let key = (object.incarnation, true, segment.base);
-        let entry = match self.cache.find(key, now_us) {
+        let entry = match self.cache.entry_containing_offset(key, now_us) {
             Some(entry) => entry,
             None => {
                 let extent = (segment.end, segment.bytes / 2048, 0);
                 let entry = self
                     .cache
-                    .reserve(key, extent, is_read_ahead, now_us)
+                    .reserve_entry_for_fetch(key, extent, is_read_ahead, now_us)
                     .ok_or(CacheMiss::RetryLater)?;
                 self.spawn_fetch(&entry, async move |tier| {
                     Ok(tier.download_or_rebuild_index(object).await?.map(FetchedContent::Index))
@@ -146,16 +152,16 @@ impl<P: Platform> Tier<P> {
     pub(crate) fn read_ahead(
         self: &Rc<Self>,
         entry: &CacheEntry,
-        holding: impl Fn(u64) -> Option<SegmentObject>,
+        object_containing: impl Fn(u64) -> Option<SegmentObject>,
     ) {
         if entry.has_started_read_ahead.replace(true) {
             return;
         }
         let (mut offset, mut ahead) = (entry.end_offset, 0);
-        let wanted = (entry.preceding_sequential_bytes / 8)
-            .clamp(1, READ_AHEAD_FULL_SIZE_RANGES_MAX * self.max_range_bytes.get());
+        let wanted = (entry.bytes_read_sequentially_before / 8)
+            .clamp(1, READ_AHEAD_FULL_SIZE_RANGES_MAX * self.max_fetch_bytes.get());
         for _ in 0..READ_AHEAD_RANGES_MAX {
-            let Some(object) = holding(offset).filter(|_| ahead < wanted) else { return };
+            let Some(object) = object_containing(offset).filter(|_| ahead < wanted) else { return };
             match self.get_or_fetch_range(object, offset, true) {
                 Ok(next) => (offset, ahead) = (next.end_offset, ahead + next.len),
                 Err(miss) => {
@@ -177,13 +183,13 @@ impl<P: Platform> Tier<P> {
         let (tier, entry) = (Rc::clone(self), Rc::clone(entry));
         self.platform.spawn().spawn(async move {
             let content = match fetch(&tier).await {
-                Ok(content) => content.unwrap_or(FetchedContent::Missing),
+                Ok(content) => content.unwrap_or(FetchedContent::ObjectMissing),
                 Err(error) => {
                     tier.update_stats(|stats| stats.fetch_errors += 1);
                     FetchedContent::Failed(error)
                 }
             };
-            entry.fill(content, tier.now_us());
+            entry.complete_fetch(content, tier.now_us());
         });
     }
 
@@ -327,10 +333,10 @@ impl<P: Platform> Tier<P> {
         let len = bytes.as_ref().map_or(0, Bytes::len) as u64;
         self.update_stats(|stats| stats.fetched_bytes += len);
         // The duration of a smaller read reflects latency, not bandwidth.
-        if len >= RANGE_BYTES_MIN {
+        if len >= FETCH_BYTES_MIN {
             let in_time =
                 len * TARGET_FETCH_DURATION_US / self.now_us().saturating_sub(began_us).max(1);
-            self.max_range_bytes.set(in_time.clamp(RANGE_BYTES_MIN, SEQUENTIAL_RANGE_BYTES));
+            self.max_fetch_bytes.set(in_time.clamp(FETCH_BYTES_MIN, SEQUENTIAL_FETCH_BYTES));
         }
         Ok(bytes)
     }
@@ -351,6 +357,6 @@ fn choose_range_to_fetch(
     let (end, to) =
         after.get(inside).map_or((segment.end, segment.bytes), |e| (e.base_offset, e.position));
     // Limit the length, because two entries can be far apart if the segment is damaged.
-    let to = to.min(from + len + FIRST_RANGE_BYTES + BATCH_BYTES_MAX);
+    let to = to.min(from + len + NON_SEQUENTIAL_FETCH_BYTES + BATCH_BYTES_MAX);
     (first..end, from..to, Some(after[..inside].to_vec()))
 }

@@ -26,14 +26,14 @@ pub(crate) struct LocalLog {
 }
 
 impl LocalLog {
-    pub(crate) fn containing(&self, offset: u64) -> Option<&LocalSegment> {
+    pub(crate) fn segment_containing(&self, offset: u64) -> Option<&LocalSegment> {
         let file = self.sealed.get(self.sealed.partition_point(|file| file.end <= offset));
         file.filter(|file| file.base <= offset)
     }
 
     /// Whether a local file continues after the last batch of the remote `segment`.
-    pub(crate) fn extends_beyond(&self, segment: &RemoteSegment) -> bool {
-        self.containing(segment.end - 1).is_some_and(|file| {
+    pub(crate) fn has_file_extending_beyond(&self, segment: &RemoteSegment) -> bool {
+        self.segment_containing(segment.end - 1).is_some_and(|file| {
             let is_longer = file.base == segment.base && file.bytes > Some(segment.bytes);
             file.end > segment.end && (!file.has_damaged_end || is_longer)
         })
@@ -41,7 +41,7 @@ impl LocalLog {
 
     /// True if a file has the offsets, the length and the last timestamp of `segment`.
     pub(crate) fn has_matching_file(&self, segment: &RemoteSegment) -> bool {
-        self.containing(segment.base).is_some_and(|file| {
+        self.segment_containing(segment.base).is_some_and(|file| {
             (file.base, file.end, file.bytes) == (segment.base, segment.end, Some(segment.bytes))
                 && (segment.is_damaged
                     || file.last_timestamp.is_none_or(|last| last == segment.last_timestamp))
@@ -49,19 +49,19 @@ impl LocalLog {
     }
 }
 
-/// Returns the retained segments of the bucket's manifest (`stored`) and of its local copy
-/// (`known`). If both list an upload of the same offsets, the later upload wins.
+/// Returns the retained segments of the bucket's manifest (`in_bucket`) and of its local copy
+/// (`local_copy`). If both list an upload of the same offsets, the later upload wins.
 pub(crate) fn union_of_manifests(
-    stored: &RemoteManifest,
-    known: &RemoteManifest,
+    in_bucket: &RemoteManifest,
+    local_copy: &RemoteManifest,
 ) -> Vec<RemoteSegment> {
     let is_replaced = |segment: &RemoteSegment, other: &RemoteManifest| {
         let mut overlapping = other.from(segment.base).iter().take_while(|s| s.base < segment.end);
         overlapping.any(|other| upload_id(other) > upload_id(segment))
     };
-    let start = stored.start.max(known.start);
-    let ours = known.from(start).iter().filter(|segment| !is_replaced(segment, stored));
-    let theirs = stored.from(start).iter().filter(|segment| !is_replaced(segment, known));
+    let start = in_bucket.start.max(local_copy.start);
+    let ours = local_copy.from(start).iter().filter(|segment| !is_replaced(segment, in_bucket));
+    let theirs = in_bucket.from(start).iter().filter(|segment| !is_replaced(segment, local_copy));
     let mut all: Vec<RemoteSegment> = ours.chain(theirs).copied().collect();
     all.sort_by_key(|segment| segment.base);
     all.dedup_by_key(|segment| segment.base);
@@ -72,21 +72,21 @@ pub(crate) fn union_of_manifests(
 /// segments after them still have to be uploaded.
 ///
 /// # Errors
-/// The offset at which `stored` diverges from the local log.
+/// The offset at which `in_bucket` diverges from the local log.
 pub(crate) fn merge_manifests_with_local_log(
-    stored: &RemoteManifest,
-    known: &RemoteManifest,
+    in_bucket: &RemoteManifest,
+    local_copy: &RemoteManifest,
     local: &LocalLog,
 ) -> Result<Vec<RemoteSegment>, u64> {
     let first = local.sealed.first().map_or(local.active_base, |first| first.base);
-    if stored.is_ended || stored.start > first {
+    if in_bucket.is_ended || in_bucket.start > first {
         return Err(first);
     }
-    let mut merged = union_of_manifests(stored, known);
-    let is_known = |segment: &RemoteSegment| known.holding(segment.base) == Some(segment);
+    let mut merged = union_of_manifests(in_bucket, local_copy);
+    let is_known = |segment: &RemoteSegment| local_copy.holding(segment.base) == Some(segment);
     // Logs that agree on a batch agree on all earlier ones.
     let agreed = merged.iter().rfind(|s| local.has_matching_file(s)).map_or(0, |last| last.end);
-    for segment in stored.from(agreed).iter().filter(|segment| !is_known(segment)) {
+    for segment in in_bucket.from(agreed).iter().filter(|segment| !is_known(segment)) {
         let is_excluded = |fork: &Fork| fork.excludes(segment.end, segment.last_timestamp);
         let was_replaced = merged
             .binary_search_by_key(&segment.base, |s| s.base)
@@ -94,7 +94,7 @@ pub(crate) fn merge_manifests_with_local_log(
         // A local file with a damaged end does not count as diverged. Repair and eviction compare
         // its remaining batches later.
         let is_lost_here =
-            local.containing(segment.end - 1).is_some_and(|file| file.has_damaged_end);
+            local.segment_containing(segment.end - 1).is_some_and(|file| file.has_damaged_end);
         if local.forks.iter().any(is_excluded)
             || (segment.end > first && !is_lost_here && !was_replaced)
         {
@@ -103,9 +103,10 @@ pub(crate) fn merge_manifests_with_local_log(
     }
     // If one of the local manifest's two slots is damaged, recovery may start from an older durable
     // mark and reopen a sealed segment for appends. Such a segment must be uploaded again.
-    while merged.pop_if(|last| last.end > local.active_base || local.extends_beyond(last)).is_some()
-    {
-    }
+    while merged
+        .pop_if(|last| last.end > local.active_base || local.has_file_extending_beyond(last))
+        .is_some()
+    {}
     Ok(merged)
 }
 

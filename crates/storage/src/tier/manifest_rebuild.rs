@@ -75,7 +75,7 @@ pub(crate) struct ObjectListing {
     former_history_segments: Vec<RemoteSegment>,
     /// The highest generation of a former history's manifest that is damaged. Its segments are
     /// unknown, so any object up to that generation may belong to it.
-    former_history_up_to_generation: Option<u64>,
+    max_generation_of_damaged_former_manifests: Option<u64>,
     /// The offset and generation of each restore.
     restore_offsets_and_generations: Vec<(u64, u64)>,
     /// The offset below which the log was evicted. Below it, objects of any generation count as
@@ -102,7 +102,7 @@ impl ObjectListing {
             incarnation,
             object_len_by_key: objects,
             former_history_segments: preserved_segments,
-            former_history_up_to_generation: preserved_up_to_generation,
+            max_generation_of_damaged_former_manifests: preserved_up_to_generation,
             restore_offsets_and_generations: restores,
             evicted_end: 0,
         })
@@ -116,7 +116,7 @@ impl ObjectListing {
     }
 
     /// Whether the log object of `segment` exists and has the right length.
-    pub(crate) fn has_log(&self, segment: &RemoteSegment) -> bool {
+    pub(crate) fn has_complete_log_object(&self, segment: &RemoteSegment) -> bool {
         self.object_len_by_key.get(&segment.key(self.incarnation, FileKind::Log))
             == Some(&segment.bytes)
     }
@@ -140,7 +140,8 @@ impl ObjectListing {
     pub(crate) fn segment_objects(&self) -> impl Iterator<Item = (&str, RemoteSegment, FileKind)> {
         self.object_len_by_key.iter().filter_map(|(key, &bytes)| {
             let (segment, kind) = RemoteSegment::of_key(key)?;
-            let is_preserved = Some(segment.generation) <= self.former_history_up_to_generation
+            let is_preserved = Some(segment.generation)
+                <= self.max_generation_of_damaged_former_manifests
                 || self
                     .former_history_segments
                     .binary_search_by_key(&upload_id(&segment), upload_id)
@@ -200,7 +201,7 @@ impl ObjectListing {
     /// Replaces the missing or damaged log objects in `manifest` by other uploads of the same
     /// bytes, which an outdated manifest does not list. These are usually later uploads, but a
     /// rebuild may have kept an earlier one.
-    pub(crate) async fn replace_damaged_logs(
+    pub(crate) async fn replace_damaged_log_objects(
         &self,
         store: &dyn ObjectStore,
         manifest: &mut RemoteManifest,
@@ -212,7 +213,7 @@ impl ObjectListing {
             let listed = manifest.segments[at];
             let other =
                 RemoteSegment { generation: log.generation, attempt: log.attempt, ..listed };
-            if (upload_id(&other) > upload_id(&listed) || !self.has_log(&listed))
+            if (upload_id(&other) > upload_id(&listed) || !self.has_complete_log_object(&listed))
                 && !self.is_intact(store, listed).await?
                 && self.is_intact(store, other).await?
             {
@@ -232,7 +233,7 @@ impl ObjectListing {
             let found = self.compute_manifest_entry(store, segment, Some(segment.end)).await?;
             Ok::<_, TierError>(found.is_some_and(|found| found.checksum == segment.checksum))
         };
-        Ok(self.has_log(&segment) && (read().await? || read().await?))
+        Ok(self.has_complete_log_object(&segment) && (read().await? || read().await?))
     }
 
     /// Downloads `log` and computes its manifest entry. `next` is the first offset of the following
@@ -285,7 +286,7 @@ impl FetchedManifest {
         let manifest = &mut self.manifest;
         if !manifest.is_ended {
             let listing = ObjectListing::load(store, manifest.incarnation).await?;
-            listing.replace_damaged_logs(store, manifest).await?;
+            listing.replace_damaged_log_objects(store, manifest).await?;
             listing
                 .extend_manifest(
                     store,

@@ -170,7 +170,7 @@ pub(crate) struct Tier<P: Platform> {
     pub(crate) cache: RemoteCache,
     pub(crate) job_scheduler: JobScheduler,
     /// The largest range to fetch for a poll, derived from the speed of the last fetch.
-    max_range_bytes: Cell<u64>,
+    max_fetch_bytes: Cell<u64>,
     stats: RefCell<TierStats>,
     upload_permits: Rc<Semaphore>,
     upload_memory_permits: Rc<Semaphore>,
@@ -194,7 +194,7 @@ impl<P: Platform> Tier<P> {
         let tier = Rc::new(Tier {
             cache: RemoteCache::new(config.cache_bytes),
             job_scheduler: JobScheduler::default(),
-            max_range_bytes: Cell::new(fetch::SEQUENTIAL_RANGE_BYTES),
+            max_fetch_bytes: Cell::new(fetch::SEQUENTIAL_FETCH_BYTES),
             stats: RefCell::default(),
             upload_permits: Semaphore::new(CONCURRENT_UPLOADS_MAX),
             upload_memory_permits: Semaphore::new(config.upload_memory_bytes()),

@@ -35,12 +35,12 @@ type StoredCatalog = (Option<RemoteCatalog>, Option<Version>);
 pub struct Ownership {
     generation: AtomicU64,
     /// Every live incarnation below this number is listed in the bucket's catalog.
-    incarnations_in_catalog_below: AtomicU64,
+    first_incarnation_not_in_catalog: AtomicU64,
     is_fenced: AtomicBool,
-    is_unconfirmed_copy: AtomicBool,
+    is_unconfirmed_data_dir_copy: AtomicBool,
     is_read_only: AtomicBool,
     /// Whether the bucket was found to hold later messages than a local partition.
-    lags_bucket: AtomicBool,
+    is_local_data_older_than_bucket: AtomicBool,
     /// The number of shards that use the store.
     pub(super) shard_count: AtomicUsize,
     pub(crate) pressure: DiskPressure,
@@ -75,7 +75,7 @@ impl Ownership {
     /// The generation under which `incarnation` writes to the bucket, or `None` if it may not
     /// write.
     pub(crate) fn generation(&self, incarnation: u64) -> Option<u64> {
-        let is_listed = incarnation < self.incarnations_in_catalog_below.load(Ordering::Acquire);
+        let is_listed = incarnation < self.first_incarnation_not_in_catalog.load(Ordering::Acquire);
         (is_listed && !self.is_fenced()).then(|| self.generation.load(Ordering::Acquire))
     }
 
@@ -87,12 +87,12 @@ impl Ownership {
     /// Whether the data directory may be a copy that the operator has not confirmed yet. Such a
     /// directory uploads, but does not delete objects that existed before the copy.
     pub fn is_provisional(&self) -> bool {
-        self.is_unconfirmed_copy.load(Ordering::Acquire)
+        self.is_unconfirmed_data_dir_copy.load(Ordering::Acquire)
     }
 
     /// Sets [`Ownership::is_provisional`]. Set it before the first catalog is published.
     pub fn set_provisional(&self, is_provisional: bool) {
-        self.is_unconfirmed_copy.store(is_provisional, Ordering::Release);
+        self.is_unconfirmed_data_dir_copy.store(is_provisional, Ordering::Release);
     }
 
     /// Makes every shard evict its published segments, as after an append that found the disk full.
@@ -111,15 +111,15 @@ impl Ownership {
     /// as `Condition::RestoredBackup`.
     pub(crate) fn is_data_dir_outdated(&self) -> bool {
         let is_replaced = self.is_fenced() || self.restrictions.has_lost_bucket_ownership();
-        (is_replaced || self.lags_bucket.load(Ordering::Acquire))
+        (is_replaced || self.is_local_data_older_than_bucket.load(Ordering::Acquire))
             && !self.restrictions.is_restored_backup()
     }
 
-    pub(crate) fn set_lags_bucket(&self) {
-        self.lags_bucket.store(true, Ordering::Release);
+    pub(crate) fn mark_local_data_older_than_bucket(&self) {
+        self.is_local_data_older_than_bucket.store(true, Ordering::Release);
     }
 
-    pub(crate) fn fence(&self) -> TierError {
+    pub(crate) fn mark_self_fenced(&self) -> TierError {
         self.is_fenced.store(true, Ordering::Release);
         TierError::Fenced
     }
@@ -134,13 +134,13 @@ pub struct Bucket {
     /// This run's generation, or 0 until it has stored a catalog.
     generation: u64,
     /// The lowest generation to claim.
-    min_generation: u64,
+    min_generation_to_claim: u64,
     /// The highest generation that this directory is known to have held.
     last_held_generation: u64,
     /// The sequence number of the last catalog that this run stored.
     last_catalog_sequence: u64,
     are_conditional_writes_verified: bool,
-    ended_incarnations: Vec<u64>,
+    incarnations_to_delete: Vec<u64>,
     /// Ended incarnations whose objects have been deleted. The next catalog omits them.
     deleted_incarnations: HashSet<u64>,
 }
@@ -160,11 +160,11 @@ impl Bucket {
             ownership,
             owner,
             generation: 0,
-            min_generation,
+            min_generation_to_claim: min_generation,
             last_held_generation: 0,
             last_catalog_sequence: 0,
             are_conditional_writes_verified: false,
-            ended_incarnations: ended,
+            incarnations_to_delete: ended,
             deleted_incarnations: deleted,
         }
     }
@@ -181,7 +181,7 @@ impl Bucket {
             return if self.owner.is_claimed { Err(TierError::NoCatalog) } else { Ok(None) };
         };
         if !self.owns(&catalog) {
-            return Err(self.ownership.fence());
+            return Err(self.ownership.mark_self_fenced());
         }
         Ok(Some((catalog, version)))
     }
@@ -214,7 +214,7 @@ impl Bucket {
                 let may_be_older = held == 0 || catalog.generation < held;
                 let held = held.max(catalog.generation);
                 if may_be_older && self.newest_generation(partitions).await? > Some(held) {
-                    return Err(self.ownership.fence());
+                    return Err(self.ownership.mark_self_fenced());
                 }
                 self.last_held_generation = held;
                 return Ok((Some(catalog), version));
@@ -225,12 +225,12 @@ impl Bucket {
                 // than it, and not from a later generation than this directory held.
                 let newest = self.newest_generation(partitions).await?;
                 if newest <= Some(catalog.generation) || newest > Some(held) {
-                    return Err(self.ownership.fence());
+                    return Err(self.ownership.mark_self_fenced());
                 }
                 self.last_held_generation = held;
                 return Ok((None, version));
             }
-            Some(Ok(_)) => return Err(self.ownership.fence()),
+            Some(Ok(_)) => return Err(self.ownership.mark_self_fenced()),
             // The bucket holds segments of partitions that this new data directory does not have.
             // If it wrote its own catalog, a restore would no longer find them.
             Some(Err(ObjectError::Damaged(_)))
@@ -251,7 +251,7 @@ impl Bucket {
         let newest = self.newest_generation(partitions).await?;
         let is_proven = newest.is_some_and(|newest| newest <= held);
         if self.generation != 0 && newest > Some(held) {
-            return Err(self.ownership.fence());
+            return Err(self.ownership.mark_self_fenced());
         }
         if !is_proven && !is_forced {
             return Err(refusal);
@@ -355,14 +355,17 @@ impl Bucket {
             .ended
             .retain(|ended| !self.deleted_incarnations.contains(ended) && !live.contains(ended));
         catalog.generation = match self.generation {
-            0 => self.min_generation.max(before.generation.max(self.last_held_generation) + 1),
+            0 => self
+                .min_generation_to_claim
+                .max(before.generation.max(self.last_held_generation) + 1),
             generation => generation,
         };
         self.owner.sequence += 1;
         remember(&self.owner)?;
         (catalog.owner, catalog.sequence) = (self.owner.id, self.owner.sequence);
         self.store.put_if(CATALOG_KEY, catalog.encode().into(), version.as_ref()).await?;
-        (self.generation, self.ended_incarnations) = (catalog.generation, catalog.ended.clone());
+        (self.generation, self.incarnations_to_delete) =
+            (catalog.generation, catalog.ended.clone());
         (self.last_held_generation, self.last_catalog_sequence) =
             (catalog.generation, catalog.sequence);
         self.deleted_incarnations.clear();
@@ -372,13 +375,13 @@ impl Bucket {
         }
         let listed_below = live.iter().max().map_or(0, |last| last.saturating_add(1));
         self.ownership.generation.store(self.generation, Ordering::Release);
-        self.ownership.incarnations_in_catalog_below.fetch_max(listed_below, Ordering::AcqRel);
+        self.ownership.first_incarnation_not_in_catalog.fetch_max(listed_below, Ordering::AcqRel);
         Ok(catalog)
     }
 
     /// The incarnations of deleted or purged partitions that may still have objects in the bucket.
     pub fn ended(&self) -> impl Iterator<Item = u64> {
-        self.ended_incarnations
+        self.incarnations_to_delete
             .iter()
             .copied()
             .filter(|ended| !self.deleted_incarnations.contains(ended))
@@ -451,7 +454,7 @@ impl Bucket {
         let ((writer, version), generation) =
             (self.manifest_generation(incarnation).await?, self.last_held_generation);
         if writer > Some(generation) {
-            return Err(self.ownership.fence());
+            return Err(self.ownership.mark_self_fenced());
         }
         let tombstone =
             RemoteManifest { incarnation, generation, is_ended: true, ..Default::default() };

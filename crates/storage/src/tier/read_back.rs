@@ -94,7 +94,7 @@ impl<P: Platform> Tier<P> {
     ) -> Result<SegmentAudit, TierError> {
         let hints = self.download_index(object).await?.unwrap_or_default();
         let (mut audit, mut walk) = (SegmentAudit::default(), object.new_batch_walk(hints));
-        let mut record = |found| audit.record(&found);
+        let mut record = |found| audit.record_batch_or_lost_range(&found);
         self.download_log_object(object, pace, |bytes| walk.feed(bytes, &mut record)).await?;
         walk.finish(&mut record);
         Ok(audit)

@@ -11,13 +11,13 @@ pub(crate) struct RemoteLog {
     /// The published segments that retention has kept. Its `start` is the log's start offset.
     pub(crate) manifest: RefCell<RemoteManifest>,
     /// The offsets below this have no local files.
-    pub(crate) local_start: Cell<u64>,
-    manifest_trust: Cell<ManifestTrust>,
+    pub(crate) local_start_offset: Cell<u64>,
+    manifest_freshness: Cell<ManifestFreshness>,
     /// Evicted segments that have a local file again. Each is listed until the file has been
     /// compared with its object.
     pub(crate) evicted_segments_with_local_file: RefCell<BTreeSet<u64>>,
     /// The published segments whose objects must be verified or repaired, by first offset.
-    pub(crate) suspect_segments: RefCell<BTreeMap<u64, DamageState>>,
+    pub(crate) possibly_damaged_segments: RefCell<BTreeMap<u64, DamageState>>,
     /// A timestamp that a poll searched for, and an offset below which all batches are older than
     /// it. A non-blocking poll resumes its search through unordered timestamps from that offset.
     pub(crate) time_search_target_and_resume_offset: Cell<(u64, u64)>,
@@ -25,9 +25,9 @@ pub(crate) struct RemoteLog {
 
 /// How far [`RemoteLog::manifest`] can be trusted to match the bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ManifestTrust {
+enum ManifestFreshness {
     /// It was loaded from the local copy, which may be outdated.
-    LocalCopy,
+    UnreconciledLocalCopy,
     /// A poll is waiting for it to be compared with the bucket.
     Reconciling,
     /// It was compared with the bucket, but another owner or a diverged copy of the log may have
@@ -40,7 +40,7 @@ enum ManifestTrust {
 /// The state of a published segment whose objects may be missing or damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum DamageState {
-    Unchecked,
+    AwaitingVerification,
     /// A poll has found damage in the log object.
     FoundByPoll,
     /// The log object is damaged, and is about to be replaced from the local file.
@@ -60,25 +60,25 @@ impl RemoteLog {
         manifest.start = start;
         RemoteLog {
             manifest: RefCell::new(manifest),
-            local_start: Cell::new(local_start),
-            manifest_trust: Cell::new(ManifestTrust::LocalCopy),
+            local_start_offset: Cell::new(local_start),
+            manifest_freshness: Cell::new(ManifestFreshness::UnreconciledLocalCopy),
             evicted_segments_with_local_file: RefCell::new(evicted_with_file),
-            suspect_segments: RefCell::default(),
+            possibly_damaged_segments: RefCell::default(),
             time_search_target_and_resume_offset: Cell::default(),
         }
     }
 
     pub(crate) fn is_manifest_current(&self) -> bool {
-        self.manifest_trust.get() == ManifestTrust::UpToDate
+        self.manifest_freshness.get() == ManifestFreshness::UpToDate
     }
 
     /// Records that `manifest` was compared with the bucket. If `is_owner` is set, only this
     /// partition can change the bucket's copy.
     pub(crate) fn mark_reconciled(&self, is_owner: bool) {
-        self.manifest_trust.set(if is_owner {
-            ManifestTrust::UpToDate
+        self.manifest_freshness.set(if is_owner {
+            ManifestFreshness::UpToDate
         } else {
-            ManifestTrust::ReconciledAsNonOwner
+            ManifestFreshness::ReconciledAsNonOwner
         });
     }
 
@@ -91,13 +91,13 @@ impl RemoteLog {
         segment: u64,
         is_contradicted: bool,
     ) -> bool {
-        match self.manifest_trust.get() {
-            ManifestTrust::UpToDate => self.local_files_of_evicted_range(segment).is_empty(),
-            ManifestTrust::ReconciledAsNonOwner if !is_contradicted => true,
-            ManifestTrust::LocalCopy
-            | ManifestTrust::Reconciling
-            | ManifestTrust::ReconciledAsNonOwner => {
-                self.manifest_trust.set(ManifestTrust::Reconciling);
+        match self.manifest_freshness.get() {
+            ManifestFreshness::UpToDate => self.local_files_of_evicted_range(segment).is_empty(),
+            ManifestFreshness::ReconciledAsNonOwner if !is_contradicted => true,
+            ManifestFreshness::UnreconciledLocalCopy
+            | ManifestFreshness::Reconciling
+            | ManifestFreshness::ReconciledAsNonOwner => {
+                self.manifest_freshness.set(ManifestFreshness::Reconciling);
                 false
             }
         }
@@ -107,25 +107,26 @@ impl RemoteLog {
     /// outdated.
     pub(crate) fn evicted_offsets_not_in_manifest(&self) -> Range<u64> {
         let end = self.manifest.borrow().end();
-        end..if self.is_manifest_current() { end } else { self.local_start.get() }
+        end..if self.is_manifest_current() { end } else { self.local_start_offset.get() }
     }
 
     /// True if polls wait for the bucket's manifest to be read.
-    pub(crate) fn is_manifest_awaited(&self) -> bool {
-        self.manifest_trust.get() == ManifestTrust::Reconciling
+    pub(crate) fn are_polls_waiting_for_manifest(&self) -> bool {
+        self.manifest_freshness.get() == ManifestFreshness::Reconciling
             || !self.evicted_offsets_not_in_manifest().is_empty()
     }
 
     /// Whether polls of `segment` must wait for the bucket's manifest to be read, or for a local
     /// file of that evicted segment to be uploaded.
     pub(crate) fn must_polls_wait(&self, segment: u64) -> bool {
-        self.is_manifest_awaited() || !self.local_files_of_evicted_range(segment).is_empty()
+        self.are_polls_waiting_for_manifest()
+            || !self.local_files_of_evicted_range(segment).is_empty()
     }
 
     /// The offsets of the published segment that contains `offset` or, if there is none, of the
     /// surrounding gap in the evicted range.
     pub(crate) fn segment_or_gap_offsets_at(&self, offset: u64) -> Range<u64> {
-        let (manifest, local_start) = (self.manifest.borrow(), self.local_start.get());
+        let (manifest, local_start) = (self.manifest.borrow(), self.local_start_offset.get());
         let start =
             self.evicted_segments(offset).last().map_or(manifest.start, |before| before.end);
         match manifest.from(offset).first() {
@@ -150,11 +151,11 @@ impl RemoteLog {
     /// Requests verification of the objects of the segment at `base`, unless they are already known
     /// to be damaged.
     pub(crate) fn request_verification(&self, base: u64) {
-        self.raise_damage_state(base, DamageState::Unchecked);
+        self.escalate_damage_state(base, DamageState::AwaitingVerification);
     }
 
-    pub(crate) fn raise_damage_state(&self, base: u64, to: DamageState) {
-        self.suspect_segments
+    pub(crate) fn escalate_damage_state(&self, base: u64, to: DamageState) {
+        self.possibly_damaged_segments
             .borrow_mut()
             .entry(base)
             .and_modify(|it| *it = to.max(*it))
@@ -163,8 +164,9 @@ impl RemoteLog {
 
     /// Records that the local copy of `offset` has been repaired, so that it may now replace a
     /// damaged object.
-    pub(crate) fn retry_object_repair(&self, offset: u64) {
-        let (manifest, mut suspects) = (self.manifest.borrow(), self.suspect_segments.borrow_mut());
+    pub(crate) fn request_object_repair_retry(&self, offset: u64) {
+        let (manifest, mut suspects) =
+            (self.manifest.borrow(), self.possibly_damaged_segments.borrow_mut());
         if let Some(segment) =
             manifest.holding(offset).filter(|s| s.is_damaged || suspects.contains_key(&s.base))
         {

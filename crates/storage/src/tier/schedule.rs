@@ -26,17 +26,17 @@ pub(crate) enum TierJob {
     /// Seals the active segment early and evicts published segments.
     SealAndEvict,
     /// Reads where the log ends in the bucket, before the first append.
-    FetchLogEnd,
-    /// Like `FetchLogEnd`, but for a partition that already has a request waiting for the result.
-    FetchLogEndUrgently,
+    FetchLogEndOffset,
+    /// Like `FetchLogEndOffset`, but for a partition that already has a request waiting for the result.
+    FetchLogEndOffsetUrgently,
 }
 
 impl TierJob {
     pub(crate) const ALL: [TierJob; 4] = [
         TierJob::UpdateBucket,
         TierJob::SealAndEvict,
-        TierJob::FetchLogEnd,
-        TierJob::FetchLogEndUrgently,
+        TierJob::FetchLogEndOffset,
+        TierJob::FetchLogEndOffsetUrgently,
     ];
 }
 
@@ -69,9 +69,9 @@ impl JobScheduler {
 }
 
 /// Decrements a job's worker count when the task ends, even if it panics.
-struct WorkerGuard<P: Platform>(Rc<Tier<P>>, TierJob);
+struct WorkerCountGuard<P: Platform>(Rc<Tier<P>>, TierJob);
 
-impl<P: Platform> Drop for WorkerGuard<P> {
+impl<P: Platform> Drop for WorkerCountGuard<P> {
     fn drop(&mut self) {
         self.0.job_scheduler.queues[self.1 as usize].workers.update(|count| count - 1);
     }
@@ -82,10 +82,10 @@ impl<P: Platform> Tier<P> {
     pub(crate) fn queue_job(self: &Rc<Self>, job: TierJob, partition: Weak<dyn TieredPartition>) {
         let queue = &self.job_scheduler.queues[job as usize];
         queue.waiting.borrow_mut().push_back(partition);
-        // All shards share the store's connections. Divide the workers for `FetchLogEnd` among the
+        // All shards share the store's connections. Divide the workers for `FetchLogEndOffset` among the
         // shards, so that connections stay free for urgent fetches and for claiming ownership of
         // the bucket.
-        let sharing = if job == TierJob::FetchLogEnd {
+        let sharing = if job == TierJob::FetchLogEndOffset {
             self.ownership.shard_count.load(Ordering::Relaxed)
         } else {
             1
@@ -94,7 +94,7 @@ impl<P: Platform> Tier<P> {
             return;
         }
         queue.workers.update(|count| count + 1);
-        let (tier, worker) = (Rc::clone(self), WorkerGuard(Rc::clone(self), job));
+        let (tier, worker) = (Rc::clone(self), WorkerCountGuard(Rc::clone(self), job));
         let work = async move {
             let next = || tier.job_scheduler.queues[job as usize].waiting.borrow_mut().pop_front();
             while let Some(partition) = next() {

@@ -18,7 +18,7 @@ use crate::segment::index;
 use crate::signal::Promise;
 
 /// Bytes that are read and verified at once.
-const READ_BYTES: usize = 1 << 20;
+const READ_CHUNK_BYTES: usize = 1 << 20;
 
 /// A sealed segment, open for reading.
 pub(crate) struct UploadSource<'a, F> {
@@ -78,7 +78,7 @@ impl<P: Platform> Tier<P> {
         index.await?;
         failure.get().cloned().map_or(Ok(()), Err)?;
         if described.is_damaged && !canary::is_active(Canary::TrustedRead) {
-            local.confirm_checksum(described.checksum).await?;
+            local.reread_and_verify_checksum(described.checksum).await?;
         }
         if let Some(upload) = upload {
             upload.finish().await?;
@@ -105,7 +105,7 @@ impl<P: Platform> Tier<P> {
         (object.segment.attempt, object.segment.bytes) =
             (self.upload_attempts.get(), log.len() as u64);
         let mut summary = Summary::new(object.new_batch_walk(Vec::new()));
-        for bytes in log.chunks(READ_BYTES) {
+        for bytes in log.chunks(READ_CHUNK_BYTES) {
             summary.feed(bytes);
             self.platform.spawn().yield_now().await;
         }
@@ -168,7 +168,7 @@ impl<F: File> UploadSource<'_, F> {
             if !(self.should_continue)() {
                 return Err(TierError::Closed);
             }
-            let len = (end - summary.bytes).min(READ_BYTES as u64);
+            let len = (end - summary.bytes).min(READ_CHUNK_BYTES as u64);
             let bytes = self.file.read_at(summary.bytes, align_up(len) as usize).await?;
             let bytes = bytes.as_ref().get(..len as usize);
             let bytes =
@@ -181,7 +181,7 @@ impl<F: File> UploadSource<'_, F> {
 
     /// Reads the file again and checks that it has the same `checksum`, so that a bad read of a
     /// good file is never published in its place.
-    async fn confirm_checksum(&self, checksum: u64) -> Result<(), TierError> {
+    async fn reread_and_verify_checksum(&self, checksum: u64) -> Result<(), TierError> {
         let mut again = self.new_segment_summary();
         self.read(&mut again, self.object.segment.bytes, |_| {}).await?;
         let is_same = again.finish() == checksum;

@@ -33,7 +33,7 @@ pub trait DeviceBackend: Send + Sync + 'static {
     fn read(&self, at: u64, into: &mut [u8]);
 
     /// Writes `data` at position `at`. The request may be completed later, on any thread.
-    fn write(&self, at: u64, data: &[u8], completion: Completion);
+    fn write(&self, at: u64, data: &[u8], completion: PendingWriteReply);
 
     /// Makes the completed writes durable.
     fn flush(&self);
@@ -41,12 +41,12 @@ pub trait DeviceBackend: Send + Sync + 'static {
 
 /// A write in flight. Dropping it fails the write.
 #[derive(Debug)]
-pub struct Completion {
+pub struct PendingWriteReply {
     reply: ReplyWrite,
     len: u32,
 }
 
-impl Completion {
+impl PendingWriteReply {
     /// Reports success to the kernel.
     pub fn complete(self) {
         self.reply.written(self.len);
@@ -156,7 +156,7 @@ impl<M: DeviceBackend> Filesystem for SingleFileFs<M> {
         if !self.is_valid_range(offset, data.len()) {
             return reply.error(Errno::EIO);
         }
-        self.0.write(offset, data, Completion { reply, len: data.len() as u32 });
+        self.0.write(offset, data, PendingWriteReply { reply, len: data.len() as u32 });
     }
 
     fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {

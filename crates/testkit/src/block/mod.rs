@@ -14,9 +14,9 @@ use fuser::{BackgroundSession, Config};
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 
-pub use self::file::{Completion, DeviceBackend};
+pub use self::file::{DeviceBackend, PendingWriteReply};
 use self::file::{FILE_NAME, SingleFileFs};
-use crate::machine::{HarnessError, run};
+use crate::machine::{HarnessError, run_command};
 use crate::wait;
 
 /// An attached loop device, and the file system that is mounted from it.
@@ -49,7 +49,9 @@ impl BlockDevice {
         let mut losetup = Command::new("losetup");
         losetup.args(["--find", "--show", "--direct-io=on", "--sector-size"]);
         device.device_path =
-            run(losetup.arg(M::SECTOR_BYTES.to_string()).arg(fuse.join(FILE_NAME)))?.trim().into();
+            run_command(losetup.arg(M::SECTOR_BYTES.to_string()).arg(fuse.join(FILE_NAME)))?
+                .trim()
+                .into();
         device.detach_requested = false;
         device.check_direct_io_and_write_cache()?;
         Ok(device)
@@ -85,7 +87,7 @@ impl BlockDevice {
     /// # Errors
     /// The kernel rejects the file system, and logs why.
     pub fn mount(&mut self, arguments: &[&str], point: &Path) -> Result<(), HarnessError> {
-        run(Command::new("mount").args(arguments).arg(&self.device_path).arg(point))?;
+        run_command(Command::new("mount").args(arguments).arg(&self.device_path).arg(point))?;
         self.mount_point = Some(point.to_owned());
         self.request_detach()
     }
@@ -94,7 +96,7 @@ impl BlockDevice {
     fn request_detach(&mut self) -> Result<(), HarnessError> {
         if !self.detach_requested {
             self.detach_requested = true;
-            run(Command::new("losetup").arg("--detach").arg(&self.device_path))?;
+            run_command(Command::new("losetup").arg("--detach").arg(&self.device_path))?;
         }
         Ok(())
     }

@@ -38,7 +38,7 @@ impl BrokerHttpClient {
 
     /// Waits until `path` has `status` and a body that contains `text`, and returns the body.
     #[track_caller]
-    pub fn await_get(self, path: &str, status: u16, text: &str) -> String {
+    pub fn await_status_and_body(self, path: &str, status: u16, text: &str) -> String {
         let what = format!("status {status} and {text:?} from {path}");
         until(&what, || self.get(path), |seen| seen.0 == status && seen.1.contains(text)).1
     }

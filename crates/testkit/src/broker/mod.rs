@@ -111,7 +111,7 @@ impl Launcher {
         let log = match &self.log_path {
             Some(path) => {
                 let file = File::options().read(true).append(true).create(true).open(path);
-                CapturedOutput::at_end_of(file.expect("the log file opens"))
+                CapturedOutput::starting_at_end_of(file.expect("the log file opens"))
             }
             None => CapturedOutput::in_memory(),
         };

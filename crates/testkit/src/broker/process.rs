@@ -26,10 +26,10 @@ impl CapturedOutput {
     pub(super) fn in_memory() -> CapturedOutput {
         let file = memfd_create("output", MemfdFlags::CLOEXEC).expect("a memory file opens");
         fcntl_setfl(&file, OFlags::APPEND).expect("a memory file can be appended to");
-        CapturedOutput::at_end_of(file.into())
+        CapturedOutput::starting_at_end_of(file.into())
     }
 
-    pub(super) fn at_end_of(file: File) -> CapturedOutput {
+    pub(super) fn starting_at_end_of(file: File) -> CapturedOutput {
         CapturedOutput {
             start_position: file.metadata().expect("the output has a size").len(),
             file,

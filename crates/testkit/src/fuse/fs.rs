@@ -22,7 +22,7 @@ use fuser::{
 use rustix::mount::UnmountFlags;
 
 use super::inodes::InodeTable;
-use super::rules::{Action, Delay, Op, Rule, RuleTarget, Rules};
+use super::rules::{Delay, FaultAction, Op, Rule, RuleTarget, Rules};
 
 /// How long the kernel may cache names and attributes. Caching is safe because all changes go
 /// through the kernel.
@@ -72,7 +72,7 @@ impl FuseDisk {
     fn mount_with(backing: &Path, point: &Path, direct_io: bool) -> io::Result<FuseDisk> {
         let rules = Arc::new(Rules::default());
         let (nodes, own) = (Mutex::new(InodeTable::new(backing)), Arc::clone(&rules));
-        let inner = PassthroughState { nodes, rules: own, direct_io };
+        let inner = PassthroughState { inodes: nodes, rules: own, supports_direct_io: direct_io };
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName("corelog-hostile".to_owned())];
         config.n_threads = Some(SERVER_THREADS);
@@ -143,34 +143,34 @@ impl Drop for FuseDisk {
 struct PassthroughFs(Arc<PassthroughState>);
 
 struct PassthroughState {
-    nodes: Mutex<InodeTable>,
+    inodes: Mutex<InodeTable>,
     rules: Arc<Rules>,
-    direct_io: bool,
+    supports_direct_io: bool,
 }
 
 impl PassthroughState {
     /// The reply flags for a file that is opened with `flags`.
     fn open_flags(&self, flags: i32) -> Result<FopenFlags, Errno> {
-        match self.direct_io {
+        match self.supports_direct_io {
             true => Ok(DIRECT_OPEN_FLAGS),
             false if flags & libc::O_DIRECT != 0 => Err(Errno::EINVAL),
             false => Ok(FopenFlags::FOPEN_NOFLUSH),
         }
     }
 
-    fn nodes(&self) -> MutexGuard<'_, InodeTable> {
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_inodes(&self) -> MutexGuard<'_, InodeTable> {
+        self.inodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), Errno> {
-        let mut nodes = self.nodes();
+        let mut nodes = self.lock_inodes();
         fs::rename(nodes.backing_path(from), nodes.backing_path(to))?;
         nodes.on_renamed(from, to);
         Ok(())
     }
 
     fn unlink(&self, path: &Path, dir: bool) -> Result<(), Errno> {
-        let mut nodes = self.nodes();
+        let mut nodes = self.lock_inodes();
         let real = nodes.backing_path(path);
         if dir {
             fs::remove_dir(real)?
@@ -182,14 +182,20 @@ impl PassthroughState {
     }
 
     fn make_dir(&self, path: &Path) -> Result<fuser::FileAttr, Errno> {
-        let mut nodes = self.nodes();
+        let mut nodes = self.lock_inodes();
         fs::create_dir(nodes.backing_path(path))?;
         nodes.look_up_or_create(path.to_owned(), None)
     }
 
-    fn read(&self, ino: INodeNo, at: u64, len: usize, action: Action) -> Result<Vec<u8>, Errno> {
-        let file = self.nodes().file(ino)?;
-        let mut bytes = vec![0; transfer_len(len, action)];
+    fn read(
+        &self,
+        ino: INodeNo,
+        at: u64,
+        len: usize,
+        action: FaultAction,
+    ) -> Result<Vec<u8>, Errno> {
+        let file = self.lock_inodes().file(ino)?;
+        let mut bytes = vec![0; io_len_after_fault(len, action)];
         let mut done = 0;
         while done < bytes.len() {
             match file.read_at(&mut bytes[done..], at + done as u64)? {
@@ -201,20 +207,26 @@ impl PassthroughState {
         Ok(bytes)
     }
 
-    fn write(&self, ino: INodeNo, at: u64, bytes: &[u8], action: Action) -> Result<u32, Errno> {
-        let file = self.nodes().file(ino)?;
-        let bytes = &bytes[..transfer_len(bytes.len(), action)];
+    fn write(
+        &self,
+        ino: INodeNo,
+        at: u64,
+        bytes: &[u8],
+        action: FaultAction,
+    ) -> Result<u32, Errno> {
+        let file = self.lock_inodes().file(ino)?;
+        let bytes = &bytes[..io_len_after_fault(bytes.len(), action)];
         file.write_all_at(bytes, at)?;
         Ok(bytes.len() as u32)
     }
 }
 
 /// How many of `len` bytes to transfer.
-fn transfer_len(len: usize, action: Action) -> usize {
+fn io_len_after_fault(len: usize, action: FaultAction) -> usize {
     let half = len / 2 / BLOCK_BYTES * BLOCK_BYTES;
     match action {
-        Action::ShortTransfer if half > 0 => half,
-        Action::UnalignedShortTransfer if half > 0 => half + 512,
+        FaultAction::ShortTransfer if half > 0 => half,
+        FaultAction::UnalignedShortTransfer if half > 0 => half + 512,
         _ => len,
     }
 }
@@ -226,11 +238,11 @@ impl PassthroughFs {
         &self,
         op: Op,
         target: RuleTarget,
-        act: impl FnOnce(&PassthroughState, Result<Action, Errno>) + Send + 'static,
+        act: impl FnOnce(&PassthroughState, Result<FaultAction, Errno>) + Send + 'static,
     ) {
         let (wait, action) = self.0.rules.evaluate(op, &target);
         let action = match action {
-            Action::Errno(errno) => Err(Errno::from_i32(errno)),
+            FaultAction::Errno(errno) => Err(Errno::from_i32(errno)),
             action => Ok(action),
         };
         if wait == Delay::Immediate {
@@ -243,8 +255,8 @@ impl PassthroughFs {
         });
     }
 
-    fn target(&self, ino: INodeNo) -> RuleTarget {
-        self.0.nodes().target(ino)
+    fn rule_target(&self, ino: INodeNo) -> RuleTarget {
+        self.0.lock_inodes().rule_target(ino)
     }
 
     /// Like [`PassthroughFs::serve_with_faults`], for operations whose reply carries no data.
@@ -267,7 +279,7 @@ impl PassthroughFs {
 /// Resolves a name in a directory to its path, or replies with the error and returns.
 macro_rules! path {
     ($self:ident, $parent:expr, $name:expr, $reply:ident) => {{
-        let path = $self.0.nodes().child_path($parent, $name);
+        let path = $self.0.lock_inodes().child_path($parent, $name);
         match path {
             Ok(path) => path,
             Err(error) => return $reply.error(error),
@@ -286,7 +298,7 @@ impl Filesystem for PassthroughFs {
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let path = path!(self, parent, name, reply);
         self.serve_with_faults(Op::Lookup, RuleTarget::file(&path), move |inner, action| {
-            match action.and_then(|_| inner.nodes().look_up_or_create(path, None)) {
+            match action.and_then(|_| inner.lock_inodes().look_up_or_create(path, None)) {
                 Ok(attr) => reply.entry(&ATTR_CACHE_TTL, &attr, Generation(0)),
                 Err(error) => reply.error(error),
             }
@@ -294,11 +306,11 @@ impl Filesystem for PassthroughFs {
     }
 
     fn forget(&self, _: &Request, ino: INodeNo, _: u64) {
-        self.0.nodes().forget(ino);
+        self.0.lock_inodes().forget(ino);
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        match self.0.nodes().attr(ino) {
+        match self.0.lock_inodes().attr(ino) {
             Ok(attr) => reply.attr(&ATTR_CACHE_TTL, &attr),
             Err(error) => reply.error(error),
         }
@@ -326,12 +338,12 @@ impl Filesystem for PassthroughFs {
             Ok(attr) => reply.attr(&ATTR_CACHE_TTL, &attr),
             Err(error) => reply.error(error),
         };
-        let Some(size) = size else { return send_attr(self.0.nodes().attr(ino), reply) };
-        self.serve_with_faults(Op::Truncate, self.target(ino), move |inner, action| {
+        let Some(size) = size else { return send_attr(self.0.lock_inodes().attr(ino), reply) };
+        self.serve_with_faults(Op::Truncate, self.rule_target(ino), move |inner, action| {
             let truncate = |_| {
-                let file = inner.nodes().file(ino)?;
+                let file = inner.lock_inodes().file(ino)?;
                 file.set_len(size)?;
-                inner.nodes().attr(ino)
+                inner.lock_inodes().attr(ino)
             };
             send_attr(action.and_then(truncate), reply);
         });
@@ -386,16 +398,16 @@ impl Filesystem for PassthroughFs {
             Ok(opened) => opened,
             Err(error) => return reply.error(error),
         };
-        self.serve_with_faults(Op::Open, self.target(ino), move |inner, action| {
-            match action.and_then(|_| inner.nodes().file(ino)) {
-                Ok(_) => reply.opened(FileHandle(0), opened),
-                Err(error) => reply.error(error),
-            }
+        self.serve_with_faults(Op::Open, self.rule_target(ino), move |inner, action| match action
+            .and_then(|_| inner.lock_inodes().file(ino))
+        {
+            Ok(_) => reply.opened(FileHandle(0), opened),
+            Err(error) => reply.error(error),
         });
     }
 
     fn opendir(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        self.serve_with_faults(Op::Open, self.target(ino), move |_, action| match action {
+        self.serve_with_faults(Op::Open, self.rule_target(ino), move |_, action| match action {
             Ok(_) => reply.opened(FileHandle(0), FopenFlags::empty()),
             Err(error) => reply.error(error),
         });
@@ -420,7 +432,7 @@ impl Filesystem for PassthroughFs {
             let mut how = OpenOptions::new();
             how.read(true).write(true).create(true).mode(mode);
             how.create_new(flags & libc::O_EXCL != 0);
-            match action.and_then(|_| inner.nodes().look_up_or_create(path, Some(&how))) {
+            match action.and_then(|_| inner.lock_inodes().look_up_or_create(path, Some(&how))) {
                 Ok(attr) => {
                     reply.created(&ATTR_CACHE_TTL, &attr, Generation(0), FileHandle(0), opened)
                 }
@@ -440,11 +452,11 @@ impl Filesystem for PassthroughFs {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        self.serve_with_faults(Op::Read, self.target(ino), move |inner, action| {
-            match action.and_then(|action| inner.read(ino, offset, size as usize, action)) {
-                Ok(bytes) => reply.data(&bytes),
-                Err(error) => reply.error(error),
-            }
+        self.serve_with_faults(Op::Read, self.rule_target(ino), move |inner, action| match action
+            .and_then(|action| inner.read(ino, offset, size as usize, action))
+        {
+            Ok(bytes) => reply.data(&bytes),
+            Err(error) => reply.error(error),
         });
     }
 
@@ -461,11 +473,11 @@ impl Filesystem for PassthroughFs {
         reply: ReplyWrite,
     ) {
         let data = data.to_vec();
-        self.serve_with_faults(Op::Write, self.target(ino), move |inner, action| {
-            match action.and_then(|action| inner.write(ino, offset, &data, action)) {
-                Ok(written) => reply.written(written),
-                Err(error) => reply.error(error),
-            }
+        self.serve_with_faults(Op::Write, self.rule_target(ino), move |inner, action| match action
+            .and_then(|action| inner.write(ino, offset, &data, action))
+        {
+            Ok(written) => reply.written(written),
+            Err(error) => reply.error(error),
         });
     }
 
@@ -479,8 +491,8 @@ impl Filesystem for PassthroughFs {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        self.serve_with_empty_reply(Op::Allocate, self.target(ino), reply, move |inner| {
-            let file = inner.nodes().file(ino)?;
+        self.serve_with_empty_reply(Op::Allocate, self.rule_target(ino), reply, move |inner| {
+            let file = inner.lock_inodes().file(ino)?;
             let mode = rustix::fs::FallocateFlags::from_bits_retain(mode.cast_unsigned());
             rustix::fs::fallocate(&file, mode, offset, length).map_err(io::Error::from)?;
             Ok(())
@@ -494,11 +506,11 @@ impl Filesystem for PassthroughFs {
     // Tests on this disk never cut the power, so a sync need not reach the backing device.
     fn fsync(&self, _: &Request, ino: INodeNo, _: FileHandle, data: bool, reply: ReplyEmpty) {
         let op = if data { Op::Fdatasync } else { Op::Fsync };
-        self.serve_with_empty_reply(op, self.target(ino), reply, |_| Ok(()));
+        self.serve_with_empty_reply(op, self.rule_target(ino), reply, |_| Ok(()));
     }
 
     fn fsyncdir(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.serve_with_empty_reply(Op::SyncDir, self.target(ino), reply, |_| Ok(()));
+        self.serve_with_empty_reply(Op::SyncDir, self.rule_target(ino), reply, |_| Ok(()));
     }
 
     fn readdir(
@@ -509,7 +521,7 @@ impl Filesystem for PassthroughFs {
         offset: u64,
         mut reply: ReplyDirectory,
     ) {
-        self.serve_with_faults(Op::List, self.target(ino), move |inner, action| {
+        self.serve_with_faults(Op::List, self.rule_target(ino), move |inner, action| {
             match action.and_then(|_| list_directory(inner, ino)) {
                 Ok(entries) => {
                     let rest = entries.iter().enumerate().skip(offset as usize);
@@ -527,8 +539,8 @@ impl Filesystem for PassthroughFs {
     }
 
     fn statfs(&self, _: &Request, ino: INodeNo, reply: ReplyStatfs) {
-        self.serve_with_faults(Op::StatFs, self.target(ino), move |inner, action| {
-            let root = inner.nodes().backing_path(Path::new(""));
+        self.serve_with_faults(Op::StatFs, self.rule_target(ino), move |inner, action| {
+            let root = inner.lock_inodes().backing_path(Path::new(""));
             let query = |_| rustix::fs::statvfs(&root).map_err(|e| Errno::from(io::Error::from(e)));
             match action.and_then(query) {
                 Ok(stat) => reply.statfs(
@@ -555,9 +567,9 @@ impl Filesystem for PassthroughFs {
         whence: i32,
         reply: ReplyLseek,
     ) {
-        self.serve_with_faults(Op::Seek, self.target(ino), move |inner, action| {
+        self.serve_with_faults(Op::Seek, self.rule_target(ino), move |inner, action| {
             let seek = |_| {
-                let file = inner.nodes().file(ino)?;
+                let file = inner.lock_inodes().file(ino)?;
                 let to = match whence {
                     libc::SEEK_DATA => rustix::fs::SeekFrom::Data(offset.cast_unsigned()),
                     libc::SEEK_HOLE => rustix::fs::SeekFrom::Hole(offset.cast_unsigned()),
@@ -578,7 +590,7 @@ fn list_directory(
     inner: &PassthroughState,
     ino: INodeNo,
 ) -> Result<Vec<(std::ffi::OsString, FileType)>, Errno> {
-    let dir = inner.nodes().backing_dir(ino)?;
+    let dir = inner.lock_inodes().backing_dir(ino)?;
     let mut entries = Vec::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;

@@ -38,12 +38,12 @@ impl InodeTable {
         }
     }
 
-    fn node(&self, number: INodeNo) -> Result<&Inode, Errno> {
+    fn inode(&self, number: INodeNo) -> Result<&Inode, Errno> {
         self.by_number.get(&number.0).ok_or(Errno::ESTALE)
     }
 
     /// Classifies this inode for matching against rules.
-    pub(super) fn target(&self, number: INodeNo) -> RuleTarget {
+    pub(super) fn rule_target(&self, number: INodeNo) -> RuleTarget {
         match self.by_number.get(&number.0) {
             Some(Inode { path, file: Some(_) }) => RuleTarget::file(path),
             Some(Inode { path, file: None }) => RuleTarget::dir(path),
@@ -53,7 +53,7 @@ impl InodeTable {
 
     /// The path of `name` in the directory `parent`, relative to the root.
     pub(super) fn child_path(&self, parent: INodeNo, name: &OsStr) -> Result<PathBuf, Errno> {
-        Ok(self.node(parent)?.path.join(name))
+        Ok(self.inode(parent)?.path.join(name))
     }
 
     pub(super) fn backing_path(&self, path: &Path) -> PathBuf {
@@ -61,15 +61,15 @@ impl InodeTable {
     }
 
     pub(super) fn backing_dir(&self, number: INodeNo) -> Result<PathBuf, Errno> {
-        Ok(self.backing_path(&self.node(number)?.path))
+        Ok(self.backing_path(&self.inode(number)?.path))
     }
 
     pub(super) fn file(&self, number: INodeNo) -> Result<Arc<File>, Errno> {
-        self.node(number)?.file.clone().ok_or(Errno::EISDIR)
+        self.inode(number)?.file.clone().ok_or(Errno::EISDIR)
     }
 
     pub(super) fn attr(&self, number: INodeNo) -> Result<FileAttr, Errno> {
-        let node = self.node(number)?;
+        let node = self.inode(number)?;
         let metadata = match &node.file {
             Some(file) => file.metadata()?,
             None => self.backing_path(&node.path).symlink_metadata()?,

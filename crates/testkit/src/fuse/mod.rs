@@ -11,4 +11,4 @@ mod inodes;
 mod rules;
 
 pub use fs::{FuseDisk, WatchdogGuard};
-pub use rules::{FaultResponse, FileRole, Occurrence, Op, Rule};
+pub use rules::{AffectedOccurrences, FaultResponse, FileRole, Op, Rule};

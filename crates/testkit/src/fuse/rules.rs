@@ -68,7 +68,7 @@ pub enum FileRole {
 
 /// Which of the matching operations a rule applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Occurrence {
+pub enum AffectedOccurrences {
     /// All of them.
     Always,
     /// Only the operation with this index, counted from 0.
@@ -107,7 +107,7 @@ pub struct Rule {
     /// The partition whose directory to match, in any topic, or `None` for any path.
     pub partition: Option<u32>,
     /// Which of the matching operations are affected.
-    pub when: Occurrence,
+    pub when: AffectedOccurrences,
     /// The fault to inject.
     pub fault: FaultResponse,
 }
@@ -116,13 +116,13 @@ impl Rule {
     /// A rule that injects `fault` into every `op` on a file of `kind`.
     #[must_use]
     pub const fn new(op: Op, kind: FileRole, fault: FaultResponse) -> Rule {
-        Rule { op, kind: Some(kind), partition: None, when: Occurrence::Always, fault }
+        Rule { op, kind: Some(kind), partition: None, when: AffectedOccurrences::Always, fault }
     }
 
     /// A rule that injects `fault` into every `op` on any file.
     #[must_use]
     pub const fn for_any_file(op: Op, fault: FaultResponse) -> Rule {
-        Rule { op, kind: None, partition: None, when: Occurrence::Always, fault }
+        Rule { op, kind: None, partition: None, when: AffectedOccurrences::Always, fault }
     }
 
     /// Restricts the rule to this partition's directory.
@@ -133,7 +133,7 @@ impl Rule {
 
     /// Restricts the rule to the operations that `when` selects.
     #[must_use]
-    pub const fn when(self, when: Occurrence) -> Rule {
+    pub const fn when(self, when: AffectedOccurrences) -> Rule {
         Rule { when, ..self }
     }
 
@@ -182,7 +182,7 @@ fn partition_of(path: &Path) -> Option<u32> {
 
 /// What the file system does with an operation, after any delay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Action {
+pub(super) enum FaultAction {
     PassThrough,
     ShortTransfer,
     UnalignedShortTransfer,
@@ -195,7 +195,7 @@ pub(super) enum Delay {
     Immediate,
     /// For this duration, or until the rules are deactivated if that is sooner. The number is the
     /// `deactivation_count` when the delay began.
-    AtMost(Duration, u64),
+    UntilElapsedOrRulesDeactivated(Duration, u64),
     /// Until the rules are deactivated. The number is the `deactivation_count` when the delay
     /// began.
     UntilRulesDeactivated(u64),
@@ -212,13 +212,13 @@ pub(super) struct Rules {
 struct RuleSetState {
     /// Incremented each time the rules are deactivated, which releases delayed operations.
     deactivation_count: u64,
-    rules: Vec<CountedRule>,
+    rules: Vec<RuleWithCounters>,
     /// The number of operations that are stalled until the rules are deactivated.
     stalled_op_count: usize,
-    deactivated_rules: Vec<CountedRule>,
+    deactivated_rules: Vec<RuleWithCounters>,
 }
 
-struct CountedRule {
+struct RuleWithCounters {
     rule: Rule,
     matching_ops: u64,
     faults_injected: u64,
@@ -231,7 +231,7 @@ impl Rules {
 
     pub(super) fn activate(&self, rules: &[Rule]) {
         let counted =
-            |rule: &Rule| CountedRule { rule: *rule, matching_ops: 0, faults_injected: 0 };
+            |rule: &Rule| RuleWithCounters { rule: *rule, matching_ops: 0, faults_injected: 0 };
         self.state().rules.extend(rules.iter().map(counted));
     }
 
@@ -260,7 +260,7 @@ impl Rules {
 
     /// Returns the delay and action for an operation, from the first rule that matches it and whose
     /// `when` selects it.
-    pub(super) fn evaluate(&self, op: Op, target: &RuleTarget) -> (Delay, Action) {
+    pub(super) fn evaluate(&self, op: Op, target: &RuleTarget) -> (Delay, FaultAction) {
         let mut state = self.state();
         let epoch = state.deactivation_count;
         for counted in &mut state.rules {
@@ -270,28 +270,33 @@ impl Rules {
             let number = counted.matching_ops;
             counted.matching_ops += 1;
             let applies = match counted.rule.when {
-                Occurrence::Always => true,
-                Occurrence::Nth(nth) => number == nth,
-                Occurrence::From(first) => number >= first,
+                AffectedOccurrences::Always => true,
+                AffectedOccurrences::Nth(nth) => number == nth,
+                AffectedOccurrences::From(first) => number >= first,
             };
             if applies {
                 counted.faults_injected += 1;
                 return match counted.rule.fault {
-                    FaultResponse::Errno(errno) => (Delay::Immediate, Action::Errno(errno)),
-                    FaultResponse::Short => (Delay::Immediate, Action::ShortTransfer),
-                    FaultResponse::Ragged => (Delay::Immediate, Action::UnalignedShortTransfer),
-                    FaultResponse::Slow(time) => (Delay::AtMost(time, epoch), Action::PassThrough),
+                    FaultResponse::Errno(errno) => (Delay::Immediate, FaultAction::Errno(errno)),
+                    FaultResponse::Short => (Delay::Immediate, FaultAction::ShortTransfer),
+                    FaultResponse::Ragged => {
+                        (Delay::Immediate, FaultAction::UnalignedShortTransfer)
+                    }
+                    FaultResponse::Slow(time) => (
+                        Delay::UntilElapsedOrRulesDeactivated(time, epoch),
+                        FaultAction::PassThrough,
+                    ),
                     FaultResponse::Held { then } => {
                         state.stalled_op_count += 1;
                         (
                             Delay::UntilRulesDeactivated(epoch),
-                            then.map_or(Action::PassThrough, Action::Errno),
+                            then.map_or(FaultAction::PassThrough, FaultAction::Errno),
                         )
                     }
                 };
             }
         }
-        (Delay::Immediate, Action::PassThrough)
+        (Delay::Immediate, FaultAction::PassThrough)
     }
 
     /// Blocks for the given delay, but returns as soon as the rules are deactivated.
@@ -299,7 +304,9 @@ impl Rules {
         let mut state = self.state();
         let (epoch, until) = match wait {
             Delay::Immediate => return,
-            Delay::AtMost(time, epoch) => (epoch, Some(Instant::now() + time)),
+            Delay::UntilElapsedOrRulesDeactivated(time, epoch) => {
+                (epoch, Some(Instant::now() + time))
+            }
             Delay::UntilRulesDeactivated(epoch) => (epoch, None),
         };
         while state.deactivation_count == epoch {
@@ -336,7 +343,7 @@ impl fmt::Display for Rule {
             answer => write!(f, ": {answer:?}")?,
         }
         match when {
-            Occurrence::Always => Ok(()),
+            AffectedOccurrences::Always => Ok(()),
             when => write!(f, " ({when:?})"),
         }
     }
@@ -373,23 +380,25 @@ mod tests {
         let log = RuleTarget { kind: FileRole::Log, partition: Some(3) };
         let answer = FaultResponse::Errno(libc::EIO);
         rules.activate(&[
-            Rule::new(Op::Write, FileRole::Log, answer).in_partition(3).when(Occurrence::Nth(1)),
-            Rule::for_any_file(Op::Write, FaultResponse::Short).when(Occurrence::From(1)),
+            Rule::new(Op::Write, FileRole::Log, answer)
+                .in_partition(3)
+                .when(AffectedOccurrences::Nth(1)),
+            Rule::for_any_file(Op::Write, FaultResponse::Short).when(AffectedOccurrences::From(1)),
         ]);
         let next_action = || rules.evaluate(Op::Write, &log).1;
         let expected = [
-            Action::PassThrough,
-            Action::Errno(libc::EIO),
-            Action::ShortTransfer,
-            Action::ShortTransfer,
+            FaultAction::PassThrough,
+            FaultAction::Errno(libc::EIO),
+            FaultAction::ShortTransfer,
+            FaultAction::ShortTransfer,
         ];
         assert_eq!([next_action(), next_action(), next_action(), next_action()], expected);
-        assert_eq!(rules.evaluate(Op::Read, &log).1, Action::PassThrough);
+        assert_eq!(rules.evaluate(Op::Read, &log).1, FaultAction::PassThrough);
         let counts =
             |rules: &Rules| rules.hits_per_rule().iter().map(|(_, hits)| *hits).collect::<Vec<_>>();
         assert_eq!(counts(&rules), [1, 2]);
         rules.deactivate_all();
-        assert_eq!((next_action(), counts(&rules)), (Action::PassThrough, vec![1, 2]));
+        assert_eq!((next_action(), counts(&rules)), (FaultAction::PassThrough, vec![1, 2]));
     }
 
     #[test]
@@ -401,7 +410,7 @@ mod tests {
             FaultResponse::Held { then: Some(libc::EIO) },
         )]);
         let (wait, action) = rules.evaluate(Op::SyncDir, &target);
-        assert_eq!((action, rules.stalled_count()), (Action::Errno(libc::EIO), 1));
+        assert_eq!((action, rules.stalled_count()), (FaultAction::Errno(libc::EIO), 1));
         std::thread::scope(|scope| {
             let waiting = scope.spawn(|| rules.wait(wait));
             assert!(!waiting.is_finished());

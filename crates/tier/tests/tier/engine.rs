@@ -151,7 +151,7 @@ fn the_engine_opens_serves_and_closes_with_an_unresponsive_server() {
 }
 
 #[test]
-fn a_backup_reads_the_bucket_but_does_not_modify_it() {
+fn an_engine_opened_on_a_backup_reads_the_bucket_but_does_not_modify_it() {
     let fixture = Fixture::new();
     let (_engine, client) = fixture.open("data");
     create_orders_topic(&client, 1, 1 << 20);

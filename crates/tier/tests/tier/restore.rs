@@ -132,7 +132,7 @@ impl ObjectStore for FailingStore {
 }
 
 /// Returns a fixture whose bucket holds two segments of `PARTITION`, and whose engine has stopped.
-fn bucket_of_stopped_node() -> Fixture {
+fn fixture_with_bucket_of_stopped_node() -> Fixture {
     let fixture = Fixture::new();
     let (engine, client) = fixture.open("old");
     create_orders_topic(&client, 2, 1 << 20);
@@ -145,7 +145,7 @@ fn bucket_of_stopped_node() -> Fixture {
 
 #[test]
 fn a_restore_that_fails_at_any_request_cannot_be_opened_but_can_be_repeated() {
-    let fixture = bucket_of_stopped_node();
+    let fixture = fixture_with_bucket_of_stopped_node();
     for requests in 1.. {
         let tier = Tier::new(FailingStore(fixture.store.clone(), requests.into()))
             .retry_for(std::time::Duration::ZERO);
@@ -168,7 +168,7 @@ fn a_restore_that_fails_at_any_request_cannot_be_opened_but_can_be_repeated() {
 
 #[test]
 fn a_restore_into_a_used_directory_or_from_an_empty_bucket_is_refused() {
-    let fixture = bucket_of_stopped_node();
+    let fixture = fixture_with_bucket_of_stopped_node();
     let before = block_on(fixture.store.get("catalog")).unwrap();
     assert!(matches!(
         restore(fixture.path("old"), &fixture.tier()),
@@ -181,7 +181,7 @@ fn a_restore_into_a_used_directory_or_from_an_empty_bucket_is_refused() {
 
 #[test]
 fn a_damaged_manifest_is_rebuilt_from_its_objects() {
-    let fixture = bucket_of_stopped_node();
+    let fixture = fixture_with_bucket_of_stopped_node();
     let incarnation = fixture.incarnations_in_bucket()[0];
     block_on(fixture.store.put(&format!("{incarnation}/manifest"), "garbage".into())).unwrap();
     let restored = restore(fixture.path("new"), &fixture.tier()).unwrap();

@@ -30,7 +30,12 @@ fn extract_fixture(archive: &str, bucket: &str) -> (Fixture, Tier) {
 /// Checks the contents of the data directory `name`. Returns whether it is provisional: the engine
 /// has detected that the directory was copied, and no operator has confirmed it as the bucket's
 /// owner.
-fn verify_and_get_is_provisional(fixture: &Fixture, name: &str, tier: Tier, messages: u64) -> bool {
+fn verify_data_and_detect_unconfirmed_owner(
+    fixture: &Fixture,
+    name: &str,
+    tier: Tier,
+    messages: u64,
+) -> bool {
     let (_engine, client) = open_with_client(fixture.builder(name).tier(tier));
     wait_for_catalog_upload(&client);
     assert!(client.catalog().group("shop", "orders", "billing").is_some());
@@ -56,11 +61,14 @@ fn format_4_opens_after_a_close_or_a_kill_and_can_be_restored() {
     {
         for name in ["closed", "killed"] {
             let (fixture, tier) = extract_fixture(archive, name);
-            assert_eq!(verify_and_get_is_provisional(&fixture, name, tier, 11), has_origin);
+            assert_eq!(
+                verify_data_and_detect_unconfirmed_owner(&fixture, name, tier, 11),
+                has_origin
+            );
         }
         let (fixture, tier) = extract_fixture(archive, "killed");
         assert_eq!(restore(fixture.path("new"), &tier).unwrap().files, ["root-password"]);
-        assert!(!verify_and_get_is_provisional(&fixture, "new", tier, published));
+        assert!(!verify_data_and_detect_unconfirmed_owner(&fixture, "new", tier, published));
     }
 }
 
@@ -79,5 +87,5 @@ fn metadata_files_that_a_bucket_restore_wrote_in_format_4_can_still_be_parsed() 
     assert!(
         rebuild_catalog(fixture.path("closed"), TopicConfig::default()).unwrap().is_from_bucket
     );
-    verify_and_get_is_provisional(&fixture, "closed", tier, 11);
+    verify_data_and_detect_unconfirmed_owner(&fixture, "closed", tier, 11);
 }

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use corelog_interop::{
-    Endpoint, Node, cpu_seconds, directory_for_data, id, memory_usage, program_path_from_env,
+    Endpoint, Node, cpu_seconds, id, memory_usage, program_path_from_env, test_data_parent_dir,
     until_async,
 };
 use corelog_io::sim::Rng;
@@ -49,7 +49,7 @@ const CONSUMER_LAG_MESSAGES_MAX: u64 = 200_000;
 /// The segment size and the topic's size limit. They are small, so that retention runs
 /// continuously.
 const SEGMENT_BYTES: u64 = 8 << 20;
-const TOPIC_BYTES: u64 = 256 << 20;
+const TOPIC_BYTES_MAX: u64 = 256 << 20;
 
 /// A request that takes longer than this counts as hung.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -67,18 +67,18 @@ async fn main() {
     let minutes: f64 = std::env::args().nth(1).map_or(60.0, |word| word.parse().unwrap());
     let batch: Option<u64> = std::env::args().nth(2).map(|word| word.parse().unwrap());
     let length = Duration::from_secs_f64(60.0 * minutes);
-    let directory = tempfile::tempdir_in(directory_for_data()).unwrap().keep();
+    let directory = tempfile::tempdir_in(test_data_parent_dir()).unwrap().keep();
     println!("the soak's log and data are in {}, and stay if it fails", directory.display());
     let mut broker = Node::new(&program_path_from_env("CORELOG_BROKER"), &directory, "soak");
     broker.spawn(&Vec::from_iter(BROKER_OPTIONS.split(' ')));
     broker.await_listening().unwrap();
-    let endpoint = Endpoint { address: broker.client.address(), ca: None };
+    let endpoint = Endpoint { address: broker.client_port.address(), ca: None };
     let client = endpoint.root_client().await;
     client.create_stream("soak").await.unwrap();
     let options = TopicCreateOptions {
         partitions_count: Some(PARTITIONS),
         segment_size: Some(SEGMENT_BYTES.into()),
-        max_topic_size: Some(MaxTopicSize::Custom(TOPIC_BYTES.into())),
+        max_topic_size: Some(MaxTopicSize::Custom(TOPIC_BYTES_MAX.into())),
         ..TopicCreateOptions::default()
     };
     client.create_topic(&id("soak"), "topic", &options).await.unwrap();
@@ -187,21 +187,21 @@ struct ResourceSample {
 /// Checks for leaks that the samples cannot show: buffers that are never returned to their pool,
 /// and descriptors of deleted files.
 async fn await_resources_released(broker: &Node, client: &IggyClient) {
-    let buffers = async || buffer_bytes(broker);
+    let buffers = async || buffer_bytes_in_use(broker);
     let at_most = |max: f64| move |bytes: &Option<f64>| bytes.is_some_and(|it| it <= max);
     until_async("only the caches hold buffers", buffers, at_most(IDLE_BROKER_BUFFER_BYTES_MAX))
         .await;
     client.purge_stream(&id("soak")).await.unwrap();
     until_async("the purge frees all buffers", buffers, at_most(EMPTY_BROKER_BUFFER_BYTES_MAX))
         .await;
-    let data = broker.data.canonicalize().unwrap();
+    let data = broker.data_dir.canonicalize().unwrap();
     let is_deleted = |path: &PathBuf| path.starts_with(&data) && !path.exists();
     let deleted = async || Vec::from_iter(open_paths(broker.pid().unwrap()).filter(is_deleted));
     until_async("deleted files are closed", deleted, Vec::is_empty).await;
 }
 
 /// Bytes of read and write buffers that are in use, if the broker reports them.
-fn buffer_bytes(broker: &Node) -> Option<f64> {
+fn buffer_bytes_in_use(broker: &Node) -> Option<f64> {
     let reply = broker.http_get("/metrics")?;
     let sum = |name: &str| {
         let lines = reply.lines().filter(|line| line.starts_with(name));

@@ -168,7 +168,7 @@ fn login_without_a_keyring_fails_but_still_creates_its_token_on_the_broker() {
 
 /// The client trusts only its built-in public roots, so no test can complete the handshake.
 #[test]
-fn the_tls_handshake_fails_on_the_unknown_issuer() {
+fn the_cli_rejects_a_tls_certificate_from_an_unknown_issuer() {
     let broker = Broker::start_with_transport(Transport::Tls);
     let log = tempfile::NamedTempFile::new().unwrap();
     let options = "--tcp-tls-enabled --tcp-reconnection-max-retries 0";

@@ -10,8 +10,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog_interop::{
-    Cluster, Endpoint, PASSWORD, Port, Signal, Transport, USER, directory_for_data, id, messages,
-    program_path_from_env,
+    Cluster, Endpoint, PASSWORD, Port, Signal, Transport, USER, id, messages,
+    program_path_from_env, test_data_parent_dir,
 };
 use corelog_testkit::wait::until;
 use futures_util::future::join_all;
@@ -71,10 +71,10 @@ impl RequestKind {
 }
 
 /// The index and id of the node whose peer traffic is blocked.
-type IsolatedNode = Arc<Mutex<Option<(usize, u64)>>>;
+type IsolatedNodeIndexAndId = Arc<Mutex<Option<(usize, u64)>>>;
 
 /// Starts a proxy for the peer port of `node`, and returns the proxy's address.
-fn start_peer_proxy(node: usize, port: String, isolated: IsolatedNode) -> String {
+fn start_peer_proxy(node: usize, port: String, isolated: IsolatedNodeIndexAndId) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let serve = move |mut dialler: TcpStream| -> io::Result<()> {
@@ -123,9 +123,9 @@ pub struct FailoverFixture {
     pub cluster: Cluster,
     pub leader: usize,
     /// The address that the clients were given.
-    pub seed: Endpoint,
+    pub seed_endpoint: Endpoint,
     clients: Vec<IggyClient>,
-    pub isolated: IsolatedNode,
+    pub isolated: IsolatedNodeIndexAndId,
     proxy: Option<Child>,
     proxy_port: Port,
     directory: TempDir,
@@ -134,16 +134,16 @@ pub struct FailoverFixture {
 impl FailoverFixture {
     pub async fn new(route: ClientRoute) -> FailoverFixture {
         let is_proxied = route != ClientRoute::Direct;
-        let directory = tempfile::tempdir_in(directory_for_data()).unwrap();
+        let directory = tempfile::tempdir_in(test_data_parent_dir()).unwrap();
         let mut cluster = Cluster::new(
             &program_path_from_env("CORELOG_BROKER"),
             directory.path(),
             Transport::Tcp,
         );
-        let (isolated, port) = (IsolatedNode::default(), Port::reserve());
+        let (isolated, port) = (IsolatedNodeIndexAndId::default(), Port::reserve());
         for (number, node) in cluster.nodes.iter_mut().enumerate() {
             node.advertised_peer_address =
-                start_peer_proxy(number, node.peer.address(), isolated.clone());
+                start_peer_proxy(number, node.peer_port.address(), isolated.clone());
             node.args
                 .extend(["--cluster-advertise".to_owned(), node.advertised_peer_address.clone()]);
             if is_proxied {
@@ -156,7 +156,7 @@ impl FailoverFixture {
         let mut fixture = FailoverFixture {
             cluster,
             leader,
-            seed,
+            seed_endpoint: seed,
             clients,
             isolated,
             proxy: None,
@@ -166,12 +166,12 @@ impl FailoverFixture {
         if is_proxied {
             fixture.start_proxy();
         }
-        let client = fixture.seed.root_client().await;
+        let client = fixture.seed_endpoint.root_client().await;
         let options = TopicCreateOptions { partitions_count: Some(1), ..Default::default() };
         client.create_stream("s").await.unwrap();
         client.create_topic(&id("s"), "t", &options).await.unwrap();
         for kind in RequestKind::ALL {
-            let mut builder = fixture.seed.builder();
+            let mut builder = fixture.seed_endpoint.builder();
             if route == ClientRoute::ProxyWithoutReconnectDelay {
                 builder = builder.with_reestablish_after(IggyDuration::from(0));
             }
@@ -190,14 +190,14 @@ impl FailoverFixture {
 
     /// Runs HAProxy with the shipped configuration.
     fn start_proxy(&mut self) {
-        self.seed.address = self.proxy_port.address();
+        self.seed_endpoint.address = self.proxy_port.address();
         let mut config = include_str!("../../../../../docs/haproxy.cfg")
-            .replace("bind :8090", &format!("bind {}", self.seed.address));
+            .replace("bind :8090", &format!("bind {}", self.seed_endpoint.address));
         for (number, node) in (1..).zip(&self.cluster.nodes) {
             let line = std::fs::read_to_string(format!("/proc/{}/cmdline", node.pid().unwrap()));
             let line = line.unwrap();
             let metrics = line.split(['\0', ':']).skip_while(|word| *word != "--metrics").nth(2);
-            let server = format!("{} port {}", node.client.address(), metrics.unwrap());
+            let server = format!("{} port {}", node.client_port.address(), metrics.unwrap());
             config = config.replace(&format!("node{number}.example:8090 port 9090"), &server);
         }
         assert!(!config.contains(".example"), "{config}");
@@ -247,7 +247,7 @@ impl FailoverFixture {
     pub async fn serves_new_client_within(&self, seconds: u64, what: &str) -> bool {
         let began = Instant::now();
         let send = async {
-            let client = self.seed.root_client().await;
+            let client = self.seed_endpoint.root_client().await;
             while RequestKind::Send.send_once(&client).await.is_err() {
                 sleep(Duration::from_millis(20)).await;
             }

@@ -16,7 +16,7 @@ use rustls::server::{NoServerSessionStorage, ParsedCertificate};
 use rustls::{CertificateError, CipherSuite, Error, RootCertStore, ServerConfig};
 
 use super::validity::Validity;
-use crate::log::Events;
+use crate::log::EventLogger;
 
 /// The hashes of the certificate file and the key file. `None` for a file that cannot be read.
 pub(super) type PemFileHashes = [Option<u64>; 2];
@@ -39,8 +39,8 @@ enum TlsErrorKind {
 
 /// The reloadable certificate and key that new connections use.
 pub(crate) struct Certificate {
-    chain: PathBuf,
-    key: PathBuf,
+    chain_path: PathBuf,
+    key_path: PathBuf,
     current: ArcSwap<LoadedCertificate>,
 }
 
@@ -62,12 +62,12 @@ impl Certificate {
             _ => return Err(TlsError(TlsErrorKind::MissingCertOrKey)),
         };
         let current = ArcSwap::from_pointee(load(&chain, &key)?);
-        Ok(Some(Certificate { chain, key, current }))
+        Ok(Some(Certificate { chain_path: chain, key_path: key, current }))
     }
 
     /// Reads the files again. After an error the previous certificate stays in use.
-    pub(crate) fn reload(&self, events: &Events) -> Result<(), TlsError> {
-        let loaded = load(&self.chain, &self.key)?;
+    pub(crate) fn reload(&self, events: &EventLogger) -> Result<(), TlsError> {
+        let loaded = load(&self.chain_path, &self.key_path)?;
         // Reject an expired chain only while the current chain is still valid. Otherwise accept it,
         // as startup would.
         if !self.validity().is_expired() {
@@ -83,7 +83,7 @@ impl Certificate {
     }
 
     pub(crate) fn chain_path(&self) -> &Path {
-        &self.chain
+        &self.chain_path
     }
 
     pub(crate) fn validity(&self) -> Validity {
@@ -103,21 +103,21 @@ impl Certificate {
             "the certificate or its issuer expired at {}; renew it",
             validity.expiry_date()
         );
-        Err(TlsError(TlsErrorKind::File { option: "tls_cert", path: self.chain.clone(), why }))
+        Err(TlsError(TlsErrorKind::File { option: "tls_cert", path: self.chain_path.clone(), why }))
     }
 
     /// Returns the hashes of the two PEM files, if they differ from those of the loaded certificate
     /// and key.
     pub(super) fn file_hashes_if_changed(&self) -> Option<PemFileHashes> {
-        let found = hash_pem_files([&read(&self.chain), &read(&self.key)]);
+        let found = hash_pem_files([&read(&self.chain_path), &read(&self.key_path)]);
         (found != self.current.load().file_hashes).then_some(found)
     }
 
     /// Logs the certificate that is served.
-    pub(crate) fn log_loaded(&self, events: &Events) {
-        events.log_tls_loaded(&self.chain);
+    pub(crate) fn log_loaded(&self, events: &EventLogger) {
+        events.log_tls_loaded(&self.chain_path);
         if self.current.load().is_ca_certificate {
-            events.log_server_certificate_is_ca(&self.chain);
+            events.log_server_certificate_is_ca(&self.chain_path);
         }
     }
 }

@@ -96,7 +96,7 @@ impl TlsStream {
         self.connection.writer().write_vectored(&slices)
     }
 
-    pub(in crate::net) fn has_output(&self) -> bool {
+    pub(in crate::net) fn has_ciphertext_to_send(&self) -> bool {
         self.connection.wants_write()
     }
 
@@ -104,7 +104,7 @@ impl TlsStream {
         self.connection.write_tls(to)
     }
 
-    pub(in crate::net) fn close(&mut self) {
+    pub(in crate::net) fn queue_close_notify(&mut self) {
         self.connection.send_close_notify();
     }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::certificate::{Certificate, PemFileHashes};
 use super::validity::Validity;
-use crate::log::Events;
+use crate::log::EventLogger;
 
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
@@ -22,10 +22,10 @@ pub(crate) struct CertificateWatcher {
 
 #[derive(Default)]
 struct WatcherState {
-    events: Events,
+    events: EventLogger,
     /// The hashes of the certificate file and the key file at the previous check, if they differed
     /// from those of the loaded files.
-    last_changed_file_hashes: Option<PemFileHashes>,
+    file_hashes_awaiting_reload: Option<PemFileHashes>,
     /// Whether the failure to load the files with `file_hashes_awaiting_reload` has been logged.
     has_logged_reload_failure: bool,
     /// The validity that the last warning was about, whether it had expired, and the time of that
@@ -53,8 +53,8 @@ impl WatcherState {
     /// later.
     fn reload_if_changed(&mut self, certificate: &Certificate) {
         let changed = certificate.file_hashes_if_changed();
-        if changed != self.last_changed_file_hashes {
-            (self.last_changed_file_hashes, self.has_logged_reload_failure) = (changed, false);
+        if changed != self.file_hashes_awaiting_reload {
+            (self.file_hashes_awaiting_reload, self.has_logged_reload_failure) = (changed, false);
         } else if changed.is_some()
             && let Err(error) = certificate.reload(&self.events)
             && !std::mem::replace(&mut self.has_logged_reload_failure, true)

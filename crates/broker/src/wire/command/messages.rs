@@ -12,9 +12,9 @@ pub(crate) struct SendMessages<'a> {
     /// The number of messages in the batch, as declared by the client.
     pub(crate) message_count: u32,
     /// Whether the metadata has exactly its declared length.
-    pub(crate) metadata_has_declared_len: bool,
+    pub(crate) is_metadata_len_correct: bool,
     /// The batch's position in the body.
-    pub(crate) batch_range: Range<usize>,
+    pub(crate) batch_byte_range: Range<usize>,
 }
 
 /// The request body of POLL_MESSAGES.
@@ -44,7 +44,7 @@ pub(crate) struct StoreOffset<'a> {
 pub(crate) struct Flush<'a> {
     pub(crate) topic: TopicPath<'a>,
     pub(crate) partition: u32,
-    pub(crate) is_durable: bool,
+    pub(crate) requests_fsync: bool,
 }
 
 impl<'a> SendMessages<'a> {
@@ -63,8 +63,8 @@ impl<'a> SendMessages<'a> {
             topic,
             partitioning,
             message_count: messages,
-            metadata_has_declared_len: is_metadata_len_exact,
-            batch_range: end..body.len(),
+            is_metadata_len_correct: is_metadata_len_exact,
+            batch_byte_range: end..body.len(),
         })
     }
 }
@@ -114,6 +114,6 @@ impl<'a> Flush<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
         let topic = TopicPath::read(&mut reader)?;
-        Ok(Flush { topic, partition: reader.u32()?, is_durable: reader.flag()? })
+        Ok(Flush { topic, partition: reader.u32()?, requests_fsync: reader.flag()? })
     }
 }

@@ -30,8 +30,8 @@ pub(crate) struct UpdateUser<'a> {
 /// The request body of CHANGE_PASSWORD.
 pub(crate) struct ChangePassword<'a> {
     pub(crate) user: Identifier<'a>,
-    pub(crate) current: &'a [u8],
-    pub(crate) new: &'a [u8],
+    pub(crate) current_password: &'a [u8],
+    pub(crate) new_password: &'a [u8],
 }
 
 /// The request body of UPDATE_PERMISSIONS.
@@ -72,8 +72,8 @@ impl<'a> ChangePassword<'a> {
         let user = reader.identifier()?;
         Ok(ChangePassword {
             user,
-            current: reader.u8_prefixed_bytes()?,
-            new: reader.u8_prefixed_bytes()?,
+            current_password: reader.u8_prefixed_bytes()?,
+            new_password: reader.u8_prefixed_bytes()?,
         })
     }
 }

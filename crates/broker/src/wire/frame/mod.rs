@@ -30,7 +30,7 @@ mod header_layout {
     pub(super) const FRAME_SIZE_AT: usize = 48;
     pub(super) const FRAME_KIND_AT: usize = 60;
     /// The end of the prefix that a reply echoes from its request.
-    pub(super) const ECHOED_PREFIX_END: usize = 62;
+    pub(super) const HEADER_BYTES_ECHOED_IN_REPLY: usize = 62;
 
     pub(super) const CLIENT_ID_AT: usize = 128;
     pub(super) const REQUEST_CHECKSUM_AT: usize = 144;

@@ -49,8 +49,8 @@ pub(crate) fn encode_reply_header(
     body_len: usize,
 ) -> [u8; HEADER_LEN] {
     let mut header = [0; HEADER_LEN];
-    header[..header_layout::ECHOED_PREFIX_END]
-        .copy_from_slice(&request.header[..header_layout::ECHOED_PREFIX_END]);
+    header[..header_layout::HEADER_BYTES_ECHOED_IN_REPLY]
+        .copy_from_slice(&request.header[..header_layout::HEADER_BYTES_ECHOED_IN_REPLY]);
     // Clear the echoed checksum fields, because replies have no checksums.
     header[..32].fill(0);
     let len = u32::try_from(HEADER_LEN + body_len).expect("bodies are bounded far below 4 GiB");
@@ -60,7 +60,9 @@ pub(crate) fn encode_reply_header(
     write_field(&mut header, header_layout::REPLY_OP_NUMBER_AT, &session.to_le_bytes());
     write_field(&mut header, header_layout::REPLY_COMMIT_NUMBER_AT, &session.to_le_bytes());
     header[header_layout::REPLY_TIMESTAMP_AT..header_layout::REPLY_TIMESTAMP_AT + 8]
-        .copy_from_slice(&request.header[header_layout::TIMESTAMP_AT..header_layout::TIMESTAMP_AT + 8]);
+        .copy_from_slice(
+            &request.header[header_layout::TIMESTAMP_AT..header_layout::TIMESTAMP_AT + 8],
+        );
     write_field(
         &mut header,
         header_layout::REPLY_REQUEST_NUMBER_AT,

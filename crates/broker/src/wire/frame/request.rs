@@ -17,7 +17,7 @@ pub(crate) struct Request {
     /// The request number that the client assigned.
     pub(crate) request_number: u64,
     /// The XXH3-64 of the body, or 0 if the client did not compute it.
-    pub(crate) checksum: u128,
+    pub(crate) body_checksum: u128,
 }
 
 /// Why a header is invalid. Apache Iggy's server drops such a frame.
@@ -80,7 +80,7 @@ impl Request {
             client_id: u128_at(header, header_layout::CLIENT_ID_AT),
             session_number: u64_at(header, header_layout::SESSION_NUMBER_AT),
             request_number: u64_at(header, header_layout::REQUEST_NUMBER_AT),
-            checksum: u128_at(header, header_layout::REQUEST_CHECKSUM_AT),
+            body_checksum: u128_at(header, header_layout::REQUEST_CHECKSUM_AT),
         };
         if request.client_id == 0 {
             return Err(FrameError::ZeroClientId);
@@ -160,9 +160,18 @@ mod tests {
             (|h| h[header_layout::OPERATION_CODE_AT] = 0, FrameError::UnknownOperation(0)),
             (|h| h[header_layout::OPERATION_CODE_AT] = 64, FrameError::UnknownOperation(64)),
             (|h| h[header_layout::CLIENT_ID_AT] = 0, FrameError::ZeroClientId),
-            (|h| h[header_layout::SESSION_NUMBER_AT] = 0, FrameError::InvalidSessionOrRequestNumber),
-            (|h| h[header_layout::REQUEST_NUMBER_AT] = 0, FrameError::InvalidSessionOrRequestNumber),
-            (|h| h[header_layout::OPERATION_CODE_AT] = 1, FrameError::InvalidSessionOrRequestNumber),
+            (
+                |h| h[header_layout::SESSION_NUMBER_AT] = 0,
+                FrameError::InvalidSessionOrRequestNumber,
+            ),
+            (
+                |h| h[header_layout::REQUEST_NUMBER_AT] = 0,
+                FrameError::InvalidSessionOrRequestNumber,
+            ),
+            (
+                |h| h[header_layout::OPERATION_CODE_AT] = 1,
+                FrameError::InvalidSessionOrRequestNumber,
+            ),
         ];
         for (number, (set, error)) in wrong.into_iter().enumerate() {
             let mut header = valid_header();
@@ -175,7 +184,8 @@ mod tests {
     fn a_query_header_without_a_session_number_is_accepted() {
         let mut header = valid_header();
         header[header_layout::OPERATION_CODE_AT] = 2;
-        (header[header_layout::SESSION_NUMBER_AT], header[header_layout::REQUEST_NUMBER_AT]) = (0, 0);
+        (header[header_layout::SESSION_NUMBER_AT], header[header_layout::REQUEST_NUMBER_AT]) =
+            (0, 0);
         header[header_layout::QUERY_CODE_AT] = 100;
         assert_eq!(Request::decode(&header).unwrap().query_code, 100);
     }

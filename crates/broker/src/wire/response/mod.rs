@@ -17,7 +17,7 @@ pub(crate) use system::{
     ClientInfo, NodeInfo, ServerStats, encode_client, encode_client_groups, encode_cluster,
     encode_login_reply, encode_node, encode_option, encode_single_node_cluster, encode_stats,
 };
-pub(crate) use users::{encode_permissions, encode_secret, encode_token, encode_user};
+pub(crate) use users::{encode_permissions, encode_token, encode_token_secret, encode_user};
 
 /// The response to a request.
 pub(crate) enum Response {
@@ -30,7 +30,7 @@ pub(crate) enum Response {
 /// A reply's body: bytes that the broker encoded, followed by views of the engine's buffers.
 #[derive(Default)]
 pub(crate) struct ResponseBody {
-    pub(crate) encoded_prefix: Vec<u8>,
+    pub(crate) bytes_before_batches: Vec<u8>,
     pub(crate) batch_slices: Vec<Bytes>,
     /// The error code in the result section, if that section reports a failure.
     pub(crate) error_code: Option<u32>,
@@ -39,7 +39,7 @@ pub(crate) struct ResponseBody {
 impl ResponseBody {
     /// The length in bytes.
     pub(crate) fn len(&self) -> usize {
-        self.encoded_prefix.len() + self.batch_slices.iter().map(Bytes::len).sum::<usize>()
+        self.bytes_before_batches.len() + self.batch_slices.iter().map(Bytes::len).sum::<usize>()
     }
 }
 
@@ -48,7 +48,7 @@ impl Response {
     pub(crate) fn success(head: Vec<u8>) -> Response {
         Response::Reply {
             status: 0,
-            body: ResponseBody { encoded_prefix: head, ..ResponseBody::default() },
+            body: ResponseBody { bytes_before_batches: head, ..ResponseBody::default() },
         }
     }
 
@@ -79,7 +79,7 @@ impl Response {
             put_u32(&mut head, number);
         }
         let body = ResponseBody {
-            encoded_prefix: head,
+            bytes_before_batches: head,
             error_code: Some(status.0),
             ..ResponseBody::default()
         };

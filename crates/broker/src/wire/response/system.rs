@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use super::{put_length_prefixed, put_name, put_u32, put_u64};
-use crate::wire::protocol::{SERVER_VERSION, SERVER_VERSION_NUMBER, VERSION};
+use crate::wire::protocol::{EMULATED_IGGY_VERSION, EMULATED_IGGY_VERSION_NUMBER, VERSION};
 use corelog::consumers::GroupId;
 use corelog::streams::OptionDescription;
 
@@ -28,7 +28,7 @@ pub(crate) fn encode_login_reply(user: u32, session: u64) -> Vec<u8> {
     put_u32(&mut out, user);
     put_u64(&mut out, session);
     put_u32(&mut out, VERSION);
-    put_name(&mut out, SERVER_VERSION);
+    put_name(&mut out, EMULATED_IGGY_VERSION);
     out
 }
 
@@ -110,7 +110,7 @@ pub(crate) struct ServerStats {
     pub(crate) process_memory_bytes: u64,
     pub(crate) total_memory_bytes: u64,
     pub(crate) available_memory_bytes: u64,
-    pub(crate) run_time_us: u64,
+    pub(crate) uptime_us: u64,
     pub(crate) start_time_us: u64,
     pub(crate) read_bytes: u64,
     pub(crate) written_bytes: u64,
@@ -141,7 +141,7 @@ pub(crate) fn encode_stats(stats: &ServerStats) -> Vec<u8> {
         stats.process_memory_bytes,
         stats.total_memory_bytes,
         stats.available_memory_bytes,
-        stats.run_time_us,
+        stats.uptime_us,
         stats.start_time_us,
         stats.read_bytes,
         stats.written_bytes,
@@ -155,8 +155,8 @@ pub(crate) fn encode_stats(stats: &ServerStats) -> Vec<u8> {
     put_u32(&mut out, stats.groups);
     let texts = [&stats.hostname, &stats.os_name, &stats.os_version, &stats.kernel];
     texts.into_iter().for_each(|text| put_length_prefixed(&mut out, text.as_bytes()));
-    put_length_prefixed(&mut out, SERVER_VERSION.as_bytes());
-    put_u32(&mut out, SERVER_VERSION_NUMBER);
+    put_length_prefixed(&mut out, EMULATED_IGGY_VERSION.as_bytes());
+    put_u32(&mut out, EMULATED_IGGY_VERSION_NUMBER);
     // The number of cache metrics. Apache Iggy's server also reports none.
     put_u32(&mut out, 0);
     put_u32(&mut out, stats.threads);

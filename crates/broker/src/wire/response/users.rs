@@ -49,7 +49,7 @@ pub(crate) fn encode_token(out: &mut Vec<u8>, token: &Token) {
 }
 
 /// Encodes the secret of a new token.
-pub(crate) fn encode_secret(secret: &str) -> Vec<u8> {
+pub(crate) fn encode_token_secret(secret: &str) -> Vec<u8> {
     let mut out = Vec::new();
     put_name(&mut out, secret);
     out

@@ -1,7 +1,7 @@
 //! Which clients may act for a consumer group, on a standalone broker and in a single-node cluster.
 
 use crate::accounts::{USER_PASSWORD, create_user, encode_permissions, set_permissions};
-use crate::client::{Client, PASSWORD, encode_name, encode_name_id, join};
+use crate::client::{Client, PASSWORD, encode_name, encode_string_id, join};
 use crate::messages::{
     PollFrom, create_test_topic, encode_poll, encode_topic_path, parse_poll, partition_selector,
     send,
@@ -12,7 +12,7 @@ use crate::nodes::leader_client::{
 };
 
 fn encoded_group_path() -> Vec<u8> {
-    join([&encode_topic_path(), &encode_name_id("g")])
+    join([&encode_topic_path(), &encode_string_id("g")])
 }
 
 fn create_topic_and_group(nodes: &TestCluster) -> Client {

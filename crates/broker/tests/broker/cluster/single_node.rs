@@ -4,7 +4,7 @@ use std::fs;
 
 use corelog_testkit::wait::until;
 
-use crate::client::encode_name_id;
+use crate::client::encode_string_id;
 use crate::messages::{ENCODED_CONSUMER, options_block};
 use crate::nodes::TestCluster;
 use crate::nodes::segments::{LARGE_PAYLOAD_BYTES, segment_paths};
@@ -44,7 +44,7 @@ fn a_standalone_broker_rejects_cluster_only_queries() {
 
 /// The engine's `tests/fixtures/README.md` lists the fixture's contents.
 #[test]
-fn format_5_fixtures_open_and_all_cluster_metrics_are_documented() {
+fn a_data_directory_in_format_5_is_served_and_all_cluster_metrics_are_documented() {
     for directory in ["closed", "killed"] {
         let mut nodes = TestCluster::from_fixture("format-5.tar.gz", directory);
         nodes.start(0);
@@ -54,8 +54,8 @@ fn format_5_fixtures_open_and_all_cluster_metrics_are_documented() {
             "{directory}"
         );
         assert_eq!(nodes.stored_offset(&ENCODED_CONSUMER), Some(2));
-        assert!(!nodes.query(31, &encode_name_id("late")).body.is_empty());
-        assert!(!nodes.query(200, &encode_name_id("late")).body.is_empty());
+        assert!(!nodes.query(31, &encode_string_id("late")).body.is_empty());
+        assert!(!nodes.query(200, &encode_string_id("late")).body.is_empty());
 
         let (manual, metrics) =
             (include_str!("../../../../../docs/cluster.md"), nodes.http(0).scrape());
@@ -69,7 +69,7 @@ fn format_5_fixtures_open_and_all_cluster_metrics_are_documented() {
 }
 
 #[test]
-fn format_6_fixtures_keep_their_start_offset_and_one_marked_suspect_needs_force_init() {
+fn a_format_6_data_directory_keeps_its_start_offset_and_needs_force_init_if_suspect() {
     for directory in ["closed", "killed", "suspect"] {
         let mut nodes = TestCluster::from_fixture("format-6.tar.gz", directory);
         nodes.start(0);
@@ -91,7 +91,7 @@ fn segments_of_a_stale_copy_of_the_streams_directory_are_detected_and_not_served
     fs::remove_dir_all(nodes.path("0/streams")).unwrap();
     fs::rename(nodes.path("stale-streams"), nodes.path("0/streams")).unwrap();
     nodes.start(0);
-    nodes.await_log(0, "00000000000000000001.stale-2-");
+    nodes.await_logged(0, "00000000000000000001.stale-2-");
     assert_eq!(nodes.poll_offsets_and_final_status(1), (vec![], 4011));
 }
 
@@ -114,7 +114,7 @@ fn a_single_node_cluster_reuses_no_offset_after_the_loss_of_a_directory_is_accep
 }
 
 #[test]
-fn a_poll_of_an_emptied_segment_counts_as_a_corrupt_read() {
+fn a_poll_of_a_segment_truncated_to_zero_bytes_fails_and_counts_as_a_corrupt_read() {
     let mut nodes = TestCluster::new();
     nodes.start_and_bootstrap(1);
     nodes.create_test_topic(1, &options_block(&[("segment_size", "1MiB")]));

@@ -10,14 +10,14 @@ use crate::accounts::{USER_PASSWORD, create_user};
 use crate::client::Client;
 
 #[test]
-fn lost_or_damaged_credentials_are_reported_and_come_back_at_the_next_start() {
+fn lost_or_damaged_user_and_password_files_are_reported_and_restored_at_the_next_start() {
     let fixture = TierFixture::new();
     let mut run = fixture.start_broker("data", "");
     let copy = fixture.path("data/catalog.tier");
     until("saved", || copy.exists(), |exists| *exists);
     let older = fs::read(&copy).unwrap();
     create_user(&mut run.client, "alice", &[0]).expect_ok();
-    fixture.await_user_in_catalog("alice");
+    fixture.await_user_in_bucket_catalog_copy("alice");
     let paths = ["data/users", "data/root-password"].map(|name| fixture.path(name));
     let contents = || paths.each_ref().map(|path| fs::read(path).unwrap());
     let before = contents();
@@ -26,7 +26,7 @@ fn lost_or_damaged_credentials_are_reported_and_come_back_at_the_next_start() {
         fs::write(&paths[damaged], b"\xffjunk").unwrap();
         run.await_tier_metric("lost_files", 2);
         run.await_tier_metric("catalog_current", 1);
-        run.http.await_get("/ready", 503, "credential file");
+        run.http.await_status_and_body("/ready", 503, "credential file");
         drop(run);
         match state {
             "lost" => fs::remove_file(&copy).unwrap(),
@@ -47,15 +47,15 @@ fn a_lost_catalog_fails_readiness_and_names_the_remedy() {
     fs::remove_dir_all(fixture.path("data/streams")).unwrap();
     let run = fixture.start_broker("data", "");
     run.await_tier_metric("catalog_outdated", 1);
-    run.http.await_get("/ready", 503, "tier restore");
+    run.http.await_status_and_body("/ready", 503, "tier restore");
     run.process.await_log("tier_catalog_outdated");
     fixture.restore_command("new").run_to_exit().assert_success();
     drop(run);
-    assert_eq!(fixture.start_broker("new", "").verify_to_end_offset(0), 4);
+    assert_eq!(fixture.start_broker("new", "").verify_messages_and_get_end_offset(0), 4);
 }
 
 #[test]
-fn a_tier_confirm_marker_present_at_startup_prevents_the_tier_unconfirmed_warning() {
+fn bucket_ownership_confirmed_before_startup_is_never_logged_as_unconfirmed() {
     let fixture = TierFixture::new();
     drop(fixture.start_with_evicted_messages(5));
     fs::write(fixture.path("data/tier-owner.origin"), "junk").unwrap();

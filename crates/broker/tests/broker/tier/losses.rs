@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use corelog_testkit::broker::Signal;
 use corelog_testkit::wait::until;
 
-use super::ownership_transfer::run_and_expect;
+use super::ownership_transfer::assert_command_result;
 use super::{RunningBroker, STATUS_CANNOT_READ, TierFixture, poll_body_from};
 use crate::messages::{
     ENCODED_CONSUMER, PollFrom, create_test_topic, encode_poll, options_block, parse_poll,
@@ -62,7 +62,7 @@ fn poll_offsets_and_final_status(broker: &mut RunningBroker) -> (Vec<u64>, u32) 
 }
 
 #[test]
-fn only_accepted_losses_are_skipped_and_the_damaged_file_is_unchanged() {
+fn polls_skip_lost_messages_only_after_the_operator_accepts_their_loss() {
     let fixture = fixture_without_tiering();
     let mut broker = fixture.start_broker("data", "");
     create_test_topic(
@@ -77,18 +77,18 @@ fn only_accepted_losses_are_skipped_and_the_damaged_file_is_unchanged() {
         .into_iter()
         .for_each(|(base, nth)| corrupt_message(&segment_path(&fixture, base), nth));
     let damaged = fs::read(segment_path(&fixture, 0)).unwrap();
-    run_and_expect(&fixture, "data", "--losses", 0, "Add --full");
+    assert_command_result(&fixture, "data", "--losses", 0, "Add --full");
     fs::remove_file(segment_path(&fixture, 4)).unwrap();
-    run_and_expect(&fixture, "data", "--losses --full", 1, "unresolved losses: 4");
-    run_and_expect(
+    assert_command_result(&fixture, "data", "--losses --full", 1, "unresolved losses: 4");
+    assert_command_result(
         &fixture,
         "data",
         "--losses",
         1,
         "4 to 7 (4 in all)\n  cause:        missing on the disk",
     );
-    run_and_expect(&fixture, "data", "--losses --accept all", 1, "nothing was accepted");
-    run_and_expect(
+    assert_command_result(&fixture, "data", "--losses --accept all", 1, "nothing was accepted");
+    assert_command_result(
         &fixture,
         "data",
         "--losses --accept 0/0/0:0-0,0/0/0:1-1 --yes",
@@ -97,9 +97,21 @@ fn only_accepted_losses_are_skipped_and_the_damaged_file_is_unchanged() {
     );
     assert_eq!(poll_offsets_and_final_status(&mut broker), (vec![], STATUS_CANNOT_READ));
 
-    run_and_expect(&fixture, "data", "--losses --accept 0/0/0:0-0 --yes", 0, "Accepted 0/0/0:0-0.");
+    assert_command_result(
+        &fixture,
+        "data",
+        "--losses --accept 0/0/0:0-0 --yes",
+        0,
+        "Accepted 0/0/0:0-0.",
+    );
     assert_eq!(poll_offsets_and_final_status(&mut broker), (vec![1], STATUS_CANNOT_READ));
-    run_and_expect(&fixture, "data", "--losses --accept all --yes", 0, "Accepted 0/0/0:13-13.");
+    assert_command_result(
+        &fixture,
+        "data",
+        "--losses --accept all --yes",
+        0,
+        "Accepted 0/0/0:13-13.",
+    );
     broker.send(14..15);
     for _ in 0..2 {
         assert_eq!(
@@ -111,7 +123,7 @@ fn only_accepted_losses_are_skipped_and_the_damaged_file_is_unchanged() {
             .query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Timestamp(1), 1, false));
         assert_eq!(parse_poll(&by_time).messages[0].0, 1);
         broker.http.await_metric_value("corelog_damaged_segments", 0.0);
-        run_and_expect(&fixture, "data", "--scrub", 0, "damaged: 0");
+        assert_command_result(&fixture, "data", "--scrub", 0, "damaged: 0");
         drop(broker);
         broker = fixture.start_broker("data", "");
     }
@@ -126,26 +138,32 @@ fn a_running_broker_can_accept_the_loss_of_a_directory() {
     broker.send(0..2);
     drop(broker);
     fs::remove_dir_all(fixture.path(PARTITION_DIR)).unwrap();
-    run_and_expect(&fixture, "data", "--losses", 1, "any from 0 on");
+    assert_command_result(&fixture, "data", "--losses", 1, "any from 0 on");
     assert!(!fixture.path(PARTITION_DIR).exists());
     let mut broker = fixture.start_broker("data", "");
-    broker.http.await_get("/ready", 503, "corelog-broker losses");
-    run_and_expect(&fixture, "data", "--losses --accept 0/0/0 --yes", 0, "Accepted 0/0/0.");
+    broker.http.await_status_and_body("/ready", 503, "corelog-broker losses");
+    assert_command_result(&fixture, "data", "--losses --accept 0/0/0 --yes", 0, "Accepted 0/0/0.");
     broker.send(0..1);
-    assert_eq!(broker.verify_to_end_offset(0), 1);
+    assert_eq!(broker.verify_messages_and_get_end_offset(0), 1);
 }
 
 #[test]
-fn accepted_losses_in_evicted_segments_are_also_skipped_in_backups_and_restores() {
+fn polls_skip_accepted_losses_in_evicted_segments_also_after_a_backup_or_restore() {
     let (setup, rest) = (fixture_with_directory_bucket(), (vec![0, 2, 3, 8, 9, 10, 11, 12], 0));
     drop(setup.start_with_evicted_messages(13));
     corrupt_message(&bucket_object_paths(&setup, "log")[0], 1);
     fs::remove_file(&bucket_object_paths(&setup, "log")[1]).unwrap();
-    run_and_expect(&setup, "data", "--backup failed --self-contained", 1, "corelog-broker losses");
+    assert_command_result(
+        &setup,
+        "data",
+        "--backup failed --self-contained",
+        1,
+        "corelog-broker losses",
+    );
     fs::create_dir(setup.path("foreign")).unwrap();
     fs::copy(setup.path("cold/catalog"), setup.path("foreign/catalog")).unwrap();
-    run_and_expect(&setup, "data", "--losses --tier off", 1, "name its bucket");
-    run_and_expect(
+    assert_command_result(&setup, "data", "--losses --tier off", 1, "name its bucket");
+    assert_command_result(
         &setup,
         "data",
         "--losses --full --accept all --yes --tier ./foreign",
@@ -154,28 +172,28 @@ fn accepted_losses_in_evicted_segments_are_also_skipped_in_backups_and_restores(
     );
 
     let catalog = fs::read(setup.path("cold/catalog")).unwrap();
-    run_and_expect(&setup, "data", "--losses --full", 1, "unresolved losses: 2");
-    run_and_expect(&setup, "data", "--losses --accept 0/0/0:1-1 --yes", 0, "Accepted");
+    assert_command_result(&setup, "data", "--losses --full", 1, "unresolved losses: 2");
+    assert_command_result(&setup, "data", "--losses --accept 0/0/0:1-1 --yes", 0, "Accepted");
     assert!(
         fs::read(setup.path("cold/catalog")).unwrap() == catalog,
         "an offline command must not write to the bucket"
     );
     let mut broker = setup.start_broker("data", "");
     assert_eq!(poll_offsets_and_final_status(&mut broker), (vec![0, 2, 3], STATUS_CANNOT_READ));
-    run_and_expect(&setup, "data", "--losses --accept all --yes", 0, "Accepted 0/0/0:4-7.");
+    assert_command_result(&setup, "data", "--losses --accept all --yes", 0, "Accepted 0/0/0:4-7.");
     assert_eq!(poll_offsets_and_final_status(&mut broker), rest);
     until("two gaps", || bucket_object_paths(&setup, "gap"), |gaps| gaps.len() == 2);
     broker.await_tier_metric("damaged_objects", 0);
-    run_and_expect(&setup, "data", "--backup whole --self-contained", 0, "backup complete");
+    assert_command_result(&setup, "data", "--backup whole --self-contained", 0, "backup complete");
     drop(broker);
     assert_eq!(poll_offsets_and_final_status(&mut setup.start_broker("whole", "--tier off")), rest);
 
-    run_and_expect(&setup, "data", "--hand-over", 0, "tier restore");
-    run_and_expect(&setup, "new", "--restore", 0, "Restored 1");
+    assert_command_result(&setup, "data", "--hand-over", 0, "tier restore");
+    assert_command_result(&setup, "new", "--restore", 0, "Restored 1");
     let mut broker = setup.start_broker("new", "");
     assert_eq!(poll_offsets_and_final_status(&mut broker), rest);
     broker.await_tier_metric("catalog_current", 1);
-    run_and_expect(&setup, "new", "--scrub", 0, "damaged: 0");
+    assert_command_result(&setup, "new", "--scrub", 0, "damaged: 0");
     assert!(!broker.process.terminate().contains("object_lost"));
 }
 
@@ -190,7 +208,7 @@ fn damage_that_the_bucket_can_repair_is_not_a_loss() {
     corrupt_message(&segment_path(&setup, 4), 2);
     corrupt_message(&bucket_object_paths(&setup, "log")[1], 2);
     let listed = "6 to 6 (1 in all)\n  cause:        corrupt or unreadable on the disk\n  other copies: bucket (damaged too)";
-    run_and_expect(&setup, "data", "--losses --full --accept all --yes", 0, listed);
+    assert_command_result(&setup, "data", "--losses --full --accept all --yes", 0, listed);
     drop(broker);
     assert_eq!(
         poll_offsets_and_final_status(&mut setup.start_broker("data", "")),
@@ -199,30 +217,36 @@ fn damage_that_the_bucket_can_repair_is_not_a_loss() {
 }
 
 #[test]
-fn tier_claim_adopts_an_empty_bucket() {
+fn the_tier_claim_command_takes_ownership_of_an_empty_bucket() {
     let setup = fixture_with_directory_bucket();
     let broker = setup.start_with_evicted_messages(1);
     broker.await_tier_metric("catalog_current", 1);
     drop(broker);
     fs::remove_dir_all(setup.path("cold")).unwrap();
-    run_and_expect(&setup, "data", "--tier-discard", 1, "add --yes");
-    run_and_expect(&setup, "typo", "--tier-claim", 1, "typo");
-    run_and_expect(&setup, "data", "--tier-claim", 0, "Restart the broker");
+    assert_command_result(&setup, "data", "--tier-discard", 1, "add --yes");
+    assert_command_result(&setup, "typo", "--tier-claim", 1, "typo");
+    assert_command_result(&setup, "data", "--tier-claim", 0, "Restart the broker");
     let broker = setup.start_broker("data", "");
     broker.await_tier_metric("catalog_current", 1);
 }
 
 #[test]
-fn an_accepted_loss_is_withdrawn_when_the_messages_return() {
+fn the_record_of_an_accepted_loss_is_removed_once_the_lost_bucket_object_is_put_back() {
     let setup = fixture_with_directory_bucket();
     let broker = setup.start_with_evicted_messages(5);
     let object = bucket_object_paths(&setup, "log").remove(0);
     let intact = fs::read(&object).unwrap();
     fs::remove_file(&object).unwrap();
-    run_and_expect(&setup, "data", "--losses --full --accept all --yes", 0, "Accepted 0/0/0:0-3.");
+    assert_command_result(
+        &setup,
+        "data",
+        "--losses --full --accept all --yes",
+        0,
+        "Accepted 0/0/0:0-3.",
+    );
     until("recorded", || bucket_object_paths(&setup, "gap"), |gaps| gaps.len() == 1);
     fs::write(&object, intact).unwrap();
-    run_and_expect(&setup, "data", "--scrub", 0, "damaged: 0");
+    assert_command_result(&setup, "data", "--scrub", 0, "damaged: 0");
     until("withdrawn", || bucket_object_paths(&setup, "gap"), Vec::is_empty);
     drop(broker);
     corrupt_message(&object, 1);
@@ -240,7 +264,7 @@ fn rename(fixture: &TierFixture, from: &str, to: &str) {
 
 /// Returns a fixture with tiering off, whose partition holds `messages` messages. Its broker is
 /// stopped.
-fn untiered_with_messages(segment_size: &str, messages: u64) -> TierFixture {
+fn untiered_fixture_with_messages(segment_size: &str, messages: u64) -> TierFixture {
     let fixture = fixture_without_tiering();
     let mut broker = fixture.start_broker("data", "");
     let options = [("segment_size", segment_size), ("durability", "persisted")];
@@ -256,7 +280,7 @@ fn accepting_the_loss_of_a_partition_directory_requires_access_to_the_right_buck
     drop(setup.start_with_evicted_messages(9));
     fs::remove_dir_all(setup.path(PARTITION_DIR)).unwrap();
     fs::create_dir(setup.path("typo")).unwrap();
-    run_and_expect(
+    assert_command_result(
         &setup,
         "data",
         &format!("{ACCEPT_ALL_LOSSES_FLAGS} --tier ./typo"),
@@ -264,18 +288,18 @@ fn accepting_the_loss_of_a_partition_directory_requires_access_to_the_right_buck
         "not this directory's bucket",
     );
     let broker = setup.start_broker("data", "--tier off");
-    run_and_expect(&setup, "data", ACCEPT_ALL_LOSSES_FLAGS, 1, "restart with --tier");
+    assert_command_result(&setup, "data", ACCEPT_ALL_LOSSES_FLAGS, 1, "restart with --tier");
     drop(broker);
     rename(&setup, "cold", "unmounted");
     fs::create_dir(setup.path("cold")).unwrap();
     let mut broker = setup.start_broker("data", "");
-    run_and_expect(&setup, "data", ACCEPT_ALL_LOSSES_FLAGS, 1, "the store is mounted");
+    assert_command_result(&setup, "data", ACCEPT_ALL_LOSSES_FLAGS, 1, "the store is mounted");
     assert!(!setup.path(PARTITION_DIR).exists());
 
     rename(&setup, "unmounted", "cold");
-    run_and_expect(&setup, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "any from 8 on");
+    assert_command_result(&setup, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "any from 8 on");
     broker.send(8..9);
-    assert_eq!(broker.verify_to_end_offset(0), 9);
+    assert_eq!(broker.verify_messages_and_get_end_offset(0), 9);
 }
 
 #[test]
@@ -283,39 +307,39 @@ fn accepting_the_loss_of_both_a_partition_and_the_bucket_requires_tier_claim_fir
     let setup = fixture_with_directory_bucket();
     drop(setup.start_with_evicted_messages(5));
     [PARTITION_DIR, "cold"].iter().for_each(|it| fs::remove_dir_all(setup.path(it)).unwrap());
-    run_and_expect(
+    assert_command_result(
         &setup,
         "data",
         ACCEPT_ALL_LOSSES_FLAGS,
         1,
         "run `corelog-broker tier claim` and restart",
     );
-    run_and_expect(&setup, "data", "--tier-claim", 0, "Restart");
+    assert_command_result(&setup, "data", "--tier-claim", 0, "Restart");
     let mut broker = setup.start_broker("data", "");
     broker.await_tier_metric("catalog_current", 1);
-    run_and_expect(&setup, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "Accepted 0/0/0.");
+    assert_command_result(&setup, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "Accepted 0/0/0.");
     broker.send(0..1);
 }
 
 #[test]
-fn a_lost_directory_is_recreated_only_with_the_bucket_used_to_accept_the_loss() {
+fn after_a_partitions_loss_is_accepted_sends_resume_only_if_the_same_bucket_is_configured() {
     let setup = fixture_with_directory_bucket();
     drop(setup.start_with_evicted_messages(9));
     fs::remove_dir_all(setup.path(PARTITION_DIR)).unwrap();
-    run_and_expect(&setup, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "any from 8 on");
+    assert_command_result(&setup, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "any from 8 on");
     for tier in ["off".to_owned(), setup.path("typo").display().to_string()] {
         let mut broker = setup.start_broker("data", &format!("--tier {tier}"));
         assert_ne!(send(&mut broker.client, &partition_selector(0), &["refused"]).status(), 0);
     }
     let mut broker = setup.start_broker("data", "");
     broker.send(8..9);
-    assert_eq!(broker.verify_to_end_offset(0), 9);
+    assert_eq!(broker.verify_messages_and_get_end_offset(0), 9);
     assert!(!setup.path(PARTITION_DIR).join("accept-loss").exists());
 }
 
 #[test]
 fn a_tail_truncated_by_recovery_is_listed_as_a_loss_until_the_operator_accepts_it() {
-    let fixture = untiered_with_messages("16MiB", 2);
+    let fixture = untiered_fixture_with_messages("16MiB", 2);
     let manifest = fixture.path(PARTITION_DIR).join("manifest");
     let earlier_mark = fs::read(&manifest).unwrap();
     for first in ["--losses --full", "--backup backup"] {
@@ -323,19 +347,19 @@ fn a_tail_truncated_by_recovery_is_listed_as_a_loss_until_the_operator_accepts_i
         fs::write(&manifest, &earlier_mark).unwrap();
         corrupt_message(&segment_path(&fixture, 0), 2);
         match first {
-            "--losses --full" => run_and_expect(&fixture, "data", first, 1, ": truncated"),
-            _ => run_and_expect(&fixture, "data", first, 0, "tail_altered"),
+            "--losses --full" => assert_command_result(&fixture, "data", first, 1, ": truncated"),
+            _ => assert_command_result(&fixture, "data", first, 0, "tail_altered"),
         }
-        run_and_expect(&fixture, "data", "--losses", 1, "truncated 4 or more messages");
+        assert_command_result(&fixture, "data", "--losses", 1, "truncated 4 or more messages");
         let _broker = fixture.start_broker("data", "");
-        run_and_expect(
+        assert_command_result(
             &fixture,
             "data",
             "--losses --accept 0/0/0:2-end --yes",
             0,
             "Accepted 0/0/0:2-end.",
         );
-        run_and_expect(&fixture, "data", "--losses", 0, "No unresolved loss");
+        assert_command_result(&fixture, "data", "--losses", 0, "No unresolved loss");
     }
     // Put a damaged copy of messages that the log still has into the quarantine, as recovery does
     // when it restores a batch from the journal. Such a copy must not count as a loss.
@@ -343,12 +367,12 @@ fn a_tail_truncated_by_recovery_is_listed_as_a_loss_until_the_operator_accepts_i
     assert!(copy.with_file_name(format!("{:020}.log.accepted.1", 2)).exists());
     fs::copy(segment_path(&fixture, 0), &copy).unwrap();
     corrupt_message(&copy, 0);
-    run_and_expect(&fixture, "data", "--losses", 0, "No unresolved loss");
+    assert_command_result(&fixture, "data", "--losses", 0, "No unresolved loss");
 }
 
 #[test]
 fn the_hand_over_command_fails_until_the_loss_of_a_truncated_tail_is_accepted() {
-    let mut fixture = untiered_with_messages("16MiB", 2);
+    let mut fixture = untiered_fixture_with_messages("16MiB", 2);
     let manifest = fixture.path(PARTITION_DIR).join("manifest");
     let earlier_mark = fs::read(&manifest).unwrap();
     fixture.start_broker("data", "").send(2..6);
@@ -358,21 +382,21 @@ fn the_hand_over_command_fails_until_the_loss_of_a_truncated_tail_is_accepted() 
     // The first `--hand-over` runs recovery, which truncates the tail. The second must still fail,
     // because the loss has not been accepted.
     for expected in ["truncated 4 or more messages", "corelog-broker losses"] {
-        run_and_expect(&fixture, "data", "--hand-over", 1, expected);
+        assert_command_result(&fixture, "data", "--hand-over", 1, expected);
     }
-    run_and_expect(&fixture, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "Accepted 0/0/0:2-end.");
-    run_and_expect(&fixture, "data", "--hand-over", 0, "all 1 partitions");
+    assert_command_result(&fixture, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "Accepted 0/0/0:2-end.");
+    assert_command_result(&fixture, "data", "--hand-over", 0, "all 1 partitions");
 }
 
 #[test]
 fn accepting_a_loss_is_refused_once_the_missing_files_are_put_back() {
-    let fixture = untiered_with_messages("1MiB", 13);
+    let fixture = untiered_fixture_with_messages("1MiB", 13);
     for lost in [segment_path(&fixture, 4), fixture.path(PARTITION_DIR)] {
         fs::rename(&lost, fixture.path("away")).unwrap();
         let broker = fixture.start_broker("data", "");
-        run_and_expect(&fixture, "data", "--losses --full", 1, "unresolved losses: 1");
+        assert_command_result(&fixture, "data", "--losses --full", 1, "unresolved losses: 1");
         fs::rename(fixture.path("away"), &lost).unwrap();
-        run_and_expect(
+        assert_command_result(
             &fixture,
             "data",
             ACCEPT_ALL_LOSSES_FLAGS,
@@ -380,20 +404,20 @@ fn accepting_a_loss_is_refused_once_the_missing_files_are_put_back() {
             "files are back; restart the broker",
         );
         drop(broker);
-        assert_eq!(fixture.start_broker("data", "").verify_to_end_offset(0), 13);
-        run_and_expect(&fixture, "data", "--losses", 0, "No unresolved loss");
+        assert_eq!(fixture.start_broker("data", "").verify_messages_and_get_end_offset(0), 13);
+        assert_command_result(&fixture, "data", "--losses", 0, "No unresolved loss");
     }
 }
 
 #[test]
 fn accepting_a_loss_at_a_dangling_symlink_fails_and_advises_removing_the_link() {
     for link in [PARTITION_DIR, "data/streams/0"] {
-        let fixture = untiered_with_messages("1MiB", 1);
+        let fixture = untiered_fixture_with_messages("1MiB", 1);
         let link = fixture.path(link);
         fs::remove_dir_all(&link).unwrap();
         std::os::unix::fs::symlink(fixture.path("volume/gone"), &link).unwrap();
         let mut broker = fixture.start_broker("data", "");
-        run_and_expect(
+        assert_command_result(
             &fixture,
             "data",
             ACCEPT_ALL_LOSSES_FLAGS,
@@ -401,7 +425,7 @@ fn accepting_a_loss_at_a_dangling_symlink_fails_and_advises_removing_the_link() 
             &format!("remove the link {})", link.display()),
         );
         fs::remove_file(&link).unwrap();
-        run_and_expect(&fixture, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "Accepted 0/0/0.");
+        assert_command_result(&fixture, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "Accepted 0/0/0.");
         broker.send(0..1);
     }
 }
@@ -410,58 +434,64 @@ fn accepting_a_loss_at_a_dangling_symlink_fails_and_advises_removing_the_link() 
 fn the_losses_command_times_out_on_an_unresponsive_object_store() {
     let (fixture, _silent) = super::fixture_with_unresponsive_store();
     let command = format!("{ACCEPT_ALL_LOSSES_FLAGS} --full --timeout 200ms");
-    run_and_expect(&fixture, "data", &command, 1, "not verified: the store does not respond");
+    assert_command_result(
+        &fixture,
+        "data",
+        &command,
+        1,
+        "not verified: the store does not respond",
+    );
     let _broker = fixture.start_broker("data", "");
-    run_and_expect(&fixture, "data", &command, 1, "not verified: 1");
+    assert_command_result(&fixture, "data", &command, 1, "not verified: 1");
 }
 
 #[test]
 fn the_tier_discard_command_is_refused_unless_the_local_catalog_was_reported_outdated() {
     let setup = fixture_with_directory_bucket();
     drop(setup.start_with_evicted_messages(1));
-    run_and_expect(&setup, "data", "--tier-discard --yes", 1, "nothing to discard");
+    assert_command_result(&setup, "data", "--tier-discard --yes", 1, "nothing to discard");
     assert!(!setup.path("data/tier-discard").exists());
     fs::remove_file(setup.path("data/catalog.redb")).unwrap();
     fs::remove_dir_all(setup.path("data/streams")).unwrap();
     let broker = setup.start_broker("data", "");
     broker.process.await_log("tier_catalog_outdated");
     drop(broker);
-    run_and_expect(&setup, "data", "--tier-discard", 1, "only the bucket has: 1");
-    run_and_expect(&setup, "data", "--tier-discard --yes", 0, "Recorded");
+    assert_command_result(&setup, "data", "--tier-discard", 1, "only the bucket has: 1");
+    assert_command_result(&setup, "data", "--tier-discard --yes", 0, "Recorded");
     setup.start_broker("data", "").await_tier_metric("catalog_current", 1);
-    run_and_expect(&setup, "data", "--tier-discard --yes", 1, "nothing to discard");
+    assert_command_result(&setup, "data", "--tier-discard --yes", 1, "nothing to discard");
 }
 
 #[test]
-fn a_lost_object_is_not_a_loss_if_its_local_file_exists() {
+fn a_missing_bucket_object_is_not_listed_as_a_loss_if_the_local_segment_exists() {
     let setup = fixture_with_directory_bucket();
     drop(setup.start_with_evicted_messages(5));
     fs::rename(&bucket_object_paths(&setup, "log")[0], segment_path(&setup, 0)).unwrap();
-    run_and_expect(
+    assert_command_result(
         &setup,
         "data",
         &format!("{ACCEPT_ALL_LOSSES_FLAGS} --full"),
         1,
         "files are back",
     );
-    assert_eq!(setup.start_broker("data", "").verify_to_end_offset(0), 5);
+    assert_eq!(setup.start_broker("data", "").verify_messages_and_get_end_offset(0), 5);
 }
 
 #[test]
 fn polls_succeed_after_a_corrupt_segment_is_replaced_and_the_losses_command_verifies_it() {
-    let fixture = untiered_with_messages("1MiB", 5);
+    let fixture = untiered_fixture_with_messages("1MiB", 5);
     fs::copy(segment_path(&fixture, 0), fixture.path("sound")).unwrap();
     corrupt_message(&segment_path(&fixture, 0), 0);
     let mut broker = fixture.start_broker("data", "");
     assert_eq!(poll_offsets_and_final_status(&mut broker), (vec![], STATUS_CANNOT_READ));
     fs::rename(fixture.path("sound"), segment_path(&fixture, 0)).unwrap();
-    run_and_expect(&fixture, "data", "--losses", 0, "No unresolved loss");
-    assert_eq!(broker.verify_to_end_offset(0), 5);
+    assert_command_result(&fixture, "data", "--losses", 0, "No unresolved loss");
+    assert_eq!(broker.verify_messages_and_get_end_offset(0), 5);
 }
 
 #[test]
 fn a_second_truncation_at_the_same_offset_keeps_the_first_loss_listed() {
-    let fixture = untiered_with_messages("16MiB", 2);
+    let fixture = untiered_fixture_with_messages("16MiB", 2);
     let (manifest, mut copies) = (fixture.path(PARTITION_DIR).join("manifest"), Vec::new());
     let earlier_mark = fs::read(&manifest).unwrap();
     let copy =
@@ -470,7 +500,7 @@ fn a_second_truncation_at_the_same_offset_keeps_the_first_loss_listed() {
         fixture.start_broker("data", "").send(2..3);
         fs::write(&manifest, &earlier_mark).unwrap();
         corrupt_message(&segment_path(&fixture, 0), 2);
-        run_and_expect(&fixture, "data", "--losses", 1, "truncated 1 or more messages");
+        assert_command_result(&fixture, "data", "--losses", 1, "truncated 1 or more messages");
         copies.push(copy("altered").unwrap());
     }
     assert!(copies[0] != copies[1] && copy("log.altered.0").unwrap() == copies[0]);
@@ -479,9 +509,9 @@ fn a_second_truncation_at_the_same_offset_keeps_the_first_loss_listed() {
     fixture.start_broker("data", "").send(2..3);
     let second = fixture.path(&format!("{PARTITION_DIR}/quarantine/{:020}.altered", 2));
     fs::copy(segment_path(&fixture, 0), second).unwrap();
-    run_and_expect(&fixture, "data", "--losses", 1, "log.altered.0");
-    run_and_expect(&fixture, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "Accepted 0/0/0:2-end.");
-    run_and_expect(&fixture, "data", "--losses", 0, "No unresolved loss");
+    assert_command_result(&fixture, "data", "--losses", 1, "log.altered.0");
+    assert_command_result(&fixture, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "Accepted 0/0/0:2-end.");
+    assert_command_result(&fixture, "data", "--losses", 0, "No unresolved loss");
     assert!(copy("log.accepted.0").unwrap() == copies[0]);
 }
 
@@ -492,7 +522,7 @@ fn a_pending_tier_discard_command_is_cancelled_if_the_local_catalog_is_replaced(
     rename(&setup, "data/catalog.redb", "catalog");
     rename(&setup, "data/streams", "streams");
     setup.start_broker("data", "").process.await_log("tier_catalog_outdated");
-    run_and_expect(&setup, "data", "--tier-discard --yes", 0, "Recorded");
+    assert_command_result(&setup, "data", "--tier-discard --yes", 0, "Recorded");
     rename(&setup, "catalog", "data/catalog.redb");
     rename(&setup, "streams", "data/streams");
     drop(setup.start_broker("data", "--tier off"));
@@ -501,24 +531,24 @@ fn a_pending_tier_discard_command_is_cancelled_if_the_local_catalog_is_replaced(
 
 /// Removes `path` under a running broker and follows each remedy that `/ready` names. Returns the
 /// offsets that a consumer gets after one more send.
-fn offsets_served_after_live_removal(path: &str, flags: &str) -> Vec<u64> {
-    let fixture = untiered_with_messages("8MiB", 1);
+fn offsets_served_after_removing_path_while_running(path: &str, flags: &str) -> Vec<u64> {
+    let fixture = untiered_fixture_with_messages("8MiB", 1);
     let mut broker = fixture.start_broker("data", flags);
     if !flags.is_empty() {
         broker.http.await_metric_value("corelog_journal_active", 1.0);
     }
     rename(&fixture, path, "away");
-    broker.http.await_get("/ready", 503, "move the original back");
+    broker.http.await_status_and_body("/ready", 503, "move the original back");
     broker.process.await_log("files_removed");
     rename(&fixture, "away", path);
-    broker.http.await_get("/ready", 200, "");
+    broker.http.await_status_and_body("/ready", 200, "");
     broker.process.await_log("files_returned");
     broker.send(1..2);
 
     rename(&fixture, path, "away");
-    broker.http.await_get("/ready", 503, "restart and then accept any loss");
+    broker.http.await_status_and_body("/ready", 503, "restart and then accept any loss");
     assert_eq!(send(&mut broker.client, &partition_selector(0), &["refused"]).status(), 1);
-    run_and_expect(
+    assert_command_result(
         &fixture,
         "data",
         ACCEPT_ALL_LOSSES_FLAGS,
@@ -528,23 +558,29 @@ fn offsets_served_after_live_removal(path: &str, flags: &str) -> Vec<u64> {
     broker.process.signal(Signal::TERM);
     broker.process.wait();
     let broker = fixture.start_broker("data", flags);
-    run_and_expect(&fixture, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "Accepted");
+    assert_command_result(&fixture, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "Accepted");
     drop(broker);
     let mut broker = fixture.start_broker("data", flags);
-    broker.http.await_get("/ready", 200, "");
+    broker.http.await_status_and_body("/ready", 200, "");
     broker.send(2..3);
     poll_offsets_and_final_status(&mut broker).0
 }
 
 #[test]
 fn a_topic_directory_that_is_removed_while_running_is_a_reported_loss() {
-    assert_eq!(offsets_served_after_live_removal("data/streams/0/topics/0", ""), [0]);
+    assert_eq!(
+        offsets_served_after_removing_path_while_running("data/streams/0/topics/0", ""),
+        [0]
+    );
 }
 
 #[test]
 fn the_offsets_of_a_segment_that_is_removed_while_running_are_not_reused() {
     assert_eq!(
-        offsets_served_after_live_removal(&format!("{PARTITION_DIR}/{:020}.log", 0), ""),
+        offsets_served_after_removing_path_while_running(
+            &format!("{PARTITION_DIR}/{:020}.log", 0),
+            ""
+        ),
         [2]
     );
 }
@@ -552,7 +588,10 @@ fn the_offsets_of_a_segment_that_is_removed_while_running_are_not_reused() {
 #[test]
 fn a_journal_that_is_removed_while_running_loses_no_message() {
     assert_eq!(
-        offsets_served_after_live_removal("data/journal", "--journal --journal-bytes 1MiB"),
+        offsets_served_after_removing_path_while_running(
+            "data/journal",
+            "--journal --journal-bytes 1MiB"
+        ),
         [0, 1, 2]
     );
 }

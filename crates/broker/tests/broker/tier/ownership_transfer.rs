@@ -5,19 +5,19 @@ use std::fs;
 use super::{AWS_KEYS, TierFixture};
 use crate::accounts::{USER_PASSWORD, create_user};
 use crate::client::Client;
-use crate::launch::bare_launcher;
+use crate::launch::launcher_without_args;
 use crate::messages::{create_test_topic, options_block, partition_selector, send};
 
 /// Runs a command on the directory `data`, and checks its exit status and part of its output.
 #[track_caller]
-pub(super) fn run_and_expect(
+pub(super) fn assert_command_result(
     fixture: &TierFixture,
     data: &str,
     flags: &str,
     status: i32,
     expected: &str,
 ) {
-    let launcher = bare_launcher().working_dir(&fixture.dir).args([
+    let launcher = launcher_without_args().working_dir(&fixture.dir).args([
         "--data",
         data,
         "--tier",
@@ -36,20 +36,20 @@ pub(super) fn run_and_expect(
 fn a_killed_brokers_bucket_can_be_handed_over_restored_read_only_and_taken_over() {
     let fixture = TierFixture::new();
     let mut former = fixture.start_with_evicted_messages(6);
-    run_and_expect(&fixture, "data", "--backup backup", 0, "backup");
+    assert_command_result(&fixture, "data", "--backup backup", 0, "backup");
     for command in ["--hand-over", "--take-over"] {
-        run_and_expect(&fixture, "data", command, 1, "stop the broker");
+        assert_command_result(&fixture, "data", command, 1, "stop the broker");
     }
     former.send(6..10);
     create_user(&mut former.client, "alice", &[0]).expect_ok();
     drop(former);
-    run_and_expect(&fixture, "data", "--hand-over", 0, "0 of 1 partitions verified");
-    run_and_expect(&fixture, "drill", "--restore --read-only", 0, "next offset 10");
-    assert_eq!(fixture.start_broker("drill", "").verify_to_end_offset(0), 10);
-    run_and_expect(&fixture, "data", "--hand-over", 0, "all 1 partitions");
+    assert_command_result(&fixture, "data", "--hand-over", 0, "0 of 1 partitions verified");
+    assert_command_result(&fixture, "drill", "--restore --read-only", 0, "next offset 10");
+    assert_eq!(fixture.start_broker("drill", "").verify_messages_and_get_end_offset(0), 10);
+    assert_command_result(&fixture, "data", "--hand-over", 0, "all 1 partitions");
 
-    run_and_expect(&fixture, "backup", "--hand-over", 1, "tier take-over");
-    run_and_expect(&fixture, "backup", "--take-over", 0, "at offset 6, next offset 10");
+    assert_command_result(&fixture, "backup", "--hand-over", 1, "tier take-over");
+    assert_command_result(&fixture, "backup", "--take-over", 0, "at offset 6, next offset 10");
     assert!(
         fixture.path(&format!("backup/streams/0/topics/0/partitions/0/{:020}.log", 10)).exists()
     );
@@ -57,41 +57,41 @@ fn a_killed_brokers_bucket_can_be_handed_over_restored_read_only_and_taken_over(
     Client::connect(owner.listen).log_in_with("1.0", &["alice", USER_PASSWORD]).expect_ok();
     owner.send(10..15);
     owner.await_tier_metric_above("uploaded_segments_total", 0);
-    owner.http.await_get("/ready", 200, "");
-    assert_eq!(owner.verify_to_end_offset(0), 15);
+    owner.http.await_status_and_body("/ready", 200, "");
+    assert_eq!(owner.verify_messages_and_get_end_offset(0), 15);
     drop(owner);
 
     // Make the former owner diverge by writing offset 10, which the new owner has already used. It
     // accepts that send only with tiering off.
     fixture.start_broker("data", "--tier off").send(10..11);
-    run_and_expect(&fixture, "data", "--take-over", 1, "differs from offset 10");
-    run_and_expect(
+    assert_command_result(&fixture, "data", "--take-over", 1, "differs from offset 10");
+    assert_command_result(
         &fixture,
         "data",
         "--take-over --keep-local",
         0,
         "kept the local messages from offset 10",
     );
-    assert_eq!(fixture.start_broker("data", "").verify_to_end_offset(0), 11);
+    assert_eq!(fixture.start_broker("data", "").verify_messages_and_get_end_offset(0), 11);
 }
 
 #[test]
 fn a_backup_older_than_the_bucket_refuses_sends_until_it_takes_the_bucket_over() {
     let fixture = TierFixture::new();
     let mut former = fixture.start_with_evicted_messages(5);
-    run_and_expect(&fixture, "data", "--backup backup", 0, "backup");
+    assert_command_result(&fixture, "data", "--backup backup", 0, "backup");
     former.send(5..9);
     former.await_tier_metric("evicted_segments_total", 2);
     drop(former);
     let mut older = fixture.start_broker("backup", "");
     older.await_tier_metric("fenced", 1);
     assert_ne!(send(&mut older.client, &partition_selector(0), &["refused"]).status(), 0);
-    older.http.await_get("/ready", 503, "the bucket holds later messages");
+    older.http.await_status_and_body("/ready", 503, "the bucket holds later messages");
     drop(older);
-    run_and_expect(&fixture, "backup", "--take-over", 0, "next offset 8");
+    assert_command_result(&fixture, "backup", "--take-over", 0, "next offset 8");
     let mut owner = fixture.start_broker("backup", "");
     owner.send(8..9);
-    assert_eq!(owner.verify_to_end_offset(0), 9);
+    assert_eq!(owner.verify_messages_and_get_end_offset(0), 9);
 }
 
 #[test]
@@ -105,10 +105,10 @@ fn tier_commands_with_invalid_flags_or_no_data_directory_fail_and_create_no_file
         "--restore --keep-local",
         "--hand-over --take-over",
     ] {
-        run_and_expect(&fixture, "data", &format!("{flags} --print-config"), 2, "Usage");
+        assert_command_result(&fixture, "data", &format!("{flags} --print-config"), 2, "Usage");
     }
     for command in ["--hand-over", "--take-over"] {
-        run_and_expect(&fixture, "data", command, 1, "check --data");
+        assert_command_result(&fixture, "data", command, 1, "check --data");
     }
     assert_eq!(fs::read_dir(fixture.path("")).unwrap().count(), 0);
 }
@@ -117,10 +117,10 @@ fn tier_commands_with_invalid_flags_or_no_data_directory_fail_and_create_no_file
 fn a_self_contained_backup_needs_no_bucket() {
     let mut fixture = TierFixture::new();
     drop(fixture.start_with_evicted_messages(6));
-    run_and_expect(&fixture, "data", "--backup backup --self-contained", 0, "backup");
+    assert_command_result(&fixture, "data", "--backup backup --self-contained", 0, "backup");
     assert!(fixture.path("data/catalog.tier").exists());
     fixture.bucket_url = fixture.path("empty").display().to_string();
-    assert_eq!(fixture.start_broker("backup", "").verify_to_end_offset(0), 6);
+    assert_eq!(fixture.start_broker("backup", "").verify_messages_and_get_end_offset(0), 6);
 }
 
 #[test]
@@ -149,12 +149,12 @@ fn a_new_data_directory_with_a_non_empty_bucket_refuses_sends_until_it_is_restor
         STATUS_NOT_ACCEPTED
     );
     new.process.await_log("run `corelog-broker tier restore` with the same --data");
-    new.http.await_get("/ready", 503, "tier restore");
+    new.http.await_status_and_body("/ready", 503, "tier restore");
     drop(new);
-    run_and_expect(&fixture, "new", "--restore", 0, "next offset 4");
+    assert_command_result(&fixture, "new", "--restore", 0, "next offset 4");
     assert!(!fixture.path("new/users").exists() && fixture.path("new/users.old-1").exists());
-    run_and_expect(&fixture, "new", "--restore", 1, "is not empty");
+    assert_command_result(&fixture, "new", "--restore", 1, "is not empty");
     let mut new = fixture.start_broker("new", "");
     new.send(4..5);
-    assert_eq!(new.verify_to_end_offset(0), 5);
+    assert_eq!(new.verify_messages_and_get_end_offset(0), 5);
 }

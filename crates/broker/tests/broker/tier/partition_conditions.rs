@@ -8,9 +8,9 @@ use std::os::unix::fs::symlink;
 use corelog_storage::Condition;
 use corelog_testkit::wait::until;
 
-use super::ownership_transfer::run_and_expect;
+use super::ownership_transfer::assert_command_result;
 use super::{AWS_KEYS, RunningBroker, TierFixture, payload, poll_body_from};
-use crate::launch::bare_launcher;
+use crate::launch::launcher_without_args;
 use crate::messages::{partition_selector, send};
 
 const PARTITION_DIR: &str = "data/streams/0/topics/0/partitions/0";
@@ -65,7 +65,7 @@ fn put_partition_in_condition(fixture: &TierFixture, condition: Condition) {
     let (mut broker, partition) =
         (fixture.start_with_evicted_messages(5), fixture.path(PARTITION_DIR));
     if let Condition::RestoredBackup | Condition::Diverged | Condition::BehindBucket = condition {
-        run_and_expect(fixture, "data", "--backup older", 0, "backup complete");
+        assert_command_result(fixture, "data", "--backup older", 0, "backup complete");
         broker.send(5..9);
         broker.await_tier_metric("evicted_segments_total", 2);
     }
@@ -101,8 +101,8 @@ fn apply_remedy(fixture: &TierFixture, condition: Condition, remedy: &str) {
     match remedy {
         "consumer_offsets" => fs::remove_file(fixture.path(PARTITION_DIR).join(remedy)).unwrap(),
         "tier take-over" if condition == Condition::Diverged => {
-            run_and_expect(fixture, "data", remedy, 1, "--keep-local");
-            run_and_expect(
+            assert_command_result(fixture, "data", remedy, 1, "--keep-local");
+            assert_command_result(
                 fixture,
                 "data",
                 "--take-over --keep-local",
@@ -110,9 +110,9 @@ fn apply_remedy(fixture: &TierFixture, condition: Condition, remedy: &str) {
                 "kept the local messages",
             );
         }
-        "tier take-over" => run_and_expect(fixture, "data", remedy, 0, "next offset 8"),
+        "tier take-over" => assert_command_result(fixture, "data", remedy, 0, "next offset 8"),
         "corelog-broker losses" => {
-            run_and_expect(fixture, "data", "--losses --accept all --yes", 0, "Accepted")
+            assert_command_result(fixture, "data", "--losses --accept all --yes", 0, "Accepted")
         }
         _ => {}
     }
@@ -120,7 +120,7 @@ fn apply_remedy(fixture: &TierFixture, condition: Condition, remedy: &str) {
 
 /// Runs all commands and returns the unexpected results. Polls, sends and scrubs need not name the
 /// remedy, because protocol replies have no text and a scrub only prints counts.
-fn run_commands_and_collect_mismatches(
+fn run_commands_and_collect_unexpected_results(
     fixture: &TierFixture,
     tier: &str,
     failing: &[CommandUnderTest],
@@ -130,8 +130,9 @@ fn run_commands_and_collect_mismatches(
         fixture.start_broker("data", &format!("--tier {tier}"));
     let (mut process, mut unexpected) = (Some(process), Vec::new());
     let cli = |flags: &str| {
-        let launcher =
-            bare_launcher().working_dir(&fixture.dir).args(["--data", "data", "--tier", tier]);
+        let launcher = launcher_without_args()
+            .working_dir(&fixture.dir)
+            .args(["--data", "data", "--tier", tier]);
         let exit = launcher.flags("--shards 1").flags(flags).envs(&AWS_KEYS).run_to_exit();
         (exit.status.success(), Some(exit.combined_output()))
     };
@@ -184,14 +185,14 @@ fn in_each_persistent_partition_state_commands_succeed_or_name_a_remedy_that_wor
         unexpected.push((
             condition,
             "before",
-            run_commands_and_collect_mismatches(&fixture, tier, failing, remedy),
+            run_commands_and_collect_unexpected_results(&fixture, tier, failing, remedy),
         ));
         if !failing.is_empty() {
             apply_remedy(&fixture, condition, remedy);
             unexpected.push((
                 condition,
                 "after",
-                run_commands_and_collect_mismatches(&fixture, &fixture.bucket_url, &[], ""),
+                run_commands_and_collect_unexpected_results(&fixture, &fixture.bucket_url, &[], ""),
             ));
         }
     }

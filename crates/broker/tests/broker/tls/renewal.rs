@@ -106,7 +106,7 @@ fn certificate_expiry_is_announced_and_fails_readiness_until_renewal() {
     let broker = BrokerWithSymlinkedCert::start(&first);
     broker.await_logged("tls_expiring", 1);
     broker.http.await_metric_value(CERT_EXPIRY_METRIC, tomorrow as f64);
-    broker.http.await_get("/ready", 200, "");
+    broker.http.await_status_and_body("/ready", 200, "");
     // The broker loads a certificate only while it is valid, so retry if this one expires before it
     // is loaded.
     let load = || {
@@ -119,10 +119,10 @@ fn certificate_expiry_is_announced_and_fails_readiness_until_renewal() {
     };
     until("a short-lived certificate", load, |expiry| *expiry != tomorrow as f64);
     broker.await_logged("tls_expired", 1);
-    broker.http.await_get("/ready", 503, "expired at");
+    broker.http.await_status_and_body("/ready", 503, "expired at");
     assert_eq!(broker.http.get("/health").0, 200);
     swap_certificate(&broker.dir, &first);
-    broker.http.await_get("/ready", 200, "");
+    broker.http.await_status_and_body("/ready", 200, "");
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn a_malformed_chain_is_refused() {
 }
 
 #[test]
-fn a_peer_picks_up_a_ca_that_is_renewed_with_the_certificate() {
+fn a_cluster_client_reloads_its_ca_file_and_connects_after_a_certificate_renewal() {
     let peer = unique_address(19_100);
     let name = |params: &mut CertificateParams| {
         params.subject_alt_names.push(rcgen::SanType::IpAddress(peer.ip()))

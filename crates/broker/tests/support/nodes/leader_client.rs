@@ -9,7 +9,7 @@ use std::ops::Range;
 use corelog_testkit::wait::until;
 
 use super::TestCluster;
-use crate::client::{Client, PASSWORD, Reply, encode_name, encode_name_id, join};
+use crate::client::{Client, PASSWORD, Reply, encode_name, encode_string_id, join};
 use crate::messages::{
     ENCODED_CONSUMER, PollFrom, STREAM, TOPIC, encode_batch, encode_poll, encode_send,
     encode_topic_path, parse_poll, partition_selector,
@@ -43,7 +43,7 @@ pub(crate) fn try_write_operation(
 ) -> Result<Reply, RetryableError> {
     client.request_number += u64::from((128..160).contains(&operation));
     let reply = classify_reply(client.try_execute(operation, body))?;
-    if reply.result_code() == STATUS_NOT_ACCEPTED {
+    if reply.body_error_code() == STATUS_NOT_ACCEPTED {
         Err(RetryableError::NotAccepted)
     } else {
         Ok(reply)
@@ -142,7 +142,7 @@ impl TestCluster {
             try_write_operation(client, operation, body)
                 .inspect_err(|why| is_unknown |= *why == RetryableError::ConnectionClosed)
         });
-        assert!(is_unknown || reply.result_code() == 0, "{reply:?}");
+        assert!(is_unknown || reply.body_error_code() == 0, "{reply:?}");
     }
 
     /// Creates the stream and the topic.
@@ -151,7 +151,7 @@ impl TestCluster {
         self.execute_on_leader(
             132,
             &join([
-                &encode_name_id(STREAM),
+                &encode_string_id(STREAM),
                 &partitions.to_le_bytes(),
                 &encode_name(TOPIC),
                 options,
@@ -160,7 +160,7 @@ impl TestCluster {
     }
 
     /// Commits a Raft entry that does not affect the test topic, by creating an unrelated stream.
-    pub(crate) fn commit_dummy_entry(&self) {
+    pub(crate) fn commit_dummy_raft_entry(&self) {
         self.execute_on_leader(128, &encode_name(&format!("scratch-{}", fastrand::u64(..))));
     }
 
@@ -174,7 +174,7 @@ impl TestCluster {
             self.cached_leader_client.take();
             // The connection closed, so the send may or may not be committed later. Committing a
             // later Raft entry decides that, and the poll then shows whether to send again.
-            self.commit_dummy_entry();
+            self.commit_dummy_raft_entry();
             let poll = encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Offset(offset), 1, false);
             if !parse_poll(&self.query(100, &poll)).messages.is_empty() {
                 return;

@@ -26,7 +26,7 @@ fn await_members_at_current_addresses(nodes: &TestCluster, ids: &[String]) {
 }
 
 #[test]
-fn swapped_addresses_are_found_and_recorded_even_while_one_node_is_down() {
+fn nodes_restarted_on_each_others_ports_update_their_addresses_even_with_one_node_down() {
     let mut nodes = form_cluster(&[]);
     nodes.send_messages(0..3, 10);
     nodes.await_all_caught_up();
@@ -67,7 +67,7 @@ fn cluster_add_can_be_sent_to_the_node_that_has_moved() {
     nodes.await_all_caught_up();
     let ids = member_ids_at_current_addresses(&nodes, 3);
     nodes.kill(2);
-    nodes.commit_dummy_entry();
+    nodes.commit_dummy_raft_entry();
     nodes.port_offsets[2] = 7;
     nodes.start(2);
     nodes.await_unready(2, "if this node has moved, `add` it");

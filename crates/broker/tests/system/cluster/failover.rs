@@ -6,7 +6,7 @@ use corelog_testkit::wait::until;
 
 use super::links::NetworkProxies;
 use crate::accounts::create_user;
-use crate::client::{Client, Reply, encode_name, encode_name_id, join};
+use crate::client::{Client, Reply, encode_name, encode_string_id, join};
 use crate::messages::{
     ENCODED_CONSUMER, PollFrom, create_test_topic, encode_batch, encode_poll, encode_send,
     encode_topic_path, parse_poll, partition_selector, send,
@@ -50,10 +50,10 @@ fn a_standalone_broker_becomes_a_cluster_and_all_state_survives_a_failover() {
         try_write_operation(client, 146, &join([&names.next().unwrap(), &[0; 8]]))
     });
     nodes.login_token = Some(String::from_utf8(token.expect_ok()[1..].to_vec()).unwrap());
-    nodes.execute_on_leader(142, &join([&encode_name_id("early"), &[0, 1, 2]]));
+    nodes.execute_on_leader(142, &join([&encode_string_id("early"), &[0, 1, 2]]));
     nodes.execute_on_leader(
         144,
-        &join([&encode_name_id("iggy"), &encode_name("iggy"), &encode_name("changed")]),
+        &join([&encode_string_id("iggy"), &encode_name("iggy"), &encode_name("changed")]),
     );
     let lost = nodes.await_leader();
     nodes.kill(lost);
@@ -63,7 +63,7 @@ fn a_standalone_broker_becomes_a_cluster_and_all_state_survives_a_failover() {
         (nodes.stored_offset(&ENCODED_CONSUMER), nodes.stored_offset(&other)),
         (Some(1), Some(3))
     );
-    assert_eq!(nodes.query(31, &encode_name_id("early")).body[12], 2, "inactive");
+    assert_eq!(nodes.query(31, &encode_string_id("early")).body[12], 2, "inactive");
     let unhealthy = (nodes.client_address(lost).port(), 1, 3);
     until(
         "an unhealthy node",
@@ -76,7 +76,7 @@ fn a_standalone_broker_becomes_a_cluster_and_all_state_survives_a_failover() {
     nodes.start(lost);
     nodes.await_all_caught_up();
     nodes.try_log_in_with(lost, &["iggy", "changed"]).unwrap();
-    nodes.await_log(lost, "password_ignored");
+    nodes.await_logged(lost, "password_ignored");
     // A stopping leader must hand over before it exits. It logs `role=follower` only once it has
     // learnt that a successor was elected.
     let log = nodes.stop(nodes.await_leader());
@@ -158,7 +158,7 @@ fn uncommitted_writes_are_not_acknowledged_or_visible_and_are_rolled_back() {
     nodes.await_all_caught_up();
     // Drop large batches between the nodes. Heartbeats still get through, so the leader keeps
     // serving, but neither the Raft entry of a large batch nor any later entry can be committed.
-    links.change_conditions(|conditions| conditions.drops_batches = true);
+    links.change_conditions(|conditions| conditions.closes_connections_on_large_batches = true);
     let large = encode_send(&partition_selector(0), 1, &encode_batch(&[&"X".repeat(100_000)]));
     let (old, waiting) = nodes.retry_on_leader(|leader| {
         let producer = send_uncommittable_request(&nodes, leader, (160, &large), 2.0)?;
@@ -183,7 +183,7 @@ fn uncommitted_writes_are_not_acknowledged_or_visible_and_are_rolled_back() {
     assert_eq!(reader.query(100, &poll).status(), 58);
     nodes.stop(old);
 
-    links.change_conditions(|conditions| conditions.drops_batches = false);
+    links.change_conditions(|conditions| conditions.closes_connections_on_large_batches = false);
     nodes.start_all(others);
     nodes.send_exactly_once(2, "three");
     nodes.start(old);
@@ -209,8 +209,12 @@ fn offsets_auto_committed_on_a_group_members_second_connection_survive_a_failove
     let mut nodes = cluster_with_consumer_group();
     let leader = nodes.retry_on_leader(|leader| {
         let (mut member, mut second) = (nodes.try_log_in(leader)?, nodes.try_log_in(leader)?);
-        try_write_operation(&mut member, 148, &join([&encode_topic_path(), &encode_name_id("g")]))?
-            .expect_ok();
+        try_write_operation(
+            &mut member,
+            148,
+            &join([&encode_topic_path(), &encode_string_id("g")]),
+        )?
+        .expect_ok();
         let poll = encode_poll(&ENCODED_GROUP_CONSUMER, Some(0), PollFrom::Offset(0), 2, true);
         let route = classify_reply(member.try_query(103, &poll))?.body;
         assert_eq!(classify_reply(second.try_query(14, &route[..32]))?.status(), 0);

@@ -22,9 +22,9 @@ fn a_leader_reports_its_nearly_full_disk_and_transfers_leadership() {
     let (space, taken) = (statvfs(&disk).unwrap(), File::create(disk.join("taken")).unwrap());
     fallocate(taken, FallocateFlags::empty(), 0, space.f_bavail * space.f_frsize - (20 << 20))
         .unwrap();
-    nodes.await_log(0, "nearly full");
+    nodes.await_logged(0, "nearly full");
     nodes.bootstrap_running_nodes(3);
     until("another leader", || nodes.await_leader(), |leader| *leader != 0);
     nodes.send_messages(0..1, 10);
-    nodes.await_log(0, "handing_over");
+    nodes.await_logged(0, "handing_over");
 }

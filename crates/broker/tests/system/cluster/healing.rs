@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use corelog_testkit::small_disk::run;
+use corelog_testkit::small_disk::run_command;
 use corelog_testkit::wait::until;
 
 use super::form_cluster;
@@ -23,7 +23,7 @@ fn a_node_with_a_damaged_raft_log_does_not_vote_so_no_committed_message_is_lost(
     (0..2).for_each(|node| nodes.kill(node));
     flip_bit_in_message(&nodes.path("1/cluster/log"), 3);
     nodes.start_all(1..3);
-    nodes.await_log(2, "may have lost entries");
+    nodes.await_logged(2, "may have lost entries");
     nodes.await_unready(1, "suspect");
     nodes.await_unready(2, "does not vote");
     nodes.start(0);
@@ -79,7 +79,7 @@ fn copying_a_lost_partition_from_peers_logs_no_error_but_later_corruption_does()
     let mut nodes = form_cluster(&["--cluster-checkpoint", "100ms"]);
     nodes.send_messages(0..6, LARGE_PAYLOAD_BYTES);
     nodes.await_all_caught_up();
-    nodes.await_checkpoint(2, || nodes.commit_dummy_entry());
+    nodes.write_and_await_checkpoint(2, || nodes.commit_dummy_raft_entry());
     nodes.stop_all();
     fs::remove_dir_all(nodes.data_dir(2).join("streams")).unwrap();
     nodes.start(2);
@@ -88,7 +88,7 @@ fn copying_a_lost_partition_from_peers_logs_no_error_but_later_corruption_does()
     nodes.stop(2);
     nodes.start_all([2, 0, 1]);
     nodes.await_all_caught_up();
-    let log = nodes.await_log(2, "segment_repaired");
+    let log = nodes.await_logged(2, "segment_repaired");
     assert!(log.contains("partition_refilling"), "{log}");
     // Ignore errors about unavailable peers: on a slow machine, node 2 may try to copy the
     // partition before the other nodes have started.
@@ -97,11 +97,11 @@ fn copying_a_lost_partition_from_peers_logs_no_error_but_later_corruption_does()
     assert_eq!(nodes.http(2).metric("corelog_corrupt_reads_total"), 0.0);
     flip_bit_in_message(&nodes.data_dir(2), 1);
     nodes.run_broker_cli(&["--data", "2", "scrub"]).unwrap();
-    nodes.await_log(2, "ERROR corelog::damage scrub_found_damage");
+    nodes.await_logged(2, "ERROR corelog::damage scrub_found_damage");
 }
 
 #[test]
-fn a_node_that_returns_with_the_last_copy_repairs_the_others_after_later_sends() {
+fn nodes_recover_missing_older_messages_once_the_only_node_that_has_them_restarts() {
     let mut nodes = form_cluster(&["--cluster-checkpoint", "1h"]);
     nodes.await_all_caught_up();
     nodes.stop(2);
@@ -114,7 +114,7 @@ fn a_node_that_returns_with_the_last_copy_repairs_the_others_after_later_sends()
     nodes.await_all_caught_up();
     // Wait for two checkpoints, because the first may have begun before the last send and so may
     // not cover it.
-    (0..2).for_each(|_| nodes.await_checkpoint(2, || nodes.commit_dummy_entry()));
+    (0..2).for_each(|_| nodes.write_and_await_checkpoint(2, || nodes.commit_dummy_raft_entry()));
     nodes.kill(0);
     nodes.kill(2);
     fs::remove_dir_all(nodes.data_dir(2).join(PARTITION_DIR)).unwrap();
@@ -163,7 +163,9 @@ fn a_new_node_catching_up_by_snapshot_gets_every_message_that_is_intact_on_some_
 fn a_follower_with_a_rolled_back_directory_catches_up() {
     let mut nodes = form_cluster(&[]);
     nodes.stop(2);
-    run(std::process::Command::new("cp").arg("-a").args([nodes.data_dir(2), nodes.path("older")]));
+    run_command(
+        std::process::Command::new("cp").arg("-a").args([nodes.data_dir(2), nodes.path("older")]),
+    );
     nodes.start(2);
     nodes.send_messages(0..5, LARGE_PAYLOAD_BYTES);
     nodes.await_all_caught_up();
@@ -199,7 +201,9 @@ fn check_repair_from_a_peers_quarantine(is_checkpointed: bool) {
     // then purges the Raft entries of the earlier batches.
     let end = if is_checkpointed { 10 } else { 7 };
     for offset in 7..end {
-        nodes.await_checkpoint(0, || nodes.send_messages(offset..offset + 1, LARGE_PAYLOAD_BYTES));
+        nodes.write_and_await_checkpoint(0, || {
+            nodes.send_messages(offset..offset + 1, LARGE_PAYLOAD_BYTES)
+        });
     }
     (0..2).for_each(|node| nodes.kill(node));
     marks.iter().for_each(|(bytes, path)| fs::write(path, bytes).unwrap());
@@ -212,11 +216,11 @@ fn check_repair_from_a_peers_quarantine(is_checkpointed: bool) {
 
     nodes.start_all([0, 2]);
     if !is_checkpointed {
-        nodes.await_log(0, "may have it is unavailable (node");
+        nodes.await_logged(0, "may have it is unavailable (node");
     }
     nodes.start(1);
     nodes.await_all_caught_up();
-    nodes.await_log(1, "may have lost acknowledged entries");
+    nodes.await_logged(1, "may have lost acknowledged entries");
     nodes.assert_serves(0..end);
     (0..3).for_each(|node| await_message_in_segment(&nodes.data_dir(node), 3));
 }

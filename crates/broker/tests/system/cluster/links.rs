@@ -26,7 +26,7 @@ pub(super) struct NetworkConditions {
     /// Pairs of nodes that cannot reach each other.
     pub(super) disconnected_node_pairs: Vec<(usize, usize)>,
     /// Whether the proxy closes a connection as soon as it carries a large batch.
-    pub(super) drops_batches: bool,
+    pub(super) closes_connections_on_large_batches: bool,
     member_ids: Vec<u64>,
     connections_opened: usize,
 }
@@ -122,7 +122,8 @@ fn proxy_connection(
                     let micros =
                         if now.throttled_node == Some(to) { bytes.len() as u64 / 2 } else { 0 };
                     sleep(now.delay.saturating_sub(at.elapsed()) + Duration::from_micros(micros));
-                    let is_dropped = now.drops_batches && bytes.len() > CONTROL_MESSAGE_BYTES_MAX;
+                    let is_dropped = now.closes_connections_on_large_batches
+                        && bytes.len() > CONTROL_MESSAGE_BYTES_MAX;
                     if is_dropped
                         || now.is_link_disconnected(dialler, to)
                         || sink.write_all(&bytes).is_err()

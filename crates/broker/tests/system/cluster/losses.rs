@@ -29,10 +29,10 @@ fn a_loss_is_accepted_cluster_wide_and_only_after_every_peer_was_tried() {
     assert!(accept_all_losses(&nodes, 0).unwrap_err().contains("start this node"));
 
     nodes.start_all(0..2);
-    nodes.await_log(0, "segment_repaired");
+    nodes.await_logged(0, "segment_repaired");
     assert!(accept_all_losses(&nodes, 0).unwrap_err().contains("not accepted: 1"));
     nodes.await_unready(0, &format!("at {} does not respond", nodes.peer_listen_address(2)));
-    let log = nodes.await_log(0, "repair_failed");
+    let log = nodes.await_logged(0, "repair_failed");
     assert!(!log.contains("accept the loss"), "{log}");
 
     nodes.start(2);
@@ -48,7 +48,7 @@ fn a_loss_is_accepted_cluster_wide_and_only_after_every_peer_was_tried() {
 }
 
 #[test]
-fn a_lost_message_is_still_skipped_after_the_leader_that_accepted_the_loss_is_killed() {
+fn polls_still_skip_a_lost_message_after_the_leader_that_accepted_the_loss_is_killed() {
     let mut nodes = form_cluster(&[]);
     nodes.send_messages(0..6, LARGE_PAYLOAD_BYTES);
     nodes.await_all_caught_up();

@@ -19,7 +19,7 @@ fn high_latency_logs_a_recommended_election_timeout_with_which_the_cluster_works
         nodes.start_all(0..3);
     };
     restart(&mut nodes, "500ms");
-    nodes.await_log(0, "set cluster_election_timeout to 2s on every node");
+    nodes.await_logged(0, "set cluster_election_timeout to 2s on every node");
     restart(&mut nodes, "2s");
     nodes.create_test_topic(1, &[]);
     nodes.send_messages(0..3, 10);
@@ -35,16 +35,17 @@ fn a_node_is_not_ready_before_it_has_caught_up() {
     nodes.create_test_topic(1, &[]);
     nodes.send_messages(0..6, LARGE_PAYLOAD_BYTES);
     let last = nodes.applied_index(0).max(nodes.applied_index(1));
-    links.change_conditions(|conditions| conditions.drops_batches = true);
+    links.change_conditions(|conditions| conditions.closes_connections_on_large_batches = true);
     nodes.start(2);
     nodes
         .http(2)
         .await_metric("corelog_broker_cluster_lag_bytes", |lag| lag > LARGE_PAYLOAD_BYTES as f64);
     assert_eq!(nodes.probe_readiness(2).0, 503);
     links.change_conditions(|conditions| {
-        (conditions.drops_batches, conditions.throttled_node) = (false, Some(2))
+        (conditions.closes_connections_on_large_batches, conditions.throttled_node) =
+            (false, Some(2))
     });
-    nodes.http(2).await_get("/ready", 200, "");
+    nodes.http(2).await_status_and_body("/ready", 200, "");
     assert!(nodes.applied_index(2) >= last);
 }
 
@@ -57,7 +58,7 @@ fn a_slow_follower_does_not_keep_the_leader_from_purging_its_log() {
     nodes.await_all_caught_up();
     let slow = nodes.other_running_nodes(nodes.await_leader())[1];
     links.change_conditions(|conditions| conditions.throttled_node = Some(slow));
-    let (starts, mut sent) = ([0, 1, 2].map(|node| nodes.process_log(node).len()), 0);
+    let (starts, mut sent) = ([0, 1, 2].map(|node| nodes.log_output(node).len()), 0);
     let send = || {
         // The follower receives at most a third of what is sent, however slow the machine is.
         links.change_conditions(|conditions| {
@@ -65,7 +66,7 @@ fn a_slow_follower_does_not_keep_the_leader_from_purging_its_log() {
         });
         nodes.send_messages(sent..sent + 3, LARGE_PAYLOAD_BYTES);
         sent += 3;
-        [0, 1, 2].map(|node| nodes.process_log(node).split_off(starts[node]))
+        [0, 1, 2].map(|node| nodes.log_output(node).split_off(starts[node]))
     };
     until("a snapshot instead of the log", send, |logs| {
         logs[slow].contains("catching up from a snapshot") && logs.concat().contains("lags too far")
@@ -96,7 +97,7 @@ fn an_idle_cluster_renews_its_connections_without_failed_requests() {
     nodes.create_test_topic(1, &[]);
     nodes.await_all_caught_up();
     let (before, starts) =
-        (links.connections_opened(), [0, 1, 2].map(|node| nodes.process_log(node).len()));
+        (links.connections_opened(), [0, 1, 2].map(|node| nodes.log_output(node).len()));
     // Wait until the connection to each follower has been renewed twice. By then, a follower's
     // timeout for idle connections has passed at least once.
     until(
@@ -106,6 +107,6 @@ fn an_idle_cluster_renews_its_connections_without_failed_requests() {
     );
     nodes.send_messages(0..1, 10);
     nodes.await_all_caught_up();
-    let logs = [0, 1, 2].map(|node| nodes.process_log(node).split_off(starts[node])).concat();
+    let logs = [0, 1, 2].map(|node| nodes.log_output(node).split_off(starts[node])).concat();
     assert!(!logs.contains("a request to another node failed"), "{logs}");
 }

@@ -50,7 +50,7 @@ fn the_cluster_secret_can_be_rotated_one_node_at_a_time() {
         }
     }
     nodes.assert_serves(0..9);
-    assert!((0..3).all(|node| !nodes.process_log(node).contains("another cluster secret")));
+    assert!((0..3).all(|node| !nodes.log_output(node).contains("another cluster secret")));
     assert!(
         nodes.run_cluster_command(0, &["status"]).unwrap_err().contains("another cluster secret")
     );
@@ -65,7 +65,7 @@ fn a_cluster_from_an_earlier_release_stays_at_feature_level_1_until_it_is_upgrad
             nodes.run_cluster_command(0, &["add", &nodes.peer_listen_address(node)]).unwrap();
         assert!(status.contains("Level 1; run `corelog-broker cluster upgrade`"), "{status}");
     }
-    nodes.await_log(0, "run `corelog-broker cluster upgrade`");
+    nodes.await_logged(0, "run `corelog-broker cluster upgrade`");
     let checkpoint = nodes.path("1/cluster/checkpoint");
     let level = || fs::read(&checkpoint).unwrap()[12];
     assert_eq!(level(), 1);
@@ -76,7 +76,7 @@ fn a_cluster_from_an_earlier_release_stays_at_feature_level_1_until_it_is_upgrad
 }
 
 #[test]
-fn a_sole_voter_hands_over_before_it_is_replaced() {
+fn a_sole_voter_transfers_leadership_before_it_is_replaced() {
     let mut nodes = TestCluster::new();
     nodes.start_all(0..2);
     nodes.run_cluster_command(0, &["init"]).unwrap();
@@ -87,7 +87,7 @@ fn a_sole_voter_hands_over_before_it_is_replaced() {
         )
         .unwrap();
     assert_eq!(nodes.await_leader(), 1, "node 0 is asked first");
-    nodes.await_log(0, "it is being removed");
+    nodes.await_logged(0, "it is being removed");
 }
 
 #[test]

@@ -57,7 +57,7 @@ fn the_catalog_and_partition_directories_are_restored_from_the_peers() {
         nodes.execute_on_leader(135, &encode_topic_path());
         nodes.send_messages(0..5, LARGE_PAYLOAD_BYTES);
     });
-    assert!(!nodes.process_log(2).contains("directory_"));
+    assert!(!nodes.log_output(2).contains("directory_"));
     damage_and_restart_node(&mut nodes, |_| fs::write(&catalog, &older).unwrap());
     damage_and_restart_node(&mut nodes, |_| fs::write(&catalog, &older[..5000]).unwrap());
     damage_and_restart_node(&mut nodes, |nodes| {
@@ -77,7 +77,7 @@ fn a_committed_batch_survives_an_election_among_nodes_that_lost_or_never_had_its
     (0..2).for_each(|node| nodes.kill(node));
     fs::remove_dir_all(nodes.path("1/streams")).unwrap();
     nodes.start_all(1..3);
-    nodes.await_log(1, "may have it is unavailable");
+    nodes.await_logged(1, "may have it is unavailable");
     nodes.start(0);
     nodes.await_all_caught_up();
     nodes.assert_serves(0..1);
@@ -106,12 +106,13 @@ fn a_node_is_ready_only_after_it_has_copied_its_missing_messages() {
         let leader = nodes.await_leader();
         nodes.await_all_caught_up();
         fs::remove_dir_all(nodes.data_dir(node).join("streams")).unwrap();
-        links.change_conditions(|conditions| conditions.drops_batches = true);
+        links.change_conditions(|conditions| conditions.closes_connections_on_large_batches = true);
         nodes.start(node);
         let status = || nodes.run_cluster_command(leader, &["status"]).unwrap();
         until("what remains", status, |it| it.contains("has 6 messages left to copy"));
         nodes.await_unready(node, "6 messages left");
-        links.change_conditions(|conditions| conditions.drops_batches = false);
+        links
+            .change_conditions(|conditions| conditions.closes_connections_on_large_batches = false);
     }
     nodes.remove_all_members_except(2);
     nodes.assert_serves(0..6);
@@ -132,7 +133,7 @@ fn a_streams_directory_restored_from_before_a_topic_purge_is_brought_up_to_date(
     assert!(
         nodes.data_dir(2).join(PARTITION_DIR).with_extension("kept-1").join("manifest").exists()
     );
-    assert!(!nodes.process_log(2).contains("rebuild-catalog"));
+    assert!(!nodes.log_output(2).contains("rebuild-catalog"));
     nodes.remove_all_members_except(2);
     nodes.assert_serves(0..3);
 }
@@ -146,7 +147,7 @@ fn restoring_an_old_streams_directory_does_not_bring_back_an_uncommitted_send() 
     nodes.create_test_topic(1, &[]);
     nodes.send_messages(0..2, 100);
     nodes.await_all_caught_up();
-    links.change_conditions(|conditions| conditions.drops_batches = true);
+    links.change_conditions(|conditions| conditions.closes_connections_on_large_batches = true);
     let payload = payload_prefix(UNCOMMITTED_MESSAGE_NUMBER) + &"x".repeat(LARGE_PAYLOAD_BYTES);
     let node = nodes.retry_on_leader(|leader| {
         let mut client = nodes.try_log_in(leader)?;
@@ -169,7 +170,7 @@ fn restoring_an_old_streams_directory_does_not_bring_back_an_uncommitted_send() 
     let (streams, volume) = (nodes.data_dir(node).join("streams"), nodes.path("volume"));
     fs::rename(&streams, &volume).unwrap();
     links.change_conditions(|it| {
-        (it.disconnected_node_pairs, it.drops_batches) = (Vec::new(), false)
+        (it.disconnected_node_pairs, it.closes_connections_on_large_batches) = (Vec::new(), false)
     });
     nodes.send_messages(2..3, 100);
     nodes.start(node);
@@ -180,7 +181,9 @@ fn restoring_an_old_streams_directory_does_not_bring_back_an_uncommitted_send() 
     for (later_sends, has_forks) in [(3..3, true), (3..5, true), (5..5, false)] {
         nodes.send_messages(later_sends, 100);
         nodes.await_all_caught_up();
-        (0..2).for_each(|_| nodes.await_checkpoint(node, || nodes.commit_dummy_entry()));
+        (0..2).for_each(|_| {
+            nodes.write_and_await_checkpoint(node, || nodes.commit_dummy_raft_entry())
+        });
         nodes.kill(node);
         copy_consistent_snapshot(&volume, &streams);
         if has_forks {
@@ -194,7 +197,7 @@ fn restoring_an_old_streams_directory_does_not_bring_back_an_uncommitted_send() 
         nodes.await_all_caught_up();
         await_message_in_segment(&nodes.data_dir(node), 2);
     }
-    assert_eq!(nodes.process_log(node).matches("00000000000000000002.stale-3-").count(), 3);
+    assert_eq!(nodes.log_output(node).matches("00000000000000000002.stale-3-").count(), 3);
     nodes.remove_all_members_except(node);
     nodes.assert_serves(0..5);
 }

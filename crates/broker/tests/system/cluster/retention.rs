@@ -60,7 +60,7 @@ fn a_rejoining_node_neither_applies_an_outdated_expiry_nor_revives_deleted_segme
     // Wait for two checkpoints, because only the second is certain to have begun after the sends
     // were applied.
     for _ in 0..2 {
-        nodes.await_checkpoint(1, || {
+        nodes.write_and_await_checkpoint(1, || {
             nodes.execute_on_leader(161, &encode_store_offset(&ENCODED_CONSUMER, 0))
         });
     }
@@ -84,8 +84,9 @@ fn a_rejoining_node_neither_applies_an_outdated_expiry_nor_revives_deleted_segme
     nodes.start_with(1, &[&alone[..], &["--retention-ignores-consumers", "true"]].concat());
     // Make the leader purge the entries that the node lacks.
     for offset in 10..14 {
-        nodes
-            .await_checkpoint(nodes.await_leader(), || nodes.send_messages(offset..offset + 1, 10));
+        nodes.write_and_await_checkpoint(nodes.await_leader(), || {
+            nodes.send_messages(offset..offset + 1, 10)
+        });
     }
     // A new segment at offset 10 shows that a retention pass has sealed the expired one. If the
     // node deleted segments on its own, it would do so in the same pass, and stopping the node

@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::TcpStream;
 
-use crate::client::{encode_name, encode_name_id};
+use crate::client::{encode_name, encode_string_id};
 use crate::nodes::TestCluster;
 use crate::nodes::leader_client::{payload_prefix, try_send};
 use crate::nodes::segments::await_message_in_segment;
@@ -37,8 +37,8 @@ fn nodes_with_another_secret_or_existing_data_cannot_be_added() {
         3,
         "it is still alone"
     );
-    assert!(!nodes.log_in(1).query(200, &encode_name_id("precious")).body.is_empty());
-    nodes.await_log(2, "peer_refused");
+    assert!(!nodes.log_in(1).query(200, &encode_string_id("precious")).body.is_empty());
+    nodes.await_logged(2, "peer_refused");
 }
 
 #[test]
@@ -87,10 +87,10 @@ fn a_wiped_node_must_be_replaced_and_a_survivor_can_start_a_new_cluster() {
     nodes.extra_args = vec!["--cluster-checkpoint", "2s"];
     nodes.start(1);
     assert_eq!(nodes.run_cluster_command(1, &["force-init"]).unwrap().lines().count(), 3);
-    nodes.await_checkpoint(1, || nodes.execute_on_leader(128, &encode_name("other")));
+    nodes.write_and_await_checkpoint(1, || nodes.execute_on_leader(128, &encode_name("other")));
     try_send(&mut nodes.log_in(1), 0, &payload_prefix(2)).unwrap();
     nodes.assert_serves(0..3);
-    assert!(!nodes.query(200, &encode_name_id("other")).body.is_empty());
+    assert!(!nodes.query(200, &encode_string_id("other")).body.is_empty());
 
     fs::remove_dir_all(nodes.data_dir(0)).unwrap();
     nodes.start(0);

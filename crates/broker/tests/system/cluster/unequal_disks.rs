@@ -14,7 +14,7 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::process::{WaitOptions, waitpid};
 use tempfile::TempDir;
 
-use crate::client::{encode_name_id, join};
+use crate::client::{encode_string_id, join};
 use crate::launch::temp_dir;
 use crate::messages::{ENCODED_CONSUMER, STREAM, encode_topic_path, options_block};
 use crate::nodes::TestCluster;
@@ -76,13 +76,13 @@ fn sends_are_refused_early_enough_that_nearly_full_nodes_can_still_commit_a_dele
         }) {
             sent += 1;
         }
-        nodes.execute_on_leader(130, &encode_name_id(STREAM));
+        nodes.execute_on_leader(130, &encode_string_id(STREAM));
         nodes.await_all_caught_up();
     }
 }
 
 #[test]
-fn a_majority_whose_disks_another_program_has_filled_commits_a_deletion() {
+fn a_stream_can_be_deleted_after_another_program_fills_the_disks_of_two_of_three_nodes() {
     let disks = [mount_small_disk(), mount_small_disk()];
     let nodes = form_cluster_on_disks(&disks, "1s");
     nodes.create_test_topic(1, &[]);
@@ -103,13 +103,17 @@ fn a_majority_whose_disks_another_program_has_filled_commits_a_deletion() {
         // it reports a nearly full disk instead.
         nodes.await_unready(node, "nearly full");
     }
-    nodes.execute_on_leader(130, &encode_name_id(STREAM));
+    nodes.execute_on_leader(130, &encode_string_id(STREAM));
     nodes.await_all_caught_up();
 }
 
 /// Fills the disk of node 1 with batches of `len` bytes, each of which it stores `copies` times.
 /// Then deletes them with the given request, and waits for the node to catch up.
-fn assert_full_follower_resumes_after((operation, body): (u8, &[u8]), len: usize, copies: usize) {
+fn assert_full_disk_follower_resumes_after_request(
+    (operation, body): (u8, &[u8]),
+    len: usize,
+    copies: usize,
+) {
     let disks = [mount_small_disk()];
     let nodes = form_cluster_on_disks(&disks, "1h");
     nodes.create_test_topic(1, &options_block(&[("segment_size", "4MiB")]));
@@ -120,13 +124,17 @@ fn assert_full_follower_resumes_after((operation, body): (u8, &[u8]), len: usize
 }
 
 #[test]
-fn a_full_follower_resumes_in_an_idle_cluster_after_a_topic_is_deleted() {
-    assert_full_follower_resumes_after((134, &encode_topic_path()), SMALL_PAYLOAD_BYTES, 2);
+fn a_follower_with_a_full_disk_catches_up_in_an_idle_cluster_after_a_topic_is_deleted() {
+    assert_full_disk_follower_resumes_after_request(
+        (134, &encode_topic_path()),
+        SMALL_PAYLOAD_BYTES,
+        2,
+    );
 }
 
 #[test]
-fn a_full_follower_resumes_in_an_idle_cluster_after_segments_are_deleted() {
-    assert_full_follower_resumes_after(
+fn a_follower_with_a_full_disk_catches_up_in_an_idle_cluster_after_segments_are_deleted() {
+    assert_full_disk_follower_resumes_after_request(
         (138, &join([&encode_topic_path(), &0_u32.to_le_bytes(), &1000_u32.to_le_bytes()])),
         LARGE_PAYLOAD_BYTES,
         1,
@@ -163,7 +171,7 @@ fn free_space_is_monitored_on_every_volume_of_a_node() {
 /// Returns a cluster whose node 1 has a full disk, so that only nodes 0 and 2 have the messages 1
 /// to 20. Node 0 is killed before it has checkpointed them. Nodes 1 and 2 checkpoint every 100 ms,
 /// so they soon purge their Raft entries.
-fn cluster_with_full_follower(disk: &Path, len: usize) -> TestCluster {
+fn cluster_with_full_disk_follower(disk: &Path, len: usize) -> TestCluster {
     let mut nodes = TestCluster::new();
     symlink(disk, nodes.data_dir(1)).unwrap();
     for (node, checkpoint) in [(0, "1h"), (1, "100ms"), (2, "100ms")] {
@@ -182,13 +190,13 @@ fn cluster_with_full_follower(disk: &Path, len: usize) -> TestCluster {
 }
 
 #[test]
-fn losing_a_disk_while_another_is_full_loses_no_small_send() {
+fn small_messages_survive_the_loss_of_one_node_while_another_nodes_disk_is_full() {
     let ((disk, _mounted), _dir) = &mount_small_disk();
-    let mut nodes = cluster_with_full_follower(disk, 100);
+    let mut nodes = cluster_with_full_disk_follower(disk, 100);
     // The small batches fit into the disk space that node 1 keeps in reserve, so it can catch up
     // and form a majority with node 2.
     assert_eq!(nodes.poll_offsets_and_final_status(0), ((0..21).collect(), 0));
-    nodes.await_checkpoint(1, || {
+    nodes.write_and_await_checkpoint(1, || {
         nodes.execute_on_leader(161, &encode_store_offset(&ENCODED_CONSUMER, 20))
     });
     nodes.kill(2);
@@ -198,11 +206,11 @@ fn losing_a_disk_while_another_is_full_loses_no_small_send() {
 }
 
 #[test]
-fn losing_a_disk_while_another_is_full_loses_no_large_send() {
+fn large_messages_survive_the_loss_of_one_node_while_another_nodes_disk_is_full() {
     let ((disk, _mounted), _dir) = &mount_small_disk();
-    let mut nodes = cluster_with_full_follower(disk, LARGE_PAYLOAD_BYTES);
+    let mut nodes = cluster_with_full_disk_follower(disk, LARGE_PAYLOAD_BYTES);
     nodes.await_unready(2, "sends are refused");
-    let transfers = || nodes.process_log(1).matches("snapshot_started").count();
+    let transfers = || nodes.log_output(1).matches("snapshot_started").count();
     let before = transfers();
     until("a repeated transfer to node 1", transfers, |count| *count > before);
     assert!(
@@ -217,7 +225,7 @@ fn losing_a_disk_while_another_is_full_loses_no_large_send() {
 
 /// Fills the `disk` of node 1, which is down, and restarts the cluster without node 2. The new leader
 /// does not know where the log of node 1 ends, and searches for that with requests that carry batches.
-fn restart_with_full_follower(nodes: &mut TestCluster, disk: &Path) {
+fn restart_with_full_disk_follower(nodes: &mut TestCluster, disk: &Path) {
     nodes.await_all_caught_up();
     fill_disk_leaving_free(disk, 55);
     nodes.kill(2);
@@ -237,7 +245,7 @@ fn await_raft_log_purge(nodes: &TestCluster) {
     nodes.await_all_caught_up();
     // Three checkpoints are needed: the first may have begun before this call, and each one purges
     // only the entries that the previous checkpoint covers.
-    (0..3).for_each(|_| nodes.await_checkpoint(0, || nodes.commit_dummy_entry()));
+    (0..3).for_each(|_| nodes.write_and_await_checkpoint(0, || nodes.commit_dummy_raft_entry()));
 }
 
 /// Returns a cluster whose node 1 is down. That node has a large batch but no checkpoint of it, and
@@ -251,7 +259,7 @@ fn cluster_with_lagging_follower(disks: &[MountedDisk]) -> TestCluster {
     nodes.send_messages(0..1, 8 * LARGE_PAYLOAD_BYTES);
     nodes.await_all_caught_up();
     nodes.kill(1);
-    nodes.commit_dummy_entry();
+    nodes.commit_dummy_raft_entry();
     nodes
 }
 
@@ -259,7 +267,7 @@ fn cluster_with_lagging_follower(disks: &[MountedDisk]) -> TestCluster {
 fn a_follower_with_a_full_disk_accepts_resent_entries_that_it_already_stores() {
     let disks = [mount_small_disk()];
     let mut nodes = cluster_with_lagging_follower(&disks);
-    restart_with_full_follower(&mut nodes, &disks[0].0.0);
+    restart_with_full_disk_follower(&mut nodes, &disks[0].0.0);
     assert_eq!(nodes.poll_offsets_and_final_status(0), (vec![0], 0));
 }
 
@@ -272,24 +280,24 @@ fn a_follower_with_a_full_disk_installs_a_snapshot_of_batches_that_it_already_st
     fill_disk_leaving_free(&disks[0].0.0, 55);
     nodes.kill(2);
     nodes.start(1);
-    nodes.commit_dummy_entry();
+    nodes.commit_dummy_raft_entry();
     assert_eq!(nodes.poll_offsets_and_final_status(0), (vec![0], 0));
 }
 
 #[test]
-fn a_full_follower_gets_the_deletions_that_it_missed_from_a_new_leader() {
+fn a_follower_with_a_full_disk_gets_the_deletions_that_it_missed_from_a_new_leader() {
     let (disks, options) = ([mount_small_disk()], options_block(&[("segment_size", "1MiB")]));
     let mut nodes = form_cluster_on_disks(&disks, "100ms");
     nodes.create_test_topic(1, &options);
     nodes.send_messages(0..20, LARGE_PAYLOAD_BYTES);
     nodes.await_all_caught_up();
     nodes.kill(1);
-    nodes.execute_on_leader(130, &encode_name_id(STREAM));
+    nodes.execute_on_leader(130, &encode_string_id(STREAM));
     nodes.create_test_topic(1, &options);
     await_raft_log_purge(&nodes);
     set_checkpoint_interval(&mut nodes, "1h");
     nodes.send_messages(0..1, 8 * LARGE_PAYLOAD_BYTES);
-    restart_with_full_follower(&mut nodes, &disks[0].0.0);
+    restart_with_full_disk_follower(&mut nodes, &disks[0].0.0);
     assert_eq!(nodes.poll_offsets_and_final_status(0), (vec![0], 0));
 }
 
@@ -311,8 +319,8 @@ fn a_pending_send_for_which_both_followers_lack_space_does_not_block_a_stream_de
         .unwrap_err();
     fill_disk_leaving_free(&nodes.data_dir(2 - leader), 40);
     follower.signal(Signal::CONT);
-    nodes.execute_on_leader(130, &encode_name_id(STREAM));
-    assert!(nodes.query(200, &encode_name_id(STREAM)).body.is_empty());
+    nodes.execute_on_leader(130, &encode_string_id(STREAM));
+    assert!(nodes.query(200, &encode_string_id(STREAM)).body.is_empty());
 }
 
 #[test]

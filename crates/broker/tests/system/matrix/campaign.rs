@@ -9,11 +9,11 @@ use std::sync::Mutex;
 use std::thread;
 
 use super::case::{BrokerMode, DamageCase};
-use super::node::{JOURNAL_FLAGS, Node};
+use super::node::{JOURNAL_FLAGS, NodeUnderTest};
 use super::remedy::Remedy;
 use super::settings::{parse_env_var, scratch_dir};
 use super::snapshot::{DirSnapshot, clear_dir};
-use super::specimen::HealthyBaseline;
+use super::specimen::UndamagedNodeFixture;
 use super::trial::RecoveryTrial;
 use corelog_testkit::sampled_or_all_seeds;
 
@@ -28,10 +28,10 @@ const REGRESSION_CASE_NAMES: [&str; 6] = [
     "evicting+catalog.older+bucket-sealed-log.truncated",
 ];
 
-struct DamageCampaign {
+struct DamageCaseRunner {
     seed: u64,
-    baseline_without_journal: HealthyBaseline,
-    baseline_with_journal: HealthyBaseline,
+    baseline_without_journal: UndamagedNodeFixture,
+    baseline_with_journal: UndamagedNodeFixture,
     pending_trials: Mutex<Vec<(DamageCase, Option<Remedy>)>>,
     trial_counts_by_outcome: Mutex<BTreeMap<String, usize>>,
 }
@@ -46,13 +46,18 @@ fn every_message_with_an_intact_copy_survives_damage_and_its_remedies() {
     let mut dir = scratch_dir();
     dir.disable_cleanup(true);
     let root = dir.path();
-    let build = |name, flags| HealthyBaseline::build(&Node { flags, ..Node::new(root.join(name)) });
+    let build = |name, flags| {
+        UndamagedNodeFixture::build(&NodeUnderTest {
+            broker_flags: flags,
+            ..NodeUnderTest::new(root.join(name))
+        })
+    };
     let (plain, journaled) = thread::scope(|scope| {
         let journaled = scope.spawn(|| build("journaled", vec![JOURNAL_FLAGS]));
         (build("unjournaled", vec![]), journaled.join().unwrap())
     });
     let queue = Mutex::new(cases.into_iter().map(|case| (case, None)).collect());
-    let campaign = &DamageCampaign {
+    let campaign = &DamageCaseRunner {
         seed,
         baseline_without_journal: plain,
         baseline_with_journal: journaled,
@@ -105,9 +110,9 @@ fn select_cases(selection: &str, seed: u64) -> Vec<DamageCase> {
     [pairs, singles, DamageCase::undamaged_cases()].concat()
 }
 
-impl DamageCampaign {
+impl DamageCaseRunner {
     fn run_worker(&self, root: PathBuf) {
-        let node = Node::new(root);
+        let node = NodeUnderTest::new(root);
         // A broker deletes no objects from the bucket if its data directory is a copy, which it
         // detects by comparing the directory's inode with `tier-owner.origin`. So start a broker
         // once to create that file, and reuse the file and the directory for every case.
@@ -132,7 +137,7 @@ impl DamageCampaign {
 
     fn run_trial(
         &self,
-        node: &Node,
+        node: &NodeUnderTest,
         origin: &DirSnapshot,
         case: &DamageCase,
         alternative: Option<Remedy>,
@@ -152,7 +157,7 @@ impl DamageCampaign {
         }
         fs::read_dir(&node.root).unwrap().for_each(|dir| clear_dir(&dir.unwrap().path()));
         fs::write(node.transcript_path(), "").unwrap();
-        files.write(&node.root);
+        files.write_to_dir(&node.root);
 
         let mut trial = RecoveryTrial::new(node.clone(), case, specimen, &files, alternative);
         let result = catch_unwind(AssertUnwindSafe(|| trial.run()));
@@ -169,8 +174,8 @@ impl DamageCampaign {
         let suffix = alternative.map(|remedy| format!("-{remedy:?}")).unwrap_or_default();
         let kept = node.root.with_file_name(format!("{case}{suffix}"));
         fs::create_dir_all(&kept).unwrap();
-        files.write(&kept.join("damaged"));
-        DirSnapshot::take(&node.root).write(&kept.join("final"));
+        files.write_to_dir(&kept.join("damaged"));
+        DirSnapshot::take(&node.root).write_to_dir(&kept.join("final"));
         fs::copy(node.transcript_path(), kept.join("transcript")).unwrap();
         println!(
             "FAILED {case} after {:?}: {}\n  replay: scripts/rot.sh matrix {case} {}",

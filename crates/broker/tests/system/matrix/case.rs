@@ -7,9 +7,11 @@ use std::path::{Path, PathBuf};
 use corelog_format::checksum::xxh3;
 
 use super::snapshot::{DirSnapshot, base_offset_from_file_name};
-use super::specimen::{HealthyBaseline, TARGET_PARTITION};
+use super::specimen::{PARTITION_TO_DAMAGE, UndamagedNodeFixture};
+use DamageTargetLocation::{
+    BucketSegmentObject, InBucketPartitionDir, InLocalPartitionDir, InNodeRoot,
+};
 use FileDamage::{Flipped, Lost, Older, Truncated};
-use TargetLocation::{BucketSegmentObject, InBucketPartitionDir, InLocalPartitionDir, InNodeRoot};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum FileDamage {
@@ -28,14 +30,14 @@ pub(crate) enum BrokerMode {
 }
 
 #[derive(Clone, Copy)]
-enum TargetLocation {
+enum DamageTargetLocation {
     /// A path relative to the node's root directory.
     InNodeRoot(&'static str),
-    /// A file in the local directory of `TARGET_PARTITION`.
+    /// A file in the local directory of `PARTITION_TO_DAMAGE`.
     InLocalPartitionDir(&'static str),
-    /// A file in the bucket directory of `TARGET_PARTITION`.
+    /// A file in the bucket directory of `PARTITION_TO_DAMAGE`.
     InBucketPartitionDir(&'static str),
-    /// The bucket object of `TARGET_PARTITION` with this first offset and extension.
+    /// The bucket object of `PARTITION_TO_DAMAGE` with this first offset and extension.
     BucketSegmentObject(u64, &'static str),
 }
 
@@ -46,7 +48,7 @@ const DIRECTORY_DAMAGES: &[FileDamage] = &[Lost, Older];
 
 /// The files and directories to damage. A directory precedes its contents, so that a pair of faults
 /// can damage a file in a rolled-back directory.
-const DAMAGE_TARGETS: &[(&str, TargetLocation, &[FileDamage])] = &[
+const DAMAGE_TARGETS: &[(&str, DamageTargetLocation, &[FileDamage])] = &[
     ("data", InNodeRoot("data"), DIRECTORY_DAMAGES),
     ("catalog", InNodeRoot("data/catalog.redb"), MUTABLE_FILE_DAMAGES),
     ("saved-catalog", InNodeRoot("data/catalog.tier"), MUTABLE_FILE_DAMAGES),
@@ -77,42 +79,49 @@ const DAMAGE_TARGETS: &[(&str, TargetLocation, &[FileDamage])] = &[
 ];
 
 #[derive(Clone, Copy)]
-pub(crate) struct Fault {
+pub(crate) struct InjectedFileFault {
     pub(crate) target_name: &'static str,
     pub(crate) damage: FileDamage,
-    location: TargetLocation,
+    location: DamageTargetLocation,
 }
 
 #[derive(Clone)]
 pub(crate) struct DamageCase {
     pub(crate) mode: BrokerMode,
-    pub(crate) faults: Vec<Fault>,
+    pub(crate) faults: Vec<InjectedFileFault>,
 }
 
-fn all_faults() -> Vec<Fault> {
+fn all_faults() -> Vec<InjectedFileFault> {
     let each = DAMAGE_TARGETS.iter().flat_map(|&(target, location, damages)| {
-        damages.iter().map(move |&damage| Fault { target_name: target, damage, location })
+        damages.iter().map(move |&damage| InjectedFileFault {
+            target_name: target,
+            damage,
+            location,
+        })
     });
     each.collect()
 }
 
 /// The path of the file or directory that `DAMAGE_TARGETS` lists as `target`, relative to the
 /// node's root directory.
-pub(crate) fn damage_target_path(target: &str, specimen: &HealthyBaseline) -> PathBuf {
+pub(crate) fn damage_target_path(target: &str, specimen: &UndamagedNodeFixture) -> PathBuf {
     all_faults().iter().find(|fault| fault.target_name == target).unwrap().path(specimen)
 }
 
-impl Fault {
-    pub(crate) fn path(&self, specimen: &HealthyBaseline) -> PathBuf {
+impl InjectedFileFault {
+    pub(crate) fn path(&self, specimen: &UndamagedNodeFixture) -> PathBuf {
         match self.location {
             InNodeRoot(path) => path.into(),
             InLocalPartitionDir(name) => {
                 Path::new("data/streams/0/topics/0/partitions/0").join(name)
             }
-            InBucketPartitionDir(name) => specimen.bucket_prefix(TARGET_PARTITION).join(name),
+            InBucketPartitionDir(name) => specimen.bucket_prefix(PARTITION_TO_DAMAGE).join(name),
             BucketSegmentObject(base, extension) => {
-                let mut objects =
-                    specimen.files.subtree(specimen.bucket_prefix(TARGET_PARTITION)).0.into_keys();
+                let mut objects = specimen
+                    .files
+                    .subtree(specimen.bucket_prefix(PARTITION_TO_DAMAGE))
+                    .0
+                    .into_keys();
                 let is_it = |path: &PathBuf| {
                     base_offset_from_file_name(path) == Some(base)
                         && path.extension().unwrap() == extension
@@ -127,7 +136,7 @@ impl Fault {
     pub(crate) fn apply(
         &self,
         files: &mut DirSnapshot,
-        specimen: &HealthyBaseline,
+        specimen: &UndamagedNodeFixture,
         seed: u64,
     ) -> bool {
         let path = self.path(specimen);
@@ -163,7 +172,7 @@ impl Fault {
 }
 
 impl DamageCase {
-    fn in_each_mode(faults: &[Fault]) -> Vec<DamageCase> {
+    fn cases_for_each_broker_mode(faults: &[InjectedFileFault]) -> Vec<DamageCase> {
         let needs_journal = faults.iter().any(|fault| fault.target_name == "journal");
         let modes = MODES.into_iter().filter(|mode| !needs_journal || *mode == BrokerMode::Journal);
         modes.map(|mode| DamageCase { mode, faults: faults.to_vec() }).collect()
@@ -171,12 +180,12 @@ impl DamageCase {
 
     /// The control cases: one without any fault for each broker mode.
     pub(crate) fn undamaged_cases() -> Vec<DamageCase> {
-        DamageCase::in_each_mode(&[])
+        DamageCase::cases_for_each_broker_mode(&[])
     }
 
     /// One case for each combination of a single fault and a broker mode.
     pub(crate) fn single_fault_cases() -> Vec<DamageCase> {
-        all_faults().chunks(1).flat_map(DamageCase::in_each_mode).collect()
+        all_faults().chunks(1).flat_map(DamageCase::cases_for_each_broker_mode).collect()
     }
 
     /// One case for each pair of faults with different targets, in a randomly chosen broker mode.
@@ -186,7 +195,8 @@ impl DamageCase {
             for second in
                 faults[at..].iter().filter(|second| second.target_name != first.target_name)
             {
-                cases.extend(rng.choice(DamageCase::in_each_mode(&[*first, *second])));
+                cases
+                    .extend(rng.choice(DamageCase::cases_for_each_broker_mode(&[*first, *second])));
             }
         }
         cases
@@ -195,12 +205,15 @@ impl DamageCase {
     /// The inverse of `to_string`.
     pub(crate) fn parse(name: &str) -> Option<DamageCase> {
         let fault = |name| all_faults().into_iter().find(|fault| fault.to_string() == name);
-        let faults: Vec<Fault> = name.split('+').skip(1).map(fault).collect::<Option<_>>()?;
-        DamageCase::in_each_mode(&faults).into_iter().find(|case| case.to_string() == name)
+        let faults: Vec<InjectedFileFault> =
+            name.split('+').skip(1).map(fault).collect::<Option<_>>()?;
+        DamageCase::cases_for_each_broker_mode(&faults)
+            .into_iter()
+            .find(|case| case.to_string() == name)
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for InjectedFileFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&format!("{}.{:?}", self.target_name, self.damage).to_lowercase())
     }

@@ -19,32 +19,32 @@ const COMMON_FLAGS: &str = "--listen 127.0.0.1:0 --metrics 127.0.0.1:0 --shards 
                       --failed-logins 10000 --engine-registered-bytes 64KiB";
 
 #[derive(Clone)]
-pub(crate) struct Node {
+pub(crate) struct NodeUnderTest {
     /// The directory that contains `corelog-broker` and `corelog-dump`.
     pub(crate) bin_dir: PathBuf,
     /// The parent of the data directory and the bucket.
     pub(crate) root: PathBuf,
     pub(crate) data_dir: PathBuf,
     /// Options of every broker command.
-    pub(crate) flags: Vec<&'static str>,
+    pub(crate) broker_flags: Vec<&'static str>,
     pub(crate) sets_root_password_variable: bool,
 }
 
 pub(crate) struct BrokerProcess {
     pub(crate) process: Process,
-    node: Node,
+    node: NodeUnderTest,
 }
 
-impl Node {
-    pub(crate) fn new(root: PathBuf) -> Node {
+impl NodeUnderTest {
+    pub(crate) fn new(root: PathBuf) -> NodeUnderTest {
         let built = Path::new(BROKER_EXECUTABLE).parent().unwrap();
         let bin = super::settings::parse_env_var("CORELOG_BIN").unwrap_or(built.to_owned());
         fs::create_dir_all(&root).unwrap();
-        Node {
+        NodeUnderTest {
             bin_dir: bin,
             data_dir: root.join("data"),
             root,
-            flags: Vec::new(),
+            broker_flags: Vec::new(),
             sets_root_password_variable: false,
         }
     }
@@ -99,7 +99,7 @@ impl Node {
             .arg("--tier")
             .arg(self.bucket_dir());
         self.with_transcript(
-            launcher.flags(&[&[COMMON_FLAGS], &self.flags[..], flags].concat().join(" ")),
+            launcher.flags(&[&[COMMON_FLAGS], &self.broker_flags[..], flags].concat().join(" ")),
         )
     }
 

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::node::Node;
+use super::node::NodeUnderTest;
 use super::snapshot::{DirSnapshot, clear_dir};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -49,7 +49,7 @@ impl Remedy {
     /// Applies the remedy to a stopped node. Returns the output of a command that fails.
     pub(crate) fn apply(
         self,
-        node: &mut Node,
+        node: &mut NodeUnderTest,
         unmounted: Option<(&Path, DirSnapshot)>,
     ) -> Result<(), String> {
         node.append_to_transcript(&format!("remedy: {self:?}"));
@@ -66,7 +66,7 @@ impl Remedy {
             }
             Remedy::Confirm => node.run_broker_command("--tier-confirm")?,
             Remedy::Restore => {
-                let new = Node { data_dir: node.root.join("replacement"), ..node.clone() };
+                let new = NodeUnderTest { data_dir: node.root.join("replacement"), ..node.clone() };
                 new.run_broker_command("--restore")?;
                 *node = new;
             }
@@ -75,7 +75,7 @@ impl Remedy {
             Remedy::Remount => {
                 let (path, files) = unmounted.unwrap();
                 clear_dir(&node.root.join(path));
-                files.write(&node.root);
+                files.write_to_dir(&node.root);
             }
             // The repair exits with 1 if a gap remains. The next polls show whether it has worked.
             Remedy::Repair => drop(node.run_dump_command("repair --apply", &node.data_dir)),

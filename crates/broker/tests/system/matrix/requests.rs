@@ -67,7 +67,7 @@ impl Client {
     /// Logs in with a name and a password, or with a token. Returns whether the login succeeded.
     pub(crate) fn logs_in_successfully(&mut self, secret: &[&str]) -> bool {
         let reply = self.log_in_with("1.0", secret);
-        reply.frame_kind() == 8 && reply.status() == 0 && reply.result_code() == 0
+        reply.frame_kind() == 8 && reply.status() == 0 && reply.body_error_code() == 0
     }
 
     /// Returns the message's offset, or the error status.

@@ -43,7 +43,7 @@ impl DirSnapshot {
         self.0.extend(with.0);
     }
 
-    pub(crate) fn write(&self, root: &Path) {
+    pub(crate) fn write_to_dir(&self, root: &Path) {
         for (path, content) in &self.0 {
             let path = root.join(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();

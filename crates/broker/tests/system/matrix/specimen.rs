@@ -15,27 +15,29 @@ use corelog_format::{JOURNAL_RING_AT, JournalHead, scan_journal};
 use corelog_testkit::wait::until;
 
 use super::ledger::AcknowledgedMessages;
-use super::node::{BrokerProcess, EVICT_ALL_FLAGS, JOURNAL_FLAGS, Node, SEAL_IMMEDIATELY_FLAGS};
+use super::node::{
+    BrokerProcess, EVICT_ALL_FLAGS, JOURNAL_FLAGS, NodeUnderTest, SEAL_IMMEDIATELY_FLAGS,
+};
 use super::requests::{TOPICS_PER_STREAM, TopicPartition};
 use super::snapshot::{DirSnapshot, segment_base_offsets};
 use crate::client::Client;
 
 /// The partition whose files are damaged.
-pub(crate) const TARGET_PARTITION: TopicPartition = (0, 0);
+pub(crate) const PARTITION_TO_DAMAGE: TopicPartition = (0, 0);
 /// A partition whose topic each trial deletes. The removal of its objects from the bucket shows
 /// that the `--tier-delete-after` delay has passed.
 pub(crate) const PARTITION_TO_DELETE: TopicPartition = (1, 0);
 /// A partition whose topic is newer than the first snapshot.
-const LATE_CREATED_PARTITION: TopicPartition = (2, 0);
+const PARTITION_CREATED_AFTER_SNAPSHOT: TopicPartition = (2, 0);
 /// Enough partitions for a shard to use its journal.
 const PARTITIONS_TO_ACTIVATE_JOURNAL: u32 = 10;
 
-/// The consumer offset that `TARGET_PARTITION` has in the first snapshot.
+/// The consumer offset that `PARTITION_TO_DAMAGE` has in the first snapshot.
 pub(crate) const OLD_CONSUMER_OFFSET: u64 = 1;
 pub(crate) const FINAL_CONSUMER_OFFSET: u64 = 4;
 
 #[derive(Default)]
-pub(crate) struct HealthyBaseline {
+pub(crate) struct UndamagedNodeFixture {
     pub(crate) files: DirSnapshot,
     /// Snapshots of earlier states, oldest first.
     pub(crate) earlier_snapshots: Vec<DirSnapshot>,
@@ -46,13 +48,14 @@ pub(crate) struct HealthyBaseline {
     pub(crate) user_token: String,
 }
 
-impl HealthyBaseline {
-    pub(crate) fn build(node: &Node) -> HealthyBaseline {
-        let has_journal = node.flags.contains(&JOURNAL_FLAGS);
+impl UndamagedNodeFixture {
+    pub(crate) fn build(node: &NodeUnderTest) -> UndamagedNodeFixture {
+        let has_journal = node.broker_flags.contains(&JOURNAL_FLAGS);
         let late_partitions = if has_journal { PARTITIONS_TO_ACTIVATE_JOURNAL } else { 1 };
-        let mut it = HealthyBaseline::default();
+        let mut it = UndamagedNodeFixture::default();
 
-        let broker = Node { sets_root_password_variable: true, ..node.clone() }.start(&[]).unwrap();
+        let broker =
+            NodeUnderTest { sets_root_password_variable: true, ..node.clone() }.start(&[]).unwrap();
         let mut client = broker.log_in_as_root().unwrap();
         it.root_token = client.create_token();
         client.create_stream();
@@ -60,41 +63,42 @@ impl HealthyBaseline {
         client.create_topic("spare", 1);
         it.append(
             &mut client,
-            &[TARGET_PARTITION, TARGET_PARTITION, TARGET_PARTITION, PARTITION_TO_DELETE],
+            &[PARTITION_TO_DAMAGE, PARTITION_TO_DAMAGE, PARTITION_TO_DAMAGE, PARTITION_TO_DELETE],
         );
-        client.store_offset(TARGET_PARTITION, OLD_CONSUMER_OFFSET);
+        client.store_offset(PARTITION_TO_DAMAGE, OLD_CONSUMER_OFFSET);
         stop_when_ready(broker);
         run_until_published(
             node,
             &[SEAL_IMMEDIATELY_FLAGS, EVICT_ALL_FLAGS],
-            &[(TARGET_PARTITION, 3), (PARTITION_TO_DELETE, 1)],
+            &[(PARTITION_TO_DAMAGE, 3), (PARTITION_TO_DELETE, 1)],
         );
 
         let (broker, mut client) = it.append_before_and_after_snapshot(node);
         it.user_token = broker.log_in_as_root().unwrap().create_user_and_token("alice");
         client.create_topic("late", late_partitions);
-        it.append(&mut client, &[TARGET_PARTITION, LATE_CREATED_PARTITION]);
-        client.store_offset(TARGET_PARTITION, FINAL_CONSUMER_OFFSET);
+        it.append(&mut client, &[PARTITION_TO_DAMAGE, PARTITION_CREATED_AFTER_SNAPSHOT]);
+        client.store_offset(PARTITION_TO_DAMAGE, FINAL_CONSUMER_OFFSET);
         stop_when_ready(broker);
         run_until_published(
             node,
             &[SEAL_IMMEDIATELY_FLAGS, EVICT_ALL_FLAGS],
-            &[(TARGET_PARTITION, 6), (LATE_CREATED_PARTITION, 1)],
+            &[(PARTITION_TO_DAMAGE, 6), (PARTITION_CREATED_AFTER_SNAPSHOT, 1)],
         );
 
         for end in [9, 12] {
             let (broker, mut client) = it.append_before_and_after_snapshot(node);
-            it.append(&mut client, &[TARGET_PARTITION]);
+            it.append(&mut client, &[PARTITION_TO_DAMAGE]);
             stop_when_ready(broker);
-            run_until_published(node, &[SEAL_IMMEDIATELY_FLAGS], &[(TARGET_PARTITION, end)]);
+            run_until_published(node, &[SEAL_IMMEDIATELY_FLAGS], &[(PARTITION_TO_DAMAGE, end)]);
         }
 
         let (broker, mut client) = it.append_before_and_after_snapshot(node);
         if has_journal {
             broker.process.http().await_metric_value("corelog_journal_active", 1.0);
         }
-        let late: Vec<TopicPartition> =
-            (0..late_partitions).map(|partition| (LATE_CREATED_PARTITION.0, partition)).collect();
+        let late: Vec<TopicPartition> = (0..late_partitions)
+            .map(|partition| (PARTITION_CREATED_AFTER_SNAPSHOT.0, partition))
+            .collect();
         // Poll first to create the directories, which would otherwise slow the sends down.
         late.iter().for_each(|log| assert!(client.poll(*log, 0).is_ok()));
         // A shard uses its journal once enough partitions are written within the same wall-clock
@@ -107,7 +111,7 @@ impl HealthyBaseline {
             second() - began
         };
         until("sent within one second of the clock", send, |passed| !has_journal || *passed == 0);
-        it.append(&mut client, &[TARGET_PARTITION]);
+        it.append(&mut client, &[PARTITION_TO_DAMAGE]);
         if has_journal {
             // Wait until the journal's head records all records as synced. Recovery would treat
             // damage to a later record as a torn write and not as corruption.
@@ -126,7 +130,7 @@ impl HealthyBaseline {
         let local =
             it.acknowledged.intact_messages_in(&it.files.subtree("data/streams/0/topics/0"));
         let local_end = if has_journal { 14 } else { 15 };
-        assert_eq!(local, (6..local_end).map(|offset| (TARGET_PARTITION, offset)).collect());
+        assert_eq!(local, (6..local_end).map(|offset| (PARTITION_TO_DAMAGE, offset)).collect());
         it
     }
 
@@ -139,9 +143,9 @@ impl HealthyBaseline {
 
     /// Maps the old ids of partitions to their new ones. If the bucket's catalog is damaged, `tier
     /// take-over` and `tier restore` may put partitions into a newly created stream.
-    pub(crate) fn renumbered_partitions(
+    pub(crate) fn old_to_new_partition_ids(
         &self,
-        node: &Node,
+        node: &NodeUnderTest,
     ) -> BTreeMap<TopicPartition, TopicPartition> {
         let before = incarnations_by_partition(&self.files.0[Path::new("bucket/catalog")].bytes);
         let now = incarnations_by_partition(&fs::read(node.bucket_dir().join("catalog")).unwrap());
@@ -151,18 +155,21 @@ impl HealthyBaseline {
         moved.collect()
     }
 
-    /// Appends two messages to `TARGET_PARTITION`, with a snapshot and a restart between them.
-    fn append_before_and_after_snapshot(&mut self, node: &Node) -> (BrokerProcess, Client) {
+    /// Appends two messages to `PARTITION_TO_DAMAGE`, with a snapshot and a restart between them.
+    fn append_before_and_after_snapshot(
+        &mut self,
+        node: &NodeUnderTest,
+    ) -> (BrokerProcess, Client) {
         stop_when_ready(self.start_and_append(node).0);
         self.earlier_snapshots.push(DirSnapshot::take(&node.root));
         self.start_and_append(node)
     }
 
-    fn start_and_append(&mut self, node: &Node) -> (BrokerProcess, Client) {
+    fn start_and_append(&mut self, node: &NodeUnderTest) -> (BrokerProcess, Client) {
         let broker = node.start(&[]).unwrap();
         broker.await_ready();
         let mut client = broker.log_in(&[&self.root_token]).unwrap();
-        self.append(&mut client, &[TARGET_PARTITION]);
+        self.append(&mut client, &[PARTITION_TO_DAMAGE]);
         (broker, client)
     }
 
@@ -179,7 +186,7 @@ fn stop_when_ready(broker: BrokerProcess) {
 }
 
 /// The number of journal records beyond the position that the head records as synced.
-fn journal_records_past_synced_position(node: &Node) -> usize {
+fn journal_records_past_synced_position(node: &NodeUnderTest) -> usize {
     let file = fs::read(node.data_dir.join("journal/0.journal")).unwrap();
     let (slots, ring) = file.split_at(JOURNAL_RING_AT as usize);
     let (first, second) = slots.split_at(slots.len() / 2);
@@ -196,7 +203,7 @@ fn incarnations_by_partition(catalog: &[u8]) -> BTreeMap<TopicPartition, u64> {
 }
 
 /// The offset up to which the node has published a log.
-pub(crate) fn published_end_offset(node: &Node, log: TopicPartition) -> Option<u64> {
+pub(crate) fn published_end_offset(node: &NodeUnderTest, log: TopicPartition) -> Option<u64> {
     let incarnation =
         *incarnations_by_partition(&fs::read(node.bucket_dir().join("catalog")).ok()?).get(&log)?;
     let manifest = fs::read(node.partition_dir(log).join(MANIFEST_COPY_FILE)).ok()?;
@@ -205,7 +212,11 @@ pub(crate) fn published_end_offset(node: &Node, log: TopicPartition) -> Option<u
 
 /// Runs the broker until each partition is published up to its offset in `ends`. With
 /// [`EVICT_ALL_FLAGS`], also waits until the published segments are evicted.
-pub(crate) fn run_until_published(node: &Node, flags: &[&str], ends: &[(TopicPartition, u64)]) {
+pub(crate) fn run_until_published(
+    node: &NodeUnderTest,
+    flags: &[&str],
+    ends: &[(TopicPartition, u64)],
+) {
     let broker = node.start(flags).unwrap();
     for &(log, end) in ends {
         until("published", || published_end_offset(node, log), |published| *published == Some(end));

@@ -11,12 +11,14 @@ use corelog_testkit::wait::poll_with_timeout;
 
 use super::case::{BrokerMode, DamageCase, FileDamage, damage_target_path};
 use super::ledger::{AcknowledgedMessages, MessageIds, format_message_ids};
-use super::node::{BrokerProcess, EVICT_ALL_FLAGS, JOURNAL_FLAGS, Node, SEAL_IMMEDIATELY_FLAGS};
+use super::node::{
+    BrokerProcess, EVICT_ALL_FLAGS, JOURNAL_FLAGS, NodeUnderTest, SEAL_IMMEDIATELY_FLAGS,
+};
 use super::remedy::Remedy;
 use super::snapshot::{DirSnapshot, segment_base_offsets};
 use super::specimen::{
-    FINAL_CONSUMER_OFFSET, HealthyBaseline, OLD_CONSUMER_OFFSET, PARTITION_TO_DELETE,
-    TARGET_PARTITION, published_end_offset,
+    FINAL_CONSUMER_OFFSET, OLD_CONSUMER_OFFSET, PARTITION_TO_DAMAGE, PARTITION_TO_DELETE,
+    UndamagedNodeFixture, published_end_offset,
 };
 use crate::client::Client;
 
@@ -31,12 +33,12 @@ const REMEDIES_PER_TRIAL_MAX: usize = 8;
 /// message is lost.
 const DAMAGE_TARGETS_NEEDING_OPERATOR: &[&str] =
     &["catalog", "owner", "origin", "password", "journal", "bucket-lock", "bucket-catalog"];
-const REMOUNTABLE_DAMAGE_TARGETS: &[&str] = &["streams", "partition", "journal", "bucket"];
+const DAMAGE_TARGETS_FIXABLE_BY_REMOUNT: &[&str] = &["streams", "partition", "journal", "bucket"];
 
 pub(crate) struct RecoveryTrial<'a> {
-    node: Node,
+    node: NodeUnderTest,
     case: &'a DamageCase,
-    baseline: &'a HealthyBaseline,
+    baseline: &'a UndamagedNodeFixture,
     acknowledged: AcknowledgedMessages,
     /// The messages that have an intact copy, and so must be served.
     must_be_served: MessageIds,
@@ -73,14 +75,14 @@ impl HealthProblem {
 
 impl<'a> RecoveryTrial<'a> {
     pub(crate) fn new(
-        mut node: Node,
+        mut node: NodeUnderTest,
         case: &'a DamageCase,
-        specimen: &'a HealthyBaseline,
+        specimen: &'a UndamagedNodeFixture,
         damaged: &DirSnapshot,
         alternative: Option<Remedy>,
     ) -> Self {
-        node.flags.push(SHORT_DELETION_DELAY_FLAGS);
-        node.flags.extend((case.mode == BrokerMode::Journal).then_some(JOURNAL_FLAGS));
+        node.broker_flags.push(SHORT_DELETION_DELAY_FLAGS);
+        node.broker_flags.extend((case.mode == BrokerMode::Journal).then_some(JOURNAL_FLAGS));
         let ledger = specimen.acknowledged.clone();
         let required = ledger.intact_messages_in(damaged);
         let lost = &ledger.all_ids() - &required;
@@ -122,7 +124,7 @@ impl<'a> RecoveryTrial<'a> {
         }
         self.check_intact_copies_remain();
         self.upload_and_evict();
-        self.check_restore();
+        self.check_restore_from_bucket();
     }
 
     /// Follows remedies until the broker is healthy.
@@ -131,7 +133,7 @@ impl<'a> RecoveryTrial<'a> {
             if self.case.mode == BrokerMode::Evicting { &[EVICT_ALL_FLAGS] } else { &[] };
         loop {
             let mut problem = match self.node.start(flags) {
-                Ok(broker) => match self.await_health_or_remedy(&broker) {
+                Ok(broker) => match self.await_health_or_recommended_remedy(&broker) {
                     Ok(client) => return (broker, client),
                     Err(problem) => {
                         // A damaged node may also report its damage when it stops.
@@ -159,7 +161,10 @@ impl<'a> RecoveryTrial<'a> {
     }
 
     /// Waits until the broker is healthy, names a remedy, or times out.
-    fn await_health_or_remedy(&mut self, broker: &BrokerProcess) -> Result<Client, HealthProblem> {
+    fn await_health_or_recommended_remedy(
+        &mut self,
+        broker: &BrokerProcess,
+    ) -> Result<Client, HealthProblem> {
         let mut client = self.log_in(broker);
         let began = Instant::now();
         let mut observe = || {
@@ -215,12 +220,12 @@ impl<'a> RecoveryTrial<'a> {
         if broker.process.log().contains("tier_unconfirmed") {
             return Err("the directory is not confirmed".to_owned().into());
         }
-        let last = self.must_be_served.iter().rfind(|(log, _)| *log == TARGET_PARTITION);
+        let last = self.must_be_served.iter().rfind(|(log, _)| *log == PARTITION_TO_DAMAGE);
         if let Some(&(_, last)) = last.filter(|_| !self.has_appended_after_damage) {
-            let sent = self.acknowledged.send_and_record(client, TARGET_PARTITION);
+            let sent = self.acknowledged.send_and_record(client, PARTITION_TO_DAMAGE);
             let offset = sent.map_err(|status| format!("a send gets status {status}"))?;
             assert!(offset > last, "offset {offset} is assigned again");
-            self.must_be_served.insert((TARGET_PARTITION, offset));
+            self.must_be_served.insert((PARTITION_TO_DAMAGE, offset));
             self.has_appended_after_damage = true;
             return self.check_health(broker, Some(client));
         }
@@ -243,7 +248,7 @@ impl<'a> RecoveryTrial<'a> {
         let uses =
             |remedy: &Remedy| self.applied_remedies.iter().filter(|it| *it == remedy).count();
         remedies.retain(|remedy| match remedy {
-            Remedy::Remount => self.remountable_lost_path().is_some(),
+            Remedy::Remount => self.lost_path_fixable_by_remount().is_some(),
             // Accepting a loss may be needed once for each fault that destroys a journal or a
             // directory, and once more for the messages that then turn out to be missing.
             Remedy::AcceptLoss => uses(remedy) <= self.case.faults.len(),
@@ -269,7 +274,7 @@ impl<'a> RecoveryTrial<'a> {
             self.other_recommended_remedies = offered;
         }
         self.applied_remedies.push(remedy);
-        let path = self.remountable_lost_path();
+        let path = self.lost_path_fixable_by_remount();
         let unmounted = path.as_deref().map(|path| (path, self.baseline.files.subtree(path)));
         remedy.apply(&mut self.node, unmounted)?;
         // If the local files were rolled back and an evicted segment's object is damaged, the
@@ -317,7 +322,7 @@ impl<'a> RecoveryTrial<'a> {
         if matches!(remedy, Remedy::TakeOver | Remedy::KeepLocal | Remedy::Restore)
             && self.damage_to("bucket-catalog").is_some()
         {
-            for (from, to) in self.baseline.renumbered_partitions(&self.node) {
+            for (from, to) in self.baseline.old_to_new_partition_ids(&self.node) {
                 self.acknowledged.reassign_partition(from, to, &mut self.must_be_served);
             }
         }
@@ -330,10 +335,10 @@ impl<'a> RecoveryTrial<'a> {
             &(&messages & &self.baseline.acknowledged.all_ids()) - &self.without_intact_copy;
     }
 
-    fn remountable_lost_path(&self) -> Option<PathBuf> {
+    fn lost_path_fixable_by_remount(&self) -> Option<PathBuf> {
         let mut lost = self.case.faults.iter().filter(|fault| fault.damage == FileDamage::Lost);
         Some(
-            lost.find(|fault| REMOUNTABLE_DAMAGE_TARGETS.contains(&fault.target_name))?
+            lost.find(|fault| DAMAGE_TARGETS_FIXABLE_BY_REMOUNT.contains(&fault.target_name))?
                 .path(self.baseline),
         )
     }
@@ -437,7 +442,9 @@ impl<'a> RecoveryTrial<'a> {
     fn check_consumer_offset(&self, client: &mut Client) {
         let in_bucket = self.damage_to("bucket-manifest").is_none();
         let lowest = match self.damage_to("offsets") {
-            _ if !self.must_be_served.contains(&(TARGET_PARTITION, FINAL_CONSUMER_OFFSET)) => None,
+            _ if !self.must_be_served.contains(&(PARTITION_TO_DAMAGE, FINAL_CONSUMER_OFFSET)) => {
+                None
+            }
             None if in_bucket || !self.applied_remedies.contains(&Remedy::Restore) => {
                 Some(FINAL_CONSUMER_OFFSET)
             }
@@ -449,7 +456,7 @@ impl<'a> RecoveryTrial<'a> {
             _ => None,
         };
         assert_eventually("wrong consumer offset", || {
-            match client.stored_offset(TARGET_PARTITION) {
+            match client.stored_offset(PARTITION_TO_DAMAGE) {
                 stored if (lowest..=Some(FINAL_CONSUMER_OFFSET)).contains(&stored) => Ok(()),
                 stored => Err(format!("{stored:?}")),
             }
@@ -508,8 +515,8 @@ impl<'a> RecoveryTrial<'a> {
     }
 
     /// Restores a new node from the bucket alone, and checks that it has all data.
-    fn check_restore(&self) {
-        let node = Node { data_dir: self.node.root.join("restored"), ..self.node.clone() };
+    fn check_restore_from_bucket(&self) {
+        let node = NodeUnderTest { data_dir: self.node.root.join("restored"), ..self.node.clone() };
         node.run_broker_command("--restore").expect("the final restore fails");
         let broker = node.start(&[]).expect("the restored broker does not start");
         let mut client = self.log_in(&broker).expect("root cannot log in after a restore");

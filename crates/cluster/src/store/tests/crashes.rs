@@ -70,7 +70,7 @@ async fn a_restart_keeps_the_latest_replicated_application_state_and_reverts_loc
     node.apply_below(2).await;
     assert_eq!(node.embedder_state.current(), b"new");
     node.apply_all_entries().await;
-    node.checkpoint().await;
+    node.checkpoint_and_purge_log().await;
     node.embedder_state.replace(b"edited").unwrap();
     assert_eq!(node.disk_image().open().await.embedder_state.current(), b"new");
 }
@@ -100,7 +100,7 @@ async fn small_batches_and_the_vote_survive_a_checkpoint_and_log_purge() {
         .await;
     node.propose_batches(1, &[(1, SMALL_PAYLOAD_BYTES)]).await;
     node.apply_all_entries().await;
-    node.checkpoint().await;
+    node.checkpoint_and_purge_log().await;
     node.store.trim_wal().await.unwrap();
     let (id, image) = (node.store.state().hard_state.id, node.disk_image());
     assert!(

@@ -9,7 +9,7 @@ use openraft::storage::RaftLogStorage;
 use super::harness::{LARGE_PAYLOAD_BYTES, PARTITION_ID, SMALL_PAYLOAD_BYTES, TestNode};
 use crate::Addresses;
 use crate::entry::{FeatureLevel, Vote};
-use crate::store::wal::{ReplayItem, Wal, WalRecord};
+use crate::store::wal::{ReplayItem, WalRecord, WalWriter};
 
 const WAL_DIR: &str = "cluster/log";
 
@@ -52,8 +52,8 @@ async fn a_node_detects_lost_raft_entries_and_keeps_their_batches_in_the_partiti
     let removed = follower.disk_image();
     fs::remove_dir_all(removed.path(WAL_DIR)).unwrap();
     for (image, next) in [
-        (follower.disk_image().flip_bit(WAL_DIR, 2), 2),
-        (follower.disk_image().flip_bit(WAL_DIR, 4), 4),
+        (follower.disk_image().flip_bit_in_payload(WAL_DIR, 2), 2),
+        (follower.disk_image().flip_bit_in_payload(WAL_DIR, 4), 4),
         (zeroed, 2),
         (removed, 1),
     ] {
@@ -80,7 +80,7 @@ async fn a_node_detects_lost_raft_entries_and_keeps_their_batches_in_the_partiti
 
 #[tokio::test]
 async fn batches_whose_entries_were_lost_are_replaced_by_conflicting_entries() {
-    let image = leader_and_follower().await.1.disk_image().flip_bit(WAL_DIR, 2);
+    let image = leader_and_follower().await.1.disk_image().flip_bit_in_payload(WAL_DIR, 2);
     for is_trusted_first in [false, true] {
         let mut node = image.open().await;
         if is_trusted_first {
@@ -95,8 +95,9 @@ async fn batches_whose_entries_were_lost_are_replaced_by_conflicting_entries() {
 }
 
 #[tokio::test]
-async fn at_feature_level_one_clearing_the_lost_entries_flag_removes_its_wal_records() {
-    let node = leader_and_follower().await.1.disk_image().flip_bit(WAL_DIR, 2).open().await;
+async fn at_feature_level_one_clearing_the_suspect_flag_also_removes_it_from_the_raft_wal() {
+    let node =
+        leader_and_follower().await.1.disk_image().flip_bit_in_payload(WAL_DIR, 2).open().await;
     let has_mark = async || {
         let mut has_mark = false;
         let visit = |found| {
@@ -105,7 +106,7 @@ async fn at_feature_level_one_clearing_the_lost_entries_flag_removes_its_wal_rec
                 ReplayItem::DamagedUpTo(_) | ReplayItem::WalRecord(_, WalRecord::Suspect)
             )
         };
-        Wal::replay(node.store.wal_client.clone(), visit).await.unwrap();
+        WalWriter::replay(node.store.wal_client.clone(), visit).await.unwrap();
         has_mark
     };
     assert!(has_mark().await);
@@ -118,12 +119,12 @@ async fn at_feature_level_one_clearing_the_lost_entries_flag_removes_its_wal_rec
 async fn damage_to_redundant_data_is_repaired_without_reporting_lost_raft_entries() {
     let (_, mut node) = leader_and_follower().await;
     node.apply_below(3).await;
-    node.checkpoint().await;
+    node.checkpoint_and_purge_log().await;
     node.store.trim_wal().await.unwrap();
     let image = node.disk_image();
     let id = node.store.state().hard_state.id;
     // Open the image once first, so that recovery moves the durable mark to the end of the log.
-    let image = image.open().await.disk_image().flip_bit(WAL_DIR, 2);
+    let image = image.open().await.disk_image().flip_bit_in_payload(WAL_DIR, 2);
     for name in ["cluster/checkpoint", "cluster/node", "cluster/log/catalog.redb"] {
         fs::write(image.path(name), "junk").unwrap();
     }
@@ -144,7 +145,7 @@ async fn damage_to_redundant_data_is_repaired_without_reporting_lost_raft_entrie
 async fn either_checkpoint_file_alone_marks_a_directory_as_a_cluster_member() {
     let (_, mut node) = leader_and_follower().await;
     node.apply_all_entries().await;
-    node.checkpoint().await;
+    node.checkpoint_and_purge_log().await;
     for name in ["cluster/checkpoint", "cluster/checkpoint.copy"] {
         let image = node.disk_image();
         fs::remove_file(image.path(name)).unwrap();
@@ -162,7 +163,7 @@ async fn a_node_that_lost_its_cluster_directory_keeps_its_id_and_installs_a_snap
     assert!(node.store.may_have_lost_entries());
     assert_eq!(node.store.state().hard_state.id, follower.store.state().hard_state.id);
     leader.apply_all_entries().await;
-    leader.checkpoint().await;
+    leader.checkpoint_and_purge_log().await;
     node.install_snapshot_from(&leader).await;
     assert_eq!(node.visible_payload_tags().await, [1, 2, 3, 4]);
 }
@@ -171,8 +172,8 @@ async fn a_node_that_lost_its_cluster_directory_keeps_its_id_and_installs_a_snap
 async fn force_init_keeps_batches_whose_raft_entries_were_lost() {
     let (_, mut node) = leader_and_follower().await;
     node.apply_all_entries().await;
-    node.store.client.flush(PARTITION_ID, Ack::Durable).await.unwrap();
-    let node = node.disk_image().flip_bit(WAL_DIR, 2).open().await;
+    node.store.engine_client.flush(PARTITION_ID, Ack::Durable).await.unwrap();
+    let node = node.disk_image().flip_bit_in_payload(WAL_DIR, 2).open().await;
     node.store.force_new_cluster(Addresses::default()).await.unwrap();
     let mut node = node.disk_image().open().await;
     node.propose_batches(2, &[(5, SMALL_PAYLOAD_BYTES)]).await;
@@ -188,11 +189,11 @@ async fn a_raft_entry_whose_batch_is_lost_is_kept_and_its_offsets_are_marked_mis
     let mut node = TestNode::bootstrapped().await;
     let empty = node.disk_image();
     node.propose_batches(1, &[(1, LARGE_PAYLOAD_BYTES)]).await;
-    let flipped = node.disk_image().flip_bit("", 1).open().await;
+    let flipped = node.disk_image().flip_bit_in_payload("", 1).open().await;
     node.propose_batches(1, &[(2, SMALL_PAYLOAD_BYTES)]).await;
     let lost = node.disk_image().open_with_engine_files_from(&empty).await.unwrap();
     node.apply_all_entries().await;
-    node.checkpoint().await;
+    node.checkpoint_and_purge_log().await;
     let checkpointed = node.disk_image().open_with_engine_files_from(&empty).await.unwrap();
     for (mut node, tags) in [(flipped, &[0][..]), (lost, &[0, 2]), (checkpointed, &[0, 0])] {
         node.apply_all_entries().await;
@@ -206,7 +207,7 @@ async fn a_raft_entry_whose_batch_is_lost_is_kept_and_its_offsets_are_marked_mis
 #[tokio::test]
 async fn a_node_without_its_vote_or_its_catalog_must_be_replaced() {
     let (mut leader, follower) = leader_and_follower().await;
-    let image = follower.disk_image().flip_bit(WAL_DIR, 4);
+    let image = follower.disk_image().flip_bit_in_payload(WAL_DIR, 4);
     for name in ["cluster/node", "cluster-node"] {
         fs::remove_file(image.path(name)).unwrap();
     }
@@ -217,7 +218,7 @@ async fn a_node_without_its_vote_or_its_catalog_must_be_replaced() {
     );
     let before = leader.disk_image();
     leader.change_catalog(1, |catalog| catalog.create_stream("other")).await;
-    leader.checkpoint().await;
+    leader.checkpoint_and_purge_log().await;
     assert!(
         expect_unrepairable(leader.disk_image().open_with_engine_files_from(&before))
             .await

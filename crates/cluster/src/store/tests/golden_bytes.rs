@@ -22,8 +22,8 @@ use crate::entry::{
     Vote,
 };
 use crate::net::peers::{
-    ApplyReport, NodeReport, NodeReportDetails, PeerQuery, ProgressReport, QueryResponse,
-    StoredOffsetRange,
+    ApplyProgressReport, CatchUpProgressReport, NodeReport, NodeReportDetails, PeerQuery,
+    QueryResponse, StoredOffsetRange,
 };
 use crate::net::{FeatureLevelInfo, RaftCall, Reply, Request};
 use crate::replicate::snapshot::{ResumeOffsets, SnapshotMessage};
@@ -37,9 +37,9 @@ const SAMPLE_LOG_END: PartitionLogEnd = PartitionLogEnd { offset: 310, timestamp
 const SAMPLE_GROUP: Consumer = Consumer { is_group: true, id: 9 };
 
 #[derive(Default)]
-struct HexLines(String);
+struct GoldenHexLines(String);
 
-impl HexLines {
+impl GoldenHexLines {
     fn add<T: Serialize + DeserializeOwned>(
         &mut self,
         name: &str,
@@ -60,16 +60,16 @@ fn sample_partition() -> PartitionIncarnation {
     PartitionIncarnation::new(PartitionId::new(2, 3, 4), 500)
 }
 
-fn addresses() -> Addresses {
+fn sample_addresses() -> Addresses {
     Addresses { peer: "p:1".to_owned(), client: "c:2".to_owned() }
 }
 
-fn members() -> Membership<u64, Addresses> {
-    let nodes = BTreeMap::from([11, 12, 13].map(|id| (id, addresses())));
+fn sample_membership() -> Membership<u64, Addresses> {
+    let nodes = BTreeMap::from([11, 12, 13].map(|id| (id, sample_addresses())));
     Membership::new(vec![BTreeSet::from([11]), BTreeSet::from([11, 12])], nodes).unwrap()
 }
 
-fn entries() -> Vec<Entry> {
+fn sample_entries() -> Vec<Entry> {
     let batch = Batch {
         partition: sample_partition(),
         base: 300,
@@ -91,12 +91,12 @@ fn entries() -> Vec<Entry> {
         Command::Trim(sample_partition(), 200),
         Command::Record(6, "users".into()),
     ];
-    let payloads = [EntryPayload::Blank, EntryPayload::Membership(members())].into_iter();
+    let payloads = [EntryPayload::Blank, EntryPayload::Membership(sample_membership())].into_iter();
     let payloads = payloads.chain(commands.map(EntryPayload::Normal));
     payloads.map(|payload| Entry { log_id: log_id(7, 400), payload }).collect()
 }
 
-fn add_stored_types(lines: &mut HexLines) {
+fn add_stored_types(lines: &mut GoldenHexLines) {
     let hard_state = HardState {
         id: 11,
         cluster: Some(1 << 100),
@@ -115,13 +115,14 @@ fn add_stored_types(lines: &mut HexLines) {
     );
     lines.add(
         "entry",
-        entries().into_iter().map(|entry| WalRecord::Entry {
+        sample_entries().into_iter().map(|entry| WalRecord::Entry {
             entry,
             inline_at: Some(3),
             flushed: 399,
         }),
     );
-    let last_membership = StoredMembershipOf::<Types>::new(Some(log_id(6, 20)), members());
+    let last_membership =
+        StoredMembershipOf::<Types>::new(Some(log_id(6, 20)), sample_membership());
     let metas = [
         SnapshotMeta { last_log_id: Some(log_id(7, 400)), last_membership },
         SnapshotMeta::default(),
@@ -142,7 +143,7 @@ fn add_stored_types(lines: &mut HexLines) {
     );
 }
 
-fn add_raft_messages(lines: &mut HexLines) {
+fn add_raft_messages(lines: &mut GoldenHexLines) {
     let (vote, other, last) = (Vote::new_committed(7, 12), Vote::new(8, 13), Some(log_id(7, 400)));
     let transfer =
         VoteRequest { leadership_transfer_from: Some(vote), ..VoteRequest::new(other, last) };
@@ -175,7 +176,7 @@ fn add_raft_messages(lines: &mut HexLines) {
     let append = AppendEntriesRequest::<Types> {
         vote,
         prev_log_id: last,
-        entries: entries(),
+        entries: sample_entries(),
         leader_commit: Some(log_id(6, 20)),
     };
     lines.add("append", [ViaCodec(append)]);
@@ -194,7 +195,7 @@ fn add_raft_messages(lines: &mut HexLines) {
     lines.add("installed", [ViaCodec(vote)]);
 }
 
-fn add_admin_messages(lines: &mut HexLines) {
+fn add_admin_messages(lines: &mut GoldenHexLines) {
     let text = str::to_owned;
     let actions = [
         Action::Status,
@@ -207,7 +208,7 @@ fn add_admin_messages(lines: &mut HexLines) {
     lines.add("join", [Request::Join { cluster: 1 << 100 }]);
     lines.add("action", actions.map(|action| Request::Admin { action, is_repeated: true }));
     let silent = Member { id: 11, lag: Some(2), is_silent: true, ..Member::default() };
-    let member = |role| Member { addresses: addresses(), role, ..silent };
+    let member = |role| Member { addresses: sample_addresses(), role, ..silent };
     let status = Status {
         id: 11,
         role: Role::Leader,
@@ -230,7 +231,7 @@ fn add_admin_messages(lines: &mut HexLines) {
     lines.add("step", steps.map(Reply::Admin));
 }
 
-fn add_feature_level_two_types(lines: &mut HexLines) {
+fn add_feature_level_two_types(lines: &mut GoldenHexLines) {
     let starts = vec![(sample_partition(), 200)];
     lines.add("starts", [Command::Upgrade(starts.clone()), Command::Starts(starts)]);
     lines.add("suspect", [WalRecord::Suspect]);
@@ -255,7 +256,7 @@ fn add_feature_level_two_types(lines: &mut HexLines) {
     lines.add("operation", [Action::Upgrade, Action::Amend(vec![8])]);
     let levels = |missing_messages| FeatureLevelInfo { current: 1, supported: 2, missing_messages };
     lines.add("levels", [(Request::Levels, Reply::Levels(levels(None)))]);
-    let batch = crate::entry::batch_of(&entries()[2]).unwrap().clone();
+    let batch = crate::entry::batch_of(&sample_entries()[2]).unwrap().clone();
     lines.add(
         "query",
         [
@@ -301,14 +302,14 @@ fn add_feature_level_two_types(lines: &mut HexLines) {
         [(PeerQuery::AcceptedLoss(sample_partition(), 5), QueryResponse::AcceptedLoss(Some(5..9)))],
     );
     lines.add("adopt", [PeerQuery::AdoptLoss(sample_partition(), 5..9)]);
-    let progress = ProgressReport {
+    let progress = CatchUpProgressReport {
         position: (7, 8),
         missing_messages: 9,
         problem: Some("a".into()),
         applied: None,
     };
-    let applied = Some(ApplyReport { steps: 3, membership_index: 4, members: vec![5] });
-    let all = [progress.clone(), ProgressReport { applied, ..progress }];
+    let applied = Some(ApplyProgressReport { steps: 3, membership_index: 4, members: vec![5] });
+    let all = [progress.clone(), CatchUpProgressReport { applied, ..progress }];
     lines.add("progress", all.map(|it| details(Some(it))));
     lines.add("missing", [levels(Some([(11, 9)].into()))]);
 }
@@ -329,7 +330,7 @@ fn decoding_resume_offsets_ignores_the_trailing_field_that_older_releases_send()
 
 #[test]
 fn every_variant_encodes_to_its_golden_bytes() {
-    let mut lines = HexLines::default();
+    let mut lines = GoldenHexLines::default();
     add_stored_types(&mut lines);
     add_raft_messages(&mut lines);
     add_admin_messages(&mut lines);

@@ -101,7 +101,7 @@ impl DiskImage {
         panic!("no payload has the tag {tag}");
     }
 
-    pub(super) fn flip_bit(self, dir: &str, tag: u8) -> DiskImage {
+    pub(super) fn flip_bit_in_payload(self, dir: &str, tag: u8) -> DiskImage {
         self.damage_tagged_payload(dir, tag, |bytes, at| bytes[at] ^= 0x80);
         self
     }
@@ -197,7 +197,7 @@ impl TestNode {
         let (store, proposals) = (self.store.clone(), tokio::sync::mpsc::channel(1).0);
         let shared = Arc::new(SharedNodeState::new(
             options(self.dir.path()),
-            store.client.clone(),
+            store.engine_client.clone(),
             proposals,
         ));
         crate::node::start_raft(shared, store).await.unwrap()
@@ -250,18 +250,19 @@ impl TestNode {
     pub(super) async fn trim(&mut self, term: u64, start: u64) {
         self.propose(term, [Command::Trim(self.partition(), start)]).await;
         self.apply_all_entries().await;
-        self.store.client.trim_to(PARTITION_ID, start).await.unwrap();
+        self.store.engine_client.trim_to(PARTITION_ID, start).await.unwrap();
     }
 
     /// Returns the tag (the byte that fills the payload) of the message at each visible offset, or
     /// 0 where the message is damaged or missing.
     pub(super) async fn payload_tags_by_offset(&self) -> Vec<u8> {
         let mut tags = Vec::new();
-        for offset in 0..self.store.client.log(PARTITION_ID).bounds().await.unwrap().visible {
+        for offset in 0..self.store.engine_client.log(PARTITION_ID).bounds().await.unwrap().visible
+        {
             tags.push(
                 match self
                     .store
-                    .client
+                    .engine_client
                     .poll(PARTITION_ID, Poll::offset(offset).max_messages(1))
                     .await
                 {
@@ -318,7 +319,7 @@ impl TestNode {
             .unwrap();
     }
 
-    pub(super) async fn checkpoint(&mut self) {
+    pub(super) async fn checkpoint_and_purge_log(&mut self) {
         let snapshot = self.store.get_snapshot_builder().await.build_snapshot().await.unwrap();
         self.store.purge(snapshot.meta.last_log_id.unwrap()).await.unwrap();
     }
@@ -334,7 +335,12 @@ impl TestNode {
         let wanted = self.store.begin_staging(&snapshot).await.unwrap();
         for ((partition, end, _), mut next) in snapshot.partitions.iter().zip(wanted) {
             while next < end.offset && sent < limit {
-                next = match leader.store.read_committed(*partition, next, 1).await.unwrap() {
+                next = match leader
+                    .store
+                    .read_committed_from_any_node(*partition, next, 1)
+                    .await
+                    .unwrap()
+                {
                     ReadOutcome::Batches(batches) => {
                         self.store
                             .stage_batches(*partition, vec![batches[0].1.clone()])
@@ -344,7 +350,7 @@ impl TestNode {
                         batches[0].0.end_offset().unwrap()
                     }
                     ReadOutcome::DeletedBelow(start) => {
-                        self.store.stage_start_offset(*partition, start);
+                        self.store.record_sender_start_offset(*partition, start);
                         start
                     }
                     ReadOutcome::MissingUpTo(resume) => resume,
@@ -368,7 +374,7 @@ impl TestNode {
     pub(super) async fn visible_payload_tags(&self) -> Vec<u8> {
         let records = self
             .store
-            .client
+            .engine_client
             .poll(PARTITION_ID, Poll::first().max_bytes(usize::MAX))
             .await
             .unwrap();
@@ -380,7 +386,7 @@ impl TestNode {
     pub(super) async fn stored_batches(&self) -> Vec<Vec<u8>> {
         let records = self
             .store
-            .client
+            .engine_client
             .log(PARTITION_ID)
             .read_batches(Poll::first().max_bytes(usize::MAX))
             .await

@@ -71,11 +71,11 @@ async fn a_follower_accepts_batches_for_a_partition_that_it_has_not_created_yet(
 }
 
 #[tokio::test]
-async fn a_follower_continues_after_batches_that_retention_has_deleted() {
+async fn a_follower_skips_batches_that_the_leader_has_deleted_and_stores_the_later_ones() {
     for level in [FeatureLevel::One, FeatureLevel::Two] {
         let mut leader = TestNode::bootstrapped().await;
         leader.store.state().level = level;
-        leader.checkpoint().await;
+        leader.checkpoint_and_purge_log().await;
         let mut follower = leader.new_follower().await;
         leader.propose_batches(1, &[1, 2, 3, 4, 5, 6].map(|tag| (tag, LARGE_PAYLOAD_BYTES))).await;
         follower.replicate_from(&leader, 1..2).await;
@@ -102,7 +102,7 @@ async fn a_follower_continues_after_batches_that_retention_has_deleted() {
 }
 
 #[tokio::test]
-async fn a_purged_topics_batches_are_sent_without_payload_and_do_not_reappear() {
+async fn batches_of_a_purged_topic_are_replicated_without_payload_and_do_not_reappear() {
     let mut leader = TestNode::bootstrapped().await;
     let mut follower = leader.new_follower().await;
     leader.propose_batches(1, &[(1, LARGE_PAYLOAD_BYTES), (2, LARGE_PAYLOAD_BYTES)]).await;

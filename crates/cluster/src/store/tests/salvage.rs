@@ -26,7 +26,7 @@ async fn image_with_old_durable_mark(
     .await;
     if checkpointed > 0 {
         node.apply_below(checkpointed + 1).await;
-        node.checkpoint().await;
+        node.checkpoint_and_purge_log().await;
     }
     let image = node.disk_image();
     fs::write(image.path(MANIFEST_PATH), manifest).unwrap();
@@ -57,8 +57,9 @@ async fn damage_above_the_durable_mark_loses_only_the_damaged_batch() {
 async fn quarantined_batches_that_do_not_match_the_raft_log_are_not_restored() {
     let mut node = TestNode::bootstrapped().await;
     let mut other = node.disk_image().open().await;
-    let abandoned =
-        image_with_old_durable_mark(&mut other, [6, 7, 8, 9, 10], 0).await.flip_bit("", 6);
+    let abandoned = image_with_old_durable_mark(&mut other, [6, 7, 8, 9, 10], 0)
+        .await
+        .flip_bit_in_payload("", 6);
     let mut node = image_with_old_durable_mark(&mut node, [1, 2, 3, 4, 5], 5)
         .await
         .open_with_engine_files_from(&abandoned)
@@ -73,7 +74,7 @@ async fn segments_after_a_damaged_batch_are_restored_from_quarantine() {
     let mut node = TestNode::bootstrapped().await;
     let manifest = fs::read(node.disk_image().path(MANIFEST_PATH)).unwrap();
     node.propose_batches(1, &[1, 2, 3, 4, 5, 6].map(|tag| (tag, LARGE_PAYLOAD_BYTES))).await;
-    let image = node.disk_image().flip_bit("", 2);
+    let image = node.disk_image().flip_bit_in_payload("", 2);
     fs::write(image.path(MANIFEST_PATH), manifest).unwrap();
     let mut node = image.open().await;
     node.apply_all_entries().await;
@@ -86,7 +87,7 @@ async fn quarantined_batches_are_restored_even_after_entry_loss_or_during_a_snap
         let mut node = TestNode::bootstrapped().await;
         let engine = image_with_old_durable_mark(&mut node, [1, 2, 3, 4, 5], checkpointed)
             .await
-            .flip_bit("", 2);
+            .flip_bit_in_payload("", 2);
         let state = (is_suspect, (!is_suspect).then_some(9));
         node.store
             .save_hard_state(|hard_state| (hard_state.is_suspect, hard_state.staging_until) = state)
@@ -105,7 +106,8 @@ async fn quarantined_batches_are_restored_even_after_entry_loss_or_during_a_snap
 #[tokio::test]
 async fn offsets_received_in_a_snapshot_are_not_refilled_with_older_quarantined_batches() {
     let mut node = TestNode::bootstrapped().await;
-    let engine = image_with_old_durable_mark(&mut node, [1, 2, 3, 4, 5], 0).await.flip_bit("", 1);
+    let engine =
+        image_with_old_durable_mark(&mut node, [1, 2, 3, 4, 5], 0).await.flip_bit_in_payload("", 1);
     let state = (Some(9), vec![(node.partition(), 5)]);
     node.store
         .save_hard_state(|hard_state| (hard_state.staging_until, hard_state.staged) = state)
@@ -127,7 +129,7 @@ async fn an_interrupted_startup_keeps_the_entries_after_a_damaged_batch() {
     let image =
         image_with_old_durable_mark(&mut TestNode::bootstrapped().await, [1, 2, 3, 4, 5], 4)
             .await
-            .flip_bit("", 2);
+            .flip_bit_in_payload("", 2);
     for steps in 1.. {
         let Some(interrupted) = image.interrupt_startup(steps).await else {
             return assert!(steps > 5);
@@ -153,10 +155,11 @@ async fn a_node_without_entries_serves_a_quarantined_batch_that_matches_a_peers_
     let same = image_with_old_durable_mark(&mut leader, [1, 2, 3, 4, 0], 0).await;
     let abandoned = image_with_old_durable_mark(&mut before.open().await, [1, 2, 3, 4, 0], 0).await;
     for (engine, is_same) in [(same, true), (abandoned, false)] {
-        let node = before.open_with_engine_files_from(&engine.flip_bit("", 1)).await.unwrap();
+        let node =
+            before.open_with_engine_files_from(&engine.flip_bit_in_payload("", 1)).await.unwrap();
         for (index, tag) in (1..).zip([None, Some(2), Some(3), Some(4), Some(0)]) {
-            let batch = leader.store.state().batch(index).unwrap().clone();
-            let served = first_payload_tag(node.store.serve_batch(index, &batch).await);
+            let batch = leader.store.state().batch_of_entry(index).unwrap().clone();
+            let served = first_payload_tag(node.store.serve_batch_of_entry(index, &batch).await);
             assert_eq!(served, tag.filter(|_| is_same), "{index} {is_same}");
         }
     }
@@ -179,10 +182,12 @@ async fn a_quarantined_batch_that_a_snapshot_lacks_is_served_only_if_proven_to_b
         (&leader, 4, (1, 2), false),
         (&other, 6, (1, 2), false),
     ] {
-        let engine = history.disk_image().flip_bit("", 1).flip_bit("", also_damaged);
+        let engine =
+            history.disk_image().flip_bit_in_payload("", 1).flip_bit_in_payload("", also_damaged);
         fs::copy(before.path(MANIFEST_PATH), engine.path(MANIFEST_PATH)).unwrap();
         let mut node = before.open_with_engine_files_from(&engine).await.unwrap();
-        node.install_snapshot_from(&sealed.disk_image().flip_bit("", lost).open().await).await;
+        node.install_snapshot_from(&sealed.disk_image().flip_bit_in_payload("", lost).open().await)
+            .await;
         assert_eq!(node.payload_tags_by_offset().await[offset], 0);
         let served = first_payload_tag(
             node.store.serve_committed_batches(node.partition(), offset as u64).await,

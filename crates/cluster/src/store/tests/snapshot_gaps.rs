@@ -47,7 +47,7 @@ async fn install_snapshot_and_restart(
 ) -> TestNode {
     leader.propose(term, [Command::Dropped]).await;
     leader.apply_all_entries().await;
-    leader.checkpoint().await;
+    leader.checkpoint_and_purge_log().await;
     holder.install_snapshot_from(&leader).await;
     holder.disk_image().open().await
 }
@@ -67,7 +67,7 @@ fn quarantined_payload_tags(node: &TestNode) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn local_batches_that_a_snapshot_lacks_are_kept_if_the_last_one_matches_the_snapshots_end() {
+async fn local_batches_missing_from_a_snapshot_are_kept_if_they_end_where_the_snapshot_ends() {
     for lengths in PAYLOAD_LENGTHS {
         let (holder, mut leader) = node_with_batches_and_empty_peer(lengths).await;
         replicate_entries_without_payload(&mut leader, &holder, 1..4).await;
@@ -94,7 +94,7 @@ async fn a_batch_after_the_end_of_a_snapshot_is_dropped_and_the_earlier_ones_sta
 }
 
 #[tokio::test]
-async fn small_local_batches_that_a_snapshot_lacks_are_kept_if_its_term_or_next_batch_matches() {
+async fn small_batches_missing_from_a_snapshot_are_kept_if_it_proves_their_entries_committed() {
     for (term, payloadless_end) in [(1, 4), (2, 3)] {
         let (holder, mut leader) = node_with_batches_and_empty_peer([SMALL_PAYLOAD_BYTES; 3]).await;
         replicate_entries_without_payload(&mut leader, &holder, 1..payloadless_end).await;
@@ -139,8 +139,11 @@ async fn local_batches_that_a_snapshot_lacks_and_cannot_confirm_are_quarantined_
 async fn a_quarantined_batch_is_served_to_a_peer_that_requests_it_by_entry() {
     let (holder, mut leader) = node_with_batches_and_empty_peer([SMALL_PAYLOAD_BYTES; 3]).await;
     replicate_entries_without_payload(&mut leader, &holder, 1..4).await;
-    let batch = leader.store.state().batch(2).unwrap().clone();
+    let batch = leader.store.state().batch_of_entry(2).unwrap().clone();
     leader.propose_batches(2, &[(4, SMALL_PAYLOAD_BYTES)]).await;
     let holder = install_snapshot_and_restart(holder, leader, 2).await;
-    assert!(matches!(holder.store.serve_batch(2, &batch).await, QueryResponse::Batches(_)));
+    assert!(matches!(
+        holder.store.serve_batch_of_entry(2, &batch).await,
+        QueryResponse::Batches(_)
+    ));
 }

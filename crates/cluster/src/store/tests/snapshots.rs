@@ -47,7 +47,7 @@ async fn leader_and_diverged_follower() -> (TestNode, TestNode) {
 #[tokio::test]
 async fn a_snapshot_replaces_uncommitted_batches_on_a_diverged_follower() {
     let (mut leader, mut follower) = leader_and_diverged_follower().await;
-    leader.checkpoint().await;
+    leader.checkpoint_and_purge_log().await;
     follower.install_snapshot_from(&leader).await;
     leader.propose_batches(2, &[(7, LARGE_PAYLOAD_BYTES)]).await;
     follower.replicate_from(&leader, 7..8).await;
@@ -66,7 +66,7 @@ async fn uncommitted_batches_beyond_a_snapshot_are_dropped_unless_the_log_matche
     leader.change_catalog(2, |catalog| catalog.create_stream("two")).await;
     leader.propose_batches(2, &[(1, LARGE_PAYLOAD_BYTES)]).await;
     agrees.replicate_from(&leader, 1..4).await;
-    leader.checkpoint().await;
+    leader.checkpoint_and_purge_log().await;
     agrees.install_snapshot_from(&leader).await;
     differs.install_snapshot_from(&leader).await;
     differs.replicate_from(&leader, 3..4).await;
@@ -89,7 +89,7 @@ async fn entries_beyond_a_snapshot_from_the_same_leader_are_kept_and_applied() {
     let entries = leader.store.limited_get_log_entries(1, 5).await.unwrap();
     assert_eq!(entries.len(), 4);
     leader.apply_below(3).await;
-    leader.checkpoint().await;
+    leader.checkpoint_and_purge_log().await;
     let (node, vote) = (follower.start_raft().await, Vote::new_committed(2, 1));
     let append = async |prev_log_id, entries, leader_commit| {
         let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
@@ -114,7 +114,7 @@ async fn entries_beyond_a_snapshot_from_the_same_leader_are_kept_and_applied() {
 #[tokio::test]
 async fn a_snapshot_transfer_resumes_after_a_crash_from_the_last_synced_batch() {
     let (mut leader, follower) = leader_and_diverged_follower().await;
-    leader.checkpoint().await;
+    leader.checkpoint_and_purge_log().await;
     follower.stage_snapshot_from(&leader, 3).await;
     let early = follower.disk_image();
     follower.store.sync_staged_batches().await.unwrap();
@@ -130,7 +130,7 @@ async fn a_snapshot_transfer_resumes_after_a_crash_from_the_last_synced_batch() 
 async fn another_leader_can_send_entries_after_an_interrupted_transfer() {
     let (mut leader, mut follower) = leader_and_diverged_follower().await;
     let other = leader.disk_image().open().await;
-    leader.checkpoint().await;
+    leader.checkpoint_and_purge_log().await;
     follower.stage_snapshot_from(&leader, 4).await;
     follower.store.sync_staged_batches().await.unwrap();
     follower.store.truncate_after(Some(log_id(1, 1))).await.unwrap();
@@ -144,22 +144,23 @@ async fn another_leader_can_send_entries_after_an_interrupted_transfer() {
 async fn a_snapshot_transfer_begins_at_the_leaders_start_offset() {
     let (mut leader, mut follower) = leader_and_diverged_follower().await;
     leader.trim(2, 5).await;
-    leader.checkpoint().await;
+    leader.checkpoint_and_purge_log().await;
     assert_eq!(follower.install_snapshot_from(&leader).await, 1);
     assert_eq!(follower.disk_image().open().await.visible_payload_tags().await, [6]);
 }
 
 #[tokio::test]
-async fn batches_missing_from_a_snapshot_leave_holes_and_delete_nothing() {
+async fn batches_missing_from_a_snapshot_leave_offset_gaps_and_other_batches_are_kept() {
     let mut leader = TestNode::bootstrapped().await;
     let mut follower = leader.new_follower().await;
     leader.propose_batches(1, &[1, 2, 3, 4, 5, 6].map(|tag| (tag, LARGE_PAYLOAD_BYTES))).await;
     follower.replicate_from(&leader, 1..3).await;
     leader.apply_all_entries().await;
-    leader.checkpoint().await;
-    let damaged = leader.disk_image().flip_bit("", 2).flip_bit("", 6).open().await;
+    leader.checkpoint_and_purge_log().await;
+    let damaged =
+        leader.disk_image().flip_bit_in_payload("", 2).flip_bit_in_payload("", 6).open().await;
     assert_eq!(damaged.new_follower().await.payload_tags_by_offset().await, [1, 0, 3, 4, 5, 0]);
-    leader.store.client.trim_to(PARTITION_ID, 4).await.unwrap();
+    leader.store.engine_client.trim_to(PARTITION_ID, 4).await.unwrap();
     follower.install_snapshot_from(&leader).await;
     assert_eq!(follower.payload_tags_by_offset().await, [1, 2, 0, 0, 5, 6]);
 }

@@ -64,7 +64,7 @@ fn replace_partition_dir(image: DiskImage, volume: &DiskImage) -> DiskImage {
     image
 }
 
-fn quarantined_messages(node: &TestNode) -> usize {
+fn count_quarantined_messages(node: &TestNode) -> usize {
     let image = node.disk_image();
     let files = fs::read_dir(image.path(PARTITION_DIR).join("quarantine")).into_iter().flatten();
     let bytes = files.flat_map(|file| fs::read(file.unwrap().path()).unwrap());
@@ -78,12 +78,12 @@ async fn never_committed_batches_in_an_old_partition_copy_are_quarantined_whatev
         let volume = pair.follower.disk_image();
         pair.overwrite_uncommitted().await;
         let logged = pair.follower.disk_image();
-        pair.follower.checkpoint().await;
+        pair.follower.checkpoint_and_purge_log().await;
         for image in [logged, pair.follower.disk_image()] {
             let mut node = image.open_with_engine_files_from(&volume).await.unwrap();
             node.apply_all_entries().await;
             assert_eq!(node.payload_tags_by_offset().await, [1, 2, 0, 0], "{counts:?}");
-            assert_eq!(quarantined_messages(&node), counts.iter().sum::<usize>());
+            assert_eq!(count_quarantined_messages(&node), counts.iter().sum::<usize>());
             assert_eq!(node.store.state().missing_messages, 2);
             assert!(matches!(
                 node.store.serve_committed_batches(node.partition(), 2).await,
@@ -99,7 +99,7 @@ async fn never_committed_batches_in_an_old_partition_copy_are_removed_even_below
     let volume = pair.follower.disk_image();
     pair.overwrite_uncommitted().await;
     pair.follower.trim(2, 3).await;
-    pair.follower.checkpoint().await;
+    pair.follower.checkpoint_and_purge_log().await;
     let node = replace_partition_dir(pair.follower.disk_image(), &volume).open().await;
     let image = node.disk_image();
     let segment = image.path(PARTITION_DIR).join(corelog::format::segment_file_name(0));
@@ -121,7 +121,7 @@ async fn a_remounted_old_volume_keeps_only_its_committed_batches() {
         leader.propose_batches(1, &[(1, SMALL_PAYLOAD_BYTES), (2, WAL_BYPASS_PAYLOAD_BYTES)]).await;
         node.replicate_from(&leader, 1..3).await;
         node.apply_all_entries().await;
-        node.checkpoint().await;
+        node.checkpoint_and_purge_log().await;
         let without_entry = node.disk_image();
         node.propose_batches(1, &[(ABANDONED_PAYLOAD_TAG, WAL_BYPASS_PAYLOAD_BYTES)]).await;
         let (volume, image) =
@@ -134,11 +134,11 @@ async fn a_remounted_old_volume_keeps_only_its_committed_batches() {
                 .propose_batches(2, &[(3, WAL_BYPASS_PAYLOAD_BYTES), (4, WAL_BYPASS_PAYLOAD_BYTES)])
                 .await;
             pair.leader.apply_all_entries().await;
-            pair.leader.checkpoint().await;
+            pair.leader.checkpoint_and_purge_log().await;
             pair.follower.install_snapshot_from(&pair.leader).await;
         } else {
             pair.overwrite_uncommitted().await;
-            pair.follower.checkpoint().await;
+            pair.follower.checkpoint_and_purge_log().await;
         }
         let node = replace_partition_dir(pair.follower.disk_image(), &volume).open().await;
         assert_eq!(
@@ -154,9 +154,9 @@ async fn an_old_partition_copy_is_truncated_where_it_diverges_even_if_its_last_b
     let mut pair = NodePair::new(&[1]).await;
     let stale = pair.follower.disk_image().open().await;
     pair.overwrite_uncommitted().await;
-    pair.follower.checkpoint().await;
+    pair.follower.checkpoint_and_purge_log().await;
     let last = pair.follower.stored_batches().await.pop().unwrap();
-    stale.store.client.log(PARTITION_ID).append_stamped(last, Ack::Durable).await.unwrap();
+    stale.store.engine_client.log(PARTITION_ID).append_stamped(last, Ack::Durable).await.unwrap();
     let image = replace_partition_dir(pair.follower.disk_image(), &stale.disk_image());
     let node = image.open().await;
     let is_stale =
@@ -166,11 +166,11 @@ async fn an_old_partition_copy_is_truncated_where_it_diverges_even_if_its_last_b
 }
 
 #[tokio::test]
-async fn the_current_partition_directory_loses_nothing_when_put_back_after_a_run_on_an_old_copy() {
+async fn swapping_a_partition_directory_for_an_old_copy_and_back_loses_no_batches() {
     let mut pair = NodePair::new(&[1]).await;
     let volume = pair.follower.disk_image();
     pair.overwrite_uncommitted().await;
-    pair.follower.checkpoint().await;
+    pair.follower.checkpoint_and_purge_log().await;
     let node = replace_partition_dir(pair.follower.disk_image(), &volume).open().await;
     assert_eq!(
         replace_partition_dir(node.disk_image(), &pair.follower.disk_image())
@@ -187,7 +187,7 @@ async fn diverged_batches_are_quarantined_even_if_the_first_startup_is_interrupt
     let mut pair = NodePair::new(&[1]).await;
     let volume = pair.follower.disk_image();
     pair.overwrite_uncommitted().await;
-    pair.follower.checkpoint().await;
+    pair.follower.checkpoint_and_purge_log().await;
     let image = replace_partition_dir(pair.follower.disk_image(), &volume);
     for steps in 1.. {
         let Some(interrupted) = image.interrupt_startup(steps).await else {
@@ -195,7 +195,7 @@ async fn diverged_batches_are_quarantined_even_if_the_first_startup_is_interrupt
         };
         let node = interrupted.open().await;
         assert_eq!(node.payload_tags_by_offset().await, [1, 2, 0, 0], "after {steps} steps");
-        assert!(quarantined_messages(&node) > 0, "after {steps} steps");
+        assert!(count_quarantined_messages(&node) > 0, "after {steps} steps");
     }
 }
 
@@ -206,7 +206,7 @@ async fn a_partition_copy_from_after_the_last_truncation_is_accepted_without_ask
     let volume = pair.follower.disk_image();
     pair.follower.propose_batches(2, &[(5, SMALL_PAYLOAD_BYTES)]).await;
     pair.follower.apply_all_entries().await;
-    pair.follower.checkpoint().await;
+    pair.follower.checkpoint_and_purge_log().await;
     assert_eq!(
         pair.follower.disk_image().open().await.payload_tags_by_offset().await,
         [1, 2, 3, 4, 5]
@@ -216,7 +216,7 @@ async fn a_partition_copy_from_after_the_last_truncation_is_accepted_without_ask
 }
 
 #[tokio::test]
-async fn unrecorded_divergence_is_fixed_using_raft_entries_and_needs_a_peer_once_they_are_purged() {
+async fn without_a_fork_marker_repairing_a_diverged_partition_needs_raft_entries_or_a_peer() {
     let mut pair = NodePair::new(&[1, 1]).await;
     let volume = pair.follower.disk_image();
     pair.overwrite_uncommitted().await;
@@ -224,10 +224,10 @@ async fn unrecorded_divergence_is_fixed_using_raft_entries_and_needs_a_peer_once
     let mut node = pair.follower.disk_image().open_with_engine_files_from(&volume).await.unwrap();
     node.apply_all_entries().await;
     assert_eq!(
-        (node.payload_tags_by_offset().await, quarantined_messages(&node)),
+        (node.payload_tags_by_offset().await, count_quarantined_messages(&node)),
         (vec![1, 2, 0, 0], 2)
     );
-    pair.follower.checkpoint().await;
+    pair.follower.checkpoint_and_purge_log().await;
     let error = pair
         .follower
         .disk_image()
@@ -272,7 +272,7 @@ async fn a_sole_member_truncates_an_old_partition_copy_only_if_it_conflicts_with
     node.store.truncate_after(Some(log_id(1, 1))).await.unwrap();
     node.propose_batches(2, &[(2, WAL_BYPASS_PAYLOAD_BYTES), (3, WAL_BYPASS_PAYLOAD_BYTES)]).await;
     node.apply_all_entries().await;
-    node.checkpoint().await;
+    node.checkpoint_and_purge_log().await;
     assert_eq!(
         replace_partition_dir(node.disk_image(), &volume)
             .open()

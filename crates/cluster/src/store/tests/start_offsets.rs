@@ -15,8 +15,14 @@ async fn node_with_six_batches() -> TestNode {
 }
 
 async fn plan_deletion(node: &TestNode) -> Command {
-    let plan =
-        node.store.client.log(PARTITION_ID).plan_start(Deletion::Oldest(1)).await.unwrap().unwrap();
+    let plan = node
+        .store
+        .engine_client
+        .log(PARTITION_ID)
+        .plan_start(Deletion::Oldest(1))
+        .await
+        .unwrap()
+        .unwrap();
     Command::Delete(node.next_index(), vec![(node.partition(), plan)])
 }
 
@@ -52,10 +58,10 @@ async fn a_planned_deletion_is_dropped_if_the_catalog_or_consumer_offsets_change
 #[tokio::test]
 async fn a_start_offset_inside_a_segment_survives_a_restart_and_a_snapshot() {
     let mut node = node_with_six_batches().await;
-    node.checkpoint().await;
+    node.checkpoint_and_purge_log().await;
     let mut follower = node.new_follower().await;
     node.trim(1, 2).await;
-    node.checkpoint().await;
+    node.checkpoint_and_purge_log().await;
     follower.install_snapshot_from(&node).await;
     for node in [node.disk_image().open().await, follower] {
         assert_eq!(
@@ -64,7 +70,7 @@ async fn a_start_offset_inside_a_segment_survives_a_restart_and_a_snapshot() {
         );
         for poll in [Poll::offset(0), Poll::timestamp(1)] {
             assert_eq!(
-                node.store.client.poll(PARTITION_ID, poll).await.unwrap().first_offset(),
+                node.store.engine_client.poll(PARTITION_ID, poll).await.unwrap().first_offset(),
                 Some(2)
             );
         }
@@ -75,17 +81,17 @@ async fn a_start_offset_inside_a_segment_survives_a_restart_and_a_snapshot() {
 async fn a_snapshot_with_a_later_start_offset_installs_over_visible_but_unapplied_batches() {
     for visible in [2, 3] {
         let mut leader = TestNode::bootstrapped().await;
-        leader.checkpoint().await;
+        leader.checkpoint_and_purge_log().await;
         let (mut follower, first) = (leader.new_follower().await, leader.next_index());
         leader.propose_batches(1, &[1, 2, 3].map(|tag| (tag, LARGE_PAYLOAD_BYTES))).await;
         follower.replicate_from(&leader, first..first + 3).await;
         // Make the batches visible without applying them. As with evicted batches after a restart,
         // only the partition then records that they are committed.
-        follower.store.client.log(PARTITION_ID).set_visible(visible).await.unwrap();
+        follower.store.engine_client.log(PARTITION_ID).set_visible(visible).await.unwrap();
         leader.propose_batches(2, &[4, 5, 6].map(|tag| (tag, LARGE_PAYLOAD_BYTES))).await;
         leader.apply_all_entries().await;
         leader.trim(2, 4).await;
-        leader.checkpoint().await;
+        leader.checkpoint_and_purge_log().await;
         follower.install_snapshot_from(&leader).await;
         assert_eq!(follower.visible_payload_tags().await, [5, 6]);
     }
@@ -94,7 +100,7 @@ async fn a_snapshot_with_a_later_start_offset_installs_over_visible_but_unapplie
 #[tokio::test]
 async fn a_prefix_deleted_without_a_committed_entry_is_treated_as_damage() {
     let node = node_with_six_batches().await;
-    node.store.client.trim_to(PARTITION_ID, 4).await.unwrap();
+    node.store.engine_client.trim_to(PARTITION_ID, 4).await.unwrap();
     node.store.state().resync_consumer_offsets_at_index = None;
     node.store.request_repair_of_missing_prefixes().await.unwrap();
     assert_eq!(node.payload_tags_by_offset().await, [0, 0, 0, 0, 5, 6]);
@@ -103,18 +109,18 @@ async fn a_prefix_deleted_without_a_committed_entry_is_treated_as_damage() {
 #[tokio::test]
 async fn an_upgrade_keeps_messages_that_only_the_leader_has_deleted() {
     let mut leader = node_with_six_batches().await;
-    leader.checkpoint().await;
+    leader.checkpoint_and_purge_log().await;
     let mut follower = leader.new_follower().await;
     follower.trim(1, 1).await;
-    leader.store.client.trim_to(PARTITION_ID, 4).await.unwrap();
-    let mut others = follower.store.stored_ranges().await.unwrap();
+    leader.store.engine_client.trim_to(PARTITION_ID, 4).await.unwrap();
+    let mut others = follower.store.stored_offset_ranges().await.unwrap();
     assert_eq!(
-        leader.store.initial_start_offsets(&others).await.unwrap(),
+        leader.store.start_offsets_for_level_upgrade(&others).await.unwrap(),
         [(leader.partition(), 1)]
     );
     others[0].stored.end = 3;
     assert_eq!(
-        leader.store.initial_start_offsets(&others).await.unwrap(),
+        leader.store.start_offsets_for_level_upgrade(&others).await.unwrap(),
         [(leader.partition(), 4)]
     );
 }

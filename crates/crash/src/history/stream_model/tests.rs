@@ -3,9 +3,9 @@
 
 use super::*;
 
-const PARTITION: PartitionId = PartitionId::new(OPERATOR_STREAM_ID, 0, 0);
-const CREATE_NO_FSYNC_TOPIC: Change =
-    Change::CreateTopic { topic: 0, name: 1, partitions: 1, enforce_fsync: false };
+const PARTITION: PartitionId = PartitionId::new(ADMIN_WORKLOAD_STREAM_ID, 0, 0);
+const CREATE_NO_FSYNC_TOPIC: AdminChange =
+    AdminChange::CreateTopic { topic: 0, name: 1, partitions: 1, enforce_fsync: false };
 
 fn key(nth: u32) -> BatchKey {
     BatchKey::new(7, 0, nth)
@@ -26,14 +26,16 @@ impl Fixture {
         fixture
     }
 
-    fn request(&mut self, change: Change) {
-        self.model.record_event(&Event::ChangeRequested(change)).expect("the request is valid");
+    fn request(&mut self, change: AdminChange) {
+        self.model
+            .record_event(&Event::AdminChangeRequested(change))
+            .expect("the request is valid");
     }
 
-    fn request_and_acknowledge(&mut self, change: Change, start: u64) {
+    fn request_and_acknowledge(&mut self, change: AdminChange, start: u64) {
         self.request(change.clone());
         self.model
-            .record_event(&Event::ChangeAcked { change, start_offset_after_trim: start })
+            .record_event(&Event::AdminChangeAcked { change, start_offset_after_trim: start })
             .expect("the change is valid");
     }
 
@@ -41,14 +43,14 @@ impl Fixture {
         let key = key(self.next_batch_number);
         self.next_batch_number += 1;
         self.model
-            .record_event(&Event::Submitted { partition: PARTITION, key, level })
+            .record_event(&Event::AppendSubmitted { partition: PARTITION, key, level })
             .expect("it is new");
         key
     }
 
     fn acknowledge(&mut self, key: BatchKey, level: Ack, base: u64) -> Result<(), StreamViolation> {
         let appended = Appended { base_offset: base, base_timestamp: 100 + base, message_count: 2 };
-        self.model.record_event(&Event::Acked { partition: PARTITION, key, level, appended })
+        self.model.record_event(&Event::AppendAcked { partition: PARTITION, key, level, appended })
     }
 
     /// Submits and acknowledges `count` batches of two messages each.
@@ -62,7 +64,7 @@ impl Fixture {
 
     fn store_offset(&mut self, offset: Option<u64>, level: Ack) {
         self.request_and_acknowledge(
-            Change::StoreOffset { partition: PARTITION, consumer_id: 0, offset, level },
+            AdminChange::StoreOffset { partition: PARTITION, consumer_id: 0, offset, level },
             0,
         );
     }
@@ -99,17 +101,17 @@ fn drop_last_batches(count: usize) -> impl FnOnce(&mut PartitionSnapshot) {
 fn acknowledged_changes_must_survive_and_unacknowledged_ones_must_be_atomic() {
     let mut fixture = Fixture::new();
     fixture.request_and_acknowledge(
-        Change::CreateTopic { topic: 1, name: 2, partitions: 2, enforce_fsync: true },
+        AdminChange::CreateTopic { topic: 1, name: 2, partitions: 2, enforce_fsync: true },
         0,
     );
     fixture.append(2, Ack::Durable);
     let changes = [
-        Change::CreateTopic { topic: 2, name: 3, partitions: 3, enforce_fsync: false },
-        Change::RenameTopic { topic: 0, name: 4 },
-        Change::PurgeTopic { topic: 0 },
-        Change::DeleteTopic { topic: 1 },
-        Change::AddPartitions { topic: 1, count: 1 },
-        Change::RemovePartitions { topic: 1, count: 2 },
+        AdminChange::CreateTopic { topic: 2, name: 3, partitions: 3, enforce_fsync: false },
+        AdminChange::RenameTopic { topic: 0, name: 4 },
+        AdminChange::PurgeTopic { topic: 0 },
+        AdminChange::DeleteTopic { topic: 1 },
+        AdminChange::AddPartitions { topic: 1, count: 1 },
+        AdminChange::RemovePartitions { topic: 1, count: 2 },
     ];
     for change in changes {
         let before = fixture.model.snapshot();
@@ -132,11 +134,16 @@ fn acknowledged_changes_must_survive_and_unacknowledged_ones_must_be_atomic() {
         }
     }
     // A partly applied change is rejected.
-    fixture.request(Change::CreateTopic { topic: 2, name: 3, partitions: 3, enforce_fsync: false });
+    fixture.request(AdminChange::CreateTopic {
+        topic: 2,
+        name: 3,
+        partitions: 3,
+        enforce_fsync: false,
+    });
     let mut half = fixture.clone();
     half.model.unacknowledged.clear();
     half.request_and_acknowledge(
-        Change::CreateTopic { topic: 2, name: 3, partitions: 2, enforce_fsync: false },
+        AdminChange::CreateTopic { topic: 2, name: 3, partitions: 2, enforce_fsync: false },
         0,
     );
     assert!(!fixture.accepts_snapshot_after(Crash::Kill, &half.model.snapshot()));
@@ -146,8 +153,10 @@ fn acknowledged_changes_must_survive_and_unacknowledged_ones_must_be_atomic() {
 fn only_a_prefix_of_the_unacknowledged_changes_may_take_effect() {
     let mut fixture = Fixture::new();
     let mut states = vec![fixture.model.snapshot()];
-    let changes =
-        [Change::RenameTopic { topic: 0, name: 4 }, Change::AddPartitions { topic: 0, count: 1 }];
+    let changes = [
+        AdminChange::RenameTopic { topic: 0, name: 4 },
+        AdminChange::AddPartitions { topic: 0, count: 1 },
+    ];
     let mut all = fixture.clone();
     for change in &changes {
         fixture.request(change.clone());
@@ -199,7 +208,7 @@ fn a_log_must_keep_guaranteed_batches_and_contain_no_unexpected_ones() {
 fn an_enforce_fsync_topic_must_keep_every_acknowledged_batch_and_offset() {
     let mut fixture = Fixture::default();
     fixture.request_and_acknowledge(
-        Change::CreateTopic { topic: 0, name: 1, partitions: 1, enforce_fsync: true },
+        AdminChange::CreateTopic { topic: 0, name: 1, partitions: 1, enforce_fsync: true },
         0,
     );
     fixture.append(2, Ack::Appended);
@@ -220,13 +229,13 @@ fn purged_or_deleted_batches_must_not_reappear() {
     let mut fixture = Fixture::new();
     fixture.append(3, Ack::Durable);
     let before = fixture.first_partition();
-    fixture.request_and_acknowledge(Change::PurgeTopic { topic: 0 }, 0);
+    fixture.request_and_acknowledge(AdminChange::PurgeTopic { topic: 0 }, 0);
     assert!(fixture.accepts_snapshot_after(Crash::Kill, &fixture.model.snapshot()));
     assert!(!fixture.accepts_snapshot_after(
         Crash::Kill,
         &fixture.snapshot_with(|part| *part = before.clone())
     ));
-    fixture.request_and_acknowledge(Change::DeleteTopic { topic: 0 }, 0);
+    fixture.request_and_acknowledge(AdminChange::DeleteTopic { topic: 0 }, 0);
     fixture.request_and_acknowledge(CREATE_NO_FSYNC_TOPIC, 0);
     assert!(
         !fixture.accepts_snapshot_after(Crash::Kill, &fixture.snapshot_with(|part| *part = before))
@@ -240,7 +249,7 @@ fn a_stored_offset_must_not_be_older_than_its_last_durable_value() {
     fixture.store_offset(Some(2), Ack::Durable);
     fixture.store_offset(Some(4), Ack::Written);
     fixture.store_offset(Some(6), Ack::Appended);
-    fixture.request(Change::StoreOffset {
+    fixture.request(AdminChange::StoreOffset {
         partition: PARTITION,
         consumer_id: 0,
         offset: Some(8),
@@ -290,7 +299,7 @@ fn a_trim_must_end_at_a_batch_boundary_and_keep_unconsumed_messages() {
             part.batches.retain(|other| other.base >= start);
         })
     };
-    let trim = Change::Trim { partition: PARTITION, count: 1 };
+    let trim = AdminChange::Trim { partition: PARTITION, count: 1 };
     fixture.request(trim.clone());
     let allowed: Vec<_> = (0..9)
         .filter(|at| fixture.accepts_snapshot_after(Crash::Kill, &trimmed_to(&fixture, *at)))
@@ -298,7 +307,7 @@ fn a_trim_must_end_at_a_batch_boundary_and_keep_unconsumed_messages() {
     assert_eq!(allowed, [0, 2, 4, 6, 8], "an unacknowledged trim may end at any batch boundary");
     fixture
         .model
-        .record_event(&Event::ChangeAcked { change: trim.clone(), start_offset_after_trim: 4 })
+        .record_event(&Event::AdminChangeAcked { change: trim.clone(), start_offset_after_trim: 4 })
         .expect("the trim is valid");
     assert!(fixture.accepts_snapshot_after(Crash::Kill, &trimmed_to(&fixture, 4)));
     let mut before = trimmed_to(&fixture, 4);
@@ -310,13 +319,16 @@ fn a_trim_must_end_at_a_batch_boundary_and_keep_unconsumed_messages() {
     assert!(
         fixture
             .model
-            .record_event(&Event::ChangeAcked { change: trim.clone(), start_offset_after_trim: 6 })
+            .record_event(&Event::AdminChangeAcked {
+                change: trim.clone(),
+                start_offset_after_trim: 6
+            })
             .is_ok()
     );
     assert!(
         other
             .model
-            .record_event(&Event::ChangeAcked { change: trim, start_offset_after_trim: 8 })
+            .record_event(&Event::AdminChangeAcked { change: trim, start_offset_after_trim: 8 })
             .is_err()
     );
 }
@@ -348,7 +360,7 @@ fn an_accepted_snapshot_becomes_durable_and_can_be_imported_into_another_model()
             .accepts_snapshot_after(Crash::PowerCut, &fixture.snapshot_with(drop_last_batches(1)))
     );
     let mut other = Fixture::default();
-    other.model.import_snapshot(&found);
+    other.model.import_snapshot_unchecked(&found);
     assert!(other.accepts_snapshot_after(Crash::PowerCut, &found));
     assert!(
         !other

@@ -7,7 +7,7 @@ use crate::power::trace::TraceEntry;
 
 const BLOCK_BYTES: usize = 4096;
 /// Blocks filled with this byte are not torn into sectors.
-const ATOMIC_BLOCK_FILL_BYTE: u8 = 0xee;
+const UNTEARABLE_BLOCK_FILL_BYTE: u8 = 0xee;
 
 /// Builds a short device trace.
 #[derive(Default)]
@@ -16,18 +16,18 @@ struct TraceBuilder(DeviceTrace);
 impl TraceBuilder {
     /// Submits a write of `blocks` blocks filled with the byte `fill_byte`, starting at block
     /// `block`.
-    fn submit(&mut self, block: u64, blocks: usize, fill_byte: u8) -> usize {
+    fn submit_write(&mut self, block: u64, blocks: usize, fill_byte: u8) -> usize {
         let bytes = Bytes::from(vec![fill_byte; blocks * BLOCK_BYTES]);
         self.0.push(TraceEntry::Write { device_position: block * BLOCK_BYTES as u64, bytes })
     }
 
-    fn complete(&mut self, write: usize) {
+    fn complete_write(&mut self, write: usize) {
         self.0.push(TraceEntry::WriteCompleted { write_entry_index: write });
     }
 
-    fn write(&mut self, block: u64, blocks: usize, fill_byte: u8) {
-        let write = self.submit(block, blocks, fill_byte);
-        self.complete(write);
+    fn submit_and_complete_write(&mut self, block: u64, blocks: usize, fill_byte: u8) {
+        let write = self.submit_write(block, blocks, fill_byte);
+        self.complete_write(write);
     }
 
     fn flush(&mut self) {
@@ -40,17 +40,18 @@ impl TraceBuilder {
 
     /// Returns the first byte of each sector in the first `blocks` blocks, after a cut at
     /// `position`.
-    fn sectors_after_cut(
+    fn sector_fill_bytes_after_cut(
         &self,
         position: usize,
-        pattern: LossPattern,
+        pattern: WriteLossPattern,
         seed: u64,
         blocks: usize,
     ) -> Vec<u8> {
         let cut = PowerCut { trace_position: position, pattern, seed, ignored_flushes: 0 };
-        let image = cut.build_image(&Image::new(64 * BLOCK_BYTES as u64), &self.0, |_, bytes| {
-            bytes[0] != ATOMIC_BLOCK_FILL_BYTE
-        });
+        let image =
+            cut.build_image(&DiskImage::new(64 * BLOCK_BYTES as u64), &self.0, |_, bytes| {
+                bytes[0] != UNTEARABLE_BLOCK_FILL_BYTE
+            });
         let mut bytes = vec![0; blocks * BLOCK_BYTES];
         image.read(0, &mut bytes);
         assert!(bytes.chunks(512).all(|sector| sector.iter().all(|byte| *byte == sector[0])));
@@ -58,22 +59,26 @@ impl TraceBuilder {
     }
 
     /// Returns the first byte of each block after the cut, and asserts that no block is torn.
-    fn blocks_after_cut(
+    fn block_fill_bytes_after_cut(
         &self,
         position: usize,
-        pattern: LossPattern,
+        pattern: WriteLossPattern,
         seed: u64,
         blocks: usize,
     ) -> Vec<u8> {
-        let sectors = self.sectors_after_cut(position, pattern, seed, blocks);
+        let sectors = self.sector_fill_bytes_after_cut(position, pattern, seed, blocks);
         assert!(sectors.chunks(8).all(|block| block.iter().all(|sector| *sector == block[0])));
         sectors.chunks(8).map(|block| block[0]).collect()
     }
 
     /// Returns the distinct states of the first `blocks` blocks after many cuts at the trace's end.
-    fn possible_outcomes(&self, pattern: LossPattern, blocks: usize) -> Vec<Vec<u8>> {
+    fn possible_block_states_after_cut(
+        &self,
+        pattern: WriteLossPattern,
+        blocks: usize,
+    ) -> Vec<Vec<u8>> {
         let mut all: Vec<_> = (0..400)
-            .map(|seed| self.blocks_after_cut(self.end_position(), pattern, seed, blocks))
+            .map(|seed| self.block_fill_bytes_after_cut(self.end_position(), pattern, seed, blocks))
             .collect();
         all.sort();
         all.dedup();
@@ -84,80 +89,103 @@ impl TraceBuilder {
 #[test]
 fn flushed_writes_survive_every_loss_pattern() {
     let mut trace = TraceBuilder::default();
-    trace.write(0, 2, 1);
-    trace.write(1, 1, 2);
+    trace.submit_and_complete_write(0, 2, 1);
+    trace.submit_and_complete_write(1, 1, 2);
     trace.flush();
-    trace.write(4, 1, 3);
+    trace.submit_and_complete_write(4, 1, 3);
     for (pattern, name) in LOSS_PATTERNS {
         for seed in 0..50 {
             assert_eq!(
-                trace.sectors_after_cut(trace.end_position(), pattern, seed, 2)[..16],
+                trace.sector_fill_bytes_after_cut(trace.end_position(), pattern, seed, 2)[..16],
                 [1, 1, 1, 1, 1, 1, 1, 1, 2, 2, 2, 2, 2, 2, 2, 2],
                 "{name}"
             );
         }
     }
     // If the power is cut before the flush, the earlier writes can still be lost.
-    assert_eq!(trace.blocks_after_cut(4, LossPattern::KeepNone, 0, 2), [0, 0]);
+    assert_eq!(trace.block_fill_bytes_after_cut(4, WriteLossPattern::KeepNone, 0, 2), [0, 0]);
 }
 
 #[test]
 fn a_flush_covers_only_writes_that_completed_before_it() {
     let mut trace = TraceBuilder::default();
-    let late = trace.submit(0, 1, 1);
-    trace.write(1, 1, 2);
+    let late = trace.submit_write(0, 1, 1);
+    trace.submit_and_complete_write(1, 1, 2);
     trace.flush();
-    trace.complete(late);
-    assert_eq!(trace.blocks_after_cut(trace.end_position(), LossPattern::KeepNone, 0, 2), [0, 2]);
+    trace.complete_write(late);
+    assert_eq!(
+        trace.block_fill_bytes_after_cut(trace.end_position(), WriteLossPattern::KeepNone, 0, 2),
+        [0, 2]
+    );
     trace.flush();
-    assert_eq!(trace.blocks_after_cut(trace.end_position(), LossPattern::KeepNone, 0, 2), [1, 2]);
+    assert_eq!(
+        trace.block_fill_bytes_after_cut(trace.end_position(), WriteLossPattern::KeepNone, 0, 2),
+        [1, 2]
+    );
 }
 
 #[test]
 fn each_loss_pattern_keeps_the_expected_unflushed_writes() {
     let mut trace = TraceBuilder::default();
-    trace.write(3, 1, 9);
+    trace.submit_and_complete_write(3, 1, 9);
     trace.flush();
     for block in 0..3 {
-        trace.write(block, 1, block as u8 + 1);
+        trace.submit_and_complete_write(block, 1, block as u8 + 1);
     }
-    assert_eq!(trace.possible_outcomes(LossPattern::KeepNone, 4), [[0, 0, 0, 9]]);
-    assert_eq!(trace.possible_outcomes(LossPattern::KeepAll, 4), [[1, 2, 3, 9]]);
     assert_eq!(
-        trace.possible_outcomes(LossPattern::KeepPrefix, 4),
+        trace.possible_block_states_after_cut(WriteLossPattern::KeepNone, 4),
+        [[0, 0, 0, 9]]
+    );
+    assert_eq!(trace.possible_block_states_after_cut(WriteLossPattern::KeepAll, 4), [[1, 2, 3, 9]]);
+    assert_eq!(
+        trace.possible_block_states_after_cut(WriteLossPattern::KeepPrefix, 4),
         [[0, 0, 0, 9], [1, 0, 0, 9], [1, 2, 0, 9], [1, 2, 3, 9]]
     );
     assert_eq!(
-        trace.possible_outcomes(LossPattern::KeepAllButOne, 4),
+        trace.possible_block_states_after_cut(WriteLossPattern::KeepAllButOne, 4),
         [[0, 2, 3, 9], [1, 0, 3, 9], [1, 2, 0, 9], [1, 2, 3, 9]]
     );
     assert_eq!(
-        trace.possible_outcomes(LossPattern::KeepOne, 4),
+        trace.possible_block_states_after_cut(WriteLossPattern::KeepOne, 4),
         [[0, 0, 0, 9], [0, 0, 3, 9], [0, 2, 0, 9], [1, 0, 0, 9]]
     );
-    assert_eq!(trace.possible_outcomes(LossPattern::KeepRandomSubset, 4).len(), 8, "every subset");
+    assert_eq!(
+        trace.possible_block_states_after_cut(WriteLossPattern::KeepRandomSubset, 4).len(),
+        8,
+        "every subset"
+    );
 }
 
 #[test]
 fn writes_are_torn_at_aligned_boundaries() {
     let mut trace = TraceBuilder::default();
-    trace.write(0, 2, 1);
+    trace.submit_and_complete_write(0, 2, 1);
     let torn: Vec<_> = (0..200)
-        .map(|seed| trace.sectors_after_cut(trace.end_position(), LossPattern::Torn512, seed, 2))
+        .map(|seed| {
+            trace.sector_fill_bytes_after_cut(
+                trace.end_position(),
+                WriteLossPattern::TearInto512ByteSectors,
+                seed,
+                2,
+            )
+        })
         .collect();
     assert!(torn.iter().any(|sectors| sectors[..8].contains(&0) && sectors[..8].contains(&1)));
-    assert_eq!(trace.possible_outcomes(LossPattern::Torn4096, 2), [[0, 0], [0, 1], [1, 0], [1, 1]]);
+    assert_eq!(
+        trace.possible_block_states_after_cut(WriteLossPattern::TearInto4096ByteBlocks, 2),
+        [[0, 0], [0, 1], [1, 0], [1, 1]]
+    );
 
     let mut trace = TraceBuilder::default();
-    trace.write(0, 2, ATOMIC_BLOCK_FILL_BYTE);
+    trace.submit_and_complete_write(0, 2, UNTEARABLE_BLOCK_FILL_BYTE);
     let halves = [
         [0, 0],
-        [0, ATOMIC_BLOCK_FILL_BYTE],
-        [ATOMIC_BLOCK_FILL_BYTE, 0],
-        [ATOMIC_BLOCK_FILL_BYTE, ATOMIC_BLOCK_FILL_BYTE],
+        [0, UNTEARABLE_BLOCK_FILL_BYTE],
+        [UNTEARABLE_BLOCK_FILL_BYTE, 0],
+        [UNTEARABLE_BLOCK_FILL_BYTE, UNTEARABLE_BLOCK_FILL_BYTE],
     ];
     assert_eq!(
-        trace.possible_outcomes(LossPattern::Torn512, 2),
+        trace.possible_block_states_after_cut(WriteLossPattern::TearInto512ByteSectors, 2),
         halves,
         "atomic blocks are not torn into sectors"
     );
@@ -166,9 +194,16 @@ fn writes_are_torn_at_aligned_boundaries() {
     let mut trace = TraceBuilder::default();
     let bytes = Bytes::from(vec![1; BLOCK_BYTES]);
     let write = trace.0.push(TraceEntry::Write { device_position: 512, bytes });
-    trace.complete(write);
+    trace.complete_write(write);
     let torn: Vec<_> = (0..200)
-        .map(|seed| trace.sectors_after_cut(trace.end_position(), LossPattern::Torn4096, seed, 2))
+        .map(|seed| {
+            trace.sector_fill_bytes_after_cut(
+                trace.end_position(),
+                WriteLossPattern::TearInto4096ByteBlocks,
+                seed,
+                2,
+            )
+        })
         .collect();
     let halves = [[0; 16], [0, 1, 1, 1, 1, 1, 1, 1, 0, 0, 0, 0, 0, 0, 0, 0]];
     assert!(halves.iter().all(|half| torn.iter().any(|sectors| sectors[..] == half[..])));
@@ -177,40 +212,47 @@ fn writes_are_torn_at_aligned_boundaries() {
 #[test]
 fn only_concurrent_writes_are_reordered() {
     let mut trace = TraceBuilder::default();
-    let (first, second) = (trace.submit(0, 1, 1), trace.submit(0, 1, 2));
-    trace.complete(first);
-    trace.complete(second);
-    assert_eq!(trace.possible_outcomes(LossPattern::KeepRandomSubset, 1), [[0], [1], [2]]);
+    let (first, second) = (trace.submit_write(0, 1, 1), trace.submit_write(0, 1, 2));
+    trace.complete_write(first);
+    trace.complete_write(second);
+    assert_eq!(
+        trace.possible_block_states_after_cut(WriteLossPattern::KeepRandomSubset, 1),
+        [[0], [1], [2]]
+    );
     let mut both_kept = TraceBuilder::default();
-    both_kept.write(0, 1, 1);
-    both_kept.write(0, 1, 2);
+    both_kept.submit_and_complete_write(0, 1, 1);
+    both_kept.submit_and_complete_write(0, 1, 2);
     both_kept.flush();
     assert_eq!(
-        both_kept.possible_outcomes(LossPattern::Reordered, 1),
+        both_kept.possible_block_states_after_cut(WriteLossPattern::Reordered, 1),
         [[2]],
         "one after the other"
     );
     trace.flush();
-    assert_eq!(trace.possible_outcomes(LossPattern::Reordered, 1), [[1], [2]], "concurrent");
-    assert_eq!(trace.possible_outcomes(LossPattern::KeepNone, 1), [[2]]);
+    assert_eq!(
+        trace.possible_block_states_after_cut(WriteLossPattern::Reordered, 1),
+        [[1], [2]],
+        "concurrent"
+    );
+    assert_eq!(trace.possible_block_states_after_cut(WriteLossPattern::KeepNone, 1), [[2]]);
 }
 
 #[test]
 fn ignored_flushes_leave_their_writes_unflushed() {
     let mut trace = TraceBuilder::default();
-    trace.write(0, 1, 1);
+    trace.submit_and_complete_write(0, 1, 1);
     trace.flush();
-    trace.write(1, 1, 2);
+    trace.submit_and_complete_write(1, 1, 2);
     trace.flush();
     let left = |ignored_flushes| {
         let cut = PowerCut {
             trace_position: trace.end_position(),
-            pattern: LossPattern::KeepNone,
+            pattern: WriteLossPattern::KeepNone,
             seed: 0,
             ignored_flushes,
         };
         let mut bytes = vec![0; 2 * BLOCK_BYTES];
-        cut.build_image(&Image::new(64 * BLOCK_BYTES as u64), &trace.0, |_, _| true)
+        cut.build_image(&DiskImage::new(64 * BLOCK_BYTES as u64), &trace.0, |_, _| true)
             .read(0, &mut bytes);
         (
             bytes[0],

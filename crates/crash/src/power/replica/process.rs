@@ -8,7 +8,7 @@ use corelog::error::OpenError;
 use corelog::{Ack, Client, Engine, Poll, TopicConfig};
 
 use super::script::{LogState, PARTITION, ReplicaStep, SEGMENT_BYTES, Script, batch};
-use crate::checker::small_engine;
+use crate::checker::small_engine_builder;
 use crate::topics::create_topic;
 
 /// If the checker finds a backup, it prints this line or `INCOMPLETE_BACKUP_LINE`.
@@ -18,7 +18,7 @@ pub(super) const INCOMPLETE_BACKUP_LINE: &str = "incomplete backup";
 type BoxResult<T = ()> = Result<T, Box<dyn Error>>;
 
 fn open(dir: &Path) -> Result<Engine, OpenError> {
-    small_engine(dir, 1).replica(true).open()
+    small_engine_builder(dir, 1).replica(true).open()
 }
 
 /// Runs the script of `seed` below `dir`. After each step it prints a line, and waits for a line on

@@ -12,13 +12,13 @@ use corelog_io::sim::Rng;
 
 use super::process::{COMPLETE_BACKUP_LINE, INCOMPLETE_BACKUP_LINE};
 use super::script::{ReplicaStep, Script};
-use crate::power::cut::{LOSS_PATTERNS, LossPattern, PowerCut};
-use crate::power::device::{Device, FileSystem};
-use crate::power::image::Image;
+use crate::power::cut::{LOSS_PATTERNS, PowerCut, WriteLossPattern};
+use crate::power::device::{FileSystem, RecordedLoopDevice};
+use crate::power::image::DiskImage;
 use crate::power::machine::HarnessError;
-use crate::power::recording_device::Recording;
+use crate::power::recording_device::DeviceRecording;
 use crate::power::round::{Harness, PROCESS_TIMEOUT, RoundError};
-use crate::power::supervisor::{KillLimits, supervise};
+use crate::power::supervisor::{ChildProcessLimits, supervise};
 use crate::power::trace::DeviceTrace;
 use crate::runtime;
 
@@ -29,8 +29,8 @@ const CHECK_PARAMS_FILE: &str = "replica";
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ReplicaStats {
     images_checked: u64,
-    cuts_during_truncation: u64,
-    cuts_during_reset: u64,
+    power_cuts_during_truncation: u64,
+    power_cuts_during_reset: u64,
     incomplete_backups: u64,
     complete_backups: u64,
 }
@@ -39,8 +39,8 @@ impl fmt::Display for ReplicaStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ReplicaStats {
             images_checked: images,
-            cuts_during_truncation: in_truncation,
-            cuts_during_reset: in_reset,
+            power_cuts_during_truncation: in_truncation,
+            power_cuts_during_reset: in_reset,
             incomplete_backups,
             complete_backups,
         } = self;
@@ -77,13 +77,13 @@ pub fn run_round(harness: &Harness, seed: u64, stats: &mut ReplicaStats) -> Resu
     // The power cuts cycle through the steps. One pass has two cuts, one during the step and one
     // after it, for each step that is not an append and for one random append.
     let per_pass = 2 * (others.len() + 1);
-    for nth in 0..harness.cuts_per_recording {
+    for nth in 0..harness.power_cuts_per_recorded_run {
         let number =
             others.get(nth % per_pass / 2).copied().unwrap_or_else(|| random.pick(&appends));
         let (from, to) = (acknowledged[number - 1], acknowledged[number]);
         let flushes: Vec<usize> = trace.flushes_before(to).filter(|at| *at >= from).collect();
         let (position, pattern) = match (nth % 2, nth / per_pass) {
-            (1, 0) => (to, LossPattern::KeepNone),
+            (1, 0) => (to, WriteLossPattern::KeepNone),
             (1, _) => (to, random.pick(&LOSS_PATTERNS).0),
             _ if flushes.is_empty() => (from.midpoint(to), random.pick(&LOSS_PATTERNS).0),
             (_, 0) => (flushes[flushes.len() / 2], random.pick(&LOSS_PATTERNS).0),
@@ -93,7 +93,7 @@ pub fn run_round(harness: &Harness, seed: u64, stats: &mut ReplicaStats) -> Resu
             trace_position: position,
             pattern,
             seed: random.next_u64(),
-            ignored_flushes: harness.ignored_flushes,
+            ignored_flushes: harness.flushes_ignored_before_cut,
         };
         let image = cut.build_image(&harness.empty_fs_image, &trace, |at, b| {
             harness.fs.tolerates_torn_write(at, b)
@@ -106,14 +106,14 @@ pub fn run_round(harness: &Harness, seed: u64, stats: &mut ReplicaStats) -> Resu
             steps_acked: done,
             steps_started: done + usize::from(is_running),
         };
-        let lines = match case.check(&harness.program, &harness.work_dir, &image) {
+        let lines = match case.check_image(&harness.program, &harness.work_dir, &image) {
             Ok(lines) => lines,
             Err(failed) => return Err(case.save_failure(harness, &image, cut, failed)),
         };
         stats.images_checked += 1;
-        stats.cuts_during_truncation +=
+        stats.power_cuts_during_truncation +=
             u64::from(is_running && matches!(steps[done], ReplicaStep::Truncate(_)));
-        stats.cuts_during_reset +=
+        stats.power_cuts_during_reset +=
             u64::from(is_running && matches!(steps[done], ReplicaStep::Reset(_)));
         stats.incomplete_backups +=
             u64::from(lines.iter().any(|line| line == INCOMPLETE_BACKUP_LINE));
@@ -129,11 +129,12 @@ fn record_workload(
     seed: u64,
     steps: usize,
 ) -> Result<(DeviceTrace, Vec<usize>), RoundError> {
-    let mut device = Device::attach(harness.empty_fs_image.clone(), &harness.work_dir, seed)?;
+    let mut device =
+        RecordedLoopDevice::attach(harness.empty_fs_image.clone(), &harness.work_dir, seed)?;
     let (point, recording) = (device.mount(harness.fs)?, device.recording());
     let mut command = Command::new(&harness.program);
     command.arg(runtime::command_line_flag()).arg("write-replica").arg(seed.to_string()).arg(point);
-    let result = run_noting_step_positions(command, &recording);
+    let result = run_and_record_trace_position_per_step(command, &recording);
     let (positions, error_output) =
         result.map_err(|error| HarnessError::new("run", &harness.program, &error))?;
     if positions.len() != steps || !error_output.is_empty() {
@@ -149,9 +150,9 @@ fn record_workload(
 /// Runs `command`, which prints a line after each step and waits for a reply. Notes the device's
 /// trace position before each reply. Returns those positions, and the process's error output if it
 /// fails.
-fn run_noting_step_positions(
+fn run_and_record_trace_position_per_step(
     mut command: Command,
-    recording: &Recording,
+    recording: &DeviceRecording,
 ) -> io::Result<(Vec<usize>, String)> {
     // A socket, unlike a pipe, has a read timeout.
     let (ours, theirs) = UnixStream::pair()?;
@@ -175,13 +176,18 @@ fn run_noting_step_positions(
 
 impl ImageCheckParams {
     /// Mounts `image` and runs the checker on it. Returns the lines that it printed.
-    fn check(&self, program: &Path, work: &Path, image: &Image) -> Result<Vec<String>, RoundError> {
+    fn check_image(
+        &self,
+        program: &Path,
+        work: &Path,
+        image: &DiskImage,
+    ) -> Result<Vec<String>, RoundError> {
         let ImageCheckParams { fs, seed, steps_acked: done, steps_started: begun } = *self;
-        let mut device = Device::attach(image.clone(), work, seed)?;
+        let mut device = RecordedLoopDevice::attach(image.clone(), work, seed)?;
         let mut command = Command::new(program);
         command.arg(runtime::command_line_flag()).arg("verify-replica").arg(seed.to_string());
         command.arg(device.mount(fs)?).args([done.to_string(), begun.to_string()]);
-        let limits = KillLimits {
+        let limits = ChildProcessLimits {
             timeout: PROCESS_TIMEOUT,
             max_time_after_open: None,
             max_bytes_written: u64::MAX,
@@ -202,7 +208,7 @@ impl ImageCheckParams {
     fn save_failure(
         &self,
         harness: &Harness,
-        image: &Image,
+        image: &DiskImage,
         cut: PowerCut,
         mut failed: RoundError,
     ) -> RoundError {
@@ -251,6 +257,6 @@ pub fn replay_saved_failure(program: &Path, work: &Path, dir: &Path) -> Result<(
         fs::read_to_string(dir.join(CHECK_PARAMS_FILE)).map_err(|error| unreadable(&error))?;
     let case = ImageCheckParams::parse(&text)
         .ok_or_else(|| unreadable(&format!("invalid case {text:?}")))?;
-    let image = Image::load(&dir.join("image")).map_err(|error| unreadable(&error))?;
-    case.check(program, work, &image).map(drop)
+    let image = DiskImage::load(&dir.join("image")).map_err(|error| unreadable(&error))?;
+    case.check_image(program, work, &image).map(drop)
 }

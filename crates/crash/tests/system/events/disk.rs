@@ -31,13 +31,13 @@ fn a_failed_write_is_logged_even_if_no_caller_waits_for_it() {
     append(&client, 100, Ack::Appended).expect("it is in memory");
     let poisoned = await_event(&mounted.data_dir, "partition_poisoned");
     assert!(
-        poisoned.field_is("op", "write") && poisoned.field_contains("error", "os error 5"),
+        poisoned.field_equals("op", "write") && poisoned.field_contains("error", "os error 5"),
         "{poisoned:?}"
     );
     let ago = i128::from(ledger::now_us()) - i128::from(poisoned.numeric_field("since_us"));
     assert!(Duration::from_secs(60).as_micros() as i128 > ago.abs(), "{ago} us ago");
     assert!(
-        poisoned.field_is("path", segment_path(&mounted.data_dir, 0).to_str().expect("UTF-8")),
+        poisoned.field_equals("path", segment_path(&mounted.data_dir, 0).to_str().expect("UTF-8")),
         "{poisoned:?}"
     );
     let totals = client.totals_blocking().expect("the engine runs");
@@ -46,7 +46,9 @@ fn a_failed_write_is_logged_even_if_no_caller_waits_for_it() {
 
     client.reopen_partition_blocking(PARTITION).expect("writes work again");
     let recovered = await_event(&mounted.data_dir, "partition_recovered");
-    assert!(recovered.field_is("reopened", "true") && recovered.field_is("read_only", "false"));
+    assert!(
+        recovered.field_equals("reopened", "true") && recovered.field_equals("read_only", "false")
+    );
     let totals = client.totals_blocking().expect("the engine runs");
     assert_eq!((totals.shards[0].poisoned, totals.shards[0].counts.faults), (0, 1));
     engine.close_blocking().expect("nothing is wrong any more");
@@ -59,7 +61,7 @@ fn a_failed_sync_and_the_following_unclean_shutdown_are_logged() {
     mounted.disk.inject_faults(&[fail_with_errno_rule(Op::Fdatasync, FileRole::Log, libc::EIO)]);
     append(&client, 100, Ack::Durable).expect_err("the sync fails");
     let poisoned = await_event(&mounted.data_dir, "partition_poisoned");
-    assert!(poisoned.field_is("op", "sync"), "{poisoned:?}");
+    assert!(poisoned.field_equals("op", "sync"), "{poisoned:?}");
     assert_eq!(
         client.totals_blocking().expect("the engine runs").shards[0].counts.append_errors,
         1
@@ -69,7 +71,7 @@ fn a_failed_sync_and_the_following_unclean_shutdown_are_logged() {
     let Err(closed @ CloseError::Incomplete { .. }) = closed else { panic!("{closed:?}") };
     let badly = await_event(&mounted.data_dir, "engine_closed_badly");
     assert!(
-        badly.field_is("error", &closed.to_string()) && badly.has_plausible_duration(),
+        badly.field_equals("error", &closed.to_string()) && badly.has_plausible_duration(),
         "{badly:?}"
     );
     assert!(events_named(&mounted.data_dir, "engine_closed").is_empty());
@@ -119,7 +121,7 @@ fn a_failed_segment_creation_is_logged_and_succeeds_later() {
     );
     let event = await_event(&mounted.data_dir, "no_file");
     assert!(
-        event.field_is("path", &segment_path(&mounted.data_dir, 2).display().to_string()),
+        event.field_equals("path", &segment_path(&mounted.data_dir, 2).display().to_string()),
         "{event:?}"
     );
     assert!(event.field_contains("error", "os error 24"), "{event:?}");
@@ -145,12 +147,12 @@ fn slow_and_hung_writes_are_logged() {
     // Filter the events, because other operations may be slow too on a busy machine.
     let found = await_event_matching(&mounted.data_dir, "io_slow", |it| {
         it.field_contains("path", "0.log")
-            && it.field_is("op", "write")
+            && it.field_equals("op", "write")
             && it.numeric_field("took_ms") >= 200
     });
-    assert!(found.field_is("hung", "false"), "{found:?}");
+    assert!(found.field_equals("hung", "false"), "{found:?}");
     assert!(found.has_plausible_duration(), "{found:?}");
-    assert!(found.field_is("position", "0") && found.field_is("shard", "0"), "{found:?}");
+    assert!(found.field_equals("position", "0") && found.field_equals("shard", "0"), "{found:?}");
     assert!(client.totals_blocking().expect("the engine runs").io[0].slow >= 1);
 
     mounted.disk.inject_faults(&[Rule::new(
@@ -160,15 +162,19 @@ fn slow_and_hung_writes_are_logged() {
     )]);
     let held = client.append(PARTITION, batch(100), Ack::Written);
     let hangs = await_event(&mounted.data_dir, "io_hangs");
-    assert!(hangs.field_is("op", "write") && hangs.field_contains("path", "0.log"), "{hangs:?}");
+    assert!(
+        hangs.field_equals("op", "write") && hangs.field_contains("path", "0.log"),
+        "{hangs:?}"
+    );
     assert!((1000..60_000).contains(&hangs.numeric_field("since_ms")), "{hangs:?}");
-    assert!(hangs.field_is("position", "0") && hangs.field_is("shard", "0"), "{hangs:?}");
+    assert!(hangs.field_equals("position", "0") && hangs.field_equals("shard", "0"), "{hangs:?}");
     let io = || client.totals_blocking().expect("the engine runs").io[0];
     until("only the held write is in flight", io, |io| (io.hanging, io.under_way) == (1, 1));
     mounted.disk.clear_faults();
     held.wait().expect("the write completes once released");
-    let ended =
-        await_event_matching(&mounted.data_dir, "io_slow", |event| event.field_is("hung", "true"));
+    let ended = await_event_matching(&mounted.data_dir, "io_slow", |event| {
+        event.field_equals("hung", "true")
+    });
     assert!(ended.numeric_field("took_ms") >= 1000, "{ended:?}");
     until("nothing hangs", io, |io| io.hanging == 0);
     engine.close_blocking().expect("nothing is wrong");
@@ -193,7 +199,7 @@ fn a_catalog_failure_and_the_rewrite_of_its_file_are_logged() {
     for (name, renews) in [("catalog_failed", false), ("catalog_not_renewed", true)] {
         let event = await_event(&mounted.data_dir, name);
         assert!(
-            event.field_is("path", &path) && event.field_contains("error", "os error 5"),
+            event.field_equals("path", &path) && event.field_contains("error", "os error 5"),
             "{event:?}"
         );
         assert_eq!(event.field_contains("error", "catalog.tmp"), renews, "{event:?}");
@@ -201,7 +207,7 @@ fn a_catalog_failure_and_the_rewrite_of_its_file_are_logged() {
     assert!(events_named(&mounted.data_dir, "catalog_renewed").is_empty());
     mounted.disk.clear_faults();
     create("kept").expect("the faults have ended");
-    assert!(await_event(&mounted.data_dir, "catalog_renewed").field_is("path", &path));
+    assert!(await_event(&mounted.data_dir, "catalog_renewed").field_equals("path", &path));
     engine.close_blocking().expect("nothing is wrong");
     for name in ["catalog_failed", "catalog_not_renewed", "catalog_renewed"] {
         assert_eq!(events_named(&mounted.data_dir, name).len(), 1, "{name}");

@@ -19,7 +19,7 @@ fn assert_matches_open_report(recovered: &LoggedEvent, engine: &Engine) {
     let [(PARTITION, Ok(report))] = &engine.opened().not_clean[..] else {
         panic!("{:?}", engine.opened())
     };
-    assert!(recovered.field_is("row", report.row), "{recovered:?}, {report:?}");
+    assert!(recovered.field_equals("row", report.row), "{recovered:?}, {report:?}");
     for (field, value) in [
         ("recovered_batches", report.recovered_batches),
         ("rewritten_bytes", report.rewritten_bytes),
@@ -46,7 +46,8 @@ fn recovery_of_an_unclosed_log_is_logged_with_its_statistics() {
     let recovered = await_event(&data, "partition_recovered");
     assert_matches_open_report(&recovered, &engine);
     assert!(
-        recovered.numeric_field("recovered_batches") >= 1 && recovered.field_is("cut_bytes", "0")
+        recovered.numeric_field("recovered_batches") >= 1
+            && recovered.field_equals("cut_bytes", "0")
     );
     assert!(recovered.numeric_field("rewritten_bytes") > 5_000, "{recovered:?}");
     engine.close_blocking().expect("nothing is wrong");
@@ -67,7 +68,10 @@ fn damage_below_the_durable_mark_is_logged_with_its_position() {
     file.write_all_at(&[1, 2, 3], last + 2_000).expect("it can be written");
     let engine = builder(&data).open().expect("the engine opens despite damage");
     let found = await_event(&data, "damage_found");
-    assert!(found.field_is("what", "corrupt") && found.field_is("segment", "0"), "{found:?}");
+    assert!(
+        found.field_equals("what", "corrupt") && found.field_equals("segment", "0"),
+        "{found:?}"
+    );
     assert_eq!(found.numeric_field("position"), last, "{found:?}");
     assert_matches_open_report(&await_event(&data, "partition_recovered"), &engine);
     drop(engine);
@@ -89,20 +93,25 @@ fn damage_found_at_startup_and_by_a_poll_is_logged() {
 
     let engine = builder(&data).open().expect("the engine opens despite damage");
     let found = await_event(&data, "damage_found");
-    assert!(["manifest", "corrupt"].iter().any(|what| found.field_is("what", what)), "{found:?}");
     assert!(
-        events_named(&data, "damage_found").iter().any(|event| event.field_is("what", "manifest"))
+        ["manifest", "corrupt"].iter().any(|what| found.field_equals("what", what)),
+        "{found:?}"
+    );
+    assert!(
+        events_named(&data, "damage_found")
+            .iter()
+            .any(|event| event.field_equals("what", "manifest"))
     );
     let recovered = await_event(&data, "partition_recovered");
-    assert!(recovered.field_is("reopened", "false"));
+    assert!(recovered.field_equals("reopened", "false"));
     assert_matches_open_report(&recovered, &engine);
     let client = engine.client();
     client.poll_blocking(PARTITION, Poll::offset(1)).expect_err("it is damaged");
     let read = await_event(&data, "damage_read");
-    assert!(read.field_is("what", "corrupt") && read.field_is("segment", "0"), "{read:?}");
+    assert!(read.field_equals("what", "corrupt") && read.field_equals("segment", "0"), "{read:?}");
     let position = batch(300_000).len() as u64;
     assert!(
-        read.numeric_field("position") == position && read.field_is("resume_offset", "2"),
+        read.numeric_field("position") == position && read.field_equals("resume_offset", "2"),
         "{read:?}"
     );
     assert!(read.field_contains("error", &position.to_string()), "{read:?}");
@@ -174,7 +183,7 @@ fn a_partition_that_fails_to_open_is_logged() {
 /// A segment can be locked briefly at startup, because a killed process holds its locks until the
 /// kernel has completed its I/O.
 #[test]
-fn a_locked_segment_is_reported_only_if_it_stays_locked() {
+fn a_locked_segment_file_is_logged_only_if_the_lock_is_not_released_during_startup() {
     let dir = temp_dir();
     let data = &dir.path().join("data");
     open_with_topic(builder(data)).0.close_blocking().expect("it closes");
@@ -223,7 +232,7 @@ fn unreadable_consumer_offsets_and_their_recovery_are_logged() {
         .append_blocking(PARTITION, batch(100), Ack::Durable)
         .expect_err("it might count as consumed");
     mounted.disk.clear_faults();
-    assert!(await_event(&mounted.data_dir, "offsets_read").field_is("damaged", "false"));
+    assert!(await_event(&mounted.data_dir, "offsets_read").field_equals("damaged", "false"));
     client.append_blocking(PARTITION, batch(100), Ack::Durable).expect("the offsets are loaded");
     engine.close_blocking().expect("nothing is wrong");
 }

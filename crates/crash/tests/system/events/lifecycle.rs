@@ -19,28 +19,28 @@ fn a_healthy_engine_logs_its_lifecycle_events() {
     let (engine, client) = open_with_topic(builder(&data));
     let opened = await_event(&data, "engine_opened");
     assert!(
-        opened.field_is("shards", "1")
-            && opened.field_is("partitions", "0")
-            && opened.field_is("not_clean", "0")
+        opened.field_equals("shards", "1")
+            && opened.field_equals("partitions", "0")
+            && opened.field_equals("not_clean", "0")
     );
     assert!(
-        opened.field_is("direct_io", "true") && opened.field_is("suppressed", "0"),
+        opened.field_equals("direct_io", "true") && opened.field_equals("suppressed", "0"),
         "{opened:?}"
     );
     assert!(
-        opened.field_is("runtime", runtime::chosen().name()) && opened.has_plausible_duration(),
+        opened.field_equals("runtime", runtime::chosen().name()) && opened.has_plausible_duration(),
         "{opened:?}"
     );
     let created = await_event(&data, "partition_created");
     for field in ["shard", "stream", "topic", "partition"] {
-        assert!(created.field_is(field, "0"), "{created:?}");
+        assert!(created.field_equals(field, "0"), "{created:?}");
     }
 
     for _ in 0..3 {
         client.append_blocking(PARTITION, batch(600_000), Ack::Durable).expect("it fits");
     }
     let sealed = await_event(&data, "segment_sealed");
-    assert!(sealed.field_is("segment", "0") && sealed.field_is("next", "2"), "{sealed:?}");
+    assert!(sealed.field_equals("segment", "0") && sealed.field_equals("next", "2"), "{sealed:?}");
     let sealed_bytes = fs::metadata(segment_path(&data, 0)).expect("it is there").len();
     assert!(
         sealed_bytes > 1_200_000 && sealed.numeric_field("bytes") == sealed_bytes,
@@ -48,7 +48,10 @@ fn a_healthy_engine_logs_its_lifecycle_events() {
     );
     client.delete_segments(PARTITION, 1).wait().expect("there is one");
     let dropped = await_event(&data, "segments_dropped");
-    assert!(dropped.field_is("segments", "1") && dropped.field_is("start", "2"), "{dropped:?}");
+    assert!(
+        dropped.field_equals("segments", "1") && dropped.field_equals("start", "2"),
+        "{dropped:?}"
+    );
 
     assert!(events_named(&data, "engine_closed").is_empty());
     engine.close_blocking().expect("nothing is wrong");
@@ -57,7 +60,7 @@ fn a_healthy_engine_logs_its_lifecycle_events() {
 
     let engine = builder(&data).open().expect("it was closed");
     let opened = await_event(&data, "partition_opened");
-    assert!(opened.field_is("row", "whole"), "{opened:?}");
+    assert!(opened.field_equals("row", "whole"), "{opened:?}");
     // Startup reads the active segment, which holds one batch.
     assert!((600_000..2_000_000).contains(&opened.numeric_field("bytes_read")), "{opened:?}");
     assert!(events_named(&data, "partition_recovered").is_empty());
@@ -82,7 +85,7 @@ fn partition_events_carry_the_stream_topic_and_partition_ids() {
         ["stream", "topic", "partition"].map(|field| event.numeric_field(field))
     };
     let last = created.iter().find(|event| numbers(event) == [1, 2, 3]);
-    assert!(last.expect("it was created").field_is("shard", "0"), "{created:?}");
+    assert!(last.expect("it was created").field_equals("shard", "0"), "{created:?}");
     assert_eq!(created.len(), 7, "{created:?}");
     engine.close_blocking().expect("nothing is wrong");
 }
@@ -101,7 +104,7 @@ fn a_task_panic_on_a_shard_is_logged_once() {
     ended.expect("the panic is the other task's");
     let panicked = await_event(&data, "task_panicked");
     assert!(
-        panicked.field_is("shard", "1") && panicked.field_contains("panic", "a guest"),
+        panicked.field_equals("shard", "1") && panicked.field_contains("panic", "a guest"),
         "{panicked:?}"
     );
     until(

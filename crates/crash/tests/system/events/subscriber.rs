@@ -36,7 +36,7 @@ pub(crate) fn install() {
 }
 
 impl LoggedEvent {
-    pub(crate) fn field_is(&self, field: &str, value: &str) -> bool {
+    pub(crate) fn field_equals(&self, field: &str, value: &str) -> bool {
         self.fields.get(field).is_some_and(|found| found == value)
     }
 
@@ -65,7 +65,7 @@ fn engine_events(dir: &Path) -> Vec<LoggedEvent> {
     let mismatch = EVENTS_NOT_AS_DOCUMENTED.lock().unwrap_or_else(PoisonError::into_inner);
     assert!(mismatch.is_empty(), "docs/operations.md says otherwise: {mismatch:?}");
     let engine = dir.display().to_string();
-    lock_events().iter().filter(|event| event.field_is("engine", &engine)).cloned().collect()
+    lock_events().iter().filter(|event| event.field_equals("engine", &engine)).cloned().collect()
 }
 
 /// Waits for the first event called `name` from the engine on `dir`.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog::{BatchBuilder, Client, Engine, EngineBuilder, Message, PartitionId, TopicConfig};
-use corelog_crash::hostile::limits;
+use corelog_crash::hostile::small_limits;
 use corelog_crash::runtime;
 
 use super::subscriber;
@@ -22,7 +22,7 @@ pub(crate) fn builder(data: &Path) -> EngineBuilder {
         .shards(1)
         .pin(false)
         .huge_pages(false)
-        .limits(limits());
+        .limits(small_limits());
     builder.slow_io(Duration::from_secs(60))
 }
 

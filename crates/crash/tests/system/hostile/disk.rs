@@ -7,7 +7,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Duration;
 
-use corelog_crash::hostile::{FaultResponse, FileRole, Occurrence, Op, Rule};
+use corelog_crash::hostile::{AffectedOccurrences, FaultResponse, FileRole, Op, Rule};
 use corelog_testkit::wait::until;
 
 use crate::mounted_disk::mount_disk;
@@ -157,8 +157,8 @@ fn injected_short_reads_and_writes_end_at_or_inside_a_block_as_configured() {
         [(FaultResponse::Short, 4 * BLOCK_BYTES), (FaultResponse::Ragged, 4 * BLOCK_BYTES + 512)]
     {
         mounted.disk.inject_faults(&[
-            Rule::new(Op::Write, FileRole::Log, answer).when(Occurrence::Nth(0)),
-            Rule::new(Op::Read, FileRole::Log, answer).when(Occurrence::Nth(0)),
+            Rule::new(Op::Write, FileRole::Log, answer).when(AffectedOccurrences::Nth(0)),
+            Rule::new(Op::Read, FileRole::Log, answer).when(AffectedOccurrences::Nth(0)),
         ]);
         assert_eq!(file.write_at(bytes, 0).expect("a part"), want);
         assert_eq!(file.write_at(bytes, 0).expect("all of it"), 8 * BLOCK_BYTES);
@@ -177,11 +177,11 @@ fn stalled_and_slow_operations_block_no_others_and_finish_when_the_faults_end() 
     );
     mounted.disk.inject_faults(&[
         Rule::new(Op::Fdatasync, FileRole::Log, FaultResponse::Held { then: None })
-            .when(Occurrence::Nth(0)),
+            .when(AffectedOccurrences::Nth(0)),
         Rule::new(Op::Fdatasync, FileRole::Log, FaultResponse::Held { then: Some(libc::EIO) })
-            .when(Occurrence::Nth(0)),
+            .when(AffectedOccurrences::Nth(0)),
         Rule::new(Op::Fdatasync, FileRole::Log, FaultResponse::Slow(Duration::from_secs(3600)))
-            .when(Occurrence::Nth(0)),
+            .when(AffectedOccurrences::Nth(0)),
     ]);
     std::thread::scope(|scope| {
         let mut waiting = Vec::new();

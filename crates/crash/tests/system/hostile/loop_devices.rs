@@ -7,7 +7,7 @@ use std::process::Command;
 
 use corelog_crash::history::Crash;
 use corelog_crash::hostile::verify_partition;
-use corelog_testkit::small_disk::{mount_with_sector_size, run};
+use corelog_testkit::small_disk::{mount_with_sector_size, run_command};
 
 use super::support::{RunningEngine, builder, has_progressed};
 use crate::mounted_disk::temp_dir;
@@ -76,7 +76,7 @@ fn check_file_system_shutdown(kind: &str, mib: u64) {
         let before = running.counts();
         running.wait_for_counts(&before, |_, new| has_progressed(new, 3))?;
         let lost = running.counts();
-        run(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&point));
+        run_command(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&point));
         running.wait_for_counts(&lost, |_, new| new.poisoned >= 1)
     });
     outcome.unwrap_or_else(|stalled| panic!("{kind}: {stalled}"));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use corelog::error::AppendError;
 use corelog::{Ack, Client, Limits, PartitionId, TopicConfig};
 use corelog_crash::batch_generator::{BatchGenerator, BatchKey};
-use corelog_crash::hostile::{FaultResponse, FileRole, Occurrence, Op, Rule};
+use corelog_crash::hostile::{AffectedOccurrences, FaultResponse, FileRole, Op, Rule};
 
 use super::support::{RunningEngine, builder, create_topics, has_progressed, small_limits};
 use crate::mounted_disk::mount_disk;
@@ -85,9 +85,12 @@ fn catalog_changes_fail_during_write_errors_and_succeed_afterwards() {
         vec![on(Op::Fsync, libc::EIO), on(Op::Fdatasync, libc::EIO)],
         // A single failed write. The engine then rewrites the catalog to a new file, which the last
         // two rule sets make fail too.
-        vec![on(Op::Write, libc::EIO).when(Occurrence::Nth(0))],
-        vec![on(Op::Write, libc::EIO).when(Occurrence::Nth(0)), on(Op::Rename, libc::EIO)],
-        vec![on(Op::Write, libc::EIO).when(Occurrence::Nth(0)), on(Op::Create, libc::EMFILE)],
+        vec![on(Op::Write, libc::EIO).when(AffectedOccurrences::Nth(0))],
+        vec![on(Op::Write, libc::EIO).when(AffectedOccurrences::Nth(0)), on(Op::Rename, libc::EIO)],
+        vec![
+            on(Op::Write, libc::EIO).when(AffectedOccurrences::Nth(0)),
+            on(Op::Create, libc::EMFILE),
+        ],
     ];
     let create = |name: &str| catalog.create_topic(0, name, TopicConfig::default()).wait();
     // Deleting a topic ends with a catalog commit in the background. A fault that is injected only
@@ -95,7 +98,7 @@ fn catalog_changes_fail_during_write_errors_and_succeed_afterwards() {
     // faults run first, and their topics are deleted later.
     let mut to_delete = Vec::new();
     for (nth, rules) in rule_sets.iter().enumerate().rev() {
-        let is_lasting = rules.iter().any(|rule| rule.when == Occurrence::Always);
+        let is_lasting = rules.iter().any(|rule| rule.when == AffectedOccurrences::Always);
         let (kept, doomed, lost) = (name(nth, "kept"), name(nth, "goes"), name(nth, "lost"));
         create(&doomed).expect("the disk is healthy");
         mounted.disk.inject_faults(rules);
@@ -113,7 +116,9 @@ fn catalog_changes_fail_during_write_errors_and_succeed_afterwards() {
         mounted.disk.clear_faults();
         create(&kept).unwrap_or_else(|error| panic!("after the fault ended: {rules:?}: {error}"));
         to_delete.push((doomed, lost));
-        for (doomed, lost) in to_delete.extract_if(.., |_| rules[0].when == Occurrence::Always) {
+        for (doomed, lost) in
+            to_delete.extract_if(.., |_| rules[0].when == AffectedOccurrences::Always)
+        {
             catalog.delete_topic(0, &*doomed).wait().expect("and this works again");
             assert!(catalog.topic(0, &*doomed).is_none() && catalog.topic(0, &*lost).is_none());
         }

@@ -8,7 +8,9 @@ use std::time::Duration;
 use corelog::error::{AppendError, storage};
 use corelog::{Ack, BatchBuilder, Limits, Message, PartitionId, TopicConfig};
 use corelog_crash::batch_generator::{BatchGenerator, BatchKey};
-use corelog_crash::hostile::{FaultResponse, FileRole, Occurrence, Op, Rule, TrafficCounts};
+use corelog_crash::hostile::{
+    AffectedOccurrences, FaultResponse, FileRole, Op, Rule, TrafficCounts,
+};
 use corelog_testkit::wait::{WAIT_TIMEOUT, until};
 
 use super::support::{
@@ -158,17 +160,17 @@ fn assert_errors_are_actionable(scenario: &FaultScenario, id: PartitionId, messa
     }
 }
 
-fn run_all(scenarios: &[FaultScenario]) {
+fn run_scenarios(scenarios: &[FaultScenario]) {
     scenarios.iter().for_each(run_scenario);
 }
 
 #[test]
 fn failed_writes_and_syncs_poison_their_partition_and_no_other() {
-    run_all(&[
+    run_scenarios(&[
         scenario([fail_with_errno_rule(Op::Write, FileRole::Log, libc::EIO)], Poisoned, Poisoned),
         scenario(
             [fail_with_errno_rule(Op::Write, FileRole::Log, libc::ENOSPC)
-                .when(Occurrence::From(2))],
+                .when(AffectedOccurrences::From(2))],
             Poisoned,
             Poisoned,
         ),
@@ -189,16 +191,17 @@ fn failed_writes_and_syncs_poison_their_partition_and_no_other() {
 
 #[test]
 fn interrupted_and_short_io_is_retried_transparently() {
-    run_all(&[
+    run_scenarios(&[
         scenario(
             [
                 fail_with_errno_rule(Op::Write, FileRole::Log, libc::EINTR)
-                    .when(Occurrence::Nth(1)),
+                    .when(AffectedOccurrences::Nth(1)),
                 fail_with_errno_rule(Op::Write, FileRole::Log, libc::EAGAIN)
-                    .when(Occurrence::Nth(2)),
-                fail_with_errno_rule(Op::Read, FileRole::Log, libc::EINTR).when(Occurrence::Nth(0)),
+                    .when(AffectedOccurrences::Nth(2)),
+                fail_with_errno_rule(Op::Read, FileRole::Log, libc::EINTR)
+                    .when(AffectedOccurrences::Nth(0)),
                 fail_with_errno_rule(Op::Read, FileRole::Log, libc::EAGAIN)
-                    .when(Occurrence::Nth(1)),
+                    .when(AffectedOccurrences::Nth(1)),
             ],
             Unaffected,
             Unaffected,
@@ -218,7 +221,7 @@ fn interrupted_and_short_io_is_retried_transparently() {
 
 #[test]
 fn lack_of_space_or_descriptors_rejects_appends_only_while_it_lasts() {
-    run_all(&[
+    run_scenarios(&[
         scenario(
             [fail_with_errno_rule(Op::Allocate, FileRole::Log, libc::ENOSPC)],
             AppendsRejected,
@@ -249,11 +252,11 @@ fn lack_of_space_or_descriptors_rejects_appends_only_while_it_lasts() {
 
 #[test]
 fn index_and_manifest_write_errors_do_not_affect_appends_or_polls() {
-    run_all(&[
+    run_scenarios(&[
         scenario(
             [
                 fail_with_errno_rule(Op::Write, FileRole::Index, libc::ENOSPC)
-                    .when(Occurrence::From(0)),
+                    .when(AffectedOccurrences::From(0)),
                 fail_with_errno_rule(Op::Write, FileRole::Manifest, libc::ENOSPC),
             ],
             Unaffected,
@@ -274,7 +277,7 @@ fn index_and_manifest_write_errors_do_not_affect_appends_or_polls() {
 
 #[test]
 fn read_errors_fail_polls_but_do_not_affect_appends() {
-    run_all(&[scenario(
+    run_scenarios(&[scenario(
         [fail_with_errno_rule(Op::Read, FileRole::Log, libc::EIO)],
         PollErrors,
         PollErrors,
@@ -287,7 +290,7 @@ fn read_errors_fail_polls_but_do_not_affect_appends() {
 /// (`crates/storage/tests/storage/fault/slow_io.rs`).
 #[test]
 fn a_hung_operation_blocks_only_its_own_partition() {
-    run_all(&[
+    run_scenarios(&[
         scenario([hang_rule(Op::Write, FileRole::Log)], Blocked, Blocked),
         scenario([hang_rule(Op::Read, FileRole::Log)], Blocked, Blocked),
         scenario([hang_rule(Op::Create, FileRole::Log)], Blocked, Blocked),

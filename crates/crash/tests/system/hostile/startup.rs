@@ -9,7 +9,7 @@ use corelog::error::PollError;
 use corelog::error::storage::PollError::Corrupt;
 use corelog::{Client, Engine, PartitionId, Poll};
 use corelog_crash::history::{Crash, History};
-use corelog_crash::hostile::{FaultResponse, FileRole, Occurrence, Op, Rule};
+use corelog_crash::hostile::{AffectedOccurrences, FaultResponse, FileRole, Op, Rule};
 
 use super::support::{RunningEngine, builder, has_progressed, untriggered_fault_rules};
 use crate::mounted_disk::{MountedDisk, mount_disk, temp_dir};
@@ -59,7 +59,8 @@ fn copy_files(from: &Path, to: &Path) {
 /// continues at a higher offset, so a poll after the last batch may report a gap.
 fn verify_log(client: &Client, id: PartitionId, history: &mut History) -> Result<(), String> {
     history.record_crash(Crash::Kill);
-    let mut verifier = history.verify_log(id, 0).map_err(|violation| violation.to_string())?;
+    let mut verifier =
+        history.start_log_verification(id, 0).map_err(|violation| violation.to_string())?;
     loop {
         let next = verifier.next_offset();
         let records = match client.poll_blocking(id, Poll::offset(next)) {
@@ -154,7 +155,7 @@ fn a_startup_fault_in_one_partition_does_not_affect_the_others() {
     let image = crash_image_needing_tail_rewrite();
     let rules = [
         fail_with_errno_rule(Op::Read, FileRole::Log, libc::EIO),
-        fail_with_errno_rule(Op::Read, FileRole::Log, libc::EIO).when(Occurrence::Nth(0)),
+        fail_with_errno_rule(Op::Read, FileRole::Log, libc::EIO).when(AffectedOccurrences::Nth(0)),
         fail_with_errno_rule(Op::Write, FileRole::Log, libc::EIO),
         fail_with_errno_rule(Op::Write, FileRole::Log, libc::ENOSPC),
         fail_with_errno_rule(Op::Open, FileRole::Log, libc::EMFILE),

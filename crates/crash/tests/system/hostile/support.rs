@@ -13,7 +13,7 @@ pub(crate) use corelog_crash::hostile::{FSYNC_TOPIC, NO_FSYNC_TOPIC, builder};
 
 /// Returns limits small enough for many engines to run on one machine.
 pub(crate) fn small_limits() -> Limits {
-    corelog_crash::hostile::limits()
+    corelog_crash::hostile::small_limits()
 }
 
 /// Returns an empty history for each partition.

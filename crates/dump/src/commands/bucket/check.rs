@@ -39,7 +39,7 @@ pub(super) async fn check_partition(
     let mut objects: HashMap<String, u64> =
         store.list(&incarnation.to_string()).await?.into_iter().collect();
     let has_manifest = objects.remove(&key).is_some();
-    let kept = report_gaps_and_diverged_manifests(store, &mut objects, &mut report).await?;
+    let kept = report_gap_markers_and_diverged_manifests(store, &mut objects, &mut report).await?;
     let listed = match stored {
         Some(Ok(listed)) => Ok(listed),
         Some(Err(why)) => Err(why.to_string()),
@@ -95,7 +95,7 @@ pub(super) async fn check_partition(
 
 /// Moves the gap markers, and the manifests that `tier take-over` has set aside, from `objects` to
 /// `report`. Returns the keys of the objects that these manifests list.
-async fn report_gaps_and_diverged_manifests(
+async fn report_gap_markers_and_diverged_manifests(
     store: &Store,
     objects: &mut HashMap<String, u64>,
     report: &mut RemotePartitionReport,

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use crate::commands::decode::args::WireType;
 use crate::failure::Failure;
-use crate::output::json::{self, DynWriter, LazySeq};
+use crate::output::json::{self, DynWriter, LazyJsonArray};
 use crate::output::render::{self, BatchHeaderJson};
 use crate::session::Session;
 
@@ -41,11 +41,11 @@ pub(crate) fn decode_stdin(session: &mut Session, wire_type: WireType) -> Result
     let mut line = Vec::new();
     loop {
         match next_line(&mut input, &mut line, LINE_BYTES_MAX).map_err(Failure::Stdin)? {
-            LineStatus::EndOfInput => return Ok(()),
-            LineStatus::Complete => {
+            ReadLineOutcome::EndOfInput => return Ok(()),
+            ReadLineOutcome::Complete => {
                 decode_line(&mut session.out, wire_type, &line)?;
             }
-            LineStatus::TooLong => {
+            ReadLineOutcome::TooLong => {
                 let text = format!("the line is longer than {LINE_BYTES_MAX} bytes");
                 write_error(&mut session.out, text)?;
             }
@@ -100,7 +100,7 @@ fn write_value(
 fn write_options(out: DynWriter<'_>, block: OptionsBlock<'_>) -> io::Result<()> {
     json::write(
         out,
-        &LazySeq(|| block.iter().map(|(key, value)| render::user_header_json(key, value))),
+        &LazyJsonArray(|| block.iter().map(|(key, value)| render::user_header_json(key, value))),
     )
 }
 
@@ -124,13 +124,14 @@ fn write_batch(out: DynWriter<'_>, batch: Batch<'_>) -> io::Result<()> {
         messages: M,
     }
     let header = batch.header();
-    let messages = LazySeq(|| batch.frames().map(|frame| render::message_json(header, &frame)));
+    let messages =
+        LazyJsonArray(|| batch.frames().map(|frame| render::message_json(header, &frame)));
     json::write(out, &DecodedBatch { header: header.into(), messages })
 }
 
 /// The result of reading a line.
 #[derive(Debug, PartialEq, Eq)]
-enum LineStatus {
+enum ReadLineOutcome {
     /// A complete line was read, without its newline.
     Complete,
     /// The line was skipped because it exceeds the maximum length.
@@ -140,7 +141,11 @@ enum LineStatus {
 }
 
 /// Reads the next line into `line`, storing at most `max` bytes.
-fn next_line(input: &mut impl BufRead, line: &mut Vec<u8>, max: usize) -> io::Result<LineStatus> {
+fn next_line(
+    input: &mut impl BufRead,
+    line: &mut Vec<u8>,
+    max: usize,
+) -> io::Result<ReadLineOutcome> {
     line.clear();
     let (mut any, mut too_long) = (false, false);
     loop {
@@ -160,9 +165,9 @@ fn next_line(input: &mut impl BufRead, line: &mut Vec<u8>, max: usize) -> io::Re
         input.consume(taken + usize::from(newline.is_some()));
         if newline.is_some() || at_end {
             return Ok(match (any, too_long) {
-                (false, _) => LineStatus::EndOfInput,
-                (true, false) => LineStatus::Complete,
-                (true, true) => LineStatus::TooLong,
+                (false, _) => ReadLineOutcome::EndOfInput,
+                (true, false) => ReadLineOutcome::Complete,
+                (true, true) => ReadLineOutcome::TooLong,
             });
         }
     }
@@ -181,10 +186,10 @@ mod tests {
             let what = next_line(&mut input, &mut line, 5).expect("no error in memory");
             (what, String::from_utf8(line.clone()).expect("ASCII"))
         };
-        assert_eq!(next(), (LineStatus::Complete, "abcd".to_string()));
-        assert_eq!(next(), (LineStatus::Complete, String::new()));
-        assert_eq!(next().0, LineStatus::TooLong);
-        assert_eq!(next(), (LineStatus::Complete, "xyz".to_string()));
-        assert_eq!(next().0, LineStatus::EndOfInput);
+        assert_eq!(next(), (ReadLineOutcome::Complete, "abcd".to_string()));
+        assert_eq!(next(), (ReadLineOutcome::Complete, String::new()));
+        assert_eq!(next().0, ReadLineOutcome::TooLong);
+        assert_eq!(next(), (ReadLineOutcome::Complete, "xyz".to_string()));
+        assert_eq!(next().0, ReadLineOutcome::EndOfInput);
     }
 }

@@ -26,7 +26,7 @@ const COMPARISON_WINDOW_BYTES: u64 = 1 << 20;
 const BYTES_SHOWN_AT_DIFFERENCE: usize = 16;
 
 /// The number of identical bytes, and what follows them on each side if the logs differ.
-pub(super) type ByteComparison = (u64, Option<(DifferenceSide, DifferenceSide)>);
+pub(super) type ByteComparison = (u64, Option<(DifferenceLocation, DifferenceLocation)>);
 
 /// Compares two logs byte by byte. Returns `None` if retention deletes a segment before it is read.
 pub(super) fn compare(
@@ -117,30 +117,30 @@ impl<'a> LogReader<'a> {
 
     /// Returns the next bytes, up to the end of the current batch, or `None` at the end of the log.
     fn next_bytes(&mut self, session: &Session) -> Result<Option<&[u8]>, Failure> {
-        while !self.is_in_batch()? {
+        while !self.has_more_segment_data()? {
             let Some(segment) = self.segments.next() else { return Ok(None) };
-            let source = segment.open(session.access)?;
+            let source = segment.open(session.file_access)?;
             (self.current_segment, self.position, self.batch_end_position) =
                 (Some((segment, source)), 0, 0);
         }
         let Some((_, source)) = &mut self.current_segment else { return Ok(None) };
         let (at, len) =
             (self.position, COMPARISON_WINDOW_BYTES.min(self.batch_end_position - self.position));
-        source.retry_if_truncated(|source| source.window(at, len).map(|_| ()))?;
-        let window = source.window(at, len)?;
+        source.retry_if_truncated(|source| source.read_window(at, len).map(|_| ()))?;
+        let window = source.read_window(at, len)?;
         Ok(Some(&window[..window.len().min(len as usize)]))
     }
 
     /// Whether the current position is in a batch or in damaged bytes. False at the end of the
     /// segment.
-    fn is_in_batch(&mut self) -> Result<bool, Failure> {
+    fn has_more_segment_data(&mut self) -> Result<bool, Failure> {
         let Some((_, source)) = &mut self.current_segment else { return Ok(false) };
         if self.position < self.batch_end_position {
             return Ok(self.position < source.len());
         }
         let at = self.position;
         let end = source.retry_if_truncated(|source| {
-            let window = source.window(at, BATCH_HEADER_LEN as u64)?;
+            let window = source.read_window(at, BATCH_HEADER_LEN as u64)?;
             let header = &window[..window.len().min(BATCH_HEADER_LEN)];
             let length = BatchHeader::parse(header).map(|header| header.batch_length);
             if first_nonzero(header).is_none() && source.is_zero_to_end(at)? {
@@ -158,7 +158,7 @@ impl<'a> LogReader<'a> {
     fn sparse_hole_len(&self) -> u64 {
         match &self.current_segment {
             Some((_, source)) if self.batch_end_position == u64::MAX => {
-                source.position_after_hole(self.position) - self.position
+                source.position_after_file_hole(self.position) - self.position
             }
             _ => 0,
         }
@@ -170,18 +170,18 @@ impl<'a> LogReader<'a> {
     }
 
     /// Describes the byte at the current position.
-    fn describe_position(&mut self, session: &Session) -> Result<DifferenceSide, Failure> {
+    fn describe_position(&mut self, session: &Session) -> Result<DifferenceLocation, Failure> {
         let dir = self.partition.dir.clone();
         if self.next_bytes(session)?.is_none() {
-            return Ok(DifferenceSide { path: dir, location: None });
+            return Ok(DifferenceLocation { path: dir, location: None });
         }
         let (partition, at) = (self.partition, self.position);
         let Some((segment, source)) = &mut self.current_segment else {
-            return Ok(DifferenceSide { path: dir, location: None });
+            return Ok(DifferenceLocation { path: dir, location: None });
         };
         let durable = durable_mark::DurableState::unknown();
         let expectations = durable_mark::segment_expectations(partition, segment, &durable);
-        let index = Index::open(&segment.path, segment.symlink_policy, session.access);
+        let index = Index::open(&segment.path, segment.symlink_policy, session.file_access);
         let start = match index {
             Some(mut index) => index.seek_at_or_before(source, expectations, at, u64::MAX)?,
             None => None,
@@ -189,7 +189,7 @@ impl<'a> LogReader<'a> {
         let start = start.unwrap_or(BatchBoundary::segment_start(expectations));
         let byte_location =
             source.retry_if_truncated(|source| locate_byte(source, expectations, start, at))?;
-        Ok(DifferenceSide { path: segment.path.clone(), location: Some(byte_location) })
+        Ok(DifferenceLocation { path: segment.path.clone(), location: Some(byte_location) })
     }
 }
 
@@ -209,24 +209,24 @@ fn locate_byte(
             return Ok(Flow::Continue);
         }
         if batch_start <= at {
-            location.locate_in_batch(&batch, batch_start);
+            location.set_offset_and_field_from_batch(&batch, batch_start);
         }
         Ok(Flow::Stop)
     })?;
-    let window = source.window(at, BYTES_SHOWN_AT_DIFFERENCE as u64)?;
+    let window = source.read_window(at, BYTES_SHOWN_AT_DIFFERENCE as u64)?;
     location.bytes_at_position = window[..window.len().min(BYTES_SHOWN_AT_DIFFERENCE)].to_vec();
     source.check_not_truncated()?;
     Ok(location)
 }
 
 /// One side of a difference.
-pub(super) struct DifferenceSide {
+pub(super) struct DifferenceLocation {
     path: PathBuf,
     /// `None` if this side's log has ended.
     location: Option<ByteLocation>,
 }
 
-impl DifferenceSide {
+impl DifferenceLocation {
     pub(super) fn is_at_end_of_log(&self) -> bool {
         self.location.is_none()
     }
@@ -259,7 +259,7 @@ impl ByteLocation {
 
     /// Fills in the offset, field and value from `batch`, which contains the byte and starts at
     /// file position `batch_start`.
-    fn locate_in_batch(&mut self, batch: &Batch<'_>, batch_start: u64) {
+    fn set_offset_and_field_from_batch(&mut self, batch: &Batch<'_>, batch_start: u64) {
         let at = (self.position - batch_start) as usize;
         let holds = |span: &AnnotatedSpan| span.start <= at && at < span.start + span.len;
         let base = batch.header().base_offset;
@@ -284,8 +284,8 @@ impl ByteLocation {
 pub(super) fn print_difference(
     session: &mut Session,
     compared: u64,
-    a: &DifferenceSide,
-    b: &DifferenceSide,
+    a: &DifferenceLocation,
+    b: &DifferenceLocation,
 ) -> Result<(), Failure> {
     let style = session.style;
     let named = [a, b].into_iter().filter_map(|side| side.location.as_ref());
@@ -324,7 +324,7 @@ pub(super) fn json_document((compared, sides): &ByteComparison) -> Value {
     })
 }
 
-fn side_json(side: &DifferenceSide) -> Value {
+fn side_json(side: &DifferenceLocation) -> Value {
     let location = side.location.as_ref();
     json!({
         "path": side.path.to_string_lossy(),

@@ -12,7 +12,7 @@ use super::unavailable_offsets::{
 };
 use crate::commands::topic_args::CATALOG_FILE;
 use crate::failure::Failure;
-use crate::scan::cursor::{BatchCursor, BatchEntry};
+use crate::scan::cursor::{BatchCursor, LocatedBatchHeader};
 use crate::scan::metadata_files::data_dir_of_partition;
 use crate::scan::partition_watcher::PartitionSnapshot;
 use crate::scan::select::Selection;
@@ -51,7 +51,7 @@ pub(super) struct DifferingRange {
 }
 
 #[derive(Default, Serialize)]
-pub(super) struct OffsetComparison {
+pub(super) struct ComparisonByOffset {
     pub(super) identical_messages: u64,
     pub(super) identical_bytes: u64,
     pub(super) differences: Vec<DifferingRange>,
@@ -66,7 +66,7 @@ pub(super) struct OffsetComparison {
 struct LogCursor<'a> {
     partition: &'a Partition,
     cursor: BatchCursor<'a>,
-    next_batch: Option<BatchEntry>,
+    next_batch: Option<LocatedBatchHeader>,
     /// If the log ends before this offset, it has lost messages.
     min_expected_end_offset: u64,
     /// The first offset of the log, if it cannot be derived from a manifest or a file name.
@@ -121,7 +121,7 @@ impl<'a> LogCursor<'a> {
 
     /// Returns why this side lacks the first of `offsets`, and shortens the range to the offsets
     /// that are absent for that same reason.
-    fn explain_absence(&mut self, offsets: &mut Range<u64>) -> AbsenceReason {
+    fn explain_missing_offsets(&mut self, offsets: &mut Range<u64>) -> MissingOffsetsReason {
         let starts =
             self.bucket_only_offsets.get_or_insert_with(|| match self.start_offset_override {
                 Some(start) => start..start,
@@ -129,16 +129,16 @@ impl<'a> LogCursor<'a> {
             });
         if offsets.start < starts.start {
             offsets.end = offsets.end.min(starts.start);
-            AbsenceReason::OutOfRange(OutOfRangeReason::BeforeStart)
+            MissingOffsetsReason::OutOfRange(OutOfRangeReason::BeforeStart)
         } else if offsets.start < starts.end {
             offsets.end = offsets.end.min(starts.end);
             self.first_skipped_evicted_offset =
                 self.first_skipped_evicted_offset.min(offsets.start);
-            AbsenceReason::OnlyInBucket
+            MissingOffsetsReason::OnlyInBucket
         } else if self.next_batch.is_none() && offsets.start >= self.min_expected_end_offset {
-            AbsenceReason::OutOfRange(OutOfRangeReason::AfterEnd)
+            MissingOffsetsReason::OutOfRange(OutOfRangeReason::AfterEnd)
         } else {
-            AbsenceReason::Unexplained
+            MissingOffsetsReason::Unexplained
         }
     }
 
@@ -150,7 +150,7 @@ impl<'a> LogCursor<'a> {
     }
 }
 
-enum AbsenceReason {
+enum MissingOffsetsReason {
     OutOfRange(OutOfRangeReason),
     OnlyInBucket,
     Unexplained,
@@ -162,9 +162,9 @@ enum AbsenceReason {
 pub(super) fn compare(
     session: &mut Session,
     pair: [Option<&PartitionSnapshot>; 2],
-) -> Result<OffsetComparison, Failure> {
+) -> Result<ComparisonByOffset, Failure> {
     session.offset_gaps_by_partition = Some(Default::default());
-    let (mut result, everything) = (OffsetComparison::default(), Selection::everything());
+    let (mut result, everything) = (ComparisonByOffset::default(), Selection::everything());
     let mut open =
         |side: usize| pair[side].map(|it| LogCursor::open(session, it, &everything)).transpose();
     let mut sides = [open(0)?, open(1)?];
@@ -179,7 +179,7 @@ pub(super) fn compare(
             _ => None,
         };
         let [a, b] = heads.map(|head| {
-            let offsets = head.map_or(u64::MAX..u64::MAX, BatchEntry::offsets);
+            let offsets = head.map_or(u64::MAX..u64::MAX, LocatedBatchHeader::offsets);
             offsets.start.max(compared_to)..offsets.end
         });
         let (kind, mut offsets) = match a.start.cmp(&b.start) {
@@ -192,16 +192,16 @@ pub(super) fn compare(
             result.identical_bytes += header.batch_length;
         } else if !offsets.is_empty() {
             let absence = match &mut sides[usize::from(kind == DifferenceKind::OnlyInA)] {
-                _ if kind == DifferenceKind::Different => AbsenceReason::Unexplained,
-                Some(other) => other.explain_absence(&mut offsets),
-                None => AbsenceReason::OutOfRange(OutOfRangeReason::NoPartition),
+                _ if kind == DifferenceKind::Different => MissingOffsetsReason::Unexplained,
+                Some(other) => other.explain_missing_offsets(&mut offsets),
+                None => MissingOffsetsReason::OutOfRange(OutOfRangeReason::NoPartition),
             };
             match absence {
-                AbsenceReason::OutOfRange(outside) => {
+                MissingOffsetsReason::OutOfRange(outside) => {
                     result.add_difference(kind, &offsets, Some(outside))
                 }
-                AbsenceReason::Unexplained => result.add_difference(kind, &offsets, None),
-                AbsenceReason::OnlyInBucket => {}
+                MissingOffsetsReason::Unexplained => result.add_difference(kind, &offsets, None),
+                MissingOffsetsReason::OnlyInBucket => {}
             }
         }
         compared_to = compared_to.max(offsets.end);
@@ -222,7 +222,7 @@ pub(super) fn compare(
     Ok(result)
 }
 
-impl OffsetComparison {
+impl ComparisonByOffset {
     fn add_difference(
         &mut self,
         kind: DifferenceKind,
@@ -242,7 +242,7 @@ impl OffsetComparison {
     }
 
     /// Merges the results of two logs that were each read alone.
-    pub(super) fn merge(mut self, other: OffsetComparison) -> OffsetComparison {
+    pub(super) fn merge(mut self, other: ComparisonByOffset) -> ComparisonByOffset {
         self.differences.extend(other.differences);
         self.more_differences |= other.more_differences;
         self.not_compared.extend(other.not_compared);

@@ -10,7 +10,9 @@ use serde_json::json;
 
 use super::args::DiffArgs;
 use super::by_bytes::{self, ByteComparison};
-use super::by_offset::{self, DifferenceKind, DifferingRange, OffsetComparison, OutOfRangeReason};
+use super::by_offset::{
+    self, ComparisonByOffset, DifferenceKind, DifferingRange, OutOfRangeReason,
+};
 use crate::failure::{EscapedPath, Failure};
 use crate::output::json;
 use crate::output::line_wrap::WrappedLine;
@@ -18,7 +20,7 @@ use crate::output::style::{Colour, Style};
 use crate::output::topic_names::TopicNames;
 use crate::output::units::PluralizedCount;
 use crate::scan::journal::directory::Journals;
-use crate::scan::partition_identity::ReplacementCause;
+use crate::scan::partition_identity::IncarnationChangeCause;
 use crate::scan::partition_watcher::{PartitionReadOutcome, PartitionWatcher};
 use crate::session::Session;
 use crate::source::discover::Partition;
@@ -32,7 +34,7 @@ pub(super) type PartitionPairsByPath<'a> = BTreeMap<&'a Path, PartitionPair<'a>>
 /// Why the messages of a pair were not compared with each other.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-enum SkipReason {
+enum ComparisonSkipReason {
     DifferentTopics,
     DifferentPartitions,
     Purged,
@@ -46,9 +48,9 @@ struct PartitionPairReport<'a> {
     #[serde(flatten)]
     names: Option<&'a TopicNames>,
     #[serde(flatten)]
-    comparison: OffsetComparison,
+    comparison: ComparisonByOffset,
     #[serde(skip_serializing_if = "Option::is_none")]
-    skipped: Option<SkipReason>,
+    skipped: Option<ComparisonSkipReason>,
     #[serde(skip)]
     pair: PartitionPair<'a>,
 }
@@ -98,7 +100,7 @@ pub(super) fn compare_and_print(
         all.push(report);
     }
     let comparisons = || all.iter().map(|it| &it.comparison);
-    let is_clean = session.is_clean();
+    let is_clean = session.is_exit_code_zero();
     let unequal = comparisons().filter(|it| !it.differences.is_empty()).count();
     if unequal > 0 && !args.shared {
         session.record_damage();
@@ -142,7 +144,7 @@ pub(super) fn compare_and_print(
     }
     let style = if is_clean { Style::default() } else { session.style };
     writeln!(session.out, "{}", style.paint(Colour::Error, verdict))?;
-    if is_clean && !session.is_clean() {
+    if is_clean && !session.is_exit_code_zero() {
         session.print_diagnostic(
             "the logs cover different offsets; with --shared, that is not a difference",
         )?;
@@ -159,12 +161,13 @@ fn compare_partition_pair<'a>(
     for partition in pair.into_iter().flatten() {
         Journals::for_partition(session, partition)?.report_losses(session)?;
     }
-    let replacement = pair[0].zip(pair[1]).and_then(|(a, b)| watcher.replacement_cause(a, b));
+    let replacement =
+        pair[0].zip(pair[1]).and_then(|(a, b)| watcher.incarnation_change_cause(a, b));
     let mut skipped = replacement.map(|it| match it {
-        ReplacementCause::TopicRecreated => SkipReason::DifferentTopics,
-        ReplacementCause::PartitionRecreated => SkipReason::DifferentPartitions,
-        ReplacementCause::Purged => SkipReason::Purged,
-        ReplacementCause::Unknown => SkipReason::DifferentIncarnations,
+        IncarnationChangeCause::TopicRecreated => ComparisonSkipReason::DifferentTopics,
+        IncarnationChangeCause::PartitionRecreated => ComparisonSkipReason::DifferentPartitions,
+        IncarnationChangeCause::Purged => ComparisonSkipReason::Purged,
+        IncarnationChangeCause::Unknown => ComparisonSkipReason::DifferentIncarnations,
     });
     // If one side's partition is created, purged or deleted during the read, retry with only the
     // other side.
@@ -181,7 +184,8 @@ fn compare_partition_pair<'a>(
             match outcome {
                 PartitionReadOutcome::Completed(comparison) => break comparison,
                 PartitionReadOutcome::PartitionReplaced(side) => {
-                    (remaining[side], skipped) = (None, Some(SkipReason::ReplacedDuringRun))
+                    (remaining[side], skipped) =
+                        (None, Some(ComparisonSkipReason::ReplacedDuringRun))
                 }
             }
         };
@@ -218,7 +222,7 @@ fn first_difference(
 impl PartitionPairReport<'_> {
     fn were_all_messages_read(&self) -> bool {
         self.comparison.not_compared.is_empty()
-            && self.skipped != Some(SkipReason::ReplacedDuringRun)
+            && self.skipped != Some(ComparisonSkipReason::ReplacedDuringRun)
     }
 
     fn print(&self, session: &mut Session) -> Result<(), Failure> {
@@ -255,22 +259,24 @@ impl PartitionPairReport<'_> {
         Ok(())
     }
 
-    fn describe_skip_reason(&self, skipped: SkipReason) -> String {
+    fn describe_skip_reason(&self, skipped: ComparisonSkipReason) -> String {
         let text = match (skipped, self.pair.map(|side| side?.names.as_ref())) {
-            (SkipReason::DifferentTopics, [Some(a), Some(b)]) if a.to_string() != b.to_string() => {
+            (ComparisonSkipReason::DifferentTopics, [Some(a), Some(b)])
+                if a.to_string() != b.to_string() =>
+            {
                 return format!("different topics with the same id, {a} in A and {b} in B");
             }
-            (SkipReason::DifferentTopics, _) => {
+            (ComparisonSkipReason::DifferentTopics, _) => {
                 "different topics; one was deleted, and the other got its id"
             }
-            (SkipReason::DifferentPartitions, _) => {
+            (ComparisonSkipReason::DifferentPartitions, _) => {
                 "different partitions; one was removed, and the other got its id"
             }
-            (SkipReason::Purged, _) => "the topic was purged on one side",
-            (SkipReason::DifferentIncarnations, _) => {
+            (ComparisonSkipReason::Purged, _) => "the topic was purged on one side",
+            (ComparisonSkipReason::DifferentIncarnations, _) => {
                 "the partition was purged, or deleted and created again, on one side"
             }
-            (SkipReason::ReplacedDuringRun, _) => {
+            (ComparisonSkipReason::ReplacedDuringRun, _) => {
                 "the partition was created, purged or deleted during the comparison"
             }
         };

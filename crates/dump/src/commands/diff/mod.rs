@@ -17,11 +17,11 @@ use serde_json::json;
 use self::args::DiffArgs;
 use self::by_bytes::ByteComparison;
 use self::unavailable_offsets::{EvictedRange, flag_unexplained_gaps_as_damage};
-use crate::commands::job::report_discovery;
+use crate::commands::job::report_discovery_problems;
 use crate::commands::topic_args::{CATALOG_FILE, TopicArgs};
 use crate::failure::Failure;
 use crate::output::json;
-use crate::scan::gap_detection::GapDetector;
+use crate::scan::gap_detection::OffsetGapDetector;
 use crate::scan::headers::for_each_header;
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::partition_watcher::{PartitionReadOutcome, PartitionSnapshot, PartitionWatcher};
@@ -34,10 +34,12 @@ use crate::source::discover::{AcceptedInputs, Partition};
 pub(crate) fn run(session: &mut Session, args: &DiffArgs) -> Result<(), Failure> {
     let find = |path| {
         TopicArgs::default()
-            .discover(std::slice::from_ref(path), AcceptedInputs::SegmentsFromAnySource)
+            .discover_partitions(std::slice::from_ref(path), AcceptedInputs::SegmentsFromAnySource)
     };
-    let (a, b) =
-        (report_discovery(session, find(&args.a))?, report_discovery(session, find(&args.b))?);
+    let (a, b) = (
+        report_discovery_problems(session, find(&args.a))?,
+        report_discovery_problems(session, find(&args.b))?,
+    );
     if session.has_failed() && (a.is_empty() || b.is_empty()) {
         return Ok(());
     }
@@ -77,7 +79,7 @@ fn compare_two_logs(
     args: &DiffArgs,
 ) -> Result<(), Failure> {
     let pair = [Some(a), Some(b)];
-    let outcome = match watcher.replacement_cause(a, b) {
+    let outcome = match watcher.incarnation_change_cause(a, b) {
         Some(_) => PartitionReadOutcome::Completed(None),
         None => watcher.read_unless_replaced(session, pair, |session, pair| {
             compare_by_bytes(session, pair, args)
@@ -91,7 +93,7 @@ fn compare_two_logs(
             args,
         );
     };
-    let is_equal = session.is_clean() && not_compared.is_empty();
+    let is_equal = session.is_exit_code_zero() && not_compared.is_empty();
     if args.json {
         let mut document = by_bytes::json_document(&compared);
         document["equal"] = json!(is_equal);
@@ -99,13 +101,13 @@ fn compare_two_logs(
             document["not_compared"] = json!(not_compared);
         }
         if args.shared {
-            document["shared_equal"] = json!(session.is_clean());
+            document["shared_equal"] = json!(session.is_exit_code_zero());
         }
         return Ok(json::write_line(&mut session.out, &document)?);
     }
     match &compared {
         (bytes, None) if is_equal => writeln!(session.out, "identical, {bytes} bytes")?,
-        (bytes, None) if session.is_clean() => {
+        (bytes, None) if session.is_exit_code_zero() => {
             writeln!(session.out, "all {bytes} compared bytes match")?
         }
         (bytes, None) => writeln!(session.out, "incomplete comparison; {bytes} bytes match")?,
@@ -158,10 +160,10 @@ fn report_offsets_not_in_segments(
     let backlog = Backlog::read(session, partition)?;
     backlog.report_omitted_by_command(session, partition, "diff")?;
     let mut coverage =
-        GapDetector::new(partition, &backlog, &Selection::everything(), Order::Forwards);
+        OffsetGapDetector::new(partition, &backlog, &Selection::everything(), Order::Forwards);
     for segment in &partition.segments {
         let mut messages = 0;
-        let walked = segment.open(session.access).and_then(|mut source| {
+        let walked = segment.open(session.file_access).and_then(|mut source| {
             for_each_header(&mut source, |_, header| messages += u64::from(header.message_count))
         });
         let is_counted = walked.is_ok_and(|it| it.format_error.is_none());

@@ -16,7 +16,7 @@ use super::partition::FollowedPartition;
 use super::segment::access_options_without_mmap;
 use crate::commands::show::RowPrinter;
 use crate::failure::Failure;
-use crate::scan::journal::directory::files_in;
+use crate::scan::journal::directory::journal_files_in;
 use crate::scan::journal::follower::{JournalFollower, VerifiedRecord};
 use crate::scan::metadata_files::data_dir_of_partition;
 use crate::session::Session;
@@ -25,7 +25,7 @@ use crate::session::Session;
 /// starve the others.
 const BYTES_PER_POLL: u64 = 8 << 20;
 
-pub(super) type FollowedByIncarnation<'a> = HashMap<u64, &'a mut FollowedPartition>;
+pub(super) type FollowedPartitionsByIncarnation<'a> = HashMap<u64, &'a mut FollowedPartition>;
 
 /// The journals that may hold batches of the followed partitions.
 #[derive(Default)]
@@ -35,14 +35,14 @@ pub(super) struct FollowedJournals {
 }
 
 struct JournalReader {
-    feed: JournalFollower,
-    deferred_by_incarnation: HashMap<u64, DeferredRecords>,
+    follower: JournalFollower,
+    records_to_reread_by_incarnation: HashMap<u64, RecordsToReread>,
 }
 
 /// The range of one partition's records that were skipped and must be read again.
-struct DeferredRecords {
-    first_group_position: u64,
-    last_group_position: u64,
+struct RecordsToReread {
+    first_record_group_position: u64,
+    last_record_group_position: u64,
     offsets: Range<u64>,
 }
 
@@ -55,7 +55,7 @@ impl FollowedJournals {
     /// Finds where each journal ends now, for [`FollowedJournals::skip_to`].
     pub(super) fn end_positions(&mut self, session: &mut Session) -> Result<Vec<u64>, Failure> {
         self.refresh_readers(session)?;
-        self.readers.values_mut().map(|it| it.feed.find_end_position(session)).collect()
+        self.readers.values_mut().map(|it| it.follower.find_end_position(session)).collect()
     }
 
     /// Skips each journal up to its position in `ends`, so that each partition starts printing
@@ -64,9 +64,9 @@ impl FollowedJournals {
         &mut self,
         session: &mut Session,
         ends: &[u64],
-        mut tails: FollowedByIncarnation<'_>,
+        mut tails: FollowedPartitionsByIncarnation<'_>,
     ) -> Result<(), Failure> {
-        for (JournalReader { feed, deferred_by_incarnation: deferred }, end) in
+        for (JournalReader { follower: feed, records_to_reread_by_incarnation: deferred }, end) in
             self.readers.values_mut().zip(ends)
         {
             let mut skip = |_: &mut Session, record: VerifiedRecord<'_>| {
@@ -77,49 +77,53 @@ impl FollowedJournals {
                 }
                 Ok(())
             };
-            while feed.position() < *end && feed.read_to(session, *end, &mut skip)? {}
+            while feed.next_group_position() < *end
+                && feed.read_groups_below_position(session, *end, &mut skip)?
+            {}
         }
         Ok(())
     }
 
     /// Prints the new journal records, and returns whether to poll again without waiting.
-    pub(super) fn poll(
+    pub(super) fn print_new_records(
         &mut self,
         session: &mut Session,
-        mut tails: FollowedByIncarnation<'_>,
+        mut tails: FollowedPartitionsByIncarnation<'_>,
         rows: &mut RowPrinter,
     ) -> Result<bool, Failure> {
         self.refresh_readers(session)?;
         let mut has_more = false;
         for reader in self.readers.values_mut() {
             reader.rewind_to_deferred_records(&mut tails);
-            let JournalReader { feed, deferred_by_incarnation: deferred } = reader;
-            let limit = feed.position() + BYTES_PER_POLL;
-            has_more |= feed.read_to(session, limit, &mut |session, record| {
-                match tails.get_mut(&record.incarnation) {
-                    Some(tail) if record_offset_range(&record).start <= tail.next_offset() => {
-                        tail.print(session, rows, record.location, &record.batch)?;
+            let JournalReader { follower: feed, records_to_reread_by_incarnation: deferred } =
+                reader;
+            let limit = feed.next_group_position() + BYTES_PER_POLL;
+            has_more |=
+                feed.read_groups_below_position(session, limit, &mut |session, record| {
+                    match tails.get_mut(&record.incarnation) {
+                        Some(tail) if record_offset_range(&record).start <= tail.next_offset() => {
+                            tail.print(session, rows, record.location, &record.batch)?;
+                        }
+                        _ => defer_record(deferred, &record),
                     }
-                    _ => defer_record(deferred, &record),
-                }
-                Ok(())
-            })?;
+                    Ok(())
+                })?;
         }
         Ok(has_more)
     }
 
     /// Opens the journals that an engine has created, and closes the ones that it has removed.
     fn refresh_readers(&mut self, session: &Session) -> Result<(), Failure> {
-        self.readers.retain(|_, reader| reader.feed.is_file_still_at_path());
+        self.readers.retain(|_, reader| reader.follower.is_file_still_at_path());
         for dir in &self.dirs {
-            for file in files_in(dir)? {
+            for file in journal_files_in(dir)? {
                 let Entry::Vacant(entry) = self.readers.entry(file.path.clone()) else { continue };
                 match JournalFollower::open(file, access_options_without_mmap(session)) {
                     Err(failure) if failure.is_not_found() => {}
                     feed => {
                         _ = entry.insert(JournalReader {
-                            feed: feed?,
-                            deferred_by_incarnation: HashMap::new(),
+                            follower: feed?,
+                            records_to_reread_by_incarnation: HashMap::new(),
                         })
                     }
                 }
@@ -132,18 +136,22 @@ impl FollowedJournals {
 impl JournalReader {
     /// Rewinds to the deferred records that can be printed now, and forgets deferred records that
     /// were drained to segments.
-    fn rewind_to_deferred_records(&mut self, tails: &mut FollowedByIncarnation<'_>) {
-        self.deferred_by_incarnation.retain(|incarnation, deferred| {
+    fn rewind_to_deferred_records(&mut self, tails: &mut FollowedPartitionsByIncarnation<'_>) {
+        self.records_to_reread_by_incarnation.retain(|incarnation, deferred| {
             match tails.get_mut(incarnation) {
-                _ if deferred.last_group_position < self.feed.oldest_position() => false,
+                _ if deferred.last_record_group_position
+                    < self.follower.oldest_group_position() =>
+                {
+                    false
+                }
                 None => true,
                 Some(tail) if tail.next_offset() < deferred.offsets.start => {
-                    tail.set_journal_resume_offset(deferred.offsets.start);
+                    tail.set_pending_journal_record_offset(deferred.offsets.start);
                     true
                 }
                 Some(tail) => {
                     if tail.next_offset() < deferred.offsets.end {
-                        self.feed.rewind(deferred.first_group_position);
+                        self.follower.rewind(deferred.first_record_group_position);
                     }
                     false
                 }
@@ -157,14 +165,14 @@ fn record_offset_range(record: &VerifiedRecord<'_>) -> Range<u64> {
     header.base_offset..header.end_offset().unwrap_or(u64::MAX)
 }
 
-fn defer_record(deferred: &mut HashMap<u64, DeferredRecords>, record: &VerifiedRecord<'_>) {
+fn defer_record(deferred: &mut HashMap<u64, RecordsToReread>, record: &VerifiedRecord<'_>) {
     let (group, offsets) = (record.group_position, record_offset_range(record));
-    let first = DeferredRecords {
-        first_group_position: group,
-        last_group_position: group,
+    let first = RecordsToReread {
+        first_record_group_position: group,
+        last_record_group_position: group,
         offsets: offsets.clone(),
     };
     let all = deferred.entry(record.incarnation).or_insert(first);
-    all.last_group_position = all.last_group_position.max(group);
+    all.last_record_group_position = all.last_record_group_position.max(group);
     all.offsets.end = all.offsets.end.max(offsets.end);
 }

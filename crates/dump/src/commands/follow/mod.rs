@@ -19,9 +19,9 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
-use self::journals::{FollowedByIncarnation, FollowedJournals};
+use self::journals::{FollowedJournals, FollowedPartitionsByIncarnation};
 use self::partition::FollowedPartition;
-use crate::commands::job::report_discovery;
+use crate::commands::job::report_discovery_problems;
 use crate::commands::show::RowPrinter;
 use crate::commands::show::last_messages::visit_oldest_first;
 use crate::commands::topic_args::TopicArgs;
@@ -33,7 +33,7 @@ use crate::source::discover::{AcceptedInputs, Partition};
 
 /// The shortest interval between polls of idle partitions.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
-const PARTITION_DISCOVERY_INTERVAL: Duration = Duration::from_millis(400);
+const PARTITION_DISCOVERY_INTERVAL_MIN: Duration = Duration::from_millis(400);
 /// The wait after a poll or a partition search is this multiple of the time that it took, within
 /// the interval limits. This bounds the load when there are many partitions.
 const WAIT_TO_WORK_TIME_RATIO: u32 = 4;
@@ -75,8 +75,9 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let stop = register_stop_signals();
     rows.format.one_row_per_message |= rows.selection.last_messages_count.is_some();
-    let search = || topics.discover(&[dir.to_owned()], AcceptedInputs::PlainFileSegments);
-    let partitions = report_discovery(session, search())?;
+    let search =
+        || topics.discover_partitions(&[dir.to_owned()], AcceptedInputs::PlainFileSegments);
+    let partitions = report_discovery_problems(session, search())?;
     if session.has_failed() {
         return Ok(());
     }
@@ -122,7 +123,7 @@ pub(crate) fn run(
     let is_selected = |tail: &&mut FollowedPartition| {
         !(tail.needs_topic_lookup && topics.has_stream_or_topic_filter())
     };
-    let mut next_search = Instant::now() + PARTITION_DISCOVERY_INTERVAL;
+    let mut next_search = Instant::now() + PARTITION_DISCOVERY_INTERVAL_MIN;
     let mut search_times = [Duration::ZERO; 3];
     while !is_done(&rows) {
         let (began, mut has_advanced) = (Instant::now(), false);
@@ -137,7 +138,7 @@ pub(crate) fn run(
             break;
         }
         let selected = by_incarnation(tails.values_mut().filter(is_selected));
-        has_advanced |= journals.poll(session, selected, &mut rows)?;
+        has_advanced |= journals.print_new_records(session, selected, &mut rows)?;
         session.out.flush()?;
         if !has_advanced && !is_done(&rows) {
             sleep_unless_stdout_closes(
@@ -152,8 +153,8 @@ pub(crate) fn run(
             // busy disk does not delay the next.
             search_times = [search_times[1], search_times[2], began.elapsed()];
             let usual = search_times.into_iter().fold(Duration::MAX, Duration::min);
-            next_search =
-                Instant::now() + PARTITION_DISCOVERY_INTERVAL.max(usual * WAIT_TO_WORK_TIME_RATIO);
+            next_search = Instant::now()
+                + PARTITION_DISCOVERY_INTERVAL_MIN.max(usual * WAIT_TO_WORK_TIME_RATIO);
             add_partitions(session, &mut tails, &mut journals, found, None, &rows)?;
             rows.format.show_partition |= tails.len() > 1;
         }
@@ -174,7 +175,7 @@ fn add_partitions(
     for partition in partitions {
         let dir = partition.dir.clone();
         match tails.get_mut(&dir) {
-            Some(tail) => tail.update_names(partition),
+            Some(tail) => tail.update_topic_names(partition),
             None => {
                 journals.watch_journal_dir_of(&dir);
                 let start = from.unwrap_or(StartFrom::Start);
@@ -194,7 +195,7 @@ fn add_partitions(
 
 fn by_incarnation<'a>(
     tails: impl Iterator<Item = &'a mut FollowedPartition>,
-) -> FollowedByIncarnation<'a> {
+) -> FollowedPartitionsByIncarnation<'a> {
     tails.filter_map(|tail| Some((tail.incarnation()?, tail))).collect()
 }
 

@@ -15,7 +15,7 @@ use super::StartFrom;
 use super::segment::SegmentReader;
 use crate::commands::show::RowPrinter;
 use crate::failure::{EscapedPath, Failure};
-use crate::scan::gap_detection::{GapDetector, segment_base_offset_range};
+use crate::scan::gap_detection::{OffsetGapDetector, segment_base_offset_range};
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::select::Selection;
 use crate::scan::tiered::local_manifest;
@@ -41,7 +41,7 @@ pub(super) struct FollowedPartition {
     idle_since: Option<Instant>,
     /// The first offset of a journal record that is deferred until the batches before it are
     /// printed.
-    journal_resume_offset: u64,
+    pending_journal_record_offset: u64,
     was_deletion_reported: bool,
     /// Whether the directory holds a new partition whose topic has not been looked up yet.
     pub(super) needs_topic_lookup: bool,
@@ -52,20 +52,20 @@ struct PrintProgress {
     partition: Partition,
     /// Every offset below this one was printed, reported as missing or not requested.
     next_offset: u64,
-    coverage: GapDetector,
+    gap_detector: OffsetGapDetector,
 }
 
 impl PrintProgress {
     fn new(partition: Partition, selection: &Selection) -> PrintProgress {
         let mut coverage =
-            GapDetector::new(&partition, &Backlog::default(), selection, Order::Forwards);
+            OffsetGapDetector::new(&partition, &Backlog::default(), selection, Order::Forwards);
         let offsets = segment_base_offset_range(&partition).unwrap_or_else(|| {
             let start = local_manifest(&partition.dir).map_or(0, |it| it.local.first_offset);
             start..start
         });
         let next_offset = offsets.start;
         coverage.expect_offsets(offsets);
-        PrintProgress { partition, next_offset, coverage }
+        PrintProgress { partition, next_offset, gap_detector: coverage }
     }
 
     fn print(
@@ -77,7 +77,7 @@ impl PrintProgress {
     ) -> Result<(), Failure> {
         let header = batch.header();
         let end = header.end_offset().unwrap_or(u64::MAX);
-        self.coverage.record_batch(session, header)?;
+        self.gap_detector.record_batch(session, header)?;
         if self.next_offset < end && rows.selection.may_match_batch(header) {
             let at = BatchLocation { names: self.partition.names.as_deref(), ..at };
             rows.print(session, at, batch, self.next_offset)?;
@@ -101,10 +101,10 @@ impl PrintProgress {
                 next_offset: self.next_offset,
                 ..PrintProgress::new(whole, selection)
             };
-            self.coverage.skip_before(self.next_offset);
+            self.gap_detector.skip_before(self.next_offset);
         }
         self.next_offset = self.next_offset.max(offset);
-        self.coverage.resume_at(session, offset)
+        self.gap_detector.resume_at(session, offset)
     }
 }
 
@@ -143,7 +143,7 @@ impl FollowedPartition {
                     reader => tail.reader = Some(reader?),
                 }
             }
-            None => tail.progress.coverage.finish(session)?,
+            None => tail.progress.gap_detector.finish(session)?,
         }
         match from {
             StartFrom::Start => {}
@@ -158,20 +158,20 @@ impl FollowedPartition {
             progress: PrintProgress::new(partition, selection),
             reader: None,
             idle_since: None,
-            journal_resume_offset: 0,
+            pending_journal_record_offset: 0,
             was_deletion_reported: false,
             needs_topic_lookup: false,
         }
     }
 
     /// Updates the stream and topic names from a new listing of the partition.
-    pub(super) fn update_names(&mut self, listed: Partition) {
+    pub(super) fn update_topic_names(&mut self, listed: Partition) {
         (self.progress.partition.names, self.needs_topic_lookup) = (listed.names, false);
     }
 
     /// The number that identifies the partition's records in a journal.
     pub(super) fn incarnation(&self) -> Option<u64> {
-        self.progress.coverage.incarnation()
+        self.progress.gap_detector.incarnation()
     }
 
     /// Whether the user named the partition's directory, and not just a file in it.
@@ -186,7 +186,7 @@ impl FollowedPartition {
     /// Leaves out the offsets before `offset`, which the user did not request.
     pub(super) fn start_at(&mut self, offset: u64) {
         self.progress.next_offset = self.progress.next_offset.max(offset);
-        self.progress.coverage.skip_before(offset);
+        self.progress.gap_detector.skip_before(offset);
     }
 
     /// Notes that the partition was created or purged after `follow` began. All of its messages are
@@ -194,14 +194,14 @@ impl FollowedPartition {
     pub(super) fn expect_offsets_from_zero(&mut self) {
         // Files without a manifest may be the output of `extract`, which can begin at any offset.
         if self.incarnation().is_some() {
-            self.progress.coverage.expect_offsets(0..0);
+            self.progress.gap_detector.expect_offsets(0..0);
         }
     }
 
     /// Notes that a journal continues at `offset`. An engine journals a batch only after its
     /// predecessors are stored, so earlier offsets that the segments do not supply are missing.
-    pub(super) fn set_journal_resume_offset(&mut self, offset: u64) {
-        self.journal_resume_offset = offset;
+    pub(super) fn set_pending_journal_record_offset(&mut self, offset: u64) {
+        self.pending_journal_record_offset = offset;
     }
 
     /// Prints the selected messages of `batch` that were not printed before.
@@ -226,11 +226,11 @@ impl FollowedPartition {
         // it is read.
         let listed = self.relist_segments();
         let polled = self.print_new_batches(session, rows, is_done).and_then(|has_more| {
-            Ok(has_more || self.try_advance_when_idle(session, listed, &rows.selection)?)
+            Ok(has_more || self.try_skip_to_next_readable_data(session, listed, &rows.selection)?)
         });
         if let Some(reader) = &mut self.reader {
             // Refreshing frees the read buffer between polls.
-            reader.source.refresh()?;
+            reader.source.refresh_len_and_discard_buffer()?;
         }
         match polled {
             // Sealing truncates a segment's preallocated space, perhaps during the read.
@@ -259,7 +259,7 @@ impl FollowedPartition {
         is_done: &dyn Fn(&RowPrinter) -> bool,
     ) -> Result<bool, Failure> {
         let Some(reader) = &mut self.reader else { return Ok(false) };
-        reader.source.refresh()?;
+        reader.source.refresh_len_and_discard_buffer()?;
         reader.source.set_pattern(AccessPattern::Sparse);
         let (mut count, was_invalid) = (0, reader.is_at_invalid_bytes());
         while count < BATCHES_PER_POLL
@@ -283,7 +283,7 @@ impl FollowedPartition {
 
     /// Called when no batch is readable at the current position. Tries to continue after persistent
     /// damage, in another segment or in the journal, and returns whether the position moved.
-    fn try_advance_when_idle(
+    fn try_skip_to_next_readable_data(
         &mut self,
         session: &mut Session,
         listed: Option<Partition>,
@@ -319,11 +319,11 @@ impl FollowedPartition {
         if has_moved || !is_overdue {
             return Ok(has_moved);
         }
-        if self.progress.next_offset < self.journal_resume_offset {
-            self.progress.resume_at(session, selection, self.journal_resume_offset)?;
+        if self.progress.next_offset < self.pending_journal_record_offset {
+            self.progress.resume_at(session, selection, self.pending_journal_record_offset)?;
             return Ok(true);
         }
-        self.progress.coverage.finish(session).map(|()| false)
+        self.progress.gap_detector.finish(session).map(|()| false)
     }
 
     /// Finds a segment to open if the partition had none, or if retention or a purge has removed
@@ -349,7 +349,7 @@ impl FollowedPartition {
             // The incarnation has changed, so the partition was purged or recreated. List the
             // segments again, because `listed` may be from before that change.
             let Some(listed) = self.relist_segments() else { return Ok(false) };
-            self.restart_after_replacement(session, listed, selection)?;
+            self.restart_after_purge_or_recreation(session, listed, selection)?;
             self.expect_offsets_from_zero();
             self.needs_topic_lookup = true;
             return Ok(true);
@@ -377,7 +377,7 @@ impl FollowedPartition {
         let starts_at = next.offset_in_name.unwrap_or(0);
         if self.segment_reader_offset() > Some(starts_at) {
             let rest = Partition { segments: vec![next.clone()], ..listed.clone() };
-            self.restart_after_replacement(session, rest, selection)?;
+            self.restart_after_purge_or_recreation(session, rest, selection)?;
             self.start_at(starts_at);
         }
         self.progress.resume_at(session, selection, starts_at)?;
@@ -387,7 +387,7 @@ impl FollowedPartition {
 
     /// Resets the progress and starts again with `listed`. After a partition was purged or
     /// replaced, new messages reuse the offsets that were already printed.
-    fn restart_after_replacement(
+    fn restart_after_purge_or_recreation(
         &mut self,
         session: &mut Session,
         listed: Partition,

@@ -5,7 +5,7 @@ use corelog_format::{Anchor, BATCH_HEADER_LEN, Batch, Expect, Scan, Step, first_
 use super::StartFrom;
 use crate::failure::{EscapedPath, Failure};
 use crate::scan::durable_mark::{self, DurableState};
-use crate::scan::resync::{self, ResyncBudget, ResyncResult};
+use crate::scan::resync::{self, NextBatchSearchBudget, NextBatchSearchResult};
 use crate::scan::seek::Index;
 use crate::scan::select::Selection;
 use crate::scan::visit::BatchLocation;
@@ -21,7 +21,7 @@ pub(super) struct SegmentReader {
     pub(super) position: BatchBoundary,
     /// Why the bytes at `position` failed verification in the last attempt. Empty if the attempt
     /// found no invalid bytes.
-    invalid_reason: String,
+    last_verification_error: String,
 }
 
 impl SegmentReader {
@@ -71,19 +71,19 @@ impl SegmentReader {
                 })?;
             }
         }
-        source.refresh()?;
+        source.refresh_len_and_discard_buffer()?;
         Ok(SegmentReader {
             segment: segment.clone(),
             source,
             position,
-            invalid_reason: String::new(),
+            last_verification_error: String::new(),
         })
     }
 
     /// Whether the last `next_batch` found invalid bytes, which are either a write in flight or
     /// damage.
     pub(super) fn is_at_invalid_bytes(&self) -> bool {
-        !self.invalid_reason.is_empty()
+        !self.last_verification_error.is_empty()
     }
 
     /// False if the file was deleted, replaced, or truncated to before the read position.
@@ -97,7 +97,7 @@ impl SegmentReader {
         &mut self,
         on: impl FnOnce(BatchLocation<'_>, &Batch<'_>) -> Result<(), Failure>,
     ) -> Result<bool, Failure> {
-        self.invalid_reason.clear();
+        self.last_verification_error.clear();
         let (at, len) = (self.position.position, self.source.len());
         let expect = Expect {
             partition_id: self.position.partition_id,
@@ -107,7 +107,7 @@ impl SegmentReader {
         };
         let mut need = BATCH_HEADER_LEN as u64;
         for _ in 0..2 {
-            let window = self.source.window(at, need)?;
+            let window = self.source.read_window(at, need)?;
             if window.len() < BATCH_HEADER_LEN
                 || first_nonzero(&window[..BATCH_HEADER_LEN]).is_none()
             {
@@ -124,7 +124,7 @@ impl SegmentReader {
                     return Err(Failure::unusable_path(self.source.path(), why.to_string()));
                 }
                 Step::Torn { why, .. } | Step::Corrupt { why, .. } => {
-                    self.invalid_reason = why.to_string();
+                    self.last_verification_error = why.to_string();
                     return Ok(false);
                 }
                 Step::End { .. } => return Ok(false),
@@ -136,22 +136,22 @@ impl SegmentReader {
     /// Reports the invalid bytes at this position and moves to the next batch, if there is one.
     pub(super) fn skip_damage(&mut self, session: &mut Session) -> Result<bool, Failure> {
         let at = self.position.position;
-        if self.invalid_reason.is_empty() {
+        if self.last_verification_error.is_empty() {
             return Ok(false);
         }
         let anchor = match (self.position.partition_id, self.position.next_offset) {
             (Some(partition_id), Some(next_offset)) => Some(Anchor { partition_id, next_offset }),
             _ => None,
         };
-        let mut budget = ResyncBudget::for_file_len(self.source.len());
-        let ResyncResult::FoundAt(next) =
+        let mut budget = NextBatchSearchBudget::for_file_len(self.source.len());
+        let NextBatchSearchResult::FoundAt(next) =
             resync::find_next_batch(&mut self.source, at, anchor, &mut budget)?
         else {
             return Ok(false);
         };
         self.report_damage(session, &format!("resuming at {next}"))?;
         self.position = BatchBoundary { position: next, next_offset: None, ..self.position };
-        self.invalid_reason.clear();
+        self.last_verification_error.clear();
         Ok(true)
     }
 
@@ -161,8 +161,8 @@ impl SegmentReader {
         if self.source.is_zero_to_end(self.position.position)? {
             return Ok(false);
         }
-        if self.invalid_reason.is_empty() {
-            self.invalid_reason.push_str("no batch header");
+        if self.last_verification_error.is_empty() {
+            self.last_verification_error.push_str("no batch header");
         }
         if self.skip_damage(session)? {
             return Ok(true);
@@ -172,15 +172,18 @@ impl SegmentReader {
 
     fn report_damage(&self, session: &mut Session, outcome: &str) -> Result<(), Failure> {
         session.record_damage();
-        let (path, at, why) =
-            (EscapedPath(&self.segment.path), self.position.position, &self.invalid_reason);
+        let (path, at, why) = (
+            EscapedPath(&self.segment.path),
+            self.position.position,
+            &self.last_verification_error,
+        );
         session.print_diagnostic(format_args!("{path}: damage at {at}: {why}; {outcome}"))
     }
 }
 
 /// Returns the access options for growing files, which are read with `pread` and never mapped.
 pub(super) fn access_options_without_mmap(session: &Session) -> AccessOptions {
-    AccessOptions { use_mmap: false, show_progress: false, ..session.access }
+    AccessOptions { use_mmap: false, show_progress: false, ..session.file_access }
 }
 
 /// Finds the end of the last batch that is readable now.

@@ -55,14 +55,14 @@ pub(crate) fn run(
         SearchTarget::Position(_) => Selection::everything(),
     };
     for partition in partitions {
-        let durable = durable_mark::read_and_report_problems(session, &partition.dir)?;
+        let durable = durable_mark::read_manifest_and_report_problems(session, &partition.dir)?;
         let segments = selected_segments(partition, &selection);
         if let (SearchTarget::Position(_), [_, _, ..]) = (target, &segments[..]) {
             let why = "contains several segments; --at needs a single segment file";
             return Err(Failure::unusable_path(&partition.dir, why));
         }
         for segment in segments {
-            let mut source = match segment.open(session.access) {
+            let mut source = match segment.open(session.file_access) {
                 Ok(source) => source,
                 Err(failure) if segment.has_vanished(&failure) => {
                     session.report_segment_failure(segment, failure)?;
@@ -71,7 +71,7 @@ pub(crate) fn run(
                 Err(failure) => return Err(failure),
             };
             let expectations = durable_mark::segment_expectations(partition, segment, &durable);
-            let finder = BatchFinder { access: session.access, segment, target };
+            let finder = BatchFinder { access: session.file_access, segment, target };
             let found = source
                 .retry_if_truncated(|source| finder.find(source, expectations, &selection))?;
             if let Some(found) = found {
@@ -106,12 +106,12 @@ pub(crate) fn show_index_or_manifest_record(
         true => (&index_entry::FIELDS, index_entry::LEN),
         false => (&manifest::FIELDS, manifest::LEN),
     };
-    let access = AccessOptions { use_mmap: false, ..session.access };
+    let access = AccessOptions { use_mmap: false, ..session.file_access };
     let input = input::open(path, false)?;
     if let Some(failure) = input.read_error {
         session.report_failure(failure)?;
     }
-    let mut source = match input.spool {
+    let mut source = match input.temporary_copy {
         Some(spool) => spool.open(path, access)?,
         None => Source::open(path, SymlinkPolicy::Follow, access)?,
     };
@@ -120,7 +120,7 @@ pub(crate) fn show_index_or_manifest_record(
         return Err(Failure::unusable_path(path, why));
     }
     let record_start = at - at % len as u64;
-    let window = source.window(record_start, len as u64)?;
+    let window = source.read_window(record_start, len as u64)?;
     let bytes = &window[..window.len().min(len)];
     let mut printer = HexPrinter::new(session, path, record_start, None, options, None)?;
     annotate::annotate_fixed_size_records(bytes, fields, len, &mut |span| {
@@ -141,11 +141,11 @@ struct BatchFinder<'a> {
 struct FoundBatch {
     position: u64,
     bytes: Vec<u8>,
-    state: BatchState,
+    validity: BatchValidity,
 }
 
 /// Whether the found bytes are a valid batch or damage.
-enum BatchState {
+enum BatchValidity {
     Valid { base_offset: u64 },
     Damaged { start_position: u64, why: FormatError },
 }
@@ -201,8 +201,12 @@ impl BatchFinder<'_> {
                     header.end_offset(),
                     header.batch_length,
                 ) {
-                    let state = BatchState::Valid { base_offset: header.base_offset };
-                    found = Some(FoundBatch { position: at, bytes: batch.bytes().to_vec(), state });
+                    let state = BatchValidity::Valid { base_offset: header.base_offset };
+                    found = Some(FoundBatch {
+                        position: at,
+                        bytes: batch.bytes().to_vec(),
+                        validity: state,
+                    });
                     return Ok(Flow::Stop);
                 }
                 Ok(Flow::Continue)
@@ -268,12 +272,12 @@ impl DamagedRange {
         }
         let available = (self.end_position - at).min(BATCH_BYTES_MAX);
         let length = self.batch_length_from_header(source, at)?.unwrap_or(available);
-        let window = source.window(at, length)?;
+        let window = source.read_window(at, length)?;
         let bytes = window[..window.len().min(length as usize)].to_vec();
         Ok(FoundBatch {
             position: at,
             bytes,
-            state: BatchState::Damaged { start_position: self.start_position, why: self.why },
+            validity: BatchValidity::Damaged { start_position: self.start_position, why: self.why },
         })
     }
 
@@ -285,7 +289,7 @@ impl DamagedRange {
         target: SearchTarget,
     ) -> Result<Option<u64>, Failure> {
         let Some(length) = self.batch_length_from_header(source, at)? else { return Ok(None) };
-        let header = BatchHeader::parse(source.window(at, batch_header::LEN as u64)?).ok();
+        let header = BatchHeader::parse(source.read_window(at, batch_header::LEN as u64)?).ok();
         let is_target_after = match target {
             SearchTarget::Position(position) => position >= at + length,
             SearchTarget::Offset(offset) => {
@@ -303,7 +307,7 @@ impl DamagedRange {
         at: u64,
     ) -> Result<Option<u64>, Failure> {
         let field = batch_header::BATCH_LENGTH;
-        let header = source.window(at, batch_header::LEN as u64)?;
+        let header = source.read_window(at, batch_header::LEN as u64)?;
         let length = header.get(field.at..field.end()).map_or(0, |bytes| {
             bytes.iter().rev().fold(0u64, |number, byte| number << 8 | u64::from(*byte))
         });
@@ -320,22 +324,22 @@ impl FoundBatch {
         target: SearchTarget,
         options: HexOptions,
     ) -> Result<(), Failure> {
-        let FoundBatch { position: at, bytes, state } = self;
+        let FoundBatch { position: at, bytes, validity: state } = self;
         let (wanted, why) = match (target, state) {
-            (SearchTarget::Offset(offset), BatchState::Valid { base_offset }) => {
+            (SearchTarget::Offset(offset), BatchValidity::Valid { base_offset }) => {
                 (FrameSelection::WithOffsetDelta(offset - base_offset), None)
             }
-            (SearchTarget::Position(position), BatchState::Valid { .. }) => {
+            (SearchTarget::Position(position), BatchValidity::Valid { .. }) => {
                 (FrameSelection::ContainingByte(position - at), None)
             }
-            (SearchTarget::Offset(_), BatchState::Damaged { why, .. }) => {
+            (SearchTarget::Offset(_), BatchValidity::Damaged { why, .. }) => {
                 (FrameSelection::Nothing, Some(*why))
             }
-            (SearchTarget::Position(position), BatchState::Damaged { why, .. }) => {
+            (SearchTarget::Position(position), BatchValidity::Damaged { why, .. }) => {
                 (FrameSelection::ContainingByte(position - at), Some(*why))
             }
         };
-        if let BatchState::Damaged { start_position: from, why } = state {
+        if let BatchValidity::Damaged { start_position: from, why } = state {
             session.record_damage();
             session
                 .print_diagnostic(format_args!("{}: damage at {from}: {why}", EscapedPath(path)))?;

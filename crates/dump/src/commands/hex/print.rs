@@ -48,7 +48,7 @@ pub(crate) struct HexPrinter<'s> {
     scan_error: Option<FormatError>,
     frame: Option<CurrentFrame>,
     hidden_frames: Option<HiddenFrames>,
-    current_part: Option<EnclosingStructure>,
+    current_structure: Option<EnclosingStructure>,
     next_json_separator: &'static str,
     write_result: io::Result<()>,
 }
@@ -99,7 +99,7 @@ impl<'s> HexPrinter<'s> {
             scan_error,
             frame,
             hidden_frames,
-            current_part,
+            current_structure: current_part,
             next_json_separator: separator,
             write_result: result,
         })
@@ -268,10 +268,10 @@ impl<'s> HexPrinter<'s> {
 
     /// Prints a heading if `span` is the first of its header, frame or unparsed range.
     fn print_heading(&mut self, bytes: &[u8], span: &AnnotatedSpan) -> io::Result<()> {
-        if self.current_part == Some(span.structure) {
+        if self.current_structure == Some(span.structure) {
             return Ok(());
         }
-        self.current_part = Some(span.structure);
+        self.current_structure = Some(span.structure);
         let title = match span.structure {
             EnclosingStructure::Frame(index) => {
                 let len = crate::output::annotate::frame_len(&bytes[span.start..]);

@@ -4,14 +4,14 @@
 use std::fs::File;
 
 use super::*;
-use crate::testing::{TemporaryFile, stored_batch};
+use crate::testing::{TemporaryFile, encode_stamped_batch};
 
 /// Builds a log of partition 0 that starts at offset 0 and has one message per batch.
 fn encode_log(payloads: &[&[u8]]) -> Vec<u8> {
     payloads
         .iter()
         .zip(0..)
-        .flat_map(|(payload, offset)| stored_batch(offset, &[payload]))
+        .flat_map(|(payload, offset)| encode_stamped_batch(offset, &[payload]))
         .collect()
 }
 
@@ -58,7 +58,10 @@ fn a_batch_search_never_returns_bytes_that_were_truncated_after_the_file_was_ope
             let found = find_batch_after_truncation(&bytes, len, map, 1)
                 .expect("the search succeeds")
                 .expect("the batch is found");
-            assert!(matches!(found.state, BatchState::Valid { base_offset: 1 }), "{map} {len}");
+            assert!(
+                matches!(found.validity, BatchValidity::Valid { base_offset: 1 }),
+                "{map} {len}"
+            );
             assert_eq!((found.position, &found.bytes[..]), (second as u64, &bytes[second..third]));
         }
         // The file is truncated inside the batch. With `pread`, the search finds half a batch. With
@@ -70,7 +73,7 @@ fn a_batch_search_never_returns_bytes_that_were_truncated_after_the_file_was_ope
             }
             (false, Ok(Some(half))) => {
                 assert!(
-                    matches!(half.state, BatchState::Damaged { start_position: from, .. } if from == second as u64)
+                    matches!(half.validity, BatchValidity::Damaged { start_position: from, .. } if from == second as u64)
                 );
                 assert_eq!(half.bytes, &bytes[second..second + 9_000]);
             }

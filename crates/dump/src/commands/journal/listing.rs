@@ -12,7 +12,7 @@ use super::args::JournalArgs;
 use super::report;
 use crate::commands::topic_args::add_names_from_catalogs;
 use crate::failure::{EscapedPath, Failure};
-use crate::output::json::LazySeq;
+use crate::output::json::LazyJsonArray;
 use crate::output::line_wrap::WrappedLine;
 use crate::output::time::UtcTimestamp;
 use crate::scan::durable_mark::{self, DurableState};
@@ -37,7 +37,7 @@ impl PartitionsByIncarnation {
         }
         let mut directories = HashMap::new();
         for partition in found.partitions {
-            let durable = durable_mark::read_and_report_problems(session, &partition.dir)?;
+            let durable = durable_mark::read_manifest_and_report_problems(session, &partition.dir)?;
             if let Some(incarnation) = durable.manifest().map(|manifest| manifest.incarnation) {
                 directories.insert(incarnation, (partition, durable));
             }
@@ -76,7 +76,7 @@ impl<'a> JournalListing<'a> {
             let directory = directories.map(|all| all.0.get(&records[0].incarnation));
             let states = match directory {
                 None => vec![RecordState::Unknown; records.len()],
-                Some(None) => vec![RecordState::NoPartition; records.len()],
+                Some(None) => vec![RecordState::NoMatchingPartition; records.len()],
                 Some(Some((Partition { dir, .. }, durable))) => {
                     let mut replay = ReplaySimulation::begin(session, dir, durable, records)?;
                     records.iter().map(|record| replay.classify_next(journal, record)).collect()
@@ -125,10 +125,10 @@ impl<'a> JournalListing<'a> {
         };
         JournalJson {
             report: report::json(self.journal),
-            partitions: LazySeq(move || self.partitions.iter().map(PartitionRecords::json)),
+            partitions: LazyJsonArray(move || self.partitions.iter().map(PartitionRecords::json)),
             records: self
                 .lists_each_record
-                .then_some(LazySeq(move || self.records().into_iter().map(record))),
+                .then_some(LazyJsonArray(move || self.records().into_iter().map(record))),
         }
     }
 }
@@ -208,7 +208,7 @@ impl PartitionRecords<'_> {
             RecordState::InSegment,
             RecordState::JournalOnly,
             RecordState::Lost,
-            RecordState::NotReplayed,
+            RecordState::SkippedByReplay,
         ] {
             object[state.as_str()] = json!(self.summarize_records_in_state(state));
         }
@@ -223,9 +223,9 @@ impl PartitionRecords<'_> {
             (RecordState::InSegment, " also in the segment"),
             (RecordState::JournalOnly, " only in the journal"),
             (RecordState::Lost, " lost"),
-            (RecordState::NotReplayed, " torn, after a torn batch, or superseded"),
+            (RecordState::SkippedByReplay, " torn, after a torn batch, or superseded"),
             (
-                RecordState::NoPartition,
+                RecordState::NoMatchingPartition,
                 " of a partition that is deleted, purged or without a manifest",
             ),
             (RecordState::Unknown, ""),

@@ -98,7 +98,7 @@ fn read_directory(session: &mut Session, path: &Path) -> Result<JournalsAndDataD
 }
 
 fn read_file(session: &mut Session, path: &Path) -> Result<JournalsAndDataDir, Failure> {
-    let Input { kind, spool, read_error } = input::open(path, false)?;
+    let Input { kind, temporary_copy: spool, read_error } = input::open(path, false)?;
     let refusal = match kind {
         ContentKind::Journal => None,
         ContentKind::Segment => Some("it is a segment or holds no data; use show or verify"),
@@ -115,9 +115,11 @@ fn read_file(session: &mut Session, path: &Path) -> Result<JournalsAndDataDir, F
     }
     let dir = std::path::absolute(path).ok().filter(|_| !input::is_stdin(path));
     let data_dir = dir.and_then(|path| data_dir_of_journals(path.parent()?));
-    let file =
-        Segment { spool, ..Segment::without_offset(path.to_path_buf(), SymlinkPolicy::Follow) };
-    Ok((vec![Rc::new(Journal::read(&file, session.access)?)], data_dir))
+    let file = Segment {
+        temporary_copy: spool,
+        ..Segment::without_offset_in_name(path.to_path_buf(), SymlinkPolicy::Follow)
+    };
+    Ok((vec![Rc::new(Journal::read(&file, session.file_access)?)], data_dir))
 }
 
 /// Prints the messages of the intact records; damage goes to standard error.
@@ -147,7 +149,7 @@ fn print_messages(
             writeln!(session.out, "{}", part.summary(""))?;
         }
         for record in part.records.iter().filter(|record| record.is_intact) {
-            let printed = journal.with_batch(record, session.access, |at, batch| {
+            let printed = journal.with_batch(record, session.file_access, |at, batch| {
                 for frame in batch.frames() {
                     if let Some(list) = list {
                         list.write_item_separator(&mut session.out)?;

@@ -182,7 +182,7 @@ impl Display for Journal {
             writeln!(f, "          finding: {detail}")?;
         }
         if self.has_lost_synced_records() {
-            let remedy = Journals::loss_remedy();
+            let remedy = Journals::advice_for_lost_records();
             writeln!(f, "          its partitions may have lost their last batches; {remedy}")?;
         }
         Ok(())

@@ -23,7 +23,7 @@ pub(super) fn bytes_on_disk(session: &mut Session, path: &Path) -> Result<u64, F
     while let Some((path, metadata)) = pending.pop() {
         let entries = metadata.map_err(Failure::io(&path, "stat")).and_then(|it: Metadata| {
             bytes += it.blocks() * STAT_BLOCK_BYTES;
-            if it.is_dir() { discover::list(&path) } else { Ok(Vec::new()) }
+            if it.is_dir() { discover::sorted_dir_entries(&path) } else { Ok(Vec::new()) }
         });
         match entries {
             Ok(entries) => pending.extend(entries.iter().map(|(it, _)| (it.path(), it.metadata()))),

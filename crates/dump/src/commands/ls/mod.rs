@@ -14,13 +14,13 @@ use serde_json::{Value, json};
 use self::args::LsArgs;
 use self::summary::UsageSummary;
 use self::table::SegmentTable;
-use crate::commands::job::report_discovery;
+use crate::commands::job::report_discovery_problems;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::json::{self, DynWriter};
 use crate::scan::durable_mark::DurableState;
-use crate::scan::gap_detection::GapDetector;
-use crate::scan::headers::{HeaderScanEnd, for_each_header};
-use crate::scan::index_check::{IndexCheck, IndexState};
+use crate::scan::gap_detection::OffsetGapDetector;
+use crate::scan::headers::{HeaderScanResult, for_each_header};
+use crate::scan::index_check::{IndexChecker, IndexState};
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::journal::directory::Journals;
 use crate::scan::partition_watcher::{PartitionReadOutcome, PartitionSnapshot, PartitionWatcher};
@@ -37,12 +37,12 @@ const JSON_SCHEMA_VERSION: u64 = 1;
 struct SegmentSummary {
     segment: Segment,
     sealed: bool,
-    is_locked: bool,
+    is_file_locked: bool,
     file_bytes: u64,
     batches: u64,
     messages: u64,
-    first_header: Option<BatchHeader>,
-    last_header: Option<BatchHeader>,
+    first_batch_header: Option<BatchHeader>,
+    last_batch_header: Option<BatchHeader>,
     index: IndexState,
     /// The file position after the last valid batch.
     valid_end_position: u64,
@@ -58,9 +58,9 @@ struct PartitionListing {
 
 /// Lists the selected partitions.
 pub(crate) fn run(session: &mut Session, args: &LsArgs, wide: bool) -> Result<(), Failure> {
-    let found = args.topics.discover(&args.paths, AcceptedInputs::SegmentsFromAnySource);
+    let found = args.topics.discover_partitions(&args.paths, AcceptedInputs::SegmentsFromAnySource);
     let data_dirs = found.data_dirs.clone();
-    let partitions = report_discovery(session, found)?;
+    let partitions = report_discovery_problems(session, found)?;
     let mut watcher = PartitionWatcher::new(&partitions);
     let mut summary = args.summary.then(UsageSummary::default);
     let mut output = match args.json {
@@ -110,7 +110,7 @@ impl ListingPrinter {
                 write!(out, "{{\"schema\":{JSON_SCHEMA_VERSION},\"segments\":[")
             }
             ListingPrinter::Table(table) if partitions.iter().any(|it| !it.segments.is_empty()) => {
-                table.print_titles(out)
+                table.print_column_titles(out)
             }
             _ => Ok(()),
         }
@@ -128,7 +128,7 @@ impl ListingPrinter {
                     .segments
                     .iter()
                     .try_for_each(|it| table.print_segment(out, partition, it))?;
-                if let Some((journal, extent)) = listing.backlog.summary() {
+                if let Some((journal, extent)) = listing.backlog.journal_path_and_summary() {
                     table.print_backlog(out, partition, journal, extent)?;
                 }
             }
@@ -140,15 +140,17 @@ impl ListingPrinter {
                         &with_stream_and_topic_names(listed.json(partition), partition),
                     )?;
                 }
-                backlogs.extend(listing.backlog.summary().map(|(journal, extent)| {
-                    let element = json!({
-                        "path": partition.dir.to_string_lossy(),
-                        "partition_id": partition.id,
-                        "journal": journal.to_string_lossy(),
-                        "journal_only": extent,
-                    });
-                    with_stream_and_topic_names(element, partition)
-                }));
+                backlogs.extend(listing.backlog.journal_path_and_summary().map(
+                    |(journal, extent)| {
+                        let element = json!({
+                            "path": partition.dir.to_string_lossy(),
+                            "partition_id": partition.id,
+                            "journal": journal.to_string_lossy(),
+                            "journal_only": extent,
+                        });
+                        with_stream_and_topic_names(element, partition)
+                    },
+                ));
             }
             ListingPrinter::SummaryOnly => {}
         }
@@ -194,7 +196,7 @@ fn read_partition(
     let partition = &snapshot.partition;
     let mut backlog = Backlog::read_and_report_damage(session, partition, &(0..u64::MAX))?;
     let mut coverage =
-        GapDetector::new(partition, &backlog, &Selection::everything(), Order::Forwards);
+        OffsetGapDetector::new(partition, &backlog, &Selection::everything(), Order::Forwards);
     let durable = DurableState::read(&partition.dir).map_or(DurableState::unknown(), |(it, _)| it);
     let mut segments = Vec::new();
     for segment in &partition.segments {
@@ -231,13 +233,13 @@ fn read_segment(
     segment: &Segment,
     durable: &DurableState,
 ) -> Result<SegmentSummary, Failure> {
-    let access = session.access;
+    let access = session.file_access;
     // Open the index before the log. Otherwise a running engine could add index entries for batches
     // beyond the log length that is read here.
-    let mut index = Some(IndexCheck::open(segment, durable, access));
+    let mut index = Some(IndexChecker::open(segment, durable, access));
     let mut source = segment.open(access)?;
     let (listed, unreadable) = source.retry_if_truncated(|source| {
-        let reopen_index = || IndexCheck::open(segment, durable, access);
+        let reopen_index = || IndexChecker::open(segment, durable, access);
         summarise_headers(source, partition, segment, index.take().unwrap_or_else(reopen_index))
     })?;
     if let Some(failure) = unreadable {
@@ -251,28 +253,28 @@ fn summarise_headers(
     source: &mut Source,
     partition: &Partition,
     segment: &Segment,
-    mut index: IndexCheck<'_>,
+    mut index: IndexChecker<'_>,
 ) -> Result<(SegmentSummary, Option<Failure>), Failure> {
     let mut listed = SegmentSummary {
         segment: segment.clone(),
         sealed: is_sealed(partition, segment),
-        is_locked: source.is_locked(),
+        is_file_locked: source.is_locked(),
         file_bytes: 0,
         batches: 0,
         messages: 0,
-        first_header: None,
-        last_header: None,
+        first_batch_header: None,
+        last_batch_header: None,
         index: IndexState::Missing,
         valid_end_position: 0,
         format_error: None,
     };
-    let HeaderScanEnd { end_position: end, format_error } =
+    let HeaderScanResult { end_position: end, format_error } =
         for_each_header(source, |at, header| {
             index.check_batch(at, header);
             listed.batches += 1;
             listed.messages += u64::from(header.message_count);
-            listed.first_header.get_or_insert(*header);
-            listed.last_header = Some(*header);
+            listed.first_batch_header.get_or_insert(*header);
+            listed.last_batch_header = Some(*header);
         })?;
     source.check_not_truncated()?;
     let (index, unreadable) = index.finish(end);
@@ -306,11 +308,11 @@ fn segment_base_offsets(dir: &Path) -> impl Iterator<Item = u64> {
 impl SegmentSummary {
     /// Returns the base offset. For an empty segment it comes from the file name.
     fn base_offset(&self) -> Option<u64> {
-        self.first_header.map(|header| header.base_offset).or(self.segment.offset_in_name)
+        self.first_batch_header.map(|header| header.base_offset).or(self.segment.offset_in_name)
     }
 
     fn last_offset(&self) -> Option<u64> {
-        self.last_header.and_then(|header| header.end_offset()).map(|end| end - 1)
+        self.last_batch_header.and_then(|header| header.end_offset()).map(|end| end - 1)
     }
 
     /// Returns the number of zero bytes after the last batch.
@@ -331,14 +333,14 @@ impl SegmentSummary {
             "partition_id": partition.id,
             "base_offset": self.base_offset(),
             "last_offset": self.last_offset(),
-            "first_timestamp": self.first_header.map(|header| header.base_timestamp),
-            "last_timestamp": self.last_header.map(|header| header.base_timestamp),
+            "first_timestamp": self.first_batch_header.map(|header| header.base_timestamp),
+            "last_timestamp": self.last_batch_header.map(|header| header.base_timestamp),
             "bytes": self.file_bytes,
             "batches": self.batches,
             "messages": self.messages,
             "state": self.state_name(),
-            "held": self.is_locked,
-            "index": self.index.on_disk_state().as_str(),
+            "held": self.is_file_locked,
+            "index": self.index.with_pending_as_stale_or_missing().as_str(),
             "zero_tail": self.preallocated_bytes(),
             "broken": broken,
             "message_bytes": self.valid_end_position,

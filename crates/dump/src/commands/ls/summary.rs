@@ -201,7 +201,7 @@ impl UsageTotals {
         listing: &PartitionListing,
     ) -> Result<UsageTotals, Failure> {
         let mut sums = UsageTotals { partitions: 1, ..UsageTotals::default() };
-        if let Some((_, extent)) = listing.backlog.summary() {
+        if let Some((_, extent)) = listing.backlog.journal_path_and_summary() {
             (sums.journaled_messages, sums.journaled_bytes) = (extent.messages, extent.bytes);
             (sums.messages, sums.message_bytes) = (extent.messages, extent.bytes);
         }

@@ -32,7 +32,7 @@ const COLUMN_TITLES: [&str; 10] = [
 ];
 /// The largest preallocated size that the narrow table prints exactly. Larger sizes are rounded to
 /// fit.
-const UNROUNDED_PREALLOC_BYTES_MAX: u64 = 99_999_999;
+const PREALLOC_COLUMN_ROUNDING_THRESHOLD_BYTES: u64 = 99_999_999;
 const TOPIC_TITLE: &str = "STREAM/TOPIC";
 /// The maximum width of the topic column. A longer name shifts only its own row.
 const TOPIC_WIDTH_MAX: usize = 40;
@@ -53,7 +53,7 @@ impl SegmentTable {
         SegmentTable { is_wide, style, topic_width, last_heading_path: None }
     }
 
-    pub(super) fn print_titles(&self, out: DynWriter<'_>) -> io::Result<()> {
+    pub(super) fn print_column_titles(&self, out: DynWriter<'_>) -> io::Result<()> {
         let row = self.format_row(
             COLUMN_TITLES.map(String::from),
             [false; 2],
@@ -82,20 +82,24 @@ impl SegmentTable {
         let tail = match listed.preallocated_bytes() {
             _ if listed.format_error.is_some() => format!("broken@{}", listed.valid_end_position),
             0 => "-".to_owned(),
-            bytes if self.is_wide || bytes <= UNROUNDED_PREALLOC_BYTES_MAX => bytes.to_string(),
+            bytes if self.is_wide || bytes <= PREALLOC_COLUMN_ROUNDING_THRESHOLD_BYTES => {
+                bytes.to_string()
+            }
             bytes => HumanBytes(bytes).to_string().replace(' ', ""),
         };
         let cells = [
             or_dash(listed.base_offset()),
             or_dash(listed.last_offset()),
-            or_dash(listed.first_header.map(|header| self.format_time(header.base_timestamp))),
-            or_dash(listed.last_header.map(|header| self.format_time(header.base_timestamp))),
+            or_dash(
+                listed.first_batch_header.map(|header| self.format_time(header.base_timestamp)),
+            ),
+            or_dash(listed.last_batch_header.map(|header| self.format_time(header.base_timestamp))),
             listed.valid_end_position.to_string(),
             listed.batches.to_string(),
             listed.messages.to_string(),
             listed.index.as_str().to_owned(),
             tail,
-            format!("{}{}", listed.state_name(), if listed.is_locked { "*" } else { "" }),
+            format!("{}{}", listed.state_name(), if listed.is_file_locked { "*" } else { "" }),
         ];
         let faults = [listed.index.is_faulty(), listed.format_error.is_some()];
         writeln!(

@@ -11,7 +11,7 @@ use corelog_format::checksum::xxh32;
 use corelog_format::{ConsumerKind, OffsetEntry};
 
 use self::args::OffsetsArgs;
-use crate::commands::job::report_discovery;
+use crate::commands::job::report_discovery_problems;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::topic_names::TopicNames;
 use crate::scan::cursor::BatchCursor;
@@ -27,13 +27,13 @@ use crate::source::discover::{AcceptedInputs, Partition};
 type ConsumerKey = (ConsumerKind, u32);
 
 /// A partition, with the offsets that the selected consumers and groups have stored in it.
-struct PartitionOffsets<'a> {
+struct PartitionConsumerOffsets<'a> {
     partition: &'a Partition,
     retained_offsets: Range<u64>,
     stored_offsets: BTreeMap<ConsumerKey, u64>,
 }
 
-impl PartitionOffsets<'_> {
+impl PartitionConsumerOffsets<'_> {
     /// Returns the lag of a consumer or group in this partition. A group reads all partitions of
     /// its topic, so it has a lag even without a stored offset. A consumer chooses its partitions,
     /// so it has no lag without one.
@@ -47,9 +47,9 @@ impl PartitionOffsets<'_> {
 }
 
 pub(crate) fn run(session: &mut Session, args: &OffsetsArgs) -> Result<(), Failure> {
-    let partitions = report_discovery(
+    let partitions = report_discovery_problems(
         session,
-        args.topics.discover(&args.paths, AcceptedInputs::PlainFileSegments),
+        args.topics.discover_partitions(&args.paths, AcceptedInputs::PlainFileSegments),
     )?;
     let unused = args.topics.never_used_partitions(&args.paths, &partitions);
     let (mut logs, mut kinds) = (Vec::new(), BTreeSet::new());
@@ -60,8 +60,11 @@ pub(crate) fn run(session: &mut Session, args: &OffsetsArgs) -> Result<(), Failu
         } else if let Some(entries) = read_stored_offsets(session, &partition.dir)? {
             let stored = entries.into_iter().map(|it| ((it.kind, it.id), it.offset));
             let stored = stored.filter(|(key, _)| args.selects_consumer(partition, *key)).collect();
-            let mut log =
-                PartitionOffsets { partition, retained_offsets: 0..0, stored_offsets: stored };
+            let mut log = PartitionConsumerOffsets {
+                partition,
+                retained_offsets: 0..0,
+                stored_offsets: stored,
+            };
             if args.consumer_keys(&log).next().is_some() {
                 kinds.extend(args.consumer_keys(&log).map(|(kind, _)| kind));
                 if number < partitions.len() {
@@ -101,7 +104,7 @@ pub(crate) fn run(session: &mut Session, args: &OffsetsArgs) -> Result<(), Failu
             .print_diagnostic(format_args!(
                 "no consumer with the name or id {consumer:?} has stored an offset"
             )),
-        _ if logs.is_empty() && !args.json && session.is_clean() => {
+        _ if logs.is_empty() && !args.json && session.is_exit_code_zero() => {
             session.print_diagnostic("no groups or stored offsets found")
         }
         _ => Ok(()),
@@ -129,7 +132,10 @@ impl OffsetsArgs {
     }
 
     /// The selected consumers and groups that have a lag in `log`. A key may occur twice.
-    fn consumer_keys(&self, log: &PartitionOffsets<'_>) -> impl Iterator<Item = ConsumerKey> {
+    fn consumer_keys(
+        &self,
+        log: &PartitionConsumerOffsets<'_>,
+    ) -> impl Iterator<Item = ConsumerKey> {
         let groups = log.partition.names.iter().flat_map(|names| names.groups.keys());
         let groups = groups.map(|id| (ConsumerKind::ConsumerGroup, *id));
         groups

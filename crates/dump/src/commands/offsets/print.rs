@@ -8,7 +8,7 @@ use corelog_format::ConsumerKind;
 use serde::Serialize;
 
 use super::args::OffsetsArgs;
-use super::{ConsumerKey, PartitionOffsets};
+use super::{ConsumerKey, PartitionConsumerOffsets};
 use crate::failure::EscapedPath;
 use crate::output::json::{self, DynWriter, ListWriter};
 use crate::output::line_wrap::WrappedLine;
@@ -50,7 +50,7 @@ struct ConsumerPosition {
 }
 
 impl ConsumerPosition {
-    fn new(log: &PartitionOffsets<'_>, key: ConsumerKey) -> Option<ConsumerPosition> {
+    fn new(log: &PartitionConsumerOffsets<'_>, key: ConsumerKey) -> Option<ConsumerPosition> {
         Some(ConsumerPosition {
             partition_id: log.partition.id,
             stored_offset: log.stored_offsets.get(&key).copied(),
@@ -93,9 +93,10 @@ fn topic_dir(partition: &Path) -> Option<PathBuf> {
 /// treated as a topic of its own.
 fn lag_per_topic<'a>(
     args: &'a OffsetsArgs,
-    logs: &'a [PartitionOffsets<'a>],
+    logs: &'a [PartitionConsumerOffsets<'a>],
 ) -> impl Iterator<Item = TopicLag<'a>> {
-    let mut topics = BTreeMap::<PathBuf, BTreeMap<Option<u64>, &PartitionOffsets<'_>>>::new();
+    let mut topics =
+        BTreeMap::<PathBuf, BTreeMap<Option<u64>, &PartitionConsumerOffsets<'_>>>::new();
     for log in logs {
         let Partition { dir, id, .. } = log.partition;
         let topic = id.and_then(|_| topic_dir(dir)).unwrap_or_else(|| dir.clone());
@@ -117,7 +118,7 @@ fn lag_per_topic<'a>(
 pub(super) fn print_json(
     out: DynWriter<'_>,
     args: &OffsetsArgs,
-    logs: &[PartitionOffsets<'_>],
+    logs: &[PartitionConsumerOffsets<'_>],
 ) -> io::Result<()> {
     let mut list = ListWriter::begin(out, "offsets")?;
     for log in logs {
@@ -139,7 +140,7 @@ pub(super) fn print_table(
     out: DynWriter<'_>,
     style: Style,
     args: &OffsetsArgs,
-    logs: &[PartitionOffsets<'_>],
+    logs: &[PartitionConsumerOffsets<'_>],
 ) -> io::Result<()> {
     let row = |cells: [&str; 4]| cells.map(|cell| format!("{cell:>12}")).join(" ");
     if !logs.is_empty() {

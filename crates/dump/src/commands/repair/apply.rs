@@ -12,7 +12,7 @@ use corelog_format::{
 };
 
 use super::files::PartitionDir;
-use super::plan::{BatchRun, FileReplacement, RepairPlan};
+use super::plan::{ContiguousBatchRun, FileReplacement, RepairPlan};
 use crate::failure::Failure;
 use crate::scan::index_build;
 use crate::scan::walk::{Flow, SegmentExpectations, Verdict, walk};
@@ -47,7 +47,7 @@ pub(crate) fn apply(
         dir.rename_into_place(&empty, &name)?;
         step("the empty segment is there")?;
     }
-    for name in plan.gaps_to_record.iter().map(gap_file_name) {
+    for name in plan.gap_files_to_create.iter().map(gap_file_name) {
         dir.rename_into_place(&dir.write_temp(&name, &[])?, &name)?;
         step("a gap is recorded")?;
     }
@@ -70,7 +70,7 @@ fn replace_segment(
     for run in &replaced.salvaged_runs {
         let name = segment_file_name(run.offsets.start);
         let copy = dir.copy_to_temp(&name, &replaced.path, &run.byte_range)?;
-        verify_copy(&copy, partition, run)?;
+        verify_salvaged_segment(&copy, partition, run)?;
         copies.push((name, copy));
         step("a copy of what is kept is there")?;
     }
@@ -100,7 +100,11 @@ fn replace_segment(
 }
 
 /// Verifies that the copy is clean and has the number of batches that the plan expects.
-fn verify_copy(copy: &Path, partition: &Partition, run: &BatchRun) -> Result<(), Failure> {
+fn verify_salvaged_segment(
+    copy: &Path,
+    partition: &Partition,
+    run: &ContiguousBatchRun,
+) -> Result<(), Failure> {
     let mut source =
         Source::open_for_full_scan(copy, SymlinkPolicy::Refuse, AccessOptions::default())?;
     let expectations = expectations_for_repaired_segment(partition, run.offsets.start);

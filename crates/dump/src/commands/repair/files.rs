@@ -72,7 +72,7 @@ impl PartitionDir {
     pub(crate) fn write_temp(&self, name: &str, bytes: &[u8]) -> Result<PathBuf, Failure> {
         let path = self.temp_path(name);
         let written = File::create_new(&path).and_then(|mut file| {
-            inherit_owner_and_mode(&file, &self.metadata_to_inherit(name)?)?;
+            inherit_owner_and_mode(&file, &self.metadata_for_owner_and_mode(name)?)?;
             file.write_all(bytes)?;
             file.sync_all()
         });
@@ -82,7 +82,7 @@ impl PartitionDir {
 
     /// Returns the metadata that supplies the owner and mode of a new file `name`: that of the file
     /// it replaces, or else of another file of the partition.
-    fn metadata_to_inherit(&self, name: &str) -> io::Result<fs::Metadata> {
+    fn metadata_for_owner_and_mode(&self, name: &str) -> io::Result<fs::Metadata> {
         let others = fs::read_dir(&self.dir)?.flatten().map(|entry| entry.path());
         let logs = others.filter(|path| path.extension().is_some_and(|kind| kind == "log"));
         let paths = [self.path(name), self.path("manifest")].into_iter().chain(logs);

@@ -34,8 +34,8 @@ pub(crate) fn run(
         let path =
             if segment.is_index { segment.path.clone() } else { index_path_of(&segment.path) };
         let opened = match segment.is_index {
-            true => segment.open(session.access),
-            false => Source::open(&path, segment.symlink_policy, session.access),
+            true => segment.open(session.file_access),
+            false => Source::open(&path, segment.symlink_policy, session.file_access),
         };
         match opened {
             Ok(mut source) => {
@@ -66,7 +66,7 @@ fn print_entries(
 ) -> Result<(), Failure> {
     let style = session.style;
     let mut at = 0;
-    while let Some(bytes) = source.window(at, ENTRY_BYTES)?.first_chunk() {
+    while let Some(bytes) = source.read_window(at, ENTRY_BYTES)?.first_chunk() {
         let entry = IndexEntry::decode(bytes);
         let out = &mut session.out;
         match list {

@@ -87,7 +87,7 @@ pub(super) fn partition_to_repair(
         }
         let mut source = Source::open(path, *links, AccessOptions::default())?;
         if named_offset.is_none() {
-            let header = BatchHeader::parse(source.window(0, BATCH_HEADER_LEN as u64)?);
+            let header = BatchHeader::parse(source.read_window(0, BATCH_HEADER_LEN as u64)?);
             return Ok(Err(refusal_for_name_without_offset(
                 path,
                 header.ok().map(|header| header.base_offset),

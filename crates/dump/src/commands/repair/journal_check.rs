@@ -31,7 +31,8 @@ pub(super) fn reason_to_refuse_repair(
     };
     let mut refusal = format!("{dir}: {why}; open and close the engine once, then try again");
     if journals.all.iter().any(|journal| journal.has_lost_synced_records()) {
-        refusal += &format!(" (a journal is damaged: first {})", Journals::loss_remedy());
+        refusal +=
+            &format!(" (a journal is damaged: first {})", Journals::advice_for_lost_records());
     }
     Ok(Some(refusal))
 }

@@ -13,11 +13,11 @@ use crate::source::flock::{self, FlockStatus};
 
 /// Locks that are held until this is dropped.
 #[derive(Debug)]
-pub(crate) struct Locks {
+pub(crate) struct HeldFileLocks {
     files: Vec<File>,
 }
 
-impl Drop for Locks {
+impl Drop for HeldFileLocks {
     /// Unlocks the files explicitly. Closing is not enough, because a forked child shares the locks
     /// until it calls `exec`.
     fn drop(&mut self) {
@@ -31,7 +31,7 @@ impl Drop for Locks {
 #[derive(Debug)]
 pub(crate) enum LockResult {
     /// All locks were taken, and are held until the value is dropped.
-    Acquired(Locks),
+    Acquired(HeldFileLocks),
     /// Another process has locked this file.
     HeldByOther(PathBuf),
 }
@@ -55,7 +55,7 @@ pub(crate) fn find_locked_file(partition: &Partition) -> Option<PathBuf> {
 
 /// Takes the locks. Missing files are skipped; an engine that starts later finds the segments locked.
 pub(crate) fn acquire(partition: &Partition) -> Result<LockResult, Failure> {
-    let mut locks = Locks { files: Vec::new() };
+    let mut locks = HeldFileLocks { files: Vec::new() };
     for path in paths_to_lock(partition) {
         let file = match open_nofollow(&path) {
             Ok(file) => file,
@@ -87,7 +87,7 @@ mod tests {
         let file = named.reopen().unwrap();
         file.lock().unwrap();
         let _inherited = file.try_clone().unwrap();
-        drop(Locks { files: vec![file] });
+        drop(HeldFileLocks { files: vec![file] });
         named.as_file().try_lock().unwrap();
     }
 }

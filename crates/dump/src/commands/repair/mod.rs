@@ -77,7 +77,7 @@ pub(crate) fn run(
         let partition = match individual_files::partition_to_repair(partition) {
             Ok(Ok(partition)) => partition,
             Ok(Err(why)) => {
-                session.report_refused_change(why)?;
+                session.report_refused_repair(why)?;
                 continue;
             }
             Err(failure) => {
@@ -87,7 +87,7 @@ pub(crate) fn run(
         };
         match repair_unless_journal_has_records(session, &partition, options) {
             Ok(RepairOutcome::Finished(done)) => {
-                if done.plan.is_left_to_broker
+                if done.plan.needs_broker_repair_from_bucket
                     || !done.plan.is_empty() && done.quarantined.is_none()
                 {
                     session.record_damage();
@@ -99,7 +99,7 @@ pub(crate) fn run(
             Ok(RepairOutcome::Locked(path)) => {
                 report_refusal_for_locked_file(session, reported_lock.insert(path).as_path())?
             }
-            Ok(RepairOutcome::NeedsJournalReplay(why)) => session.report_refused_change(why)?,
+            Ok(RepairOutcome::NeedsJournalReplay(why)) => session.report_refused_repair(why)?,
             Err(failure) => session.report_failure(failure)?,
         }
     }
@@ -108,7 +108,7 @@ pub(crate) fn run(
 
 fn report_refusal_for_locked_file(session: &mut Session, path: &Path) -> Result<(), Failure> {
     let path = EscapedPath(path);
-    session.report_refused_change(format_args!(
+    session.report_refused_repair(format_args!(
         "{path}: held by another process; close the engine that has it open and try again"
     ))
 }
@@ -172,7 +172,7 @@ fn repair_partition(
 fn take_or_check_locks(
     partition: &Partition,
     apply: bool,
-) -> Result<Result<Option<lock::Locks>, PathBuf>, Failure> {
+) -> Result<Result<Option<lock::HeldFileLocks>, PathBuf>, Failure> {
     if !apply {
         return Ok(lock::find_locked_file(partition).map_or(Ok(None), Err));
     }
@@ -204,7 +204,7 @@ impl PartitionRepairReport {
             actions.push(item);
         }
         actions.extend(
-            plan.gaps_to_record.iter().map(|gap| action("record_gap", &gap_file_name(gap))),
+            plan.gap_files_to_create.iter().map(|gap| action("record_gap", &gap_file_name(gap))),
         );
         let quarantined = self.quarantined.iter().flatten().map(|path| path.to_string_lossy());
         json!({
@@ -247,7 +247,7 @@ impl std::fmt::Display for PartitionRepairReport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let dir = EscapedPath(&self.dir);
         match (self.plan.is_empty(), &self.quarantined) {
-            _ if self.plan.is_left_to_broker => {
+            _ if self.plan.needs_broker_repair_from_bucket => {
                 writeln!(f, "{dir}: damaged, left for the broker to repair")?
             }
             (true, _) => writeln!(f, "{dir}: nothing to repair")?,
@@ -297,7 +297,7 @@ pub struct Repair {
 /// read or written, or the partition has records in a journal or belongs to an incomplete backup.
 pub fn repair(dir: &Path, apply: bool) -> Result<Repair, String> {
     let found =
-        discover::discover_accepting(&[dir.to_path_buf()], AcceptedInputs::PlainFileSegments);
+        discover::discover_accepted_inputs(&[dir.to_path_buf()], AcceptedInputs::PlainFileSegments);
     let partition = match (&found.failures[..], &found.partitions[..]) {
         ([], [partition]) => partition,
         ([failure, ..], _) => return Err(failure.to_string()),
@@ -315,7 +315,7 @@ pub fn repair(dir: &Path, apply: bool) -> Result<Repair, String> {
         Ok(RepairOutcome::Finished(done)) => {
             let PartitionRepairReport { plan, quarantined, .. } = *done;
             Ok(Repair {
-                needed: plan.is_left_to_broker || !plan.is_empty(),
+                needed: plan.needs_broker_repair_from_bucket || !plan.is_empty(),
                 lost: plan.lost_offsets.iter().map(|lost| (lost.from, lost.to)).collect(),
                 left: plan.unresolved_problems,
                 quarantined: quarantined.unwrap_or_default(),
@@ -396,7 +396,7 @@ pub(crate) fn check_or_rebuild_indexes(
             }
         };
         let Some((reports, _)) =
-            verify::verify_partition_unless_replaced(session, watcher, partition)?
+            verify::verify_partition_unless_replaced_meanwhile(session, watcher, partition)?
         else {
             continue;
         };
@@ -431,9 +431,9 @@ pub(crate) fn check_or_rebuild_indexes(
                 let object = |state| json!({"path": name, "index": state, "batches": batches});
                 match rebuilt {
                     true => object(state),
-                    false => report
-                        .index
-                        .add_pending_flag_to_json(object(report.index.on_disk_state().as_str())),
+                    false => report.index.add_pending_flag_to_json(object(
+                        report.index.with_pending_as_stale_or_missing().as_str(),
+                    )),
                 }
             };
             let is_due = rebuild && is_faulty && !rebuilt && report.offset_in_name.is_some();

@@ -13,18 +13,18 @@ use corelog_format::{BatchHeader, Manifest, Mark, gap_file_name, segment_file_na
 use crate::commands::verify::partition_report::OffsetRange;
 use crate::failure::{EscapedPath, Failure};
 use crate::scan::durable_mark::{self, DurableState};
-use crate::scan::index_check::{IndexCheck, IndexState};
+use crate::scan::index_check::{IndexChecker, IndexState};
 use crate::scan::tiered::TieringState;
 use crate::scan::walk::{Flow, SegmentExpectations, Verdict, WalkEvent, walk};
 use crate::source::discover::{Partition, Segment};
 use crate::source::{AccessOptions, Source};
 
-/// A file that is fragmented into more [`BatchRun`]s than this is left for manual recovery.
+/// A file that is fragmented into more [`ContiguousBatchRun`]s than this is left for manual recovery.
 const BATCH_RUNS_PER_FILE_MAX: usize = 10_000;
 
 /// Adjacent batches in one file with consecutive offsets.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct BatchRun {
+pub(crate) struct ContiguousBatchRun {
     pub(crate) byte_range: Range<u64>,
     /// The offsets of the messages.
     pub(crate) offsets: Range<u64>,
@@ -36,9 +36,9 @@ pub(crate) struct BatchRun {
 #[derive(Debug)]
 struct SegmentScan {
     verdict: Verdict,
-    runs: Vec<BatchRun>,
+    batch_runs: Vec<ContiguousBatchRun>,
     /// Whether the file has more than `BATCH_RUNS_PER_FILE_MAX` runs.
-    has_too_many_runs: bool,
+    is_too_fragmented: bool,
     file_len: u64,
     index: IndexState,
     /// The end offset of the last batch whose timestamp is not later than its predecessor's.
@@ -49,7 +49,7 @@ struct SegmentScan {
     first_damage: Option<String>,
     has_unreadable_bytes: bool,
     /// The id of another partition whose batches the file holds.
-    foreign_partition_id: Option<u64>,
+    mismatched_partition_id: Option<u64>,
 }
 
 /// The planned replacement of one damaged file.
@@ -60,7 +60,7 @@ pub(crate) struct FileReplacement {
     pub(crate) offset_in_name: u64,
     pub(crate) original_len: u64,
     /// The runs to salvage, each as a segment of its own.
-    pub(crate) salvaged_runs: Vec<BatchRun>,
+    pub(crate) salvaged_runs: Vec<ContiguousBatchRun>,
     /// A description of the first damage.
     pub(crate) reason: String,
 }
@@ -86,12 +86,12 @@ pub(crate) struct RepairPlan {
     /// The offsets that no batch holds after the repair, although the log continues beyond them.
     pub(crate) lost_offsets: Vec<OffsetRange>,
     /// The lost offset ranges that still need a `.gap` file, which lets consumers skip them.
-    pub(crate) gaps_to_record: Vec<Range<u64>>,
+    pub(crate) gap_files_to_create: Vec<Range<u64>>,
     /// Descriptions of the problems that the repair leaves unresolved.
     pub(crate) unresolved_problems: Vec<String>,
     /// Whether the repair is left to the broker, which can restore the damaged data from the
     /// bucket. Such a plan changes nothing.
-    pub(crate) is_left_to_broker: bool,
+    pub(crate) needs_broker_repair_from_bucket: bool,
 }
 
 impl RepairPlan {
@@ -110,7 +110,7 @@ impl RepairPlan {
         );
         RepairPlan {
             unresolved_problems: unresolved,
-            is_left_to_broker: true,
+            needs_broker_repair_from_bucket: true,
             ..RepairPlan::default()
         }
     }
@@ -122,7 +122,7 @@ impl RepairPlan {
             segments_to_reindex: reindex,
             new_empty_segment_offset: empty_segment,
             new_manifest: manifest,
-            gaps_to_record: gaps,
+            gap_files_to_create: gaps,
             ..
         } = self;
         gaps.is_empty()
@@ -134,19 +134,19 @@ impl RepairPlan {
 }
 
 /// A segment as it will be after the repair.
-struct PlannedSegment {
+struct SegmentAfterRepair {
     offsets: Range<u64>,
     len_bytes: u64,
     last_timestamp: u64,
 }
 
-impl PlannedSegment {
+impl SegmentAfterRepair {
     /// Describes a file that the repair leaves unchanged. `runs` can have several entries if the
     /// file is damaged but cannot be repaired.
-    fn from_unchanged_file(named_offset: u64, runs: &[BatchRun]) -> PlannedSegment {
+    fn from_unchanged_file(named_offset: u64, runs: &[ContiguousBatchRun]) -> SegmentAfterRepair {
         let start = runs.first().map_or(named_offset, |run| run.offsets.start);
         let end = runs.last().map_or(named_offset, |run| run.offsets.end);
-        PlannedSegment {
+        SegmentAfterRepair {
             offsets: start..end,
             len_bytes: runs.last().map_or(0, |run| run.byte_range.end),
             last_timestamp: runs.iter().map(|run| run.last_timestamp).max().unwrap_or(0),
@@ -179,27 +179,27 @@ pub(crate) fn plan_repair(
     let mut taken: Vec<Range<u64>> = files
         .iter()
         .filter(|(.., scan)| scan.is_clean())
-        .flat_map(|(.., scan)| scan.runs.iter().map(|run| run.offsets.clone()))
+        .flat_map(|(.., scan)| scan.batch_runs.iter().map(|run| run.offsets.clone()))
         .collect();
     let (mut plan, mut after, mut pending) = (RepairPlan::default(), Vec::new(), Vec::new());
     let mut mark_matches_data = durable.mark().is_none_or(|mark| mark.position == 0);
     let mut time_regression_end = None;
     for (segment, named_offset, mut scan) in files {
-        if !scan.is_clean() && scan.runs.iter().any(|run| overlaps(&taken, &run.offsets)) {
+        if !scan.is_clean() && scan.batch_runs.iter().any(|run| overlaps(&taken, &run.offsets)) {
             scan = self::scan_segment(partition, segment, (durable, access), &taken)?;
         }
         mark_matches_data |= scan.has_batch_ending_at_durable_mark;
         time_regression_end = time_regression_end.max(scan.last_time_regression_end_offset);
         if scan.record_if_unrepairable(&mut plan, segment) || scan.is_clean() {
-            if scan.index != IndexState::Ok && !scan.runs.is_empty() {
+            if scan.index != IndexState::Ok && !scan.batch_runs.is_empty() {
                 if scan.index.is_faulty() { &mut plan.segments_to_reindex } else { &mut pending }
                     .push(named_offset);
             }
-            after.push(PlannedSegment::from_unchanged_file(named_offset, &scan.runs));
+            after.push(SegmentAfterRepair::from_unchanged_file(named_offset, &scan.batch_runs));
             continue;
         }
-        taken.extend(scan.runs.iter().map(|run| run.offsets.clone()));
-        after.extend(scan.runs.iter().map(|run| PlannedSegment {
+        taken.extend(scan.batch_runs.iter().map(|run| run.offsets.clone()));
+        after.extend(scan.batch_runs.iter().map(|run| SegmentAfterRepair {
             offsets: run.offsets.clone(),
             len_bytes: run.byte_range.end - run.byte_range.start,
             last_timestamp: run.last_timestamp,
@@ -208,7 +208,7 @@ pub(crate) fn plan_repair(
             path: segment.path.clone(),
             offset_in_name: named_offset,
             original_len: scan.file_len,
-            salvaged_runs: scan.runs,
+            salvaged_runs: scan.batch_runs,
             reason: scan
                 .first_damage
                 .unwrap_or_else(|| "its batches belong to another segment".to_string()),
@@ -235,7 +235,7 @@ pub(crate) fn plan_repair(
     // hold the offsets that seem lost.
     if plan.unresolved_problems.is_empty() {
         let lost = plan.lost_offsets.iter().filter_map(|lost| Some(lost.from..lost.to?));
-        plan.gaps_to_record =
+        plan.gap_files_to_create =
             lost.filter(|gap| !partition.dir.join(gap_file_name(gap)).exists()).collect();
     }
     // A pending index (one that the engine has not finished yet) does not need a repair by itself.
@@ -257,10 +257,10 @@ impl SegmentScan {
     fn record_if_unrepairable(&self, plan: &mut RepairPlan, segment: &Segment) -> bool {
         let why = if self.has_unreadable_bytes {
             "parts of it are unreadable, and the error may be temporary".to_string()
-        } else if self.has_too_many_runs {
+        } else if self.is_too_fragmented {
             "it has more than 10,000 fragments; use corelog-dump extract to recover data"
                 .to_string()
-        } else if let Some(foreign) = self.foreign_partition_id {
+        } else if let Some(foreign) = self.mismatched_partition_id {
             format!("its batches belong to partition {foreign}, so it is in the wrong directory")
         } else {
             return false;
@@ -285,22 +285,27 @@ impl SegmentScan {
         }
         let end = at + header.batch_length;
         let last_timestamp = header.base_timestamp;
-        let is_full = self.runs.len() == BATCH_RUNS_PER_FILE_MAX;
-        match self.runs.last_mut() {
+        let is_full = self.batch_runs.len() == BATCH_RUNS_PER_FILE_MAX;
+        match self.batch_runs.last_mut() {
             Some(run) if run.byte_range.end == at && run.offsets.end == offsets.start => {
                 (run.byte_range.end, run.offsets.end) = (end, offsets.end);
                 run.last_timestamp = run.last_timestamp.max(last_timestamp);
                 run.batches += 1;
             }
-            _ if is_full => self.has_too_many_runs = true,
+            _ if is_full => self.is_too_fragmented = true,
             _ => {
                 let range = at..end;
-                self.runs.push(BatchRun { byte_range: range, offsets, batches: 1, last_timestamp });
+                self.batch_runs.push(ContiguousBatchRun {
+                    byte_range: range,
+                    offsets,
+                    batches: 1,
+                    last_timestamp,
+                });
             }
         }
-        let is_first = self.runs.len() == 1 && self.runs[0].byte_range.start == 0;
+        let is_first = self.batch_runs.len() == 1 && self.batch_runs[0].byte_range.start == 0;
         if let Some(mark) = mark.filter(|_| is_first) {
-            let run = &self.runs[0];
+            let run = &self.batch_runs[0];
             self.has_batch_ending_at_durable_mark |=
                 (run.byte_range.end, run.offsets.end) == (mark.position, mark.next_offset);
         }
@@ -314,19 +319,19 @@ fn scan_segment(
     (durable, access): (&DurableState, AccessOptions),
     taken: &[Range<u64>],
 ) -> Result<SegmentScan, Failure> {
-    let mut index = IndexCheck::open(segment, durable, access);
+    let mut index = IndexChecker::open(segment, durable, access);
     let mut source = Source::open_for_full_scan(&segment.path, segment.symlink_policy, access)?;
     let mut scan = SegmentScan {
         verdict: Verdict::Clean,
-        runs: Vec::new(),
-        has_too_many_runs: false,
+        batch_runs: Vec::new(),
+        is_too_fragmented: false,
         file_len: source.len(),
         index: IndexState::Missing,
         last_time_regression_end_offset: None,
         has_batch_ending_at_durable_mark: false,
         first_damage: None,
         has_unreadable_bytes: false,
-        foreign_partition_id: None,
+        mismatched_partition_id: None,
     };
     let mark = durable.mark().filter(|mark| Some(mark.segment) == segment.offset_in_name);
     let expectations = SegmentExpectations {
@@ -336,12 +341,12 @@ fn scan_segment(
     };
     let walked = walk(&mut source, expectations, &mut |event| {
         match event {
-            WalkEvent::Batch { position: at, batch, findings } => {
+            WalkEvent::Batch { position: at, batch, non_damage_findings: findings } => {
                 let header = batch.header();
                 index.check_batch(at, header);
                 scan.add_batch(at, header, mark, taken);
                 if partition.id.is_some_and(|id| id != header.partition_id) {
-                    scan.foreign_partition_id = Some(header.partition_id);
+                    scan.mismatched_partition_id = Some(header.partition_id);
                 }
                 if findings.time_went_back {
                     scan.last_time_regression_end_offset = header.end_offset();
@@ -385,7 +390,7 @@ impl RepairPlan {
 
     /// Records the offsets that will be missing between segments, or stored in two segments, after
     /// the repair.
-    fn record_gaps_and_overlaps(&mut self, after: &[PlannedSegment]) {
+    fn record_gaps_and_overlaps(&mut self, after: &[SegmentAfterRepair]) {
         for pair in after.windows(2) {
             let (end, start) = (pair[0].offsets.end, pair[1].offsets.start);
             if end < start {
@@ -403,7 +408,7 @@ impl RepairPlan {
     fn plan_durable_mark(
         &mut self,
         manifest: &Manifest,
-        after: &[PlannedSegment],
+        after: &[SegmentAfterRepair],
         mark_matches_data: bool,
         time_regression_end: Option<u64>,
     ) {
@@ -485,7 +490,7 @@ impl RepairPlan {
             let name = segment_file_name(begin);
             lines.push(format!("{name}: create an empty segment so that no offset is reused"));
         }
-        for gap in &self.gaps_to_record {
+        for gap in &self.gap_files_to_create {
             lines.push(format!(
                 "{}: record the gap so that consumers can continue after it",
                 gap_file_name(gap)
@@ -512,12 +517,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_planned_segment_of_an_unchanged_file_spans_all_batches_and_has_the_latest_timestamp() {
+    fn the_summary_of_a_file_left_unrepaired_spans_all_batches_and_has_the_latest_timestamp() {
         let runs = [
-            BatchRun { byte_range: 0..400, offsets: 0..2, batches: 1, last_timestamp: 10 },
-            BatchRun { byte_range: 800..1200, offsets: 4..6, batches: 1, last_timestamp: 30 },
+            ContiguousBatchRun {
+                byte_range: 0..400,
+                offsets: 0..2,
+                batches: 1,
+                last_timestamp: 10,
+            },
+            ContiguousBatchRun {
+                byte_range: 800..1200,
+                offsets: 4..6,
+                batches: 1,
+                last_timestamp: 30,
+            },
         ];
-        let segment = PlannedSegment::from_unchanged_file(0, &runs);
+        let segment = SegmentAfterRepair::from_unchanged_file(0, &runs);
         assert_eq!((segment.offsets, segment.len_bytes, segment.last_timestamp), (0..6, 1200, 30));
     }
 }

@@ -73,7 +73,7 @@ impl Drop for TempPartition {
 
 fn two_message_batch(base_offset: u64) -> Vec<u8> {
     let payload = [base_offset as u8 | 1; 90];
-    testing::stored_batch(base_offset, &[&payload, &payload])
+    testing::encode_stamped_batch(base_offset, &[&payload, &payload])
 }
 
 /// Builds a log of `batches` batches that starts at offset `first`.
@@ -87,7 +87,7 @@ struct DamageScenario {
     /// First offset and content of each segment.
     segments_by_base_offset: Vec<(u64, Vec<u8>)>,
     /// The durable mark: its segment's base offset, its byte position and its next offset.
-    mark_segment_position_and_offset: Option<(u64, u64, u64)>,
+    durable_mark_segment_position_and_offset: Option<(u64, u64, u64)>,
     /// The base offset and the number of batches of each segment after the repair.
     expected_base_offsets_and_batch_counts: Vec<(u64, u64)>,
 }
@@ -109,19 +109,19 @@ fn scenarios() -> Vec<DamageScenario> {
         DamageScenario {
             name: "torn, no mark",
             segments_by_base_offset: two(truncated.clone()),
-            mark_segment_position_and_offset: None,
+            durable_mark_segment_position_and_offset: None,
             expected_base_offsets_and_batch_counts: vec![(0, 3), (6, 3)],
         },
         DamageScenario {
             name: "torn above the mark",
             segments_by_base_offset: two(truncated.clone()),
-            mark_segment_position_and_offset: Some((6, len(2), 10)),
+            durable_mark_segment_position_and_offset: Some((6, len(2), 10)),
             expected_base_offsets_and_batch_counts: vec![(0, 3), (6, 3)],
         },
         DamageScenario {
             name: "cut below the mark",
             segments_by_base_offset: two(truncated),
-            mark_segment_position_and_offset: Some((6, len(4), 14)),
+            durable_mark_segment_position_and_offset: Some((6, len(4), 14)),
             expected_base_offsets_and_batch_counts: vec![(0, 3), (6, 3), (14, 0)],
         },
         DamageScenario {
@@ -130,31 +130,31 @@ fn scenarios() -> Vec<DamageScenario> {
                 (0, corrupt_batches(build_log(0, 3), &[1])),
                 (6, build_log(6, 4)),
             ],
-            mark_segment_position_and_offset: Some((6, len(4), 14)),
+            durable_mark_segment_position_and_offset: Some((6, len(4), 14)),
             expected_base_offsets_and_batch_counts: vec![(0, 1), (4, 1), (6, 4)],
         },
         DamageScenario {
             name: "the first batch, and two more",
             segments_by_base_offset: two(corrupt_batches(build_log(6, 6), &[0, 3])),
-            mark_segment_position_and_offset: Some((6, len(6), 18)),
+            durable_mark_segment_position_and_offset: Some((6, len(6), 18)),
             expected_base_offsets_and_batch_counts: vec![(0, 3), (8, 2), (14, 2)],
         },
         DamageScenario {
             name: "nothing readable",
             segments_by_base_offset: two(vec![0xA5; 3000]),
-            mark_segment_position_and_offset: Some((6, 3000, 12)),
+            durable_mark_segment_position_and_offset: Some((6, 3000, 12)),
             expected_base_offsets_and_batch_counts: vec![(0, 3), (12, 0)],
         },
         DamageScenario {
             name: "shorter than its mark",
             segments_by_base_offset: two(build_log(6, 2)),
-            mark_segment_position_and_offset: Some((6, len(4), 14)),
+            durable_mark_segment_position_and_offset: Some((6, len(4), 14)),
             expected_base_offsets_and_batch_counts: vec![(0, 3), (6, 2), (14, 0)],
         },
         DamageScenario {
             name: "of other offsets",
             segments_by_base_offset: vec![(0, build_log(0, 3)), (6, build_log(2, 4))],
-            mark_segment_position_and_offset: None,
+            durable_mark_segment_position_and_offset: None,
             expected_base_offsets_and_batch_counts: vec![(0, 3), (6, 2)],
         },
     ]
@@ -166,7 +166,9 @@ fn create_partition(scenario: &DamageScenario) -> TempPartition {
         fs::write(scratch.0.join(segment_file_name(*first)), bytes).expect("written");
         fs::write(scratch.0.join(index_file_name(*first)), [7; 24]).expect("written");
     }
-    if let Some((segment, position, next_offset)) = scenario.mark_segment_position_and_offset {
+    if let Some((segment, position, next_offset)) =
+        scenario.durable_mark_segment_position_and_offset
+    {
         let mark = Mark { segment, position, next_offset, last_timestamp: 2_000 };
         let manifest =
             Manifest { sequence: 1, incarnation: 1, first_offset: 0, adopted_end: 0, mark };

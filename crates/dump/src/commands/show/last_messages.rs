@@ -20,12 +20,12 @@ use crate::scan::visit::{BatchLocation, Order, for_each_batch};
 use crate::scan::walk::Flow;
 use crate::session::Session;
 use crate::source::discover::Partition;
-use crate::source::input::{temporary_copy_error, temporary_dir};
+use crate::source::input::{temporary_copy_error, temporary_dir_and_is_user_chosen};
 
 /// The stack of copied batches stays in memory up to this size, and then moves to a temporary file.
 const SPILL_TO_DISK_BYTES: usize = 8 << 20;
 
-/// The fields that follow each batch on the stack: its length, its index in `origins`, its file
+/// The fields that follow each batch on the stack: its length, its index in `source_files`, its file
 /// position and its first selected offset.
 type SpooledBatchTrailer = [[u8; 8]; 4];
 
@@ -41,7 +41,8 @@ pub(crate) fn visit_oldest_first(
     on: &mut SelectedBatchCallback<'_>,
 ) -> Result<(), Failure> {
     if let Some(count) = selection.last_messages_count {
-        return NewestBatches::collect(session, partitions, selection, count)?.replay(session, on);
+        return NewestBatches::collect(session, partitions, selection, count)?
+            .for_each_oldest_first(session, on);
     }
     for_each_batch(session, partitions, selection, Order::Forwards, &mut |session, at, batch| {
         on(session, at, batch, 0)
@@ -52,11 +53,11 @@ pub(crate) fn visit_oldest_first(
 struct NewestBatches<'a> {
     batch_stack: SpooledTempFile,
     stack_bytes: u64,
-    origins: Vec<BatchOrigin<'a>>,
+    source_files: Vec<BatchSourceFile<'a>>,
 }
 
 /// The file and the partition that a batch came from.
-struct BatchOrigin<'a> {
+struct BatchSourceFile<'a> {
     path: PathBuf,
     journal_record_incarnation: Option<u64>,
     names: Option<&'a TopicNames>,
@@ -70,9 +71,10 @@ impl<'a> NewestBatches<'a> {
         selection: &Selection,
         mut count: u64,
     ) -> Result<NewestBatches<'a>, Failure> {
-        let (dir, _) = temporary_dir();
+        let (dir, _) = temporary_dir_and_is_user_chosen();
         let stack = SpooledTempFile::new_in(SPILL_TO_DISK_BYTES, &dir);
-        let mut last = NewestBatches { batch_stack: stack, stack_bytes: 0, origins: Vec::new() };
+        let mut last =
+            NewestBatches { batch_stack: stack, stack_bytes: 0, source_files: Vec::new() };
         if count == 0 {
             return Ok(last);
         }
@@ -93,12 +95,12 @@ impl<'a> NewestBatches<'a> {
                         .map(|it| it.names.as_deref())
                         .find(|it| *it == at.names)
                         .flatten();
-                    last.origins.push(BatchOrigin {
+                    last.source_files.push(BatchSourceFile {
                         path: at.path.to_owned(),
                         journal_record_incarnation: at.journal_record_incarnation,
                         names,
                     });
-                    last.origins.len() as u64 - 1
+                    last.source_files.len() as u64 - 1
                 });
             let trailer =
                 [header.batch_length, origin, at.position, render::message_offset(header, &first)];
@@ -110,13 +112,15 @@ impl<'a> NewestBatches<'a> {
     }
 
     /// Calls `on` with each batch, oldest first.
-    fn replay(
+    fn for_each_oldest_first(
         mut self,
         session: &mut Session,
         on: &mut SelectedBatchCallback<'_>,
     ) -> Result<(), Failure> {
         let (mut bytes, mut flow) = (Vec::new(), Flow::Continue);
-        let failed = |error| Failure::io(&temporary_dir().0, "read a temporary copy")(error);
+        let failed = |error| {
+            Failure::io(&temporary_dir_and_is_user_chosen().0, "read a temporary copy")(error)
+        };
         while self.stack_bytes > 0 && flow == Flow::Continue {
             let mut trailer = SpooledBatchTrailer::default();
             self.pop(trailer.as_flattened_mut()).map_err(failed)?;
@@ -125,8 +129,8 @@ impl<'a> NewestBatches<'a> {
             self.pop(&mut bytes).map_err(failed)?;
             let batch = UnverifiedBatch::split_first(&bytes).and_then(|(it, _)| it.verify_stored());
             let batch = batch.map_err(|why| failed(io::Error::other(why)))?;
-            let BatchOrigin { ref path, journal_record_incarnation: journal, names } =
-                self.origins[origin as usize];
+            let BatchSourceFile { ref path, journal_record_incarnation: journal, names } =
+                self.source_files[origin as usize];
             flow = on(
                 session,
                 BatchLocation { path, position, journal_record_incarnation: journal, names },

@@ -26,7 +26,7 @@ pub(super) fn write(stats: &Stats, out: DynWriter<'_>) -> io::Result<()> {
         "first_timestamp": stats.time_range.map(|range| range.0),
         "last_timestamp": stats.time_range.map(|range| range.1),
         "time_went_back": stats.timestamp_regressions,
-        "from_the_future": stats.negative_delay_count,
+        "from_the_future": stats.negative_producer_to_server_delay_count,
         "payload_entropy_bits": JsonFloat((stats.payload_entropy_bits_per_byte() * 1e4).round() / 1e4),
         "histograms": Value::from_iter(histograms),
         "bytes_per_second": {

@@ -42,13 +42,13 @@ pub(crate) struct Stats {
     user_header_bytes: u64,
     offset_range: Option<(u64, u64)>,
     time_range: Option<(u64, u64)>,
-    batch_bytes: Histogram,
+    batch_sizes: Histogram,
     messages_per_batch: Histogram,
     payload_sizes: Histogram,
     batch_intervals_us: Histogram,
     producer_to_server_delays_us: Histogram,
     /// The number of messages whose producer timestamp is later than their server timestamp.
-    negative_delay_count: u64,
+    negative_producer_to_server_delay_count: u64,
     /// The number of batches whose timestamp is earlier than the previous batch's.
     timestamp_regressions: u64,
     throughput: ThroughputSeries,
@@ -136,7 +136,7 @@ impl Stats {
         }
         self.batches += 1;
         self.bytes += header.batch_length;
-        self.batch_bytes.add(header.batch_length);
+        self.batch_sizes.add(header.batch_length);
         self.messages_per_batch.add(u64::from(header.message_count));
         match last {
             Some(last) if header.base_timestamp < last => self.timestamp_regressions += 1,
@@ -156,7 +156,7 @@ impl Stats {
         self.payload_sizes.add(payload.len() as u64);
         match header.base_timestamp.checked_sub(render::origin_timestamp(header, frame)) {
             Some(delay) => self.producer_to_server_delays_us.add(delay),
-            None => self.negative_delay_count += 1,
+            None => self.negative_producer_to_server_delay_count += 1,
         }
         extend_range(&mut self.offset_range, render::message_offset(header, frame));
         for byte in payload {
@@ -180,7 +180,7 @@ impl Stats {
     /// Returns each histogram with its JSON name, title and unit.
     fn histograms(&self) -> [(&'static str, &'static str, Unit, &Histogram); 5] {
         [
-            ("batch_bytes", "batch size", Unit::Bytes, &self.batch_bytes),
+            ("batch_bytes", "batch size", Unit::Bytes, &self.batch_sizes),
             ("batch_messages", "messages per batch", Unit::Messages, &self.messages_per_batch),
             ("payload_bytes", "payload size", Unit::Bytes, &self.payload_sizes),
             ("gap_us", "time between batches", Unit::Micros, &self.batch_intervals_us),

@@ -80,11 +80,11 @@ fn write_summary(stats: &Stats, out: DynWriter<'_>, style: Style) -> io::Result<
             stats.timestamp_regressions
         )?;
     }
-    if stats.negative_delay_count > 0 {
+    if stats.negative_producer_to_server_delay_count > 0 {
         writeln!(
             out,
             "  {} messages have a server timestamp before their origin timestamp",
-            stats.negative_delay_count
+            stats.negative_producer_to_server_delay_count
         )?;
     }
     Ok(())

@@ -5,7 +5,9 @@ use std::path::Path;
 
 use corelog_format::{Manifest, segment_file_name};
 
-use crate::commands::verify::report::{FaultValue, Finding, SegmentFault, SegmentReport};
+use crate::commands::verify::report::{
+    ExpectedOrFoundValue, NonDamageFinding, SegmentFault, SegmentReport,
+};
 use crate::scan::durable_mark::DurableState;
 use crate::scan::tiered::TieringState;
 use crate::scan::walk::Verdict;
@@ -42,7 +44,7 @@ pub(crate) fn check_continuity(
             report.verdict = Verdict::Corrupt;
         }
     }
-    check_log_reaches_mark(reports, last_with_data, dir, durable);
+    check_log_reaches_durable_mark(reports, last_with_data, dir, durable);
     if let Some(first_retained) = durable.first_local_offset() {
         for report in reports.iter_mut() {
             if report.last_offset.is_some_and(|last| last < first_retained) {
@@ -50,7 +52,7 @@ pub(crate) fn check_continuity(
     true => "the segment was evicted; keep the file until the broker has verified its object".to_owned(),
     false => format!("the whole segment is below the first retained offset {first_retained}"),
 };
-                report.findings.push(Finding {
+                report.non_damage_findings.push(NonDamageFinding {
                     kind: "not_retained",
                     position_and_offset: None,
                     detail,
@@ -76,8 +78,9 @@ pub(crate) fn check_continuity(
 
 /// Creates the fault for a segment whose successor does not start where the segment ends.
 fn discontinuity_fault(report: &SegmentReport, start_offset: Option<u64>) -> SegmentFault {
-    let (end_offset, to_value) =
-        (report.next_offset(), |n: Option<u64>| n.map_or(FaultValue::Nothing, FaultValue::Number));
+    let (end_offset, to_value) = (report.next_offset(), |n: Option<u64>| {
+        n.map_or(ExpectedOrFoundValue::Nothing, ExpectedOrFoundValue::Number)
+    });
     let (expected, found) = (to_value(end_offset), to_value(start_offset));
     let detail = match (end_offset, start_offset) {
         (Some(end_offset), Some(start_offset)) => {
@@ -103,7 +106,7 @@ fn discontinuity_fault(report: &SegmentReport, start_offset: Option<u64>) -> Seg
 /// Adds a fault if the durable mark is at the start of a segment but the preceding batches end
 /// before that offset, unless their file is already reported as corrupt. `last_with_data` is the
 /// index of the last report that has batches.
-fn check_log_reaches_mark(
+fn check_log_reaches_durable_mark(
     reports: &mut [SegmentReport],
     last_with_data: usize,
     dir: &Path,
@@ -118,7 +121,7 @@ fn check_log_reaches_mark(
         return;
     };
     if report.verdict == Verdict::Corrupt
-        || has_new_segment_at(reports, dir, end_offset)
+        || was_segment_created_since_listing(reports, dir, end_offset)
         || is_before_log_start(dir, end_offset)
     {
         return;
@@ -130,8 +133,8 @@ fn check_log_reaches_mark(
         position: report.file_bytes - report.trailing_zero_bytes,
         offset: Some(end_offset),
         field: "next_segment",
-        expected: FaultValue::Number(start_offset),
-        found: FaultValue::Number(end_offset),
+        expected: ExpectedOrFoundValue::Number(start_offset),
+        found: ExpectedOrFoundValue::Number(end_offset),
         detail: format!(
             "the log ends before offset {end_offset}, but offsets before {start_offset} were durable"
         ),
@@ -141,7 +144,11 @@ fn check_log_reaches_mark(
 
 /// Whether a segment that starts at `offset` exists now but is not in `reports`, because it was
 /// created after the directory was listed.
-pub(super) fn has_new_segment_at(reports: &[SegmentReport], dir: &Path, offset: u64) -> bool {
+pub(super) fn was_segment_created_since_listing(
+    reports: &[SegmentReport],
+    dir: &Path,
+    offset: u64,
+) -> bool {
     !reports.iter().any(|report| report.offset_in_name == Some(offset))
         && is_file(&dir.join(segment_file_name(offset)))
 }
@@ -170,8 +177,8 @@ fn missing_segment_report(path: &Path, offset: u64) -> SegmentReport {
         position: 0,
         offset: Some(offset),
         field: "segment",
-        expected: FaultValue::Words("present".to_string()),
-        found: FaultValue::Words("missing".to_string()),
+        expected: ExpectedOrFoundValue::Words("present".to_string()),
+        found: ExpectedOrFoundValue::Words("missing".to_string()),
         detail: "the manifest refers to this segment, but the file is missing".to_string(),
         next_valid_position_and_offset: None,
     });

@@ -131,7 +131,7 @@ pub(crate) fn run(
     let data_dirs: Vec<_> =
         data_dirs.iter().filter_map(|path| metadata_files::read_data_dir_files(path)).collect();
     let mut named = data_dirs.iter().filter(|data_dir| named_data_dirs.contains(&data_dir.path));
-    let is_incomplete = data_dirs.iter().any(|data_dir| data_dir.incomplete.is_some());
+    let is_incomplete = data_dirs.iter().any(|data_dir| data_dir.incomplete_backup.is_some());
     if is_incomplete
         || named
             .any(|data_dir| data_dir.catalog_damage.is_some() || data_dir.clock.is_unrecoverable())
@@ -206,14 +206,17 @@ pub(crate) fn partition_reports(
 ) -> Result<(Vec<SegmentReport>, PartitionReport), Failure> {
     // The caller needs a report even if the partition is purged or deleted meanwhile. An empty
     // watcher never detects that, so the partition is never skipped.
-    let found =
-        verify_partition_unless_replaced(session, &mut PartitionWatcher::new([]), partition)?;
+    let found = verify_partition_unless_replaced_meanwhile(
+        session,
+        &mut PartitionWatcher::new([]),
+        partition,
+    )?;
     found.ok_or_else(|| Failure::unusable_path(&partition.dir, "not checked"))
 }
 
 /// Returns the reports on a partition's files and on the partition. Returns `None` if they show
 /// problems but an engine has created, purged or deleted the partition meanwhile.
-pub(crate) fn verify_partition_unless_replaced(
+pub(crate) fn verify_partition_unless_replaced_meanwhile(
     session: &mut Session,
     watcher: &mut PartitionWatcher<'_>,
     partition: &Partition,
@@ -245,7 +248,7 @@ fn verify_each_partition(
     options: VerifyOptions,
     each: PartitionReportsCallback<'_>,
 ) -> Result<(), Failure> {
-    let access = session.access;
+    let access = session.file_access;
     let works: Vec<PartitionToVerify<'_>> = partitions
         .iter()
         .map(|partition| PartitionToVerify { partition, manifest_result: OnceLock::new() })
@@ -259,10 +262,10 @@ fn verify_each_partition(
         })
         .collect();
     let mut open: Option<PartitionResults<'_>> = None;
-    parallel::run_in_order(
+    parallel::parallel_map_ordered(
         options.jobs,
         &items,
-        |item| run_item(item, access, options.level),
+        |item| verify_work_item(item, access, options.level),
         |done| {
             match done {
                 WorkResult::Metadata(work, mut partition_info) => {
@@ -276,7 +279,7 @@ fn verify_each_partition(
                         partition_report: *partition_info,
                         segment_reports: reports,
                         failures,
-                        rename_hints: hints,
+                        segment_rename_suggestions: hints,
                     });
                 }
                 WorkResult::Segment(segment, result) => {
@@ -295,7 +298,7 @@ struct PartitionResults<'w> {
     partition_report: PartitionReport,
     segment_reports: Vec<SegmentReport>,
     failures: Vec<(&'w Segment, Failure)>,
-    rename_hints: Vec<String>,
+    segment_rename_suggestions: Vec<String>,
 }
 
 impl<'w> PartitionResults<'w> {
@@ -309,8 +312,11 @@ impl<'w> PartitionResults<'w> {
             self.failures.push((segment, Failure::unusable_path(&segment.path, why)));
         }
         let first = report.faults.items().first();
-        self.rename_hints
-            .extend(first.and_then(|it| export::rename_hint(segment, it.position, it.field)));
+        self.segment_rename_suggestions.extend(
+            first.and_then(|it| {
+                export::hint_to_rename_possible_export(segment, it.position, it.field)
+            }),
+        );
         self.segment_reports.push(*report);
     }
 }
@@ -327,7 +333,7 @@ fn finish_partition(
         partition_report: mut partition_info,
         segment_reports: mut reports,
         failures,
-        rename_hints: hints,
+        segment_rename_suggestions: hints,
     }) = results
     else {
         return Ok(());
@@ -343,7 +349,7 @@ fn finish_partition(
         && reports
             .iter()
             .all(|report| report.verdict == Verdict::Clean && !report.index.is_faulty());
-    if !is_clean && watcher.is_replaced(work.partition) {
+    if !is_clean && watcher.was_created_purged_or_deleted(work.partition) {
         return session.print_diagnostic(format_args!(
             "{}: not verified; it was just created, purged or deleted",
             EscapedPath(dir)
@@ -372,7 +378,7 @@ impl PartitionToVerify<'_> {
     }
 }
 
-fn run_item<'w>(
+fn verify_work_item<'w>(
     item: &WorkItem<'w>,
     access: AccessOptions,
     level: VerificationLevel,

@@ -7,7 +7,7 @@ use std::thread;
 use crate::failure::Failure;
 
 /// The number of results per thread that may be buffered while an earlier item is unfinished.
-const BUFFERED_RESULTS_PER_JOB: usize = 8;
+const BUFFERED_RESULTS_PER_THREAD: usize = 8;
 /// The stack size of a worker. Scanning a file needs no deep recursion.
 const WORKER_STACK_BYTES: usize = 1 << 20;
 
@@ -15,7 +15,7 @@ struct QueueState<R> {
     /// The index of the first item that no thread has started.
     next_item_index: usize,
     /// The index of the first item whose result has not been delivered.
-    delivered_count: usize,
+    delivered_result_count: usize,
     results: BTreeMap<usize, R>,
     /// No further items are started, because delivery has ended or a thread has panicked.
     is_stopped: bool,
@@ -37,9 +37,9 @@ impl<R> Queue<R> {
 }
 
 /// A guard that stops the queue if its thread panics, and wakes the other threads.
-struct PanicGuard<'a, R>(&'a Queue<R>);
+struct StopQueueOnPanic<'a, R>(&'a Queue<R>);
 
-impl<R> Drop for PanicGuard<'_, R> {
+impl<R> Drop for StopQueueOnPanic<'_, R> {
     fn drop(&mut self) {
         let mut state = self.0.lock();
         // After a panic, the result of this thread's current item will never arrive.
@@ -53,7 +53,7 @@ impl<R> Drop for PanicGuard<'_, R> {
 /// thread, in the order of the items. Items are started in order, and only a bounded number of
 /// results is buffered. After the first error from `each`, the items in progress are finished and
 /// no others are started.
-pub(crate) fn run_in_order<T: Sync, R: Send>(
+pub(crate) fn parallel_map_ordered<T: Sync, R: Send>(
     jobs: usize,
     items: &[T],
     work: impl Fn(&T) -> R + Sync,
@@ -65,7 +65,7 @@ pub(crate) fn run_in_order<T: Sync, R: Send>(
     }
     let state = QueueState {
         next_item_index: 0,
-        delivered_count: 0,
+        delivered_result_count: 0,
         results: BTreeMap::new(),
         is_stopped: false,
     };
@@ -73,8 +73,8 @@ pub(crate) fn run_in_order<T: Sync, R: Send>(
     thread::scope(|scope| {
         for number in 0..jobs {
             let run_worker = || {
-                let _guard = PanicGuard(&queue);
-                worker(&queue, items, jobs * BUFFERED_RESULTS_PER_JOB, &work);
+                let _guard = StopQueueOnPanic(&queue);
+                worker(&queue, items, jobs * BUFFERED_RESULTS_PER_THREAD, &work);
             };
             let thread = thread::Builder::new()
                 .stack_size(WORKER_STACK_BYTES)
@@ -95,7 +95,7 @@ pub(crate) fn run_in_order<T: Sync, R: Send>(
 fn worker<T, R>(queue: &Queue<R>, items: &[T], max_buffered: usize, work: impl Fn(&T) -> R) {
     let mut state = queue.lock();
     while !state.is_stopped && state.next_item_index < items.len() {
-        if state.next_item_index >= state.delivered_count + max_buffered {
+        if state.next_item_index >= state.delivered_result_count + max_buffered {
             state = queue.wait(state);
             continue;
         }
@@ -126,7 +126,7 @@ fn deliver_results<R>(
             }
             state = queue.wait(state);
         };
-        state.delivered_count = at + 1;
+        state.delivered_result_count = at + 1;
         drop(state);
         queue.changed.notify_all();
         each(result)?;
@@ -151,14 +151,15 @@ mod tests {
                 }
                 item * 2
             };
-            let all = run_in_order(jobs, &items, slow, |result| {
+            let all = parallel_map_ordered(jobs, &items, slow, |result| {
                 seen.push(result);
                 Ok(())
             });
             assert!(all.is_ok());
             assert!(seen.iter().copied().eq((0..500).map(|item| item * 2)), "{jobs} jobs");
         }
-        let none = run_in_order(4, &[] as &[u8], |item| *item, |_| panic!("there is nothing"));
+        let none =
+            parallel_map_ordered(4, &[] as &[u8], |item| *item, |_| panic!("there is nothing"));
         assert!(none.is_ok());
     }
 
@@ -170,12 +171,12 @@ mod tests {
             started.fetch_add(1, Ordering::Relaxed);
             *item
         };
-        let result = run_in_order(4, &items, work, |item| match item {
+        let result = parallel_map_ordered(4, &items, work, |item| match item {
             10 => Err(Failure::unusable_path(Path::new("x"), "enough")),
             _ => Ok(()),
         });
         assert!(result.is_err());
-        assert!(started.load(Ordering::Relaxed) <= 11 + 4 * BUFFERED_RESULTS_PER_JOB + 4);
+        assert!(started.load(Ordering::Relaxed) <= 11 + 4 * BUFFERED_RESULTS_PER_THREAD + 4);
     }
 
     #[test]
@@ -183,7 +184,7 @@ mod tests {
         let items: Vec<usize> = (0..100).collect();
         let panicked = std::panic::catch_unwind(|| {
             let work = |item: &usize| assert!(*item != 20, "this one");
-            run_in_order(3, &items, work, |()| Ok(()))
+            parallel_map_ordered(3, &items, work, |()| Ok(()))
         });
         assert!(panicked.is_err());
     }

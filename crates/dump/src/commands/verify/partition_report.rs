@@ -8,7 +8,9 @@ use corelog_format::{Manifest, OffsetTable};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::commands::verify::continuity::{current_first_offset, has_new_segment_at};
+use crate::commands::verify::continuity::{
+    current_first_offset, was_segment_created_since_listing,
+};
 use crate::commands::verify::report::SegmentReport;
 use crate::failure::EscapedPath;
 use crate::output::line_wrap::WrappedLine;
@@ -39,14 +41,14 @@ pub(crate) struct PartitionReport {
     manifest: TwoSlotRecord<Manifest>,
     consumer_offset_table: TwoSlotRecord<OffsetTable>,
     iggy_consumer_offsets: IggyConsumerOffsets,
-    ignored_entries: Vec<String>,
+    ignored_dir_entries: Vec<String>,
     /// Offset ranges that no readable batch holds, although later offsets exist or were durable.
-    pub(crate) holes: Vec<OffsetRange>,
-    /// The entries of `holes` that a `.gap` file records as lost.
+    pub(crate) offset_gaps: Vec<OffsetRange>,
+    /// The entries of `offset_gaps` that a `.gap` file records as lost.
     pub(super) accepted_losses: Vec<OffsetRange>,
     /// Offsets that two files hold.
     overlaps: Vec<OffsetRange>,
-    findings: Vec<(&'static str, String)>,
+    non_damage_findings: Vec<(&'static str, String)>,
     /// The path of the journal, and a summary of the batches that are only in that journal.
     pub(super) backlog: Option<(PathBuf, RecordSummary)>,
     /// Offsets that were synced to a journal and are lost.
@@ -65,11 +67,11 @@ impl PartitionReport {
             iggy_consumer_offsets: metadata_files::read_iggy_consumer_offsets(&path),
             path,
             id,
-            ignored_entries: ignored,
-            holes: Vec::new(),
+            ignored_dir_entries: ignored,
+            offset_gaps: Vec::new(),
             accepted_losses: Vec::new(),
             overlaps: Vec::new(),
-            findings: Vec::new(),
+            non_damage_findings: Vec::new(),
             backlog: None,
             lost_in_journal: Vec::new(),
             bucket_only_offsets: 0..0,
@@ -79,7 +81,9 @@ impl PartitionReport {
     /// Adds the partition's batches that are in journals. Call it before
     /// [`PartitionReport::run_cross_file_checks`].
     pub(crate) fn add_backlog(&mut self, backlog: &Backlog) {
-        self.backlog = backlog.summary().map(|(journal, extent)| (journal.to_path_buf(), extent));
+        self.backlog = backlog
+            .journal_path_and_summary()
+            .map(|(journal, extent)| (journal.to_path_buf(), extent));
         for lost in &backlog.lost_offsets {
             push_capped(
                 &mut self.lost_in_journal,
@@ -92,7 +96,7 @@ impl PartitionReport {
     /// loses nothing.
     pub(crate) fn is_damaged(&self) -> bool {
         !self.lost_in_journal.is_empty()
-            || self.findings.iter().any(|(what, _)| match *what {
+            || self.non_damage_findings.iter().any(|(what, _)| match *what {
                 "manifest_damaged" => self.manifest.is_unrecoverable(),
                 "tier_manifest_damaged" => true,
                 what => what.starts_with("consumer_offsets_"),
@@ -110,19 +114,19 @@ impl PartitionReport {
         reports: &[SegmentReport],
         durable: &DurableState,
     ) {
-        self.find_holes_and_overlaps(reports, durable);
-        if !self.holes.is_empty() {
+        self.find_offset_gaps_and_overlaps(reports, durable);
+        if !self.offset_gaps.is_empty() {
             let losses = AcceptedLosses::read(&self.path);
             let is_accepted =
                 |it: &OffsetRange| it.to.is_some_and(|to| losses.contains(&(it.from..to)));
-            self.accepted_losses = self.holes.iter().copied().filter(is_accepted).collect();
+            self.accepted_losses = self.offset_gaps.iter().copied().filter(is_accepted).collect();
         }
         let mut add_findings = |what, problems: Vec<String>| {
-            self.findings.extend(problems.into_iter().map(|why| (what, why)));
+            self.non_damage_findings.extend(problems.into_iter().map(|why| (what, why)));
         };
         add_findings("manifest_damaged", self.manifest.problems());
         let tiered = TieringState::read(&self.path);
-        let holes = self.holes.iter().filter_map(|hole| Some(hole.from..hole.to?));
+        let holes = self.offset_gaps.iter().filter_map(|hole| Some(hole.from..hole.to?));
         add_findings(
             "repairable_from_bucket",
             holes.filter_map(|hole| tiered.recovery_advice(&hole)).collect(),
@@ -131,7 +135,7 @@ impl PartitionReport {
             |why| format!("tier-manifest {why}; start the broker with --tier to replace it");
         add_findings(
             "tier_manifest_damaged",
-            tiered.bucket_manifest_copy_error.iter().map(replace).collect(),
+            tiered.cached_bucket_manifest_error.iter().map(replace).collect(),
         );
         self.bucket_only_offsets = tiered.evicted_offsets;
         let mut problems = self.consumer_offset_table.problems();
@@ -181,7 +185,7 @@ impl PartitionReport {
     /// Finds missing and duplicated offsets between the files. `durable` was read before the files.
     /// A running engine may since have deleted old segments and created new ones; neither counts as
     /// a hole.
-    fn find_holes_and_overlaps(&mut self, reports: &[SegmentReport], durable: &DurableState) {
+    fn find_offset_gaps_and_overlaps(&mut self, reports: &[SegmentReport], durable: &DurableState) {
         // The log starts at the manifest's first offset.
         let mut next = self.manifest.value().map(|manifest| manifest.first_offset);
         let lowest_offset = reports.iter().filter_map(|report| report.first_offset).min();
@@ -193,7 +197,7 @@ impl PartitionReport {
         let start = current_first_offset(&self.path);
         for report in reports {
             for lost in &report.lost_offsets {
-                push_capped(&mut self.holes, *lost);
+                push_capped(&mut self.offset_gaps, *lost);
             }
             let (Some(first), Some(last)) = (report.first_offset, report.last_offset) else {
                 continue;
@@ -201,7 +205,7 @@ impl PartitionReport {
             match next {
                 Some(next) if first > next.max(start) => {
                     push_capped(
-                        &mut self.holes,
+                        &mut self.offset_gaps,
                         OffsetRange { from: next.max(start), to: Some(first) },
                     );
                 }
@@ -215,17 +219,17 @@ impl PartitionReport {
         }
         // The log must reach at least to the durable mark.
         let mark = durable.mark().map(|mark| mark.next_offset);
-        let has_open_ended_hole = self.holes.iter().any(|hole| hole.to.is_none());
+        let has_open_ended_hole = self.offset_gaps.iter().any(|hole| hole.to.is_none());
         if let (Some(from), Some(to), false) =
             (next.map(|it| it.max(start)), mark, has_open_ended_hole)
             && from < to
-            && !has_new_segment_at(reports, &self.path, from)
+            && !was_segment_created_since_listing(reports, &self.path, from)
         {
-            push_capped(&mut self.holes, OffsetRange { from, to: Some(to) });
+            push_capped(&mut self.offset_gaps, OffsetRange { from, to: Some(to) });
         }
-        self.holes.extend(&self.lost_in_journal);
-        self.holes.sort_by_key(|hole| (hole.from, hole.to.unwrap_or(u64::MAX)));
-        self.holes.dedup();
+        self.offset_gaps.extend(&self.lost_in_journal);
+        self.offset_gaps.sort_by_key(|hole| (hole.from, hole.to.unwrap_or(u64::MAX)));
+        self.offset_gaps.dedup();
     }
 }
 
@@ -238,7 +242,7 @@ fn push_capped(list: &mut Vec<OffsetRange>, one: OffsetRange) {
 /// The report as one element of the `partitions` array in the JSON output.
 pub(crate) fn json(report: &PartitionReport) -> Value {
     let table = report.consumer_offset_table.value();
-    let findings = report.findings.iter().take(ITEMS_PER_LIST_MAX);
+    let findings = report.non_damage_findings.iter().take(ITEMS_PER_LIST_MAX);
     let findings = findings.map(|(what, detail)| json!({"finding": what, "detail": detail}));
     let mut object = json!({
         "path": report.path.to_string_lossy(),
@@ -251,9 +255,9 @@ pub(crate) fn json(report: &PartitionReport) -> Value {
             "incarnation": table.map(|table| table.incarnation),
             "reference_files": report.iggy_consumer_offsets.valid_file_count,
         },
-        "holes": report.holes,
+        "holes": report.offset_gaps,
         "overlaps": report.overlaps,
-        "ignored": report.ignored_entries[..report.ignored_entries.len().min(ITEMS_PER_LIST_MAX)],
+        "ignored": report.ignored_dir_entries[..report.ignored_dir_entries.len().min(ITEMS_PER_LIST_MAX)],
         "findings": Value::from_iter(findings),
     });
     if let Some((journal, extent)) = &report.backlog {
@@ -305,12 +309,12 @@ pub(crate) fn data_dir_json(data_dir: &DataDirFiles) -> Value {
             "slots": slots_json(&data_dir.clock),
             "ceiling_us": data_dir.clock.value().map(|clock| clock.ceiling_us),
         },
-        "catalog_bytes": data_dir.catalog_bytes,
+        "catalog_bytes": data_dir.catalog_file_len,
     });
     if let Some(damage) = &data_dir.catalog_damage {
         object["catalog_damage"] = json!(damage);
     }
-    if data_dir.incomplete.is_some() {
+    if data_dir.incomplete_backup.is_some() {
         object["incomplete_backup"] = json!(true);
     }
     object
@@ -329,7 +333,8 @@ impl Display for PartitionReport {
             let details = format!("offsets {first} to {last} only in the bucket, not checked");
             writeln!(f, "{}", WrappedLine(format!("bucket    {path}"), details))?;
         }
-        for (what, list) in [("lost or unreadable", &self.holes), ("stored twice", &self.overlaps)]
+        for (what, list) in
+            [("lost or unreadable", &self.offset_gaps), ("stored twice", &self.overlaps)]
         {
             for range @ OffsetRange { from, to } in list {
                 let note =
@@ -342,7 +347,7 @@ impl Display for PartitionReport {
                 }
             }
         }
-        for (_, detail) in self.findings.iter().take(ITEMS_PER_LIST_MAX) {
+        for (_, detail) in self.non_damage_findings.iter().take(ITEMS_PER_LIST_MAX) {
             writeln!(f, "          {path}: finding: {detail}")?;
         }
         Ok(())
@@ -356,7 +361,7 @@ impl Display for DataDirFiles {
         for problem in self.clock.problems() {
             writeln!(f, "          {path}: finding: the clock record's {problem}")?;
         }
-        if let Some(backup) = &self.incomplete {
+        if let Some(backup) = &self.incomplete_backup {
             writeln!(f, "corrupt   {backup}")?;
         }
         if let Some(damage) = &self.catalog_damage {

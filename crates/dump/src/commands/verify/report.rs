@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::commands::verify::partition_report::OffsetRange;
 use crate::failure::EscapedPath;
-use crate::output::json::DisplayString;
+use crate::output::json::SerializeViaDisplay;
 use crate::output::line_wrap::WrappedLine;
 use crate::output::units::PluralizedCount;
 use crate::scan::index_check::IndexState;
@@ -43,7 +43,7 @@ pub(crate) struct SegmentReport {
     /// The state of the segment's index.
     pub(crate) index: IndexState,
     /// Anomalies that are not damage.
-    pub(crate) findings: CappedList<Finding>,
+    pub(crate) non_damage_findings: CappedList<NonDamageFinding>,
     /// The damage that was found.
     pub(crate) faults: CappedList<SegmentFault>,
     /// The offsets lost to damage, as inferred from the surrounding batches. At most one range per
@@ -71,7 +71,7 @@ impl SegmentReport {
             file_bytes: 0,
             trailing_zero_bytes: 0,
             index: IndexState::Missing,
-            findings: CappedList::default(),
+            non_damage_findings: CappedList::default(),
             faults: CappedList::default(),
             lost_offsets: Vec::new(),
             level: VerificationLevel::Full,
@@ -82,7 +82,7 @@ impl SegmentReport {
 
     /// Whether another process has the file locked.
     pub(super) fn is_file_locked(&self) -> bool {
-        self.findings.items.iter().any(|it| it.kind == FILE_LOCKED_FINDING_KIND)
+        self.non_damage_findings.items.iter().any(|it| it.kind == FILE_LOCKED_FINDING_KIND)
     }
 
     /// Returns the offset at which the next segment should start, if it is known.
@@ -95,12 +95,12 @@ impl SegmentReport {
 #[derive(Debug)]
 pub(crate) struct CappedList<T> {
     items: Vec<T>,
-    omitted: u64,
+    omitted_count: u64,
 }
 
 impl<T> Default for CappedList<T> {
     fn default() -> Self {
-        CappedList { items: Vec::new(), omitted: 0 }
+        CappedList { items: Vec::new(), omitted_count: 0 }
     }
 }
 
@@ -119,7 +119,7 @@ impl<T> CappedList<T> {
         if self.items.len() < CAPPED_LIST_ITEMS_MAX {
             self.items.push(item);
         } else {
-            self.omitted += 1;
+            self.omitted_count += 1;
         }
     }
 }
@@ -137,7 +137,7 @@ pub(crate) struct SkippedCheck {
 
 /// An anomaly that is not damage.
 #[derive(Debug)]
-pub(crate) struct Finding {
+pub(crate) struct NonDamageFinding {
     /// A stable identifier for JSON output.
     pub(crate) kind: &'static str,
     /// The file position and the offset, if the finding concerns one batch.
@@ -156,9 +156,9 @@ pub(crate) struct SegmentFault {
     /// The field that breaks a rule.
     pub(crate) field: &'static str,
     /// The expected value of the field.
-    pub(crate) expected: FaultValue,
+    pub(crate) expected: ExpectedOrFoundValue,
     /// The actual value of the field.
-    pub(crate) found: FaultValue,
+    pub(crate) found: ExpectedOrFoundValue,
     /// A human-readable description.
     pub(crate) detail: String,
     /// The file position and offset of the next valid batch. `None` if no batch follows, or if the
@@ -169,12 +169,12 @@ pub(crate) struct SegmentFault {
 /// The expected or the actual value in a fault.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
-pub(crate) enum FaultValue {
+pub(crate) enum ExpectedOrFoundValue {
     /// No value applies.
     Nothing,
     Number(u64),
     /// A checksum, serialised as a decimal string as in all other output.
-    Checksum(DisplayString<u64>),
+    Checksum(SerializeViaDisplay<u64>),
     /// A description, such as "a known code".
     Words(String),
 }
@@ -202,32 +202,41 @@ impl SegmentFault {
 }
 
 /// Returns the expected and the actual value for a format error.
-fn expected_and_found(kind: FormatErrorKind) -> (FaultValue, FaultValue) {
+fn expected_and_found(kind: FormatErrorKind) -> (ExpectedOrFoundValue, ExpectedOrFoundValue) {
     use FormatErrorKind as Kind;
-    let text_value = |text: &str| FaultValue::Words(text.to_string());
+    let text_value = |text: &str| ExpectedOrFoundValue::Words(text.to_string());
     match kind {
-        Kind::Truncated { needed, have } => (FaultValue::Number(needed), FaultValue::Number(have)),
-        Kind::Trailing { extra } => (FaultValue::Number(0), FaultValue::Number(extra)),
-        Kind::OutOfRange { found, min, max } => {
-            (FaultValue::Words(format!("{min}..={max}")), FaultValue::Number(found))
+        Kind::Truncated { needed, have } => {
+            (ExpectedOrFoundValue::Number(needed), ExpectedOrFoundValue::Number(have))
         }
-        Kind::UnknownCode { found } => (text_value("a known code"), FaultValue::Number(found)),
-        Kind::Mismatch { expected, found } => {
-            (FaultValue::Number(expected), FaultValue::Number(found))
+        Kind::Trailing { extra } => {
+            (ExpectedOrFoundValue::Number(0), ExpectedOrFoundValue::Number(extra))
         }
-        Kind::NotUtf8 => (text_value("UTF-8"), FaultValue::Nothing),
-        Kind::NotZero { found } => (FaultValue::Number(0), FaultValue::Number(u64::from(found))),
-        Kind::Checksum { expected, found } => (
-            FaultValue::Checksum(DisplayString(expected)),
-            FaultValue::Checksum(DisplayString(found)),
+        Kind::OutOfRange { found, min, max } => (
+            ExpectedOrFoundValue::Words(format!("{min}..={max}")),
+            ExpectedOrFoundValue::Number(found),
         ),
-        Kind::KeyWithoutValue => (text_value("a value"), FaultValue::Nothing),
-        Kind::DuplicateKey => (text_value("each key once"), FaultValue::Nothing),
+        Kind::UnknownCode { found } => {
+            (text_value("a known code"), ExpectedOrFoundValue::Number(found))
+        }
+        Kind::Mismatch { expected, found } => {
+            (ExpectedOrFoundValue::Number(expected), ExpectedOrFoundValue::Number(found))
+        }
+        Kind::NotUtf8 => (text_value("UTF-8"), ExpectedOrFoundValue::Nothing),
+        Kind::NotZero { found } => {
+            (ExpectedOrFoundValue::Number(0), ExpectedOrFoundValue::Number(u64::from(found)))
+        }
+        Kind::Checksum { expected, found } => (
+            ExpectedOrFoundValue::Checksum(SerializeViaDisplay(expected)),
+            ExpectedOrFoundValue::Checksum(SerializeViaDisplay(found)),
+        ),
+        Kind::KeyWithoutValue => (text_value("a value"), ExpectedOrFoundValue::Nothing),
+        Kind::DuplicateKey => (text_value("each key once"), ExpectedOrFoundValue::Nothing),
         Kind::KeyNotString { found } => {
-            (FaultValue::Number(2), FaultValue::Number(u64::from(found)))
+            (ExpectedOrFoundValue::Number(2), ExpectedOrFoundValue::Number(u64::from(found)))
         }
         // An error kind that this match does not know. The fault's `detail` still describes it.
-        _ => (FaultValue::Nothing, FaultValue::Nothing),
+        _ => (ExpectedOrFoundValue::Nothing, ExpectedOrFoundValue::Nothing),
     }
 }
 
@@ -244,13 +253,18 @@ impl Verdict {
 
 /// The report as one element of the `files` array in the JSON output.
 pub(crate) fn json(report: &SegmentReport) -> Value {
-    let mut findings: Vec<_> = report.findings.items.iter().map(finding_json).collect();
-    for (kind, more) in
-        [("more_findings", report.findings.omitted), ("more_faults", report.faults.omitted)]
-    {
+    let mut findings: Vec<_> = report.non_damage_findings.items.iter().map(finding_json).collect();
+    for (kind, more) in [
+        ("more_findings", report.non_damage_findings.omitted_count),
+        ("more_faults", report.faults.omitted_count),
+    ] {
         if more > 0 {
             let detail = format!("{more} more, not listed");
-            findings.push(finding_json(&Finding { kind, position_and_offset: None, detail }));
+            findings.push(finding_json(&NonDamageFinding {
+                kind,
+                position_and_offset: None,
+                detail,
+            }));
         }
     }
     report.index.add_pending_flag_to_json(json!({
@@ -262,7 +276,7 @@ pub(crate) fn json(report: &SegmentReport) -> Value {
         "last_offset": report.last_offset,
         "bytes": report.file_bytes,
         "zero_tail": report.trailing_zero_bytes,
-        "index": report.index.on_disk_state().as_str(),
+        "index": report.index.with_pending_as_stale_or_missing().as_str(),
         "findings": findings,
         "faults": Value::from_iter(report.faults.items.iter().map(fault_json)),
         "level": report.level.as_str(),
@@ -270,7 +284,9 @@ pub(crate) fn json(report: &SegmentReport) -> Value {
     }))
 }
 
-fn finding_json(Finding { kind, position_and_offset: location, detail }: &Finding) -> Value {
+fn finding_json(
+    NonDamageFinding { kind, position_and_offset: location, detail }: &NonDamageFinding,
+) -> Value {
     match location {
         Some((position, offset)) => {
             json!({"finding": kind, "position": position, "offset": offset, "detail": detail})
@@ -329,18 +345,20 @@ impl Display for SegmentReport {
                 None => writeln!(f)?,
             }
         }
-        if self.faults.omitted > 0 {
-            writeln!(f, "          and damage at {} more positions", self.faults.omitted)?;
+        if self.faults.omitted_count > 0 {
+            writeln!(f, "          and damage at {} more positions", self.faults.omitted_count)?;
         }
-        for finding in self.findings.items.iter().filter(|it| it.kind != FILE_LOCKED_FINDING_KIND) {
+        for finding in
+            self.non_damage_findings.items.iter().filter(|it| it.kind != FILE_LOCKED_FINDING_KIND)
+        {
             write!(f, "          finding: {}", finding.detail)?;
             match finding.position_and_offset {
                 Some((position, offset)) => writeln!(f, " (at {position}, offset {offset})")?,
                 None => writeln!(f)?,
             }
         }
-        if self.findings.omitted > 0 {
-            writeln!(f, "          and {} more findings", self.findings.omitted)?;
+        if self.non_damage_findings.omitted_count > 0 {
+            writeln!(f, "          and {} more findings", self.non_damage_findings.omitted_count)?;
         }
         // Omit the skipped checks that are obvious. The summary line already shows a missing index,
         // and the partition id and first offset are unchecked only if the user verifies a file

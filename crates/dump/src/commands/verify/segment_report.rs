@@ -5,11 +5,11 @@ use corelog_format::{BatchHeader, Findings};
 
 use crate::commands::verify::partition_report::OffsetRange;
 use crate::commands::verify::report::{
-    FILE_LOCKED_FINDING_KIND, Finding, SegmentFault, SegmentReport, SkippedCheck,
+    FILE_LOCKED_FINDING_KIND, NonDamageFinding, SegmentFault, SegmentReport, SkippedCheck,
 };
 use crate::failure::Failure;
 use crate::scan::durable_mark::{DurableState, segment_expectations};
-use crate::scan::index_check::{IndexCheck, IndexState};
+use crate::scan::index_check::{IndexChecker, IndexState};
 use crate::scan::walk::{
     Flow, SegmentExpectations, Verdict, VerificationLevel, WalkEvent, walk_with_verification_level,
 };
@@ -28,11 +28,11 @@ pub(crate) fn segment_report(
     level: VerificationLevel,
 ) -> Result<SegmentReport, Failure> {
     // Open the index before the log, so that it does not appear to be ahead of a growing log.
-    let mut index = Some(IndexCheck::open(segment, durable, access));
+    let mut index = Some(IndexChecker::open(segment, durable, access));
     let mut source = segment.open_for_full_scan(access)?;
     let expectations = segment_expectations(partition, segment, durable);
     source.retry_if_truncated(|source| {
-        let reopen_index = || IndexCheck::open(segment, durable, access);
+        let reopen_index = || IndexChecker::open(segment, durable, access);
         build_report(
             source,
             segment,
@@ -46,7 +46,7 @@ pub(crate) fn segment_report(
 fn build_report(
     source: &mut Source,
     segment: &Segment,
-    mut index: IndexCheck<'_>,
+    mut index: IndexChecker<'_>,
     expectations: SegmentExpectations,
     level: VerificationLevel,
 ) -> Result<SegmentReport, Failure> {
@@ -54,7 +54,7 @@ fn build_report(
     report.level = level;
     let walked = walk_with_verification_level(source, expectations, level, &mut |event| {
         match event {
-            WalkEvent::Batch { position: at, batch, findings } => {
+            WalkEvent::Batch { position: at, batch, non_damage_findings: findings } => {
                 index.check_batch(at, batch.header());
                 report.add_batch(at, batch.header(), findings);
             }
@@ -108,7 +108,7 @@ fn skipped_checks(
         VerificationLevel::Batch => add("frame_checksums", None, "frame checksums (level batch)"),
         VerificationLevel::Full => {}
     }
-    if report.index.on_disk_state() == IndexState::Missing {
+    if report.index.with_pending_as_stale_or_missing() == IndexState::Missing {
         add("index", None, "index: the file is missing");
     }
     if expectations.partition_id.is_none() {
@@ -130,7 +130,7 @@ fn skipped_checks(
 
 impl SegmentReport {
     fn add_finding(&mut self, kind: &'static str, detail: String) {
-        self.findings.push(Finding { kind, position_and_offset: None, detail });
+        self.non_damage_findings.push(NonDamageFinding { kind, position_and_offset: None, detail });
     }
 
     fn add_batch(&mut self, at: u64, header: &BatchHeader, findings: Findings) {
@@ -151,7 +151,7 @@ impl SegmentReport {
         ];
         for (_, kind, detail) in anomalies.into_iter().filter(|(is, ..)| *is) {
             let location = Some((at, header.base_offset));
-            self.findings.push(Finding {
+            self.non_damage_findings.push(NonDamageFinding {
                 kind,
                 position_and_offset: location,
                 detail: detail.to_string(),

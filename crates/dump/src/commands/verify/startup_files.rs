@@ -42,31 +42,31 @@ impl Display for StartupFileFault {
 }
 
 /// An optional file that is read whole and checked.
-struct StartupFile {
+struct StartupFileCheck {
     file: &'static str,
     bytes_max: u64,
-    check: fn(&[u8]) -> Result<(), EnvelopeError>,
+    validate_contents: fn(&[u8]) -> Result<(), EnvelopeError>,
     remedy: &'static str,
 }
 
-const STARTUP_FILES: [StartupFile; 4] = [
-    StartupFile {
+const STARTUP_FILES: [StartupFileCheck; 4] = [
+    StartupFileCheck {
         file: USERS_FILE,
         bytes_max: 32 << 20,
-        check: |bytes| decode_users(bytes).map(drop),
+        validate_contents: |bytes| decode_users(bytes).map(drop),
         remedy: "restore it from a backup, or move it away to start with only the root user \
                  or, with --tier, with the bucket's copy",
     },
-    StartupFile {
+    StartupFileCheck {
         file: ROOT_PASSWORD_FILE,
         bytes_max: 1 << 20,
-        check: check_password_hash,
+        validate_contents: check_password_hash,
         remedy: "move it away and start the broker with CORELOG_ROOT_PASSWORD set",
     },
-    StartupFile {
+    StartupFileCheck {
         file: OWNER_FILE,
         bytes_max: 1 << 20,
-        check: |bytes| match Owner::decode(bytes) {
+        validate_contents: |bytes| match Owner::decode(bytes) {
             Ok(_) => Ok(()),
             Err(ObjectError::Newer(found)) => {
                 Err(EnvelopeError::Newer { found: found.try_into().unwrap_or(u32::MAX), known: 1 })
@@ -75,10 +75,10 @@ const STARTUP_FILES: [StartupFile; 4] = [
         },
         remedy: "start the broker with --tier, which restores it",
     },
-    StartupFile {
+    StartupFileCheck {
         file: "cluster/checkpoint",
         bytes_max: 1 << 30,
-        check: |bytes| decode_checkpoint(bytes).map(drop),
+        validate_contents: |bytes| decode_checkpoint(bytes).map(drop),
         remedy: REJOIN_CLUSTER_ADVICE,
     },
 ];
@@ -110,7 +110,7 @@ pub(super) fn check_startup_files(
     if metadata("LOCK").is_ok_and(|lock| !lock.is_file()) {
         fault("LOCK", "is not a regular file; move it away");
     }
-    if let Some(version) = data_dir.catalog.unknown_version {
+    if let Some(version) = data_dir.catalog.unsupported_format_version {
         fault("catalog.redb", &format!("has version {version}; use the release that wrote it"));
     }
     let newest = journals.iter().filter_map(|it| Some(it.ring.records.last()?.incarnation)).max();
@@ -127,7 +127,7 @@ pub(super) fn check_startup_files(
         let remedy = "mount or restore it, or accept its loss with `corelog-broker losses`";
         fault(&dir, &format!("is missing or empty; {remedy}"));
     }
-    for StartupFile { file, bytes_max, check, remedy } in STARTUP_FILES {
+    for StartupFileCheck { file, bytes_max, validate_contents: check, remedy } in STARTUP_FILES {
         // Resolve symbolic links first, because the broker also follows them for these files.
         let path = data_dir.path.join(file);
         let bytes =

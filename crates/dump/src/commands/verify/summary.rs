@@ -42,7 +42,7 @@ impl VerifySummary {
         let partitions = PluralizedCount(self.partitions, "partition");
         let segments = PluralizedCount(self.segments, "segment");
         let messages = PluralizedCount(self.messages, "message");
-        let result = match (session.has_failed(), session.is_clean()) {
+        let result = match (session.has_failed(), session.is_exit_code_zero()) {
             (true, _) => "incomplete",
             (_, true) => "passed",
             (_, false) => "failed",

@@ -57,7 +57,7 @@ pub fn verdicts(dir: &Path) -> Verdicts {
             Ok((reports, partition_report)) => {
                 verdicts
                     .lost
-                    .extend(partition_report.holes.iter().map(|hole| (hole.from, hole.to)));
+                    .extend(partition_report.offset_gaps.iter().map(|hole| (hole.from, hole.to)));
                 verdicts.files.extend(reports.into_iter().map(FileVerdict::from_report));
             }
             Err(failure) => verdicts.unread.push(failure.to_string()),
@@ -72,7 +72,7 @@ impl FileVerdict {
         let faults = report.faults.items().iter();
         FileVerdict {
             faults: faults.map(|fault| (fault.position, fault.detail.clone())).collect(),
-            findings: report.findings.items().iter().map(|f| f.detail.clone()).collect(),
+            findings: report.non_damage_findings.items().iter().map(|f| f.detail.clone()).collect(),
             path: report.path,
             verdict: report.verdict,
             first_offset: report.offset_in_name,

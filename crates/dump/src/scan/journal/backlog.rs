@@ -31,10 +31,10 @@ pub(crate) enum RecordState {
     Lost,
     /// The batch is torn, follows a torn batch of its partition, or has offsets that were
     /// reassigned after a restore or an accepted loss.
-    NotReplayed,
+    SkippedByReplay,
     /// No manifest has the record's incarnation: the partition was deleted or purged, or its
     /// manifest is lost.
-    NoPartition,
+    NoMatchingPartition,
     /// The state cannot be determined, because the journal file is not part of a data directory.
     Unknown,
 }
@@ -46,8 +46,8 @@ impl RecordState {
             RecordState::InSegment => "in_segment",
             RecordState::JournalOnly => "journal_only",
             RecordState::Lost => "lost",
-            RecordState::NotReplayed => "not_replayed",
-            RecordState::NoPartition => "no_partition",
+            RecordState::SkippedByReplay => "not_replayed",
+            RecordState::NoMatchingPartition => "no_partition",
             RecordState::Unknown => "unknown",
         }
     }
@@ -78,7 +78,7 @@ impl ReplaySimulation {
         records: &[JournalRecord],
     ) -> Result<ReplaySimulation, Failure> {
         let mut end = durable.mark().map_or(0, |mark| mark.next_offset);
-        let access = AccessOptions { show_progress: false, ..session.access };
+        let access = AccessOptions { show_progress: false, ..session.file_access };
         if records.iter().any(|record| end < end_offset(record)) {
             match find_log_end_after_durable_mark(dir, durable, access, &mut end) {
                 Err(failure) if !failure.is_not_found() => session.report_failure(failure)?,
@@ -116,7 +116,7 @@ impl ReplaySimulation {
     ) -> RecordState {
         let (base, end) = (record.base_offset, end_offset(record));
         if self.first_reassigned_offset.is_some_and(|offset| end > offset) {
-            return RecordState::NotReplayed;
+            return RecordState::SkippedByReplay;
         }
         if end <= self.segments_end_offset {
             return RecordState::InSegment;
@@ -125,18 +125,18 @@ impl ReplaySimulation {
             .valid_file_header()
             .and_then(|head| JournalTear::first(&self.earlier_torn_writes, head.salt));
         let hidden_tear = torn_at.filter(|offset| *offset < end && !journal.may_be_torn(record));
-        self.mark_lost_below(hidden_tear.unwrap_or(0));
+        self.mark_offsets_lost_below(hidden_tear.unwrap_or(0));
         let may_be_torn = hidden_tear.is_some() || journal.may_be_torn(record);
         let continues = record.is_intact && base == self.next_offset;
         if base < self.next_offset || may_be_torn && !continues {
-            return RecordState::NotReplayed;
+            return RecordState::SkippedByReplay;
         }
-        self.mark_lost_below(if record.is_intact { base } else { end });
+        self.mark_offsets_lost_below(if record.is_intact { base } else { end });
         self.next_offset = end;
         if record.is_intact { RecordState::JournalOnly } else { RecordState::Lost }
     }
 
-    fn mark_lost_below(&mut self, offset: u64) {
+    fn mark_offsets_lost_below(&mut self, offset: u64) {
         match self.lost_offsets.last_mut() {
             _ if offset <= self.next_offset => return,
             Some(last) if last.end == self.next_offset => last.end = offset,
@@ -310,7 +310,7 @@ impl Backlog {
     }
 
     /// Returns the path of the backlog's journal and its totals, or `None` if the backlog is empty.
-    pub(crate) fn summary(&self) -> Option<(&Path, RecordSummary)> {
+    pub(crate) fn journal_path_and_summary(&self) -> Option<(&Path, RecordSummary)> {
         let extent = RecordSummary::of(self.records.iter().map(|(_, record)| record))?;
         Some((&self.records[0].0.file.path, extent))
     }
@@ -322,7 +322,7 @@ impl Backlog {
         partition: &Partition,
         command: &str,
     ) -> Result<(), Failure> {
-        let Some((_, extent)) = self.summary() else { return Ok(()) };
+        let Some((_, extent)) = self.journal_path_and_summary() else { return Ok(()) };
         session.print_diagnostic(format_args!(
             "{}: {command} reads only segments and leaves out what is only in the journal \
              ({extent}); corelog-dump show and extract include it",

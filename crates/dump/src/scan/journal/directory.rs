@@ -53,7 +53,9 @@ impl Journals {
         }
         let mut journals = Journals { dir: dir.to_path_buf(), ..Journals::default() };
         let read = match journals.list_files() {
-            Ok(files) => files.iter().map(|file| Journal::read(file, session.access)).collect(),
+            Ok(files) => {
+                files.iter().map(|file| Journal::read(file, session.file_access)).collect()
+            }
             Err(failure) => vec![Err(failure)],
         };
         for journal in read {
@@ -75,7 +77,7 @@ impl Journals {
     fn list_files(&mut self) -> Result<Vec<Segment>, Failure> {
         let is_quarantine = discover::is_quarantine(&self.dir);
         let mut files = Vec::new();
-        for (entry, _) in discover::list(&self.dir)? {
+        for (entry, _) in discover::sorted_dir_entries(&self.dir)? {
             let (name, path) = (entry.file_name(), entry.path());
             let shard = match is_quarantine {
                 true => kind::journal_shard(&path),
@@ -87,7 +89,7 @@ impl Journals {
                     continue;
                 }
                 None if name == ACCEPT_LOSS => continue,
-                None if name == discover::QUARANTINE => {
+                None if name == discover::QUARANTINE_DIR => {
                     "it holds damaged journals; pass it to read them"
                 }
                 None => "not a journal file name",
@@ -97,7 +99,7 @@ impl Journals {
         files.sort();
         Ok(files
             .into_iter()
-            .map(|(_, path)| Segment::without_offset(path, SymlinkPolicy::Refuse))
+            .map(|(_, path)| Segment::without_offset_in_name(path, SymlinkPolicy::Refuse))
             .collect())
     }
 
@@ -148,19 +150,19 @@ impl Journals {
             return Ok(());
         }
         for journal in self.all.iter().filter(|journal| journal.has_lost_synced_records()) {
-            report_loss(session, &journal.file.path)?;
+            report_lost_records(session, &journal.file.path)?;
         }
         Ok(())
     }
 
     /// Returns the advice to print for records that cannot be identified.
-    pub(crate) fn loss_remedy() -> String {
+    pub(crate) fn advice_for_lost_records() -> String {
         "restore the file, or accept the loss with `corelog-broker losses`".to_owned()
     }
 }
 
 /// Reports that synced records of the journal at `path` are unreadable.
-pub(super) fn report_loss(session: &mut Session, path: &Path) -> Result<(), Failure> {
+pub(super) fn report_lost_records(session: &mut Session, path: &Path) -> Result<(), Failure> {
     session.record_damage();
     session.print_diagnostic(format_args!(
         "{}: damaged, so the last batches of its partitions may be missing; run corelog-dump \
@@ -170,7 +172,7 @@ pub(super) fn report_loss(session: &mut Session, path: &Path) -> Result<(), Fail
 }
 
 /// The journal files that are in `dir` now. The directory need not exist.
-pub(crate) fn files_in(dir: &Path) -> Result<Vec<Segment>, Failure> {
+pub(crate) fn journal_files_in(dir: &Path) -> Result<Vec<Segment>, Failure> {
     let mut journals = Journals { dir: dir.to_owned(), ..Journals::default() };
     match journals.list_files() {
         Err(failure) if failure.is_not_found() => Ok(Vec::new()),

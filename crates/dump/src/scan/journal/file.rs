@@ -68,19 +68,19 @@ impl Journal {
     /// Reads and verifies `file`.
     pub(crate) fn read(file: &Segment, access: AccessOptions) -> Result<Journal, Failure> {
         file.open_for_full_scan(access)?.retry_if_truncated(|source| {
-            let first = Journal::read_once(file, source, source.is_locked())?;
+            let first = Journal::read_without_retry(file, source, source.is_locked())?;
             if first.is_in_use || first.verdict() == Verdict::Clean {
                 return Ok(first);
             }
             // The apparent damage may be a concurrent write by an engine in another container,
             // whose lock is not visible here. Read again: real damage gives the same result twice.
-            source.refresh()?;
-            let second = Journal::read_once(file, source, false)?;
+            source.refresh_len_and_discard_buffer()?;
+            let second = Journal::read_without_retry(file, source, false)?;
             if first.file_header == second.file_header && first.ring == second.ring {
                 return Ok(first);
             }
-            source.refresh()?;
-            Journal::read_once(file, source, true)
+            source.refresh_len_and_discard_buffer()?;
+            Journal::read_without_retry(file, source, true)
         })
     }
 
@@ -88,7 +88,7 @@ impl Journal {
     pub(crate) fn placeholder_for_missing_file(path: PathBuf) -> Journal {
         let why = "the catalog lists this journal, but the file is missing or empty";
         Journal::new(
-            Segment::without_offset(path, SymlinkPolicy::Refuse),
+            Segment::without_offset_in_name(path, SymlinkPolicy::Refuse),
             FileHeaderState::Unusable(why.to_owned()),
         )
     }
@@ -107,13 +107,17 @@ impl Journal {
         }
     }
 
-    fn read_once(file: &Segment, source: &mut Source, is_live: bool) -> Result<Journal, Failure> {
+    fn read_without_retry(
+        file: &Segment,
+        source: &mut Source,
+        is_live: bool,
+    ) -> Result<Journal, Failure> {
         let mut journal = Journal::new(file.clone(), read_file_header(file, source)?);
         (journal.file_bytes, journal.is_in_use) = (source.len(), is_live);
         if let FileHeaderState::Valid(mut head) = journal.file_header {
             let ring = read_ring(file, source, &head)?;
             source.check_not_truncated()?;
-            source.refresh()?;
+            source.refresh_len_and_discard_buffer()?;
             if let FileHeaderState::Valid(after) = read_file_header(file, source)? {
                 journal.is_in_use |= after != head;
                 head.start = head.start.max(after.start);
@@ -196,7 +200,7 @@ impl Journal {
             return Ok(None);
         };
         let (at, len) = (self.file_position_of(record.position), record.batch.len());
-        let window = source.window(at, (journal_record::LEN + len) as u64)?;
+        let window = source.read_window(at, (journal_record::LEN + len) as u64)?;
         let batch = window.split_first_chunk().and_then(|(header, rest)| {
             let batch = UnverifiedBatch::new(rest.get(..len)?).ok()?;
             let named = head.record_header(record.position, record.incarnation, batch.header());
@@ -243,7 +247,7 @@ impl RingContents {
 }
 
 fn has_damaged_header_slot(source: &mut Source) -> Result<bool, Failure> {
-    let mut slots = source.window(0, JOURNAL_RING_AT)?.chunks(SLOT_LEN).take(2);
+    let mut slots = source.read_window(0, JOURNAL_RING_AT)?.chunks(SLOT_LEN).take(2);
     Ok(slots.any(|slot| JournalHead::pick(slot, &[0; SLOT_LEN]).is_err()))
 }
 
@@ -252,7 +256,7 @@ pub(super) fn read_file_header(
     source: &mut Source,
 ) -> Result<FileHeaderState, Failure> {
     loop {
-        let slots = source.window(0, JOURNAL_RING_AT)?;
+        let slots = source.read_window(0, JOURNAL_RING_AT)?;
         let (a, b) = slots.split_at(slots.len().min(SLOT_LEN));
         let picked = JournalHead::pick(a, &b[..b.len().min(SLOT_LEN)]);
         let why = match picked {
@@ -281,16 +285,16 @@ fn read_ring(file: &Segment, source: &mut Source, head: &JournalHead) -> Result<
     let from = head.start % head.size;
     for part in [from..from + used, 0..(from + used).saturating_sub(head.size)] {
         let end = JOURNAL_RING_AT + part.end.min(len);
-        let mut at = source.position_after_hole(JOURNAL_RING_AT + part.start);
+        let mut at = source.position_after_file_hole(JOURNAL_RING_AT + part.start);
         while at < end {
-            let window = source.window(at, 1)?;
+            let window = source.read_window(at, 1)?;
             for block in window[..window.len().min((end - at) as usize)].chunks(BLOCK) {
                 if first_nonzero(block).is_some() {
                     ring[(at - JOURNAL_RING_AT) as usize..][..block.len()].copy_from_slice(block);
                 }
                 at += block.len() as u64;
             }
-            at = source.position_after_hole(at);
+            at = source.position_after_file_hole(at);
         }
     }
     Ok(ring)

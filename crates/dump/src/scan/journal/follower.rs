@@ -9,7 +9,7 @@ use corelog_format::layout::journal_group as group;
 use corelog_format::{Batch, JOURNAL_RING_AT, JournalHead};
 use corelog_io::BLOCK;
 
-use super::directory::report_loss;
+use super::directory::report_lost_records;
 use super::file::{FileHeaderState, Journal, read_file_header};
 use crate::failure::Failure;
 use crate::scan::visit::BatchLocation;
@@ -42,9 +42,9 @@ pub(crate) struct JournalFollower {
     file: Segment,
     source: Source,
     /// The position of the next group.
-    position: u64,
+    next_group_position: u64,
     /// The position of the oldest group that the engine still keeps.
-    oldest_position: u64,
+    oldest_group_position: u64,
     /// The position up to which the journal was synced. An invalid group below it is damage. An
     /// invalid group at or above it marks the current end of the journal.
     synced_position: u64,
@@ -65,8 +65,8 @@ impl JournalFollower {
         Ok(JournalFollower {
             file,
             source,
-            position: 0,
-            oldest_position: 0,
+            next_group_position: 0,
+            oldest_group_position: 0,
             synced_position: synced,
             is_file_header_unusable: has_lost_head,
             was_loss_reported,
@@ -80,42 +80,45 @@ impl JournalFollower {
     }
 
     /// The position of the oldest group that can still be read.
-    pub(crate) fn oldest_position(&self) -> u64 {
-        self.oldest_position
+    pub(crate) fn oldest_group_position(&self) -> u64 {
+        self.oldest_group_position
     }
 
     /// The position of the next group.
-    pub(crate) fn position(&self) -> u64 {
-        self.position.max(self.oldest_position)
+    pub(crate) fn next_group_position(&self) -> u64 {
+        self.next_group_position.max(self.oldest_group_position)
     }
 
     /// Moves back to the record group at `position`, if the read position is already past it.
     pub(crate) fn rewind(&mut self, position: u64) {
-        self.position = self.position.min(position);
+        self.next_group_position = self.next_group_position.min(position);
     }
 
     /// Returns the journal's current end position, reading only the newest record groups. The read
     /// position does not change.
     pub(crate) fn find_end_position(&mut self, session: &mut Session) -> Result<u64, Failure> {
         let Some(head) = self.reread_file_header(session)? else { return Ok(0) };
-        let position = std::mem::replace(&mut self.position, head.synced);
-        self.read_to(session, head.start + head.size, &mut |_, _| Ok(()))?;
-        Ok(std::mem::replace(&mut self.position, position))
+        let position = std::mem::replace(&mut self.next_group_position, head.synced);
+        self.read_groups_below_position(session, head.start + head.size, &mut |_, _| Ok(()))?;
+        Ok(std::mem::replace(&mut self.next_group_position, position))
     }
 
     /// Calls `on` with the records of the groups that begin below `limit`. Returns whether more
     /// groups may be readable without waiting.
-    pub(crate) fn read_to(
+    pub(crate) fn read_groups_below_position(
         &mut self,
         session: &mut Session,
         limit: u64,
         on: &mut OnRecord<'_>,
     ) -> Result<bool, Failure> {
         let Some(head) = self.reread_file_header(session)? else { return Ok(false) };
-        self.position = self.position();
-        let (began, mut is_in_damage) = (self.position, false);
-        while self.position < limit && !(head.is_closed && self.position >= head.synced) {
-            let (position, is_synced) = (self.position, self.position < self.synced_position);
+        self.next_group_position = self.next_group_position();
+        let (began, mut is_in_damage) = (self.next_group_position, false);
+        while self.next_group_position < limit
+            && !(head.is_closed && self.next_group_position >= head.synced)
+        {
+            let (position, is_synced) =
+                (self.next_group_position, self.next_group_position < self.synced_position);
             if position - began >= BYTES_BEFORE_READ_AHEAD {
                 self.source.set_pattern(AccessPattern::Sequential);
             }
@@ -124,7 +127,7 @@ impl JournalFollower {
             if !is_intact && !is_synced {
                 break;
             }
-            self.position =
+            self.next_group_position =
                 found.as_ref().map_or(position + BLOCK as u64, |it| it.next_group_position);
             found.into_iter().flat_map(|it| it.records).try_for_each(|it| on(session, it))?;
             if !is_intact && !is_in_damage {
@@ -133,13 +136,13 @@ impl JournalFollower {
                 if self.reread_file_header(session)?.is_none_or(|now| now.start > position) {
                     return Ok(true);
                 }
-                self.report_loss(session)?;
+                self.report_lost_records_once(session)?;
             }
             is_in_damage = !is_intact;
         }
         // This frees the read buffer.
-        self.source.refresh()?;
-        Ok(self.position >= limit)
+        self.source.refresh_len_and_discard_buffer()?;
+        Ok(self.next_group_position >= limit)
     }
 
     /// Returns `None` while the file is being created, or if its header is unusable.
@@ -154,10 +157,10 @@ impl JournalFollower {
         // Try twice, because the first read may race with the engine's initial write of the file
         // header.
         for _ in 0..2 {
-            self.source.refresh()?;
+            self.source.refresh_len_and_discard_buffer()?;
             match read_file_header(&self.file, &mut self.source)? {
                 FileHeaderState::Valid(head) => {
-                    (self.oldest_position, self.synced_position) =
+                    (self.oldest_group_position, self.synced_position) =
                         (head.start, self.synced_position.max(head.synced));
                     return Ok(Some(head));
                 }
@@ -166,13 +169,13 @@ impl JournalFollower {
             }
         }
         self.is_file_header_unusable = true;
-        self.report_loss(session).map(|()| None)
+        self.report_lost_records_once(session).map(|()| None)
     }
 
-    fn report_loss(&mut self, session: &mut Session) -> Result<(), Failure> {
+    fn report_lost_records_once(&mut self, session: &mut Session) -> Result<(), Failure> {
         match std::mem::replace(&mut self.was_loss_reported, true) {
             true => Ok(()),
-            false => report_loss(session, &self.file.path),
+            false => report_lost_records(session, &self.file.path),
         }
     }
 }
@@ -194,11 +197,11 @@ fn read_group<'a>(
     position: u64,
 ) -> Result<Option<RecordGroup<'a>>, Failure> {
     let byte = JOURNAL_RING_AT + position % head.size;
-    let header = head.parse_group(position, source.window(byte, group::LEN as u64)?);
+    let header = head.parse_group(position, source.read_window(byte, group::LEN as u64)?);
     let Some((len, _)) = header.filter(|(len, _)| *len <= RECORD_GROUP_BYTES_MAX) else {
         return Ok(None);
     };
-    let Some(bytes) = source.window(byte, len)?.get(..len as usize) else { return Ok(None) };
+    let Some(bytes) = source.read_window(byte, len)?.get(..len as usize) else { return Ok(None) };
     let (mut records, mut is_intact, mut done) = (Vec::new(), true, group::LEN);
     for (record, batch) in head.group_records(position, len, bytes) {
         let (incarnation, batch_byte) = (record.incarnation, byte + record.batch.start as u64);

@@ -19,7 +19,7 @@ use crate::source::discover::{self, Partition};
 pub(crate) struct BacklogMerge<'a> {
     partition: &'a Partition,
     /// The records that have not been visited yet, in visiting order.
-    remaining: VecDeque<(Rc<Journal>, JournalRecord)>,
+    unvisited_records: VecDeque<(Rc<Journal>, JournalRecord)>,
     selection: &'a Selection,
     order: Order,
     /// The offsets of the latest consecutive records that an engine drained to the segments and
@@ -41,7 +41,7 @@ impl<'a> BacklogMerge<'a> {
         }
         BacklogMerge {
             partition,
-            remaining: remaining.into(),
+            unvisited_records: remaining.into(),
             selection,
             order,
             unvisited_drained_offsets: None,
@@ -64,13 +64,13 @@ impl<'a> BacklogMerge<'a> {
             (Some(offset), Order::Backwards) => record.base_offset >= offset,
         };
         while let Some((journal, record)) =
-            self.remaining.pop_front_if(|(_, record)| is_due(record))
+            self.unvisited_records.pop_front_if(|(_, record)| is_due(record))
         {
             if offset == Some(record.base_offset) {
                 continue;
             }
-            let flow = journal.with_batch(&record, session.access, |position, batch| {
-                if self.visit_drained(session, on)? == Flow::Stop {
+            let flow = journal.with_batch(&record, session.file_access, |position, batch| {
+                if self.visit_drained_batches(session, on)? == Flow::Stop {
                     return Ok(Flow::Stop);
                 }
                 let (path, journal) = (&journal.file.path, Some(record.incarnation));
@@ -98,12 +98,12 @@ impl<'a> BacklogMerge<'a> {
                 }
             }
         }
-        self.visit_drained(session, on)
+        self.visit_drained_batches(session, on)
     }
 
     /// Visits the batches whose journal records were overwritten. They are read from the segments,
     /// where the engine stored them before it reused the space.
-    fn visit_drained(
+    fn visit_drained_batches(
         &mut self,
         session: &mut Session,
         on: &mut OnBatch<'_>,

@@ -25,7 +25,7 @@ pub(super) fn first_reassigned_offset(
     else {
         return Ok(None);
     };
-    let entries = discover::list(dir)?.into_iter();
+    let entries = discover::sorted_dir_entries(dir)?.into_iter();
     let names = Vec::from_iter(entries.filter_map(|(it, _)| it.file_name().into_string().ok()));
     let mut forks = Vec::from_iter(names.iter().filter_map(|it| Some(Fork::parse(it)?.offset)));
     forks.sort_unstable();

@@ -15,7 +15,7 @@ impl EngineBuilder {
     /// machine](Self::state_machine), whose embedder restores the lost batches from its own log,
     /// such as Raft's.
     pub fn accept_journal_loss(mut self, accept: bool) -> Self {
-        self.partition_open_rules.accept_journal_loss = accept;
+        self.partition_open_settings.accept_journal_loss = accept;
         self
     }
 
@@ -31,13 +31,13 @@ impl EngineBuilder {
     /// finds. Older releases refuse the directory until it has been opened without the journal. A
     /// replica can use it only as a [state machine](Self::state_machine).
     pub fn journal(mut self, journal: bool) -> Self {
-        self.journal = journal;
+        self.is_journal_enabled = journal;
         self
     }
 
     /// Allocates the [journal](Self::journal) only when journalling small batches first becomes
     /// cheaper for the device than writing them to their segments, and uses it only while that
-    /// remains true. No effect with `journal(true)` or on a [replica](Self::replica). Default
+    /// remains true. No effect with `journal(true)` or on a [replica](Self::is_replica). Default
     /// false.
     ///
     /// So that other programs can read the files, directories are created immediately, and a
@@ -63,7 +63,7 @@ impl EngineBuilder {
     /// With 0, the journal takes every batch that fits. By default the threshold is 8, and the
     /// journal also takes batches whenever that is cheaper for the device.
     pub fn journal_above(mut self, partitions: usize) -> Self {
-        self.journal_partition_threshold = Some(partitions);
+        self.unjournaled_partitions_max = Some(partitions);
         self
     }
 
@@ -79,17 +79,17 @@ impl EngineBuilder {
             let allowed = format!("a value from {min} (256 KiB) to {max} (4 GiB)");
             return Err(InvalidLimit { option: "journal_bytes", value, allowed });
         }
-        if self.journal && self.replica {
+        if self.is_journal_enabled && self.is_replica {
             let allowed = "either `journal` or `replica`".to_owned();
             return Err(InvalidLimit { option: "journal_bytes", value, allowed });
         }
         let bytes = corelog_io::align_down(value as u64);
-        let is_automatic = self.journal_on_demand && !self.journal && !self.replica;
+        let is_automatic = self.journal_on_demand && !self.is_journal_enabled && !self.is_replica;
         let settings = JournalSettings {
             file_bytes: bytes,
-            unjournaled_partitions_max: self.journal_partition_threshold,
+            unjournaled_partitions_max: self.unjournaled_partitions_max,
             is_created_on_demand: is_automatic,
         };
-        Ok((self.journal || is_automatic).then_some(settings))
+        Ok((self.is_journal_enabled || is_automatic).then_some(settings))
     }
 }

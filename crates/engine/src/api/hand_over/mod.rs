@@ -126,7 +126,7 @@ impl HandOverRun {
         let activity = self.store.activity();
         HandOverProgress {
             uploaded_bytes: activity.uploaded_bytes,
-            downloaded_bytes: activity.read_bytes,
+            downloaded_bytes: activity.downloaded_bytes,
             ..self.progress.get()
         }
     }
@@ -153,7 +153,7 @@ impl HandOverRun {
             for (partition, checked) in
                 to_check.iter().zip(join_all(to_check.iter().map(check)).await)
             {
-                match self.value_or_record_pending(checked)? {
+                match self.ok_or_record_why_pending(checked)? {
                     Some(damaged) => {
                         progress.verified += 1;
                         progress.damaged_segments += damaged;
@@ -194,7 +194,7 @@ impl HandOverRun {
 
     async fn wait_for_catalog_upload(&self) -> Result<(), HandOverError> {
         while self
-            .value_or_record_pending(
+            .ok_or_record_why_pending(
                 verify::check_catalog_is_in_bucket(&self.client, &self.tier).await,
             )?
             .is_none()
@@ -204,7 +204,7 @@ impl HandOverRun {
         Ok(())
     }
 
-    fn value_or_record_pending<T>(
+    fn ok_or_record_why_pending<T>(
         &self,
         checked: Result<T, VerifyError>,
     ) -> Result<Option<T>, HandOverError> {

@@ -9,7 +9,7 @@ use corelog_io::store::{ObjectStore, Request, StoreError, StoreErrorKind, Upload
 
 /// Reads of a segment count as progress only up to this multiple of its length, so that endless
 /// retries still time out. Verifying and repairing a segment needs fewer reads.
-const SEGMENT_READS_COUNTED_AS_PROGRESS: u64 = 16;
+const READS_PER_SEGMENT_COUNTED_AS_PROGRESS_MAX: u64 = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct StoreActivity {
@@ -22,9 +22,9 @@ pub(super) struct StoreActivity {
     /// has written.
     uploaded_bytes_by_segment: HashMap<String, u64>,
     /// Bytes of segments that were read.
-    pub(super) read_bytes: u64,
+    pub(super) downloaded_bytes: u64,
     /// For each segment: the number of bytes read, and its length as far as known.
-    read_bytes_and_len_by_segment: HashMap<String, (u64, u64)>,
+    downloaded_bytes_and_len_by_segment: HashMap<String, (u64, u64)>,
 }
 
 /// Returns the part of a log object's key that identifies its segment: the incarnation and first
@@ -93,11 +93,14 @@ impl ObjectStore for MonitoredStore {
         let Some(segment) = segment_id_from_key(key) else { return request };
         Box::pin(async move {
             let bytes = request.await?;
-            let StoreActivity { read_bytes, read_bytes_and_len_by_segment: reads, .. } =
-                &mut *monitored.activity();
+            let StoreActivity {
+                downloaded_bytes: read_bytes,
+                downloaded_bytes_and_len_by_segment: reads,
+                ..
+            } = &mut *monitored.activity();
             let (read, len) = reads.entry(segment).or_default();
             *len = end.max(*len);
-            if *read < SEGMENT_READS_COUNTED_AS_PROGRESS * *len {
+            if *read < READS_PER_SEGMENT_COUNTED_AS_PROGRESS_MAX * *len {
                 *read += bytes.len() as u64;
                 *read_bytes += bytes.len() as u64;
             }

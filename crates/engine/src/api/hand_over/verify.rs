@@ -9,8 +9,8 @@ use corelog_storage::{ConsumerKey, TierError};
 use super::object_verifier::ObjectVerifier;
 use super::report::HandOverError;
 use crate::api::client::Client;
-use crate::catalog::CatalogCopy;
-use crate::data_dir::{DirContents, read_file_prefix};
+use crate::catalog::CatalogSnapshot;
+use crate::data_dir::{PartitionDirContents, read_file_prefix};
 use crate::lifecycle::tier::bucket_reader::{has_unconfirmed_owner, read_catalog, read_manifest};
 use crate::lifecycle::tier::local_log::LocalLog;
 use crate::lifecycle::tier::log_comparison::{LogComparison, compare_logs};
@@ -60,14 +60,15 @@ pub(super) async fn check_catalog_is_in_bucket(
     let stored = read_catalog(tier).await?.value.ok_or(TierError::NoCatalog)?;
     let file = |name: &str| stored.files.iter().find(|file| file.0 == name).map(|file| &file.1[..]);
     let claim = client.control.catalog.model().bucket_owner_claim().unwrap_or_default();
-    if stored.owner != claim.owner
-        || stored.sequence > claim.sequence
+    if stored.owner != claim.owner_id
+        || stored.sequence > claim.published_sequence
         || has_unconfirmed_owner(&stored)
     {
         return Err(not_owner());
     }
     require_uploaded(
-        CatalogCopy::from_model(&client.control.catalog.model()).to_remote().rows == stored.rows,
+        CatalogSnapshot::from_model(&client.control.catalog.model()).to_remote().rows
+            == stored.rows,
         outdated,
     )?;
     for name in &tier.embedder_file_names {
@@ -107,7 +108,7 @@ pub(super) async fn check_partition_is_in_bucket(
 ) -> Result<usize, VerifyError> {
     let failed = |why: String| VerifyError::Failed(HandOverError::Partition { partition: id, why });
     let dir = client.control.reconciler.dir();
-    if dir.classify_partition_dir(id).map_err(TierError::from)? == DirContents::Empty {
+    if dir.classify_partition_dir(id).map_err(TierError::from)? == PartitionDirContents::Empty {
         if client.control.catalog.model().is_directory_creation_pending(incarnation) {
             return Ok(0);
         }

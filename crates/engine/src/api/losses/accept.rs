@@ -13,7 +13,7 @@ use super::{AcceptError, Decision, Effective, Loss, LossId, LossState};
 use crate::lifecycle::operator_decision::OperatorDecisionMarker;
 use crate::lifecycle::tier::bucket_check::block_on_until;
 
-type AcceptResult = Result<Effective, AcceptError>;
+type AcceptLossResult = Result<Effective, AcceptError>;
 type BeforePartitionRecreateHook<'a> = &'a dyn Fn(PartitionId) -> io::Result<()>;
 
 impl Decision {
@@ -46,7 +46,7 @@ impl LossSurvey<'_> {
         &self,
         decisions: &[Decision],
         before_recreating: BeforePartitionRecreateHook<'_>,
-    ) -> Vec<AcceptResult> {
+    ) -> Vec<AcceptLossResult> {
         if self.bucket_status.is_err() {
             return decisions.iter().map(|_| Err(AcceptError::Uncertain)).collect();
         }
@@ -65,7 +65,7 @@ impl LossSurvey<'_> {
         decisions.chunk_by(share_a_search).flat_map(accept).collect()
     }
 
-    fn accept_journal_loss(&self, decision: &Decision) -> AcceptResult {
+    fn accept_journal_loss(&self, decision: &Decision) -> AcceptLossResult {
         let loss = decision.find_acceptable_loss(self.journal_losses())?;
         OperatorDecisionMarker::for_loss_acceptance(&self.dir.journal_dir())
             .record_reviewed_problems(&loss.evidence)?;
@@ -79,7 +79,7 @@ impl LossSurvey<'_> {
         id: PartitionId,
         decision: &Decision,
         before_recreating: BeforePartitionRecreateHook<'_>,
-    ) -> AcceptResult {
+    ) -> AcceptLossResult {
         // Accepting an empty list of ranges changes nothing and verifies no segment. The query
         // serves only to learn the partition's state.
         let response = self
@@ -104,7 +104,11 @@ impl LossSurvey<'_> {
 
     /// Accepts several lost ranges of one partition. The partition verifies and records all of them
     /// in a single scan.
-    fn accept_message_losses(&self, id: PartitionId, decisions: &[Decision]) -> Vec<AcceptResult> {
+    fn accept_message_losses(
+        &self,
+        id: PartitionId,
+        decisions: &[Decision],
+    ) -> Vec<AcceptLossResult> {
         self.try_accept_message_losses(id, decisions).unwrap_or_else(|error| {
             let rest = match error {
                 AcceptError::TimedOut => || AcceptError::TimedOut,
@@ -122,7 +126,7 @@ impl LossSurvey<'_> {
         &self,
         id: PartitionId,
         decisions: &[Decision],
-    ) -> Result<Vec<AcceptResult>, AcceptError> {
+    ) -> Result<Vec<AcceptLossResult>, AcceptError> {
         let search = |query: LossQuery| -> Result<_, AcceptError> {
             let response = self.query_lost_ranges(id, &query).ok_or(AcceptError::TimedOut)?;
             Ok(self.partition_losses(id, Some(response))?)

@@ -18,13 +18,13 @@ use futures_timer::Delay;
 use super::{Loss, LossId, LossState};
 use crate::api::client::Client;
 use crate::catalog::now_us;
-use crate::data_dir::{DataDir, DirContents, list};
+use crate::data_dir::{DataDir, PartitionDirContents, list_dir};
 use crate::lifecycle::operator_decision::OperatorDecisionMarker;
 use crate::lifecycle::tier::bucket_check::{BucketCheckError, block_on_until};
 use crate::limits::{BUSY_RETRY_DELAY, FOREVER};
 
 /// The number of partitions that are scanned concurrently.
-const CONCURRENT_PARTITIONS: usize = 8;
+const CONCURRENT_PARTITION_SCANS: usize = 8;
 /// A survey stops after the partition that brings the total number of losses to this value.
 const LISTED_LOSSES_MAX: usize = 10_000;
 
@@ -57,7 +57,7 @@ impl<'a> LossSurvey<'a> {
         let bucket_status = control
             .reconciler
             .opener()
-            .bucket_check
+            .bucket_checker
             .verify_bucket_identity(&incarnations, survey.deadline);
         Ok(LossSurvey { bucket_status, ..survey })
     }
@@ -80,7 +80,7 @@ impl<'a> LossSurvey<'a> {
 
     pub(super) fn all_losses(&self, verify_all_segments: bool) -> Result<Vec<Loss>, ControlError> {
         let (mut losses, partitions) =
-            (self.journal_losses(), self.client.control.used_partition_incarnations());
+            (self.journal_losses(), self.client.control.incarnations_of_ever_used_partitions());
         if self.bucket_status == Err(BucketCheckError::TimedOut) {
             // The object store did not respond. Each partition query would wait for it again, so
             // report all partitions as unverified instead.
@@ -94,7 +94,7 @@ impl<'a> LossSurvey<'a> {
         let query = if verify_all_segments { LossQuery::All } else { LossQuery::Known };
         let (mut waiting, mut sent) = (partitions.into_iter(), VecDeque::new());
         while losses.len() < LISTED_LOSSES_MAX {
-            let next = waiting.by_ref().take(CONCURRENT_PARTITIONS - sent.len());
+            let next = waiting.by_ref().take(CONCURRENT_PARTITION_SCANS - sent.len());
             sent.extend(next.map(|it| {
                 (it, self.send_if_before_deadline(|| self.shard_client.losses(it.0, query.clone())))
             }));
@@ -102,7 +102,7 @@ impl<'a> LossSurvey<'a> {
             let response =
                 self.wait_retrying_on_busy(call, || self.shard_client.losses(id, query.clone()));
             let found = self.partition_losses(id, response);
-            if !self.client.control.is_deleted(id, incarnation) {
+            if !self.client.control.is_incarnation_deleted(id, incarnation) {
                 losses.extend(found?);
             }
         }
@@ -243,22 +243,22 @@ impl<'a> LossSurvey<'a> {
         let mut loss =
             Loss::starting_at_offset(LossId::Directory(id), served_end.unwrap_or(0), cause);
         match self.dir.classify_partition_dir(id) {
-            Ok(DirContents::Empty) => {}
+            Ok(PartitionDirContents::Empty) => {}
             Ok(_) => return Loss { state: LossState::Returned, ..loss },
             Err(error) => return unverified_loss(id, &error),
         }
-        let bucket = &self.client.control.reconciler.opener().bucket_check;
-        match self
-            .bucket_status
-            .clone()
-            .and_then(|()| bucket.describe_lost_directory(incarnation, self.deadline))
-        {
+        let bucket = &self.client.control.reconciler.opener().bucket_checker;
+        match self.bucket_status.clone().and_then(|()| {
+            bucket.bucket_end_offset_and_loss_description(incarnation, self.deadline)
+        }) {
             Ok((end, evidence)) => {
                 (loss.offsets.start, loss.evidence) = (end.max(loss.offsets.start), evidence);
             }
             Err(why) => return loss.with_unreadable_copy("bucket", &why),
         }
-        loss.tried.extend(bucket.has_bucket().then(|| "bucket (not stored there)".to_owned()));
+        loss.tried.extend(
+            bucket.may_have_messages_in_bucket().then(|| "bucket (not stored there)".to_owned()),
+        );
         // Report a recorded decision as `Accepted` only if the partition is open. Otherwise it
         // stays `Lost`, so that the operator can accept the loss again, which retries opening the
         // partition.
@@ -301,11 +301,11 @@ impl<'a> LossSurvey<'a> {
             let changed_us = file.ctime() * 1_000_000 + file.ctime_nsec() / 1000;
             Some((base, (started_us..=now_us()).contains(&(changed_us as u64))))
         };
-        let entries = list(&self.dir.partition_dir(id)).unwrap_or_default();
+        let entries = list_dir(&self.dir.partition_dir(id)).unwrap_or_default();
         let files = entries.iter().filter_map(segment).collect();
         SegmentFiles {
             incarnation: self.incarnation(id).unwrap_or(0),
-            base_offsets_with_changed_flag: files,
+            base_offsets_and_changed_since_startup: files,
         }
     }
 }
@@ -314,7 +314,7 @@ impl<'a> LossSurvey<'a> {
 pub(super) struct SegmentFiles {
     incarnation: u64,
     /// The first offset of each file, and whether the file has changed since the engine started.
-    base_offsets_with_changed_flag: Vec<(u64, bool)>,
+    base_offsets_and_changed_since_startup: Vec<(u64, bool)>,
 }
 
 impl SegmentFiles {
@@ -322,7 +322,7 @@ impl SegmentFiles {
     /// is replaced or a file is restored, which invalidates a decision that was based on it.
     pub(super) fn damage_fingerprint(&self, offsets: &Range<u64>) -> String {
         let files = self
-            .base_offsets_with_changed_flag
+            .base_offsets_and_changed_since_startup
             .iter()
             .filter(|(base, _)| offsets.contains(base))
             .count();
@@ -331,7 +331,7 @@ impl SegmentFiles {
 
     /// True if a file that may hold some of `offsets` has changed since the engine started.
     pub(super) fn any_changed_file_may_hold(&self, offsets: Range<u64>) -> bool {
-        let bases = self.base_offsets_with_changed_flag.iter().map(|(base, _)| *base);
+        let bases = self.base_offsets_and_changed_since_startup.iter().map(|(base, _)| *base);
         self.any_changed_file_begins_in(
             bases.filter(|base| *base <= offsets.start).max().unwrap_or(0)..offsets.end,
         )
@@ -339,7 +339,7 @@ impl SegmentFiles {
 
     /// Whether a file that has changed since the engine started begins within `offsets`.
     fn any_changed_file_begins_in(&self, offsets: Range<u64>) -> bool {
-        self.base_offsets_with_changed_flag
+        self.base_offsets_and_changed_since_startup
             .iter()
             .any(|(base, has_changed)| *has_changed && offsets.contains(base))
     }

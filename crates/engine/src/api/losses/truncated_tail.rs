@@ -22,7 +22,7 @@ use super::survey::{LossSurvey, unverified_loss};
 use super::{Loss, LossId};
 use crate::api::poll::Poll;
 use crate::data_dir::quarantine::Quarantine;
-use crate::data_dir::{durable, list};
+use crate::data_dir::{durable, list_dir};
 use crate::lifecycle::tier::bucket_check::block_on_until;
 use crate::limits::BUSY_RETRY_DELAY;
 
@@ -114,7 +114,7 @@ impl LossSurvey<'_> {
         let is_earlier =
             |it: &&fs::DirEntry| it.file_name().to_string_lossy().starts_with(&earlier);
         let mut copies =
-            Vec::from_iter(list(&dir)?.iter().filter(is_earlier).map(fs::DirEntry::path));
+            Vec::from_iter(list_dir(&dir)?.iter().filter(is_earlier).map(fs::DirEntry::path));
         copies.sort();
         copies.push(dir.join(altered_file_name(offset)));
         Ok(copies)

@@ -15,7 +15,7 @@ use crate::topic::{TopicConfig, TopicOptions};
 /// represented by the incarnation in its manifest.
 #[derive(Default)]
 struct SimulatedMachine {
-    rows: Vec<Row>,
+    committed_catalog_rows: Vec<Row>,
     directory_incarnations: BTreeMap<PartitionId, u64>,
     trashed_incarnations: Vec<u64>,
     served_incarnations: BTreeMap<PartitionId, u64>,
@@ -24,13 +24,13 @@ struct SimulatedMachine {
 impl SimulatedMachine {
     fn new() -> SimulatedMachine {
         let rows = vec![Row::FirstIncarnation(100), Row::NextIncarnation(100)];
-        SimulatedMachine { rows, ..SimulatedMachine::default() }
+        SimulatedMachine { committed_catalog_rows: rows, ..SimulatedMachine::default() }
     }
 
     /// Builds the model by applying all committed rows in order, and panics if one is inconsistent.
-    fn model(&self) -> CatalogModel {
+    fn build_catalog_model(&self) -> CatalogModel {
         let mut model = CatalogModel::default();
-        for row in &self.rows {
+        for row in &self.committed_catalog_rows {
             model.apply(row.clone()).unwrap();
         }
         model
@@ -38,9 +38,9 @@ impl SimulatedMachine {
 
     fn execute(&mut self, step: DirectoryStep) {
         match step {
-            DirectoryStep::Close(id) => drop(self.served_incarnations.remove(&id)),
+            DirectoryStep::ClosePartition(id) => drop(self.served_incarnations.remove(&id)),
             DirectoryStep::MoveToTrash(ended) => self.move_to_trash(ended.id, ended.incarnation),
-            DirectoryStep::Open(entry) => {
+            DirectoryStep::OpenPartition(entry) => {
                 let found = self.directory_incarnations.insert(entry.id, entry.incarnation);
                 assert!(found.is_none_or(|found| found == entry.incarnation), "no tombstone");
                 self.served_incarnations.insert(entry.id, entry.incarnation);
@@ -60,9 +60,9 @@ impl SimulatedMachine {
     }
 
     /// Simulates a power cut followed by a startup.
-    fn crash_and_open(&mut self) {
+    fn crash_and_restart(&mut self) {
         self.served_incarnations.clear();
-        let model = self.model();
+        let model = self.build_catalog_model();
         for step in startup_steps(&model) {
             self.execute(step);
         }
@@ -70,8 +70,8 @@ impl SimulatedMachine {
 
     /// Asserts that exactly the catalog's partitions are served and have a directory, each with the
     /// incarnation that the catalog records.
-    fn assert_consistent(&self, why: &str) {
-        let model = self.model();
+    fn assert_partitions_match_catalog(&self, why: &str) {
+        let model = self.build_catalog_model();
         let wanted: BTreeMap<_, _> = model
             .partition_entries()
             .into_iter()
@@ -90,7 +90,7 @@ impl SimulatedMachine {
 
 type ChangePlanner = fn(&CatalogModel) -> Result<ChangePlan, ChangeError>;
 
-fn id(number: u32) -> Identifier<'static> {
+fn numeric_identifier(number: u32) -> Identifier<'static> {
     Identifier::Numeric(number)
 }
 
@@ -100,40 +100,59 @@ fn plan_topic_creation(
     partitions: u32,
 ) -> Result<ChangePlan, ChangeError> {
     let options = TopicOptions::from(TopicConfig { partitions, ..TopicConfig::default() });
-    model.create_topic(id(0), name, &options, 1).map(|(_, plan)| plan)
+    model.plan_create_topic(numeric_identifier(0), name, &options, 1).map(|(_, plan)| plan)
 }
 
 /// A sequence of changes that covers the different kinds.
 const CHANGES: [(&str, ChangePlanner); 14] = [
-    ("create a stream", |m| m.create_stream("a", 1).map(|(_, plan)| plan)),
+    ("create a stream", |m| m.plan_create_stream("a", 1).map(|(_, plan)| plan)),
     ("create a topic", |m| plan_topic_creation(m, "x", 3)),
     ("create a second one", |m| plan_topic_creation(m, "y", 2)),
-    ("create a group", |m| m.create_group(id(0), id(1), "g", 1).map(|(_, plan)| plan)),
-    ("add partitions", |m| m.add_partitions(id(0), id(0), 2, 1).map(|(_, plan)| plan)),
-    ("purge a topic", |m| m.purge_topic(id(0), id(0)).map(|(_, plan)| plan)),
-    ("remove partitions", |m| m.remove_partitions(id(0), id(0), 3).map(|(_, plan)| plan)),
-    ("add them again", |m| m.add_partitions(id(0), id(0), 3, 1).map(|(_, plan)| plan)),
-    ("rename the stream", |m| m.rename_stream(id(0), "b").map(|(_, plan)| plan)),
-    ("delete a topic", |m| m.delete_topic(id(0), id(0)).map(|(_, plan)| plan)),
+    ("create a group", |m| {
+        m.plan_create_group(numeric_identifier(0), numeric_identifier(1), "g", 1)
+            .map(|(_, plan)| plan)
+    }),
+    ("add partitions", |m| {
+        m.plan_add_partitions(numeric_identifier(0), numeric_identifier(0), 2, 1)
+            .map(|(_, plan)| plan)
+    }),
+    ("purge a topic", |m| {
+        m.plan_purge_topic(numeric_identifier(0), numeric_identifier(0)).map(|(_, plan)| plan)
+    }),
+    ("remove partitions", |m| {
+        m.plan_remove_partitions(numeric_identifier(0), numeric_identifier(0), 3)
+            .map(|(_, plan)| plan)
+    }),
+    ("add them again", |m| {
+        m.plan_add_partitions(numeric_identifier(0), numeric_identifier(0), 3, 1)
+            .map(|(_, plan)| plan)
+    }),
+    ("rename the stream", |m| {
+        m.plan_rename_stream(numeric_identifier(0), "b").map(|(_, plan)| plan)
+    }),
+    ("delete a topic", |m| {
+        m.plan_delete_topic(numeric_identifier(0), numeric_identifier(0)).map(|(_, plan)| plan)
+    }),
     ("create one in its place", |m| plan_topic_creation(m, "x", 1)),
-    ("purge the stream", |m| m.purge_stream(id(0)).map(|(_, plan)| plan)),
-    ("delete the stream", |m| m.delete_stream(id(0)).map(|(_, plan)| plan)),
-    ("create one in its place", |m| m.create_stream("c", 1).map(|(_, plan)| plan)),
+    ("purge the stream", |m| m.plan_purge_stream(numeric_identifier(0)).map(|(_, plan)| plan)),
+    ("delete the stream", |m| m.plan_delete_stream(numeric_identifier(0)).map(|(_, plan)| plan)),
+    ("create one in its place", |m| m.plan_create_stream("c", 1).map(|(_, plan)| plan)),
 ];
 
 /// Runs all changes, and crashes during change number `crashing_change` after `steps_before_crash`
 /// steps. The commit counts as the first step, so 0 crashes before the rows are durable. Returns
 /// false if that change has fewer steps.
-fn run_with_crash(crashing_change: usize, steps_before_crash: usize) -> bool {
+fn try_run_changes_with_crash(crashing_change: usize, steps_before_crash: usize) -> bool {
     let mut machine = SimulatedMachine::new();
     let mut crashed = false;
     for (number, (what, change)) in CHANGES.iter().enumerate() {
-        let plan = change(&machine.model()).unwrap_or_else(|error| panic!("{what}: {error}"));
+        let plan = change(&machine.build_catalog_model())
+            .unwrap_or_else(|error| panic!("{what}: {error}"));
         let steps = steps_after_change(&plan);
         if number != crashing_change {
-            machine.rows.extend(plan.rows);
+            machine.committed_catalog_rows.extend(plan.rows);
             steps.into_iter().for_each(|step| machine.execute(step));
-            machine.assert_consistent(what);
+            machine.assert_partitions_match_catalog(what);
             continue;
         }
         if steps_before_crash > 1 + steps.len() {
@@ -141,32 +160,32 @@ fn run_with_crash(crashing_change: usize, steps_before_crash: usize) -> bool {
         }
         crashed = true;
         if steps_before_crash > 0 {
-            machine.rows.extend(plan.rows.clone());
+            machine.committed_catalog_rows.extend(plan.rows.clone());
             steps.into_iter().take(steps_before_crash - 1).for_each(|step| machine.execute(step));
         }
-        machine.crash_and_open();
-        machine.assert_consistent(what);
+        machine.crash_and_restart();
+        machine.assert_partitions_match_catalog(what);
         // Startup can be repeated after another crash.
-        machine.crash_and_open();
-        machine.assert_consistent(what);
+        machine.crash_and_restart();
+        machine.assert_partitions_match_catalog(what);
         if steps_before_crash == 0 {
             // The change was not committed, so it can be retried.
-            let plan = change(&machine.model()).unwrap();
+            let plan = change(&machine.build_catalog_model()).unwrap();
             let steps = steps_after_change(&plan);
-            machine.rows.extend(plan.rows);
+            machine.committed_catalog_rows.extend(plan.rows);
             steps.into_iter().for_each(|step| machine.execute(step));
-            machine.assert_consistent(what);
+            machine.assert_partitions_match_catalog(what);
         }
     }
     crashed
 }
 
 #[test]
-fn startup_restores_consistency_after_a_crash_at_any_step() {
+fn startup_makes_the_directories_match_the_catalog_after_a_crash_at_any_step() {
     let mut crashes = 0;
     for change in 0..CHANGES.len() {
         let mut taken = 0;
-        while run_with_crash(change, taken) {
+        while try_run_changes_with_crash(change, taken) {
             taken += 1;
         }
         assert!(taken >= 2, "at least one crash before the commit and one after it");
@@ -179,22 +198,25 @@ fn startup_restores_consistency_after_a_crash_at_any_step() {
 fn only_directories_with_a_tombstone_are_deleted() {
     let mut machine = SimulatedMachine::new();
     for (_, change) in &CHANGES[..2] {
-        let plan = change(&machine.model()).unwrap();
+        let plan = change(&machine.build_catalog_model()).unwrap();
         let steps = steps_after_change(&plan);
-        machine.rows.extend(plan.rows);
+        machine.committed_catalog_rows.extend(plan.rows);
         steps.into_iter().for_each(|step| machine.execute(step));
     }
     machine.directory_incarnations.insert(PartitionId::new(0, 0, 7), 101);
     machine.directory_incarnations.insert(PartitionId::new(9, 9, 9), 99);
-    let (_, plan) = machine.model().remove_partitions(id(0), id(0), 1).unwrap();
-    machine.rows.extend(plan.rows);
-    machine.crash_and_open();
+    let (_, plan) = machine
+        .build_catalog_model()
+        .plan_remove_partitions(numeric_identifier(0), numeric_identifier(0), 1)
+        .unwrap();
+    machine.committed_catalog_rows.extend(plan.rows);
+    machine.crash_and_restart();
     assert_eq!(
         (&machine.trashed_incarnations[..], machine.directory_incarnations.len()),
         (&[102][..], 4)
     );
     machine
-        .rows
+        .committed_catalog_rows
         .extend(ChangePlan::default().with_tombstones_dropped(plan.ended_incarnations).rows);
-    assert_eq!(machine.model().directory_tombstones().count(), 0);
+    assert_eq!(machine.build_catalog_model().directory_tombstones().count(), 0);
 }

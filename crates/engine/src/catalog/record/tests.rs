@@ -3,7 +3,7 @@
 use super::*;
 use corelog_format::{HeaderValue, OptionsBuilder};
 
-fn topic_record() -> TopicRecord {
+fn sample_topic_record() -> TopicRecord {
     let config = TopicConfig {
         partitions: 0x000A_0304,
         compression_algorithm: Compression::Gzip,
@@ -21,20 +21,23 @@ fn topic_record() -> TopicRecord {
     let mut block = OptionsBuilder::new();
     block.push("enforce_fsync", HeaderValue::Bool(true)).unwrap();
     let options = TopicOptions::from_stored(config, &block.block()).unwrap();
-    let options = options.with_legacy_retention(LegacyRetention { expiry: true, size: true });
+    let options = options.with_legacy_retention(LegacyRetention {
+        active_segment_never_expires: true,
+        has_legacy_minimum_size: true,
+    });
     TopicRecord { created_us: 9, name: "té".into(), options: Arc::new(options), next_group_id: 12 }
 }
 
 /// Asserts that the table for `record` in docs/format.md lists `fields` with the same positions,
 /// lengths and names.
-fn assert_documented(record: &str, fields: &[(Field, &str)]) {
+fn assert_format_document_lists_fields(record: &str, fields: &[(FieldLayout, &str)]) {
     let document = include_str!("../../../../../docs/format.md");
     let marker = format!("<!-- catalog: {record} -->\n");
     let (_, section) = document.split_once(&marker).expect("the table is in the document");
     let rows: Vec<_> = section.lines().skip(2).take_while(|row| row.starts_with('|')).collect();
     let mut end = 0;
     for (row, (field, name)) in rows.iter().zip(fields) {
-        let Field { position: at, len } = *field;
+        let FieldLayout { position: at, len } = *field;
         let start = format!("| {at} | {len} | {name} | ");
         assert!(row.starts_with(&start), "{record}: {row} should begin {start}");
         assert_eq!(at, end, "{record}: a gap before {name}");
@@ -48,7 +51,7 @@ fn assert_documented(record: &str, fields: &[(Field, &str)]) {
 #[test]
 fn the_format_document_matches_the_field_positions() {
     for record in ["stream", "consumer group"] {
-        assert_documented(
+        assert_format_document_lists_fields(
             record,
             &[
                 (stream_or_group::VERSION, "version"),
@@ -58,7 +61,7 @@ fn the_format_document_matches_the_field_positions() {
             ],
         );
     }
-    assert_documented(
+    assert_format_document_lists_fields(
         "topic",
         &[
             (topic::VERSION, "version"),
@@ -79,7 +82,7 @@ fn the_format_document_matches_the_field_positions() {
             (topic::EXPLICIT_OPTIONS_LEN, "explicit_length"),
         ],
     );
-    assert_documented(
+    assert_format_document_lists_fields(
         "partition",
         &[
             (partition::VERSION, "version"),
@@ -106,8 +109,8 @@ fn version_two_records_encode_to_the_expected_bytes() {
     topic.extend([2, 13, 0, 0, 0]);
     topic.extend(b"enforce_fsync");
     topic.extend([3, 1, 0, 0, 0, 1]);
-    assert_eq!(topic_record().encode(), topic);
-    assert_eq!(TopicRecord::decode(&topic).unwrap(), topic_record());
+    assert_eq!(sample_topic_record().encode(), topic);
+    assert_eq!(TopicRecord::decode(&topic).unwrap(), sample_topic_record());
 
     let mut partition = vec![2, 0, 0, 0, 0, 0, 0, 0, 0xEF, 0xBE, 0, 0, 0, 0, 0, 0];
     partition.extend(3_u64.to_le_bytes());
@@ -128,7 +131,7 @@ fn version_two_records_encode_to_the_expected_bytes() {
 
 #[test]
 fn invalid_records_fail_to_decode() {
-    let good = topic_record().encode();
+    let good = sample_topic_record().encode();
     for len in 0..good.len() {
         assert!(TopicRecord::decode(&good[..len]).is_err(), "{len} bytes");
     }

@@ -47,7 +47,8 @@ fn a_retry_after_a_failed_directory_sync_creates_or_removes_the_entry_again() {
         run_with_failing_sync(0, || operation(dir));
         assert!(operation_modifies_dir(dir, || operation(dir)), "case {case}");
         assert!(!operation_modifies_dir(dir, || operation(dir)), "case {case}");
-        let mut names: Vec<_> = list(dir).unwrap().iter().map(fs::DirEntry::file_name).collect();
+        let mut names: Vec<_> =
+            list_dir(dir).unwrap().iter().map(fs::DirEntry::file_name).collect();
         names.sort();
         assert_eq!(names, expected, "case {case}");
     }

@@ -158,7 +158,7 @@ impl Group {
     }
 
     /// Removes all members.
-    pub(crate) fn clear(&mut self) {
+    pub(crate) fn remove_all_members(&mut self) {
         self.members.clear();
         self.member_slots_by_client.clear();
         self.reassign_all();
@@ -184,7 +184,7 @@ impl Group {
     }
 
     /// Completes every pending handover whose timeout has expired at `now_us`.
-    pub(crate) fn expire_handovers(&mut self, now_us: u64) {
+    pub(crate) fn complete_overdue_handovers(&mut self, now_us: u64) {
         if now_us < self.next_handover_deadline_us {
             return;
         }
@@ -251,25 +251,25 @@ impl Group {
         epoch: OwnershipEpoch,
         stored: Option<u64>,
     ) {
-        if let Some(entry) = self.partition_in_epoch(partition, epoch) {
+        if let Some(entry) = self.partition_if_epoch_matches(partition, epoch) {
             entry.progress.record_offset_lookup(stored);
         }
     }
 
-    /// Ends a poll that delivered messages up to `last`, and also committed them if `has_stored`.
+    /// Ends a poll that delivered messages up to `last_delivered_offset`, and also committed them if `has_stored_offset`.
     /// Returns false if the poll's epoch has ended. The new owner then receives the same messages,
     /// unless they were committed.
     pub(crate) fn end_poll(
         &mut self,
         partition: u32,
         epoch: OwnershipEpoch,
-        last: Option<u64>,
-        has_stored: bool,
+        last_delivered_offset: Option<u64>,
+        has_stored_offset: bool,
     ) -> bool {
-        let Some(entry) = self.partition_in_epoch(partition, epoch) else {
+        let Some(entry) = self.partition_if_epoch_matches(partition, epoch) else {
             return false;
         };
-        entry.progress.end_poll(last, has_stored);
+        entry.progress.end_poll(last_delivered_offset, has_stored_offset);
         self.complete_handover_if_idle(partition);
         true
     }
@@ -291,7 +291,7 @@ impl Group {
         epoch: OwnershipEpoch,
         stored: Option<Option<u64>>,
     ) {
-        let stored = match self.partition_in_epoch(partition, epoch) {
+        let stored = match self.partition_if_epoch_matches(partition, epoch) {
             Some(_) => stored.map_or(StoredOffsetState::Unknown, StoredOffsetState::from),
             // The ownership epoch has ended, so this offset store may have raced with one by the
             // partition's next owner.
@@ -327,7 +327,7 @@ impl Group {
         partition: u32,
         state: &FastPathPartitionState,
     ) {
-        let entry = self.partition_in_epoch(partition, state.epoch);
+        let entry = self.partition_if_epoch_matches(partition, state.epoch);
         entry.expect("a partition is not reassigned while it is checked out").progress =
             state.progress;
     }
@@ -351,7 +351,7 @@ impl Group {
         entry.filter(|entry| entry.owner_member_id == slot).ok_or(FencingReason::NotOwner)
     }
 
-    fn partition_in_epoch(
+    fn partition_if_epoch_matches(
         &mut self,
         partition: u32,
         epoch: OwnershipEpoch,
@@ -385,13 +385,13 @@ impl Group {
         to
     }
 
-    /// Makes `to` the partition's owner, in a new epoch.
-    fn assign(&mut self, partition: u32, to: u32) {
-        self.begin_epoch(partition, to);
-        self.member_mut(to).owned_partitions.push(partition);
+    /// Makes `member_id` the partition's owner, in a new epoch.
+    fn assign(&mut self, partition: u32, member_id: u32) {
+        self.begin_ownership_epoch(partition, member_id);
+        self.member_mut(member_id).owned_partitions.push(partition);
     }
 
-    fn begin_epoch(&mut self, partition: u32, owner: u32) {
+    fn begin_ownership_epoch(&mut self, partition: u32, owner: u32) {
         self.last_ownership_epoch += 1;
         let entry = &mut self.partition_states[partition as usize];
         entry.owner_member_id = owner;

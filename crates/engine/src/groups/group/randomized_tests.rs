@@ -13,7 +13,7 @@ struct GroupHarness {
     now_us: u64,
     polls_in_flight: Vec<(u32, OwnershipEpoch)>,
     offset_stores_in_flight: Vec<(u32, OwnershipEpoch)>,
-    generation: u64,
+    last_checked_generation: u64,
 }
 
 impl GroupHarness {
@@ -26,7 +26,7 @@ impl GroupHarness {
             now_us: 0,
             polls_in_flight: vec![],
             offset_stores_in_flight: vec![],
-            generation: 0,
+            last_checked_generation: 0,
         }
     }
 
@@ -90,7 +90,7 @@ impl GroupHarness {
             27 if self.rng.u64(..8) == 0 => self.group.on_purge(partition),
             _ => self.now_us += self.rng.u64(..HANDOVER_TIMEOUT_US / 4),
         }
-        self.group.expire_handovers(self.now_us);
+        self.group.complete_overdue_handovers(self.now_us);
     }
 
     /// Checks the invariants that must hold after every step.
@@ -103,8 +103,8 @@ impl GroupHarness {
             generation,
             ..
         } = &self.group;
-        assert!(*generation >= self.generation, "the generation never goes back");
-        self.generation = *generation;
+        assert!(*generation >= self.last_checked_generation, "the generation never goes back");
+        self.last_checked_generation = *generation;
         assert!(!members.last().is_some_and(Option::is_none), "the last member slot is occupied");
         let want = if slots_by_client.is_empty() { 0 } else { *partition_count as usize };
         assert_eq!(partition_states.len(), want, "partitions are owned where there are members");
@@ -170,7 +170,7 @@ impl GroupHarness {
     /// one.
     fn check_balanced_after_timeout(&mut self) {
         self.now_us += HANDOVER_TIMEOUT_US;
-        self.group.expire_handovers(self.now_us);
+        self.group.complete_overdue_handovers(self.now_us);
         assert_eq!(self.group.next_handover_deadline_us, u64::MAX, "no handover is pending");
         let owned = self.group.member_infos().into_iter().map(|info| info.partitions.len());
         let (min, max) = (owned.clone().min(), owned.max());

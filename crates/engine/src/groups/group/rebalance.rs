@@ -26,7 +26,7 @@ impl Group {
         if recipients.is_empty() {
             return;
         }
-        let excess = self.excess_partitions();
+        let excess = self.partitions_beyond_fair_share();
         for (partition, to) in excess.into_iter().zip(recipients.iter().cycle()) {
             self.start_handover(partition, *to, now_us);
         }
@@ -52,7 +52,7 @@ impl Group {
         for (partition, owner) in (0..self.partition_count).zip(occupied.iter().cycle()) {
             self.partition_states[partition as usize].handover = None;
             if self.partition_states[partition as usize].owner_member_id != *owner {
-                self.begin_epoch(partition, *owner);
+                self.begin_ownership_epoch(partition, *owner);
             }
             self.member_mut(*owner).owned_partitions.push(partition);
         }
@@ -70,7 +70,7 @@ impl Group {
     }
 
     /// Returns the partitions beyond each member's fair share, taken from the end of its list.
-    fn excess_partitions(&self) -> Vec<u32> {
+    fn partitions_beyond_fair_share(&self) -> Vec<u32> {
         let members =
             u32::try_from(self.member_slots_by_client.len()).expect("members are limited");
         let (fair, mut left_over) =

@@ -46,7 +46,7 @@ fn apply_operation(group: &mut Group, step: GroupOperation, now_us: &mut u64) {
         Purge(partition) => group.on_purge(partition),
         SetClockUs(us) => {
             *now_us = us;
-            group.expire_handovers(us);
+            group.complete_overdue_handovers(us);
         }
     }
 }
@@ -263,7 +263,7 @@ fn polls_and_offset_stores_begun_before_a_handover_do_not_count_as_progress() {
     let (poll, _) = group.begin_poll(A, 1).expect("it is A's");
     let store = group.begin_offset_store(A, 1).expect("it is A's");
     group.join(B, 0);
-    group.expire_handovers(HANDOVER_TIMEOUT_US);
+    group.complete_overdue_handovers(HANDOVER_TIMEOUT_US);
     let (later, needs_lookup) = group.begin_poll(B, 1).expect("the handover has timed out");
     assert!(needs_lookup, "the stored offset is unknown");
     group.record_offset_lookup(1, poll, Some(100));

@@ -117,7 +117,7 @@ pub(super) struct PartitionDownload<'a> {
 impl PartitionDownload<'_> {
     /// Downloads the published segments whose files in `from` are missing or damaged, and returns
     /// the bytes downloaded. Afterwards `snapshot` no longer refers to the bucket.
-    pub(super) fn run(
+    pub(super) fn download_missing_or_damaged_segments(
         &self,
         snapshot: &mut Snapshot,
         from: &Path,
@@ -200,7 +200,9 @@ impl PartitionDownload<'_> {
         }
         let key = manifest_key(self.entry.incarnation);
         let stored = self
-            .wait_unless_closed(async { Ok(found(self.store()?.get(&key).await)?) })?
+            .block_on_unless_engine_closes(async {
+                Ok(found(self.require_object_store()?.get(&key).await)?)
+            })?
             .and_then(|(bytes, _)| RemoteManifest::decode(&bytes, self.entry.incarnation).ok())
             .filter(|m| !m.is_ended && m.start <= offsets.start && m.end() >= offsets.end)
             .ok_or_else(|| self.object_error(&key, offsets.clone()))?;
@@ -214,7 +216,7 @@ impl PartitionDownload<'_> {
         path: &Path,
     ) -> Result<DownloadedSegment, BackupError> {
         let (store, partition_identity) =
-            (self.store()?, (self.entry.incarnation, self.entry.id.partition));
+            (self.require_object_store()?, (self.entry.incarnation, self.entry.id.partition));
         let file = File::create(path).map_err(to_io_error(IoOp::Open, path))?;
         let write = |bytes: &[u8], at: u64| {
             if at > 0 && at.is_multiple_of(BYTES_PER_SYNC) {
@@ -222,7 +224,7 @@ impl PartitionDownload<'_> {
             }
             Ok(file.write_all_at(bytes, at).map_err(to_io_error(IoOp::Write, path))?)
         };
-        let object = self.wait_unless_closed(Downloader::default().download_segment(
+        let object = self.block_on_unless_engine_closes(Downloader::default().download_segment(
             store,
             partition_identity,
             segment,
@@ -257,7 +259,7 @@ impl PartitionDownload<'_> {
     }
 
     /// Blocks on `work`, and fails with `Closed` if the engine is closed first.
-    fn wait_unless_closed<T>(
+    fn block_on_unless_engine_closes<T>(
         &self,
         work: impl Future<Output = Result<T, BackupError>>,
     ) -> Result<T, BackupError> {
@@ -270,7 +272,7 @@ impl PartitionDownload<'_> {
         block_on(or(closed, work))
     }
 
-    fn store(&self) -> Result<&(dyn ObjectStore + Send + Sync), BackupError> {
+    fn require_object_store(&self) -> Result<&(dyn ObjectStore + Send + Sync), BackupError> {
         self.store.ok_or(BackupError::NoTier { partition: self.entry.id })
     }
 

@@ -17,7 +17,7 @@ use super::settings::Tier;
 use crate::data_dir::DataDir;
 
 /// The timeout for reading one small object from the store.
-pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const OBJECT_STORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of partition manifests to look for in the bucket, if the bucket's catalog
 /// does not show that the bucket belongs to this data directory.
 const MANIFESTS_PROBED_MAX: usize = 16;
@@ -48,18 +48,18 @@ pub(crate) fn block_on_until<T>(deadline: Instant, work: impl Future<Output = T>
 }
 
 /// Reads the bucket of a data directory. All methods block.
-pub(crate) struct BucketCheck {
+pub(crate) struct BucketChecker {
     dir: DataDir,
     store: Option<Arc<dyn ObjectStore + Send + Sync>>,
 }
 
-impl BucketCheck {
-    pub(crate) fn new(dir: DataDir, tier: Option<&Tier>) -> BucketCheck {
-        BucketCheck { dir, store: tier.map(|tier| Arc::clone(&tier.store)) }
+impl BucketChecker {
+    pub(crate) fn new(dir: DataDir, tier: Option<&Tier>) -> BucketChecker {
+        BucketChecker { dir, store: tier.map(|tier| Arc::clone(&tier.store)) }
     }
 
     /// True if a bucket may hold messages of this directory.
-    pub(crate) fn has_bucket(&self) -> bool {
+    pub(crate) fn may_have_messages_in_bucket(&self) -> bool {
         let has = |name| self.dir.root().join(name).exists();
         let owner = owner_file::read(&self.dir).ok().flatten();
         has(SAVED_CATALOG_FILE) || owner.map_or_else(|| has(OWNER_FILE), |it| it.is_claimed)
@@ -72,13 +72,13 @@ impl BucketCheck {
         incarnations: &[u64],
         deadline: Instant,
     ) -> Result<(), BucketCheckError> {
-        if !self.has_bucket() {
+        if !self.may_have_messages_in_bucket() {
             return Ok(());
         }
         let store = self.store.as_ref().ok_or(BucketCheckError::NotConfigured)?;
         let owner = owner_file::read(&self.dir).ok().flatten().map(|it| it.id);
         let catalog =
-            self.get(CATALOG_KEY, deadline)?.and_then(|it| RemoteCatalog::decode(&it).ok());
+            self.get_object(CATALOG_KEY, deadline)?.and_then(|it| RemoteCatalog::decode(&it).ok());
         if let Some(catalog) = catalog {
             let mut listed = catalog.partitions.iter().map(|it| it.incarnation);
             if Some(catalog.owner) == owner || listed.any(|it| incarnations.contains(&it)) {
@@ -95,7 +95,7 @@ impl BucketCheck {
 
     /// For a partition whose local directory is lost, returns the end offset of its copy in the
     /// bucket, and the line that identifies this loss in a loss acceptance marker.
-    pub(crate) fn describe_lost_directory(
+    pub(crate) fn bucket_end_offset_and_loss_description(
         &self,
         incarnation: u64,
         deadline: Instant,
@@ -112,13 +112,17 @@ impl BucketCheck {
         incarnation: u64,
         deadline: Instant,
     ) -> Result<Option<u64>, BucketCheckError> {
-        let bytes = self.get(&manifest_key(incarnation), deadline)?;
+        let bytes = self.get_object(&manifest_key(incarnation), deadline)?;
         Ok(bytes.and_then(|it| Some(RemoteManifest::decode(&it, incarnation).ok()?.end())))
     }
 
-    fn get(&self, key: &str, deadline: Instant) -> Result<Option<bytes::Bytes>, BucketCheckError> {
+    fn get_object(
+        &self,
+        key: &str,
+        deadline: Instant,
+    ) -> Result<Option<bytes::Bytes>, BucketCheckError> {
         let Some(store) = &self.store else { return Ok(None) };
-        let deadline = deadline.min(Instant::now() + STORE_TIMEOUT);
+        let deadline = deadline.min(Instant::now() + OBJECT_STORE_TIMEOUT);
         let object =
             found(block_on_until(deadline, store.get(key)).ok_or(BucketCheckError::TimedOut)?);
         Ok(object

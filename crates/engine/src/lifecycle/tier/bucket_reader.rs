@@ -26,14 +26,16 @@ pub(crate) fn try_map_concurrently<T, R, E>(
 
 /// The decoded contents and the version of an object in the bucket.
 #[derive(Clone)]
-pub(crate) struct StoredObject<T> {
+pub(crate) struct VersionedBucketObject<T> {
     /// The decoded object, or `None` if it is missing or damaged.
     pub(crate) value: Option<T>,
     /// The object's version, or `None` if it is missing.
     pub(crate) version: Option<Version>,
 }
 
-pub(crate) async fn read_catalog(tier: &Tier) -> Result<StoredObject<RemoteCatalog>, TierError> {
+pub(crate) async fn read_catalog(
+    tier: &Tier,
+) -> Result<VersionedBucketObject<RemoteCatalog>, TierError> {
     read_object(tier, CATALOG_KEY.to_owned(), RemoteCatalog::decode).await
 }
 
@@ -46,7 +48,7 @@ pub(crate) fn has_unconfirmed_owner(catalog: &RemoteCatalog) -> bool {
 pub(crate) async fn read_manifest(
     tier: &Tier,
     incarnation: u64,
-) -> Result<StoredObject<RemoteManifest>, TierError> {
+) -> Result<VersionedBucketObject<RemoteManifest>, TierError> {
     read_object(tier, manifest_key(incarnation), |bytes| RemoteManifest::decode(bytes, incarnation))
         .await
 }
@@ -55,7 +57,7 @@ async fn read_object<T>(
     tier: &Tier,
     key: String,
     decode: impl Fn(&[u8]) -> Result<T, ObjectError>,
-) -> Result<StoredObject<T>, TierError> {
+) -> Result<VersionedBucketObject<T>, TierError> {
     let (mut bytes, mut version) = found(tier.store.get(&key).await)?.unzip();
     // Read it again, so that a faulty transfer is not mistaken for a damaged object.
     if bytes.as_ref().is_some_and(|bytes| decode(bytes).is_err()) {
@@ -63,7 +65,7 @@ async fn read_object<T>(
     }
     match bytes.map(|bytes| decode(&bytes)) {
         Some(Err(why @ ObjectError::Newer(_))) => Err(TierError::Object { key, why }),
-        decoded => Ok(StoredObject { value: decoded.and_then(Result::ok), version }),
+        decoded => Ok(VersionedBucketObject { value: decoded.and_then(Result::ok), version }),
     }
 }
 

@@ -11,7 +11,7 @@ use crate::data_dir::DataDir;
 
 /// Sets `restrictions` from the directory's records. Call it before any partition opens, whether or
 /// not a store is configured. `has_tier` is true if tiering is configured or paused.
-pub(crate) fn load(
+pub(crate) fn set_from_local_records(
     dir: &DataDir,
     catalog: &CatalogHandle,
     has_tier: bool,
@@ -32,14 +32,15 @@ pub(crate) fn load(
     // retention for the topics in that copy. No engine-wide restriction is then needed, so
     // retention continues for other topics.
     if has_tier
-        && saved_catalog::load(dir)
-            .is_some_and(|saved| catalog.protect_data_if_outdated(&saved.catalog))
+        && saved_catalog::load(dir).is_some_and(|saved| {
+            catalog.suspend_retention_and_reserve_ids_if_outdated(&saved.catalog)
+        })
     {
         return;
     }
     let is_catalog_older = claim.zip(owner).is_some_and(|(claim, owner)| {
-        (claim.owner != owner.id || claim.sequence < owner.sequence)
-            && !was_updated_by_older_release(dir, &owner, claim.sequence)
+        (claim.owner_id != owner.id || claim.published_sequence < owner.sequence)
+            && !was_updated_by_older_release(dir, &owner, claim.published_sequence)
     });
     if is_unreadable || is_catalog_older || CatalogConflict::reported(dir.root()).is_some() {
         restrictions.set_policy_unverified();

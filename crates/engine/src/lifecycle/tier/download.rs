@@ -12,7 +12,7 @@ use corelog_io::store::{ObjectStore, StoreError, found};
 const RANGE_REQUEST_BYTES: u64 = 1 << 20;
 /// The number of range requests in flight, shared among concurrent downloads. Each download gets at
 /// least one.
-const RANGES_IN_FLIGHT: usize = 16;
+const RANGE_REQUESTS_IN_FLIGHT: usize = 16;
 
 /// The result of downloading and verifying one segment.
 pub(crate) struct DownloadedSegment {
@@ -54,7 +54,7 @@ impl Downloader {
                 .map(|at| store.get_range(&key, at..len.min(at + RANGE_REQUEST_BYTES)));
             let mut in_flight = VecDeque::new();
             loop {
-                let window = (RANGES_IN_FLIGHT / (Rc::strong_count(&running) - 1)).max(1);
+                let window = (RANGE_REQUESTS_IN_FLIGHT / (Rc::strong_count(&running) - 1)).max(1);
                 in_flight.extend(requests.by_ref().take(window.saturating_sub(in_flight.len())));
                 let Some(request) = in_flight.pop_front() else { break };
                 let Some(bytes) = found(request.await)? else { break };

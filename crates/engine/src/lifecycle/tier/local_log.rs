@@ -15,7 +15,7 @@ use corelog_shard::PartitionId;
 use corelog_storage::MANIFEST_FILE;
 
 use super::batch_search::{batch_end_offset, last_batch_in_file};
-use crate::data_dir::{DataDir, list, read_file_prefix};
+use crate::data_dir::{DataDir, list_dir, read_file_prefix};
 use crate::lifecycle::journals;
 
 pub(crate) struct LocalLog {
@@ -30,7 +30,7 @@ pub(crate) struct LocalLog {
     pub(super) segment_base_offsets: Vec<u64>,
     /// The local copy of the bucket's manifest. Empty if there is none.
     pub(super) bucket_manifest_copy: RemoteManifest,
-    pub(super) recorded_divergences: Vec<Fork>,
+    pub(super) recorded_history_forks: Vec<Fork>,
     /// Offsets whose loss a repair has accepted.
     pub(crate) accepted_lost_offsets: Vec<Range<u64>>,
     journaled_batches: Vec<BatchHeader>,
@@ -45,7 +45,7 @@ impl LocalLog {
     ) -> Result<LocalLog, IoError> {
         let (path, mut segments, mut forks) = (dir.partition_dir(id), Vec::new(), Vec::new());
         let mut gaps = Vec::new();
-        for entry in list(&path)?.iter().filter(|entry| entry.path().is_file()) {
+        for entry in list_dir(&path)?.iter().filter(|entry| entry.path().is_file()) {
             let name = entry.file_name().into_string().unwrap_or_default();
             forks.extend(Fork::parse(&name));
             gaps.extend(parse_gap_file_name(&name));
@@ -74,7 +74,7 @@ impl LocalLog {
             end_offset: end,
             segment_base_offsets: segments,
             bucket_manifest_copy: manifest_copy,
-            recorded_divergences: forks,
+            recorded_history_forks: forks,
             accepted_lost_offsets: gaps,
             journaled_batches,
         };
@@ -133,7 +133,7 @@ impl LocalLog {
 /// ignored here, because opening the engine reports it.
 pub(super) fn journaled_batches(dir: &DataDir) -> Result<HashMap<u64, Vec<BatchHeader>>, IoError> {
     let mut batches = HashMap::<_, Vec<_>>::new();
-    for number in journals::journal_numbers(dir)? {
+    for number in journals::journal_numbers_on_disk(dir)? {
         let path = dir.journal_dir().join(journal_file_name(number));
         let slots = read_file_prefix(&path, JOURNAL_RING_AT as usize)?;
         let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));

@@ -32,7 +32,7 @@ pub(crate) async fn compare_logs(
     let comparison = logs.compare_last_common_batch(remote.end()).await?;
     let proven = match comparison {
         LogComparison::Diverged(fork) => {
-            return logs.first_difference(fork).await.map(LogComparison::Diverged);
+            return logs.find_earliest_divergence(fork).await.map(LogComparison::Diverged);
         }
         LogComparison::Same { end_offset: end, .. } => end,
         LogComparison::Inconclusive => 0,
@@ -44,7 +44,7 @@ pub(crate) async fn compare_logs(
                 !next.is_damaged && fork.excludes(next.end, next.last_timestamp)
             })
     };
-    if let Some(fork) = local.recorded_divergences.iter().filter(is_crossed).min() {
+    if let Some(fork) = local.recorded_history_forks.iter().filter(is_crossed).min() {
         return Ok(LogComparison::Diverged(*fork));
     }
     if comparison == LogComparison::Inconclusive
@@ -84,7 +84,9 @@ impl LocalAndRemoteLogs<'_> {
                             common_batch_timestamp: known.last_timestamp,
                         });
                     }
-                    let Some(ours) = self.last_remote_batch(known, below).await? else { break };
+                    let Some(ours) = self.last_remote_batch_before(known, below).await? else {
+                        break;
+                    };
                     ours
                 }
             };
@@ -101,7 +103,7 @@ impl LocalAndRemoteLogs<'_> {
                     LogComparison::Inconclusive
                 });
             };
-            below = match self.last_remote_batch(segment, offset + 1).await? {
+            below = match self.last_remote_batch_before(segment, offset + 1).await? {
                 Some(theirs) if theirs == ours => {
                     return Ok(LogComparison::Same {
                         end_offset: batch_end_offset(&ours),
@@ -118,7 +120,7 @@ impl LocalAndRemoteLogs<'_> {
     }
 
     /// Finds the first differing batch by bisecting the offsets before a known difference.
-    async fn first_difference(&self, mut fork: Fork) -> Result<Fork, TierError> {
+    async fn find_earliest_divergence(&self, mut fork: Fork) -> Result<Fork, TierError> {
         let mut low = self.local.first_retained_offset;
         while low < fork.offset {
             let middle = low.midpoint(fork.offset);
@@ -130,7 +132,7 @@ impl LocalAndRemoteLogs<'_> {
         Ok(fork)
     }
 
-    async fn last_remote_batch(
+    async fn last_remote_batch_before(
         &self,
         segment: &RemoteSegment,
         below: u64,

@@ -12,11 +12,11 @@ use super::batch_search::last_batch_in_object;
 use super::bucket_reader::{dry_run_claim_partition, is_manifest_unusable, try_map_concurrently};
 use super::settings::Tier;
 use crate::groups::GroupId;
-use crate::topic::{PARTITIONS_MAX, TOPICS_MAX};
+use crate::topic::{PARTITIONS_PER_TOPIC_MAX, TOPICS_PER_STREAM_MAX};
 
 /// Returns the incarnations that have segments in the bucket, each with the highest generation of
 /// its segments.
-pub(super) async fn list_generations_by_incarnation(
+pub(super) async fn list_highest_generation_by_incarnation(
     tier: &Tier,
 ) -> Result<BTreeMap<u64, u64>, TierError> {
     let mut all = BTreeMap::new();
@@ -41,20 +41,20 @@ pub(super) async fn back_up_catalog(tier: &Tier, generation: u64) -> Result<(), 
 /// The new ids assigned to the incarnations in a bucket. Incarnations are omitted if they have no
 /// readable batch or no id is free.
 #[derive(Default)]
-pub(super) struct InferredLayout {
+pub(super) struct InferredTopicLayout {
     /// Each partition's id and incarnation, sorted by id.
     pub(super) partition_incarnations: Vec<(PartitionId, u64)>,
     pub(super) groups: BTreeSet<GroupId>,
 }
 
 /// Groups `incarnations` into topics. Batches carry their partition's number, and partitions that
-/// were created or purged together have consecutive incarnations. `streams` holds the free stream
+/// were created or purged together have consecutive incarnations. `free_stream_ids` holds the free stream
 /// ids, in ascending order.
-pub(super) fn infer_layout(
+pub(super) fn infer_topic_layout(
     tier: &Tier,
     incarnations: &[u64],
-    streams: &[u32],
-) -> Result<InferredLayout, TierError> {
+    free_stream_ids: &[u32],
+) -> Result<InferredTopicLayout, TierError> {
     let numbered = try_map_concurrently(incarnations, async |incarnation| {
         match dry_run_claim_partition(tier, *incarnation).await {
             Ok(manifest) => {
@@ -64,17 +64,17 @@ pub(super) fn infer_layout(
             Err(error) => Err(error),
         }
     })?;
-    let (mut layout, mut topics) = (InferredLayout::default(), BTreeMap::new());
+    let (mut layout, mut topics) = (InferredTopicLayout::default(), BTreeMap::new());
     for (&incarnation, numbered) in incarnations.iter().zip(numbered) {
         let Some((number, offsets)) = numbered else {
             continue;
         };
         let next = topics.len() as u32;
         let topic = *topics.entry(incarnation.wrapping_sub(number.into())).or_insert(next);
-        let Some(&stream) = streams.get((topic / TOPICS_MAX) as usize) else {
+        let Some(&stream) = free_stream_ids.get((topic / TOPICS_PER_STREAM_MAX) as usize) else {
             continue;
         };
-        let id = PartitionId::new(stream, topic % TOPICS_MAX, number);
+        let id = PartitionId::new(stream, topic % TOPICS_PER_STREAM_MAX, number);
         layout.partition_incarnations.push((id, incarnation));
         let groups =
             offsets.iter().filter(|e| e.kind == ConsumerKind::ConsumerGroup && e.id < u32::MAX);
@@ -94,7 +94,9 @@ async fn read_partition_number(
         let key = segment.key(manifest.incarnation, FileKind::Log);
         let header = found(tier.store.get_range(&key, 0..BATCH_HEADER_LEN as u64).await)?;
         let Ok(header) = BatchHeader::parse(&header.unwrap_or_default()) else { continue };
-        let Ok(number @ ..PARTITIONS_MAX) = u32::try_from(header.partition_id) else { continue };
+        let Ok(number @ ..PARTITIONS_PER_TOPIC_MAX) = u32::try_from(header.partition_id) else {
+            continue;
+        };
         let partition_identity = (manifest.incarnation, number);
         if last_batch_in_object(&*tier.store, partition_identity, segment, segment.end)
             .await?

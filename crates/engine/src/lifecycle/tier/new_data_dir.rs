@@ -13,7 +13,7 @@ use super::owner_file;
 use super::settings::Tier;
 use super::take_over::files::save_old_copy;
 use crate::catalog::CatalogModel;
-use crate::data_dir::{DataDir, durable, list};
+use crate::data_dir::{DataDir, durable, list_dir};
 
 const NEW_DIR_MARKER: &str = "tier-owner.new";
 
@@ -65,7 +65,7 @@ pub(super) fn may_hold_messages(path: &Path) -> Result<bool, IoError> {
     {
         return Ok(true);
     }
-    list(path)?
+    list_dir(path)?
         .iter()
         .try_fold(false, |found, entry| Ok(found || may_hold_messages(&entry.path())?))
 }

@@ -23,7 +23,7 @@ pub(super) const UNCONFIRMED_OWNER_MARKER: &str = "tier-owner.unconfirmed";
 /// A copy of the owner record. Older releases update the record itself, but neither this copy nor
 /// the ownership claim in the catalog. A record that is ahead of this copy was therefore last
 /// written by such a release.
-const OWNER_COPY_FILE: &str = "tier-owner.last";
+const OWNER_RECORD_COPY_FILE: &str = "tier-owner.last";
 
 /// Reads the owner record. Returns `None` if it is missing or damaged.
 pub(super) fn read(dir: &DataDir) -> Result<Option<Owner>, IoError> {
@@ -48,10 +48,11 @@ pub(super) fn random_owner_id(dir: &DataDir) -> Result<u64, IoError> {
 }
 
 pub(super) fn store(dir: &DataDir, owner: &Owner) -> Result<(), IoError> {
-    // `OWNER_COPY_FILE` is optional, so remove it if it is not updated. A stale copy would wrongly
+    // `OWNER_RECORD_COPY_FILE` is optional, so remove it if it is not updated. A stale copy would wrongly
     // suggest that an older release has updated the owner record.
-    if owns_no_bucket(owner) || write_record(dir, OWNER_COPY_FILE, &owner.encode()).is_err() {
-        remove_top_level_entry(dir, OWNER_COPY_FILE)?;
+    if owns_no_bucket(owner) || write_record(dir, OWNER_RECORD_COPY_FILE, &owner.encode()).is_err()
+    {
+        remove_top_level_entry(dir, OWNER_RECORD_COPY_FILE)?;
     }
     write_record(dir, OWNER_FILE, &owner.encode())
 }
@@ -59,7 +60,7 @@ pub(super) fn store(dir: &DataDir, owner: &Owner) -> Result<(), IoError> {
 /// Whether the owner record's sequence number rose from `sequence` to `owner.sequence` only through
 /// writes by an older release.
 pub(super) fn was_updated_by_older_release(dir: &DataDir, owner: &Owner, sequence: u64) -> bool {
-    let last = read_file_prefix(&dir.root().join(OWNER_COPY_FILE), 4096).unwrap_or_default();
+    let last = read_file_prefix(&dir.root().join(OWNER_RECORD_COPY_FILE), 4096).unwrap_or_default();
     sequence < owner.sequence
         && Owner::decode(&last).is_ok_and(|last| (last.id, last.sequence) == (owner.id, sequence))
 }
@@ -75,7 +76,7 @@ pub(super) fn record_bucket_ownership(dir: &DataDir, owner: &Owner) -> Result<()
 /// Prevents the directory from writing to any bucket, by creating `READ_ONLY_FILE`. Older releases
 /// ignore that file, so the directory also gets an owner record that matches no bucket, which stops
 /// them from writing too.
-pub(super) fn make_read_only(dir: &DataDir) -> Result<(), IoError> {
+pub(super) fn forbid_bucket_writes(dir: &DataDir) -> Result<(), IoError> {
     store(dir, &Owner { id: random_owner_id(dir)?, sequence: 0, is_claimed: true })?;
     write_record(dir, READ_ONLY_FILE, b"This directory only reads its bucket.\n")
 }

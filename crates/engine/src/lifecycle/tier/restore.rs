@@ -25,9 +25,11 @@ use super::bucket_reader::{
 use super::new_data_dir::{self, may_hold_messages};
 use super::settings::{Tier, is_embedder_file_name};
 use super::{lost_catalog, owner_file};
-use crate::catalog::{CatalogCopy, CatalogError, CatalogModel, MergeSide, PartitionEntry, now_us};
+use crate::catalog::{
+    CatalogError, CatalogModel, CatalogSnapshot, MergeSide, PartitionEntry, now_us,
+};
 use crate::data_dir::lock::{DirLock, LockError};
-use crate::data_dir::{DataDir, durable, list};
+use crate::data_dir::{DataDir, durable, list_dir};
 use crate::lifecycle::backup_copier::to_io_error;
 use crate::lifecycle::error::OpenError;
 use crate::topic::STREAMS_MAX;
@@ -151,7 +153,7 @@ fn restore_into(path: &Path, tier: &Tier, access: BucketAccess) -> Result<Restor
     let _lock = DirLock::acquire(&dir)?;
     refuse_if_not_empty(&dir)?;
     let (remote, mut restored) = begin_restore(&dir, tier, access)?;
-    let (catalog, store) = (CatalogCopy::from_remote(&remote.rows)?, &*tier.store);
+    let (catalog, store) = (CatalogSnapshot::from_bucket_rows(&remote.rows)?, &*tier.store);
     new_data_dir::prepare_for_restore(&dir, tier)?;
     let streams = dir.root().join("streams");
     if streams.exists() {
@@ -183,7 +185,7 @@ fn restore_into(path: &Path, tier: &Tier, access: BucketAccess) -> Result<Restor
     let owner = Owner { id: remote.owner, sequence: remote.sequence, is_claimed: true };
     match access {
         BucketAccess::Owner => owner_file::record_bucket_ownership(&dir, &owner)?,
-        BucketAccess::ReadOnly => owner_file::make_read_only(&dir)?,
+        BucketAccess::ReadOnly => owner_file::forbid_bucket_writes(&dir)?,
     }
     let synced = File::open(dir.root()).and_then(|root| Ok(rustix::fs::syncfs(root)?));
     synced.map_err(to_io_error(IoOp::Sync, dir.root()))?;
@@ -200,7 +202,7 @@ fn begin_restore(
 ) -> Result<(RemoteCatalog, Restored), RestoreError> {
     // List the objects before reading the catalog, so that a partition that a running owner adds
     // meanwhile does not appear unlisted.
-    let mut found = block_on(lost_catalog::list_generations_by_incarnation(tier))?;
+    let mut found = block_on(lost_catalog::list_highest_generation_by_incarnation(tier))?;
     let stored = block_on(read_catalog(tier))?;
     let is_catalog_rebuilt = stored.value.is_none();
     let (mut remote, placeholder_streams) = match stored.value {
@@ -209,8 +211,9 @@ fn begin_restore(
     };
     retain_incarnations_not_in_catalog(&mut found, &remote);
     let unlisted = found.into_keys().collect();
-    let accept =
-        |remote: &RemoteCatalog| Ok::<_, RestoreError>(CatalogCopy::from_remote(&remote.rows)?);
+    let accept = |remote: &RemoteCatalog| {
+        Ok::<_, RestoreError>(CatalogSnapshot::from_bucket_rows(&remote.rows)?)
+    };
     accept(&remote)?;
     // Write the marker first, so that the former owner is fenced only if this directory is
     // writable.
@@ -237,9 +240,12 @@ fn begin_restore(
     ))
 }
 
-fn retain_incarnations_not_in_catalog(found: &mut BTreeMap<u64, u64>, catalog: &RemoteCatalog) {
+fn retain_incarnations_not_in_catalog(
+    generation_by_incarnation: &mut BTreeMap<u64, u64>,
+    catalog: &RemoteCatalog,
+) {
     for known in catalog.partitions.iter().map(|it| &it.incarnation).chain(&catalog.ended) {
-        found.remove(known);
+        generation_by_incarnation.remove(known);
     }
 }
 
@@ -248,26 +254,28 @@ fn retain_incarnations_not_in_catalog(found: &mut BTreeMap<u64, u64>, catalog: &
 fn add_newer_incarnations(
     tier: &Tier,
     remote: RemoteCatalog,
-    mut found: BTreeMap<u64, u64>,
+    mut generation_by_incarnation: BTreeMap<u64, u64>,
 ) -> Result<(RemoteCatalog, Vec<u32>), RestoreError> {
     let (model, generation) = (
-        CatalogModel::from_remote(&remote.rows)?,
-        found.values().copied().fold(remote.generation, u64::max),
+        CatalogModel::from_bucket_rows(&remote.rows)?,
+        generation_by_incarnation.values().copied().fold(remote.generation, u64::max),
     );
-    retain_incarnations_not_in_catalog(&mut found, &remote);
+    retain_incarnations_not_in_catalog(&mut generation_by_incarnation, &remote);
     let newer = Vec::from_iter(
-        found.into_keys().filter(|incarnation| model.was_issued_by_newer_catalog(*incarnation)),
+        generation_by_incarnation
+            .into_keys()
+            .filter(|incarnation| model.was_issued_by_newer_catalog(*incarnation)),
     );
     let free =
         Vec::from_iter((0..STREAMS_MAX).filter(|id| !model.has_stream(*id)).take(newer.len()));
-    let layout = lost_catalog::infer_layout(tier, &newer, &free)?;
+    let layout = lost_catalog::infer_topic_layout(tier, &newer, &free)?;
     if layout.partition_incarnations.is_empty() {
         return Ok((remote, Vec::new()));
     }
     let added =
         CatalogModel::with_placeholder_names(&layout.partition_incarnations, &layout.groups)?;
     let merged = model.merge(&added, MergeSide::Local, &mut |_| MergeSide::Local)?.model;
-    let RemoteCatalog { partitions, rows, .. } = CatalogCopy::from_model(&merged).to_remote();
+    let RemoteCatalog { partitions, rows, .. } = CatalogSnapshot::from_model(&merged).to_remote();
     let streams = added.stream_infos().iter().map(|stream| stream.id).collect();
     // Clear the owner, as for a rebuilt catalog, because the former owner did not write these rows.
     Ok((
@@ -276,11 +284,14 @@ fn add_newer_incarnations(
     ))
 }
 
-/// Builds a catalog for the incarnations in `found` that have a readable batch.
-fn rebuild_catalog(tier: &Tier, found: &BTreeMap<u64, u64>) -> Result<RemoteCatalog, RestoreError> {
-    let incarnations: Vec<u64> = found.keys().copied().collect();
+/// Builds a catalog for the incarnations in `generation_by_incarnation` that have a readable batch.
+fn rebuild_catalog(
+    tier: &Tier,
+    generation_by_incarnation: &BTreeMap<u64, u64>,
+) -> Result<RemoteCatalog, RestoreError> {
+    let incarnations: Vec<u64> = generation_by_incarnation.keys().copied().collect();
     let free = Vec::from_iter((0..STREAMS_MAX).take(incarnations.len()));
-    let layout = lost_catalog::infer_layout(tier, &incarnations, &free)?;
+    let layout = lost_catalog::infer_topic_layout(tier, &incarnations, &free)?;
     if layout.partition_incarnations.is_empty() {
         // Distinguish a damaged catalog from a missing one in the error.
         let key = CATALOG_KEY.to_owned();
@@ -291,12 +302,14 @@ fn rebuild_catalog(tier: &Tier, found: &BTreeMap<u64, u64>) -> Result<RemoteCata
     }
     let generations = try_map_concurrently(&incarnations, async |incarnation| {
         let manifest = read_manifest(tier, *incarnation).await?.value;
-        Ok::<_, TierError>(manifest.map_or(0, |it| it.generation).max(found[incarnation]))
+        Ok::<_, TierError>(
+            manifest.map_or(0, |it| it.generation).max(generation_by_incarnation[incarnation]),
+        )
     })?;
     let generation = generations.into_iter().max().unwrap_or(0) + 1;
     let model =
         CatalogModel::with_placeholder_names(&layout.partition_incarnations, &layout.groups)?;
-    Ok(RemoteCatalog { generation, ..CatalogCopy::from_model(&model).to_remote() })
+    Ok(RemoteCatalog { generation, ..CatalogSnapshot::from_model(&model).to_remote() })
 }
 
 /// Fails unless the directory is empty, new, or an interrupted restore to which no messages were
@@ -304,7 +317,7 @@ fn rebuild_catalog(tier: &Tier, found: &BTreeMap<u64, u64>) -> Result<RemoteCata
 fn refuse_if_not_empty(dir: &DataDir) -> Result<(), RestoreError> {
     let is_used = match dir.root().join(INCOMPLETE_MARKER).exists() {
         true => dir.journal_dir().exists() || may_hold_messages(&dir.root().join("streams"))?,
-        false => list(dir.root())?.iter().any(|it| it.path() != dir.lock_path()),
+        false => list_dir(dir.root())?.iter().any(|it| it.path() != dir.lock_path()),
     };
     if is_used && !new_data_dir::is_new_data_dir(dir)? {
         Err(RestoreError::NotEmpty { path: dir.root().to_owned() })

@@ -145,7 +145,7 @@ impl Tier {
 
     /// Returns the store for probing and for writing the catalog. It retries a write once, to
     /// tolerate a limit of one write per key per second.
-    pub(crate) fn store_retrying_writes_once(&self) -> Arc<dyn ObjectStore> {
+    pub(crate) fn object_store_with_one_write_retry(&self) -> Arc<dyn ObjectStore> {
         Arc::new(RetryingStore::new(self, RetryPolicy::OneRetryPerWrite))
     }
 

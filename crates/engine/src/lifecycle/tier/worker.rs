@@ -23,12 +23,12 @@ use super::settings::Tier;
 use super::{new_data_dir, owner_file};
 use crate::catalog::{
     CatalogError, CatalogHandle, CatalogJobQueue, CatalogQueueError, CatalogWriter,
-    TierCatalogView, now_us,
+    LocalCatalogInBucketFormat, now_us,
 };
 use crate::data_dir::DataDir;
 use crate::data_dir::volumes::Volumes;
-use crate::observe::Events;
-use embedder_files::FilesAtStartup;
+use crate::observe::EventLogger;
+use embedder_files::EmbedderFilesAtStartup;
 use publisher::CatalogPublisher;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -89,13 +89,13 @@ pub(crate) struct TierWorker {
 struct WorkerState {
     tier: Tier,
     dir: DataDir,
-    ownership: Arc<Ownership>,
+    bucket_ownership: Arc<Ownership>,
     jobs: CatalogJobQueue,
     catalog_change_count: Arc<AtomicU64>,
-    events: Events,
+    events: EventLogger,
     /// One more than the value that `catalog_change_count` had when the catalog was last published
     /// to the bucket. Setting it to 0 forces another publication.
-    published_change_count: AtomicU64,
+    first_unpublished_change_number: AtomicU64,
     /// See [`TierStatus::is_new`]. It is atomic because the broker reads it for every send.
     is_new_data_dir: AtomicBool,
     status: Mutex<TierStatus>,
@@ -109,50 +109,51 @@ impl TierWorker {
         dir: DataDir,
         ownership: Arc<Ownership>,
         catalog: &CatalogHandle,
-        events: Events,
+        events: EventLogger,
     ) -> io::Result<Option<TierWorker>> {
         let Some(tier) = tier else {
             if dir.root().join(OWNER_FILE).exists() {
-                catalog.set_tiered();
+                catalog.enable_bucket_tombstones();
                 if !is_paused {
                     events.log_tier_not_configured();
-                    saved_catalog::discard(&dir);
+                    saved_catalog::remove_saved_catalog(&dir);
                 }
             }
             return Ok(None);
         };
-        catalog.set_tiered();
+        catalog.enable_bucket_tombstones();
         let (jobs, catalog_change_count) = (catalog.jobs(), Arc::clone(&catalog.change_count));
         let is_new = new_data_dir::mark_if_new(&dir, &catalog.model()).into();
         let (published_change_count, status) = Default::default();
         let state = Arc::new(WorkerState {
             tier,
             dir,
-            ownership,
+            bucket_ownership: ownership,
             jobs,
             catalog_change_count,
             events,
-            published_change_count,
+            first_unpublished_change_number: published_change_count,
             is_new_data_dir: is_new,
             status,
         });
         if is_paused || state.data_dir_contains(READ_ONLY_FILE) {
             state.status().is_read_only = true;
-            state.ownership.set_read_only();
+            state.bucket_ownership.set_read_only();
             return Ok(Some(TierWorker { state, thread: Mutex::default() }));
         }
         state.confirm_ownership_if_marker_exists();
         if owner_file::may_be_copied_dir(&state.dir) {
-            state.ownership.set_provisional(true);
-            state.events.log_bucket_takeover_unconfirmed(
+            state.bucket_ownership.set_provisional(true);
+            state.events.log_copied_data_dir_needs_confirmation(
                 &state.dir.root().join(OWNERSHIP_CONFIRMATION_MARKER),
             );
         }
         let at_startup = state.restore_and_checksum_files();
-        let view = TierCatalogView::from_model(&catalog.model());
+        let view = LocalCatalogInBucketFormat::from_model(&catalog.model());
         let ((stop, stopped), worker) = (oneshot::channel::<()>(), Arc::clone(&state));
         let run = move || {
-            let work = or(worker.monitor_local_state(), worker.run(view, at_startup));
+            let work =
+                or(worker.monitor_disk_space_and_ownership_marker(), worker.run(view, at_startup));
             block_on(or(async { stopped.await.unwrap_or_default() }, work));
         };
         let thread = thread::Builder::new().name("corelog-bucket".to_owned()).spawn(run)?;
@@ -176,8 +177,8 @@ impl TierWorker {
         let (state, status) = (&self.state, *self.state.status());
         TierStatus {
             is_current: state.is_bucket_catalog_current(),
-            is_fenced: state.ownership.is_fenced(),
-            is_provisional: state.ownership.is_provisional(),
+            is_fenced: state.bucket_ownership.is_fenced(),
+            is_provisional: state.bucket_ownership.is_provisional(),
             is_new: self.is_new_data_dir(),
             ..status
         }
@@ -196,15 +197,15 @@ impl WorkerState {
     }
 
     fn is_bucket_catalog_current(&self) -> bool {
-        self.published_change_count.load(Ordering::Acquire)
+        self.first_unpublished_change_number.load(Ordering::Acquire)
             > self.catalog_change_count.load(Ordering::Acquire)
-            && !self.ownership.is_fenced()
+            && !self.bucket_ownership.is_fenced()
     }
 
     /// Makes the worker publish the catalog in the next iteration of its loop, even if the catalog
     /// has not changed.
-    fn request_publication(&self) {
-        self.published_change_count.store(0, Ordering::Release);
+    fn request_catalog_publication(&self) {
+        self.first_unpublished_change_number.store(0, Ordering::Release);
     }
 
     fn data_dir_contains(&self, name: &str) -> bool {
@@ -229,16 +230,16 @@ impl WorkerState {
         })
     }
 
-    async fn run(&self, view: TierCatalogView, at_startup: FilesAtStartup) {
+    async fn run(&self, view: LocalCatalogInBucketFormat, at_startup: EmbedderFilesAtStartup) {
         let (mut publisher, mut retry) =
             (CatalogPublisher::new(self, view, at_startup).await, POLL_INTERVAL);
         loop {
-            match publisher.publish_and_delete_due_objects().await {
+            match publisher.publish_catalog_and_delete_due_objects().await {
                 Err(TierError::Fenced | TierError::Occupied)
                     if self.is_new_data_dir.load(Ordering::Relaxed) =>
                 {
                     self.status().needs_restore = true;
-                    if self.ownership.is_fenced() {
+                    if self.bucket_ownership.is_fenced() {
                         return self
                             .events
                             .log_tier_fenced(self.tier.store.location(), &TierError::NotRestored);
@@ -251,7 +252,7 @@ impl WorkerState {
                 }
                 Err(TierError::Closed) => return,
                 Err(error @ TierError::Fenced) => {
-                    self.record_fenced(publisher.bucket.owner());
+                    self.record_ownership_lost(publisher.bucket.owner());
                     return self.events.log_tier_fenced(self.tier.store.location(), &error);
                 }
                 Err(error) => self.back_off(&error, &mut retry).await,
@@ -277,9 +278,9 @@ impl WorkerState {
                 owner_file::remove_top_level_entry(&self.dir, OWNERSHIP_CONFIRMATION_MARKER)
             }) {
                 Ok(()) => {
-                    self.request_publication();
-                    self.ownership.set_provisional(false);
-                    self.events.log_bucket_takeover_confirmed(self.tier.store.location());
+                    self.request_catalog_publication();
+                    self.bucket_ownership.set_provisional(false);
+                    self.events.log_operator_confirmed_copied_data_dir(self.tier.store.location());
                 }
                 Err(error) => self.events.log_tier_state_write_failed(&error),
             }
@@ -288,11 +289,11 @@ impl WorkerState {
 
     /// Monitors free space and the confirmation marker, independently of the object store. Never
     /// returns.
-    async fn monitor_local_state(&self) {
+    async fn monitor_disk_space_and_ownership_marker(&self) {
         let mut volumes = Volumes::new(vec![self.dir.root().to_owned()], Vec::new());
         loop {
             for volume in volumes.measure() {
-                self.ownership.report_space(volume.free_bytes, volume.total_bytes, now_us());
+                self.bucket_ownership.report_space(volume.free_bytes, volume.total_bytes, now_us());
             }
             self.confirm_ownership_if_marker_exists();
             Delay::new(POLL_INTERVAL).await;

@@ -5,10 +5,10 @@ use std::path::Path;
 use corelog_io::IoError;
 use corelog_shard::PartitionId;
 
-use super::{Events, emit};
+use super::{EventLogger, emit};
 use crate::groups::GroupId;
 
-impl Events {
+impl EventLogger {
     pub(crate) fn log_directory_not_in_catalog(&self, path: &Path, is_replicated: bool) {
         let remedy = match is_replicated {
             true => {
@@ -43,7 +43,7 @@ impl Events {
              them unless another data directory links to them");
     }
 
-    pub(crate) fn log_partition_unavailable(&self, path: &Path) {
+    pub(crate) fn log_partition_directory_missing(&self, path: &Path) {
         emit!(self, "partition_unavailable", "corelog::open", ERROR, { path = %path.display(), },
             "a partition's directory is missing or empty; mount or restore it and restart, or \
              accept its loss with `corelog-broker losses`");
@@ -59,7 +59,7 @@ impl Events {
             "a partition's files are missing; its messages are copied from other replicas");
     }
 
-    pub(crate) fn log_file_ignored(&self, path: &Path) {
+    pub(crate) fn log_non_regular_file_ignored(&self, path: &Path) {
         emit!(self, "file_ignored", "corelog::open", WARN, { path = %path.display(), },
             "not a regular file of the partition; links to files are not followed");
     }

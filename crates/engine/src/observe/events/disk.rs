@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use corelog_io::IoOp;
 
-use super::{Events, emit};
+use super::{EventLogger, emit};
 
-impl Events {
+impl EventLogger {
     /// Logs a completed operation that was slow. `hung` is whether it was reported as hanging
     /// before.
     pub(crate) fn log_slow_io(

@@ -6,20 +6,20 @@ use std::sync::Once;
 use std::time::Duration;
 
 use super::disk::saturating_millis;
-use super::{Events, emit};
+use super::{EventLogger, emit};
 
 /// The fields of the event `defaults_scaled`: the machine's limits, and the engine's after scaling.
-pub(crate) struct ScaledDefaults {
-    pub(crate) memory_bytes: usize,
-    pub(crate) descriptors: usize,
+pub(crate) struct ScaledDefaultLimits {
+    pub(crate) machine_memory_bytes: usize,
+    pub(crate) descriptor_limit: usize,
     pub(crate) shards: usize,
-    pub(crate) active_files: usize,
-    pub(crate) open_files: usize,
-    pub(crate) write_bytes: usize,
+    pub(crate) active_segment_files_max: usize,
+    pub(crate) open_files_max: usize,
+    pub(crate) write_buffer_bytes: usize,
     pub(crate) cache_bytes: usize,
 }
 
-impl Events {
+impl EventLogger {
     pub(crate) fn log_engine_opened(
         &self,
         shards: usize,
@@ -79,9 +79,20 @@ impl Events {
         }
     }
 
-    pub(crate) fn log_defaults_scaled_down(&self, scaled: &ScaledDefaults) {
-        let ScaledDefaults { memory_bytes, descriptors, shards, .. } = *scaled;
-        let ScaledDefaults { active_files, open_files, write_bytes, cache_bytes, .. } = *scaled;
+    pub(crate) fn log_defaults_scaled_down(&self, scaled: &ScaledDefaultLimits) {
+        let ScaledDefaultLimits {
+            machine_memory_bytes: memory_bytes,
+            descriptor_limit: descriptors,
+            shards,
+            ..
+        } = *scaled;
+        let ScaledDefaultLimits {
+            active_segment_files_max: active_files,
+            open_files_max: open_files,
+            write_buffer_bytes: write_bytes,
+            cache_bytes,
+            ..
+        } = *scaled;
         emit!(self, "defaults_scaled", "corelog::engine", INFO,
             { memory_bytes, descriptors, shards,
               active_files, open_files, write_bytes, cache_bytes, },

@@ -5,9 +5,9 @@ use std::path::Path;
 
 use corelog_io::IoError;
 
-use super::{Events, emit};
+use super::{EventLogger, emit};
 
-impl Events {
+impl EventLogger {
     pub(crate) fn log_journal_started(&self, path: &Path, bytes: u64) {
         emit!(self, "journal_started", "corelog::journal", INFO, { path = %path.display(), bytes, },
             "the journals take batches");

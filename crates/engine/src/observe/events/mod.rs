@@ -21,7 +21,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-pub(crate) use engine::ScaledDefaults;
+pub(crate) use engine::ScaledDefaultLimits;
 
 /// The maximum number of events with the same name in one window.
 const EVENTS_PER_WINDOW_MAX: u32 = 20;
@@ -31,11 +31,11 @@ const RATE_LIMIT_WINDOW: Duration = Duration::from_secs(10);
 macro_rules! emit {
     ($events:expr, $name:literal, $target:literal, $level:ident,
      { $($fields:tt)* }, $text:literal) => {
-        let events: &Events = $events;
+        let events: &EventLogger = $events;
         if ::tracing::enabled!(target: $target, ::tracing::Level::$level)
             && let Some(suppressed) = events.check_rate_limit($name)
         {
-            events.catch_panic(|| {
+            events.catch_subscriber_panic(|| {
                 ::tracing::event!(
                     name: $name,
                     target: $target,
@@ -62,12 +62,12 @@ use emit_for_partition;
 
 /// Emits one engine's events to `tracing`. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(crate) struct Events {
-    inner: Arc<SharedState>,
+pub(crate) struct EventLogger {
+    inner: Arc<EventLoggerState>,
 }
 
 #[derive(Debug)]
-struct SharedState {
+struct EventLoggerState {
     engine_label: String,
     slow_io_threshold: Duration,
     /// The rate limit state for each event name. There are few names, so a linear search is enough.
@@ -81,13 +81,13 @@ struct RateLimitState {
     suppressed_events: u64,
 }
 
-impl Events {
+impl EventLogger {
     /// Creates the emitter for the engine in the directory `data`. File operations that take at
     /// least `slow_io` count as slow.
-    pub(crate) fn new(data: &Path, slow_io: Duration) -> Events {
+    pub(crate) fn new(data: &Path, slow_io: Duration) -> EventLogger {
         let engine = data.display().to_string();
-        Events {
-            inner: Arc::new(SharedState {
+        EventLogger {
+            inner: Arc::new(EventLoggerState {
                 engine_label: engine,
                 slow_io_threshold: slow_io,
                 rate_limits: Mutex::default(),
@@ -96,8 +96,8 @@ impl Events {
     }
 
     #[cfg(test)]
-    pub(crate) fn for_test() -> Events {
-        Events::new(Path::new("test"), Duration::from_secs(3600))
+    pub(crate) fn for_test() -> EventLogger {
+        EventLogger::new(Path::new("test"), Duration::from_secs(3600))
     }
 
     pub(crate) fn slow_io_threshold(&self) -> Duration {
@@ -136,7 +136,7 @@ impl Events {
 
     /// Runs `emit` and catches any panic of the embedder's subscriber. No engine lock is held
     /// meanwhile.
-    fn catch_panic(&self, emit: impl FnOnce()) {
+    fn catch_subscriber_panic(&self, emit: impl FnOnce()) {
         let _ = catch_unwind(AssertUnwindSafe(emit));
     }
 }
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn events_beyond_the_rate_limit_are_suppressed_and_counted_by_name() {
-        let events = Events::new(Path::new("data"), Duration::ZERO);
+        let events = EventLogger::new(Path::new("data"), Duration::ZERO);
         let begin = Instant::now();
         let allowed: Vec<_> =
             (0..100).filter_map(|_| events.check_rate_limit_at("a", begin)).collect();

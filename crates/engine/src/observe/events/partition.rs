@@ -9,9 +9,9 @@ use corelog_storage::{
     TrimError,
 };
 
-use super::{Events, emit, emit_for_partition};
+use super::{EventLogger, emit, emit_for_partition};
 
-impl Events {
+impl EventLogger {
     /// Logs that a partition was opened. Quarantined files, an altered tail and damage each get a
     /// separate event.
     pub(crate) fn log_partition_opened(
@@ -222,7 +222,7 @@ impl Events {
             "a file in use is no longer at its path; the partition rejects appends");
     }
 
-    pub(crate) fn log_removed_files_restored(&self, shard: usize, id: PartitionId) {
+    pub(crate) fn log_removed_files_reappeared(&self, shard: usize, id: PartitionId) {
         emit_for_partition!(
             self,
             shard,

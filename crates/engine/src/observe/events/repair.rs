@@ -3,9 +3,9 @@
 use corelog_shard::PartitionId;
 use corelog_storage::{Notice, RepairError, SourceError};
 
-use super::{Events, emit, emit_for_partition};
+use super::{EventLogger, emit, emit_for_partition};
 
-impl Events {
+impl EventLogger {
     /// Logs `notice` if it is about a repair or a scrub.
     pub(crate) fn log_repair_notice(&self, shard: usize, id: PartitionId, notice: &Notice<'_>) {
         match *notice {

@@ -6,9 +6,9 @@ use corelog_io::IoError;
 use corelog_shard::PartitionId;
 use corelog_storage::TierError;
 
-use super::{Events, emit, emit_for_partition};
+use super::{EventLogger, emit, emit_for_partition};
 
-impl Events {
+impl EventLogger {
     pub(crate) fn log_tier_started(&self, location: &str) {
         emit!(self, "tier_started", "corelog::tier", INFO, { location, },
             "this data directory owns the bucket; sealed segments are uploaded");
@@ -52,14 +52,14 @@ impl Events {
             "deleting what only the bucket's catalog lists, as `corelog-broker tier discard` requests");
     }
 
-    pub(crate) fn log_bucket_takeover_unconfirmed(&self, marker: &Path) {
+    pub(crate) fn log_copied_data_dir_needs_confirmation(&self, marker: &Path) {
         emit!(self, "tier_unconfirmed", "corelog::tier", WARN, { marker = %marker.display(), },
             "this data directory was copied or moved; it takes the bucket over but deletes nothing \
              that it inherited; if it replaces the original, run `corelog-broker tier confirm`; \
              otherwise stop both and run `corelog-broker tier take-over` on the original");
     }
 
-    pub(crate) fn log_bucket_takeover_confirmed(&self, location: &str) {
+    pub(crate) fn log_operator_confirmed_copied_data_dir(&self, location: &str) {
         emit!(self, "tier_confirmed", "corelog::tier", INFO, { location, },
             "this data directory is confirmed; its deletions now reach the bucket");
     }
@@ -69,13 +69,13 @@ impl Events {
             "a file was missing, corrupt or outdated; restored it from its copy");
     }
 
-    pub(crate) fn log_file_replaced_in_bucket(&self, kept: &Path) {
+    pub(crate) fn log_embedder_file_replaced_in_bucket(&self, kept: &Path) {
         emit!(self, "tier_file_replaced", "corelog::tier", WARN, { kept = %kept.display(), },
             "a file differed from the bucket's at startup and replaces it; if the local one is \
              outdated, stop this node and rename the kept file over it");
     }
 
-    pub(crate) fn log_mirrored_file_lost_locally(&self, path: &Path) {
+    pub(crate) fn log_embedder_file_lost_locally(&self, path: &Path) {
         emit!(self, "tier_file_lost", "corelog::damage", ERROR, { path = %path.display(), },
             "a file was lost or corrupted, and the bucket keeps its copy; to restore that, remove the \
              file if it exists and restart");

@@ -36,7 +36,7 @@ impl AsRef<[u8]> for Buffer {
 // address.
 unsafe impl Lendable for Buffer {}
 
-fn drop_tracked_buffer(alive: &Rc<Cell<usize>>, bytes: Vec<u8>) -> Buffer {
+fn new_drop_tracked_buffer(alive: &Rc<Cell<usize>>, bytes: Vec<u8>) -> Buffer {
     alive.set(alive.get() + 1);
     Buffer { bytes: Rc::new(DropTrackedBytes { bytes, live_buffer_count: Rc::clone(alive) }) }
 }
@@ -45,7 +45,7 @@ fn drop_tracked_buffer(alive: &Rc<Cell<usize>>, bytes: Vec<u8>) -> Buffer {
 fn a_lease_is_zero_copy_and_keeps_its_buffer_alive() {
     let alive = Rc::new(Cell::new(0));
     let leases = Leases::new(4, 1 << 20);
-    let source = drop_tracked_buffer(&alive, vec![7; 100]);
+    let source = new_drop_tracked_buffer(&alive, vec![7; 100]);
     let address = source.as_ref().as_ptr();
     let lent = leases.lend(&source, 10..20);
     assert_eq!(lent.as_ptr(), address.wrapping_add(10), "not a copy");
@@ -61,10 +61,10 @@ fn a_lease_is_zero_copy_and_keeps_its_buffer_alive() {
 }
 
 #[test]
-fn lending_copies_when_the_slots_are_exhausted() {
+fn bytes_are_copied_instead_of_leased_when_no_lease_slot_is_free() {
     let alive = Rc::new(Cell::new(0));
     let leases = Leases::new(2, 1 << 20);
-    let source = drop_tracked_buffer(&alive, vec![1; 64]);
+    let source = new_drop_tracked_buffer(&alive, vec![1; 64]);
     let address = source.as_ref().as_ptr();
     let lent: Vec<_> = (0..3).map(|_| leases.lend(&source, 0..64)).collect();
     let views = lent.iter().filter(|bytes| bytes.as_ptr() == address).count();
@@ -75,11 +75,13 @@ fn lending_copies_when_the_slots_are_exhausted() {
 }
 
 #[test]
-fn lending_copies_beyond_the_byte_limit_and_counts_each_buffer_once() {
+fn a_buffer_counts_once_towards_the_lease_byte_limit_above_which_bytes_are_copied() {
     let alive = Rc::new(Cell::new(0));
     let leases = Leases::new(8, 100);
-    let (one, two) =
-        (drop_tracked_buffer(&alive, vec![1; 60]), drop_tracked_buffer(&alive, vec![2; 60]));
+    let (one, two) = (
+        new_drop_tracked_buffer(&alive, vec![1; 60]),
+        new_drop_tracked_buffer(&alive, vec![2; 60]),
+    );
     let first = leases.lend(&one, 0..60);
     let again = leases.lend(&one, 0..1);
     assert_eq!(leases.outstanding_bytes(), 60);
@@ -99,7 +101,7 @@ fn lending_copies_beyond_the_byte_limit_and_counts_each_buffer_once() {
 fn lending_an_empty_range_uses_no_slot() {
     let alive = Rc::new(Cell::new(0));
     let leases = Leases::new(1, 1 << 20);
-    let source = drop_tracked_buffer(&alive, vec![0; 8]);
+    let source = new_drop_tracked_buffer(&alive, vec![0; 8]);
     assert!(leases.lend(&source, 3..3).is_empty());
     assert_eq!(leases.outstanding_count(), 0);
 }
@@ -110,8 +112,10 @@ fn leases_outstanding_at_shutdown_are_leaked_and_stay_readable() {
     thread::spawn(|| {
         let alive = Rc::new(Cell::new(0));
         let leases = Leases::new(4, 1 << 20);
-        let (kept, returned) =
-            (drop_tracked_buffer(&alive, vec![5; 32]), drop_tracked_buffer(&alive, vec![6; 32]));
+        let (kept, returned) = (
+            new_drop_tracked_buffer(&alive, vec![5; 32]),
+            new_drop_tracked_buffer(&alive, vec![6; 32]),
+        );
         *OUTSTANDING_LEASE.lock().expect("no panic") = Some(leases.lend(&kept, 0..32));
         drop(leases.lend(&returned, 0..32));
         drop((kept, returned));
@@ -132,7 +136,8 @@ fn leases_returned_concurrently_by_many_threads_are_all_reclaimed() {
     let rounds: u32 = if cfg!(miri) { 200 } else { sample_or_full_size(100_000, 1_000_000) };
     let alive = Rc::new(Cell::new(0));
     let leases = Leases::new(256, 1 << 20);
-    let sources: Vec<_> = (0..16).map(|n| drop_tracked_buffer(&alive, vec![n as u8; 64])).collect();
+    let sources: Vec<_> =
+        (0..16).map(|n| new_drop_tracked_buffer(&alive, vec![n as u8; 64])).collect();
     let bad = Arc::new(AtomicBool::new(false));
     let workers: Vec<_> = (0..4)
         .map(|_| {

@@ -15,7 +15,7 @@ use crate::ring::{Executor, File, Options, loop_iterations, spawn, wait_until_re
 
 fn executor() -> Executor {
     let io_thread_cpus = Some(rustix::thread::sched_getaffinity(None).unwrap());
-    Executor::new(Options { io_thread_cpus, ..Options::default() }).unwrap()
+    Executor::new(Options { epoll_io_thread_cpus: io_thread_cpus, ..Options::default() }).unwrap()
 }
 
 fn run_on_epoll_executor(main: impl Future<Output = ()>) {

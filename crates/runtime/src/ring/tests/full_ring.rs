@@ -98,7 +98,7 @@ fn pending_readiness_waits_do_not_block_io_and_can_be_cancelled() {
 }
 
 #[test]
-fn dropped_waits_beyond_the_ring_capacity_close_their_descriptors() {
+fn dropped_readiness_waits_beyond_the_ring_capacity_close_their_descriptors() {
     executor_with_two_entry_ring(0).run(with_timeout(async {
         let (silent, writer) = pipe();
         let waits: Vec<_> =

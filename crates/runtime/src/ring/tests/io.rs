@@ -70,7 +70,10 @@ pub(super) async fn assert_round_trip(file: &File) {
 #[test]
 fn data_round_trips_through_registered_and_unregistered_memory() {
     for pool_bytes in [0, 32 * BLOCK, 64 * BLOCK] {
-        let executor = executor_with_registered_pool(Options { pool_bytes, ..Options::default() });
+        let executor = executor_with_registered_pool(Options {
+            buffer_pool_bytes: pool_bytes,
+            ..Options::default()
+        });
         let dir = temp_dir();
         executor.run(async {
             let file = File::from_test_fd(open(&dir.path().join("a"))).expect("adopted");
@@ -147,7 +150,7 @@ fn pipe() -> Pipe {
 fn a_dropped_read_keeps_its_buffer_until_the_kernel_is_done() {
     let executor = executor_with_registered_pool(Options {
         submission_queue_entries: 2,
-        pool_bytes: 16 * BLOCK,
+        buffer_pool_bytes: 16 * BLOCK,
         ..Options::default()
     });
     executor.run(with_timeout(async {
@@ -168,13 +171,13 @@ fn a_dropped_read_keeps_its_buffer_until_the_kernel_is_done() {
         drop(reader);
         // The dropped reads still hold all of the pool, so these buffers must come from the heap.
         let mut others: Vec<_> = (0..16).map(|_| Buffer::alloc(BLOCK)).collect();
-        assert!(others.iter().all(|buffer| buffer.memory().registered_index().is_none()));
+        assert!(others.iter().all(|buffer| buffer.memory().registered_buffer_index().is_none()));
         others.iter_mut().for_each(|buffer| buffer.as_bytes_mut().fill(7));
         writer.write_all(&[1; 16 * BLOCK]).expect("it takes that much");
         loop {
             yield_until_io_polled().await;
             let free: Vec<_> = (0..16).map(|_| Buffer::alloc(BLOCK)).collect();
-            if free.iter().all(|buffer| buffer.memory().registered_index().is_some()) {
+            if free.iter().all(|buffer| buffer.memory().registered_buffer_index().is_some()) {
                 break;
             }
         }
@@ -255,8 +258,8 @@ fn the_pool_is_registered_in_chunks_up_to_its_share_of_locked_memory() {
     let lockable_bytes = usize::from(chunks) * 2 * MIB;
     let dir = temp_dir();
     executor_with_registered_pool(Options {
-        pool_bytes: 16 * MIB,
-        lockable_bytes,
+        buffer_pool_bytes: 16 * MIB,
+        memlock_bytes_max: lockable_bytes,
         ..Options::default()
     })
     .run(async {
@@ -265,7 +268,7 @@ fn the_pool_is_registered_in_chunks_up_to_its_share_of_locked_memory() {
         for number in 0..10 {
             let buffer = filled_buffer(MIB, number);
             assert_eq!(
-                buffer.memory().registered_index(),
+                buffer.memory().registered_buffer_index(),
                 Some(u16::from(number / 2)).filter(|index| *index < chunks)
             );
             assert_eq!(file.write_at(&buffer, 0, 0).await.expect("it writes"), MIB);
@@ -273,12 +276,16 @@ fn the_pool_is_registered_in_chunks_up_to_its_share_of_locked_memory() {
             held.push(buffer);
         }
         held.clear();
-        assert_eq!(Buffer::alloc(3 * MIB).memory().registered_index(), None, "it spans two chunks");
+        assert_eq!(
+            Buffer::alloc(3 * MIB).memory().registered_buffer_index(),
+            None,
+            "it spans two chunks"
+        );
     });
 }
 
 #[test]
-fn files_and_buffers_outlive_their_executor() {
+fn files_and_buffers_may_safely_outlive_their_executor() {
     let dir = temp_dir();
     let executor = executor_with_two_entry_ring(1 << 20);
     let (file, bytes) = executor.run(async {
@@ -295,7 +302,7 @@ fn files_and_buffers_outlive_their_executor() {
 }
 
 #[test]
-fn a_single_write_needs_one_syscall_or_two_with_polling() {
+fn a_write_needs_one_syscall_or_up_to_two_with_hybrid_polling() {
     let dir = temp_dir();
     for (hybrid, most) in [(false, 110), (true, 210)] {
         let options =

@@ -25,7 +25,11 @@ fn executor() -> Executor {
 
 /// Creates an executor with a minimal ring and a pool of `pool_bytes` bytes.
 fn executor_with_two_entry_ring(pool_bytes: usize) -> Executor {
-    let options = Options { submission_queue_entries: 2, pool_bytes, ..Options::default() };
+    let options = Options {
+        submission_queue_entries: 2,
+        buffer_pool_bytes: pool_bytes,
+        ..Options::default()
+    };
     Executor::new(options).expect("the tests need io_uring")
 }
 

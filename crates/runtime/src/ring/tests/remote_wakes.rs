@@ -232,7 +232,7 @@ fn a_busy_event_loop_receives_remote_wakeups() {
 
 /// Spawns a thread that holds task wakers. On a signal it wakes and drops them, and returns their
 /// number.
-fn spawn_waker_holder() -> (Sender<Waker>, Sender<()>, thread::JoinHandle<usize>) {
+fn spawn_thread_holding_wakers() -> (Sender<Waker>, Sender<()>, thread::JoinHandle<usize>) {
     let (give, wakers): (_, Receiver<Waker>) = mpsc::channel();
     let (release, released) = mpsc::channel();
     let thread = thread::spawn(move || {
@@ -244,7 +244,7 @@ fn spawn_waker_holder() -> (Sender<Waker>, Sender<()>, thread::JoinHandle<usize>
 
 #[test]
 fn wakers_may_outlive_their_tasks_and_their_executor() {
-    let (give, release, thread) = spawn_waker_holder();
+    let (give, release, thread) = spawn_thread_holding_wakers();
     let executor = executor();
     executor.run(async {
         for number in 0..100 {

@@ -94,7 +94,7 @@ impl fmt::Debug for Record {
 pub struct Messages {
     /// The unread bytes. No slice is empty.
     slices: VecDeque<Bytes>,
-    position: u64,
+    consumed_bytes: u64,
     next_offset: u64,
     batch: CurrentBatch,
 }
@@ -130,7 +130,7 @@ impl Messages {
         Ok(())
     }
 
-    fn read(&mut self) -> Result<Record, FormatError> {
+    fn read_next_message(&mut self) -> Result<Record, FormatError> {
         if self.batch.messages_left == 0 {
             self.begin_batch()?;
         }
@@ -178,7 +178,7 @@ impl Messages {
 
     /// Consumes `len` bytes that [`Messages::peek_contiguous`] has returned.
     fn take(&mut self, len: usize) -> Bytes {
-        self.position += len as u64;
+        self.consumed_bytes += len as u64;
         self.split_off_front(len)
     }
 
@@ -199,7 +199,7 @@ impl Iterator for Messages {
         if self.slices.is_empty() && self.batch.messages_left == 0 {
             return None;
         }
-        let record = self.read().map_err(|error| error.inside(self.position));
+        let record = self.read_next_message().map_err(|error| error.inside(self.consumed_bytes));
         if record.is_err() {
             *self = Messages::default();
         }

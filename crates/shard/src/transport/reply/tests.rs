@@ -18,7 +18,7 @@ impl Wake for WakeCounter {
     }
 }
 
-fn start_call(table: &Arc<Table>) -> (Call<u32, PollError>, Reply<u32, PollError>) {
+fn start_call(table: &Arc<Table>) -> (Call<u32, PollError>, ReplySender<u32, PollError>) {
     table.start_call(table.try_acquire_permit(None, 10).unwrap()).unwrap()
 }
 
@@ -168,7 +168,7 @@ fn waiting_on_a_shards_thread_is_an_error_not_a_deadlock() {
 #[test]
 fn concurrent_calls_get_their_own_responses_and_free_their_slots() {
     let table = Table::new(64, 1 << 20);
-    let (send, receive) = crossbeam_channel::bounded::<Reply<u32, PollError>>(16);
+    let (send, receive) = crossbeam_channel::bounded::<ReplySender<u32, PollError>>(16);
     thread::scope(|scope| {
         for _ in 0..2 {
             let receive = receive.clone();
@@ -202,7 +202,7 @@ fn concurrent_calls_get_their_own_responses_and_free_their_slots() {
 #[test]
 fn capacity_is_released_before_the_caller_sees_the_response() {
     let table = Table::new(1, 100);
-    let (replies, pending_replies) = crossbeam_channel::bounded::<Reply<u32, PollError>>(1);
+    let (replies, pending_replies) = crossbeam_channel::bounded::<ReplySender<u32, PollError>>(1);
     let shard = thread::spawn(move || pending_replies.iter().for_each(|reply| reply.send(Ok(7))));
     for _ in 0..20_000 {
         let (mut call, reply) = start_call(&table);

@@ -9,13 +9,13 @@ use corelog_io::{Clock, Platform};
 use super::Inner;
 use super::panic_guard::AckPanicGuard;
 use crate::batch::{Ack, AdmittedBatch, Answer};
-use crate::journal::OfferResult;
+use crate::journal::BatchOfferDecision;
 use crate::partition::drain::JournalLink;
 
 impl<P: Platform, A: Answer> Inner<P, A> {
     /// Records the arrival of a batch. If the batch should go straight to the journal, returns the
-    /// current time to pass to [`Inner::append_journaled`].
-    pub(in crate::partition) fn now_us_if_fast_path_accepts(
+    /// current time to pass to [`Inner::append_via_journal`].
+    pub(in crate::partition) fn try_admit_to_journal_fast_path(
         &self,
         link: &JournalLink<P>,
         batch: &AdmittedBatch,
@@ -32,14 +32,14 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let may_skip = appender.ready_responses.is_empty() && !self.shared.has_replicas();
         let offer = |now_us, is_small, period: &mut u64| match may_skip {
             true => link.offer_batch(now_us, is_small, period),
-            false => OfferResult::Decline,
+            false => BatchOfferDecision::Decline,
         };
         appender
             .try_journal_fast_path((batch, ack), (now_us, clock.ceiling_us()), offer)
             .then_some(now_us)
     }
 
-    pub(in crate::partition) fn append_journaled(
+    pub(in crate::partition) fn append_via_journal(
         self: &Rc<Self>,
         batch: AdmittedBatch,
         ack: Ack,
@@ -64,7 +64,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     pub(in crate::partition) fn send_journaled_acks(self: &Rc<Self>) {
         // Run the full driver, because a queued request, such as a close, may have been waiting for
         // the journal.
-        if !self.appender.borrow().is_on_fast_path() || self.is_response_task_scheduled.get() {
+        if !self.appender.borrow().is_on_journal_fast_path()
+            || self.is_response_task_scheduled.get()
+        {
             self.run_driver();
             return self.appender.borrow_mut().free_empty_queues();
         }

@@ -27,14 +27,14 @@ use crate::condition::Condition;
 use crate::error::Fault;
 use crate::notice::Notice;
 use crate::read::WriterView;
-use crate::resources::scheduler::{IoClass, IoRequest, ScheduledWriter, Transfer, WriterState};
+use crate::resources::scheduler::{IoClass, IoKind, IoRequest, ScheduledWriter, WriterState};
 use crate::resources::{BytesOf, FileOf};
 
 /// How long to wait before retrying when no buffer is free, or when timestamps have reached the
 /// upper bound that the clock allows.
-const RETRY_AFTER: Duration = Duration::from_millis(1);
+const BLOCKED_APPEND_RETRY_DELAY: Duration = Duration::from_millis(1);
 /// Timestamps that are ahead of the wall clock by more than this are reported.
-const TIMESTAMP_AHEAD_WARNING_US: u64 = 10_000_000;
+const TIMESTAMP_AHEAD_OF_CLOCK_WARNING_US: u64 = 10_000_000;
 
 /// Zeros are written ahead of the tail in pieces of at most this size.
 const ZERO_FILL_CHUNK_BYTES: usize = 1 << 20;
@@ -112,7 +112,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         } else {
             self.send_ready_acks();
         }
-        self.schedule_idle_file_scan();
+        self.schedule_closing_of_idle_files();
         self.wake_waiting_polls(self.view.readable_end(self.appender.0.extent()));
     }
 
@@ -176,10 +176,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 wall_us.set(Some(now_us));
                 now_us
             },
-            max_timestamp_us: clock.ceiling_us(),
+            max_assignable_timestamp_us: clock.ceiling_us(),
             visible_end_offset: self.view.visible_end_limit.get(),
             scheduler: self,
-            is_file_open: self.file.borrow().is_some(),
+            is_file_open: self.active_file.borrow().is_some(),
             offer_to_journal: &|now_us, is_small, period| {
                 self.journal_link().offer_batch(now_us, is_small, period)
             },
@@ -195,9 +195,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// Notifies the observer when timestamps first get too far ahead of the wall clock.
     pub(super) fn report_if_timestamp_ahead_of_clock(&self, stamped_us: u64, wall_us: u64) {
         let by_us = stamped_us.saturating_sub(wall_us);
-        let is_ahead = by_us > TIMESTAMP_AHEAD_WARNING_US;
+        let is_ahead = by_us > TIMESTAMP_AHEAD_OF_CLOCK_WARNING_US;
         if !self.is_timestamp_ahead_of_clock.replace(is_ahead) && is_ahead {
-            self.shared.notify(&Notice::TimestampsAhead { by_us });
+            self.shared.notify_observer(&Notice::TimestampsAhead { by_us });
         }
     }
 
@@ -224,18 +224,15 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let inner = Rc::clone(self);
         match action {
             Action::Write { id, bytes, position: at, request } => {
-                self.write(id, bytes, at, request)
+                self.spawn_segment_write(id, bytes, at, request)
             }
             Action::PushToJournal(batch, urgency) => self.push_to_journal(batch, urgency),
-            Action::FlushJournal(level, end) => self.journal_link().journal.flush(
-                self.downgrade_to_journaled_partition(),
-                level,
-                end,
-            ),
-            Action::AwaitJournalSpace => self
-                .journal_link()
-                .journal
-                .notify_when_space_available(self.downgrade_to_journaled_partition()),
+            Action::FlushJournal(level, end) => {
+                self.journal_link().journal.flush(self.weak_ref_for_journal(), level, end)
+            }
+            Action::AwaitJournalSpace => {
+                self.journal_link().journal.notify_when_space_available(self.weak_ref_for_journal())
+            }
             Action::Drain => self.spawn_drain(),
             Action::OpenFile => {
                 self.spawn_with_panic_cleanup(Appender::on_file_opened, async move {
@@ -244,17 +241,17 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             }
             Action::Sync(mark) => {
                 self.spawn_with_panic_cleanup(|a| a.on_sync_completed(None), async move {
-                    inner.sync(mark).await
+                    inner.sync_active_file(mark).await
                 });
             }
-            Action::Allocate(to) => {
+            Action::AllocateFileUpTo(to) => {
                 self.spawn_with_panic_cleanup(|a| a.on_allocation_completed(None), async move {
-                    inner.allocate(to).await
+                    inner.preallocate_active_file(to).await
                 });
             }
             Action::Seal => {
                 self.spawn_with_panic_cleanup(Appender::on_seal_task_ended, async move {
-                    super::roll::seal(&inner).await;
+                    super::roll::roll_and_checkpoint(&inner).await;
                 });
             }
             Action::Close => {
@@ -283,7 +280,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             ),
             Action::StartRetryTimer => {
                 self.view.counters.add(|c| &c.stalls, 1);
-                self.update_appender_after_delay(RETRY_AFTER, Appender::on_retry_timer);
+                self.update_appender_after_delay(
+                    BLOCKED_APPEND_RETRY_DELAY,
+                    Appender::on_retry_timer,
+                );
             }
         }
     }
@@ -299,7 +299,13 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }));
     }
 
-    fn write(self: &Rc<Self>, id: u64, bytes: BytesOf<P>, at: u64, request: IoRequest) {
+    fn spawn_segment_write(
+        self: &Rc<Self>,
+        id: u64,
+        bytes: BytesOf<P>,
+        at: u64,
+        request: IoRequest,
+    ) {
         let Some(file) = self.active_file() else { return };
         self.view.counters.add(|c| &c.writes, 1);
         self.view.counters.add(|c| &c.bytes_written, bytes.as_ref().len() as u64);
@@ -340,9 +346,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// cache, which may evict them. Later chunks are still needed by a write, or by a batch that is
     /// only partly on the disk.
     fn cache_written_chunks(&self) {
-        let written = self.appender.borrow().written().position;
+        let written = self.appender.borrow().written_end().position;
         loop {
-            let number = self.first_chunk_not_charged_to_cache.get();
+            let number = self.next_tail_chunk_to_cache.get();
             let next = self.view.tail_cache.borrow().chunk(number).map(|chunk| chunk.new_data_end);
             let evicted = number < self.view.tail_cache.borrow().first_chunk_number();
             match next {
@@ -352,11 +358,11 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 None if evicted => {}
                 _ => return,
             }
-            self.first_chunk_not_charged_to_cache.set(number + 1);
+            self.next_tail_chunk_to_cache.set(number + 1);
         }
     }
 
-    async fn sync(self: &Rc<Self>, mark: Mark) {
+    async fn sync_active_file(self: &Rc<Self>, mark: Mark) {
         let Some(file) = self.active_file() else { return };
         self.view.counters.add(|c| &c.syncs, 1);
         let synced = match canary::is_active(Canary::SkippedSync) {
@@ -372,7 +378,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.run_driver();
     }
 
-    async fn allocate(self: &Rc<Self>, to: u64) {
+    async fn preallocate_active_file(self: &Rc<Self>, to: u64) {
         let Some(file) = self.active_file() else { return };
         let reserved = self.appender.borrow().allocated_bytes();
         let from = align_up(reserved);
@@ -415,7 +421,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             let Some(mut buf) = self.shared.alloc(len) else { break };
             buf.as_mut().fill(0);
             self.shared
-                .write_at((IoClass::Awaited, Transfer::SyncedWrite), file, buf.freeze(len), at)
+                .write_at((IoClass::Awaited, IoKind::SyncedWrite), file, buf.freeze(len), at)
                 .await?;
             self.view.counters.add(|c| &c.bytes_zeroed, len as u64);
             at += len as u64;
@@ -450,7 +456,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 link.journal.notify_when_written(self.view.location.incarnation);
             }
             self.view.instance.count_as_poisoned();
-            self.shared.notify(&Notice::Poisoned(&fault));
+            self.shared.notify_observer(&Notice::Poisoned(&fault));
         }
     }
 
@@ -458,14 +464,14 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     pub(super) fn report_disk_full(&self, error: &IoError) {
         self.shared.tier().iter().for_each(|tier| tier.report_disk_full());
         if !self.is_storage_full.replace(true) {
-            self.shared.notify(&Notice::StorageFull(error));
+            self.shared.notify_observer(&Notice::StorageFull(error));
         }
     }
 
     /// Records that disk space is available, and reports that if the disk was full.
     pub(super) fn report_space_available(&self) {
         if self.is_storage_full.replace(false) {
-            self.shared.notify(&Notice::SpaceIsBack);
+            self.shared.notify_observer(&Notice::SpaceIsBack);
         }
     }
 

@@ -53,8 +53,8 @@ pub(super) struct ClosePanicGuard<P: Platform, A: Answer>(pub(super) Rc<Inner<P,
 impl<P: Platform, A: Answer> Drop for ClosePanicGuard<P, A> {
     fn drop(&mut self) {
         if let Some(_promise) = self.0.close_promise.take() {
-            drop(self.0.file.take());
-            self.0.view.instance.release_all();
+            drop(self.0.active_file.take());
+            self.0.view.instance.release_cached_resources();
         }
     }
 }

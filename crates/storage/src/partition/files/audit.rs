@@ -31,7 +31,7 @@ impl<P: Platform> LogFiles<P> {
     /// Returns the offset range of `segment` and the number of bytes to read: the written length if
     /// the segment is active, or `u64::MAX` if it is sealed.
     pub(crate) fn segment_offsets_and_byte_limit(&self, segment: u64) -> (Range<u64>, u64) {
-        let written = self.writer_view.extent().written;
+        let written = self.writer_view.extent().written_end;
         match self.segments.borrow().next_base_offset(segment) {
             Some(end) => (segment..end, u64::MAX),
             None => (segment..written.next_offset, written.position),
@@ -45,8 +45,8 @@ impl<P: Platform> LogFiles<P> {
         (offsets, bytes): (Range<u64>, u64),
         throttle: impl AsyncFn(u64) -> Result<(), IoError>,
     ) -> Result<SegmentAudit, IoError> {
-        let hints = self.stored_index(offsets.start).await.entries().to_vec();
-        let Some((file, len)) = self.open_log(offsets.start).await? else {
+        let hints = self.load_index(offsets.start).await.entries().to_vec();
+        let Some((file, len)) = self.open_segment_file(offsets.start).await? else {
             return Ok(SegmentAudit::default());
         };
         let path = self.log_path(offsets.start);
@@ -77,8 +77,8 @@ impl<P: Platform> LogFiles<P> {
     }
 
     /// The index file of `segment`; empty if it cannot be read.
-    pub(crate) async fn stored_index(&self, segment: u64) -> SparseIndex {
-        DirReader::new(&self.dir).index(segment, self.config.index_step).await
+    pub(crate) async fn load_index(&self, segment: u64) -> SparseIndex {
+        DirReader::new(&self.dir).load_index(segment, self.config.index_step).await
     }
 
     /// Returns the intact batches of all sealed files that may hold some of `offsets`.
@@ -96,13 +96,14 @@ impl<P: Platform> LogFiles<P> {
     }
 
     /// Downloads the object of `segment`, and returns its intact batches.
-    pub(crate) async fn audit_object(
+    pub(crate) async fn audit_bucket_object(
         &self,
         segment: RemoteSegment,
     ) -> Result<SegmentAudit, TierError> {
         let (tier, _) = self.bucket().ok_or(TierError::Closed)?;
         let audit = async || {
-            tier.audit(self.segment_object(segment), &self.throttle_that_never_delays()).await
+            tier.audit(self.bucket_object_for_segment(segment), &self.throttle_that_never_delays())
+                .await
         };
         let unstable = || TierError::unavailable("two reads of an object returned different bytes");
         SegmentAudit::run_twice_if_damaged(segment.base..segment.end, audit)

@@ -15,12 +15,12 @@ impl<P: Platform> LogFiles<P> {
     /// offset that the cluster has committed. Deletions run concurrently with integrity checks, so
     /// a check must apply this after its last read, or it could report deleted offsets as lost.
     pub(crate) fn clamp_to_retained_offsets(&self, offsets: Range<u64>) -> Range<u64> {
-        offsets.start.max(self.writer_view.extent().start).max(self.visible_start.get())
+        offsets.start.max(self.writer_view.extent().start_offset).max(self.visible_start.get())
             ..offsets.end
     }
 
     /// The evicted offsets that are known to have no object.
-    pub(crate) fn evicted_offsets_without_object(&self) -> Vec<Range<u64>> {
+    pub(crate) fn evicted_offsets_missing_from_bucket(&self) -> Vec<Range<u64>> {
         let Some(remote) = &self.remote else { return Vec::new() };
         let (manifest, local_start) = (remote.manifest.borrow(), self.local_start_offset());
         let starts = [manifest.start].into_iter().chain(manifest.segments.iter().map(|it| it.end));
@@ -50,7 +50,7 @@ impl<P: Platform> LogFiles<P> {
     /// since that was checked.
     pub(crate) async fn is_sealed_file_full_length(&self, segment: u64) -> bool {
         let Some(info) = self.segments.borrow().sealed_info(segment) else { return false };
-        matches!(self.open_log(segment).await, Ok(Some((_, len))) if len >= info.bytes)
+        matches!(self.open_segment_file(segment).await, Ok(Some((_, len))) if len >= info.bytes)
     }
 
     /// Returns the parts of `offsets` that have no intact batch in the first `bytes` of their file.

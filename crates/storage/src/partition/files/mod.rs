@@ -69,18 +69,18 @@ impl<P: Platform> LogFiles<P> {
 
     /// The first offset that should have a local file.
     pub(super) fn local_start_offset(&self) -> u64 {
-        let evicted = self.remote.as_ref().map_or(0, |remote| remote.local_start.get());
-        evicted.max(self.writer_view.extent().start)
+        let evicted = self.remote.as_ref().map_or(0, |remote| remote.local_start_offset.get());
+        evicted.max(self.writer_view.extent().start_offset)
     }
 
     /// The first offset of the local segment that should hold `offset`.
-    pub(super) fn segment_of(&self, offset: u64) -> Option<u64> {
+    pub(super) fn base_offset_of_segment_containing(&self, offset: u64) -> Option<u64> {
         let first = Some(self.local_start_offset()).filter(|first| *first <= offset);
-        self.segments.borrow().containing(offset).or(first)
+        self.segments.borrow().segment_containing(offset).or(first)
     }
 
     /// The published segment that holds `offset`.
-    pub(super) fn published_segment(&self, offset: u64) -> Option<RemoteSegment> {
+    pub(super) fn published_segment_containing(&self, offset: u64) -> Option<RemoteSegment> {
         self.remote.as_ref()?.manifest.borrow().holding(offset).copied()
     }
 
@@ -88,7 +88,8 @@ impl<P: Platform> LogFiles<P> {
     /// `with_damaged` is set, the ranges of damaged objects are included.
     pub(super) fn offsets_missing_from_bucket(&self, with_damaged: bool) -> Vec<Range<u64>> {
         let Some((_, remote)) = self.bucket() else { return Vec::new() };
-        let (manifest, suspects) = (remote.manifest.borrow(), remote.suspect_segments.borrow());
+        let (manifest, suspects) =
+            (remote.manifest.borrow(), remote.possibly_damaged_segments.borrow());
         let (mut holes, mut next) = (Vec::new(), manifest.start);
         for segment in &manifest.segments {
             holes.extend((next < segment.base).then_some(next..segment.base));
@@ -110,7 +111,7 @@ impl<P: Platform> LogFiles<P> {
         holes
     }
 
-    pub(super) fn segment_object(&self, segment: RemoteSegment) -> SegmentObject {
+    pub(super) fn bucket_object_for_segment(&self, segment: RemoteSegment) -> SegmentObject {
         let (incarnation, partition_id) = (self.location.incarnation, self.location.partition_id);
         SegmentObject { incarnation, partition_id, segment }
     }
@@ -129,7 +130,7 @@ impl<P: Platform> LogFiles<P> {
     pub(super) fn stop_serving_segments_below(&self, first: u64) -> Vec<u64> {
         let first = first.max(self.segments.borrow().first_base_offset());
         let dropped = self.segments.borrow_mut().trim(first);
-        self.hints.borrow_mut().forget_segments_before(first);
+        self.reader_hints.borrow_mut().forget_segments_before(first);
         self.foreign_timestamps.forget_segments_before(first);
         self.instance.stop_caching_segments_below(first);
         dropped
@@ -142,7 +143,7 @@ impl<P: Platform> LogFiles<P> {
     ) -> Result<DeletionPermit, DeletionDenial> {
         let ownership = self.shared.bucket_ownership();
         let evidence = DeletionContext {
-            conditions: self.status.conditions(),
+            partition_conditions: self.status.conditions(),
             awaits_consumer_offset_restore: self.awaits_consumer_offset_restore.get(),
             is_disk_full: self
                 .shared

@@ -32,8 +32,10 @@ impl<P: Platform> UploadRound<'_, P> {
         self.state.accepted_losses_in_bucket = None;
         let listing = ObjectListing::load(&*tier.store, incarnation).await?;
         let manifest = remote.manifest.borrow().clone();
-        let missing =
-            manifest.segments.iter().filter(|s| !listing.has_log(s) || !listing.has_index(s));
+        let missing = manifest
+            .segments
+            .iter()
+            .filter(|s| !listing.has_complete_log_object(s) || !listing.has_index(s));
         missing.for_each(|segment| remote.request_verification(segment.base));
         let gaps = log.accepted_losses.offset_ranges();
         for gap in gaps.iter().filter(|gap| gap.end > manifest.start) {
@@ -42,7 +44,7 @@ impl<P: Platform> UploadRound<'_, P> {
                 tier.store.put(&key, Bytes::new()).await?;
             }
         }
-        let stored = self.state.stored_manifest.as_ref();
+        let stored = self.state.bucket_manifest_state.as_ref();
         let is_inherited =
             stored.is_none_or(|stored| stored.segments_kept_until_ownership_confirmed.is_some());
         for (key, gap) in listing
@@ -66,7 +68,7 @@ impl<P: Platform> UploadRound<'_, P> {
                 Some(listed) if upload_id(listed) == upload_id(&object) => continue,
                 Some(listed) => {
                     !listed.is_damaged
-                        && !remote.suspect_segments.borrow().contains_key(&listed.base)
+                        && !remote.possibly_damaged_segments.borrow().contains_key(&listed.base)
                 }
                 None => object.base < manifest.start || listing.is_abandoned_by_restore(&object),
             };
@@ -79,7 +81,7 @@ impl<P: Platform> UploadRound<'_, P> {
         if !garbage.is_empty()
             && !stored.is_some_and(|s| s.is_written_by_this_run && s.start_offset >= manifest.start)
         {
-            self.publish().await?;
+            self.publish_manifest().await?;
         }
         let is_complete =
             self.schedule_deletion(garbage, listing.has_key(&garbage_key(incarnation))).await?;
@@ -140,10 +142,10 @@ impl<P: Platform> UploadRound<'_, P> {
     ) -> Result<(), TierError> {
         let (tier, garbage) = (self.tier, &self.state.garbage);
         let grace = tier.config.delete_after;
-        // If `stored_manifest` is `None`, a manifest write has failed, and the manifest must be
+        // If `bucket_manifest_state` is `None`, a manifest write has failed, and the manifest must be
         // read again first.
         if garbage.keys.is_empty()
-            || self.state.stored_manifest.is_none()
+            || self.state.bucket_manifest_state.is_none()
             || !has_elapsed(grace, garbage.since_us, tier.now_us())
         {
             return Ok(());

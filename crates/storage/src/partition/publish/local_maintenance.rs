@@ -16,20 +16,20 @@ use crate::tier::deletion_permit::DeletionReason;
 use crate::tier::schedule::TierJob;
 
 impl<P: Platform> Tiering<P> {
-    pub(super) fn is_local_job_due(&self) -> bool {
-        let (state, local_start) = (self.state(), self.remote.local_start.get());
+    pub(super) fn is_local_maintenance_due(&self) -> bool {
+        let (state, local_start) = (self.state(), self.remote.local_start_offset.get());
         (!state.has_checked_for_missing_files
             && self.log.segments.borrow().active_base_offset() > local_start)
-            || state.manifest_copy_requests.is_pending()
+            || state.manifest_copy_store_requests.is_pending()
             || self.age_limit_if_seal_due().is_some()
-            || state.eviction_verified_end_offset > local_start
+            || state.end_offset_verified_for_eviction > local_start
     }
 
-    pub(super) async fn run_local_job(&self) -> Result<(), TierError> {
+    pub(super) async fn run_local_maintenance(&self) -> Result<(), TierError> {
         let log = &self.log;
         if !self.state().has_checked_for_missing_files {
-            self.update(|state| state.has_checked_for_missing_files = true);
-            self.repairer.find_missing_files().await;
+            self.update_state_and_conditions(|state| state.has_checked_for_missing_files = true);
+            self.repairer.report_missing_or_incomplete_segments().await;
         }
         if let Some(age) = self.age_limit_if_seal_due() {
             log.partition().seal_if_older(age).await;
@@ -41,33 +41,33 @@ impl<P: Platform> Tiering<P> {
             .await
             .filter(|_| log.is_maintenance_allowed())
             .ok_or(TierError::Closed)?;
-        let copied = self.store_manifest_copy().await;
+        let copied = self.store_bucket_manifest_copy().await;
         if let Some(local_start) =
-            self.evictable_end_offset(self.state().eviction_verified_end_offset)
+            self.evictable_end_offset(self.state().end_offset_verified_for_eviction)
             && let Ok(permit) = log.deletion_permit(DeletionReason::Eviction)
         {
             let bounds = ManifestBounds {
                 local_start_offset: local_start,
-                durable_mark: log.writer_view.durable(),
+                durable_mark: log.writer_view.durable_end(),
                 ..manifest_lock.manifest.bounds()
             };
             log.dir.commit_manifest(&mut manifest_lock.manifest, bounds).await?;
-            self.remote.local_start.set(local_start);
+            self.remote.local_start_offset.set(local_start);
             let evicted = log.stop_serving_segments_below(local_start);
             self.repairer.forget_removed_segments();
             self.tier.update_stats(|stats| stats.evicted_segments += evicted.len() as u64);
-            log.shared.notify(&Notice::Evicted { local_start, segments: evicted.len() });
+            log.shared.notify_observer(&Notice::Evicted { local_start, segments: evicted.len() });
             log.remove_segment_files(&evicted, &permit).await?;
         } else if !self.state().job(TierJob::UpdateBucket).is_queued
             && self.evictable_end_offset(u64::MAX).is_none()
         {
-            self.update(|state| state.eviction_verified_end_offset = 0);
+            self.update_state_and_conditions(|state| state.end_offset_verified_for_eviction = 0);
         }
         Ok(copied?)
     }
 
-    async fn store_manifest_copy(&self) -> Result<(), IoError> {
-        let requests = self.state().manifest_copy_requests;
+    async fn store_bucket_manifest_copy(&self) -> Result<(), IoError> {
+        let requests = self.state().manifest_copy_store_requests;
         if requests.is_pending() {
             let mut copy = self.remote.manifest.borrow().clone();
             // The copy needs at most one consumer offset. Startup uses it only to detect that the
@@ -76,7 +76,9 @@ impl<P: Platform> Tiering<P> {
             copy.offsets.truncate(1);
             let bytes = copy.encode();
             self.log.dir.write_atomically(MANIFEST_COPY_FILE, FileContent::Bytes(&bytes)).await?;
-            self.update(|state| state.manifest_copy_requests.completed = requests.requested);
+            self.update_state_and_conditions(|state| {
+                state.manifest_copy_store_requests.completed = requests.requested
+            });
         }
         Ok(())
     }
@@ -85,9 +87,9 @@ impl<P: Platform> Tiering<P> {
     /// limit is zero if the disk is short of space and this segment is the next to be uploaded and
     /// evicted.
     fn age_limit_if_seal_due(&self) -> Option<Duration> {
-        let (log, active) = (&self.log, self.log.writer_view.appended());
+        let (log, active) = (&self.log, self.log.writer_view.appended_end());
         if self.tier.ownership.pressure.should_seal(active.position, self.tier.now_us())
-            && self.generation().is_some()
+            && self.generation_if_writable().is_some()
             && self.remote.manifest.borrow().end() >= active.segment
             && !log.is_pinned_by_snapshot()
         {
@@ -104,22 +106,23 @@ impl<P: Platform> Tiering<P> {
     /// Returns the offset below which local segments are due for eviction, which is at most
     /// `limit`. Returns `None` if nothing may be evicted now.
     pub(super) fn evictable_end_offset(&self, limit: u64) -> Option<u64> {
-        self.generation().filter(|_| !self.log.is_pinned_by_snapshot())?;
+        self.generation_if_writable().filter(|_| !self.log.is_pinned_by_snapshot())?;
         self.log.deletion_permit(DeletionReason::Eviction).ok()?;
-        self.log.local_retention_cutoff(limit.min(self.state().confirmed_published_end_offset))
+        self.log
+            .local_retention_cutoff_offset(limit.min(self.state().confirmed_published_end_offset))
     }
 }
 
 impl<P: Platform> LogFiles<P> {
     /// Returns the offset, at most `limit`, below which all segments are published and exceed the
     /// local retention limits.
-    pub(crate) fn local_retention_cutoff(&self, limit: u64) -> Option<u64> {
+    pub(crate) fn local_retention_cutoff_offset(&self, limit: u64) -> Option<u64> {
         let (tier, remote) = self.bucket()?;
         let (manifest, segments) = (remote.manifest.borrow(), self.segments.borrow());
         // Segments whose local files are missing count towards the local size too, because a repair
         // would bring those files back.
         let missing =
-            Some(remote.local_start.get()).filter(|at| *at < segments.first_base_offset());
+            Some(remote.local_start_offset.get()).filter(|at| *at < segments.first_base_offset());
         let bases = || missing.into_iter().chain(segments.first_offsets());
         let spans = || bases().zip(bases().skip(1));
         let bytes = |(base, end)| match segments.sealed_info(base) {

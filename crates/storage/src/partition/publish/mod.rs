@@ -1,6 +1,6 @@
 //! Tiering of one partition. The `state` module decides which jobs may run, and this module runs
 //! them on the shard's schedule: the *probe*, which reads the bucket's end offset at startup,
-//! writes to the bucket (`upload_round`), and sealing and eviction (`local_job`).
+//! writes to the bucket (`upload_round`), and sealing and eviction (`local_maintenance`).
 
 mod garbage;
 mod local_maintenance;
@@ -79,10 +79,14 @@ impl<P: Platform> Tiering<P> {
     /// its cluster instead.
     pub(super) fn start(self: &Rc<Self>, is_new: bool, lacks_offsets: bool) {
         let is_replica = self.log.shared.has_replicas();
-        self.update(|state| state.lacks_consumer_offsets = lacks_offsets && !is_replica);
+        self.update_state_and_conditions(|state| {
+            state.lacks_consumer_offsets = lacks_offsets && !is_replica
+        });
         if !is_new && !is_replica && self.log.is_maintenance_allowed() {
-            self.update(|state| state.bucket_end = BucketEndComparison::NotProbed);
-            self.schedule(TierJob::FetchLogEnd);
+            self.update_state_and_conditions(|state| {
+                state.bucket_end = BucketEndComparison::NotProbed
+            });
+            self.schedule_job_if_due(TierJob::FetchLogEndOffset);
         }
     }
 
@@ -90,9 +94,9 @@ impl<P: Platform> Tiering<P> {
     pub(super) fn request_consumer_offset_restore(&self) {
         if !self.log.shared.has_replicas() {
             self.log.awaits_consumer_offset_restore.set(true);
-            self.update(|state| {
+            self.update_state_and_conditions(|state| {
                 state.lacks_consumer_offsets = true;
-                state.manifest_check_requests.requested += 1;
+                state.bucket_manifest_reread_requests.requested += 1;
             });
         }
     }
@@ -100,12 +104,12 @@ impl<P: Platform> Tiering<P> {
     /// Lets this partition read its end offset in the bucket before other partitions read theirs,
     /// because a request is waiting for the result. The request stops waiting at the startup
     /// deadline.
-    pub(super) fn prioritize_bucket_probe(self: &Rc<Self>) {
+    pub(super) fn prioritize_bucket_end_offset_probe(self: &Rc<Self>) {
         if self.state().is_request_waiting_for_bucket_probe {
             return;
         }
-        self.update(|state| state.is_request_waiting_for_bucket_probe = true);
-        self.schedule(TierJob::FetchLogEndUrgently);
+        self.update_state_and_conditions(|state| state.is_request_waiting_for_bucket_probe = true);
+        self.schedule_job_if_due(TierJob::FetchLogEndOffsetUrgently);
         let (clock, tiering) = (self.tier.platform.clock(), Rc::downgrade(self));
         let deadline = clock.sleep(self.state().time_until_startup_deadline(clock.monotonic_us()));
         self.tier.platform.spawn().spawn(async move {
@@ -119,10 +123,11 @@ impl<P: Platform> Tiering<P> {
     /// Copies what the `former` instance of this partition had learned about the bucket before the
     /// reopen.
     pub(super) fn inherit_bucket_state(&self, former: &Self) {
-        let PartitionTieringState { bucket_end, is_diverged, .. } = former.state();
-        self.update(|state| state.is_diverged = is_diverged);
+        let PartitionTieringState { bucket_end, is_diverged_from_bucket: is_diverged, .. } =
+            former.state();
+        self.update_state_and_conditions(|state| state.is_diverged_from_bucket = is_diverged);
         if bucket_end == BucketEndComparison::AheadOfLocalLog {
-            self.update(|state| state.bucket_end = bucket_end);
+            self.update_state_and_conditions(|state| state.bucket_end = bucket_end);
         }
     }
 
@@ -131,7 +136,7 @@ impl<P: Platform> Tiering<P> {
     }
 
     /// Changes the state, and the partition's condition with it.
-    fn update(&self, change: impl FnOnce(&mut PartitionTieringState)) {
+    fn update_state_and_conditions(&self, change: impl FnOnce(&mut PartitionTieringState)) {
         let mut state = self.state();
         change(&mut state);
         self.state.set(state);
@@ -148,66 +153,70 @@ impl<P: Platform> Tiering<P> {
 
     /// Returns the generation with which the partition may write to the bucket, or `None` if it may
     /// not write.
-    fn generation(&self) -> Option<u64> {
+    fn generation_if_writable(&self) -> Option<u64> {
         self.tier.ownership.generation(self.log.location.incarnation)
     }
 
     fn report_active_segment_bytes(&self, bytes: u64) {
-        self.tier
-            .ownership
-            .pressure
-            .record_active_len(self.reported_active_segment_bytes.replace(bytes), bytes);
+        self.tier.ownership.pressure.record_active_segment_len_change(
+            self.reported_active_segment_bytes.replace(bytes),
+            bytes,
+        );
     }
 
     /// Queues the jobs that are due.
     pub(super) fn schedule_due_jobs(self: &Rc<Self>) {
-        TierJob::ALL.into_iter().for_each(|job| self.schedule(job));
+        TierJob::ALL.into_iter().for_each(|job| self.schedule_job_if_due(job));
     }
 
-    fn schedule(self: &Rc<Self>, job: TierJob) {
+    fn schedule_job_if_due(self: &Rc<Self>, job: TierJob) {
         let is_due = || match job {
-            TierJob::FetchLogEndUrgently if !self.state().is_request_waiting_for_bucket_probe => {
+            TierJob::FetchLogEndOffsetUrgently
+                if !self.state().is_request_waiting_for_bucket_probe =>
+            {
                 false
             }
-            TierJob::FetchLogEnd | TierJob::FetchLogEndUrgently => {
+            TierJob::FetchLogEndOffset | TierJob::FetchLogEndOffsetUrgently => {
                 self.state().needs_bucket_probe(self.role())
             }
             TierJob::UpdateBucket => self.is_upload_round_due(),
-            TierJob::SealAndEvict => self.is_local_job_due(),
+            TierJob::SealAndEvict => self.is_local_maintenance_due(),
         };
         if self.log.is_maintenance_allowed()
             && self.state().may_queue(job, self.tier.now_us())
             && is_due()
         {
-            self.update(|state| state.mark_queued(job));
+            self.update_state_and_conditions(|state| state.mark_queued(job));
             self.tier.queue_job(job, Rc::<Self>::downgrade(self));
         }
     }
 
     async fn run(self: Rc<Self>, job: TierJob) {
         let result = match job {
-            TierJob::FetchLogEnd | TierJob::FetchLogEndUrgently
+            TierJob::FetchLogEndOffset | TierJob::FetchLogEndOffsetUrgently
                 if self.state().is_probing_bucket =>
             {
                 Ok(())
             }
-            TierJob::FetchLogEnd | TierJob::FetchLogEndUrgently => {
+            TierJob::FetchLogEndOffset | TierJob::FetchLogEndOffsetUrgently => {
                 self.probe_bucket_end_offset().await
             }
             TierJob::UpdateBucket => self.run_upload_round().await,
-            TierJob::SealAndEvict => self.run_local_job().await,
+            TierJob::SealAndEvict => self.run_local_maintenance().await,
         };
         let result = result.map_err(|error| {
             if self.log.is_maintenance_allowed() { error } else { TierError::Closed }
         });
-        self.update(|state| state.record_result(job, &result, self.tier.now_us()));
+        self.update_state_and_conditions(|state| {
+            state.record_result(job, &result, self.tier.now_us())
+        });
         self.repairer.schedule_damage_marker_update();
         match &result {
             Ok(()) => {}
             Err(TierError::Closed) => return,
             Err(error) => {
                 self.tier.update_stats(|stats| stats.errors += 1);
-                self.log.shared.notify(&Notice::TierFailed(error));
+                self.log.shared.notify_observer(&Notice::TierFailed(error));
             }
         }
         if job == TierJob::UpdateBucket {
@@ -233,9 +242,9 @@ impl<P: Platform> Tiering<P> {
         if is_needed() && has_elapsed(took * FAILED_PROBE_BACKOFF_FACTOR, failed_us, began_us) {
             let read = run_with_deadline(tier.platform.clock().sleep(STARTUP_BUCKET_TIMEOUT), read);
             let read = run_with_deadline(log.status.wait_until_refused(Operation::Poll), read);
-            self.update(|state| state.is_probing_bucket = true);
+            self.update_state_and_conditions(|state| state.is_probing_bucket = true);
             let read = read.await;
-            self.update(|state| state.is_probing_bucket = false);
+            self.update_state_and_conditions(|state| state.is_probing_bucket = false);
             end = read.ok_or(TierError::Closed)?.flatten();
             let took =
                 Duration::from_micros(tier.now_us().abs_diff(began_us)).min(STARTUP_BUCKET_TIMEOUT);
@@ -245,29 +254,31 @@ impl<P: Platform> Tiering<P> {
         let has_published = !self.remote.manifest.borrow().segments.is_empty();
         match end {
             _ if !is_needed() => {}
-            Some(0) if has_published => {
-                self.update(|state| state.bucket_end = BucketEndComparison::ManifestLost)
-            }
-            Some(end) => self.record_bucket_end(end),
-            None => self.update(|state| state.bucket_end = BucketEndComparison::ProbeFailed),
+            Some(0) if has_published => self.update_state_and_conditions(|state| {
+                state.bucket_end = BucketEndComparison::ManifestLost
+            }),
+            Some(end) => self.record_bucket_end_offset(end),
+            None => self.update_state_and_conditions(|state| {
+                state.bucket_end = BucketEndComparison::ProbeFailed
+            }),
         }
         Ok(())
     }
 
     /// Records whether the bucket's log, which ends at offset `end`, is ahead of the local log.
-    fn record_bucket_end(&self, end: u64) {
+    fn record_bucket_end_offset(&self, end: u64) {
         let journaled = self.log.query_backlog(|backlog| backlog.end_offset());
-        let is_ahead = end > self.log.writer_view.appended().next_offset.max(journaled)
+        let is_ahead = end > self.log.writer_view.appended_end().next_offset.max(journaled)
             && !self.log.shared.has_replicas();
         if is_ahead {
-            self.tier.ownership.set_lags_bucket();
+            self.tier.ownership.mark_local_data_older_than_bucket();
         }
         let found = if is_ahead {
             BucketEndComparison::AheadOfLocalLog
         } else {
             BucketEndComparison::NotAhead
         };
-        self.update(|state| state.bucket_end = found);
+        self.update_state_and_conditions(|state| state.bucket_end = found);
     }
 
     /// Runs upload rounds while `is_pending` returns true, unless they fail or the partition may
@@ -275,10 +286,10 @@ impl<P: Platform> Tiering<P> {
     pub(super) async fn run_upload_rounds_while(self: &Rc<Self>, is_pending: impl Fn() -> bool) {
         let may_succeed = || {
             self.state().job(TierJob::UpdateBucket).consecutive_failures < 2
-                && self.generation().is_some()
+                && self.generation_if_writable().is_some()
         };
         while is_pending() && may_succeed() && self.log.is_maintenance_allowed() {
-            self.schedule(TierJob::UpdateBucket);
+            self.schedule_job_if_due(TierJob::UpdateBucket);
             self.tier.platform.clock().sleep(Duration::from_millis(5)).await;
         }
     }
@@ -293,11 +304,14 @@ impl<P: Platform> Tiering<P> {
         let copy =
             manifest_copy::load(self.tier.platform.disk(), &location.dir, location.incarnation)
                 .await;
-        self.update(|state| {
-            state.manifest_copy_requests.requested += u64::from(!matches!(copy, Ok(Some(_))))
+        self.update_state_and_conditions(|state| {
+            state.manifest_copy_store_requests.requested += u64::from(!matches!(copy, Ok(Some(_))))
         });
-        self.update(|state| state.manifest_check_requests.requested += 1);
-        self.run_upload_rounds_while(|| self.state().manifest_check_requests.is_pending()).await;
+        self.update_state_and_conditions(|state| {
+            state.bucket_manifest_reread_requests.requested += 1
+        });
+        self.run_upload_rounds_while(|| self.state().bucket_manifest_reread_requests.is_pending())
+            .await;
     }
 }
 
@@ -330,13 +344,13 @@ impl<P: Platform> TieredPartition for Tiering<P> {
                 stats.lag_us = stats.lag_us.max(age_us);
             }
         }
-        self.report_active_segment_bytes(log.writer_view.appended().position);
-        stats.diverged_partitions += u64::from(state.is_diverged);
+        self.report_active_segment_bytes(log.writer_view.appended_end().position);
+        stats.diverged_partitions += u64::from(state.is_diverged_from_bucket);
         stats.failing_partitions +=
             u64::from(TierJob::ALL.iter().any(|it| state.job(*it).consecutive_failures > 0));
         self.schedule_due_jobs();
         // Recompute the conditions, which also depend on the time and on the bucket's owner.
-        self.update(|_| {});
+        self.update_state_and_conditions(|_| {});
         true
     }
 

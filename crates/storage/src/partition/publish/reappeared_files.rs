@@ -45,12 +45,13 @@ impl<P: Platform> UploadRound<'_, P> {
             .into_iter()
             .filter(|_| !log.shared.has_replicas())
         {
-            let files = log.local_segments().await;
+            let files = log.local_sealed_segments().await;
             for file in files.into_iter().filter(|file| hole.contains(&file.first_offset)) {
                 let file = SealedSegment { end_offset: file.end_offset.min(hole.end), ..file };
                 self.state.is_garbage_scan_current = false;
                 let object = self.upload_segment(&file, self.writable_generation()?).await?;
-                self.publish_replacing(object.base..object.end, vec![object]).await?;
+                self.publish_manifest_replacing_segments(object.base..object.end, vec![object])
+                    .await?;
             }
         }
         Ok(())
@@ -61,9 +62,13 @@ impl<P: Platform> UploadRound<'_, P> {
         let audited = async {
             // A scan can resume after damage only if it knows the file's exact end offset. But a
             // replica's file may span several objects, so the widest possible range is tried first.
-            let wide = self.log.audit_sealed(base..remote.local_start.get()).await?;
+            let wide = self.log.audit_sealed(base..remote.local_start_offset.get()).await?;
             let is_longer = |end| wide.runs.last().is_some_and(|run| run.offsets.end >= end);
-            match self.log.published_segment(base).filter(|segment| !is_longer(segment.end)) {
+            match self
+                .log
+                .published_segment_containing(base)
+                .filter(|segment| !is_longer(segment.end))
+            {
                 Some(segment) => self.log.audit_sealed(base..segment.end).await,
                 None => Ok(wide),
             }
@@ -71,17 +76,17 @@ impl<P: Platform> UploadRound<'_, P> {
         let is_redundant = match audited.await {
             Err(error) if error.source.kind() == ErrorKind::Unsupported => false,
             Err(error) => return Err(error.into()),
-            Ok(file) => match self.is_in_bucket(base, &file).await? {
+            Ok(file) => match self.bucket_covers_file_offsets(base, &file).await? {
                 true => self.bucket_has_same_batches(base, &file).await?,
                 false => {
                     self.restore_object_from_file(base, &file).await?
-                        && self.is_in_bucket(base, &file).await?
+                        && self.bucket_covers_file_offsets(base, &file).await?
                 }
             },
         };
         remote.evicted_segments_with_local_file.borrow_mut().remove(&base);
         if !is_redundant {
-            log.shared.notify(&Notice::EvictedFileKept(&log.log_path(base)));
+            log.shared.notify_observer(&Notice::EvictedFileKept(&log.log_path(base)));
             return Ok(());
         }
         let _manifest_lock = log.checkpoints.lock_manifest().await.ok_or(TierError::Closed)?;
@@ -91,21 +96,27 @@ impl<P: Platform> UploadRound<'_, P> {
     }
 
     /// True if intact objects serve every retained offset of the `file` at `base`.
-    async fn is_in_bucket(&self, base: u64, file: &SegmentAudit) -> Result<bool, TierError> {
+    async fn bucket_covers_file_offsets(
+        &self,
+        base: u64,
+        file: &SegmentAudit,
+    ) -> Result<bool, TierError> {
         let mut next = base.max(self.remote.manifest.borrow().start);
         while next < file.runs.last().map_or(base + 1, |run| run.offsets.end) {
-            let Some(segment) = self.log.published_segment(next) else { return Ok(false) };
+            let Some(segment) = self.log.published_segment_containing(next) else {
+                return Ok(false);
+            };
             if !self
                 .tier
                 .is_log_intact(
-                    self.log.segment_object(segment),
+                    self.log.bucket_object_for_segment(segment),
                     &self.log.throttle_that_never_delays(),
                 )
                 .await?
                 || (segment.is_damaged
                     && !self
                         .log
-                        .audit_object(segment)
+                        .audit_bucket_object(segment)
                         .await?
                         .has_all_valid_batches_of(file, next..segment.end))
             {
@@ -126,8 +137,8 @@ impl<P: Platform> UploadRound<'_, P> {
         let Some(run) = file.runs.last() else { return Ok(true) };
         if self
             .log
-            .published_segment(run.offsets.end - 1)
-            .is_none_or(|segment| ends_with_last_batch(run, &segment))
+            .published_segment_containing(run.offsets.end - 1)
+            .is_none_or(|segment| ends_with_last_batch_of_segment(run, &segment))
         {
             return Ok(true);
         }
@@ -153,16 +164,16 @@ impl<P: Platform> UploadRound<'_, P> {
         let Some(run) = file.runs.last().filter(|run| run.offsets.end <= end) else {
             return Ok(false);
         };
-        let Some(segment) = self.log.published_segment(base) else {
+        let Some(segment) = self.log.published_segment_containing(base) else {
             return self.publish_as_new_object(base..end, file, None).await;
         };
-        let object = self.log.audit_object(segment).await?;
+        let object = self.log.audit_bucket_object(segment).await?;
         if segment.base < base {
             return self.publish_as_new_object(base..end, file, Some((segment, &object))).await;
         }
         // Logs that agree on a batch agree on all earlier ones.
         let is_same_history = match object.runs.last() {
-            _ if ends_with_last_batch(run, &segment) => true,
+            _ if ends_with_last_batch_of_segment(run, &segment) => true,
             Some(theirs) => {
                 let ours = self.log.audit_sealed(base..theirs.offsets.end).await?;
                 ours.runs.last().is_some_and(|it| it.last_header == theirs.last_header)
@@ -171,7 +182,7 @@ impl<P: Platform> UploadRound<'_, P> {
                 segment.is_damaged
                     && (run.offsets.end == end
                         || (segment.bytes == 0 && !self.log.shared.has_replicas()))
-                    && self.continues_log(
+                    && self.file_fits_log_offsets_and_timestamps(
                         base,
                         file,
                         None,
@@ -183,8 +194,8 @@ impl<P: Platform> UploadRound<'_, P> {
             return Ok(false);
         }
         let sealed =
-            SealedSegment { bytes: Some(file.bytes), ..SealedSegment::from_remote(&segment) };
-        self.replace_with_files(segment, &[sealed], file).await.map(|()| true)
+            SealedSegment { bytes: Some(file.segment_len), ..SealedSegment::from_remote(&segment) };
+        self.upload_files_in_place_of_object(segment, &[sealed], file).await.map(|()| true)
     }
 
     /// Publishes `file` as a new object for `offsets`, if its offsets and timestamps fit there. If
@@ -203,7 +214,7 @@ impl<P: Platform> UploadRound<'_, P> {
         // timestamps do not prove that the cluster committed its batches.
         if log.shared.has_replicas()
             || listed.is_some_and(|(segment, _)| !segment.is_damaged)
-            || !self.continues_log(base, file, before, last_timestamp)
+            || !self.file_fits_log_offsets_and_timestamps(base, file, before, last_timestamp)
         {
             return Ok(false);
         }
@@ -211,7 +222,10 @@ impl<P: Platform> UploadRound<'_, P> {
         if let Some((segment, _)) = listed.filter(|_| file.lost_offsets(base..end).next().is_some())
             && !self
                 .tier
-                .is_log_intact(log.segment_object(segment), &log.throttle_that_never_delays())
+                .is_log_intact(
+                    log.bucket_object_for_segment(segment),
+                    &log.throttle_that_never_delays(),
+                )
                 .await?
         {
             return Ok(false);
@@ -219,7 +233,7 @@ impl<P: Platform> UploadRound<'_, P> {
         let sealed = SealedSegment {
             first_offset: base,
             end_offset: end,
-            bytes: Some(file.bytes),
+            bytes: Some(file.segment_len),
             last_timestamp,
         };
         self.state.is_garbage_scan_current = false;
@@ -227,11 +241,15 @@ impl<P: Platform> UploadRound<'_, P> {
         let head = listed
             .map(|(segment, object)| (manifest_entry_ending_at(segment, object, base), object));
         let parts = Vec::from_iter(head.into_iter().chain([(uploaded, file)]));
-        self.publish_replacing(base..end, parts.iter().map(|(part, _)| *part).collect()).await?;
+        self.publish_manifest_replacing_segments(
+            base..end,
+            parts.iter().map(|(part, _)| *part).collect(),
+        )
+        .await?;
         for (part, audit) in parts {
-            self.repairer.update_object_loss_acceptance(&part, audit);
+            self.repairer.record_whether_object_loss_accepted(&part, audit);
             if !part.is_damaged {
-                self.remote.suspect_segments.borrow_mut().remove(&part.base);
+                self.remote.possibly_damaged_segments.borrow_mut().remove(&part.base);
             }
         }
         self.report_object_repaired(base);
@@ -240,11 +258,15 @@ impl<P: Platform> UploadRound<'_, P> {
 
     /// An upper bound for the timestamps below the offset `end`, at which an object or a local file begins.
     async fn max_timestamp_below(&self, end: u64) -> Result<u64, TierError> {
-        let next = match (self.read_local_batches(end).await?, self.log.published_segment(end)) {
-            (Ok(batches), _) => Some(batches[0].0.base_timestamp),
-            (Err(_), Some(segment)) => self.log.audit_object(segment).await?.first_timestamp,
-            (Err(_), None) => None,
-        };
+        let next =
+            match (self.read_local_batches(end).await?, self.log.published_segment_containing(end))
+            {
+                (Ok(batches), _) => Some(batches[0].0.base_timestamp),
+                (Err(_), Some(segment)) => {
+                    self.log.audit_bucket_object(segment).await?.first_timestamp
+                }
+                (Err(_), None) => None,
+            };
         let known = self.remote.manifest.borrow();
         let later = known.from(end).iter().find(|it| !it.is_damaged).map(|it| it.last_timestamp);
         Ok(next
@@ -256,7 +278,7 @@ impl<P: Platform> UploadRound<'_, P> {
     /// and timestamps. It must follow the intact batches `before`, or else the last intact object,
     /// and its last timestamp must not exceed `latest_us`. Returns false if its offsets may have
     /// been assigned twice, because timestamps then cannot show which history the file belongs to.
-    fn continues_log(
+    fn file_fits_log_offsets_and_timestamps(
         &self,
         base: u64,
         file: &SegmentAudit,
@@ -280,7 +302,7 @@ impl<P: Platform> UploadRound<'_, P> {
 }
 
 /// True if `run` ends with the last batch of `segment`.
-fn ends_with_last_batch(run: &ValidBatchRun, segment: &RemoteSegment) -> bool {
+fn ends_with_last_batch_of_segment(run: &ValidBatchRun, segment: &RemoteSegment) -> bool {
     (run.offsets.end, run.last_header.base_timestamp) == (segment.end, segment.last_timestamp)
 }
 

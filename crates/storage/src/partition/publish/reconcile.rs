@@ -8,7 +8,9 @@ use corelog_format::tier::{CATALOG_KEY, Fork, RemoteManifest, RemoteSegment, man
 use corelog_io::Platform;
 use corelog_io::store::found;
 
-use super::upload_round::{StoredManifest, UploadRound, offsets_checksum_of, unknown_length_error};
+use super::upload_round::{
+    BucketManifestState, UploadRound, consumer_offsets_checksum_of, unknown_segment_length_error,
+};
 use crate::canary::{self, Canary};
 use crate::dir::manifest::{ManifestBounds, ManifestState};
 use crate::notice::Notice;
@@ -22,13 +24,13 @@ use crate::tier::manifest_rebuild::{FetchedManifest, fetch_manifest, upload_id};
 
 impl<P: Platform> UploadRound<'_, P> {
     /// Reads the manifest and adopts the segments that continue the log.
-    pub(super) async fn reconcile(&mut self) -> Result<(), TierError> {
+    pub(super) async fn reconcile_with_bucket_manifest(&mut self) -> Result<(), TierError> {
         let UploadRound { log, tier, remote, .. } = *self;
         let FetchedManifest { manifest: mut stored, version, is_missing_or_damaged: is_lost } =
             fetch_manifest(&*tier.store, log.location.incarnation).await?;
         let is_superseded = self.generation.is_some_and(|ours| stored.generation > ours);
         if is_superseded && !canary::is_active(Canary::IgnoredGeneration) {
-            return Err(tier.ownership.fence());
+            return Err(tier.ownership.mark_self_fenced());
         }
         if is_lost {
             // Upload the unpublished segments again, because their objects may have been lost
@@ -51,14 +53,14 @@ impl<P: Platform> UploadRound<'_, P> {
         self.add_unlisted_objects_to_manifest(&mut stored, is_lost).await?;
         // Nothing is evicted, trimmed or repaired while the manifest lock is held.
         let mut manifest_lock = log.checkpoints.lock_manifest().await.ok_or(TierError::Closed)?;
-        let merged = self.merge_manifest(&stored).await;
+        let merged = self.merge_bucket_manifest_with_local_state(&stored).await;
         if self.generation.is_some() {
-            self.tiering.record_bucket_end(if merged.is_ok() { 0 } else { stored.end() });
+            self.tiering.record_bucket_end_offset(if merged.is_ok() { 0 } else { stored.end() });
         }
         let merged =
             merged.inspect_err(|_| remote.mark_reconciled(remote.is_manifest_current()))?;
         if is_lost && (version.is_some() || !merged.is_empty()) {
-            log.shared.notify(&Notice::RemoteManifestReplaced);
+            log.shared.notify_observer(&Notice::RemoteManifestReplaced);
         }
         if self.tiering.state().is_start_offset_unknown {
             let first = merged.first().map(|first| if is_lost { first.base } else { stored.start });
@@ -79,7 +81,7 @@ impl<P: Platform> UploadRound<'_, P> {
         self.set_published(merged, stored.last_timestamp);
         if self.tiering.state().lacks_consumer_offsets {
             log.partition().restore_consumer_offsets(&stored.offsets);
-            self.tiering.update(|state| state.lacks_consumer_offsets = false);
+            self.tiering.update_state_and_conditions(|state| state.lacks_consumer_offsets = false);
         }
         drop(manifest_lock);
         // A trim in the bucket applies to this log only if this node owns the bucket.
@@ -92,14 +94,14 @@ impl<P: Platform> UploadRound<'_, P> {
         // If the bucket manifest is outdated, it may list objects that were considered garbage, so
         // cancel their deletion.
         self.state.garbage.keys.retain(|_| !is_outdated);
-        self.state.stored_manifest = self.generation.map(|_| StoredManifest {
+        self.state.bucket_manifest_state = self.generation.map(|_| BucketManifestState {
             version,
             sequence: stored.sequence,
             start_offset: stored.start,
-            consumer_offsets_checksum: offsets_checksum_of(&stored.offsets),
-            is_outdated,
+            consumer_offsets_checksum: consumer_offsets_checksum_of(&stored.offsets),
+            needs_rewrite: is_outdated,
             segments_kept_until_ownership_confirmed: inherited,
-            ..StoredManifest::default()
+            ..BucketManifestState::default()
         });
         remote.manifest.borrow_mut().offsets =
             if log.partition().consumer_offset_entries().is_none() {
@@ -107,13 +109,13 @@ impl<P: Platform> UploadRound<'_, P> {
             } else {
                 Vec::new()
             };
-        self.repairer.find_missing_files().await;
+        self.repairer.report_missing_or_incomplete_segments().await;
         Ok(())
     }
 
     /// Merges the bucket's manifest with the local state, and returns the segments that count as
     /// published. The caller holds the manifest lock.
-    async fn merge_manifest(
+    async fn merge_bucket_manifest_with_local_state(
         &self,
         stored: &RemoteManifest,
     ) -> Result<Vec<RemoteSegment>, TierError> {
@@ -133,17 +135,19 @@ impl<P: Platform> UploadRound<'_, P> {
             });
             merged.splice(..0, current);
             let is_complete =
-                merged.last().is_some_and(|last| last.end >= remote.local_start.get());
+                merged.last().is_some_and(|last| last.end >= remote.local_start_offset.get());
             let lost = TierError::ManifestLost { key: manifest_key(stored.incarnation) };
             return is_complete.then_some(merged).ok_or(lost);
         }
         // A file whose length could not be read cannot be compared with the bucket. Fail, instead
         // of mistaking that for a divergence.
         if let Some(file) = local.sealed.iter().find(|file| file.bytes.is_none()) {
-            return Err(unknown_length_error(&log.log_path(file.base)));
+            return Err(unknown_segment_length_error(&log.log_path(file.base)));
         }
         let merged = merge_manifests_with_local_log(stored, &remote.manifest.borrow(), &local);
-        if log.shared.has_replicas() && (merged.is_ok() || self.is_same_history(stored).await?) {
+        if log.shared.has_replicas()
+            && (merged.is_ok() || self.has_same_history_as_bucket(stored).await?)
+        {
             // A replica publishes only committed batches, so they stay valid whatever has happened
             // to its files since.
             return Ok(union_of_manifests(stored, &remote.manifest.borrow()));
@@ -164,7 +168,7 @@ impl<P: Platform> UploadRound<'_, P> {
     /// Whether this replica has the same history as the bucket, judging by the last published
     /// batch. A replica's files differ from the published segments after it has lost them and
     /// caught up.
-    async fn is_same_history(&self, stored: &RemoteManifest) -> Result<bool, TierError> {
+    async fn has_same_history_as_bucket(&self, stored: &RemoteManifest) -> Result<bool, TierError> {
         let log = self.log;
         let is_excluded = |s: &RemoteSegment| {
             log.history_forks().iter().any(|fork| fork.excludes(s.end, s.last_timestamp))
@@ -182,8 +186,10 @@ impl<P: Platform> UploadRound<'_, P> {
             return Err(behind);
         }
         let Some(last) = stored.segments.iter().rfind(|s| s.bytes > 0) else { return Ok(true) };
-        let audit =
-            self.tier.audit(log.segment_object(*last), &log.throttle_that_never_delays()).await?;
+        let audit = self
+            .tier
+            .audit(log.bucket_object_for_segment(*last), &log.throttle_that_never_delays())
+            .await?;
         let Some(theirs) = audit.runs.last().map(|run| run.last_header) else { return Ok(true) };
         if theirs.base_offset < log.segments.borrow().first_base_offset() {
             // No local file will ever hold that batch, and reads from the bucket are waiting for
@@ -207,30 +213,33 @@ impl<P: Platform> UploadRound<'_, P> {
         remote: Option<u64>,
     ) -> Result<(), TierError> {
         let (log, tiering) = (self.log, self.tiering);
-        let (trimmed, durable) = (log.writer_view.extent().start, log.writer_view.durable());
+        let (trimmed, durable) =
+            (log.writer_view.extent().start_offset, log.writer_view.durable_end());
         let start =
             remote.unwrap_or(u64::MAX).min(manifest.bounds().local_start_offset).max(trimmed);
         log.dir
             .commit_manifest(
                 manifest,
-                ManifestBounds { durable_mark: durable, ..manifest.bounds() }.starting_at(start),
+                ManifestBounds { durable_mark: durable, ..manifest.bounds() }
+                    .with_start_offset(start),
             )
             .await?;
         log.partition().raise_start_offset(start);
         tiering.remote.manifest.borrow_mut().trim(start);
-        tiering.update(|state| state.is_start_offset_unknown = false);
-        tiering.update(|state| state.manifest_copy_requests.requested += 1);
+        tiering.update_state_and_conditions(|state| state.is_start_offset_unknown = false);
+        tiering
+            .update_state_and_conditions(|state| state.manifest_copy_store_requests.requested += 1);
         Ok(())
     }
 
     pub(super) async fn describe_local_log(&self) -> LocalLog {
-        let (view, mut sealed) = (&self.log.view, self.log.local_segments().await);
+        let (view, mut sealed) = (&self.log.view, self.log.local_sealed_segments().await);
         // A segment may have been sealed meanwhile.
         while sealed
             .last()
             .is_some_and(|last| last.end_offset < view.segments.borrow().active_base_offset())
         {
-            sealed = self.log.local_segments().await;
+            sealed = self.log.local_sealed_segments().await;
         }
         let segments = view.segments.borrow();
         let describe = |sealed: &SealedSegment| {

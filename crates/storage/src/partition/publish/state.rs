@@ -16,23 +16,23 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 #[derive(Default, Clone, Copy)]
 pub(in crate::partition) struct PartitionTieringState {
     /// When the partition was opened, on the monotonic clock.
-    opened_us: u64,
+    opened_at_us: u64,
     /// Whether a request has had to wait until the bucket's end offset is read.
     pub(super) is_request_waiting_for_bucket_probe: bool,
     /// Whether a probe job, urgent or not, is reading the bucket's manifest.
     pub(super) is_probing_bucket: bool,
     pub(super) bucket_end: BucketEndComparison,
-    pub(super) is_diverged: bool,
+    pub(super) is_diverged_from_bucket: bool,
     /// The offset below which the bucket's manifest has listed the segments during this run. Only
     /// those segments may be evicted.
     pub(super) confirmed_published_end_offset: u64,
     /// The objects below this offset were just verified. The next local job evicts their files, or
     /// resets this to 0.
-    pub(super) eviction_verified_end_offset: u64,
+    pub(super) end_offset_verified_for_eviction: u64,
     /// Requests to store the local copy of the bucket's manifest.
-    pub(super) manifest_copy_requests: RequestCounter,
+    pub(super) manifest_copy_store_requests: RequestCounter,
     /// Requests to read the bucket's manifest again.
-    pub(super) manifest_check_requests: RequestCounter,
+    pub(super) bucket_manifest_reread_requests: RequestCounter,
     /// The local manifest was lost, so only the bucket knows where the log begins.
     pub(in crate::partition) is_start_offset_unknown: bool,
     /// Whether no consumer offsets were found on the disk, so that they must be restored from the
@@ -81,7 +81,7 @@ pub(super) struct JobState {
 impl PartitionTieringState {
     pub(super) fn new(opened_us: u64, is_start_unknown: bool) -> PartitionTieringState {
         PartitionTieringState {
-            opened_us,
+            opened_at_us: opened_us,
             is_start_offset_unknown: is_start_unknown,
             ..PartitionTieringState::default()
         }
@@ -94,7 +94,7 @@ impl PartitionTieringState {
     /// The time until appends stop waiting for the bucket.
     pub(super) fn time_until_startup_deadline(&self, monotonic_us: u64) -> Duration {
         STARTUP_BUCKET_TIMEOUT
-            .saturating_sub(Duration::from_micros(monotonic_us.abs_diff(self.opened_us)))
+            .saturating_sub(Duration::from_micros(monotonic_us.abs_diff(self.opened_at_us)))
     }
 
     /// Whether the bucket's end offset should be read. A failed read is normally not repeated,
@@ -133,13 +133,13 @@ impl PartitionTieringState {
         match result {
             Ok(()) => {
                 state.consecutive_failures = 0;
-                self.is_diverged &= job != TierJob::UpdateBucket;
+                self.is_diverged_from_bucket &= job != TierJob::UpdateBucket;
             }
             Err(TierError::Closed) => {}
             Err(error) => {
                 (state.consecutive_failures, state.last_failure_us) =
                     (state.consecutive_failures.saturating_add(1), now_us);
-                self.is_diverged |= matches!(error, TierError::Diverged { .. });
+                self.is_diverged_from_bucket |= matches!(error, TierError::Diverged { .. });
             }
         }
     }
@@ -183,7 +183,7 @@ impl PartitionTieringState {
             matches!(role, BucketRole::Owner | BucketRole::Undecided) || job.is_queued;
         [
             (Condition::BehindBucket, is_behind),
-            (Condition::Diverged, self.is_diverged),
+            (Condition::Diverged, self.is_diverged_from_bucket),
             (Condition::Starting, is_starting),
             (Condition::Reconciling, is_expected && may_compare && !is_manifest_current),
         ]

@@ -26,7 +26,7 @@ impl<P: Platform> UploadRound<'_, P> {
         // This node may have fallen back to an earlier upload of a segment and then failed to write
         // the manifest. The bucket then still lists the later, missing upload.
         let is_later = |theirs: &RemoteSegment| {
-            log.published_segment(theirs.base)
+            log.published_segment_containing(theirs.base)
                 .is_some_and(|ours| upload_id(&ours) < upload_id(theirs))
         };
         let is_repeated = remote.is_manifest_current();
@@ -34,7 +34,7 @@ impl<P: Platform> UploadRound<'_, P> {
             return Ok(());
         }
         let mut listing = ObjectListing::load(&*tier.store, stored.incarnation).await?;
-        listing.evicted_end = remote.local_start.get();
+        listing.evicted_end = remote.local_start_offset.get();
         listing
             .accepted_loss_markers()
             .filter(|_| !is_repeated)
@@ -45,7 +45,7 @@ impl<P: Platform> UploadRound<'_, P> {
         };
         all.trim(remote.manifest.borrow().start);
         let listed = all.clone();
-        listing.replace_damaged_logs(&*tier.store, &mut all).await?;
+        listing.replace_damaged_log_objects(&*tier.store, &mut all).await?;
         for (missing, earlier) in listed.segments.iter().zip(&all.segments) {
             if upload_id(earlier) < upload_id(missing) {
                 self.fall_back_to_earlier_upload(stored, missing, *earlier);
@@ -77,7 +77,8 @@ impl<P: Platform> UploadRound<'_, P> {
         let segments = stored.segments.iter_mut().chain(&mut known.segments);
         segments.filter(|segment| *segment == missing).for_each(|segment| *segment = earlier);
         drop(known);
-        self.tiering.update(|state| state.manifest_copy_requests.requested += 1);
+        self.tiering
+            .update_state_and_conditions(|state| state.manifest_copy_store_requests.requested += 1);
         self.tier.cache.invalidate_partition(stored.incarnation);
         self.log.segment_replacement_count.update(|count| count + 1);
     }
@@ -95,7 +96,7 @@ impl<P: Platform> UploadRound<'_, P> {
         // may be outdated, and recovery may since have appended to that segment.
         all.segments.pop_if(|last| {
             let is_ours = self.remote.manifest.borrow().holding(last.base) == Some(last);
-            is_ours && !log.shared.has_replicas() && local.extends_beyond(last)
+            is_ours && !log.shared.has_replicas() && local.has_file_extending_beyond(last)
         });
         let logs = listing.log_objects_from(all.end(), all.generation);
         let Some(needed) = self.last_object_with_batches_missing_locally(&logs, &local).await?
@@ -170,9 +171,9 @@ impl<P: Platform> UploadRound<'_, P> {
         logs: &[RemoteSegment],
         local: &LocalLog,
     ) -> Result<Option<u64>, TierError> {
-        let end = self.log.writer_view.appended();
+        let end = self.log.writer_view.appended_end();
         for object in logs.iter().rev() {
-            let is_needed = match local.containing(object.base) {
+            let is_needed = match local.segment_containing(object.base) {
                 Some(file) if file.base == object.base => {
                     !self.log.are_offsets_intact_on_disk(file.base..file.end).await?
                 }

@@ -93,16 +93,21 @@ impl<P: Platform> UploadRound<'_, P> {
     /// copy has a batch that their object lacks. It is also so if the object is marked as damaged
     /// but turns out to hold every batch, because a new upload clears that mark.
     pub(super) async fn should_reupload(&self, offsets: &Range<u64>) -> Result<bool, TierError> {
-        let Some(listed) = self.log.published_segment(offsets.start) else { return Ok(true) };
+        let Some(listed) = self.log.published_segment_containing(offsets.start) else {
+            return Ok(true);
+        };
         let audit = self
             .tier
-            .audit(self.log.segment_object(listed), &self.log.throttle_that_never_delays())
+            .audit(
+                self.log.bucket_object_for_segment(listed),
+                &self.log.throttle_that_never_delays(),
+            )
             .await?;
         let mut is_refused = true;
         for lost in audit.lost_offsets(offsets.clone()) {
             let mut gap = GapFetcher::new(self.repairer, lost.clone());
             let Err(why) = gap.fetch(lost.start).await else { return Ok(true) };
-            if gap.next_available_after(lost.start).await < lost.end {
+            if gap.next_available_offset_after(lost.start).await < lost.end {
                 return Ok(true);
             }
             is_refused = is_refused && self.repairer.is_source_error_final(&lost, &why).await;
@@ -134,10 +139,10 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         let start = self.log.visible_start.get();
         let lost = objects.iter().find(|it| it.is_damaged && it.end > start).map(|it| it.base);
-        self.publish_replacing(offsets.clone(), objects).await?;
-        self.remote.suspect_segments.borrow_mut().remove(&offsets.start);
+        self.publish_manifest_replacing_segments(offsets.clone(), objects).await?;
+        self.remote.possibly_damaged_segments.borrow_mut().remove(&offsets.start);
         match lost {
-            Some(segment) => self.log.shared.notify(&Notice::UploadedDamaged { segment }),
+            Some(segment) => self.log.shared.notify_observer(&Notice::UploadedDamaged { segment }),
             None => self.report_object_repaired(offsets.start),
         }
         Ok(())
@@ -164,7 +169,7 @@ impl<P: Platform> UploadRound<'_, P> {
                     Err(_) if let Ok(batches) = gap.fetch(next).await => batches,
                     Err(_) if next > base => break,
                     Err(resume) => {
-                        next = gap.next_available_after(next).await.min(resume).min(end);
+                        next = gap.next_available_offset_after(next).await.min(resume).min(end);
                         last_timestamp = match self.read_local_or_bucket_batches(next).await? {
                             Ok(later) => later[0].0.base_timestamp,
                             Err(_) => log.writer_view.extent().last_timestamp,
@@ -183,7 +188,10 @@ impl<P: Platform> UploadRound<'_, P> {
             let (end, generation) = (next, self.writable_generation()?);
             let segment =
                 RemoteSegment { base, end, generation, last_timestamp, ..Default::default() };
-            objects.push(tier.upload_from_memory(log.segment_object(segment), bytes.into()).await?);
+            objects.push(
+                tier.upload_from_memory(log.bucket_object_for_segment(segment), bytes.into())
+                    .await?,
+            );
         }
         Ok(())
     }

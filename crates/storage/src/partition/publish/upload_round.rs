@@ -21,7 +21,7 @@ use corelog_io::task::join_all;
 use corelog_io::{IoError, IoOp, Open, Platform};
 
 use super::state::BucketEndComparison;
-use super::verify::LostObjectChecks;
+use super::verify::LostObjectRecheckState;
 use super::{Tiering, upload_missing};
 use crate::notice::Notice;
 use crate::partition::SealedSegment;
@@ -42,7 +42,7 @@ pub(super) const MAX_BYTES_PER_ROUND: u64 = 256 << 20;
 pub(super) struct PublisherState {
     /// The last known state of the bucket's manifest. `None` until the manifest has been read, and
     /// after a write with an unknown result.
-    pub(super) stored_manifest: Option<StoredManifest>,
+    pub(super) bucket_manifest_state: Option<BucketManifestState>,
     /// The segments that were uploaded, and are not yet known to be in the bucket's manifest.
     pub(super) unpublished_uploads: Vec<RemoteSegment>,
     /// Whether no object has become garbage since the last listing of the bucket.
@@ -55,12 +55,12 @@ pub(super) struct PublisherState {
     pub(super) accepted_losses_in_bucket: Option<Vec<Range<u64>>>,
     pub(super) garbage: Garbage,
     pub(super) reupload_backoff: upload_missing::Backoff,
-    pub(super) lost_object_checks: LostObjectChecks,
+    pub(super) lost_object_checks: LostObjectRecheckState,
 }
 
 /// The known state of the manifest in the bucket.
 #[derive(Default)]
-pub(super) struct StoredManifest {
+pub(super) struct BucketManifestState {
     /// The object version for conditional writes, or `None` if the bucket has no manifest.
     pub(super) version: Option<Version>,
     pub(super) sequence: u64,
@@ -68,7 +68,7 @@ pub(super) struct StoredManifest {
     pub(super) consumer_offsets_checksum: u64,
     pub(super) written_at_us: u64,
     /// Whether the manifest must be rewritten, because it lacks segments or lists unwanted ones.
-    pub(super) is_outdated: bool,
+    pub(super) needs_rewrite: bool,
     /// Whether this run's last write produced the manifest.
     pub(super) is_written_by_this_run: bool,
     /// The manifest's segments, while this node's ownership of the bucket is not confirmed yet.
@@ -80,14 +80,14 @@ impl<P: Platform> Tiering<P> {
     pub(super) fn is_upload_round_due(&self) -> bool {
         let Tiering { log, tier, remote, .. } = self;
         let (publisher, state) = (self.publisher.borrow(), self.state());
-        if self.generation().is_none() {
-            return remote.is_manifest_awaited();
+        if self.generation_if_writable().is_none() {
+            return remote.are_polls_waiting_for_manifest();
         }
         let (known, segments) = (remote.manifest.borrow(), log.segments.borrow());
-        let Some(stored) = &publisher.stored_manifest else {
+        let Some(stored) = &publisher.bucket_manifest_state else {
             return segments.active_base_offset() > 0
                 || log.awaits_consumer_offset_restore.get()
-                || state.manifest_check_requests.is_pending()
+                || state.bucket_manifest_reread_requests.is_pending()
                 || matches!(
                     state.bucket_end,
                     BucketEndComparison::AheadOfLocalLog | BucketEndComparison::ProbeFailed
@@ -98,15 +98,19 @@ impl<P: Platform> Tiering<P> {
         let mut visible =
             segments.first_offsets().rev().skip_while(|base| *base > log.visible_end_limit.get());
         visible.nth(1).is_some_and(|last| last >= known.end())
-            || self.must_publish(stored)
-            || state.manifest_check_requests.is_pending()
-            || state.is_diverged
+            || self.must_rewrite_bucket_manifest(stored)
+            || state.bucket_manifest_reread_requests.is_pending()
+            || state.is_diverged_from_bucket
             || !remote.evicted_segments_with_local_file.borrow().is_empty()
-            || remote.suspect_segments.borrow().values().any(|known| *known != DamageState::Lost)
+            || remote
+                .possibly_damaged_segments
+                .borrow()
+                .values()
+                .any(|known| *known != DamageState::Lost)
             || self
                 .evictable_end_offset(u64::MAX)
-                .is_some_and(|due| due > state.eviction_verified_end_offset)
-            || !publisher.lost_object_checks.due_segments(self).is_empty()
+                .is_some_and(|due| due > state.end_offset_verified_for_eviction)
+            || !publisher.lost_object_checks.segments_due_for_recheck(self).is_empty()
             || !publisher.reupload_backoff.offset_ranges_due_for_upload(self).is_empty()
             || publisher.accepted_losses_in_bucket != Some(log.accepted_losses.offset_ranges())
             || match publisher.garbage.keys.is_empty() {
@@ -118,10 +122,11 @@ impl<P: Platform> Tiering<P> {
             }
     }
 
-    fn must_publish(&self, stored: &StoredManifest) -> bool {
-        let has_changed =
-            |offsets: Vec<_>| stored.consumer_offsets_checksum != offsets_checksum_of(&offsets);
-        stored.is_outdated
+    fn must_rewrite_bucket_manifest(&self, stored: &BucketManifestState) -> bool {
+        let has_changed = |offsets: Vec<_>| {
+            stored.consumer_offsets_checksum != consumer_offsets_checksum_of(&offsets)
+        };
+        stored.needs_rewrite
             || match stored.segments_kept_until_ownership_confirmed {
                 Some(_) => !self.tier.ownership.is_provisional(),
                 None => stored.start_offset < self.remote.manifest.borrow().start,
@@ -135,26 +140,29 @@ impl<P: Platform> Tiering<P> {
 
     pub(super) async fn run_upload_round(self: &Rc<Self>) -> Result<(), TierError> {
         let Tiering { log, repairer, tier, remote, .. } = &**self;
-        let (generation, checks) = (self.generation(), self.state().manifest_check_requests);
-        if generation.is_none() && !remote.is_manifest_awaited() {
+        let (generation, checks) =
+            (self.generation_if_writable(), self.state().bucket_manifest_reread_requests);
+        if generation.is_none() && !remote.are_polls_waiting_for_manifest() {
             return Ok(());
         }
         let mut state = self.publisher.take();
-        state.stored_manifest.take_if(|_| checks.is_pending());
+        state.bucket_manifest_state.take_if(|_| checks.is_pending());
         let mut round =
             UploadRound { log, repairer, tiering: self, tier, remote, generation, state };
         let result = round.run().await;
         self.publisher.replace(round.state);
-        self.update(|state| state.manifest_check_requests.completed = checks.requested);
+        self.update_state_and_conditions(|state| {
+            state.bucket_manifest_reread_requests.completed = checks.requested
+        });
         result
     }
 }
 
-pub(super) fn offsets_checksum_of(offsets: &[OffsetEntry]) -> u64 {
+pub(super) fn consumer_offsets_checksum_of(offsets: &[OffsetEntry]) -> u64 {
     xxh3(&RemoteManifest { offsets: offsets.to_vec(), ..RemoteManifest::default() }.encode())
 }
 
-pub(super) fn unknown_length_error(path: &Path) -> TierError {
+pub(super) fn unknown_segment_length_error(path: &Path) -> TierError {
     IoError::other(IoOp::Read, path, "the segment cannot be measured").into()
 }
 
@@ -171,28 +179,28 @@ pub(super) struct UploadRound<'a, P: Platform> {
 
 impl<P: Platform> UploadRound<'_, P> {
     async fn run(&mut self) -> Result<(), TierError> {
-        if self.state.stored_manifest.is_none() {
-            self.reconcile().await?;
+        if self.state.bucket_manifest_state.is_none() {
+            self.reconcile_with_bucket_manifest().await?;
         }
-        let Some(stored) = &self.state.stored_manifest else { return Ok(()) };
+        let Some(stored) = &self.state.bucket_manifest_state else { return Ok(()) };
         // Update an outdated bucket manifest first, because a segment must not be evicted before
         // that manifest lists it.
-        if stored.is_outdated {
-            self.publish().await?;
+        if stored.needs_rewrite {
+            self.publish_manifest().await?;
         }
         let returned = Box::pin(self.process_files_of_evicted_segments()).await;
         // Eviction is prepared before the uploads, so that a full disk does not wait for them.
-        let eviction_check = self.verify_for_eviction(u64::MAX).await;
+        let eviction_check = self.verify_objects_before_eviction(u64::MAX).await;
         let first_new_upload_offset = self.next_upload_offset();
-        let uploaded = self.upload().await;
-        let is_due = |stored| self.tiering.must_publish(stored);
+        let uploaded = self.upload_next_sealed_segments().await;
+        let is_due = |stored| self.tiering.must_rewrite_bucket_manifest(stored);
         if !self.state.unpublished_uploads.is_empty()
-            || self.state.stored_manifest.as_ref().is_some_and(is_due)
+            || self.state.bucket_manifest_state.as_ref().is_some_and(is_due)
         {
-            self.publish().await?;
+            self.publish_manifest().await?;
         }
         let eviction_check = if eviction_check.is_ok() {
-            self.verify_for_eviction(first_new_upload_offset).await
+            self.verify_objects_before_eviction(first_new_upload_offset).await
         } else {
             eviction_check
         };
@@ -239,17 +247,19 @@ impl<P: Platform> UploadRound<'_, P> {
         known.trim(start);
         let end = known.end();
         drop(known);
-        self.tiering.update(|state| state.confirmed_published_end_offset = end);
         self.tiering
-            .update(|state| state.manifest_copy_requests.requested += u64::from(has_changed));
+            .update_state_and_conditions(|state| state.confirmed_published_end_offset = end);
+        self.tiering.update_state_and_conditions(|state| {
+            state.manifest_copy_store_requests.requested += u64::from(has_changed)
+        });
     }
 
     /// Uploads the next sealed segments. The uploads before the first failure are added to
     /// `unpublished_uploads`.
-    async fn upload(&mut self) -> Result<(), TierError> {
+    async fn upload_next_sealed_segments(&mut self) -> Result<(), TierError> {
         let (log, generation) = (self.log, self.writable_generation()?);
         let next = self.next_upload_offset();
-        let (mut sealed, mut bytes) = (self.log.local_segments().await, 0);
+        let (mut sealed, mut bytes) = (self.log.local_sealed_segments().await, 0);
         // A replica's batches above the visible end may still be truncated.
         let visible = log.visible_end_limit.get();
         sealed.retain(|segment| segment.first_offset >= next && segment.end_offset <= visible);
@@ -301,15 +311,17 @@ impl<P: Platform> UploadRound<'_, P> {
             self.writable_generation().is_ok()
                 && (is_returned || base >= log.segments.borrow().first_base_offset())
         };
-        let hints = log.stored_index(base).await.entries().to_vec();
+        let hints = log.load_index(base).await.entries().to_vec();
         let path = log.log_path(base);
-        let file = log.shared.open(&path, Open::default()).await?;
-        let bytes = sealed.bytes.ok_or_else(|| unknown_length_error(&path))?;
+        let file = log.shared.open_file(&path, Open::default()).await?;
+        let bytes = sealed.bytes.ok_or_else(|| unknown_segment_length_error(&path))?;
         let (end, last_timestamp) = (sealed.end_offset, sealed.last_timestamp);
         let segment =
             RemoteSegment { base, end, generation, bytes, last_timestamp, ..Default::default() };
-        let (file, object) =
-            (log.shared.scheduled_file(IoClass::Upload, file), log.segment_object(segment));
+        let (file, object) = (
+            log.shared.scheduled_file(IoClass::Upload, file),
+            log.bucket_object_for_segment(segment),
+        );
         let local = UploadSource {
             file,
             path: &path,
@@ -325,26 +337,26 @@ impl<P: Platform> UploadRound<'_, P> {
             stats.damaged_uploads += u64::from(uploaded.is_damaged);
         });
         if uploaded.is_damaged {
-            log.shared.notify(&Notice::UploadedDamaged { segment: base });
+            log.shared.notify_observer(&Notice::UploadedDamaged { segment: base });
             self.repairer.report_damage(base);
         }
         Ok(uploaded)
     }
 
     /// Writes the manifest with the pending segments, the log's start and the consumer offsets.
-    pub(super) async fn publish(&mut self) -> Result<(), TierError> {
-        self.publish_replacing(0..0, Vec::new()).await
+    pub(super) async fn publish_manifest(&mut self) -> Result<(), TierError> {
+        self.publish_manifest_replacing_segments(0..0, Vec::new()).await
     }
 
-    /// Like [`UploadRound::publish`], but `objects` replace the segments that hold `offsets`.
-    pub(super) async fn publish_replacing(
+    /// Like [`UploadRound::publish_manifest`], but `objects` replace the segments that hold `offsets`.
+    pub(super) async fn publish_manifest_replacing_segments(
         &mut self,
         offsets: Range<u64>,
         objects: Vec<RemoteSegment>,
     ) -> Result<(), TierError> {
         let (log, tier, generation) = (self.log, self.tier, self.writable_generation()?);
         let unread = || TierError::unavailable("the last write of the manifest has failed");
-        let stored = self.state.stored_manifest.take().ok_or_else(unread)?;
+        let stored = self.state.bucket_manifest_state.take().ok_or_else(unread)?;
         let mut manifest = self.remote.manifest.borrow().clone();
         let first = manifest.segments.partition_point(|listed| listed.end <= offsets.start);
         let end = manifest.segments.partition_point(|listed| listed.base < offsets.end);
@@ -377,27 +389,28 @@ impl<P: Platform> UploadRound<'_, P> {
         let version = match write.await {
             // Read the manifest again to find out which write won.
             Err(error) if error.kind == StoreErrorKind::Conflict => {
-                self.reconcile().await?;
+                self.reconcile_with_bucket_manifest().await?;
                 return Err(error.into());
             }
             written => written?,
         };
         self.state.unpublished_uploads.clear();
-        self.state.stored_manifest = Some(StoredManifest {
+        self.state.bucket_manifest_state = Some(BucketManifestState {
             version: Some(version),
             sequence: manifest.sequence,
             start_offset: manifest.start,
-            consumer_offsets_checksum: offsets_checksum_of(&manifest.offsets),
+            consumer_offsets_checksum: consumer_offsets_checksum_of(&manifest.offsets),
             written_at_us: tier.now_us(),
-            is_outdated: false,
+            needs_rewrite: false,
             is_written_by_this_run: true,
             segments_kept_until_ownership_confirmed: is_provisional
                 .then(|| manifest.segments.clone()),
         });
         let has_first_offsets = !manifest.offsets.is_empty()
-            && stored.consumer_offsets_checksum == offsets_checksum_of(&[]);
-        self.tiering.update(|state| {
-            state.manifest_copy_requests.requested += u64::from(has_dropped || has_first_offsets)
+            && stored.consumer_offsets_checksum == consumer_offsets_checksum_of(&[]);
+        self.tiering.update_state_and_conditions(|state| {
+            state.manifest_copy_store_requests.requested +=
+                u64::from(has_dropped || has_first_offsets)
         });
         self.set_published(manifest.segments, manifest.last_timestamp);
         Ok(())

@@ -26,26 +26,29 @@ const LOST_OBJECT_RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The state of the search for lost objects that have come back.
 #[derive(Default)]
-pub(super) struct LostObjectChecks {
+pub(super) struct LostObjectRecheckState {
     last_check_us: u64,
     /// The objects that count as lost because they exist but are corrupt, by first offset. Only a
     /// scrub or a search for losses downloads them again.
     corrupt_base_offsets: BTreeSet<u64>,
 }
 
-impl LostObjectChecks {
+impl LostObjectRecheckState {
     /// The segments whose objects should be looked for now.
-    pub(super) fn due_segments<P: Platform>(&self, tiering: &Tiering<P>) -> Vec<RemoteSegment> {
+    pub(super) fn segments_due_for_recheck<P: Platform>(
+        &self,
+        tiering: &Tiering<P>,
+    ) -> Vec<RemoteSegment> {
         if !has_elapsed(LOST_OBJECT_RECHECK_INTERVAL, self.last_check_us, tiering.tier.now_us()) {
             return Vec::new();
         }
-        let suspects = tiering.remote.suspect_segments.borrow();
+        let suspects = tiering.remote.possibly_damaged_segments.borrow();
         let lost = suspects.iter().filter(|it| *it.1 == DamageState::Lost).map(|it| *it.0);
         lost.filter(|base| {
             !self.corrupt_base_offsets.contains(base)
                 && !tiering.repairer.is_object_loss_accepted(*base)
         })
-        .filter_map(|base| tiering.log.published_segment(base))
+        .filter_map(|base| tiering.log.published_segment_containing(base))
         .collect()
     }
 }
@@ -53,12 +56,20 @@ impl LostObjectChecks {
 impl<P: Platform> UploadRound<'_, P> {
     /// Verifies the objects of the segments that are due for eviction, and allows their files to be
     /// evicted. Segments from offset `fresh` on were uploaded in this round, and are not read back.
-    pub(super) async fn verify_for_eviction(&mut self, fresh: u64) -> Result<(), TierError> {
+    pub(super) async fn verify_objects_before_eviction(
+        &mut self,
+        fresh: u64,
+    ) -> Result<(), TierError> {
         let tiering = self.tiering;
         let fresh = if canary::is_active(Canary::UncheckedEviction) { 0 } else { fresh };
         let Some(due) = tiering.evictable_end_offset(u64::MAX) else { return Ok(()) };
-        let (mut next, mut bytes) =
-            (tiering.state().eviction_verified_end_offset.max(tiering.remote.local_start.get()), 0);
+        let (mut next, mut bytes) = (
+            tiering
+                .state()
+                .end_offset_verified_for_eviction
+                .max(tiering.remote.local_start_offset.get()),
+            0,
+        );
         while next < due && bytes < MAX_BYTES_PER_ROUND {
             let segment = tiering.remote.manifest.borrow().from(next).first().copied();
             let segment = segment.filter(|segment| segment.base < due);
@@ -67,12 +78,13 @@ impl<P: Platform> UploadRound<'_, P> {
             let is_unchecked =
                 |s: &RemoteSegment| s.base < fresh || (s.is_damaged && self.repairer.has_peers());
             if let Some(segment) = segment.filter(|s| is_unchecked(s) && self.has_local_files(s)) {
-                self.verify(segment).await?;
+                self.verify_and_repair_object(segment).await?;
                 bytes += segment.bytes;
             }
             next = segment.map_or(due, |segment| segment.end);
-            tiering.update(|state| state.eviction_verified_end_offset = next);
-            tiering.schedule(TierJob::SealAndEvict);
+            tiering
+                .update_state_and_conditions(|state| state.end_offset_verified_for_eviction = next);
+            tiering.schedule_job_if_due(TierJob::SealAndEvict);
         }
         Ok(())
     }
@@ -80,31 +92,34 @@ impl<P: Platform> UploadRound<'_, P> {
     /// Verifies the objects that a listing, a poll or a scrub suspects of being damaged.
     pub(super) async fn verify_possibly_damaged_objects(&mut self) -> Result<(), TierError> {
         let remote = self.remote;
-        let listed = |base| self.log.published_segment(base).filter(|s| s.base == base);
-        remote.suspect_segments.borrow_mut().retain(|base, _| listed(*base).is_some());
-        let suspects = remote.suspect_segments.borrow().clone().into_iter();
+        let listed = |base| self.log.published_segment_containing(base).filter(|s| s.base == base);
+        remote.possibly_damaged_segments.borrow_mut().retain(|base, _| listed(*base).is_some());
+        let suspects = remote.possibly_damaged_segments.borrow().clone().into_iter();
         let suspects = suspects.filter(|(_, damage_state)| *damage_state != DamageState::Lost);
         let mut result = Ok(());
         for segment in suspects.filter_map(|(base, _)| listed(base)).take(MAX_SEGMENTS_PER_ROUND) {
             self.writable_generation()?;
-            result = result.and(self.verify(segment).await);
+            result = result.and(self.verify_and_repair_object(segment).await);
         }
         result.and(self.recheck_lost_objects().await)
     }
 
     /// Checks the lost objects again, and clears the damage state of any that are intact again.
     async fn recheck_lost_objects(&mut self) -> Result<(), TierError> {
-        let (log, tier, suspects) = (self.log, self.tier, &self.remote.suspect_segments);
+        let (log, tier, suspects) = (self.log, self.tier, &self.remote.possibly_damaged_segments);
         let rechecks = &mut self.state.lost_object_checks;
         rechecks.corrupt_base_offsets.retain(|base| suspects.borrow().contains_key(base));
-        let due = rechecks.due_segments(self.tiering);
+        let due = rechecks.segments_due_for_recheck(self.tiering);
         if due.is_empty() {
             return Ok(());
         }
         let listing = ObjectListing::load(&*tier.store, log.location.incarnation).await?;
-        for segment in due.into_iter().filter(|it| listing.has_log(it)).take(MAX_SEGMENTS_PER_ROUND)
+        for segment in due
+            .into_iter()
+            .filter(|it| listing.has_complete_log_object(it))
+            .take(MAX_SEGMENTS_PER_ROUND)
         {
-            let object = log.segment_object(segment);
+            let object = log.bucket_object_for_segment(segment);
             // A listing may show an object that reads do not find yet.
             if segment.bytes > 0 && !tier.has_full_length(object).await? {
                 continue;
@@ -124,7 +139,7 @@ impl<P: Platform> UploadRound<'_, P> {
         let local = self.log.segments.borrow();
         // A local file that begins before this segment normally extends into it. But a file without
         // `SealedInfo` has a damaged or truncated end, so it may not reach this segment.
-        local.containing(segment.end - 1).is_some_and(|file| {
+        local.segment_containing(segment.end - 1).is_some_and(|file| {
             file >= segment.base
                 || local.sealed_info(file).is_some()
                 || self.log.shared.has_replicas()
@@ -132,9 +147,9 @@ impl<P: Platform> UploadRound<'_, P> {
     }
 
     /// Ensures that the bucket holds every batch of `segment` that is intact on the disk.
-    async fn verify(&mut self, segment: RemoteSegment) -> Result<(), TierError> {
-        let (log, tier, suspects) = (self.log, self.tier, &self.remote.suspect_segments);
-        let (object, offsets) = (log.segment_object(segment), segment.base..segment.end);
+    async fn verify_and_repair_object(&mut self, segment: RemoteSegment) -> Result<(), TierError> {
+        let (log, tier, suspects) = (self.log, self.tier, &self.remote.possibly_damaged_segments);
+        let (object, offsets) = (log.bucket_object_for_segment(segment), segment.base..segment.end);
         let is_intact = tier.is_log_intact(object, &log.throttle_that_never_delays()).await?;
         if is_intact && tier.repair_index(object, &log.throttle_that_never_delays()).await? {
             self.report_object_repaired(segment.base);
@@ -145,16 +160,18 @@ impl<P: Platform> UploadRound<'_, P> {
             && self.should_reupload(&offsets).await?;
         let is_accepted = !is_intact
             && log.accepted_losses.overlaps(&offsets)
-            && self
-                .repairer
-                .update_object_loss_acceptance(&segment, &self.log.audit_object(segment).await?);
+            && self.repairer.record_whether_object_loss_accepted(
+                &segment,
+                &self.log.audit_bucket_object(segment).await?,
+            );
         if !is_intact
             && !is_accepted
             && suspects.borrow_mut().insert(segment.base, DamageState::AwaitingReupload)
                 != Some(DamageState::AwaitingReupload)
         {
             let is_evicted = !self.has_local_files(&segment) && !is_restorable;
-            log.shared.notify(&Notice::ObjectDamaged { segment: segment.base, is_evicted });
+            log.shared
+                .notify_observer(&Notice::ObjectDamaged { segment: segment.base, is_evicted });
         }
         if is_restorable {
             return self.reupload_and_publish(offsets).await;
@@ -168,7 +185,7 @@ impl<P: Platform> UploadRound<'_, P> {
             let end = self.end_including_unpublished_batches(&segment, &local);
             if !is_sound || end > segment.end {
                 let offsets = segment.base..end;
-                let remote = self.log.audit_object(segment).await?;
+                let remote = self.log.audit_bucket_object(segment).await?;
                 match (
                     remote.has_all_valid_batches_of(&local, offsets.clone()),
                     local.has_all_valid_batches_of(&remote, offsets),
@@ -179,9 +196,11 @@ impl<P: Platform> UploadRound<'_, P> {
                         return self.reupload_and_publish(segment.base..segment.end).await;
                     }
                     (false, true) => {
-                        return self.replace_from_local_files(segment, end, &local).await;
+                        return self.reupload_segment_from_local_files(segment, end, &local).await;
                     }
-                    (false, false) => return Err(self.report_both_damaged(&segment)),
+                    (false, false) => {
+                        return Err(self.handle_object_and_file_both_damaged(&segment));
+                    }
                 }
             }
         }
@@ -232,23 +251,23 @@ impl<P: Platform> UploadRound<'_, P> {
 
     /// Uploads the local files of `segment` again up to offset `end`, and publishes them instead of
     /// `segment`.
-    async fn replace_from_local_files(
+    async fn reupload_segment_from_local_files(
         &mut self,
         segment: RemoteSegment,
         end: u64,
         local: &SegmentAudit,
     ) -> Result<(), TierError> {
-        let mut files = self.log.local_segments().await;
+        let mut files = self.log.local_sealed_segments().await;
         files.retain(|file| (segment.base..segment.end).contains(&file.first_offset));
         let last = files.last_mut().filter(|_| local.runs.iter().all(|run| run.offsets.end <= end));
         let last = last.ok_or(TierError::Diverged { offset: segment.base })?;
         last.end_offset = last.end_offset.min(end);
-        self.replace_with_files(segment, &files, local).await
+        self.upload_files_in_place_of_object(segment, &files, local).await
     }
 
     /// Uploads `files`, whose intact batches are described by `local`, and publishes them in place
     /// of `segment`.
-    pub(super) async fn replace_with_files(
+    pub(super) async fn upload_files_in_place_of_object(
         &mut self,
         segment: RemoteSegment,
         files: &[SealedSegment],
@@ -259,24 +278,24 @@ impl<P: Platform> UploadRound<'_, P> {
         for file in files {
             let upload = self.upload_segment(file, self.writable_generation()?).await?;
             if upload.is_damaged && local.lost_offsets(upload.base..upload.end).next().is_none() {
-                return Err(self.report_both_damaged(&segment));
+                return Err(self.handle_object_and_file_both_damaged(&segment));
             }
             uploads.push(upload);
         }
-        self.publish_replacing(segment.base..segment.end, uploads).await?;
-        self.remote.suspect_segments.borrow_mut().remove(&segment.base);
+        self.publish_manifest_replacing_segments(segment.base..segment.end, uploads).await?;
+        self.remote.possibly_damaged_segments.borrow_mut().remove(&segment.base);
         self.report_object_repaired(segment.base);
         Ok(())
     }
 
     pub(super) fn report_object_repaired(&self, segment: u64) {
         self.tier.update_stats(|stats| stats.repaired_objects += 1);
-        self.log.shared.notify(&Notice::ObjectRepaired { segment });
+        self.log.shared.notify_observer(&Notice::ObjectRepaired { segment });
     }
 
     /// Returns the error for a segment whose object and local file are both damaged. It also starts
     /// the repair of the file, which can then replace the object.
-    fn report_both_damaged(&self, segment: &RemoteSegment) -> TierError {
+    fn handle_object_and_file_both_damaged(&self, segment: &RemoteSegment) -> TierError {
         self.repairer.report_damage(segment.base);
         TierError::BothDamaged { key: segment.key(self.log.location.incarnation, FileKind::Log) }
     }

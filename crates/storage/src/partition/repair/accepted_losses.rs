@@ -31,7 +31,7 @@ impl<P: Platform> Repairer<P> {
                 .await
                 .map_err(LogError::NotRecorded)?;
             let Range { start, end } = offsets;
-            self.log.shared.notify(&Notice::LossAccepted { start, end });
+            self.log.shared.notify_observer(&Notice::LossAccepted { start, end });
             self.log.accepted_losses.record(offsets);
         }
         Ok(())
@@ -75,7 +75,7 @@ impl<P: Platform> Repairer<P> {
         self.adopt_accepted_loss(gap)
             .await
             .map_err(|error| SourceError::Unavailable(error.to_string()))?;
-        self.log.remote.iter().for_each(|remote| remote.retry_object_repair(offset));
+        self.log.remote.iter().for_each(|remote| remote.request_object_repair_retry(offset));
         Ok(true)
     }
 
@@ -98,7 +98,7 @@ impl<P: Platform> Repairer<P> {
         gap: Range<u64>,
     ) -> Result<(), LogError> {
         self.record_accepted_loss(gap.clone()).await?;
-        self.log.remote.iter().for_each(|remote| remote.retry_object_repair(gap.start));
+        self.log.remote.iter().for_each(|remote| remote.request_object_repair_retry(gap.start));
         self.start_or_wake_task();
         Ok(())
     }
@@ -114,7 +114,7 @@ impl<P: Platform> Repairer<P> {
 
     /// Records and returns whether the audited object is damaged only at offsets whose loss was
     /// accepted. An intact object does not count.
-    pub(crate) fn update_object_loss_acceptance(
+    pub(crate) fn record_whether_object_loss_accepted(
         &self,
         segment: &RemoteSegment,
         audit: &SegmentAudit,
@@ -123,13 +123,14 @@ impl<P: Platform> Repairer<P> {
         let is_accepted = audit.lost_offsets(offsets.clone()).next().is_some()
             && self.are_all_losses_accepted(audit, offsets);
         let accepted = &mut self.state.borrow_mut().objects_with_accepted_loss;
-        accepted
-            .retain(|base| *base != segment.base && *base >= self.log.writer_view.extent().start);
+        accepted.retain(|base| {
+            *base != segment.base && *base >= self.log.writer_view.extent().start_offset
+        });
         accepted.extend(is_accepted.then_some(segment.base));
         is_accepted
     }
 
-    /// Returns the last result of [`Repairer::update_object_loss_acceptance`] for the segment at
+    /// Returns the last result of [`Repairer::record_whether_object_loss_accepted`] for the segment at
     /// `base`.
     pub(crate) fn is_object_loss_accepted(&self, base: u64) -> bool {
         self.state.borrow().objects_with_accepted_loss.contains(&base)

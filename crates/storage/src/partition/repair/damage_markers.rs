@@ -19,15 +19,15 @@ use crate::resources::scheduler::IoClass;
 use crate::tier::remote::{DamageState, RemoteLog};
 
 impl<P: Platform> Repairer<P> {
-    /// Reports the damage that recovery has `found`, and the damage that `earlier` runs have
+    /// Reports the damage that recovery has `found`, and the damage that `previously_recorded` runs have
     /// recorded.
     pub(crate) fn report_startup_damage(
         self: &Rc<Self>,
         found: &[OpenDamage],
-        earlier: BTreeSet<u64>,
+        previously_recorded: BTreeSet<u64>,
     ) {
         let found: BTreeSet<u64> = found.iter().filter_map(OpenDamage::offset).collect();
-        for &offset in found.union(&earlier) {
+        for &offset in found.union(&previously_recorded) {
             self.state.borrow_mut().damage_marker_offsets.insert(offset);
             self.report_damage(offset);
         }
@@ -36,8 +36,8 @@ impl<P: Platform> Repairer<P> {
         let is_certain = |offset: &u64| {
             found.contains(offset) && !self.log.accepted_losses.overlaps(&(*offset..u64::MAX))
         };
-        for &offset in found.union(&earlier).filter(|offset| !is_certain(offset)) {
-            match self.log.segment_of(offset) {
+        for &offset in found.union(&previously_recorded).filter(|offset| !is_certain(offset)) {
+            match self.log.base_offset_of_segment_containing(offset) {
                 None => {
                     self.log.remote.iter().for_each(|remote| remote.request_verification(offset))
                 }
@@ -59,7 +59,7 @@ impl<P: Platform> Repairer<P> {
             .await
             && self.log.is_maintenance_allowed()
         {
-            self.log.shared.notify(&Notice::ScrubFailed(&error.into()));
+            self.log.shared.notify_observer(&Notice::ScrubFailed(&error.into()));
         }
         self.update_damage_markers().await;
     }
@@ -80,7 +80,9 @@ impl<P: Platform> Repairer<P> {
             self.withdraw_losses_found_intact(&audit).await?;
             let lost =
                 audit.lost_offsets(offsets).find(|lost| !self.log.accepted_losses.covers(lost));
-            let lost = lost.filter(|lost| self.log.segment_of(lost.start) == Some(segment));
+            let lost = lost.filter(|lost| {
+                self.log.base_offset_of_segment_containing(lost.start) == Some(segment)
+            });
             Ok::<_, IoError>(lost.map(|lost| (lost, audit.has_no_bad_bytes())))
         };
         // A second read rules out a bad transfer, and a write or a repair that ran meanwhile.
@@ -89,7 +91,7 @@ impl<P: Platform> Repairer<P> {
         self.forget_damage(segment);
         if let Some((Range { start, end }, is_hole)) = lost {
             if !(is_hole && is_refilling) {
-                self.log.shared.notify(&Notice::ScrubFoundDamage { segment, start, end });
+                self.log.shared.notify_observer(&Notice::ScrubFoundDamage { segment, start, end });
             }
             self.report_damage(segment);
         }
@@ -104,21 +106,26 @@ impl<P: Platform> Repairer<P> {
         // known, so `has_peers` alone is not enough.
         let is_expected = self.has_peers() || state.damage_marker_offsets.contains(&segment);
         self.expects_repair_from_peers(segment)
-            || (self.log.shared.has_replicas() && !state.is_hole_scan_done && is_expected)
+            || (self.log.shared.has_replicas()
+                && !state.is_missing_segment_scan_done
+                && is_expected)
     }
 
     /// Returns the number of objects that are known to be damaged, or were evicted with a loss that
     /// has not been accepted.
     pub(crate) fn damaged_object_count(&self, remote: &RemoteLog) -> u64 {
-        let (known, suspects) = (remote.manifest.borrow(), remote.suspect_segments.borrow());
+        let (known, suspects) =
+            (remote.manifest.borrow(), remote.possibly_damaged_segments.borrow());
         let is_recorded = |base| self.state.borrow().damage_marker_offsets.contains(&base);
         let is_damaged = |segment: &&RemoteSegment| match suspects.get(&segment.base) {
-            Some(known) if *known != DamageState::Unchecked || is_recorded(segment.base) => {
+            Some(known)
+                if *known != DamageState::AwaitingVerification || is_recorded(segment.base) =>
+            {
                 !self.is_object_loss_accepted(segment.base)
             }
             _ => {
                 segment.is_damaged
-                    && segment.end <= remote.local_start.get()
+                    && segment.end <= remote.local_start_offset.get()
                     && segment.end > self.log.visible_start.get()
                     && !self.log.accepted_losses.overlaps(&(segment.base..segment.end))
             }
@@ -139,7 +146,12 @@ impl<P: Platform> Repairer<P> {
                         || recorded.contains(base))
             };
             needed.extend(
-                remote.suspect_segments.borrow().iter().filter(is_lost).map(|(base, _)| base),
+                remote
+                    .possibly_damaged_segments
+                    .borrow()
+                    .iter()
+                    .filter(is_lost)
+                    .map(|(base, _)| base),
             );
         }
         (needed, recorded)

@@ -47,7 +47,11 @@ impl<P: Platform> Repairer<P> {
         let attempt = async || {
             if wanted.is_none() {
                 if self.remote_log_if_published_up_to(offsets.end).is_none() {
-                    self.await_attempt(log.segment_of(offset)?, Duration::ZERO).await;
+                    self.wait_for_repair_attempt(
+                        log.base_offset_of_segment_containing(offset)?,
+                        Duration::ZERO,
+                    )
+                    .await;
                 }
                 return None;
             }
@@ -61,7 +65,7 @@ impl<P: Platform> Repairer<P> {
             if poll.1 == ReaderKind::Replicator {
                 // A replicator falls back only to the bucket. Otherwise two replicas that are each
                 // other's source would pass the read back and forth.
-                gap.restrict_sources(true);
+                gap.restrict_to_bucket_or_peers(true);
             }
             match (gap.fetch(offset).await, error) {
                 (Ok(batches), _) => {
@@ -82,7 +86,7 @@ impl<P: Platform> Repairer<P> {
                     && self.remote_log_if_published_up_to(offset + 1).is_none();
                 let confirmed = match polled {
                     Some(polled) => return polled.map(Some),
-                    None if may_be_listed => log.check_loss_is_reportable(),
+                    None if may_be_listed => log.check_damage_may_be_reported_as_loss(),
                     None => log.check_status_allows(Operation::ConfirmLoss),
                 };
                 // `Fetching` means that the bucket's manifest is still being read. It may list a
@@ -100,7 +104,7 @@ impl<P: Platform> Repairer<P> {
     }
 
     /// Waits until the damage that a poll is about to return has been recorded durably.
-    pub(crate) async fn wait_until_damage_persisted(self: &Rc<Self>) {
+    pub(crate) async fn wait_until_damage_markers_stored(self: &Rc<Self>) {
         self.schedule_damage_marker_update();
         run_with_deadline(
             self.log.shared.platform().clock().sleep(DAMAGE_RECORDING_TIMEOUT),
@@ -125,7 +129,11 @@ impl<P: Platform> Repairer<P> {
             self.log.damaged_segment_and_resume_offset(error).and_then(|(_, resume)| resume);
         let resume = resume.filter(|resume| *resume > self.log.local_start_offset());
         let listed = resume.and_then(|at| {
-            Some((at, self.remote_log_if_published_up_to(at)?, self.log.published_segment(at - 1)?))
+            Some((
+                at,
+                self.remote_log_if_published_up_to(at)?,
+                self.log.published_segment_containing(at - 1)?,
+            ))
         });
         let Some((resume, remote, damaged)) = listed else { return Ok(None) };
         // If the batch after the damage is at or after `time`, the lookup need not search later
@@ -135,7 +143,7 @@ impl<P: Platform> Repairer<P> {
                 .await
                 .is_some_and(|it| it.base_timestamp >= time);
         let limit = if is_next { damaged.end } else { u64::MAX };
-        let failure = match read::published_offset_at_time(&self.log, remote, time, || limit).await
+        let failure = match read::offset_at_time_in_bucket(&self.log, remote, time, || limit).await
         {
             Ok(None) if !is_next => None,
             Ok(found) => return Ok(found.or(Some(resume))),
@@ -146,16 +154,18 @@ impl<P: Platform> Repairer<P> {
         };
         // Wait for a repair attempt. If it succeeds, the caller repeats the lookup on the repaired
         // file.
-        let Some(segment) = self.log.segment_of(resume - 1) else { return Ok(None) };
+        let Some(segment) = self.log.base_offset_of_segment_containing(resume - 1) else {
+            return Ok(None);
+        };
         let deadline = self.log.shared.platform().clock().sleep(FETCH_TIMEOUT);
-        let attempt = self.await_attempt(segment, Duration::ZERO);
+        let attempt = self.wait_for_repair_attempt(segment, Duration::ZERO);
         let is_repaired = run_with_deadline(deadline, attempt).await.ok_or(PollError::Fetching)?;
         failure.filter(|_| !is_repaired).map_or(Ok(None), Err)
     }
 
     /// Lowers the `resume_offset` of `error` to the first offset after `wanted` that another copy
     /// can serve.
-    pub(crate) async fn lower_resume_offset_from_copies(
+    pub(crate) async fn lower_resume_offset_using_other_copies(
         self: &Rc<Self>,
         wanted: u64,
         reader: ReaderKind,
@@ -171,7 +181,7 @@ impl<P: Platform> Repairer<P> {
         {
             let search = async {
                 let _permit = self.log.shared.acquire_source_poll_permits(1).await;
-                GapFetcher::new(self, wanted..*end).next_available_after(wanted).await
+                GapFetcher::new(self, wanted..*end).next_available_offset_after(wanted).await
             };
             let found =
                 run_with_deadline(self.log.shared.platform().clock().sleep(FETCH_TIMEOUT), search)

@@ -34,7 +34,7 @@ const LOSSES_PER_SEARCH_MAX: usize = 1000;
 const MANIFEST_TIMEOUT: Duration = Duration::from_secs(5);
 const MANIFEST_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-type SearchResult = Result<(), TierError>;
+type LossSearchResult = Result<(), TierError>;
 
 /// Selects what [`Partition::losses`](crate::Partition::losses) verifies or accepts.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -114,7 +114,7 @@ impl<P: Platform> Repairer<P> {
             ..LossSearch::default()
         };
         // Called for its side effect: it measures the sealed files, which reveals truncated ones.
-        self.log.local_segments().await;
+        self.log.local_sealed_segments().await;
         self.find_losses(&mut search, end).await;
         let LossSearch {
             offsets_to_verify: mut wanted, mut losses, damaged_segments: damaged, ..
@@ -141,7 +141,7 @@ impl<P: Platform> Repairer<P> {
             }
             for (audit, offsets, object) in damaged {
                 if let Some(object) = object {
-                    self.update_object_loss_acceptance(&object, &audit);
+                    self.record_whether_object_loss_accepted(&object, &audit);
                 } else if self.are_all_losses_accepted(&audit, offsets.clone()) {
                     self.forget_damage(offsets.start);
                 }
@@ -166,7 +166,7 @@ impl<P: Platform> Repairer<P> {
                 if at < bucket_end { self.check_bucket_has_own_manifest().await } else { Ok(()) };
             if result.is_err() {
                 next = bucket_end;
-            } else if let Some(segment) = self.log.segment_of(at) {
+            } else if let Some(segment) = self.log.base_offset_of_segment_containing(at) {
                 next = self.log.segment_offsets_and_byte_limit(segment).0.end;
                 result = Box::pin(self.find_local_losses(segment, search)).await;
             } else {
@@ -205,8 +205,9 @@ impl<P: Platform> Repairer<P> {
             return;
         };
         let stored = fetch_manifest(&*tier.store, self.log.location.incarnation).await;
-        for loss in
-            losses.iter_mut().filter(|it| self.log.published_segment(it.offsets.start).is_none())
+        for loss in losses
+            .iter_mut()
+            .filter(|it| self.log.published_segment_containing(it.offsets.start).is_none())
         {
             let why = match &stored {
                 Ok(stored) if stored.manifest.holding(loss.offsets.start).is_none() => continue,
@@ -240,7 +241,7 @@ impl<P: Platform> Repairer<P> {
         self: &Rc<Self>,
         segment: u64,
         search: &mut LossSearch,
-    ) -> SearchResult {
+    ) -> LossSearchResult {
         let ((offsets, bytes), earlier) =
             (self.log.segment_offsets_and_byte_limit(segment), search.losses.len());
         let ends_early =
@@ -255,15 +256,16 @@ impl<P: Platform> Repairer<P> {
         }
         let audit =
             self.log.audit_and_confirm_damage(IoClass::Scrub, (offsets.clone(), bytes)).await?;
-        for lost in
-            audit.lost_offsets(offsets.clone()).filter(|_| self.log.segment_of(segment).is_some())
+        for lost in audit
+            .lost_offsets(offsets.clone())
+            .filter(|_| self.log.base_offset_of_segment_containing(segment).is_some())
         {
-            let is_missing = audit.runs.last().map_or(audit.bytes == 0, |last| {
-                last.offsets.end == lost.start && last.positions.end == audit.bytes
+            let is_missing = audit.runs.last().map_or(audit.segment_len == 0, |last| {
+                last.offsets.end == lost.start && last.positions.end == audit.segment_len
             });
             let cause = if is_missing { "missing" } else { "corrupt or unreadable" };
             let cause = &format!("{cause} on the disk");
-            self.collect_unrecoverable(
+            self.collect_unrecoverable_ranges(
                 lost.clone(),
                 cause,
                 is_missing.then_some(lost.start),
@@ -295,12 +297,12 @@ impl<P: Platform> Repairer<P> {
         self: &Rc<Self>,
         at: u64,
         search: &mut LossSearch,
-    ) -> SearchResult {
+    ) -> LossSearchResult {
         let (remote, listed) = (self.bucket()?.1, self.evicted_range_at(at).1);
         let is_suspect = |it: RemoteSegment| {
             it.is_damaged
                 || self.log.accepted_losses.overlaps(&(it.base..it.end))
-                || remote.suspect_segments.borrow().contains_key(&it.base)
+                || remote.possibly_damaged_segments.borrow().contains_key(&it.base)
         };
         if !(search.verifies_all_segments || listed.is_none_or(is_suspect)) {
             return Ok(());
@@ -319,33 +321,37 @@ impl<P: Platform> Repairer<P> {
         }
         let Some(segment) = listed else {
             let cause = "evicted, and not listed in the bucket";
-            self.collect_unrecoverable(offsets, cause, Some(at), search).await;
+            self.collect_unrecoverable_ranges(offsets, cause, Some(at), search).await;
             return self.mark_losses_with_reappeared_file(at, &mut search.losses[earlier..]).await;
         };
-        let audit = self.log.audit_object(segment).await?;
+        let audit = self.log.audit_bucket_object(segment).await?;
         audit.newer_format.map_or(Ok(()), |why| Err(TierError::unavailable(why.to_string())))?;
         for lost in
             audit.lost_offsets(offsets.clone()).filter(|_| self.evicted_range_at(at).1 == listed)
         {
             let cause = "evicted, and corrupt or missing in the bucket";
-            self.collect_unrecoverable(lost, cause, Some(segment.base), search).await;
+            self.collect_unrecoverable_ranges(lost, cause, Some(segment.base), search).await;
         }
         self.mark_losses_with_reappeared_file(at, &mut search.losses[earlier..]).await?;
         self.withdraw_losses_found_intact(&audit).await?;
-        // Intact batches do not clear the state `Unchecked`: the suspected damage may be in the
+        // Intact batches do not clear the state `AwaitingVerification`: the suspected damage may be in the
         // segment's index, which an upload round repairs.
-        let is_reported =
-            remote.suspect_segments.borrow().get(&segment.base) > Some(&DamageState::Unchecked);
+        let is_reported = remote.possibly_damaged_segments.borrow().get(&segment.base)
+            > Some(&DamageState::AwaitingVerification);
         if is_reported && audit.lost_offsets(segment.base..segment.end).next().is_none() {
-            remote.suspect_segments.borrow_mut().remove(&segment.base);
+            remote.possibly_damaged_segments.borrow_mut().remove(&segment.base);
         }
-        if !self.update_object_loss_acceptance(&segment, &audit) && search.losses.len() > earlier {
+        if !self.record_whether_object_loss_accepted(&segment, &audit)
+            && search.losses.len() > earlier
+        {
             search.damaged_segments.push((audit, offsets, listed));
-            let known =
-                remote.suspect_segments.borrow_mut().insert(segment.base, DamageState::Lost);
+            let known = remote
+                .possibly_damaged_segments
+                .borrow_mut()
+                .insert(segment.base, DamageState::Lost);
             let notice = Notice::ObjectDamaged { segment: segment.base, is_evicted: true };
             if known != Some(DamageState::Lost) {
-                self.log.shared.notify(&notice);
+                self.log.shared.notify_observer(&notice);
             }
         }
         Ok(())
@@ -357,7 +363,7 @@ impl<P: Platform> Repairer<P> {
         &self,
         at: u64,
         losses: &mut [LostRange],
-    ) -> SearchResult {
+    ) -> LossSearchResult {
         let remote = self.bucket()?.1;
         for base in remote.local_files_of_evicted_range(at) {
             let file = self
@@ -375,7 +381,7 @@ impl<P: Platform> Repairer<P> {
 
     /// Adds to `losses` the parts of `lost` that the search covers, unless their loss is already
     /// accepted or another copy holds them.
-    async fn collect_unrecoverable(
+    async fn collect_unrecoverable_ranges(
         self: &Rc<Self>,
         lost: Range<u64>,
         cause: &str,
@@ -383,8 +389,9 @@ impl<P: Platform> Repairer<P> {
         LossSearch { offsets_to_verify: wanted, losses, .. }: &mut LossSearch,
     ) {
         let (mut gap, mut next) = (GapFetcher::new(self, lost.clone()), lost.start);
-        if absent_from.is_some() && self.log.segment_of(lost.start).is_none() {
-            gap.restrict_sources(false);
+        if absent_from.is_some() && self.log.base_offset_of_segment_containing(lost.start).is_none()
+        {
+            gap.restrict_to_bucket_or_peers(false);
         }
         while let Some(open) = clip_ranges(wanted, next..lost.end)
             .filter_map(|part| self.log.accepted_losses.first_uncovered(part))
@@ -403,7 +410,7 @@ impl<P: Platform> Repairer<P> {
                 Err(why) => tried.push(("peers", why)),
             }
             tried.dedup();
-            next = gap.next_available_after(open.start).await.min(open.end);
+            next = gap.next_available_offset_after(open.start).await.min(open.end);
             let is_uncertain = tried.iter().any(|it| matches!(it.1, SourceError::Unavailable(_)));
             let (offsets, cause) = (open.start..next, cause.to_owned());
             let (tried, is_returned) = (tried.iter().map(describe_source_failure).collect(), false);

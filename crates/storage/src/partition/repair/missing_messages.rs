@@ -12,26 +12,28 @@ use crate::repair_source::SourceError;
 impl<P: Platform> Repairer<P> {
     /// Returns an upper bound on the missing messages. All messages of a segment count until it has
     /// been checked.
-    pub(crate) fn missing_messages(&self) -> u64 {
+    pub(crate) fn missing_message_count(&self) -> u64 {
         if !self.has_peers() {
             return 0;
         }
         let (state, segments) = (self.state.borrow(), self.log.segments.borrow());
-        let messages =
-            |segment| self.count_retained(self.log.segment_offsets_and_byte_limit(segment).0);
+        let messages = |segment| {
+            self.count_retained_offsets(self.log.segment_offsets_and_byte_limit(segment).0)
+        };
         let mut missing = state.repairing_segment_and_messages_left.map_or(0, |(_, left)| left);
         missing += state
             .unresolved_segments()
-            .map(|it| state.queued_missing_messages(it, messages(it)))
+            .map(|it| state.messages_awaiting_repair(it, messages(it)))
             .sum::<u64>();
-        if !state.is_hole_scan_done {
+        if !state.is_missing_segment_scan_done {
             let unchecked = segments
                 .first_offsets()
                 .rev()
                 .skip(1)
                 .filter(|it| segments.sealed_info(*it).is_none());
-            let absent =
-                self.count_retained(self.log.local_start_offset()..segments.first_base_offset());
+            let absent = self.count_retained_offsets(
+                self.log.local_start_offset()..segments.first_base_offset(),
+            );
             missing = missing.max(absent + unchecked.map(messages).sum::<u64>());
         }
         let objects = self
@@ -39,8 +41,9 @@ impl<P: Platform> Repairer<P> {
             .offsets_missing_from_bucket(true)
             .into_iter()
             .filter(|it| state.may_object_be_repairable(it));
-        let evicted = objects
-            .map(|it| self.count_retained(it.start..it.end.min(self.log.local_start_offset())));
+        let evicted = objects.map(|it| {
+            self.count_retained_offsets(it.start..it.end.min(self.log.local_start_offset()))
+        });
         missing + evicted.sum::<u64>()
     }
 
@@ -60,12 +63,12 @@ impl<P: Platform> Repairer<P> {
     /// `offsets` lacks.
     pub(crate) fn count_failed_object_repair(&self, offsets: &Range<u64>) {
         let refusals = &mut self.state.borrow_mut().fetch_misses_by_object_range;
-        refusals.retain(|(_, end), _| *end > self.log.writer_view.extent().start);
+        refusals.retain(|(_, end), _| *end > self.log.writer_view.extent().start_offset);
         *refusals.entry((offsets.start, offsets.end)).or_default() += 1;
     }
 
     /// Returns how many of `offsets` are at or above the log's committed start offset.
-    pub(super) fn count_retained(&self, offsets: Range<u64>) -> u64 {
+    pub(super) fn count_retained_offsets(&self, offsets: Range<u64>) -> u64 {
         offsets.end.saturating_sub(offsets.start.max(self.log.visible_start.get()))
     }
 }

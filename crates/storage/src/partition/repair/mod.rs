@@ -38,10 +38,10 @@ const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(250);
 const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// After failed repairs, the pause is at least this multiple of the time spent reading the disk, up
 /// to `RETRY_PAUSE_MAX`.
-const DUTY_CYCLE_PAUSE_FACTOR: u32 = 20;
+const RETRY_PAUSE_TO_READ_TIME_RATIO: u32 = 20;
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(600);
 /// The retry interval while there is no disk space. Such attempts do no I/O.
-const DISK_FULL_RETRY: Duration = Duration::from_secs(1);
+const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Repairer<P: Platform> {
     log: Rc<LogFiles<P>>,
@@ -56,7 +56,7 @@ pub(super) struct Repairer<P: Platform> {
     retry_now: Rc<Signal>,
     attempt_finished: Rc<Signal>,
     /// A planned truncation holds a clone of this, which keeps repairs from replacing files.
-    suspend_token: Arc<()>,
+    suspension_refcount: Arc<()>,
 }
 
 impl<P: Platform> Repairer<P> {
@@ -72,7 +72,7 @@ impl<P: Platform> Repairer<P> {
             damage_marker_tasks: record_tasks,
             retry_now,
             attempt_finished,
-            suspend_token,
+            suspension_refcount: suspend_token,
         })
     }
 
@@ -124,24 +124,24 @@ impl<P: Platform> Repairer<P> {
         if self
             .state
             .borrow_mut()
-            .awaited_visible_end
+            .retry_at_visible_end_offset
             .take_if(|end| *end <= self.log.visible_end_limit.get())
             .is_some()
         {
             self.start_or_wake_task();
         }
-        if !self.state.borrow().is_hole_scan_started && self.has_peers() {
-            self.state.borrow_mut().is_hole_scan_started = true;
+        if !self.state.borrow().is_missing_segment_scan_started && self.has_peers() {
+            self.state.borrow_mut().is_missing_segment_scan_started = true;
             let this = Rc::clone(self);
             self.log.spawn(async move {
                 let _repair_lock = this.log.shared.acquire_repair_lock().await;
                 if this.log.is_maintenance_allowed() {
-                    Box::pin(this.find_missing_files()).await;
-                    this.state.borrow_mut().is_hole_scan_done = true;
-                    this.update_last_timestamp();
+                    Box::pin(this.report_missing_or_incomplete_segments()).await;
+                    this.state.borrow_mut().is_missing_segment_scan_done = true;
+                    this.raise_timestamp_floor_from_sealed_segments();
                     this.start_or_wake_task();
                 } else {
-                    this.state.borrow_mut().is_hole_scan_started = false;
+                    this.state.borrow_mut().is_missing_segment_scan_started = false;
                 }
             });
         }
@@ -150,7 +150,7 @@ impl<P: Platform> Repairer<P> {
     /// Raises a replica's last timestamp to that of its newest sealed segment. A repair may have
     /// restored batches at the end of the log, which the timestamp stored with the durable mark
     /// does not cover.
-    fn update_last_timestamp(&self) {
+    fn raise_timestamp_floor_from_sealed_segments(&self) {
         let (log, segments) = (&self.log, self.log.segments.borrow());
         if log.shared.has_replicas()
             && segments.active_base_offset() > log.foreign_timestamps.end_offset()
@@ -162,9 +162,9 @@ impl<P: Platform> Repairer<P> {
     }
 
     /// Reports the segments that are missing, or that lack their last batch.
-    pub(super) async fn find_missing_files(self: &Rc<Self>) {
+    pub(super) async fn report_missing_or_incomplete_segments(self: &Rc<Self>) {
         let log = &self.log;
-        for sealed in log.local_segments().await {
+        for sealed in log.local_sealed_segments().await {
             // A replica must not appear complete while it cannot read a file.
             if (sealed.bytes.is_some() || self.has_peers())
                 && log.segments.borrow().sealed_info(sealed.first_offset).is_none()
@@ -179,7 +179,7 @@ impl<P: Platform> Repairer<P> {
 
     /// Schedules the verification and repair of the local segment that should hold `offset`.
     pub(super) fn report_damage(self: &Rc<Self>, offset: u64) {
-        if let Some(segment) = self.log.segment_of(offset)
+        if let Some(segment) = self.log.base_offset_of_segment_containing(offset)
             && self.log.status.allows(Operation::Poll)
             && self
                 .state
@@ -217,7 +217,7 @@ impl<P: Platform> Repairer<P> {
 
     /// Keeps repairs from changing files until the returned guard is dropped.
     pub(super) async fn suspend(&self) -> Arc<()> {
-        let guard = Arc::clone(&self.suspend_token);
+        let guard = Arc::clone(&self.suspension_refcount);
         // Wait for a repair that is installing its file, which holds the manifest lock.
         drop(self.log.checkpoints.lock_manifest().await);
         guard
@@ -233,7 +233,7 @@ impl<P: Platform> Repairer<P> {
 
     /// Waits for an attempt to repair `segment`. If the attempt is postponed, waits up to `grace`
     /// for another. Returns whether the segment is no longer reported as damaged.
-    pub(super) async fn await_attempt(&self, segment: u64, grace: Duration) -> bool {
+    pub(super) async fn wait_for_repair_attempt(&self, segment: u64, grace: Duration) -> bool {
         let attempted = async |is_final| {
             while self.state.borrow().awaits_attempt(segment, is_final) {
                 self.attempt_finished.wait().await;
@@ -255,7 +255,10 @@ impl<P: Platform> Repairer<P> {
     async fn run(self: Rc<Self>) {
         let (clock, mut backoff) = (self.log.shared.platform().clock(), RETRY_BACKOFF_MIN);
         let next = |from| {
-            self.state.borrow().next_segment(from).filter(|_| self.log.is_maintenance_allowed())
+            self.state
+                .borrow()
+                .next_segment_to_repair(from)
+                .filter(|_| self.log.is_maintenance_allowed())
         };
         loop {
             let (mut from, mut wasted) = (0, Duration::ZERO);
@@ -264,21 +267,22 @@ impl<P: Platform> Repairer<P> {
                 from = from.max(segment + 1);
             }
             if next(0).is_none() {
-                self.state.borrow_mut().is_running = false;
+                self.state.borrow_mut().is_repair_task_running = false;
                 return self.attempt_finished.raise();
             }
             if self.has_peers() && self.state.borrow().has_fetch_miss_to_retry() {
                 backoff = RETRY_BACKOFF_MIN;
             }
-            let pause = (wasted * DUTY_CYCLE_PAUSE_FACTOR).clamp(backoff, RETRY_PAUSE_MAX);
-            let pause = if self.reserve_space(0) { pause } else { DISK_FULL_RETRY };
-            let was_awaiting = self.state.borrow().awaited_visible_end.is_some();
+            let pause = (wasted * RETRY_PAUSE_TO_READ_TIME_RATIO).clamp(backoff, RETRY_PAUSE_MAX);
+            let pause = if self.reserve_space(0) { pause } else { DISK_FULL_RETRY_INTERVAL };
+            let was_awaiting = self.state.borrow().retry_at_visible_end_offset.is_some();
             let woken = wait_for_either(
                 self.retry_now.wait(),
                 self.log.status.wait_until_refused(Operation::Maintain),
             );
             run_with_deadline(clock.sleep(pause), woken).await;
-            let is_now_visible = was_awaiting && self.state.borrow().awaited_visible_end.is_none();
+            let is_now_visible =
+                was_awaiting && self.state.borrow().retry_at_visible_end_offset.is_none();
             backoff =
                 if is_now_visible { RETRY_BACKOFF_MIN } else { RETRY_BACKOFF_MAX.min(2 * backoff) };
         }
@@ -294,9 +298,9 @@ impl<P: Platform> Repairer<P> {
         if let Err(RepairError::Source { offsets, why: why @ (Damaged | Behind | Deleted) }) =
             &mut result
             && offsets.end <= log.visible_end_limit.get()
-            && let Some(open) = log
-                .accepted_losses
-                .first_uncovered(offsets.end - self.count_retained(offsets.clone())..offsets.end)
+            && let Some(open) = log.accepted_losses.first_uncovered(
+                offsets.end - self.count_retained_offsets(offsets.clone())..offsets.end,
+            )
         {
             match Box::pin(self.adopt_loss_accepted_by_peers(open.start)).await {
                 // The loss is now accepted, so the next attempt looks for further damage.
@@ -308,11 +312,15 @@ impl<P: Platform> Repairer<P> {
         if let Err(error) = &result {
             let is_accepted = matches!(error, RepairError::Source { offsets, .. } if log.accepted_losses.covers(offsets));
             let visible = log.shared.has_replicas().then(|| log.visible_end_limit.get());
-            let warns =
-                self.state.borrow_mut().record_failure(segment, error, is_accepted, visible);
+            let warns = self.state.borrow_mut().record_failure_and_check_warning_due(
+                segment,
+                error,
+                is_accepted,
+                visible,
+            );
             if warns && log.is_maintenance_allowed() {
                 log.counters.add(|c| &c.repair_errors, 1);
-                log.shared.notify(&Notice::RepairFailed { segment, error });
+                log.shared.notify_observer(&Notice::RepairFailed { segment, error });
             }
         } else {
             self.forget_damage(segment);

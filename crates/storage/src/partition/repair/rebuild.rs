@@ -21,21 +21,21 @@ use crate::partition::files::LogFiles;
 use crate::repair_source::RepairError;
 use crate::repair_source::SourceError::{Damaged, Deleted, Diverged};
 use crate::resources::scheduler::{IoClass, ScheduledFile};
-use crate::segment::audit::{READ_BYTES, SegmentAudit, offsets_of};
+use crate::segment::audit::{READ_CHUNK_BYTES, SegmentAudit, offsets_of};
 use crate::segment::index::SparseIndex;
 use crate::segment::set::SealedInfo;
 
 impl<P: Platform> Repairer<P> {
-    /// Repairs the file of `segment`, and recreates any missing files that follow it. `reading`
+    /// Repairs the file of `segment`, and recreates any missing files that follow it. `read_duration`
     /// receives the time that it took to verify the file.
     pub(super) async fn repair(
         self: &Rc<Self>,
         segment: u64,
-        reading: &mut Duration,
+        read_duration: &mut Duration,
     ) -> Result<(), RepairError> {
         let log = &self.log;
         let clock = log.shared.platform().clock();
-        if log.segment_of(segment) != Some(segment) {
+        if log.base_offset_of_segment_containing(segment) != Some(segment) {
             return Ok(());
         } else if !self.reserve_space(0) {
             return Err(RepairError::Postponed);
@@ -43,13 +43,13 @@ impl<P: Platform> Repairer<P> {
         let (began_us, (offsets, bytes)) =
             (clock.now_us(), log.segment_offsets_and_byte_limit(segment));
         let audit = log.audit_and_confirm_damage(IoClass::Repair, (offsets.clone(), bytes)).await?;
-        *reading = Duration::from_micros(clock.now_us().saturating_sub(began_us));
+        *read_duration = Duration::from_micros(clock.now_us().saturating_sub(began_us));
         let lost =
             audit.lost_offsets(offsets.clone()).min_by_key(|lost| log.accepted_losses.covers(lost));
         let Some(lost) = lost else { return Ok(()) };
         let unaccepted =
             audit.lost_offsets(offsets.clone()).filter(|lost| !log.accepted_losses.covers(lost));
-        let missing = unaccepted.map(|lost| self.count_retained(lost)).sum();
+        let missing = unaccepted.map(|lost| self.count_retained_offsets(lost)).sum();
         self.state.borrow_mut().record_audit(segment, missing);
         // Try a fetch first, so that nothing is sealed or copied in vain. This also waits for the
         // bucket's segments to be known.
@@ -57,10 +57,12 @@ impl<P: Platform> Repairer<P> {
             // The bucket's copy of this segment is damaged too. Continue anyway, because the
             // missing segments after it may have intact copies.
             Err(Damaged)
-                if log.published_segment(lost.start).is_some_and(|same| same.end < offsets.end) => {
-            }
+                if log
+                    .published_segment_containing(lost.start)
+                    .is_some_and(|same| same.end < offsets.end) => {}
             Err(Damaged | Deleted)
-                if self.next_obtainable_offset(&audit, offsets.clone()).await < offsets.end => {}
+                if self.next_offset_available_from_peers(&audit, offsets.clone()).await
+                    < offsets.end => {}
             Err(why) => return Err(RepairError::Source { offsets: lost, why }),
             Ok(_) => {}
         }
@@ -68,7 +70,7 @@ impl<P: Platform> Repairer<P> {
             log.partition().seal_if_older(Duration::ZERO).await;
             let is_sealed = log.segments.borrow().active_base_offset() > segment;
             return if is_sealed {
-                Box::pin(self.repair(segment, reading)).await
+                Box::pin(self.repair(segment, read_duration)).await
             } else {
                 Err(RepairError::Postponed)
             };
@@ -78,15 +80,15 @@ impl<P: Platform> Repairer<P> {
         {
             return Err(RepairError::Postponed);
         }
-        let is_whole = matches!(&audit.runs[..], [run] if run.positions == (0..audit.bytes))
+        let is_whole = matches!(&audit.runs[..], [run] if run.positions == (0..audit.segment_len))
             && log
-                .published_segment(lost.start)
+                .published_segment_containing(lost.start)
                 .is_none_or(|published| published.base == lost.start);
         let (mut next, mut audit) =
             if is_whole { (lost.start, SegmentAudit::default()) } else { (segment, audit) };
         let mut result = Ok(());
         while next < offsets.end {
-            let unwanted = log.local_retention_cutoff(u64::MAX);
+            let unwanted = log.local_retention_cutoff_offset(u64::MAX);
             if audit.runs.is_empty() && unwanted.is_some_and(|below| next < below) {
                 // The rebuilt file would be evicted at once.
                 self.report_damage(next);
@@ -94,14 +96,14 @@ impl<P: Platform> Repairer<P> {
             }
             let intact_end = audit.runs.last().map_or(next + 1, |last| last.offsets.end);
             let end = log
-                .published_segment(intact_end - 1)
+                .published_segment_containing(intact_end - 1)
                 .map_or(offsets.end, |same| same.end.min(offsets.end));
             let audit = std::mem::take(&mut audit);
             next = match self.rebuild_file(next..end, &audit).await {
                 Ok(reached) => reached,
                 Err(error @ RepairError::Source { why: Damaged | Deleted, .. }) => {
                     result = result.and(Err(error));
-                    self.next_obtainable_offset(&audit, next..end).await
+                    self.next_offset_available_from_peers(&audit, next..end).await
                 }
                 Err(error) => {
                     self.report_damage(next);
@@ -118,17 +120,22 @@ impl<P: Platform> Repairer<P> {
     /// Called when the file that should hold `offsets` cannot be completed. Returns the offset at
     /// which a new file can begin with batches from other replicas, or the end of `offsets` if
     /// there is none.
-    async fn next_obtainable_offset(&self, audit: &SegmentAudit, offsets: Range<u64>) -> u64 {
+    async fn next_offset_available_from_peers(
+        &self,
+        audit: &SegmentAudit,
+        offsets: Range<u64>,
+    ) -> u64 {
         if !self.has_peers() {
             return offsets.end;
         }
         let (missing, last_passed) = match audit.runs.last() {
-            Some(run) => {
-                (run.offsets.end, run.offsets.end - u64::from(run.positions.end == audit.bytes))
-            }
+            Some(run) => (
+                run.offsets.end,
+                run.offsets.end - u64::from(run.positions.end == audit.segment_len),
+            ),
             None => (offsets.start, offsets.start),
         };
-        GapFetcher::new(self, missing..offsets.end).next_available_after(last_passed).await
+        GapFetcher::new(self, missing..offsets.end).next_available_offset_after(last_passed).await
     }
 
     /// Replaces or creates the file for `offsets`. Returns its end offset, which is lower than
@@ -158,9 +165,11 @@ impl<P: Platform> Repairer<P> {
         };
         let built = output.build(offsets.clone(), audit).await;
         let manifest_lock = log.checkpoints.lock_manifest().await.ok_or(RepairError::Postponed)?;
-        let is_held = log.is_pinned_by_snapshot() || Arc::strong_count(&self.suspend_token) > 1;
-        let is_wanted =
-            log.is_maintenance_allowed() && !is_held && log.segment_of(offsets.start).is_some();
+        let is_held =
+            log.is_pinned_by_snapshot() || Arc::strong_count(&self.suspension_refcount) > 1;
+        let is_wanted = log.is_maintenance_allowed()
+            && !is_held
+            && log.base_offset_of_segment_containing(offsets.start).is_some();
         let installed = match built {
             Ok(summary) if is_wanted => {
                 self.install_rebuilt_file(offsets.start, audit, summary).await
@@ -168,7 +177,7 @@ impl<P: Platform> Repairer<P> {
             built => built.and(Err(RepairError::Postponed)),
         };
         if installed.is_err() {
-            log.dir.remove_incomplete(TEMPORARY_FILE).await;
+            log.dir.remove_incomplete_file(TEMPORARY_FILE).await;
         }
         drop(manifest_lock);
         let (end, index) = installed?;
@@ -185,17 +194,21 @@ impl<P: Platform> Repairer<P> {
     ) -> Result<(u64, SparseIndex), RepairError> {
         let log = &self.log;
         let offsets = segment..summary.sound_end();
-        let original = log.dir.swap_in_repaired_segment(segment, audit.bytes > 0).await?;
+        let original = log.dir.swap_in_repaired_segment(segment, audit.segment_len > 0).await?;
         let info = SealedInfo { bytes: summary.bytes, last_timestamp: summary.last_timestamp };
         log.segments.borrow_mut().record_repaired_segment(segment, offsets.end, info);
         log.invalidate_sealed_caches();
         log.segment_replacement_count.update(|count| count + 1);
-        self.update_last_timestamp();
+        self.raise_timestamp_floor_from_sealed_segments();
         log.counters.add(|c| &c.repaired_segments, 1);
         let messages = audit.lost_offsets(offsets.clone()).map(|lost| lost.end - lost.start).sum();
-        log.shared.notify(&Notice::Repaired { segment, messages, original: original.as_deref() });
+        log.shared.notify_observer(&Notice::Repaired {
+            segment,
+            messages,
+            original: original.as_deref(),
+        });
         if let Some(remote) = &log.remote {
-            remote.retry_object_repair(segment);
+            remote.request_object_repair_retry(segment);
         }
         for gap in log.accepted_losses.remove_within(&offsets) {
             let _ = log.dir.remove(&gap_file_name(&gap)).await;
@@ -224,16 +237,16 @@ impl<P: Platform> ReplacementWriter<'_, P> {
         audit: &SegmentAudit,
     ) -> Result<Summary, RepairError> {
         let (log, mut next) = (self.log, offsets.start);
-        if audit.bytes > 0 {
-            self.reserve_space(audit.bytes)?;
-            self.file.allocate(align_up(audit.bytes)).await?;
+        if audit.segment_len > 0 {
+            self.reserve_space(audit.segment_len)?;
+            self.file.allocate(align_up(audit.segment_len)).await?;
         }
         for run in &audit.runs {
             self.fetch_and_append(next..run.offsets.start, u64::MAX).await?;
-            let from = log.shared.open(&log.log_path(offsets.start), Open::default()).await?;
+            let from = log.shared.open_file(&log.log_path(offsets.start), Open::default()).await?;
             let from = log.shared.scheduled_file(IoClass::Repair, from);
-            for at in run.positions.clone().step_by(READ_BYTES as usize) {
-                let end = run.positions.end.min(at + READ_BYTES);
+            for at in run.positions.clone().step_by(READ_CHUNK_BYTES as usize) {
+                let end = run.positions.end.min(at + READ_CHUNK_BYTES);
                 self.push(&read_range_double_checked(&from, at..end).await?).await?;
             }
             next = run.offsets.end;
@@ -242,10 +255,10 @@ impl<P: Platform> ReplacementWriter<'_, P> {
         // a replica's bucket, however, a damaged object may represent any number of missing
         // offsets, so the size limit applies.
         let is_bounded = log
-            .published_segment(next)
+            .published_segment_containing(next)
             .is_some_and(|same| !(same.is_damaged && self.repairer.has_peers()));
         let bytes_max =
-            if is_bounded { u64::MAX } else { log.config.segment_bytes.max(audit.bytes) };
+            if is_bounded { u64::MAX } else { log.config.segment_bytes.max(audit.segment_len) };
         let end = match self.fetch_and_append(next..offsets.end, bytes_max).await {
             // Keep the batches that were fetched. The remaining offsets stay a hole.
             Err(
@@ -309,10 +322,10 @@ impl<P: Platform> ReplacementWriter<'_, P> {
     }
 
     async fn push(&mut self, bytes: &[u8]) -> Result<(), IoError> {
-        for bytes in bytes.chunks(READ_BYTES as usize) {
+        for bytes in bytes.chunks(READ_CHUNK_BYTES as usize) {
             self.summary.feed(bytes);
             self.unwritten.extend_from_slice(bytes);
-            if self.unwritten.len() as u64 >= READ_BYTES {
+            if self.unwritten.len() as u64 >= READ_CHUNK_BYTES {
                 self.write_buffered(align_down(self.unwritten.len() as u64) as usize).await?;
             }
         }

@@ -20,7 +20,7 @@ use crate::signal::run_with_deadline;
 pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 const FETCH_BYTES: usize = 1 << 20;
 /// The search for the end of a loss tries about this many evenly spaced offsets.
-const LOSS_END_SEARCH_SAMPLES: u64 = 16;
+const PROBES_TO_FIND_END_OF_LOSS: u64 = 16;
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
 /// One or more verified, consecutive batches.
@@ -90,7 +90,7 @@ async fn read_bucket<P: Platform>(log: &LogFiles<P>, offset: u64) -> Result<Byte
     let (_, remote) = log.bucket().ok_or(SourceError::Behind)?;
     let unavailable = |error: PollError| SourceError::Unavailable(error.to_string());
     loop {
-        let failure = match log.published_segment(offset) {
+        let failure = match log.published_segment_containing(offset) {
             Some(_) => match read::read_batches_from_bucket(log, remote, offset, FETCH_BYTES).await
             {
                 Ok(bytes) => return Ok(bytes),
@@ -103,7 +103,7 @@ async fn read_bucket<P: Platform>(log: &LogFiles<P>, offset: u64) -> Result<Byte
             }
             None => Some(SourceError::Behind),
         };
-        match (failure, log.check_loss_is_reportable()) {
+        match (failure, log.check_damage_may_be_reported_as_loss()) {
             (None, _) | (_, Err(PollError::Fetching)) => {}
             (Some(failure), Ok(())) => return Err(failure),
             (Some(_), Err(error)) => return Err(unavailable(error)),
@@ -119,9 +119,9 @@ pub(in crate::partition) struct GapFetcher<'a, P: Platform> {
     offsets: Range<u64>,
     /// The local batches after and before the gap. They are read when a source first returns
     /// batches.
-    next_and_previous_batch: Option<[Option<BatchHeader>; 2]>,
+    batches_after_and_before_gap: Option<[Option<BatchHeader>; 2]>,
     /// The sources, and for each whether its history was checked.
-    sources_with_checked_flag: Vec<(CopySource, bool)>,
+    sources_with_history_checked_flag: Vec<(CopySource, bool)>,
 }
 
 impl<'a, P: Platform> GapFetcher<'a, P> {
@@ -130,14 +130,14 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
         GapFetcher {
             log: &repairer.log,
             offsets,
-            next_and_previous_batch: None,
-            sources_with_checked_flag: sources,
+            batches_after_and_before_gap: None,
+            sources_with_history_checked_flag: sources,
         }
     }
 
     /// Keeps only the bucket if `to_bucket` is set, and otherwise only the other sources.
-    pub(super) fn restrict_sources(&mut self, to_bucket: bool) {
-        self.sources_with_checked_flag
+    pub(super) fn restrict_to_bucket_or_peers(&mut self, to_bucket: bool) {
+        self.sources_with_history_checked_flag
             .retain(|(source, _)| matches!(source, CopySource::Bucket) == to_bucket);
     }
 
@@ -148,13 +148,15 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
         offset: u64,
     ) -> Result<Batches, Vec<SourceFailure>> {
         let mut tried = Vec::new();
-        for at in 0..self.sources_with_checked_flag.len() {
-            match (self.fetch_from_source(at, offset).await, &self.sources_with_checked_flag[at].0)
-            {
+        for at in 0..self.sources_with_history_checked_flag.len() {
+            match (
+                self.fetch_from_source(at, offset).await,
+                &self.sources_with_history_checked_flag[at].0,
+            ) {
                 (Ok(batches), _) => {
                     // Try this source first next time, so that a source that hangs is not waited
                     // for again.
-                    self.sources_with_checked_flag.swap(0, at);
+                    self.sources_with_history_checked_flag.swap(0, at);
                     return Ok(batches);
                 }
                 (Err(why), CopySource::Bucket) => tried.push(("bucket", why)),
@@ -176,10 +178,10 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
     /// Returns the first offset after `lost` at which a source has a batch, or else the end of the
     /// gap. Sources do not report where a loss ends, so this samples and bisects. It can miss a few
     /// intact batches between two losses.
-    pub(crate) async fn next_available_after(&mut self, mut lost: u64) -> u64 {
+    pub(crate) async fn next_available_offset_after(&mut self, mut lost: u64) -> u64 {
         let (end, mut step) = (self.offsets.end, 1);
         let (mut found, step_max) =
-            (end, end.saturating_sub(lost).div_ceil(LOSS_END_SEARCH_SAMPLES));
+            (end, end.saturating_sub(lost).div_ceil(PROBES_TO_FIND_END_OF_LOSS));
         while lost + 1 < found && self.log.is_maintenance_allowed() {
             let offset =
                 if found < end { lost.midpoint(found) } else { (end - 1).min(lost + step) };
@@ -192,18 +194,22 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
         found
     }
 
-    async fn fetch_from_source(&mut self, at: usize, offset: u64) -> Result<Batches, SourceError> {
-        let (source, is_checked) = self.sources_with_checked_flag[at].clone();
+    async fn fetch_from_source(
+        &mut self,
+        source_index: usize,
+        offset: u64,
+    ) -> Result<Batches, SourceError> {
+        let (source, is_checked) = self.sources_with_history_checked_flag[source_index].clone();
         let mut batches = source.fetch(self.log, offset).await?;
-        if self.next_and_previous_batch.is_none() {
+        if self.batches_after_and_before_gap.is_none() {
             let previous = local_batch_header(self.log, self.offsets.start.wrapping_sub(1)).await;
-            self.next_and_previous_batch =
+            self.batches_after_and_before_gap =
                 Some([local_batch_header(self.log, self.offsets.end).await, previous]);
         }
-        let [next, previous] = self.next_and_previous_batch.unwrap_or_default();
+        let [next, previous] = self.batches_after_and_before_gap.unwrap_or_default();
         if !is_checked {
             self.check_same_history(&source).await?;
-            self.sources_with_checked_flag[at].1 = true;
+            self.sources_with_history_checked_flag[source_index].1 = true;
         }
         batches.retain(|(batch, _)| batch.base_offset < self.offsets.end);
         let earliest = previous.map_or(0, |previous| previous.base_timestamp);
@@ -224,7 +230,8 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
     /// forked between that batch and the end of the gap.
     async fn check_same_history(&self, source: &CopySource) -> Result<(), SourceError> {
         let mut agreed = 0;
-        for neighbour in self.next_and_previous_batch.unwrap_or_default().into_iter().flatten() {
+        for neighbour in self.batches_after_and_before_gap.unwrap_or_default().into_iter().flatten()
+        {
             match source.check_has_same_batch(self.log, &neighbour).await {
                 Ok(()) => {
                     agreed = offsets_of(&neighbour).end;

@@ -25,11 +25,11 @@ pub(super) struct RepairState {
     /// The damaged objects whose whole loss was accepted, by first offset.
     pub(super) objects_with_accepted_loss: BTreeSet<u64>,
     /// Whether the repair task is running.
-    pub(super) is_running: bool,
+    pub(super) is_repair_task_running: bool,
     /// Whether a replica's one-time scan for missing or incomplete segment files has started, and
     /// whether it has finished.
-    pub(super) is_hole_scan_started: bool,
-    pub(super) is_hole_scan_done: bool,
+    pub(super) is_missing_segment_scan_started: bool,
+    pub(super) is_missing_segment_scan_done: bool,
     /// The segment that is being repaired, and the number of messages left to copy. This may stay
     /// set after the segment's report is removed.
     pub(super) repairing_segment_and_messages_left: Option<(u64, u64)>,
@@ -37,17 +37,17 @@ pub(super) struct RepairState {
     /// and end offsets.
     pub(super) fetch_misses_by_object_range: BTreeMap<(u64, u64), u32>,
     /// A repair waits until the visible end reaches this offset.
-    pub(super) awaited_visible_end: Option<u64>,
+    pub(super) retry_at_visible_end_offset: Option<u64>,
 }
 
 #[derive(Default)]
 pub(super) struct DamageReport {
     /// Keeps the segment in the shard's count of damaged segments. `None` once the operator has
     /// accepted the loss, which ends the repair attempts.
-    damaged_count_guard: Option<Rc<()>>,
-    is_attempted: bool,
+    damaged_segment_count_guard: Option<Rc<()>>,
+    was_repair_attempted: bool,
     /// Whether the last attempt was postponed, for example by a backup or an eviction.
-    is_postponed: bool,
+    was_repair_postponed: bool,
     /// The number of failed attempts, excluding those that failed at offsets above the visible end.
     failed_attempts: u32,
     /// Consecutive attempts in which every source responded, and none had the batches.
@@ -59,7 +59,8 @@ pub(super) struct DamageReport {
 impl DamageReport {
     /// Whether another copy may still supply the segment's batches.
     fn may_be_repairable(&self) -> bool {
-        self.damaged_count_guard.is_some() && self.consecutive_fetch_misses < FETCH_MISSES_MAX
+        self.damaged_segment_count_guard.is_some()
+            && self.consecutive_fetch_misses < FETCH_MISSES_MAX
     }
 }
 
@@ -84,7 +85,7 @@ impl RepairState {
 
     /// Returns how many of the `messages` of `segment` are waiting for a repair. Returns 0 if the
     /// segment is being repaired now.
-    pub(super) fn queued_missing_messages(&self, segment: u64, messages: u64) -> u64 {
+    pub(super) fn messages_awaiting_repair(&self, segment: u64, messages: u64) -> u64 {
         let is_running = self.repairing_segment_and_messages_left.is_some_and(|it| it.0 == segment);
         let waiting = self
             .reports_by_segment
@@ -110,28 +111,30 @@ impl RepairState {
     /// Records `segment` as damaged. Returns whether it was not reported before.
     pub(super) fn add_damage_report(&mut self, segment: u64, guard: Rc<()>) -> bool {
         let is_new = !self.reports_by_segment.contains_key(&segment);
-        let report = DamageReport { damaged_count_guard: Some(guard), ..DamageReport::default() };
+        let report =
+            DamageReport { damaged_segment_count_guard: Some(guard), ..DamageReport::default() };
         self.reports_by_segment.entry(segment).or_insert(report);
         is_new
     }
 
     /// Returns whether the caller must start the repair task, and if so marks that task as running.
     pub(super) fn try_mark_running(&mut self) -> bool {
-        !self.reports_by_segment.is_empty() && !std::mem::replace(&mut self.is_running, true)
+        !self.reports_by_segment.is_empty()
+            && !std::mem::replace(&mut self.is_repair_task_running, true)
     }
 
     /// The damaged segments whose loss was not accepted.
     pub(super) fn unresolved_segments(&self) -> impl Iterator<Item = u64> {
         self.reports_by_segment
             .iter()
-            .filter(|(_, it)| it.damaged_count_guard.is_some())
+            .filter(|(_, it)| it.damaged_segment_count_guard.is_some())
             .map(|(segment, _)| *segment)
     }
 
     /// Returns the next segment to repair in a pass that has reached the offset `from`. Segments
     /// that were never attempted come first.
-    pub(super) fn next_segment(&self, from: u64) -> Option<u64> {
-        let new = self.reports_by_segment.iter().find(|(_, it)| !it.is_attempted);
+    pub(super) fn next_segment_to_repair(&self, from: u64) -> Option<u64> {
+        let new = self.reports_by_segment.iter().find(|(_, it)| !it.was_repair_attempted);
         new.map(|(segment, _)| *segment)
             .or_else(|| self.unresolved_segments().find(|it| *it >= from))
     }
@@ -139,20 +142,23 @@ impl RepairState {
     /// Whether `segment` is still waiting for a repair attempt. If `ignores_postponed` is set, a
     /// postponed attempt does not count.
     pub(super) fn awaits_attempt(&self, segment: u64, ignores_postponed: bool) -> bool {
-        let awaits = |it: &DamageReport| !it.is_attempted || (ignores_postponed && it.is_postponed);
-        self.is_running && self.reports_by_segment.get(&segment).is_some_and(awaits)
+        let awaits = |it: &DamageReport| {
+            !it.was_repair_attempted || (ignores_postponed && it.was_repair_postponed)
+        };
+        self.is_repair_task_running && self.reports_by_segment.get(&segment).is_some_and(awaits)
     }
 
     pub(super) fn is_in_first_repair_attempts(&self, segment: u64) -> bool {
         let is_early = |it: &DamageReport| {
-            it.damaged_count_guard.is_some() && it.failed_attempts <= FAILURES_BEFORE_WARNING
+            it.damaged_segment_count_guard.is_some()
+                && it.failed_attempts <= FAILURES_BEFORE_WARNING
         };
-        self.is_running && self.reports_by_segment.get(&segment).is_some_and(is_early)
+        self.is_repair_task_running && self.reports_by_segment.get(&segment).is_some_and(is_early)
     }
 
     /// Counts a failed attempt, and returns whether to warn about it. On a replica, `visible` is
     /// the end of the offsets that consumers may read.
-    pub(super) fn record_failure(
+    pub(super) fn record_failure_and_check_warning_due(
         &mut self,
         segment: u64,
         error: &RepairError,
@@ -160,19 +166,19 @@ impl RepairState {
         visible: Option<u64>,
     ) -> bool {
         let Some(report) = self.reports_by_segment.get_mut(&segment) else { return false };
-        report.is_attempted = true;
-        report.is_postponed = matches!(error, RepairError::Postponed);
-        report.damaged_count_guard.take_if(|_| is_accepted);
+        report.was_repair_attempted = true;
+        report.was_repair_postponed = matches!(error, RepairError::Postponed);
+        report.damaged_segment_count_guard.take_if(|_| is_accepted);
         let is_expected = match error {
             RepairError::Source { offsets, .. } if visible.is_some_and(|it| it < offsets.end) => {
-                self.awaited_visible_end =
-                    Some(offsets.end.min(self.awaited_visible_end.unwrap_or(u64::MAX)));
+                self.retry_at_visible_end_offset =
+                    Some(offsets.end.min(self.retry_at_visible_end_offset.unwrap_or(u64::MAX)));
                 return false;
             }
             RepairError::Source { why: Behind | Unavailable(_), .. } => {
                 visible.is_some() && report.failed_attempts < FAILURES_BEFORE_WARNING
             }
-            _ => report.is_postponed,
+            _ => report.was_repair_postponed,
         };
         if report.may_be_repairable() {
             let is_refused =

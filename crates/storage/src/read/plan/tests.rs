@@ -28,8 +28,8 @@ fn make_limits(
     until_offset: u64,
 ) -> WindowLimits {
     WindowLimits {
-        size,
-        size_for_large_batch: extended_size,
+        window_bytes: size,
+        window_bytes_for_large_batch: extended_size,
         read_ahead_bytes,
         until_offset,
         fixed_window_bytes: None,
@@ -92,9 +92,9 @@ fn read_windows_end_at_batch_boundaries_where_possible() {
         // windows share that block.
         (UNBOUNDED, 0, 0, UNBOUNDED, 70_000, true),
         (UNBOUNDED, 70_000, 0, UNBOUNDED, 140_000, true),
-        // No entry fits in `size`, but the next entry is within `size_for_large_batch`.
+        // No entry fits in `size`, but the next entry is within `window_bytes_for_large_batch`.
         (UNBOUNDED, 140_000, 0, UNBOUNDED, 1_200_000, true),
-        // The next entry is beyond `size_for_large_batch` too, so a full window is read, with slack
+        // The next entry is beyond `window_bytes_for_large_batch` too, so a full window is read, with slack
         // for a batch that begins inside a block.
         (UNBOUNDED, 1_200_000, 0, UNBOUNDED, 1_196_032 + 136 * KIB, false),
         // Once the reader knows the batch's length, the window covers the whole batch.
@@ -124,7 +124,11 @@ fn read_windows_end_at_batch_boundaries_where_possible() {
             at_least,
             make_limits(size, 2 << 20, 0, until),
         );
-        let expected = WindowBounds { from: position, to, ends_at_batch_boundary: ends_at_batch };
+        let expected = WindowBounds {
+            start_position: position,
+            end_position: to,
+            ends_at_batch_boundary: ends_at_batch,
+        };
         assert_eq!(bounds, expected, "{at_least} at {position} to {end}, until {until}");
     }
 }
@@ -140,7 +144,7 @@ fn a_large_window_ends_at_the_index_entry_after_the_last_wanted_offset() {
             0,
             make_limits(1 << 20, 8 << 20, 0, until),
         )
-        .to
+        .end_position
     };
     assert_eq!(
         [end_of(1), end_of(11), end_of(101), end_of(UNBOUNDED)],
@@ -148,7 +152,7 @@ fn a_large_window_ends_at_the_index_entry_after_the_last_wanted_offset() {
     );
     assert_eq!(
         plan_window(&SparseIndex::default(), UNBOUNDED, 0, 0, make_limits(KIB << 6, 8 << 20, 0, 1))
-            .to,
+            .end_position,
         72 * KIB
     );
 }
@@ -169,7 +173,7 @@ fn read_ahead_skips_windows_that_are_already_cached() {
             make_limits(128 * KIB, 8 << 20, ahead, until),
             cached,
         );
-        bounds.map(|bounds| bounds.from..bounds.to)
+        bounds.map(|bounds| bounds.start_position..bounds.end_position)
     };
     assert_eq!(next(0, 300 * KIB, UNBOUNDED, UNBOUNDED, &[]), Some(0..130_000));
     let one = [(0, 130_000, true)];
@@ -205,17 +209,17 @@ fn window_size_and_read_ahead_grow_with_poll_size_and_sequential_reads() {
     ];
     for (bytes, skip_bytes, sequential_bytes, size, read_ahead_bytes, bounded) in cases {
         let actual = ReadDemand {
-            bytes,
+            reply_bytes_left: bytes,
             until_offset: 77,
-            skip_bytes,
-            sequential_bytes,
+            bytes_before_first_batch_max: skip_bytes,
+            sequentially_read_bytes: sequential_bytes,
             batch_bytes_max: u64::MAX,
         }
         .window_limits(&limits, 64 * KIB);
         let until_offset = if bounded { 77 } else { u64::MAX };
         let expected = WindowLimits {
-            size,
-            size_for_large_batch: 8 << 20,
+            window_bytes: size,
+            window_bytes_for_large_batch: 8 << 20,
             read_ahead_bytes,
             until_offset,
             fixed_window_bytes: None,
@@ -228,28 +232,28 @@ fn window_size_and_read_ahead_grow_with_poll_size_and_sequential_reads() {
     }
     let none = SharedLimits { read_bytes: 4 << 10, read_ahead_bytes: 0, ..limits };
     let actual = ReadDemand {
-        bytes: 1 << 20,
+        reply_bytes_left: 1 << 20,
         until_offset: 1,
-        skip_bytes: 0,
-        sequential_bytes: 1 << 30,
+        bytes_before_first_batch_max: 0,
+        sequentially_read_bytes: 1 << 30,
         batch_bytes_max: u64::MAX,
     }
     .window_limits(&none, 64 * KIB);
     assert_eq!(
-        (actual.size, actual.read_ahead_bytes),
+        (actual.window_bytes, actual.read_ahead_bytes),
         (4 * KIB, 0),
         "small windows, nothing ahead"
     );
     let long = |sequential_bytes| {
         ReadDemand {
-            bytes: 4_000,
+            reply_bytes_left: 4_000,
             until_offset: 1,
-            skip_bytes: 0,
-            sequential_bytes,
+            bytes_before_first_batch_max: 0,
+            sequentially_read_bytes: sequential_bytes,
             batch_bytes_max: u64::MAX,
         }
         .window_limits(&limits, 2 << 20)
-        .size_for_large_batch
+        .window_bytes_for_large_batch
     };
     assert_eq!(
         [long(0), long(300 * KIB), long(2 << 20)],

@@ -7,9 +7,9 @@ use std::rc::Rc;
 use corelog_format::{Mark, SegmentNote, index_file_name, segment_file_name};
 use corelog_io::{BLOCK, File, IoError, Open, Platform, align_up};
 
-use self::rewrite::Rewriter;
+use self::rewrite::SegmentRewriter;
 use super::OpenReport;
-use super::step::{COPY_INTENT_FILE, RecoveryStep, SEGMENT_COPY_FILE};
+use super::step::{RecoveryStep, SEGMENT_COPY_FILE, SEGMENT_COPY_INTENT_FILE};
 use crate::canary::{self, Canary};
 use crate::config::LogConfig;
 use crate::dir::manifest::ManifestState;
@@ -74,11 +74,14 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
                 dir.create_marker_file(&SegmentNote::Damaged.file_name(offset)).await?
             }
             RecoveryStep::RecordFork(fork) => dir.create_marker_file(&fork.file_name()).await?,
-            RecoveryStep::QuarantineNonCrashDamage { offset, range } => {
+            RecoveryStep::QuarantineNonCrashDamage {
+                log_end_offset: offset,
+                byte_range: range,
+            } => {
                 let tail = self.active_segment.as_ref().map(|(_, file)| (&**file, range));
                 self.report.altered = Some(dir.quarantine_altered_tail(offset, tail).await?);
             }
-            RecoveryStep::QuarantineRange { segment, file_stem: stem, range } => {
+            RecoveryStep::QuarantineRange { segment, file_stem: stem, byte_range: range } => {
                 // Sync first. After a power cut the next attempt must see the same bytes, or it
                 // would quarantine a second copy.
                 let file = self.segment_file(segment).await?;
@@ -92,7 +95,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
                 self.report.quarantined.dedup();
             }
             RecoveryStep::CreateDirectory => dir.create_dir_all().await?,
-            RecoveryStep::Touch(name) => dir.touch(&name).await?,
+            RecoveryStep::CreateEmptyFile(name) => dir.touch(&name).await?,
             RecoveryStep::ReplaceFile(name, bytes) => {
                 dir.write_atomically(name, FileContent::Bytes(&bytes)).await?
             }
@@ -120,28 +123,32 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
             }
             RecoveryStep::CloseActiveSegment => self.close_active().await?,
             RecoveryStep::SyncSegment(segment) => self.segment_file(segment).await?.sync().await?,
-            RecoveryStep::Rewrite(unsynced, len) => {
+            RecoveryStep::RewriteInPlace(unsynced, len) => {
                 // A file that is hard-linked into a backup was durable when it was sealed, and must
                 // not change.
                 let file = self.segment_file(unsynced.segment).await?;
                 if !file.is_linked().await? {
-                    Rewriter::new(dir, unsynced.segment, file).rewrite(&unsynced, len).await?;
+                    SegmentRewriter::new(dir, unsynced.segment, file)
+                        .rewrite(&unsynced, len)
+                        .await?;
                     self.report.rewritten_bytes +=
                         unsynced.positions.end - unsynced.positions.start;
                 }
             }
             RecoveryStep::RestoreFromJournal { position, bytes, file_len: len } => {
                 let (segment, file) = self.active_segment();
-                Rewriter::new(dir, segment, file).overwrite(position, &bytes, len).await?;
+                SegmentRewriter::new(dir, segment, file).overwrite(position, &bytes, len).await?;
             }
             RecoveryStep::BreakHardLink(len) => {
                 let (segment, file) = self.active_segment();
                 self.replace_by_copy(segment, &file, len).await?;
                 self.open_as_active(segment).await?;
             }
-            RecoveryStep::SetLen(len) => set_len_and_sync(&*self.active_segment().1, len).await?,
+            RecoveryStep::SetActiveSegmentLen(len) => {
+                set_len_and_sync(&*self.active_segment().1, len).await?
+            }
             RecoveryStep::ReleasePreallocatedSpace { segment, len } => {
-                let file = dir.lock_segment(segment, false).await?;
+                let file = dir.open_and_lock_segment(segment, false).await?;
                 let allocated = file.len().await?;
                 if allocated > len && allocated == align_up(allocated) && !file.is_linked().await? {
                     set_len_and_sync(&file, len).await?;
@@ -157,7 +164,8 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
             RecoveryStep::RemoveSegment(segment) => {
                 dir.remove(&index_file_name(segment)).await?;
                 dir.remove(&segment_file_name(segment)).await?;
-                dir.leave_marker_on_error(dir.sync().await, &segment_file_name(segment)).await?;
+                dir.create_marker_if_sync_failed(dir.sync().await, &segment_file_name(segment))
+                    .await?;
             }
             RecoveryStep::CreateManifest => dir.create_manifest().await?,
             RecoveryStep::RewriteManifest => dir.rewrite_manifest(self.manifest()).await?,
@@ -185,7 +193,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
     }
 
     async fn open_as_active(&mut self, segment: u64) -> Result<(), IoError> {
-        let file = self.dir.lock_segment(segment, self.config.enforce_fsync).await?;
+        let file = self.dir.open_and_lock_segment(segment, self.config.enforce_fsync).await?;
         self.active_segment = Some((segment, Rc::new(file)));
         Ok(())
     }
@@ -203,7 +211,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
             return Ok(file);
         }
         let path = self.dir.path(&segment_file_name(segment));
-        self.dir.shared.open(&path, Open { write: true, ..Open::default() }).await.map(Rc::new)
+        self.dir.shared.open_file(&path, Open { write: true, ..Open::default() }).await.map(Rc::new)
     }
 
     async fn create_segment(&mut self, segment: u64) -> Result<(), IoError> {
@@ -218,7 +226,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
 
     async fn quarantine_segment(&mut self, segment: u64, used_bytes: u64) -> Result<(), IoError> {
         let (dir, name) = (self.dir, segment_file_name(segment));
-        let file = dir.lock_segment(segment, false).await?;
+        let file = dir.open_and_lock_segment(segment, false).await?;
         if used_bytes > 0 && !file.is_linked().await? {
             set_len_and_sync(&file, used_bytes).await?;
         }
@@ -229,24 +237,24 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
             dir.remove(&name).await?;
             self.report.blank_removed += 1;
         } else {
-            let (_, kept) = dir.list_quarantined_copies(&name).await?;
+            let (_, kept) = dir.quarantined_copy_names_and_next_name(&name).await?;
             dir.rename(&name, &kept).await?;
             self.report.cut_bytes += used_bytes;
             self.report.quarantined.push(dir.path(&kept));
-            dir.leave_marker_on_error(dir.sync_quarantine().await, &name).await?;
+            dir.create_marker_if_sync_failed(dir.sync_quarantine().await, &name).await?;
         }
-        dir.leave_marker_on_error(dir.sync().await, &name).await
+        dir.create_marker_if_sync_failed(dir.sync().await, &name).await
     }
 
     async fn truncate_segment(&self, end: Mark, must_copy: bool) -> Result<(), IoError> {
         let (dir, name) = (self.dir, index_file_name(end.segment));
-        let mut index = DirReader::new(dir).index(end.segment, self.config.index_step).await;
+        let mut index = DirReader::new(dir).load_index(end.segment, self.config.index_step).await;
         index.truncate_at(end.position);
         // Remove the index durably first. Otherwise entries beyond the truncation point could
         // reappear and describe other batches.
         dir.remove(&name).await?;
         dir.sync().await?;
-        let file = dir.lock_segment(end.segment, false).await?;
+        let file = dir.open_and_lock_segment(end.segment, false).await?;
         if must_copy || file.is_linked().await? {
             self.replace_by_copy(end.segment, &file, end.position).await?;
         } else {
@@ -280,10 +288,10 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
         len: u64,
     ) -> Result<(), IoError> {
         self.dir.write(SEGMENT_COPY_FILE, FileContent::RangeOfFile(file, 0..len)).await?;
-        self.dir.touch(COPY_INTENT_FILE).await?;
+        self.dir.touch(SEGMENT_COPY_INTENT_FILE).await?;
         self.dir.rename(SEGMENT_COPY_FILE, &segment_file_name(segment)).await?;
         self.dir.sync().await?;
-        self.dir.remove(COPY_INTENT_FILE).await
+        self.dir.remove(SEGMENT_COPY_INTENT_FILE).await
     }
 }
 

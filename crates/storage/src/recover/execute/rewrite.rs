@@ -14,13 +14,13 @@ use corelog_io::{BLOCK, File, IoError, IoOp, Platform, align_down, align_up};
 use crate::dir::{PartitionDir, write_padded};
 use crate::recover::survey::walk::UnsyncedBatches;
 use crate::resources::FileOf;
-use crate::segment::scanner::{BatchWalker, Damage, ReadFault, expect_batch_at_offset};
+use crate::segment::scanner::{BatchWalker, Damage, ReadFault, scan_expectation_for_offset};
 
 /// Bytes read and written at once.
 const COPY_CHUNK_BYTES: usize = 256 << 10;
 
 /// Writes bytes at any position in a segment, including positions that are not block-aligned.
-pub(super) struct Rewriter<'a, P: Platform> {
+pub(super) struct SegmentRewriter<'a, P: Platform> {
     dir: &'a PartitionDir<P>,
     path: PathBuf,
     file: Rc<FileOf<P>>,
@@ -29,9 +29,9 @@ pub(super) struct Rewriter<'a, P: Platform> {
     write_position: u64,
 }
 
-impl<'a, P: Platform> Rewriter<'a, P> {
+impl<'a, P: Platform> SegmentRewriter<'a, P> {
     pub(super) fn new(dir: &'a PartitionDir<P>, segment: u64, file: Rc<FileOf<P>>) -> Self {
-        Rewriter {
+        SegmentRewriter {
             dir,
             path: dir.path(&segment_file_name(segment)),
             file,
@@ -46,7 +46,8 @@ impl<'a, P: Platform> Rewriter<'a, P> {
         unsynced: &UnsyncedBatches,
         len: u64,
     ) -> Result<(), IoError> {
-        let expect = expect_batch_at_offset(self.dir.location.partition_id, unsynced.first_offset);
+        let expect =
+            scan_expectation_for_offset(self.dir.location.partition_id, unsynced.first_offset);
         let mut walker = BatchWalker::new(
             Rc::clone(&self.file),
             unsynced.positions.start,
@@ -92,7 +93,7 @@ impl<'a, P: Platform> Rewriter<'a, P> {
     async fn seek(&mut self, position: u64) -> Result<(), IoError> {
         self.write_position = align_down(position);
         if position > self.write_position {
-            self.unwritten = self.read_block_twice(self.write_position).await?;
+            self.unwritten = self.read_block_twice_and_compare(self.write_position).await?;
             self.unwritten.truncate((position - self.write_position) as usize);
         }
         Ok(())
@@ -114,7 +115,7 @@ impl<'a, P: Platform> Rewriter<'a, P> {
         let (end, filled) =
             (self.write_position + self.unwritten.len() as u64, self.unwritten.len() % BLOCK);
         if filled > 0 && len > end {
-            let block = self.read_block_twice(align_down(end)).await?;
+            let block = self.read_block_twice_and_compare(align_down(end)).await?;
             self.unwritten.extend_from_slice(&block[filled..]);
         }
         self.write_buffered(self.unwritten.len()).await
@@ -129,7 +130,7 @@ impl<'a, P: Platform> Rewriter<'a, P> {
 
     /// Reads one block, padded with zeros. Part of a batch cannot be verified by its checksum, so
     /// two reads must agree.
-    async fn read_block_twice(&self, start: u64) -> Result<Vec<u8>, IoError> {
+    async fn read_block_twice_and_compare(&self, start: u64) -> Result<Vec<u8>, IoError> {
         let mut block = self.file.read_at(start, BLOCK).await?.as_ref().to_vec();
         if block != self.file.read_at(start, BLOCK).await?.as_ref() {
             return Err(self.unstable_read_error(start));

@@ -14,10 +14,10 @@ use std::ops::Range;
 use corelog_format::tier::Fork;
 use corelog_format::{Mark, gap_file_name, index_file_name, segment_file_name};
 
-use super::{PlannedLog, RecoveryContext, directory};
+use super::{PlannedLogState, RecoveryContext, directory};
 use crate::canary::{self, Canary};
 use crate::dir::manifest::{ManifestBounds, empty_segment_mark};
-use crate::recover::step::{COPY_INTENT_FILE, RecoveryStep, TRUNCATE_INTENT_FILE};
+use crate::recover::step::{RecoveryStep, SEGMENT_COPY_INTENT_FILE, TRUNCATE_INTENT_FILE};
 use crate::recover::survey::DirSurvey;
 use crate::recover::{OpenDamage, OpenReport};
 
@@ -37,7 +37,7 @@ pub(crate) enum ClosedLogChange {
     /// The log becomes empty, and continues at this offset.
     ResetToOffset(u64),
     /// The log continues in this empty segment. Polls report the offsets before it as damaged.
-    SkipTo(Mark),
+    SkipToNewSegment(Mark),
 }
 
 impl ClosedLogChange {
@@ -49,7 +49,7 @@ impl ClosedLogChange {
     ) -> Vec<RecoveryStep> {
         let mut steps = Vec::from_iter(directory::steps_for_interrupted_repairs(survey));
         let (begin, finish) = (
-            RecoveryStep::Touch(TRUNCATE_INTENT_FILE.to_owned()),
+            RecoveryStep::CreateEmptyFile(TRUNCATE_INTENT_FILE.to_owned()),
             RecoveryStep::Remove(TRUNCATE_INTENT_FILE.to_owned()),
         );
         let truncate = |bounds: ManifestBounds, end| {
@@ -119,12 +119,12 @@ impl ClosedLogChange {
                     .flat_map(|segment| [index_file_name(*segment), segment_file_name(*segment)]);
                 steps.extend(
                     names
-                        .chain(survey.records.accepted_losses.iter().map(gap_file_name))
+                        .chain(survey.dir_metadata.accepted_losses.iter().map(gap_file_name))
                         .map(RecoveryStep::Remove),
                 );
                 steps.extend([RecoveryStep::SyncDirectory, finish]);
             }
-            ClosedLogChange::SkipTo(end) => {
+            ClosedLogChange::SkipToNewSegment(end) => {
                 let lost = bounds.durable_mark.next_offset;
                 steps.splice(
                     ..0,
@@ -148,7 +148,7 @@ fn truncation_steps(
     bounds: ManifestBounds,
 ) -> Vec<RecoveryStep> {
     let (end, mut steps) =
-        (bounds.durable_mark, vec![RecoveryStep::Touch(TRUNCATE_INTENT_FILE.to_owned())]);
+        (bounds.durable_mark, vec![RecoveryStep::CreateEmptyFile(TRUNCATE_INTENT_FILE.to_owned())]);
     steps.extend(
         (!canary::is_active(Canary::HighMark)).then_some(RecoveryStep::CommitManifest(bounds)),
     );
@@ -160,7 +160,7 @@ fn truncation_steps(
             .take_while(|segment| *segment >= end.next_offset)
             .map(RecoveryStep::RemoveSegment),
     );
-    let gaps = survey.records.accepted_losses.iter().filter(|gap| gap.end > end.next_offset);
+    let gaps = survey.dir_metadata.accepted_losses.iter().filter(|gap| gap.end > end.next_offset);
     steps.extend(gaps.map(gap_file_name).map(RecoveryStep::Remove));
     steps.push(match end.position {
         0 => RecoveryStep::CreateSegment(end.segment),
@@ -169,37 +169,41 @@ fn truncation_steps(
         }
     });
     steps.extend(
-        [COPY_INTENT_FILE, TRUNCATE_INTENT_FILE].map(|name| RecoveryStep::Remove(name.to_owned())),
+        [SEGMENT_COPY_INTENT_FILE, TRUNCATE_INTENT_FILE]
+            .map(|name| RecoveryStep::Remove(name.to_owned())),
     );
     steps
 }
 
 /// Returns the steps that complete an interrupted truncation or align the log with its bucket, if
 /// any are needed. The directory must be surveyed again afterwards.
-pub(in crate::recover) fn plan_pending_truncation_or_bucket_alignment(
+pub(in crate::recover) fn plan_pending_truncation_or_bucket_reconciliation(
     context: &mut RecoveryContext<'_>,
     survey: &DirSurvey,
-    outcome: &PlannedLog,
+    outcome: &PlannedLogState,
     report: &mut OpenReport,
 ) -> Option<Vec<RecoveryStep>> {
     let (mut bounds, end) = (outcome.bounds, outcome.bounds.durable_mark);
-    if survey.has_intent_file && !std::mem::replace(&mut context.progress.has_truncated, true) {
+    if survey.has_truncate_or_copy_intent_file
+        && !std::mem::replace(&mut context.progress.has_truncated, true)
+    {
         // A truncation was interrupted. Truncating again at the log's current end repeats every
         // change that may not be durable. One such change is the removal of the next segment, so
         // that file is created and removed again.
         let mut steps = vec![
             RecoveryStep::CloseActiveSegment,
-            RecoveryStep::Touch(segment_file_name(end.next_offset)),
+            RecoveryStep::CreateEmptyFile(segment_file_name(end.next_offset)),
         ];
         steps.extend(truncation_steps(survey, &[end.next_offset], bounds.ending_at(end)));
         return Some(steps);
     }
     // Offsets that are published in the bucket must never be issued again. Replicas are exempt,
     // because the leader decides where their log ends.
-    let remote = survey.records.remote.as_ref().filter(|_| !context.is_replica)?;
+    let remote =
+        survey.dir_metadata.bucket_manifest_copy.as_ref().filter(|_| !context.is_replica)?;
     let (is_behind, mut steps) = (end.next_offset < remote.end(), Vec::new());
     if !(is_behind || bounds.start_offset < remote.start)
-        || std::mem::replace(&mut context.progress.has_aligned_with_bucket, true)
+        || std::mem::replace(&mut context.progress.has_reconciled_with_bucket, true)
     {
         return None;
     }
@@ -218,7 +222,7 @@ pub(in crate::recover) fn plan_pending_truncation_or_bucket_alignment(
         };
         steps.extend([RecoveryStep::RecordFork(fork), RecoveryStep::CreateSegment(remote.end())]);
     }
-    bounds = bounds.starting_at(bounds.start_offset.max(remote.start));
+    bounds = bounds.with_start_offset(bounds.start_offset.max(remote.start));
     steps.push(RecoveryStep::CommitManifest(bounds));
     if is_behind && end.next_offset <= bounds.local_start_offset {
         // The old segments are now before the local start, or hold no batch.

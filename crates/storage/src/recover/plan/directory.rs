@@ -6,7 +6,7 @@ use std::mem::take;
 use corelog_format::tier::{Fork, MANIFEST_COPY_FILE};
 use corelog_format::{SegmentNote, segment_file_name};
 
-use super::{DiskSpace, RecoveryContext};
+use super::{DiskWritability, RecoveryContext};
 use crate::dir::manifest::{ManifestBounds, empty_segment_mark};
 use crate::recover::step::RecoveryStep;
 use crate::recover::survey::DirSurvey;
@@ -23,7 +23,9 @@ pub(in crate::recover) fn plan_directory_preparation(
     let mut steps =
         Vec::from_iter(survey.has_quarantine_dir.then_some(RecoveryStep::SyncQuarantine));
     steps.extend(
-        (survey.has_quarantine_dir || survey.has_intent_file || survey.manifest_may_be_unsynced)
+        (survey.has_quarantine_dir
+            || survey.has_truncate_or_copy_intent_file
+            || survey.manifest_may_be_unsynced)
             .then_some(RecoveryStep::SyncDirectory),
     );
     let has_leftovers = !survey.temporary_files.is_empty() || !survey.trimmed_files.is_empty();
@@ -32,19 +34,19 @@ pub(in crate::recover) fn plan_directory_preparation(
     // may not be durable.
     let may_follow_commit = survey.bounds.is_some_and(
         |ManifestBounds { local_start_offset: local_start, durable_mark: mark, .. }| {
-            survey.has_intent_file
+            survey.has_truncate_or_copy_intent_file
                 || has_leftovers
-                || !survey.records.evicted_segments_with_local_file.is_empty()
+                || !survey.dir_metadata.evicted_segments_with_local_file.is_empty()
                 || (mark.position == 0 && mark.segment > local_start)
         },
     );
     let mut may_be_unsynced = survey.manifest_may_be_unsynced || may_follow_commit;
-    if may_be_unsynced && context.space == DiskSpace::Available {
+    if may_be_unsynced && context.disk_writability == DiskWritability::Writable {
         steps.push(RecoveryStep::RewriteManifest);
         (survey.manifest_may_be_unsynced, may_be_unsynced) = (false, false);
     }
     steps.extend(steps_for_interrupted_repairs(survey));
-    survey.repaired_segments_and_original_exists.clear();
+    survey.repaired_segments_with_original_exists_flag.clear();
     // If the manifest is not durable, a power cut may restore the old start offset, which needs the
     // trimmed segments. Temporary files are not needed for that.
     let mut removable = if survey.manifest_may_be_unsynced {
@@ -62,49 +64,54 @@ pub(in crate::recover) fn plan_directory_preparation(
     steps.extend((!removable.is_empty()).then_some(RecoveryStep::RemoveLeftovers(removable)));
     // On a full disk, an earlier recovery may have moved the mark past damage without recording the
     // damage or creating the new segment.
-    if let (Some(mark), Some(&last)) = (survey.mark(), survey.segments.last())
-        && (mark.position == 0 && last < mark.segment && !survey.has_intent_file)
-        && context.space == DiskSpace::Available
-        && survey.records.damage_marker_offsets.insert(last)
+    if let (Some(mark), Some(&last)) = (survey.durable_mark(), survey.segments.last())
+        && (mark.position == 0 && last < mark.segment && !survey.has_truncate_or_copy_intent_file)
+        && context.disk_writability == DiskWritability::Writable
+        && survey.dir_metadata.damage_marker_offsets.insert(last)
     {
         steps.insert(0, RecoveryStep::RecordDamage(last));
     }
-    let records = &mut survey.records;
-    match survey.bucket_manifest.take() {
+    let records = &mut survey.dir_metadata;
+    match survey.fetched_bucket_manifest.take() {
         Some(Some(remote)) => {
             steps.extend([
                 RecoveryStep::ReplaceFile(MANIFEST_COPY_FILE, remote.encode()),
                 RecoveryStep::SyncDirectory,
             ]);
-            (records.remote, survey.has_remote_manifest_copy) = (Some(Box::new(remote)), true);
+            (records.bucket_manifest_copy, survey.has_bucket_manifest_copy) =
+                (Some(Box::new(remote)), true);
         }
-        Some(None) if survey.is_new && records.forks.is_empty() => {
+        Some(None) if survey.is_new_partition && records.forks.is_empty() => {
             records.forks.push(Fork { offset: 0, epoch: context.now_us });
             steps.push(RecoveryStep::RecordFork(records.forks[0]));
         }
         _ => {}
     }
     report.ignored.clone_from(&survey.unrecognised_entries);
-    if survey.is_new {
-        if survey.has_remote_manifest_copy && (records.remote.is_none() || context.is_replica) {
+    if survey.is_new_partition {
+        if survey.has_bucket_manifest_copy
+            && (records.bucket_manifest_copy.is_none() || context.is_replica)
+        {
             steps.push(RecoveryStep::Remove(MANIFEST_COPY_FILE.to_owned()));
-            records.remote = None;
+            records.bucket_manifest_copy = None;
         }
         return steps;
     }
     // Only a directory written by the reference server (Iggy) may have segments but no manifest.
     let should_have_manifest = survey.is_manifest_damaged
-        || survey.has_remote_manifest_copy
-        || (context.is_tiered && !records.offset_files.has_iggy_dir);
+        || survey.has_bucket_manifest_copy
+        || (context.is_tiered && !records.consumer_offset_files.has_iggy_dir);
     report.adopted |= survey.bounds.is_none();
     report.add_damage(
         (survey.bounds.is_none() && should_have_manifest).then_some(OpenDamage::Manifest),
     );
     report.add_damage(
-        (survey.has_remote_manifest_copy && records.remote.is_none())
+        (survey.has_bucket_manifest_copy && records.bucket_manifest_copy.is_none())
             .then_some(OpenDamage::RemoteManifestCopy),
     );
-    if let Some(bounds) = bounds_with_mark_past_uploads(survey).filter(|_| !context.is_replica) {
+    if let Some(bounds) =
+        bounds_with_mark_after_uploaded_segments(survey).filter(|_| !context.is_replica)
+    {
         steps.extend(survey.empty_last_segment.map(RecoveryStep::RecreateSegment));
         steps.extend([
             RecoveryStep::CloseActiveSegment,
@@ -121,24 +128,26 @@ pub(in crate::recover) fn plan_directory_preparation(
 pub(super) fn steps_for_interrupted_repairs(
     survey: &DirSurvey,
 ) -> impl Iterator<Item = RecoveryStep> {
-    survey.repaired_segments_and_original_exists.iter().flat_map(|&(segment, has_original)| {
-        let name = SegmentNote::Repaired.file_name(segment);
-        [
-            if has_original {
-                RecoveryStep::Remove(name)
-            } else {
-                RecoveryStep::Rename(name, segment_file_name(segment))
-            },
-            RecoveryStep::SyncDirectory,
-        ]
-    })
+    survey.repaired_segments_with_original_exists_flag.iter().flat_map(
+        |&(segment, has_original)| {
+            let name = SegmentNote::Repaired.file_name(segment);
+            [
+                if has_original {
+                    RecoveryStep::Remove(name)
+                } else {
+                    RecoveryStep::Rename(name, segment_file_name(segment))
+                },
+                RecoveryStep::SyncDirectory,
+            ]
+        },
+    )
 }
 
 /// If the mark is outdated, returns the bounds with the mark moved after the published segments.
 /// Starting from an outdated mark, the walk would stop at an evicted segment and discard the files
 /// after it.
-fn bounds_with_mark_past_uploads(survey: &DirSurvey) -> Option<ManifestBounds> {
-    let (bounds, remote) = (survey.bounds?, survey.records.remote.as_ref()?);
+fn bounds_with_mark_after_uploaded_segments(survey: &DirSurvey) -> Option<ManifestBounds> {
+    let (bounds, remote) = (survey.bounds?, survey.dir_metadata.bucket_manifest_copy.as_ref()?);
     let later = *survey.segments.iter().find(|segment| **segment >= remote.end())?;
     let mut needed = remote
         .from(bounds.durable_mark.segment)

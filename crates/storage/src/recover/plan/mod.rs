@@ -24,20 +24,20 @@ pub(super) struct RecoveryContext<'a> {
     pub(super) is_tiered: bool,
     pub(super) now_us: u64,
     /// An upper bound on every timestamp that this engine has assigned.
-    pub(super) timestamp_limit_us: u64,
-    pub(super) space: DiskSpace,
+    pub(super) assigned_timestamp_upper_bound_us: u64,
+    pub(super) disk_writability: DiskWritability,
     pub(super) progress: RecoveryProgress,
 }
 
 /// The writes that the disk still accepts, as learnt from earlier rounds. Without free space the
 /// log opens read-only.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum DiskSpace {
-    Available,
+pub(super) enum DiskWritability {
+    Writable,
     /// Only overwrites succeed, and perhaps the creation of empty files.
     Full,
     /// The disk is full and even overwrites fail, as on a copy-on-write file system.
-    OverwritesFail,
+    FullAndOverwritesFail,
     /// The file system is read-only. No step runs, and the log is served as it was found.
     ReadOnly,
 }
@@ -49,28 +49,28 @@ pub(super) struct RecoveryProgress {
     /// The offset at which journaled batches were last restored.
     pub(super) last_journal_restore_offset: Option<u64>,
     has_truncated: bool,
-    has_aligned_with_bucket: bool,
+    has_reconciled_with_bucket: bool,
     pub(super) is_creating_log: bool,
 }
 
 impl RecoveryContext<'_> {
     /// The maximum number of rounds. After the first, there can be one to complete a truncation,
-    /// one to align with the bucket, one per downgrade of [`DiskSpace`] and one per restored batch.
+    /// one to align with the bucket, one per downgrade of [`DiskWritability`] and one per restored batch.
     pub(super) fn recovery_rounds_max(&self) -> usize {
         6 + self.journaled.len()
     }
 
     /// Records that a step has failed for lack of space. Returns false if recovery cannot continue
     /// with fewer writes.
-    pub(super) fn try_fall_back_to_fewer_writes(&mut self) -> bool {
-        let downgraded = if self.space == DiskSpace::Available {
-            DiskSpace::Full
+    pub(super) fn try_degrade_after_disk_full(&mut self) -> bool {
+        let downgraded = if self.disk_writability == DiskWritability::Writable {
+            DiskWritability::Full
         } else {
-            DiskSpace::OverwritesFail
+            DiskWritability::FullAndOverwritesFail
         };
         // A log cannot be served if it has not been created yet or lags behind its bucket.
-        std::mem::replace(&mut self.space, downgraded) < downgraded
-            && !self.progress.has_aligned_with_bucket
+        std::mem::replace(&mut self.disk_writability, downgraded) < downgraded
+            && !self.progress.has_reconciled_with_bucket
             && !self.progress.is_creating_log
     }
 
@@ -78,13 +78,14 @@ impl RecoveryContext<'_> {
     /// for a replica, which must not offer its peers batches that it cannot sync.
     pub(super) fn switch_to_read_only(&mut self) -> bool {
         !self.is_replica
-            && std::mem::replace(&mut self.space, DiskSpace::ReadOnly) != DiskSpace::ReadOnly
+            && std::mem::replace(&mut self.disk_writability, DiskWritability::ReadOnly)
+                != DiskWritability::ReadOnly
     }
 }
 
 /// The state of the log after a plan's steps have run.
 #[derive(Default)]
-pub(super) struct PlannedLog {
+pub(super) struct PlannedLogState {
     /// The first offset of each segment, ascending. On a full disk the last segment may have no
     /// file.
     pub(super) segments: Vec<u64>,

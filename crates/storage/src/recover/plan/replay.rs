@@ -21,7 +21,7 @@ use super::RecoveryContext;
 use crate::journal::backlog::BacklogEntry;
 use crate::recover::OpenDamage;
 use crate::recover::step::RecoveryStep;
-use crate::recover::survey::walk::TailWalk;
+use crate::recover::survey::walk::TailWalkResult;
 use crate::segment::set::log_path;
 
 /// Returns the step that quarantines `batches`. The file name depends only on the arguments, so
@@ -51,7 +51,7 @@ pub(in crate::recover) fn quarantine_step(
 /// attempt may be able to read the segment.
 pub(super) fn journaled_batches_in_damaged_range(
     context: &RecoveryContext<'_>,
-    walked: &TailWalk,
+    walked: &TailWalkResult,
     damage: &[OpenDamage],
 ) -> Result<Vec<BacklogEntry>, IoError> {
     let RecoveryContext { location, journaled, .. } = context;
@@ -59,15 +59,16 @@ pub(super) fn journaled_batches_in_damaged_range(
         return Ok(Vec::new());
     }
     let (from, to) = (
-        walked.end.next_offset,
-        walked.known_end.max_with(walked.highest_possible_end).next_offset,
+        walked.intact_end.next_offset,
+        walked.lowest_possible_end.max_with(walked.highest_possible_end).next_offset,
     );
     let is_skipped = |entry: &&BacklogEntry| {
         !entry.bytes.is_empty() && entry.end_offset() > from && entry.base_offset < to
     };
     let skipped: Vec<BacklogEntry> = journaled.iter().filter(is_skipped).cloned().collect();
-    let is_only_copy =
-        skipped.last().is_some_and(|last| last.end_offset() > walked.known_end.next_offset);
+    let is_only_copy = skipped
+        .last()
+        .is_some_and(|last| last.end_offset() > walked.lowest_possible_end.next_offset);
     for damage in damage.iter().filter(|_| is_only_copy) {
         if let OpenDamage::Unreadable { segment, position } = damage {
             let why = format!(
@@ -81,7 +82,7 @@ pub(super) fn journaled_batches_in_damaged_range(
 }
 
 /// A sequence of journaled batches with consecutive offsets.
-pub(crate) struct ReplayRun {
+pub(crate) struct ConsecutiveBatches {
     pub(crate) start_offset: u64,
     pub(crate) entries: Vec<BacklogEntry>,
 }
@@ -108,14 +109,14 @@ fn journal_copies_of_unsynced_batches(
 
 pub(crate) struct ReplayPlan {
     /// The sequences of batches to replay. There is at least one, and only the last may be empty.
-    pub(crate) runs: Vec<ReplayRun>,
+    pub(crate) batch_sequences: Vec<ConsecutiveBatches>,
     /// The log's end offset after the replay.
     pub(crate) end_offset: u64,
     /// Journaled batches that are also in the segments, but could not be made durable there.
     pub(crate) batches_unsynced_in_segments: Vec<BacklogEntry>,
     /// Valid batches that are not replayed and may exist nowhere else.
-    pub(crate) unreplayed: Vec<BacklogEntry>,
-    /// The location of the torn journal write, to be recorded if some `unreplayed` batches may
+    pub(crate) batches_not_to_replay: Vec<BacklogEntry>,
+    /// The location of the torn journal write, to be recorded if some `batches_not_to_replay` batches may
     /// follow it.
     pub(crate) tear: Option<JournalTear>,
     /// Offsets that are lost.
@@ -142,7 +143,7 @@ impl ReplayPlan {
             .map_or_else(Vec::new, |from| journal_copies_of_unsynced_batches(&entries, from, end));
         let (mut runs, mut unreplayed, mut lost) =
             (Vec::new(), Vec::new(), Vec::<Range<u64>>::new());
-        let mut run = ReplayRun { start_offset: end.next_offset, entries: Vec::new() };
+        let mut run = ConsecutiveBatches { start_offset: end.next_offset, entries: Vec::new() };
         let (mut next, mut last_us, mut timestamp_floor_us) =
             (run.start_offset, None, end.last_timestamp);
         for entry in entries {
@@ -170,7 +171,7 @@ impl ReplayPlan {
                 }
                 let before = std::mem::replace(
                     &mut run,
-                    ReplayRun { start_offset: start, entries: Vec::new() },
+                    ConsecutiveBatches { start_offset: start, entries: Vec::new() },
                 );
                 runs.extend((!before.entries.is_empty()).then_some(before));
             }
@@ -187,10 +188,10 @@ impl ReplayPlan {
         let salt = salt.filter(|_| unreplayed.iter().any(|stray| stray.may_follow_torn_write));
         let tear = salt.map(|salt| JournalTear { offset, salt });
         ReplayPlan {
-            runs,
+            batch_sequences: runs,
             end_offset: next,
             batches_unsynced_in_segments: copies,
-            unreplayed,
+            batches_not_to_replay: unreplayed,
             tear,
             lost_offsets: lost,
             timestamp_floor_us,

@@ -3,7 +3,7 @@
 
 use corelog_format::{FormatError, Mark, segment_file_name};
 
-use super::{DiskSpace, PlannedLog, RecoveryContext, replay};
+use super::{DiskWritability, PlannedLogState, RecoveryContext, replay};
 use crate::dir::manifest::{ManifestBounds, empty_segment_mark};
 use crate::error::OpenError;
 use crate::recover::decision_table::{
@@ -13,28 +13,28 @@ use crate::recover::decision_table::{
 use crate::recover::step::{RecoveryStep, TRUNCATE_INTENT_FILE};
 use crate::recover::survey::DirSurvey;
 use crate::recover::survey::batch_search::LaterSegmentFile;
-use crate::recover::survey::torn::{SECTOR_BYTES, TRUNCATION_STUB_BYTES};
-use crate::recover::survey::walk::TailWalk;
+use crate::recover::survey::torn::{BYTES_LEFT_BY_FIRST_TRUNCATION_STEP, SECTOR_BYTES};
+use crate::recover::survey::walk::TailWalkResult;
 use crate::recover::{OpenDamage, OpenReport, journal_bypass};
 use crate::segment::set::log_path;
 
 /// One day. If the timestamp of a batch found after damage exceeds both the clock and the log's
 /// last timestamp by more than this, the batch is assumed to be embedded in a message payload.
-const CLOCK_STEP_MAX_US: u64 = 86_400_000_000;
+const PLAUSIBLE_CLOCK_JUMP_MAX_US: u64 = 86_400_000_000;
 
 /// Plans the creation of a log. The manifest stays empty until the directory entries of both files
 /// are durable.
-pub(in crate::recover) fn plan_creation(
+pub(in crate::recover) fn plan_log_creation(
     survey: &DirSurvey,
     report: &mut OpenReport,
-) -> (Vec<RecoveryStep>, PlannedLog) {
+) -> (Vec<RecoveryStep>, PlannedLogState) {
     assert!(survey.bounds.is_none() && survey.segments.len() <= 1, "a new log replaces nothing");
     let (stop, position) = (WalkStopReason::MissingFile, StopPosition::NoManifest);
     let row = find_rule(TailFacts {
-        stop,
+        stop_reason: stop,
         position,
         proof: DurabilityProof::None,
-        following: DataAfterStop::Nothing,
+        data_after_stop: DataAfterStop::Nothing,
     });
     (report.row, report.why, report.created) = (row.name, row.reason, true);
     let bounds = ManifestBounds::empty(empty_segment_mark(0, 0));
@@ -48,16 +48,16 @@ pub(in crate::recover) fn plan_creation(
         RecoveryStep::CreateSegment(0),
         RecoveryStep::CommitManifest(bounds),
     ];
-    (steps, PlannedLog { segments: vec![0], bounds, ..PlannedLog::default() })
+    (steps, PlannedLogState { segments: vec![0], bounds, ..PlannedLogState::default() })
 }
 
 /// Plans to restore damaged batches from the journal, if that preserves later batches. The tail
 /// must then be walked again.
 pub(in crate::recover) fn plan_restore_from_journal(
     context: &RecoveryContext<'_>,
-    walked: &TailWalk,
+    walked: &TailWalkResult,
 ) -> Option<Vec<RecoveryStep>> {
-    let (Mark { position, next_offset: offset, .. }, len) = (walked.end, walked.file_len);
+    let (Mark { position, next_offset: offset, .. }, len) = (walked.intact_end, walked.file_len);
     let is_possible = walked.rule().action == RecoveryAction::Truncate
         && !walked.is_hard_linked
         && find_newer_format(walked).is_none();
@@ -68,7 +68,7 @@ pub(in crate::recover) fn plan_restore_from_journal(
     let range = position..position + bytes.len() as u64;
     (range.end <= len).then(|| {
         vec![
-            RecoveryStep::QuarantineNonCrashDamage { offset, range },
+            RecoveryStep::QuarantineNonCrashDamage { log_end_offset: offset, byte_range: range },
             RecoveryStep::RestoreFromJournal { position, bytes, file_len: len },
         ]
     })
@@ -78,9 +78,9 @@ pub(in crate::recover) fn plan_restore_from_journal(
 pub(in crate::recover) fn plan_tail_recovery(
     context: &RecoveryContext<'_>,
     survey: &DirSurvey,
-    walked: &TailWalk,
+    walked: &TailWalkResult,
     report: &mut OpenReport,
-) -> Result<(Vec<RecoveryStep>, PlannedLog), OpenError> {
+) -> Result<(Vec<RecoveryStep>, PlannedLogState), OpenError> {
     if let Some((segment, why)) = find_newer_format(walked) {
         return Err(OpenError::NewerFormat { path: log_path(&context.location.dir, segment), why });
     }
@@ -89,7 +89,7 @@ pub(in crate::recover) fn plan_tail_recovery(
         (report.row, report.why, report.recovered_batches) =
             (row.name, row.reason, walked.batches_above_mark);
     }
-    let (action, has_space) = (row.action, context.space == DiskSpace::Available);
+    let (action, has_space) = (row.action, context.disk_writability == DiskWritability::Writable);
     let mut plan = TailPlanner {
         context,
         survey,
@@ -99,22 +99,22 @@ pub(in crate::recover) fn plan_tail_recovery(
         steps: Vec::new(),
     };
     let outcome = match action {
-        RecoveryAction::NewSegment => plan.plan_new_segment_after_damage(report)?,
+        RecoveryAction::ContinueInNewSegment => plan.plan_new_segment_after_damage(report)?,
         RecoveryAction::Keep | RecoveryAction::Truncate => plan.plan_log_end_at_walk_stop(),
         RecoveryAction::Create => unreachable!("a new log is not walked"),
     };
-    if walked.has_non_crash_damage && context.space == DiskSpace::ReadOnly {
+    if walked.has_non_crash_damage && context.disk_writability == DiskWritability::ReadOnly {
         // A read-only file system cannot hold a quarantined copy, so report the alteration as
         // damage.
         report.add_damage(remaining_damage(walked));
     }
     let end = outcome.bounds.durable_mark;
-    assert!(end.next_offset >= walked.end.next_offset, "no walked offset is issued again");
+    assert!(end.next_offset >= walked.intact_end.next_offset, "no walked offset is issued again");
     assert_eq!(outcome.segments.last(), Some(&end.segment), "the log ends in its last segment");
     let is_destructive = |step: &RecoveryStep| {
         matches!(
             step,
-            RecoveryStep::SetLen(_)
+            RecoveryStep::SetActiveSegmentLen(_)
                 | RecoveryStep::QuarantineSegment { .. }
                 | RecoveryStep::RecreateSegment(_)
         )
@@ -128,14 +128,14 @@ pub(in crate::recover) fn plan_tail_recovery(
 
 /// Returns the segment and the format error, if a batch of a newer format follows the point where
 /// the walk stopped.
-fn find_newer_format(walked: &TailWalk) -> Option<(u64, FormatError)> {
+fn find_newer_format(walked: &TailWalkResult) -> Option<(u64, FormatError)> {
     let at_stop = walked
         .format_error
         .filter(FormatError::is_newer_format)
-        .map(|why| (walked.end.segment, why));
+        .map(|why| (walked.intact_end.segment, why));
     at_stop.or_else(|| {
         walked
-            .remaining_files()
+            .files_from_stop_position()
             .find_map(|file| Some((file.segment, file.search_result.newer_format?)))
     })
 }
@@ -143,7 +143,7 @@ fn find_newer_format(walked: &TailWalk) -> Option<(u64, FormatError)> {
 struct TailPlanner<'a> {
     context: &'a RecoveryContext<'a>,
     survey: &'a DirSurvey,
-    tail_walk: &'a TailWalk,
+    tail_walk: &'a TailWalkResult,
     action: RecoveryAction,
     has_disk_space: bool,
     steps: Vec<RecoveryStep>,
@@ -151,9 +151,9 @@ struct TailPlanner<'a> {
 
 impl TailPlanner<'_> {
     /// Truncates the log where the walk stopped, and quarantines or removes the later files.
-    fn plan_log_end_at_walk_stop(&mut self) -> PlannedLog {
+    fn plan_log_end_at_walk_stop(&mut self) -> PlannedLogState {
         let TailPlanner { context, survey, tail_walk: walked, .. } = *self;
-        let (end, rest, mark) = (walked.end, walked.rest_of_file, survey.mark());
+        let (end, rest, mark) = (walked.intact_end, walked.rest_of_file, survey.durable_mark());
         assert!(
             mark.is_none_or(|it| (it.segment, it.position) <= (end.segment, end.position)),
             "synced bytes are never truncated"
@@ -167,7 +167,8 @@ impl TailPlanner<'_> {
             // The stored mark is not used for an `enforce_fsync` topic, because polls would end
             // there and hide acknowledged batches.
             let durable = synced.or(mark.filter(|_| !context.config.enforce_fsync));
-            outcome.unsynced_from = durable.filter(|_| context.space >= DiskSpace::OverwritesFail);
+            outcome.unsynced_from = durable
+                .filter(|_| context.disk_writability >= DiskWritability::FullAndOverwritesFail);
             if outcome.unsynced_from.is_none() {
                 self.plan_rewrites_and_syncs();
             }
@@ -175,14 +176,18 @@ impl TailPlanner<'_> {
         }
         let range = end.position..rest.nonzero_data_end.max(end.position);
         self.steps.extend(walked.has_non_crash_damage.then(|| {
-            RecoveryStep::QuarantineNonCrashDamage { offset: end.next_offset, range: range.clone() }
+            RecoveryStep::QuarantineNonCrashDamage {
+                log_end_offset: end.next_offset,
+                byte_range: range.clone(),
+            }
         }));
         if self.action == RecoveryAction::Truncate {
             let (segment, stem) =
                 (end.segment, format!("{}.from-{}", segment_file_name(end.segment), end.position));
             self.steps.extend(
-                (rest.end_bound.is_some() || rest.has_implausible_offsets)
-                    .then_some(RecoveryStep::QuarantineRange { segment, file_stem: stem, range }),
+                (rest.end_bound.is_some() || rest.has_implausible_offsets).then_some(
+                    RecoveryStep::QuarantineRange { segment, file_stem: stem, byte_range: range },
+                ),
             );
             outcome.truncated_bytes = walked.file_len.saturating_sub(end.position);
         }
@@ -190,16 +195,16 @@ impl TailPlanner<'_> {
             .extend(walked.is_hard_linked.then_some(RecoveryStep::BreakHardLink(walked.file_len)));
         let len = self.plan_rewrites_and_syncs();
         self.steps.extend(walked.later_files.iter().map(quarantine_step));
-        if walked.stop == WalkStopReason::MissingFile {
+        if walked.stop_reason == WalkStopReason::MissingFile {
             // The durable mark already points at the missing segment, so after a crash nothing
             // would show that the new file may not be durable. An intent file therefore marks the
             // creation as in progress.
             self.steps.extend([
-                RecoveryStep::Touch(TRUNCATE_INTENT_FILE.to_owned()),
+                RecoveryStep::CreateEmptyFile(TRUNCATE_INTENT_FILE.to_owned()),
                 RecoveryStep::CreateSegment(end.segment),
             ]);
             self.steps.extend(
-                (!survey.has_intent_file)
+                (!survey.has_truncate_or_copy_intent_file)
                     .then(|| RecoveryStep::Remove(TRUNCATE_INTENT_FILE.to_owned())),
             );
         } else if end.position == 0 && mark.is_none_or(|mark| mark.segment < end.segment) {
@@ -232,18 +237,20 @@ impl TailPlanner<'_> {
     /// durably removed, and shows the next recovery that the truncation is unfinished. An
     /// `enforce_fsync` topic does not need this, because it syncs before its first write.
     fn plan_truncation(&mut self, len: u64) {
-        let Mark { segment, position, .. } = self.tail_walk.end;
+        let Mark { segment, position, .. } = self.tail_walk.intact_end;
         let is_preallocated =
             self.action == RecoveryAction::Keep && len.is_multiple_of(SECTOR_BYTES as u64);
         if !self.context.config.enforce_fsync
             && !is_preallocated
-            && len > position + TRUNCATION_STUB_BYTES
+            && len > position + BYTES_LEFT_BY_FIRST_TRUNCATION_STEP
         {
-            self.steps.push(RecoveryStep::SetLen(position + TRUNCATION_STUB_BYTES));
-        } else if len == position + TRUNCATION_STUB_BYTES {
+            self.steps.push(RecoveryStep::SetActiveSegmentLen(
+                position + BYTES_LEFT_BY_FIRST_TRUNCATION_STEP,
+            ));
+        } else if len == position + BYTES_LEFT_BY_FIRST_TRUNCATION_STEP {
             self.steps.push(RecoveryStep::SyncSegment(segment));
         }
-        self.steps.push(RecoveryStep::SetLen(position));
+        self.steps.push(RecoveryStep::SetActiveSegmentLen(position));
     }
 
     /// Leaves the damage in place, and starts a new segment after every offset that may have been
@@ -251,13 +258,13 @@ impl TailPlanner<'_> {
     fn plan_new_segment_after_damage(
         &mut self,
         report: &mut OpenReport,
-    ) -> Result<PlannedLog, OpenError> {
+    ) -> Result<PlannedLogState, OpenError> {
         let TailPlanner { context, survey, tail_walk: walked, .. } = *self;
         let (at, damage) = (
-            walked.known_end.max_with(walked.highest_possible_end).next_offset,
+            walked.lowest_possible_end.max_with(walked.highest_possible_end).next_offset,
             remaining_damage(walked),
         );
-        if context.space < DiskSpace::OverwritesFail {
+        if context.disk_writability < DiskWritability::FullAndOverwritesFail {
             self.steps.extend(
                 damage.iter().filter_map(OpenDamage::offset).map(RecoveryStep::RecordDamage),
             );
@@ -275,8 +282,8 @@ impl TailPlanner<'_> {
         // A file that already has the new segment's name holds no valid batch, but its bytes are
         // quarantined.
         let conflicting_file = walked
-            .remaining_files()
-            .skip(usize::from(walked.stop == WalkStopReason::MissingFile))
+            .files_from_stop_position()
+            .skip(usize::from(walked.stop_reason == WalkStopReason::MissingFile))
             .find(|it| it.segment == at);
         let used = conflicting_file
             .filter(|_| self.has_disk_space)
@@ -284,7 +291,7 @@ impl TailPlanner<'_> {
         self.steps.extend((used > 0).then(|| RecoveryStep::QuarantineRange {
             segment: at,
             file_stem: segment_file_name(at),
-            range: 0..used,
+            byte_range: 0..used,
         }));
         self.plan_rewrites_and_syncs();
         self.steps.push(RecoveryStep::CloseActiveSegment);
@@ -323,14 +330,14 @@ impl TailPlanner<'_> {
             None if self.has_disk_space => self.plan_new_manifest(outcome.bounds),
             _ => {}
         }
-        Ok(PlannedLog { truncated_bytes: used, ..outcome })
+        Ok(PlannedLogState { truncated_bytes: used, ..outcome })
     }
 
     /// An upper bound on the timestamps before a new segment. An unreadable batch may have any
     /// timestamp up to now.
     fn timestamp_upper_bound(&self) -> u64 {
-        let (context, known) = (self.context, self.tail_walk.known_end.last_timestamp);
-        let plausible = known.max(context.now_us).saturating_add(CLOCK_STEP_MAX_US);
+        let (context, known) = (self.context, self.tail_walk.lowest_possible_end.last_timestamp);
+        let plausible = known.max(context.now_us).saturating_add(PLAUSIBLE_CLOCK_JUMP_MAX_US);
         let found = Some(self.tail_walk.highest_possible_end.last_timestamp)
             .filter(|found| *found <= plausible)
             .unwrap_or(0);
@@ -339,7 +346,7 @@ impl TailPlanner<'_> {
         known.max(if context.is_replica {
             found
         } else {
-            found.max(context.now_us).min(context.timestamp_limit_us)
+            found.max(context.now_us).min(context.assigned_timestamp_upper_bound_us)
         })
     }
 
@@ -350,7 +357,7 @@ impl TailPlanner<'_> {
         let tail =
             if walked.is_proven_synced() { walked.trailing_valid_batches() } else { Vec::new() };
         for batches in walked.unsynced.iter().chain(&tail) {
-            let is_active = batches.segment == walked.end.segment;
+            let is_active = batches.segment == walked.intact_end.segment;
             // Zeros after the last batch are truncated along with the rewrite. A damaged file keeps
             // its length, which is part of the evidence of the damage.
             let keeps_len = is_active
@@ -358,11 +365,11 @@ impl TailPlanner<'_> {
                     || (walked.has_non_crash_damage && !self.has_disk_space));
             let len = if keeps_len { batches.file_len } else { batches.positions.end };
             active_len = if is_active { len } else { active_len };
-            self.steps.push(RecoveryStep::Rewrite(batches.clone(), len));
+            self.steps.push(RecoveryStep::RewriteInPlace(batches.clone(), len));
         }
-        let is_skipped = self.action == RecoveryAction::NewSegment;
+        let is_skipped = self.action == RecoveryAction::ContinueInNewSegment;
         let is_unsynced = |segment: &u64| {
-            self.survey.bounds.is_none() || (is_skipped && *segment >= walked.end.segment)
+            self.survey.bounds.is_none() || (is_skipped && *segment >= walked.intact_end.segment)
         };
         let later = walked.later_files.iter().map(|file| file.segment).filter(|_| is_skipped);
         self.steps.extend(
@@ -384,26 +391,26 @@ impl TailPlanner<'_> {
         self.steps.extend([RecoveryStep::SyncDirectory, RecoveryStep::CommitManifest(bounds)]);
     }
 
-    fn planned_log(&self, mut segments: Vec<u64>, mark: Mark) -> PlannedLog {
+    fn planned_log(&self, mut segments: Vec<u64>, mark: Mark) -> PlannedLogState {
         segments.retain(|segment| *segment != mark.segment);
         segments.push(mark.segment);
         // Without a manifest, the files determine where the log begins, and all existing batches
         // count as adopted from another server.
         let start = self
             .survey
-            .records
-            .remote
+            .dir_metadata
+            .bucket_manifest_copy
             .as_ref()
             .map_or(u64::MAX, |remote| remote.start)
             .min(segments[0]);
         let adopted = ManifestBounds {
             start_offset: start,
             local_start_offset: segments[0],
-            imported_end_offset: mark.next_offset,
+            foreign_timestamps_end_offset: mark.next_offset,
             durable_mark: mark,
         };
         let bounds = ManifestBounds { durable_mark: mark, ..self.survey.bounds.unwrap_or(adopted) };
-        PlannedLog { segments, bounds, ..PlannedLog::default() }
+        PlannedLogState { segments, bounds, ..PlannedLogState::default() }
     }
 }
 
@@ -415,9 +422,9 @@ fn quarantine_step(file: &LaterSegmentFile) -> RecoveryStep {
 }
 
 /// Lists the damage that recovery leaves in the log.
-fn remaining_damage(walked: &TailWalk) -> Vec<OpenDamage> {
-    let Mark { segment, position, next_offset, .. } = walked.end;
-    let first = match (walked.stop, walked.format_error) {
+fn remaining_damage(walked: &TailWalkResult) -> Vec<OpenDamage> {
+    let Mark { segment, position, next_offset, .. } = walked.intact_end;
+    let first = match (walked.stop_reason, walked.format_error) {
         (WalkStopReason::MissingFile, _) => OpenDamage::MissingSegment { offset: segment },
         (WalkStopReason::Unreadable, _) => OpenDamage::Unreadable { segment, position },
         (_, Some(why)) => OpenDamage::Corrupt { segment, position, why },
@@ -426,7 +433,8 @@ fn remaining_damage(walked: &TailWalk) -> Vec<OpenDamage> {
     let unreadable = |LaterSegmentFile { segment, search_result }| {
         Some(OpenDamage::Unreadable { segment, position: search_result.first_unreadable_position? })
     };
-    let others =
-        walked.remaining_files().skip(usize::from(walked.stop == WalkStopReason::Unreadable));
+    let others = walked
+        .files_from_stop_position()
+        .skip(usize::from(walked.stop_reason == WalkStopReason::Unreadable));
     [first].into_iter().chain(others.filter_map(unreadable)).collect()
 }

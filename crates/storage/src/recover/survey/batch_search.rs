@@ -69,7 +69,7 @@ pub(crate) struct BatchSearchResult {
     pub(crate) valid_batches_end: u64,
     /// The starting position and offset of the last sequence of valid batches. `None` if some bytes
     /// were not searched.
-    pub(crate) last_run_position_and_offset: Option<(u64, u64)>,
+    pub(crate) last_valid_run_start_position_and_offset: Option<(u64, u64)>,
     /// The position of the first block that the device failed to read.
     pub(crate) first_unreadable_position: Option<u64>,
     /// The error for a batch of a newer format, if one was found where it cannot be part of a
@@ -79,14 +79,14 @@ pub(crate) struct BatchSearchResult {
 }
 
 impl BatchSearchResult {
-    fn extend_to(&mut self, bound: LogEndBound) {
+    fn raise_end_bound(&mut self, bound: LogEndBound) {
         self.end_bound = Some(self.end_bound.unwrap_or_default().max_with(bound));
     }
 
     /// Assumes that the bytes from `from` up to position `end` hold as many messages as fit.
-    pub(super) fn assume_max_message_count(&mut self, from: Mark, end: u64) {
+    pub(super) fn assume_range_is_full_of_messages(&mut self, from: Mark, end: u64) {
         let messages = end.saturating_sub(from.position) / FRAME_HEADER_LEN as u64;
-        self.extend_to(LogEndBound::from_offset(from.next_offset.saturating_add(messages)));
+        self.raise_end_bound(LogEndBound::from_offset(from.next_offset.saturating_add(messages)));
     }
 }
 
@@ -124,7 +124,7 @@ pub(super) async fn search_later_file<F: File>(
     let search = BatchSearch::new(Rc::new(file), partition, start, len.min(SEGMENT_FILE_BYTES_MAX));
     let mut search_result = search.run(start).await?;
     if len > SEGMENT_FILE_BYTES_MAX {
-        search_result.assume_max_message_count(start, len);
+        search_result.assume_range_is_full_of_messages(start, len);
         search_result.nonzero_data_end = len;
     }
     Ok(LaterSegmentFile { segment, search_result })
@@ -143,7 +143,7 @@ pub(super) struct BatchSearch<F: File> {
     last_trusted_batch_end: Mark,
     /// Limits on the bytes spent on candidates that fail verification. Candidates with an
     /// implausible offset use the second budget, so that they cannot exhaust the first.
-    failed_candidate_budgets: [SearchBudget; 2],
+    plausible_and_implausible_candidate_budgets: [SearchBudget; 2],
     result: BatchSearchResult,
 }
 
@@ -157,7 +157,7 @@ impl<F: File> BatchSearch<F> {
             start,
             end_position: end,
             last_trusted_batch_end: start,
-            failed_candidate_budgets: budgets,
+            plausible_and_implausible_candidate_budgets: budgets,
             result,
         }
     }
@@ -190,10 +190,10 @@ impl<F: File> BatchSearch<F> {
             }
         }
         if self.result.first_unreadable_position.is_some()
-            || self.failed_candidate_budgets[0].is_used_up()
+            || self.plausible_and_implausible_candidate_budgets[0].is_used_up()
         {
-            self.result.last_run_position_and_offset = None;
-            self.result.assume_max_message_count(known, self.result.nonzero_data_end);
+            self.result.last_valid_run_start_position_and_offset = None;
+            self.result.assume_range_is_full_of_messages(known, self.result.nonzero_data_end);
         }
         Ok(self.result)
     }
@@ -209,7 +209,7 @@ impl<F: File> BatchSearch<F> {
         let next = if end == self.end_position || whole == 0 { end } else { at + whole };
         let mut from = at;
         while from < next
-            && !self.failed_candidate_budgets[0].is_used_up()
+            && !self.plausible_and_implausible_candidate_budgets[0].is_used_up()
             && let Some((skipped, header)) = next_any_header(&window[(from - at) as usize..])
         {
             from += skipped as u64;
@@ -239,8 +239,10 @@ impl<F: File> BatchSearch<F> {
             return Ok(None);
         }
         let run = self.verify_consecutive_batches(at).await?;
-        let (found, budget) =
-            (&mut self.result, &mut self.failed_candidate_budgets[usize::from(is_implausible)]);
+        let (found, budget) = (
+            &mut self.result,
+            &mut self.plausible_and_implausible_candidate_budgets[usize::from(is_implausible)],
+        );
         found.bytes_read += run.bytes_read;
         if run.end_bound.is_none() {
             budget.charge(run.bytes_read);
@@ -253,8 +255,8 @@ impl<F: File> BatchSearch<F> {
             self.last_trusted_batch_end.position = run.valid_batches_end;
             self.last_trusted_batch_end.next_offset = next_offset.max(bound.next_offset);
         }
-        found.extend_to(bound);
-        found.last_run_position_and_offset =
+        found.raise_end_bound(bound);
+        found.last_valid_run_start_position_and_offset =
             run.newer_format.is_none().then_some((at, header.base_offset));
         (found.nonzero_data_end, found.valid_batches_end) =
             (found.nonzero_data_end.max(run.valid_batches_end), run.valid_batches_end);
@@ -272,7 +274,7 @@ impl<F: File> BatchSearch<F> {
             match walker.next().await {
                 Ok(Some(found)) => {
                     let next_offset = found.header.end_offset().unwrap_or(u64::MAX);
-                    run.extend_to(LogEndBound {
+                    run.raise_end_bound(LogEndBound {
                         next_offset,
                         last_timestamp: found.header.base_timestamp,
                     });
@@ -281,7 +283,7 @@ impl<F: File> BatchSearch<F> {
                 Err(ReadFault::Damage(Damage { position: at, why, .. }))
                     if let FormatErrorKind::NewerFormat { len, end_offset } = why.kind =>
                 {
-                    run.extend_to(LogEndBound::from_offset(end_offset));
+                    run.raise_end_bound(LogEndBound::from_offset(end_offset));
                     (run.valid_batches_end, run.newer_format) = (at + len, Some(why));
                 }
                 Err(ReadFault::Io(error)) if !error.is_unreadable() => return Err(error),

@@ -19,11 +19,11 @@ use corelog_format::{
 };
 use corelog_io::{File, IoError, Platform, found};
 
-use super::step::{COPY_INTENT_FILE, SEGMENT_COPY_FILE, TRUNCATE_INTENT_FILE};
+use super::step::{SEGMENT_COPY_FILE, SEGMENT_COPY_INTENT_FILE, TRUNCATE_INTENT_FILE};
 use crate::config::Place;
 use crate::consumers::{
     CONSUMERS_FILE, CONSUMERS_TEMPORARY_FILE, IGGY_OFFSETS_DIR, INCOMPLETE_OFFSETS_MARKER,
-    OffsetFileListing,
+    OffsetFilePresence,
 };
 use crate::dir::manifest::{LoadedManifest, MANIFEST_FILE, ManifestBounds, ManifestState};
 use crate::dir::{DirReader, MARKER_TEMPORARY_SUFFIX, manifest_copy, swap};
@@ -34,7 +34,7 @@ use crate::segment::audit::SegmentAudit;
 /// partition needs.
 #[derive(Default)]
 pub(crate) struct PartitionDirMetadata {
-    pub(crate) offset_files: OffsetFileListing,
+    pub(crate) consumer_offset_files: OffsetFilePresence,
     /// Offsets whose loss an operator has accepted.
     pub(crate) accepted_losses: Vec<Range<u64>>,
     pub(crate) forks: Vec<Fork>,
@@ -50,7 +50,7 @@ pub(crate) struct PartitionDirMetadata {
     /// has put the file back.
     pub(crate) evicted_segments_with_local_file: BTreeSet<u64>,
     /// The local copy of the bucket's manifest, if it is valid.
-    pub(crate) remote: Option<Box<RemoteManifest>>,
+    pub(crate) bucket_manifest_copy: Option<Box<RemoteManifest>>,
 }
 
 #[derive(Default)]
@@ -63,28 +63,28 @@ pub(super) struct DirSurvey {
     /// First offsets of the local segments, ascending.
     pub(super) segments: Vec<u64>,
     /// Segments with a complete repaired copy, and for each whether the original is still in place.
-    pub(super) repaired_segments_and_original_exists: Vec<(u64, bool)>,
+    pub(super) repaired_segments_with_original_exists_flag: Vec<(u64, bool)>,
     /// The names of incomplete temporary files. `trimmed_files` lists the leftover files of trimmed
     /// segments.
     pub(super) temporary_files: Vec<String>,
     pub(super) trimmed_files: Vec<String>,
     pub(super) unrecognised_entries: Vec<OsString>,
-    pub(super) records: PartitionDirMetadata,
+    pub(super) dir_metadata: PartitionDirMetadata,
     /// Whether the local copy of the bucket's manifest exists, even if it is damaged.
-    pub(super) has_remote_manifest_copy: bool,
+    pub(super) has_bucket_manifest_copy: bool,
     /// The bucket's manifest, fetched only if [`DirSurvey::needs_log_end_from_bucket`].
     /// `Some(None)` if the bucket holds nothing.
-    pub(super) bucket_manifest: Option<Option<RemoteManifest>>,
+    pub(super) fetched_bucket_manifest: Option<Option<RemoteManifest>>,
     /// The last segment, if it is empty and the mark's segment is before the end of the published
     /// segments.
     pub(super) empty_last_segment: Option<u64>,
     pub(super) has_quarantine_dir: bool,
     /// Whether a truncation or a copy of the last segment was interrupted. `has_copy_intent_file`
     /// is set only for a copy.
-    pub(super) has_intent_file: bool,
+    pub(super) has_truncate_or_copy_intent_file: bool,
     pub(super) has_copy_intent_file: bool,
     /// Whether nothing was ever stored in this directory. Also true after an interrupted creation.
-    pub(super) is_new: bool,
+    pub(super) is_new_partition: bool,
 }
 
 impl DirSurvey {
@@ -97,7 +97,7 @@ impl DirSurvey {
             if location.dir == location.root {
                 return Err(OpenError::Missing { dir: location.dir.clone() });
             }
-            return Ok((DirSurvey { is_new: true, ..survey }, None));
+            return Ok((DirSurvey { is_new_partition: true, ..survey }, None));
         };
         let mut indexes = Vec::new();
         for (name, is_no_file) in names {
@@ -108,16 +108,17 @@ impl DirSurvey {
                 survey.unrecognised_entries.push(name);
             }
         }
-        for (segment, has_original) in &mut survey.repaired_segments_and_original_exists {
+        for (segment, has_original) in &mut survey.repaired_segments_with_original_exists_flag {
             *has_original = survey.segments.contains(segment);
             survey.segments.extend((!*has_original).then_some(*segment));
         }
         survey.segments.sort_unstable();
         survey.unrecognised_entries.sort_unstable();
-        if survey.has_remote_manifest_copy {
-            survey.records.remote = dir.remote_manifest().await?.map(Box::new);
+        if survey.has_bucket_manifest_copy {
+            survey.dir_metadata.bucket_manifest_copy =
+                dir.load_bucket_manifest_copy().await?.map(Box::new);
         }
-        match dir.manifest().await? {
+        match dir.load_manifest().await? {
             LoadedManifest::Valid(manifest) => {
                 (survey.bounds, survey.manifest_may_be_unsynced) =
                     (Some(manifest.bounds()), !manifest.are_slots_consistent());
@@ -128,7 +129,7 @@ impl DirSurvey {
                     indexes,
                 );
                 if let (Some(remote), Some(&last)) =
-                    (&survey.records.remote, survey.segments.last())
+                    (&survey.dir_metadata.bucket_manifest_copy, survey.segments.last())
                     && manifest.bounds().durable_mark.segment < remote.end()
                 {
                     survey.empty_last_segment =
@@ -140,7 +141,7 @@ impl DirSurvey {
             // An empty segment that does not start at offset 0 shows that the partition once had
             // messages.
             LoadedManifest::Missing => {
-                survey.is_new = survey.segments.is_empty()
+                survey.is_new_partition = survey.segments.is_empty()
                     || (survey.segments == [0] && survey.is_segment_empty(dir, 0).await?)
             }
         }
@@ -152,32 +153,36 @@ impl DirSurvey {
         dir: &DirReader<'_, P>,
     ) -> Result<(), IoError> {
         let names = dir.list(&dir.location.dir.join(QUARANTINE_DIR)).await?;
-        self.records.tears =
+        self.dir_metadata.tears =
             names.iter().filter_map(|(name, _)| JournalTear::parse(name.to_str()?)).collect();
         Ok(())
     }
 
     /// Records one directory entry in the survey. Returns false if the name is not recognised.
     fn record_dir_entry(&mut self, name: &str, is_file: bool, indexes: &mut Vec<u64>) -> bool {
-        let records = &mut self.records;
+        let records = &mut self.dir_metadata;
         match name {
             CONSUMERS_FILE => {
                 // If it is not a regular file, that is reported when the offsets are read.
-                records.offset_files.has_offsets_file = true;
+                records.consumer_offset_files.has_offsets_file = true;
                 return is_file;
             }
             QUARANTINE_DIR if !is_file => self.has_quarantine_dir = true,
-            IGGY_OFFSETS_DIR if !is_file => records.offset_files.has_iggy_dir = true,
+            IGGY_OFFSETS_DIR if !is_file => records.consumer_offset_files.has_iggy_dir = true,
             _ if let Some(fork) = Fork::parse(name) => records.forks.push(fork),
             _ if let Some(gap) = parse_gap_file_name(name) => records.accepted_losses.push(gap),
             _ if !is_file => return false,
             _ if parse_generation_file_name(name).is_some() => {}
             MANIFEST_FILE | manifest_copy::TEMPORARY_FILE => {}
-            MANIFEST_COPY_FILE => self.has_remote_manifest_copy = true,
-            INCOMPLETE_OFFSETS_MARKER => records.offset_files.has_incomplete_offsets_marker = true,
-            CONSUMERS_TEMPORARY_FILE => records.offset_files.has_temporary_file = true,
-            TRUNCATE_INTENT_FILE => self.has_intent_file = true,
-            COPY_INTENT_FILE => (self.has_intent_file, self.has_copy_intent_file) = (true, true),
+            MANIFEST_COPY_FILE => self.has_bucket_manifest_copy = true,
+            INCOMPLETE_OFFSETS_MARKER => {
+                records.consumer_offset_files.has_incomplete_offsets_marker = true
+            }
+            CONSUMERS_TEMPORARY_FILE => records.consumer_offset_files.has_temporary_file = true,
+            TRUNCATE_INTENT_FILE => self.has_truncate_or_copy_intent_file = true,
+            SEGMENT_COPY_INTENT_FILE => {
+                (self.has_truncate_or_copy_intent_file, self.has_copy_intent_file) = (true, true)
+            }
             SEGMENT_COPY_FILE | swap::TEMPORARY_FILE => self.temporary_files.push(name.to_owned()),
             _ if name.ends_with(MARKER_TEMPORARY_SUFFIX) => {
                 self.temporary_files.push(name.to_owned())
@@ -186,7 +191,7 @@ impl DirSurvey {
                 Ok((segment, FileKind::Log)) => self.segments.push(segment),
                 Ok((segment, FileKind::Index)) => indexes.push(segment),
                 Err(Some((segment, SegmentNote::Repaired))) => {
-                    self.repaired_segments_and_original_exists.push((segment, false))
+                    self.repaired_segments_with_original_exists_flag.push((segment, false))
                 }
                 Err(Some((offset, SegmentNote::Damaged))) => {
                     records.damage_marker_offsets.extend([offset])
@@ -241,18 +246,18 @@ impl DirSurvey {
         self.trimmed_files.extend(indexes.into_iter().map(index_file_name));
         self.trimmed_files.extend(trimmed.into_iter().map(segment_file_name));
         self.trimmed_files.extend(
-            self.records
+            self.dir_metadata
                 .accepted_losses
                 .extract_if(.., |gap| gap.end <= start)
                 .map(|gap| gap_file_name(&gap)),
         );
-        self.records.evicted_segments_with_local_file = evicted;
+        self.dir_metadata.evicted_segments_with_local_file = evicted;
     }
 
     /// The name of the file that holds `segment`. After an interrupted repair, that is the repaired
     /// copy.
     fn file_name(&self, segment: u64) -> String {
-        match self.repaired_segments_and_original_exists.contains(&(segment, false)) {
+        match self.repaired_segments_with_original_exists_flag.contains(&(segment, false)) {
             true => SegmentNote::Repaired.file_name(segment),
             false => segment_file_name(segment),
         }
@@ -268,17 +273,17 @@ impl DirSurvey {
         file.close().await.map(|()| len == 0)
     }
 
-    pub(super) fn mark(&self) -> Option<Mark> {
+    pub(super) fn durable_mark(&self) -> Option<Mark> {
         self.bounds.map(|bounds| bounds.durable_mark)
     }
 
     /// Whether local files are lost, so that only the bucket can show which offsets were issued.
     pub(super) fn needs_log_end_from_bucket(&self, location: &Place) -> bool {
-        self.records.remote.is_none()
-            && match self.mark() {
+        self.dir_metadata.bucket_manifest_copy.is_none()
+            && match self.durable_mark() {
                 Some(mark) => mark.position == 0 && !self.segments.contains(&mark.segment),
-                None if self.is_new => {
-                    location.dir == location.root || self.has_remote_manifest_copy
+                None if self.is_new_partition => {
+                    location.dir == location.root || self.has_bucket_manifest_copy
                 }
                 None => self.segments.is_empty(),
             }

@@ -8,12 +8,12 @@ use corelog_format::{BATCH_HEADER_LEN, BatchHeader};
 use corelog_io::{File, IoError};
 
 use super::DirSurvey;
-use super::torn::{SECTOR_BYTES, TRUNCATION_STUB_BYTES, is_torn};
-use super::walk::TailWalk;
+use super::torn::{BYTES_LEFT_BY_FIRST_TRUNCATION_STEP, SECTOR_BYTES, is_torn};
+use super::walk::TailWalkResult;
 use crate::config::{LogConfig, Place};
 use crate::dir::read_range_double_checked;
 use crate::recover::decision_table::WalkStopReason;
-use crate::segment::audit::READ_BYTES;
+use crate::segment::audit::READ_CHUNK_BYTES;
 
 /// A defect in a log's tail that a crash cannot have caused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,21 +28,24 @@ pub(super) async fn find_non_crash_damage<F: File>(
     location: &Place,
     config: &LogConfig,
     survey: &DirSurvey,
-    walked: &TailWalk,
+    walked: &TailWalkResult,
     file: Option<&F>,
 ) -> Result<Option<NonCrashDamage>, IoError> {
-    if survey.mark().is_none() {
+    if survey.durable_mark().is_none() {
         return Ok(None);
     }
     let (position, is_aligned) =
-        (walked.end.position, walked.file_len.is_multiple_of(SECTOR_BYTES as u64));
+        (walked.intact_end.position, walked.file_len.is_multiple_of(SECTOR_BYTES as u64));
     let stored = walked.file_len.saturating_sub(position);
     // Recovery truncates in two steps, and the first leaves one byte of the old tail. A crash
     // therefore explains such a stub, and also zeros after it, which an interrupted rewrite may
     // add.
-    let is_stub = walked.rest_of_file.nonzero_data_end <= position + TRUNCATION_STUB_BYTES
+    let is_stub = walked.rest_of_file.nonzero_data_end
+        <= position + BYTES_LEFT_BY_FIRST_TRUNCATION_STEP
         && !config.enforce_fsync;
-    if let Some(file) = file.filter(|_| walked.stop != WalkStopReason::EndOfBatches && !is_stub) {
+    if let Some(file) =
+        file.filter(|_| walked.stop_reason != WalkStopReason::EndOfBatches && !is_stub)
+    {
         let mut bytes = Vec::new();
         read_sectors(file, position, BATCH_HEADER_LEN as u64, &mut bytes).await?;
         if let Ok(header) = BatchHeader::parse(&bytes) {
@@ -51,7 +54,7 @@ pub(super) async fn find_non_crash_damage<F: File>(
         // An `enforce_fsync` topic allocates file space durably before it writes, so a crash cannot
         // leave the file too short.
         let may_be_short = is_aligned && !config.enforce_fsync;
-        if !is_torn(bytes, (location.partition_id, walked.end), stored, may_be_short) {
+        if !is_torn(bytes, (location.partition_id, walked.intact_end), stored, may_be_short) {
             return Ok(Some(NonCrashDamage::CorruptBatch));
         }
     }
@@ -63,7 +66,7 @@ pub(super) async fn find_non_crash_damage<F: File>(
     // - For an `enforce_fsync` topic, invalid bytes in a file of unaligned length, because the file
     //   gets its exact length only after all of its batches are durable.
     let needs_intent = file.is_none() || (config.enforce_fsync && !is_aligned && stored > 0);
-    Ok((has_successor || (needs_intent && !survey.has_intent_file))
+    Ok((has_successor || (needs_intent && !survey.has_truncate_or_copy_intent_file))
         .then_some(NonCrashDamage::InconsistentFiles))
 }
 
@@ -76,8 +79,8 @@ async fn read_sectors<F: File>(
     bytes: &mut Vec<u8>,
 ) -> Result<(), IoError> {
     let end = (start + len).next_multiple_of(SECTOR_BYTES as u64);
-    for at in (start + bytes.len() as u64..end).step_by(READ_BYTES as usize) {
-        let len = (end - at).min(READ_BYTES);
+    for at in (start + bytes.len() as u64..end).step_by(READ_CHUNK_BYTES as usize) {
+        let len = (end - at).min(READ_CHUNK_BYTES);
         bytes.extend_from_slice(&read_range_double_checked(file, at..at + len).await?);
         bytes.resize((at + len - start) as usize, 0);
     }

@@ -26,18 +26,20 @@ impl DirSurvey {
         &RecoveryContext { journaled, config, .. }: &RecoveryContext<'_>,
     ) -> Result<Option<usize>, IoError> {
         let Some((first, last)) = journaled.first().zip(journaled.last()) else { return Ok(None) };
-        let mut forks = Vec::from_iter(self.records.forks.iter().map(|fork| fork.offset));
+        let mut forks = Vec::from_iter(self.dir_metadata.forks.iter().map(|fork| fork.offset));
         forks.sort_unstable();
         for fork in forks.into_iter().filter(|fork| *fork < last.end_offset()) {
             let reissued_us = match self.timestamp_at(dir, fork, config.index_step).await? {
-                None if first.base_offset <= fork => self.mark_timestamp_if_offset_removed(fork),
+                None if first.base_offset <= fork => {
+                    self.last_durable_timestamp_if_offset_removed(fork)
+                }
                 stored => stored,
             };
             if reissued_us > Some(last.base_timestamp) {
                 return Ok(journaled.iter().position(|entry| entry.end_offset() > fork));
             }
         }
-        Ok(self.contradicts_mark(last).then_some(0))
+        Ok(self.contradicts_durable_mark(last).then_some(0))
     }
 
     /// The timestamp of the batch that holds `offset`, if a local segment has it intact.
@@ -50,7 +52,7 @@ impl DirSurvey {
         let Some(&segment) = self.segments.iter().rfind(|base| **base <= offset) else {
             return Ok(None);
         };
-        let hint = dir.index(segment, index_step).await.at_offset(offset);
+        let hint = dir.load_index(segment, index_step).await.entry_at_or_below_offset(offset);
         let Some(file) = found(dir.open(&self.file_name(segment)).await)? else { return Ok(None) };
         let (len, file) = (file.len().await?, Rc::new(file));
         let reached = find_batch_with_last_offset(
@@ -66,14 +68,14 @@ impl DirSurvey {
     }
 
     /// The timestamp of the last durable batch, if the batch at `offset` was evicted or trimmed.
-    fn mark_timestamp_if_offset_removed(&self, offset: u64) -> Option<u64> {
+    fn last_durable_timestamp_if_offset_removed(&self, offset: u64) -> Option<u64> {
         let ManifestBounds { local_start_offset: local_start, durable_mark: mark, .. } =
             self.bounds?;
         // If the segment was started after a loss, the timestamp in its mark is only an upper
         // bound.
-        let may_follow_loss = !self.records.damage_marker_offsets.is_empty()
+        let may_follow_loss = !self.dir_metadata.damage_marker_offsets.is_empty()
             || !self.segments.contains(&mark.segment)
-            || self.records.forks.iter().any(|fork| fork.offset >= mark.next_offset);
+            || self.dir_metadata.forks.iter().any(|fork| fork.offset >= mark.next_offset);
         (offset < local_start && (mark.position > 0 || !may_follow_loss))
             .then_some(mark.last_timestamp)
     }
@@ -82,9 +84,9 @@ impl DirSurvey {
     /// the mark, which means that its offsets were assigned again. This also detects a restored
     /// backup, which has no record of the fork in its history. Returns false if a torn journal
     /// write is recorded, because that can leave such a batch too.
-    fn contradicts_mark(&self, last: &BacklogEntry) -> bool {
-        self.records.tears.is_empty()
-            && self.mark().is_some_and(|mark| {
+    fn contradicts_durable_mark(&self, last: &BacklogEntry) -> bool {
+        self.dir_metadata.tears.is_empty()
+            && self.durable_mark().is_some_and(|mark| {
                 mark.position > 0
                     && last.end_offset() >= mark.next_offset
                     && last.base_timestamp < mark.last_timestamp

@@ -15,10 +15,10 @@ use corelog_format::{BATCH_HEADER_LEN, BatchHeader, FRAME_HEADER_LEN, Mark, firs
 pub(crate) const SECTOR_BYTES: usize = 512;
 /// Recovery truncates a tail in two steps. The first leaves this many bytes, so that an interrupted
 /// truncation is noticed and repeated.
-pub(crate) const TRUNCATION_STUB_BYTES: u64 = 1;
+pub(crate) const BYTES_LEFT_BY_FIRST_TRUNCATION_STEP: u64 = 1;
 /// The maximum number of bytes hashed in the search for a flipped bit in a frame. This is enough
 /// for any frame of up to 8 KiB.
-const BIT_FLIP_SEARCH_BYTES: usize = 1 << 29;
+const BIT_FLIP_SEARCH_HASHED_BYTES_MAX: usize = 1 << 29;
 /// The two length fields of a frame header.
 const FRAME_LENGTH_FIELDS: Range<usize> =
     frame_header::USER_HEADERS_LENGTH.at..frame_header::RESERVED.at;
@@ -109,7 +109,8 @@ fn has_valid_checksum(frame: &[u8]) -> bool {
 fn has_flipped_bit(batch: &mut [u8], range: Range<usize>, blanks: &ZeroedSectors) -> bool {
     let start = range.start;
     let written = |range: Range<usize>| range.filter(|at| !blanks.contains(*at));
-    let is_cheap = 8 * written(range.clone()).count() * range.len() <= BIT_FLIP_SEARCH_BYTES;
+    let is_cheap =
+        8 * written(range.clone()).count() * range.len() <= BIT_FLIP_SEARCH_HASHED_BYTES_MAX;
     let searched = if is_cheap {
         range
     } else {

@@ -21,20 +21,20 @@ use crate::recover::decision_table::{
     WalkStopReason, find_rule,
 };
 use crate::recover::journal_bypass;
-use crate::recover::plan::{DiskSpace, RecoveryContext};
+use crate::recover::plan::{DiskWritability, RecoveryContext};
 use crate::resources::FileOf;
 use crate::segment::index::SparseIndex;
-use crate::segment::scanner::{BatchWalker, Damage, ReadFault, expect_batch_at_offset};
+use crate::segment::scanner::{BatchWalker, Damage, ReadFault, scan_expectation_for_offset};
 
 /// Bytes read at once.
-const READ_BYTES: usize = 1 << 20;
+const READ_CHUNK_BYTES: usize = 1 << 20;
 
 /// The findings of a walk over the log's tail.
 #[derive(Default)]
-pub(crate) struct TailWalk {
+pub(crate) struct TailWalkResult {
     /// The end of the last batch that continues the log.
-    pub(crate) end: Mark,
-    pub(crate) stop: WalkStopReason,
+    pub(crate) intact_end: Mark,
+    pub(crate) stop_reason: WalkStopReason,
     stop_position: StopPosition,
     proof: DurabilityProof,
     /// The format error at `end`. `None` if the walk stopped at the end of the file or at
@@ -53,7 +53,7 @@ pub(crate) struct TailWalk {
     /// The later files, which do not continue the log.
     pub(crate) later_files: Vec<LaterSegmentFile>,
     /// The end according to the durable mark or the walk, whichever is later.
-    pub(crate) known_end: LogEndBound,
+    pub(crate) lowest_possible_end: LogEndBound,
     /// The furthest end that later batches, file names and unreadable bytes could imply.
     pub(crate) highest_possible_end: LogEndBound,
     pub(crate) bytes_read: u64,
@@ -80,15 +80,15 @@ pub(crate) struct UnsyncedBatches {
 /// Walks the log's tail. Returns the findings, and the locked file in which the walk stopped.
 pub(in crate::recover) async fn walk_tail<P: Platform>(
     dir: &DirReader<'_, P>,
-    &RecoveryContext { config, journaled, is_replica, space, .. }: &RecoveryContext<'_>,
+    &RecoveryContext { config, journaled, is_replica, disk_writability: space, .. }: &RecoveryContext<'_>,
     survey: &DirSurvey,
-) -> Result<(TailWalk, Option<Rc<FileOf<P>>>), IoError> {
-    let (mut walked, mut file) = (TailWalk::new(survey), None);
+) -> Result<(TailWalkResult, Option<Rc<FileOf<P>>>), IoError> {
+    let (mut walked, mut file) = (TailWalkResult::new(survey), None);
     for &segment in &survey.segments[walked.kept_segments.len()..] {
         // Walking into a segment implies that the previous one is durable. That holds for an empty
         // file created by a segment roll, but not for one left by an interrupted truncation.
         let is_placeholder = async || {
-            let is_last = survey.has_intent_file
+            let is_last = survey.has_truncate_or_copy_intent_file
                 && survey.bounds.is_some()
                 && survey.segments.last() == Some(&segment);
             Ok::<_, IoError>(is_last && survey.is_segment_empty(dir, segment).await?)
@@ -97,11 +97,12 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
         // walk.
         if walked.is_intact()
             && walked.later_files.iter().all(LaterSegmentFile::is_zero_filled)
-            && (file.is_none() || (segment == walked.end.next_offset && !is_placeholder().await?))
+            && (file.is_none()
+                || (segment == walked.intact_end.next_offset && !is_placeholder().await?))
         {
             let locked = file.insert(Rc::new(match space {
-                DiskSpace::ReadOnly => dir.lock_segment_read_only(segment).await?,
-                _ => dir.lock_segment(segment, config.enforce_fsync).await?,
+                DiskWritability::ReadOnly => dir.open_and_lock_segment_read_only(segment).await?,
+                _ => dir.open_and_lock_segment(segment, config.enforce_fsync).await?,
             }));
             walked.walk_segment(dir, config, survey, (segment, locked)).await?;
         } else {
@@ -114,7 +115,8 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
     if let Some(file) = &file {
         walked.search_rest_of_file(dir.location.partition_id, survey, file).await?;
     }
-    walked.known_end = walked.known_end.max_with(LogEndBound::from_mark(walked.end));
+    walked.lowest_possible_end =
+        walked.lowest_possible_end.max_with(LogEndBound::from_mark(walked.intact_end));
     let bounds = walked
         .later_files
         .iter()
@@ -122,15 +124,15 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
         .chain(walked.rest_of_file.end_bound);
     walked.highest_possible_end = bounds.fold(walked.highest_possible_end, LogEndBound::max_with);
     walked.bytes_read +=
-        walked.remaining_files().map(|file| file.search_result.bytes_read).sum::<u64>();
-    if walked.stop != WalkStopReason::Unreadable
+        walked.files_from_stop_position().map(|file| file.search_result.bytes_read).sum::<u64>();
+    if walked.stop_reason != WalkStopReason::Unreadable
         && journal_bypass::journal_proves_tail_synced(journaled, &walked)
     {
         walked.proof = DurabilityProof::Synced;
     } else if journal_bypass::is_rest_of_tail_in_journal(journaled, &walked) {
         walked.proof = DurabilityProof::Journaled;
     }
-    if walked.rule().action != RecoveryAction::NewSegment {
+    if walked.rule().action != RecoveryAction::ContinueInNewSegment {
         let alteration = Box::pin(non_crash_damage::find_non_crash_damage(
             dir.location,
             config,
@@ -142,8 +144,8 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
         // Truncation is acceptable if the cluster or the journal will refill the log, or if an
         // interrupted truncation must be completed.
         let may_truncate = is_replica
-            || journaled.iter().any(|it| it.end_offset() > walked.end.next_offset)
-            || survey.has_intent_file;
+            || journaled.iter().any(|it| it.end_offset() > walked.intact_end.next_offset)
+            || survey.has_truncate_or_copy_intent_file;
         if alteration == Some(NonCrashDamage::CorruptBatch)
             && !may_truncate
             && walked.was_segment_closed(survey)
@@ -154,7 +156,7 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
         walked.has_non_crash_damage = alteration.is_some();
         if let Some(file) = file.as_deref() {
             walked.is_hard_linked = file.is_linked().await?;
-            let block = align_down(walked.end.position)..walked.end.position;
+            let block = align_down(walked.intact_end.position)..walked.intact_end.position;
             if !block.is_empty() {
                 walked.partial_last_block = read_range_double_checked(file, block.clone()).await?;
             }
@@ -168,13 +170,17 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
     Ok((walked, file))
 }
 
-impl TailWalk {
+impl TailWalkResult {
     /// Starts a walk at the durable mark or, without a mark, at the last segment that may hold
     /// batches.
-    fn new(survey: &DirSurvey) -> TailWalk {
-        let published = survey.records.remote.as_ref().and_then(|remote| remote.segments.last());
+    fn new(survey: &DirSurvey) -> TailWalkResult {
+        let published = survey
+            .dir_metadata
+            .bucket_manifest_copy
+            .as_ref()
+            .and_then(|remote| remote.segments.last());
         let last = survey.segments.last().copied().unwrap_or(0);
-        let end = survey.mark().unwrap_or(match (published, &survey.segments[..]) {
+        let end = survey.durable_mark().unwrap_or(match (published, &survey.segments[..]) {
             // Start after the segments that are in the bucket. Damage in them can be repaired from
             // there, and must not make recovery abandon the active segment.
             (Some(sealed), _) if sealed.end == last && !sealed.is_damaged => {
@@ -186,9 +192,9 @@ impl TailWalk {
             _ => empty_segment_mark(last, 0),
         });
         let is_missing = survey.segments.binary_search(&end.segment).is_err();
-        TailWalk {
-            end,
-            stop: if is_missing {
+        TailWalkResult {
+            intact_end: end,
+            stop_reason: if is_missing {
                 WalkStopReason::MissingFile
             } else {
                 WalkStopReason::EndOfBatches
@@ -205,8 +211,11 @@ impl TailWalk {
                 .copied()
                 .take_while(|log| *log < end.segment)
                 .collect(),
-            known_end: survey.mark().map(LogEndBound::from_mark).unwrap_or_default(),
-            ..TailWalk::default()
+            lowest_possible_end: survey
+                .durable_mark()
+                .map(LogEndBound::from_mark)
+                .unwrap_or_default(),
+            ..TailWalkResult::default()
         }
     }
 
@@ -216,12 +225,13 @@ impl TailWalk {
     }
 
     fn is_intact(&self) -> bool {
-        self.stop == WalkStopReason::EndOfBatches && self.stop_position != StopPosition::BelowMark
+        self.stop_reason == WalkStopReason::EndOfBatches
+            && self.stop_position != StopPosition::BelowMark
     }
 
     /// The rest of the last file that was walked, and the later files.
-    pub(crate) fn remaining_files(&self) -> impl Iterator<Item = LaterSegmentFile> {
-        [LaterSegmentFile { segment: self.end.segment, search_result: self.rest_of_file }]
+    pub(crate) fn files_from_stop_position(&self) -> impl Iterator<Item = LaterSegmentFile> {
+        [LaterSegmentFile { segment: self.intact_end.segment, search_result: self.rest_of_file }]
             .into_iter()
             .chain(self.later_files.iter().copied())
     }
@@ -230,9 +240,9 @@ impl TailWalk {
     /// file.
     pub(crate) fn trailing_valid_batches(&self) -> Vec<UnsyncedBatches> {
         let (mut tail, mut end) = (Vec::new(), None);
-        for file in self.remaining_files() {
+        for file in self.files_from_stop_position() {
             let BatchSearchResult {
-                last_run_position_and_offset: last_run,
+                last_valid_run_start_position_and_offset: last_run,
                 valid_batches_end: valid_end,
                 nonzero_data_end: used_end,
                 ..
@@ -261,7 +271,7 @@ impl TailWalk {
     /// means that the mark is outdated. A segment counts as closed if it has a successor, or has
     /// neither padding nor preallocated space.
     fn was_segment_closed(&self, survey: &DirSurvey) -> bool {
-        let (tail, stop) = (self.trailing_valid_batches(), self.end);
+        let (tail, stop) = (self.trailing_valid_batches(), self.intact_end);
         let Some(first) = tail.first() else { return false };
         let follows = (first.segment, first.positions.start) > (stop.segment, stop.position)
             && first.first_offset > stop.next_offset;
@@ -269,19 +279,19 @@ impl TailWalk {
         // records the damage first, so a damage marker counts as evidence too.
         let is_closed = first.segment > stop.segment
             || first.positions.end == self.file_len
-            || survey.records.damage_marker_offsets.contains(&stop.segment);
+            || survey.dir_metadata.damage_marker_offsets.contains(&stop.segment);
         // Polls may not find valid batches between two damaged ranges, so such batches must be
         // quarantined instead.
         let hides = |file: LaterSegmentFile| {
             file.segment < first.segment && file.search_result.end_bound.is_some()
         };
-        follows && is_closed && !self.remaining_files().any(hides)
+        follows && is_closed && !self.files_from_stop_position().any(hides)
     }
 
     /// Returns the rule of the recovery table that applies.
     pub(crate) fn rule(&self) -> &'static RecoveryRule {
         let is_unreadable = self
-            .remaining_files()
+            .files_from_stop_position()
             .any(|file| file.search_result.first_unreadable_position.is_some());
         let following = match &self.later_files[..] {
             later
@@ -293,8 +303,13 @@ impl TailWalk {
             [] => DataAfterStop::Nothing,
             _ => DataAfterStop::ZeroFilledFiles,
         };
-        let stop = if is_unreadable { WalkStopReason::Unreadable } else { self.stop };
-        find_rule(TailFacts { stop, position: self.stop_position, proof: self.proof, following })
+        let stop = if is_unreadable { WalkStopReason::Unreadable } else { self.stop_reason };
+        find_rule(TailFacts {
+            stop_reason: stop,
+            position: self.stop_position,
+            proof: self.proof,
+            data_after_stop: following,
+        })
     }
 
     /// Walks one segment to its end, or to the first bytes that do not continue the log.
@@ -306,8 +321,8 @@ impl TailWalk {
         (segment, file): (u64, &Rc<FileOf<P>>),
     ) -> Result<(), IoError> {
         self.file_len = file.len().await?;
-        self.index = dir.index(segment, config.index_step).await;
-        let mark = survey.mark().filter(|mark| mark.segment == segment);
+        self.index = dir.load_index(segment, config.index_step).await;
+        let mark = survey.durable_mark().filter(|mark| mark.segment == segment);
         let durable_to = mark.map_or(0, |mark| mark.position);
         // If the manifest is damaged, the last segment's sync may have failed. Segments adopted
         // from another server are assumed to be synced.
@@ -319,11 +334,14 @@ impl TailWalk {
             self.file_len
         };
         self.index.truncate_at(trusted.saturating_add(1));
-        let origin =
-            empty_segment_mark(segment, if durable_to > 0 { 0 } else { self.end.last_timestamp });
+        let origin = empty_segment_mark(
+            segment,
+            if durable_to > 0 { 0 } else { self.intact_end.last_timestamp },
+        );
         let mut entries_to_drop = 1;
         let is_below_mark = loop {
-            let entry = self.index.at_position(trusted).filter(|entry| entry.position > 0);
+            let entry =
+                self.index.entry_at_or_below_position(trusted).filter(|entry| entry.position > 0);
             let from = entry.map_or(origin, |it| Mark {
                 segment,
                 position: it.position,
@@ -335,7 +353,7 @@ impl TailWalk {
                 // Batches adopted from another server may have decreasing timestamps, and can be
                 // below the durable mark. `Self::walk_batches` checks the timestamps above it.
                 time_may_go_back: survey.bounds.is_none() || from.last_timestamp == 0,
-                ..expect_batch_at_offset(dir.location.partition_id, from.next_offset)
+                ..scan_expectation_for_offset(dir.location.partition_id, from.next_offset)
             };
             let mut walker = BatchWalker::new(
                 Rc::clone(file),
@@ -343,12 +361,12 @@ impl TailWalk {
                 self.file_len,
                 durable_to,
                 expect,
-                READ_BYTES,
+                READ_CHUNK_BYTES,
             );
-            self.end = from;
+            self.intact_end = from;
             let is_below_mark = self.walk_batches(&mut walker, config, mark).await?;
             self.bytes_read += walker.bytes_read;
-            if entry.is_none() || self.end.position > from.position {
+            if entry.is_none() || self.intact_end.position > from.position {
                 break is_below_mark;
             }
             // The index entry is wrong or its batch is damaged, so retry from an earlier entry.
@@ -359,12 +377,12 @@ impl TailWalk {
         if is_below_mark && survey.bounds.is_some() {
             self.stop_position = StopPosition::BelowMark;
         }
-        if may_be_unsynced && self.end.position > durable_to {
+        if may_be_unsynced && self.intact_end.position > durable_to {
             let first_offset = mark.map_or(segment, |mark| mark.next_offset);
             self.unsynced.push(UnsyncedBatches {
                 segment,
                 first_offset,
-                positions: durable_to..self.end.position,
+                positions: durable_to..self.intact_end.position,
                 file_len: self.file_len,
             });
         }
@@ -381,14 +399,14 @@ impl TailWalk {
         mark: Option<Mark>,
     ) -> Result<bool, IoError> {
         let durable_to = mark.map_or(0, |mark| mark.position);
-        (self.stop, self.format_error) = (WalkStopReason::EndOfBatches, None);
+        (self.stop_reason, self.format_error) = (WalkStopReason::EndOfBatches, None);
         let (why, is_below_mark) = loop {
             let found = match walker.next().await {
                 Ok(Some(found)) => found,
                 Ok(None) => return Ok(false),
                 Err(ReadFault::Io(error)) if error.is_unreadable() => {
-                    self.stop = WalkStopReason::Unreadable;
-                    return Ok(self.end.position < durable_to);
+                    self.stop_reason = WalkStopReason::Unreadable;
+                    return Ok(self.intact_end.position < durable_to);
                 }
                 Err(ReadFault::Io(error)) => return Err(error),
                 Err(ReadFault::Damage(Damage {
@@ -402,7 +420,7 @@ impl TailWalk {
                     mismatch_error(
                         position,
                         "base_timestamp",
-                        self.end.last_timestamp.saturating_add(1),
+                        self.intact_end.last_timestamp.saturating_add(1),
                         base_timestamp,
                     ),
                     false,
@@ -418,15 +436,15 @@ impl TailWalk {
             );
             let next_offset =
                 found.header.end_offset().expect("the scan checked the offset's range");
-            self.end = Mark {
+            self.intact_end = Mark {
                 position: walker.position(),
                 next_offset,
                 last_timestamp: base_timestamp,
-                ..self.end
+                ..self.intact_end
             };
         };
         self.format_error = Some(why);
-        self.stop = match why.kind {
+        self.stop_reason = match why.kind {
             // The file, or its non-zero data, ends below the mark.
             FormatErrorKind::Truncated { have: 0, .. }
                 if is_below_mark && why.field == "batch_header" =>
@@ -435,7 +453,7 @@ impl TailWalk {
             }
             // A damaged length inside a batch gives the same error, but then the file has more bytes.
             FormatErrorKind::Truncated { have, .. }
-                if have == self.file_len.saturating_sub(self.end.position) =>
+                if have == self.file_len.saturating_sub(self.intact_end.position) =>
             {
                 WalkStopReason::IncompleteBatch
             }
@@ -451,7 +469,7 @@ impl TailWalk {
         survey: &DirSurvey,
         file: &Rc<F>,
     ) -> Result<(), IoError> {
-        let Mark { segment, position, next_offset, .. } = self.end;
+        let Mark { segment, position, next_offset, .. } = self.intact_end;
         // With a usable manifest or a later file, the mark or that file's name shows which offsets
         // are missing.
         let is_end_lost = survey.is_manifest_damaged && self.later_files.is_empty();
@@ -462,19 +480,22 @@ impl TailWalk {
                 && position < self.file_len
                 && !self.file_len.is_multiple_of(BLOCK as u64)
             {
-                (self.stop, self.format_error) = (
+                (self.stop_reason, self.format_error) = (
                     WalkStopReason::Damage,
                     Some(mismatch_error(position, "segment_length", self.file_len, position)),
                 );
-                self.rest_of_file.assume_max_message_count(self.end, self.file_len);
+                self.rest_of_file.assume_range_is_full_of_messages(self.intact_end, self.file_len);
             }
             return Ok(());
         }
-        let mark = survey.mark().filter(|mark| mark.segment == segment && mark.position > position);
-        let search = BatchSearch::new(Rc::clone(file), partition_id, self.end, self.file_len);
-        self.rest_of_file = search.run(mark.unwrap_or(self.end)).await?;
+        let mark = survey
+            .durable_mark()
+            .filter(|mark| mark.segment == segment && mark.position > position);
+        let search =
+            BatchSearch::new(Rc::clone(file), partition_id, self.intact_end, self.file_len);
+        self.rest_of_file = search.run(mark.unwrap_or(self.intact_end)).await?;
         if is_end_lost
-            && self.stop == WalkStopReason::Damage
+            && self.stop_reason == WalkStopReason::Damage
             && self.rest_of_file.end_bound.is_none()
         {
             // The damaged batch may have been acknowledged, so the offsets in its header must not

@@ -30,7 +30,7 @@ pub enum IoClass {
 pub(super) const CLASS_COUNT: usize = 10;
 
 /// Each class with its name and weight, in the order of the variants.
-pub(super) const CLASS_TABLE: [(IoClass, &str, u64); CLASS_COUNT] = [
+pub(super) const CLASS_NAMES_AND_WEIGHTS: [(IoClass, &str, u64); CLASS_COUNT] = [
     (IoClass::Awaited, "awaited", 8),
     (IoClass::Poll, "poll", 8),
     (IoClass::Journal, "journal", 4),
@@ -48,11 +48,11 @@ pub(super) const CLASS_TABLE: [(IoClass, &str, u64); CLASS_COUNT] = [
 impl IoClass {
     /// The label of this class in metrics.
     pub fn name(self) -> &'static str {
-        CLASS_TABLE[self as usize].1
+        CLASS_NAMES_AND_WEIGHTS[self as usize].1
     }
 
     pub(super) fn weight(self) -> u64 {
-        CLASS_TABLE[self as usize].2
+        CLASS_NAMES_AND_WEIGHTS[self as usize].2
     }
 }
 

@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
-use super::estimate::{CompletionSample, DeviceEstimate, Estimator};
+use super::estimate::{CompletionSample, DeviceEstimate, DeviceEstimator};
 use super::flushes::FlushPacer;
 
 /// The minimum and maximum period of the check for hung requests. Within these bounds, the period
@@ -45,7 +45,7 @@ pub(super) struct BudgetRequest {
 
 /// A shard's completions since its last report.
 #[derive(Default)]
-pub(super) struct Completions {
+pub(super) struct CompletionReport {
     pub(super) sample: CompletionSample,
     pub(super) cost: usize,
     pub(super) oldest_request_epoch: Option<u64>,
@@ -57,25 +57,25 @@ struct ShardUsage {
     /// the current epoch, then of those started in the previous one.
     in_flight_cost_by_epoch: [usize; 2],
     /// The cost that was granted to the shard and that it has not collected yet.
-    uncollected_grant_cost: usize,
+    granted_but_unclaimed_budget: usize,
     waker: Option<Waker>,
-    active_until_us: u64,
+    counts_as_active_until_us: u64,
 }
 
 #[derive(Default)]
 pub(super) struct Device {
-    pub(super) request_epoch: u64,
+    pub(super) hang_check_epoch: u64,
     /// The latest virtual time of any shard.
-    pub(super) virtual_time: u64,
+    pub(super) fair_queue_virtual_time: u64,
     pub(super) flushes: FlushPacer,
-    estimator: Estimator,
+    estimator: DeviceEstimator,
     shards: Vec<ShardUsage>,
     /// The pending budget requests and their shards, in the order in which they will be granted.
     /// Each shard has at most one.
     budget_requests_with_shard: Vec<(BudgetRequest, usize)>,
-    /// This field and `uncollected_grant_cost` are sums over all `shards`.
+    /// This field and `granted_but_unclaimed_budget` are sums over all `shards`.
     in_flight_cost: usize,
-    uncollected_grant_cost: usize,
+    granted_but_unclaimed_budget: usize,
     last_report_at_us: u64,
     /// The oldest epoch among the requests that have completed since the last hang check.
     oldest_completed_request_epoch: Option<u64>,
@@ -99,20 +99,20 @@ impl Device {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.in_flight_cost + self.uncollected_grant_cost == 0
+        self.in_flight_cost + self.granted_but_unclaimed_budget == 0
     }
 
     /// The cost that a shard may start or complete without reporting it. It is chosen so that the
     /// device's count is wrong by at most a quarter of the budget.
-    pub(super) fn unreported_cost_max(&self) -> usize {
-        self.estimator.estimate.in_flight_budget / (4 * self.shards.len())
+    pub(super) fn unreported_cost_per_shard_max(&self) -> usize {
+        self.estimator.estimate.in_flight_cost_budget / (4 * self.shards.len())
     }
 
     /// Records the requests that `shard` has completed, and the `cost` that it has in flight now.
     pub(super) fn record_shard_report(
         &mut self,
         shard: usize,
-        mut completed: Completions,
+        mut completed: CompletionReport,
         cost: [usize; 2],
         now_us: u64,
     ) {
@@ -126,7 +126,7 @@ impl Device {
         let own = &mut self.shards[shard];
         let others =
             self.in_flight_cost - own.in_flight_cost_by_epoch[0] - own.in_flight_cost_by_epoch[1];
-        (own.in_flight_cost_by_epoch, own.active_until_us) =
+        (own.in_flight_cost_by_epoch, own.counts_as_active_until_us) =
             (cost, now_us + SHARD_ACTIVITY_TIMEOUT_US);
         self.in_flight_cost = others + cost[0] + cost[1];
         self.oldest_completed_request_epoch = self
@@ -134,33 +134,34 @@ impl Device {
             .into_iter()
             .chain(completed.oldest_request_epoch)
             .min();
-        if self.is_probing_for_hang && self.have_only_newer_requests_completed() {
-            self.begin_request_epoch();
+        if self.is_probing_for_hang && self.have_only_current_epoch_requests_completed() {
+            self.begin_hang_check_epoch();
         }
         self.max_latency_us = self.max_latency_us.max(completed.sample.max_latency_us);
         if self.estimator.add_sample(&completed.sample, others == 0) {
-            let active = self.shards.iter().filter(|shard| shard.active_until_us > now_us);
+            let active =
+                self.shards.iter().filter(|shard| shard.counts_as_active_until_us > now_us);
             self.estimator.end_measurement_round(active.count(), now_us);
         }
     }
 
-    /// Replaces the pending budget request of `shard` with `bid`, and grants all pending requests
+    /// Replaces the pending budget request of `shard` with `budget_request`, and grants all pending requests
     /// that fit in the budget. Returns the cost granted to `shard`, which then counts as in flight.
-    /// If that is 0, the later call that grants `bid` adds `waker` to its `woken` list.
+    /// If that is 0, the later call that grants `budget_request` adds `waker` to its `woken` list.
     pub(super) fn submit_budget_request(
         &mut self,
         shard: usize,
-        bid: Option<BudgetRequest>,
+        budget_request: Option<BudgetRequest>,
         waker: Option<&Waker>,
         woken: &mut Vec<Waker>,
     ) -> usize {
         let own = &mut self.shards[shard];
-        let earlier = std::mem::take(&mut own.uncollected_grant_cost);
+        let earlier = std::mem::take(&mut own.granted_but_unclaimed_budget);
         own.waker = None;
-        self.uncollected_grant_cost -= earlier;
+        self.granted_but_unclaimed_budget -= earlier;
         self.budget_requests_with_shard.retain(|(_, bidder)| *bidder != shard);
-        match bid {
-            Some(bid) if bid.cost <= earlier => self.grant(bid, shard, woken),
+        match budget_request {
+            Some(bid) if bid.cost <= earlier => self.grant_budget(bid, shard, woken),
             Some(bid) => {
                 let at = self.budget_requests_with_shard.partition_point(|(other, bidder)| {
                     (other.virtual_finish_time, *bidder) < (bid.virtual_finish_time, shard)
@@ -170,32 +171,38 @@ impl Device {
             None => {}
         }
         while !self.budget_requests_with_shard.is_empty()
-            && self.in_flight_cost + self.uncollected_grant_cost
-                < self.estimator.estimate.in_flight_budget
+            && self.in_flight_cost + self.granted_but_unclaimed_budget
+                < self.estimator.estimate.in_flight_cost_budget
         {
             let (bid, bidder) = self.budget_requests_with_shard.remove(0);
-            self.grant(bid, bidder, woken);
+            self.grant_budget(bid, bidder, woken);
         }
         let own = &mut self.shards[shard];
-        let collected = std::mem::take(&mut own.uncollected_grant_cost);
+        let collected = std::mem::take(&mut own.granted_but_unclaimed_budget);
         own.in_flight_cost_by_epoch[0] += collected;
-        own.waker = waker.filter(|_| bid.is_some() && collected == 0).cloned();
-        self.uncollected_grant_cost -= collected;
+        own.waker = waker.filter(|_| budget_request.is_some() && collected == 0).cloned();
+        self.granted_but_unclaimed_budget -= collected;
         self.in_flight_cost += collected;
         collected
     }
 
-    /// Grants the requested cost, plus up to `unreported_cost_max` for further I/O if the budget
+    /// Grants the requested cost, plus up to `unreported_cost_per_shard_max` for further I/O if the budget
     /// allows.
-    fn grant(&mut self, bid: BudgetRequest, shard: usize, woken: &mut Vec<Waker>) {
+    fn grant_budget(
+        &mut self,
+        budget_request: BudgetRequest,
+        shard: usize,
+        woken: &mut Vec<Waker>,
+    ) {
         let free = self
             .estimator
             .estimate
-            .in_flight_budget
-            .saturating_sub(self.in_flight_cost + self.uncollected_grant_cost);
-        let cost = free.clamp(bid.cost, bid.cost + self.unreported_cost_max());
-        self.shards[shard].uncollected_grant_cost = cost;
-        self.uncollected_grant_cost += cost;
+            .in_flight_cost_budget
+            .saturating_sub(self.in_flight_cost + self.granted_but_unclaimed_budget);
+        let cost = free
+            .clamp(budget_request.cost, budget_request.cost + self.unreported_cost_per_shard_max());
+        self.shards[shard].granted_but_unclaimed_budget = cost;
+        self.granted_but_unclaimed_budget += cost;
         woken.extend(self.shards[shard].waker.take());
     }
 
@@ -205,10 +212,10 @@ impl Device {
         if now_us < self.next_hang_check_at_us {
             return false;
         }
-        if self.have_only_newer_requests_completed()
+        if self.have_only_current_epoch_requests_completed()
             || self.shards.iter().all(|shard| shard.in_flight_cost_by_epoch[1] == 0)
         {
-            self.begin_request_epoch();
+            self.begin_hang_check_epoch();
         }
         self.is_probing_for_hang = self.oldest_completed_request_epoch.take().is_none();
         if !self.is_probing_for_hang {
@@ -223,20 +230,20 @@ impl Device {
 
     /// True if requests have completed since the last hang check, and all of them started in the
     /// current epoch. Older requests that are still in flight then count as hung.
-    fn have_only_newer_requests_completed(&self) -> bool {
-        self.oldest_completed_request_epoch == Some(self.request_epoch)
+    fn have_only_current_epoch_requests_completed(&self) -> bool {
+        self.oldest_completed_request_epoch == Some(self.hang_check_epoch)
     }
 
     /// Starts a new epoch. Requests from before the epoch that is ending no longer count as in
     /// flight.
-    fn begin_request_epoch(&mut self) {
-        self.request_epoch += 1;
+    fn begin_hang_check_epoch(&mut self) {
+        self.hang_check_epoch += 1;
         // Revoke uncollected grants, so that a stalled shard does not hold budget. Such a shard has
         // been woken, and requests budget again when it runs.
-        self.uncollected_grant_cost = 0;
+        self.granted_but_unclaimed_budget = 0;
         for shard in &mut self.shards {
             self.in_flight_cost -= shard.in_flight_cost_by_epoch[1];
-            (shard.in_flight_cost_by_epoch, shard.uncollected_grant_cost) =
+            (shard.in_flight_cost_by_epoch, shard.granted_but_unclaimed_budget) =
                 ([0, shard.in_flight_cost_by_epoch[0]], 0);
         }
     }

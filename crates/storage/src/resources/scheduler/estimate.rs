@@ -4,7 +4,7 @@
 //! completes within a target latency. Latency below the target therefore raises the budget, and
 //! latency above it lowers the budget.
 
-use super::request::{IoRequest, REQUEST_OVERHEAD_BYTES, Transfer};
+use super::request::{IoKind, IoRequest, REQUEST_OVERHEAD_BYTES};
 
 const IN_FLIGHT_BUDGET_MIN: usize = 256 << 10;
 pub(super) const IN_FLIGHT_BUDGET_INITIAL: usize = 4 << 20;
@@ -39,28 +39,28 @@ pub(crate) struct DeviceCapacity {
 #[derive(Clone, Copy)]
 pub(super) struct DeviceEstimate {
     /// The cost that all shards together may have in flight.
-    pub(super) in_flight_budget: usize,
+    pub(super) in_flight_cost_budget: usize,
     /// The budget that a single shard's target latency would give. It measures the device's speed
     /// independently of the number of shards.
-    pub(super) single_shard_budget: usize,
+    pub(super) budget_if_single_shard: usize,
     /// The number of shards that used the device recently, but at least one.
     pub(super) active_shards: usize,
     requests_per_second: Option<f64>,
     bytes_per_second: Option<f64>,
     /// The lowest latency of any small request, and of a small synced write. Each is `None` until
     /// such a request has run alone on the device.
-    idle_latency_us_any_and_synced: [Option<u64>; 2],
+    idle_request_and_synced_write_latency_us: [Option<u64>; 2],
 }
 
 impl Default for DeviceEstimate {
     fn default() -> Self {
         DeviceEstimate {
-            in_flight_budget: IN_FLIGHT_BUDGET_INITIAL,
-            single_shard_budget: IN_FLIGHT_BUDGET_INITIAL,
+            in_flight_cost_budget: IN_FLIGHT_BUDGET_INITIAL,
+            budget_if_single_shard: IN_FLIGHT_BUDGET_INITIAL,
             active_shards: 1,
             requests_per_second: None,
             bytes_per_second: None,
-            idle_latency_us_any_and_synced: [None; 2],
+            idle_request_and_synced_write_latency_us: [None; 2],
         }
     }
 }
@@ -83,9 +83,9 @@ impl DeviceEstimate {
         latency_us: u64,
         was_alone: bool,
     ) -> CompletionSample {
-        let is_synced = request.transfer == Transfer::SyncedWrite;
-        let idle_us = self.idle_latency_us_any_and_synced[usize::from(is_synced)]
-            .or(self.idle_latency_us_any_and_synced[0]);
+        let is_synced = request.kind == IoKind::SyncedWrite;
+        let idle_us = self.idle_request_and_synced_write_latency_us[usize::from(is_synced)]
+            .or(self.idle_request_and_synced_write_latency_us[0]);
         let base_us = (2 * idle_us.unwrap_or(0))
             .clamp(TARGET_LATENCY_BOUNDS_US[0], TARGET_LATENCY_BOUNDS_US[1]);
         let target_latency_us = match self.active_shards {
@@ -98,10 +98,10 @@ impl DeviceEstimate {
             _ if request.coalesces_while_queued() => base_us,
             // On a slow device, a second shard does not extend the target latency. One request may
             // always exceed the budget, and it keeps the device busy until the other shard runs.
-            2 if self.single_shard_budget < IN_FLIGHT_BUDGET_INITIAL => base_us,
+            2 if self.budget_if_single_shard < IN_FLIGHT_BUDGET_INITIAL => base_us,
             active => base_us + (active.min(3) as u64 - 1) * TARGET_LATENCY_PER_EXTRA_SHARD_US,
         };
-        let target_sum = |us: u64| TargetLatencySum {
+        let target_sum = |us: u64| SumOfRequestTargetLatencies {
             unweighted_us: us,
             weighted_by_cost: us * request.cost() as u64,
         };
@@ -111,8 +111,12 @@ impl DeviceEstimate {
             bytes: request.bytes as u64,
             total_latency_us: latency_us,
             max_latency_us: latency_us,
-            target_latency_sums: [target_latency_us, base_us].map(target_sum),
-            uncontended_latency_us: [uncontended_us, uncontended_us.filter(|_| is_synced)],
+            multi_and_single_shard_target_latency_sums: [target_latency_us, base_us]
+                .map(target_sum),
+            uncontended_request_and_synced_write_latency_us: [
+                uncontended_us,
+                uncontended_us.filter(|_| is_synced),
+            ],
             ..CompletionSample::default()
         }
     }
@@ -120,7 +124,7 @@ impl DeviceEstimate {
 
 /// The sum of the requests' target latencies, both unweighted and weighted by cost.
 #[derive(Clone, Copy, Default)]
-struct TargetLatencySum {
+struct SumOfRequestTargetLatencies {
     unweighted_us: u64,
     weighted_by_cost: u64,
 }
@@ -134,12 +138,12 @@ pub(super) struct CompletionSample {
     requests: u64,
     bytes: u64,
     total_latency_us: u64,
-    /// The sums of the target latencies from which `in_flight_budget` and `single_shard_budget` are
+    /// The sums of the target latencies from which `in_flight_cost_budget` and `budget_if_single_shard` are
     /// computed, in that order.
-    target_latency_sums: [TargetLatencySum; 2],
+    multi_and_single_shard_target_latency_sums: [SumOfRequestTargetLatencies; 2],
     /// The lowest latencies of small requests that ran alone. They are candidates for
-    /// [`DeviceEstimate::idle_latency_us_any_and_synced`].
-    uncontended_latency_us: [Option<u64>; 2],
+    /// [`DeviceEstimate::idle_request_and_synced_write_latency_us`].
+    uncontended_request_and_synced_write_latency_us: [Option<u64>; 2],
 }
 
 fn min_option(one: Option<u64>, other: Option<u64>) -> Option<u64> {
@@ -154,40 +158,49 @@ impl CompletionSample {
         self.requests += other.requests;
         self.bytes += other.bytes;
         self.total_latency_us += other.total_latency_us;
-        for (sum, part) in self.target_latency_sums.iter_mut().zip(other.target_latency_sums) {
+        for (sum, part) in self
+            .multi_and_single_shard_target_latency_sums
+            .iter_mut()
+            .zip(other.multi_and_single_shard_target_latency_sums)
+        {
             sum.unweighted_us += part.unweighted_us;
             sum.weighted_by_cost = sum.weighted_by_cost.saturating_add(part.weighted_by_cost);
         }
-        self.uncontended_latency_us = [0, 1].map(|kind| {
-            min_option(self.uncontended_latency_us[kind], other.uncontended_latency_us[kind])
+        self.uncontended_request_and_synced_write_latency_us = [0, 1].map(|kind| {
+            min_option(
+                self.uncontended_request_and_synced_write_latency_us[kind],
+                other.uncontended_request_and_synced_write_latency_us[kind],
+            )
         });
     }
 
     fn is_saturated(&self) -> bool {
         let is_loaded = self.had_queued_requests || self.total_latency_us >= 2 * self.busy_us;
-        is_loaded && 3 * self.total_latency_us > self.target_latency_sums[1].unweighted_us
+        is_loaded
+            && 3 * self.total_latency_us
+                > self.multi_and_single_shard_target_latency_sums[1].unweighted_us
     }
 }
 
 #[derive(Default)]
-pub(super) struct Estimator {
+pub(super) struct DeviceEstimator {
     pub(super) estimate: DeviceEstimate,
-    last_saturated_us: u64,
+    last_saturated_at_us: u64,
     current_round: CompletionSample,
-    /// The most recent measurement rounds, each with the `in_flight_budget` and the
-    /// `single_shard_budget` estimated from it.
+    /// The most recent measurement rounds, each with the `in_flight_cost_budget` and the
+    /// `budget_if_single_shard` estimated from it.
     recent_rounds_with_budgets: [(CompletionSample, [usize; 2]); MEASUREMENT_ROUNDS_KEPT],
 }
 
-impl Estimator {
+impl DeviceEstimator {
     /// Adds a shard's sample to the current round. `is_alone` is set if no other shard has requests
     /// in flight. Returns true if the round is complete.
     pub(super) fn add_sample(&mut self, sample: &CompletionSample, is_alone: bool) -> bool {
         for (idle_us, uncontended_us) in self
             .estimate
-            .idle_latency_us_any_and_synced
+            .idle_request_and_synced_write_latency_us
             .iter_mut()
-            .zip(sample.uncontended_latency_us)
+            .zip(sample.uncontended_request_and_synced_write_latency_us)
         {
             *idle_us =
                 min_option(*idle_us, uncontended_us.filter(|_| is_alone || idle_us.is_some()));
@@ -207,15 +220,16 @@ impl Estimator {
         self.recent_rounds_with_budgets[0].0 = round;
         // The scheduler may have held requests back to meet a lower target latency than a single
         // shard's. Low latency then does not show that the device can sustain
-        // `single_shard_budget`.
+        // `budget_if_single_shard`.
         let is_short = round.had_queued_requests
-            && round.target_latency_sums[0].unweighted_us
-                < round.target_latency_sums[1].unweighted_us;
-        for (at, budget) in [&mut estimate.in_flight_budget, &mut estimate.single_shard_budget]
-            .into_iter()
-            .enumerate()
+            && round.multi_and_single_shard_target_latency_sums[0].unweighted_us
+                < round.multi_and_single_shard_target_latency_sums[1].unweighted_us;
+        for (at, budget) in
+            [&mut estimate.in_flight_cost_budget, &mut estimate.budget_if_single_shard]
+                .into_iter()
+                .enumerate()
         {
-            let target_sum = round.target_latency_sums[at];
+            let target_sum = round.multi_and_single_shard_target_latency_sums[at];
             // A device that meets the target latency has not shown its limit, so its budget is not
             // lowered.
             let keeps_up =
@@ -228,14 +242,14 @@ impl Estimator {
                 self.recent_rounds_with_budgets.iter().map(|round| round.1[at]).fold(0, usize::max);
         }
         if self.recent_rounds_with_budgets.iter().all(|round| round.0.is_saturated()) {
-            self.last_saturated_us = now_us;
-            self.learn_capacity();
-        } else if now_us.saturating_sub(self.last_saturated_us) > MEASURED_CAPACITY_EXPIRY_US {
+            self.last_saturated_at_us = now_us;
+            self.update_capacity_estimate();
+        } else if now_us.saturating_sub(self.last_saturated_at_us) > MEASURED_CAPACITY_EXPIRY_US {
             (estimate.requests_per_second, estimate.bytes_per_second) = (None, None);
         }
     }
 
-    fn learn_capacity(&mut self) {
+    fn update_capacity_estimate(&mut self) {
         let mut sum = CompletionSample::default();
         self.recent_rounds_with_budgets.iter().for_each(|round| sum.add(&round.0));
         let (known, amount) = match (sum.bytes / sum.requests) as usize / REQUEST_OVERHEAD_BYTES {

@@ -3,16 +3,16 @@
 //!
 //! On some devices a flush blocks all writes, and syncing any file flushes the data of all files.
 //! Under sustained load, a sync is therefore due whenever the device has cached as much as it can
-//! flush in [`TARGET_FLUSH_US`]. A short burst of writes causes no sync.
+//! flush in [`TARGET_FLUSH_DURATION_US`]. A short burst of writes causes no sync.
 
-const TARGET_FLUSH_US: u64 = 40_000;
+const TARGET_FLUSH_DURATION_US: u64 = 40_000;
 /// The number of bytes written between two flushes starts at this value, and stays within
 /// `FLUSH_THRESHOLD_BYTES_BOUNDS`.
 const FLUSH_THRESHOLD_BYTES_INITIAL: u64 = 32 << 20;
 const FLUSH_THRESHOLD_BYTES_BOUNDS: [u64; 2] = [8 << 20, 1 << 30];
 /// A write load counts as sustained once it has lasted this long or a flush was slow. ext4 would
 /// flush after 5 s.
-const UNFLUSHED_BURST_MAX_US: u64 = 4_000_000;
+const FLUSH_DELAY_AFTER_BURST_START_US: u64 = 4_000_000;
 /// A write load counts as ended if writing `FLUSH_THRESHOLD_BYTES_BOUNDS[0]` bytes takes longer
 /// than this. A hung sync also delays the next sync by at most this long.
 const WRITE_LOAD_IDLE_TIMEOUT_US: u64 = 2_000_000;
@@ -22,28 +22,28 @@ pub(super) struct FlushPacer {
     /// Bytes written since the last sync began.
     unflushed_bytes: u64,
     threshold_bytes: Option<u64>,
-    bytes_since_idle_deadline_reset: u64,
-    idle_deadline_us: u64,
-    burst_grace_ends_at_us: u64,
+    bytes_written_since_idle_timer_reset: u64,
+    counts_as_idle_at_us: u64,
+    flushes_deferred_until_us: u64,
     running_flush_deadline_us: u64,
 }
 
 impl FlushPacer {
     /// Counts written bytes. Returns true if the caller should sync its file.
-    pub(super) fn record_write(&mut self, bytes: u64, now_us: u64) -> bool {
-        self.bytes_since_idle_deadline_reset += bytes;
-        let is_new = now_us >= self.idle_deadline_us;
+    pub(super) fn record_write_and_check_sync_due(&mut self, bytes: u64, now_us: u64) -> bool {
+        self.bytes_written_since_idle_timer_reset += bytes;
+        let is_new = now_us >= self.counts_as_idle_at_us;
         if is_new {
-            self.burst_grace_ends_at_us = now_us + UNFLUSHED_BURST_MAX_US;
+            self.flushes_deferred_until_us = now_us + FLUSH_DELAY_AFTER_BURST_START_US;
         }
-        if is_new || self.bytes_since_idle_deadline_reset >= FLUSH_THRESHOLD_BYTES_BOUNDS[0] {
-            (self.bytes_since_idle_deadline_reset, self.idle_deadline_us) =
+        if is_new || self.bytes_written_since_idle_timer_reset >= FLUSH_THRESHOLD_BYTES_BOUNDS[0] {
+            (self.bytes_written_since_idle_timer_reset, self.counts_as_idle_at_us) =
                 (0, now_us + WRITE_LOAD_IDLE_TIMEOUT_US);
         }
         self.unflushed_bytes += bytes;
         let is_due = self.unflushed_bytes
             >= self.threshold_bytes.unwrap_or(FLUSH_THRESHOLD_BYTES_INITIAL)
-            && now_us >= self.burst_grace_ends_at_us.max(self.running_flush_deadline_us);
+            && now_us >= self.flushes_deferred_until_us.max(self.running_flush_deadline_us);
         if is_due {
             self.running_flush_deadline_us = now_us + WRITE_LOAD_IDLE_TIMEOUT_US;
         }
@@ -65,12 +65,12 @@ impl FlushPacer {
         // something else, such as the file system, has just flushed the device.
         let most = self.threshold_bytes.unwrap_or(FLUSH_THRESHOLD_BYTES_INITIAL) / 8 * 9;
         self.threshold_bytes = Some(
-            (bytes / took_us.max(1) * TARGET_FLUSH_US)
+            (bytes / took_us.max(1) * TARGET_FLUSH_DURATION_US)
                 .min(most)
                 .clamp(FLUSH_THRESHOLD_BYTES_BOUNDS[0], FLUSH_THRESHOLD_BYTES_BOUNDS[1]),
         );
-        if took_us > 2 * TARGET_FLUSH_US {
-            (self.burst_grace_ends_at_us, self.idle_deadline_us) =
+        if took_us > 2 * TARGET_FLUSH_DURATION_US {
+            (self.flushes_deferred_until_us, self.counts_as_idle_at_us) =
                 (0, now_us + WRITE_LOAD_IDLE_TIMEOUT_US);
         }
     }

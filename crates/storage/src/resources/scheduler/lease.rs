@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex};
 use std::task::Waker;
 
 use super::class::IoClass;
-use super::device::{BudgetRequest, Completions, Device, lock_ignoring_poison};
+use super::device::{BudgetRequest, CompletionReport, Device, lock_ignoring_poison};
 use super::estimate::{DeviceCapacity, DeviceEstimate};
 use super::flushes::FlushPacer;
-use super::request::{IoRequest, Transfer};
+use super::request::{IoKind, IoRequest};
 
 /// A shard's budget lease and its copy of the device's estimate expire after this long.
 const LEASE_DURATION_US: u64 = 5_000;
@@ -20,7 +20,7 @@ const LEASE_DURATION_US: u64 = 5_000;
 pub(super) struct StartedRequest {
     pub(super) request: IoRequest,
     started_at_us: u64,
-    request_epoch: u64,
+    hang_check_epoch: u64,
     was_only_request_in_flight: bool,
 }
 
@@ -34,10 +34,10 @@ pub(super) struct InFlightLoad {
 }
 
 impl InFlightLoad {
-    fn apply_request(&mut self, request: IoRequest, apply: fn(&mut usize, usize)) {
+    fn add_or_subtract_request(&mut self, request: IoRequest, apply: fn(&mut usize, usize)) {
         apply(&mut self.cost, request.cost());
-        match request.transfer {
-            Transfer::Read => apply(&mut self.read_bytes, request.bytes),
+        match request.kind {
+            IoKind::Read => apply(&mut self.read_bytes, request.bytes),
             _ => apply(&mut self.write_bytes, request.bytes),
         }
         if request.class == IoClass::Awaited {
@@ -50,13 +50,13 @@ impl InFlightLoad {
 pub(super) struct BudgetLease {
     pub(super) estimate: DeviceEstimate,
     /// The latest start of a request in virtual time, on any shard.
-    pub(super) virtual_time: u64,
+    pub(super) fair_queue_virtual_time: u64,
     device: Arc<Mutex<Device>>,
     shard_index: usize,
     /// The I/O cost that the shard may still start without requesting more budget.
-    remaining_cost: usize,
+    remaining_budget: usize,
     unreported_cost_max: usize,
-    expires_us: u64,
+    expires_at_us: u64,
     /// Whether the device currently counts any cost of this shard as in flight.
     has_reported_cost_in_flight: bool,
     /// `waker` is woken when the device grants this request.
@@ -65,10 +65,10 @@ pub(super) struct BudgetLease {
     /// The load of the requests in flight, by the epoch in which they started. Requests from
     /// earlier epochs are considered hung, and do not count.
     current_and_previous_epoch_load: [InFlightLoad; 2],
-    request_epoch: u64,
-    unreported_completions: Completions,
+    hang_check_epoch: u64,
+    unreported_completions: CompletionReport,
     busy_since_us: u64,
-    write_latency_us: u64,
+    average_write_latency_us: u64,
     /// A scratch list that is empty between calls, and is kept to reuse its allocation.
     wakers_to_wake: Vec<Waker>,
 }
@@ -82,7 +82,7 @@ impl BudgetLease {
     }
 
     pub(super) fn capacity(&self) -> DeviceCapacity {
-        self.estimate.capacity(self.write_latency_us)
+        self.estimate.capacity(self.average_write_latency_us)
     }
 
     pub(super) fn with_flush_pacer<T>(&self, with: impl FnOnce(&mut FlushPacer) -> T) -> T {
@@ -101,13 +101,13 @@ impl BudgetLease {
     /// Sets the task to wake on a grant. It also expires the lease, so that the next call checks
     /// the device for a grant that has already arrived.
     pub(super) fn set_waker(&mut self, waker: Option<&Waker>) {
-        (self.waker, self.expires_us) = (waker.cloned(), 0);
+        (self.waker, self.expires_at_us) = (waker.cloned(), 0);
     }
 
     /// Records that a request had to queue. If it is the first in its lane, it may be due before
     /// the request for which the shard is awaiting budget, so the scheduler's task is woken to
     /// choose again.
-    pub(super) fn record_queued(&mut self, is_first: bool) {
+    pub(super) fn record_request_queued(&mut self, is_first: bool) {
         self.unreported_completions.sample.had_queued_requests = true;
         if let Some(waker) =
             self.waker.as_ref().filter(|_| is_first && self.pending_budget_request.is_some())
@@ -119,26 +119,31 @@ impl BudgetLease {
     fn is_report_due(&self, now_us: u64) -> bool {
         let has_become_idle =
             self.unreported_completions.cost > 0 && self.sum_in_flight(|load| load.cost) == 0;
-        now_us >= self.expires_us
+        now_us >= self.expires_at_us
             || self.unreported_completions.cost > self.unreported_cost_max
             || (has_become_idle && self.has_reported_cost_in_flight)
     }
 
     /// Returns true if the I/O may start. Otherwise `budget_request` stays pending at the device.
-    pub(super) fn acquire(&mut self, bid: BudgetRequest, now_us: u64) -> bool {
+    pub(super) fn try_acquire_budget(
+        &mut self,
+        budget_request: BudgetRequest,
+        now_us: u64,
+    ) -> bool {
         if self.is_report_due(now_us)
-            || (self.remaining_cost < bid.cost && self.pending_budget_request != Some(bid))
+            || (self.remaining_budget < budget_request.cost
+                && self.pending_budget_request != Some(budget_request))
         {
-            self.report_and_renew(Some(bid), now_us);
+            self.report_and_renew(Some(budget_request), now_us);
         }
-        self.remaining_cost >= bid.cost
+        self.remaining_budget >= budget_request.cost
     }
 
     /// Gives unused budget back to the device for other shards. Called when no request is ready.
     pub(super) fn release_unused_budget(&mut self, now_us: u64) {
         if self.is_report_due(now_us)
             || self.pending_budget_request.is_some()
-            || self.remaining_cost > self.unreported_cost_max
+            || self.remaining_budget > self.unreported_cost_max
         {
             self.report_and_renew(None, now_us);
         }
@@ -151,22 +156,23 @@ impl BudgetLease {
         is_probing
     }
 
-    /// Reports completions to the device, replaces the pending budget request with `bid`, and
+    /// Reports completions to the device, replaces the pending budget request with `budget_request`, and
     /// renews the lease.
-    fn report_and_renew(&mut self, bid: Option<BudgetRequest>, now_us: u64) {
+    fn report_and_renew(&mut self, budget_request: Option<BudgetRequest>, now_us: u64) {
         let mut device = lock_ignoring_poison(&self.device);
         let mut catch_up = |generation: u64| {
             self.current_and_previous_epoch_load =
-                match generation - std::mem::replace(&mut self.request_epoch, generation) {
+                match generation - std::mem::replace(&mut self.hang_check_epoch, generation) {
                     0 => self.current_and_previous_epoch_load,
                     1 => [InFlightLoad::default(), self.current_and_previous_epoch_load[0]],
                     _ => Default::default(),
                 };
             self.current_and_previous_epoch_load.map(|load| load.cost)
         };
-        self.virtual_time = self.virtual_time.max(device.virtual_time);
-        device.virtual_time = self.virtual_time;
-        let cost = catch_up(device.request_epoch);
+        self.fair_queue_virtual_time =
+            self.fair_queue_virtual_time.max(device.fair_queue_virtual_time);
+        device.fair_queue_virtual_time = self.fair_queue_virtual_time;
+        let cost = catch_up(device.hang_check_epoch);
         device.record_shard_report(
             self.shard_index,
             std::mem::take(&mut self.unreported_completions),
@@ -174,21 +180,24 @@ impl BudgetLease {
             now_us,
         );
         // The report may have started a new request epoch.
-        let cost = catch_up(device.request_epoch);
+        let cost = catch_up(device.hang_check_epoch);
         let granted = device.submit_budget_request(
             self.shard_index,
-            bid,
+            budget_request,
             self.waker.as_ref(),
             &mut self.wakers_to_wake,
         );
         (self.estimate, self.unreported_cost_max) =
-            (device.estimate(), device.unreported_cost_max());
+            (device.estimate(), device.unreported_cost_per_shard_max());
         drop(device);
-        self.remaining_cost =
-            if bid.is_some() { granted } else { self.remaining_cost.min(self.unreported_cost_max) };
-        self.pending_budget_request = bid.filter(|_| granted == 0);
+        self.remaining_budget = if budget_request.is_some() {
+            granted
+        } else {
+            self.remaining_budget.min(self.unreported_cost_max)
+        };
+        self.pending_budget_request = budget_request.filter(|_| granted == 0);
         self.has_reported_cost_in_flight = granted > 0 || cost != [0; 2];
-        self.expires_us = now_us + LEASE_DURATION_US;
+        self.expires_at_us = now_us + LEASE_DURATION_US;
         self.wakers_to_wake.drain(..).for_each(Waker::wake);
     }
 
@@ -201,17 +210,18 @@ impl BudgetLease {
         if was_alone {
             self.busy_since_us = now_us;
         }
-        self.current_and_previous_epoch_load[0].apply_request(request, |sum, part| *sum += part);
+        self.current_and_previous_epoch_load[0]
+            .add_or_subtract_request(request, |sum, part| *sum += part);
         // A probe request, which checks whether earlier requests hang, starts without budget.
         // Expire the lease, so that the next call reports its cost to the device.
-        if request.cost() > self.remaining_cost {
-            self.expires_us = 0;
+        if request.cost() > self.remaining_budget {
+            self.expires_at_us = 0;
         }
-        self.remaining_cost = self.remaining_cost.saturating_sub(request.cost());
+        self.remaining_budget = self.remaining_budget.saturating_sub(request.cost());
         StartedRequest {
             request,
             started_at_us: now_us,
-            request_epoch: self.request_epoch,
+            hang_check_epoch: self.hang_check_epoch,
             was_only_request_in_flight: was_alone,
         }
     }
@@ -221,18 +231,20 @@ impl BudgetLease {
         let request = started.request;
         if let Some(load) = self
             .current_and_previous_epoch_load
-            .get_mut((self.request_epoch - started.request_epoch) as usize)
+            .get_mut((self.hang_check_epoch - started.hang_check_epoch) as usize)
         {
-            load.apply_request(request, |sum, part| *sum -= part);
+            load.add_or_subtract_request(request, |sum, part| *sum -= part);
         }
         self.unreported_completions.cost += request.cost();
         let Some(now_us) = now_us else { return };
-        let oldest =
-            self.unreported_completions.oldest_request_epoch.get_or_insert(started.request_epoch);
-        *oldest = started.request_epoch.min(*oldest);
+        let oldest = self
+            .unreported_completions
+            .oldest_request_epoch
+            .get_or_insert(started.hang_check_epoch);
+        *oldest = started.hang_check_epoch.min(*oldest);
         let latency_us = now_us.saturating_sub(started.started_at_us);
-        if request.transfer != Transfer::Read {
-            self.write_latency_us = (15 * self.write_latency_us + latency_us) / 16;
+        if request.kind != IoKind::Read {
+            self.average_write_latency_us = (15 * self.average_write_latency_us + latency_us) / 16;
         }
         let mut sample = self.estimate.sample_for_request(
             request,

@@ -40,39 +40,39 @@ pub(crate) use self::file::{ScheduledFile, close_if_last_reference};
 pub use class::{IoClass, IoQueueStats};
 pub use device::Devices;
 pub(crate) use estimate::DeviceCapacity;
-pub(crate) use request::{IoRequest, Transfer};
-pub(crate) use unsynced::{SyncableLog, TimedSyncGuard, UnsyncedAgeTracker};
+pub(crate) use request::{IoKind, IoRequest};
+pub(crate) use unsynced::{InFlightSyncGuard, SyncableLog, UnsyncedAgeTracker};
 pub(crate) use writer::{ScheduledWriter, WriterState};
 
 use self::lease::{BudgetLease, StartedRequest};
-use self::pacing::Pacing;
+use self::pacing::BackgroundWritePacer;
 use self::queue::FairQueue;
 use self::sync_timer::SyncTimer;
-use self::writer::{BufferedTotals, WriterPermission};
+use self::writer::{BufferedWriteTotals, WriterPermission};
 use super::Shared;
 use crate::signal::Promise;
 
 /// The minimum size of a sequential request. With smaller requests, a device with a low IOPS limit
 /// would lose bandwidth.
-const REQUEST_BYTES_MIN: usize = 512 << 10;
+const SEQUENTIAL_REQUEST_BYTES_MIN: usize = 512 << 10;
 
 /// One shard's scheduler for one device.
 pub(super) struct Scheduler<P: Platform> {
     queue: RefCell<FairQueue<Waiter<P>>>,
-    buffered: Rc<BufferedTotals>,
+    buffered_write_totals: Rc<BufferedWriteTotals>,
     /// Partitions whose next append must wait until less data is buffered.
     throttled_writers: RefCell<VecDeque<Weak<dyn ScheduledWriter>>>,
-    is_task_running: Cell<bool>,
-    pacing: Pacing,
+    is_dispatch_task_running: Cell<bool>,
+    pacing: BackgroundWritePacer,
     sync_timer: SyncTimer,
     /// The event-loop iteration in which the last segment write started. The next field is the same
     /// for reads.
-    last_write_loop_iteration: Cell<Option<u64>>,
-    last_read_loop_iteration: Cell<Option<u64>>,
+    event_loop_iteration_of_last_write: Cell<Option<u64>>,
+    event_loop_iteration_of_last_read: Cell<Option<u64>>,
 }
 
 enum Waiter<P: Platform> {
-    Task(Promise<IoTicket<P>>),
+    Task(Promise<InFlightIoGuard<P>>),
     /// A weak reference avoids a cycle, because the partition holds the shard's state.
     Writer(Weak<dyn ScheduledWriter>),
 }
@@ -92,30 +92,30 @@ impl<P: Platform> Scheduler<P> {
                 BudgetLease::new(devices.get(device)),
                 write_bytes_max,
             )),
-            buffered: Rc::default(),
+            buffered_write_totals: Rc::default(),
             throttled_writers: RefCell::default(),
-            is_task_running: Cell::new(false),
-            pacing: Pacing::default(),
+            is_dispatch_task_running: Cell::new(false),
+            pacing: BackgroundWritePacer::default(),
             sync_timer: SyncTimer::default(),
-            last_write_loop_iteration: Cell::new(None),
-            last_read_loop_iteration: Cell::new(None),
+            event_loop_iteration_of_last_write: Cell::new(None),
+            event_loop_iteration_of_last_read: Cell::new(None),
         })
     }
 }
 
-/// Represents a request in flight. If it is dropped without [`IoTicket::complete`], as in a panic,
+/// Represents a request in flight. If it is dropped without [`InFlightIoGuard::complete`], as in a panic,
 /// it starts no queued requests. The next completion or periodic hang check starts them instead.
-pub(crate) struct IoTicket<P: Platform> {
+pub(crate) struct InFlightIoGuard<P: Platform> {
     shared: Shared<P>,
     started: Option<StartedRequest>,
 }
 
-impl<P: Platform> IoTicket<P> {
+impl<P: Platform> InFlightIoGuard<P> {
     /// Reports the request as completed, and starts the next queued requests.
     pub(crate) fn complete(mut self) {
         let now_us = self.shared.monotonic_us();
         self.record_request_end(Some(now_us));
-        self.shared.dispatch(now_us);
+        self.shared.dispatch_queued_requests(now_us);
     }
 
     fn record_request_end(&mut self, now_us: Option<u64>) {
@@ -125,7 +125,7 @@ impl<P: Platform> IoTicket<P> {
     }
 }
 
-impl<P: Platform> Drop for IoTicket<P> {
+impl<P: Platform> Drop for InFlightIoGuard<P> {
     fn drop(&mut self) {
         self.record_request_end(None);
     }
@@ -133,7 +133,7 @@ impl<P: Platform> Drop for IoTicket<P> {
 
 impl<P: Platform> Shared<P> {
     /// Returns this handle with its I/O scheduled on `device`. See [`corelog_io::File::device`].
-    pub(crate) fn on_device(mut self, device: u64) -> Self {
+    pub(crate) fn with_scheduler_for_device(mut self, device: u64) -> Self {
         let new = || Scheduler::new(&self.inner.devices, device, self.inner.limits.flying_bytes);
         self.scheduler = Rc::clone(
             self.inner.schedulers_by_device.borrow_mut().entry(device).or_insert_with(new),
@@ -143,7 +143,8 @@ impl<P: Platform> Shared<P> {
 
     /// The scheduler's counters by class, summed over all devices.
     pub fn io_queues(&self) -> Vec<(IoClass, IoQueueStats)> {
-        let mut sums = class::CLASS_TABLE.map(|row| (row.0, IoQueueStats::default())).to_vec();
+        let mut sums =
+            class::CLASS_NAMES_AND_WEIGHTS.map(|row| (row.0, IoQueueStats::default())).to_vec();
         for scheduler in self.inner.schedulers_by_device.borrow().values() {
             scheduler.queue.borrow().add_stats(&mut sums, self.monotonic_us());
         }
@@ -167,7 +168,7 @@ impl<P: Platform> Shared<P> {
     /// The total request cost (bytes plus a fixed amount per request) that the device completes in
     /// about 5 ms.
     fn single_shard_io_budget(&self) -> usize {
-        self.scheduler.queue.borrow().lease.estimate.single_shard_budget
+        self.scheduler.queue.borrow().lease.estimate.budget_if_single_shard
     }
 
     /// This shard's share of `single_shard_io_budget`, which is divided equally among the active
@@ -185,7 +186,7 @@ impl<P: Platform> Shared<P> {
     pub(crate) fn max_request_bytes(&self) -> usize {
         match self.single_shard_io_budget() {
             estimate::IN_FLIGHT_BUDGET_INITIAL.. => 1 << 30,
-            budget => 1 << (budget / 2).max(REQUEST_BYTES_MIN).ilog2(),
+            budget => 1 << (budget / 2).max(SEQUENTIAL_REQUEST_BYTES_MIN).ilog2(),
         }
     }
 
@@ -198,7 +199,7 @@ impl<P: Platform> Shared<P> {
     /// True if enough reads wait to keep the device busy without reading further ahead.
     pub(super) fn is_read_queue_saturated(&self) -> bool {
         let queue = self.scheduler.queue.borrow();
-        queue.waiting_poll_bytes
+        queue.queued_poll_read_bytes
             >= self
                 .single_shard_io_budget()
                 .min(queue.in_flight_read_bytes_limit(self.monotonic_us()))
@@ -206,14 +207,14 @@ impl<P: Platform> Shared<P> {
 
     /// Queues a request immediately, without waiting for the future to be polled. An urgent
     /// request, whose poll already holds buffers, goes to the front of its class.
-    pub(super) fn admit(
+    pub(super) fn request_io_admission(
         &self,
-        (class, transfer): (IoClass, Transfer),
+        (class, kind): (IoClass, IoKind),
         bytes: usize,
         is_urgent: bool,
-    ) -> impl Future<Output = Option<IoTicket<P>>> + use<P> {
-        let (request, now_us) = (IoRequest { class, transfer, bytes }, self.monotonic_us());
-        let admitted = if self.scheduler.queue.borrow_mut().admit(request, now_us) {
+    ) -> impl Future<Output = Option<InFlightIoGuard<P>>> + use<P> {
+        let (request, now_us) = (IoRequest { class, kind, bytes }, self.monotonic_us());
+        let admitted = if self.scheduler.queue.borrow_mut().try_admit(request, now_us) {
             Ok(self.start_request(request, request.queue_lane(), now_us))
         } else {
             let (promise, ticket) = Promise::new();
@@ -229,32 +230,34 @@ impl<P: Platform> Shared<P> {
     }
 
     /// Waits until the scheduler admits a request of `bytes`, and then runs `io`.
-    pub(crate) async fn schedule<T>(
+    pub(crate) async fn run_scheduled_io<T>(
         &self,
-        kind: (IoClass, Transfer),
+        class_and_kind: (IoClass, IoKind),
         bytes: usize,
         io: impl AsyncFnOnce() -> T,
     ) -> T {
-        let ticket = self.admit(kind, bytes, false).await;
+        let ticket = self.request_io_admission(class_and_kind, bytes, false).await;
         let result = io().await;
-        ticket.into_iter().for_each(IoTicket::complete);
+        ticket.into_iter().for_each(InFlightIoGuard::complete);
         result
     }
 
     /// Waits until the most recently started reads have been submitted to the kernel. Call it
     /// before verifying a window, or the device would be idle during the verification.
     pub(crate) async fn wait_for_read_submission(&self) {
-        if self.scheduler.last_read_loop_iteration.get() == Some(self.platform().spawn().turns()) {
+        if self.scheduler.event_loop_iteration_of_last_read.get()
+            == Some(self.platform().spawn().turns())
+        {
             self.platform().spawn().turn_to_io().await;
         }
     }
 
-    fn start_request(&self, request: IoRequest, lane: usize, now_us: u64) -> IoTicket<P> {
+    fn start_request(&self, request: IoRequest, lane: usize, now_us: u64) -> InFlightIoGuard<P> {
         let scheduler = &self.scheduler;
-        if request.transfer == Transfer::Read {
-            scheduler.last_read_loop_iteration.set(Some(self.platform().spawn().turns()));
+        if request.kind == IoKind::Read {
+            scheduler.event_loop_iteration_of_last_read.set(Some(self.platform().spawn().turns()));
         }
-        IoTicket {
+        InFlightIoGuard {
             shared: self.clone(),
             started: Some(scheduler.queue.borrow_mut().record_request_start(request, lane, now_us)),
         }
@@ -263,12 +266,12 @@ impl<P: Platform> Shared<P> {
     fn enqueue(&self, request: IoRequest, is_urgent: bool, waiter: Waiter<P>) {
         let scheduler = &self.scheduler;
         scheduler.queue.borrow_mut().push(request, is_urgent, waiter, self.monotonic_us());
-        if !scheduler.is_task_running.replace(true) {
-            self.platform().spawn().spawn(self.clone().run_scheduler_task());
+        if !scheduler.is_dispatch_task_running.replace(true) {
+            self.platform().spawn().spawn(self.clone().run_dispatch_task());
         }
     }
 
-    fn dispatch(&self, now_us: u64) {
+    fn dispatch_queued_requests(&self, now_us: u64) {
         loop {
             let next = self.scheduler.queue.borrow_mut().pop(now_us, Waiter::current_write_len);
             match next {
@@ -277,7 +280,7 @@ impl<P: Platform> Shared<P> {
                 }
                 Some((request, Waiter::Writer(writer))) => writer::resume_with_permission(
                     &writer,
-                    WriterPermission::WriteInLane(request.queue_lane()),
+                    WriterPermission::WriteInQueueLane(request.queue_lane()),
                 ),
                 None if let Some(writer) = self.next_throttled_writer() => {
                     writer::resume_with_permission(&writer, WriterPermission::Append)
@@ -290,9 +293,9 @@ impl<P: Platform> Shared<P> {
     /// The background task that runs while requests are queued. It starts requests when the device
     /// grants them budget, and checks for hung requests. It also resumes throttled appends, which
     /// exist only while writes are queued.
-    async fn run_scheduler_task(self) {
+    async fn run_dispatch_task(self) {
         let scheduler = &self.scheduler;
-        while scheduler.is_task_running.get() {
+        while scheduler.is_dispatch_task_running.get() {
             let mut period = pin!(
                 self.platform()
                     .clock()
@@ -300,13 +303,13 @@ impl<P: Platform> Shared<P> {
             );
             poll_fn(|cx| {
                 scheduler.queue.borrow_mut().lease.set_waker(Some(cx.waker()));
-                self.dispatch(self.monotonic_us());
+                self.dispatch_queued_requests(self.monotonic_us());
                 period.as_mut().poll(cx)
             })
             .await;
             scheduler.queue.borrow_mut().check_for_hung_requests(self.monotonic_us());
-            self.dispatch(self.monotonic_us());
-            scheduler.is_task_running.set(!scheduler.queue.borrow().is_empty());
+            self.dispatch_queued_requests(self.monotonic_us());
+            scheduler.is_dispatch_task_running.set(!scheduler.queue.borrow().is_empty());
         }
         scheduler.queue.borrow_mut().lease.set_waker(None);
     }

@@ -15,30 +15,30 @@ use crate::resources::{FileOf, Shared};
 const UNREPORTED_WRITE_BYTES_MAX: usize = 256 << 10;
 /// The fraction of a device's IOPS that timer-triggered writes may use once the device has reached
 /// its limit.
-const TIMED_WRITE_IOPS_SHARE: f64 = 0.25;
+const TIMER_TRIGGERED_WRITE_IOPS_SHARE: f64 = 0.25;
 /// Pacing extends `flush_after` by at most this factor, and not beyond `WRITE_DELAY_MAX`.
 const WRITE_DELAY_FACTOR_MAX: u32 = 60;
 const WRITE_DELAY_MAX: Duration = Duration::from_millis(300);
 
 #[derive(Default)]
-pub(super) struct Pacing {
-    unreported_bytes: Cell<usize>,
+pub(super) struct BackgroundWritePacer {
+    written_bytes_unreported_to_flush_pacer: Cell<usize>,
     /// The earliest time for the shard's next timer-triggered write.
-    next_write_us: Cell<u64>,
+    next_write_allowed_at_us: Cell<u64>,
     /// The time and the shard's appended bytes when the current measurement of
     /// `last_buffer_fill_duration_us` began.
-    buffer_fill_start_us_and_bytes: Cell<(u64, u64)>,
+    time_us_and_appended_bytes_at_fill_start: Cell<(u64, u64)>,
     last_buffer_fill_duration_us: Cell<u64>,
 }
 
-impl Pacing {
+impl BackgroundWritePacer {
     /// Estimates how many microseconds the shard takes to append `bytes`. `appended` is its running
     /// total of appended bytes.
     fn estimate_buffer_fill_us(&self, bytes: u64, appended: u64, now_us: u64) -> u64 {
-        let (since_us, before) = self.buffer_fill_start_us_and_bytes.get();
+        let (since_us, before) = self.time_us_and_appended_bytes_at_fill_start.get();
         let elapsed_us = now_us.saturating_sub(since_us);
         if appended - before >= bytes {
-            self.buffer_fill_start_us_and_bytes.set((now_us, appended));
+            self.time_us_and_appended_bytes_at_fill_start.set((now_us, appended));
             self.last_buffer_fill_duration_us.set(elapsed_us);
         }
         self.last_buffer_fill_duration_us.get().max(elapsed_us)
@@ -51,7 +51,8 @@ impl<P: Platform> Shared<P> {
     /// limit.
     pub(crate) fn write_delay(&self, flush_after: Duration) -> Duration {
         let Some(rate) = self.device_capacity().requests_per_second else { return flush_after };
-        let (next_us, now_us) = (&self.scheduler.pacing.next_write_us, self.monotonic_us());
+        let (next_us, now_us) =
+            (&self.scheduler.pacing.next_write_allowed_at_us, self.monotonic_us());
         // A heavy load is delayed less, so that pacing uses at most half of the allowed write
         // buffering.
         let held_max = self.max_buffered_bytes() as u64 / 2;
@@ -60,15 +61,18 @@ impl<P: Platform> Shared<P> {
         let wait = Duration::from_micros(next_us.get().saturating_sub(now_us).min(fill_us));
         let wait =
             wait.min(flush_after.saturating_mul(WRITE_DELAY_FACTOR_MAX)).min(WRITE_DELAY_MAX);
-        next_us
-            .set(now_us + wait.as_micros() as u64 + (1e6 / (TIMED_WRITE_IOPS_SHARE * rate)) as u64);
+        next_us.set(
+            now_us
+                + wait.as_micros() as u64
+                + (1e6 / (TIMER_TRIGGERED_WRITE_IOPS_SHARE * rate)) as u64,
+        );
         wait.max(flush_after)
     }
 
     /// Counts a write that has reached the device's cache. Returns true if enough data is unflushed
     /// that the caller should sync its file.
     pub(crate) fn record_write_and_check_sync_due(&self, bytes: usize) -> bool {
-        let unreported = &self.scheduler.pacing.unreported_bytes;
+        let unreported = &self.scheduler.pacing.written_bytes_unreported_to_flush_pacer;
         unreported.update(|sum| sum + bytes);
         unreported.get() >= UNREPORTED_WRITE_BYTES_MAX && {
             let (bytes, now_us) = (unreported.take() as u64, self.monotonic_us());
@@ -76,7 +80,7 @@ impl<P: Platform> Shared<P> {
                 .queue
                 .borrow()
                 .lease
-                .with_flush_pacer(|flushes| flushes.record_write(bytes, now_us))
+                .with_flush_pacer(|flushes| flushes.record_write_and_check_sync_due(bytes, now_us))
         }
     }
 

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use super::class::{CLASS_COUNT, IoClass, IoQueueStats};
 use super::device::BudgetRequest;
 use super::lease::{BudgetLease, StartedRequest};
-use super::request::{IoRequest, QUEUE_LANE_COUNT, Transfer};
+use super::request::{IoKind, IoRequest, QUEUE_LANE_COUNT};
 
 /// The maximum number of bytes of reads in flight. Each such read holds a buffer.
 const IN_FLIGHT_READ_BYTES_MAX: usize = 8 << 20;
@@ -17,7 +17,7 @@ const READ_THROTTLE_AFTER_WRITE_US: u64 = 1_000;
 
 struct Lane<W> {
     /// The queued requests, each with its arrival time and its waiter.
-    waiting: VecDeque<(IoRequest, u64, W)>,
+    requests_with_arrival_us: VecDeque<(IoRequest, u64, W)>,
     /// The virtual time at which the lane's next request starts.
     virtual_start_time: u64,
 }
@@ -28,14 +28,14 @@ pub(super) struct FairQueue<W> {
     stats: [IoQueueStats; CLASS_COUNT],
     waiting_requests: usize,
     /// The total size of the queued poll and read-ahead requests, in bytes.
-    pub(super) waiting_poll_bytes: usize,
+    pub(super) queued_poll_read_bytes: usize,
     reads_throttled_until_us: u64,
     in_flight_write_bytes_max: usize,
     /// Bytes of segment writes in flight, including hung ones.
     pub(super) in_flight_segment_write_bytes: usize,
     /// The cost that may start regardless of all limits, to probe whether the device still
     /// responds.
-    hang_probe_cost_allowance: usize,
+    extra_budget_for_hang_probe: usize,
 }
 
 impl<W> FairQueue<W> {
@@ -43,16 +43,16 @@ impl<W> FairQueue<W> {
         FairQueue {
             lease,
             lanes: std::array::from_fn(|_| Lane {
-                waiting: VecDeque::new(),
+                requests_with_arrival_us: VecDeque::new(),
                 virtual_start_time: 0,
             }),
             stats: Default::default(),
             waiting_requests: 0,
-            waiting_poll_bytes: 0,
+            queued_poll_read_bytes: 0,
             reads_throttled_until_us: 0,
             in_flight_write_bytes_max: write_bytes_max.max(1),
             in_flight_segment_write_bytes: 0,
-            hang_probe_cost_allowance: 0,
+            extra_budget_for_hang_probe: 0,
         }
     }
 
@@ -66,14 +66,16 @@ impl<W> FairQueue<W> {
     pub(super) fn in_flight_read_bytes_limit(&self, now_us: u64) -> usize {
         match self.lease.sum_in_flight(|load| load.awaited_write_bytes) {
             0 if now_us >= self.reads_throttled_until_us => IN_FLIGHT_READ_BYTES_MAX,
-            awaited => (awaited / 2).clamp(super::REQUEST_BYTES_MIN, IN_FLIGHT_READ_BYTES_MAX),
+            awaited => {
+                (awaited / 2).clamp(super::SEQUENTIAL_REQUEST_BYTES_MIN, IN_FLIGHT_READ_BYTES_MAX)
+            }
         }
     }
 
     /// Whether the shard's own limits allow another request of this kind.
-    fn is_within_limits(&self, transfer: Transfer, now_us: u64) -> bool {
-        match transfer {
-            Transfer::Read => {
+    fn is_within_limits(&self, kind: IoKind, now_us: u64) -> bool {
+        match kind {
+            IoKind::Read => {
                 self.lease.sum_in_flight(|load| load.read_bytes)
                     < self.in_flight_read_bytes_limit(now_us)
             }
@@ -82,41 +84,42 @@ impl<W> FairQueue<W> {
     }
 
     /// The virtual finish time and the lane of the next request that is within the shard's limits.
-    fn next_finish_time_and_lane(&self, now_us: u64) -> Option<(u64, usize)> {
+    fn next_virtual_finish_time_and_lane(&self, now_us: u64) -> Option<(u64, usize)> {
         if self.is_empty() {
             return None;
         }
         let ready = self.lanes.iter().enumerate().filter_map(|(at, lane)| {
-            let (request, ..) = lane.waiting.front()?;
-            (self.hang_probe_cost_allowance > 0 || self.is_within_limits(request.transfer, now_us))
-                .then(|| (lane.virtual_start_time + request.virtual_duration(), at))
+            let (request, ..) = lane.requests_with_arrival_us.front()?;
+            (self.extra_budget_for_hang_probe > 0 || self.is_within_limits(request.kind, now_us))
+                .then(|| (lane.virtual_start_time + request.fair_queue_virtual_duration(), at))
         });
         ready.min()
     }
 
     /// True if `request` may start now. Otherwise it must be queued.
-    pub(super) fn admit(&mut self, request: IoRequest, now_us: u64) -> bool {
+    pub(super) fn try_admit(&mut self, request: IoRequest, now_us: u64) -> bool {
         let lane = &mut self.lanes[request.queue_lane()];
         // Move an idle lane up to the current virtual time, so that it cannot save up its share for
         // a later burst.
-        if lane.waiting.is_empty() {
-            lane.virtual_start_time = lane.virtual_start_time.max(self.lease.virtual_time);
+        if lane.requests_with_arrival_us.is_empty() {
+            lane.virtual_start_time =
+                lane.virtual_start_time.max(self.lease.fair_queue_virtual_time);
         }
         let bid = BudgetRequest {
-            virtual_finish_time: lane.virtual_start_time + request.virtual_duration(),
+            virtual_finish_time: lane.virtual_start_time + request.fair_queue_virtual_duration(),
             cost: request.cost(),
         };
-        self.is_within_limits(request.transfer, now_us)
-            && self.next_finish_time_and_lane(now_us).is_none()
-            && self.lease.acquire(bid, now_us)
+        self.is_within_limits(request.kind, now_us)
+            && self.next_virtual_finish_time_and_lane(now_us).is_none()
+            && self.lease.try_acquire_budget(bid, now_us)
     }
 
     pub(super) fn push(&mut self, request: IoRequest, is_urgent: bool, waiter: W, now_us: u64) {
-        let waiting = &mut self.lanes[request.queue_lane()].waiting;
-        self.lease.record_queued(waiting.is_empty());
+        let waiting = &mut self.lanes[request.queue_lane()].requests_with_arrival_us;
+        self.lease.record_request_queued(waiting.is_empty());
         waiting.insert(if is_urgent { 0 } else { waiting.len() }, (request, now_us, waiter));
         self.waiting_requests += 1;
-        self.waiting_poll_bytes += request.poll_read_bytes();
+        self.queued_poll_read_bytes += request.poll_read_bytes();
     }
 
     /// Dequeues the next request and its waiter, if the device has capacity. `current_len` returns
@@ -126,25 +129,25 @@ impl<W> FairQueue<W> {
         now_us: u64,
         current_len: fn(&W) -> Option<usize>,
     ) -> Option<(IoRequest, W)> {
-        let Some((virtual_finish, lane)) = self.next_finish_time_and_lane(now_us) else {
-            self.hang_probe_cost_allowance = 0;
+        let Some((virtual_finish, lane)) = self.next_virtual_finish_time_and_lane(now_us) else {
+            self.extra_budget_for_hang_probe = 0;
             self.lease.release_unused_budget(now_us);
             return None;
         };
         let (request, since_us, waiter) =
-            self.lanes[lane].waiting.pop_front_if(|(request, _, waiter)| {
+            self.lanes[lane].requests_with_arrival_us.pop_front_if(|(request, _, waiter)| {
                 let cost =
                     IoRequest { bytes: current_len(waiter).unwrap_or(request.bytes), ..*request }
                         .cost();
-                self.hang_probe_cost_allowance > 0
-                    || self.lease.acquire(
+                self.extra_budget_for_hang_probe > 0
+                    || self.lease.try_acquire_budget(
                         BudgetRequest { virtual_finish_time: virtual_finish, cost },
                         now_us,
                     )
             })?;
         self.stats[request.class as usize].delay_us += now_us.saturating_sub(since_us);
         self.waiting_requests -= 1;
-        self.waiting_poll_bytes -= request.poll_read_bytes();
+        self.queued_poll_read_bytes -= request.poll_read_bytes();
         Some((request, waiter))
     }
 
@@ -156,13 +159,13 @@ impl<W> FairQueue<W> {
         now_us: u64,
     ) -> StartedRequest {
         self.in_flight_segment_write_bytes += request.segment_write_bytes();
-        self.hang_probe_cost_allowance =
-            self.hang_probe_cost_allowance.saturating_sub(request.cost());
+        self.extra_budget_for_hang_probe =
+            self.extra_budget_for_hang_probe.saturating_sub(request.cost());
         let due = &mut self.lanes[lane].virtual_start_time;
-        self.lease.virtual_time = self.lease.virtual_time.max(*due);
+        self.lease.fair_queue_virtual_time = self.lease.fair_queue_virtual_time.max(*due);
         // A lane that was blocked by the shard's limits also moves up to the current virtual time,
         // so that it cannot save up its share.
-        *due = self.lease.virtual_time.max(*due + request.virtual_duration());
+        *due = self.lease.fair_queue_virtual_time.max(*due + request.fair_queue_virtual_duration());
         let stats = &mut self.stats[request.class as usize];
         stats.requests += 1;
         stats.bytes += request.bytes as u64;
@@ -181,7 +184,7 @@ impl<W> FairQueue<W> {
     /// Checks for hung requests, if any requests are queued.
     pub(super) fn check_for_hung_requests(&mut self, now_us: u64) {
         if !self.is_empty() && self.lease.check_for_hung_requests(now_us) {
-            self.hang_probe_cost_allowance = super::REQUEST_BYTES_MIN;
+            self.extra_budget_for_hang_probe = super::SEQUENTIAL_REQUEST_BYTES_MIN;
         }
     }
 
@@ -193,9 +196,11 @@ impl<W> FairQueue<W> {
             sum.delay_us += own.delay_us;
         }
         for lane in &self.lanes {
-            let Some((first, since_us, _)) = lane.waiting.front() else { continue };
+            let Some((first, since_us, _)) = lane.requests_with_arrival_us.front() else {
+                continue;
+            };
             let sum = &mut sums[first.class as usize].1;
-            sum.waiting += lane.waiting.len();
+            sum.waiting += lane.requests_with_arrival_us.len();
             sum.oldest_us = sum.oldest_us.max(now_us.saturating_sub(*since_us));
         }
     }

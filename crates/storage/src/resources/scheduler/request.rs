@@ -10,38 +10,38 @@ pub(super) const REQUEST_OVERHEAD_BYTES: usize = 32 << 10;
 pub(super) const QUEUE_LANE_COUNT: usize = CLASS_COUNT + 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Transfer {
+pub(crate) enum IoKind {
     Read,
     Write,
     /// A write that is durable when it completes.
     SyncedWrite,
 }
 
-impl Transfer {
+impl IoKind {
     pub(crate) fn write(is_synced: bool) -> Self {
-        if is_synced { Transfer::SyncedWrite } else { Transfer::Write }
+        if is_synced { IoKind::SyncedWrite } else { IoKind::Write }
     }
 }
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct IoRequest {
     pub(crate) class: IoClass,
-    pub(crate) transfer: Transfer,
+    pub(crate) kind: IoKind,
     pub(crate) bytes: usize,
 }
 
 impl IoRequest {
     pub(super) fn cost(self) -> usize {
-        match self.transfer {
+        match self.kind {
             // A synced write spends most of its time in a flush that concurrent writes share, so
             // its overhead is lower.
-            Transfer::SyncedWrite => self.bytes + REQUEST_OVERHEAD_BYTES / 8,
+            IoKind::SyncedWrite => self.bytes + REQUEST_OVERHEAD_BYTES / 8,
             _ => self.bytes + REQUEST_OVERHEAD_BYTES,
         }
     }
 
     /// The amount by which this request advances its lane's virtual time.
-    pub(super) fn virtual_duration(self) -> u64 {
+    pub(super) fn fair_queue_virtual_duration(self) -> u64 {
         self.cost() as u64 / self.class.weight()
     }
 
@@ -52,7 +52,7 @@ impl IoRequest {
     /// True if waiting saves the device work, because later batches join the write.
     pub(super) fn coalesces_while_queued(self) -> bool {
         self.is_small()
-            && self.transfer == Transfer::Write
+            && self.kind == IoKind::Write
             && matches!(self.class, IoClass::Buffered | IoClass::Journal)
     }
 

@@ -72,7 +72,10 @@ impl<P: Platform> Shared<P> {
         log: &Rc<L>,
         unsynced: Range<u64>,
     ) {
-        if !log.unsynced_age_tracker().record_progress(unsynced.start, unsynced.end) {
+        if !log
+            .unsynced_age_tracker()
+            .record_ends_and_check_age_outdated(unsynced.start, unsynced.end)
+        {
             return;
         }
         log.unsynced_age_tracker()

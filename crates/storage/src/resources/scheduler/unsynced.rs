@@ -10,7 +10,7 @@ use crate::signal::Signal;
 pub(crate) trait SyncableLog {
     fn unsynced_age_tracker(&self) -> &UnsyncedAgeTracker;
     /// Starts making all appended data durable, and drops `sync` when that has finished.
-    fn sync_all(self: Rc<Self>, sync: TimedSyncGuard);
+    fn sync_all(self: Rc<Self>, sync: InFlightSyncGuard);
 }
 
 /// A monotonic time in microseconds, and the id of a log.
@@ -66,9 +66,9 @@ impl UnsyncedLogs {
         } else {
             (age.log_end.get(), now_us)
         };
-        age.set(
-            UnsyncedTimes {
-                queued_at_us: now_us,
+        age.set_times_and_queue_sync(
+            UnsyncedLogTimestamps {
+                queued_for_sync_at_us: now_us,
                 sampled_log_end_and_time_us: checkpoint,
                 ..times
             },
@@ -77,18 +77,18 @@ impl UnsyncedLogs {
         if !is_syncing {
             let id = age.log_id;
             self.syncing_log_ids.borrow_mut().push(id);
-            log.sync_all(TimedSyncGuard { logs: Rc::clone(self), log_id: id });
+            log.sync_all(InFlightSyncGuard { logs: Rc::clone(self), log_id: id });
         }
     }
 }
 
 /// Counts a timed sync as in flight until it is dropped.
-pub(crate) struct TimedSyncGuard {
+pub(crate) struct InFlightSyncGuard {
     logs: Rc<UnsyncedLogs>,
     log_id: u64,
 }
 
-impl Drop for TimedSyncGuard {
+impl Drop for InFlightSyncGuard {
     fn drop(&mut self) {
         self.logs.syncing_log_ids.borrow_mut().retain(|id| *id != self.log_id);
         self.logs.sync_ended.raise();
@@ -96,10 +96,10 @@ impl Drop for TimedSyncGuard {
 }
 
 #[derive(Clone, Copy)]
-struct UnsyncedTimes {
+struct UnsyncedLogTimestamps {
     /// A lower bound on the append time of the oldest unsynced batch.
     unsynced_since_us: u64,
-    queued_at_us: u64,
+    queued_for_sync_at_us: u64,
     /// An earlier end of the log, and the time at which it was recorded. That time becomes
     /// `unsynced_since_us` once the log is durable up to that end, which avoids storing a time per
     /// batch.
@@ -112,14 +112,14 @@ pub(crate) struct UnsyncedAgeTracker {
     log_id: u64,
     log_end: Cell<u64>,
     /// `None` while the whole log is durable.
-    times: Cell<Option<UnsyncedTimes>>,
+    times: Cell<Option<UnsyncedLogTimestamps>>,
 }
 
 impl UnsyncedAgeTracker {
     /// Records that the log ends at `end` and is durable up to `durable`. Returns true if the
     /// caller must call [`UnsyncedAgeTracker::update_unsynced_since`].
     #[inline]
-    pub(super) fn record_progress(&self, durable: u64, end: u64) -> bool {
+    pub(super) fn record_ends_and_check_age_outdated(&self, durable: u64, end: u64) -> bool {
         self.log_end.set(end);
         if durable >= end {
             self.clear();
@@ -134,32 +134,32 @@ impl UnsyncedAgeTracker {
         let (since_us, queued_us) = match self.times.get() {
             Some(times) => (
                 times.sampled_log_end_and_time_us.1,
-                times.sampled_log_end_and_time_us.1.max(times.queued_at_us),
+                times.sampled_log_end_and_time_us.1.max(times.queued_for_sync_at_us),
             ),
             None => (now_us, now_us),
         };
-        self.set(
-            UnsyncedTimes {
+        self.set_times_and_queue_sync(
+            UnsyncedLogTimestamps {
                 unsynced_since_us: since_us,
-                queued_at_us: queued_us,
+                queued_for_sync_at_us: queued_us,
                 sampled_log_end_and_time_us: (self.log_end.get(), now_us),
             },
             log,
         );
     }
 
-    fn set(&self, times: UnsyncedTimes, log: Weak<dyn SyncableLog>) {
+    fn set_times_and_queue_sync(&self, times: UnsyncedLogTimestamps, log: Weak<dyn SyncableLog>) {
         self.clear();
         self.times.set(Some(times));
         self.logs.by_age.borrow_mut().insert((times.unsynced_since_us, self.log_id));
-        self.logs.sync_queue.borrow_mut().insert((times.queued_at_us, self.log_id), log);
+        self.logs.sync_queue.borrow_mut().insert((times.queued_for_sync_at_us, self.log_id), log);
     }
 
     #[inline]
     fn clear(&self) {
         if let Some(times) = self.times.take() {
             self.logs.by_age.borrow_mut().remove(&(times.unsynced_since_us, self.log_id));
-            self.logs.sync_queue.borrow_mut().remove(&(times.queued_at_us, self.log_id));
+            self.logs.sync_queue.borrow_mut().remove(&(times.queued_for_sync_at_us, self.log_id));
         }
     }
 }

@@ -13,7 +13,7 @@ use corelog_io::{Platform, Spawn};
 
 use super::estimate::IN_FLIGHT_BUDGET_INITIAL;
 use super::request::{QUEUE_LANE_COUNT, REQUEST_OVERHEAD_BYTES};
-use super::{IoClass, IoRequest, IoTicket, REQUEST_BYTES_MIN, Waiter};
+use super::{InFlightIoGuard, IoClass, IoRequest, SEQUENTIAL_REQUEST_BYTES_MIN, Waiter};
 use crate::resources::Shared;
 
 /// The amount of data that may be buffered, in multiples of the device's budget: about 50 ms of its
@@ -28,7 +28,7 @@ const BUFFERED_BYTES_MAX: usize = 16 << 20;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WriterPermission {
     /// To write, in this lane.
-    WriteInLane(usize),
+    WriteInQueueLane(usize),
     /// To buffer one more batch.
     Append,
 }
@@ -36,7 +36,7 @@ pub(super) enum WriterPermission {
 impl WriterPermission {
     fn bit(self) -> u16 {
         match self {
-            WriterPermission::WriteInLane(lane) => 1 << lane,
+            WriterPermission::WriteInQueueLane(lane) => 1 << lane,
             WriterPermission::Append => 1 << QUEUE_LANE_COUNT,
         }
     }
@@ -51,7 +51,7 @@ pub(crate) trait ScheduledWriter {
 
 /// Totals over the partitions that are queued with buffered writes.
 #[derive(Default)]
-pub(super) struct BufferedTotals {
+pub(super) struct BufferedWriteTotals {
     bytes: Cell<usize>,
     writers: Cell<usize>,
     /// Like `bytes`, but for writes of any class.
@@ -66,13 +66,13 @@ pub(crate) struct WriterState {
     /// A bit set of the permissions that the partition waits for. There can be several, because its
     /// I/O class may change while it waits.
     awaited_permission_bits: Cell<u16>,
-    granted: Cell<Option<WriterPermission>>,
+    granted_permission: Cell<Option<WriterPermission>>,
     /// The length of the queued write.
     pub(super) next_write_bytes: Cell<usize>,
     /// This field and the next are the partition's contribution to `totals`.
     buffered_bytes: Cell<usize>,
     unwritten_bytes_of_any_class: Cell<usize>,
-    totals: Rc<BufferedTotals>,
+    totals: Rc<BufferedWriteTotals>,
 }
 
 impl WriterState {
@@ -108,32 +108,32 @@ pub(super) fn resume_with_permission(
     let Some(writer) = writer.upgrade() else { return };
     let state = writer.state();
     state.awaited_permission_bits.update(|bits| bits & !permission.bit());
-    state.granted.set(Some(permission));
+    state.granted_permission.set(Some(permission));
     if permission != WriterPermission::Append {
         state.set_queued_bytes(0, false);
     }
     // This may run in the task of an unrelated request that has just completed, so a panic must not
     // propagate. The partition that panics poisons itself.
     let _ = catch_unwind(AssertUnwindSafe(|| Rc::clone(&writer).resume()));
-    state.granted.set(None);
+    state.granted_permission.set(None);
 }
 
 impl<P: Platform> Shared<P> {
     pub(crate) fn new_writer_state(&self) -> WriterState {
         WriterState {
             awaited_permission_bits: Cell::new(0),
-            granted: Cell::new(None),
+            granted_permission: Cell::new(None),
             next_write_bytes: Cell::new(0),
             buffered_bytes: Cell::new(0),
             unwritten_bytes_of_any_class: Cell::new(0),
-            totals: Rc::clone(&self.scheduler.buffered),
+            totals: Rc::clone(&self.scheduler.buffered_write_totals),
         }
     }
 
     /// True if `writer` may start `request` now. Otherwise it must call [`Shared::queue_write`].
     pub(crate) fn may_write(&self, writer: &WriterState, request: IoRequest) -> bool {
-        matches!(writer.granted.get(), Some(WriterPermission::WriteInLane(_)))
-            || self.scheduler.queue.borrow_mut().admit(request, self.monotonic_us())
+        matches!(writer.granted_permission.get(), Some(WriterPermission::WriteInQueueLane(_)))
+            || self.scheduler.queue.borrow_mut().try_admit(request, self.monotonic_us())
     }
 
     /// Queues `writer`, which has `unwritten` bytes, and resumes it when it may write. Returns
@@ -147,7 +147,7 @@ impl<P: Platform> Shared<P> {
         writer.state().set_queued_bytes(unwritten, request.class == IoClass::Buffered);
         writer.state().next_write_bytes.set(request.bytes);
         let is_new =
-            writer.state().begin_waiting(WriterPermission::WriteInLane(request.queue_lane()));
+            writer.state().begin_waiting(WriterPermission::WriteInQueueLane(request.queue_lane()));
         if is_new {
             self.enqueue(request, false, Waiter::Writer(Rc::<W>::downgrade(writer)));
         }
@@ -155,12 +155,16 @@ impl<P: Platform> Shared<P> {
     }
 
     /// Counts the write that [`Shared::may_write`] has allowed.
-    pub(crate) fn start_write(&self, writer: &WriterState, request: IoRequest) -> IoTicket<P> {
-        let lane = match writer.granted.get() {
-            Some(WriterPermission::WriteInLane(lane)) => lane,
+    pub(crate) fn start_write(
+        &self,
+        writer: &WriterState,
+        request: IoRequest,
+    ) -> InFlightIoGuard<P> {
+        let lane = match writer.granted_permission.get() {
+            Some(WriterPermission::WriteInQueueLane(lane)) => lane,
             _ => request.queue_lane(),
         };
-        writer.granted.update(|permission| {
+        writer.granted_permission.update(|permission| {
             permission.filter(|permission| *permission == WriterPermission::Append)
         });
         writer.set_queued_bytes(0, false);
@@ -170,14 +174,16 @@ impl<P: Platform> Shared<P> {
                 .append_credit_bytes
                 .update(|credit| credit.min(0) + 3 * request.bytes as isize / 4);
         }
-        self.scheduler.last_write_loop_iteration.set(Some(self.platform().spawn().turns()));
+        self.scheduler
+            .event_loop_iteration_of_last_write
+            .set(Some(self.platform().spawn().turns()));
         self.start_request(request, lane, self.monotonic_us())
     }
 
     /// True if a partition may have `bytes` in write buffers. The shard's devices share the buffers, and a
     /// slow one must not take them all.
     pub(crate) fn may_hold_write_buffers(&self, bytes: usize) -> bool {
-        let held = self.scheduler.buffered.unwritten_bytes_of_any_class.get()
+        let held = self.scheduler.buffered_write_totals.unwritten_bytes_of_any_class.get()
             + self.scheduler.queue.borrow().in_flight_segment_write_bytes;
         bytes <= REQUEST_OVERHEAD_BYTES
             || held < BUFFERED_BYTES_MAX
@@ -187,7 +193,8 @@ impl<P: Platform> Shared<P> {
     /// Whether a segment write was started in this event-loop iteration, so that it may not have
     /// been submitted to the kernel yet.
     pub(crate) fn has_unsubmitted_write(&self) -> bool {
-        self.scheduler.last_write_loop_iteration.get() == Some(self.platform().spawn().turns())
+        self.scheduler.event_loop_iteration_of_last_write.get()
+            == Some(self.platform().spawn().turns())
     }
 
     /// Whether requests are queued for a device so slow that copying data is cheaper than issuing
@@ -205,8 +212,8 @@ impl<P: Platform> Shared<P> {
     ) -> bool {
         let (state, mut throttled) =
             (writer.state(), self.scheduler.throttled_writers.borrow_mut());
-        if state.granted.get() == Some(WriterPermission::Append) {
-            state.granted.set(None);
+        if state.granted_permission.get() == Some(WriterPermission::Append) {
+            state.granted_permission.set(None);
             if self.is_over_buffering_limit() {
                 state.totals.append_credit_bytes.update(|credit| credit - bytes as isize);
             }
@@ -222,13 +229,13 @@ impl<P: Platform> Shared<P> {
     /// The maximum number of bytes that one sequential writer may have acknowledged but not yet
     /// written.
     pub(crate) fn max_buffered_bytes(&self) -> usize {
-        (BUFFER_TO_IO_BUDGET_RATIO * self.io_budget_per_shard()).max(REQUEST_BYTES_MIN)
+        (BUFFER_TO_IO_BUDGET_RATIO * self.io_budget_per_shard()).max(SEQUENTIAL_REQUEST_BYTES_MIN)
     }
 
     fn is_over_buffering_limit(&self) -> bool {
-        let buffered = &self.scheduler.buffered;
+        let buffered = &self.scheduler.buffered_write_totals;
         let (bytes, writers) = (buffered.bytes.get(), buffered.writers.get());
-        let useful = self.max_buffered_bytes().max(writers * REQUEST_BYTES_MIN / 2);
+        let useful = self.max_buffered_bytes().max(writers * SEQUENTIAL_REQUEST_BYTES_MIN / 2);
         bytes > useful.min(BUFFERED_BYTES_MAX)
             || bytes + writers * REQUEST_OVERHEAD_BYTES > BUFFER_TO_IO_BUDGET_RATIO_MAX * self.io_budget_per_shard()
             // The I/O budget has a lower bound, which overestimates a very slow device. So also
@@ -237,7 +244,7 @@ impl<P: Platform> Shared<P> {
     }
 
     pub(super) fn next_throttled_writer(&self) -> Option<Weak<dyn ScheduledWriter>> {
-        let has_credit = self.scheduler.buffered.append_credit_bytes.get() > 0;
+        let has_credit = self.scheduler.buffered_write_totals.append_credit_bytes.get() > 0;
         self.scheduler
             .throttled_writers
             .borrow_mut()

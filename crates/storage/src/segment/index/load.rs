@@ -7,7 +7,7 @@ use super::{POSITION_MAX, SparseIndex};
 
 /// The number of bytes read at once: a multiple of both the entry size and the block size. It holds
 /// the index of a 1 GiB segment with one entry per 64 KiB.
-const READ_BYTES: usize = 4 * (INDEX_ENTRY_LEN * BLOCK);
+const READ_CHUNK_BYTES: usize = 4 * (INDEX_ENTRY_LEN * BLOCK);
 /// The maximum number of entries kept in memory per index. A file with more is thinned out evenly.
 /// That can happen because the reference server (Iggy) may write one entry per batch, and the
 /// configured interval between entries may be as small as a block.
@@ -29,13 +29,13 @@ pub(crate) async fn load<F: File>(opened: Result<F, IoError>, step: u64) -> Opti
     let mut builder = BoundedIndexBuilder::new(step, ENTRIES_MAX);
     let mut at = 0;
     while at < len {
-        let requested = align_up(len - at).min(READ_BYTES as u64) as usize;
+        let requested = align_up(len - at).min(READ_CHUNK_BYTES as u64) as usize;
         let bytes = file.read_at(at, requested).await.ok()?;
         let bytes = bytes.as_ref();
         if !builder.add_encoded_entries(bytes) || bytes.len() < requested {
             break;
         }
-        at += READ_BYTES as u64;
+        at += READ_CHUNK_BYTES as u64;
     }
     Some(builder.into_index())
 }
@@ -171,7 +171,7 @@ mod tests {
     #[test]
     fn an_index_file_larger_than_one_read_is_loaded_completely() {
         let sim = Sim::new(1);
-        let count = (2 * READ_BYTES / INDEX_ENTRY_LEN + 5) as u64;
+        let count = (2 * READ_CHUNK_BYTES / INDEX_ENTRY_LEN + 5) as u64;
         let disk = sim.platform().disk().clone();
         let path = Path::new("/0.index");
         sim.run(async {
@@ -220,12 +220,12 @@ mod tests {
                 )
                 .await;
                 let mut index = load_from_path(&disk, path, step).await.unwrap();
-                assert_eq!(index.is_unsaved(), step > 500, "{step}: some were left out");
+                assert_eq!(index.has_unsaved_changes(), step > 500, "{step}: some were left out");
                 let entry = IndexEntry { base_offset: 400, base_timestamp: 9, position: 1 << 20 };
                 index.record_batch(entry, step);
                 let write = index.prepare_write(|len| disk.alloc(len)).unwrap();
                 index.mark_saved(write.run(&file).await.unwrap());
-                assert!(!index.is_unsaved());
+                assert!(!index.has_unsaved_changes());
                 assert_eq!(load_from_path(&disk, path, step).await.unwrap(), index, "{step}");
             });
         }

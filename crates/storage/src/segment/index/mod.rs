@@ -72,7 +72,7 @@ impl SparseIndex {
     }
 
     /// The last entry at or below `offset`.
-    pub(crate) fn at_offset(&self, offset: u64) -> Option<IndexEntry> {
+    pub(crate) fn entry_at_or_below_offset(&self, offset: u64) -> Option<IndexEntry> {
         let count = self.entries.partition_point(|entry| entry.base_offset <= offset);
         self.entries[..count].last().copied()
     }
@@ -86,7 +86,7 @@ impl SparseIndex {
     }
 
     /// The last entry at or below file position `position`.
-    pub(crate) fn at_position(&self, position: u64) -> Option<IndexEntry> {
+    pub(crate) fn entry_at_or_below_position(&self, position: u64) -> Option<IndexEntry> {
         let count = self.entries.partition_point(|entry| entry.position <= position);
         self.entries[..count].last().copied()
     }
@@ -97,7 +97,7 @@ impl SparseIndex {
     }
 
     /// Whether [`SparseIndex::prepare_write`] has anything to write.
-    pub(crate) fn is_unsaved(&self) -> bool {
+    pub(crate) fn has_unsaved_changes(&self) -> bool {
         self.saved_entries < self.entries.len()
             || (self.file_has_stale_entries && !self.entries.is_empty())
     }
@@ -108,7 +108,7 @@ impl SparseIndex {
         &self,
         alloc: impl FnOnce(usize) -> Option<B>,
     ) -> Option<IndexWrite<B::Bytes>> {
-        if !self.is_unsaved() {
+        if !self.has_unsaved_changes() {
             return None;
         }
         // Write at least the last entry, because a file that only needs truncating has no unsaved
@@ -203,40 +203,40 @@ mod tests {
     #[test]
     fn lookups_return_the_last_entry_at_or_below_the_key() {
         let index = parse(&encode(&[entry(0), entry(1), entry(2)]));
-        assert_eq!(index.at_offset(9), Some(entry(0)));
-        assert_eq!(index.at_offset(10), Some(entry(1)));
-        assert_eq!(index.at_offset(u64::MAX), Some(entry(2)));
+        assert_eq!(index.entry_at_or_below_offset(9), Some(entry(0)));
+        assert_eq!(index.entry_at_or_below_offset(10), Some(entry(1)));
+        assert_eq!(index.entry_at_or_below_offset(u64::MAX), Some(entry(2)));
         assert_eq!(index.last_entry_before_time(0, 1000), None);
         assert_eq!(index.last_entry_before_time(0, 1001), Some(entry(0)));
         assert_eq!(index.last_entry_before_time(1, 1001), None);
         assert_eq!(index.last_entry_before_time(1, 1002), Some(entry(1)));
-        assert_eq!(index.at_position(65535), Some(entry(0)));
+        assert_eq!(index.entry_at_or_below_position(65535), Some(entry(0)));
         let later = parse(&encode(&[entry(3)]));
-        assert_eq!(later.at_offset(29), None);
+        assert_eq!(later.entry_at_or_below_offset(29), None);
     }
 
     #[test]
     fn truncation_drops_entries_at_or_above_the_position() {
         let mut index = parse(&encode(&[entry(0), entry(1), entry(2)]));
         index.truncate_at(65536 * 3);
-        assert!(!index.is_unsaved());
+        assert!(!index.has_unsaved_changes());
         index.truncate_at(65536);
         assert_eq!(index.entries(), &[entry(0)]);
-        assert!(index.is_unsaved(), "the file still has the removed entries");
+        assert!(index.has_unsaved_changes(), "the file still has the removed entries");
         index.mark_saved(1);
-        assert!(!index.is_unsaved());
+        assert!(!index.has_unsaved_changes());
         index.record_batch(entry(1), 65536);
-        assert!(index.is_unsaved());
+        assert!(index.has_unsaved_changes());
     }
 
     #[test]
     fn a_batch_replaces_a_conflicting_last_entry_at_its_position() {
         let mut index = parse(&encode(&[entry(0), entry(1)]));
         index.record_batch(entry(1), 65536);
-        assert!(!index.is_unsaved());
+        assert!(!index.has_unsaved_changes());
         let other = IndexEntry { base_timestamp: 7, ..entry(1) };
         index.record_batch(other, 65536);
         assert_eq!(index.entries(), &[entry(0), other]);
-        assert!(index.is_unsaved());
+        assert!(index.has_unsaved_changes());
     }
 }

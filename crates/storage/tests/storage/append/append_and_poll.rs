@@ -218,7 +218,7 @@ fn durable_appends_share_syncs_and_rewrite_the_partial_last_block() {
 }
 
 #[test]
-fn large_batches_carry_over_less_than_a_block_each_between_write_buffers() {
+fn less_than_a_block_per_large_batch_is_copied_into_the_next_write_buffer() {
     for messages in [100, 1000] {
         for ack in [Ack::Appended, Ack::Written, Ack::Durable] {
             run(8, move |platform| async move {
@@ -324,7 +324,7 @@ fn reopening_and_closing_leaves_segments_and_indexes_unchanged() {
 }
 
 #[test]
-fn a_full_buffer_pool_loses_no_appends() {
+fn an_exhausted_buffer_pool_loses_no_appends() {
     run(12, |platform| async move {
         platform.disk().buffers().set_limit(96 << 10);
         let log = open(&platform, small_segment_config()).await;

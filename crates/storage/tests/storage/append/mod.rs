@@ -1,6 +1,5 @@
 //! Appends: ordering, write sizes, write budgets and open files.
 
-mod write_handle_limit;
 mod append_and_poll;
 mod concurrent_tasks;
 mod large_offsets;
@@ -10,5 +9,6 @@ mod stable_end_offset;
 mod sync_order;
 mod tail_lengths;
 mod write_budget;
+mod write_handle_limit;
 mod write_sizes;
 mod zero_checksums;

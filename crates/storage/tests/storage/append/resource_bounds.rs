@@ -221,7 +221,7 @@ fn recovery_of_the_largest_batch_releases_its_buffers() {
     let sim = Sim::new(5);
     let largest = corelog_format::BATCH_BYTES_MAX as usize - 256 - 48;
     let config = LogConfig { segment_bytes: 256 << 20, ..LogConfig::default() };
-    let model = fill_and_kill(&sim, config.clone(), &[100, largest, 100]);
+    let model = append_batches_and_kill(&sim, config.clone(), &[100, largest, 100]);
     sim.run(async {
         let before = sim.disk().bytes(IoOp::Read);
         let (log, report) = try_open(sim.platform(), config).await.unwrap();

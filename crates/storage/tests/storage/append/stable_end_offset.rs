@@ -10,7 +10,7 @@ use corelog_storage::{Ack, From, LogConfig};
 fn the_end_offset_does_not_move_back_when_unreadable_bytes_become_readable() {
     for close in [true, false] {
         let sim = Sim::new(1);
-        let model = fill_and_kill(&sim, LogConfig::default(), &[5_000; 5]);
+        let model = append_batches_and_kill(&sim, LogConfig::default(), &[5_000; 5]);
         let at: u64 = model.batches[..2].iter().map(|(bytes, _)| bytes.len() as u64).sum();
         let at = at.next_multiple_of(4096);
         let fault =
@@ -41,7 +41,7 @@ fn the_end_offset_does_not_move_back_when_unreadable_bytes_become_readable() {
 fn the_end_offset_does_not_move_back_when_segment_creation_lacks_space() {
     let killed = |seed| {
         let sim = Sim::new(seed);
-        let model = fill_and_kill(&sim, LogConfig::default(), &[5_000; 5]);
+        let model = append_batches_and_kill(&sim, LogConfig::default(), &[5_000; 5]);
         let at: u64 = model.batches[..2].iter().map(|(bytes, _)| bytes.len() as u64).sum();
         let at = at.next_multiple_of(4096);
         let fault =

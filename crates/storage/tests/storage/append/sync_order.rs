@@ -18,7 +18,8 @@ fn recovered_batches_are_synced_before_they_are_served_or_marked_durable() {
     for enforce_fsync in [false, true] {
         let config = LogConfig { enforce_fsync, ..small_segment_config() };
         let sim = Sim::new(1);
-        let model = fill_and_kill(&sim, config.clone(), &[600_000, 700_000, 800_000, 30, 40]);
+        let model =
+            append_batches_and_kill(&sim, config.clone(), &[600_000, 700_000, 800_000, 30, 40]);
         assert!(segment_offsets(&sim).len() > 1);
         sim.disk().clear_trace();
         sim.run(async {

@@ -52,7 +52,7 @@ fn a_single_batch_below_the_write_size_takes_one_write_at_any_position() {
 
 /// Returns the number of writes caused by ten bursts of twenty small batches, after one warm-up
 /// burst.
-fn count_burst_writes(flush_after: Duration) -> u64 {
+fn count_writes_for_append_bursts(flush_after: Duration) -> u64 {
     let sim = Sim::new(3);
     sim.run(async {
         let config =
@@ -71,8 +71,8 @@ fn count_burst_writes(flush_after: Duration) -> u64 {
 
 #[test]
 fn recurring_append_bursts_take_one_write_each_only_if_the_flush_interval_is_short() {
-    assert_eq!(count_burst_writes(Duration::from_millis(5)), 10);
-    assert!(count_burst_writes(Duration::from_secs(1)) >= 20);
+    assert_eq!(count_writes_for_append_bursts(Duration::from_millis(5)), 10);
+    assert!(count_writes_for_append_bursts(Duration::from_secs(1)) >= 20);
 }
 
 #[test]

@@ -251,7 +251,7 @@ pub fn file_name(path: &Path) -> String {
 
 /// Opens the log, appends one batch per payload size, and closes it, which makes the batches
 /// durable.
-pub async fn fill_and_close(
+pub async fn append_batches_and_close(
     platform: &SimPlatform,
     config: LogConfig,
     payload_sizes: &[usize],
@@ -267,9 +267,9 @@ pub async fn fill_and_close(
     model
 }
 
-/// Like `fill_and_close`, but kills the process instead of closing, so the durable mark lags behind
+/// Like `append_batches_and_close`, but kills the process instead of closing, so the durable mark lags behind
 /// the data.
-pub fn fill_and_kill(sim: &Sim, config: LogConfig, payload_sizes: &[usize]) -> LogModel {
+pub fn append_batches_and_kill(sim: &Sim, config: LogConfig, payload_sizes: &[usize]) -> LogModel {
     let model = sim.run(async {
         let log = open(sim.platform(), config).await;
         let mut model = LogModel::default();
@@ -370,7 +370,7 @@ pub type PanicTestLog = Partition<SimPlatform, ReplyCallback>;
 
 /// Scrubs the whole log, and returns how many segment copies were found damaged and how many were
 /// repaired.
-pub async fn scrub_and_count_damage(log: &Log, bytes_per_second: u64) -> (u64, u64) {
+pub async fn scrub_and_count_damaged_and_repaired(log: &Log, bytes_per_second: u64) -> (u64, u64) {
     let (mut next, mut found) = (Some(0), (0, 0));
     while let Some(offset) = next {
         let step = log.scrub(offset, bytes_per_second).await.unwrap();
@@ -382,7 +382,7 @@ pub async fn scrub_and_count_damage(log: &Log, bytes_per_second: u64) -> (u64, u
 
 /// Panics if any recovery on this disk has classified a tail as altered, that is, changed in a way
 /// that no crash explains.
-pub fn assert_no_altered_tail_files(sim: &Sim, what: &str) {
+pub fn assert_no_tail_quarantined_as_altered(sim: &Sim, what: &str) {
     let copy = sim.disk().files().into_iter().find(|path| file_name(path).contains(".altered"));
     assert_eq!(copy, None, "{what}");
 }

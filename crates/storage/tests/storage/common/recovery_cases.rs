@@ -25,12 +25,12 @@ pub struct RecoveryCase {
     /// The kinds of damage that recovery must report, in order.
     pub expected_damage_kinds: &'static [&'static str],
     /// The frames of the intact batches that recovery must move to quarantine.
-    pub quarantined_frames: Vec<Bytes>,
+    pub expected_quarantined_frames: Vec<Bytes>,
     /// The first offsets of the segments after recovery, including a new active segment if recovery
     /// starts one.
     pub expected_segment_offsets: Vec<u64>,
     /// The first offset and contents of each segment that recovery must not modify.
-    pub unchanged_segments: Vec<(u64, Vec<u8>)>,
+    pub expected_unchanged_segments: Vec<(u64, Vec<u8>)>,
 }
 
 /// How the previous run ended.
@@ -107,15 +107,22 @@ impl CaseBuilder {
         (bytes, Appended { base_offset: 9, base_timestamp: time, message_count: 1 })
     }
 
-    /// Builds the case from the current disk state. The case expects the first `served` batches to
-    /// be served, the next append at offset `next`, segments that start at the offsets in `logs`,
+    /// Builds the case from the current disk state. The case expects the first `served_batch_count` batches to
+    /// be served, the next append at offset `next`, segments that start at the offsets in `segment_base_offsets`,
     /// and no damage or quarantine.
-    fn build(self, row: &'static str, served: usize, next: u64, logs: &[u64]) -> RecoveryCase {
-        let served = LogModel { batches: self.model.batches[..served].to_vec() };
+    fn build(
+        self,
+        row: &'static str,
+        served_batch_count: usize,
+        next: u64,
+        segment_base_offsets: &[u64],
+    ) -> RecoveryCase {
+        let served = LogModel { batches: self.model.batches[..served_batch_count].to_vec() };
         // All batches are durable. A power cut with a fixed seed decides which other unsynced
         // changes of the killed run survive.
         let image = self.sim.disk().image_of_power_cut(5);
-        let unchanged_segments = [0, 1, 9].into_iter().filter(|log| logs.contains(log));
+        let unchanged_segments =
+            [0, 1, 9].into_iter().filter(|log| segment_base_offsets.contains(log));
         let unchanged_segments = unchanged_segments
             .filter_map(|log| Some((log, image.contents(log_file(log)).ok()?)))
             .collect();
@@ -126,9 +133,9 @@ impl CaseBuilder {
             expected_batches: served,
             allowed_next_offsets: next..=next,
             expected_damage_kinds: &[],
-            quarantined_frames: Vec::new(),
-            expected_segment_offsets: logs.to_vec(),
-            unchanged_segments,
+            expected_quarantined_frames: Vec::new(),
+            expected_segment_offsets: segment_base_offsets.to_vec(),
+            expected_unchanged_segments: unchanged_segments,
         }
     }
 }
@@ -172,7 +179,7 @@ fn case_above_durable_mark(row: &'static str) -> Option<RecoveryCase> {
             let (stray, _) = builder.add_stray_segment();
             let quarantined = vec![builder.frames_of(3), stray.slice(256..)];
             RecoveryCase {
-                quarantined_frames: quarantined,
+                expected_quarantined_frames: quarantined,
                 ..allow_truncation(builder.build(row, 2, 2, &[0, 1]))
             }
         }
@@ -180,7 +187,7 @@ fn case_above_durable_mark(row: &'static str) -> Option<RecoveryCase> {
             let builder = CaseBuilder::new(&PAYLOAD_SIZES, KilledBeforeMarkAdvanced);
             let (stray, _) = builder.add_stray_segment();
             RecoveryCase {
-                quarantined_frames: vec![stray.slice(256..)],
+                expected_quarantined_frames: vec![stray.slice(256..)],
                 ..allow_truncation(builder.build(row, 4, 4, &[0, 1]))
             }
         }
@@ -193,7 +200,7 @@ fn case_above_durable_mark(row: &'static str) -> Option<RecoveryCase> {
             builder.sim.disk().overwrite(manifest_path(), 0, &next.encode()).unwrap();
             let (stray, _) = builder.add_stray_segment();
             RecoveryCase {
-                quarantined_frames: vec![stray.slice(256..)],
+                expected_quarantined_frames: vec![stray.slice(256..)],
                 ..builder.build(row, 1, 1, &[0, 1])
             }
         }
@@ -314,7 +321,7 @@ fn case_without_durable_mark(row: &'static str) -> Option<RecoveryCase> {
 /// Drops the expectation that segments stay unchanged, for cases in which recovery truncates
 /// preallocated space or data.
 fn allow_truncation(case: RecoveryCase) -> RecoveryCase {
-    RecoveryCase { unchanged_segments: Vec::new(), ..case }
+    RecoveryCase { expected_unchanged_segments: Vec::new(), ..case }
 }
 
 fn damage_kind(damage: &OpenDamage) -> &'static str {
@@ -391,7 +398,7 @@ impl RecoveryCase {
         });
         assert_eq!(segment_offsets(sim), expected, "{what}: opened again");
         self.check_quarantine(sim, what);
-        for (log, bytes) in &self.unchanged_segments {
+        for (log, bytes) in &self.expected_unchanged_segments {
             let now = sim.disk().contents(log_file(*log)).unwrap();
             assert!(now.starts_with(bytes), "{what}: segment {log} is left as it is");
             let is_last = self.expected_segment_offsets.last() == Some(log);
@@ -450,12 +457,12 @@ impl RecoveryCase {
             // crash leaves such a segment, so recovery writes an `.altered` file.
             assert_eq!(
                 altered.len(),
-                usize::from(!self.quarantined_frames.is_empty()),
+                usize::from(!self.expected_quarantined_frames.is_empty()),
                 "{what}: {altered:?}"
             );
         }
-        assert_eq!(names.len(), self.quarantined_frames.len(), "{what}: {names:?}");
-        for frames in &self.quarantined_frames {
+        assert_eq!(names.len(), self.expected_quarantined_frames.len(), "{what}: {names:?}");
+        for frames in &self.expected_quarantined_frames {
             let holding = names.iter().filter(|path| {
                 assert!(!file_name(path).ends_with("tmp"), "{what}: half a copy");
                 sim.disk().contents(path).unwrap().ends_with(frames)

@@ -37,19 +37,25 @@ fn assert_survives_each_bad_read(prepare: impl Fn(&Sim) -> LogModel) {
 #[test]
 fn one_corrupted_read_is_harmless_when_opening_after_a_close() {
     assert_survives_each_bad_read(|sim| {
-        sim.run(fill_and_close(sim.platform(), small_segment_config(), &PAYLOAD_SIZES))
+        sim.run(append_batches_and_close(sim.platform(), small_segment_config(), &PAYLOAD_SIZES))
     });
 }
 
 #[test]
 fn one_corrupted_read_is_harmless_when_opening_after_a_kill() {
-    assert_survives_each_bad_read(|sim| fill_and_kill(sim, small_segment_config(), &PAYLOAD_SIZES));
+    assert_survives_each_bad_read(|sim| {
+        append_batches_and_kill(sim, small_segment_config(), &PAYLOAD_SIZES)
+    });
 }
 
 #[test]
 fn one_corrupted_read_is_harmless_when_a_backup_hard_links_the_segment() {
     assert_survives_each_bad_read(|sim| {
-        let model = sim.run(fill_and_close(sim.platform(), small_segment_config(), &PAYLOAD_SIZES));
+        let model = sim.run(append_batches_and_close(
+            sim.platform(),
+            small_segment_config(),
+            &PAYLOAD_SIZES,
+        ));
         sim.disk().hard_link(log_file(0)).unwrap();
         model
     });
@@ -77,7 +83,7 @@ fn one_corrupted_read_does_not_make_a_poll_skip_an_intact_batch() {
     let counted = (0..16).map(|seed| {
         let sim = Sim::new(seed);
         sim.run(async {
-            fill_and_close(sim.platform(), small_segment_config(), &PAYLOAD_SIZES).await;
+            append_batches_and_close(sim.platform(), small_segment_config(), &PAYLOAD_SIZES).await;
             let (log, mut policy) =
                 (open(sim.platform(), small_segment_config()).await, Policy::default());
             policy.on_gap = OnGap::Skip;

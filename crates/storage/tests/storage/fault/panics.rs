@@ -32,7 +32,7 @@ fn append_with_reply(log: &PanicTestLog, tag: u64, ack: Ack) -> AppendReply {
 /// One write completes four appends, and the second reply panics in the write's task. The remaining
 /// replies are still delivered in order, and an append that waits for a sync gets the fault.
 #[test]
-fn later_replies_are_delivered_after_one_reply_panics() {
+fn later_replies_are_delivered_after_one_reply_callback_panics() {
     let sim = Sim::new(61);
     sim.run(async {
         let log = open_partition(&sim).await;

@@ -95,7 +95,7 @@ fn directory_entries_are_recreated_after_a_failed_directory_sync() {
 #[test]
 fn an_empty_log_does_not_open_until_its_first_manifest_is_durable() {
     let sim = Sim::new(1);
-    sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[]));
+    sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[]));
     // Simulate a creation that was interrupted before it wrote the second manifest slot.
     sim.disk().zero(default_location().dir.join("manifest"), 4_096..8_192).unwrap();
     let fault =

@@ -32,7 +32,7 @@ pub(crate) fn append_kill_and_corrupt(
         });
         // After a large batch, the partition bypasses the journal for a while. Wait until it uses
         // the journal again.
-        shard.sleep(1_500);
+        shard.sleep_ms(1_500);
     }
     let end =
         |last: &usize| shard.models[0].batches[..=*last].iter().map(|it| it.0.len() as u64).sum();
@@ -125,7 +125,10 @@ fn two_damaged_batches_cause_truncation_and_a_journal_replay() {
 
 /// Injects `fault` at each disk operation of the startup in turn, ends the run with `crash`, and
 /// checks that the next startup loses nothing.
-fn assert_restore_survives_fault(fault: impl Fn() -> Fault, crash: impl Fn(&Sim, u64)) {
+fn assert_restore_from_journal_survives_fault(
+    fault: impl Fn() -> Fault,
+    crash: impl Fn(&Sim, u64),
+) {
     for nth in 1.. {
         let sim = Sim::new(nth);
         let models = append_kill_and_corrupt(
@@ -151,14 +154,16 @@ fn assert_restore_survives_fault(fault: impl Fn() -> Fault, crash: impl Fn(&Sim,
 
 #[test]
 fn an_interrupted_restore_from_the_journal_loses_nothing() {
-    assert_restore_survives_fault(Fault::halt, |sim, seed| sim.disk().process_kill(seed));
-    assert_restore_survives_fault(Fault::halt, |sim, seed| sim.disk().power_cut(seed));
+    assert_restore_from_journal_survives_fault(Fault::halt, |sim, seed| {
+        sim.disk().process_kill(seed)
+    });
+    assert_restore_from_journal_survives_fault(Fault::halt, |sim, seed| sim.disk().power_cut(seed));
 }
 
 #[test]
 fn a_full_disk_postpones_the_restore_from_the_journal() {
     for times in [1, 1_000] {
         let full = || Fault::fail(errno::ENOSPC).times(times);
-        assert_restore_survives_fault(full, |sim, seed| sim.disk().power_cut(seed));
+        assert_restore_from_journal_survives_fault(full, |sim, seed| sim.disk().power_cut(seed));
     }
 }

@@ -84,7 +84,7 @@ fn later_damage_to_the_journal_does_not_bring_quarantined_batches_back() {
         assert!(shard.recovered_journal.loss.is_some());
         assert_eq!(shard.open_reports[0].damage, []);
         assert_eq!(shard.open_reports[0].quarantined, kept);
-        shard.check_all_partitions();
+        shard.assert_all_partitions_match_models();
         // Recovery noted that the old journal's records from offset 3 on are torn. That note must
         // not apply to a new journal: there, a damaged synced record loses only its own batch and
         // does not truncate the partition.
@@ -96,7 +96,7 @@ fn later_damage_to_the_journal_does_not_bring_quarantined_batches_back() {
 }
 
 #[test]
-fn a_synced_batch_lost_after_a_torn_write_was_recovered_keeps_its_offset() {
+fn a_synced_record_damaged_after_torn_write_recovery_is_reported_as_a_lost_offset() {
     let sim = Sim::new(1);
     let mut shard = ShardSetup::new(2).start(&sim);
     shard.append_rounds(3, 0..2, 100);
@@ -122,7 +122,7 @@ fn a_synced_batch_lost_after_a_torn_write_was_recovered_keeps_its_offset() {
 }
 
 #[test]
-fn a_torn_journal_group_truncates_every_partition_in_it() {
+fn a_torn_shared_journal_write_truncates_every_partition_with_a_record_in_it() {
     let sim = Sim::new(2);
     let shard = partly_synced_shard(&sim);
     let group = align_down(shard.record_header_position(0, 3));
@@ -167,7 +167,7 @@ fn journal_corruption_is_harmless_if_the_segment_has_a_copy() {
         (1, vec![0, 3])
     );
     assert!(shard.open_reports.iter().all(|report| report.damage.is_empty() && !report.read_only));
-    shard.check_all_partitions();
+    shard.assert_all_partitions_match_models();
 }
 
 /// Asserts that the partition serves every acknowledged batch except the one at `lost_offset`,
@@ -222,7 +222,7 @@ fn journal_corruption_without_a_copy_is_reported_and_offsets_are_not_reused() {
             assert_one_batch_lost(&sim, &shard, 0, lost as usize);
             shard = shard.restart_after_power_cut();
             assert_one_batch_lost(&sim, &shard, 0, lost as usize);
-            shard.check_partition(1);
+            shard.assert_partition_matches_model(1);
         }
     }
 }
@@ -250,7 +250,7 @@ fn assert_read_only_until_loss_accepted<'a>(
             let (log, report) = shard.run(shard.logs[victim].reopen()).unwrap();
             assert!(report.read_only && log.fault().is_some());
             shard.logs[victim] = log;
-            shard.check_partition(victim);
+            shard.assert_partition_matches_model(victim);
         }
         shard = shard.restart_after_power_cut();
     }
@@ -258,7 +258,7 @@ fn assert_read_only_until_loss_accepted<'a>(
     let mut shard = shard.restart_after_power_cut();
     for &victim in victims {
         shard.append_rounds(1, victim..victim + 1, 100);
-        shard.check_partition(victim);
+        shard.assert_partition_matches_model(victim);
     }
     shard
 }
@@ -338,7 +338,7 @@ fn one_damaged_slot_of_the_journal_head_loses_nothing() {
         let sim = Sim::new(8);
         let mut shard = ShardSetup::new(4).start(&sim);
         shard.append_rounds(40, 0..4, 3_000);
-        shard.sleep(50);
+        shard.sleep_ms(50);
         assert!(shard.stats().bytes_written > 2 * RING_BYTES);
         restart_with_bit_flip(&sim, shard, slot * SLOT_LEN as u64 + 50).assert_survives_power_cut();
     }
@@ -373,7 +373,7 @@ fn consumer_offsets_are_intact_after_a_truncated_journal_is_restored() {
         sim.disk().truncate(JOURNAL_FILE, JOURNAL_RING_AT).unwrap();
     });
     assert!(shard.open_reports[0].read_only);
-    shard.sleep(2_000);
+    shard.sleep_ms(2_000);
     shard.try_close();
     let shard = shard.restart(|| sim.disk().put(JOURNAL_FILE, &whole).unwrap());
     assert_eq!(shard.replayed_batch_counts(), [3]);
@@ -390,6 +390,6 @@ fn a_changed_byte_in_a_group_or_record_header_loses_no_batch() {
         let shard = restart_with_bit_flip(&sim, shard, group + byte);
         assert!(shard.recovered_journal.loss.is_some(), "byte {byte} is not reported");
         assert_eq!(shard.replayed_batch_counts(), [3, 3], "byte {byte}");
-        shard.check_all_partitions();
+        shard.assert_all_partitions_match_models();
     }
 }

@@ -93,7 +93,7 @@ fn run_retrying_writer(seed: u64, direct_partitions: usize) -> [u64; 3] {
 }
 
 #[test]
-fn each_batch_is_stored_once_with_and_without_the_journal() {
+fn retried_conditional_appends_store_each_batch_once_with_and_without_the_journal() {
     for direct_partitions in [0, 100] {
         let runs: Vec<_> =
             (0..60).map(|seed| run_retrying_writer(seed, direct_partitions)).collect();

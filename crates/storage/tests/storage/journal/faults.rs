@@ -19,7 +19,7 @@ fn is_single_poisoned_error(errors: &[AppendError]) -> bool {
     matches!(errors, [AppendError::Poisoned(_)])
 }
 
-fn ring_write_fault() -> Fault {
+fn journal_ring_write_fault() -> Fault {
     Fault::fail(errno::EIO).of(IoOp::Write).over(JOURNAL_RING_AT..JOURNAL_RING_AT + RING_BYTES)
 }
 
@@ -45,11 +45,11 @@ fn assert_poisons_unsynced_partitions(seed: u64, fault: Fault, ack: Ack) {
     assert!(is_single_poisoned_error(&shard.await_replies(sent)));
     assert!(is_single_poisoned_error(&shard.try_append_to_each(1..2, 100)));
     assert_eq!(shard.logs[0].watermarks().durable(), 2);
-    shard.check_partition(1);
+    shard.assert_partition_matches_model(1);
 
     let journaled = shard.stats().batches;
     shard.append_rounds(3, 2..3, 100);
-    shard.sleep(3_000);
+    shard.sleep_ms(3_000);
     let stats = shard.stats();
     assert_eq!((stats.is_active, stats.batches, stats.faults), (false, journaled, 1));
     assert_eq!((stats.backlog_partitions, shard.journal_notices()), (2, vec!["failed"]));
@@ -57,7 +57,7 @@ fn assert_poisons_unsynced_partitions(seed: u64, fault: Fault, ack: Ack) {
     (0..2).for_each(|partition| shard.reopen(partition));
     assert_eq!(shard.logs[0].watermarks().durable(), 3, "the failed batch is drained too");
     sim.run(shard.models[0].add_unacknowledged_batches(&shard.logs[0]));
-    shard.sleep(3_000);
+    shard.sleep_ms(3_000);
     assert_journal_resumed(shard);
 }
 
@@ -66,7 +66,7 @@ fn a_failed_journal_write_poisons_partitions_with_unsynced_records_until_reopene
     // Use `Ack::Written`, because a sync could make partition 1's record durable before the write
     // fails.
     (0..4).for_each(|seed| {
-        assert_poisons_unsynced_partitions(seed, ring_write_fault(), Ack::Written)
+        assert_poisons_unsynced_partitions(seed, journal_ring_write_fault(), Ack::Written)
     });
 }
 
@@ -87,13 +87,13 @@ fn a_flush_succeeds_even_though_a_later_journal_write_fails() {
     let mut shard = ShardSetup::new(2).start(&sim);
     shard.append_to_each(0..1, &[100], Ack::Written);
     sim.disk().inject(Fault::delay(Duration::from_millis(50)).of(IoOp::Sync).on(JOURNAL_FILE));
-    sim.disk().inject(ring_write_fault().on(JOURNAL_FILE).for_ever());
+    sim.disk().inject(journal_ring_write_fault().on(JOURNAL_FILE).for_ever());
     // Stall the drains, because a drain would also complete the flush.
     let drains = sim.disk().inject(Fault::stall().on(".log").for_ever());
     // This durable append triggers the delayed sync, which covers partition 0's batch. Its own
     // journal write fails.
     let lost = shard.start_appends(1..2, &[100], Ack::Durable);
-    shard.sleep(10);
+    shard.sleep_ms(10);
     assert_eq!(shard.logs[0].watermarks().durable(), 0);
     sim.run(async { shard.logs[0].flush(Ack::Durable).await }).unwrap();
     assert!(is_single_poisoned_error(&shard.await_replies(lost)));
@@ -109,10 +109,10 @@ fn a_poisoned_partition_wakes_readers_when_the_journal_writes_its_batch() {
     shard.append_to_each(0..1, &[100], Ack::Appended);
     let sent = shard.start_appends(0..1, &[70_000], Ack::Written);
     assert!(is_single_poisoned_error(&shard.await_replies(sent)));
-    shard.sleep(100);
+    shard.sleep_ms(100);
     assert_eq!(shard.logs[0].readable_end(), 0);
     let changed = pin!(shard.logs[0].changed());
-    shard.sleep(200);
+    shard.sleep_ms(200);
     assert!(changed.poll(&mut Context::from_waker(Waker::noop())).is_ready());
     assert_eq!(shard.logs[0].readable_end(), 1);
 }
@@ -124,7 +124,7 @@ fn reopened_on_a_full_disk(sim: &Sim, enforce_fsync: bool) -> TestShard<'_> {
     setup.config.enforce_fsync = enforce_fsync;
     let mut shard = setup.start(sim);
     shard.append_rounds(2, 0..1, 100);
-    sim.disk().inject(ring_write_fault().on(JOURNAL_FILE));
+    sim.disk().inject(journal_ring_write_fault().on(JOURNAL_FILE));
     assert!(is_single_poisoned_error(&shard.try_append_to_each(0..1, 20_000)));
     sim.disk().set_capacity(sim.disk().used());
     shard.reopen(0);
@@ -145,7 +145,7 @@ fn reopening_on_a_full_disk_serves_only_acknowledged_batches() {
             sim.disk().power_cut(1);
             sim.disk().set_capacity(u64::MAX);
         });
-        shard.check_all_partitions();
+        shard.assert_all_partitions_match_models();
     }
 }
 
@@ -155,7 +155,7 @@ fn reopening_again_resumes_the_journal_once_a_full_disk_has_space() {
     let mut shard = reopened_on_a_full_disk(&sim, true);
     sim.disk().set_capacity(u64::MAX);
     shard.reopen(0);
-    shard.sleep(10_000);
+    shard.sleep_ms(10_000);
     assert_eq!(shard.logs[0].watermarks().durable(), 3);
     sim.run(shard.models[0].add_unacknowledged_batches(&shard.logs[0]));
     assert_journal_resumed(shard);
@@ -170,7 +170,7 @@ fn a_close_completes_appends_that_wait_for_a_slow_journal() {
     assert_eq!(shard.stats().batches, 1);
     assert!(shard.try_close());
     assert!(shard.await_replies(sent).is_empty());
-    shard.restart_after_power_cut().check_all_partitions();
+    shard.restart_after_power_cut().assert_all_partitions_match_models();
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn a_power_cut_after_a_failed_journal_sync_loses_nothing_durable() {
         drop(shard.start_appends(0..1, &[100], Ack::Written));
         assert!(is_single_poisoned_error(&shard.try_append_to_each(0..1, 100)));
         shard.append_rounds(2, 1..2, 100);
-        shard.sleep(2_000);
+        shard.sleep_ms(2_000);
         let mut shard = shard.restart_after_power_cut();
         sim.run(shard.models[0].add_unacknowledged_batches(&shard.logs[0]));
         shard.assert_survives_power_cut();
@@ -199,7 +199,7 @@ fn a_failed_journal_head_write_poisons_no_synced_partition() {
     shard.append_rounds(2, 0..2, 100);
     sim.disk()
         .inject(Fault::fail(errno::EIO).of(IoOp::Write).on(JOURNAL_FILE).over(0..JOURNAL_RING_AT));
-    shard.sleep(4_000);
+    shard.sleep_ms(4_000);
     assert_eq!(shard.journal_notices(), ["failed", "resumed"]);
     assert_journal_resumed(shard);
 }
@@ -223,19 +223,19 @@ fn assert_storage_full(shard: &mut TestShard<'_>) {
     let is_full = matches!(errors[..], [AppendError::StorageFull(_), AppendError::StorageFull(_)]);
     assert!(is_full, "{errors:?}");
     assert!(shard.logs.iter().all(|log| log.fault().is_none()));
-    shard.check_all_partitions();
+    shard.assert_all_partitions_match_models();
 }
 
 #[test]
 fn enospc_in_a_drain_serves_the_backlog_and_refuses_appends_until_there_is_space() {
     let sim = Sim::new(2);
     let mut shard = shard_on_full_disk(&sim);
-    shard.sleep(20_000);
+    shard.sleep_ms(20_000);
     assert_storage_full(&mut shard);
     assert_eq!(shard.stats().backlog_partitions, 2);
     sim.disk().set_capacity(u64::MAX);
     // No append is needed to retry the drains.
-    shard.sleep(10_000);
+    shard.sleep_ms(10_000);
     let before = shard.stats();
     assert_eq!((before.backlog_bytes, before.used_bytes), (0, 0));
     shard.append_rounds(1, 0..2, 100);
@@ -252,7 +252,7 @@ fn a_close_keeps_the_journal_for_replay_if_a_full_disk_prevents_draining() {
     assert_eq!(shard.stats().replays, 2, "the disk is still full");
     assert_storage_full(&mut shard);
     sim.disk().set_capacity(u64::MAX);
-    shard.sleep(10_000);
+    shard.sleep_ms(10_000);
     shard.replace_journal();
     shard.append_rounds(1, 0..2, 100);
     shard.assert_survives_power_cut();
@@ -263,7 +263,7 @@ fn a_close_keeps_the_journal_for_replay_if_a_full_disk_prevents_draining() {
 fn append_until_journal_stalls(shard: &mut TestShard<'_>) {
     shard.append_rounds(60, 1..4, 3_000);
     assert_eq!((shard.journal_notices(), shard.stats().is_active), (vec!["stalled"], false));
-    shard.check_all_partitions();
+    shard.assert_all_partitions_match_models();
 }
 
 #[test]
@@ -278,7 +278,7 @@ fn a_failed_drain_refuses_appends_only_for_its_partition() {
         sim.disk().lift_all();
         if is_reopened {
             shard.reopen(0);
-            shard.sleep(3_000);
+            shard.sleep_ms(3_000);
             assert_journal_resumed(shard);
         } else {
             // A failed write may leave some of its batches in the segment.
@@ -300,7 +300,7 @@ fn a_hung_drain_delays_appends_only_for_its_partition() {
     assert!(waiting[0].reply.get().is_none());
     sim.disk().lift(hang);
     assert!(shard.await_replies(waiting).is_empty());
-    shard.sleep(3_000);
+    shard.sleep_ms(3_000);
     assert_journal_resumed(shard);
 }
 
@@ -311,7 +311,7 @@ fn shard_with_full_journal(sim: &Sim) -> (TestShard<'_>, Vec<PendingAppend>) {
     let mut sent = Vec::new();
     for _ in 0..32 {
         sent.extend(shard.start_appends(0..8, &[3_000], Ack::Durable));
-        shard.sleep(5);
+        shard.sleep_ms(5);
         assert!(shard.stats().backlog_bytes <= RING_BYTES, "{:?}", shard.stats());
     }
     assert_eq!(shard.stats().waiting_partitions, 8);
@@ -340,11 +340,11 @@ fn a_full_journal_does_not_overwrite_undrained_records() {
         sim.disk().power_cut(1);
         sim.disk().lift_all();
     });
-    shard.check_all_partitions();
+    shard.assert_all_partitions_match_models();
 }
 
 #[test]
-fn the_sync_of_a_segment_roll_does_not_mask_a_failed_sync() {
+fn a_sync_that_fails_during_a_segment_roll_fails_the_pending_appends() {
     let sim = Sim::new(1);
     let mut shard = ShardSetup::new(1).start(&sim);
     shard.append_to_each(0..1, &[1 << 20], Ack::Written);
@@ -353,9 +353,9 @@ fn the_sync_of_a_segment_roll_does_not_mask_a_failed_sync() {
     let mut sent = shard.start_appends(0..1, &[100], Ack::Written);
     // While the delayed roll is in progress, the partition stops bypassing the journal. Before it
     // journals the next append it must sync its segment, and that is the sync that fails.
-    shard.sleep(1_500);
+    shard.sleep_ms(1_500);
     sent.extend(shard.start_appends(0..1, &[100], Ack::Written));
-    shard.sleep(1_500);
+    shard.sleep_ms(1_500);
     assert_eq!((shard.await_replies(sent).len(), shard.logs[0].watermarks().durable()), (2, 0));
     shard.reopen(0);
     shard.assert_survives_power_cut();

@@ -37,7 +37,7 @@ fn poll_from_every_offset(shard: &TestShard<'_>) -> Vec<(u64, u64, Vec<u8>)> {
     let (log, model) = (&shard.logs[0], &shard.models[0]);
     let first = |from| shard.run(log.poll(query(from, 1, 1))).unwrap().first_offset;
     let end = model.end_offset();
-    shard.check_all_partitions();
+    shard.assert_all_partitions_match_models();
     assert_eq!((first(From::First), first(From::Offset(end))), (Some(0), None));
     for (_, appended) in &model.batches {
         let next = appended.base_offset + u64::from(appended.message_count);
@@ -82,7 +82,7 @@ fn polls_return_the_same_data_from_segment_tail_and_backlog() {
         // A large batch moves the backlog to the tail buffer, and a new backlog then follows it.
         add(&mut shard, 1, &[70_000, 10], Ack::Appended);
         add(&mut shard, 2, &SMALL_PAYLOAD_SIZES, Ack::Appended);
-        shard.sleep(1_100);
+        shard.sleep_ms(1_100);
         add(&mut shard, 4, &SMALL_PAYLOAD_SIZES, Ack::Written);
         assert!(shard.stats().batches >= 6 && shard.stats().backlog_bytes > 0);
         // After a close all batches are in the segment, and polls must return the same bytes.
@@ -101,7 +101,7 @@ fn the_backlog_is_served_without_reading_a_file() {
     shard.append_rounds(5, 0..4, 100);
     assert_eq!(shard.stats().batches, 20);
     let reads = sim.disk().count(IoOp::Read);
-    shard.check_all_partitions();
+    shard.assert_all_partitions_match_models();
     assert_eq!(sim.disk().count(IoOp::Read), reads);
 }
 
@@ -113,7 +113,7 @@ fn with_enforce_fsync_a_waiting_poll_returns_when_the_journal_is_synced() {
     let mut shard = setup.start(&sim);
     let hang = sim.disk().inject(Fault::stall().of(IoOp::Write).for_ever());
     let sent = shard.start_appends(0..1, &[100], Ack::Appended);
-    shard.sleep(50);
+    shard.sleep_ms(50);
     assert_eq!(shard.stats().batches, 1);
     assert_eq!((shard.logs[0].readable_end(), sent[0].reply.ok()), (0, None));
     let (began, disk) = (sim.clock().elapsed(), sim.disk().clone());

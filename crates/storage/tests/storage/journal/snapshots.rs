@@ -6,7 +6,7 @@ use corelog_io::sim::{Fault, Sim, errno};
 use corelog_storage::{LogConfig, MANIFEST_FILE};
 
 use super::test_shard::ShardSetup;
-use crate::common::{assert_same_batch, fill_and_kill, open};
+use crate::common::{append_batches_and_kill, assert_same_batch, open};
 
 #[test]
 fn a_snapshot_includes_durable_batches_that_a_poisoned_partition_could_not_drain() {
@@ -50,7 +50,7 @@ fn a_snapshot_includes_all_durable_batches_after_reopening_on_a_full_disk() {
         sim.disk().inject(full());
         for _ in 0..2 {
             shard.reopen(0);
-            shard.check_all_partitions();
+            shard.assert_all_partitions_match_models();
             let snapshot = sim.run(async { shard.logs[0].snapshot().await }).unwrap();
             let held = (snapshot.end().next_offset, snapshot.journaled().count());
             assert_eq!(held, (1, 3), "{op:?}, enforce_fsync {enforce_fsync}");
@@ -63,7 +63,7 @@ fn a_snapshot_includes_all_durable_batches_after_reopening_on_a_full_disk() {
 #[test]
 fn a_snapshot_includes_all_recovered_batches_after_restarting_on_a_full_disk() {
     let (sim, config) = (Sim::new(1), LogConfig { enforce_fsync: true, ..LogConfig::default() });
-    let model = fill_and_kill(&sim, config, &[100; 3]);
+    let model = append_batches_and_kill(&sim, config, &[100; 3]);
     sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).for_ever());
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;

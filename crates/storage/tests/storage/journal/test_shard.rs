@@ -169,7 +169,7 @@ impl<'a> TestShard<'a> {
 
     /// Asserts that every acknowledged batch is served, both now and after a power cut.
     pub(super) fn assert_survives_power_cut(self) -> Self {
-        self.check_all_partitions();
+        self.assert_all_partitions_match_models();
         let shard = self.restart_after_power_cut();
         assert!(shard.recovered_journal.loss.is_none(), "{:?}", shard.recovered_journal.loss);
         assert_eq!(shard.recovered_journal.damaged_batches, 0);
@@ -177,7 +177,7 @@ impl<'a> TestShard<'a> {
             assert!(report.damage.is_empty() && !report.read_only, "{report:?}");
             assert_eq!(report.altered, None);
         }
-        shard.check_all_partitions();
+        shard.assert_all_partitions_match_models();
         shard
     }
 
@@ -198,7 +198,7 @@ impl<'a> TestShard<'a> {
         self.sim.run(future)
     }
 
-    pub(super) fn sleep(&self, millis: u64) {
+    pub(super) fn sleep_ms(&self, millis: u64) {
         self.sim.run(async { self.sim.clock().sleep(Duration::from_millis(millis)).await });
     }
 
@@ -221,7 +221,7 @@ impl<'a> TestShard<'a> {
     /// would bypass the journal.
     pub(super) fn await_replies(&mut self, sent: Vec<PendingAppend>) -> Vec<AppendError> {
         let all_replied = |_| {
-            self.sleep(5);
+            self.sleep_ms(5);
             sent.iter().all(|sent| sent.reply.get().is_some())
         };
         assert!((0..4_000).any(all_replied), "no response: {:?}", self.stats());
@@ -261,14 +261,14 @@ impl<'a> TestShard<'a> {
     }
 
     /// Checks that the partition holds exactly the acknowledged batches.
-    pub(super) fn check_partition(&self, partition: usize) {
+    pub(super) fn assert_partition_matches_model(&self, partition: usize) {
         let (log, model) = (&self.logs[partition], &self.models[partition]);
         assert_eq!(log.watermarks().appended(), model.end_offset(), "partition {partition}");
         self.sim.run(model.assert_matches(log, &mut Rng::new(partition as u64)));
     }
 
-    pub(super) fn check_all_partitions(&self) {
-        (0..self.logs.len()).for_each(|partition| self.check_partition(partition));
+    pub(super) fn assert_all_partitions_match_models(&self) {
+        (0..self.logs.len()).for_each(|partition| self.assert_partition_matches_model(partition));
     }
 
     pub(super) fn stats(&self) -> JournalStats {

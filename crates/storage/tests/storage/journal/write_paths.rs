@@ -10,12 +10,12 @@ use corelog_storage::{Ack, LogConfig};
 use super::test_shard::{JOURNAL_FILE, RING_BYTES, ShardSetup};
 use crate::common::*;
 
-/// Counts the calls of `op` since the trace was cleared, on files whose name ends with `ending`.
-fn count_calls(sim: &Sim, op: IoOp, ending: &str) -> usize {
+/// Counts the calls of `op` since the trace was cleared, on files whose name ends with `file_name_suffix`.
+fn count_io_calls(sim: &Sim, op: IoOp, file_name_suffix: &str) -> usize {
     let trace = sim.disk().trace();
     trace
         .iter()
-        .filter(|call| call.op == op && call.path.to_str().unwrap().ends_with(ending))
+        .filter(|call| call.op == op && call.path.to_str().unwrap().ends_with(file_name_suffix))
         .count()
 }
 
@@ -35,14 +35,14 @@ fn appends_to_many_partitions_share_one_journal_write_and_sync() {
         shard.append_to_each(0..64, &[100], ack);
         let trace = sim.disk().trace();
         assert_eq!(
-            (count_calls(&sim, IoOp::Write, JOURNAL_FILE), trace.len()),
+            (count_io_calls(&sim, IoOp::Write, JOURNAL_FILE), trace.len()),
             (1, 1),
             "nothing else is touched"
         );
         assert_eq!(trace[0].dsync, syncs == 1);
         let stats = shard.stats();
         assert_eq!((stats.batches, stats.writes, stats.syncs), (128, 2, 2 * syncs as u64));
-        shard.check_all_partitions();
+        shard.assert_all_partitions_match_models();
     }
 }
 
@@ -55,7 +55,7 @@ fn the_journal_is_zero_filled_once_without_overwriting_records() {
         Fault::delay(Duration::from_millis(400)).of(IoOp::Write).on(JOURNAL_FILE).over(last_block);
     let zeros = sim.disk().inject(slow.for_ever());
     shard.append_rounds(40, 0..2, 100);
-    shard.sleep(500);
+    shard.sleep_ms(500);
     assert_eq!((sim.disk().hits(zeros), shard.stats().drains > 0), (1, true));
     shard.assert_survives_power_cut();
 }
@@ -67,13 +67,13 @@ fn a_drain_of_several_writes_allocates_and_syncs_once() {
     setup.limits.write_bytes = 16 << 10;
     let mut shard = setup.start(&sim);
     sim.disk().clear_trace();
-    while count_calls(&sim, IoOp::Write, ".log") == 0 {
+    while count_io_calls(&sim, IoOp::Write, ".log") == 0 {
         shard.append_to_each(0..1, &[7_000], Ack::Durable);
     }
-    shard.sleep(100);
-    assert!(count_calls(&sim, IoOp::Write, ".log") > 4);
+    shard.sleep_ms(100);
+    assert!(count_io_calls(&sim, IoOp::Write, ".log") > 4);
     assert_eq!(
-        (count_calls(&sim, IoOp::Allocate, ".log"), count_calls(&sim, IoOp::Sync, ".log")),
+        (count_io_calls(&sim, IoOp::Allocate, ".log"), count_io_calls(&sim, IoOp::Sync, ".log")),
         (1, 1)
     );
     shard.assert_survives_power_cut();
@@ -103,7 +103,7 @@ fn the_largest_journaled_batch_size_grows_with_the_ack_level() {
             ShardSetup { max_partitions_without_journal: 1, ..ShardSetup::new(2) }.start(&sim);
         shard.append_to_each(0..2, &[len], ack);
         assert_eq!(shard.stats().batches > 0, is_journaled, "{len} {ack:?}");
-        shard.check_all_partitions();
+        shard.assert_all_partitions_match_models();
     }
 }
 
@@ -115,10 +115,10 @@ fn buffered_appends_become_durable_in_the_journal_after_a_flush_or_a_timeout() {
         shard.append_to_each(0..4, &[100], Ack::Appended);
         match is_flushed {
             true => sim.run(async { shard.logs[0].flush(Ack::Durable).await }).unwrap(),
-            false => shard.sleep(2_100),
+            false => shard.sleep_ms(2_100),
         }
         assert!(shard.logs.iter().all(|log| log.watermarks().durable() == 1));
-        assert_eq!(count_calls(&sim, IoOp::Write, ".log"), 0);
+        assert_eq!(count_io_calls(&sim, IoOp::Write, ".log"), 0);
         assert_eq!(shard.assert_survives_power_cut().replayed_batch_counts(), [1; 4]);
     }
 }
@@ -130,7 +130,7 @@ fn batches_of_64_kib_bypass_the_journal() {
     let limit = JOURNAL_BATCH_BYTES - batch(0, &[0]).len();
     sim.disk().clear_trace();
     shard.append_rounds(3, 0..1, limit);
-    assert_eq!((shard.stats().batches, count_calls(&sim, IoOp::Write, JOURNAL_FILE)), (0, 0));
+    assert_eq!((shard.stats().batches, count_io_calls(&sim, IoOp::Write, JOURNAL_FILE)), (0, 0));
     shard.append_rounds(1, 1..2, limit - 1);
     assert_eq!(shard.assert_survives_power_cut().replayed_batch_counts(), [0, 1]);
 }
@@ -142,11 +142,11 @@ fn the_journal_is_bypassed_while_few_partitions_are_active() {
         ShardSetup { max_partitions_without_journal: 8, ..ShardSetup::new(9) }.start(&sim);
     sim.disk().clear_trace();
     shard.append_rounds(5, 0..8, 100);
-    assert_eq!((shard.stats().batches, count_calls(&sim, IoOp::Write, JOURNAL_FILE)), (0, 0));
+    assert_eq!((shard.stats().batches, count_io_calls(&sim, IoOp::Write, JOURNAL_FILE)), (0, 0));
     shard.append_rounds(1, 8..9, 100);
     shard.append_rounds(2, 0..9, 100);
     assert_eq!(shard.stats().batches, 19);
-    shard.sleep(2_100);
+    shard.sleep_ms(2_100);
     shard.append_rounds(2, 0..8, 100);
     assert_eq!(shard.stats().batches, 19, "the ninth is no longer active");
     shard.assert_survives_power_cut();
@@ -178,7 +178,7 @@ fn a_partition_switches_between_the_journal_and_its_segment_without_loss() {
                 );
                 assert_eq!(shard.stats().batches, before, "it stays with the segment");
             } else {
-                shard.sleep(1_100);
+                shard.sleep_ms(1_100);
                 shard.append_rounds(3, 0..1, 100);
                 assert!(shard.stats().batches >= before + 2, "{:?}", shard.stats());
             }
@@ -201,7 +201,7 @@ fn a_clean_close_drains_every_backlog_to_its_segment() {
     }
     let shard = shard.restart_after_power_cut();
     assert_eq!(shard.replayed_batch_counts(), [0; 4]);
-    shard.check_all_partitions();
+    shard.assert_all_partitions_match_models();
 }
 
 #[test]

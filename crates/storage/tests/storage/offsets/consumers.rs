@@ -172,7 +172,7 @@ fn offsets_of_deleted_groups_do_not_return_after_a_power_cut() {
 /// A store with `Ack::Appended` returns once the offset takes effect in memory. With any stronger
 /// level, or with `enforce_fsync`, it returns once the offset is durable.
 #[test]
-fn a_stored_offset_survives_a_power_cut_if_its_store_waited_for_durability() {
+fn a_consumer_offset_acknowledged_as_durable_survives_a_power_cut() {
     for (enforce_fsync, ack) in [
         (false, Ack::Appended),
         (false, Ack::Written),

@@ -14,7 +14,7 @@ const OFFSETS_FILE: &str = "consumer_offsets";
 /// A consumer moves its offset back while a segment deletion is queued. The segments that it has
 /// not read must stay.
 #[test]
-fn an_offset_stored_while_a_deletion_is_queued_protects_its_segments() {
+fn rewinding_a_consumer_stops_a_queued_deletion_from_removing_its_unread_segments() {
     let sim = Sim::new(13);
     sim.run(async {
         let log = open(sim.platform(), small_segment_config()).await;
@@ -207,7 +207,7 @@ fn the_first_message_after_reopening_is_served_before_it_is_written() {
 /// otherwise a segment roll that completed during the cleanup would wrongly treat its new directory
 /// entry as durable.
 #[test]
-fn a_failed_directory_sync_poisons_the_partition_before_the_offset_store_cleans_up() {
+fn a_failed_directory_sync_poisons_the_partition_before_the_temporary_file_is_removed() {
     let sim = Sim::new(14);
     let log = sim.run(log_with_messages(&sim, 10));
     sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::SyncDir));

@@ -208,7 +208,7 @@ fn an_offsets_file_from_a_newer_release_is_left_unchanged() {
 /// The partition is closed and reopened while the read is being retried. The observer is notified
 /// of each failed startup read, and of the final result.
 #[test]
-fn a_close_does_not_wait_for_read_retries_and_observers_are_notified() {
+fn a_close_does_not_wait_for_offset_read_retries_and_observers_learn_of_failed_reads() {
     struct NoticeRecorder(RefCell<Vec<String>>);
     impl Observer for NoticeRecorder {
         fn notice(&self, notice: &Notice<'_>) {

@@ -20,7 +20,7 @@ const CONSUMERS_TO_GROW_FILE: u32 = 400;
 /// Kills a process while it stores [`UNSYNCED_OFFSET`], in the old file or, if `grows_file`, in a
 /// new one. The offset is then readable, but a power cut can undo it. Returns `None` if the seed
 /// does not produce that state.
-fn kill_during_store(seed: u64, grows_file: bool) -> Option<Sim> {
+fn kill_while_storing_offset(seed: u64, grows_file: bool) -> Option<Sim> {
     let sim = Sim::new(seed);
     sim.run(async {
         let log = open(sim.platform(), small_segment_config()).await;
@@ -54,9 +54,9 @@ fn kill_during_store(seed: u64, grows_file: bool) -> Option<Sim> {
 }
 
 /// Returns three simulators killed while writing the old file, and three killed while replacing it.
-fn sims_killed_during_store() -> Vec<Sim> {
+fn sims_killed_while_storing_offset() -> Vec<Sim> {
     let three_sims =
-        |grows| (0..100).filter_map(move |seed| kill_during_store(seed, grows)).take(3);
+        |grows| (0..100).filter_map(move |seed| kill_while_storing_offset(seed, grows)).take(3);
     let killed: Vec<Sim> = three_sims(false).chain(three_sims(true)).collect();
     assert_eq!(killed.len(), 6, "kills that left an unsynced offset");
     killed
@@ -90,7 +90,7 @@ fn assert_offset_is_durable(sim: &Sim, what: &str) {
 
 #[test]
 fn offsets_found_at_startup_become_durable_within_a_second_or_on_close() {
-    for sim in sims_killed_during_store() {
+    for sim in sims_killed_while_storing_offset() {
         sim.run(async {
             let log = open(sim.platform(), small_segment_config()).await;
             assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(UNSYNCED_OFFSET));
@@ -98,7 +98,7 @@ fn offsets_found_at_startup_become_durable_within_a_second_or_on_close() {
         });
         assert_offset_is_durable(&sim, "closed");
     }
-    for sim in sims_killed_during_store() {
+    for sim in sims_killed_while_storing_offset() {
         sim.run(async {
             let log = open(sim.platform(), small_segment_config()).await;
             sim.clock().sleep(SYNC_WAIT).await;
@@ -115,8 +115,8 @@ fn offsets_found_at_startup_become_durable_within_a_second_or_on_close() {
 /// unsynced, so the next store overwrites the only durable one. The newer slot must be synced
 /// before that write begins.
 #[test]
-fn a_power_cut_during_the_first_store_keeps_the_old_or_new_offset() {
-    for (number, sim) in sims_killed_during_store().iter().enumerate() {
+fn a_power_cut_in_the_first_offset_write_after_a_kill_keeps_the_old_or_new_offset() {
+    for (number, sim) in sims_killed_while_storing_offset().iter().enumerate() {
         sim.disk().inject(Fault::halt().of(IoOp::Write).on(OFFSETS_FILE));
         let ended = sim.run_until_halt(u64::MAX, async {
             let log = open(sim.platform(), small_segment_config()).await;
@@ -133,7 +133,7 @@ fn a_power_cut_during_the_first_store_keeps_the_old_or_new_offset() {
         }
     }
     // An acknowledged store survives, whether or not the file's rename was durable at startup.
-    for sim in sims_killed_during_store() {
+    for sim in sims_killed_while_storing_offset() {
         sim.run(async {
             let log = open(sim.platform(), small_segment_config()).await;
             log.store_offset(consumer(1), UNSYNCED_OFFSET + 1, Ack::Durable).await.unwrap();
@@ -152,7 +152,7 @@ fn a_power_cut_during_the_first_store_keeps_the_old_or_new_offset() {
 /// No segment is deleted that a consumer would need again if a power cut undid its offset.
 #[test]
 fn segments_are_deleted_only_below_durable_consumer_offsets() {
-    for sim in sims_killed_during_store() {
+    for sim in sims_killed_while_storing_offset() {
         sim.run(async {
             let log = open(sim.platform(), small_segment_config()).await;
             let start = log.delete_segments(9).await.unwrap().start;
@@ -162,7 +162,7 @@ fn segments_are_deleted_only_below_durable_consumer_offsets() {
     }
     // If the offsets cannot be made durable, the durable values are unknown, so no segment is
     // deleted.
-    for sim in sims_killed_during_store() {
+    for sim in sims_killed_while_storing_offset() {
         sim.run(async {
             let fault = Fault::fail(errno::EIO).of(IoOp::Sync).on(OFFSETS_FILE).for_ever();
             let fault = sim.disk().inject(fault);
@@ -204,7 +204,7 @@ fn segments_are_deleted_only_below_durable_consumer_offsets() {
 /// After a failed sync the file's contents on disk are unknown, so a new file replaces it.
 #[test]
 fn the_offsets_file_is_replaced_after_a_failed_sync() {
-    for sim in sims_killed_during_store().into_iter().take(4) {
+    for sim in sims_killed_while_storing_offset().into_iter().take(4) {
         sim.run(async {
             let log = open(sim.platform(), small_segment_config()).await;
             let fault =

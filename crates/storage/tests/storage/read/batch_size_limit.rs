@@ -5,7 +5,7 @@ use corelog_io::sim::Sim;
 use corelog_storage::{Ack, From, LogConfig, PollError, PollQuery, Shared};
 
 #[test]
-fn an_oversized_batch_reports_its_length_and_is_neither_served_nor_committed() {
+fn polling_an_oversized_batch_fails_with_its_length_and_commits_no_consumer_offset() {
     for (payload, is_cold) in [(50_000, false), (50_000, true), (40 << 20, true)] {
         let (sim, long) = (Sim::new(1), batch(2, &[payload]));
         sim.run(async {

@@ -66,7 +66,7 @@ fn lookups_are_correct_with_any_kind_of_index_damage() {
             let sizes = if how == "sealed" { [7_000; 200] } else { sizes };
             let model = match how {
                 "killed" => {
-                    let model = fill_and_kill(&sim, config.clone(), &sizes);
+                    let model = append_batches_and_kill(&sim, config.clone(), &sizes);
                     // The killed run may not have stored an index yet, and the test needs one to
                     // damage.
                     sim.run(async {
@@ -76,7 +76,7 @@ fn lookups_are_correct_with_any_kind_of_index_damage() {
                 }
                 _ => {
                     config.segment_bytes = 1 << 20;
-                    sim.run(fill_and_close(sim.platform(), config.clone(), &sizes))
+                    sim.run(append_batches_and_close(sim.platform(), config.clone(), &sizes))
                 }
             };
             assert_eq!(segment_offsets(&sim).len() > 1, how == "sealed");
@@ -109,7 +109,8 @@ fn an_unusable_sealed_index_is_rebuilt_in_memory_and_on_disk() {
         let harmless = ["zero tail", "ahead of the log", "times of other batches"];
         for writable in [true, false] {
             let sim = Sim::new(5);
-            let model = sim.run(fill_and_close(sim.platform(), config.clone(), &[7_000; 200]));
+            let model =
+                sim.run(append_batches_and_close(sim.platform(), config.clone(), &[7_000; 200]));
             let original = sim.disk().contents(index_file(0)).unwrap();
             damage_index(&sim, index_file(0));
             let damaged = sim.disk().contents(index_file(0)).ok();
@@ -200,7 +201,7 @@ fn an_index_entry_that_points_into_a_verified_payload_is_rejected() {
 fn the_index_of_a_damaged_sealed_segment_is_not_replaced() {
     let config = LogConfig { index_step: 4096, ..small_segment_config() };
     let sim = Sim::new(6);
-    sim.run(fill_and_close(sim.platform(), config.clone(), &[7_000; 200]));
+    sim.run(append_batches_and_close(sim.platform(), config.clone(), &[7_000; 200]));
     let index = sim.disk().contents(index_file(0)).unwrap();
     sim.disk().flip_bit(log_file(0), 50 * 7_304 + 300, 1).unwrap();
     // Add a wrong index entry before the damage, to trigger a rebuild of the index.

@@ -46,7 +46,7 @@ async fn peak_held_read_bytes<T>(sim: &Sim, work: impl Future<Output = T>) -> (T
 #[test]
 fn a_scanning_poll_releases_the_buffers_that_it_has_passed() {
     let sim = Sim::new(1);
-    sim.run(fill_and_close(sim.platform(), small_segment_config(), &[20_000; 60]));
+    sim.run(append_batches_and_close(sim.platform(), small_segment_config(), &[20_000; 60]));
     // Without an index, the poll scans all earlier batches.
     sim.disk().delete(index_file(0)).unwrap();
     sim.run(async {
@@ -65,7 +65,8 @@ fn a_scanning_poll_releases_the_buffers_that_it_has_passed() {
 #[test]
 fn a_poll_over_its_buffer_budget_stops_at_the_end_of_a_segment() {
     let sim = Sim::new(2);
-    let model = sim.run(fill_and_close(sim.platform(), small_segment_config(), &[200_000; 12]));
+    let model =
+        sim.run(append_batches_and_close(sim.platform(), small_segment_config(), &[200_000; 12]));
     let next = segment_offsets(&sim)[1];
     sim.run(async {
         let limits = SharedLimits { held_bytes: 0, ..no_cache_limits() };
@@ -146,7 +147,7 @@ fn an_idle_partition_holds_no_buffers_beyond_the_cache_budget() {
 fn polls_that_share_a_failed_read_retry_it_or_return_its_error() {
     for (times, fails) in [(1, false), (u64::MAX, true)] {
         let sim = Sim::new(6);
-        sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[20_000; 20]));
+        sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[20_000; 20]));
         sim.run(async {
             let limits = SharedLimits { cache_bytes: 1 << 20, ..no_cache_limits() };
             let opened = open_with_limits(sim.platform(), LogConfig::default(), limits).await;

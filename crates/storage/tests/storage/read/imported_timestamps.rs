@@ -97,7 +97,7 @@ fn lookups_match_a_linear_scan_when_timestamps_never_decrease() {
 
 /// Returns the offset of the first batch at or after `time`, by a linear scan. `batches` holds
 /// pairs of offset and timestamp.
-fn linear_lookup(batches: &[(u64, u64)], time: u64) -> Option<u64> {
+fn offset_at_time_by_linear_scan(batches: &[(u64, u64)], time: u64) -> Option<u64> {
     batches.iter().find(|(_, have)| *have >= time).map(|(offset, _)| *offset)
 }
 
@@ -125,7 +125,11 @@ fn lookups_match_a_linear_scan_when_timestamps_go_backwards() {
                         for time in timestamps_to_look_up(&have) {
                             let what = format!("{time} of {have:?}, {each} a segment, {round}");
                             let found = offset_at_time(&log, time).await;
-                            assert_eq!(found, linear_lookup(&all, time), "{what}, {moment}");
+                            assert_eq!(
+                                found,
+                                offset_at_time_by_linear_scan(&all, time),
+                                "{what}, {moment}"
+                            );
                         }
                         // Append new batches, whose timestamps ascend.
                         for i in 0..5 * (1 - moment) {
@@ -167,7 +171,7 @@ fn repeated_lookups_among_unordered_timestamps_read_little() {
         let log = open_without_cache(&sim).await;
         let read = || sim.disk().bytes(IoOp::Read);
         let (before, len) = (read(), 900 * 9_400);
-        assert_eq!(offset_at_time(&log, 9_300).await, linear_lookup(&all, 9_300));
+        assert_eq!(offset_at_time(&log, 9_300).await, offset_at_time_by_linear_scan(&all, 9_300));
         let first = read() - before;
         assert!((len..len + len / 8).contains(&first), "all was walked once: {first}");
         // Lookups by offset rebuild the missing indexes.
@@ -177,7 +181,11 @@ fn repeated_lookups_among_unordered_timestamps_read_little() {
         }
         for _ in 0..40 {
             let (time, before) = (rng.below(9_500), read());
-            assert_eq!(offset_at_time(&log, time).await, linear_lookup(&all, time), "{time}");
+            assert_eq!(
+                offset_at_time(&log, time).await,
+                offset_at_time_by_linear_scan(&all, time),
+                "{time}"
+            );
             assert!(read() - before < 200_000, "{}", read() - before);
         }
         // Concurrent lookups share one scan.

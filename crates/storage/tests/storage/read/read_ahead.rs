@@ -29,7 +29,7 @@ fn read_ahead_limits(ahead: usize) -> SharedLimits {
 /// ms.
 fn write_6_mb_log(sim: &Sim) -> LogModel {
     let batches = vec![PAYLOAD_LEN; BATCH_COUNT as usize];
-    let model = sim.run(fill_and_close(sim.platform(), LogConfig::default(), &batches));
+    let model = sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &batches));
     sim.disk().set_delay_us(1_000..=1_000);
     model
 }
@@ -140,7 +140,7 @@ fn ten_readers_that_follow_each_other_read_the_file_once() {
 }
 
 #[test]
-fn a_single_scan_longer_than_the_cache_stops_evicting_other_data() {
+fn a_scan_that_has_read_more_than_the_cache_size_evicts_no_other_readers_data() {
     let sim = Sim::new(3);
     let model = write_6_mb_log(&sim);
     sim.run(async {
@@ -347,7 +347,8 @@ fn cached_indexes_are_bounded_per_shard_and_trimming_frees_cached_data() {
 #[test]
 fn a_timestamp_lookup_reports_only_damage_on_its_search_path() {
     let sim = Sim::new(9);
-    let model = sim.run(fill_and_close(sim.platform(), small_segment_config(), &[60_000; 80]));
+    let model =
+        sim.run(append_batches_and_close(sim.platform(), small_segment_config(), &[60_000; 80]));
     let segments = segment_offsets(&sim);
     assert!(segments.len() >= 5);
     // Damage the first batch of every segment except the first and the last.
@@ -414,7 +415,7 @@ fn reading_a_batch_larger_than_the_cache_empties_the_cache() {
     let sim = Sim::new(10);
     let mut sizes = vec![PAYLOAD_LEN; 60];
     sizes.push(5 << 20);
-    let model = sim.run(fill_and_close(sim.platform(), LogConfig::default(), &sizes));
+    let model = sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &sizes));
     sim.run(async {
         let (log, shared) = open_log_and_shard_state(&sim, read_ahead_limits(1 << 20)).await;
         read_and_compare(&log, &model, 0, 40).await.unwrap();
@@ -479,7 +480,8 @@ fn a_cached_file_range_is_not_used_for_data_written_after_it_was_read() {
 #[test]
 fn a_large_poll_of_cached_data_yields_to_other_tasks() {
     let sim = Sim::new(13);
-    let model = sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[50; 4_000]));
+    let model =
+        sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[50; 4_000]));
     sim.run(async {
         let (log, _) = open_log_and_shard_state(&sim, SharedLimits::default()).await;
         read_and_compare(&log, &model, 0, 4_000).await.unwrap();

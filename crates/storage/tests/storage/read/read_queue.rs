@@ -86,7 +86,7 @@ fn reads_that_hang_do_not_block_other_partitions() {
 }
 
 #[test]
-fn reads_in_flight_are_limited_and_more_strictly_during_a_write() {
+fn reads_in_flight_are_limited_and_the_limit_is_lower_during_a_write() {
     let started = |is_writing: bool| {
         let sim = Sim::new(3);
         sim.run(async {

@@ -14,7 +14,11 @@ use corelog_storage::{Ack, AppendError, From, LogConfig, SharedLimits};
 fn repeated_polls_return_the_same_bytes_in_any_order() {
     for cache_bytes in [0, 1 << 20, 32 << 20] {
         let sim = Sim::new(1);
-        let model = sim.run(fill_and_close(sim.platform(), small_segment_config(), &[9_000; 300]));
+        let model = sim.run(append_batches_and_close(
+            sim.platform(),
+            small_segment_config(),
+            &[9_000; 300],
+        ));
         sim.run(async {
             let limits = SharedLimits { cache_bytes, ..SharedLimits::default() };
             let opened = open_with_limits(sim.platform(), small_segment_config(), limits).await;
@@ -54,10 +58,12 @@ fn a_reader_gets_every_offset_exactly_once_after_reopening() {
             for is_concurrent in [false, true] {
                 let sim = Sim::new(round as u64);
                 let mut model = match killed {
-                    true => fill_and_kill(&sim, small_segment_config(), &[length]),
-                    false => {
-                        sim.run(fill_and_close(sim.platform(), small_segment_config(), &[length]))
-                    }
+                    true => append_batches_and_kill(&sim, small_segment_config(), &[length]),
+                    false => sim.run(append_batches_and_close(
+                        sim.platform(),
+                        small_segment_config(),
+                        &[length],
+                    )),
                 };
                 sim.run(async {
                     let config = LogConfig {

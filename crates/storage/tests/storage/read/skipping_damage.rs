@@ -41,7 +41,11 @@ fn reading_resumes_right_after_a_single_damaged_batch() {
         for byte in [0, 8, 9, 16, 40, 100, 256, 280, 310] {
             let sim = Sim::new(victim);
             let config = LogConfig::default();
-            sim.run(fill_and_close(sim.platform(), config.clone(), &[500; BATCH_COUNT as usize]));
+            sim.run(append_batches_and_close(
+                sim.platform(),
+                config.clone(),
+                &[500; BATCH_COUNT as usize],
+            ));
             let len = sim.disk().contents(log_file(0)).unwrap().len() as u64 / BATCH_COUNT;
             sim.disk().flip_bit(log_file(0), victim * len + byte, 3).unwrap();
             sim.run(async {
@@ -72,7 +76,11 @@ fn intact_batches_between_two_damaged_ones_are_served() {
         ] {
             let sim = Sim::new(first);
             let config = LogConfig::default();
-            sim.run(fill_and_close(sim.platform(), config.clone(), &[500; BATCH_COUNT as usize]));
+            sim.run(append_batches_and_close(
+                sim.platform(),
+                config.clone(),
+                &[500; BATCH_COUNT as usize],
+            ));
             let len = sim.disk().contents(log_file(0)).unwrap().len() as u64 / BATCH_COUNT;
             sim.disk().flip_bit(log_file(0), first * len + flipped_bytes.0, 3).unwrap();
             sim.disk().flip_bit(log_file(0), second * len + flipped_bytes.1, 3).unwrap();
@@ -100,7 +108,7 @@ fn batches_outside_unreadable_blocks_are_still_served() {
         let config = LogConfig { index_step, ..LogConfig::default() };
         let len_max = [600, 3_000, 12_000][round as usize % 3];
         let sizes: Vec<usize> = (0..120).map(|_| rng.below(len_max) as usize).collect();
-        let model = sim.run(fill_and_close(sim.platform(), config.clone(), &sizes));
+        let model = sim.run(append_batches_and_close(sim.platform(), config.clone(), &sizes));
         let starts = batch_positions(&model);
         let len = *starts.last().unwrap();
         // The bad blocks are a short run at a random position, and one more block much later.
@@ -139,7 +147,7 @@ fn reading_does_not_resume_at_a_batch_embedded_in_a_payload() {
     let sim = Sim::new(1);
     let config = LogConfig::default();
     let mut bytes = sim.run(async {
-        fill_and_close(sim.platform(), config.clone(), &[500, 2_000, 500]).await;
+        append_batches_and_close(sim.platform(), config.clone(), &[500, 2_000, 500]).await;
         sim.disk().contents(log_file(0)).unwrap()
     });
     // Copy the whole third batch into the middle of the second batch's payload.
@@ -158,7 +166,7 @@ fn reading_does_not_resume_at_a_batch_embedded_in_a_payload() {
 fn a_missing_first_segment_is_reported_and_does_not_move_the_log_start() {
     let sim = Sim::new(2);
     let config = small_segment_config();
-    let model = sim.run(fill_and_close(sim.platform(), config.clone(), &[400_000; 8]));
+    let model = sim.run(append_batches_and_close(sim.platform(), config.clone(), &[400_000; 8]));
     let second = segment_offsets(&sim)[1];
     sim.disk().delete(log_file(0)).unwrap();
     sim.run(async {
@@ -183,7 +191,7 @@ fn a_missing_first_segment_is_reported_and_does_not_move_the_log_start() {
 fn an_index_that_points_beyond_a_truncated_segment_is_not_trusted() {
     let sim = Sim::new(3);
     let config = LogConfig { index_step: 4096, ..LogConfig::default() };
-    sim.run(fill_and_close(sim.platform(), config.clone(), &[3_000; 20]));
+    sim.run(append_batches_and_close(sim.platform(), config.clone(), &[3_000; 20]));
     sim.disk().truncate(log_file(0), 10_000).unwrap();
     sim.run(async {
         let (log, report) = try_open(sim.platform(), config).await.unwrap();

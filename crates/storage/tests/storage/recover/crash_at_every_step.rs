@@ -17,7 +17,7 @@ fn config(preallocate_segments: bool) -> LogConfig {
 /// Returns a closed log with three sealed segments and part of a fourth. One index is missing.
 fn initial_image() -> (Image, LogModel) {
     let sim = Sim::new(1);
-    let model = sim.run(fill_and_close(sim.platform(), config(false), &[300_000; 14]));
+    let model = sim.run(append_batches_and_close(sim.platform(), config(false), &[300_000; 14]));
     sim.disk().delete(index_file(segment_offsets(&sim)[1])).unwrap();
     (sim.disk().image_of_power_cut(1), model)
 }

@@ -19,7 +19,7 @@ use corelog_testkit::sampled_or_all_seeds;
 
 /// The expected state of one partition across several runs.
 #[derive(Default)]
-struct Oracle {
+struct DurabilityOracle {
     /// The batches that must survive, by base offset: the producer's bytes and the append result.
     required_batches_by_offset: BTreeMap<u64, (Bytes, Appended)>,
     /// The highest timestamp of any acknowledged batch.
@@ -64,7 +64,7 @@ async fn run_random_workload(
     }
 }
 
-impl Oracle {
+impl DurabilityOracle {
     /// Checks a freshly opened log: it must hold every batch that has to survive, and no batch that
     /// was never appended.
     async fn check_recovered_log(
@@ -172,7 +172,7 @@ fn run_crash_cycles(seed: u64, count: usize) {
         writes_in_flight: [1, 3, 8][rng.index(3)],
         ..SharedLimits::default()
     };
-    let mut oracle = Oracle::default();
+    let mut oracle = DurabilityOracle::default();
     for cycle in 0..count {
         let sent = RefCell::new(Vec::new());
         let steps = rng.between(1, 1_500);
@@ -205,7 +205,7 @@ fn run_crash_cycles(seed: u64, count: usize) {
             let opened = open_with_limits(sim.platform(), config.clone(), limits.clone()).await;
             let (log, report) = opened.unwrap_or_else(|e| panic!("seed {seed} run {cycle}: {e}"));
             assert_eq!(report.damage, [], "seed {seed} run {cycle}: no damage was injected");
-            assert_no_altered_tail_files(&sim, &format!("seed {seed} life {cycle}"));
+            assert_no_tail_quarantined_as_altered(&sim, &format!("seed {seed} life {cycle}"));
             oracle.check_recovered_log(&log, &sent, seed).await;
             let bytes = batch(seed, &[10]);
             let appended = append_and_flush(&log, &bytes, Ack::Durable).await;

@@ -14,7 +14,7 @@ use corelog_storage::{
 fn a_file_truncated_at_any_byte_above_the_mark_recovers_its_whole_batches() {
     for file_len in 0..=900 {
         let sim = Sim::new(file_len);
-        let model = fill_and_kill(&sim, LogConfig::default(), &[0, 100, 200]);
+        let model = append_batches_and_kill(&sim, LogConfig::default(), &[0, 100, 200]);
         let starts = batch_positions(&model);
         sim.disk().truncate(log_file(0), file_len).unwrap();
         let whole = starts[1..].iter().filter(|end| **end <= file_len).count();
@@ -27,7 +27,7 @@ fn lost_pages_or_sectors_in_the_last_batch_count_as_a_torn_tail() {
     // The last batch spans four pages; any of its pages, or any one sector, may be missing.
     let sizes = [3_000, 4 * 4096 - 500];
     let probe = Sim::new(0);
-    let model = fill_and_kill(&probe, LogConfig::default(), &sizes);
+    let model = append_batches_and_kill(&probe, LogConfig::default(), &sizes);
     let starts = batch_positions(&model);
     let (from, to) = (starts[1], starts[2]);
     let pages: Vec<u64> = (from / 4096..=(to - 1) / 4096).collect();
@@ -48,7 +48,7 @@ fn lost_pages_or_sectors_in_the_last_batch_count_as_a_torn_tail() {
     cases.retain(|case| !case.is_empty());
     for (seed, case) in cases.iter().enumerate() {
         let sim = Sim::new(seed as u64);
-        let model = fill_and_kill(&sim, LogConfig::default(), &sizes);
+        let model = append_batches_and_kill(&sim, LogConfig::default(), &sizes);
         for (start, end) in case {
             // Bytes in the same sector that precede the batch were written earlier, so they
             // survive.
@@ -66,7 +66,7 @@ fn recovery_keeps_only_the_intact_prefix_of_in_flight_writes() {
     for set in 0..27_u64 {
         let states = [set % 3, set / 3 % 3, set / 9];
         let sim = Sim::new(set);
-        let model = fill_and_kill(&sim, LogConfig::default(), &[40, 100, 100, 100]);
+        let model = append_batches_and_kill(&sim, LogConfig::default(), &[40, 100, 100, 100]);
         let starts = batch_positions(&model);
         for (i, state) in states.iter().enumerate() {
             let (start, end) = (starts[i + 1], starts[i + 2]);
@@ -87,7 +87,7 @@ fn recovery_keeps_only_the_intact_prefix_of_in_flight_writes() {
 #[test]
 fn repeated_torn_tails_leave_no_bytes_after_new_appends() {
     let sim = Sim::new(5);
-    let mut model = fill_and_kill(&sim, LogConfig::default(), &[10, 20]);
+    let mut model = append_batches_and_kill(&sim, LogConfig::default(), &[10, 20]);
     for round in 0..3 {
         let end = *batch_positions(&model).last().unwrap();
         // The torn remains are shorter or longer than the next appends. Either way, none of their
@@ -144,7 +144,7 @@ fn damage_below_the_mark_is_reported_skippable_and_not_truncated() {
     for (victim, segment_config) in [(2, LogConfig::default()), (39, LogConfig::default())] {
         let sim = Sim::new(victim);
         let config = LogConfig { index_step: 4096, ..segment_config };
-        let model = sim.run(fill_and_close(sim.platform(), config.clone(), &sizes));
+        let model = sim.run(append_batches_and_close(sim.platform(), config.clone(), &sizes));
         let starts = batch_positions(&model);
         let before = sim.disk().contents(log_file(0)).unwrap();
         sim.disk().flip_bit(log_file(0), starts[victim as usize] + 300, 3).unwrap();
@@ -187,7 +187,8 @@ fn damage_below_the_mark_is_reported_skippable_and_not_truncated() {
 #[test]
 fn a_sealed_segment_that_is_damaged_or_missing_leaves_the_rest_readable() {
     let sim = Sim::new(8);
-    let model = sim.run(fill_and_close(sim.platform(), small_segment_config(), &[60_000; 80]));
+    let model =
+        sim.run(append_batches_and_close(sim.platform(), small_segment_config(), &[60_000; 80]));
     let sealed: Vec<u64> = segment_offsets(&sim);
     assert!(sealed.len() >= 4);
     sim.disk().flip_bit(log_file(sealed[1]), 5, 0).unwrap();
@@ -208,7 +209,8 @@ fn a_sealed_segment_that_is_damaged_or_missing_leaves_the_rest_readable() {
 #[test]
 fn manually_deleted_segments_are_reported_as_damage() {
     let sim = Sim::new(9);
-    let model = sim.run(fill_and_close(sim.platform(), small_segment_config(), &[60_000; 80]));
+    let model =
+        sim.run(append_batches_and_close(sim.platform(), small_segment_config(), &[60_000; 80]));
     let segments = segment_offsets(&sim);
     sim.disk().delete(log_file(segments[0])).unwrap();
     sim.run(async {
@@ -277,7 +279,7 @@ fn another_servers_log_opens_and_only_its_last_batch_may_be_truncated() {
 #[test]
 fn a_misdirected_batch_of_another_partition_is_discarded() {
     let sim = Sim::new(12);
-    let model = fill_and_kill(&sim, LogConfig::default(), &[10, 20]);
+    let model = append_batches_and_kill(&sim, LogConfig::default(), &[10, 20]);
     let bytes = batch(5, &[100]);
     let misdirected = stamp_batch_header(&bytes, PARTITION_ID + 1, 2, u64::MAX / 2);
     let end = *batch_positions(&model).last().unwrap();
@@ -285,7 +287,7 @@ fn a_misdirected_batch_of_another_partition_is_discarded() {
     assert_recovers_prefix(&sim, &model, 2, "misdirected write");
     // The same in an empty log, where no earlier batch shows the right partition ID.
     let sim = Sim::new(13);
-    let nothing = fill_and_kill(&sim, LogConfig::default(), &[]);
+    let nothing = append_batches_and_kill(&sim, LogConfig::default(), &[]);
     sim.disk().put(log_file(0), &stamp_batch_header(&bytes, PARTITION_ID + 1, 0, 5_000)).unwrap();
     assert_recovers_prefix(&sim, &nothing, 0, "misdirected write into an empty log");
 }
@@ -293,7 +295,7 @@ fn a_misdirected_batch_of_another_partition_is_discarded() {
 #[test]
 fn opening_fails_for_another_incarnation_but_not_for_a_damaged_manifest() {
     let sim = Sim::new(13);
-    sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[10]));
+    sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[10]));
     let path = default_location().dir.join(corelog_storage::MANIFEST_FILE);
     let kept = sim.disk().contents(&path).unwrap();
     sim.run(async {
@@ -330,7 +332,7 @@ fn corrupt_both_manifest_slots(sim: &Sim) {
 #[test]
 fn zeroed_batches_of_a_closed_log_are_damage_even_without_a_manifest() {
     let sim = Sim::new(15);
-    let starts = batch_positions(&sim.run(fill_and_close(
+    let starts = batch_positions(&sim.run(append_batches_and_close(
         sim.platform(),
         LogConfig::default(),
         &[10, 20, 30],
@@ -351,7 +353,7 @@ fn zeroed_batches_of_a_closed_log_are_damage_even_without_a_manifest() {
 fn zeroed_batches_in_a_sealed_segment_do_not_advance_the_end_offset() {
     let (sim, config) =
         (Sim::new(15), LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() });
-    let starts = batch_positions(&sim.run(fill_and_close(
+    let starts = batch_positions(&sim.run(append_batches_and_close(
         sim.platform(),
         config.clone(),
         &[10, 1 << 20, 30],
@@ -377,7 +379,7 @@ fn a_second_open_fails_while_the_partition_is_locked() {
 #[test]
 fn files_with_unknown_names_are_ignored_and_reported() {
     let sim = Sim::new(15);
-    sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[10]));
+    sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[10]));
     for strange in [
         "0.log",
         "00000000000000000001.log.gz",
@@ -399,7 +401,7 @@ fn files_with_unknown_names_are_ignored_and_reported() {
 #[test]
 fn opening_reads_only_the_tail_of_a_large_log() {
     let sim = Sim::new(16);
-    let model = fill_and_kill(&sim, small_segment_config(), &[60_000; 200]);
+    let model = append_batches_and_kill(&sim, small_segment_config(), &[60_000; 200]);
     assert!(segment_offsets(&sim).len() > 10);
     let before = sim.disk().bytes(IoOp::Read);
     sim.run(async {
@@ -415,7 +417,7 @@ fn a_batch_that_ends_exactly_at_the_end_of_the_file_is_recovered() {
     // The last batch ends exactly at the end of the file, which is also a block boundary.
     for size in [4096 - 304, (64 << 10) - 304, 8192 - 304] {
         let sim = Sim::new(size as u64);
-        let model = fill_and_kill(&sim, LogConfig::default(), &[size]);
+        let model = append_batches_and_kill(&sim, LogConfig::default(), &[size]);
         let end = *batch_positions(&model).last().unwrap();
         sim.disk().truncate(log_file(0), end).unwrap();
         assert_recovers_prefix(&sim, &model, 1, &format!("batch of {size}"));
@@ -447,7 +449,7 @@ fn a_partition_opens_cleanly_after_a_power_cut_during_its_creation() {
 fn recovery_bounds_its_search_through_a_tail_of_fake_headers() {
     // A header every 256 bytes, each claiming a batch that extends to the end of the long tail.
     let sim = Sim::new(17);
-    let model = fill_and_kill(&sim, LogConfig::default(), &[100]);
+    let model = append_batches_and_kill(&sim, LogConfig::default(), &[100]);
     let end = *batch_positions(&model).last().unwrap();
     let tail_len = 3_u64 << 20;
     let mut tail = Vec::new();
@@ -480,7 +482,7 @@ fn recovery_bounds_its_search_through_a_tail_of_fake_headers() {
 #[test]
 fn a_whole_batch_with_an_implausible_offset_is_quarantined() {
     let sim = Sim::new(1);
-    fill_and_kill(&sim, LogConfig::default(), &[500; 10]);
+    append_batches_and_kill(&sim, LogConfig::default(), &[500; 10]);
     let bytes = sim.disk().contents(log_file(0)).unwrap();
     let len = 256 + 48 + 500;
     let last = &bytes[9 * len..10 * len];
@@ -504,7 +506,7 @@ fn a_whole_batch_with_an_implausible_offset_is_quarantined() {
 fn a_batch_after_a_gap_is_quarantined_with_a_manifest_and_kept_without_one() {
     for has_mark in [true, false] {
         let sim = Sim::new(1);
-        fill_and_kill(&sim, LogConfig::default(), &[500; 3]);
+        append_batches_and_kill(&sim, LogConfig::default(), &[500; 3]);
         let mut bytes = sim.disk().contents(log_file(0)).unwrap();
         let len = 256 + 48 + 500;
         bytes.truncate(3 * len);
@@ -535,13 +537,13 @@ fn a_batch_after_a_gap_is_quarantined_with_a_manifest_and_kept_without_one() {
 /// after the damage begins. Its offsets and those of later batches are then not reused, however
 /// many batches before it are missing.
 #[test]
-fn offsets_of_whole_batches_are_not_reused_after_a_large_gap() {
+fn offsets_of_intact_batches_that_follow_many_missing_ones_are_not_reused() {
     let len = 256 + 48 + 500;
     // Batches 1 to 56 are replaced by `before` bytes: nothing, part of batch 0, or a whole copy of
     // it. Batch 58 is damaged or intact.
     for (before, damaged) in [0, 1, 303, len].into_iter().flat_map(|n| [(n, false), (n, true)]) {
         let sim = Sim::new(1);
-        fill_and_kill(&sim, LogConfig::default(), &[500; 60]);
+        append_batches_and_kill(&sim, LogConfig::default(), &[500; 60]);
         let bytes = sim.disk().contents(log_file(0)).unwrap();
         let mut last = bytes[57 * len..60 * len].to_vec();
         last[len + 20] ^= u8::from(damaged);

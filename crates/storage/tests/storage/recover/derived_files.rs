@@ -68,7 +68,8 @@ async fn check_lookups(log: &Log, model: &LogModel, rng: &mut Rng) {
 #[test]
 fn a_log_without_indexes_or_manifest_is_recovered_from_its_batches() {
     let sim = Sim::new(1);
-    let model = sim.run(fill_and_close(sim.platform(), dense_index_config(), &[7_000; 400]));
+    let model =
+        sim.run(append_batches_and_close(sim.platform(), dense_index_config(), &[7_000; 400]));
     check_indexes(&sim, &dense_index_config());
     let original = files_ending_with(&sim, ".index");
     assert!(original.len() >= 3);
@@ -104,7 +105,7 @@ fn an_outdated_index_or_manifest_loses_no_batch_or_offset() {
         for killed in [false, true] {
             let context = format!("index {old_index}, manifest {old_manifest}, killed {killed}");
             let sim = Sim::new(2);
-            sim.run(fill_and_close(sim.platform(), dense_index_config(), &[7_000; 100]));
+            sim.run(append_batches_and_close(sim.platform(), dense_index_config(), &[7_000; 100]));
             let old: Vec<_> = files_ending_with(&sim, ".index")
                 .into_iter()
                 .filter(|_| old_index)
@@ -170,11 +171,12 @@ fn an_outdated_index_or_manifest_loses_no_batch_or_offset() {
 #[test]
 fn an_index_of_another_segment_or_partition_is_not_used() {
     let sim = Sim::new(3);
-    let model = sim.run(fill_and_close(sim.platform(), dense_index_config(), &[7_000; 400]));
+    let model =
+        sim.run(append_batches_and_close(sim.platform(), dense_index_config(), &[7_000; 400]));
     let indexes = files_ending_with(&sim, ".index");
     let paths: Vec<_> = indexes.keys().cloned().collect();
     let other = Sim::new(4);
-    other.run(fill_and_close(other.platform(), dense_index_config(), &[5_000; 400]));
+    other.run(append_batches_and_close(other.platform(), dense_index_config(), &[5_000; 400]));
     let foreign = other.disk().contents(index_file(0)).unwrap();
     for round in 0..3 {
         for (i, path) in paths.iter().enumerate() {
@@ -205,7 +207,8 @@ fn an_unreadable_index_does_not_change_poll_results() {
         (errno::EIO, IoOp::Read),
     ] {
         let sim = Sim::new(5);
-        let model = sim.run(fill_and_close(sim.platform(), dense_index_config(), &[7_000; 400]));
+        let model =
+            sim.run(append_batches_and_close(sim.platform(), dense_index_config(), &[7_000; 400]));
         let original = files_ending_with(&sim, ".index");
         let fault = Fault::fail(code).of(op).on(".index").for_ever();
         let fault = sim.disk().inject(fault);
@@ -260,7 +263,8 @@ fn the_index_stays_correct_across_reopens_with_one_append_each() {
 #[test]
 fn zeros_in_an_index_do_not_change_a_segments_last_timestamp() {
     let sim = Sim::new(7);
-    let model = sim.run(fill_and_close(sim.platform(), dense_index_config(), &[7_000; 400]));
+    let model =
+        sim.run(append_batches_and_close(sim.platform(), dense_index_config(), &[7_000; 400]));
     let original = sim.run(async {
         let log = open(sim.platform(), dense_index_config()).await;
         let original = log.sealed_segments().await;
@@ -291,7 +295,8 @@ fn zeros_in_an_index_do_not_change_a_segments_last_timestamp() {
 #[test]
 fn a_damaged_timestamp_in_an_index_does_not_postpone_expiry() {
     let sim = Sim::new(7);
-    let model = sim.run(fill_and_close(sim.platform(), dense_index_config(), &[7_000; 400]));
+    let model =
+        sim.run(append_batches_and_close(sim.platform(), dense_index_config(), &[7_000; 400]));
     // An entry ends with an 8-byte timestamp and an 8-byte position, so this is the second most
     // significant byte of the last entry's timestamp.
     let byte = sim.disk().contents(index_file(0)).unwrap().len() as u64 - 10;
@@ -307,7 +312,7 @@ fn randomly_damaged_indexes_are_rebuilt_with_the_original_entries() {
     let sim = Sim::new(8);
     let mut sizes = Rng::new(8);
     let sizes: Vec<usize> = (0..500).map(|_| sizes.below(12_000) as usize).collect();
-    let model = sim.run(fill_and_close(sim.platform(), dense_index_config(), &sizes));
+    let model = sim.run(append_batches_and_close(sim.platform(), dense_index_config(), &sizes));
     check_indexes(&sim, &dense_index_config());
     let original = files_ending_with(&sim, ".index");
     let image = sim.disk().image_of_power_cut(1);

@@ -63,7 +63,7 @@ fn the_durable_mark_lags_by_at_most_64_mib() {
 }
 
 #[test]
-fn a_seal_moves_the_mark_and_a_close_sets_it_to_the_end() {
+fn sealing_advances_the_durable_mark_and_closing_moves_it_to_the_log_end() {
     let sim = Sim::new(3);
     sim.run(async {
         let log = open(sim.platform(), small_segment_config()).await;
@@ -86,7 +86,7 @@ fn a_seal_moves_the_mark_and_a_close_sets_it_to_the_end() {
 fn a_corrupt_closed_log_is_not_truncated_even_if_one_manifest_slot_is_damaged() {
     for slot in [0, SLOT_LEN as u64] {
         let sim = Sim::new(3);
-        let starts = batch_positions(&sim.run(fill_and_close(
+        let starts = batch_positions(&sim.run(append_batches_and_close(
             sim.platform(),
             LogConfig::default(),
             &[10, 20, 30],
@@ -139,7 +139,7 @@ async fn flush_durably(log: &Log) {
 fn a_newer_manifest_version_is_refused_and_no_file_is_changed() {
     for slot in [0, SLOT_LEN] {
         let sim = Sim::new(5);
-        sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[10, 20]));
+        sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[10, 20]));
         let mut bytes = sim.disk().contents(manifest_path()).unwrap();
         bytes[slot + 16] = 3;
         let sum = checksum::xxh3(&bytes[slot + 16..slot + SLOT_LEN]);
@@ -161,7 +161,8 @@ fn a_newer_manifest_version_is_refused_and_no_file_is_changed() {
 fn an_unreadable_manifest_slot_counts_as_damaged_and_is_rewritten() {
     for (bad, lost) in [(0..1, false), (4096..4097, false), (0..8192, true)] {
         let sim = Sim::new(6);
-        let model = sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[10, 20, 30]));
+        let model =
+            sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[10, 20, 30]));
         let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(MANIFEST_FILE).over(bad.clone());
         let fault = sim.disk().inject(fault.for_ever());
         sim.run(async {
@@ -195,7 +196,8 @@ fn an_unreadable_manifest_slot_counts_as_damaged_and_is_rewritten() {
 #[test]
 fn a_manifest_error_that_is_not_damage_fails_the_open_and_changes_nothing() {
     let sim = Sim::new(7);
-    let model = sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[10, 20, 30]));
+    let model =
+        sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[10, 20, 30]));
     for (code, op) in [(errno::EMFILE, IoOp::Open), (errno::EACCES, IoOp::Open), (6, IoOp::Read)] {
         let before = (sim.disk().contents(manifest_path()).unwrap(), sim.disk().files());
         let fault = sim.disk().inject(Fault::fail(code).of(op).on(MANIFEST_FILE).for_ever());
@@ -215,7 +217,7 @@ fn a_manifest_error_that_is_not_damage_fails_the_open_and_changes_nothing() {
 #[test]
 fn another_incarnation_is_refused_even_with_one_damaged_manifest_slot() {
     let sim = Sim::new(8);
-    sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[10, 20]));
+    sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[10, 20]));
     for damaged in [None, Some(0), Some(4096)] {
         let kept = sim.disk().contents(manifest_path()).unwrap();
         if let Some(slot) = damaged {

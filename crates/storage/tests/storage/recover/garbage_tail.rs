@@ -35,11 +35,11 @@ fn a_last_batch_with_any_wrong_length_is_a_torn_tail() {
         (u32::MAX, true, true),
     ] {
         let probe = Sim::new(0);
-        fill_and_kill(&probe, LogConfig::default(), &[20, 32]);
+        append_batches_and_kill(&probe, LogConfig::default(), &[20, 32]);
         let len = probe.disk().contents(log_file(0)).unwrap().len() as u64;
         for (seed, length) in lengths(len).enumerate() {
             let sim = Sim::new(seed as u64);
-            let model = fill_and_kill(&sim, LogConfig::default(), &[20, 32]);
+            let model = append_batches_and_kill(&sim, LogConfig::default(), &[20, 32]);
             let at = batch_positions(&model)[2];
             assert_eq!(at, 660);
             let mut bytes = BatchHeader {

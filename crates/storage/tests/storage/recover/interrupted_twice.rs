@@ -74,7 +74,8 @@ impl RecoveryPlanCase {
     async fn open(&self, sim: &Sim) -> Option<(Log, Shared<SimPlatform>)> {
         let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
         let (place, config) = (self.location.clone(), small_segment_config());
-        if let StartupMode::TruncateOrReset(_) | StartupMode::ExtendWithHoles(_) = self.startup_mode
+        if let StartupMode::TruncateOrReset(_) | StartupMode::ExtendWithMissingOffsets(_) =
+            self.startup_mode
         {
             shared.open_as_replicas();
         }
@@ -93,7 +94,9 @@ impl RecoveryPlanCase {
         let (log, _) = self.open(sim).await?;
         let plan = match &self.startup_mode {
             StartupMode::TruncateOrReset(cut) => Some(log.plan_cut(*cut).await.ok()?),
-            StartupMode::ExtendWithHoles(offsets) => log.plan_holes(offsets.clone()).await.ok()?,
+            StartupMode::ExtendWithMissingOffsets(offsets) => {
+                log.plan_holes(offsets.clone()).await.ok()?
+            }
             _ => None,
         };
         let Some(plan) = plan else { return Some(log) };
@@ -311,7 +314,7 @@ fn interrupted_recovery_converges_when_finishing_a_trim_or_a_segment_replacement
 }
 
 #[test]
-fn interrupted_recovery_converges_when_following_the_bucket_manifest() {
+fn interrupted_recovery_converges_when_reconciling_with_the_bucket_manifest() {
     assert_recovery_converges(&["bucket ahead", "unmarked, first missing, first published"]);
 }
 
@@ -326,7 +329,7 @@ fn interrupted_recovery_converges_when_changing_a_replicas_offset_range() {
 }
 
 #[test]
-fn the_convergence_check_fails_when_a_safeguard_is_disabled() {
+fn the_recovery_convergence_check_detects_canary_bugs() {
     for (safeguard, kind) in [
         (Canary::NoLatch, "flipped"),
         (Canary::OneSlot, "truncate"),

@@ -12,7 +12,7 @@ use crate::common::*;
 
 /// Opens the log, runs `work`, and cuts the power. Returns the number of damaged segments before
 /// `work` ran.
-fn run_and_cut_power(sim: &Sim, work: impl AsyncFnOnce(&Log)) -> usize {
+fn count_damaged_segments_then_run_and_cut_power(sim: &Sim, work: impl AsyncFnOnce(&Log)) -> usize {
     let damaged = sim.run(async {
         let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
         let (log, report) =
@@ -37,12 +37,19 @@ fn damage_is_remembered_until_it_is_repaired_accepted_or_deleted() {
         write_segment(&sim, 3..4);
         write_manifest(&sim, [0, 0], 3, 4);
         sim.disk().flip_bit(log_file(0), BATCH_LEN + 900, 1).unwrap();
-        let before = run_and_cut_power(&sim, async |log| match finder {
-            "scrub" => assert_eq!(scrub_and_count_damage(log, 1 << 30).await, (1, 0)),
-            _ => assert!(poll(log, From::Offset(1), 1, 1).await.is_err()),
-        });
+        let before =
+            count_damaged_segments_then_run_and_cut_power(&sim, async |log| match finder {
+                "scrub" => {
+                    assert_eq!(scrub_and_count_damaged_and_repaired(log, 1 << 30).await, (1, 0))
+                }
+                _ => assert!(poll(log, From::Offset(1), 1, 1).await.is_err()),
+            });
         assert_eq!(
-            [before, run_and_cut_power(&sim, async |_| {}), run_and_cut_power(&sim, async |_| {})],
+            [
+                before,
+                count_damaged_segments_then_run_and_cut_power(&sim, async |_| {}),
+                count_damaged_segments_then_run_and_cut_power(&sim, async |_| {})
+            ],
             [0, 1, 1],
             "{finder}"
         );
@@ -51,14 +58,17 @@ fn damage_is_remembered_until_it_is_repaired_accepted_or_deleted() {
             "accept" => {
                 sim.disk().put(default_location().dir.join(gap_file_name(&(1..2))), &[]).unwrap()
             }
-            _ => drop(run_and_cut_power(&sim, async |log| {
+            _ => drop(count_damaged_segments_then_run_and_cut_power(&sim, async |log| {
                 assert_eq!(log.trim(3).await.unwrap().start, 3)
             })),
         }
         let has_record =
             || sim.disk().files().iter().any(|path| file_name(path).ends_with("damaged"));
         assert_eq!(
-            run_and_cut_power(&sim, async |_| assert!(!has_record(), "{resolution}")),
+            count_damaged_segments_then_run_and_cut_power(&sim, async |_| assert!(
+                !has_record(),
+                "{resolution}"
+            )),
             0,
             "{resolution}"
         );
@@ -70,7 +80,7 @@ fn a_data_loss_stays_accepted_after_a_power_cut_and_lookups_skip_the_lost_batch(
     let sim = Sim::new(1);
     write_segment(&sim, 0..5);
     write_manifest(&sim, [0, 0], 0, 5);
-    run_and_cut_power(&sim, async |log| {
+    count_damaged_segments_then_run_and_cut_power(&sim, async |log| {
         sim.disk().flip_bit(log_file(0), BATCH_LEN + 900, 1).unwrap();
         let fault =
             sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Open).on(".gap").for_ever());
@@ -78,7 +88,7 @@ fn a_data_loss_stays_accepted_after_a_power_cut_and_lookups_skip_the_lost_batch(
         sim.disk().lift(fault);
         assert_eq!(log.losses(LossQuery::Accept(0..5)).await.unwrap()[0].offsets, 1..2);
     });
-    let damaged = run_and_cut_power(&sim, async |log| {
+    let damaged = count_damaged_segments_then_run_and_cut_power(&sim, async |log| {
         let mut policy = Policy::default();
         policy.on_gap = OnGap::SkipRepaired;
         log.set_policy(policy);
@@ -93,7 +103,7 @@ fn a_data_loss_stays_accepted_after_a_power_cut_and_lookups_skip_the_lost_batch(
 }
 
 #[test]
-fn accepting_many_losses_reads_no_more_than_listing_them() {
+fn accepting_many_data_losses_causes_no_more_disk_reads_than_listing_them() {
     let sim = Sim::new(1);
     write_segment(&sim, 0..600);
     write_segment(&sim, 600..601);
@@ -102,7 +112,7 @@ fn accepting_many_losses_reads_no_more_than_listing_them() {
     for offsets in &lost {
         sim.disk().flip_bit(log_file(0), offsets.start * BATCH_LEN + 900, 1).unwrap();
     }
-    let damaged = run_and_cut_power(&sim, async |log| {
+    let damaged = count_damaged_segments_then_run_and_cut_power(&sim, async |log| {
         let search = async |query| {
             let before = sim.disk().count(IoOp::Read);
             let found = log.losses(query).await.unwrap().into_iter().map(|loss| loss.offsets);
@@ -116,5 +126,8 @@ fn accepting_many_losses_reads_no_more_than_listing_them() {
         assert!(search(LossQuery::Accept(0..1)).await.1 <= listing);
         assert_eq!(search(LossQuery::Known).await.0, []);
     });
-    assert_eq!([damaged, run_and_cut_power(&sim, async |_| {})], [0, 0]);
+    assert_eq!(
+        [damaged, count_damaged_segments_then_run_and_cut_power(&sim, async |_| {})],
+        [0, 0]
+    );
 }

@@ -23,8 +23,8 @@ enum PreviousShutdown {
 
 fn simulate_previous_run(sim: &Sim, previous_run: PreviousShutdown, sizes: &[usize]) -> LogModel {
     match previous_run {
-        PreviousShutdown::Killed => fill_and_kill(sim, small_segment_config(), sizes),
-        _ => sim.run(fill_and_close(sim.platform(), small_segment_config(), sizes)),
+        PreviousShutdown::Killed => append_batches_and_kill(sim, small_segment_config(), sizes),
+        _ => sim.run(append_batches_and_close(sim.platform(), small_segment_config(), sizes)),
     }
 }
 

@@ -17,7 +17,8 @@ fn stored_batch(offset: u64, time: u64, tag: u64) -> Bytes {
 fn a_wrong_index_entry_at_the_end_does_not_change_the_end_offset() {
     for wrong_offset in [0, 2, 1 << 40] {
         let sim = Sim::new(wrong_offset);
-        let mut model = sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[700; 10]));
+        let mut model =
+            sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[700; 10]));
         let position = sim.disk().contents(log_file(0)).unwrap().len() as u64;
         let entry = IndexEntry { base_offset: wrong_offset, base_timestamp: u64::MAX, position };
         let mut index = sim.disk().contents(index_file(0)).unwrap();
@@ -43,7 +44,7 @@ fn a_wrong_index_entry_at_the_end_does_not_change_the_end_offset() {
 fn an_index_entry_for_a_lost_batch_does_not_break_timestamp_lookups() {
     // An index may reach the disk before the batch that its last entry points to is durable.
     let sim = Sim::new(4);
-    let model = sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[700; 10]));
+    let model = sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[700; 10]));
     let position = sim.disk().contents(log_file(0)).unwrap().len() as u64;
     let entry = IndexEntry { base_offset: model.end_offset(), base_timestamp: u64::MAX, position };
     let mut index = sim.disk().contents(index_file(0)).unwrap();
@@ -92,7 +93,7 @@ fn timestamps_keep_increasing_after_an_empty_last_segment() {
 #[test]
 fn timestamps_keep_increasing_after_damage_in_the_last_segment() {
     let sim = Sim::new(6);
-    let model = sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[700; 10]));
+    let model = sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[700; 10]));
     sim.disk().flip_bit(log_file(0), 400, 1).unwrap();
     sim.run(async {
         let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
@@ -200,7 +201,7 @@ fn an_index_that_could_not_be_read_once_is_read_the_next_time() {
     let sim = Sim::new(11);
     let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
     sim.run(async {
-        fill_and_close(sim.platform(), small_segment_config(), &[5_000; 300]).await;
+        append_batches_and_close(sim.platform(), small_segment_config(), &[5_000; 300]).await;
         let opened = open_with_limits(sim.platform(), small_segment_config(), limits).await;
         let (log, _) = opened.unwrap();
         let cost = async |offset: u64| {
@@ -224,8 +225,11 @@ fn blank_segment_files_are_skipped_and_removed() {
         // lost, so all batches stay above the mark.
         let fault = Fault::lose_write().on("manifest").from_nth(2).for_ever();
         let fault = sim.disk().inject(fault);
-        let model =
-            fill_and_kill(&sim, small_segment_config(), &[500_000, 500_000, 100_000, 10, 20]);
+        let model = append_batches_and_kill(
+            &sim,
+            small_segment_config(),
+            &[500_000, 500_000, 100_000, 10, 20],
+        );
         sim.disk().lift(fault);
         assert_eq!(segment_offsets(&sim), [0, 3]);
         for blank in [1, 2, 4, 7] {
@@ -248,7 +252,7 @@ fn blank_segment_files_are_skipped_and_removed() {
 fn removal_of_a_stray_segment_is_durable_even_if_the_mark_is_unchanged() {
     for stray in [&[][..], &stored_batch(9, 7, 1)] {
         let sim = Sim::new(13);
-        sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[10, 20]));
+        sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[10, 20]));
         sim.disk().put(log_file(9), stray).unwrap();
         let log = sim.run(open(sim.platform(), LogConfig::default()));
         for seed in 0..20 {

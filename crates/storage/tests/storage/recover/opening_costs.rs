@@ -107,7 +107,7 @@ fn opening_after_a_kill_syncs_the_log_and_stores_the_mark() {
 fn an_entirely_wrong_index_costs_only_a_few_extra_reads() {
     let config = LogConfig { index_step: 4096, ..LogConfig::default() };
     let sim = Sim::new(2);
-    let model = sim.run(fill_and_close(sim.platform(), config.clone(), &[3_900; 1_000]));
+    let model = sim.run(append_batches_and_close(sim.platform(), config.clone(), &[3_900; 1_000]));
     let (intact_index_ops, _) = measure_open_io(&sim, &config);
     let bytes = sim.disk().contents(index_file(0)).unwrap();
     assert!(bytes.len() > 24 * 900);

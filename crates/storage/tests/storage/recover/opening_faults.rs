@@ -11,7 +11,7 @@ use corelog_storage::{Ack, From, LogConfig, OpenDamage, PollError};
 /// mark. Returns the simulator, the model, and the positions of the batch boundaries.
 fn fill_log_and_kill_process() -> (Sim, LogModel, [u64; 5]) {
     let sim = Sim::new(1);
-    let model = fill_and_kill(&sim, LogConfig::default(), &[5_000, 5_000, 9_000, 300]);
+    let model = append_batches_and_kill(&sim, LogConfig::default(), &[5_000, 5_000, 9_000, 300]);
     let mut at = 0;
     let ends = model.batches.iter().map(|(bytes, _)| {
         at += bytes.len() as u64;
@@ -31,7 +31,7 @@ fn inject_bad_sector(sim: &Sim, at: u64) -> corelog_io::sim::FaultId {
 #[test]
 fn a_transient_read_error_during_recovery_loses_no_offset() {
     let sim = Sim::new(1);
-    let model = fill_and_kill(&sim, LogConfig::default(), &[5_000]);
+    let model = append_batches_and_kill(&sim, LogConfig::default(), &[5_000]);
     // Fail twice: the recovery scan tries a large read first, and then a minimal one.
     let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(file_name(&log_file(0)));
     sim.disk().inject(fault.times(2));
@@ -138,7 +138,7 @@ fn a_torn_tail_before_a_bad_sector_is_not_truncated() {
 fn a_bad_sector_below_the_mark_does_not_change_the_end_offset() {
     let sim = Sim::new(2);
     let config = LogConfig { index_step: 4096, ..LogConfig::default() };
-    let model = sim.run(fill_and_close(sim.platform(), config.clone(), &[3_000; 6]));
+    let model = sim.run(append_batches_and_close(sim.platform(), config.clone(), &[3_000; 6]));
     let fault = inject_bad_sector(&sim, 4 * 3_304);
     sim.run(async {
         let (log, report) = try_open(sim.platform(), config.clone()).await.unwrap();

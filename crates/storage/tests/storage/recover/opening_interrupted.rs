@@ -104,8 +104,11 @@ fn a_quarantined_segment_does_not_reappear_after_the_log_grows_past_it() {
         for seed in 0..6 {
             let context = format!("killed at {nth}, power cut {seed}");
             let sim = Sim::new(seed);
-            let mut model =
-                sim.run(fill_and_close(sim.platform(), small_segment_config(), &[10, 10]));
+            let mut model = sim.run(append_batches_and_close(
+                sim.platform(),
+                small_segment_config(),
+                &[10, 10],
+            ));
             let time = model.batches[1].1.base_timestamp;
             sim.disk()
                 .put(log_file(9), &stamp_batch_header(&batch(77, &[150]), PARTITION_ID, 9, time))

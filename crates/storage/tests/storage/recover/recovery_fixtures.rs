@@ -23,7 +23,7 @@ pub(super) enum StartupMode {
     WithFault(Fault),
     Journaled,
     TruncateOrReset(Cut),
-    ExtendWithHoles(Range<u64>),
+    ExtendWithMissingOffsets(Range<u64>),
 }
 
 /// Writes a segment with one batch per offset.
@@ -130,7 +130,7 @@ pub(super) fn build_partition_directory(sim: &Sim, kind: &str) -> StartupMode {
             "truncate" => startup = StartupMode::TruncateOrReset(Cut::Truncate(1)),
             "truncate at 4" => startup = StartupMode::TruncateOrReset(Cut::Truncate(4)),
             "reset" => startup = StartupMode::TruncateOrReset(Cut::Reset(20)),
-            "widen" => startup = StartupMode::ExtendWithHoles(0..9),
+            "widen" => startup = StartupMode::ExtendWithMissingOffsets(0..9),
             other => panic!("unknown change {other}"),
         }
     }

@@ -62,7 +62,7 @@ fn a_stored_offset_survives_an_earlier_failed_sync_of_its_directory() {
 #[test]
 fn a_full_disk_fails_the_open_instead_of_hiding_synced_batches() {
     let (sim, config) = (Sim::new(1), LogConfig { enforce_fsync: true, ..small_segment_config() });
-    let model = fill_and_kill(&sim, config.clone(), &[100; 3]);
+    let model = append_batches_and_kill(&sim, config.clone(), &[100; 3]);
     let full = sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).on(".log").for_ever());
     sim.run(async {
         let end = try_open(sim.platform(), config.clone()).await.map(|(log, _)| log.readable_end());

@@ -27,7 +27,7 @@ impl AppendHistory {
 
     /// Returns the batches that must survive: all up to the last one that was acknowledged at level
     /// `min_ack` or higher.
-    fn guaranteed_batches(&self, min_ack: Ack) -> LogModel {
+    fn batches_that_must_survive(&self, min_ack: Ack) -> LogModel {
         let rank = |ack| matches!(ack, Ack::Written) as u8 + 2 * (ack == Ack::Durable) as u8;
         let kept = self
             .appends
@@ -65,14 +65,14 @@ async fn assert_serves_model(log: &Log, model: &LogModel, context: &str) {
     }
 }
 
-/// A fault in a random one of the first `max_failing_op_number` operations of kind `op`, during a
+/// A fault in a random one of the first `fails_within_first_n_ops` operations of kind `op`, during a
 /// workload that also rolls segments.
 #[derive(Debug, Clone, Copy)]
 struct FaultScenario {
     op: IoOp,
     path_pattern: &'static str,
     error_code: i32,
-    max_failing_op_number: u64,
+    fails_within_first_n_ops: u64,
     enforce_fsync: bool,
 }
 
@@ -81,56 +81,56 @@ const SCENARIOS: [FaultScenario; 8] = [
         op: IoOp::Write,
         path_pattern: ".log",
         error_code: errno::EIO,
-        max_failing_op_number: 12,
+        fails_within_first_n_ops: 12,
         enforce_fsync: false,
     },
     FaultScenario {
         op: IoOp::Write,
         path_pattern: ".log",
         error_code: errno::EIO,
-        max_failing_op_number: 12,
+        fails_within_first_n_ops: 12,
         enforce_fsync: true,
     },
     FaultScenario {
         op: IoOp::Write,
         path_pattern: ".log",
         error_code: errno::ENOSPC,
-        max_failing_op_number: 12,
+        fails_within_first_n_ops: 12,
         enforce_fsync: false,
     },
     FaultScenario {
         op: IoOp::Sync,
         path_pattern: ".log",
         error_code: errno::EIO,
-        max_failing_op_number: 12,
+        fails_within_first_n_ops: 12,
         enforce_fsync: false,
     },
     FaultScenario {
         op: IoOp::Sync,
         path_pattern: ".log",
         error_code: errno::EIO,
-        max_failing_op_number: 12,
+        fails_within_first_n_ops: 12,
         enforce_fsync: true,
     },
     FaultScenario {
         op: IoOp::SetLen,
         path_pattern: ".log",
         error_code: errno::EIO,
-        max_failing_op_number: 2,
+        fails_within_first_n_ops: 2,
         enforce_fsync: false,
     },
     FaultScenario {
         op: IoOp::SyncDir,
         path_pattern: "7",
         error_code: errno::EIO,
-        max_failing_op_number: 2,
+        fails_within_first_n_ops: 2,
         enforce_fsync: false,
     },
     FaultScenario {
         op: IoOp::Allocate,
         path_pattern: ".log",
         error_code: errno::EIO,
-        max_failing_op_number: 12,
+        fails_within_first_n_ops: 12,
         enforce_fsync: false,
     },
 ];
@@ -147,7 +147,7 @@ async fn append_until_poisoned(
     let fault = Fault::fail(scenario.error_code)
         .of(scenario.op)
         .on(scenario.path_pattern)
-        .from_nth(rng.between(1, scenario.max_failing_op_number));
+        .from_nth(rng.between(1, scenario.fails_within_first_n_ops));
     let fault = sim.disk().inject(fault);
     for _ in 0..120 {
         let ack = [Ack::Appended, Ack::Written, Ack::Written, Ack::Durable][rng.index(4)];
@@ -178,8 +178,12 @@ fn acknowledged_batches_survive_a_fault_a_reopen_and_a_power_cut() {
                 sim.disk().lift(fault);
                 let (log, report) = log.reopen().await.unwrap();
                 assert_eq!(report.damage, [], "{context}");
-                assert_serves_model(&log, &history.guaranteed_batches(Ack::Written), &context)
-                    .await;
+                assert_serves_model(
+                    &log,
+                    &history.batches_that_must_survive(Ack::Written),
+                    &context,
+                )
+                .await;
                 // The next durable acknowledgement also covers every recovered batch.
                 let bytes = batch(99, &[700]);
                 let end = log.watermarks().appended();
@@ -235,16 +239,24 @@ fn acknowledged_batches_survive_a_fault_a_restart_and_a_power_cut() {
                     true => assert_eq!(report.damage[0], OpenDamage::Manifest, "{context}"),
                     false => assert_eq!(report.damage, [], "{context}"),
                 }
-                assert_serves_model(&log, &history.guaranteed_batches(Ack::Written), &context)
-                    .await;
+                assert_serves_model(
+                    &log,
+                    &history.batches_that_must_survive(Ack::Written),
+                    &context,
+                )
+                .await;
                 append_and_flush(&log, &batch(99, &[700]), Ack::Durable).await.base_offset
             });
             sim.disk().power_cut(seed + 7);
             sim.run(async {
                 let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
                 assert_eq!(report.damage, [], "{context}");
-                assert_serves_model(&log, &history.guaranteed_batches(Ack::Written), &context)
-                    .await;
+                assert_serves_model(
+                    &log,
+                    &history.batches_that_must_survive(Ack::Written),
+                    &context,
+                )
+                .await;
                 assert!(log.watermarks().appended() > end, "{context}");
             });
         }
@@ -276,7 +288,8 @@ fn durable_batches_survive_a_power_cut_right_after_a_fault() {
             sim.run(async {
                 let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
                 assert_eq!(report.damage, [], "{context}");
-                assert_serves_model(&log, &history.guaranteed_batches(least), &context).await;
+                assert_serves_model(&log, &history.batches_that_must_survive(least), &context)
+                    .await;
             });
         }
     }
@@ -352,7 +365,7 @@ fn a_failed_reopen_reports_its_cause_and_loses_nothing() {
             let (log, _) = log.reopen().await.unwrap();
             assert_serves_model(
                 &log,
-                &history.guaranteed_batches(Ack::Written),
+                &history.batches_that_must_survive(Ack::Written),
                 &format!("{op:?} {on}"),
             )
             .await;
@@ -406,7 +419,7 @@ fn a_partition_reopened_while_all_writes_fail_serves_its_durable_batches() {
                 let _ = log.close().await;
                 let (durable, context) =
                     (log.watermarks().durable(), format!("{scenario:?}, seed {seed}"));
-                let promised = history.guaranteed_batches(Ack::Durable);
+                let promised = history.batches_that_must_survive(Ack::Durable);
                 for _ in 0..2 {
                     let report;
                     (log, report) = log.reopen().await.expect(&context);

@@ -97,7 +97,7 @@ fn a_long_poll_ends_when_the_visible_end_moves() {
 }
 
 #[test]
-fn batches_are_read_whole_from_memory_and_from_disk() {
+fn a_replication_read_from_mid_batch_returns_the_whole_batch_from_memory_or_disk() {
     let sim = Sim::new(1);
     sim.run(async {
         let (log, _) = open_replica(&sim).await;

@@ -76,7 +76,7 @@ fn check_recovered_log(sim: &Sim, requested: Cut, is_done: bool, stored: &[u8], 
     let (bounds, kept) = sim.run(async {
         let (log, report) = open_replica(sim).await;
         assert_eq!((&report.damage[..], &report.quarantined[..]), (&[][..], &[][..]), "{context}");
-        assert_no_altered_tail_files(sim, context);
+        assert_no_tail_quarantined_as_altered(sim, context);
         let bounds = log.bounds();
         if (bounds.start, bounds.end) != expected_bounds(requested) {
             assert!(!is_done && bounds.start == START_OFFSET, "{context}: {bounds:?}");
@@ -95,7 +95,7 @@ fn check_recovered_log(sim: &Sim, requested: Cut, is_done: bool, stored: &[u8], 
         let (log, report) = open_replica(sim).await;
         assert_eq!(log.bounds(), bounds, "{context}");
         assert_eq!((report.damage, report.ignored), (vec![], vec![]), "{context}");
-        assert_no_altered_tail_files(sim, context);
+        assert_no_tail_quarantined_as_altered(sim, context);
         assert!(read_whole_log(&log).await == kept, "{context}");
         let bounds = truncate_or_reset(&log, requested).await.bounds();
         assert_eq!((bounds.start, bounds.end), expected_bounds(requested), "{context}");

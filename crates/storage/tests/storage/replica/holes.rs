@@ -29,7 +29,7 @@ impl<F: Fn(u64) -> Option<SourceError> + Send + Sync + 'static> RepairSource for
     }
 }
 
-pub(crate) async fn extend_with_holes(log: &Log, start: u64, end: u64) -> Log {
+pub(crate) async fn extend_with_missing_offsets(log: &Log, start: u64, end: u64) -> Log {
     match log.plan_holes(start..end).await.unwrap() {
         Some(plan) => log.cut(plan).await.unwrap().0,
         None => log.clone(),
@@ -70,8 +70,13 @@ fn missing_ranges_at_both_log_ends_are_fetched_in_the_background_after_a_restart
             let log = truncate_or_reset(&open_replica(&sim).await.0, Cut::Reset(10)).await;
             append_up_to(&log, 0, 10 + held).await;
             log.set_visible(40);
-            let log = extend_with_holes(&extend_with_holes(&log, u64::MAX, 20).await, 4, 0).await;
-            let log = extend_with_holes(&log, 0, 30).await;
+            let log = extend_with_missing_offsets(
+                &extend_with_missing_offsets(&log, u64::MAX, 20).await,
+                4,
+                0,
+            )
+            .await;
+            let log = extend_with_missing_offsets(&log, 0, 30).await;
             assert!(log.plan_holes(0..30).await.unwrap().is_none());
             let refused = log.plan_holes(0..u64::MAX).await;
             assert!(matches!(refused, Err(LogError::OffsetTooHigh { .. })));
@@ -95,7 +100,7 @@ fn a_truncation_in_or_next_to_damage_keeps_every_intact_batch_below_it() {
         sim.run(async {
             let (log, _) = open_replica(&sim).await;
             append_up_to(&log, 0, 10).await;
-            let log = extend_with_holes(&log, 0, 16).await;
+            let log = extend_with_missing_offsets(&log, 0, 16).await;
             append_up_to(&log, 0, 22).await;
             for segment in [0, 16] {
                 sim.disk().flip_bit(log_file(segment), 400_000, 0).unwrap();
@@ -116,10 +121,10 @@ fn a_truncation_in_or_next_to_damage_keeps_every_intact_batch_below_it() {
 }
 
 #[test]
-fn the_parts_of_a_hole_that_a_peer_has_are_served_and_filled() {
+fn missing_offsets_that_a_peer_has_are_served_and_copied_to_the_replica() {
     let sim = Sim::new(1);
     sim.run(async {
-        let log = extend_with_holes(&open_replica(&sim).await.0, 0, 30).await;
+        let log = extend_with_missing_offsets(&open_replica(&sim).await.0, 0, 30).await;
         log.set_visible(30);
         log.set_repair_source(Some(Arc::new(FakePeer(|offset| match offset {
             0..4 => Some(SourceError::Deleted),
@@ -139,11 +144,13 @@ fn the_parts_of_a_hole_that_a_peer_has_are_served_and_filled() {
 }
 
 #[test]
-fn a_hole_beyond_the_visible_end_is_filled_soon_after_it_becomes_visible() {
+fn missing_offsets_beyond_the_visible_end_are_fetched_soon_after_they_become_visible() {
     let (sim, committed) = (Sim::new(1), Arc::new(std::sync::OnceLock::new()));
     sim.run(async {
-        let (log, known) =
-            (extend_with_holes(&open_replica(&sim).await.0, 0, 4).await, Arc::clone(&committed));
+        let (log, known) = (
+            extend_with_missing_offsets(&open_replica(&sim).await.0, 0, 4).await,
+            Arc::clone(&committed),
+        );
         let peer = FakePeer(move |_| known.get().is_none().then_some(SourceError::Behind));
         log.set_repair_source(Some(Arc::new(peer)));
         sleep_secs(&sim, 100).await;
@@ -159,7 +166,7 @@ fn a_hole_beyond_the_visible_end_is_filled_soon_after_it_becomes_visible() {
 fn a_replica_stays_in_the_refilling_state_while_a_peer_may_have_its_missing_messages() {
     let sim = Sim::new(1);
     sim.run(async {
-        let log = extend_with_holes(&open_replica(&sim).await.0, 0, 30).await;
+        let log = extend_with_missing_offsets(&open_replica(&sim).await.0, 0, 30).await;
         let state = || (log.condition(), log.stats().missing_messages);
         let refuse_from = |first, why: SourceError| {
             let peer = FakePeer(move |offset| match offset {
@@ -183,10 +190,10 @@ fn a_replica_stays_in_the_refilling_state_while_a_peer_may_have_its_missing_mess
 }
 
 #[test]
-fn a_stopping_replica_with_holes_fails_readiness_and_hand_over_instead_of_waiting() {
+fn readiness_and_hand_over_checks_fail_at_once_on_a_stopping_replica_that_lacks_data() {
     let sim = Sim::new(1);
     sim.run(async {
-        let log = extend_with_holes(&open_replica(&sim).await.0, 0, 30).await;
+        let log = extend_with_missing_offsets(&open_replica(&sim).await.0, 0, 30).await;
         log.set_visible(30);
         log.set_repair_source(Some(Arc::new(FakePeer(|_| Some(SourceError::Behind)))));
         log.end_waits();

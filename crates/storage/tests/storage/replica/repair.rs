@@ -12,8 +12,9 @@ use corelog_io::sim::{Rng, Sim};
 use corelog_storage::{Ack, From, PollError, RepairSource, SourceError};
 
 use crate::common::{
-    LogModel, PARTITION_ID, consumer, default_location, fill_and_close, log_file, open, poll,
-    scrub_and_count_damage, segment_offsets, small_segment_config, stamp_batch_header,
+    LogModel, PARTITION_ID, append_batches_and_close, consumer, default_location, log_file, open,
+    poll, scrub_and_count_damaged_and_repaired, segment_offsets, small_segment_config,
+    stamp_batch_header,
 };
 
 /// A repair source that holds batches, each with its end offset.
@@ -44,12 +45,13 @@ impl RepairSource for InMemoryRepairSource {
 fn missing_files_and_the_active_segment_are_repaired_from_a_peer() {
     let sim = Sim::new(1);
     sim.run(async {
-        let model = fill_and_close(sim.platform(), small_segment_config(), &[300_000; 18]).await;
+        let model =
+            append_batches_and_close(sim.platform(), small_segment_config(), &[300_000; 18]).await;
         let before = segment_offsets(&sim);
         before[1..3].iter().for_each(|log| sim.disk().delete(log_file(*log)).unwrap());
         let log = open(sim.platform(), small_segment_config()).await;
         sim.disk().flip_bit(log_file(*before.last().unwrap()), 1_000, 0).unwrap();
-        assert_eq!(scrub_and_count_damage(&log, u64::MAX).await, (2, 0));
+        assert_eq!(scrub_and_count_damaged_and_repaired(&log, u64::MAX).await, (2, 0));
         log.set_repair_source(Some(Arc::new(InMemoryRepairSource::from_model(&model, 0, 0))));
         model.assert_matches(&log, &mut Rng::new(1)).await;
         sim.clock().sleep(Duration::from_secs(5)).await;
@@ -64,7 +66,9 @@ fn a_damaged_or_possibly_diverged_repair_source_is_not_used() {
     for case in ["sound", "other next batch", "recorded fork", "too late", "damaged"] {
         let sim = Sim::new(1);
         sim.run(async {
-            let model = fill_and_close(sim.platform(), small_segment_config(), &[300_000; 6]).await;
+            let model =
+                append_batches_and_close(sim.platform(), small_segment_config(), &[300_000; 6])
+                    .await;
             let offset = model.batches[1].1.base_offset;
             sim.disk().flip_bit(log_file(0), model.batches[0].0.len() as u64 + 1_000, 0).unwrap();
             let mut peer = match case {
@@ -95,12 +99,13 @@ fn a_damaged_or_possibly_diverged_repair_source_is_not_used() {
 fn a_scrub_respects_its_rate_limit_and_replaces_a_lost_manifest() {
     let (sim, manifest) = (Sim::new(1), default_location().dir.join("manifest"));
     sim.run(async {
-        let model = fill_and_close(sim.platform(), small_segment_config(), &[300_000; 10]).await;
+        let model =
+            append_batches_and_close(sim.platform(), small_segment_config(), &[300_000; 10]).await;
         let bytes: usize = model.batches.iter().map(|(bytes, _)| bytes.len()).sum();
         let (log, began_us) =
             (open(sim.platform(), small_segment_config()).await, sim.clock().now_us());
         sim.disk().delete(&manifest).unwrap();
-        assert_eq!(scrub_and_count_damage(&log, bytes as u64 / 10).await, (1, 1));
+        assert_eq!(scrub_and_count_damaged_and_repaired(&log, bytes as u64 / 10).await, (1, 1));
         assert_eq!((sim.clock().now_us() - began_us) / 1_000_000, 10);
         assert!(sim.disk().exists(&manifest));
     });
@@ -110,7 +115,7 @@ fn a_scrub_respects_its_rate_limit_and_replaces_a_lost_manifest() {
 fn a_scrub_rewrites_damaged_consumer_offsets() {
     let (sim, file) = (Sim::new(1), default_location().dir.join("consumer_offsets"));
     sim.run(async {
-        fill_and_close(sim.platform(), small_segment_config(), &[1_000; 3]).await;
+        append_batches_and_close(sim.platform(), small_segment_config(), &[1_000; 3]).await;
         let log = open(sim.platform(), small_segment_config()).await;
         for offset in [0, 1] {
             log.store_offset(consumer(1), offset, Ack::Durable).await.unwrap();
@@ -118,8 +123,8 @@ fn a_scrub_rewrites_damaged_consumer_offsets() {
         sim.disk().flip_bit(&file, 4_096 + 50, 0).unwrap();
         assert_eq!(
             [
-                scrub_and_count_damage(&log, u64::MAX).await,
-                scrub_and_count_damage(&log, u64::MAX).await
+                scrub_and_count_damaged_and_repaired(&log, u64::MAX).await,
+                scrub_and_count_damaged_and_repaired(&log, u64::MAX).await
             ],
             [(1, 1), (0, 0)]
         );

@@ -60,7 +60,7 @@ fn the_size_limit_applies_without_a_retention_pass_and_keeps_the_newest_sealed_s
 }
 
 #[test]
-fn a_lagging_consumer_blocks_retention_until_consumers_are_ignored() {
+fn a_lagging_consumer_blocks_retention_until_the_policy_ignores_consumer_offsets() {
     let sim = Sim::new(3);
     sim.run(async {
         let log = log_with_messages(&sim, 5).await;

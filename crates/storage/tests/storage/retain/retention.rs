@@ -173,8 +173,11 @@ fn zeros_in_an_index_do_not_make_segments_expire_early() {
     for entries in [1, 2, 170, 171, 1_000] {
         for keeps in [true, false] {
             let sim = Sim::new(4);
-            let model =
-                sim.run(fill_and_close(sim.platform(), small_segment_config(), &[60_000; 80]));
+            let model = sim.run(append_batches_and_close(
+                sim.platform(),
+                small_segment_config(),
+                &[60_000; 80],
+            ));
             for first in segment_offsets(&sim) {
                 let mut bytes = sim.disk().contents(index_file(first)).unwrap();
                 bytes.truncate(if keeps { bytes.len() } else { 0 });
@@ -207,7 +210,11 @@ fn zeros_in_an_index_do_not_make_segments_expire_early() {
 fn damaged_or_unreadable_segments_do_not_block_retention() {
     for by_age in [false, true] {
         let sim = Sim::new(5);
-        let model = sim.run(fill_and_close(sim.platform(), small_segment_config(), &[60_000; 200]));
+        let model = sim.run(append_batches_and_close(
+            sim.platform(),
+            small_segment_config(),
+            &[60_000; 200],
+        ));
         let segments = segment_offsets(&sim);
         assert!(segments.len() > 8);
         sim.disk().truncate(log_file(segments[2]), 0).unwrap();

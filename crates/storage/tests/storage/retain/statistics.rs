@@ -19,7 +19,7 @@ fn reported_counts(figures: Figures) -> (usize, u64, u64, Option<u64>) {
 }
 
 #[test]
-fn reported_counts_follow_appends_rolls_trims_and_reopens() {
+fn segment_byte_and_message_counts_are_correct_after_appends_rolls_trims_and_reopens() {
     let sim = Sim::new(1);
     sim.run(async {
         let log = open(sim.platform(), small_segment_config()).await;

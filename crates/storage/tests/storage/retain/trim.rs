@@ -210,7 +210,8 @@ fn the_start_offset_recovered_after_a_failed_trim_survives_a_power_cut() {
         let sim = Sim::new(seed);
         let (model, start) = sim.run(async {
             let model =
-                fill_and_close(sim.platform(), small_segment_config(), &[1_100_000, 100]).await;
+                append_batches_and_close(sim.platform(), small_segment_config(), &[1_100_000, 100])
+                    .await;
             let log = open(sim.platform(), small_segment_config()).await;
             sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on("manifest"));
             assert!(matches!(log.trim(u64::MAX).await, Err(TrimError::Manifest(_))));
@@ -235,7 +236,8 @@ fn a_close_rolls_back_a_failed_trim() {
         let sim = Sim::new(nth);
         sim.run(async {
             let model =
-                fill_and_close(sim.platform(), small_segment_config(), &[1_100_000, 100]).await;
+                append_batches_and_close(sim.platform(), small_segment_config(), &[1_100_000, 100])
+                    .await;
             let log = open(sim.platform(), small_segment_config()).await;
             sim.disk().inject(Fault::fail(errno::EIO).of(op).on("manifest").from_nth(nth));
             assert!(matches!(log.trim(u64::MAX).await, Err(TrimError::Manifest(_))));
@@ -333,7 +335,7 @@ fn a_close_waits_until_a_trim_has_deleted_its_files() {
 /// Polls at random positions run concurrently with trims. Only one file handle is cached, so files
 /// are reopened constantly.
 #[test]
-fn polls_during_a_trim_serve_their_offset_or_the_new_start() {
+fn polls_during_a_trim_begin_at_the_requested_offset_or_at_the_new_log_start() {
     for seed in 0..40 {
         let sim = Sim::new(100 + seed);
         sim.disk().set_delay_us(10..=2_000);

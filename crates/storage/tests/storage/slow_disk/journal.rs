@@ -13,10 +13,10 @@ impl TestShard {
 #[test]
 fn single_message_sends_need_few_writes_for_any_number_of_partitions() {
     for partitions in [1, 2, 8, 500] {
-        let shard = TestShard::new(partitions, IOPS).with_automatic_journal();
+        let shard = TestShard::new(partitions, DISK_IOPS_PER_SHARD).with_automatic_journal();
         shard.spawn_producer(0..partitions as usize, 1_000, Ack::Appended, 400);
-        shard.run_for_ms(4_000);
-        let (writes, rate) = shard.run_for_ms(1_000);
+        shard.run_ms_and_measure_rates(4_000);
+        let (writes, rate) = shard.run_ms_and_measure_rates(1_000);
         assert!(writes <= 300 && rate > 3_200_000, "{partitions}: {writes} writes, {rate} bytes");
         assert_eq!(shard.journal.stats().is_on_standby, partitions == 1);
     }
@@ -24,13 +24,16 @@ fn single_message_sends_need_few_writes_for_any_number_of_partitions() {
 
 #[test]
 fn batches_of_10_kb_use_the_journal_only_if_iops_are_scarce() {
-    for (iops, is_used) in [(IOPS, true), (100_000, false)] {
+    for (iops, is_used) in [(DISK_IOPS_PER_SHARD, true), (100_000, false)] {
         let shard = TestShard::new(500, iops).with_automatic_journal();
-        shard.sim.disk().set_throughput(iops, iops * (BANDWIDTH_BYTES_PER_SEC / IOPS));
+        shard
+            .sim
+            .disk()
+            .set_throughput(iops, iops * (BANDWIDTH_BYTES_PER_SEC / DISK_IOPS_PER_SHARD));
         shard.spawn_producer(0..500, 10_000, Ack::Appended, 250);
-        shard.run_for_ms(1_500);
+        shard.run_ms_and_measure_rates(1_500);
         let before = shard.journal.stats().batches;
-        shard.run_for_ms(100);
+        shard.run_ms_and_measure_rates(100);
         assert_eq!(shard.journal.stats().batches > before, is_used, "{iops}");
     }
 }
@@ -38,43 +41,45 @@ fn batches_of_10_kb_use_the_journal_only_if_iops_are_scarce() {
 #[test]
 fn durable_producers_use_the_journal_only_if_they_can_share_writes() {
     for (producers, is_used) in [(1, false), (16, true)] {
-        let (shard, each) = (TestShard::new(16, IOPS).with_automatic_journal(), 16 / producers);
+        let (shard, each) =
+            (TestShard::new(16, DISK_IOPS_PER_SHARD).with_automatic_journal(), 16 / producers);
         (0..producers).for_each(|at| {
             _ = shard.spawn_producer(at * each..(at + 1) * each, 100, Ack::Durable, 200)
         });
-        shard.run_for_ms(3_000);
+        shard.run_ms_and_measure_rates(3_000);
         assert_eq!(shard.journal.stats().batches > 0, is_used, "{producers}");
     }
 }
 
 #[test]
 fn a_flush_or_the_end_of_traffic_drains_the_journal() {
-    let shard = TestShard::new(10, IOPS).with_automatic_journal();
+    let shard = TestShard::new(10, DISK_IOPS_PER_SHARD).with_automatic_journal();
     shard.spawn_producer(2..10, 10, Ack::Appended, 1_000);
-    shard.run_for_ms(2_000);
+    shard.run_ms_and_measure_rates(2_000);
     shard.logs[..2].iter().for_each(|log| _ = append(log, &batch(1, &[10]), Ack::Appended));
-    shard.run_for_ms(2_000);
+    shard.run_ms_and_measure_rates(2_000);
     assert!((0..10).all(|partition| !shard.has_all_batches_in_segment(partition)));
     shard.sim.run(shard.logs[0].flush(Ack::Written)).unwrap();
     assert_eq!([0, 1].map(|partition| shard.has_all_batches_in_segment(partition)), [true, false]);
-    shard.run_for_ms(19_000);
+    shard.run_ms_and_measure_rates(19_000);
     assert_eq!([1, 2].map(|partition| shard.has_all_batches_in_segment(partition)), [true, false]);
     shard.is_stopped.set(true);
-    shard.run_for_ms(2_200);
+    shard.run_ms_and_measure_rates(2_200);
     assert!((0..10).all(|partition| shard.has_all_batches_in_segment(partition)));
 }
 
 #[test]
 fn periodic_bursts_need_a_bounded_number_of_writes_with_the_automatic_journal() {
     for (pause, max_writes) in [(3_000, 250), (25_000, 700)] {
-        let (shard, bytes) = (TestShard::new(600, IOPS).with_automatic_journal(), batch(1, &[500]));
+        let (shard, bytes) =
+            (TestShard::new(600, DISK_IOPS_PER_SHARD).with_automatic_journal(), batch(1, &[500]));
         let burst = || {
             let before = shard.sim.disk().count(IoOp::Write);
             for log in &shard.logs {
                 append(log, &bytes, Ack::Appended);
-                shard.run_for_ms(1);
+                shard.run_ms_and_measure_rates(1);
             }
-            shard.run_for_ms(pause);
+            shard.run_ms_and_measure_rates(pause);
             shard.sim.disk().count(IoOp::Write) - before
         };
         let writes = [(); 6].map(|()| burst());
@@ -88,6 +93,6 @@ fn the_journal_activates_under_backpressure_on_a_very_slow_disk() {
     (0..4).for_each(|at| {
         _ = shard.spawn_producer(at * 125..(at + 1) * 125, 10_000, Ack::Appended, 2_000)
     });
-    let rates = (0..20).map(|_| shard.run_for_ms(500).1);
+    let rates = (0..20).map(|_| shard.run_ms_and_measure_rates(500).1);
     assert!(rates.skip(1).any(|rate| rate > 15_000_000));
 }

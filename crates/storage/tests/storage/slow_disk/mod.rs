@@ -21,7 +21,7 @@ use corelog_storage::{
 use crate::common::*;
 
 /// Half the IOPS of a default cloud volume: what each shard gets if two shards share the volume.
-const IOPS: u64 = 1_500;
+const DISK_IOPS_PER_SHARD: u64 = 1_500;
 const BANDWIDTH_BYTES_PER_SEC: u64 = 64_000_000;
 
 struct TestShard {
@@ -115,7 +115,7 @@ impl TestShard {
 
     /// Runs the simulation for `millis`. Returns the device writes per second and the bytes
     /// appended per second.
-    fn run_for_ms(&self, millis: u64) -> (u64, u64) {
+    fn run_ms_and_measure_rates(&self, millis: u64) -> (u64, u64) {
         let counts = || (self.sim.disk().count(IoOp::Write), self.shared.counts().bytes);
         let before = counts();
         self.sim.run(async { self.sim.clock().sleep(Duration::from_millis(millis)).await });

@@ -12,7 +12,7 @@ struct TestServer {
     shards: Vec<TestShard>,
     /// The number of partitions per shard that receive load. Each shard has one extra partition,
     /// which is reserved for measuring the latency of durable appends.
-    partitions_per_shard: usize,
+    loaded_partitions_per_shard: usize,
 }
 
 impl TestServer {
@@ -24,13 +24,13 @@ impl TestServer {
             .map(|at| TestShard::with_devices(Rc::clone(&sim), &devices, first(at)..first(at + 1)))
             .collect();
         sim.disk().set_throughput(VOLUME_IOPS_AND_BANDWIDTH.0, VOLUME_IOPS_AND_BANDWIDTH.1);
-        TestServer { sim, shards, partitions_per_shard }
+        TestServer { sim, shards, loaded_partitions_per_shard: partitions_per_shard }
     }
 
     /// Starts one producer of 500 KB batches per partition.
     fn spawn_bulk_producers(&self, ack: Ack) {
         for shard in &self.shards {
-            (0..self.partitions_per_shard)
+            (0..self.loaded_partitions_per_shard)
                 .for_each(|at| _ = shard.spawn_producer(at..at + 1, 500_000, ack, 200));
         }
     }
@@ -41,12 +41,12 @@ impl TestServer {
         let written = || self.shards.iter().map(|shard| shard.shared.counts().bytes_written);
         let before: Vec<_> = written().collect();
         let durable = self.shards[0].spawn_producer(
-            self.partitions_per_shard..self.partitions_per_shard + 1,
+            self.loaded_partitions_per_shard..self.loaded_partitions_per_shard + 1,
             100,
             Ack::Durable,
             200,
         );
-        self.shards[0].run_for_ms(millis);
+        self.shards[0].run_ms_and_measure_rates(millis);
         let mut latencies = durable.take();
         latencies.sort_unstable();
         let median = latencies.get(latencies.len() / 2).copied().unwrap_or(u128::MAX);
@@ -65,7 +65,7 @@ fn bulk_producers_saturate_the_device_without_delaying_a_small_append() {
     {
         let server = TestServer::new(shards, 32);
         server.spawn_bulk_producers(ack);
-        server.shards[0].run_for_ms(600);
+        server.shards[0].run_ms_and_measure_rates(600);
         let (median, written) = server.measure_latency_and_bytes_written(500);
         let percent = 200 * written.iter().sum::<u64>() / VOLUME_IOPS_AND_BANDWIDTH.1;
         assert!(median <= 60 && percent >= 90, "{shards} shards: {median} ms, {percent} %");
@@ -77,9 +77,9 @@ fn a_second_shard_does_not_lengthen_the_queue_of_a_slow_device() {
     let in_flight = [1, 2].map(|shards| {
         let server = TestServer::new(shards, 8);
         server.spawn_bulk_producers(Ack::Appended);
-        server.shards[0].run_for_ms(600);
+        server.shards[0].run_ms_and_measure_rates(600);
         let sample = |_| {
-            server.shards[0].run_for_ms(10);
+            server.shards[0].run_ms_and_measure_rates(10);
             server.bytes_in_flight()
         };
         (0..30).map(sample).sum::<usize>()
@@ -92,9 +92,9 @@ fn small_appends_across_many_partitions_keep_their_rate_and_low_latency() {
     for shards in [8, 64] {
         let server = TestServer::new(shards, 256);
         let produce = |shard: &TestShard| {
-            shard.run_for_ms(1);
+            shard.run_ms_and_measure_rates(1);
             shard.spawn_producer(
-                0..server.partitions_per_shard,
+                0..server.loaded_partitions_per_shard,
                 1_000,
                 Ack::Appended,
                 250 * shards as u64,
@@ -102,8 +102,8 @@ fn small_appends_across_many_partitions_keep_their_rate_and_low_latency() {
         };
         let sends: Vec<_> = server.shards.iter().map(produce).collect();
         let sent = || sends.iter().map(|latencies| latencies.take().len()).sum::<usize>();
-        server.shards[0].run_for_ms(1_000);
-        let (writes, _) = server.shards[0].run_for_ms(1_000);
+        server.shards[0].run_ms_and_measure_rates(1_000);
+        let (writes, _) = server.shards[0].run_ms_and_measure_rates(1_000);
         assert!(writes <= 1_000, "{shards} shards: {writes} writes per second");
         sent();
         let (median, _) = server.measure_latency_and_bytes_written(1_000);
@@ -122,12 +122,12 @@ fn only_the_first_device_flush_under_sustained_load_causes_a_long_stall() {
     disk.block_during_flushes();
     let produce = |shard: &TestShard| shard.spawn_producer(0..2, 100_000, Ack::Written, 10_000);
     let latencies: Vec<_> = server.shards.iter().map(produce).collect();
-    first.run_for_ms(3_000);
+    first.run_ms_and_measure_rates(3_000);
     assert_eq!(first.shared.counts().syncs, 0, "a burst is not synced");
-    first.run_for_ms(5_000);
+    first.run_ms_and_measure_rates(5_000);
     // This append's sync has to flush whatever is left in the device's cache.
     append(&first.logs[2], &batch(1, &[1]), Ack::Durable);
-    first.run_for_ms(700);
+    first.run_ms_and_measure_rates(700);
     for latencies in latencies {
         let stalls: Vec<_> = latencies.take().into_iter().filter(|millis| *millis > 30).collect();
         assert!(stalls.len() > 3 && stalls[1..].iter().all(|millis| *millis <= 100), "{stalls:?}");
@@ -139,12 +139,12 @@ fn latency_settles_after_the_device_gets_ten_times_slower() {
     for shards in [1, 64] {
         let server = TestServer::new(shards, 8);
         server.spawn_bulk_producers(Ack::Appended);
-        server.shards[0].run_for_ms(600);
+        server.shards[0].run_ms_and_measure_rates(600);
         server
             .sim
             .disk()
             .set_throughput(VOLUME_IOPS_AND_BANDWIDTH.0 / 10, VOLUME_IOPS_AND_BANDWIDTH.1 / 10);
-        server.shards[0].run_for_ms(2_000);
+        server.shards[0].run_ms_and_measure_rates(2_000);
         let (median, _) = server.measure_latency_and_bytes_written(1_000);
         // At the reduced bandwidth, a single 500 KB write takes 40 ms.
         assert!(median <= 130, "{shards} shards: {median} ms");
@@ -161,9 +161,9 @@ fn a_very_slow_device_is_not_mistaken_for_a_hung_one() {
     let server = TestServer::new(32, 32);
     server.sim.disk().set_throughput(100, 4 << 20);
     server.spawn_bulk_producers(Ack::Written);
-    server.shards[0].run_for_ms(4_000);
+    server.shards[0].run_ms_and_measure_rates(4_000);
     for _ in 0..10 {
-        server.shards[0].run_for_ms(100);
+        server.shards[0].run_ms_and_measure_rates(100);
         assert!(server.bytes_in_flight() <= 2 << 20, "{}", server.bytes_in_flight());
     }
 }
@@ -175,7 +175,7 @@ fn shards_get_equal_bandwidth_whatever_their_load() {
         (0..=number)
             .for_each(|at| _ = shard.spawn_producer(at..at + 1, 300_000, Ack::Appended, 200));
     }
-    server.shards[0].run_for_ms(500);
+    server.shards[0].run_ms_and_measure_rates(500);
     let (_, written) = server.measure_latency_and_bytes_written(1_000);
     let (least, most) = (written.iter().min().unwrap(), written.iter().max().unwrap());
     assert!(10 * least >= 8 * most, "{written:?}");
@@ -186,10 +186,10 @@ fn a_hung_file_of_an_idle_shard_does_not_hold_the_io_budget() {
     let server = TestServer::new(2, 2);
     server.sim.disk().inject(Fault::stall().of(IoOp::Write).on("/p2/").for_ever());
     append(&server.shards[1].logs[0], &batch(1, &[4_000_000]), Ack::Written);
-    server.shards[0].run_for_ms(100);
+    server.shards[0].run_ms_and_measure_rates(100);
     server.shards[0].spawn_producer(0..1, 500_000, Ack::Appended, 200);
-    server.shards[0].run_for_ms(500);
-    let (_, rate) = server.shards[0].run_for_ms(300);
+    server.shards[0].run_ms_and_measure_rates(500);
+    let (_, rate) = server.shards[0].run_ms_and_measure_rates(300);
     assert!(rate > VOLUME_IOPS_AND_BANDWIDTH.1 * 8 / 10, "{rate}");
 }
 
@@ -210,9 +210,9 @@ fn a_slow_or_hung_second_device_does_not_delay_the_first() {
             }
             shard.spawn_producer(number..number + 1, 8_000_000, Ack::Written, 200);
         }
-        shard.run_for_ms(3_000);
+        shard.run_ms_and_measure_rates(3_000);
         let latencies = shard.spawn_producer(0..1, 100_000, Ack::Durable, 200);
-        shard.run_for_ms(300);
+        shard.run_ms_and_measure_rates(300);
         let latencies = latencies.take();
         assert!(
             latencies.len() > 80 && latencies.iter().all(|millis| *millis <= 10),

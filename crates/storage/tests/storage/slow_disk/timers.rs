@@ -27,7 +27,7 @@ fn unsynced_age_ms(shard: &TestShard) -> u64 {
 #[test]
 fn a_lone_batch_is_synced_once_after_the_interval_despite_a_long_flush_delay() {
     for is_journaled in [false, true] {
-        let shard = shard_with_sync_timer(0, IOPS);
+        let shard = shard_with_sync_timer(0, DISK_IOPS_PER_SHARD);
         let (sim, journal) = (&shard.sim, shard.journal.clone());
         if is_journaled {
             let mut config = JournalConfig::new("/0.journal".into(), 1 << 20, 1);
@@ -41,27 +41,27 @@ fn a_lone_batch_is_synced_once_after_the_interval_despite_a_long_flush_delay() {
         let logs = [sim.run(opening).unwrap().0];
         let syncs = sim.disk().count(IoOp::Sync);
         append_to_each(&logs);
-        shard.run_for_ms(4_900);
+        shard.run_ms_and_measure_rates(4_900);
         assert_eq!(durable_end_offsets(&logs), [0]);
         assert!((4_800..=4_900).contains(&unsynced_age_ms(&shard)), "{}", unsynced_age_ms(&shard));
-        shard.run_for_ms(200);
+        shard.run_ms_and_measure_rates(200);
         assert_eq!((durable_end_offsets(&logs), shard.shared.unsynced_age_us()), (vec![1], 0));
         assert_eq!(sim.disk().count(IoOp::Sync), syncs + 1);
         assert_eq!(shard.journal.stats().batches, u64::from(is_journaled));
 
-        shard.run_for_ms(2_000);
+        shard.run_ms_and_measure_rates(2_000);
         sim.disk().clear_trace();
-        shard.run_for_ms(100_000);
+        shard.run_ms_and_measure_rates(100_000);
         assert_eq!(sim.disk().trace(), [], "an idle shard does no I/O");
     }
 }
 
 #[test]
 fn without_the_sync_timer_the_unsynced_age_grows_until_a_flush_or_close() {
-    let shard = TestShard::new(2, IOPS);
+    let shard = TestShard::new(2, DISK_IOPS_PER_SHARD);
     for log in shard.logs.chunks(1) {
         append_to_each(log);
-        shard.run_for_ms(60_400);
+        shard.run_ms_and_measure_rates(60_400);
     }
     assert_eq!(
         (durable_end_offsets(&shard.logs), unsynced_age_ms(&shard) / 1000),
@@ -75,24 +75,24 @@ fn without_the_sync_timer_the_unsynced_age_grows_until_a_flush_or_close() {
 
 #[test]
 fn a_steady_stream_costs_one_sync_per_interval() {
-    let shard = shard_with_sync_timer(1, IOPS);
+    let shard = shard_with_sync_timer(1, DISK_IOPS_PER_SHARD);
     shard.spawn_producer(0..1, 100, Ack::Appended, 3_000);
     for _ in 0..160 {
-        shard.run_for_ms(100);
+        shard.run_ms_and_measure_rates(100);
         assert!(unsynced_age_ms(&shard) < 5_200, "{}", unsynced_age_ms(&shard));
     }
     assert_eq!(shard.shared.counts().syncs, 3);
 }
 
 #[test]
-fn a_file_that_hangs_fails_or_cannot_be_opened_does_not_delay_the_others() {
+fn a_file_that_hangs_fails_or_cannot_be_opened_does_not_delay_the_syncs_of_other_files() {
     const EIO: i32 = 5;
     for (fault, op, recovers) in [
         (Fault::stall(), IoOp::Sync, true),
         (Fault::fail(EIO), IoOp::Sync, false),
         (Fault::fail(EIO), IoOp::Open, true),
     ] {
-        let mut shard = TestShard::new(0, IOPS);
+        let mut shard = TestShard::new(0, DISK_IOPS_PER_SHARD);
         let limits = SharedLimits { active_files: 2, ..SharedLimits::default() };
         shard.shared = Shared::new(shard.sim.platform().clone(), limits);
         shard.shared.set_sync_interval(SYNC_INTERVAL);
@@ -101,18 +101,18 @@ fn a_file_that_hangs_fails_or_cannot_be_opened_does_not_delay_the_others() {
             let opening = Log::open(shard.shared.clone(), place, LogConfig::default());
             shard.logs.push(shard.sim.run(opening).unwrap().0);
             append_to_each(&shard.logs[index..]);
-            shard.run_for_ms(20);
+            shard.run_ms_and_measure_rates(20);
         }
         let fault = shard.sim.disk().inject(fault.of(op).on("/p0/").for_ever());
         for round in 1..=6 {
-            shard.run_for_ms(5_500);
+            shard.run_ms_and_measure_rates(5_500);
             assert_eq!(durable_end_offsets(&shard.logs), [0, round, round, round, round], "{op:?}");
             append_to_each(&shard.logs[1..]);
         }
         assert!(shard.sim.disk().hits(fault) <= 6, "at most one attempt per interval");
         assert_eq!(unsynced_age_ms(&shard) > 30_000, recovers);
         shard.sim.disk().lift(fault);
-        shard.run_for_ms(5_500);
+        shard.run_ms_and_measure_rates(5_500);
         assert_eq!(
             (durable_end_offsets(&shard.logs)[0], unsynced_age_ms(&shard)),
             (u64::from(recovers), 0)
@@ -126,23 +126,24 @@ fn on_a_saturated_disk_the_unsynced_age_grows_and_appends_keep_their_rate() {
         for first in (0..200).step_by(25) {
             shard.spawn_producer(first..first + 25, 100, Ack::Written, 0);
         }
-        shard.run_for_ms(5_000);
-        shard.run_for_ms(5_000).1
+        shard.run_ms_and_measure_rates(5_000);
+        shard.run_ms_and_measure_rates(5_000).1
     };
-    let shard = shard_with_sync_timer(200, 2 * IOPS);
-    let (with, without) = (saturate(&shard), saturate(&TestShard::new(200, 2 * IOPS)));
+    let shard = shard_with_sync_timer(200, 2 * DISK_IOPS_PER_SHARD);
+    let (with, without) =
+        (saturate(&shard), saturate(&TestShard::new(200, 2 * DISK_IOPS_PER_SHARD)));
     assert!(with * 100 >= without * 97, "{with} and {without} bytes/s");
     assert!(shard.shared.counts().syncs >= 40, "the syncs are not starved either");
     assert!(unsynced_age_ms(&shard) > 9_000);
 
     shard.is_stopped.set(true);
-    shard.run_for_ms(5_500);
+    shard.run_ms_and_measure_rates(5_500);
     assert_eq!(shard.shared.unsynced_age_us(), 0, "an idle disk catches up");
 }
 
 #[test]
 fn a_write_that_is_postponed_to_save_iops_waits_at_most_300_ms() {
-    let mut shard = TestShard::new(200, IOPS);
+    let mut shard = TestShard::new(200, DISK_IOPS_PER_SHARD);
     // When IOPS are scarce, the shard multiplies `flush_after` by up to 60 in order to merge
     // writes. For 20 ms that would be 1.2 s, so the 300 ms limit has to take effect.
     let config = LogConfig { flush_after: Duration::from_millis(20), ..LogConfig::default() };
@@ -150,16 +151,16 @@ fn a_write_that_is_postponed_to_save_iops_waits_at_most_300_ms() {
     let probe = shard.sim.run(opening).unwrap().0;
     shard.sim.run(append_and_flush(&probe, &batch(1, &[100]), Ack::Written));
     shard.spawn_producer(0..200, 100, Ack::Appended, 200);
-    shard.run_for_ms(3_000);
+    shard.run_ms_and_measure_rates(3_000);
     shard.is_stopped.set(true);
-    shard.run_for_ms(5_000);
+    shard.run_ms_and_measure_rates(5_000);
 
     shard.logs.push(probe.clone());
     append_to_each(&shard.logs);
     shard.sim.disk().set_throughput(1_000_000, 1 << 40);
     shard.sim.disk().set_delay_us(0..=0);
-    shard.run_for_ms(299);
+    shard.run_ms_and_measure_rates(299);
     assert_eq!(probe.watermarks().written(), 1, "the write is paced");
-    shard.run_for_ms(2);
+    shard.run_ms_and_measure_rates(2);
     assert_eq!(probe.watermarks().written(), 2);
 }

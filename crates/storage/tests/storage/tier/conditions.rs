@@ -53,7 +53,7 @@ impl TestWorld {
     async fn create_damaged_log(&self) {
         let (node, mut model) = self.start_with_evicted_segments(2).await;
         node.log.store_offset(consumer(1), 5, Ack::Durable).await.unwrap();
-        self.start_outage(Duration::ZERO);
+        self.start_store_outage(Duration::ZERO);
         self.append_segment(&node, &mut model, 5, 1_000).await;
         node.log.close().await.unwrap();
         self.clear_store_faults();
@@ -77,7 +77,7 @@ impl TestWorld {
             self.store.set_rule(move |_, key| {
                 key.ends_with("manifest").then_some(StoreFault::Fail(delay))
             });
-            let node = self.open_node_without_claim().await;
+            let node = self.open_node_without_claiming_bucket().await;
             self.sleep_secs(1).await;
             return (node, older);
         }
@@ -112,8 +112,8 @@ impl TestWorld {
             }
             Condition::Diverged => {
                 self.restore_disk(&older);
-                self.start_outage(Duration::ZERO);
-                node = self.open_node_without_claim().await;
+                self.start_store_outage(Duration::ZERO);
+                node = self.open_node_without_claiming_bucket().await;
                 self.append_segment(&node, &mut LogModel::default(), 3, 200).await;
                 self.clear_store_faults();
                 self.claim_bucket(&node).await.unwrap();
@@ -291,7 +291,7 @@ fn an_outdated_directory_does_not_reuse_offsets_that_the_bucket_holds() {
             node.log.close().await.unwrap();
             world.restore_disk(&older);
             (!has_manifest).then(|| world.remove_object(&manifest_key(3)));
-            let node = world.open_node_without_claim().await;
+            let node = world.open_node_without_claiming_bucket().await;
             let first = append(&node.log, &batch(0, &[1]), Ack::Appended);
             world.sleep_secs(1).await;
             world.claim_bucket(&node).await.unwrap();
@@ -304,7 +304,7 @@ fn an_outdated_directory_does_not_reuse_offsets_that_the_bucket_holds() {
                     .to_string()
                     .contains("corelog-broker tier take-over")
             );
-            world.start_outage(Duration::ZERO);
+            world.start_store_outage(Duration::ZERO);
             world.sleep_secs(60).await;
             assert_eq!(node.log.condition(), Condition::BehindBucket, "an outage proves nothing");
         });
@@ -312,12 +312,12 @@ fn an_outdated_directory_does_not_reuse_offsets_that_the_bucket_holds() {
 }
 
 #[test]
-fn a_hung_store_delays_only_a_shards_first_log_and_closing_completes_waiting_appends() {
+fn with_a_hung_store_an_append_and_close_wait_5_s_only_in_the_first_log_a_shard_opens() {
     let world = TestWorld::new();
     world.sim.run(async {
         let node = world.start_with_evicted_segments(1).await.0;
         node.log.close().await.unwrap();
-        world.start_outage(Duration::from_secs(600));
+        world.start_store_outage(Duration::from_secs(600));
         for (offset, seconds) in [(10, 5), (11, 0)] {
             let (began, shared) = (world.sim.clock().elapsed(), node.shared.clone());
             let log = Log::open(shared, default_location(), LogConfig::default()).await.unwrap().0;
@@ -335,7 +335,7 @@ fn a_poll_of_a_poisoned_partition_does_not_wait_for_the_bucket_manifest() {
     world.sim.run(async {
         world.start_with_evicted_segments(1).await.0.log.close().await.unwrap();
         world.sim.disk().delete(default_location().dir.join("tier-manifest")).unwrap();
-        let log = world.open_node_without_claim().await.log;
+        let log = world.open_node_without_claiming_bucket().await.log;
         world.sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log"));
         world.run_operation(&log, Operation::Append).await.unwrap_err();
         let error =
@@ -350,7 +350,7 @@ fn a_timestamp_lookup_in_a_damaged_segment_waits_for_reconciliation_with_the_buc
     let world = TestWorld::new();
     world.sim.run(async {
         world.create_damaged_log().await;
-        let node = world.open_node_without_claim().await;
+        let node = world.open_node_without_claiming_bucket().await;
         let before = poll(&node.log, From::Offset(20), 1, 1).await.unwrap();
         let time = From::Timestamp(before.batches()[0].header().base_timestamp + 1);
         world.run_operation(&node.log, Operation::ConfirmLoss).await.unwrap();
@@ -372,7 +372,7 @@ fn a_close_aborts_scrubs_and_loss_queries_that_wait_for_an_unresponsive_store() 
     let world = TestWorld::new();
     world.sim.run(async {
         let log = world.start_with_evicted_segments(3).await.0.log;
-        world.start_outage(Duration::from_secs(600));
+        world.start_store_outage(Duration::from_secs(600));
         let searches =
             [Operation::LongRead, Operation::AcceptLoss].map(|it| world.run_operation(&log, it));
         let mut searches = pin!(corelog_io::task::join_all(searches));
@@ -383,7 +383,7 @@ fn a_close_aborts_scrubs_and_loss_queries_that_wait_for_an_unresponsive_store() 
 }
 
 /// Creates a directory with one batch, whose bucket has that batch and later ones.
-async fn create_outdated_directory(world: &TestWorld) {
+async fn create_directory_older_than_bucket(world: &TestWorld) {
     let node = world.start_node().await;
     world.run_operation(&node.log, Operation::Append).await.unwrap();
     node.log.close().await.unwrap();
@@ -396,11 +396,11 @@ async fn create_outdated_directory(world: &TestWorld) {
 #[test]
 fn an_outdated_directory_is_detected_after_a_store_outage_ends() {
     let mut world = TestWorld::new();
-    world.sim.run(create_outdated_directory(&world));
+    world.sim.run(create_directory_older_than_bucket(&world));
     world.config.seal_after = None;
     world.sim.run(async {
-        world.start_outage(Duration::ZERO);
-        let node = world.open_node_without_claim().await;
+        world.start_store_outage(Duration::ZERO);
+        let node = world.open_node_without_claiming_bucket().await;
         world.sleep_secs(10).await;
         world.clear_store_faults();
         world.claim_bucket(&node).await.unwrap();
@@ -415,12 +415,12 @@ fn a_fenced_directory_does_not_reuse_offsets_that_the_bucket_holds() {
         let world = TestWorld::new();
         world.sim.run(async {
             match is_outdated {
-                true => create_outdated_directory(&world).await,
-                false => drop(world.publish_and_close().await),
+                true => create_directory_older_than_bucket(&world).await,
+                false => drop(world.create_closed_log_with_published_segments().await),
             }
             world.bucket_owner.update(|owner| Owner { sequence: owner.sequence - 1, ..owner });
-            has_outage.then(|| world.start_outage(Duration::ZERO));
-            let node = world.open_node_without_claim().await;
+            has_outage.then(|| world.start_store_outage(Duration::ZERO));
+            let node = world.open_node_without_claiming_bucket().await;
             world.sleep_secs(1).await;
             world.clear_store_faults();
             assert!(matches!(world.claim_bucket(&node).await, Err(TierError::Fenced)));
@@ -436,8 +436,8 @@ fn a_fenced_directory_does_not_reuse_offsets_that_the_bucket_holds() {
 fn a_read_only_node_refuses_to_mark_offsets_as_lost_if_the_bucket_may_hold_them() {
     let world = TestWorld::new();
     world.sim.run(async {
-        create_outdated_directory(&world).await;
-        let node = world.open_node_without_claim().await;
+        create_directory_older_than_bucket(&world).await;
+        let node = world.open_node_without_claiming_bucket().await;
         node.ownership.set_read_only();
         world.sim.disk().overwrite(log_file(0), 260, b"damage").unwrap();
         assert!(node.log.losses(LossQuery::Accept(0..1)).await.unwrap()[0].is_uncertain);
@@ -450,7 +450,7 @@ fn a_poll_of_a_missing_file_during_an_outage_reports_the_outage() {
     let world = TestWorld::without_eviction();
     world.sim.run(async {
         let log = world.start_with_published_segments().await.0.log;
-        world.start_outage(Duration::ZERO);
+        world.start_store_outage(Duration::ZERO);
         world.sim.disk().delete(log_file(0)).unwrap();
         let error = world.run_operation(&log, Operation::Fetch).await.unwrap_err();
         assert!(error.contains("check the object store"), "{error}");
@@ -496,11 +496,11 @@ fn retention_during_an_outage_waits_only_if_consumer_offsets_must_be_restored() 
             is_damaged.then(|| disk.put(&file, &[7; 8192]).unwrap());
             for (run, is_store_down) in [true, true, true, false].into_iter().enumerate() {
                 if is_store_down {
-                    world.start_outage(Duration::ZERO)
+                    world.start_store_outage(Duration::ZERO)
                 } else {
                     world.clear_store_faults()
                 }
-                let node = world.open_node_without_claim().await;
+                let node = world.open_node_without_claiming_bucket().await;
                 assert_eq!(world.claim_bucket(&node).await.is_err(), is_store_down);
                 world.sleep_secs(10).await;
                 let _ = world.run_operation(&node.log, Operation::Retain).await;

@@ -24,7 +24,7 @@ fn a_crash_during_upload_eviction_or_trim_loses_nothing_and_the_work_resumes() {
             node.log.trim(10).await.unwrap();
             world.sleep_secs(7).await;
         });
-        let stats = node.stats();
+        let stats = node.tier_stats();
         drop(node);
         match is_power_cut {
             true => world.sim.disk().power_cut(steps),
@@ -61,7 +61,7 @@ fn an_interrupted_eviction_is_not_rolled_back_by_a_power_cut_after_recovery() {
         let world = TestWorld::new();
         let (disk, mut model) = (world.sim.disk(), LogModel::default());
         let ended = world.sim.run_until_halt(100_000, async {
-            let node = world.open_node_without_claim().await;
+            let node = world.open_node_without_claiming_bucket().await;
             world.append_segment(&node, &mut model, 5, 1_000).await;
             world.sleep_secs(2).await;
             disk.inject(Fault::halt().of(IoOp::Write).on("/manifest"));
@@ -70,7 +70,7 @@ fn an_interrupted_eviction_is_not_rolled_back_by_a_power_cut_after_recovery() {
         });
         assert!(ended.is_none());
         disk.process_kill(seed);
-        world.sim.run(async { drop(world.open_node_without_claim().await) });
+        world.sim.run(async { drop(world.open_node_without_claiming_bucket().await) });
         let local_start = || {
             let slots = disk.contents(default_location().dir.join("manifest")).unwrap();
             TieredManifest::pick(&slots[..4096], &slots[4096..])

@@ -22,7 +22,7 @@ pub(super) fn modify_object(world: &TestWorld, key: &str, modify: impl FnOnce(&m
 }
 
 /// Polls the whole log, skipping damage. Returns the offset ranges that are reported as corrupt.
-pub(super) async fn corrupt_ranges(node: &TestNode) -> Vec<(u64, u64)> {
+pub(super) async fn offset_ranges_reported_corrupt(node: &TestNode) -> Vec<(u64, u64)> {
     let (mut next, mut lost) = (node.log.watermarks().start(), Vec::new());
     while next < node.log.readable_end() {
         next = match poll(&node.log, From::Offset(next), u32::MAX, 1 << 20).await {
@@ -44,7 +44,7 @@ fn a_corrupted_download_is_retried_once() {
         let (node, model) = world.start_with_evicted_segments(1).await;
         world.inject_store_fault(StoreOp::GetRange, StoreFault::Flip, 1);
         node.assert_serves(&model).await;
-        assert_eq!(node.stats().fetches, 3, "the log twice, and its index");
+        assert_eq!(node.tier_stats().fetches, 3, "the log twice, and its index");
     });
 }
 
@@ -74,7 +74,7 @@ fn object_damage_is_reported_with_a_resume_offset_even_without_verify_reads() {
                 .0;
             let node = TestNode { log, ..node };
             modify_object(&world, &world.object_key(1, FileKind::Log), damage);
-            assert_eq!(corrupt_ranges(&node).await, [expected]);
+            assert_eq!(offset_ranges_reported_corrupt(&node).await, [expected]);
             let time = model.batches[expected.0 as usize / 2].1.base_timestamp;
             let by_time = poll(&node.log, From::Timestamp(time), 1, 1).await;
             assert!(matches!(by_time, Err(PollError::Corrupt { .. })), "{by_time:?}");
@@ -108,7 +108,7 @@ fn a_damaged_header_between_index_entries_loses_only_one_batch() {
             let node = world.start_node().await;
             world.sleep_secs(20).await;
             assert_eq!(
-                corrupt_ranges(&node).await,
+                offset_ranges_reported_corrupt(&node).await,
                 [(6, 8)],
                 "without manifests: {loses_manifests}"
             );
@@ -123,7 +123,7 @@ fn a_missing_object_is_reported_as_corrupt_until_it_is_restored() {
         let (node, model) = world.start_with_evicted_segments(3).await;
         let key = world.object_key(1, FileKind::Log);
         let object = world.store.with(|objects| objects.remove(&key)).unwrap();
-        assert_eq!(corrupt_ranges(&node).await, [(10, 20)]);
+        assert_eq!(offset_ranges_reported_corrupt(&node).await, [(10, 20)]);
         world.store.with(|objects| objects.insert(key, object));
         world.sleep_secs(2).await;
         node.assert_serves(&model).await;
@@ -141,7 +141,7 @@ fn a_missing_or_damaged_index_is_rebuilt() {
         world.store.with(|objects| objects.remove(&missing));
         modify_object(&world, &damaged, |index| index[40] ^= 1);
         node.assert_serves(&model).await;
-        assert!(node.stats().fetched_bytes > 20_000_000, "each log was read twice");
+        assert!(node.tier_stats().fetched_bytes > 20_000_000, "each log was read twice");
     });
 }
 
@@ -149,7 +149,8 @@ fn a_missing_or_damaged_index_is_rebuilt() {
 fn a_damaged_local_segment_is_uploaded_unchanged_and_flagged() {
     let world = TestWorld::new();
     world.sim.run(async {
-        let (node, mut model) = (world.open_node_without_claim().await, LogModel::default());
+        let (node, mut model) =
+            (world.open_node_without_claiming_bucket().await, LogModel::default());
         world.append_segment(&node, &mut model, 5, 1_000).await;
         world.sim.disk().flip_bit(log_file(0), 3_000, 0).unwrap();
         let file = world.sim.disk().contents(log_file(0)).unwrap();
@@ -158,8 +159,8 @@ fn a_damaged_local_segment_is_uploaded_unchanged_and_flagged() {
         let key = world.object_key(0, FileKind::Log);
         assert_eq!(world.store.with(|objects| objects[&key].clone()), file);
         assert!(world.bucket_manifest().segments[0].is_damaged);
-        assert_eq!((node.stats().damaged_uploads, segment_offsets(&world.sim)), (1, vec![10]));
-        assert_eq!(corrupt_ranges(&node).await, [(2, 4)]);
+        assert_eq!((node.tier_stats().damaged_uploads, segment_offsets(&world.sim)), (1, vec![10]));
+        assert_eq!(offset_ranges_reported_corrupt(&node).await, [(2, 4)]);
     });
 }
 
@@ -193,8 +194,8 @@ fn a_damaged_copy_of_the_bucket_manifest_is_reported_and_fetched_again() {
         let (log, report) = try_open(world.sim.platform(), LogConfig::default()).await.unwrap();
         assert_eq!(report.damage, [OpenDamage::RemoteManifestCopy]);
         log.close().await.unwrap();
-        world.start_outage(Duration::ZERO);
-        let node = world.open_node_without_claim().await;
+        world.start_store_outage(Duration::ZERO);
+        let node = world.open_node_without_claiming_bucket().await;
         append_and_flush(&node.log, &batch(1, &[10]), Ack::Durable).await;
         for from in [From::First, From::Timestamp(1)] {
             assert!(matches!(poll(&node.log, from, 1, 1).await, Err(PollError::Io(_))));
@@ -235,22 +236,23 @@ fn a_partition_that_restarted_empty_does_not_overwrite_the_bucket() {
     world.sim.run(async {
         world.start_with_evicted_segments(2).await.0.log.close().await.unwrap();
         world.sim.disk().files().iter().for_each(|file| world.sim.disk().delete(file).unwrap());
-        let (before, node) = (world.bucket_manifest(), world.open_node_without_claim().await);
+        let (before, node) =
+            (world.bucket_manifest(), world.open_node_without_claiming_bucket().await);
         world.append_segment(&node, &mut LogModel::default(), 10, 1_000).await;
         world.claim_bucket(&node).await.unwrap();
         world.sleep_secs(60).await;
         assert_eq!((world.bucket_manifest(), world.object_count()), (before, 4));
         assert_eq!(
-            (segment_offsets(&world.sim), node.stats().failing_partitions),
+            (segment_offsets(&world.sim), node.tier_stats().failing_partitions),
             (vec![0, 20], 1)
         );
-        assert_eq!(node.stats().diverged_partitions, 1);
+        assert_eq!(node.tier_stats().diverged_partitions, 1);
         // The bucket also stays unchanged after a local trim past the bucket's offsets.
         world.append_segment(&node, &mut LogModel::default(), 5, 1_000).await;
         assert!(matches!(node.log.trim(30).await, Err(corelog_storage::TrimError::NotCurrent)));
         node.log.close().await.unwrap();
-        world.start_outage(Duration::ZERO);
-        let node = world.open_node_without_claim().await;
+        world.start_store_outage(Duration::ZERO);
+        let node = world.open_node_without_claiming_bucket().await;
         assert_eq!(node.log.trim(30).await.unwrap().start, 30);
         world.clear_store_faults();
         node.log.close().await.unwrap();
@@ -310,7 +312,7 @@ fn a_gap_after_the_last_published_segment_does_not_stop_the_uploads() {
         let node = world.start_node().await;
         world.sleep_secs(5).await;
         assert_eq!(
-            (segment_offsets(&world.sim), corrupt_ranges(&node).await),
+            (segment_offsets(&world.sim), offset_ranges_reported_corrupt(&node).await),
             (vec![20], vec![(10, 12)])
         );
     });
@@ -322,8 +324,8 @@ fn deleting_segments_does_nothing_while_the_bucket_manifest_is_unavailable() {
     world.sim.run(async {
         world.start_with_evicted_segments(3).await.0.log.close().await.unwrap();
         world.sim.disk().delete(default_location().dir.join(MANIFEST_COPY_FILE)).unwrap();
-        world.start_outage(Duration::ZERO);
-        let node = world.open_node_without_claim().await;
+        world.start_store_outage(Duration::ZERO);
+        let node = world.open_node_without_claiming_bucket().await;
         world.append_segment(&node, &mut LogModel::default(), 1, 10).await;
         assert_eq!(node.log.delete_segments(1).await.unwrap().start, 0);
     });

@@ -29,7 +29,7 @@ async fn served_offsets(node: &TestNode) -> Vec<u64> {
 
 /// Evicts three segments and closes the log. Returns the object key and the bytes of the second
 /// segment.
-async fn evict_and_close(world: &TestWorld) -> (String, Vec<u8>) {
+async fn create_closed_log_with_evicted_segments(world: &TestWorld) -> (String, Vec<u8>) {
     world.start_with_evicted_segments(3).await.0.log.close().await.unwrap();
     let key = world.object_key(1, FileKind::Log);
     (key.clone(), world.read_object(&key))
@@ -46,14 +46,17 @@ fn a_restored_segment_file_is_served_at_once_and_replaces_its_lost_object() {
     for damage in [TestWorld::remove_object, flip_bit_in_object] {
         let world = TestWorld::new();
         world.sim.run(async {
-            let (key, bytes) = evict_and_close(&world).await;
+            let (key, bytes) = create_closed_log_with_evicted_segments(&world).await;
             damage(&world, &key);
             world.sim.disk().put(log_file(10), &bytes).unwrap();
             let node = world.start_node().await;
             assert_eq!(served_offsets(&node).await, Vec::from_iter(0..30));
             world.sleep_secs(10).await;
             assert_eq!(world.read_object(&world.object_key(1, FileKind::Log)), bytes);
-            assert_eq!((segment_offsets(&world.sim), node.stats().damaged_objects), (vec![30], 0));
+            assert_eq!(
+                (segment_offsets(&world.sim), node.tier_stats().damaged_objects),
+                (vec![30], 0)
+            );
         });
     }
 }
@@ -62,15 +65,18 @@ fn a_restored_segment_file_is_served_at_once_and_replaces_its_lost_object() {
 fn a_file_left_by_eviction_stays_until_its_object_is_verified() {
     let world = TestWorld::new();
     world.sim.run(async {
-        let (_, bytes) = evict_and_close(&world).await;
+        let (_, bytes) = create_closed_log_with_evicted_segments(&world).await;
         world.sim.disk().put(log_file(10), &bytes).unwrap();
         let node = world.start_node().await;
-        world.start_outage(Duration::ZERO);
+        world.start_store_outage(Duration::ZERO);
         world.sleep_secs(10).await;
         assert_eq!(segment_offsets(&world.sim), [10, 30]);
         world.clear_store_faults();
         world.sleep_secs(20).await;
-        assert_eq!((segment_offsets(&world.sim), node.stats().uploaded_segments), (vec![30], 0));
+        assert_eq!(
+            (segment_offsets(&world.sim), node.tier_stats().uploaded_segments),
+            (vec![30], 0)
+        );
     });
 }
 
@@ -78,7 +84,7 @@ fn a_file_left_by_eviction_stays_until_its_object_is_verified() {
 fn a_file_from_a_diverged_log_is_kept_but_not_served() {
     let world = TestWorld::new();
     world.sim.run(async {
-        world.remove_object(&evict_and_close(&world).await.0);
+        world.remove_object(&create_closed_log_with_evicted_segments(&world).await.0);
         world
             .sim
             .disk()
@@ -87,7 +93,10 @@ fn a_file_from_a_diverged_log_is_kept_but_not_served() {
         let node = world.start_node().await;
         assert_eq!(served_offsets(&node).await, Vec::from_iter((0..10).chain(20..30)));
         world.sleep_secs(10).await;
-        assert_eq!((segment_offsets(&world.sim), node.stats().damaged_objects), (vec![10, 30], 1));
+        assert_eq!(
+            (segment_offsets(&world.sim), node.tier_stats().damaged_objects),
+            (vec![10, 30], 1)
+        );
     });
 }
 
@@ -95,12 +104,12 @@ fn a_file_from_a_diverged_log_is_kept_but_not_served() {
 fn a_damaged_object_is_remembered_across_a_restart() {
     let world = TestWorld::new();
     world.sim.run(async {
-        flip_bit_in_object(&world, &evict_and_close(&world).await.0);
+        flip_bit_in_object(&world, &create_closed_log_with_evicted_segments(&world).await.0);
         for is_polled in [true, false, false] {
             let node = world.start_node().await;
             assert!(!is_polled || served_offsets(&node).await.len() == 28);
             world.sleep_secs(5).await;
-            assert_eq!(node.stats().damaged_objects, 1);
+            assert_eq!(node.tier_stats().damaged_objects, 1);
             node.log.close().await.unwrap();
         }
     });
@@ -113,12 +122,12 @@ fn eviction_does_not_change_the_readable_offsets_of_a_damaged_segment_without_an
         let mut world = TestWorld::without_eviction();
         let expected = Vec::from_iter((0..2).chain(4..80));
         world.sim.run(async {
-            let node = world.open_node_without_claim().await;
+            let node = world.open_node_without_claiming_bucket().await;
             world.append_segment(&node, &mut LogModel::default(), 40, 20_000).await;
             node.log.close().await.unwrap();
             world.sim.disk().overwrite(log_file(0), 40_352 + 100, &vec![1; len]).unwrap();
             world.sim.disk().delete(index_file(0)).unwrap();
-            let node = world.open_node_without_claim().await;
+            let node = world.open_node_without_claiming_bucket().await;
             assert_eq!(served_offsets(&node).await, expected);
             node.log.close().await.unwrap();
         });
@@ -130,7 +139,7 @@ fn eviction_does_not_change_the_readable_offsets_of_a_damaged_segment_without_an
                 (segment_offsets(&world.sim), served_offsets(&node).await),
                 (vec![80], expected)
             );
-            assert_eq!(node.stats().damaged_objects, 1, "eviction does not forget the damage");
+            assert_eq!(node.tier_stats().damaged_objects, 1, "eviction does not forget the damage");
         });
     }
 }
@@ -140,7 +149,7 @@ fn polls_report_no_loss_while_a_disk_fault_delays_reconciliation_with_the_bucket
     for fault in [Fault::delay(Duration::from_secs(15)), Fault::fail(errno::EMFILE)] {
         let world = TestWorld::without_eviction();
         world.sim.run(async {
-            world.publish_and_close().await;
+            world.create_closed_log_with_published_segments().await;
             world.sim.disk().put(log_file(0), &[]).unwrap();
             world.sim.disk().delete(default_location().dir.join("tier-manifest")).unwrap();
             let fault = world.sim.disk().inject(fault.of(IoOp::Open).on("10.log").for_ever());
@@ -155,12 +164,15 @@ fn polls_report_no_loss_while_a_disk_fault_delays_reconciliation_with_the_bucket
 }
 
 #[test]
-fn a_file_that_was_empty_when_uploaded_can_be_restored() {
+fn a_segment_file_that_was_empty_when_uploaded_can_be_restored() {
     for stamped_us in [None, Some(77), Some(u64::MAX / 4)] {
         let world = TestWorld::new();
         world.sim.run(async {
-            let (node, mut model, disk) =
-                (world.open_node_without_claim().await, LogModel::default(), world.sim.disk());
+            let (node, mut model, disk) = (
+                world.open_node_without_claiming_bucket().await,
+                LogModel::default(),
+                world.sim.disk(),
+            );
             for _ in 0..3 {
                 world.append_segment(&node, &mut model, 5, 1_000).await;
             }
@@ -189,7 +201,7 @@ fn a_file_that_was_empty_when_uploaded_can_be_restored() {
 fn damage_is_recorded_before_a_poll_reports_it() {
     for (world, is_local) in [(TestWorld::new(), false), (TestWorld::without_eviction(), true)] {
         world.sim.run(async {
-            world.publish_and_close().await;
+            world.create_closed_log_with_published_segments().await;
             let (node, disk) = (world.start_node().await, world.sim.disk());
             world.sleep_secs(2).await;
             flip_bit_in_object(&world, &world.object_key(1, FileKind::Log));
@@ -208,7 +220,7 @@ fn damage_is_recorded_before_a_poll_reports_it() {
 fn a_timestamp_lookup_past_a_damaged_file_succeeds_if_the_next_object_is_missing() {
     let world = TestWorld::without_eviction();
     world.sim.run(async {
-        let model = world.publish_and_close().await;
+        let model = world.create_closed_log_with_published_segments().await;
         let (node, disk) = (world.start_node().await, world.sim.disk());
         world.sleep_secs(2).await;
         disk.put(log_file(10), &[]).unwrap();
@@ -230,7 +242,10 @@ fn a_scrub_does_not_count_a_postponed_repair_as_failed() {
         let backup = log.snapshot().await.unwrap();
         let running = world.sim.clock().sleep(Duration::from_secs(2));
         world.sim.platform().spawn().spawn(then(running, |()| drop(backup)));
-        assert_eq!(crate::common::scrub_and_count_damage(&log, u64::MAX).await, (1, 1));
+        assert_eq!(
+            crate::common::scrub_and_count_damaged_and_repaired(&log, u64::MAX).await,
+            (1, 1)
+        );
     });
 }
 
@@ -238,7 +253,7 @@ fn a_scrub_does_not_count_a_postponed_repair_as_failed() {
 /// of all four.
 async fn upload_with_missing_segments(world: &TestWorld, missing: &[u64]) -> [Vec<u8>; 4] {
     let (node, mut model, disk) =
-        (world.open_node_without_claim().await, LogModel::default(), world.sim.disk());
+        (world.open_node_without_claiming_bucket().await, LogModel::default(), world.sim.disk());
     for _ in 0..4 {
         world.append_segment(&node, &mut model, 5, 1_000).await;
     }
@@ -259,7 +274,7 @@ async fn served_offsets_and_damage_after_restart(world: &TestWorld) -> (Vec<u64>
     let offsets = served_offsets(&node).await;
     world.sleep_secs(30).await;
     assert_eq!(served_offsets(&node).await, offsets);
-    let damaged = node.stats().damaged_objects;
+    let damaged = node.tier_stats().damaged_objects;
     node.log.close().await.unwrap();
     (offsets, damaged)
 }
@@ -342,7 +357,7 @@ fn a_restored_file_that_overlaps_adjacent_segments_is_kept_but_not_served() {
 fn a_file_from_a_diverged_log_is_not_deleted_even_if_the_segments_object_is_intact() {
     let world = TestWorld::new();
     world.sim.run(async {
-        evict_and_close(&world).await;
+        create_closed_log_with_evicted_segments(&world).await;
         let other = stamp_batch_header(&batch(1, &[5; 10]), PARTITION_ID, 10, 77);
         world.sim.disk().put(log_file(10), &other).unwrap();
         assert_eq!(

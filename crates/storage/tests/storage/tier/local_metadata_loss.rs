@@ -28,8 +28,8 @@ fn the_start_offset_comes_from_the_bucket_if_all_local_manifest_files_are_lost()
             if has_run_without_tier {
                 open(world.sim.platform(), LogConfig::default()).await.close().await.unwrap();
             }
-            world.start_outage(Duration::ZERO);
-            let node = world.open_node_without_claim().await;
+            world.start_store_outage(Duration::ZERO);
+            let node = world.open_node_without_claiming_bucket().await;
             assert!(matches!(poll(&node.log, From::First, 1, 1).await, Err(PollError::Io(_))));
             node.log.close().await.unwrap();
             world.clear_store_faults();
@@ -86,7 +86,10 @@ fn an_outdated_manifest_does_not_lose_the_active_segment() {
             let node = world.start_node().await;
             world.sleep_secs(20).await;
             node.assert_serves(&model).await;
-            assert_eq!((node.stats().failing_partitions, node.shared.damaged_segments()), (0, 0));
+            assert_eq!(
+                (node.tier_stats().failing_partitions, node.shared.damaged_segments()),
+                (0, 0)
+            );
         });
     }
 }

@@ -8,7 +8,7 @@ use corelog_io::{Clock, Platform, Spawn};
 use corelog_storage::LossQuery;
 
 use super::{TestNode, TestWorld};
-use crate::common::scrub_and_count_damage;
+use crate::common::scrub_and_count_damaged_and_repaired;
 
 /// Runs `change` in the background, after `delay_ms`.
 fn spawn_after_delay(world: &TestWorld, delay_ms: u64, change: impl Future<Output = ()> + 'static) {
@@ -51,7 +51,7 @@ fn segments_trimmed_during_a_scrub_or_loss_query_are_not_reported_as_lost() {
                 }
             }
             world.sleep_secs(2).await;
-            assert_eq!(node.stats().damaged_objects, 0, "{delay_ms}");
+            assert_eq!(node.tier_stats().damaged_objects, 0, "{delay_ms}");
         });
     }
 }
@@ -64,11 +64,14 @@ fn a_scrub_counts_objects_as_unchecked_not_damaged_if_the_whole_bucket_appears_e
             let objects = world.store.with(std::mem::take);
             assert_eq!(scrub_and_count_damaged_and_unchecked(&node).await, (0, 4));
             world.sleep_secs(30).await;
-            assert_eq!(node.stats().damaged_objects, 0);
+            assert_eq!(node.tier_stats().damaged_objects, 0);
             world.store.with(|stored| *stored = objects);
             world.sleep_secs(30).await;
             assert_eq!(
-                (node.stats().damaged_objects, scrub_and_count_damaged_and_unchecked(&node).await),
+                (
+                    node.tier_stats().damaged_objects,
+                    scrub_and_count_damaged_and_unchecked(&node).await
+                ),
                 (0, (0, 0))
             );
             node.assert_serves(&model).await;
@@ -102,10 +105,10 @@ fn a_lost_object_is_reported_only_until_it_is_restored() {
         let object = world.read_object(&key);
         let state = async || {
             world.sleep_secs(30).await;
-            (node.stats().damaged_objects, node.log.snapshot().await.unwrap().missing().pop())
+            (node.tier_stats().damaged_objects, node.log.snapshot().await.unwrap().missing().pop())
         };
         world.remove_object(&key);
-        assert_eq!(scrub_and_count_damage(&node.log, u64::MAX).await, (1, 0));
+        assert_eq!(scrub_and_count_damaged_and_repaired(&node.log, u64::MAX).await, (1, 0));
         assert_eq!(state().await, (1, Some(0..10)));
         world.store.with(|objects| objects.insert(key.clone(), object.into()));
         assert_eq!(state().await, (0, None));

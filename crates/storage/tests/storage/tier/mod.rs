@@ -62,7 +62,7 @@ impl TestWorld {
     }
 
     /// Opens the partition without claiming the bucket.
-    async fn open_node_without_claim(&self) -> TestNode {
+    async fn open_node_without_claiming_bucket(&self) -> TestNode {
         let (shared, ownership) =
             (Shared::new(self.sim.platform().clone(), SharedLimits::default()), Arc::default());
         shared.use_tier(self.store.shared(), Arc::clone(&ownership), self.config.clone());
@@ -102,7 +102,7 @@ impl TestWorld {
     }
 
     async fn start_node(&self) -> TestNode {
-        let node = self.open_node_without_claim().await;
+        let node = self.open_node_without_claiming_bucket().await;
         self.claim_bucket(&node).await.unwrap();
         node
     }
@@ -133,7 +133,7 @@ impl TestWorld {
         for _ in 0..count {
             self.append_segment(&node, &mut model, 5, 1_000).await;
         }
-        assert_eq!(node.stats().evicted_segments, count as u64);
+        assert_eq!(node.tier_stats().evicted_segments, count as u64);
         (node, model)
     }
 
@@ -154,7 +154,7 @@ impl TestWorld {
     }
 
     /// Publishes three segments of ten messages each, and closes the log.
-    async fn publish_and_close(&self) -> LogModel {
+    async fn create_closed_log_with_published_segments(&self) -> LogModel {
         let (node, model) = self.start_with_published_segments().await;
         node.log.close().await.unwrap();
         model
@@ -194,7 +194,7 @@ impl TestWorld {
         requests
     }
 
-    fn start_outage(&self, failure_delay: Duration) {
+    fn start_store_outage(&self, failure_delay: Duration) {
         self.store.set_rule(move |_, _| Some(StoreFault::Fail(failure_delay)));
     }
 
@@ -204,7 +204,7 @@ impl TestWorld {
 }
 
 impl TestNode {
-    fn stats(&self) -> TierStats {
+    fn tier_stats(&self) -> TierStats {
         self.shared.tier_stats().unwrap()
     }
 

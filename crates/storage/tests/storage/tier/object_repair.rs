@@ -10,9 +10,9 @@ use corelog_io::sim::{Fault, StoreFault, StoreOp};
 use corelog_storage::{claim_partition, recorded_gaps};
 
 use super::TestWorld;
-use super::damage::{corrupt_ranges, modify_object, simulate_lossy_repair};
+use super::damage::{modify_object, offset_ranges_reported_corrupt, simulate_lossy_repair};
 use crate::common::{
-    LogModel, default_location, log_file, scrub_and_count_damage, segment_offsets,
+    LogModel, default_location, log_file, scrub_and_count_damaged_and_repaired, segment_offsets,
 };
 
 const OBJECT_DAMAGE_KINDS: [fn(&TestWorld, &str); 3] = [
@@ -22,7 +22,7 @@ const OBJECT_DAMAGE_KINDS: [fn(&TestWorld, &str); 3] = [
 ];
 
 /// Returns a fixture with local space for three segments, so that the fourth evicts the first.
-fn world_with_three_segment_limit() -> TestWorld {
+fn world_keeping_three_local_segments() -> TestWorld {
     let mut world = TestWorld::new();
     world.config.local_bytes = 3 * 5 * 2_352;
     world
@@ -31,7 +31,7 @@ fn world_with_three_segment_limit() -> TestWorld {
 #[test]
 fn a_damaged_object_is_uploaded_again_before_its_file_is_evicted() {
     for (kind, is_file_damaged) in [(0, false), (1, false), (2, false), (1, true), (2, true)] {
-        let world = world_with_three_segment_limit();
+        let world = world_keeping_three_local_segments();
         world.sim.run(async {
             let (node, mut model) = world.start_with_published_segments().await;
             OBJECT_DAMAGE_KINDS[kind](&world, &world.object_key(0, FileKind::Log));
@@ -42,7 +42,10 @@ fn a_damaged_object_is_uploaded_again_before_its_file_is_evicted() {
                 (segment_offsets(&world.sim), world.object_count()),
                 (vec![10, 20, 30, 40], 8)
             );
-            assert_eq!((node.stats().repaired_objects, node.stats().damaged_objects), (1, 0));
+            assert_eq!(
+                (node.tier_stats().repaired_objects, node.tier_stats().damaged_objects),
+                (1, 0)
+            );
             node.assert_serves(&model).await;
         });
     }
@@ -57,10 +60,10 @@ fn a_file_is_not_evicted_until_its_lost_object_is_uploaded_again() {
         world.remove_object(&world.object_key(0, FileKind::Log));
         world.inject_store_fault(StoreOp::Put, StoreFault::Fail(Duration::ZERO), u64::MAX);
         world.sleep_secs(60).await;
-        assert_eq!((segment_offsets(&world.sim)[0], node.stats().damaged_objects), (0, 1));
+        assert_eq!((segment_offsets(&world.sim)[0], node.tier_stats().damaged_objects), (0, 1));
         world.clear_store_faults();
         world.sleep_secs(20).await;
-        assert_eq!((segment_offsets(&world.sim), node.stats().damaged_objects), (vec![30], 0));
+        assert_eq!((segment_offsets(&world.sim), node.tier_stats().damaged_objects), (vec![30], 0));
         node.assert_serves(&model).await;
     });
 }
@@ -75,10 +78,13 @@ fn a_scrub_restores_segment_objects_indexes_and_the_bucket_manifest() {
                 || [world.object_key(0, FileKind::Log), world.object_key(1, FileKind::Index)];
             let before = keys().map(|key| world.read_object(&key));
             keys().iter().for_each(|key| damage(&world, key));
-            assert!(matches!(scrub_and_count_damage(&node.log, u64::MAX).await, (1, 1) | (2, 2)));
-            assert_eq!(node.stats().repaired_objects, 2);
+            assert!(matches!(
+                scrub_and_count_damaged_and_repaired(&node.log, u64::MAX).await,
+                (1, 1) | (2, 2)
+            ));
+            assert_eq!(node.tier_stats().repaired_objects, 2);
             damage(&world, &manifest_key(3));
-            scrub_and_count_damage(&node.log, u64::MAX).await;
+            scrub_and_count_damaged_and_repaired(&node.log, u64::MAX).await;
             assert!(keys().map(|key| world.read_object(&key)) == before);
         });
     }
@@ -90,16 +96,22 @@ fn a_scrub_reports_an_evicted_segments_missing_object_until_it_is_restored() {
     world.sim.run(async {
         let (node, _) = world.start_with_evicted_segments(2).await;
         assert_eq!(
-            (scrub_and_count_damage(&node.log, u64::MAX).await, node.stats().verified_bytes),
+            (
+                scrub_and_count_damaged_and_repaired(&node.log, u64::MAX).await,
+                node.tier_stats().verified_bytes
+            ),
             ((0, 0), 0)
         );
         let key = world.object_key(0, FileKind::Log);
         let object = world.read_object(&key);
         world.remove_object(&key);
         for damaged in [1, 0] {
-            assert_eq!(scrub_and_count_damage(&node.log, u64::MAX).await, (damaged, 0));
+            assert_eq!(
+                scrub_and_count_damaged_and_repaired(&node.log, u64::MAX).await,
+                (damaged, 0)
+            );
             world.sleep_secs(1).await;
-            assert_eq!(node.stats().damaged_objects, damaged);
+            assert_eq!(node.tier_stats().damaged_objects, damaged);
             world.store.with(|objects| objects.insert(key.clone(), object.clone().into()));
         }
     });
@@ -151,17 +163,17 @@ fn retention_does_not_delete_objects_that_a_preserved_manifest_lists() {
 fn a_gap_that_the_operator_accepted_is_recorded_in_the_bucket_and_not_counted_as_damage() {
     let world = TestWorld::without_eviction();
     world.sim.run(async {
-        let node = world.open_node_without_claim().await;
+        let node = world.open_node_without_claiming_bucket().await;
         world.append_segment(&node, &mut LogModel::default(), 5, 1_000).await;
         node.log.close().await.unwrap();
         simulate_lossy_repair(&world, 0, 2);
         world.sim.disk().put(default_location().dir.join(gap_file_name(&(4..6))), &[]).unwrap();
         let node = world.start_node().await;
-        assert_eq!(corrupt_ranges(&node).await, [(4, 6)]);
+        assert_eq!(offset_ranges_reported_corrupt(&node).await, [(4, 6)]);
         world.sleep_secs(20).await;
         assert_eq!(recorded_gaps(&*world.store.shared(), 3).await.unwrap().pop(), Some(4..6));
         assert_eq!((node.log.stats().repair_errors, node.shared.damaged_segments()), (0, 0));
-        assert_eq!(scrub_and_count_damage(&node.log, u64::MAX).await, (0, 0));
+        assert_eq!(scrub_and_count_damaged_and_repaired(&node.log, u64::MAX).await, (0, 0));
     });
 }
 
@@ -196,7 +208,7 @@ fn a_rebuilt_manifest_omits_uploads_by_a_former_owner_after_a_restore() {
 #[test]
 fn a_reader_with_an_outdated_manifest_copy_finds_a_replaced_object() {
     let (world, copy) =
-        (world_with_three_segment_limit(), default_location().dir.join(MANIFEST_COPY_FILE));
+        (world_keeping_three_local_segments(), default_location().dir.join(MANIFEST_COPY_FILE));
     world.sim.run(async {
         let (node, mut model) = world.start_with_published_segments().await;
         let older = world.sim.disk().contents(&copy).unwrap();
@@ -204,6 +216,6 @@ fn a_reader_with_an_outdated_manifest_copy_finds_a_replaced_object() {
         world.append_segment(&node, &mut model, 5, 1_000).await;
         node.log.close().await.unwrap();
         world.sim.disk().put(&copy, &older).unwrap();
-        world.open_node_without_claim().await.assert_serves(&model).await;
+        world.open_node_without_claiming_bucket().await.assert_serves(&model).await;
     });
 }

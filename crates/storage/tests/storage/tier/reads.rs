@@ -25,7 +25,8 @@ fn segment_and_index_are_uploaded_verbatim() {
 fn polls_return_the_same_results_before_and_after_eviction() {
     let world = TestWorld::new();
     world.sim.run(async {
-        let (node, mut model) = (world.open_node_without_claim().await, LogModel::default());
+        let (node, mut model) =
+            (world.open_node_without_claiming_bucket().await, LogModel::default());
         for (batches, len) in [(3, 10), (25, 100_000), (1, 3_000_000), (4, 500)] {
             world.append_segment(&node, &mut model, batches, len).await;
         }
@@ -41,7 +42,7 @@ fn polls_return_the_same_results_before_and_after_eviction() {
         }
         world.claim_bucket(&node).await.unwrap();
         world.sleep_secs(2).await;
-        assert_eq!(node.stats().evicted_segments, 4);
+        assert_eq!(node.tier_stats().evicted_segments, 4);
         for (from, before) in starts.iter().zip(before) {
             assert!(poll(&node.log, *from, 1, 1 << 20).await.unwrap() == before, "{from:?}");
         }
@@ -74,11 +75,11 @@ fn concurrent_readers_fetch_little_extra_data_and_respect_the_cache_limit() {
                         poll(&node.log, From::Offset(2 * batch), 2, 1).await.unwrap().message_count,
                         2
                     );
-                    assert!(node.stats().cache_bytes <= (cache_mib as u64 + 1) << 20);
+                    assert!(node.tier_stats().cache_bytes <= (cache_mib as u64 + 1) << 20);
                 }
             };
             join_all((0..readers).map(read)).await;
-            let (stats, distinct) = (node.stats(), 1_600 * 65_752);
+            let (stats, distinct) = (node.tier_stats(), 1_600 * 65_752);
             assert_eq!(stats.served_bytes, readers * batches_per_reader * 65_752);
             assert!(stats.fetched_bytes <= distinct * 5 / 4, "{readers} readers: {stats:?}");
         });
@@ -111,8 +112,8 @@ fn a_partly_cached_short_segment_can_be_read_to_its_end() {
         }
         join_all((0..6).map(|segment| poll(&node.log, From::Offset(20 * segment + 4), 1, 1))).await;
         world.sleep_secs(10).await;
-        let before = node.stats().fetches;
+        let before = node.tier_stats().fetches;
         assert_eq!(poll(&node.log, From::Offset(119), 1, 1).await.unwrap().next_offset, 120);
-        assert_eq!(node.stats().fetches, before + 1);
+        assert_eq!(node.tier_stats().fetches, before + 1);
     });
 }

@@ -28,7 +28,7 @@ fn delay_repair(world: &TestWorld) {
 /// Creates a closed log with three evicted segments.
 fn world_with_evicted_segments() -> (TestWorld, LogModel) {
     let world = TestWorld::new();
-    let model = world.sim.run(world.publish_and_close());
+    let model = world.sim.run(world.create_closed_log_with_published_segments());
     assert_eq!(segment_offsets(&world.sim), [30]);
     (world, model)
 }
@@ -37,7 +37,8 @@ fn world_with_evicted_segments() -> (TestWorld, LogModel) {
 /// manifest's local copy and the returned manifest still list the old object.
 fn world_with_replaced_object() -> (TestWorld, LogModel, RemoteManifest) {
     let mut world = TestWorld::without_eviction();
-    let (model, older) = (world.sim.run(world.publish_and_close()), world.bucket_manifest());
+    let (model, older) =
+        (world.sim.run(world.create_closed_log_with_published_segments()), world.bucket_manifest());
     world.remove_object(&world.object_key(1, FileKind::Log));
     world.config.local_bytes = 0;
     world.sim.run(async {
@@ -55,9 +56,11 @@ fn world_with_replaced_object() -> (TestWorld, LogModel, RemoteManifest) {
 fn a_poll_of_a_replaced_object_waits_until_a_lost_manifest_is_rebuilt() {
     let (world, model, _) = world_with_replaced_object();
     world.remove_object(&manifest_key(3));
-    // `open_node_without_claim` does not register the node as the bucket's owner, so a poll is the
+    // `open_node_without_claiming_bucket` does not register the node as the bucket's owner, so a poll is the
     // first operation that reads the bucket.
-    world.sim.run(async { world.open_node_without_claim().await.assert_serves(&model).await });
+    world
+        .sim
+        .run(async { world.open_node_without_claiming_bucket().await.assert_serves(&model).await });
 }
 
 #[test]
@@ -65,7 +68,7 @@ fn a_replaced_object_that_two_outdated_manifests_list_is_not_reported_as_lost() 
     let (world, model, older) = world_with_replaced_object();
     overwrite_bucket_manifest(&world, &older);
     world.sim.run(async {
-        let node = world.open_node_without_claim().await;
+        let node = world.open_node_without_claiming_bucket().await;
         node.assert_serves(&model).await;
         assert_eq!(node.log.stats().corrupt_reads, 0);
     });
@@ -135,7 +138,7 @@ fn a_half_deleted_upload_is_not_published_again_from_an_outdated_manifest() {
             world.sleep_secs(20).await;
             node.assert_serves(&model).await;
             node.log.close().await.unwrap();
-            node.stats()
+            node.tier_stats()
         };
         assert!(world.sim.run(run()).errors > 0);
         overwrite_bucket_manifest(&world, &outdated);
@@ -160,11 +163,11 @@ fn an_interrupted_trim_of_evicted_segments_is_durable_once_it_is_visible() {
         assert!(sim.run_until_halt(1 << 24, async { node.log.trim(10).await }).is_none());
         disk.process_kill(seed);
         drop(node);
-        let start = sim.run(world.open_node_without_claim()).log.watermarks().start();
+        let start = sim.run(world.open_node_without_claiming_bucket()).log.watermarks().start();
         visible += u32::from(start == 10);
         disk.power_cut(seed + 100);
         assert_eq!(
-            sim.run(world.open_node_without_claim()).log.watermarks().start(),
+            sim.run(world.open_node_without_claiming_bucket()).log.watermarks().start(),
             start,
             "seed {seed}"
         );
@@ -176,11 +179,11 @@ fn an_interrupted_trim_of_evicted_segments_is_durable_once_it_is_visible() {
 fn a_repair_succeeds_despite_store_errors_before_the_manifest_is_read() {
     let world = TestWorld::without_eviction();
     world.sim.run(async {
-        let model = world.publish_and_close().await;
+        let model = world.create_closed_log_with_published_segments().await;
         world.sim.disk().flip_bit(log_file(10), 3_000, 0).unwrap();
         let requests =
             world.inject_store_fault(StoreOp::GetRange, StoreFault::Fail(Duration::ZERO), 3);
-        let node = world.open_node_without_claim().await;
+        let node = world.open_node_without_claiming_bucket().await;
         node.assert_serves(&model).await;
         world.sleep_secs(2).await;
         assert!(requests.get() > 3);
@@ -195,7 +198,7 @@ fn a_repair_succeeds_despite_store_errors_before_the_manifest_is_read() {
 #[test]
 fn a_timestamp_lookup_past_a_lost_segment_returns_no_batch_older_than_requested() {
     let mut world = TestWorld::without_eviction();
-    world.sim.run(world.publish_and_close());
+    world.sim.run(world.create_closed_log_with_published_segments());
     world.sim.disk().delete(default_location().dir.join(MANIFEST_FILE)).unwrap();
     world.config.seal_after = None;
     let last = world.sim.run(async {
@@ -222,7 +225,7 @@ fn a_timestamp_lookup_past_a_lost_segment_returns_no_batch_older_than_requested(
 fn a_lookup_by_time_succeeds_despite_a_damaged_file_and_a_damaged_next_object() {
     let world = TestWorld::without_eviction();
     world.sim.run(async {
-        let wanted = world.publish_and_close().await.batches[5].1;
+        let wanted = world.create_closed_log_with_published_segments().await.batches[5].1;
         world.sim.disk().flip_bit(log_file(0), 3_000, 0).unwrap();
         modify_object(&world, &world.object_key(1, FileKind::Log), |log| log[1_000] ^= 1);
         delay_repair(&world);
@@ -240,7 +243,7 @@ fn a_transient_read_corruption_does_not_trigger_the_repair_of_an_intact_file() {
     for nth in 0..4 {
         let world = TestWorld::without_eviction();
         world.sim.run(async {
-            world.publish_and_close().await;
+            world.create_closed_log_with_published_segments().await;
             let disk = world.sim.disk();
             disk.put(log_file(10).with_extension("damaged"), b"").unwrap();
             disk.inject(Fault::flip_read().of(IoOp::Read).on("10.log").from_nth(nth));
@@ -255,19 +258,19 @@ fn a_transient_read_corruption_does_not_trigger_the_repair_of_an_intact_file() {
 #[test]
 fn a_poll_of_damage_in_a_poisoned_partition_fails_without_waiting_for_the_bucket() {
     let world = TestWorld::without_eviction();
-    world.sim.run(world.publish_and_close());
+    world.sim.run(world.create_closed_log_with_published_segments());
     world.sim.disk().delete(manifest_copy_path()).unwrap();
     world.sim.disk().flip_bit(log_file(10), 1_000, 0).unwrap();
-    assert_poisoned_poll_fails_immediately(&world);
+    assert_poll_of_poisoned_partition_fails_immediately(&world);
     let (world, _) = world_with_evicted_segments();
     world.remove_object(&world.object_key(1, FileKind::Log));
-    assert_poisoned_poll_fails_immediately(&world);
+    assert_poll_of_poisoned_partition_fails_immediately(&world);
 }
 
-fn assert_poisoned_poll_fails_immediately(world: &TestWorld) {
+fn assert_poll_of_poisoned_partition_fails_immediately(world: &TestWorld) {
     world.sim.run(async {
         let (disk, clock) = (world.sim.disk(), world.sim.clock());
-        let node = world.open_node_without_claim().await;
+        let node = world.open_node_without_claiming_bucket().await;
         disk.inject(Fault::fail(corelog_io::sim::errno::EIO).of(IoOp::Write).on("30.log"));
         crate::common::append(&node.log, &batch(1, &[10]), Ack::Written);
         node.log.flush(Ack::Written).await.unwrap_err();

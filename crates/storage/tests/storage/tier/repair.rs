@@ -9,8 +9,10 @@ use corelog_io::sim::{Fault, SimDisk};
 use corelog_storage::{From, OnGap, Policy};
 
 use super::TestWorld;
-use super::damage::{corrupt_ranges, modify_object, simulate_lossy_repair};
-use crate::common::{default_location, log_file, poll, scrub_and_count_damage, segment_offsets};
+use super::damage::{modify_object, offset_ranges_reported_corrupt, simulate_lossy_repair};
+use crate::common::{
+    default_location, log_file, poll, scrub_and_count_damaged_and_repaired, segment_offsets,
+};
 
 fn segment_contents(world: &TestWorld) -> Vec<Vec<u8>> {
     segment_offsets(&world.sim)
@@ -37,7 +39,8 @@ fn damaged_segments_are_served_and_repaired_whichever_manifests_are_lost() {
             println!("kind {kind}, segment {log}, manifests {manifests}");
             let world = TestWorld::without_eviction();
             world.sim.run(async {
-                let (model, disk) = (world.publish_and_close().await, world.sim.disk());
+                let (model, disk) =
+                    (world.create_closed_log_with_published_segments().await, world.sim.disk());
                 let (before, listed) = (segment_contents(&world), world.bucket_manifest().segments);
                 damage(disk, log);
                 (manifests & 1 > 0)
@@ -53,7 +56,7 @@ fn damaged_segments_are_served_and_repaired_whichever_manifests_are_lost() {
                 assert!(segment_contents(&world) == before[usize::from(is_evicted)..]);
                 assert!(is_evicted || world.bucket_manifest().segments == listed);
                 assert_eq!(
-                    (node.shared.damaged_segments(), node.stats().failing_partitions),
+                    (node.shared.damaged_segments(), node.tier_stats().failing_partitions),
                     (0, 0)
                 );
                 node.assert_serves(&model).await;
@@ -69,10 +72,10 @@ fn a_scrub_repairs_unpolled_damage_and_quarantines_the_original() {
         world.sim.run(async {
             let ((node, _), disk) = (world.start_with_published_segments().await, world.sim.disk());
             let before = segment_contents(&world);
-            assert_eq!(scrub_and_count_damage(&node.log, 1 << 20).await, (0, 0));
+            assert_eq!(scrub_and_count_damaged_and_repaired(&node.log, 1 << 20).await, (0, 0));
             damage(disk, 10);
             let damaged = disk.contents(log_file(10)).unwrap_or_default();
-            assert_eq!(scrub_and_count_damage(&node.log, 1 << 20).await, (1, 1));
+            assert_eq!(scrub_and_count_damaged_and_repaired(&node.log, 1 << 20).await, (1, 1));
             assert!(segment_contents(&world) == before);
             let kept =
                 disk.contents(default_location().dir.join("quarantine/00000000000000000010.log.0"));
@@ -85,7 +88,7 @@ fn a_scrub_repairs_unpolled_damage_and_quarantines_the_original() {
 fn unreadable_sectors_are_replaced_and_a_lookup_by_time_uses_the_bucket() {
     let world = TestWorld::without_eviction();
     world.sim.run(async {
-        let model = world.publish_and_close().await;
+        let model = world.create_closed_log_with_published_segments().await;
         world.sim.disk().flip_bit(log_file(0), 3_000, 0).unwrap();
         let node = world.start_node().await;
         let backup = node.log.snapshot().await.unwrap();
@@ -98,7 +101,7 @@ fn unreadable_sectors_are_replaced_and_a_lookup_by_time_uses_the_bucket() {
             .sim
             .disk()
             .inject(Fault::fail(5).of(IoOp::Read).on("10.log").over(4096..8192).for_ever());
-        assert_eq!(scrub_and_count_damage(&node.log, 1 << 20).await, (1, 1));
+        assert_eq!(scrub_and_count_damaged_and_repaired(&node.log, 1 << 20).await, (1, 1));
         assert!(segment_contents(&world) == before);
     });
 }
@@ -121,7 +124,7 @@ fn a_crash_at_any_step_of_a_repair_leaves_the_old_or_the_new_file() {
             disk.process_kill(steps)
         }
         world.sim.run(async {
-            let node = world.open_node_without_claim().await;
+            let node = world.open_node_without_claiming_bucket().await;
             assert!([&intact, &damaged].contains(&&segment_contents(&world)), "step {steps}");
             node.assert_serves(&model).await;
             world.sleep_secs(2).await;
@@ -138,11 +141,12 @@ fn a_crash_at_any_step_of_a_repair_leaves_the_old_or_the_new_file() {
 fn a_repair_is_postponed_by_a_store_outage_a_full_disk_or_a_running_backup() {
     let world = TestWorld::without_eviction();
     world.sim.run(async {
-        let (model, disk) = (world.publish_and_close().await, world.sim.disk());
+        let (model, disk) =
+            (world.create_closed_log_with_published_segments().await, world.sim.disk());
         FILE_DAMAGE_KINDS[0](disk, 10);
         let node = world.start_node().await;
-        world.start_outage(Duration::ZERO);
-        assert_eq!(corrupt_ranges(&node).await, [(12, 14)]);
+        world.start_store_outage(Duration::ZERO);
+        assert_eq!(offset_ranges_reported_corrupt(&node).await, [(12, 14)]);
         world.sleep_secs(300).await;
         assert!((5..30).contains(&node.log.stats().repair_errors), "it backs off");
         disk.set_capacity(disk.used());
@@ -166,14 +170,14 @@ fn a_repair_is_postponed_by_a_store_outage_a_full_disk_or_a_running_backup() {
 fn a_repair_is_abandoned_when_its_segment_is_trimmed() {
     let world = TestWorld::without_eviction();
     world.sim.run(async {
-        world.publish_and_close().await;
+        world.create_closed_log_with_published_segments().await;
         FILE_DAMAGE_KINDS[0](world.sim.disk(), 0);
         world
             .sim
             .disk()
             .inject(Fault::delay(Duration::from_secs(5)).of(IoOp::Write).on("repair.tmp"));
         let node = world.start_node().await;
-        assert_eq!(corrupt_ranges(&node).await, []);
+        assert_eq!(offset_ranges_reported_corrupt(&node).await, []);
         world.sleep_secs(1).await;
         node.log.trim(10).await.unwrap();
         world.sleep_secs(20).await;
@@ -190,7 +194,7 @@ fn offsets_accepted_as_lost_are_restored_if_the_bucket_has_them() {
     let (world, gap) =
         (TestWorld::without_eviction(), default_location().dir.join(gap_file_name(&(14..16))));
     world.sim.run(async {
-        let model = world.publish_and_close().await;
+        let model = world.create_closed_log_with_published_segments().await;
         simulate_lossy_repair(&world, 10, 2);
         world.sim.disk().put(&gap, &[]).unwrap();
         let node = world.start_node().await;
@@ -199,20 +203,20 @@ fn offsets_accepted_as_lost_are_restored_if_the_bucket_has_them() {
         // Damage the second segment's object by emptying it. The lossy repair above split that
         // segment into two local files, so the scrub replaces the object with two uploads.
         modify_object(&world, &world.object_key(1, FileKind::Log), Vec::clear);
-        assert_eq!(scrub_and_count_damage(&node.log, u64::MAX).await, (1, 1));
+        assert_eq!(scrub_and_count_damaged_and_repaired(&node.log, u64::MAX).await, (1, 1));
         assert_eq!(world.bucket_manifest().segments.len(), 4);
-        world.start_outage(Duration::ZERO);
+        world.start_store_outage(Duration::ZERO);
         node.assert_serves(&model).await;
     });
 }
 
 #[test]
-fn only_batches_lost_from_both_disk_and_bucket_are_skipped() {
+fn polls_report_as_corrupt_only_the_batches_lost_from_both_disk_and_bucket() {
     let world = TestWorld::without_eviction();
     world.sim.run(async {
-        world.publish_and_close().await;
+        world.create_closed_log_with_published_segments().await;
         world.sim.disk().delete(log_file(10)).unwrap();
         modify_object(&world, &world.object_key(1, FileKind::Log), |log| log[3_000] ^= 1);
-        assert_eq!(corrupt_ranges(&world.start_node().await).await, [(12, 14)]);
+        assert_eq!(offset_ranges_reported_corrupt(&world.start_node().await).await, [(12, 14)]);
     });
 }

@@ -6,8 +6,10 @@ use bytes::Bytes;
 use corelog_storage::{From, RepairSource, SourceError};
 
 use super::*;
-use crate::common::{poll, scrub_and_count_damage, segment_offsets, stamp_batch_header};
-use crate::replica::holes::{FakePeer, extend_with_holes, missing_ranges};
+use crate::common::{
+    poll, scrub_and_count_damaged_and_repaired, segment_offsets, stamp_batch_header,
+};
+use crate::replica::holes::{FakePeer, extend_with_missing_offsets, missing_ranges};
 use crate::replica::{append_from_leader, append_up_to, read_whole_log};
 
 async fn start_replica(world: &TestWorld) -> TestNode {
@@ -48,7 +50,11 @@ async fn assert_whole_log_is_in_bucket(world: &TestWorld, node: &TestNode, case:
     assert_eq!((node.log.bounds().start, missing_ranges(&node.log).await), (0, vec![]), "{case}");
     assert!(manifest.segments.iter().all(|segment| !segment.is_damaged), "{case}");
     assert_eq!(world.object_count(), 2 * manifest.segments.len(), "{case}");
-    assert_eq!((node.stats().failing_partitions, node.stats().damaged_objects), (0, 0), "{case}");
+    assert_eq!(
+        (node.tier_stats().failing_partitions, node.tier_stats().damaged_objects),
+        (0, 0),
+        "{case}"
+    );
 }
 
 #[test]
@@ -73,7 +79,7 @@ fn lost_and_damaged_objects_are_served_and_restored_from_a_peer() {
         assert_whole_log_is_in_bucket(&world, &node, "after polls").await;
         node.log.set_repair_source(Some(Arc::new(FakePeer(|_| None))));
         world.remove_object(&world.object_key(0, FileKind::Log));
-        assert_eq!(scrub_and_count_damage(&node.log, u64::MAX).await, (1, 1));
+        assert_eq!(scrub_and_count_damaged_and_repaired(&node.log, u64::MAX).await, (1, 1));
         assert_whole_log_is_in_bucket(&world, &node, "after a scrub").await;
     });
 }
@@ -91,7 +97,7 @@ fn missing_offsets_are_uploaded_even_if_a_peer_supplies_them_only_after_a_restar
                 (case == "late" && offset % 4 < 2).then_some(SourceError::Damaged)
             });
             node.log.set_repair_source(Some(Arc::new(peer)));
-            node.log = extend_with_holes(&node.log, 0, 12).await;
+            node.log = extend_with_missing_offsets(&node.log, 0, 12).await;
             append_segments(&world, &node, &[14]).await;
             world.sleep_secs(30).await;
             assert_eq!(world.bucket_manifest().end(), 14);
@@ -112,7 +118,7 @@ fn gaps_in_evicted_segments_count_as_missing_messages_until_a_peer_has_responded
         let mut node = start_replica(&world).await;
         let down = FakePeer(|_| Some(SourceError::Unavailable("down".to_owned())));
         node.log.set_repair_source(Some(Arc::new(down)));
-        node.log = extend_with_holes(&node.log, 0, 12).await;
+        node.log = extend_with_missing_offsets(&node.log, 0, 12).await;
         append_segments(&world, &node, &[14]).await;
         world.sleep_secs(120).await;
         assert_eq!(
@@ -154,7 +160,7 @@ fn uploads_continue_after_local_files_were_lost() {
             world.sim.run(async {
                 let mut node = start_replica(&world).await;
                 world.sleep_secs(2).await;
-                node.log = extend_with_holes(&node.log, 0, expected).await;
+                node.log = extend_with_missing_offsets(&node.log, 0, expected).await;
                 world.sleep_secs(2).await;
                 append_segments(&world, &node, &[12, 14]).await;
                 assert_whole_log_is_in_bucket(&world, &node, &format!("{lost} {expected}")).await;
@@ -168,8 +174,8 @@ fn cached_ranges_of_trimmed_objects_do_not_hide_restored_ones() {
     fn small_batch(offset: u64) -> Bytes {
         stamp_batch_header(&batch(offset, &[10]), PARTITION_ID, offset, offset + 1)
     }
-    struct SmallBatchSource;
-    impl RepairSource for SmallBatchSource {
+    struct SmallBatchRepairSource;
+    impl RepairSource for SmallBatchRepairSource {
         fn read(&self, offset: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
             Box::pin(std::future::ready(Ok(small_batch(offset))))
         }
@@ -177,7 +183,7 @@ fn cached_ranges_of_trimmed_objects_do_not_hide_restored_ones() {
     let world = TestWorld::new();
     world.sim.run(async {
         let log = start_replica(&world).await.log;
-        log.set_repair_source(Some(Arc::new(SmallBatchSource)));
+        log.set_repair_source(Some(Arc::new(SmallBatchRepairSource)));
         for offset in 0..6 {
             append_from_leader(&log, &small_batch(offset)).await.unwrap();
             world.sleep_secs(2).await;
@@ -185,7 +191,7 @@ fn cached_ranges_of_trimmed_objects_do_not_hide_restored_ones() {
         poll(&log, From::Offset(1), 1, 1).await.unwrap();
         log.trim(6).await.unwrap();
         world.sleep_secs(10).await;
-        let log = extend_with_holes(&log, 0, 0).await;
+        let log = extend_with_missing_offsets(&log, 0, 0).await;
         world.sleep_secs(10).await;
         assert_eq!(poll(&log, From::Offset(5), 1, 1).await.unwrap().next_offset, 6);
     });
@@ -198,7 +204,7 @@ fn a_replica_reads_batches_that_only_the_bucket_holds_before_consumers_may_see_t
         let log = start_replica(&world).await.log;
         log.set_repair_source(None);
         let first = append_up_to(&log, 0, 4).await;
-        let _log = extend_with_holes(&log, 0, 8).await;
+        let _log = extend_with_missing_offsets(&log, 0, 8).await;
         world.sleep_secs(30).await;
         assert!(world.bucket_manifest().segments[0].is_damaged);
         (first, world.store.with(|objects| objects.clone()))
@@ -211,7 +217,7 @@ fn a_replica_reads_batches_that_only_the_bucket_holds_before_consumers_may_see_t
         let node = start_replica(&world).await;
         append_segments(&world, &node, &[4, 8]).await;
         assert_eq!(node.log.trim(4).await.unwrap().start, 4);
-        extend_with_holes(&node.log, 0, 8).await.close().await.unwrap();
+        extend_with_missing_offsets(&node.log, 0, 8).await.close().await.unwrap();
         world.store.with(|objects| *objects = with_hole);
         world.sim.disk().delete(default_location().dir.join("tier-manifest")).unwrap();
         let log = start_replica_with_visible_end_offset(&world, 0).await.log;
@@ -235,7 +241,7 @@ fn a_restarted_replica_reads_its_whole_log_if_the_bucket_has_other_segment_bound
         let node = start_replica(&world).await;
         append_segments(&world, &node, &[4, 6, 8]).await;
         node.log.trim(4).await.unwrap();
-        extend_with_holes(&node.log, 0, 8).await.close().await.unwrap();
+        extend_with_missing_offsets(&node.log, 0, 8).await.close().await.unwrap();
         world.store.with(|objects| *objects = published);
         world.sim.disk().delete(default_location().dir.join("tier-manifest")).unwrap();
         assert_eq!(

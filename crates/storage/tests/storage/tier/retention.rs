@@ -43,7 +43,7 @@ fn retention_covers_both_tiers_and_respects_consumers_and_the_grace_period() {
         assert_eq!(world.object_count(), 4);
         node.log.delete_offset(consumer(1), Ack::Durable).await.unwrap();
         // The new start offset takes effect while the bucket is down, and survives a restart.
-        world.start_outage(Duration::ZERO);
+        world.start_store_outage(Duration::ZERO);
         let expiry = Retention { expiry: Some(Duration::from_secs(1)), sealed_bytes: None };
         assert_eq!(node.log.retain(expiry).await.unwrap().start, 40);
         node.log.close().await.unwrap();
@@ -126,7 +126,7 @@ fn low_disk_space_seals_the_active_segment_only_if_that_frees_space() {
         };
         assert_eq!(logs_with(1 << 20).await, [0]);
         assert_eq!(logs_with(10_000).await, [20]);
-        world.start_outage(Duration::ZERO);
+        world.start_store_outage(Duration::ZERO);
         assert_eq!(logs_with(0).await, [20, 30]);
         assert_eq!(logs_with(0).await, [20, 30]);
     });

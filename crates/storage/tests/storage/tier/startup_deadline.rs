@@ -132,7 +132,7 @@ async fn append_and_count_stored_and_refused(
     (count(true), count(false))
 }
 
-fn is_ready(log: &Log) -> bool {
+fn passes_readiness_check(log: &Log) -> bool {
     log.stats().verdict(Operation::Ready) == Verdict::Proceed
 }
 
@@ -142,12 +142,12 @@ fn appends_wait_at_most_five_seconds_whatever_the_number_of_shards() {
         let world = TestWorld::new();
         world.sim.run(async {
             let logs = restart_with_slow_store(&world, shards, delay, &Arc::default()).await;
-            assert!(!logs.iter().any(is_ready));
+            assert!(!logs.iter().any(passes_readiness_check));
             assert_eq!(
                 append_and_count_stored_and_refused(&world, &logs, Duration::from_secs(5)).await,
                 (200, 0)
             );
-            assert!(logs.iter().all(is_ready));
+            assert!(logs.iter().all(passes_readiness_check));
         });
     }
 }

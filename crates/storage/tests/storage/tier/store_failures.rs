@@ -17,7 +17,7 @@ fn appends_fill_the_disk_during_an_outage_and_eviction_frees_it_afterwards() {
     let world = TestWorld::new();
     world.sim.run(async {
         let (node, mut model) = world.start_with_evicted_segments(1).await;
-        world.start_outage(Duration::ZERO);
+        world.start_store_outage(Duration::ZERO);
         world.sim.disk().set_capacity(world.sim.disk().used() + (8 << 20));
         let refusal = loop {
             let bytes = batch(model.end_offset(), &[100_000]);
@@ -29,7 +29,7 @@ fn appends_fill_the_disk_during_an_outage_and_eviction_frees_it_afterwards() {
             }
         };
         assert!(matches!(refusal, AppendError::StorageFull(_)), "{refusal}");
-        let stats = node.stats();
+        let stats = node.tier_stats();
         assert!(stats.lag_bytes > 4 << 20 && stats.lag_us > 0 && stats.errors > 0, "{stats:?}");
         assert_eq!((stats.evicted_segments, stats.failing_partitions), (1, 1));
         for from in [From::First, From::Offset(3), From::Timestamp(1)] {
@@ -39,7 +39,7 @@ fn appends_fill_the_disk_during_an_outage_and_eviction_frees_it_afterwards() {
         world.sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).on("tier-").for_ever());
         world.clear_store_faults();
         world.sleep_secs(30).await;
-        assert_eq!((node.stats().lag_bytes, segment_offsets(&world.sim).len()), (0, 1));
+        assert_eq!((node.tier_stats().lag_bytes, segment_offsets(&world.sim).len()), (0, 1));
         world.append_segment(&node, &mut model, 1, 100_000).await;
         node.assert_serves(&model).await;
     });
@@ -66,7 +66,7 @@ fn a_hung_store_blocks_no_local_operation_and_waiting_polls_are_bounded() {
     let world = TestWorld::new();
     world.sim.run(async {
         let (node, model) = world.start_with_evicted_segments(1).await;
-        world.start_outage(Duration::from_secs(1_000));
+        world.start_store_outage(Duration::from_secs(1_000));
         let began = world.sim.clock().elapsed();
         let remote = join_all((0..600).map(|_| poll(&node.log, From::First, 1, 1)));
         let local = async {
@@ -74,7 +74,7 @@ fn a_hung_store_blocks_no_local_operation_and_waiting_polls_are_bounded() {
             let newest = From::Timestamp(model.batches.last().unwrap().1.base_timestamp + 1);
             assert_eq!(poll(&node.log, newest, 1, 1).await.unwrap().next_offset, 11);
             assert!(world.sim.clock().elapsed() - began < Duration::from_millis(100));
-            assert_eq!(node.stats().waiting_polls, 512);
+            assert_eq!(node.tier_stats().waiting_polls, 512);
         };
         let (polled, ()) = join_pair(remote, local).await;
         let timed_out = polled.iter().filter(|polled| matches!(polled, Err(PollError::Io(_))));
@@ -110,7 +110,7 @@ fn a_write_with_an_unknown_result_is_read_back_and_nothing_is_uploaded_twice() {
             let requests = world.inject_store_fault(StoreOp::PutIf, fault, 1);
             world.append_segment(&node, &mut model, 5, 10).await;
             world.sleep_secs(10).await;
-            let stats = node.stats();
+            let stats = node.tier_stats();
             assert_eq!((stats.uploaded_segments, stats.evicted_segments), (2, 2), "{fault:?}");
             assert_eq!((requests.get(), world.object_count()), (writes, 4), "{fault:?}");
             node.assert_serves(&model).await;
@@ -126,7 +126,7 @@ fn creating_the_bucket_manifest_is_retried_after_a_spurious_write_conflict() {
         world.inject_store_fault(StoreOp::PutIf, StoreFault::Conflict, 2);
         world.append_segment(&node, &mut model, 5, 10).await;
         world.sleep_secs(5).await;
-        assert_eq!((node.stats().errors, world.bucket_manifest().end()), (2, 10));
+        assert_eq!((node.tier_stats().errors, world.bucket_manifest().end()), (2, 10));
     });
 }
 
@@ -141,7 +141,7 @@ fn a_store_that_ignores_write_preconditions_receives_no_uploads() {
             (op == StoreOp::PutIf && writes == ignored).then_some(StoreFault::IgnoreCondition)
         });
         world.sim.run(async {
-            let node = world.open_node_without_claim().await;
+            let node = world.open_node_without_claiming_bucket().await;
             assert!(matches!(world.claim_bucket(&node).await, Err(TierError::Unconditional)));
             world.append_segment(&node, &mut LogModel::default(), 1, 10).await;
             assert!(world.store.with(|objects| objects.is_empty()));
@@ -167,7 +167,7 @@ fn after_a_restore_the_former_owner_neither_publishes_nor_evicts_nor_deletes() {
         assert_eq!(segment_offsets(&world.sim), [30, 40, 50]);
         node.log.close().await.unwrap();
         assert!(matches!(
-            world.claim_bucket(&world.open_node_without_claim().await).await,
+            world.claim_bucket(&world.open_node_without_claiming_bucket().await).await,
             Err(TierError::Fenced)
         ));
     });
@@ -182,7 +182,7 @@ fn claiming_a_bucket_fails_if_the_directory_is_outdated_or_the_bucket_was_emptie
         let first = world.claim_bucket(&node).await.unwrap();
         let newest = world.bucket_owner.replace(older);
         node.log.close().await.unwrap();
-        let copy = world.open_node_without_claim().await;
+        let copy = world.open_node_without_claiming_bucket().await;
         assert!(matches!(world.claim_bucket(&copy).await, Err(TierError::Fenced)));
         copy.log.close().await.unwrap();
         // An up-to-date copy of the directory takes over the bucket, and the original detects that

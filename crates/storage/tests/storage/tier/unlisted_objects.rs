@@ -12,7 +12,8 @@ use corelog_storage::From;
 use super::TestWorld;
 use super::damage::modify_object;
 use crate::common::{
-    LogModel, default_location, log_file, poll, scrub_and_count_damage, segment_offsets,
+    LogModel, default_location, log_file, poll, scrub_and_count_damaged_and_repaired,
+    segment_offsets,
 };
 
 impl TestWorld {
@@ -40,7 +41,10 @@ impl TestWorld {
         self.sleep_secs(20).await;
         node.assert_serves(model).await;
         assert_eq!(
-            (scrub_and_count_damage(&node.log, u64::MAX).await, node.stats().failing_partitions),
+            (
+                scrub_and_count_damaged_and_repaired(&node.log, u64::MAX).await,
+                node.tier_stats().failing_partitions
+            ),
             ((0, 0), 0)
         );
         let listed = self.bucket_manifest().segments;
@@ -54,8 +58,10 @@ fn without_a_bucket_manifest_objects_after_a_missing_or_damaged_one_are_still_fo
     for (object, is_missing) in [(0, true), (0, false), (1, true), (1, false)] {
         let world = TestWorld::without_eviction();
         world.sim.run(async {
-            let (model, key) =
-                (world.publish_and_close().await, world.object_key(object, FileKind::Log));
+            let (model, key) = (
+                world.create_closed_log_with_published_segments().await,
+                world.object_key(object, FileKind::Log),
+            );
             match is_missing {
                 true => world.remove_object(&key),
                 false => modify_object(&world, &key, |bytes| bytes[3_000] ^= 1),
@@ -88,7 +94,7 @@ fn a_trimmed_log_without_any_manifest_is_repaired() {
 #[test]
 fn an_older_manifest_does_not_undo_the_repair_of_an_evicted_object() {
     let mut world = TestWorld::without_eviction();
-    let model = world.sim.run(world.publish_and_close());
+    let model = world.sim.run(world.create_closed_log_with_published_segments());
     let older = world.read_object(&manifest_key(3));
     world.remove_object(&world.object_key(1, FileKind::Log));
     world.config.local_bytes = 0;
@@ -105,7 +111,7 @@ fn an_older_manifest_does_not_undo_the_repair_of_an_evicted_object() {
 #[test]
 fn nothing_is_evicted_until_a_damaged_manifest_is_replaced() {
     let mut world = TestWorld::without_eviction();
-    world.sim.run(world.publish_and_close());
+    world.sim.run(world.create_closed_log_with_published_segments());
     modify_object(&world, &manifest_key(3), |bytes| bytes[40] ^= 1);
     world.config.local_bytes = 0;
     world.sim.run(async {
@@ -141,7 +147,7 @@ fn a_file_left_by_a_trim_is_not_mistaken_for_the_lost_first_segment() {
 fn a_timestamp_lookup_finds_the_first_batch_after_all_sealed_segment_files_are_lost() {
     for local_bytes in [u64::MAX, 0] {
         let mut world = TestWorld::without_eviction();
-        world.sim.run(world.publish_and_close());
+        world.sim.run(world.create_closed_log_with_published_segments());
         world.config.local_bytes = local_bytes;
         world.sim.run(async {
             world.delete_local_file(MANIFEST_COPY_FILE);
@@ -177,13 +183,16 @@ fn a_trim_that_is_recorded_only_in_the_bucket_is_applied() {
 fn a_repaired_segment_is_not_assumed_to_cover_the_lost_segment_after_it() {
     let world = TestWorld::without_eviction();
     world.sim.run(async {
-        let (model, disk, mut lagging) =
-            (world.publish_and_close().await, world.sim.disk(), world.bucket_manifest());
+        let (model, disk, mut lagging) = (
+            world.create_closed_log_with_published_segments().await,
+            world.sim.disk(),
+            world.bucket_manifest(),
+        );
         lagging.segments.pop();
         disk.put(default_location().dir.join(MANIFEST_COPY_FILE), &lagging.encode()).unwrap();
         disk.truncate(log_file(10), 0).unwrap();
         disk.delete(log_file(20)).unwrap();
-        let node = world.open_node_without_claim().await;
+        let node = world.open_node_without_claiming_bucket().await;
         world.sleep_secs(20).await;
         assert_eq!(node.log.stats().repaired_segments, 1);
         world.claim_bucket(&node).await.unwrap();
@@ -196,7 +205,10 @@ fn a_repaired_segment_is_not_assumed_to_cover_the_lost_segment_after_it() {
 fn a_rebuilt_bucket_manifest_reuses_the_existing_objects_of_intact_segments() {
     let world = TestWorld::without_eviction();
     world.sim.run(async {
-        let (model, listed) = (world.publish_and_close().await, world.bucket_manifest().segments);
+        let (model, listed) = (
+            world.create_closed_log_with_published_segments().await,
+            world.bucket_manifest().segments,
+        );
         world.remove_object(&manifest_key(3));
         world.delete_local_file(MANIFEST_COPY_FILE);
         world.assert_recovers(&model).await;
@@ -209,8 +221,10 @@ fn a_rebuilt_bucket_manifest_keeps_the_objects_that_follow_a_missing_or_damaged_
     for (object, missing) in [(0, None), (1, Some(FileKind::Log)), (1, Some(FileKind::Index))] {
         let world = TestWorld::without_eviction();
         world.sim.run(async {
-            let (model, listed) =
-                (world.publish_and_close().await, world.bucket_manifest().segments);
+            let (model, listed) = (
+                world.create_closed_log_with_published_segments().await,
+                world.bucket_manifest().segments,
+            );
             match missing {
                 Some(kind) => world.remove_object(&world.object_key(object, kind)),
                 None => modify_object(&world, &world.object_key(object, FileKind::Log), |log| {
@@ -230,8 +244,10 @@ fn an_outdated_manifest_copy_does_not_shorten_a_segment_in_the_new_manifest() {
     for is_last_file_lost in [false, true] {
         let world = TestWorld::without_eviction();
         world.sim.run(async {
-            let (model, mut older) =
-                (world.publish_and_close().await, world.add_truncated_upload_of_first_segment());
+            let (model, mut older) = (
+                world.create_closed_log_with_published_segments().await,
+                world.add_truncated_upload_of_first_segment(),
+            );
             older.segments.truncate(1);
             world
                 .sim
@@ -252,7 +268,7 @@ fn an_outdated_manifest_copy_does_not_shorten_a_segment_in_the_new_manifest() {
 fn a_file_that_is_longer_than_its_object_is_uploaded_before_eviction() {
     let mut world = TestWorld::without_eviction();
     let (model, older) = (
-        world.sim.run(world.publish_and_close()),
+        world.sim.run(world.create_closed_log_with_published_segments()),
         world.add_truncated_upload_of_first_segment().encode(),
     );
     world.sim.disk().put(default_location().dir.join(MANIFEST_COPY_FILE), &older).unwrap();

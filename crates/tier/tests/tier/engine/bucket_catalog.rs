@@ -87,7 +87,7 @@ fn an_already_tiered_node_writes_to_an_empty_bucket_only_after_the_operator_allo
 }
 
 #[test]
-fn a_lost_damaged_or_older_owner_record_is_restored() {
+fn a_lost_damaged_or_outdated_bucket_ownership_file_is_restored() {
     let fixture = Fixture::with_evicted_segments();
     let path = fixture.path("data/tier-owner");
     for fault in [None, Some(vec![7; 100]), fs::read(&path).ok()] {

@@ -20,7 +20,7 @@ fn remove_local_catalog_and_streams(fixture: &Fixture) {
     fs::remove_dir_all(fixture.path("data/streams")).unwrap();
 }
 
-fn rebuild_uses_bucket_catalog(fixture: &Fixture) -> bool {
+fn rebuild_catalog_and_report_if_from_bucket(fixture: &Fixture) -> bool {
     rebuild_catalog(fixture.path("data"), TopicConfig::default()).unwrap().is_from_bucket
 }
 
@@ -41,7 +41,7 @@ fn a_lost_catalog_is_reported_and_a_restore_brings_the_messages_back() {
     remove_local_catalog_and_streams(&fixture);
     assert_local_catalog_outdated(&fixture);
     assert_local_catalog_outdated(&fixture);
-    assert!(rebuild_uses_bucket_catalog(&fixture));
+    assert!(rebuild_catalog_and_report_if_from_bucket(&fixture));
     restore(fixture.path("new"), &fixture.tier()).unwrap();
     let (_engine, client) = fixture.open("new");
     assert!(client.catalog().topic("shop", "orders").is_some());
@@ -94,7 +94,7 @@ fn approval_to_discard_bucket_only_data_does_not_apply_to_a_later_catalog_confli
 }
 
 #[test]
-fn an_outdated_local_catalog_is_not_uploaded_and_can_be_rebuilt_from_the_buckets() {
+fn an_outdated_local_catalog_is_not_uploaded_and_can_be_rebuilt_from_the_bucket_catalog() {
     let fixture = Fixture::new();
     let catalog = fixture.path("data/catalog.redb");
     fixture.open("data").0.close_blocking().unwrap();
@@ -112,14 +112,14 @@ fn an_outdated_local_catalog_is_not_uploaded_and_can_be_rebuilt_from_the_buckets
     for older in [without_topic, without_group] {
         fs::write(&catalog, older).unwrap();
         assert_local_catalog_outdated(&fixture);
-        assert!(rebuild_uses_bucket_catalog(&fixture));
+        assert!(rebuild_catalog_and_report_if_from_bucket(&fixture));
         let (engine, client) = fixture.open("data");
         wait_for_catalog_upload(&client);
         assert!(client.catalog().group("shop", "orders", "billing").is_some());
         assert_messages(&client, PARTITION, 0..5, 1);
         engine.close_blocking().unwrap();
     }
-    assert!(!rebuild_uses_bucket_catalog(&fixture));
+    assert!(!rebuild_catalog_and_report_if_from_bucket(&fixture));
 }
 
 #[test]
@@ -170,18 +170,18 @@ fn a_directory_that_was_unmounted_during_a_rebuild_is_served_after_remounting() 
             fs::create_dir(&point).unwrap();
             fs::remove_file(fixture.path("data/catalog.redb")).unwrap();
             if has_copy {
-                assert!(rebuild_uses_bucket_catalog(&fixture));
+                assert!(rebuild_catalog_and_report_if_from_bucket(&fixture));
                 let (engine, client) = fixture.open("data");
                 wait_for_catalog_upload(&client);
                 engine.close_blocking().unwrap();
             } else {
                 fs::remove_file(fixture.path("data/catalog.tier")).unwrap();
-                assert!(!rebuild_uses_bucket_catalog(&fixture));
+                assert!(!rebuild_catalog_and_report_if_from_bucket(&fixture));
                 assert_local_catalog_outdated(&fixture);
             }
             fs::remove_dir_all(&point).unwrap();
             fs::rename(&device, &point).unwrap();
-            assert!(has_copy || rebuild_uses_bucket_catalog(&fixture));
+            assert!(has_copy || rebuild_catalog_and_report_if_from_bucket(&fixture));
             let (engine, client) = fixture.open("data");
             wait_for_catalog_upload(&client);
             assert!(client.catalog().topic("shop", "orders").is_some(), "{below}");
@@ -192,7 +192,7 @@ fn a_directory_that_was_unmounted_during_a_rebuild_is_served_after_remounting() 
 }
 
 #[test]
-fn a_deletion_made_without_the_store_reaches_the_bucket_later() {
+fn a_deletion_made_while_no_object_store_is_configured_reaches_the_bucket_later() {
     let (fixture, elsewhere) = (Fixture::with_evicted_segments(), Fixture::new());
     let incarnation = fixture.incarnations_in_bucket()[0];
     let (engine, client) = open_with_client(fixture.builder("data"));
@@ -249,5 +249,5 @@ fn a_rebuild_keeps_a_catalog_that_is_newer_than_the_cached_bucket_catalog() {
     wait_for_tier_status(&client, "deleted", |it| it.ended_partitions == 0);
     engine.close_blocking().unwrap();
     fs::write(fixture.path("data/catalog.tier"), stale).unwrap();
-    assert!(!rebuild_uses_bucket_catalog(&fixture));
+    assert!(!rebuild_catalog_and_report_if_from_bucket(&fixture));
 }

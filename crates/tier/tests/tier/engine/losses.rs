@@ -85,7 +85,7 @@ fn open_with_read_counter(
 }
 
 /// Returns a fixture in which each partition has one evicted segment with `messages` messages.
-fn with_evicted_partitions(partitions: u32, messages: u64) -> Fixture {
+fn fixture_with_evicted_partitions(partitions: u32, messages: u64) -> Fixture {
     let fixture = Fixture::new();
     let (_engine, client) = fixture.open("data");
     create_orders_topic(&client, partitions, messages << 18);
@@ -96,19 +96,19 @@ fn with_evicted_partitions(partitions: u32, messages: u64) -> Fixture {
     fixture
 }
 
-fn decisions_to_accept(losses: Vec<Loss>) -> Vec<Decision> {
+fn loss_acceptance_decisions(losses: Vec<Loss>) -> Vec<Decision> {
     losses.into_iter().map(|it| Decision { id: it.id, evidence: Some(it.evidence) }).collect()
 }
 
 #[test]
 fn accepting_several_losses_of_a_partition_reads_no_more_than_listing_them() {
-    let fixture = with_evicted_partitions(1, 16);
+    let fixture = fixture_with_evicted_partitions(1, 16);
     let key = &only_segment_object_key(&fixture);
     let mut bytes = block_on(fixture.store.get(key)).unwrap().0.to_vec();
     (0..8).for_each(|nth| bytes[(nth << 19) + 100_000] ^= 1);
     block_on(fixture.store.put(key, bytes.into())).unwrap();
     let (_engine, client, reads) = open_with_read_counter(&fixture, Arc::new(Semaphore::new(1)));
-    let chosen = decisions_to_accept(find_losses(&client, true).unwrap());
+    let chosen = loss_acceptance_decisions(find_losses(&client, true).unwrap());
     let listing = reads.swap(0, Relaxed);
     let outcomes = accept_losses(&client, &chosen, None, |_| Ok(())).unwrap();
     assert!(outcomes.len() == 8 && outcomes.iter().all(Result::is_ok), "{outcomes:?}");
@@ -126,12 +126,12 @@ fn only_segment_object_key(fixture: &Fixture) -> String {
 
 #[test]
 fn a_loss_is_not_accepted_after_its_file_was_put_back() {
-    let fixture = with_evicted_partitions(1, 4);
+    let fixture = fixture_with_evicted_partitions(1, 4);
     let (key, file) = (only_segment_object_key(&fixture), format!("{:020}.log", 0));
     let sound = block_on(fixture.store.get(&key)).unwrap().0;
     block_on(fixture.store.put(&key, sound.slice(..sound.len() / 2))).unwrap();
     let (_engine, client) = fixture.open("data");
-    let chosen = decisions_to_accept(find_losses(&client, true).unwrap());
+    let chosen = loss_acceptance_decisions(find_losses(&client, true).unwrap());
     fs::write(fixture.path("data/streams/0/topics/0/partitions/0").join(file), sound).unwrap();
     let outcomes = accept_losses(&client, &chosen, None, |_| Ok(())).unwrap();
     assert!(matches!(outcomes[..], [Err(AcceptError::NotLost)]), "{outcomes:?}");
@@ -146,7 +146,7 @@ fn a_data_loss_cannot_be_accepted_even_in_part_while_a_repair_source_is_unavaila
             Box::pin(std::future::ready(Err(SourceError::Unavailable("down".to_owned()))))
         }
     }
-    let fixture = with_evicted_partitions(1, 4);
+    let fixture = fixture_with_evicted_partitions(1, 4);
     block_on(fixture.store.delete(&only_segment_object_key(&fixture))).unwrap();
     let (_engine, client) = fixture.open("data");
     client.log(PARTITION).set_repair_source(Some(Arc::new(UnavailableSource))).wait().unwrap();
@@ -160,7 +160,7 @@ fn a_data_loss_cannot_be_accepted_even_in_part_while_a_repair_source_is_unavaila
 
 #[test]
 fn a_scan_for_lost_data_starts_on_no_further_partition_after_its_deadline() {
-    let (fixture, gate) = (with_evicted_partitions(12, 4), Arc::new(Semaphore::new(0)));
+    let (fixture, gate) = (fixture_with_evicted_partitions(12, 4), Arc::new(Semaphore::new(0)));
     let (_engine, client, reads) = open_with_read_counter(&fixture, Arc::clone(&gate));
     let found = survey_losses(&client, true, Some(Duration::from_millis(300))).unwrap();
     let reads = reads.load(Relaxed);
@@ -170,12 +170,12 @@ fn a_scan_for_lost_data_starts_on_no_further_partition_after_its_deadline() {
 }
 
 #[test]
-fn accepting_a_loss_does_not_cover_a_later_loss_with_the_same_id() {
+fn an_operators_acceptance_of_a_data_loss_does_not_apply_to_a_later_loss_with_its_id() {
     let fixture = Fixture::with_evicted_segments();
     let lose = || fs::remove_dir_all(fixture.path("data/streams")).unwrap();
     lose();
     let (engine, client) = fixture.open("data");
-    let chosen = decisions_to_accept(find_losses(&client, false).unwrap());
+    let chosen = loss_acceptance_decisions(find_losses(&client, false).unwrap());
     assert!(accept_losses(&client, &chosen, None, |_| Ok(())).unwrap()[0].is_ok());
     assert_eq!(find_losses(&client, false).unwrap(), []);
     drop(engine);

@@ -106,7 +106,7 @@ fn startup_and_catalog_publication_need_only_one_write_per_key_per_second() {
 }
 
 #[test]
-fn a_file_recreated_during_a_store_outage_does_not_replace_the_buckets_copy() {
+fn an_embedder_file_recreated_during_a_store_outage_does_not_replace_the_buckets_copy() {
     let fixture = Fixture::new();
     let open = |tier: Tier| {
         open_with_client(

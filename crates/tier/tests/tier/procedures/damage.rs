@@ -13,8 +13,8 @@ use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;
 
 use super::{
-    PROCEDURE_TIMEOUT, fixture_with_backup, run_with_bucket, run_without_bucket, tier,
-    try_take_over, upload_all, upload_and_restore,
+    PROCEDURE_TIMEOUT, fixture_with_backup, run_with_bucket, run_without_bucket,
+    tier_with_users_file, try_take_over, upload_all, upload_and_restore,
 };
 use crate::support::{
     Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client,
@@ -56,7 +56,8 @@ fn corrupt_local_file(fixture: &Fixture, offset: u64) {
 
 fn back_up(fixture: &Fixture, name: &str) -> Result<(), String> {
     let (_engine, client) = open_with_client(fixture.builder("old").pause_tier());
-    let backup = client.backup_self_contained(fixture.path(name), Some(&tier(fixture)));
+    let backup =
+        client.backup_self_contained(fixture.path(name), Some(&tier_with_users_file(fixture)));
     backup.wait().map(drop).map_err(|error| error.to_string())
 }
 
@@ -110,7 +111,12 @@ fn lost_messages_fail_backups_and_bucket_hand_overs_until_the_operator_accepts_t
     [0..4, 8..12, 12..16, 16..17, 20..21]
         .into_iter()
         .for_each(|gap| mark_offsets_as_accepted_loss(&fixture, gap));
-    let moved = hand_over(fixture.builder("old"), &tier(&fixture), PROCEDURE_TIMEOUT, |_| {});
+    let moved = hand_over(
+        fixture.builder("old"),
+        &tier_with_users_file(&fixture),
+        PROCEDURE_TIMEOUT,
+        |_| {},
+    );
     for error in [moved.unwrap_err().to_string(), back_up(&fixture, "refused").unwrap_err()] {
         assert!(
             error.contains("offsets 5 to 5") && error.contains("corelog-broker losses"),
@@ -122,8 +128,8 @@ fn lost_messages_fail_backups_and_bucket_hand_overs_until_the_operator_accepts_t
     let rest = [4, 6, 7, 17, 18, 19];
     assert_eq!(served_offsets(fixture.builder("whole")), rest);
     upload_all(&fixture, "old");
-    restore(fixture.path("new"), &tier(&fixture)).unwrap();
-    assert_eq!(served_offsets(fixture.builder("new").tier(tier(&fixture))), rest);
+    restore(fixture.path("new"), &tier_with_users_file(&fixture)).unwrap();
+    assert_eq!(served_offsets(fixture.builder("new").tier(tier_with_users_file(&fixture))), rest);
 }
 
 #[test]

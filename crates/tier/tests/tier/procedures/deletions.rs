@@ -12,8 +12,9 @@ use corelog_tier::{StoreError, StoreErrorKind};
 
 use super::fault_injection::fault_injecting_tier;
 use super::{
-    OTHER_PARTITION, add_topic, bucket_checksums, copy_path, fixture_with_backup, run_with_bucket,
-    run_without_bucket, tier, try_take_over, upload_all, upload_and_restore,
+    SECOND_TOPIC_PARTITION, add_topic, bucket_checksums, copy_path, fixture_with_backup,
+    run_with_bucket, run_without_bucket, tier_with_users_file, try_take_over, upload_all,
+    upload_and_restore,
 };
 use crate::support::{
     Fixture, PARTITION, append, assert_messages, open_with_client, wait_for_catalog_upload,
@@ -63,7 +64,10 @@ fn a_take_over_recovers_uploaded_messages_that_an_outdated_directory_expired_loc
         });
         drop(upload_and_restore(&fixture, "copy"));
         let (_engine, client) = open_with_client(
-            fixture.builder("proof").tier(tier(&fixture)).on_gap(OnGap::SkipRepaired),
+            fixture
+                .builder("proof")
+                .tier(tier_with_users_file(&fixture))
+                .on_gap(OnGap::SkipRepaired),
         );
         assert_messages(&client, PARTITION, 0..end, 1);
         let records = client.poll_blocking(PARTITION, Poll::offset(end)).unwrap();
@@ -85,7 +89,7 @@ fn a_hand_over_and_restore_keep_the_end_offset_of_a_log_whose_last_messages_expi
     });
     try_take_over(&fixture, "copy").unwrap();
     upload_all(&fixture, "copy");
-    restore(fixture.path("new"), &tier(&fixture)).unwrap();
+    restore(fixture.path("new"), &tier_with_users_file(&fixture)).unwrap();
     run_with_bucket(&fixture, "new", |client| {
         assert_eq!(client.log(PARTITION).bounds().wait().unwrap().end, 6);
         append(client, PARTITION, 6..7, 2);
@@ -100,7 +104,7 @@ fn an_engine_opened_on_a_backup_or_with_tiering_paused_applies_no_retention() {
     upload_all(&fixture, "old");
     copy_path(&fixture, "old", "service");
     let builders = [
-        fixture.builder("backup").tier(tier(&fixture)),
+        fixture.builder("backup").tier(tier_with_users_file(&fixture)),
         fixture.builder("old").pause_tier(),
         fixture.builder("service"),
     ];
@@ -115,7 +119,7 @@ fn an_engine_opened_on_a_backup_or_with_tiering_paused_applies_no_retention() {
 }
 
 #[test]
-fn a_topic_that_a_backup_has_deleted_stays_in_the_bucket() {
+fn a_topic_deleted_by_an_engine_opened_on_a_backup_stays_in_the_bucket() {
     let fixture = fixture_with_backup();
     upload_all(&fixture, "old");
     run_without_bucket(&fixture, "backup", |client| {
@@ -127,12 +131,12 @@ fn a_topic_that_a_backup_has_deleted_stays_in_the_bucket() {
 }
 
 #[test]
-fn a_backup_refuses_appends_and_trims_until_it_has_taken_over_a_bucket() {
+fn an_engine_opened_on_a_backup_refuses_appends_and_trims_until_it_takes_over_a_bucket() {
     let (fixture, empty) = (fixture_with_backup(), Fixture::new());
     for store in [
         Some(unavailable_tier(&fixture)),
         None,
-        Some(tier(&fixture)),
+        Some(tier_with_users_file(&fixture)),
         Some(unavailable_tier(&fixture)),
     ] {
         let builder = store.into_iter().fold(fixture.builder("backup"), |it, store| it.tier(store));
@@ -145,8 +149,11 @@ fn a_backup_refuses_appends_and_trims_until_it_has_taken_over_a_bucket() {
     }
     copy_path(&fixture, "backup", "orphan");
     try_take_over(&fixture, "backup").unwrap();
-    take_over(fixture.path("orphan"), &tier(&empty), OnDivergence::KeepLocal).unwrap();
-    for (name, store) in [("backup", unavailable_tier(&fixture)), ("orphan", tier(&empty))] {
+    take_over(fixture.path("orphan"), &tier_with_users_file(&empty), OnDivergence::KeepLocal)
+        .unwrap();
+    for (name, store) in
+        [("backup", unavailable_tier(&fixture)), ("orphan", tier_with_users_file(&empty))]
+    {
         let (_engine, client) = open_with_client(fixture.builder(name).tier(store));
         append(&client, PARTITION, 6..7, 1);
         assert_messages(&client, PARTITION, 4..7, 1);
@@ -155,9 +162,9 @@ fn a_backup_refuses_appends_and_trims_until_it_has_taken_over_a_bucket() {
 }
 
 #[test]
-fn a_fenced_directory_refuses_trims_even_after_a_restart_without_its_store() {
+fn a_former_bucket_owner_refuses_trims_even_after_a_restart_without_its_object_store() {
     let fixture = fixture_with_backup();
-    restore(fixture.path("new"), &tier(&fixture)).unwrap();
+    restore(fixture.path("new"), &tier_with_users_file(&fixture)).unwrap();
     run_with_bucket(&fixture, "old", |client| {
         wait_for_tier_status(client, "fenced", |it| it.is_fenced);
         assert_trim_is_refused(client);
@@ -172,10 +179,10 @@ fn a_fenced_directory_refuses_trims_even_after_a_restart_without_its_store() {
 #[test]
 fn a_hand_over_keeps_deleted_objects_that_are_in_their_grace_period() {
     let fixture = fixture_with_backup();
-    let keeping = tier(&fixture).delete_after(Duration::from_secs(7 * 86_400));
+    let keeping = tier_with_users_file(&fixture).delete_after(Duration::from_secs(7 * 86_400));
     let (engine, client) = open_with_client(fixture.builder("old").tier(keeping));
     add_topic(&client, "returns");
-    append(&client, OTHER_PARTITION, 0..6, 1);
+    append(&client, SECOND_TOPIC_PARTITION, 0..6, 1);
     wait_for_evicted_segments(&client, 1);
     client.catalog().delete_topic("shop", "returns").wait().unwrap();
     assert_eq!(client.trim_to(PARTITION, 4).wait().unwrap().start, 4);
@@ -192,7 +199,10 @@ fn a_self_contained_backup_adopts_the_buckets_retention_on_take_over() {
     let fixture = fixture_with_backup();
     upload_all(&fixture, "old");
     run_without_bucket(&fixture, "old", |client| {
-        client.backup_self_contained(fixture.path("whole"), Some(&tier(&fixture))).wait().unwrap();
+        client
+            .backup_self_contained(fixture.path("whole"), Some(&tier_with_users_file(&fixture)))
+            .wait()
+            .unwrap();
     });
     run_without_bucket(&fixture, "whole", |client| {
         set_expiry(client, "1us");

@@ -26,7 +26,7 @@ pub(super) fn fault_injecting_tier(
 }
 
 /// Returns a tier that sends each conditional write twice, as happens after a lost response.
-pub(super) fn tier_losing_responses(fixture: &Fixture) -> Tier {
+pub(super) fn tier_sending_conditional_writes_twice(fixture: &Fixture) -> Tier {
     let gate = Box::new(|_: &str, _| Ok(Duration::ZERO));
     Tier::new(FaultInjectingStore {
         store: fixture.store.clone(),

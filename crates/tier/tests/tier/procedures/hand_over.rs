@@ -10,7 +10,10 @@ use corelog_tier::{ObjectStore, StoreError, StoreErrorKind};
 use futures_lite::future::block_on;
 
 use super::fault_injection::fault_injecting_tier;
-use super::{PROCEDURE_TIMEOUT, consumer_key, copy_path, fixture_with_backup, tier, upload_all};
+use super::{
+    PROCEDURE_TIMEOUT, consumer_key, copy_path, fixture_with_backup, tier_with_users_file,
+    upload_all,
+};
 use crate::support::{Fixture, PARTITION, create_orders_topic, open_with_client};
 
 /// Hands over and restores the crash image of a journaled directory whose last partition was never
@@ -49,7 +52,7 @@ fn assert_hand_over_succeeds(partitions: u32, delay: Duration) {
         began.elapsed()
     );
     assert!(done.verified == partitions as usize && done.uploaded_bytes > 0 && seen[0] == 0);
-    restore(fixture.path("new"), &tier(&fixture)).unwrap();
+    restore(fixture.path("new"), &tier_with_users_file(&fixture)).unwrap();
     let (_engine, client) = fixture.open("new");
     for id in used() {
         let records = client.poll_blocking(id, Poll::first()).unwrap();
@@ -107,7 +110,8 @@ fn a_hand_over_that_cannot_upload_everything_fails_and_reports_the_cause() {
 fn a_hand_over_refuses_a_backup_or_a_directory_that_lacks_a_partition() {
     let fixture = fixture_with_backup();
     let error = |name| {
-        hand_over(fixture.builder(name), &tier(&fixture), PROCEDURE_TIMEOUT, |_| {}).unwrap_err()
+        hand_over(fixture.builder(name), &tier_with_users_file(&fixture), PROCEDURE_TIMEOUT, |_| {})
+            .unwrap_err()
     };
     assert!(matches!(error("backup"), HandOverError::NotOwner));
     std::fs::remove_dir_all(fixture.path("old/streams")).unwrap();

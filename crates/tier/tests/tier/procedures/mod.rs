@@ -28,14 +28,14 @@ use futures_lite::future::block_on;
 use crate::support::{Fixture, PARTITION, append, create_orders_topic, open_with_client};
 
 /// The first partition of the second topic.
-const OTHER_PARTITION: PartitionId = PartitionId::new(0, 1, 0);
+const SECOND_TOPIC_PARTITION: PartitionId = PartitionId::new(0, 1, 0);
 const PROCEDURE_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn consumer_key() -> ConsumerKey {
     ConsumerKey::consumer(Identifier::Numeric(1))
 }
 
-fn tier(fixture: &Fixture) -> Tier {
+fn tier_with_users_file(fixture: &Fixture) -> Tier {
     fixture.tier().file("users")
 }
 
@@ -57,19 +57,25 @@ fn with_tier_owner_file_hidden<T>(fixture: &Fixture, name: &str, work: impl FnOn
 }
 
 /// As [`run_without_bucket`], but allows appends to a backup.
-fn run_writable_without_bucket(fixture: &Fixture, name: &str, work: impl FnOnce(&Client)) {
+fn run_without_bucket_allowing_appends(fixture: &Fixture, name: &str, work: impl FnOnce(&Client)) {
     with_tier_owner_file_hidden(fixture, name, || run_without_bucket(fixture, name, work));
 }
 
 fn run_with_bucket(fixture: &Fixture, name: &str, work: impl FnOnce(&Client)) {
-    let (engine, client) = open_with_client(fixture.builder(name).tier(tier(fixture)));
+    let (engine, client) =
+        open_with_client(fixture.builder(name).tier(tier_with_users_file(fixture)));
     work(&client);
     engine.close_blocking().unwrap();
 }
 
 fn upload_all(fixture: &Fixture, name: &str) {
-    corelog::tier::hand_over(fixture.builder(name), &tier(fixture), PROCEDURE_TIMEOUT, |_| {})
-        .unwrap();
+    corelog::tier::hand_over(
+        fixture.builder(name),
+        &tier_with_users_file(fixture),
+        PROCEDURE_TIMEOUT,
+        |_| {},
+    )
+    .unwrap();
 }
 
 /// Returns a fixture with the directories `old` and `backup`. Both have six messages in
@@ -92,18 +98,27 @@ fn add_topic(client: &Client, name: &str) {
 }
 
 fn try_take_over(fixture: &Fixture, name: &str) -> Result<TakenOver, TakeOverError> {
-    corelog::tier::take_over(fixture.path(name), &tier(fixture), OnDivergence::Refuse)
+    corelog::tier::take_over(
+        fixture.path(name),
+        &tier_with_users_file(fixture),
+        OnDivergence::Refuse,
+    )
 }
 
-fn take_over_keeping_local(fixture: &Fixture, name: &str) -> TakenOver {
-    corelog::tier::take_over(fixture.path(name), &tier(fixture), OnDivergence::KeepLocal).unwrap()
+fn take_over_keeping_local_logs(fixture: &Fixture, name: &str) -> TakenOver {
+    corelog::tier::take_over(
+        fixture.path(name),
+        &tier_with_users_file(fixture),
+        OnDivergence::KeepLocal,
+    )
+    .unwrap()
 }
 
 /// Uploads all data of the directory `name`, which shows that every partition can still upload.
 /// Then restores the bucket to the directory `proof` and opens that.
 fn upload_and_restore(fixture: &Fixture, name: &str) -> (Engine, Client) {
     upload_all(fixture, name);
-    restore_read_only(fixture.path("proof"), &tier(fixture)).unwrap();
+    restore_read_only(fixture.path("proof"), &tier_with_users_file(fixture)).unwrap();
     fixture.open("proof")
 }
 

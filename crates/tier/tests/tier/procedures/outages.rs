@@ -10,7 +10,7 @@ use corelog::error::BackupError;
 use corelog::tier::{CatalogConflict, OnDivergence, hand_over, restore, take_over};
 use corelog_tier::{StoreError, StoreErrorKind};
 
-use super::fault_injection::{fault_injecting_tier, tier_losing_responses};
+use super::fault_injection::{fault_injecting_tier, tier_sending_conditional_writes_twice};
 use super::{
     PROCEDURE_TIMEOUT, add_topic, fixture_with_backup, run_with_bucket, run_without_bucket,
 };
@@ -39,7 +39,7 @@ fn backups_restores_and_take_overs_retry_every_failed_store_request() {
             Err(BackupError::Store(_))
         ));
     });
-    restore(fixture.path("first"), &tier_losing_responses(&fixture)).unwrap();
+    restore(fixture.path("first"), &tier_sending_conditional_writes_twice(&fixture)).unwrap();
     restore(fixture.path("second"), &tier).unwrap();
     take_over(fixture.path("backup"), &tier, OnDivergence::Refuse).unwrap();
     run_with_bucket(&fixture, "backup", |client| {

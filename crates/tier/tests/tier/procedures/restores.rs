@@ -17,9 +17,9 @@ use futures_lite::future::block_on;
 
 use super::fault_injection::fault_injecting_tier;
 use super::{
-    OTHER_PARTITION, add_topic, bucket_checksums, consumer_key, file_checksums,
-    fixture_with_backup, run_with_bucket, run_without_bucket, tier, try_take_over, upload_all,
-    upload_and_restore,
+    SECOND_TOPIC_PARTITION, add_topic, bucket_checksums, consumer_key, file_checksums,
+    fixture_with_backup, run_with_bucket, run_without_bucket, tier_with_users_file, try_take_over,
+    upload_all, upload_and_restore,
 };
 use crate::support::{
     Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client,
@@ -63,13 +63,19 @@ fn a_bucket_without_a_catalog_can_be_restored_and_then_taken_back_by_its_first_o
     upload_all(&fixture, "old");
     block_on(fixture.store.delete("catalog")).unwrap();
     let before = bucket_checksums(&fixture);
-    assert!(restore_read_only(fixture.path("drill"), &tier(&fixture)).unwrap().is_catalog_rebuilt);
+    assert!(
+        restore_read_only(fixture.path("drill"), &tier_with_users_file(&fixture))
+            .unwrap()
+            .is_catalog_rebuilt
+    );
     assert_eq!(bucket_checksums(&fixture), before);
     block_on(fixture.store.put("catalog", "junk".into())).unwrap();
-    assert!(restore(fixture.path("new"), &tier(&fixture)).unwrap().is_catalog_rebuilt);
+    assert!(
+        restore(fixture.path("new"), &tier_with_users_file(&fixture)).unwrap().is_catalog_rebuilt
+    );
     for name in ["drill", "new"] {
         run_with_bucket(&fixture, name, |client| {
-            for (id, writer) in [(PARTITION, 1), (third, 2), (OTHER_PARTITION, 3)] {
+            for (id, writer) in [(PARTITION, 1), (third, 2), (SECOND_TOPIC_PARTITION, 3)] {
                 assert_messages(client, id, 0..2, writer);
             }
             assert_eq!(client.offset(third, consumer_key()).wait().unwrap(), Some(1));
@@ -87,13 +93,13 @@ fn a_repeated_restore_deletes_nothing_that_was_put_into_its_directory() {
     fs::write(fixture.path("backup/RESTORE-INCOMPLETE"), "").unwrap();
     let before = file_checksums(&fixture.path("backup"));
     assert!(matches!(
-        restore(fixture.path("backup"), &tier(&fixture)),
+        restore(fixture.path("backup"), &tier_with_users_file(&fixture)),
         Err(RestoreError::NotEmpty { .. })
     ));
     assert_eq!(file_checksums(&fixture.path("backup")), before);
     fs::rename(fixture.path("backup/streams"), fixture.path("backup/saved")).unwrap();
     let before = file_checksums(&fixture.path("backup/saved"));
-    restore(fixture.path("backup"), &tier(&fixture)).unwrap();
+    restore(fixture.path("backup"), &tier_with_users_file(&fixture)).unwrap();
     assert_eq!(file_checksums(&fixture.path("backup/saved")), before);
 }
 
@@ -105,12 +111,12 @@ fn offsets_accepted_as_lost_are_still_skipped_after_a_hand_over_restore_or_take_
     fs::remove_file(partition.join(segment_file_name(8))).unwrap();
     fs::write(partition.join(gap_file_name(&(8..12))), "").unwrap();
     upload_all(&fixture, "old");
-    restore_read_only(fixture.path("drill"), &tier(&fixture)).unwrap();
-    restore(fixture.path("new"), &tier(&fixture)).unwrap();
+    restore_read_only(fixture.path("drill"), &tier_with_users_file(&fixture)).unwrap();
+    restore(fixture.path("new"), &tier_with_users_file(&fixture)).unwrap();
     try_take_over(&fixture, "backup").unwrap();
     for name in ["drill", "new", "backup"] {
         let (_engine, client) = open_with_client(
-            fixture.builder(name).tier(tier(&fixture)).on_gap(OnGap::SkipRepaired),
+            fixture.builder(name).tier(tier_with_users_file(&fixture)).on_gap(OnGap::SkipRepaired),
         );
         let records = client.poll_blocking(PARTITION, Poll::offset(8)).expect(name);
         assert_eq!(records.iter().next().unwrap().unwrap().offset(), 12, "{name}");
@@ -123,14 +129,14 @@ fn a_restore_serves_a_topic_that_is_newer_than_the_buckets_catalog() {
     let older = fixture.bucket_catalog_bytes().unwrap();
     run_without_bucket(&fixture, "old", |client| {
         add_topic(client, "returns");
-        append(client, OTHER_PARTITION, 0..2, 2);
+        append(client, SECOND_TOPIC_PARTITION, 0..2, 2);
     });
     upload_all(&fixture, "old");
     block_on(fixture.store.put("catalog", older)).unwrap();
     let before = bucket_checksums(&fixture);
-    let drill = restore_read_only(fixture.path("drill"), &tier(&fixture)).unwrap();
+    let drill = restore_read_only(fixture.path("drill"), &tier_with_users_file(&fixture)).unwrap();
     assert_eq!((drill.placeholder_streams, bucket_checksums(&fixture)), (vec![1], before));
-    let restored = restore(fixture.path("new"), &tier(&fixture)).unwrap();
+    let restored = restore(fixture.path("new"), &tier_with_users_file(&fixture)).unwrap();
     assert_eq!((restored.placeholder_streams, restored.unlisted), (vec![1], vec![]));
     let (_engine, client) = upload_and_restore(&fixture, "new");
     assert_messages(&client, client.catalog().partition("shop", "orders", 0).unwrap(), 0..6, 1);
@@ -141,7 +147,7 @@ fn a_restore_serves_a_topic_that_is_newer_than_the_buckets_catalog() {
 fn a_restore_refuses_a_new_directory_that_already_has_a_message() {
     let fixture = fixture_with_backup();
     let builder = fixture.builder("new").journal(true).journal_bytes(1 << 20).journal_above(0);
-    let (engine, client) = open_with_client(builder.tier(tier(&fixture)));
+    let (engine, client) = open_with_client(builder.tier(tier_with_users_file(&fixture)));
     until("refused", || client.tier_status_if_new().unwrap(), |it| it.needs_restore);
     create_orders_topic(&client, 1, 1 << 20);
     let batch = corelog::BatchBuilder::build([corelog::Message::new(b"kept")]).unwrap();
@@ -152,7 +158,7 @@ fn a_restore_refuses_a_new_directory_that_already_has_a_message() {
     }
     engine.close_blocking().unwrap();
     for name in ["journaled", "new"] {
-        let refused = restore(fixture.path(name), &tier(&fixture));
+        let refused = restore(fixture.path(name), &tier_with_users_file(&fixture));
         assert!(matches!(refused, Err(RestoreError::NotEmpty { .. })), "{name}");
     }
 }

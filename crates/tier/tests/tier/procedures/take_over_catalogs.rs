@@ -16,9 +16,9 @@ use futures_lite::future::block_on;
 
 use super::fault_injection::fault_injecting_tier;
 use super::{
-    OTHER_PARTITION, add_topic, consumer_key, copy_path, expect_take_over_error, file_checksums,
-    fixture_with_backup, run_with_bucket, run_without_bucket, take_over_keeping_local,
-    try_take_over, upload_all, upload_and_restore,
+    SECOND_TOPIC_PARTITION, add_topic, consumer_key, copy_path, expect_take_over_error,
+    file_checksums, fixture_with_backup, run_with_bucket, run_without_bucket,
+    take_over_keeping_local_logs, try_take_over, upload_all, upload_and_restore,
 };
 use crate::support::{
     Fixture, PARTITION, append, assert_messages, open_with_client, wait_for_catalog_upload,
@@ -33,7 +33,7 @@ fn a_bucket_take_over_merges_local_and_bucket_streams_topics_groups_and_files() 
         client.catalog().add_partitions("shop", "orders", 1).wait().unwrap();
         client.catalog().create_group("shop", "orders", "billing").wait().unwrap();
         client.catalog().rename_stream("shop", "store").wait().unwrap();
-        append(client, OTHER_PARTITION, 0..2, 1);
+        append(client, SECOND_TOPIC_PARTITION, 0..2, 1);
         append(client, added, 0..1, 1);
     });
     fs::write(fixture.path("old/users"), "alice, bob").unwrap();
@@ -48,7 +48,7 @@ fn a_bucket_take_over_merges_local_and_bucket_streams_topics_groups_and_files() 
     assert_eq!(fs::read(fixture.path("proof/users")).unwrap(), b"alice, bob");
     assert!(client.catalog().group("store", "orders", "billing").is_some());
     assert!(client.catalog().stream("stream-1-1").is_some());
-    assert_messages(&client, OTHER_PARTITION, 0..2, 1);
+    assert_messages(&client, SECOND_TOPIC_PARTITION, 0..2, 1);
     assert_messages(&client, added, 0..1, 1);
 }
 
@@ -58,7 +58,7 @@ fn taking_the_bucket_back_from_a_copied_data_directory_undoes_the_copys_deletion
     run_without_bucket(&fixture, "old", |client| {
         add_topic(client, "returns");
         client.catalog().create_group("shop", "returns", "billing").wait().unwrap();
-        append(client, OTHER_PARTITION, 0..2, 1);
+        append(client, SECOND_TOPIC_PARTITION, 0..2, 1);
     });
     upload_all(&fixture, "old");
     copy_path(&fixture, "old", "copy");
@@ -78,7 +78,7 @@ fn taking_the_bucket_back_from_a_copied_data_directory_undoes_the_copys_deletion
     assert!(try_take_over(&fixture, "old").unwrap().changes.is_empty());
     let (_engine, client) = upload_and_restore(&fixture, "old");
     assert_messages(&client, PARTITION, 0..6, 1);
-    assert_messages(&client, OTHER_PARTITION, 0..2, 1);
+    assert_messages(&client, SECOND_TOPIC_PARTITION, 0..2, 1);
     assert_eq!(client.offset(PARTITION, consumer_key()).wait().unwrap(), None);
     assert!(client.catalog().group("shop", "returns", "billing").is_some());
     assert_eq!(fs::read(fixture.path("proof/users")).unwrap(), b"alice");
@@ -128,18 +128,18 @@ fn a_backup_taking_over_the_bucket_applies_a_later_purge_and_moves_its_old_files
 fn two_different_topics_with_one_id_are_reported_as_diverged() {
     let fixture = fixture_with_backup();
     for (name, writer) in [("old", 1), ("backup", 2)] {
-        super::run_writable_without_bucket(&fixture, name, |client| {
+        super::run_without_bucket_allowing_appends(&fixture, name, |client| {
             add_topic(client, name);
-            append(client, OTHER_PARTITION, 0..2, writer);
+            append(client, SECOND_TOPIC_PARTITION, 0..2, writer);
         });
     }
     upload_all(&fixture, "old");
     assert!(
-        matches!(expect_take_over_error(&fixture, "backup"), TakeOverError::Diverged(all) if all[0].partition == OTHER_PARTITION)
+        matches!(expect_take_over_error(&fixture, "backup"), TakeOverError::Diverged(all) if all[0].partition == SECOND_TOPIC_PARTITION)
     );
     let theirs = fixture.incarnations_in_bucket()[1];
-    assert_eq!(take_over_keeping_local(&fixture, "backup").unlisted, [theirs]);
-    assert_messages(&upload_and_restore(&fixture, "backup").1, OTHER_PARTITION, 0..2, 2);
+    assert_eq!(take_over_keeping_local_logs(&fixture, "backup").unlisted, [theirs]);
+    assert_messages(&upload_and_restore(&fixture, "backup").1, SECOND_TOPIC_PARTITION, 0..2, 2);
     assert_eq!(fixture.object_keys(theirs).len(), 3);
     assert!(try_take_over(&fixture, "backup").unwrap().placeholder_streams.is_empty());
 
@@ -163,7 +163,7 @@ fn a_take_over_puts_an_uploaded_topic_that_no_catalog_lists_into_a_placeholder_s
         let older = fixture.bucket_catalog_bytes().unwrap();
         run_without_bucket(&fixture, "old", |client| {
             add_topic(client, "returns");
-            append(client, OTHER_PARTITION, 0..2, 2);
+            append(client, SECOND_TOPIC_PARTITION, 0..2, 2);
         });
         upload_all(&fixture, "old");
         block_on(fixture.store.delete("catalog")).unwrap();
@@ -238,7 +238,7 @@ fn a_take_over_of_an_unrelated_or_empty_bucket_is_refused() {
 
     fs::rename(other.path("backup"), empty.path("other")).unwrap();
     assert!(matches!(expect_take_over_error(&empty, "other"), TakeOverError::EmptyBucket));
-    take_over_keeping_local(&empty, "other");
+    take_over_keeping_local_logs(&empty, "other");
     run_with_bucket(&empty, "other", |client| {
         append(client, PARTITION, 6..9, 1);
         wait_for_evicted_segments(client, 1);

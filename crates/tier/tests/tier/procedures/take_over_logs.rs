@@ -13,10 +13,11 @@ use corelog::{Ack, BatchBuilder, Client, Message, Poll};
 
 use super::fault_injection::fault_injecting_tier;
 use super::{
-    OTHER_PARTITION, add_topic, bucket_checksums, consumer_key, copy_path, expect_take_over_error,
-    file_checksums, fixture_with_backup, run_with_bucket, run_without_bucket,
-    run_writable_without_bucket, take_over_keeping_local, tier, try_take_over, upload_all,
-    upload_and_restore, with_tier_owner_file_hidden,
+    SECOND_TOPIC_PARTITION, add_topic, bucket_checksums, consumer_key, copy_path,
+    expect_take_over_error, file_checksums, fixture_with_backup, run_with_bucket,
+    run_without_bucket, run_without_bucket_allowing_appends, take_over_keeping_local_logs,
+    tier_with_users_file, try_take_over, upload_all, upload_and_restore,
+    with_tier_owner_file_hidden,
 };
 use crate::support::{
     Fixture, PARTITION, append, assert_messages, open_with_client, wait_for_catalog_upload,
@@ -90,7 +91,9 @@ fn a_take_over_extends_an_outdated_partition_directory_from_the_bucket() {
 fn a_take_over_keeps_a_local_log_that_is_ahead_of_the_bucket() {
     let fixture = fixture_with_backup();
     upload_all(&fixture, "old");
-    run_writable_without_bucket(&fixture, "backup", |client| append(client, PARTITION, 6..11, 2));
+    run_without_bucket_allowing_appends(&fixture, "backup", |client| {
+        append(client, PARTITION, 6..11, 2)
+    });
     assert!(try_take_over(&fixture, "backup").unwrap().changes.is_empty());
     let (_engine, client) = upload_and_restore(&fixture, "backup");
     assert_messages(&client, PARTITION, 0..6, 1);
@@ -100,19 +103,21 @@ fn a_take_over_keeps_a_local_log_that_is_ahead_of_the_bucket() {
 #[test]
 fn a_take_over_refuses_diverged_logs_but_either_the_bucket_or_local_log_can_be_chosen() {
     let fixture = fixture_with_lagging_backup();
-    run_writable_without_bucket(&fixture, "backup", |client| append(client, PARTITION, 6..10, 2));
+    run_without_bucket_allowing_appends(&fixture, "backup", |client| {
+        append(client, PARTITION, 6..10, 2)
+    });
     assert_eq!(
         divergence_offset_and_log_ends(expect_take_over_error(&fixture, "backup")),
         (6, 10, 14)
     );
-    restore(fixture.path("new"), &tier(&fixture)).unwrap();
+    restore(fixture.path("new"), &tier_with_users_file(&fixture)).unwrap();
     run_with_bucket(&fixture, "new", |client| {
         assert_messages(client, PARTITION, 0..14, 1);
         wait_for_catalog_upload(client);
     });
 
     let before = bucket_checksums(&fixture);
-    let changes = take_over_keeping_local(&fixture, "backup").changes;
+    let changes = take_over_keeping_local_logs(&fixture, "backup").changes;
     let [(PARTITION, Adjustment::Forked { offset: 6, kept })] = &changes[..] else {
         panic!("{changes:?}")
     };
@@ -130,7 +135,7 @@ fn a_take_over_refuses_diverged_logs_but_either_the_bucket_or_local_log_can_be_c
         divergence_offset_and_log_ends(expect_take_over_error(&fixture, "new")),
         (6, 14, 10)
     );
-    take_over_keeping_local(&fixture, "new");
+    take_over_keeping_local_logs(&fixture, "new");
     upload_all(&fixture, "new");
     run_with_bucket(&fixture, "new", |client| drop(assert_messages(client, PARTITION, 0..14, 1)));
 }
@@ -164,14 +169,16 @@ fn a_take_over_includes_journaled_batches_when_comparing_the_local_log_with_the_
 }
 
 #[test]
-fn a_take_over_moves_aside_a_log_ending_before_the_buckets_unless_it_has_newer_appends() {
+fn a_local_log_ending_before_the_bucket_log_starts_is_moved_aside_unless_it_is_newer() {
     let fixture = fixture_with_lagging_backup();
     run_with_bucket(&fixture, "old", |client| {
         assert_eq!(client.trim_to(PARTITION, 12).wait().unwrap().start, 12)
     });
     upload_all(&fixture, "old");
     copy_path(&fixture, "backup", "used");
-    run_writable_without_bucket(&fixture, "used", |client| append(client, PARTITION, 6..7, 2));
+    run_without_bucket_allowing_appends(&fixture, "used", |client| {
+        append(client, PARTITION, 6..7, 2)
+    });
     assert_eq!(
         divergence_offset_and_log_ends(expect_take_over_error(&fixture, "used")),
         (6, 7, 14)
@@ -185,7 +192,7 @@ fn a_take_over_moves_aside_a_log_ending_before_the_buckets_unless_it_has_newer_a
 }
 
 #[test]
-fn a_take_over_removes_only_the_offset_reuse_markers_that_the_buckets_log_contradicts() {
+fn a_take_over_removes_only_the_history_fork_records_that_the_buckets_log_contradicts() {
     let fixture = fixture_with_lagging_backup();
     let forks = [Fork { offset: 5, epoch: u64::MAX }, Fork { offset: 5, epoch: 1 }];
     let paths = forks.map(|fork| fixture.path("backup").join(PARTITION_DIR).join(fork.file_name()));
@@ -199,10 +206,12 @@ fn a_take_over_that_crashes_at_any_write_can_be_repeated() {
     let fixture = fixture_with_lagging_backup();
     run_without_bucket(&fixture, "old", |client| {
         add_topic(client, "returns");
-        append(client, OTHER_PARTITION, 0..2, 1);
+        append(client, SECOND_TOPIC_PARTITION, 0..2, 1);
     });
     upload_all(&fixture, "old");
-    run_writable_without_bucket(&fixture, "backup", |client| append(client, PARTITION, 6..7, 2));
+    run_without_bucket_allowing_appends(&fixture, "backup", |client| {
+        append(client, PARTITION, 6..7, 2)
+    });
     for writes in 0.. {
         let left = AtomicI64::new(writes);
         let tier = fault_injecting_tier(&fixture, move |key, is_write| {
@@ -225,5 +234,5 @@ fn a_take_over_that_crashes_at_any_write_can_be_repeated() {
     let (_engine, client) = upload_and_restore(&fixture, "backup");
     assert_messages(&client, PARTITION, 0..6, 1);
     assert_messages(&client, PARTITION, 6..7, 2);
-    assert_messages(&client, OTHER_PARTITION, 0..2, 1);
+    assert_messages(&client, SECOND_TOPIC_PARTITION, 0..2, 1);
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 use corelog_tier::{ObjectStore, Store};
 use futures_lite::future::block_on;
 
-use super::mock::{self, listen, object_response, respond};
+use super::mock::{self, object_response, respond_to_requests, spawn_mock_server};
 use crate::support::CREDENTIALS;
 
 #[test]
@@ -28,8 +28,8 @@ fn http_needs_no_ca_certificates() {
 fn credentials_role_in_the_url_selects_the_instance_role_even_if_access_keys_are_set() {
     let credentials = r#"{"AccessKeyId": "role", "SecretAccessKey": "secret",
         "Token": "temporary", "Expiration": "2999-01-01T00:00:00Z"}"#;
-    let address = listen(move |_, socket| {
-        respond(socket, |head| match head {
+    let address = spawn_mock_server(move |_, socket| {
+        respond_to_requests(socket, |head| match head {
             _ if head.contains("security-credentials/name") => object_response(head, credentials),
             _ if head.contains("/latest/") => object_response(head, "name"),
             _ => object_response(head, head),

@@ -10,7 +10,9 @@ use corelog_tier::Store;
 use crate::support::CREDENTIALS;
 
 /// Calls `serve` with each connection and its number, on a thread of its own.
-pub(super) fn listen(serve: impl Fn(usize, TcpStream) + Send + Sync + 'static) -> SocketAddr {
+pub(super) fn spawn_mock_server(
+    serve: impl Fn(usize, TcpStream) + Send + Sync + 'static,
+) -> SocketAddr {
     let (listener, serve) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(serve));
     let address = listener.local_addr().unwrap();
     thread::spawn(move || {
@@ -24,7 +26,7 @@ pub(super) fn listen(serve: impl Fn(usize, TcpStream) + Send + Sync + 'static) -
 
 /// Responds to each request on `socket`. `reply` gets the request line and headers in lower case,
 /// and returns the response.
-pub(super) fn respond(socket: impl Read + Write, reply: impl Fn(&str) -> String) {
+pub(super) fn respond_to_requests(socket: impl Read + Write, reply: impl Fn(&str) -> String) {
     let mut socket = BufReader::new(socket);
     let mut exchange = || {
         let mut head = String::new();
@@ -61,7 +63,9 @@ pub(super) fn object_response(head: &str, content: &str) -> String {
 pub(super) fn store_with_responder(
     reply: impl Fn(usize, &str) -> String + Send + Sync + 'static,
 ) -> Store {
-    store_at(listen(move |number, socket| respond(socket, |head| reply(number, head))))
+    store_at(spawn_mock_server(move |number, socket| {
+        respond_to_requests(socket, |head| reply(number, head))
+    }))
 }
 
 pub(super) fn store_at(address: SocketAddr) -> Store {

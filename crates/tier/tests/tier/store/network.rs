@@ -48,15 +48,17 @@ fn a_stalled_read_resumes_unless_the_object_has_changed() {
 #[test]
 fn a_slow_reply_is_used_although_the_hedged_request_fails() {
     let has_failed = Barrier::new(2);
-    let store = mock::store_at(mock::listen(move |connection, socket| {
+    let store = mock::store_at(mock::spawn_mock_server(move |connection, socket| {
         if connection == 0 {
-            return mock::respond(socket, |head| {
+            return mock::respond_to_requests(socket, |head| {
                 has_failed.wait();
                 object_response(head, "abcdef")
             });
         }
         // This returns when the client has read the reply and closed the connection.
-        mock::respond(socket, |_| "HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\n\r\n".to_owned());
+        mock::respond_to_requests(socket, |_| {
+            "HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\n\r\n".to_owned()
+        });
         has_failed.wait();
     }));
     assert_eq!(block_on(store.get_range("a", 0..2)).unwrap(), "ab");

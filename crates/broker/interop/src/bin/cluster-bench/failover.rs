@@ -30,7 +30,7 @@ pub async fn measure_failover_times(args: &Args) {
         let killed = Instant::now();
         cluster.nodes[leader].kill();
         let fresh = async {
-            write_through_new_connections(&survivors).await;
+            retry_send_on_new_connections(&survivors).await;
             killed.elapsed().as_secs_f64()
         };
         let existing = async {
@@ -59,7 +59,7 @@ pub async fn measure_failover_times(args: &Args) {
 
 /// Starts a new attempt every 200 ms until one succeeds, so that no attempt waits for another's
 /// retries.
-async fn write_through_new_connections(endpoints: &[Endpoint]) {
+async fn retry_send_on_new_connections(endpoints: &[Endpoint]) {
     let mut attempts = JoinSet::new();
     for endpoint in endpoints.iter().cycle() {
         let endpoint = endpoint.clone();

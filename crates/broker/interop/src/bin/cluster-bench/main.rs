@@ -4,7 +4,7 @@
 mod failover;
 mod throughput;
 
-use corelog_interop::{directory_for_data, id, program_path_from_env};
+use corelog_interop::{id, program_path_from_env, test_data_parent_dir};
 use iggy::prelude::*;
 use tempfile::TempDir;
 use throughput::Workload;
@@ -31,7 +31,7 @@ struct Args {
 
 #[tokio::main]
 async fn main() {
-    let Some(args) = parse() else {
+    let Some(args) = parse_args() else {
         eprintln!("{USAGE}");
         std::process::exit(2);
     };
@@ -59,7 +59,7 @@ async fn main() {
     }
 }
 
-fn parse() -> Option<Args> {
+fn parse_args() -> Option<Args> {
     let broker = String::new();
     let mut args = Args {
         broker_executable: broker,
@@ -87,7 +87,7 @@ fn parse() -> Option<Args> {
 }
 
 fn create_temp_dir() -> TempDir {
-    tempfile::tempdir_in(directory_for_data()).unwrap()
+    tempfile::tempdir_in(test_data_parent_dir()).unwrap()
 }
 
 /// Creates the durable topic that [`send`] writes to.

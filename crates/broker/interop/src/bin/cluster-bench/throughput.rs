@@ -22,7 +22,7 @@ struct RunResult {
     /// The payload throughput of each node, in MB/s.
     megabytes_per_second: f64,
     /// Device bytes written per payload byte on each node, in ascending order.
-    write_amplification: Vec<f64>,
+    write_amplification_per_node: Vec<f64>,
 }
 
 /// Measures independent brokers and a cluster in alternating order, and prints the results.
@@ -52,10 +52,12 @@ pub async fn compare_cluster_with_single_brokers(args: &Args, workload: Workload
     line("ratio, %", 0, &|single, cluster| {
         100.0 * cluster.megabytes_per_second / single.megabytes_per_second
     });
-    line("device bytes per byte, single broker", 3, &|single, _| single.write_amplification[1]);
+    line("device bytes per byte, single broker", 3, &|single, _| {
+        single.write_amplification_per_node[1]
+    });
     for (rank, name) in ["lowest", "middle", "highest"].into_iter().enumerate() {
         line(&format!("device bytes per byte, {name} node"), 3, &|_, c| {
-            c.write_amplification[rank]
+            c.write_amplification_per_node[rank]
         });
     }
 }
@@ -66,7 +68,8 @@ async fn measure_single_brokers(args: &Args, workload: Workload) -> RunResult {
         ["a", "b", "c"].map(|name| Node::new(&args.broker_executable, directory.path(), name));
     nodes.iter_mut().for_each(|node| node.spawn(&["--shards", &args.shards.to_string()]));
     nodes.iter_mut().try_for_each(Node::await_listening).unwrap();
-    let endpoints = nodes.each_ref().map(|n| Endpoint { address: n.client.address(), ca: None });
+    let endpoints =
+        nodes.each_ref().map(|n| Endpoint { address: n.client_port.address(), ca: None });
     measure_workload(args, workload, &nodes, &endpoints, || ()).await
 }
 
@@ -123,7 +126,10 @@ async fn measure_workload(
     let mut device_bytes: Vec<f64> =
         device_bytes().zip(before).map(|(after, before)| (after - before) as f64 / bytes).collect();
     device_bytes.sort_by(f64::total_cmp);
-    RunResult { megabytes_per_second: bytes / seconds / 1e6, write_amplification: device_bytes }
+    RunResult {
+        megabytes_per_second: bytes / seconds / 1e6,
+        write_amplification_per_node: device_bytes,
+    }
 }
 
 fn batch(workload: Workload) -> Vec<IggyMessage> {

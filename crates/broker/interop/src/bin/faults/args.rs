@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use corelog_interop::program_path_from_env;
 
 use crate::damage_matrix::{self, DamageCase};
-use crate::damage_recovery::UNREPAIRED_VIOLATION;
+use crate::damage_recovery::UNREPAIRED_DAMAGE_VIOLATION;
 use crate::fault::{Fault, SCENARIO_FAULT_WEIGHTS, TRANSIENT_FAULT_WEIGHTS};
 use crate::partition_model::LOST_BATCH_VIOLATION;
 
@@ -26,7 +26,7 @@ const CANARIES: [(&str, &str, &str); 4] = [
     ("early-ack", "IsolateAndKillLeader", LOST_BATCH_VIOLATION),
     ("local-retention", "MissLongerExpiry", LOST_BATCH_VIOLATION),
     ("trusted-damage", "DamageVoter", LOST_BATCH_VIOLATION),
-    ("no-repair", "RotEverywhere", UNREPAIRED_VIOLATION),
+    ("no-repair", "RotEverywhere", UNREPAIRED_DAMAGE_VIOLATION),
 ];
 
 #[derive(Default)]
@@ -36,29 +36,31 @@ pub struct Args {
     pub seed: u64,
     pub uses_simulated_disks: bool,
     pub nodes: Option<usize>,
-    pub client_pause_factor: u32,
+    pub client_think_time_multiplier: u32,
     /// The kinds of fault to inject, with their weights.
     pub weighted_fault_kinds: Vec<(Fault, usize)>,
     pub damage_cases: Vec<DamageCase>,
     pub canary: Option<&'static str>,
     /// The prefix of the violation that the canary must cause. Empty without a canary.
-    pub expected_violation: &'static str,
+    pub canary_violation_prefix: &'static str,
 }
 
 impl Args {
     pub fn parse() -> Option<Args> {
         let (mut args, mut numbers) =
-            (Args { client_pause_factor: 1, ..Args::default() }, Vec::new());
+            (Args { client_think_time_multiplier: 1, ..Args::default() }, Vec::new());
         let mut only = None;
         for word in std::env::args().skip(1) {
             match word.split_once('=') {
                 None if word == "--power-cuts" => args.uses_simulated_disks = true,
                 Some(("--nodes", count @ ("3" | "5"))) => args.nodes = count.parse().ok(),
-                Some(("--pace", factor)) => args.client_pause_factor = factor.parse().ok()?,
+                Some(("--pace", factor)) => {
+                    args.client_think_time_multiplier = factor.parse().ok()?
+                }
                 Some(("--only", names)) => only = Some(names.to_owned()),
                 Some(("--canary", name)) => {
                     let (name, kinds, expected) = CANARIES.into_iter().find(|it| it.0 == name)?;
-                    (args.canary, args.expected_violation) = (Some(name), expected);
+                    (args.canary, args.canary_violation_prefix) = (Some(name), expected);
                     only.get_or_insert(kinds.to_owned());
                 }
                 _ => numbers.push(word.parse::<u64>().ok()?),
@@ -90,7 +92,7 @@ impl Args {
     /// Whether `violations` end the campaign. Without a canary any violation does. With a canary,
     /// only the expected violation does.
     pub fn should_stop_for(&self, violations: &[String]) -> bool {
-        violations.iter().any(|what| what.starts_with(self.expected_violation))
+        violations.iter().any(|what| what.starts_with(self.canary_violation_prefix))
     }
 
     fn select_faults_by_name(&mut self, name: &str) -> Option<()> {

@@ -36,7 +36,7 @@ pub async fn audit_broker_data(
         let found = stored_offset(&client, &reader, &id(STREAM), &id(topic), partition).await?;
         shared.record_if_violation(location, shared.partition_model(at).check_stored_offset(found));
     }
-    shared.record_if_violation(location, model.check(&client).await?);
+    shared.record_if_violation(location, model.check_against_broker(&client).await?);
     for user in model.users() {
         let login = endpoint.login(user, user).await.map(drop);
         shared.record_if_violation(

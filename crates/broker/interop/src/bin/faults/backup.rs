@@ -24,14 +24,16 @@ pub fn back_up_during_repair_from_peers(
     node: usize,
     random: &mut Rng,
 ) -> Result<(), String> {
-    let (required_ends, index) = (end_offsets(&harness.shared), harness.committed_index()?);
+    let (required_ends, index) = (end_offsets(&harness.round_state), harness.committed_index()?);
     let start = |harness: &mut Harness| {
-        let missing = harness.cluster.nodes[node].metric("missing_messages");
-        harness.log(&format!("  node {node}: backup with {missing:?} messages missing"));
+        let missing = harness.cluster.nodes[node].cluster_metric("missing_messages");
+        harness.append_to_fault_log(&format!(
+            "  node {node}: backup with {missing:?} messages missing"
+        ));
         let path = harness.directory.join("backup");
         RunningBackup {
             required_end_offsets: required_ends,
-            ..RunningBackup::start(harness.broker_command(node), path, &harness.shared)
+            ..RunningBackup::start(harness.broker_command(node), path, &harness.round_state)
         }
     };
     harness.await_applied(node, index, RECOVERY_TIMEOUT)?;
@@ -46,9 +48,9 @@ pub fn back_up_during_repair_from_peers(
     // The backup may block until the missing messages arrive.
     let _ = backup.wait(Duration::from_secs(3));
     harness.set_all_links_of(node, LinkState::Open);
-    backup.wait_and_verify(true, &harness.shared)?;
+    backup.wait_and_verify(true, &harness.round_state)?;
     harness.cluster.await_ready_leader()?;
-    start(harness).wait_and_verify(false, &harness.shared)
+    start(harness).wait_and_verify(false, &harness.round_state)
 }
 
 /// Returns the end offsets of the partitions without retention.

@@ -31,11 +31,11 @@ impl Batch {
     /// Creates a random batch. A large batch is near or above the size at which the Raft WAL stores
     /// only a reference to it. A small batch is stored in the Raft WAL itself.
     pub fn new(random: &mut Rng, is_large: bool) -> Batch {
-        let count = random.within(1..12);
+        let count = random.number_in_range(1..12);
         let bytes = match is_large {
-            true if random.once_in(40) => random.within(500_000..1_000_000),
-            true => random.within(60_000..140_000),
-            false => random.within(0..4000),
+            true if random.once_in(40) => random.number_in_range(500_000..1_000_000),
+            true => random.number_in_range(60_000..140_000),
+            false => random.number_in_range(0..4000),
         };
         Batch {
             number: random.next_u64(),
@@ -74,7 +74,8 @@ impl Batch {
     fn payload(self, index: u64) -> Vec<u8> {
         let mut payload = [self.number, self.count, self.len, index].map(u64::to_le_bytes).concat();
         let rest = self.len as usize - PAYLOAD_HEADER_LEN;
-        let from = Rng::new(self.number ^ index).within(0..RANDOM_FILLER_BYTES.len() - rest);
+        let from =
+            Rng::new(self.number ^ index).number_in_range(0..RANDOM_FILLER_BYTES.len() - rest);
         payload.extend_from_slice(&RANDOM_FILLER_BYTES[from..from + rest]);
         payload
     }

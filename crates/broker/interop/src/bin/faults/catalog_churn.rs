@@ -42,7 +42,7 @@ impl ExpectedNames {
         Some(name)
     }
 
-    fn check(&self, found: impl Iterator<Item = String>) -> Result<(), String> {
+    fn check_listed_names(&self, found: impl Iterator<Item = String>) -> Result<(), String> {
         let found: BTreeSet<String> = found.filter(|name| !self.may_exist.contains(name)).collect();
         if found == self.must_exist {
             return Ok(());
@@ -67,10 +67,16 @@ impl CatalogModel {
     }
 
     /// Compares a broker with the model. The inner error is a violation.
-    pub async fn check(&self, client: &IggyClient) -> Result<Result<(), String>, IggyError> {
+    pub async fn check_against_broker(
+        &self,
+        client: &IggyClient,
+    ) -> Result<Result<(), String>, IggyError> {
         let topics = client.get_topics(&id(STREAM)).await?.into_iter().map(|topic| topic.name);
         let users = client.get_users().await?.into_iter().map(|user| user.username);
-        let names = self.topics.check(topics).and(self.users.check(users.filter(|u| u != USER)));
+        let names = self
+            .topics
+            .check_listed_names(topics)
+            .and(self.users.check_listed_names(users.filter(|u| u != USER)));
         if names.is_err() {
             return Ok(names);
         }
@@ -101,10 +107,10 @@ impl CatalogModel {
 
 /// Changes the catalog until the round ends.
 pub async fn churn_topics_and_users(mut session: ClientSession) -> CatalogModel {
-    let shared = session.shared.clone();
+    let shared = session.round_state.clone();
     let mut model = CatalogModel::default();
     for number in (0..).take_while(|_| shared.is_running()) {
-        while shared.is_churn_paused.load(Relaxed) {
+        while shared.is_catalog_churn_paused.load(Relaxed) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         let name = format!("name-{number:06}");
@@ -114,7 +120,7 @@ pub async fn churn_topics_and_users(mut session: ClientSession) -> CatalogModel 
             model.batches_by_topic.remove(&old);
             let delete =
                 async |client: &IggyClient| client.delete_topic(&id(STREAM), &id(&old)).await;
-            if request_valid_change(&mut session, delete).await.is_ok() {
+            if request_change_and_check_error(&mut session, delete).await.is_ok() {
                 model.topics.may_exist.remove(&old);
             }
         }
@@ -122,10 +128,13 @@ pub async fn churn_topics_and_users(mut session: ClientSession) -> CatalogModel 
             let create = async |client: &IggyClient| {
                 client.create_user(&name, &name, UserStatus::Active, None).await
             };
-            model.users.record_creation(&name, &request_valid_change(&mut session, create).await);
+            model.users.record_creation(
+                &name,
+                &request_change_and_check_error(&mut session, create).await,
+            );
         }
         if let Some(old) = model.users.take_oldest_if_over_limit()
-            && request_valid_change(&mut session, async |client| {
+            && request_change_and_check_error(&mut session, async |client| {
                 client.delete_user(&id(&old)).await
             })
             .await
@@ -133,7 +142,9 @@ pub async fn churn_topics_and_users(mut session: ClientSession) -> CatalogModel 
         {
             model.users.may_exist.remove(&old);
         }
-        if let Ok(result) = session.request(async |client| model.check(client).await).await {
+        if let Ok(result) =
+            session.request(async |client| model.check_against_broker(client).await).await
+        {
             shared.record_if_violation(STREAM, result);
         }
         session.pause(0..600).await;
@@ -150,21 +161,26 @@ async fn add_topic(
 ) -> Result<(), IggyError> {
     let (stream, topic, reader) = (id(STREAM), id(name), Consumer::new(id(MANUAL_COMMIT_CONSUMER)));
     let options = TopicCreateOptions { partitions_count: Some(1), ..TopicCreateOptions::default() };
-    let created =
-        request_valid_change(session, async |c| c.create_topic(&stream, name, &options).await)
-            .await;
+    let created = request_change_and_check_error(session, async |c| {
+        c.create_topic(&stream, name, &options).await
+    })
+    .await;
     model.topics.record_creation(name, &created);
     created?;
     let mut batches = send_random_batches(session, &topic).await?;
-    request_valid_change(session, async |c| c.create_consumer_group(&stream, &topic, GROUP).await)
-        .await?;
-    request_valid_change(session, async |c| {
+    request_change_and_check_error(session, async |c| {
+        c.create_consumer_group(&stream, &topic, GROUP).await
+    })
+    .await?;
+    request_change_and_check_error(session, async |c| {
         c.store_consumer_offset(&reader, &stream, &topic, Some(0), 0).await
     })
     .await?;
     if session.random.once_in(2) {
-        request_valid_change(session, async |client| client.purge_topic(&stream, &topic).await)
-            .await?;
+        request_change_and_check_error(session, async |client| {
+            client.purge_topic(&stream, &topic).await
+        })
+        .await?;
         batches = send_random_batches(session, &topic).await?;
     }
     model.batches_by_topic.insert(name.to_owned(), batches);
@@ -177,10 +193,10 @@ async fn send_random_batches(
 ) -> Result<Vec<Batch>, IggyError> {
     let (stream, to) = (id(STREAM), Partitioning::partition_id(0));
     let mut batches = Vec::new();
-    for _ in 0..session.random.within(1..4) {
+    for _ in 0..session.random.number_in_range(1..4) {
         let is_large = session.random.once_in(2);
         let batch = Batch::new(&mut session.random, is_large);
-        request_valid_change(session, async |c| {
+        request_change_and_check_error(session, async |c| {
             c.send_messages(&stream, topic, &to, &mut batch.messages()).await
         })
         .await?;
@@ -191,18 +207,18 @@ async fn send_random_batches(
 
 /// Sends a valid change request. Records a violation if it fails with "not found" or "already
 /// exists", which no fault can explain.
-async fn request_valid_change<T>(
+async fn request_change_and_check_error<T>(
     session: &mut ClientSession,
     request: impl AsyncFnOnce(&IggyClient) -> Result<T, IggyError>,
 ) -> Result<T, IggyError> {
     let result = session.request(request).await;
     match &result {
-        Ok(_) => {
-            session.shared.add_to_counter("acknowledged changes of passing topics and users", 1)
-        }
+        Ok(_) => session
+            .round_state
+            .add_to_counter("acknowledged changes of passing topics and users", 1),
         Err(error) if ["not_found", "exists"].iter().any(|s| error.as_string().ends_with(s)) => {
             session
-                .shared
+                .round_state
                 .record_if_violation(STREAM, Err(format!("a valid change failed: {error}")));
         }
         Err(_) => {}

@@ -31,12 +31,12 @@ impl ShiftableClock {
         let env = [("LD_PRELOAD", library), ("FAULTS_CLOCK", path)];
         let env = env.map(|(name, path)| (name, path.display().to_string())).to_vec();
         let clock = ShiftableClock { shift_file: File::create(path).unwrap(), env };
-        clock.shift(0);
+        clock.set_shift(0);
         clock
     }
 
     /// Sets the clock's offset from the machine's clock.
-    pub fn shift(&self, seconds: i64) {
+    pub fn set_shift(&self, seconds: i64) {
         self.shift_file.write_all_at(&seconds.to_ne_bytes(), 0).unwrap();
     }
 }
@@ -53,7 +53,7 @@ mod tests {
             &directory.path().join("shift"),
         );
         let [before, after] = [0, YEAR_SECONDS].map(|seconds| {
-            clock.shift(seconds);
+            clock.set_shift(seconds);
             let date = run_command(Command::new("date").arg("+%s").envs(clock.env.clone()));
             date.unwrap().parse::<i64>().unwrap()
         });

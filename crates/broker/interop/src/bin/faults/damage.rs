@@ -11,7 +11,7 @@ use corelog_interop::wait_for;
 use corelog_io::sim::Rng;
 
 use crate::damage_matrix::{self, Damage, DamageCase};
-use crate::damage_recovery::{UNREPAIRED_VIOLATION, recover_damaged_node};
+use crate::damage_recovery::{UNREPAIRED_DAMAGE_VIOLATION, recover_damaged_node};
 use crate::disk::run_command;
 use crate::harness::{Harness, ProcessState};
 use crate::random::RngExt;
@@ -29,7 +29,7 @@ pub fn inject_next_damage_case(harness: &mut Harness, random: &mut Rng) -> Resul
         random.shuffle(&mut pairs);
         let found = pairs.into_iter().find_map(|(node, at)| {
             let (data, bucket) =
-                (&harness.cluster.nodes[node].data, harness.buckets[node].as_deref());
+                (&harness.cluster.nodes[node].data_dir, harness.buckets[node].as_deref());
             Some((
                 node,
                 at,
@@ -37,11 +37,11 @@ pub fn inject_next_damage_case(harness: &mut Harness, random: &mut Rng) -> Resul
             ))
         });
         let Some((node, at, path)) = found else { continue };
-        harness.log(&format!("  node {node}: {case}, {}", path.display()));
+        harness.append_to_fault_log(&format!("  node {node}: {case}, {}", path.display()));
         if damage_and_await_recovery(harness, case, node, at, &path, random)
             .map_err(|why| format!("{why} ({case})"))?
         {
-            harness.shared.add_to_counter(&format!("damage: {case}"), 1);
+            harness.round_state.add_to_counter(&format!("damage: {case}"), 1);
             return Ok(());
         }
     }
@@ -61,7 +61,7 @@ fn damage_and_await_recovery(
     let older = harness.directory.join("older");
     let copy = |from: &Path, to: &Path| run_command(Command::new("cp").arg("-a").args([from, to]));
     if case.damage == Damage::Older {
-        harness.signal(&[node], ProcessState::Frozen)?;
+        harness.signal_nodes(&[node], ProcessState::Frozen)?;
         // Let writes in flight complete.
         sleep(Duration::from_millis(100));
         damage_matrix::remove(&older);
@@ -71,19 +71,22 @@ fn damage_and_await_recovery(
             return Ok(false);
         }
         // This is often enough data to seal and upload a segment.
-        for _ in 0..random.within(1..16) {
+        for _ in 0..random.number_in_range(1..16) {
             harness.operator.send(partition_index, true)?;
         }
-        sleep(random.millis(200..2000));
+        sleep(random.duration_in_ms_range(200..2000));
     }
-    harness.halt(&[node], random.pick(&[ProcessState::Dead, ProcessState::Stopping]))?;
+    harness
+        .halt_nodes_and_wait(&[node], random.pick(&[ProcessState::Dead, ProcessState::Stopping]))?;
     // A node whose files are rolled back cannot tell that from a crash, so it would vote although
     // it lacks acknowledged entries. Wait until the other nodes have a leader before damaging it.
     harness.check_send_and_poll()?;
     harness.is_node_damaged[node] = true;
     let position = damage_matrix::pick_nonzero_byte_position(path, random);
-    harness
-        .log(&format!("  damaged; byte {position:?} of {:?}", path.metadata().map(|it| it.len())));
+    harness.append_to_fault_log(&format!(
+        "  damaged; byte {position:?} of {:?}",
+        path.metadata().map(|it| it.len())
+    ));
     let applied = match case.damage {
         Damage::Lost => damage_matrix::remove(path),
         Damage::Flipped => position.and_then(|at| damage_matrix::flip_bit(path, at, random)),
@@ -99,7 +102,7 @@ fn damage_and_await_recovery(
         harness
             .operator
             .read_all(partition_index)
-            .map_err(|why| format!("{UNREPAIRED_VIOLATION}: {why}"))?;
+            .map_err(|why| format!("{UNREPAIRED_DAMAGE_VIOLATION}: {why}"))?;
     }
     recover_damaged_node(harness, node, case.is_self_healing)?;
     if random.once_in(4) {
@@ -116,28 +119,32 @@ pub fn inject_bit_rot(
     nodes: &[usize],
     random: &mut Rng,
 ) -> Result<(), String> {
-    let (at, mut taken) = (random.within(0..SLOW_CONSUMER_PARTITION), Vec::new());
+    let (at, mut taken) = (random.number_in_range(0..SLOW_CONSUMER_PARTITION), Vec::new());
     for _ in 0..nodes.len() + 2 {
         harness.operator.send(at, true)?;
     }
-    let end = harness.shared.partition_model(at).end_offset();
+    let end = harness.round_state.partition_model(at).end_offset();
     // Send one more batch, so that the batches to damage are not in the log's last disk block. A
     // running node rewrites that block, which would undo the damage.
     harness.operator.send(at, true)?;
     if nodes.len() > 1 && random.once_in(2) {
-        harness.halt(nodes, ProcessState::Dead)?;
+        harness.halt_nodes_and_wait(nodes, ProcessState::Dead)?;
     }
     for &node in nodes {
         let mut batches =
-            stored_batches(&harness.cluster.nodes[node].data.join(partition_directory(at)));
+            stored_batches(&harness.cluster.nodes[node].data_dir.join(partition_directory(at)));
         batches.pop();
         batches.retain(|(_, batch)| batch.offsets.end <= end && !taken.contains(&batch.offsets));
         random.shuffle(&mut batches);
         for (path, batch) in batches {
-            let byte = random.within(batch.byte_range);
+            let byte = random.number_in_range(batch.byte_range);
             if damage_matrix::flip_bit(&path, byte, random).is_some() {
-                harness.log(&format!("  {:?}: byte {byte} of {}", batch.offsets, path.display()));
-                harness.shared.add_to_counter("batches with a flipped bit", 1);
+                harness.append_to_fault_log(&format!(
+                    "  {:?}: byte {byte} of {}",
+                    batch.offsets,
+                    path.display()
+                ));
+                harness.round_state.add_to_counter("batches with a flipped bit", 1);
                 taken.push(batch.offsets);
                 break;
             }
@@ -145,7 +152,7 @@ pub fn inject_bit_rot(
     }
     harness.undo_faults(random)?;
     harness.check_send_and_poll()?;
-    harness.operator.read_all(at).map_err(|why| format!("{UNREPAIRED_VIOLATION}: {why}"))?;
+    harness.operator.read_all(at).map_err(|why| format!("{UNREPAIRED_DAMAGE_VIOLATION}: {why}"))?;
     nodes.iter().try_for_each(|&node| recover_damaged_node(harness, node, true))
 }
 
@@ -159,24 +166,26 @@ pub fn damage_raft_log_before_election(
 ) -> Result<(), String> {
     // Restart the voter with the long checkpoint interval. Damage to its Raft entries would have no
     // effect once a checkpoint covers them.
-    harness.halt(&[voter], ProcessState::Dead)?;
+    harness.halt_nodes_and_wait(&[voter], ProcessState::Dead)?;
     harness.resume_or_restart(voter, false)?;
     let (leader, mut lagging) = (harness.cluster.await_ready_leader()?, harness.all_nodes());
     lagging.retain(|node| ![leader, voter].contains(node));
     lagging.truncate(harness.all_nodes().len() / 2);
-    harness.halt(&lagging, ProcessState::Dead)?;
-    let at = random.within(0..SLOW_CONSUMER_PARTITION);
+    harness.halt_nodes_and_wait(&lagging, ProcessState::Dead)?;
+    let at = random.number_in_range(0..SLOW_CONSUMER_PARTITION);
     // Send only a few batches, so that they often stay above the durable mark, where damage
     // resembles a torn write.
-    let sent = (0..random.within(1..6))
+    let sent = (0..random.number_in_range(1..6))
         .map(|_| harness.operator.send(at, false))
         .collect::<Result<Vec<_>, _>>()?;
-    harness.halt(&harness.running_nodes(), ProcessState::Dead)?;
+    harness.halt_nodes_and_wait(&harness.running_nodes(), ProcessState::Dead)?;
     // Prefer to damage the first batch. The voter then loses all of the new entries, so Raft's
     // comparison of logs would not keep it from voting for a lagging node.
     let batch = if random.once_in(3) { random.pick(&sent) } else { sent[0] };
-    let segments =
-        segment_files::files(&harness.cluster.nodes[voter].data.join(RAFT_LOG_DIR), "log");
+    let segments = segment_files::files_with_extension(
+        &harness.cluster.nodes[voter].data_dir.join(RAFT_LOG_DIR),
+        "log",
+    );
     let found = segments.iter().rev().find_map(|path| {
         let bytes = fs::read(path).unwrap();
         let used = &bytes[..segment_files::parse_batches(&bytes).last()?.byte_range.end];
@@ -184,9 +193,9 @@ pub fn damage_raft_log_before_election(
     });
     // A node that was catching up may have received the batch in a snapshot.
     if let Some((path, byte)) = found {
-        harness.log(&format!("  byte {byte} of {}", path.display()));
+        harness.append_to_fault_log(&format!("  byte {byte} of {}", path.display()));
         harness.is_node_damaged[voter] = damage_matrix::flip_bit(path, byte, random).is_some();
-        harness.shared.add_to_counter("entries with a flipped bit", 1);
+        harness.round_state.add_to_counter("entries with a flipped bit", 1);
     }
     lagging.iter().chain([&voter]).try_for_each(|&node| harness.resume_or_restart(node, true))?;
     lagging.iter().try_for_each(|&node| harness.cluster.nodes[node].await_listening())?;
@@ -204,5 +213,5 @@ fn stored_batches(partition: &Path) -> Vec<(PathBuf, segment_files::StoredBatch)
         let batches = segment_files::parse_batches(&fs::read(&path).unwrap_or_default());
         batches.into_iter().map(move |batch| (path.clone(), batch))
     };
-    segment_files::files(partition, "log").into_iter().flat_map(of).collect()
+    segment_files::files_with_extension(partition, "log").into_iter().flat_map(of).collect()
 }

@@ -138,17 +138,21 @@ impl DamageCase {
             RaftLog => data.join(RAFT_LOG_DIR),
             Partition => data.join(partition),
             Bucket => bucket?.to_owned(),
-            BucketPartition => segment_files::bucket_prefix(&data.join(partition), bucket?)?,
+            BucketPartition => {
+                segment_files::partition_dir_in_bucket(&data.join(partition), bucket?)?
+            }
         };
         let mut paths = match self.target.2 {
             WholeDirectory => vec![directory],
             Named(name) => vec![directory.join(name)],
-            AnyWithExtension(extension) => segment_files::files(&directory, extension),
+            AnyWithExtension(extension) => {
+                segment_files::files_with_extension(&directory, extension)
+            }
             LastWithExtension(extension) => {
-                vec![segment_files::files(&directory, extension).pop()?]
+                vec![segment_files::files_with_extension(&directory, extension).pop()?]
             }
             AnyButLastWithExtension(extension) => {
-                segment_files::files(&directory, extension).split_last()?.1.to_vec()
+                segment_files::files_with_extension(&directory, extension).split_last()?.1.to_vec()
             }
         };
         random.shuffle(&mut paths);
@@ -180,7 +184,7 @@ pub fn pick_nonzero_byte_position(path: &Path, random: &mut Rng) -> Option<usize
 pub fn flip_bit(path: &Path, at: usize, random: &mut Rng) -> Option<()> {
     let (file, mut byte) = (File::options().read(true).write(true).open(path).ok()?, [0]);
     file.read_exact_at(&mut byte, at as u64).ok()?;
-    file.write_all_at(&[byte[0] ^ (1 << random.within(0..8))], at as u64).unwrap();
+    file.write_all_at(&[byte[0] ^ (1 << random.number_in_range(0..8))], at as u64).unwrap();
     file.sync_all().ok()
 }
 

@@ -12,10 +12,10 @@ use crate::harness::{Harness, ProcessState};
 
 /// The prefix of a violation that reports unrepaired damage although another node has an intact
 /// copy.
-pub const UNREPAIRED_VIOLATION: &str = "damage was not repaired";
+pub const UNREPAIRED_DAMAGE_VIOLATION: &str = "damage was not repaired";
 /// The symptom of a tiered node whose data directory may be a copy and has not been confirmed. Such
 /// a node serves, but deletes no objects from its bucket. Its warning recommends `tier confirm`.
-const POSSIBLE_COPY_SYMPTOM: &str = "the node may be a copy";
+const DATA_DIR_MAY_BE_COPY_MESSAGE: &str = "the node may be a copy";
 
 /// How long a node runs before the remedy that it recommends is applied.
 const DELAY_BEFORE_REMEDY: Duration = Duration::from_secs(4);
@@ -31,7 +31,7 @@ enum Remedy {
 
 /// The phrases in a node's output that recommend a remedy, in order of preference.
 const REMEDY_BY_OUTPUT_PHRASE: &[(&str, Remedy)] = &[
-    (POSSIBLE_COPY_SYMPTOM, Remedy::Run("--tier-confirm")),
+    (DATA_DIR_MAY_BE_COPY_MESSAGE, Remedy::Run("--tier-confirm")),
     ("replace it in the cluster", Remedy::Replace),
     ("cluster replace", Remedy::Replace),
     ("replace the node", Remedy::Replace),
@@ -62,44 +62,45 @@ pub fn recover_damaged_node(
             waited > DELAY_BEFORE_REMEDY && !symptom.contains("the node is recovering");
         match named.filter(|_| !is_self_healing && has_settled) {
             Some(&(_, remedy)) => {
-                harness.log(&format!("  node {node}: {remedy:?}, after {symptom:?}"));
-                harness.shared.add_to_counter(&format!("remedies: {remedy:?}"), 1);
+                harness
+                    .append_to_fault_log(&format!("  node {node}: {remedy:?}, after {symptom:?}"));
+                harness.round_state.add_to_counter(&format!("remedies: {remedy:?}"), 1);
                 refusal = apply_remedy(harness, node, remedy)?;
-                refusal.lines().for_each(|line| harness.log(&format!("  {line}")));
+                refusal.lines().for_each(|line| harness.append_to_fault_log(&format!("  {line}")));
                 applied.push(remedy);
                 since = Instant::now();
             }
             None if waited > REPAIR_TIMEOUT => {
                 return Err(format!(
-                    "{UNREPAIRED_VIOLATION} on node {node} after {applied:?}: {symptom}"
+                    "{UNREPAIRED_DAMAGE_VIOLATION} on node {node} after {applied:?}: {symptom}"
                 ));
             }
             None => sleep(Duration::from_millis(100) + waited / 8),
         }
     }
-    harness.log(&format!("  node {node}: sound"));
+    harness.append_to_fault_log(&format!("  node {node}: sound"));
     harness.cluster.await_ready_leader().map(drop)
 }
 
 fn check_health(harness: &mut Harness, node: usize) -> Result<(), String> {
     let process = &mut harness.cluster.nodes[node];
     process.await_listening()?;
-    if process.role().is_none() {
-        return Err(format!("/ready says {:?}", process.readiness()));
+    if process.role_if_ready().is_none() {
+        return Err(format!("/ready says {:?}", process.ready_endpoint_body()));
     }
     if harness.buckets[node].is_some() {
         // Pause the creation and deletion of topics and users. Otherwise the catalog could change
         // faster than it is uploaded, and the bucket's copy would never be current.
-        harness.shared.is_churn_paused.store(true, Relaxed);
+        harness.round_state.is_catalog_churn_paused.store(true, Relaxed);
         let metrics = wait_for("a current catalog", DELAY_BEFORE_REMEDY, || {
             process
                 .http_get("/metrics")
                 .filter(|it| it.contains("\ncorelog_tier_catalog_current 1"))
         });
-        harness.shared.is_churn_paused.store(false, Relaxed);
+        harness.round_state.is_catalog_churn_paused.store(false, Relaxed);
         let metrics = metrics.map_err(|_| "the bucket's catalog is not current")?;
         if metrics.contains("\ncorelog_tier_unconfirmed 1") {
-            return Err(POSSIBLE_COPY_SYMPTOM.to_owned());
+            return Err(DATA_DIR_MAY_BE_COPY_MESSAGE.to_owned());
         }
     }
     run_command(harness.broker_command(node).arg("--scrub")).map(drop)
@@ -113,12 +114,12 @@ fn apply_remedy(harness: &mut Harness, node: usize, remedy: Remedy) -> Result<St
         Remedy::Replace => {
             return harness.wipe_and_replace_node(node, true).map(|()| String::new());
         }
-        Remedy::Run(flag) => {
-            harness.halt(&[node], ProcessState::Dead).map(|()| run_command(command.arg(flag)))?
-        }
+        Remedy::Run(flag) => harness
+            .halt_nodes_and_wait(&[node], ProcessState::Dead)
+            .map(|()| run_command(command.arg(flag)))?,
         // The node must be running, so that it can try its peers' copies.
         Remedy::AcceptLoss => run_command(command.args(["--losses", "--accept", "all", "--yes"])),
     };
-    harness.halt(&[node], ProcessState::Dead)?;
+    harness.halt_nodes_and_wait(&[node], ProcessState::Dead)?;
     harness.resume_or_restart(node, true).map(|()| outcome.err().unwrap_or_default())
 }

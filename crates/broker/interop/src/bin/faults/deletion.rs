@@ -30,7 +30,7 @@ pub fn delete_while_majority_disks_are_full(
     random.shuffle(&mut small);
     small.truncate(harness.all_nodes().len() / 2 + 1);
     let reserve = harness.disks[leader].free_and_total_bytes().1 / 8;
-    harness.log(&format!("  nodes {small:?}: small disks"));
+    harness.append_to_fault_log(&format!("  nodes {small:?}: small disks"));
     if random.once_in(2) {
         // Leave one node so little space that it stops storing batches, and needs a snapshot later.
         harness.disks[small[0]].fill_leaving_free(reserve / 3);
@@ -41,8 +41,9 @@ pub fn delete_while_majority_disks_are_full(
             harness.disks[node].fill_leaving_free(reserve + 8 * MIB - step * MIB)
         });
         sleep(Duration::from_millis(100));
-        let reports_refusal =
-            |node: &Node| node.readiness().is_some_and(|it| it.contains("sends are refused"));
+        let reports_refusal = |node: &Node| {
+            node.ready_endpoint_body().is_some_and(|it| it.contains("sends are refused"))
+        };
         !stream.send_once(harness, BATCH_BYTES) && harness.cluster.nodes.iter().any(reports_refusal)
     });
     if !is_refused {
@@ -66,37 +67,49 @@ pub fn restart_during_deletion_grace_period(
         harness.all_nodes().into_iter().filter(|&it| harness.buckets[it].is_some()).collect();
     let (node, stream) = (random.pick(&tiered), ScratchStream::create_filled(harness, 1, random)?);
     let restart = |harness: &mut Harness, random: &mut Rng| {
-        harness.halt(&[node], random.pick(&[ProcessState::Dead, ProcessState::Stopping]))?;
+        harness.halt_nodes_and_wait(
+            &[node],
+            random.pick(&[ProcessState::Dead, ProcessState::Stopping]),
+        )?;
         harness.resume_or_restart(node, true)?;
         harness.cluster.nodes[node].await_listening()
     };
-    let partition = harness.cluster.nodes[node].data.join(&stream.directory);
+    let partition = harness.cluster.nodes[node].data_dir.join(&stream.relative_partition_dir);
     let object = wait_for("an evicted segment", DELETION_TIMEOUT, || {
-        let prefix = segment_files::bucket_prefix(&partition, harness.buckets[node].as_ref()?)?;
+        let prefix =
+            segment_files::partition_dir_in_bucket(&partition, harness.buckets[node].as_ref()?)?;
         let is_evicted = !partition.join(format!("{:020}.log", 0)).exists();
-        segment_files::files(&prefix, "log").into_iter().next().filter(|_| is_evicted)
+        segment_files::files_with_extension(&prefix, "log")
+            .into_iter()
+            .next()
+            .filter(|_| is_evicted)
     })?;
     harness.cluster.nodes[node]
         .args
         .push(format!("--tier-delete-after={}s", DELETION_GRACE_PERIOD.as_secs()));
     restart(harness, random)?;
     let (begin, is_whole) = (Instant::now(), random.once_in(2));
-    harness.log(&format!("  deleting {}, with its stream: {is_whole}", object.display()));
+    harness.append_to_fault_log(&format!(
+        "  deleting {}, with its stream: {is_whole}",
+        object.display()
+    ));
     if is_whole {
         stream.delete(harness)?;
     } else {
         let (name, topic) = (id(&stream.name), id(TOPIC));
-        harness.operator.request("deleting segments", async |it| {
+        harness.operator.request_with_retries("deleting segments", async |it| {
             it.delete_segments(&name, &topic, 0, 2).await
         })?;
     }
-    while wait_for("a deletion", random.millis(2000..5000), || (!object.exists()).then_some(()))
-        .is_err()
+    while wait_for("a deletion", random.duration_in_ms_range(2000..5000), || {
+        (!object.exists()).then_some(())
+    })
+    .is_err()
     {
         if begin.elapsed() > DELETION_TIMEOUT {
             return Err(format!("node {node} never deleted {}", object.display()));
         }
-        harness.shared.add_to_counter("restarts during a grace period", 1);
+        harness.round_state.add_to_counter("restarts during a grace period", 1);
         restart(harness, random)?;
     }
     if begin.elapsed() < DELETION_GRACE_PERIOD {

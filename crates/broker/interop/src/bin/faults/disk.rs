@@ -28,15 +28,15 @@ pub fn enter_mount_namespace() -> Result<(), String> {
 }
 
 /// A mounted file system. Its image stays when this is dropped.
-pub struct Disk {
+pub struct SimulatedDisk {
     mount_point: PathBuf,
     medium: WriteCachedDiskImage,
     device: BlockDevice,
 }
 
-impl Disk {
+impl SimulatedDisk {
     /// Creates a file system in an image file next to `point`, and mounts it on `point`.
-    pub fn new(point: &Path) -> Result<Disk, String> {
+    pub fn new(point: &Path) -> Result<SimulatedDisk, String> {
         let (image, fuse) = (point.with_extension("img"), point.with_extension("fuse"));
         for directory in [point, &fuse] {
             fs::create_dir_all(directory).unwrap();
@@ -48,7 +48,7 @@ impl Disk {
         run_command(mkfs.args(["-E", "lazy_itable_init=0,lazy_journal_init=0"]).arg(&image))?;
         let medium = WriteCachedDiskImage::new(file);
         let device = mount(&medium, point)?;
-        Ok(Disk { mount_point: point.to_owned(), medium, device })
+        Ok(SimulatedDisk { mount_point: point.to_owned(), medium, device })
     }
 
     pub fn cut_power(&self, random: &mut Rng) {
@@ -100,8 +100,8 @@ impl Disk {
         (numbers[0] * numbers[2], numbers[1] * numbers[2])
     }
 
-    /// Undoes [`Disk::fill`] and [`Disk::fill_leaving_free`], durably.
-    pub fn release_space(&self) {
+    /// Undoes [`SimulatedDisk::fill`] and [`SimulatedDisk::fill_leaving_free`], durably.
+    pub fn remove_filler_file(&self) {
         if fs::remove_file(self.filler_path()).is_ok() {
             File::open(&self.mount_point).unwrap().sync_all().unwrap();
         }

@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Mutex};
 
 use corelog_io::sim::Rng;
-use corelog_testkit::block::{Completion, DeviceBackend};
+use corelog_testkit::block::{DeviceBackend, PendingWriteReply};
 
 /// The size of the device and of a sector, in bytes. A sector is written atomically.
 pub const DEVICE_BYTES: u64 = 2 << 30;
@@ -68,7 +68,7 @@ impl DeviceBackend for WriteCachedDiskImage {
         }
     }
 
-    fn write(&self, offset: u64, data: &[u8], completion: Completion) {
+    fn write(&self, offset: u64, data: &[u8], completion: PendingWriteReply) {
         let sectors =
             (offset..).step_by(SECTOR_BYTES).zip(data.chunks(SECTOR_BYTES).map(<[u8]>::to_vec));
         self.0.lock().unwrap().unflushed_sectors.extend(sectors);

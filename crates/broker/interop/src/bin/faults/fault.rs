@@ -165,17 +165,17 @@ impl Fault {
         } else {
             harness.leader()
         };
-        harness.log(&format!("{self:?}, leader {leader:?}"));
+        harness.append_to_fault_log(&format!("{self:?}, leader {leader:?}"));
         let any = random.pick(&harness.running_nodes());
         let leader = leader.unwrap_or(any);
         let follower = random.pick(&harness.other_nodes(leader));
         let cut = random.pick(&[LinkState::Closed, LinkState::Stalled]);
         match self {
-            Fault::KillOne => harness.signal(&[any], ProcessState::Dead)?,
-            Fault::KillLeader => harness.signal(&[leader], ProcessState::Dead)?,
-            Fault::KillAll => harness.signal(&harness.all_nodes(), ProcessState::Dead)?,
-            Fault::Freeze => harness.signal(&[any], ProcessState::Frozen)?,
-            Fault::Restart => harness.signal(&[any], ProcessState::Stopping)?,
+            Fault::KillOne => harness.signal_nodes(&[any], ProcessState::Dead)?,
+            Fault::KillLeader => harness.signal_nodes(&[leader], ProcessState::Dead)?,
+            Fault::KillAll => harness.signal_nodes(&harness.all_nodes(), ProcessState::Dead)?,
+            Fault::Freeze => harness.signal_nodes(&[any], ProcessState::Frozen)?,
+            Fault::Restart => harness.signal_nodes(&[any], ProcessState::Stopping)?,
             Fault::CutOneWay if random.once_in(3) => harness.set_link(follower, leader, cut),
             Fault::CutOneWay => harness.set_link(leader, follower, cut),
             Fault::LoseReplies => {
@@ -188,19 +188,20 @@ impl Fault {
             }
             Fault::IsolateLeader => {
                 harness.set_all_links_of(leader, cut);
-                sleep(random.millis(1500..3500));
+                sleep(random.duration_in_ms_range(1500..3500));
             }
             Fault::IsolateAndKillLeader => {
                 harness.set_all_links_of(leader, LinkState::Closed);
-                sleep(random.millis(400..1000));
-                harness.signal(&[leader], ProcessState::Dead)?;
+                sleep(random.duration_in_ms_range(400..1000));
+                harness.signal_nodes(&[leader], ProcessState::Dead)?;
                 // Wait for a successor, so that the old leader's uncommitted entries are discarded.
                 harness.cluster.nodes[leader].kill();
                 harness.cluster.await_ready_leader()?;
             }
             Fault::PurgeWhileLagging => {
                 let [_, follower] = force_snapshot_transfer(harness, random)?;
-                let installed = || harness.cluster.nodes[follower].metric("snapshots_total");
+                let installed =
+                    || harness.cluster.nodes[follower].cluster_metric("snapshots_total");
                 let some = || installed().filter(|&count| count > 0);
                 wait_for("a snapshot in the metrics", Duration::from_secs(60), some)?;
             }
@@ -209,23 +210,26 @@ impl Fault {
             Fault::PowerCutOne => cut_power(harness, &[any], random)?,
             Fault::PowerCutAll => cut_power(harness, &harness.all_nodes(), random)?,
             Fault::FullDisk => {
-                harness.log(&format!("  node {any}: disk full"));
+                harness.append_to_fault_log(&format!("  node {any}: disk full"));
                 harness.disks[any].fill();
                 // After this delay the node has freed its ballast (space reserved for a full disk),
                 // so fill that space too.
                 sleep(Duration::from_millis(300));
                 harness.disks[any].fill();
-                sleep(random.millis(500..1500));
+                sleep(random.duration_in_ms_range(500..1500));
             }
             Fault::SlowLinks => {
                 harness.set_all_links_of(any, LinkState::Slow);
-                sleep(random.millis(500..1500));
+                sleep(random.duration_in_ms_range(500..1500));
             }
             Fault::Backup => {
-                harness.log(&format!("  node {any}: backup"));
+                harness.append_to_fault_log(&format!("  node {any}: backup"));
                 let path = harness.directory.join("backup");
-                harness.backup =
-                    Some(RunningBackup::start(harness.broker_command(any), path, &harness.shared));
+                harness.backup = Some(RunningBackup::start(
+                    harness.broker_command(any),
+                    path,
+                    &harness.round_state,
+                ));
             }
             Fault::ChangeRetention => {
                 harness.set_retention(random.pick(&[
@@ -236,7 +240,7 @@ impl Fault {
             }
             Fault::Depose => {
                 harness.make_leader(follower)?;
-                harness.shared.await_progress_of_all_clients()?;
+                harness.round_state.await_progress_of_all_clients()?;
             }
             Fault::ClockJump => {
                 let node = random.pick(&[leader, follower]);
@@ -244,7 +248,7 @@ impl Fault {
                     node,
                     random.pick(&[-YEAR_SECONDS, -3600, -10, 10, 3600, YEAR_SECONDS]),
                 );
-                sleep(random.millis(500..3000));
+                sleep(random.duration_in_ms_range(500..3000));
                 harness.check_send_and_poll()?;
                 // Reset the clock now. Combined with a second fault, it could leave no majority
                 // with correct clocks.
@@ -266,7 +270,7 @@ impl Fault {
             }
             Fault::EmptyStreams => volumes::wipe_streams_dir_of_each_node(harness, random)?,
             Fault::FullFollower => {
-                volumes::make_quorum_depend_on_full_follower(harness, follower, random)?
+                volumes::make_quorum_need_follower_with_full_disk(harness, follower, random)?
             }
             Fault::FullVolume => volumes::fill_leaders_streams_volume(harness, any, random)?,
             Fault::StaleVolume => volumes::remount_stale_volume(harness, 0, random)?,
@@ -291,7 +295,7 @@ impl Fault {
         harness.check_logs_for_unexpected_errors()?;
         // Occasionally leave the fault in effect for longer than an election takes.
         let is_long = random.once_in(12);
-        sleep(random.millis(if is_long { 2000..4000 } else { 0..500 }));
+        sleep(random.duration_in_ms_range(if is_long { 2000..4000 } else { 0..500 }));
         Ok(())
     }
 }
@@ -303,7 +307,7 @@ fn ensure_leader_checkpoints_often(harness: &mut Harness) -> Result<usize, Strin
         if harness.has_short_checkpoint_interval[leader] {
             return Ok(leader);
         }
-        harness.signal(&[leader], ProcessState::Stopping)?;
+        harness.signal_nodes(&[leader], ProcessState::Stopping)?;
         harness.resume_or_restart(leader, true)?;
     }
 }
@@ -330,12 +334,12 @@ fn force_snapshot_transfer(harness: &mut Harness, random: &mut Rng) -> Result<[u
 fn kill_during_snapshot(harness: &mut Harness, random: &mut Rng) -> Result<(), String> {
     let [leader, follower] = force_snapshot_transfer(harness, random)?;
     let victim = if random.once_in(4) { leader } else { follower };
-    let delay = random.millis(0..60);
+    let delay = random.duration_in_ms_range(0..60);
     if random.once_in(2) {
         log_event_waiter(harness, follower, SNAPSHOT_RECEIVED_EVENT)();
     }
     sleep(delay);
-    harness.signal(&[victim], ProcessState::Dead)
+    harness.signal_nodes(&[victim], ProcessState::Dead)
 }
 
 /// Returns a function that waits up to 3 s for the node to log `event` after this call, and returns
@@ -345,7 +349,7 @@ fn log_event_waiter(
     node: usize,
     event: &'static str,
 ) -> impl FnOnce() -> bool + use<> {
-    let mut log = File::open(&harness.cluster.nodes[node].log).unwrap();
+    let mut log = File::open(&harness.cluster.nodes[node].log_file).unwrap();
     log.seek(SeekFrom::End(0)).unwrap();
     move || {
         let (begin, mut bytes) = (Instant::now(), Vec::new());
@@ -364,7 +368,7 @@ fn log_event_waiter(
 /// Cuts the power of `nodes`. The processes are killed first, so that none acknowledges a sync that
 /// its disk has ignored.
 fn cut_power(harness: &mut Harness, nodes: &[usize], random: &mut Rng) -> Result<(), String> {
-    harness.signal(nodes, ProcessState::Unpowered)?;
+    harness.signal_nodes(nodes, ProcessState::Unpowered)?;
     // SIGKILL takes a moment to reach threads on other CPUs.
     sleep(Duration::from_millis(1));
     nodes.iter().for_each(|&node| harness.disks[node].cut_power(random));

@@ -17,7 +17,7 @@ use crate::args::Args;
 use crate::backup::RunningBackup;
 use crate::clock::{self, ShiftableClock};
 use crate::damage_matrix::{self, DamageCase};
-use crate::disk::Disk;
+use crate::disk::SimulatedDisk;
 use crate::network::{LinkState, Network};
 use crate::operator_client::{OperatorClient, Retention};
 use crate::random::RngExt;
@@ -52,7 +52,7 @@ pub struct Harness {
     pub cluster: Cluster,
     pub network: Network,
     /// Each node's disk. Empty without `--power-cuts`.
-    pub disks: Vec<Disk>,
+    pub disks: Vec<SimulatedDisk>,
     pub process_states: Vec<ProcessState>,
     /// Whether each node's process has the short checkpoint interval.
     pub has_short_checkpoint_interval: Vec<bool>,
@@ -65,12 +65,12 @@ pub struct Harness {
     pub damage_cases: Vec<DamageCase>,
     pub backup: Option<RunningBackup>,
     pub operator: OperatorClient,
-    pub shared: Arc<RoundState>,
+    pub round_state: Arc<RoundState>,
     pub directory: PathBuf,
     broker_executable: String,
     clocks: Vec<ShiftableClock>,
     /// The bytes of each node's log that have been checked.
-    checked_log_bytes: Vec<usize>,
+    checked_log_file_bytes_by_node: Vec<usize>,
     fault_log: File,
     started_at: Instant,
 }
@@ -87,8 +87,9 @@ impl Harness {
         let mut random = Rng::new(seed).fork();
         let count = args.nodes.unwrap_or(if seed.is_multiple_of(4) { 5 } else { 3 });
         let path = |name, node| directory.join(format!("{name}-{node}"));
-        let disks =
-            (0..count).filter(|_| args.uses_simulated_disks).map(|it| Disk::new(&path("node", it)));
+        let disks = (0..count)
+            .filter(|_| args.uses_simulated_disks)
+            .map(|it| SimulatedDisk::new(&path("node", it)));
         let cluster =
             Cluster::with_nodes(count, &args.broker_executable, directory, Transport::Tcp);
         let endpoints = (0..count).map(|node| cluster.endpoint(node)).collect();
@@ -107,7 +108,7 @@ impl Harness {
         // Choose the nodes with a journal and those with tiering. Each feature is enabled on at
         // least one node.
         let [has_journal, has_tier] = [(); 2].map(|()| {
-            let mask = random.within(1..1 << count);
+            let mask = random.number_in_range(1..1 << count);
             move |node: usize| mask & (1 << node) != 0
         });
         let mut harness = Harness {
@@ -121,19 +122,20 @@ impl Harness {
             damage_cases: cases,
             backup: None,
             operator: OperatorClient { session, runtime },
-            shared,
+            round_state: shared,
             directory: directory.to_owned(),
             broker_executable: args.broker_executable.clone(),
             clocks: (0..count)
                 .map(|node| ShiftableClock::new(&library, &path("clock", node)))
                 .collect(),
-            checked_log_bytes: vec![0; count],
+            checked_log_file_bytes_by_node: vec![0; count],
             fault_log: File::create(directory.join("faults.log")).unwrap(),
             started_at: Instant::now(),
         };
-        let shards = random.within(0..3);
+        let shards = random.number_in_range(0..3);
         for (number, node) in harness.cluster.nodes.iter_mut().enumerate() {
-            node.advertised_peer_address = harness.network.start_proxy(number, node.peer.address());
+            node.advertised_peer_address =
+                harness.network.start_proxy(number, node.peer_port.address());
             node.env.clone_from(&harness.clocks[number].env);
             node.env.extend(args.canary.map(|bug| ("CORELOG_CANARY", bug.to_owned())));
             let shards = (1 + (shards + number) % 3).to_string();
@@ -151,14 +153,14 @@ impl Harness {
             node.args.extend(args.into_iter().map(str::to_owned));
         }
         harness.cluster.start_and_form(&["--cluster-checkpoint", CHECKPOINT_INTERVALS[0]])?;
-        harness.refresh_member_ids()?;
+        harness.update_node_ids_in_proxies()?;
         Ok(harness)
     }
 
     /// Returns a broker command with the node's data directory and bucket.
     pub fn broker_command(&self, node: usize) -> Command {
         let mut command = Command::new(&self.broker_executable);
-        command.arg("--data").arg(&self.cluster.nodes[node].data);
+        command.arg("--data").arg(&self.cluster.nodes[node].data_dir);
         if let Some(bucket) = &self.buckets[node] {
             command.arg("--tier").arg(bucket);
         }
@@ -166,7 +168,7 @@ impl Harness {
     }
 
     /// Adds a line to `faults.log`, with the time of day as in the nodes' logs.
-    pub fn log(&mut self, what: &str) {
+    pub fn append_to_fault_log(&mut self, what: &str) {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap();
         let [hour, minute, second] = [3600, 60, 1].map(|unit| now.as_secs() % 86_400 / unit % 60);
         let time = format!("{hour:02}:{minute:02}:{second:02}.{:03}", now.subsec_millis());
@@ -176,15 +178,15 @@ impl Harness {
 
     /// Counts the occurrences of `event` in the logs of all nodes.
     pub fn count_events(&self, event: &str) -> u64 {
-        let logs = self.cluster.nodes.iter().map(|node| fs::read(&node.log).unwrap());
+        let logs = self.cluster.nodes.iter().map(|node| fs::read(&node.log_file).unwrap());
         logs.map(|log| String::from_utf8_lossy(&log).matches(event).count() as u64).sum()
     }
 
     /// Checks what the nodes have logged since the last call, and clears `is_node_damaged`.
     pub fn check_logs_for_unexpected_errors(&mut self) -> Result<(), String> {
         for node in self.all_nodes() {
-            let log = fs::read(&self.cluster.nodes[node].log).unwrap();
-            let from = std::mem::replace(&mut self.checked_log_bytes[node], log.len());
+            let log = fs::read(&self.cluster.nodes[node].log_file).unwrap();
+            let from = std::mem::replace(&mut self.checked_log_file_bytes_by_node[node], log.len());
             let is_damaged = std::mem::take(&mut self.is_node_damaged[node]);
             for line in String::from_utf8_lossy(&log[from..]).lines() {
                 if line.contains("panicked")
@@ -203,9 +205,9 @@ impl Harness {
         self.operator
             .check_send_and_poll()
             .map_err(|why| format!("a sound majority is down: {why}"))?;
-        self.log(&format!("  served after {:.1?}", begin.elapsed()));
+        self.append_to_fault_log(&format!("  served after {:.1?}", begin.elapsed()));
         let seconds = (begin.elapsed().as_secs() + 1).next_power_of_two();
-        self.shared.add_to_counter(&format!("served during a fault within {seconds:2} s"), 1);
+        self.round_state.add_to_counter(&format!("served during a fault within {seconds:2} s"), 1);
         Ok(())
     }
 
@@ -215,7 +217,7 @@ impl Harness {
         self.all_nodes().into_iter().map(|faulty| self.other_nodes(faulty)).any(|rest| {
             rest.iter().all(|&node| {
                 self.process_states[node] == ProcessState::Running
-                    && !self.disks.get(node).is_some_and(Disk::is_full)
+                    && !self.disks.get(node).is_some_and(SimulatedDisk::is_full)
                     && rest.iter().all(|&other| links[node][other] == LinkState::Open)
             })
         })
@@ -238,14 +240,14 @@ impl Harness {
 
     /// Returns a running node that considers itself the leader.
     pub fn leader(&self) -> Option<usize> {
-        let leads = |&node: &usize| self.cluster.nodes[node].metric("leader") == Some(1);
+        let leads = |&node: &usize| self.cluster.nodes[node].cluster_metric("leader") == Some(1);
         self.running_nodes().into_iter().find(leads)
     }
 
     /// Returns a Raft log index that is at least the index of every write that was acknowledged
     /// before this call.
     pub fn committed_index(&self) -> Result<u64, String> {
-        let applied = || self.cluster.nodes[self.leader()?].metric("applied_index");
+        let applied = || self.cluster.nodes[self.leader()?].cluster_metric("applied_index");
         // The metric may predate the latest acknowledgement, so wait until it has increased.
         let first = wait_for("the leader's applied index", RECOVERY_TIMEOUT, applied)?;
         wait_for("a new entry", RECOVERY_TIMEOUT, || applied().filter(|&index| index > first))
@@ -253,12 +255,13 @@ impl Harness {
 
     /// Waits until `node` has applied the entry at `index`.
     pub fn await_applied(&self, node: usize, index: u64, limit: Duration) -> Result<(), String> {
-        let applied = || self.cluster.nodes[node].metric("applied_index").filter(|&it| it >= index);
+        let applied =
+            || self.cluster.nodes[node].cluster_metric("applied_index").filter(|&it| it >= index);
         wait_for(&format!("entry {index} on node {node}"), limit, applied).map(drop)
     }
 
     /// Sends SIGKILL, SIGSTOP or SIGTERM, whichever leads to `state`, to all `nodes` at once.
-    pub fn signal(&mut self, nodes: &[usize], state: ProcessState) -> Result<(), String> {
+    pub fn signal_nodes(&mut self, nodes: &[usize], state: ProcessState) -> Result<(), String> {
         let signal = match state {
             ProcessState::Frozen => Signal::STOP,
             ProcessState::Stopping => Signal::TERM,
@@ -275,13 +278,17 @@ impl Harness {
                 self.process_states[node] = state;
             }
         }
-        self.log(&format!("  nodes {nodes:?}: {state:?}"));
+        self.append_to_fault_log(&format!("  nodes {nodes:?}: {state:?}"));
         Ok(())
     }
 
     /// Kills or stops `nodes`, and waits until their files no longer change.
-    pub fn halt(&mut self, nodes: &[usize], state: ProcessState) -> Result<(), String> {
-        self.signal(nodes, state)?;
+    pub fn halt_nodes_and_wait(
+        &mut self,
+        nodes: &[usize],
+        state: ProcessState,
+    ) -> Result<(), String> {
+        self.signal_nodes(nodes, state)?;
         for &node in nodes {
             if state == ProcessState::Stopping {
                 self.cluster.nodes[node].await_stopped()?;
@@ -296,7 +303,7 @@ impl Harness {
 
     pub fn set_link(&mut self, source: usize, target: usize, link: LinkState) {
         self.network.state().links[source][target] = link;
-        self.log(&format!("  link {source} -> {target}: {link:?}"));
+        self.append_to_fault_log(&format!("  link {source} -> {target}: {link:?}"));
     }
 
     /// Sets all links from and to `node`.
@@ -305,17 +312,17 @@ impl Harness {
             let links = &mut self.network.state().links;
             (links[node][other], links[other][node]) = (link, link);
         }
-        self.log(&format!("  links of {node}: {link:?}"));
+        self.append_to_fault_log(&format!("  links of {node}: {link:?}"));
     }
 
     pub fn shift_clock(&mut self, node: usize, seconds: i64) {
-        self.clocks[node].shift(seconds);
-        self.log(&format!("  node {node}: clock {seconds:+} s"));
+        self.clocks[node].set_shift(seconds);
+        self.append_to_fault_log(&format!("  node {node}: clock {seconds:+} s"));
     }
 
     pub fn set_retention(&mut self, retention: Retention) -> Result<(), String> {
         self.operator.set_retention(retention)?;
-        self.log(&format!("  retention: {retention:?}"));
+        self.append_to_fault_log(&format!("  retention: {retention:?}"));
         Ok(())
     }
 
@@ -326,7 +333,7 @@ impl Harness {
             if self.cluster.await_ready_leader()? == node {
                 return Ok(());
             }
-            self.log(&format!("  electing node {node}"));
+            self.append_to_fault_log(&format!("  electing node {node}"));
             // Close links in two steps. First only `node` can receive entries, so that its log
             // becomes the longest. Then only `node` can send requests, so that no other node can
             // win the election.
@@ -337,7 +344,7 @@ impl Harness {
                 }
                 sleep(Duration::from_millis(300));
             }
-            let leads = || self.cluster.nodes[node].role().filter(|role| role == "leader");
+            let leads = || self.cluster.nodes[node].role_if_ready().filter(|role| role == "leader");
             // After a timeout, the loop tries again.
             let _ = wait_for("an election", Duration::from_secs(10), leads);
         }
@@ -362,22 +369,24 @@ impl Harness {
             ProcessState::Unpowered => {
                 process.kill();
                 self.disks[node].restore_power()?;
-                self.disks[node].release_space();
+                self.disks[node].remove_filler_file();
             }
         }
         let checkpoint = CHECKPOINT_INTERVALS[usize::from(!has_short_checkpoints)];
         process.spawn(&["--cluster-checkpoint", checkpoint]);
         self.has_short_checkpoint_interval[node] = has_short_checkpoints;
-        self.log(&format!("  node {node}: started, checkpoints every {checkpoint}"));
+        self.append_to_fault_log(&format!(
+            "  node {node}: started, checkpoints every {checkpoint}"
+        ));
         Ok(())
     }
 
     /// Undoes all faults.
     pub fn undo_faults(&mut self, random: &mut Rng) -> Result<(), String> {
-        self.log("heal");
+        self.append_to_fault_log("heal");
         self.network.state().links = Default::default();
-        self.disks.iter().for_each(Disk::release_space);
-        self.clocks.iter().for_each(|clock| clock.shift(0));
+        self.disks.iter().for_each(SimulatedDisk::remove_filler_file);
+        self.clocks.iter().for_each(|clock| clock.set_shift(0));
         let mut nodes = self.all_nodes();
         // Revive stopping nodes last, so that waiting for a graceful stop does not keep the others
         // down.
@@ -393,8 +402,8 @@ impl Harness {
     pub fn wipe_and_replace_node(&mut self, node: usize, by_id: bool) -> Result<(), String> {
         let id = self.network.state().node_ids[node];
         let address = self.cluster.nodes[node].advertised_peer_address.clone();
-        self.halt(&[node], ProcessState::Dead)?;
-        damage_matrix::remove(&self.cluster.nodes[node].data);
+        self.halt_nodes_and_wait(&[node], ProcessState::Dead)?;
+        damage_matrix::remove(&self.cluster.nodes[node].data_dir);
         self.buckets[node].as_deref().and_then(damage_matrix::remove);
         self.resume_or_restart(node, true)?;
         self.cluster.nodes[node].await_listening()?;
@@ -402,7 +411,7 @@ impl Harness {
             (if by_id { id.to_string() } else { address.clone() }, self.other_nodes(node));
         let through = self.operator.session.random.pick(&others);
         self.cluster.run_admin_command(through, &["replace", &old, &address])?;
-        self.refresh_member_ids()?;
+        self.update_node_ids_in_proxies()?;
         if self.network.state().node_ids[node] == id {
             return Err(format!("the wiped node {node} is a member under its old id"));
         }
@@ -416,11 +425,14 @@ impl Harness {
             self.network.state().node_ids,
             if random.once_in(3) { vec![a, b] } else { self.all_nodes() },
         );
-        self.halt(&stopped, random.pick(&[ProcessState::Dead, ProcessState::Stopping]))?;
-        self.log(&format!("  nodes {a} and {b}: addresses swapped"));
+        self.halt_nodes_and_wait(
+            &stopped,
+            random.pick(&[ProcessState::Dead, ProcessState::Stopping]),
+        )?;
+        self.append_to_fault_log(&format!("  nodes {a} and {b}: addresses swapped"));
         self.network.swap_proxy_targets([a, b]);
         let [one, other] = self.cluster.nodes.get_disjoint_mut([a, b]).unwrap();
-        std::mem::swap(&mut one.client, &mut other.client);
+        std::mem::swap(&mut one.client_port, &mut other.client_port);
         std::mem::swap(&mut one.advertised_peer_address, &mut other.advertised_peer_address);
         for node in [one, other] {
             let flag = node.args.iter().position(|it| it == "--cluster-advertise").unwrap();
@@ -431,8 +443,11 @@ impl Harness {
         wait_for("the swapped addresses in the status", Duration::from_secs(60), || {
             let status = self.cluster.run_admin_command(a, &["status"]).ok()?;
             let is_listed = |(node, id): (&Node, u64)| {
-                let row =
-                    [id.to_string(), node.advertised_peer_address.clone(), node.client.address()];
+                let row = [
+                    id.to_string(),
+                    node.advertised_peer_address.clone(),
+                    node.client_port.address(),
+                ];
                 status.lines().any(|line| line.split_whitespace().take(3).eq(&row))
             };
             self.cluster.nodes.iter().zip(ids).all(is_listed).then_some(())
@@ -440,10 +455,11 @@ impl Harness {
     }
 
     /// Passes the members' ids to the proxies. Fails unless all nodes are voters.
-    fn refresh_member_ids(&mut self) -> Result<(), String> {
+    fn update_node_ids_in_proxies(&mut self) -> Result<(), String> {
         let members = self.cluster.status(self.cluster.await_ready_leader()?)?;
         for (number, node) in self.cluster.nodes.iter().enumerate() {
-            match members.iter().find(|member| member.peer == node.advertised_peer_address) {
+            match members.iter().find(|member| member.peer_address == node.advertised_peer_address)
+            {
                 Some(member)
                     if members.len() == self.all_nodes().len() && member.role != "learner" =>
                 {
@@ -453,7 +469,7 @@ impl Harness {
             }
         }
         let ids = self.network.state().node_ids;
-        self.log(&format!("  ids: {ids:?}"));
+        self.append_to_fault_log(&format!("  ids: {ids:?}"));
         Ok(())
     }
 }

@@ -54,7 +54,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use args::{Args, USAGE};
-use corelog_interop::directory_for_data;
+use corelog_interop::test_data_parent_dir;
 use corelog_io::sim::Rng;
 use round::FaultInjectionRound;
 use session::{Counters, RoundState};
@@ -102,17 +102,18 @@ fn main() -> ExitCode {
 /// Runs a round and returns its violations. The round's directory is kept if there are violations,
 /// unless the canary was caught.
 fn run_round(args: &Args, faults: usize, seed: u64, counters: &mut Counters) -> Vec<String> {
-    let directory = tempfile::Builder::new().prefix("faults-").tempdir_in(directory_for_data());
+    let directory = tempfile::Builder::new().prefix("faults-").tempdir_in(test_data_parent_dir());
     let directory = directory.unwrap().keep().canonicalize().unwrap();
     println!("{faults} faults with seed {seed}, in {}", directory.display());
     let mut random = Rng::new(seed);
     let episodes =
         fault::plan_overlapping_fault_groups(faults, &args.weighted_fault_kinds, &mut random);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    let shared = Arc::new(RoundState::new(args.client_pause_factor));
-    let round = FaultInjectionRound { args, seed, directory: &directory, shared, runtime };
+    let shared = Arc::new(RoundState::new(args.client_think_time_multiplier));
+    let round =
+        FaultInjectionRound { args, seed, directory: &directory, round_state: shared, runtime };
     let result = round.run(&episodes, &mut random);
-    let FaultInjectionRound { shared, runtime, .. } = round;
+    let FaultInjectionRound { round_state: shared, runtime, .. } = round;
     drop(runtime);
     for (what, count) in shared.counters.lock().unwrap().iter() {
         *counters.entry(what.clone()).or_default() += count;

@@ -15,7 +15,7 @@ use crate::session::{
 use crate::traffic;
 
 /// The longest time for which a request may keep failing while a majority is healthy.
-const OUTAGE_MAX: Duration = Duration::from_secs(40);
+const TOLERATED_OUTAGE_MAX: Duration = Duration::from_secs(40);
 
 pub const SHORT_EXPIRY: Duration = Duration::from_secs(5);
 /// Longer than a test round, so no message really expires. Shorter than the largest injected clock
@@ -47,7 +47,7 @@ impl OperatorClient {
     /// Polls everything that a partition had before this call.
     pub fn read_all(&mut self, partition_index: usize) -> Result<(), String> {
         let (mut from, end) =
-            (0, self.session.shared.partition_model(partition_index).end_offset());
+            (0, self.session.round_state.partition_model(partition_index).end_offset());
         while from < end {
             from = self.poll(partition_index, from, 200)?.map_or(end, |last| last + 1);
         }
@@ -64,8 +64,8 @@ impl OperatorClient {
 
     /// Sends a batch and polls it.
     pub fn check_send_and_poll(&mut self) -> Result<(), String> {
-        let at = self.session.random.within(0..PARTITIONS.len());
-        let from = self.session.shared.partition_model(at).end_offset();
+        let at = self.session.random.number_in_range(0..PARTITIONS.len());
+        let from = self.session.round_state.partition_model(at).end_offset();
         self.send(at, false)?;
         self.poll(at, from, 200).map(drop)
     }
@@ -92,7 +92,8 @@ impl OperatorClient {
             max_topic_size: Some(size),
             ..TopicUpdateOptions::default()
         };
-        let (shared, topic) = (self.session.shared.clone(), PARTITIONS[SLOW_CONSUMER_PARTITION].0);
+        let (shared, topic) =
+            (self.session.round_state.clone(), PARTITIONS[SLOW_CONSUMER_PARTITION].0);
         for at in [SLOW_CONSUMER_PARTITION, EXPIRING_PARTITION] {
             shared.partition_model(at).begin_retention_change(retention_time);
         }
@@ -107,7 +108,7 @@ impl OperatorClient {
     }
 
     /// Repeats a request until it succeeds.
-    pub fn request<T>(
+    pub fn request_with_retries<T>(
         &mut self,
         what: &str,
         request: impl AsyncFn(&IggyClient) -> Result<T, IggyError>,
@@ -132,13 +133,15 @@ impl OperatorClient {
         what: &str,
         attempt: impl AsyncFn(&mut ClientSession) -> Result<T, IggyError>,
     ) -> Result<T, String> {
-        let (deadline, mut last) = (Instant::now() + OUTAGE_MAX, IggyError::NotConnected);
+        let (deadline, mut last) = (Instant::now() + TOLERATED_OUTAGE_MAX, IggyError::NotConnected);
         self.runtime.block_on(async {
             loop {
                 match tokio::time::timeout_at(deadline.into(), attempt(&mut self.session)).await {
                     Ok(Ok(result)) => return Ok(result),
                     Ok(Err(error)) => last = error,
-                    Err(_) => return Err(format!("{what} failed for {OUTAGE_MAX:?}: {last}")),
+                    Err(_) => {
+                        return Err(format!("{what} failed for {TOLERATED_OUTAGE_MAX:?}: {last}"));
+                    }
                 }
             }
         })

@@ -47,7 +47,7 @@ pub struct PartitionModel {
     /// The shortest retention time among the topic options that may be in effect.
     min_retention: Option<Duration>,
     /// Earlier retention options allowed the deletion of batches that were sent before this time.
-    earlier_retention_cutoff: Option<Instant>,
+    cutoff_of_previous_retention_settings: Option<Instant>,
 }
 
 impl PartitionModel {
@@ -69,7 +69,7 @@ impl PartitionModel {
 
     /// Records that the change of retention was acknowledged.
     pub fn finish_retention_change(&mut self, retention_time: Option<Duration>) {
-        (self.earlier_retention_cutoff, self.min_retention) =
+        (self.cutoff_of_previous_retention_settings, self.min_retention) =
             (self.retention_cutoff(), retention_time);
     }
 
@@ -149,7 +149,7 @@ impl PartitionModel {
         }
     }
 
-    pub fn begin_offset_store(&mut self, offset: u64) {
+    pub fn record_offset_store_request(&mut self, offset: u64) {
         self.unacknowledged_consumer_offsets.insert(offset);
     }
 
@@ -175,7 +175,7 @@ impl PartitionModel {
     fn retention_cutoff(&self) -> Option<Instant> {
         let now =
             self.min_retention.map(|time| Instant::now() - time.saturating_sub(CLOCK_TOLERANCE));
-        self.earlier_retention_cutoff.max(now)
+        self.cutoff_of_previous_retention_settings.max(now)
     }
 
     /// Checks the offsets that a poll has skipped. They must have been deleted by retention.
@@ -255,116 +255,114 @@ mod tests {
     use corelog_io::sim::Rng;
 
     fn model_with_two_sends() -> (PartitionModel, Batch, Batch) {
-        let (mut ledger, mut random) = (PartitionModel::default(), Rng::new(1));
+        let (mut model, mut random) = (PartitionModel::default(), Rng::new(1));
         let [a, b] = [false, true].map(|is_large| Batch::new(&mut random, is_large));
-        ledger.record_send(a);
-        ledger.record_send(b);
-        (ledger, a, b)
+        model.record_send(a);
+        model.record_send(b);
+        (model, a, b)
     }
 
-    fn check_poll_returning(
-        ledger: &mut PartitionModel,
+    fn check_simulated_poll(
+        model: &mut PartitionModel,
         batch: Batch,
         base: u64,
     ) -> Result<(), String> {
         let messages = batch.messages();
-        ledger.check_poll(
+        model.check_poll(
             base,
-            ledger.known_offset_range(),
+            model.known_offset_range(),
             (base..).zip(messages.iter().map(|message| &message.payload[..])),
         )
     }
 
     #[test]
     fn an_unacknowledged_send_may_be_present_or_absent() {
-        let (mut ledger, a, b) = model_with_two_sends();
-        ledger.record_ack(a, Some(0)).unwrap();
+        let (mut model, a, b) = model_with_two_sends();
+        model.record_ack(a, Some(0)).unwrap();
         assert_eq!(
-            check_poll_returning(&mut ledger, a, 0).and(ledger.check_no_batch_missing(a.count)),
+            check_simulated_poll(&mut model, a, 0).and(model.check_no_batch_missing(a.count)),
             Ok(())
         );
         assert_eq!(
-            check_poll_returning(&mut ledger, b, a.count)
-                .and(ledger.check_no_batch_missing(a.count + b.count)),
+            check_simulated_poll(&mut model, b, a.count)
+                .and(model.check_no_batch_missing(a.count + b.count)),
             Ok(())
         );
     }
 
     #[test]
     fn a_replaced_or_missing_acknowledged_batch_is_reported_as_lost() {
-        let (mut ledger, a, b) = model_with_two_sends();
-        ledger.record_ack(a, None).unwrap();
-        assert!(ledger.check_no_batch_missing(0).unwrap_err().starts_with(LOST_BATCH_VIOLATION));
-        ledger.record_ack(a, Some(0)).unwrap();
+        let (mut model, a, b) = model_with_two_sends();
+        model.record_ack(a, None).unwrap();
+        assert!(model.check_no_batch_missing(0).unwrap_err().starts_with(LOST_BATCH_VIOLATION));
+        model.record_ack(a, Some(0)).unwrap();
         assert!(
-            ledger
+            model
                 .check_no_batch_missing(a.count - 1)
                 .unwrap_err()
                 .starts_with(LOST_BATCH_VIOLATION)
         );
         assert!(
-            check_poll_returning(&mut ledger, b, 0).unwrap_err().starts_with(LOST_BATCH_VIOLATION)
+            check_simulated_poll(&mut model, b, 0).unwrap_err().starts_with(LOST_BATCH_VIOLATION)
         );
     }
 
     #[test]
     fn inconsistent_poll_results_are_reported() {
-        let (mut ledger, a, b) = model_with_two_sends();
-        check_poll_returning(&mut ledger, a, 0).unwrap();
+        let (mut model, a, b) = model_with_two_sends();
+        check_simulated_poll(&mut model, a, 0).unwrap();
         assert!(
-            check_poll_returning(&mut ledger, b, 0).unwrap_err().contains("lost a polled batch")
+            check_simulated_poll(&mut model, b, 0).unwrap_err().contains("lost a polled batch")
         );
-        assert!(check_poll_returning(&mut ledger, a, a.count).unwrap_err().contains("both"));
-        ledger.record_refusal(b).unwrap();
-        assert!(check_poll_returning(&mut ledger, b, a.count).unwrap_err().contains("refused"));
-        assert!(
-            ledger.check_poll(0, ledger.known_offset_range(), []).unwrap_err().contains("empty")
-        );
+        assert!(check_simulated_poll(&mut model, a, a.count).unwrap_err().contains("both"));
+        model.record_refusal(b).unwrap();
+        assert!(check_simulated_poll(&mut model, b, a.count).unwrap_err().contains("refused"));
+        assert!(model.check_poll(0, model.known_offset_range(), []).unwrap_err().contains("empty"));
         let mut payload = a.messages()[0].payload.to_vec();
-        assert!(ledger.check_poll(0, 0..0, [(1, &payload[..])]).unwrap_err().contains("instead"));
+        assert!(model.check_poll(0, 0..0, [(1, &payload[..])]).unwrap_err().contains("instead"));
         *payload.last_mut().unwrap() ^= 1;
-        assert!(ledger.check_poll(0, 0..0, [(0, &payload[..])]).unwrap_err().contains("damaged"));
+        assert!(model.check_poll(0, 0..0, [(0, &payload[..])]).unwrap_err().contains("damaged"));
     }
 
     #[test]
     fn retention_deletes_only_expired_consumed_batches_which_never_reappear() {
-        let (mut ledger, a, _) = model_with_two_sends();
+        let (mut model, a, _) = model_with_two_sends();
         let is_lost = |it: &mut PartitionModel| {
             it.check_poll(0, it.known_offset_range(), [])
                 .is_err_and(|why| why.starts_with(LOST_BATCH_VIOLATION))
         };
-        ledger.record_ack(a, Some(0)).unwrap();
-        ledger.begin_retention_change(Some(Duration::from_secs(60)));
-        assert!(is_lost(&mut ledger), "it is too young");
-        ledger.begin_retention_change(Some(Duration::ZERO));
-        ledger.finish_retention_change(None);
-        ledger.record_offset_store_ack(a.count - 2);
-        assert!(is_lost(&mut ledger), "its last message is unread");
-        ledger.begin_offset_store(a.count - 1);
+        model.record_ack(a, Some(0)).unwrap();
+        model.begin_retention_change(Some(Duration::from_secs(60)));
+        assert!(is_lost(&mut model), "it is too young");
+        model.begin_retention_change(Some(Duration::ZERO));
+        model.finish_retention_change(None);
+        model.record_offset_store_ack(a.count - 2);
+        assert!(is_lost(&mut model), "its last message is unread");
+        model.record_offset_store_request(a.count - 1);
         assert_eq!(
-            ledger
-                .check_poll(0, ledger.known_offset_range(), [])
-                .and(ledger.check_no_batch_missing(0)),
+            model
+                .check_poll(0, model.known_offset_range(), [])
+                .and(model.check_no_batch_missing(0)),
             Ok(())
         );
-        assert!(check_poll_returning(&mut ledger, a, 0).unwrap_err().contains("returned after"));
+        assert!(check_simulated_poll(&mut model, a, 0).unwrap_err().contains("returned after"));
         let later = Batch::new(&mut Rng::new(2), false);
-        ledger.record_send(later);
-        ledger.record_ack(later, Some(a.count)).unwrap();
-        ledger.record_offset_store_ack(ledger.end_offset() - 1);
-        assert!(is_lost(&mut ledger), "it was sent under the longer retention");
+        model.record_send(later);
+        model.record_ack(later, Some(a.count)).unwrap();
+        model.record_offset_store_ack(model.end_offset() - 1);
+        assert!(is_lost(&mut model), "it was sent under the longer retention");
     }
 
     #[test]
     fn a_stored_offset_must_be_the_last_acknowledged_one_or_an_unacknowledged_one() {
-        let mut ledger = PartitionModel::default();
+        let mut model = PartitionModel::default();
         for offset in [1, 2] {
-            ledger.begin_offset_store(offset);
-            ledger.record_offset_store_ack(offset);
+            model.record_offset_store_request(offset);
+            model.record_offset_store_ack(offset);
         }
-        ledger.begin_offset_store(3);
+        model.record_offset_store_request(3);
         let allowed =
-            [None, Some(1), Some(2), Some(3)].map(|at| ledger.check_stored_offset(at).is_ok());
+            [None, Some(1), Some(2), Some(3)].map(|at| model.check_stored_offset(at).is_ok());
         assert_eq!(allowed, [false, false, true, true]);
     }
 }

@@ -6,15 +6,15 @@ use std::time::Duration;
 use corelog_io::sim::Rng;
 
 pub trait RngExt {
-    fn within(&mut self, range: Range<usize>) -> usize;
+    fn number_in_range(&mut self, range: Range<usize>) -> usize;
 
-    fn millis(&mut self, range: Range<usize>) -> Duration {
-        Duration::from_millis(self.within(range) as u64)
+    fn duration_in_ms_range(&mut self, range: Range<usize>) -> Duration {
+        Duration::from_millis(self.number_in_range(range) as u64)
     }
 }
 
 impl RngExt for Rng {
-    fn within(&mut self, range: Range<usize>) -> usize {
+    fn number_in_range(&mut self, range: Range<usize>) -> usize {
         range.start + self.index(range.len())
     }
 }

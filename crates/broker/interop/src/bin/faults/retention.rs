@@ -15,7 +15,7 @@ use crate::partition_model::LOST_BATCH_VIOLATION;
 use crate::session::{EXPIRING_PARTITION, SLOW_CONSUMER_PARTITION};
 
 /// Enough time for a node to seal and delete a segment that it considers expired.
-const RETENTION_PASS_TIME: Duration = Duration::from_secs(3);
+const EXPIRED_SEGMENT_DELETION_WAIT: Duration = Duration::from_secs(3);
 
 /// A node's retention ignores a forward jump of its clock for this long.
 const CLOCK_JUMP_IGNORED_FOR: Duration = Duration::from_secs(30);
@@ -26,7 +26,7 @@ pub fn replace_node_while_consumer_blocks_retention(
     harness: &mut Harness,
     node: usize,
 ) -> Result<(), String> {
-    harness.shared.is_slow_consumer_paused.store(true, Ordering::Relaxed);
+    harness.round_state.is_slow_consumer_paused.store(true, Ordering::Relaxed);
     harness.set_retention(Retention::Short)?;
     let mut bytes = 0;
     while bytes < 6 << 20 {
@@ -36,7 +36,7 @@ pub fn replace_node_while_consumer_blocks_retention(
     harness.set_all_links_of(node, LinkState::Slow);
     harness.wipe_and_replace_node(node, true)?;
     make_leader_and_check_messages(harness, node)?;
-    harness.shared.is_slow_consumer_paused.store(false, Ordering::Relaxed);
+    harness.round_state.is_slow_consumer_paused.store(false, Ordering::Relaxed);
     Ok(())
 }
 
@@ -51,7 +51,7 @@ pub fn raise_expiry_while_node_is_isolated(
     harness.operator.send(EXPIRING_PARTITION, false)?;
     harness.set_all_links_of(node, LinkState::Closed);
     harness.set_retention(Retention::Long)?;
-    sleep(SHORT_EXPIRY + RETENTION_PASS_TIME);
+    sleep(SHORT_EXPIRY + EXPIRED_SEGMENT_DELETION_WAIT);
     make_leader_and_check_messages(harness, node)
 }
 
@@ -64,14 +64,14 @@ pub fn expire_messages_while_node_is_isolated(
     harness.set_retention(Retention::Long)?;
     harness.operator.send(EXPIRING_PARTITION, false)?;
     harness.operator.check_start_offsets()?;
-    let start = harness.shared.partition_model(EXPIRING_PARTITION).known_offset_range().start;
+    let start = harness.round_state.partition_model(EXPIRING_PARTITION).known_offset_range().start;
     harness.set_all_links_of(node, LinkState::Closed);
     harness.set_retention(Retention::Short)?;
     wait_for("expired messages to be deleted", Duration::from_secs(60), || {
         sleep(Duration::from_millis(300));
         let polled = harness.operator.check_start_offsets();
         (polled.is_err()
-            || harness.shared.partition_model(EXPIRING_PARTITION).known_offset_range().start
+            || harness.round_state.partition_model(EXPIRING_PARTITION).known_offset_range().start
                 > start)
             .then_some(polled)
     })??;
@@ -84,7 +84,7 @@ pub fn jump_node_clock_past_expiry(harness: &mut Harness, node: usize) -> Result
     harness.set_retention(Retention::Long)?;
     harness.operator.send(EXPIRING_PARTITION, false)?;
     harness.shift_clock(node, YEAR_SECONDS);
-    sleep(CLOCK_JUMP_IGNORED_FOR + RETENTION_PASS_TIME);
+    sleep(CLOCK_JUMP_IGNORED_FOR + EXPIRED_SEGMENT_DELETION_WAIT);
     harness.check_send_and_poll()?;
     harness.shift_clock(node, 0);
     make_leader_and_check_messages(harness, node)

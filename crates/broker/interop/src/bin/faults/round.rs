@@ -37,17 +37,17 @@ pub struct FaultInjectionRound<'a> {
     pub args: &'a Args,
     pub seed: u64,
     pub directory: &'a Path,
-    pub shared: Arc<RoundState>,
+    pub round_state: Arc<RoundState>,
     pub runtime: Runtime,
 }
 
 impl FaultInjectionRound<'_> {
     /// Injects and heals each of the `episodes`, which are groups of overlapping faults. Violations
-    /// that leave the cluster working are recorded in `shared`.
+    /// that leave the cluster working are recorded in `round_state`.
     pub fn run(&self, episodes: &[Vec<Fault>], random: &mut Rng) -> Result<(), String> {
         let runtime = self.runtime.handle().clone();
         let mut harness =
-            Harness::new(self.args, self.seed, self.directory, self.shared.clone(), runtime)?;
+            Harness::new(self.args, self.seed, self.directory, self.round_state.clone(), runtime)?;
         let endpoint = harness.cluster.endpoint(0);
         let token = self.block_on_with_timeout("creating the topics", async {
             let client = endpoint.login(USER, PASSWORD).await?;
@@ -55,7 +55,7 @@ impl FaultInjectionRound<'_> {
             client.create_stream(catalog_churn::STREAM).await?;
             client.create_personal_access_token("faults", IggyExpiry::NeverExpire).await
         })?;
-        self.shared.root_access_token.get_or_init(|| token.token.to_string());
+        self.round_state.root_access_token.get_or_init(|| token.token.to_string());
         harness.operator.block_retention_with_consumer_offset()?;
         // Send enough data for the first faults to find sealed and evicted segments.
         for _ in 0..30 {
@@ -63,18 +63,18 @@ impl FaultInjectionRound<'_> {
         }
         harness.set_retention(Retention::Short)?;
         let (clients, churn) = self.start_clients(&harness, random);
-        self.shared.await_progress_of_all_clients()?;
+        self.round_state.await_progress_of_all_clients()?;
         for episode in episodes {
             self.inject_and_heal_faults(&mut harness, episode, &mut random.fork())?;
-            if self.args.should_stop_for(&self.shared.violations.lock().unwrap()) {
+            if self.args.should_stop_for(&self.round_state.violations.lock().unwrap()) {
                 return Ok(());
             }
         }
-        harness.log("end of the faults");
+        harness.append_to_fault_log("end of the faults");
         harness.set_retention(Retention::Long)?;
         harness.operator.check_start_offsets()?;
-        self.shared.await_progress_of_all_clients()?;
-        self.shared.is_ending.store(true, Ordering::Relaxed);
+        self.round_state.await_progress_of_all_clients()?;
+        self.round_state.is_ending.store(true, Ordering::Relaxed);
         for client in clients {
             self.block_on_with_timeout("a client", client)?;
         }
@@ -83,9 +83,9 @@ impl FaultInjectionRound<'_> {
             harness.count_events(SNAPSHOT_STARTED_EVENT),
             harness.count_events(SNAPSHOT_RECEIVED_EVENT),
         );
-        self.shared.add_to_counter("snapshots received", received);
-        self.shared.add_to_counter("snapshots interrupted", started - received);
-        self.shared.add_to_counter(
+        self.round_state.add_to_counter("snapshots received", received);
+        self.round_state.add_to_counter("snapshots interrupted", started - received);
+        self.round_state.add_to_counter(
             "starts as a suspect",
             harness.count_events(MAY_HAVE_LOST_ENTRIES_EVENT),
         );
@@ -104,7 +104,7 @@ impl FaultInjectionRound<'_> {
                 .into_iter()
                 .map(|node| harness.cluster.endpoint(node))
                 .collect();
-            self.shared
+            self.round_state
                 .last_success_by_client
                 .lock()
                 .unwrap()
@@ -113,7 +113,7 @@ impl FaultInjectionRound<'_> {
                 name.to_owned(),
                 retry_policy,
                 endpoints,
-                self.shared.clone(),
+                self.round_state.clone(),
                 seeds.fork(),
             )
         };
@@ -143,7 +143,7 @@ impl FaultInjectionRound<'_> {
     ) -> Result<(), String> {
         for fault in faults {
             fault.inject(harness, random)?;
-            self.shared.add_to_counter(&format!("faults: {fault:?}"), 1);
+            self.round_state.add_to_counter(&format!("faults: {fault:?}"), 1);
         }
         // Only sometimes check that the cluster serves during the faults. That check waits for a
         // leader, and faults should also be healed in the middle of an election.
@@ -153,22 +153,23 @@ impl FaultInjectionRound<'_> {
         harness.undo_faults(random)?;
         let healed = Instant::now();
         let resumed = wait_for("an acknowledged send after healing", WRITES_RESUME_TIMEOUT, || {
-            let progress = self.shared.last_success_by_client.lock().unwrap();
+            let progress = self.round_state.last_success_by_client.lock().unwrap();
             progress.iter().find(|(name, at)| name.starts_with("producer") && **at > healed)?;
             Some(())
         });
         harness.cluster.nodes.iter_mut().try_for_each(Node::check_alive)?;
         resumed?;
         let took = healed.elapsed();
-        harness.log(&format!("  writes resumed after {took:.1?}"));
-        self.shared.add_to_counter(&format!("writes resumed within {:2} s", took.as_secs() + 1), 1);
+        harness.append_to_fault_log(&format!("  writes resumed after {took:.1?}"));
+        self.round_state
+            .add_to_counter(&format!("writes resumed within {:2} s", took.as_secs() + 1), 1);
         if let Some(backup) = harness.backup.take() {
-            backup.wait_and_verify(faults.len() > 1, &self.shared)?;
+            backup.wait_and_verify(faults.len() > 1, &self.round_state)?;
         }
         harness.operator.check_start_offsets()?;
         harness.check_logs_for_unexpected_errors()?;
         // Give the other clients time to reconnect and to send new data before the next fault.
-        sleep(random.millis(100..700));
+        sleep(random.duration_in_ms_range(100..700));
         Ok(())
     }
 
@@ -182,44 +183,47 @@ impl FaultInjectionRound<'_> {
             let what = format!("the audit of {location}");
             self.block_on_with_timeout(
                 &what,
-                audit::audit_broker_data(endpoint, location, &self.shared, model),
+                audit::audit_broker_data(endpoint, location, &self.round_state, model),
             )
         };
         sleep(AUTO_COMMIT_WAIT);
         let expected =
             audit(&harness.cluster.endpoint(harness.cluster.await_ready_leader()?), "the cluster")?;
         harness.cluster.await_caught_up()?;
-        harness.halt(&harness.all_nodes(), ProcessState::Stopping)?;
+        harness.halt_nodes_and_wait(&harness.all_nodes(), ProcessState::Stopping)?;
         harness.check_logs_for_unexpected_errors()?;
         // Self-contained backups also hold the evicted segments, and can be opened as single nodes.
         let mut copies = Vec::new();
         for node in harness.all_nodes() {
             let copy =
                 Node::new(&self.args.broker_executable, self.directory, &format!("copy-{node}"));
-            std::fs::create_dir_all(&copy.data).unwrap();
+            std::fs::create_dir_all(&copy.data_dir).unwrap();
             disk::run_command(
-                harness.broker_command(node).args(["--self-contained", "--backup"]).arg(&copy.data),
+                harness
+                    .broker_command(node)
+                    .args(["--self-contained", "--backup"])
+                    .arg(&copy.data_dir),
             )?;
             copies.push(copy);
         }
         let start = |at| {
             (
                 session::partition_directory(at),
-                self.shared.partition_model(at).known_offset_range().start,
+                self.round_state.partition_model(at).known_offset_range().start,
             )
         };
         let starts = [SLOW_CONSUMER_PARTITION, EXPIRING_PARTITION].map(start);
-        self.shared
+        self.round_state
             .add_to_counter("messages deleted by retention", starts.iter().map(|it| it.1).sum());
-        let stores: Vec<_> = copies.iter().map(|copy| copy.data.as_path()).collect();
-        self.shared.add_to_counter(
+        let stores: Vec<_> = copies.iter().map(|copy| copy.data_dir.as_path()).collect();
+        self.round_state.add_to_counter(
             "log bytes equal on all nodes",
             segment_files::compare_partition_bytes(&stores, &starts.into())?,
         );
         for (node, mut copy) in copies.into_iter().enumerate() {
             copy.spawn(&[]);
             copy.await_listening()?;
-            let endpoint = Endpoint { address: copy.client.address(), ca: None };
+            let endpoint = Endpoint { address: copy.client_port.address(), ca: None };
             let found = audit(&endpoint, &format!("node {node}"))?;
             if found != expected {
                 let only = |these: &[String], those: &[String]| -> Vec<String> {

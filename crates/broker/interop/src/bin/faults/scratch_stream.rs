@@ -22,10 +22,10 @@ pub const TOPIC: &str = "bulk";
 pub struct ScratchStream {
     pub name: String,
     /// The partition's directory, relative to a data directory.
-    pub directory: PathBuf,
+    pub relative_partition_dir: PathBuf,
     model: RefCell<PartitionModel>,
     next_batch_number: Cell<u64>,
-    shared: Arc<RoundState>,
+    round_state: Arc<RoundState>,
 }
 
 impl ScratchStream {
@@ -37,7 +37,7 @@ impl ScratchStream {
     ) -> Result<ScratchStream, String> {
         let stream = ScratchStream::create_empty(harness, segment_mib, random)?;
         (0..=3 * segment_mib * MIB / BATCH_BYTES)
-            .try_for_each(|_| stream.send(harness, 1, BATCH_BYTES))?;
+            .try_for_each(|_| stream.send_until_acknowledged(harness, 1, BATCH_BYTES))?;
         Ok(stream)
     }
 
@@ -53,7 +53,7 @@ impl ScratchStream {
             segment_size: Some((segment_mib * MIB).into()),
             ..TopicCreateOptions::default()
         };
-        let id = harness.operator.request("creating a stream", async |client| {
+        let id = harness.operator.request_with_retries("creating a stream", async |client| {
             let stream = match client.get_stream(&id(&name)).await? {
                 Some(stream) => stream,
                 None => client.create_stream(&name).await?,
@@ -66,26 +66,40 @@ impl ScratchStream {
         let directory = format!("streams/{id}/topics/0/partitions/0").into();
         Ok(ScratchStream {
             name,
-            directory,
+            relative_partition_dir: directory,
             model: RefCell::default(),
             next_batch_number: Cell::new(0),
-            shared: harness.shared.clone(),
+            round_state: harness.round_state.clone(),
         })
     }
 
     /// Sends batches of `count` messages of `len` bytes until one is acknowledged.
-    pub fn send(&self, harness: &mut Harness, count: u64, len: u64) -> Result<(), String> {
-        harness.operator.request("a send", async |client| self.append(client, count, len).await)
+    pub fn send_until_acknowledged(
+        &self,
+        harness: &mut Harness,
+        count: u64,
+        len: u64,
+    ) -> Result<(), String> {
+        harness.operator.request_with_retries("a send", async |client| {
+            self.send_and_record_in_model(client, count, len).await
+        })
     }
 
     /// Sends one message of `len` bytes, and returns whether it was acknowledged.
     pub fn send_once(&self, harness: &mut Harness, len: u64) -> bool {
-        let sent =
-            harness.operator.session.request(async |client| self.append(client, 1, len).await);
+        let sent = harness
+            .operator
+            .session
+            .request(async |client| self.send_and_record_in_model(client, 1, len).await);
         harness.operator.runtime.block_on(sent).is_ok()
     }
 
-    async fn append(&self, client: &IggyClient, count: u64, len: u64) -> Result<(), IggyError> {
+    async fn send_and_record_in_model(
+        &self,
+        client: &IggyClient,
+        count: u64,
+        len: u64,
+    ) -> Result<(), IggyError> {
         let batch = Batch::with_size(
             self.next_batch_number.replace(self.next_batch_number.get() + 1),
             count,
@@ -95,37 +109,37 @@ impl ScratchStream {
         let (stream, to) = (id(&self.name), Partitioning::partition_id(0));
         let reply = client.send_messages(&stream, &id(TOPIC), &to, &mut batch.messages()).await?;
         let base = reply.confirmations.first().map(|confirmed| confirmed.base_offset);
-        self.shared
+        self.round_state
             .record_if_violation(&self.name, self.model.borrow_mut().record_ack(batch, base));
         Ok(())
     }
 
     /// Polls all messages and checks them against the acknowledgements.
     pub fn verify_all_messages(&self, harness: &mut Harness) -> Result<(), String> {
-        let (mut ledger, mut from) = (self.model.borrow_mut(), 0);
+        let (mut model, mut from) = (self.model.borrow_mut(), 0);
         loop {
             let (what, bounds) =
-                (format!("a poll of {} from {from}", self.name), ledger.known_offset_range());
+                (format!("a poll of {} from {from}", self.name), model.known_offset_range());
             let read = async |it: &IggyClient| poll(it, &self.name, (TOPIC, 0), from, 200).await;
-            let polled = harness.operator.request(&what, read)?;
-            ledger.check_poll(from, bounds, offsets_and_payloads(&polled))?;
+            let polled = harness.operator.request_with_retries(&what, read)?;
+            model.check_poll(from, bounds, offsets_and_payloads(&polled))?;
             let Some(last) = polled.messages.last() else {
-                return ledger.check_no_batch_missing(from);
+                return model.check_no_batch_missing(from);
             };
             from = last.header.offset + 1;
         }
     }
 
-    pub fn store_offset(&self, harness: &mut Harness) -> Result<(), String> {
+    pub fn store_consumer_offset(&self, harness: &mut Harness) -> Result<(), String> {
         let (consumer, name) = (Consumer::default(), id(&self.name));
-        harness.operator.request("storing an offset", async |client| {
+        harness.operator.request_with_retries("storing an offset", async |client| {
             client.store_consumer_offset(&consumer, &name, &id(TOPIC), Some(0), 1).await
         })
     }
 
     pub fn delete(&self, harness: &mut Harness) -> Result<(), String> {
         let name = id(&self.name);
-        harness.operator.request("deleting a stream", async |client| {
+        harness.operator.request_with_retries("deleting a stream", async |client| {
             match client.get_stream(&name).await? {
                 Some(_) => client.delete_stream(&name).await,
                 None => Ok(()),

@@ -82,7 +82,7 @@ pub fn compare_partition_bytes(
 fn partition_dirs(data: &Path) -> Vec<PathBuf> {
     let mut found = vec![data.to_owned()];
     for level in ["streams", "topics", "partitions"] {
-        found = found.iter().flat_map(|parent| entries(&parent.join(level))).collect();
+        found = found.iter().flat_map(|parent| list_dir(&parent.join(level))).collect();
     }
     found.iter().map(|path| path.strip_prefix(data).unwrap().to_owned()).collect()
 }
@@ -95,14 +95,14 @@ pub fn read_log_from_offset(partition: &Path, start: u64) -> Vec<u8> {
             parse_batches(&bytes).into_iter().take_while(|batch| batch.offsets.end <= start);
         bytes.split_off(deleted.last().map_or(0, |batch| batch.byte_range.end))
     };
-    files(partition, "log").into_iter().map(retained).collect::<Vec<_>>().concat()
+    files_with_extension(partition, "log").into_iter().map(retained).collect::<Vec<_>>().concat()
 }
 
 /// Returns the first segment that follows a gap in the offsets. The partition must have no
 /// retention.
 pub fn first_segment_after_offset_gap(partition: &Path) -> Option<PathBuf> {
     let mut next = 0;
-    files(partition, "log").into_iter().find(|path| {
+    files_with_extension(partition, "log").into_iter().find(|path| {
         let is_next = path.ends_with(format!("{next:020}.log"));
         next = parse_batches(&fs::read(path).unwrap()).last().map_or(next, |last| last.offsets.end);
         !is_next
@@ -110,7 +110,7 @@ pub fn first_segment_after_offset_gap(partition: &Path) -> Option<PathBuf> {
 }
 
 /// A partition's directory in `bucket`.
-pub fn bucket_prefix(partition: &Path, bucket: &Path) -> Option<PathBuf> {
+pub fn partition_dir_in_bucket(partition: &Path, bucket: &Path) -> Option<PathBuf> {
     let manifest = fs::read(partition.join("manifest")).ok()?;
     let incarnation = manifest
         .chunks_exact(4096)
@@ -120,14 +120,14 @@ pub fn bucket_prefix(partition: &Path, bucket: &Path) -> Option<PathBuf> {
 }
 
 /// The files with this extension, in order.
-pub fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
+pub fn files_with_extension(directory: &Path, extension: &str) -> Vec<PathBuf> {
     let matches = |path: &PathBuf| path.extension().is_some_and(|ending| ending == extension);
-    entries(directory).into_iter().filter(matches).collect()
+    list_dir(directory).into_iter().filter(matches).collect()
 }
 
 /// Returns a directory's entries in order. A partition that was never written to may have no
 /// directory.
-fn entries(directory: &Path) -> BTreeSet<PathBuf> {
+fn list_dir(directory: &Path) -> BTreeSet<PathBuf> {
     fs::read_dir(directory).into_iter().flatten().map(|entry| entry.unwrap().path()).collect()
 }
 

@@ -58,16 +58,16 @@ pub struct RoundState {
     /// Whether the slow consumer is paused.
     pub is_slow_consumer_paused: AtomicBool,
     /// Whether changes of topics and users are paused.
-    pub is_churn_paused: AtomicBool,
+    pub is_catalog_churn_paused: AtomicBool,
     /// Root's access token. Frequent logins use it, because a password login computes an expensive
     /// hash.
     pub root_access_token: OnceLock<String>,
-    client_pause_factor: u32,
+    client_think_time_multiplier: u32,
 }
 
 impl RoundState {
-    pub fn new(client_pause_factor: u32) -> RoundState {
-        RoundState { client_pause_factor, ..RoundState::default() }
+    pub fn new(client_think_time_multiplier: u32) -> RoundState {
+        RoundState { client_think_time_multiplier, ..RoundState::default() }
     }
 
     /// The model of the partition at this index of [`PARTITIONS`].
@@ -114,7 +114,7 @@ pub enum RetryPolicy {
 
 /// A client that reconnects as needed and records its progress.
 pub struct ClientSession {
-    pub shared: Arc<RoundState>,
+    pub round_state: Arc<RoundState>,
     pub random: Rng,
     name: String,
     retry_policy: RetryPolicy,
@@ -130,12 +130,16 @@ impl ClientSession {
         shared: Arc<RoundState>,
         random: Rng,
     ) -> ClientSession {
-        ClientSession { shared, random, name, retry_policy, endpoints, client: None }
+        ClientSession { round_state: shared, random, name, retry_policy, endpoints, client: None }
     }
 
     /// Waits between two requests.
     pub async fn pause(&mut self, millis: Range<usize>) {
-        sleep(self.random.millis(millis) * self.shared.client_pause_factor).await;
+        sleep(
+            self.random.duration_in_ms_range(millis)
+                * self.round_state.client_think_time_multiplier,
+        )
+        .await;
     }
 
     /// Makes one request, connecting first if necessary.
@@ -143,7 +147,7 @@ impl ClientSession {
         &mut self,
         request: impl AsyncFnOnce(&IggyClient) -> Result<T, IggyError>,
     ) -> Result<T, IggyError> {
-        let client = self.take_or_connect().await?;
+        let client = self.take_client_or_connect().await?;
         let begin = Instant::now();
         let result = match self.retry_policy {
             RetryPolicy::SdkDefault => request(&client).await,
@@ -157,27 +161,27 @@ impl ClientSession {
         }
         match &result {
             Ok(_) => {
-                let mut progress = self.shared.last_success_by_client.lock().unwrap();
+                let mut progress = self.round_state.last_success_by_client.lock().unwrap();
                 progress.entry(self.name.clone()).and_modify(|at| *at = begin);
             }
             Err(error) => {
-                self.shared.add_to_counter(&format!("errors: {}", error.as_string()), 1);
+                self.round_state.add_to_counter(&format!("errors: {}", error.as_string()), 1);
                 sleep(Duration::from_millis(50)).await;
             }
         }
         result
     }
 
-    async fn take_or_connect(&mut self) -> Result<IggyClient, IggyError> {
+    async fn take_client_or_connect(&mut self) -> Result<IggyClient, IggyError> {
         if let Some(client) = self.client.take() {
             return Ok(client);
         }
-        while self.shared.is_running() {
-            let endpoint = &self.endpoints[self.random.within(0..self.endpoints.len())];
+        while self.round_state.is_running() {
+            let endpoint = &self.endpoints[self.random.number_in_range(0..self.endpoints.len())];
             let login = async {
                 if self.retry_policy == RetryPolicy::FailFast {
                     return match self
-                        .shared
+                        .round_state
                         .root_access_token
                         .get()
                         .filter(|_| !self.random.once_in(16))
@@ -193,7 +197,7 @@ impl ClientSession {
             match timeout(Duration::from_secs(2), login).await {
                 Ok(Ok(client)) => return Ok(client),
                 Ok(Err(IggyError::InvalidCredentials)) => {
-                    self.shared.record_if_violation(
+                    self.round_state.record_if_violation(
                         &endpoint.address,
                         Err("root's password was refused".into()),
                     );

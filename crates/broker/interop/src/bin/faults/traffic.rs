@@ -38,8 +38,8 @@ pub async fn create_stream_and_topics(client: &IggyClient) -> Result<(), IggyErr
 
 /// Sends to all partitions, at about 250 kB/s unless `--pace` lengthens the pauses.
 pub async fn produce(mut session: ClientSession) {
-    while session.shared.is_running() {
-        let at = session.random.within(0..PARTITIONS.len());
+    while session.round_state.is_running() {
+        let at = session.random.number_in_range(0..PARTITIONS.len());
         let is_large = session.random.once_in(8);
         // Errors are expected during faults, and `send` records the outcome in the partition's
         // model.
@@ -58,7 +58,7 @@ pub async fn send(
     partition_index: usize,
     is_large: bool,
 ) -> Result<Batch, IggyError> {
-    let (shared, batch) = (session.shared.clone(), Batch::new(&mut session.random, is_large));
+    let (shared, batch) = (session.round_state.clone(), Batch::new(&mut session.random, is_large));
     let (topic, partition) = PARTITIONS[partition_index];
     let send = async |client: &IggyClient| {
         shared.partition_model(partition_index).record_send(batch);
@@ -91,7 +91,7 @@ pub async fn poll_and_check(
     from: u64,
     count: u32,
 ) -> Result<Option<u64>, IggyError> {
-    let shared = session.shared.clone();
+    let shared = session.round_state.clone();
     let bounds = shared.partition_model(partition_index).known_offset_range();
     let polled = session
         .request(async |it| poll(it, STREAM, PARTITIONS[partition_index], from, count).await)
@@ -124,13 +124,13 @@ pub async fn commit_consumer_offset(
 ) -> Result<(), IggyError> {
     let (reader, (topic, partition)) =
         (Consumer::new(id(MANUAL_COMMIT_CONSUMER)), PARTITIONS[partition_index]);
-    session.shared.partition_model(partition_index).begin_offset_store(offset);
+    session.round_state.partition_model(partition_index).record_offset_store_request(offset);
     let store = async |it: &IggyClient| {
         it.store_consumer_offset(&reader, &id(STREAM), &id(topic), Some(partition), offset).await
     };
     session.request(store).await?;
-    session.shared.partition_model(partition_index).record_offset_store_ack(offset);
-    session.shared.add_to_counter("acknowledged offset stores", 1);
+    session.round_state.partition_model(partition_index).record_offset_store_ack(offset);
+    session.round_state.add_to_counter("acknowledged offset stores", 1);
     Ok(())
 }
 
@@ -138,7 +138,7 @@ pub async fn commit_consumer_offset(
 /// reads them back. It reads [`SLOW_CONSUMER_PARTITION`] for only 3 s in every 15, so that unread
 /// messages there become older than `SHORT_EXPIRY`.
 pub async fn tail_partitions(mut session: ClientSession, partitions: Vec<usize>) {
-    let (shared, begin) = (session.shared.clone(), Instant::now());
+    let (shared, begin) = (session.round_state.clone(), Instant::now());
     let (stream, reader) = (id(STREAM), Consumer::new(id(MANUAL_COMMIT_CONSUMER)));
     let mut next = [0; PARTITIONS.len()];
     while shared.is_running() {
@@ -152,7 +152,7 @@ pub async fn tail_partitions(mut session: ClientSession, partitions: Vec<usize>)
         }
         let is_replay = session.random.once_in(20);
         let from = if is_replay {
-            session.random.within(0..next[at] as usize + 1) as u64
+            session.random.number_in_range(0..next[at] as usize + 1) as u64
         } else {
             next[at]
         };
@@ -178,7 +178,7 @@ pub async fn tail_partitions(mut session: ClientSession, partitions: Vec<usize>)
 /// Polls the partition at index `partition_index` of [`PARTITIONS`] with auto-commit and sends
 /// nothing else, so that no other request redirects the SDK to a new leader.
 pub async fn consume_without_group(mut session: ClientSession, partition_index: usize) {
-    let (shared, (topic, partition)) = (session.shared.clone(), PARTITIONS[partition_index]);
+    let (shared, (topic, partition)) = (session.round_state.clone(), PARTITIONS[partition_index]);
     let (stream, plain, next) =
         (id(STREAM), Consumer::new(id(AUTO_COMMIT_CONSUMER)), PollingStrategy::next());
     while shared.is_running() {
@@ -206,7 +206,7 @@ pub async fn consume_without_group(mut session: ClientSession, partition_index: 
 /// Polls as a member of the group, with auto-commit. A lost reply skips messages and a failover
 /// repeats some, so only their offsets and content are checked.
 pub async fn consume_in_group(mut session: ClientSession, topic: &'static str) {
-    let shared = session.shared.clone();
+    let shared = session.round_state.clone();
     let (stream, group, next) = (id(STREAM), Consumer::group(id(GROUP)), PollingStrategy::next());
     let mut is_member = false;
     while shared.is_running() {

@@ -10,7 +10,7 @@ use corelog_interop::wait_for;
 use corelog_io::sim::Rng;
 
 use crate::damage_recovery::recover_damaged_node;
-use crate::disk::{Disk, run_command};
+use crate::disk::{SimulatedDisk, run_command};
 use crate::harness::{Harness, ProcessState};
 use crate::network::LinkState;
 use crate::partition_model::LOST_BATCH_VIOLATION;
@@ -38,7 +38,7 @@ pub fn wipe_streams_dir_of_each_node(
         .into_iter()
         .for_each(|node| harness.set_all_links_of(node, LinkState::Throttled));
     for node in harness.all_nodes() {
-        let data = harness.cluster.nodes[node].data.clone();
+        let data = harness.cluster.nodes[node].data_dir.clone();
         restart_with_replaced_streams_dir(harness, node, None, random)?;
         harness.cluster.await_ready_leader()?;
         // Skip tiered nodes, whose missing segments may be in the bucket.
@@ -49,7 +49,7 @@ pub fn wipe_streams_dir_of_each_node(
             return Err(format!("node {node} is ready with a hole before {}", path.display()));
         }
     }
-    harness.operator.read_all(random.within(0..SLOW_CONSUMER_PARTITION))
+    harness.operator.read_all(random.number_in_range(0..SLOW_CONSUMER_PARTITION))
 }
 
 /// Restarts a node with the directory `volume` as its `streams/`, or without one.
@@ -59,13 +59,14 @@ pub fn restart_with_replaced_streams_dir(
     volume: Option<&Path>,
     random: &mut Rng,
 ) -> Result<(), String> {
-    let streams = harness.cluster.nodes[node].data.join("streams");
-    harness.halt(&[node], random.pick(&[ProcessState::Dead, ProcessState::Stopping]))?;
+    let streams = harness.cluster.nodes[node].data_dir.join("streams");
+    harness
+        .halt_nodes_and_wait(&[node], random.pick(&[ProcessState::Dead, ProcessState::Stopping]))?;
     damage_matrix::remove(&streams);
     if let Some(volume) = volume {
         fs::rename(volume, streams).unwrap();
     }
-    harness.disks.get(node).map(Disk::sync).transpose()?;
+    harness.disks.get(node).map(SimulatedDisk::sync).transpose()?;
     harness.resume_or_restart(node, true)
 }
 
@@ -79,20 +80,27 @@ pub fn remount_stale_volume(
     random: &mut Rng,
 ) -> Result<(), String> {
     let stream = ScratchStream::create_empty(harness, 1, random)?;
-    let node = kill_with_unreplicated_batch(harness, &stream)?;
-    let data = harness.cluster.nodes[node].data.clone();
+    let node = kill_leader_with_unreplicated_batch(harness, &stream)?;
+    let data = harness.cluster.nodes[node].data_dir.clone();
     let volume = data.with_file_name("unmounted");
     fs::rename(data.join("streams"), &volume).unwrap();
     // With two messages in a batch, the old volume ends in the middle of a committed batch.
     let count = if later_sends == 0 { 1 } else { random.pick(&[1, 2]) };
     for _ in 0..=later_sends {
-        stream.send(harness, count, random.pick(&[SMALL_PAYLOAD_BYTES, LARGE_PAYLOAD_BYTES]))?;
+        stream.send_until_acknowledged(
+            harness,
+            count,
+            random.pick(&[SMALL_PAYLOAD_BYTES, LARGE_PAYLOAD_BYTES]),
+        )?;
     }
     harness.set_all_links_of(node, LinkState::Open);
     harness.resume_or_restart(node, true)?;
     harness.cluster.await_ready_leader()?;
     sleep(RAFT_LOG_PURGE_WAIT);
-    harness.log(&format!("  node {node}: its volume returns, with {}", stream.directory.display()));
+    harness.append_to_fault_log(&format!(
+        "  node {node}: its volume returns, with {}",
+        stream.relative_partition_dir.display()
+    ));
     restart_with_replaced_streams_dir(harness, node, Some(&volume), random)?;
     harness.make_leader(node)?;
     stream.verify_all_messages(harness)?;
@@ -101,19 +109,19 @@ pub fn remount_stale_volume(
 }
 
 /// Isolates the leader and kills it once it has written a large batch to `stream`. Returns that node.
-fn kill_with_unreplicated_batch(
+fn kill_leader_with_unreplicated_batch(
     harness: &mut Harness,
     stream: &ScratchStream,
 ) -> Result<usize, String> {
     // On a busy machine, the leader's lease may end before the send arrives.
     for _ in 0..8 {
         let leader = harness.cluster.await_ready_leader()?;
-        stream.send(harness, 1, SMALL_PAYLOAD_BYTES)?;
+        stream.send_until_acknowledged(harness, 1, SMALL_PAYLOAD_BYTES)?;
         harness.set_all_links_of(leader, LinkState::Closed);
         let is_acknowledged = stream.send_once(harness, LARGE_PAYLOAD_BYTES);
-        harness.halt(&[leader], ProcessState::Dead)?;
+        harness.halt_nodes_and_wait(&[leader], ProcessState::Dead)?;
         let log = segment_files::read_log_from_offset(
-            &harness.cluster.nodes[leader].data.join(&stream.directory),
+            &harness.cluster.nodes[leader].data_dir.join(&stream.relative_partition_dir),
             0,
         );
         let last_bytes = segment_files::parse_batches(&log)
@@ -141,7 +149,7 @@ pub fn lose_disk_while_others_are_full(
     // Use the short checkpoint interval everywhere, so that restarted nodes need a snapshot.
     for node in harness.all_nodes() {
         if !harness.has_short_checkpoint_interval[node] {
-            harness.halt(&[node], ProcessState::Dead)?;
+            harness.halt_nodes_and_wait(&[node], ProcessState::Dead)?;
             harness.resume_or_restart(node, true)?;
         }
     }
@@ -153,26 +161,26 @@ pub fn lose_disk_while_others_are_full(
     for &node in full {
         exhaust_disk(harness, node, random)?;
     }
-    let at = random.within(0..SLOW_CONSUMER_PARTITION);
+    let at = random.number_in_range(0..SLOW_CONSUMER_PARTITION);
     (0..10).try_for_each(|_| harness.operator.send(at, true).map(drop))?;
     let index = harness.committed_index()?;
     // Send one more batch, which no checkpoint should cover.
     harness.operator.send(at, true)?;
-    harness.halt(returning, ProcessState::Dead)?;
+    harness.halt_nodes_and_wait(returning, ProcessState::Dead)?;
     if full
         .iter()
         .all(|&node| harness.await_applied(node, index, BEST_EFFORT_CATCH_UP_WAIT).is_ok())
     {
-        harness.log("  the full nodes have caught up");
+        harness.append_to_fault_log("  the full nodes have caught up");
         sleep(RAFT_LOG_PURGE_WAIT);
     }
-    harness.halt(&[lost], ProcessState::Dead)?;
+    harness.halt_nodes_and_wait(&[lost], ProcessState::Dead)?;
     returning.iter().try_for_each(|&node| harness.resume_or_restart(node, true))?;
     if random.once_in(2) {
         // Let the restarted nodes contact the full nodes before space is freed.
         let _ = harness.await_applied(leader, index + 1, BEST_EFFORT_CATCH_UP_WAIT);
     }
-    harness.disks.iter().for_each(Disk::release_space);
+    harness.disks.iter().for_each(SimulatedDisk::remove_filler_file);
     harness
         .operator
         .read_all(at)
@@ -184,7 +192,7 @@ pub fn lose_disk_while_others_are_full(
 
 /// Fills a follower's disk so that it falls behind, and then stops other nodes until there is no
 /// majority without it. The cluster must serve again once the follower has space.
-pub fn make_quorum_depend_on_full_follower(
+pub fn make_quorum_need_follower_with_full_disk(
     harness: &mut Harness,
     full: usize,
     random: &mut Rng,
@@ -194,19 +202,20 @@ pub fn make_quorum_depend_on_full_follower(
         (ScratchStream::create_filled(harness, 2, random)?, harness.other_nodes(full));
     random.shuffle(&mut others);
     let (lost, rest) = others.split_at(harness.all_nodes().len() / 2);
-    harness.halt(lost, random.pick(&[ProcessState::Dead, ProcessState::Stopping]))?;
+    harness
+        .halt_nodes_and_wait(lost, random.pick(&[ProcessState::Dead, ProcessState::Stopping]))?;
     if random.once_in(3) {
-        harness.halt(rest, ProcessState::Dead)?;
+        harness.halt_nodes_and_wait(rest, ProcessState::Dead)?;
         rest.iter().try_for_each(|&node| harness.resume_or_restart(node, true))?;
     }
     // The delay sometimes exceeds the 10 s after which a leader that cannot commit stops serving.
-    sleep(random.millis(0..12_000));
-    harness.log(&format!("  node {full}: has space"));
-    harness.disks[full].release_space();
+    sleep(random.duration_in_ms_range(0..12_000));
+    harness.append_to_fault_log(&format!("  node {full}: has space"));
+    harness.disks[full].remove_filler_file();
     harness.check_send_and_poll()?;
-    stream.store_offset(harness)?;
+    stream.store_consumer_offset(harness)?;
     stream.verify_all_messages(harness)?;
-    harness.operator.read_all(random.within(0..SLOW_CONSUMER_PARTITION))?;
+    harness.operator.read_all(random.number_in_range(0..SLOW_CONSUMER_PARTITION))?;
     stream.delete(harness)?;
     harness.undo_faults(random)?;
     harness.cluster.await_ready_leader().map(drop)
@@ -220,11 +229,11 @@ pub fn fill_leaders_streams_volume(
     random: &mut Rng,
 ) -> Result<(), String> {
     let point = harness.directory.join(format!("volume-{}", random.next_u64()));
-    let (volume, moved) = (Disk::new(&point)?, point.join("streams"));
-    let streams = harness.cluster.nodes[node].data.join("streams");
+    let (volume, moved) = (SimulatedDisk::new(&point)?, point.join("streams"));
+    let streams = harness.cluster.nodes[node].data_dir.join("streams");
     let relocate =
         |from: &Path, to: &Path| run_command(Command::new("mv").arg("-T").args([from, to]));
-    harness.halt(&[node], ProcessState::Stopping)?;
+    harness.halt_nodes_and_wait(&[node], ProcessState::Stopping)?;
     relocate(&streams, &moved)?;
     fs::create_dir(&streams).unwrap();
     run_command(Command::new("mount").arg("--bind").args([&moved, &streams]))?;
@@ -234,13 +243,13 @@ pub fn fill_leaders_streams_volume(
         volume.fill_leaving_free(volume.free_and_total_bytes().1 / 20);
         await_disk_full_report(harness, node)?;
         (0..20).try_for_each(|_| harness.operator.send(0, true).map(drop))?;
-        match harness.cluster.nodes[node].metric("pauses_total") {
+        match harness.cluster.nodes[node].cluster_metric("pauses_total") {
             Some(0) => Ok(()),
             count => Err(format!("node {node} has paused {count:?} times on a full volume")),
         }
     };
     let result = fill();
-    harness.halt(&[node], ProcessState::Stopping)?;
+    harness.halt_nodes_and_wait(&[node], ProcessState::Stopping)?;
     run_command(Command::new("umount").arg("--lazy").arg(&streams))?;
     relocate(&moved, &streams)?;
     harness.disks[node].sync()?;
@@ -257,8 +266,9 @@ fn exhaust_disk(harness: &mut Harness, node: usize, random: &mut Rng) -> Result<
 }
 
 fn await_disk_full_report(harness: &mut Harness, node: usize) -> Result<(), String> {
-    harness.log(&format!("  node {node}: nearly full"));
-    let reports_full =
-        || harness.cluster.nodes[node].readiness().filter(|it| it.contains("nearly full"));
+    harness.append_to_fault_log(&format!("  node {node}: nearly full"));
+    let reports_full = || {
+        harness.cluster.nodes[node].ready_endpoint_body().filter(|it| it.contains("nearly full"))
+    };
     wait_for("a full disk in /ready", FULL_DISK_DETECTION_TIMEOUT, reports_full).map(drop)
 }

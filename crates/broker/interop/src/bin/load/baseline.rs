@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::measurement::{LoadClient, Measurement, MeasurementLimit, measure};
-use crate::workload::{HEADER_BYTES, Workload};
+use crate::workload::{FRAME_OR_BATCH_HEADER_BYTES, Workload};
 
 /// The first argument, which makes this program run as a baseline server.
 pub const SERVE_FLAG: &str = "--serve";
@@ -157,13 +157,13 @@ async fn serve_no_op(mut client: TcpStream, broker: String) {
 
 /// Receives a frame. Returns false if the other side has closed the connection.
 async fn receive_frame(socket: &mut TcpStream, frame: &mut Vec<u8>) -> bool {
-    frame.resize(frame.len().max(HEADER_BYTES), 0);
-    if socket.read_exact(&mut frame[..HEADER_BYTES]).await.is_err() {
+    frame.resize(frame.len().max(FRAME_OR_BATCH_HEADER_BYTES), 0);
+    if socket.read_exact(&mut frame[..FRAME_OR_BATCH_HEADER_BYTES]).await.is_err() {
         return false;
     }
     let size =
         u32::from_le_bytes(frame[FRAME_SIZE_POSITION..FRAME_SIZE_POSITION + 4].try_into().unwrap())
             as usize;
     frame.resize(size, 0);
-    socket.read_exact(&mut frame[HEADER_BYTES..]).await.is_ok()
+    socket.read_exact(&mut frame[FRAME_OR_BATCH_HEADER_BYTES..]).await.is_ok()
 }

@@ -4,7 +4,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
-use corelog_interop::{Broker, Transport, directory_for_data, id};
+use corelog_interop::{Broker, Transport, id, test_data_parent_dir};
 use hdrhistogram::Histogram;
 use iggy::prelude::*;
 use tokio::task::JoinSet;
@@ -61,13 +61,13 @@ impl DiskWorkload {
 /// The start, midpoint and end of a run. Latencies are recorded only in the second half, when
 /// buffers are full.
 #[derive(Clone, Copy)]
-struct RunTimes {
+struct RunSchedule {
     start: Instant,
     midpoint: Instant,
     end: Instant,
 }
 
-impl RunTimes {
+impl RunSchedule {
     async fn time_request(self, latencies: &mut Histogram<u64>, request: impl Future<Output = ()>) {
         let started = Instant::now();
         request.await;
@@ -128,7 +128,7 @@ async fn measure_workload(mut broker: Broker, load: DiskWorkload, time: Duration
         clients.push(broker.client().await);
     }
     let (began, first) = (Instant::now(), device_write_count());
-    let times = RunTimes { start: began, midpoint: began + time / 2, end: began + time };
+    let times = RunSchedule { start: began, midpoint: began + time / 2, end: began + time };
     let producers: JoinSet<_> =
         (0..).zip(clients).map(|(number, client)| produce(client, number, load, times)).collect();
     let probes = load.has_latency_probes.then(|| tokio::spawn(run_latency_probes(probers, times)));
@@ -173,7 +173,7 @@ async fn produce(
     client: IggyClient,
     number: u32,
     load: DiskWorkload,
-    times: RunTimes,
+    times: RunSchedule,
 ) -> (IggyClient, u32, Histogram<u64>) {
     let mut messages = workload::batch_for_client(number as usize, load.messages_per_batch);
     let (mut sends, mut latencies) = (0, Histogram::new(3).unwrap());
@@ -190,7 +190,7 @@ async fn produce(
     (client, sends, latencies)
 }
 
-async fn run_latency_probes([sender, poller]: [IggyClient; 2], times: RunTimes) -> String {
+async fn run_latency_probes([sender, poller]: [IggyClient; 2], times: RunSchedule) -> String {
     let [mut sends, mut polls] = [(); 2].map(|()| Histogram::new(3).unwrap());
     let (mut message, consumer) = (workload::batch_for_client(0, 1), Consumer::new(id("me")));
     sleep_until(times.midpoint.into()).await;
@@ -221,7 +221,7 @@ fn format_percentiles(latencies: &Histogram<u64>) -> String {
 
 /// Returns the number of writes that the data directory's block device has completed.
 fn device_write_count() -> f64 {
-    let device = std::fs::metadata(directory_for_data()).unwrap().dev();
+    let device = std::fs::metadata(test_data_parent_dir()).unwrap().dev();
     let (major, minor) = ((device >> 8) & 0xfff, (device & 0xff) | ((device >> 12) & 0xf_ff00));
     let stat = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat"));
     stat.expect("CORELOG_TEST_DIR is on a block device")

@@ -130,7 +130,7 @@ async fn run_workloads(args: &Args) {
             }
         }
     }
-    report::print(&rows);
+    report::print_results_table(&rows);
     if args.also_measures_tls {
         report::print_comparison(&rows, ["TLS", "TCP"], |row| [&row.broker_over_tls, &row.broker]);
     }

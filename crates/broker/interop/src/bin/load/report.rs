@@ -58,7 +58,7 @@ fn median(outcomes: &[Measurement], name: &str) -> f64 {
 }
 
 /// Prints the table.
-pub fn print(rows: &[WorkloadResults]) {
+pub fn print_results_table(rows: &[WorkloadResults]) {
     println!(
         "| shape | MB/s | messages/s | p50 us | p99 us | p99.9 us | CPU s/GB | clients' | \
          read per byte | RSS MB (most) | idle server: MB/s, p99, CPU s/GB, clients' | echo: the same |"

@@ -8,7 +8,7 @@ use iggy::prelude::{IggyMessage, PolledMessages};
 pub const PAYLOAD_BYTES: usize = 1000;
 
 /// The length of a wire frame's header, and also of a batch header, in bytes.
-pub const HEADER_BYTES: usize = 256;
+pub const FRAME_OR_BATCH_HEADER_BYTES: usize = 256;
 /// The length of a message header, in bytes.
 const MESSAGE_HEADER_BYTES: usize = 48;
 
@@ -84,14 +84,16 @@ const fn consumer_workload(
 impl Workload {
     /// Returns the sizes of a request and of its reply on the wire, in bytes.
     pub fn request_and_reply_sizes(&self) -> (usize, usize) {
-        let batch = HEADER_BYTES
+        let batch = FRAME_OR_BATCH_HEADER_BYTES
             + self.messages_per_request as usize * (MESSAGE_HEADER_BYTES + PAYLOAD_BYTES);
         // The small constants approximate the rest of each body, such as the stream and topic
         // names.
         match self.request_kind {
-            RequestKind::Send => (HEADER_BYTES + 40 + batch, HEADER_BYTES + 24),
+            RequestKind::Send => {
+                (FRAME_OR_BATCH_HEADER_BYTES + 40 + batch, FRAME_OR_BATCH_HEADER_BYTES + 24)
+            }
             RequestKind::Poll | RequestKind::PollTail => {
-                (HEADER_BYTES + 50, HEADER_BYTES + 16 + batch)
+                (FRAME_OR_BATCH_HEADER_BYTES + 50, FRAME_OR_BATCH_HEADER_BYTES + 16 + batch)
             }
         }
     }

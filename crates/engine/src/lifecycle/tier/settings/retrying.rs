@@ -34,20 +34,25 @@ pub(super) struct RetryingStore {
     store: Arc<dyn ObjectStore + Send + Sync>,
     policy: RetryPolicy,
     first_response_timeout: Duration,
-    has_responded: Arc<AtomicBool>,
+    has_store_ever_responded: Arc<AtomicBool>,
 }
 
 impl RetryingStore {
     pub(super) fn new(tier: &Tier, policy: RetryPolicy) -> Self {
         let (store, first_response_timeout) =
             (Arc::clone(&tier.store), tier.first_response_timeout);
-        RetryingStore { store, policy, first_response_timeout, has_responded: Arc::default() }
+        RetryingStore {
+            store,
+            policy,
+            first_response_timeout,
+            has_store_ever_responded: Arc::default(),
+        }
     }
 
     /// Returns the delay before the next attempt, or `None` to give up.
-    fn retry_delay(&self, repeats: u32, failing_for: Duration) -> Option<Duration> {
+    fn retry_delay(&self, retries_so_far: u32, failing_for: Duration) -> Option<Duration> {
         let RetryPolicy::AllRequestsUntilTimeout(timeout) = self.policy else {
-            return (repeats == 0).then_some(WRITE_RETRY_DELAY);
+            return (retries_so_far == 0).then_some(WRITE_RETRY_DELAY);
         };
         (failing_for < timeout).then(|| failing_for.clamp(BACKOFF_MIN, BACKOFF_MAX))
     }
@@ -57,14 +62,14 @@ impl RetryingStore {
     async fn wait_for_first_response_timeout(&self) {
         let is_awaited = || {
             self.policy != RetryPolicy::OneRetryPerWrite
-                && !self.has_responded.load(Ordering::Relaxed)
+                && !self.has_store_ever_responded.load(Ordering::Relaxed)
         };
         // The first request may be a long download over a slow link, so a one-byte read also probes
         // the store.
         let probe = async {
             Delay::new(self.first_response_timeout / 2).await;
             if is_awaited() && found(self.store.get_range(CATALOG_KEY, 0..1).await).is_ok() {
-                self.has_responded.store(true, Ordering::Relaxed);
+                self.has_store_ever_responded.store(true, Ordering::Relaxed);
             }
             pending::<()>().await;
         };
@@ -95,7 +100,7 @@ impl RetryingStore {
                     Delay::new(pause).await;
                     (result, repeats) = (request(&*this.store, &key).await, repeats + 1);
                 }
-                this.has_responded.store(true, Ordering::Relaxed);
+                this.has_store_ever_responded.store(true, Ordering::Relaxed);
                 result
             };
             let timeout = async {

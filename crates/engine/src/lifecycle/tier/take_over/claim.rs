@@ -6,31 +6,33 @@ use corelog_io::IoError;
 use corelog_io::store::{StoreErrorKind, Version};
 use corelog_storage::TierError;
 
-use super::initial_state::LocalAndBucketCopies;
+use super::initial_state::PartitionCopies;
 use super::report::{Divergence, TakeOverError};
-use super::{OnDivergence, WRITE_ATTEMPTS_MAX};
-use crate::lifecycle::tier::bucket_reader::{StoredObject, dry_run_claim_partition, read_manifest};
+use super::{CONDITIONAL_WRITE_ATTEMPTS_MAX, OnDivergence};
+use crate::lifecycle::tier::bucket_reader::{
+    VersionedBucketObject, dry_run_claim_partition, read_manifest,
+};
 use crate::lifecycle::tier::local_log::LocalLog;
 use crate::lifecycle::tier::log_comparison::{LogComparison, compare_logs};
 use crate::lifecycle::tier::settings::Tier;
 
 /// A partition's manifest in the bucket, compared with the local log.
 #[derive(Clone)]
-pub(super) struct ManifestClaim {
+pub(super) struct BucketManifestClaim {
     pub(super) manifest: RemoteManifest,
-    pub(super) comparison: LogComparison,
-    version: Option<Version>,
+    pub(super) comparison_with_local_log: LogComparison,
+    manifest_object_version: Option<Version>,
 }
 
-impl ManifestClaim {
+impl BucketManifestClaim {
     /// Reads the partition's state in the bucket and compares it with the local log. Changes
     /// nothing.
     pub(super) async fn prepare(
         tier: &Tier,
         incarnation: u64,
         log: Option<&LocalLog>,
-        StoredObject { value, version }: StoredObject<RemoteManifest>,
-    ) -> Result<ManifestClaim, TierError> {
+        VersionedBucketObject { value, version }: VersionedBucketObject<RemoteManifest>,
+    ) -> Result<BucketManifestClaim, TierError> {
         let manifest = match value {
             // The bucket records the partition as deleted, so its evicted segments are gone. The
             // log restarts at its first local segment.
@@ -60,26 +62,31 @@ impl ManifestClaim {
             Some(log) => compare_logs(&*tier.store, log, &manifest).await?,
             None => LogComparison::Inconclusive,
         };
-        Ok(ManifestClaim { manifest, comparison, version })
+        Ok(BucketManifestClaim {
+            manifest,
+            comparison_with_local_log: comparison,
+            manifest_object_version: version,
+        })
     }
 
-    pub(super) fn divergence(&self, copies: &LocalAndBucketCopies) -> Option<Divergence> {
-        let LogComparison::Diverged(fork) = self.comparison else { return None };
-        let (local_end, bucket_end) = (copies.log.as_ref()?.end_offset, self.manifest.end());
+    pub(super) fn divergence(&self, copies: &PartitionCopies) -> Option<Divergence> {
+        let LogComparison::Diverged(fork) = self.comparison_with_local_log else { return None };
+        let (local_end, bucket_end) = (copies.local_log.as_ref()?.end_offset, self.manifest.end());
         Some(Divergence { partition: copies.id, offset: fork.offset, local_end, bucket_end })
     }
 
     /// Stores the manifest under `generation`, which fences the former owner. If that owner has
     /// written meanwhile, the logs are compared again.
-    pub(super) async fn store(
+    pub(super) async fn write_to_bucket(
         mut self,
         tier: &Tier,
-        copies: &LocalAndBucketCopies,
+        copies: &PartitionCopies,
         generation: u64,
         on_divergence: OnDivergence,
         merge_offsets: impl Fn(&LocalLog, &RemoteManifest) -> Result<Vec<OffsetEntry>, IoError>,
-    ) -> Result<ManifestClaim, TakeOverError> {
-        let (incarnation, log, mut attempt) = (self.manifest.incarnation, copies.log.as_ref(), 0);
+    ) -> Result<BucketManifestClaim, TakeOverError> {
+        let (incarnation, log, mut attempt) =
+            (self.manifest.incarnation, copies.local_log.as_ref(), 0);
         loop {
             attempt += 1;
             if self.manifest.generation > generation {
@@ -90,10 +97,12 @@ impl ManifestClaim {
             {
                 return Err(TakeOverError::Diverged(vec![divergence]));
             }
-            if let (LogComparison::Diverged(fork), Some(log)) = (self.comparison, log) {
+            if let (LogComparison::Diverged(fork), Some(log)) =
+                (self.comparison_with_local_log, log)
+            {
                 let kept = kept_manifest_key(incarnation, generation);
                 tier.store.put(&kept, self.manifest.encode().into()).await?;
-                super::files::replace(&log.path.join(fork.file_name()), &[], 0o644)?;
+                super::files::replace_file_durably(&log.path.join(fork.file_name()), &[], 0o644)?;
                 truncate_manifest(&mut self.manifest, fork.offset, log);
             }
             if let Some(log) = log {
@@ -112,14 +121,15 @@ impl ManifestClaim {
             (self.manifest.generation, self.manifest.sequence) =
                 (generation, self.manifest.sequence + 1);
             let (key, bytes) = (manifest_key(incarnation), self.manifest.encode().into());
-            match tier.store.put_if(&key, bytes, self.version.as_ref()).await {
+            match tier.store.put_if(&key, bytes, self.manifest_object_version.as_ref()).await {
                 Ok(_) => return Ok(self),
                 Err(error)
-                    if error.kind == StoreErrorKind::Conflict && attempt < WRITE_ATTEMPTS_MAX => {}
+                    if error.kind == StoreErrorKind::Conflict
+                        && attempt < CONDITIONAL_WRITE_ATTEMPTS_MAX => {}
                 Err(error) => return Err(error.into()),
             }
             let stored = read_manifest(tier, incarnation).await?;
-            self = ManifestClaim::prepare(tier, incarnation, log, stored).await?;
+            self = BucketManifestClaim::prepare(tier, incarnation, log, stored).await?;
         }
     }
 }

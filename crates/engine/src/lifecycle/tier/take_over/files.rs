@@ -23,9 +23,9 @@ use crate::lifecycle::tier::local_log::LocalLog;
 use crate::lifecycle::tier::log_comparison::LogComparison;
 use crate::lifecycle::tier::restore::partition_files;
 
-const OFFSETS_FILE: &str = "consumer_offsets";
+const CONSUMER_OFFSETS_FILE: &str = "consumer_offsets";
 
-pub(super) fn replace(path: &Path, bytes: &[u8], mode: u32) -> Result<(), IoError> {
+pub(super) fn replace_file_durably(path: &Path, bytes: &[u8], mode: u32) -> Result<(), IoError> {
     durable::replace(path, "take-over.tmp", bytes, mode)
 }
 
@@ -138,7 +138,7 @@ pub(super) fn adopt_bucket_manifest(
         }
         sync_dir(kept)?;
     }
-    for fork in &log.recorded_divergences {
+    for fork in &log.recorded_history_forks {
         let is_disproved = match comparison {
             LogComparison::Diverged(_) => false,
             LogComparison::Same { end_offset: end, common_batch_timestamp: timestamp }
@@ -158,7 +158,7 @@ pub(super) fn adopt_bucket_manifest(
         || manifest.start > log.first_retained_offset
     {
         let copy = RemoteManifest { offsets: Vec::new(), ..manifest.clone() };
-        replace(&log.path.join(MANIFEST_COPY_FILE), &copy.encode(), 0o644)?;
+        replace_file_durably(&log.path.join(MANIFEST_COPY_FILE), &copy.encode(), 0o644)?;
     }
     Ok(kept)
 }
@@ -181,7 +181,7 @@ pub(super) fn undo_local_trims(log: &LocalLog, manifest: &RemoteManifest) -> Res
     let Ok(Some((mut stored, _))) = TieredManifest::pick(a, b) else { return Ok(()) };
     if manifest.end() < log.first_retained_offset {
         // These messages were trimmed before they were uploaded.
-        replace(
+        replace_file_durably(
             &log.path.join(gap_file_name(&(manifest.end()..log.first_retained_offset))),
             &[],
             0o644,
@@ -191,7 +191,11 @@ pub(super) fn undo_local_trims(log: &LocalLog, manifest: &RemoteManifest) -> Res
             // segment that stands for the trimmed offsets. Otherwise a restore from the bucket
             // would assign these offsets again.
             if !log.segment_base_offsets.contains(&manifest.end()) {
-                replace(&log.path.join(segment_file_name(manifest.end())), &[], 0o644)?;
+                replace_file_durably(
+                    &log.path.join(segment_file_name(manifest.end())),
+                    &[],
+                    0o644,
+                )?;
             }
             stored.local.first_offset = manifest.end();
         }
@@ -201,7 +205,7 @@ pub(super) fn undo_local_trims(log: &LocalLog, manifest: &RemoteManifest) -> Res
         stored.local.sequence += 1;
         stored.encode()
     });
-    replace(&path, slots.as_flattened(), 0o644)
+    replace_file_durably(&path, slots.as_flattened(), 0o644)
 }
 
 /// Reads the partition's consumer offsets. Returns `None` if their file is missing or damaged.
@@ -209,7 +213,7 @@ pub(super) fn read_consumer_offsets(
     log: &LocalLog,
     incarnation: u64,
 ) -> Result<Option<Vec<OffsetEntry>>, IoError> {
-    let path = log.path.join(OFFSETS_FILE);
+    let path = log.path.join(CONSUMER_OFFSETS_FILE);
     let bytes = read_file_prefix(&path, 2 * OffsetTable::slot_len(OFFSET_ENTRIES_MAX))?;
     match OffsetTable::pick(&bytes) {
         Ok(Some((table, ..))) if table.incarnation == incarnation => Ok(Some(table.entries)),
@@ -226,7 +230,7 @@ pub(super) fn store_consumer_offsets(
     if read_consumer_offsets(log, incarnation)?.unwrap_or_default() == entries {
         return Ok(());
     }
-    let (path, entries) = (log.path.join(OFFSETS_FILE), entries.to_vec());
+    let (path, entries) = (log.path.join(CONSUMER_OFFSETS_FILE), entries.to_vec());
     let slot_len = OffsetTable::slot_len(entries.len());
     let (mut table, mut bytes) =
         (OffsetTable { sequence: 0, incarnation, entries }, vec![0; 2 * slot_len]);
@@ -234,5 +238,5 @@ pub(super) fn store_consumer_offsets(
         table.sequence += 1;
         table.encode(slot);
     }
-    replace(&path, &bytes, 0o644)
+    replace_file_durably(&path, &bytes, 0o644)
 }

@@ -8,11 +8,11 @@ use corelog_shard::PartitionId;
 use futures_lite::future::block_on;
 
 use super::report::{Divergence, TakeOverError};
-use super::{MergePrecedence, OnDivergence};
+use super::{CatalogMergePrecedence, OnDivergence};
 use crate::catalog::{CatalogModel, IdConflict, MergeSide, MergedCatalog};
-use crate::data_dir::{DataDir, DirContents};
+use crate::data_dir::{DataDir, PartitionDirContents};
 use crate::lifecycle::tier::bucket_reader::{
-    StoredObject, has_unconfirmed_owner, read_catalog, read_manifest, try_map_concurrently,
+    VersionedBucketObject, has_unconfirmed_owner, read_catalog, read_manifest, try_map_concurrently,
 };
 use crate::lifecycle::tier::local_log::{LocalLog, journaled_batches};
 use crate::lifecycle::tier::settings::Tier;
@@ -20,38 +20,38 @@ use crate::lifecycle::tier::{lost_catalog, owner_file};
 use crate::topic::STREAMS_MAX;
 
 /// The local log and the bucket manifest of one incarnation that either catalog lists.
-pub(super) struct LocalAndBucketCopies {
+pub(super) struct PartitionCopies {
     pub(super) id: PartitionId,
     /// The local log, or `None` if the partition's directory is missing or belongs to another
     /// incarnation.
-    pub(super) log: Option<LocalLog>,
-    pub(super) manifest: StoredObject<RemoteManifest>,
+    pub(super) local_log: Option<LocalLog>,
+    pub(super) bucket_manifest: VersionedBucketObject<RemoteManifest>,
 }
 
-impl LocalAndBucketCopies {
+impl PartitionCopies {
     fn bucket_end_offset(&self) -> u64 {
-        self.manifest.value.as_ref().map_or(0, RemoteManifest::end)
+        self.bucket_manifest.value.as_ref().map_or(0, RemoteManifest::end)
     }
 
     fn is_local_behind(&self) -> bool {
-        self.log.as_ref().is_some_and(|log| log.end_offset < self.bucket_end_offset())
+        self.local_log.as_ref().is_some_and(|log| log.end_offset < self.bucket_end_offset())
     }
 }
 
 pub(super) struct LocalAndBucketState {
-    pub(super) local: CatalogModel,
+    pub(super) local_catalog: CatalogModel,
     /// The bucket's catalog. Empty if it is missing or damaged.
-    remote: CatalogModel,
+    bucket_catalog: CatalogModel,
     /// Placeholder streams for the partitions that have objects but are in neither catalog.
     pub(super) orphaned_partitions_catalog: Option<CatalogModel>,
-    pub(super) bucket_catalog_object: StoredObject<RemoteCatalog>,
-    pub(super) copies_by_incarnation: HashMap<u64, LocalAndBucketCopies>,
+    pub(super) bucket_catalog_object: VersionedBucketObject<RemoteCatalog>,
+    pub(super) copies_by_incarnation: HashMap<u64, PartitionCopies>,
     /// The incarnations that have segments in the bucket, each with its highest generation.
     pub(super) highest_generation_by_incarnation: BTreeMap<u64, u64>,
-    ended_incarnations: HashSet<u64>,
+    deleted_or_purged_incarnations: HashSet<u64>,
     /// The id under which the directory last owned a bucket, and the sequence number that the
     /// bucket's catalog had then reached.
-    owner_id_and_sequence: Option<(u64, u64)>,
+    last_owner_id_and_catalog_sequence: Option<(u64, u64)>,
 }
 
 impl LocalAndBucketState {
@@ -62,7 +62,8 @@ impl LocalAndBucketState {
         let local = CatalogModel::read(dir)?;
         let mut catalog = block_on(read_catalog(tier))?;
         let mut ids = local.partitions_by_incarnation();
-        let remote = catalog.value.as_ref().map(|catalog| CatalogModel::from_remote(&catalog.rows));
+        let remote =
+            catalog.value.as_ref().map(|catalog| CatalogModel::from_bucket_rows(&catalog.rows));
         let mut remote = remote.transpose()?.unwrap_or_default();
         // If the two catalogs give one incarnation different partition ids, a restore without a
         // catalog has assigned new ids. Ignore the bucket's catalog in that case.
@@ -76,7 +77,7 @@ impl LocalAndBucketState {
         ids.extend(remote.partitions_by_incarnation());
         // List the objects too: even a valid catalog may be outdated, or may have been written by
         // this directory after a loss.
-        let found = block_on(lost_catalog::list_generations_by_incarnation(tier))?;
+        let found = block_on(lost_catalog::list_highest_generation_by_incarnation(tier))?;
         let mut ended_incarnations: HashSet<u64> =
             catalog.value.iter().flat_map(|it| it.ended.clone()).collect();
         let unknown =
@@ -92,8 +93,8 @@ impl LocalAndBucketState {
         let (ids, journaled) = (Vec::from_iter(ids), journaled_batches(dir)?);
         let copies = try_map_concurrently(&ids, async |&(incarnation, id)| {
             let is_here = match dir.classify_partition_dir(id)? {
-                DirContents::Empty => false,
-                DirContents::Incarnation(found) => found == incarnation,
+                PartitionDirContents::Empty => false,
+                PartitionDirContents::ManifestWithIncarnation(found) => found == incarnation,
                 _ => local.incarnation(id).is_none_or(|listed| listed == incarnation),
             };
             let journaled = journaled.get(&incarnation).cloned().unwrap_or_default();
@@ -102,22 +103,27 @@ impl LocalAndBucketState {
                 false => None,
             };
             let manifest = read_manifest(tier, incarnation).await?;
-            Ok::<_, TakeOverError>((incarnation, LocalAndBucketCopies { id, log, manifest }))
+            Ok::<_, TakeOverError>((
+                incarnation,
+                PartitionCopies { id, local_log: log, bucket_manifest: manifest },
+            ))
         })?;
-        let manifests = copies.iter().filter_map(|(_, copies)| copies.manifest.value.as_ref());
+        let manifests =
+            copies.iter().filter_map(|(_, copies)| copies.bucket_manifest.value.as_ref());
         let tombstoned = manifests.filter(|manifest| manifest.is_ended).map(|it| it.incarnation);
         ended_incarnations.extend(tombstoned);
-        let recorded = local.bucket_owner_claim().map(|claim| (claim.owner, claim.sequence));
+        let recorded =
+            local.bucket_owner_claim().map(|claim| (claim.owner_id, claim.published_sequence));
         let owner = owner_file::read(dir)?.map(|owner| (owner.id, owner.sequence)).or(recorded);
         Ok(LocalAndBucketState {
-            local,
-            remote,
+            local_catalog: local,
+            bucket_catalog: remote,
             orphaned_partitions_catalog: orphans,
             bucket_catalog_object: catalog,
             copies_by_incarnation: copies.into_iter().collect(),
             highest_generation_by_incarnation: found,
-            ended_incarnations,
-            owner_id_and_sequence: owner,
+            deleted_or_purged_incarnations: ended_incarnations,
+            last_owner_id_and_catalog_sequence: owner,
         })
     }
 
@@ -127,21 +133,23 @@ impl LocalAndBucketState {
         dir: &DataDir,
         on_divergence: OnDivergence,
     ) -> Result<(), TakeOverError> {
-        let is_shared = |(&incarnation, copies): (&u64, &LocalAndBucketCopies)| {
-            let is_local = self.local.incarnation(copies.id) == Some(incarnation)
-                || dir
-                    .classify_partition_dir(copies.id)
-                    .is_ok_and(|found| found == DirContents::Incarnation(incarnation));
+        let is_shared = |(&incarnation, copies): (&u64, &PartitionCopies)| {
+            let is_local = self.local_catalog.incarnation(copies.id) == Some(incarnation)
+                || dir.classify_partition_dir(copies.id).is_ok_and(|found| {
+                    found == PartitionDirContents::ManifestWithIncarnation(incarnation)
+                });
             is_local
-                && (self.remote.incarnation(copies.id) == Some(incarnation)
+                && (self.bucket_catalog.incarnation(copies.id) == Some(incarnation)
                     || self.highest_generation_by_incarnation.contains_key(&incarnation)
-                    || copies.manifest.version.is_some())
+                    || copies.bucket_manifest.version.is_some())
         };
         let is_related = match &self.bucket_catalog_object.value {
             _ if self.copies_by_incarnation.iter().any(is_shared) => true,
             Some(catalog) => {
-                self.local.has_common_ancestor(&self.remote)
-                    || self.owner_id_and_sequence.is_some_and(|(id, _)| id == catalog.owner)
+                self.local_catalog.has_common_ancestor(&self.bucket_catalog)
+                    || self
+                        .last_owner_id_and_catalog_sequence
+                        .is_some_and(|(id, _)| id == catalog.owner)
             }
             None if !self.highest_generation_by_incarnation.is_empty() => false,
             None if self.bucket_catalog_object.version.is_some()
@@ -154,8 +162,8 @@ impl LocalAndBucketState {
         is_related.then_some(()).ok_or(TakeOverError::Unrelated)
     }
 
-    pub(super) fn precedence(&self) -> MergePrecedence {
-        MergePrecedence {
+    pub(super) fn precedence(&self) -> CatalogMergePrecedence {
+        CatalogMergePrecedence {
             newer_side: self.newer_side(),
             is_bucket_owner_unconfirmed: self.is_bucket_owner_unconfirmed(),
         }
@@ -167,31 +175,31 @@ impl LocalAndBucketState {
 
     /// True if the bucket records that the partition was deleted or purged.
     pub(super) fn is_deleted_in_bucket(&self, incarnation: u64) -> bool {
-        self.ended_incarnations.contains(&incarnation)
+        self.deleted_or_purged_incarnations.contains(&incarnation)
     }
 
     /// True if the bucket has partitions or messages that the directory has never had.
     pub(super) fn is_local_behind(&self) -> bool {
         self.is_local_catalog_older()
-            || self.copies_by_incarnation.values().any(LocalAndBucketCopies::is_local_behind)
+            || self.copies_by_incarnation.values().any(PartitionCopies::is_local_behind)
     }
 
     fn is_local_catalog_older(&self) -> bool {
-        self.remote
+        self.bucket_catalog
             .partitions_by_incarnation()
             .into_keys()
-            .any(|incarnation| self.local.was_issued_by_newer_catalog(incarnation))
+            .any(|incarnation| self.local_catalog.was_issued_by_newer_catalog(incarnation))
     }
 
     fn newer_side(&self) -> MergeSide {
         let Some(catalog) = &self.bucket_catalog_object.value else { return MergeSide::Local };
-        let is_local = match self.owner_id_and_sequence {
-            _ if self.local.applied_log_index.is_some() => true,
+        let is_local = match self.last_owner_id_and_catalog_sequence {
+            _ if self.local_catalog.applied_log_index.is_some() => true,
             Some((id, sequence)) if id == catalog.owner && sequence >= catalog.sequence => {
                 let is_stale = self
-                    .local
+                    .local_catalog
                     .bucket_owner_claim()
-                    .is_some_and(|it| it.sequence < catalog.sequence);
+                    .is_some_and(|it| it.published_sequence < catalog.sequence);
                 !is_stale && !self.is_local_catalog_older()
             }
             _ if self.is_bucket_owner_unconfirmed() => true,
@@ -204,23 +212,24 @@ impl LocalAndBucketState {
 
     /// Returns the merged catalog, and a [`Divergence`] for each of the bucket's partitions whose
     /// id conflicts with the local catalog in a way that cannot be resolved.
-    pub(super) fn merge(
+    pub(super) fn merge_catalogs(
         &self,
         newer: MergeSide,
         on_divergence: OnDivergence,
     ) -> Result<(MergedCatalog, Vec<Divergence>), TakeOverError> {
         let mut diverged = Vec::new();
-        let mut merged = self.local.merge(&self.remote, newer, &mut |conflict| {
-            self.resolve_conflict(conflict, newer, on_divergence).unwrap_or_else(|| {
-                diverged.extend(
-                    conflict
-                        .remote_incarnations
-                        .iter()
-                        .map(|theirs| self.divergence_for_id_conflict(*theirs)),
-                );
-                MergeSide::Local
-            })
-        })?;
+        let mut merged =
+            self.local_catalog.merge(&self.bucket_catalog, newer, &mut |conflict| {
+                self.resolve_conflict(conflict, newer, on_divergence).unwrap_or_else(|| {
+                    diverged.extend(
+                        conflict
+                            .remote_incarnations
+                            .iter()
+                            .map(|theirs| self.divergence_for_id_conflict(*theirs)),
+                    );
+                    MergeSide::Local
+                })
+            })?;
         if let Some(orphans) = &self.orphaned_partitions_catalog {
             merged.model =
                 merged.model.merge(orphans, MergeSide::Local, &mut |_| MergeSide::Local)?.model;
@@ -238,7 +247,7 @@ impl LocalAndBucketState {
         on_divergence: OnDivergence,
     ) -> Option<MergeSide> {
         let is_unused = |incarnation: &u64| {
-            let LocalAndBucketCopies { log, manifest, .. } =
+            let PartitionCopies { local_log: log, bucket_manifest: manifest, .. } =
                 &self.copies_by_incarnation[incarnation];
             manifest.value.as_ref().map_or(manifest.version.is_none(), |it| it.end() == 0)
                 && log.as_ref().is_none_or(|log| log.end_offset == 0)
@@ -267,9 +276,9 @@ impl LocalAndBucketState {
             self.copies_by_incarnation[&bucket_incarnation].bucket_end_offset(),
         );
         let ours = self
-            .local
+            .local_catalog
             .incarnation(partition)
-            .and_then(|incarnation| self.copies_by_incarnation[&incarnation].log.as_ref());
+            .and_then(|incarnation| self.copies_by_incarnation[&incarnation].local_log.as_ref());
         Divergence {
             partition,
             offset: 0,
@@ -302,8 +311,10 @@ impl LocalAndBucketState {
 
     /// The highest generation in the bucket.
     pub(super) fn highest_generation(&self) -> u64 {
-        let manifests =
-            self.copies_by_incarnation.values().filter_map(|copies| copies.manifest.value.as_ref());
+        let manifests = self
+            .copies_by_incarnation
+            .values()
+            .filter_map(|copies| copies.bucket_manifest.value.as_ref());
         let all = manifests
             .map(|manifest| manifest.generation)
             .chain(self.highest_generation_by_incarnation.values().copied());
@@ -335,12 +346,14 @@ fn catalog_for_orphaned_partitions(
         streams.remove(&id.stream);
         // An incarnation that has a local directory needs no placeholder, because rebuilding the
         // catalog will list it under its original partition id.
-        if let DirContents::Incarnation(incarnation) = dir.classify_partition_dir(id)? {
+        if let PartitionDirContents::ManifestWithIncarnation(incarnation) =
+            dir.classify_partition_dir(id)?
+        {
             unknown.remove(&incarnation);
         }
     }
     let layout =
-        lost_catalog::infer_layout(tier, &Vec::from_iter(unknown), &Vec::from_iter(streams))?;
+        lost_catalog::infer_topic_layout(tier, &Vec::from_iter(unknown), &Vec::from_iter(streams))?;
     if layout.partition_incarnations.is_empty() {
         return Ok(None);
     }

@@ -36,7 +36,7 @@ use crate::lifecycle::error::OpenError;
 pub(super) const INCOMPLETE_MARKER: &str = "TAKE-OVER-INCOMPLETE";
 /// The maximum number of attempts at a conditional write, which can conflict with a running owner's
 /// writes.
-const WRITE_ATTEMPTS_MAX: usize = 20;
+const CONDITIONAL_WRITE_ATTEMPTS_MAX: usize = 20;
 
 /// What [`take_over`] does if the directory and the bucket have different messages at the same offsets.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -71,14 +71,14 @@ pub fn take_over(
     let store = &*tier.store;
     let (id, marker, mut attempt) =
         (owner_file::random_owner_id(&dir)?, dir.root().join(INCOMPLETE_MARKER), 0);
-    let recorded = MergePrecedence::decode(&read_file_prefix(&marker, 4096)?);
+    let recorded = CatalogMergePrecedence::decode(&read_file_prefix(&marker, 4096)?);
     let mut plan = TakeOverPlan::prepare(&dir, tier, on_divergence, recorded)?;
     block_on(probe_store(store, id))?;
-    files::replace(&marker, plan.precedence.encode().as_bytes(), 0o644)?;
+    files::replace_file_durably(&marker, plan.precedence.encode().as_bytes(), 0o644)?;
     let catalog = loop {
         attempt += 1;
         let (catalog, before) =
-            (plan.bucket_catalog(id), &plan.initial_state.bucket_catalog_object);
+            (plan.catalog_to_publish(id), &plan.initial_state.bucket_catalog_object);
         if before.value.is_none()
             || plan.report.is_copy_overruled
             || !plan.report.unlisted.is_empty()
@@ -89,7 +89,8 @@ pub fn take_over(
         {
             Ok(_) => break catalog,
             Err(error)
-                if error.kind == StoreErrorKind::Conflict && attempt < WRITE_ATTEMPTS_MAX => {}
+                if error.kind == StoreErrorKind::Conflict
+                    && attempt < CONDITIONAL_WRITE_ATTEMPTS_MAX => {}
             Err(error) => return Err(error.into()),
         }
         plan = TakeOverPlan::prepare(&dir, tier, on_divergence, Some(plan.precedence))?;
@@ -124,7 +125,7 @@ fn lock_data_dir(path: &Path) -> Result<(DataDir, DirLock), TakeOverError> {
 /// from the bucket's catalog. The take-over replaces that catalog, so the result is stored in the
 /// [`INCOMPLETE_MARKER`] file for a retry to read.
 #[derive(Clone, Copy)]
-struct MergePrecedence {
+struct CatalogMergePrecedence {
     /// The side whose names, options, groups and embedder's files apply.
     newer_side: MergeSide,
     /// Whether the bucket was last written by a copy of a data directory, before the operator
@@ -132,7 +133,7 @@ struct MergePrecedence {
     is_bucket_owner_unconfirmed: bool,
 }
 
-impl MergePrecedence {
+impl CatalogMergePrecedence {
     fn encode(self) -> String {
         let newer = if self.newer_side == MergeSide::Local { "directory" } else { "bucket" };
         format!(
@@ -141,9 +142,9 @@ impl MergePrecedence {
         )
     }
 
-    fn decode(marker: &[u8]) -> Option<MergePrecedence> {
+    fn decode(marker: &[u8]) -> Option<CatalogMergePrecedence> {
         let of = |newer| {
-            [false, true].map(|is_unconfirmed| MergePrecedence {
+            [false, true].map(|is_unconfirmed| CatalogMergePrecedence {
                 newer_side: newer,
                 is_bucket_owner_unconfirmed: is_unconfirmed,
             })

@@ -9,15 +9,16 @@ use corelog_io::IoError;
 use corelog_shard::PartitionId;
 use corelog_storage::recorded_gaps;
 
-use super::claim::ManifestClaim;
+use super::claim::BucketManifestClaim;
 use super::files;
 use super::initial_state::LocalAndBucketState;
 use super::report::{Adjustment, TakeOverError, TakenOver};
-use super::{MergePrecedence, OnDivergence};
+use super::{CatalogMergePrecedence, OnDivergence};
 use crate::catalog::{
-    CatalogCopy, CatalogModel, EndedIncarnation, MergeSide, MergedCatalog, PartitionEntry, now_us,
+    CatalogModel, CatalogSnapshot, EndedIncarnation, MergeSide, MergedCatalog, PartitionEntry,
+    now_us,
 };
-use crate::data_dir::{DataDir, DirContents, read_file_prefix};
+use crate::data_dir::{DataDir, PartitionDirContents, read_file_prefix};
 use crate::groups::GroupId;
 use crate::lifecycle::tier::bucket_reader::{is_manifest_unusable, try_map_concurrently};
 use crate::lifecycle::tier::local_log::LocalLog;
@@ -28,11 +29,11 @@ pub(super) struct TakeOverPlan<'a> {
     dir: &'a DataDir,
     tier: &'a Tier,
     on_divergence: OnDivergence,
-    pub(super) precedence: MergePrecedence,
+    pub(super) precedence: CatalogMergePrecedence,
     pub(super) initial_state: LocalAndBucketState,
-    merged: MergedCatalog,
+    merged_catalog: MergedCatalog,
     live_incarnations: HashMap<u64, PartitionId>,
-    claims: Vec<(PartitionEntry, ManifestClaim)>,
+    manifest_claims: Vec<(PartitionEntry, BucketManifestClaim)>,
     pub(super) report: TakenOver,
 }
 
@@ -44,29 +45,30 @@ impl<'a> TakeOverPlan<'a> {
         dir: &'a DataDir,
         tier: &'a Tier,
         on_divergence: OnDivergence,
-        recorded: Option<MergePrecedence>,
+        recorded: Option<CatalogMergePrecedence>,
     ) -> Result<TakeOverPlan<'a>, TakeOverError> {
         let survey = LocalAndBucketState::collect(dir, tier)?;
         survey.check_bucket_belongs_to_dir(dir, on_divergence)?;
         let precedence = recorded.unwrap_or_else(|| survey.precedence());
         let newer = precedence.newer_side;
-        let (mut merged, mut diverged) = survey.merge(newer, on_divergence)?;
-        if survey.local.applied_log_index.is_some() {
+        let (mut merged, mut diverged) = survey.merge_catalogs(newer, on_divergence)?;
+        if survey.local_catalog.applied_log_index.is_some() {
             if survey.is_local_behind() {
                 return Err(TakeOverError::OutdatedMember);
             }
-            merged =
-                survey.local.merge(&CatalogModel::default(), newer, &mut |_| MergeSide::Local)?;
+            merged = survey
+                .local_catalog
+                .merge(&CatalogModel::default(), newer, &mut |_| MergeSide::Local)?;
         }
         let (entries, live_incarnations) =
             (merged.model.partition_entries(), merged.model.partitions_by_incarnation());
         let examined = try_map_concurrently(&entries, async |entry| {
             let copies = &survey.copies_by_incarnation[&entry.incarnation];
-            match ManifestClaim::prepare(
+            match BucketManifestClaim::prepare(
                 tier,
                 entry.incarnation,
-                copies.log.as_ref(),
-                copies.manifest.clone(),
+                copies.local_log.as_ref(),
+                copies.bucket_manifest.clone(),
             )
             .await
             {
@@ -106,15 +108,15 @@ impl<'a> TakeOverPlan<'a> {
             on_divergence,
             precedence,
             initial_state: survey,
-            merged,
+            merged_catalog: merged,
             live_incarnations,
-            claims,
+            manifest_claims: claims,
             report,
         })
     }
 
     /// Returns the catalog to write to the bucket.
-    pub(super) fn bucket_catalog(&self, owner: u64) -> RemoteCatalog {
+    pub(super) fn catalog_to_publish(&self, owner: u64) -> RemoteCatalog {
         let RemoteCatalog { sequence, mut ended, mut files, .. } =
             self.initial_state.bucket_catalog_object.value.clone().unwrap_or_default();
         ended.retain(|incarnation| !self.live_incarnations.contains_key(incarnation));
@@ -123,36 +125,43 @@ impl<'a> TakeOverPlan<'a> {
                 && self.tier.file_validators.get(name).is_none_or(|is_sound| is_sound(bytes))
         });
         let generation = (self.initial_state.highest_generation() + 1).max(now_us() / 1_000_000);
-        let merged = CatalogCopy::from_model(&self.merged.model).to_remote();
+        let merged = CatalogSnapshot::from_model(&self.merged_catalog.model).to_remote();
         RemoteCatalog { owner, generation, sequence: sequence + 1, ended, files, ..merged }
     }
 
     /// Claims the manifests and updates the directory. Call it after `catalog` has been written to
     /// the bucket.
     pub(super) fn execute(mut self, catalog: &RemoteCatalog) -> Result<TakenOver, TakeOverError> {
-        let (dir, local) = (self.dir, &self.initial_state.local);
+        let (dir, local) = (self.dir, &self.initial_state.local_catalog);
         for PartitionEntry { id, incarnation, .. } in local.partition_entries() {
             if !self.live_incarnations.contains_key(&incarnation)
-                && self.initial_state.copies_by_incarnation[&incarnation].log.is_some()
+                && self.initial_state.copies_by_incarnation[&incarnation].local_log.is_some()
             {
                 let kept = files::move_partition_dir_aside(dir, id, incarnation)?;
                 self.report.changes.push((id, Adjustment::SetAside(kept)));
             }
         }
-        let changes = try_map_concurrently(&self.claims, async |(entry, claim)| {
+        let changes = try_map_concurrently(&self.manifest_claims, async |(entry, claim)| {
             let copies = &self.initial_state.copies_by_incarnation[&entry.incarnation];
             let merge_offsets = |log: &LocalLog, manifest: &RemoteManifest| {
                 self.merge_consumer_offsets(entry, log, manifest)
             };
             let claim = claim
                 .clone()
-                .store(self.tier, copies, catalog.generation, self.on_divergence, merge_offsets)
+                .write_to_bucket(
+                    self.tier,
+                    copies,
+                    catalog.generation,
+                    self.on_divergence,
+                    merge_offsets,
+                )
                 .await?;
-            let gaps =
-                match claim.manifest.end() > copies.log.as_ref().map_or(0, |log| log.end_offset) {
-                    true => recorded_gaps(&*self.tier.store, entry.incarnation).await?,
-                    false => Vec::new(),
-                };
+            let gaps = match claim.manifest.end()
+                > copies.local_log.as_ref().map_or(0, |log| log.end_offset)
+            {
+                true => recorded_gaps(&*self.tier.store, entry.incarnation).await?,
+                false => Vec::new(),
+            };
             Ok::<_, TakeOverError>((
                 entry.id,
                 self.align_partition_with_manifest(entry, claim, &gaps)?,
@@ -169,14 +178,14 @@ impl<'a> TakeOverPlan<'a> {
             {
                 files::save_old_copy(&path)?;
                 // These files may hold credentials.
-                files::replace(&path, bytes, 0o600)?;
+                files::replace_file_durably(&path, bytes, 0o600)?;
                 self.report.files.push(name.clone());
             }
         }
-        if CatalogCopy::from_model(local).to_remote().rows != catalog.rows {
+        if CatalogSnapshot::from_model(local).to_remote().rows != catalog.rows {
             files::save_old_copy(&dir.catalog_path())?;
         }
-        self.merged.model.write_with_owner_claim(&dir.catalog_path(), catalog)?;
+        self.merged_catalog.model.write_with_owner_claim(&dir.catalog_path(), catalog)?;
         Ok(self.report)
     }
 
@@ -184,12 +193,15 @@ impl<'a> TakeOverPlan<'a> {
     fn align_partition_with_manifest(
         &self,
         entry: &PartitionEntry,
-        claim: ManifestClaim,
+        claim: BucketManifestClaim,
         gaps: &[Range<u64>],
     ) -> Result<Vec<Adjustment>, IoError> {
-        let (ManifestClaim { manifest, comparison, .. }, incarnation) = (claim, entry.incarnation);
-        let Some(log) = &self.initial_state.copies_by_incarnation[&incarnation].log else {
-            return self.add_partition(entry, manifest, gaps);
+        let (
+            BucketManifestClaim { manifest, comparison_with_local_log: comparison, .. },
+            incarnation,
+        ) = (claim, entry.incarnation);
+        let Some(log) = &self.initial_state.copies_by_incarnation[&incarnation].local_log else {
+            return self.create_partition_from_bucket(entry, manifest, gaps);
         };
         let is_extended = manifest.end() > log.end_offset;
         // Normally the local files are kept, and a repair later extends them from the bucket. A
@@ -208,7 +220,8 @@ impl<'a> TakeOverPlan<'a> {
                         || matches!(comparison, LogComparison::Diverged(_));
                     // A cluster member's log start was decided by its cluster, so its trims are
                     // kept.
-                    if was_outdated && self.initial_state.local.applied_log_index.is_none() {
+                    if was_outdated && self.initial_state.local_catalog.applied_log_index.is_none()
+                    {
                         files::undo_local_trims(log, &manifest)?;
                     }
                     kept
@@ -228,27 +241,32 @@ impl<'a> TakeOverPlan<'a> {
 
     /// Creates the directory of a partition that has no local log. Reports it as unavailable
     /// instead if its directory was lost or holds other data.
-    fn add_partition(
+    fn create_partition_from_bucket(
         &self,
         entry: &PartitionEntry,
         manifest: RemoteManifest,
         gaps: &[Range<u64>],
     ) -> Result<Vec<Adjustment>, IoError> {
-        let (&PartitionEntry { id, incarnation, .. }, local) = (entry, &self.initial_state.local);
+        let (&PartitionEntry { id, incarnation, .. }, local) =
+            (entry, &self.initial_state.local_catalog);
         let is_listed = local.incarnation(id) == Some(incarnation);
         let mut changes = vec![Adjustment::Added(manifest.start..manifest.end())];
         match self.dir.classify_partition_dir(id)? {
-            DirContents::Empty if !is_listed || files::staging_dir_path(self.dir, id).exists() => {}
-            DirContents::Empty
+            PartitionDirContents::Empty
+                if !is_listed || files::staging_dir_path(self.dir, id).exists() => {}
+            PartitionDirContents::Empty
                 if !local.was_directory_created(incarnation) && manifest.end() == 0 =>
             {
                 return Ok(Vec::new());
             }
-            DirContents::Empty if !local.was_directory_created(incarnation) => {}
-            DirContents::Incarnation(found)
+            PartitionDirContents::Empty if !local.was_directory_created(incarnation) => {}
+            PartitionDirContents::ManifestWithIncarnation(found)
                 if !self.live_incarnations.contains_key(&found)
                     && (found < incarnation
-                        || local.has_tombstone(EndedIncarnation { id, incarnation: found })) =>
+                        || local.has_directory_tombstone(EndedIncarnation {
+                            id,
+                            incarnation: found,
+                        })) =>
             {
                 changes.insert(
                     0,
@@ -273,8 +291,10 @@ impl<'a> TakeOverPlan<'a> {
             files::read_consumer_offsets(log, entry.incarnation)?,
             manifest.end() > log.end_offset,
         );
-        let MergePrecedence { newer_side: newer, is_bucket_owner_unconfirmed: is_unconfirmed } =
-            self.precedence;
+        let CatalogMergePrecedence {
+            newer_side: newer,
+            is_bucket_owner_unconfirmed: is_unconfirmed,
+        } = self.precedence;
         if newer == MergeSide::Local && (is_unconfirmed || (!is_longer && ours.is_some())) {
             return Ok(ours.unwrap_or_default());
         }
@@ -283,7 +303,9 @@ impl<'a> TakeOverPlan<'a> {
         let is_group = |stored: &OffsetEntry| stored.kind == ConsumerKind::ConsumerGroup;
         let has_lost = |stored: &OffsetEntry, side| {
             let group = GroupId::new(entry.id.stream, entry.id.topic, stored.id);
-            is_group(stored) && side != newer && self.merged.conflicting_groups.contains(&group)
+            is_group(stored)
+                && side != newer
+                && self.merged_catalog.conflicting_groups.contains(&group)
         };
         offsets.retain(|_, ours| !has_lost(ours, MergeSide::Local));
         for theirs in manifest.offsets.iter().filter(|theirs| !has_lost(theirs, MergeSide::Bucket))

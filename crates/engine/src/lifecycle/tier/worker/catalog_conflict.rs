@@ -12,7 +12,7 @@ use corelog_format::checksum::xxh3;
 use corelog_format::tier::RemoteCatalog;
 use corelog_io::IoError;
 
-use crate::catalog::{OwnerClaim, TierCatalogView};
+use crate::catalog::{BucketOwnerClaim, LocalCatalogInBucketFormat};
 use crate::data_dir::DataDir;
 use crate::lifecycle::operator_decision::OperatorDecisionMarker;
 
@@ -44,7 +44,11 @@ impl CatalogConflict {
             .record_reviewed_problems(&self.description)
     }
 
-    pub(super) fn between(dir: &DataDir, local: &TierCatalogView, stored: &RemoteCatalog) -> Self {
+    pub(super) fn between(
+        dir: &DataDir,
+        local: &LocalCatalogInBucketFormat,
+        stored: &RemoteCatalog,
+    ) -> Self {
         let unknown = local.unknown_incarnations(stored);
         let named = unknown.iter().chain([&stored.owner]).flat_map(|it| it.to_le_bytes());
         let evidence = format!(
@@ -57,7 +61,7 @@ impl CatalogConflict {
         CatalogConflict { data_dir: dir.root().to_owned(), description: evidence }
     }
 
-    pub(super) fn is_discard_approved(&self) -> bool {
+    pub(super) fn may_discard_bucket_only_data(&self) -> bool {
         OperatorDecisionMarker::new(&self.data_dir, DISCARD_APPROVAL_FILE)
             .applies_to_problem(&self.description)
     }
@@ -93,15 +97,15 @@ pub(crate) fn remove_stale_discard_approval(dir: &DataDir) -> Result<(), IoError
     let decided = fs::metadata(marker.path()).ok().map(|it| (it.mtime(), it.mtime_nsec()));
     // Use ctime: a copied file can keep its mtime, but not its ctime.
     let changed = fs::metadata(dir.catalog_path()).ok().map(|it| (it.ctime(), it.ctime_nsec()));
-    let is_stale = marker.applies_to_any_problem() && (changed.is_none() || changed > decided);
+    let is_stale = marker.applies_to_all_problems() && (changed.is_none() || changed > decided);
     if is_stale { marker.remove() } else { Ok(()) }
 }
 
 /// Removes the operator's discard approval if it was given for another version of the local catalog
 /// than the one just opened. This does not depend on access to the object store.
-pub(crate) fn remove_approval_for_other_catalog(
+pub(crate) fn remove_discard_approval_if_catalog_changed(
     dir: &DataDir,
-    opened: Option<OwnerClaim>,
+    opened: Option<BucketOwnerClaim>,
 ) -> Result<(), IoError> {
     let decided =
         OperatorDecisionMarker::new(dir.root(), DISCARD_APPROVAL_FILE).read_reviewed_problems();
@@ -112,6 +116,6 @@ pub(crate) fn remove_approval_for_other_catalog(
     }
 }
 
-fn format_local_catalog_version(claim: Option<OwnerClaim>) -> String {
-    format!("the local one {};", claim.map_or(0, |claim| claim.sequence))
+fn format_local_catalog_version(claim: Option<BucketOwnerClaim>) -> String {
+    format!("the local one {};", claim.map_or(0, |claim| claim.published_sequence))
 }

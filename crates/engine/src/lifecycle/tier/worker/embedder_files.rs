@@ -22,11 +22,11 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// The inode, length and modification time of each file, used to detect changes.
 pub(super) type FileMetadataFingerprints = Vec<Option<(u64, u64, i64, i64)>>;
 /// The name and contents of each file.
-type FileContents = Vec<(String, Vec<u8>)>;
+type FileNamesAndContents = Vec<(String, Vec<u8>)>;
 
 /// The state of the files registered with `Tier::checked_file`, as found at startup, before the
 /// embedder could change them.
-pub(super) struct FilesAtStartup {
+pub(super) struct EmbedderFilesAtStartup {
     /// The files that were missing or damaged.
     missing_or_damaged: Vec<String>,
     /// The checksums of the intact files, kept until they have been compared with the bucket's
@@ -59,10 +59,11 @@ impl WorkerState {
     /// contents.
     pub(super) fn files_to_publish(
         &self,
-        stored: FileContents,
-        at_startup: &mut FilesAtStartup,
-    ) -> Result<FileContents, IoError> {
-        let FilesAtStartup { missing_or_damaged: lost, intact_file_checksums: intact } = at_startup;
+        stored: FileNamesAndContents,
+        at_startup: &mut EmbedderFilesAtStartup,
+    ) -> Result<FileNamesAndContents, IoError> {
+        let EmbedderFilesAtStartup { missing_or_damaged: lost, intact_file_checksums: intact } =
+            at_startup;
         let (mut files, mut withheld) = (BTreeMap::from_iter(stored), 0);
         files.retain(|name, bytes| {
             self.tier.file_validators.get(name).is_none_or(|is_sound| is_sound(bytes))
@@ -81,7 +82,7 @@ impl WorkerState {
                     && self.tier.file_validators.contains_key(name) =>
                 {
                     withheld += 1;
-                    self.events.log_mirrored_file_lost_locally(&self.dir.root().join(name));
+                    self.events.log_embedder_file_lost_locally(&self.dir.root().join(name));
                 }
                 None => {}
             }
@@ -96,17 +97,17 @@ impl WorkerState {
     fn back_up_bucket_version_locally(&self, name: &str, bytes: &[u8]) {
         let kept = format!("{name}.replaced");
         match saved_catalog::replace_private_file(&self.dir, &kept, bytes) {
-            Ok(()) => self.events.log_file_replaced_in_bucket(&self.dir.root().join(kept)),
+            Ok(()) => self.events.log_embedder_file_replaced_in_bucket(&self.dir.root().join(kept)),
             Err(error) => self.events.log_tier_state_write_failed(&error),
         }
     }
 
     /// Restores missing or damaged files registered with `Tier::checked_file` where possible.
     /// Returns the names of those that are still lost, and the checksums of the others.
-    pub(super) fn restore_and_checksum_files(&self) -> FilesAtStartup {
-        let lost = self.restore_files();
+    pub(super) fn restore_and_checksum_files(&self) -> EmbedderFilesAtStartup {
+        let lost = self.restore_files_and_list_still_lost();
         let sum = |name: &String| Some((name.clone(), xxh3(&self.read_file(name).ok()??)));
-        FilesAtStartup {
+        EmbedderFilesAtStartup {
             missing_or_damaged: lost,
             intact_file_checksums: self.tier.file_validators.keys().filter_map(sum).collect(),
         }
@@ -114,7 +115,7 @@ impl WorkerState {
 
     /// Restores the files registered with `Tier::checked_file` that are missing or damaged. Returns
     /// the names of the files that could not be restored.
-    fn restore_files(&self) -> Vec<String> {
+    fn restore_files_and_list_still_lost(&self) -> Vec<String> {
         let is_lost = |name: &&String| matches!(self.read_file(name), Ok(None));
         let mut lost: Vec<String> =
             self.tier.file_validators.keys().filter(is_lost).cloned().collect();

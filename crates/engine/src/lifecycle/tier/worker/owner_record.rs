@@ -9,7 +9,7 @@ use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
 use corelog_shard::PartitionId;
 
 use super::WorkerState;
-use crate::catalog::{OwnerClaim, TierCatalogView};
+use crate::catalog::{BucketOwnerClaim, LocalCatalogInBucketFormat};
 use crate::data_dir::read_file_prefix;
 use crate::lifecycle::tier::owner_file;
 
@@ -18,35 +18,36 @@ impl WorkerState {
     /// The generation is 0 if it never did, or has been fenced since.
     pub(super) fn load_owner_and_generation(
         &self,
-        view: &TierCatalogView,
+        view: &LocalCatalogInBucketFormat,
     ) -> Result<(Owner, u64), IoError> {
         let file = owner_file::read(&self.dir)?;
         if let Some(owner) = file.filter(owner_file::owns_no_bucket) {
             return Ok((owner, 0));
         }
         let uploaded = || view.catalog.partitions.iter().filter_map(|p| self.highest_generation(p));
-        let claim = view.claim.filter(|claim| file.is_none_or(|file| file.id == claim.owner));
+        let claim = view.claim.filter(|claim| file.is_none_or(|file| file.id == claim.owner_id));
         let mut owner = match file {
             Some(owner) => owner,
             None => Owner {
                 id: claim.map_or_else(
                     || owner_file::random_owner_id(&self.dir),
-                    |claim| Ok(claim.owner),
+                    |claim| Ok(claim.owner_id),
                 )?,
                 sequence: 1,
                 is_claimed: uploaded().next().is_some(),
             },
         };
-        if let Some(claim) = claim.filter(|claim| file.is_none() || claim.sequence > owner.sequence)
+        if let Some(claim) =
+            claim.filter(|claim| file.is_none() || claim.published_sequence > owner.sequence)
         {
-            owner.sequence = owner.sequence.max(claim.sequence);
+            owner.sequence = owner.sequence.max(claim.published_sequence);
             if owner_file::store(&self.dir, &owner).is_ok() {
                 self.events.log_file_restored_from_copy(&self.dir.root().join(OWNER_FILE));
             }
         }
         let generation = match claim {
-            Some(OwnerClaim { is_fenced: true, .. }) => 0,
-            Some(OwnerClaim { generation: generation @ 1.., .. }) => generation,
+            Some(BucketOwnerClaim { is_fenced: true, .. }) => 0,
+            Some(BucketOwnerClaim { generation: generation @ 1.., .. }) => generation,
             _ => uploaded().max().unwrap_or(0),
         };
         Ok((owner, generation))
@@ -55,18 +56,21 @@ impl WorkerState {
     /// Raises the sequence number of the catalog's ownership claim to that of `owner`, after a
     /// temporary downgrade. An older release publishes catalogs and advances the owner file without
     /// updating the claim, which would make the local catalog look outdated.
-    pub(super) fn advance_claim_to_owner_sequence(
+    pub(super) fn raise_catalog_sequence_to_owner_record(
         &self,
-        view: &mut TierCatalogView,
+        view: &mut LocalCatalogInBucketFormat,
         owner: &Owner,
     ) {
-        if let Some(claim) = view.claim.filter(|claim| claim.owner == owner.id)
-            && owner_file::was_updated_by_older_release(&self.dir, owner, claim.sequence)
+        if let Some(claim) = view.claim.filter(|claim| claim.owner_id == owner.id)
+            && owner_file::was_updated_by_older_release(&self.dir, owner, claim.published_sequence)
         {
-            let claim = *view.claim.insert(OwnerClaim { sequence: owner.sequence, ..claim });
+            let claim = *view
+                .claim
+                .insert(BucketOwnerClaim { published_sequence: owner.sequence, ..claim });
             // Ignore a failure: the catalog logs it, and the next publication stores the claim
             // again.
-            let _ = self.run_on_catalog_thread(move |writer| writer.set_claim(claim));
+            let _ =
+                self.run_on_catalog_thread(move |writer| writer.commit_bucket_owner_claim(claim));
         }
     }
 
@@ -81,12 +85,17 @@ impl WorkerState {
 
     /// Stores the owner record durably, in its file, in the catalog, or in both.
     pub(super) fn store_owner(&self, owner: &Owner, generation: u64) -> Result<(), IoError> {
-        let claim =
-            OwnerClaim { owner: owner.id, sequence: owner.sequence, generation, is_fenced: false };
+        let claim = BucketOwnerClaim {
+            owner_id: owner.id,
+            published_sequence: owner.sequence,
+            generation,
+            is_fenced: false,
+        };
         // Write the file first, so that a crash does not leave it older than the catalog's copy.
         let is_stored = owner_file::read(&self.dir).is_ok_and(|stored| stored == Some(*owner));
         let stored = if is_stored { Ok(()) } else { owner_file::store(&self.dir, owner) };
-        let committed = self.run_on_catalog_thread(move |writer| writer.set_claim(claim));
+        let committed =
+            self.run_on_catalog_thread(move |writer| writer.commit_bucket_owner_claim(claim));
         match stored {
             Err(error) if error.is_full() && committed.is_ok() => Ok(()),
             stored => stored,
@@ -95,9 +104,10 @@ impl WorkerState {
 
     /// Records that this directory was fenced, so that later runs do not reclaim the bucket if its
     /// catalog is lost. A failure is ignored, because the catalog logs it.
-    pub(super) fn record_fenced(&self, owner: Owner) {
+    pub(super) fn record_ownership_lost(&self, owner: Owner) {
         if owner.is_claimed && !owner_file::owns_no_bucket(&owner) {
-            let _ = self.run_on_catalog_thread(move |writer| writer.set_fenced(owner.id));
+            let _ =
+                self.run_on_catalog_thread(move |writer| writer.mark_bucket_claim_fenced(owner.id));
         }
     }
 }

@@ -12,9 +12,9 @@ use corelog_format::tier::{
 use corelog_storage::{Bucket, TierError};
 
 use super::catalog_conflict::{self, CatalogConflict};
-use super::embedder_files::{FileMetadataFingerprints, FilesAtStartup};
+use super::embedder_files::{EmbedderFilesAtStartup, FileMetadataFingerprints};
 use super::{POLL_INTERVAL, WorkerState, saved_catalog};
-use crate::catalog::{OwnerClaim, TierCatalogView, now_us};
+use crate::catalog::{BucketOwnerClaim, LocalCatalogInBucketFormat, now_us};
 use crate::lifecycle::tier::new_data_dir;
 use crate::lifecycle::tier::owner_file::{self, UNCONFIRMED_OWNER_MARKER};
 
@@ -34,8 +34,8 @@ pub(super) struct CatalogPublisher<'a> {
     generation: u64,
     /// The local catalog as it was at startup. Cleared once it is known not to lag behind the
     /// bucket's catalog.
-    unverified_startup_catalog: Option<TierCatalogView>,
-    files_at_startup: FilesAtStartup,
+    unverified_startup_catalog: Option<LocalCatalogInBucketFormat>,
+    embedder_files_at_startup: EmbedderFilesAtStartup,
     /// Whether the data directory may be a copy that the operator has not confirmed as the bucket's
     /// owner. It is sampled once at the start of each publishing round, so that a confirmation
     /// reaches the bucket before any object is deleted.
@@ -43,14 +43,14 @@ pub(super) struct CatalogPublisher<'a> {
     published_file_fingerprints: FileMetadataFingerprints,
     bucket_catalog_checked_at: Instant,
     /// The end of the grace period for each deleted or purged incarnation.
-    deletion_time_by_incarnation: HashMap<u64, Instant>,
+    deletion_due_at_by_incarnation: HashMap<u64, Instant>,
 }
 
 impl<'a> CatalogPublisher<'a> {
     pub(super) async fn new(
         state: &'a WorkerState,
-        mut view: TierCatalogView,
-        files_at_startup: FilesAtStartup,
+        mut view: LocalCatalogInBucketFormat,
+        files_at_startup: EmbedderFilesAtStartup,
     ) -> Self {
         let mut pause = POLL_INTERVAL;
         let (owner, generation) = loop {
@@ -59,28 +59,30 @@ impl<'a> CatalogPublisher<'a> {
                 Err(error) => state.back_off(&error.into(), &mut pause).await,
             }
         };
-        state.advance_claim_to_owner_sequence(&mut view, &owner);
+        state.raise_catalog_sequence_to_owner_record(&mut view, &owner);
         let (store, ownership) =
-            (state.tier.store_retrying_writes_once(), Arc::clone(&state.ownership));
+            (state.tier.object_store_with_one_write_retry(), Arc::clone(&state.bucket_ownership));
         CatalogPublisher {
             state,
             bucket: Bucket::new(store, ownership, owner, now_us()),
             generation,
             unverified_startup_catalog: Some(view),
-            files_at_startup,
-            is_ownership_unconfirmed: state.ownership.is_provisional(),
+            embedder_files_at_startup: files_at_startup,
+            is_ownership_unconfirmed: state.bucket_ownership.is_provisional(),
             published_file_fingerprints: FileMetadataFingerprints::new(),
             bucket_catalog_checked_at: Instant::now(),
-            deletion_time_by_incarnation: HashMap::new(),
+            deletion_due_at_by_incarnation: HashMap::new(),
         }
     }
 
     /// Publishes the catalog and deletes objects as needed. Returns the time until the next round.
-    pub(super) async fn publish_and_delete_due_objects(&mut self) -> Result<Duration, TierError> {
+    pub(super) async fn publish_catalog_and_delete_due_objects(
+        &mut self,
+    ) -> Result<Duration, TierError> {
         let state = self.state;
-        self.is_ownership_unconfirmed = state.ownership.is_provisional();
+        self.is_ownership_unconfirmed = state.bucket_ownership.is_provisional();
         if state.file_fingerprints() != self.published_file_fingerprints {
-            state.request_publication();
+            state.request_catalog_publication();
         }
         if !state.is_bucket_catalog_current()
             || self.bucket_catalog_checked_at.elapsed() >= BUCKET_CATALOG_CHECK_INTERVAL
@@ -94,7 +96,7 @@ impl<'a> CatalogPublisher<'a> {
         }
         // Deletion fails if the bucket's catalog is lost. The next update repairs that.
         let has_deleted =
-            self.delete_due_objects().await.inspect_err(|_| state.request_publication())?;
+            self.delete_due_objects().await.inspect_err(|_| state.request_catalog_publication())?;
         Ok(if has_deleted { Duration::ZERO } else { POLL_INTERVAL })
     }
 
@@ -104,13 +106,14 @@ impl<'a> CatalogPublisher<'a> {
         let (state, owner) = (self.state, self.bucket.owner());
         let (changes, files) =
             (state.catalog_change_count.load(Ordering::Acquire), state.file_fingerprints());
-        let mut view = state
-            .run_on_catalog_thread(|writer| Ok(TierCatalogView::from_model(&writer.model())))?;
+        let mut view = state.run_on_catalog_thread(|writer| {
+            Ok(LocalCatalogInBucketFormat::from_model(&writer.model()))
+        })?;
         let is_forced = state.data_dir_contains(FORCE_BUCKET_CLAIM_MARKER)
             && !owner_file::owns_no_bucket(&owner);
         let examined =
             self.bucket.examine(&view.catalog.partitions, self.generation, is_forced).await;
-        let stored = examined.inspect_err(|_| state.request_publication())?;
+        let stored = examined.inspect_err(|_| state.request_catalog_publication())?;
         new_data_dir::remove_marker(&state.dir)?;
         state.is_new_data_dir.store(false, Ordering::Relaxed);
         state.status().needs_restore = false;
@@ -121,15 +124,15 @@ impl<'a> CatalogPublisher<'a> {
             self.bucket.is_older(stored) || saved.as_ref().is_some_and(is_later)
         });
         if is_lost {
-            state.request_publication();
+            state.request_catalog_publication();
         }
         let is_saved = saved == stored.0;
         let newest = saved.filter(|_| is_lost).or_else(|| stored.0.clone()).unwrap_or_default();
         if !state.is_bucket_catalog_current() {
-            self.check_not_outdated(&mut view, &newest).await?;
+            self.check_local_catalog_not_outdated(&mut view, &newest).await?;
             self.schedule_deletions(&view.catalog.ended)?;
             view.catalog.files =
-                state.files_to_publish(newest.files, &mut self.files_at_startup)?;
+                state.files_to_publish(newest.files, &mut self.embedder_files_at_startup)?;
             view.catalog.files.retain(|(name, _)| name != UNCONFIRMED_OWNER_MARKER);
             if self.is_ownership_unconfirmed {
                 view.catalog.ended.clear();
@@ -164,35 +167,35 @@ impl<'a> CatalogPublisher<'a> {
         // A catalog is published without its tombstones while ownership is unconfirmed. If the
         // operator confirmed it during this update, do not mark the catalog as published, so that
         // the next round publishes the tombstones.
-        if self.is_ownership_unconfirmed == state.ownership.is_provisional() {
-            state.published_change_count.store(changes + 1, Ordering::Release);
+        if self.is_ownership_unconfirmed == state.bucket_ownership.is_provisional() {
+            state.first_unpublished_change_number.store(changes + 1, Ordering::Release);
         }
         Ok(())
     }
 
     /// Fails if publishing `view` would lose part of `stored`, unless the operator has decided to
     /// discard that part.
-    async fn check_not_outdated(
+    async fn check_local_catalog_not_outdated(
         &mut self,
-        view: &mut TierCatalogView,
+        view: &mut LocalCatalogInBucketFormat,
         stored: &RemoteCatalog,
     ) -> Result<(), TierError> {
         let (state, unknown) = (self.state, view.unknown_incarnations(stored));
-        let is_behind = |first: &TierCatalogView| {
-            first.is_behind(stored, state.data_dir_contains(SAVED_CATALOG_FILE))
+        let is_behind = |first: &LocalCatalogInBucketFormat| {
+            first.lacks_changes_of(stored, state.data_dir_contains(SAVED_CATALOG_FILE))
         };
         if self.unverified_startup_catalog.as_ref().is_some_and(is_behind)
             || self.bucket_has_segments_of(&unknown).await?
         {
             let conflict = CatalogConflict::between(&state.dir, view, stored);
-            if !conflict.is_discard_approved() {
+            if !conflict.may_discard_bucket_only_data() {
                 conflict
                     .write_conflict_file()
                     .unwrap_or_else(|error| state.events.log_tier_state_write_failed(&error));
                 if saved_catalog::load(&state.dir).is_none_or(|saved| saved.catalog != *stored) {
                     // The bucket's catalog has changes that were not in its local copy at startup,
                     // so the topics' retention settings in use may be outdated.
-                    state.ownership.restrictions.set_policy_unverified();
+                    state.bucket_ownership.restrictions.set_policy_unverified();
                     self.save_local_copy(
                         stored.clone(),
                         view.incarnations_without_directory.clone(),
@@ -204,15 +207,19 @@ impl<'a> CatalogPublisher<'a> {
             let partitions = unknown.len();
             view.catalog.ended.extend(&unknown);
             let owner = self.bucket.owner().id;
-            let held = view.claim.filter(|it| it.owner == owner).unwrap_or_default();
-            let claim = OwnerClaim { owner, sequence: held.sequence.max(stored.sequence), ..held };
+            let held = view.claim.filter(|it| it.owner_id == owner).unwrap_or_default();
+            let claim = BucketOwnerClaim {
+                owner_id: owner,
+                published_sequence: held.published_sequence.max(stored.sequence),
+                ..held
+            };
             state.run_on_catalog_thread(move |writer| {
                 writer.tombstone_unknown_incarnations(&unknown, claim)
             })?;
             state.events.log_bucket_only_partitions_discarded(partitions);
         }
         self.unverified_startup_catalog = None;
-        state.ownership.restrictions.set_verified();
+        state.bucket_ownership.restrictions.set_verified();
         state.status().is_outdated = false;
         // Any discard that the operator approved is committed to the local catalog at this point,
         // so the approval can be removed even if this run never publishes that catalog.
@@ -233,7 +240,8 @@ impl<'a> CatalogPublisher<'a> {
     /// failure is only logged, and the next update retries.
     fn save_local_copy(&self, catalog: RemoteCatalog, pending_directories: Vec<u64>) {
         let state = self.state;
-        let is_first = !state.data_dir_contains(ORIGIN_FILE) && !state.ownership.is_provisional();
+        let is_first =
+            !state.data_dir_contains(ORIGIN_FILE) && !state.bucket_ownership.is_provisional();
         let recorded =
             if is_first { owner_file::record_dir_as_original(&state.dir) } else { Ok(()) };
         let copy = SavedCatalog { catalog, unmade: pending_directories };
@@ -246,17 +254,20 @@ impl<'a> CatalogPublisher<'a> {
     fn schedule_deletions(&mut self, ended: &[u64]) -> Result<(), TierError> {
         let (state, grace) = (self.state, self.state.tier.deletion_grace_period());
         let new = Vec::from_iter(
-            ended.iter().copied().filter(|it| !self.deletion_time_by_incarnation.contains_key(it)),
+            ended
+                .iter()
+                .copied()
+                .filter(|it| !self.deletion_due_at_by_incarnation.contains_key(it)),
         );
         if !new.is_empty() {
             for (ended, age) in state.run_on_catalog_thread(move |writer| {
                 Ok(writer.start_deletion_grace_periods(&new))
             })? {
-                self.deletion_time_by_incarnation
+                self.deletion_due_at_by_incarnation
                     .insert(ended, Instant::now() + grace.saturating_sub(age));
             }
         }
-        state.status().ended_partitions = self.deletion_time_by_incarnation.len() as u64;
+        state.status().ended_partitions = self.deletion_due_at_by_incarnation.len() as u64;
         Ok(())
     }
 
@@ -264,20 +275,20 @@ impl<'a> CatalogPublisher<'a> {
     /// deleted any.
     async fn delete_due_objects(&mut self) -> Result<bool, TierError> {
         let (state, now) = (self.state, Instant::now());
-        let due = self.deletion_time_by_incarnation.iter().filter(|(_, due)| **due <= now);
+        let due = self.deletion_due_at_by_incarnation.iter().filter(|(_, due)| **due <= now);
         let due: Vec<u64> = due.map(|(ended, _)| *ended).take(CONCURRENT_DELETIONS_MAX).collect();
         if due.is_empty() || self.is_ownership_unconfirmed || !self.bucket.may_bury() {
             return Ok(false);
         }
         self.bucket.bury(&due).await?;
         for ended in &due {
-            self.deletion_time_by_incarnation.remove(ended);
+            self.deletion_due_at_by_incarnation.remove(ended);
         }
         state.run_on_catalog_thread(move |writer| writer.drop_bucket_tombstones(&due))?;
-        if self.deletion_time_by_incarnation.is_empty() {
-            state.request_publication();
+        if self.deletion_due_at_by_incarnation.is_empty() {
+            state.request_catalog_publication();
         }
-        state.status().ended_partitions = self.deletion_time_by_incarnation.len() as u64;
+        state.status().ended_partitions = self.deletion_due_at_by_incarnation.len() as u64;
         Ok(true)
     }
 }

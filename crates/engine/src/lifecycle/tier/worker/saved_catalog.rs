@@ -16,11 +16,12 @@ pub(crate) fn load(dir: &DataDir) -> Option<SavedCatalog> {
 
 /// Replaces the copy. If that fails, the old copy is removed.
 pub(super) fn store(dir: &DataDir, saved: &SavedCatalog) -> Result<(), IoError> {
-    replace_private_file(dir, SAVED_CATALOG_FILE, &saved.encode()).inspect_err(|_| discard(dir))
+    replace_private_file(dir, SAVED_CATALOG_FILE, &saved.encode())
+        .inspect_err(|_| remove_saved_catalog(dir))
 }
 
 /// Removes a copy that would become stale. The next publication writes it again.
-pub(super) fn discard(dir: &DataDir) {
+pub(super) fn remove_saved_catalog(dir: &DataDir) {
     let _ = owner_file::remove_top_level_entry(dir, SAVED_CATALOG_FILE);
 }
 
