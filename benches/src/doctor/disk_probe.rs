@@ -47,8 +47,8 @@ pub(super) enum RawIoResult {
     NoDirectIo(String),
     /// Raw I/O failed for any other reason.
     Failed(String),
-    /// Raw I/O works. `synced_write_p50_us` is the median latency of a small synced write with the faster
-    /// method.
+    /// Raw I/O works. `synced_write_p50_us` is the median latency of a small synced write with the
+    /// faster method.
     Works { synced_write_p50_us: f64, has_registered_buffers: bool },
 }
 

@@ -44,7 +44,7 @@ pub(crate) struct Machine {
 /// The kernel's support for io_uring.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct UringSupport {
-    /// `kernel_version.io_uring_disabled`: 0 allows io_uring, 1 allows it for one group only, and 2
+    /// `kernel.io_uring_disabled`: 0 allows io_uring, 1 allows it for one group only, and 2
     /// disables it.
     pub(crate) io_uring_disabled_sysctl: Option<u64>,
     /// `None` if the kernel refused to create a ring. `setup_error` then holds the reason.

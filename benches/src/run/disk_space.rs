@@ -32,8 +32,8 @@ impl Settings {
             + self.journal_disk_bytes() * kept_rounds
     }
 
-    /// Returns the most space that the engine is expected to allocate in addition to `data_bytes` bytes
-    /// of appends.
+    /// Returns the most space that the engine is expected to allocate in addition to `data_bytes`
+    /// bytes of appends.
     pub(super) fn headroom_bytes_for(&self, data_bytes: u64) -> u64 {
         let partitions = u64::from(self.partitions);
         let each = (data_bytes / partitions).min(PREALLOCATED_BYTES_PER_PARTITION_MAX);

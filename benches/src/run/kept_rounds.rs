@@ -1,4 +1,4 @@
-//! Records what the files of a round contain when they are kept with `--keep`. The `verify_kept_files` command
+//! Records what the files of a round contain when they are kept with `--keep`. The `verify` command
 //! uses these records to check the files later without the engine, for example after a power cut.
 
 use std::fs;
@@ -164,7 +164,7 @@ impl VerifiedRound {
     }
 }
 
-/// The results of the `verify_kept_files` command.
+/// The results of the `verify` command.
 #[derive(Debug)]
 pub(crate) struct VerifyResults {
     rounds: Vec<VerifiedRound>,
@@ -183,7 +183,7 @@ impl VerifyResults {
         self.rounds.last().expect("one was added")
     }
 
-    /// Returns the `--json` output of `verify_kept_files`.
+    /// Returns the `--json` output of `verify`.
     pub(crate) fn to_json(&self) -> Value {
         let round = |one: &VerifiedRound| {
             json!({

@@ -38,7 +38,7 @@ const MAJORITY_DISK_FULL_NO_QUORUM_MESSAGE: &str = "no reachable majority has di
 /// The inputs of a health decision: the node's state at one moment.
 #[derive(Debug, Default)]
 pub(crate) struct NodeView {
-    /// The node's status, without `not_ready_reasons`.
+    /// The node's status, without `problem`.
     pub(crate) status: Status,
     /// The reports of the reachable peers, by node id.
     pub(crate) peer_reports: BTreeMap<u64, NodeReport>,

@@ -80,8 +80,8 @@ pub(crate) struct RunningNode {
     pub(crate) is_fit_to_lead: AtomicBool,
     pub(crate) append_budget: AppendBudget,
     pub(crate) runtime: tokio::runtime::Handle,
-    /// The queue of proposals. Each caller of [`RunningNode::propose_in_term`] holds a clone of the sender,
-    /// so that the callers can be counted.
+    /// The queue of proposals. Each caller of [`RunningNode::propose_in_term`] holds a clone of the
+    /// sender, so that the callers can be counted.
     write_queue: mpsc::Sender<QueuedWrite>,
     pub(crate) started_at: Instant,
 }

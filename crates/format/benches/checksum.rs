@@ -1,6 +1,6 @@
 //! Compares the speed of `checksum::xxh3` with the two XXH3-64 crates that it chooses from, by
-//! input length. `SHORT_INPUT_BYTES_MAX` in `src/checksum.rs` is the length above which twox-hash is
-//! faster.
+//! input length. `SHORT_INPUT_BYTES_MAX` in `src/checksum.rs` is the length above which twox-hash
+//! is faster.
 //!
 //! Run it with `cargo bench -p corelog-format --bench checksum`. The input is hot in the cache.
 //! Each hash determines where the next input begins, so the benchmark measures latency. This

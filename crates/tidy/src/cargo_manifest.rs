@@ -111,7 +111,8 @@ fn declared_dependencies<'a>(manifest: &'a DeValue<'_>, text: &str) -> Vec<Depen
     found
 }
 
-/// Checks one manifest against [`ALLOWED_CRATE_DEPENDENCIES`] and [`ALLOWED_USERS_OF_HEAVY_DEPENDENCIES`].
+/// Checks one manifest against [`ALLOWED_CRATE_DEPENDENCIES`] and
+/// [`ALLOWED_USERS_OF_HEAVY_DEPENDENCIES`].
 pub(crate) fn forbidden_dependencies(path: &str, text: &str) -> Vec<Finding> {
     let manifest = parse(path, text);
     let declared = declared_dependencies(&manifest, text);

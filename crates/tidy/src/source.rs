@@ -1,6 +1,7 @@
 //! One Rust file as the rules see it: its text, and its code with comments and literals blanked.
 
-/// A Rust source file. Byte positions in `code_without_comments_or_literals` and `text` are the same.
+/// A Rust source file. Byte positions in `code_without_comments_or_literals` and `text` are the
+/// same.
 pub(crate) struct Source {
     /// The path relative to the repository root, with `/` as the separator.
     pub(crate) path: String,

@@ -49,8 +49,8 @@ pub(crate) fn mismatches_with_documented_list(sources: &[Source], document: &str
     findings
 }
 
-/// Checks that the root of each crate in [`CRATES_FORBIDDING_UNSAFE`] has `#![forbid(unsafe_code)]`. A crate
-/// without code is exempt.
+/// Checks that the root of each crate in [`CRATES_FORBIDDING_UNSAFE`] has
+/// `#![forbid(unsafe_code)]`. A crate without code is exempt.
 pub(crate) fn missing_forbid_attribute(source: &Source) -> Vec<Finding> {
     let is_root = CRATES_FORBIDDING_UNSAFE
         .iter()

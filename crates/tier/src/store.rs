@@ -34,8 +34,8 @@ const TRANSFER_BYTES_PER_SECOND_MIN: u64 = 64 << 10;
 /// The size that is assumed when computing the timeout of a request whose size is unknown: a
 /// listing, the read of a whole object, or the completion of a multipart upload.
 pub(crate) const UNKNOWN_TRANSFER_BYTES_ESTIMATE: u64 = 4 << 20;
-/// Uploads below this length bypass the [`UploadCongestionWindow`]. The window estimates the bandwidth from
-/// the duration of uploads, and that of a small upload reflects only the latency.
+/// Uploads below this length bypass the [`UploadCongestionWindow`]. The window estimates the
+/// bandwidth from the duration of uploads, and that of a small upload reflects only the latency.
 const UPLOAD_THROTTLING_THRESHOLD_BYTES: usize = 64 << 10;
 /// How long a request may wait for a connection. It also limits the wait for space in the upload
 /// window, but that wait is extended for as long as other uploads keep succeeding.

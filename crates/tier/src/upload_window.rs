@@ -26,8 +26,8 @@ struct WindowState {
     requests_in_flight: u32,
     successful_requests: u64,
     /// The time that requests have spent in flight, summed over all requests, up to
-    /// `in_flight_time_updated_at`. Its growth during an interval, divided by the interval's length,
-    /// is the average number of concurrent requests.
+    /// `in_flight_time_updated_at`. Its growth during an interval, divided by the interval's
+    /// length, is the average number of concurrent requests.
     cumulative_in_flight_time: Duration,
     in_flight_time_updated_at: Option<Instant>,
 }

@@ -77,8 +77,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         self.run_durable_producers(state, results, "durable_spread", first, &plan, raw_baseline)
     }
 
-    /// Runs many producers on the partitions from `first_partition` onwards. The baseline is the fastest of
-    /// the given file layouts.
+    /// Runs many producers on the partitions from `first_partition` onwards. The baseline is the
+    /// fastest of the given file layouts.
     fn run_durable_producers(
         &self,
         state: &mut RoundState<O::Engine>,

@@ -77,7 +77,8 @@ impl ConnectionTracker {
         }
     }
 
-    /// The signal that [`ConnectionTracker::begin_shutdown`] sets. Only the accept task may wait for it.
+    /// The signal that [`ConnectionTracker::begin_shutdown`] sets. Only the accept task may wait
+    /// for it.
     pub(crate) fn stop_signal(&self) -> &Signal {
         &self.stop_signal
     }

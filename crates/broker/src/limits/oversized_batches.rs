@@ -53,8 +53,8 @@ impl PollMemoryReservation {
         self.bytes_to_wait_for.is_some()
     }
 
-    /// Awaits `work`. If that takes longer than [`POLL_RESERVATION_HOLD_TIME_MAX`], releases the reserved
-    /// memory and keeps waiting.
+    /// Awaits `work`. If that takes longer than [`POLL_RESERVATION_HOLD_TIME_MAX`], releases the
+    /// reserved memory and keeps waiting.
     pub(crate) async fn hold_until_done_or_timeout<T, S: Future<Output = ()>>(
         &mut self,
         work: Pin<&mut impl Future<Output = T>>,

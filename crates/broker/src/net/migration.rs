@@ -154,7 +154,7 @@ impl MigrationQueue {
     /// Queues a connection and wakes the target shard. Any thread may call this.
     pub(crate) fn send(&self, connection: MigratingConnection) {
         lock(&self.waiting).push(connection);
-        // The write fails only if the eventfd's counter overflows, and each `take` resets that
+        // The write fails only if the eventfd's counter overflows, and each `take_all` resets that
         // counter.
         let _ = rustix::io::write(&self.wakeup_eventfd, &1_u64.to_le_bytes());
     }

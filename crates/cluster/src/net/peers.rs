@@ -144,8 +144,8 @@ struct PeerState {
     idle_connections: Vec<(Connection, Instant)>,
     last_report: Option<(NodeReport, Instant)>,
     round_trips: [Duration; ROUND_TRIP_SAMPLES],
-    /// The highest `CatchUpProgressReport::position` that the peer has reported, and the time when it
-    /// first did so.
+    /// The highest `CatchUpProgressReport::position` that the peer has reported, and the time when
+    /// it first did so.
     highest_reported_progress: Option<((u64, u64), Instant)>,
 }
 

@@ -65,8 +65,8 @@ pub(crate) struct PartitionState {
     pub(crate) committed_end_offset: u64,
     /// The committed start offset. At feature level 1 it is not persisted.
     pub(crate) start_offset: u64,
-    /// The batches from `stored_end_offset` up to this offset are in the partition, but their Raft entries
-    /// were lost. They are kept until they can be compared with the leader's.
+    /// The batches from `stored_end_offset` up to this offset are in the partition, but their Raft
+    /// entries were lost. They are kept until they can be compared with the leader's.
     pub(super) end_of_batches_without_entries: u64,
     /// The partition's end in the latest snapshot that has begun to arrive.
     pub(super) end_in_incoming_snapshot: PartitionLogEnd,

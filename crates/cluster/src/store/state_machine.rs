@@ -141,7 +141,8 @@ impl Store {
         }
     }
 
-    /// Applies one entry. `is_own_proposal` means that this node proposed the entry during its current run.
+    /// Applies one entry. `is_own_proposal` means that this node proposed the entry during its
+    /// current run.
     async fn apply_entry(
         &self,
         entry: &Entry,

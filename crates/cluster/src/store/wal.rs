@@ -1,6 +1,7 @@
 //! The Raft WAL, also called the entry log: the Raft log on disk, stored as the only partition of a
 //! separate small engine. Records are only appended, and each is one message. A batch that is
-//! stored inline in the WAL precedes its entry, in messages with the id [`PADDING_OR_BATCH_CHUNK_MESSAGE_ID`].
+//! stored inline in the WAL precedes its entry, in messages with the id
+//! [`PADDING_OR_BATCH_CHUNK_MESSAGE_ID`].
 
 use std::io;
 

@@ -86,8 +86,8 @@ pub(super) fn has_lost_tail(dir: &Path, end: u64, next_index: u64) -> io::Result
     quarantine.for_each(WAL_PARTITION, |before, batch| {
         // The scan of the quarantined bytes can also find a producer's batch that was embedded in a
         // torn write. Skip it, because its messages are not log records. It is recognised by the
-        // preceding frame header, whose id is `PADDING_OR_BATCH_CHUNK_MESSAGE_ID` (all bits set), unless that
-        // header was torn too.
+        // preceding frame header, whose id is `PADDING_OR_BATCH_CHUNK_MESSAGE_ID` (all bits set),
+        // unless that header was torn too.
         let is_inline = before.len() == FRAME_HEADER_LEN && before[8..24] == [0xff; 16];
         let is_later = !is_inline && batch.first_offset() > end;
         for frame in batch.frames().filter(|frame| is_later && frame.id() > 0) {

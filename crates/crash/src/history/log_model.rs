@@ -52,8 +52,8 @@ pub(super) struct LogModel {
     enforce_fsync: bool,
     submissions: HashMap<BatchKey, Submission>,
     submission_count: u64,
-    /// The keys submitted in this run. `unverified_batches_of_earlier_runs` holds the keys of earlier runs
-    /// whose data has not been verified since their crash.
+    /// The keys submitted in this run. `unverified_batches_of_earlier_runs` holds the keys of
+    /// earlier runs whose data has not been verified since their crash.
     batches_submitted_in_current_run: Vec<BatchKey>,
     unverified_batches_of_earlier_runs: Vec<BatchKey>,
     /// The batches that were acknowledged or read, by base offset.

@@ -145,7 +145,8 @@ fn log_path_for_index(path: PathBuf) -> PathBuf {
     if is_index && !path.is_dir() && log.is_file() { log } else { path }
 }
 
-/// Like [`report_discovery_problems`], but refuses incomplete backups and leaves out their partitions.
+/// Like [`report_discovery_problems`], but refuses incomplete backups and leaves out their
+/// partitions.
 fn repairable_partitions(
     session: &mut Session,
     found: Discovery,

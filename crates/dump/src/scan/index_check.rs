@@ -56,7 +56,7 @@ impl IndexState {
     }
 
     /// Adds `index_pending` to a JSON object if the index is pending. The key `index` always
-    /// describes [the file](IndexState::on_disk_state).
+    /// describes [the file](IndexState::with_pending_as_stale_or_missing).
     pub(crate) fn add_pending_flag_to_json(self, mut object: Value) -> Value {
         if let IndexState::Pending { .. } = self {
             object["index_pending"] = true.into();

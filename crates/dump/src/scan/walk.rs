@@ -136,7 +136,8 @@ impl BatchBoundary {
 }
 
 /// Walks a whole segment. Memory use is one read window, which grows to at most a batch. Time is
-/// linear in the file's length, and [`NextBatchSearchBudget`] bounds the extra work for crafted input.
+/// linear in the file's length, and [`NextBatchSearchBudget`] bounds the extra work for crafted
+/// input.
 pub(crate) fn walk(
     source: &mut Source,
     expectations: SegmentExpectations,

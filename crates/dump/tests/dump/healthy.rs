@@ -48,8 +48,8 @@ fn run_dump_in(scratch: &ScratchDir, words: &str) -> RunOutput {
     RunOutput { code: output.status.code(), out, err }
 }
 
-/// Runs the commands on `dir`, and asserts that each succeeds, prints none of the `WORDS_THAT_INDICATE_A_PROBLEM`,
-/// and prints no table wider than 120 columns.
+/// Runs the commands on `dir`, and asserts that each succeeds, prints none of the
+/// `WORDS_THAT_INDICATE_A_PROBLEM`, and prints no table wider than 120 columns.
 fn assert_no_problem_reported(state: &str, scratch: &ScratchDir, commands: &[&str], dir: &str) {
     let mut faults = Vec::new();
     for command in commands {

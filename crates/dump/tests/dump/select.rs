@@ -200,7 +200,8 @@ fn show_reverse_skips_a_damaged_batch_and_reports_it_once() {
 
 /// A log of 41 batches, one of which has whole batches embedded in a payload, as when it mirrors
 /// another log. The offsets of the embedded batches end where those of the next real batch begin.
-/// `index_entries_of_embedded_batches` are incorrect index entries that point to the embedded batches.
+/// `index_entries_of_embedded_batches` are incorrect index entries that point to the embedded
+/// batches.
 struct LogWithEmbeddedBatches {
     segment: Segment,
     index_entries_of_embedded_batches: Vec<IndexEntry>,

@@ -25,7 +25,8 @@ pub struct Backup {
     result_receiver: Result<oneshot::Receiver<BackupResult>, BackupError>,
 }
 
-/// Clears the engine's `is_backup_running` flag when dropped, which allows deletions and the next backup.
+/// Clears the engine's `is_backup_running` flag when dropped, which allows deletions and the next
+/// backup.
 struct BackupRunningGuard(Arc<AtomicBool>);
 
 impl Drop for BackupRunningGuard {

@@ -357,9 +357,9 @@ impl EngineBuilder {
             return Err(OpenError::OnShard);
         }
         let began = Instant::now();
-        // `state_machine` overrides `replica`. From here on, `replica` is true only for a plain
-        // replica, which may truncate any batch. A state machine never truncates a batch that it
-        // has made visible.
+        // `state_machine` overrides `is_replica`. From here on, `is_replica` is true only for a
+        // plain replica, which may truncate any batch. A state machine never truncates a batch that
+        // it has made visible.
         self.is_replica &= !self.partition_open_settings.is_replicated_state_machine;
         self.limits.validate()?;
         let resources = self.resources.unwrap_or_else(Resources::detect);

@@ -16,7 +16,8 @@ use super::{
 };
 
 /// The catalog's record of which data directory owns the bucket. It is stored in the same file as
-/// the catalog's rows, so its `sequence` also shows whether those rows are older than the bucket's.
+/// the catalog's rows, so its `published_sequence` also shows whether those rows are older than the
+/// bucket's.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct BucketOwnerClaim {
     pub(crate) owner_id: u64,
@@ -57,8 +58,8 @@ impl LocalCatalogInBucketFormat {
     }
 
     /// Whether the bucket's catalog, `stored`, has changes that this catalog has never seen.
-    /// `expects_claim` is false if an up-to-date catalog may lack an [`BucketOwnerClaim`], as after a
-    /// restore or an upgrade.
+    /// `expects_claim` is false if an up-to-date catalog may lack an [`BucketOwnerClaim`], as after
+    /// a restore or an upgrade.
     pub(crate) fn lacks_changes_of(&self, stored: &RemoteCatalog, expects_claim: bool) -> bool {
         let (ours, theirs) = (&self.catalog.rows, &stored.rows);
         let is_descendant = match self.claim {

@@ -23,8 +23,8 @@ use corelog_shard::PartitionId;
 use super::relative_partition_path;
 
 /// The approximate size limit of one [`Quarantine::read`]. That call searches at most
-/// `FILES_SEARCHED_PER_READ_MAX` files: those that begin closest to the batch that its caller knows to be
-/// valid.
+/// `FILES_SEARCHED_PER_READ_MAX` files: those that begin closest to the batch that its caller knows
+/// to be valid.
 const READ_BYTES_SOFT_MAX: u64 = 1 << 20;
 const FILES_SEARCHED_PER_READ_MAX: usize = 16;
 /// The distance in bytes between index entries. All indexes are dropped when they exceed
@@ -301,8 +301,8 @@ impl QuarantineReader {
         Ok(BatchHeader::parse_any(&self.read_zero_padded(position, BATCH_HEADER_BYTES)?).ok())
     }
 
-    /// Reads `len` bytes at position `position`. Bytes beyond the end of the file read as zeros, because
-    /// trailing zeros were stripped when the data was copied into the quarantine.
+    /// Reads `len` bytes at position `position`. Bytes beyond the end of the file read as zeros,
+    /// because trailing zeros were stripped when the data was copied into the quarantine.
     fn read_zero_padded(&self, position: u64, len: u64) -> io::Result<Vec<u8>> {
         self.search_budget.borrow_mut().charge(len);
         let mut bytes = vec![0; len as usize];

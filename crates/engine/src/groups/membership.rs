@@ -1,8 +1,9 @@
 //! The group memberships of the whole engine: their limits, and the groups of each client.
 //!
-//! A [`GroupRoster`] holds one group's members under a lock. It is kept in the catalog's model, next to
-//! the group's record. The memberships therefore end when the group is deleted, and the group sees
-//! a change of its topic's partitions at the same moment as other readers of the catalog.
+//! A [`GroupRoster`] holds one group's members under a lock. It is kept in the catalog's model,
+//! next to the group's record. The memberships therefore end when the group is deleted, and the
+//! group sees a change of its topic's partitions at the same moment as other readers of the
+//! catalog.
 //!
 //! Locks are taken in this order: the catalog's model (for reading), a group, and then either the
 //! membership registry or the group's slot map followed by one slot. No lock is held while waiting.

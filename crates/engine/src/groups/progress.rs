@@ -50,8 +50,8 @@ impl PartitionProgress {
         self.stored_offset == StoredOffsetState::Unknown
     }
 
-    /// Ends a poll that delivered messages up to offset `last_delivered_offset`. `has_stored_offset` is true if the poll
-    /// also committed that offset.
+    /// Ends a poll that delivered messages up to offset `last_delivered_offset`.
+    /// `has_stored_offset` is true if the poll also committed that offset.
     pub(super) fn end_poll(&mut self, last_delivered_offset: Option<u64>, has_stored_offset: bool) {
         self.polls_in_flight = self.polls_in_flight.checked_sub(1).expect("each poll ends once");
         self.last_delivered_offset = self.last_delivered_offset.max(last_delivered_offset);

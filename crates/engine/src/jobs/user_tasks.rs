@@ -16,7 +16,7 @@ use std::task::{Poll, Waker};
 
 use crate::jobs::run::{CancellableReply, ReplySlot};
 
-/// The maximum number of queued jobs per shard. Further jobs are rejected with `Full`.
+/// The maximum number of queued jobs per shard. Further jobs are rejected with `Busy`.
 const QUEUED_JOBS_MAX: usize = 1024;
 
 /// A closure that is called on the shard with its context `C`. The returned future runs on that

@@ -73,8 +73,8 @@ struct OpenerState {
     /// The consumer groups that have offsets stored in a partition, but were created after this
     /// copy of the catalog was written.
     groups_missing_from_catalog: BTreeSet<GroupId>,
-    /// When the object store last timed out. For `OBJECT_STORE_TIMEOUT` afterwards, partitions are opened
-    /// without querying the store.
+    /// When the object store last timed out. For `OBJECT_STORE_TIMEOUT` afterwards, partitions are
+    /// opened without querying the store.
     object_store_timed_out_at: Option<Instant>,
 }
 

@@ -34,7 +34,7 @@ pub(crate) const PARTITIONS_PER_REQUEST_MAX: u32 = 1_000;
 /// release do not affect existing topics.
 ///
 /// [`Catalog::create_topic`](crate::streams::Catalog::create_topic) rejects a value outside its
-/// range with `PartitionsPerRequest`, `Option` or `LogConfig`.
+/// range with `PartitionsPerRequest`, `Option` or `Config`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicConfig {
     /// The initial number of partitions, 0..=1,000. More can be added later. Default 1.

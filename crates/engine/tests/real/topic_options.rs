@@ -16,8 +16,8 @@ use crate::support::{
     reopen_and_assert_clean_shutdown, tagged_batch, wait_for_segment_count,
 };
 
-/// A partition of the topic without the option under test. `PARTITION_WITH_TESTED_OPTION` belongs to the
-/// topic that sets it.
+/// A partition of the topic without the option under test. `PARTITION_WITH_TESTED_OPTION` belongs
+/// to the topic that sets it.
 const BASELINE_PARTITION: PartitionId = PARTITION;
 const PARTITION_WITH_TESTED_OPTION: PartitionId = PartitionId::new(0, 1, 0);
 

@@ -33,8 +33,8 @@ pub(crate) async fn run_on_file_thread_with_fd<T: Send + 'static>(
     runtime.run_detached_with_remote_wakes(task).await?
 }
 
-/// Like [`Handle::write`](super::handle::RuntimeFileHandle::write), but makes a blocking call on `thread`,
-/// which must be idle.
+/// Like [`RuntimeFileHandle::write`](super::handle::RuntimeFileHandle::write), but makes a blocking
+/// call on `thread`, which must be idle.
 pub(super) async fn write_on_thread(
     thread: IoThreads,
     file: &FileOpGuard,

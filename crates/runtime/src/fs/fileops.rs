@@ -48,8 +48,8 @@ pub(crate) fn open(
 }
 
 /// Returns the flags for opening a file. NONBLOCK keeps the thread from blocking if a FIFO has a
-/// segment's name. [`validate_and_lock_opened_file`] clears it again, because io_uring returns EAGAIN on non-blocking
-/// descriptors.
+/// segment's name. [`validate_and_lock_opened_file`] clears it again, because io_uring returns
+/// EAGAIN on non-blocking descriptors.
 pub(crate) fn open_flags(open_options: Open, direct: bool) -> OFlags {
     let mut flags = OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
     flags |=

@@ -77,7 +77,8 @@ pub(super) struct SyncMethodChooser {
     /// The candidates. The first needs the least CPU, so another is chosen only if its latency is
     /// more than 20 % lower.
     candidate_methods: &'static [SyncMethod],
-    /// No other method is tried while `candidate_methods[0]` is in use and its latency is below this.
+    /// No other method is tried while `candidate_methods[0]` is in use and its latency is below
+    /// this.
     acceptable_latency_us: u64,
     chosen_method: SyncMethod,
     /// The chosen method's latency when the methods were last compared. Slowdowns are measured

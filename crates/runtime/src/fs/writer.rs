@@ -214,8 +214,8 @@ impl VolumeWriter {
         let with_dsync = plan.sync_mode == SyncMode::DsyncWriteFlag && !needs_fdatasync;
         let once = async |done| {
             // Bytes in a read buffer may not be aligned for O_DIRECT. They always go through
-            // `Handle::write`, which copies them into an aligned buffer, as the helper thread does
-            // not.
+            // `RuntimeFileHandle::write`, which copies them into an aligned buffer, as the helper
+            // thread does not.
             if plan.method != Thread || bytes.as_write_source().is_none() {
                 return file.handle().write(bytes, done, at, with_dsync).await;
             }

@@ -4,13 +4,13 @@
 //! it after each wake-up. That is two system calls per cycle, and the second delays the task that
 //! the I/O has woken. A pending read of a timerfd costs nothing until it completes.
 //!
-//! There are two timerfds. `alarm_timerfd` is set to the earliest deadline of a sleep. `heartbeat_timerfd`
-//! ticks for ever, because glommio can park while tasks are ready to run. It arms its preempt
-//! timer, and checks whether that has fired *before* it runs the first task. If the thread was
-//! descheduled in between for longer than the timer (200 us; a busy neighbour is enough), glommio
-//! runs nothing, concludes that nothing is ready, and parks until the next event, possibly for
-//! ever. On a loaded machine this happened about once in 50,000 wake-ups. The heartbeat guarantees
-//! that there is a next event.
+//! There are two timerfds. `alarm_timerfd` is set to the earliest deadline of a sleep.
+//! `heartbeat_timerfd` ticks for ever, because glommio can park while tasks are ready to run. It
+//! arms its preempt timer, and checks whether that has fired *before* it runs the first task. If
+//! the thread was descheduled in between for longer than the timer (200 us; a busy neighbour is
+//! enough), glommio runs nothing, concludes that nothing is ready, and parks until the next event,
+//! possibly for ever. On a loaded machine this happened about once in 50,000 wake-ups. The
+//! heartbeat guarantees that there is a next event.
 //!
 //! Each completed read is resubmitted by a task, and that task may be the one that glommio skips.
 //! So several reads are pending at once. A tick completes only one of them, even after a stall in

@@ -142,8 +142,8 @@ impl Executor {
     }
 
     /// Runs `main` to completion, along with spawned tasks. Then runs the ready tasks once more,
-    /// and waits up to [`IN_FLIGHT_IO_WAIT_TIMEOUT`] for operations in flight. Unfinished tasks continue in the
-    /// next call.
+    /// and waits up to [`IN_FLIGHT_IO_WAIT_TIMEOUT`] for operations in flight. Unfinished tasks
+    /// continue in the next call.
     ///
     /// # Panics
     ///

@@ -88,8 +88,8 @@ impl IoThreads {
     ///
     /// # Safety
     ///
-    /// The contract of [`FileIoRequest::perform_blocking`] must hold until the completion with `key` has
-    /// been taken.
+    /// The contract of [`FileIoRequest::perform_blocking`] must hold until the completion with
+    /// `key` has been taken.
     pub(crate) unsafe fn push(&mut self, request: FileIoRequest, key: u64) {
         self.in_flight += 1;
         let mut state = self.shared.state();

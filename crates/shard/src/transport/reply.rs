@@ -1,9 +1,9 @@
 //! Carries responses back to callers, through a table of slots that is independent of any executor.
 //!
-//! A request carries a [`ReplySender`] and its caller holds a [`Call`]; both refer to the same slot. The
-//! slot, not the request, stores the caller's waker and its permit. [`ReplyTable::fail_all`] can
-//! therefore complete every call even if the shard's executor died, or was leaked, while it held
-//! the requests.
+//! A request carries a [`ReplySender`] and its caller holds a [`Call`]; both refer to the same
+//! slot. The slot, not the request, stores the caller's waker and its permit.
+//! [`ReplyTable::fail_all`] can therefore complete every call even if the shard's executor died, or
+//! was leaked, while it held the requests.
 //!
 //! | slot state | the shard responds | the caller drops its call | `fail_all` |
 //! | --- | --- | --- | --- |

@@ -166,8 +166,8 @@ impl Oracle {
         start: u64,
         latest_us: u64,
     ) -> Result<(), Violation> {
-        // Batches below `highest_requested_trim_offset` may have been deleted by an explicit trim, so only later
-        // batches must have expired.
+        // Batches below `highest_requested_trim_offset` may have been deleted by an explicit trim,
+        // so only later batches must have expired.
         let trimmed = from.max(self.retention.highest_requested_trim_offset);
         let unexpired = rule.expiry.and_then(|expiry| {
             let expiry_us = expiry.as_micros() as u64;

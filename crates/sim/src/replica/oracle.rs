@@ -221,8 +221,8 @@ pub(super) struct Oracle {
     /// those before the first request, followed by those after each response.
     log_states_during_pipelined_requests: Vec<LogModel>,
     /// The reads among the current pipelined requests, each with an index into
-    /// `log_states_during_pipelined_requests`. A read's result must match the state at that index or a later
-    /// one.
+    /// `log_states_during_pipelined_requests`. A read's result must match the state at that index
+    /// or a later one.
     unchecked_reads: Vec<(usize, Request, ReadResult)>,
 }
 

@@ -74,8 +74,8 @@ fn damage_bytes(bytes: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
 
 impl World {
     /// Damages random files and objects. The local manifest is damaged only if the last process
-    /// finished all its work (`had_finished_background_work`), because without the manifest recovery cannot
-    /// distinguish a torn tail from damage.
+    /// finished all its work (`had_finished_background_work`), because without the manifest
+    /// recovery cannot distinguish a torn tail from damage.
     pub(super) fn inject_damage(&self, rng: &mut Rng, had_finished_background_work: bool) {
         let segments = self.published_manifest.borrow().segments.clone();
         if self.is_restoring.get() || segments.is_empty() {

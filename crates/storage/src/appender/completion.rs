@@ -206,9 +206,9 @@ impl<D: Disk, A> Appender<D, A> {
         self.fault = Some(fault);
     }
 
-    /// After a fault, frees the buffers that will never be written and returns the final `written_end`
-    /// mark. No poll reads beyond that mark. Returns `None` if there is no fault or a write is
-    /// still in flight.
+    /// After a fault, frees the buffers that will never be written and returns the final
+    /// `written_end` mark. No poll reads beyond that mark. Returns `None` if there is no fault or a
+    /// write is still in flight.
     pub(crate) fn discard_unwritten(&mut self) -> Option<Mark> {
         if self.fault.is_none() || self.writes.in_flight() > 0 {
             return None;

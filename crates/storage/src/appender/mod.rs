@@ -552,7 +552,8 @@ impl<D: Disk, A> Appender<D, A> {
             return false;
         }
         let unsent_bytes = self.tail.end_position() - self.tail.dispatched_end_position();
-        // A request that waits for an offset above `written` needs the tail buffer to be written.
+        // A request that waits for an offset above `written_end` needs the tail buffer to be
+        // written.
         self.waiters.highest_awaited_offset() > self.written_end.next_offset
             || self.is_flush_due
             || self.next_batch_awaits_sync()

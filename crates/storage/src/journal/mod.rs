@@ -349,7 +349,8 @@ impl<P: Platform> Journal<P> {
         self.core.run_steps();
     }
 
-    /// Adds the batch for which [`Journal::offer_batch`] has just returned [`BatchOfferDecision::Accept`].
+    /// Adds the batch for which [`Journal::offer_batch`] has just returned
+    /// [`BatchOfferDecision::Accept`].
     pub(crate) fn push(&self, owner: BatchOwner<'_>, batch: StampedBatch, urgency: FlushUrgency) {
         self.core.state.borrow_mut().push(owner, batch, urgency);
         self.core.run_steps();

@@ -1,8 +1,8 @@
 //! The journal's ring buffer. It collects records into groups, each of which is one write, and
 //! tracks the written and synced prefix of the groups. It does no I/O.
 //!
-//! `stored_file_header.start <= written_position <= open_group.ring_position`, and `synced_position <=
-//! written_position`. Each of these is the position at which a group begins.
+//! `stored_file_header.start <= written_position <= open_group.ring_position`, and
+//! `synced_position <= written_position`. Each of these is the position at which a group begins.
 
 use std::collections::VecDeque;
 use std::ops::Range;

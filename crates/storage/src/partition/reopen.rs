@@ -4,7 +4,7 @@
 //! are unknown. After a failed sync, data that can be read may not survive a power cut. So
 //! everything above the durable mark is read, verified and written again
 //! (`recover/execute/rewrite`), and data that does not verify is truncated. Batches that were
-//! acknowledged as `written` or `durable_end` are preserved.
+//! acknowledged as `written` or `durable` are preserved.
 
 use corelog_format::Mark;
 use corelog_io::Platform;

@@ -18,8 +18,8 @@ use crate::resources::window_cache::WindowUsageState;
 use crate::segment::scanner::{ReadFault, scan_expectation_for_offset, truncation_error};
 
 /// The amount of verification between two yields to other tasks, in bytes: about 100 us. Each
-/// message counts as `VERIFY_COST_PER_MESSAGE` extra bytes, so a 1 MiB batch of 1,000 messages uses up the
-/// whole budget.
+/// message counts as `VERIFY_COST_PER_MESSAGE` extra bytes, so a 1 MiB batch of 1,000 messages uses
+/// up the whole budget.
 const VERIFY_COST_BETWEEN_YIELDS: u64 = 1 << 20;
 const VERIFY_COST_PER_MESSAGE: u64 = 512;
 /// The work charged for an already verified batch. A poll may pass tens of thousands of them, so it
@@ -116,10 +116,10 @@ impl<P: Platform> Cursor<P> {
     /// Releases the window if it has been read to its end, or if the batch `is_last` in its
     /// segment.
     ///
-    /// `sequential_bytes` is the number of bytes that this reader has read sequentially. If that exceeds its
-    /// share of the cache, and no other reader will soon need the window, the window is also
-    /// evicted. This keeps other readers' data cached, and the device fills a few reused buffers
-    /// faster than many different ones.
+    /// `sequential_bytes` is the number of bytes that this reader has read sequentially. If that
+    /// exceeds its share of the cache, and no other reader will soon need the window, the window is
+    /// also evicted. This keeps other readers' data cached, and the device fills a few reused
+    /// buffers faster than many different ones.
     pub(super) fn release_consumed_window(&self, sequential_bytes: u64, is_last: bool) {
         let SegmentSource { view, segment, .. } = &self.source;
         let cache = view.shared.limits().cache_bytes as u64;

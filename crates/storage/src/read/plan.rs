@@ -168,8 +168,8 @@ impl ReadDemand {
         let size = size.min(window_max.next_power_of_two()).max(BLOCK as u64);
         // Index entries that are further apart than a window usually enclose one long batch. That
         // must be read whole anyway, so the window may grow. But the configured index interval,
-        // `index_step`, may itself exceed a window. Then the window grows only for a reader that has
-        // already read that much in sequence.
+        // `index_step`, may itself exceed a window. Then the window grows only for a reader that
+        // has already read that much in sequence.
         let extended_size = if index_step <= size.max(self.sequentially_read_bytes) {
             (2 * ahead_max).max(size)
         } else {

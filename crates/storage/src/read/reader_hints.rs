@@ -27,8 +27,8 @@ pub(crate) struct ReaderHint {
     pub(crate) batch_base_offset: u64,
     /// Bytes that the reader has read in sequence.
     pub(crate) sequentially_read_bytes: u64,
-    /// Like `sequentially_read_bytes`, but halved at every tick of the shard's coarse read clock: roughly
-    /// the bytes that the reader reads in one to two seconds.
+    /// Like `sequentially_read_bytes`, but halved at every tick of the shard's coarse read clock:
+    /// roughly the bytes that the reader reads in one to two seconds.
     pub(crate) recently_read_bytes: u64,
     /// The length of the last batch that the reader has read.
     pub(crate) last_batch_bytes: u64,

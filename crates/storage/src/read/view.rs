@@ -25,7 +25,8 @@ use crate::tier::remote::RemoteLog;
 pub(crate) trait WriterView {
     fn extent(&self) -> LogExtent;
 
-    /// The end of the batches appended to the segments. `durable_end` is the end of the synced ones.
+    /// The end of the batches appended to the segments. `durable_end` is the end of the synced
+    /// ones.
     fn appended_end(&self) -> Mark;
     fn durable_end(&self) -> Mark;
 

@@ -16,8 +16,8 @@ pub(crate) struct WindowBounds {
     pub(crate) start_position: u64,
     /// Where the next window begins.
     pub(crate) end_position: u64,
-    /// Whether a batch begins at `end_position`, according to the index. If not, only the reader can find the
-    /// next batch boundary, so nothing is read ahead after this window.
+    /// Whether a batch begins at `end_position`, according to the index. If not, only the reader
+    /// can find the next batch boundary, so nothing is read ahead after this window.
     pub(crate) ends_at_batch_boundary: bool,
 }
 

@@ -48,7 +48,8 @@ pub(super) struct ChunkMemoryUsage {
     pub(super) bytes: Cell<usize>,
 }
 
-/// One chunk's share of [`ChunkMemoryUsage`]. It is subtracted automatically when the chunk is dropped.
+/// One chunk's share of [`ChunkMemoryUsage`]. It is subtracted automatically when the chunk is
+/// dropped.
 pub(crate) struct ChunkUsageGuard {
     total: Rc<ChunkMemoryUsage>,
     bytes: usize,

@@ -27,7 +27,8 @@ pub(crate) enum TierJob {
     SealAndEvict,
     /// Reads where the log ends in the bucket, before the first append.
     FetchLogEndOffset,
-    /// Like `FetchLogEndOffset`, but for a partition that already has a request waiting for the result.
+    /// Like `FetchLogEndOffset`, but for a partition that already has a request waiting for the
+    /// result.
     FetchLogEndOffsetUrgently,
 }
 
@@ -82,9 +83,9 @@ impl<P: Platform> Tier<P> {
     pub(crate) fn queue_job(self: &Rc<Self>, job: TierJob, partition: Weak<dyn TieredPartition>) {
         let queue = &self.job_scheduler.queues[job as usize];
         queue.waiting.borrow_mut().push_back(partition);
-        // All shards share the store's connections. Divide the workers for `FetchLogEndOffset` among the
-        // shards, so that connections stay free for urgent fetches and for claiming ownership of
-        // the bucket.
+        // All shards share the store's connections. Divide the workers for `FetchLogEndOffset`
+        // among the shards, so that connections stay free for urgent fetches and for claiming
+        // ownership of the bucket.
         let sharing = if job == TierJob::FetchLogEndOffset {
             self.ownership.shard_count.load(Ordering::Relaxed)
         } else {

@@ -19,7 +19,8 @@ use crate::scan::walk::{Flow, SegmentExpectations, Verdict, WalkEvent, walk};
 use crate::source::discover::{Partition, Segment};
 use crate::source::{AccessOptions, Source};
 
-/// A file that is fragmented into more [`ContiguousBatchRun`]s than this is left for manual recovery.
+/// A file that is fragmented into more [`ContiguousBatchRun`]s than this is left for manual
+/// recovery.
 const BATCH_RUNS_PER_FILE_MAX: usize = 10_000;
 
 /// Adjacent batches in one file with consecutive offsets.

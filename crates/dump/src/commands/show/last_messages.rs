@@ -25,8 +25,8 @@ use crate::source::input::{temporary_copy_error, temporary_dir_and_is_user_chose
 /// The stack of copied batches stays in memory up to this size, and then moves to a temporary file.
 const SPILL_TO_DISK_BYTES: usize = 8 << 20;
 
-/// The fields that follow each batch on the stack: its length, its index in `source_files`, its file
-/// position and its first selected offset.
+/// The fields that follow each batch on the stack: its length, its index in `source_files`, its
+/// file position and its first selected offset.
 type SpooledBatchTrailer = [[u8; 8]; 4];
 
 /// A callback that receives each batch and the first offset in it that is wanted.

@@ -37,7 +37,7 @@ impl EngineBuilder {
 
     /// Allocates the [journal](Self::journal) only when journalling small batches first becomes
     /// cheaper for the device than writing them to their segments, and uses it only while that
-    /// remains true. No effect with `journal(true)` or on a [replica](Self::is_replica). Default
+    /// remains true. No effect with `journal(true)` or on a [replica](Self::replica). Default
     /// false.
     ///
     /// So that other programs can read the files, directories are created immediately, and a

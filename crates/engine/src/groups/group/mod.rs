@@ -256,9 +256,9 @@ impl Group {
         }
     }
 
-    /// Ends a poll that delivered messages up to `last_delivered_offset`, and also committed them if `has_stored_offset`.
-    /// Returns false if the poll's epoch has ended. The new owner then receives the same messages,
-    /// unless they were committed.
+    /// Ends a poll that delivered messages up to `last_delivered_offset`, and also committed them
+    /// if `has_stored_offset`. Returns false if the poll's epoch has ended. The new owner then
+    /// receives the same messages, unless they were committed.
     pub(crate) fn end_poll(
         &mut self,
         partition: u32,

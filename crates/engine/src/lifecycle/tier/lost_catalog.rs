@@ -48,8 +48,8 @@ pub(super) struct InferredTopicLayout {
 }
 
 /// Groups `incarnations` into topics. Batches carry their partition's number, and partitions that
-/// were created or purged together have consecutive incarnations. `free_stream_ids` holds the free stream
-/// ids, in ascending order.
+/// were created or purged together have consecutive incarnations. `free_stream_ids` holds the free
+/// stream ids, in ascending order.
 pub(super) fn infer_topic_layout(
     tier: &Tier,
     incarnations: &[u64],

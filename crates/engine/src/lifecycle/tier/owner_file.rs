@@ -48,8 +48,8 @@ pub(super) fn random_owner_id(dir: &DataDir) -> Result<u64, IoError> {
 }
 
 pub(super) fn store(dir: &DataDir, owner: &Owner) -> Result<(), IoError> {
-    // `OWNER_RECORD_COPY_FILE` is optional, so remove it if it is not updated. A stale copy would wrongly
-    // suggest that an older release has updated the owner record.
+    // `OWNER_RECORD_COPY_FILE` is optional, so remove it if it is not updated. A stale copy would
+    // wrongly suggest that an older release has updated the owner record.
     if owns_no_bucket(owner) || write_record(dir, OWNER_RECORD_COPY_FILE, &owner.encode()).is_err()
     {
         remove_top_level_entry(dir, OWNER_RECORD_COPY_FILE)?;

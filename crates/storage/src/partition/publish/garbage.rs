@@ -142,8 +142,8 @@ impl<P: Platform> UploadRound<'_, P> {
     ) -> Result<(), TierError> {
         let (tier, garbage) = (self.tier, &self.state.garbage);
         let grace = tier.config.delete_after;
-        // If `bucket_manifest_state` is `None`, a manifest write has failed, and the manifest must be
-        // read again first.
+        // If `bucket_manifest_state` is `None`, a manifest write has failed, and the manifest must
+        // be read again first.
         if garbage.keys.is_empty()
             || self.state.bucket_manifest_state.is_none()
             || !has_elapsed(grace, garbage.since_us, tier.now_us())

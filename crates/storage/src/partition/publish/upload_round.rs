@@ -348,7 +348,8 @@ impl<P: Platform> UploadRound<'_, P> {
         self.publish_manifest_replacing_segments(0..0, Vec::new()).await
     }
 
-    /// Like [`UploadRound::publish_manifest`], but `objects` replace the segments that hold `offsets`.
+    /// Like [`UploadRound::publish_manifest`], but `objects` replace the segments that hold
+    /// `offsets`.
     pub(super) async fn publish_manifest_replacing_segments(
         &mut self,
         offsets: Range<u64>,

@@ -130,8 +130,8 @@ impl<P: Platform> Repairer<P> {
         is_accepted
     }
 
-    /// Returns the last result of [`Repairer::record_whether_object_loss_accepted`] for the segment at
-    /// `base`.
+    /// Returns the last result of [`Repairer::record_whether_object_loss_accepted`] for the segment
+    /// at `base`.
     pub(crate) fn is_object_loss_accepted(&self, base: u64) -> bool {
         self.state.borrow().objects_with_accepted_loss.contains(&base)
     }

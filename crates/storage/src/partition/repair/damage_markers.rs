@@ -19,7 +19,7 @@ use crate::resources::scheduler::IoClass;
 use crate::tier::remote::{DamageState, RemoteLog};
 
 impl<P: Platform> Repairer<P> {
-    /// Reports the damage that recovery has `found`, and the damage that `previously_recorded` runs have
+    /// Reports the damage that recovery has `found`, and the damage that earlier runs have
     /// recorded.
     pub(crate) fn report_startup_damage(
         self: &Rc<Self>,

@@ -334,8 +334,8 @@ impl<P: Platform> Repairer<P> {
         }
         self.mark_losses_with_reappeared_file(at, &mut search.losses[earlier..]).await?;
         self.withdraw_losses_found_intact(&audit).await?;
-        // Intact batches do not clear the state `AwaitingVerification`: the suspected damage may be in the
-        // segment's index, which an upload round repairs.
+        // Intact batches do not clear the state `AwaitingVerification`: the suspected damage may be
+        // in the segment's index, which an upload round repairs.
         let is_reported = remote.possibly_damaged_segments.borrow().get(&segment.base)
             > Some(&DamageState::AwaitingVerification);
         if is_reported && audit.lost_offsets(segment.base..segment.end).next().is_none() {

@@ -26,8 +26,8 @@ use crate::segment::index::SparseIndex;
 use crate::segment::set::SealedInfo;
 
 impl<P: Platform> Repairer<P> {
-    /// Repairs the file of `segment`, and recreates any missing files that follow it. `read_duration`
-    /// receives the time that it took to verify the file.
+    /// Repairs the file of `segment`, and recreates any missing files that follow it.
+    /// `read_duration` receives the time that it took to verify the file.
     pub(super) async fn repair(
         self: &Rc<Self>,
         segment: u64,

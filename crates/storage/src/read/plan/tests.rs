@@ -92,10 +92,11 @@ fn read_windows_end_at_batch_boundaries_where_possible() {
         // windows share that block.
         (UNBOUNDED, 0, 0, UNBOUNDED, 70_000, true),
         (UNBOUNDED, 70_000, 0, UNBOUNDED, 140_000, true),
-        // No entry fits in `size`, but the next entry is within `window_bytes_for_large_batch`.
+        // No entry fits in `window_bytes`, but the next entry is within
+        // `window_bytes_for_large_batch`.
         (UNBOUNDED, 140_000, 0, UNBOUNDED, 1_200_000, true),
-        // The next entry is beyond `window_bytes_for_large_batch` too, so a full window is read, with slack
-        // for a batch that begins inside a block.
+        // The next entry is beyond `window_bytes_for_large_batch` too, so a full window is read,
+        // with slack for a batch that begins inside a block.
         (UNBOUNDED, 1_200_000, 0, UNBOUNDED, 1_196_032 + 136 * KIB, false),
         // Once the reader knows the batch's length, the window covers the whole batch.
         (UNBOUNDED, 1_200_000, 3_000_000, UNBOUNDED, 4_200_000, true),

@@ -55,7 +55,8 @@ pub(super) struct RecoveryProgress {
 
 impl RecoveryContext<'_> {
     /// The maximum number of rounds. After the first, there can be one to complete a truncation,
-    /// one to align with the bucket, one per downgrade of [`DiskWritability`] and one per restored batch.
+    /// one to align with the bucket, one per downgrade of [`DiskWritability`] and one per restored
+    /// batch.
     pub(super) fn recovery_rounds_max(&self) -> usize {
         6 + self.journaled.len()
     }

@@ -116,8 +116,8 @@ pub(crate) struct ReplayPlan {
     pub(crate) batches_unsynced_in_segments: Vec<BacklogEntry>,
     /// Valid batches that are not replayed and may exist nowhere else.
     pub(crate) batches_not_to_replay: Vec<BacklogEntry>,
-    /// The location of the torn journal write, to be recorded if some `batches_not_to_replay` batches may
-    /// follow it.
+    /// The location of the torn journal write, to be recorded if some `batches_not_to_replay`
+    /// batches may follow it.
     pub(crate) tear: Option<JournalTear>,
     /// Offsets that are lost.
     pub(crate) lost_offsets: Vec<Range<u64>>,

@@ -37,7 +37,7 @@ pub(crate) struct TailWalkResult {
     pub(crate) stop_reason: WalkStopReason,
     stop_position: StopPosition,
     proof: DurabilityProof,
-    /// The format error at `end`. `None` if the walk stopped at the end of the file or at
+    /// The format error at `intact_end`. `None` if the walk stopped at the end of the file or at
     /// unreadable bytes.
     pub(crate) format_error: Option<FormatError>,
     /// The index and the file length of the segment that holds `end`.
@@ -236,8 +236,8 @@ impl TailWalkResult {
             .chain(self.later_files.iter().copied())
     }
 
-    /// Returns the valid batches after `end` that continue without a break to the end of the last
-    /// file.
+    /// Returns the valid batches after `intact_end` that continue without a break to the end of the
+    /// last file.
     pub(crate) fn trailing_valid_batches(&self) -> Vec<UnsyncedBatches> {
         let (mut tail, mut end) = (Vec::new(), None);
         for file in self.files_from_stop_position() {

@@ -145,9 +145,10 @@ impl Device {
         }
     }
 
-    /// Replaces the pending budget request of `shard` with `budget_request`, and grants all pending requests
-    /// that fit in the budget. Returns the cost granted to `shard`, which then counts as in flight.
-    /// If that is 0, the later call that grants `budget_request` adds `waker` to its `woken` list.
+    /// Replaces the pending budget request of `shard` with `budget_request`, and grants all pending
+    /// requests that fit in the budget. Returns the cost granted to `shard`, which then counts as
+    /// in flight. If that is 0, the later call that grants `budget_request` adds `waker` to its
+    /// `woken` list.
     pub(super) fn submit_budget_request(
         &mut self,
         shard: usize,
@@ -186,8 +187,8 @@ impl Device {
         collected
     }
 
-    /// Grants the requested cost, plus up to `unreported_cost_per_shard_max` for further I/O if the budget
-    /// allows.
+    /// Grants the requested cost, plus up to `unreported_cost_per_shard_max` for further I/O if the
+    /// budget allows.
     fn grant_budget(
         &mut self,
         budget_request: BudgetRequest,

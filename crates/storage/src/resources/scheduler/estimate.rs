@@ -138,8 +138,8 @@ pub(super) struct CompletionSample {
     requests: u64,
     bytes: u64,
     total_latency_us: u64,
-    /// The sums of the target latencies from which `in_flight_cost_budget` and `budget_if_single_shard` are
-    /// computed, in that order.
+    /// The sums of the target latencies from which `in_flight_cost_budget` and
+    /// `budget_if_single_shard` are computed, in that order.
     multi_and_single_shard_target_latency_sums: [SumOfRequestTargetLatencies; 2],
     /// The lowest latencies of small requests that ran alone. They are candidates for
     /// [`DeviceEstimate::idle_request_and_synced_write_latency_us`].

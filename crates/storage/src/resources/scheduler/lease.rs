@@ -156,8 +156,8 @@ impl BudgetLease {
         is_probing
     }
 
-    /// Reports completions to the device, replaces the pending budget request with `budget_request`, and
-    /// renews the lease.
+    /// Reports completions to the device, replaces the pending budget request with
+    /// `budget_request`, and renews the lease.
     fn report_and_renew(&mut self, budget_request: Option<BudgetRequest>, now_us: u64) {
         let mut device = lock_ignoring_poison(&self.device);
         let mut catch_up = |generation: u64| {

@@ -103,8 +103,9 @@ impl<P: Platform> Scheduler<P> {
     }
 }
 
-/// Represents a request in flight. If it is dropped without [`InFlightIoGuard::complete`], as in a panic,
-/// it starts no queued requests. The next completion or periodic hang check starts them instead.
+/// Represents a request in flight. If it is dropped without [`InFlightIoGuard::complete`], as in a
+/// panic, it starts no queued requests. The next completion or periodic hang check starts them
+/// instead.
 pub(crate) struct InFlightIoGuard<P: Platform> {
     shared: Shared<P>,
     started: Option<StartedRequest>,

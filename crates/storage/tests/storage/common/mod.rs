@@ -267,8 +267,8 @@ pub async fn append_batches_and_close(
     model
 }
 
-/// Like `append_batches_and_close`, but kills the process instead of closing, so the durable mark lags behind
-/// the data.
+/// Like `append_batches_and_close`, but kills the process instead of closing, so the durable mark
+/// lags behind the data.
 pub fn append_batches_and_kill(sim: &Sim, config: LogConfig, payload_sizes: &[usize]) -> LogModel {
     let model = sim.run(async {
         let log = open(sim.platform(), config).await;

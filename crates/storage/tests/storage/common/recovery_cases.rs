@@ -107,9 +107,9 @@ impl CaseBuilder {
         (bytes, Appended { base_offset: 9, base_timestamp: time, message_count: 1 })
     }
 
-    /// Builds the case from the current disk state. The case expects the first `served_batch_count` batches to
-    /// be served, the next append at offset `next`, segments that start at the offsets in `segment_base_offsets`,
-    /// and no damage or quarantine.
+    /// Builds the case from the current disk state. The case expects the first `served_batch_count`
+    /// batches to be served, the next append at offset `next`, segments that start at the offsets
+    /// in `segment_base_offsets`, and no damage or quarantine.
     fn build(
         self,
         row: &'static str,

@@ -10,7 +10,8 @@ use corelog_storage::{Ack, LogConfig};
 use super::test_shard::{JOURNAL_FILE, RING_BYTES, ShardSetup};
 use crate::common::*;
 
-/// Counts the calls of `op` since the trace was cleared, on files whose name ends with `file_name_suffix`.
+/// Counts the calls of `op` since the trace was cleared, on files whose name ends with
+/// `file_name_suffix`.
 fn count_io_calls(sim: &Sim, op: IoOp, file_name_suffix: &str) -> usize {
     let trace = sim.disk().trace();
     trace

@@ -65,8 +65,8 @@ async fn assert_serves_model(log: &Log, model: &LogModel, context: &str) {
     }
 }
 
-/// A fault in a random one of the first `fails_within_first_n_ops` operations of kind `op`, during a
-/// workload that also rolls segments.
+/// A fault in a random one of the first `fails_within_first_n_ops` operations of kind `op`, during
+/// a workload that also rolls segments.
 #[derive(Debug, Clone, Copy)]
 struct FaultScenario {
     op: IoOp,

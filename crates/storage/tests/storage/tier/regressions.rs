@@ -56,8 +56,8 @@ fn world_with_replaced_object() -> (TestWorld, LogModel, RemoteManifest) {
 fn a_poll_of_a_replaced_object_waits_until_a_lost_manifest_is_rebuilt() {
     let (world, model, _) = world_with_replaced_object();
     world.remove_object(&manifest_key(3));
-    // `open_node_without_claiming_bucket` does not register the node as the bucket's owner, so a poll is the
-    // first operation that reads the bucket.
+    // `open_node_without_claiming_bucket` does not register the node as the bucket's owner, so a
+    // poll is the first operation that reads the bucket.
     world
         .sim
         .run(async { world.open_node_without_claiming_bucket().await.assert_serves(&model).await });
