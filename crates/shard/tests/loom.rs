@@ -71,7 +71,7 @@ mod sync {
 
     impl<T> Queue<T> {
         pub(crate) fn new(depth: usize) -> Self {
-            Queue { items: Mutex::default(), waiting: AtomicUsize::new(0), depth }
+            Queue { items: Mutex::default(), item_count: AtomicUsize::new(0), depth }
         }
 
         pub(crate) fn push(&self, item: T) -> Result<(), T> {
@@ -81,7 +81,7 @@ mod sync {
             }
             items.push_back(item);
             drop(items);
-            self.waiting.fetch_add(1, Ordering::Release);
+            self.item_count.fetch_add(1, Ordering::Release);
             Ok(())
         }
 
@@ -91,13 +91,13 @@ mod sync {
             }
             let item = self.items.lock().unwrap().pop_front();
             if item.is_some() {
-                self.waiting.fetch_sub(1, Ordering::Relaxed);
+                self.item_count.fetch_sub(1, Ordering::Relaxed);
             }
             item
         }
 
         pub(crate) fn len(&self) -> usize {
-            self.waiting.load(Ordering::Acquire)
+            self.item_count.load(Ordering::Acquire)
         }
 
         pub(crate) fn is_empty(&self) -> bool {
@@ -137,16 +137,16 @@ struct Mailbox {
 
 impl Mailbox {
     fn new() -> Self {
-        Mailbox { waiting: AtomicUsize::new(0), sleep: wake::SleepState::new() }
+        Mailbox { queued_messages: AtomicUsize::new(0), sleep: wake::SleepState::new() }
     }
 
     fn send(&self) -> bool {
-        self.waiting.fetch_add(1, Ordering::Release);
+        self.queued_messages.fetch_add(1, Ordering::Release);
         self.sleep.notify()
     }
 
     fn is_empty(&self) -> bool {
-        self.waiting.load(Ordering::Acquire) == 0
+        self.queued_messages.load(Ordering::Acquire) == 0
     }
 
     /// Mimics `Receiver::wait_for_message_or` on an executor. Returns when `wanted` messages have
@@ -164,7 +164,7 @@ impl Mailbox {
                 }
             }
             self.sleep.mark_awake();
-            seen += self.waiting.swap(0, Ordering::Acquire);
+            seen += self.queued_messages.swap(0, Ordering::Acquire);
         }
     }
 }
@@ -290,23 +290,23 @@ impl SlotPool {
     fn new(count: u32) -> Self {
         let slots = SlotPool {
             stack: free::FreeStack::new(),
-            links: (0..count).map(|_| AtomicU32::new(0)).collect(),
-            held: (0..count).map(|_| AtomicBool::new(false)).collect(),
+            next_free_slots: (0..count).map(|_| AtomicU32::new(0)).collect(),
+            is_slot_taken: (0..count).map(|_| AtomicBool::new(false)).collect(),
         };
-        (0..count).for_each(|slot| slots.stack.push(slot, |n| &slots.links[n as usize]));
+        (0..count).for_each(|slot| slots.stack.push(slot, |n| &slots.next_free_slots[n as usize]));
         slots
     }
 
     fn take(&self) -> Option<u32> {
-        let slot = self.stack.pop(|n| &self.links[n as usize])?;
-        let held = self.held[slot as usize].swap(true, Ordering::Relaxed);
+        let slot = self.stack.pop(|n| &self.next_free_slots[n as usize])?;
+        let held = self.is_slot_taken[slot as usize].swap(true, Ordering::Relaxed);
         assert!(!held, "slot {slot} has two holders");
         Some(slot)
     }
 
     fn release(&self, slot: u32) {
-        self.held[slot as usize].store(false, Ordering::Relaxed);
-        self.stack.push(slot, |n| &self.links[n as usize]);
+        self.is_slot_taken[slot as usize].store(false, Ordering::Relaxed);
+        self.stack.push(slot, |n| &self.next_free_slots[n as usize]);
     }
 }
 
