@@ -36,10 +36,11 @@ pub(super) struct BacklogRegistry {
     /// One *pin* per partition: the ring position of its oldest undrained batch, and its
     /// incarnation.
     pinned_positions_and_incarnations: BTreeSet<(u64, u64)>,
-    /// The pins whose partitions have not been requested to drain yet.
+    /// The pins, as (ring position, incarnation), whose partitions have not been requested to drain
+    /// yet.
     pins_without_drain_request: BTreeSet<(u64, u64)>,
-    /// The pins of partitions that have stopped receiving batches, and are therefore due for a
-    /// drain.
+    /// The pins, as (ring position, incarnation), of partitions that have stopped receiving
+    /// batches, and are therefore due for a drain.
     pins_of_idle_partitions: Vec<(u64, u64)>,
     /// For each partition that may have lost batches, the error that explains why.
     possible_loss_by_incarnation: HashMap<u64, Arc<IoError>>,
