@@ -403,8 +403,9 @@ pub(crate) fn choose_next_leader(node: &RunningNode) -> Option<(u64, bool)> {
     health::choose_next_leader(&node.shared.status(), &node.store.peers.recent_reports())
 }
 
-/// Replicates the consumer offsets, and requests that openraft make the [`choose_next_leader`] the
-/// leader. Returns false if this node is not the leader or has no successor.
+/// Replicates the consumer offsets, and requests that openraft transfer leadership to the follower
+/// that [`next_leader_id_and_fitness`] selects. Returns false if this node is not the leader, has
+/// no successor, or the request fails.
 pub(crate) async fn hand_over_leadership(node: &RunningNode, why: &str) -> bool {
     node.shared.replicate_offsets_now.notify_one();
     tokio::time::sleep(CHECK_INTERVAL).await;

@@ -35,7 +35,8 @@ impl RunningBroker {
         RunningBroker { client: log_in(&program), http: program.http(), process: program }
     }
 
-    /// A new broker with the journal, and `rounds` messages in each used partition.
+    /// Starts a broker with the journal, and sends `messages_per_partition` messages to each used
+    /// partition.
     fn start_with_journaled_messages(data: &Path, rounds: u64) -> RunningBroker {
         let mut running = RunningBroker::start(data, JOURNAL_FLAGS);
         create_test_topic(
@@ -82,7 +83,7 @@ impl RunningBroker {
         self.http.await_metric("corelog_journal_backlog_bytes", |bytes| bytes > 0.0);
     }
 
-    /// Checks that every used partition has exactly `rounds` messages.
+    /// Checks that every used partition has exactly `expected_count` messages.
     fn assert_messages_per_partition(&mut self, rounds: u64) {
         for partition in 0..PARTITIONS_WITH_MESSAGES {
             let body = encode_poll(

@@ -105,8 +105,8 @@ pub(crate) struct FeatureLevelInfo {
     pub(crate) missing_messages: Option<BTreeMap<u64, u64>>,
 }
 
-/// Sends a request to `address` as the node `from`, or as an administrative client if `from` is 0.
-/// A refusal is returned as a `PermissionDenied` error.
+/// Sends a request to `address` as the node `sender_node_id`, or as an administrative client if
+/// that id is 0. A refusal is returned as a `PermissionDenied` error.
 pub(crate) async fn request(
     credentials: &Credentials,
     from: u64,

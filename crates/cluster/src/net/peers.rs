@@ -219,7 +219,8 @@ impl Peers {
         })
     }
 
-    /// Probes for the unreachable nodes at `addresses`. Returns true if any is found.
+    /// Tries to connect to each unreachable peer at each of `addresses`, and remembers an address
+    /// that works. Returns true if any peer is found.
     pub(crate) async fn probe_for_unreachable_peers(&self, addresses: &[String]) -> bool {
         let probe = async |(id, address): (u64, &String)| {
             self.address(id)

@@ -31,7 +31,8 @@ impl From<&AppendRequest> for AppendInfo {
     }
 }
 
-/// Records an append's response in the ledger. Returns `false` if the producer must stop.
+/// Records an append's response in the ledger. Returns whether the append was acknowledged. If it
+/// was not, the producer must stop.
 fn record_response(
     workload: &Workload,
     info: AppendInfo,

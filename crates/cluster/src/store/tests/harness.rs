@@ -324,8 +324,8 @@ impl TestNode {
         self.store.purge(snapshot.meta.last_log_id.unwrap()).await.unwrap();
     }
 
-    /// Stages up to `limit` batches of the checkpoint of `leader`. Returns the checkpoint and the
-    /// number of batches sent.
+    /// Stages up to `max_batches` batches of the checkpoint of `leader`. Returns the checkpoint and
+    /// the number of batches sent.
     pub(super) async fn stage_snapshot_from(
         &self,
         leader: &TestNode,
