@@ -134,8 +134,8 @@ enum ParseState {
     /// Collecting a batch header. At the start of a batch, the first frame's header is collected
     /// too.
     Header { bytes: Vec<u8> },
-    /// Comparing bytes `position..end_position` of the batch's frames. `message_count` is the
-    /// number of messages in this slice of the batch.
+    /// Comparing bytes `position_in_frames..end_position` of the batch's frames. `message_count` is
+    /// the number of messages in this slice of the batch.
     Frames { position: usize, end_position: usize, message_count: u32 },
 }
 

@@ -81,8 +81,8 @@ struct Consumer<'a, E: Engine> {
     cursors: Vec<PartitionCursor<'a>>,
 }
 
-/// A completed poll: the cursor's index, the send time, whether the producers had finished by then,
-/// and the result.
+/// The index of the polled cursor, the time at which the poll was sent, whether the producers had
+/// finished by that time, and the poll's result.
 type PollReply<R> = (usize, Instant, bool, Result<R, EngineError>);
 type PendingPoll<'a, R> = std::pin::Pin<Box<dyn Future<Output = PollReply<R>> + Send + 'a>>;
 

@@ -166,7 +166,8 @@ struct BatchSequenceRange {
 }
 
 impl PlanCursor {
-    /// Takes one batch for each partition, as the warm-up.
+    /// Takes one batch for each partition, as the warm-up. Returns the partition and sequence
+    /// number of each batch.
     pub(crate) fn take_warm_up_batches(&mut self) -> Vec<(u32, u32)> {
         self.assignments
             .iter_mut()

@@ -168,7 +168,7 @@ async fn send(client: &IggyClient, topic: &str, partition: u32, messages: &mut [
     client.send_messages(&id("s"), &id(topic), &to, messages).await.unwrap();
 }
 
-/// Sends to all partitions in turn.
+/// Sends to all partitions in turn. Returns the client, the number of sends and their latencies.
 async fn produce(
     client: IggyClient,
     number: u32,
