@@ -523,7 +523,7 @@ async fn open_all_partitions(world: &World, engine: &Engine) -> bool {
 }
 
 /// Lifts all faults and stops new requests. Checks that outstanding requests complete in bounded
-/// time, and that appends then succeed.
+/// time, and that appends then succeed. Returns false if the run has failed.
 async fn stop_actors_and_check_liveness(
     world: &Rc<World>,
     engine: &Rc<Engine>,

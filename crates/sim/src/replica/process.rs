@@ -159,7 +159,7 @@ impl<'a> SimulatedProcess<'a> {
     }
 
     /// Fills and seals a segment, then makes it visible just before a slow journal drain, so that
-    /// its upload and eviction overtake the drain.
+    /// its upload and eviction overtake the drain. Returns false if the log needs recovery.
     async fn race_upload_with_slow_drain(&mut self, has_faults: bool) -> CheckResult<bool> {
         let script = Request::requests_to_fill_segment(
             self.world.oracle.borrow().only_possible_log(),
