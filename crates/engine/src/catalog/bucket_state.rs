@@ -163,8 +163,8 @@ impl CatalogWriter {
         )
     }
 
-    /// Returns how long each incarnation in `ended` has been in its grace period, and starts the
-    /// periods that have not begun.
+    /// Returns how long each of `ended_incarnations` has been in its deletion grace period, and
+    /// starts the periods that have not begun.
     pub(crate) fn start_deletion_grace_periods(&self, ended: &[u64]) -> Vec<(u64, Duration)> {
         let (now_us, mut rows, mut ages) = (now_us(), Vec::new(), Vec::new());
         for &ended in ended {

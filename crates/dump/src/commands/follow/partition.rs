@@ -327,7 +327,7 @@ impl FollowedPartition {
     }
 
     /// Finds a segment to open if the partition had none, or if retention or a purge has removed
-    /// the open one.
+    /// the open one. Returns whether it found one, in which case the caller should poll again.
     fn find_and_open_segment(
         &mut self,
         session: &mut Session,

@@ -122,8 +122,8 @@ pub(crate) fn run(
 }
 
 impl Stats {
-    /// Counts a batch if any of its messages is selected, and returns whether it did. `last` is the
-    /// previous batch's timestamp.
+    /// Counts a batch if any of its messages is selected, and returns whether it did.
+    /// `previous_timestamp` is the previous batch's timestamp.
     fn add_batch(&mut self, batch: &Batch<'_>, selection: &Selection, last: Option<u64>) -> bool {
         let (header, before) = (batch.header(), self.messages);
         for frame in batch.frames() {

@@ -103,8 +103,8 @@ impl JournalFollower {
         Ok(std::mem::replace(&mut self.next_group_position, position))
     }
 
-    /// Calls `on` with the records of the groups that begin below `limit`. Returns whether more
-    /// groups may be readable without waiting.
+    /// Calls `on` with the records of the groups that begin below `position_limit`. Returns whether
+    /// more groups may be readable without waiting.
     pub(crate) fn read_groups_below_position(
         &mut self,
         session: &mut Session,

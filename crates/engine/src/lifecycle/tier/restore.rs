@@ -249,8 +249,8 @@ fn retain_incarnations_not_in_catalog(
     }
 }
 
-/// Adds the incarnations that are newer than the catalog `remote` to it. Also returns the ids of
-/// their new streams.
+/// Extends the catalog `remote` with the incarnations that were created after it was saved. Returns
+/// the extended catalog, and the ids of the streams that were added for those incarnations.
 fn add_newer_incarnations(
     tier: &Tier,
     remote: RemoteCatalog,
