@@ -198,8 +198,8 @@ impl Bench {
         self.delete_uploaded_data(&client);
     }
 
-    /// Returns the ratios of the upload and sequential read throughput to those of plain
-    /// `object_store`.
+    /// Returns three ratios of the engine's throughput to that of plain `object_store`: uploads to
+    /// uploads, sequential reads to whole-object GETs, and sequential reads to ranged GETs.
     fn measure_throughput_relative_to_raw_store(&self, is_baseline_first: bool) -> [f64; 3] {
         let first = is_baseline_first.then(|| self.measure_raw_store_throughput());
         let dir = temp_dir();

@@ -97,8 +97,8 @@ struct SharedInner<P: Platform> {
     interned_configs: RefCell<VecDeque<Rc<LogConfig>>>,
 }
 
-/// One open instance of a partition. Dropping it releases its cached handles, indexes and read
-/// windows.
+/// An open partition's counters, and its handle on the shard's caches. Dropping it releases the
+/// partition's cached file handles, indexes and read windows.
 pub(crate) struct PartitionInstance<P: Platform> {
     shared: Shared<P>,
     id: u64,

@@ -117,7 +117,7 @@ impl<S: SharedBytes> ReadWindow<S> {
     }
 
     /// Reads the window, calls `on_completion`, and then wakes the waiting readers. They are woken
-    /// even if the task is dropped.
+    /// even if the task is dropped. Returns the number of bytes read, or 0 after an error.
     pub(crate) async fn read<F: File<Bytes = S>>(
         self: Rc<Self>,
         file: Rc<F>,

@@ -102,8 +102,8 @@ impl Device {
         self.in_flight_cost + self.granted_but_unclaimed_budget == 0
     }
 
-    /// The cost that a shard may start or complete without reporting it. It is chosen so that the
-    /// device's count is wrong by at most a quarter of the budget.
+    /// The I/O cost that a shard may start or complete without calling `record_shard_report`. It is
+    /// chosen so that `in_flight_cost` is wrong by at most a quarter of the device's I/O budget.
     pub(super) fn unreported_cost_per_shard_max(&self) -> usize {
         self.estimator.estimate.in_flight_cost_budget / (4 * self.shards.len())
     }
@@ -207,8 +207,9 @@ impl Device {
         woken.extend(self.shards[shard].waker.take());
     }
 
-    /// Checks for hung requests if the period has ended. Returns true if the caller should start a
-    /// request as a probe.
+    /// Checks for hung requests if a check is due. Returns true if no request has completed since
+    /// the previous check. The caller should then start one more request, to probe whether the
+    /// device still responds.
     pub(super) fn check_for_hung_requests(&mut self, now_us: u64) -> bool {
         if now_us < self.next_hang_check_at_us {
             return false;

@@ -50,7 +50,7 @@ impl FlushPacer {
         is_due
     }
 
-    /// Records the start of a sync, and returns the number of bytes that it flushes.
+    /// Call it when a sync starts. Returns the number of bytes that the sync will flush.
     pub(super) fn begin_sync(&mut self) -> u64 {
         std::mem::take(&mut self.unflushed_bytes)
     }

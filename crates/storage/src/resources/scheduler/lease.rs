@@ -1,8 +1,9 @@
 //! A shard's part of a device's I/O budget. Performs no I/O.
 //!
-//! Each grant includes a lease: extra budget that the shard may spend without consulting the
-//! device. Completions are reported in amounts of the same size. A faster device has a larger
-//! lease, so its lock is taken at a low rate.
+//! All shards account for their I/O in one mutex-protected `SharedDeviceState` per device. A shard
+//! that is granted budget for a request also gets a lease: extra budget that it may spend without
+//! locking that state. It likewise records its completed requests there only once their cost adds
+//! up to about one lease. A faster device has larger leases, so the mutex is rarely locked.
 
 use std::sync::{Arc, Mutex};
 use std::task::Waker;
@@ -57,9 +58,10 @@ pub(super) struct BudgetLease {
     remaining_budget: usize,
     unreported_cost_max: usize,
     expires_at_us: u64,
-    /// Whether the device currently counts any cost of this shard as in flight.
+    /// Whether `device_state` currently counts any I/O cost of this shard as in flight.
     has_reported_cost_in_flight: bool,
-    /// `waker` is woken when the device grants this request.
+    /// A request for I/O budget that is queued in `device_state`. `waker` is woken when it is
+    /// granted.
     pending_budget_request: Option<BudgetRequest>,
     waker: Option<Waker>,
     /// The load of the requests in flight, by the epoch in which they started. Requests from
@@ -98,8 +100,9 @@ impl BudgetLease {
         self.sum_in_flight(|load| load.cost) == 0 && lock_ignoring_poison(&self.device).is_idle()
     }
 
-    /// Sets the task to wake on a grant. It also expires the lease, so that the next call checks
-    /// the device for a grant that has already arrived.
+    /// Sets the task to wake when this shard is granted I/O budget. It also marks the lease as
+    /// expired, so that the next attempt to acquire budget checks `device_state` for a grant that
+    /// has already been made.
     pub(super) fn set_waker(&mut self, waker: Option<&Waker>) {
         (self.waker, self.expires_at_us) = (waker.cloned(), 0);
     }
@@ -124,7 +127,8 @@ impl BudgetLease {
             || (has_become_idle && self.has_reported_cost_in_flight)
     }
 
-    /// Returns true if the I/O may start. Otherwise `budget_request` stays pending at the device.
+    /// Returns true if the I/O may start. Otherwise `budget_request` stays queued in `device_state`
+    /// until enough budget is free.
     pub(super) fn try_acquire_budget(
         &mut self,
         budget_request: BudgetRequest,
@@ -139,7 +143,8 @@ impl BudgetLease {
         self.remaining_budget >= budget_request.cost
     }
 
-    /// Gives unused budget back to the device for other shards. Called when no request is ready.
+    /// Gives up this shard's unused I/O budget, so that other shards can use it. Called when no
+    /// request is ready to start.
     pub(super) fn release_unused_budget(&mut self, now_us: u64) {
         if self.is_report_due(now_us)
             || self.pending_budget_request.is_some()
@@ -149,15 +154,17 @@ impl BudgetLease {
         }
     }
 
-    /// See [`Device::check_for_hung_requests`].
+    /// See [`SharedDeviceState::detect_hangs_and_check_probe_due`].
     pub(super) fn check_for_hung_requests(&mut self, now_us: u64) -> bool {
         let is_probing = lock_ignoring_poison(&self.device).check_for_hung_requests(now_us);
         self.report_and_renew(self.pending_budget_request, now_us);
         is_probing
     }
 
-    /// Reports completions to the device, replaces the pending budget request with
-    /// `budget_request`, and renews the lease.
+    /// Records this shard's completed and in-flight I/O in the accounting state that all shards
+    /// share, and replaces the shard's pending request for I/O budget with `budget_request`. Then
+    /// updates how much budget the shard may spend, and for how long, before it must lock that
+    /// state again.
     fn report_and_renew(&mut self, budget_request: Option<BudgetRequest>, now_us: u64) {
         let mut device = lock_ignoring_poison(&self.device);
         let mut catch_up = |generation: u64| {
@@ -179,7 +186,7 @@ impl BudgetLease {
             cost,
             now_us,
         );
-        // The report may have started a new request epoch.
+        // `record_shard_report` may have advanced `hang_check_epoch`.
         let cost = catch_up(device.hang_check_epoch);
         let granted = device.submit_budget_request(
             self.shard_index,
@@ -212,8 +219,9 @@ impl BudgetLease {
         }
         self.current_and_previous_epoch_load[0]
             .add_or_subtract_request(request, |sum, part| *sum += part);
-        // A probe request, which checks whether earlier requests hang, starts without budget.
-        // Expire the lease, so that the next call reports its cost to the device.
+        // A probe request, which checks whether earlier requests hang, starts without I/O budget.
+        // Mark the lease as expired, so that the next attempt to acquire or release budget records
+        // the probe's cost in `device_state`.
         if request.cost() > self.remaining_budget {
             self.expires_at_us = 0;
         }

@@ -291,8 +291,8 @@ impl<P: Platform> Shared<P> {
         }
     }
 
-    /// The background task that runs while requests are queued. It starts requests when the device
-    /// grants them budget, and checks for hung requests. It also resumes throttled appends, which
+    /// The background task that runs while requests are queued. It starts requests when I/O budget
+    /// becomes available, and checks for hung requests. It also resumes throttled appends, which
     /// exist only while writes are queued.
     async fn run_dispatch_task(self) {
         let scheduler = &self.scheduler;

@@ -11,7 +11,8 @@ use corelog_io::{File, IoError, Platform};
 
 use crate::resources::{FileOf, Shared};
 
-/// A shard reports written bytes in amounts of this size, so that it rarely takes the device's lock.
+/// A shard reports written bytes to the `FlushPacer` in amounts of this size, because each report
+/// locks a mutex that all shards share.
 const UNREPORTED_WRITE_BYTES_MAX: usize = 256 << 10;
 /// The fraction of a device's IOPS that timer-triggered writes may use once the device has reached
 /// its limit.

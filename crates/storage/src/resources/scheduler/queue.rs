@@ -1,6 +1,7 @@
 //! Decides which of a shard's requests goes to a device next: weighted fair queueing. No I/O.
 //!
-//! Virtual time is common to all shards, so every lane of every shard gets the share of its weight.
+//! All shards use the same virtual clock, so each lane (queue) of each shard gets a share of the
+//! device that is proportional to its weight.
 
 use std::collections::VecDeque;
 

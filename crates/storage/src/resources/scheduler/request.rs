@@ -49,7 +49,8 @@ impl IoRequest {
         self.bytes <= REQUEST_OVERHEAD_BYTES
     }
 
-    /// True if waiting saves the device work, because later batches join the write.
+    /// True if delaying this write reduces the number of I/O operations, because batches that
+    /// arrive in the meantime are added to it.
     pub(super) fn coalesces_while_queued(self) -> bool {
         self.is_small()
             && self.kind == IoKind::Write

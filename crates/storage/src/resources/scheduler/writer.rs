@@ -16,8 +16,8 @@ use super::request::{QUEUE_LANE_COUNT, REQUEST_OVERHEAD_BYTES};
 use super::{InFlightIoGuard, IoClass, IoRequest, SEQUENTIAL_REQUEST_BYTES_MIN, Waiter};
 use crate::resources::Shared;
 
-/// The amount of data that may be buffered, in multiples of the device's budget: about 50 ms of its
-/// time.
+/// The amount of data that may be buffered, in multiples of the I/O budget. The device takes about
+/// 50 ms to write that much.
 const BUFFER_TO_IO_BUDGET_RATIO: usize = 10;
 /// With many partitions, more data must be buffered to fill each write. Buffering is limited to
 /// this many budgets (about a second of the device's time), and to `BUFFERED_BYTES_MAX`.
@@ -27,9 +27,9 @@ const BUFFERED_BYTES_MAX: usize = 16 << 20;
 /// A permission that a partition waits for from the scheduler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WriterPermission {
-    /// To write, in this lane.
+    /// Permission to start a write, which is charged to the fair queue's lane with this index.
     WriteInQueueLane(usize),
-    /// To buffer one more batch.
+    /// Permission to buffer one more batch.
     Append,
 }
 
@@ -204,7 +204,8 @@ impl<P: Platform> Shared<P> {
             && self.single_shard_io_budget() < IN_FLIGHT_BUDGET_INITIAL
     }
 
-    /// True if `writer` may acknowledge one more batch before writing it. Otherwise it is resumed when it may.
+    /// True if `writer` may acknowledge one more batch before writing it. Otherwise `writer` is
+    /// queued, and is resumed once it may buffer more data.
     pub(crate) fn may_buffer<W: ScheduledWriter + 'static>(
         &self,
         writer: &Rc<W>,

@@ -20,9 +20,9 @@ const FILE_BYTES_MAX: u64 = 96 << 20;
 pub(crate) const OPEN_OPTIONS: Open =
     Open { write: false, create_new: false, dsync: false, lock: false, short: true };
 
-/// Loads the index from the `opened` file, keeping at most one entry per `step` bytes of log. A
-/// missing or unusable file gives an empty index, which is always correct. Returns `None` after an
-/// I/O error. The caller may then use an empty index, but should not cache it.
+/// Loads the index from the `opened` file, keeping at most one entry per `entry_spacing_bytes` of
+/// log. A missing or unusable file gives an empty index, which is always correct. Returns `None`
+/// after an I/O error. The caller may then use an empty index, but should not cache it.
 pub(crate) async fn load<F: File>(opened: Result<F, IoError>, step: u64) -> Option<SparseIndex> {
     let Some(file) = found(opened).ok()? else { return Some(SparseIndex::default()) };
     let len = file.len().await.ok()?.min(FILE_BYTES_MAX);

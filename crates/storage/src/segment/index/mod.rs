@@ -150,6 +150,7 @@ pub(crate) struct IndexWrite<S> {
 
 impl<S: corelog_io::SharedBytes> IndexWrite<S> {
     /// Performs the write, and truncates the padding so that other readers see no all-zero entries.
+    /// Returns the number of entries that the file then holds.
     pub(crate) async fn run<F: File<Bytes = S>>(self, file: &F) -> Result<usize, IoError> {
         file.write_at(self.bytes, self.file_position).await?;
         file.set_len((self.entries_after_write * INDEX_ENTRY_LEN) as u64).await?;
