@@ -26,7 +26,7 @@ struct AppendScenario {
     messages_per_batch: u32,
     payload_bytes: usize,
     ack: Ack,
-    topic: u32,
+    topic_id: u32,
 }
 
 /// Topic 1 has `enforce_fsync`; topic 0 does not.
@@ -52,7 +52,7 @@ const fn append_scenario(
         messages_per_batch: messages,
         payload_bytes: 100,
         ack,
-        topic,
+        topic_id: topic,
     }
 }
 
@@ -120,7 +120,7 @@ impl AppendLoad<'_> {
         count: u32,
         trace: bool,
     ) -> Result<(u64, u64), Failed> {
-        let AppendScenario { runs_on_shard: on_shard, ack, topic, .. } = self.scenario;
+        let AppendScenario { runs_on_shard: on_shard, ack, topic_id: topic, .. } = self.scenario;
         let (to, batch) = (partition(topic, 0), self.batch.clone());
         if on_shard {
             let allocations = self.engine.on_shard(move |shard| async move {

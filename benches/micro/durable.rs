@@ -233,7 +233,7 @@ impl DurableBench<'_> {
                 } else {
                     first
                 };
-                produce(shard, to, batch.clone(), window)
+                measure_durable_appends(shard, to, batch.clone(), window)
             })
         })
     }
@@ -304,7 +304,7 @@ impl MeasurementWindow {
 }
 
 /// Makes one durable append after another on the shard, until the window ends.
-async fn produce(
+async fn measure_durable_appends(
     shard: ShardContext,
     to: PartitionId,
     batch: Bytes,

@@ -14,7 +14,7 @@ const POLL_BYTES: usize = 64 << 10;
 const MESSAGES_PER_BATCH: u32 = 15;
 /// The number of batches, which are polled round-robin. They total 4 MiB, far less than the engine
 /// keeps in memory.
-const BATCHES: u64 = 64;
+const STORED_BATCH_COUNT: u64 = 64;
 /// The number of polls that a thread outside the shard keeps in flight.
 const POLLS_IN_FLIGHT: usize = 32;
 
@@ -26,7 +26,7 @@ fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
     let engine = OneShard::open(&run.fresh_dir(0)?, Limits::default(), &run.interrupt)?;
     engine.topic(0, TopicConfig::default())?;
     let batch = micro::batches(MESSAGES_PER_BATCH, 4 << 10)?.remove(0);
-    for _ in 0..BATCHES {
+    for _ in 0..STORED_BATCH_COUNT {
         run.interrupt.awaited(engine.client().append(
             partition(0, 0),
             batch.clone(),
@@ -64,7 +64,7 @@ fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
 
 /// Returns the request for poll number `number`.
 fn nth_poll_request(number: u64) -> Poll {
-    Poll::offset(number % BATCHES * u64::from(MESSAGES_PER_BATCH)).max_bytes(POLL_BYTES)
+    Poll::offset(number % STORED_BATCH_COUNT * u64::from(MESSAGES_PER_BATCH)).max_bytes(POLL_BYTES)
 }
 
 /// Checks that a poll returned exactly one batch's messages.

@@ -136,7 +136,7 @@ enum ParseState {
     Header { bytes: Vec<u8> },
     /// Comparing bytes `position_in_frames..end_position` of the batch's frames. `message_count` is
     /// the number of messages in this slice of the batch.
-    Frames { position: usize, end_position: usize, message_count: u32 },
+    Frames { position_in_frames: usize, end_position: usize, message_count: u32 },
 }
 
 impl<'a> PartitionChecker<'a> {
@@ -228,9 +228,11 @@ impl<'a> PartitionChecker<'a> {
         while !bytes.is_empty() {
             bytes = match self.state {
                 ParseState::Header { .. } => self.feed_header(bytes)?,
-                ParseState::Frames { position: at, end_position: end, message_count: count } => {
-                    self.feed_frames(bytes, at, end, count)?
-                }
+                ParseState::Frames {
+                    position_in_frames: at,
+                    end_position: end,
+                    message_count: count,
+                } => self.feed_frames(bytes, at, end, count)?,
             };
         }
         Ok(())
@@ -311,11 +313,14 @@ impl<'a> PartitionChecker<'a> {
             self.skip_offset_gap_if_allowed(header);
             self.identify_batch(frame)?;
         }
-        let (id, count) = self.check_header(header, first)?;
+        let (id, count) = self.verified_id_and_message_count(header, first)?;
         let start = self.expected_content.frame_start(id, first);
         let end = self.expected_content.frame_start(id, first + count);
-        self.state =
-            ParseState::Frames { position: start, end_position: end, message_count: count };
+        self.state = ParseState::Frames {
+            position_in_frames: start,
+            end_position: end,
+            message_count: count,
+        };
         if first == 0 {
             self.feed_frames(frame, 0, end, count)?;
         }
@@ -361,7 +366,11 @@ impl<'a> PartitionChecker<'a> {
 
     /// Checks every byte of a header. `first` is the index within the batch of the first message
     /// that follows the header. Returns the batch's id and the header's message count.
-    fn check_header(&mut self, header: &[u8], first: u32) -> Result<(BatchId, u32), Mismatch> {
+    fn verified_id_and_message_count(
+        &mut self,
+        header: &[u8],
+        first: u32,
+    ) -> Result<(BatchId, u32), Mismatch> {
         let found = BatchHeader::parse(header).map_err(|error| {
             let expected = "a valid one".to_owned();
             self.mismatch_at_next_offset(MismatchKind::WrongHeader {
@@ -405,7 +414,8 @@ impl<'a> PartitionChecker<'a> {
         let (chunk, rest) = bytes.split_at(bytes.len().min(end - at));
         self.compare_frames(chunk, at)?;
         let at = at + chunk.len();
-        self.state = ParseState::Frames { position: at, end_position: end, message_count: count };
+        self.state =
+            ParseState::Frames { position_in_frames: at, end_position: end, message_count: count };
         if at == end {
             self.next_offset += u64::from(count);
             self.messages_checked += u64::from(count);

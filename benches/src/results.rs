@@ -255,7 +255,7 @@ impl Phase {
 
     /// Returns a confidence interval of at least 95 % for the ratio, or `None` with fewer than 6
     /// rounds.
-    pub(crate) fn ratio_confidence_interval(&self) -> Option<(f64, f64)> {
+    pub(crate) fn baseline_ratio_confidence_interval(&self) -> Option<(f64, f64)> {
         median_interval(&self.round_ratios_to_baseline())
     }
 

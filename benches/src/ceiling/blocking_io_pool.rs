@@ -59,9 +59,17 @@ impl BlockingRequest {
             Ok(_) => checked(unsafe { libc::fdatasync(fd) } as isize),
             Err(_) => Err(io::Error::from_raw_os_error(libc::ECANCELED)),
         });
-        let _ = done.send(IoCompletion { buffer_slot: slot, is_fdatasync: false, result });
+        let _ = done.send(IoCompletion {
+            buffer_slot: slot,
+            is_fdatasync: false,
+            transferred_bytes: result,
+        });
         if let Some(result) = synced {
-            let _ = done.send(IoCompletion { buffer_slot: slot, is_fdatasync: true, result });
+            let _ = done.send(IoCompletion {
+                buffer_slot: slot,
+                is_fdatasync: true,
+                transferred_bytes: result,
+            });
         }
     }
 }

@@ -95,7 +95,7 @@ pub(super) fn measure(
         let more = start.elapsed() < time;
         while let Some(done) = ring.next_completion() {
             let slot = &mut slots[done.buffer_slot];
-            let bytes_written = done.result.map_err(|error| {
+            let bytes_written = done.transferred_bytes.map_err(|error| {
                 failed(many.write_position(done.buffer_slot, slot.completed_writes), error)
             })?;
             assert!(
@@ -177,7 +177,7 @@ fn prepare_ring(ceiling: &Ceiling, many: Many) -> Result<Ring, CeilingError> {
         .map(|number| {
             let path = path(number);
             match path.metadata() {
-                Ok(found) if found.len() == bytes => file::reopen(&path),
+                Ok(found) if found.len() == bytes => file::open_existing_direct(&path),
                 _ => file::create_preallocated(&path, bytes),
             }
         })
@@ -214,7 +214,7 @@ fn write_block_per_slot(
     while ring.in_flight() > 0 {
         ring.submit(1).map_err(failed)?;
         while let Some(done) = ring.next_completion() {
-            done.result.map_err(failed)?;
+            done.transferred_bytes.map_err(failed)?;
         }
     }
     Ok(())

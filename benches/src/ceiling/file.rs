@@ -13,7 +13,7 @@ use super::{CeilingError, Step};
 ///
 /// An existing file is removed first, so that every measurement gets a fresh layout.
 pub(super) fn create_preallocated(path: &Path, bytes: u64) -> Result<File, CeilingError> {
-    remove(path)?;
+    remove_if_exists(path)?;
     let file = open_direct(path, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)?;
     allocate(&file, path, bytes)?;
     // Pay for the file system's journal commit, and for discarding the removed file's blocks,
@@ -32,12 +32,12 @@ pub(super) fn allocate(file: &File, path: &Path, bytes: u64) -> Result<(), Ceili
 }
 
 /// Opens an existing file for reading and writing.
-pub(super) fn reopen(path: &Path) -> Result<File, CeilingError> {
+pub(super) fn open_existing_direct(path: &Path) -> Result<File, CeilingError> {
     open_direct(path, OFlags::RDWR)
 }
 
 /// Removes the file; it need not exist.
-pub(super) fn remove(path: &Path) -> Result<(), CeilingError> {
+pub(super) fn remove_if_exists(path: &Path) -> Result<(), CeilingError> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(CeilingError::new(Step::Remove, path, error))

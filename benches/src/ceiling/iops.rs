@@ -21,8 +21,8 @@ const MEASURED_TIME: Duration = Duration::from_millis(300);
 /// Scattered 4 KiB requests per second.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Iops {
-    pub(crate) read: f64,
-    pub(crate) write: f64,
+    pub(crate) reads_per_s: f64,
+    pub(crate) writes_per_s: f64,
 }
 
 impl Iops {
@@ -32,8 +32,8 @@ impl Iops {
         let bytes = (rings * BLOCKS_PER_FILE * BLOCK_BYTES) as u64;
         ceiling.write_once(bytes, Shape { block: 1 << 20, depth: 2, rings })?;
         let iops = Iops {
-            read: measure_requests_per_s(ceiling, rings, false)?,
-            write: measure_requests_per_s(ceiling, rings, true)?,
+            reads_per_s: measure_requests_per_s(ceiling, rings, false)?,
+            writes_per_s: measure_requests_per_s(ceiling, rings, true)?,
         };
         ceiling.remove_files(rings)?;
         Ok(iops)
@@ -52,7 +52,8 @@ fn measure_requests_per_s(
         |path| {
             let failed = |step| move |error| CeilingError::new(step, path, error);
             let slots = BufferSlots::new(QUEUE_DEPTH, BLOCK_BYTES).map_err(failed(Step::Map))?;
-            let mut ring = Ring::new(file::reopen(path)?, slots).map_err(failed(Step::Ring))?;
+            let mut ring =
+                Ring::new(file::open_existing_direct(path)?, slots).map_err(failed(Step::Ring))?;
             (0..QUEUE_DEPTH).for_each(|slot| Rng::new(slot as u64).fill(ring.idle_slot_mut(slot)));
             Ok(ring)
         },
@@ -72,7 +73,7 @@ fn measure_requests_per_s(
                 }
                 ring.submit(1).map_err(failed)?;
                 while let Some(done) = ring.next_completion() {
-                    done.result.map_err(failed)?;
+                    done.transferred_bytes.map_err(failed)?;
                     idle.push(done.buffer_slot);
                 }
                 if start.elapsed() >= WARM_UP_TIME {

@@ -133,13 +133,13 @@ impl Ceiling {
 
     /// Like `write_durably`, with additional syncs during the write. Also returns the number of
     /// those syncs.
-    pub(crate) fn write_with_periodic_syncs(
+    pub(crate) fn write_and_count_periodic_syncs(
         &self,
         bytes: u64,
         shape: Shape,
         sync_plan: SyncPlan,
     ) -> Result<(Measured, u64), CeilingError> {
-        sequential::write_with_periodic_syncs(self, bytes, shape, sync_plan)
+        sequential::write_and_count_periodic_syncs(self, bytes, shape, sync_plan)
     }
 
     /// Returns the writes per second when each ring appends round-robin to `files` new,
@@ -195,8 +195,8 @@ impl Ceiling {
     /// Removes the large files that the sequential and mixed measurements created.
     pub fn remove_files(&self, rings: usize) -> Result<(), CeilingError> {
         (0..rings).try_for_each(|ring| {
-            file::remove(&self.sequential_file_path(ring))?;
-            file::remove(&self.mixed_workload_read_file_path(ring))
+            file::remove_if_exists(&self.sequential_file_path(ring))?;
+            file::remove_if_exists(&self.mixed_workload_read_file_path(ring))
         })
     }
 

@@ -51,7 +51,7 @@ pub(crate) struct IoCompletion {
     /// True for the fdatasync of a linked write and sync.
     pub(crate) is_fdatasync: bool,
     /// The bytes transferred (0 for a sync), or the kernel's error.
-    pub(crate) result: io::Result<u32>,
+    pub(crate) transferred_bytes: io::Result<u32>,
 }
 
 enum Backend {
@@ -95,7 +95,7 @@ impl Ring {
         }
         // Two entries per slot, because a write with a linked sync needs two.
         let entries = (slots.count() * 2).next_power_of_two() as u32;
-        let (ring, deferred_taskrun) = build_uring(entries)?;
+        let (ring, deferred_taskrun) = build_uring_trying_defer_taskrun(entries)?;
         let fds: Vec<_> = files.iter().map(AsRawFd::as_raw_fd).collect();
         ring.submitter()
             .register_files(&fds)
@@ -209,7 +209,7 @@ impl Ring {
             Backend::Uring(ring) => ring.completion().next().map(|completion| IoCompletion {
                 buffer_slot: (completion.user_data() & !USER_DATA_SYNC_BIT) as usize,
                 is_fdatasync: completion.user_data() & USER_DATA_SYNC_BIT != 0,
-                result: u32::try_from(completion.result())
+                transferred_bytes: u32::try_from(completion.result())
                     .map_err(|_| io::Error::from_raw_os_error(-completion.result())),
             }),
             Backend::Threads(threads) => threads.next_completion(),
@@ -299,7 +299,7 @@ impl Drop for Ring {
 
 /// Creates an io_uring with DEFER_TASKRUN, the cheapest completion mode, or without it on older
 /// kernels. Also returns whether it is enabled.
-fn build_uring(entries: u32) -> io::Result<(IoUring, bool)> {
+fn build_uring_trying_defer_taskrun(entries: u32) -> io::Result<(IoUring, bool)> {
     let deferred = IoUring::builder().setup_single_issuer().setup_defer_taskrun().build(entries);
     match deferred {
         Ok(ring) => Ok((ring, true)),
@@ -350,7 +350,12 @@ mod tests {
             ring.submit(1).unwrap();
             while let Some(done) = ring.next_completion() {
                 let transferred = if done.is_fdatasync { 0 } else { BLOCK_BYTES as u32 };
-                assert_eq!(done.result.unwrap(), transferred, "slot {}", done.buffer_slot);
+                assert_eq!(
+                    done.transferred_bytes.unwrap(),
+                    transferred,
+                    "slot {}",
+                    done.buffer_slot
+                );
             }
         }
     }
@@ -421,9 +426,9 @@ mod tests {
         ring.submit(2).unwrap();
         let write = ring.next_completion().unwrap();
         assert_eq!((write.buffer_slot, write.is_fdatasync), (1, false));
-        assert_eq!(write.result.unwrap_err().raw_os_error(), Some(libc::EINVAL));
+        assert_eq!(write.transferred_bytes.unwrap_err().raw_os_error(), Some(libc::EINVAL));
         let sync = ring.next_completion().unwrap();
         assert!(sync.is_fdatasync);
-        assert_eq!(sync.result.unwrap_err().raw_os_error(), Some(libc::ECANCELED));
+        assert_eq!(sync.transferred_bytes.unwrap_err().raw_os_error(), Some(libc::ECANCELED));
     }
 }

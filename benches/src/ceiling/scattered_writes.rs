@@ -27,7 +27,7 @@ pub(super) fn measure_writes_per_s(
         |paths| prepare_ring(paths, shape.block),
         |paths, ring| write_round_robin(ceiling, ring, paths, shape),
     );
-    paths.iter().try_for_each(|path| file::remove(path))?;
+    paths.iter().try_for_each(|path| file::remove_if_exists(path))?;
     Ok((paths.len() * WRITES_PER_FILE) as f64
         / parallel::elapsed_across_rings(&timings?).as_secs_f64())
 }
@@ -63,7 +63,7 @@ fn write_round_robin(
         while let Some(done) = ring.next_completion() {
             let (position, path) = (positions[done.buffer_slot], &paths[done.buffer_slot]);
             let failed = |error| CeilingError::new(Step::Write { position }, path, error);
-            positions[done.buffer_slot] += u64::from(done.result.map_err(failed)?);
+            positions[done.buffer_slot] += u64::from(done.transferred_bytes.map_err(failed)?);
             if positions[done.buffer_slot] < (shape.block * WRITES_PER_FILE) as u64 {
                 idle.push_back(done.buffer_slot);
             }

@@ -44,7 +44,7 @@ pub(super) fn measure_write(
 
 /// Measures sequential writes including all their syncs. Also returns the number of syncs before
 /// the final one.
-pub(super) fn write_with_periodic_syncs(
+pub(super) fn write_and_count_periodic_syncs(
     ceiling: &Ceiling,
     bytes: u64,
     shape: Shape,
@@ -127,7 +127,7 @@ fn ring_jobs(shape: Shape, direction: Direction, path: impl Fn(usize) -> PathBuf
 
 fn sync_files(jobs: &[RingJob]) -> Result<(), CeilingError> {
     jobs.iter().try_for_each(|RingJob { path, .. }| {
-        let synced = file::reopen(path)?.sync_all();
+        let synced = file::open_existing_direct(path)?.sync_all();
         synced.map_err(|error| CeilingError::new(Step::Sync, path, error))
     })
 }
@@ -174,7 +174,7 @@ fn prepare_ring(job: &RingJob, blocks: u64, shape: Shape) -> Result<Ring, Ceilin
         Direction::Write => {
             file::create_preallocated(path, job.allocation_step_bytes.unwrap_or(bytes))?
         }
-        Direction::Read => file::reopen(path)?,
+        Direction::Read => file::open_existing_direct(path)?,
     };
     let count = job.buffer_count.min(usize::try_from(blocks).unwrap_or(usize::MAX));
     let slots = BufferSlots::new(count, shape.block)
@@ -236,7 +236,7 @@ impl JobRunner<'_> {
             waited.map_err(|error| self.read_or_write_error(positions[0], error))?;
             while let Some(done) = self.ring.next_completion() {
                 if done.is_fdatasync {
-                    done.result
+                    done.transferred_bytes
                         .map_err(|error| CeilingError::new(Step::Sync, &self.job.path, error))?;
                     syncs.completed_syncs += 1;
                     continue;
@@ -244,7 +244,7 @@ impl JobRunner<'_> {
                 self.check_completed_io(
                     done.buffer_slot,
                     positions[done.buffer_slot],
-                    done.result,
+                    done.transferred_bytes,
                 )?;
                 self.baseline.live_counters.add(self.block_bytes, 0);
                 idle.push_back(done.buffer_slot);
@@ -390,7 +390,7 @@ mod tests {
         for (syncs, in_flight_max, expected) in [(1, 1, 1), (5, 1, 5), (u64::MAX, 9, 10)] {
             let sync_plan = SyncPlan { sync_count: syncs, in_flight_max };
             assert_eq!(
-                ceiling.write_with_periodic_syncs(40 << 10, shape, sync_plan).unwrap().1,
+                ceiling.write_and_count_periodic_syncs(40 << 10, shape, sync_plan).unwrap().1,
                 expected
             );
             ceiling.read_once(40 << 10, shape).unwrap();

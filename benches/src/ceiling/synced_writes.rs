@@ -128,7 +128,7 @@ fn prepare_ring(path: &Path) -> Result<Ring, CeilingError> {
     let file = if is_new {
         file::create_preallocated(path, FILE_BLOCKS * BLOCK_BYTES as u64)?
     } else {
-        file::reopen(path)?
+        file::open_existing_direct(path)?
     };
     let slots = BufferSlots::new(1, BLOCK_BYTES)
         .map_err(|error| CeilingError::new(Step::Map, path, error))?;
@@ -159,7 +159,7 @@ fn write_and_wait(ring: &mut Ring, position: u64, sync: WriteSync) -> std::io::R
         match ring.next_completion() {
             None => ring.submit(1)?,
             Some(done) => {
-                let moved = done.result?;
+                let moved = done.transferred_bytes?;
                 if !done.is_fdatasync && moved as usize != BLOCK_BYTES {
                     let message = format!("{moved} bytes of {BLOCK_BYTES} were written");
                     return Err(std::io::Error::other(message));

@@ -61,7 +61,7 @@ impl WorkloadMatchedBaseline {
     pub(crate) fn measure_write_mb_per_s(self, ceiling: &Ceiling) -> Result<f64, CeilingError> {
         let rate = self.measure_mb_per_s(ceiling, Some(&checksummed_block(self.block_bytes)))?;
         for path in self.paths(ceiling) {
-            let synced = file::reopen(&path)?.sync_all();
+            let synced = file::open_existing_direct(&path)?.sync_all();
             synced.map_err(|error| CeilingError::new(Step::Sync, &path, error))?;
         }
         Ok(rate)
@@ -73,7 +73,7 @@ impl WorkloadMatchedBaseline {
     }
 
     pub(crate) fn remove_files(self, ceiling: &Ceiling) -> Result<(), CeilingError> {
-        self.paths(ceiling).try_for_each(|path| file::remove(&path))
+        self.paths(ceiling).try_for_each(|path| file::remove_if_exists(&path))
     }
 
     fn paths(self, ceiling: &Ceiling) -> impl Iterator<Item = PathBuf> {
@@ -139,7 +139,7 @@ impl WorkloadMatchedRingJob<'_> {
         let bytes = self.block_count.div_ceil(self.paths.len()) * self.block_bytes;
         let files = self.paths.iter().map(|path| match self.block_to_write {
             Some(_) => file::create_preallocated(path, bytes as u64),
-            None => file::reopen(path),
+            None => file::open_existing_direct(path),
         });
         let files = files.collect::<Result<_, _>>()?;
         let slots = BufferSlots::new(BUFFERS_PER_RING.min(self.block_count), self.block_bytes)
@@ -181,7 +181,8 @@ impl WorkloadMatchedRingJob<'_> {
                 continue;
             };
             let number = numbers[done.buffer_slot];
-            let transferred = done.result.map_err(|error| self.error_at_block(number, error))?;
+            let transferred =
+                done.transferred_bytes.map_err(|error| self.error_at_block(number, error))?;
             if transferred as usize != self.block_bytes {
                 let message =
                     format!("only {transferred} bytes of {} were transferred", self.block_bytes);

@@ -314,7 +314,7 @@ fn verify_data_of_earlier_run(
         )
         .into());
     };
-    print_warnings(given.verify_warnings(args, last.sent.partitions()));
+    print_warnings(given.verify_warnings(args, last.sent.partition_count()));
     let next = last.round.saturating_add(1);
     if place.round_dir(next).exists() {
         print_warnings([format!("round {next} is incomplete and cannot be verified")]);

@@ -97,7 +97,7 @@ fn compare_row(
     let both = a.zip(b);
     let estimate = both.and_then(|(a, b)| estimate_ratio(&a.samples, &b.samples, confidence));
     let interval = estimate.and_then(|estimate| estimate.confidence_interval);
-    let change = estimate.map(|estimate| estimate.ratio);
+    let change = estimate.map(|estimate| estimate.median_pairwise_ratio);
     let is_small = change.is_some_and(|change| (change - 1.0).abs() < min_change);
     let (before, after) = (median_of(a), median_of(b));
     let margin = NEGLIGIBLE_RELATIVE_CHANGE.max(min_change);
@@ -294,7 +294,7 @@ mod tests {
                    "rounds": {"engine": engine, "beside": baseline}}]}]})
     }
 
-    fn compare_and_print(a: &Value, b: &Value) -> (bool, String) {
+    fn regression_flag_and_report(a: &Value, b: &Value) -> (bool, String) {
         let comparison =
             compare_microbenchmark_results(from_ref(a), from_ref(b), 0.99, 0.03).unwrap();
         let mut text = Vec::new();
@@ -306,20 +306,20 @@ mod tests {
     #[test]
     fn rows_that_changed_beyond_the_noise_are_reported() {
         let old = microbenchmark_result("1 KB", "MB/s", 1000.0, true);
-        let (worse, text) = compare_and_print(&old, &old);
+        let (worse, text) = regression_flag_and_report(&old, &old);
         assert!(!worse && text.contains("1 rows: 1 unchanged, 0 unknown"), "{text}");
         let (worse, text) =
-            compare_and_print(&old, &microbenchmark_result("1 KB", "MB/s", 900.0, true));
+            regression_flag_and_report(&old, &microbenchmark_result("1 KB", "MB/s", 900.0, true));
         assert!(
             worse
                 && text.starts_with("worse   append: t: 1 KB (own, ring): 0.500 to 0.450, -10.0 %")
         );
         let (worse, text) =
-            compare_and_print(&old, &microbenchmark_result("1 KB", "MB/s", 1100.0, true));
+            regression_flag_and_report(&old, &microbenchmark_result("1 KB", "MB/s", 1100.0, true));
         assert!(!worse && text.starts_with("better  append: t: 1 KB (own, ring)"), "{text}");
         // This 2 % change is statistically significant, but changes below 3 % are ignored.
         let (worse, text) =
-            compare_and_print(&old, &microbenchmark_result("1 KB", "MB/s", 980.0, true));
+            regression_flag_and_report(&old, &microbenchmark_result("1 KB", "MB/s", 980.0, true));
         assert!(!worse && text.contains("1 unchanged"), "{text}");
     }
 
@@ -327,13 +327,13 @@ mod tests {
     fn a_longer_time_or_a_missing_row_is_a_regression() {
         let old = microbenchmark_result("p50", "us", 100.0, false);
         let (worse, text) =
-            compare_and_print(&old, &microbenchmark_result("p50", "us", 120.0, false));
+            regression_flag_and_report(&old, &microbenchmark_result("p50", "us", 120.0, false));
         assert!(worse && text.starts_with("worse   append: t: p50"), "{text}");
         let (worse, text) =
-            compare_and_print(&old, &microbenchmark_result("p50", "us", 80.0, false));
+            regression_flag_and_report(&old, &microbenchmark_result("p50", "us", 80.0, false));
         assert!(!worse && text.starts_with("better"), "{text}");
         let (worse, text) =
-            compare_and_print(&old, &microbenchmark_result("p51", "us", 100.0, false));
+            regression_flag_and_report(&old, &microbenchmark_result("p51", "us", 100.0, false));
         assert!(worse && text.contains("gone    append: t: p50") && text.contains("new     "));
     }
 
@@ -342,7 +342,7 @@ mod tests {
         let ring = microbenchmark_result("p50", "us", 100.0, false);
         let mut glommio = ring.clone();
         glommio["runtime"] = json!("glommio");
-        let (worse, text) = compare_and_print(&ring, &glommio);
+        let (worse, text) = regression_flag_and_report(&ring, &glommio);
         assert!(worse && text.contains("gone    append: t: p50 (own, ring)"), "{text}");
         assert!(text.contains("new     append: t: p50 (own, glommio)"), "{text}");
     }
@@ -353,14 +353,14 @@ mod tests {
             microbenchmark_result("all", "1", 0.0, false),
             microbenchmark_result("all", "1", 3.0, false),
         );
-        let (worse, text) = compare_and_print(&none, &none);
+        let (worse, text) = regression_flag_and_report(&none, &none);
         assert!(!worse && text.contains("1 unchanged"), "{text}");
-        let (worse, text) = compare_and_print(&none, &some);
+        let (worse, text) = regression_flag_and_report(&none, &some);
         assert!(
             worse && text.starts_with("worse   append: t: all (own, ring): 0.000 to 3.0"),
             "{text}"
         );
-        let (worse, text) = compare_and_print(&some, &none);
+        let (worse, text) = regression_flag_and_report(&some, &none);
         assert!(!worse && text.starts_with("better"), "{text}");
     }
 
@@ -376,10 +376,10 @@ mod tests {
         let mut new = old.clone();
         slower("engine", &mut new, 0.5);
         slower("beside", &mut new, 0.5);
-        assert!(!compare_and_print(&old, &new).0);
+        assert!(!regression_flag_and_report(&old, &new).0);
         let mut new = old.clone();
         slower("engine", &mut new, 0.5);
-        assert!(compare_and_print(&old, &new).0);
+        assert!(regression_flag_and_report(&old, &new).0);
     }
 
     #[test]
@@ -394,10 +394,14 @@ mod tests {
         assert!(fault(&json!({"schema": 1}), &old).contains("not a micro-benchmark result"));
         let mut few = old.clone();
         few["tables"][0]["rows"][0]["rounds"] = json!({"engine": [1.0], "beside": [2.0]});
-        let (worse, text) = compare_and_print(&old, &few);
+        let (worse, text) = regression_flag_and_report(&old, &few);
         assert!(!worse && text.contains("too few rounds"), "{text}");
         let mut other = old.clone();
         other["machine"]["kernel"] = json!("6.1");
-        assert!(compare_and_print(&old, &other).1.contains("warning: machine.kernel was \"6.18\""));
+        assert!(
+            regression_flag_and_report(&old, &other)
+                .1
+                .contains("warning: machine.kernel was \"6.18\"")
+        );
     }
 }

@@ -83,8 +83,8 @@ struct Consumer<'a, E: Engine> {
 
 /// The index of the polled cursor, the time at which the poll was sent, whether the producers had
 /// finished by that time, and the poll's result.
-type PollReply<R> = (usize, Instant, bool, Result<R, EngineError>);
-type PendingPoll<'a, R> = std::pin::Pin<Box<dyn Future<Output = PollReply<R>> + Send + 'a>>;
+type CompletedPoll<R> = (usize, Instant, bool, Result<R, EngineError>);
+type PendingPoll<'a, R> = std::pin::Pin<Box<dyn Future<Output = CompletedPoll<R>> + Send + 'a>>;
 
 impl<'a, E: Engine> Consumer<'a, E> {
     fn new(
@@ -164,7 +164,7 @@ impl<'a, E: Engine> Consumer<'a, E> {
     /// again.
     fn handle_reply(
         &mut self,
-        (number, sent_at, producers_were_done, records): PollReply<E::Records>,
+        (number, sent_at, producers_were_done, records): CompletedPoll<E::Records>,
         stats: &mut PhaseStats,
     ) -> Result<Option<usize>, RunError> {
         let received_at = Instant::now();

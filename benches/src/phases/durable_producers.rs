@@ -85,12 +85,12 @@ pub(crate) fn read_back_and_verify<E: Engine>(
     first_partition: u32,
     sent: &SentBatchCounts,
 ) -> Result<(), RunError> {
-    for number in 0..sent.partitions() {
+    for number in 0..sent.partition_count() {
         let (partition, batches) = (first_partition + number, sent.counts_by_producer(number));
         let end_offset = batches.iter().map(|batches| u64::from(*batches)).sum();
         let log = PartitionToRead { topic: BenchmarkTopic::Durable, partition, end_offset };
         let checker =
-            PartitionChecker::new(context.content, context.round, partition, sent.producers());
+            PartitionChecker::new(context.content, context.round, partition, sent.producer_count());
         let mut read = PhaseStats::new(Instant::now());
         if let Some(checker) = read_and_check_partition(engine, context, log, checker, &mut read)? {
             checker.check_log_end(batches)?;

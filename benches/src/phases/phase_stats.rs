@@ -134,7 +134,7 @@ mod tests {
         assert_eq!(stats.service_time.max_us(), 10_000.0);
         assert_eq!(stats.response_time.as_ref().unwrap().max_us(), 110_000.0);
         // The per-second histograms also contain the response time.
-        let seconds = stats.latency_by_second.histograms(stats.elapsed());
+        let seconds = stats.latency_by_second.starts_lengths_and_histograms(stats.elapsed());
         let user_latency = stats.response_time.as_ref().unwrap().histogram_ns();
         assert_eq!(seconds.iter().map(|one| &one.2).collect::<Vec<_>>(), [user_latency]);
         let mut other = PhaseStats::new(at(100));

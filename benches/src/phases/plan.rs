@@ -168,7 +168,7 @@ struct BatchSequenceRange {
 impl PlanCursor {
     /// Takes one batch for each partition, as the warm-up. Returns the partition and sequence
     /// number of each batch.
-    pub(crate) fn take_warm_up_batches(&mut self) -> Vec<(u32, u32)> {
+    pub(crate) fn take_warm_up_partitions_and_sequences(&mut self) -> Vec<(u32, u32)> {
         self.assignments
             .iter_mut()
             .filter_map(BatchSequenceRange::next_partition_and_sequence)
@@ -249,11 +249,11 @@ impl SentBatchCounts {
             .then_some(SentBatchCounts { by_partition_and_producer: by_partition })
     }
 
-    pub(crate) fn partitions(&self) -> u32 {
+    pub(crate) fn partition_count(&self) -> u32 {
         self.by_partition_and_producer.len() as u32
     }
 
-    pub(crate) fn producers(&self) -> u16 {
+    pub(crate) fn producer_count(&self) -> u16 {
         self.by_partition_and_producer.first().map_or(0, |row| row.len() as u16)
     }
 
@@ -319,7 +319,7 @@ mod tests {
         let (mut seen, mut sent) = (HashSet::new(), before.clone());
         for producer in 0..plan.producers {
             let mut cursor = plan.cursor_for_producer(producer, before);
-            let mut batches = cursor.take_warm_up_batches();
+            let mut batches = cursor.take_warm_up_partitions_and_sequences();
             batches.extend(std::iter::from_fn(|| cursor.next_partition_and_sequence()));
             for (partition, sequence) in batches {
                 // Batches come in sequence order, which is also their order in the log.

@@ -46,10 +46,10 @@ pub(crate) struct ProducerWorkload<'a> {
 
 /// The send time of each batch, from which consumers compute end-to-end latency.
 #[derive(Debug, Default)]
-pub(crate) struct SendTimes(Mutex<SendTimesByBatch>);
+pub(crate) struct SendTimes(Mutex<DueAndActualSendTimesByBatch>);
 
 /// The scheduled and actual send times, keyed by producer, partition and sequence number.
-type SendTimesByBatch = HashMap<(u16, u32, u32), (Option<Instant>, Instant)>;
+type DueAndActualSendTimesByBatch = HashMap<(u16, u32, u32), (Option<Instant>, Instant)>;
 
 impl SendTimes {
     fn record(&self, id: BatchId, scheduled_at: Option<Instant>, sent: Instant) {
@@ -61,7 +61,7 @@ impl SendTimes {
         self.lock().remove(&(id.producer, id.partition, id.sequence))
     }
 
-    fn lock(&self) -> MutexGuard<'_, SendTimesByBatch> {
+    fn lock(&self) -> MutexGuard<'_, DueAndActualSendTimesByBatch> {
         self.0.lock().expect("nothing panics under this lock")
     }
 }
@@ -211,7 +211,7 @@ impl<'a, E: Engine> Producer<'a, E> {
         cursor: &mut PlanCursor,
     ) -> Result<(), RunError> {
         let mut uncounted = PhaseStats::new(Instant::now());
-        for batch in cursor.take_warm_up_batches() {
+        for batch in cursor.take_warm_up_partitions_and_sequences() {
             if self.context.interrupt.is_raised() {
                 break;
             }

@@ -57,7 +57,7 @@ pub(crate) fn verify_segment_files(
         let work = move |reader: u32| {
             let mut stats = PhaseStats::new(start);
             for partition in (reader..topic.partitions).step_by(readers as usize) {
-                if !verify_partition_files(context, topic, partition, &mut stats)? {
+                if !verify_partition_unless_interrupted(context, topic, partition, &mut stats)? {
                     break;
                 }
             }
@@ -75,7 +75,7 @@ pub(crate) fn verify_segment_files(
 }
 
 /// Verifies all segments of one partition. Returns false if interrupted.
-fn verify_partition_files(
+fn verify_partition_unless_interrupted(
     context: RoundContext<'_>,
     topic: TopicToVerify<'_>,
     partition: u32,
@@ -98,7 +98,10 @@ fn verify_partition_files(
         let io = |source| read_back_error(&path, source);
         reader.path.clone_from(&path);
         (reader.batch_file_position, reader.partial_batch) = (0, Vec::new());
-        if !reader.read_and_verify_file(context, stats).map_err(|error| error.into_run_error(io))? {
+        if !reader
+            .verify_file_unless_interrupted(context, stats)
+            .map_err(|error| error.into_run_error(io))?
+        {
             return Ok(false);
         }
     }
@@ -157,7 +160,7 @@ struct SegmentReader<'a> {
 
 impl SegmentReader<'_> {
     /// Reads and checks the file at `self.path`. Returns false if interrupted.
-    fn read_and_verify_file(
+    fn verify_file_unless_interrupted(
         &mut self,
         context: RoundContext<'_>,
         stats: &mut PhaseStats,
@@ -287,7 +290,7 @@ fn wait_for_read(
         }
         ring.submit(1)?;
         while let Some(done) = ring.next_completion() {
-            slots[done.buffer_slot].1 = Some(done.result? as usize);
+            slots[done.buffer_slot].1 = Some(done.transferred_bytes? as usize);
         }
     }
 }

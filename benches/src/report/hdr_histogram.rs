@@ -34,7 +34,10 @@ impl Report<'_> {
         let mut intervals = Vec::new();
         for phase in &self.results.phases {
             for round in &phase.rounds {
-                let seconds = round.latency_by_second.histograms(round.elapsed).into_iter();
+                let seconds = round
+                    .latency_by_second
+                    .starts_lengths_and_histograms(round.elapsed)
+                    .into_iter();
                 intervals.extend(seconds.map(|(begin, elapsed, histogram_ns)| HistogramInterval {
                     tag: phase.name.to_owned(),
                     start: round.start_time_in_run + begin,

@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::{Map, Value, json};
 
-use super::percentile_curve::{percentile_curve_points, percentiles_json};
+use super::percentile_curve::{percentile_and_latency_us_points, percentiles_json};
 use super::{Report, SCHEMA_VERSION, with_phase_summaries};
 use crate::ceiling::sweep::kernel_features_json;
 use crate::results::{Pacing, Phase, PhaseRound, THROUGHPUT_SAMPLE_INTERVAL, ThroughputSeries};
@@ -52,7 +52,7 @@ impl Report<'_> {
         put(
             "ratio_interval_95",
             self.per_phase_json(|phase| {
-                confidence_interval_json(phase.ratio_confidence_interval())
+                confidence_interval_json(phase.baseline_ratio_confidence_interval())
             }),
         );
         let rounds = 0..results.completed_rounds as usize;
@@ -104,15 +104,15 @@ impl Report<'_> {
             "read_mb_per_s": baseline_median("poll"),
             "sync_write_p50_us": baseline_median("durable"),
             "sync_write_latency_us": has_synced.then(|| percentiles_json(synced)),
-            "sync_write_percentiles_us": has_synced.then(|| percentile_curve_points(synced)),
+            "sync_write_percentiles_us": has_synced.then(|| percentile_and_latency_us_points(synced)),
             "sync_write_method": has_synced.then(|| method.name()),
             "sync_writes": has_synced.then(|| synced.count()),
             "block_bytes": settings.baseline_shape.block,
             "depth": settings.baseline_shape.depth,
             "rings": settings.baseline_shape.rings,
             "matched_files": results.matched_baseline_file_count,
-            "read_iops": results.device_iops.map(|iops| iops.read),
-            "write_iops": results.device_iops.map(|iops| iops.write),
+            "read_iops": results.device_iops.map(|iops| iops.reads_per_s),
+            "write_iops": results.device_iops.map(|iops| iops.writes_per_s),
             "granted": results.granted_io_features.map(kernel_features_json),
         })
     }
@@ -166,7 +166,7 @@ fn phase_json(phase: &Phase) -> Value {
         "latency_us": percentiles_json(&latency),
         "service_latency_us": percentiles_json(&service),
         "response_latency_us": phase.response_time().map(|response| percentiles_json(&response)),
-        "percentiles_us": percentile_curve_points(&latency),
+        "percentiles_us": percentile_and_latency_us_points(&latency),
         "figure": {
             "unit": phase.metric.unit(),
             "lower_is_better": phase.metric.lower_is_better(),

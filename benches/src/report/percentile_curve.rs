@@ -29,7 +29,7 @@ pub(crate) fn percentiles_json(latency: &Latency) -> Value {
 ///
 /// A percentile is included only if at least one sample is above it. With 300 samples, for example,
 /// the 99.9th percentile would just repeat the maximum.
-pub(super) fn percentile_curve_points(latency: &Latency) -> Vec<(f64, f64)> {
+pub(super) fn percentile_and_latency_us_points(latency: &Latency) -> Vec<(f64, f64)> {
     let count = latency.count() as f64;
     if count == 0.0 {
         return Vec::new();
@@ -53,13 +53,13 @@ mod tests {
     #[test]
     fn a_curve_omits_percentiles_that_have_too_few_samples() {
         let mut latency = Latency::default();
-        assert!(percentile_curve_points(&latency).is_empty());
+        assert!(percentile_and_latency_us_points(&latency).is_empty());
         assert!(
             percentiles_json(&latency)["p50"].is_null()
                 && percentiles_json(&latency)["max"].is_null()
         );
         (1..=300).for_each(|us| latency.record(Duration::from_micros(us)));
-        let points = percentile_curve_points(&latency);
+        let points = percentile_and_latency_us_points(&latency);
         // Of 300 samples, 1.5 are above the 99.5th percentile, but only 0.3 above the 99.9th.
         let percents: Vec<f64> = points.iter().rev().take(3).map(|point| point.0).collect();
         assert_eq!(percents, [100.0, 99.5, 99.0]);

@@ -91,7 +91,7 @@ fn sample_results() -> RunResults {
             pages: Pages::Transparent,
         }),
         matched_baseline_file_count: Some(4),
-        device_iops: Some(Iops { read: 480.0, write: 360.0 }),
+        device_iops: Some(Iops { reads_per_s: 480.0, writes_per_s: 360.0 }),
         mean_batch_bytes: 1_048_256,
         completed_rounds: 3,
         end_reason: RunEndReason::Complete,

@@ -30,7 +30,8 @@ impl Report<'_> {
         };
         let wall = used.wall_time.as_secs_f64();
         let iops = used.device.zip(self.results.device_iops).map(|(device, iops)| {
-            (device.reads as f64 / iops.read + device.writes as f64 / iops.write) / wall
+            (device.reads as f64 / iops.reads_per_s + device.writes as f64 / iops.writes_per_s)
+                / wall
         });
         let bandwidth = used.device.zip(self.baseline_mb_per_s(phase)).map(|(device, raw)| {
             (device.read_bytes + device.written_bytes) as f64 / 1e6 / wall / raw

@@ -82,17 +82,17 @@ impl KeptRoundRecord {
         };
         let topic = TopicToVerify {
             dir: &topic_dir(&work_dir.round_dir(self.round), 0, 0),
-            partitions: self.sent.partitions(),
+            partitions: self.sent.partition_count(),
             reader_threads: readers,
             sent: Some(&self.sent),
-            producers: self.sent.producers(),
+            producers: self.sent.producer_count(),
             has_retention: self.has_retention,
         };
         segment_verification::verify_segment_files(context, topic)
     }
 
     fn to_json(&self) -> Value {
-        let partitions = 0..self.sent.partitions();
+        let partitions = 0..self.sent.partition_count();
         let sent: Vec<&[u32]> = partitions.map(|one| self.sent.counts_by_producer(one)).collect();
         json!({
             "schema": RECORD_VERSION,

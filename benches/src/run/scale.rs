@@ -9,7 +9,7 @@ use super::{RunResults, Settings};
 use crate::args::RunArgs;
 use crate::units::{format_number, format_percent};
 
-const ROUNDS: u32 = 3;
+const DEFAULT_ROUNDS_MAX: u32 = 3;
 /// The largest shard count that the engine supports.
 const SHARDS_MAX: u16 = 1024;
 const PRODUCERS_PER_SHARD: u16 = 2;
@@ -54,7 +54,7 @@ impl SeriesRow for ShardCountResult {
             // would count as the user's choice, and `shrink_run_to_fit_disk` would leave the run
             // unchanged.
             let mut settings = scaled.settings(cpus)?;
-            settings.rounds = args.rounds.unwrap_or(settings.rounds.min(ROUNDS));
+            settings.rounds = args.rounds.unwrap_or(settings.rounds.min(DEFAULT_ROUNDS_MAX));
             if args.total.is_none() {
                 settings.total_bytes *= u64::from(shards);
             }

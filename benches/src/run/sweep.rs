@@ -11,7 +11,7 @@ use crate::args::{RangeArg, RunArgs};
 use crate::units::{format_number, format_percent};
 use crate::usage::ResourceUsage;
 
-const BATCH_MESSAGES: [u32; 3] = [10, 100, 1000];
+const MESSAGE_COUNTS_PER_BATCH: [u32; 3] = [10, 100, 1000];
 const READER_COUNTS: [u32; 5] = [1, 4, 16, 64, 256];
 
 /// The column headings of the printed table.
@@ -21,7 +21,7 @@ const HEADING: &str = "batch partitions readers  append MB/s  of raw  burst MB/s
 /// Returns the settings of every run of the sweep. A dimension that the user sets with a flag is
 /// not varied. There are never more readers than partitions.
 fn grid_settings(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String> {
-    let swept = BATCH_MESSAGES.map(|messages| RangeArg(messages..messages + 1)).to_vec();
+    let swept = MESSAGE_COUNTS_PER_BATCH.map(|messages| RangeArg(messages..messages + 1)).to_vec();
     let batches = args.batch_messages.clone().map_or(swept, |given| vec![given]);
     let mut shapes = READER_COUNTS
         .map(|count| {

@@ -36,11 +36,11 @@ enum Fault {
 
 /// Maps (data directory, is durable topic, partition) to the stored batches, each with its message
 /// count.
-type InMemoryLogs = HashMap<(PathBuf, bool, u32), Vec<(u64, Vec<u8>)>>;
+type BatchesByDirDurabilityAndPartition = HashMap<(PathBuf, bool, u32), Vec<(u64, Vec<u8>)>>;
 
 /// Opens in-memory engines. Like files, their logs survive a close.
 struct InMemoryOpener {
-    logs: Arc<Mutex<InMemoryLogs>>,
+    logs: Arc<Mutex<BatchesByDirDurabilityAndPartition>>,
     fault: Fault,
     interrupt: Interrupt,
     times_opened: AtomicU32,
@@ -58,7 +58,7 @@ impl InMemoryOpener {
 }
 
 struct InMemoryEngine {
-    logs: Arc<Mutex<InMemoryLogs>>,
+    logs: Arc<Mutex<BatchesByDirDurabilityAndPartition>>,
     fault: Fault,
     interrupt: Interrupt,
     dir: PathBuf,

@@ -75,7 +75,7 @@ impl PerSecondLatencies {
 
     /// Returns the start, length and histogram (in nanoseconds) of each second in which an
     /// operation completed. The last second is shortened to end at `elapsed`.
-    pub(crate) fn histograms(
+    pub(crate) fn starts_lengths_and_histograms(
         &self,
         elapsed: Duration,
     ) -> Vec<(Duration, Duration, Histogram<u64>)> {
@@ -125,7 +125,7 @@ mod tests {
             all.merge(&one);
         }
         let ms = Duration::from_millis;
-        let seconds = all.histograms(ms(2500));
+        let seconds = all.starts_lengths_and_histograms(ms(2500));
         let time_ranges: Vec<_> = seconds.iter().map(|(begin, len, _)| (*begin, *len)).collect();
         assert_eq!(time_ranges, [(ms(0), ms(1000)), (ms(2000), ms(500))]);
         assert_eq!(&seconds[0].2, by_second[0].histogram_ns());
@@ -138,6 +138,10 @@ mod tests {
     #[test]
     fn a_phase_without_samples_has_no_histograms() {
         let start = Instant::now();
-        assert!(PerSecondLatencies::new(start).histograms(Duration::from_secs(9)).is_empty());
+        assert!(
+            PerSecondLatencies::new(start)
+                .starts_lengths_and_histograms(Duration::from_secs(9))
+                .is_empty()
+        );
     }
 }

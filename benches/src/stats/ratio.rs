@@ -13,7 +13,7 @@ const EXACT_DISTRIBUTION_SAMPLES_MAX: usize = 120;
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct RatioEstimate {
     /// The median of all pairwise quotients of a value in `b` and a value in `a`.
-    pub(crate) ratio: f64,
+    pub(crate) median_pairwise_ratio: f64,
     /// The interval at the requested confidence; None if there are too few measurements.
     pub(crate) confidence_interval: Option<(f64, f64)>,
 }
@@ -32,7 +32,7 @@ pub(crate) fn estimate_ratio(a: &[f64], b: &[f64], confidence: f64) -> Option<Ra
     let ratio = crate::stats::median(&quotients)?;
     let outside = mann_whitney_critical_u(a.len(), b.len(), 1.0 - confidence);
     let interval = outside.map(|k| (quotients[k], quotients[quotients.len() - 1 - k]));
-    Some(RatioEstimate { ratio, confidence_interval: interval })
+    Some(RatioEstimate { median_pairwise_ratio: ratio, confidence_interval: interval })
 }
 
 /// Returns the critical value of the U statistic for sample sizes `a` and `b`. This many sorted
@@ -150,7 +150,7 @@ mod tests {
     fn a_known_ratio_is_estimated_within_its_interval() {
         let a = [98.0, 99.0, 100.0, 101.0, 102.0, 100.5, 99.5];
         let estimate = estimate_ratio(&a, &a.map(|value| value * 0.9), 0.99).unwrap();
-        assert!((estimate.ratio - 0.9).abs() < 1e-9);
+        assert!((estimate.median_pairwise_ratio - 0.9).abs() < 1e-9);
         let (low, high) = estimate.confidence_interval.unwrap();
         assert!(low < 0.9 && 0.9 < high && high < 1.0, "{estimate:?}");
     }
@@ -169,7 +169,7 @@ mod tests {
         }
         assert_eq!(
             estimate_ratio(&[1.0], &[2.0], 0.95),
-            Some(RatioEstimate { ratio: 2.0, confidence_interval: None })
+            Some(RatioEstimate { median_pairwise_ratio: 2.0, confidence_interval: None })
         );
     }
 

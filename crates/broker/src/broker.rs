@@ -554,7 +554,7 @@ impl Broker {
             listener::spawn_timeout_task(&server);
             listener::spawn_shutdown_task(&server, stopped);
             listener::spawn_migration_receiver(&server)?;
-            listener::start(&server, socket)
+            listener::spawn_accept_loop(&server, socket)
         });
         let started = block_on(started).map_err(StartError::Shard)?;
         started.map_err(|error| StartError::Listen { address, option: "listen", error })

@@ -20,7 +20,7 @@ pub(crate) struct ClientRegistry {
 
 #[derive(Default)]
 struct ConnectionTable {
-    connections: BTreeMap<u64, ConnectionEntry>,
+    connections_by_number: BTreeMap<u64, ConnectionEntry>,
     /// The connection on which each client id logged in most recently.
     latest_connection_by_client: HashMap<ClientId, u64>,
     next_connection_number: u64,
@@ -76,7 +76,7 @@ impl ClientRegistry {
     /// Registers a connection. Returns `None` if `max` connections are already open.
     pub(crate) fn register(self: &Arc<Self>, peer: SocketAddr, max: usize) -> Option<Registration> {
         let mut table = self.lock();
-        if table.connections.len() >= max {
+        if table.connections_by_number.len() >= max {
             return None;
         }
         let number = table.next_connection_number;
@@ -91,7 +91,7 @@ impl ClientRegistry {
             joined_groups: BTreeSet::new(),
             liveness: Arc::clone(&liveness),
         };
-        table.connections.insert(number, entry);
+        table.connections_by_number.insert(number, entry);
         Some(Registration { clients: Arc::clone(self), connection_number: number, liveness })
     }
 
@@ -111,7 +111,7 @@ impl ClientRegistry {
                 > GROUP_MEMBER_TIMEOUT_SECS
         };
         let all = self.lock();
-        let silent = all.connections.iter().filter(|(_, entry)| is_silent(entry));
+        let silent = all.connections_by_number.iter().filter(|(_, entry)| is_silent(entry));
         let silent: Vec<u64> = silent.map(|(number, _)| *number).collect();
         drop(all);
         let mut stale = Vec::new();
@@ -119,7 +119,7 @@ impl ClientRegistry {
             // Lock once per connection: there may be thousands, and other clients must be able to
             // connect and disconnect meanwhile.
             let table = self.lock();
-            let entry = table.connections.get(&number).filter(|entry| is_silent(entry));
+            let entry = table.connections_by_number.get(&number).filter(|entry| is_silent(entry));
             let Some((entry, client)) = entry.and_then(|entry| Some((entry, entry.client?))) else {
                 continue;
             };
@@ -140,13 +140,18 @@ impl ClientRegistry {
 
     /// Returns all connections, oldest first.
     pub(crate) fn list_connections(&self) -> Vec<(ClientInfo, Option<ClientId>)> {
-        self.lock().connections.iter().map(|(number, entry)| entry.describe(*number)).collect()
+        self.lock()
+            .connections_by_number
+            .iter()
+            .map(|(number, entry)| entry.describe(*number))
+            .collect()
     }
 
     /// Finds a connection by the id that the protocol reports for it.
     pub(crate) fn find_by_connection_id(&self, id: u32) -> Option<(ClientInfo, Option<ClientId>)> {
         let table = self.lock();
-        let mut all = table.connections.iter().map(|(number, entry)| entry.describe(*number));
+        let mut all =
+            table.connections_by_number.iter().map(|(number, entry)| entry.describe(*number));
         all.find(|(connected, _)| connected.id == id)
     }
 
@@ -156,13 +161,13 @@ impl ClientRegistry {
         let entry = table
             .latest_connection_by_client
             .get(&client)
-            .and_then(|number| table.connections.get(number));
+            .and_then(|number| table.connections_by_number.get(number));
         entry.is_some_and(|entry| (entry.user_id, entry.session_number) == (user, session))
     }
 
     /// The number of open connections.
     pub(crate) fn connection_count(&self) -> usize {
-        self.lock().connections.len()
+        self.lock().connections_by_number.len()
     }
 
     /// Locks the table. The lock is held only for a few look-ups or an in-memory group operation,
@@ -189,7 +194,10 @@ impl ConnectionEntry {
     fn describe(&self, number: u64) -> (ClientInfo, Option<ClientId>) {
         // The protocol's id is the low 32 bits of the connection number.
         let id = number as u32;
-        (ClientInfo { id, user: self.client.map(|_| self.user_id), peer: self.peer }, self.client)
+        (
+            ClientInfo { id, user_id: self.client.map(|_| self.user_id), peer: self.peer },
+            self.client,
+        )
     }
 }
 
@@ -201,7 +209,7 @@ impl Registration {
 
     /// Records a request from the client. Returns false, once, if the client's group memberships
     /// were ended since its previous request because it was silent for too long.
-    pub(crate) fn record_activity(&self) -> bool {
+    pub(crate) fn record_activity_and_check_alive(&self) -> bool {
         self.liveness.last_request_at_secs.store(self.clients.elapsed_secs(), Ordering::Relaxed);
         // Load before swapping: a swap would take the cache line away from other cores on every
         // request.
@@ -215,13 +223,13 @@ impl Registration {
         let mut table = self.clients.lock();
         let before = table.latest_connection_by_client.insert(client, self.connection_number);
         let mut inherited = BTreeSet::new();
-        if let Some(entry) = before.and_then(|number| table.connections.get(&number)) {
+        if let Some(entry) = before.and_then(|number| table.connections_by_number.get(&number)) {
             entry.liveness.is_fenced_by_newer_login.store(true, Ordering::Release);
             inherited.clone_from(&entry.joined_groups);
         }
         self.liveness.is_fenced_by_newer_login.store(false, Ordering::Release);
         let session = self.clients.last_session_number.fetch_add(1, Ordering::Relaxed) + 1;
-        if let Some(entry) = table.connections.get_mut(&self.connection_number) {
+        if let Some(entry) = table.connections_by_number.get_mut(&self.connection_number) {
             (entry.client, entry.user_id, entry.session_number) = (Some(client), user, session);
             inherited.into_iter().for_each(|group| entry.set_joined(group, true));
         }
@@ -242,7 +250,7 @@ impl Registration {
     /// groups that it joins.
     pub(crate) fn log_out(&self, release: impl FnOnce(ClientId)) {
         let mut table = self.clients.lock();
-        let entry = table.connections.get_mut(&self.connection_number);
+        let entry = table.connections_by_number.get_mut(&self.connection_number);
         let Some(client) = entry.and_then(|entry| entry.client.take()) else { return };
         if table.latest_connection_by_client.get(&client) == Some(&self.connection_number) {
             table.latest_connection_by_client.remove(&client);
@@ -259,7 +267,9 @@ impl Registration {
 
     /// Records that this connection has joined `group`, or has left it by its own request.
     pub(crate) fn set_joined(&self, group: GroupId, is_joined: bool) {
-        if let Some(entry) = self.clients.lock().connections.get_mut(&self.connection_number) {
+        if let Some(entry) =
+            self.clients.lock().connections_by_number.get_mut(&self.connection_number)
+        {
             entry.set_joined(group, is_joined);
         }
     }
@@ -273,8 +283,9 @@ impl Registration {
         act: impl FnOnce() -> Option<T>,
     ) -> Option<T> {
         let table = self.clients.lock();
-        let is_outsider =
-            |number| table.connections.get(number).is_some_and(|it| !it.has_joined(member.group));
+        let is_outsider = |number| {
+            table.connections_by_number.get(number).is_some_and(|it| !it.has_joined(member.group))
+        };
         (is_outsider(&self.connection_number)
             && is_outsider(table.latest_connection_by_client.get(&member.client)?))
         .then(act)?
@@ -286,7 +297,7 @@ impl Drop for Registration {
         // The session has already logged out and ended its memberships, so there is nothing to
         // release.
         self.log_out(|_| ());
-        self.clients.lock().connections.remove(&self.connection_number);
+        self.clients.lock().connections_by_number.remove(&self.connection_number);
     }
 }
 
@@ -339,13 +350,15 @@ mod tests {
         let is_member = |client| client == ClientId(1);
         let now = clients.elapsed_secs();
         assert_eq!(clients.expire_silent_clients(now + GROUP_MEMBER_TIMEOUT_SECS, is_member), []);
-        assert!(member.record_activity());
+        assert!(member.record_activity_and_check_alive());
         assert_eq!(
             clients.expire_silent_clients(now + GROUP_MEMBER_TIMEOUT_SECS + 2, is_member),
             [ClientId(1)]
         );
-        assert!(!member.record_activity() && member.record_activity());
-        assert!(other.record_activity(), "a client without groups never times out");
+        assert!(
+            !member.record_activity_and_check_alive() && member.record_activity_and_check_alive()
+        );
+        assert!(other.record_activity_and_check_alive(), "a client without groups never times out");
     }
 
     /// The client is still active on its new connection, so the hung one must be ignored.
@@ -387,7 +400,7 @@ mod tests {
         let (one, other) = (register(&clients), register(&clients));
         other.log_in(ClientId(3), 5);
         let listed: Vec<_> =
-            clients.list_connections().iter().map(|(c, _)| (c.id, c.user)).collect();
+            clients.list_connections().iter().map(|(c, _)| (c.id, c.user_id)).collect();
         assert_eq!(listed, [(0, None), (1, Some(5))]);
         assert!(clients.register(peer(), 2).is_none(), "the limit is reached");
         drop(one);

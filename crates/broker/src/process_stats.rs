@@ -26,13 +26,13 @@ pub(crate) fn collect_server_stats(data: &Path, began: SystemTime) -> ServerStat
         available_memory_bytes: memory.kib_as_bytes("MemAvailable"),
         uptime_us: run_time.as_micros() as u64,
         start_time_us: since_epoch(began).as_micros() as u64,
-        read_bytes: io.number("read_bytes"),
-        written_bytes: io.number("write_bytes"),
+        read_bytes: io.number_or_zero("read_bytes"),
+        written_bytes: io.number_or_zero("write_bytes"),
         hostname: text(uname.nodename()),
         os_name: quoted_value(&release, "NAME=").unwrap_or_else(|| text(uname.sysname())),
         os_version: quoted_value(&release, "VERSION_ID=").unwrap_or_default(),
         kernel: text(uname.release()),
-        threads: status.number("Threads").try_into().unwrap_or(u32::MAX),
+        threads: status.number_or_zero("Threads").try_into().unwrap_or(u32::MAX),
         free_disk_bytes: free_disk,
         total_disk_bytes: total_disk,
         ..ServerStats::default()
@@ -125,7 +125,7 @@ impl ProcFields {
         ProcFields(fs::read_to_string(path).unwrap_or_default())
     }
 
-    fn number(&self, key: &str) -> u64 {
+    fn number_or_zero(&self, key: &str) -> u64 {
         let line = self.0.lines().find(|line| line.split(':').next() == Some(key));
         let number = line.and_then(|line| line.split_whitespace().nth(1));
         number.and_then(|number| number.parse().ok()).unwrap_or(0)
@@ -133,7 +133,7 @@ impl ProcFields {
 
     /// Returns a value that the file gives in KiB, converted to bytes.
     fn kib_as_bytes(&self, key: &str) -> u64 {
-        self.number(key).saturating_mul(1024)
+        self.number_or_zero(key).saturating_mul(1024)
     }
 }
 
@@ -163,7 +163,7 @@ mod tests {
     #[test]
     fn a_proc_file_field_is_matched_by_its_whole_name_and_not_by_a_prefix() {
         let fields = ProcFields("Threads:\t7\nThreadsMax: 9\nVmRSS:  12 kB\n".to_owned());
-        assert_eq!((fields.number("Threads"), fields.number("Thread")), (7, 0));
+        assert_eq!((fields.number_or_zero("Threads"), fields.number_or_zero("Thread")), (7, 0));
         assert_eq!(fields.kib_as_bytes("VmRSS"), 12 * 1024);
     }
 }

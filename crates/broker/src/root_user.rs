@@ -45,8 +45,8 @@ impl RootPassword {
     /// # Errors
     /// The kernel's random number generator failed.
     pub fn generated() -> std::io::Result<RootPassword> {
-        const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
-        let letter = |byte: u8| char::from(LETTERS[usize::from(byte % 32)]);
+        const PASSWORD_ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
+        let letter = |byte: u8| char::from(PASSWORD_ALPHABET[usize::from(byte % 32)]);
         Ok(RootPassword(random_bytes::<32>()?.map(letter).iter().collect()))
     }
 

@@ -28,7 +28,7 @@ pub(crate) async fn probe_for_moved_members(node: &RunningNode) {
         let (status, responding) = (node.shared.status(), reachable_addresses(node));
         let recorded = status.members.iter().map(|member| member.addresses.peer.clone());
         let vacant: Vec<_> = recorded.filter(|address| !responding.contains(address)).collect();
-        node.store.peers.probe_for_unreachable_peers(&vacant).await;
+        node.store.peers.try_rediscover_unreachable_peers(&vacant).await;
     }
 }
 
@@ -40,7 +40,7 @@ pub(crate) async fn probe_for_moved_members(node: &RunningNode) {
 /// an election.
 pub(crate) async fn probe_for_moved_member_at(node: &RunningNode, address: &String) {
     let is_found =
-        node.store.peers.probe_for_unreachable_peers(std::slice::from_ref(address)).await;
+        node.store.peers.try_rediscover_unreachable_peers(std::slice::from_ref(address)).await;
     if is_found || node.shared.status().leader().is_none() {
         let mut addresses = reachable_addresses(node);
         addresses.push(address.clone());

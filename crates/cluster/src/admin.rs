@@ -296,7 +296,7 @@ async fn change_voters(
     let mut voters = configs.last().cloned().unwrap_or_default();
     if configs.len() > 1 {
         if !voters.contains(&status.id)
-            && monitor::hand_over_leadership(node, "it is being removed").await
+            && monitor::try_hand_over_leadership(node, "it is being removed").await
         {
             return Ok(AdminAttemptOutcome::Blocked("the leader is handing over".to_owned()));
         }
@@ -335,7 +335,7 @@ async fn change_voters(
             "node {id} lacks messages; repeat this once it is ready"
         )));
     } else if !voters.contains(&status.id)
-        && monitor::hand_over_leadership(node, "it is being removed").await
+        && monitor::try_hand_over_leadership(node, "it is being removed").await
     {
         return Ok(AdminAttemptOutcome::Blocked("the leader is handing over".to_owned()));
     }
@@ -348,7 +348,7 @@ async fn change_voters(
 /// Requests that the node at `peer` join this cluster, and returns its id and addresses.
 async fn invite_node_to_join(
     node: &RunningNode,
-    from: u64,
+    own_node_id: u64,
     peer: String,
 ) -> io::Result<(u64, Addresses)> {
     let join = Request::Join { cluster: node.store.state().hard_state.cluster.unwrap_or_default() };
@@ -358,7 +358,7 @@ async fn invite_node_to_join(
             let why = format!("its release is too old for a cluster of level {level}");
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
         }
-        request(credentials, from, &peer, &join, COMMAND_STEP_TIMEOUT).await
+        request(credentials, own_node_id, &peer, &join, COMMAND_STEP_TIMEOUT).await
     };
     match joined.await {
         Ok((Reply::Joined { id, client }, _)) => Ok((id, Addresses { peer, client })),

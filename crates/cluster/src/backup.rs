@@ -24,7 +24,7 @@ const CATCH_UP_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// node, if one is running. Blocks on file I/O, and for up to 10 s while that node catches up.
 pub fn expected_in_backup(data: &Path, client: &Client, cluster: Option<&Cluster>) -> Expected {
     let process = cluster.map(|cluster| NodeCatchUpState {
-        is_lagging: !wait_for_catch_up(cluster),
+        is_lagging: !wait_and_check_caught_up(cluster),
         needs_peer_to_verify_partitions: cluster
             .status()
             .problem
@@ -38,7 +38,7 @@ pub fn expected_in_backup(data: &Path, client: &Client, cluster: Option<&Cluster
     backup_requirements(data, client, &process.unwrap_or_default())
 }
 
-fn wait_for_catch_up(cluster: &Cluster) -> bool {
+fn wait_and_check_caught_up(cluster: &Cluster) -> bool {
     let (began, mut goal) = (Instant::now(), None);
     while began.elapsed() < CATCH_UP_TIMEOUT {
         if let Some(node) = cluster.0.running_node() {

@@ -144,11 +144,12 @@ impl HealthTracker {
         let is_stuck = self.replication_timer.update(committed, next, now) > STALL_TIMEOUT
             && self.replication_timer.0.is_some();
         let has_fit_successor =
-            choose_next_leader(&view.status, &view.peer_reports).is_some_and(|it| it.1);
+            next_leader_id_and_fitness(&view.status, &view.peer_reports).is_some_and(|it| it.1);
         let reason_not_to_lead =
             view.reason_not_to_lead().filter(|_| view.is_serving && has_fit_successor);
         HealthDecision {
-            not_ready_reasons: view.not_ready_reasons(self.update_caught_up(view, now) || leads),
+            not_ready_reasons: view
+                .not_ready_reasons(self.update_and_check_caught_up(view, now) || leads),
             is_needed_for_commit: committing > COMMIT_WITHOUT_THIS_NODE_TIMEOUT
                 && !leads
                 && role != Role::None,
@@ -181,7 +182,7 @@ impl HealthTracker {
         }
     }
 
-    fn update_caught_up(&mut self, view: &NodeView, now: Instant) -> bool {
+    fn update_and_check_caught_up(&mut self, view: &NodeView, now: Instant) -> bool {
         let Status { applied, lag, lag_bytes, .. } = view.status;
         let is_commit_known = view.is_commit_index_known && view.status.leader().is_some();
         let delay = self.catch_up_timer.update(
@@ -198,7 +199,7 @@ impl HealthTracker {
 }
 
 /// Returns the follower that should lead next, and whether it reports itself as fit to lead.
-pub(crate) fn choose_next_leader(
+pub(crate) fn next_leader_id_and_fitness(
     status: &Status,
     reports: &BTreeMap<u64, NodeReport>,
 ) -> Option<(u64, bool)> {

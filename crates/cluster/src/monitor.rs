@@ -78,7 +78,7 @@ pub(crate) async fn monitor_node(node: &RunningNode) -> io::Result<()> {
         if decision.should_step_down {
             return Err(io::Error::other(APPEND_BLOCKED_ON_SPACE_ERROR));
         } else if let Some(why) = decision.handover_reason {
-            hand_over_leadership(node, why).await;
+            try_hand_over_leadership(node, why).await;
         }
         let snapshots = installed + node.store.state().snapshots_installed;
         let status = Status { snapshots, problem: decision.not_ready_reasons, ..view.status };
@@ -399,17 +399,18 @@ fn publish_status(node: &RunningNode, status: Status) {
     *lock(&node.shared.status) = Arc::new(status);
 }
 
-pub(crate) fn choose_next_leader(node: &RunningNode) -> Option<(u64, bool)> {
-    health::choose_next_leader(&node.shared.status(), &node.store.peers.recent_reports())
+pub(crate) fn next_leader_id_and_fitness(node: &RunningNode) -> Option<(u64, bool)> {
+    health::next_leader_id_and_fitness(&node.shared.status(), &node.store.peers.recent_reports())
 }
 
 /// Replicates the consumer offsets, and requests that openraft transfer leadership to the follower
 /// that [`next_leader_id_and_fitness`] selects. Returns false if this node is not the leader, has
 /// no successor, or the request fails.
-pub(crate) async fn hand_over_leadership(node: &RunningNode, why: &str) -> bool {
+pub(crate) async fn try_hand_over_leadership(node: &RunningNode, why: &str) -> bool {
     node.shared.replicate_offsets_now.notify_one();
     tokio::time::sleep(CHECK_INTERVAL).await;
-    let Some((leader, (next, _))) = node.leader_id_if_leading().zip(choose_next_leader(node))
+    let Some((leader, (next, _))) =
+        node.leader_id_if_leading().zip(next_leader_id_and_fitness(node))
     else {
         return false;
     };

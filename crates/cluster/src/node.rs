@@ -121,7 +121,7 @@ impl Node {
                     .cluster
                     .0
                     .running_node()
-                    .is_some_and(|node| monitor::choose_next_leader(&node).is_some())
+                    .is_some_and(|node| monitor::next_leader_id_and_fitness(&node).is_some())
         };
         let is_electing =
             |status: &Status| status.role == Role::Follower && status.leader().is_none();
@@ -312,7 +312,7 @@ async fn resign_on_request(
         requested_state.wait_for(|requested_state| *requested_state != RequestedState::Run).await;
     loop {
         if node.shared.is_serving_as_leader() {
-            monitor::hand_over_leadership(node, "it is stopping").await;
+            monitor::try_hand_over_leadership(node, "it is stopping").await;
         }
         tokio::time::sleep(node.shared.election_timeout().heartbeat_interval()).await;
     }

@@ -94,7 +94,7 @@ async fn handle_connection(
             admin::handle_join_invitation(&node, cluster).await
         }
         (Request::Locate(addresses), Some(node)) => {
-            node.store.peers.probe_for_unreachable_peers(&addresses).await;
+            node.store.peers.try_rediscover_unreachable_peers(&addresses).await;
             Reply::Accepted
         }
         (Request::Catalog { cluster }, Some(node)) => restore::export_catalog(&node, cluster).await,

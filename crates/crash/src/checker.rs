@@ -30,7 +30,7 @@ pub struct CheckOptions {
     /// them is detected only if [`damage_events::install_subscriber`] was called.
     pub setup: Setup,
     /// Whether to append a durable batch to each partition and read it back.
-    pub check_appends: bool,
+    pub append_and_read_back: bool,
     /// If set, the engine is closed and reopened with this setup (but never lazily), and must serve
     /// the same data.
     pub reopen_setup: Option<Setup>,
@@ -127,7 +127,7 @@ pub fn check_directory_with_progress(
     check_admin_workload_stream(history, &client)?;
     check_no_damage_reported(history)?;
     on_progress(history);
-    if options.check_appends {
+    if options.append_and_read_back {
         check_appends(history, &client, &served, on_progress)?;
         on_progress(history);
     }

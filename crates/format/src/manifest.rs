@@ -106,7 +106,7 @@ impl SlotRecord for TieredManifest {
         }
     }
 
-    fn version(&self) -> u32 {
+    fn min_format_version(&self) -> u32 {
         if self.log_start < self.local.first_offset {
             TIERED_VERSION
         } else {
@@ -127,7 +127,7 @@ impl SlotRecord for TieredManifest {
         at::MARK_NEXT_OFFSET.put_u64(slot, mark.next_offset);
         at::MARK_LAST_TIMESTAMP.put_u64(slot, mark.last_timestamp);
         at::ADOPTED_END.put_u64(slot, adopted_end);
-        if self.version() == TIERED_VERSION {
+        if self.min_format_version() == TIERED_VERSION {
             at::LOG_START.put_u64(slot, self.log_start);
         }
     }

@@ -196,7 +196,8 @@ impl Scan {
                 self.stop_at_damage(self.position, why.inside(self.position))
             }
             ParseOutcome::Batch(batch) => {
-                match self.next_batch_expectations.check_continuity(batch.header()) {
+                match self.next_batch_expectations.verify_and_detect_time_regression(batch.header())
+                {
                     Ok(time_went_back) => self.accept_batch(batch, time_went_back),
                     Err(why) => self.stop_at_damage(self.position, why.inside(self.position)),
                 }

@@ -11,7 +11,7 @@ use crate::{FormatError, FormatErrorKind, checksum};
 /// The size of one slot in bytes.
 pub const SLOT_LEN: usize = 4096;
 
-/// The format version of a record, unless its type overrides `SlotRecord::version`.
+/// The format version of a record, unless its type overrides `SlotRecord::min_format_version`.
 pub(crate) const DEFAULT_VERSION: u32 = 1;
 
 /// One of the two copies of a record in its file.
@@ -88,7 +88,7 @@ pub(crate) trait SlotRecord: Sized {
     }
 
     /// The oldest version that can hold this record.
-    fn version(&self) -> u32 {
+    fn min_format_version(&self) -> u32 {
         DEFAULT_VERSION
     }
 
@@ -104,7 +104,7 @@ pub(crate) fn encode<R: SlotRecord>(record: &R) -> [u8; SLOT_LEN] {
     const { assert!(R::ZERO_PADDING.at <= 512, "a slot's fields must fit in its first sector") };
     let mut slot = [0; SLOT_LEN];
     slot[at::MAGIC.at..at::MAGIC.end()].copy_from_slice(&R::MAGIC);
-    at::VERSION.put_u32(&mut slot, record.version());
+    at::VERSION.put_u32(&mut slot, record.min_format_version());
     at::SEQUENCE.put_u64(&mut slot, record.sequence());
     record.encode_fields(&mut slot);
     let sum = checksum::xxh3(&slot[at::CHECKSUM.end()..]);

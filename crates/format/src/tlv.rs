@@ -27,7 +27,7 @@ pub(crate) struct Field<'a> {
 
 impl Field<'_> {
     /// Byte position just after the field.
-    fn end(&self) -> usize {
+    fn end_position(&self) -> usize {
         self.position + FIELD_HEADER_LEN + self.data.len()
     }
 
@@ -47,7 +47,7 @@ pub(crate) fn check_structure(bytes: &[u8]) -> Result<u32, FormatError> {
     let mut at = 0;
     let mut fields = 0_usize;
     while let Some(field) = field_at(bytes, at) {
-        at = field.end();
+        at = field.end_position();
         fields += 1;
     }
     if at == bytes.len()
@@ -86,10 +86,10 @@ impl<'a> Iterator for KeyValuePairs<'a> {
         let Some(key) = field_at(self.bytes, start) else {
             return Some(Err(structure_error(self.bytes, start, 0)));
         };
-        let Some(value) = field_at(self.bytes, key.end()) else {
-            return Some(Err(structure_error(self.bytes, key.end(), 1)));
+        let Some(value) = field_at(self.bytes, key.end_position()) else {
+            return Some(Err(structure_error(self.bytes, key.end_position(), 1)));
         };
-        self.position = value.end();
+        self.position = value.end_position();
         Some(Ok((key, value)))
     }
 

@@ -99,7 +99,7 @@ fn intact_and_damaged_offsets(scan: &JournalScan) -> (Vec<u64>, Vec<u64>) {
     (of(true).map(|r| r.base_offset).collect(), of(false).map(|r| r.base_offset).collect())
 }
 
-fn lost_ranges(scan: &JournalScan) -> Vec<(u64, u64)> {
+fn lost_position_ranges(scan: &JournalScan) -> Vec<(u64, u64)> {
     scan.lost.iter().map(|&Range { start, end }| (start, end)).collect()
 }
 
@@ -112,7 +112,7 @@ fn scanning_an_intact_journal_returns_every_record_with_its_batch() {
     let scan = ring.scan();
     assert_eq!(intact_and_damaged_offsets(&scan), (vec![0, 1, 2, 3, 4, 5], vec![]));
     assert_eq!(
-        (lost_ranges(&scan), scan.synced, scan.end),
+        (lost_position_ranges(&scan), scan.synced, scan.end),
         (vec![], 3 * BLOCK_BYTES, 3 * BLOCK_BYTES)
     );
     let record = &scan.records[3];
@@ -133,7 +133,7 @@ fn an_incomplete_write_above_the_synced_position_is_reported_as_torn_and_not_los
     ring.write_at(BLOCK_BYTES, &[0; BLOCK_BYTES as usize]);
     let scan = ring.scan();
     assert_eq!(
-        (intact_and_damaged_offsets(&scan), lost_ranges(&scan), scan.synced),
+        (intact_and_damaged_offsets(&scan), lost_position_ranges(&scan), scan.synced),
         ((vec![0, 1, 4, 5], vec![]), vec![], BLOCK_BYTES)
     );
     assert_eq!(
@@ -144,7 +144,7 @@ fn an_incomplete_write_above_the_synced_position_is_reported_as_torn_and_not_los
     ring.write_at(2 * BLOCK_BYTES + 512, &[0; 512]);
     let scan = ring.scan();
     assert_eq!(
-        (intact_and_damaged_offsets(&scan), lost_ranges(&scan)),
+        (intact_and_damaged_offsets(&scan), lost_position_ranges(&scan)),
         ((vec![0, 1, 2, 3, 4], vec![5]), vec![])
     );
     assert!(scan.records[5].position >= scan.synced);
@@ -172,7 +172,11 @@ fn a_bit_flip_in_a_synced_record_group_is_detected_and_other_groups_stay_readabl
             ),
             Some((_, false)) => ((vec![0, 1, 2, 4, 5], vec![3]), vec![]),
         };
-        assert_eq!((intact_and_damaged_offsets(&scan), lost_ranges(&scan)), expected, "byte {at}");
+        assert_eq!(
+            (intact_and_damaged_offsets(&scan), lost_position_ranges(&scan)),
+            expected,
+            "byte {at}"
+        );
     }
     assert_eq!(
         ring.clone().with_flipped_bit(BLOCK_BYTES + len).scan(),
@@ -184,11 +188,11 @@ fn a_bit_flip_in_a_synced_record_group_is_detected_and_other_groups_stay_readabl
 #[test]
 fn a_higher_synced_position_in_a_group_header_overrides_the_one_in_the_file_header() {
     let mut ring = Ring::with_three_groups(0).with_flipped_bit(BLOCK_BYTES);
-    assert_eq!(lost_ranges(&ring.scan()), []);
+    assert_eq!(lost_position_ranges(&ring.scan()), []);
     ring.append_group(&[b"late"], 3 * BLOCK_BYTES);
     let scan = ring.scan();
     assert_eq!(
-        (lost_ranges(&scan), scan.synced),
+        (lost_position_ranges(&scan), scan.synced),
         (vec![(BLOCK_BYTES, 2 * BLOCK_BYTES)], 3 * BLOCK_BYTES)
     );
 }
@@ -197,7 +201,7 @@ fn a_higher_synced_position_in_a_group_header_overrides_the_one_in_the_file_head
 fn a_damaged_last_record_group_is_reported_as_lost_if_it_was_synced() {
     let scan = Ring::with_three_groups(3).with_flipped_bit(2 * BLOCK_BYTES).scan();
     assert_eq!(
-        (lost_ranges(&scan), scan.end),
+        (lost_position_ranges(&scan), scan.end),
         (vec![(2 * BLOCK_BYTES, 3 * BLOCK_BYTES)], 2 * BLOCK_BYTES)
     );
 }
@@ -213,7 +217,7 @@ fn records_from_before_a_wrap_around_or_another_journal_are_ignored() {
     ring.append_group(&[b"first"], RING_SIZE);
     let scan = ring.scan();
     assert_eq!(
-        (intact_and_damaged_offsets(&scan), lost_ranges(&scan), scan.end),
+        (intact_and_damaged_offsets(&scan), lost_position_ranges(&scan), scan.end),
         ((vec![100], vec![]), vec![], RING_SIZE + BLOCK_BYTES)
     );
     // Only the headers were written, and they are followed by a stale valid batch of the same
@@ -261,12 +265,12 @@ fn the_scan_wraps_around_the_end_of_the_ring() {
         scan.records.iter().map(|record| record.position - GROUP_HEADER_LEN).collect();
     assert_eq!(groups, [start, start + BLOCK_BYTES, 3 * RING_SIZE, 3 * RING_SIZE + BLOCK_BYTES]);
     assert_eq!(
-        (intact_and_damaged_offsets(&scan), lost_ranges(&scan)),
+        (intact_and_damaged_offsets(&scan), lost_position_ranges(&scan)),
         ((vec![0, 1, 2, 3], vec![]), vec![])
     );
     let scan = ring.with_flipped_bit(start + BLOCK_BYTES).scan();
     assert_eq!(
-        (intact_and_damaged_offsets(&scan).0, lost_ranges(&scan)),
+        (intact_and_damaged_offsets(&scan).0, lost_position_ranges(&scan)),
         (vec![0, 2, 3], vec![(start + BLOCK_BYTES, 3 * RING_SIZE)])
     );
 }
@@ -286,7 +290,7 @@ fn an_unreadable_block_is_reported_as_lost_only_if_it_could_hold_records() {
     let scan_without = |block: u64| {
         let mut ring = Ring::with_three_groups(0);
         ring.write_at(block * BLOCK_BYTES, &[0xff; BLOCK_BYTES as usize]);
-        lost_ranges(&scan_journal(&ring.head, &ring.bytes, &[block * BLOCK_BYTES]))
+        lost_position_ranges(&scan_journal(&ring.head, &ring.bytes, &[block * BLOCK_BYTES]))
     };
     assert_eq!(scan_without(1), [(BLOCK_BYTES, 2 * BLOCK_BYTES)]);
     assert_eq!(scan_without(3), [(3 * BLOCK_BYTES, 4 * BLOCK_BYTES)], "the next group's position");

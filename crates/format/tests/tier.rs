@@ -48,8 +48,8 @@ fn records_round_trip_and_reject_changed_or_missing_bytes() {
         ..Default::default()
     };
     let owner = Owner { id: 7, sequence: 8, is_claimed: true };
-    type DecodeAndCompare<'a> = &'a dyn Fn(&[u8]) -> Result<bool, ObjectError>;
-    let records: [(Vec<u8>, DecodeAndCompare<'_>); 3] = [
+    type DecodesToOriginal<'a> = &'a dyn Fn(&[u8]) -> Result<bool, ObjectError>;
+    let records: [(Vec<u8>, DecodesToOriginal<'_>); 3] = [
         (sample_manifest().encode(), &|bytes| {
             Ok(RemoteManifest::decode(bytes, 3)? == sample_manifest())
         }),

@@ -50,7 +50,7 @@ fn verify_segment_in_chunks(
     whole
 }
 
-fn lost_ranges(found: &[Found]) -> Vec<(u64, u64)> {
+fn lost_offset_ranges(found: &[Found]) -> Vec<(u64, u64)> {
     let offsets = |found: &Found| match found {
         Found::Lost(lost) => Some((lost.offsets.start, lost.offsets.end)),
         Found::Batch(..) => None,
@@ -101,7 +101,7 @@ fn all_batches_after_damage_in_a_long_segment_are_found_without_an_index() {
             batch.chunks(300_000).for_each(|chunk| walk.feed(chunk, &mut |it| found.push(it)));
         }
         walk.finish(&mut |it| found.push(it));
-        assert_eq!((lost_ranges(&found), found.len() as u64), (vec![(1, 2)], end));
+        assert_eq!((lost_offset_ranges(&found), found.len() as u64), (vec![(1, 2)], end));
     }
 }
 
@@ -114,7 +114,7 @@ fn assert_embedded_batches_are_skipped(embedded: Range<u64>, padding: &[u8]) {
         let mut log = intact.clone();
         log[build_batches(0..1).len()..][..zeroed].fill(0);
         let found = verify_segment_in_chunks(&log, 6, &[], &[1, 300]);
-        assert_eq!(lost_ranges(&found), [(1, 2)], "{embedded:?}");
+        assert_eq!(lost_offset_ranges(&found), [(1, 2)], "{embedded:?}");
         assert_eq!(found[2..], verify_segment_in_chunks(&intact, 6, &[], &[])[2..], "{embedded:?}");
     }
 }
@@ -151,7 +151,7 @@ fn many_false_headers_do_not_stall_the_search() {
     let hint = IndexEntry { base_offset: 2, base_timestamp: 3, position: log.len() as u64 };
     log.extend(build_batches(2..6));
     let before = cpu_seconds();
-    assert_eq!(lost_ranges(&verify_segment_in_chunks(&log, 6, &[hint], &[4_096])), [(0, 2)]);
+    assert_eq!(lost_offset_ranges(&verify_segment_in_chunks(&log, 6, &[hint], &[4_096])), [(0, 2)]);
     verify_segment_in_chunks(&log, 6, &[], &[]);
     let used = cpu_seconds() - before;
     assert!(used < 30, "{used} s of CPU time");

@@ -142,7 +142,7 @@ impl Mailbox {
 
     fn send(&self) -> bool {
         self.queued_messages.fetch_add(1, Ordering::Release);
-        self.sleep.notify()
+        self.sleep.wake_if_sleeping()
     }
 
     fn is_empty(&self) -> bool {
@@ -341,12 +341,12 @@ fn a_slot_is_never_held_by_two_threads_or_lost() {
 fn a_call_that_grows_the_reply_slab_during_a_close_is_not_left_waiting() {
     loom::model(|| {
         let slab = slab::Slab::<sync::Mutex<bool>>::new(1);
-        slab.take().unwrap();
+        slab.take_free_slot().unwrap();
         let table = Arc::new((slab, AtomicBool::new(false)));
         let other = Arc::clone(&table);
         let caller = loom::thread::spawn(move || {
             let (slab, closed) = &*other;
-            let mut is_waiting = slab.get(slab.take().unwrap()).lock().unwrap();
+            let mut is_waiting = slab.get(slab.take_free_slot().unwrap()).lock().unwrap();
             *is_waiting = !closed.load(Ordering::Relaxed);
         });
         let (slab, closed) = &*table;

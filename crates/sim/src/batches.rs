@@ -77,6 +77,6 @@ pub(crate) fn message_id(number: u64, index: usize) -> u128 {
 }
 
 /// Returns the batch's number and the message's index in the batch.
-pub(crate) fn parse_message_id(message_id: u128) -> (u64, usize) {
+pub(crate) fn batch_number_and_message_index(message_id: u128) -> (u64, usize) {
     ((message_id >> 32) as u64, (message_id & 0xffff_ffff) as usize)
 }

@@ -127,7 +127,7 @@ impl PartitionHandle {
 
     /// Sends the partition its topic's retention rule and consumer groups. Returns false if the
     /// caller must retry.
-    pub(crate) fn send_topic_settings(&self, follow: &Follow) -> bool {
+    pub(crate) fn try_send_topic_settings(&self, follow: &Follow) -> bool {
         match self {
             PartitionHandle::Shardless(log) => {
                 log.keep_groups(&follow.groups, follow.next_group);
@@ -144,7 +144,7 @@ impl PartitionHandle {
 
     /// Sends a request and waits for the response, so that all earlier notifications have been
     /// handled or the partition is closed. Returns false if the shard was busy.
-    pub(crate) async fn wait_for_earlier_requests(&self) -> bool {
+    pub(crate) async fn try_wait_for_earlier_requests(&self) -> bool {
         let response = match self {
             PartitionHandle::Shardless(_) => return true,
             PartitionHandle::Client(client, id) => client.watermarks(*id).await,

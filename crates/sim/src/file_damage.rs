@@ -126,7 +126,8 @@ fn corrupt_index(
 ) {
     let disk = world.sim.disk();
     let before = disk.contents(path).unwrap_or_default();
-    let known = world.partitions[partition].oracle.borrow().index_entries(segment);
+    let known =
+        world.partitions[partition].oracle.borrow().batch_offsets_times_and_positions(segment);
     let how = if rng.chance(1, 2) { 4 } else { rng.below(6) };
     let after = match how {
         0 => {

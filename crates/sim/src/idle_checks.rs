@@ -63,7 +63,7 @@ pub(crate) async fn check_retention(world: &World, partition: usize) {
         passes += 1;
     }
     let Some(marks) = handle.watermarks().await else { return };
-    if !world.check_watermarks(partition, marks, known) {
+    if !world.check_watermarks_are_valid(partition, marks, known) {
         return;
     }
     let was_rule_applied = part.has_retention_rule.get() || passes > 0;

@@ -78,7 +78,7 @@ pub(crate) fn damage_journal(world: &World, rng: &mut Rng) {
 
 /// Reports to the oracles which batches a journal has lost. Call it before the replay. Returns true
 /// if the journal was damaged.
-pub(crate) fn report_losses_to_oracles(world: &World, number: u32) -> bool {
+pub(crate) fn report_losses_and_check_damaged(world: &World, number: u32) -> bool {
     let now = scan_journal_file(world, number);
     let (has_head, now) = (now.is_some(), now.unwrap_or_default());
     let all_lost_records = world.journal_state.lost_records.borrow();

@@ -137,7 +137,7 @@ impl Journals {
                 return;
             };
             let is_lost = recovered.loss.is_some() || recovered.is_absent;
-            let was_damaged = journal_damage::report_losses_to_oracles(world, number);
+            let was_damaged = journal_damage::report_losses_and_check_damaged(world, number);
             let is_lost = is_lost && catalog.contains(&number);
             world.log_event(&format!(
                 "journal {number}: absent {}, {} damaged, loss {:?}",

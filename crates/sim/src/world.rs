@@ -156,7 +156,7 @@ impl World {
 
     /// Checks a partition's watermarks against the oracle. `known` holds the bounds observed before
     /// the request was sent. Fails the run and returns false on a violation.
-    pub(crate) fn check_watermarks(
+    pub(crate) fn check_watermarks_are_valid(
         &self,
         partition: usize,
         marks: Watermarks,

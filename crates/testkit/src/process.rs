@@ -3,7 +3,7 @@
 use std::env;
 use std::process::Command;
 
-/// Set in the process that [`rerun_test_in_own_process`] starts.
+/// Set in the process that [`isolate_test_and_check_is_child`] starts.
 const IS_CHILD_ENV: &str = "CORELOG_TEST_ALONE";
 
 /// Runs the test with the full path `test_name` alone in a child process. Returns true in the
@@ -12,7 +12,7 @@ const IS_CHILD_ENV: &str = "CORELOG_TEST_ALONE";
 ///
 /// # Panics
 /// If the test fails or does not exist.
-pub fn rerun_test_in_own_process(test_name: &str) -> bool {
+pub fn isolate_test_and_check_is_child(test_name: &str) -> bool {
     if env::var_os(IS_CHILD_ENV).is_some() {
         return true;
     }

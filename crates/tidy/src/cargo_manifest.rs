@@ -72,7 +72,10 @@ const ALLOWED_USERS_OF_HEAVY_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("xxhash-rust", &["corelog-format"]),
 ];
 
-fn lookup(list: &[(&str, &'static [&'static str])], name: &str) -> Option<&'static [&'static str]> {
+fn allowlist_for_crate(
+    list: &[(&str, &'static [&'static str])],
+    name: &str,
+) -> Option<&'static [&'static str]> {
     list.iter().find(|(key, _)| *key == name).map(|(_, values)| *values)
 }
 
@@ -127,7 +130,7 @@ pub(crate) fn forbidden_dependencies(path: &str, text: &str) -> Vec<Finding> {
     };
     // A fuzz crate may use the crate that it tests, and that crate's allowed dependencies.
     let host = package.strip_suffix("-fuzz").unwrap_or(package);
-    let Some(allowed) = lookup(ALLOWED_CRATE_DEPENDENCIES, host) else {
+    let Some(allowed) = allowlist_for_crate(ALLOWED_CRATE_DEPENDENCIES, host) else {
         return vec![Finding::new(
             path,
             1,
@@ -135,9 +138,9 @@ pub(crate) fn forbidden_dependencies(path: &str, text: &str) -> Vec<Finding> {
         )];
     };
     for Dependency { name, line, is_dev, .. } in declared {
-        let is_allowed = match lookup(ALLOWED_CRATE_DEPENDENCIES, name) {
+        let is_allowed = match allowlist_for_crate(ALLOWED_CRATE_DEPENDENCIES, name) {
             Some(_) => is_dev || name == host || allowed.contains(&name),
-            None => lookup(ALLOWED_USERS_OF_HEAVY_DEPENDENCIES, name)
+            None => allowlist_for_crate(ALLOWED_USERS_OF_HEAVY_DEPENDENCIES, name)
                 .is_none_or(|users| users.contains(&host)),
         };
         if !is_allowed {

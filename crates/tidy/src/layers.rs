@@ -89,7 +89,7 @@ pub(crate) fn layering_violations(src: &str, order: &[&str], sources: &[Source])
         .filter_map(|source| Some((source.path.strip_prefix(src)?.strip_suffix(".rs")?, source)))
         .collect();
     let lib = files.iter().find(|(file, _)| *file == "lib");
-    let exports = lib.map(|(_, lib)| reexports(lib)).unwrap_or_default();
+    let exports = lib.map(|(_, lib)| modules_by_reexported_name(lib)).unwrap_or_default();
     // An unlisted module has the layer `None`, which sorts below every listed layer.
     let layer = |module: &str| order.iter().position(|listed| *listed == module);
     let mut findings = Vec::new();
@@ -127,7 +127,7 @@ fn top_level_module(file: &str) -> &str {
 }
 
 /// Maps each name that `lib.rs` imports to the first segment of its path.
-fn reexports(lib: &Source) -> HashMap<String, String> {
+fn modules_by_reexported_name(lib: &Source) -> HashMap<String, String> {
     let mut exports = HashMap::new();
     for statement in lib.without_test_items().tokens().split(|token| token.text == ";") {
         let path = statement.iter().map(|token| token.text).skip_while(|text| *text != "use");

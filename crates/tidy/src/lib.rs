@@ -25,7 +25,7 @@ fn check_every_source(rule: impl Fn(&Source) -> Vec<Finding>) {
     assert_no_findings(REPOSITORY.sources.iter().flat_map(rule));
 }
 
-fn document(path: &str) -> &'static str {
+fn document_text(path: &str) -> &'static str {
     REPOSITORY.document(path).unwrap_or_else(|| panic!("{path} is missing"))
 }
 
@@ -82,7 +82,7 @@ fn only_allowlisted_storage_modules_query_file_lengths() {
 fn unsafe_code_is_documented() {
     assert_no_findings(unsafe_list::mismatches_with_documented_list(
         &REPOSITORY.sources,
-        document("docs/unsafe.md"),
+        document_text("docs/unsafe.md"),
     ));
 }
 
@@ -105,7 +105,7 @@ fn no_test_is_ignored() {
 fn tests_sleep_only_in_listed_files() {
     assert_no_findings(test_conventions::unexpected_sleeps(
         &REPOSITORY.sources,
-        test_conventions::ALLOWED_SLEEPS,
+        test_conventions::ALLOWED_SLEEP_COUNTS_BY_FILE,
     ));
 }
 
@@ -137,7 +137,7 @@ fn markdown_links_resolve() {
 #[test]
 fn every_test_listed_on_the_known_failures_page_exists() {
     assert_no_findings(known_failures::missing_tests(
-        document(known_failures::KNOWN_FAILURES_PAGE),
+        document_text(known_failures::KNOWN_FAILURES_PAGE),
         &REPOSITORY.sources,
     ));
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::finding::Finding;
 
 /// The lines outside of code fences, with their numbers from 1.
-fn prose_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+fn numbered_prose_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut fenced = false;
     text.lines().enumerate().filter_map(move |(i, line)| {
         let fence = line.trim_start().starts_with("```");
@@ -15,7 +15,7 @@ fn prose_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
 }
 
 /// The level and text of a heading, or `None` if the line is not a heading.
-fn heading(line: &str) -> Option<(usize, &str)> {
+fn heading_level_and_text(line: &str) -> Option<(usize, &str)> {
     let words = line.trim_start_matches('#');
     let depth = line.len() - words.len();
     (depth > 0).then(|| words.strip_prefix(' ')).flatten().map(|words| (depth, words.trim()))
@@ -36,7 +36,7 @@ pub(crate) fn broken_links(
 ) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (line, target) in
-        prose_lines(text).flat_map(|(i, line)| link_targets(line).map(move |t| (i, t)))
+        numbered_prose_lines(text).flat_map(|(i, line)| link_targets(line).map(move |t| (i, t)))
     {
         if target.contains("://") || target.starts_with("mailto:") {
             continue;
@@ -86,8 +86,8 @@ fn anchors(text: &str) -> BTreeSet<String> {
     let anchor = |words: &str| -> String {
         words.to_lowercase().chars().filter(keep).collect::<String>().replace(' ', "-")
     };
-    prose_lines(text)
-        .filter_map(|(_, line)| heading(line))
+    numbered_prose_lines(text)
+        .filter_map(|(_, line)| heading_level_and_text(line))
         .map(|(_, words)| anchor(words))
         .collect()
 }

@@ -33,7 +33,7 @@ impl Repository {
     }
 
     fn load_folder(&mut self, folder: &Path) {
-        for (name, is_folder) in sorted_entries(&repository_root().join(folder)) {
+        for (name, is_folder) in sorted_names_with_folder_flag(&repository_root().join(folder)) {
             let path = folder.join(&name);
             if is_folder {
                 if !is_generated_folder(&name) && name != ".git" {
@@ -86,7 +86,7 @@ fn repository_root() -> PathBuf {
 }
 
 /// The sorted names in a folder, each with whether it is a folder. Links are not followed.
-fn sorted_entries(folder: &Path) -> Vec<(String, bool)> {
+fn sorted_names_with_folder_flag(folder: &Path) -> Vec<(String, bool)> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let mut names: Vec<_> = entries
         .filter_map(|entry| {

@@ -23,7 +23,7 @@ impl Source {
         let mut code = text.as_bytes().to_vec();
         let mut at = 0;
         while at < text.len() {
-            let (kind, end) = next_span(text, at);
+            let (kind, end) = next_span_kind_and_end(text, at);
             match kind {
                 SpanKind::Code => {}
                 SpanKind::Comment => replace_with_spaces(&mut code[at..end]),
@@ -68,7 +68,8 @@ impl Source {
                 continue;
             }
             // `mod tests { .. }` ends at its brace, `use x;` and `mod tests;` at the semicolon.
-            let end = item_body_range(&tokens, start).map_or(tokens.len() - 1, |(_, end)| end);
+            let end =
+                item_body_token_range(&tokens, start).map_or(tokens.len() - 1, |(_, end)| end);
             replace_with_spaces(&mut code[tokens[start].byte_position..=tokens[end].byte_position]);
         }
         Source {
@@ -81,7 +82,7 @@ impl Source {
 
 /// The indices of the first and last token of the next item's body. For an item without a body,
 /// both are its semicolon. Braces inside parentheses or brackets are not part of the body.
-fn item_body_range(tokens: &[Token<'_>], from: usize) -> Option<(usize, usize)> {
+fn item_body_token_range(tokens: &[Token<'_>], from: usize) -> Option<(usize, usize)> {
     let (mut nested, mut braces, mut begin) = (0i32, 0i32, None);
     for (i, token) in tokens.iter().enumerate().skip(from) {
         match token.text {
@@ -138,7 +139,7 @@ enum SpanKind {
 }
 
 /// Returns the kind and the end position of the code, comment or literal that begins at `at`.
-fn next_span(text: &str, at: usize) -> (SpanKind, usize) {
+fn next_span_kind_and_end(text: &str, at: usize) -> (SpanKind, usize) {
     let rest = &text[at..];
     if rest.starts_with("//") {
         (SpanKind::Comment, at + rest.find('\n').unwrap_or(rest.len()))

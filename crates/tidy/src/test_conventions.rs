@@ -4,7 +4,7 @@ use crate::finding::Finding;
 use crate::source::{Source, Token, starts_with_pattern};
 
 /// The test files that may pause in real time, each with its number of pauses and the reason.
-pub(crate) const ALLOWED_SLEEPS: &[(&str, usize, &str)] = &[
+pub(crate) const ALLOWED_SLEEP_COUNTS_BY_FILE: &[(&str, usize, &str)] = &[
     ("crates/testkit/src/wait.rs", 1, "the pause between two observations"),
     // These test timers or idle time.
     ("crates/runtime/src/glommio/interrupt.rs", 1, "the executor must be parked on a timer"),

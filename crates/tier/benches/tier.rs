@@ -201,7 +201,7 @@ impl Bench {
     /// Returns three ratios of the engine's throughput to that of plain `object_store`: uploads to
     /// uploads, sequential reads to whole-object GETs, and sequential reads to ranged GETs.
     fn measure_throughput_relative_to_raw_store(&self, is_baseline_first: bool) -> [f64; 3] {
-        let first = is_baseline_first.then(|| self.measure_raw_store_throughput());
+        let first = is_baseline_first.then(|| self.raw_put_get_ranged_get_throughput());
         let dir = temp_dir();
         let (engine, client) = open_engine(dir.path(), None);
         self.append(&client, 0..BATCHES + 1);
@@ -216,7 +216,8 @@ impl Bench {
         let read =
             TOTAL_MEGABYTES / time_in_seconds(|| self.poll_batches(&client, 0..BATCHES, false));
         self.delete_uploaded_data(&client);
-        let [put, streamed, ranged] = first.unwrap_or_else(|| self.measure_raw_store_throughput());
+        let [put, streamed, ranged] =
+            first.unwrap_or_else(|| self.raw_put_get_ranged_get_throughput());
         println!(
             "MB/s: upload {upload:.0}, plain {put:.0}; read {read:.0}, plain {streamed:.0} streamed, {ranged:.0} in ranges"
         );
@@ -225,7 +226,7 @@ impl Bench {
 
     /// Measures plain `object_store` in MB/s: uploads from memory in 8 MiB parts (four at a time),
     /// whole-object GETs, and ranged GETs (four at a time).
-    fn measure_raw_store_throughput(&self) -> [f64; 3] {
+    fn raw_put_get_ranged_get_throughput(&self) -> [f64; 3] {
         let builder = AmazonS3Builder::new()
             .with_bucket_name("test")
             .with_endpoint(&self.s3_endpoint)

@@ -239,7 +239,10 @@ impl Backend {
         }
     }
 
-    pub(crate) async fn list(&self, directory: &str) -> Result<Vec<(String, u64)>, Error> {
+    pub(crate) async fn list_keys_and_sizes(
+        &self,
+        directory: &str,
+    ) -> Result<Vec<(String, u64)>, Error> {
         if let Some(objects) =
             self.run_if_local_store(directory, directory::list_keys_and_sizes).await?
         {

@@ -289,7 +289,7 @@ impl ObjectStore for Store {
             "list",
             directory,
             RequestKindAndBytes::Other(UNKNOWN_TRANSFER_BYTES_ESTIMATE),
-            async |backend, key| backend.list(&key).await,
+            async |backend, key| backend.list_keys_and_sizes(&key).await,
         )
     }
 

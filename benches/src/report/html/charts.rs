@@ -13,7 +13,7 @@ use crate::stats;
 const COLOUR_COUNT: usize = 6;
 
 /// The points of a line, in drawing order.
-type Points = Vec<(f64, f64)>;
+type XyPoints = Vec<(f64, f64)>;
 
 /// A phase as the page shows it: its name, colour index and JSON.
 pub(super) struct PhaseView<'a> {
@@ -60,7 +60,7 @@ impl PhaseView<'_> {
 
 /// Returns a round's throughput as a step line that starts at `round_start` seconds, with one
 /// horizontal segment per interval.
-fn throughput_step_line(round: &Value, round_start: f64) -> Points {
+fn throughput_step_line(round: &Value, round_start: f64) -> XyPoints {
     let interval = number_at_json_pointer(round, "/series/interval_s").unwrap_or(0.1);
     let slots = round["series"]["bytes"].as_array();
     let bytes: Vec<f64> = slots.into_iter().flatten().filter_map(Value::as_f64).collect();
@@ -83,7 +83,7 @@ fn throughput_step_line(round: &Value, round_start: f64) -> Points {
 
 /// Returns the throughput lines of the engine and of the raw I/O baseline for a phase. The rounds
 /// are concatenated, omitting the time spent on baselines and other phases.
-fn engine_and_baseline_throughput_lines(phase: &PhaseView<'_>) -> [Points; 2] {
+fn engine_and_baseline_throughput_lines(phase: &PhaseView<'_>) -> [XyPoints; 2] {
     let (mut engine, mut baselines, mut round_start) = (Vec::new(), Vec::new(), 0.0);
     for round in phase.rounds() {
         let Some(elapsed) = number_at_json_pointer(round, "/elapsed_s") else { continue };
@@ -135,7 +135,7 @@ pub(super) fn baseline_percent_per_round_chart(phases: &[PhaseView<'_>]) -> Opti
         let share = stats::fraction_of_baseline_speed(engine, ceiling, lower_is_better);
         share.is_finite().then_some(share * 100.0)
     };
-    let shares: Vec<(&PhaseView<'_>, Points)> = phases
+    let shares: Vec<(&PhaseView<'_>, XyPoints)> = phases
         .iter()
         .map(|phase| {
             let all = phase.rounds().enumerate();
@@ -176,14 +176,14 @@ pub(super) fn baseline_percent_per_round_chart(phases: &[PhaseView<'_>]) -> Opti
 
 /// Draws latency by percentile, with 90 %, 99 %, 99.9 % and so on evenly spaced.
 pub(super) fn latency_chart(run: &Value, phases: &[PhaseView<'_>]) -> Option<String> {
-    let curve = |value: &Value| -> Points {
+    let curve = |value: &Value| -> XyPoints {
         let points = value.as_array().into_iter().flatten();
         points
             .filter_map(|point| Some((point[0].as_f64()?, point[1].as_f64()?)))
             .filter(|point| point.0 >= 0.0 && point.1 > 0.0)
             .collect()
     };
-    let mut curves: Vec<(String, String, Points)> = phases
+    let mut curves: Vec<(String, String, XyPoints)> = phases
         .iter()
         .map(|phase| {
             let points = curve(&phase.json["percentiles_us"]);

@@ -26,7 +26,7 @@ pub(super) struct Axis {
     high: f64,
     is_logarithmic: bool,
     /// The value and label of each tick.
-    ticks: Vec<(f64, String)>,
+    tick_values_and_labels: Vec<(f64, String)>,
 }
 
 impl Axis {
@@ -42,7 +42,7 @@ impl Axis {
             low: 0.0,
             high: f64::from(count) * step,
             is_logarithmic: false,
-            ticks,
+            tick_values_and_labels: ticks,
         }
     }
 
@@ -56,13 +56,25 @@ impl Axis {
         let decades = (first..=last).map(|power| 10_f64.powi(power));
         let ticks = decades.map(|at| (at, quantity_html(Some(at), "us"))).collect();
         let (low, high) = (10_f64.powi(first), 10_f64.powi(last));
-        Axis { title: title.to_owned(), low, high, is_logarithmic: true, ticks }
+        Axis {
+            title: title.to_owned(),
+            low,
+            high,
+            is_logarithmic: true,
+            tick_values_and_labels: ticks,
+        }
     }
 
     /// Creates a linear axis from exactly `low` to `high`, with the given ticks.
     pub(super) fn with_ticks(title: &str, low: f64, high: f64, ticks: Vec<(f64, String)>) -> Axis {
         let high = if high > low { high } else { low + 1.0 };
-        Axis { title: title.to_owned(), low, high, is_logarithmic: false, ticks }
+        Axis {
+            title: title.to_owned(),
+            low,
+            high,
+            is_logarithmic: false,
+            tick_values_and_labels: ticks,
+        }
     }
 
     /// Returns the position of `value`, from 0 at the low end to 1 at the high end. Values outside
@@ -155,7 +167,7 @@ impl Plot {
             escape(description)
         );
         let (right, bottom) = (WIDTH - RIGHT_MARGIN, HEIGHT - BOTTOM_MARGIN);
-        for (value, label) in &self.y_axis.ticks {
+        for (value, label) in &self.y_axis.tick_values_and_labels {
             let (_, y) = self.svg_coordinates((self.x_axis.low, *value));
             let _ = writeln!(
                 svg,
@@ -166,7 +178,7 @@ impl Plot {
                 escape(label)
             );
         }
-        for (value, label) in &self.x_axis.ticks {
+        for (value, label) in &self.x_axis.tick_values_and_labels {
             let (x, _) = self.svg_coordinates((*value, self.y_axis.low));
             let _ = writeln!(
                 svg,
@@ -210,7 +222,9 @@ mod tests {
 
     #[test]
     fn axis_ticks_are_round_numbers_that_cover_the_highest_value() {
-        let words = |axis: &Axis| axis.ticks.iter().map(|tick| tick.1.clone()).collect::<Vec<_>>();
+        let words = |axis: &Axis| {
+            axis.tick_values_and_labels.iter().map(|tick| tick.1.clone()).collect::<Vec<_>>()
+        };
         assert_eq!(
             words(&Axis::linear("", 2527.0)),
             ["0", "500", "1,000", "1,500", "2,000", "2,500", "3,000"]

@@ -219,7 +219,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         }
         self.baseline.remove_files(settings.baseline_shape.rings)?;
         self.work_dir.settle()?;
-        let raw = none_if_interrupted(self.baseline.write_with_periodic_syncs(
+        let raw = none_if_interrupted(self.baseline.write_and_count_periodic_syncs(
             ceiling_bytes,
             settings.baseline_shape,
             cadence,

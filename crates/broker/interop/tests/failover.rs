@@ -17,8 +17,8 @@ async fn clients_fail_over_when_the_leader_is_isolated() {
 #[tokio::test]
 async fn clients_fail_over_when_the_leader_is_removed_from_the_cluster() {
     let fixture = FailoverFixture::new(ClientRoute::Direct).await;
-    let peer = &fixture.cluster.nodes[fixture.leader].advertised_peer_address;
-    fixture.cluster.run_admin_command(fixture.leader, &["remove", peer]).unwrap();
+    let peer = &fixture.cluster.nodes[fixture.leader_index].advertised_peer_address;
+    fixture.cluster.run_admin_command(fixture.leader_index, &["remove", peer]).unwrap();
     fixture.assert_clients_resume_within(8, "removed").await;
 }
 
@@ -29,9 +29,9 @@ async fn clients_fail_over_when_the_leader_becomes_a_follower() {
     let leads = |node: usize| {
         fixture.cluster.nodes[node].http_get("/leader").is_some_and(|it| it.contains(" 200 "))
     };
-    let successor = || (0..3).find(|node| *node != fixture.leader && leads(*node));
+    let successor = || (0..3).find(|node| *node != fixture.leader_index && leads(*node));
     until("a successor", successor, Option::is_some);
-    assert!(!leads(fixture.leader));
+    assert!(!leads(fixture.leader_index));
     fixture.isolated.lock().unwrap().take();
     fixture.cluster.await_ready_leader().unwrap();
     fixture.assert_clients_resume_within(8, "deposed").await;
@@ -48,7 +48,7 @@ async fn a_proxy_moves_clients_off_a_frozen_leader() {
 #[tokio::test]
 async fn a_proxy_moves_clients_off_a_killed_leader() {
     let mut fixture = FailoverFixture::new(ClientRoute::ProxyWithoutReconnectDelay).await;
-    fixture.cluster.nodes[fixture.leader].kill();
+    fixture.cluster.nodes[fixture.leader_index].kill();
     fixture.assert_clients_resume_within(8, "killed, with a proxy").await;
     assert!(fixture.serves_new_client_within(8, "killed, with a proxy").await);
 }

@@ -60,7 +60,7 @@ async fn a_consumer_resumes_at_its_stored_offset_after_a_broker_kill() {
             .build();
         producer.init().await.unwrap();
         producer.send(messages(&["a", "b", "c", "d"])).await.unwrap();
-        assert_eq!(receive(&client, 2).await, ["a", "b"]);
+        assert_eq!(consume_and_commit(&client, 2).await, ["a", "b"]);
         client
             .flush_unsaved_buffer(
                 &corelog_interop::id("shop"),
@@ -73,11 +73,11 @@ async fn a_consumer_resumes_at_its_stored_offset_after_a_broker_kill() {
     }
     broker.kill_and_restart();
     let client = broker.client().await;
-    assert_eq!(receive(&client, 2).await, ["c", "d"]);
+    assert_eq!(consume_and_commit(&client, 2).await, ["c", "d"]);
 }
 
 /// Receives a consumer's next `count` messages, committing each one.
-async fn receive(client: &IggyClient, count: usize) -> Vec<String> {
+async fn consume_and_commit(client: &IggyClient, count: usize) -> Vec<String> {
     let mut consumer = client
         .consumer("reader", "shop", "orders", 0)
         .unwrap()

@@ -28,7 +28,7 @@ async fn clients_fail_over_from_a_silent_host_within_a_minute() {
 #[tokio::test]
 async fn a_new_client_cannot_connect_if_its_seed_node_is_dead() {
     let mut fixture = FailoverFixture::new(ClientRoute::Direct).await;
-    fixture.cluster.nodes[fixture.leader].kill();
+    fixture.cluster.nodes[fixture.leader_index].kill();
     fixture.assert_clients_resume_within(8, "killed").await;
     assert!(!fixture.serves_new_client_within(60, "killed").await);
 }

@@ -69,7 +69,7 @@ impl LoadGenerator {
                     // Keep sending until the expiring topic's start offset advances, which shows
                     // that retention works under the current leader.
                     while load
-                        .poll("expiring", 0)
+                        .poll_offsets_and_payloads("expiring", 0)
                         .await
                         .first()
                         .is_none_or(|it| it.0 <= load.expiring_topic_start_offset.get())
@@ -131,7 +131,7 @@ impl LoadGenerator {
         sleep(Duration::from_millis(20)).await;
     }
 
-    async fn poll(&self, topic: &str, offset: u64) -> Vec<(u64, String)> {
+    async fn poll_offsets_and_payloads(&self, topic: &str, offset: u64) -> Vec<(u64, String)> {
         let (s, topic, me) = (id("s"), id(topic), Consumer::default());
         let from = PollingStrategy::offset(offset);
         let poll =
@@ -145,7 +145,9 @@ impl LoadGenerator {
             TOPICS_KEEPING_ALL_MESSAGES.into_iter().zip([self.completed_rounds - 1, 0])
         {
             let mut numbers = Vec::new();
-            while let polled @ [_, ..] = &self.poll(topic, numbers.len() as u64).await[..] {
+            while let polled @ [_, ..] =
+                &self.poll_offsets_and_payloads(topic, numbers.len() as u64).await[..]
+            {
                 for (offset, text) in polled {
                     let number = text[..9].parse().unwrap();
                     assert!(
@@ -170,7 +172,8 @@ impl LoadGenerator {
         names.sort();
         let passing = format!("passing-{}", self.completed_rounds.div_ceil(10));
         assert_eq!(names, ["expiring", "held", "lasting", &passing]);
-        let start = self.poll("expiring", 0).await.first().map_or(0, |first| first.0);
+        let start =
+            self.poll_offsets_and_payloads("expiring", 0).await.first().map_or(0, |first| first.0);
         self.expiring_topic_start_offset.set(self.expiring_topic_start_offset.get().max(start));
     }
 }

@@ -31,7 +31,8 @@ pub fn scrub(config: &Config) -> Result<ScrubReport, ScrubError> {
     let failed = |why: &dyn fmt::Display| ScrubError::Failed(why.to_string());
     let broker = socket::connect(&config.data).map_err(|cause| failed(&cause))?;
     let broker = broker.ok_or_else(|| ScrubError::NotRunning(config.data.clone()))?;
-    let reply = socket::exchange(broker, socket::SCRUB_COMMAND).ok_or(ScrubError::Interrupted)?;
+    let reply = socket::send_and_await_reply(broker, socket::SCRUB_COMMAND)
+        .ok_or(ScrubError::Interrupted)?;
     let numbers = reply.strip_prefix("ok ").into_iter().flat_map(|numbers| numbers.split(' '));
     let numbers: Vec<u64> = numbers.map_while(|number| number.parse().ok()).collect();
     let mut report = ScrubReport::default();

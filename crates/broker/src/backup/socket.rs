@@ -114,7 +114,7 @@ fn connect_abstract(data: &Path) -> io::Result<UnixStream> {
 }
 
 /// Sends `request` and waits for the reply. `None` if the broker stops first.
-pub(super) fn exchange(mut broker: UnixStream, request: &[u8]) -> Option<String> {
+pub(super) fn send_and_await_reply(mut broker: UnixStream, request: &[u8]) -> Option<String> {
     // A broker that refuses early resets the connection, but its reply can still be read.
     let _ = broker.write_all(request).and_then(|()| broker.shutdown(Shutdown::Write));
     let mut reply = Vec::new();
@@ -132,8 +132,8 @@ pub(super) fn request_backup(
         if request.is_self_contained { SELF_CONTAINED_BACKUP_COMMAND } else { BACKUP_COMMAND },
     );
     let request = [verb, to.as_os_str().as_bytes(), b"\0"].concat();
-    let reply =
-        exchange(broker, &request).ok_or_else(|| BackupErrorKind::Interrupted(to.to_owned()))?;
+    let reply = send_and_await_reply(broker, &request)
+        .ok_or_else(|| BackupErrorKind::Interrupted(to.to_owned()))?;
     if let Some(text) = reply.strip_prefix("error ") {
         return Err(BackupErrorKind::Failed(text.to_owned()));
     }
@@ -159,7 +159,10 @@ pub(crate) fn send_losses_command(
     broker: UnixStream,
     request: &losses::Request,
 ) -> Option<losses::Reply> {
-    let reply = exchange(broker, &[LOSSES_COMMAND, &serde_json::to_vec(request).ok()?].concat())?;
+    let reply = send_and_await_reply(
+        broker,
+        &[LOSSES_COMMAND, &serde_json::to_vec(request).ok()?].concat(),
+    )?;
     let refusal = |_| losses::Reply::Failed(reply.trim_start_matches("error ").to_owned());
     Some(serde_json::from_str(&reply).unwrap_or_else(refusal))
 }

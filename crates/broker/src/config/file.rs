@@ -132,7 +132,7 @@ fn closest_key(name: &str) -> Option<&'static str> {
 mod tests {
     use super::*;
 
-    fn parse_error(text: &str) -> (usize, String) {
+    fn parse_error_line_and_message(text: &str) -> (usize, String) {
         parse(text).err().expect("the file is invalid")
     }
 
@@ -151,16 +151,16 @@ mod tests {
 
     #[test]
     fn an_invalid_entry_is_reported_with_its_key_and_line() {
-        let (line, why) = parse_error("shards = 1\n\nzeta = 1\nlisen = \"x\"\n");
+        let (line, why) = parse_error_line_and_message("shards = 1\n\nzeta = 1\nlisen = \"x\"\n");
         assert_eq!((line, why.contains("\"zeta\"")), (3, true), "{why}");
-        let (line, why) = parse_error("\nroot_password = \"secret\"\n");
+        let (line, why) = parse_error_line_and_message("\nroot_password = \"secret\"\n");
         assert_eq!(line, 2);
         assert!(why.contains("CORELOG_ROOT_PASSWORD") && !why.contains("secret"), "{why}");
-        assert_eq!(parse_error("[engine]\nshards = 1\n").0, 1);
-        assert_eq!(parse_error("shards = 1\nshards = 2\n").0, 2);
-        assert_eq!(parse_error("shards = 1\nlisten = \n").0, 2);
-        assert!(parse_error("shards = [1]").1.contains("array"));
-        assert!(parse_error("shards = true").1.contains("boolean"));
-        assert!(parse_error("shards = 1.5").1.contains("float"));
+        assert_eq!(parse_error_line_and_message("[engine]\nshards = 1\n").0, 1);
+        assert_eq!(parse_error_line_and_message("shards = 1\nshards = 2\n").0, 2);
+        assert_eq!(parse_error_line_and_message("shards = 1\nlisten = \n").0, 2);
+        assert!(parse_error_line_and_message("shards = [1]").1.contains("array"));
+        assert!(parse_error_line_and_message("shards = true").1.contains("boolean"));
+        assert!(parse_error_line_and_message("shards = 1.5").1.contains("float"));
     }
 }

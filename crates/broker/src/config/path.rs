@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 /// Replaces a leading `~` or `$HOME` with `home`, and drops the carriage return of a CRLF file. Other
 /// shell syntax at the start is an error, unless a file has that name.
-pub(super) fn expand(text: &OsStr, home: Option<OsString>) -> Result<PathBuf, String> {
+pub(super) fn expand_home_prefix(text: &OsStr, home: Option<OsString>) -> Result<PathBuf, String> {
     let exists = Path::new(text).exists();
     let bytes = text.as_bytes();
     let bytes = bytes.strip_suffix(b"\r").filter(|_| !exists).unwrap_or(bytes);

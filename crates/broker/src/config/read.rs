@@ -24,7 +24,7 @@ pub fn read(
     let mut settings = defaults();
     flags.store_command_in(&mut settings);
     let expand = |name: &str, text: &OsStr| {
-        let expanded = path::expand(text, variable("HOME"));
+        let expanded = path::expand_home_prefix(text, variable("HOME"));
         expanded.map_err(|why| ConfigError::Value { name: name.to_owned(), why })
     };
     settings.backup = settings.backup.map(|to| expand("backup", to.as_os_str())).transpose()?;
@@ -88,9 +88,10 @@ fn set_option(
 ) -> Result<(), String> {
     let invalid = || "the value is not valid UTF-8".to_owned();
     match option.value_name {
-        "DIR" | "FILE" | "URL" => {
-            (option.set)(settings, path::expand(text, home)?.to_str().ok_or_else(invalid)?)
-        }
+        "DIR" | "FILE" | "URL" => (option.set)(
+            settings,
+            path::expand_home_prefix(text, home)?.to_str().ok_or_else(invalid)?,
+        ),
         _ => (option.set)(settings, text.to_str().ok_or_else(invalid)?.trim()),
     }
 }

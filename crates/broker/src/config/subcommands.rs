@@ -70,7 +70,7 @@ const TIERING_OPTIONS: &str =
 const CLUSTER_ADMIN_OPTIONS: &str = "config cluster_listen cluster_advertise cluster_secret_file \
                     cluster_second_secret_file cluster_tls_ca";
 
-fn switch(name: &'static str, help: &'static str) -> Arg {
+fn boolean_flag(name: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
 }
 
@@ -108,7 +108,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         args: || vec![
             Arg::new("destination").value_name("DEST").required(true)
                 .value_parser(value_parser!(PathBuf)).help("A new or empty directory"),
-            switch("self-contained", "Also download the evicted segments, so that the backup needs no bucket"),
+            boolean_flag("self-contained", "Also download the evicted segments, so that the backup needs no bucket"),
         ],
     },
     Subcommand {
@@ -129,10 +129,10 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
                    corelog-broker losses --data data --accept all",
         applicable_option_key_patterns: &[DATA_DIR_OPTIONS, ENGINE_OPTIONS, "tier tier_cache_bytes"],
         args: || vec![
-            switch("full", "Verify every message, including the evicted ones, not only known damage"),
+            boolean_flag("full", "Verify every message, including the evicted ones, not only known damage"),
             Arg::new("accept").long("accept").value_name("ID").num_args(1..).value_delimiter(',')
                 .action(ArgAction::Append).help("Give up these losses, or `all`, after a confirmation"),
-            switch("yes", "Accept without a prompt").requires("accept"),
+            boolean_flag("yes", "Accept without a prompt").requires("accept"),
             Arg::new("timeout").long("timeout").value_name("TIME").value_parser(<Duration as OptionValue>::parse)
                 .help("Stop after this long; by default 1min, or never with --full"),
         ],
@@ -242,7 +242,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         examples: "corelog-broker tier restore --data new --tier s3://logs/node1",
         applicable_option_key_patterns: &[DATA_DIR_OPTIONS, "tier journal"],
         args: || vec![
-            switch("read-only", "Rehearse: neither this command nor a broker on the new directory writes to the bucket"),
+            boolean_flag("read-only", "Rehearse: neither this command nor a broker on the new directory writes to the bucket"),
         ],
     },
     Subcommand {
@@ -253,7 +253,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         examples: "corelog-broker tier take-over --data data --tier s3://logs/node1",
         applicable_option_key_patterns: &[DATA_DIR_OPTIONS, ENGINE_OPTIONS, TIERING_OPTIONS],
         args: || vec![
-            switch("keep-local", "Where the two have diverged, continue with the local messages. The bucket's are \
+            boolean_flag("keep-local", "Where the two have diverged, continue with the local messages. The bucket's are \
                                   kept there, but not served"),
         ],
     },
@@ -288,7 +288,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "This applies only after the broker has logged tier_catalog_outdated.",
         examples: "corelog-broker tier discard --data data",
         applicable_option_key_patterns: &[DATA_DIR_OPTIONS, "tier"],
-        args: || vec![switch("yes", "Delete without a prompt")],
+        args: || vec![boolean_flag("yes", "Delete without a prompt")],
     },
     Subcommand {
         full_name: "print-config",

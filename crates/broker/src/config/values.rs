@@ -29,7 +29,7 @@ pub(super) struct ViaFromStr<T>(pub(super) T);
 /// A limit for which `usize::MAX` means unlimited.
 pub(super) struct OptionalLimit(pub(super) usize);
 
-fn quoted(text: impl Display) -> Option<String> {
+fn quoted_toml_string(text: impl Display) -> Option<String> {
     let mut out = String::from("\"");
     for char in text.to_string().chars() {
         match char {
@@ -48,7 +48,7 @@ impl OptionValue for PathBuf {
     }
 
     fn to_toml(&self) -> Option<String> {
-        quoted(self.display())
+        quoted_toml_string(self.display())
     }
 }
 
@@ -58,7 +58,7 @@ impl OptionValue for Location {
     }
 
     fn to_toml(&self) -> Option<String> {
-        quoted(self)
+        quoted_toml_string(self)
     }
 }
 
@@ -68,7 +68,7 @@ impl OptionValue for SocketAddr {
     }
 
     fn to_toml(&self) -> Option<String> {
-        quoted(self)
+        quoted_toml_string(self)
     }
 }
 
@@ -79,7 +79,7 @@ impl OptionValue for String {
     }
 
     fn to_toml(&self) -> Option<String> {
-        quoted(self)
+        quoted_toml_string(self)
     }
 }
 
@@ -141,7 +141,7 @@ impl OptionValue for SizeInBytes {
         let units = [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
         let unit = units.into_iter().find(|(bytes, _)| self.0 > 0 && self.0.is_multiple_of(*bytes));
         match unit {
-            Some((bytes, unit)) => quoted(format_args!("{}{unit}", self.0 / bytes)),
+            Some((bytes, unit)) => quoted_toml_string(format_args!("{}{unit}", self.0 / bytes)),
             None => Some(self.0.to_string()),
         }
     }
@@ -159,7 +159,7 @@ impl OptionValue for Duration {
     }
 
     fn to_toml(&self) -> Option<String> {
-        quoted(humantime::format_duration(*self))
+        quoted_toml_string(humantime::format_duration(*self))
     }
 }
 
@@ -172,7 +172,7 @@ impl<T: FromStr<Err: Display> + Display> OptionValue for ViaFromStr<T> {
     }
 
     fn to_toml(&self) -> Option<String> {
-        quoted(&self.0)
+        quoted_toml_string(&self.0)
     }
 }
 
@@ -196,7 +196,7 @@ impl OptionValue for DirectIo {
     }
 
     fn to_toml(&self) -> Option<String> {
-        quoted(match self {
+        quoted_toml_string(match self {
             DirectIo::Preferred => "preferred",
             _ => "required",
         })
@@ -214,7 +214,7 @@ impl OptionValue for Pinning {
     }
 
     fn to_toml(&self) -> Option<String> {
-        quoted(match self {
+        quoted_toml_string(match self {
             Pinning::Always => "always",
             Pinning::Never => "never",
             _ => "auto",
@@ -246,7 +246,7 @@ impl OptionValue for Vec<usize> {
 
     fn to_toml(&self) -> Option<String> {
         let all: Vec<String> = self.iter().map(usize::to_string).collect();
-        quoted(all.join(","))
+        quoted_toml_string(all.join(","))
     }
 }
 

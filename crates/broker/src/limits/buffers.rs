@@ -133,7 +133,7 @@ mod tests {
 
     /// Receives a body of `len` copies of `byte` without waiting. Also returns the byte that the
     /// buffer held before.
-    fn receive_body(
+    fn peek_stale_byte_and_receive_body(
         buffers: &BufferPool,
         len: usize,
         byte: u8,
@@ -155,11 +155,11 @@ mod tests {
     #[test]
     fn a_buffer_is_reused_for_similar_sizes_unless_its_body_is_still_referenced() {
         let buffers = buffers();
-        receive_body(&buffers, 10_000, 1);
-        assert_eq!(receive_body(&buffers, 9_500, 2).0, 1);
-        let (before, queued, memory) = receive_body(&buffers, 10_200, 3);
+        peek_stale_byte_and_receive_body(&buffers, 10_000, 1);
+        assert_eq!(peek_stale_byte_and_receive_body(&buffers, 9_500, 2).0, 1);
+        let (before, queued, memory) = peek_stale_byte_and_receive_body(&buffers, 10_200, 3);
         drop(memory);
-        assert_eq!([before, receive_body(&buffers, 10_200, 4).0], [2, 0]);
+        assert_eq!([before, peek_stale_byte_and_receive_body(&buffers, 10_200, 4).0], [2, 0]);
         assert_eq!(queued, vec![3; 10_200]);
     }
 
@@ -167,7 +167,7 @@ mod tests {
     fn spare_and_used_buffers_together_stay_within_the_budget() {
         let buffers = buffers();
         for len in (4_000..2 * BUDGET_BYTES).step_by(1_500) {
-            let received = receive_body(&buffers, len, 1);
+            let received = peek_stale_byte_and_receive_body(&buffers, len, 1);
             assert!(spare_bytes(&buffers) <= BUDGET_BYTES.saturating_sub(len), "during {len}");
             drop(received);
             assert!(spare_bytes(&buffers) <= BUDGET_BYTES, "after {len}");
@@ -177,9 +177,9 @@ mod tests {
     #[test]
     fn only_idle_buffers_are_freed() {
         let buffers = buffers();
-        drop([1, 2, 3].map(|byte| receive_body(&buffers, 8192, byte)));
+        drop([1, 2, 3].map(|byte| peek_stale_byte_and_receive_body(&buffers, 8192, byte)));
         buffers.free_idle();
-        receive_body(&buffers, 8192, 4);
+        peek_stale_byte_and_receive_body(&buffers, 8192, 4);
         for left in [8192, 0] {
             buffers.free_idle();
             assert_eq!(spare_bytes(&buffers), left);

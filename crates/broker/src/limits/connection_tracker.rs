@@ -15,7 +15,7 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(500);
 /// The open connections of one shard.
 #[derive(Default)]
 pub(crate) struct ConnectionTracker {
-    connections: RefCell<HashMap<u64, (Rc<ConnectionActivity>, ConnectionTimers)>>,
+    connections_by_id: RefCell<HashMap<u64, (Rc<ConnectionActivity>, ConnectionTimers)>>,
     next_connection_id: Cell<u64>,
     stop_signal: Signal,
 }
@@ -34,13 +34,13 @@ impl ConnectionTracker {
             (self.next_connection_id.get(), Rc::new(ConnectionActivity::default()));
         self.next_connection_id.set(number + 1);
         let timers = ConnectionTimers::new(activity.snapshot(), Instant::now());
-        self.connections.borrow_mut().insert(number, (Rc::clone(&activity), timers));
+        self.connections_by_id.borrow_mut().insert(number, (Rc::clone(&activity), timers));
         TrackedConnection { tracker: Rc::clone(self), id: number, activity }
     }
 
     /// The number of tracked connections.
     pub(crate) fn count(&self) -> usize {
-        self.connections.borrow().len()
+        self.connections_by_id.borrow().len()
     }
 
     /// Closes the connections that have timed out. The two flags say whether a request is waiting
@@ -56,7 +56,7 @@ impl ConnectionTracker {
             frame_memory_exhausted: frames_exhausted,
             reply_memory_exhausted: replies_exhausted,
         };
-        for (activity, timers) in self.connections.borrow_mut().values_mut() {
+        for (activity, timers) in self.connections_by_id.borrow_mut().values_mut() {
             if let Some(why) = timers.check_timeouts(activity.snapshot(), now, limits, pressure) {
                 activity.request_close(why);
             }
@@ -67,7 +67,7 @@ impl ConnectionTracker {
     /// response.
     pub(crate) fn begin_shutdown(&self) {
         self.stop_signal.set();
-        for (activity, _) in self.connections.borrow().values() {
+        for (activity, _) in self.connections_by_id.borrow().values() {
             if matches!(
                 activity.snapshot().phase,
                 ConnectionPhase::Idle | ConnectionPhase::Handshaking
@@ -100,7 +100,7 @@ impl TrackedConnection {
 
 impl Drop for TrackedConnection {
     fn drop(&mut self) {
-        self.tracker.connections.borrow_mut().remove(&self.id);
+        self.tracker.connections_by_id.borrow_mut().remove(&self.id);
     }
 }
 

@@ -107,8 +107,10 @@ pub(crate) async fn run_request_loop(
     let counters = server.counters();
     if let Some(certificate) = server.shared.tls.as_ref().filter(|_| !socket.is_encrypted()) {
         activity.start_handshake();
-        let accepted =
-            Box::pin(socket.accept_tls(certificate.config(), &server.tls_handshake_permits)).await;
+        let accepted = Box::pin(
+            socket.accept_tls_unless_closed(certificate.config(), &server.tls_handshake_permits),
+        )
+        .await;
         if !accepted.map_err(ConnectionError::Handshake)? {
             return Ok(ConnectionExit::Closed);
         }

@@ -32,7 +32,7 @@ const GROUP_MEMBER_EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// The socket cannot be registered with epoll.
-pub(crate) fn start(server: &Rc<ShardServer>, socket: OwnedFd) -> io::Result<()> {
+pub(crate) fn spawn_accept_loop(server: &Rc<ShardServer>, socket: OwnedFd) -> io::Result<()> {
     let listener = Listener { registration: server.poller.add(socket.as_fd())?, socket };
     let task_server = Rc::clone(server);
     server.shard.spawn(async move {

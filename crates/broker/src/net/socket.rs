@@ -88,7 +88,7 @@ impl Socket {
     ///
     /// # Errors
     /// A socket error, or a failed handshake.
-    pub(crate) async fn accept_tls(
+    pub(crate) async fn accept_tls_unless_closed(
         &mut self,
         config: Arc<ServerConfig>,
         permits: &Rc<MemoryBudget>,
@@ -109,7 +109,7 @@ impl Socket {
             tcp.activity.set_waiting_for_broker(false);
             let mut advanced = Ok(true);
             while tls.is_handshaking() && matches!(advanced, Ok(true)) {
-                advanced = tls.process_ciphertext();
+                advanced = tls.process_ciphertext_if_any();
             }
             yield_now().await;
             drop(permit);
@@ -247,14 +247,14 @@ impl Socket {
         let Some(tls) = &mut self.tls else {
             return self.tcp.receive(&mut self.receive_buffer).await;
         };
-        decrypt(&self.tcp, tls, &mut self.receive_buffer, None).await
+        receive_and_decrypt(&self.tcp, tls, &mut self.receive_buffer, None).await
     }
 
     /// Receives into the start of `into`, and returns the count, or 0 at the end of the stream.
     async fn receive_slice(&mut self, mut into: &mut [u8]) -> io::Result<usize> {
         let Some(tls) = &mut self.tls else { return self.tcp.receive_slice(into).await };
         let remaining = into.len();
-        decrypt(&self.tcp, tls, &mut into, Some(remaining)).await
+        receive_and_decrypt(&self.tcp, tls, &mut into, Some(remaining)).await
     }
 
     /// Sends all of `views`, and drops each one as soon as it is sent.
@@ -306,7 +306,7 @@ impl Socket {
 
 /// Decrypts some bytes, and returns the count, or 0 at the end of the stream. `remaining` is the
 /// missing length of a body, or `None` between frames.
-async fn decrypt(
+async fn receive_and_decrypt(
     tcp: &TcpConnection,
     tls: &mut TlsStream,
     into: &mut impl BufMut,
@@ -372,7 +372,7 @@ mod tests {
     }
 
     /// Returns a frame in which each byte is derived from its position.
-    fn frame(body: usize) -> Vec<u8> {
+    fn patterned_frame(body: usize) -> Vec<u8> {
         (0..HEADER_LEN + body).map(|at| (at % 251) as u8).collect()
     }
 
@@ -380,7 +380,7 @@ mod tests {
     /// after they were received.
     fn count_copied_body_bytes(body: usize, pieces: &[usize]) -> usize {
         let (mut socket, mut other, poller) = connected_pair();
-        let frame = frame(body);
+        let frame = patterned_frame(body);
         let mut rest = &frame[..];
         block_on(async {
             let mut send = |len: usize| {

@@ -81,7 +81,7 @@ pub(super) struct TopicMetrics {
 struct TopicMetricsEntry {
     stream_name: Arc<str>,
     name: Arc<str>,
-    partitions: u64,
+    partition_count: u64,
     size: TopicSize,
     size_rank: TopicRank,
     /// The topic's traffic while it had its own series.
@@ -98,7 +98,7 @@ struct TopicSize {
 
 #[derive(Default)]
 struct TopicRank {
-    score: u64,
+    size_or_traffic_score: u64,
     /// Whether the topic has its own series. `None` until its first scrape.
     has_own_series: Option<bool>,
 }
@@ -136,7 +136,7 @@ impl TopicMetrics {
                 let topic = TopicMetricsEntry {
                     stream_name: Arc::clone(&stream.name),
                     name: info.name,
-                    partitions: info.partitions.len() as u64,
+                    partition_count: info.partitions.len() as u64,
                     ..before.remove(&key).unwrap_or_default()
                 };
                 self.topics.insert(key, topic);
@@ -154,8 +154,10 @@ impl TopicMetrics {
             let ids = (key.stream, key.topic);
             let first = all.partition_point(|(id, _)| (id.stream, id.topic) < ids);
             let own = all[first..].iter().take_while(|(id, _)| (id.stream, id.topic) == ids);
-            let mut size =
-                TopicSize { partitions_of_unknown_size: topic.partitions, ..TopicSize::default() };
+            let mut size = TopicSize {
+                partitions_of_unknown_size: topic.partition_count,
+                ..TopicSize::default()
+            };
             for (_, partition) in own {
                 size.log_bytes += partition.bytes;
                 size.disk_bytes += partition.disk_bytes;
@@ -165,7 +167,7 @@ impl TopicMetrics {
             }
             topic.size = size;
             if partition_stats.is_some() {
-                topic.size_rank.score = size.disk_bytes;
+                topic.size_rank.size_or_traffic_score = size.disk_bytes;
             }
         }
         give_top_ranked_own_series(
@@ -185,7 +187,7 @@ impl TopicMetrics {
         let mut was_aggregated = Vec::with_capacity(self.topics.len());
         for (key, TopicMetricsEntry { traffic_rank: rank, .. }) in &mut self.topics {
             let bytes = recent.get(key).map_or(0, |it| it.bytes_in + it.bytes_out);
-            rank.score = (rank.score as f64 * decay) as u64 + bytes;
+            rank.size_or_traffic_score = (rank.size_or_traffic_score as f64 * decay) as u64 + bytes;
             was_aggregated.push(rank.has_own_series == Some(false));
         }
         give_top_ranked_own_series(
@@ -257,8 +259,8 @@ impl TopicMetrics {
 fn give_top_ranked_own_series<'a>(ranks: impl Iterator<Item = &'a mut TopicRank>, max: usize) {
     let mut ranks = Vec::from_iter(ranks);
     ranks.sort_by_key(|rank| match rank.has_own_series {
-        Some(true) => Reverse((rank.score.saturating_mul(2), true)),
-        _ => Reverse((rank.score, false)),
+        Some(true) => Reverse((rank.size_or_traffic_score.saturating_mul(2), true)),
+        _ => Reverse((rank.size_or_traffic_score, false)),
     });
     for (position, rank) in ranks.into_iter().enumerate() {
         rank.has_own_series = Some(position < max);

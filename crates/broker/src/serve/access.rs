@@ -133,7 +133,7 @@ fn not_found_response(command: Command, status: Status) -> Response {
 /// Refreshes the session's user, and removes the client from the groups that it may no longer use.
 pub(super) fn refresh_session_permissions(server: &ShardServer, session: &mut Session) {
     let Some(login) = &mut session.login else { return };
-    if !login.principal.refresh(&server.shared.users) {
+    if !login.principal.refresh_and_check_changed(&server.shared.users) {
         return;
     }
     let client = login.client;

@@ -331,8 +331,12 @@ fn build_poll(
     command: &PollMessages<'_>,
     consumer: ConsumerKey,
 ) -> Option<Poll> {
-    let PollMessages { strategy: PollingStrategy { kind, value }, count, auto_commit, .. } =
-        *command;
+    let PollMessages {
+        strategy: PollingStrategy { kind, value },
+        max_messages: count,
+        auto_commit,
+        ..
+    } = *command;
     let poll = match kind {
         PollingKind::Offset => Poll::offset(value),
         PollingKind::Timestamp => Poll::timestamp(value),

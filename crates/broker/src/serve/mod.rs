@@ -139,7 +139,7 @@ pub(crate) async fn handle_request(
     {
         return Response::error_in_header(Status::INVALID_FORMAT);
     }
-    if !session.registration.record_activity() {
+    if !session.registration.record_activity_and_check_alive() {
         session.log_out();
         return Response::EvictClient(ClientEvictionReason::GroupMemberTimedOut);
     }

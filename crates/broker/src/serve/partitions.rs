@@ -10,13 +10,15 @@ use crate::wire::response::Response;
 use crate::wire::status::{self, Failure, Status};
 
 pub(super) async fn create(server: &ShardServer, catalog: &Catalog, body: &[u8]) -> HandlerResult {
-    let CreateOrDeletePartitions { topic, count } = CreateOrDeletePartitions::decode(body)?;
+    let CreateOrDeletePartitions { topic, partition_count: count } =
+        CreateOrDeletePartitions::decode(body)?;
     check_partition_count(count, 1)?;
     response_for_change(server, catalog.add_partitions(topic.stream, topic.topic, count).await)
 }
 
 pub(super) async fn delete(server: &ShardServer, catalog: &Catalog, body: &[u8]) -> HandlerResult {
-    let CreateOrDeletePartitions { topic, count } = CreateOrDeletePartitions::decode(body)?;
+    let CreateOrDeletePartitions { topic, partition_count: count } =
+        CreateOrDeletePartitions::decode(body)?;
     check_partition_count(count, 1)?;
     response_for_change(server, catalog.remove_partitions(topic.stream, topic.topic, count).await)
 }
@@ -38,7 +40,7 @@ pub(super) async fn delete_segments(
     permit: AccessPermit<'_>,
     body: &[u8],
 ) -> HandlerResult {
-    let DeleteSegments { topic, partition, count } = DeleteSegments::decode(body)?;
+    let DeleteSegments { topic, partition, segment_count: count } = DeleteSegments::decode(body)?;
     let client = server.engine_client.pinned();
     let id = server.find_partition(topic, partition).map_err(Failure::InReplyBody)?;
     permit.check_covers_topic(server, id.stream, id.topic)?;

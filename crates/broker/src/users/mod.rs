@@ -20,7 +20,7 @@ use std::time::SystemTime;
 
 pub use file::UsersFileError;
 pub(crate) use permissions::{
-    Grant, Grants, PermissionFlags, Permissions, ResourceCreationTimeLookup,
+    Grant, GrantsByResourceId, PermissionFlags, Permissions, ResourceCreationTimeLookup,
 };
 pub(crate) use principal::Principal;
 pub(crate) use store::{DataDirWriteGuard, UserStore};

@@ -48,11 +48,11 @@ impl PermissionFlags {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Permissions {
     pub(crate) global: PermissionFlags,
-    pub(crate) streams: Grants,
+    pub(crate) streams: GrantsByResourceId,
 }
 
 /// Grants by the id of their stream or topic.
-pub(crate) type Grants = BTreeMap<u32, Grant>;
+pub(crate) type GrantsByResourceId = BTreeMap<u32, Grant>;
 
 /// The permissions on one stream or topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,8 +61,8 @@ pub(crate) struct Grant {
     /// The creation time of the stream or topic. `None` if it did not exist when this was granted,
     /// in which case the grant never applies.
     pub(crate) created_us: Option<u64>,
-    #[serde(default, skip_serializing_if = "Grants::is_empty")]
-    pub(crate) topics: Grants,
+    #[serde(default, skip_serializing_if = "GrantsByResourceId::is_empty")]
+    pub(crate) topics: GrantsByResourceId,
 }
 
 /// A function that returns the creation time of the stream, or of the topic in it, that currently
@@ -113,6 +113,6 @@ impl Permissions {
     }
 }
 
-fn find_grant(grants: &Grants, target: Identity) -> Option<&Grant> {
+fn find_grant(grants: &GrantsByResourceId, target: Identity) -> Option<&Grant> {
     grants.get(&target.id).filter(|grant| grant.created_us == Some(target.created_us))
 }

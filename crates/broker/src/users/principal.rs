@@ -35,7 +35,7 @@ impl Principal {
 
     /// Updates the user from the current table in `users`. Returns true if the user has changed or
     /// the login was revoked.
-    pub(crate) fn refresh(&mut self, users: &UserStore) -> bool {
+    pub(crate) fn refresh_and_check_changed(&mut self, users: &UserStore) -> bool {
         let generation = Some(users.table_version());
         let is_expired = self.token.as_ref().is_some_and(Token::is_expired);
         if self.is_revoked || (self.user_table_version == generation && !is_expired) {

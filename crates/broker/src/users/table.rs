@@ -15,7 +15,7 @@ const TOKENS_PER_USER_MAX: usize = 100;
 pub(crate) struct UserTable {
     /// The id of the next user. Ids are never reused.
     pub(super) next_id: u32,
-    users: BTreeMap<u32, Arc<User>>,
+    users_by_id: BTreeMap<u32, Arc<User>>,
     ids_by_name: HashMap<String, u32>,
     ids_by_token_hash: HashMap<String, u32>,
 }
@@ -80,18 +80,19 @@ impl UserTable {
             .values()
             .flat_map(|user| user.tokens.iter().map(|token| (token.sha256.clone(), user.id)))
             .collect();
-        UserTable { next_id, users, ids_by_name: by_name, ids_by_token_hash: by_token }
+        UserTable { next_id, users_by_id: users, ids_by_name: by_name, ids_by_token_hash: by_token }
     }
 
     pub(crate) fn with_root_password(mut self, hash: String) -> UserTable {
-        Arc::make_mut(self.users.get_mut(&ROOT_ID).expect("it cannot be deleted")).password = hash;
+        Arc::make_mut(self.users_by_id.get_mut(&ROOT_ID).expect("it cannot be deleted")).password =
+            hash;
         self
     }
 
     /// Copies the deactivation counts from the previous local table `before`, because they are not
     /// replicated. Also counts the deactivations that this table introduces.
     pub(super) fn with_deactivation_counts_from(mut self, before: &UserTable) -> UserTable {
-        for user in self.users.values_mut() {
+        for user in self.users_by_id.values_mut() {
             let Some(earlier) = before.get(user.id) else { continue };
             let deactivations =
                 earlier.deactivations + u64::from(earlier.is_active && !user.is_active);
@@ -102,11 +103,11 @@ impl UserTable {
 
     /// All users, in the order of their ids.
     pub(crate) fn users(&self) -> impl Iterator<Item = &Arc<User>> {
-        self.users.values()
+        self.users_by_id.values()
     }
 
     pub(crate) fn get(&self, id: u32) -> Option<&Arc<User>> {
-        self.users.get(&id)
+        self.users_by_id.get(&id)
     }
 
     pub(crate) fn get_by_name(&self, name: &str) -> Option<&Arc<User>> {
@@ -133,7 +134,7 @@ impl UserTable {
         &self,
         change: UserChange,
     ) -> Result<(UserTable, Arc<User>), UserChangeError> {
-        let (mut next_id, mut users) = (self.next_id, self.users.clone());
+        let (mut next_id, mut users) = (self.next_id, self.users_by_id.clone());
         let user = match change {
             UserChange::Create(user) => {
                 self.check_name(&user.name, next_id)?;

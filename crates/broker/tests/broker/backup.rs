@@ -24,7 +24,7 @@ use crate::messages::{
 };
 
 const PASSWORD: &str = "only-in-the-backup";
-const DELETE_TOPIC: u8 = 134;
+const DELETE_TOPIC_OPERATION: u8 = 134;
 
 fn start_and_log_in(launcher: Launcher) -> (Process, Client) {
     let program = launcher.start();
@@ -115,7 +115,7 @@ fn a_backup_under_load_restores_messages_offsets_and_users() {
         .run_to_exit()
         .assert_code_and_output(1, "copy is not empty");
     assert_eq!(verify_and_count_messages(&mut client), sent.into_inner());
-    client.execute(DELETE_TOPIC, &encode_topic_path()).expect_ok();
+    client.execute(DELETE_TOPIC_OPERATION, &encode_topic_path()).expect_ok();
     let log = program.terminate();
     for event in ["backup_started", "backup_completed", "backup_failed"] {
         assert!(log.contains(event), "{event}: {log}");
@@ -170,7 +170,10 @@ fn an_interrupted_backup_fails_and_its_incomplete_copy_cannot_be_opened() {
         File::create(data.join("ballast")).unwrap().set_len(8 << 30).unwrap();
         let running = backup_command(&dir, "data", "copy").spawn();
         until("copying", || copy.join("ballast").exists(), |exists| *exists);
-        assert_eq!(client.execute(DELETE_TOPIC, &encode_topic_path()).body_error_code(), 58);
+        assert_eq!(
+            client.execute(DELETE_TOPIC_OPERATION, &encode_topic_path()).body_error_code(),
+            58
+        );
         backup_command(&dir, "data", "second")
             .run_to_exit()
             .assert_code_and_output(1, "another backup is running");

@@ -30,7 +30,7 @@ const BATCH_SIZES_COUNTS_AND_EXPECTED_COPIES: [(u32, usize, Option<f64>); 3] =
 #[test]
 fn the_broker_copies_message_bytes_once_for_a_send_and_not_at_all_for_a_poll() {
     let name = "copies::the_broker_copies_message_bytes_once_for_a_send_and_not_at_all_for_a_poll";
-    if !corelog_testkit::process::rerun_test_in_own_process(name) {
+    if !corelog_testkit::process::isolate_test_and_check_is_child(name) {
         return;
     }
     interpose::assert_copy_counting_works();

@@ -23,7 +23,7 @@ fn pick<T: Clone>(random: &mut Rng, all: &[T]) -> T {
 }
 
 /// Returns valid requests to mutate, as operation, code and body.
-fn valid_requests() -> Vec<(u8, u32, Vec<u8>)> {
+fn valid_operations_codes_and_bodies() -> Vec<(u8, u32, Vec<u8>)> {
     let group = join([&encode_topic_path(), &encode_string_id("g")]);
     let ids = join([&[1, 4, 0, 0, 0, 0], &[1, 4, 0, 0, 0, 0]]);
     let options = join([&[2, 13, 0, 0, 0], b"enforce_fsync", &[3, 1, 0, 0, 0, 1]]);
@@ -127,7 +127,7 @@ fn mutated_frame(
 /// Sends groups of random frames, each followed by a ping, and reads replies until the ping's reply
 /// arrives.
 fn send_mutated_frames(client: &mut Client, seed: u64) {
-    let (mut random, requests) = (Rng::with_seed(seed), valid_requests());
+    let (mut random, requests) = (Rng::with_seed(seed), valid_operations_codes_and_bodies());
     for run in 0..(FRAMES_PER_CLIENT / PIPELINE_DEPTH) as u64 {
         let mut bytes = Vec::new();
         for _ in 0..PIPELINE_DEPTH {

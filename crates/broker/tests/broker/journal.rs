@@ -37,14 +37,14 @@ impl RunningBroker {
 
     /// Starts a broker with the journal, and sends `messages_per_partition` messages to each used
     /// partition.
-    fn start_with_journaled_messages(data: &Path, rounds: u64) -> RunningBroker {
+    fn start_with_journaled_messages(data: &Path, messages_per_partition: u64) -> RunningBroker {
         let mut running = RunningBroker::start(data, JOURNAL_FLAGS);
         create_test_topic(
             &mut running.client,
             PARTITIONS_WITH_MESSAGES + 2,
             &options_block(&[("durability", "persisted")]),
         );
-        running.send_through_journal(0..rounds);
+        running.send_through_journal(0..messages_per_partition);
         running
     }
 
@@ -84,16 +84,16 @@ impl RunningBroker {
     }
 
     /// Checks that every used partition has exactly `expected_count` messages.
-    fn assert_messages_per_partition(&mut self, rounds: u64) {
+    fn assert_messages_per_partition(&mut self, expected_count: u64) {
         for partition in 0..PARTITIONS_WITH_MESSAGES {
             let body = encode_poll(
                 &ENCODED_CONSUMER,
                 Some(partition),
                 PollFrom::First,
-                rounds as u32 + 1,
+                expected_count as u32 + 1,
                 false,
             );
-            let sent: Vec<_> = (0..rounds).map(|at| (at, payload(partition, at))).collect();
+            let sent: Vec<_> = (0..expected_count).map(|at| (at, payload(partition, at))).collect();
             assert_eq!(parse_poll(&self.client.query(100, &body)).messages, sent);
         }
     }
@@ -104,7 +104,7 @@ impl RunningBroker {
     }
 
     /// Stops the broker cleanly and returns its log.
-    fn stop(self) -> String {
+    fn stop_and_get_log(self) -> String {
         self.process.terminate()
     }
 }
@@ -178,7 +178,9 @@ fn acknowledged_messages_survive_kills_with_the_journal_on_and_off() {
         !data.join("journal").exists()
             && partition_dir(&data, PARTITIONS_WITH_MESSAGES + 1).exists()
     );
-    assert!(sum_log_field(&running.stop(), "partition_recovered", "replayed_batches") > 0);
+    assert!(
+        sum_log_field(&running.stop_and_get_log(), "partition_recovered", "replayed_batches") > 0
+    );
 
     let mut running = RunningBroker::start(&data, "");
     running.assert_messages_per_partition(13);
@@ -191,7 +193,7 @@ fn with_lazy_opening_a_missing_partition_directory_fails_readiness_before_any_re
     let mut running = RunningBroker::start(&data, "");
     create_test_topic(&mut running.client, PARTITIONS_WITH_MESSAGES + 1, &[]);
     running.send_to_each_partition(0..1);
-    running.stop();
+    running.stop_and_get_log();
     fs::remove_dir_all(partition_dir(&data, PARTITIONS_WITH_MESSAGES)).unwrap();
     let mut running = RunningBroker::start(&data, "--open-lazily");
     running.http.await_status_and_body(
@@ -200,14 +202,14 @@ fn with_lazy_opening_a_missing_partition_directory_fails_readiness_before_any_re
         &format!("partitions/{PARTITIONS_WITH_MESSAGES}"),
     );
     running.assert_messages_per_partition(1);
-    assert_eq!(sum_log_field(&running.stop(), "engine_opened", "not_clean"), 0);
+    assert_eq!(sum_log_field(&running.stop_and_get_log(), "engine_opened", "not_clean"), 0);
     assert!(!data.join("journal").exists());
 }
 
 #[test]
 fn a_lost_journal_leaves_partitions_read_only_until_the_loss_is_accepted() {
     let (_dir, data) = temp_data_dir();
-    RunningBroker::start_with_journaled_messages(&data, 3).stop();
+    RunningBroker::start_with_journaled_messages(&data, 3).stop_and_get_log();
     fs::remove_file(data.join("journal/0.journal")).unwrap();
     let mut running = RunningBroker::start(&data, JOURNAL_FLAGS);
     let names_the_remedy =
@@ -243,14 +245,14 @@ fn a_lost_journal_leaves_partitions_read_only_until_the_loss_is_accepted() {
     running.send_through_journal(3..6);
     running.assert_messages_per_partition(6);
     running.http.await_status_and_body("/ready", 200, "");
-    assert!(running.stop().contains("journal_loss_accepted"));
+    assert!(running.stop_and_get_log().contains("journal_loss_accepted"));
     assert!(!data.join("journal/accept-loss").exists());
 }
 
 #[test]
 fn accepting_the_loss_of_a_missing_journal_does_not_cover_a_damaged_one_found_later() {
     let (_dir, data) = temp_data_dir();
-    RunningBroker::start_with_journaled_messages(&data, 3).stop();
+    RunningBroker::start_with_journaled_messages(&data, 3).stop_and_get_log();
     let (file, losses) = (
         data.join("journal/0.journal"),
         launcher_without_args().flags("--losses --data").arg(&data),
@@ -304,7 +306,11 @@ fn backups_hold_journaled_messages_and_unused_partitions() {
             .status(),
             0
         );
-        assert_eq!(sum_log_field(&running.stop(), "engine_opened", "not_clean"), 0, "{name}");
+        assert_eq!(
+            sum_log_field(&running.stop_and_get_log(), "engine_opened", "not_clean"),
+            0,
+            "{name}"
+        );
     }
 }
 
@@ -332,7 +338,9 @@ fn a_rebuilt_catalog_keeps_journaled_messages_and_warns_of_unused_partitions() {
         )
         .expect_ok();
     running.assert_messages_per_partition(3);
-    assert!(sum_log_field(&running.stop(), "partition_recovered", "replayed_batches") > 0);
+    assert!(
+        sum_log_field(&running.stop_and_get_log(), "partition_recovered", "replayed_batches") > 0
+    );
 }
 
 #[test]
@@ -342,8 +350,8 @@ fn auto_mode_starts_a_journal_under_load_and_is_the_default_for_new_data_directo
         let mut running = RunningBroker::start(&data, first);
         create_test_topic(&mut running.client, PARTITIONS_WITH_MESSAGES + 1, &options_block(&[]));
         running.send_to_each_partition(0..1);
-        running.stop();
-        RunningBroker::start(&data, "").stop();
+        running.stop_and_get_log();
+        RunningBroker::start(&data, "").stop_and_get_log();
         assert_eq!(data.join("journal-auto").exists(), first.is_empty());
         assert!(
             partition_dir(&data, PARTITIONS_WITH_MESSAGES).exists()

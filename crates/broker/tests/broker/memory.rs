@@ -33,7 +33,7 @@ fn start_with_memory_limit(data: &Path, flags: &str) -> Process {
 /// Runs `clients` producers and as many consumers concurrently, and then the consumers again after
 /// a restart. Each producer sends `batches` batches of `bytes` to its own partition, after one
 /// short message.
-fn assert_memory_below_limit(flags: &str, clients: u32, batches: u64, bytes: usize) {
+fn run_load_and_check_peak_memory(flags: &str, clients: u32, batches: u64, bytes: usize) {
     let (data, short, long) =
         (temp_dir(), encode_batch(&["short"]), encode_batch(&[&"x".repeat(bytes)]));
     let produce = &|mut client: Client, partition| {
@@ -80,12 +80,12 @@ fn assert_memory_below_limit(flags: &str, clients: u32, batches: u64, bytes: usi
 
 #[test]
 fn maximum_size_messages_keep_memory_below_the_limit() {
-    assert_memory_below_limit("--shards 2", 8, 1, 60_000_000);
+    run_load_and_check_peak_memory("--shards 2", 8, 1, 60_000_000);
 }
 
 #[test]
 fn many_megabyte_batches_keep_memory_below_the_limit() {
-    assert_memory_below_limit("--shards 2", 64, 12, 1 << 20);
+    run_load_and_check_peak_memory("--shards 2", 64, 12, 1 << 20);
 }
 
 #[test]

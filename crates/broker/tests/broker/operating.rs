@@ -88,7 +88,7 @@ fn an_unavailable_partition_fails_polls_and_readiness() {
 
 /// Creates a topic, lets `consumer` read one message, and then fills the topic beyond its size
 /// limit.
-fn create_topic_with_stalled_consumer(client: &mut Client, consumer: &[u8]) {
+fn overfill_topic_with_stalled_consumer(client: &mut Client, consumer: &[u8]) {
     create_test_topic(
         client,
         1,
@@ -102,7 +102,7 @@ fn create_topic_with_stalled_consumer(client: &mut Client, consumer: &[u8]) {
 #[test]
 fn an_abandoned_consumer_shows_in_metrics_and_retention_can_ignore_it() {
     let mut broker = TestBroker::start_with(|config| config.metrics = Some(config.listen));
-    create_topic_with_stalled_consumer(&mut broker.log_in(), &ENCODED_CONSUMER);
+    overfill_topic_with_stalled_consumer(&mut broker.log_in(), &ENCODED_CONSUMER);
     broker.http().await_metric_value("corelog_broker_retention_held_bytes", 2_206_997.0);
     broker.http().await_metric_value(
         &format!(r#"{CONSUMER_LAG_METRIC}{{partition="0",kind="consumer",id="1"}}"#),
@@ -118,7 +118,7 @@ fn an_abandoned_consumer_shows_in_metrics_and_retention_can_ignore_it() {
 fn deleting_a_stream_removes_its_consumer_lag_metrics() {
     let broker = TestBroker::start_with(|config| config.metrics = Some(config.listen));
     let mut client = broker.log_in();
-    create_topic_with_stalled_consumer(&mut client, &ENCODED_CONSUMER);
+    overfill_topic_with_stalled_consumer(&mut client, &ENCODED_CONSUMER);
     broker.http().await_metric(CONSUMER_LAG_METRIC, |lag| lag > 0.0);
     client.execute(DELETE_STREAM, &ENCODED_STREAM_ID_0).expect_ok();
     until(
@@ -132,7 +132,7 @@ fn deleting_a_stream_removes_its_consumer_lag_metrics() {
 fn a_stalled_consumer_that_blocks_retention_is_named_in_the_log() {
     let data = temp_dir();
     let program = broker_launcher(&data).start();
-    create_topic_with_stalled_consumer(
+    overfill_topic_with_stalled_consumer(
         &mut log_in(&program),
         &join([&[1], &encode_string_id("nightly-export")]),
     );

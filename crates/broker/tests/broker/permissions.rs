@@ -98,17 +98,21 @@ fn commands_with_permitting_flags(round: usize) -> Vec<(Result<u8, u32>, Vec<u8>
     all.into_iter().map(|(code, body, flags)| (code, body, flags.to_owned())).collect()
 }
 
-fn send_command(client: &mut Client, code: Result<u8, u32>, body: &[u8]) -> Reply {
-    match code {
+fn send_command(client: &mut Client, operation_or_query: Result<u8, u32>, body: &[u8]) -> Reply {
+    match operation_or_query {
         Ok(operation) => client.execute(operation, body),
         Err(query_code) => client.query(query_code, body),
     }
 }
 
 /// Sends a command and returns its error code, from the field in which clients expect a denial.
-fn send_and_get_error_code(client: &mut Client, code: Result<u8, u32>, body: &[u8]) -> u32 {
-    let reply = send_command(client, code, body);
-    if matches!(code, Ok(..160)) { reply.body_error_code() } else { reply.status() }
+fn send_and_get_error_code(
+    client: &mut Client,
+    operation_or_query: Result<u8, u32>,
+    body: &[u8],
+) -> u32 {
+    let reply = send_command(client, operation_or_query, body);
+    if matches!(operation_or_query, Ok(..160)) { reply.body_error_code() } else { reply.status() }
 }
 
 /// Creates the stream, the topic and a group anew, and returns the stream's id.

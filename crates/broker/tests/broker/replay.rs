@@ -13,7 +13,7 @@ use crate::test_broker::TestBroker;
 
 /// The recording omits some sends, so the test has to send those batches itself. This is the
 /// connection id and the sequence number of the first recorded poll that reads them.
-const FIRST_POLL_NEEDING_UNRECORDED_BATCHES: (u64, u64) = (0, 45);
+const CONNECTION_AND_SEQ_AFTER_RECORDING_GAP: (u64, u64) = (0, 45);
 
 #[test]
 fn every_recorded_request_gets_the_recorded_reply() {
@@ -37,7 +37,7 @@ fn replay_recorded_traffic(runtime: Runtime) {
     let mut compared = 0;
     for exchange in load_exchanges() {
         let client = clients.entry(exchange.connection_id).or_insert_with(|| broker.connect());
-        if (exchange.connection_id, exchange.seq) == FIRST_POLL_NEEDING_UNRECORDED_BATCHES {
+        if (exchange.connection_id, exchange.seq) == CONNECTION_AND_SEQ_AFTER_RECORDING_GAP {
             send_unrecorded_batches(broker.log_in());
         }
         client.send_raw(&exchange.request);

@@ -29,7 +29,7 @@ impl<'a> FieldParser<'a> {
         bytes
     }
 
-    fn capture_u32(&mut self, name: &str) -> usize {
+    fn capture_u32_value(&mut self, name: &str) -> usize {
         u32::from_le_bytes(self.capture_field(name, 4).try_into().unwrap()) as usize
     }
 
@@ -41,7 +41,7 @@ impl<'a> FieldParser<'a> {
 
     /// Adds a field with a length prefix of four bytes to the fields to compare.
     fn capture_u32_prefixed(&mut self, name: &str) {
-        let len = self.capture_u32("length");
+        let len = self.capture_u32_value("length");
         self.capture_field(name, len);
     }
 
@@ -53,7 +53,7 @@ impl<'a> FieldParser<'a> {
     fn parse_stream_and_get_topic_count(&mut self) -> usize {
         self.capture_field("stream id", 4);
         self.skip(8);
-        let topics = self.capture_u32("topics");
+        let topics = self.capture_u32_value("topics");
         self.capture_field("size", 8);
         self.capture_field("messages", 8);
         self.capture_u8_prefixed("name");
@@ -64,7 +64,7 @@ impl<'a> FieldParser<'a> {
     fn parse_topic_and_get_partition_count(&mut self) -> usize {
         self.capture_field("topic id", 4);
         self.skip(8);
-        let partitions = self.capture_u32("partitions");
+        let partitions = self.capture_u32_value("partitions");
         for (name, len) in [("expiry", 8), ("compression", 1), ("max size", 8), ("size", 8)] {
             self.capture_field(name, len);
         }
@@ -126,7 +126,7 @@ pub(crate) fn parse_reply_fields(operation: u8, code: u32, body: &[u8]) -> Vec<F
             parser.capture_field("other ports, role, status", 8);
         }
         (2, 13) => {
-            for _ in 0..parser.capture_u32("options") {
+            for _ in 0..parser.capture_u32_value("options") {
                 parser.capture_u8_prefixed("key");
                 parser.capture_field("kind", 1);
                 parser.capture_u32_prefixed("default");
@@ -145,7 +145,7 @@ pub(crate) fn parse_reply_fields(operation: u8, code: u32, body: &[u8]) -> Vec<F
             parser.parse_topic_and_get_partition_count();
         }),
         (2, 300) => parser.parse_topic_with_partitions(),
-        (2, 301) => (0..parser.capture_u32("topics")).for_each(|_| {
+        (2, 301) => (0..parser.capture_u32_value("topics")).for_each(|_| {
             parser.parse_topic_and_get_partition_count();
         }),
         _ => {}

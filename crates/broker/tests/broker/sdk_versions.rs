@@ -8,9 +8,9 @@ use crate::messages::{STREAM, create_test_topic, encode_topic_path, options_bloc
 use crate::reply_fields::parse_reply_fields;
 use crate::test_broker::TestBroker;
 
-fn login_body(version: u32, sdk_version: &str) -> Vec<u8> {
+fn login_body(protocol_version: u32, sdk_version: &str) -> Vec<u8> {
     join([
-        &version.to_le_bytes(),
+        &protocol_version.to_le_bytes(),
         &encode_name("rust-sdk"),
         &encode_name(sdk_version),
         &encode_name("iggy"),

@@ -16,7 +16,7 @@ use crate::messages::{
 };
 
 /// Sends until the connection closes, and returns the acknowledged payloads.
-fn send_until_closed(
+fn send_until_closed_and_collect_acked(
     address: SocketAddr,
     sender_id: usize,
     acknowledged: &AtomicUsize,
@@ -47,7 +47,11 @@ fn messages_acknowledged_before_a_stop_survive_it() {
     let confirmed: Vec<String> = std::thread::scope(|scope| {
         let acknowledged = &acknowledged;
         let senders: Vec<_> = (0..4)
-            .map(|number| scope.spawn(move || send_until_closed(address, number, acknowledged)))
+            .map(|number| {
+                scope.spawn(move || {
+                    send_until_closed_and_collect_acked(address, number, acknowledged)
+                })
+            })
             .collect();
         until("500 answers", || acknowledged.load(Ordering::Relaxed), |count| *count >= 500);
         process.signal(Signal::TERM);

@@ -92,7 +92,7 @@ impl TierFixture {
             1,
             &options_block(&[("segment_size", "1MiB"), ("durability", "persisted")]),
         );
-        running.send(0..messages);
+        running.send_messages(0..messages);
         running.await_tier_metric("evicted_segments_total", (messages - 1) / 4);
         // The counter rises before the files are removed.
         until("one local segment", || self.local_segment_names(), |names| names.len() == 1);
@@ -107,7 +107,7 @@ impl TierFixture {
 }
 
 /// Returns a payload that fills a quarter of a segment.
-fn payload(offset: u64) -> String {
+fn quarter_segment_payload(offset: u64) -> String {
     format!("{offset:8}").repeat(32 << 10)
 }
 
@@ -116,9 +116,13 @@ fn poll_body_from(offset: u64) -> Vec<u8> {
 }
 
 impl RunningBroker {
-    fn send(&mut self, offsets: std::ops::Range<u64>) {
+    fn send_messages(&mut self, offsets: std::ops::Range<u64>) {
         offsets.for_each(|at| {
-            assert_eq!(send(&mut self.client, &partition_selector(0), &[&payload(at)]).status(), 0)
+            assert_eq!(
+                send(&mut self.client, &partition_selector(0), &[&quarter_segment_payload(at)])
+                    .status(),
+                0
+            )
         });
     }
 
@@ -130,7 +134,10 @@ impl RunningBroker {
                 return next;
             }
             for (offset, message) in messages {
-                assert!(offset == next && message == payload(offset), "{offset} at {next}");
+                assert!(
+                    offset == next && message == quarter_segment_payload(offset),
+                    "{offset} at {next}"
+                );
                 next += 1;
             }
         }
@@ -161,12 +168,12 @@ fn a_restore_from_the_bucket_includes_users_and_makes_the_previous_owner_unready
         .assert_code_and_output(0, "first offset 0, next offset 8, 2 segments");
     assert!(fixture.path("new/root-password").exists());
     fixture.restore_command("new").run_to_exit().assert_code_and_output(1, "is not empty");
-    former.send(10..13);
+    former.send_messages(10..13);
     former.http.await_status_and_body("/ready", 503, "owns the bucket");
     drop(former);
     let mut restored = fixture.start_broker("new", "");
     Client::connect(restored.listen).log_in_with("1.0", &["alice", USER_PASSWORD]).expect_ok();
-    restored.send(8..9);
+    restored.send_messages(8..9);
     assert_eq!(restored.verify_messages_and_get_end_offset(0), 9);
 }
 
@@ -175,7 +182,7 @@ fn kills_during_uploads_evictions_and_restores_lose_nothing() {
     let (fixture, mut rng) = (TierFixture::new(), fastrand::Rng::with_seed(1));
     let (mut end, mut running) = (5, fixture.start_with_evicted_messages(5));
     for _ in 0..8 {
-        running.send(end..end + 24);
+        running.send_messages(end..end + 24);
         // The delay selects the step that the kill interrupts. Any outcome must pass.
         sleep(Duration::from_millis(rng.u64(..60)));
         drop(running);
@@ -228,7 +235,7 @@ fn polls_that_wait_for_an_unresponsive_object_store_hold_no_reply_memory() {
         .iter_mut()
         .for_each(|client| client.send_raw(&client.encode_frame(2, 100, &poll_body_from(0))));
     running.await_tier_metric("fetches_total", 1);
-    running.send(6..12);
+    running.send_messages(6..12);
     assert_eq!(running.verify_messages_and_get_end_offset(4), 12);
     for socket in waiting.iter().map(Client::socket) {
         socket.set_nonblocking(true).unwrap();

@@ -16,7 +16,12 @@ use crate::launch::{broker_launcher, log_in, temp_dir};
 use crate::messages::options_block;
 use crate::test_broker::TestBroker;
 
-fn change_password(client: &mut Client, user: &str, current: &str, new: &str) -> u32 {
+fn change_password_and_get_error_code(
+    client: &mut Client,
+    user: &str,
+    current: &str,
+    new: &str,
+) -> u32 {
     client
         .execute(144, &join([&encode_string_id(user), &encode_name(current), &encode_name(new)]))
         .body_error_code()
@@ -108,8 +113,11 @@ fn each_invalid_user_change_gets_its_error_code_and_leaves_the_users_file_unchan
 fn a_changed_password_replaces_the_old_one_at_once_and_after_a_restart() {
     let mut broker = TestBroker::start();
     let mut alice = create_user_and_log_in(&broker, "alice", &[0]);
-    assert_eq!(change_password(&mut alice, "alice", USER_PASSWORD, "hers"), 0);
-    assert_eq!(change_password(&mut broker.log_in(), "iggy", PASSWORD, "roots"), 0);
+    assert_eq!(change_password_and_get_error_code(&mut alice, "alice", USER_PASSWORD, "hers"), 0);
+    assert_eq!(
+        change_password_and_get_error_code(&mut broker.log_in(), "iggy", PASSWORD, "roots"),
+        0
+    );
     assert_eq!(alice.query(20, &[]).status(), 0, "her connection goes on");
     for _ in 0..2 {
         for (user, old, new) in [("alice", USER_PASSWORD, "hers"), ("iggy", PASSWORD, "roots")] {
@@ -127,7 +135,8 @@ fn password_changes_count_towards_the_failed_login_limit() {
     let broker = TestBroker::start_with(|config| config.clients.failed_logins = 2);
     let mut admin =
         create_user_and_log_in(&broker, "admin", &encode_permissions(&["manage_users"], 0, 0));
-    let codes = ["one", "two", PASSWORD].map(|it| change_password(&mut admin, "iggy", it, "new"));
+    let codes = ["one", "two", PASSWORD]
+        .map(|it| change_password_and_get_error_code(&mut admin, "iggy", it, "new"));
     assert_eq!(codes, [42, 42, 58]);
 }
 

@@ -232,7 +232,7 @@ impl TestCluster {
             let leader = self.running_nodes().find(|node| self.http(*node).get("/leader").0 == 200);
             leader.ok_or_else(|| {
                 self.running_nodes()
-                    .map(|node| (node, self.probe_readiness(node)))
+                    .map(|node| (node, self.readiness_status_and_body(node)))
                     .collect::<Vec<_>>()
             })
         };
@@ -243,7 +243,8 @@ impl TestCluster {
     pub(crate) fn await_all_caught_up(&self) {
         let observe = || {
             let applied = self.applied_index(self.await_leader());
-            let state = |node| (node, self.applied_index(node), self.probe_readiness(node));
+            let state =
+                |node| (node, self.applied_index(node), self.readiness_status_and_body(node));
             (applied, self.running_nodes().map(state).collect::<Vec<_>>())
         };
         until("ready nodes with the leader's entries", observe, |(last, nodes)| {
@@ -255,7 +256,7 @@ impl TestCluster {
         self.http(node).metric("corelog_broker_cluster_applied_index") as u64
     }
 
-    pub(crate) fn probe_readiness(&self, node: usize) -> (u16, String) {
+    pub(crate) fn readiness_status_and_body(&self, node: usize) -> (u16, String) {
         self.http(node).get("/ready")
     }
 

@@ -109,12 +109,12 @@ pub(crate) struct FeatureLevelInfo {
 /// that id is 0. A refusal is returned as a `PermissionDenied` error.
 pub(crate) async fn request(
     credentials: &Credentials,
-    from: u64,
+    sender_node_id: u64,
     address: &str,
     request: &Request,
     timeout: Duration,
 ) -> io::Result<(Reply, Connection)> {
-    let mut connection = credentials.dial(from, address).await?;
+    let mut connection = credentials.dial(sender_node_id, address).await?;
     connection.writer.send(request, &[], IO_TIMEOUT).await?;
     match connection.reader.receive(timeout).await? {
         Reply::Refused(why) => Err(io::Error::new(io::ErrorKind::PermissionDenied, why)),

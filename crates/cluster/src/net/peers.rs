@@ -146,7 +146,7 @@ struct PeerState {
     round_trips: [Duration; ROUND_TRIP_SAMPLES],
     /// The highest `CatchUpProgressReport::position` that the peer has reported, and the time when
     /// it first did so.
-    highest_reported_progress: Option<((u64, u64), Instant)>,
+    furthest_catch_up_position: Option<((u64, u64), Instant)>,
 }
 
 impl Peers {
@@ -221,7 +221,7 @@ impl Peers {
 
     /// Tries to connect to each unreachable peer at each of `addresses`, and remembers an address
     /// that works. Returns true if any peer is found.
-    pub(crate) async fn probe_for_unreachable_peers(&self, addresses: &[String]) -> bool {
+    pub(crate) async fn try_rediscover_unreachable_peers(&self, addresses: &[String]) -> bool {
         let probe = async |(id, address): (u64, &String)| {
             self.address(id)
                 .filter(|dialled| dialled != address && self.recent_report(id).is_none())?;
@@ -261,7 +261,7 @@ impl Peers {
             .and(self.report_details_and_local_append_bytes(id))?
             .0
             .progress?;
-        Some((progress, self.with_peer(id, |peer_state| peer_state.highest_reported_progress)??.1))
+        Some((progress, self.with_peer(id, |peer_state| peer_state.furthest_catch_up_position)??.1))
     }
 
     /// Returns bounds on a node's current time, assuming that its clock has not jumped since its
@@ -303,8 +303,8 @@ impl Peers {
             self.with_peer(id, |peer_state| {
                 peer_state.last_report = Some((report, Instant::now()));
                 let position = details.as_ref().and_then(|it| Some(it.progress.as_ref()?.position));
-                if position > peer_state.highest_reported_progress.map(|it| it.0) {
-                    peer_state.highest_reported_progress = position.zip(Some(Instant::now()));
+                if position > peer_state.furthest_catch_up_position.map(|it| it.0) {
+                    peer_state.furthest_catch_up_position = position.zip(Some(Instant::now()));
                 }
                 peer_state.report_details_and_local_append_bytes = details.zip(Some(completed));
                 peer_state.round_trips.rotate_right(1);

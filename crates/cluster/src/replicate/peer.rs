@@ -90,7 +90,7 @@ impl PeerClient {
     /// Returns true if the stream has been idle for so long that it must continue on a new
     /// connection, before the follower closes this one. The error is the last response: a rejection
     /// or a failure.
-    async fn send_appends_pipelined(
+    async fn pipeline_appends_and_check_idle(
         &mut self,
         mut requests: impl Stream<Item = AppendEntriesRequest<Types>> + Unpin,
         responses: &mpsc::Sender<AppendRpcResult>,
@@ -168,7 +168,7 @@ impl NetStreamAppend<Types> for PeerClient {
             let (mut requests, mut ended) =
                 (commit_pacing::pace_commit_announcements(requests).boxed(), Ok(true));
             while matches!(ended, Ok(true)) {
-                ended = self.send_appends_pipelined(&mut requests, &responses).await;
+                ended = self.pipeline_appends_and_check_idle(&mut requests, &responses).await;
             }
             if let Err(last) = ended {
                 let _ = responses.send(last).await;

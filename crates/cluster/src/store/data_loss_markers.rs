@@ -14,7 +14,7 @@ const MARKER_DIR: &str = "shortened";
 /// Creates a marker if the partition's `end` is below `committed`. Returns true in that case, or if
 /// the partition was marked earlier, as by an interrupted startup. `dir` is the cluster's
 /// directory.
-pub(super) fn mark_if_committed_batches_lost(
+pub(super) fn detect_and_mark_committed_data_loss(
     dir: &Path,
     partition: PartitionIncarnation,
     end: u64,

@@ -175,7 +175,8 @@ impl Store {
         let (mut next, physical_end) = self.with_partition_state(partition, |it| {
             (gap.start.max(it.start_offset), it.end_including_batches_without_entries())
         });
-        let inline = self.state().batches_stored_in_wal(partition, next.max(physical_end)..gap.end);
+        let inline =
+            self.state().wal_batches_with_wal_offsets(partition, next.max(physical_end)..gap.end);
         if next >= physical_end && inline.is_empty() {
             return Ok(());
         }
@@ -187,7 +188,7 @@ impl Store {
         next = next.max(bounds.local_start);
         let mut copy = QuarantineWriter {
             dir: self.quarantine.lock().await.dir(partition.id()),
-            written_range: None,
+            written_start_offset_and_end: None,
         };
         while next < physical_end {
             match self.read_local(partition, next, READ_CHUNK_BYTES).await? {
@@ -219,15 +220,20 @@ impl Store {
 struct QuarantineWriter {
     dir: PathBuf,
     /// The first offset and the end of the batches that were written to the file so far.
-    written_range: Option<(u64, PartitionLogEnd)>,
+    written_start_offset_and_end: Option<(u64, PartitionLogEnd)>,
 }
 
 impl QuarantineWriter {
     async fn append(&mut self, batch: &Batch, body: Bytes) -> io::Result<()> {
-        let (dir, path, is_new) =
-            (self.dir.clone(), self.dir.join(TEMP_FILE_NAME), self.written_range.is_none());
-        self.written_range =
-            Some((self.written_range.map_or(batch.base, |(first, _)| first), batch.end));
+        let (dir, path, is_new) = (
+            self.dir.clone(),
+            self.dir.join(TEMP_FILE_NAME),
+            self.written_start_offset_and_end.is_none(),
+        );
+        self.written_start_offset_and_end = Some((
+            self.written_start_offset_and_end.map_or(batch.base, |(first, _)| first),
+            batch.end,
+        ));
         let write = move || {
             if is_new {
                 durable::create_dir(&dir, 0o755)?;
@@ -244,7 +250,9 @@ impl QuarantineWriter {
     /// Gives the file its final name. The name identifies the batches, so a retry overwrites only a
     /// copy of the same batches.
     async fn finish(self, why: DiscardReason) -> io::Result<()> {
-        let Some((first, PartitionLogEnd { offset, timestamp })) = self.written_range else {
+        let Some((first, PartitionLogEnd { offset, timestamp })) =
+            self.written_start_offset_and_end
+        else {
             return Ok(());
         };
         let name = match why {

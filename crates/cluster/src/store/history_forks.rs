@@ -45,7 +45,7 @@ impl HistoryFork {
     }
 
     /// Parses a file name into the partition's incarnation and the fork.
-    fn parse(name: &str) -> Option<(u64, HistoryFork)> {
+    fn parse_incarnation_and_fork(name: &str) -> Option<(u64, HistoryFork)> {
         let mut numbers = name.splitn(3, '-').map(|it| it.parse().ok());
         Some((
             numbers.next()??,
@@ -97,9 +97,10 @@ fn partition_dir(data: &Path, id: PartitionId) -> PathBuf {
 
 /// True unless every partition in the data directory is known to have its latest generation. Blocks.
 pub(super) fn may_have_stale_partition_dir(data: &Path, catalog: &Catalog) -> bool {
-    let Ok(forks) =
-        parse_file_names(&data.join(DIRECTORY).join(FORK_MARKERS_DIR), HistoryFork::parse)
-    else {
+    let Ok(forks) = parse_file_names(
+        &data.join(DIRECTORY).join(FORK_MARKERS_DIR),
+        HistoryFork::parse_incarnation_and_fork,
+    ) else {
         return true;
     };
     let latest: HashMap<u64, HistoryFork> = forks.into_iter().collect();
@@ -120,7 +121,8 @@ impl Store {
             .map(|partition| (partition.incarnation(), partition))
             .collect();
         let (dir, mut has_obsolete) = (self.dir.join(FORK_MARKERS_DIR), false);
-        for (incarnation, fork) in parse_file_names(&dir, HistoryFork::parse)? {
+        for (incarnation, fork) in parse_file_names(&dir, HistoryFork::parse_incarnation_and_fork)?
+        {
             match partitions.get(&incarnation) {
                 Some(partition) => self
                     .with_partition_state(*partition, |progress| progress.history_forks.push(fork)),
@@ -129,7 +131,7 @@ impl Store {
         }
         if has_obsolete {
             durable::remove_matching(&dir, |name| {
-                HistoryFork::parse(name)
+                HistoryFork::parse_incarnation_and_fork(name)
                     .is_some_and(|(incarnation, _)| !partitions.contains_key(&incarnation))
             })?;
         }
@@ -258,10 +260,16 @@ mod tests {
     fn fork_and_generation_file_names_keep_their_format() {
         let fork = HistoryFork { generation: 2, divergence_offset: 100 };
         assert_eq!(
-            (&*fork.file_name(7), HistoryFork::parse("7-2-100")),
+            (&*fork.file_name(7), HistoryFork::parse_incarnation_and_fork("7-2-100")),
             ("7-2-100", Some((7, fork)))
         );
-        assert_eq!([HistoryFork::parse("7-2"), HistoryFork::parse("7-2-100-1")], [None, None]);
+        assert_eq!(
+            [
+                HistoryFork::parse_incarnation_and_fork("7-2"),
+                HistoryFork::parse_incarnation_and_fork("7-2-100-1")
+            ],
+            [None, None]
+        );
         assert_eq!(generation_file_name(2), "00000000000000000002.generation");
         assert_eq!(parse_generation_file_name("00000000000000000002.generation"), Some(2));
     }

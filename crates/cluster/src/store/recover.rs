@@ -274,7 +274,7 @@ impl Store {
                 (it.stored_end_offset, it.committed_end_offset) =
                     (bounds.end, committed.max(bounds.visible))
             });
-            let is_shortened = data_loss_markers::mark_if_committed_batches_lost(
+            let is_shortened = data_loss_markers::detect_and_mark_committed_data_loss(
                 &self.dir, partition, bounds.end, committed,
             )
             .map_err(partition_error(partition))?;

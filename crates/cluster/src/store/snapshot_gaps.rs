@@ -91,7 +91,7 @@ impl Store {
         }
         let has_next = next.is_some_and(|batch| self.state().has_entry_for_batch(batch));
         let proven = if has_next { gap_end } else { proven.min(gap_end) };
-        let inline = self.state().batches_stored_in_wal(partition, physical_end..proven);
+        let inline = self.state().wal_batches_with_wal_offsets(partition, physical_end..proven);
         let (mut inline_reader, mut pending) =
             (InlineBatchReader::default(), PendingCalls::default());
         for (batch, at) in inline {

@@ -164,7 +164,7 @@ impl StoreState {
 
     /// Returns the batches of `partition` that are stored in the Raft WAL and overlap `offsets`,
     /// each with its offset in the Raft WAL.
-    pub(super) fn batches_stored_in_wal(
+    pub(super) fn wal_batches_with_wal_offsets(
         &self,
         partition: PartitionIncarnation,
         offsets: Range<u64>,

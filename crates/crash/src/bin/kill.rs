@@ -103,10 +103,10 @@ fn main() -> ExitCode {
         deadline: args
             .minutes
             .map(|minutes| begin + Duration::from_secs_f64(0_f64.max(minutes * 60.0).min(1e9))),
-        partitions: args.partitions,
+        partitions_per_topic: args.partitions,
         shards: args.shards,
         uses_journal: args.journal,
-        producers: args.producers,
+        producers_per_kind: args.producers,
         copy_data_before_recovery: args.copies,
     };
     let (summary, result) = campaign.run();

@@ -123,7 +123,9 @@ fn main() -> ExitCode {
             run_with_parent_death_signal(|| replica::run_recorded_replica(seed, &dir))
         }
         PowerCutCommand::VerifyReplica { seed, dir, done, begun } => {
-            run_with_parent_death_signal(|| replica::verify(seed, &dir, done, begun))
+            run_with_parent_death_signal(|| {
+                replica::verify_after_power_cut(seed, &dir, done, begun)
+            })
         }
     };
     match done {

@@ -93,7 +93,7 @@ fn main() -> ExitCode {
         Some(ChildCommand::Write { dir, ending }) => {
             write_reference_dir(dir, (*ending).into(), args.journal).map(|()| true)
         }
-        None => run_selected_cases(&args),
+        None => run_cases_and_check_all_pass(&args),
     };
     match done {
         Ok(true) => ExitCode::SUCCESS,
@@ -106,7 +106,7 @@ fn main() -> ExitCode {
 }
 
 /// Runs the selected cases. Returns whether all of them passed.
-fn run_selected_cases(args: &Args) -> Result<bool, Error> {
+fn run_cases_and_check_all_pass(args: &Args) -> Result<bool, Error> {
     let dir = args.dir.as_deref().ok_or("--dir is missing")?;
     let endings =
         args.ending.map_or(vec![WriterExitArg::Clean, WriterExitArg::Killed], |end| vec![end]);

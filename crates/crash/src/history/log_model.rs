@@ -26,7 +26,7 @@ enum BatchState {
 #[derive(Debug, Clone)]
 struct Submission {
     /// The batch's index in the order of submission.
-    order: u64,
+    submission_index: u64,
     level: Ack,
     state: BatchState,
     /// An exclusive upper bound for the batch's offset. It is set to the log's end at the first
@@ -132,7 +132,7 @@ impl LogModel {
             .iter()
             .filter(|(_, submission)| submission.state != BatchState::Absent)
             .collect();
-        exported.sort_by_key(|(_, submission)| submission.order);
+        exported.sort_by_key(|(_, submission)| submission.submission_index);
         let submitted =
             exported.iter().map(|(key, _)| Event::AppendSubmitted { partition, key: **key, level });
         let acked = self.batches_by_offset.iter().map(|(base, known)| {
@@ -151,7 +151,7 @@ impl LogModel {
     ) -> Result<(), LogViolation> {
         let level = effective_ack_level(self.enforce_fsync, level);
         let submission = Submission {
-            order: self.submission_count,
+            submission_index: self.submission_count,
             level,
             state: BatchState::Pending,
             offset_limit: u64::MAX,
@@ -418,7 +418,8 @@ impl LogModel {
     fn check_no_gaps_in_producer_sequences(&self, end: u64) -> Result<(), LogViolation> {
         let mut last: HashMap<u32, (u64, u64)> = HashMap::new();
         for key in &self.batches_submitted_in_current_run {
-            if let Submission { order, state: BatchState::Stored(base), .. } = self.submissions[key]
+            if let Submission { submission_index: order, state: BatchState::Stored(base), .. } =
+                self.submissions[key]
                 && base < end
             {
                 let seen = last.entry(key.producer).or_insert((order, base));
@@ -426,7 +427,7 @@ impl LogModel {
             }
         }
         for key in &self.batches_submitted_in_current_run {
-            let Submission { order, state, .. } = self.submissions[key];
+            let Submission { submission_index: order, state, .. } = self.submissions[key];
             if let Some((later, base)) = last.get(&key.producer)
                 && state == BatchState::Pending
                 && order < *later
@@ -493,7 +494,7 @@ impl<'a> LogVerifier<'a> {
             let expected = format!("a time after {}, of the batch before", self.last_timestamp);
             return Err(LogViolation::at_offset(next, expected, known.time));
         }
-        let order = self.log.submissions[&known.key].order;
+        let order = self.log.submissions[&known.key].submission_index;
         if let Some(last) = self.last_submission_index_by_producer.insert(known.key.producer, order)
             && last >= order
         {

@@ -123,7 +123,7 @@ impl StreamModel {
             part.batches.iter_mut().for_each(|(_, level)| *level = Ack::Durable);
             for offset in part.offsets_by_consumer.values_mut() {
                 *offset = ConsumerOffsetModel {
-                    durable_value: offset.latest(),
+                    durable_value: offset.latest_offset(),
                     non_durable_values: Vec::new(),
                 };
             }
@@ -160,7 +160,7 @@ impl StreamModel {
             offsets_by_consumer: part
                 .offsets_by_consumer
                 .iter()
-                .filter_map(|(consumer_id, o)| Some((*consumer_id, o.latest()?)))
+                .filter_map(|(consumer_id, o)| Some((*consumer_id, o.latest_offset()?)))
                 .collect(),
         };
         let topic = |(id, topic): (&u32, &TopicModel)| {
@@ -365,7 +365,7 @@ fn apply_change(
 }
 
 impl ConsumerOffsetModel {
-    fn latest(&self) -> Option<u64> {
+    fn latest_offset(&self) -> Option<u64> {
         self.non_durable_values.last().copied().unwrap_or(self.durable_value)
     }
 }
@@ -406,7 +406,7 @@ impl PartitionModel {
     fn record_trim(&mut self, start: u64) -> Result<(), LogViolation> {
         self.check_start_offset(start, start)?;
         let lowest =
-            self.offsets_by_consumer.values().filter_map(ConsumerOffsetModel::latest).min();
+            self.offsets_by_consumer.values().filter_map(ConsumerOffsetModel::latest_offset).min();
         if lowest.is_some_and(|lowest| start > self.start_offset && start > lowest + 1) {
             let expected = format!("everything above {lowest:?}, which a consumer has stored");
             return Err(LogViolation::at_offset(start, expected, "deleted up to here"));
@@ -513,7 +513,7 @@ impl PartitionModel {
             self.offsets_by_consumer.keys().chain(observed.offsets_by_consumer.keys())
         {
             let stored = self.offsets_by_consumer.get(consumer_id).unwrap_or(&unknown);
-            let mut allowed: Vec<_> = vec![stored.latest()];
+            let mut allowed: Vec<_> = vec![stored.latest_offset()];
             if crashed {
                 allowed.push(stored.durable_value);
                 allowed.extend(&stored.non_durable_values);

@@ -86,7 +86,7 @@ impl Fixture {
         }
     }
 
-    fn verify(&mut self) -> Result<u64, Violation> {
+    fn verify_and_count_batches(&mut self) -> Result<u64, Violation> {
         let mut verifier = self.history.start_log_verification(self.id, 0)?;
         for stored in &self.stored_batches {
             verifier.check_batch(stored)?;
@@ -96,7 +96,7 @@ impl Fixture {
 
     fn verify_after(&mut self, crash: Crash) -> Result<u64, Violation> {
         self.history.record_crash(crash);
-        self.verify()
+        self.verify_and_count_batches()
     }
 
     /// Asserts that `result` is a violation at `offset` whose message contains `words`.
@@ -121,7 +121,7 @@ fn a_kill_may_lose_a_suffix_that_was_not_acknowledged_as_written() {
         fixture.submit(key(5), Ack::Durable);
         fixture.lose_last_batches(lost);
         assert_eq!(fixture.verify_after(Crash::Kill), Ok(5 - lost as u64));
-        assert_eq!(fixture.verify(), Ok(5 - lost as u64), "twice");
+        assert_eq!(fixture.verify_and_count_batches(), Ok(5 - lost as u64), "twice");
     }
 }
 

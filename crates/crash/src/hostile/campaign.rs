@@ -23,7 +23,9 @@ use corelog_io::sim::Rng;
 
 use super::faults::{self, FaultPeriod};
 use super::fixture::{builder, create_topics, empty_histories, empty_histories_with_generator};
-use super::traffic::{Traffic, TrafficCounters, TrafficCounts, await_drain, verify_partition};
+use super::traffic::{
+    Traffic, TrafficCounters, TrafficCounts, verify_partition, wait_and_check_drained,
+};
 use super::{FaultResponse, FileRole, FuseDisk};
 use crate::damage_events;
 use crate::history::{Crash, History};
@@ -181,13 +183,13 @@ struct Round<'a> {
     random: Rng,
     uses_journal: bool,
     /// How the engine is opened in the current run.
-    setup: Setup,
+    engine_setup: Setup,
     was_opened_during_faults: bool,
     /// The steps of the round, for the failure report. It is a file so that it is also available
     /// after a hang.
     step_log: fs::File,
     /// The texts of the OS errors injected so far, which the engine's error messages may name.
-    injected_errors: BTreeSet<String>,
+    injected_error_messages: BTreeSet<String>,
 }
 
 impl<'a> Round<'a> {
@@ -207,10 +209,10 @@ impl<'a> Round<'a> {
             seed,
             random,
             uses_journal: journal,
-            setup,
+            engine_setup: setup,
             was_opened_during_faults: false,
             step_log: log,
-            injected_errors: BTreeSet::new(),
+            injected_error_messages: BTreeSet::new(),
         })
     }
 
@@ -222,7 +224,8 @@ impl<'a> Round<'a> {
             false => empty_histories(self.seed, replay),
         };
         for run_number in 0..self.random.between(1, 3) as u32 {
-            partition_histories = self.run_engine(run_number, partition_histories, summary)?;
+            partition_histories =
+                self.run_engine_under_faults(run_number, partition_histories, summary)?;
         }
         // The last run has no faults, so everything in it must succeed.
         let engine = self.open_engine(false, &partition_histories, summary)?;
@@ -230,7 +233,7 @@ impl<'a> Round<'a> {
         engine.close_blocking().map_err(|error| format!("the last close: {error}"))
     }
 
-    fn run_engine(
+    fn run_engine_under_faults(
         &mut self,
         run_number: u32,
         mut partition_histories: Histories,
@@ -272,7 +275,7 @@ impl<'a> Round<'a> {
     }
 
     fn random_faults(&mut self) -> FaultPeriod {
-        match self.setup.journal_bytes {
+        match self.engine_setup.journal_bytes {
             Some(_) => faults::random_workload_faults_with_journal(&mut self.random),
             None => faults::random_workload_faults(&mut self.random),
         }
@@ -298,7 +301,8 @@ impl<'a> Round<'a> {
             if let FaultResponse::Errno(errno) | FaultResponse::Held { then: Some(errno) } =
                 rule.fault
             {
-                self.injected_errors.insert(io::Error::from_raw_os_error(errno).to_string());
+                self.injected_error_messages
+                    .insert(io::Error::from_raw_os_error(errno).to_string());
             }
         }
         self.disk.inject_faults(&period.rules);
@@ -318,11 +322,11 @@ impl<'a> Round<'a> {
         summary: &mut CampaignStats,
     ) -> Result<Engine, String> {
         if self.uses_journal {
-            self.setup = Setup::random(&mut self.random);
-            self.write_to_step_log(format!("{:?}", self.setup));
+            self.engine_setup = Setup::random(&mut self.random);
+            self.write_to_step_log(format!("{:?}", self.engine_setup));
         }
         self.was_opened_during_faults = with_faults;
-        let builder = self.setup.apply(builder(self.dir));
+        let builder = self.engine_setup.apply(builder(self.dir));
         let counted = |engine: Engine, summary: &mut CampaignStats| {
             summary.journal += JournalStats::at_startup(&engine);
             engine
@@ -336,7 +340,7 @@ impl<'a> Round<'a> {
             self.inject(&period);
             summary.startups_and_shutdowns_under_faults += 1;
             let opened = builder.clone().open();
-            if let (Ok(engine), true) = (&opened, self.setup.lazy) {
+            if let (Ok(engine), true) = (&opened, self.engine_setup.lazy) {
                 // With lazy opening, a partition is opened by its first request, so send one while
                 // the faults are active. `verify_recovery` checks the outcome.
                 known.iter().for_each(|(id, _)| drop(engine.client().watermarks_blocking(*id)));
@@ -346,8 +350,10 @@ impl<'a> Round<'a> {
                 Ok(engine) => return Ok(counted(engine, summary)),
                 Err(error) => {
                     let text = error.to_string();
-                    let named =
-                        self.injected_errors.iter().any(|known| text.contains(known.as_str()));
+                    let named = self
+                        .injected_error_messages
+                        .iter()
+                        .any(|known| text.contains(known.as_str()));
                     if !named {
                         return Err(format!("startup error during faults: {text}"));
                     }
@@ -368,7 +374,7 @@ impl<'a> Round<'a> {
     ) -> Result<(), String> {
         let client = engine.client();
         let drained = |id| {
-            await_drain(&client, id)
+            wait_and_check_drained(&client, id)
                 .map_err(|error| format!("{id}: a drain without faults: {error}"))
         };
         let reopen = |id| {
@@ -391,8 +397,9 @@ impl<'a> Round<'a> {
             }
         }
         // A lazy startup does not report which partitions failed to open, so query each one.
-        for (id, _) in
-            partition_histories.iter().filter(|_| self.setup.lazy && self.was_opened_during_faults)
+        for (id, _) in partition_histories
+            .iter()
+            .filter(|_| self.engine_setup.lazy && self.was_opened_during_faults)
         {
             let has_failed =
                 matches!(client.watermarks_blocking(*id), Err(PollError::PartitionFailed(_)));
@@ -410,7 +417,7 @@ impl<'a> Round<'a> {
 
     /// Closes the engine, sometimes under faults. In that case the close may return an error.
     fn close_engine(&mut self, engine: Engine, summary: &mut CampaignStats) -> Result<(), String> {
-        let fails_drains = self.setup.journal_bytes.is_some() && self.random.once_in(2);
+        let fails_drains = self.engine_setup.journal_bytes.is_some() && self.random.once_in(2);
         if !fails_drains && !self.random.once_in(3) {
             return engine
                 .close_blocking()
@@ -436,7 +443,8 @@ impl<'a> Round<'a> {
     /// Checks that each message names an injected error or an overload, and suggests a remedy.
     fn check_error_messages(&self, messages: &[String]) -> Result<(), String> {
         for text in messages {
-            let is_named = self.injected_errors.iter().any(|known| text.contains(known.as_str()));
+            let is_named =
+                self.injected_error_messages.iter().any(|known| text.contains(known.as_str()));
             let is_busy = text.contains("too much is in flight");
             if !(is_named || is_busy)
                 || !ERROR_ADVICE_KEYWORDS.iter().any(|action| text.contains(action))
@@ -482,7 +490,7 @@ impl RunningTraffic {
             if stalled.is_empty() {
                 return Ok(());
             }
-            if Instant::now() > deadline || !self.traffic.is_running() {
+            if Instant::now() > deadline || !self.traffic.are_all_threads_running() {
                 return Err(format!("no progress after the faults ended:\n{}", stalled.join("\n")));
             }
             thread::sleep(Duration::from_millis(1));

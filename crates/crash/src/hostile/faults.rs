@@ -69,7 +69,7 @@ const JOURNAL_STARTUP_ERRORS: &[(Op, i32)] = {
 };
 /// How long segment writes hang in order to block the draining of a journal. It exceeds the time
 /// for which a full journal waits for a drain to free space.
-const JOURNAL_STALL_DURATION: Duration = Duration::from_millis(4_500);
+const JOURNAL_DRAIN_STALL_DURATION: Duration = Duration::from_millis(4_500);
 
 /// Generates faults for a running engine with journals. Half of the periods affect the journals
 /// too.
@@ -85,7 +85,7 @@ pub(super) fn random_workload_faults_with_journal(random: &mut Rng) -> FaultPeri
                 .in_partition(0);
             return FaultPeriod {
                 rules: vec![hangs],
-                duration: JOURNAL_STALL_DURATION,
+                duration: JOURNAL_DRAIN_STALL_DURATION,
                 allows_partition_reopen: true,
             };
         }

@@ -16,8 +16,8 @@ use crate::history::{Crash, History, Violation};
 use crate::ledger::Event;
 
 /// The maximum number of unacknowledged appends per producer.
-const MAX_IN_FLIGHT: usize = 3;
-const LEVELS: [Ack; 3] = [Ack::Appended, Ack::Written, Ack::Durable];
+const MAX_APPENDS_IN_FLIGHT: usize = 3;
+const ACK_LEVELS: [Ack; 3] = [Ack::Appended, Ack::Written, Ack::Durable];
 /// The pause after an error or an empty poll.
 const RETRY_DELAY: Duration = Duration::from_millis(2);
 
@@ -33,7 +33,7 @@ pub struct TrafficCounters {
     poisoned_appends: AtomicU64,
     partition_reopens: AtomicU64,
     replayed_batches: AtomicU64,
-    polls: AtomicU64,
+    nonempty_polls: AtomicU64,
     poll_errors: AtomicU64,
     error_messages: Mutex<Vec<String>>,
 }
@@ -90,7 +90,7 @@ impl TrafficCounters {
             poisoned: of(&self.poisoned_appends),
             reopened: of(&self.partition_reopens),
             replayed: of(&self.replayed_batches),
-            polls: of(&self.polls),
+            polls: of(&self.nonempty_polls),
             poll_errors: of(&self.poll_errors),
         }
     }
@@ -132,7 +132,7 @@ struct PartitionTrafficState {
 
 /// A running producer and consumer for each partition.
 pub struct Traffic {
-    workers: Vec<Arc<PartitionTrafficState>>,
+    partition_states: Vec<Arc<PartitionTrafficState>>,
     threads: Vec<JoinHandle<Result<(), Violation>>>,
     is_reopen_allowed: Arc<AtomicBool>,
     should_stop: Arc<AtomicBool>,
@@ -168,13 +168,13 @@ impl Traffic {
             threads.push(thread::spawn(move || producer.produce(run_number)));
             threads.push(thread::spawn(move || consumer.consume()));
         }
-        Traffic { workers, threads, is_reopen_allowed, should_stop }
+        Traffic { partition_states: workers, threads, is_reopen_allowed, should_stop }
     }
 
     /// Returns each partition's counters.
     #[must_use]
     pub fn counters(&self) -> Vec<(PartitionId, Arc<TrafficCounters>)> {
-        self.workers.iter().map(|pair| (pair.id, Arc::clone(&pair.counters))).collect()
+        self.partition_states.iter().map(|pair| (pair.id, Arc::clone(&pair.counters))).collect()
     }
 
     /// Sets whether producers reopen poisoned partitions.
@@ -184,7 +184,7 @@ impl Traffic {
 
     /// Whether all threads are still running. A thread exits early when it detects a violation.
     #[must_use]
-    pub fn is_running(&self) -> bool {
+    pub fn are_all_threads_running(&self) -> bool {
         self.threads.iter().all(|thread| !thread.is_finished())
     }
 
@@ -201,7 +201,7 @@ impl Traffic {
         let history = |pair: &Arc<PartitionTrafficState>| {
             (pair.id, lock_ignoring_poison(&pair.history).clone())
         };
-        Ok(self.workers.iter().map(history).collect())
+        Ok(self.partition_states.iter().map(history).collect())
     }
 }
 
@@ -235,16 +235,16 @@ impl PartitionTrafficState {
     fn produce(&self, run_number: u32) -> Result<(), Violation> {
         let (mut pending, mut poisoned, mut nth) = (VecDeque::new(), false, 0);
         loop {
-            if !self.is_stopping() && !poisoned && pending.len() < MAX_IN_FLIGHT {
-                pending.push_back(self.submit(run_number, nth)?);
+            if !self.is_stopping() && !poisoned && pending.len() < MAX_APPENDS_IN_FLIGHT {
+                pending.push_back(self.submit_append(run_number, nth)?);
                 nth += 1;
             } else if let Some(next) = pending.pop_front() {
-                poisoned |= self.await_response(next)?;
+                poisoned |= self.await_append_and_check_poisoned(next)?;
             } else if poisoned
                 && !self.is_stopping()
                 && self.is_reopen_allowed.load(Ordering::Relaxed)
             {
-                poisoned = !self.try_reopen()?;
+                poisoned = !self.try_reopen_and_verify()?;
             } else if poisoned && !self.is_stopping() {
                 thread::sleep(RETRY_DELAY);
             } else {
@@ -253,28 +253,28 @@ impl PartitionTrafficState {
         }
     }
 
-    fn submit(&self, run_number: u32, nth: u32) -> Result<PendingAppend, Violation> {
+    fn submit_append(&self, run_number: u32, nth: u32) -> Result<PendingAppend, Violation> {
         let key = BatchKey::new(0, run_number, nth);
-        let level_index = nth as usize % LEVELS.len();
+        let level_index = nth as usize % ACK_LEVELS.len();
         self.record_event(&Event::AppendSubmitted {
             partition: self.id,
             key,
-            level: LEVELS[level_index],
+            level: ACK_LEVELS[level_index],
         })?;
         let batch = self.generator.batch(self.id, key);
         Ok(PendingAppend {
             key,
             ack_level_index: level_index,
-            call: self.client.append(self.id, batch, LEVELS[level_index]),
+            call: self.client.append(self.id, batch, ACK_LEVELS[level_index]),
         })
     }
 
     /// Waits for an append's response and records it. Returns whether the partition is poisoned.
-    fn await_response(&self, pending: PendingAppend) -> Result<bool, Violation> {
+    fn await_append_and_check_poisoned(&self, pending: PendingAppend) -> Result<bool, Violation> {
         let (partition, key, counters) = (self.id, pending.key, &self.counters);
         let error = match pending.call.wait() {
             Ok(appended) => {
-                let level = LEVELS[pending.ack_level_index];
+                let level = ACK_LEVELS[pending.ack_level_index];
                 self.record_event(&Event::AppendAcked { partition, key, level, appended })?;
                 increment(&counters.acked_by_level[pending.ack_level_index]);
                 return Ok(false);
@@ -306,14 +306,14 @@ impl PartitionTrafficState {
 
     /// Tries to reopen the partition, and verifies its data. Returns `false` if it must be tried
     /// again.
-    fn try_reopen(&self) -> Result<bool, Violation> {
+    fn try_reopen_and_verify(&self) -> Result<bool, Violation> {
         match self.client.reopen_partition_blocking(self.id) {
             Ok(report) if report.damage.is_empty() => {
                 self.counters
                     .replayed_batches
                     .fetch_add(report.replayed_batches, Ordering::Relaxed);
                 if report.replayed_batches > 0 && (report.unsynced || report.read_only) {
-                    let drained = await_drain(&self.client, self.id);
+                    let drained = wait_and_check_drained(&self.client, self.id);
                     if !drained.map_err(|error| self.violation("a drain that ends", error))? {
                         thread::sleep(RETRY_DELAY);
                         return Ok(false);
@@ -360,7 +360,7 @@ impl PartitionTrafficState {
                         next += u64::from(stored.header.message_count);
                     }
                     self.record_event(&Event::PollServed { partition: self.id, end_offset: next })?;
-                    increment(&self.counters.polls);
+                    increment(&self.counters.nonempty_polls);
                 }
                 Err(
                     error @ PollError::Storage(
@@ -386,7 +386,10 @@ impl PartitionTrafficState {
 
 /// Waits until the batches that recovery could not move from the journal to the segment are
 /// durable. Returns `false` if the partition is poisoned instead.
-pub(super) fn await_drain(client: &Client, id: PartitionId) -> Result<bool, AppendError> {
+pub(super) fn wait_and_check_drained(
+    client: &Client,
+    id: PartitionId,
+) -> Result<bool, AppendError> {
     let deadline = Instant::now() + DRAIN_TIMEOUT;
     loop {
         match client.flush_blocking(id, Ack::Durable) {

@@ -38,13 +38,13 @@ pub struct Campaign {
     /// No round begins after this time.
     pub deadline: Option<Instant>,
     /// The number of partitions per topic.
-    pub partitions: u32,
+    pub partitions_per_topic: u32,
     /// The number of shards in the engine that is killed.
     pub shards: usize,
     /// Whether to use journals, and a random [`Setup`] for each run instead of `shards`.
     pub uses_journal: bool,
     /// The number of producers of each kind: blocking, pipelined and on a shard.
-    pub producers: u32,
+    pub producers_per_kind: u32,
     /// Whether to keep a copy of the last round's data directory from before recovery.
     pub copy_data_before_recovery: bool,
 }
@@ -131,13 +131,13 @@ impl Campaign {
     /// Runs the rounds of one data directory.
     fn run_rounds_in_fresh_directory(
         &self,
-        number: u64,
+        directory_number: u64,
         summary: &mut CampaignStats,
     ) -> Result<(), CampaignFailure> {
         self.remove_work_files()?;
         let data = self.data_dir();
         fs::create_dir_all(&data).map_err(|error| CampaignFailure::Io(data.clone(), error))?;
-        let mut rounds = RoundRunner::new(self, self.seed.wrapping_add(number));
+        let mut rounds = RoundRunner::new(self, self.seed.wrapping_add(directory_number));
         for round in 0..ROUNDS_PER_DIRECTORY {
             if summary.rounds == self.max_rounds || !self.is_before_deadline() {
                 break;
@@ -170,7 +170,12 @@ impl Campaign {
 
     /// Returns the command that reruns this directory's rounds, up to and including `round`.
     fn replay_command(&self, seed: u64, round: u64) -> String {
-        let Campaign { partitions, shards, producers, .. } = self;
+        let Campaign {
+            partitions_per_topic: partitions,
+            shards,
+            producers_per_kind: producers,
+            ..
+        } = self;
         let setup =
             if self.uses_journal { "--journal".to_owned() } else { format!("--shards {shards}") };
         format!(
@@ -194,7 +199,7 @@ fn remove_dir_if_exists(dir: &Path) -> Result<(), CampaignFailure> {
 impl RoundRunner<'_> {
     fn new(campaign: &Campaign, seed: u64) -> RoundRunner<'_> {
         let mut history = History::new(generator_for_seed(seed, campaign.uses_journal), "");
-        for (id, enforce_fsync) in partitions_with_fsync_flag(campaign.partitions) {
+        for (id, enforce_fsync) in partitions_with_fsync_flag(campaign.partitions_per_topic) {
             history.add_partition(id, enforce_fsync);
         }
         RoundRunner { campaign, seed, history }
@@ -222,7 +227,7 @@ impl RoundRunner<'_> {
         }
         let checks = CheckOptions {
             setup: plan.checker_setup,
-            check_appends: true,
+            append_and_read_back: true,
             reopen_setup: plan.reopen_setup,
         };
         let stats = self.run_checker(checks)?;
@@ -256,15 +261,15 @@ impl RoundRunner<'_> {
 
     fn run_writer(
         &mut self,
-        number: u64,
+        run_number: u64,
         planned: PlannedRun,
         summary: &mut CampaignStats,
     ) -> Result<(), CampaignFailure> {
         let Campaign {
             writer_program: exe,
-            partitions,
+            partitions_per_topic: partitions,
             shards,
-            producers,
+            producers_per_kind: producers,
             uses_journal: journal,
             ..
         } = self.campaign;
@@ -272,7 +277,7 @@ impl RoundRunner<'_> {
         let run = WriterRun {
             data: self.campaign.data_dir(),
             seed: self.seed,
-            life: number as u32,
+            life: run_number as u32,
             partitions: *partitions,
             setup: setup.unwrap_or(Setup::without_journal(*shards)),
             journal: *journal,

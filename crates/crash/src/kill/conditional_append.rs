@@ -20,7 +20,7 @@ use crate::runtime;
 use crate::setup::Setup;
 
 const MESSAGES_PER_BATCH: u64 = 2;
-const MAX_IN_FLIGHT: usize = 8;
+const MAX_APPENDS_IN_FLIGHT: usize = 8;
 
 /// Kill a writer that repeats conditional appends, and verify that each batch is stored once
 #[derive(Debug, clap::Args)]
@@ -98,7 +98,7 @@ impl ConditionalAppendCampaign {
         let (client, mut calls) = (engine.client(), VecDeque::new());
         let incarnation = client.catalog().incarnation(id).ok_or("the partition is missing")?;
         loop {
-            while calls.len() < MAX_IN_FLIGHT {
+            while calls.len() < MAX_APPENDS_IN_FLIGHT {
                 let payloads: Vec<_> = (offset..offset + MESSAGES_PER_BATCH).map(payload).collect();
                 let batch = BatchBuilder::build(payloads.iter().map(|bytes| Message::new(bytes)))?;
                 calls.push_back((

@@ -43,7 +43,7 @@ fn generator_for_seed(seed: u64, journal: bool) -> BatchGenerator {
 /// Returns three topics: one with default write options, one with `enforce_fsync`, and one that
 /// writes after only a few buffered messages. All have the smallest segment size, so that segments
 /// roll often.
-fn topics(partitions: u32) -> [(u32, TopicConfig); 3] {
+fn topic_ids_and_configs(partitions: u32) -> [(u32, TopicConfig); 3] {
     let plain = TopicConfig { partitions, segment_bytes: 1 << 20, ..TopicConfig::default() };
     let synced = TopicConfig { enforce_fsync: true, ..plain.clone() };
     let thresholds = TopicConfig {
@@ -58,11 +58,11 @@ fn topics(partitions: u32) -> [(u32, TopicConfig); 3] {
 }
 
 /// Returns all partitions, each with its topic's `enforce_fsync` option.
-fn partitions_with_fsync_flag(count: u32) -> Vec<(PartitionId, bool)> {
+fn partitions_with_fsync_flag(partitions_per_topic: u32) -> Vec<(PartitionId, bool)> {
     let of = |(topic, config): (u32, TopicConfig)| {
-        (0..count).map(move |partition| {
+        (0..partitions_per_topic).map(move |partition| {
             (PartitionId::new(PRODUCER_STREAM_ID, topic, partition), config.enforce_fsync)
         })
     };
-    topics(count).into_iter().flat_map(of).collect()
+    topic_ids_and_configs(partitions_per_topic).into_iter().flat_map(of).collect()
 }

@@ -27,13 +27,13 @@ struct AppendInfo {
 
 impl From<&AppendRequest> for AppendInfo {
     fn from(request: &AppendRequest) -> AppendInfo {
-        AppendInfo { partition: request.partition, key: request.key, level: request.level }
+        AppendInfo { partition: request.partition, key: request.key, level: request.ack_level }
     }
 }
 
 /// Records an append's response in the ledger. Returns whether the append was acknowledged. If it
 /// was not, the producer must stop.
-fn record_response(
+fn record_response_and_check_acked(
     workload: &Workload,
     info: AppendInfo,
     response: Result<Appended, AppendError>,
@@ -69,10 +69,17 @@ pub(super) fn run_blocking(producer_id: u32, client: &Client, workload: &Workloa
     let mut random = producer_rng(workload, producer_id);
     let mut acked_end_offsets: HashMap<PartitionId, u64> = HashMap::new();
     for nth in 0.. {
-        let Some(request) = workload.next_append(&mut random, producer_id, nth) else { return };
+        let Some(request) = workload.generate_and_record_append(&mut random, producer_id, nth)
+        else {
+            return;
+        };
         let info = AppendInfo::from(&request);
         let response = loop {
-            match client.append_blocking(request.partition, request.batch.clone(), request.level) {
+            match client.append_blocking(
+                request.partition,
+                request.batch.clone(),
+                request.ack_level,
+            ) {
                 Err(AppendError::Busy) => thread::sleep(BUSY_RETRY_DELAY),
                 response => break response,
             }
@@ -80,11 +87,16 @@ pub(super) fn run_blocking(producer_id: u32, client: &Client, workload: &Workloa
         if let Ok(Appended { base_offset, message_count, .. }) = response {
             acked_end_offsets.insert(request.partition, base_offset + u64::from(message_count));
         }
-        if !record_response(workload, info, response) {
+        if !record_response_and_check_acked(workload, info, response) {
             return;
         }
         if random.once_in(32)
-            && !flush_and_record(&mut random, client, request.partition, &acked_end_offsets)
+            && !random_flush_and_check_can_continue(
+                &mut random,
+                client,
+                request.partition,
+                &acked_end_offsets,
+            )
         {
             return;
         }
@@ -94,7 +106,7 @@ pub(super) fn run_blocking(producer_id: u32, client: &Client, workload: &Workloa
 /// Flushes the partition at a random acknowledgement level, and records in the ledger that this
 /// thread's acknowledged appends to it have reached that level. Returns `false` if the producer
 /// must stop.
-fn flush_and_record(
+fn random_flush_and_check_can_continue(
     random: &mut Rng,
     client: &Client,
     partition: PartitionId,
@@ -124,10 +136,10 @@ pub(super) fn run_pipelined(producer_id: u32, client: &Client, workload: &Worklo
     let mut in_flight: VecDeque<(AppendInfo, Call<Appended, AppendError>)> = VecDeque::new();
     let depth = random.between(2, 24) as usize;
     for nth in 0.. {
-        let request = workload.next_append(&mut random, producer_id, nth);
+        let request = workload.generate_and_record_append(&mut random, producer_id, nth);
         while in_flight.len() >= if request.is_some() { depth } else { 1 } {
             let (info, call) = in_flight.pop_front().expect("it is not empty");
-            if !record_response(workload, info, call.wait()) {
+            if !record_response_and_check_acked(workload, info, call.wait()) {
                 return record_remaining_responses(in_flight);
             }
         }
@@ -135,7 +147,7 @@ pub(super) fn run_pipelined(producer_id: u32, client: &Client, workload: &Worklo
         let info = AppendInfo::from(&request);
         let new = || client.producer(request.partition);
         let handle = handles.entry(request.partition).or_insert_with(new);
-        let mut call = handle.append(request.batch, request.level);
+        let mut call = handle.append(request.batch, request.ack_level);
         while matches!(call.refusal(), Some(AppendError::Busy)) {
             thread::sleep(BUSY_RETRY_DELAY);
             call = handle.retry().expect("a batch that was refused as busy is kept");
@@ -168,10 +180,14 @@ async fn run_on_shard(producer_id: u32, context: ShardContext, workload: Arc<Wor
     loop {
         let mut in_flight = Vec::new();
         for _ in 0..random.between(1, 4) {
-            let Some(request) = workload.next_append(&mut random, producer_id, nth) else { break };
+            let Some(request) = workload.generate_and_record_append(&mut random, producer_id, nth)
+            else {
+                break;
+            };
             nth += 1;
             let info = AppendInfo::from(&request);
-            in_flight.push((info, context.append(request.partition, request.batch, request.level)));
+            in_flight
+                .push((info, context.append(request.partition, request.batch, request.ack_level)));
         }
         if in_flight.is_empty() {
             return;
@@ -181,7 +197,7 @@ async fn run_on_shard(producer_id: u32, context: ShardContext, workload: Arc<Wor
             // Do not retry: this producer could not keep its batches in order across a retry.
             if let Err(AppendError::Busy) = response {
                 Event::Refused { partition: info.partition, key: info.key }.print();
-            } else if !record_response(&workload, info, response) {
+            } else if !record_response_and_check_acked(&workload, info, response) {
                 return;
             }
         }

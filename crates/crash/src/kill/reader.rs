@@ -13,7 +13,7 @@ use crate::ledger::Event;
 
 use super::writer::Workload;
 
-const RETRY_DELAY: Duration = Duration::from_micros(300);
+const POLL_RETRY_DELAY: Duration = Duration::from_micros(300);
 
 /// Polls random partitions until the run ends.
 pub(super) fn run_reader(client: &Client, workload: &Workload) {
@@ -26,20 +26,22 @@ pub(super) fn run_reader(client: &Client, workload: &Workload) {
         let bytes = random.pick(&[1, 10_000, 100_000, 1 << 20]);
         let poll = from.map_or_else(Poll::first, Poll::offset).max_bytes(bytes);
         match client.poll_blocking(partition, poll) {
-            Ok(records) if records.is_empty() => thread::sleep(RETRY_DELAY),
-            Ok(records) => match check_records(workload, partition, from.unwrap_or(0), &records) {
-                Ok(end) => {
-                    let known = ends.entry(partition).or_insert(0);
-                    if end > *known {
-                        *known = end;
-                        Event::PollServed { partition, end_offset: end }.print();
+            Ok(records) if records.is_empty() => thread::sleep(POLL_RETRY_DELAY),
+            Ok(records) => {
+                match verified_end_offset(workload, partition, from.unwrap_or(0), &records) {
+                    Ok(end) => {
+                        let known = ends.entry(partition).or_insert(0);
+                        if end > *known {
+                            *known = end;
+                            Event::PollServed { partition, end_offset: end }.print();
+                        }
+                    }
+                    Err(what) => {
+                        return Event::Violation(format!("{partition}: a poll {what}")).print();
                     }
                 }
-                Err(what) => {
-                    return Event::Violation(format!("{partition}: a poll {what}")).print();
-                }
-            },
-            Err(PollError::Busy) => thread::sleep(RETRY_DELAY),
+            }
+            Err(PollError::Busy) => thread::sleep(POLL_RETRY_DELAY),
             Err(PollError::Closed) => return,
             Err(error) => {
                 let what = format!("{partition}: a poll from {from:?} failed: {error}");
@@ -51,7 +53,7 @@ pub(super) fn run_reader(client: &Client, workload: &Workload) {
 
 /// Checks that `records` begin at `from` and match the submitted batches. Returns the offset after
 /// the last message.
-fn check_records(
+fn verified_end_offset(
     workload: &Workload,
     partition: PartitionId,
     from: u64,

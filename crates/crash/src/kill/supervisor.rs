@@ -16,12 +16,12 @@ use super::writer::WriterRun;
 pub(super) const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 /// A writer that has used up its byte budget may never reach its kill point, so it is killed after
 /// this much silence.
-const IDLE_TIMEOUT: Duration = Duration::from_millis(300);
+const KILL_IDLE_WRITER_AFTER: Duration = Duration::from_millis(300);
 const SIGKILL: i32 = 9;
 
 /// The result of one run of the writer.
 #[derive(Debug)]
-pub(super) struct RunResult {
+pub(super) struct WriterRunResult {
     /// The writer's raw standard output.
     pub(super) output: String,
     /// The ledger parsed from the output.
@@ -51,7 +51,7 @@ pub(super) fn run_writer_until_kill_point(
     exe: &Path,
     writer: &WriterRun,
     kill_point: KillPoint,
-) -> std::io::Result<RunResult> {
+) -> std::io::Result<WriterRunResult> {
     let mut command = Command::new(exe);
     command.arg("life").args(writer.to_args()).stdin(Stdio::null()).stdout(Stdio::piped());
     let mut child = KillOnDrop(command.spawn()?);
@@ -94,7 +94,7 @@ pub(super) fn run_writer_until_kill_point(
         Err(error) => (Ledger::default(), Some(error.to_string())),
     };
     let process_error = process_error.or_else(|| describe_unexpected_exit(&end, status, &ledger));
-    Ok(RunResult { output, ledger, process_error, engine_had_opened: had_opened })
+    Ok(WriterRunResult { output, ledger, process_error, engine_had_opened: had_opened })
 }
 
 enum WaitOutcome {
@@ -119,12 +119,13 @@ impl WriterOutputMonitor {
     fn wait_for_kill_point(&mut self) -> WaitOutcome {
         let mut deadline = None;
         loop {
-            let idle = if self.writer_may_be_idle() { IDLE_TIMEOUT } else { HANG_TIMEOUT };
+            let idle =
+                if self.writer_may_be_idle() { KILL_IDLE_WRITER_AFTER } else { HANG_TIMEOUT };
             let wait =
                 deadline.map_or(idle, |at: Instant| at.saturating_duration_since(Instant::now()));
             match self.lines.recv_timeout(wait) {
                 Ok(line) => {
-                    if let Some(after) = self.process_line(&line) {
+                    if let Some(after) = self.record_line_and_get_kill_delay(&line) {
                         deadline.get_or_insert(Instant::now() + after);
                     }
                 }
@@ -148,7 +149,7 @@ impl WriterOutputMonitor {
     }
 
     /// Records a ledger line. If the line triggers the kill, returns the delay until the kill.
-    fn process_line(&mut self, line: &[u8]) -> Option<Duration> {
+    fn record_line_and_get_kill_delay(&mut self, line: &[u8]) -> Option<Duration> {
         self.output.extend_from_slice(line);
         let entry: Entry = std::str::from_utf8(line).ok()?.trim_end().parse().ok()?;
         match (entry.event, self.kill_point) {

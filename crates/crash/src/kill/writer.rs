@@ -20,7 +20,8 @@ use crate::runtime;
 use crate::setup::{JournalStats, Setup};
 
 use super::{
-    PRODUCER_STREAM_ID, generator_for_seed, partitions_with_fsync_flag, producer, reader, topics,
+    PRODUCER_STREAM_ID, generator_for_seed, partitions_with_fsync_flag, producer, reader,
+    topic_ids_and_configs,
 };
 use crate::topics::create_topic;
 
@@ -69,7 +70,7 @@ pub(super) struct Workload {
     pub(super) run_number: u32,
     pub(super) partitions: Vec<PartitionId>,
     submitted_bytes: AtomicU64,
-    acks: AtomicU64,
+    ack_count: AtomicU64,
     should_stop: AtomicBool,
 }
 
@@ -113,7 +114,7 @@ impl WriterRun {
             Event::EngineOpened.print();
             wait_to_be_killed();
         }
-        for (topic, config) in topics(self.partitions) {
+        for (topic, config) in topic_ids_and_configs(self.partitions) {
             if let Err(error) = create_topic(&engine.client(), PRODUCER_STREAM_ID, topic, config) {
                 return Event::Violation(format!("topic {topic}: {error}")).print();
             }
@@ -140,7 +141,7 @@ impl WriterRun {
             run_number: self.life,
             partitions: ids,
             submitted_bytes: AtomicU64::new(0),
-            acks: AtomicU64::new(0),
+            ack_count: AtomicU64::new(0),
             should_stop: AtomicBool::new(false),
         });
         self.run_workload(engine, &workload);
@@ -179,7 +180,7 @@ impl WriterRun {
             }));
         }
         let Some(acks) = self.close_after else { wait_to_be_killed() };
-        while workload.acks.load(Ordering::Relaxed) < acks && workload.has_byte_budget_left() {
+        while workload.ack_count.load(Ordering::Relaxed) < acks && workload.has_byte_budget_left() {
             thread::sleep(SHUTDOWN_CHECK_INTERVAL);
         }
         // The workload continues during the shutdown. Each request must succeed or fail, and never
@@ -219,13 +220,13 @@ impl Workload {
     }
 
     pub(super) fn count_ack(&self) {
-        self.acks.fetch_add(1, Ordering::Relaxed);
+        self.ack_count.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Picks a partition and level for a producer's `nth` batch, records the submission in the
     /// ledger, and returns the append's arguments. Returns `None` if the run is stopping or has
     /// used up its byte budget.
-    pub(super) fn next_append(
+    pub(super) fn generate_and_record_append(
         &self,
         random: &mut Rng,
         producer: u32,
@@ -240,7 +241,7 @@ impl Workload {
         let batch = self.generator.batch(partition, key);
         self.submitted_bytes.fetch_add(batch.len() as u64, Ordering::Relaxed);
         Event::AppendSubmitted { partition, key, level }.print();
-        Some(AppendRequest { partition, key, level, batch })
+        Some(AppendRequest { partition, key, ack_level: level, batch })
     }
 }
 
@@ -248,6 +249,6 @@ impl Workload {
 pub(super) struct AppendRequest {
     pub(super) partition: PartitionId,
     pub(super) key: BatchKey,
-    pub(super) level: Ack,
+    pub(super) ack_level: Ack,
     pub(super) batch: bytes::Bytes,
 }

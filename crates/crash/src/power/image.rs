@@ -13,7 +13,7 @@ const BLOCK_BYTES: usize = 4096;
 /// The contents of a fixed-size device. Unwritten bytes are zero.
 #[derive(Debug, Clone)]
 pub struct DiskImage {
-    blocks: HashMap<u64, Arc<[u8; BLOCK_BYTES]>>,
+    blocks_by_number: HashMap<u64, Arc<[u8; BLOCK_BYTES]>>,
     len: u64,
 }
 
@@ -24,7 +24,7 @@ impl DiskImage {
     /// Unless `len` is a multiple of 4096.
     pub fn new(len: u64) -> Self {
         assert!(len.is_multiple_of(BLOCK_BYTES as u64), "{len} bytes are not whole blocks");
-        DiskImage { blocks: HashMap::new(), len }
+        DiskImage { blocks_by_number: HashMap::new(), len }
     }
 
     /// Returns the device's size in bytes.
@@ -40,7 +40,7 @@ impl DiskImage {
     /// Fills `into` from position `at`. Bytes beyond the end read as zeros.
     pub fn read(&self, at: u64, into: &mut [u8]) {
         for (block, inside, range) in split_into_blocks(at, into.len()) {
-            match self.blocks.get(&block) {
+            match self.blocks_by_number.get(&block) {
                 Some(stored) => {
                     into[range.clone()].copy_from_slice(&stored[inside..][..range.len()])
                 }
@@ -58,11 +58,14 @@ impl DiskImage {
         for (block, inside, range) in split_into_blocks(at, bytes.len()) {
             let piece = &bytes[range];
             let all_zero = piece.iter().all(|byte| *byte == 0);
-            if all_zero && (piece.len() == BLOCK_BYTES || !self.blocks.contains_key(&block)) {
-                self.blocks.remove(&block);
+            if all_zero
+                && (piece.len() == BLOCK_BYTES || !self.blocks_by_number.contains_key(&block))
+            {
+                self.blocks_by_number.remove(&block);
                 continue;
             }
-            let stored = self.blocks.entry(block).or_insert_with(|| Arc::new([0; BLOCK_BYTES]));
+            let stored =
+                self.blocks_by_number.entry(block).or_insert_with(|| Arc::new([0; BLOCK_BYTES]));
             Arc::make_mut(stored)[inside..][..piece.len()].copy_from_slice(piece);
         }
     }
@@ -74,7 +77,7 @@ impl DiskImage {
     pub fn save(&self, path: &Path) -> io::Result<()> {
         let file = File::create(path)?;
         file.set_len(self.len)?;
-        for (block, bytes) in &self.blocks {
+        for (block, bytes) in &self.blocks_by_number {
             file.write_all_at(&bytes[..], block * BLOCK_BYTES as u64)?;
         }
         Ok(())
@@ -143,7 +146,10 @@ mod tests {
         let mut part = vec![9; 700];
         image.read(3_900, &mut part);
         assert!(part == plain[3_900..4_600]);
-        assert!(!image.blocks.contains_key(&2) && !image.blocks.contains_key(&8), "zeros are free");
+        assert!(
+            !image.blocks_by_number.contains_key(&2) && !image.blocks_by_number.contains_key(&8),
+            "zeros are free"
+        );
     }
 
     #[test]
@@ -164,6 +170,6 @@ mod tests {
         image.write(300 * BLOCK_BYTES as u64 + 512, &[7; 5_000]);
         image.save(file.path()).expect("it is written");
         let loaded = DiskImage::load(file.path()).expect("it is read");
-        assert_eq!((loaded.len, loaded.blocks), (image.len, image.blocks));
+        assert_eq!((loaded.len, loaded.blocks_by_number), (image.len, image.blocks_by_number));
     }
 }

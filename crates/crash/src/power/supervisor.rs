@@ -157,13 +157,13 @@ pub fn supervise(
         }
         text
     });
-    let (status, hung) = wait_for_exit_or_kill(&mut child, recording, limits, &has_opened)?;
+    let (status, hung) = wait_or_kill_and_check_hung(&mut child, recording, limits, &has_opened)?;
     let joined = "the thread only reads";
     let output = stdout_reader.join().expect(joined);
     Ok(ProcessResult { output, stderr: stderr_reader.join().expect(joined), status, hung })
 }
 
-fn wait_for_exit_or_kill(
+fn wait_or_kill_and_check_hung(
     child: &mut Child,
     recording: &DeviceRecording,
     limits: ChildProcessLimits,
@@ -214,7 +214,7 @@ mod tests {
         Event::AppendAcked { partition, key, level: Ack::Durable, appended }
     }
 
-    fn record(output: &mut ProcessOutput, position: u64, events: &[Event]) {
+    fn record_events_at(output: &mut ProcessOutput, position: u64, events: &[Event]) {
         for event in events {
             // The line's own timestamp is ignored, and replaced by the trace position.
             output.record_line(
@@ -231,8 +231,12 @@ mod tests {
     #[test]
     fn the_ledger_for_a_power_cut_has_all_submissions_but_only_earlier_acknowledgements() {
         let mut output = ProcessOutput::default();
-        record(&mut output, 10, &[Event::EngineOpened, submitted_event(0), acked_event(0)]);
-        record(&mut output, 20, &[submitted_event(1), acked_event(1)]);
+        record_events_at(
+            &mut output,
+            10,
+            &[Event::EngineOpened, submitted_event(0), acked_event(0)],
+        );
+        record_events_at(&mut output, 20, &[submitted_event(1), acked_event(1)]);
         output.record_line("verdict 1 2 3 4".to_owned(), 21);
         assert_eq!(
             events(&output.ledger_for_power_cut_at(9)),
@@ -254,9 +258,13 @@ mod tests {
     fn a_power_cut_while_the_checker_runs_is_verified_against_its_last_checkpoint() {
         let mut output = ProcessOutput::default();
         let before = Ledger { entries: vec![Entry { timestamp_us: 3, event: submitted_event(7) }] };
-        record(&mut output, 10, &[submitted_event(0), acked_event(0)]);
+        record_events_at(&mut output, 10, &[submitted_event(0), acked_event(0)]);
         output.record_line(CHECKPOINT_END_LINE.to_owned(), 11);
-        record(&mut output, 20, &[submitted_event(0), submitted_event(5), acked_event(0)]);
+        record_events_at(
+            &mut output,
+            20,
+            &[submitted_event(0), submitted_event(5), acked_event(0)],
+        );
         output.record_line(CHECKPOINT_END_LINE.to_owned(), 21);
         let at = |position| events(&output.checker_ledger_for_power_cut_at(position, &before));
         assert_eq!(

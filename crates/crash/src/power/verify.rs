@@ -39,7 +39,7 @@ fn check_against_ledger(
     history.record_crash(Crash::PowerCut);
     let topics_created = ledger.entries.iter().any(|entry| entry.event == Event::EngineOpened);
     let [setup, again] = plan.checker_setups(ledger.entries.len() as u64);
-    let checks = CheckOptions { setup, check_appends: true, reopen_setup: Some(again) };
+    let checks = CheckOptions { setup, append_and_read_back: true, reopen_setup: Some(again) };
     let stats = check_directory_with_progress(&mut history, dir, checks, &mut |history| {
         print_checkpoint(history, topics_created)
     })?;

@@ -51,7 +51,7 @@ pub fn run_workload(plan: &WorkloadPlan, dir: &Path) -> Result<(), String> {
         // A run that is to be killed must not end by itself, so give it an hour. The harness kills
         // it long before.
         let end = Instant::now() + if killed { Duration::from_secs(3600) } else { *duration };
-        produce(plan, &client, run_number as u32, end)?;
+        run_producers_until(plan, &client, run_number as u32, end)?;
         drop(client);
         Event::EngineClosing.print();
         engine.close_blocking().map_err(|error| error.to_string())?;
@@ -61,7 +61,7 @@ pub fn run_workload(plan: &WorkloadPlan, dir: &Path) -> Result<(), String> {
 }
 
 /// Appends from all producers until `end`.
-fn produce(
+fn run_producers_until(
     plan: &WorkloadPlan,
     client: &Client,
     run_number: u32,

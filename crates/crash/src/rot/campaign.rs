@@ -202,7 +202,7 @@ impl<'a> Campaign<'a> {
                 rest.push(case);
                 continue;
             }
-            match case.expected_damage(self.undamaged_dir) {
+            match case.expected_damage_by_partition(self.undamaged_dir) {
                 None if round.is_empty() => engine_file_case = Some(case),
                 Some(all) if all.iter().all(|(number, _)| !taken[*number]) => {
                     all.iter().for_each(|(number, _)| taken[*number] = true);
@@ -279,7 +279,7 @@ impl<'a> Campaign<'a> {
             (true, Some(_)) => Setup::random(&mut setups),
         };
         for _ in 0..ENGINE_STARTS_PER_ROUND {
-            if !self.open_engine_and_check(
+            if !self.try_open_engine_and_verify(
                 &mut checkers,
                 setup(),
                 engine_file_case,
@@ -298,7 +298,12 @@ impl<'a> Campaign<'a> {
             std::fs::create_dir(accept)
                 .map_err(|error| harness_failure(&all_case_names, &error))?;
             checkers.iter_mut().for_each(|(_, checker)| checker.mark_journal_loss_accepted());
-            self.open_engine_and_check(&mut checkers, setup(), engine_file_case, &all_case_names)?;
+            self.try_open_engine_and_verify(
+                &mut checkers,
+                setup(),
+                engine_file_case,
+                &all_case_names,
+            )?;
         }
         let remains = fault.check_quarantine_and_accept_loss_marker_removal(
             self.undamaged_dir,
@@ -309,7 +314,7 @@ impl<'a> Campaign<'a> {
 
     /// Opens the engine, checks all partitions and closes it. Returns `false` if the engine refused
     /// to open for a valid reason.
-    fn open_engine_and_check(
+    fn try_open_engine_and_verify(
         &mut self,
         checkers: &mut [(String, PartitionChecker<'_>)],
         setup: Setup,
@@ -322,7 +327,10 @@ impl<'a> Campaign<'a> {
         };
         let panics = ENGINE_PANIC_COUNT.load(Ordering::SeqCst);
         self.summary.startups += 1;
-        let engine = match setup.apply(checker::builder(self.working_copy.dir())).open() {
+        let engine = match setup
+            .apply(checker::single_shard_engine_builder(self.working_copy.dir()))
+            .open()
+        {
             Ok(engine) => engine,
             Err(error) => {
                 self.summary.failed_startups += 1;

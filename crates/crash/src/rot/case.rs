@@ -54,14 +54,16 @@ impl FaultCase {
 
     /// Returns the damage that the case may cause, by partition index. Returns `None` if it damages
     /// a top-level file, which belongs to no partition.
-    pub(super) fn expected_damage(
+    pub(super) fn expected_damage_by_partition(
         &self,
         reference: &ReferenceDir,
     ) -> Option<Vec<(usize, ExpectedDamage)>> {
         match &self.0 {
-            Fault::Corruption(fault) => fault.expected_damage(reference).map(|one| vec![one]),
-            Fault::WholeFile(misplaced) => misplaced.expected_damage(reference),
-            Fault::Journal(fault) => Some(fault.expected_damage(reference)),
+            Fault::Corruption(fault) => {
+                fault.partition_and_expected_damage(reference).map(|one| vec![one])
+            }
+            Fault::WholeFile(misplaced) => misplaced.expected_damage_by_partition(reference),
+            Fault::Journal(fault) => Some(fault.expected_damage_by_partition(reference)),
         }
     }
 }

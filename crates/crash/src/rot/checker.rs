@@ -22,7 +22,7 @@ const RANDOM_TIMESTAMP_LOOKUPS: usize = 4;
 
 /// Returns a builder for a small engine. One shard is enough, because partitions are checked one at
 /// a time.
-pub(super) fn builder(dir: &Path) -> EngineBuilder {
+pub(super) fn single_shard_engine_builder(dir: &Path) -> EngineBuilder {
     let builder = Engine::builder(dir).runtime(crate::runtime::chosen());
     builder.shards(1).pin(false).limits(crate::checker::small_limits())
 }
@@ -35,7 +35,7 @@ pub(super) struct PartitionChecker<'a> {
     dump_tool_verdict: DumpVerdict,
     /// The batches that the log must hold: the original ones (with their index) that recovery has
     /// not truncated, and those appended since.
-    expected_batches: Vec<(Option<usize>, StoredBatch)>,
+    expected_batches_with_original_index: Vec<(Option<usize>, StoredBatch)>,
     /// Offsets below this one must not be assigned again.
     first_unassigned_offset: u64,
     /// The highest timestamp assigned so far.
@@ -79,7 +79,9 @@ impl<'a> PartitionChecker<'a> {
             partition,
             allowed_damage,
             dump_tool_verdict: dump_verdict,
-            expected_batches: expected.map(|(number, stored)| (Some(number), stored)).collect(),
+            expected_batches_with_original_index: expected
+                .map(|(number, stored)| (Some(number), stored))
+                .collect(),
             first_unassigned_offset: partition.end_offset(),
             max_timestamp: partition.batches.last().map_or(0, |last| last.base_timestamp),
             batches_appended: 0,
@@ -192,7 +194,7 @@ impl<'a> PartitionChecker<'a> {
         read: &ReadResult,
     ) -> Result<(), Violation> {
         let missing = self
-            .expected_batches
+            .expected_batches_with_original_index
             .iter()
             .filter(|(_, stored)| !read.served_base_offsets.contains(&stored.base_offset));
         let (missing, reported_corrupt) = (missing.count(), !read.corrupt_offset_ranges.is_empty());
@@ -240,7 +242,10 @@ impl<'a> PartitionChecker<'a> {
     }
 
     fn expected_by_offset(&self) -> BTreeMap<u64, &StoredBatch> {
-        self.expected_batches.iter().map(|(_, stored)| (stored.base_offset, stored)).collect()
+        self.expected_batches_with_original_index
+            .iter()
+            .map(|(_, stored)| (stored.base_offset, stored))
+            .collect()
     }
 
     /// Checks that every expected batch was served, or that its loss is allowed and was reported.
@@ -262,7 +267,7 @@ impl<'a> PartitionChecker<'a> {
             _ => None,
         };
         let mut truncated = BTreeSet::new();
-        for (number, stored) in &self.expected_batches {
+        for (number, stored) in &self.expected_batches_with_original_index {
             let base = stored.base_offset;
             if served.contains(&base) {
                 continue;
@@ -301,17 +306,18 @@ impl<'a> PartitionChecker<'a> {
             }
             truncated.insert(base);
         }
-        self.expected_batches.retain(|(_, stored)| !truncated.contains(&stored.base_offset));
+        self.expected_batches_with_original_index
+            .retain(|(_, stored)| !truncated.contains(&stored.base_offset));
         if !truncated.is_empty() {
             self.first_unassigned_offset = read.end_offset;
         }
         Ok(())
     }
 
-    /// Returns the indices in `expected_batches` to look up by timestamp: those near the damage,
+    /// Returns the indices in `expected_batches_with_original_index` to look up by timestamp: those near the damage,
     /// the first, the last and some random ones.
     fn pick_batches_for_time_lookup(&self, rng: &mut Rng) -> BTreeSet<usize> {
-        let last = match self.expected_batches.len().checked_sub(1) {
+        let last = match self.expected_batches_with_original_index.len().checked_sub(1) {
             Some(last) => last,
             None => return BTreeSet::new(),
         };
@@ -329,7 +335,7 @@ impl<'a> PartitionChecker<'a> {
         batch_index: usize,
         read: &ReadResult,
     ) -> Result<(), Violation> {
-        let stored = &self.expected_batches[batch_index].1;
+        let stored = &self.expected_batches_with_original_index[batch_index].1;
         let poll = Poll::timestamp(stored.base_timestamp).max_bytes(1);
         match client.poll_blocking(self.partition.id, poll) {
             Ok(records) if records.first_offset() == Some(stored.base_offset) => Ok(()),
@@ -369,7 +375,7 @@ impl<'a> PartitionChecker<'a> {
         self.batches_appended += 1;
         self.max_timestamp = appended.base_timestamp;
         self.first_unassigned_offset = appended.base_offset + u64::from(appended.message_count);
-        self.expected_batches.push((
+        self.expected_batches_with_original_index.push((
             None,
             StoredBatch {
                 segment_base_offset: 0,

@@ -62,7 +62,7 @@ impl Corruption {
 
     /// Returns the affected partition's index and the damage allowed in it. Returns `None` if the
     /// file belongs to no partition.
-    pub(super) fn expected_damage(
+    pub(super) fn partition_and_expected_damage(
         &self,
         reference: &ReferenceDir,
     ) -> Option<(usize, ExpectedDamage)> {

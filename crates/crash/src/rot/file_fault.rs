@@ -350,7 +350,7 @@ impl FileFault {
 
     /// Returns the damage that the fault may cause, by partition index. Returns `None` for a
     /// top-level file, which belongs to no partition.
-    pub(super) fn expected_damage(
+    pub(super) fn expected_damage_by_partition(
         &self,
         reference: &ReferenceDir,
     ) -> Option<Vec<(usize, ExpectedDamage)>> {

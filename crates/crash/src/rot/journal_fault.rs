@@ -281,7 +281,10 @@ impl JournalFault {
     }
 
     /// Returns the expected damage for each partition.
-    pub(super) fn expected_damage(&self, reference: &ReferenceDir) -> Vec<(usize, ExpectedDamage)> {
+    pub(super) fn expected_damage_by_partition(
+        &self,
+        reference: &ReferenceDir,
+    ) -> Vec<(usize, ExpectedDamage)> {
         let (
             journal,
             JournalDamage {

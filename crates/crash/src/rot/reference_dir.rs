@@ -102,7 +102,7 @@ impl StoredBatch {
 }
 
 /// Returns the stream id, topic id and configuration of each topic.
-fn topics() -> [(u32, u32, TopicConfig); 3] {
+fn stream_topic_ids_and_configs() -> [(u32, u32, TopicConfig); 3] {
     let small = TopicConfig { segment_bytes: 1 << 20, ..TopicConfig::default() };
     [
         (0, 0, TopicConfig { partitions: 3, ..small.clone() }),
@@ -128,7 +128,7 @@ fn partition_ids() -> Vec<PartitionId> {
     let of = |(stream, topic, config): (u32, u32, TopicConfig)| {
         (0..config.partitions).map(move |partition| PartitionId::new(stream, topic, partition))
     };
-    topics().into_iter().flat_map(of).collect()
+    stream_topic_ids_and_configs().into_iter().flat_map(of).collect()
 }
 
 /// Generates batch `number` of a partition, as its producer sends it.
@@ -177,9 +177,10 @@ pub fn write_reference_dir(
     let setup = if journal { JOURNAL_SETUP } else { Setup::without_journal(1) };
     // Disable periodic syncs. They would make the durable marks depend on the machine's speed, so
     // the same seed would not always test the same situation.
-    let engine = setup.apply(super::checker::builder(dir)).sync_interval(None).open()?;
+    let engine =
+        setup.apply(super::checker::single_shard_engine_builder(dir)).sync_interval(None).open()?;
     let client = engine.client();
-    for (stream, topic, config) in topics() {
+    for (stream, topic, config) in stream_topic_ids_and_configs() {
         crate::topics::create_topic(&client, stream, topic, config)?;
     }
     let append = if journal { append_round_robin } else { append_partition_by_partition };

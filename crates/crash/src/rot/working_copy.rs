@@ -23,13 +23,18 @@ struct FileFingerprint {
     inode: u64,
     len: u64,
     mode: u32,
-    ctime: (i64, i64),
+    ctime_secs_and_nanos: (i64, i64),
 }
 
 impl FileFingerprint {
     fn of(meta: &Metadata) -> FileFingerprint {
         let ctime = (meta.ctime(), meta.ctime_nsec());
-        FileFingerprint { inode: meta.ino(), len: meta.len(), mode: meta.mode(), ctime }
+        FileFingerprint {
+            inode: meta.ino(),
+            len: meta.len(),
+            mode: meta.mode(),
+            ctime_secs_and_nanos: ctime,
+        }
     }
 }
 

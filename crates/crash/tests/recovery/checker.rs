@@ -13,10 +13,10 @@ use corelog_crash::setup::Setup;
 const PARTITION: PartitionId = PartitionId::new(0, 0, 0);
 const ALL_CHECKS: CheckOptions = CheckOptions {
     setup: Setup::without_journal(2),
-    check_appends: true,
+    append_and_read_back: true,
     reopen_setup: Some(Setup::without_journal(3)),
 };
-const BATCHES: u32 = 40;
+const BATCH_COUNT: u32 = 40;
 
 fn key(nth: u32) -> BatchKey {
     BatchKey::new(0, 0, nth)
@@ -37,7 +37,7 @@ fn write_data_dir(name: &str) -> (PathBuf, History) {
     let client = engine.client();
     let config = TopicConfig { segment_bytes: 1 << 20, ..TopicConfig::default() };
     corelog_crash::topics::create_topic(&client, 0, 0, config).expect("the topic is new");
-    for nth in 0..BATCHES {
+    for nth in 0..BATCH_COUNT {
         let (key, level) = (key(nth), Ack::Appended);
         history
             .record_event(&Event::AppendSubmitted { partition: PARTITION, key, level })
@@ -60,7 +60,7 @@ fn the_checker_accepts_intact_data_across_several_restarts() {
     let (dir, mut history) = write_data_dir("sound");
     for round in 0..3 {
         let stats = check_directory(&mut history, &dir, ALL_CHECKS).expect("all is there");
-        let batches = u64::from(BATCHES) + round;
+        let batches = u64::from(BATCH_COUNT) + round;
         assert_eq!(
             stats,
             CheckStats { batches_read: batches, ..CheckStats::default() },
@@ -74,7 +74,7 @@ fn the_checker_accepts_intact_data_across_several_restarts() {
 fn the_checker_detects_an_acknowledged_batch_that_was_never_stored() {
     let (dir, mut history) = write_data_dir("missed");
     let end = history.known_end_offset(PARTITION);
-    let (key, level) = (key(BATCHES), Ack::Written);
+    let (key, level) = (key(BATCH_COUNT), Ack::Written);
     history
         .record_event(&Event::AppendSubmitted { partition: PARTITION, key, level })
         .expect("it is new");

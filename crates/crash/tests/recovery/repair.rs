@@ -12,7 +12,7 @@ use corelog_dump::{Verdict, repair, verdicts};
 use corelog_format::segment_file_name;
 
 const PARTITION: PartitionId = PartitionId { stream: 0, topic: 0, partition: 0 };
-const BATCHES: u64 = 9;
+const BATCH_COUNT: u64 = 9;
 const MESSAGES_PER_BATCH: u64 = 3;
 
 fn scratch_dir(name: &str) -> PathBuf {
@@ -46,7 +46,7 @@ fn write_batches(dir: &Path) -> usize {
     let client = engine.client();
     create_topic(&client, 0, 0, TopicConfig { partitions: 1, ..TopicConfig::default() })
         .expect("created");
-    for number in 0..BATCHES {
+    for number in 0..BATCH_COUNT {
         client.append_blocking(PARTITION, batch(number), Ack::Durable).expect("appended");
     }
     engine.close_blocking().expect("closed");
@@ -107,11 +107,11 @@ fn repair_removes_a_damaged_batch_and_the_partition_serves_the_rest() {
         assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
         let client = engine.client();
         let (served, corrupt_ranges) = read_offsets_and_corrupt_ranges(&client);
-        let stored = base_offsets([0, 1, 2].into_iter().chain(4..BATCHES + run));
+        let stored = base_offsets([0, 1, 2].into_iter().chain(4..BATCH_COUNT + run));
         assert_eq!((served, corrupt_ranges), (stored, vec![(9, 12)]));
         let appended =
             client.append_blocking(PARTITION, batch(40), Ack::Durable).expect("appended");
-        assert_eq!(appended.base_offset, (BATCHES + run) * MESSAGES_PER_BATCH);
+        assert_eq!(appended.base_offset, (BATCH_COUNT + run) * MESSAGES_PER_BATCH);
         engine.close_blocking().expect("closed");
     }
     assert!(!repair(&partition_dir(&dir), false).expect("nobody holds it").needed);
@@ -132,7 +132,7 @@ fn offsets_of_lost_durable_batches_are_not_reused_after_repair() {
     assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
     let client = engine.client();
     let appended = client.append_blocking(PARTITION, batch(40), Ack::Durable).expect("appended");
-    assert_eq!(appended.base_offset, BATCHES * MESSAGES_PER_BATCH);
+    assert_eq!(appended.base_offset, BATCH_COUNT * MESSAGES_PER_BATCH);
     let (served, corrupt_ranges) = read_offsets_and_corrupt_ranges(&client);
     assert_eq!((served, corrupt_ranges), (base_offsets((0..7).chain([9])), vec![(21, 27)]));
     engine.close_blocking().expect("closed");

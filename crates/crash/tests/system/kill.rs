@@ -8,7 +8,7 @@ use crate::parse_summary_count;
 
 /// The number of rounds per campaign. Fewer would not reach every kind of kill point.
 /// `scripts/kill.sh` runs more.
-const ROUNDS: u64 = 100;
+const ROUNDS_PER_CAMPAIGN: u64 = 100;
 /// The number of rounds with journals. Every eight rounds use a new seed, and four consecutive
 /// seeds cover all of the generator's batch size limits.
 const JOURNAL_ROUNDS: u64 = 32;
@@ -34,7 +34,7 @@ fn run_corelog_kill(name: &str, seed: u64, rounds: u64, options: &[&str]) -> Str
 }
 
 fn check_kill_campaign(name: &str, seed: u64, options: &[&str]) {
-    let stdout = run_corelog_kill(name, seed, ROUNDS, options);
+    let stdout = run_corelog_kill(name, seed, ROUNDS_PER_CAMPAIGN, options);
     // The campaign only proves something if it reached every kill point and had data to recover.
     for reached in [
         "runs ended after an acknowledgement",

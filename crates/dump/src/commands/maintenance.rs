@@ -36,7 +36,7 @@ impl MaintenanceTask {
         let options = verify::VerifyOptions {
             json,
             level,
-            jobs: jobs_or_cpu_count(requested_jobs),
+            parallel_jobs: jobs_or_cpu_count(requested_jobs),
             reports_backlogs: true,
         };
         if topics.selects_all() {

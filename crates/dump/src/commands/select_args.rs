@@ -80,7 +80,7 @@ impl SelectArgs {
         Selection {
             has_explicit_offset_range: self.offset.is_some(),
             offsets: self.offset.unwrap_or(0..u64::MAX),
-            timestamps: self.time.map_or(0..u64::MAX, |time| time.resolve(now)),
+            timestamps: self.time.map_or(0..u64::MAX, |time| time.resolve_to_unix_micros(now)),
             message_ids: self.id.into_iter().flatten().collect(),
             user_header_filters: self.key,
             payload_must_match: self.grep.map(with_case),

@@ -128,7 +128,7 @@ impl TopicArgs {
     }
 
     /// Returns a predicate for whether the partition with a given key is selected.
-    fn partition_filter(&self, topics: &Topics) -> impl Fn(u64) -> bool {
+    fn partition_key_filter(&self, topics: &Topics) -> impl Fn(u64) -> bool {
         let selected = self.selected_topic_keys(topics);
         move |key| {
             selected.contains(&((key >> 20) as u32))
@@ -149,8 +149,9 @@ impl TopicArgs {
             let Ok(root) = path.canonicalize() else { continue };
             let data_dir = enclosing_data_dir(&root).unwrap_or(&root);
             let Ok(topics) = Topics::read(&data_dir.join(CATALOG_FILE)) else { continue };
-            let is_selected = self.partition_filter(&topics);
-            let selected = topics.lazily_created_partitions().filter(|(key, _)| is_selected(*key));
+            let is_selected = self.partition_key_filter(&topics);
+            let selected =
+                topics.lazy_partition_keys_and_names().filter(|(key, _)| is_selected(*key));
             unused.extend(selected.filter_map(|(key, names)| {
                 let dir =
                     path.join(data_dir.join(partition_directory(key)).strip_prefix(&root).ok()?);
@@ -177,7 +178,7 @@ impl TopicArgs {
         data_dir: &Path,
         topics: &Topics,
     ) -> BTreeSet<PathBuf> {
-        let is_selected = &self.partition_filter(topics);
+        let is_selected = &self.partition_key_filter(topics);
         let dirs = topics.catalog.expected_partition_dirs().map(|dir| data_dir.join(dir));
         let mut lost: BTreeSet<PathBuf> = dirs
             .filter(|dir| roots.iter().any(|root| dir.starts_with(root)))

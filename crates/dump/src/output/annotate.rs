@@ -30,7 +30,7 @@ pub(crate) enum EnclosingStructure {
 #[derive(Debug, Clone)]
 pub(crate) struct AnnotatedSpan {
     /// The position of the first byte, relative to the start of the annotated bytes.
-    pub(crate) start: usize,
+    pub(crate) start_position: usize,
     /// Number of bytes.
     pub(crate) len: usize,
     pub(crate) structure: EnclosingStructure,
@@ -206,7 +206,7 @@ fn annotate_frame(bytes: &[u8], at: usize, index: u32, on: &mut SpanCallback<'_>
     if payload > 0 {
         let (at, value) = (at + frame_header::LEN, format!("{payload} bytes"));
         on(AnnotatedSpan {
-            start: at,
+            start_position: at,
             len: payload,
             structure: part,
             name: "payload",
@@ -273,7 +273,7 @@ fn annotate_user_headers(
         for (field, name, value, colour) in spans {
             let at = at + from + field.at;
             on(AnnotatedSpan {
-                start: at,
+                start_position: at,
                 len: field.size,
                 structure: part,
                 name,
@@ -334,7 +334,7 @@ fn field_span(
         _ => (read_number(record, field).to_string(), Colour::Size),
     };
     AnnotatedSpan {
-        start: base + field.at,
+        start_position: base + field.at,
         len: field.size,
         structure: part,
         name,
@@ -347,7 +347,7 @@ fn field_span(
 fn unparsed_span(at: usize, len: usize, name: &'static str, why: &str) -> AnnotatedSpan {
     let (value, error) = (format!("{len} bytes"), Some(why.to_string()));
     AnnotatedSpan {
-        start: at,
+        start_position: at,
         len,
         structure: EnclosingStructure::Unparsed,
         name,
@@ -393,7 +393,7 @@ mod tests {
     fn collect_spans_asserting_full_coverage(bytes: &[u8]) -> Vec<AnnotatedSpan> {
         let spans = collect_spans(bytes);
         let end = spans.iter().fold(0, |at, span| {
-            assert_eq!(span.start, at, "{span:?}");
+            assert_eq!(span.start_position, at, "{span:?}");
             at + span.len
         });
         assert_eq!(end, bytes.len());

@@ -12,7 +12,7 @@ pub(crate) fn is_stdout(path: &Path) -> bool {
 }
 
 /// Creates a file or opens a pipe. An existing file is never overwritten: it could be a segment.
-pub(crate) fn create(path: &Path) -> Result<File, Failure> {
+pub(crate) fn create_new_file_or_open_pipe(path: &Path) -> Result<File, Failure> {
     match std::fs::metadata(path).is_ok_and(|metadata| metadata.file_type().is_fifo()) {
         true => File::options().write(true).open(path).map_err(Failure::io(path, "open")),
         false => File::create_new(path).map_err(Failure::io(path, "create")),

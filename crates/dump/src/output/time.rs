@@ -26,7 +26,7 @@ const EPOCH: Date = jiff::civil::date(1970, 1, 1);
 impl fmt::Display for UtcTimestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = self.0 / US_PER_SECOND;
-        let (year, month, day) = civil_date(seconds / SECONDS_PER_DAY);
+        let (year, month, day) = year_month_day(seconds / SECONDS_PER_DAY);
         let of_day = seconds % SECONDS_PER_DAY;
         let (hour, minute, second) = (of_day / 3600, of_day / 60 % 60, of_day % 60);
         let us = self.0 % US_PER_SECOND;
@@ -38,9 +38,14 @@ impl fmt::Display for UtcTimestamp {
 
 /// Returns the year, month and day for a number of days since 1970-01-01. jiff stops at the year
 /// 9999, so whole 400-year cycles are added separately.
-fn civil_date(days: u64) -> (u64, u64, u64) {
-    let date = EPOCH + SignedDuration::from_hours(24 * (days % DAYS_PER_400_YEARS) as i64);
-    (days / DAYS_PER_400_YEARS * 400 + date.year() as u64, date.month() as u64, date.day() as u64)
+fn year_month_day(days_since_epoch: u64) -> (u64, u64, u64) {
+    let date =
+        EPOCH + SignedDuration::from_hours(24 * (days_since_epoch % DAYS_PER_400_YEARS) as i64);
+    (
+        days_since_epoch / DAYS_PER_400_YEARS * 400 + date.year() as u64,
+        date.month() as u64,
+        date.day() as u64,
+    )
 }
 
 /// RFC 3339 with optional time, seconds and zone. jiff's timestamp parser needs a zone and clamps
@@ -137,7 +142,7 @@ mod tests {
             |y: u64| y.is_multiple_of(4) && (!y.is_multiple_of(100) || y.is_multiple_of(400));
         let (mut year, mut month, mut day) = (1970, 1, 1);
         for days in 0..2 * DAYS_PER_400_YEARS {
-            assert_eq!(civil_date(days), (year, month, day), "day {days}");
+            assert_eq!(year_month_day(days), (year, month, day), "day {days}");
             let length = match month {
                 2 => 28 + u64::from(leap(year)),
                 4 | 6 | 9 | 11 => 30,

@@ -32,7 +32,7 @@ pub(crate) struct ReverseWalk<'a> {
     /// Called once for each damaged position, in ascending order within a range.
     pub(crate) on_damage: &'a mut dyn FnMut(WalkEvent<'_>) -> Result<(), Failure>,
     /// Called with each batch and its file position.
-    pub(crate) on_batch: &'a mut dyn FnMut(u64, Batch<'_>) -> Result<Flow, Failure>,
+    pub(crate) on_batch_at_position: &'a mut dyn FnMut(u64, Batch<'_>) -> Result<Flow, Failure>,
 }
 
 impl ReverseWalk<'_> {
@@ -131,7 +131,7 @@ impl ReverseWalk<'_> {
     /// Visits the batch at `boundary`. Its bytes are read again, so it is verified again.
     fn visit_batch(&mut self, log: &mut Source, boundary: BatchBoundary) -> Result<Flow, Failure> {
         let mut flow = Flow::Continue;
-        let (on_batch, on_damage) = (&mut *self.on_batch, &mut *self.on_damage);
+        let (on_batch, on_damage) = (&mut *self.on_batch_at_position, &mut *self.on_damage);
         walk_from(log, self.expectations, boundary, &mut |event| {
             match event {
                 WalkEvent::Batch { position: at, batch, .. } => flow = on_batch(at, batch)?,
@@ -176,7 +176,7 @@ mod tests {
                 lowest_boundary: first,
                 end_offset: u64::MAX,
                 on_damage: &mut |event| panic!("{event:?}"),
-                on_batch: &mut |at, batch| {
+                on_batch_at_position: &mut |at, batch| {
                     seen.push((at, batch.header().base_offset));
                     Ok(Flow::Continue)
                 },

@@ -30,7 +30,7 @@ pub(crate) struct TimeRange {
 
 impl TimeRange {
     /// Returns the range in microseconds. `now` is the current time.
-    pub(crate) fn resolve(&self, now: u64) -> Range<u64> {
+    pub(crate) fn resolve_to_unix_micros(&self, now: u64) -> Range<u64> {
         let resolve = |moment| match moment {
             TimeBound::UnixMicros(us) => us,
             TimeBound::MicrosAgo(us) => now.saturating_sub(us),
@@ -43,7 +43,7 @@ impl TimeRange {
 
     /// Returns warnings if the range probably does not select what the user meant.
     pub(crate) fn warnings(&self, now: u64) -> Vec<String> {
-        let range = self.resolve(now);
+        let range = self.resolve_to_unix_micros(now);
         let empty = (range.start == range.end).then(|| {
             format!(
                 "the range is empty, because its end {} is excluded; use a later end, or a date \
@@ -179,7 +179,7 @@ mod tests {
     #[test]
     fn today_and_yesterday_begin_at_midnight_utc() {
         for now in [9 * DAY_US, 10 * DAY_US - 1] {
-            let at = |text| parse(text).unwrap().resolve(now);
+            let at = |text| parse(text).unwrap().resolve_to_unix_micros(now);
             assert_eq!(at("Today"), 9 * DAY_US..10 * DAY_US);
             assert_eq!(at("yesterday"), 8 * DAY_US..9 * DAY_US);
             assert_eq!(at("yesterday..today"), at("yesterday"));
@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     fn absolute_and_relative_time_ranges_are_parsed() {
-        let at = |text| parse(text).map(|range| range.resolve(10_000_000_000));
+        let at = |text| parse(text).map(|range| range.resolve_to_unix_micros(10_000_000_000));
         assert_eq!(at("1970-01-01T00:00:01Z.."), Ok(1_000_000..u64::MAX));
         assert_eq!(at("..1970-01-01T01:00:01.5+01:00"), Ok(0..1_500_000));
         assert_eq!(at("-1h..-90s"), Ok(6_400_000_000..9_910_000_000));

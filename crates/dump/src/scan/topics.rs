@@ -52,7 +52,7 @@ impl Topics {
 
     /// Returns the catalog key and names of each partition whose directory is only created on first
     /// use, and so may not exist yet.
-    pub(crate) fn lazily_created_partitions(
+    pub(crate) fn lazy_partition_keys_and_names(
         &self,
     ) -> impl Iterator<Item = (u64, Option<Arc<TopicNames>>)> {
         let rows = self

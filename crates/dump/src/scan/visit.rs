@@ -299,7 +299,7 @@ impl SegmentBatchVisitor<'_> {
             on_damage: &mut |event| {
                 report_segment_damage(&mut session.borrow_mut(), segment, &event)
             },
-            on_batch: &mut |position, batch| {
+            on_batch_at_position: &mut |position, batch| {
                 let header = *batch.header();
                 coverage.record_batch(&mut session.borrow_mut(), &header)?;
                 let flow = match selection.may_match_batch(&header) {

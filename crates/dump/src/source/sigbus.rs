@@ -42,7 +42,7 @@ static PAGE_BYTES: AtomicUsize = AtomicUsize::new(4096);
 /// call. It takes no lock, allocates nothing and reads only atomics.
 #[derive(Debug)]
 pub(crate) struct SigbusGuard {
-    slot: usize,
+    guard_slot_index: usize,
 }
 
 impl SigbusGuard {
@@ -64,19 +64,19 @@ impl SigbusGuard {
         GUARD_SLOTS[slot].was_truncated.store(false, Ordering::Relaxed);
         GUARD_SLOTS[slot].end_address.store(end, Ordering::Release);
         GUARD_SLOTS[slot].start_address.store(start, Ordering::Release);
-        Some(SigbusGuard { slot })
+        Some(SigbusGuard { guard_slot_index: slot })
     }
 
     /// Whether an access hit a page that was truncated from the file.
     pub(crate) fn was_truncated(&self) -> bool {
-        GUARD_SLOTS[self.slot].was_truncated.load(Ordering::Acquire)
+        GUARD_SLOTS[self.guard_slot_index].was_truncated.load(Ordering::Acquire)
     }
 }
 
 impl Drop for SigbusGuard {
     fn drop(&mut self) {
-        GUARD_SLOTS[self.slot].end_address.store(0, Ordering::Release);
-        GUARD_SLOTS[self.slot].start_address.store(0, Ordering::Release);
+        GUARD_SLOTS[self.guard_slot_index].end_address.store(0, Ordering::Release);
+        GUARD_SLOTS[self.guard_slot_index].start_address.store(0, Ordering::Release);
     }
 }
 

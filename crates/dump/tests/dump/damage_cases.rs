@@ -287,7 +287,7 @@ fn run_verify_json(scratch: &ScratchDir) -> Value {
     let is_clean = is_clean
         && partition["manifest"]["state"] != "damaged"
         && !partition["findings"].to_string().contains("consumer_offsets_damaged");
-    assert_eq!(output.code, Some(i32::from(!is_clean)), "{document}");
+    assert_eq!(output.exit_code, Some(i32::from(!is_clean)), "{document}");
     serde_json::from_str(&document.to_string().replace(path, ".")).expect("JSON")
 }
 
@@ -339,7 +339,7 @@ fn repairs_keep_readable_batches_and_leave_no_fault_except_offset_gaps() {
         let plan = plan.json();
         assert_matches_schema(&plan, "repair");
         let done = dump(["repair", "--apply", "--json", path]);
-        assert_eq!(done.code, Some(0), "{name}: {done:?}");
+        assert_eq!(done.exit_code, Some(0), "{name}: {done:?}");
         let done = done.json();
         assert_matches_schema(&done, "repair");
         assert_eq!(done["partitions"][0]["actions"], plan["partitions"][0]["actions"], "{name}");

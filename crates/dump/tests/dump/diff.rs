@@ -210,7 +210,11 @@ pub(crate) fn run_paused_midway(words: &str, dir: &Path, meanwhile: impl FnOnce(
     let mut err = String::new();
     reader.read_to_string(&mut err).unwrap();
     let output = child.wait_with_output().unwrap();
-    RunOutput { code: output.status.code(), out: String::from_utf8(output.stdout).unwrap(), err }
+    RunOutput {
+        exit_code: output.status.code(),
+        out: String::from_utf8(output.stdout).unwrap(),
+        err,
+    }
 }
 
 #[test]
@@ -257,7 +261,10 @@ fn segments_that_are_removed_during_the_comparison_are_not_a_difference() {
         write_log_with_gaps(&dir);
         let words = format!("diff --shared {number} b");
         let output = run_paused_midway(&words, scratch.path(), || change(&dir));
-        assert!(output.code == Some(code) && output.out.contains(text), "{number}: {output:?}");
+        assert!(
+            output.exit_code == Some(code) && output.out.contains(text),
+            "{number}: {output:?}"
+        );
     }
 }
 

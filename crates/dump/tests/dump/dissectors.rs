@@ -26,7 +26,7 @@ fn the_committed_dissectors_match_the_generator_output() {
 
 /// Returns the name, offset and size of each field of a struct in the ImHex pattern, computed from
 /// its types.
-fn imhex_struct_layout(name: &str) -> Vec<(String, usize, usize)> {
+fn imhex_field_offsets_and_sizes(name: &str) -> Vec<(String, usize, usize)> {
     let begin = format!("struct {name} {{\n");
     let text = COMMITTED_IMHEX_PATTERN.split(&begin).nth(1).expect("the struct");
     let (mut fields, mut at) = (Vec::new(), 0);
@@ -56,6 +56,6 @@ fn the_imhex_pattern_matches_the_field_tables() {
     let table = |fields: &[Field]| -> Vec<(String, usize, usize)> {
         fields.iter().map(|f| (f.name.to_string(), f.at, f.size)).collect()
     };
-    assert_eq!(imhex_struct_layout("BatchHeader"), table(&batch_header::FIELDS));
-    assert_eq!(imhex_struct_layout("FrameHeader"), table(&frame_header::FIELDS));
+    assert_eq!(imhex_field_offsets_and_sizes("BatchHeader"), table(&batch_header::FIELDS));
+    assert_eq!(imhex_field_offsets_and_sizes("FrameHeader"), table(&frame_header::FIELDS));
 }

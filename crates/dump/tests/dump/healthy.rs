@@ -45,7 +45,7 @@ fn run_dump_in(scratch: &ScratchDir, words: &str) -> RunOutput {
     let output =
         dump_command().current_dir(scratch.path()).args(words.split(' ')).output().unwrap();
     let [out, err] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
-    RunOutput { code: output.status.code(), out, err }
+    RunOutput { exit_code: output.status.code(), out, err }
 }
 
 /// Runs the commands on `dir`, and asserts that each succeeds, prints none of the
@@ -53,7 +53,8 @@ fn run_dump_in(scratch: &ScratchDir, words: &str) -> RunOutput {
 fn assert_no_problem_reported(state: &str, scratch: &ScratchDir, commands: &[&str], dir: &str) {
     let mut faults = Vec::new();
     for command in commands {
-        let RunOutput { code, mut out, err } = run_dump_in(scratch, &format!("{command} {dir}"));
+        let RunOutput { exit_code: code, mut out, err } =
+            run_dump_in(scratch, &format!("{command} {dir}"));
         if command.starts_with("extract") {
             out.clear();
         }

@@ -38,7 +38,7 @@ fn run_and_assert_holes_not_read(setup: &str, args: &[&str], path: &Path) -> Run
         .expect("it runs");
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
     let run_output = RunOutput {
-        code: output.status.code(),
+        exit_code: output.status.code(),
         out: text(&output.stdout),
         err: text(&output.stderr),
     };
@@ -59,7 +59,7 @@ fn a_trailing_hole_of_a_tebibyte_is_not_read() {
             // A mapping needs a tebibyte of address space, so the limit applies only without mmap.
             let setup = if flags.is_empty() { "" } else { "ulimit -v 65536 &&" };
             let output = run_and_assert_holes_not_read(setup, &[command, flags].concat(), &path);
-            assert_eq!(output.code, Some(0), "{command:?} {flags:?}: {output:?}");
+            assert_eq!(output.exit_code, Some(0), "{command:?} {flags:?}: {output:?}");
             assert!(!output.out.is_empty());
         }
     }
@@ -76,7 +76,7 @@ fn garbage_before_a_tebibyte_hole_is_reported_as_damage() {
     File::options().write(true).open(&path).and_then(|f| f.set_len(1 << 40)).expect("sparse");
     for command in COMMANDS {
         let output = dump(with_path(command, &path));
-        assert_eq!(output.code, Some(1), "{command:?}: {output:?}");
+        assert_eq!(output.exit_code, Some(1), "{command:?}: {output:?}");
         assert!(!output.err.contains("panicked"));
     }
     let diff =
@@ -98,7 +98,7 @@ fn a_batch_after_a_huge_hole_is_found() {
         let output = run_and_assert_holes_not_read("", command, &path);
         // A command that reaches the hole reports it as damage.
         assert!(
-            output.code < Some(2) && !output.err.contains("panicked"),
+            output.exit_code < Some(2) && !output.err.contains("panicked"),
             "{command:?}: {output:?}"
         );
     }

@@ -210,7 +210,7 @@ pub(crate) fn run_with_blocked_stdout(
     meanwhile();
     let output = child.wait_with_output().unwrap();
     let [out, err] = [output.stdout, output.stderr].map(|it| String::from_utf8_lossy(&it).into());
-    RunOutput { code: output.status.code(), out, err }
+    RunOutput { exit_code: output.status.code(), out, err }
 }
 
 #[test]
@@ -235,15 +235,16 @@ fn offsets_that_are_deleted_under_a_slow_reader_are_reported() {
             batch.push(Message::new(&vec![b'x'; 1 << 20])).unwrap();
             client.append_blocking(id, batch.finish().unwrap(), Ack::Durable).unwrap();
         }
-        let RunOutput { code, err, .. } = run_with_blocked_stdout(command, scratch.path(), || {
-            match is_purge {
-                true => client.catalog().purge_topic("s", "t").wait().unwrap(),
-                false => ids.iter().for_each(|id| _ = client.trim_to(*id, 2).wait().unwrap()),
-            }
-            let dir = scratch.path().join("streams/0/topics/0/partitions");
-            let exists = |id: &&str| dir.join(id).join(segment_file_name(1)).exists();
-            until("the deletion", || ["0", "1"].iter().any(exists), |exists| !exists);
-        });
+        let RunOutput { exit_code: code, err, .. } =
+            run_with_blocked_stdout(command, scratch.path(), || {
+                match is_purge {
+                    true => client.catalog().purge_topic("s", "t").wait().unwrap(),
+                    false => ids.iter().for_each(|id| _ = client.trim_to(*id, 2).wait().unwrap()),
+                }
+                let dir = scratch.path().join("streams/0/topics/0/partitions");
+                let exists = |id: &&str| dir.join(id).join(segment_file_name(1)).exists();
+                until("the deletion", || ["0", "1"].iter().any(exists), |exists| !exists);
+            });
         assert_eq!(code, Some(i32::from(!gaps.is_empty())), "{command}: {err}");
         assert!(gaps.iter().all(|gap| err.contains(gap)), "{command}: {err}");
         assert_eq!(err.matches("were deleted before").count(), gaps.len(), "{command}: {err}");

@@ -36,7 +36,7 @@ fn every_command_reports_a_newer_format_and_no_damage() {
             for path in [&log, log.parent().unwrap(), &newer] {
                 let output = dump(with_path(&Vec::from_iter(command.split(' ')), path));
                 assert!(
-                    output.code == Some(2) && output.err.contains("newer format"),
+                    output.exit_code == Some(2) && output.err.contains("newer format"),
                     "{command}: {output:?}"
                 );
                 let text = [output.out, output.err].concat().to_lowercase();

@@ -83,11 +83,13 @@ fn no_command_fails_while_an_engine_rolls_segments() {
                 // Exit code 1 is allowed here: the logs grow while `diff` compares them, and an
                 // index lags behind its log.
                 let is_acceptable = match command[0] {
-                    "diff" => output.code < Some(2) || output.err.contains("run the command again"),
-                    "index" => output.code < Some(2),
+                    "diff" => {
+                        output.exit_code < Some(2) || output.err.contains("run the command again")
+                    }
+                    "index" => output.exit_code < Some(2),
                     // Retention may overtake a reader, which must then report the deleted offsets
                     // and nothing else.
-                    _ if output.code == Some(1)
+                    _ if output.exit_code == Some(1)
                         && !["ls", "verify"].iter().any(|it| command.contains(it)) =>
                     {
                         let is_deletion = |line: &str| line.contains("were deleted before they");
@@ -97,7 +99,7 @@ fn no_command_fails_while_an_engine_rolls_segments() {
                         output.err.lines().any(is_deletion)
                             && output.err.lines().all(|it| is_deletion(it) || is_notice(it))
                     }
-                    _ => output.code == Some(0),
+                    _ => output.exit_code == Some(0),
                 };
                 if !is_acceptable {
                     failed.entry(command.join(" ")).or_insert(output);

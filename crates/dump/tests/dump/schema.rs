@@ -99,7 +99,7 @@ fn verify_output_matches_its_schema() {
         // A damaged payload byte is detected only at the level that checks frame checksums.
         let verdict = if level == "full" { "corrupt" } else { "clean" };
         assert_eq!(files[0]["verdict"], verdict, "{level}");
-        assert_eq!(output.code, Some(1), "the records are junk at every level");
+        assert_eq!(output.exit_code, Some(1), "the records are junk at every level");
         assert_eq!(files[1]["index"], "stale");
         let unchecked = ["checksums", "frame_checksums"];
         let reported = files[0]["not_checked"][0]["what"].as_str().unwrap_or("nothing");
@@ -174,7 +174,7 @@ fn ls_stats_hex_and_diff_output_match_their_schemas() {
         (&["diff", "--json", &log, &log], "diff"),
     ] {
         let run_output = dump(args);
-        assert!(run_output.code < Some(2), "{args:?}: {run_output:?}");
+        assert!(run_output.exit_code < Some(2), "{args:?}: {run_output:?}");
         assert_matches_schema(&run_output.json(), output);
     }
 }

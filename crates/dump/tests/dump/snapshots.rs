@@ -21,7 +21,7 @@ fn assert_snapshot(name: &str, generated_dir: &Path, args: &[&str]) {
     for line in output.err.lines() {
         text.push_str(&format!("stderr: {line}\n"));
     }
-    text.push_str(&format!("exit code: {}\n", output.code.expect("an exit code")));
+    text.push_str(&format!("exit code: {}\n", output.exit_code.expect("an exit code")));
     for (path, word) in [(real.as_path(), "REAL"), (generated_dir, "OURS")] {
         text = text.replace(path.to_str().expect("UTF-8"), word);
     }

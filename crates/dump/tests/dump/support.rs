@@ -37,7 +37,7 @@ impl ScratchDir {
 /// The exit code and output of one run of the binary.
 #[derive(Debug)]
 pub(crate) struct RunOutput {
-    pub(crate) code: Option<i32>,
+    pub(crate) exit_code: Option<i32>,
     pub(crate) out: String,
     pub(crate) err: String,
 }
@@ -62,7 +62,7 @@ impl RunOutput {
 
     /// Asserts that the run exited with `code` and did not panic.
     pub(crate) fn expect_exit(self, code: i32) -> RunOutput {
-        assert_eq!(self.code, Some(code), "{self:?}");
+        assert_eq!(self.exit_code, Some(code), "{self:?}");
         assert!(!self.err.contains("panicked"), "{self:?}");
         self
     }
@@ -105,7 +105,7 @@ pub(crate) fn dump_with_input<A: AsRef<OsStr>>(
     let output = child.wait_with_output().expect("it ends");
     let _ = feeder.join().expect("the feeder ends");
     RunOutput {
-        code: output.status.code(),
+        exit_code: output.status.code(),
         // Lossy, because `extract` writes raw batches. All other output is UTF-8.
         out: String::from_utf8_lossy(&output.stdout).into_owned(),
         err: String::from_utf8(output.stderr).expect("UTF-8"),
@@ -131,9 +131,10 @@ pub(crate) fn o_direct_flags_of_open_logs(child: &Child) -> Vec<bool> {
 
 /// Runs `verify --json` on a path with and without mmap, asserts that the outputs are equal, and
 /// returns the file reports.
-pub(crate) fn verify(path: &Path, code: i32) -> Vec<Value> {
+pub(crate) fn verify(path: &Path, expected_exit_code: i32) -> Vec<Value> {
     let path = path.as_os_str();
-    let mapped = dump([OsStr::new("verify"), OsStr::new("--json"), path]).expect_exit(code);
+    let mapped =
+        dump([OsStr::new("verify"), OsStr::new("--json"), path]).expect_exit(expected_exit_code);
     let read = dump(["verify", "--json", "--no-mmap"].map(OsStr::new).into_iter().chain([path]));
     assert_eq!(mapped.out, read.out);
     let document = mapped.json();
@@ -245,9 +246,11 @@ pub(crate) fn batch(
 }
 
 /// A payload without runs of zeros, of a length that differs from message to message.
-fn payload(i: u32, count: u32) -> Vec<u8> {
-    let len = 40 + (i * 37 + count * 11) % 300;
-    (0..len).map(|b| (b.wrapping_mul(2_654_435_761).wrapping_add(i) >> 13) as u8 | 1).collect()
+fn payload(message_index: u32, count: u32) -> Vec<u8> {
+    let len = 40 + (message_index * 37 + count * 11) % 300;
+    (0..len)
+        .map(|b| (b.wrapping_mul(2_654_435_761).wrapping_add(message_index) >> 13) as u8 | 1)
+        .collect()
 }
 
 /// The path of the checked-in partition that an Iggy server wrote.

@@ -13,7 +13,7 @@ use crate::pcap::{Capture, Connection, LINK_TYPE_RAW_IP, LINK_TYPE_USER0};
 /// A recorded request and its reply.
 struct RequestAndReply {
     connection_id: u16,
-    operation: u64,
+    operation_code: u64,
     command_code: Option<u64>,
     request: Vec<u8>,
     reply: Vec<u8>,
@@ -31,7 +31,7 @@ fn recorded_exchanges() -> Vec<RequestAndReply> {
         let row: Value = serde_json::from_str(row).expect("JSON");
         RequestAndReply {
             connection_id: row["connection"].as_u64().expect("a number") as u16,
-            operation: row["operation"].as_u64().expect("a number"),
+            operation_code: row["operation"].as_u64().expect("a number"),
             command_code: row["code"].as_u64(),
             request: unhex(&row["request"]),
             reply: unhex(&row["reply"]),
@@ -55,7 +55,7 @@ fn parse_batches(mut bytes: &[u8]) -> Vec<Batch<'_>> {
 /// prefix in a poll reply.
 fn batches_in_exchange(exchange: &RequestAndReply) -> Vec<Batch<'_>> {
     let body = &exchange.request[256..];
-    match (exchange.operation, exchange.command_code) {
+    match (exchange.operation_code, exchange.command_code) {
         (160, _) => {
             let metadata: [u8; 4] = body[..4].try_into().expect("four bytes");
             parse_batches(&body[4 + u32::from_le_bytes(metadata) as usize..])
@@ -150,11 +150,11 @@ fn sends_and_polls_of_a_real_client_are_dissected() {
     let mut with_batches = 0;
     for (exchange, pair) in exchanges.iter().zip(frames.chunks(2)) {
         let [request, reply] = pair else { panic!("two frames") };
-        assert_eq!(request["iggy.operation"], [exchange.operation.to_string()]);
+        assert_eq!(request["iggy.operation"], [exchange.operation_code.to_string()]);
         let code: Vec<String> = exchange.command_code.iter().map(u64::to_string).collect();
         assert_eq!((&request["iggy.code"], &reply["iggy.code"]), (&code, &code));
         let batches = batches_in_exchange(exchange);
-        let (shown, other) = match exchange.operation {
+        let (shown, other) = match exchange.operation_code {
             160 => (request, reply),
             _ => (reply, request),
         };

@@ -127,8 +127,9 @@ impl Groups {
         send_request: impl FnOnce(PartitionId, PollQuery) -> PollCall,
     ) -> MemberPoll {
         let id = member.group.partition(partition);
-        let member_call =
-            self.authorize_member_call(member, partition, |slot| slot.begin_poll(member.client));
+        let member_call = self.authorize_member_call(member, partition, |slot| {
+            slot.begin_poll_and_check_offset_unknown(member.client)
+        });
         match member_call {
             Ok((member_call, needs_offset_lookup)) => {
                 let who = member.group.consumer();

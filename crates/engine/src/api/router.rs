@@ -23,7 +23,7 @@ pub struct Router {
     change_count_when_cached: Cell<u64>,
     cache_key_buffer: RefCell<Vec<u8>>,
     route_cache: RefCell<BTreeMap<Vec<u8>, TopicRoute>>,
-    identity_cache: RefCell<BTreeMap<Vec<u8>, Option<Resolved>>>,
+    resolved_identifier_cache: RefCell<BTreeMap<Vec<u8>, Option<Resolved>>>,
     group_id_cache: RefCell<BTreeMap<Vec<u8>, GroupId>>,
 }
 
@@ -36,7 +36,7 @@ impl Router {
             change_count_when_cached: Cell::new(0),
             cache_key_buffer: RefCell::default(),
             route_cache: RefCell::default(),
-            identity_cache: RefCell::default(),
+            resolved_identifier_cache: RefCell::default(),
             group_id_cache: RefCell::default(),
         }
     }
@@ -67,7 +67,7 @@ impl Router {
         topic: Option<Identifier<'_>>,
     ) -> Option<Resolved> {
         let key = self.refresh_caches_and_build_key([stream].into_iter().chain(topic));
-        let mut known = self.identity_cache.borrow_mut();
+        let mut known = self.resolved_identifier_cache.borrow_mut();
         if let Some(resolved) = known.get(&*key) {
             return *resolved;
         }
@@ -99,7 +99,7 @@ impl Router {
         path: impl IntoIterator<Item = Identifier<'a>>,
     ) -> RefMut<'_, Vec<u8>> {
         let (mut topics, mut resolved) =
-            (self.route_cache.borrow_mut(), self.identity_cache.borrow_mut());
+            (self.route_cache.borrow_mut(), self.resolved_identifier_cache.borrow_mut());
         let mut groups = self.group_id_cache.borrow_mut();
         let entries = topics.len().max(resolved.len()).max(groups.len());
         let changes = self.catalog_change_count.load(Ordering::Acquire);

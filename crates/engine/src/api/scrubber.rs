@@ -173,7 +173,7 @@ impl ScrubWorker {
             let age = Duration::from_micros(now_us().abs_diff(self.progress.last_pass_began_us));
             let is_due = self.progress.resume_partition_and_offset.is_none()
                 && self.options.every.is_some_and(|every| age >= every);
-            if self.take_new_scrub_requests() || is_due {
+            if self.try_receive_scrub_requests() || is_due {
                 self.restart_pass();
             }
             if let Some(from) = self.progress.resume_partition_and_offset {
@@ -183,7 +183,7 @@ impl ScrubWorker {
         }
     }
 
-    fn take_new_scrub_requests(&mut self) -> bool {
+    fn try_receive_scrub_requests(&mut self) -> bool {
         let before = self.report_waiters.len();
         self.report_waiters.extend(self.request_receiver.try_iter());
         self.report_waiters.len() > before
@@ -219,7 +219,7 @@ impl ScrubWorker {
                 }
                 self.progress.report.add(&step);
                 self.publish_status(&step);
-                if self.take_new_scrub_requests() {
+                if self.try_receive_scrub_requests() {
                     self.restart_pass();
                     return Some(());
                 }

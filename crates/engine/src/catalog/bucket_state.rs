@@ -165,9 +165,12 @@ impl CatalogWriter {
 
     /// Returns how long each of `ended_incarnations` has been in its deletion grace period, and
     /// starts the periods that have not begun.
-    pub(crate) fn start_deletion_grace_periods(&self, ended: &[u64]) -> Vec<(u64, Duration)> {
+    pub(crate) fn start_grace_periods_and_get_elapsed(
+        &self,
+        ended_incarnations: &[u64],
+    ) -> Vec<(u64, Duration)> {
         let (now_us, mut rows, mut ages) = (now_us(), Vec::new(), Vec::new());
-        for &ended in ended {
+        for &ended in ended_incarnations {
             let age_us = self
                 .model()
                 .deletion_grace_start_us_by_incarnation

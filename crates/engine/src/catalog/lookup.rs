@@ -12,8 +12,8 @@ use super::model::{CatalogModel, Group, Stream, Topic};
 
 /// The data needed to choose a partition of one topic without locking the catalog.
 pub(crate) struct TopicRoute {
-    stream: u32,
-    topic: u32,
+    stream_id: u32,
+    topic_id: u32,
     partition_count: u32,
     round_robin_counter: Arc<AtomicU32>,
 }
@@ -22,7 +22,7 @@ impl TopicRoute {
     pub(crate) fn choose_partition(&self, partitioning: &Partitioning<'_>) -> Option<PartitionId> {
         let partition =
             choose_partition(partitioning, self.partition_count, &self.round_robin_counter)?;
-        Some(PartitionId::new(self.stream, self.topic, partition))
+        Some(PartitionId::new(self.stream_id, self.topic_id, partition))
     }
 }
 
@@ -111,8 +111,8 @@ impl CatalogModel {
         let (partitions, round_robin) =
             (found.record.partition_count(), Arc::clone(&found.round_robin_counter));
         Some(TopicRoute {
-            stream,
-            topic,
+            stream_id: stream,
+            topic_id: topic,
             partition_count: partitions,
             round_robin_counter: round_robin,
         })

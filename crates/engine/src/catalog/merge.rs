@@ -43,7 +43,7 @@ trait MergeItem: HasName {
 
     fn created_us(&self) -> u64;
 
-    fn incarnations(&self) -> Vec<u64>;
+    fn partition_incarnations(&self) -> Vec<u64>;
 }
 
 impl MergeItem for Stream {
@@ -53,8 +53,8 @@ impl MergeItem for Stream {
         self.record.created_us
     }
 
-    fn incarnations(&self) -> Vec<u64> {
-        self.topics.iter().flat_map(|(_, topic)| topic.incarnations()).collect()
+    fn partition_incarnations(&self) -> Vec<u64> {
+        self.topics.iter().flat_map(|(_, topic)| topic.partition_incarnations()).collect()
     }
 }
 
@@ -65,7 +65,7 @@ impl MergeItem for Topic {
         self.record.created_us
     }
 
-    fn incarnations(&self) -> Vec<u64> {
+    fn partition_incarnations(&self) -> Vec<u64> {
         self.partitions.iter().map(|record| record.incarnation).collect()
     }
 }
@@ -177,7 +177,7 @@ impl Merger<'_> {
         for (id, mut local, remote) in pair_by_id(local, remote) {
             let mut remote = remote.filter(|theirs| {
                 let is_listed = local.is_some_and(|ours| ours.created_us() == theirs.created_us());
-                let all = theirs.incarnations();
+                let all = theirs.partition_incarnations();
                 is_listed
                     || all.is_empty()
                     || !all
@@ -188,11 +188,11 @@ impl Merger<'_> {
             if let Some((ours, theirs)) = local.zip(remote)
                 && ours.created_us() != theirs.created_us()
             {
-                let (is_purge, local_incarnations) = (false, ours.incarnations());
+                let (is_purge, local_incarnations) = (false, ours.partition_incarnations());
                 let shared: HashSet<u64> = local_incarnations.iter().copied().collect();
                 let conflict = IdConflict {
                     local_incarnations,
-                    remote_incarnations: theirs.incarnations(),
+                    remote_incarnations: theirs.partition_incarnations(),
                     is_caused_by_remote_purge: is_purge,
                 };
                 if conflict

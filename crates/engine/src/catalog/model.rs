@@ -172,7 +172,7 @@ impl CatalogModel {
                         let count = topic_item.record.partition_count();
                         let roster =
                             GroupRoster::new(GroupId::new(stream, topic, id), count, &memberships);
-                        topic_item.groups.insert(id, Group { record, roster })
+                        topic_item.groups.try_insert(id, Group { record, roster })
                     }
                     None => {
                         let removed = topic_item.groups.remove(id);
@@ -239,9 +239,9 @@ impl CatalogModel {
     fn put_stream(&mut self, id: u32, record: StreamRecord) -> Result<(), String> {
         let is_applied = if self.streams.get(id).is_some() {
             let name = Arc::clone(&record.name);
-            self.streams.update(id, &name, |stream| stream.record = record)
+            self.streams.try_update(id, &name, |stream| stream.record = record)
         } else {
-            self.streams.insert(id, Stream { record, topics: NamedMap::default() })
+            self.streams.try_insert(id, Stream { record, topics: NamedMap::default() })
         };
         if is_applied { Ok(()) } else { Err(format!("stream {id} has a duplicate name")) }
     }
@@ -394,7 +394,7 @@ impl Stream {
             None => self.topics.remove(id).is_some(),
             Some(record) if self.topics.get(id).is_some() => {
                 let name = Arc::clone(&record.name);
-                self.topics.update(id, &name, |topic| topic.set_record(record))
+                self.topics.try_update(id, &name, |topic| topic.set_record(record))
             }
             Some(record) => {
                 let topic = Topic {
@@ -404,7 +404,7 @@ impl Stream {
                     round_robin_counter: Arc::default(),
                     options_while_retention_suspended: None,
                 };
-                self.topics.insert(id, topic)
+                self.topics.try_insert(id, topic)
             }
         };
         is_applied.then_some(())

@@ -70,7 +70,7 @@ impl<T: HasName> NamedMap<T> {
 
     /// Inserts `item` under `id`. Returns false, and changes nothing, if the id or the name is
     /// taken.
-    pub(super) fn insert(&mut self, id: u32, item: T) -> bool {
+    pub(super) fn try_insert(&mut self, id: u32, item: T) -> bool {
         if self.by_id.contains_key(&id) || self.ids_by_name.contains_key(item.name()) {
             return false;
         }
@@ -84,7 +84,12 @@ impl<T: HasName> NamedMap<T> {
 
     /// Updates the item with this `id`, whose name becomes `name`. Returns false, and changes
     /// nothing, if there is no such item or another item has that name.
-    pub(super) fn update(&mut self, id: u32, name: &Arc<str>, change: impl FnOnce(&mut T)) -> bool {
+    pub(super) fn try_update(
+        &mut self,
+        id: u32,
+        name: &Arc<str>,
+        change: impl FnOnce(&mut T),
+    ) -> bool {
         if self.ids_by_name.get(name).is_some_and(|other| *other != id) {
             return false;
         }
@@ -123,8 +128,8 @@ mod tests {
         }
     }
 
-    fn insert(named: &mut NamedMap<Item>, id: u32, name: &str) -> bool {
-        named.insert(id, Item(name.into()))
+    fn try_insert(named: &mut NamedMap<Item>, id: u32, name: &str) -> bool {
+        named.try_insert(id, Item(name.into()))
     }
 
     #[test]
@@ -132,13 +137,13 @@ mod tests {
         let mut named = NamedMap::default();
         for name in ["a", "b", "c", "d"] {
             let id = named.lowest_free_id();
-            assert!(insert(&mut named, id, name));
+            assert!(try_insert(&mut named, id, name));
         }
         assert_eq!(named.lowest_free_id(), 4);
         named.remove(1);
         named.remove(2);
         assert_eq!(named.lowest_free_id(), 1);
-        assert!(insert(&mut named, 1, "e"));
+        assert!(try_insert(&mut named, 1, "e"));
         assert_eq!(named.lowest_free_id(), 2);
         named.remove(3);
         assert_eq!(named.lowest_free_id(), 2);
@@ -149,17 +154,17 @@ mod tests {
             (named.lowest_free_id(), named.len(), named.free_id_range_starts.len()),
             (0, 0, 1)
         );
-        assert!(insert(&mut named, 9, "far"));
+        assert!(try_insert(&mut named, 9, "far"));
         assert_eq!(named.lowest_free_id(), 0);
     }
 
     #[test]
     fn a_high_id_keeps_the_free_list_small_and_cannot_be_inserted_twice() {
         let mut named = NamedMap::default();
-        assert!(insert(&mut named, 100_000, "high"));
+        assert!(try_insert(&mut named, 100_000, "high"));
         assert!(named.free_id_range_starts.len() <= 2);
-        assert!(!insert(&mut named, 100_000, "again"));
-        assert!(insert(&mut named, u32::MAX, "last"));
+        assert!(!try_insert(&mut named, 100_000, "again"));
+        assert!(try_insert(&mut named, u32::MAX, "last"));
         assert!(named.remove(u32::MAX).is_some());
         assert_eq!(named.lowest_free_id(), 0);
     }
@@ -167,9 +172,9 @@ mod tests {
     #[test]
     fn names_are_unique_and_lookups_reflect_renames_and_removals() {
         let mut named = NamedMap::default();
-        assert!(insert(&mut named, 0, "7"));
-        assert!(insert(&mut named, 7, "zero"));
-        assert!(!insert(&mut named, 1, "7"));
+        assert!(try_insert(&mut named, 0, "7"));
+        assert!(try_insert(&mut named, 7, "zero"));
+        assert!(!try_insert(&mut named, 1, "7"));
         let by_name = |named: &NamedMap<Item>, name| {
             named.resolve_id(Identifier::String(Name::new(name).unwrap()))
         };
@@ -178,7 +183,7 @@ mod tests {
         assert_eq!(named.resolve_id(Identifier::Numeric(1)), None);
         let rename = |named: &mut NamedMap<Item>, id, to: &str| {
             let name: Arc<str> = to.into();
-            named.update(id, &Arc::clone(&name), |item| item.0 = name)
+            named.try_update(id, &Arc::clone(&name), |item| item.0 = name)
         };
         assert!(!rename(&mut named, 0, "zero"));
         assert!(rename(&mut named, 0, "7"), "its own name");
@@ -187,6 +192,6 @@ mod tests {
         assert_eq!((by_name(&named, "7"), by_name(&named, "eight")), (None, Some(0)));
         named.remove(0);
         assert_eq!(by_name(&named, "eight"), None);
-        assert!(insert(&mut named, 3, "eight"));
+        assert!(try_insert(&mut named, 3, "eight"));
     }
 }

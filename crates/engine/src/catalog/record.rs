@@ -36,7 +36,7 @@ mod stream_or_group {
     pub(super) const NAME_LEN: FieldLayout = field(2, 1);
     pub(super) const RESERVED: FieldLayout = field(3, 5);
     pub(super) const CREATED_US: FieldLayout = field(8, 8);
-    pub(super) const LEN: usize = 16;
+    pub(super) const FIXED_PART_LEN: usize = 16;
 }
 
 /// The fields of a topic's record. The name follows, then the explicit options.
@@ -58,7 +58,7 @@ mod topic {
     pub(super) const MAX_TOPIC_SIZE: FieldLayout = field(64, 8);
     pub(super) const NEXT_GROUP_ID: FieldLayout = field(72, 4);
     pub(super) const EXPLICIT_OPTIONS_LEN: FieldLayout = field(76, 4);
-    pub(super) const LEN: usize = 80;
+    pub(super) const TOPIC_FIXED_PART_LEN: usize = 80;
 }
 
 /// The fields of a partition's record.
@@ -68,7 +68,7 @@ mod partition {
     pub(super) const RESERVED: FieldLayout = field(2, 6);
     pub(super) const INCARNATION: FieldLayout = field(8, 8);
     pub(super) const CREATED_US: FieldLayout = field(16, 8);
-    pub(super) const LEN: usize = 24;
+    pub(super) const RECORD_LEN: usize = 24;
 }
 
 const FLAG_ENFORCE_FSYNC: u64 = 1;
@@ -109,7 +109,7 @@ pub(crate) struct GroupRecord {
 }
 
 impl FieldLayout {
-    fn get(self, bytes: &[u8]) -> u64 {
+    fn read_value(self, bytes: &[u8]) -> u64 {
         let mut wide = [0; 8];
         wide[..self.len].copy_from_slice(&bytes[self.position..self.position + self.len]);
         u64::from_le_bytes(wide)
@@ -146,7 +146,7 @@ fn check_fixed_part(
         let found = bytes.len();
         return Err(CatalogError::damaged(format!("a {record} record is {found} bytes")));
     }
-    if reserved.get(bytes) != 0 {
+    if reserved.read_value(bytes) != 0 {
         return Err(CatalogError::damaged(format!("a {record} record's reserved bytes are not 0")));
     }
     Ok(())
@@ -167,7 +167,7 @@ fn split_off_name<'a>(
 
 /// Encodes a stream or group record, which consists of a creation time and a name.
 fn encode_stream_or_group(created_us: u64, name: &str) -> Vec<u8> {
-    let mut bytes = vec![0; stream_or_group::LEN];
+    let mut bytes = vec![0; stream_or_group::FIXED_PART_LEN];
     stream_or_group::VERSION.put(&mut bytes, u64::from(VERSION));
     stream_or_group::NAME_LEN.put(&mut bytes, name.len() as u64);
     stream_or_group::CREATED_US.put(&mut bytes, created_us);
@@ -175,17 +175,17 @@ fn encode_stream_or_group(created_us: u64, name: &str) -> Vec<u8> {
     bytes
 }
 
-fn decode_stream_or_group(
+fn decode_creation_time_and_name(
     record: &'static str,
     bytes: &[u8],
 ) -> Result<(u64, Arc<str>), CatalogError> {
-    check_fixed_part(record, bytes, stream_or_group::LEN, stream_or_group::RESERVED)?;
-    let name_len = stream_or_group::NAME_LEN.get(bytes);
-    let (name, rest) = split_off_name(record, &bytes[stream_or_group::LEN..], name_len)?;
+    check_fixed_part(record, bytes, stream_or_group::FIXED_PART_LEN, stream_or_group::RESERVED)?;
+    let name_len = stream_or_group::NAME_LEN.read_value(bytes);
+    let (name, rest) = split_off_name(record, &bytes[stream_or_group::FIXED_PART_LEN..], name_len)?;
     if !rest.is_empty() {
         return Err(CatalogError::damaged(format!("a {record} record is too long")));
     }
-    Ok((stream_or_group::CREATED_US.get(bytes), name))
+    Ok((stream_or_group::CREATED_US.read_value(bytes), name))
 }
 
 impl StreamRecord {
@@ -194,7 +194,7 @@ impl StreamRecord {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, CatalogError> {
-        let (created_us, name) = decode_stream_or_group("stream", bytes)?;
+        let (created_us, name) = decode_creation_time_and_name("stream", bytes)?;
         Ok(StreamRecord { created_us, name })
     }
 }
@@ -205,7 +205,7 @@ impl GroupRecord {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, CatalogError> {
-        let (created_us, name) = decode_stream_or_group("consumer group", bytes)?;
+        let (created_us, name) = decode_creation_time_and_name("consumer group", bytes)?;
         Ok(GroupRecord { created_us, name })
     }
 }
@@ -232,7 +232,7 @@ impl TopicRecord {
                 !self.options.legacy_retention().has_legacy_minimum_size,
                 FLAG_EXACT_SIZE_RETENTION,
             );
-        let mut bytes = vec![0; topic::LEN];
+        let mut bytes = vec![0; topic::TOPIC_FIXED_PART_LEN];
         let mut put = |field: FieldLayout, value: u64| field.put(&mut bytes, value);
         put(topic::VERSION, u64::from(VERSION));
         put(topic::FLAGS, flags);
@@ -257,8 +257,8 @@ impl TopicRecord {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, CatalogError> {
-        check_fixed_part("topic", bytes, topic::LEN, topic::RESERVED)?;
-        let get = |field: FieldLayout| field.get(bytes);
+        check_fixed_part("topic", bytes, topic::TOPIC_FIXED_PART_LEN, topic::RESERVED)?;
+        let get = |field: FieldLayout| field.read_value(bytes);
         let damaged = |why: String| CatalogError::damaged(format!("a topic record {why}"));
         let flags = get(topic::FLAGS);
         if flags
@@ -271,7 +271,8 @@ impl TopicRecord {
         {
             return Err(damaged(format!("has the flags {flags:#x}")));
         }
-        let (name, explicit) = split_off_name("topic", &bytes[topic::LEN..], get(topic::NAME_LEN))?;
+        let (name, explicit) =
+            split_off_name("topic", &bytes[topic::TOPIC_FIXED_PART_LEN..], get(topic::NAME_LEN))?;
         if explicit.len() as u64 != get(topic::EXPLICIT_OPTIONS_LEN) {
             return Err(damaged(format!("has {} bytes of options", explicit.len())));
         }
@@ -319,8 +320,8 @@ impl TopicRecord {
 }
 
 impl PartitionRecord {
-    pub(super) fn encode(self) -> [u8; partition::LEN] {
-        let mut bytes = [0; partition::LEN];
+    pub(super) fn encode(self) -> [u8; partition::RECORD_LEN] {
+        let mut bytes = [0; partition::RECORD_LEN];
         partition::VERSION.put(&mut bytes, u64::from(VERSION));
         partition::INCARNATION.put(&mut bytes, self.incarnation);
         partition::CREATED_US.put(&mut bytes, self.created_us);
@@ -328,13 +329,13 @@ impl PartitionRecord {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, CatalogError> {
-        check_fixed_part("partition", bytes, partition::LEN, partition::RESERVED)?;
-        if bytes.len() != partition::LEN {
+        check_fixed_part("partition", bytes, partition::RECORD_LEN, partition::RESERVED)?;
+        if bytes.len() != partition::RECORD_LEN {
             return Err(CatalogError::damaged("a partition record is too long".to_owned()));
         }
         Ok(PartitionRecord {
-            incarnation: partition::INCARNATION.get(bytes),
-            created_us: partition::CREATED_US.get(bytes),
+            incarnation: partition::INCARNATION.read_value(bytes),
+            created_us: partition::CREATED_US.read_value(bytes),
         })
     }
 }

@@ -90,8 +90,8 @@ pub(super) fn decode(
     let mut rows = Vec::new();
     while !bytes.is_empty() {
         let (tag, key, record);
-        (tag, key, record, bytes) =
-            split_first_row(bytes).ok_or_else(|| damaged("a row is cut off".into()))?;
+        (tag, key, record, bytes) = split_off_tag_key_and_record(bytes)
+            .ok_or_else(|| damaged("a row is cut off".into()))?;
         let record = Some(record).filter(|record| !record.is_empty());
         rows.push(match tag {
             TAG_FIRST_INCARNATION => Row::FirstIncarnation(key),
@@ -105,7 +105,7 @@ pub(super) fn decode(
                 record: record.map(StreamRecord::decode).transpose()?,
             },
             TAG_TOPIC => {
-                let (stream, id) = row_key::unpack_topic(key as u32);
+                let (stream, id) = row_key::unpack_stream_and_topic_ids(key as u32);
                 Row::Topic { stream, id, record: record.map(TopicRecord::decode).transpose()? }
             }
             TAG_PARTITION => {
@@ -113,7 +113,7 @@ pub(super) fn decode(
                 Row::Partition { id: row_key::unpack_partition(key), record }
             }
             TAG_GROUP => {
-                let (stream, topic, id) = row_key::unpack_group(key);
+                let (stream, topic, id) = row_key::unpack_stream_topic_group_ids(key);
                 Row::Group {
                     stream,
                     topic,
@@ -129,27 +129,29 @@ pub(super) fn decode(
 
 /// True if `ours` has every stream, topic, partition and group of `theirs`, unchanged.
 pub(super) fn includes_all_items(ours: &[u8], theirs: &[u8]) -> bool {
-    let ours: HashSet<_> = iter_encoded_rows(ours).collect();
-    let mut items =
-        iter_encoded_rows(theirs).filter(|(tag, ..)| (TAG_STREAM..=TAG_GROUP).contains(tag));
+    let ours: HashSet<_> = row_tags_keys_and_records(ours).collect();
+    let mut items = row_tags_keys_and_records(theirs)
+        .filter(|(tag, ..)| (TAG_STREAM..=TAG_GROUP).contains(tag));
     items.all(|row| ours.contains(&row))
 }
 
 /// Returns the first incarnation in `rows`, which identifies the original catalog that they descend
 /// from.
 pub(super) fn first_incarnation(rows: &[u8]) -> Option<u64> {
-    iter_encoded_rows(rows)
+    row_tags_keys_and_records(rows)
         .find(|(tag, ..)| *tag == TAG_FIRST_INCARNATION)
         .map(|(_, first, _)| first)
 }
 
-fn iter_encoded_rows(bytes: &[u8]) -> impl Iterator<Item = (u8, u64, &[u8])> {
-    let rows = std::iter::successors(split_first_row(bytes), |(.., rest)| split_first_row(rest));
+fn row_tags_keys_and_records(bytes: &[u8]) -> impl Iterator<Item = (u8, u64, &[u8])> {
+    let rows = std::iter::successors(split_off_tag_key_and_record(bytes), |(.., rest)| {
+        split_off_tag_key_and_record(rest)
+    });
     rows.map(|(tag, key, record, _)| (tag, key, record))
 }
 
 /// Splits off the first row. Returns its tag, key and record, and the remaining bytes.
-fn split_first_row(bytes: &[u8]) -> Option<(u8, u64, &[u8], &[u8])> {
+fn split_off_tag_key_and_record(bytes: &[u8]) -> Option<(u8, u64, &[u8], &[u8])> {
     let (tag, bytes) = bytes.split_first()?;
     let (key, bytes) = bytes.split_first_chunk()?;
     let (len, bytes) = bytes.split_first_chunk()?;

@@ -14,7 +14,7 @@ pub(super) fn pack_topic(stream: u32, topic: u32) -> u32 {
 }
 
 /// Unpacks a topic's key into the stream and topic ids.
-pub(super) fn unpack_topic(key: u32) -> (u32, u32) {
+pub(super) fn unpack_stream_and_topic_ids(key: u32) -> (u32, u32) {
     (key >> TOPIC_BITS, key & ((1 << TOPIC_BITS) - 1))
 }
 
@@ -27,7 +27,7 @@ pub(super) fn pack_partition(id: PartitionId) -> u64 {
 pub(super) fn unpack_partition(key: u64) -> PartitionId {
     // A valid key has 52 bits, and higher bits are ignored. Loading the model detects an invalid
     // key by counting each topic's partitions.
-    let (stream, topic) = unpack_topic((key >> PARTITION_BITS) as u32);
+    let (stream, topic) = unpack_stream_and_topic_ids((key >> PARTITION_BITS) as u32);
     PartitionId { stream, topic, partition: (key & ((1 << PARTITION_BITS) - 1)) as u32 }
 }
 
@@ -37,8 +37,8 @@ pub(super) fn pack_group(stream: u32, topic_id: u32, group: u32) -> u64 {
 }
 
 /// Unpacks a group's key into the stream, topic and group ids.
-pub(super) fn unpack_group(key: u64) -> (u32, u32, u32) {
-    let (stream, topic) = unpack_topic((key >> 32) as u32);
+pub(super) fn unpack_stream_topic_group_ids(key: u64) -> (u32, u32, u32) {
+    let (stream, topic) = unpack_stream_and_topic_ids((key >> 32) as u32);
     (stream, topic, key as u32)
 }
 
@@ -54,9 +54,12 @@ mod tests {
             PartitionId::new(1_048_575, 4_095, 999_999),
         ] {
             assert_eq!(unpack_partition(pack_partition(id)), id);
-            assert_eq!(unpack_topic(pack_topic(id.stream, id.topic)), (id.stream, id.topic));
+            assert_eq!(
+                unpack_stream_and_topic_ids(pack_topic(id.stream, id.topic)),
+                (id.stream, id.topic)
+            );
             let ids = (id.stream, id.topic, u32::MAX);
-            assert_eq!(unpack_group(pack_group(ids.0, ids.1, ids.2)), ids);
+            assert_eq!(unpack_stream_topic_group_ids(pack_group(ids.0, ids.1, ids.2)), ids);
         }
         assert_eq!(pack_partition(PartitionId::new(1, 2, 3)), 0x1_0020_0003);
     }

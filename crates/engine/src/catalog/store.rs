@@ -245,7 +245,7 @@ impl CatalogStore {
         let topics = read.open_table(TOPICS).map_err(|e| self.convert_error(e))?;
         for row in topics.iter().map_err(|e| self.convert_error(e))? {
             let (topic, record) = row.map_err(|e| self.convert_error(e))?;
-            let (stream, id) = row_key::unpack_topic(topic.value());
+            let (stream, id) = row_key::unpack_stream_and_topic_ids(topic.value());
             let record =
                 TopicRecord::decode(record.value()).map_err(|e| self.add_path_to_error(e))?;
             rows.push(Row::Topic { stream, id, record: Some(record) });
@@ -261,7 +261,7 @@ impl CatalogStore {
         let groups = read.open_table(GROUPS).map_err(|e| self.convert_error(e))?;
         for row in groups.iter().map_err(|e| self.convert_error(e))? {
             let (group, record) = row.map_err(|e| self.convert_error(e))?;
-            let (stream, topic, id) = row_key::unpack_group(group.value());
+            let (stream, topic, id) = row_key::unpack_stream_topic_group_ids(group.value());
             let record =
                 GroupRecord::decode(record.value()).map_err(|e| self.add_path_to_error(e))?;
             rows.push(Row::Group { stream, topic, id, record: Some(record) });

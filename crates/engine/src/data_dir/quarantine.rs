@@ -123,7 +123,7 @@ impl Quarantine {
         let mut earliest = (u64::MAX, Vec::new());
         let closest = files.iter().flatten().rev().filter(|file| file.lowest_offset < proof.0);
         for QuarantinedFile { path, .. } in closest.take(FILES_SEARCHED_PER_READ_MAX) {
-            match self.read_batches_from_file(id, path, offset, proof) {
+            match self.read_base_offset_and_batches(id, path, offset, proof) {
                 Ok(Some((first, bytes))) if first <= offset => return bytes.into(),
                 Ok(Some(found)) if found.0 < earliest.0 => earliest = found,
                 Ok(_) => {}
@@ -134,7 +134,7 @@ impl Quarantine {
     }
 
     /// Like `read`, for one file. Also returns the base offset of the first batch.
-    fn read_batches_from_file(
+    fn read_base_offset_and_batches(
         &mut self,
         id: PartitionId,
         path: &Path,

@@ -75,13 +75,17 @@ impl PartitionFastPathSlot {
         }
     }
 
-    pub(crate) fn begin_poll(
+    pub(crate) fn begin_poll_and_check_offset_unknown(
         &self,
         client: ClientId,
     ) -> Result<(OwnershipEpoch, bool), GroupError> {
-        let result =
-            self.with_state_if_owner(client, |state| (state.epoch, state.progress.begin_poll()));
-        result.map_or_else(|| self.roster(client)?.begin_poll(client, self.partition), Ok)
+        let result = self.with_state_if_owner(client, |state| {
+            (state.epoch, state.progress.begin_poll_and_check_offset_unknown())
+        });
+        result.map_or_else(
+            || self.roster(client)?.begin_poll_and_check_offset_unknown(client, self.partition),
+            Ok,
+        )
     }
 
     pub(crate) fn record_offset_lookup(&self, epoch: OwnershipEpoch, stored: Option<u64>) {
@@ -189,7 +193,7 @@ mod tests {
         LOCKS.set(0);
         for number in 0..100 {
             let slot = cached_fast_path_slot(&roster, number % 4);
-            let (epoch, _) = slot.begin_poll(client).unwrap();
+            let (epoch, _) = slot.begin_poll_and_check_offset_unknown(client).unwrap();
             slot.record_offset_lookup(epoch, None);
             slot.end_poll(client, epoch, Some(7), false).unwrap();
             slot.end_offset_store(slot.begin_offset_store(client).unwrap(), Some(Some(7)));
@@ -215,8 +219,12 @@ mod tests {
                     }
                     5..18 => {
                         let slot = cached_fast_path_slot(&fast, partition);
-                        let result = slot.begin_poll(client);
-                        assert_eq!(result, plain.begin_poll(client, partition), "{seed}");
+                        let result = slot.begin_poll_and_check_offset_unknown(client);
+                        assert_eq!(
+                            result,
+                            plain.begin_poll_and_check_offset_unknown(client, partition),
+                            "{seed}"
+                        );
                         polls.extend(result.map(|(epoch, _)| (slot, client, epoch)));
                     }
                     18..26 => {

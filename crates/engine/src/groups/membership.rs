@@ -129,7 +129,7 @@ pub(crate) struct GroupRoster {
     group: Mutex<Group>,
     /// The slots of the partitions whose state was moved out of `group`, so that their polls and
     /// offset stores do not take the group's lock.
-    fast_path_slots: Mutex<HashMap<u32, Arc<PartitionFastPathSlot>>>,
+    fast_path_slots_by_partition: Mutex<HashMap<u32, Arc<PartitionFastPathSlot>>>,
 }
 
 impl GroupRoster {
@@ -145,7 +145,7 @@ impl GroupRoster {
             id,
             registry: Arc::clone(registry),
             group,
-            fast_path_slots: Mutex::default(),
+            fast_path_slots_by_partition: Mutex::default(),
         })
     }
 
@@ -166,7 +166,7 @@ impl GroupRoster {
 
     pub(crate) fn leave(&self, client: ClientId) -> Result<(), GroupError> {
         let mut group = self.lock_and_reclaim_all_fast_path_states();
-        if !group.leave(client) {
+        if !group.leave_if_member(client) {
             return Err(GroupError::NotMember(self.member(client)));
         }
         self.registry.remove_member(self.member(client));
@@ -191,12 +191,14 @@ impl GroupRoster {
         }
     }
 
-    pub(crate) fn begin_poll(
+    pub(crate) fn begin_poll_and_check_offset_unknown(
         &self,
         client: ClientId,
         partition: u32,
     ) -> Result<(OwnershipEpoch, bool), GroupError> {
-        let begun = self.lock_and_reclaim_fast_path_state(partition).begin_poll(client, partition);
+        let begun = self
+            .lock_and_reclaim_fast_path_state(partition)
+            .begin_poll_and_check_offset_unknown(client, partition);
         begun.map_err(|reason| self.fencing_error(reason, client, partition))
     }
 
@@ -220,7 +222,12 @@ impl GroupRoster {
         has_stored_offset: bool,
     ) -> Result<(), GroupError> {
         let mut group = self.lock_and_reclaim_fast_path_state(partition);
-        if group.end_poll(partition, epoch, last_delivered_offset, has_stored_offset) {
+        if group.end_poll_if_epoch_matches(
+            partition,
+            epoch,
+            last_delivered_offset,
+            has_stored_offset,
+        ) {
             return Ok(());
         }
         let reason = if group.has_member(client) {
@@ -317,7 +324,7 @@ impl GroupRoster {
     }
 
     fn lock_fast_path_slots(&self) -> MutexGuard<'_, HashMap<u32, Arc<PartitionFastPathSlot>>> {
-        self.fast_path_slots.lock().unwrap_or_else(PoisonError::into_inner)
+        self.fast_path_slots_by_partition.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Locks the group, after moving the state of all partitions from their slots back into it.

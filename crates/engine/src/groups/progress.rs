@@ -45,7 +45,7 @@ impl PartitionProgress {
     }
 
     /// Begins a poll, and returns whether it must look up the stored offset.
-    pub(super) fn begin_poll(&mut self) -> bool {
+    pub(super) fn begin_poll_and_check_offset_unknown(&mut self) -> bool {
         self.polls_in_flight += 1;
         self.stored_offset == StoredOffsetState::Unknown
     }

@@ -176,7 +176,7 @@ impl UserTasks {
     {
         let registration = TaskRegistration {
             registry: Rc::clone(&self.registry),
-            slot: self.registry.allocate_slot(),
+            registry_slot_index: self.registry.allocate_slot(),
         };
         let mut task = Some(Box::pin(task));
         async move {
@@ -186,7 +186,7 @@ impl UserTasks {
                     let _ = catch_unwind(AssertUnwindSafe(|| drop(task)));
                     return Poll::Ready(());
                 }
-                registration.registry.store_waker(registration.slot, cx.waker());
+                registration.registry.store_waker(registration.registry_slot_index, cx.waker());
                 task.as_mut().map_or(Poll::Ready(()), |task| task.as_mut().poll(cx))
             })
             .await;
@@ -243,14 +243,15 @@ impl TaskRegistry {
 /// A task's entry in the registry. Dropping it frees the task's slot.
 struct TaskRegistration {
     registry: Rc<TaskRegistry>,
-    slot: usize,
+    registry_slot_index: usize,
 }
 
 impl Drop for TaskRegistration {
     fn drop(&mut self) {
-        let removed = self.registry.slots.borrow_mut().get_mut(self.slot).map(std::mem::take);
+        let removed =
+            self.registry.slots.borrow_mut().get_mut(self.registry_slot_index).map(std::mem::take);
         if removed.is_some() {
-            self.registry.free_slots.borrow_mut().push(self.slot);
+            self.registry.free_slots.borrow_mut().push(self.registry_slot_index);
         }
         drop(removed);
         self.registry.live_task_count.set(self.registry.live_task_count.get() - 1);

@@ -81,7 +81,7 @@ pub(crate) struct JournalLoss {
     /// The line that identifies this loss in the marker file that accepts it.
     pub(crate) acceptance_marker_line: String,
     /// The partitions that may have lost batches, with their incarnations.
-    pub(crate) affected_partitions: Vec<(PartitionId, u64)>,
+    pub(crate) affected_partition_incarnations: Vec<(PartitionId, u64)>,
     /// Whether the loss was already accepted at startup, and has therefore been applied.
     pub(crate) was_accepted_at_startup: bool,
     /// The lost file's path, and its metadata at startup.
@@ -306,7 +306,7 @@ impl Journals {
                 journal_file_name(number),
                 loss.source
             ),
-            affected_partitions: ids,
+            affected_partition_incarnations: ids,
             lost_file_metadata_at_startup: Some((path.clone(), version)),
             was_accepted_at_startup: false,
         }) {

@@ -328,7 +328,9 @@ impl PartitionOpener {
 
     /// Returns the lowest incarnation that may have no directory yet, and the consumer groups that
     /// were found to be missing from the catalog since the last call.
-    pub(crate) fn take_catalog_updates(&self) -> (Option<u64>, BTreeSet<GroupId>) {
+    pub(crate) fn take_pending_incarnation_and_missing_groups(
+        &self,
+    ) -> (Option<u64>, BTreeSet<GroupId>) {
         let mut state = self.state();
         (
             state.incarnations_awaiting_directory.first().copied(),

@@ -119,8 +119,11 @@ impl PartitionReconciler {
                 }
                 DirectoryStep::MoveToTrash(ended) => {
                     // If the move fails, the next startup tries again.
-                    let Ok(moved) = self.move_to_trash(&model, ended, UnidentifiedDirAction::Keep)
-                    else {
+                    let Ok(moved) = self.trash_dir_if_incarnation_matches(
+                        &model,
+                        ended,
+                        UnidentifiedDirAction::Keep,
+                    ) else {
                         continue;
                     };
                     if moved {
@@ -289,7 +292,7 @@ impl PartitionReconciler {
     /// Records in the catalog the directories and groups that were found while opening partitions.
     /// A failure is ignored: the catalog logs it, and the next startup finds them again.
     pub(crate) fn record_opened_partitions_in_catalog(&self, writer: &CatalogWriter) {
-        let (uncreated, groups) = self.opener.take_catalog_updates();
+        let (uncreated, groups) = self.opener.take_pending_incarnation_and_missing_groups();
         let plan = writer
             .model()
             .plan_recording_created_dirs_and_unlisted_groups(uncreated, &groups)
@@ -331,7 +334,11 @@ impl PartitionReconciler {
                     if !model.has_partition(ended.id) {
                         retry_while_busy(|| self.shards.retire(ended.id));
                     }
-                    match self.move_to_trash(model, ended, UnidentifiedDirAction::Discard) {
+                    match self.trash_dir_if_incarnation_matches(
+                        model,
+                        ended,
+                        UnidentifiedDirAction::Discard,
+                    ) {
                         Ok(_) if model.has_partition(ended.id) => discarded.push(ended),
                         Ok(_) => {
                             self.trash.remove_symlink_to_empty_dir(ended.id);
@@ -432,7 +439,7 @@ impl PartitionReconciler {
 
     /// Moves the directory of `ended` to the trash. Returns false, and keeps the directory, if it
     /// does not belong to that incarnation.
-    fn move_to_trash(
+    fn trash_dir_if_incarnation_matches(
         &self,
         model: &CatalogModel,
         ended: EndedIncarnation,

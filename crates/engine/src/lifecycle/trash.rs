@@ -180,7 +180,7 @@ impl Trash {
     /// [`Trash::remove_in_background`] completes their deletion.
     pub(crate) fn free_space_now(&self, discarded: &[EndedIncarnation]) {
         for ended in discarded {
-            remove_tree(&self.path_in_trash(*ended), &self.stop_requested);
+            try_remove_tree(&self.path_in_trash(*ended), &self.stop_requested);
         }
         // A file system reuses freed blocks only after it has committed their release, so force a
         // commit.
@@ -215,7 +215,7 @@ impl Trash {
             {
                 return;
             }
-            work.retain(|(_, path)| remove_tree(path, &stop));
+            work.retain(|(_, path)| try_remove_tree(path, &stop));
             if sync_dir(&trash).err().is_none_or(|error| error.is_not_found()) {
                 let done = work.into_iter().map(|(ended, _)| ended);
                 removed.lock().unwrap_or_else(PoisonError::into_inner).extend(done);
@@ -310,7 +310,7 @@ fn unused_sibling_path(path: &Path, label: &str, number: u64) -> PathBuf {
 
 /// Removes `dir` file by file, so that shutdown can interrupt it. Returns whether the directory is
 /// gone.
-fn remove_tree(dir: &Path, stop: &AtomicBool) -> bool {
+fn try_remove_tree(dir: &Path, stop: &AtomicBool) -> bool {
     let files = if dir.is_symlink() { Vec::new() } else { list_dir(dir).unwrap_or_default() };
     for file in files {
         if stop.load(Ordering::Relaxed) {

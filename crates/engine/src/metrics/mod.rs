@@ -264,7 +264,7 @@ fn publish_latencies(
         let key = Key::from_parts(row.name, labels);
         let histogram = recorder.register_histogram(&key, &METADATA);
         let before = published.as_ref().map(|published| &published[row.operation]);
-        for (time, count) in latencies[row.operation].samples_added_since(before) {
+        for (time, count) in latencies[row.operation].sample_counts_added_since(before) {
             let count = usize::try_from(count).unwrap_or(usize::MAX);
             histogram.record_many(time.as_secs_f64(), count);
         }

@@ -120,7 +120,7 @@ impl Latency {
 #[cfg(feature = "metrics")]
 impl Latency {
     /// As [`Latency::each`], but without the samples that `before` already contains.
-    pub(crate) fn samples_added_since<'a>(
+    pub(crate) fn sample_counts_added_since<'a>(
         &'a self,
         before: Option<&'a Latency>,
     ) -> impl Iterator<Item = (Duration, u64)> + 'a {

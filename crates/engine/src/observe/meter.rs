@@ -53,7 +53,7 @@ struct InFlightOperation {
     started_ns: u64,
     op: IoOp,
     path: Rc<Path>,
-    position: Option<u64>,
+    file_position: Option<u64>,
     /// Whether the operation has been reported as hanging.
     is_hang_reported: bool,
 }
@@ -91,7 +91,7 @@ impl ShardLatencyMeter {
     /// Finds the next operation from `next_index` on that has run for at least `threshold` and is
     /// not reported yet. Marks it as hanging, advances `next_index`, and returns its kind, path,
     /// position and duration so far.
-    fn next_unreported_hang(
+    fn claim_next_unreported_hang(
         &self,
         next_index: &mut usize,
         now: u64,
@@ -107,7 +107,7 @@ impl ShardLatencyMeter {
                 return Some((
                     operation.op,
                     Rc::clone(&operation.path),
-                    operation.position,
+                    operation.file_position,
                     elapsed,
                 ));
             }
@@ -138,7 +138,7 @@ impl IoObserver for ShardLatencyMeter {
             started_ns: ticks(),
             op,
             path: Rc::clone(path),
-            position,
+            file_position: position,
             is_hang_reported: false,
         };
         let in_flight = &mut *self.io_in_flight.borrow_mut();
@@ -166,8 +166,13 @@ impl IoObserver for ShardLatencyMeter {
         let duration = Duration::from_nanos(ns);
         if duration >= self.events.slow_io_threshold() {
             self.slow_io_count.set(self.slow_io_count.get() + 1);
-            let InFlightOperation { op, path, position, is_hang_reported: is_hanging, .. } =
-                operation;
+            let InFlightOperation {
+                op,
+                path,
+                file_position: position,
+                is_hang_reported: is_hanging,
+                ..
+            } = operation;
             self.events.log_slow_io(self.shard, op, &path, position, duration, is_hanging);
         }
     }
@@ -182,7 +187,8 @@ impl IoObserver for ShardLatencyMeter {
         let mut next_index = 0;
         // No borrow is held while an event is logged, because the subscriber can run arbitrary
         // code.
-        while let Some(operation) = self.next_unreported_hang(&mut next_index, now, threshold) {
+        while let Some(operation) = self.claim_next_unreported_hang(&mut next_index, now, threshold)
+        {
             let (op, path, position, elapsed) = operation;
             self.events.log_hung_io(self.shard, op, &path, position, elapsed);
         }
@@ -241,7 +247,9 @@ mod tests {
         until("the operation hangs", check_for_hangs, |stats| stats.hanging > 0);
         assert_eq!((meter.snapshot().1.hanging, meter.snapshot().1.slow), (1, 0));
         let mut next_index = 0;
-        assert!(meter.next_unreported_hang(&mut next_index, u64::MAX, Duration::ZERO).is_none());
+        assert!(
+            meter.claim_next_unreported_hang(&mut next_index, u64::MAX, Duration::ZERO).is_none()
+        );
         drop(hanging_sync);
         assert_eq!((meter.snapshot().1.hanging, meter.snapshot().1.slow), (0, 1));
     }

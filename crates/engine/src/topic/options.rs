@@ -19,7 +19,7 @@ use super::{PREALLOCATED_BYTES_PER_TOPIC_MAX, TopicConfig};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicOptions {
     config: TopicConfig,
-    explicitly_set_values: ExplicitlySetValuesByKey,
+    explicitly_set_values: ExplicitKindAndBytesByKey,
     legacy_retention: LegacyRetention,
 }
 
@@ -37,13 +37,13 @@ pub(crate) struct LegacyRetention {
 
 /// The explicitly set options: the type code and bytes of each value, by key. Options blocks are
 /// encoded in this order.
-type ExplicitlySetValuesByKey = BTreeMap<&'static str, (u8, Box<[u8]>)>;
+type ExplicitKindAndBytesByKey = BTreeMap<&'static str, (u8, Box<[u8]>)>;
 
 impl TopicOptions {
     fn without_explicit_values(config: TopicConfig) -> Self {
         TopicOptions {
             config,
-            explicitly_set_values: ExplicitlySetValuesByKey::new(),
+            explicitly_set_values: ExplicitKindAndBytesByKey::new(),
             legacy_retention: LegacyRetention::default(),
         }
     }

@@ -30,7 +30,7 @@ type Corruption = fn(&mut Vec<u8>);
 
 /// Each case has a description, the corruption, and the field and byte position that the error must
 /// name.
-const MALFORMED_BATCHES: [(&str, Corruption, &str, u64); 16] = [
+const CORRUPTIONS_WITH_ERROR_LOCATIONS: [(&str, Corruption, &str, u64); 16] = [
     ("nothing at all", |b| b.clear(), "batch_header", 0),
     ("half a header", |b| b.truncate(100), "batch_header", 0),
     ("a header without its frames", |b| b.truncate(256), "batch_length", 32),
@@ -64,7 +64,7 @@ fn a_malformed_batch_is_refused_with_its_field_and_byte_position() {
     let dir = fresh_dir("broken_batches");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     let mut wrong = Vec::new();
-    for (what, broken, field, at) in MALFORMED_BATCHES {
+    for (what, broken, field, at) in CORRUPTIONS_WITH_ERROR_LOCATIONS {
         let mut bytes = tagged_batch(1, 3, 50).to_vec();
         broken(&mut bytes);
         if !field.ends_with("checksum") && bytes.len() > 256 {

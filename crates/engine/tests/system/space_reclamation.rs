@@ -71,7 +71,7 @@ fn open_with_filled_partitions(disk: &TestDisk, partitions: u32) -> (Engine, Cli
 
 /// Polls the first messages of `PARTITION` from disk. Returns the leased records and a copy of
 /// their batches.
-fn lease_first_records(client: &Client) -> (Records, Vec<Vec<u8>>) {
+fn lease_and_copy_first_records(client: &Client) -> (Records, Vec<Vec<u8>>) {
     let records =
         client.poll_blocking(PARTITION, Poll::first().max_bytes(600_000)).expect("it is there");
     let bytes = verified_batches(&records);
@@ -84,7 +84,7 @@ fn deleted_and_expired_segments_free_their_space() {
     let disk = mount_disk("space_segments");
     let (engine, client) = open_with_filled_partitions(&disk, 1);
     let before = free_bytes(&disk.mount_point);
-    let (records, bytes) = lease_first_records(&client);
+    let (records, bytes) = lease_and_copy_first_records(&client);
     let deleted = client.delete_segments(PARTITION, 5).wait().expect("nothing is wrong");
     assert_eq!(deleted.segments, 5);
     assert_eq!(verified_batches(&records), bytes, "leased records are unchanged");
@@ -105,7 +105,7 @@ fn purging_or_deleting_partitions_topics_and_streams_frees_their_space() {
     let (engine, client) = open_with_filled_partitions(&disk, 3);
     let catalog = client.catalog();
     let full = free_bytes(&disk.mount_point);
-    let (records, bytes) = lease_first_records(&client);
+    let (records, bytes) = lease_and_copy_first_records(&client);
     catalog.remove_partitions(0, 0, 1).wait().expect("there are three");
     wait_for_free_bytes(
         &disk.mount_point,
@@ -123,7 +123,7 @@ fn purging_or_deleting_partitions_topics_and_streams_frees_their_space() {
 
     fill_partition(&client, PARTITION);
     let full = free_bytes(&disk.mount_point);
-    let (records, bytes) = lease_first_records(&client);
+    let (records, bytes) = lease_and_copy_first_records(&client);
     catalog.delete_topic(0, 0).wait().expect("it is there");
     assert_eq!(verified_batches(&records), bytes, "leased records are unchanged");
     drop(records);

@@ -93,7 +93,7 @@ impl BatchBuilder {
     /// `BatchFull` or `SpanTooLong` if the message needs a new batch, and `MessageTooLong` or
     /// `UserHeaders` if it is invalid: see [`BuildError`]. The builder is then unchanged.
     pub fn push(&mut self, message: Message<'_>) -> Result<(), BuildError> {
-        let (earliest, latest) = self.timestamp_range_including(message.origin_timestamp)?;
+        let (earliest, latest) = self.min_max_timestamps_including(message.origin_timestamp)?;
         // Check the size before copying anything. This does not count user headers that are not
         // encoded yet, so `put_frame` checks again after encoding them.
         self.check_frame_fits(message.payload.len().saturating_add(message.encoded_headers_len()))?;
@@ -152,7 +152,7 @@ impl BatchBuilder {
 
     /// Returns the earliest and latest origin timestamp after adding a message with timestamp
     /// `origin`.
-    fn timestamp_range_including(&self, origin: u64) -> Result<(u64, u64), BuildError> {
+    fn min_max_timestamps_including(&self, origin: u64) -> Result<(u64, u64), BuildError> {
         if self.message_count == 0 {
             return Ok((origin, origin));
         }

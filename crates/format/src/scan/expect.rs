@@ -38,7 +38,10 @@ impl Expect {
 
     /// Checks that a verified batch with this header continues the log. Returns `Ok(true)` if its
     /// timestamp did not increase and `time_may_go_back` allows that.
-    pub(super) fn check_continuity(&self, header: &BatchHeader) -> Result<bool, FormatError> {
+    pub(super) fn verify_and_detect_time_regression(
+        &self,
+        header: &BatchHeader,
+    ) -> Result<bool, FormatError> {
         expect_equal(self.partition_id, header.partition_id, &batch_header::PARTITION_ID)?;
         expect_equal(self.next_offset, header.base_offset, &batch_header::BASE_OFFSET)?;
         if header.end_offset().is_none() {

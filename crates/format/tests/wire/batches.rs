@@ -21,7 +21,12 @@ fn valid_batch_vectors_decode_to_their_expected_json() {
         let batch = UnverifiedBatch::new(&row.bytes)
             .and_then(UnverifiedBatch::verify)
             .unwrap_or_else(|error| panic!("line {}: {error}", row.line_number));
-        assert_eq!(Some(json::batch(&batch)), row.expected_value, "line {}", row.line_number);
+        assert_eq!(
+            Some(json::batch_to_json(&batch)),
+            row.expected_value,
+            "line {}",
+            row.line_number
+        );
         assert!(batch.deltas_are_index(), "line {}", row.line_number);
         assert_eq!(batch.first_offset(), batch.header().base_offset);
         seen += 1;
@@ -74,7 +79,7 @@ fn valid_batch_vectors_can_be_rebuilt_from_their_messages() {
             + batch.frames().map(|frame| u64::from(frame.timestamp_delta())).min().unwrap_or(0);
         expected["origin_timestamp"] = earliest.into();
         expected["batch_checksum"] = again.header().batch_checksum.to_string().into();
-        assert_eq!(json::batch(&again), expected, "line {}", row.line_number);
+        assert_eq!(json::batch_to_json(&again), expected, "line {}", row.line_number);
         let payloads =
             |of: &Batch<'_>| of.frames().map(|f| f.payload().to_vec()).collect::<Vec<_>>();
         assert_eq!(payloads(&again), payloads(&batch), "line {}", row.line_number);

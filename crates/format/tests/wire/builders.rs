@@ -8,7 +8,7 @@ use corelog_format::{
 
 /// Returns edge values of every kind, each with its kind code and its encoding according to the
 /// specification.
-fn values_of_every_kind() -> Vec<(HeaderValue<'static>, u8, Vec<u8>)> {
+fn values_with_kind_code_and_encoding() -> Vec<(HeaderValue<'static>, u8, Vec<u8>)> {
     use HeaderValue as V;
     vec![
         (V::Raw(&[0, 255]), 1, vec![0, 255]),
@@ -49,7 +49,7 @@ fn out_of_range_error(
 fn every_value_kind_round_trips_through_its_specified_encoding() {
     let mut builder = UserHeadersBuilder::new();
     let mut expected = Vec::new();
-    for (value, code, data) in values_of_every_kind() {
+    for (value, code, data) in values_with_kind_code_and_encoding() {
         assert_eq!(value.code(), code);
         assert_eq!(HeaderValue::from_parts(code, &data), value);
         let mut field = Vec::new();
@@ -64,7 +64,10 @@ fn every_value_kind_round_trips_through_its_specified_encoding() {
     let values: Vec<_> = decoded.iter().map(|header| header.expect("a good header").1).collect();
     assert_eq!(
         values,
-        values_of_every_kind().into_iter().map(|(value, ..)| value).collect::<Vec<_>>()
+        values_with_kind_code_and_encoding()
+            .into_iter()
+            .map(|(value, ..)| value)
+            .collect::<Vec<_>>()
     );
 }
 

@@ -37,13 +37,15 @@ pub(crate) const CODECS: [Codec; 8] = [
     },
     Codec {
         type_name: "identifier",
-        decode_to_json: |bytes| Identifier::decode(bytes).map(|id| json::identifier(&id)),
+        decode_to_json: |bytes| Identifier::decode(bytes).map(|id| json::identifier_to_json(&id)),
         reencode: |bytes| Identifier::decode(bytes).map(|id| encode_to_vec(|out| id.encode(out))),
         count_consumed_bytes: Some(|bytes| Identifier::decode_prefix(bytes).map(|(_, used)| used)),
     },
     Codec {
         type_name: "consumer",
-        decode_to_json: |bytes| Consumer::decode(bytes).map(|consumer| json::consumer(&consumer)),
+        decode_to_json: |bytes| {
+            Consumer::decode(bytes).map(|consumer| json::consumer_to_json(&consumer))
+        },
         reencode: |bytes| {
             Consumer::decode(bytes).map(|consumer| encode_to_vec(|out| consumer.encode(out)))
         },
@@ -63,7 +65,9 @@ pub(crate) const CODECS: [Codec; 8] = [
     },
     Codec {
         type_name: "partitioning",
-        decode_to_json: |bytes| Partitioning::decode(bytes).map(|by| json::partitioning(&by)),
+        decode_to_json: |bytes| {
+            Partitioning::decode(bytes).map(|by| json::partitioning_to_json(&by))
+        },
         reencode: |bytes| Partitioning::decode(bytes).map(|by| encode_to_vec(|out| by.encode(out))),
         count_consumed_bytes: Some(|bytes| {
             Partitioning::decode_prefix(bytes).map(|(_, used)| used)
@@ -72,7 +76,7 @@ pub(crate) const CODECS: [Codec; 8] = [
     Codec {
         type_name: "polling_strategy",
         decode_to_json: |bytes| {
-            PollingStrategy::decode(bytes).map(|start| json::polling_strategy(&start))
+            PollingStrategy::decode(bytes).map(|start| json::polling_strategy_to_json(&start))
         },
         reencode: |bytes| {
             PollingStrategy::decode(bytes).map(|start| encode_to_vec(|out| start.encode(out)))
@@ -104,7 +108,7 @@ fn encode_to_vec(encode: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 fn decode_headers(bytes: &[u8]) -> Result<Value, FormatError> {
     UserHeaders::decode(bytes)?
         .iter()
-        .map(|header| header.map(|(key, value)| json::user_header(key, &value)))
+        .map(|header| header.map(|(key, value)| json::user_header_to_json(key, &value)))
         .collect::<Result<_, _>>()
         .map(Value::Array)
 }
@@ -120,7 +124,7 @@ fn reencode_headers(bytes: &[u8]) -> Result<Vec<u8>, FormatError> {
 
 fn decode_options(bytes: &[u8]) -> Result<Value, FormatError> {
     let block = OptionsBlock::decode(bytes)?;
-    Ok(block.iter().map(|(key, value)| json::user_header(key, &value)).collect())
+    Ok(block.iter().map(|(key, value)| json::user_header_to_json(key, &value)).collect())
 }
 
 fn reencode_options(bytes: &[u8]) -> Result<Vec<u8>, FormatError> {

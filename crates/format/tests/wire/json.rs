@@ -8,22 +8,22 @@ use serde_json::{Value, json};
 
 use super::vector_file::hex;
 
-pub(crate) fn identifier(id: &Identifier<'_>) -> Value {
+pub(crate) fn identifier_to_json(id: &Identifier<'_>) -> Value {
     match id {
         Identifier::Numeric(id) => json!({"kind": "numeric", "value": id}),
         Identifier::String(name) => json!({"kind": "string", "value": name.as_str()}),
     }
 }
 
-pub(crate) fn consumer(consumer: &Consumer<'_>) -> Value {
+pub(crate) fn consumer_to_json(consumer: &Consumer<'_>) -> Value {
     let kind = match consumer.kind {
         ConsumerKind::Consumer => "consumer",
         ConsumerKind::ConsumerGroup => "consumer_group",
     };
-    json!({"kind": kind, "id": identifier(&consumer.id)})
+    json!({"kind": kind, "id": identifier_to_json(&consumer.id)})
 }
 
-pub(crate) fn partitioning(partitioning: &Partitioning<'_>) -> Value {
+pub(crate) fn partitioning_to_json(partitioning: &Partitioning<'_>) -> Value {
     match partitioning {
         Partitioning::Balanced => json!({"kind": "balanced"}),
         Partitioning::PartitionId(id) => json!({"kind": "partition_id", "value": id}),
@@ -33,7 +33,7 @@ pub(crate) fn partitioning(partitioning: &Partitioning<'_>) -> Value {
     }
 }
 
-pub(crate) fn polling_strategy(strategy: &PollingStrategy) -> Value {
+pub(crate) fn polling_strategy_to_json(strategy: &PollingStrategy) -> Value {
     let kind = match strategy.kind {
         PollingKind::Offset => "offset",
         PollingKind::Timestamp => "timestamp",
@@ -44,7 +44,7 @@ pub(crate) fn polling_strategy(strategy: &PollingStrategy) -> Value {
     json!({"kind": kind, "value": strategy.value})
 }
 
-pub(crate) fn user_header(key: &str, value: &HeaderValue<'_>) -> Value {
+pub(crate) fn user_header_to_json(key: &str, value: &HeaderValue<'_>) -> Value {
     let kind = value.kind().map_or("unknown", |kind| kind.name());
     let plain = match value {
         HeaderValue::Raw(bytes) => json!(hex(bytes)),
@@ -72,9 +72,9 @@ pub(crate) fn user_header(key: &str, value: &HeaderValue<'_>) -> Value {
     json!({"key": key, "kind": kind, "value": plain})
 }
 
-pub(crate) fn batch(batch: &Batch<'_>) -> Value {
+pub(crate) fn batch_to_json(batch: &Batch<'_>) -> Value {
     let header = batch.header();
-    let messages: Vec<Value> = batch.frames().map(|frame| message(batch, &frame)).collect();
+    let messages: Vec<Value> = batch.frames().map(|frame| message_to_json(batch, &frame)).collect();
     json!({
         "partition_id": header.partition_id,
         "base_offset": header.base_offset,
@@ -87,12 +87,12 @@ pub(crate) fn batch(batch: &Batch<'_>) -> Value {
     })
 }
 
-fn message(batch: &Batch<'_>, frame: &Frame<'_>) -> Value {
+fn message_to_json(batch: &Batch<'_>, frame: &Frame<'_>) -> Value {
     let headers: Vec<Value> = frame
         .user_headers()
         .iter()
         .map(|entry| entry.expect("keys of the vectors are strings"))
-        .map(|(key, value)| user_header(key, &value))
+        .map(|(key, value)| user_header_to_json(key, &value))
         .collect();
     json!({
         "id": frame.id().to_string(),

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use super::executor::{Executor, ScheduledEventKey};
+use super::executor::{EventTimeTieBreakerAndId, Executor};
 use crate::{Clock, Spawn};
 
 /// The initial wall time, 2023-11-14, so that timestamps look realistic.
@@ -110,7 +110,7 @@ impl Clock for SimClock {
 struct Sleep {
     executor: Rc<Executor>,
     duration_us: u64,
-    timer: Option<(ScheduledEventKey, Rc<TimerState>)>,
+    timer: Option<(EventTimeTieBreakerAndId, Rc<TimerState>)>,
 }
 
 struct TimerState {

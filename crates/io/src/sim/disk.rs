@@ -104,7 +104,7 @@ impl Disk for SimDisk {
         let path = dir.to_path_buf();
         self.submit_atomic(DiskRequest::on_path(IoOp::List, dir), move |state, _| {
             let dir = state.tree.resolve_dir(&path)?;
-            let mut names = state.tree.list(dir)?;
+            let mut names = state.tree.list_with_dir_or_link_flag(dir)?;
             // Shuffle the names, so that callers cannot rely on an order.
             for last in (1..names.len()).rev() {
                 names.swap(last, state.rng.index(last + 1));
@@ -135,7 +135,7 @@ impl Disk for SimDisk {
         let path = dir.to_path_buf();
         let is_full = {
             let state = self.inner.state.borrow();
-            state.handles.len() >= state.limits.open_files_max
+            state.handles_by_id.len() >= state.limits.open_files_max
         };
         if is_full {
             // A directory has to be opened to be synced.
@@ -190,7 +190,8 @@ impl Disk for SimDisk {
         self.submit_atomic(DiskRequest::on_path(IoOp::Remove, dir), move |state, _| {
             let ino = state.tree.resolve_path(&removed_path)?;
             match state.tree.node(ino) {
-                Some(Node::Dir { .. }) if state.tree.list(ino)?.is_empty() => {}
+                Some(Node::Dir { .. })
+                    if state.tree.list_with_dir_or_link_flag(ino)?.is_empty() => {}
                 Some(Node::Dir { .. }) => return os_error(errno::ENOTEMPTY),
                 _ => return os_error(errno::ENOTDIR),
             }
@@ -211,7 +212,7 @@ fn complete_open(
     how: Open,
     is_caller_waiting: bool,
 ) -> io::Result<Result<u64, io::Error>> {
-    if state.handles.len() >= state.limits.open_files_max {
+    if state.handles_by_id.len() >= state.limits.open_files_max {
         return os_error(errno::EMFILE);
     }
     let (dir, name) = state.tree.resolve_parent_and_name(path)?;
@@ -239,7 +240,7 @@ fn complete_open(
         state.lock_holder_by_inode.insert(ino, id);
     }
     let is_writable = how.write || how.create_new;
-    state.handles.insert(
+    state.handles_by_id.insert(
         id,
         FileHandle { ino, is_writable, dsync: how.dsync, in_flight_op_count: 0, closed: false },
     );

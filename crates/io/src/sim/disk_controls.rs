@@ -83,7 +83,7 @@ impl SimDisk {
 
     /// The number of open files, including dropped handles that still have operations in flight.
     pub fn open_files(&self) -> usize {
-        self.inner.state.borrow().handles.len()
+        self.inner.state.borrow().handles_by_id.len()
     }
 
     /// Sets the range of an operation's latency, in virtual microseconds (10 to 400 by default).

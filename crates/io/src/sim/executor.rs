@@ -23,16 +23,16 @@ const MAIN_TASK_ID: u64 = 0;
 
 /// The sort key of an event: its time, a seeded tie-breaker within that microsecond, and a unique
 /// id.
-pub(super) type ScheduledEventKey = (u64, u64, u64);
+pub(super) type EventTimeTieBreakerAndId = (u64, u64, u64);
 
 struct ExecutorState {
     now_us: u64,
     rng: Rng,
     /// Tasks that are not being polled right now.
-    tasks: BTreeMap<u64, Task>,
-    wakers: BTreeMap<u64, Arc<TaskWaker>>,
+    tasks_by_id: BTreeMap<u64, Task>,
+    wakers_by_task_id: BTreeMap<u64, Arc<TaskWaker>>,
     ready_task_ids: Vec<u64>,
-    scheduled_events: BTreeMap<ScheduledEventKey, Box<dyn FnOnce()>>,
+    scheduled_events: BTreeMap<EventTimeTieBreakerAndId, Box<dyn FnOnce()>>,
     next_id: u64,
     crash_count: u64,
     panics: Vec<TaskPanic>,
@@ -63,8 +63,8 @@ impl Executor {
             state: RefCell::new(ExecutorState {
                 now_us: 0,
                 rng,
-                tasks: BTreeMap::new(),
-                wakers: BTreeMap::new(),
+                tasks_by_id: BTreeMap::new(),
+                wakers_by_task_id: BTreeMap::new(),
                 ready_task_ids: Vec::new(),
                 scheduled_events: BTreeMap::new(),
                 next_id: MAIN_TASK_ID + 1,
@@ -107,7 +107,7 @@ impl Executor {
         &self,
         delay_us: u64,
         event: Box<dyn FnOnce()>,
-    ) -> ScheduledEventKey {
+    ) -> EventTimeTieBreakerAndId {
         let mut state = self.state.borrow_mut();
         let id = state.next_id;
         state.next_id += 1;
@@ -116,7 +116,7 @@ impl Executor {
         key
     }
 
-    pub(super) fn cancel(&self, key: ScheduledEventKey) {
+    pub(super) fn cancel(&self, key: EventTimeTieBreakerAndId) {
         let event = self.state.borrow_mut().scheduled_events.remove(&key);
         // Dropped after the borrow ends, because its destructor may call back into the executor.
         drop(event);
@@ -134,8 +134,8 @@ impl Executor {
         let task_waker = TaskWaker::for_queued_task(id, &self.woken);
         let waker = Waker::from(Arc::clone(&task_waker));
         let crash_count = state.crash_count;
-        state.wakers.insert(id, task_waker);
-        state.tasks.insert(
+        state.wakers_by_task_id.insert(id, task_waker);
+        state.tasks_by_id.insert(
             id,
             Task {
                 future,
@@ -156,13 +156,13 @@ impl Executor {
             let mut state = self.state.borrow_mut();
             state.crash_count += 1;
             let ids: Vec<u64> = state
-                .tasks
+                .tasks_by_id
                 .iter()
                 .filter(|(_, t)| !t.survives_crashes)
                 .map(|(id, _)| *id)
                 .collect();
-            state.wakers.retain(|id, _| !ids.contains(id));
-            ids.iter().filter_map(|id| state.tasks.remove(id)).collect()
+            state.wakers_by_task_id.retain(|id, _| !ids.contains(id));
+            ids.iter().filter_map(|id| state.tasks_by_id.remove(id)).collect()
         };
         drop(dead);
     }
@@ -171,7 +171,7 @@ impl Executor {
     /// the executor.
     pub(super) fn drop_tasks_and_events(&self) {
         let mut state = self.state.borrow_mut();
-        let tasks = std::mem::take(&mut state.tasks);
+        let tasks = std::mem::take(&mut state.tasks_by_id);
         let events = std::mem::take(&mut state.scheduled_events);
         drop(state);
         drop((tasks, events));
@@ -187,7 +187,7 @@ impl Executor {
         let waker = Waker::from(Arc::clone(&task_waker));
         {
             let mut state = self.state.borrow_mut();
-            state.wakers.insert(MAIN_TASK_ID, task_waker);
+            state.wakers_by_task_id.insert(MAIN_TASK_ID, task_waker);
             state.ready_task_ids.retain(|id| *id != MAIN_TASK_ID);
             state.ready_task_ids.push(MAIN_TASK_ID);
         }
@@ -226,7 +226,7 @@ impl Executor {
             if !state.ready_task_ids.is_empty() {
                 let at = state.rng.index(state.ready_task_ids.len());
                 let id = state.ready_task_ids.swap_remove(at);
-                let Some(task_waker) = state.wakers.get(&id) else { continue };
+                let Some(task_waker) = state.wakers_by_task_id.get(&id) else { continue };
                 // Clear the waker's `is_queued` flag before the poll, so that a wake during the
                 // poll queues the task again.
                 task_waker.clear_queued_flag();
@@ -252,7 +252,7 @@ impl Executor {
     }
 
     fn poll_task(&self, id: u64) {
-        let Some(mut task) = self.state.borrow_mut().tasks.remove(&id) else { return };
+        let Some(mut task) = self.state.borrow_mut().tasks_by_id.remove(&id) else { return };
         task.poll_count += 1;
         let waker = task.waker.clone();
         let polled = catch_unwind(AssertUnwindSafe(|| {
@@ -268,13 +268,13 @@ impl Executor {
             state.panics.push(TaskPanic { spawned_at: task.spawned_at, message });
         }
         if done || (task.crash_count_at_spawn != state.crash_count && !task.survives_crashes) {
-            state.wakers.remove(&id);
+            state.wakers_by_task_id.remove(&id);
             drop(state);
             // Destructors may spawn, close files or panic, so run them outside the borrow and catch
             // panics.
             let _ = catch_unwind(AssertUnwindSafe(|| drop(task)));
         } else {
-            state.tasks.insert(id, task);
+            state.tasks_by_id.insert(id, task);
         }
     }
 
@@ -288,7 +288,7 @@ impl Executor {
             self.poll_count.get(),
             state.scheduled_events.len()
         );
-        for (id, task) in &state.tasks {
+        for (id, task) in &state.tasks_by_id {
             let _ = writeln!(
                 out,
                 "  task {id}, spawned at {}: waiting, polled {} times",

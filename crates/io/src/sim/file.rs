@@ -45,7 +45,7 @@ impl SimFile {
 
     /// The handle's inode, or `None` after a power cut or kill.
     fn ino(&self) -> Option<Ino> {
-        self.disk.inner.state.borrow().handles.get(&self.handle_id).map(|h| h.ino)
+        self.disk.inner.state.borrow().handles_by_id.get(&self.handle_id).map(|h| h.ino)
     }
 
     fn stale_handle_error(&self, op: IoOp) -> IoError {
@@ -71,7 +71,7 @@ impl SimFile {
             .inner
             .state
             .borrow()
-            .handles
+            .handles_by_id
             .get(&self.handle_id)
             .is_none_or(|h| h.is_writable);
         if !writable {
@@ -133,7 +133,7 @@ impl File for SimFile {
         self.check_writable("write");
         let Some(ino) = self.ino() else { return Err(self.stale_handle_error(IoOp::Write).at(at)) };
         self.check_no_overlapping_write(ino, at, len);
-        let dsync = self.disk.inner.state.borrow().handles[&self.handle_id].dsync;
+        let dsync = self.disk.inner.state.borrow().handles_by_id[&self.handle_id].dsync;
         let pending = self.disk.prepare_and_submit(
             &self.build_request(IoOp::Write, Some(at), len),
             |state, op_id| {
@@ -250,7 +250,7 @@ impl File for SimFile {
     async fn close(self) -> Result<(), IoError> {
         let in_flight = {
             let mut state = self.disk.inner.state.borrow_mut();
-            let Some(handle) = state.handles.get_mut(&self.handle_id) else {
+            let Some(handle) = state.handles_by_id.get_mut(&self.handle_id) else {
                 drop(state);
                 return Err(self.stale_handle_error(IoOp::Close));
             };
@@ -277,7 +277,7 @@ impl Drop for SimFile {
         // A destructor must not panic, so use `try_borrow_mut`. If the state is already borrowed,
         // this drop is part of unwinding from a panic inside the simulated disk.
         if let Ok(mut state) = self.disk.inner.state.try_borrow_mut() {
-            if let Some(handle) = state.handles.get_mut(&self.handle_id) {
+            if let Some(handle) = state.handles_by_id.get_mut(&self.handle_id) {
                 handle.closed = true;
             }
             state.release_handle_if_closed_and_idle(self.handle_id);

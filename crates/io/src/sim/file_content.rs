@@ -39,10 +39,10 @@ pub(super) struct InFlightWrite {
 #[derive(Clone, Default)]
 pub(super) struct FileContent {
     len: u64,
-    visible_blocks: BTreeMap<u64, Block>,
+    visible_blocks_by_index: BTreeMap<u64, Block>,
     durable_len: u64,
-    durable_blocks: BTreeMap<u64, Block>,
-    unsynced_blocks: BTreeMap<u64, UnsyncedBlockVersions>,
+    durable_blocks_by_index: BTreeMap<u64, Block>,
+    unsynced_blocks_by_index: BTreeMap<u64, UnsyncedBlockVersions>,
     unsynced_len_changes: Vec<LenChange>,
     /// The number of blocks at the start of the file that are allocated, whether written or not.
     preallocated_blocks: u64,
@@ -60,13 +60,13 @@ impl FileContent {
 
     /// The disk space that the file uses, in bytes.
     pub(super) fn allocated_bytes(&self) -> u64 {
-        let beyond = self.visible_blocks.range(self.preallocated_blocks..).count() as u64;
+        let beyond = self.visible_blocks_by_index.range(self.preallocated_blocks..).count() as u64;
         (self.preallocated_blocks + beyond) * BLOCK as u64
     }
 
     /// Whether writing `block` requires new disk space.
     pub(super) fn is_block_unallocated(&self, block: u64) -> bool {
-        block >= self.preallocated_blocks && !self.visible_blocks.contains_key(&block)
+        block >= self.preallocated_blocks && !self.visible_blocks_by_index.contains_key(&block)
     }
 
     /// Reads up to `len` bytes at `at` and returns the count. For each sector that a write in
@@ -79,7 +79,7 @@ impl FileContent {
         let count = (end - at) as usize;
         for (i, piece) in out[..count].chunks_mut(BLOCK).enumerate() {
             let number = block_index_of(at) + i as u64;
-            match self.visible_blocks.get(&number) {
+            match self.visible_blocks_by_index.get(&number) {
                 Some(block) => piece.copy_from_slice(&block[..piece.len()]),
                 None => piece.fill(0),
             }
@@ -145,7 +145,8 @@ impl FileContent {
         let mut end = 0;
         for (i, data) in bytes.chunks_exact(BLOCK).enumerate() {
             let number = block_index_of(at) + i as u64;
-            let old = self.visible_blocks.get(&number).cloned().unwrap_or_else(zeroed_block);
+            let old =
+                self.visible_blocks_by_index.get(&number).cloned().unwrap_or_else(zeroed_block);
             let mut mixed = old.to_vec();
             let mut any = false;
             policy.for_each_atomic_write_unit(rng, |unit, rng| {
@@ -165,8 +166,8 @@ impl FileContent {
     }
 
     fn apply_block_write(&mut self, number: u64, data: Block, now: SeqNo) {
-        self.visible_blocks.insert(number, Rc::clone(&data));
-        self.unsynced_blocks.entry(number).or_default().push_data(data, now);
+        self.visible_blocks_by_index.insert(number, Rc::clone(&data));
+        self.unsynced_blocks_by_index.entry(number).or_default().push_data(data, now);
     }
 
     fn grow(&mut self, len: u64, now: SeqNo) {
@@ -188,7 +189,9 @@ impl FileContent {
         let new = blocks.saturating_sub(self.preallocated_blocks);
         let written = match new {
             0 => 0,
-            _ => self.visible_blocks.range(self.preallocated_blocks..blocks).count() as u64,
+            _ => {
+                self.visible_blocks_by_index.range(self.preallocated_blocks..blocks).count() as u64
+            }
         };
         (new - written) * BLOCK as u64
     }
@@ -202,19 +205,20 @@ impl FileContent {
         let partial = (len % BLOCK as u64) as usize;
         let first = block_index_of(len);
         // Find every affected block that has visible, pending or durable data.
-        let mut touched: Vec<u64> = self.visible_blocks.range(first..).map(|(n, _)| *n).collect();
-        touched.extend(self.unsynced_blocks.range(first..).map(|(n, _)| *n));
-        touched.extend(self.durable_blocks.range(first..).map(|(n, _)| *n));
+        let mut touched: Vec<u64> =
+            self.visible_blocks_by_index.range(first..).map(|(n, _)| *n).collect();
+        touched.extend(self.unsynced_blocks_by_index.range(first..).map(|(n, _)| *n));
+        touched.extend(self.durable_blocks_by_index.range(first..).map(|(n, _)| *n));
         touched.sort_unstable();
         touched.dedup();
         for number in touched {
             let from = if number == first { partial } else { 0 };
             if from == 0 {
-                self.visible_blocks.remove(&number);
-            } else if let Some(block) = self.visible_blocks.get_mut(&number) {
+                self.visible_blocks_by_index.remove(&number);
+            } else if let Some(block) = self.visible_blocks_by_index.get_mut(&number) {
                 *block = copy_with_zeroed_suffix(block, from);
             }
-            self.unsynced_blocks.entry(number).or_default().push_truncation(from, now);
+            self.unsynced_blocks_by_index.entry(number).or_default().push_truncation(from, now);
         }
         self.preallocated_blocks = self.preallocated_blocks.min(len.div_ceil(BLOCK as u64));
         self.len = len;
@@ -228,7 +232,7 @@ impl FileContent {
             .iter()
             .rposition(|l| l.applied_at < sync_started_at && !l.sync_failed);
         let truncations_up_to = self.persist_len_changes(covered);
-        for number in self.unsynced_blocks.keys().copied().collect::<Vec<u64>>() {
+        for number in self.unsynced_blocks_by_index.keys().copied().collect::<Vec<u64>>() {
             self.persist_block_with(number, |versions, base| {
                 versions.persist_changes_before(base, sync_started_at, truncations_up_to)
             });
@@ -244,7 +248,7 @@ impl FileContent {
         if !reached {
             let truncations_up_to =
                 self.persist_len_changes(self.unsynced_len_changes.len().checked_sub(1));
-            for number in self.unsynced_blocks.keys().copied().collect::<Vec<u64>>() {
+            for number in self.unsynced_blocks_by_index.keys().copied().collect::<Vec<u64>>() {
                 self.persist_block_with(number, |versions, base| {
                     versions.persist_truncations(base, truncations_up_to)
                 });
@@ -271,19 +275,19 @@ impl FileContent {
         number: u64,
         commit: impl FnOnce(&mut UnsyncedBlockVersions, Option<Block>) -> Option<Block>,
     ) {
-        let Some(mut versions) = self.unsynced_blocks.remove(&number) else { return };
-        if let Some(base) = commit(&mut versions, self.durable_blocks.remove(&number)) {
-            self.durable_blocks.insert(number, base);
+        let Some(mut versions) = self.unsynced_blocks_by_index.remove(&number) else { return };
+        if let Some(base) = commit(&mut versions, self.durable_blocks_by_index.remove(&number)) {
+            self.durable_blocks_by_index.insert(number, base);
         }
         if !versions.is_empty() {
-            self.unsynced_blocks.insert(number, versions);
+            self.unsynced_blocks_by_index.insert(number, versions);
         }
     }
 
     /// Handles a failed sync. The changes that completed before it started may be lost in a power
     /// cut, even after a later successful sync, unless they are written again.
     pub(super) fn mark_sync_failed(&mut self, sync_started_at: SeqNo) {
-        for versions in self.unsynced_blocks.values_mut() {
+        for versions in self.unsynced_blocks_by_index.values_mut() {
             versions.mark_sync_failed(sync_started_at);
         }
         for change in
@@ -299,9 +303,9 @@ impl FileContent {
         let policy = UnsyncedSurvivalPolicy::random(rng);
         let kept = policy.surviving_prefix_len(rng, self.unsynced_len_changes.len());
         let truncations_up_to = self.persist_len_changes(kept.checked_sub(1));
-        for (number, versions) in std::mem::take(&mut self.unsynced_blocks) {
-            let base = self.durable_blocks.remove(&number).unwrap_or_else(zeroed_block);
-            self.durable_blocks
+        for (number, versions) in std::mem::take(&mut self.unsynced_blocks_by_index) {
+            let base = self.durable_blocks_by_index.remove(&number).unwrap_or_else(zeroed_block);
+            self.durable_blocks_by_index
                 .insert(number, versions.after_power_cut(&base, truncations_up_to, policy, rng));
         }
         self.unsynced_len_changes.clear();
@@ -313,10 +317,11 @@ impl FileContent {
     /// grows again.
     fn discard_beyond_durable_len(&mut self) {
         let first_out = self.durable_len.div_ceil(BLOCK as u64);
-        self.durable_blocks.retain(|number, _| *number < first_out);
+        self.durable_blocks_by_index.retain(|number, _| *number < first_out);
         let partial = (self.durable_len % BLOCK as u64) as usize;
         if partial != 0
-            && let Some(block) = self.durable_blocks.get_mut(&block_index_of(self.durable_len))
+            && let Some(block) =
+                self.durable_blocks_by_index.get_mut(&block_index_of(self.durable_len))
         {
             *block = copy_with_zeroed_suffix(block, partial);
         }
@@ -324,30 +329,30 @@ impl FileContent {
 
     fn revert_to_durable(&mut self) {
         self.len = self.durable_len;
-        self.visible_blocks.clone_from(&self.durable_blocks);
+        self.visible_blocks_by_index.clone_from(&self.durable_blocks_by_index);
         self.preallocated_blocks = self.preallocated_blocks.min(self.len.div_ceil(BLOCK as u64));
     }
 
     /// All bytes as readers see them.
     pub(super) fn visible_bytes(&self) -> Vec<u8> {
-        concat_blocks(&self.visible_blocks, self.len)
+        concat_blocks(&self.visible_blocks_by_index, self.len)
     }
 
     /// The durable bytes, which survive any power cut.
     pub(super) fn durable_bytes(&self) -> Vec<u8> {
-        concat_blocks(&self.durable_blocks, self.durable_len)
+        concat_blocks(&self.durable_blocks_by_index, self.durable_len)
     }
 
     /// Replaces the whole contents durably. Tests use this to create, replace and truncate files
     /// directly.
     pub(super) fn replace_durably(&mut self, bytes: &[u8]) {
-        self.unsynced_blocks.clear();
+        self.unsynced_blocks_by_index.clear();
         self.unsynced_len_changes.clear();
-        self.durable_blocks.clear();
+        self.durable_blocks_by_index.clear();
         for (number, data) in bytes.chunks(BLOCK).enumerate() {
             let mut block = data.to_vec();
             block.resize(BLOCK, 0);
-            self.durable_blocks.insert(number as u64, Rc::from(block));
+            self.durable_blocks_by_index.insert(number as u64, Rc::from(block));
         }
         self.durable_len = bytes.len() as u64;
         self.revert_to_durable();
@@ -365,11 +370,13 @@ impl FileContent {
             }
             Rc::from(bytes)
         };
-        let visible = self.visible_blocks.get(&number).cloned().unwrap_or_else(zeroed_block);
-        self.visible_blocks.insert(number, change(&visible));
-        let durable = self.durable_blocks.get(&number).cloned().unwrap_or_else(zeroed_block);
-        self.durable_blocks.insert(number, change(&durable));
-        if let Some(versions) = self.unsynced_blocks.get_mut(&number) {
+        let visible =
+            self.visible_blocks_by_index.get(&number).cloned().unwrap_or_else(zeroed_block);
+        self.visible_blocks_by_index.insert(number, change(&visible));
+        let durable =
+            self.durable_blocks_by_index.get(&number).cloned().unwrap_or_else(zeroed_block);
+        self.durable_blocks_by_index.insert(number, change(&durable));
+        if let Some(versions) = self.unsynced_blocks_by_index.get_mut(&number) {
             versions.corrupt_all_versions(change);
         }
     }

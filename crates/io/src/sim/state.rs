@@ -7,7 +7,7 @@ use std::task::Waker;
 use super::Rng;
 use super::block_versions::SeqNo;
 use super::dir_entries::Ino;
-use super::executor::ScheduledEventKey;
+use super::executor::EventTimeTieBreakerAndId;
 use super::fault::{FaultId, Faults, errno};
 use super::trace::{EventIndex, Trace};
 use super::tree::{DirTree, Node};
@@ -49,7 +49,7 @@ pub(super) struct InFlightOp {
     pub(super) submitted_at: SeqNo,
     pub(super) outcome: OpOutcome,
     pub(super) handle_id: Option<u64>,
-    pub(super) completion_event: Option<ScheduledEventKey>,
+    pub(super) completion_event: Option<EventTimeTieBreakerAndId>,
     /// The faults that keep the operation from completing.
     pub(super) stalled_by: Vec<FaultId>,
     pub(super) trace_index: EventIndex,
@@ -89,9 +89,9 @@ pub struct Harm {
 
 pub(super) struct DiskState {
     pub(super) tree: DirTree,
-    pub(super) handles: BTreeMap<u64, FileHandle>,
+    pub(super) handles_by_id: BTreeMap<u64, FileHandle>,
     pub(super) lock_holder_by_inode: BTreeMap<Ino, u64>,
-    pub(super) in_flight_ops: BTreeMap<u64, InFlightOp>,
+    pub(super) in_flight_ops_by_id: BTreeMap<u64, InFlightOp>,
     /// Unlinked inodes that are still open, or that a power cut could restore.
     unlinked_inodes: BTreeSet<Ino>,
     /// The files for which `File::is_linked` returns true. The simulation creates no second
@@ -113,9 +113,9 @@ impl DiskState {
     pub(super) fn new(rng: Rng) -> Self {
         DiskState {
             tree: DirTree::new(),
-            handles: BTreeMap::new(),
+            handles_by_id: BTreeMap::new(),
             lock_holder_by_inode: BTreeMap::new(),
-            in_flight_ops: BTreeMap::new(),
+            in_flight_ops_by_id: BTreeMap::new(),
             unlinked_inodes: BTreeSet::new(),
             hard_linked_inodes: BTreeSet::new(),
             faults: Faults::default(),
@@ -170,7 +170,7 @@ impl DiskState {
     /// Completes an operation: applies its effect, records it in the trace, and releases its handle
     /// if that is closed.
     pub(super) fn complete_op(&mut self, id: u64, outcome: Option<OpOutcome>) -> Option<Waker> {
-        let op = self.in_flight_ops.remove(&id)?;
+        let op = self.in_flight_ops_by_id.remove(&id)?;
         let outcome = outcome.unwrap_or(op.outcome);
         let (waker, errno) = (op.on_completion)(
             self,
@@ -179,7 +179,7 @@ impl DiskState {
         let ended = self.next_seq();
         self.trace.record_completion(op.kind, op.trace_index, ended, errno);
         if let Some(handle) = op.handle_id {
-            if let Some(handle) = self.handles.get_mut(&handle) {
+            if let Some(handle) = self.handles_by_id.get_mut(&handle) {
                 handle.in_flight_op_count -= 1;
             }
             self.release_handle_if_closed_and_idle(handle);
@@ -190,10 +190,10 @@ impl DiskState {
     /// Releases a closed handle, its lock and the space of its unlinked file, once no operation is
     /// in flight on it.
     pub(super) fn release_handle_if_closed_and_idle(&mut self, id: u64) {
-        if !self.handles.get(&id).is_some_and(|h| h.closed && h.in_flight_op_count == 0) {
+        if !self.handles_by_id.get(&id).is_some_and(|h| h.closed && h.in_flight_op_count == 0) {
             return;
         }
-        let Some(handle) = self.handles.remove(&id) else { return };
+        let Some(handle) = self.handles_by_id.remove(&id) else { return };
         if self.lock_holder_by_inode.get(&handle.ino) == Some(&id) {
             self.lock_holder_by_inode.remove(&handle.ino);
         }
@@ -208,7 +208,7 @@ impl DiskState {
 
     fn free_space_if_unlinked_and_closed(&mut self, ino: Ino) {
         if self.unlinked_inodes.contains(&ino)
-            && !self.handles.values().any(|h| h.ino == ino)
+            && !self.handles_by_id.values().any(|h| h.ino == ino)
             && let Some(Node::File(content)) = self.tree.node(ino)
         {
             self.used_bytes = self.used_bytes.saturating_sub(content.allocated_bytes());
@@ -220,7 +220,7 @@ impl DiskState {
         if self.unlinked_inodes.is_empty() {
             return;
         }
-        let open: BTreeSet<Ino> = self.handles.values().map(|h| h.ino).collect();
+        let open: BTreeSet<Ino> = self.handles_by_id.values().map(|h| h.ino).collect();
         self.tree.drop_unreachable_inodes(&open);
         let tree = &self.tree;
         self.unlinked_inodes.retain(|ino| tree.node(*ino).is_some());
@@ -243,7 +243,7 @@ impl DiskState {
     pub(super) fn recompute_used_space(&mut self) {
         let mut counted = self.tree.linked_inodes();
         self.unlinked_inodes.retain(|ino| !counted.contains(ino));
-        counted.extend(self.handles.values().map(|h| h.ino));
+        counted.extend(self.handles_by_id.values().map(|h| h.ino));
         self.used_bytes = self.allocated_bytes_of(&counted);
     }
 
@@ -254,13 +254,13 @@ impl DiskState {
         &mut self,
         is_power_cut: bool,
         rng: &mut Rng,
-    ) -> (Vec<Waker>, Vec<ScheduledEventKey>) {
+    ) -> (Vec<Waker>, Vec<EventTimeTieBreakerAndId>) {
         let mut wakers = Vec::new();
         let mut events = Vec::new();
-        let mut in_flight: Vec<u64> = self.in_flight_ops.keys().copied().collect();
+        let mut in_flight: Vec<u64> = self.in_flight_ops_by_id.keys().copied().collect();
         while !in_flight.is_empty() {
             let id = in_flight.swap_remove(rng.index(in_flight.len()));
-            events.extend(self.in_flight_ops.get(&id).and_then(|op| op.completion_event));
+            events.extend(self.in_flight_ops_by_id.get(&id).and_then(|op| op.completion_event));
             // Use the crash's seed, not the disk's, to pick which parts of an interrupted write are
             // applied.
             let disk_rng = std::mem::replace(&mut self.rng, rng.fork());
@@ -270,7 +270,7 @@ impl DiskState {
             ));
             self.rng = disk_rng;
         }
-        self.handles.clear();
+        self.handles_by_id.clear();
         self.lock_holder_by_inode.clear();
         if is_power_cut {
             self.tree.power_cut(rng);
@@ -282,7 +282,7 @@ impl DiskState {
 
     /// Lists the operations in flight, one per line, for the panic message of a stuck run.
     pub(super) fn describe_in_flight_ops(&self) -> String {
-        self.in_flight_ops
+        self.in_flight_ops_by_id
             .values()
             .map(|op| {
                 let why = if op.stalled_by.is_empty() { "" } else { ", stalled by a fault" };

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 use super::disk::SimDisk;
-use super::executor::ScheduledEventKey;
+use super::executor::EventTimeTieBreakerAndId;
 use super::fault::{FaultEffect, FaultId};
 use super::state::{DiskState, InFlightOp, OpCompletion, OpOutcome, stale_handle_error};
 use crate::{IoError, IoOp};
@@ -100,7 +100,7 @@ impl SimDisk {
         let mut state = self.inner.state.borrow_mut();
         let state = &mut *state;
         if let Some(handle) = request.handle_id {
-            let Some(handle) = state.handles.get_mut(&handle) else {
+            let Some(handle) = state.handles_by_id.get_mut(&handle) else {
                 slot.result.set(Some(Err(stale_handle_error())));
                 return future;
             };
@@ -108,7 +108,7 @@ impl SimDisk {
         }
         let id = state.next_op_or_handle_id();
         let submitted_at = state.next_seq();
-        let dsync = request.handle_id.is_some_and(|h| state.handles[&h].dsync);
+        let dsync = request.handle_id.is_some_and(|h| state.handles_by_id[&h].dsync);
         let extent = (request.position, request.len);
         let trace_index = state.trace.record_submission(
             request.op,
@@ -147,7 +147,7 @@ impl SimDisk {
             on_completion,
             description,
         };
-        state.in_flight_ops.insert(id, op);
+        state.in_flight_ops_by_id.insert(id, op);
         future
     }
 
@@ -184,7 +184,7 @@ impl SimDisk {
         plan
     }
 
-    fn schedule_completion(&self, id: u64, delay_us: u64) -> ScheduledEventKey {
+    fn schedule_completion(&self, id: u64, delay_us: u64) -> EventTimeTieBreakerAndId {
         let disk = self.clone();
         self.inner.executor.schedule_after(
             delay_us,
@@ -212,7 +212,7 @@ impl SimDisk {
 
     pub(super) fn resume_stalled(&self, is_deactivated: impl Fn(FaultId) -> bool) {
         let mut state = self.inner.state.borrow_mut();
-        for (id, op) in &mut state.in_flight_ops {
+        for (id, op) in &mut state.in_flight_ops_by_id {
             op.stalled_by.retain(|by| !is_deactivated(*by));
             if op.stalled_by.is_empty() && op.completion_event.is_none() {
                 op.completion_event = Some(self.schedule_completion(*id, 1));

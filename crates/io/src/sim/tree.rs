@@ -114,7 +114,7 @@ impl DirTree {
         self.entries(dir).ok()?.get(name).copied()
     }
 
-    pub(super) fn list(&self, dir: Ino) -> io::Result<Vec<(OsString, bool)>> {
+    pub(super) fn list_with_dir_or_link_flag(&self, dir: Ino) -> io::Result<Vec<(OsString, bool)>> {
         let is_dir_or_link =
             |ino: &Ino| matches!(self.nodes.get(ino), Some(Node::Dir { .. } | Node::Symlink));
         Ok(self

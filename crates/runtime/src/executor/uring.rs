@@ -42,7 +42,7 @@ pub const URING_OPERATIONS: [(u8, &str); 23] = [
 ];
 
 /// The io_uring operations that the ring runtime requires.
-const RING_RUNTIME_OPERATIONS: [(u8, &str); 7] = [
+const RING_RUNTIME_REQUIRED_OPCODES: [(u8, &str); 7] = [
     (opcode::Read::CODE, "READ"),
     (opcode::Write::CODE, "WRITE"),
     (opcode::ReadFixed::CODE, "READ_FIXED"),
@@ -135,7 +135,7 @@ impl Facts {
 pub(crate) fn check_io_uring_support(runtime: Runtime) -> Result<(), UringError> {
     let required: &[_] = match runtime {
         Runtime::Glommio => &URING_OPERATIONS,
-        Runtime::Ring => &RING_RUNTIME_OPERATIONS,
+        Runtime::Ring => &RING_RUNTIME_REQUIRED_OPCODES,
         Runtime::Epoll => return Ok(()),
     };
     let facts = Facts::read_system_settings();

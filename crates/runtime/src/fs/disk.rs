@@ -284,9 +284,9 @@ impl Disk for RealDisk {
         let flags = Open { dsync: volumes.options.opens_with_dsync(open_options), ..open_options };
         let opening = async {
             let fast_open_dir = self.io.fast_open_dir.borrow().clone();
-            if let Some(opened) = fast_open_dir
-                .and_then(|fast_open_dir| fast_open_dir.open_if_path_is_cached(path, flags))
-            {
+            if let Some(opened) = fast_open_dir.and_then(|fast_open_dir| {
+                fast_open_dir.open_and_get_len_if_path_cached(path, flags)
+            }) {
                 return opened.map(|opened| {
                     (file_identity::file_id_if_locked(&opened.0, open_options), opened, None)
                 });
@@ -294,7 +294,7 @@ impl Disk for RealDisk {
             let (primary_device, ops) =
                 (volumes.data_dir_device, volumes.data_dir_volume.file_threads.clone());
             let open = move |path: &Path| {
-                let opened = fileops::open(path, flags, direct)?;
+                let opened = fileops::open_and_get_len(path, flags, direct)?;
                 let device =
                     rustix::fs::fstat(&opened.0).map_or(primary_device, |stat| stat.st_dev);
                 let other = (device != primary_device)
@@ -319,7 +319,11 @@ impl Disk for RealDisk {
         self.run_and_record_latency(
             IoOp::List,
             dir,
-            self.io.volumes.file_threads_for(dir).run_io(IoOp::List, dir, fileops::list_dir),
+            self.io.volumes.file_threads_for(dir).run_io(
+                IoOp::List,
+                dir,
+                fileops::list_dir_with_non_file_flag,
+            ),
         )
         .await
     }

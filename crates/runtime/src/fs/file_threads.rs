@@ -53,7 +53,7 @@ struct ThreadPool {
     /// Signalled when a thread exits.
     thread_exited: Condvar,
     /// The pools of other file systems, by `st_dev`.
-    device_pools: Mutex<HashMap<u64, FileThreads>>,
+    pools_by_device_id: Mutex<HashMap<u64, FileThreads>>,
 }
 
 struct JobQueue {
@@ -96,7 +96,7 @@ impl FileThreads {
             wake_worker,
             wake_stall_monitor: wake_monitor,
             thread_exited,
-            device_pools: Mutex::default(),
+            pools_by_device_id: Mutex::default(),
         });
         let threads = FileThreads { pool: Arc::clone(&pool) };
         for _ in 0..worker_count {
@@ -114,7 +114,7 @@ impl FileThreads {
             queue = self.pool.thread_exited.wait(queue).unwrap_or_else(PoisonError::into_inner);
         }
         drop(queue);
-        self.pool.device_pools().drain().for_each(|(_, threads)| threads.join());
+        self.pool.pools_by_device_id().drain().for_each(|(_, threads)| threads.join());
     }
 }
 
@@ -130,8 +130,8 @@ impl ThreadPool {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn device_pools(&self) -> MutexGuard<'_, HashMap<u64, FileThreads>> {
-        self.device_pools.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pools_by_device_id(&self) -> MutexGuard<'_, HashMap<u64, FileThreads>> {
+        self.pools_by_device_id.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn shut_down(&self) {
@@ -259,7 +259,7 @@ impl FileThreadsHandle {
     /// Returns the pool for another file system, or this pool if no more can be started. Call it on
     /// a file thread, because new threads inherit the caller's CPU affinity.
     pub(super) fn for_device(&self, device: u64) -> FileThreadsHandle {
-        let mut others = self.pool.device_pools();
+        let mut others = self.pool.pools_by_device_id();
         if !others.contains_key(&device)
             && others.len() < DEVICE_POOLS_MAX
             && let Ok((threads, _)) = FileThreads::start(

@@ -36,7 +36,7 @@ pub(crate) fn retry_on_eintr<T>(mut call: impl FnMut() -> rustix::io::Result<T>)
 /// The flock is taken on the same open file description that all I/O goes through
 /// (`glommio/fd.rs`). A write that a killed process left in flight therefore keeps the description,
 /// and with it the lock, until the write has completed.
-pub(crate) fn open(
+pub(crate) fn open_and_get_len(
     path: &Path,
     open_options: Open,
     direct: bool,
@@ -123,7 +123,7 @@ fn write_zeros(fd: BorrowedFd<'_>, len: u64) -> io::Result<()> {
 
 /// Returns the names in `dir`, each with a flag that is true for anything but a regular file, such
 /// as a directory.
-pub(crate) fn list_dir(dir: &Path) -> Result<Vec<(OsString, bool)>, IoError> {
+pub(crate) fn list_dir_with_non_file_flag(dir: &Path) -> Result<Vec<(OsString, bool)>, IoError> {
     let failed = |source: io::Error| IoError::new(IoOp::List, dir, source);
     let mut names = Vec::new();
     for entry in fs::read_dir(dir).map_err(failed)? {
@@ -172,8 +172,12 @@ mod tests {
     #[test]
     fn a_dsync_file_is_opened_with_o_dsync_not_o_sync() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let (fd, _) =
-            open(file.path(), Open { write: true, dsync: true, ..Open::default() }, false).unwrap();
+        let (fd, _) = open_and_get_len(
+            file.path(),
+            Open { write: true, dsync: true, ..Open::default() },
+            false,
+        )
+        .unwrap();
         let flags = rustix::fs::fcntl_getfl(fd).unwrap().bits().cast_signed();
         assert_eq!(flags & libc::O_SYNC, libc::O_DSYNC);
     }

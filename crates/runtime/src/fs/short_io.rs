@@ -121,7 +121,7 @@ mod tests {
         }
     }
 
-    fn errno(number: i32) -> io::Error {
+    fn error_from_errno(number: i32) -> io::Error {
         io::Error::from_raw_os_error(number)
     }
 
@@ -131,7 +131,7 @@ mod tests {
 
     /// Reads `[0, len)` of a file of `size` bytes. Each call returns at most the next entry of
     /// `limits`, where 0 means an interruption. Returns the number of calls and the bytes.
-    fn read_with_scripted_limits(
+    fn read_scripted_and_count_calls(
         size: usize,
         len: usize,
         limits: &[usize],
@@ -142,7 +142,7 @@ mod tests {
             let limit = limits.get(*calls.borrow()).copied();
             *calls.borrow_mut() += 1;
             if limit == Some(0) {
-                return Err(errno(libc::EINTR));
+                return Err(error_from_errno(libc::EINTR));
             }
             let from = (at as usize).min(size);
             let to = (from + len.min(limit.unwrap_or(len))).min(size);
@@ -230,7 +230,7 @@ mod tests {
         ];
         for (size, len, limits, calls, want) in cases {
             assert_eq!(
-                read_with_scripted_limits(size, len, limits, None),
+                read_scripted_and_count_calls(size, len, limits, None),
                 (calls, want),
                 "{size} {len} {limits:?}"
             );
@@ -240,7 +240,7 @@ mod tests {
     #[test]
     fn many_short_reads_are_not_mistaken_for_the_end_of_the_file() {
         let blocks = IO_ATTEMPTS_MAX + 2;
-        let (calls, bytes) = read_with_scripted_limits(
+        let (calls, bytes) = read_scripted_and_count_calls(
             blocks * BLOCK_LEN,
             blocks * BLOCK_LEN,
             &vec![BLOCK_LEN; blocks],
@@ -254,22 +254,22 @@ mod tests {
     fn a_known_file_length_saves_the_read_that_confirms_eof() {
         let (size, known) = (2 * BLOCK_LEN + 7, Some(2 * BLOCK_LEN as u64 + 7));
         assert_eq!(
-            read_with_scripted_limits(size, 4 * BLOCK_LEN, &[], known),
+            read_scripted_and_count_calls(size, 4 * BLOCK_LEN, &[], known),
             (1, FullReadData::FromOneCall(file_contents(size)))
         );
         assert_eq!(
-            read_with_scripted_limits(size, 4 * BLOCK_LEN, &[BLOCK_LEN + 7], known),
+            read_scripted_and_count_calls(size, 4 * BLOCK_LEN, &[BLOCK_LEN + 7], known),
             (2, FullReadData::Concatenated(file_contents(size)))
         );
         assert_eq!(
-            read_with_scripted_limits(3 * BLOCK_LEN, 4 * BLOCK_LEN, &[size + 1], known),
+            read_scripted_and_count_calls(3 * BLOCK_LEN, 4 * BLOCK_LEN, &[size + 1], known),
             (3, FullReadData::Concatenated(file_contents(3 * BLOCK_LEN)))
         );
     }
 
     /// Writes `len` bytes. Each call returns the next entry of `responses`; after those, a call
     /// writes all remaining bytes. Returns the start offset of each call, and the result.
-    fn write_with_scripted_results(
+    fn write_scripted_and_record_offsets(
         len: usize,
         responses: &[Result<usize, i32>],
     ) -> (Vec<usize>, io::Result<()>) {
@@ -277,7 +277,7 @@ mod tests {
         let once = async |done: usize| {
             let response = responses.get(calls.borrow().len()).copied();
             calls.borrow_mut().push(done);
-            response.unwrap_or(Ok(len - done)).map_err(errno)
+            response.unwrap_or(Ok(len - done)).map_err(error_from_errno)
         };
         let result = poll_to_ready(write_all(len, once));
         (calls.take(), result)
@@ -285,8 +285,8 @@ mod tests {
 
     #[test]
     fn write_all_completes_short_and_interrupted_writes() {
-        type ShortWriteCase = (&'static [Result<usize, i32>], &'static [usize]);
-        let cases: [ShortWriteCase; 4] = [
+        type WriteResultsAndExpectedOffsets = (&'static [Result<usize, i32>], &'static [usize]);
+        let cases: [WriteResultsAndExpectedOffsets; 4] = [
             (&[], &[0]),
             (&[Ok(BLOCK_LEN)], &[0, BLOCK_LEN]),
             // A partly written block is written again from its start.
@@ -294,7 +294,7 @@ mod tests {
             (&[Err(libc::EINTR), Ok(BLOCK_LEN), Err(libc::EAGAIN)], &[0, 0, BLOCK_LEN, BLOCK_LEN]),
         ];
         for (responses, calls) in cases {
-            let (from, result) = write_with_scripted_results(4 * BLOCK_LEN, responses);
+            let (from, result) = write_scripted_and_record_offsets(4 * BLOCK_LEN, responses);
             assert_eq!(from, calls, "{responses:?}");
             result.expect("it writes");
         }
@@ -303,29 +303,31 @@ mod tests {
     #[test]
     fn a_read_or_write_fails_on_errors_or_lack_of_progress() {
         // After a short write, the next call reports the cause.
-        let (from, result) =
-            write_with_scripted_results(4 * BLOCK_LEN, &[Ok(2 * BLOCK_LEN), Err(libc::ENOSPC)]);
+        let (from, result) = write_scripted_and_record_offsets(
+            4 * BLOCK_LEN,
+            &[Ok(2 * BLOCK_LEN), Err(libc::ENOSPC)],
+        );
         assert_eq!(from, [0, 2 * BLOCK_LEN]);
         assert_eq!(result.expect_err("no space").raw_os_error(), Some(libc::ENOSPC));
         let (_, result) =
-            write_with_scripted_results(4 * BLOCK_LEN, &[Ok(BLOCK_LEN), Ok(BLOCK_LEN - 1)]);
+            write_scripted_and_record_offsets(4 * BLOCK_LEN, &[Ok(BLOCK_LEN), Ok(BLOCK_LEN - 1)]);
         assert_eq!(result.expect_err("no block").kind(), io::ErrorKind::WriteZero);
         // Retries are bounded. Both reads and writes then return the error of the last call.
         let (from, result) =
-            write_with_scripted_results(BLOCK_LEN, &[Err(libc::EINTR); IO_ATTEMPTS_MAX]);
+            write_scripted_and_record_offsets(BLOCK_LEN, &[Err(libc::EINTR); IO_ATTEMPTS_MAX]);
         assert_eq!(from.len(), IO_ATTEMPTS_MAX);
         assert_eq!(result.expect_err("interrupted").raw_os_error(), Some(libc::EINTR));
-        let (from, result) = write_with_scripted_results(
+        let (from, result) = write_scripted_and_record_offsets(
             (IO_ATTEMPTS_MAX + 1) * BLOCK_LEN,
             &[Ok(BLOCK_LEN); IO_ATTEMPTS_MAX],
         );
         assert_eq!(from.len(), IO_ATTEMPTS_MAX);
         assert_eq!(result.expect_err("too slow").kind(), io::ErrorKind::WriteZero);
-        let once = async |_, _| Err::<Vec<u8>, _>(errno(libc::EIO));
+        let once = async |_, _| Err::<Vec<u8>, _>(error_from_errno(libc::EIO));
         let error =
             poll_to_ready(read_all(0, BLOCK_LEN, None, once)).expect_err("an error ends it");
         assert_eq!(error.raw_os_error(), Some(libc::EIO));
-        let once = async |_, _| Err::<Vec<u8>, _>(errno(libc::EINTR));
+        let once = async |_, _| Err::<Vec<u8>, _>(error_from_errno(libc::EINTR));
         let error = poll_to_ready(read_all(0, BLOCK_LEN, None, once)).expect_err("interrupted");
         assert_eq!(error.raw_os_error(), Some(libc::EINTR));
     }

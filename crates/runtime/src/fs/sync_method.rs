@@ -58,7 +58,7 @@ const SLOWDOWN_FACTOR_TO_REMEASURE: u64 = 3;
 
 #[derive(Clone, Copy, Default)]
 struct LatencyWindow {
-    writes: u64,
+    write_count: u64,
     sum_us: u64,
     slowest_us: u64,
 }
@@ -66,8 +66,8 @@ struct LatencyWindow {
 impl LatencyWindow {
     /// The mean latency without the slowest write, once the window is full.
     fn trimmed_mean_us(self) -> Option<u64> {
-        (self.writes >= WRITES_PER_LATENCY_WINDOW)
-            .then(|| (self.sum_us - self.slowest_us) / (self.writes - 1))
+        (self.write_count >= WRITES_PER_LATENCY_WINDOW)
+            .then(|| (self.sum_us - self.slowest_us) / (self.write_count - 1))
     }
 }
 
@@ -121,7 +121,7 @@ impl SyncMethodChooser {
 
     pub(super) fn record_write_latency(&mut self, method: SyncMethod, took_us: u64) {
         let window = &mut self.latency_windows_by_method[method as usize];
-        window.writes += 1;
+        window.write_count += 1;
         window.sum_us += took_us;
         window.slowest_us = window.slowest_us.max(took_us);
         let (None, Some(latency_us)) =
@@ -182,7 +182,7 @@ mod tests {
 
     /// Simulates `writes` writes with the given latency per method, and returns how often each
     /// method was used.
-    fn simulate_writes(
+    fn simulate_and_count_method_uses(
         chooser: &mut SyncMethodChooser,
         latencies_us: [u64; 3],
         writes: u32,
@@ -208,9 +208,9 @@ mod tests {
             ([200, 260, 300], 6_200, 0),
             ([4_000, 1_700, 4_100], 40, 1),
         ] {
-            simulate_writes(&mut chooser, latencies_us, settles_in);
+            simulate_and_count_method_uses(&mut chooser, latencies_us, settles_in);
             assert_eq!(chooser.chosen_method as usize, best, "{latencies_us:?}");
-            let uses = simulate_writes(&mut chooser, latencies_us, 20_000);
+            let uses = simulate_and_count_method_uses(&mut chooser, latencies_us, 20_000);
             assert!(uses[best] >= 19_900, "{latencies_us:?}: {uses:?}");
         }
     }
@@ -218,7 +218,10 @@ mod tests {
     #[test]
     fn no_other_sync_method_is_tried_while_write_latency_is_acceptable() {
         let mut chooser = SyncMethodChooser::new(&[SyncMethod::Dsync, SyncMethod::Thread], 1_000);
-        assert_eq!(simulate_writes(&mut chooser, [100, 0, 50], 10_000), [10_000, 0, 0]);
-        assert!(simulate_writes(&mut chooser, [4_000, 0, 150], 100)[2] >= 75);
+        assert_eq!(
+            simulate_and_count_method_uses(&mut chooser, [100, 0, 50], 10_000),
+            [10_000, 0, 0]
+        );
+        assert!(simulate_and_count_method_uses(&mut chooser, [4_000, 0, 150], 100)[2] >= 75);
     }
 }

@@ -12,18 +12,18 @@ const RANGES_MAX: usize = 16;
 #[derive(Default)]
 pub(super) struct SyncedBlocks {
     /// Byte ranges that neither overlap nor touch, least recently extended first.
-    ranges: RefCell<Vec<Range<u64>>>,
+    byte_ranges: RefCell<Vec<Range<u64>>>,
     truncation_count: Cell<u64>,
 }
 
 impl SyncedBlocks {
     pub(super) fn covers(&self, bytes: &Range<u64>) -> bool {
-        self.ranges.borrow().iter().any(|it| it.start <= bytes.start && bytes.end <= it.end)
+        self.byte_ranges.borrow().iter().any(|it| it.start <= bytes.start && bytes.end <= it.end)
     }
 
     /// Forgets all blocks, including those of the writes in flight.
     pub(super) fn clear(&self) {
-        self.ranges.borrow_mut().clear();
+        self.byte_ranges.borrow_mut().clear();
         self.truncation_count.update(|count| count + 1);
     }
 
@@ -35,7 +35,7 @@ impl SyncedBlocks {
             if clears != self.truncation_count.get() {
                 return;
             }
-            let mut ranges = self.ranges.borrow_mut();
+            let mut ranges = self.byte_ranges.borrow_mut();
             ranges.retain(|it| {
                 let is_apart = it.end < bytes.start || bytes.end < it.start;
                 if !is_apart {
@@ -71,6 +71,6 @@ mod tests {
         assert!(!blocks.covers(&(0..1)) && !blocks.covers(&(30..31)));
 
         (0..100).for_each(|index| blocks.prepare_to_mark_synced(2 * index..2 * index + 1)());
-        assert_eq!(blocks.ranges.borrow().len(), RANGES_MAX);
+        assert_eq!(blocks.byte_ranges.borrow().len(), RANGES_MAX);
     }
 }

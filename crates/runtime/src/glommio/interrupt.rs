@@ -45,7 +45,7 @@ impl Wake for IoUringWaitInterrupter {
             list_open_io_uring_fds()
                 .into_iter()
                 .flatten()
-                .find(|polled| cancel_request_on_fd(ring, *polled));
+                .find(|polled| try_cancel_request_on_fd(ring, *polled));
         }
     }
 }
@@ -60,7 +60,7 @@ fn list_open_io_uring_fds() -> Option<Vec<RawFd>> {
 }
 
 /// Cancels a request that `ring` has pending on the descriptor `fd`. Returns whether there was one.
-fn cancel_request_on_fd(ring: RawFd, fd: RawFd) -> bool {
+fn try_cancel_request_on_fd(ring: RawFd, fd: RawFd) -> bool {
     const REGISTER_SYNC_CANCEL: u32 = 24;
     const IORING_ASYNC_CANCEL_FD: u32 = 2;
     /// The kernel's `io_uring_sync_cancel_reg`.

@@ -62,7 +62,7 @@ pub(crate) struct Timers {
     alarm_timerfd: OwnedFd,
     heartbeat_timerfd: OwnedFd,
     /// The wakers of sleeping tasks, by deadline and a sequence number that breaks ties.
-    sleepers: RefCell<BTreeMap<(Instant, u64), Waker>>,
+    wakers_by_deadline_and_id: RefCell<BTreeMap<(Instant, u64), Waker>>,
     next_sleeper_id: Cell<u64>,
     /// The deadline that `alarm_timerfd` is set to.
     alarm_deadline: Cell<Option<Instant>>,
@@ -83,7 +83,7 @@ impl Timers {
         let timers = Rc::new(Timers {
             alarm_timerfd: timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?,
             heartbeat_timerfd: timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?,
-            sleepers: RefCell::default(),
+            wakers_by_deadline_and_id: RefCell::default(),
             next_sleeper_id: Cell::new(0),
             alarm_deadline: Cell::new(None),
             heartbeat_period: Cell::new(BUSY_HEARTBEAT_PERIOD),
@@ -115,7 +115,7 @@ impl Timers {
 
     /// Wakes all sleeping tasks before their deadlines.
     pub(crate) fn wake_all(&self) {
-        self.sleepers.take().into_values().for_each(Waker::wake);
+        self.wakers_by_deadline_and_id.take().into_values().for_each(Waker::wake);
     }
 
     /// Completes the pending timerfd reads. Call it in the executor's last `run`. A read that is in
@@ -162,7 +162,7 @@ impl Timers {
     fn on_alarm(&self, now: Instant) {
         self.alarm_deadline.set(None);
         loop {
-            let mut sleepers = self.sleepers.borrow_mut();
+            let mut sleepers = self.wakers_by_deadline_and_id.borrow_mut();
             let Some(first) = sleepers.first_entry() else { return };
             let at = first.key().0;
             if at > now {
@@ -191,7 +191,7 @@ impl Drop for Timers {
     fn drop(&mut self) {
         // The remaining wakers belong to tasks of an executor that no longer exists, so dropping
         // them is not safe.
-        std::mem::forget(self.sleepers.take());
+        std::mem::forget(self.wakers_by_deadline_and_id.take());
     }
 }
 
@@ -267,7 +267,7 @@ impl Future for Sleep {
         let timers = self.timers.upgrade().expect("a shard's thread has timers");
         let key = match self.deadline_and_id {
             Some(key) if key.0 <= now => {
-                timers.sleepers.borrow_mut().remove(&key);
+                timers.wakers_by_deadline_and_id.borrow_mut().remove(&key);
                 return Poll::Ready(());
             }
             Some(key) => key,
@@ -279,7 +279,7 @@ impl Future for Sleep {
                 key
             }
         };
-        timers.sleepers.borrow_mut().insert(key, cx.waker().clone());
+        timers.wakers_by_deadline_and_id.borrow_mut().insert(key, cx.waker().clone());
         Poll::Pending
     }
 }
@@ -287,7 +287,7 @@ impl Future for Sleep {
 impl Drop for Sleep {
     fn drop(&mut self) {
         if let (Some(key), Some(timers)) = (self.deadline_and_id, self.timers.upgrade()) {
-            timers.sleepers.borrow_mut().remove(&key);
+            timers.wakers_by_deadline_and_id.borrow_mut().remove(&key);
         }
     }
 }
@@ -301,7 +301,7 @@ mod tests {
         Timers {
             alarm_timerfd: fd(),
             heartbeat_timerfd: fd(),
-            sleepers: RefCell::default(),
+            wakers_by_deadline_and_id: RefCell::default(),
             next_sleeper_id: Cell::new(0),
             alarm_deadline: Cell::new(None),
             heartbeat_period: Cell::new(BUSY_HEARTBEAT_PERIOD),
@@ -331,14 +331,20 @@ mod tests {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         for (number, ms) in [(0, 30), (1, 10), (2, 20)] {
-            timers.sleepers.borrow_mut().insert((at(ms), number), Waker::noop().clone());
+            timers
+                .wakers_by_deadline_and_id
+                .borrow_mut()
+                .insert((at(ms), number), Waker::noop().clone());
             timers.arm_alarm(at(ms), start);
         }
         assert_eq!(timers.alarm_deadline.get(), Some(at(10)));
         timers.on_alarm(at(20));
         assert_eq!(timers.alarm_deadline.get(), Some(at(30)));
-        assert_eq!(timers.sleepers.borrow().len(), 1);
+        assert_eq!(timers.wakers_by_deadline_and_id.borrow().len(), 1);
         timers.on_alarm(at(30));
-        assert_eq!((timers.alarm_deadline.get(), timers.sleepers.borrow().len()), (None, 0));
+        assert_eq!(
+            (timers.alarm_deadline.get(), timers.wakers_by_deadline_and_id.borrow().len()),
+            (None, 0)
+        );
     }
 }

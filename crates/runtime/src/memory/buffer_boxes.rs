@@ -48,7 +48,7 @@ struct BufferBox<M> {
 
 struct InUseState<M> {
     /// The buffer's length before it was truncated.
-    capacity: usize,
+    untruncated_len: usize,
     charge: BudgetCharge,
     return_to: Rc<BufferBoxPool<M>>,
 }
@@ -111,7 +111,7 @@ impl<M: NativeBuffer> BufferBoxPool<M> {
         len: usize,
         charge: BudgetCharge,
     ) -> SharedBuffer<M> {
-        let checkout = InUseState { capacity: len, charge, return_to: Rc::clone(self) };
+        let checkout = InUseState { untruncated_len: len, charge, return_to: Rc::clone(self) };
         Rc::get_mut(&mut boxed).expect("nobody shares a spare").in_use = Some(checkout);
         SharedBuffer(boxed)
     }
@@ -125,7 +125,7 @@ impl<M: NativeBuffer> BufferBoxPool<M> {
 
     /// Prepares a returned box for reuse by making `data` one block long. Returns false if the box
     /// cannot be kept as a spare.
-    fn prepare_for_reuse(&self, data: &mut M, capacity: usize) -> bool {
+    fn try_prepare_for_reuse(&self, data: &mut M, capacity: usize) -> bool {
         if self.spare_boxes.borrow().len() >= SPARE_BOXES_MAX {
             return false;
         }
@@ -165,13 +165,15 @@ impl<M: NativeBuffer> SharedBuffer<M> {
 impl<M: NativeBuffer> Drop for SharedBuffer<M> {
     fn drop(&mut self) {
         let Some(boxed) = Rc::get_mut(&mut self.0) else { return };
-        let Some(InUseState { capacity, charge, return_to: spares }) = boxed.in_use.take() else {
+        let Some(InUseState { untruncated_len: capacity, charge, return_to: spares }) =
+            boxed.in_use.take()
+        else {
             return;
         };
         // The runtime may still hold the buffer for a write whose future was dropped. Such a box is
         // not recycled.
         if let Some(data) = Rc::get_mut(&mut boxed.data)
-            && spares.prepare_for_reuse(data, capacity)
+            && spares.try_prepare_for_reuse(data, capacity)
         {
             spares.spare_boxes.borrow_mut().push(Rc::clone(&self.0));
         }

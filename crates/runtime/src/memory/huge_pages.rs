@@ -89,7 +89,7 @@ fn huge_page_bytes_in_range(smaps: &str, start: usize, len: usize) -> usize {
     let mut overlaps = false;
     let mut kib = 0_usize;
     for line in smaps.lines() {
-        if let Some((from, to)) = parse_mapping_range(line) {
+        if let Some((from, to)) = parse_smaps_address_range(line) {
             overlaps = from < start + len && start < to;
         } else if overlaps && let Some(value) = line.strip_prefix("AnonHugePages:") {
             kib += value.split_whitespace().next().and_then(|kb| kb.parse().ok()).unwrap_or(0);
@@ -99,7 +99,7 @@ fn huge_page_bytes_in_range(smaps: &str, start: usize, len: usize) -> usize {
 }
 
 /// Parses the address range from the first line of a mapping in smaps.
-fn parse_mapping_range(line: &str) -> Option<(usize, usize)> {
+fn parse_smaps_address_range(line: &str) -> Option<(usize, usize)> {
     let (from, to) = line.split_once(' ')?.0.split_once('-')?;
     Some((usize::from_str_radix(from, 16).ok()?, usize::from_str_radix(to, 16).ok()?))
 }

@@ -35,8 +35,8 @@ pub(super) struct Epoll {
     io_threads_by_device_and_is_read: BTreeMap<(u64, bool), IoThreads>,
     remote_wakes: Arc<RemoteWakeQueue>,
     io_thread_cpus: CpuSet,
-    readiness_waits_in_ppoll: [Option<(u64, BorrowedFd<'static>)>; PPOLL_READINESS_WAITS_MAX],
-    readiness_waits_in_epoll: HashMap<u64, BorrowedFd<'static>>,
+    op_keys_and_fds_in_ppoll: [Option<(u64, BorrowedFd<'static>)>; PPOLL_READINESS_WAITS_MAX],
+    fds_in_epoll_by_op_key: HashMap<u64, BorrowedFd<'static>>,
     /// Completed readiness waits that the event loop has not taken yet.
     completed_readiness_waits: VecDeque<Completion>,
 }
@@ -60,8 +60,8 @@ impl Epoll {
             io_threads_by_device_and_is_read: BTreeMap::new(),
             remote_wakes: Arc::clone(remote),
             io_thread_cpus: cpus,
-            readiness_waits_in_ppoll: [None; PPOLL_READINESS_WAITS_MAX],
-            readiness_waits_in_epoll: HashMap::new(),
+            op_keys_and_fds_in_ppoll: [None; PPOLL_READINESS_WAITS_MAX],
+            fds_in_epoll_by_op_key: HashMap::new(),
             completed_readiness_waits: VecDeque::new(),
         })
     }
@@ -98,7 +98,7 @@ impl Epoll {
         // SAFETY: the caller keeps `fd` open until `take_completions` has returned `key`, and
         // `complete_readiness_wait` discards this borrow before `take_completions` can return it.
         let fd = unsafe { BorrowedFd::borrow_raw(fd) };
-        if let Some(free) = self.readiness_waits_in_ppoll.iter_mut().find(|slot| slot.is_none()) {
+        if let Some(free) = self.op_keys_and_fds_in_ppoll.iter_mut().find(|slot| slot.is_none()) {
             *free = Some((key, fd));
         } else if let Err(error) =
             epoll::add(&self.epoll_fd, fd, EventData::new_u64(key), EventFlags::IN)
@@ -107,17 +107,17 @@ impl Epoll {
             self.completed_readiness_waits
                 .push_back(Completion { op_key: key, result: -error.raw_os_error() });
         } else {
-            self.readiness_waits_in_epoll.insert(key, fd);
+            self.fds_in_epoll_by_op_key.insert(key, fd);
         }
     }
 
     /// Completes a wait, unless it has completed already.
     fn complete_readiness_wait(&mut self, key: u64, result: i32) {
         if let Some(slot) =
-            self.readiness_waits_in_ppoll.iter_mut().find(|slot| slot.is_some_and(|it| it.0 == key))
+            self.op_keys_and_fds_in_ppoll.iter_mut().find(|slot| slot.is_some_and(|it| it.0 == key))
         {
             *slot = None;
-        } else if let Some(fd) = self.readiness_waits_in_epoll.remove(&key) {
+        } else if let Some(fd) = self.fds_in_epoll_by_op_key.remove(&key) {
             // Remove it explicitly: closing a duplicated descriptor does not remove it from the
             // epoll set.
             let _ = epoll::delete(&self.epoll_fd, fd);
@@ -128,7 +128,7 @@ impl Epoll {
     }
 
     fn pending_readiness_wait_count(&self) -> usize {
-        self.readiness_waits_in_ppoll.iter().flatten().count() + self.readiness_waits_in_epoll.len()
+        self.op_keys_and_fds_in_ppoll.iter().flatten().count() + self.fds_in_epoll_by_op_key.len()
     }
 
     pub(super) fn outstanding_ops(&self) -> usize {
@@ -171,7 +171,7 @@ impl Epoll {
     }
 
     fn poll_fd_readiness(&mut self, timeout: Option<&Timespec>) -> Result<(), Errno> {
-        let ppoll_waits = self.readiness_waits_in_ppoll;
+        let ppoll_waits = self.op_keys_and_fds_in_ppoll;
         let mut fds = [self.epoll_fd.as_fd(); PPOLL_READINESS_WAITS_MAX + 1];
         let mut len = 1;
         for (_, fd) in ppoll_waits.iter().flatten() {
@@ -210,9 +210,9 @@ impl Epoll {
     }
 
     pub(super) fn cancel_all(&mut self) {
-        let ppoll_waits = self.readiness_waits_in_ppoll.iter().flatten().map(|(key, _)| key);
+        let ppoll_waits = self.op_keys_and_fds_in_ppoll.iter().flatten().map(|(key, _)| key);
         let keys: Vec<u64> =
-            ppoll_waits.chain(self.readiness_waits_in_epoll.keys()).copied().collect();
+            ppoll_waits.chain(self.fds_in_epoll_by_op_key.keys()).copied().collect();
         keys.into_iter().for_each(|key| self.cancel_wait(key));
         self.io_threads_by_device_and_is_read.values_mut().for_each(IoThreads::cancel_queued);
     }

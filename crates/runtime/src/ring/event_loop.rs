@@ -93,7 +93,7 @@ impl LocalExecutorState {
         let waiters = mem::take(&mut *self.iteration_end_waiters.borrow_mut());
         if !waiters.is_empty() || !is_idle() {
             self.submit_and_wait(WaitLimit::NonBlocking);
-        } else if !self.busy_poll_for_work(polling, &is_idle) {
+        } else if !self.try_find_work_by_busy_polling(polling, &is_idle) {
             self.remote_wakes.prepare_to_sleep();
             self.submit_and_wait(if is_idle() {
                 self.sleep_limit(until)
@@ -118,7 +118,7 @@ impl LocalExecutorState {
     }
 
     /// Busy-polls as long as the policy allows. Returns whether work has arrived.
-    fn busy_poll_for_work(&self, polling: Polling, is_idle: &dyn Fn() -> bool) -> bool {
+    fn try_find_work_by_busy_polling(&self, polling: Polling, is_idle: &dyn Fn() -> bool) -> bool {
         let in_flight = self.count_ops(IoBackend::outstanding_file_ops);
         let has_changed =
             self.ops_in_flight_when_last_idle.replace(Some(in_flight)) != Some(in_flight);
@@ -222,7 +222,7 @@ impl LocalExecutorState {
 
     /// Waits for all operations to complete, and cancels them after a timeout. Returns whether all
     /// of them completed.
-    pub(super) fn finish_or_cancel_io(&self) -> bool {
+    pub(super) fn try_finish_or_cancel_all_io(&self) -> bool {
         let wait_for_ops = |timeout: Duration, cancel: bool| {
             let until = Instant::now() + timeout;
             while self.count_ops(IoBackend::outstanding_ops) > 0 {

@@ -196,7 +196,7 @@ impl Drop for Executor {
         local.is_closing.set(true);
         let dropped = local.try_drop_all_tasks();
         let mut ended = false;
-        ignore_panic(|| ended = local.finish_or_cancel_io());
+        ignore_panic(|| ended = local.try_finish_or_cancel_all_io());
         // These wakers belong to tasks that have been dropped.
         drop(mem::take(&mut *local.iteration_end_waiters.borrow_mut()));
         local_state::replace_current(None);

@@ -192,7 +192,7 @@ impl PoolShared {
     fn run_worker(&self) {
         // On failure the thread shares the shard's CPU, which is slower but correct.
         let _ = rustix::thread::sched_setaffinity(None, &self.cpus);
-        while let Some((request, key)) = self.next_request() {
+        while let Some((request, key)) = self.wait_for_next_request_with_key() {
             // SAFETY: the caller of `push` upholds the contract of `perform_blocking` until the
             // completion has been taken, and the completion is published only after this call
             // returns.
@@ -207,7 +207,7 @@ impl PoolShared {
     }
 
     /// Waits for the next request. Returns `None` if this thread should exit.
-    fn next_request(&self) -> Option<(FileIoRequest, u64)> {
+    fn wait_for_next_request_with_key(&self) -> Option<(FileIoRequest, u64)> {
         let mut state = self.state();
         while state.queued_requests_with_keys.is_empty() {
             if state.peak_period_start.is_none_or(|began| began.elapsed() >= IDLE_THREAD_TIMEOUT) {

@@ -15,25 +15,25 @@ use super::local_state;
 #[derive(Default)]
 pub(super) struct Timers {
     /// The wakers of sleeping tasks, by deadline and a sequence number that breaks ties.
-    sleepers: RefCell<BTreeMap<(Instant, u64), Waker>>,
+    wakers_by_deadline_and_id: RefCell<BTreeMap<(Instant, u64), Waker>>,
     next_sleeper_id: Cell<u64>,
 }
 
 impl Timers {
     /// Returns the earliest deadline.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.sleepers.borrow().first_key_value().map(|(key, _)| key.0)
+        self.wakers_by_deadline_and_id.borrow().first_key_value().map(|(key, _)| key.0)
     }
 
     /// Returns the number of pending sleeps.
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
-        self.sleepers.borrow().len()
+        self.wakers_by_deadline_and_id.borrow().len()
     }
 
     /// Removes and returns the waker with the earliest deadline, if that is due by `now`.
     pub(super) fn pop_due(&self, now: Instant) -> Option<Waker> {
-        let mut sleepers = self.sleepers.borrow_mut();
+        let mut sleepers = self.wakers_by_deadline_and_id.borrow_mut();
         let first = sleepers.first_entry().filter(|first| first.key().0 <= now)?;
         Some(first.remove())
     }
@@ -72,9 +72,9 @@ impl Future for Sleep {
         });
         let Some(key) = entry.deadline_and_id else { return Poll::Pending };
         let old = if key.0 <= now {
-            entry.timers.sleepers.borrow_mut().remove(&key)
+            entry.timers.wakers_by_deadline_and_id.borrow_mut().remove(&key)
         } else {
-            entry.timers.sleepers.borrow_mut().insert(key, cx.waker().clone())
+            entry.timers.wakers_by_deadline_and_id.borrow_mut().insert(key, cx.waker().clone())
         };
         // Drop the waker outside the borrow, because it may be the last reference to its task.
         drop(old);
@@ -85,7 +85,7 @@ impl Future for Sleep {
 impl Drop for Sleep {
     fn drop(&mut self) {
         if let Some(TimerEntry { deadline_and_id: Some(key), timers }) = &self.entry {
-            let old = timers.sleepers.borrow_mut().remove(key);
+            let old = timers.wakers_by_deadline_and_id.borrow_mut().remove(key);
             drop(old);
         }
     }

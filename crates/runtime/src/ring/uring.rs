@@ -138,7 +138,7 @@ impl Uring {
     /// Moves entries from the overflow queue to the submission queue while there is capacity.
     /// Returns true if it stopped because the submission queue is full, so that the caller should
     /// submit and call this again.
-    fn flush_overflow_queue(&mut self) -> bool {
+    fn flush_overflow_and_check_sq_full(&mut self) -> bool {
         if !self.is_eventfd_armed && !self.ring.submission().is_full() {
             let watch = opcode::PollAdd::new(Fd(self.eventfd), libc::POLLIN as u32).multi(true);
             let watch = watch.build().user_data(EVENTFD_KEY);
@@ -182,7 +182,7 @@ impl Uring {
         // Before sleeping, submit as much of the overflow queue as possible. The operations
         // submitted so far may never complete, and then nothing would wake the loop to submit the
         // rest.
-        while self.flush_overflow_queue() {
+        while self.flush_overflow_and_check_sq_full() {
             self.call_io_uring_enter(WaitLimit::NonBlocking)?;
             if self.ring.submission().is_full() {
                 // The kernel is short of resources and accepted nothing. The next iteration

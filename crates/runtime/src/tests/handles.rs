@@ -92,7 +92,7 @@ fn opening_a_fifo_or_directory_is_refused() {
 #[test]
 fn running_out_of_descriptors_is_an_error_like_any_other() {
     let name = "tests::handles::running_out_of_descriptors_is_an_error_like_any_other";
-    if !corelog_testkit::process::rerun_test_in_own_process(name) {
+    if !corelog_testkit::process::isolate_test_and_check_is_child(name) {
         return;
     }
     run_on_shard("nofile", |platform, dir| async move {

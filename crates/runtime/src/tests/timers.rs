@@ -86,7 +86,7 @@ fn yielding_for_io_always_advances_the_event_loop_iteration_count() {
 fn timerfds_and_rings_are_closed_with_their_executor() {
     const SHARD_RESTARTS: usize = 8;
     let name = "tests::timers::timerfds_and_rings_are_closed_with_their_executor";
-    if !corelog_testkit::process::rerun_test_in_own_process(name) {
+    if !corelog_testkit::process::isolate_test_and_check_is_child(name) {
         return;
     }
     let open = || {

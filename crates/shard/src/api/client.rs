@@ -289,7 +289,7 @@ impl Client {
 
     /// The number of requests and bytes that this client has in flight.
     pub fn in_flight(&self) -> (usize, usize) {
-        self.budget.in_flight()
+        self.budget.requests_and_bytes_in_flight()
     }
 
     /// The shards that this client sends requests to.

@@ -106,7 +106,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardContext<P, L> {
 
     /// The shard's index.
     pub fn index(&self) -> usize {
-        self.state.index()
+        self.state.shard_index()
     }
 
     /// Whether this shard owns `partition`.

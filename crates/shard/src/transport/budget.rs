@@ -59,7 +59,8 @@ impl Budget {
     /// Whether a new request of `bytes` would exceed a limit, counting both in-flight and waiting
     /// requests.
     fn is_full_for(&self, bytes: usize) -> bool {
-        let (reserved, (requests, used)) = (self.waiters.reserved_capacity(), self.in_flight());
+        let (reserved, (requests, used)) =
+            (self.waiters.reserved_capacity(), self.requests_and_bytes_in_flight());
         let used = used.saturating_add(reserved.bytes);
         requests + reserved.requests >= self.requests_max
             || (used > 0 && used.saturating_add(bytes) > self.bytes_max)
@@ -72,7 +73,7 @@ impl Budget {
     }
 
     /// Requests and bytes in flight now.
-    pub(crate) fn in_flight(&self) -> (usize, usize) {
+    pub(crate) fn requests_and_bytes_in_flight(&self) -> (usize, usize) {
         (
             self.requests_in_flight.load(Ordering::Relaxed),
             self.bytes_in_flight.load(Ordering::Relaxed),
@@ -166,13 +167,16 @@ mod tests {
         let budget = Budget::new(2, 100);
         assert!(budget.try_acquire(60));
         assert!(!budget.try_acquire(41), "exceeds the byte limit");
-        assert_eq!(budget.in_flight(), (1, 60));
+        assert_eq!(budget.requests_and_bytes_in_flight(), (1, 60));
         assert!(budget.try_acquire(40));
         assert!(!budget.try_acquire(0), "exceeds the request limit");
-        assert_eq!((budget.in_flight(), budget.refused_requests()), ((2, 100), 2));
+        assert_eq!(
+            (budget.requests_and_bytes_in_flight(), budget.refused_requests()),
+            ((2, 100), 2)
+        );
         budget.release(60);
         budget.release(40);
-        assert_eq!(budget.in_flight(), (0, 0));
+        assert_eq!(budget.requests_and_bytes_in_flight(), (0, 0));
     }
 
     #[test]
@@ -190,13 +194,22 @@ mod tests {
     fn a_permit_charges_both_the_shard_and_the_client_budget_or_neither() {
         let (shard, client) = (Arc::new(Budget::new(1, 100)), ClientBudget::new(9, 900, 1));
         let permit = Permit::take(&shard, Some((&client, 0)), 70).unwrap();
-        assert_eq!((shard.in_flight(), client.in_flight()), ((1, 70), (1, 70)));
+        assert_eq!(
+            (shard.requests_and_bytes_in_flight(), client.requests_and_bytes_in_flight()),
+            ((1, 70), (1, 70))
+        );
         assert!(Permit::take(&shard, Some((&client, 0)), 1).is_none());
-        assert_eq!((shard.in_flight(), client.in_flight()), ((1, 70), (1, 70)));
+        assert_eq!(
+            (shard.requests_and_bytes_in_flight(), client.requests_and_bytes_in_flight()),
+            ((1, 70), (1, 70))
+        );
         drop(permit);
-        assert_eq!((shard.in_flight(), client.in_flight()), ((0, 0), (0, 0)));
+        assert_eq!(
+            (shard.requests_and_bytes_in_flight(), client.requests_and_bytes_in_flight()),
+            ((0, 0), (0, 0))
+        );
         drop(Permit::take(&shard, None, 100).unwrap());
-        assert_eq!(shard.in_flight(), (0, 0));
+        assert_eq!(shard.requests_and_bytes_in_flight(), (0, 0));
     }
 
     #[test]
@@ -207,7 +220,7 @@ mod tests {
                 scope.spawn(|| {
                     for _ in 0..20_000 {
                         if budget.try_acquire(10) {
-                            let (requests, bytes) = budget.in_flight();
+                            let (requests, bytes) = budget.requests_and_bytes_in_flight();
                             assert!(requests <= 3 && bytes <= 30, "{requests} {bytes}");
                             budget.release(10);
                         }
@@ -215,6 +228,6 @@ mod tests {
                 });
             }
         });
-        assert_eq!(budget.in_flight(), (0, 0));
+        assert_eq!(budget.requests_and_bytes_in_flight(), (0, 0));
     }
 }

@@ -146,7 +146,7 @@ impl ClientBudget {
     }
 
     /// Requests and bytes in flight.
-    pub(crate) fn in_flight(&self) -> (usize, usize) {
+    pub(crate) fn requests_and_bytes_in_flight(&self) -> (usize, usize) {
         let _transfer = self.rebalance_lock.lock().unwrap_or_else(PoisonError::into_inner);
         self.shard_shares.iter().fold(
             (self.requests_max, self.bytes_max),
@@ -241,13 +241,16 @@ mod tests {
         for shard in 0..100 {
             for (len, count) in [(0, 10), (7, 10), (25, 4), (51, 1), (1000, 1)] {
                 let held: Vec<_> = (0..20).filter_map(|_| budget.take(shard, len)).collect();
-                assert_eq!((held.len(), budget.in_flight()), (count, (count, count * len)));
+                assert_eq!(
+                    (held.len(), budget.requests_and_bytes_in_flight()),
+                    (count, (count, count * len))
+                );
                 assert!(budget.take(shard + 1, len).is_none());
             }
         }
         let _small = budget.take(0, 1).unwrap();
         assert!(budget.take(1, usize::MAX).is_none());
-        assert_eq!(budget.in_flight(), (1, 1));
+        assert_eq!(budget.requests_and_bytes_in_flight(), (1, 1));
     }
 
     #[test]
@@ -265,7 +268,7 @@ mod tests {
                 }
             };
             std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
-            assert_eq!(budget.in_flight(), (0, 0));
+            assert_eq!(budget.requests_and_bytes_in_flight(), (0, 0));
         }
     }
 }

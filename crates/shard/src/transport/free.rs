@@ -19,7 +19,7 @@ pub(crate) struct FreeStack {
 
 impl FreeStack {
     pub(crate) fn new() -> Self {
-        FreeStack { tagged_head: AtomicU64::new(pack(0, NO_SLOT)) }
+        FreeStack { tagged_head: AtomicU64::new(pack_tag_and_slot(0, NO_SLOT)) }
     }
 
     /// Pops a slot, or returns `None` if the stack is empty. `link(n)` returns the link of slot
@@ -27,14 +27,14 @@ impl FreeStack {
     pub(crate) fn pop<'a>(&self, link: impl Fn(u32) -> &'a AtomicU32) -> Option<u32> {
         let mut head = self.tagged_head.load(Ordering::Acquire);
         loop {
-            let (tag, slot) = unpack(head);
+            let (tag, slot) = unpack_tag_and_slot(head);
             if slot == NO_SLOT {
                 return None;
             }
             // The link may be stale if another thread has popped the slot. The compare-exchange
             // then fails.
             let below = link(slot).load(Ordering::Relaxed);
-            let new = pack(tag.wrapping_add(1), below);
+            let new = pack_tag_and_slot(tag.wrapping_add(1), below);
             match self.tagged_head.compare_exchange_weak(
                 head,
                 new,
@@ -51,9 +51,9 @@ impl FreeStack {
     pub(crate) fn push<'a>(&self, slot: u32, link: impl Fn(u32) -> &'a AtomicU32) {
         let mut head = self.tagged_head.load(Ordering::Relaxed);
         loop {
-            let (tag, top) = unpack(head);
+            let (tag, top) = unpack_tag_and_slot(head);
             link(slot).store(top, Ordering::Relaxed);
-            let new = pack(tag.wrapping_add(1), slot);
+            let new = pack_tag_and_slot(tag.wrapping_add(1), slot);
             match self.tagged_head.compare_exchange_weak(
                 head,
                 new,
@@ -67,10 +67,10 @@ impl FreeStack {
     }
 }
 
-const fn pack(tag: u32, slot: u32) -> u64 {
+const fn pack_tag_and_slot(tag: u32, slot: u32) -> u64 {
     (tag as u64) << 32 | slot as u64
 }
 
-const fn unpack(head: u64) -> (u32, u32) {
+const fn unpack_tag_and_slot(head: u64) -> (u32, u32) {
     ((head >> 32) as u32, head as u32)
 }

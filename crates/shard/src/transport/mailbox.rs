@@ -48,7 +48,7 @@ impl<T> Sender<T> {
     pub(crate) fn try_send(&self, message: T) -> Result<(), SendError<T>> {
         match self.queue.try_send(message) {
             Ok(()) => {
-                self.sleep_state.notify();
+                self.sleep_state.wake_if_sleeping();
                 Ok(())
             }
             Err(channel::TrySendError::Full(message)) => Err(SendError::Full(message)),
@@ -95,7 +95,7 @@ impl<T> Receiver<T> {
     /// Completes when a message is queued or `done` returns true. Cancel-safe.
     ///
     /// The waiting task is not woken merely because `done` becomes true. Code that makes it true
-    /// must therefore call `SleepState::notify`, unless that code is handling a message from this
+    /// must therefore call `SleepState::wake_if_sleeping`, unless that code is handling a message from this
     /// mailbox, whose sender has already done so. Only one task at a time may await this, because
     /// the mailbox stores one waker.
     pub(crate) async fn wait_for_message_or(&self, done: impl Fn() -> bool) {

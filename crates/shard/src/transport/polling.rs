@@ -82,14 +82,19 @@ mod tests {
         })
     }
 
-    type WaitFn = fn(&BusyPollState, &dyn Fn() -> bool);
-    const WAIT_AS_CALLER: WaitFn = |polling, is_done| polling.busy_poll_for_response(is_done);
-    const WAIT_AS_SHARD: WaitFn =
+    type BusyPollUntilDoneFn = fn(&BusyPollState, &dyn Fn() -> bool);
+    const WAIT_AS_CALLER: BusyPollUntilDoneFn =
+        |polling, is_done| polling.busy_poll_for_response(is_done);
+    const WAIT_AS_SHARD: BusyPollUntilDoneFn =
         |polling, is_done| _ = polling.scheduler.poll(Expected::Response, is_done);
 
     /// Runs 10,000 waits, one per millisecond, for a response that takes `response_ns`. Returns how
     /// many of them busy-polled.
-    fn count_waits_that_busy_poll(waiter: WaitFn, response_ns: u64, yield_cpu: fn()) -> usize {
+    fn count_waits_that_busy_poll(
+        waiter: BusyPollUntilDoneFn,
+        response_ns: u64,
+        yield_cpu: fn(),
+    ) -> usize {
         let polling = poll_state_with_shard_on_cpu_0(yield_cpu);
         CPU.set(1);
         let polls = |_: &u32| {

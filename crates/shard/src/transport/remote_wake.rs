@@ -47,8 +47,8 @@ impl RemoteWakeQueue {
             return wake_ignoring_panic(waker);
         }
         // A fence is needed between the push above and the load of `is_closed` below (see the
-        // module documentation). `notify` begins with one.
-        self.sleep_state.notify();
+        // module documentation). `wake_if_sleeping` begins with one.
+        self.sleep_state.wake_if_sleeping();
         if self.is_closed.load(Ordering::Relaxed) {
             self.wake_until_empty();
         }

@@ -128,7 +128,7 @@ impl<V, E: From<Unavailable>> ReplyTable<V, E> {
     /// Allocates a slot for [`ReplyTable::start_call_in_slot`]. Returns `None` while callers keep
     /// too many unread responses.
     pub(crate) fn allocate_slot(&self) -> Option<u32> {
-        self.slab.take()
+        self.slab.take_free_slot()
     }
 
     pub(crate) fn start_call_in_slot(
@@ -316,7 +316,8 @@ impl<V, E: From<Unavailable>> Call<V, E> {
             let flag = &replies.slab.get(*slot).is_completed;
             // Busy-poll only if no other request is in flight. Otherwise sleeping is cheap enough,
             // because the cost of one wake-up is spread over several responses.
-            if !flag.load(Ordering::Relaxed) && replies.budget.in_flight().0 <= 1 {
+            if !flag.load(Ordering::Relaxed) && replies.budget.requests_and_bytes_in_flight().0 <= 1
+            {
                 polling.busy_poll_for_response(|| flag.load(Ordering::Relaxed));
             }
         }

@@ -410,7 +410,7 @@ impl ShardHandle {
         let (is_due, sleep) = (Arc::clone(&is_watchdog_due), inbox.sleep_state());
         let watchdog = Watchdog::new(move |_| {
             is_due.store(true, Ordering::Relaxed);
-            sleep.notify();
+            sleep.wake_if_sleeping();
         });
         let handle = ShardHandle {
             index,

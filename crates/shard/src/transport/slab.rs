@@ -56,18 +56,18 @@ impl<S: Default> Slab<S> {
 
     /// Allocates a slot for the caller's exclusive use. Returns `None` if all slots are in use and
     /// the slab cannot grow further.
-    pub(crate) fn take(&self) -> Option<u32> {
+    pub(crate) fn take_free_slot(&self) -> Option<u32> {
         self.free_slots
             .pop(|slot| &self.entry(slot).next_free_slot)
             .or_else(|| self.grow_and_take_slot())
     }
 
-    /// Releases a slot that [`Slab::take`] returned.
+    /// Releases a slot that [`Slab::take_free_slot`] returned.
     pub(crate) fn release(&self, slot: u32) {
         self.free_slots.push(slot, |slot| &self.entry(slot).next_free_slot);
     }
 
-    /// Returns the item in `slot`, which must be a number that [`Slab::take`] has returned.
+    /// Returns the item in `slot`, which must be a number that [`Slab::take_free_slot`] has returned.
     pub(crate) fn get(&self, slot: u32) -> &S {
         &self.entry(slot).item
     }
@@ -135,11 +135,11 @@ mod tests {
     fn slots_are_distinct_and_the_last_released_is_reused_first() {
         let slab: Slab<Mutex<u32>> = Slab::new(3);
         assert_eq!(slab.iter().count(), 4);
-        let all: Vec<u32> = (0..4).map(|_| slab.take().unwrap()).collect();
+        let all: Vec<u32> = (0..4).map(|_| slab.take_free_slot().unwrap()).collect();
         assert_eq!(all, [0, 1, 2, 3]);
         slab.release(2);
         slab.release(0);
-        assert_eq!((slab.take(), slab.take()), (Some(0), Some(2)));
+        assert_eq!((slab.take_free_slot(), slab.take_free_slot()), (Some(0), Some(2)));
         assert_eq!(slab.iter().count(), 4, "the slab did not grow");
     }
 
@@ -148,23 +148,26 @@ mod tests {
         let slab: Slab<Mutex<u32>> = Slab::new(1);
         let mut seen = HashSet::new();
         for n in 0..1 << GROWTH_FACTOR_MAX_LOG2 {
-            let slot = slab.take().unwrap();
+            let slot = slab.take_free_slot().unwrap();
             assert!(seen.insert(slot), "slot {slot} was given twice");
             *slab.get(slot).lock().unwrap() = n;
         }
-        assert_eq!(slab.take(), None);
+        assert_eq!(slab.take_free_slot(), None);
         assert_eq!(slab.iter().count(), seen.len());
         let sum: u64 = slab.iter().map(|item| u64::from(*item.lock().unwrap())).sum();
         assert_eq!(sum, (0..1 << GROWTH_FACTOR_MAX_LOG2).sum::<u64>(), "two numbers share a slot");
         slab.release(5);
-        assert_eq!(slab.take(), Some(5));
+        assert_eq!(slab.take_free_slot(), Some(5));
     }
 
     #[test]
     fn a_large_slab_starts_small_and_still_grows_to_its_limit() {
         let slab: Slab<()> = Slab::new(128);
         assert_eq!(slab.iter().count(), 64);
-        assert_eq!(std::iter::from_fn(|| slab.take()).count(), 128 << GROWTH_FACTOR_MAX_LOG2);
+        assert_eq!(
+            std::iter::from_fn(|| slab.take_free_slot()).count(),
+            128 << GROWTH_FACTOR_MAX_LOG2
+        );
     }
 
     #[test]
@@ -174,7 +177,7 @@ mod tests {
             for _ in 0..4 {
                 scope.spawn(|| {
                     for _ in 0..50_000 {
-                        let slot = slab.take().unwrap();
+                        let slot = slab.take_free_slot().unwrap();
                         let held = slab.get(slot).try_lock();
                         assert!(held.is_ok(), "slot {slot} has two holders");
                         drop(held);

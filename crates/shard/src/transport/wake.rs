@@ -62,7 +62,7 @@ impl SleepState {
     /// A sender may be preempted between clearing the flag and taking the waker, while the receiver
     /// wakes up and goes to sleep again. That is harmless: the receiver is woken spuriously, and
     /// registers its waker again.
-    pub(crate) fn notify(&self) -> bool {
+    pub(crate) fn wake_if_sleeping(&self) -> bool {
         fence(Ordering::SeqCst);
         // Load before swapping, so that senders do not write to the flag's cache line while the
         // receiver is awake.

@@ -101,7 +101,7 @@ impl Watchdog {
         let waker = Waker::from(Arc::clone(&registration.0));
         poll_fn(|cx| {
             let Some(held) =
-                held.upgrade().filter(|_| registration.reset_grace_period(cx.waker(), grace))
+                held.upgrade().filter(|_| registration.try_reset_grace_period(cx.waker(), grace))
             else {
                 return Poll::Ready(None);
             };
@@ -127,7 +127,7 @@ impl Watchdog {
     pub async fn run<F: Future<Output = ()>>(&self, sleep: impl Fn(Duration) -> F) {
         loop {
             sleep(TICK_INTERVAL).await;
-            if !self.expire_unpolled_futures() {
+            if !self.expire_futures_and_check_needs_tick() {
                 return;
             }
         }
@@ -135,7 +135,7 @@ impl Watchdog {
 
     /// Drops the resources of futures whose grace period has expired. Returns whether another tick
     /// is needed.
-    fn expire_unpolled_futures(&self) -> bool {
+    fn expire_futures_and_check_needs_tick(&self) -> bool {
         let (mut state, mut overdue, mut others) = (self.lock(), Vec::new(), Vec::new());
         for (id, entry) in
             state.futures_by_id.iter_mut().filter(|(_, entry)| entry.waiter.is_none())
@@ -203,7 +203,7 @@ struct WatchedFutureGuard(Arc<WatchedFutureWaker>);
 impl WatchedFutureGuard {
     /// Records that the future was polled, and resets its grace period. Returns false if its entry
     /// was removed.
-    fn reset_grace_period(&self, waker: &Waker, grace: u32) -> bool {
+    fn try_reset_grace_period(&self, waker: &Waker, grace: u32) -> bool {
         let mut waiter = Some(Waiter::new(waker.clone()));
         let mut state = self.0.watchdog.lock();
         let Some(entry) = state.futures_by_id.get_mut(&self.0.id) else { return false };

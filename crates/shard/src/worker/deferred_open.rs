@@ -97,7 +97,7 @@ impl UnopenedPartitions {
 
     /// Handles a partition that is closed before it was ever opened: removes it and refuses its
     /// queued operations. Returns false if it was not deferred.
-    pub(crate) fn remove_and_refuse_queued_ops(&self, id: PartitionId) -> bool {
+    pub(crate) fn try_remove_and_refuse_queued_ops(&self, id: PartitionId) -> bool {
         let Some(waiting) = self.remove(id) else { return false };
         waiting.into_iter().for_each(|op| drop(op.refuse(Unavailable::UnknownPartition(id))));
         true

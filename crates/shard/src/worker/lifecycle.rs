@@ -184,7 +184,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         id: PartitionId,
         reply: ReplySender<(), ControlError>,
     ) {
-        let was_deferred = self.unopened_partitions.remove_and_refuse_queued_ops(id);
+        let was_deferred = self.unopened_partitions.try_remove_and_refuse_queued_ops(id);
         let begun = self.partitions.borrow_mut().begin_closing(id);
         if begun.is_ok() {
             self.remove_retention_rule(id);

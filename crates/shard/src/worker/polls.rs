@@ -33,7 +33,7 @@ pub(crate) struct InlinePollLimiter {
     /// Per partition, the number of running poll tasks that read or commit a consumer offset.
     /// Another such poll must not overtake them, because one poll may commit the offset at which
     /// the next starts.
-    tasks_using_consumer_offsets: RefCell<HashMap<PartitionId, usize>>,
+    consumer_offset_poll_task_counts: RefCell<HashMap<PartitionId, usize>>,
 }
 
 fn uses_consumer_offset(query: &PollQuery) -> bool {
@@ -48,18 +48,18 @@ impl InlinePollLimiter {
 
     fn may_serve_inline(&self, id: PartitionId, query: &PollQuery) -> bool {
         let would_overtake = uses_consumer_offset(query)
-            && self.tasks_using_consumer_offsets.borrow().contains_key(&id);
+            && self.consumer_offset_poll_task_counts.borrow().contains_key(&id);
         self.bytes_served_since_yield.get() < INLINE_POLL_BUDGET_BYTES && !would_overtake
     }
 
     fn record_poll_task_start(&self, id: PartitionId, query: &PollQuery) {
         if uses_consumer_offset(query) {
-            *self.tasks_using_consumer_offsets.borrow_mut().entry(id).or_default() += 1;
+            *self.consumer_offset_poll_task_counts.borrow_mut().entry(id).or_default() += 1;
         }
     }
 
     fn record_poll_task_end(&self, id: PartitionId, query: &PollQuery) {
-        let mut tasks = self.tasks_using_consumer_offsets.borrow_mut();
+        let mut tasks = self.consumer_offset_poll_task_counts.borrow_mut();
         if uses_consumer_offset(query)
             && let Some(count @ 2..) = tasks.remove(&id)
         {

@@ -52,7 +52,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
             loop {
                 platform.clock().sleep(PASS_INTERVAL).await;
                 let Some(state) = state.upgrade() else { return };
-                if state.is_shutting_down() || !state.run_retention_pass().await {
+                if state.is_shutting_down() || !state.run_retention_and_check_rules_left().await {
                     return;
                 }
             }
@@ -66,7 +66,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
     }
 
     /// Runs one retention pass over all partitions. Returns false if no rule is left.
-    async fn run_retention_pass(self: &Rc<Self>) -> bool {
+    async fn run_retention_and_check_rules_left(self: &Rc<Self>) -> bool {
         let ids: Vec<_> = self.retention_rules.rules.borrow().keys().copied().collect();
         for id in ids {
             // Read the rule only now, because the partition may have been replaced since the pass

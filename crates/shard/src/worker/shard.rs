@@ -168,7 +168,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> Shard<P, L> {
 
     /// The shard's index.
     pub fn index(&self) -> usize {
-        self.state.index()
+        self.state.shard_index()
     }
 
     /// Opens many partitions before the shard runs, `ShardLimits::openings` at a time, and returns
@@ -219,7 +219,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> Drop for Shard<P, L> {
 }
 
 impl<P: Platform, L> ShardState<P, L> {
-    pub(crate) fn index(&self) -> usize {
+    pub(crate) fn shard_index(&self) -> usize {
         self.endpoint.handle.index
     }
 
@@ -536,6 +536,6 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> RequestRoute for Rc<ShardState<P, L>>
     }
 
     fn bypasses_mailbox(&self, to: &ShardHandle) -> bool {
-        to.index == self.index()
+        to.index == self.shard_index()
     }
 }

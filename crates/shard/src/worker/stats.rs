@@ -77,9 +77,9 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
     fn shard_wide_stats(&self, failed: Vec<PartitionFailure>) -> ShardStats {
         let (handle, shared) = (&self.endpoint.handle, &self.shared_storage);
         let (appends_in_flight, append_bytes_in_flight) =
-            handle.append_replies.budget().in_flight();
+            handle.append_replies.budget().requests_and_bytes_in_flight();
         ShardStats {
-            shard: self.index(),
+            shard: self.shard_index(),
             counts: shared.counts(),
             open: shared.open_partitions(),
             poisoned: self.partitions.borrow().poisoned_count(),
@@ -93,7 +93,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
             mailbox: handle.mailbox_len(),
             appends_in_flight,
             append_bytes_in_flight,
-            polls_in_flight: handle.poll_replies.budget().in_flight().0,
+            polls_in_flight: handle.poll_replies.budget().requests_and_bytes_in_flight().0,
             refused: handle.append_replies.budget().refused_requests()
                 + handle.poll_replies.budget().refused_requests(),
             mailbox_full: handle.mailbox_full_count(),

@@ -181,7 +181,7 @@ async fn check_stored_offset(
     }
     let violation = match outcome {
         ConsumerOffsetOutcome::Ok(outcome) => {
-            match oracle.check_stored_offset(consumer, outcome, deletion_version) {
+            match oracle.verify_offset_and_detect_rollback(consumer, outcome, deletion_version) {
                 Ok(true) => {
                     world.record_coverage(Probe::OffsetLost);
                     None

@@ -84,7 +84,7 @@ async fn check_watermarks(world: &World, partition: usize) {
     let Some(handle) = world.handle(partition) else { return };
     let known = world.partitions[partition].oracle.borrow().observed_bounds();
     let Some(marks) = handle.watermarks().await else { return };
-    world.check_watermarks(partition, marks, known);
+    world.check_watermarks_are_valid(partition, marks, known);
 }
 
 async fn trim(world: &World, partition: usize, rng: &mut Rng) {
@@ -149,14 +149,14 @@ async fn apply_retention(world: &World, partition: usize, rng: &mut Rng) {
     // A group id below `next_group` that is not in `groups` would count as permanently deleted. The
     // simulator reuses group ids, so it passes 0.
     let follow = Follow { retention: params.retention, groups: kept.into(), next_group: 0 };
-    let was_sent = handle.send_topic_settings(&follow);
+    let was_sent = handle.try_send_topic_settings(&follow);
     world.log_event(&format!("p{partition} follows {follow:?}: {was_sent}"));
     if was_sent && !matches!(handle, PartitionHandle::Shardless(_)) && !params.retention.keeps_all()
     {
         part.has_retention_rule.set(true);
     }
     // The shard handles requests in order, so a response proves that it has applied the settings.
-    while was_sent && !handle.wait_for_earlier_requests().await {
+    while was_sent && !handle.try_wait_for_earlier_requests().await {
         world.sleep_us(500).await;
     }
     set_deletion_pending(false);

@@ -60,7 +60,7 @@ pub(super) async fn poll(
     let incarnation = part.oracle.borrow().incarnation();
     let marks = handle.watermarks().await?;
     if part.oracle.borrow().incarnation() != incarnation
-        || !world.check_watermarks(partition, marks, known)
+        || !world.check_watermarks_are_valid(partition, marks, known)
     {
         return None;
     }
@@ -377,7 +377,7 @@ pub(crate) async fn read_and_check_whole_log(world: &World, partition: usize, rn
             None => world.sleep_us(500).await,
         }
     };
-    if !world.check_watermarks(partition, marks, known) {
+    if !world.check_watermarks_are_valid(partition, marks, known) {
         return;
     }
     let end = handle

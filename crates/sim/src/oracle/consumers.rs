@@ -2,7 +2,7 @@
 //!
 //! | guarantee | checked in |
 //! | --- | --- |
-//! | a read returns the last stored offset; a refused store changes nothing | [`Oracle::check_stored_offset`] |
+//! | a read returns the last stored offset; a refused store changes nothing | [`Oracle::verify_offset_and_detect_rollback`] |
 //! | an offset that was acknowledged as durable survives every crash | [`Oracle::record_offset_stored`] |
 //! | a recovered offset is durable within a second, or when the partition is closed | `ConsumerOffsets::record_open` |
 //! | any other offset is durable within a second, or is lost with all later stores | [`Oracle::mark_old_offsets_durable`] |
@@ -295,7 +295,7 @@ impl Oracle {
     /// Checks the offset that a read returned for `consumer`. `version_at_request` is the value of
     /// [`Oracle::group_deletion_version`] when the request was sent. Returns true if a crash lost a
     /// newer offset.
-    pub(crate) fn check_stored_offset(
+    pub(crate) fn verify_offset_and_detect_rollback(
         &mut self,
         consumer: ConsumerKey,
         reported: Option<u64>,

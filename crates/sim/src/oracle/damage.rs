@@ -267,7 +267,7 @@ impl Oracle {
 
     /// Returns the base offset, timestamp and position of each known batch of a segment, as an
     /// index would list them.
-    pub(crate) fn index_entries(&self, segment: u64) -> Vec<(u64, u64, u64)> {
+    pub(crate) fn batch_offsets_times_and_positions(&self, segment: u64) -> Vec<(u64, u64, u64)> {
         let known = self.batch_offsets_and_byte_ranges(segment);
         known
             .map(|(base, _, bytes)| {

@@ -4,7 +4,7 @@ use corelog_format::{BatchHeader, UnverifiedBatch};
 use corelog_storage::{Ack, From};
 
 use super::{BatchState, Oracle, Violation};
-use crate::batches::parse_message_id;
+use crate::batches::batch_number_and_message_index;
 
 /// The range of offsets that a poll could read at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -200,9 +200,10 @@ impl Oracle {
                 return Err(format!("offset {first} is served where {next:?} is due"));
             }
             let id = batch.frames().next().map_or(0, |frame| frame.id());
-            summary.has_unacknowledged_batch |= self.is_unacknowledged(parse_message_id(id).0);
+            summary.has_unacknowledged_batch |=
+                self.is_unacknowledged(batch_number_and_message_index(id).0);
             summary.has_partial_batch |=
-                self.check_batch_bytes(batch.header(), bytes, id, first)?;
+                self.verify_batch_and_detect_partial(batch.header(), bytes, id, first)?;
             let count = batch.header().message_count;
             next = Some(first + u64::from(count));
             messages += count;
@@ -228,14 +229,14 @@ impl Oracle {
 
     /// Checks that the frames and the header are as sent, apart from the fields that the partition
     /// stamps. Returns true if only part of the batch was served.
-    fn check_batch_bytes(
+    fn verify_batch_and_detect_partial(
         &mut self,
         header: &BatchHeader,
         bytes: &[u8],
         message_id: u128,
         first: u64,
     ) -> Result<bool, Violation> {
-        let (number, index) = parse_message_id(message_id);
+        let (number, index) = batch_number_and_message_index(message_id);
         let batch_number = number as usize;
         let base = header.base_offset;
         self.record_stored_batch(batch_number, base, header.base_timestamp)?;

@@ -156,7 +156,7 @@ fn only_batches_affected_by_injected_damage_may_be_skipped_or_truncated() {
     let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
     oracle.set_segment_first_offsets([0, 2].into());
     oracle.check_skipped_offsets(1..2).unwrap_err();
-    let second = oracle.index_entries(0)[1].2;
+    let second = oracle.batch_offsets_times_and_positions(0)[1].2;
     oracle.record_damage(0, second + 300..second + 301);
     oracle.check_skipped_offsets(1..2).unwrap();
     oracle.check_skipped_offsets(0..1).unwrap_err();
@@ -268,12 +268,12 @@ fn a_log_start_offset_at_which_no_batch_can_begin_is_rejected() {
     begins(&[0, 2, 3], 1).unwrap_err();
 }
 
-fn check_offset(
+fn verify_offset_and_detect_rollback(
     oracle: &mut Oracle,
     consumer: ConsumerKey,
     stored: Option<u64>,
 ) -> Result<bool, Violation> {
-    oracle.check_stored_offset(consumer, stored, oracle.group_deletion_version())
+    oracle.verify_offset_and_detect_rollback(consumer, stored, oracle.group_deletion_version())
 }
 
 #[test]
@@ -287,7 +287,7 @@ fn a_consumer_offset_that_no_store_or_recovery_can_have_produced_is_rejected() {
             oracle.record_offset_stored(consumer_key(1), attempt, durable);
         }
         oracle.consumers.record_open(end, false, 1);
-        check_offset(&mut oracle, consumer_key(1), reported).map(|_| ())
+        verify_offset_and_detect_rollback(&mut oracle, consumer_key(1), reported).map(|_| ())
     };
     after(3, Some(2)).unwrap();
     after(3, Some(1)).unwrap();
@@ -304,14 +304,14 @@ fn a_consumer_offset_that_no_store_or_recovery_can_have_produced_is_rejected() {
     let attempt = oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(2), 1);
     oracle.record_offset_update_refusal(consumer_key(1), attempt);
     assert_eq!(oracle.stored_offset_if_known(consumer_key(1)), Some(Some(1)));
-    check_offset(&mut oracle, consumer_key(1), Some(2)).unwrap_err();
-    check_offset(&mut oracle, consumer_key(1), Some(1)).unwrap();
-    check_offset(&mut oracle, consumer_key(2), None).unwrap();
+    verify_offset_and_detect_rollback(&mut oracle, consumer_key(1), Some(2)).unwrap_err();
+    verify_offset_and_detect_rollback(&mut oracle, consumer_key(1), Some(1)).unwrap();
+    verify_offset_and_detect_rollback(&mut oracle, consumer_key(2), None).unwrap();
     // Auto-commit never lowers the offset.
     let attempt = oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::Unknown, 1);
     oracle.record_auto_commit(consumer_key(1), attempt, 0, false);
-    check_offset(&mut oracle, consumer_key(1), Some(0)).unwrap_err();
-    check_offset(&mut oracle, consumer_key(1), Some(1)).unwrap();
+    verify_offset_and_detect_rollback(&mut oracle, consumer_key(1), Some(0)).unwrap_err();
+    verify_offset_and_detect_rollback(&mut oracle, consumer_key(1), Some(1)).unwrap();
 }
 
 /// An offset that a read error hid may reappear at a later recovery, even after a clean close,
@@ -324,7 +324,7 @@ fn a_consumer_offset_unreadable_in_one_recovery_may_return_later_unless_overwrit
         oracle.record_offset_stored(consumer_key(1), attempt, true);
         oracle.consumers.record_open(3, had_read_errors, 1);
         if had_read_errors {
-            check_offset(&mut oracle, consumer_key(1), None)?;
+            verify_offset_and_detect_rollback(&mut oracle, consumer_key(1), None)?;
         }
         if store {
             let attempt =
@@ -333,7 +333,7 @@ fn a_consumer_offset_unreadable_in_one_recovery_may_return_later_unless_overwrit
         }
         oracle.consumers.record_close();
         oracle.consumers.record_open(3, false, 3);
-        check_offset(&mut oracle, consumer_key(1), Some(1))
+        verify_offset_and_detect_rollback(&mut oracle, consumer_key(1), Some(1))
     };
     later(false, true).unwrap();
     later(false, false).unwrap();
@@ -349,13 +349,13 @@ fn the_oracle_accepts_a_stale_offset_read_while_its_consumer_group_is_being_dele
     let changes_at_request = oracle.group_deletion_version();
     oracle.set_offset_deletion_pending(consumer_key(1), true);
     oracle.set_offset_deletion_pending(consumer_key(1), false);
-    oracle.check_stored_offset(consumer_key(1), Some(1), changes_at_request).unwrap();
+    oracle.verify_offset_and_detect_rollback(consumer_key(1), Some(1), changes_at_request).unwrap();
     assert!(oracle.may_have_no_offset(consumer_key(1)));
     // Once a read that was sent after the deletion returns an offset, the oracle accepts no other
     // value.
-    check_offset(&mut oracle, consumer_key(1), Some(1)).unwrap();
+    verify_offset_and_detect_rollback(&mut oracle, consumer_key(1), Some(1)).unwrap();
     assert!(!oracle.may_have_no_offset(consumer_key(1)));
-    check_offset(&mut oracle, consumer_key(1), None).unwrap_err();
+    verify_offset_and_detect_rollback(&mut oracle, consumer_key(1), None).unwrap_err();
 }
 
 #[test]
@@ -403,14 +403,14 @@ fn a_consumer_offset_recovered_after_a_kill_must_be_durable_after_a_delay_or_a_c
         }
         oracle.consumers.record_crash();
         oracle.consumers.record_open(3, false, 5);
-        check_offset(&mut oracle, consumer_key(1), Some(1))?;
+        verify_offset_and_detect_rollback(&mut oracle, consumer_key(1), Some(1))?;
         aged_us.into_iter().for_each(|now_us| oracle.mark_old_offsets_durable(now_us));
         if closed {
             oracle.consumers.record_close();
         }
         oracle.consumers.record_crash();
         oracle.consumers.record_open(3, false, 9_000_000);
-        check_offset(&mut oracle, consumer_key(1), Some(reported))
+        verify_offset_and_detect_rollback(&mut oracle, consumer_key(1), Some(reported))
     };
     later(None, false, 0).unwrap();
     later(Some(1_000_000), false, 0).unwrap();

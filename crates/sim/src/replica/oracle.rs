@@ -223,7 +223,7 @@ pub(super) struct Oracle {
     /// The reads among the current pipelined requests, each with an index into
     /// `log_states_during_pipelined_requests`. A read's result must match the state at that index
     /// or a later one.
-    unchecked_reads: Vec<(usize, Request, ReadResult)>,
+    unchecked_reads_with_state_index: Vec<(usize, Request, ReadResult)>,
 }
 
 impl Oracle {
@@ -234,7 +234,7 @@ impl Oracle {
             possible_logs: vec![LogModel::default()],
             pending,
             log_states_during_pipelined_requests: past_logs,
-            unchecked_reads: reads,
+            unchecked_reads_with_state_index: reads,
         }
     }
 
@@ -339,7 +339,7 @@ impl Oracle {
         if let SuccessReply::Read(read) = reply {
             // An empty result may match any state since the first pipelined request (index 0),
             // because earlier appends may still have been in flight when the read began.
-            self.unchecked_reads.push((
+            self.unchecked_reads_with_state_index.push((
                 if read.offsets.is_empty() { 0 } else { index },
                 request,
                 read,
@@ -371,7 +371,7 @@ impl Oracle {
         while !self.pending.is_empty() {
             self.record_unknown_outcome()?;
         }
-        for (index, request, read) in self.unchecked_reads.drain(..) {
+        for (index, request, read) in self.unchecked_reads_with_state_index.drain(..) {
             let logs = &self.log_states_during_pipelined_requests[index..];
             if !logs.iter().any(|log| log.is_valid_read_result_for(&request, &read)) {
                 return Err(format!("{request:?} returned {read:?}, which is wrong for {logs:?}"));
@@ -394,7 +394,7 @@ impl Oracle {
     /// Checks the batches that recovery found, which are durable from now on. The visible end
     /// survives only if the partition was reopened in place. Returns true if a truncation or reset
     /// stopped halfway.
-    pub(super) fn record_recovery(
+    pub(super) fn recover_and_detect_partial_truncation(
         &mut self,
         bounds: LogBounds,
         read: &[ReadResult],

@@ -25,7 +25,7 @@ const RECOVERY_ATTEMPTS_MAX: usize = 20;
 
 /// The disk operations of a truncation, reset or recovery, as kind, path substring and typical
 /// count.
-const FAULT_POINTS: &[(IoOp, &str, u64)] = &[
+const FAULTABLE_OPS_PATHS_AND_COUNTS: &[(IoOp, &str, u64)] = &[
     (IoOp::Write, "manifest", 4),
     (IoOp::Write, ".log", 4),
     (IoOp::Write, ".tmp", 2),
@@ -137,9 +137,9 @@ impl<'a> SimulatedProcess<'a> {
                 && world.tier.is_some()
                 && self.rng.chance(1, 4)
             {
-                self.race_upload_with_slow_drain(has_faults).await?
+                self.race_upload_and_check_log_usable(has_faults).await?
             } else {
-                self.run_pipelined_requests(Vec::new(), has_faults).await?
+                self.run_requests_and_check_log_usable(Vec::new(), has_faults).await?
             };
             if !is_usable {
                 self.recover().await?;
@@ -160,12 +160,12 @@ impl<'a> SimulatedProcess<'a> {
 
     /// Fills and seals a segment, then makes it visible just before a slow journal drain, so that
     /// its upload and eviction overtake the drain. Returns false if the log needs recovery.
-    async fn race_upload_with_slow_drain(&mut self, has_faults: bool) -> CheckResult<bool> {
+    async fn race_upload_and_check_log_usable(&mut self, has_faults: bool) -> CheckResult<bool> {
         let script = Request::requests_to_fill_segment(
             self.world.oracle.borrow().only_possible_log(),
             &mut self.rng,
         );
-        if !self.run_pipelined_requests(script, has_faults).await? {
+        if !self.run_requests_and_check_log_usable(script, has_faults).await? {
             return Ok(false);
         }
         // After a large batch, the partition bypasses the journal for a second. Wait until it uses
@@ -178,7 +178,7 @@ impl<'a> SimulatedProcess<'a> {
             self.world.oracle.borrow().only_possible_log(),
             &mut self.rng,
         );
-        self.run_pipelined_requests(script, has_faults).await
+        self.run_requests_and_check_log_usable(script, has_faults).await
     }
 
     fn is_uploading(&self) -> bool {
@@ -230,7 +230,7 @@ impl<'a> SimulatedProcess<'a> {
 
     /// Injects a crash or an error into one of the next disk operations.
     fn inject_fault(&mut self) -> CheckResult {
-        let (op, path, count) = choose_one_of(&mut self.rng, FAULT_POINTS);
+        let (op, path, count) = choose_one_of(&mut self.rng, FAULTABLE_OPS_PATHS_AND_COUNTS);
         let is_crash = self.injected_crash.is_none() && self.rng.chance(3, 5);
         let fault = match is_crash {
             true => Fault::halt(),
@@ -250,7 +250,7 @@ impl<'a> SimulatedProcess<'a> {
 
     /// Sends `script`, or else random requests, then checks their responses. Returns false if the
     /// log needs recovery.
-    async fn run_pipelined_requests(
+    async fn run_requests_and_check_log_usable(
         &mut self,
         script: Vec<Request>,
         has_faults: bool,
@@ -441,7 +441,7 @@ impl<'a> SimulatedProcess<'a> {
                         "the log is read-only".to_owned(),
                     ))?;
                 }
-                Ok(_) if self.compare_with_oracle(is_in_place).await? => {
+                Ok(_) if self.verify_log_if_readable(is_in_place).await? => {
                     self.is_recovering = false;
                     if self.world.has_raft_like_workload() {
                         self.make_visible_up_to(committed).await?;
@@ -481,7 +481,7 @@ impl<'a> SimulatedProcess<'a> {
 
     /// Reads the whole log and checks it against the oracle. Returns false if an injected error
     /// prevented that.
-    async fn compare_with_oracle(&self, is_in_place: bool) -> CheckResult<bool> {
+    async fn verify_log_if_readable(&self, is_in_place: bool) -> CheckResult<bool> {
         let bounds =
             self.client.set_visible(PARTITION_ID, 0).await.map_err(|error| error.to_string())?;
         let (mut next, mut seen) = (bounds.start, Vec::new());
@@ -506,7 +506,11 @@ impl<'a> SimulatedProcess<'a> {
             }
         }
         self.world.log_event(&format!("recovered {bounds:?}"))?;
-        if self.world.oracle.borrow_mut().record_recovery(bounds, &seen, is_in_place)? {
+        if self.world.oracle.borrow_mut().recover_and_detect_partial_truncation(
+            bounds,
+            &seen,
+            is_in_place,
+        )? {
             self.world.record_coverage(Probe::PartlyTruncated);
         }
         if is_in_place {

@@ -183,7 +183,9 @@ impl<'a> Node<'a> {
                 13 if !self.is_start_offset_estimated() => {
                     self.trim(rng.between(start, start.midpoint(end))).await
                 }
-                14 if reads => drop(self.scrub(rng.between(start, end)).await?),
+                14 if reads => {
+                    self.scrub_segment_and_get_next_offset(rng.between(start, end)).await?;
+                }
                 _ if reads => drop(self.poll(rng, start, end, true).await?),
                 _ => {}
             }
@@ -206,7 +208,7 @@ impl<'a> Node<'a> {
     }
 
     /// Scrubs the segment at `offset`, and returns the offset of the next one.
-    async fn scrub(&self, offset: u64) -> CheckResult<Option<u64>> {
+    async fn scrub_segment_and_get_next_offset(&self, offset: u64) -> CheckResult<Option<u64>> {
         let scrubbed = self.client.scrub(PARTITION_ID, offset, 100 << 20).await;
         let scrubbed = scrubbed.map_err(|error| format!("a scrub failed: {error}"))?;
         self.world.log_event(&format!("at {offset}: {scrubbed:?}"));
@@ -361,7 +363,7 @@ impl<'a> Node<'a> {
         world.sim.clock().sleep(Duration::from_secs(1)).await;
         let mut next = Some(start);
         while let Some(offset) = next {
-            next = self.scrub(offset).await?;
+            next = self.scrub_segment_and_get_next_offset(offset).await?;
         }
         world.sim.clock().sleep(Duration::from_secs(20)).await;
         let (stats, unlisted) =

@@ -46,7 +46,7 @@ struct Segment {
     /// The byte range of each batch.
     batch_byte_ranges: Vec<Range<usize>>,
     next_offset: u64,
-    index: Vec<u8>,
+    index_file_bytes: Vec<u8>,
 }
 
 /// The files of a closed partition.
@@ -73,7 +73,13 @@ fn random_segment(first_offset: u64, rng: &mut Rng) -> Segment {
         next += sizes.len() as u64;
     }
     let index = index.map(|entry| entry.encode().to_vec()).unwrap_or_default();
-    Segment { first_offset, bytes, batch_byte_ranges: batches, next_offset: next, index }
+    Segment {
+        first_offset,
+        bytes,
+        batch_byte_ranges: batches,
+        next_offset: next,
+        index_file_bytes: index,
+    }
 }
 
 /// Generates one to three segments, and usually a manifest with a durable mark at a random batch
@@ -229,7 +235,7 @@ fn write_files(files: &PartitionFiles, dir: &Path, sim: &Sim) {
         let first = segment.first_offset;
         for (name, path, bytes) in [
             (segment_file_name(first), log_file(first), &segment.bytes),
-            (index_file_name(first), index_file(first), &segment.index),
+            (index_file_name(first), index_file(first), &segment.index_file_bytes),
         ] {
             fs::write(dir.join(name), bytes).expect("written");
             sim.disk().put(path, bytes).expect("the disk has space");

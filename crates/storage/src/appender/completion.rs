@@ -83,7 +83,7 @@ impl<D: Disk, A> Appender<D, A> {
     /// Handles an allocation up to `to` that failed for lack of space. If the next batch needs all
     /// of that space, retrying with a smaller allocation cannot help, so this refuses the batch and
     /// returns true.
-    pub(crate) fn on_disk_full(&mut self, to: u64, error: IoError) -> bool {
+    pub(crate) fn handle_disk_full_and_check_refused(&mut self, to: u64, error: IoError) -> bool {
         self.mark_operation_finished(|in_flight| &mut in_flight.allocating);
         let need = self.next_batch_len().map(|len| align_up(self.tail.end_position() + len));
         let least = need.filter(|need| *need > self.preallocation.allocated_bytes());

@@ -38,7 +38,7 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Records that the idle file is being closed, until [`Appender::on_idle_file_closed`] is
     /// called. Returns false if the handle is still needed.
-    pub(crate) fn begin_closing_idle_file(&mut self) -> bool {
+    pub(crate) fn begin_closing_file_if_idle(&mut self) -> bool {
         if !self.is_idle() {
             return false;
         }
@@ -48,7 +48,7 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Requests that buffered bytes are written without waiting for `flush_after`, because other
     /// partitions wait for a file handle. Returns whether this changed anything.
-    pub(crate) fn expedite_flush(&mut self) -> bool {
+    pub(crate) fn try_expedite_flush(&mut self) -> bool {
         self.tail.is_dirty() && !std::mem::replace(&mut self.is_flush_due, true)
     }
 

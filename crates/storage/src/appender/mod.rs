@@ -98,7 +98,7 @@ pub(crate) enum Action<S> {
     PushToJournal(StampedBatch, FlushUrgency),
     /// Make the journal flush the batches below this offset to this level, then call
     /// [`Appender::on_journal_progress`].
-    FlushJournal(Ack, u64),
+    FlushJournalUpToOffset(Ack, u64),
     /// Wait until the journal has free space, then call [`Appender::on_journal_space_available`].
     AwaitJournalSpace,
     /// Drain the backlog of journaled batches to the segment.

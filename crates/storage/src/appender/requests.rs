@@ -90,27 +90,30 @@ impl<A> PendingRequest<A> {
 /// The appends and flushes that wait for the `written` or the `durable` watermark, each queue in
 /// offset order.
 pub(crate) struct WaitQueues<A> {
-    awaiting_written: VecDeque<(u64, Waiter<A>)>,
-    awaiting_durable: VecDeque<(u64, Waiter<A>)>,
+    write_waiters_by_end_offset: VecDeque<(u64, Waiter<A>)>,
+    sync_waiters_by_end_offset: VecDeque<(u64, Waiter<A>)>,
 }
 
 impl<A> WaitQueues<A> {
     pub(crate) fn new() -> Self {
-        WaitQueues { awaiting_written: VecDeque::new(), awaiting_durable: VecDeque::new() }
+        WaitQueues {
+            write_waiters_by_end_offset: VecDeque::new(),
+            sync_waiters_by_end_offset: VecDeque::new(),
+        }
     }
 
     /// Frees the queues' unused capacity.
     pub(crate) fn shrink(&mut self) {
-        self.awaiting_written.shrink_to_fit();
-        self.awaiting_durable.shrink_to_fit();
+        self.write_waiters_by_end_offset.shrink_to_fit();
+        self.sync_waiters_by_end_offset.shrink_to_fit();
     }
 
     /// Adds a waiter for `written` or `durable`. `end_offset` must not be below that of the queue's
     /// last waiter.
     pub(crate) fn push(&mut self, ack: Ack, end_offset: u64, waiter: Waiter<A>) {
         let queue = match ack {
-            Ack::Durable => &mut self.awaiting_durable,
-            Ack::Written | Ack::Appended => &mut self.awaiting_written,
+            Ack::Durable => &mut self.sync_waiters_by_end_offset,
+            Ack::Written | Ack::Appended => &mut self.write_waiters_by_end_offset,
         };
         assert!(queue.back().is_none_or(|last| last.0 <= end_offset), "waiters come in order");
         queue.push_back((end_offset, waiter));
@@ -120,21 +123,21 @@ impl<A> WaitQueues<A> {
     /// durability.
     pub(crate) fn highest_awaited_offset(&self) -> u64 {
         let last = |queue: &VecDeque<(u64, Waiter<A>)>| queue.back().map_or(0, |w| w.0);
-        last(&self.awaiting_written).max(last(&self.awaiting_durable))
+        last(&self.write_waiters_by_end_offset).max(last(&self.sync_waiters_by_end_offset))
     }
 
     /// The highest offset that a waiter needs to be durable, or 0.
     pub(crate) fn highest_awaited_durable_offset(&self) -> u64 {
-        self.awaiting_durable.back().map_or(0, |waiter| waiter.0)
+        self.sync_waiters_by_end_offset.back().map_or(0, |waiter| waiter.0)
     }
 
     /// The lowest offset that a waiter needs to be durable, or 0.
     pub(crate) fn lowest_awaited_durable_offset(&self) -> u64 {
-        self.awaiting_durable.front().map_or(0, |waiter| waiter.0)
+        self.sync_waiters_by_end_offset.front().map_or(0, |waiter| waiter.0)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.awaiting_written.is_empty() && self.awaiting_durable.is_empty()
+        self.write_waiters_by_end_offset.is_empty() && self.sync_waiters_by_end_offset.is_empty()
     }
 
     /// Fails the waiters that need an offset above `end` to be durable.
@@ -144,9 +147,9 @@ impl<A> WaitQueues<A> {
         why: &AppendError,
         ready: &mut VecDeque<ReadyResponse<A>>,
     ) {
-        let kept = self.awaiting_durable.partition_point(|waiter| waiter.0 <= end);
+        let kept = self.sync_waiters_by_end_offset.partition_point(|waiter| waiter.0 <= end);
         ready.extend(
-            self.awaiting_durable
+            self.sync_waiters_by_end_offset
                 .drain(kept..)
                 .map(|(_, waiter)| waiter.into_error_response(why.clone())),
         );
@@ -159,9 +162,10 @@ impl<A> WaitQueues<A> {
         durable: u64,
         ready: &mut VecDeque<ReadyResponse<A>>,
     ) {
-        for (queue, level) in
-            [(&mut self.awaiting_written, written), (&mut self.awaiting_durable, durable)]
-        {
+        for (queue, level) in [
+            (&mut self.write_waiters_by_end_offset, written),
+            (&mut self.sync_waiters_by_end_offset, durable),
+        ] {
             while let Some((_, waiter)) = queue.pop_front_if(|waiter| waiter.0 <= level) {
                 ready.push_back(waiter.into_response());
             }
@@ -174,7 +178,11 @@ impl<A> WaitQueues<A> {
         fault: &Arc<crate::Fault>,
         ready: &mut VecDeque<ReadyResponse<A>>,
     ) {
-        for (_, waiter) in self.awaiting_written.drain(..).chain(self.awaiting_durable.drain(..)) {
+        for (_, waiter) in self
+            .write_waiters_by_end_offset
+            .drain(..)
+            .chain(self.sync_waiters_by_end_offset.drain(..))
+        {
             ready.push_back(waiter.into_error_response(AppendError::Poisoned(Arc::clone(fault))));
         }
     }

@@ -119,7 +119,7 @@ impl<D: Disk, A> Appender<D, A> {
             (self.effective_ack_level(ack) == Ack::Appended).then_some(self.config.flush_after);
         is_small.then(|| BatchArrival {
             now_us,
-            bytes,
+            batch_bytes: bytes,
             flush_after,
             was_previous_batch_journaled: self.is_last_batch_journaled(),
         })
@@ -210,7 +210,7 @@ impl<D: Disk, A> Appender<D, A> {
             return Route::HandledByJournal(StepResult::Progressed);
         }
         self.journaling_state_mut().waiters.push(ack, end, waiter);
-        Route::HandledByJournal(StepResult::Perform(Action::FlushJournal(ack, end)))
+        Route::HandledByJournal(StepResult::Perform(Action::FlushJournalUpToOffset(ack, end)))
     }
 
     fn route_append(

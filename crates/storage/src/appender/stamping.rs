@@ -144,7 +144,7 @@ impl<D: Disk, A> Appender<D, A> {
         if self.tail.free_bytes() == 0 && self.writes.is_full() {
             return StepResult::Blocked;
         }
-        if self.tail.free_bytes() == 0 && !self.allocate_tail_buffer(context, left) {
+        if self.tail.free_bytes() == 0 && !self.try_allocate_tail_buffer(context, left) {
             return self.retry_later();
         }
         let Some(current) = &mut self.batch_being_copied else { return StepResult::Blocked };
@@ -163,7 +163,7 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Allocates a tail buffer for the `left` remaining bytes of the current batch, and for the
     /// batches after it. Returns false if no buffer is available.
-    fn allocate_tail_buffer(&mut self, context: &StepContext<'_, D>, left: usize) -> bool {
+    fn try_allocate_tail_buffer(&mut self, context: &StepContext<'_, D>, left: usize) -> bool {
         let (start, carry) = (align_down(self.tail.end_position()), self.tail.partial_block_len());
         let waiting_bytes = left.max(self.undrained_bytes()) + self.pending_bytes;
         if !context.scheduler.may_hold_buffer_bytes(self.unwritten_bytes() + waiting_bytes) {
@@ -185,7 +185,7 @@ impl<D: Disk, A> Appender<D, A> {
                 None if capacity > BLOCK => capacity /= 2,
                 // The batch may be larger than the buffer pool. Evicting its written parts frees
                 // buffers.
-                None if self.evict_written_from_tail_cache(context) => {}
+                None if self.try_evict_written_tail_chunks(context) => {}
                 None => return false,
             }
         }
@@ -197,7 +197,7 @@ impl<D: Disk, A> Appender<D, A> {
     /// Nothing is evicted until all appended batches are written. A batch whose end is still being
     /// written is already visible to polls, but cannot be read from the disk, so the chunk with its
     /// beginning must stay cached.
-    fn evict_written_from_tail_cache(&self, context: &StepContext<'_, D>) -> bool {
+    fn try_evict_written_tail_chunks(&self, context: &StepContext<'_, D>) -> bool {
         if self.written_end.position < self.appended_end.position {
             return false;
         }

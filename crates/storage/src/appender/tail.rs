@@ -30,7 +30,7 @@ struct TailBuffer<B> {
     buf: B,
     /// The file position of the buffer's first byte, which is block-aligned.
     start_position: u64,
-    capacity: usize,
+    usable_bytes: usize,
 }
 
 /// A buffer that was taken from the tail, to be written at `start_position`. The range
@@ -76,7 +76,9 @@ impl<B: Buf> BufferedSegmentTail<B> {
     /// Bytes that fit before the buffer is full; 0 without a buffer.
     pub(crate) fn free_bytes(&self) -> usize {
         match &self.buffer {
-            Some(window) => window.capacity - (self.end_position - window.start_position) as usize,
+            Some(window) => {
+                window.usable_bytes - (self.end_position - window.start_position) as usize
+            }
             None => 0,
         }
     }
@@ -100,7 +102,7 @@ impl<B: Buf> BufferedSegmentTail<B> {
         let bytes = buf.as_mut();
         bytes[..carry].copy_from_slice(&self.partial_block[..carry]);
         let capacity = bytes.len().min(usable);
-        self.buffer = Some(TailBuffer { buf, start_position: start, capacity });
+        self.buffer = Some(TailBuffer { buf, start_position: start, usable_bytes: capacity });
     }
 
     /// The length of the buffer; 0 if there is none.
@@ -110,11 +112,11 @@ impl<B: Buf> BufferedSegmentTail<B> {
 
     /// Moves the buffered bytes into the longer buffer `buf`, and returns the number of bytes
     /// copied.
-    pub(crate) fn grow(&mut self, mut buf: B) -> usize {
+    pub(crate) fn grow_and_count_copied_bytes(&mut self, mut buf: B) -> usize {
         let window = self.buffer.as_mut().expect("there is a buffer to grow");
         let used = (self.end_position - window.start_position) as usize;
         buf.as_mut()[..used].copy_from_slice(&window.buf.as_ref()[..used]);
-        (window.capacity, window.buf) = (buf.as_ref().len(), buf);
+        (window.usable_bytes, window.buf) = (buf.as_ref().len(), buf);
         used
     }
 

@@ -37,7 +37,7 @@ const MAX_ENTRIES_IN_ONE_SECTOR: usize = (512 - offset_table::LEN) / offset_entr
 /// replaces the older one.
 #[derive(Debug, Default)]
 pub(crate) struct OffsetsFileState {
-    sequence: u64,
+    last_write_sequence: u64,
     next_slot: Slot,
     /// The length of each slot in bytes, or 0 if the next write must create a new file.
     slot_len: usize,
@@ -94,7 +94,7 @@ impl OffsetFilePresence {
 /// many thousands of partitions and most have no such files. If file descriptors have run out, it
 /// closes idle files and retries once. The returned flag is true if the file is damaged, in which
 /// case consumers start again from the beginning.
-pub(crate) async fn load<P: Platform>(
+pub(crate) async fn load_offsets_and_check_damaged<P: Platform>(
     shared: &Shared<P>,
     dir: &Path,
     incarnation: u64,
@@ -117,7 +117,7 @@ pub(crate) async fn load<P: Platform>(
                 let is_blank = bytes.iter().flatten().skip(slot_len).all(|byte| *byte == 0);
                 let slot_len = if listed.has_temporary_file { 0 } else { slot_len };
                 offsets_file = OffsetsFileState {
-                    sequence: stored.sequence,
+                    last_write_sequence: stored.sequence,
                     next_slot: slot.other(),
                     slot_len,
                     needs_sync: true,
@@ -140,7 +140,7 @@ pub(crate) async fn load<P: Platform>(
         })
     };
     let found = match read().await {
-        Err(error) if shared.reclaim_descriptors(&error).await => read().await,
+        Err(error) if shared.try_reclaim_descriptors(&error).await => read().await,
         found => found,
     };
     (found.unwrap_or_else(LoadedOffsets::Unreadable), offsets_file, is_damaged)
@@ -254,7 +254,7 @@ impl OffsetsFileState {
             // would survive a power cut.
             self.sync_after_startup(dir).await?;
         }
-        let sequence = self.sequence + 1;
+        let sequence = self.last_write_sequence + 1;
         let stored = OffsetTable { sequence, incarnation: dir.location.incarnation, entries };
         let (path, slot_len) = (dir.path(CONSUMERS_FILE), need.max(self.slot_len));
         let write = async |file: &FileOf<P>, slot| {
@@ -275,15 +275,18 @@ impl OffsetsFileState {
                 Err(error) if error.is_full() && is_atomic => {
                     // Even a failed write may have stored this sequence number, so a later write of
                     // slot B must use a higher one.
-                    self.sequence = sequence;
+                    self.last_write_sequence = sequence;
                     write(&file, Slot::A).await?;
                     return file.close().await;
                 }
                 written => written?,
             }
             file.close().await?;
-            (self.sequence, self.next_slot, self.first_slot_entry_count_if_second_blank) =
-                (sequence, self.next_slot.other(), None);
+            (
+                self.last_write_sequence,
+                self.next_slot,
+                self.first_slot_entry_count_if_second_blank,
+            ) = (sequence, self.next_slot.other(), None);
             return Ok(());
         }
         let write_temporary = async {
@@ -312,7 +315,7 @@ impl OffsetsFileState {
         dir.rename(CONSUMERS_TEMPORARY_FILE, CONSUMERS_FILE).await?;
         dir.create_marker_if_sync_failed(dir.sync().await, CONSUMERS_TEMPORARY_FILE).await?;
         *self = OffsetsFileState {
-            sequence,
+            last_write_sequence: sequence,
             next_slot: Slot::B,
             slot_len,
             ..OffsetsFileState::default()

@@ -30,7 +30,9 @@ pub use error::OffsetError;
 pub(crate) use file::{
     CONSUMERS_FILE, CONSUMERS_TEMPORARY_FILE, IGGY_OFFSETS_DIR, INCOMPLETE_OFFSETS_MARKER,
 };
-pub(crate) use file::{LoadedOffsets, OffsetFilePresence, OffsetsFileState, load};
+pub(crate) use file::{
+    LoadedOffsets, OffsetFilePresence, OffsetsFileState, load_offsets_and_check_damaged,
+};
 use reread::OffsetsReadFailure;
 pub(crate) use reread::RereadsOffsets;
 pub(crate) use store::{PartitionWithOffsets, StoresOffsets};
@@ -64,7 +66,7 @@ struct OffsetsState {
     last_written_sequence: u64,
     /// The lowest offset that would be recovered after a crash, or `None` if no offset would be.
     lowest_durable_offset: Option<u64>,
-    durability_waiters: Vec<(u64, Promise<Result<(), OffsetError>>)>,
+    sync_waiters_by_change_sequence: Vec<(u64, Promise<Result<(), OffsetError>>)>,
     /// Whether a task is writing the offsets, or is waiting for its timer to do so.
     has_writer_task: bool,
     is_closed: bool,
@@ -87,7 +89,7 @@ impl ConsumerOffsets {
             ..OffsetsState::default()
         };
         state.has_incomplete_offsets_marker = listed.has_incomplete_offsets_marker;
-        let must_store = state.apply_loaded(loaded) == Some(true);
+        let must_store = state.apply_loaded_and_check_must_store(loaded) == Some(true);
         let state = RefCell::new(state);
         (
             ConsumerOffsets {
@@ -112,16 +114,16 @@ impl ConsumerOffsets {
     /// The stored offsets, in the order of their file.
     pub(crate) fn entries(&self) -> Vec<OffsetEntry> {
         let entry = |(ConsumerKey { kind, id }, offset)| OffsetEntry { kind, id, offset };
-        self.all().into_iter().map(entry).collect()
+        self.stored_offsets().into_iter().map(entry).collect()
     }
 
     /// Every consumer and group with its stored offset.
-    pub(crate) fn all(&self) -> Vec<(ConsumerKey, u64)> {
+    pub(crate) fn stored_offsets(&self) -> Vec<(ConsumerKey, u64)> {
         self.state.borrow().offsets.iter().map(|(key, offset)| (*key, *offset)).collect()
     }
 
     pub(crate) fn group_ids(&self) -> Vec<u32> {
-        let keys = self.all().into_iter().map(|(key, _)| key);
+        let keys = self.stored_offsets().into_iter().map(|(key, _)| key);
         keys.filter(|key| key.kind == ConsumerKind::ConsumerGroup).map(|key| key.id).collect()
     }
 
@@ -174,7 +176,7 @@ impl OffsetsState {
 
     /// Adopts the loaded offsets, lowering any that are beyond the end of the log. Returns whether
     /// they must be stored before anything is appended, or `None` if they could not be read.
-    fn apply_loaded(&mut self, loaded: LoadedOffsets) -> Option<bool> {
+    fn apply_loaded_and_check_must_store(&mut self, loaded: LoadedOffsets) -> Option<bool> {
         // The last offsets that a killed process wrote may not be durable yet.
         let is_known_durable = !matches!(loaded, LoadedOffsets::Stored(_));
         let is_retryable = !matches!(loaded, LoadedOffsets::NewerFormat(_));
@@ -208,7 +210,7 @@ impl OffsetsState {
     }
 
     /// Removes the offsets of deleted groups. Returns whether there were any.
-    fn remove_deleted_groups(&mut self) -> bool {
+    fn remove_deleted_groups_if_any(&mut self) -> bool {
         let Some(existing_ids) = self.groups.existing_ids.clone() else { return false };
         let before = self.offsets.len();
         self.offsets
@@ -238,10 +240,14 @@ impl ConsumerOffsets {
 
     /// Removes the offsets of the groups that are not in `existing_ids`. Returns whether there were
     /// any.
-    pub(crate) fn retain_groups(&self, existing_ids: &Arc<[u32]>, next_id: u32) -> bool {
+    pub(crate) fn retain_groups_and_check_changed(
+        &self,
+        existing_ids: &Arc<[u32]>,
+        next_id: u32,
+    ) -> bool {
         let mut state = self.state.borrow_mut();
         state.groups = KnownGroups { existing_ids: Some(Arc::clone(existing_ids)), next_id };
         // If the offsets are unreadable now, they are filtered once they have been read.
-        state.check_usable().is_ok() && state.remove_deleted_groups()
+        state.check_usable().is_ok() && state.remove_deleted_groups_if_any()
     }
 }

@@ -12,7 +12,10 @@ use std::time::Duration;
 use corelog_io::{Clock, IoError, Platform, Spawn};
 
 use super::store::OffsetWriter;
-use super::{ConsumerOffsets, OffsetFilePresence, PartitionWithOffsets, StoresOffsets, load};
+use super::{
+    ConsumerOffsets, OffsetFilePresence, PartitionWithOffsets, StoresOffsets,
+    load_offsets_and_check_damaged,
+};
 use crate::notice::Notice;
 
 /// The time between two attempts.
@@ -73,7 +76,7 @@ pub(crate) trait RereadsOffsets: PartitionWithOffsets {
         // Holding the writer makes a close wait for this read.
         let mut writer = OffsetWriter::begin(self);
         let location = &self.dir().location;
-        let (loaded, offsets_file, damaged) = load(
+        let (loaded, offsets_file, damaged) = load_offsets_and_check_damaged(
             &self.dir().shared,
             &location.dir,
             location.incarnation,
@@ -81,7 +84,7 @@ pub(crate) trait RereadsOffsets: PartitionWithOffsets {
         )
         .await;
         writer.file = offsets_file;
-        let must_store = state.borrow_mut().apply_loaded(loaded);
+        let must_store = state.borrow_mut().apply_loaded_and_check_must_store(loaded);
         let is_read = match must_store {
             None => false,
             Some(must_store) => {
@@ -93,7 +96,7 @@ pub(crate) trait RereadsOffsets: PartitionWithOffsets {
             return self.schedule_offsets_reread();
         }
         state.borrow_mut().read_failure = None;
-        state.borrow_mut().remove_deleted_groups();
+        state.borrow_mut().remove_deleted_groups_if_any();
         if damaged || self.awaits_offset_restore() {
             self.report_offsets_lost();
         }

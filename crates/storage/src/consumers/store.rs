@@ -116,7 +116,13 @@ pub(crate) trait StoresOffsets: PartitionWithOffsets {
             let inner = Rc::clone(&writer.owner);
             loop {
                 let store_requested = inner.consumer_offsets().store_requested.wait();
-                if inner.consumer_offsets().state.borrow().durability_waiters.is_empty() {
+                if inner
+                    .consumer_offsets()
+                    .state
+                    .borrow()
+                    .sync_waiters_by_change_sequence
+                    .is_empty()
+                {
                     let sleep = inner.dir().shared.platform().clock().sleep(STORE_DELAY_MAX);
                     wait_for_either(sleep, store_requested).await;
                 }
@@ -147,7 +153,7 @@ pub(crate) trait StoresOffsets: PartitionWithOffsets {
 
     /// Rewrites the offsets file if it is damaged or missing, unless a write is already in
     /// progress. Returns whether it did.
-    async fn scrub_offsets(self: &Rc<Self>) -> Result<bool, IoError> {
+    async fn rewrite_offsets_file_if_damaged(self: &Rc<Self>) -> Result<bool, IoError> {
         self.flush_offset_changes().await;
         let state = &self.consumer_offsets().state;
         let (stored, must_exist) =
@@ -192,7 +198,7 @@ impl ConsumerOffsets {
         change: u64,
     ) -> impl Future<Output = Option<Result<(), OffsetError>>> + use<> {
         let (promise, done) = Promise::new();
-        self.state.borrow_mut().durability_waiters.push((change, promise));
+        self.state.borrow_mut().sync_waiters_by_change_sequence.push((change, promise));
         self.store_requested.raise();
         done
     }
@@ -252,7 +258,7 @@ impl<O: PartitionWithOffsets> OffsetWriter<O> {
         }
         state.last_written_sequence = state.last_durable_sequence;
         let completed: Vec<_> =
-            state.durability_waiters.extract_if(.., |(it, _)| *it <= change).collect();
+            state.sync_waiters_by_change_sequence.extract_if(.., |(it, _)| *it <= change).collect();
         drop(state);
         for (_, promise) in completed {
             promise.resolve(result.as_ref().copied().map_err(|it| OffsetError::Io(it.duplicate())));
@@ -266,8 +272,8 @@ impl<O: PartitionWithOffsets> Drop for OffsetWriter<O> {
         let mut state = self.owner.consumer_offsets().state.borrow_mut();
         (state.has_writer_task, state.file) = (false, std::mem::take(&mut self.file));
         // After a panic no task would respond to these requests, so they fail.
-        let abandoned =
-            (!state.is_durable()).then(|| std::mem::take(&mut state.durability_waiters));
+        let abandoned = (!state.is_durable())
+            .then(|| std::mem::take(&mut state.sync_waiters_by_change_sequence));
         drop(state);
         drop(abandoned);
         self.owner.consumer_offsets().writer_finished.raise();

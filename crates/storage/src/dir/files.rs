@@ -104,7 +104,7 @@ pub(crate) async fn read_range_double_checked<F: File>(
 /// Reads up to `len` bytes from the block-aligned position `from`. Also returns the positions of
 /// unreadable blocks, relative to `from`. Such blocks are filled with 0xff, because zeros would
 /// look like a slot that was never written.
-pub(crate) async fn read_tolerating_bad_blocks<F: File>(
+pub(crate) async fn read_and_locate_bad_blocks<F: File>(
     file: &F,
     from: u64,
     len: usize,

@@ -10,7 +10,7 @@
 use corelog_format::{Manifest, ManifestError, Mark, SLOT_LEN, Slot, TieredManifest};
 use corelog_io::{Buf, File, IoError, Open, Platform, found};
 
-use super::{PartitionDir, read_tolerating_bad_blocks};
+use super::{PartitionDir, read_and_locate_bad_blocks};
 use crate::canary::{self, Canary};
 use crate::error::OpenError;
 use crate::resources::scheduler::{IoClass, IoKind};
@@ -100,7 +100,7 @@ impl ManifestBounds {
 #[derive(Debug, Default)]
 pub(crate) struct ManifestState {
     bounds: ManifestBounds,
-    sequence: u64,
+    newest_slot_sequence: u64,
     next_slot: Slot,
     are_slots_consistent: bool,
     /// Whether the older slot holds an earlier mark than the newer slot.
@@ -141,7 +141,7 @@ impl<P: Platform> PartitionDir<P> {
         let path = self.path(MANIFEST_FILE);
         let opened = self.shared.open_file(&path, Open { short: true, ..Open::default() }).await;
         let Some(file) = found(opened)? else { return Ok(LoadedManifest::Missing) };
-        let (slots, _) = read_tolerating_bad_blocks(&file, 0, 2 * SLOT_LEN).await?;
+        let (slots, _) = read_and_locate_bad_blocks(&file, 0, 2 * SLOT_LEN).await?;
         let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
         file.close().await?;
         let (newer, slot) = match TieredManifest::pick(a, b) {
@@ -165,7 +165,7 @@ impl<P: Platform> PartitionDir<P> {
         let older = older.ok().flatten().map(|(older, _)| ManifestBounds::from_manifest(older));
         Ok(LoadedManifest::Valid(ManifestState {
             bounds,
-            sequence: newer.local.sequence,
+            newest_slot_sequence: newer.local.sequence,
             next_slot: slot.other(),
             are_slots_consistent: older
                 .is_some_and(|older| bounds.equals_or_only_advances_mark(older)),
@@ -212,7 +212,7 @@ impl<P: Platform> PartitionDir<P> {
             // This rewrites the newer slot with the same bytes, so a torn write changes nothing.
             self.write_slot(
                 manifest.next_slot.other(),
-                manifest.sequence,
+                manifest.newest_slot_sequence,
                 manifest.bounds,
                 OPEN_FOR_SLOT_WRITE,
             )
@@ -292,9 +292,9 @@ impl<P: Platform> PartitionDir<P> {
         bounds: ManifestBounds,
         how: Open,
     ) -> Result<(), IoError> {
-        self.write_slot(manifest.next_slot, manifest.sequence + 1, bounds, how).await?;
-        (manifest.next_slot, manifest.sequence) =
-            (manifest.next_slot.other(), manifest.sequence + 1);
+        self.write_slot(manifest.next_slot, manifest.newest_slot_sequence + 1, bounds, how).await?;
+        (manifest.next_slot, manifest.newest_slot_sequence) =
+            (manifest.next_slot.other(), manifest.newest_slot_sequence + 1);
         Ok(())
     }
 

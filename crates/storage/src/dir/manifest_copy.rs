@@ -10,7 +10,7 @@ use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteManifest};
 use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
 use corelog_io::{Disk, File, IoError, Open};
 
-use super::read_tolerating_bad_blocks;
+use super::read_and_locate_bad_blocks;
 
 /// The name of the copy while it is being written.
 pub(crate) const TEMPORARY_FILE: &str = "tier-manifest.tmp";
@@ -23,7 +23,7 @@ pub(crate) async fn load<D: Disk>(
 ) -> Result<Option<RemoteManifest>, IoError> {
     let file = disk.open(&dir.join(MANIFEST_COPY_FILE), Open::default()).await?;
     let len = file.len().await?.min(WHOLE_OBJECT_BYTES_MAX);
-    let (bytes, _) = read_tolerating_bad_blocks(&file, 0, len as usize).await?;
+    let (bytes, _) = read_and_locate_bad_blocks(&file, 0, len as usize).await?;
     file.close().await?;
     Ok(RemoteManifest::decode(&bytes, incarnation).ok())
 }

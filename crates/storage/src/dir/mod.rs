@@ -14,7 +14,7 @@ mod segment;
 pub(crate) mod swap;
 
 pub(crate) use files::{
-    FileContent, extract_range_from_blocks, read_range_double_checked, read_tolerating_bad_blocks,
+    FileContent, extract_range_from_blocks, read_and_locate_bad_blocks, read_range_double_checked,
     write_padded,
 };
 pub(crate) use reader::DirReader;
@@ -115,7 +115,7 @@ impl<P: Platform> PartitionDir<P> {
             self.create(name, how).await
         };
         match attempt().await {
-            Err(error) if self.shared.reclaim_descriptors(&error).await => attempt().await,
+            Err(error) if self.shared.try_reclaim_descriptors(&error).await => attempt().await,
             created => created,
         }
     }

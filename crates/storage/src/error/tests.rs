@@ -14,7 +14,7 @@ fn io_error() -> IoError {
     IoError::new(IoOp::Write, PATH, io::Error::from_raw_os_error(5)).at(8192)
 }
 
-fn fault() -> Arc<Fault> {
+fn poisoning_fault() -> Arc<Fault> {
     Arc::new(Fault {
         since_us: 1_700_000_000_000_000,
         error: io_error(),
@@ -52,7 +52,7 @@ fn append_errors() -> Vec<(AppendError, &'static [&'static str])> {
         (AppendError::NoSegment(Arc::new(io_error())), IO_ERROR_SUBSTRINGS),
         (AppendError::NoFile(Arc::new(io_error())), IO_ERROR_SUBSTRINGS),
         (AppendError::Offsets(Arc::new(io_error())), IO_ERROR_SUBSTRINGS),
-        (AppendError::Poisoned(fault()), FAULT_SUBSTRINGS),
+        (AppendError::Poisoned(poisoning_fault()), FAULT_SUBSTRINGS),
         (AppendError::Closed, NO_REQUIRED_SUBSTRINGS),
         (AppendError::OutOfService(Condition::BehindBucket), &["corelog-broker tier take-over"]),
         (AppendError::OffsetsExhausted { next_offset: u64::MAX }, &["from 18446744073709551615"]),
@@ -161,7 +161,7 @@ fn close_errors() -> Vec<(CloseError, &'static [&'static str])> {
         CloseError::Poisoned(_) | CloseError::Io(_) | CloseError::Closed => {}
     };
     vec![
-        (CloseError::Poisoned(fault()), FAULT_SUBSTRINGS),
+        (CloseError::Poisoned(poisoning_fault()), FAULT_SUBSTRINGS),
         (CloseError::Io(io_error()), IO_ERROR_SUBSTRINGS),
         (CloseError::Closed, NO_REQUIRED_SUBSTRINGS),
     ]
@@ -179,7 +179,7 @@ fn trim_errors() -> Vec<(TrimError, &'static [&'static str])> {
     vec![
         (TrimError::Manifest(io_error()), IO_ERROR_SUBSTRINGS),
         (TrimError::Remove { start: 42, error: io_error() }, &["begins at 42", PATH, "byte 8192"]),
-        (TrimError::Poisoned(fault()), FAULT_SUBSTRINGS),
+        (TrimError::Poisoned(poisoning_fault()), FAULT_SUBSTRINGS),
         (TrimError::Closed, NO_REQUIRED_SUBSTRINGS),
         (TrimError::NotCurrent, &["corelog-broker tier take-over"]),
         (TrimError::BackupRunning, &["backup", "retry"]),

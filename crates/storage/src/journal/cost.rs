@@ -46,7 +46,7 @@ pub(super) const MAX_BATCH_INTERVAL_FOR_JOURNAL_US: u64 = 10_000_000;
 #[derive(Clone, Copy)]
 pub(crate) struct BatchArrival {
     pub(crate) now_us: u64,
-    pub(crate) bytes: usize,
+    pub(crate) batch_bytes: usize,
     /// How long the batch may be buffered; `None` if its acknowledgement waits for the write.
     pub(crate) flush_after: Option<Duration>,
     /// Whether the partition's previous batch went to the journal.
@@ -55,7 +55,7 @@ pub(crate) struct BatchArrival {
 
 #[derive(Default)]
 struct MeasurementPeriodCounts {
-    bytes: usize,
+    total_batch_bytes: usize,
     active_partitions: u64,
     writes_needed_without_journal: u64,
     writes_needed_with_journal: u64,
@@ -78,8 +78,10 @@ impl JournalCostEstimator {
     /// Whether the journal is cheaper than segment writes for this period's batches. Returns `None`
     /// if it makes no difference.
     fn is_journal_cheaper(&self, is_awaited: bool, device: DeviceCapacity) -> Option<bool> {
-        let (bytes, writes) =
-            (self.counts.bytes as f64, self.counts.writes_needed_without_journal as f64);
+        let (bytes, writes) = (
+            self.counts.total_batch_bytes as f64,
+            self.counts.writes_needed_without_journal as f64,
+        );
         let margin = if self.periods_left_using_journal > 0 {
             JOURNAL_SWITCH_HYSTERESIS_FACTOR
         } else {
@@ -178,7 +180,7 @@ impl CostModel {
         let is_rare = *last_segment_write_us > 0
             && now_us.abs_diff(*last_segment_write_us)
                 > MAX_BATCH_INTERVAL_FOR_JOURNAL_US + gather_us;
-        class.counts.bytes += batch.bytes;
+        class.counts.total_batch_bytes += batch.batch_bytes;
         if now_us.abs_diff(*last_segment_write_us) >= gather_us {
             class.counts.active_partitions += u64::from(
                 std::mem::replace(last_segment_write_us, now_us) / MEASUREMENT_PERIOD_US != period,

@@ -86,7 +86,11 @@ impl<P: Platform> JournalCore<P> {
             JournalStep::StoreFileHeader(head) => self.spawn_io(
                 async move |_, file| file.store_file_header(head).await,
                 move |core, is_ok| {
-                    if core.state.borrow_mut().on_file_header_stored(is_ok.then_some(head)) {
+                    if core
+                        .state
+                        .borrow_mut()
+                        .record_header_and_check_recovered(is_ok.then_some(head))
+                    {
                         (core.observer)(&JournalNotice::Resumed);
                     }
                 },
@@ -99,7 +103,7 @@ impl<P: Platform> JournalCore<P> {
                 self.shared.platform().spawn().turn_to_io(),
                 JournalState::on_writes_submitted,
             ),
-            JournalStep::StartFlushTimer(time, position) => self
+            JournalStep::StartFlushTimerForGroupAt(time, position) => self
                 .update_state_after_delay(self.shared.write_delay(time), move |s| {
                     s.on_flush_timer(position)
                 }),
@@ -109,7 +113,7 @@ impl<P: Platform> JournalCore<P> {
             ),
             JournalStep::Drain(partition) => self
                 .update_state_after(caught(partition.drain(), drop), JournalState::on_drain_ended),
-            JournalStep::NotifyProgress(partition, level, end) => {
+            JournalStep::NotifyOffsetReached(partition, level, end) => {
                 call_if_alive(&partition, |partition| partition.on_journal_progress(level, end))
             }
             JournalStep::NotifyFailure(waiter, error) => {
@@ -140,7 +144,7 @@ impl<P: Platform> JournalCore<P> {
             drop(file);
             on_completed(&core, result.is_ok());
             if let Err(error) = result
-                && core.state.borrow_mut().record_fault(&error)
+                && core.state.borrow_mut().record_fault_if_first(&error)
             {
                 (core.observer)(&JournalNotice::Failed(&error));
             }

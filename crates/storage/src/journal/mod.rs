@@ -318,7 +318,7 @@ impl<P: Platform> Journal<P> {
         let is_cheaper = cost_model.record_batch_and_check_journal_cheaper(
             batch,
             last_segment_write_us,
-            self.core.shared.device_capacity(),
+            self.core.shared.device_capacity_per_shard(),
         );
         if cost_model.is_journal_worth_creating()
             && let Some(on_need) = self.core.file_creation_callback.take()
@@ -450,8 +450,8 @@ impl<P: Platform> Journal<P> {
 /// The offsets below which a partition's journaled batches are written and durable.
 #[derive(Clone, Copy)]
 pub(crate) struct JournaledOffsets {
-    pub(crate) written: u64,
-    pub(crate) durable: u64,
+    pub(crate) written_end: u64,
+    pub(crate) durable_end: u64,
     /// The offset after the partition's last journaled batch.
     end_offset: u64,
 }
@@ -459,7 +459,7 @@ pub(crate) struct JournaledOffsets {
 impl JournaledOffsets {
     /// Returns the state in which every batch below `end` is durable.
     pub(crate) fn all_durable(end: u64) -> JournaledOffsets {
-        JournaledOffsets { written: end, durable: end, end_offset: end }
+        JournaledOffsets { written_end: end, durable_end: end, end_offset: end }
     }
 }
 

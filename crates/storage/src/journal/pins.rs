@@ -239,8 +239,8 @@ impl BacklogRegistry {
                 .map(JournaledOffsets::all_durable);
         }
         ring.map(|ring| JournaledOffsets {
-            written: backlog.end_offset_below_ring_position(ring.written_position),
-            durable: backlog.end_offset_below_ring_position(ring.synced_position),
+            written_end: backlog.end_offset_below_ring_position(ring.written_position),
+            durable_end: backlog.end_offset_below_ring_position(ring.synced_position),
             end_offset: backlog.end_offset(),
         })
     }

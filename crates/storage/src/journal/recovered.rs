@@ -11,8 +11,8 @@ use corelog_format::{
 use corelog_io::{File, IoError, IoOp, Open, Platform, align_down, align_up, found};
 
 use super::backlog::BacklogEntry;
-use super::salvage::salvage_intact_batches;
-use crate::dir::{read_tolerating_bad_blocks, write_padded};
+use super::salvage::salvage_batches_with_incarnations;
+use crate::dir::{read_and_locate_bad_blocks, write_padded};
 use crate::error::OpenError;
 use crate::resources::{FileOf, Shared};
 
@@ -120,7 +120,7 @@ async fn read_opened_file<P: Platform>(
 ) -> Result<Option<Recovered>, OpenError> {
     let len = file.len().await?;
     let head_len = JOURNAL_RING_AT.min(len) as usize;
-    let (mut slots, _) = read_tolerating_bad_blocks(file, 0, head_len).await?;
+    let (mut slots, _) = read_and_locate_bad_blocks(file, 0, head_len).await?;
     slots.resize(head_len, 0xff);
     let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
     let head = match JournalHead::pick(a, b) {
@@ -140,7 +140,7 @@ async fn read_opened_file<P: Platform>(
     }
     let size = head.size.min(len.saturating_sub(JOURNAL_RING_AT));
     let (mut ring, unreadable) =
-        read_tolerating_bad_blocks(file, JOURNAL_RING_AT, size as usize).await?;
+        read_and_locate_bad_blocks(file, JOURNAL_RING_AT, size as usize).await?;
     ring.resize(size as usize, 0xff);
     let scan = scan_journal(&head, &ring, &unreadable);
     if let Some((first, last)) = scan.lost.first().zip(scan.lost.last()) {
@@ -176,7 +176,7 @@ async fn read_opened_file<P: Platform>(
         });
     }
     for (incarnation, entry) in
-        scan.lost.iter().flat_map(|lost| salvage_intact_batches(&head, &ring, lost))
+        scan.lost.iter().flat_map(|lost| salvage_batches_with_incarnations(&head, &ring, lost))
     {
         let entries = &mut recovered.replays.entry(incarnation).or_default().entries;
         entries.insert(entries.partition_point(|it| it.ring_position < entry.ring_position), entry);

@@ -116,8 +116,8 @@ pub(super) struct Ring {
     needs_zero_fill: bool,
     /// The partitions that wait for a write and for a sync, respectively, each with the position of
     /// its group.
-    write_waiters: VecDeque<(u64, JournalWaiter)>,
-    sync_waiters: VecDeque<(u64, JournalWaiter)>,
+    write_waiters_by_group_position: VecDeque<(u64, JournalWaiter)>,
+    sync_waiters_by_group_position: VecDeque<(u64, JournalWaiter)>,
 }
 
 impl Ring {
@@ -135,8 +135,8 @@ impl Ring {
             zero_filled_end_position: head.start,
             zero_fill_in_flight: None,
             needs_zero_fill: false,
-            write_waiters: VecDeque::new(),
-            sync_waiters: VecDeque::new(),
+            write_waiters_by_group_position: VecDeque::new(),
+            sync_waiters_by_group_position: VecDeque::new(),
             stored_file_header: head,
         }
     }
@@ -206,8 +206,11 @@ impl Ring {
     pub(super) fn add_waiter(&mut self, level: Ack, waiter: JournalWaiter) {
         let position =
             self.open_group.ring_position.saturating_sub(self.open_group.records.is_empty().into());
-        let queue =
-            if level == Ack::Durable { &mut self.sync_waiters } else { &mut self.write_waiters };
+        let queue = if level == Ack::Durable {
+            &mut self.sync_waiters_by_group_position
+        } else {
+            &mut self.write_waiters_by_group_position
+        };
         queue.push_back((position, waiter));
     }
 
@@ -228,7 +231,7 @@ impl Ring {
     }
 
     /// Takes the flush timer that should be started, with the position of its group.
-    pub(super) fn take_flush_timer_to_start(&mut self) -> Option<(Duration, u64)> {
+    pub(super) fn take_flush_delay_and_group_position(&mut self) -> Option<(Duration, u64)> {
         self.flush_timer_to_start.take().map(|after| (after, self.open_group.ring_position))
     }
 
@@ -338,14 +341,17 @@ impl Ring {
 
     /// Takes the next waiting partition to notify, with the level and the offset that its batches
     /// have reached.
-    pub(super) fn next_notification(&mut self) -> Option<(Weak<dyn JournaledPartition>, Ack, u64)> {
+    pub(super) fn pop_waiter_with_reached_offset(
+        &mut self,
+    ) -> Option<(Weak<dyn JournaledPartition>, Ack, u64)> {
         let synced = self.durable_position();
         if let Some((_, waiter)) =
-            self.write_waiters.pop_front_if(|(at, _)| *at < self.written_position)
+            self.write_waiters_by_group_position.pop_front_if(|(at, _)| *at < self.written_position)
         {
             return Some((waiter.partition, Ack::Written, waiter.end_offset));
         }
-        let (_, waiter) = self.sync_waiters.pop_front_if(|(at, _)| *at < synced)?;
+        let (_, waiter) =
+            self.sync_waiters_by_group_position.pop_front_if(|(at, _)| *at < synced)?;
         Some((waiter.partition, Ack::Durable, waiter.end_offset))
     }
 }

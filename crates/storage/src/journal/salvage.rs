@@ -16,7 +16,7 @@ use super::backlog::BacklogEntry;
 
 /// Returns the intact batches that can be found in the range `lost`, with their incarnations. It
 /// may not find all of them.
-pub(super) fn salvage_intact_batches(
+pub(super) fn salvage_batches_with_incarnations(
     head: &JournalHead,
     ring: &Bytes,
     lost: &Range<u64>,
@@ -26,7 +26,7 @@ pub(super) fn salvage_intact_batches(
     for first in [lost.start].into_iter().chain(groups.map(|at| at + journal_group::LEN as u64)) {
         position = position.max(first);
         while position < lost.end
-            && let Some((incarnation, entry)) = record_at(head, ring, position)
+            && let Some((incarnation, entry)) = incarnation_and_batch_at(head, ring, position)
         {
             position += (journal_record::LEN + entry.bytes.len()) as u64;
             found.push((incarnation, entry));
@@ -35,7 +35,11 @@ pub(super) fn salvage_intact_batches(
     found
 }
 
-fn record_at(head: &JournalHead, ring: &Bytes, position: u64) -> Option<(u64, BacklogEntry)> {
+fn incarnation_and_batch_at(
+    head: &JournalHead,
+    ring: &Bytes,
+    position: u64,
+) -> Option<(u64, BacklogEntry)> {
     let (stored, rest) = ring.get((position % head.size) as usize..)?.split_first_chunk()?;
     let (batch, after) = UnverifiedBatch::split_first(rest).ok()?;
     let incarnation =

@@ -70,13 +70,13 @@ pub(super) enum JournalStep {
     /// [`JournalState::on_writes_submitted`].
     SubmitWrites,
     /// After this time, call [`JournalState::on_flush_timer`] for the group at this position.
-    StartFlushTimer(Duration, u64),
+    StartFlushTimerForGroupAt(Duration, u64),
     /// Sync the file, which is written up to this position.
     Sync(u64),
     StoreFileHeader(JournalHead),
     /// After [`MAINTENANCE_TICK_INTERVAL`], call [`JournalState::on_maintenance_tick`].
     StartMaintenanceTimer,
-    NotifyProgress(Weak<dyn JournaledPartition>, Ack, u64),
+    NotifyOffsetReached(Weak<dyn JournaledPartition>, Ack, u64),
     NotifyFailure(JournalWaiter, Rc<IoError>),
     NotifySpaceAvailable(Weak<dyn JournaledPartition>),
     Drain(Rc<dyn JournaledPartition>),
@@ -363,8 +363,8 @@ impl JournalState {
             self.counts.syncs += 1;
             return Some(JournalStep::Sync(ring.written_position));
         }
-        ring.take_flush_timer_to_start()
-            .map(|(after, position)| JournalStep::StartFlushTimer(after, position))
+        ring.take_flush_delay_and_group_position()
+            .map(|(after, position)| JournalStep::StartFlushTimerForGroupAt(after, position))
     }
 
     fn next_callback_step(&mut self) -> Option<JournalStep> {
@@ -372,9 +372,9 @@ impl JournalState {
         // Report all progress before a failure. Otherwise durable batches would be reported as
         // lost.
         if (self.in_flight.write_submission == WriteSubmissionState::Idle || self.fault.is_some())
-            && let Some((partition, level, end_offset)) = ring.next_notification()
+            && let Some((partition, level, end_offset)) = ring.pop_waiter_with_reached_offset()
         {
-            return Some(JournalStep::NotifyProgress(partition, level, end_offset));
+            return Some(JournalStep::NotifyOffsetReached(partition, level, end_offset));
         }
         if let Some(fault) = &self.fault
             && let Some(waiter) = self.partitions_to_notify_of_fault.pop_front()
@@ -510,7 +510,7 @@ impl JournalState {
 
     /// Records that `head` was stored, or with `None` that storing it failed. Returns whether this
     /// ends a fault.
-    pub(super) fn on_file_header_stored(&mut self, head: Option<JournalHead>) -> bool {
+    pub(super) fn record_header_and_check_recovered(&mut self, head: Option<JournalHead>) -> bool {
         self.in_flight.storing_file_header = false;
         let Some(head) = head else { return false };
         let is_unused = self.backlogs.backlogs_in_ring_count() == 0
@@ -539,7 +539,7 @@ impl JournalState {
     }
 
     /// Records an I/O error. Returns true if the journal was not already in its fault state.
-    pub(super) fn record_fault(&mut self, error: &IoError) -> bool {
+    pub(super) fn record_fault_if_first(&mut self, error: &IoError) -> bool {
         self.counts.faults += 1;
         let is_first = self.fault.is_none();
         if is_first {
@@ -594,7 +594,7 @@ impl JournalState {
         let reached = self.backlogs.journaled_offsets(incarnation, self.ring.as_ref());
         let is_synced =
             self.ring.as_ref().is_none_or(|ring| ring.synced_position == ring.end_position());
-        let is_final = reached.is_none_or(|it| it.durable == it.end_offset)
+        let is_final = reached.is_none_or(|it| it.durable_end == it.end_offset)
             || self.fault.is_some()
             || is_synced;
         if is_final { Poll::Ready(reached) } else { Poll::Pending }

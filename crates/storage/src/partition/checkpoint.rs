@@ -293,7 +293,7 @@ impl<P: Platform> LogFiles<P> {
             opened => opened?,
         };
         let file = shared.scheduled_file(IoClass::Metadata, file);
-        let entries = write.run(&file).await?;
+        let entries = write.write_and_count_total_entries(&file).await?;
         if syncs_index {
             file.sync().await?;
         }

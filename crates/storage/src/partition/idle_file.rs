@@ -28,7 +28,7 @@ impl<P: Platform, A: Answer> HandleHolder for Inner<P, A> {
             }
             Some(_) => {}
         }
-        if !self.update_appender(|appender| appender.begin_closing_idle_file()) {
+        if !self.update_appender(|appender| appender.begin_closing_file_if_idle()) {
             self.flush_to_release_file_handle();
             return HandleCloseResult::Busy;
         }
@@ -114,7 +114,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// Writes buffered data now, so that a partition waiting for a file handle does not also wait
     /// for this partition's `flush_after`.
     fn flush_to_release_file_handle(self: &Rc<Self>) {
-        if self.update_appender(|appender| appender.expedite_flush()) {
+        if self.update_appender(|appender| appender.try_expedite_flush()) {
             self.spawn_driver();
         }
     }

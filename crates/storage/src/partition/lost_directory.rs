@@ -51,7 +51,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let accepted_gaps =
             recorded_gaps(&*tier.store, location.incarnation).await.unwrap_or_default();
         let opened = OpenedLog {
-            segments: vec![end.segment],
+            segment_base_offsets: vec![end.segment],
             end,
             active_index: Default::default(),
             active_file: None,

@@ -186,7 +186,7 @@ async fn recover<P: Platform>(
 ) -> Result<(OpenedLog<P>, OpenReport), OpenError> {
     let open = || crate::recover::open(shared, location, config, journaled, synced);
     match open().await {
-        Err(OpenError::Io(error)) if shared.reclaim_descriptors(&error).await => open().await,
+        Err(OpenError::Io(error)) if shared.try_reclaim_descriptors(&error).await => open().await,
         recovered => recovered,
     }
 }
@@ -244,8 +244,13 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             initial.opened.active_file.as_ref().map_or(0, |file| file.device()),
         );
         let listed = initial.opened.dir_metadata.consumer_offset_files;
-        let (loaded, offsets_file, damaged) =
-            crate::consumers::load(&shared, &location.dir, location.incarnation, listed).await;
+        let (loaded, offsets_file, damaged) = crate::consumers::load_offsets_and_check_damaged(
+            &shared,
+            &location.dir,
+            location.incarnation,
+            listed,
+        )
+        .await;
         if damaged {
             report.damage.push(OpenDamage::ConsumerOffsets);
         }
@@ -339,7 +344,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 opened.dir_metadata.evicted_segments_with_local_file,
             ))
         });
-        let segments = opened.segments.into_iter().map(Segment::new).collect();
+        let segments = opened.segment_base_offsets.into_iter().map(Segment::new).collect();
         let view = Rc::new(LogView {
             status: Default::default(),
             shared: shared.clone(),
@@ -361,7 +366,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             segment_needing_index_rebuild: Cell::new(None),
             visible_start: Cell::new(0),
             visible_end_limit: Cell::new(if shared.has_replicas() { 0 } else { u64::MAX }),
-            instance,
+            partition_resources: instance,
         });
         let inner = Rc::new_cyclic(|host: &Weak<Inner<P, A>>| {
             let files = Rc::new(LogFiles {

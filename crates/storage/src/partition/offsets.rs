@@ -15,7 +15,7 @@ use crate::dir::PartitionDir;
 impl<P: Platform, A: Answer> Partition<P, A> {
     /// Returns every consumer and group with its stored offset.
     pub fn consumer_offsets(&self) -> Vec<(ConsumerKey, u64)> {
-        self.inner.consumer_offsets.all()
+        self.inner.consumer_offsets.stored_offsets()
     }
 
     /// Like [`Partition::consumer_offsets`], but fails if the offsets file could not be read.
@@ -67,7 +67,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// `next_id` are never reused, so no further offsets are stored for such deleted groups. The
     /// change becomes durable within a second.
     pub fn keep_groups(&self, existing_ids: &Arc<[u32]>, next_id: u32) {
-        if self.inner.consumer_offsets.retain_groups(existing_ids, next_id) {
+        if self.inner.consumer_offsets.retain_groups_and_check_changed(existing_ids, next_id) {
             self.inner.store_offsets_soon();
         }
     }

@@ -138,7 +138,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     async fn poll_once(self: &Rc<Self>, reader: ReaderKind, query: PollQuery) -> PollResult<P> {
         let mut query = self.resolve_start_from_consumer_offset(query)?;
         loop {
-            let (start, end) = self.view.readable_range(reader)?;
+            let (start, end) = self.view.readable_start_and_end_offsets(reader)?;
             let versions = self.eviction_and_repair_counters();
             // The error handling is boxed, and awaited after the result is dropped, so that a
             // poll's future stays small.
@@ -150,7 +150,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 if self.is_replaced_by_new_instance.get() {
                     // Fail if this partition was closed during the read, because its files may
                     // already hold the batches of the instance that replaced it.
-                    self.view.readable_range(reader)?;
+                    self.view.readable_start_and_end_offsets(reader)?;
                 }
                 if self.files.segment_replacement_count.get() != versions.1 {
                     // The poll may have cached a file that a repair has replaced meanwhile.
@@ -203,10 +203,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         // meanwhile.
         let has_changed = || {
             self.view
-                .readable_range(reader)
+                .readable_start_and_end_offsets(reader)
                 .map(|(first, _)| first > start || self.eviction_and_repair_counters() != versions)
         };
-        let (wanted, repairer) = (query.from.offset(start, end), self.repairer());
+        let (wanted, repairer) = (query.from.resolve_start_offset(start, end), self.repairer());
         if reader != ReaderKind::Replicator
             && self.is_unexpected_offset_gap(&error, wanted)
             && !has_changed()?
@@ -245,11 +245,11 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         };
         if self.files.accepted_losses.resume_offset(rule, wanted, resume, end).is_none() {
             let lost = wanted.unwrap_or(resume.unwrap_or(end).saturating_sub(1));
-            let _ = repairer.adopt_loss_accepted_by_peers(lost).await;
+            let _ = repairer.adopt_loss_if_accepted_by_peers(lost).await;
         }
         let mut resume =
             self.files.accepted_losses.resume_offset(rule, wanted, resume, end).ok_or(error)?;
-        if self.files.accepted_losses.record_skip(resume) {
+        if self.files.accepted_losses.record_skip_if_new(resume) {
             self.shared.notify_observer(&Notice::GapSkipped { from: wanted, resume });
         }
         // Damage may have stopped a lookup by time before it reached its target, so skip the

@@ -32,7 +32,7 @@ pub(super) fn start_rebuild<P: Platform>(log: &Rc<LogFiles<P>>, segment: u64) {
     log.spawn(async move {
         if let Some(index) = build_index(&task, segment, after).await {
             let index = Rc::new(index);
-            task.view.instance.cache_index(segment, &index);
+            task.view.partition_resources.cache_index(segment, &index);
             task.save_sealed_index(segment, &index, false).await;
         }
         drop(token);
@@ -47,7 +47,8 @@ async fn build_index<P: Platform>(
     segment: u64,
     end_offset: u64,
 ) -> Option<SparseIndex> {
-    let file = log.instance.open_for_reading(segment, &log.log_path(segment)).await.ok()?;
+    let file =
+        log.partition_resources.open_for_reading(segment, &log.log_path(segment)).await.ok()?;
     let file = Rc::new(log.shared.scheduled_file(IoClass::Repair, file));
     let expect = scan_expectation_for_offset(log.location.partition_id, segment);
     // Checking the layout is enough, because a poll verifies an entry's batch when it uses the

@@ -191,7 +191,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                     .or(is_read_only.then(|| JournaledOffsets::all_durable(end))),
             };
             if let Some(mut reached) = reached {
-                reached.durable = reached.durable.min(durable_limit);
+                reached.durable_end = reached.durable_end.min(durable_limit);
                 partition.finish_replay(drained.err(), reached, report);
                 return Ok(partition);
             }
@@ -214,7 +214,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let end = self.watermarks().appended();
         report.unsynced |= failure.is_some() && self.watermarks().durable() < end;
         report.replay_errno = failure.as_ref().and_then(|error| error.source.raw_os_error());
-        for (level, offset) in [(Ack::Written, reached.written), (Ack::Durable, reached.durable)] {
+        for (level, offset) in
+            [(Ack::Written, reached.written_end), (Ack::Durable, reached.durable_end)]
+        {
             self.inner
                 .update_appender(|appender| appender.on_journal_progress(level, offset.min(end)));
         }

@@ -66,7 +66,7 @@ async fn seal_and_start_next<P: Platform, A: Answer>(
     };
     let created = match next().await {
         Err(CreateSegmentError::Retryable(error))
-            if inner.shared.reclaim_descriptors(&error).await =>
+            if inner.shared.try_reclaim_descriptors(&error).await =>
         {
             next().await
         }
@@ -126,7 +126,7 @@ fn activate_next_segment<P: Platform, A: Answer>(
         segments.set_sealed_info(sealed.segment, SealedInfo::sealed_at(sealed));
         segments.push(mark.segment);
     }
-    inner.view.instance.cache_index(sealed.segment, &index);
+    inner.view.partition_resources.cache_index(sealed.segment, &index);
     inner.view.tail_cache.borrow_mut().reset_for_new_segment();
     inner.active_file_id.set(file.id());
     if let Some(active) = &mut *inner.active_file.borrow_mut() {
@@ -177,7 +177,7 @@ pub(super) async fn close<P: Platform, A: Answer>(
     if stamped <= inner.shared.platform().clock().ceiling_us() {
         inner.shared.record_last_timestamp(&inner.view.location, stamped);
     }
-    inner.view.instance.release_cached_resources();
+    inner.view.partition_resources.release_cached_resources();
     result
 }
 

@@ -154,13 +154,15 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
         let (offsets, bytes) = self.inner.files.segment_offsets_and_byte_limit(segment);
         match self
             .repairer
-            .verify_and_report_damage(segment, &async |len| {
+            .report_segment_if_damaged(segment, &async |len| {
                 self.count_bytes_and_throttle(len).await
             })
             .await
         {
             Ok(true) => self.record_damage(
-                self.repairer.wait_for_repair_attempt(segment, POSTPONED_REPAIR_TIMEOUT).await,
+                self.repairer
+                    .await_attempt_and_check_repaired(segment, POSTPONED_REPAIR_TIMEOUT)
+                    .await,
             ),
             verified => self.report_if_failed(verified.map(drop).map_err(TierError::from)),
         }
@@ -209,7 +211,7 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
             };
             offsets.start = segment.end;
             let damage_state =
-                || remote.possibly_damaged_segments.borrow().get(&segment.base).copied();
+                || remote.damage_state_by_segment_offset.borrow().get(&segment.base).copied();
             let object = inner.files.bucket_object_for_segment(segment);
             if inner.files.accepted_losses.overlaps(&(segment.base..segment.end)) {
                 let audit = tier
@@ -226,7 +228,7 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
                 tier.has_full_length(object).await?
             };
             if has_log && tier.has_valid_index(object).await? {
-                remote.possibly_damaged_segments.borrow_mut().remove(&segment.base);
+                remote.damage_state_by_segment_offset.borrow_mut().remove(&segment.base);
                 // The object was uploaded with damage, but an operator may since have restored the
                 // local file from a backup.
                 if segment.is_damaged && is_local() {
@@ -234,7 +236,7 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
                 }
             } else if inner.files.published_segment_containing(segment.base) == Some(segment) {
                 remote
-                    .possibly_damaged_segments
+                    .damage_state_by_segment_offset
                     .borrow_mut()
                     .insert(segment.base, DamageState::AwaitingVerification);
                 let is_pending = || damage_state().is_some_and(|known| known != DamageState::Lost);
@@ -268,7 +270,7 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
         // A damaged offsets file signals that the offsets must be restored from the bucket, so it
         // is not rewritten before then.
         let is_awaited = inner.tiering.as_ref().is_some_and(|it| it.state().lacks_consumer_offsets);
-        if !is_awaited && inner.scrub_offsets().await? {
+        if !is_awaited && inner.rewrite_offsets_file_if_damaged().await? {
             self.record_damage(true);
         }
         if let Some(tiering) = &inner.tiering {

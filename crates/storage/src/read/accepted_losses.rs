@@ -92,7 +92,7 @@ impl AcceptedLosses {
 
     /// Records a skip to `resume`, and returns whether it differs from the previous skip. A reader
     /// that waits at a gap at the end of the log repeats the same skip with every poll.
-    pub(crate) fn record_skip(&self, resume: u64) -> bool {
+    pub(crate) fn record_skip_if_new(&self, resume: u64) -> bool {
         self.last_skipped_to_offset.replace(Some(resume)) != Some(resume)
     }
 }

@@ -21,12 +21,12 @@ pub(super) fn serve_from_backlog<P: Platform>(
             BatchDecision::Skip => {}
             BatchDecision::Stop => break,
             BatchDecision::Whole => run.push(bytes),
-            BatchDecision::Part(messages) => {
+            BatchDecision::MessageRange(messages) => {
                 selection.push_copied(run.concat().into());
                 run.clear();
                 let read = |at, into: &mut [u8]| into.copy_from_slice(&bytes[at..][..into.len()]);
                 let slice = view.slicer.slice(messages, read);
-                selection.push_header(&slice);
+                selection.push_slice_header(&slice);
                 run.push(&bytes[slice.frames]);
             }
         }

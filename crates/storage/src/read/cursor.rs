@@ -121,7 +121,7 @@ impl<P: Platform> Cursor<P> {
     /// also evicted. This keeps other readers' data cached, and the device fills a few reused
     /// buffers faster than many different ones.
     pub(super) fn release_consumed_window(&self, sequential_bytes: u64, is_last: bool) {
-        let SegmentSource { view, segment, .. } = &self.source;
+        let SegmentSource { view, segment_base_offset: segment, .. } = &self.source;
         let cache = view.shared.limits().cache_bytes as u64;
         let Some(window) = self
             .window
@@ -136,8 +136,10 @@ impl<P: Platform> Cursor<P> {
             && !hints.has_reader_close_behind(*segment, self.next_batch_at.position, cache);
         drop(hints);
         match drops {
-            true => view.instance.remove_window(*segment, window),
-            false => view.instance.touch_window(*segment, window, WindowUsageState::Consumed),
+            true => view.partition_resources.remove_window(*segment, window),
+            false => {
+                view.partition_resources.touch_window(*segment, window, WindowUsageState::Consumed)
+            }
         }
     }
 
@@ -189,7 +191,10 @@ impl<P: Platform> Cursor<P> {
             // Drop the window, so that a second read from disk confirms the damage. At an index
             // entry the entry itself may be wrong, so the caller retries from an earlier entry
             // instead.
-            self.source.view.instance.remove_window(self.source.segment, &window);
+            self.source
+                .view
+                .partition_resources
+                .remove_window(self.source.segment_base_offset, &window);
             (self.window, need) = (None, left.min(BATCH_HEADER_LEN as u64));
             if std::mem::replace(&mut is_retry, true)
                 || self.is_at_starting_index_entry()
@@ -215,8 +220,8 @@ impl<P: Platform> Cursor<P> {
         // while holding a buffer that `BuffersHeldByPoll` does not count.
         let is_urgent = self.window.is_some();
         if let Some(left) = self.window.take() {
-            self.source.view.instance.touch_window(
-                self.source.segment,
+            self.source.view.partition_resources.touch_window(
+                self.source.segment_base_offset,
                 &left,
                 WindowUsageState::Consumed,
             );

@@ -20,14 +20,14 @@ use crate::segment::scanner::{Damage, ReadFault};
 pub(super) const ONE_BATCH: ReadDemand = ReadDemand {
     reply_bytes_left: 0,
     until_offset: 0,
-    bytes_before_first_batch_max: 0,
+    leading_bytes_to_skip_max: 0,
     sequentially_read_bytes: 0,
     batch_bytes_max: u64::MAX,
 };
 
 /// The search for the next intact batch skips up to this many unreadable blocks one at a time. It
 /// then takes longer steps, and gives up once the same number of those have failed too.
-const UNREADABLE_BLOCKS_MAX: usize = 64;
+const BAD_BLOCKS_SKIPPED_SINGLY_MAX: usize = 64;
 
 /// Returns the poll's error for the fault that stopped `cursor`, including the offset at which
 /// reading can resume.
@@ -51,7 +51,7 @@ pub(super) fn fault_to_poll_error<P: Platform>(
     fault: ReadFault,
     next_intact: Option<ReadPosition>,
 ) -> PollError {
-    let (view, segment) = (&cursor.source.view, cursor.source.segment);
+    let (view, segment) = (&cursor.source.view, cursor.source.segment_base_offset);
     let next_segment = || view.segments.borrow().next_base_offset(segment);
     let journaled = || {
         let first = view.query_backlog(|backlog| backlog.first().map(|first| first.base_offset));
@@ -88,7 +88,7 @@ pub(super) async fn next_intact_batch<P: Platform>(
 ) -> Result<Option<ReadPosition>, IoError> {
     let (source, mut at) = (&cursor.source, cursor.next_batch_at.position);
     let (view, written) = (&source.view, source.view.writer_view.extent().written_end);
-    let sealed_end = view.segments.borrow().next_base_offset(source.segment);
+    let sealed_end = view.segments.borrow().next_base_offset(source.segment_base_offset);
     let (offset_end, end) =
         sealed_end.map_or((written.next_offset, written.position), |it| (it, u64::MAX));
     let hints = source.with_index(|index| index.entries().to_vec());
@@ -110,13 +110,13 @@ pub(super) async fn next_intact_batch<P: Platform>(
         _ => {}
     };
     let (mut step, mut unreadable) = (BLOCK as u64, 0);
-    while first.get().is_none() && at < end && unreadable < 2 * UNREADABLE_BLOCKS_MAX {
+    while first.get().is_none() && at < end && unreadable < 2 * BAD_BLOCKS_SKIPPED_SINGLY_MAX {
         let len = (align_down(at) + step).min(end) - at;
         let bytes = match source.read_uncached(at, len).await {
             Ok(bytes) if bytes.is_empty() => break,
             Ok(bytes) => bytes,
             Err(error) if !error.is_unreadable() => return Err(error),
-            Err(_) if step > BLOCK as u64 && unreadable < UNREADABLE_BLOCKS_MAX => {
+            Err(_) if step > BLOCK as u64 && unreadable < BAD_BLOCKS_SKIPPED_SINGLY_MAX => {
                 step = BLOCK as u64;
                 continue;
             }
@@ -137,7 +137,7 @@ pub(super) async fn next_intact_batch<P: Platform>(
     let indexed = source.with_index(|index| {
         index.entries().iter().find(is_later).copied().map(ReadPosition::from_entry)
     });
-    Ok(first.into_inner().or(indexed.filter(|_| unreadable == 2 * UNREADABLE_BLOCKS_MAX)))
+    Ok(first.into_inner().or(indexed.filter(|_| unreadable == 2 * BAD_BLOCKS_SKIPPED_SINGLY_MAX)))
 }
 
 /// Returns the error for an `offset` that no segment holds, because files before the segment

@@ -117,7 +117,7 @@ pub(super) async fn serve_from_segment<P: Platform>(
         let index = cursor.source.index_excerpt(position);
         view.reader_hints.borrow_mut().put(ReaderHint {
             next_offset: next,
-            segment,
+            segment_base_offset: segment,
             position,
             batch_base_offset: base_offset,
             index_excerpt: index,
@@ -197,7 +197,7 @@ fn estimate_read_demand<S: corelog_io::SharedBytes>(
     ReadDemand {
         reply_bytes_left: bytes,
         until_offset,
-        bytes_before_first_batch_max: skip_bytes,
+        leading_bytes_to_skip_max: skip_bytes,
         sequentially_read_bytes: sequential_bytes,
         batch_bytes_max: selection.batch_bytes_max,
     }
@@ -220,11 +220,11 @@ fn select_from_batch<P: Platform>(
         header.batch_length,
     ) {
         BatchDecision::Whole => batch.range_in_buffer.clone(),
-        BatchDecision::Part(messages) => {
+        BatchDecision::MessageRange(messages) => {
             let bytes = &batch.bytes.as_ref()[batch.range_in_buffer.clone()];
             let slice =
                 slices.slice(messages, |at, into| into.copy_from_slice(&bytes[at..][..into.len()]));
-            selection.push_header(&slice);
+            selection.push_slice_header(&slice);
             start + slice.frames.start..start + slice.frames.end
         }
         BatchDecision::Skip | BatchDecision::Stop => return 0,

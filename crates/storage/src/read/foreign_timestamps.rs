@@ -209,7 +209,8 @@ async fn scan_timestamps<P: Platform>(
         TimeIndex { sample_interval_bytes: view.config.index_step, ..TimeIndex::default() };
     let mut from = Some(ReadPosition { position: 0, offset: segment, is_from_index: false });
     while let Some(mut at) = from {
-        let file = view.instance.open_for_reading(segment, &view.log_path(segment)).await?;
+        let file =
+            view.partition_resources.open_for_reading(segment, &view.log_path(segment)).await?;
         let source = SegmentSource::open(view, segment).await?;
         let expect = scan_expectation_for_offset(view.location.partition_id, at.offset);
         let file = Rc::new(view.shared.scheduled_file(IoClass::Poll, file));
@@ -256,7 +257,7 @@ mod tests {
     use super::*;
 
     /// Returns the position of the first batch at or after `time`, by linear search.
-    fn find_time_by_linear_search(batches: &[(u64, u64)], time: u64) -> Option<u64> {
+    fn position_at_time_by_linear_search(batches: &[(u64, u64)], time: u64) -> Option<u64> {
         batches.iter().find(|(_, have)| *have >= time).map(|(position, _)| *position)
     }
 
@@ -283,7 +284,7 @@ mod tests {
                     false => rng.below(range),
                 };
                 let start = times.scan_start(time).map_or(0, |start| start.position);
-                let first = find_time_by_linear_search(&batches, time);
+                let first = position_at_time_by_linear_search(&batches, time);
                 assert_eq!(times.has_batch_at_or_after(time), first.is_some());
                 let end = first.unwrap_or(batches.last().unwrap().0);
                 assert!(start <= end, "{start} {first:?}");

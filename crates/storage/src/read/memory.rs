@@ -35,13 +35,13 @@ pub(super) fn serve_from_tail_buffer<P: Platform>(
         match selection.offer_batch(batch.base_offset, batch.message_count, batch.len) {
             BatchDecision::Skip | BatchDecision::Stop => break,
             BatchDecision::Whole => run.end = batch.end_position(),
-            BatchDecision::Part(messages) => {
+            BatchDecision::MessageRange(messages) => {
                 let position = |at: usize| batch.position + at as u64;
                 let slice = view
                     .slicer
                     .slice(messages, |at, into| copy_from_tail_buffer(view, position(at), into));
                 add_byte_range_to_selection(view, selection, run);
-                selection.push_header(&slice);
+                selection.push_slice_header(&slice);
                 run = position(slice.frames.start)..position(slice.frames.end);
             }
         }

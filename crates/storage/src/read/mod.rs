@@ -58,7 +58,7 @@ pub enum From {
 
 impl From {
     /// The first offset of a poll in a log readable from `start` to `end`; `None` for a lookup by time.
-    pub(crate) fn offset(self, start: u64, end: u64) -> Option<u64> {
+    pub(crate) fn resolve_start_offset(self, start: u64, end: u64) -> Option<u64> {
         match plan::resolve_start(self, start, end) {
             PollStart::Offset(offset) => Some(offset),
             PollStart::Time(_) => None,
@@ -160,10 +160,12 @@ pub(crate) fn poll_memory<P: Platform>(
     query: PollQuery,
     reader: ReaderKind,
 ) -> Option<Polled<BytesOf<P>>> {
-    let (start, end) = view.readable_range(reader).ok()?;
-    let from = query.from.offset(start, end)?;
-    let is_in_memory =
-        matches!(poll_source_for_offset(view, from, end), PollSource::Memory | PollSource::Backlog);
+    let (start, end) = view.readable_start_and_end_offsets(reader).ok()?;
+    let from = query.from.resolve_start_offset(start, end)?;
+    let is_in_memory = matches!(
+        poll_source_for_offset(view, from, end),
+        PollSource::TailBuffer | PollSource::Backlog
+    );
     if query.max_messages == 0 || !is_in_memory {
         return None;
     }
@@ -175,20 +177,20 @@ pub(crate) fn poll_memory<P: Platform>(
         return None;
     }
     selection.batch_bytes_max = reader.batch_bytes_max();
-    while !selection.is_done() && serve_from_memory(view, &mut selection, end) {}
+    while !selection.is_done() && try_serve_from_memory(view, &mut selection, end) {}
     selection.into_reply(Served::FromMemory).ok()
 }
 
 /// Serves from the tail buffer or the backlog, whichever holds the next offset. Returns whether
 /// anything was served.
-fn serve_from_memory<P: Platform>(
+fn try_serve_from_memory<P: Platform>(
     view: &LogView<P>,
     into: &mut PollSelection<BytesOf<P>>,
     end: u64,
 ) -> bool {
     let before = into.next_offset();
     match poll_source_for_offset(view, before, end) {
-        PollSource::Memory => memory::serve_from_tail_buffer(view, into),
+        PollSource::TailBuffer => memory::serve_from_tail_buffer(view, into),
         PollSource::Backlog => backlog::serve_from_backlog(view, into),
         _ => {}
     }
@@ -220,12 +222,12 @@ pub(crate) async fn poll<P: Platform>(
         let step = match poll_source_for_offset(view, selection.next_offset(), end) {
             // The source is chosen again after each step, because the batches that follow the
             // backlog may no longer be in the tail buffer.
-            PollSource::Memory | PollSource::Backlog
-                if serve_from_memory(view, &mut selection, end) =>
+            PollSource::TailBuffer | PollSource::Backlog
+                if try_serve_from_memory(view, &mut selection, end) =>
             {
                 Ok(())
             }
-            PollSource::EndOfLog | PollSource::Memory | PollSource::Backlog => break,
+            PollSource::EndOfLog | PollSource::TailBuffer | PollSource::Backlog => break,
             // While polls hold too many buffers, reading the next segment would have to wait. See
             // `BuffersHeldByPoll::is_over_limit`.
             PollSource::Segment(_) if selection.has_messages() && held.is_over_limit() => break,
@@ -233,7 +235,7 @@ pub(crate) async fn poll<P: Platform>(
                 served = Served::FromFiles;
                 Box::pin(disk::serve_from_segment(view, segment, &mut selection, &mut held)).await
             }
-            PollSource::Remote(first) => {
+            PollSource::BucketBelowOffset(first) => {
                 let remote = view.remote.as_ref().expect("only a tiered log has this source");
                 served = Served::FromFiles;
                 Box::pin(remote::serve_from_bucket(
@@ -245,7 +247,7 @@ pub(crate) async fn poll<P: Platform>(
                 ))
                 .await
             }
-            PollSource::MissingSegment(first) => {
+            PollSource::MissingBeforeSegment(first) => {
                 Err(damage::missing_segment_error(selection.next_offset(), first))
             }
         };
@@ -273,7 +275,9 @@ fn poll_source_for_offset<P: Platform>(view: &LogView<P>, offset: u64, end: u64)
         segments.segment_containing(offset),
         segments.first_base_offset(),
     ) {
-        PollSource::MissingSegment(first) if view.remote.is_some() => PollSource::Remote(first),
+        PollSource::MissingBeforeSegment(first) if view.remote.is_some() => {
+            PollSource::BucketBelowOffset(first)
+        }
         source => source,
     }
 }
@@ -329,8 +333,10 @@ async fn local_offset_at_time<P: Platform>(
         false => Ok(found),
     };
     let damaged_ends = match time_lookup::find_in_foreign_batches(view, time, start).await? {
-        time_lookup::ForeignTimeLookup::Found(offset) => return fail_if_hole_precedes(offset),
-        time_lookup::ForeignTimeLookup::NotFound(damaged_ends) => damaged_ends,
+        time_lookup::ForeignTimeLookup::FoundAtOffset(offset) => {
+            return fail_if_hole_precedes(offset);
+        }
+        time_lookup::ForeignTimeLookup::NotFoundOrInDamagedSegments(damaged_ends) => damaged_ends,
     };
     let ours = start.max(view.foreign_timestamps.end_offset());
     let found = offset_at_time_in_non_foreign_batches(view, time, ours, end).await?;

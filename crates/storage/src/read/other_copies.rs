@@ -37,10 +37,10 @@ pub(crate) fn serve_from_fetched_batches<P: Platform>(
     for (header, batch) in batches {
         match selection.offer_batch(header.base_offset, header.message_count, header.batch_length) {
             BatchDecision::Whole => selection.push_copied(Bytes::copy_from_slice(batch)),
-            BatchDecision::Part(messages) => {
+            BatchDecision::MessageRange(messages) => {
                 let read = |at, into: &mut [u8]| into.copy_from_slice(&batch[at..][..into.len()]);
                 let slice = view.slicer.slice(messages, read);
-                selection.push_header(&slice);
+                selection.push_slice_header(&slice);
                 selection.push_copied(Bytes::copy_from_slice(&batch[slice.frames]));
             }
             BatchDecision::Skip | BatchDecision::Stop => break,

@@ -49,15 +49,15 @@ pub(crate) enum PollSource {
     /// No source: the offset is at or beyond the readable end.
     EndOfLog,
     /// The tail buffer, which also holds all later offsets.
-    Memory,
+    TailBuffer,
     /// The backlog of batches that are in the journal and not yet in a segment.
     Backlog,
     /// The file of the segment that begins at this offset.
     Segment(u64),
     /// The offset's file is missing. The first existing file begins at this offset.
-    MissingSegment(u64),
+    MissingBeforeSegment(u64),
     /// The bucket. The first local file begins at this offset.
-    Remote(u64),
+    BucketBelowOffset(u64),
 }
 
 /// Returns the source for `offset` in a log that is readable up to `end`. `memory` is the first
@@ -74,9 +74,9 @@ pub(crate) fn choose_poll_source(
         return PollSource::EndOfLog;
     }
     if memory.is_some_and(|from| from <= offset) {
-        return PollSource::Memory;
+        return PollSource::TailBuffer;
     }
-    segment.map_or(PollSource::MissingSegment(first), PollSource::Segment)
+    segment.map_or(PollSource::MissingBeforeSegment(first), PollSource::Segment)
 }
 
 /// How much a reader that is at the start of a batch needs to read.
@@ -88,7 +88,7 @@ pub(crate) struct ReadDemand {
     pub(crate) until_offset: u64,
     /// The maximum number of bytes between an index entry and the first batch that the poll
     /// returns.
-    pub(crate) bytes_before_first_batch_max: u64,
+    pub(crate) leading_bytes_to_skip_max: u64,
     /// The bytes that the reader has recently read in sequence, or 0 if it is not known to be
     /// sequential.
     pub(crate) sequentially_read_bytes: u64,
@@ -154,7 +154,7 @@ impl ReadDemand {
         let (window_max, ahead_max) = (limits.read_bytes as u64, limits.read_ahead_bytes as u64);
         let size = self
             .reply_bytes_left
-            .saturating_add(self.bytes_before_first_batch_max)
+            .saturating_add(self.leading_bytes_to_skip_max)
             .max(self.sequentially_read_bytes);
         let size =
             size.clamp(WINDOW_BYTES_MIN, window_max.max(WINDOW_BYTES_MIN)).next_power_of_two();
@@ -162,7 +162,7 @@ impl ReadDemand {
             if self.sequentially_read_bytes > 0 { u64::MAX } else { self.until_offset };
         let read_ahead_bytes = self
             .reply_bytes_left
-            .saturating_add(self.bytes_before_first_batch_max)
+            .saturating_add(self.leading_bytes_to_skip_max)
             .max(self.sequentially_read_bytes)
             .min(ahead_max);
         let size = size.min(window_max.next_power_of_two()).max(BLOCK as u64);

@@ -20,7 +20,7 @@ pub(crate) struct ReaderHint {
     /// The offset from which the reader will continue.
     pub(crate) next_offset: u64,
     /// First offset of the segment.
-    pub(crate) segment: u64,
+    pub(crate) segment_base_offset: u64,
     /// The file position of the batch that holds `next_offset`.
     pub(crate) position: u64,
     /// Offset of the first message of that batch.
@@ -57,13 +57,14 @@ impl ReaderHints {
     /// reader stores a new hint afterwards. Several readers at the same position each have their
     /// own hint.
     pub(crate) fn take(&mut self, next: u64, segment: u64) -> Option<ReaderHint> {
-        let continues =
-            |h: &ReaderHint| h.next_offset == next && (h.segment == segment || next == segment);
+        let continues = |h: &ReaderHint| {
+            h.next_offset == next && (h.segment_base_offset == segment || next == segment)
+        };
         let hint = self.recent.remove(self.recent.iter().position(continues)?)?;
-        Some(match hint.segment == segment {
+        Some(match hint.segment_base_offset == segment {
             true => hint,
             false => ReaderHint {
-                segment,
+                segment_base_offset: segment,
                 position: 0,
                 batch_base_offset: next,
                 index_excerpt: None,
@@ -105,12 +106,15 @@ impl ReaderHints {
     ) -> bool {
         let near = position.saturating_sub(distance)..=position;
         Rc::strong_count(&self.active_poll_refcount) > 2
-            || self.recent.iter().any(|h| h.segment == segment && near.contains(&h.position))
+            || self
+                .recent
+                .iter()
+                .any(|h| h.segment_base_offset == segment && near.contains(&h.position))
     }
 
     /// Drops the hints for segments below `first`, which were trimmed.
     pub(crate) fn forget_segments_before(&mut self, first: u64) {
-        self.recent.retain(|hint| hint.segment >= first);
+        self.recent.retain(|hint| hint.segment_base_offset >= first);
     }
 }
 
@@ -121,7 +125,7 @@ mod tests {
     fn hint(next: u64, segment: u64) -> ReaderHint {
         ReaderHint {
             next_offset: next,
-            segment,
+            segment_base_offset: segment,
             position: next * 100,
             batch_base_offset: next,
             sequentially_read_bytes: 5,

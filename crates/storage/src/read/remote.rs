@@ -71,7 +71,7 @@ pub(super) async fn serve_from_bucket<P: Platform>(
         (reader.tier, max_bytes - selection.bytes_left() < ENOUGH_BYTES_TO_REPLY_EARLY);
     let attempt = || {
         let entry = tier.get_or_fetch_range(reader.object, offset, false)?;
-        let served = select_batches(
+        let served = select_and_check_past_midpoint(
             view,
             tier,
             tier.cached_batches(&entry)?,
@@ -91,7 +91,7 @@ pub(super) async fn serve_from_bucket<P: Platform>(
         }
         Ok(Ok(()))
     };
-    reader.read(may_wait, attempt).await?;
+    reader.retry_read_and_confirm_loss(may_wait, attempt).await?;
     if !selection.is_done() {
         tier.platform.spawn().yield_now().await;
     }
@@ -100,7 +100,7 @@ pub(super) async fn serve_from_bucket<P: Platform>(
 
 /// Adds consecutive batches to the selection. Returns whether it reached the second half of
 /// `batches`.
-fn select_batches<P: Platform>(
+fn select_and_check_past_midpoint<P: Platform>(
     view: &LogView<P>,
     tier: &Tier<P>,
     batches: &FetchedBatches,
@@ -124,20 +124,21 @@ fn select_batches<P: Platform>(
     };
     let first =
         locations.partition_point(|location| location.base_offset <= selection.next_offset()) - 1;
-    let mut run = locations[first].position as usize..locations[first].position as usize;
+    let mut run =
+        locations[first].position_in_buffer as usize..locations[first].position_in_buffer as usize;
     for location in &locations[first..] {
-        let (at, len) = (location.position as usize, location.len as usize);
+        let (at, len) = (location.position_in_buffer as usize, location.len as usize);
         if location.base_offset > selection.next_offset() || at != run.end {
             break;
         }
         match selection.offer_batch(location.base_offset, location.message_count, len as u64) {
             BatchDecision::Whole => run.end += len,
-            BatchDecision::Part(messages) => {
+            BatchDecision::MessageRange(messages) => {
                 let batch = &bytes[at..at + len];
                 let read = |at, into: &mut [u8]| into.copy_from_slice(&batch[at..][..into.len()]);
                 let slice = view.slicer.slice(messages, read);
                 add(selection, run);
-                selection.push_header(&slice);
+                selection.push_slice_header(&slice);
                 run = at + slice.frames.start..at + slice.frames.end;
             }
             BatchDecision::Skip | BatchDecision::Stop => break,
@@ -187,7 +188,7 @@ pub(crate) async fn offset_at_time_in_bucket<P: Platform>(
                 entry.mark_consumed();
                 Ok(lost.iter().find(hides).cloned().map_or(Ok((found, entry.end_offset)), Err))
             };
-            match reader.read(true, attempt).await? {
+            match reader.retry_read_and_confirm_loss(true, attempt).await? {
                 (Some(found), _) => return Ok(Some(found)),
                 (None, end) => offset = end,
             }
@@ -258,7 +259,7 @@ impl<'a, P: Platform> RemoteSegmentReader<'a, P> {
     }
 
     /// Like [`RemoteSegmentReader::retry_until_timeout`], for an `attempt` that may find damage.
-    async fn read<T>(
+    async fn retry_read_and_confirm_loss<T>(
         &self,
         may_wait: bool,
         mut attempt: impl FnMut() -> Result<Result<T, Lost>, CacheMiss>,

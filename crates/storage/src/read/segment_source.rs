@@ -43,7 +43,7 @@ impl ReadPosition {
 pub(super) struct SegmentSource<P: Platform> {
     pub(super) view: Rc<LogView<P>>,
     /// The segment's first offset.
-    pub(super) segment: u64,
+    pub(super) segment_base_offset: u64,
     /// The end of the readable bytes: the written position in the active segment, or `u64::MAX` in
     /// a sealed segment, which is read to the end of its file.
     pub(super) end_position: u64,
@@ -51,7 +51,7 @@ pub(super) struct SegmentSource<P: Platform> {
     /// partition's close.
     file: Rc<FileOf<P>>,
     /// The index of a sealed segment. It is empty for the active segment.
-    index: Rc<SparseIndex>,
+    sealed_index: Rc<SparseIndex>,
     /// Length of the last batch that the reader has read; 0 if unknown.
     last_batch_bytes: u64,
 }
@@ -65,7 +65,7 @@ impl<P: Platform> SegmentSource<P> {
     /// too many readers to keep all their indexes loaded. Each poll would otherwise load a whole
     /// index.
     pub(super) fn index_excerpt(&self, position: u64) -> Option<Rc<SparseIndex>> {
-        let (shared, entries) = (&self.view.shared, self.index.entries());
+        let (shared, entries) = (&self.view.shared, self.sealed_index.entries());
         if entries.is_empty() || shared.sequential_readers() <= shared.limits().loaded_indexes / 2 {
             return None;
         }
@@ -74,8 +74,8 @@ impl<P: Platform> SegmentSource<P> {
             INDEX_EXCERPT_ENTRIES if entries[INDEX_EXCERPT_ENTRIES * 7 / 8].position < position => {
                 None
             }
-            ..=INDEX_EXCERPT_ENTRIES => Some(Rc::clone(&self.index)),
-            _ => Some(Rc::new(self.index.excerpt(position, INDEX_EXCERPT_ENTRIES))),
+            ..=INDEX_EXCERPT_ENTRIES => Some(Rc::clone(&self.sealed_index)),
+            _ => Some(Rc::new(self.sealed_index.excerpt(position, INDEX_EXCERPT_ENTRIES))),
         }
     }
 
@@ -90,8 +90,12 @@ impl<P: Platform> SegmentSource<P> {
             true => view.writer_view.extent().written_end.position,
             false => u64::MAX,
         };
-        let file = view.instance.open_for_reading(segment, &view.log_path(segment)).await?;
-        let index = match hint.index_excerpt.clone().or_else(|| view.instance.cached_index(segment))
+        let file =
+            view.partition_resources.open_for_reading(segment, &view.log_path(segment)).await?;
+        let index = match hint
+            .index_excerpt
+            .clone()
+            .or_else(|| view.partition_resources.cached_index(segment))
         {
             Some(index) => index,
             None if is_active() => Rc::default(),
@@ -99,10 +103,10 @@ impl<P: Platform> SegmentSource<P> {
         };
         Ok(SegmentSource {
             view: Rc::clone(view),
-            segment,
+            segment_base_offset: segment,
             end_position: end,
             file,
-            index,
+            sealed_index: index,
             last_batch_bytes: hint.last_batch_bytes,
         })
     }
@@ -116,7 +120,7 @@ impl<P: Platform> SegmentSource<P> {
         let loaded = index::load(opened, view.config.index_step).await;
         let Some(index) = loaded else { return Rc::default() };
         let index = Rc::new(index);
-        view.instance.cache_index(segment, &index);
+        view.partition_resources.cache_index(segment, &index);
         index
     }
 
@@ -124,19 +128,20 @@ impl<P: Platform> SegmentSource<P> {
     /// copied, because it grows and may have tens of thousands of entries. If the segment was
     /// sealed meanwhile, its cached index is used.
     pub(super) fn with_index<T>(&self, inspect: impl FnOnce(&SparseIndex) -> T) -> T {
-        if self.segment == self.view.segments.borrow().active_base_offset() {
+        if self.segment_base_offset == self.view.segments.borrow().active_base_offset() {
             return inspect(&self.view.active_index.borrow());
         }
-        if self.index.entries().is_empty()
-            && let Some(index) = self.view.instance.cached_index(self.segment)
+        if self.sealed_index.entries().is_empty()
+            && let Some(index) =
+                self.view.partition_resources.cached_index(self.segment_base_offset)
         {
             return inspect(&index);
         }
-        inspect(&self.index)
+        inspect(&self.sealed_index)
     }
 
     pub(super) fn segment_start(&self) -> ReadPosition {
-        ReadPosition { position: 0, offset: self.segment, is_from_index: false }
+        ReadPosition { position: 0, offset: self.segment_base_offset, is_from_index: false }
     }
 
     /// Returns the position of the index entry that `find` selects, or else the start of the
@@ -180,16 +185,24 @@ impl<P: Platform> SegmentSource<P> {
     ) -> Result<Rc<ReadWindow<BytesOf<P>>>, IoError> {
         let mut is_minimal = false;
         loop {
-            let found = self.view.instance.cached_window(self.segment, position).filter(|window| {
-                let is_useful = window.covers(position, at_least) && !window.is_failed();
-                let stage = if is_useful {
-                    window_usage_state_for(demand)
-                } else {
-                    WindowUsageState::Consumed
-                };
-                self.view.instance.touch_window(self.segment, window, stage);
-                is_useful
-            });
+            let found = self
+                .view
+                .partition_resources
+                .cached_window(self.segment_base_offset, position)
+                .filter(|window| {
+                    let is_useful = window.covers(position, at_least) && !window.is_failed();
+                    let stage = if is_useful {
+                        window_usage_state_for(demand)
+                    } else {
+                        WindowUsageState::Consumed
+                    };
+                    self.view.partition_resources.touch_window(
+                        self.segment_base_offset,
+                        window,
+                        stage,
+                    );
+                    is_useful
+                });
             let is_ours = found.is_none();
             let window = found.unwrap_or_else(|| {
                 self.start_read(position, at_least, is_minimal, demand, is_urgent)
@@ -200,11 +213,11 @@ impl<P: Platform> SegmentSource<P> {
             if window.bytes().is_some() {
                 return Ok(window);
             }
-            self.view.instance.remove_window(self.segment, &window);
+            self.view.partition_resources.remove_window(self.segment_base_offset, &window);
             // Only the poll that started the read returns its error. A poll that shared the read
             // retries it.
             if is_ours {
-                let path = self.view.log_path(self.segment);
+                let path = self.view.log_path(self.segment_base_offset);
                 let cancelled = || IoError::other(IoOp::Read, path, "the read was cancelled");
                 let error = window.take_error().unwrap_or_else(cancelled);
                 // The unreadable sector may be after the batch, so the batch is tried alone.
@@ -222,7 +235,8 @@ impl<P: Platform> SegmentSource<P> {
         position: u64,
         at_least: u64,
     ) -> Option<Rc<ReadWindow<BytesOf<P>>>> {
-        let window = self.view.instance.cached_window(self.segment, position)?;
+        let window =
+            self.view.partition_resources.cached_window(self.segment_base_offset, position)?;
         (window.covers(position, at_least) && window.bytes().is_some()).then_some(window)
     }
 
@@ -284,7 +298,13 @@ impl<P: Platform> SegmentSource<P> {
             None => (bounds, window_usage_state_for(demand)),
         };
         let window = Rc::new(ReadWindow::new(bounds, self.end_position));
-        self.view.instance.start_read(self.segment, &window, &self.file, stage, is_urgent);
+        self.view.partition_resources.try_start_window_read(
+            self.segment_base_offset,
+            &window,
+            &self.file,
+            stage,
+            is_urgent,
+        );
         window
     }
 
@@ -304,7 +324,8 @@ impl<P: Platform> SegmentSource<P> {
         let cached_at = |at| match at < window.bounds.end_position {
             true => Some((window.bounds.end_position, true)),
             false => {
-                let window = self.view.instance.cached_window(self.segment, at)?;
+                let window =
+                    self.view.partition_resources.cached_window(self.segment_base_offset, at)?;
                 Some((window.bounds.end_position, window.bounds.ends_at_batch_boundary))
             }
         };
@@ -315,8 +336,8 @@ impl<P: Platform> SegmentSource<P> {
         };
         while let Some(bounds) = next() {
             let window = Rc::new(ReadWindow::new(bounds, self.end_position));
-            if !self.view.instance.start_read(
-                self.segment,
+            if !self.view.partition_resources.try_start_window_read(
+                self.segment_base_offset,
                 &window,
                 &self.file,
                 WindowUsageState::ReadAhead,
@@ -331,7 +352,7 @@ impl<P: Platform> SegmentSource<P> {
     /// consumes its last reply. It stops at any fault, which the reader's next poll then finds
     /// itself.
     pub(super) fn spawn_verification_for_next_poll(&self, at: ReadPosition, bytes: u64) {
-        let (view, segment) = (Rc::clone(&self.view), self.segment);
+        let (view, segment) = (Rc::clone(&self.view), self.segment_base_offset);
         let (expect, until) = (
             scan_expectation_for_offset(view.location.partition_id, at.offset),
             at.position + bytes,
@@ -340,7 +361,8 @@ impl<P: Platform> SegmentSource<P> {
         self.view.shared.platform().spawn().spawn(async move {
             view.shared.wait_for_read_submission().await;
             while scan.position() < until
-                && let Some(window) = view.instance.cached_window(segment, scan.position())
+                && let Some(window) =
+                    view.partition_resources.cached_window(segment, scan.position())
                 && !window.is_verified(&(scan.position()..scan.position() + 1))
                 && let Some(read) = window.bytes()
                 && let Step::Batch { at, .. } =

@@ -21,7 +21,7 @@ pub(crate) enum BatchDecision {
     /// Return the whole batch.
     Whole,
     /// Return only the messages with these indexes.
-    Part(Range<u32>),
+    MessageRange(Range<u32>),
     /// Return nothing more, because a limit or the end of the log was reached.
     Stop,
 }
@@ -147,7 +147,11 @@ impl<S: SharedBytes> PollSelection<S> {
         self.messages_left = self.messages_left.saturating_sub(to - from);
         self.bytes_left = self.bytes_left.saturating_sub(len);
         self.next_offset = high;
-        if to - from == count { BatchDecision::Whole } else { BatchDecision::Part(from..to) }
+        if to - from == count {
+            BatchDecision::Whole
+        } else {
+            BatchDecision::MessageRange(from..to)
+        }
     }
 
     /// Adds a range of a shared buffer. A range that is adjacent to the last piece extends that
@@ -171,7 +175,7 @@ impl<S: SharedBytes> PollSelection<S> {
     }
 
     /// Adds the header of a slice; its frames follow.
-    pub(crate) fn push_header(&mut self, slice: &Slice) {
+    pub(crate) fn push_slice_header(&mut self, slice: &Slice) {
         self.reply_pieces.push(Piece::Header(Box::new(slice.header)));
     }
 
@@ -210,12 +214,12 @@ mod tests {
 
     #[test]
     fn a_selection_respects_its_start_end_message_and_byte_limits() {
-        use BatchDecision::{Part, Skip, Stop, Whole};
+        use BatchDecision::{MessageRange, Skip, Stop, Whole};
         // Columns: from, end, max_messages, max_bytes, expected decisions, expected next offset.
         let cases: Vec<(u64, u64, u32, usize, Vec<BatchDecision>, u64)> = vec![
             (0, 100, 10, 1000, vec![Whole], 10),
-            (5, 100, 10, 1000, vec![Part(5..10), Part(0..5)], 15),
-            (12, 100, 3, 1000, vec![Skip, Part(2..5)], 15),
+            (5, 100, 10, 1000, vec![MessageRange(5..10), MessageRange(0..5)], 15),
+            (12, 100, 3, 1000, vec![Skip, MessageRange(2..5)], 15),
             (0, 100, 1000, 250, vec![Whole, Whole, Stop], 20),
             (0, 100, 1000, 0, vec![Whole, Stop], 10),
             (0, 20, 1000, 10_000, vec![Whole, Whole], 20),

@@ -22,10 +22,10 @@ use crate::error::PollError;
 /// The result of a lookup by time among the foreign batches.
 pub(super) enum ForeignTimeLookup {
     /// The offset of the first foreign batch at or after the time.
-    Found(u64),
+    FoundAtOffset(u64),
     /// No readable foreign batch matches. The listed segments have damage after the last readable
     /// batch.
-    NotFound(Vec<(u64, Rc<TimeIndex>)>),
+    NotFoundOrInDamagedSegments(Vec<(u64, Rc<TimeIndex>)>),
 }
 
 /// Finds the first batch at or after `time` among the batches that another server has timestamped.
@@ -54,14 +54,14 @@ pub(super) async fn find_in_foreign_batches<P: Platform>(
                 None
             };
             return clamp_to_log_start(view, hidden.unwrap_or(found), start)
-                .map(ForeignTimeLookup::Found);
+                .map(ForeignTimeLookup::FoundAtOffset);
         }
         // If this segment has no readable batch, the damage at the end of earlier segments extends
         // through it.
         damaged_ends.retain(|_| !times.has_batch_at_or_after(0));
         damaged_ends.extend(this.into_iter().filter(|_| times.ends_in_damage));
     }
-    Ok(ForeignTimeLookup::NotFound(damaged_ends))
+    Ok(ForeignTimeLookup::NotFoundOrInDamagedSegments(damaged_ends))
 }
 
 /// The offset of the first batch of `segments` at or after `time`.
@@ -99,7 +99,7 @@ pub(super) async fn find_in_non_foreign_batches<P: Platform>(
     let (mut low, mut high) = (foreign.min(1), segments.len());
     while low < high {
         let middle = low + (high - low) / 2;
-        match first_readable_timestamp(view, &segments[middle..high]).await? {
+        match first_readable_segment_and_time(view, &segments[middle..high]).await? {
             Some((at, first)) if first < time => low = middle + at + 1,
             _ => high = middle,
         }
@@ -145,13 +145,13 @@ fn scan_start_in_non_foreign_batches<P: Platform>(
     let older = source
         .with_index(|index| index.last_entry_before_time(foreign.end_offset(), time))
         .map(ReadPosition::from_entry);
-    let after_foreign = || foreign.time_index(source.segment)?.scan_start(u64::MAX);
+    let after_foreign = || foreign.time_index(source.segment_base_offset)?.scan_start(u64::MAX);
     older.or_else(after_foreign).unwrap_or(source.segment_start())
 }
 
 /// Returns the index in `segments` of the first segment whose first batch is readable, and that
 /// batch's timestamp. Returns `None` if there is no such segment.
-async fn first_readable_timestamp<P: Platform>(
+async fn first_readable_segment_and_time<P: Platform>(
     view: &Rc<LogView<P>>,
     segments: &[u64],
 ) -> Result<Option<(usize, u64)>, PollError> {
@@ -178,7 +178,7 @@ async fn scan_for_time<P: Platform>(
     start: ReadPosition,
     time: u64,
 ) -> Result<Option<u64>, PollError> {
-    let after = source.view.segments.borrow().next_base_offset(source.segment);
+    let after = source.view.segments.borrow().next_base_offset(source.segment_base_offset);
     let demand = ReadDemand {
         reply_bytes_left: source.view.config.index_step,
         until_offset: u64::MAX,

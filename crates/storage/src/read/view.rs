@@ -14,7 +14,7 @@ use crate::config::{LogConfig, Place};
 use crate::error::PollError;
 use crate::journal::backlog::Backlog;
 use crate::resources::tail_cache::TailCache;
-use crate::resources::{BytesOf, PartitionInstance, Shared};
+use crate::resources::{BytesOf, PartitionResources, Shared};
 use crate::segment::index::SparseIndex;
 use crate::segment::set::{Segments, log_path};
 use crate::stats::PartitionCounters;
@@ -102,12 +102,15 @@ pub(crate) struct LogView<P: Platform> {
     pub(crate) visible_end_limit: Cell<u64>,
     /// Polls see nothing below this offset, even if the segment that holds it still exists.
     pub(crate) visible_start: Cell<u64>,
-    pub(crate) instance: PartitionInstance<P>,
+    pub(crate) partition_resources: PartitionResources<P>,
 }
 
 impl<P: Platform> LogView<P> {
     /// Returns the first offset that `reader` may read, and the offset after the last.
-    pub(crate) fn readable_range(&self, reader: ReaderKind) -> Result<(u64, u64), PollError> {
+    pub(crate) fn readable_start_and_end_offsets(
+        &self,
+        reader: ReaderKind,
+    ) -> Result<(u64, u64), PollError> {
         let extent = self.writer_view.extent();
         if !self.status.allows(Operation::Poll) {
             return Err(PollError::Closed);
@@ -200,7 +203,7 @@ impl<P: Platform> LogView<P> {
         let active = self.segments.borrow().active_base_offset();
         self.reader_hints.borrow_mut().forget_segments_before(active);
         self.foreign_timestamps.forget_segments_before(active);
-        self.instance.drop_caches_of_segments_below(active);
+        self.partition_resources.drop_caches_of_segments_below(active);
     }
 
     pub(crate) fn log_path(&self, segment: u64) -> PathBuf {

@@ -47,7 +47,7 @@ use crate::segment::index::SparseIndex;
 /// The state that recovery hands over to a running partition.
 pub(crate) struct OpenedLog<P: Platform> {
     /// The first offset of each segment, ascending. The last segment is the active one.
-    pub(crate) segments: Vec<u64>,
+    pub(crate) segment_base_offsets: Vec<u64>,
     pub(crate) end: Mark,
     /// The active segment's index. The next field is that segment's locked file, which can be
     /// `None` only if `read_only_cause` is set.
@@ -146,7 +146,7 @@ pub(crate) async fn open<P: Platform>(
             }
             Err(OpenError::Io(error))
                 if Box::pin(DirReader::new(&dir).is_file_system_read_only(&error)).await
-                    && context.switch_to_read_only() =>
+                    && context.try_switch_to_read_only() =>
             {
                 fault = Some(error)
             }
@@ -181,7 +181,7 @@ async fn run_recovery_round<P: Platform>(
         plan::tail::plan_log_creation(&survey, executor.report)
     } else {
         let (walked, file) = walk::walk_tail(dir, context, &survey).await?;
-        executor.active_segment = file.map(|file| (walked.intact_end.segment, file));
+        executor.active_segment_base_and_file = file.map(|file| (walked.intact_end.segment, file));
         executor.report.bytes_read += walked.bytes_read;
         if let Some(steps) = plan::tail::plan_restore_from_journal(context, &walked) {
             if is_read_only {
@@ -220,10 +220,10 @@ async fn run_recovery_round<P: Platform>(
         return executor.run(steps).await.map(|()| None);
     }
     Ok(Some(OpenedLog {
-        segments: outcome.segments,
+        segment_base_offsets: outcome.segment_base_offsets,
         end: outcome.bounds.durable_mark,
         active_index: continued.index,
-        active_file: executor.active_segment.take().map(|(_, file)| file),
+        active_file: executor.active_segment_base_and_file.take().map(|(_, file)| file),
         partial_last_block: continued.partial_last_block,
         manifest: executor.manifest.take().unwrap_or(ManifestState::new(outcome.bounds)),
         dir_metadata: survey.dir_metadata,

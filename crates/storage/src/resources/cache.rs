@@ -74,8 +74,8 @@ impl<S: SharedBytes> BufferCache<S> {
         }
     }
 
-    pub(super) fn bytes(&self) -> usize {
-        self.chunk_memory_usage.bytes.get() + self.windows.bytes()
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.chunk_memory_usage.bytes.get() + self.windows.memory_bytes()
     }
 
     pub(super) fn push_chunk(&mut self, tail_cache: &Rc<RefCell<TailCache<S>>>, number: u64) {
@@ -92,7 +92,7 @@ impl<S: SharedBytes> BufferCache<S> {
     /// The number of bytes that windows may use while readers still need them.
     pub(super) fn read_window_budget_bytes(&self) -> usize {
         let has_tail_readers =
-            self.readers.tick() <= self.last_tail_read_tick + READER_IDLE_AFTER_TICKS;
+            self.readers.current_tick() <= self.last_tail_read_tick + READER_IDLE_AFTER_TICKS;
         self.limit_bytes
             - self
                 .chunk_memory_usage
@@ -105,9 +105,10 @@ impl<S: SharedBytes> BufferCache<S> {
     /// reader count, so a minimum share applies while most of the budget is unused.
     pub(super) fn bytes_per_reader(&self) -> usize {
         let budget = self.read_window_budget_bytes();
-        let needed = self.windows.bytes() - self.windows.bytes_in_state(WindowUsageState::Consumed);
+        let needed =
+            self.windows.memory_bytes() - self.windows.bytes_in_state(WindowUsageState::Consumed);
         let floor = if needed < budget / 2 { budget.min(128 << 10) } else { 0 };
-        (budget / self.readers.count()).max(floor)
+        (budget / self.readers.recent_reader_count()).max(floor)
     }
 
     /// True if `window` can be read ahead without evicting a window that is still needed.
@@ -121,14 +122,14 @@ impl<S: SharedBytes> BufferCache<S> {
 
     /// Evicts one buffer, if a budget is exceeded.
     pub(super) fn evict_excess(&mut self) -> Option<EvictedBuffer<S>> {
-        if self.bytes() <= self.limit_bytes {
+        if self.memory_bytes() <= self.limit_bytes {
             return None;
         }
         let allowed = match self.windows.bytes_in_state(WindowUsageState::Consumed) {
             0 => self.read_window_budget_bytes(),
             _ => self.limit_bytes / 2,
         };
-        if self.windows.bytes() > allowed || self.chunk_memory_usage.chunks.get() == 0 {
+        if self.windows.memory_bytes() > allowed || self.chunk_memory_usage.chunks.get() == 0 {
             return self.windows.evict().map(EvictedBuffer::Window);
         }
         self.evict_chunk()
@@ -149,7 +150,7 @@ mod tests {
 
     type TestCache = BufferCache<Rc<[u8]>>;
 
-    fn window(from: u64, blocks: u64) -> Rc<ReadWindow<Rc<[u8]>>> {
+    fn unread_window(from: u64, blocks: u64) -> Rc<ReadWindow<Rc<[u8]>>> {
         Rc::new(ReadWindow::new(
             WindowBounds {
                 start_position: from,
@@ -202,7 +203,7 @@ mod tests {
             let tail_cache = Rc::new(RefCell::new(TailCache::new(0)));
             (0..chunks).for_each(|_| cache_one_block_chunk(&mut cache, &tail_cache));
             for n in 0..windows {
-                cache.windows.insert(1, 0, &window(n * 4096, 1), WindowUsageState::Consumed);
+                cache.windows.insert(1, 0, &unread_window(n * 4096, 1), WindowUsageState::Consumed);
             }
             assert_eq!(
                 evict_all_excess(&mut cache),
@@ -219,25 +220,31 @@ mod tests {
         cache_one_block_chunk(&mut cache, &idle);
         for _ in 0..100 {
             (0..3).for_each(|_| cache_one_block_chunk(&mut cache, &busy));
-            assert_eq!((evict_all_excess(&mut cache), cache.bytes()), (String::new(), 4 * 4096));
+            assert_eq!(
+                (evict_all_excess(&mut cache), cache.memory_bytes()),
+                (String::new(), 4 * 4096)
+            );
             busy.borrow_mut().reset_for_new_segment();
-            assert_eq!(cache.bytes(), 4096);
+            assert_eq!(cache.memory_bytes(), 4096);
             assert!(cache.tail_chunks.len() <= 9, "{}", cache.tail_chunks.len());
         }
         cache_one_block_chunk(&mut cache, &busy);
         busy.borrow_mut().clear();
         drop(idle);
-        assert_eq!(cache.bytes(), 0);
+        assert_eq!(cache.memory_bytes(), 0);
     }
 
     #[test]
     fn read_ahead_is_limited_to_half_of_the_budget() {
         let mut cache = TestCache::new(8 * 4096);
-        assert!(cache.can_read_ahead(&window(0, 4)) && !cache.can_read_ahead(&window(0, 5)));
-        let first = window(0, 3);
+        assert!(
+            cache.can_read_ahead(&unread_window(0, 4))
+                && !cache.can_read_ahead(&unread_window(0, 5))
+        );
+        let first = unread_window(0, 3);
         cache.windows.insert(1, 0, &first, WindowUsageState::ReadAhead);
-        assert!(!cache.can_read_ahead(&window(4 * 4096, 1)), "three blocks cost four");
+        assert!(!cache.can_read_ahead(&unread_window(4 * 4096, 1)), "three blocks cost four");
         cache.windows.touch(1, 0, &first, WindowUsageState::InUse);
-        assert!(cache.can_read_ahead(&window(4 * 4096, 4)));
+        assert!(cache.can_read_ahead(&unread_window(4 * 4096, 4)));
     }
 }

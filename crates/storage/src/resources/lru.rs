@@ -9,46 +9,55 @@ pub(super) type InstanceIdAndBaseOffset = (u64, u64);
 
 /// An LRU cache of at most `entries_max` values, indexed by [`InstanceIdAndBaseOffset`].
 pub(super) struct SegmentLru<T> {
-    entries: HashMap<InstanceIdAndBaseOffset, (Rc<T>, u64)>,
+    entries_with_last_access: HashMap<InstanceIdAndBaseOffset, (Rc<T>, u64)>,
     access_counter: u64,
     entries_max: usize,
 }
 
 impl<T> SegmentLru<T> {
     pub(super) fn new(limit: usize) -> Self {
-        SegmentLru { entries: HashMap::new(), access_counter: 0, entries_max: limit.max(1) }
+        SegmentLru {
+            entries_with_last_access: HashMap::new(),
+            access_counter: 0,
+            entries_max: limit.max(1),
+        }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.entries.len()
+        self.entries_with_last_access.len()
     }
 
     pub(super) fn get(&mut self, key: InstanceIdAndBaseOffset) -> Option<Rc<T>> {
         self.access_counter += 1;
-        let (value, used) = self.entries.get_mut(&key)?;
+        let (value, used) = self.entries_with_last_access.get_mut(&key)?;
         *used = self.access_counter;
         Some(Rc::clone(value))
     }
 
     pub(super) fn put(&mut self, key: InstanceIdAndBaseOffset, value: &Rc<T>) {
-        while self.entries.len() >= self.entries_max && !self.entries.contains_key(&key) {
-            let oldest = self.entries.iter().min_by_key(|(_, (_, used))| *used);
+        while self.entries_with_last_access.len() >= self.entries_max
+            && !self.entries_with_last_access.contains_key(&key)
+        {
+            let oldest = self.entries_with_last_access.iter().min_by_key(|(_, (_, used))| *used);
             let Some(oldest) = oldest.map(|(key, _)| *key) else { break };
-            self.entries.remove(&oldest);
+            self.entries_with_last_access.remove(&oldest);
         }
         self.access_counter += 1;
-        self.entries.insert(key, (Rc::clone(value), self.access_counter));
+        self.entries_with_last_access.insert(key, (Rc::clone(value), self.access_counter));
     }
 
     /// Removes and returns the least recently used value that has no other references.
     pub(super) fn take_oldest_unreferenced(&mut self) -> Option<T> {
-        let idle = self.entries.iter().filter(|(_, (value, _))| Rc::strong_count(value) == 1);
+        let idle = self
+            .entries_with_last_access
+            .iter()
+            .filter(|(_, (value, _))| Rc::strong_count(value) == 1);
         let key = *idle.min_by_key(|(_, (_, used))| *used)?.0;
-        self.entries.remove(&key).and_then(|(value, _)| Rc::into_inner(value))
+        self.entries_with_last_access.remove(&key).and_then(|(value, _)| Rc::into_inner(value))
     }
 
     pub(super) fn retain(&mut self, keep: impl Fn(InstanceIdAndBaseOffset) -> bool) {
-        self.entries.retain(|key, _| keep(*key));
+        self.entries_with_last_access.retain(|key, _| keep(*key));
     }
 }
 

@@ -99,9 +99,9 @@ struct SharedInner<P: Platform> {
 
 /// An open partition's counters, and its handle on the shard's caches. Dropping it releases the
 /// partition's cached file handles, indexes and read windows.
-pub(crate) struct PartitionInstance<P: Platform> {
+pub(crate) struct PartitionResources<P: Platform> {
     shared: Shared<P>,
-    id: u64,
+    instance_id: u64,
     pub(crate) counters: PartitionCounters,
     is_counted_as_poisoned: Cell<bool>,
 }
@@ -193,7 +193,7 @@ impl<P: Platform> Shared<P> {
 
     /// The bytes cached for readers: written buffers, and data that was read or read ahead.
     pub fn cached_bytes(&self) -> usize {
-        self.inner.cache.borrow().bytes()
+        self.inner.cache.borrow().memory_bytes()
     }
 
     /// The number of segment handles that are open for reading.
@@ -297,14 +297,16 @@ impl<P: Platform> Shared<P> {
     pub(crate) async fn open_file(&self, path: &Path, options: Open) -> Result<FileOf<P>, IoError> {
         let disk = self.inner.platform.disk();
         match disk.open(path, options).await {
-            Err(error) if self.reclaim_descriptors(&error).await => disk.open(path, options).await,
+            Err(error) if self.try_reclaim_descriptors(&error).await => {
+                disk.open(path, options).await
+            }
             opened => opened,
         }
     }
 
     /// Closes idle handles if `error` means that file descriptors have run out. Returns true if any
     /// were freed, so that the failed operation is worth retrying.
-    pub(crate) async fn reclaim_descriptors(&self, error: &IoError) -> bool {
+    pub(crate) async fn try_reclaim_descriptors(&self, error: &IoError) -> bool {
         if !error.is_out_of_files() {
             return false;
         }
@@ -317,7 +319,7 @@ impl<P: Platform> Shared<P> {
             let _ = idle.close().await;
             closed = true;
         }
-        closed || self.inner.write_handle_limiter.close_one_idle_handle().await
+        closed || self.inner.write_handle_limiter.try_close_one_idle_handle().await
     }
 
     /// Acquires the shard's exclusive token for rebuilding an index. Returns `None` if another task
@@ -342,7 +344,7 @@ impl<P: Platform> Shared<P> {
 
     /// The number of sequential readers that polled recently, but at least one.
     pub(crate) fn sequential_readers(&self) -> usize {
-        self.inner.cache.borrow().readers.count()
+        self.inner.cache.borrow().readers.recent_reader_count()
     }
 
     /// Each sequential reader's share of the cache, in bytes.
@@ -353,7 +355,7 @@ impl<P: Platform> Shared<P> {
     /// Records that a poll was served from a partition's cached tail.
     pub(crate) fn record_tail_read(&self) {
         let mut cache = self.inner.cache.borrow_mut();
-        cache.last_tail_read_tick = cache.readers.tick();
+        cache.last_tail_read_tick = cache.readers.current_tick();
     }
 
     /// Evicts buffers until the cache is within its budget. They are dropped after the borrow has
@@ -395,15 +397,15 @@ impl<P: Platform> Shared<P> {
     }
 
     /// Registers a newly opened partition.
-    pub(crate) fn register_partition_instance(&self) -> PartitionInstance<P> {
+    pub(crate) fn register_partition_instance(&self) -> PartitionResources<P> {
         let counters = PartitionCounters::with_shard_totals(&self.inner.counters);
         let id = self.inner.last_partition_instance_id.get() + 1;
         self.inner.last_partition_instance_id.set(id);
         self.inner.first_segment_by_partition_instance.borrow_mut().insert(id, 0);
         self.refill_reserved_write_block();
-        PartitionInstance {
+        PartitionResources {
             shared: self.clone(),
-            id,
+            instance_id: id,
             counters,
             is_counted_as_poisoned: Cell::new(false),
         }
@@ -457,7 +459,7 @@ impl<P: Platform> Drop for BuffersHeldByPoll<P> {
     }
 }
 
-impl<P: Platform> PartitionInstance<P> {
+impl<P: Platform> PartitionResources<P> {
     /// Counts the partition as poisoned until this instance is released.
     pub(crate) fn count_as_poisoned(&self) {
         if !self.is_counted_as_poisoned.replace(true) {
@@ -474,7 +476,7 @@ impl<P: Platform> PartitionInstance<P> {
         path: &Path,
     ) -> Result<Rc<FileOf<P>>, IoError> {
         let inner = &self.shared.inner;
-        let key = (self.id, segment);
+        let key = (self.instance_id, segment);
         if let Some(file) = inner.read_handles.borrow_mut().get(key) {
             return Ok(file);
         }
@@ -487,13 +489,13 @@ impl<P: Platform> PartitionInstance<P> {
 
     /// The index of a sealed segment, if it is cached.
     pub(crate) fn cached_index(&self, segment: u64) -> Option<Rc<SparseIndex>> {
-        self.shared.inner.indexes.borrow_mut().get((self.id, segment))
+        self.shared.inner.indexes.borrow_mut().get((self.instance_id, segment))
     }
 
     /// Caches the index of a sealed segment, evicting the least recently used index if necessary.
     pub(crate) fn cache_index(&self, segment: u64, index: &Rc<SparseIndex>) {
         if self.may_cache(segment) {
-            self.shared.inner.indexes.borrow_mut().put((self.id, segment), index);
+            self.shared.inner.indexes.borrow_mut().put((self.instance_id, segment), index);
         }
     }
 
@@ -508,7 +510,7 @@ impl<P: Platform> PartitionInstance<P> {
             .cache
             .borrow()
             .windows
-            .window_containing(self.id, segment, position)
+            .window_containing(self.instance_id, segment, position)
             .cloned()
     }
 
@@ -519,7 +521,12 @@ impl<P: Platform> PartitionInstance<P> {
         window: &Rc<ReadWindow<BytesOf<P>>>,
         state: WindowUsageState,
     ) {
-        self.shared.inner.cache.borrow_mut().windows.touch(self.id, segment, window, state);
+        self.shared.inner.cache.borrow_mut().windows.touch(
+            self.instance_id,
+            segment,
+            window,
+            state,
+        );
     }
 
     /// Starts reading `window` from `file`, and caches it for all readers. Returns false if it is a
@@ -527,7 +534,7 @@ impl<P: Platform> PartitionInstance<P> {
     ///
     /// The read runs in a separate task, because the poll that requested it may be dropped before
     /// it completes.
-    pub(crate) fn start_read(
+    pub(crate) fn try_start_window_read(
         &self,
         segment: u64,
         window: &Rc<ReadWindow<BytesOf<P>>>,
@@ -546,7 +553,7 @@ impl<P: Platform> PartitionInstance<P> {
             self.shared.evict_all_read_windows();
         } else if self.may_cache(segment) {
             let mut cache = self.shared.inner.cache.borrow_mut();
-            let before = cache.windows.insert(self.id, segment, window, state);
+            let before = cache.windows.insert(self.instance_id, segment, window, state);
             // Freeing memory may re-enter the cache, so end the borrow first. See `trim_cache`.
             drop(cache);
             drop(before);
@@ -561,7 +568,7 @@ impl<P: Platform> PartitionInstance<P> {
         self.shared.platform().spawn().spawn(async move {
             let admitted = admitted.await;
             let len = window
-                .read(file, || admitted.into_iter().for_each(InFlightIoGuard::complete))
+                .fill_from_file(file, || admitted.into_iter().for_each(InFlightIoGuard::complete))
                 .await;
             counters.add(|c| &c.disk_reads, 1);
             counters.add(|c| &c.disk_read_bytes, len as u64);
@@ -572,15 +579,19 @@ impl<P: Platform> PartitionInstance<P> {
     /// Removes a window from the cache. The caller still holds it, so no memory is freed while the
     /// cache is borrowed.
     pub(crate) fn remove_window(&self, segment: u64, window: &Rc<ReadWindow<BytesOf<P>>>) {
-        self.shared.inner.cache.borrow_mut().windows.remove(self.id, segment, window);
+        self.shared.inner.cache.borrow_mut().windows.remove(self.instance_id, segment, window);
     }
 
     /// Releases the handles, indexes and windows of the segments below `first`, which are about to
     /// be deleted. A file's disk space is freed only after its last read has completed and the file
     /// is closed.
     pub(crate) fn stop_caching_segments_below(&self, first: u64) {
-        if let Some(kept) =
-            self.shared.inner.first_segment_by_partition_instance.borrow_mut().get_mut(&self.id)
+        if let Some(kept) = self
+            .shared
+            .inner
+            .first_segment_by_partition_instance
+            .borrow_mut()
+            .get_mut(&self.instance_id)
         {
             *kept = first;
         }
@@ -595,7 +606,7 @@ impl<P: Platform> PartitionInstance<P> {
             .inner
             .first_segment_by_partition_instance
             .borrow_mut()
-            .remove(&self.id)
+            .remove(&self.instance_id)
             .is_some()
         {
             if self.is_counted_as_poisoned.get() {
@@ -608,10 +619,11 @@ impl<P: Platform> PartitionInstance<P> {
     /// Drops the handles, indexes and windows of the segments below `first`.
     pub(crate) fn drop_caches_of_segments_below(&self, first: u64) {
         let inner = &self.shared.inner;
-        let is_kept = |(instance, segment)| instance != self.id || segment >= first;
+        let is_kept = |(instance, segment)| instance != self.instance_id || segment >= first;
         inner.read_handles.borrow_mut().retain(is_kept);
         inner.indexes.borrow_mut().retain(is_kept);
-        let windows = inner.cache.borrow_mut().windows.remove_segments_below(self.id, first);
+        let windows =
+            inner.cache.borrow_mut().windows.remove_segments_below(self.instance_id, first);
         drop(windows);
     }
 
@@ -620,12 +632,12 @@ impl<P: Platform> PartitionInstance<P> {
             .inner
             .first_segment_by_partition_instance
             .borrow()
-            .get(&self.id)
+            .get(&self.instance_id)
             .is_some_and(|first| segment >= *first)
     }
 }
 
-impl<P: Platform> Drop for PartitionInstance<P> {
+impl<P: Platform> Drop for PartitionResources<P> {
     fn drop(&mut self) {
         self.release_cached_resources();
     }

@@ -118,15 +118,15 @@ impl WriteHandleLimiter {
 
     /// Starts closing idle handles until enough are being closed or none is idle.
     pub(crate) fn close_surplus_handles(&self) {
-        while self.needs_more_handles_closed() && self.start_closing_next_idle_handle() {}
+        while self.needs_more_handles_closed() && self.try_start_closing_idle_handle() {}
     }
 
     /// Closes one idle handle regardless of the limit, and waits until it is closed. Returns false
     /// if none is idle.
-    pub(crate) async fn close_one_idle_handle(self: &Rc<Self>) -> bool {
+    pub(crate) async fn try_close_one_idle_handle(self: &Rc<Self>) -> bool {
         let (promise, reply) = Promise::new();
         self.handle_close_waiters.borrow_mut().push_back(promise);
-        if !self.start_closing_next_idle_handle() {
+        if !self.try_start_closing_idle_handle() {
             let mine = self.handle_close_waiters.borrow_mut().pop_back();
             drop(mine);
             return false;
@@ -151,7 +151,7 @@ impl WriteHandleLimiter {
 
     /// Makes up to two passes over the holders, because the first skips recently used handles.
     /// Returns false if none is idle.
-    fn start_closing_next_idle_handle(&self) -> bool {
+    fn try_start_closing_idle_handle(&self) -> bool {
         let holders = self.holders.borrow().len();
         for _ in 0..2 * holders {
             // No borrow is held while the holder closes its handle, because that may re-enter this
@@ -211,12 +211,12 @@ mod tests {
     /// A stand-in for a partition that only holds a permit.
     struct FakeHolder {
         permit: RefCell<Option<HandlePermit>>,
-        busy: Cell<bool>,
+        is_handle_in_use: Cell<bool>,
     }
 
     impl HandleHolder for FakeHolder {
         fn try_close_idle_handle(self: Rc<Self>) -> HandleCloseResult {
-            if self.busy.get() {
+            if self.is_handle_in_use.get() {
                 return HandleCloseResult::Busy;
             }
             match self.permit.take() {
@@ -233,8 +233,10 @@ mod tests {
         limiter: &Rc<WriteHandleLimiter>,
         permit: HandlePermit,
     ) -> Rc<FakeHolder> {
-        let fake =
-            Rc::new(FakeHolder { permit: RefCell::new(Some(permit)), busy: Cell::new(false) });
+        let fake = Rc::new(FakeHolder {
+            permit: RefCell::new(Some(permit)),
+            is_handle_in_use: Cell::new(false),
+        });
         let weak: Weak<FakeHolder> = Rc::downgrade(&fake);
         limiter.register_holder(weak);
         fake
@@ -253,16 +255,16 @@ mod tests {
         let first = register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit());
         let second =
             register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit());
-        first.busy.set(true);
+        first.is_handle_in_use.set(true);
         let got = poll_once(pin!(active_files.acquire_permit()))
             .expect("the idle holder released its permit");
         assert!(first.permit.borrow().is_some() && second.permit.borrow().is_none());
         let third = register_fake_holder(&active_files, got);
-        third.busy.set(true);
+        third.is_handle_in_use.set(true);
         let mut wanted = pin!(active_files.acquire_permit());
         assert!(poll_once(wanted.as_mut()).is_none(), "both are busy");
         assert!(active_files.needs_more_handles_closed());
-        first.busy.set(false);
+        first.is_handle_in_use.set(false);
         assert!(
             active_files.try_mark_idle_handle_scan_scheduled()
                 && !active_files.try_mark_idle_handle_scan_scheduled(),
@@ -298,11 +300,11 @@ mod tests {
             register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit());
         let above = active_files.issue_permit_ignoring_limit();
         let mut wanted = pin!(active_files.acquire_permit());
-        opened.busy.set(true);
+        opened.is_handle_in_use.set(true);
         assert!(poll_once(wanted.as_mut()).is_none());
         drop(above);
         assert!(poll_once(wanted.as_mut()).is_none(), "one permit is in use, which is the limit");
-        opened.busy.set(false);
+        opened.is_handle_in_use.set(false);
         active_files.close_surplus_handles();
         assert!(poll_once(wanted).is_some());
     }
@@ -314,7 +316,7 @@ mod tests {
             register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit()),
             active_files.issue_permit_ignoring_limit(),
         );
-        assert_eq!(poll_once(pin!(active_files.close_one_idle_handle())), Some(true));
+        assert_eq!(poll_once(pin!(active_files.try_close_one_idle_handle())), Some(true));
         assert_eq!((active_files.open_handle_count(), holder.permit.borrow().is_none()), (1, true));
     }
 
@@ -322,13 +324,13 @@ mod tests {
     fn closing_an_idle_handle_frees_its_permit_or_returns_false_if_none_is_open() {
         let active_files = WriteHandleLimiter::new(9);
         assert_eq!(
-            poll_once(pin!(active_files.close_one_idle_handle())),
+            poll_once(pin!(active_files.try_close_one_idle_handle())),
             Some(false),
             "there is none"
         );
         let holder =
             register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit());
-        assert_eq!(poll_once(pin!(active_files.close_one_idle_handle())), Some(true));
+        assert_eq!(poll_once(pin!(active_files.try_close_one_idle_handle())), Some(true));
         assert_eq!((active_files.open_handle_count(), holder.permit.borrow().is_none()), (0, true));
     }
 }

@@ -38,7 +38,7 @@ pub(crate) struct ReadWindow<S> {
     read_finished: Rc<Signal>,
     /// The file range of consecutive batches that have been verified, so that other readers need
     /// not verify them again.
-    verified_range: Cell<(u64, u64)>,
+    verified_position_range: Cell<(u64, u64)>,
 }
 
 impl<S: SharedBytes> ReadWindow<S> {
@@ -51,7 +51,7 @@ impl<S: SharedBytes> ReadWindow<S> {
             bytes,
             error,
             read_finished,
-            verified_range: Cell::new((bounds.start_position, bounds.start_position)),
+            verified_position_range: Cell::new((bounds.start_position, bounds.start_position)),
         }
     }
 
@@ -102,23 +102,23 @@ impl<S: SharedBytes> ReadWindow<S> {
     /// Whether the batch at `range` has been verified. The caller must know that a batch begins
     /// there.
     pub(crate) fn is_verified(&self, range: &Range<u64>) -> bool {
-        let (from, to) = self.verified_range.get();
+        let (from, to) = self.verified_position_range.get();
         from <= range.start && range.end <= to
     }
 
     /// Records that the batch at `range` has been verified.
     pub(crate) fn mark_verified(&self, range: Range<u64>) {
-        let (from, to) = self.verified_range.get();
+        let (from, to) = self.verified_position_range.get();
         if range.start == to {
-            self.verified_range.set((from, range.end));
+            self.verified_position_range.set((from, range.end));
         } else if from == to {
-            self.verified_range.set((range.start, range.end));
+            self.verified_position_range.set((range.start, range.end));
         }
     }
 
     /// Reads the window, calls `on_completion`, and then wakes the waiting readers. They are woken
     /// even if the task is dropped. Returns the number of bytes read, or 0 after an error.
-    pub(crate) async fn read<F: File<Bytes = S>>(
+    pub(crate) async fn fill_from_file<F: File<Bytes = S>>(
         self: Rc<Self>,
         file: Rc<F>,
         on_completion: impl FnOnce(),
@@ -158,7 +158,7 @@ impl<S> Drop for WakeReadersOnDrop<'_, S> {
 mod tests {
     use super::*;
 
-    fn window(from: u64, to: u64, written_end: u64, bytes: usize) -> ReadWindow<Rc<[u8]>> {
+    fn filled_window(from: u64, to: u64, written_end: u64, bytes: usize) -> ReadWindow<Rc<[u8]>> {
         let window = ReadWindow::new(
             WindowBounds { start_position: from, end_position: to, ends_at_batch_boundary: true },
             written_end,
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn a_window_covers_whole_blocks_but_serves_only_written_bytes() {
-        let whole = window(5_000, 20_000, u64::MAX, 16 << 10);
+        let whole = filled_window(5_000, 20_000, u64::MAX, 16 << 10);
         assert_eq!(
             (whole.buffer_file_position(), whole.len(), whole.memory_bytes()),
             (4_096, 16 << 10, 16 << 10)
@@ -187,12 +187,12 @@ mod tests {
             assert_eq!(whole.covers(position, len), expected, "{len} at {position}");
         }
         // The last block is written up to 20,000 only.
-        let active = window(5_000, 20_000, 20_000, 16 << 10);
+        let active = filled_window(5_000, 20_000, 20_000, 16 << 10);
         assert_eq!(active.buffer_range_from(&active.bytes().unwrap(), 19_000), 14_904..15_904);
         assert!(active.covers(19_000, 1_000) && !active.covers(19_000, 1_001));
         // The file was shorter than the read. The window still covers longer ranges, and the reader
         // notices the short buffer.
-        let short = window(5_000, 20_000, u64::MAX, 5_000);
+        let short = filled_window(5_000, 20_000, u64::MAX, 5_000);
         assert!(short.covers(6_000, 1_000_000));
         assert_eq!(short.buffer_range_from(&short.bytes().unwrap(), 6_000), 1_904..5_000);
         assert_eq!(short.buffer_range_from(&short.bytes().unwrap(), 12_000), 5_000..5_000);
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn only_a_contiguous_run_of_batches_counts_as_verified() {
-        let window = window(100, 20_000, u64::MAX, 20 << 10);
+        let window = filled_window(100, 20_000, u64::MAX, 20 << 10);
         window.mark_verified(300..400);
         assert!(!window.is_verified(&(100..300)) && window.is_verified(&(300..400)));
         window.mark_verified(500..600);

@@ -5,7 +5,7 @@
 #[derive(Default)]
 pub(super) struct SequentialReaderCounter {
     last_wall_clock_second: u64,
-    tick: u64,
+    current_tick: u64,
     readers_this_tick: usize,
     readers_previous_tick: usize,
 }
@@ -17,11 +17,11 @@ impl SequentialReaderCounter {
         let passed =
             std::mem::replace(&mut self.last_wall_clock_second, second).abs_diff(second).min(60);
         if passed > 0 {
-            self.tick += passed;
+            self.current_tick += passed;
             self.readers_previous_tick =
                 std::mem::take(&mut self.readers_this_tick) >> (passed - 1);
         }
-        self.tick
+        self.current_tick
     }
 
     /// Counts a reader's first poll in this tick.
@@ -29,11 +29,11 @@ impl SequentialReaderCounter {
         self.readers_this_tick += 1;
     }
 
-    pub(super) fn tick(&self) -> u64 {
-        self.tick
+    pub(super) fn current_tick(&self) -> u64 {
+        self.current_tick
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub(super) fn recent_reader_count(&self) -> usize {
         self.readers_this_tick.max(self.readers_previous_tick).max(1)
     }
 }

@@ -61,7 +61,7 @@ impl<S: SharedBytes> WindowCache<S> {
     }
 
     /// The memory that all windows occupy, in bytes.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.bytes_by_usage_state.iter().sum()
     }
 
@@ -250,7 +250,7 @@ mod tests {
             [(); 5].map(|()| evict_and_get_start(&mut windows).unwrap() >> 12),
             [3, 4, 2, 1, 0]
         );
-        assert_eq!((windows.bytes(), evict_and_get_start(&mut windows)), (0, None));
+        assert_eq!((windows.memory_bytes(), evict_and_get_start(&mut windows)), (0, None));
     }
 
     #[test]
@@ -283,7 +283,10 @@ mod tests {
         let again =
             Rc::new(ReadWindow::new(WindowBounds { end_position: 8_192, ..bounds }, u64::MAX));
         let before = windows.insert(2, 0, &again, WindowUsageState::Consumed).unwrap();
-        assert_eq!((before.bounds.end_position, windows.bytes()), (4_096, 3 * 4_096 + 8_192));
+        assert_eq!(
+            (before.bounds.end_position, windows.memory_bytes()),
+            (4_096, 3 * 4_096 + 8_192)
+        );
         assert!(windows.remove(2, 0, &before).is_none(), "not the one that is kept");
         assert_eq!(windows.remove_segments_below(1, 20).len(), 2);
         assert!(
@@ -292,6 +295,9 @@ mod tests {
         );
         assert_eq!(windows.remove_segments_below(1, u64::MAX).len(), 1);
         assert!(windows.remove(2, 0, &again).is_some());
-        assert_eq!((windows.bytes(), windows.bytes_in_state(WindowUsageState::ReadAhead)), (0, 0));
+        assert_eq!(
+            (windows.memory_bytes(), windows.bytes_in_state(WindowUsageState::ReadAhead)),
+            (0, 0)
+        );
     }
 }

@@ -104,9 +104,10 @@ impl Segments {
             .min(self.active_base_offset())
     }
 
-    /// Drops the segments below `first`, and returns their first offsets.
-    pub(crate) fn trim(&mut self, first: u64) -> Vec<u64> {
-        let index = self.index_of(first).expect("the first segment that is kept is there");
+    /// Drops the segments below `first_kept_offset`, and returns their first offsets.
+    pub(crate) fn take_segments_below(&mut self, first_kept_offset: u64) -> Vec<u64> {
+        let index =
+            self.index_of(first_kept_offset).expect("the first segment that is kept is there");
         self.list.drain(..index).map(|segment| segment.first_offset).collect()
     }
 
@@ -183,7 +184,7 @@ mod tests {
         for (up_to, first) in rows {
             assert_eq!(segments.start_offset_after_trim(up_to), first, "up to {up_to}");
         }
-        assert_eq!(segments.trim(20), [10]);
+        assert_eq!(segments.take_segments_below(20), [10]);
         assert_eq!((segments.first_base_offset(), segments.active_base_offset()), (20, 40));
     }
 }

@@ -27,7 +27,7 @@ const ENTRY_COST_BYTES_MIN: u64 = 16 << 10;
 const FETCH_BYTES_PER_READER_MIN: u64 = 64 << 10;
 
 /// The partition's incarnation, whether the entry is an index, and the entry's first offset.
-pub(crate) type CacheKey = (u64, bool, u64);
+pub(crate) type IncarnationIsIndexOffsetKey = (u64, bool, u64);
 
 /// The result of a fetch from the object store.
 pub(crate) enum FetchedContent {
@@ -53,7 +53,7 @@ pub(crate) struct FetchedBatch {
     pub(crate) base_offset: u64,
     pub(crate) timestamp: u64,
     pub(crate) message_count: u32,
-    pub(crate) position: u32,
+    pub(crate) position_in_buffer: u32,
     pub(crate) len: u32,
 }
 
@@ -147,7 +147,7 @@ impl CacheEntry {
 }
 
 pub(crate) struct RemoteCache {
-    entries: RefCell<BTreeMap<CacheKey, Rc<CacheEntry>>>,
+    entries: RefCell<BTreeMap<IncarnationIsIndexOffsetKey, Rc<CacheEntry>>>,
     limit_bytes: u64,
 }
 
@@ -156,7 +156,7 @@ impl RemoteCache {
         RemoteCache { entries: RefCell::default(), limit_bytes: limit as u64 }
     }
 
-    pub(super) fn bytes(&self) -> u64 {
+    pub(super) fn used_bytes(&self) -> u64 {
         self.entries.borrow().values().map(|entry| entry.cost_bytes.get()).sum()
     }
 
@@ -164,7 +164,7 @@ impl RemoteCache {
     /// or batches).
     pub(crate) fn entry_containing_offset(
         &self,
-        key: CacheKey,
+        key: IncarnationIsIndexOffsetKey,
         now_us: u64,
     ) -> Option<Rc<CacheEntry>> {
         let mut entries = self.entries.borrow_mut();
@@ -183,7 +183,7 @@ impl RemoteCache {
     }
 
     /// Returns the first offset of the next entry after `key`, for the same partition and kind.
-    pub(super) fn next_cached_offset(&self, key: CacheKey) -> Option<u64> {
+    pub(super) fn next_cached_offset(&self, key: IncarnationIsIndexOffsetKey) -> Option<u64> {
         let range = (key.0, key.1, key.2 + 1)..=(key.0, key.1, u64::MAX);
         self.entries.borrow().range(range).next().map(|(key, _)| key.2)
     }
@@ -199,12 +199,12 @@ impl RemoteCache {
     /// there is currently no space.
     pub(super) fn reserve_entry_for_fetch(
         &self,
-        key: CacheKey,
+        key: IncarnationIsIndexOffsetKey,
         (end_offset, len, sequential_bytes): (u64, u64, u64),
         is_read_ahead: bool,
         now_us: u64,
     ) -> Option<Rc<CacheEntry>> {
-        let mut bytes = self.bytes();
+        let mut bytes = self.used_bytes();
         let (mut entries, cost) = (self.entries.borrow_mut(), len.max(ENTRY_COST_BYTES_MIN));
         let is_protected = |entry: &CacheEntry| match is_read_ahead {
             true => entry.is_still_needed(now_us),

@@ -90,7 +90,7 @@ impl<P: Platform> Tier<P> {
             // A small segment is fetched whole, without its index.
             true => (segment.base..segment.end, 0..segment.bytes, None),
             false => self.with_index(object, is_read_ahead, |index| {
-                choose_range_to_fetch(index, &segment, offset, wanted.min(share), cached)
+                offsets_and_positions_to_fetch(index, &segment, offset, wanted.min(share), cached)
             })?,
         };
         let extent = (offsets.end, positions.end - positions.start, sequential_bytes);
@@ -219,7 +219,7 @@ impl<P: Platform> Tier<P> {
                     base_offset: header.base_offset,
                     timestamp: header.base_timestamp,
                     message_count: header.message_count,
-                    position: (position - positions.start) as u32,
+                    position_in_buffer: (position - positions.start) as u32,
                     len: header.batch_length as u32,
                 }),
                 Found::Lost(range) => lost.push(range),
@@ -343,17 +343,18 @@ impl<P: Platform> Tier<P> {
 }
 
 /// Returns the offsets, positions and index entries of a range of about `len` bytes that contains
-/// `offset`. The range ends no later than `cached`, the next offset that is already in the cache.
-fn choose_range_to_fetch(
+/// `offset`. The range ends no later than `next_cached_offset`, the next offset that is already in the cache.
+fn offsets_and_positions_to_fetch(
     index: &[IndexEntry],
     segment: &RemoteSegment,
     offset: u64,
     len: u64,
-    cached: u64,
+    next_cached_offset: u64,
 ) -> (Range<u64>, Range<u64>, Option<Vec<IndexEntry>>) {
     let (before, after) = index.split_at(index.partition_point(|e| e.base_offset <= offset));
     let (first, from) = before.last().map_or((segment.base, 0), |e| (e.base_offset, e.position));
-    let inside = after.partition_point(|e| e.position < from + len && e.base_offset < cached);
+    let inside =
+        after.partition_point(|e| e.position < from + len && e.base_offset < next_cached_offset);
     let (end, to) =
         after.get(inside).map_or((segment.end, segment.bytes), |e| (e.base_offset, e.position));
     // Limit the length, because two entries can be far apart if the segment is damaged.

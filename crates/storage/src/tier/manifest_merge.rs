@@ -2,13 +2,13 @@
 
 use corelog_format::tier::{Fork, RemoteManifest, RemoteSegment};
 
-use super::manifest_rebuild::upload_id;
+use super::manifest_rebuild::generation_attempt_and_offset;
 
 /// A sealed segment with local files.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LocalSegment {
-    pub(crate) base: u64,
-    pub(crate) end: u64,
+    pub(crate) base_offset: u64,
+    pub(crate) end_offset: u64,
     pub(crate) bytes: Option<u64>,
     /// The timestamp of the last batch, if that batch is readable and was not adopted from another
     /// server.
@@ -27,22 +27,23 @@ pub(crate) struct LocalLog {
 
 impl LocalLog {
     pub(crate) fn segment_containing(&self, offset: u64) -> Option<&LocalSegment> {
-        let file = self.sealed.get(self.sealed.partition_point(|file| file.end <= offset));
-        file.filter(|file| file.base <= offset)
+        let file = self.sealed.get(self.sealed.partition_point(|file| file.end_offset <= offset));
+        file.filter(|file| file.base_offset <= offset)
     }
 
     /// Whether a local file continues after the last batch of the remote `segment`.
     pub(crate) fn has_file_extending_beyond(&self, segment: &RemoteSegment) -> bool {
         self.segment_containing(segment.end - 1).is_some_and(|file| {
-            let is_longer = file.base == segment.base && file.bytes > Some(segment.bytes);
-            file.end > segment.end && (!file.has_damaged_end || is_longer)
+            let is_longer = file.base_offset == segment.base && file.bytes > Some(segment.bytes);
+            file.end_offset > segment.end && (!file.has_damaged_end || is_longer)
         })
     }
 
     /// True if a file has the offsets, the length and the last timestamp of `segment`.
     pub(crate) fn has_matching_file(&self, segment: &RemoteSegment) -> bool {
         self.segment_containing(segment.base).is_some_and(|file| {
-            (file.base, file.end, file.bytes) == (segment.base, segment.end, Some(segment.bytes))
+            (file.base_offset, file.end_offset, file.bytes)
+                == (segment.base, segment.end, Some(segment.bytes))
                 && (segment.is_damaged
                     || file.last_timestamp.is_none_or(|last| last == segment.last_timestamp))
         })
@@ -57,7 +58,9 @@ pub(crate) fn union_of_manifests(
 ) -> Vec<RemoteSegment> {
     let is_replaced = |segment: &RemoteSegment, other: &RemoteManifest| {
         let mut overlapping = other.from(segment.base).iter().take_while(|s| s.base < segment.end);
-        overlapping.any(|other| upload_id(other) > upload_id(segment))
+        overlapping.any(|other| {
+            generation_attempt_and_offset(other) > generation_attempt_and_offset(segment)
+        })
     };
     let start = in_bucket.start.max(local_copy.start);
     let ours = local_copy.from(start).iter().filter(|segment| !is_replaced(segment, in_bucket));
@@ -78,7 +81,7 @@ pub(crate) fn merge_manifests_with_local_log(
     local_copy: &RemoteManifest,
     local: &LocalLog,
 ) -> Result<Vec<RemoteSegment>, u64> {
-    let first = local.sealed.first().map_or(local.active_base, |first| first.base);
+    let first = local.sealed.first().map_or(local.active_base, |first| first.base_offset);
     if in_bucket.is_ended || in_bucket.start > first {
         return Err(first);
     }
@@ -121,15 +124,15 @@ mod tests {
 
     fn local_segment(base: u64) -> LocalSegment {
         LocalSegment {
-            base,
-            end: base + 10,
+            base_offset: base,
+            end_offset: base + 10,
             bytes: Some(100),
             last_timestamp: Some(base + 9),
             has_damaged_end: false,
         }
     }
 
-    fn manifest(bases: &[u64]) -> RemoteManifest {
+    fn manifest_with_segments(bases: &[u64]) -> RemoteManifest {
         let segments = bases.iter().copied().map(remote_segment).collect();
         RemoteManifest { segments, ..RemoteManifest::default() }
     }
@@ -141,10 +144,14 @@ mod tests {
     ) -> Result<Vec<u64>, u64> {
         let local = LocalLog {
             sealed: sealed.into(),
-            active_base: sealed.last().unwrap().end,
+            active_base: sealed.last().unwrap().end_offset,
             forks: vec![],
         };
-        let merged = merge_manifests_with_local_log(&manifest(stored), &manifest(known), &local)?;
+        let merged = merge_manifests_with_local_log(
+            &manifest_with_segments(stored),
+            &manifest_with_segments(known),
+            &local,
+        )?;
         Ok(merged.iter().map(|segment| segment.base).collect())
     }
 
@@ -171,16 +178,19 @@ mod tests {
         assert_eq!(merged_bases(&[0, 10], &[0], &[other]), Err(10));
         assert_eq!(merged_bases(&[0, 10], &[], &[local_segment(0)]), Err(10));
         let local = LocalLog { sealed: vec![local_segment(0)], active_base: 10, forks: vec![] };
-        let trimmed = RemoteManifest { start: 10, ..manifest(&[]) };
-        assert_eq!(merge_manifests_with_local_log(&trimmed, &manifest(&[]), &local), Err(0));
+        let trimmed = RemoteManifest { start: 10, ..manifest_with_segments(&[]) };
+        assert_eq!(
+            merge_manifests_with_local_log(&trimmed, &manifest_with_segments(&[]), &local),
+            Err(0)
+        );
     }
 
     #[test]
     fn an_uploaded_segment_stays_listed_if_its_file_is_lost_but_not_if_it_has_grown() {
-        let before_gap = LocalSegment { end: 20, has_damaged_end: true, ..local_segment(0) };
+        let before_gap = LocalSegment { end_offset: 20, has_damaged_end: true, ..local_segment(0) };
         assert_eq!(merged_bases(&[0, 10], &[], &[before_gap]), Ok(vec![0, 10]));
         assert_eq!(merged_bases(&[0, 10], &[0, 10], &[before_gap]), Ok(vec![0, 10]));
-        let grown = LocalSegment { end: 25, bytes: Some(150), ..local_segment(10) };
+        let grown = LocalSegment { end_offset: 25, bytes: Some(150), ..local_segment(10) };
         assert_eq!(merged_bases(&[0, 10], &[0, 10], &[grown]), Ok(vec![0]));
         assert_eq!(merged_bases(&[0, 10], &[0, 10], &[local_segment(0)]), Ok(vec![0]));
     }

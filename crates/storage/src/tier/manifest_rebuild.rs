@@ -61,7 +61,7 @@ pub async fn recorded_gaps(
 ) -> Result<Vec<Range<u64>>, TierError> {
     Ok(ObjectListing::load(store, incarnation)
         .await?
-        .accepted_loss_markers()
+        .loss_marker_keys_and_offsets()
         .map(|(_, gap)| gap)
         .collect())
 }
@@ -96,7 +96,7 @@ impl ObjectListing {
                 }
             }
         }
-        preserved_segments.sort_unstable_by_key(upload_id);
+        preserved_segments.sort_unstable_by_key(generation_attempt_and_offset);
         let restores = objects.keys().filter_map(|key| parse_restore_key(key)).collect();
         Ok(ObjectListing {
             incarnation,
@@ -129,7 +129,7 @@ impl ObjectListing {
         self.object_len_by_key.contains_key(&segment.key(self.incarnation, FileKind::Index))
     }
 
-    pub(crate) fn accepted_loss_markers(&self) -> impl Iterator<Item = (&str, Range<u64>)> {
+    pub(crate) fn loss_marker_keys_and_offsets(&self) -> impl Iterator<Item = (&str, Range<u64>)> {
         self.object_len_by_key
             .keys()
             .filter_map(|key| Some((&**key, parse_gap_file_name(key.split_once('/')?.1)?)))
@@ -144,7 +144,10 @@ impl ObjectListing {
                 <= self.max_generation_of_damaged_former_manifests
                 || self
                     .former_history_segments
-                    .binary_search_by_key(&upload_id(&segment), upload_id)
+                    .binary_search_by_key(
+                        &generation_attempt_and_offset(&segment),
+                        generation_attempt_and_offset,
+                    )
                     .is_ok();
             (!is_preserved).then_some((&**key, RemoteSegment { bytes, ..segment }, kind))
         })
@@ -160,7 +163,9 @@ impl ObjectListing {
                 && !self.is_abandoned_by_restore(log)
         });
         let mut logs: Vec<RemoteSegment> = logs.map(|(_, log, _)| log).collect();
-        logs.sort_unstable_by_key(|log| (log.base, !self.has_index(log), Reverse(upload_id(log))));
+        logs.sort_unstable_by_key(|log| {
+            (log.base, !self.has_index(log), Reverse(generation_attempt_and_offset(log)))
+        });
         logs
     }
 
@@ -213,7 +218,8 @@ impl ObjectListing {
             let listed = manifest.segments[at];
             let other =
                 RemoteSegment { generation: log.generation, attempt: log.attempt, ..listed };
-            if (upload_id(&other) > upload_id(&listed) || !self.has_complete_log_object(&listed))
+            if (generation_attempt_and_offset(&other) > generation_attempt_and_offset(&listed)
+                || !self.has_complete_log_object(&listed))
                 && !self.is_intact(store, listed).await?
                 && self.is_intact(store, other).await?
             {
@@ -304,6 +310,6 @@ impl FetchedManifest {
 
 /// The generation, attempt and first offset that make up a segment's object keys. A later upload of
 /// the same segment compares higher.
-pub(crate) fn upload_id(segment: &RemoteSegment) -> (u64, u64, u64) {
+pub(crate) fn generation_attempt_and_offset(segment: &RemoteSegment) -> (u64, u64, u64) {
     (segment.generation, segment.attempt, segment.base)
 }

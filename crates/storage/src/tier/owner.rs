@@ -59,7 +59,7 @@ pub(crate) enum BucketRole {
 
 impl Ownership {
     pub(crate) fn role(&self, incarnation: u64) -> BucketRole {
-        match self.generation(incarnation) {
+        match self.generation_if_writable(incarnation) {
             Some(_) => BucketRole::Owner,
             None if self.is_read_only.load(Ordering::Acquire) => BucketRole::ReadOnly,
             None if self.is_fenced() => BucketRole::Fenced,
@@ -74,7 +74,7 @@ impl Ownership {
 
     /// The generation under which `incarnation` writes to the bucket, or `None` if it may not
     /// write.
-    pub(crate) fn generation(&self, incarnation: u64) -> Option<u64> {
+    pub(crate) fn generation_if_writable(&self, incarnation: u64) -> Option<u64> {
         let is_listed = incarnation < self.first_incarnation_not_in_catalog.load(Ordering::Acquire);
         (is_listed && !self.is_fenced()).then(|| self.generation.load(Ordering::Acquire))
     }
@@ -180,13 +180,13 @@ impl Bucket {
         let Some((catalog, version)) = read_catalog(&*self.store).await? else {
             return if self.owner.is_claimed { Err(TierError::NoCatalog) } else { Ok(None) };
         };
-        if !self.owns(&catalog) {
+        if !self.is_current_owner_of(&catalog) {
             return Err(self.ownership.mark_self_fenced());
         }
         Ok(Some((catalog, version)))
     }
 
-    fn owns(&self, catalog: &RemoteCatalog) -> bool {
+    fn is_current_owner_of(&self, catalog: &RemoteCatalog) -> bool {
         let is_overtaken = self.generation != 0 && catalog.generation > self.generation;
         catalog.owner == self.owner.id && catalog.sequence <= self.owner.sequence && !is_overtaken
     }
@@ -210,7 +210,7 @@ impl Bucket {
         let (bytes, version) = found(self.store.get(CATALOG_KEY).await)?.unzip();
         let held = self.last_held_generation.max(generation);
         let refusal = match bytes.map(|bytes| RemoteCatalog::decode(&bytes)) {
-            Some(Ok(catalog)) if self.owns(&catalog) => {
+            Some(Ok(catalog)) if self.is_current_owner_of(&catalog) => {
                 let may_be_older = held == 0 || catalog.generation < held;
                 let held = held.max(catalog.generation);
                 if may_be_older && self.newest_generation(partitions).await? > Some(held) {
@@ -279,8 +279,10 @@ impl Bucket {
     ) -> Result<Option<u64>, TierError> {
         let mut newest = None;
         for partitions in partitions.chunks(CONCURRENT_READS) {
-            for read in
-                join_all(partitions.iter().map(|p| self.manifest_generation(p.incarnation))).await
+            for read in join_all(
+                partitions.iter().map(|p| self.manifest_generation_and_version(p.incarnation)),
+            )
+            .await
             {
                 newest = newest.max(read?.0);
             }
@@ -290,7 +292,7 @@ impl Bucket {
 
     /// Returns the generation of a partition's manifest if it is valid, and the object's version if
     /// it exists.
-    async fn manifest_generation(
+    async fn manifest_generation_and_version(
         &self,
         incarnation: u64,
     ) -> Result<(Option<u64>, Option<Version>), TierError> {
@@ -452,7 +454,7 @@ impl Bucket {
         incarnation: u64,
     ) -> Result<Result<Version, StoreError>, TierError> {
         let ((writer, version), generation) =
-            (self.manifest_generation(incarnation).await?, self.last_held_generation);
+            (self.manifest_generation_and_version(incarnation).await?, self.last_held_generation);
         if writer > Some(generation) {
             return Err(self.ownership.mark_self_fenced());
         }

@@ -102,7 +102,7 @@ impl<P: Platform> Tier<P> {
 
     /// Rebuilds the index from the log if the index object is missing or damaged. Returns true if
     /// it uploaded a rebuilt index.
-    pub(crate) async fn repair_index(
+    pub(crate) async fn repair_index_if_damaged(
         &self,
         object: SegmentObject,
         pace: &impl AsyncFn(u64) -> Result<(), IoError>,

@@ -17,7 +17,7 @@ pub(crate) struct RemoteLog {
     /// compared with its object.
     pub(crate) evicted_segments_with_local_file: RefCell<BTreeSet<u64>>,
     /// The published segments whose objects must be verified or repaired, by first offset.
-    pub(crate) possibly_damaged_segments: RefCell<BTreeMap<u64, DamageState>>,
+    pub(crate) damage_state_by_segment_offset: RefCell<BTreeMap<u64, DamageState>>,
     /// A timestamp that a poll searched for, and an offset below which all batches are older than
     /// it. A non-blocking poll resumes its search through unordered timestamps from that offset.
     pub(crate) time_search_target_and_resume_offset: Cell<(u64, u64)>,
@@ -63,7 +63,7 @@ impl RemoteLog {
             local_start_offset: Cell::new(local_start),
             manifest_freshness: Cell::new(ManifestFreshness::UnreconciledLocalCopy),
             evicted_segments_with_local_file: RefCell::new(evicted_with_file),
-            possibly_damaged_segments: RefCell::default(),
+            damage_state_by_segment_offset: RefCell::default(),
             time_search_target_and_resume_offset: Cell::default(),
         }
     }
@@ -155,7 +155,7 @@ impl RemoteLog {
     }
 
     pub(crate) fn escalate_damage_state(&self, base: u64, to: DamageState) {
-        self.possibly_damaged_segments
+        self.damage_state_by_segment_offset
             .borrow_mut()
             .entry(base)
             .and_modify(|it| *it = to.max(*it))
@@ -166,7 +166,7 @@ impl RemoteLog {
     /// damaged object.
     pub(crate) fn request_object_repair_retry(&self, offset: u64) {
         let (manifest, mut suspects) =
-            (self.manifest.borrow(), self.possibly_damaged_segments.borrow_mut());
+            (self.manifest.borrow(), self.damage_state_by_segment_offset.borrow_mut());
         if let Some(segment) =
             manifest.holding(offset).filter(|s| s.is_damaged || suspects.contains_key(&s.base))
         {

@@ -45,7 +45,7 @@ impl TierJob {
 pub(crate) trait TieredPartition {
     /// Queues the jobs that are due, and adds to the gauges in `stats`. Returns false once the
     /// partition is closed.
-    fn queue_due_jobs(self: Rc<Self>, stats: &mut TierStats) -> bool;
+    fn queue_due_jobs_and_check_open(self: Rc<Self>, stats: &mut TierStats) -> bool;
 
     /// Does one bounded round of `job`.
     fn run_job(self: Rc<Self>, job: TierJob) -> Pin<Box<dyn Future<Output = ()>>>;
@@ -60,7 +60,7 @@ pub(crate) struct JobScheduler {
 #[derive(Default)]
 struct JobQueue {
     waiting: RefCell<VecDeque<Weak<dyn TieredPartition>>>,
-    workers: Cell<usize>,
+    running_worker_count: Cell<usize>,
 }
 
 impl JobScheduler {
@@ -74,7 +74,7 @@ struct WorkerCountGuard<P: Platform>(Rc<Tier<P>>, TierJob);
 
 impl<P: Platform> Drop for WorkerCountGuard<P> {
     fn drop(&mut self) {
-        self.0.job_scheduler.queues[self.1 as usize].workers.update(|count| count - 1);
+        self.0.job_scheduler.queues[self.1 as usize].running_worker_count.update(|count| count - 1);
     }
 }
 
@@ -91,10 +91,10 @@ impl<P: Platform> Tier<P> {
         } else {
             1
         };
-        if queue.workers.get() >= (WORKERS_PER_JOB_KIND / sharing).max(1) {
+        if queue.running_worker_count.get() >= (WORKERS_PER_JOB_KIND / sharing).max(1) {
             return;
         }
-        queue.workers.update(|count| count + 1);
+        queue.running_worker_count.update(|count| count + 1);
         let (tier, worker) = (Rc::clone(self), WorkerCountGuard(Rc::clone(self), job));
         let work = async move {
             let next = || tier.job_scheduler.queues[job as usize].waiting.borrow_mut().pop_front();
@@ -129,7 +129,9 @@ impl<P: Platform> Tier<P> {
             (&self.job_scheduler.partitions, TierStats::default(), 0);
         for checked in 1_usize.. {
             let Some(partition) = partitions.borrow().get(at).map(Weak::upgrade) else { break };
-            match partition.is_some_and(|partition| partition.queue_due_jobs(&mut sum)) {
+            match partition
+                .is_some_and(|partition| partition.queue_due_jobs_and_check_open(&mut sum))
+            {
                 true => at += 1,
                 false => drop(partitions.borrow_mut().swap_remove(at)),
             }

@@ -154,7 +154,7 @@ impl Launcher {
     #[track_caller]
     pub fn try_start(&self) -> Result<Process, ExitedProcess> {
         let process = self.spawn();
-        if process.await_listening() { Ok(process) } else { Err(process.wait()) }
+        if process.try_await_listening() { Ok(process) } else { Err(process.wait()) }
     }
 
     /// Runs the program and waits for it to exit.

@@ -79,14 +79,14 @@ impl Process {
     /// The address for clients, once the broker has printed it.
     #[track_caller]
     pub fn listen_address(&self) -> SocketAddr {
-        self.await_listening();
+        self.try_await_listening();
         self.printed_address("listening on ").expect("the broker has started")
     }
 
     /// The endpoint of `--metrics`, once the broker has printed it.
     #[track_caller]
     pub fn http(&self) -> BrokerHttpClient {
-        self.await_listening();
+        self.try_await_listening();
         BrokerHttpClient(
             self.printed_address("metrics on ").expect("the broker has started with --metrics"),
         )
@@ -94,7 +94,7 @@ impl Process {
 
     /// Returns false if the program exits without listening.
     #[track_caller]
-    pub(super) fn await_listening(&self) -> bool {
+    pub(super) fn try_await_listening(&self) -> bool {
         let observe = || (self.has_exited(), self.printed_address("listening on "));
         let seen = until("the broker listens", observe, |(exited, at)| *exited || at.is_some());
         seen.1.is_some()

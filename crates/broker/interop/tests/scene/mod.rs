@@ -121,7 +121,7 @@ pub enum ClientRoute {
 /// A cluster with one client for each kind of request.
 pub struct FailoverFixture {
     pub cluster: Cluster,
-    pub leader: usize,
+    pub leader_index: usize,
     /// The address that the clients were given.
     pub seed_endpoint: Endpoint,
     clients: Vec<IggyClient>,
@@ -155,7 +155,7 @@ impl FailoverFixture {
         let (seed, clients) = (cluster.endpoint(leader), Vec::new());
         let mut fixture = FailoverFixture {
             cluster,
-            leader,
+            leader_index: leader,
             seed_endpoint: seed,
             clients,
             isolated,
@@ -212,13 +212,13 @@ impl FailoverFixture {
     }
 
     pub fn isolate_leader(&self) {
-        let members = self.cluster.status(self.leader).unwrap();
+        let members = self.cluster.status(self.leader_index).unwrap();
         let id = members.iter().find(|member| member.role == "leader").unwrap().id;
-        *self.isolated.lock().unwrap() = Some((self.leader, id));
+        *self.isolated.lock().unwrap() = Some((self.leader_index, id));
     }
 
     pub fn freeze_leader(&self) {
-        self.cluster.nodes[self.leader].signal(Signal::STOP);
+        self.cluster.nodes[self.leader_index].signal(Signal::STOP);
     }
 
     pub async fn assert_clients_resume_within(&self, seconds: u64, what: &str) {

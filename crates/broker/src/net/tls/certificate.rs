@@ -19,7 +19,7 @@ use super::validity::Validity;
 use crate::log::EventLogger;
 
 /// The hashes of the certificate file and the key file. `None` for a file that cannot be read.
-pub(super) type PemFileHashes = [Option<u64>; 2];
+pub(super) type CertificateAndKeyFileHashes = [Option<u64>; 2];
 
 /// The maximum size of a PEM file, far more than any chain needs.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -50,7 +50,7 @@ struct LoadedCertificate {
     /// reject such a server certificate, but other clients accept it.
     is_ca_certificate: bool,
     validity: Validity,
-    file_hashes: PemFileHashes,
+    file_hashes: CertificateAndKeyFileHashes,
 }
 
 impl Certificate {
@@ -108,8 +108,9 @@ impl Certificate {
 
     /// Returns the hashes of the two PEM files, if they differ from those of the loaded certificate
     /// and key.
-    pub(super) fn file_hashes_if_changed(&self) -> Option<PemFileHashes> {
-        let found = hash_pem_files([&read(&self.chain_path), &read(&self.key_path)]);
+    pub(super) fn file_hashes_if_changed(&self) -> Option<CertificateAndKeyFileHashes> {
+        let found =
+            hash_pem_files([&read_pem_file(&self.chain_path), &read_pem_file(&self.key_path)]);
         (found != self.current.load().file_hashes).then_some(found)
     }
 
@@ -122,7 +123,7 @@ impl Certificate {
     }
 }
 
-fn hash_pem_files(files: [&Result<Vec<u8>, String>; 2]) -> PemFileHashes {
+fn hash_pem_files(files: [&Result<Vec<u8>, String>; 2]) -> CertificateAndKeyFileHashes {
     files.map(|file| file.as_deref().ok().map(xxh3))
 }
 
@@ -134,11 +135,11 @@ fn load(chain_path: &Path, key_path: &Path) -> Result<LoadedCertificate, TlsErro
     let mut provider = rustls::crypto::aws_lc_rs::default_provider();
     // Prefer AES-128, the fastest suite on CPUs with AES instructions. Clients list AES-256 first.
     provider.cipher_suites.sort_by_key(|it| it.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
-    let (chain, key) = (read(chain_path), read(key_path));
+    let (chain, key) = (read_pem_file(chain_path), read_pem_file(key_path));
     let file_hashes = hash_pem_files([&chain, &key]);
     let chain =
         chain.and_then(|text| parse_chain(&text)).map_err(failed("tls_cert", chain_path))?;
-    let is_ca_certificate = validate_leaf_and_detect_ca(&chain[0], &provider)
+    let is_ca_certificate = validate_leaf_and_check_is_ca(&chain[0], &provider)
         .map_err(failed("tls_cert", chain_path))?;
     let validity =
         Validity::from_chain(&chain, &provider).map_err(failed("tls_cert", chain_path))?;
@@ -201,7 +202,7 @@ fn describe_pem_error(error: &pem::Error) -> String {
 }
 
 /// Reads a PEM file, and strips any byte order mark.
-fn read(path: &Path) -> Result<Vec<u8>, String> {
+fn read_pem_file(path: &Path) -> Result<Vec<u8>, String> {
     let read = || {
         let metadata = fs::metadata(path)?;
         if !metadata.is_file() || metadata.len() > FILE_BYTES_MAX {
@@ -216,7 +217,7 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
 
 /// Runs the checks of a client that do not depend on the issuer. Returns true if `certificate` is a
 /// CA certificate.
-fn validate_leaf_and_detect_ca(
+fn validate_leaf_and_check_is_ca(
     certificate: &CertificateDer<'_>,
     provider: &CryptoProvider,
 ) -> Result<bool, String> {

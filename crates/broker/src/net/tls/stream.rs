@@ -14,7 +14,7 @@ const CIPHERTEXT_BUFFER_BYTES_MAX: usize = 64 << 10;
 pub(in crate::net) struct TlsStream {
     connection: ServerConnection,
     /// Received ciphertext, which has been processed up to `ciphertext_bytes_consumed`.
-    ciphertext: Vec<u8>,
+    received_ciphertext: Vec<u8>,
     ciphertext_bytes_consumed: usize,
 }
 
@@ -22,7 +22,7 @@ impl TlsStream {
     pub(in crate::net) fn new(config: Arc<ServerConfig>) -> io::Result<TlsStream> {
         let mut connection = ServerConnection::new(config).map_err(io::Error::other)?;
         connection.set_buffer_limit(Some(CIPHERTEXT_BUFFER_BYTES_MAX));
-        Ok(TlsStream { connection, ciphertext: Vec::new(), ciphertext_bytes_consumed: 0 })
+        Ok(TlsStream { connection, received_ciphertext: Vec::new(), ciphertext_bytes_consumed: 0 })
     }
 
     pub(in crate::net) fn is_handshaking(&self) -> bool {
@@ -32,29 +32,29 @@ impl TlsStream {
     /// Returns an empty buffer for the ciphertext of about `plaintext_len` bytes. The previous
     /// buffer must be fully consumed.
     pub(in crate::net) fn prepare_receive_buffer(&mut self, plaintext_len: usize) -> &mut Vec<u8> {
-        debug_assert_eq!(self.ciphertext_bytes_consumed, self.ciphertext.len());
+        debug_assert_eq!(self.ciphertext_bytes_consumed, self.received_ciphertext.len());
         // TLS records add about 0.2 % overhead. Resize the buffer each time, so that an idle
         // connection does not keep a large one.
         let len = (plaintext_len + plaintext_len / 256)
             .next_multiple_of(RECEIVE_CHUNK_BYTES)
             .min(CIPHERTEXT_BUFFER_BYTES_MAX);
-        if self.ciphertext.capacity() != len {
-            self.ciphertext = Vec::with_capacity(len);
+        if self.received_ciphertext.capacity() != len {
+            self.received_ciphertext = Vec::with_capacity(len);
         }
-        self.ciphertext.clear();
+        self.received_ciphertext.clear();
         self.ciphertext_bytes_consumed = 0;
-        &mut self.ciphertext
+        &mut self.received_ciphertext
     }
 
     /// Processes some of the received ciphertext. False if there is none.
-    pub(in crate::net) fn process_ciphertext(&mut self) -> io::Result<bool> {
-        let mut rest = &self.ciphertext[self.ciphertext_bytes_consumed..];
+    pub(in crate::net) fn process_ciphertext_if_any(&mut self) -> io::Result<bool> {
+        let mut rest = &self.received_ciphertext[self.ciphertext_bytes_consumed..];
         if rest.is_empty() {
             return Ok(false);
         }
         match self.connection.read_tls(&mut rest)? {
             // The client has sent `close_notify`, so discard the rest.
-            0 => self.ciphertext_bytes_consumed = self.ciphertext.len(),
+            0 => self.ciphertext_bytes_consumed = self.received_ciphertext.len(),
             read => self.ciphertext_bytes_consumed += read,
         }
         self.connection.process_new_packets().map_err(|error| error_with_hint(&error))?;
@@ -81,7 +81,7 @@ impl TlsStream {
                 }
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
                 Err(_) => {
-                    if !self.process_ciphertext()? {
+                    if !self.process_ciphertext_if_any()? {
                         return Ok((got > 0).then_some(got));
                     }
                 }

@@ -8,7 +8,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::certificate::{Certificate, PemFileHashes};
+use super::certificate::{Certificate, CertificateAndKeyFileHashes};
 use super::validity::Validity;
 use crate::log::EventLogger;
 
@@ -25,7 +25,7 @@ struct WatcherState {
     events: EventLogger,
     /// The hashes of the certificate file and the key file at the previous check, if they differed
     /// from those of the loaded files.
-    file_hashes_awaiting_reload: Option<PemFileHashes>,
+    file_hashes_awaiting_reload: Option<CertificateAndKeyFileHashes>,
     /// Whether the failure to load the files with `file_hashes_awaiting_reload` has been logged.
     has_logged_reload_failure: bool,
     /// The validity that the last warning was about, whether it had expired, and the time of that

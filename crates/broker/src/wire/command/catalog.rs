@@ -42,14 +42,14 @@ pub(crate) struct TopicPath<'a> {
 /// The request body of CREATE_PARTITIONS and DELETE_PARTITIONS.
 pub(crate) struct CreateOrDeletePartitions<'a> {
     pub(crate) topic: TopicPath<'a>,
-    pub(crate) count: u32,
+    pub(crate) partition_count: u32,
 }
 
 /// The request body of DELETE_SEGMENTS.
 pub(crate) struct DeleteSegments<'a> {
     pub(crate) topic: TopicPath<'a>,
     pub(crate) partition: u32,
-    pub(crate) count: u32,
+    pub(crate) segment_count: u32,
 }
 
 /// The request body of CREATE_CONSUMER_GROUP.
@@ -109,7 +109,10 @@ impl<'a> TopicPath<'a> {
 impl<'a> CreateOrDeletePartitions<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
-        Ok(CreateOrDeletePartitions { topic: TopicPath::read(&mut reader)?, count: reader.u32()? })
+        Ok(CreateOrDeletePartitions {
+            topic: TopicPath::read(&mut reader)?,
+            partition_count: reader.u32()?,
+        })
     }
 }
 
@@ -117,7 +120,7 @@ impl<'a> DeleteSegments<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
         let topic = TopicPath::read(&mut reader)?;
-        Ok(DeleteSegments { topic, partition: reader.u32()?, count: reader.u32()? })
+        Ok(DeleteSegments { topic, partition: reader.u32()?, segment_count: reader.u32()? })
     }
 }
 

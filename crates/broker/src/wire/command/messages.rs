@@ -23,7 +23,7 @@ pub(crate) struct PollMessages<'a> {
     pub(crate) topic: TopicPath<'a>,
     pub(crate) partition: Option<u32>,
     pub(crate) strategy: PollingStrategy,
-    pub(crate) count: u32,
+    pub(crate) max_messages: u32,
     pub(crate) auto_commit: bool,
 }
 
@@ -76,7 +76,7 @@ impl<'a> PollMessages<'a> {
             ConsumerOffsetPath::read(&mut reader)?;
         let strategy = reader.decode_with(PollingStrategy::decode_prefix)?;
         let (count, auto_commit) = (reader.u32()?, reader.flag()?);
-        Ok(PollMessages { consumer, topic, partition, strategy, count, auto_commit })
+        Ok(PollMessages { consumer, topic, partition, strategy, max_messages: count, auto_commit })
     }
 }
 

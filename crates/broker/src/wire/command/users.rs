@@ -5,7 +5,7 @@ use std::ops::Range;
 use corelog::format::{Identifier, OptionsBlock};
 
 use super::{MalformedBody, Reader};
-use crate::users::{Grant, Grants, PermissionFlags, Permissions};
+use crate::users::{Grant, GrantsByResourceId, PermissionFlags, Permissions};
 
 /// The limit on stream and topic grants in one user's permissions.
 const GRANTS_PER_USER_MAX: usize = 16_384;
@@ -126,14 +126,14 @@ fn read_grants(
     reader: &mut Reader<'_>,
     bits: Range<u16>,
     remaining: &mut usize,
-) -> Result<Grants, MalformedBody> {
-    let mut all = Grants::new();
+) -> Result<GrantsByResourceId, MalformedBody> {
+    let mut all = GrantsByResourceId::new();
     while reader.flag()? {
         *remaining = remaining.checked_sub(1).ok_or(MalformedBody)?;
         let (id, flags) = (reader.u32()?, read_flags(reader, bits.clone())?);
         let topics = match bits == PermissionFlags::STREAM_BITS {
             true => read_grants(reader, PermissionFlags::TOPIC_BITS, remaining)?,
-            false => Grants::new(),
+            false => GrantsByResourceId::new(),
         };
         if all.insert(id, Grant { flags, created_us: None, topics }).is_some() {
             return Err(MalformedBody);

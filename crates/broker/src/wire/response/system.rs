@@ -16,7 +16,7 @@ const NO_USER: u32 = u32::MAX;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClientInfo {
     pub(crate) id: u32,
-    pub(crate) user: Option<u32>,
+    pub(crate) user_id: Option<u32>,
     pub(crate) peer: SocketAddr,
 }
 
@@ -85,7 +85,7 @@ pub(crate) fn encode_option(out: &mut Vec<u8>, option: &OptionDescription) {
 /// Encodes a client and its group count. A reply for a single client lists the groups next.
 pub(crate) fn encode_client(out: &mut Vec<u8>, client: &ClientInfo, groups: usize) {
     put_u32(out, client.id);
-    put_u32(out, client.user.unwrap_or(NO_USER));
+    put_u32(out, client.user_id.unwrap_or(NO_USER));
     out.push(TRANSPORT_TCP);
     put_length_prefixed(out, client.peer.to_string().as_bytes());
     put_u32(out, u32::try_from(groups).unwrap_or(u32::MAX));

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::{put_length_prefixed, put_name, put_u32, put_u64};
-use crate::users::{Grants, PermissionFlags, Permissions, Token, User};
+use crate::users::{GrantsByResourceId, PermissionFlags, Permissions, Token, User};
 
 /// Encodes a user, without its permissions.
 pub(crate) fn encode_user(out: &mut Vec<u8>, user: &User) {
@@ -26,7 +26,7 @@ pub(crate) fn encode_permissions(out: &mut Vec<u8>, permissions: Option<&Permiss
     put_length_prefixed(out, &bytes);
 }
 
-fn encode_grants(out: &mut Vec<u8>, all: &Grants, bits: Range<u16>) {
+fn encode_grants(out: &mut Vec<u8>, all: &GrantsByResourceId, bits: Range<u16>) {
     for (id, grant) in all {
         out.push(1);
         put_u32(out, *id);

@@ -70,7 +70,7 @@ fn polls_skip_lost_messages_only_after_the_operator_accepts_their_loss() {
         1,
         &options_block(&[("segment_size", "1MiB"), ("durability", "persisted")]),
     );
-    broker.send(0..14);
+    broker.send_messages(0..14);
     drop(broker);
     let mut broker = fixture.start_broker("data", "");
     [(0, 0), (0, 2), (12, 1)]
@@ -112,7 +112,7 @@ fn polls_skip_lost_messages_only_after_the_operator_accepts_their_loss() {
         0,
         "Accepted 0/0/0:13-13.",
     );
-    broker.send(14..15);
+    broker.send_messages(14..15);
     for _ in 0..2 {
         assert_eq!(
             poll_offsets_and_final_status(&mut broker),
@@ -135,7 +135,7 @@ fn a_running_broker_can_accept_the_loss_of_a_directory() {
     let fixture = fixture_without_tiering();
     let mut broker = fixture.start_broker("data", "");
     create_test_topic(&mut broker.client, 1, &options_block(&[]));
-    broker.send(0..2);
+    broker.send_messages(0..2);
     drop(broker);
     fs::remove_dir_all(fixture.path(PARTITION_DIR)).unwrap();
     assert_command_result(&fixture, "data", "--losses", 1, "any from 0 on");
@@ -143,7 +143,7 @@ fn a_running_broker_can_accept_the_loss_of_a_directory() {
     let mut broker = fixture.start_broker("data", "");
     broker.http.await_status_and_body("/ready", 503, "corelog-broker losses");
     assert_command_result(&fixture, "data", "--losses --accept 0/0/0 --yes", 0, "Accepted 0/0/0.");
-    broker.send(0..1);
+    broker.send_messages(0..1);
     assert_eq!(broker.verify_messages_and_get_end_offset(0), 1);
 }
 
@@ -202,7 +202,7 @@ fn damage_that_the_bucket_can_repair_is_not_a_loss() {
     let setup = fixture_with_directory_bucket();
     drop(setup.start_with_evicted_messages(5));
     let mut broker = setup.start_broker("data", "--tier-local-bytes 1GiB");
-    broker.send(5..10);
+    broker.send_messages(5..10);
     broker.await_tier_metric_above("remote_bytes", 2 << 20);
     corrupt_message(&segment_path(&setup, 4), 1);
     corrupt_message(&segment_path(&setup, 4), 2);
@@ -258,7 +258,7 @@ fn the_record_of_an_accepted_loss_is_removed_once_the_lost_bucket_object_is_put_
 
 const ACCEPT_ALL_LOSSES_FLAGS: &str = "--losses --accept all --yes";
 
-fn rename(fixture: &TierFixture, from: &str, to: &str) {
+fn rename_fixture_path(fixture: &TierFixture, from: &str, to: &str) {
     fs::rename(fixture.path(from), fixture.path(to)).unwrap();
 }
 
@@ -269,7 +269,7 @@ fn untiered_fixture_with_messages(segment_size: &str, messages: u64) -> TierFixt
     let mut broker = fixture.start_broker("data", "");
     let options = [("segment_size", segment_size), ("durability", "persisted")];
     create_test_topic(&mut broker.client, 1, &options_block(&options));
-    broker.send(0..messages);
+    broker.send_messages(0..messages);
     broker.process.terminate();
     fixture
 }
@@ -290,15 +290,15 @@ fn accepting_the_loss_of_a_partition_directory_requires_access_to_the_right_buck
     let broker = setup.start_broker("data", "--tier off");
     assert_command_result(&setup, "data", ACCEPT_ALL_LOSSES_FLAGS, 1, "restart with --tier");
     drop(broker);
-    rename(&setup, "cold", "unmounted");
+    rename_fixture_path(&setup, "cold", "unmounted");
     fs::create_dir(setup.path("cold")).unwrap();
     let mut broker = setup.start_broker("data", "");
     assert_command_result(&setup, "data", ACCEPT_ALL_LOSSES_FLAGS, 1, "the store is mounted");
     assert!(!setup.path(PARTITION_DIR).exists());
 
-    rename(&setup, "unmounted", "cold");
+    rename_fixture_path(&setup, "unmounted", "cold");
     assert_command_result(&setup, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "any from 8 on");
-    broker.send(8..9);
+    broker.send_messages(8..9);
     assert_eq!(broker.verify_messages_and_get_end_offset(0), 9);
 }
 
@@ -318,7 +318,7 @@ fn accepting_the_loss_of_both_a_partition_and_the_bucket_requires_tier_claim_fir
     let mut broker = setup.start_broker("data", "");
     broker.await_tier_metric("catalog_current", 1);
     assert_command_result(&setup, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "Accepted 0/0/0.");
-    broker.send(0..1);
+    broker.send_messages(0..1);
 }
 
 #[test]
@@ -332,7 +332,7 @@ fn after_a_partitions_loss_is_accepted_sends_resume_only_if_the_same_bucket_is_c
         assert_ne!(send(&mut broker.client, &partition_selector(0), &["refused"]).status(), 0);
     }
     let mut broker = setup.start_broker("data", "");
-    broker.send(8..9);
+    broker.send_messages(8..9);
     assert_eq!(broker.verify_messages_and_get_end_offset(0), 9);
     assert!(!setup.path(PARTITION_DIR).join("accept-loss").exists());
 }
@@ -343,7 +343,7 @@ fn a_tail_truncated_by_recovery_is_listed_as_a_loss_until_the_operator_accepts_i
     let manifest = fixture.path(PARTITION_DIR).join("manifest");
     let earlier_mark = fs::read(&manifest).unwrap();
     for first in ["--losses --full", "--backup backup"] {
-        fixture.start_broker("data", "").send(2..6);
+        fixture.start_broker("data", "").send_messages(2..6);
         fs::write(&manifest, &earlier_mark).unwrap();
         corrupt_message(&segment_path(&fixture, 0), 2);
         match first {
@@ -375,7 +375,7 @@ fn the_hand_over_command_fails_until_the_loss_of_a_truncated_tail_is_accepted() 
     let mut fixture = untiered_fixture_with_messages("16MiB", 2);
     let manifest = fixture.path(PARTITION_DIR).join("manifest");
     let earlier_mark = fs::read(&manifest).unwrap();
-    fixture.start_broker("data", "").send(2..6);
+    fixture.start_broker("data", "").send_messages(2..6);
     fs::write(&manifest, &earlier_mark).unwrap();
     corrupt_message(&segment_path(&fixture, 0), 2);
     fixture.bucket_url = fixture.path("cold").display().to_string();
@@ -426,7 +426,7 @@ fn accepting_a_loss_at_a_dangling_symlink_fails_and_advises_removing_the_link() 
         );
         fs::remove_file(&link).unwrap();
         assert_command_result(&fixture, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "Accepted 0/0/0.");
-        broker.send(0..1);
+        broker.send_messages(0..1);
     }
 }
 
@@ -497,7 +497,7 @@ fn a_second_truncation_at_the_same_offset_keeps_the_first_loss_listed() {
     let copy =
         |name| fs::read(fixture.path(&format!("{PARTITION_DIR}/quarantine/{:020}.{name}", 2)));
     for _ in 0..2 {
-        fixture.start_broker("data", "").send(2..3);
+        fixture.start_broker("data", "").send_messages(2..3);
         fs::write(&manifest, &earlier_mark).unwrap();
         corrupt_message(&segment_path(&fixture, 0), 2);
         assert_command_result(&fixture, "data", "--losses", 1, "truncated 1 or more messages");
@@ -506,7 +506,7 @@ fn a_second_truncation_at_the_same_offset_keeps_the_first_loss_listed() {
     assert!(copies[0] != copies[1] && copy("log.altered.0").unwrap() == copies[0]);
     // Make the second quarantined file match the log, as if its messages had been restored from the
     // journal. Only the first quarantined file then holds lost messages.
-    fixture.start_broker("data", "").send(2..3);
+    fixture.start_broker("data", "").send_messages(2..3);
     let second = fixture.path(&format!("{PARTITION_DIR}/quarantine/{:020}.altered", 2));
     fs::copy(segment_path(&fixture, 0), second).unwrap();
     assert_command_result(&fixture, "data", "--losses", 1, "log.altered.0");
@@ -519,12 +519,12 @@ fn a_second_truncation_at_the_same_offset_keeps_the_first_loss_listed() {
 fn a_pending_tier_discard_command_is_cancelled_if_the_local_catalog_is_replaced() {
     let setup = fixture_with_directory_bucket();
     drop(setup.start_with_evicted_messages(1));
-    rename(&setup, "data/catalog.redb", "catalog");
-    rename(&setup, "data/streams", "streams");
+    rename_fixture_path(&setup, "data/catalog.redb", "catalog");
+    rename_fixture_path(&setup, "data/streams", "streams");
     setup.start_broker("data", "").process.await_log("tier_catalog_outdated");
     assert_command_result(&setup, "data", "--tier-discard --yes", 0, "Recorded");
-    rename(&setup, "catalog", "data/catalog.redb");
-    rename(&setup, "streams", "data/streams");
+    rename_fixture_path(&setup, "catalog", "data/catalog.redb");
+    rename_fixture_path(&setup, "streams", "data/streams");
     drop(setup.start_broker("data", "--tier off"));
     assert!(!setup.path("data/tier-discard").exists());
 }
@@ -537,15 +537,15 @@ fn offsets_served_after_removing_path_while_running(path: &str, flags: &str) -> 
     if !flags.is_empty() {
         broker.http.await_metric_value("corelog_journal_active", 1.0);
     }
-    rename(&fixture, path, "away");
+    rename_fixture_path(&fixture, path, "away");
     broker.http.await_status_and_body("/ready", 503, "move the original back");
     broker.process.await_log("files_removed");
-    rename(&fixture, "away", path);
+    rename_fixture_path(&fixture, "away", path);
     broker.http.await_status_and_body("/ready", 200, "");
     broker.process.await_log("files_returned");
-    broker.send(1..2);
+    broker.send_messages(1..2);
 
-    rename(&fixture, path, "away");
+    rename_fixture_path(&fixture, path, "away");
     broker.http.await_status_and_body("/ready", 503, "restart and then accept any loss");
     assert_eq!(send(&mut broker.client, &partition_selector(0), &["refused"]).status(), 1);
     assert_command_result(
@@ -562,7 +562,7 @@ fn offsets_served_after_removing_path_while_running(path: &str, flags: &str) -> 
     drop(broker);
     let mut broker = fixture.start_broker("data", flags);
     broker.http.await_status_and_body("/ready", 200, "");
-    broker.send(2..3);
+    broker.send_messages(2..3);
     poll_offsets_and_final_status(&mut broker).0
 }
 

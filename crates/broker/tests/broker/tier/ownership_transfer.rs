@@ -40,7 +40,7 @@ fn a_killed_brokers_bucket_can_be_handed_over_restored_read_only_and_taken_over(
     for command in ["--hand-over", "--take-over"] {
         assert_command_result(&fixture, "data", command, 1, "stop the broker");
     }
-    former.send(6..10);
+    former.send_messages(6..10);
     create_user(&mut former.client, "alice", &[0]).expect_ok();
     drop(former);
     assert_command_result(&fixture, "data", "--hand-over", 0, "0 of 1 partitions verified");
@@ -55,7 +55,7 @@ fn a_killed_brokers_bucket_can_be_handed_over_restored_read_only_and_taken_over(
     );
     let mut owner = fixture.start_broker("backup", "");
     Client::connect(owner.listen).log_in_with("1.0", &["alice", USER_PASSWORD]).expect_ok();
-    owner.send(10..15);
+    owner.send_messages(10..15);
     owner.await_tier_metric_above("uploaded_segments_total", 0);
     owner.http.await_status_and_body("/ready", 200, "");
     assert_eq!(owner.verify_messages_and_get_end_offset(0), 15);
@@ -63,7 +63,7 @@ fn a_killed_brokers_bucket_can_be_handed_over_restored_read_only_and_taken_over(
 
     // Make the former owner diverge by writing offset 10, which the new owner has already used. It
     // accepts that send only with tiering off.
-    fixture.start_broker("data", "--tier off").send(10..11);
+    fixture.start_broker("data", "--tier off").send_messages(10..11);
     assert_command_result(&fixture, "data", "--take-over", 1, "differs from offset 10");
     assert_command_result(
         &fixture,
@@ -80,7 +80,7 @@ fn a_backup_older_than_the_bucket_refuses_sends_until_it_takes_the_bucket_over()
     let fixture = TierFixture::new();
     let mut former = fixture.start_with_evicted_messages(5);
     assert_command_result(&fixture, "data", "--backup backup", 0, "backup");
-    former.send(5..9);
+    former.send_messages(5..9);
     former.await_tier_metric("evicted_segments_total", 2);
     drop(former);
     let mut older = fixture.start_broker("backup", "");
@@ -90,7 +90,7 @@ fn a_backup_older_than_the_bucket_refuses_sends_until_it_takes_the_bucket_over()
     drop(older);
     assert_command_result(&fixture, "backup", "--take-over", 0, "next offset 8");
     let mut owner = fixture.start_broker("backup", "");
-    owner.send(8..9);
+    owner.send_messages(8..9);
     assert_eq!(owner.verify_messages_and_get_end_offset(0), 9);
 }
 
@@ -155,6 +155,6 @@ fn a_new_data_directory_with_a_non_empty_bucket_refuses_sends_until_it_is_restor
     assert!(!fixture.path("new/users").exists() && fixture.path("new/users.old-1").exists());
     assert_command_result(&fixture, "new", "--restore", 1, "is not empty");
     let mut new = fixture.start_broker("new", "");
-    new.send(4..5);
+    new.send_messages(4..5);
     assert_eq!(new.verify_messages_and_get_end_offset(0), 5);
 }

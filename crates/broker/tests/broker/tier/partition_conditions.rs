@@ -9,7 +9,7 @@ use corelog_storage::Condition;
 use corelog_testkit::wait::until;
 
 use super::ownership_transfer::assert_command_result;
-use super::{AWS_KEYS, RunningBroker, TierFixture, payload, poll_body_from};
+use super::{AWS_KEYS, RunningBroker, TierFixture, poll_body_from, quarter_segment_payload};
 use crate::launch::launcher_without_args;
 use crate::messages::{partition_selector, send};
 
@@ -66,7 +66,7 @@ fn put_partition_in_condition(fixture: &TierFixture, condition: Condition) {
         (fixture.start_with_evicted_messages(5), fixture.path(PARTITION_DIR));
     if let Condition::RestoredBackup | Condition::Diverged | Condition::BehindBucket = condition {
         assert_command_result(fixture, "data", "--backup older", 0, "backup complete");
-        broker.send(5..9);
+        broker.send_messages(5..9);
         broker.await_tier_metric("evicted_segments_total", 2);
     }
     broker.process.terminate();
@@ -78,7 +78,7 @@ fn put_partition_in_condition(fixture: &TierFixture, condition: Condition) {
             fs::remove_dir_all(&partition).unwrap();
             fs::rename(fixture.path(&PARTITION_DIR.replace("data", "older")), &partition).unwrap();
             if condition == Condition::Diverged {
-                fixture.start_broker("data", "--tier off").send(5..9);
+                fixture.start_broker("data", "--tier off").send_messages(5..9);
             }
         }
         Condition::RestoredBackup => {
@@ -147,7 +147,11 @@ fn run_commands_and_collect_unexpected_results(
                 (status == 200, Some(text))
             }
             PollEvicted => (client.query(100, &poll_body_from(0)).status() == 0, None),
-            Send => (send(&mut client, &partition_selector(0), &[&payload(0)]).status() == 0, None),
+            Send => (
+                send(&mut client, &partition_selector(0), &[&quarter_segment_payload(0)]).status()
+                    == 0,
+                None,
+            ),
             Backup => cli(&format!("--backup backup-{}", failing.len())),
             Scrub if must_fail => (cli("--scrub").0, None),
             Scrub => cli("--scrub"),

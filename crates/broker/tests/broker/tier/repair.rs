@@ -15,7 +15,7 @@ fn a_scrub_repairs_a_damaged_segment_from_the_bucket_and_fails_if_it_was_not_upl
     drop(fixture.start_with_evicted_messages(5));
     assert_command_result(&fixture, "data", "--scrub", 1, "no broker is running");
     let mut broker = fixture.start_broker("data", "--tier-local-bytes 1GiB");
-    broker.send(5..10);
+    broker.send_messages(5..10);
     broker.await_tier_metric_above("remote_bytes", 2 << 20);
     assert_command_result(&fixture, "data", "--scrub", 0, "damaged: 0");
     let damage = |segment: u64| {
@@ -54,7 +54,7 @@ fn a_lost_directory_is_served_from_the_bucket_and_readiness_names_the_remedy() {
         );
         drop(broker);
         let mut broker = fixture.start_broker("data", flags);
-        broker.send(8..13);
+        broker.send_messages(8..13);
         broker.await_tier_metric("evicted_segments_total", 1);
         assert_eq!(broker.verify_messages_and_get_end_offset(0), 13);
     }

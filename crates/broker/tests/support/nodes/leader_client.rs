@@ -218,7 +218,7 @@ impl TestCluster {
     pub(crate) fn assert_serves(&self, offsets: Range<u64>) {
         until(
             "a ready leader",
-            || self.probe_readiness(self.await_leader()),
+            || self.readiness_status_and_body(self.await_leader()),
             |(status, _)| *status == 200,
         );
         assert_eq!(self.poll_offsets_and_final_status(0), (offsets.collect(), 0));

@@ -27,7 +27,7 @@ pub(crate) fn base_offsets(root: &Path) -> Vec<u64> {
 }
 
 /// The segment that holds the message at `offset`, and the position of its payload in that file.
-fn locate_message(root: &Path, offset: u64) -> Option<(PathBuf, usize)> {
+fn find_payload_file_and_position(root: &Path, offset: u64) -> Option<(PathBuf, usize)> {
     segment_paths(root).into_iter().find_map(|path| {
         let (bytes, label) = (fs::read(&path).ok()?, payload_prefix(offset));
         let at = bytes.windows(label.len()).position(|it| it == label.as_bytes())?;
@@ -38,12 +38,12 @@ fn locate_message(root: &Path, offset: u64) -> Option<(PathBuf, usize)> {
 /// Waits until a segment file contains the message at `offset`.
 pub(crate) fn await_message_in_segment(root: &Path, offset: u64) {
     let what = format!("{} in {}", payload_prefix(offset), root.display());
-    until(&what, || locate_message(root, offset), Option::is_some);
+    until(&what, || find_payload_file_and_position(root, offset), Option::is_some);
 }
 
 /// Damages the message at `offset`.
 pub(crate) fn flip_bit_in_message(root: &Path, offset: u64) {
-    let Some((path, at)) = locate_message(root, offset) else {
+    let Some((path, at)) = find_payload_file_and_position(root, offset) else {
         panic!("{root:?} lacks message {offset}")
     };
     let mut bytes = fs::read(&path).unwrap();

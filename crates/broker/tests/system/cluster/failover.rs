@@ -111,7 +111,7 @@ fn a_follower_names_the_leader_and_refuses_all_but_pings() {
         (
             leader,
             leads,
-            nodes.probe_readiness(follower).1,
+            nodes.readiness_status_and_body(follower).1,
             parse_ports_roles_and_statuses(&clients[follower].query(12, &[])),
         )
     };

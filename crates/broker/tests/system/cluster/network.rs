@@ -40,7 +40,7 @@ fn a_node_is_not_ready_before_it_has_caught_up() {
     nodes
         .http(2)
         .await_metric("corelog_broker_cluster_lag_bytes", |lag| lag > LARGE_PAYLOAD_BYTES as f64);
-    assert_eq!(nodes.probe_readiness(2).0, 503);
+    assert_eq!(nodes.readiness_status_and_body(2).0, 503);
     links.change_conditions(|conditions| {
         (conditions.closes_connections_on_large_batches, conditions.throttled_node) =
             (false, Some(2))

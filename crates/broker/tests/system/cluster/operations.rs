@@ -100,7 +100,7 @@ fn a_force_init_that_has_failed_does_not_take_effect_later() {
     let has_no_leader = |why: &str| why.contains("no majority") || why.contains("no leader");
     until(
         "the loss of the majority",
-        || nodes.probe_readiness(survivor).1,
+        || nodes.readiness_status_and_body(survivor).1,
         |why| has_no_leader(why),
     );
     // Make the node unable to store its identity file.
@@ -113,7 +113,7 @@ fn a_force_init_that_has_failed_does_not_take_effect_later() {
     fs::remove_dir(&obstacle).unwrap();
     until(
         "the end of the pause",
-        || nodes.probe_readiness(survivor).1,
+        || nodes.readiness_status_and_body(survivor).1,
         |why| !why.contains("paused"),
     );
     assert!(

@@ -91,7 +91,7 @@ fn a_node_that_waits_for_a_catalog_is_alive_but_not_ready() {
     fs::remove_file(nodes.path("2/catalog.redb")).unwrap();
     nodes.spawn(2);
     nodes.process(2).await_log("catalog_wanted");
-    assert_eq!((nodes.http(2).get("/health").0, nodes.probe_readiness(2).0), (200, 503));
+    assert_eq!((nodes.http(2).get("/health").0, nodes.readiness_status_and_body(2).0), (200, 503));
 }
 
 #[test]

@@ -64,7 +64,8 @@ fn form_cluster_on_disks(disks: &[MountedDisk], checkpoint: &'static str) -> Tes
 fn sends_are_refused_early_enough_that_nearly_full_nodes_can_still_commit_a_deletion() {
     let disks = [mount_small_disk(), mount_small_disk()];
     let nodes = form_cluster_on_disks(&disks, "1s");
-    let is_full = || nodes.probe_readiness(0).1.contains("no reachable majority has disk space");
+    let is_full =
+        || nodes.readiness_status_and_body(0).1.contains("no reachable majority has disk space");
     for (partitions, len) in [(1, LARGE_PAYLOAD_BYTES), (16, SMALL_PAYLOAD_BYTES)] {
         nodes.create_test_topic(partitions, &[]);
         let (payload, mut sent) = ("x".repeat(len), 0);

@@ -149,7 +149,7 @@ impl DamageCaseRunner {
         };
         let mut files = specimen.files.clone();
         files.0.extend(origin.0.clone());
-        if !case.faults.iter().all(|fault| fault.apply(&mut files, specimen, self.seed)) {
+        if !case.faults.iter().all(|fault| fault.try_apply(&mut files, specimen, self.seed)) {
             return match case.faults[..] {
                 [fault] => format!("skipped: {fault} changes nothing"),
                 _ => "skipped: one fault of the pair changes nothing".to_owned(),

@@ -133,7 +133,7 @@ impl InjectedFileFault {
 
     /// Applies the fault to `files`. Returns false if that changes nothing, as for a file in a lost
     /// directory.
-    pub(crate) fn apply(
+    pub(crate) fn try_apply(
         &self,
         files: &mut DirSnapshot,
         specimen: &UndamagedNodeFixture,

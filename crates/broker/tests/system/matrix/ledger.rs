@@ -9,7 +9,7 @@ use super::snapshot::DirSnapshot;
 use crate::client::Client;
 
 /// A set of messages, each identified by its partition and offset.
-pub(crate) type MessageIds = BTreeSet<(TopicPartition, u64)>;
+pub(crate) type PartitionOffsetSet = BTreeSet<(TopicPartition, u64)>;
 
 /// The last byte of every payload, and so of every batch.
 const PAYLOAD_END_MARKER: u8 = b'$';
@@ -21,14 +21,14 @@ pub(crate) struct AcknowledgedMessages(BTreeMap<(TopicPartition, u64), Vec<u8>>)
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct PollFailures {
     /// Required messages that were not served.
-    pub(crate) required_but_not_served: MessageIds,
+    pub(crate) required_but_not_served: PartitionOffsetSet,
     /// Lost messages at which a poll fails, so that a consumer cannot reach the intact messages
     /// after them.
-    pub(crate) lost_and_blocking_consumers: MessageIds,
+    pub(crate) lost_and_blocking_consumers: PartitionOffsetSet,
 }
 
 impl AcknowledgedMessages {
-    pub(crate) fn all_ids(&self) -> MessageIds {
+    pub(crate) fn all_ids(&self) -> PartitionOffsetSet {
         self.0.keys().copied().collect()
     }
 
@@ -40,8 +40,11 @@ impl AcknowledgedMessages {
     ) -> Result<u64, u32> {
         let payload = format!("message {:04} in {log:?};", self.0.len()).repeat(4);
         let payload = format!("{payload}{}", char::from(PAYLOAD_END_MARKER));
-        let offset = client.send(log, &payload)?;
-        let polled = client.poll(log, offset).ok().and_then(|mut batches| batches.pop());
+        let offset = client.send_and_get_offset(log, &payload)?;
+        let polled = client
+            .poll_batches_with_offsets(log, offset)
+            .ok()
+            .and_then(|mut batches| batches.pop());
         let (_, batch) = polled.expect("an acknowledged message is not served");
         assert!(batch.ends_with(payload.as_bytes()), "another message is served at {offset}");
         self.0.insert((log, offset), batch);
@@ -54,7 +57,7 @@ impl AcknowledgedMessages {
         &mut self,
         from: TopicPartition,
         to: TopicPartition,
-        required: &mut MessageIds,
+        required: &mut PartitionOffsetSet,
     ) {
         let renamed = |(log, offset)| (if log == from { to } else { log }, offset);
         self.0 = self.0.iter().map(|(message, batch)| (renamed(*message), batch.clone())).collect();
@@ -62,8 +65,8 @@ impl AcknowledgedMessages {
     }
 
     /// The messages whose whole batch is in any of the files.
-    pub(crate) fn intact_messages_in(&self, files: &DirSnapshot) -> MessageIds {
-        let mut found = MessageIds::new();
+    pub(crate) fn intact_messages_in(&self, files: &DirSnapshot) -> PartitionOffsetSet {
+        let mut found = PartitionOffsetSet::new();
         for content in files.0.values() {
             let mut rest = &content.bytes[..];
             while rest.skip_until(PAYLOAD_END_MARKER).unwrap() > 0 {
@@ -79,18 +82,18 @@ impl AcknowledgedMessages {
     pub(crate) fn poll_and_verify(
         &self,
         client: &mut Client,
-        required: &MessageIds,
+        required: &PartitionOffsetSet,
     ) -> PollFailures {
         let mut failures = PollFailures {
             required_but_not_served: required.clone(),
-            lost_and_blocking_consumers: MessageIds::new(),
+            lost_and_blocking_consumers: PartitionOffsetSet::new(),
         };
         let last_offsets: BTreeMap<TopicPartition, u64> = self.0.keys().copied().collect();
         for (log, last) in last_offsets {
             let first_required = |from, to| required.range((log, from)..(log, to)).next();
             let mut next = 0;
             while next <= last {
-                let batches = client.poll(log, next).unwrap_or_else(|_| {
+                let batches = client.poll_batches_with_offsets(log, next).unwrap_or_else(|_| {
                     if first_required(next, u64::MAX).is_some_and(|(_, at)| *at > next) {
                         failures.lost_and_blocking_consumers.insert((log, next));
                     }
@@ -114,7 +117,7 @@ impl AcknowledgedMessages {
 }
 
 /// Formats messages as offsets by log.
-pub(crate) fn format_message_ids(messages: &MessageIds) -> String {
+pub(crate) fn format_message_ids(messages: &PartitionOffsetSet) -> String {
     let mut logs = BTreeMap::<TopicPartition, Vec<u64>>::new();
     for (log, offset) in messages {
         logs.entry(*log).or_default().push(*offset);

@@ -71,7 +71,7 @@ impl Client {
     }
 
     /// Returns the message's offset, or the error status.
-    pub(crate) fn send(
+    pub(crate) fn send_and_get_offset(
         &mut self,
         (topic, partition): TopicPartition,
         payload: &str,
@@ -89,7 +89,7 @@ impl Client {
     }
 
     /// Returns batches with their offsets, or the error status.
-    pub(crate) fn poll(
+    pub(crate) fn poll_batches_with_offsets(
         &mut self,
         log: TopicPartition,
         from: u64,

@@ -100,7 +100,7 @@ impl UndamagedNodeFixture {
             .map(|partition| (PARTITION_CREATED_AFTER_SNAPSHOT.0, partition))
             .collect();
         // Poll first to create the directories, which would otherwise slow the sends down.
-        late.iter().for_each(|log| assert!(client.poll(*log, 0).is_ok()));
+        late.iter().for_each(|log| assert!(client.poll_batches_with_offsets(*log, 0).is_ok()));
         // A shard uses its journal once enough partitions are written within the same wall-clock
         // second, and keeps using it until the end of the next second. So repeat the sends until
         // they all fall within one second.

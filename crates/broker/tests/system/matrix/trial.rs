@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use corelog_testkit::wait::poll_with_timeout;
 
 use super::case::{BrokerMode, DamageCase, FileDamage, damage_target_path};
-use super::ledger::{AcknowledgedMessages, MessageIds, format_message_ids};
+use super::ledger::{AcknowledgedMessages, PartitionOffsetSet, format_message_ids};
 use super::node::{
     BrokerProcess, EVICT_ALL_FLAGS, JOURNAL_FLAGS, NodeUnderTest, SEAL_IMMEDIATELY_FLAGS,
 };
@@ -41,10 +41,10 @@ pub(crate) struct RecoveryTrial<'a> {
     baseline: &'a UndamagedNodeFixture,
     acknowledged: AcknowledgedMessages,
     /// The messages that have an intact copy, and so must be served.
-    must_be_served: MessageIds,
-    without_intact_copy: MessageIds,
+    must_be_served: PartitionOffsetSet,
+    without_intact_copy: PartitionOffsetSet,
     /// Messages that the operator chose not to serve. Their copies must remain.
-    abandoned_by_operator: MessageIds,
+    abandoned_by_operator: PartitionOffsetSet,
     has_appended_after_damage: bool,
     /// The remedy to follow first instead of the preferred one.
     first_remedy_override: Option<Remedy>,
@@ -98,7 +98,7 @@ impl<'a> RecoveryTrial<'a> {
             acknowledged: ledger,
             must_be_served: required,
             without_intact_copy: lost,
-            abandoned_by_operator: MessageIds::new(),
+            abandoned_by_operator: PartitionOffsetSet::new(),
             has_appended_after_damage: has_appended,
             first_remedy_override: alternative,
             applied_remedies,
@@ -303,7 +303,7 @@ impl<'a> RecoveryTrial<'a> {
                             .iter()
                             .all(|base| *base <= offset)
                 });
-                let beyond: super::ledger::MessageIds = beyond.collect();
+                let beyond: super::ledger::PartitionOffsetSet = beyond.collect();
                 let kept = self
                     .acknowledged
                     .intact_messages_in(&DirSnapshot::take(&self.node.bucket_dir()));
@@ -329,7 +329,7 @@ impl<'a> RecoveryTrial<'a> {
         Ok(())
     }
 
-    fn mark_abandoned_by_operator(&mut self, messages: MessageIds) {
+    fn mark_abandoned_by_operator(&mut self, messages: PartitionOffsetSet) {
         self.must_be_served = &self.must_be_served - &messages;
         self.abandoned_by_operator =
             &(&messages & &self.baseline.acknowledged.all_ids()) - &self.without_intact_copy;
@@ -409,11 +409,11 @@ impl<'a> RecoveryTrial<'a> {
 
     /// Returns the messages whose existence is still recorded somewhere. Without such a record, the
     /// node is indistinguishable from one that never received them.
-    fn messages_whose_loss_is_detectable(&self) -> MessageIds {
+    fn messages_whose_loss_is_detectable(&self) -> PartitionOffsetSet {
         let held_by = |path| {
             self.baseline.acknowledged.intact_messages_in(&self.baseline.files.subtree(path))
         };
-        let mut messages = MessageIds::new();
+        let mut messages = PartitionOffsetSet::new();
         if self.damage_to("manifest").is_none() {
             messages.extend(&held_by("data/streams") | &held_by("bucket"));
         }

@@ -326,15 +326,15 @@ impl TestNode {
 
     /// Stages up to `max_batches` batches of the checkpoint of `leader`. Returns the checkpoint and
     /// the number of batches sent.
-    pub(super) async fn stage_snapshot_from(
+    pub(super) async fn stage_snapshot_and_count_batches(
         &self,
         leader: &TestNode,
-        limit: usize,
+        max_batches: usize,
     ) -> (Arc<Checkpoint>, usize) {
         let (snapshot, mut sent) = (leader.store.state().checkpoint.clone().unwrap(), 0);
         let wanted = self.store.begin_staging(&snapshot).await.unwrap();
         for ((partition, end, _), mut next) in snapshot.partitions.iter().zip(wanted) {
-            while next < end.offset && sent < limit {
+            while next < end.offset && sent < max_batches {
                 next = match leader
                     .store
                     .read_committed_from_any_node(*partition, next, 1)
@@ -362,7 +362,7 @@ impl TestNode {
 
     /// Transfers and installs the checkpoint of `leader`. Returns the number of batches sent.
     pub(super) async fn install_snapshot_from(&mut self, leader: &TestNode) -> usize {
-        let (snapshot, sent) = self.stage_snapshot_from(leader, usize::MAX).await;
+        let (snapshot, sent) = self.stage_snapshot_and_count_batches(leader, usize::MAX).await;
         self.store.finish_staging(&snapshot).await.unwrap();
         self.store.install_snapshot(&snapshot.meta, Arc::clone(&snapshot)).await.unwrap();
         self.store.purge(snapshot.meta.last_log_id.unwrap()).await.unwrap();

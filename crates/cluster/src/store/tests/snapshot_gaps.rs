@@ -11,7 +11,7 @@ use super::harness::{LARGE_PAYLOAD_BYTES, PARTITION_ID, SMALL_PAYLOAD_BYTES, Tes
 use crate::entry::{Command, batch_of_mut};
 use crate::net::peers::QueryResponse;
 
-const PAYLOAD_LENGTHS: [[usize; 3]; 3] = [
+const PAYLOAD_LENGTHS_PER_TEST_CASE: [[usize; 3]; 3] = [
     [SMALL_PAYLOAD_BYTES; 3],
     [LARGE_PAYLOAD_BYTES; 3],
     [SMALL_PAYLOAD_BYTES, LARGE_PAYLOAD_BYTES, SMALL_PAYLOAD_BYTES],
@@ -68,7 +68,7 @@ fn quarantined_payload_tags(node: &TestNode) -> Vec<u8> {
 
 #[tokio::test]
 async fn local_batches_missing_from_a_snapshot_are_kept_if_they_end_where_the_snapshot_ends() {
-    for lengths in PAYLOAD_LENGTHS {
+    for lengths in PAYLOAD_LENGTHS_PER_TEST_CASE {
         let (holder, mut leader) = node_with_batches_and_empty_peer(lengths).await;
         replicate_entries_without_payload(&mut leader, &holder, 1..4).await;
         let holder = install_snapshot_and_restart(holder, leader, 2).await;
@@ -121,7 +121,7 @@ async fn batches_whose_raft_entries_were_lost_are_kept_if_a_snapshot_confirms_th
 
 #[tokio::test]
 async fn local_batches_that_a_snapshot_lacks_and_cannot_confirm_are_quarantined_and_not_served() {
-    for lengths in PAYLOAD_LENGTHS {
+    for lengths in PAYLOAD_LENGTHS_PER_TEST_CASE {
         let (holder, mut leader) = node_with_batches_and_empty_peer(lengths).await;
         let mut other = leader.disk_image().open().await;
         other.propose_batches(2, &lengths.map(|len| (9, len))).await;

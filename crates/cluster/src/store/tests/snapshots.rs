@@ -115,7 +115,7 @@ async fn entries_beyond_a_snapshot_from_the_same_leader_are_kept_and_applied() {
 async fn a_snapshot_transfer_resumes_after_a_crash_from_the_last_synced_batch() {
     let (mut leader, follower) = leader_and_diverged_follower().await;
     leader.checkpoint_and_purge_log().await;
-    follower.stage_snapshot_from(&leader, 3).await;
+    follower.stage_snapshot_and_count_batches(&leader, 3).await;
     let early = follower.disk_image();
     follower.store.sync_staged_batches().await.unwrap();
     for (image, sent) in [(early, 6), (follower.disk_image(), 3)] {
@@ -131,7 +131,7 @@ async fn another_leader_can_send_entries_after_an_interrupted_transfer() {
     let (mut leader, mut follower) = leader_and_diverged_follower().await;
     let other = leader.disk_image().open().await;
     leader.checkpoint_and_purge_log().await;
-    follower.stage_snapshot_from(&leader, 4).await;
+    follower.stage_snapshot_and_count_batches(&leader, 4).await;
     follower.store.sync_staged_batches().await.unwrap();
     follower.store.truncate_after(Some(log_id(1, 1))).await.unwrap();
     follower.replicate_from(&other, 2..7).await;

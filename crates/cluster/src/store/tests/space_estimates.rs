@@ -45,7 +45,7 @@ async fn a_batch_needs_disk_space_unless_the_node_already_stores_it() {
         );
 
         leader.checkpoint_and_purge_log().await;
-        diverged.stage_snapshot_from(&leader, 1).await;
+        diverged.stage_snapshot_and_count_batches(&leader, 1).await;
         assert_eq!(
             batch_copies_needed_by_append_and_snapshot(&diverged, &leader).await,
             [in_entry_log, 0]

@@ -13,5 +13,5 @@ mod process;
 mod round;
 mod script;
 
-pub use process::{run_recorded_replica, verify};
+pub use process::{run_recorded_replica, verify_after_power_cut};
 pub use round::{ReplicaStats, has_saved_image, replay_saved_failure, run_round};

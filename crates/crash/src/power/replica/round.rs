@@ -70,7 +70,7 @@ struct ImageCheckParams {
 pub fn run_round(harness: &Harness, seed: u64, stats: &mut ReplicaStats) -> Result<(), RoundError> {
     let steps: Vec<ReplicaStep> =
         Script::generate(seed).steps.iter().map(|(step, _)| *step).collect();
-    let (trace, acknowledged) = record_workload(harness, seed, steps.len())?;
+    let (trace, acknowledged) = record_trace_and_ack_positions(harness, seed, steps.len())?;
     let is_append = |number: &usize| matches!(steps[*number], ReplicaStep::Append(_));
     let (appends, others): (Vec<usize>, Vec<usize>) = (1..steps.len()).partition(is_append);
     let mut random = Rng::from_words(&[seed, 5]);
@@ -124,7 +124,7 @@ pub fn run_round(harness: &Harness, seed: u64, stats: &mut ReplicaStats) -> Resu
 
 /// Records the script. Returns the device's trace, and the trace position of each step's
 /// acknowledgement.
-fn record_workload(
+fn record_trace_and_ack_positions(
     harness: &Harness,
     seed: u64,
     steps: usize,

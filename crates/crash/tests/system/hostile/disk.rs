@@ -16,7 +16,7 @@ const BLOCK_BYTES: usize = 4096;
 
 /// Allocates `block_count` blocks for O_DIRECT. Returns the buffer and the index at which the
 /// aligned blocks begin.
-fn aligned_buffer(block_count: usize, byte: u8) -> (Vec<u8>, usize) {
+fn buffer_and_aligned_start(block_count: usize, byte: u8) -> (Vec<u8>, usize) {
     let memory = vec![byte; (block_count + 1) * BLOCK_BYTES];
     let start = memory.as_ptr().align_offset(BLOCK_BYTES);
     (memory, start)
@@ -35,7 +35,7 @@ fn operations_matching_no_fault_rule_pass_through_to_the_backing_directory() {
     fs::create_dir_all(point.join("a/b")).expect("directories can be made");
     let path = point.join("a/b/0.log");
     let file = open_direct(&path);
-    let (memory, start) = aligned_buffer(3, 7);
+    let (memory, start) = buffer_and_aligned_start(3, 7);
     file.write_all_at(&memory[start..start + 3 * BLOCK_BYTES], BLOCK_BYTES as u64)
         .expect("whole blocks");
     file.set_len(3 * BLOCK_BYTES as u64).expect("it can be cut");
@@ -52,7 +52,7 @@ fn operations_matching_no_fault_rule_pass_through_to_the_backing_directory() {
     fs::write(point.join("c/b/name"), b"below the new name").expect("it is there");
     fs::rename(point.join("c/b/name"), point.join("c/b/0.log")).expect("it replaces");
     assert_eq!(fs::read(backing.join("c/b/0.log")).expect("it is there"), b"below the new name");
-    let (mut memory, start) = aligned_buffer(1, 0);
+    let (mut memory, start) = buffer_and_aligned_start(1, 0);
     file.read_exact_at(&mut memory[start..start + BLOCK_BYTES], BLOCK_BYTES as u64)
         .expect("still readable");
     assert!(memory[start..start + BLOCK_BYTES].iter().all(|byte| *byte == 7));
@@ -151,7 +151,7 @@ fn each_operation_fails_with_the_injected_errno_and_then_works_again() {
 fn injected_short_reads_and_writes_end_at_or_inside_a_block_as_configured() {
     let mounted = mount_disk();
     let file = open_direct(&mounted.mount_point.join("0.log"));
-    let (mut memory, start) = aligned_buffer(8, 9);
+    let (mut memory, start) = buffer_and_aligned_start(8, 9);
     let bytes = &mut memory[start..start + 8 * BLOCK_BYTES];
     for (answer, want) in
         [(FaultResponse::Short, 4 * BLOCK_BYTES), (FaultResponse::Ragged, 4 * BLOCK_BYTES + 512)]

@@ -70,7 +70,7 @@ impl RunningEngine {
                 .collect()
         };
         let (Ok(stalled) | Err(stalled)) = poll_with_timeout(WAIT_TIMEOUT, stalled, |stalled| {
-            stalled.is_empty() || !self.traffic.is_running()
+            stalled.is_empty() || !self.traffic.are_all_threads_running()
         });
         if stalled.is_empty() { Ok(()) } else { Err(stalled.join("\n")) }
     }

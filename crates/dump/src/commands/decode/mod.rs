@@ -29,7 +29,7 @@ pub(crate) fn decode_argument(
     wire_type: WireType,
     hex: String,
 ) -> Result<(), Failure> {
-    if !decode_line(&mut session.out, wire_type, hex.as_bytes())? {
+    if !try_decode_and_print_line(&mut session.out, wire_type, hex.as_bytes())? {
         session.record_damage();
     }
     Ok(())
@@ -43,7 +43,7 @@ pub(crate) fn decode_stdin(session: &mut Session, wire_type: WireType) -> Result
         match next_line(&mut input, &mut line, LINE_BYTES_MAX).map_err(Failure::Stdin)? {
             ReadLineOutcome::EndOfInput => return Ok(()),
             ReadLineOutcome::Complete => {
-                decode_line(&mut session.out, wire_type, &line)?;
+                try_decode_and_print_line(&mut session.out, wire_type, &line)?;
             }
             ReadLineOutcome::TooLong => {
                 let text = format!("the line is longer than {LINE_BYTES_MAX} bytes");
@@ -56,7 +56,11 @@ pub(crate) fn decode_stdin(session: &mut Session, wire_type: WireType) -> Result
 
 /// Decodes one line of hex, and prints its value or an error object. Returns whether the input was
 /// valid.
-fn decode_line(out: DynWriter<'_>, wire_type: WireType, line: &[u8]) -> io::Result<bool> {
+fn try_decode_and_print_line(
+    out: DynWriter<'_>,
+    wire_type: WireType,
+    line: &[u8],
+) -> io::Result<bool> {
     let error = match unhex::unhex(line) {
         Err(position) => format!("invalid hex at character {position}"),
         Ok(bytes) => match write_value(out, wire_type, &bytes) {

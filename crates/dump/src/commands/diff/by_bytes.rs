@@ -26,14 +26,15 @@ const COMPARISON_WINDOW_BYTES: u64 = 1 << 20;
 const BYTES_SHOWN_AT_DIFFERENCE: usize = 16;
 
 /// The number of identical bytes, and what follows them on each side if the logs differ.
-pub(super) type ByteComparison = (u64, Option<(DifferenceLocation, DifferenceLocation)>);
+pub(super) type CommonPrefixLenAndDifference =
+    (u64, Option<(DifferenceLocation, DifferenceLocation)>);
 
 /// Compares two logs byte by byte. Returns `None` if retention deletes a segment before it is read.
 pub(super) fn compare(
     session: &Session,
     a: &Partition,
     b: &Partition,
-) -> Result<Option<ByteComparison>, Failure> {
+) -> Result<Option<CommonPrefixLenAndDifference>, Failure> {
     match first_difference(session, a, b) {
         Err(failure)
             if a.segments.iter().chain(&b.segments).any(|it| it.has_vanished(&failure)) =>
@@ -54,7 +55,7 @@ fn first_difference(
     session: &Session,
     a: &Partition,
     b: &Partition,
-) -> Result<ByteComparison, Failure> {
+) -> Result<CommonPrefixLenAndDifference, Failure> {
     let (mut left, mut right) = (LogReader::new(a), LogReader::new(b));
     let same = loop {
         let (one, other) = match (left.next_bytes(session)?, right.next_bytes(session)?) {
@@ -261,7 +262,8 @@ impl ByteLocation {
     /// file position `batch_start`.
     fn set_offset_and_field_from_batch(&mut self, batch: &Batch<'_>, batch_start: u64) {
         let at = (self.position - batch_start) as usize;
-        let holds = |span: &AnnotatedSpan| span.start <= at && at < span.start + span.len;
+        let holds =
+            |span: &AnnotatedSpan| span.start_position <= at && at < span.start_position + span.len;
         let base = batch.header().base_offset;
         self.offset = Some(base);
         let mut delta = None;
@@ -313,7 +315,7 @@ pub(super) fn print_difference(
     Ok(())
 }
 
-pub(super) fn json_document((compared, sides): &ByteComparison) -> Value {
+pub(super) fn json_document((compared, sides): &CommonPrefixLenAndDifference) -> Value {
     let sides = sides.as_ref();
     json!({
         "schema": JSON_SCHEMA_VERSION,

@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::args::DiffArgs;
-use super::by_bytes::{self, ByteComparison};
+use super::by_bytes::{self, CommonPrefixLenAndDifference};
 use super::by_offset::{
     self, ComparisonByOffset, DifferenceKind, DifferingRange, OutOfRangeReason,
 };
@@ -207,7 +207,7 @@ fn first_difference(
     watcher: &mut PartitionWatcher<'_>,
     pair: PartitionPair<'_>,
     only_if_aligned: bool,
-) -> Result<Option<ByteComparison>, Failure> {
+) -> Result<Option<CommonPrefixLenAndDifference>, Failure> {
     let outcome = watcher.read_unless_replaced(session, pair, |session, pair| match pair {
         [Some(a), Some(b)]
             if !only_if_aligned || by_bytes::have_same_first_offset(&a.partition, &b.partition) =>

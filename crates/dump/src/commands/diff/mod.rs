@@ -15,7 +15,7 @@ use std::path::Path;
 use serde_json::json;
 
 use self::args::DiffArgs;
-use self::by_bytes::ByteComparison;
+use self::by_bytes::CommonPrefixLenAndDifference;
 use self::unavailable_offsets::{EvictedRange, flag_unexplained_gaps_as_damage};
 use crate::commands::job::report_discovery_problems;
 use crate::commands::topic_args::{CATALOG_FILE, TopicArgs};
@@ -121,7 +121,7 @@ fn compare_by_bytes(
     session: &mut Session,
     pair: [Option<&PartitionSnapshot>; 2],
     args: &DiffArgs,
-) -> Result<Option<(ByteComparison, Vec<EvictedRange>)>, Failure> {
+) -> Result<Option<(CommonPrefixLenAndDifference, Vec<EvictedRange>)>, Failure> {
     let both_have_manifests = pair.iter().flatten().all(|it| it.manifest.is_some());
     let pair = pair.map(|side| Some(&side?.partition));
     let [Some(a), Some(b)] = pair else { return Ok(None) };

@@ -175,7 +175,7 @@ impl OutputWriter {
                 true => path.join(segment_file_name(base_offset)),
                 false => path.clone(),
             };
-            let file = destination::create(&path)?;
+            let file = destination::create_new_file_or_open_pipe(&path)?;
             *self = OutputWriter::OpenFile(path, BufWriter::with_capacity(1 << 18, file));
         }
         match self {
@@ -193,7 +193,9 @@ impl OutputWriter {
     fn create_export_marker_file(&self) -> Result<(), Failure> {
         let OutputWriter::OpenFile(path, _) = self else { return Ok(()) };
         match export::marker_path_for(path) {
-            Some(marker) if !marker.exists() => destination::create(&marker).map(drop),
+            Some(marker) if !marker.exists() => {
+                destination::create_new_file_or_open_pipe(&marker).map(drop)
+            }
             _ => Ok(()),
         }
     }

@@ -78,14 +78,14 @@ impl FollowedJournals {
                 Ok(())
             };
             while feed.next_group_position() < *end
-                && feed.read_groups_below_position(session, *end, &mut skip)?
+                && feed.read_groups_and_check_for_more(session, *end, &mut skip)?
             {}
         }
         Ok(())
     }
 
     /// Prints the new journal records, and returns whether to poll again without waiting.
-    pub(super) fn print_new_records(
+    pub(super) fn print_records_and_check_for_more(
         &mut self,
         session: &mut Session,
         mut tails: FollowedPartitionsByIncarnation<'_>,
@@ -99,7 +99,7 @@ impl FollowedJournals {
                 reader;
             let limit = feed.next_group_position() + BYTES_PER_POLL;
             has_more |=
-                feed.read_groups_below_position(session, limit, &mut |session, record| {
+                feed.read_groups_and_check_for_more(session, limit, &mut |session, record| {
                     match tails.get_mut(&record.incarnation) {
                         Some(tail) if record_offset_range(&record).start <= tail.next_offset() => {
                             tail.print(session, rows, record.location, &record.batch)?;

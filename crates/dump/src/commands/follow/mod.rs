@@ -129,7 +129,7 @@ pub(crate) fn run(
         let (began, mut has_advanced) = (Instant::now(), false);
         for tail in tails.values_mut().filter(is_selected) {
             let was_replaced = tail.needs_topic_lookup;
-            has_advanced |= tail.poll(session, &mut rows, &is_done)?;
+            has_advanced |= tail.poll_and_check_for_more(session, &mut rows, &is_done)?;
             if tail.needs_topic_lookup && !was_replaced {
                 next_search = began;
             }
@@ -138,7 +138,7 @@ pub(crate) fn run(
             break;
         }
         let selected = by_incarnation(tails.values_mut().filter(is_selected));
-        has_advanced |= journals.print_new_records(session, selected, &mut rows)?;
+        has_advanced |= journals.print_records_and_check_for_more(session, selected, &mut rows)?;
         session.out.flush()?;
         if !has_advanced && !is_done(&rows) {
             sleep_unless_stdout_closes(

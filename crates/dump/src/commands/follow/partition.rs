@@ -216,7 +216,7 @@ impl FollowedPartition {
     }
 
     /// Prints the new batches in the segments, and returns whether to poll again without waiting.
-    pub(super) fn poll(
+    pub(super) fn poll_and_check_for_more(
         &mut self,
         session: &mut Session,
         rows: &mut RowPrinter,
@@ -225,9 +225,11 @@ impl FollowedPartition {
         // List the segments before reading: a segment that already has a successor is complete when
         // it is read.
         let listed = self.relist_segments();
-        let polled = self.print_new_batches(session, rows, is_done).and_then(|has_more| {
-            Ok(has_more || self.try_skip_to_next_readable_data(session, listed, &rows.selection)?)
-        });
+        let polled =
+            self.print_batches_and_check_for_more(session, rows, is_done).and_then(|has_more| {
+                Ok(has_more
+                    || self.try_skip_to_next_readable_data(session, listed, &rows.selection)?)
+            });
         if let Some(reader) = &mut self.reader {
             // Refreshing frees the read buffer between polls.
             reader.source.refresh_len_and_discard_buffer()?;
@@ -252,7 +254,7 @@ impl FollowedPartition {
 
     /// Prints batches of the open segment. Returns true if it stopped because of `BATCHES_PER_POLL`
     /// or `is_done`, so that more batches may remain.
-    fn print_new_batches(
+    fn print_batches_and_check_for_more(
         &mut self,
         session: &mut Session,
         rows: &mut RowPrinter,
@@ -264,7 +266,8 @@ impl FollowedPartition {
         let (mut count, was_invalid) = (0, reader.is_at_invalid_bytes());
         while count < BATCHES_PER_POLL
             && !is_done(rows)
-            && reader.next_batch(|at, batch| self.progress.print(session, rows, at, batch))?
+            && reader
+                .try_visit_next_batch(|at, batch| self.progress.print(session, rows, at, batch))?
         {
             count += 1;
             self.idle_since = None;
@@ -296,25 +299,25 @@ impl FollowedPartition {
         }
         if let Some(reader) = &mut self.reader
             && is_overdue
-            && reader.skip_damage(session)?
+            && reader.try_skip_damage(session)?
         {
             return Ok(true);
         }
         let has_moved = match (&mut self.reader, listed) {
             (Some(reader), Some(listed)) if reader.is_open_file_still_valid() => {
                 match segment_after(&listed, &reader.segment) {
-                    Some(_) if is_overdue && reader.skip_damage_in_sealed(session)? => true,
+                    Some(_) if is_overdue && reader.try_skip_damage_in_sealed(session)? => true,
                     Some(next)
                         if is_overdue
                             || next.offset_in_name == reader.position.next_offset
                                 && reader.source.is_zero_to_end(reader.position.position)? =>
                     {
-                        self.switch_to_segment(session, &listed, next, selection)?
+                        self.switch_segment_and_check_for_more(session, &listed, next, selection)?
                     }
                     _ => false,
                 }
             }
-            _ => self.find_and_open_segment(session, selection, is_overdue)?,
+            _ => self.try_find_and_open_segment(session, selection, is_overdue)?,
         };
         if has_moved || !is_overdue {
             return Ok(has_moved);
@@ -328,7 +331,7 @@ impl FollowedPartition {
 
     /// Finds a segment to open if the partition had none, or if retention or a purge has removed
     /// the open one. Returns whether it found one, in which case the caller should poll again.
-    fn find_and_open_segment(
+    fn try_find_and_open_segment(
         &mut self,
         session: &mut Session,
         selection: &Selection,
@@ -359,11 +362,13 @@ impl FollowedPartition {
             Some(reader) => segment_after(&listed, &reader.segment).or(listed.segments.last()),
             None => listed.segments.first(),
         };
-        next.map_or(Ok(false), |next| self.switch_to_segment(session, &listed, next, selection))
+        next.map_or(Ok(false), |next| {
+            self.switch_segment_and_check_for_more(session, &listed, next, selection)
+        })
     }
 
     /// Continues with `next`, unless it was deleted since it was listed. Returns whether to poll again.
-    fn switch_to_segment(
+    fn switch_segment_and_check_for_more(
         &mut self,
         session: &mut Session,
         listed: &Partition,

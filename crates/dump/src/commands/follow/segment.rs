@@ -80,7 +80,7 @@ impl SegmentReader {
         })
     }
 
-    /// Whether the last `next_batch` found invalid bytes, which are either a write in flight or
+    /// Whether the last `try_visit_next_batch` found invalid bytes, which are either a write in flight or
     /// damage.
     pub(super) fn is_at_invalid_bytes(&self) -> bool {
         !self.last_verification_error.is_empty()
@@ -93,7 +93,7 @@ impl SegmentReader {
     }
 
     /// Calls `on` with the next batch and moves past it. Returns false if there is none yet.
-    pub(super) fn next_batch(
+    pub(super) fn try_visit_next_batch(
         &mut self,
         on: impl FnOnce(BatchLocation<'_>, &Batch<'_>) -> Result<(), Failure>,
     ) -> Result<bool, Failure> {
@@ -134,7 +134,7 @@ impl SegmentReader {
     }
 
     /// Reports the invalid bytes at this position and moves to the next batch, if there is one.
-    pub(super) fn skip_damage(&mut self, session: &mut Session) -> Result<bool, Failure> {
+    pub(super) fn try_skip_damage(&mut self, session: &mut Session) -> Result<bool, Failure> {
         let at = self.position.position;
         if self.last_verification_error.is_empty() {
             return Ok(false);
@@ -155,16 +155,19 @@ impl SegmentReader {
         Ok(true)
     }
 
-    /// Like [`SegmentReader::skip_damage`], but for a sealed segment, in which only zeros may
+    /// Like [`SegmentReader::try_skip_damage`], but for a sealed segment, in which only zeros may
     /// follow the last batch. Other bytes are reported even if no batch comes after them.
-    pub(super) fn skip_damage_in_sealed(&mut self, session: &mut Session) -> Result<bool, Failure> {
+    pub(super) fn try_skip_damage_in_sealed(
+        &mut self,
+        session: &mut Session,
+    ) -> Result<bool, Failure> {
         if self.source.is_zero_to_end(self.position.position)? {
             return Ok(false);
         }
         if self.last_verification_error.is_empty() {
             self.last_verification_error.push_str("no batch header");
         }
-        if self.skip_damage(session)? {
+        if self.try_skip_damage(session)? {
             return Ok(true);
         }
         self.report_damage(session, "nothing readable follows in this file").map(|()| false)

@@ -55,7 +55,7 @@ pub(crate) struct HexPrinter<'s> {
 
 /// The frame whose fields are currently being passed to the printer.
 struct CurrentFrame {
-    index: u32,
+    index_in_batch: u32,
     /// The fields that were received before it was known whether the frame is shown.
     buffered_spans: Vec<AnnotatedSpan>,
     is_shown: Option<bool>,
@@ -110,7 +110,7 @@ impl<'s> HexPrinter<'s> {
         if self.write_result.is_err() {
             return;
         }
-        let at = self.start_position + span.start as u64;
+        let at = self.start_position + span.start_position as u64;
         if let Some(why) =
             self.scan_error.filter(|why| at <= why.at && why.at < at + span.len as u64)
         {
@@ -137,9 +137,9 @@ impl<'s> HexPrinter<'s> {
 
     fn add_frame_span(&mut self, bytes: &[u8], index: u32, span: AnnotatedSpan) -> io::Result<()> {
         let mut frame = match self.frame.take() {
-            Some(frame) if frame.index == index => frame,
+            Some(frame) if frame.index_in_batch == index => frame,
             _ => CurrentFrame {
-                index,
+                index_in_batch: index,
                 buffered_spans: Vec::new(),
                 is_shown: self.options.show_all_frames.then_some(true),
             },
@@ -185,7 +185,8 @@ impl<'s> HexPrinter<'s> {
         if frame.is_shown.is_some() || span.name != "offset_delta" {
             return None;
         }
-        let frame_start = frame.buffered_spans.first().map_or(span.start, |first| first.start);
+        let frame_start =
+            frame.buffered_spans.first().map_or(span.start_position, |first| first.start_position);
         Some(match self.selected_frame {
             Some(FrameSelection::WithOffsetDelta(delta)) => span.value == delta.to_string(),
             Some(FrameSelection::ContainingByte(byte)) => {
@@ -216,7 +217,7 @@ impl<'s> HexPrinter<'s> {
     }
 
     fn print(&mut self, bytes: &[u8], span: &AnnotatedSpan) -> io::Result<()> {
-        let all = &bytes[span.start..span.start + span.len];
+        let all = &bytes[span.start_position..span.start_position + span.len];
         let max = if self.options.show_all_frames { usize::MAX } else { SHOWN_FIELD_BYTES_MAX };
         let shown_bytes = &all[..all.len().min(max)];
         if self.options.json {
@@ -233,7 +234,7 @@ impl<'s> HexPrinter<'s> {
         let mut value =
             line_wrap::wrap_lines(&span.value, line_wrap::LINE_WIDTH_MAX - VALUE_COLUMN);
         for (row, number) in rows.into_iter().zip(0..) {
-            let at = self.start_position + (span.start + number * ROW_BYTES) as u64;
+            let at = self.start_position + (span.start_position + number * ROW_BYTES) as u64;
             let digits = if zeros { format!("00 x {}", all.len()) } else { hex_row(row) };
             write!(out, "{at:>10}  {}", style.paint(colour, format!("{digits:<47}")))?;
             if number == 0 {
@@ -274,7 +275,7 @@ impl<'s> HexPrinter<'s> {
         self.current_structure = Some(span.structure);
         let title = match span.structure {
             EnclosingStructure::Frame(index) => {
-                let len = crate::output::annotate::frame_len(&bytes[span.start..]);
+                let len = crate::output::annotate::frame_len(&bytes[span.start_position..]);
                 let bytes = len.map_or(String::new(), |len| format!(", {len} bytes"));
                 format!("frame {index}{bytes}")
             }
@@ -296,7 +297,7 @@ impl<'s> HexPrinter<'s> {
             EnclosingStructure::Unparsed => ("rest", None),
         };
         let field = FieldJson {
-            position: self.start_position + span.start as u64,
+            position: self.start_position + span.start_position as u64,
             size: span.len,
             part,
             frame,

@@ -24,20 +24,20 @@ use crate::session::Session;
 use crate::source::discover::{AcceptedInputs, Partition};
 
 /// Identifies a consumer or a group within its topic.
-type ConsumerKey = (ConsumerKind, u32);
+type ConsumerKindAndId = (ConsumerKind, u32);
 
 /// A partition, with the offsets that the selected consumers and groups have stored in it.
 struct PartitionConsumerOffsets<'a> {
     partition: &'a Partition,
     retained_offsets: Range<u64>,
-    stored_offsets: BTreeMap<ConsumerKey, u64>,
+    stored_offsets: BTreeMap<ConsumerKindAndId, u64>,
 }
 
 impl PartitionConsumerOffsets<'_> {
     /// Returns the lag of a consumer or group in this partition. A group reads all partitions of
     /// its topic, so it has a lag even without a stored offset. A consumer chooses its partitions,
     /// so it has no lag without one.
-    fn lag(&self, key: ConsumerKey) -> Option<u64> {
+    fn lag(&self, key: ConsumerKindAndId) -> Option<u64> {
         let next = match self.stored_offsets.get(&key) {
             Some(offset) => offset.saturating_add(1),
             None => group_name(self.partition.names.as_deref(), key).and(Some(0))?,
@@ -78,7 +78,7 @@ pub(crate) fn run(session: &mut Session, args: &OffsetsArgs) -> Result<(), Failu
         true => print::print_json(&mut session.out, args, &logs)?,
         false => print::print_table(&mut session.out, session.style, args, &logs)?,
     }
-    let is_group = |key: &ConsumerKey| key.0 == ConsumerKind::ConsumerGroup;
+    let is_group = |key: &ConsumerKindAndId| key.0 == ConsumerKind::ConsumerGroup;
     if logs
         .iter()
         .any(|log| log.partition.names.is_none() && log.stored_offsets.keys().any(is_group))
@@ -114,7 +114,11 @@ pub(crate) fn run(session: &mut Session, args: &OffsetsArgs) -> Result<(), Failu
 impl OffsetsArgs {
     /// Returns the name of a consumer or group, if it is known. Only the hash of a consumer's name
     /// is stored, so that name can come only from `--consumer`.
-    fn consumer_name<'a>(&'a self, partition: &'a Partition, key: ConsumerKey) -> Option<&'a str> {
+    fn consumer_name<'a>(
+        &'a self,
+        partition: &'a Partition,
+        key: ConsumerKindAndId,
+    ) -> Option<&'a str> {
         let matches_hash = |name: &&str| key == (ConsumerKind::Consumer, xxh32(name.as_bytes()));
         self.consumer
             .as_deref()
@@ -122,7 +126,7 @@ impl OffsetsArgs {
             .or(group_name(partition.names.as_deref(), key))
     }
 
-    fn selects_consumer(&self, partition: &Partition, key: ConsumerKey) -> bool {
+    fn selects_consumer(&self, partition: &Partition, key: ConsumerKindAndId) -> bool {
         match if key.0 == ConsumerKind::Consumer { &self.consumer } else { &self.group } {
             Some(wanted) => {
                 self.consumer_name(partition, key) == Some(wanted) || wanted.parse() == Ok(key.1)
@@ -135,7 +139,7 @@ impl OffsetsArgs {
     fn consumer_keys(
         &self,
         log: &PartitionConsumerOffsets<'_>,
-    ) -> impl Iterator<Item = ConsumerKey> {
+    ) -> impl Iterator<Item = ConsumerKindAndId> {
         let groups = log.partition.names.iter().flat_map(|names| names.groups.keys());
         let groups = groups.map(|id| (ConsumerKind::ConsumerGroup, *id));
         groups
@@ -144,7 +148,7 @@ impl OffsetsArgs {
     }
 }
 
-fn group_name(names: Option<&TopicNames>, (kind, id): ConsumerKey) -> Option<&str> {
+fn group_name(names: Option<&TopicNames>, (kind, id): ConsumerKindAndId) -> Option<&str> {
     names?.groups.get(&id).filter(|_| kind == ConsumerKind::ConsumerGroup).map(String::as_str)
 }
 

@@ -8,7 +8,7 @@ use corelog_format::ConsumerKind;
 use serde::Serialize;
 
 use super::args::OffsetsArgs;
-use super::{ConsumerKey, PartitionConsumerOffsets};
+use super::{ConsumerKindAndId, PartitionConsumerOffsets};
 use crate::failure::EscapedPath;
 use crate::output::json::{self, DynWriter, ListWriter};
 use crate::output::line_wrap::WrappedLine;
@@ -28,7 +28,12 @@ struct ConsumerInfo<'a> {
 }
 
 impl<'a> ConsumerInfo<'a> {
-    fn new(args: &'a OffsetsArgs, dir: &Path, partition: &'a Partition, key: ConsumerKey) -> Self {
+    fn new(
+        args: &'a OffsetsArgs,
+        dir: &Path,
+        partition: &'a Partition,
+        key: ConsumerKindAndId,
+    ) -> Self {
         ConsumerInfo {
             path: dir.to_string_lossy().into_owned(),
             names: partition.names.as_deref(),
@@ -50,7 +55,7 @@ struct ConsumerPosition {
 }
 
 impl ConsumerPosition {
-    fn new(log: &PartitionConsumerOffsets<'_>, key: ConsumerKey) -> Option<ConsumerPosition> {
+    fn new(log: &PartitionConsumerOffsets<'_>, key: ConsumerKindAndId) -> Option<ConsumerPosition> {
         Some(ConsumerPosition {
             partition_id: log.partition.id,
             stored_offset: log.stored_offsets.get(&key).copied(),

@@ -24,7 +24,7 @@ use crate::source::{AccessOptions, Source, SymlinkPolicy};
 pub(crate) type AfterStepHook<'a> = &'a mut dyn FnMut(&str) -> Result<(), Failure>;
 
 /// Applies the plan, and returns the paths of the quarantined files.
-pub(crate) fn apply(
+pub(crate) fn apply_and_list_quarantined(
     partition: &Partition,
     plan: &RepairPlan,
     step: AfterStepHook<'_>,

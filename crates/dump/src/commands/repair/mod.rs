@@ -157,7 +157,7 @@ fn repair_partition(
         plan = plan.leave_to_broker_if_in_bucket(&TieringState::read(&partition.dir));
     }
     let quarantined = match apply && !plan.is_empty() {
-        true => Some(apply::apply(partition, &plan, &mut |_| Ok(()))?),
+        true => Some(apply::apply_and_list_quarantined(partition, &plan, &mut |_| Ok(()))?),
         false => None,
     };
     Ok(RepairOutcome::Finished(Box::new(PartitionRepairReport {

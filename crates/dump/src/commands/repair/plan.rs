@@ -186,7 +186,8 @@ pub(crate) fn plan_repair(
     let mut mark_matches_data = durable.mark().is_none_or(|mark| mark.position == 0);
     let mut time_regression_end = None;
     for (segment, named_offset, mut scan) in files {
-        if !scan.is_clean() && scan.batch_runs.iter().any(|run| overlaps(&taken, &run.offsets)) {
+        if !scan.is_clean() && scan.batch_runs.iter().any(|run| overlaps_any(&taken, &run.offsets))
+        {
             scan = self::scan_segment(partition, segment, (durable, access), &taken)?;
         }
         mark_matches_data |= scan.has_batch_ending_at_durable_mark;
@@ -281,7 +282,7 @@ impl SegmentScan {
         taken: &[Range<u64>],
     ) {
         let offsets = header.base_offset..header.end_offset().unwrap_or(u64::MAX);
-        if overlaps(taken, &offsets) {
+        if overlaps_any(taken, &offsets) {
             return;
         }
         let end = at + header.batch_length;
@@ -509,7 +510,7 @@ impl RepairPlan {
     }
 }
 
-fn overlaps(taken: &[Range<u64>], offsets: &Range<u64>) -> bool {
+fn overlaps_any(taken: &[Range<u64>], offsets: &Range<u64>) -> bool {
     taken.iter().any(|taken| taken.start < offsets.end && offsets.start < taken.end)
 }
 

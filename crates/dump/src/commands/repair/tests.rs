@@ -181,13 +181,17 @@ fn create_partition(scenario: &DamageScenario) -> TempPartition {
 /// Runs a repair that is interrupted once `steps` steps have passed. Returns whether it completed.
 fn try_repair_with_step_limit(scratch: &TempPartition, steps: usize) -> bool {
     let mut left = steps;
-    let done = apply::apply(&scratch.partition(), &scratch.plan(), &mut |_| match left {
-        0 => Err(Failure::unusable_path(&scratch.0, "ends here")),
-        _ => {
-            left -= 1;
-            Ok(())
-        }
-    });
+    let done = apply::apply_and_list_quarantined(
+        &scratch.partition(),
+        &scratch.plan(),
+        &mut |_| match left {
+            0 => Err(Failure::unusable_path(&scratch.0, "ends here")),
+            _ => {
+                left -= 1;
+                Ok(())
+            }
+        },
+    );
     done.is_ok()
 }
 

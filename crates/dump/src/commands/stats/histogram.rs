@@ -6,7 +6,7 @@ const BUCKETS_PER_POWER_OF_TWO: u64 = 8;
 /// A histogram of u64 values in 4 KiB.
 #[derive(Debug, Clone)]
 pub(crate) struct Histogram {
-    counts: Vec<u64>,
+    bucket_counts: Vec<u64>,
     sum: u128,
     /// Number of values.
     pub(crate) count: u64,
@@ -19,7 +19,7 @@ pub(crate) struct Histogram {
 impl Default for Histogram {
     fn default() -> Histogram {
         let counts = vec![0; bucket_index(u64::MAX) + 1];
-        Histogram { counts, sum: 0, count: 0, min: u64::MAX, max: 0 }
+        Histogram { bucket_counts: counts, sum: 0, count: 0, min: u64::MAX, max: 0 }
     }
 }
 
@@ -43,7 +43,7 @@ fn bucket_start(bucket: usize) -> u64 {
 
 impl Histogram {
     pub(crate) fn add(&mut self, value: u64) {
-        self.counts[bucket_index(value)] += 1;
+        self.bucket_counts[bucket_index(value)] += 1;
         self.count += 1;
         self.sum += u128::from(value);
         self.min = self.min.min(value);
@@ -59,7 +59,7 @@ impl Histogram {
     pub(crate) fn percentile(&self, percent: u64) -> u64 {
         let rank = (u128::from(self.count) * u128::from(percent)).div_ceil(100) as u64;
         let mut seen = 0;
-        for (at, count) in self.counts.iter().enumerate() {
+        for (at, count) in self.bucket_counts.iter().enumerate() {
             seen += count;
             if seen >= rank.max(1) {
                 return bucket_start(at).clamp(self.min, self.max);
@@ -82,8 +82,8 @@ impl Histogram {
                 64 => (1 << 63, u64::MAX),
                 power => (1 << (power - 1), 1 << power),
             };
-            let end = if power == 64 { self.counts.len() } else { bucket_index(to) };
-            rows.push((from, to, self.counts[bucket_index(from)..end].iter().sum()));
+            let end = if power == 64 { self.bucket_counts.len() } else { bucket_index(to) };
+            rows.push((from, to, self.bucket_counts[bucket_index(from)..end].iter().sum()));
         }
         rows
     }

@@ -37,11 +37,11 @@ pub(crate) struct Stats {
     batches: u64,
     messages: u64,
     /// The total size of the batches, including headers.
-    bytes: u64,
+    total_batch_bytes: u64,
     payload_bytes: u64,
     user_header_bytes: u64,
-    offset_range: Option<(u64, u64)>,
-    time_range: Option<(u64, u64)>,
+    min_and_max_offset: Option<(u64, u64)>,
+    min_and_max_timestamp_us: Option<(u64, u64)>,
     batch_sizes: Histogram,
     messages_per_batch: Histogram,
     payload_sizes: Histogram,
@@ -97,7 +97,7 @@ pub(crate) fn run(
                     || last.partition_id == header.partition_id
                         && last.base_offset < header.base_offset
             };
-            if stats.add_batch(
+            if stats.add_batch_if_selected(
                 &batch,
                 selection,
                 last.filter(is_same_log).map(|it| it.base_timestamp),
@@ -111,7 +111,8 @@ pub(crate) fn run(
         return Ok(svg::write(&stats, &mut session.out)?);
     }
     if let Some(path) = &output.svg {
-        svg::write(&stats, destination::create(path)?).map_err(Failure::io(path, "write"))?;
+        svg::write(&stats, destination::create_new_file_or_open_pipe(path)?)
+            .map_err(Failure::io(path, "write"))?;
         session.print_diagnostic(format_args!("{}: written", EscapedPath(path)))?;
     }
     match output.json {
@@ -124,7 +125,12 @@ pub(crate) fn run(
 impl Stats {
     /// Counts a batch if any of its messages is selected, and returns whether it did.
     /// `previous_timestamp` is the previous batch's timestamp.
-    fn add_batch(&mut self, batch: &Batch<'_>, selection: &Selection, last: Option<u64>) -> bool {
+    fn add_batch_if_selected(
+        &mut self,
+        batch: &Batch<'_>,
+        selection: &Selection,
+        previous_timestamp: Option<u64>,
+    ) -> bool {
         let (header, before) = (batch.header(), self.messages);
         for frame in batch.frames() {
             if selection.matches(header, &frame) {
@@ -135,16 +141,16 @@ impl Stats {
             return false;
         }
         self.batches += 1;
-        self.bytes += header.batch_length;
+        self.total_batch_bytes += header.batch_length;
         self.batch_sizes.add(header.batch_length);
         self.messages_per_batch.add(u64::from(header.message_count));
-        match last {
+        match previous_timestamp {
             Some(last) if header.base_timestamp < last => self.timestamp_regressions += 1,
             Some(last) => self.batch_intervals_us.add(header.base_timestamp - last),
             None => {}
         }
         self.throughput.add(header.base_timestamp, header.batch_length);
-        extend_range(&mut self.time_range, header.base_timestamp);
+        extend_range(&mut self.min_and_max_timestamp_us, header.base_timestamp);
         true
     }
 
@@ -158,7 +164,7 @@ impl Stats {
             Some(delay) => self.producer_to_server_delays_us.add(delay),
             None => self.negative_producer_to_server_delay_count += 1,
         }
-        extend_range(&mut self.offset_range, render::message_offset(header, frame));
+        extend_range(&mut self.min_and_max_offset, render::message_offset(header, frame));
         for byte in payload {
             self.payload_byte_frequencies.0[usize::from(*byte)] += 1;
         }

@@ -7,11 +7,11 @@ use super::Stats;
 use crate::output::time::UtcTimestamp;
 use crate::output::units::{HumanBytes, HumanDuration};
 
-const WIDTH: u64 = 900;
+const WIDTH_PX: u64 = 900;
 const PANEL_HEIGHT: u64 = 210;
-const MARGIN: u64 = 20;
+const MARGIN_PX: u64 = 20;
 const PLOT_LEFT: u64 = 100;
-const PLOT_WIDTH: u64 = WIDTH - PLOT_LEFT - 60;
+const PLOT_WIDTH: u64 = WIDTH_PX - PLOT_LEFT - 60;
 const PLOT_HEIGHT: u64 = 120;
 
 /// One bar chart.
@@ -32,21 +32,21 @@ pub(super) fn write(stats: &Stats, file: impl Write) -> io::Result<()> {
     let height = 60 + (panels.len() as u64 + 1) * PANEL_HEIGHT;
     writeln!(
         out,
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{WIDTH}\" height=\"{height}\" \
-         viewBox=\"0 0 {WIDTH} {height}\" font-family=\"sans-serif\" font-size=\"11\">\n\
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{WIDTH_PX}\" height=\"{height}\" \
+         viewBox=\"0 0 {WIDTH_PX} {height}\" font-family=\"sans-serif\" font-size=\"11\">\n\
          <rect width=\"100%\" height=\"100%\" fill=\"#ffffff\"/>"
     )?;
     let title = format!(
         "{} batches, {} messages, {}",
         stats.batches,
         stats.messages,
-        HumanBytes(stats.bytes)
+        HumanBytes(stats.total_batch_bytes)
     );
-    write_text(&mut out, MARGIN, 24, 15, &title)?;
-    if let Some((first, last)) = stats.time_range {
+    write_text(&mut out, MARGIN_PX, 24, 15, &title)?;
+    if let Some((first, last)) = stats.min_and_max_timestamp_us {
         write_text(
             &mut out,
-            MARGIN,
+            MARGIN_PX,
             42,
             11,
             &format!("{} to {}", UtcTimestamp(first), UtcTimestamp(last)),
@@ -119,7 +119,7 @@ fn throughput_panel(stats: &Stats) -> Panel {
 
 impl Panel {
     fn draw(&self, out: &mut impl Write, top: u64) -> io::Result<()> {
-        write_text(out, MARGIN, top + 14, 12, &self.title)?;
+        write_text(out, MARGIN_PX, top + 14, 12, &self.title)?;
         let (base, right) = (top + 32 + PLOT_HEIGHT, PLOT_LEFT + PLOT_WIDTH);
         let max = self.bar_values_and_tooltips.iter().map(|bar| bar.0).max().unwrap_or(0).max(1);
         let step = tick_step(max);
@@ -160,7 +160,7 @@ impl Panel {
         write_line(out, (PLOT_LEFT, base), (right, base), "#555555")?;
         write_line(out, (PLOT_LEFT, base), (PLOT_LEFT, base - PLOT_HEIGHT), "#555555")?;
         write_axis_label(out, PLOT_LEFT + PLOT_WIDTH / 2, base + 34, "middle", &self.x_title)?;
-        let (x, y) = (MARGIN + 6, base - PLOT_HEIGHT / 2);
+        let (x, y) = (MARGIN_PX + 6, base - PLOT_HEIGHT / 2);
         writeln!(out, "<g transform=\"rotate(-90 {x} {y})\">")?;
         write_axis_label(out, x, y, "middle", self.y_title)?;
         writeln!(out, "</g>")

@@ -47,14 +47,14 @@ fn write_summary(stats: &Stats, out: DynWriter<'_>, style: Style) -> io::Result<
         out,
         "{}, {} ({} bytes)",
         style.paint(Colour::Title, title),
-        HumanBytes(stats.bytes),
-        stats.bytes
+        HumanBytes(stats.total_batch_bytes),
+        stats.total_batch_bytes
     )?;
-    if let Some((first, last)) = stats.offset_range {
+    if let Some((first, last)) = stats.min_and_max_offset {
         write!(out, ", offsets {first} to {last}")?;
     }
     writeln!(out)?;
-    if let Some((first, last)) = stats.time_range {
+    if let Some((first, last)) = stats.min_and_max_timestamp_us {
         writeln!(
             out,
             "  {} to {} ({})",
@@ -64,7 +64,7 @@ fn write_summary(stats: &Stats, out: DynWriter<'_>, style: Style) -> io::Result<
         )?;
     }
     if stats.payload_bytes > 0 {
-        let share = |bytes: u64| bytes as f64 * 100.0 / stats.bytes.max(1) as f64;
+        let share = |bytes: u64| bytes as f64 * 100.0 / stats.total_batch_bytes.max(1) as f64;
         writeln!(
             out,
             "  payloads {:.1} %, user headers {:.1} %; payload entropy {:.2} bits per byte",

@@ -44,7 +44,7 @@ pub(crate) struct VerifyOptions {
     /// Which checksums to verify.
     pub(crate) level: VerificationLevel,
     /// The number of files to verify in parallel.
-    pub(crate) jobs: usize,
+    pub(crate) parallel_jobs: usize,
     /// Whether to also report each partition's batches that are only in a journal.
     pub(crate) reports_backlogs: bool,
 }
@@ -224,7 +224,7 @@ pub(crate) fn verify_partition_unless_replaced_meanwhile(
     let options = VerifyOptions {
         json: false,
         level: VerificationLevel::Full,
-        jobs: 1,
+        parallel_jobs: 1,
         reports_backlogs: false,
     };
     let mut found = None;
@@ -263,7 +263,7 @@ fn verify_each_partition(
         .collect();
     let mut open: Option<PartitionResults<'_>> = None;
     parallel::parallel_map_ordered(
-        options.jobs,
+        options.parallel_jobs,
         &items,
         |item| verify_work_item(item, access, options.level),
         |done| {

@@ -16,7 +16,7 @@ struct QueueState<R> {
     next_item_index: usize,
     /// The index of the first item whose result has not been delivered.
     delivered_result_count: usize,
-    results: BTreeMap<usize, R>,
+    results_by_item_index: BTreeMap<usize, R>,
     /// No further items are started, because delivery has ended or a thread has panicked.
     is_stopped: bool,
 }
@@ -66,7 +66,7 @@ pub(crate) fn parallel_map_ordered<T: Sync, R: Send>(
     let state = QueueState {
         next_item_index: 0,
         delivered_result_count: 0,
-        results: BTreeMap::new(),
+        results_by_item_index: BTreeMap::new(),
         is_stopped: false,
     };
     let queue = Queue { state: Mutex::new(state), changed: Condvar::new() };
@@ -74,7 +74,7 @@ pub(crate) fn parallel_map_ordered<T: Sync, R: Send>(
         for number in 0..jobs {
             let run_worker = || {
                 let _guard = StopQueueOnPanic(&queue);
-                worker(&queue, items, jobs * BUFFERED_RESULTS_PER_THREAD, &work);
+                run_worker(&queue, items, jobs * BUFFERED_RESULTS_PER_THREAD, &work);
             };
             let thread = thread::Builder::new()
                 .stack_size(WORKER_STACK_BYTES)
@@ -92,7 +92,7 @@ pub(crate) fn parallel_map_ordered<T: Sync, R: Send>(
     })
 }
 
-fn worker<T, R>(queue: &Queue<R>, items: &[T], max_buffered: usize, work: impl Fn(&T) -> R) {
+fn run_worker<T, R>(queue: &Queue<R>, items: &[T], max_buffered: usize, work: impl Fn(&T) -> R) {
     let mut state = queue.lock();
     while !state.is_stopped && state.next_item_index < items.len() {
         if state.next_item_index >= state.delivered_result_count + max_buffered {
@@ -104,7 +104,7 @@ fn worker<T, R>(queue: &Queue<R>, items: &[T], max_buffered: usize, work: impl F
         drop(state);
         let result = work(&items[at]);
         state = queue.lock();
-        state.results.insert(at, result);
+        state.results_by_item_index.insert(at, result);
         queue.changed.notify_all();
     }
 }
@@ -117,7 +117,7 @@ fn deliver_results<R>(
     for at in 0..count {
         let mut state = queue.lock();
         let result = loop {
-            if let Some(result) = state.results.remove(&at) {
+            if let Some(result) = state.results_by_item_index.remove(&at) {
                 break result;
             }
             // A thread that panicked will never deliver its result. The scope propagates the panic.

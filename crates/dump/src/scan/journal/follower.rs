@@ -99,22 +99,22 @@ impl JournalFollower {
     pub(crate) fn find_end_position(&mut self, session: &mut Session) -> Result<u64, Failure> {
         let Some(head) = self.reread_file_header(session)? else { return Ok(0) };
         let position = std::mem::replace(&mut self.next_group_position, head.synced);
-        self.read_groups_below_position(session, head.start + head.size, &mut |_, _| Ok(()))?;
+        self.read_groups_and_check_for_more(session, head.start + head.size, &mut |_, _| Ok(()))?;
         Ok(std::mem::replace(&mut self.next_group_position, position))
     }
 
     /// Calls `on` with the records of the groups that begin below `position_limit`. Returns whether
     /// more groups may be readable without waiting.
-    pub(crate) fn read_groups_below_position(
+    pub(crate) fn read_groups_and_check_for_more(
         &mut self,
         session: &mut Session,
-        limit: u64,
+        position_limit: u64,
         on: &mut OnRecord<'_>,
     ) -> Result<bool, Failure> {
         let Some(head) = self.reread_file_header(session)? else { return Ok(false) };
         self.next_group_position = self.next_group_position();
         let (began, mut is_in_damage) = (self.next_group_position, false);
-        while self.next_group_position < limit
+        while self.next_group_position < position_limit
             && !(head.is_closed && self.next_group_position >= head.synced)
         {
             let (position, is_synced) =
@@ -142,7 +142,7 @@ impl JournalFollower {
         }
         // This frees the read buffer.
         self.source.refresh_len_and_discard_buffer()?;
-        Ok(self.next_group_position >= limit)
+        Ok(self.next_group_position >= position_limit)
     }
 
     /// Returns `None` while the file is being created, or if its header is unusable.

@@ -183,7 +183,7 @@ impl<'a> LossSurvey<'a> {
                 false => LossState::Lost,
             };
             let live = journal
-                .affected_partitions
+                .affected_partition_incarnations
                 .iter()
                 .filter(|it| self.incarnation(it.0) == Some(it.1));
             let mut partitions = Vec::from_iter(live.map(|it| Some(it.0)));

@@ -147,7 +147,7 @@ impl Group {
     }
 
     /// Removes a member. Returns false if `client` is not a member.
-    pub(crate) fn leave(&mut self, client: ClientId) -> bool {
+    pub(crate) fn leave_if_member(&mut self, client: ClientId) -> bool {
         let Some(slot) = self.member_slots_by_client.remove(&client) else { return false };
         self.members[slot as usize] = None;
         while self.members.last().is_some_and(Option::is_none) {
@@ -232,7 +232,7 @@ impl Group {
 
     /// Begins a poll of `partition`, if `client` may poll it. Returns the epoch, and whether the
     /// caller must look up the stored offset and pass it to [`Group::record_offset_lookup`].
-    pub(crate) fn begin_poll(
+    pub(crate) fn begin_poll_and_check_offset_unknown(
         &mut self,
         client: ClientId,
         partition: u32,
@@ -241,7 +241,10 @@ impl Group {
         if entry.handover.is_some() {
             return Err(FencingReason::PendingHandover);
         }
-        Ok((OwnershipEpoch(entry.ownership_epoch), entry.progress.begin_poll()))
+        Ok((
+            OwnershipEpoch(entry.ownership_epoch),
+            entry.progress.begin_poll_and_check_offset_unknown(),
+        ))
     }
 
     /// Records the stored offset that a poll looked up, unless the poll's epoch has ended.
@@ -259,7 +262,7 @@ impl Group {
     /// Ends a poll that delivered messages up to `last_delivered_offset`, and also committed them
     /// if `has_stored_offset`. Returns false if the poll's epoch has ended. The new owner then
     /// receives the same messages, unless they were committed.
-    pub(crate) fn end_poll(
+    pub(crate) fn end_poll_if_epoch_matches(
         &mut self,
         partition: u32,
         epoch: OwnershipEpoch,

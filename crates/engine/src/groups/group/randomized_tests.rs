@@ -11,8 +11,8 @@ struct GroupHarness {
     rng: Rng,
     group: Group,
     now_us: u64,
-    polls_in_flight: Vec<(u32, OwnershipEpoch)>,
-    offset_stores_in_flight: Vec<(u32, OwnershipEpoch)>,
+    partitions_being_polled: Vec<(u32, OwnershipEpoch)>,
+    partitions_storing_offsets: Vec<(u32, OwnershipEpoch)>,
     last_checked_generation: u64,
 }
 
@@ -24,8 +24,8 @@ impl GroupHarness {
             rng,
             group,
             now_us: 0,
-            polls_in_flight: vec![],
-            offset_stores_in_flight: vec![],
+            partitions_being_polled: vec![],
+            partitions_storing_offsets: vec![],
             last_checked_generation: 0,
         }
     }
@@ -46,7 +46,7 @@ impl GroupHarness {
             }
             3 => {
                 let was = self.group.has_member(client);
-                assert_eq!(self.group.leave(client), was);
+                assert_eq!(self.group.leave_if_member(client), was);
             }
             4 if self.rng.u64(..4) == 0 => {
                 let count = self.rng.u32(..12);
@@ -57,27 +57,29 @@ impl GroupHarness {
                 let assigned = self.group.assignment(client).map(|assigned| assigned.partitions);
                 let partition = take_random(&mut self.rng, &mut assigned.unwrap_or_default());
                 let partition = partition.unwrap_or(11);
-                if let Ok((epoch, _)) = self.group.begin_poll(client, partition) {
-                    self.polls_in_flight.push((partition, epoch));
+                if let Ok((epoch, _)) =
+                    self.group.begin_poll_and_check_offset_unknown(client, partition)
+                {
+                    self.partitions_being_polled.push((partition, epoch));
                 }
             }
             13..=20 => {
                 if let Some((partition, epoch)) =
-                    take_random(&mut self.rng, &mut self.polls_in_flight)
+                    take_random(&mut self.rng, &mut self.partitions_being_polled)
                 {
                     let last = (self.rng.u64(..3) > 0).then(|| self.rng.u64(..50));
                     let has_stored = self.rng.u64(..4) == 0;
-                    self.group.end_poll(partition, epoch, last, has_stored);
+                    self.group.end_poll_if_epoch_matches(partition, epoch, last, has_stored);
                 }
             }
             21..=23 => {
                 if let Ok(epoch) = self.group.begin_offset_store(client, partition) {
-                    self.offset_stores_in_flight.push((partition, epoch));
+                    self.partitions_storing_offsets.push((partition, epoch));
                 }
             }
             24..=26 => {
                 if let Some((partition, epoch)) =
-                    take_random(&mut self.rng, &mut self.offset_stores_in_flight)
+                    take_random(&mut self.rng, &mut self.partitions_storing_offsets)
                 {
                     let stored = match self.rng.u64(..8) {
                         0 => None,
@@ -155,11 +157,11 @@ impl GroupHarness {
         for client in clients {
             let assigned = self.group.assignment(client).expect("it is a member").partitions;
             for partition in 0..12 {
-                let begun = self.group.begin_poll(client, partition);
+                let begun = self.group.begin_poll_and_check_offset_unknown(client, partition);
                 assert_eq!(begun.is_ok(), assigned.contains(&partition), "{client:?}, {partition}");
                 if let Ok((epoch, _)) = begun {
                     pollable[partition as usize] += 1;
-                    self.group.end_poll(partition, epoch, None, false);
+                    self.group.end_poll_if_epoch_matches(partition, epoch, None, false);
                 }
             }
         }

@@ -28,16 +28,18 @@ use GroupOperation::{Join, Leave, Poll, Purge, SetClockUs, SetPartitionCount, St
 
 /// An operation, the expected generation after it, and the partitions that each member may then
 /// poll.
-type OperationAndExpectedState<'a> = (GroupOperation, u64, &'a [(ClientId, &'a [u32])]);
+type OpWithExpectedGenerationAndAssignment<'a> = (GroupOperation, u64, &'a [(ClientId, &'a [u32])]);
 
 fn apply_operation(group: &mut Group, step: GroupOperation, now_us: &mut u64) {
     match step {
         Join(client) => group.join(client, *now_us),
-        Leave(client) => assert!(group.leave(client), "{client:?} is a member"),
+        Leave(client) => assert!(group.leave_if_member(client), "{client:?} is a member"),
         SetPartitionCount(count) => group.set_partition_count(count),
         Poll(client, partition, last) => {
-            let (epoch, _) = group.begin_poll(client, partition).expect("it is the member's");
-            assert!(group.end_poll(partition, epoch, Some(last), false));
+            let (epoch, _) = group
+                .begin_poll_and_check_offset_unknown(client, partition)
+                .expect("it is the member's");
+            assert!(group.end_poll_if_epoch_matches(partition, epoch, Some(last), false));
         }
         StoreOffset(client, partition, offset) => {
             let epoch = group.begin_offset_store(client, partition).expect("it is the member's");
@@ -54,7 +56,7 @@ fn apply_operation(group: &mut Group, step: GroupOperation, now_us: &mut u64) {
 fn apply_and_check_assignments(
     name: &str,
     partitions: u32,
-    rows: &[OperationAndExpectedState<'_>],
+    rows: &[OpWithExpectedGenerationAndAssignment<'_>],
 ) {
     let (mut group, mut now_us) = (Group::new(partitions, HANDOVER_TIMEOUT_US), 0);
     for (number, (step, generation, want)) in rows.iter().enumerate() {
@@ -72,7 +74,7 @@ fn apply_and_check_assignments(
 /// The example in the documentation of `rebalance_cooperatively`, followed by a leave.
 #[test]
 fn a_join_moves_only_excess_partitions_and_a_leave_reassigns_all() {
-    let rows: &[OperationAndExpectedState<'_>] = &[
+    let rows: &[OpWithExpectedGenerationAndAssignment<'_>] = &[
         (Join(A), 1, &[(A, &[0, 1, 2, 3])]),
         (Join(B), 2, &[(A, &[0, 1]), (B, &[3, 2])]),
         (Join(C), 3, &[(A, &[0, 1]), (B, &[3]), (C, &[2])]),
@@ -83,7 +85,7 @@ fn a_join_moves_only_excess_partitions_and_a_leave_reassigns_all() {
 
 #[test]
 fn a_second_join_of_a_client_changes_nothing() {
-    let rows: &[OperationAndExpectedState<'_>] = &[
+    let rows: &[OpWithExpectedGenerationAndAssignment<'_>] = &[
         (Join(A), 1, &[(A, &[0, 1])]),
         (Join(B), 2, &[(A, &[0]), (B, &[1])]),
         (Join(A), 2, &[(A, &[0]), (B, &[1])]),
@@ -93,7 +95,7 @@ fn a_second_join_of_a_client_changes_nothing() {
 
 #[test]
 fn members_get_no_partitions_if_the_topic_has_too_few() {
-    let rows: &[OperationAndExpectedState<'_>] = &[
+    let rows: &[OpWithExpectedGenerationAndAssignment<'_>] = &[
         (Join(A), 1, &[(A, &[])]),
         (SetPartitionCount(1), 2, &[(A, &[0])]),
         (Join(B), 3, &[(A, &[0]), (B, &[])]),
@@ -116,18 +118,18 @@ fn a_new_member_reuses_the_lowest_free_member_id() {
     for client in [A, B, C] {
         group.join(client, 0);
     }
-    group.leave(A);
+    group.leave_if_member(A);
     group.join(D, 0);
     let ids: Vec<_> = group.member_infos().iter().map(|info| (info.id, info.client)).collect();
     assert_eq!(ids, [(0, D), (1, B), (2, C)]);
-    group.leave(B);
+    group.leave_if_member(B);
     assert_eq!(group.assignment(D).map(|a| (a.member, a.partitions)), Ok((0, vec![0, 2])));
     assert_eq!(group.assignment(C).map(|a| (a.member, a.partitions)), Ok((2, vec![1])));
 }
 
 #[test]
 fn a_handover_waits_until_polled_messages_are_committed() {
-    let rows: &[OperationAndExpectedState<'_>] = &[
+    let rows: &[OpWithExpectedGenerationAndAssignment<'_>] = &[
         (Join(A), 1, &[(A, &[0, 1, 2, 3])]),
         (Poll(A, 2, 9), 1, &[(A, &[0, 1, 2, 3])]),
         (Poll(A, 3, 5), 1, &[(A, &[0, 1, 2, 3])]),
@@ -143,7 +145,7 @@ fn a_handover_waits_until_polled_messages_are_committed() {
 
 #[test]
 fn a_handover_completes_on_timeout_without_a_commit() {
-    let rows: &[OperationAndExpectedState<'_>] = &[
+    let rows: &[OpWithExpectedGenerationAndAssignment<'_>] = &[
         (Join(A), 1, &[(A, &[0, 1, 2, 3])]),
         (Poll(A, 2, 9), 1, &[(A, &[0, 1, 2, 3])]),
         (Poll(A, 3, 9), 1, &[(A, &[0, 1, 2, 3])]),
@@ -160,7 +162,7 @@ fn a_handover_completes_on_timeout_without_a_commit() {
 /// restarted.
 #[test]
 fn a_join_can_retarget_a_pending_handover() {
-    let rows: &[OperationAndExpectedState<'_>] = &[
+    let rows: &[OpWithExpectedGenerationAndAssignment<'_>] = &[
         (Join(A), 1, &[(A, &[0, 1, 2, 3])]),
         (Poll(A, 2, 9), 1, &[(A, &[0, 1, 2, 3])]),
         (Poll(A, 3, 9), 1, &[(A, &[0, 1, 2, 3])]),
@@ -175,7 +177,7 @@ fn a_join_can_retarget_a_pending_handover() {
 
 #[test]
 fn a_leaving_member_cancels_all_pending_handovers() {
-    let rows: &[OperationAndExpectedState<'_>] = &[
+    let rows: &[OpWithExpectedGenerationAndAssignment<'_>] = &[
         (Join(A), 1, &[(A, &[0, 1])]),
         (Poll(A, 1, 9), 1, &[(A, &[0, 1])]),
         (Join(B), 2, &[(A, &[0]), (B, &[])]),
@@ -190,7 +192,7 @@ fn a_leaving_member_cancels_all_pending_handovers() {
 
 #[test]
 fn a_purge_completes_the_partitions_pending_handover() {
-    let rows: &[OperationAndExpectedState<'_>] = &[
+    let rows: &[OpWithExpectedGenerationAndAssignment<'_>] = &[
         (Join(A), 1, &[(A, &[0, 1])]),
         (Poll(A, 1, 9), 1, &[(A, &[0, 1])]),
         (Join(B), 2, &[(A, &[0]), (B, &[])]),
@@ -222,7 +224,7 @@ fn polls_and_offset_stores_by_non_members_or_non_owners_are_rejected() {
         (C, 0, Some(FencingReason::NotMember)),
     ];
     for (client, partition, want) in polls {
-        let got = group.begin_poll(client, partition).err();
+        let got = group.begin_poll_and_check_offset_unknown(client, partition).err();
         assert_eq!(got, want, "{client:?} polls {partition}");
     }
     let stores = [
@@ -237,7 +239,7 @@ fn polls_and_offset_stores_by_non_members_or_non_owners_are_rejected() {
         assert_eq!(got, want, "{client:?} stores in {partition}");
     }
     assert_eq!(group.assignment(C), Err(FencingReason::NotMember));
-    assert!(!group.leave(C));
+    assert!(!group.leave_if_member(C));
 }
 
 /// A running poll may still deliver messages, so the handover waits until the poll ends.
@@ -245,13 +247,13 @@ fn polls_and_offset_stores_by_non_members_or_non_owners_are_rejected() {
 fn a_running_poll_delays_the_handover_of_its_partition() {
     let mut group = Group::new(2, HANDOVER_TIMEOUT_US);
     group.join(A, 0);
-    let (first, _) = group.begin_poll(A, 1).expect("it is A's");
-    let (second, _) = group.begin_poll(A, 1).expect("it is A's");
+    let (first, _) = group.begin_poll_and_check_offset_unknown(A, 1).expect("it is A's");
+    let (second, _) = group.begin_poll_and_check_offset_unknown(A, 1).expect("it is A's");
     group.join(B, 0);
-    assert!(group.end_poll(1, first, None, false));
+    assert!(group.end_poll_if_epoch_matches(1, first, None, false));
     assert_eq!(group.assignment(B).map(|a| a.partitions), Ok(vec![]));
     // This poll delivers messages and commits them.
-    assert!(group.end_poll(1, second, Some(3), true));
+    assert!(group.end_poll_if_epoch_matches(1, second, Some(3), true));
     assert_eq!(group.assignment(B).map(|a| a.partitions), Ok(vec![1]));
     assert_eq!(group.generation(), 3);
 }
@@ -260,18 +262,22 @@ fn a_running_poll_delays_the_handover_of_its_partition() {
 fn polls_and_offset_stores_begun_before_a_handover_do_not_count_as_progress() {
     let mut group = Group::new(2, HANDOVER_TIMEOUT_US);
     group.join(A, 0);
-    let (poll, _) = group.begin_poll(A, 1).expect("it is A's");
+    let (poll, _) = group.begin_poll_and_check_offset_unknown(A, 1).expect("it is A's");
     let store = group.begin_offset_store(A, 1).expect("it is A's");
     group.join(B, 0);
     group.complete_overdue_handovers(HANDOVER_TIMEOUT_US);
-    let (later, needs_lookup) = group.begin_poll(B, 1).expect("the handover has timed out");
+    let (later, needs_lookup) =
+        group.begin_poll_and_check_offset_unknown(B, 1).expect("the handover has timed out");
     assert!(needs_lookup, "the stored offset is unknown");
     group.record_offset_lookup(1, poll, Some(100));
-    assert!(!group.end_poll(1, poll, Some(9), false), "the poll's epoch has ended");
-    assert!(group.end_poll(1, later, Some(3), false));
+    assert!(
+        !group.end_poll_if_epoch_matches(1, poll, Some(9), false),
+        "the poll's epoch has ended"
+    );
+    assert!(group.end_poll_if_epoch_matches(1, later, Some(3), false));
     // If this stale store counted as a commit, partition 1 would move to C at once.
     group.end_offset_store(1, store, Some(Some(9)));
-    group.leave(A);
+    group.leave_if_member(A);
     group.join(C, HANDOVER_TIMEOUT_US);
     assert_eq!(group.assignment(C).map(|a| a.partitions), Ok(vec![]));
 }
@@ -282,13 +288,15 @@ fn a_handover_is_immediate_if_the_stored_offset_already_covers_the_polled_messag
     for (stored, is_handed_over) in [(Some(9), true), (Some(8), false), (None, false)] {
         let mut group = Group::new(2, HANDOVER_TIMEOUT_US);
         group.join(A, 0);
-        let (epoch, needs_lookup) = group.begin_poll(A, 1).expect("it is A's");
+        let (epoch, needs_lookup) =
+            group.begin_poll_and_check_offset_unknown(A, 1).expect("it is A's");
         assert!(needs_lookup);
         group.record_offset_lookup(1, epoch, stored);
-        assert!(group.end_poll(1, epoch, Some(9), false));
-        let (epoch, needs_lookup) = group.begin_poll(A, 1).expect("it is A's");
+        assert!(group.end_poll_if_epoch_matches(1, epoch, Some(9), false));
+        let (epoch, needs_lookup) =
+            group.begin_poll_and_check_offset_unknown(A, 1).expect("it is A's");
         assert!(!needs_lookup, "it is known");
-        assert!(group.end_poll(1, epoch, None, false));
+        assert!(group.end_poll_if_epoch_matches(1, epoch, None, false));
         group.join(B, 0);
         assert_eq!(
             group.assignment(B).map(|a| !a.partitions.is_empty()),
@@ -304,7 +312,13 @@ fn an_offset_store_with_an_unknown_outcome_makes_the_next_poll_look_up_the_offse
     group.join(A, 0);
     let epoch = group.begin_offset_store(A, 0).expect("it is A's");
     group.end_offset_store(0, epoch, Some(Some(1)));
-    assert_eq!(group.begin_poll(A, 0).map(|(_, needs_lookup)| needs_lookup), Ok(false));
+    assert_eq!(
+        group.begin_poll_and_check_offset_unknown(A, 0).map(|(_, needs_lookup)| needs_lookup),
+        Ok(false)
+    );
     group.end_offset_store(0, epoch, None);
-    assert_eq!(group.begin_poll(A, 0).map(|(_, needs_lookup)| needs_lookup), Ok(true));
+    assert_eq!(
+        group.begin_poll_and_check_offset_unknown(A, 0).map(|(_, needs_lookup)| needs_lookup),
+        Ok(true)
+    );
 }

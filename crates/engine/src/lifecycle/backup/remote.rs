@@ -66,7 +66,7 @@ fn truncate_log(
     let (mut next, mut position) =
         object.index.last().map_or((start, 0), |it| (it.base_offset, it.position));
     let mut header = [0; BATCH_HEADER_LEN];
-    while next < end && position + BATCH_HEADER_LEN as u64 <= object.bytes {
+    while next < end && position + BATCH_HEADER_LEN as u64 <= object.downloaded_bytes {
         file.read_exact_at(&mut header, position)?;
         let Some(batch) = BatchHeader::parse(&header).ok().filter(|it| it.base_offset == next)
         else {
@@ -78,8 +78,8 @@ fn truncate_log(
     let lost =
         object.lost_offsets.iter().map(|it| it.start..it.end.min(end)).chain(once(next..end));
     object.lost_offsets = lost.filter(|it| !it.is_empty()).collect();
-    object.bytes = object.bytes.min(position);
-    file.set_len(object.bytes)?;
+    object.downloaded_bytes = object.downloaded_bytes.min(position);
+    file.set_len(object.downloaded_bytes)?;
     file.sync_all()
 }
 
@@ -185,7 +185,7 @@ impl PartitionDownload<'_> {
             }
             let index: Vec<u8> = object.index.iter().flat_map(IndexEntry::encode).collect();
             write_new_file(&self.destination_dir.join(index_file_name(segment.base)), &index)?;
-            bytes += object.bytes;
+            bytes += object.downloaded_bytes;
             snapshot.set_verified(&(segment.base..end), object.lost_offsets);
             unordered_end = if segment.time_goes_back { segment.end } else { unordered_end };
         }
@@ -230,7 +230,7 @@ impl PartitionDownload<'_> {
             segment,
             write,
         ))?;
-        file.set_len(object.bytes).map_err(to_io_error(IoOp::Write, path))?;
+        file.set_len(object.downloaded_bytes).map_err(to_io_error(IoOp::Write, path))?;
         file.sync_all().map_err(to_io_error(IoOp::Sync, path))?;
         Ok(object)
     }

@@ -21,7 +21,7 @@ pub(crate) struct DownloadedSegment {
     /// The offsets that no intact batch covers.
     pub(crate) lost_offsets: Vec<Range<u64>>,
     pub(crate) index: Vec<IndexEntry>,
-    pub(crate) bytes: u64,
+    pub(crate) downloaded_bytes: u64,
 }
 
 #[derive(Default)]
@@ -75,7 +75,7 @@ impl Downloader {
                 summary.lost_offsets
             },
             index: summary.index,
-            bytes: summary.bytes,
+            downloaded_bytes: summary.bytes,
         })
     }
 }

@@ -131,7 +131,9 @@ impl LocalLog {
 
 /// Returns the headers of the intact batches in the journals of `dir`, by incarnation. Damage is
 /// ignored here, because opening the engine reports it.
-pub(super) fn journaled_batches(dir: &DataDir) -> Result<HashMap<u64, Vec<BatchHeader>>, IoError> {
+pub(super) fn journaled_batches_by_incarnation(
+    dir: &DataDir,
+) -> Result<HashMap<u64, Vec<BatchHeader>>, IoError> {
     let mut batches = HashMap::<_, Vec<_>>::new();
     for number in journals::journal_numbers_on_disk(dir)? {
         let path = dir.journal_dir().join(journal_file_name(number));

@@ -8,7 +8,7 @@ use std::path::Path;
 use corelog_format::tier::OWNER_FILE;
 use corelog_io::IoError;
 
-use super::local_log::journaled_batches;
+use super::local_log::journaled_batches_by_incarnation;
 use super::owner_file;
 use super::settings::Tier;
 use super::take_over::files::save_old_copy;
@@ -39,7 +39,7 @@ pub(super) fn is_new_data_dir(dir: &DataDir) -> Result<bool, IoError> {
         && !has(OWNER_FILE)
         && !has("cluster-node")
         && !may_hold_messages(&dir.root().join("streams"))?
-        && journaled_batches(dir)?.is_empty())
+        && journaled_batches_by_incarnation(dir)?.is_empty())
 }
 
 /// Prepares a new directory for a restore. Its catalog and the embedder's files are kept as `NAME.old-N`.

@@ -206,7 +206,7 @@ fn begin_restore(
     let stored = block_on(read_catalog(tier))?;
     let is_catalog_rebuilt = stored.value.is_none();
     let (mut remote, placeholder_streams) = match stored.value {
-        Some(remote) => add_newer_incarnations(tier, remote, found.clone())?,
+        Some(remote) => extend_catalog_and_list_new_streams(tier, remote, found.clone())?,
         None => (rebuild_catalog(tier, &found)?, Vec::new()),
     };
     retain_incarnations_not_in_catalog(&mut found, &remote);
@@ -251,7 +251,7 @@ fn retain_incarnations_not_in_catalog(
 
 /// Extends the catalog `remote` with the incarnations that were created after it was saved. Returns
 /// the extended catalog, and the ids of the streams that were added for those incarnations.
-fn add_newer_incarnations(
+fn extend_catalog_and_list_new_streams(
     tier: &Tier,
     remote: RemoteCatalog,
     mut generation_by_incarnation: BTreeMap<u64, u64>,

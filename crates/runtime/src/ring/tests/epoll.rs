@@ -9,7 +9,7 @@ use corelog_io::BLOCK;
 use corelog_testkit::wait::until;
 
 use super::io::{assert_round_trip, filled_buffer, open, read, temp_dir};
-use super::{park_until_woken, poll_once, with_timeout, yield_until_count};
+use super::{park_until_woken, poll_once_and_check_ready, with_timeout, yield_until_count};
 use crate::ring::io_threads::THREADS_MAX;
 use crate::ring::{Executor, File, Options, loop_iterations, spawn, wait_until_readable};
 
@@ -60,7 +60,7 @@ fn io_threads_are_bounded_and_exit_when_idle_or_at_shutdown() {
                 .map(|(it, at)| Box::pin(file.write_at(it, 0, at * 4096)))
                 .collect();
             for write in &mut writes {
-                assert!(!poll_once(write).await);
+                assert!(!poll_once_and_check_ready(write).await);
             }
             for write in writes {
                 assert_eq!(write.await.unwrap(), BLOCK);

@@ -12,8 +12,9 @@ use corelog_io::BLOCK;
 use tempfile::TempDir;
 
 use super::{
-    executor_with_registered_pool, executor_with_two_entry_ring, poll_once, run_on_new_executor,
-    spawn_joinable, wait_until_reader_is_closed, with_timeout, yield_until_count,
+    executor_with_registered_pool, executor_with_two_entry_ring, poll_once_and_check_ready,
+    run_on_new_executor, spawn_joinable, wait_until_reader_is_closed, with_timeout,
+    yield_until_count,
 };
 use crate::Polling;
 use crate::ring::{Buffer, Executor, File, Options, spawn, yield_until_io_polled};
@@ -163,7 +164,7 @@ fn a_dropped_read_keeps_its_buffer_until_the_kernel_is_done() {
             })
             .collect();
         for read in &mut reads {
-            assert!(!poll_once(read).await);
+            assert!(!poll_once_and_check_ready(read).await);
         }
         // Submit the reads, including those that did not fit into the submission queue.
         yield_until_io_polled().await;
@@ -216,7 +217,7 @@ fn a_write_completes_after_its_future_is_dropped() {
         let file = File::from_test_fd(open(&path)).expect("adopted");
         let bytes = filled_buffer(1 << 20, 5);
         let mut write = Box::pin(file.write_at(&bytes, 0, 0));
-        assert!(!poll_once(&mut write).await);
+        assert!(!poll_once_and_check_ready(&mut write).await);
         drop(write);
         assert_eq!(Rc::strong_count(&bytes), 2, "the operation holds the bytes");
         drop(bytes);
@@ -234,7 +235,7 @@ fn a_file_stays_open_until_its_last_operation_completes() {
         assert_eq!(file.as_fd().as_raw_fd(), number);
         let bytes = filled_buffer(BLOCK, 1);
         let mut write = Box::pin(file.write_at(&bytes, 0, 0));
-        assert!(!poll_once(&mut write).await);
+        assert!(!poll_once_and_check_ready(&mut write).await);
         drop(write);
         file.close().expect("the write closes it");
         let path = format!("/proc/self/fd/{number}");

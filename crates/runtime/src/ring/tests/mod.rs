@@ -68,7 +68,7 @@ async fn yield_until_count(count: &Rc<Cell<usize>>, wanted: usize) {
 }
 
 /// Polls `future` once, and returns whether it has completed.
-async fn poll_once<F: Future + Unpin>(future: &mut F) -> bool {
+async fn poll_once_and_check_ready<F: Future + Unpin>(future: &mut F) -> bool {
     poll_fn(|cx| Poll::Ready(std::pin::Pin::new(&mut *future).poll(cx).is_ready())).await
 }
 

@@ -51,15 +51,15 @@ impl<P: Platform, A: Answer> ScheduledWriter for Inner<P, A> {
 
 impl<P: Platform, A: Answer> WriteScheduling for Rc<Inner<P, A>> {
     fn may_write(&self, request: IoRequest, unwritten: usize) -> bool {
-        let may_write = self.shared.may_write(&self.writer, request);
-        if !may_write && self.shared.queue_write(self, request, unwritten) {
+        let may_write = self.shared.try_admit_write(&self.writer, request);
+        if !may_write && self.shared.queue_writer_if_absent(self, request, unwritten) {
             self.view.counters.add(|c| &c.room_waits, 1);
         }
         may_write
     }
 
     fn may_ack_before_write(&self, bytes: usize) -> bool {
-        self.shared.may_buffer(self, bytes)
+        self.shared.try_admit_buffered_append(self, bytes)
     }
 
     fn may_hold_buffer_bytes(&self, bytes: usize) -> bool {
@@ -71,7 +71,7 @@ impl<P: Platform, A: Answer> WriteScheduling for Rc<Inner<P, A>> {
     }
 
     fn is_congested(&self) -> bool {
-        self.shared.is_congested()
+        self.shared.is_device_slow_and_congested()
     }
 }
 
@@ -227,7 +227,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 self.spawn_segment_write(id, bytes, at, request)
             }
             Action::PushToJournal(batch, urgency) => self.push_to_journal(batch, urgency),
-            Action::FlushJournal(level, end) => {
+            Action::FlushJournalUpToOffset(level, end) => {
                 self.journal_link().journal.flush(self.weak_ref_for_journal(), level, end)
             }
             Action::AwaitJournalSpace => {
@@ -309,7 +309,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let Some(file) = self.active_file() else { return };
         self.view.counters.add(|c| &c.writes, 1);
         self.view.counters.add(|c| &c.bytes_written, bytes.as_ref().len() as u64);
-        let ticket = self.shared.start_write(&self.writer, request);
+        let ticket = self.shared.record_write_start(&self.writer, request);
         let guard = PoisonOnPanic::new(Rc::clone(self), |_| {});
         file.write_then(self.shared.platform().spawn(), bytes, at, move |outcome| {
             guard.inner.on_write_completed(id, request.bytes, outcome);
@@ -390,7 +390,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 // next seal or close releases them.
                 let _ = file.set_len(reserved).await;
                 let reported = error.duplicate();
-                if self.appender.borrow_mut().on_disk_full(to, error) {
+                if self.appender.borrow_mut().handle_disk_full_and_check_refused(to, error) {
                     self.report_disk_full(&reported);
                 }
                 return self.run_driver();
@@ -455,7 +455,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             if let Some(link) = &self.journal_link {
                 link.journal.notify_when_written(self.view.location.incarnation);
             }
-            self.view.instance.count_as_poisoned();
+            self.view.partition_resources.count_as_poisoned();
             self.shared.notify_observer(&Notice::Poisoned(&fault));
         }
     }

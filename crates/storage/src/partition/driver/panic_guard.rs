@@ -54,7 +54,7 @@ impl<P: Platform, A: Answer> Drop for ClosePanicGuard<P, A> {
     fn drop(&mut self) {
         if let Some(_promise) = self.0.close_promise.take() {
             drop(self.0.active_file.take());
-            self.0.view.instance.release_cached_resources();
+            self.0.view.partition_resources.release_cached_resources();
         }
     }
 }

@@ -89,7 +89,7 @@ impl<P: Platform> LogFiles<P> {
     pub(super) fn offsets_missing_from_bucket(&self, with_damaged: bool) -> Vec<Range<u64>> {
         let Some((_, remote)) = self.bucket() else { return Vec::new() };
         let (manifest, suspects) =
-            (remote.manifest.borrow(), remote.possibly_damaged_segments.borrow());
+            (remote.manifest.borrow(), remote.damage_state_by_segment_offset.borrow());
         let (mut holes, mut next) = (Vec::new(), manifest.start);
         for segment in &manifest.segments {
             holes.extend((next < segment.base).then_some(next..segment.base));
@@ -129,10 +129,10 @@ impl<P: Platform> LogFiles<P> {
     /// Stops serving the local segments below `first`, and returns them.
     pub(super) fn stop_serving_segments_below(&self, first: u64) -> Vec<u64> {
         let first = first.max(self.segments.borrow().first_base_offset());
-        let dropped = self.segments.borrow_mut().trim(first);
+        let dropped = self.segments.borrow_mut().take_segments_below(first);
         self.reader_hints.borrow_mut().forget_segments_before(first);
         self.foreign_timestamps.forget_segments_before(first);
-        self.instance.stop_caching_segments_below(first);
+        self.partition_resources.stop_caching_segments_below(first);
         dropped
     }
 

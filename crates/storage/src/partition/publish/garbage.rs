@@ -19,7 +19,7 @@ use corelog_io::task::join_all;
 
 use super::upload_round::UploadRound;
 use crate::tier::deletion_permit::{DeletionPermit, DeletionReason};
-use crate::tier::manifest_rebuild::{ObjectListing, upload_id};
+use crate::tier::manifest_rebuild::{ObjectListing, generation_attempt_and_offset};
 use crate::tier::{CONCURRENT_DELETES, TierError, has_elapsed};
 
 /// The maximum number of objects that one round deletes.
@@ -39,7 +39,7 @@ impl<P: Platform> UploadRound<'_, P> {
         missing.for_each(|segment| remote.request_verification(segment.base));
         let gaps = log.accepted_losses.offset_ranges();
         for gap in gaps.iter().filter(|gap| gap.end > manifest.start) {
-            if listing.accepted_loss_markers().all(|(_, stored)| stored != *gap) {
+            if listing.loss_marker_keys_and_offsets().all(|(_, stored)| stored != *gap) {
                 let key = format!("{incarnation}/{}", gap_file_name(gap));
                 tier.store.put(&key, Bytes::new()).await?;
             }
@@ -48,7 +48,7 @@ impl<P: Platform> UploadRound<'_, P> {
         let is_inherited =
             stored.is_none_or(|stored| stored.segments_kept_until_ownership_confirmed.is_some());
         for (key, gap) in listing
-            .accepted_loss_markers()
+            .loss_marker_keys_and_offsets()
             .filter(|(_, gap)| gap.end > manifest.start && !is_inherited)
         {
             // All of the bucket's records of accepted losses were copied into the local state when
@@ -58,17 +58,26 @@ impl<P: Platform> UploadRound<'_, P> {
                 tier.store.delete(key).await?;
             }
         }
-        let passed = listing.accepted_loss_markers().filter(|(_, gap)| gap.end <= manifest.start);
+        let passed =
+            listing.loss_marker_keys_and_offsets().filter(|(_, gap)| gap.end <= manifest.start);
         let mut garbage: Vec<String> = passed.map(|(key, _)| key.to_owned()).collect();
         self.state.has_objects_not_in_manifest = false;
         for (key, object, _) in
             listing.segment_objects().filter(|(_, s, _)| s.generation <= generation)
         {
             let is_garbage = match manifest.holding(object.base) {
-                Some(listed) if upload_id(listed) == upload_id(&object) => continue,
+                Some(listed)
+                    if generation_attempt_and_offset(listed)
+                        == generation_attempt_and_offset(&object) =>
+                {
+                    continue;
+                }
                 Some(listed) => {
                     !listed.is_damaged
-                        && !remote.possibly_damaged_segments.borrow().contains_key(&listed.base)
+                        && !remote
+                            .damage_state_by_segment_offset
+                            .borrow()
+                            .contains_key(&listed.base)
                 }
                 None => object.base < manifest.start || listing.is_abandoned_by_restore(&object),
             };
@@ -83,8 +92,9 @@ impl<P: Platform> UploadRound<'_, P> {
         {
             self.publish_manifest().await?;
         }
-        let is_complete =
-            self.schedule_deletion(garbage, listing.has_key(&garbage_key(incarnation))).await?;
+        let is_complete = self
+            .try_schedule_deletion_of_all(garbage, listing.has_key(&garbage_key(incarnation)))
+            .await?;
         // If the log was trimmed during the listing, more objects have become garbage. The next
         // round then publishes that trim and scans again.
         self.state.is_garbage_scan_current =
@@ -95,7 +105,7 @@ impl<P: Platform> UploadRound<'_, P> {
 
     /// Starts the grace period before `keys` are deleted, unless a grace period is already running
     /// for some of them. Returns whether the running period covers all of `keys`.
-    async fn schedule_deletion(
+    async fn try_schedule_deletion_of_all(
         &mut self,
         keys: Vec<String>,
         is_recorded: bool,

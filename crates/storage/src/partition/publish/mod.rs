@@ -115,7 +115,7 @@ impl<P: Platform> Tiering<P> {
         self.tier.platform.spawn().spawn(async move {
             deadline.await;
             if let Some(tiering) = tiering.upgrade() {
-                tiering.queue_due_jobs(&mut TierStats::default());
+                tiering.queue_due_jobs_and_check_open(&mut TierStats::default());
             }
         });
     }
@@ -154,7 +154,7 @@ impl<P: Platform> Tiering<P> {
     /// Returns the generation with which the partition may write to the bucket, or `None` if it may
     /// not write.
     fn generation_if_writable(&self) -> Option<u64> {
-        self.tier.ownership.generation(self.log.location.incarnation)
+        self.tier.ownership.generation_if_writable(self.log.location.incarnation)
     }
 
     fn report_active_segment_bytes(&self, bytes: u64) {
@@ -322,7 +322,7 @@ impl<P: Platform> Drop for Tiering<P> {
 }
 
 impl<P: Platform> TieredPartition for Tiering<P> {
-    fn queue_due_jobs(self: Rc<Self>, stats: &mut TierStats) -> bool {
+    fn queue_due_jobs_and_check_open(self: Rc<Self>, stats: &mut TierStats) -> bool {
         // Keep the partition alive until this returns. Updating its conditions below may admit a
         // delayed append, whose acknowledgement callback may drop the last handle to the partition.
         let (log, state, _host) = (&self.log, self.state(), self.log.partition());

@@ -79,7 +79,7 @@ impl<P: Platform> UploadRound<'_, P> {
             Ok(file) => match self.bucket_covers_file_offsets(base, &file).await? {
                 true => self.bucket_has_same_batches(base, &file).await?,
                 false => {
-                    self.restore_object_from_file(base, &file).await?
+                    self.try_restore_object_from_file(base, &file).await?
                         && self.bucket_covers_file_offsets(base, &file).await?
                 }
             },
@@ -155,7 +155,7 @@ impl<P: Platform> UploadRound<'_, P> {
 
     /// Uploads the `file` at `base` if it belongs to this log's history and has batches that the
     /// bucket lacks. Returns whether it was uploaded.
-    async fn restore_object_from_file(
+    async fn try_restore_object_from_file(
         &mut self,
         base: u64,
         file: &SegmentAudit,
@@ -165,11 +165,11 @@ impl<P: Platform> UploadRound<'_, P> {
             return Ok(false);
         };
         let Some(segment) = self.log.published_segment_containing(base) else {
-            return self.publish_as_new_object(base..end, file, None).await;
+            return self.try_publish_as_new_object(base..end, file, None).await;
         };
         let object = self.log.audit_bucket_object(segment).await?;
         if segment.base < base {
-            return self.publish_as_new_object(base..end, file, Some((segment, &object))).await;
+            return self.try_publish_as_new_object(base..end, file, Some((segment, &object))).await;
         }
         // Logs that agree on a batch agree on all earlier ones.
         let is_same_history = match object.runs.last() {
@@ -201,7 +201,7 @@ impl<P: Platform> UploadRound<'_, P> {
     /// Publishes `file` as a new object for `offsets`, if its offsets and timestamps fit there. If
     /// a `listed` object covers these offsets, it is shortened, and must have no batch in them.
     /// Returns whether the file was published.
-    async fn publish_as_new_object(
+    async fn try_publish_as_new_object(
         &mut self,
         offsets: Range<u64>,
         file: &SegmentAudit,
@@ -249,7 +249,7 @@ impl<P: Platform> UploadRound<'_, P> {
         for (part, audit) in parts {
             self.repairer.record_whether_object_loss_accepted(&part, audit);
             if !part.is_damaged {
-                self.remote.possibly_damaged_segments.borrow_mut().remove(&part.base);
+                self.remote.damage_state_by_segment_offset.borrow_mut().remove(&part.base);
             }
         }
         self.report_object_repaired(base);

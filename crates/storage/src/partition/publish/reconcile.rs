@@ -20,7 +20,9 @@ use crate::tier::TierError;
 use crate::tier::manifest_merge::{
     LocalLog, LocalSegment, merge_manifests_with_local_log, union_of_manifests,
 };
-use crate::tier::manifest_rebuild::{FetchedManifest, fetch_manifest, upload_id};
+use crate::tier::manifest_rebuild::{
+    FetchedManifest, fetch_manifest, generation_attempt_and_offset,
+};
 
 impl<P: Platform> UploadRound<'_, P> {
     /// Reads the manifest and adopts the segments that continue the log.
@@ -28,7 +30,7 @@ impl<P: Platform> UploadRound<'_, P> {
         let UploadRound { log, tier, remote, .. } = *self;
         let FetchedManifest { manifest: mut stored, version, is_missing_or_damaged: is_lost } =
             fetch_manifest(&*tier.store, log.location.incarnation).await?;
-        let is_superseded = self.generation.is_some_and(|ours| stored.generation > ours);
+        let is_superseded = self.owner_generation.is_some_and(|ours| stored.generation > ours);
         if is_superseded && !canary::is_active(Canary::IgnoredGeneration) {
             return Err(tier.ownership.mark_self_fenced());
         }
@@ -54,7 +56,7 @@ impl<P: Platform> UploadRound<'_, P> {
         // Nothing is evicted, trimmed or repaired while the manifest lock is held.
         let mut manifest_lock = log.checkpoints.lock_manifest().await.ok_or(TierError::Closed)?;
         let merged = self.merge_bucket_manifest_with_local_state(&stored).await;
-        if self.generation.is_some() {
+        if self.owner_generation.is_some() {
             self.tiering.record_bucket_end_offset(if merged.is_ok() { 0 } else { stored.end() });
         }
         let merged =
@@ -77,7 +79,7 @@ impl<P: Platform> UploadRound<'_, P> {
         if self.state.unpublished_uploads.first().is_some_and(|first| first.base != end) {
             self.state.unpublished_uploads.clear();
         }
-        remote.mark_reconciled(self.generation.is_some());
+        remote.mark_reconciled(self.owner_generation.is_some());
         self.set_published(merged, stored.last_timestamp);
         if self.tiering.state().lacks_consumer_offsets {
             log.partition().restore_consumer_offsets(&stored.offsets);
@@ -85,7 +87,7 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         drop(manifest_lock);
         // A trim in the bucket applies to this log only if this node owns the bucket.
-        if stored.start > start && self.generation.is_some() {
+        if stored.start > start && self.owner_generation.is_some() {
             // The bucket records a trim that the local manifest lacks, as after damage to the slot
             // that recorded it. Repeat that trim.
             log.partition().trim(stored.start).await;
@@ -94,7 +96,7 @@ impl<P: Platform> UploadRound<'_, P> {
         // If the bucket manifest is outdated, it may list objects that were considered garbage, so
         // cancel their deletion.
         self.state.garbage.keys.retain(|_| !is_outdated);
-        self.state.bucket_manifest_state = self.generation.map(|_| BucketManifestState {
+        self.state.bucket_manifest_state = self.owner_generation.map(|_| BucketManifestState {
             version,
             sequence: stored.sequence,
             start_offset: stored.start,
@@ -121,7 +123,7 @@ impl<P: Platform> UploadRound<'_, P> {
     ) -> Result<Vec<RemoteSegment>, TierError> {
         let (log, remote) = (self.log, self.remote);
         let local = self.describe_local_log().await;
-        if self.generation.is_none() {
+        if self.owner_generation.is_none() {
             let (known, first) =
                 (remote.manifest.borrow(), log.segments.borrow().first_base_offset());
             let mut merged = union_of_manifests(stored, &known);
@@ -130,7 +132,9 @@ impl<P: Platform> UploadRound<'_, P> {
             // upload of the same bytes.
             merged.retain(|s| s.base >= known.end() && s.end <= first);
             let current = known.segments.iter().map(|ours| {
-                let later = stored.holding(ours.base).filter(|s| upload_id(s) > upload_id(ours));
+                let later = stored.holding(ours.base).filter(|s| {
+                    generation_attempt_and_offset(s) > generation_attempt_and_offset(ours)
+                });
                 *later.filter(|s| (s.end, s.checksum) == (ours.end, ours.checksum)).unwrap_or(ours)
             });
             merged.splice(..0, current);
@@ -142,7 +146,7 @@ impl<P: Platform> UploadRound<'_, P> {
         // A file whose length could not be read cannot be compared with the bucket. Fail, instead
         // of mistaking that for a divergence.
         if let Some(file) = local.sealed.iter().find(|file| file.bytes.is_none()) {
-            return Err(unknown_segment_length_error(&log.log_path(file.base)));
+            return Err(unknown_segment_length_error(&log.log_path(file.base_offset)));
         }
         let merged = merge_manifests_with_local_log(stored, &remote.manifest.borrow(), &local);
         if log.shared.has_replicas()
@@ -181,7 +185,9 @@ impl<P: Platform> UploadRound<'_, P> {
         );
         // Include batches that are not visible to polls yet. After a restart, the replication layer
         // reads from the log before it makes its batches visible again.
-        let (_, end) = log.readable_range(ReaderKind::Replicator).map_err(|_| TierError::Closed)?;
+        let (_, end) = log
+            .readable_start_and_end_offsets(ReaderKind::Replicator)
+            .map_err(|_| TierError::Closed)?;
         if stored.end() > end {
             return Err(behind);
         }
@@ -246,8 +252,8 @@ impl<P: Platform> UploadRound<'_, P> {
             let info = segments.sealed_info(sealed.first_offset);
             let ours = info.filter(|_| sealed.first_offset >= view.foreign_timestamps.end_offset());
             LocalSegment {
-                base: sealed.first_offset,
-                end: sealed.end_offset,
+                base_offset: sealed.first_offset,
+                end_offset: sealed.end_offset,
                 bytes: sealed.bytes,
                 last_timestamp: ours.map(|info| info.last_timestamp),
                 has_damaged_end: info.is_none() && sealed.bytes.is_some(),

@@ -12,7 +12,7 @@ use crate::tier::TierError;
 use crate::tier::manifest_merge::{
     LocalLog, LocalSegment, merge_manifests_with_local_log, union_of_manifests,
 };
-use crate::tier::manifest_rebuild::{ObjectListing, upload_id};
+use crate::tier::manifest_rebuild::{ObjectListing, generation_attempt_and_offset};
 
 impl<P: Platform> UploadRound<'_, P> {
     /// Adds to the manifest `stored` those objects that it does not list, but that hold batches
@@ -26,8 +26,9 @@ impl<P: Platform> UploadRound<'_, P> {
         // This node may have fallen back to an earlier upload of a segment and then failed to write
         // the manifest. The bucket then still lists the later, missing upload.
         let is_later = |theirs: &RemoteSegment| {
-            log.published_segment_containing(theirs.base)
-                .is_some_and(|ours| upload_id(&ours) < upload_id(theirs))
+            log.published_segment_containing(theirs.base).is_some_and(|ours| {
+                generation_attempt_and_offset(&ours) < generation_attempt_and_offset(theirs)
+            })
         };
         let is_repeated = remote.is_manifest_current();
         if stored.is_ended || (is_repeated && !stored.segments.iter().any(is_later)) {
@@ -36,7 +37,7 @@ impl<P: Platform> UploadRound<'_, P> {
         let mut listing = ObjectListing::load(&*tier.store, stored.incarnation).await?;
         listing.evicted_end = remote.local_start_offset.get();
         listing
-            .accepted_loss_markers()
+            .loss_marker_keys_and_offsets()
             .filter(|_| !is_repeated)
             .for_each(|(_, gap)| log.accepted_losses.record(gap));
         let mut all = RemoteManifest {
@@ -47,7 +48,7 @@ impl<P: Platform> UploadRound<'_, P> {
         let listed = all.clone();
         listing.replace_damaged_log_objects(&*tier.store, &mut all).await?;
         for (missing, earlier) in listed.segments.iter().zip(&all.segments) {
-            if upload_id(earlier) < upload_id(missing) {
+            if generation_attempt_and_offset(earlier) < generation_attempt_and_offset(missing) {
                 self.fall_back_to_earlier_upload(stored, missing, *earlier);
             }
         }
@@ -103,25 +104,25 @@ impl<P: Platform> UploadRound<'_, P> {
         else {
             return Ok(());
         };
-        let first = local.sealed.first().map_or(local.active_base, |first| first.base);
+        let first = local.sealed.first().map_or(local.active_base, |first| first.base_offset);
         let bases: BTreeSet<u64> = logs.iter().map(|object| object.base).collect();
         let last = bases.range(..local.active_base.min(needed + 1)).next_back();
         let mut end = last.map_or(first, |last| first.max(last + 1));
         for file in &local.sealed {
-            if (all.end()..end).contains(&file.base) {
-                listing.extend_manifest(store, all, file.base).await?;
+            if (all.end()..end).contains(&file.base_offset) {
+                listing.extend_manifest(store, all, file.base_offset).await?;
             }
-            if !(all.end()..end).contains(&file.base) {
+            if !(all.end()..end).contains(&file.base_offset) {
                 continue;
             }
             // Upload nothing if this node does not own the bucket, or if the logs have diverged. An
             // uploaded object would match its local file, and a later comparison would wrongly
             // conclude that the objects before it belong to this log too.
-            if self.generation.is_none()
+            if self.owner_generation.is_none()
                 || merge_manifests_with_local_log(all, &self.remote.manifest.borrow(), &local)
                     .is_err()
             {
-                end = file.base;
+                end = file.base_offset;
                 break;
             }
             all.segments.extend(self.upload_file_in_place_of_object(file, &bases).await?);
@@ -154,9 +155,13 @@ impl<P: Platform> UploadRound<'_, P> {
             }
             *all = longer;
             // A local file replaces a missing or damaged object if other objects follow it.
-            let file =
-                local.sealed.iter().find(|it| it.end > all.end()).filter(|it| it.base >= all.end());
-            let file = file.filter(|file| self.generation.is_some() && Some(&file.end) <= last);
+            let file = local
+                .sealed
+                .iter()
+                .find(|it| it.end_offset > all.end())
+                .filter(|it| it.base_offset >= all.end());
+            let file = file
+                .filter(|file| self.owner_generation.is_some() && Some(&file.end_offset) <= last);
             let Some(file) = file else { return Ok(()) };
             let Some(uploaded) = self.upload_file_in_place_of_object(file, &bases).await? else {
                 return Ok(());
@@ -174,8 +179,8 @@ impl<P: Platform> UploadRound<'_, P> {
         let end = self.log.writer_view.appended_end();
         for object in logs.iter().rev() {
             let is_needed = match local.segment_containing(object.base) {
-                Some(file) if file.base == object.base => {
-                    !self.log.are_offsets_intact_on_disk(file.base..file.end).await?
+                Some(file) if file.base_offset == object.base => {
+                    !self.log.are_offsets_intact_on_disk(file.base_offset..file.end_offset).await?
                 }
                 Some(file) => file.has_damaged_end,
                 None => {
@@ -199,16 +204,19 @@ impl<P: Platform> UploadRound<'_, P> {
     ) -> Result<Option<RemoteSegment>, TierError> {
         // If the file ends early, the next file may be missing, so the upload ends where the next
         // object begins.
-        let next = objects.range(file.base + 1..file.end).next().filter(|_| file.has_damaged_end);
-        let end_offset = next.copied().unwrap_or(file.end);
-        if objects.contains(&file.base)
-            && !self.log.are_offsets_intact_on_disk(file.base..end_offset).await?
+        let next = objects
+            .range(file.base_offset + 1..file.end_offset)
+            .next()
+            .filter(|_| file.has_damaged_end);
+        let end_offset = next.copied().unwrap_or(file.end_offset);
+        if objects.contains(&file.base_offset)
+            && !self.log.are_offsets_intact_on_disk(file.base_offset..end_offset).await?
         {
             return Ok(None);
         }
         let last_timestamp =
             file.last_timestamp.unwrap_or(self.log.writer_view.extent().last_timestamp);
-        let (first_offset, bytes) = (file.base, file.bytes);
+        let (first_offset, bytes) = (file.base_offset, file.bytes);
         let sealed = SealedSegment { first_offset, end_offset, bytes, last_timestamp };
         self.upload_segment(&sealed, self.writable_generation()?).await.map(Some)
     }

@@ -140,7 +140,7 @@ impl<P: Platform> UploadRound<'_, P> {
         let start = self.log.visible_start.get();
         let lost = objects.iter().find(|it| it.is_damaged && it.end > start).map(|it| it.base);
         self.publish_manifest_replacing_segments(offsets.clone(), objects).await?;
-        self.remote.possibly_damaged_segments.borrow_mut().remove(&offsets.start);
+        self.remote.damage_state_by_segment_offset.borrow_mut().remove(&offsets.start);
         match lost {
             Some(segment) => self.log.shared.notify_observer(&Notice::UploadedDamaged { segment }),
             None => self.report_object_repaired(offsets.start),
@@ -226,8 +226,9 @@ impl<P: Platform> UploadRound<'_, P> {
         offset: u64,
     ) -> Result<Result<Batches, u64>, TierError> {
         let view = &self.log.view;
-        let (start, end) =
-            view.readable_range(ReaderKind::Replicator).map_err(|_| TierError::Closed)?;
+        let (start, end) = view
+            .readable_start_and_end_offsets(ReaderKind::Replicator)
+            .map_err(|_| TierError::Closed)?;
         let first = view.segments.borrow().first_base_offset().max(start);
         if !(first..end).contains(&offset) {
             return Ok(Err(if offset < first { first } else { u64::MAX }));

@@ -103,7 +103,7 @@ impl<P: Platform> Tiering<P> {
             || state.is_diverged_from_bucket
             || !remote.evicted_segments_with_local_file.borrow().is_empty()
             || remote
-                .possibly_damaged_segments
+                .damage_state_by_segment_offset
                 .borrow()
                 .values()
                 .any(|known| *known != DamageState::Lost)
@@ -147,8 +147,15 @@ impl<P: Platform> Tiering<P> {
         }
         let mut state = self.publisher.take();
         state.bucket_manifest_state.take_if(|_| checks.is_pending());
-        let mut round =
-            UploadRound { log, repairer, tiering: self, tier, remote, generation, state };
+        let mut round = UploadRound {
+            log,
+            repairer,
+            tiering: self,
+            tier,
+            remote,
+            owner_generation: generation,
+            state,
+        };
         let result = round.run().await;
         self.publisher.replace(round.state);
         self.update_state_and_conditions(|state| {
@@ -173,7 +180,7 @@ pub(super) struct UploadRound<'a, P: Platform> {
     pub(super) tier: &'a Rc<Tier<P>>,
     pub(super) remote: &'a RemoteLog,
     /// `None` while the partition may only read.
-    pub(super) generation: Option<u64>,
+    pub(super) owner_generation: Option<u64>,
     pub(super) state: PublisherState,
 }
 
@@ -228,7 +235,7 @@ impl<P: Platform> UploadRound<'_, P> {
     /// the bucket.
     pub(super) fn writable_generation(&self) -> Result<u64, TierError> {
         let is_fenced = self.tier.ownership.is_fenced();
-        self.generation
+        self.owner_generation
             .filter(|_| self.log.is_maintenance_allowed() && !is_fenced)
             .ok_or(TierError::Closed)
     }

@@ -42,7 +42,7 @@ impl LostObjectRecheckState {
         if !has_elapsed(LOST_OBJECT_RECHECK_INTERVAL, self.last_check_us, tiering.tier.now_us()) {
             return Vec::new();
         }
-        let suspects = tiering.remote.possibly_damaged_segments.borrow();
+        let suspects = tiering.remote.damage_state_by_segment_offset.borrow();
         let lost = suspects.iter().filter(|it| *it.1 == DamageState::Lost).map(|it| *it.0);
         lost.filter(|base| {
             !self.corrupt_base_offsets.contains(base)
@@ -93,8 +93,11 @@ impl<P: Platform> UploadRound<'_, P> {
     pub(super) async fn verify_possibly_damaged_objects(&mut self) -> Result<(), TierError> {
         let remote = self.remote;
         let listed = |base| self.log.published_segment_containing(base).filter(|s| s.base == base);
-        remote.possibly_damaged_segments.borrow_mut().retain(|base, _| listed(*base).is_some());
-        let suspects = remote.possibly_damaged_segments.borrow().clone().into_iter();
+        remote
+            .damage_state_by_segment_offset
+            .borrow_mut()
+            .retain(|base, _| listed(*base).is_some());
+        let suspects = remote.damage_state_by_segment_offset.borrow().clone().into_iter();
         let suspects = suspects.filter(|(_, damage_state)| *damage_state != DamageState::Lost);
         let mut result = Ok(());
         for segment in suspects.filter_map(|(base, _)| listed(base)).take(MAX_SEGMENTS_PER_ROUND) {
@@ -106,7 +109,8 @@ impl<P: Platform> UploadRound<'_, P> {
 
     /// Checks the lost objects again, and clears the damage state of any that are intact again.
     async fn recheck_lost_objects(&mut self) -> Result<(), TierError> {
-        let (log, tier, suspects) = (self.log, self.tier, &self.remote.possibly_damaged_segments);
+        let (log, tier, suspects) =
+            (self.log, self.tier, &self.remote.damage_state_by_segment_offset);
         let rechecks = &mut self.state.lost_object_checks;
         rechecks.corrupt_base_offsets.retain(|base| suspects.borrow().contains_key(base));
         let due = rechecks.segments_due_for_recheck(self.tiering);
@@ -148,10 +152,13 @@ impl<P: Platform> UploadRound<'_, P> {
 
     /// Ensures that the bucket holds every batch of `segment` that is intact on the disk.
     async fn verify_and_repair_object(&mut self, segment: RemoteSegment) -> Result<(), TierError> {
-        let (log, tier, suspects) = (self.log, self.tier, &self.remote.possibly_damaged_segments);
+        let (log, tier, suspects) =
+            (self.log, self.tier, &self.remote.damage_state_by_segment_offset);
         let (object, offsets) = (log.bucket_object_for_segment(segment), segment.base..segment.end);
         let is_intact = tier.is_log_intact(object, &log.throttle_that_never_delays()).await?;
-        if is_intact && tier.repair_index(object, &log.throttle_that_never_delays()).await? {
+        if is_intact
+            && tier.repair_index_if_damaged(object, &log.throttle_that_never_delays()).await?
+        {
             self.report_object_repaired(segment.base);
         }
         let is_restorable = !is_intact
@@ -283,7 +290,7 @@ impl<P: Platform> UploadRound<'_, P> {
             uploads.push(upload);
         }
         self.publish_manifest_replacing_segments(segment.base..segment.end, uploads).await?;
-        self.remote.possibly_damaged_segments.borrow_mut().remove(&segment.base);
+        self.remote.damage_state_by_segment_offset.borrow_mut().remove(&segment.base);
         self.report_object_repaired(segment.base);
         Ok(())
     }

@@ -67,7 +67,7 @@ impl<P: Platform> Repairer<P> {
 
     /// Adopts another replica's decision to accept the loss of `offset`, which this replica cannot
     /// read. Returns whether there was such a decision.
-    pub(crate) async fn adopt_loss_accepted_by_peers(
+    pub(crate) async fn adopt_loss_if_accepted_by_peers(
         self: &Rc<Self>,
         offset: u64,
     ) -> Result<bool, SourceError> {

@@ -54,7 +54,7 @@ impl<P: Platform> Repairer<P> {
             (self.log.shared.acquire_repair_lock().await, self.verification_tasks.begin_task());
         if self.log.status.allows(Operation::LongRead)
             && let Err(error) = Box::pin(
-                self.verify_and_report_damage(segment, &self.log.throttle_that_never_delays()),
+                self.report_segment_if_damaged(segment, &self.log.throttle_that_never_delays()),
             )
             .await
             && self.log.is_maintenance_allowed()
@@ -66,7 +66,7 @@ impl<P: Platform> Repairer<P> {
 
     /// Verifies a local segment, and updates its damage report. Returns whether it has damage that
     /// was not accepted as a loss.
-    pub(crate) async fn verify_and_report_damage(
+    pub(crate) async fn report_segment_if_damaged(
         self: &Rc<Self>,
         segment: u64,
         throttle: &impl AsyncFn(u64) -> Result<(), IoError>,
@@ -115,7 +115,7 @@ impl<P: Platform> Repairer<P> {
     /// has not been accepted.
     pub(crate) fn damaged_object_count(&self, remote: &RemoteLog) -> u64 {
         let (known, suspects) =
-            (remote.manifest.borrow(), remote.possibly_damaged_segments.borrow());
+            (remote.manifest.borrow(), remote.damage_state_by_segment_offset.borrow());
         let is_recorded = |base| self.state.borrow().damage_marker_offsets.contains(&base);
         let is_damaged = |segment: &&RemoteSegment| match suspects.get(&segment.base) {
             Some(known)
@@ -147,7 +147,7 @@ impl<P: Platform> Repairer<P> {
             };
             needed.extend(
                 remote
-                    .possibly_damaged_segments
+                    .damage_state_by_segment_offset
                     .borrow()
                     .iter()
                     .filter(is_lost)

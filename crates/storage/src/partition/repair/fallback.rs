@@ -47,7 +47,7 @@ impl<P: Platform> Repairer<P> {
         let attempt = async || {
             if wanted.is_none() {
                 if self.remote_log_if_published_up_to(offsets.end).is_none() {
-                    self.wait_for_repair_attempt(
+                    self.await_attempt_and_check_repaired(
                         log.base_offset_of_segment_containing(offset)?,
                         Duration::ZERO,
                     )
@@ -158,7 +158,7 @@ impl<P: Platform> Repairer<P> {
             return Ok(None);
         };
         let deadline = self.log.shared.platform().clock().sleep(FETCH_TIMEOUT);
-        let attempt = self.wait_for_repair_attempt(segment, Duration::ZERO);
+        let attempt = self.await_attempt_and_check_repaired(segment, Duration::ZERO);
         let is_repaired = run_with_deadline(deadline, attempt).await.ok_or(PollError::Fetching)?;
         failure.filter(|_| !is_repaired).map_or(Ok(None), Err)
     }

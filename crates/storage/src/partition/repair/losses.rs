@@ -90,8 +90,10 @@ impl<P: Platform> Repairer<P> {
         self: &Rc<Self>,
         query: LossQuery,
     ) -> Result<Vec<LostRange>, LogError> {
-        let (start, end) =
-            self.log.readable_range(ReaderKind::Consumer).map_err(|_| AppendError::Closed)?;
+        let (start, end) = self
+            .log
+            .readable_start_and_end_offsets(ReaderKind::Consumer)
+            .map_err(|_| AppendError::Closed)?;
         let bare = |offsets| LostRange { offsets, ..LostRange::default() };
         let accepted = || self.log.accepted_losses.offset_ranges().into_iter().map(bare).collect();
         let (wanted, accepts) = match &query {
@@ -302,7 +304,7 @@ impl<P: Platform> Repairer<P> {
         let is_suspect = |it: RemoteSegment| {
             it.is_damaged
                 || self.log.accepted_losses.overlaps(&(it.base..it.end))
-                || remote.possibly_damaged_segments.borrow().contains_key(&it.base)
+                || remote.damage_state_by_segment_offset.borrow().contains_key(&it.base)
         };
         if !(search.verifies_all_segments || listed.is_none_or(is_suspect)) {
             return Ok(());
@@ -336,17 +338,17 @@ impl<P: Platform> Repairer<P> {
         self.withdraw_losses_found_intact(&audit).await?;
         // Intact batches do not clear the state `AwaitingVerification`: the suspected damage may be
         // in the segment's index, which an upload round repairs.
-        let is_reported = remote.possibly_damaged_segments.borrow().get(&segment.base)
+        let is_reported = remote.damage_state_by_segment_offset.borrow().get(&segment.base)
             > Some(&DamageState::AwaitingVerification);
         if is_reported && audit.lost_offsets(segment.base..segment.end).next().is_none() {
-            remote.possibly_damaged_segments.borrow_mut().remove(&segment.base);
+            remote.damage_state_by_segment_offset.borrow_mut().remove(&segment.base);
         }
         if !self.record_whether_object_loss_accepted(&segment, &audit)
             && search.losses.len() > earlier
         {
             search.damaged_segments.push((audit, offsets, listed));
             let known = remote
-                .possibly_damaged_segments
+                .damage_state_by_segment_offset
                 .borrow_mut()
                 .insert(segment.base, DamageState::Lost);
             let notice = Notice::ObjectDamaged { segment: segment.base, is_evicted: true };
@@ -404,7 +406,7 @@ impl<P: Platform> Repairer<P> {
                 }
                 Err(tried) => tried,
             };
-            match self.adopt_loss_accepted_by_peers(open.start).await {
+            match self.adopt_loss_if_accepted_by_peers(open.start).await {
                 Ok(true) => continue,
                 Ok(false) => {}
                 Err(why) => tried.push(("peers", why)),

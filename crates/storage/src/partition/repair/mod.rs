@@ -102,7 +102,7 @@ impl<P: Platform> Repairer<P> {
 
     /// Reserves `bytes` of disk space with the coordinator, if there is one. Returns false if the
     /// space is not available.
-    fn reserve_space(&self, bytes: u64) -> bool {
+    fn try_reserve_disk_space(&self, bytes: u64) -> bool {
         self.log.shared.coordinator().is_none_or(|it| it.reserve_for_repair(bytes))
     }
 
@@ -184,7 +184,7 @@ impl<P: Platform> Repairer<P> {
             && self
                 .state
                 .borrow_mut()
-                .add_damage_report(segment, self.log.shared.track_damaged_segment())
+                .add_damage_report_if_absent(segment, self.log.shared.track_damaged_segment())
         {
             self.schedule_damage_marker_update();
             self.start_or_wake_task();
@@ -233,7 +233,11 @@ impl<P: Platform> Repairer<P> {
 
     /// Waits for an attempt to repair `segment`. If the attempt is postponed, waits up to `grace`
     /// for another. Returns whether the segment is no longer reported as damaged.
-    pub(super) async fn wait_for_repair_attempt(&self, segment: u64, grace: Duration) -> bool {
+    pub(super) async fn await_attempt_and_check_repaired(
+        &self,
+        segment: u64,
+        grace: Duration,
+    ) -> bool {
         let attempted = async |is_final| {
             while self.state.borrow().awaits_attempt(segment, is_final) {
                 self.attempt_finished.wait().await;
@@ -274,7 +278,8 @@ impl<P: Platform> Repairer<P> {
                 backoff = RETRY_BACKOFF_MIN;
             }
             let pause = (wasted * RETRY_PAUSE_TO_READ_TIME_RATIO).clamp(backoff, RETRY_PAUSE_MAX);
-            let pause = if self.reserve_space(0) { pause } else { DISK_FULL_RETRY_INTERVAL };
+            let pause =
+                if self.try_reserve_disk_space(0) { pause } else { DISK_FULL_RETRY_INTERVAL };
             let was_awaiting = self.state.borrow().retry_at_visible_end_offset.is_some();
             let woken = wait_for_either(
                 self.retry_now.wait(),
@@ -302,7 +307,7 @@ impl<P: Platform> Repairer<P> {
                 offsets.end - self.count_retained_offsets(offsets.clone())..offsets.end,
             )
         {
-            match Box::pin(self.adopt_loss_accepted_by_peers(open.start)).await {
+            match Box::pin(self.adopt_loss_if_accepted_by_peers(open.start)).await {
                 // The loss is now accepted, so the next attempt looks for further damage.
                 Ok(true) => result = Err(RepairError::Postponed),
                 Ok(false) => {}

@@ -37,7 +37,7 @@ impl<P: Platform> Repairer<P> {
         let clock = log.shared.platform().clock();
         if log.base_offset_of_segment_containing(segment) != Some(segment) {
             return Ok(());
-        } else if !self.reserve_space(0) {
+        } else if !self.try_reserve_disk_space(0) {
             return Err(RepairError::Postponed);
         }
         let (began_us, (offsets, bytes)) =
@@ -160,7 +160,7 @@ impl<P: Platform> Repairer<P> {
             log,
             file,
             summary,
-            unwritten: Vec::new(),
+            write_buffer: Vec::new(),
             reserved_disk_bytes: 0,
         };
         let built = output.build(offsets.clone(), audit).await;
@@ -225,7 +225,7 @@ struct ReplacementWriter<'a, P: Platform> {
     log: &'a LogFiles<P>,
     file: ScheduledFile<P>,
     summary: Summary,
-    unwritten: Vec<u8>,
+    write_buffer: Vec<u8>,
     /// The file length for which disk space has been reserved.
     reserved_disk_bytes: u64,
 }
@@ -274,7 +274,7 @@ impl<P: Platform> ReplacementWriter<'_, P> {
         if self.summary.lost.is_some() || self.summary.sound_end() != end {
             return Err(log.inconsistent_reads_error(offsets.start).into());
         }
-        self.write_buffered(self.unwritten.len()).await?;
+        self.write_buffered(self.write_buffer.len()).await?;
         self.file.set_len(self.summary.bytes).await?;
         if !canary::is_active(Canary::UnsyncedRepair) {
             self.file.sync().await?;
@@ -312,7 +312,7 @@ impl<P: Platform> ReplacementWriter<'_, P> {
 
     fn reserve_space(&mut self, len: u64) -> Result<(), IoError> {
         if len > self.reserved_disk_bytes
-            && !self.repairer.reserve_space(len - self.reserved_disk_bytes)
+            && !self.repairer.try_reserve_disk_space(len - self.reserved_disk_bytes)
         {
             let full = ErrorKind::StorageFull.into();
             return Err(IoError::new(IoOp::Allocate, &self.log.location.dir, full));
@@ -324,9 +324,9 @@ impl<P: Platform> ReplacementWriter<'_, P> {
     async fn push(&mut self, bytes: &[u8]) -> Result<(), IoError> {
         for bytes in bytes.chunks(READ_CHUNK_BYTES as usize) {
             self.summary.feed(bytes);
-            self.unwritten.extend_from_slice(bytes);
-            if self.unwritten.len() as u64 >= READ_CHUNK_BYTES {
-                self.write_buffered(align_down(self.unwritten.len() as u64) as usize).await?;
+            self.write_buffer.extend_from_slice(bytes);
+            if self.write_buffer.len() as u64 >= READ_CHUNK_BYTES {
+                self.write_buffered(align_down(self.write_buffer.len() as u64) as usize).await?;
             }
         }
         self.log.throttle_that_never_delays()(0).await
@@ -334,8 +334,8 @@ impl<P: Platform> ReplacementWriter<'_, P> {
 
     /// Writes the first `len` unwritten bytes, and pads the last block.
     async fn write_buffered(&mut self, len: usize) -> Result<(), IoError> {
-        let at = self.summary.bytes - self.unwritten.len() as u64;
-        let (bytes, path) = (self.unwritten.drain(..len), self.log.dir.path(TEMPORARY_FILE));
+        let at = self.summary.bytes - self.write_buffer.len() as u64;
+        let (bytes, path) = (self.write_buffer.drain(..len), self.log.dir.path(TEMPORARY_FILE));
         write_padded(&self.log.shared, (&self.file, &path), bytes.as_slice(), at).await
     }
 }

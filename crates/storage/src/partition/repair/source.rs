@@ -116,7 +116,7 @@ async fn read_bucket<P: Platform>(log: &LogFiles<P>, offset: u64) -> Result<Byte
 /// batches on either side.
 pub(in crate::partition) struct GapFetcher<'a, P: Platform> {
     log: &'a LogFiles<P>,
-    offsets: Range<u64>,
+    gap_offsets: Range<u64>,
     /// The local batches after and before the gap. They are read when a source first returns
     /// batches.
     batches_after_and_before_gap: Option<[Option<BatchHeader>; 2]>,
@@ -129,7 +129,7 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
         let sources = repairer.sources().map(|source| (source, false)).collect();
         GapFetcher {
             log: &repairer.log,
-            offsets,
+            gap_offsets: offsets,
             batches_after_and_before_gap: None,
             sources_with_history_checked_flag: sources,
         }
@@ -179,7 +179,7 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
     /// gap. Sources do not report where a loss ends, so this samples and bisects. It can miss a few
     /// intact batches between two losses.
     pub(crate) async fn next_available_offset_after(&mut self, mut lost: u64) -> u64 {
-        let (end, mut step) = (self.offsets.end, 1);
+        let (end, mut step) = (self.gap_offsets.end, 1);
         let (mut found, step_max) =
             (end, end.saturating_sub(lost).div_ceil(PROBES_TO_FIND_END_OF_LOSS));
         while lost + 1 < found && self.log.is_maintenance_allowed() {
@@ -202,23 +202,24 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
         let (source, is_checked) = self.sources_with_history_checked_flag[source_index].clone();
         let mut batches = source.fetch(self.log, offset).await?;
         if self.batches_after_and_before_gap.is_none() {
-            let previous = local_batch_header(self.log, self.offsets.start.wrapping_sub(1)).await;
+            let previous =
+                local_batch_header(self.log, self.gap_offsets.start.wrapping_sub(1)).await;
             self.batches_after_and_before_gap =
-                Some([local_batch_header(self.log, self.offsets.end).await, previous]);
+                Some([local_batch_header(self.log, self.gap_offsets.end).await, previous]);
         }
         let [next, previous] = self.batches_after_and_before_gap.unwrap_or_default();
         if !is_checked {
             self.check_same_history(&source).await?;
             self.sources_with_history_checked_flag[source_index].1 = true;
         }
-        batches.retain(|(batch, _)| batch.base_offset < self.offsets.end);
+        batches.retain(|(batch, _)| batch.base_offset < self.gap_offsets.end);
         let earliest = previous.map_or(0, |previous| previous.base_timestamp);
         let latest = next.map_or(u64::MAX, |next| next.base_timestamp);
         // Timestamps assigned by another server may decrease.
-        let is_foreign = self.offsets.start <= self.log.foreign_timestamps.end_offset()
+        let is_foreign = self.gap_offsets.start <= self.log.foreign_timestamps.end_offset()
             && self.log.foreign_timestamps.end_offset() > 0;
         let fits = |(batch, _): &(BatchHeader, Bytes)| {
-            offsets_of(batch).end <= self.offsets.end
+            offsets_of(batch).end <= self.gap_offsets.end
                 && (is_foreign || (earliest..=latest).contains(&batch.base_timestamp))
         };
         batches.iter().all(fits).then_some(batches).ok_or(SourceError::Diverged)
@@ -249,7 +250,7 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
         // Only a source set by the application can be on another branch of a forked history. The
         // bucket's segments were checked for that when its manifest was adopted, and replicas share
         // one committed history.
-        let follows = |fork: &Fork| (agreed..self.offsets.end).contains(&fork.offset);
+        let follows = |fork: &Fork| (agreed..self.gap_offsets.end).contains(&fork.offset);
         let is_forked = !self.log.shared.has_replicas()
             && matches!(source, CopySource::Peers(_))
             && self.log.history_forks().iter().any(follows);
@@ -262,7 +263,7 @@ pub(in crate::partition) async fn local_batch_header<P: Platform>(
     log: &LogFiles<P>,
     offset: u64,
 ) -> Option<BatchHeader> {
-    let (start, end) = log.readable_range(ReaderKind::Consumer).ok()?;
+    let (start, end) = log.readable_start_and_end_offsets(ReaderKind::Consumer).ok()?;
     (start.max(log.segments.borrow().first_base_offset())..end).contains(&offset).then_some(())?;
     let query = PollQuery::new(From::Offset(offset), 1, 1);
     let polled =

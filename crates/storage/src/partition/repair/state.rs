@@ -109,7 +109,7 @@ impl RepairState {
     }
 
     /// Records `segment` as damaged. Returns whether it was not reported before.
-    pub(super) fn add_damage_report(&mut self, segment: u64, guard: Rc<()>) -> bool {
+    pub(super) fn add_damage_report_if_absent(&mut self, segment: u64, guard: Rc<()>) -> bool {
         let is_new = !self.reports_by_segment.contains_key(&segment);
         let report =
             DamageReport { damaged_segment_count_guard: Some(guard), ..DamageReport::default() };

@@ -59,18 +59,18 @@ fn a_poll_begins_at_the_requested_position_but_not_before_the_log_start() {
 
 #[test]
 fn an_offset_is_served_from_memory_if_cached_and_otherwise_from_its_segment() {
-    use PollSource::{EndOfLog, Memory, MissingSegment, Segment};
+    use PollSource::{EndOfLog, MissingBeforeSegment, Segment, TailBuffer};
     // (offset, first offset in memory, segment, first segment, expected source). The log ends at
     // offset 100.
     let cases = [
         (100, Some(0), Some(0), 0, EndOfLog),
         (150, None, Some(0), 0, EndOfLog),
-        (99, Some(80), Some(50), 0, Memory),
-        (80, Some(80), Some(50), 0, Memory),
+        (99, Some(80), Some(50), 0, TailBuffer),
+        (80, Some(80), Some(50), 0, TailBuffer),
         (79, Some(80), Some(50), 0, Segment(50)),
         (99, None, Some(50), 0, Segment(50)),
-        (9, None, None, 10, MissingSegment(10)),
-        (9, Some(9), None, 10, Memory),
+        (9, None, None, 10, MissingBeforeSegment(10)),
+        (9, Some(9), None, 10, TailBuffer),
     ];
     for (offset, memory, segment, first, expected) in cases {
         assert_eq!(
@@ -212,7 +212,7 @@ fn window_size_and_read_ahead_grow_with_poll_size_and_sequential_reads() {
         let actual = ReadDemand {
             reply_bytes_left: bytes,
             until_offset: 77,
-            bytes_before_first_batch_max: skip_bytes,
+            leading_bytes_to_skip_max: skip_bytes,
             sequentially_read_bytes: sequential_bytes,
             batch_bytes_max: u64::MAX,
         }
@@ -235,7 +235,7 @@ fn window_size_and_read_ahead_grow_with_poll_size_and_sequential_reads() {
     let actual = ReadDemand {
         reply_bytes_left: 1 << 20,
         until_offset: 1,
-        bytes_before_first_batch_max: 0,
+        leading_bytes_to_skip_max: 0,
         sequentially_read_bytes: 1 << 30,
         batch_bytes_max: u64::MAX,
     }
@@ -249,7 +249,7 @@ fn window_size_and_read_ahead_grow_with_poll_size_and_sequential_reads() {
         ReadDemand {
             reply_bytes_left: 4_000,
             until_offset: 1,
-            bytes_before_first_batch_max: 0,
+            leading_bytes_to_skip_max: 0,
             sequentially_read_bytes: sequential_bytes,
             batch_bytes_max: u64::MAX,
         }

@@ -25,7 +25,7 @@ pub(super) struct StepExecutor<'a, P: Platform> {
     /// `None` until the log has a manifest.
     pub(super) manifest: Option<ManifestState>,
     /// The active segment and its locked file.
-    pub(super) active_segment: Option<(u64, Rc<FileOf<P>>)>,
+    pub(super) active_segment_base_and_file: Option<(u64, Rc<FileOf<P>>)>,
     /// The error of a failed [`RecoveryStep::CommitMarkPastDamage`].
     pub(super) manifest_commit_error: Option<IoError>,
     pub(super) report: &'a mut OpenReport,
@@ -42,7 +42,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
             dir,
             config,
             manifest,
-            active_segment: None,
+            active_segment_base_and_file: None,
             manifest_commit_error: None,
             report,
         }
@@ -78,7 +78,8 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
                 log_end_offset: offset,
                 byte_range: range,
             } => {
-                let tail = self.active_segment.as_ref().map(|(_, file)| (&**file, range));
+                let tail =
+                    self.active_segment_base_and_file.as_ref().map(|(_, file)| (&**file, range));
                 self.report.altered = Some(dir.quarantine_altered_tail(offset, tail).await?);
             }
             RecoveryStep::QuarantineRange { segment, file_stem: stem, byte_range: range } => {
@@ -136,16 +137,16 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
                 }
             }
             RecoveryStep::RestoreFromJournal { position, bytes, file_len: len } => {
-                let (segment, file) = self.active_segment();
+                let (segment, file) = self.active_segment_base_and_file();
                 SegmentRewriter::new(dir, segment, file).overwrite(position, &bytes, len).await?;
             }
             RecoveryStep::BreakHardLink(len) => {
-                let (segment, file) = self.active_segment();
+                let (segment, file) = self.active_segment_base_and_file();
                 self.replace_by_copy(segment, &file, len).await?;
                 self.open_as_active(segment).await?;
             }
             RecoveryStep::SetActiveSegmentLen(len) => {
-                set_len_and_sync(&*self.active_segment().1, len).await?
+                set_len_and_sync(&*self.active_segment_base_and_file().1, len).await?
             }
             RecoveryStep::ReleasePreallocatedSpace { segment, len } => {
                 let file = dir.open_and_lock_segment(segment, false).await?;
@@ -188,25 +189,28 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
         self.manifest.as_mut().expect("this step is planned only if a manifest exists")
     }
 
-    fn active_segment(&self) -> (u64, Rc<FileOf<P>>) {
-        self.active_segment.clone().expect("this step is planned only if the segment file exists")
+    fn active_segment_base_and_file(&self) -> (u64, Rc<FileOf<P>>) {
+        self.active_segment_base_and_file
+            .clone()
+            .expect("this step is planned only if the segment file exists")
     }
 
     async fn open_as_active(&mut self, segment: u64) -> Result<(), IoError> {
         let file = self.dir.open_and_lock_segment(segment, self.config.enforce_fsync).await?;
-        self.active_segment = Some((segment, Rc::new(file)));
+        self.active_segment_base_and_file = Some((segment, Rc::new(file)));
         Ok(())
     }
 
     async fn close_active(&mut self) -> Result<(), IoError> {
-        close_if_last_reference(self.active_segment.take().map(|(_, file)| file)).await
+        close_if_last_reference(self.active_segment_base_and_file.take().map(|(_, file)| file))
+            .await
     }
 
     /// Returns the active file if it is `segment`, and otherwise opens `segment` without locking
     /// it.
     async fn segment_file(&self, segment: u64) -> Result<Rc<FileOf<P>>, IoError> {
         if let Some((_, file)) =
-            self.active_segment.clone().filter(|(active, _)| *active == segment)
+            self.active_segment_base_and_file.clone().filter(|(active, _)| *active == segment)
         {
             return Ok(file);
         }
@@ -220,7 +224,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
         let file = created.map_err(
             |(CreateSegmentError::Retryable(error) | CreateSegmentError::Fatal(error))| error,
         )?;
-        self.active_segment = Some((segment, Rc::new(file)));
+        self.active_segment_base_and_file = Some((segment, Rc::new(file)));
         Ok(())
     }
 
@@ -274,7 +278,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
         {
             // Errors are ignored. If the index is missing, the next recovery rebuilds it from the
             // segment.
-            let _ = write.run(&file).await;
+            let _ = write.write_and_count_total_entries(&file).await;
             let _ = file.close().await;
         }
         Ok(())

@@ -25,7 +25,7 @@ pub(super) struct SegmentRewriter<'a, P: Platform> {
     path: PathBuf,
     file: Rc<FileOf<P>>,
     /// Buffered bytes that will be written at `write_position`, which is a block boundary.
-    unwritten: Vec<u8>,
+    write_buffer: Vec<u8>,
     write_position: u64,
 }
 
@@ -35,7 +35,7 @@ impl<'a, P: Platform> SegmentRewriter<'a, P> {
             dir,
             path: dir.path(&segment_file_name(segment)),
             file,
-            unwritten: Vec::new(),
+            write_buffer: Vec::new(),
             write_position: 0,
         }
     }
@@ -93,16 +93,16 @@ impl<'a, P: Platform> SegmentRewriter<'a, P> {
     async fn seek(&mut self, position: u64) -> Result<(), IoError> {
         self.write_position = align_down(position);
         if position > self.write_position {
-            self.unwritten = self.read_block_twice_and_compare(self.write_position).await?;
-            self.unwritten.truncate((position - self.write_position) as usize);
+            self.write_buffer = self.read_block_twice_and_compare(self.write_position).await?;
+            self.write_buffer.truncate((position - self.write_position) as usize);
         }
         Ok(())
     }
 
     async fn push(&mut self, bytes: &[u8]) -> Result<(), IoError> {
         for bytes in bytes.chunks(COPY_CHUNK_BYTES) {
-            self.unwritten.extend_from_slice(bytes);
-            if self.unwritten.len() >= COPY_CHUNK_BYTES {
+            self.write_buffer.extend_from_slice(bytes);
+            if self.write_buffer.len() >= COPY_CHUNK_BYTES {
                 self.write_buffered(COPY_CHUNK_BYTES).await?;
             }
         }
@@ -113,17 +113,17 @@ impl<'a, P: Platform> SegmentRewriter<'a, P> {
     /// last block is first filled up with the file's existing bytes.
     async fn finish(&mut self, len: u64) -> Result<(), IoError> {
         let (end, filled) =
-            (self.write_position + self.unwritten.len() as u64, self.unwritten.len() % BLOCK);
+            (self.write_position + self.write_buffer.len() as u64, self.write_buffer.len() % BLOCK);
         if filled > 0 && len > end {
             let block = self.read_block_twice_and_compare(align_down(end)).await?;
-            self.unwritten.extend_from_slice(&block[filled..]);
+            self.write_buffer.extend_from_slice(&block[filled..]);
         }
-        self.write_buffered(self.unwritten.len()).await
+        self.write_buffered(self.write_buffer.len()).await
     }
 
     /// Writes the first `len` unwritten bytes.
     async fn write_buffered(&mut self, len: usize) -> Result<(), IoError> {
-        let (bytes, at) = (self.unwritten.drain(..len), self.write_position);
+        let (bytes, at) = (self.write_buffer.drain(..len), self.write_position);
         self.write_position += len as u64;
         write_padded(&self.dir.shared, (&*self.file, &self.path), bytes.as_slice(), at).await
     }

@@ -53,7 +53,7 @@ impl ClosedLogChange {
             RecoveryStep::Remove(TRUNCATE_INTENT_FILE.to_owned()),
         );
         let truncate = |bounds: ManifestBounds, end| {
-            truncation_steps(survey, &survey.segments, bounds.ending_at(end))
+            truncation_steps(survey, &survey.segment_first_offsets, bounds.ending_at(end))
         };
         match self {
             ClosedLogChange::Truncate(end) => steps.extend(truncate(bounds, end)),
@@ -87,7 +87,7 @@ impl ClosedLogChange {
                         // empty one.
                         steps.extend(
                             survey
-                                .segments
+                                .segment_first_offsets
                                 .first()
                                 .is_none_or(|segment| *segment > start)
                                 .then_some(RecoveryStep::CreateSegment(start)),
@@ -99,7 +99,7 @@ impl ClosedLogChange {
                 steps.extend([RecoveryStep::CommitManifest(bounds.ending_at(end)), finish]);
             }
             ClosedLogChange::ResetToOffset(offset) => {
-                if survey.segments.last().is_some_and(|last| *last >= offset) {
+                if survey.segment_first_offsets.last().is_some_and(|last| *last >= offset) {
                     steps
                         .extend(truncate(bounds, empty_segment_mark(bounds.local_start_offset, 0)));
                 }
@@ -111,7 +111,7 @@ impl ClosedLogChange {
                     ))),
                 ]);
                 let segments = survey
-                    .segments
+                    .segment_first_offsets
                     .iter()
                     .chain([&bounds.local_start_offset])
                     .filter(|segment| **segment < offset);
@@ -226,7 +226,7 @@ pub(in crate::recover) fn plan_pending_truncation_or_bucket_reconciliation(
     steps.push(RecoveryStep::CommitManifest(bounds));
     if is_behind && end.next_offset <= bounds.local_start_offset {
         // The old segments are now before the local start, or hold no batch.
-        steps.extend(outcome.segments.iter().copied().map(RecoveryStep::RemoveSegment));
+        steps.extend(outcome.segment_base_offsets.iter().copied().map(RecoveryStep::RemoveSegment));
     }
     Some(steps)
 }

@@ -64,7 +64,7 @@ pub(in crate::recover) fn plan_directory_preparation(
     steps.extend((!removable.is_empty()).then_some(RecoveryStep::RemoveLeftovers(removable)));
     // On a full disk, an earlier recovery may have moved the mark past damage without recording the
     // damage or creating the new segment.
-    if let (Some(mark), Some(&last)) = (survey.durable_mark(), survey.segments.last())
+    if let (Some(mark), Some(&last)) = (survey.durable_mark(), survey.segment_first_offsets.last())
         && (mark.position == 0 && last < mark.segment && !survey.has_truncate_or_copy_intent_file)
         && context.disk_writability == DiskWritability::Writable
         && survey.dir_metadata.damage_marker_offsets.insert(last)
@@ -148,7 +148,7 @@ pub(super) fn steps_for_interrupted_repairs(
 /// after it.
 fn bounds_with_mark_after_uploaded_segments(survey: &DirSurvey) -> Option<ManifestBounds> {
     let (bounds, remote) = (survey.bounds?, survey.dir_metadata.bucket_manifest_copy.as_ref()?);
-    let later = *survey.segments.iter().find(|segment| **segment >= remote.end())?;
+    let later = *survey.segment_first_offsets.iter().find(|segment| **segment >= remote.end())?;
     let mut needed = remote
         .from(bounds.durable_mark.segment)
         .iter()
@@ -156,7 +156,7 @@ fn bounds_with_mark_after_uploaded_segments(survey: &DirSurvey) -> Option<Manife
         .chain([bounds.durable_mark.segment, remote.end()]);
     let is_outdated = bounds.durable_mark.segment < remote.end()
         && bounds.durable_mark.next_offset <= later
-        && needed.any(|segment| survey.segments.binary_search(&segment).is_err());
+        && needed.any(|segment| survey.segment_first_offsets.binary_search(&segment).is_err());
     let last = remote.segments.last().filter(|last| !last.is_damaged && !last.time_goes_back);
     is_outdated.then_some(ManifestBounds {
         durable_mark: empty_segment_mark(later, last.map_or(0, |last| last.last_timestamp)),

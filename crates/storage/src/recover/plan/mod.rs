@@ -77,7 +77,7 @@ impl RecoveryContext<'_> {
 
     /// Plans later rounds for a read-only file system. Returns false if that was already tried, or
     /// for a replica, which must not offer its peers batches that it cannot sync.
-    pub(super) fn switch_to_read_only(&mut self) -> bool {
+    pub(super) fn try_switch_to_read_only(&mut self) -> bool {
         !self.is_replica
             && std::mem::replace(&mut self.disk_writability, DiskWritability::ReadOnly)
                 != DiskWritability::ReadOnly
@@ -89,7 +89,7 @@ impl RecoveryContext<'_> {
 pub(super) struct PlannedLogState {
     /// The first offset of each segment, ascending. On a full disk the last segment may have no
     /// file.
-    pub(super) segments: Vec<u64>,
+    pub(super) segment_base_offsets: Vec<u64>,
     /// The log's bounds. The mark in them is the end of the log.
     pub(super) bounds: ManifestBounds,
     pub(super) unsynced_from: Option<Mark>,

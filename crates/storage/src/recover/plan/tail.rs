@@ -28,7 +28,10 @@ pub(in crate::recover) fn plan_log_creation(
     survey: &DirSurvey,
     report: &mut OpenReport,
 ) -> (Vec<RecoveryStep>, PlannedLogState) {
-    assert!(survey.bounds.is_none() && survey.segments.len() <= 1, "a new log replaces nothing");
+    assert!(
+        survey.bounds.is_none() && survey.segment_first_offsets.len() <= 1,
+        "a new log replaces nothing"
+    );
     let (stop, position) = (WalkStopReason::MissingFile, StopPosition::NoManifest);
     let row = find_rule(TailFacts {
         stop_reason: stop,
@@ -48,7 +51,7 @@ pub(in crate::recover) fn plan_log_creation(
         RecoveryStep::CreateSegment(0),
         RecoveryStep::CommitManifest(bounds),
     ];
-    (steps, PlannedLogState { segments: vec![0], bounds, ..PlannedLogState::default() })
+    (steps, PlannedLogState { segment_base_offsets: vec![0], bounds, ..PlannedLogState::default() })
 }
 
 /// Plans to restore damaged batches from the journal, if that preserves later batches. The tail
@@ -60,7 +63,7 @@ pub(in crate::recover) fn plan_restore_from_journal(
     let (Mark { position, next_offset: offset, .. }, len) = (walked.intact_end, walked.file_len);
     let is_possible = walked.rule().action == RecoveryAction::Truncate
         && !walked.is_hard_linked
-        && find_newer_format(walked).is_none();
+        && find_segment_with_newer_format(walked).is_none();
     if !is_possible || context.progress.last_journal_restore_offset >= Some(offset) {
         return None;
     }
@@ -81,7 +84,7 @@ pub(in crate::recover) fn plan_tail_recovery(
     walked: &TailWalkResult,
     report: &mut OpenReport,
 ) -> Result<(Vec<RecoveryStep>, PlannedLogState), OpenError> {
-    if let Some((segment, why)) = find_newer_format(walked) {
+    if let Some((segment, why)) = find_segment_with_newer_format(walked) {
         return Err(OpenError::NewerFormat { path: log_path(&context.location.dir, segment), why });
     }
     let row = walked.rule();
@@ -110,7 +113,11 @@ pub(in crate::recover) fn plan_tail_recovery(
     }
     let end = outcome.bounds.durable_mark;
     assert!(end.next_offset >= walked.intact_end.next_offset, "no walked offset is issued again");
-    assert_eq!(outcome.segments.last(), Some(&end.segment), "the log ends in its last segment");
+    assert_eq!(
+        outcome.segment_base_offsets.last(),
+        Some(&end.segment),
+        "the log ends in its last segment"
+    );
     let is_destructive = |step: &RecoveryStep| {
         matches!(
             step,
@@ -128,7 +135,7 @@ pub(in crate::recover) fn plan_tail_recovery(
 
 /// Returns the segment and the format error, if a batch of a newer format follows the point where
 /// the walk stopped.
-fn find_newer_format(walked: &TailWalkResult) -> Option<(u64, FormatError)> {
+fn find_segment_with_newer_format(walked: &TailWalkResult) -> Option<(u64, FormatError)> {
     let at_stop = walked
         .format_error
         .filter(FormatError::is_newer_format)
@@ -410,7 +417,7 @@ impl TailPlanner<'_> {
             durable_mark: mark,
         };
         let bounds = ManifestBounds { durable_mark: mark, ..self.survey.bounds.unwrap_or(adopted) };
-        PlannedLogState { segments, bounds, ..PlannedLogState::default() }
+        PlannedLogState { segment_base_offsets: segments, bounds, ..PlannedLogState::default() }
     }
 }
 

@@ -61,7 +61,7 @@ pub(super) struct DirSurvey {
     /// The manifest's content, as it was read, may not be durable.
     pub(super) manifest_may_be_unsynced: bool,
     /// First offsets of the local segments, ascending.
-    pub(super) segments: Vec<u64>,
+    pub(super) segment_first_offsets: Vec<u64>,
     /// Segments with a complete repaired copy, and for each whether the original is still in place.
     pub(super) repaired_segments_with_original_exists_flag: Vec<(u64, bool)>,
     /// The names of incomplete temporary files. `trimmed_files` lists the leftover files of trimmed
@@ -101,18 +101,17 @@ impl DirSurvey {
         };
         let mut indexes = Vec::new();
         for (name, is_no_file) in names {
-            if !name
-                .to_str()
-                .is_some_and(|name| survey.record_dir_entry(name, !is_no_file, &mut indexes))
-            {
+            if !name.to_str().is_some_and(|name| {
+                survey.record_entry_if_recognised(name, !is_no_file, &mut indexes)
+            }) {
                 survey.unrecognised_entries.push(name);
             }
         }
         for (segment, has_original) in &mut survey.repaired_segments_with_original_exists_flag {
-            *has_original = survey.segments.contains(segment);
-            survey.segments.extend((!*has_original).then_some(*segment));
+            *has_original = survey.segment_first_offsets.contains(segment);
+            survey.segment_first_offsets.extend((!*has_original).then_some(*segment));
         }
-        survey.segments.sort_unstable();
+        survey.segment_first_offsets.sort_unstable();
         survey.unrecognised_entries.sort_unstable();
         if survey.has_bucket_manifest_copy {
             survey.dir_metadata.bucket_manifest_copy =
@@ -129,7 +128,7 @@ impl DirSurvey {
                     indexes,
                 );
                 if let (Some(remote), Some(&last)) =
-                    (&survey.dir_metadata.bucket_manifest_copy, survey.segments.last())
+                    (&survey.dir_metadata.bucket_manifest_copy, survey.segment_first_offsets.last())
                     && manifest.bounds().durable_mark.segment < remote.end()
                 {
                     survey.empty_last_segment =
@@ -141,8 +140,9 @@ impl DirSurvey {
             // An empty segment that does not start at offset 0 shows that the partition once had
             // messages.
             LoadedManifest::Missing => {
-                survey.is_new_partition = survey.segments.is_empty()
-                    || (survey.segments == [0] && survey.is_segment_empty(dir, 0).await?)
+                survey.is_new_partition = survey.segment_first_offsets.is_empty()
+                    || (survey.segment_first_offsets == [0]
+                        && survey.is_segment_empty(dir, 0).await?)
             }
         }
         Ok((survey, None))
@@ -159,7 +159,12 @@ impl DirSurvey {
     }
 
     /// Records one directory entry in the survey. Returns false if the name is not recognised.
-    fn record_dir_entry(&mut self, name: &str, is_file: bool, indexes: &mut Vec<u64>) -> bool {
+    fn record_entry_if_recognised(
+        &mut self,
+        name: &str,
+        is_file: bool,
+        indexes: &mut Vec<u64>,
+    ) -> bool {
         let records = &mut self.dir_metadata;
         match name {
             CONSUMERS_FILE => {
@@ -188,7 +193,7 @@ impl DirSurvey {
                 self.temporary_files.push(name.to_owned())
             }
             _ => match parse_file_name(name).ok_or_else(|| SegmentNote::parse(name)) {
-                Ok((segment, FileKind::Log)) => self.segments.push(segment),
+                Ok((segment, FileKind::Log)) => self.segment_first_offsets.push(segment),
                 Ok((segment, FileKind::Index)) => indexes.push(segment),
                 Err(Some((segment, SegmentNote::Repaired))) => {
                     self.repaired_segments_with_original_exists_flag.push((segment, false))
@@ -209,8 +214,12 @@ impl DirSurvey {
         bounds: ManifestBounds,
     ) -> Result<u64, IoError> {
         let start = bounds.local_start_offset;
-        let segment =
-            self.segments.iter().copied().rfind(|segment| *segment <= start).unwrap_or(start);
+        let segment = self
+            .segment_first_offsets
+            .iter()
+            .copied()
+            .rfind(|segment| *segment <= start)
+            .unwrap_or(start);
         if segment == start || bounds.durable_mark.segment <= segment {
             return Ok(segment);
         }
@@ -239,7 +248,7 @@ impl DirSurvey {
         mut indexes: Vec<u64>,
     ) {
         let (evicted, trimmed): (BTreeSet<u64>, _) = self
-            .segments
+            .segment_first_offsets
             .extract_if(.., |segment| *segment < first)
             .partition(|segment| *segment >= start);
         indexes.retain(|index| *index < first && !evicted.contains(index));
@@ -281,11 +290,13 @@ impl DirSurvey {
     pub(super) fn needs_log_end_from_bucket(&self, location: &Place) -> bool {
         self.dir_metadata.bucket_manifest_copy.is_none()
             && match self.durable_mark() {
-                Some(mark) => mark.position == 0 && !self.segments.contains(&mark.segment),
+                Some(mark) => {
+                    mark.position == 0 && !self.segment_first_offsets.contains(&mark.segment)
+                }
                 None if self.is_new_partition => {
                     location.dir == location.root || self.has_bucket_manifest_copy
                 }
-                None => self.segments.is_empty(),
+                None => self.segment_first_offsets.is_empty(),
             }
     }
 }

@@ -49,7 +49,8 @@ impl DirSurvey {
         offset: u64,
         index_step: u64,
     ) -> Result<Option<u64>, IoError> {
-        let Some(&segment) = self.segments.iter().rfind(|base| **base <= offset) else {
+        let Some(&segment) = self.segment_first_offsets.iter().rfind(|base| **base <= offset)
+        else {
             return Ok(None);
         };
         let hint = dir.load_index(segment, index_step).await.entry_at_or_below_offset(offset);
@@ -74,7 +75,7 @@ impl DirSurvey {
         // If the segment was started after a loss, the timestamp in its mark is only an upper
         // bound.
         let may_follow_loss = !self.dir_metadata.damage_marker_offsets.is_empty()
-            || !self.segments.contains(&mark.segment)
+            || !self.segment_first_offsets.contains(&mark.segment)
             || self.dir_metadata.forks.iter().any(|fork| fork.offset >= mark.next_offset);
         (offset < local_start && (mark.position > 0 || !may_follow_loss))
             .then_some(mark.last_timestamp)

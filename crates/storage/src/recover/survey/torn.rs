@@ -41,8 +41,8 @@ impl ZeroedSectors {
         }
     }
 
-    fn contains(&self, at: usize) -> bool {
-        self.is_zeroed_by_sector[(self.batch_start_in_sector + at) / SECTOR_BYTES]
+    fn contains(&self, position_in_batch: usize) -> bool {
+        self.is_zeroed_by_sector[(self.batch_start_in_sector + position_in_batch) / SECTOR_BYTES]
     }
 
     fn overlaps(&self, mut range: Range<usize>) -> bool {

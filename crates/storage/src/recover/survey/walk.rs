@@ -84,13 +84,13 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
     survey: &DirSurvey,
 ) -> Result<(TailWalkResult, Option<Rc<FileOf<P>>>), IoError> {
     let (mut walked, mut file) = (TailWalkResult::new(survey), None);
-    for &segment in &survey.segments[walked.kept_segments.len()..] {
+    for &segment in &survey.segment_first_offsets[walked.kept_segments.len()..] {
         // Walking into a segment implies that the previous one is durable. That holds for an empty
         // file created by a segment roll, but not for one left by an interrupted truncation.
         let is_placeholder = async || {
             let is_last = survey.has_truncate_or_copy_intent_file
                 && survey.bounds.is_some()
-                && survey.segments.last() == Some(&segment);
+                && survey.segment_first_offsets.last() == Some(&segment);
             Ok::<_, IoError>(is_last && survey.is_segment_empty(dir, segment).await?)
         };
         // Zero-filled files that do not continue the log were preallocated, and do not stop the
@@ -179,19 +179,20 @@ impl TailWalkResult {
             .bucket_manifest_copy
             .as_ref()
             .and_then(|remote| remote.segments.last());
-        let last = survey.segments.last().copied().unwrap_or(0);
-        let end = survey.durable_mark().unwrap_or(match (published, &survey.segments[..]) {
-            // Start after the segments that are in the bucket. Damage in them can be repaired from
-            // there, and must not make recovery abandon the active segment.
-            (Some(sealed), _) if sealed.end == last && !sealed.is_damaged => {
-                empty_segment_mark(last, sealed.last_timestamp)
-            }
-            // The reference server (Iggy) leaves an empty segment after a full one, so the last
-            // timestamp is in the previous segment.
-            (_, [.., previous, _]) => empty_segment_mark(*previous, 0),
-            _ => empty_segment_mark(last, 0),
-        });
-        let is_missing = survey.segments.binary_search(&end.segment).is_err();
+        let last = survey.segment_first_offsets.last().copied().unwrap_or(0);
+        let end =
+            survey.durable_mark().unwrap_or(match (published, &survey.segment_first_offsets[..]) {
+                // Start after the segments that are in the bucket. Damage in them can be repaired from
+                // there, and must not make recovery abandon the active segment.
+                (Some(sealed), _) if sealed.end == last && !sealed.is_damaged => {
+                    empty_segment_mark(last, sealed.last_timestamp)
+                }
+                // The reference server (Iggy) leaves an empty segment after a full one, so the last
+                // timestamp is in the previous segment.
+                (_, [.., previous, _]) => empty_segment_mark(*previous, 0),
+                _ => empty_segment_mark(last, 0),
+            });
+        let is_missing = survey.segment_first_offsets.binary_search(&end.segment).is_err();
         TailWalkResult {
             intact_end: end,
             stop_reason: if is_missing {
@@ -206,7 +207,7 @@ impl TailWalkResult {
                 None => StopPosition::NoManifest,
             },
             kept_segments: survey
-                .segments
+                .segment_first_offsets
                 .iter()
                 .copied()
                 .take_while(|log| *log < end.segment)
@@ -327,7 +328,8 @@ impl TailWalkResult {
         // If the manifest is damaged, the last segment's sync may have failed. Segments adopted
         // from another server are assumed to be synced.
         let may_be_unsynced = survey.bounds.is_some()
-            || (survey.is_manifest_damaged && survey.segments.last() == Some(&segment));
+            || (survey.is_manifest_damaged
+                && survey.segment_first_offsets.last() == Some(&segment));
         let trusted = if may_be_unsynced && !canary::is_active(Canary::TrustedIndex) {
             durable_to
         } else {

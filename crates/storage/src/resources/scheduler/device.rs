@@ -22,10 +22,10 @@ const SHARD_ACTIVITY_TIMEOUT_US: u64 = 200_000;
 
 /// The I/O budgets of the devices that several shards use. Clones share them.
 #[derive(Clone, Default)]
-pub struct Devices(Arc<Mutex<HashMap<u64, Arc<Mutex<Device>>>>>);
+pub struct Devices(Arc<Mutex<HashMap<u64, Arc<Mutex<SharedDeviceState>>>>>);
 
 impl Devices {
-    pub(super) fn get(&self, id: u64) -> Arc<Mutex<Device>> {
+    pub(super) fn get_or_create(&self, id: u64) -> Arc<Mutex<SharedDeviceState>> {
         Arc::clone(lock_ignoring_poison(&self.0).entry(id).or_default())
     }
 }
@@ -55,7 +55,7 @@ pub(super) struct CompletionReport {
 struct ShardUsage {
     /// The cost that the shard had in flight at its last report: first of the requests started in
     /// the current epoch, then of those started in the previous one.
-    in_flight_cost_by_epoch: [usize; 2],
+    current_and_previous_epoch_cost: [usize; 2],
     /// The cost that was granted to the shard and that it has not collected yet.
     granted_but_unclaimed_budget: usize,
     waker: Option<Waker>,
@@ -63,11 +63,11 @@ struct ShardUsage {
 }
 
 #[derive(Default)]
-pub(super) struct Device {
+pub(super) struct SharedDeviceState {
     pub(super) hang_check_epoch: u64,
     /// The latest virtual time of any shard.
     pub(super) fair_queue_virtual_time: u64,
-    pub(super) flushes: FlushPacer,
+    pub(super) flush_pacer: FlushPacer,
     estimator: DeviceEstimator,
     shards: Vec<ShardUsage>,
     /// The pending budget requests and their shards, in the order in which they will be granted.
@@ -79,7 +79,7 @@ pub(super) struct Device {
     last_report_at_us: u64,
     /// The oldest epoch among the requests that have completed since the last hang check.
     oldest_completed_request_epoch: Option<u64>,
-    max_latency_us: u64,
+    recent_max_latency_us: u64,
     /// Whether no request completed between the last two hang checks, so that a probe request is
     /// let through.
     is_probing_for_hang: bool,
@@ -87,7 +87,7 @@ pub(super) struct Device {
     next_hang_check_at_us: u64,
 }
 
-impl Device {
+impl SharedDeviceState {
     /// Adds a shard, and returns its index.
     pub(super) fn add_shard(&mut self) -> usize {
         self.shards.push(ShardUsage::default());
@@ -121,12 +121,13 @@ impl Device {
         // The shards' busy times overlap and cannot be summed, so the device counts as busy for the
         // whole time since the last report. If no cost was known to be in flight, use the shard's
         // own figure instead, because a shard may run a few requests without reporting them.
-        let busy_us = &mut completed.sample.busy_us;
+        let busy_us = &mut completed.sample.device_busy_us;
         *busy_us = if self.in_flight_cost > 0 { elapsed_us } else { elapsed_us.min(*busy_us) };
         let own = &mut self.shards[shard];
-        let others =
-            self.in_flight_cost - own.in_flight_cost_by_epoch[0] - own.in_flight_cost_by_epoch[1];
-        (own.in_flight_cost_by_epoch, own.counts_as_active_until_us) =
+        let others = self.in_flight_cost
+            - own.current_and_previous_epoch_cost[0]
+            - own.current_and_previous_epoch_cost[1];
+        (own.current_and_previous_epoch_cost, own.counts_as_active_until_us) =
             (cost, now_us + SHARD_ACTIVITY_TIMEOUT_US);
         self.in_flight_cost = others + cost[0] + cost[1];
         self.oldest_completed_request_epoch = self
@@ -137,8 +138,9 @@ impl Device {
         if self.is_probing_for_hang && self.have_only_current_epoch_requests_completed() {
             self.begin_hang_check_epoch();
         }
-        self.max_latency_us = self.max_latency_us.max(completed.sample.max_latency_us);
-        if self.estimator.add_sample(&completed.sample, others == 0) {
+        self.recent_max_latency_us =
+            self.recent_max_latency_us.max(completed.sample.max_latency_us);
+        if self.estimator.add_sample_and_check_round_done(&completed.sample, others == 0) {
             let active =
                 self.shards.iter().filter(|shard| shard.counts_as_active_until_us > now_us);
             self.estimator.end_measurement_round(active.count(), now_us);
@@ -149,7 +151,7 @@ impl Device {
     /// requests that fit in the budget. Returns the cost granted to `shard`, which then counts as
     /// in flight. If that is 0, the later call that grants `budget_request` adds `waker` to its
     /// `woken` list.
-    pub(super) fn submit_budget_request(
+    pub(super) fn request_and_claim_budget(
         &mut self,
         shard: usize,
         budget_request: Option<BudgetRequest>,
@@ -180,7 +182,7 @@ impl Device {
         }
         let own = &mut self.shards[shard];
         let collected = std::mem::take(&mut own.granted_but_unclaimed_budget);
-        own.in_flight_cost_by_epoch[0] += collected;
+        own.current_and_previous_epoch_cost[0] += collected;
         own.waker = waker.filter(|_| budget_request.is_some() && collected == 0).cloned();
         self.granted_but_unclaimed_budget -= collected;
         self.in_flight_cost += collected;
@@ -210,18 +212,18 @@ impl Device {
     /// Checks for hung requests if a check is due. Returns true if no request has completed since
     /// the previous check. The caller should then start one more request, to probe whether the
     /// device still responds.
-    pub(super) fn check_for_hung_requests(&mut self, now_us: u64) -> bool {
+    pub(super) fn detect_hangs_and_check_probe_due(&mut self, now_us: u64) -> bool {
         if now_us < self.next_hang_check_at_us {
             return false;
         }
         if self.have_only_current_epoch_requests_completed()
-            || self.shards.iter().all(|shard| shard.in_flight_cost_by_epoch[1] == 0)
+            || self.shards.iter().all(|shard| shard.current_and_previous_epoch_cost[1] == 0)
         {
             self.begin_hang_check_epoch();
         }
         self.is_probing_for_hang = self.oldest_completed_request_epoch.take().is_none();
         if !self.is_probing_for_hang {
-            self.hang_check_period_us = std::mem::take(&mut self.max_latency_us);
+            self.hang_check_period_us = std::mem::take(&mut self.recent_max_latency_us);
         }
         self.next_hang_check_at_us = now_us
             + self
@@ -244,9 +246,9 @@ impl Device {
         // been woken, and requests budget again when it runs.
         self.granted_but_unclaimed_budget = 0;
         for shard in &mut self.shards {
-            self.in_flight_cost -= shard.in_flight_cost_by_epoch[1];
-            (shard.in_flight_cost_by_epoch, shard.granted_but_unclaimed_budget) =
-                ([0, shard.in_flight_cost_by_epoch[0]], 0);
+            self.in_flight_cost -= shard.current_and_previous_epoch_cost[1];
+            (shard.current_and_previous_epoch_cost, shard.granted_but_unclaimed_budget) =
+                ([0, shard.current_and_previous_epoch_cost[0]], 0);
         }
     }
 }

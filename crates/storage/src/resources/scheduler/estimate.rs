@@ -66,7 +66,7 @@ impl Default for DeviceEstimate {
 }
 
 impl DeviceEstimate {
-    pub(super) fn capacity(&self, write_latency_us: u64) -> DeviceCapacity {
+    pub(super) fn capacity_per_shard(&self, write_latency_us: u64) -> DeviceCapacity {
         let share = |rate: f64| rate / self.active_shards as f64;
         DeviceCapacity {
             requests_per_second: self.requests_per_second.map(share),
@@ -132,7 +132,7 @@ struct SumOfRequestTargetLatencies {
 /// Sums over completed requests.
 #[derive(Clone, Copy, Default)]
 pub(super) struct CompletionSample {
-    pub(super) busy_us: u64,
+    pub(super) device_busy_us: u64,
     pub(super) had_queued_requests: bool,
     pub(super) max_latency_us: u64,
     requests: u64,
@@ -152,7 +152,7 @@ fn min_option(one: Option<u64>, other: Option<u64>) -> Option<u64> {
 
 impl CompletionSample {
     pub(super) fn add(&mut self, other: &CompletionSample) {
-        self.busy_us += other.busy_us;
+        self.device_busy_us += other.device_busy_us;
         self.had_queued_requests |= other.had_queued_requests;
         self.max_latency_us = self.max_latency_us.max(other.max_latency_us);
         self.requests += other.requests;
@@ -175,7 +175,8 @@ impl CompletionSample {
     }
 
     fn is_saturated(&self) -> bool {
-        let is_loaded = self.had_queued_requests || self.total_latency_us >= 2 * self.busy_us;
+        let is_loaded =
+            self.had_queued_requests || self.total_latency_us >= 2 * self.device_busy_us;
         is_loaded
             && 3 * self.total_latency_us
                 > self.multi_and_single_shard_target_latency_sums[1].unweighted_us
@@ -195,7 +196,11 @@ pub(super) struct DeviceEstimator {
 impl DeviceEstimator {
     /// Adds a shard's sample to the current round. `is_alone` is set if no other shard has requests
     /// in flight. Returns true if the round is complete.
-    pub(super) fn add_sample(&mut self, sample: &CompletionSample, is_alone: bool) -> bool {
+    pub(super) fn add_sample_and_check_round_done(
+        &mut self,
+        sample: &CompletionSample,
+        is_alone: bool,
+    ) -> bool {
         for (idle_us, uncontended_us) in self
             .estimate
             .idle_request_and_synced_write_latency_us
@@ -209,13 +214,13 @@ impl DeviceEstimator {
         // End a round only on a completion. Otherwise its busy time would include work on
         // unfinished requests, which understates the device's throughput.
         sample.requests > 0
-            && self.current_round.busy_us >= MEASUREMENT_ROUND_BUSY_US_MIN
+            && self.current_round.device_busy_us >= MEASUREMENT_ROUND_BUSY_US_MIN
             && self.current_round.requests >= MEASUREMENT_ROUND_REQUESTS_MIN
     }
 
-    pub(super) fn end_measurement_round(&mut self, active: usize, now_us: u64) {
+    pub(super) fn end_measurement_round(&mut self, active_shards: usize, now_us: u64) {
         let (round, estimate) = (std::mem::take(&mut self.current_round), &mut self.estimate);
-        estimate.active_shards = active.max(1);
+        estimate.active_shards = active_shards.max(1);
         self.recent_rounds_with_budgets.rotate_right(1);
         self.recent_rounds_with_budgets[0].0 = round;
         // The scheduler may have held requests back to meet a lower target latency than a single
@@ -235,7 +240,7 @@ impl DeviceEstimator {
             let keeps_up =
                 round.total_latency_us < target_sum.unweighted_us && (at == 0 || !is_short);
             let least = if keeps_up { *budget } else { IN_FLIGHT_BUDGET_MIN };
-            let supported = (target_sum.weighted_by_cost / round.busy_us) as usize;
+            let supported = (target_sum.weighted_by_cost / round.device_busy_us) as usize;
             self.recent_rounds_with_budgets[0].1[at] =
                 supported.max(least).min(IN_FLIGHT_BUDGET_PER_SHARD_MAX * estimate.active_shards);
             *budget =
@@ -257,7 +262,7 @@ impl DeviceEstimator {
             1..8 => return,
             _ => (&mut self.estimate.bytes_per_second, sum.bytes),
         };
-        let rate = amount as f64 * 1e6 / sum.busy_us as f64;
+        let rate = amount as f64 * 1e6 / sum.device_busy_us as f64;
         *known = Some(known.map_or(rate, |known| known + (rate - known) / 8.0));
     }
 }

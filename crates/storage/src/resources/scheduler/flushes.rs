@@ -51,11 +51,11 @@ impl FlushPacer {
     }
 
     /// Call it when a sync starts. Returns the number of bytes that the sync will flush.
-    pub(super) fn begin_sync(&mut self) -> u64 {
+    pub(super) fn take_unflushed_bytes(&mut self) -> u64 {
         std::mem::take(&mut self.unflushed_bytes)
     }
 
-    pub(super) fn end_sync(&mut self, bytes: u64, took_us: u64, now_us: u64) {
+    pub(super) fn record_completed_sync(&mut self, bytes: u64, took_us: u64, now_us: u64) {
         self.running_flush_deadline_us = 0;
         // The duration of a small flush does not show the device's flush rate.
         if bytes < FLUSH_THRESHOLD_BYTES_BOUNDS[0] {

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::task::Waker;
 
 use super::class::IoClass;
-use super::device::{BudgetRequest, CompletionReport, Device, lock_ignoring_poison};
+use super::device::{BudgetRequest, CompletionReport, SharedDeviceState, lock_ignoring_poison};
 use super::estimate::{DeviceCapacity, DeviceEstimate};
 use super::flushes::FlushPacer;
 use super::request::{IoKind, IoRequest};
@@ -52,7 +52,7 @@ pub(super) struct BudgetLease {
     pub(super) estimate: DeviceEstimate,
     /// The latest start of a request in virtual time, on any shard.
     pub(super) fair_queue_virtual_time: u64,
-    device: Arc<Mutex<Device>>,
+    device_state: Arc<Mutex<SharedDeviceState>>,
     shard_index: usize,
     /// The I/O cost that the shard may still start without requesting more budget.
     remaining_budget: usize,
@@ -76,19 +76,19 @@ pub(super) struct BudgetLease {
 }
 
 impl BudgetLease {
-    pub(super) fn new(device: Arc<Mutex<Device>>) -> Self {
+    pub(super) fn new(device: Arc<Mutex<SharedDeviceState>>) -> Self {
         let mut lease = BudgetLease::default();
         lease.shard_index = lock_ignoring_poison(&device).add_shard();
-        lease.device = device;
+        lease.device_state = device;
         lease
     }
 
-    pub(super) fn capacity(&self) -> DeviceCapacity {
-        self.estimate.capacity(self.average_write_latency_us)
+    pub(super) fn capacity_per_shard(&self) -> DeviceCapacity {
+        self.estimate.capacity_per_shard(self.average_write_latency_us)
     }
 
     pub(super) fn with_flush_pacer<T>(&self, with: impl FnOnce(&mut FlushPacer) -> T) -> T {
-        with(&mut lock_ignoring_poison(&self.device).flushes)
+        with(&mut lock_ignoring_poison(&self.device_state).flush_pacer)
     }
 
     pub(super) fn sum_in_flight(&self, of: fn(&InFlightLoad) -> usize) -> usize {
@@ -97,7 +97,8 @@ impl BudgetLease {
 
     /// True if no shard is known to have a request in flight.
     pub(super) fn is_device_idle(&self) -> bool {
-        self.sum_in_flight(|load| load.cost) == 0 && lock_ignoring_poison(&self.device).is_idle()
+        self.sum_in_flight(|load| load.cost) == 0
+            && lock_ignoring_poison(&self.device_state).is_idle()
     }
 
     /// Sets the task to wake when this shard is granted I/O budget. It also marks the lease as
@@ -110,10 +111,12 @@ impl BudgetLease {
     /// Records that a request had to queue. If it is the first in its lane, it may be due before
     /// the request for which the shard is awaiting budget, so the scheduler's task is woken to
     /// choose again.
-    pub(super) fn record_request_queued(&mut self, is_first: bool) {
+    pub(super) fn record_request_queued(&mut self, is_first_in_lane: bool) {
         self.unreported_completions.sample.had_queued_requests = true;
-        if let Some(waker) =
-            self.waker.as_ref().filter(|_| is_first && self.pending_budget_request.is_some())
+        if let Some(waker) = self
+            .waker
+            .as_ref()
+            .filter(|_| is_first_in_lane && self.pending_budget_request.is_some())
         {
             waker.wake_by_ref();
         }
@@ -138,7 +141,7 @@ impl BudgetLease {
             || (self.remaining_budget < budget_request.cost
                 && self.pending_budget_request != Some(budget_request))
         {
-            self.report_and_renew(Some(budget_request), now_us);
+            self.report_usage_and_renew_budget(Some(budget_request), now_us);
         }
         self.remaining_budget >= budget_request.cost
     }
@@ -150,14 +153,15 @@ impl BudgetLease {
             || self.pending_budget_request.is_some()
             || self.remaining_budget > self.unreported_cost_max
         {
-            self.report_and_renew(None, now_us);
+            self.report_usage_and_renew_budget(None, now_us);
         }
     }
 
     /// See [`SharedDeviceState::detect_hangs_and_check_probe_due`].
-    pub(super) fn check_for_hung_requests(&mut self, now_us: u64) -> bool {
-        let is_probing = lock_ignoring_poison(&self.device).check_for_hung_requests(now_us);
-        self.report_and_renew(self.pending_budget_request, now_us);
+    pub(super) fn detect_hangs_and_check_probe_due(&mut self, now_us: u64) -> bool {
+        let is_probing =
+            lock_ignoring_poison(&self.device_state).detect_hangs_and_check_probe_due(now_us);
+        self.report_usage_and_renew_budget(self.pending_budget_request, now_us);
         is_probing
     }
 
@@ -165,11 +169,15 @@ impl BudgetLease {
     /// share, and replaces the shard's pending request for I/O budget with `budget_request`. Then
     /// updates how much budget the shard may spend, and for how long, before it must lock that
     /// state again.
-    fn report_and_renew(&mut self, budget_request: Option<BudgetRequest>, now_us: u64) {
-        let mut device = lock_ignoring_poison(&self.device);
-        let mut catch_up = |generation: u64| {
+    fn report_usage_and_renew_budget(
+        &mut self,
+        budget_request: Option<BudgetRequest>,
+        now_us: u64,
+    ) {
+        let mut device = lock_ignoring_poison(&self.device_state);
+        let mut catch_up = |epoch: u64| {
             self.current_and_previous_epoch_load =
-                match generation - std::mem::replace(&mut self.hang_check_epoch, generation) {
+                match epoch - std::mem::replace(&mut self.hang_check_epoch, epoch) {
                     0 => self.current_and_previous_epoch_load,
                     1 => [InFlightLoad::default(), self.current_and_previous_epoch_load[0]],
                     _ => Default::default(),
@@ -188,7 +196,7 @@ impl BudgetLease {
         );
         // `record_shard_report` may have advanced `hang_check_epoch`.
         let cost = catch_up(device.hang_check_epoch);
-        let granted = device.submit_budget_request(
+        let granted = device.request_and_claim_budget(
             self.shard_index,
             budget_request,
             self.waker.as_ref(),
@@ -259,13 +267,14 @@ impl BudgetLease {
             latency_us,
             started.was_only_request_in_flight,
         );
-        sample.busy_us = now_us.saturating_sub(std::mem::replace(&mut self.busy_since_us, now_us));
+        sample.device_busy_us =
+            now_us.saturating_sub(std::mem::replace(&mut self.busy_since_us, now_us));
         self.unreported_completions.sample.add(&sample);
     }
 }
 
 impl Drop for BudgetLease {
     fn drop(&mut self) {
-        self.report_and_renew(None, self.busy_since_us);
+        self.report_usage_and_renew_budget(None, self.busy_since_us);
     }
 }

@@ -89,7 +89,7 @@ impl<P: Platform> Scheduler<P> {
     pub(super) fn new(devices: &Devices, device: u64, write_bytes_max: usize) -> Rc<Self> {
         Rc::new(Scheduler {
             queue: RefCell::new(FairQueue::new(
-                BudgetLease::new(devices.get(device)),
+                BudgetLease::new(devices.get_or_create(device)),
                 write_bytes_max,
             )),
             buffered_write_totals: Rc::default(),
@@ -147,7 +147,7 @@ impl<P: Platform> Shared<P> {
         let mut sums =
             class::CLASS_NAMES_AND_WEIGHTS.map(|row| (row.0, IoQueueStats::default())).to_vec();
         for scheduler in self.inner.schedulers_by_device.borrow().values() {
-            scheduler.queue.borrow().add_stats(&mut sums, self.monotonic_us());
+            scheduler.queue.borrow().add_stats_to(&mut sums, self.monotonic_us());
         }
         sums
     }
@@ -162,8 +162,8 @@ impl<P: Platform> Shared<P> {
             .sum()
     }
 
-    pub(crate) fn device_capacity(&self) -> DeviceCapacity {
-        self.scheduler.queue.borrow().lease.capacity()
+    pub(crate) fn device_capacity_per_shard(&self) -> DeviceCapacity {
+        self.scheduler.queue.borrow().lease.capacity_per_shard()
     }
 
     /// The total request cost (bytes plus a fixed amount per request) that the device completes in
@@ -274,7 +274,11 @@ impl<P: Platform> Shared<P> {
 
     fn dispatch_queued_requests(&self, now_us: u64) {
         loop {
-            let next = self.scheduler.queue.borrow_mut().pop(now_us, Waiter::current_write_len);
+            let next = self
+                .scheduler
+                .queue
+                .borrow_mut()
+                .pop_if_admitted(now_us, Waiter::current_write_len);
             match next {
                 Some((request, Waiter::Task(promise))) => {
                     promise.resolve(self.start_request(request, request.queue_lane(), now_us))
@@ -283,7 +287,7 @@ impl<P: Platform> Shared<P> {
                     &writer,
                     WriterPermission::WriteInQueueLane(request.queue_lane()),
                 ),
-                None if let Some(writer) = self.next_throttled_writer() => {
+                None if let Some(writer) = self.pop_resumable_writer() => {
                     writer::resume_with_permission(&writer, WriterPermission::Append)
                 }
                 None => return,

@@ -51,7 +51,9 @@ impl<P: Platform> Shared<P> {
     /// `flush_after` only if such writes would overload a device that has already reached its IOPS
     /// limit.
     pub(crate) fn write_delay(&self, flush_after: Duration) -> Duration {
-        let Some(rate) = self.device_capacity().requests_per_second else { return flush_after };
+        let Some(rate) = self.device_capacity_per_shard().requests_per_second else {
+            return flush_after;
+        };
         let (next_us, now_us) =
             (&self.scheduler.pacing.next_write_allowed_at_us, self.monotonic_us());
         // A heavy load is delayed less, so that pacing uses at most half of the allowed write
@@ -88,11 +90,11 @@ impl<P: Platform> Shared<P> {
     /// Syncs a segment, and uses the duration to adjust the amount written between flushes.
     pub(crate) async fn sync_segment(&self, file: &FileOf<P>) -> Result<(), IoError> {
         let (queue, began_us) = (&self.scheduler.queue, self.monotonic_us());
-        let bytes = queue.borrow().lease.with_flush_pacer(|flushes| flushes.begin_sync());
+        let bytes = queue.borrow().lease.with_flush_pacer(|flushes| flushes.take_unflushed_bytes());
         let synced = file.sync().await;
         let now_us = self.monotonic_us();
         queue.borrow().lease.with_flush_pacer(|flushes| {
-            flushes.end_sync(bytes, now_us.saturating_sub(began_us), now_us)
+            flushes.record_completed_sync(bytes, now_us.saturating_sub(began_us), now_us)
         });
         synced
     }

@@ -74,7 +74,7 @@ impl<W> FairQueue<W> {
     }
 
     /// Whether the shard's own limits allow another request of this kind.
-    fn is_within_limits(&self, kind: IoKind, now_us: u64) -> bool {
+    fn is_below_in_flight_limit(&self, kind: IoKind, now_us: u64) -> bool {
         match kind {
             IoKind::Read => {
                 self.lease.sum_in_flight(|load| load.read_bytes)
@@ -91,8 +91,9 @@ impl<W> FairQueue<W> {
         }
         let ready = self.lanes.iter().enumerate().filter_map(|(at, lane)| {
             let (request, ..) = lane.requests_with_arrival_us.front()?;
-            (self.extra_budget_for_hang_probe > 0 || self.is_within_limits(request.kind, now_us))
-                .then(|| (lane.virtual_start_time + request.fair_queue_virtual_duration(), at))
+            (self.extra_budget_for_hang_probe > 0
+                || self.is_below_in_flight_limit(request.kind, now_us))
+            .then(|| (lane.virtual_start_time + request.fair_queue_virtual_duration(), at))
         });
         ready.min()
     }
@@ -110,7 +111,7 @@ impl<W> FairQueue<W> {
             virtual_finish_time: lane.virtual_start_time + request.fair_queue_virtual_duration(),
             cost: request.cost(),
         };
-        self.is_within_limits(request.kind, now_us)
+        self.is_below_in_flight_limit(request.kind, now_us)
             && self.next_virtual_finish_time_and_lane(now_us).is_none()
             && self.lease.try_acquire_budget(bid, now_us)
     }
@@ -125,7 +126,7 @@ impl<W> FairQueue<W> {
 
     /// Dequeues the next request and its waiter, if the device has capacity. `current_len` returns
     /// the current length of a write that can grow while it is queued.
-    pub(super) fn pop(
+    pub(super) fn pop_if_admitted(
         &mut self,
         now_us: u64,
         current_len: fn(&W) -> Option<usize>,
@@ -184,13 +185,13 @@ impl<W> FairQueue<W> {
 
     /// Checks for hung requests, if any requests are queued.
     pub(super) fn check_for_hung_requests(&mut self, now_us: u64) {
-        if !self.is_empty() && self.lease.check_for_hung_requests(now_us) {
+        if !self.is_empty() && self.lease.detect_hangs_and_check_probe_due(now_us) {
             self.extra_budget_for_hang_probe = super::SEQUENTIAL_REQUEST_BYTES_MIN;
         }
     }
 
     /// Adds this queue's counters to `sums`, which has one entry per class.
-    pub(super) fn add_stats(&self, sums: &mut [(IoClass, IoQueueStats)], now_us: u64) {
+    pub(super) fn add_stats_to(&self, sums: &mut [(IoClass, IoQueueStats)], now_us: u64) {
         for ((_, sum), own) in sums.iter_mut().zip(self.stats) {
             sum.requests += own.requests;
             sum.bytes += own.bytes;

@@ -34,7 +34,7 @@ const SYNCS_IN_FLIGHT_MAX: usize = 4;
 struct CounterSnapshot {
     time_us: u64,
     writes: u64,
-    bytes: u64,
+    appended_bytes: u64,
 }
 
 #[derive(Default)]
@@ -93,9 +93,11 @@ impl<P: Platform> Shared<P> {
             (CounterSnapshot::default(), CounterSnapshot::default());
         while let Some(queued_us) = timer.logs.next_log_queued_at_us() {
             let (time_us, counts) = (self.monotonic_us(), self.counts());
-            let now = CounterSnapshot { time_us, writes: counts.writes, bytes: counts.bytes };
+            let now =
+                CounterSnapshot { time_us, writes: counts.writes, appended_bytes: counts.bytes };
             let waited = Duration::from_micros(time_us.saturating_sub(queued_us));
-            let has_appended = std::mem::replace(&mut last_check, now).bytes != now.bytes;
+            let has_appended =
+                std::mem::replace(&mut last_check, now).appended_bytes != now.appended_bytes;
             if waited < interval {
                 clock.sleep(interval - waited).await;
             } else if timer.logs.syncs_in_flight() < SYNCS_IN_FLIGHT_MAX
@@ -117,13 +119,14 @@ impl<P: Platform> Shared<P> {
         let shards = self.scheduler.queue.borrow().lease.estimate.active_shards as u64;
         now.time_us.saturating_sub(last_sync.time_us) >= shards * BUSY_DEVICE_SYNC_INTERVAL_US
             || now.writes - last_sync.writes >= WRITES_PER_SYNC
-            || now.bytes - last_sync.bytes >= BYTES_PER_SYNC
+            || now.appended_bytes - last_sync.appended_bytes >= BYTES_PER_SYNC
     }
 
     /// Whether the device is idle. Writes are paced on a device that is short of IOPS, so a pause
     /// between them does not count as idle.
     fn has_spare_capacity(&self, has_appended: bool) -> bool {
-        let is_paced = has_appended && self.device_capacity().requests_per_second.is_some();
+        let is_paced =
+            has_appended && self.device_capacity_per_shard().requests_per_second.is_some();
         !is_paced && self.scheduler.queue.borrow().lease.is_device_idle()
     }
 }

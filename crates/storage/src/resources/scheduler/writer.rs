@@ -53,7 +53,7 @@ pub(crate) trait ScheduledWriter {
 #[derive(Default)]
 pub(super) struct BufferedWriteTotals {
     bytes: Cell<usize>,
-    writers: Cell<usize>,
+    writer_count: Cell<usize>,
     /// Like `bytes`, but for writes of any class.
     unwritten_bytes_of_any_class: Cell<usize>,
     /// Bytes that may be appended even though too much is buffered. Each write adds a fraction of
@@ -83,12 +83,14 @@ impl WriterState {
         let bytes = if is_buffered { unwritten } else { 0 };
         let before = self.buffered_bytes.replace(bytes);
         self.totals.bytes.update(|all| all + bytes - before);
-        self.totals.writers.update(|all| all + usize::from(bytes > 0) - usize::from(before > 0));
+        self.totals
+            .writer_count
+            .update(|all| all + usize::from(bytes > 0) - usize::from(before > 0));
     }
 
     /// Marks the partition as waiting for `permission`. Returns false if it was already waiting for
     /// it.
-    fn begin_waiting(&self, permission: WriterPermission) -> bool {
+    fn mark_waiting_if_not_already(&self, permission: WriterPermission) -> bool {
         self.awaited_permission_bits.replace(self.awaited_permission_bits.get() | permission.bit())
             & permission.bit()
             == 0
@@ -130,15 +132,15 @@ impl<P: Platform> Shared<P> {
         }
     }
 
-    /// True if `writer` may start `request` now. Otherwise it must call [`Shared::queue_write`].
-    pub(crate) fn may_write(&self, writer: &WriterState, request: IoRequest) -> bool {
+    /// True if `writer` may start `request` now. Otherwise it must call [`Shared::queue_writer_if_absent`].
+    pub(crate) fn try_admit_write(&self, writer: &WriterState, request: IoRequest) -> bool {
         matches!(writer.granted_permission.get(), Some(WriterPermission::WriteInQueueLane(_)))
             || self.scheduler.queue.borrow_mut().try_admit(request, self.monotonic_us())
     }
 
     /// Queues `writer`, which has `unwritten` bytes, and resumes it when it may write. Returns
     /// false if it was already queued.
-    pub(crate) fn queue_write<W: ScheduledWriter + 'static>(
+    pub(crate) fn queue_writer_if_absent<W: ScheduledWriter + 'static>(
         &self,
         writer: &Rc<W>,
         request: IoRequest,
@@ -146,16 +148,17 @@ impl<P: Platform> Shared<P> {
     ) -> bool {
         writer.state().set_queued_bytes(unwritten, request.class == IoClass::Buffered);
         writer.state().next_write_bytes.set(request.bytes);
-        let is_new =
-            writer.state().begin_waiting(WriterPermission::WriteInQueueLane(request.queue_lane()));
+        let is_new = writer
+            .state()
+            .mark_waiting_if_not_already(WriterPermission::WriteInQueueLane(request.queue_lane()));
         if is_new {
             self.enqueue(request, false, Waiter::Writer(Rc::<W>::downgrade(writer)));
         }
         is_new
     }
 
-    /// Counts the write that [`Shared::may_write`] has allowed.
-    pub(crate) fn start_write(
+    /// Counts the write that [`Shared::try_admit_write`] has allowed.
+    pub(crate) fn record_write_start(
         &self,
         writer: &WriterState,
         request: IoRequest,
@@ -199,14 +202,14 @@ impl<P: Platform> Shared<P> {
 
     /// Whether requests are queued for a device so slow that copying data is cheaper than issuing
     /// another write.
-    pub(crate) fn is_congested(&self) -> bool {
+    pub(crate) fn is_device_slow_and_congested(&self) -> bool {
         !self.scheduler.queue.borrow().is_empty()
             && self.single_shard_io_budget() < IN_FLIGHT_BUDGET_INITIAL
     }
 
     /// True if `writer` may acknowledge one more batch before writing it. Otherwise `writer` is
     /// queued, and is resumed once it may buffer more data.
-    pub(crate) fn may_buffer<W: ScheduledWriter + 'static>(
+    pub(crate) fn try_admit_buffered_append<W: ScheduledWriter + 'static>(
         &self,
         writer: &Rc<W>,
         bytes: usize,
@@ -221,7 +224,7 @@ impl<P: Platform> Shared<P> {
             return true;
         }
         let is_free = throttled.is_empty() && !self.is_over_buffering_limit();
-        if !is_free && state.begin_waiting(WriterPermission::Append) {
+        if !is_free && state.mark_waiting_if_not_already(WriterPermission::Append) {
             throttled.push_back(Rc::<W>::downgrade(writer));
         }
         is_free
@@ -235,16 +238,16 @@ impl<P: Platform> Shared<P> {
 
     fn is_over_buffering_limit(&self) -> bool {
         let buffered = &self.scheduler.buffered_write_totals;
-        let (bytes, writers) = (buffered.bytes.get(), buffered.writers.get());
+        let (bytes, writers) = (buffered.bytes.get(), buffered.writer_count.get());
         let useful = self.max_buffered_bytes().max(writers * SEQUENTIAL_REQUEST_BYTES_MIN / 2);
         bytes > useful.min(BUFFERED_BYTES_MAX)
             || bytes + writers * REQUEST_OVERHEAD_BYTES > BUFFER_TO_IO_BUDGET_RATIO_MAX * self.io_budget_per_shard()
             // The I/O budget has a lower bound, which overestimates a very slow device. So also
             // check whether the queued writes would take over a second at the measured IOPS.
-            || self.device_capacity().requests_per_second.is_some_and(|rate| writers as f64 > rate)
+            || self.device_capacity_per_shard().requests_per_second.is_some_and(|rate| writers as f64 > rate)
     }
 
-    pub(super) fn next_throttled_writer(&self) -> Option<Weak<dyn ScheduledWriter>> {
+    pub(super) fn pop_resumable_writer(&self) -> Option<Weak<dyn ScheduledWriter>> {
         let has_credit = self.scheduler.buffered_write_totals.append_credit_bytes.get() > 0;
         self.scheduler
             .throttled_writers

@@ -23,16 +23,19 @@ pub(crate) const OPEN_OPTIONS: Open =
 /// Loads the index from the `opened` file, keeping at most one entry per `entry_spacing_bytes` of
 /// log. A missing or unusable file gives an empty index, which is always correct. Returns `None`
 /// after an I/O error. The caller may then use an empty index, but should not cache it.
-pub(crate) async fn load<F: File>(opened: Result<F, IoError>, step: u64) -> Option<SparseIndex> {
+pub(crate) async fn load<F: File>(
+    opened: Result<F, IoError>,
+    entry_spacing_bytes: u64,
+) -> Option<SparseIndex> {
     let Some(file) = found(opened).ok()? else { return Some(SparseIndex::default()) };
     let len = file.len().await.ok()?.min(FILE_BYTES_MAX);
-    let mut builder = BoundedIndexBuilder::new(step, ENTRIES_MAX);
+    let mut builder = BoundedIndexBuilder::new(entry_spacing_bytes, ENTRIES_MAX);
     let mut at = 0;
     while at < len {
         let requested = align_up(len - at).min(READ_CHUNK_BYTES as u64) as usize;
         let bytes = file.read_at(at, requested).await.ok()?;
         let bytes = bytes.as_ref();
-        if !builder.add_encoded_entries(bytes) || bytes.len() < requested {
+        if !builder.try_add_encoded_entries(bytes) || bytes.len() < requested {
             break;
         }
         at += READ_CHUNK_BYTES as u64;
@@ -65,7 +68,7 @@ impl BoundedIndexBuilder {
 
     /// Adds the entries in one piece of the file. Returns false at an entry that does not ascend,
     /// such as padding, a torn entry or garbage.
-    pub(super) fn add_encoded_entries(&mut self, piece: &[u8]) -> bool {
+    pub(super) fn try_add_encoded_entries(&mut self, piece: &[u8]) -> bool {
         for raw in piece.as_chunks().0 {
             let entry = IndexEntry::decode(raw);
             let key = (entry.base_offset, entry.position);
@@ -120,17 +123,15 @@ mod tests {
     #[test]
     fn more_entries_than_fit_are_thinned_out_evenly() {
         let mut builder = BoundedIndexBuilder::new(100, 8);
-        assert!(builder.add_encoded_entries(&encode_entries((0..20).map(|n| (n, n * 50)))));
+        assert!(builder.try_add_encoded_entries(&encode_entries((0..20).map(|n| (n, n * 50)))));
         assert_eq!(positions(&builder.index), [0, 200, 400, 600, 800]);
-        assert!(builder.add_encoded_entries(&encode_entries((20..40).map(|n| (n, n * 50)))));
+        assert!(builder.try_add_encoded_entries(&encode_entries((20..40).map(|n| (n, n * 50)))));
         assert_eq!(positions(&builder.index), [0, 400, 800, 1200, 1600]);
+        assert!(!builder.try_add_encoded_entries(&encode_entries(
+            [(41, 3_000), (0, 0), (42, 5_000)].into_iter()
+        )));
         assert!(
-            !builder.add_encoded_entries(&encode_entries(
-                [(41, 3_000), (0, 0), (42, 5_000)].into_iter()
-            ))
-        );
-        assert!(
-            !builder.add_encoded_entries(&encode_entries([(12, 9_000)].into_iter())),
+            !builder.try_add_encoded_entries(&encode_entries([(12, 9_000)].into_iter())),
             "it goes back"
         );
         assert_eq!(positions(&builder.index), [0, 400, 800, 1200, 1600, 3000]);
@@ -139,7 +140,7 @@ mod tests {
     #[test]
     fn huge_positions_do_not_overflow_the_entry_interval_or_exceed_the_entry_limit() {
         let mut builder = BoundedIndexBuilder::new(u64::MAX / 4, 2);
-        builder.add_encoded_entries(&encode_entries((0..9).map(|n| (n, n * (u64::MAX / 9)))));
+        builder.try_add_encoded_entries(&encode_entries((0..9).map(|n| (n, n * (u64::MAX / 9)))));
         assert!(builder.index.entries().len() <= 2, "{:?}", builder.index);
     }
 
@@ -224,7 +225,7 @@ mod tests {
                 let entry = IndexEntry { base_offset: 400, base_timestamp: 9, position: 1 << 20 };
                 index.record_batch(entry, step);
                 let write = index.prepare_write(|len| disk.alloc(len)).unwrap();
-                index.mark_saved(write.run(&file).await.unwrap());
+                index.mark_saved(write.write_and_count_total_entries(&file).await.unwrap());
                 assert!(!index.has_unsaved_changes());
                 assert_eq!(load_from_path(&disk, path, step).await.unwrap(), index, "{step}");
             });

@@ -151,7 +151,10 @@ pub(crate) struct IndexWrite<S> {
 impl<S: corelog_io::SharedBytes> IndexWrite<S> {
     /// Performs the write, and truncates the padding so that other readers see no all-zero entries.
     /// Returns the number of entries that the file then holds.
-    pub(crate) async fn run<F: File<Bytes = S>>(self, file: &F) -> Result<usize, IoError> {
+    pub(crate) async fn write_and_count_total_entries<F: File<Bytes = S>>(
+        self,
+        file: &F,
+    ) -> Result<usize, IoError> {
         file.write_at(self.bytes, self.file_position).await?;
         file.set_len((self.entries_after_write * INDEX_ENTRY_LEN) as u64).await?;
         Ok(self.entries_after_write)
@@ -168,7 +171,7 @@ mod tests {
 
     fn parse(bytes: &[u8]) -> SparseIndex {
         let mut loaded = load::BoundedIndexBuilder::new(1, usize::MAX);
-        loaded.add_encoded_entries(bytes);
+        loaded.try_add_encoded_entries(bytes);
         loaded.into_index()
     }
 

@@ -8,7 +8,7 @@ use corelog_storage::{Ack, LogConfig, OpenError};
 
 /// Creates a partition with the `nth` operation failing. Returns whether the fault was hit, and the
 /// result.
-async fn create_partition_with_fault(
+async fn create_and_check_fault_hit(
     sim: &Sim,
     code: i32,
     nth: u64,
@@ -26,7 +26,7 @@ fn partition_creation_can_be_retried_after_a_failure_at_any_step() {
         for nth in 1.. {
             let sim = Sim::new(nth);
             let was_hit = sim.run(async {
-                let (was_hit, opened) = create_partition_with_fault(&sim, code, nth).await;
+                let (was_hit, opened) = create_and_check_fault_hit(&sim, code, nth).await;
                 match opened {
                     Ok(log) => log.close().await.unwrap(),
                     Err(OpenError::Io(error)) => {

@@ -33,7 +33,7 @@ fn append_at_expected_offset(
 
 /// Writes all batches with retries, under random faults and crashes. Returns the numbers of
 /// conflicts, failed appends and journaled batches.
-fn run_retrying_writer(seed: u64, direct_partitions: usize) -> [u64; 3] {
+fn write_with_retries_and_count_outcomes(seed: u64, direct_partitions: usize) -> [u64; 3] {
     let (sim, mut rng) = (Sim::new(seed), Rng::new(seed));
     let mut shard =
         ShardSetup { max_partitions_without_journal: direct_partitions, ..ShardSetup::new(1) }
@@ -95,8 +95,9 @@ fn run_retrying_writer(seed: u64, direct_partitions: usize) -> [u64; 3] {
 #[test]
 fn retried_conditional_appends_store_each_batch_once_with_and_without_the_journal() {
     for direct_partitions in [0, 100] {
-        let runs: Vec<_> =
-            (0..60).map(|seed| run_retrying_writer(seed, direct_partitions)).collect();
+        let runs: Vec<_> = (0..60)
+            .map(|seed| write_with_retries_and_count_outcomes(seed, direct_partitions))
+            .collect();
         let reached = [0, 1, 2].map(|count| runs.iter().any(|run| run[count] > 0));
         assert_eq!(reached, [true, true, direct_partitions == 0]);
     }

@@ -48,8 +48,8 @@ fn kill_while_storing_offset(seed: u64, grows_file: bool) -> Option<Sim> {
     });
     sim.disk().process_kill(seed);
     sim.disk().lift_all();
-    let falls_back =
-        (0..20).any(|cut_seed| open_after_power_cut(&sim, cut_seed).0 == Some(DURABLE_OFFSET));
+    let falls_back = (0..20)
+        .any(|cut_seed| consumer_offset_after_power_cut(&sim, cut_seed).0 == Some(DURABLE_OFFSET));
     (offset_in_file(&sim) == Some(UNSYNCED_OFFSET) && falls_back).then_some(sim)
 }
 
@@ -64,7 +64,7 @@ fn sims_killed_while_storing_offset() -> Vec<Sim> {
 
 /// Opens a copy of the disk as it would be after a power cut with seed `cut_seed`. Returns consumer
 /// 1's offset and the open report.
-fn open_after_power_cut(sim: &Sim, cut_seed: u64) -> (Option<u64>, OpenReport) {
+fn consumer_offset_after_power_cut(sim: &Sim, cut_seed: u64) -> (Option<u64>, OpenReport) {
     let other = Sim::from_image(cut_seed, &sim.disk().image_of_power_cut(cut_seed));
     other.run(async {
         let (log, report) = try_open(other.platform(), small_segment_config()).await.unwrap();
@@ -81,7 +81,7 @@ fn offset_in_file(sim: &Sim) -> Option<u64> {
 fn assert_offset_is_durable(sim: &Sim, what: &str) {
     for cut_seed in 0..20 {
         assert_eq!(
-            open_after_power_cut(sim, cut_seed).0,
+            consumer_offset_after_power_cut(sim, cut_seed).0,
             Some(UNSYNCED_OFFSET),
             "{what}, cut {cut_seed}"
         );
@@ -124,7 +124,7 @@ fn a_power_cut_in_the_first_offset_write_after_a_kill_keeps_the_old_or_new_offse
         });
         assert!(ended.is_none(), "it stops while it writes");
         for cut_seed in 0..40 {
-            let (stored, report) = open_after_power_cut(sim, cut_seed);
+            let (stored, report) = consumer_offset_after_power_cut(sim, cut_seed);
             assert!(report.damage.is_empty(), "{number}, cut {cut_seed}: {report:?}");
             assert!(
                 [UNSYNCED_OFFSET, UNSYNCED_OFFSET + 1].map(Some).contains(&stored),
@@ -139,7 +139,7 @@ fn a_power_cut_in_the_first_offset_write_after_a_kill_keeps_the_old_or_new_offse
             log.store_offset(consumer(1), UNSYNCED_OFFSET + 1, Ack::Durable).await.unwrap();
             for cut_seed in 0..20 {
                 assert_eq!(
-                    open_after_power_cut(&sim, cut_seed).0,
+                    consumer_offset_after_power_cut(&sim, cut_seed).0,
                     Some(UNSYNCED_OFFSET + 1),
                     "cut {cut_seed}"
                 );
@@ -196,7 +196,7 @@ fn segments_are_deleted_only_below_durable_consumer_offsets() {
         // A deleted offset no longer blocks retention, once the deletion is durable.
         log.delete_offset(consumer(1), Ack::Appended).await.unwrap();
         assert!(log.delete_segments(9).await.unwrap().segments > 0);
-        assert_eq!(open_after_power_cut(&sim, 1).0, None);
+        assert_eq!(consumer_offset_after_power_cut(&sim, 1).0, None);
         log.close().await.unwrap();
     });
 }

@@ -7,7 +7,7 @@ use corelog_storage::{Ack, From, LogConfig, PollError};
 
 /// Polls the whole log and skips damage. Returns the base offsets of the served batches and the
 /// number of damage errors.
-async fn read_skipping_damage(log: &Log) -> (Vec<u64>, usize) {
+async fn readable_offsets_and_error_count(log: &Log) -> (Vec<u64>, usize) {
     let (mut next, mut offsets, mut damages) = (0, Vec::new(), 0);
     loop {
         match poll(log, From::Offset(next), u32::MAX, 1 << 20).await {
@@ -50,7 +50,7 @@ fn reading_resumes_right_after_a_single_damaged_batch() {
             sim.disk().flip_bit(log_file(0), victim * len + byte, 3).unwrap();
             sim.run(async {
                 let log = open(sim.platform(), config).await;
-                let (offsets, damages) = read_skipping_damage(&log).await;
+                let (offsets, damages) = readable_offsets_and_error_count(&log).await;
                 let rest: Vec<u64> = (0..BATCH_COUNT).filter(|offset| *offset != victim).collect();
                 assert_eq!((offsets, damages), (rest, 1), "batch {victim}, byte {byte}");
                 log.close().await.unwrap();
@@ -89,7 +89,7 @@ fn intact_batches_between_two_damaged_ones_are_served() {
                 let log = open(sim.platform(), config).await;
                 let rest: Vec<u64> =
                     (0..BATCH_COUNT).filter(|offset| !is_hidden(*offset)).collect();
-                let (offsets, _) = read_skipping_damage(&log).await;
+                let (offsets, _) = readable_offsets_and_error_count(&log).await;
                 assert_eq!(offsets, rest, "batches {first} and {second}, bytes {flipped_bytes:?}");
                 log.close().await.unwrap();
             });
@@ -130,7 +130,7 @@ fn batches_outside_unreadable_blocks_are_still_served() {
             };
             let rest: Vec<u64> =
                 (0..sizes.len()).filter(|i| !hidden(i)).map(|i| i as u64).collect();
-            let (offsets, damages) = read_skipping_damage(&log).await;
+            let (offsets, damages) = readable_offsets_and_error_count(&log).await;
             assert_eq!(offsets, rest, "{round}: {bad:?}");
             assert_eq!(damages, bad.len(), "{round}: {bad:?}");
             sim.disk().lift_all();
@@ -157,7 +157,7 @@ fn reading_does_not_resume_at_a_batch_embedded_in_a_payload() {
     sim.disk().put(log_file(0), &bytes).unwrap();
     sim.run(async {
         let log = open(sim.platform(), config).await;
-        assert_eq!(read_skipping_damage(&log).await, (vec![0, 2], 1));
+        assert_eq!(readable_offsets_and_error_count(&log).await, (vec![0, 2], 1));
         log.close().await.unwrap();
     });
 }
@@ -181,7 +181,7 @@ fn a_missing_first_segment_is_reported_and_does_not_move_the_log_start() {
                 other => panic!("{from:?}: {:?}", other.map(|got| got.next_offset)),
             }
         }
-        let (offsets, damages) = read_skipping_damage(&log).await;
+        let (offsets, damages) = readable_offsets_and_error_count(&log).await;
         assert_eq!((offsets, damages), ((second..8).collect(), 1));
         log.close().await.unwrap();
     });
@@ -197,7 +197,7 @@ fn an_index_that_points_beyond_a_truncated_segment_is_not_trusted() {
         let (log, report) = try_open(sim.platform(), config).await.unwrap();
         assert_eq!((report.row, report.damage.len()), ("corrupt", 1), "{report:?}");
         assert_eq!(log.watermarks().appended(), 20, "what is gone keeps its offsets");
-        let (offsets, damages) = read_skipping_damage(&log).await;
+        let (offsets, damages) = readable_offsets_and_error_count(&log).await;
         assert_eq!((offsets, damages), (vec![0, 1, 2], 1));
         log.close().await.unwrap();
     });

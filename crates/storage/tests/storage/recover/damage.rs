@@ -113,7 +113,7 @@ fn repeated_torn_tails_leave_no_bytes_after_new_appends() {
 
 /// Polls the whole log, skipping damage. Returns the offsets of the served batches, and the segment
 /// and position of each damaged range.
-async fn poll_all_skipping_damage(log: &Log) -> (Vec<u64>, Vec<(u64, u64)>) {
+async fn readable_offsets_and_damage_locations(log: &Log) -> (Vec<u64>, Vec<(u64, u64)>) {
     let (mut next, mut offsets, mut damages) = (0, Vec::new(), Vec::new());
     while next < log.watermarks().appended() {
         match poll(log, From::Offset(next), u32::MAX, 1 << 20).await {
@@ -155,7 +155,7 @@ fn damage_below_the_mark_is_reported_skippable_and_not_truncated() {
             let bytes = batch(1000, &[10]);
             let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
             assert_eq!(appended.base_offset, 40);
-            let (offsets, damages) = poll_all_skipping_damage(&log).await;
+            let (offsets, damages) = readable_offsets_and_damage_locations(&log).await;
             assert_eq!(damages, [(0, starts[victim as usize])]);
             assert!(!offsets.contains(&victim));
             assert!(offsets.contains(&0) && offsets.contains(&40));
@@ -178,7 +178,7 @@ fn damage_below_the_mark_is_reported_skippable_and_not_truncated() {
         sim.run(async {
             let log = open(sim.platform(), config).await;
             assert_eq!(log.watermarks().appended(), 41);
-            let (_, damages) = poll_all_skipping_damage(&log).await;
+            let (_, damages) = readable_offsets_and_damage_locations(&log).await;
             assert_eq!(damages, [(0, starts[victim as usize])]);
         });
     }
@@ -196,7 +196,7 @@ fn a_sealed_segment_that_is_damaged_or_missing_leaves_the_rest_readable() {
     sim.run(async {
         let (log, _) = try_open(sim.platform(), small_segment_config()).await.unwrap();
         assert_eq!(log.watermarks().appended(), model.end_offset());
-        let (offsets, damages) = poll_all_skipping_damage(&log).await;
+        let (offsets, damages) = readable_offsets_and_damage_locations(&log).await;
         assert_eq!(damages[0], (sealed[1], 0));
         assert!(offsets.contains(&0) && offsets.contains(&(model.end_offset() - 1)));
         assert!(offsets.iter().any(|o| (sealed[1]..sealed[2]).contains(o)), "after the damage");
@@ -216,7 +216,7 @@ fn manually_deleted_segments_are_reported_as_damage() {
     sim.run(async {
         let log = open(sim.platform(), small_segment_config()).await;
         assert_eq!(log.watermarks().start(), 0, "the manifest says where the log begins");
-        let (offsets, damages) = poll_all_skipping_damage(&log).await;
+        let (offsets, damages) = readable_offsets_and_damage_locations(&log).await;
         assert_eq!((offsets[0], damages), (segments[1], vec![(segments[1], 0)]));
         log.close().await.unwrap();
     });
@@ -228,7 +228,7 @@ fn manually_deleted_segments_are_reported_as_damage() {
         assert!(matches!(report.damage[..], [OpenDamage::MissingSegment { .. }]));
         let appended = append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
         assert_eq!(appended.base_offset, model.end_offset());
-        let (offsets, _) = poll_all_skipping_damage(&log).await;
+        let (offsets, _) = readable_offsets_and_damage_locations(&log).await;
         assert!(offsets.contains(&model.end_offset()) && offsets.contains(&segments[1]));
     });
 }

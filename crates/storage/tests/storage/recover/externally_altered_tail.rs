@@ -13,7 +13,7 @@ use crate::common::*;
 /// The files of a killed partition with two batches above its durable mark.
 struct KilledPartition {
     config: LogConfig,
-    manifest: Vec<u8>,
+    manifest_contents: Vec<u8>,
     segment_contents: Vec<u8>,
     /// The position in the segment at which the second batch starts.
     last_batch_start: usize,
@@ -43,7 +43,7 @@ impl KilledPartition {
         log.truncate(end.next_multiple_of(4096));
         KilledPartition {
             config,
-            manifest,
+            manifest_contents: manifest,
             segment_contents: log,
             last_batch_start: start,
             last_batch_end: end,
@@ -53,7 +53,7 @@ impl KilledPartition {
     fn sim_with_modified_segment(&self, change: impl FnOnce(&mut Vec<u8>)) -> Sim {
         let (sim, mut log) = (Sim::new(1), self.segment_contents.clone());
         change(&mut log);
-        sim.disk().put(manifest_path(), &self.manifest).unwrap();
+        sim.disk().put(manifest_path(), &self.manifest_contents).unwrap();
         sim.disk().put(log_file(0), &log).unwrap();
         sim
     }
@@ -128,7 +128,7 @@ fn a_file_length_that_no_crash_can_cause_counts_as_externally_altered() {
 fn a_missing_segment_or_an_unexpected_later_one_counts_as_externally_altered() {
     let killed = KilledPartition::new(true, 600, &[b"a"]);
     let sim = Sim::new(1);
-    sim.disk().put(manifest_path(), &killed.manifest).unwrap();
+    sim.disk().put(manifest_path(), &killed.manifest_contents).unwrap();
     assert_eq!(killed.recover_and_read_quarantine(&sim), Some(Vec::new()));
     let sim = killed.sim_with_modified_segment(|log| log.truncate(killed.last_batch_start));
     sim.disk().put(log_file(2), &stamp_batch_header(&batch(2, &[10]), PARTITION_ID, 2, 1)).unwrap();

@@ -26,7 +26,7 @@ const COUNTED_IO_OPS: [IoOp; 13] = [
 
 /// Opens the log. Returns the number of disk operations of each kind in `COUNTED_IO_OPS`, and the
 /// number of bytes read.
-fn measure_open_io(sim: &Sim, config: &LogConfig) -> ([u64; 13], u64) {
+fn op_counts_and_bytes_read_by_open(sim: &Sim, config: &LogConfig) -> ([u64; 13], u64) {
     let now = || (COUNTED_IO_OPS.map(|op| sim.disk().count(op)), sim.disk().bytes(IoOp::Read));
     let before = now();
     let log = sim.run(open(sim.platform(), config.clone()));
@@ -61,7 +61,7 @@ fn sim_with_segments(count: u64) -> Sim {
 fn the_cost_of_opening_does_not_depend_on_the_number_of_segments() {
     let costs = [1, 10, 100, 1_000].map(|count| {
         let sim = sim_with_segments(count);
-        let closed = measure_open_io(&sim, &LogConfig::default());
+        let closed = op_counts_and_bytes_read_by_open(&sim, &LogConfig::default());
         // Also measure after a kill, which leaves batches above the mark.
         sim.run(async {
             let log = open(sim.platform(), LogConfig::default()).await;
@@ -69,7 +69,7 @@ fn the_cost_of_opening_does_not_depend_on_the_number_of_segments() {
             append_and_flush(&log, &batch(2, &[1_000]), Ack::Written).await;
         });
         sim.disk().process_kill(1);
-        (closed, measure_open_io(&sim, &LogConfig::default()))
+        (closed, op_counts_and_bytes_read_by_open(&sim, &LogConfig::default()))
     });
     assert_eq!(costs[0], costs[1]);
     assert_eq!(costs[0], costs[2]);
@@ -79,7 +79,7 @@ fn the_cost_of_opening_does_not_depend_on_the_number_of_segments() {
 #[test]
 fn opening_a_cleanly_closed_log_writes_nothing() {
     let sim = sim_with_segments(3);
-    let (ops, _) = measure_open_io(&sim, &LogConfig::default());
+    let (ops, _) = op_counts_and_bytes_read_by_open(&sim, &LogConfig::default());
     for (op, count) in COUNTED_IO_OPS.into_iter().zip(ops) {
         let changes =
             !matches!(op, IoOp::Open | IoOp::Read | IoOp::SetLen | IoOp::Close | IoOp::List);
@@ -97,7 +97,7 @@ fn opening_after_a_kill_syncs_the_log_and_stores_the_mark() {
         append_and_flush(&log, &batch(1, &[1_000]), Ack::Written).await;
     });
     sim.disk().process_kill(1);
-    let (ops, _) = measure_open_io(&sim, &LogConfig::default());
+    let (ops, _) = op_counts_and_bytes_read_by_open(&sim, &LogConfig::default());
     let count = |op| ops[COUNTED_IO_OPS.iter().position(|known| *known == op).unwrap()];
     // One write for the log's blocks, and one for the manifest slot.
     assert_eq!((count(IoOp::Write), count(IoOp::Sync), count(IoOp::SyncDir)), (2, 1, 0), "{ops:?}");
@@ -108,7 +108,7 @@ fn an_entirely_wrong_index_costs_only_a_few_extra_reads() {
     let config = LogConfig { index_step: 4096, ..LogConfig::default() };
     let sim = Sim::new(2);
     let model = sim.run(append_batches_and_close(sim.platform(), config.clone(), &[3_900; 1_000]));
-    let (intact_index_ops, _) = measure_open_io(&sim, &config);
+    let (intact_index_ops, _) = op_counts_and_bytes_read_by_open(&sim, &config);
     let bytes = sim.disk().contents(index_file(0)).unwrap();
     assert!(bytes.len() > 24 * 900);
     for (i, raw) in bytes.chunks_exact(24).enumerate().skip(1) {
@@ -116,7 +116,7 @@ fn an_entirely_wrong_index_costs_only_a_few_extra_reads() {
         let entry = IndexEntry { position: entry.position + 1, ..entry };
         sim.disk().overwrite(index_file(0), i as u64 * 24, &entry.encode()).unwrap();
     }
-    let (wrong_index_ops, read) = measure_open_io(&sim, &config);
+    let (wrong_index_ops, read) = op_counts_and_bytes_read_by_open(&sim, &config);
     let reads = wrong_index_ops[2] - intact_index_ops[2];
     assert!((5..25).contains(&reads), "{reads} reads of {} entries", bytes.len() / 24);
     assert!(read < 16 << 20, "{read} bytes read of 4 MiB");

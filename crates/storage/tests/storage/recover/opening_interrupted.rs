@@ -13,7 +13,7 @@ use corelog_storage::{Ack, OpenError, OpenReport};
 type OpenOutcome = Option<Result<(Log, OpenReport), OpenError>>;
 
 /// Opens the partition with `fault` injected. Also returns whether the fault was triggered.
-fn open_with_fault(sim: &Sim, fault: Fault) -> (bool, OpenOutcome) {
+fn open_and_check_fault_hit(sim: &Sim, fault: Fault) -> (bool, OpenOutcome) {
     let fault = sim.disk().inject(fault);
     let opened = sim.run_until_halt(1_000_000, try_open(sim.platform(), small_segment_config()));
     (sim.disk().hits(fault) > 0, opened)
@@ -32,7 +32,7 @@ fn recovery_interrupted_at_any_step_reaches_the_same_result() {
                 let sim = case.build_sim(seed);
                 // Interrupt the second attempt as well.
                 for at in [nth, 1 + seed % (steps + 1)] {
-                    let (hit, opened) = open_with_fault(&sim, Fault::halt().from_nth(at));
+                    let (hit, opened) = open_and_check_fault_hit(&sim, Fault::halt().from_nth(at));
                     was_triggered |= hit && at == nth;
                     drop(opened);
                     match is_power_cut {
@@ -65,7 +65,7 @@ fn recovery_that_fails_at_any_step_loses_nothing_and_succeeds_on_retry() {
                 let context = format!("{row}, error {code} at operation {nth}");
                 let sim = case.build_sim(nth);
                 // A run without faults and with the same seed shows which operation is the nth.
-                let (_, opened) = open_with_fault(&sim, Fault::fail(0).on("nowhere"));
+                let (_, opened) = open_and_check_fault_hit(&sim, Fault::fail(0).on("nowhere"));
                 drop(opened);
                 let Some(event) = sim.disk().trace().get(nth as usize - 1).cloned() else { break };
                 if !can_fail_with(event.op, code) {
@@ -73,7 +73,7 @@ fn recovery_that_fails_at_any_step_loses_nothing_and_succeeds_on_retry() {
                 }
                 let sim = case.build_sim(nth);
                 let (was_triggered, opened) =
-                    open_with_fault(&sim, Fault::fail(code).from_nth(nth));
+                    open_and_check_fault_hit(&sim, Fault::fail(code).from_nth(nth));
                 assert!(was_triggered, "{context}");
                 match opened.expect("nothing halts") {
                     Ok((log, report)) if report.read_only => {
@@ -113,7 +113,7 @@ fn a_quarantined_segment_does_not_reappear_after_the_log_grows_past_it() {
             sim.disk()
                 .put(log_file(9), &stamp_batch_header(&batch(77, &[150]), PARTITION_ID, 9, time))
                 .unwrap();
-            let (hit, opened) = open_with_fault(&sim, Fault::halt().from_nth(nth));
+            let (hit, opened) = open_and_check_fault_hit(&sim, Fault::halt().from_nth(nth));
             was_triggered = hit;
             drop(opened);
             sim.disk().process_kill(seed);

@@ -11,7 +11,7 @@ const END_OFFSET: u64 = 28;
 
 /// Returns the disk image of a closed log with segments at 8, 16 and 24, and the bytes of its
 /// batches.
-fn initial_image() -> (Image, Vec<u8>) {
+fn initial_image_and_log_bytes() -> (Image, Vec<u8>) {
     let sim = Sim::new(1);
     let stored = sim.run(async {
         let (log, _) = open_replica(&sim).await;
@@ -27,7 +27,7 @@ fn initial_image() -> (Image, Vec<u8>) {
 }
 
 /// The start and end of the log after `cut`.
-fn expected_bounds(cut: Cut) -> (u64, u64) {
+fn expected_start_and_end_offsets(cut: Cut) -> (u64, u64) {
     match cut {
         Cut::Truncate(end) => (START_OFFSET, end),
         Cut::Reset(offset) => (offset, offset),
@@ -35,7 +35,7 @@ fn expected_bounds(cut: Cut) -> (u64, u64) {
 }
 
 fn interrupt_at_every_step(cuts: &[Cut], is_linked: bool) {
-    let (image, stored) = initial_image();
+    let (image, stored) = initial_image_and_log_bytes();
     for cut in cuts.iter().copied() {
         for step in 1.. {
             let is_done = Cell::new(false);
@@ -78,10 +78,11 @@ fn check_recovered_log(sim: &Sim, requested: Cut, is_done: bool, stored: &[u8], 
         assert_eq!((&report.damage[..], &report.quarantined[..]), (&[][..], &[][..]), "{context}");
         assert_no_tail_quarantined_as_altered(sim, context);
         let bounds = log.bounds();
-        if (bounds.start, bounds.end) != expected_bounds(requested) {
+        if (bounds.start, bounds.end) != expected_start_and_end_offsets(requested) {
             assert!(!is_done && bounds.start == START_OFFSET, "{context}: {bounds:?}");
             assert!(
-                matches!(requested, Cut::Reset(_)) || bounds.end > expected_bounds(requested).1,
+                matches!(requested, Cut::Reset(_))
+                    || bounds.end > expected_start_and_end_offsets(requested).1,
                 "{context}"
             );
         }
@@ -98,9 +99,13 @@ fn check_recovered_log(sim: &Sim, requested: Cut, is_done: bool, stored: &[u8], 
         assert_no_tail_quarantined_as_altered(sim, context);
         assert!(read_whole_log(&log).await == kept, "{context}");
         let bounds = truncate_or_reset(&log, requested).await.bounds();
-        assert_eq!((bounds.start, bounds.end), expected_bounds(requested), "{context}");
+        assert_eq!(
+            (bounds.start, bounds.end),
+            expected_start_and_end_offsets(requested),
+            "{context}"
+        );
     });
-    assert_eq!(segment_offsets(sim)[0], expected_bounds(requested).0, "{context}");
+    assert_eq!(segment_offsets(sim)[0], expected_start_and_end_offsets(requested).0, "{context}");
     assert!(sim.disk().files().iter().all(|path| !file_name(path).ends_with("tmp")), "{context}");
 }
 

@@ -38,7 +38,7 @@ pub(crate) async fn extend_with_missing_offsets(log: &Log, start: u64, end: u64)
 
 /// Returns the offset ranges that the log cannot serve without a peer. Asserts that all other
 /// offsets hold the batches made by `leader_batch` for leader term 0.
-pub(crate) async fn missing_ranges(log: &Log) -> Vec<(u64, u64)> {
+pub(crate) async fn missing_offset_ranges(log: &Log) -> Vec<(u64, u64)> {
     let (mut holes, mut next) = (Vec::<Range<u64>>::new(), log.bounds().start);
     while next < log.bounds().end {
         next = match log.read_batches(query(From::Offset(next), 1, 1)).await {
@@ -81,14 +81,14 @@ fn missing_ranges_at_both_log_ends_are_fetched_in_the_background_after_a_restart
             let refused = log.plan_holes(0..u64::MAX).await;
             assert!(matches!(refused, Err(LogError::OffsetTooHigh { .. })));
             let expected = if held == 0 { vec![(0, 30)] } else { vec![(0, 10), (10 + held, 30)] };
-            assert_eq!(missing_ranges(&log).await, expected);
+            assert_eq!(missing_offset_ranges(&log).await, expected);
             log.close().await.unwrap();
             let (log, _) = open_replica(&sim).await;
             log.set_repair_source(Some(Arc::new(FakePeer(|_| None))));
             log.set_visible(30);
             sleep_secs(&sim, 5).await;
             append_up_to(&log, 0, 32).await;
-            assert_eq!((log.bounds().start, missing_ranges(&log).await), (0, vec![]));
+            assert_eq!((log.bounds().start, missing_offset_ranges(&log).await), (0, vec![]));
         });
     }
 }
@@ -112,10 +112,10 @@ fn a_truncation_in_or_next_to_damage_keeps_every_intact_batch_below_it() {
             append_up_to(&log, 0, end + 2).await;
             let lost = [(2, 4), (10, 16), (18, 20)].into_iter().filter(|lost| lost.0 < end);
             let lost: Vec<_> = lost.map(|(from, to)| (from, end.min(to))).collect();
-            assert_eq!(missing_ranges(&log).await, lost, "{end}");
+            assert_eq!(missing_offset_ranges(&log).await, lost, "{end}");
             log.set_repair_source(Some(Arc::new(FakePeer(|_| None))));
             sleep_secs(&sim, 5).await;
-            assert_eq!(missing_ranges(&log).await, [], "{end}");
+            assert_eq!(missing_offset_ranges(&log).await, [], "{end}");
         });
     }
 }
@@ -135,11 +135,11 @@ fn missing_offsets_that_a_peer_has_are_served_and_copied_to_the_replica() {
         assert!(matches!(lost, Err(PollError::Corrupt { resume_offset: Some(16), .. })));
         assert_eq!(poll(&log, From::Offset(17), 1, 1).await.unwrap().next_offset, 18);
         sleep_secs(&sim, 2).await;
-        assert_eq!(missing_ranges(&log).await, [(0, 4), (10, 16), (20, 22)]);
+        assert_eq!(missing_offset_ranges(&log).await, [(0, 4), (10, 16), (20, 22)]);
         assert_eq!(log.bounds().last_timestamp, 29_000);
         log.set_repair_source(Some(Arc::new(FakePeer(|_| None))));
         sleep_secs(&sim, 5).await;
-        assert_eq!(missing_ranges(&log).await, []);
+        assert_eq!(missing_offset_ranges(&log).await, []);
     });
 }
 
@@ -185,7 +185,7 @@ fn a_replica_stays_in_the_refilling_state_while_a_peer_may_have_its_missing_mess
         refuse_from(26, SourceError::Damaged);
         sleep_secs(&sim, 10).await;
         assert_eq!(state(), (Condition::Serving, 0));
-        assert_eq!(missing_ranges(&log).await.last(), Some(&(26, 30)));
+        assert_eq!(missing_offset_ranges(&log).await.last(), Some(&(26, 30)));
     });
 }
 

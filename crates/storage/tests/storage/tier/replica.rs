@@ -9,7 +9,7 @@ use super::*;
 use crate::common::{
     poll, scrub_and_count_damaged_and_repaired, segment_offsets, stamp_batch_header,
 };
-use crate::replica::holes::{FakePeer, extend_with_missing_offsets, missing_ranges};
+use crate::replica::holes::{FakePeer, extend_with_missing_offsets, missing_offset_ranges};
 use crate::replica::{append_from_leader, append_up_to, read_whole_log};
 
 async fn start_replica(world: &TestWorld) -> TestNode {
@@ -47,7 +47,11 @@ async fn assert_whole_log_is_in_bucket(world: &TestWorld, node: &TestNode, case:
         (0, end, vec![end]),
         "{case}"
     );
-    assert_eq!((node.log.bounds().start, missing_ranges(&node.log).await), (0, vec![]), "{case}");
+    assert_eq!(
+        (node.log.bounds().start, missing_offset_ranges(&node.log).await),
+        (0, vec![]),
+        "{case}"
+    );
     assert!(manifest.segments.iter().all(|segment| !segment.is_damaged), "{case}");
     assert_eq!(world.object_count(), 2 * manifest.segments.len(), "{case}");
     assert_eq!(
@@ -102,7 +106,7 @@ fn missing_offsets_are_uploaded_even_if_a_peer_supplies_them_only_after_a_restar
             world.sleep_secs(30).await;
             assert_eq!(world.bucket_manifest().end(), 14);
             assert_eq!(
-                missing_ranges(&node.log).await,
+                missing_offset_ranges(&node.log).await,
                 if case == "late" { vec![(0, 2), (8, 10)] } else { vec![] }
             );
             node.log.close().await.unwrap();
@@ -129,7 +133,7 @@ fn gaps_in_evicted_segments_count_as_missing_messages_until_a_peer_has_responded
         node.log.set_repair_source(Some(Arc::new(damaged)));
         world.sleep_secs(120).await;
         assert_eq!(
-            (missing_ranges(&node.log).await, node.log.stats().missing_messages),
+            (missing_offset_ranges(&node.log).await, node.log.stats().missing_messages),
             (vec![(0, 2)], 0)
         );
     });

@@ -37,7 +37,7 @@ async fn main() {
     };
     if args.large_batch_count > 0 {
         let workload = Workload {
-            batches: args.large_batch_count,
+            total_batches: args.large_batch_count,
             messages_per_batch: 16,
             payload_bytes: 64 << 10,
         };
@@ -46,7 +46,7 @@ async fn main() {
     }
     if args.small_batch_count > 0 {
         let workload = Workload {
-            batches: args.small_batch_count,
+            total_batches: args.small_batch_count,
             messages_per_batch: 1,
             payload_bytes: 1 << 10,
         };

@@ -12,7 +12,7 @@ use crate::{Args, create_temp_dir, create_topic, format_median_and_range, send};
 /// The workload that each node stores in one run.
 #[derive(Clone, Copy)]
 pub struct Workload {
-    pub batches: u32,
+    pub total_batches: u32,
     pub messages_per_batch: usize,
     pub payload_bytes: usize,
 }
@@ -105,7 +105,7 @@ async fn measure_workload(
     wait_for_replication();
     let device_bytes = || nodes.iter().map(|node| device_written_bytes(node.pid().unwrap()));
     let before: Vec<u64> = device_bytes().collect();
-    let each = workload.batches.div_ceil(args.producers);
+    let each = workload.total_batches.div_ceil(args.producers);
     let begin = Instant::now();
     let mut tasks = JoinSet::new();
     for (client, partition, mut batch) in producers {

@@ -5,7 +5,7 @@ use corelog_interop::{Endpoint, PASSWORD, USER, id};
 use iggy::prelude::*;
 
 use crate::catalog_churn::CatalogModel;
-use crate::session::{PARTITIONS, RoundState, SLOW_CONSUMER_PARTITION, STREAM};
+use crate::session::{RoundState, SLOW_CONSUMER_PARTITION, STREAM, TOPIC_PARTITION_PAIRS};
 use crate::traffic::{AUTO_COMMIT_CONSUMER, MANUAL_COMMIT_CONSUMER, offsets_and_payloads, poll};
 
 /// Audits `endpoint` and records violations under the label `location`. Returns the catalog as
@@ -17,7 +17,7 @@ pub async fn audit_broker_data(
     model: &CatalogModel,
 ) -> Result<Vec<String>, IggyError> {
     let client = endpoint.login(USER, PASSWORD).await?;
-    for (at, (topic, partition)) in PARTITIONS.into_iter().enumerate() {
+    for (at, (topic, partition)) in TOPIC_PARTITION_PAIRS.into_iter().enumerate() {
         let location = (location, topic, partition);
         let mut end = shared.partition_model(at).known_offset_range().start;
         loop {
@@ -58,7 +58,8 @@ async fn describe_catalog(client: &IggyClient) -> Result<Vec<String>, IggyError>
             let Topic { id: number, name, created_at, messages_count, options, .. } = listed;
             // With retention the message count may differ between nodes, because a node's first
             // segment may begin before the committed start offset.
-            let count = (name != PARTITIONS[SLOW_CONSUMER_PARTITION].0).then_some(messages_count);
+            let count = (name != TOPIC_PARTITION_PAIRS[SLOW_CONSUMER_PARTITION].0)
+                .then_some(messages_count);
             lines.push(format!("topic {number} {name} {created_at:?} {count:?} {options:?}"));
             let topic = id(&name);
             let mut consumers = vec![

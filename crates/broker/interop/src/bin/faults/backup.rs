@@ -12,7 +12,8 @@ use corelog_io::sim::Rng;
 use crate::harness::Harness;
 use crate::network::LinkState;
 use crate::session::{
-    PARTITIONS, RECOVERY_TIMEOUT, RoundState, SLOW_CONSUMER_PARTITION, partition_directory,
+    RECOVERY_TIMEOUT, RoundState, SLOW_CONSUMER_PARTITION, TOPIC_PARTITION_PAIRS,
+    partition_directory,
 };
 use crate::{damage_matrix, disk, segment_files, volumes};
 
@@ -102,21 +103,21 @@ impl RunningBackup {
                     let offsets = batches.iter().flat_map(|batch| batch.offsets.clone());
                     let held = offsets.filter(|&offset| offset < required).count() as u64;
                     if held < required {
-                        let partition = PARTITIONS[at];
+                        let partition = TOPIC_PARTITION_PAIRS[at];
                         return Err(format!(
                             "a backup succeeded with {held} of {required} messages of {partition:?}"
                         ));
                     }
                     let committed =
                         batches.into_iter().take_while(|batch| batch.offsets.end <= end);
-                    let messages = committed.flat_map(|batch| batch.messages(&log));
+                    let messages = committed.flat_map(|batch| batch.offsets_and_payloads(&log));
                     let result = shared.partition_model(at).check_poll(0, 0..0, messages);
-                    shared.record_if_violation(("a backup", PARTITIONS[at]), result);
+                    shared.record_if_violation(("a backup", TOPIC_PARTITION_PAIRS[at]), result);
                     shared.add_to_counter("backup bytes", log.len() as u64);
                 }
             }
         }
-        damage_matrix::remove(&self.path);
+        damage_matrix::remove_if_exists(&self.path);
         Ok(())
     }
 }

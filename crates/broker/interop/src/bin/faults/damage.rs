@@ -16,15 +16,17 @@ use crate::disk::run_command;
 use crate::harness::{Harness, ProcessState};
 use crate::random::RngExt;
 use crate::segment_files::{self, RAFT_LOG_DIR};
-use crate::session::{PARTITIONS, SLOW_CONSUMER_PARTITION, partition_directory};
+use crate::session::{SLOW_CONSUMER_PARTITION, TOPIC_PARTITION_PAIRS, partition_directory};
 
 /// Applies the next case of the matrix for which some node has a file.
 pub fn inject_next_damage_case(harness: &mut Harness, random: &mut Rng) -> Result<(), String> {
     for _ in 0..2 * harness.damage_cases.len() {
         let case = harness.damage_cases[0];
         harness.damage_cases.rotate_left(1);
-        let pairs =
-            harness.all_nodes().into_iter().map(|n| (0..PARTITIONS.len()).map(move |at| (n, at)));
+        let pairs = harness
+            .all_nodes()
+            .into_iter()
+            .map(|n| (0..TOPIC_PARTITION_PAIRS.len()).map(move |at| (n, at)));
         let mut pairs: Vec<_> = pairs.flatten().collect();
         random.shuffle(&mut pairs);
         let found = pairs.into_iter().find_map(|(node, at)| {
@@ -38,7 +40,7 @@ pub fn inject_next_damage_case(harness: &mut Harness, random: &mut Rng) -> Resul
         });
         let Some((node, at, path)) = found else { continue };
         harness.append_to_fault_log(&format!("  node {node}: {case}, {}", path.display()));
-        if damage_and_await_recovery(harness, case, node, at, &path, random)
+        if try_damage_then_await_recovery(harness, case, node, at, &path, random)
             .map_err(|why| format!("{why} ({case})"))?
         {
             harness.round_state.add_to_counter(&format!("damage: {case}"), 1);
@@ -50,7 +52,7 @@ pub fn inject_next_damage_case(harness: &mut Harness, random: &mut Rng) -> Resul
 
 /// Damages `path` on `node`, and waits for the node to recover. Returns false if the file was
 /// deleted or emptied before it could be damaged.
-fn damage_and_await_recovery(
+fn try_damage_then_await_recovery(
     harness: &mut Harness,
     case: DamageCase,
     node: usize,
@@ -64,7 +66,7 @@ fn damage_and_await_recovery(
         harness.signal_nodes(&[node], ProcessState::Frozen)?;
         // Let writes in flight complete.
         sleep(Duration::from_millis(100));
-        damage_matrix::remove(&older);
+        damage_matrix::remove_if_exists(&older);
         let copied = copy(path, &older);
         harness.resume_or_restart(node, true)?;
         if copied.is_err() {
@@ -88,12 +90,14 @@ fn damage_and_await_recovery(
         path.metadata().map(|it| it.len())
     ));
     let applied = match case.damage {
-        Damage::Lost => damage_matrix::remove(path),
+        Damage::Lost => damage_matrix::remove_if_exists(path),
         Damage::Flipped => position.and_then(|at| damage_matrix::flip_bit(path, at, random)),
         Damage::Truncated => position.map(|len| {
             File::options().write(true).open(path).unwrap().set_len(len as u64).unwrap();
         }),
-        Damage::Older => damage_matrix::remove(path).map(|()| drop(copy(&older, path).unwrap())),
+        Damage::Older => {
+            damage_matrix::remove_if_exists(path).map(|()| drop(copy(&older, path).unwrap()))
+        }
     };
     harness.disks.get(node).map(|disk| disk.sync()).transpose()?;
     harness.resume_or_restart(node, !random.once_in(4))?;
@@ -199,7 +203,7 @@ pub fn damage_raft_log_before_election(
     }
     lagging.iter().chain([&voter]).try_for_each(|&node| harness.resume_or_restart(node, true))?;
     lagging.iter().try_for_each(|&node| harness.cluster.nodes[node].await_listening())?;
-    if wait_for("an election", Duration::from_secs(6), || harness.leader()).is_ok() {
+    if wait_for("an election", Duration::from_secs(6), || harness.leader_index()).is_ok() {
         harness.operator.read_all(at)?;
     }
     harness.undo_faults(random)?;

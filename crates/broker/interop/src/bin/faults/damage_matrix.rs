@@ -189,7 +189,7 @@ pub fn flip_bit(path: &Path, at: usize, random: &mut Rng) -> Option<()> {
 }
 
 /// Removes a file or directory. Returns `None` if there is none.
-pub fn remove(path: &Path) -> Option<()> {
+pub fn remove_if_exists(path: &Path) -> Option<()> {
     let is_directory = path.metadata().ok()?.is_dir();
     if is_directory { fs::remove_dir_all(path) } else { fs::remove_file(path) }.unwrap();
     Some(())

@@ -44,7 +44,8 @@ pub fn delete_while_majority_disks_are_full(
         let reports_refusal = |node: &Node| {
             node.ready_endpoint_body().is_some_and(|it| it.contains("sends are refused"))
         };
-        !stream.send_once(harness, BATCH_BYTES) && harness.cluster.nodes.iter().any(reports_refusal)
+        !stream.try_send_one_message(harness, BATCH_BYTES)
+            && harness.cluster.nodes.iter().any(reports_refusal)
     });
     if !is_refused {
         return Err("sends went on although a majority of the disks was nearly full".to_owned());

@@ -16,7 +16,7 @@ pub const SECTOR_BYTES: usize = 4096;
 struct DeviceState {
     image: File,
     /// Sectors that are not in the image yet, by position.
-    unflushed_sectors: BTreeMap<u64, Vec<u8>>,
+    unflushed_sectors_by_position: BTreeMap<u64, Vec<u8>>,
     is_powered: bool,
 }
 
@@ -28,7 +28,7 @@ impl WriteCachedDiskImage {
     pub fn new(image: File) -> WriteCachedDiskImage {
         WriteCachedDiskImage(Arc::new(Mutex::new(DeviceState {
             image,
-            unflushed_sectors: BTreeMap::new(),
+            unflushed_sectors_by_position: BTreeMap::new(),
             is_powered: true,
         })))
     }
@@ -40,7 +40,9 @@ impl WriteCachedDiskImage {
         let mut medium = self.0.lock().unwrap();
         medium.is_powered = false;
         if random.once_in(2) {
-            for (at, sector) in medium.unflushed_sectors.iter().filter(|_| random.once_in(2)) {
+            for (at, sector) in
+                medium.unflushed_sectors_by_position.iter().filter(|_| random.once_in(2))
+            {
                 medium.image.write_all_at(sector, *at).unwrap();
             }
         }
@@ -48,7 +50,7 @@ impl WriteCachedDiskImage {
 
     pub fn restore_power(&self) {
         let mut medium = self.0.lock().unwrap();
-        medium.unflushed_sectors.clear();
+        medium.unflushed_sectors_by_position.clear();
         medium.is_powered = true;
     }
 }
@@ -63,7 +65,9 @@ impl DeviceBackend for WriteCachedDiskImage {
     fn read(&self, offset: u64, into: &mut [u8]) {
         let medium = self.0.lock().unwrap();
         medium.image.read_exact_at(into, offset).unwrap();
-        for (at, sector) in medium.unflushed_sectors.range(offset..offset + into.len() as u64) {
+        for (at, sector) in
+            medium.unflushed_sectors_by_position.range(offset..offset + into.len() as u64)
+        {
             into[(at - offset) as usize..][..SECTOR_BYTES].copy_from_slice(sector);
         }
     }
@@ -71,14 +75,14 @@ impl DeviceBackend for WriteCachedDiskImage {
     fn write(&self, offset: u64, data: &[u8], completion: PendingWriteReply) {
         let sectors =
             (offset..).step_by(SECTOR_BYTES).zip(data.chunks(SECTOR_BYTES).map(<[u8]>::to_vec));
-        self.0.lock().unwrap().unflushed_sectors.extend(sectors);
+        self.0.lock().unwrap().unflushed_sectors_by_position.extend(sectors);
         completion.complete();
     }
 
     fn flush(&self) {
         let mut medium = self.0.lock().unwrap();
         if medium.is_powered {
-            for (at, sector) in std::mem::take(&mut medium.unflushed_sectors) {
+            for (at, sector) in std::mem::take(&mut medium.unflushed_sectors_by_position) {
                 medium.image.write_all_at(&sector, at).unwrap();
             }
         }

@@ -163,7 +163,7 @@ impl Fault {
         let leader = if self.needs_healthy_cluster() {
             Some(harness.cluster.await_ready_leader()?)
         } else {
-            harness.leader()
+            harness.leader_index()
         };
         harness.append_to_fault_log(&format!("{self:?}, leader {leader:?}"));
         let any = random.pick(&harness.running_nodes());

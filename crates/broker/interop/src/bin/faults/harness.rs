@@ -239,7 +239,7 @@ impl Harness {
     }
 
     /// Returns a running node that considers itself the leader.
-    pub fn leader(&self) -> Option<usize> {
+    pub fn leader_index(&self) -> Option<usize> {
         let leads = |&node: &usize| self.cluster.nodes[node].cluster_metric("leader") == Some(1);
         self.running_nodes().into_iter().find(leads)
     }
@@ -247,7 +247,7 @@ impl Harness {
     /// Returns a Raft log index that is at least the index of every write that was acknowledged
     /// before this call.
     pub fn committed_index(&self) -> Result<u64, String> {
-        let applied = || self.cluster.nodes[self.leader()?].cluster_metric("applied_index");
+        let applied = || self.cluster.nodes[self.leader_index()?].cluster_metric("applied_index");
         // The metric may predate the latest acknowledgement, so wait until it has increased.
         let first = wait_for("the leader's applied index", RECOVERY_TIMEOUT, applied)?;
         wait_for("a new entry", RECOVERY_TIMEOUT, || applied().filter(|&index| index > first))
@@ -403,8 +403,8 @@ impl Harness {
         let id = self.network.state().node_ids[node];
         let address = self.cluster.nodes[node].advertised_peer_address.clone();
         self.halt_nodes_and_wait(&[node], ProcessState::Dead)?;
-        damage_matrix::remove(&self.cluster.nodes[node].data_dir);
-        self.buckets[node].as_deref().and_then(damage_matrix::remove);
+        damage_matrix::remove_if_exists(&self.cluster.nodes[node].data_dir);
+        self.buckets[node].as_deref().and_then(damage_matrix::remove_if_exists);
         self.resume_or_restart(node, true)?;
         self.cluster.nodes[node].await_listening()?;
         let (old, others) =

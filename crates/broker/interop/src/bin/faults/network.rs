@@ -39,7 +39,7 @@ pub struct NetworkState {
     /// The link states, indexed by source node and then target node.
     pub links: [[LinkState; NODES_MAX]; NODES_MAX],
     /// Each proxy's target node, with the address that the node listens on.
-    proxy_targets: Vec<(usize, String)>,
+    proxy_target_nodes_and_addresses: Vec<(usize, String)>,
     is_stopped: bool,
 }
 
@@ -57,14 +57,15 @@ impl Network {
         let address = listener.local_addr().unwrap().to_string();
         let proxy = self.proxy_addresses.len();
         self.proxy_addresses.push(address.clone());
-        self.state().proxy_targets.push((target, backend));
+        self.state().proxy_target_nodes_and_addresses.push((target, backend));
         let state = self.state.clone();
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 if state.lock().unwrap().is_stopped {
                     return;
                 }
-                let (target, backend) = state.lock().unwrap().proxy_targets[proxy].clone();
+                let (target, backend) =
+                    state.lock().unwrap().proxy_target_nodes_and_addresses[proxy].clone();
                 let state = state.clone();
                 thread::spawn(move || proxy_connection(&state, &stream, target, &backend));
             }
@@ -74,7 +75,7 @@ impl Network {
 
     /// Swaps the targets of two nodes' proxies.
     pub fn swap_proxy_targets(&self, nodes: [usize; 2]) {
-        let routes = &mut self.state().proxy_targets;
+        let routes = &mut self.state().proxy_target_nodes_and_addresses;
         let [a, b] = nodes.map(|node| routes.iter().position(|it| it.0 == node).unwrap());
         routes.swap(a, b);
     }

@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 use crate::batch::Batch;
 use crate::random::RngExt;
 use crate::session::{
-    ClientSession, EXPIRING_PARTITION, PARTITIONS, SLOW_CONSUMER_PARTITION, STREAM,
+    ClientSession, EXPIRING_PARTITION, SLOW_CONSUMER_PARTITION, STREAM, TOPIC_PARTITION_PAIRS,
 };
 use crate::traffic;
 
@@ -36,11 +36,11 @@ pub struct OperatorClient {
 }
 
 impl OperatorClient {
-    /// Sends new batches to the partition at index `partition_index` of [`PARTITIONS`] until one is
+    /// Sends new batches to the partition at index `partition_index` of [`TOPIC_PARTITION_PAIRS`] until one is
     /// acknowledged.
     pub fn send(&mut self, partition_index: usize, is_large: bool) -> Result<Batch, String> {
         self.retry("a send", async |session| {
-            traffic::send(session, partition_index, is_large).await
+            traffic::send_and_record_random_batch(session, partition_index, is_large).await
         })
     }
 
@@ -64,7 +64,7 @@ impl OperatorClient {
 
     /// Sends a batch and polls it.
     pub fn check_send_and_poll(&mut self) -> Result<(), String> {
-        let at = self.session.random.number_in_range(0..PARTITIONS.len());
+        let at = self.session.random.number_in_range(0..TOPIC_PARTITION_PAIRS.len());
         let from = self.session.round_state.partition_model(at).end_offset();
         self.send(at, false)?;
         self.poll(at, from, 200).map(drop)
@@ -93,7 +93,7 @@ impl OperatorClient {
             ..TopicUpdateOptions::default()
         };
         let (shared, topic) =
-            (self.session.round_state.clone(), PARTITIONS[SLOW_CONSUMER_PARTITION].0);
+            (self.session.round_state.clone(), TOPIC_PARTITION_PAIRS[SLOW_CONSUMER_PARTITION].0);
         for at in [SLOW_CONSUMER_PARTITION, EXPIRING_PARTITION] {
             shared.partition_model(at).begin_retention_change(retention_time);
         }
@@ -122,7 +122,7 @@ impl OperatorClient {
         from: u64,
         count: u32,
     ) -> Result<Option<u64>, String> {
-        let what = format!("a poll of {:?} from {from}", PARTITIONS[partition_index]);
+        let what = format!("a poll of {:?} from {from}", TOPIC_PARTITION_PAIRS[partition_index]);
         self.retry(&what, async |session| {
             traffic::poll_and_check(session, partition_index, from, count).await
         })

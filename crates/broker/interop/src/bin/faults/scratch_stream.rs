@@ -86,7 +86,7 @@ impl ScratchStream {
     }
 
     /// Sends one message of `len` bytes, and returns whether it was acknowledged.
-    pub fn send_once(&self, harness: &mut Harness, len: u64) -> bool {
+    pub fn try_send_one_message(&self, harness: &mut Harness, len: u64) -> bool {
         let sent = harness
             .operator
             .session

@@ -25,7 +25,10 @@ pub struct StoredBatch {
 impl StoredBatch {
     /// The offsets and payloads of a batch whose messages all have the same length and no user
     /// headers.
-    pub fn messages<'a>(&self, log: &'a [u8]) -> impl Iterator<Item = (u64, &'a [u8])> + use<'a> {
+    pub fn offsets_and_payloads<'a>(
+        &self,
+        log: &'a [u8],
+    ) -> impl Iterator<Item = (u64, &'a [u8])> + use<'a> {
         let frames = &log[self.byte_range.clone()][BATCH_HEADER_BYTES..];
         let frames = frames.chunks(frames.len() / self.offsets.clone().count());
         self.offsets.clone().zip(frames.map(|frame| &frame[FRAME_HEADER_BYTES..]))

@@ -17,7 +17,7 @@ use crate::random::RngExt;
 
 /// The stream whose topics exist for the whole round, and their partitions.
 pub const STREAM: &str = "ledger";
-pub const PARTITIONS: [(&str, u32); 7] = [
+pub const TOPIC_PARTITION_PAIRS: [(&str, u32); 7] = [
     ("persisted", 0),
     ("persisted", 1),
     ("persisted", 2),
@@ -27,16 +27,17 @@ pub const PARTITIONS: [(&str, u32); 7] = [
     ("retained", 1),
 ];
 
-/// The indexes in [`PARTITIONS`] of the two partitions with retention, which come last. The first
+/// The indexes in [`TOPIC_PARTITION_PAIRS`] of the two partitions with retention, which come last. The first
 /// has a slow consumer that holds back deletion, and the second has no consumer.
 pub const SLOW_CONSUMER_PARTITION: usize = 5;
 pub const EXPIRING_PARTITION: usize = 6;
 
-/// The directory of the partition at index `partition_index` of [`PARTITIONS`], relative to a data
+/// The directory of the partition at index `partition_index` of [`TOPIC_PARTITION_PAIRS`], relative to a data
 /// directory.
 pub fn partition_directory(partition_index: usize) -> PathBuf {
-    let topic = PARTITIONS[..=partition_index].chunk_by(|a, b| a.0 == b.0).count() - 1;
-    format!("streams/0/topics/{topic}/partitions/{}", PARTITIONS[partition_index].1).into()
+    let topic = TOPIC_PARTITION_PAIRS[..=partition_index].chunk_by(|a, b| a.0 == b.0).count() - 1;
+    format!("streams/0/topics/{topic}/partitions/{}", TOPIC_PARTITION_PAIRS[partition_index].1)
+        .into()
 }
 
 /// After the faults are undone, every client must get a response within this time. It is long
@@ -49,7 +50,7 @@ pub type Counters = BTreeMap<String, u64>;
 /// The observations and control flags that the clients of a round share.
 #[derive(Default)]
 pub struct RoundState {
-    partition_models: [Mutex<PartitionModel>; PARTITIONS.len()],
+    partition_models: [Mutex<PartitionModel>; TOPIC_PARTITION_PAIRS.len()],
     pub violations: Mutex<Vec<String>>,
     pub counters: Mutex<Counters>,
     /// When each background client began its last successful request.
@@ -70,7 +71,7 @@ impl RoundState {
         RoundState { client_think_time_multiplier, ..RoundState::default() }
     }
 
-    /// The model of the partition at this index of [`PARTITIONS`].
+    /// The model of the partition at this index of [`TOPIC_PARTITION_PAIRS`].
     pub fn partition_model(&self, partition: usize) -> MutexGuard<'_, PartitionModel> {
         self.partition_models[partition].lock().unwrap()
     }

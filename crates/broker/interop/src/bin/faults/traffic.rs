@@ -8,7 +8,7 @@ use iggy::prelude::*;
 
 use crate::batch::Batch;
 use crate::random::RngExt;
-use crate::session::{ClientSession, PARTITIONS, SLOW_CONSUMER_PARTITION, STREAM};
+use crate::session::{ClientSession, SLOW_CONSUMER_PARTITION, STREAM, TOPIC_PARTITION_PAIRS};
 
 /// The consumer whose offsets are stored explicitly, and the group that commits automatically.
 pub const MANUAL_COMMIT_CONSUMER: &str = "reader";
@@ -19,7 +19,7 @@ pub const AUTO_COMMIT_CONSUMER: &str = "plain";
 /// Creates the topics, with segments so small that they are sealed and tiered all the time.
 pub async fn create_stream_and_topics(client: &IggyClient) -> Result<(), IggyError> {
     client.create_stream(STREAM).await?;
-    for partitions in PARTITIONS.chunk_by(|a, b| a.0 == b.0) {
+    for partitions in TOPIC_PARTITION_PAIRS.chunk_by(|a, b| a.0 == b.0) {
         let topic = partitions[0].0;
         let mut options = TopicCreateOptions {
             partitions_count: Some(partitions.len() as u32),
@@ -39,11 +39,11 @@ pub async fn create_stream_and_topics(client: &IggyClient) -> Result<(), IggyErr
 /// Sends to all partitions, at about 250 kB/s unless `--pace` lengthens the pauses.
 pub async fn produce(mut session: ClientSession) {
     while session.round_state.is_running() {
-        let at = session.random.number_in_range(0..PARTITIONS.len());
+        let at = session.random.number_in_range(0..TOPIC_PARTITION_PAIRS.len());
         let is_large = session.random.once_in(8);
-        // Errors are expected during faults, and `send` records the outcome in the partition's
+        // Errors are expected during faults, and `send_and_record_random_batch` records the outcome in the partition's
         // model.
-        let _ = send(&mut session, at, is_large).await;
+        let _ = send_and_record_random_batch(&mut session, at, is_large).await;
         // Send in bursts, so that faults hit requests in flight.
         if session.random.once_in(4) {
             session.pause(0..400).await;
@@ -51,15 +51,15 @@ pub async fn produce(mut session: ClientSession) {
     }
 }
 
-/// Sends a new batch to the partition at index `partition_index` of [`PARTITIONS`], and records the
+/// Sends a new batch to the partition at index `partition_index` of [`TOPIC_PARTITION_PAIRS`], and records the
 /// outcome.
-pub async fn send(
+pub async fn send_and_record_random_batch(
     session: &mut ClientSession,
     partition_index: usize,
     is_large: bool,
 ) -> Result<Batch, IggyError> {
     let (shared, batch) = (session.round_state.clone(), Batch::new(&mut session.random, is_large));
-    let (topic, partition) = PARTITIONS[partition_index];
+    let (topic, partition) = TOPIC_PARTITION_PAIRS[partition_index];
     let send = async |client: &IggyClient| {
         shared.partition_model(partition_index).record_send(batch);
         let to = Partitioning::partition_id(partition);
@@ -68,13 +68,13 @@ pub async fn send(
     let reply = session.request(send).await;
     if matches!(reply, Err(IggyError::TransientNotAccepted)) {
         shared.record_if_violation(
-            PARTITIONS[partition_index],
+            TOPIC_PARTITION_PAIRS[partition_index],
             shared.partition_model(partition_index).record_refusal(batch),
         );
     }
     let base = reply?.confirmations.first().map(|confirmed| confirmed.base_offset);
     shared.record_if_violation(
-        PARTITIONS[partition_index],
+        TOPIC_PARTITION_PAIRS[partition_index],
         shared.partition_model(partition_index).record_ack(batch, base),
     );
     shared.add_to_counter("acknowledged batches", 1);
@@ -83,7 +83,7 @@ pub async fn send(
     Ok(batch)
 }
 
-/// Polls the partition at index `partition_index` of [`PARTITIONS`] and checks the reply. Returns
+/// Polls the partition at index `partition_index` of [`TOPIC_PARTITION_PAIRS`] and checks the reply. Returns
 /// the last offset received.
 pub async fn poll_and_check(
     session: &mut ClientSession,
@@ -94,10 +94,12 @@ pub async fn poll_and_check(
     let shared = session.round_state.clone();
     let bounds = shared.partition_model(partition_index).known_offset_range();
     let polled = session
-        .request(async |it| poll(it, STREAM, PARTITIONS[partition_index], from, count).await)
+        .request(async |it| {
+            poll(it, STREAM, TOPIC_PARTITION_PAIRS[partition_index], from, count).await
+        })
         .await?;
     shared.record_if_violation(
-        PARTITIONS[partition_index],
+        TOPIC_PARTITION_PAIRS[partition_index],
         shared.partition_model(partition_index).check_poll(
             from,
             bounds,
@@ -109,7 +111,7 @@ pub async fn poll_and_check(
     let latest = SystemTime::UNIX_EPOCH.elapsed().unwrap() + Duration::from_secs(60);
     if Duration::from_micros(last.timestamp) > latest {
         shared.record_if_violation(
-            PARTITIONS[partition_index],
+            TOPIC_PARTITION_PAIRS[partition_index],
             Err(format!("message {} is from the future", last.offset)),
         );
     }
@@ -123,7 +125,7 @@ pub async fn commit_consumer_offset(
     offset: u64,
 ) -> Result<(), IggyError> {
     let (reader, (topic, partition)) =
-        (Consumer::new(id(MANUAL_COMMIT_CONSUMER)), PARTITIONS[partition_index]);
+        (Consumer::new(id(MANUAL_COMMIT_CONSUMER)), TOPIC_PARTITION_PAIRS[partition_index]);
     session.round_state.partition_model(partition_index).record_offset_store_request(offset);
     let store = async |it: &IggyClient| {
         it.store_consumer_offset(&reader, &id(STREAM), &id(topic), Some(partition), offset).await
@@ -134,17 +136,18 @@ pub async fn commit_consumer_offset(
     Ok(())
 }
 
-/// Tails the partitions at the given indexes of [`PARTITIONS`], stores the consumer's offsets and
+/// Tails the partitions at the given indexes of [`TOPIC_PARTITION_PAIRS`], stores the consumer's offsets and
 /// reads them back. It reads [`SLOW_CONSUMER_PARTITION`] for only 3 s in every 15, so that unread
 /// messages there become older than `SHORT_EXPIRY`.
 pub async fn tail_partitions(mut session: ClientSession, partitions: Vec<usize>) {
     let (shared, begin) = (session.round_state.clone(), Instant::now());
     let (stream, reader) = (id(STREAM), Consumer::new(id(MANUAL_COMMIT_CONSUMER)));
-    let mut next = [0; PARTITIONS.len()];
+    let mut next = [0; TOPIC_PARTITION_PAIRS.len()];
     while shared.is_running() {
         session.pause(10..40).await;
         let at = session.random.pick(&partitions);
-        let (topic, partition) = (id(PARTITIONS[at].0), Some(PARTITIONS[at].1));
+        let (topic, partition) =
+            (id(TOPIC_PARTITION_PAIRS[at].0), Some(TOPIC_PARTITION_PAIRS[at].1));
         let is_paused = begin.elapsed().as_secs() % 15 < 12
             || shared.is_slow_consumer_paused.load(Ordering::Relaxed);
         if at == SLOW_CONSUMER_PARTITION && is_paused {
@@ -165,7 +168,7 @@ pub async fn tail_partitions(mut session: ClientSession, partitions: Vec<usize>)
         if let Ok(found) = session.request(get).await {
             let found = found.map(|info| info.stored_offset);
             shared.record_if_violation(
-                PARTITIONS[at],
+                TOPIC_PARTITION_PAIRS[at],
                 shared.partition_model(at).check_stored_offset(found),
             );
         }
@@ -175,10 +178,11 @@ pub async fn tail_partitions(mut session: ClientSession, partitions: Vec<usize>)
     }
 }
 
-/// Polls the partition at index `partition_index` of [`PARTITIONS`] with auto-commit and sends
+/// Polls the partition at index `partition_index` of [`TOPIC_PARTITION_PAIRS`] with auto-commit and sends
 /// nothing else, so that no other request redirects the SDK to a new leader.
 pub async fn consume_without_group(mut session: ClientSession, partition_index: usize) {
-    let (shared, (topic, partition)) = (session.round_state.clone(), PARTITIONS[partition_index]);
+    let (shared, (topic, partition)) =
+        (session.round_state.clone(), TOPIC_PARTITION_PAIRS[partition_index]);
     let (stream, plain, next) =
         (id(STREAM), Consumer::new(id(AUTO_COMMIT_CONSUMER)), PollingStrategy::next());
     while shared.is_running() {
@@ -191,7 +195,7 @@ pub async fn consume_without_group(mut session: ClientSession, partition_index: 
         let Ok(polled) = session.request(poll).await else { continue };
         let Some((first, _)) = offsets_and_payloads(&polled).next() else { continue };
         shared.record_if_violation(
-            PARTITIONS[partition_index],
+            TOPIC_PARTITION_PAIRS[partition_index],
             shared.partition_model(partition_index).check_poll(
                 first,
                 0..0,
@@ -222,7 +226,8 @@ pub async fn consume_in_group(mut session: ClientSession, topic: &'static str) {
         let Ok(polled) = polled else { continue };
         let Some(first) = polled.messages.first() else { continue };
         let location = (topic, polled.partition_id);
-        let result = match PARTITIONS.iter().position(|partition| *partition == location) {
+        let result = match TOPIC_PARTITION_PAIRS.iter().position(|partition| *partition == location)
+        {
             Some(at) => shared.partition_model(at).check_poll(
                 first.header.offset,
                 0..0,

@@ -62,7 +62,7 @@ pub fn restart_with_replaced_streams_dir(
     let streams = harness.cluster.nodes[node].data_dir.join("streams");
     harness
         .halt_nodes_and_wait(&[node], random.pick(&[ProcessState::Dead, ProcessState::Stopping]))?;
-    damage_matrix::remove(&streams);
+    damage_matrix::remove_if_exists(&streams);
     if let Some(volume) = volume {
         fs::rename(volume, streams).unwrap();
     }
@@ -118,7 +118,7 @@ fn kill_leader_with_unreplicated_batch(
         let leader = harness.cluster.await_ready_leader()?;
         stream.send_until_acknowledged(harness, 1, SMALL_PAYLOAD_BYTES)?;
         harness.set_all_links_of(leader, LinkState::Closed);
-        let is_acknowledged = stream.send_once(harness, LARGE_PAYLOAD_BYTES);
+        let is_acknowledged = stream.try_send_one_message(harness, LARGE_PAYLOAD_BYTES);
         harness.halt_nodes_and_wait(&[leader], ProcessState::Dead)?;
         let log = segment_files::read_log_from_offset(
             &harness.cluster.nodes[leader].data_dir.join(&stream.relative_partition_dir),
@@ -254,7 +254,7 @@ pub fn fill_leaders_streams_volume(
     relocate(&moved, &streams)?;
     harness.disks[node].sync()?;
     drop(volume);
-    damage_matrix::remove(&point.with_extension("img"));
+    damage_matrix::remove_if_exists(&point.with_extension("img"));
     result.and(harness.resume_or_restart(node, true))
 }
 

@@ -128,7 +128,7 @@ async fn serve_no_op(mut client: TcpStream, broker: String) {
     broker.set_nodelay(true).unwrap();
     let mut frame = Vec::new();
     let mut cached_replies: [Option<Vec<u8>>; 2] = [None, None];
-    while receive_frame(&mut client, &mut frame).await {
+    while receive_frame_unless_closed(&mut client, &mut frame).await {
         let code = u32::from_le_bytes(
             frame[QUERY_CODE_POSITION..QUERY_CODE_POSITION + 4].try_into().unwrap(),
         );
@@ -145,7 +145,7 @@ async fn serve_no_op(mut client: TcpStream, broker: String) {
         }
         let mut reply = Vec::new();
         broker.write_all(&frame).await.unwrap();
-        assert!(receive_frame(&mut broker, &mut reply).await);
+        assert!(receive_frame_unless_closed(&mut broker, &mut reply).await);
         if client.write_all(&reply).await.is_err() {
             return;
         }
@@ -156,7 +156,7 @@ async fn serve_no_op(mut client: TcpStream, broker: String) {
 }
 
 /// Receives a frame. Returns false if the other side has closed the connection.
-async fn receive_frame(socket: &mut TcpStream, frame: &mut Vec<u8>) -> bool {
+async fn receive_frame_unless_closed(socket: &mut TcpStream, frame: &mut Vec<u8>) -> bool {
     frame.resize(frame.len().max(FRAME_OR_BATCH_HEADER_BYTES), 0);
     if socket.read_exact(&mut frame[..FRAME_OR_BATCH_HEADER_BYTES]).await.is_err() {
         return false;

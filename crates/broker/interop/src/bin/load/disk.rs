@@ -129,8 +129,10 @@ async fn measure_workload(mut broker: Broker, load: DiskWorkload, time: Duration
     }
     let (began, first) = (Instant::now(), device_write_count());
     let times = RunSchedule { start: began, midpoint: began + time / 2, end: began + time };
-    let producers: JoinSet<_> =
-        (0..).zip(clients).map(|(number, client)| produce(client, number, load, times)).collect();
+    let producers: JoinSet<_> = (0..)
+        .zip(clients)
+        .map(|(number, client)| produce_and_count_sends(client, number, load, times))
+        .collect();
     let probes = load.has_latency_probes.then(|| tokio::spawn(run_latency_probes(probers, times)));
     sleep_until(times.midpoint.into()).await;
     let half = device_write_count();
@@ -169,7 +171,7 @@ async fn send(client: &IggyClient, topic: &str, partition: u32, messages: &mut [
 }
 
 /// Sends to all partitions in turn. Returns the client, the number of sends and their latencies.
-async fn produce(
+async fn produce_and_count_sends(
     client: IggyClient,
     number: u32,
     load: DiskWorkload,

@@ -14,7 +14,7 @@ use crate::clients::start_broker;
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Prints a row for each round and transport. Returns whether every client logged in.
-pub async fn run_login_storms(args: &Args) -> bool {
+pub async fn run_storms_and_check_all_logged_in(args: &Args) -> bool {
     println!("| transport | logged in | median s | slowest s | CPU s | clients' | most RSS MB |");
     println!("|{}", " --- |".repeat(7));
     let mut is_complete = true;
@@ -22,13 +22,14 @@ pub async fn run_login_storms(args: &Args) -> bool {
         for (name, transport) in [("TCP", Transport::Tcp), ("TLS", Transport::Tls)] {
             let mut broker = start_broker(&args.broker_program, transport, args);
             broker.kill_and_restart();
-            is_complete &= measure_concurrent_logins(name, &broker, args.login_storm_clients).await;
+            is_complete &=
+                measure_and_check_all_logged_in(name, &broker, args.login_storm_clients).await;
         }
     }
     is_complete
 }
 
-async fn measure_concurrent_logins(name: &str, broker: &Broker, count: usize) -> bool {
+async fn measure_and_check_all_logged_in(name: &str, broker: &Broker, count: usize) -> bool {
     let build = |_| broker.endpoint().builder().build().unwrap();
     let clients: Vec<IggyClient> = (0..count).map(build).collect();
     let cpu = || (cpu_seconds(broker.pid()), cpu_seconds(std::process::id()));

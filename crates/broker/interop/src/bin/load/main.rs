@@ -85,7 +85,7 @@ fn main() {
         runtime.block_on(disk::run_disk_workloads(&args));
     } else if !args.runs_login_storm {
         runtime.block_on(run_workloads(&args));
-    } else if !runtime.block_on(login_storm::run_login_storms(&args)) {
+    } else if !runtime.block_on(login_storm::run_storms_and_check_all_logged_in(&args)) {
         std::process::exit(1);
     }
 }
@@ -149,7 +149,7 @@ fn parse_args(words: Vec<String>) -> Result<Args, String> {
         broker_program: program_path_from_env("CORELOG_BROKER"),
         rounds: 3,
         measurement_limit: measurement::MeasurementLimit {
-            bytes: 1_000_000_000,
+            payload_bytes: 1_000_000_000,
             time: Duration::from_secs(4),
         },
         workload_names: Vec::new(),
@@ -180,7 +180,7 @@ fn parse_args(words: Vec<String>) -> Result<Args, String> {
         let number = || value.parse::<f64>().map_err(|error| format!("{word} {value}: {error}"));
         match &*word {
             "--rounds" => args.rounds = number()? as usize,
-            "--gigabytes" => args.measurement_limit.bytes = (number()? * 1e9) as u64,
+            "--gigabytes" => args.measurement_limit.payload_bytes = (number()? * 1e9) as u64,
             "--seconds" => args.measurement_limit.time = Duration::from_secs_f64(number()?),
             "--shards" => args.shards = number()? as usize,
             "--cache" => args.cache_size = Some(value),

@@ -20,7 +20,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The limits of the measurement window. It ends when either is reached.
 pub struct MeasurementLimit {
-    pub bytes: u64,
+    pub payload_bytes: u64,
     pub time: Duration,
 }
 
@@ -34,8 +34,8 @@ pub trait LoadClient: Send + 'static {
 pub struct Measurement {
     pub requests: u64,
     /// The payload bytes transferred.
-    pub bytes: u64,
-    pub seconds: f64,
+    pub payload_bytes: u64,
+    pub elapsed_seconds: f64,
     /// The CPU time of the server process and of this process, in seconds.
     pub server_cpu_seconds: f64,
     pub client_cpu_seconds: f64,
@@ -75,7 +75,7 @@ pub async fn measure<C: LoadClient>(
     progress.is_measuring.store(true, Ordering::Relaxed);
     let cpu = || (cpu_seconds(pid), cpu_seconds(std::process::id()));
     let (begin, before, cpu_before) = (Instant::now(), requests(), cpu());
-    while begin.elapsed() < limit.time && (requests() - before) * payload < limit.bytes {
+    while begin.elapsed() < limit.time && (requests() - before) * payload < limit.payload_bytes {
         sleep(PROGRESS_CHECK_INTERVAL).await;
     }
     progress.is_measuring.store(false, Ordering::Relaxed);
@@ -85,8 +85,8 @@ pub async fn measure<C: LoadClient>(
     let served = progress.requests.load(Ordering::Relaxed) * payload;
     let mut outcome = Measurement {
         requests,
-        bytes: requests * payload,
-        seconds,
+        payload_bytes: requests * payload,
+        elapsed_seconds: seconds,
         server_cpu_seconds: cpu_after.0 - cpu_before.0,
         client_cpu_seconds: cpu_after.1 - cpu_before.1,
         read_amplification: (device_read_bytes(pid) - read_before) as f64 / served as f64,

@@ -36,21 +36,25 @@ type Metric = fn(&Measurement) -> f64;
 
 /// The metrics, with their JSON names.
 const METRICS: [(&str, Metric); 11] = [
-    ("mb_per_s", |outcome| outcome.bytes as f64 / 1e6 / outcome.seconds),
-    ("requests_per_s", |outcome| outcome.requests as f64 / outcome.seconds),
+    ("mb_per_s", |outcome| outcome.payload_bytes as f64 / 1e6 / outcome.elapsed_seconds),
+    ("requests_per_s", |outcome| outcome.requests as f64 / outcome.elapsed_seconds),
     ("p50_us", |outcome| outcome.latencies_us.value_at_quantile(0.5) as f64),
     ("p99_us", |outcome| outcome.latencies_us.value_at_quantile(0.99) as f64),
     ("p999_us", |outcome| outcome.latencies_us.value_at_quantile(0.999) as f64),
     ("max_us", |outcome| outcome.latencies_us.max() as f64),
-    ("server_cpu_s_per_gb", |outcome| 1e9 * outcome.server_cpu_seconds / outcome.bytes as f64),
-    ("client_cpu_s_per_gb", |outcome| 1e9 * outcome.client_cpu_seconds / outcome.bytes as f64),
+    ("server_cpu_s_per_gb", |outcome| {
+        1e9 * outcome.server_cpu_seconds / outcome.payload_bytes as f64
+    }),
+    ("client_cpu_s_per_gb", |outcome| {
+        1e9 * outcome.client_cpu_seconds / outcome.payload_bytes as f64
+    }),
     ("read_amplification", |outcome| outcome.read_amplification),
     ("rss_mb", |outcome| outcome.server_memory.resident_bytes as f64 / 1e6),
     ("rss_max_mb", |outcome| outcome.server_memory.peak_resident_bytes as f64 / 1e6),
 ];
 
 /// Returns the median of the metric `name`, or 0 if nothing was measured.
-fn median(outcomes: &[Measurement], name: &str) -> f64 {
+fn median_of_metric(outcomes: &[Measurement], name: &str) -> f64 {
     let metric = METRICS.iter().find(|(known, _)| *known == name).expect("a known metric").1;
     let mut values: Vec<f64> = outcomes.iter().map(metric).collect();
     values.sort_by(f64::total_cmp);
@@ -65,18 +69,18 @@ pub fn print_results_table(rows: &[WorkloadResults]) {
     );
     println!("|{}", " --- |".repeat(12));
     for row in rows {
-        let of = |name| median(&row.broker, name);
+        let of = |name| median_of_metric(&row.broker, name);
         let baseline_cell = |outcomes: &[Measurement]| {
             if outcomes.is_empty() {
                 return "not measured".to_owned();
             }
             format!(
                 "{:.0} ({:.0} %), {:.0}, {:.2}, {:.2}",
-                median(outcomes, "mb_per_s"),
-                100.0 * of("mb_per_s") / median(outcomes, "mb_per_s"),
-                median(outcomes, "p99_us"),
-                median(outcomes, "server_cpu_s_per_gb"),
-                median(outcomes, "client_cpu_s_per_gb"),
+                median_of_metric(outcomes, "mb_per_s"),
+                100.0 * of("mb_per_s") / median_of_metric(outcomes, "mb_per_s"),
+                median_of_metric(outcomes, "p99_us"),
+                median_of_metric(outcomes, "server_cpu_s_per_gb"),
+                median_of_metric(outcomes, "client_cpu_s_per_gb"),
             )
         };
         println!(
@@ -111,7 +115,7 @@ pub fn print_comparison(
     println!("|{}", " --- |".repeat(7));
     for row in rows {
         let cell = |(name, digits): (&str, usize)| {
-            let [first, second] = series(row).map(|outcomes| median(outcomes, name));
+            let [first, second] = series(row).map(|outcomes| median_of_metric(outcomes, name));
             format!("{first:.digits$} / {second:.digits$} ({:.0} %)", 100.0 * first / second)
         };
         let metrics = [

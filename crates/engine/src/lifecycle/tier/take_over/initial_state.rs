@@ -14,7 +14,7 @@ use crate::data_dir::{DataDir, PartitionDirContents};
 use crate::lifecycle::tier::bucket_reader::{
     VersionedBucketObject, has_unconfirmed_owner, read_catalog, read_manifest, try_map_concurrently,
 };
-use crate::lifecycle::tier::local_log::{LocalLog, journaled_batches};
+use crate::lifecycle::tier::local_log::{LocalLog, journaled_batches_by_incarnation};
 use crate::lifecycle::tier::settings::Tier;
 use crate::lifecycle::tier::{lost_catalog, owner_file};
 use crate::topic::STREAMS_MAX;
@@ -90,7 +90,7 @@ impl LocalAndBucketState {
             unknown.copied().collect(),
         )?;
         ids.extend(orphans.iter().flat_map(CatalogModel::partitions_by_incarnation));
-        let (ids, journaled) = (Vec::from_iter(ids), journaled_batches(dir)?);
+        let (ids, journaled) = (Vec::from_iter(ids), journaled_batches_by_incarnation(dir)?);
         let copies = try_map_concurrently(&ids, async |&(incarnation, id)| {
             let is_here = match dir.classify_partition_dir(id)? {
                 PartitionDirContents::Empty => false,

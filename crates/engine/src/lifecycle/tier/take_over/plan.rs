@@ -32,7 +32,7 @@ pub(super) struct TakeOverPlan<'a> {
     pub(super) precedence: CatalogMergePrecedence,
     pub(super) initial_state: LocalAndBucketState,
     merged_catalog: MergedCatalog,
-    live_incarnations: HashMap<u64, PartitionId>,
+    live_partitions_by_incarnation: HashMap<u64, PartitionId>,
     manifest_claims: Vec<(PartitionEntry, BucketManifestClaim)>,
     pub(super) report: TakenOver,
 }
@@ -109,7 +109,7 @@ impl<'a> TakeOverPlan<'a> {
             precedence,
             initial_state: survey,
             merged_catalog: merged,
-            live_incarnations,
+            live_partitions_by_incarnation: live_incarnations,
             manifest_claims: claims,
             report,
         })
@@ -119,7 +119,7 @@ impl<'a> TakeOverPlan<'a> {
     pub(super) fn catalog_to_publish(&self, owner: u64) -> RemoteCatalog {
         let RemoteCatalog { sequence, mut ended, mut files, .. } =
             self.initial_state.bucket_catalog_object.value.clone().unwrap_or_default();
-        ended.retain(|incarnation| !self.live_incarnations.contains_key(incarnation));
+        ended.retain(|incarnation| !self.live_partitions_by_incarnation.contains_key(incarnation));
         files.retain(|(name, bytes)| {
             is_embedder_file_name(name)
                 && self.tier.file_validators.get(name).is_none_or(|is_sound| is_sound(bytes))
@@ -134,7 +134,7 @@ impl<'a> TakeOverPlan<'a> {
     pub(super) fn execute(mut self, catalog: &RemoteCatalog) -> Result<TakenOver, TakeOverError> {
         let (dir, local) = (self.dir, &self.initial_state.local_catalog);
         for PartitionEntry { id, incarnation, .. } in local.partition_entries() {
-            if !self.live_incarnations.contains_key(&incarnation)
+            if !self.live_partitions_by_incarnation.contains_key(&incarnation)
                 && self.initial_state.copies_by_incarnation[&incarnation].local_log.is_some()
             {
                 let kept = files::move_partition_dir_aside(dir, id, incarnation)?;
@@ -261,7 +261,7 @@ impl<'a> TakeOverPlan<'a> {
             }
             PartitionDirContents::Empty if !local.was_directory_created(incarnation) => {}
             PartitionDirContents::ManifestWithIncarnation(found)
-                if !self.live_incarnations.contains_key(&found)
+                if !self.live_partitions_by_incarnation.contains_key(&found)
                     && (found < incarnation
                         || local.has_directory_tombstone(EndedIncarnation {
                             id,

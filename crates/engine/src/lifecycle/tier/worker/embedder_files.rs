@@ -20,7 +20,7 @@ const FILE_BYTES_MAX: usize = 64 << 20;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The inode, length and modification time of each file, used to detect changes.
-pub(super) type FileMetadataFingerprints = Vec<Option<(u64, u64, i64, i64)>>;
+pub(super) type InodeLenMtimePerFile = Vec<Option<(u64, u64, i64, i64)>>;
 /// The name and contents of each file.
 type FileNamesAndContents = Vec<(String, Vec<u8>)>;
 
@@ -35,7 +35,7 @@ pub(super) struct EmbedderFilesAtStartup {
 }
 
 impl WorkerState {
-    pub(super) fn file_fingerprints(&self) -> FileMetadataFingerprints {
+    pub(super) fn file_fingerprints(&self) -> InodeLenMtimePerFile {
         let metadata_of = |name| fs::metadata(self.dir.root().join(name)).ok();
         let version_of =
             |file: fs::Metadata| (file.ino(), file.len(), file.mtime(), file.mtime_nsec());

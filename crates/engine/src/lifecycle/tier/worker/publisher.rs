@@ -12,7 +12,7 @@ use corelog_format::tier::{
 use corelog_storage::{Bucket, TierError};
 
 use super::catalog_conflict::{self, CatalogConflict};
-use super::embedder_files::{EmbedderFilesAtStartup, FileMetadataFingerprints};
+use super::embedder_files::{EmbedderFilesAtStartup, InodeLenMtimePerFile};
 use super::{POLL_INTERVAL, WorkerState, saved_catalog};
 use crate::catalog::{BucketOwnerClaim, LocalCatalogInBucketFormat, now_us};
 use crate::lifecycle::tier::new_data_dir;
@@ -31,7 +31,7 @@ pub(super) struct CatalogPublisher<'a> {
     state: &'a WorkerState,
     pub(super) bucket: Bucket,
     /// The last generation in which this directory owned the bucket, or 0.
-    generation: u64,
+    last_owned_generation: u64,
     /// The local catalog as it was at startup. Cleared once it is known not to lag behind the
     /// bucket's catalog.
     unverified_startup_catalog: Option<LocalCatalogInBucketFormat>,
@@ -40,7 +40,7 @@ pub(super) struct CatalogPublisher<'a> {
     /// owner. It is sampled once at the start of each publishing round, so that a confirmation
     /// reaches the bucket before any object is deleted.
     is_ownership_unconfirmed: bool,
-    published_file_fingerprints: FileMetadataFingerprints,
+    published_file_fingerprints: InodeLenMtimePerFile,
     bucket_catalog_checked_at: Instant,
     /// The end of the grace period for each deleted or purged incarnation.
     deletion_due_at_by_incarnation: HashMap<u64, Instant>,
@@ -65,11 +65,11 @@ impl<'a> CatalogPublisher<'a> {
         CatalogPublisher {
             state,
             bucket: Bucket::new(store, ownership, owner, now_us()),
-            generation,
+            last_owned_generation: generation,
             unverified_startup_catalog: Some(view),
             embedder_files_at_startup: files_at_startup,
             is_ownership_unconfirmed: state.bucket_ownership.is_provisional(),
-            published_file_fingerprints: FileMetadataFingerprints::new(),
+            published_file_fingerprints: InodeLenMtimePerFile::new(),
             bucket_catalog_checked_at: Instant::now(),
             deletion_due_at_by_incarnation: HashMap::new(),
         }
@@ -90,13 +90,15 @@ impl<'a> CatalogPublisher<'a> {
             let updated = self.update_bucket_catalog().await;
             // A full store may accept the catalog only after objects have been deleted.
             if matches!(updated, Err(TierError::Store(_))) {
-                while self.delete_due_objects().await? {}
+                while self.delete_objects_if_due().await? {}
             }
             updated?;
         }
         // Deletion fails if the bucket's catalog is lost. The next update repairs that.
-        let has_deleted =
-            self.delete_due_objects().await.inspect_err(|_| state.request_catalog_publication())?;
+        let has_deleted = self
+            .delete_objects_if_due()
+            .await
+            .inspect_err(|_| state.request_catalog_publication())?;
         Ok(if has_deleted { Duration::ZERO } else { POLL_INTERVAL })
     }
 
@@ -111,8 +113,10 @@ impl<'a> CatalogPublisher<'a> {
         })?;
         let is_forced = state.data_dir_contains(FORCE_BUCKET_CLAIM_MARKER)
             && !owner_file::owns_no_bucket(&owner);
-        let examined =
-            self.bucket.examine(&view.catalog.partitions, self.generation, is_forced).await;
+        let examined = self
+            .bucket
+            .examine(&view.catalog.partitions, self.last_owned_generation, is_forced)
+            .await;
         let stored = examined.inspect_err(|_| state.request_catalog_publication())?;
         new_data_dir::remove_marker(&state.dir)?;
         state.is_new_data_dir.store(false, Ordering::Relaxed);
@@ -138,10 +142,12 @@ impl<'a> CatalogPublisher<'a> {
                 view.catalog.ended.clear();
                 view.catalog.files.push((UNCONFIRMED_OWNER_MARKER.to_owned(), Vec::new()));
             }
-            let generation = self.generation;
+            let generation = self.last_owned_generation;
             let remember = |owner: &_| state.store_owner(owner, generation);
             let catalog = self.bucket.replace(stored, view.catalog, remember).await?;
-            if std::mem::replace(&mut self.generation, catalog.generation) != catalog.generation {
+            if std::mem::replace(&mut self.last_owned_generation, catalog.generation)
+                != catalog.generation
+            {
                 state.events.log_tier_started(state.tier.store.location());
                 if self.bucket.may_bury() {
                     // Abort the unfinished multipart uploads of earlier generations. The request
@@ -158,7 +164,7 @@ impl<'a> CatalogPublisher<'a> {
         } else if !is_saved {
             self.save_local_copy(newest, view.incarnations_without_directory);
         }
-        state.store_owner(&self.bucket.owner(), self.generation)?;
+        state.store_owner(&self.bucket.owner(), self.last_owned_generation)?;
         // Remove the files with which the operator approved a claim or a discard, so that they do
         // not apply to a later loss of the bucket's catalog or to a later conflict.
         owner_file::remove_top_level_entry(&state.dir, FORCE_BUCKET_CLAIM_MARKER)?;
@@ -261,7 +267,7 @@ impl<'a> CatalogPublisher<'a> {
         );
         if !new.is_empty() {
             for (ended, age) in state.run_on_catalog_thread(move |writer| {
-                Ok(writer.start_deletion_grace_periods(&new))
+                Ok(writer.start_grace_periods_and_get_elapsed(&new))
             })? {
                 self.deletion_due_at_by_incarnation
                     .insert(ended, Instant::now() + grace.saturating_sub(age));
@@ -273,7 +279,7 @@ impl<'a> CatalogPublisher<'a> {
 
     /// Deletes the objects of a batch of partitions whose grace period is over. Returns whether it
     /// deleted any.
-    async fn delete_due_objects(&mut self) -> Result<bool, TierError> {
+    async fn delete_objects_if_due(&mut self) -> Result<bool, TierError> {
         let (state, now) = (self.state, Instant::now());
         let due = self.deletion_due_at_by_incarnation.iter().filter(|(_, due)| **due <= now);
         let due: Vec<u64> = due.map(|(ended, _)| *ended).take(CONCURRENT_DELETIONS_MAX).collect();
