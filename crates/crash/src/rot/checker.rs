@@ -314,8 +314,8 @@ impl<'a> PartitionChecker<'a> {
         Ok(())
     }
 
-    /// Returns the indices in `expected_batches_with_original_index` to look up by timestamp: those near the damage,
-    /// the first, the last and some random ones.
+    /// Returns the indices in `expected_batches_with_original_index` to look up by timestamp: those
+    /// near the damage, the first, the last and some random ones.
     fn pick_batches_for_time_lookup(&self, rng: &mut Rng) -> BTreeSet<usize> {
         let last = match self.expected_batches_with_original_index.len().checked_sub(1) {
             Some(last) => last,

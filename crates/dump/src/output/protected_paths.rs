@@ -24,8 +24,8 @@ const DATA_DIR_MARKER_FILES: [&str; 4] =
 /// Fails if the new file would be in a protected directory and have a name that an engine uses.
 /// Returns a warning if it would be in such a directory under any other name. If `output` is a
 /// directory, the file created in it is named like a segment, which is a name that an engine uses.
-/// An existing file passes this check, because [`super::destination::create_new_file_or_open_pipe`] refuses to overwrite
-/// it.
+/// An existing file passes this check, because [`super::destination::create_new_file_or_open_pipe`]
+/// refuses to overwrite it.
 pub(crate) fn check_output_path_is_safe(
     output: &Path,
     inputs: &[PathBuf],

@@ -46,8 +46,8 @@ impl FastOpenDir {
         })
     }
 
-    /// Like [`fileops::open_and_get_len`] with O_DIRECT, if the kernel can open the file without blocking.
-    /// Otherwise returns `None`, without side effects.
+    /// Like [`fileops::open_and_get_len`] with O_DIRECT, if the kernel can open the file without
+    /// blocking. Otherwise returns `None`, without side effects.
     pub(crate) fn open_and_get_len_if_path_cached(
         &self,
         path: &Path,

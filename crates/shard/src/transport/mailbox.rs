@@ -95,9 +95,9 @@ impl<T> Receiver<T> {
     /// Completes when a message is queued or `done` returns true. Cancel-safe.
     ///
     /// The waiting task is not woken merely because `done` becomes true. Code that makes it true
-    /// must therefore call `SleepState::wake_if_sleeping`, unless that code is handling a message from this
-    /// mailbox, whose sender has already done so. Only one task at a time may await this, because
-    /// the mailbox stores one waker.
+    /// must therefore call `SleepState::wake_if_sleeping`, unless that code is handling a message
+    /// from this mailbox, whose sender has already done so. Only one task at a time may await this,
+    /// because the mailbox stores one waker.
     pub(crate) async fn wait_for_message_or(&self, done: impl Fn() -> bool) {
         let Receiver { queue, sleep_state } = self;
         poll_fn(|cx| {

@@ -67,7 +67,8 @@ impl<S: Default> Slab<S> {
         self.free_slots.push(slot, |slot| &self.entry(slot).next_free_slot);
     }
 
-    /// Returns the item in `slot`, which must be a number that [`Slab::take_free_slot`] has returned.
+    /// Returns the item in `slot`, which must be a number that [`Slab::take_free_slot`] has
+    /// returned.
     pub(crate) fn get(&self, slot: u32) -> &S {
         &self.entry(slot).item
     }

@@ -343,7 +343,8 @@ impl<P: Platform> Tier<P> {
 }
 
 /// Returns the offsets, positions and index entries of a range of about `len` bytes that contains
-/// `offset`. The range ends no later than `next_cached_offset`, the next offset that is already in the cache.
+/// `offset`. The range ends no later than `next_cached_offset`, the next offset that is already in
+/// the cache.
 fn offsets_and_positions_to_fetch(
     index: &[IndexEntry],
     segment: &RemoteSegment,

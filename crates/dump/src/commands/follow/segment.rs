@@ -80,8 +80,8 @@ impl SegmentReader {
         })
     }
 
-    /// Whether the last `try_visit_next_batch` found invalid bytes, which are either a write in flight or
-    /// damage.
+    /// Whether the last `try_visit_next_batch` found invalid bytes, which are either a write in
+    /// flight or damage.
     pub(super) fn is_at_invalid_bytes(&self) -> bool {
         !self.last_verification_error.is_empty()
     }

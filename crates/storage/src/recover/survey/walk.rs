@@ -182,8 +182,8 @@ impl TailWalkResult {
         let last = survey.segment_first_offsets.last().copied().unwrap_or(0);
         let end =
             survey.durable_mark().unwrap_or(match (published, &survey.segment_first_offsets[..]) {
-                // Start after the segments that are in the bucket. Damage in them can be repaired from
-                // there, and must not make recovery abandon the active segment.
+                // Start after the segments that are in the bucket. Damage in them can be repaired
+                // from there, and must not make recovery abandon the active segment.
                 (Some(sealed), _) if sealed.end == last && !sealed.is_damaged => {
                     empty_segment_mark(last, sealed.last_timestamp)
                 }

@@ -132,7 +132,8 @@ impl<P: Platform> Shared<P> {
         }
     }
 
-    /// True if `writer` may start `request` now. Otherwise it must call [`Shared::queue_writer_if_absent`].
+    /// True if `writer` may start `request` now. Otherwise it must call
+    /// [`Shared::queue_writer_if_absent`].
     pub(crate) fn try_admit_write(&self, writer: &WriterState, request: IoRequest) -> bool {
         matches!(writer.granted_permission.get(), Some(WriterPermission::WriteInQueueLane(_)))
             || self.scheduler.queue.borrow_mut().try_admit(request, self.monotonic_us())

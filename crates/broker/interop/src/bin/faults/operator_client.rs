@@ -36,8 +36,8 @@ pub struct OperatorClient {
 }
 
 impl OperatorClient {
-    /// Sends new batches to the partition at index `partition_index` of [`TOPIC_PARTITION_PAIRS`] until one is
-    /// acknowledged.
+    /// Sends new batches to the partition at index `partition_index` of [`TOPIC_PARTITION_PAIRS`]
+    /// until one is acknowledged.
     pub fn send(&mut self, partition_index: usize, is_large: bool) -> Result<Batch, String> {
         self.retry("a send", async |session| {
             traffic::send_and_record_random_batch(session, partition_index, is_large).await

@@ -27,13 +27,13 @@ pub const TOPIC_PARTITION_PAIRS: [(&str, u32); 7] = [
     ("retained", 1),
 ];
 
-/// The indexes in [`TOPIC_PARTITION_PAIRS`] of the two partitions with retention, which come last. The first
-/// has a slow consumer that holds back deletion, and the second has no consumer.
+/// The indexes in [`TOPIC_PARTITION_PAIRS`] of the two partitions with retention, which come last.
+/// The first has a slow consumer that holds back deletion, and the second has no consumer.
 pub const SLOW_CONSUMER_PARTITION: usize = 5;
 pub const EXPIRING_PARTITION: usize = 6;
 
-/// The directory of the partition at index `partition_index` of [`TOPIC_PARTITION_PAIRS`], relative to a data
-/// directory.
+/// The directory of the partition at index `partition_index` of [`TOPIC_PARTITION_PAIRS`], relative
+/// to a data directory.
 pub fn partition_directory(partition_index: usize) -> PathBuf {
     let topic = TOPIC_PARTITION_PAIRS[..=partition_index].chunk_by(|a, b| a.0 == b.0).count() - 1;
     format!("streams/0/topics/{topic}/partitions/{}", TOPIC_PARTITION_PAIRS[partition_index].1)

@@ -41,8 +41,8 @@ pub async fn produce(mut session: ClientSession) {
     while session.round_state.is_running() {
         let at = session.random.number_in_range(0..TOPIC_PARTITION_PAIRS.len());
         let is_large = session.random.once_in(8);
-        // Errors are expected during faults, and `send_and_record_random_batch` records the outcome in the partition's
-        // model.
+        // Errors are expected during faults, and `send_and_record_random_batch` records the outcome
+        // in the partition's model.
         let _ = send_and_record_random_batch(&mut session, at, is_large).await;
         // Send in bursts, so that faults hit requests in flight.
         if session.random.once_in(4) {
@@ -51,8 +51,8 @@ pub async fn produce(mut session: ClientSession) {
     }
 }
 
-/// Sends a new batch to the partition at index `partition_index` of [`TOPIC_PARTITION_PAIRS`], and records the
-/// outcome.
+/// Sends a new batch to the partition at index `partition_index` of [`TOPIC_PARTITION_PAIRS`], and
+/// records the outcome.
 pub async fn send_and_record_random_batch(
     session: &mut ClientSession,
     partition_index: usize,
@@ -83,8 +83,8 @@ pub async fn send_and_record_random_batch(
     Ok(batch)
 }
 
-/// Polls the partition at index `partition_index` of [`TOPIC_PARTITION_PAIRS`] and checks the reply. Returns
-/// the last offset received.
+/// Polls the partition at index `partition_index` of [`TOPIC_PARTITION_PAIRS`] and checks the
+/// reply. Returns the last offset received.
 pub async fn poll_and_check(
     session: &mut ClientSession,
     partition_index: usize,
@@ -136,9 +136,9 @@ pub async fn commit_consumer_offset(
     Ok(())
 }
 
-/// Tails the partitions at the given indexes of [`TOPIC_PARTITION_PAIRS`], stores the consumer's offsets and
-/// reads them back. It reads [`SLOW_CONSUMER_PARTITION`] for only 3 s in every 15, so that unread
-/// messages there become older than `SHORT_EXPIRY`.
+/// Tails the partitions at the given indexes of [`TOPIC_PARTITION_PAIRS`], stores the consumer's
+/// offsets and reads them back. It reads [`SLOW_CONSUMER_PARTITION`] for only 3 s in every 15, so
+/// that unread messages there become older than `SHORT_EXPIRY`.
 pub async fn tail_partitions(mut session: ClientSession, partitions: Vec<usize>) {
     let (shared, begin) = (session.round_state.clone(), Instant::now());
     let (stream, reader) = (id(STREAM), Consumer::new(id(MANUAL_COMMIT_CONSUMER)));
@@ -178,8 +178,8 @@ pub async fn tail_partitions(mut session: ClientSession, partitions: Vec<usize>)
     }
 }
 
-/// Polls the partition at index `partition_index` of [`TOPIC_PARTITION_PAIRS`] with auto-commit and sends
-/// nothing else, so that no other request redirects the SDK to a new leader.
+/// Polls the partition at index `partition_index` of [`TOPIC_PARTITION_PAIRS`] with auto-commit and
+/// sends nothing else, so that no other request redirects the SDK to a new leader.
 pub async fn consume_without_group(mut session: ClientSession, partition_index: usize) {
     let (shared, (topic, partition)) =
         (session.round_state.clone(), TOPIC_PARTITION_PAIRS[partition_index]);
