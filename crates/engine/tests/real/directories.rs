@@ -72,7 +72,7 @@ fn a_data_directory_can_be_opened_by_only_one_engine() {
 /// A failure after the shards have started stops them again, so the next attempt finds nothing
 /// locked.
 #[test]
-fn a_failed_startup_leaves_nothing_running() {
+fn a_directory_can_be_opened_after_a_failed_startup() {
     let dir = fresh_dir("failed_opening");
     fs::create_dir_all(dir.join("catalog.redb")).expect("the target is writable");
     let error = builder(&dir, 2).open().map(drop).expect_err("a directory is no catalog");

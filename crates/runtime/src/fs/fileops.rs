@@ -62,8 +62,8 @@ pub(crate) fn open_flags(open_options: Open, direct: bool) -> OFlags {
     flags
 }
 
-/// The second half of [`open`]: checks that `fd` is a regular file, clears NONBLOCK, and takes the
-/// lock if requested.
+/// The second half of [`open_and_get_len`]: checks that `fd` is a regular file, clears NONBLOCK,
+/// and takes the lock if requested.
 pub(crate) fn validate_and_lock_opened_file(
     fd: OwnedFd,
     path: &Path,

@@ -125,7 +125,7 @@ impl Timers {
     /// tasks are leaked too, but they hold nothing.
     pub(crate) async fn stop(&self) {
         for beat in 1..=HEARTBEAT_TIMERFD_READER_COUNT as u32 {
-            glommio::spawn_local(run_fallback_heartbeat(BUSY_HEARTBEAT_PERIOD * beat)).detach();
+            glommio::spawn_local(run_shutdown_heartbeat(BUSY_HEARTBEAT_PERIOD * beat)).detach();
         }
         self.is_stopping.set(true);
         let (soon, until) = (Duration::from_micros(20), Instant::now() + STOP_TIMEOUT);
@@ -219,7 +219,7 @@ fn spawn_timerfd_reader(timers: &Rc<Timers>, fd: &OwnedFd, on_tick: fn(&Timers))
     .detach();
 }
 
-async fn run_fallback_heartbeat(period: Duration) {
+async fn run_shutdown_heartbeat(period: Duration) {
     loop {
         glommio::timer::sleep(period).await;
     }

@@ -11,7 +11,7 @@ use corelog_io::IoError;
 use super::local_log::journaled_batches_by_incarnation;
 use super::owner_file;
 use super::settings::Tier;
-use super::take_over::files::save_old_copy;
+use super::take_over::local_file_changes::save_old_copy;
 use crate::catalog::CatalogModel;
 use crate::data_dir::{DataDir, durable, list_dir};
 

@@ -102,7 +102,11 @@ impl BucketManifestClaim {
             {
                 let kept = kept_manifest_key(incarnation, generation);
                 tier.store.put(&kept, self.manifest.encode().into()).await?;
-                super::files::replace_file_durably(&log.path.join(fork.file_name()), &[], 0o644)?;
+                super::local_file_changes::replace_file_durably(
+                    &log.path.join(fork.file_name()),
+                    &[],
+                    0o644,
+                )?;
                 truncate_manifest(&mut self.manifest, fork.offset, log);
             }
             if let Some(log) = log {

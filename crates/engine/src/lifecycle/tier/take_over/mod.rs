@@ -6,12 +6,12 @@
 //! | both sides are read and compared | `initial_state`, `plan` | no change |
 //! | a marker records which side is newer | | a directory that opens only after another attempt |
 //! | the bucket gets the merged catalog and a new owner | | a fenced former owner |
-//! | each manifest is claimed, and its directory adjusted | `claim`, `files` | partitions that compare as equal |
+//! | each manifest is claimed, and its directory adjusted | `claim`, `local_file_changes` | partitions that compare as equal |
 //! | the local catalog and the owner record are stored, and the marker is removed | | |
 
 mod claim;
-pub(super) mod files;
 mod initial_state;
+pub(super) mod local_file_changes;
 mod plan;
 pub(crate) mod report;
 
@@ -74,7 +74,7 @@ pub fn take_over(
     let recorded = CatalogMergePrecedence::decode(&read_file_prefix(&marker, 4096)?);
     let mut plan = TakeOverPlan::prepare(&dir, tier, on_divergence, recorded)?;
     block_on(probe_store(store, id))?;
-    files::replace_file_durably(&marker, plan.precedence.encode().as_bytes(), 0o644)?;
+    local_file_changes::replace_file_durably(&marker, plan.precedence.encode().as_bytes(), 0o644)?;
     let catalog = loop {
         attempt += 1;
         let (catalog, before) =

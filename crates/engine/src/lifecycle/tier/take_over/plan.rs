@@ -10,8 +10,8 @@ use corelog_shard::PartitionId;
 use corelog_storage::recorded_gaps;
 
 use super::claim::BucketManifestClaim;
-use super::files;
 use super::initial_state::LocalAndBucketState;
+use super::local_file_changes;
 use super::report::{Adjustment, TakeOverError, TakenOver};
 use super::{CatalogMergePrecedence, OnDivergence};
 use crate::catalog::{
@@ -137,7 +137,7 @@ impl<'a> TakeOverPlan<'a> {
             if !self.live_partitions_by_incarnation.contains_key(&incarnation)
                 && self.initial_state.copies_by_incarnation[&incarnation].local_log.is_some()
             {
-                let kept = files::move_partition_dir_aside(dir, id, incarnation)?;
+                let kept = local_file_changes::move_partition_dir_aside(dir, id, incarnation)?;
                 self.report.changes.push((id, Adjustment::SetAside(kept)));
             }
         }
@@ -176,14 +176,14 @@ impl<'a> TakeOverPlan<'a> {
             let ours = read_file_prefix(&path, bytes.len() + 1)?;
             if ours != *bytes && (self.precedence.newer_side == MergeSide::Bucket || !path.exists())
             {
-                files::save_old_copy(&path)?;
+                local_file_changes::save_old_copy(&path)?;
                 // These files may hold credentials.
-                files::replace_file_durably(&path, bytes, 0o600)?;
+                local_file_changes::replace_file_durably(&path, bytes, 0o600)?;
                 self.report.files.push(name.clone());
             }
         }
         if CatalogSnapshot::from_model(local).to_remote().rows != catalog.rows {
-            files::save_old_copy(&dir.catalog_path())?;
+            local_file_changes::save_old_copy(&dir.catalog_path())?;
         }
         self.merged_catalog.model.write_with_owner_claim(&dir.catalog_path(), catalog)?;
         Ok(self.report)
@@ -207,26 +207,31 @@ impl<'a> TakeOverPlan<'a> {
         // Normally the local files are kept, and a repair later extends them from the bucket. A
         // repair cannot cross a gap (offsets whose loss was accepted), so recreate the directory if
         // the bucket's log has a gap beyond the local end.
-        let kept =
-            match gaps.iter().any(|gap| log.end_offset < gap.end && gap.end <= manifest.end()) {
-                true => {
-                    files::create_partition_dir(self.dir, entry, manifest.clone(), gaps, Some(log))?
+        let kept = match gaps
+            .iter()
+            .any(|gap| log.end_offset < gap.end && gap.end <= manifest.end())
+        {
+            true => local_file_changes::create_partition_dir(
+                self.dir,
+                entry,
+                manifest.clone(),
+                gaps,
+                Some(log),
+            )?,
+            false => {
+                local_file_changes::store_consumer_offsets(log, incarnation, &manifest.offsets)?;
+                let kept = local_file_changes::adopt_bucket_manifest(log, &manifest, comparison)?;
+                let was_outdated = self.precedence.newer_side == MergeSide::Bucket
+                    || is_extended
+                    || matches!(comparison, LogComparison::Diverged(_));
+                // A cluster member's log start was decided by its cluster, so its trims are
+                // kept.
+                if was_outdated && self.initial_state.local_catalog.applied_log_index.is_none() {
+                    local_file_changes::undo_local_trims(log, &manifest)?;
                 }
-                false => {
-                    files::store_consumer_offsets(log, incarnation, &manifest.offsets)?;
-                    let kept = files::adopt_bucket_manifest(log, &manifest, comparison)?;
-                    let was_outdated = self.precedence.newer_side == MergeSide::Bucket
-                        || is_extended
-                        || matches!(comparison, LogComparison::Diverged(_));
-                    // A cluster member's log start was decided by its cluster, so its trims are
-                    // kept.
-                    if was_outdated && self.initial_state.local_catalog.applied_log_index.is_none()
-                    {
-                        files::undo_local_trims(log, &manifest)?;
-                    }
-                    kept
-                }
-            };
+                kept
+            }
+        };
         let mut changes = Vec::from_iter(kept.map(Adjustment::SetAside));
         changes.extend(is_extended.then(|| Adjustment::Extended(log.end_offset..manifest.end())));
         if self.initial_state.is_deleted_in_bucket(incarnation) {
@@ -253,7 +258,7 @@ impl<'a> TakeOverPlan<'a> {
         let mut changes = vec![Adjustment::Added(manifest.start..manifest.end())];
         match self.dir.classify_partition_dir(id)? {
             PartitionDirContents::Empty
-                if !is_listed || files::staging_dir_path(self.dir, id).exists() => {}
+                if !is_listed || local_file_changes::staging_dir_path(self.dir, id).exists() => {}
             PartitionDirContents::Empty
                 if !local.was_directory_created(incarnation) && manifest.end() == 0 =>
             {
@@ -270,12 +275,14 @@ impl<'a> TakeOverPlan<'a> {
             {
                 changes.insert(
                     0,
-                    Adjustment::SetAside(files::move_partition_dir_aside(self.dir, id, found)?),
+                    Adjustment::SetAside(local_file_changes::move_partition_dir_aside(
+                        self.dir, id, found,
+                    )?),
                 );
             }
             _ => return Ok(vec![Adjustment::Unavailable(self.dir.partition_dir(id))]),
         }
-        files::create_partition_dir(self.dir, entry, manifest, gaps, None)?;
+        local_file_changes::create_partition_dir(self.dir, entry, manifest, gaps, None)?;
         Ok(changes)
     }
 
@@ -288,7 +295,7 @@ impl<'a> TakeOverPlan<'a> {
         manifest: &RemoteManifest,
     ) -> Result<Vec<OffsetEntry>, IoError> {
         let (ours, is_longer) = (
-            files::read_consumer_offsets(log, entry.incarnation)?,
+            local_file_changes::read_consumer_offsets(log, entry.incarnation)?,
             manifest.end() > log.end_offset,
         );
         let CatalogMergePrecedence {
