@@ -75,7 +75,8 @@ fn created_items_survive_a_reopen_and_have_unique_incarnations() {
     // Opening advances the incarnation counter to the current time.
     let moved = catalog.model().next_incarnation;
     assert!(moved >= next);
-    let field = |value| format!("next_incarnation: {value}");
+    // The leading space keeps this from matching `persisted_next_incarnation`.
+    let field = |value| format!(" next_incarnation: {value}");
     let before = before.replace(&field(next), &field(moved));
     assert_eq!(sorted_words(&format!("{:?}", catalog.model())), sorted_words(&before));
     let third = create_stream_and_topic(&catalog, "third", 1);
