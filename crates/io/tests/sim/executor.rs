@@ -91,7 +91,7 @@ fn a_deadlock_is_reported_with_the_waiting_tasks_and_operations() {
         });
     });
     assert!(message.contains("seed 9: deadlock"), "{message}");
-    assert!(message.contains("running.rs"), "names the place of the spawn: {message}");
+    assert!(message.contains(file!()), "names the place of the spawn: {message}");
     assert!(message.contains("Sync of /stuck.log, stalled by a fault"), "{message}");
 }
 
@@ -138,7 +138,7 @@ fn a_task_panic_is_reported_and_other_tasks_keep_running() {
     });
     assert!(other_ran.get());
     assert!(
-        message.contains("running.rs") && message.contains("panicked: as the test wants"),
+        message.contains(file!()) && message.contains("panicked: as the test wants"),
         "{message}"
     );
     // A panic is reported only once, and not at all if the test takes it first.
