@@ -112,7 +112,7 @@ pub(crate) async fn load_offsets_and_check_damaged<P: Platform>(
             None if listed.has_offsets_file || listed.has_iggy_dir => {
                 import_iggy_offsets(disk, dir).await?
             }
-            None | Some(Ok(None)) => LoadedOffsets::Absent,
+            None => LoadedOffsets::Absent,
             Some(Ok(Some((stored, slot, slot_len)))) if stored.incarnation == incarnation => {
                 let is_blank = bytes.iter().flatten().skip(slot_len).all(|byte| *byte == 0);
                 let slot_len = if listed.has_temporary_file { 0 } else { slot_len };
@@ -126,9 +126,9 @@ pub(crate) async fn load_offsets_and_check_damaged<P: Platform>(
                 };
                 LoadedOffsets::Stored(stored.entries)
             }
-            // A table of another incarnation does not apply to this partition, so it counts as
-            // damaged.
-            Some(Ok(Some(_)) | Err(SlotError::BothDamaged { .. })) => {
+            // The file gets its name only after its first table is durable. So a file without a
+            // table of this incarnation is damaged, even if it is empty or holds only zeros.
+            Some(Ok(_) | Err(SlotError::BothDamaged { .. })) => {
                 is_damaged = true;
                 LoadedOffsets::Absent
             }

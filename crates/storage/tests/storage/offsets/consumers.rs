@@ -491,6 +491,20 @@ fn the_offsets_file_survives_one_damaged_slot_and_reports_damage_to_both() {
 }
 
 #[test]
+fn an_empty_zeroed_or_oversized_offsets_file_is_reported_as_damaged() {
+    for len in [0, 100, 8192, (32 << 20) + 1] {
+        let sim = Sim::new(8);
+        sim.run(async {
+            log_with_messages(&sim, 10).await.close().await.unwrap();
+            sim.disk().put(default_location().dir.join(OFFSETS_FILE), &vec![0; len]).unwrap();
+            let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
+            assert_eq!(report.damage, [OpenDamage::ConsumerOffsets], "{len} bytes");
+            log.close().await.unwrap();
+        });
+    }
+}
+
+#[test]
 fn offset_files_of_apache_iggy_are_imported() {
     let sim = Sim::new(9);
     sim.run(async {
