@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::executor::uring::UringError;
 use super::fs::direct_io_probe::DirectIoError;
 
-/// Why the runtime failed to start. Its resources were released.
+/// Why the runtime failed to start. Its resources were released, unless the variant says otherwise.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
@@ -36,10 +36,11 @@ pub enum StartError {
         /// The cause, as far as it is known.
         why: String,
     },
-    /// A shard's thread did not become ready in time, nor did any thread started to replace it.
+    /// A shard's glommio executor hung before it ran its tasks, as did every thread started to
+    /// replace it. These threads keep their memory. A thread that is only slow causes no error.
     #[error(
-        "shard {shard} was not ready after {} s: reduce the load on the machine, or use \
-         fewer shards or less registered memory per shard",
+        "shard {shard} was not ready after {} s, because glommio hung at startup: reduce the load \
+         on the machine, or select another runtime",
         .waited.as_secs()
     )]
     NotReady {

@@ -3,8 +3,8 @@
 
 use std::future::Future;
 use std::io;
+use std::os::fd::OwnedFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::mpsc;
 use std::sync::{Arc, Weak};
@@ -47,9 +47,9 @@ pub(crate) struct ShardSetup {
     /// A weak reference, because a thread that hangs during startup is abandoned and may never
     /// exit. A strong one would then keep the directory open forever.
     pub(crate) fast_open_dir: Weak<FastOpenDir>,
-    /// A `/proc/self/fd` path to the temporary file with which direct I/O support was probed. The
-    /// thread that starts the shards keeps that descriptor open.
-    pub(crate) direct_io_probe_path: PathBuf,
+    /// The temporary file with which direct I/O support was probed. It is closed when startup ends,
+    /// which an abandoned thread may outlive.
+    pub(crate) direct_io_probe_file: Weak<OwnedFd>,
 }
 
 /// The executor of one runtime, owned by a shard's thread.

@@ -3,6 +3,7 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `threads`, `lifecycle` | starts all shard threads or none, then drains and joins them |
+//! | `starting_shard` | waits for a starting thread, and replaces it if it hangs |
 //! | `spawn`, `clock` | implementations of the `corelog-io` traits |
 //! | `tasks` | dispatches spawns and sleeps to the thread's runtime |
 //! | `ring_executor` | runs a shard on the `ring` executor |
@@ -15,6 +16,7 @@ pub(super) mod lifecycle;
 pub(super) mod placement;
 pub(super) mod ring_executor;
 pub(super) mod spawn;
+mod starting_shard;
 pub(super) mod tasks;
 pub(super) mod threads;
 pub(super) mod uring;

@@ -3,19 +3,18 @@
 
 use std::future::Future;
 use std::io;
-use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::mpsc;
-use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::thread::JoinHandle;
+use std::time::Duration;
 
 use super::affinity;
-use super::lifecycle::{self, ShardSetup, StartupResult};
+use super::lifecycle::ShardSetup;
 use super::placement::{self, CpuPlacement, Pinning};
 use super::spawn::PanicHook;
+use super::starting_shard::{self, StartingShard};
 use super::uring;
 use crate::fs::direct_io_probe::{self, DirectIo, DirectIoProbeResult, ProbeFallback};
 use crate::fs::disk::MemoryLimits;
@@ -30,12 +29,6 @@ use crate::platform::RealPlatform;
 use crate::polling::Polling;
 use crate::runtime_selection::Runtime;
 use crate::start_error::StartError;
-
-/// How long a shard thread with its own CPU may take to become ready before it is replaced. Each
-/// replacement gets twice as long, in case the machine is just slow (31 s in total).
-const START_TIMEOUT: Duration = Duration::from_secs(1);
-const START_TIMEOUT_MAX: Duration = Duration::from_secs(10);
-const START_ATTEMPTS: u32 = 5;
 
 /// The settings for running an engine's shards.
 #[derive(Clone)]
@@ -141,6 +134,9 @@ pub struct ShardProperties {
 
 impl ShardThreads {
     /// Starts the shards and the file threads. `main` runs only if all of them could start.
+    ///
+    /// It waits for a slow thread without a time limit. If a shard fails to start, the threads of
+    /// the others have ended when this returns.
     pub fn start(options: RuntimeOptions, main: ShardMain) -> Result<ShardThreads, StartError> {
         uring::check_io_uring_support(options.runtime)?;
         let probed =
@@ -165,7 +161,7 @@ impl ShardThreads {
         let chosen = options.cpus.is_some().then_some(&allowed[..]);
         let placements =
             placement::assign_cpus(options.shards, options.pinning, &process_cpus, chosen);
-        let template = PathBuf::from(format!("/proc/self/fd/{}", probed.file.as_raw_fd()));
+        let probe_file = Arc::new(probed.file);
         let fast_open_dir = probed
             .accepts_o_direct
             .then(|| FastOpenDir::try_new(&options.data_dir))
@@ -182,7 +178,7 @@ impl ShardThreads {
             uses_direct_io: probed.accepts_o_direct,
             data_file_system: probed.file_system,
             fast_open_dir: fast_open_dir.as_ref().map(Arc::downgrade).unwrap_or_default(),
-            direct_io_probe_path: template.clone(),
+            direct_io_probe_file: Arc::downgrade(&probe_file),
         };
         let setups: Vec<_> = placements.into_iter().enumerate().map(setup).collect();
         // Create a new heartbeat for each launch, so that a replacement thread does not share one
@@ -191,12 +187,12 @@ impl ShardThreads {
         let launch = |setup: &ShardSetup| {
             StartingShard::new(ShardSetup { heartbeat: heartbeat(), ..setup.clone() }, &main)
         };
-        let launched = setups.iter().map(launch).collect::<Result<Vec<_>, _>>()?;
-        let timeout = start_timeout(setups.len(), allowed.len());
-        let mut ready = Vec::with_capacity(setups.len());
-        for (shard, setup) in launched.into_iter().zip(&setups) {
-            ready.push(shard.wait_until_ready_or_relaunch(timeout, || launch(setup))?);
-        }
+        let launched: Vec<_> = setups.iter().map(launch).collect();
+        let outcomes = launched
+            .into_iter()
+            .zip(&setups)
+            .map(|(shard, setup)| shard?.wait_until_ready_or_relaunch(|| launch(setup)));
+        let ready = starting_shard::all_or_cancel(outcomes)?;
         let (mut shards, mut shard_properties) = (Vec::new(), Vec::new());
         for (shard, facts) in ready {
             shard_properties.push(facts);
@@ -237,139 +233,4 @@ pub fn usable_cpus(requested: Option<&[usize]>) -> io::Result<Vec<usize>> {
     let mut allowed = affinity::allowed_cpus()?;
     allowed.retain(|cpu| requested.is_none_or(|requested| requested.contains(cpu)));
     Ok(allowed)
-}
-
-/// Returns the timeout for the first attempt to start a shard, when `shards` threads start on
-/// `cpus` CPUs. Threads that share a CPU slow each other down, so all of them become ready late.
-fn start_timeout(shards: usize, cpus: usize) -> Duration {
-    let shards_per_cpu = u32::try_from(shards.div_ceil(cpus.max(1))).unwrap_or(u32::MAX);
-    START_TIMEOUT.saturating_mul(shards_per_cpu).min(START_TIMEOUT_MAX)
-}
-
-/// A shard thread that is starting. It reports when it is ready, and then waits for the start
-/// signal.
-struct StartingShard {
-    shard: usize,
-    ready: mpsc::Receiver<StartupResult>,
-    start_signal_sender: mpsc::Sender<()>,
-    thread: JoinHandle<ShardExit>,
-}
-
-impl StartingShard {
-    fn new(setup: ShardSetup, main: &ShardMain) -> Result<StartingShard, StartError> {
-        let ((ready_sender, ready), (start_signal, start)) = (mpsc::channel(), mpsc::channel());
-        let shard = setup.shard_index;
-        let name = format!("corelog-{shard}");
-        let main = Arc::clone(main);
-        let body = move || lifecycle::run_shard(setup, &ready_sender, &start, &main);
-        let thread = thread::Builder::new().name(name).spawn(body).map_err(StartError::Thread)?;
-        Ok(StartingShard { shard, ready, start_signal_sender: start_signal, thread })
-    }
-
-    /// Waits until the shard's thread is ready. If that takes longer than `timeout`, it launches a
-    /// replacement thread, because before Linux 6.0 glommio may never run its first task (see
-    /// `glommio/interrupt.rs`). The abandoned thread exits by itself if it ever becomes ready.
-    fn wait_until_ready_or_relaunch(
-        mut self,
-        mut timeout: Duration,
-        launch_replacement: impl Fn() -> Result<StartingShard, StartError>,
-    ) -> Result<(StartingShard, ShardProperties), StartError> {
-        let began = Instant::now();
-        for attempt in 1..=START_ATTEMPTS {
-            match self.ready.recv_timeout(timeout) {
-                Ok(readiness) => return readiness.map(|facts| (self, facts)),
-                Err(mpsc::RecvTimeoutError::Disconnected) => return Err(self.into_exit_error()),
-                Err(mpsc::RecvTimeoutError::Timeout) if attempt < START_ATTEMPTS => {
-                    self = launch_replacement()?;
-                }
-                Err(mpsc::RecvTimeoutError::Timeout) => {}
-            }
-            timeout *= 2;
-        }
-        Err(StartError::NotReady { shard: self.shard, waited: began.elapsed() })
-    }
-
-    fn signal_start(self) -> Result<JoinHandle<ShardExit>, StartError> {
-        match self.start_signal_sender.send(()) {
-            Ok(()) => Ok(self.thread),
-            Err(_) => Err(self.into_exit_error()),
-        }
-    }
-
-    /// Joins a thread that exited without reporting its readiness, and returns the cause as an
-    /// error.
-    fn into_exit_error(self) -> StartError {
-        let why = match self.thread.join() {
-            Ok(end) => format!("{end:?}"),
-            Err(panic) => panic_text("it", &*panic),
-        };
-        StartError::Lost { shard: self.shard, why }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn starting_shard(
-        body: impl FnOnce(mpsc::Sender<StartupResult>) -> ShardExit + Send + 'static,
-    ) -> StartingShard {
-        let ((ready_sender, ready), (start_signal, _)) = (mpsc::channel(), mpsc::channel());
-        StartingShard {
-            shard: 7,
-            ready,
-            start_signal_sender: start_signal,
-            thread: thread::spawn(move || body(ready_sender)),
-        }
-    }
-
-    fn panic_if_thread_is_replaced() -> Result<StartingShard, StartError> {
-        panic!("it is not replaced")
-    }
-
-    #[test]
-    fn a_thread_that_exits_during_startup_is_reported_with_the_cause() {
-        let panics = starting_shard(|_ready_sender| panic!("for want of luck"));
-        let error = panics
-            .wait_until_ready_or_relaunch(Duration::MAX, panic_if_thread_is_replaced)
-            .map(drop)
-            .unwrap_err();
-        let text = error.to_string();
-        assert!(text.contains("shard 7") && text.contains("for want of luck"), "{text}");
-        let exits = starting_shard(|_ready_sender| ShardExit::ExecutorLost("no memory".to_owned()));
-        let text = exits.signal_start().map(drop).unwrap_err().to_string();
-        assert!(text.contains("shard 7") && text.contains("no memory"), "{text}");
-    }
-
-    #[test]
-    fn a_thread_that_never_becomes_ready_is_replaced_then_reported() {
-        let never = || {
-            starting_shard(|ready_sender| {
-                // The channel stays open, like that of a thread that hangs.
-                std::mem::forget(ready_sender);
-                ShardExit::Clean
-            })
-        };
-        let replaced = std::cell::Cell::new(1);
-        let launch_replacement = || {
-            replaced.set(replaced.get() + 1);
-            Ok(never())
-        };
-        let timeout = Duration::from_millis(1);
-        let error = never()
-            .wait_until_ready_or_relaunch(timeout, launch_replacement)
-            .map(drop)
-            .unwrap_err();
-        assert_eq!(replaced.get(), START_ATTEMPTS);
-        let text = error.to_string();
-        assert!(text.contains("shard 7") && text.contains("fewer shards"), "{text}");
-    }
-
-    #[test]
-    fn the_start_timeout_grows_with_the_shards_per_cpu() {
-        assert_eq!(start_timeout(2, 2), START_TIMEOUT);
-        assert_eq!(start_timeout(7, 2), 4 * START_TIMEOUT);
-        assert_eq!(start_timeout(1000, 2), START_TIMEOUT_MAX);
-        assert_eq!(start_timeout(1, 64), START_TIMEOUT);
-    }
 }

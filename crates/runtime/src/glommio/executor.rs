@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::io;
 use std::mem;
+use std::os::fd::AsRawFd;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use glommio::{CpuSet, LocalExecutor, LocalExecutorBuilder, Placement, PoolPlacem
 
 use super::buffers::{self, BufferPoolGuard};
 use super::error::os_error;
-use super::interrupt;
+use super::interrupt::IoUringWaitInterrupter;
 use super::timers::Timers;
 use super::watchdog::Heartbeat;
 use crate::executor::lifecycle::{Executor, ShardSetup};
@@ -52,33 +53,36 @@ impl Executor for GlommioExecutor {
             });
         let executor = executor.map_err(StartError::Executor)?;
         let (options, heartbeat) = (&setup.options, Arc::clone(&setup.heartbeat));
-        heartbeat.set_waker(&interrupt::waker_for_this_thread());
-        let opened = executor.run(async {
+        let interrupter = IoUringWaitInterrupter::for_this_thread();
+        heartbeat.set_waker(&Arc::clone(&interrupter).into());
+        heartbeat.begin_startup_wait(&interrupter);
+        let started = executor.run(async {
+            // Preparing the pool may take arbitrarily long, but cannot hang.
+            heartbeat.end_startup_wait();
             let (pool, pages) = buffers::prepare_buffer_pool(
                 options.pool_bytes,
                 options.huge_pages,
                 options.prefault,
             );
+            heartbeat.begin_startup_wait(&interrupter);
             let timers = Timers::start(Arc::clone(&heartbeat))?;
-            let template = OpenOptions::new()
-                .read(true)
-                .write(true)
-                .dma_open(&setup.direct_io_probe_path)
-                .await;
-            Ok((template.map_err(os_error::<()>)?, pool, timers, pages))
+            Ok((pool, pages, timers, open_file_handle_template(setup).await))
         });
-        let (template, pool, timers, pages) = opened.map_err(|error| {
+        let (pool, pool_pages, timers, template) = started.map_err(|error| {
             heartbeat.clear_waker();
             StartError::Executor(error)
         })?;
-        Ok(GlommioExecutor {
-            file_handle_template: Some(template),
-            pool,
-            executor,
-            timers,
-            pool_pages: pages,
-            heartbeat,
-        })
+        let file_handle_template = None;
+        let created =
+            GlommioExecutor { file_handle_template, pool, executor, timers, pool_pages, heartbeat };
+        match template {
+            Ok(file) => Ok(GlommioExecutor { file_handle_template: Some(file), ..created }),
+            Err(error) => {
+                // Dropping the executor would leak the timers' reads, and with them the pool.
+                created.shut_down(None, None);
+                Err(StartError::Executor(error))
+            }
+        }
     }
 
     fn buffer_pool_page_kind(&self) -> PoolPages {
@@ -143,6 +147,13 @@ fn build_executor(setup: &ShardSetup, placement: Placement) -> io::Result<LocalE
         .blocking_thread_pool_placement(PoolPlacement::Unbound(1))
         .make()
         .map_err(os_error)
+}
+
+async fn open_file_handle_template(setup: &ShardSetup) -> io::Result<DmaFile> {
+    // Hold the descriptor during the open, so that its number cannot refer to another file.
+    let probe_file = setup.direct_io_probe_file.upgrade().ok_or(io::ErrorKind::NotFound)?;
+    let path = format!("/proc/self/fd/{}", probe_file.as_raw_fd());
+    OpenOptions::new().read(true).write(true).dma_open(path).await.map_err(os_error::<()>)
 }
 
 /// Closes the template file explicitly. Dropping it would leave the close to the executor, which

@@ -14,26 +14,35 @@ use std::fs::{self, File};
 use std::os::fd::RawFd;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use std::task::{Wake, Waker};
+use std::task::Wake;
 
-/// Holds a thread's `/proc` `syscall` file. Unlike a thread id, the open file can never refer to a
-/// later thread.
-struct IoUringWaitInterrupter(File);
-
-/// A waker that ends the calling thread's wait on a ring. Drop it before that ring is closed.
-pub(super) fn waker_for_this_thread() -> Waker {
-    match File::open("/proc/thread-self/syscall") {
-        Ok(file) => Arc::new(IoUringWaitInterrupter(file)).into(),
-        Err(_) => Waker::noop().clone(),
-    }
-}
+/// As a waker, ends a thread's wait on a ring. Wake it only while that ring is open.
+///
+/// It holds the thread's `/proc` `syscall` file, if the process may read that. Unlike a thread id,
+/// the open file can never refer to a later thread.
+pub(super) struct IoUringWaitInterrupter(Option<File>);
 
 impl IoUringWaitInterrupter {
+    pub(super) fn for_this_thread() -> Arc<IoUringWaitInterrupter> {
+        Arc::new(IoUringWaitInterrupter(File::open("/proc/thread-self/syscall").ok()))
+    }
+
+    /// Whether the thread is blocked on a ring, or its state is unknown.
+    pub(super) fn may_be_parked(&self) -> bool {
+        self.current_system_call().is_none() || self.io_uring_fd_blocking_thread().is_some()
+    }
+
+    /// The number and arguments of the thread's system call, or "running".
+    fn current_system_call(&self) -> Option<String> {
+        let mut line = [0; 256];
+        let len = self.0.as_ref()?.read_at(&mut line, 0).ok()?;
+        Some(str::from_utf8(&line[..len]).ok()?.to_owned())
+    }
+
     /// The ring on which the thread is blocked, if any.
     fn io_uring_fd_blocking_thread(&self) -> Option<RawFd> {
-        let mut line = [0; 256];
-        let len = self.0.read_at(&mut line, 0).ok()?;
-        let mut words = str::from_utf8(&line[..len]).ok()?.split(' ');
+        let line = self.current_system_call()?;
+        let mut words = line.split(' ');
         words.next().filter(|call| call.parse() == Ok(libc::SYS_io_uring_enter))?;
         RawFd::from_str_radix(words.next()?.strip_prefix("0x")?, 16).ok()
     }
@@ -84,6 +93,7 @@ fn try_cancel_request_on_fd(ring: RawFd, fd: RawFd) -> bool {
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc::{TryRecvError, channel};
+    use std::task::Waker;
     use std::time::Duration;
     use std::{fs, thread};
 
@@ -94,7 +104,8 @@ mod tests {
     #[test]
     fn a_parked_executor_is_woken_without_a_signal_handler() {
         let executor = glommio::LocalExecutorBuilder::default().io_memory(0).make().unwrap();
-        let (waker, (stop, stopped)) = (waker_for_this_thread(), channel::<()>());
+        let waker = Waker::from(IoUringWaitInterrupter::for_this_thread());
+        let (stop, stopped) = channel::<()>();
         let watch = thread::spawn(move || {
             while stopped.try_recv() == Err(TryRecvError::Empty) {
                 waker.wake_by_ref();

@@ -49,8 +49,9 @@ const BUSY_HEARTBEAT_PERIOD: Duration = Duration::from_millis(1);
 /// long.
 const IDLE_HEARTBEAT_PERIOD: Duration = Duration::from_millis(4);
 
-/// How long shutdown waits for the pending timerfd reads to complete.
-const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often shutdown checks whether the pending timerfd reads have completed. The checks take at
+/// least a second. A deadline instead would leak the buffer pool of a thread that is descheduled.
+const STOP_CHECKS_MAX: u32 = 10_000;
 
 thread_local! {
     static CURRENT: RefCell<Weak<Timers>> = const { RefCell::new(Weak::new()) };
@@ -96,6 +97,7 @@ impl Timers {
         // wakes it.
         let asleep = poll_fn(move |cx| -> Poll<()> {
             heartbeat.set_waker(cx.waker());
+            heartbeat.end_startup_wait();
             Poll::Pending
         });
         let queued = glommio::spawn_local_into(asleep, TaskQueueHandle::default());
@@ -128,11 +130,14 @@ impl Timers {
             glommio::spawn_local(run_shutdown_heartbeat(BUSY_HEARTBEAT_PERIOD * beat)).detach();
         }
         self.is_stopping.set(true);
-        let (soon, until) = (Duration::from_micros(20), Instant::now() + STOP_TIMEOUT);
+        let soon = Duration::from_micros(20);
         // A tick completes only one pending read, so make both timerfds tick rapidly.
         let ticking = set_timerfd(&self.heartbeat_timerfd, soon, soon)
             .and_then(|()| set_timerfd(&self.alarm_timerfd, soon, soon));
-        while ticking.is_ok() && self.timerfd_reader_count.get() > 0 && Instant::now() < until {
+        for _ in 0..STOP_CHECKS_MAX {
+            if ticking.is_err() || self.timerfd_reader_count.get() == 0 {
+                break;
+            }
             // This module's `sleep` cannot be used, because it depends on the alarm.
             glommio::timer::sleep(Duration::from_micros(100)).await;
         }

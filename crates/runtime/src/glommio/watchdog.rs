@@ -11,8 +11,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{io, mem};
+
+use super::interrupt::IoUringWaitInterrupter;
 
 /// The time between two checks. Even the slowest heartbeat ticks 25 times in this interval.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -29,12 +31,42 @@ pub(crate) struct Heartbeat {
     /// Wakes a task that never completes or, before the first task has run, the thread itself.
     /// `None` while there is no executor.
     waker: Mutex<Option<Waker>>,
+    startup_wait: Mutex<Option<StartupWait>>,
+}
+
+/// A period in which a starting executor could park without a task that the watchdog can wake.
+struct StartupWait {
+    since: Instant,
+    thread: Arc<IoUringWaitInterrupter>,
 }
 
 impl Heartbeat {
     /// Records a heartbeat tick.
     pub(crate) fn beat(&self) {
         self.beats.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Records that the executor could hang from now until [`Heartbeat::end_startup_wait`].
+    pub(super) fn begin_startup_wait(&self, thread: &Arc<IoUringWaitInterrupter>) {
+        // Reset the watchdog's backoff, which has grown while the thread was busy.
+        self.beat();
+        *self.startup_wait() =
+            Some(StartupWait { since: Instant::now(), thread: Arc::clone(thread) });
+    }
+
+    pub(super) fn end_startup_wait(&self) {
+        *self.startup_wait() = None;
+    }
+
+    /// Whether the executor is parked, after waiting for `time` to run a task at startup.
+    pub(crate) fn has_hung_at_startup_for(&self, time: Duration) -> bool {
+        let is_hung =
+            |wait: &StartupWait| wait.since.elapsed() >= time && wait.thread.may_be_parked();
+        self.startup_wait().as_ref().is_some_and(is_hung)
+    }
+
+    fn startup_wait(&self) -> MutexGuard<'_, Option<StartupWait>> {
+        self.startup_wait.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sets the waker that the watchdog uses if the heartbeat stops.
@@ -219,6 +251,27 @@ mod tests {
         watched.wake_if_stalled();
         assert_eq!(woken.0.load(Ordering::Relaxed), 0);
         assert_eq!(Arc::strong_count(&woken), 1);
+    }
+
+    #[test]
+    fn only_a_thread_that_is_parked_on_a_ring_during_a_startup_wait_has_hung() {
+        let heartbeat = Heartbeat::default();
+        let has_hung = || heartbeat.has_hung_at_startup_for(Duration::ZERO);
+        heartbeat.begin_startup_wait(&IoUringWaitInterrupter::for_this_thread());
+        assert!(!has_hung(), "this thread is running");
+
+        thread::scope(|scope| {
+            let (_stop_on_drop, stopped) = oneshot::channel::<()>();
+            scope.spawn(|| {
+                let executor = crate::ring::Executor::new(Default::default()).unwrap();
+                heartbeat.begin_startup_wait(&IoUringWaitInterrupter::for_this_thread());
+                executor.run(stopped.into_future()).unwrap_err();
+            });
+            until("a parked thread", has_hung, |has_hung| *has_hung);
+            assert!(!heartbeat.has_hung_at_startup_for(Duration::MAX));
+            heartbeat.end_startup_wait();
+            assert!(!has_hung());
+        });
     }
 
     #[test]

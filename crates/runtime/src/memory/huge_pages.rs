@@ -1,7 +1,8 @@
 //! Requests huge pages for a buffer pool, and reports what was granted.
 #![allow(unsafe_code, reason = "advises and touches the memory of a pool")]
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
 
 use rustix::mm::{Advice, madvise};
 
@@ -67,11 +68,8 @@ pub(crate) unsafe fn request_huge_pages(start: *mut u8, len: usize, wanted: bool
     // SAFETY: the byte is within the range, which the caller owns and whose contents it does not
     // need.
     unsafe { first.write_volatile(0) };
-    let is_huge = || {
-        let smaps = fs::read_to_string("/proc/self/smaps");
-        smaps.is_ok_and(|smaps| huge_page_bytes_in_range(&smaps, first.addr(), page) == page)
-    };
-    if is_huge() {
+    let smaps = File::open("/proc/self/smaps").map(BufReader::new);
+    if smaps.is_ok_and(|smaps| huge_page_bytes_in_range(smaps, first.addr(), page) == page) {
         return PoolPages::Huge;
     }
     // glommio faults in its whole pool, even if it may not lock it, so try to collapse the small
@@ -79,18 +77,24 @@ pub(crate) unsafe fn request_huge_pages(start: *mut u8, len: usize, wanted: bool
     //
     // SAFETY: this is the same part of the caller's range as above, and this advice does not change
     // its contents either.
-    unsafe { libc::madvise(first.cast(), len, MADV_COLLAPSE) };
-    if is_huge() { PoolPages::Collapsed } else { PoolPages::Small(SmallBecause::NoMemory) }
+    let is_collapsed = unsafe { libc::madvise(first.cast(), len, MADV_COLLAPSE) } == 0;
+    if is_collapsed { PoolPages::Collapsed } else { PoolPages::Small(SmallBecause::NoMemory) }
 }
 
 /// Returns the bytes of huge pages in the `smaps` mappings that overlap the range. A mapping may be
 /// larger than the range, so the result is an upper bound, capped at the range's length.
-fn huge_page_bytes_in_range(smaps: &str, start: usize, len: usize) -> usize {
+///
+/// It reads no further than the range, because the kernel walks the page tables of each mapping
+/// that it lists, including the pools of all other shards.
+fn huge_page_bytes_in_range(smaps: impl BufRead, start: usize, len: usize) -> usize {
     let mut overlaps = false;
     let mut kib = 0_usize;
-    for line in smaps.lines() {
-        if let Some((from, to)) = parse_smaps_address_range(line) {
-            overlaps = from < start + len && start < to;
+    for line in smaps.lines().map_while(Result::ok) {
+        if let Some((from, to)) = parse_smaps_address_range(&line) {
+            if from >= start + len {
+                break;
+            }
+            overlaps = start < to;
         } else if overlaps && let Some(value) = line.strip_prefix("AnonHugePages:") {
             kib += value.split_whitespace().next().and_then(|kb| kb.parse().ok()).unwrap_or(0);
         }
@@ -110,7 +114,7 @@ mod tests {
 
     #[test]
     fn huge_pages_are_counted_only_in_mappings_that_overlap_the_given_range() {
-        let smaps = "1000000-1800000 rw-p 00000000 00:00 0 \nAnonHugePages:      6144 kB\n\
+        let smaps: &[u8] = b"1000000-1800000 rw-p 00000000 00:00 0 \nAnonHugePages:      6144 kB\n\
                      2000000-2200000 rw-p 00000000 00:00 0 \nAnonHugePages:      2048 kB\n";
         assert_eq!(huge_page_bytes_in_range(smaps, 0x100_0000, 8 << 20), 6 << 20);
         assert_eq!(
@@ -119,5 +123,8 @@ mod tests {
             "cut to the range"
         );
         assert_eq!(huge_page_bytes_in_range(smaps, 0x180_0000, 1 << 20), 0);
+        let mut unread = smaps;
+        huge_page_bytes_in_range(&mut unread, 0x100_0000, 8 << 20);
+        assert_eq!(unread, b"AnonHugePages:      2048 kB\n");
     }
 }

@@ -1,6 +1,7 @@
 //! Tests of the runtimes on real files under the target directory, with O_DIRECT and without mocks.
 
 mod dropped_futures;
+mod failed_start;
 mod files;
 mod foreign_thread_wakes;
 mod handles;
