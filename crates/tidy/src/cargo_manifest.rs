@@ -72,6 +72,10 @@ const ALLOWED_USERS_OF_HEAVY_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("xxhash-rust", &["corelog-format"]),
 ];
 
+/// The dependencies that fail to build on other operating systems. There, their errors would hide
+/// the message of `crates/io/build.rs`.
+const LINUX_ONLY_DEPENDENCIES: &[&str] = &["fuser", "glommio", "io-uring", "seccompiler"];
+
 fn allowlist_for_crate(
     list: &[(&str, &'static [&'static str])],
     name: &str,
@@ -151,6 +155,23 @@ pub(crate) fn forbidden_dependencies(path: &str, text: &str) -> Vec<Finding> {
     findings
 }
 
+/// Reports each of [`LINUX_ONLY_DEPENDENCIES`] that a package declares for all targets.
+pub(crate) fn unconditional_linux_dependencies(path: &str, text: &str) -> Vec<Finding> {
+    let manifest = parse(path, text);
+    let tables = ["dependencies", "build-dependencies", "dev-dependencies"]
+        .into_iter()
+        .filter_map(|kind| get_nested(&manifest, &[kind])?.as_table());
+    let names = tables.flatten().map(|(name, _)| name);
+    names
+        .filter(|name| LINUX_ONLY_DEPENDENCIES.contains(&name.get_ref().as_ref()))
+        .map(|name| {
+            let line = text[..name.span().start].matches('\n').count() + 1;
+            let table = r#"target.'cfg(target_os = "linux")'"#;
+            Finding::new(path, line, format!("declare {} under {table}", name.get_ref()))
+        })
+        .collect()
+}
+
 /// Reports a workspace member that does not inherit the workspace's lints, which include the ban on
 /// unsafe code.
 pub(crate) fn missing_workspace_lints(path: &str, text: &str) -> Vec<Finding> {
@@ -204,6 +225,18 @@ mod tests {
         assert_eq!(reported_lines("io", "[dependencies.light]\npackage = 'redb'"), [3]);
         let workspace = "[workspace.dependencies]\nlight = { package = 'redb' }";
         assert_eq!(line_numbers(&forbidden_dependencies("Cargo.toml", workspace)), [2]);
+    }
+
+    #[test]
+    fn a_linux_only_dependency_for_all_targets_is_reported() {
+        let lines = |table| {
+            let text = format!("[{table}]\nlibc = '1'\nglommio = '1'");
+            line_numbers(&unconditional_linux_dependencies("x/Cargo.toml", &text))
+        };
+        assert_eq!(lines("dependencies"), [3]);
+        assert_eq!(lines("dev-dependencies"), [3]);
+        assert!(lines(r#"target.'cfg(target_os = "linux")'.dependencies"#).is_empty());
+        assert!(lines("workspace.dependencies").is_empty());
     }
 
     #[test]

@@ -46,6 +46,16 @@ fn manifests_declare_only_allowed_dependencies() {
 }
 
 #[test]
+fn linux_only_dependencies_are_declared_only_for_linux() {
+    let manifests = REPOSITORY.documents_with_path_suffix("Cargo.toml");
+    assert_no_findings(
+        manifests.flat_map(|file| {
+            cargo_manifest::unconditional_linux_dependencies(&file.path, &file.text)
+        }),
+    );
+}
+
+#[test]
 fn workspace_crates_inherit_the_workspace_lints() {
     let manifests = REPOSITORY.documents_with_path_suffix("Cargo.toml");
     assert_no_findings(
