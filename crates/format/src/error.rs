@@ -1,9 +1,12 @@
 //! The error type of all decoders. It gives the field, its byte position in the input, and the
 //! problem.
 
+use std::fmt;
+
+use crate::{RefusedKey, USER_HEADERS_BYTES_MAX};
+
 /// Input that violates the format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{field} at byte {at}: {kind}")]
 pub struct FormatError {
     /// The byte position of the field in the decoder's input.
     pub at: u64,
@@ -31,6 +34,20 @@ impl FormatError {
     pub const fn inside(mut self, base: u64) -> Self {
         self.at = self.at.saturating_add(base);
         self
+    }
+}
+
+impl fmt::Display for FormatError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let FormatError { at, field, kind } = self;
+        match kind {
+            // The key identifies the header better than a position in its encoding.
+            FormatErrorKind::HeaderKeyLength { .. }
+            | FormatErrorKind::HeaderValueLength { .. }
+            | FormatErrorKind::HeaderValueKind { .. }
+            | FormatErrorKind::HeadersTooLong { .. } => write!(f, "{kind}"),
+            _ => write!(f, "{field} at byte {at}: {kind}"),
+        }
     }
 }
 
@@ -113,5 +130,39 @@ pub enum FormatErrorKind {
         len: u64,
         /// The offset after its last message.
         end_offset: u64,
+    },
+    /// A user header cannot be encoded, because its key is empty or too long.
+    #[error("the key of header {key} has {found} bytes, but must have 1 to 255")]
+    HeaderKeyLength {
+        /// The header's key.
+        key: RefusedKey,
+        /// The length of the key in bytes.
+        found: u32,
+    },
+    /// A user header cannot be encoded, because its value is empty or too long.
+    #[error("the value of header {key} has {found} bytes, but must have 1 to 255")]
+    HeaderValueLength {
+        /// The header's key.
+        key: RefusedKey,
+        /// The length of the value in bytes.
+        found: u32,
+    },
+    /// A user header cannot be encoded, because its value is `Unknown` with a reserved code.
+    #[error("the value of header {key} is of unknown kind {found}, but such codes start at 16")]
+    HeaderValueKind {
+        /// The header's key.
+        key: RefusedKey,
+        /// The kind code found.
+        found: u32,
+    },
+    /// The user headers of a message would exceed [`USER_HEADERS_BYTES_MAX`].
+    #[error(
+        "header {key} does not fit: the headers need {found} bytes (limit {USER_HEADERS_BYTES_MAX})"
+    )]
+    HeadersTooLong {
+        /// The key of the first header that does not fit.
+        key: RefusedKey,
+        /// The encoded length of the headers, at least up to and including this one.
+        found: u32,
     },
 }

@@ -8,6 +8,7 @@
 
 mod error;
 mod le;
+mod refused_key;
 
 // Encodings that several protocol commands share.
 mod compression;
@@ -44,6 +45,7 @@ mod slots;
 pub mod tier;
 
 pub use error::{FormatError, FormatErrorKind};
+pub use refused_key::RefusedKey;
 
 pub use compression::Compression;
 pub use consumer::{Consumer, ConsumerKind};

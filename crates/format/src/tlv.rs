@@ -101,6 +101,22 @@ impl<'a> Iterator for KeyValuePairs<'a> {
 
 impl FusedIterator for KeyValuePairs<'_> {}
 
+/// Returns the key of the pair that contains byte `position`, even if its value is invalid. Returns
+/// `None` if that key or an earlier field is invalid.
+pub(crate) fn key_of_pair_at(bytes: &[u8], position: usize) -> Option<Field<'_>> {
+    let mut key = field_at(bytes, 0)?;
+    loop {
+        let value_at = key.end_position();
+        match field_at(bytes, value_at) {
+            Some(value) if value.end_position() <= position => {
+                key = field_at(bytes, value.end_position())?;
+            }
+            Some(_) => return Some(key),
+            None => return (position < value_at + FIELD_HEADER_LEN).then_some(key),
+        }
+    }
+}
+
 /// Appends a field to `out`. Fails and leaves `out` unchanged if the data is not 1..=255 bytes
 /// long. The caller must pass a non-zero `kind`.
 pub(crate) fn put_field(

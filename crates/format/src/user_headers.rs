@@ -8,7 +8,7 @@
 use std::iter::FusedIterator;
 
 use crate::tlv::{self, Field, KeyValuePairs};
-use crate::{FormatError, FormatErrorKind, HeaderKind, HeaderValue};
+use crate::{FormatError, FormatErrorKind, HeaderKind, HeaderValue, RefusedKey};
 
 /// The maximum size of a block built by [`UserHeadersBuilder`], which matches the limit of the Iggy
 /// clients. The format has no limit, so decoding enforces none.
@@ -144,6 +144,29 @@ pub(crate) fn put_pair(
     put
 }
 
+/// Adds `key` to an error about a limit that its header exceeds. Other errors are unchanged.
+#[cold]
+pub(crate) fn name_header(error: FormatError, key: &str) -> FormatError {
+    let FormatErrorKind::OutOfRange { found, .. } = error.kind else { return error };
+    let (key, found) = (RefusedKey::new(key), u32::try_from(found).unwrap_or(u32::MAX));
+    let kind = match error.field {
+        "key length" => FormatErrorKind::HeaderKeyLength { key, found },
+        "value length" => FormatErrorKind::HeaderValueLength { key, found },
+        "value kind" => FormatErrorKind::HeaderValueKind { key, found },
+        "block length" => FormatErrorKind::HeadersTooLong { key, found },
+        _ => return error,
+    };
+    FormatError { kind, ..error }
+}
+
+/// Like [`name_header`], for the header that contains byte `position` of an encoded block. The
+/// error is unchanged if that header has no readable key.
+#[cold]
+pub(crate) fn name_header_at(error: FormatError, block: &[u8], position: usize) -> FormatError {
+    let key = tlv::key_of_pair_at(block, position).and_then(|key| key_text(&key).ok());
+    key.map_or(error, |key| name_header(error, key))
+}
+
 /// Makes a block, header by header; `clear` keeps its memory for the next message.
 #[derive(Debug, Default, Clone)]
 pub struct UserHeadersBuilder {
@@ -160,9 +183,11 @@ impl UserHeadersBuilder {
     ///
     /// # Errors
     /// The key or data is not 1..=255 bytes long, an `Unknown` value has a known code, or the block
-    /// would exceed [`USER_HEADERS_BYTES_MAX`]. The block is then unchanged.
+    /// would exceed [`USER_HEADERS_BYTES_MAX`]. The error names the header, and the block is
+    /// unchanged.
     pub fn push(&mut self, key: &str, value: HeaderValue<'_>) -> Result<(), FormatError> {
         put_pair(&mut self.encoded_headers, USER_HEADERS_BYTES_MAX, key, &value)
+            .map_err(|error| name_header(error, key))
     }
 
     /// The block so far.

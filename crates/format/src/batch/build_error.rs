@@ -41,7 +41,8 @@ pub enum BuildError {
         max: u64,
     },
     /// The user headers are not a well-formed block, have a key or value that cannot be encoded, or
-    /// are longer than [`crate::USER_HEADERS_BYTES_MAX`]. Positions count from the block's start.
+    /// are longer than [`crate::USER_HEADERS_BYTES_MAX`]. The error names the header if its key is
+    /// readable. Positions count from the block's start.
     #[error("user headers: {0}")]
     UserHeaders(#[source] FormatError),
 }

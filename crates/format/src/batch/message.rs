@@ -38,6 +38,7 @@ impl<'a> Message<'a> {
     }
 
     /// Sets the user headers, which are encoded directly into the batch. Duplicate keys are allowed.
+    /// Each key and each value must have 1 to 255 bytes.
     #[must_use]
     pub fn headers(mut self, headers: &'a [(&'a str, HeaderValue<'a>)]) -> Self {
         self.headers = Headers::Typed(headers);
@@ -85,16 +86,20 @@ impl<'a> Message<'a> {
                 if block.len() > bytes_max {
                     let (found, max) = (block.len() as u64, bytes_max as u64);
                     let kind = FormatErrorKind::OutOfRange { found, min: 0, max };
-                    return Err(FormatError::new(0, "block length", kind));
+                    let error = FormatError::new(0, "block length", kind);
+                    return Err(user_headers::name_header_at(error, block, bytes_max));
                 }
-                tlv::check_structure(block)?;
+                tlv::check_structure(block).map_err(|error| {
+                    user_headers::name_header_at(error, block, error.at as usize)
+                })?;
                 out.extend_from_slice(block);
             }
             Headers::Typed(headers) => {
                 let start = out.len();
                 for (key, value) in headers {
                     user_headers::put_pair(out, start + bytes_max, key, value)
-                        .map_err(|error| error_relative_to_user_headers(error, start))?;
+                        .map_err(|error| error_relative_to_user_headers(error, start))
+                        .map_err(|error| user_headers::name_header(error, key))?;
                 }
             }
         }

@@ -121,10 +121,14 @@ fn oversized_or_malformed_user_headers_are_rejected() {
         assert_eq!(error.field, field);
         if field == "block length" {
             let max = USER_HEADERS_BYTES_MAX as u64;
-            let FormatErrorKind::OutOfRange { found, max: reported_max, .. } = error.kind else {
-                panic!("{error}");
+            let found = match error.kind {
+                FormatErrorKind::OutOfRange { found, max: reported, .. } if reported == max => {
+                    found
+                }
+                FormatErrorKind::HeadersTooLong { found, .. } => found.into(),
+                _ => panic!("{error}"),
             };
-            assert!(found > max && found <= max + 300 && reported_max == max, "{error}");
+            assert!(found > max && found <= max + 300, "{error}");
         } else {
             assert_eq!(error.at, at);
         }
@@ -134,6 +138,75 @@ fn oversized_or_malformed_user_headers_are_rejected() {
         let bytes = builder.finish().expect("one message");
         assert_eq!(admit(&bytes).expect("good").header().origin_timestamp, 5);
     }
+}
+
+/// Returns the text of the error with which a batch refuses `message`.
+fn header_error_text(message: Message<'_>) -> String {
+    match BatchBuilder::build([Message::new(b"first"), message]) {
+        Err(BuildError::UserHeaders(error)) => error.to_string(),
+        other => panic!("{:?}", other.map(drop)),
+    }
+}
+
+#[test]
+fn a_refused_header_is_named_by_its_escaped_and_truncated_key() {
+    let (long, wide) = ("k".repeat(300), format!("a{}", "\u{17c}".repeat(20)));
+    let (empty, valid) = (HeaderValue::String(""), HeaderValue::Bool(true));
+    let unknown = HeaderValue::Unknown { code: 3, bytes: &[1] };
+    let cases = [
+        (
+            "trace",
+            empty,
+            r#"the value of header "trace" has 0 bytes, but must have 1 to 255"#.into(),
+        ),
+        (
+            "trace",
+            HeaderValue::String(&long),
+            r#"the value of header "trace" has 300 bytes"#.into(),
+        ),
+        ("trace", unknown, r#"the value of header "trace" is of unknown kind 3"#.into()),
+        ("", valid, r#"the key of header "" has 0 bytes"#.into()),
+        (&long, valid, format!(r#"the key of header "{}"... has 300 bytes"#, &long[..26])),
+        (&long[..26], empty, format!(r#"the value of header "{}" has"#, &long[..26])),
+        (&wide, empty, format!(r#"the value of header "{}"... has"#, &wide[..25])),
+        ("a\n\x1b\"\0", empty, r#"the value of header "a\n\u{1b}\"\0" has"#.into()),
+    ];
+    for (key, value, expected) in cases {
+        let text = header_error_text(Message::new(b"p").headers(&[("good", valid), (key, value)]));
+        assert!(text.starts_with(&expected), "{text}");
+        assert_eq!(UserHeadersBuilder::new().push(key, value).unwrap_err().to_string(), text);
+    }
+    assert_eq!(size_of::<FormatErrorKind>(), 32, "the key must not enlarge every error");
+}
+
+#[test]
+fn the_first_header_beyond_the_size_limit_is_named() {
+    // 500 headers of 200 bytes fill the block exactly.
+    let mut headers = vec![("k", HeaderValue::Raw(&[1; 189])); 500];
+    let (mut block, mut extra) = (UserHeadersBuilder::new(), UserHeadersBuilder::new());
+    headers.iter().for_each(|(key, value)| block.push(key, *value).expect("it fits"));
+    let value = HeaderValue::Bool(true);
+    headers.push(("extra", value));
+    extra.push("extra", value).expect("it fits");
+    let encoded = [block.headers().bytes(), extra.headers().bytes()].concat();
+
+    let expected = r#"header "extra" does not fit: the headers need 100016 bytes (limit 100000)"#;
+    assert_eq!(block.push("extra", value).unwrap_err().to_string(), expected);
+    assert_eq!(header_error_text(Message::new(b"p").headers(&headers)), expected);
+    assert_eq!(header_error_text(Message::new(b"p").user_headers_block(&encoded)), expected);
+}
+
+#[test]
+fn a_header_of_an_encoded_block_is_named_if_its_key_is_readable() {
+    let text = |header: &[u8]| {
+        let block = [b"\x02\x01\0\0\0k\x03\x01\0\0\0\x01", header].concat();
+        header_error_text(Message::new(b"p").user_headers_block(&block))
+    };
+    assert_eq!(
+        text(b"\x02\x02\0\0\0id\x02\0\0\0\0"),
+        r#"the value of header "id" has 0 bytes, but must have 1 to 255"#
+    );
+    assert_eq!(text(b"\x02\0\0\0\0"), "key length at byte 13: 0 is outside the range 1..=255");
 }
 
 #[test]

@@ -104,31 +104,18 @@ fn the_builder_rejects_invalid_keys_and_values() {
     let at = before.len();
     let value_at = at + 6;
 
+    let unknown = |code| HeaderValue::Unknown { code, bytes: &[1] };
     let refused = [
-        (builder.push("", HeaderValue::Uint8(1)), out_of_range_error(at, "key length", 0, 1, 255)),
-        (
-            builder.push(&long, HeaderValue::Uint8(1)),
-            out_of_range_error(at, "key length", 256, 1, 255),
-        ),
-        (
-            builder.push("k", HeaderValue::Raw(&[])),
-            out_of_range_error(value_at, "value length", 0, 1, 255),
-        ),
-        (
-            builder.push("k", HeaderValue::String(&long)),
-            out_of_range_error(value_at, "value length", 256, 1, 255),
-        ),
-        (
-            builder.push("k", HeaderValue::Unknown { code: 15, bytes: &[1] }),
-            out_of_range_error(value_at, "value kind", 15, 16, 255),
-        ),
-        (
-            builder.push("k", HeaderValue::Unknown { code: 0, bytes: &[1] }),
-            out_of_range_error(value_at, "value kind", 0, 16, 255),
-        ),
+        ("", HeaderValue::Uint8(1), at, "key length"),
+        (&long, HeaderValue::Uint8(1), at, "key length"),
+        ("k", HeaderValue::Raw(&[]), value_at, "value length"),
+        ("k", HeaderValue::String(&long), value_at, "value length"),
+        ("k", unknown(15), value_at, "value kind"),
+        ("k", unknown(0), value_at, "value kind"),
     ];
-    for (result, error) in refused {
-        assert_eq!(result, Err(error));
+    for (key, value, at, field) in refused {
+        let error = builder.push(key, value).unwrap_err();
+        assert_eq!((error.at, error.field), (at as u64, field));
     }
     assert_eq!(builder.headers().bytes(), before, "a refusal leaves the block as it was");
     builder.clear();
@@ -144,8 +131,9 @@ fn the_user_headers_builder_enforces_its_size_limit() {
         builder.push(&key, HeaderValue::Uint8(1)).expect("within the limit");
     }
     assert_eq!(builder.headers().bytes().len(), USER_HEADERS_BYTES_MAX);
-    let error = out_of_range_error(100_000, "block length", 100_012, 0, 100_000);
-    assert_eq!(builder.push("k", HeaderValue::Uint8(1)), Err(error));
+    let error = builder.push("k", HeaderValue::Uint8(1)).unwrap_err();
+    assert_eq!((error.at, error.field), (100_000, "block length"));
+    assert!(matches!(error.kind, Kind::HeadersTooLong { found: 100_012, .. }), "{error}");
     assert_eq!(builder.headers().bytes().len(), USER_HEADERS_BYTES_MAX);
     assert!(UserHeaders::decode(builder.headers().bytes()).is_ok());
 }
