@@ -338,11 +338,17 @@ pub mod manifest {
     /// Zero padding up to the end of the slot.
     pub const RESERVED: Field = Field::new(88, 4008, "reserved", "bytes", "zero");
     /// The first retained offset, whether it is stored locally or in the bucket. This field exists
-    /// only in version 2, where it takes the first eight reserved bytes.
+    /// from version 2 on, and takes the first eight reserved bytes.
     pub const LOG_START: Field =
         Field::new(88, 8, "log_start", "u64", "the first retained offset of either tier");
     /// The zero padding of a version 2 slot.
     pub(crate) const RESERVED_V2: Field = Field::new(96, 4000, "reserved", "bytes", "zero");
+    /// The offset below which retained messages are deleted for readers. This field exists only in
+    /// version 3, where it follows `LOG_START`.
+    pub const VISIBLE_START: Field =
+        Field::new(96, 8, "visible_start", "u64", "polls return no message below this offset");
+    /// The zero padding of a version 3 slot.
+    pub(crate) const RESERVED_V3: Field = Field::new(104, 3992, "reserved", "bytes", "zero");
     /// All fields of the slot, in byte order.
     pub const FIELDS: [Field; 13] = [
         super::slot_header::MAGIC,

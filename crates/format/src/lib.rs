@@ -60,9 +60,9 @@ pub use polling_strategy::{PollingKind, PollingStrategy};
 pub use user_headers::{USER_HEADERS_BYTES_MAX, UserHeaders, UserHeadersBuilder, UserHeadersIter};
 
 pub use batch::{
-    Admitted, BATCH_BYTES_MAX, BATCH_HEADER_LEN, Batch, BatchBuilder, BatchHeader, BuildError,
-    FRAME_HEADER_LEN, Frame, Frames, Message, Slice, UnverifiedBatch, admit, admit_with,
-    build_admitted,
+    Admitted, AsMessage, BATCH_BYTES_MAX, BATCH_HEADER_LEN, Batch, BatchBuilder, BatchHeader,
+    BuildError, FRAME_HEADER_LEN, Frame, Frames, Message, Slice, UnverifiedBatch, admit,
+    admit_with, build_admitted,
 };
 pub use file_names::{
     ACCEPT_LOSS, FileKind, INCOMPLETE_BACKUP_FILE, QUARANTINE_DIR, QuarantineKind, SegmentNote,
@@ -82,7 +82,7 @@ pub use journal::{
     JOURNAL_RING_AT, JournalHead, JournalRecord, JournalScan, JournalTear, journal_file_name,
     parse_journal_file_name, scan_journal,
 };
-pub use manifest::{Manifest, ManifestError, Mark, TieredManifest};
+pub use manifest::{Manifest, ManifestError, Mark, PartitionManifest, TieredManifest};
 pub use offset_record::{OFFSET_RECORD_LEN, OffsetRecord};
 pub use offset_table::{OFFSET_ENTRIES_MAX, OffsetEntry, OffsetTable};
 pub use slots::{SLOT_LEN, Slot, SlotError};

@@ -1,4 +1,4 @@
-//! The partition's manifest: incarnation, first retained offset and the durable mark.
+//! The partition's manifest: incarnation, first retained offset, visible start and the durable mark.
 
 use crate::layout::{Field, manifest as at, slot_header};
 use crate::slots::{self, SLOT_LEN, Slot, SlotError, SlotRecord};
@@ -52,7 +52,7 @@ impl Manifest {
     ///
     /// # Errors
     /// `BothDamaged` if no slot is valid and at least one contains data. `UnknownVersion` if an
-    /// intact slot has a version other than 1 or 2, regardless of the other slot.
+    /// intact slot has a version other than 1 to 3, regardless of the other slot.
     pub fn pick(slot_a: &[u8], slot_b: &[u8]) -> Result<Option<(Manifest, Slot)>, ManifestError> {
         Ok(TieredManifest::pick(slot_a, slot_b)?.map(|(manifest, slot)| (manifest.local, slot)))
     }
@@ -70,6 +70,9 @@ pub struct TieredManifest {
 
 /// The manifest version that adds `log_start`. Releases without tiered storage reject it.
 const TIERED_VERSION: u32 = 2;
+/// The manifest version that adds `visible_start`. Releases that would serve the messages below it
+/// reject it.
+const VISIBLE_START_VERSION: u32 = 3;
 
 impl From<Manifest> for TieredManifest {
     fn from(local: Manifest) -> Self {
@@ -80,6 +83,44 @@ impl From<Manifest> for TieredManifest {
 impl TieredManifest {
     /// Encodes the manifest as a slot: version 2 if the log begins before its local files,
     /// otherwise version 1.
+    pub fn encode(&self) -> [u8; SLOT_LEN] {
+        PartitionManifest::new(*self, 0).encode()
+    }
+
+    /// Returns the newer valid manifest and its slot, like [`Manifest::pick`].
+    ///
+    /// # Errors
+    /// The errors of `Manifest::pick`.
+    pub fn pick(slot_a: &[u8], slot_b: &[u8]) -> Result<Option<(Self, Slot)>, ManifestError> {
+        Ok(PartitionManifest::pick(slot_a, slot_b)?.map(|(manifest, slot)| (manifest.tiered, slot)))
+    }
+}
+
+/// Everything that a slot of the manifest holds. Use this type to rewrite a manifest, because
+/// [`Manifest`] and [`TieredManifest`] omit fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PartitionManifest {
+    /// The extent of the log's segments.
+    pub tiered: TieredManifest,
+    /// The messages below this offset are deleted, although a retained segment may still hold them.
+    /// It may be inside a batch, and above the durable mark. A value up to `tiered.log_start` has no
+    /// effect, and is read back as 0.
+    pub visible_start: u64,
+}
+
+impl PartitionManifest {
+    /// The manifest of the segments `tiered`, whose messages below `visible_start` are deleted.
+    pub fn new(tiered: TieredManifest, visible_start: u64) -> Self {
+        PartitionManifest { tiered, visible_start }
+    }
+
+    /// The offset of the first message that is not deleted.
+    pub fn start(&self) -> u64 {
+        self.tiered.log_start.max(self.visible_start)
+    }
+
+    /// Encodes the manifest as a slot of the oldest version that can hold it.
     pub fn encode(&self) -> [u8; SLOT_LEN] {
         slots::encode(self)
     }
@@ -93,7 +134,7 @@ impl TieredManifest {
     }
 }
 
-impl SlotRecord for TieredManifest {
+impl SlotRecord for PartitionManifest {
     const NAME: &'static str = "manifest";
     const MAGIC: [u8; 8] = *b"CLOGMANI";
     const ZERO_PADDING: Field = at::RESERVED;
@@ -102,12 +143,15 @@ impl SlotRecord for TieredManifest {
         match version {
             slots::DEFAULT_VERSION => Some(at::RESERVED),
             TIERED_VERSION => Some(at::RESERVED_V2),
+            VISIBLE_START_VERSION => Some(at::RESERVED_V3),
             _ => None,
         }
     }
 
     fn min_format_version(&self) -> u32 {
-        if self.log_start < self.local.first_offset {
+        if self.visible_start > self.tiered.log_start {
+            VISIBLE_START_VERSION
+        } else if self.tiered.log_start < self.tiered.local.first_offset {
             TIERED_VERSION
         } else {
             slots::DEFAULT_VERSION
@@ -115,11 +159,11 @@ impl SlotRecord for TieredManifest {
     }
 
     fn sequence(&self) -> u64 {
-        self.local.sequence
+        self.tiered.local.sequence
     }
 
     fn encode_fields(&self, slot: &mut [u8; SLOT_LEN]) {
-        let Manifest { incarnation, first_offset, adopted_end, mark, .. } = self.local;
+        let Manifest { incarnation, first_offset, adopted_end, mark, .. } = self.tiered.local;
         at::INCARNATION.put_u64(slot, incarnation);
         at::FIRST_OFFSET.put_u64(slot, first_offset);
         at::MARK_SEGMENT.put_u64(slot, mark.segment);
@@ -127,8 +171,11 @@ impl SlotRecord for TieredManifest {
         at::MARK_NEXT_OFFSET.put_u64(slot, mark.next_offset);
         at::MARK_LAST_TIMESTAMP.put_u64(slot, mark.last_timestamp);
         at::ADOPTED_END.put_u64(slot, adopted_end);
-        if self.min_format_version() == TIERED_VERSION {
-            at::LOG_START.put_u64(slot, self.log_start);
+        if self.min_format_version() >= TIERED_VERSION {
+            at::LOG_START.put_u64(slot, self.tiered.log_start);
+        }
+        if self.min_format_version() >= VISIBLE_START_VERSION {
+            at::VISIBLE_START.put_u64(slot, self.visible_start);
         }
     }
 
@@ -146,9 +193,10 @@ impl SlotRecord for TieredManifest {
             },
         };
         let log_start = match slot_header::VERSION.get_u32(slot) {
-            TIERED_VERSION => at::LOG_START.get_u64(slot).min(local.first_offset),
+            TIERED_VERSION.. => at::LOG_START.get_u64(slot).min(local.first_offset),
             _ => local.first_offset,
         };
-        TieredManifest { local, log_start }
+        // Earlier versions have zeros in this field.
+        PartitionManifest::new(TieredManifest { local, log_start }, at::VISIBLE_START.get_u64(slot))
     }
 }

@@ -1,12 +1,12 @@
 //! Tests of the tiered storage records, and of `Walk`, which verifies a streamed segment.
 
 use corelog_format::tier::{
-    Found, ObjectError, Owner, RemoteCatalog, RemoteManifest, RemotePartition, RemoteSegment, Walk,
-    generation_of_key,
+    Found, ObjectError, Owner, PublishedManifest, RemoteCatalog, RemoteManifest, RemotePartition,
+    RemoteSegment, Walk, generation_of_key,
 };
 use corelog_format::{
     BatchBuilder, ConsumerKind, FileKind, IndexEntry, Manifest, Mark, Message, OffsetEntry,
-    TieredManifest, admit, checksum,
+    PartitionManifest, TieredManifest, admit, checksum,
 };
 
 fn sample_manifest() -> RemoteManifest {
@@ -49,7 +49,9 @@ fn records_round_trip_and_reject_changed_or_missing_bytes() {
     };
     let owner = Owner { id: 7, sequence: 8, is_claimed: true };
     type DecodesToOriginal<'a> = &'a dyn Fn(&[u8]) -> Result<bool, ObjectError>;
-    let records: [(Vec<u8>, DecodesToOriginal<'_>); 3] = [
+    let trimmed = PublishedManifest::new(sample_manifest(), 7);
+    let records: [(Vec<u8>, DecodesToOriginal<'_>); 4] = [
+        (trimmed.encode(), &|bytes| Ok(PublishedManifest::decode(bytes, 3)? == trimmed)),
         (sample_manifest().encode(), &|bytes| {
             Ok(RemoteManifest::decode(bytes, 3)? == sample_manifest())
         }),
@@ -59,8 +61,8 @@ fn records_round_trip_and_reject_changed_or_missing_bytes() {
     for (bytes, is_same) in records {
         assert_eq!(is_same(&bytes), Ok(true));
         assert_eq!(
-            is_same(&patch_with_valid_checksum(bytes.clone(), 16, 2)),
-            Err(ObjectError::Newer(2))
+            is_same(&patch_with_valid_checksum(bytes.clone(), 16, 3)),
+            Err(ObjectError::Newer(3))
         );
         for at in 0..bytes.len() {
             let mut flipped = bytes.clone();
@@ -201,4 +203,32 @@ fn batches_after_a_damaged_frame_are_reported_without_waiting_for_more_input() {
     let mut found = Vec::new();
     Walk::new(1, 0..u64::MAX, 0..u64::MAX, Vec::new()).feed(&log, &mut |it| found.push(it));
     assert_eq!(found.len(), 8);
+}
+
+#[test]
+fn a_published_visible_start_needs_version_2_and_never_exceeds_the_end() {
+    for (visible_start, version, decoded) in [(0, 1, 0), (5, 1, 0), (6, 2, 6), (99, 2, 15)] {
+        let bytes = PublishedManifest::new(sample_manifest(), visible_start).encode();
+        assert_eq!(bytes[16], version);
+        assert_eq!(PublishedManifest::decode(&bytes, 3).unwrap().visible_start, decoded);
+        assert_eq!(RemoteManifest::decode(&bytes, 3), Ok(sample_manifest()));
+    }
+    let bytes = PublishedManifest::new(sample_manifest(), 6).encode();
+    let beyond_end = patch_with_valid_checksum(bytes.clone(), bytes.len() - 8, 16);
+    assert!(matches!(PublishedManifest::decode(&beyond_end, 3), Err(ObjectError::Damaged(_))));
+}
+
+#[test]
+fn a_local_manifest_needs_version_3_only_while_it_hides_messages() {
+    let mark = Mark { segment: 10, position: 400, next_offset: 20, last_timestamp: 1 };
+    let local = Manifest { sequence: 1, incarnation: 3, first_offset: 10, adopted_end: 0, mark };
+    for (log_start, visible_start, version, start) in
+        [(10, 10, 1, 10), (5, 4, 2, 5), (5, 7, 3, 7), (10, 25, 3, 25)]
+    {
+        let tiered = TieredManifest { local, log_start };
+        let slot = PartitionManifest::new(tiered, visible_start).encode();
+        let (decoded, _) = PartitionManifest::pick(&slot, &[]).unwrap().unwrap();
+        assert_eq!((slot[16], decoded.tiered, decoded.start()), (version, tiered, start));
+        assert_eq!(TieredManifest::pick(&slot, &[]).unwrap().unwrap().0, tiered);
+    }
 }

@@ -8,6 +8,7 @@
 
 mod admit;
 mod appendable;
+mod as_message;
 mod build_error;
 mod builder;
 mod frame;
@@ -20,6 +21,7 @@ mod unverified;
 mod verified;
 
 pub use admit::{Admitted, admit, admit_with, build_admitted};
+pub use as_message::AsMessage;
 pub use build_error::BuildError;
 pub use builder::BatchBuilder;
 pub use frame::{FRAME_HEADER_LEN, Frame};

@@ -4,7 +4,7 @@
 use crate::reader::Reader;
 use crate::{FormatError, FormatErrorKind, checksum};
 
-const VERSION: u64 = 1;
+pub(super) const FIRST_VERSION: u64 = 1;
 /// The checksum covers everything from this byte on.
 const CHECKSUMMED_RANGE_START: usize = 16;
 
@@ -25,8 +25,12 @@ pub(super) struct RecordWriter(Vec<u8>);
 
 impl RecordWriter {
     pub(super) fn new(magic: [u8; 8]) -> Self {
+        RecordWriter::with_version(magic, FIRST_VERSION)
+    }
+
+    pub(super) fn with_version(magic: [u8; 8], version: u64) -> Self {
         let mut writer = RecordWriter(magic.to_vec());
-        writer.put_u64s([0, VERSION]);
+        writer.put_u64s([0, version]);
         writer
     }
 
@@ -57,6 +61,16 @@ pub(super) fn decode_record<'a, T>(
     magic: [u8; 8],
     body: impl FnOnce(&mut Reader<'a>) -> Result<T, FormatError>,
 ) -> Result<T, ObjectError> {
+    decode_versioned_record(bytes, magic, FIRST_VERSION, |reader, _| body(reader))
+}
+
+/// Like [`decode_record`], for a record with versions up to `latest`. `body` receives the version.
+pub(super) fn decode_versioned_record<'a, T>(
+    bytes: &'a [u8],
+    magic: [u8; 8],
+    latest: u64,
+    body: impl FnOnce(&mut Reader<'a>, u64) -> Result<T, FormatError>,
+) -> Result<T, ObjectError> {
     let ([found, stored, version], _) =
         Reader::decode_prefix(bytes, |reader| read_u64s(reader, "header"))?;
     let (expected, sum) =
@@ -70,12 +84,12 @@ pub(super) fn decode_record<'a, T>(
         let kind = FormatErrorKind::Checksum { expected: sum, found: stored };
         return Err(FormatError::new(8, "checksum", kind).into());
     }
-    if version != VERSION {
+    if !(FIRST_VERSION..=latest).contains(&version) {
         return Err(ObjectError::Newer(version));
     }
     Ok(Reader::decode_exact(bytes, "record", |reader| {
         read_u64s::<3>(reader, "header")?;
-        body(reader)
+        body(reader, version)
     })?)
 }
 

@@ -1,7 +1,10 @@
 //! The list of one partition's segments in a bucket, and their keys.
 
+use std::ops::{Deref, DerefMut};
+
 use super::envelope::{
-    ObjectError, RecordWriter, check_range, checked_id, decode_record, read_list, read_u64s,
+    FIRST_VERSION, ObjectError, RecordWriter, check_range, checked_id, decode_versioned_record,
+    read_list, read_u64s,
 };
 use crate::{ConsumerKind, FileKind, OFFSET_ENTRIES_MAX, OffsetEntry};
 
@@ -9,6 +12,8 @@ use crate::{ConsumerKind, FileKind, OFFSET_ENTRIES_MAX, OffsetEntry};
 pub const MANIFEST_COPY_FILE: &str = "tier-manifest";
 
 const MAGIC: [u8; 8] = *b"CLOGTMAN";
+/// The version that ends with the visible start.
+const VISIBLE_START_VERSION: u64 = 2;
 const FLAG_DAMAGED: u64 = 1;
 const FLAG_NON_MONOTONIC_TIMESTAMPS: u64 = 2;
 /// The upper bound on decoded offsets, sequences and generations, so that adding two of them cannot
@@ -124,7 +129,21 @@ impl RemoteManifest {
 
     /// Encodes the manifest as an object.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = RecordWriter::new(MAGIC);
+        self.encode_with_visible_start(0)
+    }
+
+    /// Reads the manifest of `incarnation`, without its visible start.
+    ///
+    /// # Errors
+    /// It is damaged, another partition's or of a newer version.
+    pub fn decode(object: &[u8], incarnation: u64) -> Result<Self, ObjectError> {
+        PublishedManifest::decode(object, incarnation).map(|published| published.manifest)
+    }
+
+    fn encode_with_visible_start(&self, visible_start: u64) -> Vec<u8> {
+        let hides_messages = visible_start > self.start;
+        let version = if hides_messages { VISIBLE_START_VERSION } else { FIRST_VERSION };
+        let mut out = RecordWriter::with_version(MAGIC, version);
         out.put_u64s([self.incarnation, self.generation, self.sequence, self.is_ended.into()]);
         out.put_u64s([self.start, self.last_timestamp]);
         out.put_list(&self.segments, |out, s| {
@@ -136,7 +155,54 @@ impl RemoteManifest {
         out.put_list(&self.offsets, |out, entry| {
             out.put_u64s([entry.kind.code().into(), entry.id.into(), entry.offset]);
         });
+        if hides_messages {
+            out.put_u64s([visible_start]);
+        }
         out.finish()
+    }
+}
+
+/// Everything that a bucket's manifest holds. Use this type to rewrite a manifest, because
+/// [`RemoteManifest`], to which it dereferences, omits the visible start.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PublishedManifest {
+    /// The segments and consumer offsets.
+    pub manifest: RemoteManifest,
+    /// The messages below this offset are deleted, although a listed segment may still hold them.
+    /// A value up to `manifest.start` has no effect, and is read back as 0.
+    pub visible_start: u64,
+}
+
+impl Deref for PublishedManifest {
+    type Target = RemoteManifest;
+
+    fn deref(&self) -> &RemoteManifest {
+        &self.manifest
+    }
+}
+
+impl DerefMut for PublishedManifest {
+    fn deref_mut(&mut self) -> &mut RemoteManifest {
+        &mut self.manifest
+    }
+}
+
+impl PublishedManifest {
+    /// The manifest of a log whose messages below `visible_start` are deleted.
+    pub fn new(manifest: RemoteManifest, visible_start: u64) -> Self {
+        PublishedManifest { manifest, visible_start }
+    }
+
+    /// The offset of the first message that is not deleted, or the end if there is none. It never
+    /// exceeds the end, because a restore assigns the offsets from there on to new messages.
+    pub fn first_visible_offset(&self) -> u64 {
+        self.visible_start.clamp(self.start, self.end())
+    }
+
+    /// Encodes the manifest as an object of the oldest version that can hold it.
+    pub fn encode(&self) -> Vec<u8> {
+        self.manifest.encode_with_visible_start(self.first_visible_offset())
     }
 
     /// Reads the manifest of `incarnation`.
@@ -144,7 +210,7 @@ impl RemoteManifest {
     /// # Errors
     /// It is damaged, another partition's or of a newer version.
     pub fn decode(object: &[u8], incarnation: u64) -> Result<Self, ObjectError> {
-        decode_record(object, MAGIC, |reader| {
+        decode_versioned_record(object, MAGIC, VISIBLE_START_VERSION, |reader, version| {
             let [found, generation, sequence, flags, start, last_timestamp] =
                 read_u64s(reader, "header")?;
             check_range(found, incarnation, incarnation, "incarnation")?;
@@ -183,7 +249,7 @@ impl RemoteManifest {
                 Ok(OffsetEntry { kind, id, offset })
             })?;
             check_range(offsets.len() as u64, 0, OFFSET_ENTRIES_MAX as u64, "offsets")?;
-            Ok(RemoteManifest {
+            let manifest = RemoteManifest {
                 incarnation,
                 generation,
                 sequence,
@@ -192,7 +258,15 @@ impl RemoteManifest {
                 last_timestamp,
                 segments,
                 offsets,
-            })
+            };
+            let visible_start = match version {
+                FIRST_VERSION => 0,
+                _ => {
+                    let found = reader.read_u64("visible_start")?;
+                    check_range(found, start + 1, manifest.end(), "visible_start")?
+                }
+            };
+            Ok(PublishedManifest { manifest, visible_start })
         })
     }
 }

@@ -18,7 +18,8 @@ pub use history_fork::{
 };
 pub use local_records::{ORIGIN_FILE, Origin, READ_ONLY_FILE, SAVED_CATALOG_FILE, SavedCatalog};
 pub use manifest::{
-    MANIFEST_COPY_FILE, RemoteManifest, RemoteSegment, generation_of_key, manifest_key,
+    MANIFEST_COPY_FILE, PublishedManifest, RemoteManifest, RemoteSegment, generation_of_key,
+    manifest_key,
 };
 pub use segment_summary::Summary;
 pub use segment_verifier::{Found, Lost, Walk};
