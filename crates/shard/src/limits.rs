@@ -10,7 +10,8 @@ pub struct ShardLimits {
     /// The maximum total bytes of unacknowledged appends. An append of any size is accepted when no
     /// other is in flight. Default 256 MiB.
     pub append_bytes_in_flight: usize,
-    /// The maximum number of pending polls, across all clients. Default 8192.
+    /// The maximum number of pending polls that do not wait for messages, across all clients. Long
+    /// polls are counted separately, against the same number. Default 8192, and 32768 long polls.
     pub polls_in_flight: usize,
     /// The maximum number of bytes that one poll returns, whatever it requests (a single batch may
     /// be longer). Default 8 MiB.
@@ -41,11 +42,19 @@ impl Default for ShardLimits {
     }
 }
 
+impl ShardLimits {
+    /// The maximum number of pending long polls. Most of them are idle, and cost only memory.
+    pub(crate) fn long_polls_in_flight(&self) -> usize {
+        let is_default = self.polls_in_flight == ShardLimits::default().polls_in_flight;
+        if is_default { 4 * self.polls_in_flight } else { self.polls_in_flight }
+    }
+}
+
 /// The in-flight limits of one client, across all shards. A request that exceeds them fails with
 /// `Busy`. Clones of a client share the limits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientLimits {
-    /// The maximum number of pending requests. Default 4096.
+    /// The maximum number of pending requests other than long polls. Default 4096.
     pub requests_in_flight: usize,
     /// The maximum total bytes of unacknowledged appends. An append of any size is accepted when no
     /// other is in flight. Default 128 MiB.

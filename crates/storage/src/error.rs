@@ -372,6 +372,15 @@ pub enum TrimError {
          run `corelog-broker tier take-over`"
     )]
     NotCurrent,
+    /// The offset is beyond the end of the log, or of a replica's visible messages. Nothing was
+    /// deleted.
+    #[display("cannot delete the messages before offset {offset}: the log ends at offset {end}")]
+    BeyondEnd {
+        /// The requested start.
+        offset: u64,
+        /// The highest possible start, which deletes every message.
+        end: u64,
+    },
 }
 
 impl std::error::Error for TrimError {
@@ -379,7 +388,10 @@ impl std::error::Error for TrimError {
         match self {
             TrimError::Manifest(error) | TrimError::Remove { error, .. } => Some(error),
             TrimError::Poisoned(fault) => Some(&fault.error),
-            TrimError::Closed | TrimError::BackupRunning | TrimError::NotCurrent => None,
+            TrimError::Closed
+            | TrimError::BackupRunning
+            | TrimError::NotCurrent
+            | TrimError::BeyondEnd { .. } => None,
         }
     }
 }

@@ -74,8 +74,8 @@ pub use resources::Shared;
 pub use resources::scheduler::{Devices, IoClass, IoQueueStats};
 pub use stats::{Counts, PartitionStats};
 pub use tier::{
-    Bucket, Ownership, Restrictions, TierConfig, TierStats, claim_partition, probe_store,
-    recorded_gaps, take_over,
+    Bucket, Ownership, Restrictions, TierConfig, TierStats, claim_partition,
+    claim_published_manifest, probe_store, recorded_gaps, take_over,
 };
 pub use tier_error::TierError;
 pub use watermarks::Watermarks;

@@ -31,6 +31,9 @@ pub struct Policy {
     pub durable_offsets: bool,
     /// What a poll does at offsets that cannot be served.
     pub on_gap: OnGap,
+    /// Replaces [`LogConfig::segment_bytes`](crate::LogConfig::segment_bytes), also for the active
+    /// segment. A value that is not valid there is ignored.
+    pub segment_bytes: Option<u64>,
 }
 
 /// A consumer that keeps retention from deleting segments.

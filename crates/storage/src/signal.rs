@@ -17,10 +17,10 @@ pub(crate) struct Signal {
 #[derive(Default)]
 struct SignalState {
     raise_count: u64,
-    /// The id of the most recently created waiter.
-    last_waiter_id: u64,
-    /// The waiters' ids and wakers, with at most one entry per live [`SignalWait`].
-    wakers_by_waiter_id: Vec<(u64, Waker)>,
+    /// The wakers of the waits since the last raise. Each wait knows its index, so that thousands of
+    /// them cost no search.
+    wakers: Vec<Option<Waker>>,
+    unused_indexes: Vec<usize>,
 }
 
 impl Signal {
@@ -28,30 +28,24 @@ impl Signal {
     pub(crate) fn raise(&self) {
         let mut state = self.inner.borrow_mut();
         state.raise_count += 1;
-        if state.wakers_by_waiter_id.is_empty() {
+        if state.wakers.is_empty() {
             return;
         }
-        let mut wakers = std::mem::take(&mut state.wakers_by_waiter_id);
+        state.unused_indexes.clear();
+        let mut wakers = std::mem::take(&mut state.wakers);
         drop(state);
-        for (_, waker) in wakers.drain(..) {
-            waker.wake();
-        }
+        wakers.drain(..).flatten().for_each(Waker::wake);
         // Put the emptied vector back, so that repeated raises do not allocate.
         let mut state = self.inner.borrow_mut();
-        if state.wakers_by_waiter_id.is_empty() {
-            state.wakers_by_waiter_id = wakers;
+        if state.wakers.is_empty() {
+            state.wakers = wakers;
         }
     }
 
     /// Returns a future that completes at the first raise after this call. Cancel-safe.
     pub(crate) fn wait(self: &Rc<Self>) -> SignalWait {
-        let mut state = self.inner.borrow_mut();
-        state.last_waiter_id += 1;
-        SignalWait {
-            signal: Rc::clone(self),
-            initial_raise_count: state.raise_count,
-            waiter_id: state.last_waiter_id,
-        }
+        let initial_raise_count = self.inner.borrow().raise_count;
+        SignalWait { signal: Rc::clone(self), initial_raise_count, waker_index: None }
     }
 }
 
@@ -60,24 +54,28 @@ impl Signal {
 pub(crate) struct SignalWait {
     signal: Rc<Signal>,
     initial_raise_count: u64,
-    waiter_id: u64,
+    /// Set by the first poll, and valid until the signal is raised.
+    waker_index: Option<usize>,
 }
 
 impl Future for SignalWait {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        let mut state = self.signal.inner.borrow_mut();
-        if state.raise_count != self.initial_raise_count {
+        let SignalWait { signal, initial_raise_count, waker_index } = self.get_mut();
+        let mut state = signal.inner.borrow_mut();
+        if state.raise_count != *initial_raise_count {
             return Poll::Ready(());
         }
-        match state
-            .wakers_by_waiter_id
-            .iter_mut()
-            .find(|(waiter_id, _)| *waiter_id == self.waiter_id)
-        {
-            Some((_, waker)) => waker.clone_from(cx.waker()),
-            None => state.wakers_by_waiter_id.push((self.waiter_id, cx.waker().clone())),
+        let index = *waker_index.get_or_insert_with(|| {
+            state.unused_indexes.pop().unwrap_or_else(|| {
+                state.wakers.push(None);
+                state.wakers.len() - 1
+            })
+        });
+        match &mut state.wakers[index] {
+            Some(waker) => waker.clone_from(cx.waker()),
+            unused => *unused = Some(cx.waker().clone()),
         }
         Poll::Pending
     }
@@ -86,10 +84,10 @@ impl Future for SignalWait {
 impl Drop for SignalWait {
     fn drop(&mut self) {
         let mut state = self.signal.inner.borrow_mut();
-        if let Some(index) =
-            state.wakers_by_waiter_id.iter().position(|(waiter_id, _)| *waiter_id == self.waiter_id)
-        {
-            let waker = state.wakers_by_waiter_id.swap_remove(index);
+        let is_waiting = state.raise_count == self.initial_raise_count;
+        if let Some(index) = self.waker_index.filter(|_| is_waiting) {
+            let waker = state.wakers[index].take();
+            state.unused_indexes.push(index);
             // Release the borrow first, because dropping a waker may run the task's code.
             drop(state);
             drop(waker);

@@ -148,10 +148,20 @@ impl Client {
         batch: UnsentBatch,
         ack: Ack,
     ) -> AppendCall {
+        self.append_or_return_batch(partition, batch, ack).0
+    }
+
+    /// [`Client::append_via`] the mailbox, for a call that stays on this thread.
+    pub(super) fn append_or_return_batch(
+        &self,
+        partition: PartitionId,
+        batch: UnsentBatch,
+        ack: Ack,
+    ) -> (AppendCall, Option<UnsentBatch>) {
         let kept = (batch.len() <= FREE_ON_CALLER_THREAD_BYTES_MAX).then(|| batch.bytes().clone());
-        let mut call = self.append_via(&MailboxRoute, partition, batch, ack).0;
+        let (mut call, unsent) = self.append_via(&MailboxRoute, partition, batch, ack);
         call.batch_to_free_on_caller_thread = kept;
-        call
+        (call, unsent)
     }
 
     /// Encodes `messages` as a batch for `partition`. The batch needs no further verification.
@@ -287,7 +297,7 @@ impl Client {
         Producer::new(self.pinned(), partition)
     }
 
-    /// The number of requests and bytes that this client has in flight.
+    /// The number of requests and bytes that this client has in flight, excluding long polls.
     pub fn in_flight(&self) -> (usize, usize) {
         self.budget.requests_and_bytes_in_flight()
     }
@@ -351,10 +361,23 @@ impl Client {
         id: PartitionId,
         query: PollQuery,
     ) -> PollCall {
-        let (handle, client) = (self.shards.owner_handle(id), Some(&self.budget));
-        let (sampled_start, reader) =
-            (handle.start_time_if_sampled(), ReaderKind::Consumer(route.polled_batch_bytes_max()));
-        handle.call(&handle.poll_replies, client, route, |reply| {
+        self.poll_for_reader(route, id, query, ReaderKind::Consumer(route.polled_batch_bytes_max()))
+    }
+
+    pub(super) fn poll_for_reader(
+        &self,
+        route: &impl RequestRoute,
+        id: PartitionId,
+        query: PollQuery,
+        reader: ReaderKind,
+    ) -> PollCall {
+        let handle = self.shards.owner_handle(id);
+        let (replies, client) = match query.max_wait.is_zero() {
+            true => (&handle.poll_replies, Some(&self.budget)),
+            false => (&handle.long_poll_replies, None),
+        };
+        let sampled_start = handle.start_time_if_sampled();
+        handle.call(replies, client, route, |reply| {
             Request::PartitionOp(
                 id,
                 self.deletion_epoch(route),

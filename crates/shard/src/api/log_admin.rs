@@ -25,20 +25,27 @@ impl Client {
 
     /// See [`corelog_storage::Partition::read_batches`].
     pub fn read_batches(&self, id: PartitionId, query: PollQuery) -> PollCall {
-        let handle = self.shards().owner_handle(id);
-        let sampled_start = handle.start_time_if_sampled();
-        self.call_partition(id, &handle.poll_replies, |reply| PartitionOp::Poll {
-            query,
-            reader: ReaderKind::Replicator,
-            sampled_start,
-            reply,
-        })
+        self.poll_for_reader(&MailboxRoute, id, query, ReaderKind::Replicator)
     }
 
     /// See [`corelog_storage::Partition::set_start`].
     pub fn set_start(&self, id: PartitionId, start: u64) -> Call<LogBounds, ControlError> {
         self.call_partition(id, &self.shards().owner_handle(id).log_bounds_replies, |reply| {
             PartitionOp::SetStartOffset { start, reply }
+        })
+    }
+
+    /// As [`Client::set_start`], but also deletes the existing messages below `start` durably.
+    pub fn store_start(&self, id: PartitionId, start: u64) -> Call<LogBounds, ControlError> {
+        self.call_partition(id, &self.shards().owner_handle(id).log_bounds_replies, |reply| {
+            PartitionOp::StoreStartOffset { start, reply }
+        })
+    }
+
+    /// See [`corelog_storage::Partition::delete_before`].
+    pub fn delete_before(&self, id: PartitionId, offset: u64) -> Call<Trimmed, ControlError> {
+        self.call_partition(id, &self.shards().owner_handle(id).trim_replies, |reply| {
+            PartitionOp::DeleteBefore { offset, reply }
         })
     }
 

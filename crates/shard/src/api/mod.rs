@@ -7,5 +7,6 @@
 pub(crate) mod client;
 pub(crate) mod context;
 mod log_admin;
+pub(crate) mod prepared;
 pub(crate) mod producer;
 mod send;

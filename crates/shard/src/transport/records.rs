@@ -78,7 +78,8 @@ impl Records {
         self.slices.is_empty()
     }
 
-    /// Length of all batches in bytes, headers included.
+    /// The number of bytes, not of messages, in all batches including their headers.
+    /// [`Records::messages`] counts the messages.
     pub fn len(&self) -> usize {
         self.total_bytes
     }

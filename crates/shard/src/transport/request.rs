@@ -132,6 +132,15 @@ pub(crate) enum PartitionOp {
         start: u64,
         reply: ReplySender<LogBounds, ControlError>,
     },
+    /// Like `SetStartOffset`, but the response follows the durable deletion.
+    StoreStartOffset {
+        start: u64,
+        reply: ReplySender<LogBounds, ControlError>,
+    },
+    DeleteBefore {
+        offset: u64,
+        reply: ReplySender<Trimmed, ControlError>,
+    },
     ComputeStartAfterDeletion {
         deletion: corelog_storage::Deletion,
         reply: ReplySender<Option<corelog_storage::PlannedStart>, ControlError>,
@@ -257,12 +266,13 @@ impl PartitionOp {
             PartitionOp::StoreOffset { reply, .. } => reply.send(Err(why.into())),
             PartitionOp::GetOffset { reply, .. } => reply.send(Err(why.into())),
             PartitionOp::ListOffsets { reply } => reply.send(Err(why.into())),
-            PartitionOp::DeleteSegments { reply, .. } | PartitionOp::Trim { reply, .. } => {
-                reply.send(Err(why.into()))
-            }
+            PartitionOp::DeleteSegments { reply, .. }
+            | PartitionOp::Trim { reply, .. }
+            | PartitionOp::DeleteBefore { reply, .. } => reply.send(Err(why.into())),
             PartitionOp::ComputeStartAfterDeletion { reply, .. } => reply.send(Err(why.into())),
             PartitionOp::ListConsumersBlockingDeletion { reply, .. } => reply.send(Err(why.into())),
             PartitionOp::SetStartOffset { reply, .. }
+            | PartitionOp::StoreStartOffset { reply, .. }
             | PartitionOp::SetVisibleEndOffset { reply, .. }
             | PartitionOp::ApplyLogChange { reply, .. }
             | PartitionOp::SetRepairSource { reply, .. } => reply.send(Err(why.into())),

@@ -64,6 +64,9 @@ pub(crate) struct ShardHandle {
     pub(crate) watchdog: Arc<Watchdog>,
     pub(crate) should_start_watchdog: Arc<AtomicBool>,
     pub(crate) poll_replies: Arc<ReplyTable<Records, PollError>>,
+    /// The polls that may wait for messages. They have a budget of their own, so that idle consumers
+    /// take no capacity from other requests.
+    pub(crate) long_poll_replies: Arc<ReplyTable<Records, PollError>>,
     /// Set when a caller dropped a long poll, but the mailbox was too full for the cancellation.
     pub(crate) has_undelivered_poll_cancellation: Arc<AtomicBool>,
     pub(crate) flush_replies: Arc<ReplyTable<(), AppendError>>,
@@ -425,8 +428,9 @@ impl ShardHandle {
             ),
             watchdog,
             should_start_watchdog: is_watchdog_due,
-            poll_replies: ReplyTable::with_cancel_callback(
-                limits.polls_in_flight,
+            poll_replies: ReplyTable::new(limits.polls_in_flight, usize::MAX),
+            long_poll_replies: ReplyTable::with_cancel_callback(
+                limits.long_polls_in_flight(),
                 usize::MAX,
                 Some(cancel_callback),
             ),
@@ -495,6 +499,7 @@ impl ShardHandle {
         self.append_replies.refuse_new_calls();
         self.watchdog.close();
         self.poll_replies.refuse_new_calls();
+        self.long_poll_replies.refuse_new_calls();
         self.flush_replies.refuse_new_calls();
         self.watermark_replies.refuse_new_calls();
         self.store_offset_replies.refuse_new_calls();
@@ -521,6 +526,7 @@ impl ShardHandle {
         self.append_replies.fail_all();
         self.watchdog.close();
         self.poll_replies.fail_all();
+        self.long_poll_replies.fail_all();
         self.flush_replies.fail_all();
         self.watermark_replies.fail_all();
         self.store_offset_replies.fail_all();

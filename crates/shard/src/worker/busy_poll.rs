@@ -18,6 +18,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> Shard<P, L> {
             &handle.append_replies.busy_poll,
             &handle.flush_replies.busy_poll,
             &handle.poll_replies.busy_poll,
+            &handle.long_poll_replies.busy_poll,
             &handle.store_offset_replies.busy_poll,
         ] {
             cell.get_or_init(|| Arc::clone(&polling));

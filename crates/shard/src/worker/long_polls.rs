@@ -1,6 +1,6 @@
 //! Cancels long polls (polls that wait for messages) when their callers drop them.
 //!
-//! A long poll counts towards the limit of polls in flight, perhaps for an hour. If it kept waiting
+//! A long poll counts towards the limit of long polls in flight, perhaps for an hour. If it kept waiting
 //! after its call was dropped, short-lived consumers would soon exhaust that limit and get `Busy`.
 //! Dropping the call therefore notifies the shard, which ends the poll. The notification goes
 //! through the mailbox. If the mailbox is full, a flag is set instead, which the shard checks on

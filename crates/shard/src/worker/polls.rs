@@ -97,6 +97,10 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
                 return self.reply_to_poll(id, polled, reply);
             }
         }
+        // The task starts only after the appends that follow this request.
+        if !query.max_wait.is_zero() && matches!(reader, ReaderKind::Consumer(_)) {
+            query = partition.anchor_start(query);
+        }
         self.inline_poll_limiter.record_poll_task_start(id, &query);
         let state = Rc::clone(self);
         self.spawn(async move {

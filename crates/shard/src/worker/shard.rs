@@ -428,6 +428,18 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
                 partition.set_start(start);
                 reply.send(Ok(partition.bounds()));
             }),
+            PartitionOp::StoreStartOffset { start, reply } => catch_panic(|| {
+                partition.set_start(start);
+                partition.delete_before(start.min(partition.readable_end()))
+            })
+            .map(|deleted| {
+                let stored = async move { deleted.await.map(|_| partition.bounds()) };
+                self.spawn_control_op(id, stored, ControlError::Trim, reply);
+            }),
+            PartitionOp::DeleteBefore { offset, reply } => {
+                catch_panic(|| partition.delete_before(offset))
+                    .map(|deleted| self.spawn_control_op(id, deleted, ControlError::Trim, reply))
+            }
             PartitionOp::ComputeStartAfterDeletion { deletion, reply } => {
                 let rule = self.retention_rules.rule(id);
                 let planned = async move { Ok(partition.plan_start(rule, deletion).await) };
@@ -475,7 +487,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
             }
             PartitionOp::SetPolicy(policy) => catch_panic(|| partition.set_policy(policy)),
             PartitionOp::Watermarks { reply } => {
-                catch_panic(|| partition.watermarks()).map(|marks| reply.send(Ok(marks)))
+                catch_panic(|| partition.visible_watermarks()).map(|marks| reply.send(Ok(marks)))
             }
         };
         if let Err(message) = done {

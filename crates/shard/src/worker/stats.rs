@@ -49,7 +49,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
                     for (id, partition) in known {
                         all.push((id, partition.stats()));
                         let (start, end) =
-                            (partition.watermarks().start(), partition.readable_end());
+                            (partition.visible_watermarks().start(), partition.readable_end());
                         for (consumer, offset) in partition.consumer_offsets() {
                             let messages = end.saturating_sub(start.max(offset + 1));
                             let lag = ConsumerLag { partition: id, consumer, messages };
@@ -93,9 +93,11 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
             mailbox: handle.mailbox_len(),
             appends_in_flight,
             append_bytes_in_flight,
-            polls_in_flight: handle.poll_replies.budget().requests_and_bytes_in_flight().0,
+            polls_in_flight: handle.poll_replies.budget().requests_and_bytes_in_flight().0
+                + handle.long_poll_replies.budget().requests_and_bytes_in_flight().0,
             refused: handle.append_replies.budget().refused_requests()
-                + handle.poll_replies.budget().refused_requests(),
+                + handle.poll_replies.budget().refused_requests()
+                + handle.long_poll_replies.budget().refused_requests(),
             mailbox_full: handle.mailbox_full_count(),
             tasks: self.tasks.running(),
             write_bytes_in_flight: shared.bytes_in_flight(),

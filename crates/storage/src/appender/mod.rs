@@ -337,6 +337,12 @@ impl<D: Disk, A> Appender<D, A> {
         (self.roll.blocks_appends() || self.roll.is_in_flight()) && self.refusal_error().is_none()
     }
 
+    /// Replaces the configuration with one that differs only in the size of a segment.
+    pub(crate) fn set_segment_size_from(&mut self, config: Rc<LogConfig>) {
+        self.preallocation.set_segment_bytes(config.segment_bytes);
+        self.config = config;
+    }
+
     /// Seals the active segment before it is full, unless it is empty.
     pub(crate) fn roll_segment_before_full(&mut self) {
         if self.appended_end.position > 0

@@ -57,6 +57,10 @@ impl Preallocation {
         }
     }
 
+    pub(crate) fn set_segment_bytes(&mut self, segment_bytes: u64) {
+        self.segment_bytes = segment_bytes;
+    }
+
     /// Adds the length of the next batch to the moving average.
     pub(crate) fn record_batch_len(&mut self, len: u64) {
         self.mean_batch_bytes =

@@ -7,7 +7,9 @@
 //! the mark are *inconsistent*: a change may have been interrupted, so the values read from them
 //! may not be durable.
 
-use corelog_format::{Manifest, ManifestError, Mark, SLOT_LEN, Slot, TieredManifest};
+use corelog_format::{
+    Manifest, ManifestError, Mark, PartitionManifest, SLOT_LEN, Slot, TieredManifest,
+};
 use corelog_io::{Buf, File, IoError, Open, Platform, found};
 
 use super::{PartitionDir, read_and_locate_bad_blocks};
@@ -33,6 +35,8 @@ pub(crate) fn empty_segment_mark(offset: u64, last_timestamp: u64) -> Mark {
 pub(crate) struct ManifestBounds {
     /// The first retained offset.
     pub(crate) start_offset: u64,
+    /// The messages below this offset are deleted, even if a retained segment holds them.
+    pub(crate) visible_start_offset: u64,
     /// The first offset that was not evicted.
     pub(crate) local_start_offset: u64,
     /// Batches below this offset may have been written by another server, so their timestamps may
@@ -47,6 +51,7 @@ impl ManifestBounds {
     pub(crate) fn empty(mark: Mark) -> ManifestBounds {
         ManifestBounds {
             start_offset: mark.next_offset,
+            visible_start_offset: 0,
             local_start_offset: mark.next_offset,
             foreign_timestamps_end_offset: 0,
             durable_mark: mark,
@@ -75,9 +80,11 @@ impl ManifestBounds {
         }
     }
 
-    fn from_manifest(TieredManifest { local, log_start }: TieredManifest) -> ManifestBounds {
+    fn from_manifest(manifest: PartitionManifest) -> ManifestBounds {
+        let TieredManifest { local, log_start } = manifest.tiered;
         ManifestBounds {
             start_offset: log_start,
+            visible_start_offset: manifest.visible_start,
             local_start_offset: local.first_offset,
             foreign_timestamps_end_offset: local.adopted_end,
             durable_mark: local.mark,
@@ -144,13 +151,13 @@ impl<P: Platform> PartitionDir<P> {
         let (slots, _) = read_and_locate_bad_blocks(&file, 0, 2 * SLOT_LEN).await?;
         let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
         file.close().await?;
-        let (newer, slot) = match TieredManifest::pick(a, b) {
+        let (newer, slot) = match PartitionManifest::pick(a, b) {
             Ok(Some(picked)) => picked,
             Ok(None) => return Ok(LoadedManifest::Missing),
             Err(ManifestError::BothDamaged { .. }) => return Ok(LoadedManifest::Damaged),
             Err(why) => return Err(OpenError::Manifest { path, why }),
         };
-        let (found, expected) = (newer.local.incarnation, self.location.incarnation);
+        let (found, expected) = (newer.tiered.local.incarnation, self.location.incarnation);
         if found != expected {
             return Err(OpenError::OtherIncarnation {
                 dir: self.location.dir.clone(),
@@ -160,12 +167,12 @@ impl<P: Platform> PartitionDir<P> {
         }
         let (bounds, older) = (
             ManifestBounds::from_manifest(newer),
-            TieredManifest::pick(if slot == Slot::A { b } else { a }, &[]),
+            PartitionManifest::pick(if slot == Slot::A { b } else { a }, &[]),
         );
         let older = older.ok().flatten().map(|(older, _)| ManifestBounds::from_manifest(older));
         Ok(LoadedManifest::Valid(ManifestState {
             bounds,
-            newest_slot_sequence: newer.local.sequence,
+            newest_slot_sequence: newer.tiered.local.sequence,
             next_slot: slot.other(),
             are_slots_consistent: older
                 .is_some_and(|older| bounds.equals_or_only_advances_mark(older)),
@@ -307,6 +314,7 @@ impl<P: Platform> PartitionDir<P> {
     ) -> Result<(), IoError> {
         let ManifestBounds {
             start_offset: log_start,
+            visible_start_offset: visible_start,
             local_start_offset: first_offset,
             foreign_timestamps_end_offset: adopted_end,
             durable_mark: mark,
@@ -330,7 +338,8 @@ impl<P: Platform> PartitionDir<P> {
             mark,
         };
         let mut buf = shared.alloc_with_retry(SLOT_LEN, &path).await?;
-        buf.as_mut().copy_from_slice(&TieredManifest { local, log_start }.encode());
+        let manifest = PartitionManifest::new(TieredManifest { local, log_start }, visible_start);
+        buf.as_mut().copy_from_slice(&manifest.encode());
         let kind = (IoClass::Metadata, IoKind::write(how.dsync));
         shared.write_at(kind, &file, buf.freeze(SLOT_LEN), slot.position()).await?;
         file.close().await

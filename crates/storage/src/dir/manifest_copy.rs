@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteManifest};
+use corelog_format::tier::{MANIFEST_COPY_FILE, PublishedManifest};
 use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
 use corelog_io::{Disk, File, IoError, Open};
 
@@ -20,10 +20,10 @@ pub(crate) async fn load<D: Disk>(
     disk: &D,
     dir: &Path,
     incarnation: u64,
-) -> Result<Option<RemoteManifest>, IoError> {
+) -> Result<Option<PublishedManifest>, IoError> {
     let file = disk.open(&dir.join(MANIFEST_COPY_FILE), Open::default()).await?;
     let len = file.len().await?.min(WHOLE_OBJECT_BYTES_MAX);
     let (bytes, _) = read_and_locate_bad_blocks(&file, 0, len as usize).await?;
     file.close().await?;
-    Ok(RemoteManifest::decode(&bytes, incarnation).ok())
+    Ok(PublishedManifest::decode(&bytes, incarnation).ok())
 }

@@ -4,7 +4,7 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use corelog_format::tier::RemoteManifest;
+use corelog_format::tier::PublishedManifest;
 use corelog_format::{index_file_name, segment_file_name};
 use corelog_io::{Disk, File, IoError, Open, Platform};
 
@@ -75,7 +75,7 @@ impl<'a, P: Platform> DirReader<'a, P> {
 
     pub(crate) async fn load_bucket_manifest_copy(
         &self,
-    ) -> Result<Option<RemoteManifest>, IoError> {
+    ) -> Result<Option<PublishedManifest>, IoError> {
         manifest_copy::load(self.dir.disk(), &self.location.dir, self.location.incarnation).await
     }
 

@@ -29,6 +29,7 @@ mod snapshot;
 mod timed_sync;
 mod trim;
 mod truncation;
+mod visible_start;
 
 pub use log_size::Figures;
 pub use repair::{LossQuery, LostRange};
@@ -53,6 +54,7 @@ use self::checkpoint::CheckpointState;
 use self::drain::JournalLink;
 use self::driver::AppenderCell;
 use self::files::LogFiles;
+use self::log_size::HiddenPrefix;
 use self::publish::Tiering;
 use self::repair::Repairer;
 use self::retention::BlockingConsumerState;
@@ -145,6 +147,7 @@ struct Inner<P: Platform, A: Answer> {
     /// been acknowledged as durable.
     is_durable_end_unknown: Cell<bool>,
     running_trims: TaskTracker,
+    hidden_prefix: Cell<HiddenPrefix>,
     tiering: Option<Rc<Tiering<P>>>,
     /// The repairer, which is created on first use.
     repairer: OnceCell<Rc<Repairer<P>>>,
@@ -286,6 +289,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             inner.poison(error);
             report.read_only = true;
         }
+        if let Err(error) = inner.limit_visible_start(end).await {
+            inner.poison(error);
+            report.read_only = true;
+        }
         inner.handle_unreadable_offsets();
         if let Some(tiering) = &inner.tiering {
             tiering.start(report.created, is_lost || !listed.has_offsets_file);
@@ -293,7 +300,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if !report.damage.is_empty() || !recorded_damage.is_empty() {
             inner.repairer().report_startup_damage(&report.damage, recorded_damage);
         }
-        Partition { inner }
+        let partition = Partition { inner };
+        partition.delete_hidden_segments_in_background();
+        partition
     }
 
     fn build_inner(
@@ -306,6 +315,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let StateAfterRecovery { opened, journal_link, timestamp_floor_us, condition, .. } = start;
         let ManifestBounds {
             start_offset: start,
+            visible_start_offset: visible_start,
             local_start_offset: local_start,
             foreign_timestamps_end_offset: adopted_end,
             ..
@@ -317,6 +327,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             && start == local_start
             && (1..=adopted_end).contains(&start);
         let start = if is_start_unknown { 0 } else { start };
+        let published = opened.dir_metadata.bucket_manifest_copy.as_ref();
+        let visible_start = visible_start.max(published.map_or(0, |it| it.visible_start));
         let (location, config) = (Rc::new(location), shared.intern_config(config));
         let instance = shared.register_partition_instance();
         let mut appender = Appender::new(
@@ -336,7 +348,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let remote = (shared.tier().is_some() || start < local_start).then(|| {
             let empty =
                 || RemoteManifest { incarnation: location.incarnation, ..Default::default() };
-            let known = opened.dir_metadata.bucket_manifest_copy.map_or_else(empty, |known| *known);
+            let known =
+                opened.dir_metadata.bucket_manifest_copy.map_or_else(empty, |known| known.manifest);
             Rc::new(RemoteLog::new(
                 known,
                 start,
@@ -364,7 +377,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 shared.platform().clock().now_us(),
             ),
             segment_needing_index_rebuild: Cell::new(None),
-            visible_start: Cell::new(0),
+            visible_start: Cell::new(visible_start),
             visible_end_limit: Cell::new(if shared.has_replicas() { 0 } else { u64::MAX }),
             partition_resources: instance,
         });
@@ -409,6 +422,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 is_replaced_by_new_instance: Cell::new(false),
                 is_durable_end_unknown: Cell::new(opened.unsynced_from.is_some()),
                 running_trims: TaskTracker::default(),
+                hidden_prefix: Cell::default(),
                 tiering: Tiering::new(&files, shared_repairer, is_start_unknown),
                 repairer,
                 view,
@@ -484,7 +498,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
     }
 
-    /// Returns the current watermarks of the log.
+    /// Returns the current watermarks of the log. Their start is that of the oldest segment: see
+    /// [`Partition::visible_watermarks`].
     pub fn watermarks(&self) -> Watermarks {
         self.inner.appender.borrow().watermarks()
     }
@@ -571,20 +586,16 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             .status
             .conditions()
             .with_membership(Condition::Refilling, missing_messages > 0);
-        let appender = inner.appender.borrow();
+        let (appender, watermarks) = (inner.appender.borrow(), self.visible_watermarks());
         PartitionStats {
             missing_messages,
-            readable_messages: self.readable_end().saturating_sub(self.watermarks().start()),
+            readable_messages: self.readable_end().saturating_sub(watermarks.start()),
             segments: inner.segment_count(),
             writes_in_flight: appender.writes_in_flight(),
             waiting_appends: appender.pending_request_count(),
             storage_full: inner.is_storage_full.get(),
             retention_hold: inner.retention_blocker.blocking_consumer.get(),
-            ..PartitionStats::new(
-                appender.watermarks(),
-                conditions,
-                inner.view.counters.partition_snapshot(),
-            )
+            ..PartitionStats::new(watermarks, conditions, inner.view.counters.partition_snapshot())
         }
     }
 }

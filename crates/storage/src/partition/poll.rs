@@ -94,6 +94,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         Some(polled)
     }
 
+    /// Returns `query` with a start that is relative to the end of the log replaced by an offset. A
+    /// caller that starts a long poll later uses this, so that the poll skips no append made meanwhile.
+    pub fn anchor_start(&self, query: PollQuery) -> PollQuery {
+        self.inner.resolve_start_from_end(ReaderKind::Consumer, query)
+    }
+
     /// Commits the consumer offset, if the query requests that, and updates the poll counters.
     fn commit_offset_and_update_counters(&self, query: PollQuery, polled: &Polled<BytesOf<P>>) {
         if let (Some(consumer), true) = (query.commit, polled.messages > 0) {
@@ -115,8 +121,20 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         Ok(PollQuery { from, ..query })
     }
 
+    /// Returns `query` with a `From::Last` start replaced by an offset, which does not move with the end
+    /// of the log.
+    fn resolve_start_from_end(&self, reader: ReaderKind, query: PollQuery) -> PollQuery {
+        match (query.from, self.view.readable_start_and_end_offsets(reader)) {
+            (From::Last(count), Ok((_, end))) => {
+                PollQuery { from: From::Offset(end.saturating_sub(count.into())), ..query }
+            }
+            _ => query,
+        }
+    }
+
     /// Repeats the poll whenever the log grows, until it returns messages or times out.
     async fn long_poll(self: &Rc<Self>, reader: ReaderKind, query: PollQuery) -> PollResult<P> {
+        let query = self.resolve_start_from_end(reader, query);
         let mut timeout = pin!(self.shared.platform().clock().sleep(query.max_wait));
         let (mut has_timed_out, mut has_waited) = (false, false);
         loop {

@@ -89,7 +89,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             .update(|it| it && (serves_unsynced || inner.is_durable_end_unknown.get()));
         partition.set_policy(inner.policy.get());
         new.view.visible_end_limit.set(inner.view.visible_end_limit.get());
-        new.view.visible_start.set(inner.view.visible_start.get());
+        if inner.shared.has_replicas() {
+            new.files.raise_visible_start(inner.view.visible_start.get());
+        }
         new.files.snapshot_pin.replace(inner.files.snapshot_pin.borrow().clone());
         if let Some(repairer) = inner.repairer.get() {
             partition.set_repair_source(repairer.source.borrow().clone());

@@ -10,6 +10,7 @@ use corelog_io::{Clock, Platform};
 
 use super::{Partition, SealedSegment, Trimmed, trim};
 use crate::batch::Answer;
+use crate::config::LogConfig;
 use crate::consumer_key::ConsumerKey;
 use crate::coordinator::{Deletion, PlannedStart};
 use crate::error::TrimError;
@@ -84,6 +85,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     pub fn set_policy(&self, policy: Policy) {
         self.inner.policy.set(policy);
         self.inner.retention_blocker.blocking_consumer.set(None);
+        let Some(segment_bytes) = policy.segment_bytes else { return };
+        let config = LogConfig { segment_bytes, ..LogConfig::clone(&self.inner.config) };
+        if config.validate().is_ok() {
+            let config = self.inner.shared.intern_config(config);
+            self.inner.update_appender(|appender| appender.set_segment_size_from(config));
+        }
     }
 
     /// Deletes the oldest segments that exceed the limits of `rule`, in the same way as
@@ -202,8 +209,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// Waits up to a second for the seal, so that the same pass can drop the segment.
     pub(super) async fn roll_if_expired(&self, expiry: Duration) {
         let inner = &self.inner;
-        let clock = inner.shared.platform().clock();
-        let now_us = clock.settled_us();
+        let now_us = inner.shared.platform().clock().settled_us();
         let has_expired =
             |at_us: u64| Duration::from_micros(now_us.saturating_sub(at_us)) >= expiry;
         if inner
@@ -213,18 +219,13 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         {
             // A drain that hangs must not hold up this retention pass. The next pass checks again.
             inner.spawn_drain();
-            for _ in (0..1000).take_while(|_| inner.journal_link().is_draining()) {
-                clock.sleep(Duration::from_millis(1)).await;
-            }
+            inner.wait_briefly_while(|| inner.journal_link().is_draining()).await;
         }
         let last_us = inner.appender.borrow().appended_end().last_timestamp;
         let first_us =
             inner.view.active_index.borrow().entries().first().map(|entry| entry.base_timestamp);
         if has_expired(first_us.unwrap_or(last_us).min(last_us)) {
-            inner.update_appender_and_run_driver(|appender| appender.roll_segment_before_full());
-            for _ in (0..1000).take_while(|_| inner.appender.borrow().is_rolling()) {
-                clock.sleep(Duration::from_millis(1)).await;
-            }
+            inner.roll_early().await;
         }
     }
 

@@ -16,6 +16,7 @@
 //! by an empty one.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use corelog_format::Mark;
 use corelog_io::{Clock, File, IoError, Platform};
@@ -33,6 +34,21 @@ use crate::resources::scheduler::close_if_last_reference;
 use crate::segment::index::SparseIndex;
 use crate::segment::set::SealedInfo;
 
+impl<P: Platform, A: Answer> Inner<P, A> {
+    /// Seals the active segment before it is full, unless it is empty. Waits up to a second for that.
+    pub(super) async fn roll_early(self: &Rc<Self>) {
+        self.update_appender_and_run_driver(|appender| appender.roll_segment_before_full());
+        self.wait_briefly_while(|| self.appender.borrow().is_rolling()).await;
+    }
+
+    /// Waits for background work to end, but at most a second, because a disk may hang.
+    pub(super) async fn wait_briefly_while(&self, is_running: impl Fn() -> bool) {
+        for _ in (0..1000).take_while(|_| is_running()) {
+            self.shared.platform().clock().sleep(Duration::from_millis(1)).await;
+        }
+    }
+}
+
 /// Seals the active segment and starts the next one. Appends resume as soon as the new segment
 /// exists. A close also waits until the index and the mark are stored.
 pub(super) async fn roll_and_checkpoint<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
@@ -41,6 +57,7 @@ pub(super) async fn roll_and_checkpoint<P: Platform, A: Answer>(inner: &Rc<Inner
         inner.run_driver();
         inner.checkpoint_after_seal(end.segment, &index).await;
         inner.tiering.iter().for_each(|tiering| tiering.schedule_due_jobs());
+        Partition { inner: Rc::clone(inner) }.delete_hidden_segments_in_background();
         if inner.policy.get().sealed_bytes.is_some() {
             // The next seal waits for this retention pass. If it fails, the periodic pass retries
             // and reports the failure.

@@ -121,6 +121,18 @@ impl<P: Platform> LogFiles<P> {
         Ok((Some(file.1), last.map(|it| it.max_timestamp_us)))
     }
 
+    /// The last index entry of `segment` that is not after `offset`.
+    pub(super) async fn index_entry_at_or_below(
+        &self,
+        segment: u64,
+        offset: u64,
+    ) -> Option<IndexEntry> {
+        if segment < self.segments.borrow().active_base_offset() {
+            return self.load_index(segment).await.entry_at_or_below_offset(offset);
+        }
+        self.active_index.borrow().entry_at_or_below_offset(offset)
+    }
+
     /// Calls [`find_batch_with_last_offset`] for a file of this log.
     pub(super) async fn find_last_batch_in_file(
         &self,

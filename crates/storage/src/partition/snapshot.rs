@@ -5,10 +5,10 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use corelog_format::tier::{Fork, MANIFEST_COPY_FILE, RemoteManifest};
+use corelog_format::tier::{Fork, MANIFEST_COPY_FILE, PublishedManifest, RemoteManifest};
 use corelog_format::{
-    ConsumerKind, Manifest, Mark, OffsetEntry, OffsetTable, SegmentNote, TieredManifest,
-    gap_file_name, segment_file_name,
+    ConsumerKind, Manifest, Mark, OffsetEntry, OffsetTable, PartitionManifest, SegmentNote,
+    TieredManifest, gap_file_name, segment_file_name,
 };
 use corelog_io::Platform;
 
@@ -26,7 +26,7 @@ use crate::journal::backlog::BacklogEntry;
 pub struct Snapshot {
     manifest: Manifest,
     log_start: u64,
-    /// A replica serves no offsets below this one.
+    /// The messages below this offset are deleted, even if a segment holds them.
     visible_start_offset: u64,
     /// Durable batches after the mark that are only in the journal, because they could not be
     /// drained.
@@ -46,7 +46,13 @@ pub struct Snapshot {
 impl Snapshot {
     /// Returns the names and contents of all files of a partition that is restored from the bucket
     /// manifest `remote`. Only the consumer groups in `groups` keep their offsets.
-    pub fn restored_files(mut remote: RemoteManifest, groups: &[u32]) -> Vec<(String, Vec<u8>)> {
+    pub fn restored_files(remote: RemoteManifest, groups: &[u32]) -> Vec<(String, Vec<u8>)> {
+        Snapshot::files_from_bucket(PublishedManifest::new(remote, 0), groups)
+    }
+
+    /// Like [`Snapshot::restored_files`], but keeps the visible start.
+    pub fn files_from_bucket(remote: PublishedManifest, groups: &[u32]) -> Vec<(String, Vec<u8>)> {
+        let (visible_start_offset, mut remote) = (remote.first_visible_offset(), remote.manifest);
         let (end, last_timestamp) = (remote.end(), remote.last_timestamp);
         let (incarnation, mark) = (remote.incarnation, empty_segment_mark(end, last_timestamp));
         let lowered = |entry: OffsetEntry| {
@@ -57,7 +63,7 @@ impl Snapshot {
         let snapshot = Snapshot {
             manifest,
             log_start: remote.start,
-            visible_start_offset: 0,
+            visible_start_offset,
             batches_only_in_journal: Vec::new(),
             consumer_offsets: std::mem::take(&mut remote.offsets)
                 .into_iter()
@@ -174,10 +180,13 @@ impl Snapshot {
     /// Names and contents of the copy's files other than segments and indexes. Only the consumer
     /// groups in `groups` keep their offsets.
     pub fn metadata_files(&self, groups: &[u32]) -> Vec<(String, Vec<u8>)> {
+        let mark = self.end_including_journaled();
+        // The copy assigns the offsets from its end on to new messages.
+        let visible_start = self.visible_start_offset.min(mark.next_offset);
         let slots = [1, 2].map(|sequence| {
-            let local =
-                Manifest { sequence, mark: self.end_including_journaled(), ..self.manifest };
-            TieredManifest { local, log_start: self.log_start }.encode()
+            let local = Manifest { sequence, mark, ..self.manifest };
+            let tiered = TieredManifest { local, log_start: self.log_start };
+            PartitionManifest::new(tiered, visible_start).encode()
         });
         let mut files = vec![(MANIFEST_FILE.to_owned(), slots.concat())];
         let remote = self.bucket_manifest.iter().filter(|remote| !remote.segments.is_empty());

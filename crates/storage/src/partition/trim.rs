@@ -1,5 +1,5 @@
-//! Prefix truncation: deletes the sealed segments that are entirely below an offset. Other systems
-//! call this "delete records" or "delete segments".
+//! Prefix truncation: deletes the sealed segments that are entirely below an offset. `visible_start`
+//! builds on it to delete messages exactly.
 //!
 //! | Step | State after a crash |
 //! | --- | --- |
@@ -29,7 +29,7 @@ use crate::dir::manifest::ManifestBounds;
 use crate::error::{AppendError, TrimError};
 use crate::notice::Notice;
 use crate::signal::Promise;
-use crate::tier::deletion_permit::{DeletionDenial, DeletionReason};
+use crate::tier::deletion_permit::{DeletionDenial, DeletionPermit, DeletionReason};
 
 /// The result of deleting a log's oldest segments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,13 +55,16 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// [`TrimError::Remove`] the start has advanced, and the next recovery removes the remaining
     /// files.
     pub fn trim(&self, up_to: u64) -> impl Future<Output = Result<Trimmed, TrimError>> + use<P, A> {
+        self.begin_trim(up_to, self.requested_trim_reason())
+    }
+
+    pub(super) fn requested_trim_reason(&self) -> DeletionReason {
         // A replica's start is decided by its cluster, so the trim is allowed whatever the state of
         // the replica's bucket.
-        let reason = match self.inner.shared.has_replicas() {
+        match self.inner.shared.has_replicas() {
             true => DeletionReason::TrimAlreadyCommitted,
             false => DeletionReason::TrimRequested { keeps_unconsumed: false },
-        };
-        self.begin_trim(up_to, reason)
+        }
     }
 
     /// Starts a trim, which deletes only if it gets a permit for `reason`.
@@ -103,20 +106,7 @@ async fn trim<P: Platform, A: Answer>(
         inner.flush_offset_changes().await;
     }
     let mut manifest_lock = inner.files.checkpoints.lock_manifest().await;
-    let permit = match inner.files.deletion_permit(reason) {
-        Ok(permit) => Some(permit),
-        Err(DeletionDenial::Postponed) => None,
-        Err(DeletionDenial::LocalDataMayBeOutdated) if inner.files.is_maintenance_allowed() => {
-            return Err(TrimError::NotCurrent);
-        }
-        Err(DeletionDenial::LocalDataMayBeOutdated) => return Err(TrimError::Closed),
-        Err(DeletionDenial::PartitionUnusable(why)) => {
-            return Err(match inner.refusal_error(why) {
-                AppendError::Poisoned(fault) => TrimError::Poisoned(fault),
-                _ => TrimError::Manifest(IoError::other(IoOp::Open, &inner.view.location.dir, why)),
-            });
-        }
-    };
+    let permit = permit_unless_postponed(inner, reason)?;
     // A close waits for a trim that holds the manifest lock.
     let manifest = &mut manifest_lock.as_mut().ok_or(TrimError::Closed)?.manifest;
     // A consumer may have stored a lower offset while this task waited for the manifest lock.
@@ -155,6 +145,25 @@ async fn trim<P: Platform, A: Answer>(
     let removed = inner.files.remove_segment_files(&dropped, &permit).await;
     removed.map_err(|error| TrimError::Remove { start: first, error })?;
     Ok(Trimmed { start: first, segments })
+}
+
+/// Requests the permit for a trim. Returns `None` if the trim is postponed.
+pub(super) fn permit_unless_postponed<P: Platform, A: Answer>(
+    inner: &Inner<P, A>,
+    reason: DeletionReason,
+) -> Result<Option<DeletionPermit>, TrimError> {
+    match inner.files.deletion_permit(reason) {
+        Ok(permit) => Ok(Some(permit)),
+        Err(DeletionDenial::Postponed) => Ok(None),
+        Err(DeletionDenial::LocalDataMayBeOutdated) if inner.files.is_maintenance_allowed() => {
+            Err(TrimError::NotCurrent)
+        }
+        Err(DeletionDenial::LocalDataMayBeOutdated) => Err(TrimError::Closed),
+        Err(DeletionDenial::PartitionUnusable(why)) => Err(match inner.refusal_error(why) {
+            AppendError::Poisoned(fault) => TrimError::Poisoned(fault),
+            _ => TrimError::Manifest(IoError::other(IoOp::Open, &inner.view.location.dir, why)),
+        }),
+    }
 }
 
 /// Returns the log's start after deleting the segments entirely below `up_to`, or `None` if there

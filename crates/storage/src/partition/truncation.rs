@@ -159,10 +159,8 @@ impl<P: Platform> LogFiles<P> {
         let holding = |offset| self.segments.borrow().segment_containing(offset);
         let (segment, begins_segment) = (holding(offset - 1), holding(offset) == Some(offset));
         let hint = match segment {
-            Some(sealed) if sealed < self.segments.borrow().active_base_offset() => {
-                self.load_index(sealed).await.entry_at_or_below_offset(offset - 1)
-            }
-            _ => self.active_index.borrow().entry_at_or_below_offset(offset - 1),
+            Some(segment) => self.index_entry_at_or_below(segment, offset - 1).await,
+            None => None,
         };
         Ok(match self.find_batch_boundary_at_offset(offset, hint).await? {
             // `offset` begins a segment, so the previous segment stays sealed.

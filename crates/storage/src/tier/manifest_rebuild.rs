@@ -6,8 +6,8 @@ use std::ops::Range;
 
 use corelog_format::checksum::xxh3;
 use corelog_format::tier::{
-    ObjectError, RemoteManifest, RemoteSegment, Summary, Walk, is_kept_manifest_key, manifest_key,
-    parse_restore_key,
+    ObjectError, PublishedManifest, RemoteManifest, RemoteSegment, Summary, Walk,
+    is_kept_manifest_key, manifest_key, parse_restore_key,
 };
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader, FileKind, IndexEntry, parse_gap_file_name};
 use corelog_io::store::{ObjectStore, Version, found};
@@ -22,7 +22,7 @@ const OFFSET_MAX: u64 = u64::MAX / 2;
 /// The result of fetching a partition's manifest from the bucket.
 pub(crate) struct FetchedManifest {
     /// The manifest, which is empty if `is_missing_or_damaged` is set.
-    pub(crate) manifest: RemoteManifest,
+    pub(crate) manifest: PublishedManifest,
     /// The manifest object's version, or `None` if the object does not exist.
     pub(crate) version: Option<Version>,
     /// The object is missing or damaged.
@@ -38,7 +38,7 @@ pub(crate) async fn fetch_manifest(
     for _ in 0..2 {
         let bytes;
         (bytes, version) = found(store.get(&key).await)?.unzip();
-        match bytes.map(|bytes| RemoteManifest::decode(&bytes, incarnation)) {
+        match bytes.map(|bytes| PublishedManifest::decode(&bytes, incarnation)) {
             Some(Ok(manifest)) => {
                 return Ok(FetchedManifest { manifest, version, is_missing_or_damaged: false });
             }
@@ -47,7 +47,8 @@ pub(crate) async fn fetch_manifest(
             None => break,
         }
     }
-    let manifest = RemoteManifest { incarnation, ..RemoteManifest::default() };
+    let manifest =
+        PublishedManifest::new(RemoteManifest { incarnation, ..RemoteManifest::default() }, 0);
     Ok(FetchedManifest { manifest, version, is_missing_or_damaged: true })
 }
 
@@ -289,7 +290,7 @@ impl FetchedManifest {
         &mut self,
         store: &dyn ObjectStore,
     ) -> Result<(), TierError> {
-        let manifest = &mut self.manifest;
+        let manifest = &mut self.manifest.manifest;
         if !manifest.is_ended {
             let listing = ObjectListing::load(store, manifest.incarnation).await?;
             listing.replace_damaged_log_objects(store, manifest).await?;

@@ -33,7 +33,7 @@ pub use deletion_permit::Restrictions;
 pub use manifest_rebuild::recorded_gaps;
 pub use owner::{Bucket, Ownership};
 pub(crate) use owner::{BucketRole, CONCURRENT_DELETES};
-pub use takeover::{claim_partition, probe_store, take_over};
+pub use takeover::{claim_partition, claim_published_manifest, probe_store, take_over};
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -1,7 +1,9 @@
 //! Takes over a bucket during a restore, by giving the catalog and every manifest a new generation.
 
 use bytes::Bytes;
-use corelog_format::tier::{CATALOG_KEY, RemoteCatalog, RemoteManifest, manifest_key, restore_key};
+use corelog_format::tier::{
+    CATALOG_KEY, PublishedManifest, RemoteCatalog, RemoteManifest, manifest_key, restore_key,
+};
 use corelog_io::store::{ObjectStore, StoreErrorKind};
 
 use super::TierError;
@@ -54,6 +56,18 @@ pub async fn claim_partition(
     incarnation: u64,
     generation: u64,
 ) -> Result<RemoteManifest, TierError> {
+    claim_published_manifest(store, incarnation, generation).await.map(|claimed| claimed.manifest)
+}
+
+/// Like [`claim_partition`], but the result includes the visible start.
+///
+/// # Errors
+/// The errors of `claim_partition`.
+pub async fn claim_published_manifest(
+    store: &dyn ObjectStore,
+    incarnation: u64,
+    generation: u64,
+) -> Result<PublishedManifest, TierError> {
     let key = manifest_key(incarnation);
     let mut attempt = 0;
     loop {

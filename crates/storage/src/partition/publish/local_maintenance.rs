@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use corelog_format::tier::MANIFEST_COPY_FILE;
+use corelog_format::tier::{MANIFEST_COPY_FILE, PublishedManifest};
 use corelog_io::{Clock, IoError, Platform};
 
 use super::Tiering;
@@ -74,7 +74,7 @@ impl<P: Platform> Tiering<P> {
             // consumer offsets file should exist but is missing.
             copy.offsets = self.log.partition().consumer_offset_entries().unwrap_or(copy.offsets);
             copy.offsets.truncate(1);
-            let bytes = copy.encode();
+            let bytes = PublishedManifest::new(copy, self.log.visible_start_for_bucket()).encode();
             self.log.dir.write_atomically(MANIFEST_COPY_FILE, FileContent::Bytes(&bytes)).await?;
             self.update_state_and_conditions(|state| {
                 state.manifest_copy_store_requests.completed = requests.requested

@@ -81,12 +81,17 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         remote.mark_reconciled(self.owner_generation.is_some());
         self.set_published(merged, stored.last_timestamp);
+        // A trim in the bucket applies to this log only if this node owns the bucket.
+        if self.owner_generation.is_some() && log.raise_visible_start(stored.visible_start) {
+            self.tiering.update_state_and_conditions(|state| {
+                state.manifest_copy_store_requests.requested += 1
+            });
+        }
         if self.tiering.state().lacks_consumer_offsets {
             log.partition().restore_consumer_offsets(&stored.offsets);
             self.tiering.update_state_and_conditions(|state| state.lacks_consumer_offsets = false);
         }
         drop(manifest_lock);
-        // A trim in the bucket applies to this log only if this node owns the bucket.
         if stored.start > start && self.owner_generation.is_some() {
             // The bucket records a trim that the local manifest lacks, as after damage to the slot
             // that recorded it. Repeat that trim.
@@ -100,6 +105,7 @@ impl<P: Platform> UploadRound<'_, P> {
             version,
             sequence: stored.sequence,
             start_offset: stored.start,
+            visible_start_offset: stored.first_visible_offset(),
             consumer_offsets_checksum: consumer_offsets_checksum_of(&stored.offsets),
             needs_rewrite: is_outdated,
             segments_kept_until_ownership_confirmed: inherited,
@@ -107,7 +113,7 @@ impl<P: Platform> UploadRound<'_, P> {
         });
         remote.manifest.borrow_mut().offsets =
             if log.partition().consumer_offset_entries().is_none() {
-                stored.offsets
+                stored.manifest.offsets
             } else {
                 Vec::new()
             };

@@ -15,7 +15,9 @@ use std::rc::Rc;
 
 use corelog_format::OffsetEntry;
 use corelog_format::checksum::xxh3;
-use corelog_format::tier::{Garbage, RemoteManifest, RemoteSegment, manifest_key};
+use corelog_format::tier::{
+    Garbage, PublishedManifest, RemoteManifest, RemoteSegment, manifest_key,
+};
 use corelog_io::store::{StoreErrorKind, Version};
 use corelog_io::task::join_all;
 use corelog_io::{IoError, IoOp, Open, Platform};
@@ -65,6 +67,7 @@ pub(super) struct BucketManifestState {
     pub(super) version: Option<Version>,
     pub(super) sequence: u64,
     pub(super) start_offset: u64,
+    pub(super) visible_start_offset: u64,
     pub(super) consumer_offsets_checksum: u64,
     pub(super) written_at_us: u64,
     /// Whether the manifest must be rewritten, because it lacks segments or lists unwanted ones.
@@ -129,7 +132,11 @@ impl<P: Platform> Tiering<P> {
         stored.needs_rewrite
             || match stored.segments_kept_until_ownership_confirmed {
                 Some(_) => !self.tier.ownership.is_provisional(),
-                None => stored.start_offset < self.remote.manifest.borrow().start,
+                None => {
+                    let known = self.remote.manifest.borrow();
+                    let visible_start = self.log.visible_start_for_bucket().min(known.end());
+                    stored.start_offset < known.start || stored.visible_start_offset < visible_start
+                }
             }
             || (has_elapsed(
                 self.tier.config.offsets_every,
@@ -392,6 +399,10 @@ impl<P: Platform> UploadRound<'_, P> {
             stored.segments_kept_until_ownership_confirmed.is_some() && !is_provisional;
         self.state.is_garbage_scan_current &=
             !has_dropped && !is_confirmed && !self.state.has_objects_not_in_manifest;
+        // An unconfirmed owner publishes no deletion.
+        let visible_start = if is_provisional { 0 } else { log.visible_start_for_bucket() };
+        let manifest =
+            PublishedManifest::new(manifest, visible_start.max(stored.visible_start_offset));
         let key = manifest_key(manifest.incarnation);
         let write = tier.store.put_if(&key, manifest.encode().into(), stored.version.as_ref());
         let version = match write.await {
@@ -407,6 +418,7 @@ impl<P: Platform> UploadRound<'_, P> {
             version: Some(version),
             sequence: manifest.sequence,
             start_offset: manifest.start,
+            visible_start_offset: manifest.first_visible_offset(),
             consumer_offsets_checksum: consumer_offsets_checksum_of(&manifest.offsets),
             written_at_us: tier.now_us(),
             needs_rewrite: false,
@@ -416,11 +428,13 @@ impl<P: Platform> UploadRound<'_, P> {
         });
         let has_first_offsets = !manifest.offsets.is_empty()
             && stored.consumer_offsets_checksum == consumer_offsets_checksum_of(&[]);
+        let has_hidden = manifest.first_visible_offset() > stored.visible_start_offset;
         self.tiering.update_state_and_conditions(|state| {
             state.manifest_copy_store_requests.requested +=
-                u64::from(has_dropped || has_first_offsets)
+                u64::from(has_dropped || has_hidden || has_first_offsets)
         });
-        self.set_published(manifest.segments, manifest.last_timestamp);
+        let RemoteManifest { segments, last_timestamp, .. } = manifest.manifest;
+        self.set_published(segments, last_timestamp);
         Ok(())
     }
 }

@@ -412,6 +412,7 @@ impl TailPlanner<'_> {
             .min(segments[0]);
         let adopted = ManifestBounds {
             start_offset: start,
+            visible_start_offset: 0,
             local_start_offset: segments[0],
             foreign_timestamps_end_offset: mark.next_offset,
             durable_mark: mark,

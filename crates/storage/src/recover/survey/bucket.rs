@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use corelog_format::tier::RemoteManifest;
+use corelog_format::tier::PublishedManifest;
 use corelog_io::{Clock, IoError, IoOp, Platform};
 
 use crate::config::Place;
@@ -20,7 +20,7 @@ const MANIFEST_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) async fn fetch_published_manifest<P: Platform>(
     shared: &Shared<P>,
     location: &Place,
-) -> Result<Option<RemoteManifest>, IoError> {
+) -> Result<Option<PublishedManifest>, IoError> {
     let Some(tier) = shared.tier().filter(|_| !shared.has_replicas()) else { return Ok(None) };
     let failed = |why| IoError::new(IoOp::Fetch, tier.store.location(), why);
     let failed_store = |error: TierError| failed(io::Error::other(error.to_string()));

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::ops::Range;
 
-use corelog_format::tier::{Fork, MANIFEST_COPY_FILE, RemoteManifest};
+use corelog_format::tier::{Fork, MANIFEST_COPY_FILE, PublishedManifest};
 use corelog_format::{
     FileKind, JournalTear, Mark, QUARANTINE_DIR, SegmentNote, gap_file_name, index_file_name,
     parse_file_name, parse_gap_file_name, parse_generation_file_name, segment_file_name,
@@ -50,7 +50,7 @@ pub(crate) struct PartitionDirMetadata {
     /// has put the file back.
     pub(crate) evicted_segments_with_local_file: BTreeSet<u64>,
     /// The local copy of the bucket's manifest, if it is valid.
-    pub(crate) bucket_manifest_copy: Option<Box<RemoteManifest>>,
+    pub(crate) bucket_manifest_copy: Option<Box<PublishedManifest>>,
 }
 
 #[derive(Default)]
@@ -74,7 +74,7 @@ pub(super) struct DirSurvey {
     pub(super) has_bucket_manifest_copy: bool,
     /// The bucket's manifest, fetched only if [`DirSurvey::needs_log_end_from_bucket`].
     /// `Some(None)` if the bucket holds nothing.
-    pub(super) fetched_bucket_manifest: Option<Option<RemoteManifest>>,
+    pub(super) fetched_bucket_manifest: Option<Option<PublishedManifest>>,
     /// The last segment, if it is empty and the mark's segment is before the end of the published
     /// segments.
     pub(super) empty_last_segment: Option<u64>,

@@ -1,0 +1,221 @@
+//! The visible start: the offset below which messages are deleted, although a segment may still hold
+//! them. Other systems call raising it "delete records".
+//!
+//! | Step | State after a crash |
+//! | --- | --- |
+//! | The messages below the offset become durable | The log is unchanged |
+//! | The offset is stored in the manifest, in place, so that a full disk does not prevent it | The messages are hidden |
+//! | Polls begin at the offset | The same |
+//! | The segments wholly below it are trimmed | The next startup trims the rest |
+//! | The active segment is rolled and trimmed, if no message is left in it | The next deletion rolls it |
+//!
+//! A stored start never exceeds the end of the log, so it cannot hide a later message. If recovery
+//! finds a shorter log, it lowers the start before the partition accepts an append.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use corelog_io::{Clock, IoError, Platform};
+
+use super::files::LogFiles;
+use super::trim::{permit_unless_postponed, start_offset_after_trim};
+use super::{Inner, Partition, Trimmed};
+use crate::batch::{Ack, Answer};
+use crate::condition::Operation;
+use crate::dir::manifest::ManifestBounds;
+use crate::error::{AppendError, TrimError};
+use crate::signal::Promise;
+use crate::tier::deletion_permit::DeletionReason;
+use crate::watermarks::Watermarks;
+
+/// How often the deletion of hidden segments is attempted while a backup is copying them.
+const RETRY_INTERVAL_DURING_BACKUP: Duration = Duration::from_millis(250);
+
+impl<P: Platform, A: Answer> Partition<P, A> {
+    /// Deletes exactly the messages below `offset`, whether or not consumers have read them. When the
+    /// future completes, no later poll returns one of them, also after a power loss. Segments that
+    /// hold no other message are removed before that, or after a running backup.
+    ///
+    /// The deletion follows the appends that were made before this call. Dropping the future does not
+    /// cancel it.
+    ///
+    /// # Errors
+    /// [`TrimError::BeyondEnd`], and the errors of [`Partition::trim`] except `BackupRunning`. After
+    /// [`TrimError::Remove`] the messages are deleted.
+    pub fn delete_before(
+        &self,
+        offset: u64,
+    ) -> impl Future<Output = Result<Trimmed, TrimError>> + use<P, A> {
+        let flushed = (offset > self.watermarks().durable()).then(|| self.flush(Ack::Durable));
+        let ((promise, done), partition) = (Promise::new(), self.clone());
+        let running = self.inner.running_trims.begin_task();
+        self.inner.spawn(async move {
+            let flushed = match flushed {
+                Some(flushed) => flushed.await,
+                None => Ok(()),
+            };
+            promise.resolve(match flushed {
+                Ok(()) => partition.store_start_and_free_space(offset).await,
+                Err(AppendError::Poisoned(fault)) => Err(TrimError::Poisoned(fault)),
+                Err(error) => Err(error
+                    .io_error()
+                    .map_or(TrimError::Closed, |error| TrimError::Manifest(error.duplicate()))),
+            });
+            drop(running);
+        });
+        async move { done.await.unwrap_or(Err(TrimError::Closed)) }
+    }
+
+    async fn store_start_and_free_space(&self, offset: u64) -> Result<Trimmed, TrimError> {
+        let inner = &self.inner;
+        let dropped_segments = || inner.view.counters.partition_snapshot().dropped_segments;
+        let dropped_before = dropped_segments();
+        self.store_visible_start(offset).await?;
+        inner.tiering.iter().for_each(|tiering| tiering.schedule_due_jobs());
+        // The sealed segments go first, because a roll needs space.
+        self.delete_hidden_segments().await?;
+        if self.roll_if_all_hidden().await {
+            self.delete_hidden_segments().await?;
+        }
+        inner.measure_hidden_prefix().await;
+        let segments = (dropped_segments() - dropped_before) as usize;
+        Ok(Trimmed { start: self.visible_watermarks().start(), segments })
+    }
+
+    async fn store_visible_start(&self, offset: u64) -> Result<(), TrimError> {
+        let (inner, reason) = (&self.inner, self.requested_trim_reason());
+        if let DeletionReason::TrimRequested { .. } = reason {
+            inner.view.status.wait_until_allowed_or_refused(Operation::Trim).await;
+        }
+        let mut manifest_lock = inner.files.checkpoints.lock_manifest().await;
+        let _permit = permit_unless_postponed(inner, reason)?.ok_or(TrimError::NotCurrent)?;
+        let manifest = &mut manifest_lock.as_mut().ok_or(TrimError::Closed)?.manifest;
+        let bounds = manifest.bounds();
+        if offset <= bounds.start_offset.max(bounds.visible_start_offset) {
+            return Ok(());
+        }
+        let end = self.watermarks().durable().min(inner.view.visible_end_limit.get());
+        if offset > end {
+            return Err(TrimError::BeyondEnd { offset, end });
+        }
+        let bounds = ManifestBounds { visible_start_offset: offset, ..bounds };
+        inner.files.dir.commit_manifest(manifest, bounds).await.map_err(TrimError::Manifest)?;
+        inner.files.raise_visible_start(offset);
+        Ok(())
+    }
+
+    /// Deletes the segments below the visible start, which is stored. If that is not possible now, it
+    /// is left to a background task.
+    async fn delete_hidden_segments(&self) -> Result<(), TrimError> {
+        match self.trim(self.inner.view.visible_start.get()).await {
+            Ok(_) => {}
+            Err(TrimError::Remove { error, .. }) => {
+                return Err(TrimError::Remove { start: self.visible_watermarks().start(), error });
+            }
+            Err(_) => self.delete_hidden_segments_in_background(),
+        }
+        Ok(())
+    }
+
+    /// Seals the active segment if the log has no visible message. Returns whether it tried.
+    async fn roll_if_all_hidden(&self) -> bool {
+        let inner = &self.inner;
+        let is_empty = || inner.view.visible_start.get() >= self.watermarks().appended();
+        if is_empty() && inner.appender.borrow().undrained_bytes() > 0 {
+            inner.spawn_drain();
+            inner.wait_briefly_while(|| inner.journal_link().is_draining()).await;
+        }
+        // A request to roll is ignored while the previous roll is in flight.
+        inner.wait_briefly_while(|| is_empty() && inner.appender.borrow().is_rolling()).await;
+        let is_due = is_empty();
+        if is_due {
+            inner.roll_early().await;
+        }
+        is_due
+    }
+
+    /// Hides the messages below `start` from polls, and deletes the segments wholly below it in the
+    /// background, after any backup. A value below an earlier one has no effect. Unlike
+    /// [`Partition::delete_before`], this does not store `start`, which may be beyond the end.
+    pub fn set_start(&self, start: u64) {
+        let previous = self.inner.view.visible_start.get();
+        self.inner.files.raise_visible_start(start);
+        // Report a consumer that loses unread messages only if retention ignores consumers.
+        // Otherwise the cluster never deletes unread messages, and a consumer seems to be behind
+        // `start` only because its latest offset has not reached this replica yet.
+        if self.inner.policy.get().ignore_consumers {
+            self.report_unread_messages_deleted(previous.max(self.watermarks().start())..start);
+        }
+        self.spawn_deletion_of_hidden_segments(self.requested_trim_reason());
+    }
+
+    /// Deletes the segments that a backup, a crash or a late roll has left below the visible start.
+    /// No caller has requested that now, so it follows the rules of retention.
+    pub(super) fn delete_hidden_segments_in_background(&self) {
+        self.spawn_deletion_of_hidden_segments(DeletionReason::Retention {
+            keeps_unconsumed: false,
+        });
+    }
+
+    fn spawn_deletion_of_hidden_segments(&self, reason: DeletionReason) {
+        let start = self.inner.view.visible_start.get();
+        if start_offset_after_trim(&self.inner, start).is_none() {
+            return;
+        }
+        let partition = self.clone();
+        self.inner.spawn(async move {
+            let inner = &partition.inner;
+            if let DeletionReason::Retention { .. } = reason {
+                inner.view.status.wait_until_allowed_or_refused(Operation::Retain).await;
+            }
+            // Only a trim that a running backup blocks is retried here. After any other failure,
+            // the next roll, deletion or startup retries.
+            while inner.files.is_maintenance_allowed()
+                && inner.view.visible_start.get() == start
+                && matches!(
+                    partition.begin_trim(start, reason).await,
+                    Err(TrimError::BackupRunning)
+                )
+            {
+                inner.shared.platform().clock().sleep(RETRY_INTERVAL_DURING_BACKUP).await;
+            }
+        });
+    }
+
+    /// Returns the watermarks as consumers see them: their start is the first message that is not
+    /// deleted.
+    pub fn visible_watermarks(&self) -> Watermarks {
+        let mut marks = self.watermarks();
+        marks.set_start(self.inner.view.visible_start.get().clamp(marks.start(), marks.durable()));
+        marks
+    }
+}
+
+impl<P: Platform, A: Answer> Inner<P, A> {
+    /// Lowers the visible start to `end`, the end of the recovered log. That must be durable before
+    /// any append, or the old start would hide new messages after the next restart.
+    pub(super) async fn limit_visible_start(self: &Rc<Self>, end: u64) -> Result<(), IoError> {
+        if self.view.visible_start.get() <= end {
+            return Ok(());
+        }
+        self.view.visible_start.set(end);
+        let manifest_lock = self.files.checkpoints.lock_manifest().await;
+        let is_writable = self.appender.borrow().fault().is_none();
+        let Some(mut lock) = manifest_lock.filter(|_| is_writable) else { return Ok(()) };
+        let bounds = ManifestBounds { visible_start_offset: end, ..lock.manifest.bounds() };
+        self.files.dir.commit_manifest(&mut lock.manifest, bounds).await
+    }
+}
+
+impl<P: Platform> LogFiles<P> {
+    /// Hides the messages below `start`. Returns whether that changed the visible start.
+    pub(super) fn raise_visible_start(&self, start: u64) -> bool {
+        self.visible_start.replace(start.max(self.visible_start.get())) < start
+    }
+
+    /// The visible start to record in the bucket's manifest. A cluster keeps it in its own log instead,
+    /// so that nodes of an earlier release can still read the manifest.
+    pub(super) fn visible_start_for_bucket(&self) -> u64 {
+        if self.shared.has_replicas() { 0 } else { self.visible_start.get() }
+    }
+}
