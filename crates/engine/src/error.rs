@@ -2,7 +2,8 @@
 //!
 //! | call | error |
 //! | --- | --- |
-//! | `EngineBuilder::open` | [`OpenError`] |
+//! | the methods of handles | [`Error`](crate::Error), which holds a [`TopicError`] or an error of the call below |
+//! | `Engine::open`, `EngineBuilder::open` | [`OpenError`] |
 //! | changes of the catalog | [`ChangeError`] |
 //! | `append`, `append_if`, `send`, `flush` | [`AppendError`] |
 //! | `poll`, `watermarks` | [`PollError`] |
@@ -12,7 +13,7 @@
 //! | `poll_as` | [`GroupPollError`] |
 //! | `store_offset_as`, `delete_offset_as` | [`GroupOffsetError`] |
 //! | `reopen_partition` | [`ReopenError`] |
-//! | `stats`, `figures`, `known_figures`, `trim_to`, and truncating or resetting a log | [`ControlError`] |
+//! | `stats`, `figures`, `known_figures`, `trim_to`, `delete_before`, and truncating or resetting a log | [`ControlError`] |
 //! | `backup` | [`BackupError`] |
 //! | `tier::restore`, `tier::restore_read_only` | [`RestoreError`] |
 //! | `tier::take_over` | [`TakeOverError`] |
@@ -23,7 +24,7 @@
 
 pub(crate) mod catch_all;
 
-pub use crate::api::error::{CloseError, ReopenError};
+pub use crate::api::error::{CloseError, ReopenError, TopicError};
 pub use crate::api::hand_over::report::HandOverError;
 pub use crate::api::losses::AcceptError;
 pub use crate::api::tail::TailError;
@@ -38,7 +39,7 @@ pub use crate::lifecycle::tier::restore::RestoreError;
 pub use crate::lifecycle::tier::take_over::report::TakeOverError;
 pub use crate::limits::InvalidLimit;
 pub use crate::topic::OptionError;
-pub use corelog_format::{BuildError, FormatError, FormatErrorKind};
+pub use corelog_format::{BuildError, FormatError, FormatErrorKind, RefusedKey};
 pub use corelog_io::{IoError, IoOp};
 pub use corelog_runtime::{DirectIoError, StartError, UringError, UringFacts};
 pub use corelog_shard::{

@@ -132,6 +132,9 @@
 //! [`TopicConfig`] with `..Default::default()`.
 #![forbid(unsafe_code)]
 
+// First, because the documentation lists the methods of `Engine` in the order of these modules.
+mod handles;
+
 mod api;
 pub mod backup;
 pub mod calls;
@@ -167,12 +170,14 @@ pub use corelog_shard::Watchdog;
 #[doc(hidden)]
 pub use data_dir::{durable, quarantine::Quarantine, replace_file, volumes};
 pub use error::catch_all::{Error, Result};
+pub use handles::{Consumer, Pending, Reader, ReaderStream, Topic};
 pub use limits::Limits;
 pub use topic::{TopicConfig, TopicUpdate};
 
 pub use bytes::Bytes;
-pub use corelog_format::{BatchBuilder, HeaderValue, Message};
+pub use corelog_format::{AsMessage, BatchBuilder, HeaderValue, Message};
 pub use corelog_shard::{PartitionId, Record, Records};
 pub use corelog_storage::{Ack, Appended, Position};
 
+#[doc(no_inline)]
 pub use corelog_format as format;

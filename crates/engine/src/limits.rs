@@ -66,12 +66,14 @@ pub struct Limits {
     /// Bytes of unacknowledged appends from all clients. Further ones fail with `Busy`, but a
     /// larger batch is accepted if no other is in flight. Default 256 MiB.
     pub append_bytes_in_flight: usize,
-    /// Pending polls from all clients. Further ones fail with `Busy`. Default 8,192.
+    /// Pending polls from all clients. Further ones fail with `Busy`. Long polls, which include those
+    /// of tails and readers, are counted separately, against the same number. The default, 8,192,
+    /// allows 32,768 long polls.
     pub polls_in_flight: usize,
     /// The most bytes that a poll returns, unless its first batch is larger. Default 8 MiB.
     pub poll_bytes: usize,
-    /// Pending requests of one client and its clones, **across all shards**. Further ones fail with
-    /// `Busy`. The default, 4,096, is multiplied by the number of shards.
+    /// Pending requests of one client and its clones, **across all shards**, except long polls. Further
+    /// ones fail with `Busy`. The default, 4,096, is multiplied by the number of shards.
     pub client_requests_in_flight: usize,
     /// Bytes of one client's unacknowledged appends, **across all shards**. Further ones fail with
     /// `Busy`, but a larger batch is accepted if no other is in flight. The default, 128 MiB, is

@@ -44,6 +44,7 @@ pub(crate) const LAYERED_CRATES: &[(&str, &[&str])] = &[
             "calls",
             "consumers",
             "error",
+            "handles",
             "repair",
             "replication",
             "stats",

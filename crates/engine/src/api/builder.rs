@@ -487,6 +487,8 @@ impl EngineBuilder {
             panics,
             retention_coordinator: coordinator,
             is_backup_running: Arc::default(),
+            changes_in_flight: Arc::default(),
+            is_state_machine: self.partition_open_settings.is_replicated_state_machine,
             scrub_status: None.into(),
             direct_io: facts.direct,
             runtime: self.runtime,

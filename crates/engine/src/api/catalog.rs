@@ -7,6 +7,7 @@ use corelog_format::{FormatError, Identifier, Name, OptionsBlock, Partitioning};
 use corelog_shard::PartitionId;
 
 use crate::api::catalog_replication::{Proposal, ProposalHandler};
+use crate::api::changes_in_flight::ChangeTarget;
 use crate::api::engine_control::EngineControl;
 use crate::api::pending_change::Change;
 use crate::api::router::Router;
@@ -100,7 +101,8 @@ impl Catalog {
     /// `NameTaken` if another stream has the name.
     pub fn rename_stream(&self, stream: impl Into<Ident>, name: &str) -> Change<()> {
         let (stream, name) = (stream.into(), name.to_owned());
-        self.submit_change(move |model| {
+        let target = ChangeTarget::Stream(stream.clone());
+        self.submit_change_of(target, move |model| {
             model.plan_rename_stream(stream.to_wire_identifier()?, &name)
         })
     }
@@ -111,7 +113,10 @@ impl Catalog {
     /// `BackupRunning` during a backup.
     pub fn delete_stream(&self, stream: impl Into<Ident>) -> Change<()> {
         let stream = stream.into();
-        self.submit_change(move |model| model.plan_delete_stream(stream.to_wire_identifier()?))
+        let target = ChangeTarget::Stream(stream.clone());
+        self.submit_change_of(target, move |model| {
+            model.plan_delete_stream(stream.to_wire_identifier()?)
+        })
     }
 
     /// Purges every topic of a stream, like [`Catalog::purge_topic`].
@@ -120,7 +125,10 @@ impl Catalog {
     /// `BackupRunning` during a backup.
     pub fn purge_stream(&self, stream: impl Into<Ident>) -> Change<()> {
         let stream = stream.into();
-        self.submit_change(move |model| model.plan_purge_stream(stream.to_wire_identifier()?))
+        let target = ChangeTarget::Stream(stream.clone());
+        self.submit_change_of(target, move |model| {
+            model.plan_purge_stream(stream.to_wire_identifier()?)
+        })
     }
 
     /// Creates a topic with its partitions. Returns the ids of the stream and the topic.
@@ -142,7 +150,8 @@ impl Catalog {
     }
 
     /// Returns the partitions of a topic in order, after creating the topic and its stream if they do not
-    /// exist. It is one atomic change, so any number of threads may call it at every start.
+    /// exist. It is one atomic change, so any number of threads may call it at every start. For an existing
+    /// topic it is a lookup, which is queued only after a change of that same topic.
     ///
     /// An existing topic is not modified. It keeps its number of partitions, its retention and its
     /// `compression_algorithm`, which can be changed later and so may differ from `options`.
@@ -156,9 +165,33 @@ impl Catalog {
         topic: &str,
         options: impl Into<TopicOptions>,
     ) -> Change<Vec<PartitionId>> {
-        let (stream, topic, options) = (stream.to_owned(), topic.to_owned(), options.into());
-        let now_us = crate::catalog::now_us();
+        let (options, now_us) = (options.into(), crate::catalog::now_us());
+        let is_plain = self.precondition.is_none() && self.proposal_handler.is_none();
+        let look_up = |model: &CatalogModel, found| {
+            let is_settled = !self.control.changes_in_flight.may_alter(model, found);
+            is_settled.then(|| model.plan_ensure_topic(stream, topic, &options, now_us))
+        };
+        if is_plain && let Some(Some(found)) = self.with_served_topic(stream, topic, look_up) {
+            return Change::completed(found.map(|(ids, _)| ids));
+        }
+        let (stream, topic) = (stream.to_owned(), topic.to_owned());
         self.submit_change(move |model| model.plan_ensure_topic(&stream, &topic, &options, now_us))
+    }
+
+    /// Calls `read` if the engine is open, and the topic exists and has been opened. The topic
+    /// cannot change until `read` returns.
+    pub(crate) fn with_served_topic<T>(
+        &self,
+        stream: &str,
+        topic: &str,
+        read: impl FnOnce(&CatalogModel, Resolved) -> T,
+    ) -> Option<T> {
+        let [stream, topic] = [stream, topic].map(|it| Name::new(it).ok().map(Identifier::String));
+        let is_open = !self.control.catalog.jobs().is_closed();
+        let model = self.control.catalog.model();
+        let found = model.resolve_identity(stream?, Some(topic?))?;
+        let is_served = is_open && !self.control.changes_in_flight.are_opening(found);
+        is_served.then(|| read(&model, found))
     }
 
     /// Renames a topic or changes its settings, atomically. The settings are in effect on
@@ -183,7 +216,8 @@ impl Catalog {
         update: TopicUpdate,
     ) -> Change<(u32, u32)> {
         let (stream, topic) = (stream.into(), topic.into());
-        self.submit_change(move |model| {
+        let target = ChangeTarget::Topic(stream.clone(), topic.clone());
+        self.submit_change_of(target, move |model| {
             model.plan_alter_topic(
                 stream.to_wire_identifier()?,
                 topic.to_wire_identifier()?,
@@ -206,7 +240,8 @@ impl Catalog {
     ) -> Change<(u32, u32)> {
         let (stream, topic, name) = (stream.into(), topic.into(), name.to_owned());
         let patch = patch.bytes().to_vec();
-        self.submit_change(move |model| {
+        let target = ChangeTarget::Topic(stream.clone(), topic.clone());
+        self.submit_change_of(target, move |model| {
             let patch = OptionsBlock::decode(&patch).expect("copied from a valid block");
             model.plan_update_topic(
                 stream.to_wire_identifier()?,
@@ -223,7 +258,8 @@ impl Catalog {
     /// `BackupRunning` during a backup.
     pub fn delete_topic(&self, stream: impl Into<Ident>, topic: impl Into<Ident>) -> Change<()> {
         let (stream, topic) = (stream.into(), topic.into());
-        self.submit_change(move |model| {
+        let target = ChangeTarget::Topic(stream.clone(), topic.clone());
+        self.submit_change_of(target, move |model| {
             model.plan_delete_topic(stream.to_wire_identifier()?, topic.to_wire_identifier()?)
         })
     }
@@ -234,7 +270,8 @@ impl Catalog {
     /// `BackupRunning` during a backup.
     pub fn purge_topic(&self, stream: impl Into<Ident>, topic: impl Into<Ident>) -> Change<()> {
         let (stream, topic) = (stream.into(), topic.into());
-        self.submit_change(move |model| {
+        let target = ChangeTarget::Topic(stream.clone(), topic.clone());
+        self.submit_change_of(target, move |model| {
             model.plan_purge_topic(stream.to_wire_identifier()?, topic.to_wire_identifier()?)
         })
     }
@@ -254,7 +291,8 @@ impl Catalog {
     ) -> Change<(u32, u32)> {
         let (stream, topic) = (stream.into(), topic.into());
         let now_us = crate::catalog::now_us();
-        self.submit_change(move |model| {
+        let target = ChangeTarget::Topic(stream.clone(), topic.clone());
+        self.submit_change_of(target, move |model| {
             model.plan_add_partitions(
                 stream.to_wire_identifier()?,
                 topic.to_wire_identifier()?,
@@ -277,7 +315,8 @@ impl Catalog {
         count: u32,
     ) -> Change<(u32, u32)> {
         let (stream, topic) = (stream.into(), topic.into());
-        self.submit_change(move |model| {
+        let target = ChangeTarget::Topic(stream.clone(), topic.clone());
+        self.submit_change_of(target, move |model| {
             model.plan_remove_partitions(
                 stream.to_wire_identifier()?,
                 topic.to_wire_identifier()?,
@@ -415,8 +454,17 @@ impl Catalog {
         )
     }
 
+    /// Submits a change that leaves the existing topics as they are.
     fn submit_change<T: Send + 'static>(
         &self,
+        plan: impl FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send + 'static,
+    ) -> Change<T> {
+        self.submit_change_of(ChangeTarget::Nothing, plan)
+    }
+
+    fn submit_change_of<T: Send + 'static>(
+        &self,
+        target: ChangeTarget,
         plan: impl FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send + 'static,
     ) -> Change<T> {
         let condition = self.precondition.clone();
@@ -425,7 +473,7 @@ impl Catalog {
             plan(model)
         };
         let Some(proposer) = &self.proposal_handler else {
-            return Change::new(self.control.submit_catalog_change(plan));
+            return Change::new(self.control.submit_catalog_change(target, plan));
         };
         let (proposal, receiver) = Proposal::new(&self.control, plan);
         proposer(proposal);
@@ -450,7 +498,7 @@ impl IdentityPrecondition {
 }
 
 impl Ident {
-    fn to_wire_identifier(&self) -> Result<Identifier<'_>, FormatError> {
+    pub(super) fn to_wire_identifier(&self) -> Result<Identifier<'_>, FormatError> {
         match self {
             Ident::Id(id) => Ok(Identifier::Numeric(*id)),
             Ident::Name(name) => Name::new(name).map(Identifier::String),

@@ -23,7 +23,10 @@ use crate::api::stats::EngineStats;
 use crate::groups::Member;
 use crate::lifecycle::tier::worker::TierStatus;
 
-/// Appends to and polls any partition, and gives access to the [`Catalog`]. It is `Clone`, `Send`
+/// The lower layer of the API, for brokers and replication; most programs need only a
+/// [`Topic`](crate::Topic).
+///
+/// A client appends to and polls any partition, and gives access to the [`Catalog`]. It is `Clone`, `Send`
 /// and `Sync`; clones share one set of limits (`Limits::client_*`).
 ///
 /// A request is submitted when the method is called, not when its future is polled, so one thread's
@@ -39,8 +42,8 @@ use crate::lifecycle::tier::worker::TierStatus;
 /// also fails there, but its request is already submitted.
 #[derive(Clone)]
 pub struct Client {
-    pub(super) shard_client: corelog_shard::Client,
-    pub(super) control: Arc<EngineControl>,
+    pub(crate) shard_client: corelog_shard::Client,
+    pub(crate) control: Arc<EngineControl>,
     /// Cached here, so that a group member's calls do not update a shared reference count.
     groups: Groups,
 }
@@ -48,16 +51,6 @@ pub struct Client {
 impl Client {
     pub(crate) fn new(shard_client: corelog_shard::Client, control: Arc<EngineControl>) -> Client {
         Client { shard_client, groups: Groups::new(Arc::clone(&control)), control }
-    }
-
-    /// Returns the tiering status while the data directory [is new](TierStatus::is_new). Otherwise
-    /// returns `None`, which costs only one atomic load.
-    pub fn tier_status_if_new(&self) -> Option<TierStatus> {
-        self.control
-            .tiering
-            .as_ref()
-            .filter(|worker| worker.is_new_data_dir())
-            .map(|worker| worker.status())
     }
 
     /// Appends `batch`, exactly one batch from a `BatchBuilder`, to `partition`, and completes when
@@ -143,6 +136,29 @@ impl Client {
         self.shard_client.append_if(partition, position, batch.into(), ack)
     }
 
+    /// Reads whole, verified batches in offset order, without a gap, from the position of `poll`.
+    /// The result is empty at the end of the log. [`Records`] holds memory of the shard until it is
+    /// dropped.
+    ///
+    /// # Errors
+    /// `Busy` if a mailbox is full or too many polls are in flight. `Corrupt` for damage, with its
+    /// position and the offset at which polls can resume. [`PollError`] lists the others.
+    ///
+    /// # Cancel safety
+    /// Dropping the future releases the result's memory. With [`Poll::auto_commit`], the offset may
+    /// still be stored.
+    pub fn poll(&self, partition: PartitionId, poll: Poll) -> PollCall {
+        self.shard_client.poll(partition, poll.into())
+    }
+
+    /// The blocking form of [`Client::poll`].
+    ///
+    /// # Errors
+    /// The errors of `poll`, or `OnShard` if called on a shard's thread.
+    pub fn poll_blocking(&self, partition: PartitionId, poll: Poll) -> Result<Records, PollError> {
+        self.shard_client.poll_blocking(partition, poll.into())
+    }
+
     /// Returns a clone whose calls fail with `UnknownPartition` for every partition that is deleted
     /// from now on, even after its id is reused. If the client is pinned before an id is looked up
     /// in the [`Catalog`], that id can never reach another topic. A [`Producer`] is always pinned.
@@ -174,29 +190,6 @@ impl Client {
     /// The errors of `flush`, or `OnShard` if called on a shard's thread.
     pub fn flush_blocking(&self, partition: PartitionId, ack: Ack) -> Result<(), AppendError> {
         self.shard_client.flush_blocking(partition, ack)
-    }
-
-    /// Reads whole, verified batches in offset order, without a gap, from the position of `poll`.
-    /// The result is empty at the end of the log. [`Records`] holds memory of the shard until it is
-    /// dropped.
-    ///
-    /// # Errors
-    /// `Busy` if a mailbox is full or too many polls are in flight. `Corrupt` for damage, with its
-    /// position and the offset at which polls can resume. [`PollError`] lists the others.
-    ///
-    /// # Cancel safety
-    /// Dropping the future releases the result's memory. With [`Poll::auto_commit`], the offset may
-    /// still be stored.
-    pub fn poll(&self, partition: PartitionId, poll: Poll) -> PollCall {
-        self.shard_client.poll(partition, poll.into())
-    }
-
-    /// The blocking form of [`Client::poll`].
-    ///
-    /// # Errors
-    /// The errors of `poll`, or `OnShard` if called on a shard's thread.
-    pub fn poll_blocking(&self, partition: PartitionId, poll: Poll) -> Result<Records, PollError> {
-        self.shard_client.poll_blocking(partition, poll.into())
     }
 
     /// Stores the `offset` of the last message that `who` has processed. The offset may be lower
@@ -303,6 +296,7 @@ impl Client {
     /// Deletes the sealed segments whose messages are all below `offset`, whether or not consumers
     /// have read them. [`Trimmed::start`] is the new first offset: `offset`, or the beginning of
     /// the segment that holds it. A replica keeps the messages that are not visible yet.
+    /// [`Client::delete_before`] deletes exactly.
     ///
     /// # Errors
     /// [`ControlError::Trim`] if the segments could not be deleted.
@@ -310,7 +304,24 @@ impl Client {
         self.shard_client.trim(partition, offset)
     }
 
-    /// Returns the offsets up to which `partition` is appended, written and durable.
+    /// Deletes exactly the messages below `offset`, whether or not consumers have read them. Once this
+    /// completes, no poll returns one of them, also after a power loss. It works on a full disk.
+    ///
+    /// The segments that hold no other message are deleted too, including the active one. During a
+    /// backup they are deleted afterwards. [`Trimmed::start`] is the new first offset.
+    ///
+    /// # Errors
+    /// [`ControlError::Trim`], with `BeyondEnd` if `offset` is above the offset of the next message or,
+    /// on a replica, above the visible end.
+    pub fn delete_before(
+        &self,
+        partition: PartitionId,
+        offset: u64,
+    ) -> Call<Trimmed, ControlError> {
+        self.shard_client.delete_before(partition, offset)
+    }
+
+    /// Returns the first offset of `partition`, and the offsets up to which it is appended, written and durable.
     ///
     /// # Errors
     /// [`Unavailable`].
@@ -328,7 +339,7 @@ impl Client {
 
     /// Returns the number of requests that this client and its clones have in flight, and the bytes
     /// of the appends among them. `Limits::client_requests_in_flight` and `client_bytes_in_flight`
-    /// bound them.
+    /// bound them. Long polls do not count.
     pub fn in_flight(&self) -> (usize, usize) {
         self.shard_client.in_flight()
     }
@@ -502,6 +513,16 @@ impl Client {
     /// The errors of `totals`, or `OnShard` if called on a shard's thread.
     pub fn totals_blocking(&self) -> Result<EngineStats, ControlError> {
         self.wait_for_stats(false)
+    }
+
+    /// Returns the tiering status while the data directory [is new](TierStatus::is_new). Otherwise
+    /// returns `None`, which costs only one atomic load.
+    pub fn tier_status_if_new(&self) -> Option<TierStatus> {
+        self.control
+            .tiering
+            .as_ref()
+            .filter(|worker| worker.is_new_data_dir())
+            .map(|worker| worker.status())
     }
 
     fn request_stats(

@@ -15,6 +15,7 @@ use crate::api::builder::{EngineBuilder, OpenSummary};
 use crate::api::client::Client;
 use crate::api::engine_control::EngineControl;
 use crate::api::error::CloseError;
+use crate::api::overflow_queue::OverflowQueue;
 use crate::api::shard_context::ShardContext;
 use crate::data_dir::lock::DirLock;
 use crate::jobs::run::{self, ReplySlot, RunError};
@@ -23,20 +24,32 @@ use crate::limits::BUSY_RETRY_DELAY;
 
 /// An open storage engine. Its shard threads run until it is closed.
 ///
-/// Open one with [`Engine::builder`], then append and poll through [`Engine::client`]. A process
-/// may have several engines, each with its own data directory.
+/// Open one with [`Engine::open`], and get a handle with [`Engine::topic`]. [`Engine::builder`] has
+/// all options, and [`Engine::client`] gives the lower layer. A process may have several engines, each
+/// with its own data directory.
 ///
 /// # Closing
 /// [`Engine::close`] and [`Engine::close_blocking`] flush and close every partition, and return any
 /// errors. Dropping the engine does the same but discards the result. The drop blocks, except on a
 /// shard's thread, where the engine closes in the background. Batches that were acknowledged as
-/// written are kept in either case, and later requests fail with `Closed`.
+/// written are kept in either case, and later requests fail with `Closed`, including those of
+/// handles, which do not keep the engine open.
 #[must_use = "dropping the engine closes it"]
 pub struct Engine {
     /// `None` once closing has begun.
     running: Option<RunningEngine>,
     client_limits: ClientLimits,
     open_summary: OpenSummary,
+    pub(crate) handle_clients: HandleClients,
+}
+
+/// The clients through which all handles of an engine reach its shards.
+#[derive(Clone)]
+pub(crate) struct HandleClients {
+    /// Appends have limits of their own, so that a fast producer cannot starve the other requests.
+    pub(crate) for_appends: corelog_shard::Client,
+    pub(crate) client: Client,
+    pub(crate) overflow_queue_by_shard: Arc<[Arc<OverflowQueue>]>,
 }
 
 /// The resources that an engine holds until it closes.
@@ -59,7 +72,13 @@ impl Engine {
         client_limits: ClientLimits,
         opened: OpenSummary,
     ) -> Engine {
+        let handle_clients = HandleClients {
+            for_appends: control.shards.client(&client_limits),
+            client: Client::new(control.shards.client(&client_limits), Arc::clone(&control)),
+            overflow_queue_by_shard: (0..control.shards.count()).map(|_| Arc::default()).collect(),
+        };
         Engine {
+            handle_clients,
             running: Some(RunningEngine { control, shard_threads: runtime, lock }),
             client_limits,
             open_summary: opened,

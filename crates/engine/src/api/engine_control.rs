@@ -7,6 +7,7 @@ use corelog_runtime::{MemoryUse, Runtime};
 use corelog_shard::{Call, ControlError, PartitionId, Scope, ShardStats, Shards, Unavailable};
 use corelog_storage::{Figures, OpenReport};
 
+use crate::api::changes_in_flight::{ChangeTarget, ChangesInFlight};
 use crate::api::error::ReopenError;
 use crate::api::shard_context::ShardContext;
 use crate::api::stats::EngineStats;
@@ -30,6 +31,9 @@ pub(crate) struct EngineControl {
     pub(crate) retention_coordinator: corelog_storage::CoordinatorSlot,
     /// Whether a backup is running, during which no partition may be deleted or purged.
     pub(crate) is_backup_running: Arc<AtomicBool>,
+    pub(crate) changes_in_flight: Arc<ChangesInFlight>,
+    /// See [`EngineBuilder::state_machine`](crate::EngineBuilder::state_machine).
+    pub(crate) is_state_machine: bool,
     pub(crate) scrub_status: Mutex<Option<ScrubStatus>>,
     pub(crate) direct_io: bool,
     pub(crate) runtime: Runtime,
@@ -70,6 +74,7 @@ impl EngineControl {
     /// affected partitions, so the change completes even if the caller drops the result.
     pub(crate) fn submit_catalog_change<T: Send + 'static>(
         &self,
+        target: ChangeTarget,
         plan: impl FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send + 'static,
     ) -> Result<oneshot::Receiver<Result<T, ChangeError>>, ChangeError> {
         let is_lazy = self.reconciler.journals().creates_partition_dirs_lazily();
@@ -78,7 +83,7 @@ impl EngineControl {
                 (response, plan.with_pending_directory_marks(model, is_lazy))
             })
         };
-        self.submit_commit_job(plan, |response, _, _| response)
+        self.submit_commit_job(target, plan, |response, _, _| response)
     }
 
     /// Like [`EngineControl::submit_catalog_change`], for a change that another node has planned
@@ -90,13 +95,16 @@ impl EngineControl {
         let is_lazy = self.reconciler.journals().creates_partition_dirs_lazily();
         let plan =
             move |model: &CatalogModel| Ok(plan(model)?.collect_affected_items(model, is_lazy));
-        self.submit_commit_job(plan, |affected, model, plan| affected.add_to_plan(model, plan))
+        self.submit_commit_job(ChangeTarget::Everything, plan, |affected, model, plan| {
+            affected.add_to_plan(model, plan)
+        })
     }
 
     /// Queues a job that plans, commits and applies a change. `complete` is called with the updated
     /// model after the commit, before any partition is opened or removed.
     fn submit_commit_job<S, T: Send + 'static>(
         &self,
+        target: ChangeTarget,
         plan: impl FnOnce(&CatalogModel) -> Result<(S, ChangePlan), ChangeError> + Send + 'static,
         complete: fn(S, &CatalogModel, &mut ChangePlan) -> T,
     ) -> Result<oneshot::Receiver<Result<T, ChangeError>>, ChangeError>
@@ -106,18 +114,22 @@ impl EngineControl {
         let (done, response) = oneshot::channel();
         let (reconciler, backing_up) =
             (Arc::clone(&self.reconciler), Arc::clone(&self.is_backup_running));
+        let in_flight = self.changes_in_flight.begin(target);
         let job = move |writer: &CatalogWriter| {
             let changed = writer.commit_change(|model| {
                 let (response, plan) = plan(model)?;
                 plan.refuse_deletion_during_backup(&backing_up)?;
+                in_flight.record_partitions_to_open(&plan);
                 Ok((response, plan.with_tombstones_dropped(reconciler.take_completed_deletions())))
             });
-            let _ = done.send(changed.and_then(|(response, mut plan)| {
+            let applied = changed.and_then(|(response, mut plan)| {
                 let response = complete(response, &writer.model(), &mut plan);
                 let applied = reconciler.apply_plan(&writer.model(), &plan);
                 reconciler.record_opened_partitions_in_catalog(writer);
                 applied.map(|()| response)
-            }));
+            });
+            drop(in_flight);
+            let _ = done.send(applied);
         };
         match self.catalog.submit(job) {
             Ok(()) => Ok(response),

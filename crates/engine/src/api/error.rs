@@ -86,3 +86,36 @@ impl std::error::Error for CloseError {
         }
     }
 }
+
+/// Why a [`Topic`](crate::Topic) handle cannot be used. Nothing was done.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TopicError {
+    /// The topic that the handle was made for was deleted.
+    #[error("the topic {name:?} was deleted; `Engine::topic` returns a handle for a new one")]
+    Deleted {
+        /// The topic's name when the handle was made.
+        name: String,
+    },
+    /// The topic does not have exactly one partition, and the handle has selected none.
+    #[error(
+        "the topic {name:?} has {partitions} partitions; select one with `partition` or \
+         `partition_for`"
+    )]
+    PartitionNotSelected {
+        /// The topic's name when the handle was made.
+        name: String,
+        /// The number of partitions when the handle was made.
+        partitions: u32,
+    },
+    /// The topic has no partition of this number.
+    #[error("the topic {name:?} has no partition {number}: it has {partitions}, numbered from 0")]
+    NoSuchPartition {
+        /// The topic's name when the handle was made.
+        name: String,
+        /// The requested number.
+        number: u32,
+        /// The number of partitions.
+        partitions: u32,
+    },
+}

@@ -27,12 +27,14 @@ use crate::api::poll::Poll;
 pub struct Log {
     client: corelog_shard::Client,
     id: PartitionId,
+    is_state_machine: bool,
 }
 
 impl Client {
     /// The replication primitives of `partition`.
     pub fn log(&self, partition: PartitionId) -> Log {
-        Log { client: self.shard_client.pinned(), id: partition }
+        let is_state_machine = self.control.is_state_machine;
+        Log { client: self.shard_client.pinned(), id: partition, is_state_machine }
     }
 
     /// Disables local retention decisions. Retention instead notifies `coordinator`, which agrees
@@ -90,12 +92,21 @@ impl Log {
         self.client.holders(self.id, count)
     }
 
-    /// Hides the messages below `start` from polls, and deletes the segments wholly below it in the
-    /// background. A value below an earlier one has no effect.
+    /// Hides the messages below `start` from polls, and deletes the segments wholly below it. A value
+    /// below an earlier one has no effect.
     ///
-    /// The start is not persisted: after the engine opens, polls begin at the first segment again.
+    /// The start is stored as by [`Client::delete_before`], up to the visible end; later messages below
+    /// it are hidden only until the engine closes. A [state machine](crate::EngineBuilder::state_machine)
+    /// stores it only in its backups, because the embedder's log records it. There, set it again after
+    /// the engine opens.
+    ///
+    /// # Errors
+    /// [`ControlError::Trim`] if the start could not be stored. The messages are hidden nevertheless.
     pub fn set_start(&self, start: u64) -> Call<LogBounds, ControlError> {
-        self.client.set_start(self.id, start)
+        match self.is_state_machine {
+            true => self.client.set_start(self.id, start),
+            false => self.client.store_start(self.id, start),
+        }
     }
 
     /// Makes a replica's messages below `end` visible to polls, stored offsets and retention,

@@ -5,6 +5,8 @@
 //! | `builder`, `engine` | opening and closing the engine |
 //! | `client`, `shard_context` | calls from any thread, and from code that runs on a shard |
 //! | `catalog`, `router` | streams and topics; lock-free routing for one thread |
+//! | `changes_in_flight` | the catalog changes that a lookup may have to wait for |
+//! | `overflow_queue` | the requests of handles that wait for capacity |
 //! | `groups`, `member_futures` | consumer group membership; a member's polls and stores |
 //! | `stats`, `error` | engine statistics; errors of closing and reopening |
 //! | `poll`, `pending_change` | poll parameters; the result of a catalog change |
@@ -15,11 +17,14 @@
 //! | `engine_control` | state shared by all clients of one engine |
 //! | `shard_main` | the main task of each shard thread |
 
+// First, because the documentation lists the methods of `Client` in the order of these modules.
+pub(crate) mod client;
+
 pub(crate) mod backup;
 pub(crate) mod builder;
 pub(crate) mod catalog;
 pub(crate) mod catalog_replication;
-pub(crate) mod client;
+pub(crate) mod changes_in_flight;
 pub(crate) mod engine;
 pub(crate) mod engine_control;
 pub(crate) mod error;
@@ -28,6 +33,7 @@ pub(crate) mod hand_over;
 pub(crate) mod log;
 pub(crate) mod losses;
 pub(crate) mod member_futures;
+pub(crate) mod overflow_queue;
 pub(crate) mod pending_change;
 pub(crate) mod poll;
 pub(crate) mod router;

@@ -21,6 +21,12 @@ impl<T> Change<T> {
         Change { result_receiver }
     }
 
+    pub(crate) fn completed(result: Result<T, ChangeError>) -> Change<T> {
+        let (done, receiver) = oneshot::channel();
+        let _ = done.send(result);
+        Change::new(Ok(receiver))
+    }
+
     /// Blocks until the change completes.
     ///
     /// # Errors

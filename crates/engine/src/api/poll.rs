@@ -43,7 +43,7 @@ impl Poll {
         Poll::new(Start::First)
     }
 
-    /// Starts this many messages before the end of the log.
+    /// Starts this many messages before the end that the log has when the poll arrives.
     pub fn last(messages: u32) -> Poll {
         Poll::new(Start::Last(messages))
     }
@@ -62,7 +62,8 @@ impl Poll {
     }
 
     /// If no messages are available, waits up to `wait` and completes as soon as some arrive. On a
-    /// timeout the result is empty. A waiting poll counts as a request in flight. Default: no wait.
+    /// timeout the result is empty. Long polls have [a limit of their own](crate::Limits::polls_in_flight).
+    /// Default: no wait.
     pub fn max_wait(mut self, wait: Duration) -> Poll {
         self.query.max_wait = wait.min(crate::limits::FOREVER);
         self

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::future::{Future, poll_fn};
 use std::iter::FusedIterator;
+use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::task::{self, Context, ready};
 use std::time::{Duration, Instant};
@@ -18,7 +19,8 @@ use futures_timer::Delay;
 use crate::api::client::Client;
 use crate::api::poll::Poll;
 
-const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout of a tail's polls. It is long, so that idle tails do no work.
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(86_400);
 /// The pause before a retry doubles from 1 ms up to this.
 const BACKOFF_MAX: Duration = Duration::from_millis(100);
 /// The number of retries, about two seconds in total, for a partition that is in the catalog but
@@ -63,6 +65,11 @@ pub struct Tail {
     /// Changes when the partition is purged or re-created.
     incarnation: Option<u64>,
     query: PollQuery,
+    /// No message from this offset on is returned.
+    end_offset: u64,
+    /// The visible end when the tail was created. `None` until the shard has reported it.
+    initial_log_end: Option<u64>,
+    at_log_end: AtLogEnd,
     buffered: Messages,
     state: TailState,
     /// The number of consecutive retries, which determines the backoff.
@@ -71,9 +78,18 @@ pub struct Tail {
     partition_not_open_retries: u32,
 }
 
+/// What a tail does when it has returned the messages that the log had at its creation.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AtLogEnd {
+    Stop,
+    /// It stops once no message has arrived for this long.
+    WaitFor(Duration),
+    Wait,
+}
+
 enum TailState {
     Idle,
-    ReadingBounds { call: Call<LogBounds, ControlError>, messages_before_end: u32 },
+    ReadingBounds(Call<LogBounds, ControlError>),
     Polling { call: PollCall, sent_at: Instant },
     BackingOff(Delay),
     Ended,
@@ -98,20 +114,11 @@ impl Client {
     /// # }
     /// ```
     pub fn tail(&self, partition: PartitionId, start: Poll) -> Tail {
-        let mut query = PollQuery::from(start.max_wait(LONG_POLL_TIMEOUT));
-        query.max_messages = query.max_messages.max(1);
-        let mut tail = Tail {
-            client: self.clone(),
-            partition,
-            incarnation: self.incarnation(partition),
-            query,
-            buffered: Messages::default(),
-            state: TailState::Idle,
-            consecutive_retries: 0,
-            partition_not_open_retries: 0,
-        };
-        if matches!(query.from, Start::Last(_)) {
+        let mut tail = Tail::new(self.clone(), partition, self.incarnation(partition), start);
+        if matches!(tail.query.from, Start::Last(_)) {
             tail.send_request();
+        } else {
+            tail.initial_log_end = Some(u64::MAX);
         }
         tail
     }
@@ -122,32 +129,87 @@ impl Client {
     }
 
     fn incarnation(&self, partition: PartitionId) -> Option<u64> {
-        self.control.catalog.model().partition_entry(partition).map(|entry| entry.incarnation)
+        self.control.catalog.model().incarnation(partition)
     }
 }
 
 impl Tail {
+    fn new(client: Client, partition: PartitionId, incarnation: Option<u64>, start: Poll) -> Tail {
+        let mut query = PollQuery::from(start);
+        query.max_messages = query.max_messages.max(1);
+        Tail {
+            client,
+            partition,
+            incarnation,
+            query,
+            end_offset: u64::MAX,
+            initial_log_end: None,
+            at_log_end: AtLogEnd::Wait,
+            buffered: Messages::default(),
+            state: TailState::Idle,
+            consecutive_retries: 0,
+            partition_not_open_retries: 0,
+        }
+    }
+
+    /// Creates a tail that stops before `end_offset`, or at the present end of the log. After it has
+    /// stopped, it continues if [`Tail::set_at_log_end`] allows that.
+    pub(crate) fn bounded(
+        client: Client,
+        (partition, incarnation): (PartitionId, u64),
+        start: Poll,
+        end_offset: u64,
+    ) -> Tail {
+        let mut tail = Tail::new(client, partition, Some(incarnation), start);
+        (tail.end_offset, tail.at_log_end) = (end_offset, AtLogEnd::Stop);
+        tail.send_request();
+        tail
+    }
+
+    pub(crate) fn set_at_log_end(&mut self, action: AtLogEnd) {
+        self.at_log_end = action;
+    }
+
     /// The next message, or `None` at the end of the stream. Dropping the future loses no message.
     pub async fn next(&mut self) -> Option<Result<Record, TailError>> {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
 
-    fn send_request(&mut self) {
-        let (shard, id) = (&self.client.shard_client, self.partition);
-        self.state = match self.query.from {
-            // Convert `Last` to an offset by reading the log's bounds, a request that is handled in
-            // call order. A poll might locate the end of the log only after later appends, and so
-            // skip them. `set_visible` with 0 changes nothing and returns the bounds.
-            Start::Last(before_end) => TailState::ReadingBounds {
-                call: shard.set_visible(id, 0),
-                messages_before_end: before_end,
-            },
-            _ => TailState::Polling { call: shard.poll(id, self.query), sent_at: Instant::now() },
-        };
+    /// The offset at which the tail stops.
+    fn stop_offset(&self) -> u64 {
+        let log_end = self.initial_log_end.filter(|_| self.at_log_end == AtLogEnd::Stop);
+        self.end_offset.min(log_end.unwrap_or(u64::MAX))
     }
 
-    fn set_next_poll_offset(&mut self, offset: u64) {
-        (self.query.from, self.state) = (Start::Offset(offset), TailState::Idle);
+    fn poll_timeout(&self) -> Duration {
+        match self.at_log_end {
+            AtLogEnd::Stop => Duration::ZERO,
+            AtLogEnd::WaitFor(timeout) => timeout.min(crate::limits::FOREVER),
+            AtLogEnd::Wait => LONG_POLL_TIMEOUT,
+        }
+    }
+
+    fn send_request(&mut self) {
+        let (shard, id) = (&self.client.shard_client, self.partition);
+        // The bounds are read in call order, and hold no buffer while the tail is not polled.
+        // `set_visible` with 0 changes nothing and returns them.
+        if self.initial_log_end.is_none() {
+            self.state = TailState::ReadingBounds(shard.set_visible(id, 0));
+            return;
+        }
+        let mut query = PollQuery { max_wait: self.poll_timeout(), ..self.query };
+        if let Start::Offset(next) = query.from {
+            let remaining = u32::try_from(self.stop_offset().saturating_sub(next).max(1));
+            query.max_messages = query.max_messages.min(remaining.unwrap_or(u32::MAX));
+        }
+        self.state = TailState::Polling { call: shard.poll(id, query), sent_at: Instant::now() };
+    }
+
+    fn handle_bounds(&mut self, bounds: LogBounds) {
+        if let Start::Last(count) = self.query.from {
+            self.query.from = Start::Offset(bounds.visible.saturating_sub(count.into()));
+        }
+        (self.initial_log_end, self.state) = (Some(bounds.visible), TailState::Idle);
     }
 
     fn back_off(&mut self) {
@@ -167,7 +229,8 @@ impl Tail {
         }
     }
 
-    fn handle_records(&mut self, records: Records, sent: Instant) {
+    /// Returns `Break` if the tail stops for lack of messages.
+    fn handle_records(&mut self, records: Records, sent: Instant) -> ControlFlow<()> {
         // Continue at the next offset, except after an empty poll by timestamp: a timestamp in the
         // future has no offset yet.
         if !(records.is_empty() && matches!(self.query.from, Start::Timestamp(_))) {
@@ -175,17 +238,22 @@ impl Tail {
         }
         // A partition that is closing ends long polls immediately, so back off to avoid a busy
         // loop.
-        if records.is_empty() && sent.elapsed() < LONG_POLL_TIMEOUT / 2 {
-            return self.back_off();
+        if records.is_empty() && sent.elapsed() < self.poll_timeout() / 2 {
+            self.back_off();
+            return ControlFlow::Continue(());
         }
+        let stops = records.is_empty() && self.at_log_end != AtLogEnd::Wait;
         (self.consecutive_retries, self.partition_not_open_retries) = (0, 0);
         (self.buffered, self.state) = (records.into_iter(), TailState::Idle);
+        if stops { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
     fn handle_poll_error(&mut self, error: PollError) -> Result<(), TailError> {
+        // The end of any other tail would claim that there are no further messages.
+        let is_endless = self.at_log_end == AtLogEnd::Wait && self.end_offset == u64::MAX;
         match error {
             PollError::Busy => self.back_off(),
-            PollError::Closed => self.state = TailState::Ended,
+            PollError::Closed if is_endless => self.state = TailState::Ended,
             // The partition is still being created, or is closing along with the engine.
             PollError::UnknownPartition(_)
             | PollError::Storage(corelog_storage::PollError::Closed)
@@ -204,20 +272,27 @@ impl Tail {
         cx: &mut Context<'_>,
     ) -> task::Poll<Result<Option<Record>, TailError>> {
         loop {
-            if let Some(record) = self.buffered.next() {
-                return task::Poll::Ready(Ok(Some(record?)));
+            if let Some(record) = self.buffered.next().transpose()? {
+                if record.offset() < self.stop_offset() {
+                    return task::Poll::Ready(Ok(Some(record)));
+                }
+                (self.buffered, self.query.from) =
+                    (Messages::default(), Start::Offset(record.offset()));
             }
+            let is_bounded = self.at_log_end == AtLogEnd::Stop || self.end_offset < u64::MAX;
+            let is_complete = is_bounded
+                && matches!(self.query.from, Start::Offset(next) if next >= self.stop_offset());
             match &mut self.state {
+                TailState::Idle if is_complete => return task::Poll::Ready(Ok(None)),
                 TailState::Idle => {
                     self.fail_if_deleted_or_purged()?;
                     self.send_request();
                 }
-                TailState::ReadingBounds { call, messages_before_end: before_end } => {
-                    let (bounds, before_end) = (ready!(Pin::new(call).poll(cx)), *before_end);
+                TailState::ReadingBounds(call) => {
+                    let bounds = ready!(Pin::new(call).poll(cx));
                     self.fail_if_deleted_or_purged()?;
                     match bounds {
-                        Ok(bounds) => self
-                            .set_next_poll_offset(bounds.visible.saturating_sub(before_end.into())),
+                        Ok(bounds) => self.handle_bounds(bounds),
                         Err(ControlError::Unavailable(why)) => {
                             self.handle_poll_error(why.into())?
                         }
@@ -228,7 +303,11 @@ impl Tail {
                     let (polled, sent) = (ready!(Pin::new(call).poll(cx)), *sent);
                     self.fail_if_deleted_or_purged()?;
                     match polled {
-                        Ok(records) => self.handle_records(records, sent),
+                        Ok(records) => {
+                            if self.handle_records(records, sent).is_break() {
+                                return task::Poll::Ready(Ok(None));
+                            }
+                        }
                         Err(error) => self.handle_poll_error(error)?,
                     }
                 }
@@ -239,6 +318,15 @@ impl Tail {
                 TailState::Ended => return task::Poll::Ready(Ok(None)),
             }
         }
+    }
+
+    /// The blocking form of [`Tail::next`]. On a shard it yields `OnShard`.
+    pub(crate) fn next_blocking(&mut self) -> Option<Result<Record, TailError>> {
+        if ShardThread::is_current() && !self.is_terminated() {
+            self.terminate();
+            return Some(Err(PollError::OnShard.into()));
+        }
+        futures_lite::future::block_on(self.next())
     }
 
     fn terminate(&mut self) {
@@ -279,11 +367,7 @@ impl Iterator for BlockingTail {
     type Item = Result<Record, TailError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if ShardThread::is_current() && !self.0.is_terminated() {
-            self.0.terminate();
-            return Some(Err(PollError::OnShard.into()));
-        }
-        futures_lite::future::block_on(self.0.next())
+        self.0.next_blocking()
     }
 }
 

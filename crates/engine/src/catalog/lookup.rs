@@ -140,9 +140,14 @@ fn choose_partition(
 ) -> Option<u32> {
     match partitioning {
         Partitioning::PartitionId(id) => Some(*id).filter(|id| *id < count),
-        Partitioning::MessagesKey(key) => xxh32(key.as_bytes()).checked_rem(count),
+        Partitioning::MessagesKey(key) => partition_for_key(key.as_bytes(), count),
         Partitioning::Balanced => round_robin.fetch_add(1, Ordering::Relaxed).checked_rem(count),
     }
+}
+
+/// The partition, out of `count`, that the protocol assigns to `key`.
+pub(crate) fn partition_for_key(key: &[u8], count: u32) -> Option<u32> {
+    xxh32(key).checked_rem(count)
 }
 
 impl Group {

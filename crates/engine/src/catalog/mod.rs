@@ -58,7 +58,7 @@ pub(crate) use bucket_state::{
 pub(crate) use directory_steps::{DirectoryStep, startup_steps, steps_after_change};
 pub use error::{CatalogError, CatalogItem, ChangeError};
 pub use info::{GroupInfo, Identity, Resolved, StreamInfo, TopicInfo};
-pub(crate) use lookup::TopicRoute;
+pub(crate) use lookup::{TopicRoute, partition_for_key};
 pub(crate) use merge::{IdConflict, MergeSide, MergedCatalog};
 pub(crate) use model::CatalogModel;
 pub(crate) use plan::{ChangePlan, EndedIncarnation};

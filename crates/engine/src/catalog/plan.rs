@@ -15,8 +15,8 @@ use super::named_map::NamedMap;
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 use super::row::Row;
 use crate::topic::{
-    LegacyRetention, PARTITIONS_PER_REQUEST_MAX, PARTITIONS_PER_TOPIC_MAX, STREAMS_MAX,
-    TOPICS_PER_STREAM_MAX, TopicOptions, TopicUpdate,
+    LegacyRetention, OptionError, PARTITIONS_PER_REQUEST_MAX, PARTITIONS_PER_TOPIC_MAX,
+    STREAMS_MAX, TOPICS_PER_STREAM_MAX, TopicOptions, TopicUpdate,
 };
 
 /// The effects of one catalog change. The rows are written in one transaction. Once they are
@@ -163,6 +163,7 @@ impl CatalogModel {
         options: &TopicOptions,
         now_us: u64,
     ) -> PlanResult<(u32, u32)> {
+        let options = options.with_segments_within(options.config().max_topic_size);
         options.config().validate()?;
         let count = options.config().partitions;
         // A topic may be created with no partitions.
@@ -176,7 +177,7 @@ impl CatalogModel {
             topics.lowest_unreserved_id(is_reserved),
             TOPICS_PER_STREAM_MAX,
         )?;
-        let options = Arc::new(options.clone().with_legacy_retention(LegacyRetention::default()));
+        let options = Arc::new(options.with_legacy_retention(LegacyRetention::default()));
         let record = TopicRecord { created_us: now_us, name, options, next_group_id: 0 };
         let mut plan = ChangePlan::default();
         let row = Row::Topic { stream: stream_id, id, record: Some(record.clone()) };
@@ -195,6 +196,16 @@ impl CatalogModel {
         name: &str,
         patch: &OptionsBlock<'_>,
     ) -> PlanResult<(u32, u32)> {
+        self.plan_new_name_and_options(stream, topic, name, |options| options.patched(patch))
+    }
+
+    fn plan_new_name_and_options(
+        &self,
+        stream: Identifier<'_>,
+        topic: Identifier<'_>,
+        name: &str,
+        update: impl FnOnce(&TopicOptions) -> Result<TopicOptions, OptionError>,
+    ) -> PlanResult<(u32, u32)> {
         let (stream_id, stream) = self.require_stream(stream)?;
         let (id, topic) = require_topic(stream, topic)?;
         let name = validate_name(name)?;
@@ -204,7 +215,7 @@ impl CatalogModel {
             let (what, name, id) = (CatalogItem::Topic, name.to_string(), other);
             return Err(ChangeError::NameTaken { what, name, id });
         }
-        let options = Arc::new(topic.record.options.patched(patch)?);
+        let options = Arc::new(update(&topic.record.options)?);
         let record = TopicRecord { name, options, ..topic.record.clone() };
         let rows = vec![Row::Topic { stream: stream_id, id, record: Some(record.clone()) }];
         let mut plan = ChangePlan { rows, ..ChangePlan::default() };
@@ -226,8 +237,9 @@ impl CatalogModel {
     ) -> PlanResult<(u32, u32)> {
         let (_, found) = require_topic(self.require_stream(stream)?.1, topic)?;
         let name = update.name.as_deref().unwrap_or(&found.record.name);
-        let patch = update.to_options_block(found.record.options.config())?;
-        self.plan_update_topic(stream, topic, name, &patch.block())
+        let options = update.resize_segments(&found.record.options);
+        let patch = update.to_options_block(options.config())?;
+        self.plan_new_name_and_options(stream, topic, name, |_| options.patched(&patch.block()))
     }
 
     pub(crate) fn plan_delete_topic(

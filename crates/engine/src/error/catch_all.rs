@@ -155,7 +155,7 @@ convert! {
     error::LockError, error::OffsetError, error::OpenError, error::OptionError,
     error::PartitionFailure, error::PollError, error::ReopenError, error::RestoreError,
     error::RunError, error::StartError, error::TailError, error::TakeOverError, error::TierError,
-    error::Unavailable, error::UringError,
+    error::TopicError, error::Unavailable, error::UringError,
     storage::AppendError, storage::CloseError, storage::LogError, storage::OffsetError,
     storage::OpenError, storage::PollError, storage::TrimError,
 }

@@ -47,7 +47,8 @@ pub struct TopicConfig {
     pub message_expiry: Option<Duration>,
     /// The size limit in bytes, divided equally among the partitions. While a partition's sealed
     /// segments exceed its share, the oldest is deleted; the newest sealed segment is kept. At
-    /// least `segment_bytes`. Default `None`: no limit.
+    /// least `segment_bytes`; if that is at its default, a lower limit selects smaller segments, down to
+    /// 1 MiB. Default `None`: no limit.
     pub max_topic_size: Option<u64>,
     /// A segment that has reached this many bytes is sealed before the next batch. A multiple of
     /// 512 in 1 MiB..=1 GiB. Default 1 GiB.

@@ -15,6 +15,10 @@ use super::option::{DURABILITY_PERSISTED, NO_LIMIT, OptionKeys, TopicOption};
 use super::value::OptionValue;
 use super::{PREALLOCATED_BYTES_PER_TOPIC_MAX, TopicConfig};
 
+/// A size limit selects segments of this fraction of a partition's share. The partition then exceeds its
+/// share by at most that fraction, because the limit does not count the active segment.
+const SEGMENTS_PER_SIZE_LIMIT: u64 = 8;
+
 /// The options of a topic, with defaults filled in for those that were not set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicOptions {
@@ -107,6 +111,30 @@ impl TopicOptions {
         Ok(options)
     }
 
+    /// Returns these options with the segment size that suits a size limit of `limit` bytes, unless the
+    /// segment size was set explicitly.
+    pub(crate) fn with_segments_for_limit(&self, limit: Option<u64>) -> Self {
+        let mut options = self.clone();
+        if !self.has_explicit_segment_size() {
+            let share = limit.unwrap_or(u64::MAX) / u64::from(self.config.partitions.max(1));
+            let bytes = (share / SEGMENTS_PER_SIZE_LIMIT).clamp(1 << 20, 1 << 30);
+            options.config.segment_bytes = bytes / 4096 * 4096;
+        }
+        options
+    }
+
+    /// Like [`TopicOptions::with_segments_for_limit`], but only if `limit` is below the segment size.
+    pub(crate) fn with_segments_within(&self, limit: Option<u64>) -> Self {
+        match limit.is_some_and(|limit| limit < self.config.segment_bytes) {
+            true => self.with_segments_for_limit(limit),
+            false => self.clone(),
+        }
+    }
+
+    fn has_explicit_segment_size(&self) -> bool {
+        self.explicitly_set_values.contains_key(TopicOption::SegmentSize.key())
+    }
+
     /// Fails if a setting that is fixed at creation differs in `other`. The error names the first
     /// such setting.
     pub(crate) fn check_immutable_settings_match(&self, other: &Self) -> Result<(), OptionError> {
@@ -132,7 +160,11 @@ impl TopicOptions {
         );
         let [ours, theirs] = [self, other].map(|options| options.persisted_offsets() == Some(true));
         let offsets = (TopicOption::ConsumerOffsetDurability.key(), ours != theirs);
-        let differing = fields.into_iter().chain([offsets]).find(|(_, differs)| *differs);
+        // A segment size that a size limit has selected is not a setting.
+        let is_selected = !self.has_explicit_segment_size() && !other.has_explicit_segment_size();
+        let settings =
+            fields.into_iter().filter(|(key, _)| !is_selected || *key != "segment_bytes");
+        let differing = settings.chain([offsets]).find(|(_, differs)| *differs);
         differing.map_or(Ok(()), |(key, _)| Err(OptionError::Fixed { key }))
     }
 
@@ -166,6 +198,9 @@ impl TopicOptions {
                 None if self.is_set_by_alias(option) => {
                     explicit.insert(key, self.config.get(option).to_canonical(option))
                 }
+                None if option == TopicOption::SegmentSize => {
+                    derived.insert(key, self.config.get(option).to_canonical(option))
+                }
                 None => derived.insert(key, option.default_value()),
             };
         }
@@ -195,6 +230,7 @@ impl TopicOptions {
         let size =
             self.config.max_topic_size.filter(|_| !self.legacy_retention.has_legacy_minimum_size);
         policy.sealed_bytes = size.map(|bytes| bytes / u64::from(self.config.partitions.max(1)));
+        policy.segment_bytes = Some(self.config.segment_bytes);
         policy.roll_by_age = !self.legacy_retention.active_segment_never_expires;
         policy.durable_offsets = self.persisted_offsets() == Some(true);
         policy

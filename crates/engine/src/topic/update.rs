@@ -6,7 +6,7 @@ use corelog_format::{Compression, OptionsBuilder};
 
 use super::option::{NO_LIMIT, TopicOption};
 use super::value::OptionValue;
-use super::{OptionError, TopicConfig, validate_expiry};
+use super::{OptionError, TopicConfig, TopicOptions, validate_expiry};
 
 /// Changes for [`Catalog::alter_topic`](crate::streams::Catalog::alter_topic). Settings that are
 /// not set here are unchanged. The other fields of [`TopicConfig`] are fixed at creation.
@@ -17,6 +17,8 @@ pub struct TopicUpdate {
     message_expiry: Option<Option<Duration>>,
     max_topic_size: Option<Option<u64>>,
     compression_algorithm: Option<Compression>,
+    /// Whether the size limit selects the segment size even if the current one is within it.
+    selects_segment_size: bool,
 }
 
 impl TopicUpdate {
@@ -35,7 +37,8 @@ impl TopicUpdate {
         TopicUpdate { message_expiry: Some(expiry.into()), ..self }
     }
 
-    /// Sets [`TopicConfig::max_topic_size`], in bytes; `None` means unlimited.
+    /// Sets [`TopicConfig::max_topic_size`], in bytes; `None` means unlimited. A limit below the
+    /// segment size lowers that size, unless it was set explicitly.
     pub fn max_topic_size(self, bytes: impl Into<Option<u64>>) -> TopicUpdate {
         TopicUpdate { max_topic_size: Some(bytes.into()), ..self }
     }
@@ -43,6 +46,19 @@ impl TopicUpdate {
     /// Sets [`TopicConfig::compression_algorithm`].
     pub fn compression_algorithm(self, algorithm: Compression) -> TopicUpdate {
         TopicUpdate { compression_algorithm: Some(algorithm), ..self }
+    }
+
+    /// Like [`TopicUpdate::max_topic_size`], but always selects the segment size that suits the limit.
+    pub(crate) fn size_limit_and_segments(self, bytes: Option<u64>) -> TopicUpdate {
+        TopicUpdate { selects_segment_size: true, ..self.max_topic_size(bytes) }
+    }
+
+    /// Returns `current` with the segment size that it has after this update.
+    pub(crate) fn resize_segments(&self, current: &TopicOptions) -> TopicOptions {
+        match self.max_topic_size {
+            Some(limit) if self.selects_segment_size => current.with_segments_for_limit(limit),
+            limit => current.with_segments_within(limit.flatten()),
+        }
     }
 
     /// Returns the equivalent options block for a topic with `current` settings. Values are

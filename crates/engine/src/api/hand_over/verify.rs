@@ -129,6 +129,10 @@ pub(super) async fn check_partition_is_in_bucket(
     require_uploaded(ours == theirs, || {
         format!("{id} has the offsets {ours:?}, the bucket {theirs:?}")
     })?;
+    require_uploaded(
+        client.control.is_state_machine || manifest.first_visible_offset() >= bounds.visible_start,
+        || format!("the bucket lacks the deletion of the first messages of {id}"),
+    )?;
     require_uploaded(ours.is_empty() || published_until >= bounds.end, || {
         format!("{id} has not sealed and published the offsets from {published_until} on")
     })?;

@@ -4,10 +4,12 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use corelog_format::tier::{CATALOG_KEY, ObjectError, RemoteCatalog, RemoteManifest, manifest_key};
+use corelog_format::tier::{
+    CATALOG_KEY, ObjectError, PublishedManifest, RemoteCatalog, manifest_key,
+};
 use corelog_io::store::{ObjectStore, Request, StoreError, StoreErrorKind, Upload, Version, found};
 use corelog_io::task::join_all;
-use corelog_storage::{TierError, claim_partition};
+use corelog_storage::{TierError, claim_published_manifest};
 use futures_lite::future::block_on;
 
 use super::settings::Tier;
@@ -48,9 +50,11 @@ pub(crate) fn has_unconfirmed_owner(catalog: &RemoteCatalog) -> bool {
 pub(crate) async fn read_manifest(
     tier: &Tier,
     incarnation: u64,
-) -> Result<VersionedBucketObject<RemoteManifest>, TierError> {
-    read_object(tier, manifest_key(incarnation), |bytes| RemoteManifest::decode(bytes, incarnation))
-        .await
+) -> Result<VersionedBucketObject<PublishedManifest>, TierError> {
+    read_object(tier, manifest_key(incarnation), |bytes| {
+        PublishedManifest::decode(bytes, incarnation)
+    })
+    .await
 }
 
 async fn read_object<T>(
@@ -73,10 +77,12 @@ async fn read_object<T>(
 pub(super) async fn dry_run_claim_partition(
     tier: &Tier,
     incarnation: u64,
-) -> Result<RemoteManifest, TierError> {
-    let manifest =
-        claim_partition(&DryRunStore(tier.store.clone()), incarnation, u64::MAX / 2).await?;
-    Ok(RemoteManifest { generation: 0, ..manifest })
+) -> Result<PublishedManifest, TierError> {
+    let mut manifest =
+        claim_published_manifest(&DryRunStore(tier.store.clone()), incarnation, u64::MAX / 2)
+            .await?;
+    manifest.generation = 0;
+    Ok(manifest)
 }
 
 /// Whether `error` means that one partition's manifest is unusable, so that other partitions can

@@ -57,9 +57,9 @@ pub(super) fn infer_topic_layout(
 ) -> Result<InferredTopicLayout, TierError> {
     let numbered = try_map_concurrently(incarnations, async |incarnation| {
         match dry_run_claim_partition(tier, *incarnation).await {
-            Ok(manifest) => {
-                Ok(read_partition_number(tier, &manifest).await?.zip(Some(manifest.offsets)))
-            }
+            Ok(manifest) => Ok(read_partition_number(tier, &manifest)
+                .await?
+                .zip(Some(manifest.manifest.offsets))),
             Err(error) if is_manifest_unusable(&error) => Ok(None),
             Err(error) => Err(error),
         }

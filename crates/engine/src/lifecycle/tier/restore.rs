@@ -12,10 +12,10 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use corelog_format::gap_file_name;
-use corelog_format::tier::{CATALOG_KEY, Owner, RemoteCatalog, RemoteManifest};
+use corelog_format::tier::{CATALOG_KEY, Owner, PublishedManifest, RemoteCatalog};
 use corelog_io::{IoError, IoOp};
 use corelog_shard::{PartitionId, ShardThread, Unavailable};
-use corelog_storage::{Snapshot, TierError, claim_partition, recorded_gaps, take_over};
+use corelog_storage::{Snapshot, TierError, claim_published_manifest, recorded_gaps, take_over};
 use futures_lite::future::block_on;
 
 use super::bucket_reader::{
@@ -163,7 +163,7 @@ fn restore_into(path: &Path, tier: &Tier, access: BucketAccess) -> Result<Restor
     restored.partitions = try_map_concurrently(&catalog.partitions, async |entry| {
         let claimed = match access {
             BucketAccess::Owner => {
-                claim_partition(store, entry.incarnation, remote.generation).await
+                claim_published_manifest(store, entry.incarnation, remote.generation).await
             }
             BucketAccess::ReadOnly => dry_run_claim_partition(tier, entry.incarnation).await,
         };
@@ -329,11 +329,11 @@ fn refuse_if_not_empty(dir: &DataDir) -> Result<(), RestoreError> {
 fn create_partition(
     dir: &DataDir,
     entry: &PartitionEntry,
-    manifest: RemoteManifest,
+    manifest: PublishedManifest,
     gaps: &[Range<u64>],
 ) -> Result<RestoredLog, IoError> {
     let log = RestoredLog {
-        start: manifest.start,
+        start: manifest.first_visible_offset(),
         end: manifest.end(),
         segments: manifest.segments.len(),
         bytes: manifest.segments.iter().map(|segment| segment.bytes).sum(),
@@ -353,11 +353,11 @@ fn create_partition(
 /// Returns the names and contents of the files of a partition that continues the log in `manifest`.
 pub(super) fn partition_files(
     entry: &PartitionEntry,
-    manifest: RemoteManifest,
+    manifest: PublishedManifest,
     gaps: &[Range<u64>],
 ) -> Vec<(String, Vec<u8>)> {
     let (start, end) = (manifest.start, manifest.end());
-    let mut files = Snapshot::restored_files(manifest, &entry.retention_and_groups.groups);
+    let mut files = Snapshot::files_from_bucket(manifest, &entry.retention_and_groups.groups);
     let retained = gaps.iter().filter(|gap| start < gap.end && gap.end <= end);
     files.extend(retained.map(|gap| (gap_file_name(gap), Vec::new())));
     files

@@ -1,7 +1,7 @@
 //! Computes the bucket manifest with which a partition continues after a take-over, and stores it.
 
 use corelog_format::OffsetEntry;
-use corelog_format::tier::{RemoteManifest, kept_manifest_key, manifest_key};
+use corelog_format::tier::{PublishedManifest, RemoteManifest, kept_manifest_key, manifest_key};
 use corelog_io::IoError;
 use corelog_io::store::{StoreErrorKind, Version};
 use corelog_storage::TierError;
@@ -19,7 +19,7 @@ use crate::lifecycle::tier::settings::Tier;
 /// A partition's manifest in the bucket, compared with the local log.
 #[derive(Clone)]
 pub(super) struct BucketManifestClaim {
-    pub(super) manifest: RemoteManifest,
+    pub(super) manifest: PublishedManifest,
     pub(super) comparison_with_local_log: LogComparison,
     manifest_object_version: Option<Version>,
 }
@@ -31,16 +31,16 @@ impl BucketManifestClaim {
         tier: &Tier,
         incarnation: u64,
         log: Option<&LocalLog>,
-        VersionedBucketObject { value, version }: VersionedBucketObject<RemoteManifest>,
+        VersionedBucketObject { value, version }: VersionedBucketObject<PublishedManifest>,
     ) -> Result<BucketManifestClaim, TierError> {
         let manifest = match value {
             // The bucket records the partition as deleted, so its evicted segments are gone. The
             // log restarts at its first local segment.
-            Some(tombstone) if tombstone.is_ended => RemoteManifest {
-                is_ended: false,
-                start: log.map_or(0, |log| log.first_local_offset),
-                ..tombstone
-            },
+            Some(tombstone) if tombstone.is_ended => {
+                let start = log.map_or(0, |log| log.first_local_offset);
+                let revived = RemoteManifest { is_ended: false, start, ..tombstone.manifest };
+                PublishedManifest::new(revived, 0)
+            }
             stored => {
                 // This includes the objects that a lost or outdated manifest does not list.
                 let mut listed = dry_run_claim_partition(tier, incarnation).await?;
@@ -139,7 +139,9 @@ impl BucketManifestClaim {
 }
 
 /// Removes the bucket's diverged segments and consumer offsets, from `offset` on, from `manifest`.
-fn truncate_manifest(manifest: &mut RemoteManifest, offset: u64, log: &LocalLog) {
+fn truncate_manifest(manifest: &mut PublishedManifest, offset: u64, log: &LocalLog) {
+    // Only a deletion of messages that both logs share still applies.
+    manifest.visible_start = manifest.visible_start.min(offset);
     manifest.segments.retain(|segment| segment.end <= offset);
     if manifest.segments.is_empty() {
         // The bucket's diverged log may have been trimmed further than the local log. Move the
@@ -147,4 +149,5 @@ fn truncate_manifest(manifest: &mut RemoteManifest, offset: u64, log: &LocalLog)
         manifest.start = manifest.start.min(log.first_local_offset);
     }
     manifest.offsets.retain(|entry| entry.offset < offset);
+    manifest.visible_start = manifest.first_visible_offset();
 }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use corelog_format::tier::{RemoteCatalog, RemoteManifest};
+use corelog_format::tier::{PublishedManifest, RemoteCatalog};
 use corelog_shard::PartitionId;
 use futures_lite::future::block_on;
 
@@ -25,12 +25,12 @@ pub(super) struct PartitionCopies {
     /// The local log, or `None` if the partition's directory is missing or belongs to another
     /// incarnation.
     pub(super) local_log: Option<LocalLog>,
-    pub(super) bucket_manifest: VersionedBucketObject<RemoteManifest>,
+    pub(super) bucket_manifest: VersionedBucketObject<PublishedManifest>,
 }
 
 impl PartitionCopies {
     fn bucket_end_offset(&self) -> u64 {
-        self.bucket_manifest.value.as_ref().map_or(0, RemoteManifest::end)
+        self.bucket_manifest.value.as_ref().map_or(0, |it| it.end())
     }
 
     fn is_local_behind(&self) -> bool {

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteManifest};
+use corelog_format::tier::{MANIFEST_COPY_FILE, PublishedManifest, RemoteManifest};
 use corelog_format::{
     OFFSET_ENTRIES_MAX, OffsetEntry, OffsetTable, QUARANTINE_DIR, SLOT_LEN, SlotError,
     TieredManifest, gap_file_name, segment_file_name,
@@ -90,7 +90,7 @@ pub(super) fn staging_dir_path(dir: &DataDir, id: PartitionId) -> PathBuf {
 pub(super) fn create_partition_dir(
     dir: &DataDir,
     entry: &PartitionEntry,
-    manifest: RemoteManifest,
+    manifest: PublishedManifest,
     gaps: &[Range<u64>],
     previous: Option<&LocalLog>,
 ) -> Result<Option<PathBuf>, IoError> {
@@ -124,7 +124,7 @@ pub(super) fn create_partition_dir(
 /// quarantine directory in that case.
 pub(super) fn adopt_bucket_manifest(
     log: &LocalLog,
-    manifest: &RemoteManifest,
+    manifest: &PublishedManifest,
     comparison: LogComparison,
 ) -> Result<Option<PathBuf>, IoError> {
     let is_trimmed = log.first_local_offset < manifest.start.min(log.end_offset);
@@ -155,9 +155,10 @@ pub(super) fn adopt_bucket_manifest(
         }
     }
     if manifest.segments != log.bucket_manifest_copy.segments
-        || manifest.start > log.first_retained_offset
+        || manifest.first_visible_offset() > log.first_retained_offset
     {
-        let copy = RemoteManifest { offsets: Vec::new(), ..manifest.clone() };
+        let mut copy = manifest.clone();
+        copy.offsets.clear();
         replace_file_durably(&log.path.join(MANIFEST_COPY_FILE), &copy.encode(), 0o644)?;
     }
     Ok(kept)
@@ -200,6 +201,8 @@ pub(super) fn undo_local_trims(log: &LocalLog, manifest: &RemoteManifest) -> Res
             stored.local.first_offset = manifest.end();
         }
     }
+    // The local visible start is dropped too, because it may hide other messages than those that the
+    // outdated directory deleted.
     stored.log_start = manifest.start;
     let slots = [(); 2].map(|()| {
         stored.local.sequence += 1;

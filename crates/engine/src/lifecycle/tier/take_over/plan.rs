@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
-use corelog_format::tier::{RemoteCatalog, RemoteManifest, kept_manifest_key};
+use corelog_format::tier::{PublishedManifest, RemoteCatalog, RemoteManifest, kept_manifest_key};
 use corelog_format::{ConsumerKind, OFFSET_ENTRIES_MAX, OffsetEntry};
 use corelog_io::IoError;
 use corelog_shard::PartitionId;
@@ -249,13 +249,13 @@ impl<'a> TakeOverPlan<'a> {
     fn create_partition_from_bucket(
         &self,
         entry: &PartitionEntry,
-        manifest: RemoteManifest,
+        manifest: PublishedManifest,
         gaps: &[Range<u64>],
     ) -> Result<Vec<Adjustment>, IoError> {
         let (&PartitionEntry { id, incarnation, .. }, local) =
             (entry, &self.initial_state.local_catalog);
         let is_listed = local.incarnation(id) == Some(incarnation);
-        let mut changes = vec![Adjustment::Added(manifest.start..manifest.end())];
+        let mut changes = vec![Adjustment::Added(manifest.first_visible_offset()..manifest.end())];
         match self.dir.classify_partition_dir(id)? {
             PartitionDirContents::Empty
                 if !is_listed || local_file_changes::staging_dir_path(self.dir, id).exists() => {}

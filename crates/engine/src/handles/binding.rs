@@ -1,0 +1,207 @@
+//! Ties handles to the topic that they were made for, and submits their requests so that they wait at
+//! a limit.
+
+use std::future::{Future, IntoFuture};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use corelog_format::{Identifier, Message};
+use corelog_shard::{
+    AppendError, Attempt, Call, ControlError, OffsetError, PartitionId, Unavailable,
+};
+use corelog_storage::{Ack, Appended};
+use futures_timer::Delay;
+
+use super::Pending;
+use crate::api::catalog::Catalog;
+use crate::api::engine::HandleClients;
+use crate::api::overflow_queue::OverflowQueue;
+use crate::api::pending_change::Change;
+use crate::catalog::{CatalogModel, ChangeError, Resolved};
+use crate::error::TopicError;
+use crate::limits::BUSY_RETRY_DELAY;
+use crate::{Client, Error, Result};
+
+/// The pause before a retry doubles up to this.
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(100);
+
+/// One topic, which a later topic with the same name or ids can never replace.
+pub(super) struct Binding {
+    clients: HandleClients,
+    identity: Resolved,
+    pub(super) stream_id: u32,
+    pub(super) topic_id: u32,
+    pub(super) name: String,
+    /// The number of partitions when the binding was made.
+    pub(super) initial_partitions: u32,
+}
+
+impl Binding {
+    /// Binds to a topic, if it is served.
+    pub(super) fn new(clients: &HandleClients, stream: &str, topic: &str) -> Option<Binding> {
+        // The catalog is locked while the clients are pinned. Any earlier topic with these ids is then
+        // known to be deleted, and this one is not.
+        let bind = |model: &CatalogModel, identity: Resolved| {
+            let (stream_id, topic_id) = (identity.stream.id, identity.topic?.id);
+            Some(Binding {
+                clients: HandleClients {
+                    for_appends: clients.for_appends.pinned(),
+                    client: clients.client.pinned(),
+                    overflow_queue_by_shard: Arc::clone(&clients.overflow_queue_by_shard),
+                },
+                identity,
+                stream_id,
+                topic_id,
+                name: format!("{stream}/{topic}"),
+                initial_partitions: model.topic_options(stream_id, topic_id)?.config().partitions,
+            })
+        };
+        clients.client.catalog().with_served_topic(stream, topic, bind)?
+    }
+
+    pub(super) fn client(&self) -> &Client {
+        &self.clients.client
+    }
+
+    /// Reads the catalog, if it still lists the topic.
+    pub(super) fn look_up<T>(&self, read: impl FnOnce(&CatalogModel) -> T) -> Result<T> {
+        let model = self.client().control.catalog.model();
+        let [stream, topic] = [self.stream_id, self.topic_id].map(Identifier::Numeric);
+        match model.resolve_identity(stream, Some(topic)) == Some(self.identity) {
+            true => Ok(read(&model)),
+            false => Err(TopicError::Deleted { name: self.name.clone() }.into()),
+        }
+    }
+
+    /// Replaces the error of a request with `Deleted` if that is its cause.
+    pub(super) fn explain(&self, error: impl Into<Error>) -> Error {
+        let error = error.into();
+        self.look_up(|_| ()).err().filter(|_| !error.may_be_stored()).unwrap_or(error)
+    }
+
+    /// Submits a catalog change that applies only to this topic. `change` also gets the ids of the
+    /// stream and the topic.
+    pub(super) fn change<T: Send + 'static>(
+        self: &Arc<Self>,
+        change: impl Fn(&Catalog, u32, u32) -> Change<T> + Send + 'static,
+    ) -> impl Future<Output = Result<T>> + Send + 'static {
+        let (binding, stream, topic) = (Arc::clone(self), self.stream_id, self.topic_id);
+        let catalog =
+            self.client().catalog().only_if(stream.into(), Some(topic.into()), self.identity);
+        let changed = retry_while_busy(move || change(&catalog, stream, topic));
+        async move { changed.await.map_err(|error| binding.explain(error)) }
+    }
+
+    /// Appends `messages` as one batch, after the earlier requests of all handles.
+    pub(super) fn append<'a, T: Send + 'static>(
+        self: &Arc<Self>,
+        id: PartitionId,
+        messages: impl IntoIterator<Item = Message<'a>>,
+        ack: Ack,
+        finish: fn(Appended) -> T,
+    ) -> Pending<T> {
+        let (client, queue) = (&self.clients.for_appends, self.overflow_queue(id));
+        let prepared = match client.prepare_append(id, messages, ack) {
+            Ok(prepared) => prepared,
+            Err(error) => return Pending::ready(Err(error.into())),
+        };
+        let sent =
+            if queue.is_idle() { prepared.try_send(client) } else { Attempt::Busy(prepared) };
+        let prepared = match sent {
+            Attempt::Sent(call) => return Pending::from_append(call, finish, Arc::clone(self)),
+            Attempt::Busy(prepared) => prepared,
+        };
+        let (client, binding) = (client.clone(), Arc::clone(self));
+        let sent = queue.push(move || prepared.send_blocking(&client));
+        Pending::new(async move {
+            sent.await?.await.map(finish).map_err(|error| binding.explain(error))
+        })
+    }
+
+    /// Submits the request that `call` makes to partition `id`, after the earlier requests of all
+    /// handles.
+    pub(super) fn submit<V: Send + 'static, E: MayBeBusy + Into<Error> + Send + 'static>(
+        self: &Arc<Self>,
+        id: PartitionId,
+        call: impl Fn(&corelog_shard::Client) -> Call<V, E> + Send + 'static,
+    ) -> impl Future<Output = Result<V>> + Send + 'static {
+        let (binding, queue) = (Arc::clone(self), self.overflow_queue(id));
+        let attempt = move |client: &corelog_shard::Client| {
+            Some(call(client)).filter(|call| !call.refusal().is_some_and(E::is_busy))
+        };
+        let client = &self.client().shard_client;
+        let sent = queue.is_idle().then(|| attempt(client)).flatten().ok_or_else(|| {
+            let client = client.clone();
+            queue.push(move || {
+                loop {
+                    match attempt(&client) {
+                        Some(call) => return call,
+                        None => thread::sleep(BUSY_RETRY_DELAY),
+                    }
+                }
+            })
+        });
+        async move {
+            let call = match sent {
+                Ok(call) => call,
+                Err(queued) => queued.await?,
+            };
+            call.await.map_err(|error| binding.explain(error))
+        }
+    }
+
+    fn overflow_queue(&self, id: PartitionId) -> &Arc<OverflowQueue> {
+        &self.clients.overflow_queue_by_shard[self.clients.for_appends.shards().owner(id)]
+    }
+}
+
+/// Makes the first attempt now, and further ones with backoff while the result is `Busy`.
+pub(super) fn retry_while_busy<T, E: MayBeBusy, F>(
+    attempt: impl Fn() -> F + Send + 'static,
+) -> Pin<Box<dyn Future<Output = Result<T, E>> + Send>>
+where
+    F: IntoFuture<Output = Result<T, E>, IntoFuture: Send + 'static>,
+{
+    let (mut result, mut delay) = (attempt().into_future(), BUSY_RETRY_DELAY);
+    Box::pin(async move {
+        loop {
+            match result.await {
+                Err(error) if error.is_busy() => {}
+                done => return done,
+            }
+            Delay::new(delay).await;
+            (result, delay) = (attempt().into_future(), RETRY_DELAY_MAX.min(2 * delay));
+        }
+    })
+}
+
+/// An error that may mean that a limit was reached and nothing was done.
+pub(super) trait MayBeBusy {
+    fn is_busy(&self) -> bool;
+}
+
+impl MayBeBusy for AppendError {
+    fn is_busy(&self) -> bool {
+        matches!(self, AppendError::Busy)
+    }
+}
+
+impl MayBeBusy for ChangeError {
+    fn is_busy(&self) -> bool {
+        matches!(self, ChangeError::Busy)
+    }
+}
+
+impl MayBeBusy for ControlError {
+    fn is_busy(&self) -> bool {
+        matches!(self, ControlError::Unavailable(Unavailable::Busy))
+    }
+}
+
+impl MayBeBusy for OffsetError {
+    fn is_busy(&self) -> bool {
+        matches!(self, OffsetError::Unavailable(Unavailable::Busy))
+    }
+}

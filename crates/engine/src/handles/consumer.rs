@@ -1,0 +1,81 @@
+//! A named consumer's stored position.
+
+use std::sync::Arc;
+
+use corelog_storage::ConsumerKey;
+
+use super::{Pending, Reader, Topic};
+use crate::Poll;
+
+/// A named position in a partition, which survives restarts; from [`Topic::consumer`]. It is cheap to
+/// clone, `Send` and `Sync`.
+///
+/// Reading does not move the position; [`commit`](Consumer::commit) does. A program that commits each
+/// message after processing it therefore processes every message at least once. Readers of the same
+/// consumer do not divide its messages among them.
+///
+/// **Once it has committed, a consumer holds retention**: size and age limits delete no message after
+/// its position, however long it is idle. [Delete](Consumer::delete) a consumer that is no longer used.
+#[derive(Debug, Clone)]
+pub struct Consumer {
+    topic: Topic,
+    name: Arc<str>,
+    /// A consumer is a group in the catalog, whose ids are unique and never reused.
+    group_id: u32,
+}
+
+impl Consumer {
+    pub(super) fn new(topic: Topic, name: Arc<str>, group_id: u32) -> Consumer {
+        Consumer { topic, name, group_id }
+    }
+
+    /// The consumer's name.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Reads the messages after the last committed one, or all messages if none was committed.
+    pub fn read(&self) -> Reader {
+        self.topic.read_from(Poll::next(self.key()), u64::MAX)
+    }
+
+    /// Records that the messages up to and including `offset` are processed; pass
+    /// [`Record::offset`](crate::Record::offset). A lower offset than before moves the consumer back.
+    ///
+    /// The position is durable on completion. If the handle's level is
+    /// [`Ack::Appended`](crate::Ack::Appended), it becomes durable within a second instead.
+    ///
+    /// # Errors
+    /// `OutOfRange` if there is no message at `offset` yet, and the other errors of
+    /// [`Client::store_offset`](crate::Client::store_offset).
+    pub fn commit(&self, offset: u64) -> Pending<()> {
+        let (key, ack) = (self.key(), self.topic.ack);
+        self.topic.request(move |client, id| client.store_offset(id, key, offset, ack), |()| ())
+    }
+
+    /// Returns the offset of the next message to process. [Trimming](Topic::trim) to it deletes the
+    /// processed messages.
+    pub fn position(&self) -> Pending<u64> {
+        let key = self.key();
+        let stored = self.topic.request(move |client, id| client.offset(id, key), |stored| stored);
+        let offsets = self.topic.offsets();
+        Pending::new(async move {
+            Ok(stored.await?.map_or(0, |offset| offset + 1).max(offsets.await?.start))
+        })
+    }
+
+    /// Deletes the consumer with its positions in all partitions, so that it no longer holds retention.
+    /// A new consumer of the same name starts at the first message.
+    pub fn delete(&self) -> Pending<()> {
+        let group = self.group_id;
+        let binding = &self.topic.binding;
+        Pending::new(
+            binding
+                .change(move |catalog, stream, topic| catalog.delete_group(stream, topic, group)),
+        )
+    }
+
+    fn key(&self) -> ConsumerKey {
+        ConsumerKey::group(self.group_id)
+    }
+}

@@ -1,0 +1,24 @@
+//! The upper layer of the API: handles, which are safe by default. They only call [`Client`] and
+//! [`Catalog`].
+//!
+//! | file | contents |
+//! | --- | --- |
+//! | `open` | opening an engine with simple defaults, and getting a topic |
+//! | `topic`, `consumer`, `reader` | the handles |
+//! | `binding` | the tie to one topic, and requests that wait at a limit |
+//! | `pending` | the result of a request, for blocking and async callers |
+//!
+//! [`Client`]: crate::Client
+//! [`Catalog`]: crate::streams::Catalog
+
+mod binding;
+mod consumer;
+mod open;
+mod pending;
+mod reader;
+mod topic;
+
+pub use consumer::Consumer;
+pub use pending::Pending;
+pub use reader::{Reader, ReaderStream};
+pub use topic::Topic;

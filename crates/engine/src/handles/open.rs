@@ -1,0 +1,80 @@
+//! Opens an engine with simple defaults, and creates handles.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use corelog_runtime::{DirectIo, Runtime};
+
+use super::binding::{Binding, retry_while_busy};
+use super::{Pending, Topic};
+use crate::error::{ChangeError, OpenError, OptionError};
+use crate::topic::TopicOptions;
+use crate::{Engine, Result, TopicConfig};
+
+impl Engine {
+    /// Opens the data directory `path`, and creates it if it is missing. This blocks while the logs are
+    /// recovered.
+    ///
+    /// The engine has one shard on the [best available](Runtime::best_available) runtime. It uses the
+    /// page cache if the file system lacks O_DIRECT, and it
+    /// [refuses to serve](crate::EngineBuilder::strict_directories) a partition whose directory is
+    /// missing. For other settings, use [`Engine::builder`]; handles work with any.
+    ///
+    /// # Errors
+    /// The errors of [`EngineBuilder::open`](crate::EngineBuilder::open), such as `Lock` if the
+    /// directory is already open.
+    pub fn open(path: impl AsRef<Path>) -> Result<Engine, OpenError> {
+        Engine::builder(path)
+            .runtime(Runtime::best_available())
+            .shards(1)
+            .direct_io(DirectIo::Preferred)
+            .strict_directories(true)
+            .open()
+    }
+
+    /// Returns a handle for the topic `topic` in the stream `stream`, which is a namespace for topics.
+    /// Both are created if they do not exist, the topic with one partition.
+    ///
+    /// This blocks while the topic is created or changed. Async code uses [`Engine::topic_with`].
+    ///
+    /// # Errors
+    /// A [`ChangeError`]: `Name` unless both names have 1 to 255 bytes, and `Full` at 4,096 topics in
+    /// the stream.
+    pub fn topic(&self, stream: &str, topic: &str) -> Result<Topic> {
+        self.topic_with(stream, topic, TopicConfig::default()).wait()
+    }
+
+    /// Like [`Engine::topic`], but a new topic gets the settings `config`, and the result can be awaited.
+    /// A `max_topic_size` selects a suitable segment size, unless `segment_bytes` is set.
+    ///
+    /// An existing topic is not modified. Use [`Topic::set_max_bytes`] and [`Topic::set_max_age`] to
+    /// apply limits at every start.
+    ///
+    /// # Errors
+    /// The errors of `topic`, and `Option` for an invalid setting. Unless `config` is the default, it
+    /// must also [agree](crate::streams::Catalog::ensure_topic) with an existing topic's fixed settings.
+    pub fn topic_with(&self, stream: &str, topic: &str, config: TopicConfig) -> Pending<Topic> {
+        let (accepts_any, limit) = (config == TopicConfig::default(), config.max_topic_size);
+        let options = TopicOptions::from(config).with_segments_for_limit(limit);
+        let (clients, names) =
+            (self.handle_clients.clone(), Arc::new([stream, topic].map(String::from)));
+        let ensure = {
+            let (catalog, names) = (clients.client.catalog(), Arc::clone(&names));
+            move || catalog.ensure_topic(&names[0], &names[1], options.clone())
+        };
+        let mut ensured = retry_while_busy(ensure.clone());
+        Pending::new(async move {
+            loop {
+                match ensured.await {
+                    Err(ChangeError::Option(OptionError::Fixed { .. })) if accepts_any => {}
+                    result => drop(result?),
+                }
+                if let Some(binding) = Binding::new(&clients, &names[0], &names[1]) {
+                    return Ok(Topic::new(binding));
+                }
+                // Another caller has deleted or purged the topic meanwhile.
+                ensured = retry_while_busy(ensure.clone());
+            }
+        })
+    }
+}

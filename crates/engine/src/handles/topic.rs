@@ -1,0 +1,320 @@
+//! The handle of a topic.
+
+use std::fmt;
+use std::ops::{Bound, Range, RangeBounds};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use corelog_format::{AsMessage, Identifier, Name};
+use corelog_shard::{Call, PartitionId, Scope};
+use corelog_storage::Ack;
+
+use super::binding::{Binding, MayBeBusy, retry_while_busy};
+use super::{Consumer, Pending, Reader};
+use crate::api::tail::Tail;
+use crate::catalog::{CatalogModel, ChangeError, partition_for_key};
+use crate::error::TopicError;
+use crate::{Error, Poll, Result, TopicUpdate};
+
+/// A handle for one topic, from [`Engine::topic`](crate::Engine::topic). It is cheap to clone, `Send`
+/// and `Sync`.
+///
+/// Requests return a [`Pending`] result, to `.await` or to `.wait()` for. One thread's appends are stored
+/// in call order, even if several are in flight. At a limit, a request waits instead of failing.
+///
+/// A topic has one or more partitions. Each is a log with its own offsets, which count its messages from
+/// 0. If the topic has several, select one with [`partition`](Topic::partition) or
+/// [`partition_for`](Topic::partition_for) before you append, read or trim.
+///
+/// # Errors
+/// Every request fails with [`TopicError::Deleted`] once the topic is deleted, even if a new one has its
+/// name, and with `Closed` once the engine is closed or dropped. [`Error::may_be_stored`] tells whether a
+/// failed append can be repeated without a duplicate.
+#[derive(Clone)]
+pub struct Topic {
+    pub(super) binding: Arc<Binding>,
+    partition: Option<u32>,
+    pub(super) ack: Ack,
+}
+
+impl Topic {
+    pub(super) fn new(binding: Binding) -> Topic {
+        let partition = (binding.initial_partitions == 1).then_some(0);
+        Topic { binding: Arc::new(binding), partition, ack: Ack::Durable }
+    }
+
+    /// Appends one message, and returns its offset once it is durable. `message` is a payload, such as a
+    /// `&str` or a `Vec<u8>`, or a [`Message`](crate::Message) with an id and headers.
+    ///
+    /// # Errors
+    /// An [`AppendError`](crate::error::AppendError), such as `Build` for a message above 64 MiB, or
+    /// `Storage` for a full or failed disk.
+    pub fn append(&self, message: impl AsMessage) -> Pending<u64> {
+        self.with_id(|id| {
+            self.binding.append(id, [message.as_message()], self.ack, |it| it.base_offset)
+        })
+    }
+
+    /// Appends `messages` as one batch, and returns their offsets once they are durable. Either all are
+    /// stored or none. This is much faster than appending them one by one.
+    ///
+    /// # Errors
+    /// The errors of [`Topic::append`]. `Build` also if there is no message, or if together they exceed
+    /// 64 MiB.
+    pub fn append_all(&self, messages: impl IntoIterator<Item: AsMessage>) -> Pending<Range<u64>> {
+        let messages = Vec::from_iter(messages);
+        self.with_id(|id| {
+            self.binding.append(id, messages.iter().map(AsMessage::as_message), self.ack, |it| {
+                it.base_offset..it.base_offset + u64::from(it.message_count)
+            })
+        })
+    }
+
+    /// Returns a handle whose appends and commits complete at the
+    /// [level](crate#acknowledgement-levels) `ack` instead of [`Ack::Durable`].
+    #[must_use]
+    pub fn with_ack(&self, ack: Ack) -> Topic {
+        Topic { ack, ..self.clone() }
+    }
+
+    /// Completes when all earlier appends to the partition are durable, whatever their level.
+    pub fn flush(&self) -> Pending<()> {
+        self.request(|client, id| client.flush(id, Ack::Durable), |()| ())
+    }
+
+    /// Reads the messages whose offsets are in the range `offsets`, such as `..`, `100..` or `5..10`.
+    /// Deleted messages are skipped.
+    pub fn read(&self, offsets: impl RangeBounds<u64>) -> Reader {
+        let start = match offsets.start_bound() {
+            Bound::Included(&offset) => offset,
+            Bound::Excluded(offset) => offset.saturating_add(1),
+            Bound::Unbounded => 0,
+        };
+        let end = match offsets.end_bound() {
+            Bound::Included(offset) => offset.saturating_add(1),
+            Bound::Excluded(&offset) => offset,
+            Bound::Unbounded => u64::MAX,
+        };
+        self.read_from(Poll::offset(start), end)
+    }
+
+    /// Reads the messages that were appended at or after `time`.
+    pub fn read_since(&self, time: SystemTime) -> Reader {
+        let us = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
+        self.read_from(Poll::timestamp(u64::try_from(us).unwrap_or(u64::MAX)), u64::MAX)
+    }
+
+    /// Reads the last `count` messages. `read_last(0).follow()` returns those that are appended after
+    /// this call.
+    pub fn read_last(&self, count: u32) -> Reader {
+        self.read_from(Poll::last(count), u64::MAX)
+    }
+
+    /// Returns the offsets of the partition's messages. The end is the offset of the next message.
+    pub fn offsets(&self) -> Pending<Range<u64>> {
+        self.request(|client, id| client.set_visible(id, 0), |it| it.visible_start..it.visible)
+    }
+
+    /// Returns the stored size of the messages in bytes, including their headers. If no partition is
+    /// selected, it is the size of all partitions.
+    pub fn size(&self) -> Pending<u64> {
+        let (stream, topic) = (self.binding.stream_id, self.binding.topic_id);
+        let scope = self.id().map_or(Scope::Topic { stream, topic }, Scope::Partition);
+        let (client, binding) = (self.binding.client().clone(), Arc::clone(&self.binding));
+        let figures = retry_while_busy(move || client.figures(scope));
+        Pending::new(async move {
+            let bytes = figures.await?.iter().map(|(_, figures)| figures.bytes).sum();
+            binding.look_up(|_| bytes)
+        })
+    }
+
+    /// Returns the consumer `name` of this partition, and creates it if the topic has none of that name.
+    /// Different names never share a position. To [`Client`](crate::Client) and to a broker, it is a
+    /// consumer group.
+    ///
+    /// # Errors
+    /// A [`ChangeError`], such as `Name` unless `name` has 1 to 255 bytes.
+    pub fn consumer(&self, name: &str) -> Pending<Consumer> {
+        let [stream, topic] = self.wire_ids();
+        let find = |model: &CatalogModel| {
+            model.group_info(stream, topic, Identifier::String(Name::new(name).ok()?))
+        };
+        let (handle, name) = (self.clone(), Arc::<str>::from(name));
+        match self.binding.look_up(find) {
+            Ok(Some(group)) => return Pending::ready(Ok(Consumer::new(handle, name, group.id))),
+            Ok(None) => {}
+            Err(error) => return Pending::ready(Err(error)),
+        }
+        let group = Arc::clone(&name);
+        let created = self
+            .binding
+            .change(move |catalog, stream, topic| catalog.create_group(stream, topic, &group));
+        Pending::new(async move {
+            let id =
+                created.await.map(|(_, _, id)| id).or_else(|error| match error.downcast_ref() {
+                    Some(ChangeError::NameTaken { id, .. }) => Ok(*id),
+                    _ => Err(error),
+                })?;
+            Ok(Consumer::new(handle, name, id))
+        })
+    }
+
+    /// Returns all consumers of this partition, oldest first.
+    ///
+    /// # Errors
+    /// The topic was deleted.
+    pub fn consumers(&self) -> Result<Vec<Consumer>> {
+        let [stream, topic] = self.wire_ids();
+        let groups = self.binding.look_up(|model| model.group_infos(stream, topic))?;
+        let groups = groups.into_iter().flatten();
+        Ok(groups.map(|group| Consumer::new(self.clone(), group.name, group.id)).collect())
+    }
+
+    /// Deletes the messages below `offset`, whether or not consumers have read them. Once this completes,
+    /// no read returns one of them, also after a power loss. The other messages keep their offsets.
+    ///
+    /// Disk space is freed a segment at a time, and all of it if no message is left. A trim works on a
+    /// full disk.
+    ///
+    /// # Errors
+    /// The errors of [`Client::delete_before`](crate::Client::delete_before), such as `BeyondEnd` if
+    /// `offset` is above the offset of the next message.
+    pub fn trim(&self, offset: u64) -> Pending<()> {
+        self.request(move |client, id| client.delete_before(id, offset), drop)
+    }
+
+    /// Limits the topic to about `bytes`, at least 1 MiB, by deleting its oldest segments; `None` removes
+    /// the limit. Messages that a [`Consumer`] has yet to commit are kept.
+    ///
+    /// The limit is stored, and divided equally among the partitions. It selects segments of an eighth
+    /// of a partition's share, from 1 MiB to 1 GiB, unless the topic was created with a segment size.
+    pub fn set_max_bytes(&self, bytes: impl Into<Option<u64>>) -> Pending<()> {
+        self.alter(TopicUpdate::new().size_limit_and_segments(bytes.into()))
+    }
+
+    /// Deletes messages that are older than `age`, a segment at a time, so that some may reach twice that
+    /// age; `None` removes the limit. Messages that a [`Consumer`] has yet to commit are kept.
+    ///
+    /// The limit is stored, and applies to all partitions.
+    pub fn set_max_age(&self, age: impl Into<Option<Duration>>) -> Pending<()> {
+        let whole_us = |age: Duration| Duration::new(age.as_secs(), age.subsec_micros() * 1000);
+        self.alter(TopicUpdate::new().message_expiry(age.into().map(whole_us)))
+    }
+
+    /// Deletes the whole topic, with all partitions, messages and consumers.
+    ///
+    /// # Errors
+    /// A [`ChangeError`], such as `BackupRunning` during a backup.
+    pub fn delete(&self) -> Pending<()> {
+        Pending::new(
+            self.binding.change(|catalog, stream, topic| catalog.delete_topic(stream, topic)),
+        )
+    }
+
+    /// Returns the number of partitions.
+    ///
+    /// # Errors
+    /// The topic was deleted.
+    pub fn partition_count(&self) -> Result<u32> {
+        let Binding { stream_id, topic_id, .. } = *self.binding;
+        self.binding.look_up(|model| {
+            model.topic_options(stream_id, topic_id).map_or(0, |it| it.config().partitions)
+        })
+    }
+
+    /// Returns a handle for partition `number`, counted from 0.
+    ///
+    /// # Errors
+    /// [`TopicError::NoSuchPartition`].
+    pub fn partition(&self, number: u32) -> Result<Topic> {
+        self.select(number, self.partition_count()?)
+    }
+
+    /// Returns a handle for the partition of `key`. A key keeps its partition as long as the number of
+    /// partitions is unchanged, and a broker's clients choose the same one.
+    ///
+    /// # Errors
+    /// [`TopicError::NoSuchPartition`] if the topic has no partitions.
+    pub fn partition_for(&self, key: impl AsRef<[u8]>) -> Result<Topic> {
+        let count = self.partition_count()?;
+        self.select(partition_for_key(key.as_ref(), count).unwrap_or(0), count)
+    }
+
+    /// Returns the partition's id, for the methods of [`Client`](crate::Client). Unlike the handle, the
+    /// id is reused after the topic is deleted.
+    ///
+    /// # Errors
+    /// [`TopicError::PartitionNotSelected`].
+    pub fn id(&self) -> Result<PartitionId> {
+        let Binding { stream_id, topic_id, initial_partitions: partitions, ref name, .. } =
+            *self.binding;
+        let unselected = || TopicError::PartitionNotSelected { name: name.clone(), partitions };
+        Ok(PartitionId::new(stream_id, topic_id, self.partition.ok_or_else(unselected)?))
+    }
+
+    fn select(&self, number: u32, partitions: u32) -> Result<Topic> {
+        match number < partitions {
+            true => Ok(Topic { partition: Some(number), ..self.clone() }),
+            false => Err(self.missing_partition_error(number, partitions)),
+        }
+    }
+
+    fn missing_partition_error(&self, number: u32, partitions: u32) -> Error {
+        TopicError::NoSuchPartition { name: self.binding.name.clone(), number, partitions }.into()
+    }
+
+    fn wire_ids(&self) -> [Identifier<'static>; 2] {
+        [self.binding.stream_id, self.binding.topic_id].map(Identifier::Numeric)
+    }
+
+    fn with_id<T: Send + 'static>(
+        &self,
+        submit: impl FnOnce(PartitionId) -> Pending<T>,
+    ) -> Pending<T> {
+        self.id().map_or_else(|error| Pending::ready(Err(error)), submit)
+    }
+
+    /// Submits a request to the selected partition, and converts its response with `finish`.
+    pub(super) fn request<V, E, T>(
+        &self,
+        call: impl Fn(&corelog_shard::Client, PartitionId) -> Call<V, E> + Send + 'static,
+        finish: fn(V) -> T,
+    ) -> Pending<T>
+    where
+        V: Send + 'static,
+        E: MayBeBusy + Into<Error> + Send + 'static,
+        T: Send + 'static,
+    {
+        self.with_id(|id| {
+            let response = self.binding.submit(id, move |client| call(client, id));
+            Pending::new(async move { response.await.map(finish) })
+        })
+    }
+
+    fn alter(&self, update: TopicUpdate) -> Pending<()> {
+        let altered = self.binding.change(move |catalog, stream, topic| {
+            catalog.alter_topic(stream, topic, update.clone())
+        });
+        Pending::new(async move { altered.await.map(drop) })
+    }
+
+    pub(super) fn read_from(&self, start: Poll, end_offset: u64) -> Reader {
+        let tail = self.id().and_then(|id| {
+            let Some(incarnation) = self.binding.look_up(|model| model.incarnation(id))? else {
+                return Err(self.missing_partition_error(id.partition, self.partition_count()?));
+            };
+            Ok(Tail::bounded(self.binding.client().clone(), (id, incarnation), start, end_offset))
+        });
+        Reader::new(Arc::clone(&self.binding), tail)
+    }
+}
+
+impl fmt::Debug for Topic {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Topic")
+            .field("name", &self.binding.name)
+            .field("partition", &self.partition)
+            .field("ack", &self.ack)
+            .finish()
+    }
+}
