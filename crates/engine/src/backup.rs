@@ -23,8 +23,9 @@
 //! backup. Links do not protect against a failing disk: for that, use another file system.
 //!
 //! While a backup runs, deleting or purging partitions fails with `BackupRunning`. So does
-//! trimming, truncating or resetting a partition that has not been copied yet. Retention and
-//! eviction pause for such a partition.
+//! deleting the segments of, truncating or resetting a partition that has not been copied yet. Retention and
+//! eviction pause for such a partition. [`Client::delete_before`](crate::Client::delete_before) works,
+//! but frees its space only afterwards.
 //!
 //! An interrupted backup contains the file `BACKUP-INCOMPLETE`, and the engine refuses to open it.
 //! That file also stays if a log has a hole or known damage whose loss was not accepted. The backup

@@ -6,21 +6,44 @@
 //! # let parent = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/tmp");
 //! # std::fs::create_dir_all(parent)?;
 //! # let temporary = tempfile::tempdir_in(parent)?;
-//! # let dir = temporary.path().join("data");
-//! use corelog::machine::Runtime;
-//! use corelog::{Ack, Engine, Message, Poll, TopicConfig};
-//! let engine = Engine::builder(dir).runtime(Runtime::best_available()).shards(1).open()?;
-//! let client = engine.client();
-//! let orders = client.catalog().ensure_topic("shop", "orders", TopicConfig::default()).wait()?[0];
-//! client.append_messages(orders, [Message::new(b"hello")], Ack::Durable).wait()?;
-//! for record in client.poll_blocking(orders, Poll::first())? {
+//! # let dir = temporary.path().join("log");
+//! let engine = corelog::Engine::open(dir)?;
+//! let orders = engine.topic("shop", "orders")?; // created on first use
+//! orders.append(b"hello").wait()?; // durable
+//! for record in orders.read(..) {
 //!     assert_eq!(record?.payload(), b"hello");
 //! }
-//! # engine.close_blocking()?;
 //! # Ok::<(), corelog::Error>(())
 //! ```
 //!
-//! # Entry points
+//! # Handles
+//!
+//! Most programs need only an [`Engine`] and the handles that it returns. Keep the engine alive while
+//! you use them, because dropping it closes it. A request returns a [`Pending`] result: call `.wait()` in
+//! a thread, or `.await` it on any async runtime.
+//!
+//! | task | API |
+//! | --- | --- |
+//! | get or create a topic | [`Engine::topic`], [`Engine::topic_with`] |
+//! | append, durably by default | [`Topic::append`], [`Topic::append_all`], [`Topic::with_ack`] |
+//! | read by offset, by time or from the end | [`Topic::read`], [`Topic::read_since`], [`Topic::read_last`] |
+//! | wait for new messages; read in async code | [`Reader::follow`], [`Reader::follow_for`]; [`Reader::into_stream`] |
+//! | continue where a consumer stopped | [`Topic::consumer`], [`Consumer::read`], [`Consumer::commit`] |
+//! | use several partitions | [`Topic::partition`], [`Topic::partition_for`] |
+//!
+//! # Retention
+//!
+//! By default, a topic keeps its messages forever. [`Topic::trim`] deletes exactly the messages below an
+//! offset, durably, whether or not they were processed. [`Topic::set_max_bytes`] and
+//! [`Topic::set_max_age`] delete the oldest segment files in the background.
+//!
+//! **An idle consumer holds retention**: the two limits delete nothing after the position of a
+//! [`Consumer`] that has committed, until it advances or is [deleted](Consumer::delete).
+//!
+//! # The lower layer
+//!
+//! Handles are a thin layer over [`Client`], which brokers and replication use directly. It takes encoded
+//! batches and [`PartitionId`]s, and fails with `Busy` at a limit. The rest of this page applies to it.
 //!
 //! | caller | API |
 //! | --- | --- |
@@ -30,15 +53,15 @@
 //! | a producer that waits for capacity and keeps its order | [`calls::Producer`], from [`Client::producer`] |
 //! | a writer that must store each batch once | [`Client::append_if`] |
 //! | a consumer that follows a partition | a `Stream` from [`Client::tail`], or an iterator from [`Client::tail_blocking`] |
-//! | a replication layer | [`replication::Log`], from [`Client::log`]; [`Client::trim_to`] deletes a prefix |
+//! | a replication layer | [`replication::Log`], from [`Client::log`] |
 //! | an operator's backup job | [`Client::backup`] |
 //! | a log that outgrows its disk | [`EngineBuilder::tier`] and [`tier::restore`] |
 //!
 //! The most common types are at the crate root. The others are grouped by subject: [`streams`] (the
 //! catalog and topic options), [`consumers`] (stored offsets and groups), [`calls`] (requests in
-//! flight), [`replication`], [`backup`], [`tier`], [`error`], [`stats`], [`machine`] and
-//! [`mod@format`] (the byte layouts). Every type in a public signature can be named through this
-//! crate.
+//! flight), [`replication`], [`backup`], [`tier`], [`error`], [`stats`] and [`machine`]. `format` is the
+//! crate [`corelog_format`], which has the byte layouts. Every type in a public signature can be named
+//! through this crate.
 //!
 //! # Acknowledgement levels
 //!
@@ -75,7 +98,7 @@
 //! same, and the option may change at any start. [`EngineBuilder::open_lazily`] opens partitions on
 //! first use.
 //!
-//! # Consumers
+//! # Offsets and groups
 //!
 //! [`Client::catalog`] looks up streams, topics, partitions and consumer groups by id or name. A
 //! consumer or group records its progress by storing an offset in the partition
@@ -99,7 +122,7 @@
 //! | `poll` | the records are released; with [`Poll::auto_commit`] their offset may still be stored |
 //! | `poll_as` | as `poll`; the group treats the poll as finished immediately |
 //! | [`calls::Tail::next`] | none; the next call returns the message |
-//! | `store_offset`, `delete_offset`, `delete_segments`, `trim_to` | may or may not take effect |
+//! | `store_offset`, `delete_offset`, `delete_segments`, `delete_before`, `trim_to` | may or may not take effect |
 //! | a change through [`replication::Log`] | may or may not take effect |
 //! | `backup` | the backup continues |
 //! | `watermarks`, `offset`, `figures`, `stats`, `totals` | none |
@@ -114,7 +137,7 @@
 //!
 //! | exhausted resource | behaviour |
 //! | --- | --- |
-//! | requests or bytes in flight, or a mailbox ([`Limits`]) | the call fails immediately with `Busy` and has no effect; `send` waits |
+//! | requests or bytes in flight, or a mailbox ([`Limits`]) | the call fails immediately with `Busy` and has no effect; `send` and handles wait |
 //! | buffers | appends and polls wait; records beyond the lease limit are copied |
 //! | a journal ([`EngineBuilder::journal_bytes`]) | small appends wait until older batches are in their segments |
 //! | a segment ([`TopicConfig::segment_bytes`]) | it is sealed and a new one starts; nothing is overwritten |

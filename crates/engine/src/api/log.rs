@@ -49,7 +49,8 @@ impl Client {
 }
 
 impl Log {
-    /// Reads whole batches exactly as they are stored, including those above the visible end.
+    /// Reads whole batches exactly as they are stored, including those above the visible end and those
+    /// below the [visible start](LogBounds::visible_start).
     ///
     /// The first batch is the one that contains the position of `poll`, and `max_messages` is rounded
     /// up to a whole batch. No offset is committed, and a gap is always an error. As with polls, a

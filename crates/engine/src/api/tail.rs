@@ -152,18 +152,17 @@ impl Tail {
         }
     }
 
-    /// Creates a tail that stops before `end_offset`, or at the present end of the log. After it has
-    /// stopped, it continues if [`Tail::set_at_log_end`] allows that.
+    /// Creates a tail that stops before `end_offset`, or at the end of the log that is passed to
+    /// [`Tail::set_initial_bounds`]. After it has stopped, it continues if [`Tail::set_at_log_end`]
+    /// allows that.
     pub(crate) fn bounded(
         client: Client,
         (partition, incarnation): (PartitionId, u64),
         start: Poll,
         end_offset: u64,
     ) -> Tail {
-        let mut tail = Tail::new(client, partition, Some(incarnation), start);
-        (tail.end_offset, tail.at_log_end) = (end_offset, AtLogEnd::Stop);
-        tail.send_request();
-        tail
+        let tail = Tail::new(client, partition, Some(incarnation), start);
+        Tail { end_offset, at_log_end: AtLogEnd::Stop, ..tail }
     }
 
     pub(crate) fn set_at_log_end(&mut self, action: AtLogEnd) {
@@ -205,7 +204,7 @@ impl Tail {
         self.state = TailState::Polling { call: shard.poll(id, query), sent_at: Instant::now() };
     }
 
-    fn handle_bounds(&mut self, bounds: LogBounds) {
+    pub(crate) fn set_initial_bounds(&mut self, bounds: LogBounds) {
         if let Start::Last(count) = self.query.from {
             self.query.from = Start::Offset(bounds.visible.saturating_sub(count.into()));
         }
@@ -292,7 +291,7 @@ impl Tail {
                     let bounds = ready!(Pin::new(call).poll(cx));
                     self.fail_if_deleted_or_purged()?;
                     match bounds {
-                        Ok(bounds) => self.handle_bounds(bounds),
+                        Ok(bounds) => self.set_initial_bounds(bounds),
                         Err(ControlError::Unavailable(why)) => {
                             self.handle_poll_error(why.into())?
                         }
@@ -318,15 +317,6 @@ impl Tail {
                 TailState::Ended => return task::Poll::Ready(Ok(None)),
             }
         }
-    }
-
-    /// The blocking form of [`Tail::next`]. On a shard it yields `OnShard`.
-    pub(crate) fn next_blocking(&mut self) -> Option<Result<Record, TailError>> {
-        if ShardThread::is_current() && !self.is_terminated() {
-            self.terminate();
-            return Some(Err(PollError::OnShard.into()));
-        }
-        futures_lite::future::block_on(self.next())
     }
 
     fn terminate(&mut self) {
@@ -367,7 +357,11 @@ impl Iterator for BlockingTail {
     type Item = Result<Record, TailError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.0.next_blocking()
+        if ShardThread::is_current() && !self.0.is_terminated() {
+            self.0.terminate();
+            return Some(Err(PollError::OnShard.into()));
+        }
+        futures_lite::future::block_on(self.0.next())
     }
 }
 

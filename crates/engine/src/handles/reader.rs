@@ -4,12 +4,14 @@ use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{self, Context};
+use std::task::{self, Context, ready};
 use std::time::Duration;
 
-use corelog_shard::Record;
+use corelog_shard::{PollError, Record, ShardThread};
+use corelog_storage::LogBounds;
 use futures_core::Stream;
 
+use super::Pending;
 use super::binding::Binding;
 use crate::api::tail::{AtLogEnd, Tail};
 use crate::{Error, Result};
@@ -23,13 +25,19 @@ use crate::{Error, Result};
 #[must_use = "a reader reads nothing until its messages are taken"]
 pub struct Reader {
     binding: Arc<Binding>,
-    /// The error is `None` once it was returned.
-    tail: Result<Box<Tail>, Option<Error>>,
+    /// The log's bounds when the reader was created, until the tail has received them.
+    initial_bounds: Option<Pending<LogBounds>>,
+    /// `None` after an error.
+    tail: Option<Box<Tail>>,
 }
 
 impl Reader {
-    pub(super) fn new(binding: Arc<Binding>, tail: Result<Tail>) -> Reader {
-        Reader { binding, tail: tail.map(Box::new).map_err(Some) }
+    pub(super) fn new(binding: Arc<Binding>, bounds: Pending<LogBounds>, tail: Tail) -> Reader {
+        Reader { binding, initial_bounds: Some(bounds), tail: Some(Box::new(tail)) }
+    }
+
+    pub(super) fn failed(binding: Arc<Binding>, error: Error) -> Reader {
+        Reader { binding, initial_bounds: Some(Pending::ready(Err(error))), tail: None }
     }
 
     /// Waits for new messages at the end of the log. The reader then ends only at the end of its range
@@ -53,16 +61,34 @@ impl Reader {
         self.tail.iter_mut().for_each(|tail| tail.set_at_log_end(action));
         self
     }
+
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> task::Poll<Option<Result<Record>>> {
+        if let Some(bounds) = &mut self.initial_bounds {
+            let bounds = ready!(Pin::new(bounds).poll(cx));
+            self.initial_bounds = None;
+            match bounds {
+                Ok(bounds) => self.tail.iter_mut().for_each(|tail| tail.set_initial_bounds(bounds)),
+                Err(error) => return task::Poll::Ready(Some(self.fail(error))),
+            }
+        }
+        let Some(tail) = &mut self.tail else { return task::Poll::Ready(None) };
+        Pin::new(&mut **tail).poll_next(cx).map_err(|error| self.binding.explain(error))
+    }
+
+    fn fail(&mut self, error: Error) -> Result<Record> {
+        (self.initial_bounds, self.tail) = (None, None);
+        Err(error)
+    }
 }
 
 impl Iterator for Reader {
     type Item = Result<Record>;
 
     fn next(&mut self) -> Option<Result<Record>> {
-        match &mut self.tail {
-            Ok(tail) => Some(tail.next_blocking()?.map_err(|error| self.binding.explain(error))),
-            Err(error) => error.take().map(Err),
+        if ShardThread::is_current() && self.tail.is_some() {
+            return Some(self.fail(PollError::OnShard.into()));
         }
+        futures_lite::future::block_on(poll_fn(|cx| self.poll_next(cx)))
     }
 }
 
@@ -88,10 +114,6 @@ impl Stream for ReaderStream {
     type Item = Result<Record>;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> task::Poll<Option<Self::Item>> {
-        let Reader { binding, tail } = &mut self.get_mut().0;
-        match tail {
-            Ok(tail) => Pin::new(&mut **tail).poll_next(cx).map_err(|error| binding.explain(error)),
-            Err(error) => task::Poll::Ready(error.take().map(Err)),
-        }
+        self.get_mut().0.poll_next(cx)
     }
 }

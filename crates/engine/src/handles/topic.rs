@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use corelog_format::{AsMessage, Identifier, Name};
 use corelog_shard::{Call, PartitionId, Scope};
-use corelog_storage::Ack;
+use corelog_storage::{Ack, LogBounds};
 
 use super::binding::{Binding, MayBeBusy, retry_while_busy};
 use super::{Consumer, Pending, Reader};
@@ -112,7 +112,7 @@ impl Topic {
 
     /// Returns the offsets of the partition's messages. The end is the offset of the next message.
     pub fn offsets(&self) -> Pending<Range<u64>> {
-        self.request(|client, id| client.set_visible(id, 0), |it| it.visible_start..it.visible)
+        self.bounds(|bounds| bounds.visible_start..bounds.visible)
     }
 
     /// Returns the stored size of the messages in bytes, including their headers. If no partition is
@@ -291,6 +291,11 @@ impl Topic {
         })
     }
 
+    fn bounds<T: Send + 'static>(&self, finish: fn(LogBounds) -> T) -> Pending<T> {
+        // A visible end of 0 changes nothing.
+        self.request(|client, id| client.set_visible(id, 0), finish)
+    }
+
     fn alter(&self, update: TopicUpdate) -> Pending<()> {
         let altered = self.binding.change(move |catalog, stream, topic| {
             catalog.alter_topic(stream, topic, update.clone())
@@ -305,7 +310,10 @@ impl Topic {
             };
             Ok(Tail::bounded(self.binding.client().clone(), (id, incarnation), start, end_offset))
         });
-        Reader::new(Arc::clone(&self.binding), tail)
+        match tail {
+            Ok(tail) => Reader::new(Arc::clone(&self.binding), self.bounds(|all| all), tail),
+            Err(error) => Reader::failed(Arc::clone(&self.binding), error),
+        }
     }
 }
 

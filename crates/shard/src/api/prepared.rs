@@ -1,0 +1,64 @@
+//! An append that is encoded on one thread, and may wait for capacity on another.
+
+use std::pin::pin;
+
+use corelog_format::Message;
+use corelog_storage::Ack;
+
+use crate::api::client::{AppendCall, Client, UnsentBatch, ensure_may_block};
+use crate::error::AppendError;
+use crate::placement::PartitionId;
+use crate::thread::block_on;
+use crate::transport::reply::Call;
+use crate::transport::router::MailboxRoute;
+
+/// An encoded batch that is not queued yet, from [`Client::prepare_append`].
+pub struct PreparedAppend {
+    partition: PartitionId,
+    batch: UnsentBatch,
+    ack: Ack,
+}
+
+impl Client {
+    /// Encodes `messages` like [`Client::append_messages`], without appending them.
+    ///
+    /// # Errors
+    /// `Build` if the messages do not form one batch.
+    pub fn prepare_append<'a>(
+        &self,
+        partition: PartitionId,
+        messages: impl IntoIterator<Item = Message<'a>>,
+        ack: Ack,
+    ) -> Result<PreparedAppend, AppendError> {
+        Ok(PreparedAppend { partition, batch: self.build_batch(partition, messages)?, ack })
+    }
+}
+
+/// The result of [`PreparedAppend::try_send`].
+pub enum Attempt {
+    /// The append is queued, or has failed for another reason than a limit.
+    Sent(AppendCall),
+    /// A limit is reached, and nothing was done.
+    Busy(PreparedAppend),
+}
+
+impl PreparedAppend {
+    /// Queues the append if there is capacity now.
+    pub fn try_send(self, client: &Client) -> Attempt {
+        match client.append_or_return_batch(self.partition, self.batch, self.ack) {
+            (call, Some(batch)) if matches!(call.refusal(), Some(AppendError::Busy)) => {
+                Attempt::Busy(PreparedAppend { batch, ..self })
+            }
+            (call, _) => Attempt::Sent(call),
+        }
+    }
+
+    /// Blocks until there is capacity, and queues the append. The call never fails with `Busy`.
+    pub fn send_blocking(self, client: &Client) -> AppendCall {
+        let sent = client.send_via(&MailboxRoute, self.partition, self.batch, self.ack);
+        ensure_may_block()
+            .map_err(AppendError::from)
+            .and_then(|()| block_on(pin!(sent)))
+            .unwrap_or_else(Call::refused)
+    }
+}
