@@ -89,3 +89,27 @@ fn metadata_files_that_a_bucket_restore_wrote_in_format_4_can_still_be_parsed() 
     );
     verify_data_and_detect_unconfirmed_owner(&fixture, "closed", tier, 11);
 }
+
+#[test]
+fn format_7_keeps_the_start_of_a_trimmed_log_locally_and_in_the_bucket() {
+    let visible_offsets = |fixture: &Fixture, name, tier| {
+        let (_engine, client) = open_with_client(fixture.builder(name).tier(tier));
+        [0, 1].map(|partition| {
+            let id = PartitionId { partition, ..PARTITION };
+            let records = Vec::from_iter(client.poll_blocking(id, Poll::first()).unwrap());
+            let offsets = records.into_iter().map(Result::unwrap).map(|record| {
+                let payload = format!("orders/{partition}/{}", record.offset());
+                assert_eq!(record.payload(), payload.as_bytes());
+                record.offset()
+            });
+            Vec::from_iter(offsets)
+        })
+    };
+    for name in ["closed", "killed"] {
+        let (fixture, tier) = extract_fixture("format-7", name);
+        assert_eq!(visible_offsets(&fixture, name, tier), [Vec::from_iter(3..11), vec![9, 10]]);
+    }
+    let (fixture, tier) = extract_fixture("format-7", "killed");
+    restore(fixture.path("new"), &tier).unwrap();
+    assert_eq!(visible_offsets(&fixture, "new", tier), [Vec::from_iter(3..8), vec![]]);
+}

@@ -4,6 +4,7 @@
 
 mod damage;
 mod deletions;
+mod exact_trims;
 mod fault_injection;
 mod hand_over;
 mod outages;

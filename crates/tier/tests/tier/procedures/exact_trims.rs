@@ -1,0 +1,79 @@
+//! The start of a trimmed log reaches the bucket, and every copy that is made from it.
+
+use std::ops::Range;
+
+use corelog::tier::{restore, restore_read_only};
+use corelog::{Client, Poll};
+
+use super::{
+    fixture_with_backup, run_with_bucket, run_without_bucket, tier_with_users_file, try_take_over,
+    upload_all,
+};
+use crate::support::{PARTITION, append, assert_messages};
+
+#[track_caller]
+fn assert_log_is(client: &Client, offsets: Range<u64>) {
+    let first = client.poll_blocking(PARTITION, Poll::first()).unwrap().first_offset();
+    assert_eq!(first, Some(offsets.start));
+    assert_messages(client, PARTITION, offsets, 1);
+}
+
+#[test]
+fn a_trim_inside_an_evicted_or_a_local_segment_holds_in_restores_and_backups() {
+    for start in [2, 5] {
+        let fixture = fixture_with_backup();
+        let tier = tier_with_users_file(&fixture);
+        run_with_bucket(&fixture, "old", |client| {
+            client.delete_before(PARTITION, start).wait().unwrap();
+            client.backup_self_contained(fixture.path("copy"), Some(&tier)).wait().unwrap();
+        });
+        run_without_bucket(&fixture, "copy", |client| assert_log_is(client, start..6));
+        upload_all(&fixture, "old");
+        restore_read_only(fixture.path("drill"), &tier).unwrap();
+        run_with_bucket(&fixture, "drill", |client| assert_log_is(client, start..6));
+        for name in ["new", "newer"] {
+            let restored = restore(fixture.path(name), &tier).unwrap();
+            assert_eq!(restored.partitions[0].1.as_ref().unwrap().start, start);
+            run_with_bucket(&fixture, name, |client| assert_log_is(client, start..6));
+        }
+    }
+}
+
+#[test]
+fn a_backup_that_takes_over_adopts_the_later_trim_and_leaves_it_in_the_bucket() {
+    let fixture = fixture_with_backup();
+    run_with_bucket(&fixture, "old", |client| {
+        _ = client.delete_before(PARTITION, 2).wait().unwrap()
+    });
+    upload_all(&fixture, "old");
+    try_take_over(&fixture, "backup").unwrap();
+    run_without_bucket(&fixture, "backup", |client| {
+        assert_eq!(client.watermarks_blocking(PARTITION).unwrap().start(), 2)
+    });
+    restore(fixture.path("new"), &tier_with_users_file(&fixture)).unwrap();
+    run_with_bucket(&fixture, "new", |client| assert_log_is(client, 2..6));
+}
+
+#[test]
+fn a_restored_backup_refuses_a_trim_until_it_has_taken_over() {
+    let fixture = fixture_with_backup();
+    run_with_bucket(&fixture, "backup", |client| {
+        let error = client.delete_before(PARTITION, 5).wait().unwrap_err();
+        assert!(error.to_string().contains("take-over"), "{error}");
+        assert_log_is(client, 0..6);
+    });
+}
+
+#[test]
+fn a_trim_beyond_the_uploaded_messages_hides_none_that_a_restored_log_appends() {
+    let fixture = fixture_with_backup();
+    run_with_bucket(&fixture, "old", |client| {
+        _ = client.delete_before(PARTITION, 5).wait().unwrap()
+    });
+    let restored = restore(fixture.path("new"), &tier_with_users_file(&fixture)).unwrap();
+    assert_eq!(restored.partitions[0].1.as_ref().unwrap().end, 4);
+    run_with_bucket(&fixture, "new", |client| {
+        append(client, PARTITION, 4..6, 2);
+        assert_messages(client, PARTITION, 4..6, 2);
+    });
+}
