@@ -85,8 +85,7 @@ impl SelectArgs {
             user_header_filters: self.key,
             payload_must_match: self.grep.map(with_case),
             payload_must_not_match: self.not_grep.map(with_case),
-            last_messages_count: None,
-            partition_end_offsets: Default::default(),
+            ..Selection::everything()
         }
     }
 }

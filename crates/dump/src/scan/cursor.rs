@@ -32,11 +32,14 @@ pub(crate) struct LocatedBatchHeader {
     /// For a batch in a journal, the incarnation of its partition.
     pub(crate) journal_record_incarnation: Option<u64>,
     pub(crate) header: BatchHeader,
+    /// The batch's messages below this offset are deleted.
+    pub(crate) start_offset: u64,
 }
 
 impl LocatedBatchHeader {
+    /// The offsets of the messages that are not deleted.
     pub(crate) fn offsets(&self) -> Range<u64> {
-        self.header.base_offset..self.header.end_offset().unwrap_or(u64::MAX)
+        self.header.base_offset.max(self.start_offset)..self.header.end_offset().unwrap_or(u64::MAX)
     }
 }
 
@@ -117,7 +120,7 @@ impl<'a> BatchCursor<'a> {
                 Order::Forwards => (header.base_offset, position),
                 Order::Backwards => (u64::MAX - header.base_timestamp, u64::MAX - position),
             };
-            if Some(sort_key) > last_sort_key && selection.matches_any_message(&batch) {
+            if Some(sort_key) > last_sort_key && selection.matches_any_message(&batch, 0) {
                 sorted.insert(
                     sort_key,
                     LocatedBatchHeader {
@@ -125,6 +128,7 @@ impl<'a> BatchCursor<'a> {
                         position,
                         journal_record_incarnation: None,
                         header,
+                        start_offset: 0,
                     },
                 );
                 if sorted.len() > pass_len_max {
@@ -147,7 +151,7 @@ impl<'a> BatchCursor<'a> {
             Selection { offsets: self.remaining_offsets.clone(), ..self.selection.clone() };
         let (entries, one) = (&mut self.buffered_entries, std::slice::from_ref(partition));
         for_each_batch(session, one, &selection, order, &mut |_, at, batch| {
-            if selection.matches_any_message(&batch) {
+            if selection.matches_any_message(&batch, at.start_offset) {
                 let file = match entries.back() {
                     Some(last) if last.file.path == at.path => Rc::clone(&last.file),
                     _ => Rc::new(match partition.segments.iter().find(|it| it.path == at.path) {
@@ -165,6 +169,7 @@ impl<'a> BatchCursor<'a> {
                     position,
                     journal_record_incarnation: journal,
                     header,
+                    start_offset: at.start_offset,
                 });
             }
             Ok(if entries.len() < pass_len { Flow::Continue } else { Flow::Stop })

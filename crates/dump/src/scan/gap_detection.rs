@@ -82,7 +82,11 @@ impl OffsetGapDetector {
                 && segments.len() > 1
                 && discover::relist_partition(dir)
                     .is_some_and(|all| bases(&all) == bases(partition));
-        let trimmed = if is_whole && selection.has_explicit_offset_range { 0..start } else { 0..0 };
+        let trimmed = match &selection.deleted_offsets {
+            _ if !is_whole || !selection.has_explicit_offset_range => 0..0,
+            deleted if deleted.is_empty() => intersection(&(0..start), &selection.offsets),
+            deleted => deleted.start..deleted.end.min(selection.offsets.end),
+        };
         let start = OffsetGapBound { offset: start, adjacent_batch_timestamp: None };
         let (reached, goal) = if order == Order::Forwards { (start, end) } else { (end, start) };
         OffsetGapDetector {
@@ -96,7 +100,7 @@ impl OffsetGapDetector {
             journaled_offsets: backlog
                 .journal_path_and_summary()
                 .map_or(0..0, |(_, it)| it.first_offset..it.last_offset + 1),
-            trimmed_offsets: intersection(&trimmed, &selection.offsets),
+            trimmed_offsets: trimmed,
             read_up_to: Some(reached),
             expected_end: goal,
             accepted_losses: OnceCell::new(),
@@ -109,7 +113,8 @@ impl OffsetGapDetector {
     /// that only describes the existing files.
     pub(crate) fn expect_offsets(&mut self, offsets: Range<u64>) {
         self.first_expected_offset = offsets.start;
-        self.trimmed_offsets.end = self.trimmed_offsets.end.min(offsets.start);
+        let first_readable = offsets.start.max(self.selected_offsets.start);
+        self.trimmed_offsets.end = self.trimmed_offsets.end.min(first_readable);
         let (low, high) = self.unread_bounds();
         low.offset = low.offset.min(offsets.start);
         if high.offset < offsets.end {

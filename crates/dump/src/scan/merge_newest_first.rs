@@ -48,6 +48,7 @@ pub(crate) fn visit_newest_first(
             position,
             journal_record_incarnation: journal,
             names: logs[log].names.as_deref(),
+            start_offset: entry.start_offset,
         };
         match files.read(&entry, session.file_access) {
             Ok(batch) => {

@@ -26,5 +26,6 @@ pub(crate) mod select;
 pub(crate) mod tiered;
 pub(crate) mod time_range;
 pub(crate) mod topics;
+pub(crate) mod visible_start;
 pub(crate) mod visit;
 pub(crate) mod walk;

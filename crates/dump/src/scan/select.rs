@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use corelog_format::{Batch, BatchHeader, Frame, HeaderValue};
 use regex::bytes::Regex;
 
 use crate::output::render;
+use crate::scan::visible_start::visible_start;
+use crate::source::discover::Partition;
 
 /// A set of filters. A message is selected if it passes all of them.
 #[derive(Debug, Clone)]
@@ -34,6 +36,11 @@ pub(crate) struct Selection {
     /// Additional upper bounds on `offsets`, by partition directory. Batches from that offset on
     /// are not visited.
     pub(crate) partition_end_offsets: Arc<BTreeMap<PathBuf, u64>>,
+    /// Whether to ignore a partition's visible start.
+    pub(crate) includes_deleted_messages: bool,
+    /// The offsets from the requested start to the partition's visible start, which
+    /// [`Selection::for_partition`] has removed from `offsets`.
+    pub(crate) deleted_offsets: Range<u64>,
 }
 
 /// A user header that a message must have.
@@ -58,15 +65,26 @@ impl Selection {
             payload_must_not_match: None,
             last_messages_count: None,
             partition_end_offsets: Arc::default(),
+            includes_deleted_messages: false,
+            deleted_offsets: 0..0,
         }
     }
 
-    /// Returns the selection for the partition in `dir`, with its entry in `partition_end_offsets`
-    /// applied.
-    pub(crate) fn for_partition(&self, dir: &Path) -> Selection {
-        let end =
-            self.partition_end_offsets.get(dir).map_or(u64::MAX, |end| *end).min(self.offsets.end);
-        Selection { offsets: self.offsets.start..end, ..self.clone() }
+    /// Returns the selection for `partition`, with its visible start and its entry in
+    /// `partition_end_offsets` applied.
+    pub(crate) fn for_partition(&self, partition: &Partition) -> Selection {
+        let start = if self.includes_deleted_messages { 0 } else { visible_start(partition) };
+        let end = self.partition_end_offsets.get(&partition.dir).map_or(u64::MAX, |end| *end);
+        Selection {
+            offsets: self.offsets.start.max(start)..self.offsets.end.min(end),
+            deleted_offsets: self.offsets.start..start,
+            ..self.clone()
+        }
+    }
+
+    /// The visible start that [`Selection::for_partition`] has applied, or 0.
+    pub(crate) fn visible_start(&self) -> u64 {
+        self.deleted_offsets.end
     }
 
     /// Whether a batch with this header may contain selected messages.
@@ -115,9 +133,9 @@ impl Selection {
         })
     }
 
-    /// Whether any of a batch's messages is selected.
-    pub(crate) fn matches_any_message(&self, batch: &Batch<'_>) -> bool {
-        batch.frames().any(|frame| self.matches(batch.header(), &frame))
+    /// Whether any of a batch's messages from the offset `from` on is selected.
+    pub(crate) fn matches_any_message(&self, batch: &Batch<'_>, from: u64) -> bool {
+        self.messages(batch, from).next().is_some()
     }
 }
 

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use corelog_format::tier::{Fork, MANIFEST_COPY_FILE, OWNER_FILE, RemoteManifest, RemoteSegment};
-use corelog_format::{SLOT_LEN, TieredManifest, gap_file_name};
+use corelog_format::{PartitionManifest, SLOT_LEN, TieredManifest, gap_file_name};
 use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
 
 use crate::scan::metadata_files::{data_dir_of_partition, read_small_file};
@@ -81,11 +81,16 @@ impl TieringState {
     }
 }
 
-/// The manifest in `dir`, if it is readable.
+/// The extent of the segments according to the manifest in `dir`, if that is readable.
 pub(crate) fn local_manifest(dir: &Path) -> Option<TieredManifest> {
+    Some(partition_manifest(dir)?.tiered)
+}
+
+/// The manifest in `dir`, if it is readable.
+pub(crate) fn partition_manifest(dir: &Path) -> Option<PartitionManifest> {
     let bytes = read_small_file(&dir.join("manifest"), 1 << 20).ok()??;
     let mut slots = bytes.chunks(SLOT_LEN);
-    Some(TieredManifest::pick(slots.next()?, slots.next().unwrap_or_default()).ok()??.0)
+    Some(PartitionManifest::pick(slots.next()?, slots.next().unwrap_or_default()).ok()??.0)
 }
 
 fn usable_bucket_segments(dir: &Path, copy: &RemoteManifest) -> Vec<RemoteSegment> {

@@ -40,6 +40,9 @@ pub(crate) struct BatchLocation<'a> {
     pub(crate) journal_record_incarnation: Option<u64>,
     /// The names of the batch's stream and topic, if known.
     pub(crate) names: Option<&'a TopicNames>,
+    /// The batch's messages below this offset must be left out, because they are deleted or not
+    /// wanted.
+    pub(crate) start_offset: u64,
 }
 
 impl<'a> BatchLocation<'a> {
@@ -49,6 +52,7 @@ impl<'a> BatchLocation<'a> {
             position,
             journal_record_incarnation: None,
             names: None,
+            start_offset: 0,
         }
     }
 }
@@ -69,11 +73,12 @@ pub(crate) fn for_each_batch(
     on: &mut OnBatch<'_>,
 ) -> Result<(), Failure> {
     for partition in partitions {
-        let selection = &selection.for_partition(&partition.dir);
-        let names = partition.names.as_deref();
-        let on: &mut OnBatch<'_> =
-            &mut |session, at, batch| on(session, BatchLocation { names, ..at }, batch);
-        let backlog = Backlog::read_and_report_damage(session, partition, &selection.offsets)?;
+        let selection = &selection.for_partition(partition);
+        let (names, start_offset) = (partition.names.as_deref(), selection.visible_start());
+        let on: &mut OnBatch<'_> = &mut |session, at, batch| {
+            on(session, BatchLocation { names, start_offset, ..at }, batch)
+        };
+        let backlog = Backlog::read_and_report_damage(session, partition, selection)?;
         // A running engine may have created a newer segment since the directory was listed, so list
         // it again.
         let relisted =
@@ -260,7 +265,9 @@ impl SegmentBatchVisitor<'_> {
             let (position, batch) = match event {
                 WalkEvent::Batch { position: at, batch, .. } => (at, batch),
                 WalkEvent::Damage { position: at, .. } => {
-                    if progress.last_damage_position != Some(at) {
+                    if progress.last_damage_position != Some(at)
+                        && !begins_in_deleted_messages(&event, selection)
+                    {
                         report_segment_damage(session, segment, &event)?;
                     }
                     progress.last_damage_position = Some(at);
@@ -296,8 +303,9 @@ impl SegmentBatchVisitor<'_> {
             expectations,
             lowest_boundary: first,
             end_offset: progress.unvisited_end_offset,
-            on_damage: &mut |event| {
-                report_segment_damage(&mut session.borrow_mut(), segment, &event)
+            on_damage: &mut |event| match begins_in_deleted_messages(&event, selection) {
+                true => Ok(()),
+                false => report_segment_damage(&mut session.borrow_mut(), segment, &event),
             },
             on_batch_at_position: &mut |position, batch| {
                 let header = *batch.header();
@@ -316,6 +324,13 @@ impl SegmentBatchVisitor<'_> {
         };
         reversed.walk(source, index)
     }
+}
+
+/// Whether `event` is damage that begins below the visible start. If it extends to messages that are
+/// not deleted, the gap detector reports them.
+fn begins_in_deleted_messages(event: &WalkEvent<'_>, selection: &Selection) -> bool {
+    let start = selection.visible_start();
+    matches!(event, WalkEvent::Damage { expected_offset: Some(offset), .. } if *offset < start)
 }
 
 /// Reports `event` if it is damage.

@@ -43,3 +43,4 @@ mod support;
 mod terminal;
 mod tiered;
 mod topics;
+mod visible_start;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use corelog_format::tier::{
-    ObjectError, RemoteManifest, RemotePartition, RemoteSegment, Summary, Walk, garbage_key,
+    ObjectError, PublishedManifest, RemotePartition, RemoteSegment, Summary, Walk, garbage_key,
     is_kept_manifest_key, manifest_key, parse_restore_key,
 };
 use corelog_format::{FileKind, INDEX_ENTRY_LEN, IndexEntry, checksum, parse_gap_file_name};
@@ -43,23 +43,25 @@ pub(super) async fn check_partition(
     let listed = match stored {
         Some(Ok(listed)) => Ok(listed),
         Some(Err(why)) => Err(why.to_string()),
-        None if objects.is_empty() || has_manifest => Ok(RemoteManifest::default()),
+        None if objects.is_empty() || has_manifest => Ok(PublishedManifest::default()),
         None => Err("is missing".to_owned()),
     };
     let listed = listed.unwrap_or_else(|detail| {
         report.faults.push(ObjectFault { key: key.clone(), detail });
-        RemoteManifest::default()
+        PublishedManifest::default()
     });
     let (mut next, mut faults) = (listed.start, Vec::new());
     for segment in &listed.segments {
-        if segment.base > next {
+        if segment.base > next.max(listed.visible_start) {
             let detail = format!("lists no segment for offsets {next} to {}", segment.base - 1);
             faults.push((segment, ObjectFault { key: key.clone(), detail }));
         }
         next = segment.end;
         let found =
             check_segment(store, remote_partition, segment, &mut objects, args.verify).await?;
-        faults.extend(found.into_iter().map(|fault| (segment, fault)));
+        if segment.end > listed.visible_start {
+            faults.extend(found.into_iter().map(|fault| (segment, fault)));
+        }
     }
     if !faults.is_empty() {
         // Retention or a deletion may have removed the objects since the manifest was read.
@@ -82,7 +84,7 @@ pub(super) async fn check_partition(
             (true, true) => "clean",
             (true, false) => "listed",
         },
-        first_offset: listed.start,
+        first_offset: listed.first_visible_offset(),
         next_offset: listed.end(),
         segment_count: listed.segments.len(),
         bytes: listed.segments.iter().map(|segment| segment.bytes).sum(),
@@ -111,12 +113,13 @@ async fn report_gap_markers_and_diverged_manifests(
             continue;
         }
         let Some((bytes, _)) = found(store.get(&key).await)? else { continue };
-        match RemoteManifest::decode(&bytes, report.incarnation) {
+        match PublishedManifest::decode(&bytes, report.incarnation) {
             Ok(kept) => {
                 for kind in [FileKind::Log, FileKind::Index] {
                     listed.extend(kept.segments.iter().map(|it| it.key(kept.incarnation, kind)));
                 }
                 let first_offset = kept.segments.first().map_or(kept.start, |first| first.base);
+                let first_offset = first_offset.max(kept.visible_start);
                 report.kept.push(DivergedManifest { key, first_offset, next_offset: kept.end() });
             }
             Err(why) => report.faults.push(ObjectFault { key, detail: why.to_string() }),
@@ -128,10 +131,10 @@ async fn report_gap_markers_and_diverged_manifests(
 async fn fetch_manifest(
     store: &Store,
     incarnation: u64,
-) -> Result<Option<Result<RemoteManifest, ObjectError>>, Failure> {
+) -> Result<Option<Result<PublishedManifest, ObjectError>>, Failure> {
     let key = manifest_key(incarnation);
     match found(store.get(&key).await)?
-        .map(|(bytes, _)| RemoteManifest::decode(&bytes, incarnation))
+        .map(|(bytes, _)| PublishedManifest::decode(&bytes, incarnation))
     {
         Some(Err(why @ ObjectError::Newer(_))) => Err(Failure::ObjectStore(format!("{key} {why}"))),
         decoded => Ok(decoded),

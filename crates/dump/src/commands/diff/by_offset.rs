@@ -187,8 +187,9 @@ pub(super) fn compare(
             Ordering::Greater => (DifferenceKind::OnlyInB, b.start..b.end.min(a.start)),
             Ordering::Equal => (DifferenceKind::Different, a.start..a.end.min(b.end)),
         };
-        if let Some(header) = identical {
-            result.identical_messages += u64::from(header.message_count);
+        // The sides may have deleted different parts of the same batch.
+        if let Some(header) = identical.filter(|_| kind == DifferenceKind::Different) {
+            result.identical_messages += offsets.end.saturating_sub(offsets.start);
             result.identical_bytes += header.batch_length;
         } else if !offsets.is_empty() {
             let absence = match &mut sides[usize::from(kind == DifferenceKind::OnlyInA)] {

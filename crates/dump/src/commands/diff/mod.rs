@@ -26,6 +26,7 @@ use crate::scan::headers::for_each_header;
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::partition_watcher::{PartitionReadOutcome, PartitionSnapshot, PartitionWatcher};
 use crate::scan::select::Selection;
+use crate::scan::visible_start::visible_start;
 use crate::scan::visit::Order;
 use crate::session::Session;
 use crate::source::discover::{AcceptedInputs, Partition};
@@ -125,6 +126,10 @@ fn compare_by_bytes(
     let both_have_manifests = pair.iter().flatten().all(|it| it.manifest.is_some());
     let pair = pair.map(|side| Some(&side?.partition));
     let [Some(a), Some(b)] = pair else { return Ok(None) };
+    // The bytes of a log include its deleted messages.
+    if [a, b].iter().any(|it| visible_start(it) > 0) && !a.has_export() && !b.has_export() {
+        return Ok(None);
+    }
     let Some(compared) = by_bytes::compare(session, a, b)? else { return Ok(None) };
     if let Some((left, right)) = &compared.1 {
         // Retention, eviction and journals change which batches are in an engine's segments, so
@@ -159,8 +164,8 @@ fn report_offsets_not_in_segments(
     }
     let backlog = Backlog::read(session, partition)?;
     backlog.report_omitted_by_command(session, partition, "diff")?;
-    let mut coverage =
-        OffsetGapDetector::new(partition, &backlog, &Selection::everything(), Order::Forwards);
+    let selection = Selection::everything().for_partition(partition);
+    let mut coverage = OffsetGapDetector::new(partition, &backlog, &selection, Order::Forwards);
     for segment in &partition.segments {
         let mut messages = 0;
         let walked = segment.open(session.file_access).and_then(|mut source| {

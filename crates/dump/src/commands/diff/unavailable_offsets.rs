@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use crate::scan::gap_detection::AcceptedLosses;
 use crate::scan::partition_watcher;
+use crate::scan::visible_start::visible_start;
 use crate::session::Session;
 use crate::source::discover::{self, Partition};
 
@@ -39,15 +40,16 @@ impl fmt::Display for EvictedRange {
     }
 }
 
-/// Returns the offsets that are currently only in the bucket: from the log's first retained offset
-/// to its first local offset.
+/// Returns the offsets that are currently only in the bucket: from the first message that is not
+/// deleted to the first such message in a local file.
 ///
 /// An engine updates both offsets in the manifest before it deletes a segment. If this is called
 /// after reading the log, the result therefore reflects every segment that retention or eviction
 /// removed during the read.
 pub(super) fn bucket_only_range(partition: &Partition) -> Range<u64> {
     if let Some(manifest) = partition_watcher::current_manifest(partition) {
-        return manifest.log_start..manifest.local.first_offset;
+        let start = manifest.log_start.max(visible_start(partition));
+        return start..manifest.local.first_offset.max(start);
     }
     let now =
         partition.has_all_segments.then(|| discover::relist_partition(&partition.dir)).flatten();

@@ -81,8 +81,9 @@ fn copy_batches(
 ) -> Result<(), Failure> {
     let mut previous = None;
     let (mut gaps, mut unselected) = (0u64, 0u64);
-    visit_oldest_first(session, partitions, selection, &mut |session, _, batch, from| {
-        let (header, selected) = (batch.header(), selection.messages(&batch, from).count() as u64);
+    visit_oldest_first(session, partitions, selection, &mut |session, at, batch| {
+        let header = batch.header();
+        let selected = selection.messages(&batch, at.start_offset).count() as u64;
         if selected > 0 {
             if previous.replace(*header).is_some_and(|it| !export::are_consecutive(&it, header)) {
                 gaps += 1;
@@ -120,7 +121,7 @@ fn write_messages_as_ndjson(
     mut output: OutputWriter,
 ) -> Result<(), Failure> {
     let mut line = Vec::new();
-    visit_oldest_first(session, partitions, selection, &mut |session, at, batch, from| {
+    visit_oldest_first(session, partitions, selection, &mut |session, at, batch| {
         let (header, journal, names) = (batch.header(), at.journal_record_incarnation, at.names);
         let row_format = RowFormat {
             one_row_per_message: true,
@@ -131,7 +132,7 @@ fn write_messages_as_ndjson(
             journal_record_incarnation: journal,
             names,
         };
-        for frame in selection.messages(&batch, from) {
+        for frame in selection.messages(&batch, at.start_offset) {
             line.clear();
             let row = rows::write_message_row(
                 &mut line,

@@ -36,8 +36,8 @@ pub(super) fn pipe_payloads(
         return Err(failed("write to the command", io::Error::other("no pipe")));
     };
     let mut command_stdin = Some(BufWriter::with_capacity(1 << 16, stdin));
-    let walked = visit_oldest_first(session, partitions, selection, &mut |_, _, batch, from| {
-        for frame in selection.messages(&batch, from) {
+    let walked = visit_oldest_first(session, partitions, selection, &mut |_, at, batch| {
+        for frame in selection.messages(&batch, at.start_offset) {
             let Some(pipe) = &mut command_stdin else { return Ok(Flow::Stop) };
             match write_payload(pipe, frame.payload(), framing) {
                 Ok(()) => {}

@@ -213,8 +213,8 @@ fn print_last_messages(
     }
     let ends = tails.iter().map(|(dir, tail)| (dir.clone(), tail.next_offset())).collect();
     let selection = Selection { partition_end_offsets: Arc::new(ends), ..rows.selection.clone() };
-    visit_oldest_first(session, &partitions, &selection, &mut |session, at, batch, from| {
-        rows.print(session, at, &batch, from)
+    visit_oldest_first(session, &partitions, &selection, &mut |session, at, batch| {
+        rows.print(session, at, &batch)
     })?;
     // Free the cached journal records, which were needed only to print the last messages.
     session.journal_cache.clear();

@@ -19,6 +19,7 @@ use crate::scan::gap_detection::{OffsetGapDetector, segment_base_offset_range};
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::select::Selection;
 use crate::scan::tiered::local_manifest;
+use crate::scan::visible_start::visible_start;
 use crate::scan::visit::{BatchLocation, Order};
 use crate::session::Session;
 use crate::source::discover::{self, Partition, Segment};
@@ -52,11 +53,14 @@ struct PrintProgress {
     partition: Partition,
     /// Every offset below this one was printed, reported as missing or not requested.
     next_offset: u64,
+    /// The messages below this offset are deleted.
+    visible_start: u64,
     gap_detector: OffsetGapDetector,
 }
 
 impl PrintProgress {
     fn new(partition: Partition, selection: &Selection) -> PrintProgress {
+        let selection = &selection.for_partition(&partition);
         let mut coverage =
             OffsetGapDetector::new(&partition, &Backlog::default(), selection, Order::Forwards);
         let offsets = segment_base_offset_range(&partition).unwrap_or_else(|| {
@@ -65,7 +69,8 @@ impl PrintProgress {
         });
         let next_offset = offsets.start;
         coverage.expect_offsets(offsets);
-        PrintProgress { partition, next_offset, gap_detector: coverage }
+        let visible_start = selection.visible_start();
+        PrintProgress { partition, next_offset, visible_start, gap_detector: coverage }
     }
 
     fn print(
@@ -78,9 +83,10 @@ impl PrintProgress {
         let header = batch.header();
         let end = header.end_offset().unwrap_or(u64::MAX);
         self.gap_detector.record_batch(session, header)?;
-        if self.next_offset < end && rows.selection.may_match_batch(header) {
-            let at = BatchLocation { names: self.partition.names.as_deref(), ..at };
-            rows.print(session, at, batch, self.next_offset)?;
+        let start_offset = self.next_offset.max(self.visible_start);
+        if start_offset < end && rows.selection.may_match_batch(header) {
+            let at = BatchLocation { names: self.partition.names.as_deref(), start_offset, ..at };
+            rows.print(session, at, batch)?;
         }
         self.next_offset = self.next_offset.max(end);
         Ok(())
@@ -122,11 +128,16 @@ impl FollowedPartition {
             selection.has_explicit_offset_range = true;
         }
         let mut tail = FollowedPartition::new(partition, &selection);
-        let partition = &tail.progress.partition;
+        let (partition, start) = (&tail.progress.partition, tail.progress.visible_start);
+        let seek =
+            if from == StartFrom::Start && start > 0 { StartFrom::Offset(start) } else { from };
+        let visible = Selection {
+            offsets: selection.offsets.start.max(start)..selection.offsets.end,
+            ..selection.clone()
+        };
         let segments = &partition.segments;
-        let starts_at =
-            |s: &Segment| s.offset_in_name.is_none_or(|at| at <= selection.offsets.start);
-        let segment = match from {
+        let starts_at = |s: &Segment| s.offset_in_name.is_none_or(|at| at <= visible.offsets.start);
+        let segment = match seek {
             StartFrom::Start => segments.first(),
             StartFrom::End => segments.last(),
             StartFrom::Offset(_) => {
@@ -135,7 +146,7 @@ impl FollowedPartition {
         };
         match segment {
             Some(segment) => {
-                match SegmentReader::open(session, partition, segment, from, &selection) {
+                match SegmentReader::open(session, partition, segment, seek, &visible) {
                     Err(failure) if segment.has_vanished(&failure) => {
                         let Some(now) = tail.relist_segments() else { return Ok(None) };
                         return FollowedPartition::open(session, now, from, &selection);
@@ -146,7 +157,7 @@ impl FollowedPartition {
             None => tail.progress.gap_detector.finish(session)?,
         }
         match from {
-            StartFrom::Start => {}
+            StartFrom::Start => tail.start_at(tail.segment_reader_offset().unwrap_or(0).min(start)),
             StartFrom::End => tail.start_at(tail.segment_reader_offset().unwrap_or(0)),
             StartFrom::Offset(offset) => tail.start_at(offset),
         }
@@ -222,6 +233,12 @@ impl FollowedPartition {
         rows: &mut RowPrinter,
         is_done: &dyn Fn(&RowPrinter) -> bool,
     ) -> Result<bool, Failure> {
+        // An engine that opens a log that ends before its visible start lowers that start, and then
+        // assigns the offsets below the old one.
+        let progress = &mut self.progress;
+        if progress.next_offset < progress.visible_start {
+            progress.visible_start = progress.visible_start.min(visible_start(&progress.partition));
+        }
         // List the segments before reading: a segment that already has a successor is complete when
         // it is read.
         let listed = self.relist_segments();
@@ -292,6 +309,7 @@ impl FollowedPartition {
         listed: Option<Partition>,
         selection: &Selection,
     ) -> Result<bool, Failure> {
+        let start = self.progress.visible_start;
         let is_overdue = self.idle_since.get_or_insert_with(Instant::now).elapsed()
             >= PARTIAL_WRITE_GRACE_PERIOD;
         if is_overdue {
@@ -299,14 +317,18 @@ impl FollowedPartition {
         }
         if let Some(reader) = &mut self.reader
             && is_overdue
-            && reader.try_skip_damage(session)?
+            && reader.try_skip_damage(session, start)?
         {
             return Ok(true);
         }
         let has_moved = match (&mut self.reader, listed) {
             (Some(reader), Some(listed)) if reader.is_open_file_still_valid() => {
                 match segment_after(&listed, &reader.segment) {
-                    Some(_) if is_overdue && reader.try_skip_damage_in_sealed(session)? => true,
+                    Some(_)
+                        if is_overdue && reader.try_skip_damage_in_sealed(session, start)? =>
+                    {
+                        true
+                    }
                     Some(next)
                         if is_overdue
                             || next.offset_in_name == reader.position.next_offset

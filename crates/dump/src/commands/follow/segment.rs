@@ -134,7 +134,11 @@ impl SegmentReader {
     }
 
     /// Reports the invalid bytes at this position and moves to the next batch, if there is one.
-    pub(super) fn try_skip_damage(&mut self, session: &mut Session) -> Result<bool, Failure> {
+    pub(super) fn try_skip_damage(
+        &mut self,
+        session: &mut Session,
+        visible_start: u64,
+    ) -> Result<bool, Failure> {
         let at = self.position.position;
         if self.last_verification_error.is_empty() {
             return Ok(false);
@@ -149,7 +153,7 @@ impl SegmentReader {
         else {
             return Ok(false);
         };
-        self.report_damage(session, &format!("resuming at {next}"))?;
+        self.report_damage(session, visible_start, &format!("resuming at {next}"))?;
         self.position = BatchBoundary { position: next, next_offset: None, ..self.position };
         self.last_verification_error.clear();
         Ok(true)
@@ -160,6 +164,7 @@ impl SegmentReader {
     pub(super) fn try_skip_damage_in_sealed(
         &mut self,
         session: &mut Session,
+        visible_start: u64,
     ) -> Result<bool, Failure> {
         if self.source.is_zero_to_end(self.position.position)? {
             return Ok(false);
@@ -167,13 +172,24 @@ impl SegmentReader {
         if self.last_verification_error.is_empty() {
             self.last_verification_error.push_str("no batch header");
         }
-        if self.try_skip_damage(session)? {
+        if self.try_skip_damage(session, visible_start)? {
             return Ok(true);
         }
-        self.report_damage(session, "nothing readable follows in this file").map(|()| false)
+        self.report_damage(session, visible_start, "nothing readable follows in this file")
+            .map(|()| false)
     }
 
-    fn report_damage(&self, session: &mut Session, outcome: &str) -> Result<(), Failure> {
+    /// Reports the damage at this position, unless it begins in deleted messages. If it extends to
+    /// others, they are reported as a gap.
+    fn report_damage(
+        &self,
+        session: &mut Session,
+        visible_start: u64,
+        outcome: &str,
+    ) -> Result<(), Failure> {
+        if self.position.next_offset.is_some_and(|offset| offset < visible_start) {
+            return Ok(());
+        }
         session.record_damage();
         let (path, at, why) = (
             EscapedPath(&self.segment.path),

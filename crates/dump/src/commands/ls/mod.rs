@@ -32,7 +32,7 @@ use crate::source::discover::{AcceptedInputs, Partition, Segment};
 
 const JSON_SCHEMA_VERSION: u64 = 1;
 
-/// The totals of one segment's batch headers.
+/// The totals of one segment's batch headers. Batches that hold only deleted messages are left out.
 #[derive(Debug)]
 struct SegmentSummary {
     segment: Segment,
@@ -41,6 +41,10 @@ struct SegmentSummary {
     file_bytes: u64,
     batches: u64,
     messages: u64,
+    message_bytes: u64,
+    /// The messages below the visible start, which `messages` does not include.
+    deleted_messages: u64,
+    first_offset: Option<u64>,
     first_batch_header: Option<BatchHeader>,
     last_batch_header: Option<BatchHeader>,
     index: IndexState,
@@ -54,6 +58,7 @@ struct SegmentSummary {
 struct PartitionListing {
     segments: Vec<SegmentSummary>,
     backlog: Backlog,
+    visible_start: u64,
 }
 
 /// Lists the selected partitions.
@@ -194,16 +199,23 @@ fn read_partition(
     snapshot: &PartitionSnapshot,
 ) -> Result<PartitionListing, Failure> {
     let partition = &snapshot.partition;
-    let mut backlog = Backlog::read_and_report_damage(session, partition, &(0..u64::MAX))?;
-    let mut coverage =
-        OffsetGapDetector::new(partition, &backlog, &Selection::everything(), Order::Forwards);
+    let selection = &Selection::everything().for_partition(partition);
+    let visible_start = selection.visible_start();
+    let mut backlog = Backlog::read_and_report_damage(session, partition, selection)?;
+    let mut coverage = OffsetGapDetector::new(partition, &backlog, selection, Order::Forwards);
     let durable = DurableState::read(&partition.dir).map_or(DurableState::unknown(), |(it, _)| it);
     let mut segments = Vec::new();
-    for segment in &partition.segments {
-        let listed = read_segment(session, partition, segment, &durable);
+    for (index, segment) in partition.segments.iter().enumerate() {
+        let listed = read_segment(session, partition, segment, &durable, visible_start);
         let counted = listed.as_ref().ok().filter(|it| it.format_error.is_none());
-        coverage.record_segment(session, segment, counted.map(|it| it.messages))?;
+        coverage.record_segment(
+            session,
+            segment,
+            counted.map(|it| it.deleted_messages + it.messages),
+        )?;
+        let next_base = partition.segments.get(index + 1).and_then(|it| it.offset_in_name);
         if let Ok(SegmentSummary { format_error: Some(why), valid_end_position: end, .. }) = &listed
+            && next_base.is_none_or(|end| visible_start == 0 || end > visible_start)
         {
             session.record_damage();
             session.print_diagnostic(format_args!(
@@ -223,7 +235,7 @@ fn read_partition(
         let last = segments.iter().rev().find_map(SegmentSummary::last_offset);
         backlog.records.retain(|(_, record)| Some(record.base_offset) > last);
     }
-    Ok(PartitionListing { segments, backlog })
+    Ok(PartitionListing { segments, backlog, visible_start })
 }
 
 /// Reads the headers of one segment.
@@ -232,6 +244,7 @@ fn read_segment(
     partition: &Partition,
     segment: &Segment,
     durable: &DurableState,
+    visible_start: u64,
 ) -> Result<SegmentSummary, Failure> {
     let access = session.file_access;
     // Open the index before the log. Otherwise a running engine could add index entries for batches
@@ -240,7 +253,8 @@ fn read_segment(
     let mut source = segment.open(access)?;
     let (listed, unreadable) = source.retry_if_truncated(|source| {
         let reopen_index = || IndexChecker::open(segment, durable, access);
-        summarise_headers(source, partition, segment, index.take().unwrap_or_else(reopen_index))
+        let index = index.take().unwrap_or_else(reopen_index);
+        summarise_headers(source, partition, segment, index, visible_start)
     })?;
     if let Some(failure) = unreadable {
         session.print_diagnostic(failure)?;
@@ -254,6 +268,7 @@ fn summarise_headers(
     partition: &Partition,
     segment: &Segment,
     mut index: IndexChecker<'_>,
+    visible_start: u64,
 ) -> Result<(SegmentSummary, Option<Failure>), Failure> {
     let mut listed = SegmentSummary {
         segment: segment.clone(),
@@ -262,6 +277,9 @@ fn summarise_headers(
         file_bytes: 0,
         batches: 0,
         messages: 0,
+        message_bytes: 0,
+        deleted_messages: 0,
+        first_offset: None,
         first_batch_header: None,
         last_batch_header: None,
         index: IndexState::Missing,
@@ -271,8 +289,16 @@ fn summarise_headers(
     let HeaderScanResult { end_position: end, format_error } =
         for_each_header(source, |at, header| {
             index.check_batch(at, header);
+            let count = u64::from(header.message_count);
+            let deleted = visible_start.saturating_sub(header.base_offset).min(count);
+            listed.deleted_messages += deleted;
+            if deleted == count {
+                return;
+            }
             listed.batches += 1;
-            listed.messages += u64::from(header.message_count);
+            listed.messages += count - deleted;
+            listed.message_bytes += header.batch_length;
+            listed.first_offset.get_or_insert(header.base_offset + deleted);
             listed.first_batch_header.get_or_insert(*header);
             listed.last_batch_header = Some(*header);
         })?;
@@ -306,9 +332,9 @@ fn segment_base_offsets(dir: &Path) -> impl Iterator<Item = u64> {
 }
 
 impl SegmentSummary {
-    /// Returns the base offset. For an empty segment it comes from the file name.
+    /// Returns the offset of the first message or, if there is none, the offset in the file's name.
     fn base_offset(&self) -> Option<u64> {
-        self.first_batch_header.map(|header| header.base_offset).or(self.segment.offset_in_name)
+        self.first_offset.or(self.segment.offset_in_name)
     }
 
     fn last_offset(&self) -> Option<u64> {
@@ -328,7 +354,7 @@ impl SegmentSummary {
         let broken = self.format_error.map(
             |why| json!({"position": self.valid_end_position, "field": why.field, "detail": why.to_string()}),
         );
-        self.index.add_pending_flag_to_json(json!({
+        let mut object = self.index.add_pending_flag_to_json(json!({
             "path": self.segment.path.to_string_lossy(),
             "partition_id": partition.id,
             "base_offset": self.base_offset(),
@@ -343,7 +369,11 @@ impl SegmentSummary {
             "index": self.index.with_pending_as_stale_or_missing().as_str(),
             "zero_tail": self.preallocated_bytes(),
             "broken": broken,
-            "message_bytes": self.valid_end_position,
-        }))
+            "message_bytes": self.message_bytes,
+        }));
+        if self.deleted_messages > 0 {
+            object["deleted_messages"] = json!(self.deleted_messages);
+        }
+        object
     }
 }

@@ -208,7 +208,7 @@ impl UsageTotals {
         for listed in &listing.segments {
             sums.segments += 1;
             sums.messages += listed.messages;
-            sums.message_bytes += listed.valid_end_position;
+            sums.message_bytes += listed.message_bytes;
             sums.preallocated_bytes =
                 sums.preallocated_bytes.saturating_add(listed.preallocated_bytes());
             if !partition.has_all_segments && !is_stdin(&listed.segment.path) {
@@ -223,6 +223,7 @@ impl UsageTotals {
                     listing.segments.first().and_then(|it| it.segment.offset_in_name);
                 let first_local = &mut manifest.local.first_offset;
                 *first_local = first_listed.map_or(*first_local, |it| it.min(*first_local));
+                manifest.log_start = manifest.log_start.max(listing.visible_start);
                 (sums.evicted_messages, sums.evicted_bytes) =
                     disk_usage::evicted_messages_and_bytes(&partition.dir, &manifest);
             }

@@ -94,7 +94,7 @@ impl SegmentTable {
                 listed.first_batch_header.map(|header| self.format_time(header.base_timestamp)),
             ),
             or_dash(listed.last_batch_header.map(|header| self.format_time(header.base_timestamp))),
-            listed.valid_end_position.to_string(),
+            listed.message_bytes.to_string(),
             listed.batches.to_string(),
             listed.messages.to_string(),
             listed.index.as_str().to_owned(),

@@ -19,6 +19,7 @@ use crate::scan::gap_detection::last_base_offset;
 use crate::scan::metadata_files::{self, TwoSlotRecord};
 use crate::scan::select::Selection;
 use crate::scan::tiered::local_manifest;
+use crate::scan::visible_start::visible_start;
 use crate::scan::visit::Order;
 use crate::session::Session;
 use crate::source::discover::{AcceptedInputs, Partition};
@@ -201,7 +202,12 @@ fn read_retained_offset_range(
         manifest.map(|it| it.log_start).or_else(|| partition.segments.first()?.offset_in_name);
     let known =
         manifest.map(|it| it.local.mark.next_offset).max(last_base_offset(partition)).unwrap_or(0);
-    let tail = Selection { offsets: known..u64::MAX, ..Selection::everything() };
+    let tail = Selection {
+        offsets: known..u64::MAX,
+        includes_deleted_messages: true,
+        ..Selection::everything()
+    };
     let last = BatchCursor::new(partition, &tail, Order::Backwards, 1).next(session)?;
-    Ok(start.unwrap_or(0)..last.map_or(known, |it| it.offsets().end))
+    let end = last.map_or(known, |it| it.offsets().end);
+    Ok(start.unwrap_or(0).max(visible_start(partition).min(end))..end)
 }

@@ -8,7 +8,8 @@
 use std::path::{Path, PathBuf};
 
 use corelog_format::{
-    FileKind, Manifest, SLOT_LEN, TieredManifest, gap_file_name, index_file_name, segment_file_name,
+    FileKind, Manifest, PartitionManifest, SLOT_LEN, gap_file_name, index_file_name,
+    segment_file_name,
 };
 
 use super::files::PartitionDir;
@@ -51,8 +52,8 @@ pub(crate) fn apply_and_list_quarantined(
         dir.rename_into_place(&dir.write_temp(&name, &[])?, &name)?;
         step("a gap is recorded")?;
     }
-    if let Some(manifest) = &plan.new_manifest {
-        write_manifest(&dir, manifest)?;
+    if plan.new_manifest.is_some() || plan.lowered_visible_start.is_some() {
+        write_manifest(&dir, plan)?;
         step("the mark has moved")?;
     }
     Ok(quarantined)
@@ -154,12 +155,12 @@ pub(crate) fn rebuild_index(
 /// Writes the manifest to both slots, the older first, so that a torn write leaves the other
 /// intact. Neither slot may keep the old durable mark: if recovery fell back to that slot, it could
 /// mistake the segments after a gap for a torn tail.
-fn write_manifest(dir: &PartitionDir, manifest: &Manifest) -> Result<(), Failure> {
+fn write_manifest(dir: &PartitionDir, plan: &RepairPlan) -> Result<(), Failure> {
     let path = dir.path("manifest");
     let bytes = std::fs::read(&path).map_err(Failure::io(&path, "read"))?;
     let (a, b) = bytes.split_at(bytes.len().min(SLOT_LEN));
-    let (manifest, slot) = match TieredManifest::pick(a, &b[..b.len().min(SLOT_LEN)]) {
-        Ok(Some((stored, slot))) => (TieredManifest { local: *manifest, ..stored }, slot.other()),
+    let (mut manifest, slot) = match PartitionManifest::pick(a, &b[..b.len().min(SLOT_LEN)]) {
+        Ok(Some((stored, slot))) => (stored, slot.other()),
         // The stored manifest holds the log start of a tiered partition. Guessing that value could
         // drop evicted segments, so fail instead.
         _ => {
@@ -169,6 +170,9 @@ fn write_manifest(dir: &PartitionDir, manifest: &Manifest) -> Result<(), Failure
             ));
         }
     };
+    let local = &mut manifest.tiered.local;
+    *local = plan.new_manifest.unwrap_or(Manifest { sequence: local.sequence + 1, ..*local });
+    manifest.visible_start = plan.lowered_visible_start.unwrap_or(manifest.visible_start);
     dir.overwrite("manifest", slot.position(), &manifest.encode())?;
     dir.overwrite("manifest", slot.other().position(), &manifest.encode())
 }

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
-use corelog_format::{Batch, UnverifiedBatch};
+use corelog_format::UnverifiedBatch;
 use tempfile::SpooledTempFile;
 
 use crate::failure::Failure;
@@ -16,7 +16,7 @@ use crate::output::render;
 use crate::output::topic_names::TopicNames;
 use crate::scan::merge_newest_first::visit_newest_first;
 use crate::scan::select::Selection;
-use crate::scan::visit::{BatchLocation, Order, for_each_batch};
+use crate::scan::visit::{BatchLocation, OnBatch, Order, for_each_batch};
 use crate::scan::walk::Flow;
 use crate::session::Session;
 use crate::source::discover::Partition;
@@ -29,24 +29,18 @@ const SPILL_TO_DISK_BYTES: usize = 8 << 20;
 /// file position and its first selected offset.
 type SpooledBatchTrailer = [[u8; 8]; 4];
 
-/// A callback that receives each batch and the first offset in it that is wanted.
-pub(crate) type SelectedBatchCallback<'f> =
-    dyn FnMut(&mut Session, BatchLocation<'_>, Batch<'_>, u64) -> Result<Flow, Failure> + 'f;
-
 /// Visits the batches of `selection` in ascending order, and applies its `--tail`.
 pub(crate) fn visit_oldest_first(
     session: &mut Session,
     partitions: &[Partition],
     selection: &Selection,
-    on: &mut SelectedBatchCallback<'_>,
+    on: &mut OnBatch<'_>,
 ) -> Result<(), Failure> {
     if let Some(count) = selection.last_messages_count {
         return NewestBatches::collect(session, partitions, selection, count)?
             .for_each_oldest_first(session, on);
     }
-    for_each_batch(session, partitions, selection, Order::Forwards, &mut |session, at, batch| {
-        on(session, at, batch, 0)
-    })
+    for_each_batch(session, partitions, selection, Order::Forwards, on)
 }
 
 /// Copies of the batches that hold the newest messages.
@@ -81,8 +75,9 @@ impl<'a> NewestBatches<'a> {
         let mut origin_indexes = HashMap::new();
         visit_newest_first(session, partitions, selection, &mut |_, at, batch| {
             let header = batch.header();
-            let excess = (selection.messages(&batch, 0).count() as u64).saturating_sub(count);
-            let mut wanted = selection.messages(&batch, 0).skip(excess as usize);
+            let selected = || selection.messages(&batch, at.start_offset);
+            let excess = (selected().count() as u64).saturating_sub(count);
+            let mut wanted = selected().skip(excess as usize);
             let Some(first) = wanted.next() else {
                 return Ok(Flow::Continue);
             };
@@ -115,7 +110,7 @@ impl<'a> NewestBatches<'a> {
     fn for_each_oldest_first(
         mut self,
         session: &mut Session,
-        on: &mut SelectedBatchCallback<'_>,
+        on: &mut OnBatch<'_>,
     ) -> Result<(), Failure> {
         let (mut bytes, mut flow) = (Vec::new(), Flow::Continue);
         let failed = |error| {
@@ -124,7 +119,7 @@ impl<'a> NewestBatches<'a> {
         while self.stack_bytes > 0 && flow == Flow::Continue {
             let mut trailer = SpooledBatchTrailer::default();
             self.pop(trailer.as_flattened_mut()).map_err(failed)?;
-            let [len, origin, position, from] = trailer.map(u64::from_le_bytes);
+            let [len, origin, position, start_offset] = trailer.map(u64::from_le_bytes);
             bytes.resize(len as usize, 0);
             self.pop(&mut bytes).map_err(failed)?;
             let batch = UnverifiedBatch::split_first(&bytes).and_then(|(it, _)| it.verify_stored());
@@ -133,9 +128,14 @@ impl<'a> NewestBatches<'a> {
                 self.source_files[origin as usize];
             flow = on(
                 session,
-                BatchLocation { path, position, journal_record_incarnation: journal, names },
+                BatchLocation {
+                    path,
+                    position,
+                    journal_record_incarnation: journal,
+                    names,
+                    start_offset,
+                },
                 batch,
-                from,
             )?;
         }
         Ok(())

@@ -5,14 +5,14 @@ pub(crate) mod last_messages;
 
 use corelog_format::{Batch, Frame};
 
-use self::last_messages::{SelectedBatchCallback, visit_oldest_first};
+use self::last_messages::visit_oldest_first;
 use crate::failure::Failure;
 use crate::output::json::ListWriter;
 use crate::output::render;
 use crate::output::rows::{self, RowFormat};
 use crate::scan::merge_newest_first::visit_newest_first;
 use crate::scan::select::Selection;
-use crate::scan::visit::{BatchLocation, Order};
+use crate::scan::visit::{BatchLocation, OnBatch, Order};
 use crate::scan::walk::Flow;
 use crate::session::Session;
 use crate::source::discover::Partition;
@@ -47,32 +47,26 @@ pub(crate) fn run(
     if rows.rows_remaining > 0 {
         let selection = rows.selection.clone();
         let order = rows.order;
-        let on: &mut SelectedBatchCallback<'_> =
-            &mut |session, at, batch, from| rows.print(session, at, &batch, from);
+        let on: &mut OnBatch<'_> = &mut |session, at, batch| rows.print(session, at, &batch);
         match order {
             Order::Forwards => visit_oldest_first(session, partitions, &selection, on)?,
-            Order::Backwards => {
-                visit_newest_first(session, partitions, &selection, &mut |session, at, batch| {
-                    on(session, at, batch, 0)
-                })?
-            }
+            Order::Backwards => visit_newest_first(session, partitions, &selection, on)?,
         }
     }
     Ok(rows.json_list.map_or(Ok(()), |list| list.end(&mut session.out))?)
 }
 
 impl RowPrinter {
-    /// Prints the selected part of a batch, starting at offset `from`, as far as the limit allows.
+    /// Prints the selected part of a batch, as far as the limit allows.
     pub(crate) fn print(
         &mut self,
         session: &mut Session,
         at: BatchLocation<'_>,
         batch: &Batch<'_>,
-        from: u64,
     ) -> Result<Flow, Failure> {
         let header = batch.header();
         let mut frames =
-            batch.frames().filter(|frame| render::message_offset(header, frame) >= from);
+            batch.frames().filter(|frame| render::message_offset(header, frame) >= at.start_offset);
         match self.order {
             _ if self.rows_remaining == 0 => {}
             _ if !self.format.one_row_per_message => {

@@ -9,7 +9,7 @@ mod time_series;
 
 use std::path::PathBuf;
 
-use corelog_format::{Batch, BatchHeader, Frame};
+use corelog_format::{BatchHeader, Frame};
 
 use crate::failure::{EscapedPath, Failure};
 use crate::output::{destination, render};
@@ -90,7 +90,7 @@ pub(crate) fn run(
         // The time between batches is measured only within a partition.
         let (mut last, has_export) = (None::<BatchHeader>, partition.has_export());
         let one = std::slice::from_ref(partition);
-        for_each_batch(session, one, selection, Order::Forwards, &mut |_, _, batch| {
+        for_each_batch(session, one, selection, Order::Forwards, &mut |_, at, batch| {
             let header = batch.header();
             let is_same_log = |last: &BatchHeader| {
                 !has_export
@@ -98,8 +98,8 @@ pub(crate) fn run(
                         && last.base_offset < header.base_offset
             };
             if stats.add_batch_if_selected(
-                &batch,
-                selection,
+                header,
+                selection.messages(&batch, at.start_offset),
                 last.filter(is_same_log).map(|it| it.base_timestamp),
             ) {
                 last = Some(*header);
@@ -123,20 +123,16 @@ pub(crate) fn run(
 }
 
 impl Stats {
-    /// Counts a batch if any of its messages is selected, and returns whether it did.
+    /// Counts a batch if it has any `selected` messages, and returns whether it did.
     /// `previous_timestamp` is the previous batch's timestamp.
-    fn add_batch_if_selected(
+    fn add_batch_if_selected<'a>(
         &mut self,
-        batch: &Batch<'_>,
-        selection: &Selection,
+        header: &BatchHeader,
+        selected: impl Iterator<Item = Frame<'a>>,
         previous_timestamp: Option<u64>,
     ) -> bool {
-        let (header, before) = (batch.header(), self.messages);
-        for frame in batch.frames() {
-            if selection.matches(header, &frame) {
-                self.add_message(header, &frame);
-            }
-        }
+        let before = self.messages;
+        selected.for_each(|frame| self.add_message(header, &frame));
         if self.messages == before {
             return false;
         }

@@ -5,12 +5,16 @@ use std::path::Path;
 
 use corelog_format::{Manifest, segment_file_name};
 
+use crate::commands::verify::deleted_damage::downgrade_faults;
 use crate::commands::verify::report::{
     ExpectedOrFoundValue, NonDamageFinding, SegmentFault, SegmentReport,
 };
 use crate::scan::durable_mark::DurableState;
 use crate::scan::tiered::TieringState;
 use crate::scan::walk::Verdict;
+
+/// The `field` of the fault for a segment that does not exist.
+pub(super) const MISSING_SEGMENT_FIELD: &str = "segment";
 
 /// Updates the reports of one whole partition, sorted by base offset, according to these rules:
 ///
@@ -21,11 +25,16 @@ use crate::scan::walk::Verdict;
 ///   contains the durable mark.
 /// - If the mark is at the start of a segment, the preceding batches reach up to it.
 /// - Segments that retention has deleted meanwhile do not count as missing.
+/// - Damage and gaps that are wholly below `visible_start` are only findings.
 pub(crate) fn check_continuity(
     reports: &mut Vec<SegmentReport>,
     dir: &Path,
     durable: &DurableState,
+    visible_start: u64,
 ) {
+    let mark = durable.mark().unwrap_or_default();
+    // The checks below skip corrupt files, so a file must not count as corrupt for harmless damage.
+    downgrade_faults(reports, visible_start, mark);
     let last_with_data = reports.iter().rposition(|report| report.batches > 0).unwrap_or(0);
     for at in 0..last_with_data {
         let start_offset = reports[at + 1].offset_in_name;
@@ -74,6 +83,7 @@ pub(crate) fn check_continuity(
             reports.push(missing_segment_report(&path, offset));
         }
     }
+    downgrade_faults(reports, visible_start, mark);
 }
 
 /// Creates the fault for a segment whose successor does not start where the segment ends.
@@ -176,7 +186,7 @@ fn missing_segment_report(path: &Path, offset: u64) -> SegmentReport {
     report.faults.push(SegmentFault {
         position: 0,
         offset: Some(offset),
-        field: "segment",
+        field: MISSING_SEGMENT_FIELD,
         expected: ExpectedOrFoundValue::Words("present".to_string()),
         found: ExpectedOrFoundValue::Words("missing".to_string()),
         detail: "the manifest refers to this segment, but the file is missing".to_string(),
@@ -210,7 +220,7 @@ mod tests {
             SegmentReport { batches: 1, last_offset: Some(first + 9), ..empty }
         };
         let mut reports: Vec<SegmentReport> = read.iter().map(report).collect();
-        check_continuity(&mut reports, dir.path(), &durable);
+        check_continuity(&mut reports, dir.path(), &durable, 0);
         reports.retain(|report| report.verdict != Verdict::Clean);
         reports.iter().filter_map(|report| report.offset_in_name).collect()
     }

@@ -3,6 +3,7 @@
 
 pub(crate) mod args;
 pub(crate) mod continuity;
+mod deleted_damage;
 pub(crate) mod parallel;
 pub(crate) mod partition_report;
 pub(crate) mod report;
@@ -30,6 +31,7 @@ use crate::scan::journal::backlog::Backlog;
 use crate::scan::journal::directory::Journals;
 use crate::scan::metadata_files;
 use crate::scan::partition_watcher::PartitionWatcher;
+use crate::scan::visible_start::visible_start;
 use crate::scan::walk::{Verdict, VerificationLevel};
 use crate::session::Session;
 use crate::source::AccessOptions;
@@ -340,8 +342,9 @@ fn finish_partition(
     };
     let dir = &work.partition.dir;
     if work.partition.has_all_segments {
-        continuity::check_continuity(&mut reports, dir, work.durable_state());
-        partition_info.run_cross_file_checks(&reports, work.durable_state());
+        let start = visible_start(work.partition);
+        continuity::check_continuity(&mut reports, dir, work.durable_state(), start);
+        partition_info.run_cross_file_checks(&reports, work.durable_state(), start);
     }
     let is_clean = matches!(work.manifest_result(), Ok((_, None)))
         && failures.is_empty()

@@ -33,6 +33,13 @@ pub(crate) struct OffsetRange {
     pub(crate) to: Option<u64>,
 }
 
+impl OffsetRange {
+    /// Whether all of these offsets are known to be below `offset`.
+    pub(crate) fn is_below(&self, offset: u64) -> bool {
+        self.to.is_some_and(|to| to <= offset)
+    }
+}
+
 /// The report on a partition.
 #[derive(Debug)]
 pub(crate) struct PartitionReport {
@@ -55,6 +62,9 @@ pub(crate) struct PartitionReport {
     lost_in_journal: Vec<OffsetRange>,
     /// The offsets that are still retained, but were evicted and are only in the bucket.
     pub(super) bucket_only_offsets: Range<u64>,
+    /// The messages below this offset are deleted, although they may still be stored. 0 if there
+    /// are none.
+    visible_start: u64,
 }
 
 impl PartitionReport {
@@ -75,6 +85,7 @@ impl PartitionReport {
             backlog: None,
             lost_in_journal: Vec::new(),
             bucket_only_offsets: 0..0,
+            visible_start: 0,
         }
     }
 
@@ -113,8 +124,10 @@ impl PartitionReport {
         &mut self,
         reports: &[SegmentReport],
         durable: &DurableState,
+        visible_start: u64,
     ) {
         self.find_offset_gaps_and_overlaps(reports, durable);
+        self.offset_gaps.retain(|gap| !gap.is_below(visible_start));
         if !self.offset_gaps.is_empty() {
             let losses = AcceptedLosses::read(&self.path);
             let is_accepted =
@@ -137,7 +150,8 @@ impl PartitionReport {
             "tier_manifest_damaged",
             tiered.cached_bucket_manifest_error.iter().map(replace).collect(),
         );
-        self.bucket_only_offsets = tiered.evicted_offsets;
+        let evicted = tiered.evicted_offsets;
+        self.bucket_only_offsets = evicted.start.max(visible_start)..evicted.end;
         let mut problems = self.consumer_offset_table.problems();
         if let TwoSlotRecord::Slots([SlotState::Empty, SlotState::Empty], _) =
             self.consumer_offset_table
@@ -169,6 +183,8 @@ impl PartitionReport {
         let end = reports.iter().filter_map(SegmentReport::next_offset).max().max(mark);
         let journaled = self.backlog.as_ref().map(|(_, extent)| extent.last_offset + 1);
         let end = end.max(journaled).max(self.lost_in_journal.last().and_then(|lost| lost.to));
+        self.visible_start = visible_start.min(end.unwrap_or(0));
+        self.lost_in_journal.retain(|lost| !lost.is_below(visible_start));
         let stored =
             self.consumer_offset_table.value().into_iter().flat_map(|table| &table.entries);
         let highest =
@@ -264,6 +280,9 @@ pub(crate) fn json(report: &PartitionReport) -> Value {
         object["journal"] = json!(journal.to_string_lossy());
         object["journal_only"] = json!(extent);
     }
+    if report.visible_start > 0 {
+        object["visible_start"] = json!(report.visible_start);
+    }
     if !report.accepted_losses.is_empty() {
         object["accepted_losses"] = json!(report.accepted_losses);
     }
@@ -320,10 +339,14 @@ pub(crate) fn data_dir_json(data_dir: &DataDirFiles) -> Value {
     object
 }
 
-/// The report as text: one line for the journal backlog, and one per problem.
+/// The report as text: one line each for the visible start, the journal backlog and every problem.
 impl Display for PartitionReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = EscapedPath(&self.path);
+        if self.visible_start > 0 {
+            let details = format!("the messages below offset {} are deleted", self.visible_start);
+            writeln!(f, "{}", WrappedLine(format!("start     {path}"), details))?;
+        }
         if let Some((_, extent)) = &self.backlog {
             let details = format!("{extent} only in the journal");
             writeln!(f, "{}", WrappedLine(format!("journal   {path}"), details))?;

@@ -114,6 +114,15 @@ impl<T> CappedList<T> {
         &mut self.items
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.items.is_empty() && self.omitted_count == 0
+    }
+
+    /// Removes and returns the stored items that satisfy `predicate`.
+    pub(super) fn extract_if(&mut self, predicate: impl Fn(&T) -> bool) -> Vec<T> {
+        self.items.extract_if(.., |it| predicate(it)).collect()
+    }
+
     /// Stores the item, or only counts it if the list is full.
     pub(crate) fn push(&mut self, item: T) {
         if self.items.len() < CAPPED_LIST_ITEMS_MAX {

@@ -16,6 +16,7 @@ use super::file::Journal;
 use super::reassigned_offsets::first_reassigned_offset;
 use crate::failure::{EscapedPath, Failure, is_missing};
 use crate::scan::durable_mark::{self, DurableState};
+use crate::scan::select::Selection;
 use crate::scan::walk::{BatchBoundary, Flow, WalkEvent, walk_from};
 use crate::session::Session;
 use crate::source::AccessOptions;
@@ -247,6 +248,8 @@ pub(crate) struct Backlog {
     pub(crate) lost_offsets: Vec<Range<u64>>,
     /// Whether an engine is using the journals.
     pub(crate) is_journal_in_use: bool,
+    /// The messages of the first record below this offset are deleted, and are not counted.
+    visible_start: u64,
 }
 
 impl Backlog {
@@ -288,14 +291,17 @@ impl Backlog {
         Ok(backlog)
     }
 
-    /// Like [`Backlog::read`], and reports the damage that affects `offsets`.
+    /// Like [`Backlog::read`], but without deleted messages. Reports the damage that affects the
+    /// offsets of `selection`.
     pub(crate) fn read_and_report_damage(
         session: &mut Session,
         partition: &Partition,
-        offsets: &Range<u64>,
+        selection: &Selection,
     ) -> Result<Backlog, Failure> {
         Journals::for_partition(session, partition)?.report_losses(session)?;
-        let backlog = Backlog::read(session, partition)?;
+        let (offsets, visible_start) = (&selection.offsets, selection.visible_start());
+        let mut backlog = Backlog { visible_start, ..Backlog::read(session, partition)? };
+        backlog.records.retain(|(_, record)| end_offset(record) > visible_start);
         for lost in &backlog.lost_offsets {
             if lost.start < offsets.end && offsets.start < lost.end {
                 session.record_damage();
@@ -311,7 +317,10 @@ impl Backlog {
 
     /// Returns the path of the backlog's journal and its totals, or `None` if the backlog is empty.
     pub(crate) fn journal_path_and_summary(&self) -> Option<(&Path, RecordSummary)> {
-        let extent = RecordSummary::of(self.records.iter().map(|(_, record)| record))?;
+        let mut extent = RecordSummary::of(self.records.iter().map(|(_, record)| record))?;
+        let deleted = self.visible_start.saturating_sub(extent.first_offset);
+        extent.first_offset += deleted;
+        extent.messages -= deleted;
         Some((&self.records[0].0.file.path, extent))
     }
 

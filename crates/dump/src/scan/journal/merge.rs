@@ -82,6 +82,7 @@ impl<'a> BacklogMerge<'a> {
                             position,
                             journal_record_incarnation: journal,
                             names: None,
+                            start_offset: 0,
                         },
                         batch,
                     ),
@@ -111,7 +112,8 @@ impl<'a> BacklogMerge<'a> {
         let Some(run) = self.unvisited_drained_offsets.take() else { return Ok(Flow::Continue) };
         let selected = &self.selection.offsets;
         let offsets = run.start.max(selected.start)..run.end.min(selected.end);
-        let selection = Selection { offsets, ..self.selection.clone() };
+        let selection =
+            Selection { offsets, has_explicit_offset_range: false, ..self.selection.clone() };
         let relisted = discover::relist_partition(&self.partition.dir);
         let now = relisted.as_ref().unwrap_or(self.partition);
         visit_partition(session, now, Backlog::default(), Some(run), &selection, self.order, on)
