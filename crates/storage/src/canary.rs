@@ -58,6 +58,12 @@ pub enum Canary {
     /// Data may be deleted on the basis of possibly outdated state: by a one-off command, in a
     /// restored backup, or in a data directory whose bucket has been taken over by another owner.
     UnprovenDeletion,
+    /// An exact trim is acknowledged while the visible start is only in memory.
+    UnstoredStart,
+    /// The stored visible start stays above the end of a log that recovery has shortened.
+    StaleStart,
+    /// The visible start is left out of the bucket's manifest.
+    UnpublishedStart,
 }
 
 #[cfg(feature = "canary")]

@@ -174,7 +174,8 @@ fn trim_errors() -> Vec<(TrimError, &'static [&'static str])> {
         | TrimError::Poisoned(_)
         | TrimError::Closed
         | TrimError::BackupRunning
-        | TrimError::NotCurrent => {}
+        | TrimError::NotCurrent
+        | TrimError::BeyondEnd { .. } => {}
     };
     vec![
         (TrimError::Manifest(io_error()), IO_ERROR_SUBSTRINGS),
@@ -182,6 +183,7 @@ fn trim_errors() -> Vec<(TrimError, &'static [&'static str])> {
         (TrimError::Poisoned(poisoning_fault()), FAULT_SUBSTRINGS),
         (TrimError::Closed, NO_REQUIRED_SUBSTRINGS),
         (TrimError::NotCurrent, &["corelog-broker tier take-over"]),
+        (TrimError::BeyondEnd { offset: 42, end: 7 }, &["offset 42", "ends at offset 7"]),
         (TrimError::BackupRunning, &["backup", "retry"]),
     ]
 }

@@ -15,12 +15,13 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use corelog_io::{Clock, IoError, Platform};
+use corelog_io::{Clock, IoError, IoOp, Platform};
 
 use super::files::LogFiles;
 use super::trim::{permit_unless_postponed, start_offset_after_trim};
 use super::{Inner, Partition, Trimmed};
 use crate::batch::{Ack, Answer};
+use crate::canary::{self, Canary};
 use crate::condition::Operation;
 use crate::dir::manifest::ManifestBounds;
 use crate::error::{AppendError, TrimError};
@@ -28,8 +29,9 @@ use crate::signal::Promise;
 use crate::tier::deletion_permit::DeletionReason;
 use crate::watermarks::Watermarks;
 
-/// How often the deletion of hidden segments is attempted while a backup is copying them.
-const RETRY_INTERVAL_DURING_BACKUP: Duration = Duration::from_millis(250);
+/// How often the deletion of hidden segments is attempted while a backup is copying them, or the
+/// manifest cannot be written.
+const DELETION_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 impl<P: Platform, A: Answer> Partition<P, A> {
     /// Deletes exactly the messages below `offset`, whether or not consumers have read them. When the
@@ -91,15 +93,25 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let _permit = permit_unless_postponed(inner, reason)?.ok_or(TrimError::NotCurrent)?;
         let manifest = &mut manifest_lock.as_mut().ok_or(TrimError::Closed)?.manifest;
         let bounds = manifest.bounds();
-        if offset <= bounds.start_offset.max(bounds.visible_start_offset) {
+        if offset <= self.watermarks().start().max(bounds.visible_start_offset) {
             return Ok(());
+        }
+        // A rebuilt manifest begins at the local files, and cannot record a start below them.
+        if offset <= bounds.start_offset {
+            let why = "the start of the log is unknown until the bucket has been read; retry";
+            let dir = &inner.view.location.dir;
+            return Err(TrimError::Manifest(IoError::other(IoOp::Write, dir, why)));
         }
         let end = self.watermarks().durable().min(inner.view.visible_end_limit.get());
         if offset > end {
             return Err(TrimError::BeyondEnd { offset, end });
         }
-        let bounds = ManifestBounds { visible_start_offset: offset, ..bounds };
-        inner.files.dir.commit_manifest(manifest, bounds).await.map_err(TrimError::Manifest)?;
+        // A recovery that cannot write takes the durable end from the mark, so it must not lag.
+        let durable_mark = inner.appender.borrow().durable_end();
+        let bounds = ManifestBounds { visible_start_offset: offset, durable_mark, ..bounds };
+        if !canary::is_active(Canary::UnstoredStart) {
+            inner.files.dir.commit_manifest(manifest, bounds).await.map_err(TrimError::Manifest)?;
+        }
         inner.files.raise_visible_start(offset);
         Ok(())
     }
@@ -139,6 +151,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// [`Partition::delete_before`], this does not store `start`, which may be beyond the end.
     pub fn set_start(&self, start: u64) {
         let previous = self.inner.view.visible_start.get();
+        self.inner.view.unstored_start.update(|it| it.max(start));
         self.inner.files.raise_visible_start(start);
         // Report a consumer that loses unread messages only if retention ignores consumers.
         // Otherwise the cluster never deletes unread messages, and a consumer seems to be behind
@@ -168,16 +181,16 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             if let DeletionReason::Retention { .. } = reason {
                 inner.view.status.wait_until_allowed_or_refused(Operation::Retain).await;
             }
-            // Only a trim that a running backup blocks is retried here. After any other failure,
-            // the next roll, deletion or startup retries.
+            // A retention pass ignores hidden segments, and an idle log does not roll, so retry here.
+            // Without a permit, the deletion is left to the next roll, deletion or startup.
             while inner.files.is_maintenance_allowed()
                 && inner.view.visible_start.get() == start
                 && matches!(
                     partition.begin_trim(start, reason).await,
-                    Err(TrimError::BackupRunning)
+                    Err(TrimError::BackupRunning | TrimError::Manifest(_))
                 )
             {
-                inner.shared.platform().clock().sleep(RETRY_INTERVAL_DURING_BACKUP).await;
+                inner.shared.platform().clock().sleep(DELETION_RETRY_INTERVAL).await;
             }
         });
     }
@@ -200,7 +213,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
         self.view.visible_start.set(end);
         let manifest_lock = self.files.checkpoints.lock_manifest().await;
-        let is_writable = self.appender.borrow().fault().is_none();
+        let is_writable =
+            self.appender.borrow().fault().is_none() && !canary::is_active(Canary::StaleStart);
         let Some(mut lock) = manifest_lock.filter(|_| is_writable) else { return Ok(()) };
         let bounds = ManifestBounds { visible_start_offset: end, ..lock.manifest.bounds() };
         self.files.dir.commit_manifest(&mut lock.manifest, bounds).await
@@ -216,6 +230,7 @@ impl<P: Platform> LogFiles<P> {
     /// The visible start to record in the bucket's manifest. A cluster keeps it in its own log instead,
     /// so that nodes of an earlier release can still read the manifest.
     pub(super) fn visible_start_for_bucket(&self) -> u64 {
-        if self.shared.has_replicas() { 0 } else { self.visible_start.get() }
+        let is_omitted = self.shared.has_replicas() || canary::is_active(Canary::UnpublishedStart);
+        if is_omitted { 0 } else { self.visible_start.get() }
     }
 }

@@ -138,6 +138,20 @@ pub async fn poll(
     })
 }
 
+/// Asserts that polls from the beginning return exactly the messages at `offsets`, and that the log
+/// reports the same start.
+pub async fn assert_visible_offsets(log: &Log, offsets: std::ops::Range<u64>) {
+    let (mut from, mut served) = (From::First, Vec::new());
+    loop {
+        let polled = log.poll(query(from, u32::MAX, 1 << 20)).await.unwrap();
+        let Some(first) = polled.first_offset else { break };
+        served.extend(first..polled.next_offset);
+        from = From::Offset(polled.next_offset);
+    }
+    assert_eq!(served, Vec::from_iter(offsets.clone()));
+    assert_eq!(log.visible_watermarks().start(), offsets.start);
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PollResult {
     pub bytes: Vec<u8>,

@@ -2,6 +2,7 @@
 
 pub(crate) mod bypassed_batches;
 mod damage;
+mod exact_trim;
 mod exactly_once;
 mod faults;
 mod polls;

@@ -1,5 +1,6 @@
 //! Retention and prefix truncation.
 
+mod exact_trim;
 mod policy;
 mod retention;
 mod statistics;

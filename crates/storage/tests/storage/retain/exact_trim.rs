@@ -1,0 +1,241 @@
+//! An exact trim hides the messages below its offset and no others, durably, and frees the segments
+//! below it.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use corelog_format::SLOT_LEN;
+use corelog_io::sim::{Fault, Sim, errno};
+use corelog_io::{Clock, IoOp};
+use corelog_storage::{Ack, From, MANIFEST_FILE, TrimError};
+
+use crate::common::*;
+
+/// Opens a log and appends `count` batches of three messages. A segment holds 54 messages.
+async fn log_with_batches(sim: &Sim, count: u64, ack: Ack) -> (Log, LogModel) {
+    let (log, mut model) =
+        (open(sim.platform(), small_segment_config()).await, LogModel::default());
+    for tag in 0..count {
+        let bytes = batch(tag, &[20_000; 3]);
+        model.push(bytes.clone(), append_and_flush(&log, &bytes, ack).await);
+    }
+    (log, model)
+}
+
+fn assert_visible_after_power_cut(sim: &Sim, offsets: Range<u64>) {
+    sim.disk().power_cut(sim.steps());
+    sim.run(async {
+        assert_visible_offsets(&open(sim.platform(), small_segment_config()).await, offsets).await;
+    });
+}
+
+#[test]
+fn every_kind_of_poll_begins_at_a_start_inside_a_batch() {
+    // The start is in a sealed segment, or in the last batch, which is in memory and not durable.
+    for (start, segments) in [(58, &[54, 108][..]), (119, &[108])] {
+        let sim = Sim::new(1);
+        let assert_polls_begin_at_start = async |log: &Log, model: &LogModel| {
+            let time = |offset: u64| model.batches[offset as usize / 3].1.base_timestamp;
+            let by_offset = [0, start - 1, start].map(From::Offset);
+            let by_time = [0, time(start - 3), time(start)].map(From::Timestamp);
+            let by_consumer = [1, 2].map(|id| From::Next(consumer(id)));
+            let by_position = [From::First, From::Last(100)];
+            for from in [&by_offset[..], &by_time, &by_consumer, &by_position].concat() {
+                let mut query = query(from, 2, 1);
+                assert!(log.poll_memory(query).is_none_or(|it| it.first_offset == Some(start)));
+                for max_wait in [Duration::ZERO, Duration::from_secs(1)] {
+                    query.max_wait = max_wait;
+                    assert_eq!(
+                        log.poll(query).await.unwrap().first_offset,
+                        Some(start),
+                        "{from:?}"
+                    );
+                }
+            }
+            assert_eq!(segment_offsets(&sim), segments);
+        };
+        let model = sim.run(async {
+            let (log, model) = log_with_batches(&sim, 40, Ack::Appended).await;
+            log.store_offset(consumer(1), 3, Ack::Durable).await.unwrap();
+            let trimmed = log.delete_before(start).await.unwrap();
+            assert_eq!((trimmed.start, trimmed.segments), (start, 3 - segments.len()));
+            assert_eq!(log.delete_before(start - 1).await.unwrap().start, start);
+            assert_polls_begin_at_start(&log, &model).await;
+            model
+        });
+        sim.disk().power_cut(1);
+        sim.run(async {
+            let log = open(sim.platform(), small_segment_config()).await;
+            assert_polls_begin_at_start(&log, &model).await;
+        });
+    }
+}
+
+#[test]
+fn a_crash_at_any_step_leaves_the_old_or_the_new_start() {
+    for offset in [58, 60] {
+        let mut outcomes = [0; 2];
+        for step in 1.. {
+            let mut has_ended = true;
+            for is_power_cut in [false, true] {
+                let sim = Sim::new(step);
+                let (log, _) = sim.run(log_with_batches(&sim, 20, Ack::Durable));
+                let halt = sim.disk().inject(Fault::halt().from_nth(step));
+                let done = sim.run_until_halt(1 << 24, async { log.delete_before(offset).await });
+                sim.disk().lift(halt);
+                drop(log);
+                match is_power_cut {
+                    true => sim.disk().power_cut(step),
+                    false => sim.disk().process_kill(step),
+                }
+                let start = sim.run(async {
+                    let (log, report) =
+                        try_open(sim.platform(), small_segment_config()).await.unwrap();
+                    let start = log.visible_watermarks().start();
+                    assert_eq!(report.damage, [], "step {step}");
+                    assert!(start == offset || (start == 0 && done.is_none()), "step {step}");
+                    append_and_flush(&log, &batch(1, &[1]), Ack::Durable).await;
+                    sim.clock().sleep(Duration::from_secs(1)).await;
+                    assert_eq!(segment_offsets(&sim)[0] == 0, start == 0, "step {step}");
+                    start
+                });
+                assert_visible_after_power_cut(&sim, start..61);
+                outcomes[usize::from(start == offset)] += 1;
+                has_ended &= done.is_some();
+            }
+            if has_ended {
+                break;
+            }
+        }
+        assert!(outcomes.iter().all(|count| *count > 1), "{outcomes:?}");
+    }
+}
+
+#[test]
+fn a_trim_frees_space_on_a_full_disk() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let (log, _) = log_with_batches(&sim, 20, Ack::Written).await;
+        let used = sim.disk().used();
+        sim.disk().set_capacity(used);
+        assert_eq!(log.delete_before(4).await.unwrap().start, 4);
+        assert_eq!(log.delete_before(58).await.unwrap().segments, 1);
+        assert!(sim.disk().used() < used - 1_000_000);
+    });
+    assert_visible_after_power_cut(&sim, 58..60);
+}
+
+#[test]
+fn a_trim_to_the_end_replaces_the_active_segment() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let (log, _) = log_with_batches(&sim, 20, Ack::Appended).await;
+        assert_eq!(log.delete_before(60).await.unwrap().segments, 2);
+        assert_eq!(log.delete_before(60).await.unwrap().segments, 0);
+        assert_eq!(segment_offsets(&sim), [60]);
+        assert_eq!(append_and_flush(&log, &batch(1, &[1, 1]), Ack::Durable).await.base_offset, 60);
+        assert_eq!(log.delete_before(61).await.unwrap().segments, 0);
+    });
+    assert_visible_after_power_cut(&sim, 61..62);
+}
+
+#[test]
+fn a_trim_beyond_the_end_changes_nothing() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let (log, _) = log_with_batches(&sim, 2, Ack::Appended).await;
+        log.delete_before(1).await.unwrap();
+        for offset in [7, u64::MAX] {
+            let error = log.delete_before(offset).await.unwrap_err();
+            assert!(matches!(error, TrimError::BeyondEnd { end: 6, .. }), "{error}");
+        }
+        append_and_flush(&log, &batch(1, &[1, 1]), Ack::Durable).await;
+        assert_visible_offsets(&log, 1..8).await;
+    });
+    assert_visible_after_power_cut(&sim, 1..8);
+}
+
+#[test]
+fn during_a_snapshot_the_start_is_stored_and_the_segments_are_deleted_afterwards() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let (log, _) = log_with_batches(&sim, 20, Ack::Durable).await;
+        let snapshot = log.snapshot().await.unwrap();
+        assert_eq!(log.delete_before(58).await.unwrap().segments, 0);
+        assert_visible_offsets(&log, 58..60).await;
+        sim.clock().sleep(Duration::from_secs(1)).await;
+        assert_eq!(segment_offsets(&sim), [0, 54]);
+        drop(snapshot);
+        sim.clock().sleep(Duration::from_secs(1)).await;
+        assert_eq!(segment_offsets(&sim), [54]);
+    });
+    assert_visible_after_power_cut(&sim, 58..60);
+}
+
+#[test]
+fn segments_whose_deletion_has_failed_are_deleted_once_the_disk_works() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let (log, _) = log_with_batches(&sim, 20, Ack::Durable).await;
+        sim.clock().sleep(Duration::from_secs(2)).await;
+        // The first two writes store the start.
+        let fault = Fault::fail(errno::EIO).of(IoOp::Write).on(MANIFEST_FILE).from_nth(3);
+        sim.disk().inject(fault.times(3));
+        assert_eq!(log.delete_before(58).await.unwrap().segments, 0);
+        sim.clock().sleep(Duration::from_secs(5)).await;
+        assert_eq!(segment_offsets(&sim), [54]);
+    });
+}
+
+#[test]
+fn a_recovery_that_cannot_write_reports_the_start() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let (log, _) = log_with_batches(&sim, 2, Ack::Written).await;
+        log.delete_before(5).await.unwrap();
+    });
+    sim.disk().power_cut(1);
+    sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).for_ever());
+    sim.run(async {
+        assert_visible_offsets(&open(sim.platform(), small_segment_config()).await, 5..6).await;
+    });
+}
+
+#[test]
+fn only_the_loss_of_both_manifest_slots_shows_deleted_messages_again() {
+    for (damaged_slots, start) in [(&[0][..], 58), (&[1], 58), (&[0, 1], 54)] {
+        let sim = Sim::new(1);
+        sim.run(async {
+            let (log, _) = log_with_batches(&sim, 20, Ack::Durable).await;
+            log.delete_before(55).await.unwrap();
+            log.delete_before(58).await.unwrap();
+        });
+        sim.disk().process_kill(1);
+        for slot in damaged_slots {
+            let path = default_location().dir.join(MANIFEST_FILE);
+            sim.disk().flip_bit(path, (slot * SLOT_LEN + 40) as u64, 0).unwrap();
+        }
+        assert_visible_after_power_cut(&sim, start..60);
+    }
+}
+
+#[test]
+fn statistics_leave_out_deleted_batches() {
+    let sim = Sim::new(1);
+    let assert_statistics = async |log: &Log, start: u64| {
+        let (figures, batch_bytes) = (log.figures().await, batch(0, &[20_000; 3]).len() as u64);
+        let expected = (120 - start, (40 - start / 3) * batch_bytes, 0);
+        assert_eq!((figures.messages, figures.bytes, figures.unmeasured_segments), expected);
+        assert_eq!(log.stats().readable_messages, 120 - start);
+    };
+    let (mut log, _) = sim.run(log_with_batches(&sim, 40, Ack::Durable));
+    for start in [2, 3, 53, 54, 58, 112, 119, 120] {
+        sim.run(async {
+            log.delete_before(start).await.unwrap();
+            assert_statistics(&log, start).await;
+            log.close().await.unwrap();
+            log = open(sim.platform(), small_segment_config()).await;
+            assert_statistics(&log, start).await;
+        });
+    }
+}

@@ -1,0 +1,121 @@
+//! An exact trim reaches the bucket and a restored node, and needs an owner that is up to date.
+
+use std::time::Duration;
+
+use corelog_format::tier::{MANIFEST_COPY_FILE, Owner};
+use corelog_storage::{
+    Ack, MANIFEST_FILE, Snapshot, TierError, TrimError, claim_published_manifest, take_over,
+};
+
+use super::{TestNode, TestWorld};
+use crate::common::{append_and_flush, assert_visible_offsets, batch, default_location};
+
+/// Replaces the partition's files with those of a restore from the bucket, and starts a node.
+async fn restore(world: &TestWorld) -> TestNode {
+    let (store, dir) = (world.store.shared(), default_location().dir);
+    let (catalog, ()) = take_over(&*store, 2, 0, |_| Ok::<_, TierError>(())).await.unwrap();
+    world.bucket_owner.set(Owner { id: 2, sequence: catalog.sequence, is_claimed: true });
+    let manifest = claim_published_manifest(&*store, 3, catalog.generation).await.unwrap();
+    world.sim.disk().files().iter().for_each(|path| world.sim.disk().delete(path).unwrap());
+    for (name, bytes) in Snapshot::files_from_bucket(manifest, &[]) {
+        world.sim.disk().put(dir.join(name), &bytes).unwrap();
+    }
+    world.start_node().await
+}
+
+async fn close_and_delete_files(world: &TestWorld, node: TestNode, names: &[&str]) {
+    node.log.close().await.unwrap();
+    for name in names {
+        world.sim.disk().delete(default_location().dir.join(name)).unwrap();
+    }
+}
+
+#[test]
+fn a_restore_keeps_the_start_and_the_objects_below_it_are_deleted() {
+    let world = TestWorld::new();
+    world.sim.run(async {
+        let (node, _) = world.start_with_evicted_segments(3).await;
+        assert_eq!(node.log.delete_before(13).await.unwrap().segments, 1);
+        world.sleep_secs(10).await;
+        assert_eq!(world.object_count(), 4);
+        // This trim changes nothing in the bucket except the start.
+        node.log.delete_before(15).await.unwrap();
+        world.sleep_secs(2).await;
+        node.log.close().await.unwrap();
+        assert_visible_offsets(&restore(&world).await.log, 15..30).await;
+    });
+}
+
+#[test]
+fn a_start_above_the_end_of_the_bucket_hides_no_message_of_a_restored_node() {
+    let mut world = TestWorld::new();
+    world.sim.run(async {
+        world.start_with_evicted_segments(1).await.0.log.close().await.unwrap();
+    });
+    world.config.seal_after = None;
+    world.sim.run(async {
+        let node = world.start_node().await;
+        append_and_flush(&node.log, &batch(1, &[1; 5]), Ack::Durable).await;
+        // The snapshot keeps the published segment, so that only the visible start hides it.
+        let snapshot = node.log.snapshot().await.unwrap();
+        node.log.delete_before(13).await.unwrap();
+        world.sleep_secs(2).await;
+        node.log.close().await.unwrap();
+        drop(snapshot);
+        let node = restore(&world).await;
+        append_and_flush(&node.log, &batch(2, &[1; 5]), Ack::Durable).await;
+        assert_visible_offsets(&node.log, 10..15).await;
+        world.sleep_secs(10).await;
+        assert_eq!(world.object_count(), 0);
+        node.log.close().await.unwrap();
+        assert_visible_offsets(&world.start_node().await.log, 10..15).await;
+    });
+}
+
+#[test]
+fn a_lost_start_comes_back_from_the_bucket_or_its_local_copy() {
+    for lost in [&[MANIFEST_FILE][..], &[MANIFEST_FILE, MANIFEST_COPY_FILE]] {
+        let world = TestWorld::new();
+        world.sim.run(async {
+            let (node, _) = world.start_with_evicted_segments(2).await;
+            node.log.delete_before(13).await.unwrap();
+            world.sleep_secs(2).await;
+            close_and_delete_files(&world, node, lost).await;
+            let node = world.start_node().await;
+            if lost.contains(&MANIFEST_COPY_FILE) {
+                world.sleep_secs(2).await;
+            }
+            assert_visible_offsets(&node.log, 13..20).await;
+        });
+    }
+}
+
+#[test]
+fn a_trim_of_evicted_messages_is_refused_while_the_start_of_the_log_is_unknown() {
+    let world = TestWorld::new();
+    world.sim.run(async {
+        let (node, _) = world.start_with_evicted_segments(2).await;
+        close_and_delete_files(&world, node, &[MANIFEST_FILE, MANIFEST_COPY_FILE]).await;
+        let node = world.start_node().await;
+        world.start_store_outage(Duration::ZERO);
+        let refused = node.log.delete_before(13).await;
+        assert!(matches!(refused, Err(TrimError::Manifest(_))), "{refused:?}");
+        world.clear_store_faults();
+        world.sleep_secs(60).await;
+        node.log.delete_before(13).await.unwrap();
+        assert_visible_offsets(&node.log, 13..20).await;
+    });
+}
+
+#[test]
+fn a_node_that_has_lost_its_bucket_hides_nothing() {
+    let world = TestWorld::new();
+    world.sim.run(async {
+        let (node, _) = world.start_with_evicted_segments(2).await;
+        node.ownership.restrictions.set_superseded();
+        assert!(matches!(node.log.delete_before(13).await, Err(TrimError::NotCurrent)));
+        assert_visible_offsets(&node.log, 0..20).await;
+        node.log.close().await.unwrap();
+        assert_visible_offsets(&world.start_node().await.log, 0..20).await;
+    });
+}
