@@ -84,6 +84,28 @@ impl PartitionHandle {
         Some(log.trim(up_to).await.map_err(|error| classify_trim_error(&error)))
     }
 
+    /// Deletes exactly the messages below `offset`. Returns `None` if that is beyond the end.
+    pub(crate) async fn delete_before(
+        &self,
+        offset: u64,
+    ) -> Result<Option<Trimmed>, AdminOperationError> {
+        let result = match self {
+            PartitionHandle::Shardless(log) => {
+                log.delete_before(offset).await.map_err(ControlError::Trim)
+            }
+            PartitionHandle::Client(client, id) => client.delete_before(*id, offset).await,
+            PartitionHandle::ShardContext(context, id) => {
+                context.client().delete_before(*id, offset).await
+            }
+        };
+        match result {
+            Ok(trimmed) => Ok(Some(trimmed)),
+            Err(ControlError::Trim(TrimError::BeyondEnd { .. })) => Ok(None),
+            Err(ControlError::Trim(error)) => Err(classify_trim_error(&error)),
+            Err(other) => Err(classify_control_error(&other)),
+        }
+    }
+
     /// Deletes up to `count` of the oldest sealed segments, stopping at messages that a consumer
     /// has not read.
     pub(crate) async fn delete_segments(&self, count: u32) -> Result<Trimmed, AdminOperationError> {

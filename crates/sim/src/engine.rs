@@ -234,6 +234,11 @@ impl Engine {
                 .borrow_mut()
                 .infer_damage_skipped_by_recovery(marks.appended(), &report.earlier_damage);
         }
+        // An earlier attempt to open may have replaced the manifest without reporting that.
+        if world.injected_faults.borrow().may_lose_manifests {
+            part.oracle.borrow_mut().allow_loss_of_exact_start();
+        }
+        part.oracle.borrow_mut().lower_exact_starts_to_end(marks.appended(), !report.read_only);
         // The consumer offsets file has two slots. Recovery treats one that it cannot read as
         // damaged, so after an injected read error it may recover other offsets than were last
         // stored.

@@ -210,7 +210,7 @@ impl PartitionHandle {
     /// Returns the log's watermarks, or `None` if the request fails.
     pub(crate) async fn watermarks(&self) -> Option<Watermarks> {
         match self {
-            PartitionHandle::Shardless(log) => Some(log.watermarks()),
+            PartitionHandle::Shardless(log) => Some(log.visible_watermarks()),
             PartitionHandle::Client(client, id) => client.watermarks(*id).await.ok(),
             PartitionHandle::ShardContext(context, id) => context.watermarks(*id).await.ok(),
         }

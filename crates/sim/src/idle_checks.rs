@@ -71,8 +71,17 @@ pub(crate) async fn check_retention(world: &World, partition: usize) {
     // Ignore segments beyond the log's end, which are created in advance.
     let mut segments: Vec<_> =
         segments.into_iter().filter(|(first, _)| *first <= marks.appended()).collect();
+    // After an exact trim the log may begin inside its oldest segment. If it is empty, that segment
+    // is replaced too, unless a shortage prevents the roll.
+    let may_begin_inside = part.oracle.borrow().is_exact_start(marks.start())
+        && (marks.start() < marks.appended()
+            || world.injected_faults.borrow().has_errors_or_shortages());
+    let oldest = match segments.iter().rfind(|(first, _)| *first <= marks.start()) {
+        Some((first, _)) if may_begin_inside => *first,
+        _ => marks.start(),
+    };
     if !world.injected_faults.borrow().has_io_errors()
-        && segments.first().is_some_and(|(first, _)| *first != marks.start())
+        && segments.first().is_some_and(|(first, _)| *first != oldest)
     {
         world.fail(format!(
             "partition {partition} begins at {}, but its files are {segments:?}",
@@ -80,7 +89,7 @@ pub(crate) async fn check_retention(world: &World, partition: usize) {
         ));
     }
     // Files that could not be removed stay until the partition is next opened.
-    segments.retain(|(first, _)| *first >= marks.start());
+    segments.retain(|(first, _)| *first >= oldest);
     // A failed segment roll may leave an empty file for the next segment. Appends that go to the
     // journal do not complete the roll, so that file is not the active segment and is ignored.
     if world.params.uses_journals && world.injected_faults.borrow().has_errors_or_shortages() {

@@ -24,6 +24,8 @@ pub(crate) struct InjectedFaults {
     pub(crate) may_lack_descriptors: bool,
     /// The buffer pool was small from the start, or was shrunk.
     pub(crate) may_lack_buffers: bool,
+    /// Reads of manifests were made to fail, so a recovery may replace one that is intact.
+    pub(crate) may_lose_manifests: bool,
     /// The run has journals.
     has_journals: bool,
 }

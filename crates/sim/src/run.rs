@@ -15,7 +15,7 @@ use corelog_storage::Ack;
 
 use crate::actors::{
     ActorSet, clear_faults, inject_recovery_faults, read_and_check_whole_log,
-    record_append_outcome, reopen,
+    record_append_outcome, reopen, trim_exactly,
 };
 use crate::batches::ProducerBatch;
 use crate::coverage_probes::{CoverageCounts, Probe};
@@ -333,7 +333,9 @@ fn run_process_and_crash(world: &Rc<World>, rng: &mut Rng) {
         world.sim.disk().lift(halt);
     }
     for part in &world.partitions {
-        *part.handle.borrow_mut() = None;
+        if part.handle.take().is_none() && world.injected_faults.borrow().may_lose_manifests {
+            part.oracle.borrow_mut().allow_loss_of_exact_start();
+        }
         part.is_reopening.set(false);
         part.is_blocked_by_journal_loss.set(false);
         part.previous_process_had_read_faults
@@ -439,6 +441,10 @@ async fn run_process(world: &Rc<World>, opened: &Cell<bool>, rng: &mut Rng) {
     }
     for partition in 0..world.partitions.len() {
         read_and_check_whole_log(world, partition, rng).await;
+        if world.has_exact_trims && rng.chance(1, 4) {
+            let end = world.partitions[partition].oracle.borrow().known_end_offset();
+            trim_exactly(world, partition, end).await;
+        }
     }
     idle_checks::check_idle_state(world, &engine).await;
     if rng.chance(1, 2) {

@@ -67,6 +67,9 @@ pub(crate) struct World {
     /// Whether the operator actor makes segments roll by age, and has the retention size limit
     /// applied whenever a segment is sealed.
     pub(crate) rolls_by_age_and_trims_on_seal: bool,
+    /// Whether the operator actor makes exact trims. They leave little to read, so most seeds have
+    /// none.
+    pub(crate) has_exact_trims: bool,
     pub(crate) sync_interval: Option<std::time::Duration>,
     /// The highest time that the clock has ever shown.
     highest_clock_us: Cell<u64>,
@@ -96,6 +99,7 @@ impl World {
         };
         Rc::new(World {
             rolls_by_age_and_trims_on_seal: seed.is_multiple_of(2),
+            has_exact_trims: seed % 7 < 3,
             // The interval is short so that timed syncs coincide with faults. Most seeds have no
             // interval, which keeps more data unsynced.
             sync_interval: seed.is_multiple_of(5).then(|| std::time::Duration::from_millis(40)),

@@ -2,6 +2,7 @@
 //! partition, and a fault injector. Each is a task with its own random number generator.
 
 mod consumer;
+mod exact_trim;
 mod fault_injector;
 mod operator;
 mod producer;
@@ -18,6 +19,7 @@ use crate::engine::Engine;
 use crate::world::World;
 
 pub(crate) use consumer::consumer_key;
+pub(crate) use exact_trim::trim_exactly;
 pub(crate) use fault_injector::{clear_faults, inject_recovery_faults};
 pub(crate) use operator::{delete_segments, reopen};
 pub(crate) use producer::record_append_outcome;

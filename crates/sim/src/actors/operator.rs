@@ -8,6 +8,7 @@ use corelog_io::sim::Rng;
 use corelog_shard::Follow;
 use corelog_storage::{Ack, Policy, Trimmed};
 
+use super::exact_trim::trim_to_random_offset;
 use crate::coverage_probes::Probe;
 use crate::engine::{Engine, check_failure_has_injected_cause};
 use crate::file_damage;
@@ -32,6 +33,9 @@ pub(super) async fn run_operator(
         }
         match rng.below(20) {
             0..7 => flush(&world, partition, &mut rng).await,
+            7 | 8 if world.has_exact_trims => {
+                trim_to_random_offset(&world, partition, &mut rng).await;
+            }
             7..12 => check_watermarks(&world, partition).await,
             12 => trim(&world, partition, &mut rng).await,
             13 | 14 => apply_retention(&world, partition, &mut rng).await,

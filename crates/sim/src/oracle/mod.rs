@@ -10,6 +10,7 @@
 //! | a poll returns the sent bytes, from the requested offset and within its bounds | `polls` |
 //! | damaged batches may be missing, but are never served with wrong content | `damage` |
 //! | the log's start advances only as permitted, and never moves back | `retention` |
+//! | an exact trim hides the messages below its offset, durably, and no others | `exact_trims` |
 //! | stored offsets are kept, and are never above the log's end | `consumers` |
 //!
 //! The oracle knows every batch that was sent, and the parts of the log that acknowledgements and
@@ -18,13 +19,14 @@
 
 mod consumers;
 mod damage;
+mod exact_trims;
 mod polls;
 mod recovery;
 mod retention;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_storage::{Ack, Appended, Watermarks};
 
@@ -77,6 +79,8 @@ pub(crate) struct Oracle {
     /// The batches that are known to be in the log, by base offset.
     batches_by_base_offset: BTreeMap<u64, StoredBatch>,
     retention: retention::RetentionState,
+    /// The offsets to which an exact trim may have moved the start.
+    exact_starts: BTreeSet<u64>,
     consumers: consumers::ConsumerOffsets,
     /// The partition's current incarnation.
     incarnation: u64,
@@ -115,6 +119,7 @@ impl Oracle {
             append_call_count: 0,
             batches_by_base_offset: BTreeMap::new(),
             retention: retention::RetentionState::default(),
+            exact_starts: BTreeSet::new(),
             consumers: consumers::ConsumerOffsets::default(),
             incarnation: 1,
             append_calls_in_earlier_incarnations: 0,
@@ -350,6 +355,12 @@ impl Oracle {
     /// Returns the end offset of the last batch that is known to be in the log.
     pub(crate) fn known_end_offset(&self) -> u64 {
         self.batches_by_base_offset.last_key_value().map_or(0, |(_, entry)| entry.end_offset)
+    }
+
+    /// Returns the base offset of the known batch that holds `offset`, or else `offset`.
+    fn base_offset_of_batch_at(&self, offset: u64) -> u64 {
+        let before = self.batches_by_base_offset.range(..offset).next_back();
+        before.filter(|(_, entry)| entry.end_offset > offset).map_or(offset, |(base, _)| *base)
     }
 
     /// Returns the timestamps of the batches that are known to be in the log.

@@ -147,7 +147,8 @@ impl Oracle {
         time: u64,
         summary: &mut PollSummary,
     ) -> Result<(), Violation> {
-        let mut known = self.batches_by_base_offset.range(request.before.start..);
+        let first_batch = self.base_offset_of_batch_at(request.before.start);
+        let mut known = self.batches_by_base_offset.range(first_batch..);
         let expected = known.find(|(_, entry)| entry.timestamp >= time);
         match (response.first_offset, expected) {
             (Some(first), Some((base, _))) if first > (*base).max(after.start) => {
@@ -155,7 +156,10 @@ impl Oracle {
             }
             (Some(first), _) => {
                 // `record_served_batches` has already added this batch to `batches_by_base_offset`.
-                let stamped = self.batches_by_base_offset.get(&first).map(|entry| entry.timestamp);
+                // Only the log's start may be inside a batch.
+                let base =
+                    if first <= after.start { self.base_offset_of_batch_at(first) } else { first };
+                let stamped = self.batches_by_base_offset.get(&base).map(|entry| entry.timestamp);
                 if stamped.is_none_or(|stamped| stamped < time) {
                     return Err(format!(
                         "begins at {first} of time {stamped:?}, before {time} ({request:?})"
@@ -166,7 +170,7 @@ impl Oracle {
             }
             (None, _) => {
                 // A batch that was trimmed during the poll need not be found.
-                let mut kept = self.batches_by_base_offset.range(request.before.start..);
+                let mut kept = self.batches_by_base_offset.range(first_batch..);
                 let kept = kept
                     .find(|(_, entry)| entry.timestamp >= time && entry.end_offset > after.start);
                 match kept {

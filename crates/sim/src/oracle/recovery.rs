@@ -122,8 +122,9 @@ impl Oracle {
     /// unexplained gap. A batch that was sent before the last open and has not been seen must never
     /// appear.
     pub(crate) fn record_whole_log_read(&mut self, start: u64, end: u64) -> Result<(), Violation> {
-        let mut next = start;
-        for (base, entry) in self.batches_by_base_offset.range(start..end) {
+        let first_batch = self.base_offset_of_batch_at(start);
+        let mut next = first_batch;
+        for (base, entry) in self.batches_by_base_offset.range(first_batch..end) {
             if *base != next && !self.damage_explains_gap(next, *base) {
                 return Err(format!("offsets {next} to {base} are missing"));
             }
@@ -135,10 +136,14 @@ impl Oracle {
         if self.damage.has_any() {
             return Ok(());
         }
-        for sent in self
-            .sent
-            .iter_mut()
-            .filter(|sent| sent.append_call_index < self.append_calls_before_open)
+        // A batch that an exact trim hides may still be in its segment.
+        let first_call = match self.batches_by_base_offset.range(first_batch..).next() {
+            _ if start <= self.retention.segment_start_offset => 0,
+            Some((_, entry)) => self.sent[entry.batch_number].append_call_index,
+            None => usize::MAX,
+        };
+        let read_calls = first_call..self.append_calls_before_open;
+        for sent in self.sent.iter_mut().filter(|sent| read_calls.contains(&sent.append_call_index))
         {
             if sent.state == BatchState::Unknown {
                 sent.state = BatchState::Absent;

@@ -3,7 +3,7 @@
 //! | guarantee | checked in |
 //! | --- | --- |
 //! | the start never moves back, even after a crash | [`Oracle::check_start_offset`] |
-//! | the start moves only to a batch boundary, and only on request or by a retention rule | [`Oracle::check_start_offset`] |
+//! | the start moves only on request or by a retention rule, and only an exact trim moves it into a batch | [`Oracle::check_start_offset`] |
 //! | retention and deletions stop at the lowest stored consumer offset | [`Oracle::raise_slowest_consumer_bound`] |
 //! | retention deletes only data that has expired or exceeds the size limit | `check_retention_allows_trim` |
 
@@ -16,6 +16,8 @@ use super::{BatchState, Oracle, Violation};
 pub(super) struct RetentionState {
     /// The highest start that the partition has reported.
     pub(super) start_offset: u64,
+    /// The highest reported start that no exact trim explains. The segments below it are deleted.
+    pub(super) segment_start_offset: u64,
     /// The highest offset up to which a trim was requested.
     highest_requested_trim_offset: u64,
     /// A deletion of segments by count was requested.
@@ -64,9 +66,17 @@ impl Oracle {
         };
     }
 
-    /// Records and checks the durable start after a trim or deletion.
+    /// Records and checks the start of the oldest segment after a trim or deletion of whole segments.
     pub(crate) fn record_trim(&mut self, start: u64, latest_us: u64) -> Result<(), Violation> {
-        self.check_start_offset(start, self.start_offset(), latest_us)
+        self.check_start_offset(start, self.retention.segment_start_offset, latest_us)?;
+        self.retention.segment_start_offset = start;
+        Ok(())
+    }
+
+    /// The highest offset below which a request allows segments to be deleted.
+    fn highest_requested_start(&self) -> u64 {
+        let exact = self.exact_starts.last().copied().unwrap_or(0);
+        self.retention.highest_requested_trim_offset.max(exact)
     }
 
     /// Whether the message at `offset` may have been trimmed: it is below the start, or an
@@ -74,18 +84,19 @@ impl Oracle {
     pub(crate) fn may_have_been_trimmed(&self, offset: u64) -> bool {
         let RetentionState {
             start_offset: start,
-            highest_requested_trim_offset: max_trim_offset,
             was_segment_deletion_requested: was_deletion_requested,
             rule,
             ..
         } = self.retention;
-        offset < start.max(max_trim_offset) || was_deletion_requested || rule.is_some()
+        offset < start.max(self.highest_requested_start())
+            || was_deletion_requested
+            || rule.is_some()
     }
 
     /// Records that the manifest is lost while files of trimmed segments remain. The log may appear
     /// to begin at any of them, with a hole at `offset`.
     pub(crate) fn record_start_offset_lost_with_manifest(&mut self, offset: u64) {
-        self.retention.start_offset = 0;
+        self.lower_start_offset_to(0);
         // Any segment before the hole may be partly missing.
         for segment in self.damage.segment_boundaries_up_to(offset) {
             self.record_damage(segment, 0..u64::MAX);
@@ -96,6 +107,7 @@ impl Oracle {
     /// may have failed, and only the lost manifest recorded that it was trimmed.
     pub(crate) fn lower_start_offset_to(&mut self, first: u64) {
         self.retention.start_offset = self.retention.start_offset.min(first);
+        self.retention.segment_start_offset = self.retention.segment_start_offset.min(first);
     }
 
     /// Returns the log's start, as last reported.
@@ -127,13 +139,17 @@ impl Oracle {
         if start <= least {
             return Ok(());
         }
+        if self.is_exact_start(start) {
+            self.retention.start_offset = start;
+            return Ok(());
+        }
         if start < self.known_end_offset()
             && !self.may_be_batch_boundary(start)
             && !self.damage.has_any()
         {
             return Err(format!("the log was trimmed to {start}, where no batch begins"));
         }
-        if start > self.retention.highest_requested_trim_offset {
+        if start > self.highest_requested_start() {
             let RetentionState {
                 was_segment_deletion_requested: was_deletion_requested,
                 rule,
@@ -151,10 +167,11 @@ impl Oracle {
                 ));
             }
             if let (Some(rule), false) = (rule, was_deletion_requested) {
-                self.check_retention_allows_trim(rule, least, start, latest_us)?;
+                let from = self.retention.segment_start_offset;
+                self.check_retention_allows_trim(rule, from, start, latest_us)?;
             }
         }
-        self.retention.start_offset = start;
+        (self.retention.start_offset, self.retention.segment_start_offset) = (start, start);
         Ok(())
     }
 
@@ -166,9 +183,8 @@ impl Oracle {
         start: u64,
         latest_us: u64,
     ) -> Result<(), Violation> {
-        // Batches below `highest_requested_trim_offset` may have been deleted by an explicit trim,
-        // so only later batches must have expired.
-        let trimmed = from.max(self.retention.highest_requested_trim_offset);
+        // Earlier batches may have been deleted by an explicit trim, so they need not have expired.
+        let trimmed = from.max(self.highest_requested_start());
         let unexpired = rule.expiry.and_then(|expiry| {
             let expiry_us = expiry.as_micros() as u64;
             let mut gone = self.batches_by_base_offset.range(trimmed.min(start)..start);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_format::checksum::xxh3;
-use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteManifest, RemoteSegment, manifest_key};
+use corelog_format::tier::{MANIFEST_COPY_FILE, PublishedManifest, RemoteSegment, manifest_key};
 use corelog_format::{FileKind, SLOT_LEN, segment_file_name};
 use corelog_io::Clock;
 use corelog_io::sim::Rng;
@@ -113,9 +113,14 @@ impl World {
             self.expected_bucket_owner_state().has_rebuilt_manifest.set(true);
             self.record_coverage(Probe::LocalManifestLost);
         }
-        self.expected_bucket_owner_state()
-            .earlier_bucket_manifest
-            .replace(Some(self.published_manifest.borrow().encode()));
+        let expected = self.expected_bucket_owner_state();
+        // A rebuilt manifest lacks the visible start, so the copy was its last local record.
+        if expected.has_rebuilt_manifest.get()
+            && self.damage.borrow().is_bucket_manifest_copy_damaged
+        {
+            expected.lowest_exact_start.set(0);
+        }
+        expected.earlier_bucket_manifest.replace(Some(self.published_manifest.borrow().encode()));
     }
 
     fn damage_segment(&self, segment: RemoteSegment, rng: &mut Rng) {
@@ -202,14 +207,21 @@ impl World {
     }
 
     /// Checks that the manifests, all objects and all retained files are intact. Call it once the
-    /// node has finished its background work.
-    pub(super) fn check_repaired(&self) -> CheckResult {
-        let decode = |bytes: &[u8]| RemoteManifest::decode(bytes, INCARNATION).ok();
+    /// node has finished its background work. Its polls begin at `visible_start`.
+    pub(super) fn check_repaired(&self, visible_start: u64) -> CheckResult {
+        let decode = |bytes: &[u8]| PublishedManifest::decode(bytes, INCARNATION).ok();
         let stored = self.read_object(&manifest_key(INCARNATION)).and_then(|bytes| decode(&bytes));
         let stored = stored.ok_or("the bucket's manifest was not repaired")?;
         let copy = self.read_file(MANIFEST_COPY_FILE).and_then(|bytes| decode(&bytes));
         if copy.as_ref().is_none_or(|copy| copy.segments != stored.segments) {
             return Err(format!("the copy of {stored:?} was not repaired: {copy:?}"));
+        }
+        let oldest = stored.segments.first();
+        if let Some(hidden) = oldest.filter(|segment| segment.end <= visible_start) {
+            return Err(format!("{hidden:?} is kept below the start {visible_start}"));
+        }
+        if copy.iter().chain([&stored]).any(|it| it.first_visible_offset() != visible_start) {
+            return Err(format!("the start {visible_start} is not in {stored:?} and {copy:?}"));
         }
         let ledger = self.expected_bucket_owner_state();
         if stored.end() != ledger.durable_end.get()

@@ -5,7 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use corelog_format::tier::Owner;
+use corelog_format::tier::{Owner, PublishedManifest};
 use corelog_format::{FileKind, parse_file_name};
 use corelog_io::sim::Rng;
 
@@ -22,6 +22,10 @@ pub(super) struct ExpectedNodeState {
     /// and `highest_allowed_start`, the highest offset that a trim has requested.
     pub(super) lowest_allowed_start: Cell<u64>,
     pub(super) highest_allowed_start: Cell<u64>,
+    /// The highest offset of an exact trim that must be in effect, and the highest that may be. Polls
+    /// begin between the two, or at the start of the oldest segment if that is higher.
+    pub(super) lowest_exact_start: Cell<u64>,
+    pub(super) highest_exact_start: Cell<u64>,
     /// Timestamps of acknowledged batches, by base offset.
     pub(super) timestamps_by_base_offset: RefCell<BTreeMap<u64, u64>>,
     /// Whether the node's catalog lists a journal.
@@ -44,6 +48,8 @@ impl ExpectedNodeState {
             durable_end: Cell::new(0),
             lowest_allowed_start: Cell::new(0),
             highest_allowed_start: Cell::new(0),
+            lowest_exact_start: Cell::new(0),
+            highest_exact_start: Cell::new(0),
             timestamps_by_base_offset: RefCell::default(),
             has_rebuilt_manifest: Cell::new(false),
             earlier_bucket_manifest: RefCell::default(),
@@ -51,14 +57,13 @@ impl ExpectedNodeState {
         }
     }
 
-    /// Returns the state of a new node that was restored from the bucket with the offsets from
-    /// `start` to `end`.
+    /// Returns the state of a new node that was restored from the bucket's `manifest`.
     pub(super) fn for_restored_node(
         &self,
         owner: Owner,
-        start: u64,
-        end: u64,
+        manifest: &PublishedManifest,
     ) -> ExpectedNodeState {
+        let (start, end) = (manifest.start, manifest.end());
         let mut timestamps = self.timestamps_by_base_offset.borrow().clone();
         timestamps.split_off(&end);
         ExpectedNodeState {
@@ -72,7 +77,9 @@ impl ExpectedNodeState {
                 .collect(),
             durable_end: Cell::new(end),
             lowest_allowed_start: Cell::new(start),
-            highest_allowed_start: Cell::new(start),
+            highest_allowed_start: Cell::new(start.max(manifest.visible_start)),
+            lowest_exact_start: Cell::new(manifest.visible_start),
+            highest_exact_start: Cell::new(manifest.visible_start),
             timestamps_by_base_offset: RefCell::new(timestamps),
             has_rebuilt_manifest: Cell::new(false),
             earlier_bucket_manifest: RefCell::default(),

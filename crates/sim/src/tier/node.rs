@@ -10,11 +10,12 @@ use corelog_format::{BatchBuilder, Message};
 use corelog_io::sim::Rng;
 use corelog_io::{Clock, Disk, Platform, Spawn};
 use corelog_shard::{
-    Client, ClientLimits, CopyOut, Follow, PartitionId, PollError, Shard, ShardLimits, Shards,
+    Client, ClientLimits, ControlError, CopyOut, Follow, PartitionId, PollError, Shard,
+    ShardLimits, Shards,
 };
 use corelog_storage::{
     Ack, Bucket, From, LogConfig, Ownership, Place, PollError as Failed, PollQuery, Retention,
-    SharedLimits, TierStats,
+    SharedLimits, TierStats, TrimError,
 };
 
 use super::expected_state::ExpectedNodeState;
@@ -36,6 +37,14 @@ pub(super) enum StartMode {
     /// The node runs on an outdated copy of its directory, which it can detect only by reading the
     /// bucket.
     StaleCopy,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Bounds {
+    /// The first offset of the oldest segment.
+    start: u64,
+    visible_start: u64,
+    end: u64,
 }
 
 pub(super) struct Node<'a> {
@@ -154,11 +163,12 @@ impl<'a> Node<'a> {
             && (is_replaced || self.world.damage.borrow().is_bucket_manifest_copy_damaged)
     }
 
-    /// Returns the log's start and end, after checking them against `expected`.
-    async fn verified_start_and_end_offsets(&self) -> CheckResult<(u64, u64)> {
-        let marks =
-            self.client.watermarks(PARTITION_ID).await.map_err(|error| error.to_string())?;
-        let (start, end, ledger) = (marks.start(), marks.appended(), &self.expected);
+    /// Returns the log's bounds, after checking them against `expected`.
+    async fn verified_bounds(&self) -> CheckResult<Bounds> {
+        // This call changes nothing in a log that is not a replica.
+        let bounds = self.client.set_visible(PARTITION_ID, 0).await;
+        let bounds = bounds.map_err(|error| error.to_string())?;
+        let (start, end, ledger) = (bounds.start, bounds.end, &self.expected);
         // After the loss of its manifests, the node only estimates its start offset until it has
         // read the bucket, so a start that is too low is tolerated.
         let is_unknown = self.is_start_offset_estimated();
@@ -169,14 +179,27 @@ impl<'a> Node<'a> {
         {
             return Err(format!("node {} has the offsets {start}..{end}", ledger.node_number));
         }
-        Ok((start, end))
+        let visible_start = bounds.visible_start.max(start);
+        let allowed = ledger.lowest_exact_start.get()..=ledger.highest_exact_start.get().max(start);
+        if !allowed.contains(&visible_start) {
+            let node = ledger.node_number;
+            return Err(format!("node {node} is visible from {visible_start}, not {allowed:?}"));
+        }
+        Ok(Bounds { start, visible_start, end })
+    }
+
+    /// The lowest offset that polls must serve. A trim with an unknown result, or one that only the
+    /// bucket still records, may take effect at any time.
+    fn first_required_offset(&self, bounds: Bounds) -> u64 {
+        self.expected.highest_exact_start.get().clamp(bounds.visible_start, bounds.end)
     }
 
     /// Runs `steps` random operations. `reads` is false for a former owner, because the new owner
     /// may have deleted its segments.
     pub(super) async fn run_workload(&self, rng: &mut Rng, steps: u64, reads: bool) -> CheckResult {
         for _ in 0..steps {
-            let (start, end) = self.verified_start_and_end_offsets().await?;
+            let bounds @ Bounds { start, end, .. } = self.verified_bounds().await?;
+            let first = self.first_required_offset(bounds);
             match rng.below(20) {
                 0..8 => self.append(end, rng.between(1, 20)).await?,
                 8..13 => self.world.sim.clock().sleep(Duration::from_millis(rng.below(600))).await,
@@ -186,7 +209,12 @@ impl<'a> Node<'a> {
                 14 if reads => {
                     self.scrub_segment_and_get_next_offset(rng.between(start, end)).await?;
                 }
-                _ if reads => drop(self.poll(rng, start, end, true).await?),
+                15 if self.world.has_exact_trims => {
+                    let highest =
+                        choose_one_of(rng, &[first.midpoint(end), first.midpoint(end), end]);
+                    self.trim_exactly(rng.between(first, highest)).await?
+                }
+                _ if reads => drop(self.poll(rng, first, end, true).await?),
                 _ => {}
             }
             if reads {
@@ -267,6 +295,23 @@ impl<'a> Node<'a> {
         }
     }
 
+    async fn trim_exactly(&self, offset: u64) -> CheckResult {
+        let expected = &self.expected;
+        expected.highest_allowed_start.update(|requested| requested.max(offset));
+        expected.highest_exact_start.update(|requested| requested.max(offset));
+        let result = self.client.delete_before(PARTITION_ID, offset).await;
+        let node = expected.node_number;
+        self.world.log_event(&format!("node {node} trims exactly to {offset}: {result:?}"));
+        match result {
+            Ok(_) => expected.lowest_exact_start.update(|start| start.max(offset)),
+            Err(ControlError::Trim(error @ TrimError::BeyondEnd { .. })) => {
+                return Err(error.to_string());
+            }
+            Err(_) => {}
+        }
+        Ok(())
+    }
+
     /// Polls from `start` or, with faults, from a random later offset or timestamp. Checks the
     /// messages and returns the next offset.
     async fn poll(
@@ -289,8 +334,10 @@ impl<'a> Node<'a> {
             (first, from) = (offset, From::Timestamp(time));
         }
         let is_remote = first < self.world.first_local_offset(&self.expected);
+        // A poll from below an exact start must begin at it.
+        let is_at_exact_start = from == From::Offset(self.expected.lowest_exact_start.get());
         let query = PollQuery::new(
-            from,
+            if is_at_exact_start { From::First } else { from },
             choose_one_of(rng, &[1, 7, 10_000]),
             choose_one_of(rng, &[1, 1 << 20]),
         );
@@ -331,16 +378,15 @@ impl<'a> Node<'a> {
     /// Sets a retention rule that would delete every segment, and checks that nothing is deleted. A
     /// backup must also refuse appends.
     pub(super) async fn check_deletes_nothing(&self, mode: StartMode) -> CheckResult {
-        let before = self.verified_start_and_end_offsets().await?;
+        let before = self.verified_bounds().await?;
         let retention = Retention { expiry: Some(Duration::from_micros(1)), sealed_bytes: Some(0) };
         let follow = Follow { retention, ..Follow::default() };
         self.shards.follow(PARTITION_ID, follow).map_err(|error| error.to_string())?;
         self.world.sim.clock().sleep(Duration::from_secs(8)).await;
         if mode == StartMode::Backup {
-            self.append(before.1, 1).await?;
+            self.append(before.end, 1).await?;
         }
-        let (after, stats) =
-            (self.verified_start_and_end_offsets().await, self.verified_tier_stats().await?);
+        let (after, stats) = (self.verified_bounds().await, self.verified_tier_stats().await?);
         if after != Ok(before) || stats.deleted_objects + stats.evicted_segments > 0 {
             return Err(format!("{mode:?} changed {before:?} without proof: {after:?}, {stats:?}"));
         }
@@ -348,7 +394,8 @@ impl<'a> Node<'a> {
     }
 
     pub(super) async fn read_all(&self, rng: &mut Rng) -> CheckResult {
-        let (mut next, end) = self.verified_start_and_end_offsets().await?;
+        let bounds = self.verified_bounds().await?;
+        let (mut next, end) = (self.first_required_offset(bounds), bounds.end);
         while next < end {
             next = self.poll(rng, next, end, false).await?;
         }
@@ -358,7 +405,7 @@ impl<'a> Node<'a> {
     /// Waits for background work without faults. Everything must then be published, all garbage
     /// deleted, and all damage repaired by one scrub.
     pub(super) async fn finish_background_work(&self) -> CheckResult {
-        let (world, (start, end)) = (self.world, self.verified_start_and_end_offsets().await?);
+        let (world, Bounds { start, end, .. }) = (self.world, self.verified_bounds().await?);
         self.append(end, 1).await?;
         world.sim.clock().sleep(Duration::from_secs(1)).await;
         let mut next = Some(start);
@@ -385,7 +432,10 @@ impl<'a> Node<'a> {
             .map_err(|error| error.to_string())?;
         world.log_event("settled");
         // A trim that a crash interrupted has by now either taken effect or been discarded.
-        self.expected.lowest_allowed_start.set(self.verified_start_and_end_offsets().await?.0);
-        world.check_repaired()
+        let Bounds { start, visible_start, .. } = self.verified_bounds().await?;
+        self.expected.lowest_allowed_start.set(start);
+        self.expected.lowest_exact_start.set(visible_start);
+        self.expected.highest_exact_start.set(visible_start);
+        world.check_repaired(visible_start)
     }
 }

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_format::tier::{
-    MANIFEST_COPY_FILE, Owner, RemoteManifest, generation_of_key, manifest_key,
+    MANIFEST_COPY_FILE, Owner, PublishedManifest, RemoteManifest, generation_of_key, manifest_key,
 };
 use corelog_format::{FileKind, SLOT_LEN, TieredManifest, parse_file_name};
 use corelog_io::sim::{Event, Rng, Sim, SimStore, StoreFault, StoreOp};
 use corelog_io::{Clock, IoOp};
-use corelog_storage::{Snapshot, TierConfig, TierError, claim_partition, take_over};
+use corelog_storage::{Snapshot, TierConfig, TierError, claim_published_manifest, take_over};
 
 use super::CheckResult;
 use super::damage::InjectedDamage;
@@ -31,6 +31,7 @@ pub(super) struct World {
     pub(super) store: SimStore,
     pub(super) tier_config: TierConfig,
     pub(super) is_journaled: bool,
+    pub(super) has_exact_trims: bool,
     pub(super) backlog: Cell<BacklogState>,
     pub(super) history: Rc<RefCell<History>>,
     pub(super) probes: RefCell<CoverageCounts>,
@@ -39,7 +40,7 @@ pub(super) struct World {
     pub(super) has_store_faults: Cell<bool>,
     pub(super) damage: Rc<RefCell<InjectedDamage>>,
     /// The last manifest that a node has written to the bucket.
-    pub(super) published_manifest: Rc<RefCell<RemoteManifest>>,
+    pub(super) published_manifest: Rc<RefCell<PublishedManifest>>,
     expected_bucket_owner_state: RefCell<Rc<ExpectedNodeState>>,
     restore_attempts: Cell<u64>,
     /// The first violated invariant of the bucket or the disk.
@@ -48,19 +49,19 @@ pub(super) struct World {
 
 /// Checks the invariants that must hold after every change to the bucket.
 fn check_bucket_invariants(
-    before: &RemoteManifest,
-    now: &RemoteManifest,
+    before: &PublishedManifest,
+    now: &PublishedManifest,
     objects: &BTreeMap<String, Bytes>,
     damage: &InjectedDamage,
 ) -> CheckResult {
     if now.generation < before.generation {
         return Err(format!("generation {} overwrote {}", now.generation, before.generation));
     }
-    // The end may move back only after the bucket's manifest was damaged. The local segments that
-    // it listed are then uploaded again.
-    if now.start < before.start
-        || (now.end() < before.end() && damage.bucket_manifest_replacement.is_none())
-    {
+    // The end and the visible start may move back only after the bucket's manifest was damaged. The
+    // local segments that it listed are then uploaded again.
+    let has_shrunk =
+        now.end() < before.end() || now.first_visible_offset() < before.first_visible_offset();
+    if now.start < before.start || (has_shrunk && damage.bucket_manifest_replacement.is_none()) {
         return Err(format!("the manifest went back from {before:?} to {now:?}"));
     }
     let mut next = now.start;
@@ -90,11 +91,12 @@ impl World {
         tier.cache_bytes = choose_one_of(rng, &[100_000, 16 << 20]);
         tier.delete_after = Duration::from_millis(choose_one_of(rng, &[0, 1_000]));
         tier.part_bytes = choose_one_of(rng, &[16 << 10, 8 << 20]);
-        let sim = Sim::new(rng.next_u64());
+        let seed = rng.next_u64();
+        let sim = Sim::new(seed);
         let (store, violation) =
             (SimStore::new(sim.platform(), rng.next_u64()), Rc::<RefCell<_>>::default());
         let damage = Rc::<RefCell<InjectedDamage>>::default();
-        let published = Rc::<RefCell<RemoteManifest>>::default();
+        let published = Rc::<RefCell<PublishedManifest>>::default();
         let watched = (Rc::clone(&damage), Rc::clone(&published), Rc::clone(&violation));
         let history = Rc::new(RefCell::new(History::new(events)));
         let (noted, clock, mut keys) = (Rc::clone(&history), sim.clock().clone(), BTreeSet::new());
@@ -109,11 +111,12 @@ impl World {
             let now = match bytes
                 .filter(|_| damage.bucket_manifest_replacement != Some(bytes.cloned()))
             {
-                Some(bytes) => RemoteManifest::decode(bytes, INCARNATION).expect("it is intact"),
+                Some(bytes) => PublishedManifest::decode(bytes, INCARNATION).expect("it is intact"),
                 None => before.clone(),
             };
             if now != *before {
-                note(&format!("    published {}..{}", now.start, now.end()));
+                let (start, visible, end) = (now.start, now.first_visible_offset(), now.end());
+                note(&format!("    published {start}..{end}, visible from {visible}"));
             }
             if let Err(why) = check_bucket_invariants(&before, &now, objects, &damage) {
                 note(&why);
@@ -123,6 +126,7 @@ impl World {
         });
         World {
             is_journaled: rng.chance(1, 2),
+            has_exact_trims: seed.is_multiple_of(2),
             backlog: Cell::default(),
             history,
             probes: RefCell::new(CoverageCounts::new(Scenario::Tier)),
@@ -276,7 +280,8 @@ impl World {
             let attempt = async {
                 let (catalog, ()) = take_over(&*store, id, 0, |_| Ok::<_, TierError>(())).await?;
                 let owner = Owner { id, sequence: catalog.sequence, is_claimed: true };
-                Ok((owner, claim_partition(&*store, INCARNATION, catalog.generation).await?))
+                let claimed = claim_published_manifest(&*store, INCARNATION, catalog.generation);
+                Ok((owner, claimed.await?))
             };
             match attempt.await {
                 Ok(claimed) => break claimed,
@@ -289,9 +294,15 @@ impl World {
         if start > former.highest_allowed_start.get() {
             return Err(format!("the restored log begins at {start}"));
         }
+        if manifest.visible_start > former.highest_exact_start.get().min(end) {
+            return Err(format!("the restored log is hidden below {}", manifest.visible_start));
+        }
+        (manifest.visible_start > start).then(|| self.record_coverage(Probe::ExactStartRestored));
+        (end < former.lowest_exact_start.get())
+            .then(|| self.record_coverage(Probe::ExactStartBeyondBucket));
         (end < former.durable_end.get()).then(|| self.record_coverage(Probe::OffsetsReused));
-        let ledger = former.for_restored_node(owner, start, end);
-        for (name, bytes) in Snapshot::restored_files(manifest, &[]) {
+        let ledger = former.for_restored_node(owner, &manifest);
+        for (name, bytes) in Snapshot::files_from_bucket(manifest, &[]) {
             self.sim
                 .disk()
                 .put(format!("{}/{name}", ledger.dir()), &bytes)

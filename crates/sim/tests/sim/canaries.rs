@@ -88,6 +88,12 @@ fn deleting_a_trimmed_segment_before_the_new_start_offset_is_durable_is_caught()
 }
 
 #[test]
+fn acknowledging_an_exact_trim_while_its_start_is_only_in_memory_is_caught() {
+    let failure = first_failure(Canary::UnstoredStart);
+    assert!(failure.violation.contains("but it began at"), "{failure}");
+}
+
+#[test]
 fn acknowledging_a_consumer_offset_as_durable_while_it_is_only_in_memory_is_caught() {
     let failure = first_failure(Canary::EarlyOffset);
     let violation = &failure.violation;

@@ -34,6 +34,7 @@ fn tier_canaries_are_caught_and_their_failures_are_reproducible() {
         (Canary::UnprovenDeletion, &["without proof"]),
         (Canary::TrustedRead, &["is_damaged: true"]),
         (Canary::UncheckedEviction, &["not settled", "not repaired", "is damaged"]),
+        (Canary::UnpublishedStart, &["is not in"]),
         (Canary::UnsyncedRepair, &["without damage", "is damaged"]),
     ] {
         let run =
