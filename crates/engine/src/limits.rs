@@ -67,8 +67,8 @@ pub struct Limits {
     /// larger batch is accepted if no other is in flight. Default 256 MiB.
     pub append_bytes_in_flight: usize,
     /// Pending polls from all clients. Further ones fail with `Busy`. Long polls, which include those
-    /// of tails and readers, are counted separately, against the same number. The default, 8,192,
-    /// allows 32,768 long polls.
+    /// of tails and readers, are counted separately, against the same number. Default 8,192; from that
+    /// number on, at least 32,768 long polls are allowed.
     pub polls_in_flight: usize,
     /// The most bytes that a poll returns, unless its first batch is larger. Default 8 MiB.
     pub poll_bytes: usize,

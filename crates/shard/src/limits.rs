@@ -11,7 +11,8 @@ pub struct ShardLimits {
     /// other is in flight. Default 256 MiB.
     pub append_bytes_in_flight: usize,
     /// The maximum number of pending polls that do not wait for messages, across all clients. Long
-    /// polls are counted separately, against the same number. Default 8192, and 32768 long polls.
+    /// polls are counted separately, against the same number. Default 8192; from that number on, at
+    /// least 32768 long polls are allowed.
     pub polls_in_flight: usize,
     /// The maximum number of bytes that one poll returns, whatever it requests (a single batch may
     /// be longer). Default 8 MiB.
@@ -45,8 +46,8 @@ impl Default for ShardLimits {
 impl ShardLimits {
     /// The maximum number of pending long polls. Most of them are idle, and cost only memory.
     pub(crate) fn long_polls_in_flight(&self) -> usize {
-        let is_default = self.polls_in_flight == ShardLimits::default().polls_in_flight;
-        if is_default { 4 * self.polls_in_flight } else { self.polls_in_flight }
+        let (polls, default) = (self.polls_in_flight, ShardLimits::default().polls_in_flight);
+        if polls < default { polls } else { polls.max(4 * default) }
     }
 }
 

@@ -56,6 +56,7 @@ pub(crate) struct HandleClients {
 struct RunningEngine {
     control: Arc<EngineControl>,
     shard_threads: ShardThreads,
+    overflow_queues: Arc<[Arc<OverflowQueue>]>,
     lock: DirLock,
 }
 
@@ -77,9 +78,10 @@ impl Engine {
             client: Client::new(control.shards.client(&client_limits), Arc::clone(&control)),
             overflow_queue_by_shard: (0..control.shards.count()).map(|_| Arc::default()).collect(),
         };
+        let overflow_queues = Arc::clone(&handle_clients.overflow_queue_by_shard);
         Engine {
             handle_clients,
-            running: Some(RunningEngine { control, shard_threads: runtime, lock }),
+            running: Some(RunningEngine { control, shard_threads: runtime, overflow_queues, lock }),
             client_limits,
             open_summary: opened,
         }
@@ -220,12 +222,13 @@ fn shutdown_thread_panic_error() -> CloseError {
     CloseError::Thread(io::Error::other("the shutdown thread panicked"))
 }
 
-/// Shuts the engine down in order: the catalog stops accepting changes, the shards finish their
-/// requests and close their partitions, their threads exit, and finally the directory lock is
-/// released.
+/// Shuts the engine down in order: the waiting requests of handles are sent, the catalog stops accepting
+/// changes, the shards finish their requests and close their partitions, their threads exit, and finally
+/// the directory lock is released.
 fn close(running: RunningEngine) -> Result<(), CloseError> {
-    let RunningEngine { control, shard_threads: runtime, lock } = running;
+    let RunningEngine { control, shard_threads: runtime, overflow_queues, lock } = running;
     let (began, events) = (Instant::now(), control.events.clone());
+    overflow_queues.iter().for_each(|queue| queue.wait_until_sent());
     if let Some(worker) = &control.tiering {
         worker.stop();
     }

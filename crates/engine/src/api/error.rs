@@ -118,4 +118,10 @@ pub enum TopicError {
         /// The number of partitions.
         partitions: u32,
     },
+    /// The consumer that the handle was made for was deleted.
+    #[error("the consumer {name:?} was deleted; `Topic::consumer` creates a new one")]
+    ConsumerDeleted {
+        /// The consumer's name.
+        name: String,
+    },
 }

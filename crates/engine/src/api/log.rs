@@ -96,10 +96,11 @@ impl Log {
     /// Hides the messages below `start` from polls, and deletes the segments wholly below it. A value
     /// below an earlier one has no effect.
     ///
-    /// The start is stored as by [`Client::delete_before`], up to the visible end; later messages below
-    /// it are hidden only until the engine closes. A [state machine](crate::EngineBuilder::state_machine)
-    /// stores it only in its backups, because the embedder's log records it. There, set it again after
-    /// the engine opens.
+    /// The start is stored as by [`Client::delete_before`], up to the visible end. Later messages below
+    /// it are hidden and deleted likewise, but only until the engine closes.
+    ///
+    /// A [state machine](crate::EngineBuilder::state_machine) stores the start only in its backups,
+    /// because the embedder's log records it. There, set it again after the engine opens.
     ///
     /// # Errors
     /// [`ControlError::Trim`] if the start could not be stored. The messages are hidden nevertheless.

@@ -74,6 +74,7 @@ pub struct Tail {
     state: TailState,
     /// The number of consecutive retries, which determines the backoff.
     consecutive_retries: u32,
+    first_retry_at: Option<Instant>,
     /// The number of consecutive polls that found the partition not open.
     partition_not_open_retries: u32,
 }
@@ -148,6 +149,7 @@ impl Tail {
             buffered: Messages::default(),
             state: TailState::Idle,
             consecutive_retries: 0,
+            first_retry_at: None,
             partition_not_open_retries: 0,
         }
     }
@@ -211,7 +213,19 @@ impl Tail {
         (self.initial_log_end, self.state) = (Some(bounds.visible), TailState::Idle);
     }
 
+    /// Whether the long polls of a tail with a timeout have been refused for that long.
+    fn has_timed_out_while_busy(&self) -> bool {
+        let timeout = self.poll_timeout();
+        matches!(self.at_log_end, AtLogEnd::WaitFor(_))
+            && !timeout.is_zero()
+            && self.consecutive_retries > 0
+            && self.first_retry_at.is_some_and(|at| at.elapsed() >= timeout)
+    }
+
     fn back_off(&mut self) {
+        if self.consecutive_retries == 0 {
+            self.first_retry_at = Some(Instant::now());
+        }
         let pause = Duration::from_millis(2_u64.saturating_pow(self.consecutive_retries));
         self.consecutive_retries = self.consecutive_retries.saturating_add(1);
         self.state = TailState::BackingOff(Delay::new(pause.min(BACKOFF_MAX)));
@@ -306,6 +320,10 @@ impl Tail {
                             if self.handle_records(records, sent).is_break() {
                                 return task::Poll::Ready(Ok(None));
                             }
+                        }
+                        Err(PollError::Busy) if self.has_timed_out_while_busy() => {
+                            (self.consecutive_retries, self.state) = (0, TailState::Idle);
+                            return task::Poll::Ready(Ok(None));
                         }
                         Err(error) => self.handle_poll_error(error)?,
                     }

@@ -105,7 +105,7 @@ impl Binding {
         let (client, queue) = (&self.clients.for_appends, self.overflow_queue(id));
         let prepared = match client.prepare_append(id, messages, ack) {
             Ok(prepared) => prepared,
-            Err(error) => return Pending::ready(Err(error.into())),
+            Err(error) => return Pending::failed(error.into()),
         };
         let sent =
             if queue.is_idle() { prepared.try_send(client) } else { Attempt::Busy(prepared) };
@@ -114,14 +114,14 @@ impl Binding {
             Attempt::Busy(prepared) => prepared,
         };
         let (client, binding) = (client.clone(), Arc::clone(self));
-        let sent = queue.push(move || prepared.send_blocking(&client));
+        let sent = queue.push(id, prepared.batch_bytes(), move || prepared.send_blocking(&client));
         Pending::new(async move {
             sent.await?.await.map(finish).map_err(|error| binding.explain(error))
         })
     }
 
     /// Submits the request that `call` makes to partition `id`, after the earlier requests of all
-    /// handles.
+    /// handles to that partition.
     pub(super) fn submit<V: Send + 'static, E: MayBeBusy + Into<Error> + Send + 'static>(
         self: &Arc<Self>,
         id: PartitionId,
@@ -132,9 +132,9 @@ impl Binding {
             Some(call(client)).filter(|call| !call.refusal().is_some_and(E::is_busy))
         };
         let client = &self.client().shard_client;
-        let sent = queue.is_idle().then(|| attempt(client)).flatten().ok_or_else(|| {
+        let sent = queue.is_idle_for(id).then(|| attempt(client)).flatten().ok_or_else(|| {
             let client = client.clone();
-            queue.push(move || {
+            queue.push(id, 0, move || {
                 loop {
                     match attempt(&client) {
                         Some(call) => return call,

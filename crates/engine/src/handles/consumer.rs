@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use corelog_format::Identifier;
 use corelog_storage::ConsumerKey;
 
 use super::{Pending, Reader, Topic};
-use crate::Poll;
+use crate::error::TopicError;
+use crate::{Poll, Result};
 
 /// A named position in a partition, which survives restarts; from [`Topic::consumer`]. It is cheap to
 /// clone, `Send` and `Sync`.
@@ -36,7 +38,10 @@ impl Consumer {
 
     /// Reads the messages after the last committed one, or all messages if none was committed.
     pub fn read(&self) -> Reader {
-        self.topic.read_from(Poll::next(self.key()), u64::MAX)
+        match self.key() {
+            Ok(key) => self.topic.read_from(Poll::next(key), u64::MAX),
+            Err(error) => Reader::failed(Arc::clone(&self.topic.binding), error),
+        }
     }
 
     /// Records that the messages up to and including `offset` are processed; pass
@@ -49,15 +54,18 @@ impl Consumer {
     /// `OutOfRange` if there is no message at `offset` yet, and the other errors of
     /// [`Client::store_offset`](crate::Client::store_offset).
     pub fn commit(&self, offset: u64) -> Pending<()> {
-        let (key, ack) = (self.key(), self.topic.ack);
-        self.topic.request(move |client, id| client.store_offset(id, key, offset, ack), |()| ())
+        let ack = self.topic.ack;
+        self.key().map_or_else(Pending::failed, |key| {
+            self.topic.request(move |client, id| client.store_offset(id, key, offset, ack), |()| ())
+        })
     }
 
     /// Returns the offset of the next message to process. [Trimming](Topic::trim) to it deletes the
     /// processed messages.
     pub fn position(&self) -> Pending<u64> {
-        let key = self.key();
-        let stored = self.topic.request(move |client, id| client.offset(id, key), |stored| stored);
+        let stored = self.key().map_or_else(Pending::failed, |key| {
+            self.topic.request(move |client, id| client.offset(id, key), |stored| stored)
+        });
         let offsets = self.topic.offsets();
         Pending::new(async move {
             Ok(stored.await?.map_or(0, |offset| offset + 1).max(offsets.await?.start))
@@ -65,7 +73,7 @@ impl Consumer {
     }
 
     /// Deletes the consumer with its positions in all partitions, so that it no longer holds retention.
-    /// A new consumer of the same name starts at the first message.
+    /// Later requests of its handles fail. A new consumer of the same name starts at the first message.
     pub fn delete(&self) -> Pending<()> {
         let group = self.group_id;
         let binding = &self.topic.binding;
@@ -75,7 +83,12 @@ impl Consumer {
         )
     }
 
-    fn key(&self) -> ConsumerKey {
-        ConsumerKey::group(self.group_id)
+    /// Returns the key of the stored position, unless the consumer was deleted.
+    fn key(&self) -> Result<ConsumerKey> {
+        let ([stream, topic], group) = (self.topic.wire_ids(), Identifier::Numeric(self.group_id));
+        match self.topic.binding.look_up(|model| model.group_info(stream, topic, group))? {
+            Some(_) => Ok(ConsumerKey::group(self.group_id)),
+            None => Err(TopicError::ConsumerDeleted { name: self.name.to_string() }.into()),
+        }
     }
 }

@@ -10,13 +10,14 @@ use corelog_shard::{AppendCall, AppendError, ShardThread};
 use corelog_storage::Appended;
 
 use super::binding::Binding;
-use crate::Result;
+use crate::{Error, Result};
 
 /// The result of a request: `.await` it on any async runtime, or block with [`wait`](Pending::wait).
 ///
-/// The request was made when the method was called, so several can be in flight. If this is dropped, the
-/// request either takes effect completely or not at all.
-#[must_use = "await this or call `wait`; otherwise the request may not take effect"]
+/// The request was made when the method was called, so several can be in flight. Dropping this does not
+/// cancel an append, a commit or a trim, but hides its failure. If a program keeps dropping results while
+/// the disk falls behind, its further calls block until there is room.
+#[must_use = "await this or call `wait` to learn whether the request succeeded"]
 pub struct Pending<T>(State<T>);
 
 enum State<T> {
@@ -36,6 +37,10 @@ impl<T: Send + 'static> Pending<T> {
 
     pub(super) fn ready(result: Result<T>) -> Self {
         Pending::new(future::ready(result))
+    }
+
+    pub(super) fn failed(error: Error) -> Self {
+        Pending::ready(Err(error))
     }
 
     pub(super) fn from_append(

@@ -20,7 +20,7 @@ use crate::{Error, Result};
 /// methods. It blocks while it reads; async code uses [`into_stream`](Reader::into_stream).
 ///
 /// It ends at the message that was the last when it was created, unless it [follows](Reader::follow)
-/// the log. It reads about 1 MiB at a time, and skips messages that are deleted before it reaches them.
+/// the log. It fetches about 1 MiB at a time, and skips messages that are deleted before it fetches them.
 /// After an error, such as damage or the deletion of the topic, it ends.
 #[must_use = "a reader reads nothing until its messages are taken"]
 pub struct Reader {
@@ -37,7 +37,7 @@ impl Reader {
     }
 
     pub(super) fn failed(binding: Arc<Binding>, error: Error) -> Reader {
-        Reader { binding, initial_bounds: Some(Pending::ready(Err(error))), tail: None }
+        Reader { binding, initial_bounds: Some(Pending::failed(error)), tail: None }
     }
 
     /// Waits for new messages at the end of the log. The reader then ends only at the end of its range

@@ -143,7 +143,7 @@ impl Topic {
         match self.binding.look_up(find) {
             Ok(Some(group)) => return Pending::ready(Ok(Consumer::new(handle, name, group.id))),
             Ok(None) => {}
-            Err(error) => return Pending::ready(Err(error)),
+            Err(error) => return Pending::failed(error),
         }
         let group = Arc::clone(&name);
         let created = self
@@ -171,7 +171,8 @@ impl Topic {
     }
 
     /// Deletes the messages below `offset`, whether or not consumers have read them. Once this completes,
-    /// no read returns one of them, also after a power loss. The other messages keep their offsets.
+    /// none of them can be read again, also after a power loss; only a [`Reader`] that has fetched some
+    /// already still returns those. The other messages keep their offsets.
     ///
     /// Disk space is freed a segment at a time, and all of it if no message is left. A trim works on a
     /// full disk.
@@ -222,7 +223,8 @@ impl Topic {
         })
     }
 
-    /// Returns a handle for partition `number`, counted from 0.
+    /// Returns a handle for partition `number`, counted from 0. If the catalog has removed that partition
+    /// and added it again, get a new handle from the engine first.
     ///
     /// # Errors
     /// [`TopicError::NoSuchPartition`].
@@ -263,7 +265,7 @@ impl Topic {
         TopicError::NoSuchPartition { name: self.binding.name.clone(), number, partitions }.into()
     }
 
-    fn wire_ids(&self) -> [Identifier<'static>; 2] {
+    pub(super) fn wire_ids(&self) -> [Identifier<'static>; 2] {
         [self.binding.stream_id, self.binding.topic_id].map(Identifier::Numeric)
     }
 
@@ -271,7 +273,7 @@ impl Topic {
         &self,
         submit: impl FnOnce(PartitionId) -> Pending<T>,
     ) -> Pending<T> {
-        self.id().map_or_else(|error| Pending::ready(Err(error)), submit)
+        self.id().map_or_else(Pending::failed, submit)
     }
 
     /// Submits a request to the selected partition, and converts its response with `finish`.

@@ -131,6 +131,13 @@ impl TopicOptions {
         }
     }
 
+    /// Whether the size limit has selected smaller segments than the default.
+    pub(crate) fn has_segments_for_limit(&self) -> bool {
+        let selected =
+            self.with_segments_for_limit(self.config.max_topic_size).config.segment_bytes;
+        selected == self.config.segment_bytes && selected < TopicConfig::default().segment_bytes
+    }
+
     fn has_explicit_segment_size(&self) -> bool {
         self.explicitly_set_values.contains_key(TopicOption::SegmentSize.key())
     }

@@ -38,7 +38,7 @@ impl TopicUpdate {
     }
 
     /// Sets [`TopicConfig::max_topic_size`], in bytes; `None` means unlimited. A limit below the
-    /// segment size lowers that size, unless it was set explicitly.
+    /// segment size lowers that size, unless it was set explicitly. It then follows later limits too.
     pub fn max_topic_size(self, bytes: impl Into<Option<u64>>) -> TopicUpdate {
         TopicUpdate { max_topic_size: Some(bytes.into()), ..self }
     }
@@ -56,7 +56,9 @@ impl TopicUpdate {
     /// Returns `current` with the segment size that it has after this update.
     pub(crate) fn resize_segments(&self, current: &TopicOptions) -> TopicOptions {
         match self.max_topic_size {
-            Some(limit) if self.selects_segment_size => current.with_segments_for_limit(limit),
+            Some(limit) if self.selects_segment_size || current.has_segments_for_limit() => {
+                current.with_segments_for_limit(limit)
+            }
             limit => current.with_segments_within(limit.flatten()),
         }
     }

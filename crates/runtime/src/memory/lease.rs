@@ -13,8 +13,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::ops::Range;
 use std::ptr::NonNull;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 
@@ -54,12 +54,28 @@ pub(crate) struct Leases<T: Lendable> {
     /// The buffer that each slot keeps alive.
     lent_buffers_by_slot: RefCell<Vec<Option<T>>>,
     free_slots: RefCell<Vec<u32>>,
-    /// The number of outstanding leases on each buffer, by the buffer's address. A buffer that is
-    /// lent to a hundred readers counts against the budget only once.
-    lease_counts_by_address: RefCell<HashMap<usize, usize>>,
+    /// A buffer that is lent to a hundred readers counts against the budget only once.
+    usage_by_address: RefCell<HashMap<usize, BufferUsage>>,
     pinned_bytes: Cell<usize>,
     pinned_bytes_max: usize,
     fallback_copy_count: Cell<u64>,
+}
+
+/// The borrowers of one buffer.
+#[derive(Default)]
+struct BufferUsage {
+    lease_count: usize,
+    /// The range that was last copied for lack of a slot, and its copy. One append can wake more readers
+    /// than there are slots, and they share it.
+    last_copy: (Range<usize>, Weak<Vec<u8>>),
+}
+
+struct SharedCopy(Arc<Vec<u8>>);
+
+impl AsRef<[u8]> for SharedCopy {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
 }
 
 /// A lock-free stack of returned slots, linked by slot index.
@@ -134,7 +150,7 @@ impl<T: Lendable> Leases<T> {
             }),
             lent_buffers_by_slot: RefCell::new((0..slots).map(|_| None).collect()),
             free_slots: RefCell::new((0..slots).rev().collect()),
-            lease_counts_by_address: RefCell::new(HashMap::with_capacity(slots as usize)),
+            usage_by_address: RefCell::new(HashMap::with_capacity(slots as usize)),
             pinned_bytes: Cell::new(0),
             pinned_bytes_max: bytes_max,
             fallback_copy_count: Cell::new(0),
@@ -145,15 +161,12 @@ impl<T: Lendable> Leases<T> {
     /// budget are exhausted. Panics if `range` is out of bounds.
     pub(crate) fn lend(&self, from: &T, range: Range<usize>) -> Bytes {
         let whole = from.as_ref();
-        let part = &whole[range];
+        let part = &whole[range.clone()];
         if part.is_empty() {
             return Bytes::new();
         }
         self.reclaim_returned();
-        let Some(slot) = self.occupy_slot(from) else {
-            self.fallback_copy_count.set(self.fallback_copy_count.get() + 1);
-            return Bytes::copy_from_slice(part);
-        };
+        let Some(slot) = self.occupy_slot(from) else { return self.copy(whole, range) };
         let view = LeasedSlice {
             start: NonNull::from(part).cast(),
             len: part.len(),
@@ -163,18 +176,32 @@ impl<T: Lendable> Leases<T> {
         Bytes::from_owner(view)
     }
 
+    /// Returns a copy of `buffer[range]`. Only a lent buffer's copy can be shared, because only its
+    /// address cannot be reused.
+    fn copy(&self, buffer: &[u8], range: Range<usize>) -> Bytes {
+        self.fallback_copy_count.set(self.fallback_copy_count.get() + 1);
+        let mut usages = self.usage_by_address.borrow_mut();
+        let Some(BufferUsage { last_copy, .. }) = usages.get_mut(&buffer.as_ptr().addr()) else {
+            return Bytes::copy_from_slice(&buffer[range]);
+        };
+        let shared = last_copy.1.upgrade().filter(|_| last_copy.0 == range);
+        let copy = shared.unwrap_or_else(|| Arc::new(buffer[range.clone()].to_vec()));
+        *last_copy = (range, Arc::downgrade(&copy));
+        Bytes::from_owner(SharedCopy(copy))
+    }
+
     /// Stores a clone of `from` in a free slot. Returns `None` if the slots or the byte budget are
     /// exhausted.
     fn occupy_slot(&self, from: &T) -> Option<u32> {
         let (buffer, len) = address_and_pinned_bytes(from);
-        let mut buffers = self.lease_counts_by_address.borrow_mut();
+        let mut buffers = self.usage_by_address.borrow_mut();
         let lent = buffers.contains_key(&buffer);
         let bytes = self.pinned_bytes.get() + if lent { 0 } else { len };
         if bytes > self.pinned_bytes_max {
             return None;
         }
         let slot = self.free_slots.borrow_mut().pop()?;
-        *buffers.entry(buffer).or_insert(0) += 1;
+        buffers.entry(buffer).or_default().lease_count += 1;
         self.pinned_bytes.set(bytes);
         self.lent_buffers_by_slot.borrow_mut()[slot as usize] = Some(from.clone());
         Some(slot)
@@ -198,8 +225,8 @@ impl<T: Lendable> Leases<T> {
             .take()
             .expect("a lease returns once");
         let (buffer, len) = address_and_pinned_bytes(&value);
-        let mut buffers = self.lease_counts_by_address.borrow_mut();
-        let count = buffers.get_mut(&buffer).expect("a lent buffer is counted");
+        let mut buffers = self.usage_by_address.borrow_mut();
+        let count = &mut buffers.get_mut(&buffer).expect("a lent buffer is counted").lease_count;
         *count -= 1;
         if *count == 0 {
             buffers.remove(&buffer);

@@ -43,6 +43,11 @@ pub enum Attempt {
 }
 
 impl PreparedAppend {
+    /// Returns the size of the encoded batch.
+    pub fn batch_bytes(&self) -> usize {
+        self.batch.len()
+    }
+
     /// Queues the append if there is capacity now.
     pub fn try_send(self, client: &Client) -> Attempt {
         match client.append_or_return_batch(self.partition, self.batch, self.ack) {

@@ -378,6 +378,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             ),
             segment_needing_index_rebuild: Cell::new(None),
             visible_start: Cell::new(visible_start),
+            unstored_start: Cell::new(0),
             visible_end_limit: Cell::new(if shared.has_replicas() { 0 } else { u64::MAX }),
             partition_resources: instance,
         });

@@ -102,6 +102,8 @@ pub(crate) struct LogView<P: Platform> {
     pub(crate) visible_end_limit: Cell<u64>,
     /// Polls see nothing below this offset, even if the segment that holds it still exists.
     pub(crate) visible_start: Cell<u64>,
+    /// The highest start that was set since the engine opened, without storing it.
+    pub(crate) unstored_start: Cell<u64>,
     pub(crate) partition_resources: PartitionResources<P>,
 }
 

@@ -169,3 +169,13 @@ fn leases_returned_concurrently_by_many_threads_are_all_reclaimed() {
     drop(sources);
     assert_eq!(alive.get(), 0);
 }
+
+#[test]
+fn readers_of_one_range_share_one_copy_when_no_lease_slot_is_free() {
+    let leases = Leases::new(1, 1 << 20);
+    let source = new_drop_tracked_buffer(&Rc::new(Cell::new(0)), Vec::from_iter(0..100));
+    let lent = [0..50, 0..50, 0..50, 10..60].map(|range| leases.lend(&source, range));
+    assert_ne!(lent[0].as_ptr(), lent[1].as_ptr());
+    assert_eq!(lent[1].as_ptr(), lent[2].as_ptr());
+    assert_eq!([&lent[2][..], &lent[3][..]], [&source.as_ref()[..50], &source.as_ref()[10..60]]);
+}

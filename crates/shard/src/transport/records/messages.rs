@@ -6,8 +6,8 @@ use std::iter::FusedIterator;
 
 use bytes::{Buf, Bytes};
 use corelog_format::{
-    BATCH_HEADER_LEN, BatchHeader, FRAME_HEADER_LEN, FormatError, FormatErrorKind, Frame, Message,
-    UserHeaders,
+    BATCH_HEADER_LEN, BatchHeader, FRAME_HEADER_LEN, FormatError, FormatErrorKind, Frame,
+    HeaderValue, Message, UserHeaders,
 };
 
 /// One stored message.
@@ -61,6 +61,11 @@ impl Record {
     /// The user headers, which are decoded as they are iterated.
     pub fn headers(&self) -> UserHeaders<'_> {
         self.frame().user_headers()
+    }
+
+    /// The value of the first user header with this key.
+    pub fn header(&self, key: &str) -> Option<HeaderValue<'_>> {
+        self.headers().iter().flatten().find_map(|(name, value)| (name == key).then_some(value))
     }
 
     /// The message for a new batch, with the same id, origin timestamp, payload and headers.
