@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-use corelog::Ack;
+use corelog::replication::{Log, LogBounds};
+use corelog::{Ack, Poll};
 use futures_util::future::try_join_all;
 use openraft::type_config::alias::StoredMembershipOf;
 use openraft::{Membership, RaftSnapshotBuilder};
@@ -30,7 +31,10 @@ impl Store {
                 .await
                 .map_err(partition_error(partition))?;
             let bounds = retry(|| log.bounds()).await.map_err(partition_error(partition))?;
-            self.state().partition_state_mut(partition).stored_end_offset = bounds.end;
+            let start = start_of_first_visible_batch(&log, bounds).await;
+            self.with_partition_state(partition, |it| {
+                (it.start_offset, it.stored_end_offset) = (it.start_offset.max(start), bounds.end)
+            });
             let offsets = retry(|| log.offsets()).await.map_err(partition_error(partition))?;
             let offsets =
                 offsets.into_iter().map(|(consumer, offset)| (consumer.into(), offset)).collect();
@@ -116,4 +120,16 @@ fn single_node_snapshot_meta(
     let members = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, addresses)]));
     let members = StoredMembershipOf::<Types>::new(last, members.map_err(io::Error::other)?);
     Ok(SnapshotMeta { last_log_id: last, last_membership: members })
+}
+
+/// Returns the start that the partition's files record, as those of a backup do, rounded down to a batch.
+/// A cluster replicates whole batches. If that batch cannot be read, every stored message is kept.
+async fn start_of_first_visible_batch(log: &Log, bounds: LogBounds) -> u64 {
+    let start = bounds.visible_start;
+    if start == bounds.start || start == bounds.end {
+        return start;
+    }
+    let read = retry(|| log.read_batches(Poll::offset(start).max_messages(1))).await.ok();
+    let first = read.and_then(|it| Some(it.batches().next()?.ok()?.header().base_offset));
+    first.map_or(bounds.start, |first| first.min(start))
 }

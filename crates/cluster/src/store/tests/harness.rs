@@ -165,6 +165,15 @@ impl TestNode {
         node.disk_image().open().await
     }
 
+    /// Bootstraps a new cluster from a backup of this node.
+    pub(super) async fn bootstrapped_from_backup(&self) -> TestNode {
+        let dir = temp_dir();
+        self.store.engine_client.backup(dir.path()).await.unwrap();
+        let node = TestNode::open(dir).await.unwrap();
+        node.store.bootstrap(Addresses::default()).await.unwrap();
+        node.disk_image().open().await
+    }
+
     /// Creates another node, which has installed this node's checkpoint.
     pub(super) async fn new_follower(&self) -> TestNode {
         let mut node = TestNode::empty().await;

@@ -124,3 +124,13 @@ async fn an_upgrade_keeps_messages_that_only_the_leader_has_deleted() {
         [(leader.partition(), 4)]
     );
 }
+
+#[tokio::test]
+async fn a_cluster_that_is_restored_from_a_backup_keeps_the_start_on_every_node() {
+    let mut leader = TestNode::bootstrapped().await;
+    leader.propose_batches(1, &[1, 2, 3, 4].map(|tag| (tag, 100))).await;
+    leader.trim(1, 2).await;
+    let restored = leader.bootstrapped_from_backup().await;
+    assert_eq!(restored.visible_payload_tags().await, [3, 4]);
+    assert_eq!(restored.new_follower().await.visible_payload_tags().await, [3, 4]);
+}
