@@ -48,7 +48,11 @@ fn catch_up(source: &Log, mirror: &Log) -> Result<u64> {
     let mut end = mirror.bounds().wait()?.end;
     loop {
         let records = source.read_batches(Poll::offset(end)).wait()?;
-        let Some(first) = records.first_offset() else { return Ok(end) };
+        let Some(first) = records.first_offset() else {
+            // A trim may have deleted messages whose batches are still stored, and so were copied.
+            mirror.set_visible(end).wait()?;
+            return Ok(mirror.set_start(source.bounds().wait()?.visible_start).wait()?.end);
+        };
         if first > end {
             // Retention has deleted the batches that the mirror lacks.
             mirror.reset_to(first).wait()?;

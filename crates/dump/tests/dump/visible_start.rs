@@ -142,7 +142,7 @@ fn a_start_in_journaled_batches_applies_to_readers_and_lag() {
     client.catalog().create_topic("s", "t", config).wait().unwrap();
     for _ in 0..3 {
         let mut batch = BatchBuilder::new();
-        (0..3).for_each(|_| _ = batch.push(Message::new(b"m")).unwrap());
+        (0..3).for_each(|_| batch.push(Message::new(b"m")).unwrap());
         client.append_blocking(id, batch.finish().unwrap(), Ack::Durable).unwrap();
     }
     let group = corelog::consumers::ConsumerKey::group(0);

@@ -1,5 +1,5 @@
-//! Runs the code of four examples, except for their `main`, and checks the results.
-//! `replication.rs` runs the mirror example.
+//! Runs the code of three examples, except for their `main`, and checks the results.
+//! `replication.rs` runs the mirror example, and `example_broker.rs` the broker.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -20,16 +20,8 @@ macro_rules! example {
 }
 
 example!(embed_shards, "../../examples/embed_shards.rs");
-example!(embed_tokio, "../../examples/embed_tokio.rs");
 example!(recover, "../../examples/recover.rs");
 example!(tail, "../../examples/tail.rs");
-
-#[test]
-fn the_tokio_example_reads_back_all_payload_bytes() {
-    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("it starts");
-    let bytes = runtime.block_on(embed_tokio::run_example(fresh_dir("example_tokio")));
-    assert_eq!(bytes.expect("it runs"), (10 * 20 + 90 * 21) * 10);
-}
 
 #[test]
 fn the_shards_example_reads_back_all_messages() {

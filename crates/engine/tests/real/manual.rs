@@ -7,17 +7,33 @@ use crate::support::{child_test_command, fresh_dir, test_dir_if_child_process};
 
 #[rustfmt::skip]
 mod readme_example {
-    use corelog::{Ack, Engine, Message, Poll, TopicConfig, machine::Runtime};
-
     fn main() -> corelog::Result<()> {
-        let engine = Engine::builder("log").runtime(Runtime::best_available()).shards(1).open()?;
-        let client = engine.client();
-        let orders = client.catalog().ensure_topic("shop", "orders", TopicConfig::default()).wait()?[0];
-        client.append_messages(orders, [Message::new(b"hello")], Ack::Durable).wait()?;
-        for record in client.poll_blocking(orders, Poll::first())? {
+        let engine = corelog::Engine::open("log")?;
+        let orders = engine.topic("shop", "orders")?; // created on first use
+        orders.append(b"hello").wait()?; // durable
+        for record in orders.read(..) {
             println!("{}", String::from_utf8_lossy(record?.payload()));
         }
-        Ok(engine.close_blocking()?)
+        Ok(())
+    }
+
+    pub(super) const MAIN: fn() -> corelog::Result<()> = main;
+}
+
+#[rustfmt::skip]
+mod job_queue_example {
+    fn main() -> corelog::Result<()> {
+        let engine = corelog::Engine::open("log")?;
+        let config = corelog::TopicConfig { enforce_fsync: true, ..Default::default() };
+        let jobs = engine.topic_with("shop", "jobs", config).wait()?;
+        jobs.append_all(["pack", "ship"]).wait()?;
+        let worker = jobs.consumer("worker").wait()?;
+        for job in worker.read() {
+            let job = job?;
+            println!("job {}: {}", job.offset(), String::from_utf8_lossy(job.payload()));
+            worker.commit(job.offset()).wait()?;
+        }
+        jobs.trim(worker.position().wait()?).wait()
     }
 
     pub(super) const MAIN: fn() -> corelog::Result<()> = main;
@@ -25,14 +41,12 @@ mod readme_example {
 
 #[rustfmt::skip]
 mod exactly_once_example {
-    use corelog::{Ack, BatchBuilder, Engine, Message, Position, TopicConfig};
-    use corelog::{error::AppendError::Conflict, machine::Runtime};
+    use corelog::{Ack, BatchBuilder, Engine, Message, Position, error::AppendError::Conflict};
 
     fn main() -> corelog::Result<()> {
-        let engine = Engine::builder("log").runtime(Runtime::best_available()).shards(1).open()?;
-        let (client, catalog) = (engine.client(), engine.client().catalog());
-        let bills = catalog.ensure_topic("shop", "bills", TopicConfig::default()).wait()?[0];
-        let incarnation = catalog.incarnation(bills).expect("it exists");
+        let engine = Engine::open("log")?;
+        let (client, bills) = (engine.client(), engine.topic("shop", "bills")?.id()?);
+        let incarnation = client.catalog().incarnation(bills).expect("it exists");
         for (offset, bill) in (0..).zip(["rent", "water"]) {
             let batch = BatchBuilder::build([Message::new(bill.as_bytes())])?;
             match client.append_if(bills, Position { incarnation, offset }, batch, Ack::Durable).wait() {
@@ -48,22 +62,17 @@ mod exactly_once_example {
 
 #[rustfmt::skip]
 mod pipelined_appends_example {
-    use corelog::{Ack, Engine, Message, TopicConfig, machine::Runtime};
-
     fn main() -> corelog::Result<()> {
-        let engine = Engine::builder("log").runtime(Runtime::best_available()).shards(1).open()?;
-        let client = engine.client();
-        let scans = client.catalog().ensure_topic("shop", "scans", TopicConfig::default()).wait()?[0];
-        let (mut producer, mut in_flight) = (client.producer(scans), None);
+        let engine = corelog::Engine::open("log")?;
+        let scans = engine.topic("shop", "scans")?.with_ack(corelog::Ack::Written);
+        let mut in_flight = None;
         for input in vec![7; 4_000_000].chunks(1_000_000) {
-            let messages = input.chunks(1000).map(Message::new);
-            let call = producer.send_messages_blocking(messages, Ack::Written)?;
-            if let Some(previous) = in_flight.replace(call) {
+            if let Some(previous) = in_flight.replace(scans.append_all(input.chunks(1000))) {
                 previous.wait()?;
             }
         }
         if let Some(last) = in_flight {
-            println!("the last batch has offset {}", last.wait()?.base_offset);
+            println!("the last batch has offset {}", last.wait()?.start);
         }
         Ok(())
     }
@@ -88,22 +97,27 @@ fn every_rust_code_block_in_the_docs_has_a_compiled_copy_in_this_file() {
             blocks += 1;
         }
     }
-    assert_eq!(blocks, 3);
+    assert_eq!(blocks, 4);
 }
 
 #[test]
 fn doc_examples_print_the_expected_output_on_new_and_existing_data() {
     if let Some(dir) = test_dir_if_child_process() {
         std::env::set_current_dir(dir).unwrap();
-        return [readme_example::MAIN, exactly_once_example::MAIN, pipelined_appends_example::MAIN]
-            .iter()
-            .for_each(|main| main().unwrap());
+        return [
+            readme_example::MAIN,
+            job_queue_example::MAIN,
+            exactly_once_example::MAIN,
+            pipelined_appends_example::MAIN,
+        ]
+        .iter()
+        .for_each(|main| main().unwrap());
     }
     let dir = fresh_dir("manual");
     fs::create_dir_all(&dir).unwrap();
     for expected in [
-        "hello\nrent has offset 0\nwater has offset 1\nthe last batch has offset 3000\n",
-        "hello\nhello\nrent was stored before\nwater was stored before\nthe last batch has offset 7000\n",
+        "hello\njob 0: pack\njob 1: ship\nrent has offset 0\nwater has offset 1\nthe last batch has offset 3000\n",
+        "hello\nhello\njob 2: pack\njob 3: ship\nrent was stored before\nwater was stored before\nthe last batch has offset 7000\n",
     ] {
         let output = child_test_command(
             "manual::doc_examples_print_the_expected_output_on_new_and_existing_data",

@@ -239,7 +239,8 @@ fn the_default_in_flight_limit_of_a_client_grows_with_the_shard_count() {
     let engine = builder(&fresh_dir("client_default"), 2).limits(limits).open().unwrap();
     let client = engine.client();
     crate::support::create_topic(&client, TopicConfig::default());
-    let poll = || corelog::Poll::first().max_wait(std::time::Duration::from_secs(600));
+    let _blocked = [0, 1].map(|shard| crate::support::block_shard(&engine, shard));
+    let poll = corelog::Poll::first;
     let calls: Vec<_> = (0..9000).map(|_| client.poll(crate::support::PARTITION, poll())).collect();
     assert_eq!(calls.iter().filter(|call| call.refusal().is_none()).count(), 2 * 4096);
 }

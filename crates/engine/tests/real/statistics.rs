@@ -170,8 +170,9 @@ fn requests_refused_for_lack_of_capacity_are_counted() {
     let client = engine.client();
     create_topic(&client, TopicConfig::default());
     let before = stats(&client).latencies[0][Timed::PollMemory].count();
-    let waits = client.poll(PARTITION, Poll::first().max_wait(Duration::from_secs(60)));
-    assert!(client.poll_blocking(PARTITION, Poll::first()).is_err());
+    let long_poll = Poll::first().max_wait(Duration::from_secs(60));
+    let waits = client.poll(PARTITION, long_poll);
+    assert!(client.poll_blocking(PARTITION, long_poll).is_err());
     let now = stats(&client);
     assert_eq!((now.shards[0].refused, now.shards[0].polls_in_flight), (1, 1));
     client.append_blocking(PARTITION, tagged_batch(1, 1, 10), Ack::Written).expect("it fits");

@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::mpsc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -263,4 +264,15 @@ pub(crate) fn wait_for_retention_pass(client: &Client) {
         partitions.into_iter().find(|(id, _)| *id == last).expect("it is on the only shard").1
     };
     until("a retention pass", stats, |stats| stats.retention_hold.is_some());
+}
+
+/// Blocks a shard's thread until the result is dropped.
+pub(crate) fn block_shard(engine: &Engine, shard: usize) -> mpsc::Sender<()> {
+    let ((release, released), (begin, begun)) = (mpsc::channel(), mpsc::channel());
+    drop(engine.run_on_shard(shard, move |_| async move {
+        begin.send(()).expect("the caller waits");
+        let _ = released.recv();
+    }));
+    begun.recv().expect("the task runs");
+    release
 }
