@@ -225,22 +225,23 @@ fn a_trim_works_on_a_completely_full_disk_and_survives_a_power_cut() {
         let (point, disk) = small_disk::mount_with_sector_size(&dir, kind, options, mib, 512);
         let open = || {
             let engine = crate::support::builder(&point.join("data"), 1).open().unwrap();
-            (engine.topic("shop", "orders").unwrap(), engine)
+            let config = TopicConfig { segment_bytes: 4 << 20, ..TopicConfig::default() };
+            (engine.topic_with("shop", "orders", config).wait().unwrap(), engine)
         };
         let (orders, engine) = open();
         (0..10).for_each(|_| _ = orders.append_all(vec![[7; 10_000]; 100]).wait().unwrap());
         drop(engine);
         let (orders, engine) = open();
         fill_free_space(&point.join("filler"));
-        orders.trim(990).wait().unwrap_or_else(|error| panic!("{kind}: {error}"));
+        orders.trim(90).wait().unwrap_or_else(|error| panic!("{kind}: {error}"));
         disk.cut_power();
         drop(engine);
         disk.remount();
 
         let (orders, _engine) = open();
-        assert_eq!(orders.offsets().wait().unwrap(), 990..1000, "{kind}");
-        assert_eq!(orders.read(..).next().unwrap().unwrap().offset(), 990);
-        fill_free_space(&point.join("more"));
+        assert_eq!(orders.offsets().wait().unwrap(), 90..1000, "{kind}");
+        assert_eq!(orders.read(..).next().unwrap().unwrap().offset(), 90);
+        fill_free_space(&point.join("filler"));
         orders.trim(1000).wait().unwrap_or_else(|error| panic!("{kind}: {error}"));
         let write = || fs::write(point.join("freed"), vec![1; 8 << 20]).err();
         until(&format!("{kind}: space comes back"), write, Option::is_none);
