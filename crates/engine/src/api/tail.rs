@@ -280,17 +280,27 @@ impl Tail {
         Ok(())
     }
 
+    /// Returns the next message if it has been fetched already.
+    #[inline]
+    pub(crate) fn next_buffered(&mut self) -> Option<Result<Record, FormatError>> {
+        let next = self.buffered.next();
+        if let Some(Ok(record)) = &next
+            && record.offset() >= self.stop_offset()
+        {
+            (self.buffered, self.query.from) =
+                (Messages::default(), Start::Offset(record.offset()));
+            return None;
+        }
+        next
+    }
+
     fn poll_next_record(
         &mut self,
         cx: &mut Context<'_>,
     ) -> task::Poll<Result<Option<Record>, TailError>> {
         loop {
-            if let Some(record) = self.buffered.next().transpose()? {
-                if record.offset() < self.stop_offset() {
-                    return task::Poll::Ready(Ok(Some(record)));
-                }
-                (self.buffered, self.query.from) =
-                    (Messages::default(), Start::Offset(record.offset()));
+            if let Some(record) = self.next_buffered().transpose()? {
+                return task::Poll::Ready(Ok(Some(record)));
             }
             let is_bounded = self.at_log_end == AtLogEnd::Stop || self.end_offset < u64::MAX;
             let is_complete = is_bounded

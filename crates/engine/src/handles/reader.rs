@@ -13,7 +13,7 @@ use futures_core::Stream;
 
 use super::Pending;
 use super::binding::Binding;
-use crate::api::tail::{AtLogEnd, Tail};
+use crate::api::tail::{AtLogEnd, Tail, TailError};
 use crate::{Error, Result};
 
 /// An iterator over messages in offset order, from [`Topic::read`](super::Topic::read) and similar
@@ -75,6 +75,13 @@ impl Reader {
         Pin::new(&mut **tail).poll_next(cx).map_err(|error| self.binding.explain(error))
     }
 
+    fn wait_for_next(&mut self) -> Option<Result<Record>> {
+        if ShardThread::is_current() && self.tail.is_some() {
+            return Some(self.fail(PollError::OnShard.into()));
+        }
+        futures_lite::future::block_on(poll_fn(|cx| self.poll_next(cx)))
+    }
+
     fn fail(&mut self, error: Error) -> Result<Record> {
         (self.initial_bounds, self.tail) = (None, None);
         Err(error)
@@ -84,11 +91,13 @@ impl Reader {
 impl Iterator for Reader {
     type Item = Result<Record>;
 
+    #[inline]
     fn next(&mut self) -> Option<Result<Record>> {
-        if ShardThread::is_current() && self.tail.is_some() {
-            return Some(self.fail(PollError::OnShard.into()));
+        match self.tail.as_mut().and_then(|tail| tail.next_buffered()) {
+            Some(Ok(record)) => Some(Ok(record)),
+            Some(Err(error)) => Some(self.fail(TailError::from(error).into())),
+            None => self.wait_for_next(),
         }
-        futures_lite::future::block_on(poll_fn(|cx| self.poll_next(cx)))
     }
 }
 
