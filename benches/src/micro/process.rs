@@ -49,16 +49,24 @@ pub fn limit_descriptors(descriptors: u64) -> Result<(), Failed> {
 
 #[cfg(test)]
 mod tests {
+    use corelog_testkit::process::isolate_test_and_check_is_child;
+
     use super::*;
 
     #[test]
     fn opening_a_file_and_allocating_memory_increase_the_reported_usage() {
+        // Other tests in this process would close files and free memory meanwhile.
+        if !isolate_test_and_check_is_child(
+            "micro::process::tests::opening_a_file_and_allocating_memory_increase_the_reported_usage",
+        ) {
+            return;
+        }
         let before = open_descriptors().unwrap();
         let file = fs::File::open("/proc/self/status").unwrap();
-        assert!(open_descriptors().unwrap() > before);
+        assert_eq!(open_descriptors().unwrap(), before + 1);
         drop(file);
         let before = resident_bytes().unwrap();
-        let memory = vec![7_u8; 16 << 20];
+        let memory = std::hint::black_box(vec![7_u8; 16 << 20]);
         assert!(resident_bytes().unwrap() >= before + (8 << 20));
         drop(memory);
     }

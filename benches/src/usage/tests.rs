@@ -143,6 +143,11 @@ fn merging_sums_counters_and_keeps_the_highest_peak() {
 
 #[test]
 fn the_meter_records_cpu_writes_and_peak_memory() {
+    // Another test's meter would reset the peak memory of this process.
+    let name = "usage::tests::the_meter_records_cpu_writes_and_peak_memory";
+    if !corelog_testkit::process::isolate_test_and_check_is_child(name) {
+        return;
+    }
     let dir = scratch_dir("usage");
     let meter = UsageMeter::start(dir.path());
     // Do enough work to dominate the peak memory, the system calls and the CPU time of the process.
