@@ -366,6 +366,19 @@ pub mod manifest {
         RESERVED,
     ];
     const _: () = super::assert_contiguous(&FIELDS, LEN);
+
+    /// All fields of `slot`, in byte order. They are [`FIELDS`] unless it states a later version.
+    pub fn fields_of(slot: &[u8]) -> Vec<Field> {
+        let version = slot.first_chunk::<LEN>().map(|it| super::slot_header::VERSION.get_u32(it));
+        let last_fields: &[Field] = match version {
+            Some(crate::manifest::TIERED_VERSION) => &[LOG_START, RESERVED_V2],
+            Some(crate::manifest::VISIBLE_START_VERSION) => {
+                &[LOG_START, VISIBLE_START, RESERVED_V3]
+            }
+            _ => &[RESERVED],
+        };
+        [&FIELDS[..FIELDS.len() - 1], last_fields].concat()
+    }
 }
 
 /// One slot of the engine's clock record, after the slot header.

@@ -69,10 +69,10 @@ pub struct TieredManifest {
 }
 
 /// The manifest version that adds `log_start`. Releases without tiered storage reject it.
-const TIERED_VERSION: u32 = 2;
+pub(crate) const TIERED_VERSION: u32 = 2;
 /// The manifest version that adds `visible_start`. Releases that would serve the messages below it
 /// reject it.
-const VISIBLE_START_VERSION: u32 = 3;
+pub(crate) const VISIBLE_START_VERSION: u32 = 3;
 
 impl From<Manifest> for TieredManifest {
     fn from(local: Manifest) -> Self {

@@ -16,7 +16,7 @@ fn run_hex(args: &[&str], path: &Path) -> RunOutput {
     dump(with_path(&[&["hex"], args].concat(), path))
 }
 
-fn fields_named<'a>(document: &'a Value, name: &str) -> Vec<&'a Value> {
+pub(crate) fn fields_named<'a>(document: &'a Value, name: &str) -> Vec<&'a Value> {
     let fields = document["fields"].as_array().expect("a list");
     fields.iter().filter(|field| field["field"] == name).collect()
 }

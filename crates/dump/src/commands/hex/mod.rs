@@ -7,7 +7,7 @@ mod tests;
 
 use std::path::Path;
 
-use corelog_format::layout::{Field, batch_header, index_entry, manifest};
+use corelog_format::layout::{batch_header, index_entry, manifest};
 use corelog_format::{BATCH_BYTES_MAX, BatchHeader, FormatError};
 
 use crate::failure::{EscapedPath, Failure};
@@ -102,10 +102,7 @@ pub(crate) fn show_index_or_manifest_record(
     options: HexOptions,
 ) -> Result<(), Failure> {
     let is_index = kind::has_index_name(path);
-    let (fields, len): (&[Field], usize) = match is_index {
-        true => (&index_entry::FIELDS, index_entry::LEN),
-        false => (&manifest::FIELDS, manifest::LEN),
-    };
+    let len = if is_index { index_entry::LEN } else { manifest::LEN };
     let access = AccessOptions { use_mmap: false, ..session.file_access };
     let input = input::open(path, false)?;
     if let Some(failure) = input.read_error {
@@ -122,8 +119,9 @@ pub(crate) fn show_index_or_manifest_record(
     let record_start = at - at % len as u64;
     let window = source.read_window(record_start, len as u64)?;
     let bytes = &window[..window.len().min(len)];
+    let fields = if is_index { index_entry::FIELDS.to_vec() } else { manifest::fields_of(bytes) };
     let mut printer = HexPrinter::new(session, path, record_start, None, options, None)?;
-    annotate::annotate_fixed_size_records(bytes, fields, len, &mut |span| {
+    annotate::annotate_fixed_size_records(bytes, &fields, len, &mut |span| {
         printer.add_span(bytes, span)
     });
     printer.finish()
