@@ -223,7 +223,7 @@ fn harmless_damage_does_not_hide_a_later_gap_from_verify() {
 }
 
 #[test]
-fn repair_keeps_the_start_but_not_above_the_end() {
+fn repair_keeps_the_start_even_above_the_end() {
     for (start, is_damaged) in [(10, true), (30, true), (30, false)] {
         let (_scratch, dir) = partition(start);
         let before = read_manifest(&dir).tiered.local.mark;
@@ -233,7 +233,7 @@ fn repair_keeps_the_start_but_not_above_the_end() {
         run_json("repair --apply", &dir, 0);
         let after = read_manifest(&dir);
         assert_eq!(after.tiered.local.mark != before, is_damaged);
-        assert_eq!(after.visible_start, start.min(18));
+        assert_eq!(after.visible_start, start);
         run("repair", &dir, 0);
     }
 }
@@ -257,4 +257,12 @@ fn the_published_start_applies_to_the_bucket_and_to_evicted_messages() {
     assert_eq!(run_json("ls --summary", &dir, 0)["summary"]["total"]["evicted_messages"], 3);
     let verified = run_json("verify", &dir, 0);
     assert_eq!(verified["partitions"][0]["bucket_only"], json!({"from": 5, "to": 8}));
+}
+
+#[test]
+fn hex_names_the_start_in_a_manifest() {
+    let (_scratch, dir) = partition(7);
+    let document = dump(&with_path(&["hex", "--json", "--at", "0"], &dir.join("manifest"))).json();
+    assert_eq!(crate::hex::fields_named(&document, "visible_start")[0]["value"], "7");
+    assert_eq!(crate::hex::fields_named(&document, "log_start")[0]["value"], "0");
 }

@@ -52,8 +52,8 @@ pub(crate) fn apply_and_list_quarantined(
         dir.rename_into_place(&dir.write_temp(&name, &[])?, &name)?;
         step("a gap is recorded")?;
     }
-    if plan.new_manifest.is_some() || plan.lowered_visible_start.is_some() {
-        write_manifest(&dir, plan)?;
+    if let Some(manifest) = &plan.new_manifest {
+        write_manifest(&dir, manifest)?;
         step("the mark has moved")?;
     }
     Ok(quarantined)
@@ -155,7 +155,7 @@ pub(crate) fn rebuild_index(
 /// Writes the manifest to both slots, the older first, so that a torn write leaves the other
 /// intact. Neither slot may keep the old durable mark: if recovery fell back to that slot, it could
 /// mistake the segments after a gap for a torn tail.
-fn write_manifest(dir: &PartitionDir, plan: &RepairPlan) -> Result<(), Failure> {
+fn write_manifest(dir: &PartitionDir, local: &Manifest) -> Result<(), Failure> {
     let path = dir.path("manifest");
     let bytes = std::fs::read(&path).map_err(Failure::io(&path, "read"))?;
     let (a, b) = bytes.split_at(bytes.len().min(SLOT_LEN));
@@ -170,9 +170,8 @@ fn write_manifest(dir: &PartitionDir, plan: &RepairPlan) -> Result<(), Failure> 
             ));
         }
     };
-    let local = &mut manifest.tiered.local;
-    *local = plan.new_manifest.unwrap_or(Manifest { sequence: local.sequence + 1, ..*local });
-    manifest.visible_start = plan.lowered_visible_start.unwrap_or(manifest.visible_start);
+    // The visible start stays, even above the end: a missing journal may hold the messages between.
+    manifest.tiered.local = *local;
     dir.overwrite("manifest", slot.position(), &manifest.encode())?;
     dir.overwrite("manifest", slot.other().position(), &manifest.encode())
 }

@@ -203,11 +203,6 @@ impl PartitionRepairReport {
             item["next_offset"] = json!(manifest.mark.next_offset);
             actions.push(item);
         }
-        if let Some(end) = plan.lowered_visible_start {
-            let mut item = action("lower_start", "manifest");
-            item["next_offset"] = json!(end);
-            actions.push(item);
-        }
         actions.extend(
             plan.gap_files_to_create.iter().map(|gap| action("record_gap", &gap_file_name(gap))),
         );

@@ -14,7 +14,7 @@ use crate::commands::verify::partition_report::OffsetRange;
 use crate::failure::{EscapedPath, Failure};
 use crate::scan::durable_mark::{self, DurableState};
 use crate::scan::index_check::{IndexChecker, IndexState};
-use crate::scan::tiered::{TieringState, partition_manifest};
+use crate::scan::tiered::TieringState;
 use crate::scan::visible_start::visible_start;
 use crate::scan::walk::{Flow, SegmentExpectations, Verdict, WalkEvent, walk};
 use crate::source::discover::{Partition, Segment};
@@ -85,9 +85,6 @@ pub(crate) struct RepairPlan {
     pub(crate) new_empty_segment_offset: Option<u64>,
     /// The new manifest, with its durable mark at the new end of the log.
     pub(crate) new_manifest: Option<Manifest>,
-    /// The end of the repaired log, if the manifest's visible start is above it and would hide new
-    /// messages.
-    pub(crate) lowered_visible_start: Option<u64>,
     /// The offsets that no batch holds after the repair, although the log continues beyond them.
     pub(crate) lost_offsets: Vec<OffsetRange>,
     /// The lost offset ranges that still need a `.gap` file, which lets consumers skip them.
@@ -135,7 +132,6 @@ impl RepairPlan {
             && reindex.is_empty()
             && empty_segment.is_none()
             && manifest.is_none()
-            && self.lowered_visible_start.is_none()
     }
 }
 
@@ -231,10 +227,6 @@ pub(crate) fn plan_repair(
     plan.record_gaps_and_overlaps(&after);
     if let Some(manifest) = durable.manifest() {
         plan.plan_durable_mark(manifest, &after, mark_matches_data, time_regression_end);
-        let marked = plan.new_manifest.unwrap_or(*manifest).mark.next_offset;
-        let end = after.iter().map(|after| after.offsets.end).fold(marked, u64::max);
-        let stored = partition_manifest(&partition.dir).map_or(0, |it| it.visible_start);
-        plan.lowered_visible_start = (stored > end).then_some(end);
     }
     // Offsets before the first retained one are not lost, even if an interrupted trim or eviction
     // has left older files behind. Neither is a gap in which all messages are deleted.
@@ -515,9 +507,6 @@ impl RepairPlan {
                  {next_offset}",
                 segment_file_name(segment)
             ));
-        }
-        if let Some(end) = self.lowered_visible_start {
-            lines.push(format!("manifest: lower the visible start to {end}, the end of the log"));
         }
         lines
     }
