@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::path::PathBuf;
 
-use corelog_format::tier::{Fork, MANIFEST_COPY_FILE, RemoteManifest};
+use corelog_format::tier::{Fork, MANIFEST_COPY_FILE, PublishedManifest, RemoteManifest};
 use corelog_format::{
     BatchHeader, FileKind, JOURNAL_RING_AT, JournalHead, SLOT_LEN, TieredManifest,
     journal_file_name, parse_file_name, parse_gap_file_name, scan_journal, segment_file_name,
@@ -29,7 +29,7 @@ pub(crate) struct LocalLog {
     /// The base offsets of the segment files, in ascending order.
     pub(super) segment_base_offsets: Vec<u64>,
     /// The local copy of the bucket's manifest. Empty if there is none.
-    pub(super) bucket_manifest_copy: RemoteManifest,
+    pub(super) bucket_manifest_copy: PublishedManifest,
     pub(super) recorded_history_forks: Vec<Fork>,
     /// Offsets whose loss a repair has accepted.
     pub(crate) accepted_lost_offsets: Vec<Range<u64>>,
@@ -64,7 +64,8 @@ impl LocalLog {
         };
         let manifest_copy =
             read_file_prefix(&path.join(MANIFEST_COPY_FILE), WHOLE_OBJECT_BYTES_MAX as usize)?;
-        let manifest_copy = RemoteManifest::decode(&manifest_copy, incarnation).unwrap_or_default();
+        let manifest_copy =
+            PublishedManifest::decode(&manifest_copy, incarnation).unwrap_or_default();
         let (partition, end) = (id.partition, marked.max(segments.last().copied().unwrap_or(0)));
         let log = LocalLog {
             path,

@@ -6,8 +6,8 @@ use corelog::tier::{restore, restore_read_only};
 use corelog::{Client, Poll};
 
 use super::{
-    fixture_with_backup, run_with_bucket, run_without_bucket, tier_with_users_file, try_take_over,
-    upload_all,
+    copy_path, fixture_with_backup, run_with_bucket, run_without_bucket, tier_with_users_file,
+    try_take_over, upload_all, upload_and_restore,
 };
 use crate::support::{PARTITION, append, assert_messages};
 
@@ -52,6 +52,23 @@ fn a_backup_that_takes_over_adopts_the_later_trim_and_leaves_it_in_the_bucket() 
     });
     restore(fixture.path("new"), &tier_with_users_file(&fixture)).unwrap();
     run_with_bucket(&fixture, "new", |client| assert_log_is(client, 2..6));
+}
+
+#[test]
+fn a_take_over_withdraws_the_trim_of_an_outdated_directory() {
+    // The start is inside an evicted segment, or inside the local one.
+    for start in [2, 5] {
+        let fixture = fixture_with_backup();
+        copy_path(&fixture, "old", "copy");
+        run_with_bucket(&fixture, "old", |client| append(client, PARTITION, 6..10, 1));
+        upload_all(&fixture, "old");
+        run_without_bucket(&fixture, "copy", |client| {
+            _ = client.delete_before(PARTITION, start).wait().unwrap()
+        });
+        try_take_over(&fixture, "copy").unwrap();
+        run_with_bucket(&fixture, "copy", |client| assert_log_is(client, 0..10));
+        assert_log_is(&upload_and_restore(&fixture, "copy").1, 0..10);
+    }
 }
 
 #[test]

@@ -6,10 +6,10 @@ use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use corelog_format::tier::{MANIFEST_COPY_FILE, PublishedManifest, RemoteManifest};
+use corelog_format::tier::{MANIFEST_COPY_FILE, PublishedManifest};
 use corelog_format::{
-    OFFSET_ENTRIES_MAX, OffsetEntry, OffsetTable, QUARANTINE_DIR, SLOT_LEN, SlotError,
-    TieredManifest, gap_file_name, segment_file_name,
+    OFFSET_ENTRIES_MAX, OffsetEntry, OffsetTable, PartitionManifest, QUARANTINE_DIR, SLOT_LEN,
+    SlotError, gap_file_name, segment_file_name,
 };
 use corelog_io::{IoError, IoOp};
 use corelog_shard::PartitionId;
@@ -156,6 +156,7 @@ pub(super) fn adopt_bucket_manifest(
     }
     if manifest.segments != log.bucket_manifest_copy.segments
         || manifest.first_visible_offset() > log.first_retained_offset
+        || manifest.first_visible_offset() < log.bucket_manifest_copy.visible_start
     {
         let mut copy = manifest.clone();
         copy.offsets.clear();
@@ -164,48 +165,43 @@ pub(super) fn adopt_bucket_manifest(
     Ok(kept)
 }
 
-/// Moves the start of `log` back to the bucket's start, so that segments that were trimmed only
-/// locally count as evicted.
-pub(super) fn undo_local_trims(log: &LocalLog, manifest: &RemoteManifest) -> Result<(), IoError> {
-    if manifest
-        .segments
-        .first()
-        .is_none_or(|first| first.base.max(manifest.start) >= log.first_retained_offset)
-    {
-        return Ok(());
-    }
+/// Moves the start of `log` back to the bucket's start. Segments that were trimmed only locally then
+/// count as evicted, and messages that were hidden only locally are visible again.
+pub(super) fn undo_local_trims(
+    log: &LocalLog,
+    manifest: &PublishedManifest,
+) -> Result<(), IoError> {
     let path = log.path.join(MANIFEST_FILE);
     let slots = read_file_prefix(&path, 2 * SLOT_LEN)?;
     let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
     // Without a valid local manifest, recovery takes the start from the copy of the bucket's
     // manifest.
-    let Ok(Some((mut stored, _))) = TieredManifest::pick(a, b) else { return Ok(()) };
-    if manifest.end() < log.first_retained_offset {
-        // These messages were trimmed before they were uploaded.
-        replace_file_durably(
-            &log.path.join(gap_file_name(&(manifest.end()..log.first_retained_offset))),
-            &[],
-            0o644,
-        )?;
-        if log.first_local_offset == log.first_retained_offset {
-            // The end of the bucket's log is derived from its last segment, so create an empty
-            // segment that stands for the trimmed offsets. Otherwise a restore from the bucket
-            // would assign these offsets again.
-            if !log.segment_base_offsets.contains(&manifest.end()) {
-                replace_file_durably(
-                    &log.path.join(segment_file_name(manifest.end())),
-                    &[],
-                    0o644,
-                )?;
+    let Ok(Some((original, _))) = PartitionManifest::pick(a, b) else { return Ok(()) };
+    let mut stored = original;
+    stored.visible_start = stored.visible_start.min(manifest.first_visible_offset());
+    let first_in_bucket = manifest.segments.first().map(|first| first.base.max(manifest.start));
+    if first_in_bucket.is_some_and(|first| first < log.first_retained_offset) {
+        stored.tiered.log_start = manifest.start;
+        if manifest.end() < log.first_retained_offset {
+            // These messages were trimmed before they were uploaded.
+            let create_empty = |name| replace_file_durably(&log.path.join(name), &[], 0o644);
+            create_empty(gap_file_name(&(manifest.end()..log.first_retained_offset)))?;
+            if log.first_local_offset == log.first_retained_offset {
+                // The end of the bucket's log is derived from its last segment, so create an empty
+                // segment that stands for the trimmed offsets. Otherwise a restore from the bucket
+                // would assign these offsets again.
+                if !log.segment_base_offsets.contains(&manifest.end()) {
+                    create_empty(segment_file_name(manifest.end()))?;
+                }
+                stored.tiered.local.first_offset = manifest.end();
             }
-            stored.local.first_offset = manifest.end();
         }
     }
-    // The local visible start is dropped too, because it may hide other messages than those that the
-    // outdated directory deleted.
-    stored.log_start = manifest.start;
+    if stored == original {
+        return Ok(());
+    }
     let slots = [(); 2].map(|()| {
-        stored.local.sequence += 1;
+        stored.tiered.local.sequence += 1;
         stored.encode()
     });
     replace_file_durably(&path, slots.as_flattened(), 0o644)
