@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
+use corelog::error::PollError;
+use corelog::error::storage::PollError::Corrupt;
 use corelog::replication::{Log, LogBounds};
 use corelog::{Ack, Poll};
 use futures_util::future::try_join_all;
@@ -31,7 +33,12 @@ impl Store {
                 .await
                 .map_err(partition_error(partition))?;
             let bounds = retry(|| log.bounds()).await.map_err(partition_error(partition))?;
-            let start = start_of_first_visible_batch(&log, bounds).await;
+            let start = match self.with_partition_state(partition, |it| it.start_offset) {
+                committed if committed >= bounds.visible_start => committed,
+                _ => start_of_first_visible_batch(&log, bounds)
+                    .await
+                    .map_err(partition_error(partition))?,
+            };
             self.with_partition_state(partition, |it| {
                 (it.start_offset, it.stored_end_offset) = (it.start_offset.max(start), bounds.end)
             });
@@ -123,13 +130,19 @@ fn single_node_snapshot_meta(
 }
 
 /// Returns the start that the partition's files record, as those of a backup do, rounded down to a batch.
-/// A cluster replicates whole batches. If that batch cannot be read, every stored message is kept.
-async fn start_of_first_visible_batch(log: &Log, bounds: LogBounds) -> u64 {
+/// A cluster replicates whole batches. If that batch is corrupt, every stored message is kept.
+pub(super) async fn start_of_first_visible_batch(
+    log: &Log,
+    bounds: LogBounds,
+) -> Result<u64, PollError> {
     let start = bounds.visible_start;
     if start == bounds.start || start == bounds.end {
-        return start;
+        return Ok(start);
     }
-    let read = retry(|| log.read_batches(Poll::offset(start).max_messages(1))).await.ok();
-    let first = read.and_then(|it| Some(it.batches().next()?.ok()?.header().base_offset));
-    first.map_or(bounds.start, |first| first.min(start))
+    let first = match retry(|| log.read_batches(Poll::offset(start).max_messages(1))).await {
+        Ok(read) => read.batches().next().and_then(|it| Some(it.ok()?.header().base_offset)),
+        Err(PollError::Storage(Corrupt { .. })) => None,
+        Err(error) => return Err(error),
+    };
+    Ok(first.map_or(bounds.start, |first| first.min(start)))
 }

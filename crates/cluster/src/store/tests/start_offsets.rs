@@ -1,10 +1,11 @@
 //! Tests of replicated start offsets.
 
-use corelog::Poll;
 use corelog::replication::Deletion;
+use corelog::{PartitionId, Poll};
 
 use super::harness::{LARGE_PAYLOAD_BYTES, PARTITION_ID, TestNode};
 use crate::entry::{Command, Consumer, FeatureLevel};
+use crate::store::bootstrap::start_of_first_visible_batch;
 
 /// Returns a node with six applied batches. Its first segment ends at offset 4.
 async fn node_with_six_batches() -> TestNode {
@@ -133,4 +134,15 @@ async fn a_cluster_that_is_restored_from_a_backup_keeps_the_start_on_every_node(
     let restored = leader.bootstrapped_from_backup().await;
     assert_eq!(restored.visible_payload_tags().await, [3, 4]);
     assert_eq!(restored.new_follower().await.visible_payload_tags().await, [3, 4]);
+}
+
+#[tokio::test]
+async fn a_failed_read_does_not_lower_the_start_of_a_new_cluster() {
+    let mut node = node_with_six_batches().await;
+    node.trim(1, 2).await;
+    let client = &node.store.engine_client;
+    let (log, unknown) = (client.log(PARTITION_ID), client.log(PartitionId::new(9, 9, 9)));
+    let bounds = log.bounds().await.unwrap();
+    assert_eq!(start_of_first_visible_batch(&log, bounds).await.unwrap(), 2);
+    assert!(start_of_first_visible_batch(&unknown, bounds).await.is_err());
 }
