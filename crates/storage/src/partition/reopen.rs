@@ -90,10 +90,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         partition.set_policy(inner.policy.get());
         new.view.visible_end_limit.set(inner.view.visible_end_limit.get());
         // A stored start is not carried over: recovery has read it, and lowered it if the log was cut.
-        if inner.shared.has_replicas() {
-            new.view.unstored_start.set(inner.view.unstored_start.get());
-            new.files.raise_visible_start(inner.view.unstored_start.get());
-        }
+        new.view.unstored_start.set(inner.view.unstored_start.get());
+        new.files.raise_visible_start(inner.view.unstored_start.get());
         new.files.snapshot_pin.replace(inner.files.snapshot_pin.borrow().clone());
         if let Some(repairer) = inner.repairer.get() {
             partition.set_repair_source(repairer.source.borrow().clone());

@@ -4,9 +4,10 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use corelog_format::SLOT_LEN;
+use corelog_format::{PartitionManifest, SLOT_LEN};
 use corelog_io::sim::{Fault, Sim, errno};
 use corelog_io::{Clock, IoOp};
+use corelog_storage::canary::{self, Canary};
 use corelog_storage::{Ack, From, MANIFEST_FILE, TrimError};
 
 use crate::common::*;
@@ -217,6 +218,52 @@ fn only_the_loss_of_both_manifest_slots_shows_deleted_messages_again() {
         }
         assert_visible_after_power_cut(&sim, start..60);
     }
+}
+
+/// Stores a start of 8 for a log that ends at 6, as a restore of a shorter log can. Returns the start
+/// after an append of three messages and a power cut.
+fn start_after_appending_below_the_stored_one() -> u64 {
+    let sim = Sim::new(1);
+    sim.run(async {
+        log_with_batches(&sim, 2, Ack::Durable).await;
+    });
+    sim.disk().process_kill(1);
+    let path = default_location().dir.join(MANIFEST_FILE);
+    let slots = sim.disk().contents(&path).unwrap();
+    let (stored, _) =
+        PartitionManifest::pick(&slots[..SLOT_LEN], &slots[SLOT_LEN..]).unwrap().unwrap();
+    sim.disk().put(&path, &PartitionManifest::new(stored.tiered, 8).encode().repeat(2)).unwrap();
+    sim.run(async {
+        let log = open(sim.platform(), small_segment_config()).await;
+        append_and_flush(&log, &batch(2, &[100; 3]), Ack::Durable).await;
+        assert_visible_offsets(&log, 6..9).await;
+    });
+    sim.disk().power_cut(1);
+    sim.run(async {
+        open(sim.platform(), small_segment_config()).await.visible_watermarks().start()
+    })
+}
+
+#[test]
+fn a_start_above_the_end_of_the_log_hides_no_later_message() {
+    assert_eq!(start_after_appending_below_the_stored_one(), 6);
+    canary::set(Some(Canary::StaleStart));
+    assert_eq!(start_after_appending_below_the_stored_one(), 8, "the test detects the fault");
+    canary::set(None);
+}
+
+#[test]
+fn a_start_that_is_not_stored_survives_reopening_the_partition() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let (log, _) = log_with_batches(&sim, 2, Ack::Durable).await;
+        log.set_start(4);
+        sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log"));
+        append(&log, &batch(2, &[10]), Ack::Appended);
+        assert!(log.flush(Ack::Written).await.is_err());
+        let (log, _) = log.reopen().await.unwrap();
+        assert_visible_offsets(&log, 4..log.watermarks().appended()).await;
+    });
 }
 
 #[test]
