@@ -206,10 +206,13 @@ impl Tail {
         self.state = TailState::Polling { call: shard.poll(id, query), sent_at: Instant::now() };
     }
 
-    pub(crate) fn set_initial_bounds(&mut self, bounds: LogBounds) {
-        if let Start::Last(count) = self.query.from {
-            self.query.from = Start::Offset(bounds.visible.saturating_sub(count.into()));
-        }
+    /// Fixes the tail's start, at `start` if that is given, and the end of the log at its creation.
+    pub(crate) fn set_initial_bounds(&mut self, bounds: LogBounds, start: Option<u64>) {
+        self.query.from = match (start, self.query.from) {
+            (Some(offset), _) => Start::Offset(offset),
+            (_, Start::Last(count)) => Start::Offset(bounds.visible.saturating_sub(count.into())),
+            (_, unchanged) => unchanged,
+        };
         (self.initial_log_end, self.state) = (Some(bounds.visible), TailState::Idle);
     }
 
@@ -315,7 +318,7 @@ impl Tail {
                     let bounds = ready!(Pin::new(call).poll(cx));
                     self.fail_if_deleted_or_purged()?;
                     match bounds {
-                        Ok(bounds) => self.set_initial_bounds(bounds),
+                        Ok(bounds) => self.set_initial_bounds(bounds, None),
                         Err(ControlError::Unavailable(why)) => {
                             self.handle_poll_error(why.into())?
                         }

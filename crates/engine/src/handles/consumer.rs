@@ -6,8 +6,8 @@ use corelog_format::Identifier;
 use corelog_storage::ConsumerKey;
 
 use super::{Pending, Reader, Topic};
+use crate::Result;
 use crate::error::TopicError;
-use crate::{Poll, Result};
 
 /// A named position in a partition, which survives restarts; from [`Topic::consumer`]. It is cheap to
 /// clone, `Send` and `Sync`.
@@ -36,12 +36,11 @@ impl Consumer {
         &self.name
     }
 
-    /// Reads the messages after the last committed one, or all messages if none was committed.
+    /// Reads the messages after the last committed one, or all messages if none was committed. Later
+    /// commits do not affect the reader.
     pub fn read(&self) -> Reader {
-        match self.key() {
-            Ok(key) => self.topic.read_from(Poll::next(key), u64::MAX),
-            Err(error) => Reader::failed(Arc::clone(&self.topic.binding), error),
-        }
+        let start = self.offset_after_commit();
+        self.topic.read(..).starting_at(start)
     }
 
     /// Records that the messages up to and including `offset` are processed; pass
@@ -51,8 +50,8 @@ impl Consumer {
     /// [`Ack::Appended`](crate::Ack::Appended), it becomes durable within a second instead.
     ///
     /// # Errors
-    /// `OutOfRange` if there is no message at `offset` yet, and the other errors of
-    /// [`Client::store_offset`](crate::Client::store_offset).
+    /// `OutOfRange` if there is no message at `offset` yet, `TooMany` if 10,000 other consumers have
+    /// committed in this partition, and the other errors of [`Client::store_offset`](crate::Client::store_offset).
     pub fn commit(&self, offset: u64) -> Pending<()> {
         let ack = self.topic.ack;
         self.key().map_or_else(Pending::failed, |key| {
@@ -63,13 +62,8 @@ impl Consumer {
     /// Returns the offset of the next message to process. [Trimming](Topic::trim) to it deletes the
     /// processed messages.
     pub fn position(&self) -> Pending<u64> {
-        let stored = self.key().map_or_else(Pending::failed, |key| {
-            self.topic.request(move |client, id| client.offset(id, key), |stored| stored)
-        });
-        let offsets = self.topic.offsets();
-        Pending::new(async move {
-            Ok(stored.await?.map_or(0, |offset| offset + 1).max(offsets.await?.start))
-        })
+        let (next, offsets) = (self.offset_after_commit(), self.topic.offsets());
+        Pending::new(async move { Ok(next.await?.max(offsets.await?.start)) })
     }
 
     /// Deletes the consumer with its positions in all partitions, so that it no longer holds retention.
@@ -81,6 +75,14 @@ impl Consumer {
             binding
                 .change(move |catalog, stream, topic| catalog.delete_group(stream, topic, group)),
         )
+    }
+
+    /// Returns the offset after the last committed one, or 0.
+    fn offset_after_commit(&self) -> Pending<u64> {
+        let after = |stored: Option<u64>| stored.map_or(0, |offset| offset.saturating_add(1));
+        self.key().map_or_else(Pending::failed, |key| {
+            self.topic.request(move |client, id| client.offset(id, key), after)
+        })
     }
 
     /// Returns the key of the stored position, unless the consumer was deleted.

@@ -25,19 +25,43 @@ use crate::{Error, Result};
 #[must_use = "a reader reads nothing until its messages are taken"]
 pub struct Reader {
     binding: Arc<Binding>,
-    /// The log's bounds when the reader was created, until the tail has received them.
-    initial_bounds: Option<Pending<LogBounds>>,
+    /// `None` once the tail has received it.
+    initial: Option<Pending<InitialState>>,
     /// `None` after an error.
     tail: Option<Box<Tail>>,
 }
 
+/// The state of the log when a reader was created.
+pub(super) struct InitialState {
+    bounds: LogBounds,
+    /// Replaces the start of the tail.
+    start: Option<u64>,
+}
+
+impl From<LogBounds> for InitialState {
+    fn from(bounds: LogBounds) -> Self {
+        InitialState { bounds, start: None }
+    }
+}
+
 impl Reader {
-    pub(super) fn new(binding: Arc<Binding>, bounds: Pending<LogBounds>, tail: Tail) -> Reader {
-        Reader { binding, initial_bounds: Some(bounds), tail: Some(Box::new(tail)) }
+    pub(super) fn new(binding: Arc<Binding>, initial: Pending<InitialState>, tail: Tail) -> Reader {
+        Reader { binding, initial: Some(initial), tail: Some(Box::new(tail)) }
+    }
+
+    /// Makes a new reader begin at the offset that `start` returns.
+    pub(super) fn starting_at(mut self, start: Pending<u64>) -> Reader {
+        self.initial = self.initial.map(|initial| {
+            Pending::new(async move {
+                let start = Some(start.await?);
+                Ok(InitialState { start, ..initial.await? })
+            })
+        });
+        self
     }
 
     pub(super) fn failed(binding: Arc<Binding>, error: Error) -> Reader {
-        Reader { binding, initial_bounds: Some(Pending::failed(error)), tail: None }
+        Reader { binding, initial: Some(Pending::failed(error)), tail: None }
     }
 
     /// Waits for new messages at the end of the log. The reader then ends only at the end of its range
@@ -63,11 +87,13 @@ impl Reader {
     }
 
     fn poll_next(&mut self, cx: &mut Context<'_>) -> task::Poll<Option<Result<Record>>> {
-        if let Some(bounds) = &mut self.initial_bounds {
-            let bounds = ready!(Pin::new(bounds).poll(cx));
-            self.initial_bounds = None;
-            match bounds {
-                Ok(bounds) => self.tail.iter_mut().for_each(|tail| tail.set_initial_bounds(bounds)),
+        if let Some(initial) = &mut self.initial {
+            let initial = ready!(Pin::new(initial).poll(cx));
+            self.initial = None;
+            match initial {
+                Ok(InitialState { bounds, start }) => {
+                    self.tail.iter_mut().for_each(|tail| tail.set_initial_bounds(bounds, start));
+                }
                 Err(error) => return task::Poll::Ready(Some(self.fail(error))),
             }
         }
@@ -83,7 +109,7 @@ impl Reader {
     }
 
     fn fail(&mut self, error: Error) -> Result<Record> {
-        (self.initial_bounds, self.tail) = (None, None);
+        (self.initial, self.tail) = (None, None);
         Err(error)
     }
 }

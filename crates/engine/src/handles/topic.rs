@@ -189,6 +189,7 @@ impl Topic {
     ///
     /// The limit is stored, and divided equally among the partitions. It selects segments of an eighth
     /// of a partition's share, from 1 MiB to 1 GiB, unless the topic was created with a segment size.
+    /// Existing segments keep their size, so a large one stays until a newer one is full.
     pub fn set_max_bytes(&self, bytes: impl Into<Option<u64>>) -> Pending<()> {
         self.alter(TopicUpdate::new().size_limit_and_segments(bytes.into()))
     }
@@ -305,7 +306,7 @@ impl Topic {
         Pending::new(async move { altered.await.map(drop) })
     }
 
-    pub(super) fn read_from(&self, start: Poll, end_offset: u64) -> Reader {
+    fn read_from(&self, start: Poll, end_offset: u64) -> Reader {
         let tail = self.id().and_then(|id| {
             let Some(incarnation) = self.binding.look_up(|model| model.incarnation(id))? else {
                 return Err(self.missing_partition_error(id.partition, self.partition_count()?));
@@ -313,7 +314,7 @@ impl Topic {
             Ok(Tail::bounded(self.binding.client().clone(), (id, incarnation), start, end_offset))
         });
         match tail {
-            Ok(tail) => Reader::new(Arc::clone(&self.binding), self.bounds(|all| all), tail),
+            Ok(tail) => Reader::new(Arc::clone(&self.binding), self.bounds(Into::into), tail),
             Err(error) => Reader::failed(Arc::clone(&self.binding), error),
         }
     }

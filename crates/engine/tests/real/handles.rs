@@ -219,6 +219,20 @@ fn consumers_whose_names_have_the_same_hash_keep_their_own_positions_across_a_re
 }
 
 #[test]
+fn a_consumers_reader_starts_at_the_position_when_it_was_created() {
+    let (_engine, orders) = open_orders("handle_consumer_start");
+    append_numbers(&orders, 4);
+    let worker = orders.consumer("worker").wait().unwrap();
+    let committed = worker.commit(1);
+    let (before_commit, before_deletion) = (worker.read(), worker.read());
+    committed.wait().unwrap();
+    worker.commit(3).wait().unwrap();
+    assert_eq!(offsets(before_commit), [2, 3]);
+    worker.delete().wait().unwrap();
+    assert_eq!(offsets(before_deletion), [2, 3]);
+}
+
+#[test]
 fn the_simple_open_has_one_shard_and_does_not_restart_a_lost_partition() {
     let dir = fresh_dir("handle_open");
     let engine = Engine::open(&dir).unwrap();
