@@ -18,7 +18,10 @@ pub enum Unavailable {
     #[error("too much is in flight, the request was not started; wait for responses and retry")]
     Busy,
     /// The shard is closing or has stopped.
-    #[error("the shard is closed; requests in flight may or may not have completed")]
+    #[error(
+        "the shard is closed, as when its engine is closed or dropped; requests in flight may or \
+         may not have completed"
+    )]
     Closed,
     /// A blocking call was made on a shard's thread.
     #[error("a blocking call on a shard's own thread would deadlock; await it instead")]
@@ -158,7 +161,7 @@ pub enum PollError {
     #[error("{0}")]
     PartitionFailed(#[source] PartitionFailure),
     /// The shard is closing or has stopped.
-    #[error("the shard is closed; reopen the engine to poll")]
+    #[error("the shard is closed, as when its engine is closed or dropped; reopen it to poll")]
     Closed,
     /// A blocking call was made on a shard's thread.
     #[error("{}", Unavailable::OnShard)]

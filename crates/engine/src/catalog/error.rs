@@ -110,7 +110,7 @@ impl fmt::Display for CatalogItem {
 #[non_exhaustive]
 pub enum ChangeError {
     /// The name is not 1 to 255 bytes of UTF-8.
-    #[error("invalid name: {0}")]
+    #[error("invalid name: it must have 1 to 255 bytes of UTF-8 ({})", .0.kind)]
     Name(#[from] FormatError),
     /// There is no such stream, topic or consumer group.
     #[error("there is no {what} {identifier}")]

@@ -202,6 +202,8 @@ fn stream_topic_and_group_names_are_never_used_as_paths() {
     for name in ["", &"x".repeat(256)] {
         let error = catalog.create_stream(name).wait().unwrap_err();
         assert!(matches!(error, ChangeError::Name(_)), "{error}");
+        let expected = format!("must have 1 to 255 bytes of UTF-8 ({} is outside", name.len());
+        assert!(error.to_string().contains(&expected), "{error}");
     }
     engine.close_blocking().expect("nothing is wrong");
     assert_eq!(file_names(&parent, ""), ["data"]);
