@@ -30,7 +30,7 @@ use tokio::sync::Semaphore;
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
-/// Together, these limits bound the memory that clients can take.
+/// Together, these limits bound the memory of the requests in flight.
 const LINE_BYTES_MAX: u64 = 1 << 20;
 const CONNECTIONS_MAX: usize = 512;
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use corelog_format::{HeaderValue, OptionsBlock, OptionsBuilder};
-use corelog_storage::Policy;
+use corelog_storage::{Policy, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 
 use super::error::OptionError;
 use super::option::{DURABILITY_PERSISTED, NO_LIMIT, OptionKeys, TopicOption};
@@ -117,7 +117,8 @@ impl TopicOptions {
         let mut options = self.clone();
         if !self.has_explicit_segment_size() {
             let share = limit.unwrap_or(u64::MAX) / u64::from(self.config.partitions.max(1));
-            let bytes = (share / SEGMENTS_PER_SIZE_LIMIT).clamp(1 << 20, 1 << 30);
+            let bytes =
+                (share / SEGMENTS_PER_SIZE_LIMIT).clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX);
             options.config.segment_bytes = bytes / 4096 * 4096;
         }
         options

@@ -19,7 +19,9 @@ fn open(dir: &Path) -> (Engine, Topic) {
 
 fn segment_bytes_on_disk(dir: &Path) -> u64 {
     let dir = partition_dir(dir, PARTITION);
-    file_names(&dir, ".log").iter().map(|name| fs::metadata(dir.join(name)).unwrap().len()).sum()
+    // A segment may be deleted between the listing and this call.
+    let len = |name| fs::metadata(dir.join(name)).map_or(0, |file| file.len());
+    file_names(&dir, ".log").into_iter().map(len).sum()
 }
 
 #[test]
