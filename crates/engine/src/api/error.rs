@@ -97,7 +97,7 @@ pub enum TopicError {
         /// The topic's name when the handle was made.
         name: String,
     },
-    /// The topic does not have exactly one partition, and the handle has selected none.
+    /// The topic has several partitions, and the handle has selected none.
     #[error(
         "the topic {name:?} has {partitions} partitions; select one with `partition` or \
          `partition_for`"
@@ -123,5 +123,11 @@ pub enum TopicError {
     ConsumerDeleted {
         /// The consumer's name.
         name: String,
+    },
+    /// A [`Reader`](crate::Reader) with a timeout was used again after an error.
+    #[error("the reader has stopped, so create a new one; its error was: {cause}")]
+    ReaderFailed {
+        /// The text of that error.
+        cause: String,
     },
 }

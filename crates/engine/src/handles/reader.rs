@@ -10,10 +10,13 @@ use std::time::Duration;
 use corelog_shard::{PollError, Record, ShardThread};
 use corelog_storage::LogBounds;
 use futures_core::Stream;
+use futures_timer::Delay;
 
 use super::Pending;
 use super::binding::Binding;
 use crate::api::tail::{AtLogEnd, Tail, TailError};
+use crate::error::TopicError;
+use crate::limits::FOREVER;
 use crate::{Error, Result};
 
 /// An iterator over messages in offset order, from [`Topic::read`](super::Topic::read) and similar
@@ -29,6 +32,10 @@ pub struct Reader {
     initial: Option<Pending<InitialState>>,
     /// `None` after an error.
     tail: Option<Box<Tail>>,
+    /// The argument of [`Reader::follow_for`].
+    timeout: Option<Duration>,
+    /// The text of the first error.
+    failure: Option<String>,
 }
 
 /// The state of the log when a reader was created.
@@ -46,7 +53,8 @@ impl From<LogBounds> for InitialState {
 
 impl Reader {
     pub(super) fn new(binding: Arc<Binding>, initial: Pending<InitialState>, tail: Tail) -> Reader {
-        Reader { binding, initial: Some(initial), tail: Some(Box::new(tail)) }
+        let (initial, tail) = (Some(initial), Some(Box::new(tail)));
+        Reader { binding, initial, tail, timeout: None, failure: None }
     }
 
     /// Makes a new reader begin at the offset that `start` returns.
@@ -61,19 +69,23 @@ impl Reader {
     }
 
     pub(super) fn failed(binding: Arc<Binding>, error: Error) -> Reader {
-        Reader { binding, initial: Some(Pending::failed(error)), tail: None }
+        let initial = Some(Pending::failed(error));
+        Reader { binding, initial, tail: None, timeout: None, failure: None }
     }
 
     /// Waits for new messages at the end of the log. The reader then ends only at the end of its range
     /// or, if the range has none, when the engine closes.
     pub fn follow(self) -> Reader {
-        self.with(AtLogEnd::Wait)
+        Reader { timeout: None, ..self }.with(AtLogEnd::Wait)
     }
 
     /// Like [`Reader::follow`], but returns `None` when no message has arrived for `timeout`. A further
     /// call of `next` waits again. If the engine closes, it returns an error.
+    ///
+    /// After an error, it returns no further message, but [`TopicError::ReaderFailed`] at the end of each
+    /// wait. A caller that ignores errors thus neither spins nor takes the log for idle.
     pub fn follow_for(self, timeout: Duration) -> Reader {
-        self.with(AtLogEnd::WaitFor(timeout))
+        Reader { timeout: Some(timeout), ..self }.with(AtLogEnd::WaitFor(timeout))
     }
 
     /// Returns the same messages as a [`Stream`], for any async runtime.
@@ -97,12 +109,26 @@ impl Reader {
                 Err(error) => return task::Poll::Ready(Some(self.fail(error))),
             }
         }
-        let Some(tail) = &mut self.tail else { return task::Poll::Ready(None) };
-        Pin::new(&mut **tail).poll_next(cx).map_err(|error| self.binding.explain(error))
+        let Some(tail) = &mut self.tail else {
+            self.initial = self.repeated_failure();
+            return task::Poll::Ready(None);
+        };
+        let next = ready!(Pin::new(&mut **tail).poll_next(cx));
+        task::Poll::Ready(next.map(|it| it.or_else(|error| self.fail(self.binding.explain(error)))))
+    }
+
+    /// Returns the next wait of a reader that has a timeout and has failed.
+    fn repeated_failure(&self) -> Option<Pending<InitialState>> {
+        let (timeout, cause) = (self.timeout?.min(FOREVER), self.failure.clone()?);
+        Some(Pending::new(async move {
+            Delay::new(timeout).await;
+            Err(TopicError::ReaderFailed { cause }.into())
+        }))
     }
 
     fn wait_for_next(&mut self) -> Option<Result<Record>> {
-        if ShardThread::is_current() && self.tail.is_some() {
+        let may_block = self.tail.is_some() || self.failure.is_some() && self.initial.is_some();
+        if may_block && ShardThread::is_current() {
             return Some(self.fail(PollError::OnShard.into()));
         }
         futures_lite::future::block_on(poll_fn(|cx| self.poll_next(cx)))
@@ -110,6 +136,7 @@ impl Reader {
 
     fn fail(&mut self, error: Error) -> Result<Record> {
         (self.initial, self.tail) = (None, None);
+        self.failure.get_or_insert_with(|| error.to_string());
         Err(error)
     }
 }

@@ -247,11 +247,14 @@ impl Topic {
     /// id is reused after the topic is deleted.
     ///
     /// # Errors
-    /// [`TopicError::PartitionNotSelected`].
+    /// [`TopicError::PartitionNotSelected`], or `NoSuchPartition` if the topic has none.
     pub fn id(&self) -> Result<PartitionId> {
         let Binding { stream_id, topic_id, initial_partitions: partitions, ref name, .. } =
             *self.binding;
-        let unselected = || TopicError::PartitionNotSelected { name: name.clone(), partitions };
+        let unselected = || match partitions {
+            0 => self.missing_partition_error(0, 0),
+            _ => TopicError::PartitionNotSelected { name: name.clone(), partitions }.into(),
+        };
         Ok(PartitionId::new(stream_id, topic_id, self.partition.ok_or_else(unselected)?))
     }
 

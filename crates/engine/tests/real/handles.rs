@@ -8,7 +8,7 @@ use corelog::{
     Ack, Consumer, Engine, HeaderValue, Message, Pending, Reader, ReaderStream, Topic, TopicConfig,
 };
 use corelog_testkit::wait::until;
-use futures_lite::future::block_on;
+use futures_lite::future::{block_on, poll_once};
 
 use crate::support::{builder, fresh_dir, partition_dir};
 
@@ -168,6 +168,26 @@ fn a_handle_made_while_its_name_is_being_deleted_belongs_to_the_new_topic() {
 }
 
 #[test]
+fn a_failed_reader_with_a_timeout_repeats_its_error_once_per_wait() {
+    let (engine, orders) = open_orders("handle_failed_reader");
+    let [mut brief, patient] =
+        [Duration::from_millis(1), Duration::MAX].map(|it| orders.read(..).follow_for(it));
+    assert!(brief.next().is_none());
+    drop(engine);
+    assert!(matches!(Vec::from_iter(&mut brief)[..], [Err(_)]));
+    for _ in 0..2 {
+        let [Err(error)] = &Vec::from_iter(&mut brief)[..] else { panic!("it looks idle") };
+        let Some(TopicError::ReaderFailed { cause }) = error.downcast_ref() else {
+            panic!("{error}")
+        };
+        assert!(cause.contains("closed"), "{cause}");
+    }
+    let mut patient = patient.into_stream();
+    assert!(block_on(patient.next()).unwrap().is_err() && block_on(patient.next()).is_none());
+    assert!(block_on(poll_once(patient.next())).is_none(), "it waits instead of spinning");
+}
+
+#[test]
 fn a_topic_with_several_partitions_needs_a_selection() {
     let (engine, _) = open_orders("handle_partitions");
     let config = TopicConfig { partitions: 3, enforce_fsync: true, ..TopicConfig::default() };
@@ -177,6 +197,9 @@ fn a_topic_with_several_partitions_needs_a_selection() {
         assert!(error.unwrap().to_string().contains("has 3 partitions; select one"));
     }
     assert!(carts.partition(3).unwrap_err().to_string().contains("no partition 3"));
+    let empty = TopicConfig { partitions: 0, ..TopicConfig::default() };
+    let error = engine.topic_with("shop", "empty", empty).wait().unwrap().append("x").wait();
+    assert!(error.unwrap_err().to_string().contains("no partition 0: it has 0"));
     for key in ["anna", "ben", "cy", "di", "ed"] {
         let key_for_broker = corelog::format::MessagesKey::new(key.as_bytes()).unwrap();
         let partitioning = corelog::format::Partitioning::MessagesKey(key_for_broker);
