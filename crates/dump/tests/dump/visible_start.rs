@@ -262,7 +262,7 @@ fn the_published_start_applies_to_the_bucket_and_to_evicted_messages() {
 #[test]
 fn hex_names_the_start_in_a_manifest() {
     let (_scratch, dir) = partition(7);
-    let document = dump(&with_path(&["hex", "--json", "--at", "0"], &dir.join("manifest"))).json();
+    let document = dump(with_path(&["hex", "--json", "--at", "0"], &dir.join("manifest"))).json();
     assert_eq!(crate::hex::fields_named(&document, "visible_start")[0]["value"], "7");
     assert_eq!(crate::hex::fields_named(&document, "log_start")[0]["value"], "0");
 }
