@@ -15,7 +15,7 @@ use super::ring::{IoCompletion, WriteSync};
 /// The maximum number of threads. With a deeper queue, slots share threads.
 const THREADS_MAX: usize = 256;
 
-/// Whether io_uring is denied or missing, in which case the raw I/O baseline uses threads.
+/// Whether the engine falls back to epoll, in which case the raw I/O baseline uses threads.
 pub(super) fn uses_blocking_threads() -> bool {
     static IS_IO_URING_UNAVAILABLE: LazyLock<bool> =
         LazyLock::new(|| Runtime::best_available() == Runtime::Epoll);

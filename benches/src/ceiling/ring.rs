@@ -292,6 +292,11 @@ impl Drop for Ring {
             }
             while self.next_completion().is_some() {}
         }
+        if let Backend::Uring(ring) = &self.backend {
+            // Closing the ring would refund its locked memory only later, when the next one needs it.
+            // This fails if nothing is registered.
+            let _ = ring.submitter().unregister_buffers();
+        }
         // SAFETY: dropped once, here; no request is in flight.
         unsafe { ManuallyDrop::drop(&mut self.slots) };
     }

@@ -6,11 +6,13 @@ use crate::machine::{BackgroundCpuLoad, Limit, Machine};
 use crate::size::{format_block_size, format_bytes};
 use crate::units::format_time;
 
-/// The locked-memory limit below which the glommio runtime does not start. The ring runtime starts
-/// regardless.
+/// The locked-memory limit below which the glommio runtime does not start. Some kernels refuse the
+/// ring runtime too.
 const MEMLOCK_BYTES_MIN: u64 = 512 * 1024;
 /// A locked-memory limit that is also enough to register the buffers of the raw I/O baseline.
 const MEMLOCK_BYTES_RECOMMENDED: u64 = 8 << 20;
+const MEMLOCK_ADVICE: &str =
+    "ulimit -l unlimited, LimitMEMLOCK=infinity, or docker run --ulimit memlock=-1";
 /// An open-file limit at which thousands of partitions still work at full speed.
 const OPEN_FILES_RECOMMENDED: u64 = 4096;
 /// Enough free space for the catalog, and for the largest amount that one partition preallocates at
@@ -106,6 +108,7 @@ fn check_uring(machine: &Machine) -> CheckResult {
         format!("refused: {refusal}; only the slower epoll runtime works"),
     );
     match uring.io_uring_disabled_sysctl {
+        _ if is_refused_for_memory(refusal) => refused.with_advice(MEMLOCK_ADVICE),
         Some(2) => refused
             .with_advice("sysctl kernel.io_uring_disabled=0 (currently 2: disabled for all users)"),
         Some(1) => refused.with_advice(
@@ -119,6 +122,11 @@ fn check_uring(machine: &Machine) -> CheckResult {
             refused.with_advice("use Linux 5.8 or newer and a seccomp profile that allows io_uring")
         }
     }
+}
+
+/// Some kernels count a ring as locked memory.
+fn is_refused_for_memory(setup_error: &str) -> bool {
+    setup_error.contains("(os error 12)")
 }
 
 fn check_uring_operations(machine: &Machine) -> CheckResult {
@@ -358,26 +366,31 @@ fn check_memlock(facts: &SystemFacts) -> CheckResult {
         Limit::At(bytes) => format!("at most {}", format_block_size(bytes)),
         Limit::Max => "no limit".to_owned(),
     };
-    if facts.machine.uring.setup_error.is_some()
+    if facts.machine.uring.setup_error.as_deref().is_some_and(|it| !is_refused_for_memory(it))
         && facts.disk_probe.default_runtime_result == Some(Ok(()))
     {
         return new_check(name, CheckStatus::Pass, format!("{found}: not needed without io_uring"));
     }
-    let advice = "ulimit -l unlimited, LimitMEMLOCK=infinity, or docker run --ulimit memlock=-1";
     let refused =
         matches!(facts.disk_probe.raw_io, RawIoResult::Works { has_registered_buffers: false, .. });
     if limit.is_below(MEMLOCK_BYTES_MIN) {
-        let needs_glommio = matches!(facts.disk_probe.ring_runtime_result, Some(Err(_)));
+        let probe = &facts.disk_probe;
+        let needs_glommio = matches!(probe.ring_runtime_result, Some(Err(_)));
         let status = if needs_glommio { CheckStatus::Fail } else { CheckStatus::Warning };
-        let found = format!("{found}: too low for registered buffers and the glommio runtime");
-        return new_check(name, status, found).with_advice(advice);
+        let found = match (&probe.ring_runtime_result, &probe.default_runtime_result) {
+            (None, Some(_)) => {
+                format!("{found}: too low for io_uring, so the slower epoll runtime is used")
+            }
+            _ => format!("{found}: too low for registered buffers and the glommio runtime"),
+        };
+        return new_check(name, status, found).with_advice(MEMLOCK_ADVICE);
     }
     if refused {
         let found = format!("{found}: buffers cannot be registered");
-        return new_check(name, CheckStatus::Warning, found).with_advice(advice);
+        return new_check(name, CheckStatus::Warning, found).with_advice(MEMLOCK_ADVICE);
     }
     if limit.is_below(MEMLOCK_BYTES_RECOMMENDED) {
-        return new_check(name, CheckStatus::Warning, found).with_advice(advice);
+        return new_check(name, CheckStatus::Warning, found).with_advice(MEMLOCK_ADVICE);
     }
     new_check(name, CheckStatus::Pass, found)
 }

@@ -231,6 +231,19 @@ fn a_low_memlock_limit_fails_its_check_only_if_the_ring_runtime_is_unavailable()
 }
 
 #[test]
+fn a_ring_that_is_refused_memory_gets_the_advice_for_locked_memory() {
+    let mut facts = suitable_machine();
+    facts.machine.memory.memlock_limit_bytes = finite_limit(0);
+    facts.machine.uring.setup_error = Some(rustix::io::Errno::NOMEM.to_string());
+    facts.disk_probe.ring_runtime_result = None;
+    let checks = checks_by_name(&facts);
+    assert!(format!("{:?}", checks["locked memory"]).contains("epoll"));
+    for name in ["io_uring", "locked memory"] {
+        assert!(format!("{:?}", checks[name]).contains("ulimit -l"), "{:?}", checks[name]);
+    }
+}
+
+#[test]
 fn a_write_back_cache_without_fua_passes_with_advice() {
     let mut facts = suitable_machine();
     device_mut(&mut facts).write_cache = Some("write back".into());

@@ -6,7 +6,6 @@ use crate::support::{
     BenchProcess, assert_matches_schema, bench_command, describe_output, empty_test_dir,
     entry_names, read_json, run_bench, segment_files_below,
 };
-use corelog_testkit::wait::until;
 use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 use serde_json::Value;
 
@@ -178,11 +177,7 @@ fn a_run_adapts_to_low_open_file_and_locked_memory_limits() {
     let mut command = std::process::Command::new("sh");
     command.args(["-c", script, env!("CARGO_BIN_EXE_corelog-bench")]);
     command.current_dir(empty_test_dir("low-limits"));
-    // Some kernels charge io_uring rings to the user's locked memory, which concurrent tests also
-    // use. Retry until enough is free.
-    let is_starved = |output: &_| describe_output(output).contains("ulimit -l");
-    let run = || command.output().unwrap();
-    let output = until("locked memory", run, |it| it.status.success() || !is_starved(it));
+    let output = command.output().unwrap();
     assert!(output.status.success(), "{}", describe_output(&output));
     assert_eq!(describe_output(&output).matches("scaled to the machine").count(), 1);
 }

@@ -46,11 +46,14 @@ impl Runtime {
         [Runtime::Glommio, Runtime::Ring, Runtime::Epoll];
 
     /// The fastest runtime that works here: [`Runtime::Ring`], [`Runtime::Glommio`] if the kernel is
-    /// too old for that, or [`Runtime::Epoll`] if io_uring is denied or missing.
+    /// too old for that, or [`Runtime::Epoll`] if io_uring is denied or missing. It is also `Epoll` if
+    /// RLIMIT_MEMLOCK is below 512 KiB, on a kernel that counts rings as locked memory.
     ///
     /// A shortage of memory or descriptors causes no fallback; opening the engine reports it.
     pub fn best_available() -> Runtime {
-        Runtime::best_supported(uring::check_io_uring_support)
+        Runtime::best_supported(|runtime| {
+            uring::check_room_for_rings().and_then(|()| uring::check_io_uring_support(runtime))
+        })
     }
 
     fn best_supported(check: impl Fn(Runtime) -> Result<(), UringError>) -> Runtime {
@@ -113,10 +116,13 @@ mod tests {
         let before_ring = |runtime| if runtime == Runtime::Ring { old(runtime) } else { Ok(()) };
         assert_eq!(Runtime::best_supported(before_ring), Runtime::Glommio);
         assert_eq!(Runtime::best_supported(old), Runtime::Epoll);
-        assert_eq!(
-            Runtime::best_supported(|_| Err(UringError::Memlock { limit: 0 })),
-            Runtime::Ring
-        );
+        let low_limit = |_| Err(UringError::Memlock { limit: 0 });
+        assert_eq!(Runtime::best_supported(low_limit), Runtime::Epoll);
+        let shortage = |_| {
+            let facts = uring::Facts { disabled: None, memlock: Some(8 << 20), files: None };
+            Err(UringError::Refused { source: rustix::io::Errno::NOMEM.into(), facts })
+        };
+        assert_eq!(Runtime::best_supported(shortage), Runtime::Ring);
     }
 
     #[test]

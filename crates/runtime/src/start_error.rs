@@ -25,11 +25,11 @@ pub enum StartError {
     /// An executor could not be created.
     #[error(
         "cannot start a shard's executor: {error}{advice}",
-        error = .0, advice = descriptor_limit_advice(&.0.to_string())
+        error = .0, advice = limit_advice(&.0.to_string())
     )]
     Executor(#[source] io::Error),
     /// A shard's thread ended before it was ready.
-    #[error("the thread of shard {shard} exited during startup: {why}{}", descriptor_limit_advice(.why))]
+    #[error("the thread of shard {shard} exited during startup: {why}{}", limit_advice(.why))]
     Lost {
         /// The shard's index.
         shard: usize,
@@ -63,11 +63,23 @@ impl From<DirectIoError> for StartError {
     }
 }
 
-/// Returns advice to append to `cause` if the process ran out of descriptors. It matches on the
-/// text, because glommio reports this failure only in a panic message.
-fn descriptor_limit_advice(cause: &str) -> &'static str {
-    match cause.contains("(os error 24)") || cause.contains("(os error 23)") {
-        true => "; raise RLIMIT_NOFILE (ulimit -n), or start fewer shards",
-        false => "",
+/// How glommio fails, at first and from then on, if it cannot create the ring for its probe of the
+/// kernel. Our own probe has passed by then, so the cause is a shortage.
+const GLOMMIO_PROBE_PANICS: [&str; 2] =
+    ["Failed to register a probe", "Once instance has previously been poisoned"];
+
+/// Returns advice to append to `cause` if the process ran out of descriptors or locked memory. It
+/// matches on the text, because glommio reports some failures only in a panic message.
+fn limit_advice(cause: &str) -> &'static str {
+    if cause.contains("(os error 24)") || cause.contains("(os error 23)") {
+        "; raise RLIMIT_NOFILE (ulimit -n), or start fewer shards"
+    } else if cause.contains("(os error 12)") {
+        "; io_uring may need more locked memory, which all of this user's processes share: raise \
+         RLIMIT_MEMLOCK (ulimit -l), start fewer shards, or select the epoll runtime"
+    } else if GLOMMIO_PROBE_PANICS.iter().any(|panic| cause.contains(panic)) {
+        "; glommio could not create its first ring, and does not try again in this process: raise \
+         RLIMIT_MEMLOCK (ulimit -l) and RLIMIT_NOFILE (ulimit -n), and restart the process"
+    } else {
+        ""
     }
 }

@@ -8,7 +8,6 @@ use corelog::error::OpenError;
 use corelog::machine::Runtime;
 use corelog::{Ack, Client, Limits, Poll, TopicConfig};
 
-use crate::chosen;
 use crate::support::{
     PARTITION, SentBatch, assert_same_batches, builder, create_topic, file_names, fresh_dir,
     open_with_topic, partition_dir, poll_to_end, rerun_test_in_child_process, small_limits,
@@ -162,20 +161,19 @@ fn every_descriptor_is_closed_once() {
     assert_eq!(open_files_below(&dir), [] as [PathBuf; 0], "none is left");
 }
 
-/// On glommio, the error names the limit, its value and how to raise it. The other runtimes work
-/// without locked memory.
+/// On glommio, the error names the limit, its value and how to raise it.
 #[test]
-fn a_zero_memlock_limit_fails_startup_only_on_glommio() {
-    let name = "limits::a_zero_memlock_limit_fails_startup_only_on_glommio";
+fn a_zero_memlock_limit_fails_glommio_but_not_the_best_available_runtime() {
+    let name = "limits::a_zero_memlock_limit_fails_glommio_but_not_the_best_available_runtime";
     let Some(dir) = rerun_test_in_child_process(name, &["prlimit", "--memlock=0:0"]) else {
         return;
     };
-    if chosen::runtime_under_test() != Runtime::Glommio {
-        let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-        append_tagged_batch(&client, 1);
-        return engine.close_blocking().expect("nothing is wrong");
-    }
-    let error = builder(&dir, 1).open().map(drop).expect_err("it cannot start");
+    let open = |runtime| builder(&dir, 1).runtime(runtime).open();
+    let engine = open(Runtime::best_available()).expect("it needs no locked memory");
+    create_topic(&engine.client(), TopicConfig::default());
+    append_tagged_batch(&engine.client(), 1);
+    engine.close_blocking().expect("nothing is wrong");
+    let error = open(Runtime::Glommio).map(drop).expect_err("it cannot start");
     assert!(matches!(error, OpenError::Start(_)), "{error:?}");
     let text = error.to_string();
     for part in ["RLIMIT_MEMLOCK is 0", "raise it", "ulimit -l"] {

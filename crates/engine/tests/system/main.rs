@@ -6,6 +6,7 @@ mod file_systems;
 mod frozen_file_system;
 mod full_disk;
 mod idle;
+mod locked_memory;
 mod mounts;
 mod no_direct_io;
 mod space_reclamation;

@@ -6,6 +6,8 @@ use std::io;
 use io_uring::IoUring;
 use rustix::thread::CpuSet;
 
+use crate::memory::memlock::retry_until_refunded;
+
 /// The maximum number of io_uring kernel worker threads (io-wq) per shard. Each sync in flight
 /// occupies a worker, and more workers let more syncs share one flush of the device. The limit is
 /// set explicitly, because the kernel's default is at most the size of the thread's first ring.
@@ -38,7 +40,7 @@ pub(crate) fn pin_to(cpu: usize) -> io::Result<()> {
 /// that is empty. The kernel stores both settings per thread, not per ring, so setting them on a
 /// temporary ring also affects the executor's ring.
 pub(crate) fn configure_iowq_workers(cpus: &[usize]) -> io::Result<()> {
-    let ring = IoUring::new(IOWQ_WORKERS_MAX)?;
+    let ring = retry_until_refunded(|| IoUring::new(IOWQ_WORKERS_MAX))?;
     // Ignore a failure: kernels before Linux 5.15 lack this call, and keep their default limit of
     // at most four workers per CPU.
     let _ = ring.submitter().register_iowq_max_workers(&mut [IOWQ_WORKERS_MAX, 0]);

@@ -7,10 +7,11 @@ use std::io;
 use io_uring::{IoUring, Probe, opcode};
 use rustix::process::{Resource, getrlimit};
 
+use crate::memory::memlock::{is_out_of_memory, retry_until_refunded};
 use crate::runtime_selection::Runtime;
 
 /// The minimum RLIMIT_MEMLOCK that glommio requires at startup, regardless of how much memory it
-/// then locks.
+/// then locks. Where rings are charged to that limit, it is enough for a few shards.
 const MEMLOCK_MIN: u64 = 512 * 1024;
 
 /// The io_uring operations that the default runtime requires, by opcode and kernel name. Opening
@@ -89,8 +90,8 @@ pub enum UringError {
 }
 
 impl UringError {
-    /// Returns the cause and its remedy if io_uring is denied or missing. Returns `None` for other
-    /// failures, such as a shortage of a resource.
+    /// Returns the cause and its remedy if the system's settings or the kernel rule out io_uring.
+    /// Returns `None` for other failures, such as a shortage of a resource.
     pub(crate) fn unavailability_reason(&self) -> Option<String> {
         match self {
             UringError::Refused { source, facts } => matches!(
@@ -102,7 +103,7 @@ impl UringError {
                 "the kernel is too old: use Linux {} or newer",
                 min_linux_version(*runtime)
             )),
-            UringError::Memlock { .. } => None,
+            UringError::Memlock { .. } => Some(self.to_string()),
         }
     }
 }
@@ -144,7 +145,7 @@ pub(crate) fn check_io_uring_support(runtime: Runtime) -> Result<(), UringError>
         return Err(UringError::Memlock { limit });
     }
     let mut probe = Probe::new();
-    let ring = IoUring::new(2)
+    let ring = retry_until_refunded(|| IoUring::new(2))
         .and_then(|ring| ring.submitter().register_probe(&mut probe).map(|()| ring))
         // Submit as well, so that all three io_uring system calls (setup, register and enter) are
         // tested. A seccomp filter may deny any one of them.
@@ -158,6 +159,25 @@ pub(crate) fn check_io_uring_support(runtime: Runtime) -> Result<(), UringError>
         operations.push("multishot POLL_ADD");
     }
     if operations.is_empty() { Ok(()) } else { Err(UringError::Missing { runtime, operations }) }
+}
+
+/// Fails if RLIMIT_MEMLOCK is very low and the kernel charges rings to it.
+///
+/// It requests a ring that is larger than the limit, so the answer does not depend on what the
+/// user's other processes have locked at the moment.
+pub(crate) fn check_room_for_rings() -> Result<(), UringError> {
+    const COMPLETION_ENTRY_BYTES: u64 = 16;
+    let is_refused = |limit: u64| {
+        let entries = (limit / COMPLETION_ENTRY_BYTES) as u32 + 2;
+        let ring: io::Result<IoUring> = IoUring::builder().setup_cqsize(entries).build(2);
+        ring.is_err_and(|error| is_out_of_memory(&error))
+    };
+    match getrlimit(Resource::Memlock).current {
+        Some(limit) if limit < MEMLOCK_MIN && is_refused(limit) => {
+            Err(UringError::Memlock { limit })
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Returns the oldest Linux version that supports `runtime`.

@@ -22,6 +22,7 @@ use crate::executor::placement::CpuPlacement;
 use crate::executor::spawn::RealSpawn;
 use crate::fs::handle::FileHandleFactory;
 use crate::memory::huge_pages::PoolPages;
+use crate::memory::memlock::{is_out_of_memory, retry_until_refunded};
 use crate::start_error::StartError;
 
 /// How long a task queue may run before the executor processes I/O. glommio's default is 100 ms,
@@ -43,14 +44,19 @@ impl Executor for GlommioExecutor {
     /// Builds the executor, prepares its buffer pool before any I/O, and opens the template file
     /// from which all file handles are duplicated. That open makes glommio probe the device.
     fn create(setup: &mut ShardSetup) -> Result<GlommioExecutor, StartError> {
-        let executor = cpu_placement(setup)
-            .and_then(|placement| build_executor(setup, placement))
-            .or_else(|_| {
-                // The CPU topology files may be missing in a container. The shard then runs
-                // unpinned.
-                setup.placement = CpuPlacement::Unpinned;
-                build_executor(setup, Placement::Unbound)
-            });
+        let requested = setup.placement;
+        let executor = retry_until_refunded(|| {
+            setup.placement = requested;
+            match cpu_placement(setup).and_then(|placement| build_executor(setup, placement)) {
+                Err(error) if !is_out_of_memory(&error) => {
+                    // The CPU topology files may be missing in a container. The shard then runs
+                    // unpinned.
+                    setup.placement = CpuPlacement::Unpinned;
+                    build_executor(setup, Placement::Unbound)
+                }
+                result => result,
+            }
+        });
         let executor = executor.map_err(StartError::Executor)?;
         let (options, heartbeat) = (&setup.options, Arc::clone(&setup.heartbeat));
         let interrupter = IoUringWaitInterrupter::for_this_thread();

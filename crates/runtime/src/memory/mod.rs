@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `buffer`, `buffer_boxes` | aligned buffers from the registered pool, and their reuse |
 //! | `budget` | per-shard memory limits |
-//! | `memlock` | how much of a pool may be registered with io_uring |
+//! | `memlock` | how rings and registered buffers share the limit on locked memory |
 //! | `lease` | lends buffers to other threads without copying |
 //! | `huge_alloc`, `huge_pages` | places the pool on 2 MiB pages |
 //! | `heap_trim` | returns free heap memory to the kernel |

@@ -10,6 +10,7 @@ use io_uring::types::{CancelBuilder, Fd, SubmitArgs, Timespec};
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue};
 
 use super::request::{Completion, WaitLimit};
+use crate::memory::memlock::retry_until_refunded;
 
 /// The bit in `user_data` that marks a readiness wait. Such a wait may never complete, so it does
 /// not count against the in-flight limit.
@@ -47,7 +48,7 @@ pub(super) struct Uring {
 impl Uring {
     /// Creates a ring with `entries` submission entries, which polls `eventfd` for wake-ups.
     pub(super) fn new(entries: u32, eventfd: RawFd) -> io::Result<Uring> {
-        let ring = build_ring(entries)?;
+        let ring = retry_until_refunded(|| build_ring(entries))?;
         if !ring.params().is_feature_ext_arg() || !ring.params().is_feature_nodrop() {
             let text = "the kernel's io_uring is too old for the ring runtime: Linux 5.13 or newer \
                         is needed";
