@@ -5,11 +5,11 @@
 
 use std::path::{Path, PathBuf};
 
+use corelog::Engine;
 use corelog::machine::Runtime;
-use corelog::{Engine, Limits};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::support::{builder, rerun_test_in_child_process, small_limits};
+use crate::support::{builder, rerun_test_in_child_process};
 
 /// Like [`rerun_test_in_child_process`], as `user` with `limit_bytes` of locked memory.
 fn rerun_with_limit(test: &str, user: u32, limit_bytes: usize) -> Option<PathBuf> {
@@ -41,12 +41,9 @@ fn buffer_pools_leave_the_usual_limit_to_the_rings_of_other_engines() {
 fn an_engine_reopens_at_once_although_its_closed_rings_are_still_charged() {
     let test = "an_engine_reopens_at_once_although_its_closed_rings_are_still_charged";
     let Some(dir) = rerun_with_limit(test, 61_002, 512 << 10) else { return };
-    // glommio would register a smaller pool.
-    let limits = Limits { registered_bytes: 1 << 20, ..small_limits() };
     for runtime in Runtime::ALL {
         for _ in 0..10 {
-            let builder = builder(&dir, 6).runtime(runtime).limits(limits.clone());
-            builder.open().unwrap().close_blocking().unwrap();
+            builder(&dir, 6).runtime(runtime).open().unwrap().close_blocking().unwrap();
         }
     }
 }

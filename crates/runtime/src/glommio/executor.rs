@@ -44,19 +44,15 @@ impl Executor for GlommioExecutor {
     /// Builds the executor, prepares its buffer pool before any I/O, and opens the template file
     /// from which all file handles are duplicated. That open makes glommio probe the device.
     fn create(setup: &mut ShardSetup) -> Result<GlommioExecutor, StartError> {
-        let requested = setup.placement;
-        let executor = retry_until_refunded(|| {
-            setup.placement = requested;
-            match cpu_placement(setup).and_then(|placement| build_executor(setup, placement)) {
-                Err(error) if !is_out_of_memory(&error) => {
-                    // The CPU topology files may be missing in a container. The shard then runs
-                    // unpinned.
-                    setup.placement = CpuPlacement::Unpinned;
-                    build_executor(setup, Placement::Unbound)
-                }
-                result => result,
+        let executor = match cpu_placement(setup).and_then(|it| build_executor(setup, &it)) {
+            Err(error) if !is_out_of_memory(&error) => {
+                // The CPU topology files may be missing in a container. The shard then runs
+                // unpinned.
+                setup.placement = CpuPlacement::Unpinned;
+                build_executor(setup, &Placement::Unbound)
             }
-        });
+            result => result,
+        };
         let executor = executor.map_err(StartError::Executor)?;
         let (options, heartbeat) = (&setup.options, Arc::clone(&setup.heartbeat));
         let interrupter = IoUringWaitInterrupter::for_this_thread();
@@ -144,15 +140,17 @@ fn cpu_placement(setup: &ShardSetup) -> io::Result<Placement> {
     })
 }
 
-fn build_executor(setup: &ShardSetup, placement: Placement) -> io::Result<LocalExecutor> {
-    LocalExecutorBuilder::new(placement)
-        .name("corelog")
-        .io_memory(setup.options.pool_bytes)
-        .preempt_timer(PREEMPT_INTERVAL)
-        .spin_before_park(setup.options.polling.spin)
-        .blocking_thread_pool_placement(PoolPlacement::Unbound(1))
-        .make()
-        .map_err(os_error)
+fn build_executor(setup: &ShardSetup, placement: &Placement) -> io::Result<LocalExecutor> {
+    retry_until_refunded(|| {
+        LocalExecutorBuilder::new(placement.clone())
+            .name("corelog")
+            .io_memory(setup.options.pool_bytes)
+            .preempt_timer(PREEMPT_INTERVAL)
+            .spin_before_park(setup.options.polling.spin)
+            .blocking_thread_pool_placement(PoolPlacement::Unbound(1))
+            .make()
+            .map_err(os_error)
+    })
 }
 
 async fn open_file_handle_template(setup: &ShardSetup) -> io::Result<DmaFile> {
