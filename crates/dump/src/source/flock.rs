@@ -5,6 +5,7 @@
 //! lock its own file, and an inspector must never cause that.
 
 use std::fs::{self, File};
+use std::io::{self, Read};
 use std::path::Path;
 
 use rustix::fs::{AtFlags, CWD, Statx, StatxFlags, statx};
@@ -42,7 +43,7 @@ fn statx_mask() -> StatxFlags {
 }
 
 fn look_up_lock(stat: Result<Statx, Errno>) -> FlockStatus {
-    let (Ok(stat), Ok(locks)) = (stat, fs::read_to_string("/proc/locks")) else {
+    let (Ok(stat), Ok(locks)) = (stat, read_proc_locks()) else {
         return FlockStatus::Unknown;
     };
     let inode = Inode {
@@ -56,6 +57,30 @@ fn look_up_lock(stat: Result<Statx, Errno>) -> FlockStatus {
     } else {
         FlockStatus::Unlocked
     }
+}
+
+/// Returns the text of /proc/locks, in which a lock may be listed more than once.
+///
+/// One read returns a consistent part of the table, of up to a page. The next one resumes at an
+/// index, so it skips an entry for each earlier lock that was released meanwhile. A long table is
+/// therefore read twice, with the boundaries half a page apart.
+fn read_proc_locks() -> io::Result<String> {
+    const PAGE_BYTES: usize = 4096;
+    let append_table = |text: &mut Vec<u8>, first_read_bytes: usize| {
+        let (mut file, mut page) = (File::open("/proc/locks")?, [0; PAGE_BYTES]);
+        let mut len = file.read(&mut page[..first_read_bytes])?;
+        while len > 0 {
+            text.extend_from_slice(&page[..len]);
+            len = file.read(&mut page)?;
+        }
+        io::Result::Ok(())
+    };
+    let mut text = Vec::new();
+    append_table(&mut text, PAGE_BYTES)?;
+    if text.len() > PAGE_BYTES / 2 {
+        append_table(&mut text, PAGE_BYTES / 2)?;
+    }
+    String::from_utf8(text).map_err(io::Error::other)
 }
 
 /// The major and minor number of a device.
@@ -118,6 +143,8 @@ fn device_of_mount(mounts: &str, mount: u64) -> Option<DeviceMajorMinor> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt;
+
     use super::*;
 
     const SAMPLE_PROC_LOCKS: &str = "1: FLOCK  ADVISORY  WRITE 708 fe:00:4294 0 EOF\n\
@@ -163,6 +190,34 @@ mod tests {
         assert!(
             !alone.is_listed_in_proc_locks(SAMPLE_PROC_LOCKS, || panic!("no lock has this number"))
         );
+    }
+
+    #[test]
+    fn no_held_lock_is_missed_while_others_are_released() {
+        let locked_file = || {
+            let file = tempfile::tempfile().unwrap();
+            file.lock().unwrap();
+            file
+        };
+        // The second table is longer than a page.
+        for count in [1, 150] {
+            let held: Vec<_> = (0..count).map(|_| locked_file()).collect();
+            let inodes: Vec<_> = held.iter().map(|it| it.metadata().unwrap().ino()).collect();
+            let count_missed = || {
+                let locks = read_proc_locks().unwrap();
+                inodes.iter().filter(|it| !locks.contains(&format!(":{it} "))).count()
+            };
+            let missed = std::thread::scope(|scope| {
+                let reader = scope.spawn(|| (0..200).map(|_| count_missed()).sum::<usize>());
+                let other = locked_file();
+                while !reader.is_finished() {
+                    other.unlock().unwrap();
+                    other.lock().unwrap();
+                }
+                reader.join().unwrap()
+            });
+            assert_eq!(missed, 0, "of {count} locks");
+        }
     }
 
     #[test]
