@@ -1,4 +1,4 @@
-//! Future combinators that store the wrapped future only once.
+//! Future combinators that store the wrapped future only once, and [`boxed`].
 //!
 //! An `async` block that captures a future and awaits it reserves space for it twice: as a capture
 //! and at the await point. Each such wrapper doubles the size of a task. A few layers turn 15 KiB
@@ -11,6 +11,20 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use pin_project_lite::pin_project;
+
+/// A future of any type, on the heap. See [`boxed`].
+pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
+
+/// Moves `future` to the heap and erases its type. Await a large or widely used future through this
+/// wherever one allocation does not matter: in recovery, tiering, repair and file management.
+///
+/// The body of an `async fn` and its drop glue are otherwise compiled in every code generation unit
+/// that awaits it, and are optimised again inside each caller that inlines them. `Box::pin` alone
+/// prevents neither. Here only this function refers to them, so they are compiled once.
+#[inline(never)]
+pub fn boxed<'a, F: Future + 'a>(future: F) -> BoxFuture<'a, F::Output> {
+    Box::pin(future)
+}
 
 pin_project! {
     /// See [`then`].

@@ -14,6 +14,8 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Poll, Waker};
 
+use corelog_io::task::{BoxFuture, boxed};
+
 use crate::jobs::run::{CancellableReply, ReplySlot};
 
 /// The maximum number of queued jobs per shard. Further jobs are rejected with `Busy`.
@@ -174,11 +176,18 @@ impl UserTasks {
     where
         F: Future<Output = ()> + 'static,
     {
+        self.make_boxed_cancellable(boxed(task))
+    }
+
+    fn make_boxed_cancellable(
+        &self,
+        task: BoxFuture<'static, ()>,
+    ) -> impl Future<Output = ()> + use<> {
         let registration = TaskRegistration {
             registry: Rc::clone(&self.registry),
             registry_slot_index: self.registry.allocate_slot(),
         };
-        let mut task = Some(Box::pin(task));
+        let mut task = Some(task);
         async move {
             poll_fn(|cx| {
                 if registration.registry.closed.get() {

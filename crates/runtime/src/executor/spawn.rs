@@ -14,6 +14,7 @@ use corelog_io::Spawn;
 use corelog_io::task::{self, Caught, Panic};
 use pin_project_lite::pin_project;
 
+use super::erased_task::{ErasedTask, TaskQueue};
 use crate::fs::fileops::panic_text;
 use crate::runtime_selection::Runtime;
 
@@ -58,10 +59,17 @@ impl RealSpawn {
     }
 }
 
+impl TaskQueue for &RealSpawn {
+    #[inline(never)]
+    fn queue_erased<const BYTES: usize>(self, task: ErasedTask<BYTES>) {
+        let task = catch_panic(PollMailboxFirst { task, before_poll: self.before_task_poll_hook });
+        self.runtime.queue_on_executor(SupervisedTask { task, spawner: self.clone() });
+    }
+}
+
 impl Spawn for RealSpawn {
     fn spawn(&self, task: impl Future<Output = ()> + 'static) {
-        let task = catch_panic(PollMailboxFirst { task, before_poll: self.before_task_poll_hook });
-        self.runtime.queue_task(SupervisedTask { task, spawner: self.clone() });
+        self.erase_and_queue(task);
     }
 
     fn yield_now(&self) -> impl Future<Output = ()> + 'static {

@@ -8,17 +8,30 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use corelog_io::task::then;
+use corelog_io::task::{BoxFuture, boxed, then};
 use pin_project_lite::pin_project;
 
+use super::erased_task::{ErasedTask, TaskQueue};
 use super::spawn::catch_panic;
 use crate::runtime_selection::Runtime;
 use crate::{glommio, ring};
+
+impl TaskQueue for Runtime {
+    #[inline(never)]
+    fn queue_erased<const BYTES: usize>(self, task: ErasedTask<BYTES>) {
+        self.queue_on_executor(task);
+    }
+}
 
 impl Runtime {
     /// Queues `task` after the tasks that are already ready. The task never runs before this
     /// returns.
     pub(crate) fn queue_task(self, task: impl Future<Output = ()> + 'static) {
+        self.erase_and_queue(task);
+    }
+
+    /// Instantiates both executors for the type of `task`, so it is only for a [`TaskQueue`].
+    pub(super) fn queue_on_executor(self, task: impl Future<Output = ()> + 'static) {
         match self {
             Runtime::Glommio => glommio::tasks::queue_task(task),
             Runtime::Ring | Runtime::Epoll => ring::spawn(task),
@@ -143,7 +156,7 @@ impl Runtime {
 fn run_inline_or_spawn_on_drop<T: 'static>(
     task: impl Future<Output = io::Result<T>> + 'static,
 ) -> impl Future<Output = io::Result<T>> {
-    let mut inline_task = SpawnOnDrop { task: Some(Box::pin(catch_panic(task))) };
+    let mut inline_task = SpawnOnDrop { task: Some(boxed(catch_panic(task))) };
     let outcome = poll_fn(move |cx| {
         let task = inline_task.task.as_mut().expect("polled after it was ready");
         let outcome = ready!(task.as_mut().poll(cx));
@@ -153,15 +166,15 @@ fn run_inline_or_spawn_on_drop<T: 'static>(
     async { outcome.await.map_err(io::Error::other)? }
 }
 
-struct SpawnOnDrop<F: Future + 'static> {
+struct SpawnOnDrop<T: 'static> {
     /// `None` once the task has completed.
-    task: Option<Pin<Box<F>>>,
+    task: Option<BoxFuture<'static, T>>,
 }
 
-impl<F: Future + 'static> Drop for SpawnOnDrop<F> {
+impl<T: 'static> Drop for SpawnOnDrop<T> {
     fn drop(&mut self) {
         if let Some(task) = self.task.take() {
-            ring::spawn(then(task, drop));
+            Runtime::Ring.queue_task(then(task, drop));
         }
     }
 }
