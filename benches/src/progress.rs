@@ -8,6 +8,7 @@ use indicatif::style::ProgressTracker;
 use indicatif::{HumanDuration, ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
 
 use crate::live_throughput::{LiveCounters, RecentThroughput};
+use crate::run::StepStart;
 
 /// How often the line and its elapsed time are redrawn.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
@@ -58,14 +59,12 @@ impl Progress {
         self.update(number, 0, format!("{item_name} {} of {count}", u64::from(number) + 1));
     }
 
-    /// Shows that the step `name` of item `number` has begun. Steps are numbered from 0.
-    pub(crate) fn begin_step(&self, number: u32, step: usize, name: &str) {
-        let (item_name, count) = (self.item_name, self.item_count);
-        self.update(
-            number,
-            step,
-            format!("{item_name} {} of {count}: {name}", u64::from(number) + 1),
-        );
+    /// Shows that a step of a round has begun.
+    pub(crate) fn begin_step(&self, start: StepStart<'_>) {
+        let StepStart { round, expected_rounds, step, name } = start;
+        let (item_name, number) = (self.item_name, u64::from(round) + 1);
+        self.bar.set_length(u64::from(expected_rounds) * self.steps_per_item);
+        self.update(round, step, format!("{item_name} {number} of {expected_rounds}: {name}"));
     }
 
     fn update(&self, number: u32, step: usize, message: String) {
@@ -141,7 +140,7 @@ mod tests {
             assert_eq!(progress.bar.position(), 1);
             assert_eq!(progress.bar.message(), "round 2 of 3");
             let progress = progress.with_steps_per_item(4);
-            progress.begin_step(2, 3, "verify");
+            progress.begin_step(StepStart { round: 2, expected_rounds: 3, step: 3, name: "verify" });
             assert_eq!((progress.bar.position(), progress.bar.length()), (11, Some(12)));
             assert_eq!(progress.bar.message(), "round 3 of 3: verify");
             assert!(!quiet || progress.bar.is_hidden());

@@ -135,6 +135,7 @@ impl CrashArgs {
             duration: None,
             warm_up: Duration::ZERO,
             rounds: 1,
+            optional_rounds: 0,
             time_limit: None,
             poll_bytes_max: 2 << 20,
             durable_append_samples: 0,

@@ -1,5 +1,6 @@
 //! The flags of `run`: a workload preset, and overrides for its settings.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use clap::Args;
@@ -56,10 +57,10 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(crate) partitions: Option<u32>,
 
-    /// Total bytes to append over all rounds [default: up to 4500M]
+    /// Total bytes to append over all rounds [default: up to 2G per round]
     ///
-    /// K, M, G are powers of 1000 and KiB, MiB, GiB powers of 1024. Without --rounds, the default
-    /// is less on a slow or small disk.
+    /// K, M, G are powers of 1000 and KiB, MiB, GiB powers of 1024. By default, rounds are smaller
+    /// on a slow or small disk. With --rounds, the default is 4500M in all.
     #[arg(long, value_name = "SIZE", conflicts_with = "duration")]
     pub(crate) total: Option<Size>,
 
@@ -138,9 +139,8 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=1000))]
     pub(crate) catch_up: Option<u32>,
 
-    /// Number of rounds; each runs every phase, and ratios are medians [default: 9, or 1 with
-    /// --duration; without --rounds and --total, 3 on a slow disk, and the run ends within about
-    /// a minute]
+    /// Number of rounds; each runs every phase, and ratios are medians [default: 3 to 6, as many
+    /// as fit into a minute; 9 with --total or the fsync preset; 1 with --duration]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) rounds: Option<u32>,
 
@@ -183,8 +183,12 @@ pub(crate) struct RunArgs {
     pub(crate) log: TopicStorageArgs,
 }
 
-/// Enough rounds for a confidence interval, and few enough to finish within a minute.
+/// The number of rounds with `--total`, and of a preset that has no size.
 const DEFAULT_ROUNDS: u32 = 9;
+
+/// The rounds of a run whose length the user did not specify. They are few, so that each outlasts
+/// the disk's cache. Three give a median, and six give it a confidence interval.
+const LONG_ROUNDS: RangeInclusive<u32> = 3..=6;
 
 /// The number of shards per CPU that `--shards` always allows, regardless of memory.
 const SHARDS_PER_CPU_MAX_WITH_LOW_MEMORY: usize = 16;
@@ -206,7 +210,7 @@ const PARTITIONS_WITH_CONSUMERS_MAX: u32 = 1000;
 const SENT_BATCH_COUNTERS_MAX: u64 = 250_000_000;
 
 /// The time limit of a run whose length the user did not specify.
-const DEFAULT_RUN_TIME_LIMIT: Duration = Duration::from_secs(50);
+const DEFAULT_RUN_TIME_LIMIT: Duration = Duration::from_secs(55);
 
 impl RunArgs {
     /// Returns the settings that the flags select on a machine with `cpus` CPUs. Rejects what clap
@@ -231,7 +235,7 @@ impl RunArgs {
             // that verification would report deleted data as lost.
             (log.max_topic_size, log.message_expiry) = (None, None);
         }
-        let settings = Settings {
+        let mut settings = Settings {
             preset: self.preset,
             runtime: self.runtime,
             steps: self.selected_steps(workload.steps),
@@ -255,6 +259,7 @@ impl RunArgs {
             duration: self.duration.map(|time| time.0),
             warm_up: self.warm_up.0,
             rounds: self.rounds.unwrap_or(rounds),
+            optional_rounds: 0,
             time_limit: is_default.then_some(DEFAULT_RUN_TIME_LIMIT),
             poll_bytes_max: usize::try_from(self.poll_size.0).unwrap_or(usize::MAX),
             durable_append_samples: self.durable_samples,
@@ -267,6 +272,11 @@ impl RunArgs {
             },
             seed: self.seed,
         };
+        if is_default && settings.has_step(RoundStep::Append) && !self.preset.has_multiple_runs() {
+            settings.rounds = *LONG_ROUNDS.end();
+            settings.optional_rounds = LONG_ROUNDS.end() - LONG_ROUNDS.start();
+            settings.total_bytes = workload.round_bytes * u64::from(settings.rounds);
+        }
         check_flag_combinations(&settings)?;
         Ok(settings)
     }
@@ -422,8 +432,8 @@ mod tests {
         let (args, settings) = parse_run("").unwrap();
         assert_eq!((args.work_dir.dir.as_ref(), args.work_dir.json.as_ref()), (None, None));
         assert!(!args.work_dir.keep);
-        assert_eq!((settings.partitions, settings.producers, settings.rounds), (4, 4, 9));
-        assert_eq!(settings.total_bytes, 4_500_000_000);
+        assert_eq!((settings.partitions, settings.producers, settings.rounds), (4, 4, 6));
+        assert_eq!((settings.round_bytes(), settings.optional_rounds), (2_000_000_000, 3));
         assert_eq!(settings.batch_sizes, Sizes::fixed(1000, 1000));
         assert_eq!(
             (settings.rate, settings.duration, settings.warm_up),
@@ -454,8 +464,11 @@ mod tests {
 
     #[test]
     fn an_explicit_total_or_round_count_removes_the_time_limit() {
-        assert_eq!(parse_run("--total 1G").unwrap().1.time_limit, None);
-        assert_eq!(parse_run("--rounds 2").unwrap().1.time_limit, None);
+        for (flags, total, rounds) in [("--total 1G", 1_000_000_000, 9), ("--rounds 2", 4_500_000_000, 2)] {
+            let settings = parse_run(flags).unwrap().1;
+            assert_eq!((settings.time_limit, settings.optional_rounds), (None, 0));
+            assert_eq!((settings.total_bytes, settings.rounds), (total, rounds));
+        }
     }
 
     #[test]

@@ -34,7 +34,7 @@ use crate::report::{Report, end_reason_name, warnings};
 use crate::run::kept_rounds::{KeptRoundRecord, VerifyResults};
 use crate::run::preset::Preset;
 use crate::run::series::SeriesRow;
-use crate::run::{self, RunEndReason};
+use crate::run::{self, RunEndReason, StepStart};
 use crate::run_error::RunError;
 use crate::usage;
 
@@ -116,11 +116,12 @@ fn run_engine_benchmark(
     let progress =
         progress.with_steps_per_item(settings.steps.len()).with_throughput_display(&live);
     let started = SystemTime::now();
-    let mut on_step = |round: u32, step: usize, name: &str| progress.begin_step(round, step, name);
+    let mut on_step = |start: StepStart<'_>| progress.begin_step(start);
     let result = run::run(&CorelogOpener, &settings, &work_dir, &interrupt, &live, &mut on_step);
     drop(progress);
     let mut outcome = keep_files_on_mismatch(result, &mut work_dir)?;
     outcome.notes.extend(resize_notes);
+    settings.remove_omitted_rounds(outcome.completed_rounds);
     let percentiles = args.percentiles.clone().unwrap_or_default();
     let report = Report {
         settings: &settings,
@@ -177,7 +178,7 @@ fn run_benchmark_series<R: SeriesRow>(
             let resize_notes = run::shrink_run_to_fit_disk(settings, &work_dir, &interrupt)?;
             let (started, live) = (SystemTime::now(), LiveCounters::default());
             let result =
-                run::run(&CorelogOpener, settings, &work_dir, &interrupt, &live, &mut |_, _, _| ());
+                run::run(&CorelogOpener, settings, &work_dir, &interrupt, &live, &mut |_| ());
             let mut outcome = keep_files_on_mismatch(result, &mut work_dir)?;
             outcome.notes.extend(resize_notes);
             if quiet {

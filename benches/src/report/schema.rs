@@ -127,7 +127,7 @@ mod tests {
             &work_dir,
             &interrupt,
             &live,
-            &mut |_, _, _| {},
+            &mut |_| {},
         );
         let results = run_result.unwrap();
         let started = SystemTime::now();

@@ -1,31 +1,41 @@
-//! Fits the size of a default run to the disk's speed and free space.
+//! Fits the rounds of a default run to the disk's speed and free space.
 
 use std::time::Duration;
 
+use corelog::machine::Resources;
+
 use super::Settings;
 use super::preset::RoundStep;
-use crate::ceiling::{Ceiling, CeilingError, Shape};
+use crate::ceiling::{Ceiling, CeilingError, Measured, Shape};
 use crate::interrupt::Interrupt;
+use crate::machine::Mount;
 use crate::place::Place;
 use crate::run_error::RunError;
 use crate::size::format_bytes;
 
-/// The time budget in seconds for all transfers, at raw disk speed. A default run should take about
-/// a minute, and the rest of that minute is left for other work.
-const DISK_IO_TIME_BUDGET_SECS: f64 = 33.0;
-/// The maximum number of times that the run's total size is halved. Halving is coarse, so repeated
-/// runs on one disk usually get the same size although the measured speed varies.
-const RUN_SIZE_HALVINGS_MAX: u32 = 6;
-/// The number of rounds on a disk that is too slow for even a quarter of the default size. Such a
-/// disk is often a throttled volume, which is briefly faster after each pause. Many short rounds
-/// would mostly measure those bursts, so the run uses a few long rounds.
-const SLOW_DISK_ROUNDS: u32 = 3;
+/// The time budget in seconds for the transfers of the required rounds, at raw disk speed. A
+/// default run should take about a minute, and the rest of that minute is left for other work.
+const DISK_IO_TIME_BUDGET_SECS: f64 = 44.0;
+/// The maximum number of times that a round's size is halved. Halving is coarse, so repeated runs
+/// on one disk usually get the same size although the measured speed varies.
+const ROUND_SIZE_HALVINGS_MAX: u32 = 8;
 /// The trial writes grow in size until one of them takes at least this long.
 const TRIAL_WRITE_TIME_MIN: Duration = Duration::from_millis(250);
 const TRIAL_WRITE_BYTES: [u64; 4] = [4 << 20, 16 << 20, 64 << 20, 256 << 20];
+/// A smaller trial is not read back, because the cache of a hard disk could serve the whole read.
+const TRIAL_READ_BYTES_MIN: u64 = 256 << 20;
+/// On a file system in RAM, the files may take one part in this many of the memory.
+const MEMORY_PARTS_PER_FILE_PART: u64 = 4;
 
-/// Reduces the total bytes to suit the disk, unless the user chose the run's length. Returns a note
-/// if the total was reduced.
+/// A disk's sequential speed in bytes per second. Writes include their sync.
+#[derive(Debug, Clone, Copy, Default)]
+struct DiskSpeed {
+    write: f64,
+    read: f64,
+}
+
+/// Reduces the size of a round to suit the disk, unless the user chose the run's length. Returns a
+/// note if it was reduced.
 pub(crate) fn shrink_run_to_fit_disk(
     settings: &mut Settings,
     work_dir: &Place,
@@ -35,42 +45,54 @@ pub(crate) fn shrink_run_to_fit_disk(
         return Ok(None);
     }
     let kept_rounds = if work_dir.keeps() { u64::from(settings.rounds) } else { 1 };
-    let free = work_dir.available()?.saturating_sub(settings.fixed_overhead_bytes(kept_rounds));
-    let usable_bytes = settings.data_bytes_that_fit(free);
+    let free = space_for_files(work_dir)?.saturating_sub(settings.fixed_overhead_bytes(kept_rounds));
     if free < 2 * TRIAL_WRITE_BYTES[0] {
         // Too little space for a trial. The run itself will report how much space it needs.
         return Ok(None);
     }
     let baseline = Ceiling::new(work_dir.ceiling_dir()?, interrupt.clone());
-    let bytes_per_s = match measure_write_bytes_per_s(&baseline, free / 2).map_err(RunError::from) {
+    let speed = match measure_speed(&baseline, free / 2).map_err(RunError::from) {
         Err(error) if error.is_interrupt() => return Ok(None),
         speed => speed?,
     };
     // The trial file's space counts as free only once the file system has committed its removal.
     work_dir.settle()?;
-    let preset = settings.total_bytes;
-    (settings.total_bytes, settings.rounds) =
-        choose_total_bytes_and_rounds(settings, bytes_per_s, usable_bytes, kept_rounds);
-    Ok((settings.total_bytes < preset).then(|| {
-        format!(
-            "The run was reduced from {} to {} to fit this disk (about {:.0} MB/s, {} free). \
-             Set --total to choose the size.",
-            format_bytes(preset),
-            format_bytes(settings.total_bytes),
-            bytes_per_s / 1e6,
-            format_bytes(free),
-        )
-    }))
+    let preset = settings.round_bytes();
+    let fitted = choose_round_bytes(settings, speed, settings.data_bytes_that_fit(free), kept_rounds);
+    if fitted == preset {
+        return Ok(None);
+    }
+    settings.total_bytes = fitted * u64::from(settings.rounds);
+    Ok(Some(format!(
+        "A round was reduced from {} to {} to fit this disk (about {:.0} MB/s, {} free). Set \
+         --total and --rounds to choose the size.",
+        format_bytes(preset),
+        format_bytes(fitted),
+        speed.write / 1e6,
+        format_bytes(free),
+    )))
 }
 
-/// Estimates the disk's write speed in bytes per second, with trial writes of at most `bytes_max`.
-fn measure_write_bytes_per_s(baseline: &Ceiling, bytes_max: u64) -> Result<f64, CeilingError> {
+/// Returns the space that the run may fill. A file system in RAM can offer more than the machine or
+/// the container has.
+fn space_for_files(work_dir: &Place) -> Result<u64, RunError> {
+    let free = work_dir.available()?;
+    Ok(match Mount::find_for_dir(work_dir.path()).and_then(|mount| mount.ram_backed_warning()) {
+        Some(_) => free.min(Resources::detect().memory_bytes as u64 / MEMORY_PARTS_PER_FILE_PART),
+        None => free,
+    })
+}
+
+/// Estimates the disk's speed, with trial files of at most `bytes_max`.
+fn measure_speed(baseline: &Ceiling, bytes_max: u64) -> Result<DiskSpeed, CeilingError> {
     let shape = Shape { block: 1 << 20, depth: 4, rings: 1 };
-    let mut speed = 0.0;
+    let bytes_per_s = |trial: Measured| trial.bytes as f64 / trial.elapsed.as_secs_f64();
+    let mut speed = DiskSpeed::default();
     for bytes in TRIAL_WRITE_BYTES.into_iter().filter(|bytes| *bytes <= bytes_max) {
-        let trial = baseline.write_durably(bytes, shape)?;
-        speed = trial.bytes as f64 / trial.elapsed.as_secs_f64();
-        if trial.elapsed >= TRIAL_WRITE_TIME_MIN {
+        let write = baseline.write_durably(bytes, shape)?;
+        let read = if bytes < TRIAL_READ_BYTES_MIN { write } else { baseline.read_once(bytes, shape)? };
+        speed = DiskSpeed { write: bytes_per_s(write), read: bytes_per_s(read) };
+        if write.elapsed >= TRIAL_WRITE_TIME_MIN {
             break;
         }
     }
@@ -78,36 +100,36 @@ fn measure_write_bytes_per_s(baseline: &Ceiling, bytes_max: u64) -> Result<f64, 
     Ok(speed)
 }
 
-/// Returns the total bytes and the number of rounds that suit the disk's speed and free space.
-fn choose_total_bytes_and_rounds(
+/// Returns the largest size of a round that suits the disk's speed and free space.
+fn choose_round_bytes(
     settings: &Settings,
-    bytes_per_s: f64,
+    speed: DiskSpeed,
     usable_bytes: u64,
     kept_rounds: u64,
-) -> (u64, u32) {
+) -> u64 {
     let has_backlog = settings.catch_up_consumers > 0;
-    // The number of times that each step transfers the data, counting both the engine and the
-    // baselines.
-    let passes = settings.steps.iter().map(|step| match step {
-        RoundStep::Append if has_backlog => 8.0,
-        RoundStep::Append | RoundStep::Poll => 3.0,
-        RoundStep::Verify | RoundStep::Startup => 2.0,
-        RoundStep::DurableSingleProducer
-        | RoundStep::DurableSharedPartition
-        | RoundStep::DurableSeparatePartitions => 0.0,
+    let seconds_per_byte = settings.steps.iter().map(|step| {
+        // The number of times that the engine and the baselines write and read a round's data.
+        let (writes, reads) = match step {
+            RoundStep::Append if has_backlog => (5.0, 3.0),
+            RoundStep::Append if settings.preset.has_multiple_runs() => (3.0, 0.0),
+            RoundStep::Append => (4.0, 0.0),
+            RoundStep::Poll => (0.0, 3.0),
+            RoundStep::Verify => (0.0, 2.0),
+            RoundStep::Startup => (0.5, 1.5),
+            RoundStep::DurableSingleProducer
+            | RoundStep::DurableSharedPartition
+            | RoundStep::DurableSeparatePartitions => (0.0, 0.0),
+        };
+        writes / speed.write + reads / speed.read
     });
-    let by_time = (bytes_per_s * DISK_IO_TIME_BUDGET_SECS / passes.sum::<f64>()) as u64;
-    let rounds =
-        if by_time < settings.total_bytes / 4 { SLOW_DISK_ROUNDS } else { settings.rounds };
+    let seconds_per_round = DISK_IO_TIME_BUDGET_SECS / f64::from(settings.required_rounds());
+    let by_time = (seconds_per_round / seconds_per_byte.sum::<f64>()) as u64;
     let logs = 1 + u64::from(has_backlog) + u64::from(settings.has_step(RoundStep::Startup));
-    let copies = (kept_rounds.min(rounds.into()) + 1) * logs + 1;
-    let by_space = (usable_bytes / copies).saturating_mul(rounds.into());
-    let fits = |halvings: &u32| settings.total_bytes >> halvings <= by_time.min(by_space);
-    (
-        settings.total_bytes
-            >> (0..RUN_SIZE_HALVINGS_MAX).find(fits).unwrap_or(RUN_SIZE_HALVINGS_MAX),
-        rounds,
-    )
+    let by_space = usable_bytes / ((kept_rounds + 1) * logs + 1);
+    let preset = settings.round_bytes();
+    let fits = |halvings: &u32| preset >> halvings <= by_time.min(by_space);
+    preset >> (0..ROUND_SIZE_HALVINGS_MAX).find(fits).unwrap_or(ROUND_SIZE_HALVINGS_MAX)
 }
 
 #[cfg(test)]
@@ -116,26 +138,31 @@ mod tests {
     use crate::place::tests::test_dir;
 
     #[test]
-    fn a_slow_or_small_disk_gets_a_smaller_run() {
-        let settings = Settings { total_bytes: 4_500_000_000, rounds: 9, ..Settings::for_tests() };
-        let mb = |speed, usable_bytes, kept| {
-            let (bytes, rounds) =
-                choose_total_bytes_and_rounds(&settings, speed, usable_bytes, kept);
-            (bytes / 1_000_000, rounds)
+    fn a_slow_or_small_disk_gets_smaller_rounds() {
+        let settings = Settings {
+            total_bytes: 12_000_000_000,
+            rounds: 6,
+            optional_rounds: 3,
+            ..Settings::for_tests()
         };
-        assert_eq!(mb(3e9, 1 << 40, 1), (4500, 9));
-        assert_eq!(mb(131e6, 1 << 40, 1), (562, 3));
-        assert_eq!(mb(3e9, 1 << 30, 1), (2250, 9));
-        assert_eq!(mb(3e9, 1 << 30, 9), (562, 9));
-        assert_eq!(mb(1.0, 1, 1), (70, 3));
+        let mb = |write, read, usable_bytes, kept| {
+            choose_round_bytes(&settings, DiskSpeed { write, read }, usable_bytes, kept) / 1_000_000
+        };
+        assert_eq!(mb(1e9, 1e9, 1 << 40, 1), 2000);
+        assert_eq!(mb(700e6, 3e9, 1 << 40, 1), 2000);
+        assert_eq!(mb(700e6, 700e6, 1 << 40, 1), 1000);
+        assert_eq!(mb(131e6, 131e6, 1 << 40, 1), 250);
+        assert_eq!(mb(3e9, 3e9, 1 << 30, 1), 250);
+        assert_eq!(mb(3e9, 3e9, 1 << 30, 6), 125);
+        assert_eq!(mb(1.0, 1.0, 1, 1), 7);
     }
 
     #[test]
     fn a_run_is_shrunk_to_fit_the_disk_only_if_the_user_did_not_choose_its_size() {
         let work_dir = test_dir("fit");
-        for (time_limit, expected) in [(None, 1 << 60), (Some(Duration::MAX), 1 << 54)] {
+        for (time_limit, expected) in [(None, 3 << 60), (Some(Duration::MAX), 3 << 52)] {
             let mut settings =
-                Settings { total_bytes: 1 << 60, time_limit, ..Settings::for_tests() };
+                Settings { total_bytes: 3 << 60, time_limit, ..Settings::for_tests() };
             let note =
                 shrink_run_to_fit_disk(&mut settings, &work_dir, &Interrupt::default()).unwrap();
             assert_eq!((settings.total_bytes, note.is_some()), (expected, time_limit.is_some()));

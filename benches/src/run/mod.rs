@@ -75,7 +75,7 @@ pub(crate) struct RunResults {
 /// The reason why a run ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RunEndReason {
-    /// All rounds were completed.
+    /// All rounds were completed, except for optional ones.
     Complete,
     /// The next round would have exceeded the time limit.
     TimeLimit,
@@ -95,15 +95,27 @@ impl RunResults {
     }
 }
 
+/// A step that is about to start.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct StepStart<'a> {
+    /// The round's number, from 0.
+    pub(crate) round: u32,
+    /// The number of rounds that the run will have at its present pace.
+    pub(crate) expected_rounds: u32,
+    /// The step's number within the round, from 0.
+    pub(crate) step: usize,
+    pub(crate) name: &'a str,
+}
+
 /// Runs all rounds, and reports the progress of all transfers to `live`. Calls `on_step` at the
-/// start of each step, with the zero-based round and step numbers and the step's name.
+/// start of each step.
 pub(crate) fn run<O: EngineOpener>(
     opener: &O,
     settings: &Settings,
     work_dir: &Place,
     interrupt: &Interrupt,
     live: &LiveCounters,
-    on_step: &mut dyn FnMut(u32, usize, &str),
+    on_step: &mut dyn FnMut(StepStart<'_>),
 ) -> Result<RunResults, RunError> {
     let content = Content::of(settings.seed, &settings.batch_sizes)?;
     let durable_content = Content::new(settings.seed, 1, DURABLE_PHASE_PAYLOAD_BYTES)?;
@@ -167,15 +179,16 @@ pub(crate) fn run<O: EngineOpener>(
         matched_baseline,
         run_start,
     };
-    for number in 0..settings.rounds {
-        let spent = run_start.elapsed();
-        let next_end = spent + spent / number.max(1);
-        if number > 0 && settings.time_limit.is_some_and(|limit| next_end > limit) {
-            results.end_reason = RunEndReason::TimeLimit;
+    for round in 0..settings.rounds {
+        let expected_rounds = rounds_within_time_limit(settings, round, run_start.elapsed());
+        if round == expected_rounds {
+            if round < settings.required_rounds() {
+                results.end_reason = RunEndReason::TimeLimit;
+            }
             break;
         }
-        match runner.run_round(number, &mut results, &mut |step, name| on_step(number, step, name))
-        {
+        let mut on_step = |step, name: &str| on_step(StepStart { round, expected_rounds, step, name });
+        match runner.run_round(round, &mut results, &mut on_step) {
             Ok(()) => results.completed_rounds += 1,
             Err(error) if error.is_interrupt() => {
                 results.end_reason = RunEndReason::Interrupted;
@@ -200,6 +213,17 @@ pub(crate) fn run<O: EngineOpener>(
         }
     }
     Ok(results)
+}
+
+/// Returns how many rounds end within the time limit, if the first `completed` of them took `spent`.
+fn rounds_within_time_limit(settings: &Settings, completed: u32, spent: Duration) -> u32 {
+    match settings.time_limit {
+        Some(limit) if completed > 0 => {
+            let fitting = limit.div_duration_f64(spent / completed) as u32;
+            fitting.clamp(completed, settings.rounds)
+        }
+        _ => settings.rounds,
+    }
 }
 
 /// The amount of data that the engine and the baselines transfer in a round.
@@ -264,8 +288,7 @@ fn choose_round_size(
             has_space_for_matched_baseline: has_space_for_matched,
         });
     }
-    let round_bytes = settings.total_bytes.div_ceil(u64::from(settings.rounds));
-    let plan = plan(round_bytes.div_ceil(batch_bytes));
+    let plan = plan(settings.round_bytes().div_ceil(batch_bytes));
     let bytes = plan.total_batches() * batch_bytes;
     let baseline_bytes = plan.batches_after_warm_up() * batch_bytes;
     // The engine's data of all kept rounds, plus the baseline's files of one round.

@@ -68,7 +68,11 @@ pub(crate) struct Workload {
     pub(crate) steps: &'static [RoundStep],
     pub(crate) partitions: u32,
     pub(crate) producers: u16,
+    /// The bytes of all rounds together, in a series and if the user sets only `--rounds`.
     pub(crate) total_bytes: u64,
+    /// The bytes of one round of a single run whose length the user leaves open. A slow or small
+    /// disk gets less.
+    pub(crate) round_bytes: u64,
     pub(crate) batch_messages: Range<u32>,
     pub(crate) message_bytes: Range<u64>,
     pub(crate) in_flight_per_producer: u16,
@@ -109,6 +113,7 @@ impl Preset {
             partitions: 4,
             producers: 4,
             total_bytes: 4_500_000_000,
+            round_bytes: 2_000_000_000,
             batch_messages: 1000..1001,
             message_bytes: 1000..1001,
             in_flight_per_producer: 4,
@@ -140,6 +145,7 @@ impl Preset {
                 steps: &[Append, Poll],
                 partitions: 1000,
                 total_bytes: 2_000_000_000,
+                round_bytes: 500_000_000,
                 batch_messages: 10..11,
                 in_flight_per_producer: 64,
                 ..standard
@@ -147,6 +153,7 @@ impl Preset {
             Preset::SmallBatches => Workload {
                 steps: &[Append, Poll],
                 total_bytes: 500_000_000,
+                round_bytes: 100_000_000,
                 batch_messages: 1..10,
                 message_bytes: 16..256,
                 in_flight_per_producer: 64,

@@ -57,6 +57,8 @@ pub(crate) struct Settings {
     /// Appends that are acknowledged within this time from the start of the phase are not measured.
     pub(crate) warm_up: Duration,
     pub(crate) rounds: u32,
+    /// How many of the `rounds` only fill the time limit. The run is complete without them.
+    pub(crate) optional_rounds: u32,
     /// The time limit of the run. A round is not started if it would probably exceed this limit.
     pub(crate) time_limit: Option<Duration>,
     pub(crate) poll_bytes_max: usize,
@@ -93,6 +95,25 @@ impl Settings {
     /// Whether a round has this step.
     pub(crate) fn has_step(&self, step: RoundStep) -> bool {
         self.steps.contains(&step)
+    }
+
+    /// Returns the bytes that a round appends, unless `duration` is set.
+    pub(crate) fn round_bytes(&self) -> u64 {
+        self.total_bytes.div_ceil(u64::from(self.rounds))
+    }
+
+    /// Returns the number of rounds that a complete run has at least.
+    pub(super) fn required_rounds(&self) -> u32 {
+        self.rounds - self.optional_rounds
+    }
+
+    /// Removes the optional rounds that a run omitted, so that the settings describe that run.
+    pub(crate) fn remove_omitted_rounds(&mut self, completed_rounds: u32) {
+        let rounds = completed_rounds.max(self.required_rounds());
+        if rounds < self.rounds {
+            self.total_bytes = self.round_bytes() * u64::from(rounds);
+            (self.rounds, self.optional_rounds) = (rounds, rounds - self.required_rounds());
+        }
     }
 
     /// Returns the first partition of the `durable_spread` phase. The lower-numbered partitions
@@ -408,6 +429,7 @@ impl Settings {
             duration: None,
             warm_up: Duration::ZERO,
             rounds: 3,
+            optional_rounds: 0,
             time_limit: None,
             poll_bytes_max: 2 << 20,
             durable_append_samples: 300,

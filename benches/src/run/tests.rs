@@ -217,7 +217,7 @@ fn run_with_fault(name: &str, settings: &Settings, fault: Fault) -> Result<RunRe
     let interrupt = Interrupt::default();
     let opener = InMemoryOpener::new(fault, &interrupt);
     let result =
-        run(&opener, settings, &work_dir, &interrupt, &LiveCounters::default(), &mut |_, _, _| {});
+        run(&opener, settings, &work_dir, &interrupt, &LiveCounters::default(), &mut |_| {});
     if let (Ok(results), Fault::None) = (&result, fault) {
         // The engine must be reopened before the polls, and before a catch-up, so that reads do not
         // come from its memory.
@@ -330,6 +330,25 @@ fn a_time_limit_ends_a_run_between_rounds() {
 }
 
 #[test]
+fn a_run_is_complete_without_the_optional_rounds_that_do_not_fit() {
+    let limit = Some(Duration::ZERO);
+    let mut short = Settings { time_limit: limit, optional_rounds: 1, ..small_settings() };
+    let results = run_with_fault("run-optional", &short, Fault::None).unwrap();
+    assert_eq!((results.end_reason, results.completed_rounds), (RunEndReason::Complete, 1));
+    short.remove_omitted_rounds(results.completed_rounds);
+    assert_eq!((short.rounds, short.total_bytes), (1, 20_000));
+}
+
+#[test]
+fn the_pace_of_earlier_rounds_decides_how_many_fit_into_the_time_limit() {
+    let seconds = Duration::from_secs;
+    let settings = Settings { rounds: 6, time_limit: Some(seconds(55)), ..small_settings() };
+    let rounds = [(0, 0), (1, 2), (1, 10), (4, 48), (1, 90)]
+        .map(|(completed, spent)| rounds_within_time_limit(&settings, completed, seconds(spent)));
+    assert_eq!(rounds, [6, 6, 5, 4, 1]);
+}
+
+#[test]
 fn a_run_without_the_durable_step_measures_no_durable_appends_or_synced_writes() {
     let fewer = Settings { steps: vec![RoundStep::Append, RoundStep::Poll], ..small_settings() };
     let results = run_with_fault("run-written", &fewer, Fault::None).unwrap();
@@ -399,7 +418,7 @@ fn multi_producer_durable_phases_are_measured_in_operations_per_second() {
     let interrupt = Interrupt::default();
     let opener = InMemoryOpener::new(Fault::None, &interrupt);
     let results =
-        run(&opener, &fsync, &work_dir, &interrupt, &LiveCounters::default(), &mut |_, _, _| {})
+        run(&opener, &fsync, &work_dir, &interrupt, &LiveCounters::default(), &mut |_| {})
             .unwrap();
     for phase in &results.phases {
         assert!(phase.engine_median().unwrap() > 0.0 && phase.baseline_median().unwrap() > 0.0);
