@@ -23,6 +23,7 @@
 
 mod auto_journal;
 mod backup;
+mod boxed;
 mod broker;
 mod clients;
 mod cluster;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 
+use crate::tasks::boxed;
 use crate::admin_action::{Action, AdminAttemptOutcome};
 use crate::entry::{ApplyOutcome, Command, FeatureLevel};
 use crate::net::{Reply, Request, query_feature_levels, request};
@@ -358,7 +359,7 @@ async fn invite_node_to_join(
             let why = format!("its release is too old for a cluster of level {level}");
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
         }
-        request(credentials, own_node_id, &peer, &join, COMMAND_STEP_TIMEOUT).await
+        boxed(request(credentials, own_node_id, &peer, &join, COMMAND_STEP_TIMEOUT)).await
     };
     match joined.await {
         Ok((Reply::Joined { id, client }, _)) => Ok((id, Addresses { peer, client })),

@@ -6,6 +6,8 @@ use corelog::Watchdog;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
+use crate::tasks::boxed;
+
 const IN_FLIGHT_BYTES_MAX: usize = 128 << 20;
 
 /// The byte budget for appends in flight, for one run of a node. An append whose future is no
@@ -18,7 +20,7 @@ pub(crate) struct AppendBudget {
 impl AppendBudget {
     pub(crate) fn new(runtime: Handle) -> AppendBudget {
         let watchdog = Watchdog::new(move |watchdog| {
-            runtime.spawn(async move { watchdog.run(tokio::time::sleep).await });
+            runtime.spawn(boxed(async move { watchdog.run(tokio::time::sleep).await }));
         });
         AppendBudget {
             available_bytes: Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX)),

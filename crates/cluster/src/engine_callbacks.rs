@@ -14,6 +14,7 @@ use corelog::replication::Coordinator;
 use futures_util::future::join_all;
 use tokio::task::JoinSet;
 
+use crate::tasks::boxed;
 use crate::entry::PartitionIncarnation;
 use crate::net::peers::PeerQuery;
 use crate::shared_state::{RunningNode, SharedNodeState};
@@ -72,7 +73,7 @@ impl PeerRepairSource {
                     node.store.partitions().into_iter().find(|it| it.incarnation() == incarnation);
                 work(node, partition.ok_or(SourceError::Deleted)?).await
             };
-            task.spawn_on(work, &runtime);
+            task.spawn_on(boxed(work), &runtime);
             task.join_next().await.and_then(Result::ok).ok_or_else(paused)?
         })
     }

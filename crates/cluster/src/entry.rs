@@ -12,7 +12,11 @@ use openraft::EntryPayload;
 use openraft::type_config::alias;
 use serde::{Deserialize, Serialize};
 
-openraft::declare_raft_types!(pub(crate) Types: D = Command, R = ApplyOutcome, Node = Addresses);
+use crate::tasks::RaftRuntime;
+
+openraft::declare_raft_types!(
+    pub(crate) Types: D = Command, R = ApplyOutcome, Node = Addresses, AsyncRuntime = RaftRuntime
+);
 
 pub(crate) type Entry = alias::EntryOf<Types>;
 pub(crate) type LogId = alias::LogIdOf<Types>;

@@ -13,6 +13,7 @@ use corelog::format::admit;
 use corelog::streams::Catalog;
 use tokio::sync::oneshot;
 
+use crate::tasks::boxed;
 use crate::entry::{ApplyOutcome, Command, PartitionIncarnation, UnstampedBatch};
 use crate::error::{COMMAND_BYTES_MAX, WriteError};
 use crate::shared_state::SharedNodeState;
@@ -172,7 +173,7 @@ impl Cluster {
         let (target, runtime) =
             (PartitionIncarnation::new(partition, incarnation), node.runtime.clone());
         let task =
-            runtime.spawn(async move { retention::delete_segments(&node, target, count).await });
+            runtime.spawn(boxed(async move { retention::delete_segments(&node, target, count).await }));
         task.await.unwrap_or(Err(WriteError::Unknown))
     }
 
@@ -208,7 +209,7 @@ impl Cluster {
         let node = self.0.running_node().ok_or_else(|| io::Error::other("this node has paused"))?;
         node.runtime
             .clone()
-            .spawn(engine_callbacks::replicate_accepted_data_loss(node, partition, offsets))
+            .spawn(boxed(engine_callbacks::replicate_accepted_data_loss(node, partition, offsets)))
             .await?
     }
 

@@ -55,6 +55,7 @@ mod shared_state;
 mod status;
 mod store;
 mod sync;
+mod tasks;
 mod timing;
 
 use std::io;

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant as _, RaftMetrics};
 
+use crate::tasks::spawn;
 use crate::clock::{MajorityClockBounds, highest_reached_by_majority, now_us};
 use crate::entry::{FeatureLevel, Types, batch_of};
 use crate::health::{self, HealthTracker, NodeView};
@@ -71,7 +72,7 @@ pub(crate) async fn monitor_node(node: &RunningNode) -> io::Result<()> {
         warned.log_new_warnings(&view);
         if decision.should_resume_voting && clearing_suspect.is_none() {
             let store = node.store.clone();
-            clearing_suspect = Some(tokio::spawn(async move {
+            clearing_suspect = Some(spawn(async move {
                 store.stop_node_on_error(store.clear_lost_entries_flag().await)
             }));
         }

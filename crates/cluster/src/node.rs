@@ -14,6 +14,7 @@ use corelog::replication::Proposal;
 use corelog::{Client, Engine, durable};
 use tokio::sync::{mpsc, watch};
 
+use crate::tasks::spawn;
 use crate::disk_space::DiskMonitor;
 use crate::engine_callbacks::NodeCoordinator;
 use crate::entry::{ApplyOutcome, Command};
@@ -201,7 +202,7 @@ impl NodeThread {
         let mut requested_state = self.requested_state.clone();
         runtime.block_on(async {
             let listener = tokio::net::TcpListener::from_std(self.listener.try_clone()?)?;
-            tokio::spawn(accept_connections(listener, Arc::clone(&self.shared)));
+            spawn(accept_connections(listener, Arc::clone(&self.shared)));
             let shared = Arc::clone(&self.shared);
             let result = tokio::select! {
                 result = work(self) => result,

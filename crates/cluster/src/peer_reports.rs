@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinHandle;
 
+use crate::tasks::spawn;
 use crate::clock::now_us;
 use crate::entry::FeatureLevel;
 use crate::net::peers::{
@@ -68,7 +69,7 @@ pub(crate) async fn poll_peer_reports(node: &RunningNode) {
             let (store, applied) = (node.store.clone(), node.store.state().next_to_apply());
             let completed = node.shared.disk_space.completed_append_bytes();
             requests.entry(id).or_insert_with(|| {
-                tokio::spawn(async move {
+                spawn(async move {
                     store.peers.refresh_report(id, applied, completed).await;
                     tokio::time::sleep(REPORT_INTERVAL).await;
                 })

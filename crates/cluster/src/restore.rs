@@ -13,6 +13,7 @@ use futures_util::FutureExt;
 use futures_util::future::select_ok;
 use openraft::async_runtime::WatchReceiver;
 
+use crate::tasks::boxed;
 use crate::net::{IO_TIMEOUT, Reply, Request, request, unexpected_message};
 use crate::shared_state::RunningNode;
 use crate::store::{StoredClusterMetadata, mark_partition_data_lost};
@@ -84,13 +85,13 @@ pub fn expect_empty_partition(data: &Path, incarnation: u64) -> io::Result<()> {
 /// recorded for this node, because the leader may have moved to it.
 async fn fetch_catalog(options: &Options, history: &StoredClusterMetadata) -> io::Result<Vec<u8>> {
     let (began, wanted) = (Instant::now(), Request::Catalog { cluster: history.cluster_id });
-    let request_catalog = async |address| match request(
+    let request_catalog = async |address| match boxed(request(
         &options.credentials,
         history.node_id,
         address,
         &wanted,
         IO_TIMEOUT,
-    )
+    ))
     .await?
     {
         (Reply::Catalog(export), _) => Ok(export),

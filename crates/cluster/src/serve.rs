@@ -13,6 +13,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
 
+use crate::tasks::{boxed, spawn};
 use crate::admin_action::AdminAttemptOutcome;
 use crate::codec::ViaCodec;
 use crate::entry::{FeatureLevel, Types, batch_of, batch_of_mut};
@@ -46,11 +47,11 @@ pub(crate) async fn accept_connections(listener: TcpListener, shared: Arc<Shared
             let _ = oldest.await;
         }
         let (shared, connections) = (Arc::clone(&shared), Arc::clone(&connections));
-        handshakes.push_back(tokio::spawn(async move {
+        handshakes.push_back(spawn(async move {
             let accepted = shared.options.credentials.accept(socket).await;
             match (accepted, connections.try_acquire_owned()) {
                 // Errors are ignored here, because the connecting side reports them.
-                (Ok(connection), Ok(permit)) => drop(tokio::spawn(async move {
+                (Ok(connection), Ok(permit)) => drop(spawn(async move {
                     let _permit = permit;
                     handle_connection(connection, &shared).await
                 })),
@@ -79,7 +80,7 @@ async fn handle_connection(
     let problem = || shared.status().problem.clone().unwrap_or_default();
     let reply = match (request, shared.running_node()) {
         (Request::Admin { action, is_repeated }, _) => {
-            admin::handle_command(shared, action, is_repeated).await
+            boxed(admin::handle_command(shared, action, is_repeated)).await
         }
         (Request::Levels, _) => Reply::Levels(FeatureLevelInfo {
             current: shared.status().level,

@@ -12,6 +12,7 @@ use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
+use crate::tasks::boxed;
 use crate::append_budget::AppendBudget;
 use crate::disk_space::DiskSpace;
 use crate::entry::{ApplyOutcome, Command, Consumer, LeaderId, PartitionIncarnation, Types};
@@ -169,7 +170,7 @@ impl RunningNode {
             Default::default();
         let (runtime, started_at) = (tokio::runtime::Handle::current(), Instant::now());
         let (writes, queue) = mpsc::channel(4096);
-        runtime.spawn(submit_writes(raft.clone(), queue, writes.downgrade()));
+        runtime.spawn(boxed(submit_writes(raft.clone(), queue, writes.downgrade())));
         RunningNode {
             shared,
             raft,

@@ -1,4 +1,4 @@
-//! Small helpers for locking, random bytes and blocking I/O.
+//! Small helpers for locking and random bytes.
 
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -15,11 +15,4 @@ pub(crate) fn random_bytes<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     getrandom(&mut bytes[..], GetRandomFlags::empty())?;
     Ok(bytes)
-}
-
-/// Runs blocking file I/O off the node's thread.
-pub(crate) async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await?
 }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_lite::future::or;
 
+use crate::boxed::boxed;
 use crate::limits::{
     BudgetPermit, CloseReason, ConnectionActivity, PollMemoryReservation, UNBUDGETED_BODY_BYTES_MAX,
 };
@@ -107,7 +108,7 @@ pub(crate) async fn run_request_loop(
     let counters = server.counters();
     if let Some(certificate) = server.shared.tls.as_ref().filter(|_| !socket.is_encrypted()) {
         activity.start_handshake();
-        let accepted = Box::pin(
+        let accepted = boxed(
             socket.accept_tls_unless_closed(certificate.config(), &server.tls_handshake_permits),
         )
         .await;
@@ -132,7 +133,7 @@ pub(crate) async fn run_request_loop(
             Ok(Some(header)) => header,
             Ok(None) => return Ok(ConnectionExit::Closed),
             Err(error) => {
-                return Err(Box::pin(refuse_if_legacy_protocol(server, &mut socket, error)).await);
+                return Err(boxed(refuse_if_legacy_protocol(server, &mut socket, error)).await);
             }
         };
         let header: &[u8; HEADER_LEN] = header[..].try_into().expect("a whole header was received");

@@ -9,6 +9,7 @@ use corelog::error::{GroupPollError, PollError};
 use super::access::AccessPermit;
 use super::cluster::{self, ConsumerOffsetReplicationGuard};
 use super::{HandlerResult, ShardServer, offsets};
+use crate::boxed::boxed;
 use crate::scrape::{TopicKey, Traffic};
 use crate::session::Session;
 use crate::shared_state::SharedState;
@@ -52,7 +53,7 @@ pub(super) async fn send(
         && server.shared.cluster.is_none()
         && server.engine_client.tier_status_if_new().is_some();
     let refusal =
-        if is_new { Box::pin(send_refusal_after_first_bucket_read(server)).await } else { None };
+        if is_new { boxed(send_refusal_after_first_bucket_read(server)).await } else { None };
     let routed = server.router.route(topic.stream, topic.topic, &partitioning);
     let partition = routed.ok_or(TARGET_NOT_FOUND)?;
     permit.check_covers_topic(server, partition.stream, partition.topic)?;
@@ -70,7 +71,7 @@ pub(super) async fn send(
         let incarnation =
             cluster::authorized_partition_incarnation(server, permit, topic, partition)?;
         let sent =
-            Box::pin(cluster::append_replicated(cluster, partition, incarnation, &batch)).await;
+            boxed(cluster::append_replicated(cluster, partition, incarnation, &batch)).await;
         return sent.inspect(|_| record_traffic(server, partition, key, traffic));
     }
     session.partition_affinity.record_request(partition);

@@ -23,6 +23,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::frame::{Connection, Duplex, with_timeout};
+use crate::tasks::boxed;
 use crate::sync::{lock, random_bytes};
 
 /// The magic must not change with the cluster's feature level, because older releases reject any
@@ -102,7 +103,7 @@ impl Credentials {
     }
 
     pub(crate) async fn dial(&self, from: u64, address: &str) -> io::Result<Connection> {
-        with_timeout(HANDSHAKE_TIMEOUT, async {
+        boxed(with_timeout(HANDSHAKE_TIMEOUT, async {
             let socket =
                 TcpStream::connect(&super::dns_lookup::resolve(address).await?[..]).await?;
             socket.set_nodelay(true)?;
@@ -145,12 +146,12 @@ impl Credentials {
             )
             .await?;
             Ok(Connection::new(stream))
-        })
+        }))
         .await
     }
 
     pub(crate) async fn accept(&self, mut socket: TcpStream) -> io::Result<Connection> {
-        with_timeout(HANDSHAKE_TIMEOUT, async {
+        boxed(with_timeout(HANDSHAKE_TIMEOUT, async {
             socket.set_nodelay(true)?;
             let (mut stream, binding): (Box<dyn Duplex>, _) =
                 match self.tls_ca_file.as_ref().and(self.certificate.as_ref()) {
@@ -183,7 +184,7 @@ impl Credentials {
             let proof = hmac::sign(key?, &[b"accept", &transcript[..]].concat());
             send(&mut stream, &[&[1], proof.as_ref()].concat()).await?;
             Ok(Connection::new(stream))
-        })
+        }))
         .await
     }
 }

@@ -71,7 +71,7 @@ mod tests {
                 let lookup = resolve_with("hung:1", hang);
                 assert!(tokio::time::timeout(Duration::from_millis(1), lookup).await.is_err());
             }
-            crate::sync::run_blocking(|| Ok(())).await.unwrap();
+            crate::tasks::run_blocking(|| Ok(())).await.unwrap();
             assert_eq!(resolve_with("other:1", |_| Ok(Vec::new())).await.unwrap(), []);
         });
         assert!(CALLS.load(Ordering::Relaxed) <= 1);

@@ -16,6 +16,7 @@ use tokio::sync::Semaphore;
 use super::auth::Credentials;
 use super::frame::{Connection, with_timeout};
 use super::{IO_TIMEOUT, RECONNECT_AFTER_IDLE, RaftCall, Request, request, unexpected_message};
+use crate::tasks::boxed;
 use crate::entry::{Addresses, Batch, LogId, PartitionIncarnation};
 use crate::sync::lock;
 use crate::timing::ElectionTimeout;
@@ -298,7 +299,7 @@ impl Peers {
     /// and `completed` is the running total of the disk bytes of its completed appends.
     pub(crate) async fn refresh_report(&self, id: u64, applied: u64, completed: u64) {
         if let Ok((QueryResponse::Report(report, details), time)) =
-            self.query(id, &PeerQuery::Report(applied)).await
+            boxed(self.query(id, &PeerQuery::Report(applied))).await
         {
             self.with_peer(id, |peer_state| {
                 peer_state.last_report = Some((report, Instant::now()));
@@ -317,7 +318,7 @@ impl Peers {
         &self,
         id: u64,
     ) -> io::Result<Vec<StoredOffsetRange>> {
-        match self.query(id, &PeerQuery::StoredRanges).await?.0 {
+        match boxed(self.query(id, &PeerQuery::StoredRanges)).await?.0 {
             QueryResponse::StoredRanges(ranges) => Ok(ranges),
             _ => Err(unexpected_message()),
         }
@@ -336,7 +337,7 @@ impl Peers {
             let unavailable = |why: String| SourceError::Unavailable(format!("node {id}: {why}"));
             refusals.push((
                 id,
-                match self.query(id, query).await.map(|(response, _)| response) {
+                match boxed(self.query(id, query)).await.map(|(response, _)| response) {
                     Ok(QueryResponse::Batches(bytes)) => return Ok(bytes),
                     Ok(QueryResponse::Deleted) => SourceError::Deleted,
                     Ok(QueryResponse::Damaged) => SourceError::Damaged,
@@ -408,13 +409,13 @@ impl Peers {
     async fn connect(&self, id: u64, address: &str) -> io::Result<Connection> {
         let (cluster, from) = *lock(&self.own_cluster_and_node_id);
         let call = Request::Raft { cluster, target: id, call: RaftCall::Queries };
-        Ok(request(
+        Ok(boxed(request(
             &self.credentials,
             from,
             address,
             &call,
             2 * self.election_timeout.unreachable_timeout(),
-        )
+        ))
         .await?
         .1)
     }

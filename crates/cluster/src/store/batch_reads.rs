@@ -11,6 +11,7 @@ use corelog::stats::Condition;
 use super::Store;
 use super::engine_calls::{offset_after_damage, partition_error, retry};
 use super::wal::InlineBatchReader;
+use crate::tasks::boxed;
 use crate::entry::{Batch, FeatureLevel, PartitionIncarnation, batch_of};
 use crate::net::peers::{PeerQuery, QueryResponse};
 
@@ -88,7 +89,7 @@ impl Store {
         offset: u64,
         bytes: usize,
     ) -> io::Result<ReadOutcome> {
-        let local = self.read_local(partition, offset, bytes).await?;
+        let local = boxed(self.read_local(partition, offset, bytes)).await?;
         let ReadOutcome::MissingUpTo(_) = local else { return Ok(local) };
         Ok(self
             .committed_batches_in_quarantine(partition, offset)
@@ -201,7 +202,7 @@ impl Store {
             return QueryResponse::Batches(body);
         }
         let has_entry = held.is_some() || index < self.state().next_to_apply();
-        let local = self.read_local(wanted.partition, wanted.base, 1).await;
+        let local = boxed(self.read_local(wanted.partition, wanted.base, 1)).await;
         match build_response(local, |header| wanted.matches_header(header)) {
             found @ QueryResponse::Batches(_) => found,
             _ if let Some(body) = self.quarantined_batch(wanted).await => {

@@ -16,6 +16,7 @@ use super::engine_calls::{partition_error, retry};
 use super::state::HardState;
 use super::state_machine::APPLY_CHUNK_ENTRIES;
 use super::{Checkpoint, Store};
+use crate::tasks::boxed;
 use crate::entry::{
     Addresses, LeaderId, LogId, PartitionIncarnation, PartitionLogEnd, SnapshotMeta, Types,
 };
@@ -70,7 +71,7 @@ impl Store {
             partitions,
             starts: Some(self.start_offsets_for_level_upgrade(&[]).await?),
         };
-        self.save_checkpoint(Arc::new(checkpoint)).await?;
+        boxed(self.save_checkpoint(Arc::new(checkpoint))).await?;
         self.assign_new_cluster_id().await
     }
 

@@ -21,7 +21,7 @@ use crate::entry::{
     Consumer, FeatureLevel, PartitionIncarnation, PartitionLogEnd, SnapshotMeta, StartOffsets,
     Types,
 };
-use crate::sync::run_blocking;
+use crate::tasks::{boxed, run_blocking};
 use crate::{codec, events};
 
 /// The file names of the two copies of the checkpoint.
@@ -143,8 +143,8 @@ impl RaftSnapshotBuilder<Types> for PendingCheckpoint {
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let PendingCheckpoint(store, checkpoint, dirty) = self;
-        store.stop_node_on_error(store.flush_partitions(dirty).await)?;
-        store.stop_node_on_error(store.save_checkpoint(Arc::clone(checkpoint)).await)?;
+        store.stop_node_on_error(boxed(store.flush_partitions(dirty)).await)?;
+        store.stop_node_on_error(boxed(store.save_checkpoint(Arc::clone(checkpoint))).await)?;
         Ok(Arc::clone(checkpoint).into_snapshot())
     }
 }

@@ -22,7 +22,7 @@ use super::state::PartitionState;
 use super::wal::InlineBatchReader;
 use crate::entry::{Batch, FeatureLevel, PartitionIncarnation, PartitionLogEnd};
 use crate::events;
-use crate::sync::run_blocking;
+use crate::tasks::{boxed, run_blocking};
 
 const READ_CHUNK_BYTES: usize = 1 << 20;
 const TEMP_FILE_NAME: &str = names::UNPROVEN_TEMPORARY_FILE;
@@ -90,7 +90,7 @@ impl Store {
                         (it.end_of_batches_without_entries.max(it.stored_end_offset), end)
                 });
             } else {
-                self.truncate_partition(partition, end, DiscardReason::BeyondRaftLogEnd).await?;
+                boxed(self.truncate_partition(partition, end, DiscardReason::BeyondRaftLogEnd)).await?;
             }
         }
         Ok(())
@@ -114,12 +114,12 @@ impl Store {
             partition.id()
         );
         if let DiscardReason::UnverifiableBelow(gap_end) = why {
-            self.copy_to_quarantine(partition, end..gap_end, why).await?;
+            boxed(self.copy_to_quarantine(partition, end..gap_end, why)).await?;
             if physical_end <= end {
                 return Ok(());
             }
         } else if is_stale {
-            self.copy_to_quarantine(partition, end..physical_end, why).await?;
+            boxed(self.copy_to_quarantine(partition, end..physical_end, why)).await?;
         }
         let log = self.engine_client.log(partition.id());
         loop {
@@ -180,7 +180,7 @@ impl Store {
         if next >= physical_end && inline.is_empty() {
             return Ok(());
         }
-        self.flush_partitions(&[partition]).await?;
+        boxed(self.flush_partitions(&[partition])).await?;
         // Evicted batches are committed, and stay in the bucket.
         let bounds = retry(|| self.engine_client.log(partition.id()).bounds())
             .await
@@ -191,7 +191,7 @@ impl Store {
             written_start_offset_and_end: None,
         };
         while next < physical_end {
-            match self.read_local(partition, next, READ_CHUNK_BYTES).await? {
+            match boxed(self.read_local(partition, next, READ_CHUNK_BYTES)).await? {
                 ReadOutcome::Batches(batches) => {
                     for (header, body) in batches {
                         let batch = Batch::new(partition, &header);

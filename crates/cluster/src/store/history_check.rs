@@ -25,6 +25,7 @@ use super::discard::DiscardReason;
 use super::engine_calls::partition_error;
 use super::peer_batch_fetcher::{PeerBatchFetcher, PeerCopyUnavailable, WAITING_FOR_PEER_MESSAGE};
 use super::{Store, mark_partition_data_lost};
+use crate::tasks::boxed;
 use crate::entry::{Batch, PartitionIncarnation, PartitionLogEnd, batch_of};
 
 const READ_CHUNK_BYTES: usize = 1 << 20;
@@ -108,7 +109,7 @@ impl<'s> PartitionHistoryCheck<'s> {
             store.with_partition_state(partition, |progress| {
                 progress.stored_end_offset = bounds.end
             });
-            store.truncate_partition(partition, end, DiscardReason::FromAbandonedHistory).await?;
+            boxed(store.truncate_partition(partition, end, DiscardReason::FromAbandonedHistory)).await?;
         }
         Ok(())
     }
@@ -131,7 +132,7 @@ impl<'s> PartitionHistoryCheck<'s> {
         let is_sole = self.store.peers.ids().is_empty();
         let (mut next, mut first) = (offsets.start, None);
         while next < offsets.end {
-            let batches = match self.store.read_local(partition, next, READ_CHUNK_BYTES).await? {
+            let batches = match boxed(self.store.read_local(partition, next, READ_CHUNK_BYTES)).await? {
                 ReadOutcome::Batches(batches) => batches,
                 // Continue after the damage, because a later batch may be the last intact copy.
                 ReadOutcome::MissingUpTo(resume) | ReadOutcome::DeletedBelow(resume) => {
@@ -146,7 +147,7 @@ impl<'s> PartitionHistoryCheck<'s> {
                 if next <= self.start_offset(partition) {
                     continue;
                 }
-                match self.compare_with_cluster_history(partition, &header).await {
+                match boxed(self.compare_with_cluster_history(partition, &header)).await {
                     BatchMatch::Same => first = None,
                     BatchMatch::NothingToCompareWith(_) if is_sole => {}
                     _ => return Ok(unproven),
@@ -182,10 +183,10 @@ impl<'s> PartitionHistoryCheck<'s> {
         // The search stops at an unreadable batch, which the engine repairs later.
         while end.min(logged) > offsets.start
             && let Ok(ReadOutcome::Batches(found)) =
-                store.read_local(partition, end.min(logged) - 1, 1).await
+                boxed(store.read_local(partition, end.min(logged) - 1, 1)).await
         {
             let header = &found[0].0;
-            match self.compare_with_cluster_history(partition, header).await {
+            match boxed(self.compare_with_cluster_history(partition, header)).await {
                 BatchMatch::Different => end = header.base_offset,
                 // There is nothing to compare the last batch with, and no other sign that it is
                 // stale, so keep it.

@@ -24,7 +24,7 @@ use super::Store;
 use super::engine_calls::partition_error;
 use super::state::PartitionState;
 use crate::entry::PartitionIncarnation;
-use crate::sync::run_blocking;
+use crate::tasks::{boxed, run_blocking};
 use crate::{DIRECTORY, clock};
 
 const FORK_MARKERS_DIR: &str = names::FORKS_DIR;
@@ -167,7 +167,7 @@ impl Store {
         // that is not mounted may have a generation unknown here, if the fork records were lost.
         // Using at least the current time covers that case.
         let generation = generation.saturating_add(1).max(clock::now_us());
-        self.write_fork_marker(partition, HistoryFork { generation, divergence_offset: offset })
+        boxed(self.write_fork_marker(partition, HistoryFork { generation, divergence_offset: offset }))
             .await
     }
 
@@ -202,7 +202,7 @@ impl Store {
         };
         let lowered: Vec<_> = self.state().partitions.iter().filter_map(lower).collect();
         for (partition, fork) in lowered {
-            self.write_fork_marker(partition, fork).await?;
+            boxed(self.write_fork_marker(partition, fork)).await?;
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ use super::Store;
 use super::state::HardState;
 use crate::codec;
 use crate::entry::Vote;
-use crate::sync::run_blocking;
+use crate::tasks::run_blocking;
 
 const MAGIC: &[u8; 8] = b"CLGNODE1";
 /// The file fits in one sector, so that it can be overwritten atomically, even on a full disk.

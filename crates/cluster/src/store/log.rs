@@ -16,6 +16,7 @@ use super::engine_calls::PendingCalls;
 use super::state::{EntrySlot, HardState, StoreState};
 use super::wal::{self, WalRecord};
 use super::writer::WriteJob;
+use crate::tasks::spawn;
 use crate::clock;
 use crate::entry::{Batch, Command, Entry, LogId, Types, UnstampedBatch, Vote};
 
@@ -79,7 +80,7 @@ impl RaftLogStorage<Types> for Store {
         self.state().purge_entries_through(last);
         // Deleting files must not hold up openraft's core.
         let store = self.clone();
-        tokio::spawn(async move { store.stop_node_on_error(store.trim_wal().await) });
+        spawn(async move { store.stop_node_on_error(store.trim_wal().await) });
         Ok(())
     }
 }

@@ -12,6 +12,7 @@ use super::discard::DiscardReason;
 use super::engine_calls::PendingCalls;
 use super::partition_writes::StoredBatchComparison;
 use super::wal::{self, InlineBatchReader, WalRecord};
+use crate::tasks::boxed;
 use crate::entry::{FeatureLevel, batch_of};
 use crate::events;
 
@@ -58,7 +59,7 @@ impl Store {
                 (it.stored_end_offset, it.end_of_batches_without_entries)
             });
             if unconfirmed_end > stored {
-                self.truncate_partition(partition, stored, DiscardReason::BeyondRaftLogEnd).await?;
+                boxed(self.truncate_partition(partition, stored, DiscardReason::BeyondRaftLogEnd)).await?;
             }
         }
         // Clear the flag before releasing the lock. While the flag is set, truncating the Raft log

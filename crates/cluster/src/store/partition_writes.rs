@@ -11,6 +11,7 @@ use super::batch_reads::ReadOutcome;
 use super::discard::DiscardReason;
 use super::engine_calls::{PendingCalls, partition_error, retry};
 use super::wal::InlineBatchReader;
+use crate::tasks::boxed;
 use crate::entry::{Batch, FeatureLevel, PartitionIncarnation};
 
 /// The result of comparing a stored batch with the batch that belongs at its offsets.
@@ -116,7 +117,7 @@ impl Store {
         let level = self.state().level;
         match level {
             FeatureLevel::One => self.reset_partition(partition, offset).await,
-            FeatureLevel::Two => self.extend_with_missing_offsets(partition, offset).await,
+            FeatureLevel::Two => boxed(self.extend_with_missing_offsets(partition, offset)).await,
         }
     }
 
@@ -164,7 +165,7 @@ impl Store {
         retry(|| self.engine_client.flush(partition.id(), Ack::Written))
             .await
             .map_err(partition_error(partition))?;
-        Ok(match self.read_local(partition, batch.base, 1).await? {
+        Ok(match boxed(self.read_local(partition, batch.base, 1)).await? {
             ReadOutcome::Batches(found) if batch.matches_header(&found[0].0) => {
                 StoredBatchComparison::Same
             }
@@ -184,11 +185,11 @@ impl Store {
         let comparison = self.compare_with_stored(batch).await?;
         match comparison {
             StoredBatchComparison::Different => {
-                self.truncate_partition(
+                boxed(self.truncate_partition(
                     batch.partition,
                     batch.base,
                     DiscardReason::ConflictsWithLeader,
-                )
+                ))
                 .await?
             }
             _ => self.with_partition_state(batch.partition, |progress| {

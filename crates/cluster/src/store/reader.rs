@@ -14,6 +14,7 @@ use super::Store;
 use super::batch_reads::{ReadOutcome, verified_batches};
 use super::engine_calls::partition_error;
 use super::wal::InlineBatchReader;
+use crate::tasks::boxed;
 use crate::entry::{Batch, Entry, FeatureLevel, LogId, Types, Vote, batch_of_mut, estimated_bytes};
 use crate::net::peers::PeerQuery;
 
@@ -96,7 +97,7 @@ impl Store {
     async fn read_batch_of_entry(&self, id: LogId, batch: &Batch) -> io::Result<Option<Bytes>> {
         let began = Instant::now();
         loop {
-            match self.read_local(batch.partition, batch.base, 1).await {
+            match boxed(self.read_local(batch.partition, batch.base, 1)).await {
                 Ok(ReadOutcome::Batches(mut found)) if batch.matches_header(&found[0].0) => {
                     return Ok(Some(found.swap_remove(0).1));
                 }

@@ -20,6 +20,7 @@ use super::replay::WalReplay;
 use super::state::{EntrySlot, StoreState};
 use super::wal::{ReplayItem, WalWriter};
 use super::{Checkpoint, Store, StoreInner, data_loss_markers, wal_files};
+use crate::tasks::{boxed, spawn};
 use crate::entry::{Command, PartitionIncarnation, batch_of};
 use crate::net::peers::Peers;
 use crate::sync::random_bytes;
@@ -140,7 +141,7 @@ impl Store {
             events::log_state_file_repaired("the entry log");
         }
         let writing = store.clone();
-        tokio::spawn(async move { writing.stop_node_on_error(writing.run_writer(to_write).await) });
+        spawn(async move { writing.stop_node_on_error(writing.run_writer(to_write).await) });
         Ok(store)
     }
 
@@ -292,7 +293,7 @@ impl Store {
             try_join_all(partitions.iter().map(&open)).await?;
             // Flush, because appends of the previous run may still be queued, and openraft assumes
             // that every entry in the log is durable.
-            self.flush_partitions(partitions).await?;
+            boxed(self.flush_partitions(partitions)).await?;
             shortened.extend(
                 try_join_all(partitions.iter().map(&recover_one)).await?.into_iter().flatten(),
             );

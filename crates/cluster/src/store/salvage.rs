@@ -18,7 +18,7 @@ use super::batch_reads::{ReadOutcome, verified_batches};
 use super::engine_calls::{partition_error, retry};
 use crate::entry::{Batch, PartitionIncarnation, PartitionLogEnd, batch_of};
 use crate::events;
-use crate::sync::run_blocking;
+use crate::tasks::{boxed, run_blocking};
 
 type Batches = Vec<(BatchHeader, Bytes)>;
 
@@ -50,9 +50,9 @@ impl Store {
                     break;
                 }
             }
-            self.flush_partitions(&[partition]).await?;
+            boxed(self.flush_partitions(&[partition])).await?;
         }
-        self.extend_with_missing_offsets(partition, end).await
+        boxed(self.extend_with_missing_offsets(partition, end)).await
     }
 
     async fn restore_from_quarantine(
@@ -70,7 +70,7 @@ impl Store {
             next = batches.last().and_then(|(last, _)| last.end_offset()).unwrap_or(end);
             for (header, body) in batches {
                 if (stored()..end).contains(&header.base_offset) {
-                    self.extend_with_missing_offsets(partition, header.base_offset).await?;
+                    boxed(self.extend_with_missing_offsets(partition, header.base_offset)).await?;
                     let append = || log.append_stamped(body.clone(), Ack::Appended);
                     retry(append).await.map_err(partition_error(partition))?;
                     self.state().partition_state_mut(partition).stored_end_offset =
@@ -115,7 +115,7 @@ impl Store {
             .find(|end| end.offset > offset);
         let mut next = offset;
         while next < anchor.map_or(committed, |it| it.offset) {
-            match self.read_local(partition, next, 1).await {
+            match boxed(self.read_local(partition, next, 1)).await {
                 Ok(ReadOutcome::MissingUpTo(resume)) if resume > next => next = resume,
                 Ok(ReadOutcome::Batches(found)) => {
                     next = anchor.insert(Batch::new(partition, &found[0].0).end).offset

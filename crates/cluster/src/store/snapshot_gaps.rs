@@ -22,6 +22,7 @@ use super::engine_calls::PendingCalls;
 use super::state::StoreState;
 use super::wal::InlineBatchReader;
 use super::{Checkpoint, Store};
+use crate::tasks::boxed;
 use crate::entry::{Batch, Entry, PartitionIncarnation, PartitionLogEnd, batch_of};
 
 impl StoreState {
@@ -83,7 +84,7 @@ impl Store {
         // have lost the Raft entry for it. If it is there, all earlier batches are committed too.
         if (gap_end..=physical_end).contains(&last.offset)
             && let ReadOutcome::Batches(found) =
-                self.read_local(partition, last.offset - 1, 1).await?
+                boxed(self.read_local(partition, last.offset - 1, 1)).await?
             && Batch::new(partition, &found[0].0).end == last
         {
             self.with_partition_state(partition, |progress| progress.mark_committed_up_to(gap_end));

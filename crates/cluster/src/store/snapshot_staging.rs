@@ -20,6 +20,7 @@ use super::discard::DiscardReason;
 use super::engine_calls::{PendingCalls, partition_error};
 use super::partition_writes::StoredBatchComparison;
 use super::{Checkpoint, Store};
+use crate::tasks::boxed;
 use crate::entry::{Batch, PartitionIncarnation};
 
 impl Store {
@@ -97,7 +98,7 @@ impl Store {
                 if self.is_current_incarnation(partition) {
                     self.record_sender_start_offset(partition, start);
                     self.skip_offsets_missing_from_snapshot(partition, start, None).await?;
-                    self.raise_start_offsets(&[(partition, start)], &mut pending).await?;
+                    boxed(self.raise_start_offsets(&[(partition, start)], &mut pending)).await?;
                 }
             }
             pending.wait_for_all(self).await
@@ -180,11 +181,11 @@ impl Store {
             self.keep_committed_batches_missing_from_snapshot(partition, offset, next).await?;
         }
         if offset > committed() {
-            self.truncate_partition(
+            boxed(self.truncate_partition(
                 partition,
                 committed(),
                 DiscardReason::UnverifiableBelow(offset),
-            )
+            ))
             .await?;
         }
         if offset <= committed() {
@@ -193,7 +194,7 @@ impl Store {
         if start > committed() {
             self.reset_partition(partition, start.min(offset)).await?;
         }
-        self.extend_with_missing_offsets(partition, offset).await?;
+        boxed(self.extend_with_missing_offsets(partition, offset)).await?;
         self.state().partition_state_mut(partition).committed_end_offset = offset;
         Ok(())
     }
@@ -207,7 +208,7 @@ impl Store {
             };
         let staged: Vec<_> = self.state().partitions.iter().filter_map(ahead).collect();
         let partitions: Vec<_> = staged.iter().map(|(partition, _)| *partition).collect();
-        self.stop_node_on_error(self.flush_partitions(&partitions).await)?;
+        self.stop_node_on_error(boxed(self.flush_partitions(&partitions)).await)?;
         if self.state().hard_state.staged != staged {
             self.save_hard_state(|hard_state| hard_state.staged.clone_from(&staged)).await?;
         }
@@ -261,8 +262,8 @@ impl Store {
         // Flush first, because the checkpoint also covers the batches that were applied earlier.
         let partitions: Vec<_> =
             snapshot.partitions.iter().map(|(partition, ..)| *partition).collect();
-        self.flush_partitions(&partitions).await?;
-        self.save_checkpoint(Arc::clone(&snapshot)).await?;
+        boxed(self.flush_partitions(&partitions)).await?;
+        boxed(self.save_checkpoint(Arc::clone(&snapshot))).await?;
         {
             let mut state = self.state();
             assert!(
@@ -277,7 +278,7 @@ impl Store {
             partitions.iter().map(|partition| (*partition, 0)).collect::<Vec<_>>(),
             PendingCalls::default(),
         );
-        self.raise_start_offsets(&starts, &mut pending).await?;
+        boxed(self.raise_start_offsets(&starts, &mut pending)).await?;
         pending.wait_for_all(self).await?;
         drop(write_guard);
         match self.has_staged_batches() {

@@ -21,7 +21,7 @@ use crate::entry::{
     ApplyOutcome, Command, Entry, FeatureLevel, LogId, PartitionIncarnation, SnapshotMeta, Types,
     batch_of,
 };
-use crate::sync::run_blocking;
+use crate::tasks::{boxed, run_blocking};
 
 /// The maximum number of entries that are applied, and then acknowledged, together.
 pub(super) const APPLY_CHUNK_ENTRIES: usize = 256;
@@ -205,11 +205,11 @@ impl Store {
                 return Ok(ApplyOutcome::Discarded);
             }
             Command::Trim(partition, start) => {
-                self.raise_start_offsets(&[(*partition, *start)], pending).await?
+                boxed(self.raise_start_offsets(&[(*partition, *start)], pending)).await?
             }
-            Command::Starts(starts) => self.raise_start_offsets(starts, pending).await?,
+            Command::Starts(starts) => boxed(self.raise_start_offsets(starts, pending)).await?,
             Command::Upgrade(starts) => {
-                self.raise_start_offsets(starts, pending).await?;
+                boxed(self.raise_start_offsets(starts, pending)).await?;
                 let mut state = self.state();
                 (state.level, state.level_upgrade_entry_index, state.may_lack_oldest_messages) =
                     (FeatureLevel::Two, index, true);

@@ -467,6 +467,16 @@ impl Catalog {
         target: ChangeTarget,
         plan: impl FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send + 'static,
     ) -> Change<T> {
+        self.submit_boxed_change(target, Box::new(plan))
+    }
+
+    /// The plan is boxed so that the way to the commit is compiled once for each `T`, and not for
+    /// each method and each type of its arguments.
+    fn submit_boxed_change<T: Send + 'static>(
+        &self,
+        target: ChangeTarget,
+        plan: BoxedPlanner<T>,
+    ) -> Change<T> {
         let condition = self.precondition.clone();
         let plan = move |model: &CatalogModel| {
             condition.map_or(Ok(()), |condition| condition.check(model))?;
@@ -480,6 +490,8 @@ impl Catalog {
         Change::new(Ok(receiver))
     }
 }
+
+type BoxedPlanner<T> = Box<dyn FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send>;
 
 impl IdentityPrecondition {
     fn check(&self, model: &CatalogModel) -> Result<(), ChangeError> {

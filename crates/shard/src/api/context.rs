@@ -27,15 +27,20 @@ use crate::worker::shard::{DiskBytesOf, Shard, ShardState};
 /// through contexts of its shard, they are stored in call order.
 pub struct ShardContext<P: Platform, L: Lend<DiskBytesOf<P>>> {
     state: Rc<ShardState<P, L>>,
+    /// The state's `deliver`, which reaches all code of the shard and of storage. A direct call
+    /// from a generic or async method would compile that code again in the caller's crate.
+    deliver: Deliver<P, L>,
     client: Rc<Client>,
     send_queues: Rc<PartitionSendQueues>,
     pinned_deletion_epoch: Option<u64>,
     polled_batch_bytes_max: u32,
 }
 
+type Deliver<P, L> = fn(&Rc<ShardState<P, L>>, &ShardHandle, Request) -> Option<(Request, Unavailable)>;
+
 impl<P: Platform, L: Lend<DiskBytesOf<P>>> RequestRoute for ShardContext<P, L> {
     fn deliver(&self, to: &ShardHandle, request: Request) -> Option<(Request, Unavailable)> {
-        self.state.deliver(to, request)
+        (self.deliver)(&self.state, to, request)
     }
 
     fn is_mailbox_full(&self, to: &ShardHandle, reserved: usize) -> bool {
@@ -78,6 +83,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardContext<P, L> {
         let client = state.endpoint.shards.client(limits);
         ShardContext {
             state,
+            deliver: RequestRoute::deliver,
             client: Rc::new(client),
             send_queues: Rc::default(),
             pinned_deletion_epoch: None,
