@@ -177,7 +177,6 @@ impl<D: Disk, A> Appender<D, A> {
 
     pub(crate) fn on_retry_timer(&mut self) {
         self.mark_operation_finished(|in_flight| &mut in_flight.has_retry_timer);
-        self.early_sync.raise_append_position_limit();
     }
 
     /// Records a fatal I/O error, fails all queued and waiting requests, and refuses further

@@ -25,7 +25,6 @@
 mod buffer_sizing;
 mod completion;
 mod draining;
-mod early_sync;
 mod group_commit;
 mod idle_file;
 mod journaling;
@@ -49,7 +48,6 @@ use corelog_format::{BATCH_HEADER_LEN, Mark};
 use corelog_io::Disk;
 
 use self::buffer_sizing::TailBufferSizing;
-use self::early_sync::EarlySyncState;
 use self::group_commit::GroupCommitState;
 use self::journaling::JournalingState;
 use self::prealloc::Preallocation;
@@ -177,7 +175,6 @@ pub(crate) struct Appender<D: Disk, A> {
     written_end: Mark,
     durable_end: Mark,
     preallocation: Preallocation,
-    early_sync: EarlySyncState,
     in_flight: InFlightOperations,
     /// The number of messages in the tail buffer that are not part of a write yet.
     messages_in_tail_buffer: u64,
@@ -221,7 +218,6 @@ impl<D: Disk, A> Appender<D, A> {
             timestamp_floor_us: 0,
             max_repaired_batch_timestamp_us: 0,
             preallocation: Preallocation::new(end.position, &config),
-            early_sync: EarlySyncState::default(),
             config,
             in_flight: InFlightOperations::default(),
             messages_in_tail_buffer: 0,
@@ -401,13 +397,11 @@ impl<D: Disk, A> Appender<D, A> {
                 self.is_flush_due = false;
                 continue;
             }
-            if self.is_sync_due(context.is_file_open) {
+            if self.is_sync_due(context) {
                 if !context.is_file_open {
                     return self.request_file_reopen();
                 }
                 self.in_flight.syncing = true;
-                self.early_sync
-                    .on_sync_started(self.tail.end_position(), self.remaining_segment_bytes());
                 return Some(Action::Sync(self.written_end));
             }
             if self.roll == RollState::SealDue && self.is_quiescent() {

@@ -24,6 +24,11 @@ pub(crate) trait WriteScheduling {
     /// Whether the device is so busy that copying into a larger buffer costs less than an
     /// additional write.
     fn is_congested(&self) -> bool;
+    /// Whether the partition, which has written `unsynced_bytes` since its last sync, must sync now
+    /// to keep the device's write cache small.
+    fn try_claim_flush(&self, unsynced_bytes: u64) -> bool;
+    /// Whether appends must pause for a flush of that cache. The partition must retry by itself.
+    fn is_ahead_of_flush(&self, unwritten_bytes: usize) -> bool;
 }
 
 impl<D: Disk, A> Appender<D, A> {

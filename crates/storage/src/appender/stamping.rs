@@ -88,14 +88,15 @@ impl<D: Disk, A> Appender<D, A> {
         if let Some(step) = self.ensure_segment_space(len) {
             return step;
         }
-        if self.is_throttled_by_sync() {
-            return self.retry_later();
-        }
-        if let Some(PendingRequest::Append { ack, .. }) = self.pending_requests.front()
-            && self.effective_ack_level(*ack) == Ack::Appended
-            && !context.scheduler.may_ack_before_write(len as usize)
-        {
-            return StepResult::Blocked;
+        if let Some(PendingRequest::Append { ack, .. }) = self.pending_requests.front() {
+            let level = self.effective_ack_level(*ack);
+            // A durable append waits for a flush anyway.
+            if level < Ack::Durable && context.scheduler.is_ahead_of_flush(self.unwritten_bytes()) {
+                return self.retry_later();
+            }
+            if level == Ack::Appended && !context.scheduler.may_ack_before_write(len as usize) {
+                return StepResult::Blocked;
+            }
         }
         let end = self.tail.end_position();
         let base_offset = self.appended_end.next_offset;

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use corelog_io::Disk;
 
-use super::Appender;
+use super::{Appender, StepContext};
 use super::requests::Waiter;
 use super::states::{JournalMode, RollState};
 use crate::batch::Ack;
@@ -39,15 +39,14 @@ impl<D: Disk, A> Appender<D, A> {
         self.is_in_mode(JournalMode::AwaitsSegmentSync)
     }
 
-    pub(super) fn is_sync_due(&self, has_file: bool) -> bool {
+    pub(super) fn is_sync_due(&self, context: &StepContext<'_, D>) -> bool {
         // True if the data that the first waiter needs is not written yet. A sync that started now
         // would then satisfy no waiter, and a second sync would have to follow.
         let is_early = self.waiters.lowest_awaited_durable_offset() > self.written_end.next_offset;
         let is_wanted = (self.waiters.highest_awaited_durable_offset()
             > self.durable_end.next_offset
             && !is_early)
-            || (self.next_batch_awaits_sync() && self.written_end == self.appended_end)
-            || (has_file && self.is_early_sync_due());
+            || (self.next_batch_awaits_sync() && self.written_end == self.appended_end);
         // A drain of several writes should be synced only once, after its last write.
         let splits_drain = is_early && self.is_last_batch_journaled();
         !self.config.enforce_fsync
@@ -56,7 +55,14 @@ impl<D: Disk, A> Appender<D, A> {
             // failed and lost the data.
             && self.roll != RollState::Sealing
             && !splits_drain
-            && is_wanted
             && self.written_end.next_offset > self.durable_end.next_offset
+            // The claim comes last, because the sync must follow it.
+            && (is_wanted || self.try_claim_flush(context))
+    }
+
+    fn try_claim_flush(&self, context: &StepContext<'_, D>) -> bool {
+        let is_growing = self.lifecycle.is_open() && !self.roll.blocks_appends();
+        let unsynced_bytes = self.written_end.position.saturating_sub(self.durable_end.position);
+        is_growing && context.is_file_open && context.scheduler.try_claim_flush(unsynced_bytes)
     }
 }

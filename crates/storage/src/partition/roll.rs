@@ -126,7 +126,7 @@ async fn truncate_and_sync_active_file<P: Platform, A: Answer>(
     };
     file.set_len(end.position).await?;
     inner.view.counters.add(|c| &c.syncs, 1);
-    inner.shared.sync_segment(&file).await
+    inner.shared.sync_log_file(&file).await
 }
 
 /// Makes `file` the active segment, and returns the sealed segment's index. `file` is empty, and

@@ -30,8 +30,8 @@ use crate::read::WriterView;
 use crate::resources::scheduler::{IoClass, IoKind, IoRequest, ScheduledWriter, WriterState};
 use crate::resources::{BytesOf, FileOf};
 
-/// How long to wait before retrying when no buffer is free, or when timestamps have reached the
-/// upper bound that the clock allows.
+/// How long to wait before retrying when no buffer is free, when appends are ahead of a flush, or
+/// when timestamps have reached the upper bound that the clock allows.
 const BLOCKED_APPEND_RETRY_DELAY: Duration = Duration::from_millis(1);
 /// Timestamps that are ahead of the wall clock by more than this are reported.
 const TIMESTAMP_AHEAD_OF_CLOCK_WARNING_US: u64 = 10_000_000;
@@ -72,6 +72,14 @@ impl<P: Platform, A: Answer> WriteScheduling for Rc<Inner<P, A>> {
 
     fn is_congested(&self) -> bool {
         self.shared.is_device_slow_and_congested()
+    }
+
+    fn try_claim_flush(&self, unsynced_bytes: u64) -> bool {
+        self.shared.try_claim_flush(unsynced_bytes)
+    }
+
+    fn is_ahead_of_flush(&self, unwritten_bytes: usize) -> bool {
+        self.shared.is_ahead_of_flush(unwritten_bytes)
     }
 }
 
@@ -312,7 +320,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let ticket = self.shared.record_write_start(&self.writer, request);
         let guard = PoisonOnPanic::new(Rc::clone(self), |_| {});
         file.write_then(self.shared.platform().spawn(), bytes, at, move |outcome| {
-            guard.inner.on_write_completed(id, request.bytes, outcome);
+            guard.inner.on_write_completed(id, outcome);
             // Return this write's budget to the I/O scheduler before starting the next write, so
             // that partitions which have been waiting for budget go first.
             ticket.complete();
@@ -321,14 +329,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         });
     }
 
-    fn on_write_completed(self: &Rc<Self>, id: u64, bytes: usize, outcome: Result<(), IoError>) {
+    fn on_write_completed(self: &Rc<Self>, id: u64, outcome: Result<(), IoError>) {
         match outcome {
             Ok(()) => {
                 let moved = self.appender.borrow_mut().on_write_completed(id);
-                if !self.config.enforce_fsync && self.shared.record_write_and_check_sync_due(bytes)
-                {
-                    self.appender.borrow_mut().request_sync();
-                }
                 self.cache_written_chunks();
                 self.release_unwritten_buffers();
                 if moved && self.config.enforce_fsync {
@@ -367,7 +371,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.view.counters.add(|c| &c.syncs, 1);
         let synced = match canary::is_active(Canary::SkippedSync) {
             true => Ok(()),
-            false => self.shared.sync_segment(&file).await,
+            false => self.shared.sync_log_file(&file).await,
         };
         self.appender.borrow_mut().on_sync_completed(synced.is_ok().then_some(mark));
         match synced {

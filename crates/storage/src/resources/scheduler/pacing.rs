@@ -3,17 +3,20 @@
 //! For ten minutes after a device has reached its IOPS limit, these writes are spaced out to use
 //! about a quarter of that limit. This never delays an append that waits for `written` or
 //! `durable`.
+//!
+//! This module also connects a shard to its device's [`DeviceFlushes`].
 
-use std::cell::Cell;
+use std::cell::{Cell, Ref};
 use std::time::Duration;
 
 use corelog_io::{File, IoError, Platform};
 
+use super::flushes::{DeviceFlushes, THRESHOLD_BYTES_MAX};
+use super::{IoClass, IoKind, IoRequest};
 use crate::resources::{FileOf, Shared};
 
-/// A shard reports written bytes to the `FlushPacer` in amounts of this size, because each report
-/// locks a mutex that all shards share.
-const UNREPORTED_WRITE_BYTES_MAX: usize = 256 << 10;
+/// A shard reports written bytes in amounts of this size, because all shards add to one counter.
+const UNREPORTED_WRITE_BYTES_MAX: usize = 1 << 20;
 /// The fraction of a device's IOPS that timer-triggered writes may use once the device has reached
 /// its limit.
 const TIMER_TRIGGERED_WRITE_IOPS_SHARE: f64 = 0.25;
@@ -23,7 +26,11 @@ const WRITE_DELAY_MAX: Duration = Duration::from_millis(300);
 
 #[derive(Default)]
 pub(super) struct BackgroundWritePacer {
-    written_bytes_unreported_to_flush_pacer: Cell<usize>,
+    unreported_written_bytes: Cell<usize>,
+    /// Each report sets this flag and the next. While they are clear, an append reads nothing that
+    /// other shards write.
+    may_need_flush: Cell<bool>,
+    may_be_flushing: Cell<bool>,
     /// The earliest time for the shard's next timer-triggered write.
     next_write_allowed_at_us: Cell<u64>,
     /// The time and the shard's appended bytes when the current measurement of
@@ -72,30 +79,58 @@ impl<P: Platform> Shared<P> {
         wait.max(flush_after)
     }
 
-    /// Counts a write that has reached the device's cache. Returns true if enough data is unflushed
-    /// that the caller should sync its file.
-    pub(crate) fn record_write_and_check_sync_due(&self, bytes: usize) -> bool {
-        let unreported = &self.scheduler.pacing.written_bytes_unreported_to_flush_pacer;
-        unreported.update(|sum| sum + bytes);
-        unreported.get() >= UNREPORTED_WRITE_BYTES_MAX && {
-            let (bytes, now_us) = (unreported.take() as u64, self.monotonic_us());
-            self.scheduler
-                .queue
-                .borrow()
-                .lease
-                .with_flush_pacer(|flushes| flushes.record_write_and_check_sync_due(bytes, now_us))
+    pub(super) fn device_flushes(&self) -> Ref<'_, DeviceFlushes> {
+        Ref::map(self.scheduler.queue.borrow(), |queue| &*queue.lease.flushes)
+    }
+
+    /// Accounts for a completed request's effect on the write cache and on the sync timer.
+    pub(super) fn record_completed_request(&self, request: IoRequest) {
+        let (pacing, flushes) = (&self.scheduler.pacing, self.device_flushes());
+        // Timed syncs store durable marks, which are metadata.
+        if !matches!(request.class, IoClass::Metadata | IoClass::Scrub) {
+            flushes.timed_syncs.record_other_request();
+        }
+        if request.kind == IoKind::Write {
+            pacing.unreported_written_bytes.update(|sum| sum + request.bytes);
+            if pacing.unreported_written_bytes.get() >= UNREPORTED_WRITE_BYTES_MAX {
+                flushes.record_written(pacing.unreported_written_bytes.take() as u64);
+                pacing.may_need_flush.set(true);
+                pacing.may_be_flushing.set(true);
+            }
         }
     }
 
-    /// Syncs a segment, and uses the duration to adjust the amount written between flushes.
-    pub(crate) async fn sync_segment(&self, file: &FileOf<P>) -> Result<(), IoError> {
-        let (queue, began_us) = (&self.scheduler.queue, self.monotonic_us());
-        let bytes = queue.borrow().lease.with_flush_pacer(|flushes| flushes.take_unflushed_bytes());
+    /// Returns true if the caller, whose file has `unsynced_bytes`, must sync it now to keep the
+    /// device's write cache small.
+    pub(crate) fn try_claim_flush(&self, unsynced_bytes: u64) -> bool {
+        // The syncs of other files do not flush this one if it is in the page cache.
+        unsynced_bytes >= THRESHOLD_BYTES_MAX
+            || (self.scheduler.pacing.may_need_flush.take()
+                && self.device_flushes().is_over_threshold()
+                && self.device_flushes().try_claim_flush(self.monotonic_us()))
+    }
+
+    /// Whether a partition that has `unwritten_bytes` must pause, because appends fill the write
+    /// cache faster than it is flushed.
+    pub(crate) fn is_ahead_of_flush(&self, unwritten_bytes: usize) -> bool {
+        let may_be_flushing = &self.scheduler.pacing.may_be_flushing;
+        if !may_be_flushing.get() {
+            return false;
+        }
+        let allowance = self.device_flushes().write_allowance(self.monotonic_us());
+        may_be_flushing.set(allowance.is_some());
+        let in_flight_bytes = self.scheduler.queue.borrow().in_flight_segment_write_bytes;
+        allowance.is_some_and(|bytes| unwritten_bytes.max(in_flight_bytes) as u64 >= bytes)
+    }
+
+    /// Syncs a segment or a journal, and measures the flush that this causes.
+    pub(crate) async fn sync_log_file(&self, file: &FileOf<P>) -> Result<(), IoError> {
+        self.scheduler.pacing.unreported_written_bytes.set(0);
+        let flush = self.device_flushes().begin_flush(self.monotonic_us());
         let synced = file.sync().await;
-        let now_us = self.monotonic_us();
-        queue.borrow().lease.with_flush_pacer(|flushes| {
-            flushes.record_completed_sync(bytes, now_us.saturating_sub(began_us), now_us)
-        });
+        if let Some(flush) = flush {
+            self.device_flushes().end_flush(flush, self.monotonic_us());
+        }
         synced
     }
 }

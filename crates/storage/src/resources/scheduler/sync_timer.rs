@@ -1,9 +1,10 @@
 //! Syncs each log once its oldest unsynced batch has reached the sync interval.
 //!
-//! The syncs run one after another, oldest first, whenever the device has no other work. Including
-//! the update of the durable mark, a sync costs about ten requests. On a device that is never idle,
-//! syncs are limited to a few percent of its capacity, so batches stay unsynced for longer but
-//! append latency does not rise. The timer's task runs only while some data is unsynced.
+//! Logs are synced oldest first, in groups whose syncs share device flushes and commits of the file
+//! system's journal. While the device has spare capacity, `sync_groups` spaces the groups out. On a
+//! saturated device, a shard earns its syncs with time and with other I/O. That limits them to a few
+//! percent of the capacity, so batches stay unsynced for longer but append latency does not rise.
+//! The timer's task runs only while some data is unsynced.
 
 use std::cell::Cell;
 use std::ops::Range;
@@ -12,29 +13,35 @@ use std::time::Duration;
 
 use corelog_io::{Clock, Platform, Spawn};
 
+use super::IoQueueStats;
+use super::class::CLASS_NAMES_AND_WEIGHTS;
+use super::sync_groups::GROUP_TIMEOUT_US;
 use super::unsynced::{SyncableLog, UnsyncedAgeTracker, UnsyncedLogs};
 use crate::resources::Shared;
 use crate::signal::wait_for_either;
 
-/// The interval between timed syncs on a busy device, for all shards together.
-const BUSY_DEVICE_SYNC_INTERVAL_US: u64 = 100_000;
-/// A shard may also sync after this many writes or appended bytes, so that a fast device is synced
-/// more often. On such a device the two flushes of a sync can take as long as a hundred writes.
-const WRITES_PER_SYNC: u64 = 4_000;
-const BYTES_PER_SYNC: u64 = 128 << 20;
+/// All shards together earn one sync per this interval.
+const EARNING_INTERVAL_US: u64 = 100_000;
+/// A shard also earns a sync with this many requests or bytes, so that a fast device is synced more
+/// often. On such a device the two flushes of a sync can take as long as a hundred writes.
+const REQUESTS_PER_EARNED_SYNC: u64 = 4_000;
+const BYTES_PER_EARNED_SYNC: u64 = 128 << 20;
+/// Earned syncs are saved up for a group of this size, if as many are due.
+const EARNED_GROUP_SIZE: usize = 4;
+/// The maximum number of a shard's timed syncs in flight. Each may hold a file descriptor for its
+/// manifest.
+const SYNCS_IN_FLIGHT_MAX: usize = 16;
+/// A log joins a group if it is due within this fraction of the interval.
+const EARLY_JOIN_DIVISOR: u32 = 10;
 /// How often a sync that is due checks whether it may start.
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
-/// The next sync waits at most this long for the previous one, whose file may hang.
-const PREVIOUS_SYNC_TIMEOUT: Duration = Duration::from_millis(250);
-/// The maximum number of timed syncs in flight. Each may hold a file descriptor for its manifest.
-const SYNCS_IN_FLIGHT_MAX: usize = 4;
 
-/// A time, and the shard's write and byte counters at that time.
-#[derive(Clone, Copy, Default)]
+/// A time, and the shard's requests to the device and their bytes up to that time.
+#[derive(Clone, Copy)]
 struct CounterSnapshot {
     time_us: u64,
-    writes: u64,
-    appended_bytes: u64,
+    requests: u64,
+    bytes: u64,
 }
 
 #[derive(Default)]
@@ -89,25 +96,31 @@ impl<P: Platform> Shared<P> {
 
     async fn run_sync_timer(self, interval: Duration) {
         let (timer, clock) = (&self.scheduler.sync_timer, self.platform().clock());
-        let (mut last_sync, mut last_check) =
-            (CounterSnapshot::default(), CounterSnapshot::default());
+        let (mut counted, mut earned) = (self.snapshot_counters(), 1.0);
         while let Some(queued_us) = timer.logs.next_log_queued_at_us() {
-            let (time_us, counts) = (self.monotonic_us(), self.counts());
-            let now =
-                CounterSnapshot { time_us, writes: counts.writes, appended_bytes: counts.bytes };
-            let waited = Duration::from_micros(time_us.saturating_sub(queued_us));
-            let has_appended =
-                std::mem::replace(&mut last_check, now).appended_bytes != now.appended_bytes;
+            let now = self.snapshot_counters();
+            earned += self.syncs_earned_between(std::mem::replace(&mut counted, now), now);
+            earned = earned.min(EARNED_GROUP_SIZE as f64 + 1.0);
+            let waited = Duration::from_micros(now.time_us.saturating_sub(queued_us));
             if waited < interval {
                 clock.sleep(interval - waited).await;
-            } else if timer.logs.syncs_in_flight() < SYNCS_IN_FLIGHT_MAX
-                && (self.may_sync_under_load(last_sync, now)
-                    || self.has_spare_capacity(has_appended))
+                continue;
+            }
+            let joining_age_us = (interval - interval / EARLY_JOIN_DIVISOR).as_micros() as u64;
+            let due = timer.logs.count_queued_by(
+                now.time_us.saturating_sub(joining_age_us),
+                SYNCS_IN_FLIGHT_MAX - timer.logs.syncs_in_flight(),
+            );
+            let earned_group = due.min(EARNED_GROUP_SIZE);
+            if due > 0
+                && self.scheduler.queue.borrow().lease.has_spare_capacity(now.time_us)
+                && self.device_flushes().timed_syncs.try_begin_group(now.time_us)
             {
-                last_sync = now;
-                let ended = timer.logs.sync_ended.wait();
-                timer.logs.sync_next(time_us);
-                wait_for_either(ended, clock.sleep(PREVIOUS_SYNC_TIMEOUT)).await;
+                self.sync_group(due).await;
+                self.device_flushes().timed_syncs.end_group(now.time_us, self.monotonic_us());
+            } else if due > 0 && earned >= earned_group as f64 {
+                earned -= earned_group as f64;
+                self.sync_group(earned_group).await;
             } else {
                 clock.sleep(CHECK_INTERVAL).await;
             }
@@ -115,18 +128,35 @@ impl<P: Platform> Shared<P> {
         timer.is_running.set(false);
     }
 
-    fn may_sync_under_load(&self, last_sync: CounterSnapshot, now: CounterSnapshot) -> bool {
-        let shards = self.scheduler.queue.borrow().lease.estimate.active_shards as u64;
-        now.time_us.saturating_sub(last_sync.time_us) >= shards * BUSY_DEVICE_SYNC_INTERVAL_US
-            || now.writes - last_sync.writes >= WRITES_PER_SYNC
-            || now.appended_bytes - last_sync.appended_bytes >= BYTES_PER_SYNC
+    /// Syncs the next `size` logs concurrently, and waits for them unless they hang.
+    async fn sync_group(&self, size: usize) {
+        let (logs, began_us) = (&self.scheduler.sync_timer.logs, self.monotonic_us());
+        let hung_syncs = logs.syncs_in_flight();
+        (0..size).for_each(|_| logs.sync_next(began_us));
+        let timeout = self.platform().clock().sleep(Duration::from_micros(GROUP_TIMEOUT_US));
+        let ended = async {
+            while logs.syncs_in_flight() > hung_syncs {
+                logs.sync_ended.wait().await;
+            }
+        };
+        wait_for_either(ended, timeout).await;
     }
 
-    /// Whether the device is idle. Writes are paced on a device that is short of IOPS, so a pause
-    /// between them does not count as idle.
-    fn has_spare_capacity(&self, has_appended: bool) -> bool {
-        let is_paced =
-            has_appended && self.device_capacity_per_shard().requests_per_second.is_some();
-        !is_paced && self.scheduler.queue.borrow().lease.is_device_idle()
+    fn snapshot_counters(&self) -> CounterSnapshot {
+        let time_us = self.monotonic_us();
+        let mut classes = CLASS_NAMES_AND_WEIGHTS.map(|row| (row.0, IoQueueStats::default()));
+        self.scheduler.queue.borrow().add_stats_to(&mut classes, time_us);
+        CounterSnapshot {
+            time_us,
+            requests: classes.iter().map(|(_, stats)| stats.requests).sum(),
+            bytes: classes.iter().map(|(_, stats)| stats.bytes).sum(),
+        }
+    }
+
+    fn syncs_earned_between(&self, before: CounterSnapshot, now: CounterSnapshot) -> f64 {
+        let shards = self.scheduler.queue.borrow().lease.estimate.active_shards as u64;
+        now.time_us.saturating_sub(before.time_us) as f64 / (shards * EARNING_INTERVAL_US) as f64
+            + (now.requests - before.requests) as f64 / REQUESTS_PER_EARNED_SYNC as f64
+            + (now.bytes - before.bytes) as f64 / BYTES_PER_EARNED_SYNC as f64
     }
 }

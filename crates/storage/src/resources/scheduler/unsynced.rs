@@ -50,6 +50,11 @@ impl UnsyncedLogs {
         self.sync_queue.borrow().first_key_value().map(|(key, _)| key.0)
     }
 
+    /// Counts the logs that began to wait by `time_us`, but stops at `limit`.
+    pub(super) fn count_queued_by(&self, time_us: u64, limit: usize) -> usize {
+        self.sync_queue.borrow().keys().take(limit).take_while(|key| key.0 <= time_us).count()
+    }
+
     pub(super) fn syncs_in_flight(&self) -> usize {
         self.syncing_log_ids.borrow().len()
     }

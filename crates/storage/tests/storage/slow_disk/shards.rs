@@ -114,27 +114,6 @@ fn small_appends_across_many_partitions_keep_their_rate_and_low_latency() {
 }
 
 #[test]
-fn only_the_first_device_flush_under_sustained_load_causes_a_long_stall() {
-    let server = TestServer::new(2, 4);
-    let (disk, first) = (server.sim.disk(), &server.shards[0]);
-    disk.set_throughput(100_000, 2_000_000_000);
-    disk.set_flush_rate(300_000_000);
-    disk.block_during_flushes();
-    let produce = |shard: &TestShard| shard.spawn_producer(0..2, 100_000, Ack::Written, 10_000);
-    let latencies: Vec<_> = server.shards.iter().map(produce).collect();
-    first.run_ms_and_measure_rates(3_000);
-    assert_eq!(first.shared.counts().syncs, 0, "a burst is not synced");
-    first.run_ms_and_measure_rates(5_000);
-    // This append's sync has to flush whatever is left in the device's cache.
-    append(&first.logs[2], &batch(1, &[1]), Ack::Durable);
-    first.run_ms_and_measure_rates(700);
-    for latencies in latencies {
-        let stalls: Vec<_> = latencies.take().into_iter().filter(|millis| *millis > 30).collect();
-        assert!(stalls.len() > 3 && stalls[1..].iter().all(|millis| *millis <= 100), "{stalls:?}");
-    }
-}
-
-#[test]
 fn latency_settles_after_the_device_gets_ten_times_slower() {
     for shards in [1, 64] {
         let server = TestServer::new(shards, 8);

@@ -142,6 +142,32 @@ fn on_a_saturated_disk_the_unsynced_age_grows_and_appends_keep_their_rate() {
 }
 
 #[test]
+fn many_partitions_are_synced_soon_beside_a_durable_producer_that_keeps_its_rate() {
+    let sends_while_syncs_are_due = |has_idle_partitions: bool| {
+        let mut shard = shard_with_sync_timer(500, 10_000);
+        let config = LogConfig { enforce_fsync: true, ..LogConfig::default() };
+        let opening = Log::open(shard.shared.clone(), default_location(), config);
+        let log = shard.sim.run(opening).unwrap().0;
+        shard.logs.truncate(if has_idle_partitions { 500 } else { 0 });
+        append_to_each(&shard.logs);
+        shard.run_ms_and_measure_rates(4_500);
+        let bytes = batch(1, &[100]);
+        let sends = shard.spawn_request_loop(async move || {
+            append_and_flush(&log, &bytes, Ack::Durable).await;
+        });
+        shard.run_ms_and_measure_rates(500);
+        sends.take();
+        shard.run_ms_and_measure_rates(1_000);
+        let in_first_second = sends.take().len();
+        shard.run_ms_and_measure_rates(3_000);
+        assert_eq!(shard.shared.unsynced_age_us(), 0);
+        in_first_second
+    };
+    let (with, without) = (sends_while_syncs_are_due(true), sends_while_syncs_are_due(false));
+    assert!(with * 10 >= without * 9, "{with} and {without} sends");
+}
+
+#[test]
 fn a_write_that_is_postponed_to_save_iops_waits_at_most_300_ms() {
     let mut shard = TestShard::new(200, DISK_IOPS_PER_SHARD);
     // When IOPS are scarce, the shard multiplies `flush_after` by up to 60 in order to merge

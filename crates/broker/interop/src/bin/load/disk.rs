@@ -58,8 +58,33 @@ impl DiskWorkload {
     }
 }
 
-/// The start, midpoint and end of a run. Latencies are recorded only in the second half, when
-/// buffers are full.
+/// The latencies of one kind of request.
+struct Latencies {
+    /// In microseconds. In a run's second half, buffers are full.
+    second_half: Histogram<u64>,
+    slowest: Duration,
+}
+
+impl Latencies {
+    fn new() -> Self {
+        Latencies { second_half: Histogram::new(3).unwrap(), slowest: Duration::ZERO }
+    }
+
+    fn add(&mut self, other: Latencies) {
+        self.second_half.add(other.second_half).unwrap();
+        self.slowest = self.slowest.max(other.slowest);
+    }
+}
+
+impl std::fmt::Display for Latencies {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let [median, high] =
+            [0.5, 0.99].map(|at| self.second_half.value_at_quantile(at) as f64 / 1e3);
+        write!(f, "p50 {median:.1} p99 {high:.1} slowest {} ms", self.slowest.as_millis())
+    }
+}
+
+/// The start, midpoint and end of a run.
 #[derive(Clone, Copy)]
 struct RunSchedule {
     start: Instant,
@@ -68,11 +93,12 @@ struct RunSchedule {
 }
 
 impl RunSchedule {
-    async fn time_request(self, latencies: &mut Histogram<u64>, request: impl Future<Output = ()>) {
+    async fn time_request(self, latencies: &mut Latencies, request: impl Future<Output = ()>) {
         let started = Instant::now();
         request.await;
+        latencies.slowest = latencies.slowest.max(started.elapsed());
         if Instant::now() >= self.midpoint {
-            latencies.record(started.elapsed().as_micros() as u64).unwrap();
+            latencies.second_half.record(started.elapsed().as_micros() as u64).unwrap();
         }
     }
 }
@@ -84,7 +110,7 @@ pub async fn run_disk_workloads(args: &Args) {
         args.workload_names.clone()
     };
     println!(
-        "Rates and writes per MB run until all is synced; the rest is of a run's second half."
+        "Rates and writes per MB run until all is synced. Percentiles and writes per second are of a run's second half."
     );
     for name in (0..args.rounds).flat_map(|_| &names) {
         let load = DiskWorkload::parse(name)
@@ -138,10 +164,10 @@ async fn measure_workload(mut broker: Broker, load: DiskWorkload, time: Duration
     let half = device_write_count();
     sleep_until(times.end.into()).await;
     let per_second = 2.0 * (device_write_count() - half) / time.as_secs_f64();
-    let (mut sends, mut latencies, mut flushes) = (0, Histogram::new(3).unwrap(), JoinSet::new());
+    let (mut sends, mut latencies, mut flushes) = (0, Latencies::new(), JoinSet::new());
     for (number, (client, count, own)) in (0..).zip(producers.join_all().await) {
         sends += u64::from(count);
-        latencies.add(own).unwrap();
+        latencies.add(own);
         flushes.spawn(async move {
             for partition in (number..load.partitions).step_by(load.producers as usize) {
                 client.flush_unsaved_buffer(&id("s"), &id("bulk"), partition, true).await.unwrap();
@@ -160,8 +186,7 @@ async fn measure_workload(mut broker: Broker, load: DiskWorkload, time: Duration
         None => String::new(),
     };
     format!(
-        "{rate:6.1} MB/s {per_megabyte:5.0} writes/MB {per_second:6.0} writes/s  send {}{probe_report}",
-        format_percentiles(&latencies)
+        "{rate:6.1} MB/s {per_megabyte:5.0} writes/MB {per_second:6.0} writes/s  send {latencies}{probe_report}"
     )
 }
 
@@ -176,9 +201,9 @@ async fn produce_and_count_sends(
     number: u32,
     load: DiskWorkload,
     times: RunSchedule,
-) -> (IggyClient, u32, Histogram<u64>) {
+) -> (IggyClient, u32, Latencies) {
     let mut messages = workload::batch_for_client(number as usize, load.messages_per_batch);
-    let (mut sends, mut latencies) = (0, Histogram::new(3).unwrap());
+    let (mut sends, mut latencies) = (0, Latencies::new());
     while Instant::now() < times.end {
         let due =
             |rate| times.start + Duration::from_secs(1) * (sends * load.producers + number) / rate;
@@ -193,7 +218,7 @@ async fn produce_and_count_sends(
 }
 
 async fn run_latency_probes([sender, poller]: [IggyClient; 2], times: RunSchedule) -> String {
-    let [mut sends, mut polls] = [(); 2].map(|()| Histogram::new(3).unwrap());
+    let [mut sends, mut polls] = [(); 2].map(|()| Latencies::new());
     let (mut message, consumer) = (workload::batch_for_client(0, 1), Consumer::new(id("me")));
     sleep_until(times.midpoint.into()).await;
     for batch in (0..COLD_READ_BATCHES).rev().take_while(|_| Instant::now() < times.end) {
@@ -209,16 +234,7 @@ async fn run_latency_probes([sender, poller]: [IggyClient; 2], times: RunSchedul
         );
         sleep(LATENCY_PROBE_INTERVAL).await;
     }
-    format!(
-        "; durable send {}; cold poll {}",
-        format_percentiles(&sends),
-        format_percentiles(&polls)
-    )
-}
-
-fn format_percentiles(latencies: &Histogram<u64>) -> String {
-    let [median, high] = [0.5, 0.99].map(|at| latencies.value_at_quantile(at) as f64 / 1e3);
-    format!("p50 {median:.1} p99 {high:.1} ms")
+    format!("; durable send {sends}; cold poll {polls}")
 }
 
 /// Returns the number of writes that the data directory's block device has completed.
