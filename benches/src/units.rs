@@ -46,6 +46,11 @@ pub(crate) fn format_quantity(value: f64, unit: &str) -> String {
     if value.is_finite() { format!("{number} {unit}") } else { number }
 }
 
+/// Like `format_quantity`, for a table cell: operations per second become `1,800/s`.
+pub(crate) fn format_short_quantity(value: f64, unit: &str) -> String {
+    format_quantity(value, unit).replace(" operations/s", "/s")
+}
+
 /// Formats microseconds, for example 4563 as `4.56 ms`.
 pub(crate) fn format_time(us: f64) -> String {
     format_quantity(us, "us")

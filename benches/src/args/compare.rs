@@ -33,6 +33,10 @@ pub(crate) struct CompareArgs {
     #[arg(long, value_name = "PERCENT", default_value = "99", value_parser = parse_confidence)]
     pub(crate) confidence: f64,
 
+    /// List every metric with its interval, under the name that --fail-if takes
+    #[arg(short, long)]
+    pub(crate) verbose: bool,
+
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,

@@ -3,7 +3,7 @@
 use clap::Arg;
 
 pub(super) const RUN_SHORT_HELP_OPTIONS: &str =
-    "dir keep json html partitions total duration rate batch-messages message-size ack";
+    "dir keep json html verbose partitions total duration rate batch-messages message-size ack";
 
 pub(super) const CRASH_SHORT_HELP_OPTIONS: &str =
     "dir keep json lives batches shards partitions batch-messages message-size ack journal";
@@ -46,7 +46,7 @@ Examples:
 
 pub(super) const COMPARE_EXAMPLES: &str = "\
 Examples:
-  corelog-bench compare a.json b.json --fail-if 'append.mb_per_s<-5%'";
+  corelog-bench compare a.json b.json --fail-if 'poll.mb_per_s<-5%'";
 
 pub(super) const MICRO_BENCH_COMPARE_EXAMPLES: &str = "\
 Examples:

@@ -130,6 +130,7 @@ impl ExplicitOptions {
                 is_quiet,
                 "no effect without the text report; use --hdr to get any percentile from a file",
             ),
+            ("verbose", is_quiet, "no effect without the text report; the JSON is always complete"),
         ])
     }
 

@@ -15,6 +15,7 @@ use crate::ceiling::Shape;
 use crate::content::Sizes;
 use crate::engine_adapter::Ack;
 use crate::phases::schedule::ArrivalDistribution;
+use crate::report::Detail;
 use crate::run::preset::{Preset, RoundStep};
 use crate::run::{Rate, Settings};
 use crate::size::Size;
@@ -35,8 +36,12 @@ pub(crate) struct RunArgs {
     #[command(flatten)]
     pub(crate) output: OutputArgs,
 
+    /// Also print the setup, all baselines and resource usage
+    #[arg(short, long, help_heading = "Results")]
+    pub(crate) verbose: bool,
+
     /// Latency percentiles in the text report, ascending, from 0 to below 100; the maximum is
-    /// always shown [default: 50,99,99.9]
+    /// always shown; implies --verbose [default: 50,99,99.9]
     #[arg(long, value_name = "P,P,..", help_heading = "Results")]
     pub(crate) percentiles: Option<Percentiles>,
 
@@ -209,10 +214,16 @@ const PARTITIONS_WITH_CONSUMERS_MAX: u32 = 1000;
 /// they take 1 GB.
 const SENT_BATCH_COUNTERS_MAX: u64 = 250_000_000;
 
-/// The time limit of a run whose length the user did not specify.
-const DEFAULT_RUN_TIME_LIMIT: Duration = Duration::from_secs(55);
+/// The time limit for the rounds of a run whose length the user did not specify. The probes before
+/// and after them take the rest of a minute.
+const DEFAULT_RUN_TIME_LIMIT: Duration = Duration::from_secs(57);
 
 impl RunArgs {
+    /// Returns how much the text report shows.
+    pub(crate) fn detail(&self) -> Detail {
+        Detail::from_verbose_flag(self.verbose || self.percentiles.is_some())
+    }
+
     /// Returns the settings that the flags select on a machine with `cpus` CPUs. Rejects what clap
     /// cannot check: contradictory flags, and sizes that exceed the format's limits.
     pub(crate) fn settings(&self, cpus: usize) -> Result<Settings, String> {

@@ -79,6 +79,14 @@ pub struct Measured {
     pub granted: Granted,
 }
 
+/// The measurements of a sequential write, and of the read that ran beside it, if any.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct WritesAndReads {
+    pub(crate) writes: Measured,
+    pub(crate) writes_with_final_sync: Measured,
+    pub(crate) concurrent_reads: Option<Measured>,
+}
+
 /// Measures the raw I/O baseline, in its own directory.
 #[derive(Debug)]
 pub struct Ceiling {
@@ -118,7 +126,7 @@ impl Ceiling {
     /// Like `write_once`, but the final sync is timed, so the device's cache does not inflate the
     /// result.
     pub fn write_durably(&self, bytes: u64, shape: Shape) -> Result<Measured, CeilingError> {
-        Ok(self.measure_write_without_and_with_sync(bytes, shape)?.1)
+        Ok(self.measure_write_without_and_with_sync(bytes, shape)?.writes_with_final_sync)
     }
 
     /// Writes once, and returns the measurement without the final sync and with it.
@@ -126,9 +134,10 @@ impl Ceiling {
         &self,
         bytes: u64,
         shape: Shape,
-    ) -> Result<(Measured, Measured), CeilingError> {
-        let (written, sync) = sequential::measure_write(self, bytes, shape, Chores::default())?;
-        Ok((written, Measured { elapsed: written.elapsed + sync, ..written }))
+    ) -> Result<WritesAndReads, CeilingError> {
+        let (writes, sync) = sequential::measure_write(self, bytes, shape, Chores::default())?;
+        let writes_with_final_sync = Measured { elapsed: writes.elapsed + sync, ..writes };
+        Ok(WritesAndReads { writes, writes_with_final_sync, concurrent_reads: None })
     }
 
     /// Like `write_durably`, with additional syncs during the write. Also returns the number of
@@ -172,6 +181,16 @@ impl Ceiling {
         bytes: u64,
         shape: Shape,
     ) -> Result<(Measured, Measured), CeilingError> {
+        let both = self.measure_write_beside_read(bytes, shape)?;
+        Ok((both.writes, both.concurrent_reads.expect("it has read")))
+    }
+
+    /// Like `mixed_once`, but also times the final sync.
+    pub(crate) fn measure_write_beside_read(
+        &self,
+        bytes: u64,
+        shape: Shape,
+    ) -> Result<WritesAndReads, CeilingError> {
         sequential::measure_concurrent_write_and_read(self, bytes, shape)
     }
 

@@ -13,7 +13,7 @@ use super::buffers::BufferSlots;
 use super::parallel::{self, RingTiming};
 use super::ring::{Ring, WriteSync};
 use super::sync_schedule::{SyncPlan, SyncSchedule};
-use super::{Ceiling, CeilingError, Chores, Measured, Shape, Step, file};
+use super::{Ceiling, CeilingError, Chores, Measured, Shape, Step, WritesAndReads, file};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Direction {
@@ -77,13 +77,12 @@ pub(super) fn measure_read(
     Ok(combine_timings(bytes, shape, &run_jobs(ceiling, bytes, shape, &jobs)?))
 }
 
-/// Writes one set of files while reading another. Returns the write measurement and the read
-/// measurement.
+/// Writes one set of files while reading another.
 pub(super) fn measure_concurrent_write_and_read(
     ceiling: &Ceiling,
     bytes: u64,
     shape: Shape,
-) -> Result<(Measured, Measured), CeilingError> {
+) -> Result<WritesAndReads, CeilingError> {
     let old =
         ring_jobs(shape, Direction::Write, |ring| ceiling.mixed_workload_read_file_path(ring));
     run_jobs(ceiling, bytes, shape, &old)?;
@@ -94,7 +93,13 @@ pub(super) fn measure_concurrent_write_and_read(
     }));
     let timings = run_jobs(ceiling, bytes, shape, &both)?;
     let (wrote, read) = timings.split_at(shape.rings);
-    Ok((combine_timings(bytes, shape, wrote), combine_timings(bytes, shape, read)))
+    let (writes, ended) = (combine_timings(bytes, shape, wrote), Instant::now());
+    sync_files(&both[..shape.rings])?;
+    Ok(WritesAndReads {
+        writes,
+        writes_with_final_sync: Measured { elapsed: writes.elapsed + ended.elapsed(), ..writes },
+        concurrent_reads: Some(combine_timings(bytes, shape, read)),
+    })
 }
 
 /// The work of one ring: a file to write or read.

@@ -10,16 +10,17 @@ use serde_json::Value;
 use crate::args::{
     CompareArgs, DoctorArgs, ExplicitOptions, FileList, MicroBenchCompareArgs, ReportArgs,
 };
+use crate::cli::line_wrap::table_width;
 use crate::cli::outputs::{
     check_schema_version, parse_json_file, print_json, print_notice_unwrapped, print_warnings,
-    print_wrapped, read_result_file,
+    print_within, print_wrapped, read_result_file,
 };
 use crate::compare::{self, FailIfResult, ResultSet};
 use crate::doctor;
 use crate::interrupt::Interrupt;
 use crate::output_file;
 use crate::place::Place;
-use crate::report::{html, with_phase_summaries};
+use crate::report::{Detail, html, with_phase_summaries};
 use crate::run_error::RunError;
 
 /// The exit status when a `--fail-if` condition holds, `corelog-bench moved` finds a regression in
@@ -47,7 +48,10 @@ pub(crate) fn compare_run_results(args: &CompareArgs) -> Result<ExitCode, Box<dy
     }
     match args.json {
         true => print_json(&comparison.to_json(&gate_results))?,
-        false => print_wrapped(|out| comparison.print(&gate_results, out))?,
+        false => {
+            let detail = Detail::from_verbose_flag(args.verbose);
+            print_within(table_width(detail), |out| comparison.print(&gate_results, detail, out))?;
+        }
     }
     let fails = gate_results.iter().any(|gate_results| gate_results.holds);
     Ok(if fails { ExitCode::from(EXIT_CHECK_FAILED) } else { ExitCode::SUCCESS })

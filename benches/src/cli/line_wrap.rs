@@ -1,26 +1,39 @@
 //! Wraps the lines of text reports.
 
-const LINE_WIDTH_MAX: usize = 120;
+use crate::report::Detail;
+
+/// The width of a default terminal, which the reports of `run` and `compare` fit.
+pub(super) const NARROW: usize = 80;
+/// The width of tables with many columns, and of all other output.
+pub(super) const WIDE: usize = 120;
 /// A run of spaces within this many leading columns separates a label from its text. Continuation
 /// lines are indented past the label.
 const LABEL_WIDTH_MAX: usize = 40;
 
-/// Breaks long lines at spaces and indents their continuations. A word that is too long for a line,
+/// Returns the width of a report whose table has more columns when it is shown in full.
+pub(super) fn table_width(detail: Detail) -> usize {
+    match detail {
+        Detail::Brief => NARROW,
+        Detail::Full => WIDE,
+    }
+}
+
+/// Breaks lines that exceed `columns` at spaces and indents their continuations. A word that is too long for a line,
 /// such as a path, stays whole. Control characters are replaced, because the text may contain names
 /// from untrusted result files.
-pub(super) fn wrap(text: &str) -> String {
+pub(super) fn wrap(text: &str, columns: usize) -> String {
     let mut wrapped = String::new();
     for line in text.lines() {
         let line: Vec<_> =
             line.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect();
         let padding = line.windows(2).take(LABEL_WIDTH_MAX).rposition(|pair| pair == [' ', ' ']);
         let indent = padding.map_or(0, |at| at + 2) + 2;
-        let (mut rest, mut width) = (&line[..], LINE_WIDTH_MAX);
+        let (mut rest, mut width) = (&line[..], columns);
         while let Some(at) = break_point(rest, width) {
             wrapped.extend(&rest[..at]);
             wrapped.push('\n');
             wrapped.push_str(&" ".repeat(indent));
-            (rest, width) = (&rest[at + 1..], LINE_WIDTH_MAX - indent);
+            (rest, width) = (&rest[at + 1..], columns - indent);
         }
         wrapped.extend(rest);
         wrapped.push('\n');

@@ -20,8 +20,9 @@ use crate::args::{
     RawIoBaselineArgs, RunArgs, VerifyArgs, WorkDirArgs,
 };
 use crate::ceiling::{Ceiling, CeilingError, Step, sweep};
+use crate::cli::line_wrap::{NARROW, table_width};
 use crate::cli::outputs::{
-    OutputDestinations, print_notice, print_notice_unwrapped, print_warnings, print_wrapped,
+    OutputDestinations, print_notice, print_notice_unwrapped, print_warnings, print_within, print_wrapped,
 };
 use crate::crash;
 use crate::engine_adapter::engine::CorelogOpener;
@@ -30,7 +31,7 @@ use crate::live_throughput::LiveCounters;
 use crate::machine::{BackgroundCpuLoad, Machine, Mount};
 use crate::place::{Place, PlaceError};
 use crate::progress::Progress;
-use crate::report::{Report, end_reason_name, warnings};
+use crate::report::{Detail, Report, end_reason_name, warnings};
 use crate::run::kept_rounds::{KeptRoundRecord, VerifyResults};
 use crate::run::preset::Preset;
 use crate::run::series::SeriesRow;
@@ -111,7 +112,7 @@ fn run_engine_benchmark(
         ..Machine::detect(work_dir.path())
     };
     let resize_notes = run::shrink_run_to_fit_disk(&mut settings, &work_dir, &interrupt)?;
-    let progress = Progress::new("round", settings.rounds, quiet);
+    let progress = Progress::new("round", settings.rounds, args.work_dir.quiet);
     let live = LiveCounters::default();
     let progress =
         progress.with_steps_per_item(settings.steps.len()).with_throughput_display(&live);
@@ -133,7 +134,7 @@ fn run_engine_benchmark(
     match outcome.is_empty() {
         true => print_notice(NOTHING_MEASURED_NOTICE),
         false if quiet => report_rounds_without_appends(&outcome),
-        false => print_wrapped(|out| report.print(out))?,
+        false => print_within(NARROW, |out| report.print(args.detail(), out))?,
     }
     outputs.write(&report)?;
     report_kept_files(&work_dir);
@@ -160,8 +161,11 @@ fn run_benchmark_series<R: SeriesRow>(
     let outputs = OutputDestinations::try_from_args(&args.work_dir, &args.output)?;
     let quiet = outputs.is_quiet();
     print_warnings(given.run_warnings(args, &grid, quiet));
-    let print_line =
-        |line: &str| if quiet { Ok(()) } else { print_wrapped(|out| writeln!(out, "{line}")) };
+    let detail = Detail::from_verbose_flag(args.verbose);
+    let print_line = |line: &str| match quiet {
+        true => Ok(()),
+        false => print_within(table_width(detail), |out| writeln!(out, "{line}")),
+    };
     raise_and_report_resource_limits(args.runtime, grid[grid.len() - 1].shards, quiet);
     usage::open_hardware_counters();
     let _slow_stop_guard = print_notice_on_slow_shutdown(&interrupt);
@@ -170,22 +174,25 @@ fn run_benchmark_series<R: SeriesRow>(
         background_load: BackgroundCpuLoad::sample(),
         ..Machine::detect(work_dir.path())
     };
-    print_line(&format!("{}\n{}", machine.summary_line(), R::heading(&grid[0])))?;
+    print_line(&format!("{}\n{}", machine.summary_line(), R::heading(&grid[0], detail)))?;
     let mut points = Vec::new();
     let mut run_all = || -> Result<RunEndReason, Box<dyn Error>> {
-        for settings in &mut grid {
+        let live = LiveCounters::default();
+        let progress = Progress::new("run", grid.len() as u32, args.work_dir.quiet).with_throughput_display(&live);
+        for (number, settings) in (0..).zip(&mut grid) {
+            progress.begin_item(number);
             work_dir.remove_benchmark_data()?;
             let resize_notes = run::shrink_run_to_fit_disk(settings, &work_dir, &interrupt)?;
-            let (started, live) = (SystemTime::now(), LiveCounters::default());
+            let started = SystemTime::now();
             let result =
                 run::run(&CorelogOpener, settings, &work_dir, &interrupt, &live, &mut |_| ());
-            let mut outcome = keep_files_on_mismatch(result, &mut work_dir)?;
+            let mut outcome = progress.hide_while(|| keep_files_on_mismatch(result, &mut work_dir))?;
             outcome.notes.extend(resize_notes);
             if quiet {
-                report_rounds_without_appends(&outcome);
+                progress.hide_while(|| report_rounds_without_appends(&outcome));
             }
             let row = R::new(settings, &outcome);
-            let line = row.to_string();
+            let line = row.line(detail);
             let percentiles = Percentiles::default();
             let report =
                 Report { settings, machine, results: &outcome, started_at: started, percentiles };
@@ -197,7 +204,7 @@ fn run_benchmark_series<R: SeriesRow>(
             if outcome.end_reason == RunEndReason::Interrupted {
                 return Ok(outcome.end_reason);
             }
-            print_line(&line)?;
+            progress.hide_while(|| print_line(&line))?;
         }
         Ok(RunEndReason::Complete)
     };
@@ -277,7 +284,7 @@ fn run_crash_test(args: &CrashArgs, given: &ExplicitOptions) -> Result<ExitCode,
     let _slow_stop_guard = print_notice_on_slow_shutdown(&interrupt);
     let mut work_dir = acquire_work_dir(&args.work_dir)?;
     let quiet = outputs.is_quiet();
-    let progress = Progress::new("process", args.lives, quiet);
+    let progress = Progress::new("process", args.lives, args.work_dir.quiet);
     let mut on_process = |number: u32| progress.begin_item(number);
     let result = crash::run_kill_and_verify_cycles(
         &settings,
@@ -322,7 +329,7 @@ fn verify_data_of_earlier_run(
     }
     let quiet = outputs.is_quiet();
     let live = LiveCounters::default();
-    let progress = Progress::new("round", kept.len() as u32, quiet).with_throughput_display(&live);
+    let progress = Progress::new("round", kept.len() as u32, args.quiet).with_throughput_display(&live);
     let mut checked = VerifyResults::empty();
     for (number, round) in (0..).zip(kept) {
         progress.begin_item(number);
@@ -356,7 +363,7 @@ fn measure_baseline(
     let live = LiveCounters::default();
     let ceiling = Ceiling::new(work_dir.ceiling_dir()?, interrupt).with_live_counters(&live);
     let quiet = outputs.is_quiet();
-    let progress = Progress::new("round", args.rounds, quiet).with_throughput_display(&live);
+    let progress = Progress::new("round", args.rounds, args.work_dir.quiet).with_throughput_display(&live);
     let measured = sweep::measure(&ceiling, args, &mut |number| progress.begin_item(number));
     drop(progress);
     let sweep = measured?;

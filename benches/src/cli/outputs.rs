@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FileType, fstat};
 use serde_json::Value;
 
-use super::line_wrap::wrap;
+use super::line_wrap::{WIDE, wrap};
 use crate::args::{OutputArgs, WorkDirArgs};
 use crate::output_file::{self, is_stdout_redirected_to, write};
 use crate::report::{Report, html};
@@ -121,9 +121,17 @@ impl OutputDestinations {
 pub(crate) fn print_wrapped(
     render: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> io::Result<()> {
+    print_within(WIDE, render)
+}
+
+/// Like `print_wrapped`, with lines of at most `columns`.
+pub(super) fn print_within(
+    columns: usize,
+    render: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+) -> io::Result<()> {
     let mut text = Vec::new();
     render(&mut text)?;
-    write_stdout(&wrap(&String::from_utf8_lossy(&text)))
+    write_stdout(&wrap(&String::from_utf8_lossy(&text), columns))
 }
 
 pub(crate) fn print_json(value: &Value) -> io::Result<()> {
@@ -148,7 +156,7 @@ fn stdout_is_char_device() -> bool {
 /// Writes a notice to standard error. Unlike `eprintln!`, it does not panic if the terminal has
 /// been closed.
 pub(crate) fn print_notice(message: impl Display) {
-    let _ = io::stderr().write_all(wrap(&format!("corelog-bench: {message}")).as_bytes());
+    let _ = io::stderr().write_all(wrap(&format!("corelog-bench: {message}"), WIDE).as_bytes());
 }
 
 /// Like `print_notice`, but never wraps the line, so that scripts and log searches see a whole

@@ -5,6 +5,7 @@
 //! interval. If a metric's stored value contradicts its samples, as in an edited file, only the
 //! values are compared, without an interval.
 
+mod brief;
 mod environment;
 mod fail_if;
 mod metrics;
@@ -17,6 +18,7 @@ use serde_json::{Value, json};
 
 use crate::report::SCHEMA_VERSION;
 use crate::report::warnings::{is_interrupted, warnings_of_run};
+use crate::size::format_bytes;
 use crate::stats::ratio::estimate_ratio;
 use crate::stats::widen_to_include;
 use crate::units::{format_number, format_percent, format_time};
@@ -32,6 +34,9 @@ const MIN_RUNS_FOR_PER_RUN_SAMPLES: usize = 4;
 /// The verdict "no difference" requires a confidence interval that rules out any relative change
 /// larger than this fraction.
 const NEGLIGIBLE_RELATIVE_CHANGE: f64 = 0.1;
+
+/// Results are comparable if their largest round is at most this many times their smallest.
+const COMPARABLE_ROUND_SIZE_RATIO_MAX: f64 = 1.25;
 
 /// One side of a comparison: one or more results of the same benchmark.
 #[derive(Debug)]
@@ -92,6 +97,7 @@ pub(crate) struct MetricRow {
     /// The confidence interval of `new_value / old_value`.
     pub(crate) ratio_confidence_interval: Option<(f64, f64)>,
     pub(crate) verdict: Verdict,
+    lower_is_better: bool,
 }
 
 impl MetricRow {
@@ -102,6 +108,11 @@ impl MetricRow {
             _ if self.key.contains("_us") => format_time(value),
             _ => format_number(value),
         }
+    }
+
+    /// Formats the change in percent. Returns an empty string if it is unknown.
+    fn format_change(&self) -> String {
+        self.change_percent().map_or(String::new(), |change| format!("{change:+.1} %"))
     }
 
     /// Returns `new_value / old_value`, or `None` if a value is missing or the ratio is not finite.
@@ -156,12 +167,14 @@ pub(crate) fn compare(a: &ResultSet, b: &ResultSet, confidence: f64) -> Comparis
             new_value: of_b.median_of_runs,
             ratio_confidence_interval: interval,
             verdict,
+            lower_is_better: metric.lower_is_better,
         });
     }
     if !inconsistent_keys.is_empty() {
         let keys = inconsistent_keys.join(", ");
         warnings.push(format!("no per-round values, and therefore no interval, for: {keys}"));
     }
+    warnings.extend(round_size_warning(a, b));
     warnings.extend(baseline_change_warning(&rows));
     for side in [a, b] {
         if side.runs.iter().any(|run| run["program"]["optimised"] == json!(false)) {
@@ -181,7 +194,7 @@ pub(crate) fn compare(a: &ResultSet, b: &ResultSet, confidence: f64) -> Comparis
     let sample_kind = if runs_are_samples { "runs" } else { "rounds" };
     if rows.iter().all(|row| row.ratio_confidence_interval.is_none()) {
         let more =
-            if runs_are_samples { "pass more results" } else { "measure with more --rounds" };
+            if runs_are_samples { "pass more results" } else { "pass several results per side (a1,a2 b1,b2), measure with more --rounds" };
         warnings
             .push(format!("too few {sample_kind} for intervals: {more}, or lower --confidence"));
     }
@@ -253,6 +266,27 @@ fn journal_usage_warning(side: &ResultSet) -> Option<String> {
     })
 }
 
+/// Returns a warning if the runs' rounds differ in size, because a disk's cache absorbs more of a
+/// smaller round.
+fn round_size_warning(a: &ResultSet, b: &ResultSet) -> Option<String> {
+    let runs = [a, b].into_iter().flat_map(|side| side.runs.iter().zip(&side.file_names));
+    let sizes = runs.filter_map(|(run, name)| {
+        let settings = &run["settings"];
+        let bytes = settings["total_bytes"].as_u64()?.checked_div(settings["rounds"].as_u64()?)?;
+        (run["append"].is_object() && settings["duration_s"].is_null()).then_some((bytes, name))
+    });
+    let ((least, smallest), (most, largest)) = (sizes.clone().min()?, sizes.max()?);
+    (most as f64 > least as f64 * COMPARABLE_ROUND_SIZE_RATIO_MAX).then(|| {
+        format!(
+            "a round has {} in {smallest} and {} in {largest}, so the results are not comparable: a \
+             smaller round measures more of the disk's cache. Give all runs the same --total and \
+             --rounds",
+            format_bytes(least),
+            format_bytes(most),
+        )
+    })
+}
+
 /// Returns a warning if the raw I/O baseline changed. The baseline does not involve the engine, so
 /// the disk is the cause.
 fn baseline_change_warning(rows: &[MetricRow]) -> Option<String> {
@@ -264,7 +298,7 @@ fn baseline_change_warning(rows: &[MetricRow]) -> Option<String> {
         .collect();
     (!changed.is_empty()).then(|| {
         format!(
-            "the raw I/O baseline changed ({}): use the `share` rows, which correct for it",
+            "the raw I/O baseline changed ({}): use the shares of raw I/O, which correct for it",
             changed.join(", ")
         )
     })

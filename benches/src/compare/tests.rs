@@ -4,6 +4,7 @@
 use corelog_io::sim::Rng;
 
 use super::*;
+use crate::report::Detail;
 
 /// Returns a result with these per-round append rates in MB/s and a raw I/O baseline of 2000.
 fn synthetic_run_result(rounds: &[f64], p99: &[f64]) -> Value {
@@ -188,7 +189,7 @@ fn environment_differences_are_reported_by_key() {
         ["machine.kernel", "machine.cgroup.cpus", "machine.governor", "settings.partitions"]
     );
     let mut text = Vec::new();
-    comparison.print(&[], &mut text).unwrap();
+    comparison.print(&[], Detail::Brief, &mut text).unwrap();
     let text = String::from_utf8(text).unwrap();
     assert!(text.contains("warning: the environments differ:\n"), "{text}");
     assert!(!text.contains('\u{1b}') && text.contains("A max, B 1.5\n"), "{text}");
@@ -261,7 +262,7 @@ fn the_text_and_json_comparisons_agree() {
     let gate: FailIfCondition = "append.mb_per_s<-5%".parse().unwrap();
     let evaluated = gate.evaluate(&comparison).unwrap();
     let mut text = Vec::new();
-    comparison.print(&evaluated, &mut text).unwrap();
+    comparison.print(&evaluated, Detail::Full, &mut text).unwrap();
     let text = String::from_utf8(text).unwrap();
     assert_eq!(text, include_str!("golden.txt"), "\n{text}");
     let json = comparison.to_json(&evaluated);
@@ -269,6 +270,47 @@ fn the_text_and_json_comparisons_agree() {
     assert_eq!(json["fail_if"][0]["holds"], true);
     assert_eq!(json["confidence"], 0.99);
     assert!(json["rows"][0]["interval_percent"][1].as_f64().unwrap() < -9.0, "{json:#}");
+}
+
+fn brief_text(a: Value, b: Value) -> String {
+    let mut text = Vec::new();
+    let comparison = compare(&single_run_set("a", a), &single_run_set("b", b), 0.99);
+    comparison.print(&[], Detail::Brief, &mut text).unwrap();
+    String::from_utf8(text).unwrap()
+}
+
+#[test]
+fn the_brief_comparison_names_a_regression_outside_its_table() {
+    for (rounds, cpu_s_per_gb, expected) in [
+        (9, 1.0, Some("Also worse")),
+        (3, 1.0, Some("Possibly worse, without an interval")),
+        (9, 0.25, None),
+        (3, 0.25, None),
+    ] {
+        let a = synthetic_run_result(&vec![1000.0; rounds], &vec![100.0; rounds]);
+        let mut b = a.clone();
+        b["append"]["usage"]["cpu_s_per_gb"] = json!(cpu_s_per_gb);
+        for round in b["append"]["rounds"].as_array_mut().unwrap() {
+            round["cpu_s_per_gb"] = json!(cpu_s_per_gb);
+        }
+        let text = brief_text(a, b);
+        let listed = text.split_once(":\n  append: CPU per GB +100.0 %\n");
+        assert_eq!(listed.and_then(|(before, _)| before.lines().last()), expected, "{text}");
+        assert_eq!(text.contains("CPU"), expected.is_some(), "{text}");
+    }
+}
+
+#[test]
+fn rounds_of_different_sizes_cause_a_warning_but_different_counts_do_not() {
+    let run = |megabytes: u64, rounds: u64| {
+        let mut run = synthetic_run_result(&[1000.0; 9], &[5.0; 9]);
+        run["settings"] = json!({"total_bytes": megabytes * 1_000_000, "rounds": rounds});
+        run
+    };
+    let text = brief_text(run(2250, 9), run(10_000, 5));
+    assert!(text.contains("250.00 MB in a and 2.00 GB in b, so the results are not"), "{text}");
+    let text = brief_text(run(12_000, 6), run(10_000, 5));
+    assert!(!text.contains("warning"), "{text}");
 }
 
 #[test]

@@ -6,12 +6,14 @@
 
 mod csv;
 pub(crate) mod hdr_histogram;
+pub(crate) mod headline;
 pub(crate) mod html;
 mod json;
 mod percentile_curve;
 pub(crate) mod schema;
 mod summary;
 mod text;
+mod text_details;
 mod utilisation;
 mod validity_warnings;
 pub(crate) mod warnings;
@@ -31,6 +33,21 @@ use crate::run::{RunResults, Settings};
 /// but not when a key is added.
 pub(crate) const SCHEMA_VERSION: u32 = 1;
 
+/// How much a text report shows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Detail {
+    /// The main figures, under plain names.
+    Brief,
+    /// Everything, as with `--verbose`.
+    Full,
+}
+
+impl Detail {
+    pub(crate) fn from_verbose_flag(verbose: bool) -> Detail {
+        if verbose { Detail::Full } else { Detail::Brief }
+    }
+}
+
 /// The data from which all reports of a run are generated.
 #[derive(Debug)]
 pub(crate) struct Report<'a> {
@@ -39,7 +56,7 @@ pub(crate) struct Report<'a> {
     pub(crate) results: &'a RunResults,
     /// The wall-clock time at which the run started.
     pub(crate) started_at: SystemTime,
-    /// The percentiles that the text report shows. The file formats use a fixed set.
+    /// The percentiles that the full text report shows. The file formats use a fixed set.
     pub(crate) percentiles: Percentiles,
 }
 

@@ -135,10 +135,12 @@ fn the_json_report_matches_the_golden_file() {
     // The golden file deliberately lacks the newer keys, because it also serves as a sample of an
     // older release's output, so add them here. The expected summaries are computed by the code
     // under test; `the_text_report_matches_the_golden_file` checks their values.
+    golden["append"]["limit"]["resource"] = json!("bandwidth");
     golden["machine"]["ext4_journal"] = Value::Null;
     golden["machine"]["file_system_note"] = Value::Null;
     for phase in ["append", "poll", "durable"] {
         golden[phase]["equal_syncs"] = Value::Null;
+        golden[phase]["limit"]["sustained_bandwidth_share"] = json!((phase == "append").then_some(1.125));
         for round in golden[phase]["rounds"].as_array_mut().unwrap() {
             round["with_sync_mb_per_s"] = json!((phase == "append").then_some(450.0));
             round["ceiling_with_sync_mb_per_s"] = json!((phase == "append").then_some(600.0));
@@ -150,8 +152,46 @@ fn the_json_report_matches_the_golden_file() {
 
 #[test]
 fn the_text_report_matches_the_golden_file() {
-    let text = render_to_string(&sample_results(), |report, out| report.print(out));
-    assert_eq!(text, include_str!("golden.txt"), "\n{text}");
+    for (detail, golden) in [
+        (Detail::Brief, include_str!("golden.txt")),
+        (Detail::Full, include_str!("golden-verbose.txt")),
+    ] {
+        let text = render_to_string(&sample_results(), |report, out| report.print(detail, out));
+        assert_eq!(text, golden, "\n{text}");
+    }
+}
+
+#[test]
+fn the_brief_report_marks_what_an_interrupted_run_did_not_measure() {
+    let mut results = RunResults { end_reason: RunEndReason::Interrupted, ..sample_results() };
+    results.phases.iter_mut().zip([1, 0, 0]).for_each(|(phase, n)| phase.rounds.truncate(n));
+    let round = &mut results.phases[0].rounds[0];
+    (round.baseline_metric_value, round.synced_engine_and_baseline_mb_per_s) = (None, None);
+    let text = render_to_string(&results, |report, out| report.print(Detail::Brief, out));
+    let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    for expected in [
+        "append, burst 1,900 MB/s 990 ms cold poll not run",
+        "One round of 1.00 GB",
+        "warning: The run was interrupted",
+    ] {
+        assert!(words.contains(expected), "{text}");
+    }
+}
+
+#[test]
+fn appends_that_keep_up_with_synced_raw_writes_are_limited_by_bandwidth() {
+    let mut results = sample_results();
+    for round in &mut results.phases[0].rounds {
+        // This is a third of the baseline's burst, and 95 % of its rate with the final sync.
+        round.resource_usage = ResourceUsage::example_for_tests(round.bytes);
+        round.synced_engine_and_baseline_mb_per_s = Some((570.0, 600.0));
+    }
+    let limit = &with_report(&results, |report| report.to_json())["append"]["limit"];
+    let percent = |key: &str| (limit[key].as_f64().unwrap() * 100.0).round();
+    assert_eq!((percent("bandwidth_share"), percent("sustained_bandwidth_share")), (33.0, 95.0));
+    for shown in with_report(&results, render_text_and_html) {
+        assert!(shown.contains("Appends are limited by the disk"), "{shown}");
+    }
 }
 
 #[test]
@@ -249,7 +289,7 @@ fn an_open_loop_reports_response_time_as_latency_alongside_service_time() {
     .map(|(tag, ..)| tag)
     .collect();
     assert_eq!(tags[..4], ["append", "append.service", "poll", "durable"]);
-    let text = render_to_string(&results, |report, out| report.print(out));
+    let text = render_to_string(&results, |report, out| report.print(Detail::Full, out));
     assert!(text.contains("from its intended start") && text.contains("real start"), "{text}");
 }
 
@@ -258,7 +298,7 @@ fn a_round_shorter_than_50_ms_causes_a_warning() {
     let text_with_round_of_ms = |ms| {
         let mut results = sample_results();
         results.phases[1].rounds[2].elapsed = Duration::from_millis(ms);
-        let text = render_to_string(&results, |report, out| report.print(out));
+        let text = render_to_string(&results, |report, out| report.print(Detail::Full, out));
         let json = with_report(&results, |report| report.to_json());
         assert_eq!(json["doubts"].as_array().unwrap().len(), text.matches("too short").count());
         text
@@ -528,7 +568,7 @@ fn a_printed_percentage_is_the_quotient_of_the_printed_rates() {
             round.workload_matched_baseline_mb_per_s,
         ) = (engine, Some(baseline), Some(baseline));
     }
-    let text = render_to_string(&results, |report, out| report.print(out));
+    let text = render_to_string(&results, |report, out| report.print(Detail::Full, out));
     assert!(text.contains("713 MB/s, 96.5 % of raw (sequential write: 739 MB/s)"), "{text}");
     assert!(text.contains("96.5 % of matched (739 MB/s)"), "{text}");
     assert_eq!(with_report(&results, |report| report.to_json())["ratio"]["append"], 0.5);
@@ -537,7 +577,7 @@ fn a_printed_percentage_is_the_quotient_of_the_printed_rates() {
 /// Returns the text report and the HTML page, with non-breaking spaces replaced by ordinary ones.
 fn render_text_and_html(report: &Report<'_>) -> [String; 2] {
     let mut text = Vec::new();
-    report.print(&mut text).unwrap();
+    report.print(Detail::Full, &mut text).unwrap();
     [String::from_utf8(text).unwrap(), html::render_page(&report.to_json()).replace('\u{a0}', " ")]
 }
 
@@ -546,7 +586,8 @@ fn the_html_page_headlines_the_synced_rate_and_labels_the_unsynced_rate_as_burst
     let mut results = sample_results();
     let [_, page] = with_report(&results, render_text_and_html);
     for words in [
-        "450 <small>MB/s with the final sync",
+        "append with the final sync</h3><div class=\"big\">450 <small>MB/s",
+        "75 % of raw I/O (600 MB/s)",
         "75 % of raw speed with its sync (600 MB/s)",
         "burst: 1,800 MB/s, 90 % of raw",
         "append, round 1: 75 %",
@@ -558,7 +599,7 @@ fn the_html_page_headlines_the_synced_rate_and_labels_the_unsynced_rate_as_burst
         .iter_mut()
         .for_each(|round| round.synced_engine_and_baseline_mb_per_s = None);
     let [text, page] = with_report(&results, render_text_and_html);
-    assert!(text.contains("append   burst: 1,800") && page.contains("1,800 <small>MB/s, burst"));
+    assert!(text.contains("append   burst: 1,800") && page.contains("<h3>append, burst</h3>"));
 }
 
 #[test]
@@ -580,7 +621,8 @@ fn reports_state_how_often_the_engine_and_the_baseline_synced() {
         }
         for shown in with_report(&results, render_text_and_html) {
             assert!(shown.contains(counts), "{shown}");
-            assert_eq!(shown.contains("90 % of raw that syncs as often (500 MB/s)"), syncs > 0);
+            let sentence = "Appends reach 90 % of raw that syncs as often (500 MB/s).";
+            assert_eq!(shown.contains(sentence), syncs > 0);
         }
     }
 }

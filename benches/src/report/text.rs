@@ -1,197 +1,91 @@
-//! The text report, with a few lines per phase.
+//! The text report: a table with one row per phase, a few lines about it, and any warnings.
 
 use std::io::{self, Write};
 
 use serde_json::Value;
 
-use super::Report;
-use super::summary::{
-    BaselineComparison, PhaseSummary, sync_counts_line, unsynced_rate_label_prefix,
-};
-use crate::ceiling::sweep::{describe_kernel_features, write_fio_huge_page_hint};
-use crate::latency::Latency;
-use crate::results::{Phase, PhaseMetric};
+use super::headline::{Headline, findings};
+use super::{Detail, Report};
 use crate::run::RunEndReason;
-use crate::size;
-use crate::units::{format_number, format_percent, format_quantity, format_time};
-use crate::usage::ResourceUsage;
+use crate::size::format_bytes;
+use crate::units::{format_percent, format_short_quantity, format_time};
 
 impl Report<'_> {
-    pub(crate) fn print(&self, out: &mut dyn Write) -> io::Result<()> {
-        let Report { settings, machine, results, .. } = self;
-        writeln!(out, "{}", machine.summary_line())?;
-        writeln!(
-            out,
-            "{}, runtime {}{}, rounds {}{}",
-            settings.summary_line(results.mean_batch_bytes),
-            settings.runtime,
-            settings.journal_heading_suffix(),
-            results.completed_rounds,
-            end_reason_suffix(results.end_reason),
-        )?;
-        if let Some(granted) = results.granted_io_features {
-            writeln!(
-                out,
-                "raw I/O baseline: rings {}, requests {} x {} each, O_DIRECT, new preallocated \
-                 files; {}",
-                settings.baseline_shape.rings,
-                settings.baseline_shape.depth,
-                size::format_block_size(settings.baseline_shape.block as u64),
-                describe_kernel_features(granted),
-            )?;
-            write_fio_huge_page_hint(out, granted)?;
+    pub(crate) fn print(&self, detail: Detail, out: &mut dyn Write) -> io::Result<()> {
+        let run = self.to_json();
+        self.print_table(&run, out)?;
+        print_paragraph(&findings(&run), out)?;
+        match detail {
+            Detail::Brief => print_paragraph(&self.setup_lines(&run), out)?,
+            Detail::Full => {
+                writeln!(out)?;
+                self.print_details(&run, out)?;
+            }
         }
-        if let Some(files) = results.matched_baseline_file_count {
-            let work = "every byte copied before a write and checksummed after a read";
-            writeln!(out, "matched baseline: files {files}, {work}")?;
-        }
-        writeln!(out)?;
-        let json = self.to_json();
-        for phase in &results.phases {
-            self.print_phase(out, phase, &json)?;
-        }
-        for note in results.notes.iter().chain(&self.validity_warnings()) {
-            writeln!(out, "\n{note}")?;
+        print_paragraph(&self.notes_and_warnings(), out)
+    }
+
+    fn print_table(&self, run: &Value, out: &mut dyn Write) -> io::Result<()> {
+        let mut print_row = |title: &str, [engine, raw, share, p99]: [&str; 4]| {
+            let row = format!("{title:<26} {engine:>13} {raw:>13} {share:>10} {p99:>10}");
+            writeln!(out, "{}", row.trim_end())
+        };
+        print_row("", ["Corelog", "raw I/O", "of raw", "p99"])?;
+        for phase in &self.results.phases {
+            let Headline { title, unit, engine, raw, p99_us } = Headline::of_phase(run, phase.name);
+            let cells = [
+                Some(engine.map_or("not run".to_owned(), |it| format_short_quantity(it, unit))),
+                raw.as_ref().map(|raw| format_short_quantity(raw.baseline, unit)),
+                raw.map(|raw| format_percent(raw.fraction)),
+                p99_us.map(format_time),
+            ];
+            print_row(title, cells.each_ref().map(|cell| cell.as_deref().unwrap_or_default()))?;
         }
         Ok(())
     }
 
-    fn print_phase(&self, out: &mut dyn Write, phase: &Phase, run: &Value) -> io::Result<()> {
-        let name = phase.name;
-        let summary = PhaseSummary::from_run_json(run, name);
-        let Some(engine) = summary.engine else {
-            return writeln!(out, "{name:<8} not run");
+    /// Returns what a reader must know to interpret the table.
+    fn setup_lines(&self, run: &Value) -> Vec<String> {
+        let Report { settings, machine, results, .. } = self;
+        let counts = results.phases.iter().map(|phase| phase.rounds.len());
+        let rounds = match counts.max().unwrap_or(0) {
+            1 => "One round".to_owned(),
+            count => format!("Medians of {count} rounds"),
         };
-        let value = |value| format_quantity(value, phase.metric.unit());
-        let compared = |share: &BaselineComparison, baseline: &str, method: &str| {
-            let interval = share.interval_95.map_or(String::new(), |(low, high)| {
-                format!(", 95 % interval {} to {}", format_percent(low), format_percent(high))
-            });
-            let (fraction, value) = (format_percent(share.fraction), value(share.baseline));
-            format!("{fraction} of {baseline} ({method}{value}){interval}")
-        };
-        let raw = match &summary.raw {
-            Some(raw) => compared(raw, "raw", &format!("{}: ", self.describe_baseline(phase))),
-            None => "raw I/O baseline not measured".to_owned(),
-        };
-        let synced = summary.with_sync.as_ref().map(|synced| {
-            let raw = compared(synced, "raw with its sync", "");
-            format!("{} with the final sync, {raw}", value(synced.engine))
+        let load = self.phase("append").and_then(|phase| phase.rounds.first()).map(|round| {
+            let (bytes, batch) = (format_bytes(round.bytes), format_bytes(results.mean_batch_bytes));
+            format!(" of {bytes} in batches of {batch}")
         });
-        let burst = unsynced_rate_label_prefix(name);
+        let disk = machine.file_system.as_ref().map(|it| format!(", on {} ({})", it.fs_type, it.source));
+        let journal = if settings.journal.is_some() { ", with the journal" } else { "" };
+        let has_no_uring = run["ceiling"]["granted"]["fallback"].is_string();
         let lines = [
-            synced,
-            summary
-                .periodic_sync_baseline_comparison(&run[name])
-                .map(|(share, raw)| compared(share, raw, "")),
-            sync_counts_line(&run[name]),
-            Some(format!("{burst}{}, {raw}", value(engine))),
-            summary.matched.as_ref().map(|it| format!("{burst}{}", compared(it, "matched", ""))),
+            Some(format!("{rounds}{}{journal}{}.", load.unwrap_or_default(), disk.unwrap_or_default())),
+            has_no_uring.then(|| "Raw I/O uses blocking threads instead of io_uring.".to_owned()),
+            machine.file_system_note().map(|_| {
+                "This ext4 has no journal, which makes metadata updates cheap for both sides.".to_owned()
+            }),
+            Some("Add --verbose for the setup, more percentiles, CPU use and other baselines.".to_owned()),
         ];
-        for (number, line) in lines.into_iter().flatten().enumerate() {
-            writeln!(out, "{:<8} {line}", if number == 0 { name } else { "" })?;
-        }
-        self.print_latency(out, phase)?;
-        print_resource_usage(out, phase)?;
-        self.print_bottleneck(out, phase)?;
-        print_journal_usage(out, phase)
+        lines.into_iter().flatten().collect()
     }
 
-    fn print_bottleneck(&self, out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
-        let used = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.resource_usage));
-        let operations = match used.and_then(|used| used.device_operations_per_s()) {
-            Some(rate) => format!("{} device operations/s", format_number(rate)),
-            None => "no device counters".to_owned(),
-        };
-        writeln!(out, "{:<8} {operations}; {}", "", self.utilisation(phase).describe())
-    }
-}
-
-impl Report<'_> {
-    /// Describes a phase's raw I/O baseline. For synced writes, this includes the sync method.
-    fn describe_baseline(&self, phase: &Phase) -> String {
-        let (method, synced) = self.results.synced_write_latencies.best();
-        if phase.name == "durable" && synced.count() > 0 {
-            return format!("{}, {}", phase.baseline_name, method.name());
-        }
-        phase.baseline_name.to_owned()
-    }
-
-    /// Prints the latency percentiles and a description of the measured operation.
-    fn print_latency(&self, out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
-        let line = |out: &mut dyn Write, latency: &Latency, what: &str| {
-            let (line, count) = (self.percentiles.format_line(latency), latency.count());
-            // The sample count shows how reliable the percentiles are.
-            writeln!(out, "{:<8} {line} per {what} ({count} samples)", "")
-        };
-        let Some(response) = phase.response_time() else {
-            return line(out, &phase.service_time(), phase.operation_description);
-        };
-        line(out, &response, &format!("{}, from its intended start", phase.operation_description))?;
-        line(out, &phase.service_time(), "operation, from its real start (service time)")
-    }
-}
-
-/// Prints the phase's resource usage, omitting unknown values.
-fn print_resource_usage(out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
-    let Some(used) = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.resource_usage))
-    else {
-        return Ok(());
-    };
-    let mut parts = Vec::new();
-    if let (Some(percent), Some(cpu)) = (used.cpu_percent(), used.total_cpu_time()) {
-        let operations = phase.service_time().count().max(1);
-        let cost = match used.cpu_s_per_gb(phase.bytes()) {
-            Some(per_gb) if phase.metric == PhaseMetric::MbPerS => {
-                format!("{} s/GB", format_number(per_gb))
-            }
-            _ => format!(
-                "{} per operation",
-                format_time(cpu.as_secs_f64() * 1e6 / operations as f64)
+    fn notes_and_warnings(&self) -> Vec<String> {
+        let early_end = match self.results.end_reason {
+            RunEndReason::Complete => None,
+            RunEndReason::TimeLimit => Some(
+                "The run reached its time limit, so it has fewer rounds than planned. Set --total \
+                 and --rounds to choose its length.",
             ),
+            RunEndReason::Interrupted => Some("The run was interrupted, so its results are partial."),
         };
-        parts.push(format!("CPU {} % of a core, {cost}", format_number(percent)));
-    }
-    if !phase.ack_level.is_empty()
-        && let Some(times) = used.write_amplification(phase.bytes())
-    {
-        parts.push(format!("{} device bytes per byte appended", format_number(times)));
-    }
-    if matches!(phase.name, "poll" | "catch_up")
-        && let Some(times) = used.read_amplification(phase.bytes())
-    {
-        parts.push(format!("{} bytes read per byte served", format_number(times)));
-    }
-    if let Some(peak) = used.peak_rss_bytes {
-        parts.push(format!("peak memory {}", size::format_bytes(peak)));
-    }
-    if parts.is_empty() {
-        return Ok(());
-    }
-    writeln!(out, "{:<8} {}", "", parts.join("; "))
-}
-
-fn print_journal_usage(out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
-    match phase.journal_usage() {
-        None => Ok(()),
-        Some(journal) if journal.batches == 0 => writeln!(out, "{:<8} journal not used", ""),
-        Some(journal) => writeln!(
-            out,
-            "{:<8} journal: {} batches, at least {} laps of {} per round; up to {} not yet \
-             drained at the end",
-            "",
-            journal.batches,
-            format_number(journal.laps),
-            size::format_block_size(journal.capacity_bytes),
-            size::format_bytes(journal.backlog_bytes),
-        ),
+        let notes = self.results.notes.iter().map(|note| format!("note: {note}"));
+        let warnings = early_end.map(str::to_owned).into_iter().chain(self.validity_warnings());
+        notes.chain(warnings.map(|warning| format!("warning: {warning}"))).collect()
     }
 }
 
-fn end_reason_suffix(reason: RunEndReason) -> &'static str {
-    match reason {
-        RunEndReason::Complete => "",
-        RunEndReason::TimeLimit => " (time limit reached; set --rounds or --total to override it)",
-        RunEndReason::Interrupted => " (interrupted)",
-    }
+/// Prints the lines after an empty one, unless there are none.
+fn print_paragraph(lines: &[String], out: &mut dyn Write) -> io::Result<()> {
+    if lines.is_empty() { Ok(()) } else { writeln!(out, "\n{}", lines.join("\n")) }
 }

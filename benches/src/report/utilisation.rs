@@ -16,6 +16,8 @@ const SATURATION_THRESHOLD: f64 = 0.8;
 pub(super) struct Utilisation {
     iops_fraction: Option<f64>,
     bandwidth_fraction: Option<f64>,
+    /// Like `bandwidth_fraction`, but the times of both sides include their final sync.
+    sustained_bandwidth_fraction: Option<f64>,
     cpu_fraction: Option<f64>,
     /// Whether the shard busy-polls while it waits for each request. High CPU use then does not
     /// mean that the CPU is the bottleneck.
@@ -36,6 +38,13 @@ impl Report<'_> {
         let bandwidth = used.device.zip(self.baseline_mb_per_s(phase)).map(|(device, raw)| {
             (device.read_bytes + device.written_bytes) as f64 / 1e6 / wall / raw
         });
+        let sustained = used.device.and_then(|device| {
+            let raw = phase.throughput_with_final_sync()?.ceiling_mb_per_s;
+            let seconds_with_sync = phase.rounds.iter().map(|round| {
+                Some(round.bytes as f64 / 1e6 / round.synced_engine_and_baseline_mb_per_s?.0)
+            });
+            Some(device.written_bytes as f64 / 1e6 / seconds_with_sync.sum::<Option<f64>>()? / raw)
+        });
         let process = used.total_cpu_time().zip(self.machine.cpu.usable_cpu_count);
         let process = process.map(|(time, cpus)| time.as_secs_f64() / wall / cpus as f64);
         let thread = used.busiest_thread_cpu_time.map(|time| time.as_secs_f64() / wall);
@@ -43,6 +52,7 @@ impl Report<'_> {
         Utilisation {
             iops_fraction: iops,
             bandwidth_fraction: bandwidth,
+            sustained_bandwidth_fraction: sustained,
             cpu_fraction: cpu,
             is_shard_busy_polling: phase.pacing == Pacing::ClosedLoop { outstanding: 1 }
                 && !phase.ack_level.is_empty(),
@@ -62,9 +72,10 @@ impl Report<'_> {
 
 impl Utilisation {
     fn utilisation_by_resource(&self) -> [(&'static str, Option<f64>); 3] {
+        let bandwidth = [self.bandwidth_fraction, self.sustained_bandwidth_fraction];
         [
             ("IOPS", self.iops_fraction),
-            ("bandwidth", self.bandwidth_fraction),
+            ("bandwidth", bandwidth.into_iter().flatten().reduce(f64::max)),
             ("CPU", self.cpu_fraction),
         ]
     }
@@ -98,6 +109,7 @@ impl Utilisation {
             "resource": self.limiting_resource().unwrap_or("unknown").to_lowercase(),
             "iops_share": self.iops_fraction,
             "bandwidth_share": self.bandwidth_fraction,
+            "sustained_bandwidth_share": self.sustained_bandwidth_fraction,
             "cpu_share": self.cpu_fraction,
         })
     }

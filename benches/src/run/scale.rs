@@ -1,12 +1,11 @@
 //! The `scale` preset: appends and cold polls with 1, 2, 4 ... shards and the same load per shard.
 
-use std::fmt;
-
 use serde::Serialize;
 
-use super::series::{LEGEND, PhaseThroughput, SeriesRow};
+use super::series::{PhaseThroughput, SeriesRow, legend, only_in_full};
 use super::{RunResults, Settings};
 use crate::args::RunArgs;
+use crate::report::Detail;
 use crate::units::{format_number, format_percent};
 
 const DEFAULT_ROUNDS_MAX: u32 = 3;
@@ -65,13 +64,36 @@ impl SeriesRow for ShardCountResult {
             .collect()
     }
 
-    fn heading(first: &Settings) -> String {
-        let columns = |phase| format!("{phase:>8} MB/s  per shard  raw MB/s  of raw");
-        let (append, poll) = (columns("append"), columns("poll"));
+    fn heading(first: &Settings, detail: Detail) -> String {
+        let raw = only_in_full(detail, "  raw MB/s");
+        let columns = |phase| format!("{phase:>8} MB/s  per shard{raw}  of raw");
         format!(
-            "runtime {}{}; {LEGEND}\nshards{append}  burst MB/s  of raw{poll}",
+            "runtime {}{}; {}\nshards{}{}{}",
             first.runtime,
-            first.journal_heading_suffix()
+            first.journal_heading_suffix(),
+            legend(detail),
+            columns("append"),
+            only_in_full(detail, "  burst MB/s  of raw"),
+            columns("poll"),
+        )
+    }
+
+    fn line(&self, detail: Detail) -> String {
+        let columns = |speed: &PhaseThroughput| {
+            let per_shard = speed.mb_per_s / f64::from(self.shards);
+            let [total, each, raw] =
+                [speed.mb_per_s, per_shard, speed.ceiling_mb_per_s].map(format_number);
+            let (raw, share) = (format!("{raw:>10}"), format_percent(speed.share));
+            format!("{total:>13}{each:>11}{} {share:>7}", only_in_full(detail, &raw))
+        };
+        let append = &self.append.total;
+        let burst = format!("{:>12} {:>7}", format_number(append.mb_per_s), format_percent(append.share));
+        format!(
+            "{:6}{}{}{}",
+            self.shards,
+            columns(&append.including_final_sync()),
+            only_in_full(detail, &burst),
+            columns(&self.poll.total),
         )
     }
 
@@ -83,21 +105,6 @@ impl SeriesRow for ShardCountResult {
         };
         let (append, poll) = (throughput("append"), throughput("poll"));
         ShardCountResult { shards, partitions, producers, total_bytes, append, poll }
-    }
-}
-
-impl fmt::Display for ShardCountResult {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let columns = |speed: &PhaseThroughput| {
-            let per_shard = speed.mb_per_s / f64::from(self.shards);
-            let [total, each, raw] =
-                [speed.mb_per_s, per_shard, speed.ceiling_mb_per_s].map(format_number);
-            format!("{total:>13}{each:>11}{raw:>10} {:>7}", format_percent(speed.share))
-        };
-        let append = &self.append.total;
-        write!(f, "{:6}{}", self.shards, columns(&append.including_final_sync()))?;
-        write!(f, "{:>12} {:>7}", format_number(append.mb_per_s), format_percent(append.share))?;
-        f.write_str(&columns(&self.poll.total))
     }
 }
 

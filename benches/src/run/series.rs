@@ -1,24 +1,36 @@
 //! Types shared by `scale` and `sweep`, the presets that consist of a series of runs.
 
-use std::fmt::Display;
-
 use serde::Serialize;
 
 use super::{RunResults, Settings};
 use crate::args::RunArgs;
+use crate::report::Detail;
 use crate::results::Phase;
 use crate::stats::fraction_of_baseline_speed;
 
-/// The note above the table that explains the append columns.
-pub(super) const LEGEND: &str = "append includes the final sync, and burst does not";
+/// Returns the note above the table that explains the append columns.
+pub(super) fn legend(detail: Detail) -> &'static str {
+    match detail {
+        Detail::Brief => "append includes the final sync",
+        Detail::Full => "append includes the final sync, and burst does not",
+    }
+}
+
+/// Returns `columns` if the table is shown in full.
+pub(super) fn only_in_full(detail: Detail, columns: &str) -> &str {
+    if detail == Detail::Full { columns } else { "" }
+}
 
 /// The result of one run of a series: a row of the printed table, and an element of the JSON array.
-pub(crate) trait SeriesRow: Display + Serialize {
+pub(crate) trait SeriesRow: Serialize {
     /// Returns the settings of every run, for a machine with `cpus` CPUs. The list is never empty.
     fn settings_of_all_runs(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String>;
 
     /// The text above the table.
-    fn heading(first: &Settings) -> String;
+    fn heading(first: &Settings, detail: Detail) -> String;
+
+    /// The row's line in the table.
+    fn line(&self, detail: Detail) -> String;
 
     fn new(settings: &Settings, results: &RunResults) -> Self;
 }

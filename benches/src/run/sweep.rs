@@ -1,22 +1,17 @@
 //! The `sweep` preset: the same appends and cold polls over a grid of batch sizes, readers and
 //! partitions, to reveal sudden drops in performance.
 
-use std::fmt;
-
 use serde::Serialize;
 
-use super::series::{LEGEND, PhaseThroughput, SeriesRow};
+use super::series::{PhaseThroughput, SeriesRow, legend, only_in_full};
 use super::{RunResults, Settings};
 use crate::args::{RangeArg, RunArgs};
+use crate::report::Detail;
 use crate::units::{format_number, format_percent};
 use crate::usage::ResourceUsage;
 
 const MESSAGE_COUNTS_PER_BATCH: [u32; 3] = [10, 100, 1000];
 const READER_COUNTS: [u32; 5] = [1, 4, 16, 64, 256];
-
-/// The column headings of the printed table.
-const HEADING: &str = "batch partitions readers  append MB/s  of raw  burst MB/s  of raw  poll MB/s  of raw  \
-                       read per byte";
 
 /// Returns the settings of every run of the sweep. A dimension that the user sets with a flag is
 /// not varied. There are never more readers than partitions.
@@ -66,12 +61,33 @@ impl SeriesRow for SweepPoint {
         grid_settings(args, cpus)
     }
 
-    fn heading(first: &Settings) -> String {
+    fn heading(first: &Settings, detail: Detail) -> String {
         format!(
-            "runtime {}{}, shards {}; {LEGEND}\n{HEADING}",
+            "runtime {}{}, shards {}; {}\n\
+             batch partitions readers  append MB/s  of raw{}  poll MB/s  of raw  read per byte",
             first.runtime,
             first.journal_heading_suffix(),
-            first.shards
+            first.shards,
+            legend(detail),
+            only_in_full(detail, "  burst MB/s  of raw"),
+        )
+    }
+
+    fn line(&self, detail: Detail) -> String {
+        let columns = |speed: &PhaseThroughput, width: usize| {
+            format!("{:>width$} {:>7}", format_number(speed.mb_per_s), format_percent(speed.share))
+        };
+        let laps = self.journal_laps.map(|laps| format!("  {} journal laps", format_number(laps)));
+        format!(
+            "{:5} {:10} {:7}{}{}{}{:>15}{}",
+            self.batch_messages,
+            self.partitions,
+            self.readers,
+            columns(&self.append.including_final_sync(), 13),
+            only_in_full(detail, &columns(&self.append, 12)),
+            columns(&self.poll, 11),
+            format_number(self.read_amplification),
+            only_in_full(detail, &laps.unwrap_or_default()),
         )
     }
 
@@ -91,23 +107,5 @@ impl SeriesRow for SweepPoint {
                 .phase("append")
                 .and_then(|phase| Some(phase.journal_usage()?.laps)),
         }
-    }
-}
-
-impl fmt::Display for SweepPoint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:5} {:10} {:7}", self.batch_messages, self.partitions, self.readers)?;
-        for (speed, width) in
-            [(&self.append.including_final_sync(), 13), (&self.append, 12), (&self.poll, 11)]
-        {
-            write!(
-                f,
-                "{:>width$} {:>7}",
-                format_number(speed.mb_per_s),
-                format_percent(speed.share)
-            )?;
-        }
-        write!(f, "{:>15}", format_number(self.read_amplification))?;
-        self.journal_laps.map_or(Ok(()), |laps| write!(f, "  {} journal laps", format_number(laps)))
     }
 }

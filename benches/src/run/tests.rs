@@ -364,6 +364,7 @@ fn tail_and_catch_up_consumers_are_measured_and_detect_damage() {
     for name in ["append", "tail", "catch_up", "poll"] {
         assert_eq!(phase(name).engine_and_baseline_values().len(), 2, "{name}");
     }
+    assert!(phase("append").throughput_with_final_sync().is_some());
     // Every batch that the append phase measured was also measured on delivery to a consumer.
     assert_eq!(phase("tail").bytes(), phase("append").bytes());
     assert_eq!(phase("tail").user_visible_latency().count(), 44);

@@ -50,7 +50,7 @@ fn a_run_writes_the_stable_json_keys_and_honours_the_keep_flag() {
     let output = bench_command(&dir).args(flags.split_whitespace()).output().unwrap();
     assert_eq!(output.status.code(), Some(0), "{}", describe_output(&output));
     let printed = String::from_utf8(output.stdout).unwrap();
-    assert!(printed.contains("% of raw"), "{printed}");
+    assert!(printed.contains("of raw"), "{printed}");
 
     let json = read_json(&dir.join("out.json"));
     assert_eq!(json["schema"], 1);

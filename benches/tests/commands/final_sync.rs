@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::support::{assert_matches_schema, empty_test_dir, read_json, run_bench};
+use crate::support::{assert_matches_schema, empty_test_dir, read_json, run_bench, unwrap_lines};
 
 #[test]
 fn compare_lists_final_sync_rates_first_and_the_fail_if_flag_needs_their_full_key() {
@@ -25,7 +25,7 @@ fn compare_lists_final_sync_rates_first_and_the_fail_if_flag_needs_their_full_ke
         run["append"]["rounds"] = json!(vec![round; 9]);
         fs::write(dir.join(name), run.to_string()).unwrap();
     }
-    let text = run_bench(&dir, "compare a b", 0);
+    let text = run_bench(&dir, "compare a b --verbose", 0);
     let mut rows = text.lines().filter(|line| line.starts_with("append."));
     for key in [
         "append.with_sync.mb_per_s",
@@ -45,8 +45,8 @@ fn compare_lists_final_sync_rates_first_and_the_fail_if_flag_needs_their_full_ke
 fn with_enforce_fsync_the_baseline_syncs_every_write() {
     let dir = empty_test_dir("synced-enforced");
     let flags = "run --total 120K --rounds 6 --shards 1 --partitions 1 --batch-messages 4 \
-                 --ceiling-block 8KiB --enforce-fsync --durable-samples 0 --json a --html page";
-    let text = run_bench(&dir, flags, 0);
+                 --ceiling-block 8KiB --enforce-fsync --durable-samples 0 --json a --html page -v";
+    let text = unwrap_lines(&run_bench(&dir, flags, 0));
     for shown in [text, fs::read_to_string(dir.join("page")).unwrap()] {
         for words in ["of raw that syncs once per --ceiling-block", "engine on every write"] {
             assert!(shown.contains(words), "{shown}");
@@ -65,7 +65,7 @@ fn scale_and_sweep_tables_show_the_append_rate_with_final_sync_before_the_one_wi
     for (preset, columns) in [("scale", [1, 5]), ("sweep", [3, 5])] {
         let flags = "--total 100K --rounds 1 --shards 1 --partitions 1 --batch-messages 10";
         let text =
-            run_bench(&dir, &format!("run {preset} {flags} --json a"), 0).replace([',', '%'], "");
+            run_bench(&dir, &format!("run {preset} {flags} --json a -v"), 0).replace([',', '%'], "");
         let row = text.lines().skip_while(|line| !line.contains("burst MB/s")).nth(1).unwrap();
         let cells: Vec<f64> = row.split_whitespace().map_while(|it| it.parse().ok()).collect();
         let append = &read_json(&dir.join("a"))[0]["append"];

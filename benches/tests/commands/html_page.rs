@@ -44,7 +44,7 @@ fn the_only_median_latency_shown_for_durable_appends_is_the_overall_p50() {
         run["durable"]["service_latency_us"]["p50"] = json!(7777);
         run["ceiling"]["sync_write_latency_us"]["p50"] = json!(7777);
     });
-    assert!(page.contains("4.56 <small>ms, median") && page.contains("p50 4.56 ms,"));
+    assert!(page.contains("4.56 <small>ms<") && page.contains("p50 4.56 ms,"));
     assert!(!page.contains("7.78 ms") && !page.contains(">7777<"));
 }
 
@@ -62,7 +62,9 @@ fn the_page_shows_results_before_warnings_and_times_in_readable_units() {
         run["append"]["figure"]["of_ceiling"] = json!(0.485);
         run["ratio_interval_95"]["append"] = json!([0.4, 0.6]);
     });
-    assert!(page.find("% of matched").unwrap() < page.find("A warning.").unwrap());
+    assert!(page.find("% of raw I/O").unwrap() < page.find("A warning.").unwrap());
+    // The sample is from a release that cannot tell whether appends saturate the disk.
+    assert!(!page.contains("Appends saturate") && page.contains("Cold polls are limited"));
     assert!(!page.contains("48.5 %") && !page.contains(">48.5<"));
     for words in ["interval: 40 to 90 %", "p50 500 ms", "max 1 s", "<td>990 ms<", ">100 ms<"] {
         assert!(page.contains(words), "{words}");

@@ -5,7 +5,7 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::support::{assert_matches_schema, empty_test_dir, read_json, run_bench};
+use crate::support::{assert_matches_schema, empty_test_dir, read_json, run_bench, unwrap_lines};
 
 /// Flags for small batches on many partitions, a load that uses the journal. Tests add `--total`.
 const JOURNALLED_LOAD_FLAGS: &str = "--rounds 1 --shards 1 --partitions 64 --in-flight 2 --batch-messages 1 \
@@ -19,12 +19,13 @@ fn has_warning(run: &Value, text: &str) -> bool {
 #[test]
 fn a_journalled_run_reports_journal_wraparounds_and_loses_no_batches() {
     let dir = empty_test_dir("journal-laps");
-    let outputs = "--verify --keep --json out.json --html out.html";
+    let outputs = "--verify --keep --json out.json --html out.html --verbose";
     let printed = run_bench(
         &dir,
         &format!("run {JOURNALLED_LOAD_FLAGS} {SMALL_JOURNAL_FLAGS} --total 2M {outputs}"),
         0,
     );
+    let printed = unwrap_lines(&printed);
     assert!(printed.contains(", journal of 256 KiB, "), "{printed}");
     assert!(printed.contains(" laps of 256 KiB per round"), "{printed}");
     let run = read_json(&dir.join("out.json"));
@@ -81,7 +82,7 @@ fn too_few_journal_wraparounds_cause_a_warning_in_run_and_compare() {
 #[test]
 fn an_unused_journal_causes_a_warning() {
     let flags = format!(
-        "run {SMALL_JOURNAL_FLAGS} --total 8M --rounds 1 --partitions 2 --durable-samples 0"
+        "run {SMALL_JOURNAL_FLAGS} --total 8M --rounds 1 --partitions 2 --durable-samples 0 -v"
     );
     let printed = run_bench(&empty_test_dir("journal-unused"), &flags, 0);
     assert!(printed.contains("journal not used"), "{printed}");

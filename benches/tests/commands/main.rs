@@ -14,6 +14,7 @@ mod output_width;
 mod overwrite;
 mod partial_results;
 mod presets;
+mod progress;
 mod report_consistency;
 mod reports;
 mod schema;

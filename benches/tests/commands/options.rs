@@ -45,6 +45,7 @@ fn options_without_effect_are_named_in_a_warning() {
         ("run --retention-size 100M", "--retention-size"),
         ("run --retention-size 100M --segment-size 1MiB", ""),
         ("run --percentiles 50 --quiet", "--percentiles"),
+        ("run --verbose --json -", "--verbose"),
         ("run scale --percentiles 50", "--percentiles"),
         ("run sweep --durable-samples 5", "--durable-samples"),
         ("crash --messages-required-to-save 1", "--messages-required-to-save"),

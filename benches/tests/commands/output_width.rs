@@ -1,4 +1,4 @@
-//! Tests that reports fit 120 columns, and that help fits the terminal.
+//! Tests that reports fit 80 or 120 columns, and that help fits the terminal.
 
 use std::fs;
 use std::path::Path;
@@ -10,15 +10,23 @@ fn assert_fits(text: &str, columns: usize) {
 }
 
 #[test]
-fn reports_fit_120_columns() {
+fn run_and_compare_fit_80_columns_and_other_reports_fit_120() {
     let dir = empty_test_dir("width");
     let small = "--total 100K --rounds 1 --shards 1 --batch-messages 10 --durable-samples 5";
     for command in [
-        &format!("run {small} --journal --journal-bytes 256KiB --json a"),
+        &format!("run {small} --journal --journal-bytes 256KiB --json a --verbose"),
         &format!("run fsync {small} --durable-time 10ms --durable-producers 2 --json b"),
         &format!("run scale {small}"),
         &format!("run sweep {small} --partitions 1"),
         "compare a b",
+    ] {
+        let output = bench_command(&dir).args(command.split(' ')).output().unwrap();
+        assert!(output.status.success(), "{}", describe_output(&output));
+        assert_fits(&String::from_utf8(output.stdout).unwrap(), 80);
+        assert_fits(&String::from_utf8(output.stderr).unwrap(), 120);
+    }
+    for command in [
+        "compare a b --verbose",
         "ceiling --total 64KiB --blocks 4KiB --depths 1 --rounds 1 --synced-time 0s",
         "crash --lives 1 --batches 5",
         "doctor",

@@ -5,7 +5,7 @@ use std::fs;
 
 use crate::support::{
     BenchProcess, assert_matches_schema, empty_test_dir, entry_names, read_json, run_bench,
-    segment_files_below,
+    segment_files_below, unwrap_lines,
 };
 use corelog_testkit::wait::until;
 use serde_json::Value;
@@ -23,8 +23,8 @@ fn assert_positive(json: &Value, pointer: &str) {
 
 fn run_preset(preset: &str, flags: &str) -> (Value, String) {
     let dir = empty_test_dir(&format!("preset-{preset}"));
-    let flags = format!("run {preset} {SMALL_RUN_FLAGS} {flags} --dir here --json out.json");
-    let printed = run_bench(&dir, &flags, 0);
+    let flags = format!("run {preset} {SMALL_RUN_FLAGS} {flags} --dir here --json out.json -v");
+    let printed = unwrap_lines(&run_bench(&dir, &flags, 0));
     assert!(printed.contains("% of raw") || printed.contains("x raw"), "{printed}");
     assert_eq!(entry_names(&dir), ["out.json"]);
     let json = read_json(&dir.join("out.json"));
@@ -64,6 +64,7 @@ fn a_run_on_the_ring_runtime_records_it_in_the_settings() {
 fn the_mixed_preset_reports_tail_and_catch_up_phases() {
     let (json, printed) = run_preset("mixed", SMALL_BATCH_FLAGS);
     assert_eq!(json["settings"]["runtime"], "ring");
+    assert_positive(&json, "/append/summary/with_sync/share");
     assert_positive(&json, "/append/mb_per_s");
     assert_positive(&json, "/poll/mb_per_s");
     for phase in ["tail", "catch_up"] {
@@ -129,8 +130,8 @@ fn the_verify_preset_reports_a_verify_phase() {
 fn an_open_loop_is_labelled_and_sends_the_scheduled_number_of_appends() {
     let dir = empty_test_dir("open-loop");
     let flags = "run --duration 600ms --warm-up 100ms --rate 500msg --batch-messages 1 \
-                 --message-size 100 --durable-samples 0 --json out.json";
-    let printed = run_bench(&dir, flags, 0);
+                 --message-size 100 --durable-samples 0 --json out.json -v";
+    let printed = unwrap_lines(&run_bench(&dir, flags, 0));
     assert!(printed.contains("500 messages/s (open loop)"), "{printed}");
     let json = read_json(&dir.join("out.json"));
     assert_eq!(json["settings"]["loop"], "open");
@@ -145,8 +146,8 @@ fn an_open_loop_supports_poisson_arrivals_bursts_and_skew() {
     let dir = empty_test_dir("open-loop-random");
     let flags = "run --duration 500ms --rate 2000msg --arrivals poisson --burst 5 --skew 0.99 \
                  --entropy 20 --partitions 8 --batch-messages 1 --message-size 200 --verify \
-                 --durable-samples 0 --json out.json";
-    let printed = run_bench(&dir, flags, 0);
+                 --durable-samples 0 --json out.json -v";
+    let printed = unwrap_lines(&run_bench(&dir, flags, 0));
     assert!(printed.contains("(open loop, poisson arrivals of 5)"), "{printed}");
     assert!(printed.contains("partitions 8 (skew 0.99)"), "{printed}");
     assert!(printed.contains("20 % random"), "{printed}");

@@ -25,15 +25,20 @@ fn text_html_compare_and_json_show_the_same_values() {
         "run --total 1M --rounds 2 --batch-messages 9 --durable-samples 5 --json a --html page";
     let text = run_bench(&dir, flags, 0);
     let page = fs::read_to_string(dir.join("page")).unwrap().replace('\u{a0}', " ");
-    let (run, compared) = (read_json(&dir.join("a")), run_bench(&dir, "compare a a", 0));
-    let share = |start| text_between(text_between(&text, start, "\n"), ", ", " of raw");
-    let p50 = text_between(&text, "\ndurable  ", ",");
-    assert!(text.contains(&format!("p50 {p50},")), "{text}");
+    let (run, compared) = (read_json(&dir.join("a")), run_bench(&dir, "compare a a --verbose", 0));
+    let briefly_compared = run_bench(&dir, "compare a a", 0);
+    let cell = |title, column| {
+        let cells = text_between(&text, title, "\n").split("  ").map(str::trim);
+        cells.filter(|cell| !cell.is_empty()).nth(column).unwrap()
+    };
+    let (append, durable) = ("append with the final sync", "single durable append, p50");
     for (key, shown) in [
-        ("durable.latency_us.p50", p50),
-        ("durable.summary.raw.share", share("\ndurable ")),
-        ("append.summary.raw.share", share("burst: ")),
-        ("append.summary.with_sync.share", share("\nappend ")),
+        ("durable.latency_us.p50", cell(durable, 0)),
+        ("durable.summary.raw.share", cell(durable, 2)),
+        ("append.summary.with_sync.share", cell(append, 2)),
+        ("append.latency_us.p99", cell(append, 3)),
+        ("append.latency_us.max", text_between(&text, "The slowest append took ", ".\n")),
+        ("poll.summary.raw.share", cell("cold poll", 2)),
     ] {
         let value = key.split('.').fold(&run, |value, key| &value[key]).as_f64().unwrap();
         assert!(
@@ -41,10 +46,12 @@ fn text_html_compare_and_json_show_the_same_values() {
             "{key}: {shown} for {value}"
         );
         assert!(page.contains(shown), "{key}: {shown}");
-        assert!(text_between(&compared, key, "\n").contains(shown), "{compared}");
+        assert!(text_between(&compared, &format!("{key} "), "\n").contains(shown), "{compared}");
+        assert!(briefly_compared.contains(shown), "{key}: {briefly_compared}");
     }
+    assert!(!text.contains("burst") && !briefly_compared.contains("burst"), "{text}");
     assert!(!compared.contains("ratio."), "{compared}");
     assert!(
-        run_bench(&dir, "compare a a --fail-if ratio.append<-5%", 0).contains("\nratio.append ")
+        run_bench(&dir, "compare a a --verbose --fail-if ratio.append<-5%", 0).contains("\nratio.append ")
     );
 }

@@ -39,7 +39,7 @@ fn a_run_writes_the_requested_output_files_and_nothing_else() {
     let dir = report_test_dir("run");
     let flags = format!("{SMALL_RUN_COMMAND} --json a.json --hdr a.hlog --csv a.csv --html a.html");
     let text = run_and_capture(&dir, 0, &flags);
-    assert!(text.contains("% of raw"), "{text}");
+    assert!(text.lines().nth(1).unwrap().starts_with("append with the final sync"), "{text}");
     assert_eq!(sorted_entry_names(&dir), ["a.csv", "a.hlog", "a.html", "a.json"]);
 
     let run = read(&dir.join("a.json"));
@@ -129,7 +129,7 @@ fn compare_reports_changes_and_fails_when_a_fail_if_condition_holds() {
     write_result_with_throughput(&dir.join("a"), 1000.0);
     write_result_with_throughput(&dir.join("b"), 900.0);
     let text = run_and_capture(&dir, 0, "compare a b");
-    assert!(text.contains("append.mb_per_s") && text.contains("worse"), "{text}");
+    assert!(text.contains("append, burst") && text.contains("worse"), "{text}");
     assert!(run_and_capture(&dir, 0, "compare a a").contains("no difference"));
     assert!(run_and_capture(&dir, 0, "compare b a").contains("better"));
     let text = run_and_capture(&dir, 1, "compare a b --fail-if append.mb_per_s<-5%");
@@ -304,10 +304,10 @@ fn reports_show_the_workload_matched_baseline_and_bottleneck_only_if_the_json_ha
     let text = run_and_capture(
         &dir,
         0,
-        &format!("{SMALL_RUN_COMMAND} --ceiling-block 64KiB --json new --html page"),
+        &format!("{SMALL_RUN_COMMAND} --ceiling-block 64KiB --json new --html page --verbose"),
     );
     let page = || fs::read_to_string(dir.join("page")).unwrap();
-    for (shown, limit) in [(text, "; limit: "), (page(), "Limit: ")] {
+    for (shown, limit) in [(support::unwrap_lines(&text), "; limit: "), (page(), "Limit: ")] {
         assert_eq!(shown.matches("% of matched (").count(), 2, "{shown}");
         assert_eq!(shown.matches(limit).count(), 3, "{shown}");
     }
@@ -322,7 +322,7 @@ fn reports_show_the_workload_matched_baseline_and_bottleneck_only_if_the_json_ha
     remove_keys(&mut run, &["device_reads", "device_operations_per_s", "summary"]);
     assert_matches_schema("run", &run);
     fs::write(dir.join("old"), run.to_string()).unwrap();
-    assert!(run_and_capture(&dir, 0, "compare old new").contains("append.summary.raw.share"));
+    assert!(run_and_capture(&dir, 0, "compare old new -v").contains("append.summary.raw.share"));
     run_and_capture(&dir, 0, "report old --html page");
     assert!(!page().contains("% of matched") && !page().contains("Limit: "));
 }

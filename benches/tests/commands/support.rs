@@ -45,6 +45,11 @@ pub(crate) fn run_bench(working_dir: &Path, args: &str, code: i32) -> String {
     )
 }
 
+/// Joins the lines of `text` that were wrapped. Rows that only have an indented label are joined too.
+pub(crate) fn unwrap_lines(text: &str) -> String {
+    text.split("\n ").map(str::trim_start).collect::<Vec<_>>().join(" ")
+}
+
 /// A running `corelog-bench` process. It is killed on drop, so it does not outlive a failed test.
 pub(crate) struct BenchProcess {
     child: Child,

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::markup::{escape, format_number, number_at_json_pointer, string_at_json_pointer};
 use super::plot::{Axis, Plot};
+use crate::report::headline::has_meaningful_share;
 use crate::report::summary::unsynced_rate_label_prefix;
 use crate::stats;
 
@@ -52,6 +53,12 @@ impl PhaseView<'_> {
         self.rounds().any(|round| round["with_sync_mb_per_s"].is_number())
     }
 
+    /// Whether the engine synced as it appended. Its rate over time is then one that the disk
+    /// sustains, and comparable only to a baseline that includes a sync.
+    fn is_sustained(&self) -> bool {
+        self.has_rates_including_final_sync() && self.json["usage"]["engine_syncs"].as_u64() > Some(0)
+    }
+
     /// Whether the phase is measured in MB/s, and so belongs in the throughput chart.
     fn measures_throughput(&self) -> bool {
         string_at_json_pointer(self.json, "/figure/unit") == "MB/s"
@@ -85,10 +92,11 @@ fn throughput_step_line(round: &Value, round_start: f64) -> XyPoints {
 /// are concatenated, omitting the time spent on baselines and other phases.
 fn engine_and_baseline_throughput_lines(phase: &PhaseView<'_>) -> [XyPoints; 2] {
     let (mut engine, mut baselines, mut round_start) = (Vec::new(), Vec::new(), 0.0);
+    let baseline_key = if phase.is_sustained() { "/ceiling_with_sync_mb_per_s" } else { "/ceiling" };
     for round in phase.rounds() {
         let Some(elapsed) = number_at_json_pointer(round, "/elapsed_s") else { continue };
         engine.extend(throughput_step_line(round, round_start));
-        if let Some(baseline) = number_at_json_pointer(round, "/ceiling") {
+        if let Some(baseline) = number_at_json_pointer(round, baseline_key) && has_meaningful_share(phase.name) {
             baselines.extend([(round_start, baseline), (round_start + elapsed, baseline)]);
         }
         round_start += elapsed;
@@ -115,9 +123,15 @@ pub(super) fn throughput_chart(phases: &[PhaseView<'_>]) -> Option<String> {
         let dashed = format!("{} dashed", phase.css_class());
         plot.draw_line(&dashed, baselines);
         plot.draw_line(&phase.css_class(), engine);
-        plot.add_legend_entry(&phase.css_class(), &phase.unsynced_rate_legend_label());
-        let baseline_name = string_at_json_pointer(phase.json, "/figure/ceiling_is");
-        plot.add_legend_entry(&dashed, &format!("raw I/O baseline: {baseline_name}"));
+        let (label, sync) = match phase.is_sustained() {
+            true => (phase.name.to_owned(), " with its sync"),
+            false => (phase.unsynced_rate_legend_label(), ""),
+        };
+        plot.add_legend_entry(&phase.css_class(), &label);
+        if !baselines.is_empty() {
+            let baseline_name = string_at_json_pointer(phase.json, "/figure/ceiling_is");
+            plot.add_legend_entry(&dashed, &format!("raw I/O baseline: {baseline_name}{sync}"));
+        }
     }
     Some(plot.render_html("Throughput over time, with the raw I/O baseline of each round"))
 }
@@ -137,6 +151,7 @@ pub(super) fn baseline_percent_per_round_chart(phases: &[PhaseView<'_>]) -> Opti
     };
     let shares: Vec<(&PhaseView<'_>, XyPoints)> = phases
         .iter()
+        .filter(|phase| has_meaningful_share(phase.name))
         .map(|phase| {
             let all = phase.rounds().enumerate();
             let points = all.filter_map(|(n, round)| Some((n as f64 + 1.0, share(phase, round)?)));
@@ -305,6 +320,17 @@ mod tests {
         sliver["series"]["last_interval_s"] = json!(0.001);
         assert_eq!(throughput_step_line(&sliver, 0.0).len(), 2);
         assert!(throughput_step_line(&json!({}), 0.0).is_empty());
+    }
+
+    #[test]
+    fn an_engine_that_synced_as_it_wrote_is_charted_against_a_baseline_with_its_sync() {
+        let round = json!({"elapsed_s": 1.0, "ceiling": 9.0, "with_sync_mb_per_s": 2.0,
+                           "ceiling_with_sync_mb_per_s": 3.0});
+        for (syncs, expected) in [(0, 9.0), (5, 3.0)] {
+            let json = &json!({"rounds": [round], "usage": {"engine_syncs": syncs}});
+            let phase = PhaseView { name: "append", colour_index: 0, json };
+            assert_eq!(engine_and_baseline_throughput_lines(&phase)[1][0].1, expected);
+        }
     }
 
     #[test]

@@ -32,9 +32,10 @@ blocking threads where io_uring is unavailable) on the same disk, so changes in 
 median divided by the baseline&#39;s. For a latency it is the \
 raw time divided by the engine&#39;s. Its 95 % confidence interval comes from the ratios of \
 the rounds, and needs 6 of them.</p>
-<p>The main figure of append includes the final sync, as does its baseline. All its other rates \
-are those of the burst before that sync, which may only have reached a write cache. If the engine \
-also synced earlier, the raw baseline is repeated with as many syncs per byte.</p>
+<p>The main figure of append includes the final sync, as does its baseline. A burst rate ends at \
+the last acknowledgement, when data may only have reached a write cache. If the engine also synced \
+earlier, its burst is not comparable to that of raw I/O, and the raw baseline is repeated with as \
+many syncs per byte.</p>
 <p>The matched baseline adds the work that no log can avoid: it uses several files, copies every \
 byte that it writes and checksums every byte that it reads. A resource is named as the limit if \
 the phase used at least 80 % of it.</p>
@@ -56,6 +57,7 @@ pub(crate) fn render_page(run: &Value) -> String {
         body += &warning_paragraph("The run was interrupted, so its results are partial.");
     }
     body.extend(super::warnings::warnings_of_run(run).map(warning_paragraph));
+    body += &summary_cards::render_detail_cards(run, &phases);
     let mut section = |title: &str, content: Option<String>| {
         if let Some(content) = content {
             let _ = writeln!(body, "<section><h2>{title}</h2>\n{content}</section>");

@@ -1,5 +1,5 @@
-//! The summary cards at the top of the page. Each shows one phase's main metric, its percentage of
-//! the baseline, and its latencies.
+//! The cards at the top of the page. Each shows one phase's main figure, its share of the raw I/O
+//! baseline and its p99. A collapsed second set has the other baselines and percentiles.
 
 use std::fmt::Write;
 
@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::charts::PhaseView;
 use super::markup::{escape, format_number, quantity_html, string_at_json_pointer};
+use crate::report::headline::{Headline, findings};
 use crate::report::summary::{
     BaselineComparison, PhaseSummary, sync_counts_line, unsynced_rate_label_prefix,
 };
@@ -15,34 +16,58 @@ use crate::units::{format_percent, number_and_unit};
 const FOOTNOTE_HTML: &str = "<p class=\"note\">Rates and baselines are medians over the rounds. \
                     A higher percentage is better.</p>\n";
 
-/// Renders all cards. Returns an empty string if no phase was measured.
+/// Renders the main cards and the sentences below them. Returns an empty string if no phase was
+/// measured.
 pub(super) fn render_summary_cards(run: &Value, phases: &[PhaseView<'_>]) -> String {
     if phases.is_empty() {
         return String::new();
     }
-    let cards: String = phases.iter().map(|phase| render_phase_card(run, phase)).collect();
-    format!("<div class=\"cards\">\n{cards}</div>\n{FOOTNOTE_HTML}")
+    let cards: String = phases.iter().map(|phase| render_main_card(run, phase)).collect();
+    let findings = escape(&findings(run).join(" "));
+    format!("<div class=\"cards\">\n{cards}</div>\n<p class=\"findings\">{findings}</p>\n{FOOTNOTE_HTML}")
 }
 
-fn render_phase_card(run: &Value, phase: &PhaseView<'_>) -> String {
-    let PhaseView { name, colour_index: colour, json } = phase;
+/// Renders the collapsed cards. Returns an empty string if no phase was measured.
+pub(super) fn render_detail_cards(run: &Value, phases: &[PhaseView<'_>]) -> String {
+    if phases.is_empty() {
+        return String::new();
+    }
+    let cards: String = phases.iter().map(|phase| render_detail_card(run, phase)).collect();
+    format!(
+        "<details><summary>Other baselines, intervals and percentiles</summary>\n\
+         <div class=\"cards\">\n{cards}</div></details>\n"
+    )
+}
+
+fn render_main_card(run: &Value, phase: &PhaseView<'_>) -> String {
+    let Headline { title, unit, engine, raw, p99_us } = Headline::of_phase(run, phase.name);
+    let (number, shown_unit) = number_and_unit(engine.unwrap_or(f64::NAN), unit);
+    let mut card = format!(
+        "<div class=\"card\"><h3>{}</h3><div class=\"big\">{number} <small>{}</small></div>\n",
+        escape(title),
+        escape(shown_unit),
+    );
+    if let Some(raw) = raw {
+        let _ = writeln!(
+            card,
+            "<div class=\"meter\"><span class=\"b{}\" style=\"width:{:.1}%\"></span></div>\
+             <p>{} of raw I/O ({})</p>",
+            phase.colour_index,
+            (raw.fraction * 100.0).clamp(0.0, 100.0),
+            format_percent(raw.fraction),
+            quantity_html(Some(raw.baseline), unit),
+        );
+    }
+    card.extend(p99_us.map(|p99| format!("<p>p99 {}</p>", quantity_html(Some(p99), "us"))));
+    card + "</div>\n"
+}
+
+fn render_detail_card(run: &Value, phase: &PhaseView<'_>) -> String {
+    let PhaseView { name, json, .. } = phase;
     let unit = string_at_json_pointer(json, "/figure/unit");
     let summary = PhaseSummary::from_run_json(run, name);
     let (synced, burst) = (summary.with_sync.as_ref(), unsynced_rate_label_prefix(name));
-    let main = synced.map(|synced| synced.engine).or(summary.engine);
-    let (result, result_unit) = number_and_unit(main.unwrap_or(f64::NAN), unit);
-    let result_unit = escape(result_unit);
-    let kind = match synced {
-        Some(_) => " with the final sync",
-        None if json["figure"]["lower_is_better"] == true => ", median",
-        None if burst.is_empty() => "",
-        None => ", burst",
-    };
-    let mut card = format!(
-        "<div class=\"card\"><h3>{}</h3><div class=\"big\">{result} \
-         <small>{result_unit}{kind}</small></div>\n",
-        escape(name),
-    );
+    let mut card = format!("<div class=\"card\"><h3>{}</h3>\n", escape(name));
     let compared = |prefix: &str, share: &BaselineComparison, baseline: &str| {
         format!(
             "<p>{prefix}{} of {baseline} ({}){}</p>{}\n",
@@ -52,13 +77,6 @@ fn render_phase_card(run: &Value, phase: &PhaseView<'_>) -> String {
             share.interval_95.map(confidence_interval_note).unwrap_or_default(),
         )
     };
-    if let Some(share) = synced.or(summary.raw.as_ref()) {
-        let _ = write!(
-            card,
-            "<div class=\"meter\"><span class=\"b{colour}\" style=\"width:{:.1}%\"></span></div>",
-            (share.fraction * 100.0).clamp(0.0, 100.0),
-        );
-    }
     card.extend(synced.map(|synced| compared("", synced, "raw speed with its sync")));
     card.extend(
         summary

@@ -8,7 +8,7 @@ use super::{
     RoundRunner, RoundState, RunResults, StartUsageMeterFn, combine_baseline_rates,
     none_if_interrupted,
 };
-use crate::ceiling::{Measured, SyncPlan, WorkloadMatchedBaseline};
+use crate::ceiling::{Measured, SyncPlan, WorkloadMatchedBaseline, WritesAndReads};
 use crate::engine_adapter::{BenchmarkTopic, Engine, EngineOpener};
 use crate::phases::concurrent_consumers::{self, ConsumerSetup, StartPosition};
 use crate::phases::phase_stats::PhaseStats;
@@ -34,14 +34,6 @@ struct AppendMeasurements {
     producers: PhaseStats,
     tail_consumers: Option<PhaseStats>,
     catch_up_consumers: Option<PhaseStats>,
-}
-
-/// The measurements of one run of the raw I/O baseline.
-struct BaselineRun {
-    writes: Measured,
-    /// The writes including the final sync. None if the baseline also read concurrently.
-    writes_with_final_sync: Option<Measured>,
-    concurrent_reads: Option<Measured>,
 }
 
 impl<O: EngineOpener> RoundRunner<'_, O> {
@@ -83,21 +75,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             WorkloadMatchedBaseline::measure_write_mb_per_s,
             || {
                 none_if_interrupted(match settings.catch_up_consumers {
-                    0 => self
-                        .baseline
-                        .measure_write_without_and_with_sync(self.baseline_bytes, shape)
-                        .map(|(written, synced)| BaselineRun {
-                            writes: written,
-                            writes_with_final_sync: Some(synced),
-                            concurrent_reads: None,
-                        }),
-                    _ => self.baseline.mixed_once(self.baseline_bytes, shape).map(
-                        |(written, read)| BaselineRun {
-                            writes: written,
-                            writes_with_final_sync: None,
-                            concurrent_reads: Some(read),
-                        },
-                    ),
+                    0 => self.baseline.measure_write_without_and_with_sync(self.baseline_bytes, shape),
+                    _ => self.baseline.measure_write_beside_read(self.baseline_bytes, shape),
                 })
             },
             || {
@@ -127,7 +106,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         if let Some(raw) = baseline_runs.first() {
             results.granted_io_features = Some(raw.writes.granted);
         }
-        let rates = |of: fn(&BaselineRun) -> Option<Measured>| -> Vec<f64> {
+        let rates = |of: fn(&WritesAndReads) -> Option<Measured>| -> Vec<f64> {
             baseline_runs
                 .iter()
                 .filter_map(of)
@@ -141,11 +120,12 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             &rates(|raw| raw.concurrent_reads),
             &mut results.notes,
         );
-        let synced = overall_rate(&rates(|raw| raw.writes_with_final_sync)).map(|raw| {
+        let synced = overall_rate(&rates(|raw| Some(raw.writes_with_final_sync))).map(|raw| {
             (mb_per_s(append.bytes, append.elapsed().max(synced_at - append.start())), raw)
         });
         let equal_syncs = match (synced, used.engine_syncs) {
-            (Some((_, raw)), Some(syncs)) => {
+            // That baseline does not read, so it is not comparable to appends during a catch-up.
+            (Some((_, raw)), Some(syncs)) if settings.catch_up_consumers == 0 => {
                 self.run_baseline_at_engine_sync_rate(syncs, append.bytes, raw)?
             }
             _ => None,

@@ -1,0 +1,118 @@
+//! What a reader sees first: one row of figures per phase, and a few sentences about them.
+//!
+//! The text report and the HTML cards both show these, and `compare` uses the same names. They are
+//! derived from the JSON of a run, which may come from any release.
+
+use serde_json::Value;
+
+use super::summary::{BaselineComparison, PhaseSummary};
+use crate::units::{format_percent, format_quantity, format_time};
+
+/// The baseline that syncs as often as the engine is mentioned if its rate differs from that of the
+/// table's baseline by more than this fraction.
+const NOTABLE_BASELINE_DIFFERENCE: f64 = 0.1;
+
+/// The name of the append phase's figure if its time ends at the last acknowledgement.
+pub(crate) const BURST_TITLE: &str = "append, burst";
+
+/// Returns the plain name of a phase's main figure.
+pub(crate) fn phase_title(phase: &str) -> &str {
+    match phase {
+        "append" => "append with the final sync",
+        "tail" => "tail poll during appends",
+        "catch_up" => "cold poll during appends",
+        "poll" => "cold poll",
+        "verify" => "verify, without the engine",
+        "durable" => "single durable append, p50",
+        "durable_shared" => "durable, one partition",
+        "durable_spread" => "durable, a partition each",
+        "open_clean" => "startup after a close",
+        "open_killed" => "startup after a kill",
+        other => other,
+    }
+}
+
+/// Whether a phase's share of the raw I/O baseline is meaningful. Tail polls run at the pace of the
+/// appends, and their baseline is a write that does not sync.
+pub(crate) fn has_meaningful_share(phase: &str) -> bool {
+    phase != "tail"
+}
+
+/// Whether a phase is a single operation per round, which has no useful percentiles.
+pub(crate) fn is_startup(phase: &str) -> bool {
+    matches!(phase, "open_clean" | "open_killed")
+}
+
+/// The main figures of a phase.
+#[derive(Debug)]
+pub(super) struct Headline<'a> {
+    pub(super) title: &'a str,
+    /// The unit of `engine` and of the baseline.
+    pub(super) unit: &'a str,
+    pub(super) engine: Option<f64>,
+    pub(super) raw: Option<BaselineComparison>,
+    pub(super) p99_us: Option<f64>,
+}
+
+impl<'a> Headline<'a> {
+    pub(super) fn of_phase(run: &'a Value, name: &'a str) -> Headline<'a> {
+        let PhaseSummary { engine, raw, with_sync, .. } = PhaseSummary::from_run_json(run, name);
+        let is_burst = name == "append" && engine.is_some() && with_sync.is_none();
+        Headline {
+            title: if is_burst { BURST_TITLE } else { phase_title(name) },
+            unit: run[name]["figure"]["unit"].as_str().unwrap_or_default(),
+            engine: with_sync.as_ref().map(|synced| synced.engine).or(engine),
+            raw: with_sync.or(raw).filter(|_| has_meaningful_share(name)),
+            p99_us: run[name]["latency_us"]["p99"].as_f64().filter(|_| !is_startup(name)),
+        }
+    }
+}
+
+/// Returns sentences on the slowest append and on what limits the phases.
+pub(super) fn findings(run: &Value) -> Vec<String> {
+    let limits = [
+        ("append", "Appends"),
+        ("poll", "Cold polls"),
+        ("durable_shared", "Durable appends to one partition"),
+        ("durable_spread", "Durable appends to a partition each"),
+    ];
+    let limits = limits.into_iter().filter_map(|(phase, subject)| limit(&run[phase], subject));
+    slowest_append(run).into_iter().chain(limits).chain(effect_of_syncs(run)).collect()
+}
+
+fn slowest_append(run: &Value) -> Option<String> {
+    let max_us = |phase: &str| run[phase]["latency_us"]["max"].as_f64();
+    let durable = || ["durable", "durable_shared", "durable_spread"].into_iter().filter_map(max_us);
+    let slowest = max_us("append").or_else(|| durable().reduce(f64::max))?;
+    let start = if run["append"]["loop"] == "open" { " from its scheduled start" } else { "" };
+    Some(format!("The slowest append took {}{start}.", format_time(slowest)))
+}
+
+fn limit(phase: &Value, subject: &str) -> Option<String> {
+    let limit = &phase["limit"];
+    // Results up to 0.1.5 check the bandwidth of appends only against a burst.
+    let is_fully_measured = limit["iops_share"].is_number()
+        && limit["cpu_share"].is_number()
+        && (phase["with_sync"].is_null() || limit["sustained_bandwidth_share"].is_number());
+    let predicate = match limit["resource"].as_str()? {
+        "iops" => "are limited by the disk's operations per second",
+        "bandwidth" => "are limited by the disk's bandwidth",
+        "cpu" => "are limited by the CPU",
+        _ if phase["loop"] == "open" => "are paced by --rate, and raw I/O is not",
+        _ if is_fully_measured => "saturate neither the disk nor a CPU",
+        _ => return None,
+    };
+    Some(format!("{subject} {predicate}."))
+}
+
+/// The table's baseline syncs once. Some disks are slower if they sync as they write, and some are
+/// faster.
+fn effect_of_syncs(run: &Value) -> Option<String> {
+    let summary = PhaseSummary::from_run_json(run, "append");
+    let (often, name) = summary.periodic_sync_baseline_comparison(&run["append"])?;
+    let difference = often.baseline / summary.with_sync.as_ref()?.baseline - 1.0;
+    (difference.abs() > NOTABLE_BASELINE_DIFFERENCE && run["append"]["loop"] != "open").then(|| {
+        let (share, rate) = (format_percent(often.fraction), format_quantity(often.baseline, "MB/s"));
+        format!("Appends reach {share} of {name} ({rate}).")
+    })
+}
