@@ -343,6 +343,16 @@ fn a_baseline_that_varies_between_rounds_causes_a_warning() {
 }
 
 #[test]
+fn a_varying_burst_of_the_baseline_causes_no_warning() {
+    let mut results = sample_results();
+    let sample = results.phases[0].rounds[0].clone();
+    results.phases[0].rounds = [1000.0, 500.0, 1500.0, 1000.0, 400.0]
+        .map(|burst| PhaseRound { baseline_metric_value: Some(burst), ..sample.clone() })
+        .into();
+    assert_eq!(with_report(&results, |report| report.validity_warnings()), [""; 0]);
+}
+
+#[test]
 fn throughput_that_drifts_during_a_round_causes_a_warning() {
     let paced = |pacing, mb_per_s: [u64; 3], seconds: u64| {
         let mut results = sample_results();
