@@ -36,6 +36,12 @@ pub trait Spawn: Clone + 'static {
     /// Runs `task` to completion, detached. A panic in the task must not end the thread.
     fn spawn(&self, task: impl Future<Output = ()> + 'static);
 
+    /// Like [`Spawn::spawn`], but never copies or boxes `task` to erase its type. The executor is then
+    /// compiled again for that type, so this is only for a large task that every append needs.
+    fn spawn_unerased(&self, task: impl Future<Output = ()> + 'static) {
+        self.spawn(task);
+    }
+
     /// Lets other tasks and I/O run. A loop over many items calls this between chunks.
     fn yield_now(&self) -> impl Future<Output = ()> + 'static;
 

@@ -26,6 +26,20 @@ pub fn boxed<'a, F: Future + 'a>(future: F) -> BoxFuture<'a, F::Output> {
     Box::pin(future)
 }
 
+/// Polls `task` without inlining it, so that its body is not optimised again in each wrapper.
+#[inline(never)]
+pub fn poll_out_of_line<T>(task: Pin<&mut dyn Future<Output = T>>, cx: &mut Context<'_>) -> Poll<T> {
+    task.poll(cx)
+}
+
+#[inline(never)]
+fn poll_and_catch_panic<T>(
+    task: Pin<&mut dyn Future<Output = T>>,
+    cx: &mut Context<'_>,
+) -> Result<Poll<T>, Panic> {
+    catch_unwind(AssertUnwindSafe(|| task.poll(cx)))
+}
+
 pin_project! {
     /// See [`then`].
     #[must_use = "futures do nothing unless polled"]
@@ -50,7 +64,7 @@ impl<F: Future, G: FnOnce(F::Output)> Future for Then<F, G> {
         let this = self.project();
         // Moved to the stack during the poll, so that a panic in the task drops it while unwinding.
         let then = this.then.take().expect("polled after it was ready");
-        match this.task.poll(cx) {
+        match poll_out_of_line(this.task, cx) {
             Poll::Ready(result) => then(result),
             Poll::Pending => {
                 *this.then = Some(then);
@@ -66,7 +80,7 @@ pub async fn join_all<F: Future>(tasks: impl IntoIterator<Item = F>) -> Vec<F::O
     let mut tasks: Vec<_> = tasks.into_iter().map(|task| (Box::pin(task), None)).collect();
     std::future::poll_fn(|cx| {
         for (task, result) in tasks.iter_mut().filter(|(_, result)| result.is_none()) {
-            if let Poll::Ready(output) = task.as_mut().poll(cx) {
+            if let Poll::Ready(output) = poll_out_of_line(task.as_mut(), cx) {
                 *result = Some(output);
             }
         }
@@ -120,7 +134,7 @@ impl<F: Future, E, M: Fn(Panic) -> E> Future for Caught<F, M> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.as_mut().project();
         let task = this.task.as_pin_mut().expect("polled after it was ready");
-        let result = match catch_unwind(AssertUnwindSafe(|| task.poll(cx))) {
+        let result = match poll_and_catch_panic(task, cx) {
             Ok(Poll::Pending) => return Poll::Pending,
             Ok(Poll::Ready(result)) => Ok(result),
             Err(panic) => Err((this.message)(panic)),

@@ -1,9 +1,9 @@
 //! Tracks the catalog changes that are queued or being applied, so that a lookup can tell whether it
 //! must wait for one of them.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use corelog_io::sort::VecMap;
 use corelog_shard::PartitionId;
 
 use crate::api::catalog::Ident;
@@ -24,7 +24,7 @@ pub(crate) struct ChangesInFlight(Mutex<State>);
 #[derive(Default)]
 struct State {
     next_number: u64,
-    targets_by_number: BTreeMap<u64, ChangeTarget>,
+    targets_by_number: VecMap<u64, ChangeTarget>,
     /// The number of the change that is being applied, and the first partition that it opens. The
     /// catalog lists that partition before it is served.
     opening: Option<(u64, PartitionId)>,

@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::sync::Arc;
 
+use corelog_io::sort;
 use bytes::Bytes;
 use corelog_format::Message;
 use corelog_shard::{
@@ -477,7 +478,7 @@ impl Client {
         for shard in self.control.request_partition_stats(scope) {
             all.extend(shard.wait()?);
         }
-        all.sort_unstable_by_key(|(id, _)| *id);
+        sort::by_key(&mut all, |(id, _)| *id);
         Ok(all)
     }
 
@@ -564,6 +565,6 @@ async fn merge_partition_stats(
     for call in calls {
         all.extend(call.await?);
     }
-    all.sort_unstable_by_key(|(id, _)| *id);
+    sort::by_key(&mut all, |(id, _)| *id);
     Ok(all)
 }

@@ -1,10 +1,11 @@
 //! A thread that requests the verification of every partition, one segment at a time.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use corelog_io::sort;
 use corelog_shard::{ClientLimits, ControlError, PartitionId, ShardThread, Unavailable};
 use corelog_storage::Scrubbed;
 use futures_lite::future::{block_on, or};
@@ -38,12 +39,15 @@ impl Default for ScrubOptions {
     }
 }
 
+type ScrubNowRequests = Mutex<Vec<oneshot::Sender<ScrubReport>>>;
+
 /// Verifies all local segments, checks the bucket's objects, and triggers the repair of any damage.
 /// An interrupted pass resumes when the next scrubber starts. Stop or drop the scrubber before
 /// closing the engine.
 #[must_use = "dropping the scrubber stops it"]
 pub struct Scrubber {
-    scrub_now_requests: mpsc::Sender<oneshot::Sender<ScrubReport>>,
+    /// The worker owns the list, so that its end wakes the callers who wait.
+    scrub_now_requests: Weak<ScrubNowRequests>,
     stop_sender_and_thread: Mutex<Option<(oneshot::Sender<()>, JoinHandle<()>)>>,
 }
 
@@ -63,8 +67,7 @@ impl Scrubber {
             }
             status => *status = Some(ScrubStatus::default()),
         }
-        let ((requests, request_receiver), (stop, stopped)) =
-            (mpsc::channel(), oneshot::channel::<()>());
+        let (stop, stopped) = oneshot::channel::<()>();
         let stored = ScrubProgress::load(control.reconciler.dir());
         let mut worker = ScrubWorker {
             client: control.shards.client(&ClientLimits::default()),
@@ -75,8 +78,9 @@ impl Scrubber {
             report_waiters: Vec::new(),
             control,
             options,
-            request_receiver,
+            scrub_now_requests: Arc::default(),
         };
+        let requests = Arc::downgrade(&worker.scrub_now_requests);
         if stored.is_none() && options.every.is_some() {
             worker.save_progress();
         }
@@ -99,8 +103,8 @@ impl Scrubber {
     /// byte is read after this call. `None` if the scrubber or the engine stops first, or on a shard's thread.
     pub fn scrub_now(&self) -> Option<ScrubReport> {
         let (done, report) = oneshot::channel();
-        self.scrub_now_requests.send(done).ok().filter(|()| !ShardThread::is_current())?;
-        report.recv().ok()
+        self.scrub_now_requests.upgrade()?.lock().unwrap_or_else(PoisonError::into_inner).push(done);
+        if ShardThread::is_current() { None } else { report.recv().ok() }
     }
 
     /// Stores the progress and ends the thread.
@@ -135,7 +139,7 @@ impl EngineControl {
         all.retain(|(id, _, is_directory_pending)| {
             !is_directory_pending || self.reconciler.dir().partition_dir(*id).exists()
         });
-        all.sort_unstable();
+        sort::ascending(&mut all);
         all.into_iter().map(|(id, incarnation, _)| (id, incarnation)).collect()
     }
 
@@ -156,7 +160,7 @@ struct ScrubWorker {
     client: corelog_shard::Client,
     options: ScrubOptions,
     progress: ScrubProgress,
-    request_receiver: mpsc::Receiver<oneshot::Sender<ScrubReport>>,
+    scrub_now_requests: Arc<ScrubNowRequests>,
     report_waiters: Vec<oneshot::Sender<ScrubReport>>,
 }
 
@@ -185,7 +189,7 @@ impl ScrubWorker {
 
     fn try_receive_scrub_requests(&mut self) -> bool {
         let before = self.report_waiters.len();
-        self.report_waiters.extend(self.request_receiver.try_iter());
+        self.report_waiters.append(&mut self.scrub_now_requests.lock().unwrap_or_else(PoisonError::into_inner));
         self.report_waiters.len() > before
     }
 

@@ -6,6 +6,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
+use corelog_io::sort;
 use corelog_shard::PartitionId;
 
 use super::model::{Group, Stream, Topic};
@@ -325,7 +326,7 @@ fn pair_by_id<'a, T: HasName>(
     remote: Option<&'a NamedMap<T>>,
 ) -> impl Iterator<Item = (u32, Option<&'a T>, Option<&'a T>)> {
     let items = [local, remote].into_iter().flatten().flat_map(NamedMap::iter);
-    let ids: BTreeSet<u32> = items.map(|(id, _)| id).collect();
+    let ids: BTreeSet<u32> = sort::into_tree(items.map(|(id, _)| id));
     let get = |side: Option<&'a NamedMap<T>>, id| side?.get(id);
     ids.into_iter().map(move |id| (id, get(local, id), get(remote, id)))
 }

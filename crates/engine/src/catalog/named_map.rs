@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+use corelog_io::sort;
 use corelog_format::Identifier;
 
 /// An item that can be stored in a `NamedMap`.
@@ -23,7 +24,7 @@ impl<T> Default for NamedMap<T> {
         NamedMap {
             by_id: BTreeMap::new(),
             ids_by_name: HashMap::new(),
-            free_id_range_starts: BTreeSet::from([0]),
+            free_id_range_starts: sort::into_tree([0]),
         }
     }
 }

@@ -1,8 +1,9 @@
 //! Builds plans from rows that another node has planned or exported. Does no I/O.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 
+use corelog_io::sort;
 use corelog_shard::PartitionId;
 
 use super::row::Row;
@@ -108,7 +109,8 @@ impl CatalogModel {
 /// are known only after its rows are applied to the model.
 pub(crate) struct AffectedItems {
     created_partitions: Vec<PartitionId>,
-    changed_topic_ids: BTreeSet<(u32, u32)>,
+    /// Sorted, and without duplicates.
+    changed_topic_ids: Vec<(u32, u32)>,
 }
 
 impl ChangePlan {
@@ -127,7 +129,10 @@ impl ChangePlan {
             }
             _ => None,
         });
-        let affected = AffectedItems { created_partitions, changed_topic_ids: topics.collect() };
+        let mut changed_topic_ids = Vec::from_iter(topics);
+        sort::ascending(&mut changed_topic_ids);
+        changed_topic_ids.dedup();
+        let affected = AffectedItems { created_partitions, changed_topic_ids };
         let mut plan = self.with_pending_directory_marks(model, false);
         plan.rows.extend(
             incarnations

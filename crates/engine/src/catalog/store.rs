@@ -259,6 +259,10 @@ impl CatalogStore {
         rows: &[Row],
         all_rows: impl Fn() -> Vec<Row>,
     ) -> Result<(), CatalogError> {
+        self.commit_dyn(rows, &all_rows)
+    }
+
+    fn commit_dyn(&self, rows: &[Row], all_rows: &dyn Fn() -> Vec<Row>) -> Result<(), CatalogError> {
         if !self.is_file_in_place().map_err(|why| IoError::new(IoOp::Write, &self.path, why))? {
             self.database.take();
         }

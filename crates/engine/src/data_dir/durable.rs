@@ -4,13 +4,13 @@
 //! change, and a second sync would then falsely succeed. A retry therefore makes the change again: a creation or a
 //! rename is undone after the failure, and the path is remembered until a later change of it has been synced.
 
-use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use corelog_io::sort::VecMap;
 use corelog_format::names;
 use corelog_io::{IoError, IoOp};
 
@@ -138,10 +138,14 @@ pub fn remove(path: &Path) -> Result<bool, IoError> {
 /// # Errors
 /// Those of the file system.
 pub fn remove_matching(dir: &Path, matches: impl Fn(&str) -> bool) -> Result<(), IoError> {
+    remove_matching_dyn(dir, &matches)
+}
+
+fn remove_matching_dyn(dir: &Path, matches: &dyn Fn(&str) -> bool) -> Result<(), IoError> {
     let mut paths: Vec<PathBuf> = list_dir(dir)?.iter().map(fs::DirEntry::path).collect();
     paths
         .extend(unsynced_paths().keys().filter(|path| parent_or_current_dir(path) == dir).cloned());
-    paths.retain(|path| path.file_name().and_then(OsStr::to_str).is_some_and(&matches));
+    paths.retain(|path| path.file_name().and_then(OsStr::to_str).is_some_and(matches));
     let directory = OpenDirectory::open(dir).map_err(to_io_error(IoOp::Open, dir))?;
     let mut removed = Vec::new();
     for path in &paths {
@@ -180,8 +184,8 @@ impl EntryKind {
 
 /// Locks the set of paths whose last change was followed by a failed directory sync. The set is
 /// process-wide, because reopening an engine does not make those changes durable.
-fn unsynced_paths() -> MutexGuard<'static, BTreeMap<PathBuf, EntryKind>> {
-    static PATHS: Mutex<BTreeMap<PathBuf, EntryKind>> = Mutex::new(BTreeMap::new());
+fn unsynced_paths() -> MutexGuard<'static, VecMap<PathBuf, EntryKind>> {
+    static PATHS: Mutex<VecMap<PathBuf, EntryKind>> = Mutex::new(VecMap::new());
     PATHS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

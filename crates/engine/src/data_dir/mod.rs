@@ -19,7 +19,7 @@ use std::time::UNIX_EPOCH;
 
 use corelog_format::names::{self, LOCK_FILE, LevelEntry};
 use corelog_format::{FileKind, JOURNAL_DIR, Manifest, SLOT_LEN, parse_file_name};
-use corelog_io::{IoError, IoOp};
+use corelog_io::{IoError, IoOp, sort};
 use corelog_shard::PartitionId;
 use corelog_storage::MANIFEST_FILE;
 use rustix::fs::OFlags;
@@ -237,7 +237,7 @@ fn numeric_subdirectories(dir: &Path) -> Result<Vec<u32>, IoError> {
             numbers.push(number);
         }
     }
-    numbers.sort_unstable();
+    sort::ascending(&mut numbers);
     Ok(numbers)
 }
 

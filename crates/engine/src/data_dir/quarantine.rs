@@ -13,6 +13,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use corelog_io::sort;
 use bytes::Bytes;
 use corelog_format::{
     BATCH_BYTES_MAX, BATCH_HEADER_LEN, Batch, BatchHeader, FRAME_HEADER_LEN, QUARANTINE_DIR,
@@ -202,7 +203,7 @@ impl Quarantine {
                 .then_some(QuarantinedFile { lowest_offset: offset, path })
         };
         let mut files: Vec<_> = entries.iter().map(fs::DirEntry::path).filter_map(parse).collect();
-        files.sort_by(|a, b| (a.lowest_offset, &a.path).cmp(&(b.lowest_offset, &b.path)));
+        sort::by(&mut files, |a, b| (a.lowest_offset, &a.path).cmp(&(b.lowest_offset, &b.path)));
         Ok(files)
     }
 }

@@ -1,11 +1,11 @@
 //! Finds and measures the file systems of a data directory, any part of which may be a link or a mount point.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use corelog_io::sort::VecMap;
 use corelog_format::names;
 
 use super::list_dir;
@@ -30,7 +30,7 @@ pub struct Volumes {
     data_dirs: Vec<PathBuf>,
     dirs_without_partitions: Vec<PathBuf>,
     /// One directory on each file system, by device number.
-    dirs_by_device: BTreeMap<u64, PathBuf>,
+    dirs_by_device: VecMap<u64, PathBuf>,
     last_scan: Option<Instant>,
 }
 
@@ -41,7 +41,7 @@ impl Volumes {
         Volumes {
             data_dirs,
             dirs_without_partitions: other_dirs,
-            dirs_by_device: BTreeMap::new(),
+            dirs_by_device: VecMap::new(),
             last_scan: None,
         }
     }
@@ -52,7 +52,7 @@ impl Volumes {
         if is_due
             || self.dirs_by_device.iter().any(|(known, dir)| device_number(dir) != Some(*known))
         {
-            (self.dirs_by_device, self.last_scan) = (BTreeMap::new(), Some(Instant::now()));
+            (self.dirs_by_device, self.last_scan) = (VecMap::new(), Some(Instant::now()));
             self.dirs_without_partitions
                 .iter()
                 .for_each(|dir| collect_dirs_by_device(dir, 0, &mut self.dirs_by_device));
@@ -89,9 +89,9 @@ fn device_number(dir: &Path) -> Option<u64> {
     dir.metadata().ok().filter(|it| it.is_dir()).map(|it| it.dev())
 }
 
-fn collect_dirs_by_device(dir: &Path, depth: usize, found: &mut BTreeMap<u64, PathBuf>) {
+fn collect_dirs_by_device(dir: &Path, depth: usize, found: &mut VecMap<u64, PathBuf>) {
     let Some(device) = device_number(dir) else { return };
-    found.entry(device).or_insert_with(|| dir.to_owned());
+    found.get_or_insert_with(device, || dir.to_owned());
     let Some(depth) = depth.checked_sub(1) else { return };
     let is_ours = |name: &str| {
         matches!(name, names::TOPICS_DIR | names::PARTITIONS_DIR) || name.parse::<u32>().is_ok()

@@ -20,7 +20,6 @@ use std::fs;
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc;
 use std::thread;
 
 use corelog_format::names::{self, DataDirEntry};
@@ -313,7 +312,7 @@ fn query_catalog_model<T: Send + 'static>(
     read: impl Fn(&CatalogModel) -> T + Copy + Send + 'static,
 ) -> Result<T, BackupError> {
     loop {
-        let (done, copy) = mpsc::channel();
+        let (done, copy) = oneshot::channel();
         match jobs.submit(move |writer| drop(done.send(read(&writer.model())))) {
             Ok(()) => return copy.recv().map_err(|_| BackupError::Closed),
             Err(CatalogQueueError::Busy) => thread::sleep(BUSY_RETRY_DELAY),

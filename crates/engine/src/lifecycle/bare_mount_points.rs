@@ -2,10 +2,10 @@
 //! and would hide a partition that is created there. So none is, until the loss is accepted or the
 //! lost partitions are deleted or purged.
 
-use std::collections::BTreeMap;
 use std::fs::{self, DirEntry};
 use std::path::{Path, PathBuf};
 
+use corelog_io::sort::VecMap;
 use corelog_format::names::{LEVELS, LevelEntry};
 use corelog_shard::PartitionId;
 
@@ -14,17 +14,17 @@ use crate::data_dir::DataDir;
 
 /// For each such directory, the id and incarnation of one partition of each topic that is missing.
 #[derive(Debug, Default)]
-pub(super) struct BareMountPoints(BTreeMap<PathBuf, Vec<(PartitionId, u64)>>);
+pub(super) struct BareMountPoints(VecMap<PathBuf, Vec<(PartitionId, u64)>>);
 
 impl BareMountPoints {
     pub(super) fn find(dir: &DataDir, model: &CatalogModel) -> BareMountPoints {
-        let mut found = BTreeMap::<_, Vec<_>>::new();
+        let mut found = VecMap::<_, Vec<_>>::new();
         for (id, incarnation) in model.first_partitions_with_directory() {
             let partition = dir.partition_dir(id);
             let nearest = partition.ancestors().find(|it| it.exists());
             let is_level = |it: &&Path| *it != partition && *it != dir.root();
             if let Some(bare) = nearest.filter(is_level).filter(|it| is_bare(it)) {
-                found.entry(bare.to_owned()).or_default().push((id, incarnation));
+                found.get_or_insert_with(bare.to_owned(), Default::default).push((id, incarnation));
             }
         }
         BareMountPoints(found)

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 use corelog_format::names;
 use corelog_format::tier::{OWNER_FILE, SAVED_CATALOG_FILE};
 use corelog_format::{journal_file_name, parse_journal_file_name};
-use corelog_io::{IoError, IoOp};
+use corelog_io::{IoError, IoOp, sort};
 use corelog_shard::{Bell, ControlError, PartitionId, Shards};
 use corelog_storage::{JournalConfig, OpenError as StorageError, Recovered, Replay};
 
@@ -298,7 +298,7 @@ impl Journals {
             return recovered.replays;
         }
         let mut ids: Vec<_> = affected.iter().map(|victim| (live[victim], *victim)).collect();
-        ids.sort_unstable();
+        sort::ascending(&mut ids);
         let version = file_len_inode_mtime(&path);
         let bytes = version.map_or(0, |(len, ..)| len);
         if self.record_loss_and_check_accepted(JournalLoss {
@@ -534,7 +534,7 @@ impl Journals {
 /// Returns the shard numbers for which a journal file exists.
 pub(super) fn journal_numbers_on_disk(dir: &DataDir) -> Result<BTreeSet<u32>, IoError> {
     let number = |entry: &fs::DirEntry| parse_journal_file_name(entry.file_name().to_str()?);
-    Ok(list_dir(&dir.journal_dir())?.iter().filter_map(number).collect())
+    Ok(sort::into_tree(list_dir(&dir.journal_dir())?.iter().filter_map(number)))
 }
 
 /// The timestamp of each incarnation's last batch in any of the `journals`.

@@ -5,7 +5,6 @@ use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -82,11 +81,11 @@ impl StartupProgressTracker {
         work: impl FnOnce() -> T,
     ) -> T {
         let Some(listener) = listener else { return work() };
-        let (end, ended) = channel::<()>();
+        let (end, ended) = oneshot::channel::<()>();
         let started = Instant::now();
         thread::scope(|scope| {
             let report_loop = move || {
-                while ended.recv_timeout(REPORT_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                while ended.recv_timeout(REPORT_INTERVAL) == Err(oneshot::RecvTimeoutError::Timeout) {
                     let progress = OpenProgress {
                         done: self.finished_partitions.load(Ordering::Relaxed),
                         partitions: self.total_partitions.load(Ordering::Relaxed),

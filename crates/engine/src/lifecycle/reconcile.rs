@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use corelog_io::{IoError, IoOp};
+use corelog_io::{IoError, IoOp, sort};
 use corelog_shard::{Call, ControlError, PartitionId, Shards, Unavailable};
 use corelog_storage::OpenReport;
 
@@ -144,7 +144,7 @@ impl PartitionReconciler {
             self.defer_partition_opens(&model, &mut entries, self.open_settings.open_lazily);
         let opened = self.opener.open_all(&model, &self.trash, entries, tracker, |_| {});
         let deleted: BTreeSet<_> =
-            model.directory_tombstones().map(|ended| self.trash.path_in_trash(ended)).collect();
+            sort::into_tree(model.directory_tombstones().map(|ended| self.trash.path_in_trash(ended)));
         let in_trash = list_dir(&self.dir.trash_dir()).unwrap_or_default().into_iter();
         paths.extend(in_trash.map(|entry| entry.path()).filter(|path| !deleted.contains(path)));
         paths.iter().for_each(|path| {
@@ -237,7 +237,7 @@ impl PartitionReconciler {
         // If a directory could not be created, as for lack of space or descriptors, defer the
         // partition again so that the next request retries.
         let not_created: BTreeSet<_> =
-            opened.iter().filter(|o| is_io_error(&o.1)).map(|o| o.0).collect();
+            sort::into_tree(opened.iter().filter(|o| is_io_error(&o.1)).map(|o| o.0));
         let again = due.into_iter().filter(|(id, priority)| {
             *priority == BackgroundOpenPriority::OnRequestOnly && not_created.contains(id)
         });

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::path::Path;
 use std::time::Duration;
 
+use corelog_io::sort;
 use corelog_format::ACCEPT_LOSS;
 use corelog_format::names;
 use corelog_shard::PartitionId;
@@ -45,7 +46,7 @@ impl OfflineReplica {
         });
         let mut directories: Vec<_> =
             directories.filter(|(_, it)| *it != PartitionDirContents::Empty).collect();
-        directories.sort_unstable_by_key(|(id, _)| *id);
+        sort::by_key(&mut directories, |(id, _)| *id);
         Ok(OfflineReplica { catalog: open_catalog(&dir)?, dir, directories, _lock: lock })
     }
 

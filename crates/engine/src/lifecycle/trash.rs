@@ -14,7 +14,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use corelog_format::names::{self, MANIFEST_FILE, PartitionDirEntry, Sibling};
-use corelog_io::{IoError, IoOp};
+use corelog_io::{IoError, IoOp, sort};
 use corelog_shard::PartitionId;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
@@ -183,7 +183,7 @@ impl Trash {
         }
         let source =
             |ended: &EndedIncarnation| Some(self.dir.partition_dir(ended.id).parent()?.to_owned());
-        let sources: BTreeSet<PathBuf> = discarded.iter().filter_map(source).collect();
+        let sources: BTreeSet<PathBuf> = sort::into_tree(discarded.iter().filter_map(source));
         let mut work: Vec<_> =
             discarded.into_iter().map(|ended| (ended, self.path_in_trash(ended))).collect();
         let (before, trash, jobs) = (remover.take(), self.dir.trash_dir(), self.jobs.clone());

@@ -246,19 +246,30 @@ fn publish_metrics<S>(
 ) {
     published.resize(metrics.len(), 0);
     for (metric, published) in metrics.iter().zip(published) {
-        let (key, value) =
-            (Key::from_parts(metric.name, labels.to_vec()), (metric.read_value)(source));
-        match metric.kind {
-            MetricKind::Counter => {
-                // A reopened partition restarts its counters from 0.
-                let new = value.checked_sub(*published).unwrap_or(value);
-                recorder.register_counter(&key, &METADATA).increment(new);
-                *published = value;
-            }
-            MetricKind::Gauge => {
-                let per_unit = if metric.unit == Unit::Seconds { 1e6 } else { 1.0 };
-                recorder.register_gauge(&key, &METADATA).set(value as f64 / per_unit);
-            }
+        let value = (metric.read_value)(source);
+        publish_value(recorder, (metric.name, &metric.kind, metric.unit), labels, value, published);
+    }
+}
+
+#[inline(never)]
+fn publish_value(
+    recorder: &dyn Recorder,
+    (name, kind, unit): (&'static str, &MetricKind, Unit),
+    labels: &[Label],
+    value: u64,
+    published: &mut u64,
+) {
+    let key = Key::from_parts(name, labels.to_vec());
+    match kind {
+        MetricKind::Counter => {
+            // A reopened partition restarts its counters from 0.
+            let new = value.checked_sub(*published).unwrap_or(value);
+            recorder.register_counter(&key, &METADATA).increment(new);
+            *published = value;
+        }
+        MetricKind::Gauge => {
+            let per_unit = if unit == Unit::Seconds { 1e6 } else { 1.0 };
+            recorder.register_gauge(&key, &METADATA).set(value as f64 / per_unit);
         }
     }
 }

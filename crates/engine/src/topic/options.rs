@@ -4,9 +4,9 @@
 //! changes only the options that it names. The effective values are a [`TopicConfig`]. The explicit
 //! values are kept separately, in the form in which they are reported to clients.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use corelog_io::sort::VecMap;
 use corelog_format::{HeaderValue, OptionsBlock, OptionsBuilder};
 use corelog_storage::{Policy, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 
@@ -41,7 +41,7 @@ pub(crate) struct LegacyRetention {
 
 /// The explicitly set options: the type code and bytes of each value, by key. Options blocks are
 /// encoded in this order.
-type ExplicitKindAndBytesByKey = BTreeMap<&'static str, (u8, Box<[u8]>)>;
+type ExplicitKindAndBytesByKey = VecMap<&'static str, (u8, Box<[u8]>)>;
 
 impl TopicOptions {
     fn without_explicit_values(config: TopicConfig) -> Self {
@@ -198,7 +198,7 @@ impl TopicOptions {
     /// Returns two encoded options blocks: the explicitly set values, and the defaults of all other
     /// options. `keys` selects the option keys under which durability is reported.
     pub fn blocks(&self, keys: OptionKeys) -> (Vec<u8>, Vec<u8>) {
-        let (mut explicit, mut derived) = (BTreeMap::new(), BTreeMap::new());
+        let (mut explicit, mut derived) = (VecMap::new(), VecMap::new());
         for option in keys.options() {
             let key = option.key();
             match self.explicitly_set_values.get(key) {

@@ -117,7 +117,11 @@ pub enum PartitionDirEntry {
 impl PartitionDirEntry {
     /// Classifies an entry by its name.
     pub fn classify(name: impl AsRef<OsStr>) -> PartitionDirEntry {
-        match name.as_ref().to_str().unwrap_or_default() {
+        Self::classify_str(name.as_ref().to_str().unwrap_or_default())
+    }
+
+    fn classify_str(name: &str) -> PartitionDirEntry {
+        match name {
             MANIFEST_FILE => Self::Manifest,
             MANIFEST_COPY_FILE => Self::ManifestCopy,
             MANIFEST_COPY_TEMPORARY_FILE => Self::ManifestCopyTemporary,

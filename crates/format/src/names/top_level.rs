@@ -148,7 +148,10 @@ pub enum DataDirEntry {
 impl DataDirEntry {
     /// Classifies an entry by its name.
     pub fn classify(name: impl AsRef<OsStr>) -> DataDirEntry {
-        let name = name.as_ref().to_str().unwrap_or_default();
+        Self::classify_str(name.as_ref().to_str().unwrap_or_default())
+    }
+
+    fn classify_str(name: &str) -> DataDirEntry {
         match name {
             LOCK_FILE => Self::Lock,
             CATALOG_FILE => Self::Catalog,

@@ -100,7 +100,11 @@ impl Walk {
 
     /// Processes the next bytes. Buffers at most one batch, or twice the maximum batch size after
     /// damage.
-    pub fn feed(&mut self, mut bytes: &[u8], found: &mut impl FnMut(Found)) {
+    pub fn feed(&mut self, bytes: &[u8], found: &mut impl FnMut(Found)) {
+        self.feed_dyn(bytes, found);
+    }
+
+    fn feed_dyn(&mut self, mut bytes: &[u8], found: &mut dyn FnMut(Found)) {
         let mut carry = std::mem::take(&mut self.buffered_input);
         while !carry.is_empty() {
             let missing = self.bytes_needed.saturating_sub(self.received_unexamined_len());
@@ -134,13 +138,17 @@ impl Walk {
     }
 
     /// Ends the walk, and reports the remaining offsets as lost.
-    pub fn finish(mut self, found: &mut impl FnMut(Found)) {
+    pub fn finish(self, found: &mut impl FnMut(Found)) {
+        self.finish_dyn(found);
+    }
+
+    fn finish_dyn(mut self, found: &mut dyn FnMut(Found)) {
         // The input may be shorter than expected. Shrink the byte range to what was received.
         // Otherwise a damaged length field could leave the walk waiting for more bytes, and the
         // intact batches that are already buffered would not be reported.
         (self.unexamined_byte_range.end, self.bytes_needed) =
             (self.unexamined_byte_range.end.min(self.received_byte_range.end), 0);
-        self.feed(&[], found);
+        self.feed_dyn(&[], found);
         for item in std::mem::take(&mut self.unconfirmed_batches_reaching_end_offset) {
             self.report_batch_or_defer_loss(item, found);
         }
@@ -169,7 +177,7 @@ impl Walk {
     }
 
     /// Advances as far as possible through `bytes`, which are the most recently fed bytes.
-    fn examine_received_bytes(&mut self, bytes: &[u8], found: &mut impl FnMut(Found)) {
+    fn examine_received_bytes(&mut self, bytes: &[u8], found: &mut dyn FnMut(Found)) {
         while !self.is_done() {
             let window = &bytes[bytes.len() - self.received_unexamined_len()..];
             let window = &window[..self.clamp_to_remaining(window.len())];
@@ -202,7 +210,7 @@ impl Walk {
         &mut self,
         window: &[u8],
         offset: u64,
-        found: &mut impl FnMut(Found),
+        found: &mut dyn FnMut(Found),
     ) -> Result<(), NeedBytes> {
         let position = self.unexamined_byte_range.start;
         let (item, (len, next)) = match self.verify_batch(window, offset)? {
@@ -374,7 +382,7 @@ impl Walk {
     }
 
     /// Accepts the unconfirmed run of batches and reports its items.
-    fn accept_unconfirmed_batches(&mut self, found: &mut impl FnMut(Found)) {
+    fn accept_unconfirmed_batches(&mut self, found: &mut dyn FnMut(Found)) {
         self.unconfirmed_batches_reaching_end_offset.clear();
         for item in
             self.unconfirmed_batches_after_damage.take().into_iter().flat_map(|(_, run)| run)
@@ -385,7 +393,7 @@ impl Walk {
 
     /// Reports a batch, preceded by any pending damage. A `Lost` item is only added to the pending
     /// damage.
-    fn report_batch_or_defer_loss(&mut self, item: Found, found: &mut impl FnMut(Found)) {
+    fn report_batch_or_defer_loss(&mut self, item: Found, found: &mut dyn FnMut(Found)) {
         match item {
             Found::Lost(new) => {
                 let lost = self.unreported_loss.get_or_insert(new.clone());

@@ -25,6 +25,7 @@ pub(super) trait TaskQueue: Sized {
     fn queue_erased<const BYTES: usize>(self, task: ErasedTask<BYTES>);
 
     /// Queues `task` in the smallest size class that holds it, or in a box if none does.
+    #[inline(never)]
     fn erase_and_queue<F: Future<Output = ()> + 'static>(self, task: F) {
         // The conditions are constants, so that only one branch is instantiated.
         if const { ErasedTask::<SMALL>::fits::<F>() } {

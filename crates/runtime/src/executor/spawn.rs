@@ -62,14 +62,18 @@ impl RealSpawn {
 impl TaskQueue for &RealSpawn {
     #[inline(never)]
     fn queue_erased<const BYTES: usize>(self, task: ErasedTask<BYTES>) {
-        let task = catch_panic(PollMailboxFirst { task, before_poll: self.before_task_poll_hook });
-        self.runtime.queue_on_executor(SupervisedTask { task, spawner: self.clone() });
+        self.spawn_unerased(task);
     }
 }
 
 impl Spawn for RealSpawn {
     fn spawn(&self, task: impl Future<Output = ()> + 'static) {
         self.erase_and_queue(task);
+    }
+
+    fn spawn_unerased(&self, task: impl Future<Output = ()> + 'static) {
+        let task = catch_panic(PollMailboxFirst { task, before_poll: self.before_task_poll_hook });
+        self.runtime.queue_on_executor(SupervisedTask { task, spawner: self.clone() });
     }
 
     fn yield_now(&self) -> impl Future<Output = ()> + 'static {

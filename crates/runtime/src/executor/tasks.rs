@@ -30,7 +30,7 @@ impl Runtime {
         self.erase_and_queue(task);
     }
 
-    /// Instantiates both executors for the type of `task`, so it is only for a [`TaskQueue`].
+    /// Like [`Runtime::queue_task`], but compiles both executors for the type of `task`.
     pub(super) fn queue_on_executor(self, task: impl Future<Output = ()> + 'static) {
         match self {
             Runtime::Glommio => glommio::tasks::queue_task(task),

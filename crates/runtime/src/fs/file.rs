@@ -7,7 +7,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 use std::rc::Rc;
 
-use corelog_io::task::then;
+use corelog_io::task::{then, boxed};
 use corelog_io::{BLOCK, File, FileId, IoError, IoOp, Open, Spawn};
 use rustix::fs::FlockOperation;
 
@@ -117,6 +117,25 @@ impl RealFile {
         IoError::new(op, &self.file.path, source)
     }
 
+    async fn close_when_idle(self) -> Result<(), IoError> {
+        self.file.in_flight.wait_idle().await;
+        let path = Rc::clone(&self.file.path);
+        let failed = |source| IoError::new(IoOp::Close, &path, source);
+        let mut file = Rc::try_unwrap(self.file).map_err(|_| {
+            failed(io::Error::other("an operation started while the file was closing"))
+        })?;
+        let handle = file.handle.take().expect("only the last owner takes it");
+        let (shard, volume) = (Rc::clone(&file.shard_io), Rc::clone(&file.volume));
+        let (runtime, open_options, guard) =
+            (shard.runtime, file.open_options, shard.in_flight.begin());
+        let closing = async move {
+            let closed = boxed(close_idle_file(&shard, &volume, handle, open_options)).await;
+            drop(guard);
+            closed
+        };
+        runtime.run_detached_with_remote_wakes(closing).await.map_err(failed)
+    }
+
     async fn run_on_file_thread<T: Send + 'static>(
         &self,
         op: IoOp,
@@ -125,7 +144,9 @@ impl RealFile {
         let failed = |source| self.error(op, source);
         let op_guard = self.begin_operation().map_err(failed)?;
         let operation = op_guard.start_timing(op, None);
-        let done = fd::run_on_file_thread_with_fd(op_guard, job).await;
+        // Erased, so that the rest is compiled once per type of result.
+        let job: Box<dyn FnOnce(BorrowedFd<'_>) -> io::Result<T> + Send> = Box::new(job);
+        let done = boxed(fd::run_on_file_thread_with_fd(op_guard, job)).await;
         operation.end(done.is_err());
         done.map_err(failed)
     }
@@ -150,7 +171,7 @@ impl Drop for OpenFile {
             (Rc::clone(&self.volume), self.open_options, shard.in_flight.begin());
         let closing = async move {
             // There is no caller to report an error to.
-            let _ = close_idle_file(&shard, &volume, handle, open_options).await;
+            let _ = boxed(close_idle_file(&shard, &volume, handle, open_options)).await;
             drop(guard);
         };
         runtime.queue_task(then(catch_panic(closing), drop));
@@ -258,7 +279,7 @@ impl File for RealFile {
         // The spawned task cannot be cancelled, so the write needs no `run_detached` to protect it
         // from being dropped. A panic inside glommio must still be caught and passed to `then` as
         // an error, or the caller would wait for ever.
-        spawn.spawn(async move {
+        spawn.spawn_unerased(async move {
             let outcome = match begun {
                 Ok(op_guard) => {
                     let operation = op_guard.start_timing(IoOp::Write, Some(at));
@@ -347,22 +368,7 @@ impl File for RealFile {
     }
 
     async fn close(self) -> Result<(), IoError> {
-        self.file.in_flight.wait_idle().await;
-        let path = Rc::clone(&self.file.path);
-        let failed = |source| IoError::new(IoOp::Close, &path, source);
-        let mut file = Rc::try_unwrap(self.file).map_err(|_| {
-            failed(io::Error::other("an operation started while the file was closing"))
-        })?;
-        let handle = file.handle.take().expect("only the last owner takes it");
-        let (shard, volume) = (Rc::clone(&file.shard_io), Rc::clone(&file.volume));
-        let (runtime, open_options, guard) =
-            (shard.runtime, file.open_options, shard.in_flight.begin());
-        let closing = async move {
-            let closed = close_idle_file(&shard, &volume, handle, open_options).await;
-            drop(guard);
-            closed
-        };
-        runtime.run_detached_with_remote_wakes(closing).await.map_err(failed)
+        boxed(self.close_when_idle()).await
     }
 }
 

@@ -101,6 +101,8 @@ impl<S: Default> Slab<S> {
 
     /// Allocates the next chunk and returns its first slot. This is rare, so concurrent callers
     /// simply wait for the lock.
+    #[cold]
+    #[inline(never)]
     fn grow_and_take_slot(&self) -> Option<u32> {
         let mut chunk_count = self.chunk_count.lock().unwrap_or_else(PoisonError::into_inner);
         // Another thread may have grown the slab while this one waited.

@@ -1,11 +1,12 @@
 //! Periodically checks that the journal and the active segments are still at their paths.
 
-use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::time::Duration;
 
+use corelog_io::sort::VecMap;
+use corelog_io::task::boxed;
 use corelog_io::{Clock, Platform};
 use corelog_storage::Partition;
 
@@ -38,8 +39,8 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> Shard<P, L> {
 
 impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
     async fn watch_for_removed_files(self: Rc<Self>) {
-        let mut checks: BTreeMap<FileCheckTarget, Pin<Box<dyn Future<Output = ()> + '_>>> =
-            BTreeMap::new();
+        let mut checks: VecMap<FileCheckTarget, Pin<Box<dyn Future<Output = ()> + '_>>> =
+            VecMap::new();
         let mut unchecked = Vec::new();
         loop {
             let mut interval = pin!(self.platform().clock().sleep(CHECK_INTERVAL));
@@ -50,23 +51,21 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
             .await;
             if let Some(journal) = self.journal.get() {
                 checks
-                    .entry(FileCheckTarget::Journal)
-                    .or_insert_with(|| Box::pin(journal.check_file()));
+                    .get_or_insert_with(FileCheckTarget::Journal, || boxed(journal.check_file()));
             }
             if unchecked.is_empty() {
                 unchecked = self.partitions.borrow().ids();
             }
-            let mut by_device = BTreeMap::<_, Vec<_>>::new();
+            let mut by_device = VecMap::<_, Vec<_>>::new();
             for id in unchecked.drain(unchecked.len().saturating_sub(PARTITIONS_PER_CHECK_MAX)..) {
                 if let Some(partition) = self.partitions.borrow().get_if_open(id) {
                     by_device
-                        .entry(FileCheckTarget::SegmentsOnDevice(partition.device()))
-                        .or_default()
+                        .get_or_insert_with(FileCheckTarget::SegmentsOnDevice(partition.device()), Vec::new)
                         .push(id);
                 }
             }
             for (device, ids) in by_device {
-                checks.entry(device).or_insert_with(|| Box::pin(self.check_for_removed_files(ids)));
+                checks.get_or_insert_with(device, || boxed(self.check_for_removed_files(ids)));
             }
         }
     }

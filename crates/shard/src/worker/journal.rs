@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use corelog_io::task::boxed;
 use corelog_io::Platform;
 use corelog_storage::{Journal, OpenError};
 
@@ -27,7 +28,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         let failed = |error: OpenError| ControlError::Journal(Arc::new(error));
         match request {
             JournalRequest::ReadForRecovery(path, reply) => {
-                self.spawn(async move { reply.send(journal.read(&path).await.map_err(failed)) });
+                self.spawn(async move { reply.send(boxed(journal.read(&path)).await.map_err(failed)) });
             }
             JournalRequest::RegisterReplays(replays, reply) => {
                 for (incarnation, replay) in replays {
@@ -36,7 +37,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
                 reply.send(Ok(()));
             }
             JournalRequest::Create(config, reply) => self.spawn(async move {
-                reply.send(journal.create(&config).await.map_err(|error| failed(error.into())));
+                reply.send(boxed(journal.create(&config)).await.map_err(|error| failed(error.into())));
             }),
             JournalRequest::Start(reply) => {
                 journal.start();

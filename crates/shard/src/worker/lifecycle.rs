@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use corelog_io::{Clock, Platform};
+use corelog_io::task::boxed;
+use corelog_io::{Clock, Platform, sort};
 use corelog_storage::{CloseError, LogConfig, OpenReport, Partition, Place};
 
 use crate::error::{ControlError, FailureReason, PartitionFailure, Unavailable};
@@ -85,7 +86,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         })
         .await;
         let mut done = done.take();
-        done.sort_unstable_by_key(|(number, _)| *number);
+        sort::by_key(&mut done, |(number, _)| *number);
         done.into_iter().map(|(_, result)| result).collect()
     }
 
@@ -130,10 +131,10 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         };
         let opened = match self.journal.get().cloned() {
             _ if is_lost => {
-                catch_panic_async(Box::pin(Partition::open_lost(shared, location, config))).await
+                catch_panic_async(boxed(Partition::open_lost(shared, location, config))).await
             }
             Some(journal) => {
-                catch_panic_async(Box::pin(Partition::open_journaled(
+                catch_panic_async(boxed(Partition::open_journaled(
                     shared, journal, location, config,
                 )))
                 .await
@@ -234,9 +235,9 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         self.close_all_partitions(&report).await;
         let mut report = report.take();
         if let Some(journal) = self.journal.get() {
-            report.journal = journal.close().await.err();
+            report.journal = boxed(journal.close()).await.err();
         }
-        report.failed.sort_unstable_by_key(|(id, _)| *id);
+        sort::by_key(&mut report.failed, |(id, _)| *id);
         report.out_of_service = self.partitions.borrow().failures();
         if let Some(reply) = self.take_shutdown_reply() {
             reply.send(Ok(report));

@@ -4,6 +4,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use corelog_io::task::boxed;
 use corelog_io::Platform;
 use corelog_storage::{LogBounds, LogError, OpenReport};
 
@@ -57,9 +58,9 @@ async fn apply_change_and_reopen<P: Platform>(
     change: LogChange,
 ) -> Result<Option<ReopenResult<P>>, LogError> {
     let plan = match change {
-        LogChange::TruncateOrReset(cut) => Some(old.plan_cut(cut).await?),
-        LogChange::ExtendOffsetRange(offsets) => old.plan_holes(offsets).await?,
+        LogChange::TruncateOrReset(cut) => Some(boxed(old.plan_cut(cut)).await?),
+        LogChange::ExtendOffsetRange(offsets) => boxed(old.plan_holes(offsets)).await?,
     };
     let Some(plan) = plan else { return Ok(None) };
-    Ok(Some(old.cut(plan).await.map_err(|error| FailureReason::Open(Arc::new(error)))))
+    Ok(Some(boxed(old.cut(plan)).await.map_err(|error| FailureReason::Open(Arc::new(error)))))
 }

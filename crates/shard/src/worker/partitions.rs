@@ -1,6 +1,6 @@
 //! The table of a shard's partitions and their states, such as opening, open, closing or failed.
 
-use corelog_io::Platform;
+use corelog_io::{Platform, sort};
 use corelog_storage::Partition;
 use rustc_hash::FxHashMap;
 
@@ -160,7 +160,7 @@ impl<P: Platform> Partitions<P> {
     /// The ids of all known partitions, sorted.
     pub(crate) fn ids(&self) -> Vec<PartitionId> {
         let mut ids: Vec<_> = self.entries.keys().copied().collect();
-        ids.sort_unstable();
+        sort::ascending(&mut ids);
         ids
     }
 
@@ -275,7 +275,7 @@ impl<P: Platform> Partitions<P> {
     pub(crate) fn open_partitions(&self) -> Vec<(PartitionId, &OpenPartition<P>)> {
         let mut open: Vec<_> =
             self.entries.iter().filter_map(|(id, entry)| Some((*id, entry.as_open()?))).collect();
-        open.sort_unstable_by_key(|(id, _)| *id);
+        sort::by_key(&mut open, |(id, _)| *id);
         open
     }
 
@@ -283,7 +283,7 @@ impl<P: Platform> Partitions<P> {
     pub(crate) fn failures(&self) -> Vec<PartitionFailure> {
         let mut failures: Vec<_> =
             self.entries.iter().filter_map(|(id, entry)| entry.failure(*id)).collect();
-        failures.sort_unstable_by_key(|failure| failure.partition);
+        sort::by_key(&mut failures, |failure| failure.partition);
         failures
     }
 }

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use corelog_io::task::boxed;
 use corelog_io::Platform;
 use corelog_storage::{From, PollQuery, Polled, Served};
 
@@ -107,7 +108,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
             let lent = async {
                 let polled = match reader {
                     ReaderKind::Consumer(max) => partition.poll_within(query, max as usize).await,
-                    ReaderKind::Replicator => Box::pin(partition.read_batches(query)).await,
+                    ReaderKind::Replicator => boxed(partition.read_batches(query)).await,
                 };
                 state.report_poll_and_build_records(id, reader, polled, timer)
             };

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use corelog_io::task::boxed;
 use corelog_io::Platform;
 use corelog_storage::{AppendError, Condition, OpenReport, Partition, ReopenError};
 
@@ -33,7 +34,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
             Err(error) => return reply.send(Err(error)),
         };
         let state = Rc::clone(self);
-        self.spawn(async move { reply.send(state.reopen_partition(id, old).await) });
+        self.spawn(async move { reply.send(boxed(state.reopen_partition(id, old)).await) });
     }
 
     async fn reopen_partition(

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use corelog_io::{Clock, Platform};
+use corelog_io::{Clock, Platform, sort};
 use corelog_storage::Figures;
 
 use crate::error::{ControlError, Unavailable};
@@ -75,7 +75,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
                 }
             }
             all.extend(empty_deferred.into_iter().map(empty_usage));
-            all.sort_by_key(|(id, _)| *id);
+            sort::by_key(&mut all, |(id, _)| *id);
             reply.send(Ok(all));
         });
     }
@@ -108,7 +108,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         let mut ids = self.partitions.borrow().ids();
         let empty_deferred = self.unopened_partitions.ids_in_scope(Scope::All, true);
         ids.extend(&empty_deferred);
-        ids.sort_unstable();
+        sort::ascending(&mut ids);
         ids.dedup();
         let mut all = Vec::with_capacity(ids.len());
         for chunk in ids.chunks(PARTITIONS_PER_YIELD) {

@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use corelog_io::task::boxed;
 use corelog_format::layout::{offset_entry, offset_table};
 use corelog_format::names::{self, CONSUMER_OFFSETS_TEMPORARY_FILE, IGGY_OFFSETS_DIR};
 pub(crate) use corelog_format::names::{
@@ -103,7 +104,7 @@ pub(crate) async fn load_offsets_and_check_damaged<P: Platform>(
         };
         Ok(match bytes.as_deref().map(|bytes| OffsetFile::decode(bytes, Some(incarnation))) {
             None if listed.has_offsets_file || listed.has_iggy_dir => {
-                import_iggy_offsets(disk, dir).await?
+                boxed(import_iggy_offsets(disk, dir)).await?
             }
             None => LoadedOffsets::Absent,
             Some(Ok(OffsetFile { table: stored, slot, slot_len })) => {
@@ -148,7 +149,7 @@ pub(super) async fn read_offsets_file<D: Disk>(
     is_retry: bool,
 ) -> Result<Option<Vec<u8>>, IoError> {
     let max = 2 * OffsetTable::slot_len(OFFSET_ENTRIES_MAX) as u64;
-    found(read_file(disk, &dir.join(CONSUMERS_FILE), max, is_retry).await)
+    found(boxed(read_file(disk, &dir.join(CONSUMERS_FILE), max, is_retry)).await)
 }
 
 /// Reads a whole file, or returns no bytes if it is longer than `max`. An unreadable part counts as
@@ -165,7 +166,7 @@ async fn read_file<D: Disk>(
     let mut bytes = Vec::new();
     while len <= max && (bytes.len() as u64) < len {
         let (at, step) = (bytes.len() as u64, READ_BYTES_MAX.min(SLOT_LEN.max(bytes.len())));
-        match read_range_double_checked(&file, at..at + step as u64).await {
+        match boxed(read_range_double_checked(&file, at..at + step as u64)).await {
             Ok(read) if read.is_empty() => break,
             Ok(read) => bytes.extend(read),
             Err(error) if error.is_unreadable() && !is_retry => {
@@ -190,7 +191,7 @@ async fn import_iggy_offsets<D: Disk>(disk: &D, dir: &Path) -> Result<LoadedOffs
             let Some(id) = id.filter(|_| !is_dir && entries.len() < OFFSET_ENTRIES_MAX) else {
                 continue;
             };
-            let bytes = read_file(disk, &dir.join(&name), OFFSET_RECORD_LEN as u64, false).await?;
+            let bytes = boxed(read_file(disk, &dir.join(&name), OFFSET_RECORD_LEN as u64, false)).await?;
             if let Ok(OffsetRecord { offset }) = OffsetRecord::decode(&bytes) {
                 entries.push(OffsetEntry { kind, id, offset });
             }
@@ -245,7 +246,7 @@ impl OffsetsFileState {
         if self.slot_len > 0 {
             // Sync the newer slot before overwriting the older one, which may be the only slot that
             // would survive a power cut.
-            self.sync_after_startup(dir).await?;
+            boxed(self.sync_after_startup(dir)).await?;
         }
         let sequence = self.last_write_sequence + 1;
         let stored = OffsetTable { sequence, incarnation: dir.location.incarnation, entries };
@@ -292,7 +293,7 @@ impl OffsetsFileState {
             // Slot B gets its blocks now, so that later stores work on a full disk.
             let mut slots = vec![0; 2 * slot_len];
             stored.encode(&mut slots[..slot_len]);
-            write_padded(&dir.shared, (&file, &path), &slots, 0).await?;
+            boxed(write_padded(&dir.shared, (&file, &path), &slots, 0)).await?;
             file.sync().await?;
             file.close().await
         };

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corelog_io::task::boxed;
 use corelog_io::{Clock, IoError, Platform, Spawn};
 
 use super::store::OffsetWriter;
@@ -76,12 +77,12 @@ pub(crate) trait RereadsOffsets: PartitionWithOffsets {
         // Holding the writer makes a close wait for this read.
         let mut writer = OffsetWriter::begin(self);
         let location = &self.dir().location;
-        let (loaded, offsets_file, damaged) = load_offsets_and_check_damaged(
+        let (loaded, offsets_file, damaged) = boxed(load_offsets_and_check_damaged(
             &self.dir().shared,
             &location.dir,
             location.incarnation,
             OffsetFilePresence::ASSUMED_ON_READ_RETRY,
-        )
+        ))
         .await;
         writer.file = offsets_file;
         let must_store = state.borrow_mut().apply_loaded_and_check_must_store(loaded);

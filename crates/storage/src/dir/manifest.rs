@@ -7,6 +7,7 @@
 //! the mark are *inconsistent*: a change may have been interrupted, so the values read from them
 //! may not be durable.
 
+use corelog_io::task::boxed;
 use corelog_format::names;
 use corelog_format::{
     Manifest, ManifestError, Mark, PartitionManifest, SLOT_LEN, Slot, TieredManifest,
@@ -196,7 +197,7 @@ impl<P: Platform> PartitionDir<P> {
         manifest: &mut ManifestState,
     ) -> Result<(), IoError> {
         manifest.are_slots_consistent = false;
-        self.make_manifest_slots_consistent(manifest).await
+        boxed(self.make_manifest_slots_consistent(manifest)).await
     }
 
     /// Restores the previous bounds in both slots, if a commit has failed.
@@ -218,12 +219,12 @@ impl<P: Platform> PartitionDir<P> {
         self.roll_back_manifest(manifest).await?;
         if !manifest.are_slots_consistent && !canary::is_active(Canary::OneSlot) {
             // This rewrites the newer slot with the same bytes, so a torn write changes nothing.
-            self.write_slot(
+            boxed(self.write_slot(
                 manifest.next_slot.other(),
                 manifest.newest_slot_sequence,
                 manifest.bounds,
                 OPEN_FOR_SLOT_WRITE,
-            )
+            ))
             .await?;
             self.write_next_slot(manifest, manifest.bounds, OPEN_FOR_SLOT_WRITE).await?;
             (manifest.are_slots_consistent, manifest.is_older_slot_stale) = (true, false);
@@ -239,7 +240,7 @@ impl<P: Platform> PartitionDir<P> {
         mark: Mark,
         is_durable: bool,
     ) -> Result<(), IoError> {
-        self.make_manifest_slots_consistent(manifest).await?;
+        boxed(self.make_manifest_slots_consistent(manifest)).await?;
         self.write_next_slot(
             manifest,
             ManifestBounds { durable_mark: mark, ..manifest.bounds },
@@ -275,7 +276,7 @@ impl<P: Platform> PartitionDir<P> {
         bounds: ManifestBounds,
     ) -> Result<(), IoError> {
         self.check_not_failed()?;
-        self.make_manifest_slots_consistent(manifest).await?;
+        boxed(self.make_manifest_slots_consistent(manifest)).await?;
         self.write_both_slots(manifest, bounds).await
     }
 
@@ -300,7 +301,7 @@ impl<P: Platform> PartitionDir<P> {
         bounds: ManifestBounds,
         how: Open,
     ) -> Result<(), IoError> {
-        self.write_slot(manifest.next_slot, manifest.newest_slot_sequence + 1, bounds, how).await?;
+        boxed(self.write_slot(manifest.next_slot, manifest.newest_slot_sequence + 1, bounds, how)).await?;
         (manifest.next_slot, manifest.newest_slot_sequence) =
             (manifest.next_slot.other(), manifest.newest_slot_sequence + 1);
         Ok(())
@@ -325,7 +326,7 @@ impl<P: Platform> PartitionDir<P> {
         let (shared, path) = (&self.shared, self.path(MANIFEST_FILE));
         let file = match shared.open_file(&path, how).await {
             Err(error) if error.is_not_found() => {
-                Box::pin(self.create_manifest()).await?;
+                boxed(self.create_manifest()).await?;
                 self.sync().await?;
                 shared.open_file(&path, how).await?
             }

@@ -47,6 +47,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::task::Poll;
 
+use corelog_io::task::boxed;
 use corelog_format::BatchHeader;
 use corelog_io::{IoError, Platform};
 
@@ -237,7 +238,7 @@ impl<P: Platform> Journal<P> {
     /// # Errors
     /// The file is locked, is of a newer release, or cannot be read for a reason other than damage.
     pub async fn read(&self, path: &Path) -> Result<Recovered, OpenError> {
-        recovered::recover_journal_file(&self.core.shared, path).await
+        boxed(recovered::recover_journal_file(&self.core.shared, path)).await
     }
 
     /// Makes the partition of `incarnation` replay these batches when it is opened.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use corelog_io::task::boxed;
 use bytes::Bytes;
 use corelog_format::{
     JOURNAL_RING_AT, JournalHead, JournalScan, SLOT_LEN, SlotError, scan_journal,
@@ -107,7 +108,7 @@ pub(super) async fn recover_journal_file<P: Platform>(
         opened = shared.open_file(path, Open { write: false, ..how }).await;
     }
     let Some(file) = found(opened)? else { return Ok(absent) };
-    let recovered = read_opened_file(shared, &file, path, is_read_only).await;
+    let recovered = boxed(read_opened_file(shared, &file, path, is_read_only)).await;
     file.close().await?;
     Ok(recovered?.unwrap_or(absent))
 }
@@ -208,7 +209,7 @@ async fn rewrite_unsynced_records<P: Platform>(
             let why = "the journal is shorter than its head says";
             return Err(IoError::other(IoOp::Write, path, why));
         }
-        write_padded(shared, (file, path), &ring[at..at + len], JOURNAL_RING_AT + at as u64)
+        boxed(write_padded(shared, (file, path), &ring[at..at + len], JOURNAL_RING_AT + at as u64))
             .await?;
         position += len as u64;
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use corelog_format::OffsetEntry;
 use corelog_io::Platform;
-use corelog_io::task::then;
+use corelog_io::task::{then, boxed};
 
 use super::driver::PoisonOnPanic;
 use super::{Inner, Partition};
@@ -53,11 +53,11 @@ impl<P: Platform, A: Answer> PartitionControl for Inner<P, A> {
 
     fn with_panic_guard(self: Rc<Self>, task: BoxedTask) -> BoxedTask {
         let panic_guard = PoisonOnPanic::new(self, |_| {});
-        Box::pin(then(task, move |()| panic_guard.disarm()))
+        boxed(then(task, move |()| panic_guard.disarm()))
     }
 
     fn seal_if_older(self: Rc<Self>, age: Duration) -> BoxedTask {
-        Box::pin(async move { Partition { inner: self }.roll_if_expired(age).await })
+        boxed(async move { Partition { inner: self }.roll_if_expired(age).await })
     }
 
     fn verify_segment(&self, segment: u64) {
@@ -65,11 +65,11 @@ impl<P: Platform, A: Answer> PartitionControl for Inner<P, A> {
     }
 
     fn checkpoint(self: Rc<Self>) -> BoxedTask {
-        Box::pin(async move { _ = self.checkpoint_with_index().await })
+        boxed(async move { _ = boxed(self.checkpoint_with_index()).await })
     }
 
     fn trim(self: Rc<Self>, start: u64) -> BoxedTask {
-        Box::pin(then(
+        boxed(then(
             Partition { inner: self }.begin_trim(start, DeletionReason::TrimAlreadyCommitted),
             drop,
         ))

@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use corelog_io::task::then;
+use corelog_io::task::{then, boxed};
 use corelog_io::{Clock, IoError, Platform, Spawn};
 
 use super::Inner;
@@ -147,7 +147,7 @@ impl<P: Platform, A: Answer> JournaledPartition for Inner<P, A> {
 
     fn drain(self: Rc<Self>) -> Pin<Box<dyn Future<Output = ()>>> {
         let panic_guard = PoisonOnPanic::new(self, |_| {});
-        Box::pin(async move {
+        boxed(async move {
             let _ = drain(&panic_guard.inner).await;
         })
     }
@@ -269,7 +269,7 @@ fn drain_with_retry_delay<P: Platform, A: Answer>(
         }
         let result = done.await.unwrap_or(Err(AppendError::Closed));
         if result.is_ok() {
-            inner.checkpoint_after_drain().await;
+            boxed(inner.checkpoint_after_drain()).await;
         }
         drop(draining);
         let stored = inner.files.checkpoints.stored_mark();

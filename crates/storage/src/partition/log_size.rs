@@ -1,5 +1,6 @@
 //! The current size of a log.
 
+use corelog_io::task::boxed;
 use corelog_format::tier::RemoteSegment;
 use corelog_io::Platform;
 
@@ -42,7 +43,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// Returns the size of the log. Like [`Partition::sealed_segments`], the first call reads the
     /// end of each segment that was sealed before the partition was opened. Cancel-safe.
     pub async fn figures(&self) -> Figures {
-        self.inner.files.local_sealed_segments().await;
+        boxed(self.inner.files.local_sealed_segments()).await;
         self.inner.files.verify_suspected_segments();
         self.inner.measure_hidden_prefix().await;
         self.known_figures()
@@ -120,10 +121,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let (log, visible_start) = (&self.files, self.view.visible_start.get());
         let locate = async {
             let hint = log.index_entry_at_or_below(segment, visible_start).await;
-            let file = log.open_segment_file(segment).await.ok()??;
+            let file = boxed(log.open_segment_file(segment)).await.ok()??;
             log.find_last_batch_in_file(&file, segment..visible_start + 1, hint).await.ok()?
         };
-        let bytes = Box::pin(locate).await.map_or(0, |it| it.end_position - it.batch.batch_length);
+        let bytes = boxed(locate).await.map_or(0, |it| it.end_position - it.batch.batch_length);
         self.hidden_prefix.set(HiddenPrefix { visible_start, segment, bytes });
     }
 }

@@ -46,6 +46,7 @@ use std::collections::VecDeque;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
+use corelog_io::task::boxed;
 use corelog_format::Mark;
 use corelog_format::tier::RemoteManifest;
 use corelog_io::{Clock, File, FileId, Platform};
@@ -188,8 +189,8 @@ async fn recover<P: Platform>(
     synced: Option<Mark>,
 ) -> Result<(OpenedLog<P>, OpenReport), OpenError> {
     let open = || crate::recover::open(shared, location, config, journaled, synced);
-    match open().await {
-        Err(OpenError::Io(error)) if shared.try_reclaim_descriptors(&error).await => open().await,
+    match boxed(open()).await {
+        Err(OpenError::Io(error)) if shared.try_reclaim_descriptors(&error).await => boxed(open()).await,
         recovered => recovered,
     }
 }
@@ -202,7 +203,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         location: Place,
         config: LogConfig,
     ) -> Result<(Self, OpenReport), OpenError> {
-        Self::open_with_optional_journal(shared, None, location, config, None).await
+        boxed(Self::open_with_optional_journal(shared, None, location, config, None)).await
     }
 
     /// Opens the partition, with or without a journal. `synced` is how far an earlier, poisoned
@@ -219,19 +220,19 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             && location.dir == location.root
             && location.dir.pop()
         {
-            return Box::pin(Self::open_lost(shared, location, config)).await;
+            return boxed(Self::open_lost(shared, location, config)).await;
         }
         if let Some(journal) = journal {
-            return Self::recover_and_replay(shared, journal, location, config, synced).await;
+            return boxed(Self::recover_and_replay(shared, journal, location, config, synced)).await;
         }
-        let (opened, mut report) = recover(&shared, &location, &config, &[], synced).await?;
-        let partition = Self::finish_opening(
+        let (opened, mut report) = boxed(recover(&shared, &location, &config, &[], synced)).await?;
+        let partition = boxed(Self::finish_opening(
             shared,
             location,
             config,
             StateAfterRecovery::new(opened),
             &mut report,
-        )
+        ))
         .await;
         Ok((partition, report))
     }
@@ -247,12 +248,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             initial.opened.active_file.as_ref().map_or(0, |file| file.device()),
         );
         let listed = initial.opened.dir_metadata.consumer_offset_files;
-        let (loaded, offsets_file, damaged) = crate::consumers::load_offsets_and_check_damaged(
+        let (loaded, offsets_file, damaged) = boxed(crate::consumers::load_offsets_and_check_damaged(
             &shared,
             &location.dir,
             location.incarnation,
             listed,
-        )
+        ))
         .await;
         if damaged {
             report.damage.push(OpenDamage::ConsumerOffsets);
@@ -489,7 +490,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             .journal_link
             .as_ref()
             .filter(|link| link.journal.is_enabled_on_demand() && !is_routine);
-        let drained = automatic.map(|_| Box::pin(Rc::clone(&self.inner).drain_after_flush()));
+        let drained = automatic.map(|_| boxed(Rc::clone(&self.inner).drain_after_flush()));
         async move {
             done.await.unwrap_or(Err(AppendError::Closed))?;
             if let Some(drained) = drained {

@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use corelog_format::Mark;
-use corelog_io::task::then;
+use corelog_io::task::{then, boxed};
 use corelog_io::{Clock, Disk, Platform};
 
 use super::repair::local_batch_header;
@@ -60,7 +60,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         counters.add(|c| &c.polls, 1);
         let polled = match query.max_wait.is_zero() || query.max_messages == 0 {
             true => self.inner.poll_once(reader, query).await,
-            false => Box::pin(self.inner.long_poll(reader, query)).await,
+            false => boxed(self.inner.long_poll(reader, query)).await,
         };
         match &polled {
             Ok(polled) => self.commit_offset_and_update_counters(query, polled),
@@ -180,7 +180,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                     Ok(_) | Err(PollError::BatchTooLong(_)) => return polled,
                     Err(error) => error,
                 };
-                Box::pin(self.handle_poll_error((query, reader), (start, end), versions, error))
+                boxed(self.handle_poll_error((query, reader), (start, end), versions, error))
             };
             match failed.await? {
                 ControlFlow::Break(polled) => return Ok(polled),
@@ -234,18 +234,18 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
         if !has_changed()?
             && let Some(polled) =
-                repairer.poll_other_copy((query, reader), (wanted, end), &error).await?
+                boxed(repairer.poll_other_copy((query, reader), (wanted, end), &error)).await?
         {
             return Ok(ControlFlow::Break(polled));
         }
         if let From::Timestamp(time) = query.from
             && !has_changed()?
-            && let Some(offset) = repairer.look_up_time_in_bucket(time, &error).await?
+            && let Some(offset) = boxed(repairer.look_up_time_in_bucket(time, &error)).await?
         {
             return Ok(ControlFlow::Continue(From::Offset(offset)));
         }
         if let Some(wanted) = wanted {
-            repairer.lower_resume_offset_using_other_copies(wanted, reader, &mut error).await;
+            boxed(repairer.lower_resume_offset_using_other_copies(wanted, reader, &mut error)).await;
         }
         let damage = self.files.damaged_segment_and_resume_offset(&error);
         if damage.is_some() {

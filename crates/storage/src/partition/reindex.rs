@@ -9,6 +9,7 @@
 
 use std::rc::Rc;
 
+use corelog_io::task::boxed;
 use corelog_format::{BatchHeader, IndexEntry};
 use corelog_io::Platform;
 
@@ -30,10 +31,10 @@ pub(super) fn start_rebuild<P: Platform>(log: &Rc<LogFiles<P>>, segment: u64) {
     }
     let task = Rc::clone(log);
     log.spawn(async move {
-        if let Some(index) = build_index(&task, segment, after).await {
+        if let Some(index) = boxed(build_index(&task, segment, after)).await {
             let index = Rc::new(index);
             task.view.partition_resources.cache_index(segment, &index);
-            task.save_sealed_index(segment, &index, false).await;
+            boxed(task.save_sealed_index(segment, &index, false)).await;
         } else {
             task.suspect_segment(segment);
             task.verify_suspected_segments();

@@ -6,6 +6,7 @@
 //! (`recover/execute/rewrite`), and data that does not verify is truncated. Batches that were
 //! acknowledged as `written` or `durable` are preserved.
 
+use corelog_io::task::boxed;
 use corelog_format::Mark;
 use corelog_io::Platform;
 
@@ -46,7 +47,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let synced = self.inner.appender.borrow().durable_end();
         let in_place = self.inner.prove_files_in_place().await;
         let in_place = in_place.map_err(|error| ReopenError::Open(error.into()))?;
-        self.open_new_instance(in_place, Some(synced)).await.map_err(ReopenError::Open)
+        boxed(self.open_new_instance(in_place, Some(synced))).await.map_err(ReopenError::Open)
     }
 
     /// Closes the partition so that its files can be changed and opened again.
@@ -69,16 +70,16 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let (location, config) =
             (inner.view.location.as_ref().clone(), inner.config.as_ref().clone());
         if inner.view.status.has_condition(Condition::DirectoryLost) {
-            return Box::pin(Self::open_lost(inner.shared.clone(), location, config)).await;
+            return boxed(Self::open_lost(inner.shared.clone(), location, config)).await;
         }
         let journal = inner.journal_link.as_ref().map(|link| link.journal.clone());
-        let (partition, report) = Self::open_with_optional_journal(
+        let (partition, report) = boxed(Self::open_with_optional_journal(
             inner.shared.clone(),
             journal,
             location,
             config,
             synced,
-        )
+        ))
         .await?;
         let new = &partition.inner;
         if let Some((new, old)) = new.tiering.as_ref().zip(inner.tiering.as_ref()) {

@@ -1,5 +1,6 @@
 //! Opens a partition that uses a journal: after recovery, its journaled batches are drained.
 
+use corelog_io::task::boxed;
 use corelog_format::Mark;
 use corelog_format::tier::Fork;
 use corelog_io::{IoError, Platform};
@@ -34,7 +35,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         location: Place,
         config: LogConfig,
     ) -> Result<(Self, OpenReport), OpenError> {
-        Self::open_with_optional_journal(shared, Some(journal), location, config, None).await
+        boxed(Self::open_with_optional_journal(shared, Some(journal), location, config, None)).await
     }
 
     /// Recovers the segments, and replays what `journal` holds for them.
@@ -46,7 +47,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         synced: Option<Mark>,
     ) -> Result<(Self, OpenReport), OpenError> {
         let (mut entries, journal_error) = journal.batches_to_replay(location.incarnation);
-        let (opened, mut report) = recover(&shared, &location, &config, &entries, synced).await?;
+        let (opened, mut report) = boxed(recover(&shared, &location, &config, &entries, synced)).await?;
         let condition =
             if journal_error.is_some() { Condition::JournalLost } else { Condition::Serving };
         let start = StateAfterRecovery { condition, ..StateAfterRecovery::new(opened) };
@@ -55,7 +56,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 journal_link: Some(JournalLink::new(journal, location.incarnation, None)),
                 ..start
             };
-            Self::finish_opening(shared, location, config, start, &mut report).await
+            boxed(Self::finish_opening(shared, location, config, start, &mut report)).await
         } else {
             let is_damaged = !report.damage.is_empty();
             let (salt, tears) = (
@@ -69,7 +70,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let mut plan = ReplayPlan::new(entries, marks, is_damaged, salt, tears);
             plan.batches_not_to_replay
                 .extend(superseded.into_iter().filter(|entry| !entry.bytes.is_empty()));
-            Box::pin(Self::replay(shared, journal, location, config, start, plan, &mut report))
+            boxed(Self::replay(shared, journal, location, config, start, plan, &mut report))
                 .await?
         };
         let (inner, bounds) = (&partition.inner, partition.bounds());
@@ -116,7 +117,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
         let lost = lost.into_iter().map(|gap| (gap.start, gap.end));
         report.damage.extend(lost.map(|(start, end)| OpenDamage::JournaledBatches { start, end }));
-        let recover_to = async |end| match recover(&shared, &location, &config, &[], None).await? {
+        let recover_to = async |end| match boxed(recover(&shared, &location, &config, &[], None)).await? {
             (opened, _) if opened.end.next_offset == end => Ok(opened),
             _ => Err(OpenError::from(replayed_batches_lost_error(&location))),
         };
@@ -167,13 +168,13 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 timestamp_floor_us,
                 condition,
             };
-            let partition = Self::finish_opening(
+            let partition = boxed(Self::finish_opening(
                 shared.clone(),
                 location.clone(),
                 config.clone(),
                 begin,
                 report,
-            )
+            ))
             .await;
             let cause = |why: AppendError| {
                 why.io_error()

@@ -6,7 +6,8 @@ use std::cell::Cell;
 use std::ops::Range;
 use std::time::Duration;
 
-use corelog_io::{Clock, Platform};
+use corelog_io::task::boxed;
+use corelog_io::{Clock, Platform, sort};
 
 use super::{Partition, SealedSegment, Trimmed, trim};
 use crate::batch::Answer;
@@ -167,7 +168,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if let (Some(expiry), true) = (rule.expiry, policy.roll_by_age) {
             self.roll_if_expired(expiry).await;
         }
-        let due = self.segments_due_for_deletion(rule, u64::MAX).await;
+        let due = boxed(self.segments_due_for_deletion(rule, u64::MAX)).await;
         *wait = wait.or(due.wait);
         let Some(coordinator) = coordinator else {
             return self.delete_due_segments(&due.segments, reason).await;
@@ -187,7 +188,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         // Trim again up to the start offset that the coordinator has set. A segment below it may
         // still have been active at that time, and so could not be deleted.
         match trim::start_offset_after_trim(&self.inner, start) {
-            Some(_) => self.trim(start).await,
+            Some(_) => boxed(self.trim(start)).await,
             None => Ok(self.empty_trim_result()),
         }
     }
@@ -206,7 +207,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             Deletion::Retention { now_us } => {
                 let spares_unread = !self.inner.policy.get().ignore_consumers;
                 self.log_start_after_deleting(
-                    &self.segments_due_for_deletion(rule, now_us).await.segments,
+                    &boxed(self.segments_due_for_deletion(rule, now_us)).await.segments,
                     spares_unread,
                 )
             }
@@ -246,7 +247,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             None => None,
         };
         let by_age =
-            self.count_segments_with_all_batches_expired(&sealed, rule.expiry, now_us).await;
+            boxed(self.count_segments_with_all_batches_expired(&sealed, rule.expiry, now_us)).await;
         let by_size = count_segments_over_size_limit(&sealed, rule.sealed_bytes);
         let by_policy = count_segments_over_size_limit(&sealed, policy.sealed_bytes)
             .min(sealed.len().saturating_sub(1));
@@ -327,7 +328,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// At most 16 are returned.
     pub async fn holders(&self, count: u32) -> Vec<RetentionHold> {
         let (due, mut offsets) = (self.oldest_segments(count).await, self.consumer_offsets());
-        offsets.sort_unstable_by_key(|(_, offset)| *offset);
+        sort::by_key(&mut offsets, |(_, offset)| *offset);
         offsets
             .into_iter()
             .take(REPORTED_BLOCKING_CONSUMERS_MAX)

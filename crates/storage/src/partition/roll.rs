@@ -18,6 +18,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use corelog_io::task::boxed;
 use corelog_format::Mark;
 use corelog_io::{Clock, File, IoError, Platform};
 
@@ -53,7 +54,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 /// exists. A close also waits until the index and the mark are stored.
 pub(super) async fn roll_and_checkpoint<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
     let end = inner.appender.borrow().appended_end();
-    if let Some(index) = seal_and_start_next(inner, end).await {
+    if let Some(index) = boxed(seal_and_start_next(inner, end)).await {
         inner.run_driver();
         inner.checkpoint_after_seal(end.segment, &index).await;
         inner.tiering.iter().for_each(|tiering| tiering.schedule_due_jobs());
@@ -72,14 +73,14 @@ async fn seal_and_start_next<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
     end: Mark,
 ) -> Option<Rc<SparseIndex>> {
-    if let Err(error) = truncate_and_sync_active_file(inner, end).await {
+    if let Err(error) = boxed(truncate_and_sync_active_file(inner, end)).await {
         inner.poison(error);
         return None;
     }
     inner.update_appender_and_run_driver(|appender| appender.on_sealed(end));
     let next = async || {
         inner.prove_files_in_place().await.map_err(CreateSegmentError::Retryable)?;
-        inner.files.dir.create_segment(end.next_offset, inner.config.enforce_fsync).await
+        boxed(inner.files.dir.create_segment(end.next_offset, inner.config.enforce_fsync)).await
     };
     let created = match next().await {
         Err(CreateSegmentError::Retryable(error))
@@ -163,7 +164,7 @@ pub(super) async fn close<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
 ) -> Result<(), CloseError> {
     if let Some(repairer) = inner.repairer.get() {
-        Box::pin(repairer.close()).await;
+        boxed(repairer.close()).await;
     }
     let offsets = inner.close_offsets().await;
     let fault = inner.appender.borrow().fault().cloned();
@@ -173,10 +174,10 @@ pub(super) async fn close<P: Platform, A: Answer>(
         Some(fault) => {
             // A write of the durable mark must finish before a reopened partition writes its own. A
             // failure only leaves the stored mark lagging, which is safe.
-            let _ = inner.checkpoint_on_close(None).await;
+            let _ = boxed(inner.checkpoint_on_close(None)).await;
             Err(CloseError::Poisoned(fault))
         }
-        None => close_cleanly(inner).await.and(offsets.map_err(CloseError::from)),
+        None => boxed(close_cleanly(inner)).await.and(offsets.map_err(CloseError::from)),
     };
     if let Some(error) = inner.appender.borrow().drain_failure().and_then(AppendError::io_error) {
         // The drain has failed, so the rest of the backlog stays in the journal.
@@ -201,14 +202,14 @@ pub(super) async fn close<P: Platform, A: Answer>(
 async fn close_cleanly<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) -> Result<(), CloseError> {
     let end = inner.appender.borrow().appended_end();
     if inner.are_files_in_cleanly_closed_state(end) {
-        return Ok(inner.checkpoint_on_close(Some(end)).await?);
+        return Ok(boxed(inner.checkpoint_on_close(Some(end))).await?);
     }
-    if let Err(error) = truncate_and_sync_active_file(inner, end).await {
-        let _ = inner.checkpoint_on_close(None).await;
+    if let Err(error) = boxed(truncate_and_sync_active_file(inner, end)).await {
+        let _ = boxed(inner.checkpoint_on_close(None)).await;
         return Err(error.into());
     }
     inner.update_appender(|appender| appender.on_sealed(end));
-    inner.checkpoint_on_close(Some(end)).await?;
+    boxed(inner.checkpoint_on_close(Some(end))).await?;
     inner.files.dir.sync().await?;
     Ok(())
 }

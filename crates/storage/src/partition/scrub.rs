@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
+use corelog_io::task::boxed;
 use corelog_format::tier::RemoteSegment;
 use corelog_io::{Clock, IoError, Platform};
 
@@ -74,7 +75,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         };
         let offset = offset.max(self.watermarks().start());
         let next = match inner.files.base_offset_of_segment_containing(offset) {
-            Some(segment) => scrub.check_local_segment(segment).await,
+            Some(segment) => boxed(scrub.check_local_segment(segment)).await,
             None => {
                 let known = inner.view.bucket().map(|(_, remote)| remote.manifest.borrow());
                 let end = known.and_then(|known| Some(known.from(offset).first()?.end));
@@ -85,15 +86,15 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         };
         match (next, &inner.tiering) {
             (Some(next), Some(tiering)) => {
-                scrub.report_if_failed(scrub.check_bucket_objects(tiering, offset..next).await)
+                scrub.report_if_failed(boxed(scrub.check_bucket_objects(tiering, offset..next)).await)
             }
             (Some(_), None) => {}
-            (None, _) => scrub.report_if_failed(scrub.scrub_manifests_and_consumer_offsets().await),
+            (None, _) => scrub.report_if_failed(boxed(scrub.scrub_manifests_and_consumer_offsets()).await),
         }
         if next.is_some_and(|next| inner.files.clamp_to_retained_offsets(offset..next).is_empty()) {
             scrub.result.replace_with(|it| Scrubbed { bytes: it.bytes, ..Scrubbed::default() });
         }
-        repairer.update_damage_markers().await;
+        boxed(repairer.update_damage_markers()).await;
         scrub
             .throttle(THROTTLE_OVERHEAD_BYTES_PER_SEGMENT)
             .await
@@ -152,11 +153,9 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
     /// segment.
     async fn check_local_segment(&self, segment: u64) -> Option<u64> {
         let (offsets, bytes) = self.inner.files.segment_offsets_and_byte_limit(segment);
-        match self
+        match boxed(self
             .repairer
-            .report_segment_if_damaged(segment, &async |len| {
-                self.count_bytes_and_throttle(len).await
-            })
+            .report_segment_if_damaged(segment, &|len| boxed(self.count_bytes_and_throttle(len))))
             .await
         {
             Ok(true) => self.record_damage(
@@ -218,15 +217,15 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
                 || remote.damage_state_by_segment_offset.borrow().get(&segment.base).copied();
             let object = inner.files.bucket_object_for_segment(segment);
             if inner.files.accepted_losses.overlaps(&(segment.base..segment.end)) {
-                let audit = tier
-                    .audit(object, &async |len| self.count_bytes_and_throttle(len).await)
+                let audit = boxed(tier
+                    .audit(object, &|len| boxed(self.count_bytes_and_throttle(len))))
                     .await?;
-                self.repairer.withdraw_losses_found_intact(&audit).await?;
+                boxed(self.repairer.withdraw_losses_found_intact(&audit)).await?;
                 self.repairer.record_whether_object_loss_accepted(&segment, &audit);
             }
             let is_local = || segment.end > inner.files.local_start_offset();
             let has_log = if is_local() || damage_state().is_some() || segment.bytes == 0 {
-                tier.is_log_intact(object, &async |len| self.count_bytes_and_throttle(len).await)
+                tier.is_log_intact(object, &|len| boxed(self.count_bytes_and_throttle(len)))
                     .await?
             } else {
                 tier.has_full_length(object).await?
@@ -264,21 +263,21 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
             return Ok(());
         };
         if let Ok(LoadedManifest::Missing | LoadedManifest::Damaged) =
-            inner.files.dir.load_manifest().await
+            boxed(inner.files.dir.load_manifest()).await
         {
             let manifest = &mut manifest_lock.manifest;
-            inner.files.dir.commit_manifest(manifest, manifest.bounds()).await?;
+            boxed(inner.files.dir.commit_manifest(manifest, manifest.bounds())).await?;
             self.record_damage(true);
         }
         drop(manifest_lock);
         // A damaged offsets file signals that the offsets must be restored from the bucket, so it
         // is not rewritten before then.
         let is_awaited = inner.tiering.as_ref().is_some_and(|it| it.state().lacks_consumer_offsets);
-        if !is_awaited && inner.rewrite_offsets_file_if_damaged().await? {
+        if !is_awaited && boxed(inner.rewrite_offsets_file_if_damaged()).await? {
             self.record_damage(true);
         }
         if let Some(tiering) = &inner.tiering {
-            tiering.scrub_manifests().await;
+            boxed(tiering.scrub_manifests()).await;
             if !tiering.remote.manifest.borrow().segments.is_empty() {
                 tiering.tier.check_bucket_reachable(inner.view.location.incarnation).await?;
             }

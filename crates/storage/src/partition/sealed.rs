@@ -4,6 +4,7 @@
 use std::ops::Range;
 use std::rc::Rc;
 
+use corelog_io::task::boxed;
 use corelog_format::IndexEntry;
 use corelog_format::tier::RemoteSegment;
 use corelog_io::{File, IoError, Open, Platform, found};
@@ -50,7 +51,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// The first call reads the index and the last index step of each segment that was sealed
     /// before the partition was opened. Later calls do no I/O. Cancel-safe.
     pub async fn sealed_segments(&self) -> Vec<SealedSegment> {
-        let local = self.inner.files.local_sealed_segments().await;
+        let local = boxed(self.inner.files.local_sealed_segments()).await;
         self.inner.files.verify_suspected_segments();
         let Some(remote) = &self.inner.view.remote else { return local };
         let first = self.inner.view.segments.borrow().first_base_offset();
@@ -148,7 +149,7 @@ impl<P: Platform> LogFiles<P> {
         let later =
             Vec::from_iter(self.segments.borrow().first_offsets().filter(|it| *it >= offset));
         for offset in later {
-            let first = match self.open_segment_file(offset).await {
+            let first = match boxed(self.open_segment_file(offset)).await {
                 Ok(Some(file)) => self
                     .find_last_batch_in_file(&file, offset..offset + 1, None)
                     .await
@@ -182,7 +183,7 @@ impl<P: Platform> LogFiles<P> {
         first: u64,
         end: u64,
     ) -> Result<(Option<u64>, Option<u64>), IoError> {
-        let Some(file) = self.open_segment_file(first).await? else {
+        let Some(file) = boxed(self.open_segment_file(first)).await? else {
             return Ok((self.bucket().map(|_| 0), None));
         };
         let hint = self.load_index(first).await.entries().last().copied();

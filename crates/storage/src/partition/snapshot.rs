@@ -1,16 +1,18 @@
 //! Snapshots, which let a backup copy a partition while appends continue.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use corelog_io::sort::VecMap;
+use corelog_io::task::boxed;
 use corelog_format::tier::{Fork, MANIFEST_COPY_FILE, PublishedManifest, RemoteManifest};
 use corelog_format::{
     ConsumerKind, Manifest, Mark, OffsetEntry, OffsetTable, PartitionManifest, SegmentNote,
     TieredManifest, gap_file_name, segment_file_name,
 };
-use corelog_io::Platform;
+use corelog_io::{Platform, sort};
 
 use super::files::SealedFile;
 use super::files::snapshot_pins::SnapshotPin;
@@ -37,7 +39,7 @@ pub struct Snapshot {
     bucket_manifest: Option<RemoteManifest>,
     sealed_base_offsets: Vec<u64>,
     /// The offsets that each sealed file should hold, and its length when the snapshot was taken.
-    sealed_extents: BTreeMap<u64, (Range<u64>, u64)>,
+    sealed_extents: VecMap<u64, (Range<u64>, u64)>,
     consumer_offsets: Vec<OffsetEntry>,
     accepted_lost_offset_ranges: Vec<Range<u64>>,
     history_forks: Vec<Fork>,
@@ -77,7 +79,7 @@ impl Snapshot {
                 .collect(),
             bucket_manifest: Some(remote),
             sealed_base_offsets: Vec::new(),
-            sealed_extents: BTreeMap::new(),
+            sealed_extents: VecMap::new(),
             accepted_lost_offset_ranges: Vec::new(),
             damaged_segment_base_offsets: BTreeSet::new(),
             missing_offset_ranges: Vec::new(),
@@ -158,7 +160,7 @@ impl Snapshot {
     pub fn missing(&self) -> Vec<Range<u64>> {
         let mut missing = self.missing_offset_ranges.clone();
         self.given_up().for_each(|covered| subtract(&mut missing, &covered));
-        missing.sort_unstable_by_key(|it| it.start);
+        sort::by_key(&mut missing, |it| it.start);
         missing.dedup_by(|next, last| {
             let is_adjacent = next.start <= last.end;
             if is_adjacent {
@@ -294,7 +296,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let has_backlog = inner.view.query_backlog(|backlog| backlog.first().is_some());
             let drained = if has_backlog { super::drain::drain(&inner).await } else { Ok(()) };
             // Store the mark, so that no later recovery rewrites the sealed segments.
-            let mark = inner.checkpoint_with_index().await.ok_or(AppendError::Closed)?;
+            let mark = boxed(inner.checkpoint_with_index()).await.ok_or(AppendError::Closed)?;
             let ends = inner.appender.borrow().watermarks();
             let (mark, end) =
                 match inner.is_durable_end_unknown.get() && ends.written() > ends.durable() {
@@ -334,7 +336,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 batches_only_in_journal: journaled,
                 bucket_manifest: remote,
                 sealed_base_offsets: sealed,
-                sealed_extents: BTreeMap::new(),
+                sealed_extents: VecMap::new(),
                 consumer_offsets: offsets,
                 accepted_lost_offset_ranges: gaps.collect(),
                 history_forks: inner.files.history_forks(),
@@ -347,7 +349,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 is_independent_of_bucket: inner.files.is_independent_of_bucket(),
                 pin,
             };
-            Box::pin(inner.compare_with_files(&mut snapshot)).await?;
+            boxed(inner.compare_with_files(&mut snapshot)).await?;
             Ok(snapshot)
         }
     }
@@ -369,7 +371,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             holes.push(snapshot.end_including_journaled().next_offset..u64::MAX);
         }
         // This measures the sealed files, which reveals those that end early.
-        log.local_sealed_segments().await;
+        boxed(log.local_sealed_segments()).await;
         let sealed = bases.windows(2).map(|pair| (pair[0]..pair[1], u64::MAX));
         for (offsets, bytes) in sealed.chain([(end.segment..end.next_offset, end.position)]) {
             let segment = offsets.start;

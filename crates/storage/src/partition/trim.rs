@@ -18,6 +18,7 @@
 
 use std::rc::Rc;
 
+use corelog_io::task::boxed;
 use corelog_io::{IoError, IoOp, Platform};
 
 use super::{Inner, Partition};
@@ -77,7 +78,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let inner = Rc::clone(&self.inner);
         let running = inner.running_trims.begin_task();
         self.inner.spawn(async move {
-            promise.resolve(trim(&inner, up_to, reason).await);
+            promise.resolve(boxed(trim(&inner, up_to, reason)).await);
             drop(running);
         });
         async move { done.await.unwrap_or(Err(TrimError::Closed)) }
@@ -130,7 +131,7 @@ async fn trim<P: Platform, A: Answer>(
     }
     let bounds =
         ManifestBounds { durable_mark: durable, ..manifest.bounds() }.with_start_offset(first);
-    inner.files.dir.commit_manifest(manifest, bounds).await.map_err(TrimError::Manifest)?;
+    boxed(inner.files.dir.commit_manifest(manifest, bounds)).await.map_err(TrimError::Manifest)?;
     inner.update_appender(|appender| appender.on_trimmed(first));
     let before = inner.segment_count();
     let dropped = inner.files.stop_serving_segments_below(first);

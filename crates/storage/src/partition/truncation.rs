@@ -6,6 +6,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use corelog_io::task::boxed;
 use corelog_format::{IndexEntry, Mark};
 use corelog_io::Platform;
 
@@ -72,7 +73,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             Cut::Truncate(_) if offset == start => {
                 ClosedLogChange::Truncate(empty_segment_mark(start, 0))
             }
-            Cut::Truncate(_) if offset < end => self.inner.files.plan_truncation(offset).await?,
+            Cut::Truncate(_) if offset < end => boxed(self.inner.files.plan_truncation(offset)).await?,
             Cut::Truncate(_) => return Err(LogError::OutOfRange { offset, start, end }),
         };
         Ok(CutPlan { plan, files_in_place, _repair_suspension: _repair_guard })
@@ -146,7 +147,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
         let dir = PartitionDir::new(inner.shared.clone(), inner.view.location.clone());
         recover::apply_change(&dir, &inner.config, plan.plan).await?;
-        self.open_new_instance(plan.files_in_place, None).await
+        boxed(self.open_new_instance(plan.files_in_place, None)).await
     }
 
     /// Whether [`Partition::cut`] has begun. If so, a poll that fails with `Closed` should be
@@ -173,7 +174,7 @@ impl<P: Platform> LogFiles<P> {
             )),
             Some(mark) => ClosedLogChange::Truncate(mark),
             None => ClosedLogChange::TruncateDamaged {
-                intact_end: self.end_of_last_intact_batch_below(offset).await?,
+                intact_end: boxed(self.end_of_last_intact_batch_below(offset)).await?,
                 new_segment_offset: offset,
             },
         })
@@ -185,12 +186,12 @@ impl<P: Platform> LogFiles<P> {
         let Some(segment) = self.segments.borrow().segment_containing(offset - 1) else {
             return Ok(None);
         };
-        let audit = self
-            .audit_and_confirm_damage(IoClass::Repair, self.segment_offsets_and_byte_limit(segment))
+        let audit = boxed(self
+            .audit_and_confirm_damage(IoClass::Repair, self.segment_offsets_and_byte_limit(segment)))
             .await?;
         let Some(run) = audit.runs.iter().rfind(|run| run.offsets.start < offset) else {
-            return Ok(self
-                .open_segment_file(segment)
+            return Ok(boxed(self
+                .open_segment_file(segment))
                 .await?
                 .map(|_| empty_segment_mark(segment, 0)));
         };
@@ -211,7 +212,7 @@ impl<P: Platform> LogFiles<P> {
         let Some(segment) = self.segments.borrow().segment_containing(offset - 1) else {
             return Ok(None);
         };
-        let Some(file) = self.open_segment_file(segment).await? else { return Ok(None) };
+        let Some(file) = boxed(self.open_segment_file(segment)).await? else { return Ok(None) };
         let Some(last) = self.find_last_batch_in_file(&file, segment..offset, hint).await? else {
             return Ok(None);
         };

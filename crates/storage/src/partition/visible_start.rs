@@ -15,6 +15,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use corelog_io::task::boxed;
 use corelog_io::{Clock, IoError, IoOp, Platform};
 
 use super::files::LogFiles;
@@ -110,7 +111,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let durable_mark = inner.appender.borrow().durable_end();
         let bounds = ManifestBounds { visible_start_offset: offset, durable_mark, ..bounds };
         if !canary::is_active(Canary::UnstoredStart) {
-            inner.files.dir.commit_manifest(manifest, bounds).await.map_err(TrimError::Manifest)?;
+            boxed(inner.files.dir.commit_manifest(manifest, bounds)).await.map_err(TrimError::Manifest)?;
         }
         inner.files.raise_visible_start(offset);
         Ok(())
@@ -119,7 +120,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// Deletes the segments below the visible start, which is stored. If that is not possible now, it
     /// is left to a background task.
     async fn delete_hidden_segments(&self) -> Result<(), TrimError> {
-        match self.trim(self.inner.view.visible_start.get()).await {
+        match boxed(self.trim(self.inner.view.visible_start.get())).await {
             Ok(_) => {}
             Err(TrimError::Remove { error, .. }) => {
                 return Err(TrimError::Remove { start: self.visible_watermarks().start(), error });
@@ -217,7 +218,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             self.appender.borrow().fault().is_none() && !canary::is_active(Canary::StaleStart);
         let Some(mut lock) = manifest_lock.filter(|_| is_writable) else { return Ok(()) };
         let bounds = ManifestBounds { visible_start_offset: end, ..lock.manifest.bounds() };
-        self.files.dir.commit_manifest(&mut lock.manifest, bounds).await
+        boxed(self.files.dir.commit_manifest(&mut lock.manifest, bounds)).await
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::cell::OnceCell;
 
+use corelog_io::task::boxed;
 use corelog_format::tier::{Found, Walk};
 use corelog_format::{FormatError, FormatErrorKind, IndexEntry};
 use corelog_io::{BLOCK, IoError, Platform, align_down};
@@ -36,7 +37,7 @@ pub(super) async fn error_with_resume_offset<P: Platform>(
     fault: ReadFault,
 ) -> PollError {
     let next_intact = if fault.affects_only_requested_bytes() {
-        next_intact_batch(cursor).await
+        boxed(next_intact_batch(cursor)).await
     } else {
         Ok(None)
     };

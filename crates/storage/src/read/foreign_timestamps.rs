@@ -9,6 +9,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use corelog_io::sort::VecMap;
+use corelog_io::task::boxed;
 use corelog_io::Platform;
 
 use super::LogView;
@@ -34,7 +36,7 @@ pub(crate) struct ForeignTimestamps {
     /// When the log was opened. All foreign batches are older.
     log_opened_at_us: u64,
     /// The time index of each scanned segment, by its first offset.
-    time_index_by_segment: RefCell<BTreeMap<u64, Rc<TimeIndex>>>,
+    time_index_by_segment: RefCell<VecMap<u64, Rc<TimeIndex>>>,
     /// The upper bound on the timestamps of each scanned segment, by its first offset.
     max_timestamp_by_segment: RefCell<BTreeMap<u64, u64>>,
     /// Whether a task is scanning a segment. Only one scan runs at a time, and other tasks wait for
@@ -176,7 +178,7 @@ pub(super) async fn get_or_build_time_index<P: Platform>(
             continue;
         }
         let _scan_guard = FinishScanOnDrop(foreign);
-        let times = Rc::new(scan_timestamps(view, segment).await?);
+        let times = Rc::new(boxed(scan_timestamps(view, segment)).await?);
         if !times.has_read_errors && segment >= view.segments.borrow().first_base_offset() {
             foreign.time_index_by_segment.borrow_mut().insert(segment, Rc::clone(&times));
         }
@@ -258,7 +260,7 @@ async fn scan_timestamps<P: Platform>(
         times.has_read_errors |= matches!(fault, ReadFault::Io(_));
         (times.has_damage, times.ends_in_damage) = (true, true);
         view.suspect_segment(segment);
-        from = damage::next_intact_batch(&Cursor::new(source, at)).await?;
+        from = boxed(damage::next_intact_batch(&Cursor::new(source, at))).await?;
     }
     Ok(times)
 }

@@ -22,6 +22,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
+use corelog_io::task::boxed;
 use bytes::Bytes;
 use corelog_format::BATCH_HEADER_LEN;
 use corelog_io::{Platform, SharedBytes};
@@ -211,7 +212,7 @@ pub(crate) async fn poll<P: Platform>(
         PollStart::Offset(offset) => offset,
         // Futures that wait for the disk are boxed, here and below. That keeps the future of an
         // in-memory poll small, which matters because it is moved several times before it runs.
-        PollStart::Time(time) => Box::pin(offset_at_time(view, time, start, end))
+        PollStart::Time(time) => boxed(offset_at_time(view, time, start, end))
             .await?
             .clamp(start, view.first_hidden_offset(reader, start)),
     };
@@ -234,12 +235,12 @@ pub(crate) async fn poll<P: Platform>(
             PollSource::Segment(_) if selection.has_messages() && held.is_over_limit() => break,
             PollSource::Segment(segment) => {
                 served = Served::FromFiles;
-                Box::pin(disk::serve_from_segment(view, segment, &mut selection, &mut held)).await
+                boxed(disk::serve_from_segment(view, segment, &mut selection, &mut held)).await
             }
             PollSource::BucketBelowOffset(first) => {
                 let remote = view.remote.as_ref().expect("only a tiered log has this source");
                 served = Served::FromFiles;
-                Box::pin(remote::serve_from_bucket(
+                boxed(remote::serve_from_bucket(
                     view,
                     remote,
                     &mut selection,
@@ -291,20 +292,20 @@ async fn offset_at_time<P: Platform>(
     end: u64,
 ) -> Result<u64, PollError> {
     let Some(remote) = &view.remote else {
-        return local_offset_at_time(view, time, start, end).await;
+        return boxed(local_offset_at_time(view, time, start, end)).await;
     };
     loop {
         let first = view.segments.borrow().first_base_offset();
         let last = remote.evicted_segments(first).last().copied();
-        if let Some(offset) = remote::offset_at_time_in_bucket(view, remote, time, || {
+        if let Some(offset) = boxed(remote::offset_at_time_in_bucket(view, remote, time, || {
             view.segments.borrow().first_base_offset()
-        })
+        }))
         .await?
         {
             return Ok(offset.max(start));
         }
         let local = start.max(last.map_or(0, |last| last.end)).max(remote.local_start_offset.get());
-        let found = local_offset_at_time(view, time, local, end).await?;
+        let found = boxed(local_offset_at_time(view, time, local, end)).await?;
         if found <= local && !remote.evicted_offsets_not_in_manifest().is_empty() {
             remote::wait_until_evicted_segments_listed(view, remote).await?;
         } else if view.segments.borrow().first_base_offset() == first
@@ -333,7 +334,7 @@ async fn local_offset_at_time<P: Platform>(
         true => Err(damage::missing_segment_error(start, first)),
         false => Ok(found),
     };
-    let damaged_ends = match time_lookup::find_in_foreign_batches(view, time, start).await? {
+    let damaged_ends = match boxed(time_lookup::find_in_foreign_batches(view, time, start)).await? {
         time_lookup::ForeignTimeLookup::FoundAtOffset(offset) => {
             return fail_if_hole_precedes(offset);
         }
@@ -375,7 +376,7 @@ async fn offset_at_time_in_non_foreign_batches<P: Platform>(
             return Ok(offset.max(start));
         }
         let written = view.writer_view.extent().written_end.next_offset;
-        if let Some(offset) = time_lookup::find_in_non_foreign_batches(view, time, start).await? {
+        if let Some(offset) = boxed(time_lookup::find_in_non_foreign_batches(view, time, start)).await? {
             return Ok(offset);
         }
         // The batch is not in the data that was written when the search began. So it is in memory,

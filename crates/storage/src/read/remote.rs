@@ -285,6 +285,17 @@ impl<'a, P: Platform> RemoteSegmentReader<'a, P> {
         may_wait: bool,
         mut attempt: impl FnMut() -> Result<T, CacheMiss>,
     ) -> Result<T, PollError> {
+        let mut done = None;
+        let mut attempt = || attempt().map(|result| done = Some(result));
+        self.retry_until_success(may_wait, &mut attempt).await?;
+        Ok(done.expect("an attempt has succeeded"))
+    }
+
+    async fn retry_until_success(
+        &self,
+        may_wait: bool,
+        attempt: &mut dyn FnMut() -> Result<(), CacheMiss>,
+    ) -> Result<(), PollError> {
         let (tier, clock) = (self.tier, self.tier.platform.clock());
         let timeout = tier.config.read_timeout;
         let (mut deadline, mut has_timed_out) = (pin!(clock.sleep(timeout)), false);
@@ -297,7 +308,7 @@ impl<'a, P: Platform> RemoteSegmentReader<'a, P> {
                 return Err(PollError::Fetching);
             }
             let arrival = match attempt() {
-                Ok(done) => return Ok(done),
+                Ok(()) => return Ok(()),
                 Err(CacheMiss::Fetching(arrival)) => Some(arrival),
                 Err(CacheMiss::RetryLater) => None,
                 Err(CacheMiss::ObjectMissing)

@@ -9,6 +9,7 @@
 
 use std::rc::Rc;
 
+use corelog_io::task::boxed;
 use corelog_io::Platform;
 
 use super::LogView;
@@ -73,7 +74,7 @@ pub(super) async fn find_offset_at_time_in_segments<P: Platform>(
     for (segment, times) in segments {
         let source = SegmentSource::open(view, *segment).await?;
         let from = times.scan_start(time).unwrap_or(source.segment_start());
-        if let Some(offset) = scan_for_time(source, from, time).await? {
+        if let Some(offset) = boxed(scan_for_time(source, from, time)).await? {
             return Ok(Some(offset));
         }
     }
@@ -99,7 +100,7 @@ pub(super) async fn find_in_non_foreign_batches<P: Platform>(
     let (mut low, mut high) = (foreign.min(1), segments.len());
     while low < high {
         let middle = low + (high - low) / 2;
-        match first_readable_segment_and_time(view, &segments[middle..high]).await? {
+        match boxed(first_readable_segment_and_time(view, &segments[middle..high])).await? {
             Some((at, first)) if first < time => low = middle + at + 1,
             _ => high = middle,
         }
@@ -107,7 +108,7 @@ pub(super) async fn find_in_non_foreign_batches<P: Platform>(
     for segment in segments.split_off(low.saturating_sub(1)) {
         let source = SegmentSource::open(view, segment).await?;
         let from = scan_start_in_non_foreign_batches(&source, time);
-        if let Some(offset) = scan_for_time(source, from, time).await? {
+        if let Some(offset) = boxed(scan_for_time(source, from, time)).await? {
             return clamp_to_log_start(view, offset, start).map(Some);
         }
     }

@@ -25,6 +25,7 @@ pub(crate) use survey::bucket::fetch_published_manifest;
 use std::io::ErrorKind;
 use std::rc::Rc;
 
+use corelog_io::task::boxed;
 use corelog_format::{JournalTear, Mark};
 use corelog_io::{Clock, IoError, IoOp, Platform};
 
@@ -103,7 +104,7 @@ pub(crate) async fn open<P: Platform>(
     let (mut report, mut fault) = (OpenReport::default(), None);
     for round in 0..context.recovery_rounds_max() {
         let reader = DirReader::new(&dir);
-        let (mut survey, manifest) = DirSurvey::read(&reader).await?;
+        let (mut survey, manifest) = boxed(DirSurvey::read(&reader)).await?;
         if survey.has_quarantine_dir && !journaled.is_empty() {
             survey.read_recorded_journal_tears(&reader).await?;
         }
@@ -113,7 +114,7 @@ pub(crate) async fn open<P: Platform>(
             // a replica, replication decides which batches to keep instead.
             if !context.is_replica
                 && let Some(first) =
-                    Box::pin(survey.first_superseded_journal_batch(&reader, &context)).await?
+                    boxed(survey.first_superseded_journal_batch(&reader, &context)).await?
             {
                 context.journaled = &journaled[..first];
             }
@@ -121,7 +122,7 @@ pub(crate) async fn open<P: Platform>(
         survey.dir_metadata.superseded_journal_batch_count =
             journaled.len() - context.journaled.len();
         let mut executor = StepExecutor::new(&dir, config, manifest, &mut report);
-        match run_recovery_round(&mut context, survey, &mut executor).await {
+        match boxed(run_recovery_round(&mut context, survey, &mut executor)).await {
             Ok(Some(mut opened)) => {
                 opened.read_only_cause = fault.or(opened.read_only_cause);
                 if context.disk_writability == DiskWritability::ReadOnly {
@@ -145,14 +146,14 @@ pub(crate) async fn open<P: Platform>(
                 fault = Some(error)
             }
             Err(OpenError::Io(error))
-                if Box::pin(DirReader::new(&dir).is_file_system_read_only(&error)).await
+                if boxed(DirReader::new(&dir).is_file_system_read_only(&error)).await
                     && context.try_switch_to_read_only() =>
             {
                 fault = Some(error)
             }
             Err(error) => return Err(error),
         }
-        executor.run(vec![RecoveryStep::CloseActiveSegment]).await?;
+        boxed(executor.run(vec![RecoveryStep::CloseActiveSegment])).await?;
     }
     unreachable!("every round that requests another one makes progress")
 }
@@ -167,27 +168,27 @@ async fn run_recovery_round<P: Platform>(
     context.progress.is_creating_log = survey.is_new_partition;
     if !context.is_replica && survey.needs_log_end_from_bucket(context.location) {
         survey.fetched_bucket_manifest =
-            Some(Box::pin(fetch_published_manifest(shared, context.location)).await?);
+            Some(boxed(fetch_published_manifest(shared, context.location)).await?);
     }
     let steps = plan::directory::plan_directory_preparation(context, &mut survey, executor.report);
     let is_read_only = context.disk_writability == DiskWritability::ReadOnly;
     let needs_write =
         || IoError::new(IoOp::Write, &dir.location.dir, ErrorKind::ReadOnlyFilesystem.into());
     if !is_read_only {
-        executor.run(steps).await?;
+        boxed(executor.run(steps)).await?;
     }
     let mut continued = TailWalkResult::default();
     let (steps, outcome) = if survey.is_new_partition {
         plan::tail::plan_log_creation(&survey, executor.report)
     } else {
-        let (walked, file) = walk::walk_tail(dir, context, &survey).await?;
+        let (walked, file) = boxed(walk::walk_tail(dir, context, &survey)).await?;
         executor.active_segment_base_and_file = file.map(|file| (walked.intact_end.segment, file));
         executor.report.bytes_read += walked.bytes_read;
         if let Some(steps) = plan::tail::plan_restore_from_journal(context, &walked) {
             if is_read_only {
                 return Err(needs_write().into());
             }
-            executor.run(steps).await?;
+            boxed(executor.run(steps)).await?;
             context.progress.last_journal_restore_offset = Some(walked.intact_end.next_offset);
             return Ok(None);
         }
@@ -200,7 +201,7 @@ async fn run_recovery_round<P: Platform>(
     let published_end =
         survey.dir_metadata.bucket_manifest_copy.as_ref().map_or(0, |remote| remote.end());
     if !is_read_only {
-        executor.run(steps).await?;
+        boxed(executor.run(steps)).await?;
     } else if outcome.bounds.durable_mark.next_offset < published_end {
         // The bucket has offsets beyond the local files, and a read-only file system cannot record
         // that. Polls would mistake the end of the local files for the end of the log.
@@ -217,7 +218,7 @@ async fn run_recovery_round<P: Platform>(
                 executor.report,
             )
     {
-        return executor.run(steps).await.map(|()| None);
+        return boxed(executor.run(steps)).await.map(|()| None);
     }
     Ok(Some(OpenedLog {
         segment_base_offsets: outcome.segment_base_offsets,
@@ -241,11 +242,11 @@ pub(crate) async fn apply_change<P: Platform>(
     config: &LogConfig,
     change: ClosedLogChange,
 ) -> Result<(), OpenError> {
-    let (survey, manifest) = DirSurvey::read(&DirReader::new(dir)).await?;
+    let (survey, manifest) = boxed(DirSurvey::read(&DirReader::new(dir))).await?;
     let lost =
         || IoError::other(IoOp::Read, dir.path(MANIFEST_FILE), "the manifest became unreadable");
     let steps = change.plan(&survey, survey.bounds.ok_or_else(lost)?, dir.shared.tier().is_some());
-    StepExecutor::new(dir, config, manifest, &mut OpenReport::default()).run(steps).await
+    boxed(StepExecutor::new(dir, config, manifest, &mut OpenReport::default()).run(steps)).await
 }
 
 /// Saves journaled batches that will not be replayed to the quarantine directory.
@@ -256,7 +257,7 @@ pub(crate) async fn quarantine_batches<P: Platform>(
     tear: Option<JournalTear>,
     report: &mut OpenReport,
 ) -> Result<(), OpenError> {
-    StepExecutor::new(dir, config, None, report)
-        .run(plan::replay::quarantine_step(batches, tear).into_iter().collect())
+    boxed(StepExecutor::new(dir, config, None, report)
+        .run(plan::replay::quarantine_step(batches, tear).into_iter().collect()))
         .await
 }

@@ -1,7 +1,9 @@
 //! Finds the valid batches of a segment, in a file or in any other stream of its bytes.
 
 use std::ops::Range;
+use std::vec;
 
+use corelog_io::task::BoxFuture;
 use corelog_format::tier::{Found, Walk};
 use corelog_format::{BatchHeader, FormatError, IndexEntry};
 use corelog_io::{BLOCK, File, IoError, align_up};
@@ -13,6 +15,10 @@ pub(crate) const READ_CHUNK_BYTES: u64 = 256 << 10;
 pub(crate) const UNREADABLE_FILL_BYTE: u8 = 0xa5;
 /// The maximum number of valid runs that are recorded. Later batches count as damaged.
 const VALID_BATCH_RUNS_MAX: usize = 4096;
+
+/// Limits the rate of a long read. It is awaited with the length of each piece, and an error from it
+/// aborts the read.
+pub(crate) type Throttle<'a> = dyn Fn(u64) -> BoxFuture<'a, Result<(), IoError>> + 'a;
 
 /// A sequence of consecutive valid batches.
 #[derive(Debug, Clone)]
@@ -42,14 +48,13 @@ impl SegmentAudit {
             || matches!(&self.runs[..], [run] if run.positions == (0..self.segment_len))
     }
 
-    /// Audits the first `bytes` of `file`, which should hold `offsets`. `pace` is awaited with the
-    /// length of each read, and an error from it aborts the audit.
+    /// Audits the first `bytes` of `file`, which should hold `offsets`.
     pub(crate) async fn of_file<F: File>(
         file: &F,
         partition_id: u32,
         (offsets, bytes): (Range<u64>, u64),
         hints: Vec<IndexEntry>,
-        pace: impl AsyncFn(u64) -> Result<(), IoError>,
+        pace: &Throttle<'_>,
     ) -> Result<SegmentAudit, IoError> {
         let mut audit = SegmentAudit { segment_len: bytes, ..SegmentAudit::default() };
         let mut walk = Walk::new(partition_id, offsets, 0..bytes, hints);
@@ -117,11 +122,11 @@ impl SegmentAudit {
     }
 
     /// The ranges of `offsets` that have no valid batch.
-    pub(crate) fn lost_offsets(&self, offsets: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+    pub(crate) fn lost_offsets(&self, offsets: Range<u64>) -> vec::IntoIter<Range<u64>> {
         let starts = [0].into_iter().chain(self.runs.iter().map(|run| run.offsets.end));
         let ends = self.runs.iter().map(|run| run.offsets.start).chain([u64::MAX]);
         let clip = move |(start, end): (u64, u64)| start.max(offsets.start)..end.min(offsets.end);
-        starts.zip(ends).map(clip).filter(|lost| !lost.is_empty())
+        Vec::from_iter(starts.zip(ends).map(clip).filter(|lost| !lost.is_empty())).into_iter()
     }
 
     /// Whether every batch within `offsets` that is valid in `other` is also valid in this copy.

@@ -5,6 +5,7 @@
 use std::ops::Range;
 use std::rc::Rc;
 
+use corelog_io::task::boxed;
 use bytes::Bytes;
 use corelog_format::tier::{
     CATALOG_KEY, Found, RemoteManifest, RemoteSegment, Summary, Walk, manifest_key,
@@ -136,7 +137,7 @@ impl<P: Platform> Tier<P> {
                     .reserve_entry_for_fetch(key, extent, is_read_ahead, now_us)
                     .ok_or(CacheMiss::RetryLater)?;
                 self.spawn_fetch(&entry, async move |tier| {
-                    Ok(tier.download_or_rebuild_index(object).await?.map(FetchedContent::Index))
+                    Ok(boxed(tier.download_or_rebuild_index(object)).await?.map(FetchedContent::Index))
                 });
                 entry
             }
@@ -238,7 +239,7 @@ impl<P: Platform> Tier<P> {
                 })));
             }
             if hints.is_none() {
-                hints = self.download_or_rebuild_index(object).await?;
+                hints = boxed(self.download_or_rebuild_index(object)).await?;
             }
         }
     }
@@ -268,7 +269,7 @@ impl<P: Platform> Tier<P> {
         &self,
         object: SegmentObject,
     ) -> Result<Option<Vec<IndexEntry>>, StoreError> {
-        let (len, stored) = (object.segment.bytes, self.download_index(object).await?);
+        let (len, stored) = (object.segment.bytes, boxed(self.download_index(object)).await?);
         // In an object uploaded by an earlier release, the index of a damaged segment may end at
         // the damage. Rebuild it if the rest of the segment is too long to fetch at once.
         let last = stored.as_ref().map(|index| index.last().map_or(0, |entry| entry.position));

@@ -1,5 +1,6 @@
 //! Decides which segments count as published after the bucket's manifest was read. Performs no I/O.
 
+use corelog_io::sort;
 use corelog_format::tier::{Fork, RemoteManifest, RemoteSegment};
 
 use super::manifest_rebuild::generation_attempt_and_offset;
@@ -66,7 +67,7 @@ pub(crate) fn union_of_manifests(
     let ours = local_copy.from(start).iter().filter(|segment| !is_replaced(segment, in_bucket));
     let theirs = in_bucket.from(start).iter().filter(|segment| !is_replaced(segment, local_copy));
     let mut all: Vec<RemoteSegment> = ours.chain(theirs).copied().collect();
-    all.sort_by_key(|segment| segment.base);
+    sort::by_key(&mut all, |segment| segment.base);
     all.dedup_by_key(|segment| segment.base);
     all
 }

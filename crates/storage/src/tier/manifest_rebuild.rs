@@ -4,6 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use corelog_io::sort;
+use corelog_io::task::boxed;
 use corelog_format::checksum::xxh3;
 use corelog_format::tier::{
     ObjectError, PublishedManifest, RemoteManifest, RemoteSegment, Summary, Walk,
@@ -60,7 +62,7 @@ pub async fn recorded_gaps(
     store: &dyn ObjectStore,
     incarnation: u64,
 ) -> Result<Vec<Range<u64>>, TierError> {
-    Ok(ObjectListing::load(store, incarnation)
+    Ok(boxed(ObjectListing::load(store, incarnation))
         .await?
         .loss_marker_keys_and_offsets()
         .map(|(_, gap)| gap)
@@ -97,7 +99,7 @@ impl ObjectListing {
                 }
             }
         }
-        preserved_segments.sort_unstable_by_key(generation_attempt_and_offset);
+        sort::by_key(&mut preserved_segments, generation_attempt_and_offset);
         let restores = objects.keys().filter_map(|key| parse_restore_key(key)).collect();
         Ok(ObjectListing {
             incarnation,
@@ -164,7 +166,7 @@ impl ObjectListing {
                 && !self.is_abandoned_by_restore(log)
         });
         let mut logs: Vec<RemoteSegment> = logs.map(|(_, log, _)| log).collect();
-        logs.sort_unstable_by_key(|log| {
+        sort::by_key(&mut logs, |log| {
             (log.base, !self.has_index(log), Reverse(generation_attempt_and_offset(log)))
         });
         logs
@@ -191,7 +193,7 @@ impl ObjectListing {
                 // Try twice, in case a transfer was corrupted.
                 for _ in 0..2 {
                     if best.is_none_or(|best: RemoteSegment| best.is_damaged) {
-                        let found = self.compute_manifest_entry(store, *log, next).await?;
+                        let found = boxed(self.compute_manifest_entry(store, *log, next)).await?;
                         best = found.filter(|found| !found.is_damaged).or(best).or(found);
                     }
                 }
@@ -237,7 +239,7 @@ impl ObjectListing {
         segment: RemoteSegment,
     ) -> Result<bool, TierError> {
         let read = async || {
-            let found = self.compute_manifest_entry(store, segment, Some(segment.end)).await?;
+            let found = boxed(self.compute_manifest_entry(store, segment, Some(segment.end))).await?;
             Ok::<_, TierError>(found.is_some_and(|found| found.checksum == segment.checksum))
         };
         Ok(self.has_complete_log_object(&segment) && (read().await? || read().await?))
@@ -292,14 +294,14 @@ impl FetchedManifest {
     ) -> Result<(), TierError> {
         let manifest = &mut self.manifest.manifest;
         if !manifest.is_ended {
-            let listing = ObjectListing::load(store, manifest.incarnation).await?;
+            let listing = boxed(ObjectListing::load(store, manifest.incarnation)).await?;
             listing.replace_damaged_log_objects(store, manifest).await?;
-            listing
+            boxed(listing
                 .extend_manifest(
                     store,
                     manifest,
                     if self.is_missing_or_damaged { u64::MAX } else { 0 },
-                )
+                ))
                 .await?;
         }
         if self.is_missing_or_damaged {

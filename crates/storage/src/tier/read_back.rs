@@ -4,16 +4,17 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
+use corelog_io::task::boxed;
 use bytes::Bytes;
 use corelog_format::checksum::Xxh3Stream;
 use corelog_format::tier::{CATALOG_KEY, Summary, Walk, manifest_key};
 use corelog_format::{FileKind, IndexEntry};
 use corelog_io::store::found;
-use corelog_io::{IoError, Platform, Spawn};
+use corelog_io::{Platform, Spawn};
 
 use super::fetch::SegmentObject;
 use super::{Tier, TierError, has_elapsed, upload};
-use crate::segment::audit::SegmentAudit;
+use crate::segment::audit::{SegmentAudit, Throttle};
 
 pub(super) const DOWNLOAD_CHUNK_BYTES: u64 = 1 << 20;
 /// The maximum number of chunks of one object that are downloaded concurrently.
@@ -61,24 +62,23 @@ impl<P: Platform> Tier<P> {
 
     /// Whether the index object exists and is valid.
     pub(crate) async fn has_valid_index(&self, object: SegmentObject) -> Result<bool, TierError> {
-        if self.download_index(object).await?.is_some() {
+        if boxed(self.download_index(object)).await?.is_some() {
             return Ok(true);
         }
         self.check_bucket_reachable(object.incarnation).await?;
-        Ok(self.download_index(object).await?.is_some())
+        Ok(boxed(self.download_index(object)).await?.is_some())
     }
 
     /// Whether the log object matches the checksum recorded at its upload, in at least one of two
-    /// reads. `pace` is awaited with the length of each piece, and an error from it aborts the
-    /// read.
+    /// reads.
     pub(crate) async fn is_log_intact(
         &self,
         object: SegmentObject,
-        pace: &impl AsyncFn(u64) -> Result<(), IoError>,
+        pace: &Throttle<'_>,
     ) -> Result<bool, TierError> {
         for _ in 0..2 {
             let mut sum = Xxh3Stream::default();
-            self.download_log_object(object, pace, |bytes| sum.update(bytes)).await?;
+            boxed(self.download_log_object(object, pace, &mut |bytes| sum.update(bytes))).await?;
             if sum.finish() == object.segment.checksum {
                 return Ok(true);
             }
@@ -90,12 +90,12 @@ impl<P: Platform> Tier<P> {
     pub(crate) async fn audit(
         &self,
         object: SegmentObject,
-        pace: &impl AsyncFn(u64) -> Result<(), IoError>,
+        pace: &Throttle<'_>,
     ) -> Result<SegmentAudit, TierError> {
-        let hints = self.download_index(object).await?.unwrap_or_default();
+        let hints = boxed(self.download_index(object)).await?.unwrap_or_default();
         let (mut audit, mut walk) = (SegmentAudit::default(), object.new_batch_walk(hints));
         let mut record = |found| audit.record_batch_or_lost_range(&found);
-        self.download_log_object(object, pace, |bytes| walk.feed(bytes, &mut record)).await?;
+        boxed(self.download_log_object(object, pace, &mut |bytes| walk.feed(bytes, &mut record))).await?;
         walk.finish(&mut record);
         Ok(audit)
     }
@@ -105,13 +105,13 @@ impl<P: Platform> Tier<P> {
     pub(crate) async fn repair_index_if_damaged(
         &self,
         object: SegmentObject,
-        pace: &impl AsyncFn(u64) -> Result<(), IoError>,
+        pace: &Throttle<'_>,
     ) -> Result<bool, TierError> {
-        if self.download_index(object).await?.is_some() {
+        if boxed(self.download_index(object)).await?.is_some() {
             return Ok(false);
         }
         let mut summary = Summary::new(object.new_batch_walk(Vec::new()));
-        self.download_log_object(object, pace, |bytes| summary.feed(bytes)).await?;
+        boxed(self.download_log_object(object, pace, &mut |bytes| summary.feed(bytes))).await?;
         let (rebuilt, index) =
             upload::finish_manifest_entry_and_index(object.segment, &mut summary);
         let is_original = rebuilt.index_checksum == object.segment.index_checksum;
@@ -125,8 +125,8 @@ impl<P: Platform> Tier<P> {
     async fn download_log_object(
         &self,
         object: SegmentObject,
-        pace: &impl AsyncFn(u64) -> Result<(), IoError>,
-        mut feed: impl FnMut(&[u8]),
+        pace: &Throttle<'_>,
+        feed: &mut dyn FnMut(&[u8]),
     ) -> Result<(), TierError> {
         let (key, len) =
             (object.segment.key(object.incarnation, FileKind::Log), object.segment.bytes);

@@ -1,9 +1,10 @@
 //! A partition's local knowledge of its segments in the bucket.
 
 use std::cell::{Cell, Ref, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet};
 use std::ops::Range;
 
+use corelog_io::sort::VecMap;
 use corelog_format::tier::{RemoteManifest, RemoteSegment};
 
 /// The part of a partition's log that is stored in the bucket.
@@ -17,7 +18,7 @@ pub(crate) struct RemoteLog {
     /// compared with its object.
     pub(crate) evicted_segments_with_local_file: RefCell<BTreeSet<u64>>,
     /// The published segments whose objects must be verified or repaired, by first offset.
-    pub(crate) damage_state_by_segment_offset: RefCell<BTreeMap<u64, DamageState>>,
+    pub(crate) damage_state_by_segment_offset: RefCell<VecMap<u64, DamageState>>,
     /// A timestamp that a poll searched for, and an offset below which all batches are older than
     /// it. A non-blocking poll resumes its search through unordered timestamps from that offset.
     pub(crate) time_search_target_and_resume_offset: Cell<(u64, u64)>,
@@ -155,11 +156,9 @@ impl RemoteLog {
     }
 
     pub(crate) fn escalate_damage_state(&self, base: u64, to: DamageState) {
-        self.damage_state_by_segment_offset
-            .borrow_mut()
-            .entry(base)
-            .and_modify(|it| *it = to.max(*it))
-            .or_insert(to);
+        let mut states = self.damage_state_by_segment_offset.borrow_mut();
+        let state = states.get_or_insert_with(base, || to);
+        *state = to.max(*state);
     }
 
     /// Records that the local copy of `offset` has been repaired, so that it may now replace a

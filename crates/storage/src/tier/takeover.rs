@@ -1,5 +1,6 @@
 //! Takes over a bucket during a restore, by giving the catalog and every manifest a new generation.
 
+use corelog_io::task::boxed;
 use bytes::Bytes;
 use corelog_format::tier::{
     CATALOG_KEY, PublishedManifest, RemoteCatalog, RemoteManifest, manifest_key, restore_key,
@@ -72,8 +73,8 @@ pub async fn claim_published_manifest(
     let mut attempt = 0;
     loop {
         attempt += 1;
-        let mut fetched = fetch_manifest(store, incarnation).await?;
-        fetched.complete_from_objects(store).await?;
+        let mut fetched = boxed(fetch_manifest(store, incarnation)).await?;
+        boxed(fetched.complete_from_objects(store)).await?;
         let FetchedManifest { mut manifest, version, .. } = fetched;
         if manifest.generation > generation {
             return Err(TierError::Fenced);

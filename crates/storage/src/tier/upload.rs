@@ -4,6 +4,7 @@ use std::cell::OnceCell;
 use std::path::Path;
 use std::rc::Rc;
 
+use corelog_io::task::boxed;
 use bytes::Bytes;
 use corelog_format::tier::{RemoteSegment, Summary};
 use corelog_format::{FileKind, IndexEntry, checksum};
@@ -80,7 +81,7 @@ impl<P: Platform> Tier<P> {
         let previous = attempts.previous(&planned);
         let attempt = previous.map_or_else(|| self.new_attempt_number(), |it| it.attempt);
         let key = |kind| RemoteSegment { attempt, ..planned }.key(incarnation, kind);
-        let mut upload = self.store.upload(&key(FileKind::Log)).await?;
+        let mut upload = boxed(self.store.upload(&key(FileKind::Log))).await?;
         let (mut summary, mut sent) = (local.new_segment_summary(), Vec::new());
         let failure = Rc::new(OnceCell::new());
         while summary.bytes < planned.bytes && failure.get().is_none() {

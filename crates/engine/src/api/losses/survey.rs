@@ -8,6 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use corelog_io::sort;
 use corelog_format::{FileKind, parse_file_name};
 use corelog_shard::{
     Call, ClientLimits, ControlError, FailureReason, PartitionId, ShardThread, Unavailable,
@@ -53,7 +54,7 @@ impl<'a> LossSurvey<'a> {
             (&*client.control, LossSurvey::without_bucket_check(client, timeout));
         let mut incarnations =
             Vec::from_iter(control.catalog.model().partitions_by_incarnation().into_keys());
-        incarnations.sort_unstable();
+        sort::ascending(&mut incarnations);
         let bucket_status = control
             .reconciler
             .opener()

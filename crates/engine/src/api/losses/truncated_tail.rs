@@ -14,7 +14,7 @@ use corelog_format::{
     BATCH_HEADER_LEN, BatchHeader, QUARANTINE_DIR, altered_file_name, earlier_altered_stem, names,
     next_any_header,
 };
-use corelog_io::IoError;
+use corelog_io::{IoError, sort};
 use corelog_shard::{PartitionId, PollError};
 use futures_timer::Delay;
 
@@ -115,7 +115,7 @@ impl LossSurvey<'_> {
             |it: &&fs::DirEntry| it.file_name().to_string_lossy().starts_with(&earlier);
         let mut copies =
             Vec::from_iter(list_dir(&dir)?.iter().filter(is_earlier).map(fs::DirEntry::path));
-        copies.sort();
+        sort::ascending(&mut copies);
         copies.push(dir.join(altered_file_name(offset)));
         Ok(copies)
     }

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use corelog_format::names::{PartitionDirEntry, REPAIR_TEMPORARY_SUFFIX};
 use corelog_format::tier::{RemoteManifest, RemoteSegment};
 use corelog_format::{IndexEntry, index_file_name, segment_file_name};
-use corelog_io::{IoError, IoOp};
+use corelog_io::{IoError, IoOp, sort};
 use corelog_storage::Snapshot;
 
 use super::BackupError;
@@ -80,7 +80,7 @@ impl PartitionDownload<'_> {
             }
         }
         bounds.retain(|it| (start..=end).contains(it));
-        bounds.sort_unstable();
+        sort::ascending(&mut bounds);
         bounds.dedup();
         Ok(bounds.windows(2).map(|pair| pair[0]..pair[1]).collect())
     }

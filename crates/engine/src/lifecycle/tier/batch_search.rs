@@ -9,7 +9,7 @@ use bytes::Bytes;
 use corelog_format::tier::{Found, RemoteSegment, Walk};
 use corelog_format::{BatchHeader, FileKind, IndexEntry, index_file_name, segment_file_name};
 use corelog_io::store::{ObjectStore, found};
-use corelog_io::{IoError, IoOp};
+use corelog_io::{IoError, IoOp, sort};
 use corelog_storage::TierError;
 
 use crate::data_dir::read_file_prefix;
@@ -75,7 +75,7 @@ async fn find_last_batch<E>(
 ) -> Result<Option<BatchHeader>, E> {
     let mut hints: Vec<_> = index.as_chunks().0.iter().map(IndexEntry::decode).collect();
     hints.retain(|hint| offsets.contains(&hint.base_offset) && (1..bytes).contains(&hint.position));
-    hints.sort_by_key(|hint| hint.position);
+    sort::by_key(&mut hints, |hint| hint.position);
     let nearest = hints.last().map(|hint| (hint.base_offset, hint.position));
     for (offset, mut at) in nearest.into_iter().chain([(offsets.start, 0)]) {
         let mut walk = Walk::new(partition, offset..u64::MAX, at..bytes, hints.clone());

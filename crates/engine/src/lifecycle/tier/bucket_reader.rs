@@ -22,8 +22,13 @@ pub(crate) fn try_map_concurrently<T, R, E>(
     items: &[T],
     work: impl AsyncFn(&T) -> Result<R, E>,
 ) -> Result<Vec<R>, E> {
-    let run = |items: &[T]| block_on(join_all(items.iter().map(|item| work(item))));
-    items.chunks(CONCURRENT_PARTITIONS_MAX).flat_map(run).collect()
+    let mut results = Vec::with_capacity(items.len());
+    for chunk in items.chunks(CONCURRENT_PARTITIONS_MAX) {
+        for result in block_on(join_all(chunk.iter().map(|item| work(item)))) {
+            results.push(result?);
+        }
+    }
+    Ok(results)
 }
 
 /// The decoded contents and the version of an object in the bucket.

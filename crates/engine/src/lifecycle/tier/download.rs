@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::Rc;
 
+use corelog_io::sort;
 use corelog_format::checksum::xxh3;
 use corelog_format::tier::{RemoteSegment, Summary, Walk};
 use corelog_format::{FileKind, IndexEntry};
@@ -93,7 +94,7 @@ pub(crate) fn first_uncovered_range(
     covered: impl IntoIterator<Item = Range<u64>>,
 ) -> Option<Range<u64>> {
     let mut covered = Vec::from_iter(covered.into_iter().filter(|range| !range.is_empty()));
-    covered.sort_unstable_by_key(|range| range.start);
+    sort::by_key(&mut covered, |range| range.start);
     lost.iter().find_map(|&Range { mut start, mut end }| {
         for range in &covered {
             match range.start <= start {

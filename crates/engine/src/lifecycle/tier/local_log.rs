@@ -9,7 +9,7 @@ use corelog_format::{
     BatchHeader, FileKind, JOURNAL_RING_AT, JournalHead, SLOT_LEN, TieredManifest,
     journal_file_name, parse_file_name, parse_gap_file_name, scan_journal, segment_file_name,
 };
-use corelog_io::IoError;
+use corelog_io::{IoError, sort};
 use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
 use corelog_shard::PartitionId;
 use corelog_storage::MANIFEST_FILE;
@@ -53,7 +53,7 @@ impl LocalLog {
                 segments.push(base);
             }
         }
-        segments.sort_unstable();
+        sort::ascending(&mut segments);
         let slots = read_file_prefix(&path.join(MANIFEST_FILE), 2 * SLOT_LEN)?;
         let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
         let (start, local_start, marked) = match TieredManifest::pick(a, b) {

@@ -5,6 +5,7 @@
 //! is no such batch, the comparison uses timestamps and the local log's [`Fork`] records, which
 //! mark where it may have reused offsets.
 
+use corelog_io::task::boxed;
 use corelog_format::BatchHeader;
 use corelog_format::tier::{Fork, RemoteManifest, RemoteSegment};
 use corelog_io::store::ObjectStore;
@@ -29,7 +30,7 @@ pub(crate) async fn compare_logs(
     remote: &RemoteManifest,
 ) -> Result<LogComparison, TierError> {
     let logs = LocalAndRemoteLogs { store, local, remote };
-    let comparison = logs.compare_last_common_batch(remote.end()).await?;
+    let comparison = boxed(logs.compare_last_common_batch(remote.end())).await?;
     let proven = match comparison {
         LogComparison::Diverged(fork) => {
             return logs.find_earliest_divergence(fork).await.map(LogComparison::Diverged);
@@ -124,7 +125,7 @@ impl LocalAndRemoteLogs<'_> {
         let mut low = self.local.first_retained_offset;
         while low < fork.offset {
             let middle = low.midpoint(fork.offset);
-            match self.compare_last_common_batch(middle + 1).await? {
+            match boxed(self.compare_last_common_batch(middle + 1)).await? {
                 LogComparison::Diverged(earlier) => fork = earlier,
                 _ => low = middle + 1,
             }
@@ -137,12 +138,12 @@ impl LocalAndRemoteLogs<'_> {
         segment: &RemoteSegment,
         below: u64,
     ) -> Result<Option<BatchHeader>, TierError> {
-        last_batch_in_object(
+        boxed(last_batch_in_object(
             self.store,
             (self.remote.incarnation, self.local.partition),
             segment,
             below,
-        )
+        ))
         .await
     }
 }

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use corelog_io::task::boxed;
+use corelog_io::sort;
 use corelog_format::tier::{CATALOG_KEY, RemoteManifest, generation_of_key};
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader, ConsumerKind, FileKind};
 use corelog_io::store::found;
@@ -80,7 +82,7 @@ pub(super) fn infer_topic_layout(
             offsets.iter().filter(|e| e.kind == ConsumerKind::ConsumerGroup && e.id < u32::MAX);
         layout.groups.extend(groups.map(|group| GroupId::new(id.stream, id.topic, group.id)));
     }
-    layout.partition_incarnations.sort_unstable();
+    sort::ascending(&mut layout.partition_incarnations);
     Ok(layout)
 }
 
@@ -98,7 +100,7 @@ async fn read_partition_number(
             continue;
         };
         let partition_identity = (manifest.incarnation, number);
-        if last_batch_in_object(&*tier.store, partition_identity, segment, segment.end)
+        if boxed(last_batch_in_object(&*tier.store, partition_identity, segment, segment.end))
             .await?
             .is_some()
         {

@@ -2,10 +2,10 @@
 
 mod retrying;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corelog_io::sort::VecMap;
 use corelog_format::names::DataDirEntry;
 use corelog_io::store::ObjectStore;
 use corelog_storage::TierConfig;
@@ -38,7 +38,7 @@ pub struct Tier {
     pub(crate) store: Arc<dyn ObjectStore + Send + Sync>,
     pub(crate) embedder_file_names: Vec<String>,
     /// The validation functions for those `embedder_file_names` that have one.
-    pub(crate) file_validators: BTreeMap<String, FileValidator>,
+    pub(crate) file_validators: VecMap<String, FileValidator>,
     /// Whether every segment that has a batch is sealed, whatever its age.
     pub(crate) seals_segments_immediately: bool,
     config: TierConfig,
@@ -55,7 +55,7 @@ impl Tier {
         Tier {
             store: Arc::new(store),
             embedder_file_names: Vec::new(),
-            file_validators: BTreeMap::new(),
+            file_validators: VecMap::new(),
             seals_segments_immediately: false,
             config: TierConfig::default(),
             cache_bytes: None,

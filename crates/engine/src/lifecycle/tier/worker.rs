@@ -9,10 +9,11 @@ pub(crate) mod saved_catalog;
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use corelog_io::task::boxed;
 use corelog_format::names;
 use corelog_format::tier::{OWNER_FILE, READ_ONLY_FILE};
 use corelog_io::{IoError, IoOp};
@@ -219,7 +220,7 @@ impl WorkerState {
         job: impl FnOnce(&CatalogWriter) -> Result<T, CatalogError> + Clone + Send + 'static,
     ) -> Result<T, TierError> {
         let result = loop {
-            let ((done, result), job) = (mpsc::channel(), job.clone());
+            let ((done, result), job) = (oneshot::channel(), job.clone());
             match self.jobs.submit(move |writer| drop(done.send(job(writer)))) {
                 Ok(()) => break result.recv().map_err(|_| TierError::Closed)?,
                 Err(CatalogQueueError::Busy) => thread::sleep(Duration::from_millis(1)),
@@ -235,7 +236,7 @@ impl WorkerState {
         let (mut publisher, mut retry) =
             (CatalogPublisher::new(self, view, at_startup).await, POLL_INTERVAL);
         loop {
-            match publisher.publish_catalog_and_delete_due_objects().await {
+            match boxed(publisher.publish_catalog_and_delete_due_objects()).await {
                 Err(TierError::Fenced | TierError::Occupied)
                     if self.is_new_data_dir.load(Ordering::Relaxed) =>
                 {

@@ -1,8 +1,10 @@
 //! Verifies a partition's files and objects, bypassing every cache.
 
+use std::future::ready;
 use std::io::ErrorKind;
 use std::ops::Range;
 
+use corelog_io::task::{boxed, BoxFuture};
 use corelog_format::parse_file_name;
 use corelog_format::tier::RemoteSegment;
 use corelog_io::{IoError, IoOp, Platform};
@@ -12,20 +14,20 @@ use crate::condition::Operation;
 use crate::dir::DirReader;
 use crate::error::{PollError, newer_format_error};
 use crate::resources::scheduler::IoClass;
-use crate::segment::audit::SegmentAudit;
+use crate::segment::audit::{SegmentAudit, Throttle};
 use crate::segment::index::SparseIndex;
 use crate::tier::TierError;
 
 impl<P: Platform> LogFiles<P> {
     /// Returns a rate-limit callback that never delays, and only aborts a long read when the
     /// partition closes.
-    pub(crate) fn throttle_that_never_delays(&self) -> impl AsyncFn(u64) -> Result<(), IoError> {
-        async |_| match self.status.allows(Operation::LongRead) {
+    pub(crate) fn throttle_that_never_delays<'a>(&'a self) -> impl Fn(u64) -> BoxFuture<'a, Result<(), IoError>> {
+        |_| boxed(ready(match self.status.allows(Operation::LongRead) {
             false => {
                 Err(IoError::new(IoOp::Read, &self.location.dir, ErrorKind::Interrupted.into()))
             }
             true => Ok(()),
-        }
+        }))
     }
 
     /// Returns the offset range of `segment` and the number of bytes to read: the written length if
@@ -43,10 +45,10 @@ impl<P: Platform> LogFiles<P> {
         &self,
         class: IoClass,
         (offsets, bytes): (Range<u64>, u64),
-        throttle: impl AsyncFn(u64) -> Result<(), IoError>,
+        throttle: &Throttle<'_>,
     ) -> Result<SegmentAudit, IoError> {
         let hints = self.load_index(offsets.start).await.entries().to_vec();
-        let Some((file, len)) = self.open_segment_file(offsets.start).await? else {
+        let Some((file, len)) = boxed(self.open_segment_file(offsets.start)).await? else {
             return Ok(SegmentAudit::default());
         };
         let path = self.log_path(offsets.start);
@@ -64,7 +66,7 @@ impl<P: Platform> LogFiles<P> {
         extent: (Range<u64>, u64),
     ) -> Result<SegmentAudit, IoError> {
         let audit = async || {
-            self.audit_segment_file(class, extent.clone(), self.throttle_that_never_delays()).await
+            boxed(self.audit_segment_file(class, extent.clone(), &self.throttle_that_never_delays())).await
         };
         let confirmed = SegmentAudit::run_twice_if_damaged(extent.0.clone(), audit).await?;
         confirmed.ok_or_else(|| self.inconsistent_reads_error(extent.0.start))
@@ -73,7 +75,7 @@ impl<P: Platform> LogFiles<P> {
     /// Like [`LogFiles::audit_and_confirm_damage`], for the whole sealed file that should hold
     /// `offsets`.
     pub(crate) async fn audit_sealed(&self, offsets: Range<u64>) -> Result<SegmentAudit, IoError> {
-        self.audit_and_confirm_damage(IoClass::Repair, (offsets, u64::MAX)).await
+        boxed(self.audit_and_confirm_damage(IoClass::Repair, (offsets, u64::MAX))).await
     }
 
     /// The index file of `segment`; empty if it cannot be read.
@@ -102,7 +104,7 @@ impl<P: Platform> LogFiles<P> {
     ) -> Result<SegmentAudit, TierError> {
         let (tier, _) = self.bucket().ok_or(TierError::Closed)?;
         let audit = async || {
-            tier.audit(self.bucket_object_for_segment(segment), &self.throttle_that_never_delays())
+            boxed(tier.audit(self.bucket_object_for_segment(segment), &self.throttle_that_never_delays()))
                 .await
         };
         let unstable = || TierError::unavailable("two reads of an object returned different bytes");

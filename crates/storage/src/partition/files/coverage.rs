@@ -1,8 +1,10 @@
 //! Compares what a log should hold with what its files and objects cover.
 
+use std::future::ready;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use corelog_io::task::boxed;
 use corelog_io::{IoError, IoOp, Platform};
 
 use super::LogFiles;
@@ -75,7 +77,7 @@ impl<P: Platform> LogFiles<P> {
 
     /// Compares the file of the sealed `segment` with its last measurement.
     pub(crate) async fn check_sealed_file(&self, segment: u64) -> SealedFile {
-        let opened = self.open_segment_file(segment).await;
+        let opened = boxed(self.open_segment_file(segment)).await;
         match (opened, self.segments.borrow().sealed_info(segment)) {
             (Ok(Some((_, len))), Some(info)) if len >= info.bytes => SealedFile::Whole(info.bytes),
             (Ok(Some((_, len))), _) => SealedFile::Short(len),
@@ -92,9 +94,9 @@ impl<P: Platform> LogFiles<P> {
     ) -> Result<Vec<Range<u64>>, IoError> {
         // Unlike a scrub, a backup continues while the partition is stopping.
         let refused = |why| IoError::other(IoOp::Read, &self.location.dir, why);
-        let throttle = async |_| self.status.check_not_refused(Operation::Backup).map_err(refused);
+        let throttle = |_| boxed(ready(self.status.check_not_refused(Operation::Backup).map_err(refused)));
         let audit = async || {
-            self.audit_segment_file(IoClass::Repair, (offsets.clone(), bytes), &throttle).await
+            boxed(self.audit_segment_file(IoClass::Repair, (offsets.clone(), bytes), &throttle)).await
         };
         let audit = SegmentAudit::run_twice_if_damaged(offsets.clone(), audit).await?;
         let audit = audit.ok_or_else(|| self.inconsistent_reads_error(offsets.start))?;

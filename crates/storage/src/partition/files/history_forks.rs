@@ -1,6 +1,7 @@
 //! Stores forks. A fork is an offset from which offsets were assigned a second time, so that the
 //! log may differ from its other copies.
 
+use corelog_io::task::boxed;
 use corelog_format::tier::Fork;
 use corelog_io::{IoError, Platform};
 
@@ -17,7 +18,7 @@ impl<P: Platform> LogFiles<P> {
     pub(crate) async fn record_history_fork(&self, fork: Fork) -> Result<(), IoError> {
         let implies = |known: &Fork| known.offset <= fork.offset && known.epoch >= fork.epoch;
         if !self.history_forks().iter().any(implies) {
-            self.dir.create_marker_file(&fork.file_name()).await?;
+            boxed(self.dir.create_marker_file(&fork.file_name())).await?;
             self.history_forks.borrow_mut().push(fork);
         }
         Ok(())

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::ops::{Deref, Range};
 use std::rc::{Rc, Weak};
 
+use corelog_io::task::boxed;
 use corelog_format::tier::{Fork, RemoteSegment};
 use corelog_io::{IoError, Platform, Spawn};
 
@@ -60,7 +61,7 @@ impl<P: Platform> LogFiles<P> {
     }
 
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + 'static) {
-        self.shared.platform().spawn().spawn(self.partition().with_panic_guard(Box::pin(task)));
+        self.shared.platform().spawn().spawn(self.partition().with_panic_guard(boxed(task)));
     }
 
     pub(super) fn is_maintenance_allowed(&self) -> bool {

@@ -8,14 +8,14 @@
 //! Only one set of garbage at a time waits for its grace period. The start of the period is stored
 //! in the bucket, so that the period continues after a restart or a restore.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 
 use bytes::Bytes;
 use corelog_format::tier::{Garbage, RemoteSegment, garbage_key};
 use corelog_format::{FileKind, gap_file_name};
 use corelog_io::Platform;
 use corelog_io::store::found;
-use corelog_io::task::join_all;
+use corelog_io::task::{join_all, boxed};
 
 use super::upload_round::UploadRound;
 use crate::tier::deletion_permit::{DeletionPermit, DeletionReason};
@@ -30,7 +30,7 @@ impl<P: Platform> UploadRound<'_, P> {
         let (log, tier, remote) = (self.log, self.tier, self.remote);
         let (generation, incarnation) = (self.writable_generation()?, log.location.incarnation);
         self.state.accepted_losses_in_bucket = None;
-        let listing = ObjectListing::load(&*tier.store, incarnation).await?;
+        let listing = boxed(ObjectListing::load(&*tier.store, incarnation)).await?;
         let manifest = remote.manifest.borrow().clone();
         let missing = manifest
             .segments
@@ -95,8 +95,8 @@ impl<P: Platform> UploadRound<'_, P> {
         {
             self.publish_manifest().await?;
         }
-        let is_complete = self
-            .try_schedule_deletion_of_all(garbage, listing.has_key(&garbage_key(incarnation)))
+        let is_complete = boxed(self
+            .try_schedule_deletion_of_all(garbage, listing.has_key(&garbage_key(incarnation))))
             .await?;
         // If the log was trimmed during the listing, more objects have become garbage. The next
         // round then publishes that trim and scans again.
@@ -121,7 +121,7 @@ impl<P: Platform> UploadRound<'_, P> {
         if garbage.keys.is_empty() {
             *garbage = stored.clone().unwrap_or_default();
         }
-        let current = BTreeSet::from_iter(&keys);
+        let current: HashSet<_> = keys.iter().collect();
         garbage.keys.retain(|key| current.contains(key));
         if garbage.keys.is_empty() || garbage.since_us > now_us {
             *garbage = Garbage { since_us: now_us, keys };
@@ -142,7 +142,7 @@ impl<P: Platform> UploadRound<'_, P> {
         let is_due = (self.state.garbage.keys.is_empty() && !self.state.is_garbage_scan_current)
             || self.state.accepted_losses_in_bucket
                 != Some(self.log.accepted_losses.offset_ranges());
-        let swept = if is_due { self.scan_for_garbage().await } else { Ok(()) };
+        let swept = if is_due { boxed(self.scan_for_garbage()).await } else { Ok(()) };
         let Ok(permit) = self.log.deletion_permit(DeletionReason::GarbageCollection) else {
             return swept;
         };

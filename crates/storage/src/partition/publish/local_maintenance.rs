@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use corelog_io::task::boxed;
 use corelog_format::tier::{MANIFEST_COPY_FILE, PublishedManifest};
 use corelog_io::{Clock, IoError, Platform};
 
@@ -51,7 +52,7 @@ impl<P: Platform> Tiering<P> {
                 durable_mark: log.writer_view.durable_end(),
                 ..manifest_lock.manifest.bounds()
             };
-            log.dir.commit_manifest(&mut manifest_lock.manifest, bounds).await?;
+            boxed(log.dir.commit_manifest(&mut manifest_lock.manifest, bounds)).await?;
             self.remote.local_start_offset.set(local_start);
             let evicted = log.stop_serving_segments_below(local_start);
             self.repairer.forget_removed_segments();

@@ -16,6 +16,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
+use corelog_io::task::boxed;
 use corelog_io::{Clock, Platform, Spawn};
 
 use self::state::{BucketEndComparison, PartitionTieringState, STARTUP_BUCKET_TIMEOUT};
@@ -142,6 +143,10 @@ impl<P: Platform> Tiering<P> {
     fn update_state_and_conditions(&self, change: impl FnOnce(&mut PartitionTieringState)) {
         let mut state = self.state();
         change(&mut state);
+        self.set_state_and_conditions(state);
+    }
+
+    fn set_state_and_conditions(&self, state: PartitionTieringState) {
         self.state.set(state);
         let (is_stale, now_us) =
             (self.tier.ownership.is_data_dir_outdated(), self.tier.platform.clock().monotonic_us());
@@ -202,10 +207,10 @@ impl<P: Platform> Tiering<P> {
                 Ok(())
             }
             TierJob::FetchLogEndOffset | TierJob::FetchLogEndOffsetUrgently => {
-                self.probe_bucket_end_offset().await
+                boxed(self.probe_bucket_end_offset()).await
             }
-            TierJob::UpdateBucket => self.run_upload_round().await,
-            TierJob::SealAndEvict => self.run_local_maintenance().await,
+            TierJob::UpdateBucket => boxed(self.run_upload_round()).await,
+            TierJob::SealAndEvict => boxed(self.run_local_maintenance()).await,
         };
         let result = result.map_err(|error| {
             if self.log.is_maintenance_allowed() { error } else { TierError::Closed }
@@ -233,7 +238,7 @@ impl<P: Platform> Tiering<P> {
         let (log, tier, began_us) = (&self.log, &self.tier, self.tier.now_us());
         let read = async {
             for _ in 0..3 {
-                if let Ok(fetched) = fetch_manifest(&*tier.store, log.location.incarnation).await {
+                if let Ok(fetched) = boxed(fetch_manifest(&*tier.store, log.location.incarnation)).await {
                     return Some(fetched.manifest.end());
                 }
             }
@@ -303,7 +308,7 @@ impl<P: Platform> Tiering<P> {
         }
         let location = &self.log.location;
         let copy =
-            manifest_copy::load(self.tier.platform.disk(), &location.dir, location.incarnation)
+            boxed(manifest_copy::load(self.tier.platform.disk(), &location.dir, location.incarnation))
                 .await;
         self.update_state_and_conditions(|state| {
             state.manifest_copy_store_requests.requested += u64::from(!matches!(copy, Ok(Some(_))))
@@ -366,6 +371,6 @@ impl<P: Platform> TieredPartition for Tiering<P> {
     }
 
     fn run_job(self: Rc<Self>, job: TierJob) -> BoxedTask {
-        self.log.partition().with_panic_guard(Box::pin(self.run(job)))
+        self.log.partition().with_panic_guard(boxed(self.run(job)))
     }
 }

@@ -11,6 +11,7 @@
 use std::io::ErrorKind;
 use std::ops::Range;
 
+use corelog_io::task::boxed;
 use corelog_format::tier::{Fork, RemoteSegment};
 use corelog_io::Platform;
 
@@ -30,9 +31,9 @@ impl<P: Platform> UploadRound<'_, P> {
             (self.remote.evicted_segments_with_local_file.borrow().clone(), Ok(()));
         // Newest first, so that each file's range ends where the next file begins.
         for base in returned.into_iter().rev() {
-            result = result.and(self.process_file_of_evicted_segment(base).await);
+            result = result.and(boxed(self.process_file_of_evicted_segment(base)).await);
         }
-        result.and(self.upload_files_missing_from_bucket().await)
+        result.and(boxed(self.upload_files_missing_from_bucket()).await)
     }
 
     /// Uploads the local files that reappeared after later segments were published. They would
@@ -45,12 +46,12 @@ impl<P: Platform> UploadRound<'_, P> {
             .into_iter()
             .filter(|_| !log.shared.has_replicas())
         {
-            let files = log.local_sealed_segments().await;
+            let files = boxed(log.local_sealed_segments()).await;
             for file in files.into_iter().filter(|file| hole.contains(&file.first_offset)) {
                 let file = SealedSegment { end_offset: file.end_offset.min(hole.end), ..file };
                 self.state.is_garbage_scan_current = false;
-                let object = self.upload_segment(&file, self.writable_generation()?).await?;
-                self.publish_manifest_replacing_segments(object.base..object.end, vec![object])
+                let object = boxed(self.upload_segment(&file, self.writable_generation()?)).await?;
+                boxed(self.publish_manifest_replacing_segments(object.base..object.end, vec![object]))
                     .await?;
             }
         }
@@ -79,7 +80,7 @@ impl<P: Platform> UploadRound<'_, P> {
             Ok(file) => match self.bucket_covers_file_offsets(base, &file).await? {
                 true => self.bucket_has_same_batches(base, &file).await?,
                 false => {
-                    self.try_restore_object_from_file(base, &file).await?
+                    boxed(self.try_restore_object_from_file(base, &file)).await?
                         && self.bucket_covers_file_offsets(base, &file).await?
                 }
             },
@@ -114,9 +115,9 @@ impl<P: Platform> UploadRound<'_, P> {
                 )
                 .await?
                 || (segment.is_damaged
-                    && !self
+                    && !boxed(self
                         .log
-                        .audit_bucket_object(segment)
+                        .audit_bucket_object(segment))
                         .await?
                         .has_all_valid_batches_of(file, next..segment.end))
             {
@@ -165,11 +166,11 @@ impl<P: Platform> UploadRound<'_, P> {
             return Ok(false);
         };
         let Some(segment) = self.log.published_segment_containing(base) else {
-            return self.try_publish_as_new_object(base..end, file, None).await;
+            return boxed(self.try_publish_as_new_object(base..end, file, None)).await;
         };
-        let object = self.log.audit_bucket_object(segment).await?;
+        let object = boxed(self.log.audit_bucket_object(segment)).await?;
         if segment.base < base {
-            return self.try_publish_as_new_object(base..end, file, Some((segment, &object))).await;
+            return boxed(self.try_publish_as_new_object(base..end, file, Some((segment, &object)))).await;
         }
         // Logs that agree on a batch agree on all earlier ones.
         let is_same_history = match object.runs.last() {
@@ -237,14 +238,14 @@ impl<P: Platform> UploadRound<'_, P> {
             last_timestamp,
         };
         self.state.is_garbage_scan_current = false;
-        let uploaded = self.upload_segment(&sealed, self.writable_generation()?).await?;
+        let uploaded = boxed(self.upload_segment(&sealed, self.writable_generation()?)).await?;
         let head = listed
             .map(|(segment, object)| (manifest_entry_ending_at(segment, object, base), object));
         let parts = Vec::from_iter(head.into_iter().chain([(uploaded, file)]));
-        self.publish_manifest_replacing_segments(
+        boxed(self.publish_manifest_replacing_segments(
             base..end,
             parts.iter().map(|(part, _)| *part).collect(),
-        )
+        ))
         .await?;
         for (part, audit) in parts {
             self.repairer.record_whether_object_loss_accepted(&part, audit);
@@ -263,7 +264,7 @@ impl<P: Platform> UploadRound<'_, P> {
             {
                 (Ok(batches), _) => Some(batches[0].0.base_timestamp),
                 (Err(_), Some(segment)) => {
-                    self.log.audit_bucket_object(segment).await?.first_timestamp
+                    boxed(self.log.audit_bucket_object(segment)).await?.first_timestamp
                 }
                 (Err(_), None) => None,
             };

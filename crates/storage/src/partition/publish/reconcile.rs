@@ -4,6 +4,7 @@
 //! changes, and is repeated otherwise. A manifest of a higher generation means that the bucket has
 //! a new owner, and fences this node.
 
+use corelog_io::task::boxed;
 use corelog_format::tier::{CATALOG_KEY, Fork, RemoteManifest, RemoteSegment, manifest_key};
 use corelog_io::Platform;
 use corelog_io::store::found;
@@ -29,7 +30,7 @@ impl<P: Platform> UploadRound<'_, P> {
     pub(super) async fn reconcile_with_bucket_manifest(&mut self) -> Result<(), TierError> {
         let UploadRound { log, tier, remote, .. } = *self;
         let FetchedManifest { manifest: mut stored, version, is_missing_or_damaged: is_lost } =
-            fetch_manifest(&*tier.store, log.location.incarnation).await?;
+            boxed(fetch_manifest(&*tier.store, log.location.incarnation)).await?;
         let is_superseded = self.owner_generation.is_some_and(|ours| stored.generation > ours);
         if is_superseded && !canary::is_active(Canary::IgnoredGeneration) {
             return Err(tier.ownership.mark_self_fenced());
@@ -53,10 +54,10 @@ impl<P: Platform> UploadRound<'_, P> {
             stored.start = remote.manifest.borrow().start;
         }
         let listed = stored.segments.clone();
-        self.add_unlisted_objects_to_manifest(&mut stored, is_lost).await?;
+        boxed(self.add_unlisted_objects_to_manifest(&mut stored, is_lost)).await?;
         // Nothing is evicted, trimmed or repaired while the manifest lock is held.
         let mut manifest_lock = log.checkpoints.lock_manifest().await.ok_or(TierError::Closed)?;
-        let merged = self.merge_bucket_manifest_with_local_state(&stored).await;
+        let merged = boxed(self.merge_bucket_manifest_with_local_state(&stored)).await;
         if self.owner_generation.is_some() {
             self.tiering.record_bucket_end_offset(if merged.is_ok() { 0 } else { stored.end() });
         }
@@ -96,7 +97,7 @@ impl<P: Platform> UploadRound<'_, P> {
         if stored.start > start && self.owner_generation.is_some() {
             // The bucket records a trim that the local manifest lacks, as after damage to the slot
             // that recorded it. Repeat that trim.
-            log.partition().trim(stored.start).await;
+            boxed(log.partition().trim(stored.start)).await;
         }
         self.state.is_garbage_scan_current = false;
         // If the bucket manifest is outdated, it may list objects that were considered garbage, so
@@ -157,7 +158,7 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         let merged = merge_manifests_with_local_log(stored, &remote.manifest.borrow(), &local);
         if log.shared.has_replicas()
-            && (merged.is_ok() || self.has_same_history_as_bucket(stored).await?)
+            && (merged.is_ok() || boxed(self.has_same_history_as_bucket(stored)).await?)
         {
             // A replica publishes only committed batches, so they stay valid whatever has happened
             // to its files since.
@@ -199,9 +200,9 @@ impl<P: Platform> UploadRound<'_, P> {
             return Err(behind);
         }
         let Some(last) = stored.segments.iter().rfind(|s| s.bytes > 0) else { return Ok(true) };
-        let audit = self
+        let audit = boxed(self
             .tier
-            .audit(log.bucket_object_for_segment(*last), &log.throttle_that_never_delays())
+            .audit(log.bucket_object_for_segment(*last), &log.throttle_that_never_delays()))
             .await?;
         let Some(theirs) = audit.runs.last().map(|run| run.last_header) else { return Ok(true) };
         if theirs.base_offset < log.segments.borrow().first_base_offset() {
@@ -230,12 +231,12 @@ impl<P: Platform> UploadRound<'_, P> {
             (log.writer_view.extent().start_offset, log.writer_view.durable_end());
         let start =
             remote.unwrap_or(u64::MAX).min(manifest.bounds().local_start_offset).max(trimmed);
-        log.dir
+        boxed(log.dir
             .commit_manifest(
                 manifest,
                 ManifestBounds { durable_mark: durable, ..manifest.bounds() }
                     .with_start_offset(start),
-            )
+            ))
             .await?;
         log.partition().raise_start_offset(start);
         tiering.remote.manifest.borrow_mut().trim(start);
@@ -246,13 +247,13 @@ impl<P: Platform> UploadRound<'_, P> {
     }
 
     pub(super) async fn describe_local_log(&self) -> LocalLog {
-        let (view, mut sealed) = (&self.log.view, self.log.local_sealed_segments().await);
+        let (view, mut sealed) = (&self.log.view, boxed(self.log.local_sealed_segments()).await);
         // A segment may have been sealed meanwhile.
         while sealed
             .last()
             .is_some_and(|last| last.end_offset < view.segments.borrow().active_base_offset())
         {
-            sealed = self.log.local_sealed_segments().await;
+            sealed = boxed(self.log.local_sealed_segments()).await;
         }
         let segments = view.segments.borrow();
         let describe = |sealed: &SealedSegment| {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use corelog_io::task::boxed;
 use corelog_format::tier::{RemoteManifest, RemoteSegment};
 use corelog_io::Platform;
 
@@ -34,7 +35,7 @@ impl<P: Platform> UploadRound<'_, P> {
         if stored.is_ended || (is_repeated && !stored.segments.iter().any(is_later)) {
             return Ok(());
         }
-        let mut listing = ObjectListing::load(&*tier.store, stored.incarnation).await?;
+        let mut listing = boxed(ObjectListing::load(&*tier.store, stored.incarnation)).await?;
         listing.evicted_end = remote.local_start_offset.get();
         listing
             .loss_marker_keys_and_offsets()
@@ -55,9 +56,9 @@ impl<P: Platform> UploadRound<'_, P> {
         if is_repeated {
             return Ok(());
         }
-        self.add_objects_with_batches_missing_locally(&listing, &mut all).await?;
+        boxed(self.add_objects_with_batches_missing_locally(&listing, &mut all)).await?;
         if is_lost && !listing.log_objects_from(all.end(), all.generation).is_empty() {
-            self.add_objects_matching_local_files(&listing, &mut all).await?;
+            boxed(self.add_objects_matching_local_files(&listing, &mut all)).await?;
         }
         all.segments.retain(|segment| listed.holding(segment.base) != Some(segment));
         (all.start, stored.last_timestamp) = (stored.start, all.last_timestamp);
@@ -110,7 +111,7 @@ impl<P: Platform> UploadRound<'_, P> {
         let mut end = last.map_or(first, |last| first.max(last + 1));
         for file in &local.sealed {
             if (all.end()..end).contains(&file.base_offset) {
-                listing.extend_manifest(store, all, file.base_offset).await?;
+                boxed(listing.extend_manifest(store, all, file.base_offset)).await?;
             }
             if !(all.end()..end).contains(&file.base_offset) {
                 continue;
@@ -127,7 +128,7 @@ impl<P: Platform> UploadRound<'_, P> {
             }
             all.segments.extend(self.upload_file_in_place_of_object(file, &bases).await?);
         }
-        listing.extend_manifest(store, all, end).await
+        boxed(listing.extend_manifest(store, all, end)).await
     }
 
     /// Extends the manifest `all` with the objects that match local files. A new manifest without
@@ -146,7 +147,7 @@ impl<P: Platform> UploadRound<'_, P> {
         let last = bases.range(..marked.min(log.visible_end_limit.get())).next_back();
         loop {
             let mut longer = all.clone();
-            listing.extend_manifest(&*tier.store, &mut longer, 0).await?;
+            boxed(listing.extend_manifest(&*tier.store, &mut longer, 0)).await?;
             if longer.end() > marked
                 || merge_manifests_with_local_log(&longer, &remote.manifest.borrow(), &local)
                     .is_err()
@@ -218,6 +219,6 @@ impl<P: Platform> UploadRound<'_, P> {
             file.last_timestamp.unwrap_or(self.log.writer_view.extent().last_timestamp);
         let (first_offset, bytes) = (file.base_offset, file.bytes);
         let sealed = SealedSegment { first_offset, end_offset, bytes, last_timestamp };
-        self.upload_segment(&sealed, self.writable_generation()?).await.map(Some)
+        boxed(self.upload_segment(&sealed, self.writable_generation()?)).await.map(Some)
     }
 }

@@ -8,6 +8,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use corelog_io::task::boxed;
 use bytes::Bytes;
 use corelog_format::FileKind;
 use corelog_format::tier::RemoteSegment;
@@ -70,8 +71,8 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         let (began_us, mut rewritten) = (self.tier.now_us(), 0);
         for offsets in due {
-            if rewritten < MAX_SEGMENTS_PER_ROUND && self.should_reupload(&offsets).await? {
-                self.reupload_and_publish(offsets).await?;
+            if rewritten < MAX_SEGMENTS_PER_ROUND && boxed(self.should_reupload(&offsets)).await? {
+                boxed(self.reupload_and_publish(offsets)).await?;
                 rewritten += 1;
             }
         }
@@ -96,17 +97,17 @@ impl<P: Platform> UploadRound<'_, P> {
         let Some(listed) = self.log.published_segment_containing(offsets.start) else {
             return Ok(true);
         };
-        let audit = self
+        let audit = boxed(self
             .tier
             .audit(
                 self.log.bucket_object_for_segment(listed),
                 &self.log.throttle_that_never_delays(),
-            )
+            ))
             .await?;
         let mut is_refused = true;
         for lost in audit.lost_offsets(offsets.clone()) {
             let mut gap = GapFetcher::new(self.repairer, lost.clone());
-            let Err(why) = gap.fetch(lost.start).await else { return Ok(true) };
+            let Err(why) = boxed(gap.fetch(lost.start)).await else { return Ok(true) };
             if gap.next_available_offset_after(lost.start).await < lost.end {
                 return Ok(true);
             }
@@ -128,7 +129,7 @@ impl<P: Platform> UploadRound<'_, P> {
         let (tier, mut objects) = (self.tier, Vec::new());
         let last_earlier_attempt = tier.last_upload_attempt.get();
         self.state.is_garbage_scan_current = false;
-        if let Err(error) = Box::pin(self.upload_range(offsets.clone(), &mut objects)).await {
+        if let Err(error) = boxed(self.upload_range(offsets.clone(), &mut objects)).await {
             // Delete the partial uploads now, because garbage collection keeps them while the range
             // is damaged. Keys that were used before stay, because a delayed write of the manifest
             // may list them.
@@ -143,7 +144,7 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         let start = self.log.visible_start.get();
         let lost = objects.iter().find(|it| it.is_damaged && it.end > start).map(|it| it.base);
-        self.publish_manifest_replacing_segments(offsets.clone(), objects).await?;
+        boxed(self.publish_manifest_replacing_segments(offsets.clone(), objects)).await?;
         self.remote.damage_state_by_segment_offset.borrow_mut().remove(&offsets.start);
         match lost {
             Some(segment) => self.log.shared.notify_observer(&Notice::UploadedDamaged { segment }),
@@ -170,7 +171,7 @@ impl<P: Platform> UploadRound<'_, P> {
                 self.writable_generation()?;
                 let batches = match self.read_local_or_bucket_batches(next).await? {
                     Ok(batches) => batches,
-                    Err(_) if let Ok(batches) = gap.fetch(next).await => batches,
+                    Err(_) if let Ok(batches) = boxed(gap.fetch(next)).await => batches,
                     Err(_) if next > base => break,
                     Err(resume) => {
                         next = gap.next_available_offset_after(next).await.min(resume).min(end);
@@ -238,7 +239,7 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         let query = PollQuery::new(From::Offset(offset), u32::MAX, READ_CHUNK_BYTES);
         let replaced = self.log.segment_replacement_count.get();
-        let read = Box::pin(read::poll(view, query, ReaderKind::Replicator, start, end)).await;
+        let read = boxed(read::poll(view, query, ReaderKind::Replicator, start, end)).await;
         if self.log.segment_replacement_count.get() != replaced {
             // The poll may have cached a file that a repair has replaced meanwhile.
             view.invalidate_sealed_caches();

@@ -20,7 +20,7 @@ use corelog_format::tier::{
     Garbage, PublishedManifest, RemoteManifest, RemoteSegment, manifest_key,
 };
 use corelog_io::store::{StoreErrorKind, Version};
-use corelog_io::task::join_all;
+use corelog_io::task::{join_all, boxed};
 use corelog_io::{IoError, IoOp, Platform};
 
 use super::state::BucketEndComparison;
@@ -165,7 +165,7 @@ impl<P: Platform> Tiering<P> {
             owner_generation: generation,
             state,
         };
-        let result = round.run().await;
+        let result = boxed(round.run()).await;
         self.publisher.replace(round.state);
         self.update_state_and_conditions(|state| {
             state.bucket_manifest_reread_requests.completed = checks.requested
@@ -196,7 +196,7 @@ pub(super) struct UploadRound<'a, P: Platform> {
 impl<P: Platform> UploadRound<'_, P> {
     async fn run(&mut self) -> Result<(), TierError> {
         if self.state.bucket_manifest_state.is_none() {
-            self.reconcile_with_bucket_manifest().await?;
+            boxed(self.reconcile_with_bucket_manifest()).await?;
         }
         let Some(stored) = &self.state.bucket_manifest_state else { return Ok(()) };
         // Update an outdated bucket manifest first, because a segment must not be evicted before
@@ -204,12 +204,12 @@ impl<P: Platform> UploadRound<'_, P> {
         if stored.needs_rewrite {
             self.publish_manifest().await?;
         }
-        let returned = Box::pin(self.process_files_of_evicted_segments()).await;
+        let returned = boxed(self.process_files_of_evicted_segments()).await;
         // Eviction is prepared before the uploads, so that a full disk does not wait for them.
-        let eviction_check = self.verify_objects_before_eviction(u64::MAX).await;
+        let eviction_check = boxed(self.verify_objects_before_eviction(u64::MAX)).await;
         let first_new_upload_offset =
             self.next_upload_offset().max(self.tiering.upload_attempts.end_of_complete_uploads());
-        let uploaded = self.upload_next_sealed_segments().await;
+        let uploaded = boxed(self.upload_next_sealed_segments()).await;
         let is_due = |stored| self.tiering.must_rewrite_bucket_manifest(stored);
         if !self.state.unpublished_uploads.is_empty()
             || self.state.bucket_manifest_state.as_ref().is_some_and(is_due)
@@ -217,22 +217,22 @@ impl<P: Platform> UploadRound<'_, P> {
             self.publish_manifest().await?;
         }
         let eviction_check = if eviction_check.is_ok() {
-            self.verify_objects_before_eviction(first_new_upload_offset).await
+            boxed(self.verify_objects_before_eviction(first_new_upload_offset)).await
         } else {
             eviction_check
         };
         self.log.remove_obsolete_history_forks().await;
-        let collected = self.collect_garbage().await;
+        let collected = boxed(self.collect_garbage()).await;
         // Stop if processing the local files of evicted segments failed. The remaining steps read
         // the objects of evicted segments, and such reads would wait until those files are
         // processed.
         returned?;
-        let verified = self.verify_possibly_damaged_objects().await;
+        let verified = boxed(self.verify_possibly_damaged_objects()).await;
         uploaded
             .and(eviction_check)
             .and(collected)
             .and(verified)
-            .and(self.upload_missing_ranges().await)
+            .and(boxed(self.upload_missing_ranges()).await)
     }
 
     /// Returns the first offset that has not been uploaded.
@@ -277,7 +277,7 @@ impl<P: Platform> UploadRound<'_, P> {
     async fn upload_next_sealed_segments(&mut self) -> Result<(), TierError> {
         let (log, generation) = (self.log, self.writable_generation()?);
         let next = self.next_upload_offset();
-        let (mut sealed, mut bytes) = (self.log.local_sealed_segments().await, 0);
+        let (mut sealed, mut bytes) = (boxed(self.log.local_sealed_segments()).await, 0);
         // A replica's batches above the visible end may still be truncated.
         let visible = log.visible_end_limit.get();
         sealed.retain(|segment| segment.first_offset >= next && segment.end_offset <= visible);
@@ -308,7 +308,7 @@ impl<P: Platform> UploadRound<'_, P> {
             let planned = RemoteSegment { base, end, generation, ..Default::default() };
             match self.tiering.upload_attempts.intact_upload(&planned) {
                 Some(uploaded) => Ok(uploaded),
-                None => self.upload_segment(sealed, generation).await,
+                None => boxed(self.upload_segment(sealed, generation)).await,
             }
         };
         let results = join_all(sealed.iter().map(upload)).await;
@@ -339,7 +339,7 @@ impl<P: Platform> UploadRound<'_, P> {
         };
         let hints = log.load_index(base).await.entries().to_vec();
         let path = log.log_path(base);
-        let (file, found_bytes) = log.open_segment_file(base).await?.unzip();
+        let (file, found_bytes) = boxed(log.open_segment_file(base)).await?.unzip();
         is_wanted().then_some(()).ok_or(TierError::Closed)?;
         if file.is_none() {
             self.check_only_segment_is_missing(base, is_returned).await?;
@@ -366,7 +366,7 @@ impl<P: Platform> UploadRound<'_, P> {
             fills_unreadable_blocks: false,
             should_continue: &is_wanted,
         };
-        let mut uploaded = tier.upload(&local, &self.tiering.upload_attempts).await;
+        let mut uploaded = boxed(tier.upload(&local, &self.tiering.upload_attempts)).await;
         if matches!(&uploaded, Err(TierError::Io(error)) if error.is_unreadable()) {
             self.repairer.report_damage(base);
             // A read error may pass, and eviction follows the upload. So only an accepted loss may
@@ -379,9 +379,9 @@ impl<P: Platform> UploadRound<'_, P> {
                 && lacks_only_accepted(log.audit_sealed(base..end).await?)
             {
                 local.fills_unreadable_blocks = true;
-                let filled = tier.upload(&local, &self.tiering.upload_attempts).await?;
+                let filled = boxed(tier.upload(&local, &self.tiering.upload_attempts)).await?;
                 // Further blocks may have failed since the file was checked.
-                if lacks_only_accepted(log.audit_bucket_object(filled).await?) {
+                if lacks_only_accepted(boxed(log.audit_bucket_object(filled)).await?) {
                     uploaded = Ok(filled);
                 }
             }
@@ -407,7 +407,7 @@ impl<P: Platform> UploadRound<'_, P> {
         is_evicted: bool,
     ) -> Result<(), IoError> {
         let active = self.log.segments.borrow().active_base_offset();
-        if is_evicted || self.log.open_segment_file(active).await?.is_none() {
+        if is_evicted || boxed(self.log.open_segment_file(active)).await?.is_none() {
             return Err(IoError::new(IoOp::Open, self.log.log_path(base), NotFound.into()));
         }
         Ok(())
@@ -415,7 +415,7 @@ impl<P: Platform> UploadRound<'_, P> {
 
     /// Writes the manifest with the pending segments, the log's start and the consumer offsets.
     pub(super) async fn publish_manifest(&mut self) -> Result<(), TierError> {
-        self.publish_manifest_replacing_segments(0..0, Vec::new()).await
+        boxed(self.publish_manifest_replacing_segments(0..0, Vec::new())).await
     }
 
     /// Like [`UploadRound::publish_manifest`], but `objects` replace the segments that hold
@@ -464,7 +464,7 @@ impl<P: Platform> UploadRound<'_, P> {
         let version = match write.await {
             // Read the manifest again to find out which write won.
             Err(error) if error.kind == StoreErrorKind::Conflict => {
-                self.reconcile_with_bucket_manifest().await?;
+                boxed(self.reconcile_with_bucket_manifest()).await?;
                 return Err(error.into());
             }
             written => written?,

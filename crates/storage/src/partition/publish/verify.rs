@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use corelog_io::task::boxed;
 use corelog_format::FileKind;
 use corelog_format::tier::RemoteSegment;
 use corelog_io::Platform;
@@ -80,7 +81,7 @@ impl<P: Platform> UploadRound<'_, P> {
                 s.base < fresh || s.bytes == 0 || (s.is_damaged && self.repairer.has_peers())
             };
             if let Some(segment) = segment.filter(|s| is_unchecked(s) && self.has_local_files(s)) {
-                self.verify_and_repair_object(segment).await?;
+                boxed(self.verify_and_repair_object(segment)).await?;
                 bytes += segment.bytes;
             }
             next = segment.map_or(due, |segment| segment.end);
@@ -104,9 +105,9 @@ impl<P: Platform> UploadRound<'_, P> {
         let mut result = Ok(());
         for segment in suspects.filter_map(|(base, _)| listed(base)).take(MAX_SEGMENTS_PER_ROUND) {
             self.writable_generation()?;
-            result = result.and(self.verify_and_repair_object(segment).await);
+            result = result.and(boxed(self.verify_and_repair_object(segment)).await);
         }
-        result.and(self.recheck_lost_objects().await)
+        result.and(boxed(self.recheck_lost_objects()).await)
     }
 
     /// Checks the lost objects again, and clears the damage state of any that are intact again.
@@ -119,7 +120,7 @@ impl<P: Platform> UploadRound<'_, P> {
         if due.is_empty() {
             return Ok(());
         }
-        let listing = ObjectListing::load(&*tier.store, log.location.incarnation).await?;
+        let listing = boxed(ObjectListing::load(&*tier.store, log.location.incarnation)).await?;
         for segment in due
             .into_iter()
             .filter(|it| listing.has_complete_log_object(it))
@@ -166,12 +167,12 @@ impl<P: Platform> UploadRound<'_, P> {
         let is_restorable = !is_intact
             && self.repairer.has_peers()
             && !self.has_local_files(&segment)
-            && self.should_reupload(&offsets).await?;
+            && boxed(self.should_reupload(&offsets)).await?;
         let is_accepted = !is_intact
             && log.accepted_losses.overlaps(&offsets)
             && self.repairer.record_whether_object_loss_accepted(
                 &segment,
-                &self.log.audit_bucket_object(segment).await?,
+                &boxed(self.log.audit_bucket_object(segment)).await?,
             );
         if !is_intact
             && !is_accepted
@@ -183,7 +184,7 @@ impl<P: Platform> UploadRound<'_, P> {
                 .notify_observer(&Notice::ObjectDamaged { segment: segment.base, is_evicted });
         }
         if is_restorable {
-            return self.reupload_and_publish(offsets).await;
+            return boxed(self.reupload_and_publish(offsets)).await;
         }
         let info = SealedInfo { bytes: segment.bytes, last_timestamp: segment.last_timestamp };
         let is_same = log.segments.borrow().sealed_info(segment.base) == Some(info);
@@ -200,7 +201,7 @@ impl<P: Platform> UploadRound<'_, P> {
             let end = self.end_including_unpublished_batches(&segment, &local);
             if !is_sound || end > segment.end {
                 let offsets = segment.base..end;
-                let remote = self.log.audit_bucket_object(segment).await?;
+                let remote = boxed(self.log.audit_bucket_object(segment)).await?;
                 match (
                     remote.has_all_valid_batches_of(&local, offsets.clone()),
                     local.has_all_valid_batches_of(&remote, offsets),
@@ -208,7 +209,7 @@ impl<P: Platform> UploadRound<'_, P> {
                     (true, _) => {}
                     // A replica's file boundaries need not match the segment's.
                     (false, _) if log.shared.has_replicas() && !is_same => {
-                        return self.reupload_and_publish(segment.base..segment.end).await;
+                        return boxed(self.reupload_and_publish(segment.base..segment.end)).await;
                     }
                     (false, true) => {
                         return self.reupload_segment_from_local_files(segment, end, &local).await;
@@ -272,7 +273,7 @@ impl<P: Platform> UploadRound<'_, P> {
         end: u64,
         local: &SegmentAudit,
     ) -> Result<(), TierError> {
-        let mut files = self.log.local_sealed_segments().await;
+        let mut files = boxed(self.log.local_sealed_segments()).await;
         files.retain(|file| (segment.base..segment.end).contains(&file.first_offset));
         let last = files.last_mut().filter(|_| local.runs.iter().all(|run| run.offsets.end <= end));
         let last = last.ok_or(TierError::Diverged { offset: segment.base })?;
@@ -291,13 +292,13 @@ impl<P: Platform> UploadRound<'_, P> {
         let mut uploads = Vec::new();
         self.state.is_garbage_scan_current = false;
         for file in files {
-            let upload = self.upload_segment(file, self.writable_generation()?).await?;
+            let upload = boxed(self.upload_segment(file, self.writable_generation()?)).await?;
             if upload.is_damaged && local.lost_offsets(upload.base..upload.end).next().is_none() {
                 return Err(self.handle_object_and_file_both_damaged(&segment));
             }
             uploads.push(upload);
         }
-        self.publish_manifest_replacing_segments(segment.base..segment.end, uploads).await?;
+        boxed(self.publish_manifest_replacing_segments(segment.base..segment.end, uploads)).await?;
         self.remote.damage_state_by_segment_offset.borrow_mut().remove(&segment.base);
         self.report_object_repaired(segment.base);
         Ok(())

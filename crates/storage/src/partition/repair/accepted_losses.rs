@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
+use corelog_io::task::boxed;
 use corelog_format::gap_file_name;
 use corelog_format::tier::RemoteSegment;
 use corelog_io::{Clock, IoError, Platform};
@@ -25,9 +26,9 @@ impl<P: Platform> Repairer<P> {
         let _manifest_lock =
             self.log.checkpoints.lock_manifest().await.ok_or(AppendError::Closed)?;
         if !self.log.accepted_losses.covers(&offsets) {
-            self.log
+            boxed(self.log
                 .dir
-                .create_marker_file(&gap_file_name(&offsets))
+                .create_marker_file(&gap_file_name(&offsets)))
                 .await
                 .map_err(LogError::NotRecorded)?;
             let Range { start, end } = offsets;
@@ -55,7 +56,7 @@ impl<P: Platform> Repairer<P> {
                 let rest = [gap.start..intact.start, intact.end..gap.end];
                 let rest = rest.into_iter().filter(|it| !it.is_empty());
                 for part in rest.clone() {
-                    self.log.dir.create_marker_file(&gap_file_name(&part)).await?;
+                    boxed(self.log.dir.create_marker_file(&gap_file_name(&part))).await?;
                 }
                 self.log.dir.remove(&gap_file_name(gap)).await?;
                 self.log.accepted_losses.replace(gap, rest);

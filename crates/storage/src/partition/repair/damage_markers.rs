@@ -7,10 +7,12 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
 
+use corelog_io::task::boxed;
 use corelog_format::SegmentNote;
 use corelog_format::tier::RemoteSegment;
 use corelog_io::{IoError, Platform};
 
+use crate::segment::audit::Throttle;
 use super::Repairer;
 use crate::condition::Operation;
 use crate::notice::Notice;
@@ -64,7 +66,7 @@ impl<P: Platform> Repairer<P> {
         let (_repair_lock, _running) =
             (self.log.shared.acquire_repair_lock().await, self.verification_tasks.begin_task());
         if self.log.status.allows(Operation::LongRead)
-            && let Err(error) = Box::pin(
+            && let Err(error) = boxed(
                 self.report_segment_if_damaged(segment, &self.log.throttle_that_never_delays()),
             )
             .await
@@ -72,7 +74,7 @@ impl<P: Platform> Repairer<P> {
         {
             self.log.shared.notify_observer(&Notice::ScrubFailed(&error.into()));
         }
-        self.update_damage_markers().await;
+        boxed(self.update_damage_markers()).await;
     }
 
     /// Verifies a local segment, and updates its damage report. Returns whether it has damage that
@@ -80,15 +82,15 @@ impl<P: Platform> Repairer<P> {
     pub(crate) async fn report_segment_if_damaged(
         self: &Rc<Self>,
         segment: u64,
-        throttle: &impl AsyncFn(u64) -> Result<(), IoError>,
+        throttle: &Throttle<'_>,
     ) -> Result<bool, IoError> {
         let find_damage = async || {
             let (offsets, bytes) = self.log.segment_offsets_and_byte_limit(segment);
-            let audit = self
+            let audit = boxed(self
                 .log
-                .audit_segment_file(IoClass::Scrub, (offsets.clone(), bytes), throttle)
+                .audit_segment_file(IoClass::Scrub, (offsets.clone(), bytes), throttle))
                 .await?;
-            self.withdraw_losses_found_intact(&audit).await?;
+            boxed(self.withdraw_losses_found_intact(&audit)).await?;
             let unaccepted =
                 audit.lost_offsets(offsets).filter(|lost| !self.log.accepted_losses.covers(lost));
             let lost = unaccepted.min_by_key(|lost| !self.log.is_unresolved_loss(lost));
@@ -181,7 +183,7 @@ impl<P: Platform> Repairer<P> {
         {
             let (this, running) = (Rc::clone(self), self.damage_marker_tasks.begin_task());
             self.log.spawn(async move {
-                this.update_damage_markers().await;
+                boxed(this.update_damage_markers()).await;
                 drop(running);
             });
         }
@@ -195,7 +197,7 @@ impl<P: Platform> Repairer<P> {
         let (needed, recorded) = self.needed_and_stored_damage_markers();
         let store = async {
             for offset in needed.difference(&recorded) {
-                self.log.dir.create_marker_file(&SegmentNote::Damaged.file_name(*offset)).await?;
+                boxed(self.log.dir.create_marker_file(&SegmentNote::Damaged.file_name(*offset))).await?;
                 self.state.borrow_mut().damage_marker_offsets.insert(*offset);
             }
             // A closing or poisoned partition no longer verifies segments, so it keeps their
@@ -208,7 +210,7 @@ impl<P: Platform> Repairer<P> {
             Ok::<_, IoError>(())
         };
         if needed != recorded && manifest_lock.is_some() {
-            let _ = Box::pin(store).await;
+            let _ = boxed(store).await;
         }
     }
 }

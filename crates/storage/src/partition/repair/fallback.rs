@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use corelog_io::task::boxed;
 use corelog_io::{Clock, IoError, IoOp, Platform};
 
 use super::Repairer;
@@ -67,7 +68,7 @@ impl<P: Platform> Repairer<P> {
                 // other's source would pass the read back and forth.
                 gap.restrict_to_bucket_or_peers(true);
             }
-            match (gap.fetch(offset).await, error) {
+            match (boxed(gap.fetch(offset)).await, error) {
                 (Ok(batches), _) => {
                     Some(read::serve_from_fetched_batches(log, &batches, poll, (offset, end)))
                 }
@@ -143,7 +144,7 @@ impl<P: Platform> Repairer<P> {
                 .await
                 .is_some_and(|it| it.base_timestamp >= time);
         let limit = if is_next { damaged.end } else { u64::MAX };
-        let failure = match read::offset_at_time_in_bucket(&self.log, remote, time, || limit).await
+        let failure = match boxed(read::offset_at_time_in_bucket(&self.log, remote, time, || limit)).await
         {
             Ok(None) if !is_next => None,
             Ok(found) => return Ok(found.or(Some(resume))),

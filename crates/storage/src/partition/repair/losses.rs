@@ -12,6 +12,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
+use corelog_io::task::boxed;
 use corelog_format::tier::{RemoteSegment, manifest_key};
 use corelog_io::store::found;
 use corelog_io::{Clock, Platform};
@@ -117,8 +118,8 @@ impl<P: Platform> Repairer<P> {
             ..LossSearch::default()
         };
         // Called for its side effect: it measures the sealed files, which reveals truncated ones.
-        self.log.local_sealed_segments().await;
-        self.find_losses(&mut search, end).await;
+        boxed(self.log.local_sealed_segments()).await;
+        boxed(self.find_losses(&mut search, end)).await;
         let LossSearch {
             offsets_to_verify: mut wanted, mut losses, damaged_segments: damaged, ..
         } = search;
@@ -150,7 +151,7 @@ impl<P: Platform> Repairer<P> {
                 }
             }
         }
-        self.update_damage_markers().await;
+        boxed(self.update_damage_markers()).await;
         Ok(losses)
     }
 
@@ -171,9 +172,9 @@ impl<P: Platform> Repairer<P> {
                 next = bucket_end;
             } else if let Some(segment) = self.log.base_offset_of_segment_containing(at) {
                 next = self.log.segment_offsets_and_byte_limit(segment).0.end;
-                result = Box::pin(self.find_local_losses(segment, search)).await;
+                result = boxed(self.find_local_losses(segment, search)).await;
             } else {
-                result = Box::pin(self.find_evicted_losses(at, search)).await;
+                result = boxed(self.find_evicted_losses(at, search)).await;
                 // After a failure of the store, skip the remaining evicted segments instead of
                 // waiting for each.
                 next = if result.is_ok() {
@@ -207,7 +208,7 @@ impl<P: Platform> Repairer<P> {
         let Some((tier, _)) = unknown.filter(|_| losses.iter().any(|it| !it.is_uncertain)) else {
             return;
         };
-        let stored = fetch_manifest(&*tier.store, self.log.location.incarnation).await;
+        let stored = boxed(fetch_manifest(&*tier.store, self.log.location.incarnation)).await;
         for loss in losses
             .iter_mut()
             .filter(|it| self.log.published_segment_containing(it.offsets.start).is_none())
@@ -257,7 +258,7 @@ impl<P: Platform> Repairer<P> {
             return Ok(());
         }
         let audit =
-            self.log.audit_and_confirm_damage(IoClass::Scrub, (offsets.clone(), bytes)).await?;
+            boxed(self.log.audit_and_confirm_damage(IoClass::Scrub, (offsets.clone(), bytes))).await?;
         for lost in audit
             .lost_offsets(offsets.clone())
             .filter(|_| self.log.base_offset_of_segment_containing(segment).is_some())
@@ -267,15 +268,15 @@ impl<P: Platform> Repairer<P> {
             });
             let cause = if is_missing { "missing" } else { "corrupt or unreadable" };
             let cause = &format!("{cause} on the disk");
-            self.collect_unrecoverable_ranges(
+            boxed(self.collect_unrecoverable_ranges(
                 lost.clone(),
                 cause,
                 is_missing.then_some(lost.start),
                 search,
-            )
+            ))
             .await;
         }
-        self.withdraw_losses_found_intact(&audit).await?;
+        boxed(self.withdraw_losses_found_intact(&audit)).await?;
         match self.are_all_losses_resolved(&audit, offsets.clone()) {
             true => self.forget_damage(segment),
             false => self.report_damage(segment),
@@ -323,19 +324,19 @@ impl<P: Platform> Repairer<P> {
         }
         let Some(segment) = listed else {
             let cause = "evicted, and not listed in the bucket";
-            self.collect_unrecoverable_ranges(offsets, cause, Some(at), search).await;
+            boxed(self.collect_unrecoverable_ranges(offsets, cause, Some(at), search)).await;
             return self.mark_losses_with_reappeared_file(at, &mut search.losses[earlier..]).await;
         };
-        let audit = self.log.audit_bucket_object(segment).await?;
+        let audit = boxed(self.log.audit_bucket_object(segment)).await?;
         audit.newer_format.map_or(Ok(()), |why| Err(TierError::unavailable(why.to_string())))?;
         for lost in
             audit.lost_offsets(offsets.clone()).filter(|_| self.evicted_range_at(at).1 == listed)
         {
             let cause = "evicted, and corrupt or missing in the bucket";
-            self.collect_unrecoverable_ranges(lost, cause, Some(segment.base), search).await;
+            boxed(self.collect_unrecoverable_ranges(lost, cause, Some(segment.base), search)).await;
         }
         self.mark_losses_with_reappeared_file(at, &mut search.losses[earlier..]).await?;
-        self.withdraw_losses_found_intact(&audit).await?;
+        boxed(self.withdraw_losses_found_intact(&audit)).await?;
         // Intact batches do not clear the state `AwaitingVerification`: the suspected damage may be
         // in the segment's index, which an upload round repairs.
         let is_reported = remote.damage_state_by_segment_offset.borrow().get(&segment.base)
@@ -399,7 +400,7 @@ impl<P: Platform> Repairer<P> {
             .filter_map(|part| self.log.accepted_losses.first_uncovered(part))
             .min_by_key(|open| open.start)
         {
-            let mut tried = match gap.try_each_source(open.start).await {
+            let mut tried = match boxed(gap.try_each_source(open.start)).await {
                 Ok(batches) => {
                     next = offsets_of(&batches[batches.len() - 1].0).end;
                     continue;

@@ -64,7 +64,7 @@ impl<P: Platform> Repairer<P> {
     pub(crate) fn count_failed_object_repair(&self, offsets: &Range<u64>) {
         let refusals = &mut self.state.borrow_mut().fetch_misses_by_object_range;
         refusals.retain(|(_, end), _| *end > self.log.writer_view.extent().start_offset);
-        *refusals.entry((offsets.start, offsets.end)).or_default() += 1;
+        *refusals.get_or_insert_with((offsets.start, offsets.end), Default::default) += 1;
     }
 
     /// Returns how many of `offsets` are at or above the log's committed start offset.

@@ -24,6 +24,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corelog_io::task::boxed;
 use corelog_io::{Clock, Platform};
 
 use self::state::RepairState;
@@ -137,7 +138,7 @@ impl<P: Platform> Repairer<P> {
             self.log.spawn(async move {
                 let _repair_lock = this.log.shared.acquire_repair_lock().await;
                 if this.log.is_maintenance_allowed() {
-                    Box::pin(this.report_missing_or_incomplete_segments()).await;
+                    boxed(this.report_missing_or_incomplete_segments()).await;
                     this.state.borrow_mut().is_missing_segment_scan_done = true;
                     this.raise_timestamp_floor_from_sealed_segments();
                     this.start_or_wake_task();
@@ -165,7 +166,7 @@ impl<P: Platform> Repairer<P> {
     /// Reports the segments that are missing, or that lack their last batch.
     pub(super) async fn report_missing_or_incomplete_segments(self: &Rc<Self>) {
         let log = &self.log;
-        for sealed in log.local_sealed_segments().await {
+        for sealed in boxed(log.local_sealed_segments()).await {
             // A replica must not appear complete while it cannot read a file.
             if (sealed.bytes.is_some() || self.has_peers())
                 && log.segments.borrow().sealed_info(sealed.first_offset).is_none()
@@ -203,9 +204,9 @@ impl<P: Platform> Repairer<P> {
     /// Drops the reports about segments that were trimmed or evicted.
     pub(super) fn forget_removed_segments(self: &Rc<Self>) {
         let first = self.log.segments.borrow().first_base_offset();
-        let dropped =
-            self.state.borrow_mut().reports_by_segment.extract_if(..first, |_, _| true).count();
-        if dropped > 0 && self.log.local_start_offset() < first {
+        let drops_any = self.state.borrow().reports_by_segment.keys().any(|it| *it < first);
+        self.state.borrow_mut().reports_by_segment.retain(|segment, _| *segment >= first);
+        if drops_any && self.log.local_start_offset() < first {
             // The offsets before the first segment file are still missing, so report them again.
             self.report_damage(self.log.local_start_offset());
         }
@@ -228,7 +229,7 @@ impl<P: Platform> Repairer<P> {
     /// the shard's count of damaged segments.
     pub(super) async fn close(&self) {
         self.verification_tasks.wait_until_idle().await;
-        self.update_damage_markers().await;
+        boxed(self.update_damage_markers()).await;
         self.state.borrow_mut().reports_by_segment.clear();
     }
 
@@ -268,7 +269,7 @@ impl<P: Platform> Repairer<P> {
         loop {
             let (mut from, mut wasted) = (0, Duration::ZERO);
             while let Some(segment) = next(from) {
-                wasted += self.attempt_repair(segment).await;
+                wasted += boxed(self.attempt_repair(segment)).await;
                 from = from.max(segment + 1);
             }
             if next(0).is_none() {
@@ -299,10 +300,10 @@ impl<P: Platform> Repairer<P> {
     async fn attempt_repair(self: &Rc<Self>, segment: u64) -> Duration {
         let log = &self.log;
         let (_repair_lock, mut reading) = (log.shared.acquire_repair_lock().await, Duration::ZERO);
-        let mut result = Box::pin(self.repair(segment, &mut reading)).await;
+        let mut result = boxed(self.repair(segment, &mut reading)).await;
         self.state.borrow_mut().repairing_segment_and_messages_left = None;
         if let Err(RepairError::Source { offsets, .. }) = &result
-            && Box::pin(self.was_overtaken_by_deletion(segment, offsets)).await
+            && boxed(self.was_overtaken_by_deletion(segment, offsets)).await
         {
             result = Ok(());
         }
@@ -313,7 +314,7 @@ impl<P: Platform> Repairer<P> {
                 offsets.end - self.count_retained_offsets(offsets.clone())..offsets.end,
             )
         {
-            match Box::pin(self.adopt_loss_if_accepted_by_peers(open.start)).await {
+            match boxed(self.adopt_loss_if_accepted_by_peers(open.start)).await {
                 // The loss is now accepted, so the next attempt looks for further damage.
                 Ok(true) => result = Err(RepairError::Postponed),
                 Ok(false) => {}

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corelog_io::task::boxed;
 use corelog_format::gap_file_name;
 use corelog_format::tier::{Summary, Walk};
 use corelog_io::{Clock, File, IoError, IoOp, Open, Platform, align_down, align_up};
@@ -42,7 +43,7 @@ impl<P: Platform> Repairer<P> {
         }
         let (began_us, (offsets, bytes)) =
             (clock.now_us(), log.segment_offsets_and_byte_limit(segment));
-        let audit = log.audit_and_confirm_damage(IoClass::Repair, (offsets.clone(), bytes)).await?;
+        let audit = boxed(log.audit_and_confirm_damage(IoClass::Repair, (offsets.clone(), bytes))).await?;
         *read_duration = Duration::from_micros(clock.now_us().saturating_sub(began_us));
         let lost = audit.lost_offsets(offsets.clone()).min_by_key(|it| !log.is_unresolved_loss(it));
         let Some(lost) = lost else { return Ok(()) };
@@ -69,7 +70,7 @@ impl<P: Platform> Repairer<P> {
             log.partition().seal_if_older(Duration::ZERO).await;
             let is_sealed = log.segments.borrow().active_base_offset() > segment;
             return if is_sealed {
-                Box::pin(self.repair(segment, read_duration)).await
+                boxed(self.repair(segment, read_duration)).await
             } else {
                 Err(RepairError::Postponed)
             };
@@ -101,7 +102,7 @@ impl<P: Platform> Repairer<P> {
                 .published_segment_containing(intact_end - 1)
                 .map_or(offsets.end, |same| same.end.min(offsets.end));
             let audit = std::mem::take(&mut audit);
-            next = match self.rebuild_file(next..end, &audit).await {
+            next = match boxed(self.rebuild_file(next..end, &audit)).await {
                 Ok(reached) => reached,
                 Err(error @ RepairError::Source { why: Damaged | Deleted, .. }) => {
                     result = result.and(Err(error));
@@ -139,7 +140,7 @@ impl<P: Platform> Repairer<P> {
             return false;
         }
         let extent = log.segment_offsets_and_byte_limit(segment);
-        let audit = log.audit_and_confirm_damage(IoClass::Repair, extent.clone()).await;
+        let audit = boxed(log.audit_and_confirm_damage(IoClass::Repair, extent.clone())).await;
         audit.is_ok_and(|audit| self.are_all_losses_resolved(&audit, extent.0))
     }
 
@@ -189,7 +190,7 @@ impl<P: Platform> Repairer<P> {
             write_buffer: Vec::new(),
             reserved_disk_bytes: 0,
         };
-        let built = output.build(offsets.clone(), audit).await;
+        let built = boxed(output.build(offsets.clone(), audit)).await;
         let manifest_lock = log.checkpoints.lock_manifest().await.ok_or(RepairError::Postponed)?;
         let is_held =
             self.must_wait_for_snapshot() || Arc::strong_count(&self.suspension_refcount) > 1;
@@ -198,7 +199,7 @@ impl<P: Platform> Repairer<P> {
             && log.base_offset_of_segment_containing(offsets.start).is_some();
         let installed = match built {
             Ok(summary) if is_wanted => {
-                self.install_rebuilt_file(offsets.start, audit, summary).await
+                boxed(self.install_rebuilt_file(offsets.start, audit, summary)).await
             }
             built => built.and(Err(RepairError::Postponed)),
         };
@@ -207,7 +208,7 @@ impl<P: Platform> Repairer<P> {
         }
         drop(manifest_lock);
         let (end, index) = installed?;
-        log.save_sealed_index(offsets.start, &index, false).await;
+        boxed(log.save_sealed_index(offsets.start, &index, false)).await;
         Ok(end)
     }
 
@@ -224,7 +225,7 @@ impl<P: Platform> Repairer<P> {
         if log.segments.borrow().segment_containing(segment) == Some(segment) {
             log.snapshot_pin.borrow_mut().revoke_all();
         }
-        let original = log.dir.swap_in_repaired_segment(segment, audit.segment_len > 0).await?;
+        let original = boxed(log.dir.swap_in_repaired_segment(segment, audit.segment_len > 0)).await?;
         let info = SealedInfo { bytes: summary.bytes, last_timestamp: summary.last_timestamp };
         log.segments.borrow_mut().record_repaired_segment(segment, offsets.end, info);
         log.invalidate_sealed_caches();
@@ -272,12 +273,12 @@ impl<P: Platform> ReplacementWriter<'_, P> {
             self.file.allocate(align_up(audit.segment_len)).await?;
         }
         for run in &audit.runs {
-            self.fetch_and_append(next..run.offsets.start, u64::MAX).await?;
+            boxed(self.fetch_and_append(next..run.offsets.start, u64::MAX)).await?;
             let from = log.shared.open_file(&log.log_path(offsets.start), Open::default()).await?;
             let from = log.shared.scheduled_file(IoClass::Repair, from);
             for at in run.positions.clone().step_by(READ_CHUNK_BYTES as usize) {
                 let end = run.positions.end.min(at + READ_CHUNK_BYTES);
-                self.push(&read_range_double_checked(&from, at..end).await?).await?;
+                self.push(&boxed(read_range_double_checked(&from, at..end)).await?).await?;
             }
             next = run.offsets.end;
         }
@@ -289,7 +290,7 @@ impl<P: Platform> ReplacementWriter<'_, P> {
             .is_some_and(|same| !(same.is_damaged && self.repairer.has_peers()));
         let bytes_max =
             if is_bounded { u64::MAX } else { log.config.segment_bytes.max(audit.segment_len) };
-        let end = match self.fetch_and_append(next..offsets.end, bytes_max).await {
+        let end = match boxed(self.fetch_and_append(next..offsets.end, bytes_max)).await {
             // Keep the batches that were fetched. The remaining offsets stay a hole.
             Err(
                 RepairError::Source { .. } | RepairError::Io(IoError { op: IoOp::Allocate, .. }),
@@ -324,7 +325,7 @@ impl<P: Platform> ReplacementWriter<'_, P> {
         let mut gap = GapFetcher::new(self.repairer, offsets.clone());
         while next < offsets.end {
             let failed = |why| RepairError::Source { offsets: offsets.clone(), why };
-            for (header, batch) in gap.fetch(next).await.map_err(failed)? {
+            for (header, batch) in boxed(gap.fetch(next)).await.map_err(failed)? {
                 if header.base_offset != next {
                     return Err(failed(Diverged));
                 }
@@ -366,6 +367,6 @@ impl<P: Platform> ReplacementWriter<'_, P> {
     async fn write_buffered(&mut self, len: usize) -> Result<(), IoError> {
         let at = self.summary.bytes - self.write_buffer.len() as u64;
         let (bytes, path) = (self.write_buffer.drain(..len), self.log.dir.path(TEMPORARY_FILE));
-        write_padded(&self.log.shared, (&self.file, &path), bytes.as_slice(), at).await
+        boxed(write_padded(&self.log.shared, (&self.file, &path), bytes.as_slice(), at)).await
     }
 }

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corelog_io::task::boxed;
 use bytes::Bytes;
 use corelog_format::tier::{Fork, Found, Walk};
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader};
@@ -150,7 +151,7 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
         let mut tried = Vec::new();
         for at in 0..self.sources_with_history_checked_flag.len() {
             match (
-                self.fetch_from_source(at, offset).await,
+                boxed(self.fetch_from_source(at, offset)).await,
                 &self.sources_with_history_checked_flag[at].0,
             ) {
                 (Ok(batches), _) => {
@@ -169,7 +170,7 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
     /// Like `try_each_source`, but returns a single error: the last one other than `Behind`, if
     /// there is any.
     pub(crate) async fn fetch(&mut self, offset: u64) -> Result<Batches, SourceError> {
-        self.try_each_source(offset).await.map_err(|tried| {
+        boxed(self.try_each_source(offset)).await.map_err(|tried| {
             let mut reasons = tried.into_iter().map(|(_, why)| why);
             reasons.rfind(|why| *why != SourceError::Behind).unwrap_or(SourceError::Behind)
         })
@@ -267,7 +268,7 @@ pub(in crate::partition) async fn local_batch_header<P: Platform>(
     (start.max(log.segments.borrow().first_base_offset())..end).contains(&offset).then_some(())?;
     let query = PollQuery::new(From::Offset(offset), 1, 1);
     let polled =
-        Box::pin(read::poll(&log.view, query, ReaderKind::Replicator, start, end)).await.ok()?;
+        boxed(read::poll(&log.view, query, ReaderKind::Replicator, start, end)).await.ok()?;
     let bytes = polled.pieces.iter().flat_map(AsRef::as_ref).copied();
     BatchHeader::parse(&bytes.take(BATCH_HEADER_LEN).collect::<Vec<u8>>()).ok()
 }

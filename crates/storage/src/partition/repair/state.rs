@@ -1,8 +1,10 @@
 //! The decisions of repair: which segment is next, and which failures are reported. No I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
+
+use corelog_io::sort::VecMap;
 
 use crate::repair_source::RepairError;
 use crate::repair_source::SourceError::{Behind, Deleted, Unavailable};
@@ -21,7 +23,7 @@ const FETCH_MISSES_MAX: u32 = 2;
 pub(super) struct RepairState {
     /// The segments reported as damaged, by first offset. A segment extends to the next existing
     /// file, so it includes missing files.
-    pub(super) reports_by_segment: BTreeMap<u64, DamageReport>,
+    pub(super) reports_by_segment: VecMap<u64, DamageReport>,
     /// The offsets that have a `.damaged` file.
     pub(super) damage_marker_offsets: BTreeSet<u64>,
     pub(super) is_marker_update_scheduled: bool,
@@ -38,7 +40,7 @@ pub(super) struct RepairState {
     pub(super) repairing_segment_and_messages_left: Option<(u64, u64)>,
     /// How often no replica could supply batches for a damaged object, keyed by the object's first
     /// and end offsets.
-    pub(super) fetch_misses_by_object_range: BTreeMap<(u64, u64), u32>,
+    pub(super) fetch_misses_by_object_range: VecMap<(u64, u64), u32>,
     /// A repair waits until the visible end reaches this offset.
     pub(super) retry_at_visible_end_offset: Option<u64>,
 }
@@ -116,7 +118,7 @@ impl RepairState {
         let is_new = !self.reports_by_segment.contains_key(&segment);
         let report =
             DamageReport { damaged_segment_count_guard: Some(guard), ..DamageReport::default() };
-        self.reports_by_segment.entry(segment).or_insert(report);
+        self.reports_by_segment.get_or_insert_with(segment, || report);
         is_new
     }
 

@@ -4,8 +4,9 @@ mod rewrite;
 
 use std::rc::Rc;
 
+use corelog_io::task::boxed;
 use corelog_format::{Mark, SegmentNote, index_file_name, segment_file_name};
-use corelog_io::{BLOCK, File, IoError, Open, Platform, align_up};
+use corelog_io::{BLOCK, File, IoError, Open, Platform, align_up, sort};
 
 use self::rewrite::SegmentRewriter;
 use super::OpenReport;
@@ -54,7 +55,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
             "the evidence is stored first"
         );
         if canary::is_active(Canary::LateEvidence) {
-            steps.sort_by_key(|step| {
+            sort::by_key(&mut steps, |step| {
                 matches!(
                     step,
                     RecoveryStep::RecordDamage(_) | RecoveryStep::QuarantineNonCrashDamage { .. }
@@ -62,7 +63,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
             });
         }
         for step in steps {
-            Box::pin(self.run_step(step)).await?;
+            boxed(self.run_step(step)).await?;
         }
         Ok(())
     }
@@ -71,28 +72,28 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
         let dir = self.dir;
         match step {
             RecoveryStep::RecordDamage(offset) => {
-                dir.create_marker_file(&SegmentNote::Damaged.file_name(offset)).await?
+                boxed(dir.create_marker_file(&SegmentNote::Damaged.file_name(offset))).await?
             }
-            RecoveryStep::RecordFork(fork) => dir.create_marker_file(&fork.file_name()).await?,
+            RecoveryStep::RecordFork(fork) => boxed(dir.create_marker_file(&fork.file_name())).await?,
             RecoveryStep::QuarantineNonCrashDamage {
                 log_end_offset: offset,
                 byte_range: range,
             } => {
                 let tail =
                     self.active_segment_base_and_file.as_ref().map(|(_, file)| (&**file, range));
-                self.report.altered = Some(dir.quarantine_altered_tail(offset, tail).await?);
+                self.report.altered = Some(boxed(dir.quarantine_altered_tail(offset, tail)).await?);
             }
             RecoveryStep::QuarantineRange { segment, file_stem: stem, byte_range: range } => {
                 // Sync first. After a power cut the next attempt must see the same bytes, or it
                 // would quarantine a second copy.
                 let file = self.segment_file(segment).await?;
                 file.sync().await?;
-                self.report.quarantined.push(dir.quarantine_range(&stem, &file, range).await?);
+                self.report.quarantined.push(boxed(dir.quarantine_range(&stem, &file, range)).await?);
             }
             RecoveryStep::QuarantineBatches(name, bytes) => {
                 self.report
                     .quarantined
-                    .push(dir.quarantine_content(&name, FileContent::Bytes(&bytes)).await?);
+                    .push(boxed(dir.quarantine_content(&name, FileContent::Bytes(&bytes))).await?);
                 self.report.quarantined.dedup();
             }
             RecoveryStep::CreateDirectory => dir.create_dir_all().await?,
@@ -113,7 +114,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
             }
             RecoveryStep::SyncDirectory => dir.sync().await?,
             RecoveryStep::SyncQuarantine => dir.sync_quarantine().await?,
-            RecoveryStep::CreateSegment(segment) => self.create_segment(segment).await?,
+            RecoveryStep::CreateSegment(segment) => boxed(self.create_segment(segment)).await?,
             RecoveryStep::RecreateSegment(segment) => {
                 self.close_active().await?;
                 dir.write(SEGMENT_COPY_FILE, FileContent::Bytes(&[])).await?;
@@ -129,8 +130,8 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
                 // not change.
                 let file = self.segment_file(unsynced.segment).await?;
                 if !file.is_linked().await? {
-                    SegmentRewriter::new(dir, unsynced.segment, file)
-                        .rewrite(&unsynced, len)
+                    boxed(SegmentRewriter::new(dir, unsynced.segment, file)
+                        .rewrite(&unsynced, len))
                         .await?;
                     self.report.rewritten_bytes +=
                         unsynced.positions.end - unsynced.positions.start;
@@ -142,7 +143,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
             }
             RecoveryStep::BreakHardLink(len) => {
                 let (segment, file) = self.active_segment_base_and_file();
-                self.replace_by_copy(segment, &file, len).await?;
+                boxed(self.replace_by_copy(segment, &file, len)).await?;
                 self.open_as_active(segment).await?;
             }
             RecoveryStep::SetActiveSegmentLen(len) => {
@@ -157,10 +158,10 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
                 file.close().await?;
             }
             RecoveryStep::TruncateSegment { end, must_replace_by_copy: must_copy } => {
-                self.truncate_segment(end, must_copy).await?
+                boxed(self.truncate_segment(end, must_copy)).await?
             }
             RecoveryStep::QuarantineSegment { segment, used_bytes: used } => {
-                self.quarantine_segment(segment, used).await?
+                boxed(self.quarantine_segment(segment, used)).await?
             }
             RecoveryStep::RemoveSegment(segment) => {
                 dir.remove(&index_file_name(segment)).await?;
@@ -174,12 +175,12 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
                 drop(dir.advance_durable_mark(self.manifest(), mark, true).await)
             }
             RecoveryStep::CommitManifest(bounds) => {
-                dir.commit_manifest(self.manifest.get_or_insert(ManifestState::new(bounds)), bounds)
+                boxed(dir.commit_manifest(self.manifest.get_or_insert(ManifestState::new(bounds)), bounds))
                     .await?
             }
             RecoveryStep::CommitMarkPastDamage(bounds) => {
                 self.manifest_commit_error =
-                    dir.commit_manifest(self.manifest(), bounds).await.err()
+                    boxed(dir.commit_manifest(self.manifest(), bounds)).await.err()
             }
         }
         Ok(())
@@ -220,7 +221,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
 
     async fn create_segment(&mut self, segment: u64) -> Result<(), IoError> {
         self.close_active().await?;
-        let created = self.dir.create_segment(segment, self.config.enforce_fsync).await;
+        let created = boxed(self.dir.create_segment(segment, self.config.enforce_fsync)).await;
         let file = created.map_err(
             |(CreateSegmentError::Retryable(error) | CreateSegmentError::Fatal(error))| error,
         )?;
@@ -260,7 +261,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
         dir.sync().await?;
         let file = dir.open_and_lock_segment(end.segment, false).await?;
         if must_copy || file.is_linked().await? {
-            self.replace_by_copy(end.segment, &file, end.position).await?;
+            boxed(self.replace_by_copy(end.segment, &file, end.position)).await?;
         } else {
             if file.len().await? == end.position {
                 // An earlier attempt's sync may have failed, and a new sync covers only new

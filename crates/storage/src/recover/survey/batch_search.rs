@@ -13,6 +13,7 @@
 
 use std::rc::Rc;
 
+use corelog_io::task::boxed;
 use corelog_format::{
     Anchor, BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, Continuity, Expect, FRAME_HEADER_LEN,
     FormatError, FormatErrorKind, Mark, SearchBudget, first_nonzero, may_be_payload,
@@ -122,7 +123,7 @@ pub(super) async fn search_later_file<F: File>(
 ) -> Result<LaterSegmentFile, IoError> {
     let (len, start) = (file.len().await?, empty_segment_mark(segment, 0));
     let search = BatchSearch::new(Rc::new(file), partition, start, len.min(SEGMENT_FILE_BYTES_MAX));
-    let mut search_result = search.run(start).await?;
+    let mut search_result = boxed(search.run(start)).await?;
     if len > SEGMENT_FILE_BYTES_MAX {
         search_result.assume_range_is_full_of_messages(start, len);
         search_result.nonzero_data_end = len;

@@ -3,6 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
+use corelog_io::task::boxed;
 use corelog_format::tier::PublishedManifest;
 use corelog_io::{Clock, IoError, IoOp, Platform};
 
@@ -39,6 +40,6 @@ pub(crate) async fn fetch_published_manifest<P: Platform>(
         return Err(failed(ErrorKind::TimedOut.into()));
     };
     let mut fetched = fetched.map_err(failed_store)?;
-    fetched.complete_from_objects(&*tier.store).await.map_err(failed_store)?;
+    boxed(fetched.complete_from_objects(&*tier.store)).await.map_err(failed_store)?;
     Ok(Some(fetched.manifest).filter(|manifest| manifest.end() > 0))
 }

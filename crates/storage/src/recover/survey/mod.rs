@@ -12,13 +12,14 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::ops::Range;
 
+use corelog_io::task::boxed;
 use corelog_format::names::PartitionDirEntry;
 use corelog_format::tier::{Fork, PublishedManifest};
 use corelog_format::{
     JournalTear, Mark, QUARANTINE_DIR, SegmentNote, gap_file_name, index_file_name,
     segment_file_name,
 };
-use corelog_io::{File, IoError, Platform, found};
+use corelog_io::{File, IoError, Platform, found, sort};
 
 use crate::config::Place;
 use crate::consumers::OffsetFilePresence;
@@ -108,17 +109,17 @@ impl DirSurvey {
             *has_original = survey.segment_first_offsets.contains(segment);
             survey.segment_first_offsets.extend((!*has_original).then_some(*segment));
         }
-        survey.segment_first_offsets.sort_unstable();
-        survey.unrecognised_entries.sort_unstable();
+        sort::ascending(&mut survey.segment_first_offsets);
+        sort::ascending(&mut survey.unrecognised_entries);
         if survey.has_bucket_manifest_copy {
             survey.dir_metadata.bucket_manifest_copy =
                 dir.load_bucket_manifest_copy().await?.map(Box::new);
         }
-        match dir.load_manifest().await? {
+        match boxed(dir.load_manifest()).await? {
             LoadedManifest::Valid(manifest) => {
                 (survey.bounds, survey.manifest_may_be_unsynced) =
                     (Some(manifest.bounds()), !manifest.are_slots_consistent());
-                let first = survey.first_local_offset(dir, manifest.bounds()).await?;
+                let first = boxed(survey.first_local_offset(dir, manifest.bounds())).await?;
                 survey.separate_trimmed_and_evicted_files(
                     manifest.bounds().start_offset,
                     first,
@@ -227,9 +228,9 @@ impl DirSurvey {
             dir.location.partition_id,
             extent,
             Vec::new(),
-            async |_| Ok(()),
+            &|_| boxed(async { Ok(()) }),
         );
-        let is_retained = Box::pin(audit).await?.runs.iter().any(|run| run.offsets.end > start);
+        let is_retained = boxed(audit).await?.runs.iter().any(|run| run.offsets.end > start);
         file.close().await?;
         Ok(if is_retained { segment } else { start })
     }

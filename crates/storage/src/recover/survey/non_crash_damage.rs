@@ -4,6 +4,7 @@
 //! has lost any. Only the first invalid batch matters: if that batch is torn, nothing after it was
 //! durable.
 
+use corelog_io::task::boxed;
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader};
 use corelog_io::{File, IoError};
 
@@ -81,7 +82,7 @@ async fn read_sectors<F: File>(
     let end = (start + len).next_multiple_of(SECTOR_BYTES as u64);
     for at in (start + bytes.len() as u64..end).step_by(READ_CHUNK_BYTES as usize) {
         let len = (end - at).min(READ_CHUNK_BYTES);
-        bytes.extend_from_slice(&read_range_double_checked(file, at..at + len).await?);
+        bytes.extend_from_slice(&boxed(read_range_double_checked(file, at..at + len)).await?);
         bytes.resize((at + len - start) as usize, 0);
     }
     Ok(())

@@ -7,7 +7,7 @@
 
 use std::rc::Rc;
 
-use corelog_io::{File, IoError, Platform, found};
+use corelog_io::{File, IoError, Platform, found, sort};
 
 use super::DirSurvey;
 use crate::dir::DirReader;
@@ -27,7 +27,7 @@ impl DirSurvey {
     ) -> Result<Option<usize>, IoError> {
         let Some((first, last)) = journaled.first().zip(journaled.last()) else { return Ok(None) };
         let mut forks = Vec::from_iter(self.dir_metadata.forks.iter().map(|fork| fork.offset));
-        forks.sort_unstable();
+        sort::ascending(&mut forks);
         for fork in forks.into_iter().filter(|fork| *fork < last.end_offset()) {
             let reissued_us = match self.timestamp_at(dir, fork, config.index_step).await? {
                 None if first.base_offset <= fork => {

@@ -4,6 +4,7 @@
 use std::ops::Range;
 use std::rc::Rc;
 
+use corelog_io::task::boxed;
 use corelog_format::{
     BATCH_HEADER_LEN, BatchHeader, Expect, FormatError, FormatErrorKind, IndexEntry, Mark,
 };
@@ -104,16 +105,16 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
                 DiskWritability::ReadOnly => dir.open_and_lock_segment_read_only(segment).await?,
                 _ => dir.open_and_lock_segment(segment, config.enforce_fsync).await?,
             }));
-            walked.walk_segment(dir, config, survey, (segment, locked)).await?;
+            boxed(walked.walk_segment(dir, config, survey, (segment, locked))).await?;
         } else {
             let later = dir.open(&survey.file_name(segment)).await?;
             walked.later_files.push(
-                batch_search::search_later_file(later, dir.location.partition_id, segment).await?,
+                boxed(batch_search::search_later_file(later, dir.location.partition_id, segment)).await?,
             );
         }
     }
     if let Some(file) = &file {
-        walked.search_rest_of_file(dir.location.partition_id, survey, file).await?;
+        boxed(walked.search_rest_of_file(dir.location.partition_id, survey, file)).await?;
     }
     walked.lowest_possible_end =
         walked.lowest_possible_end.max_with(LogEndBound::from_mark(walked.intact_end));
@@ -133,7 +134,7 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
         walked.proof = DurabilityProof::Journaled;
     }
     if walked.rule().action != RecoveryAction::ContinueInNewSegment {
-        let alteration = Box::pin(non_crash_damage::find_non_crash_damage(
+        let alteration = boxed(non_crash_damage::find_non_crash_damage(
             dir.location,
             config,
             survey,
@@ -158,7 +159,7 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
             walked.is_hard_linked = file.is_linked().await?;
             let block = align_down(walked.intact_end.position)..walked.intact_end.position;
             if !block.is_empty() {
-                walked.partial_last_block = read_range_double_checked(file, block.clone()).await?;
+                walked.partial_last_block = boxed(read_range_double_checked(file, block.clone())).await?;
             }
             assert_eq!(
                 walked.partial_last_block.len(),
@@ -366,7 +367,7 @@ impl TailWalkResult {
                 READ_CHUNK_BYTES,
             );
             self.intact_end = from;
-            let is_below_mark = self.walk_batches(&mut walker, config, mark).await?;
+            let is_below_mark = boxed(self.walk_batches(&mut walker, config, mark)).await?;
             self.bytes_read += walker.bytes_read;
             if entry.is_none() || self.intact_end.position > from.position {
                 break is_below_mark;
@@ -495,17 +496,17 @@ impl TailWalkResult {
             .filter(|mark| mark.segment == segment && mark.position > position);
         let search =
             BatchSearch::new(Rc::clone(file), partition_id, self.intact_end, self.file_len);
-        self.rest_of_file = search.run(mark.unwrap_or(self.intact_end)).await?;
+        self.rest_of_file = boxed(search.run(mark.unwrap_or(self.intact_end))).await?;
         if is_end_lost
             && self.stop_reason == WalkStopReason::Damage
             && self.rest_of_file.end_bound.is_none()
         {
             // The damaged batch may have been acknowledged, so the offsets in its header must not
             // be reused.
-            let bytes = match read_range_double_checked(
+            let bytes = match boxed(read_range_double_checked(
                 &**file,
                 position..position + BATCH_HEADER_LEN as u64,
-            )
+            ))
             .await
             {
                 Err(error) if error.is_unreadable() => return Ok(()),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use corelog_io::task::boxed;
 use bytes::Bytes;
 use corelog_format::tier::CATALOG_KEY;
 use corelog_io::store::{ObjectStore, Request, StoreError, StoreErrorKind, Upload, Version, found};
@@ -104,7 +105,7 @@ impl RetryingStore {
                 result
             };
             let timeout = async {
-                this.wait_for_first_response_timeout().await;
+                boxed(this.wait_for_first_response_timeout()).await;
                 let (location, waited) = (this.location(), this.first_response_timeout);
                 let why = format!("{location} did not respond within {waited:?}");
                 Err(last_error.take().unwrap_or(StoreError::new(StoreErrorKind::Unavailable, why)))

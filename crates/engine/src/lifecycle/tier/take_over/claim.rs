@@ -1,5 +1,6 @@
 //! Computes the bucket manifest with which a partition continues after a take-over, and stores it.
 
+use corelog_io::task::boxed;
 use corelog_format::OffsetEntry;
 use corelog_format::tier::{PublishedManifest, RemoteManifest, kept_manifest_key, manifest_key};
 use corelog_io::IoError;
@@ -59,7 +60,7 @@ impl BucketManifestClaim {
             }
         };
         let comparison = match log {
-            Some(log) => compare_logs(&*tier.store, log, &manifest).await?,
+            Some(log) => boxed(compare_logs(&*tier.store, log, &manifest)).await?,
             None => LogComparison::Inconclusive,
         };
         Ok(BucketManifestClaim {
@@ -133,7 +134,7 @@ impl BucketManifestClaim {
                 Err(error) => return Err(error.into()),
             }
             let stored = read_manifest(tier, incarnation).await?;
-            self = BucketManifestClaim::prepare(tier, incarnation, log, stored).await?;
+            self = boxed(BucketManifestClaim::prepare(tier, incarnation, log, stored)).await?;
         }
     }
 }

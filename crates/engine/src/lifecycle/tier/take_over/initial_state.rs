@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
+use corelog_io::task::boxed;
+use corelog_io::sort;
 use corelog_format::tier::{PublishedManifest, RemoteCatalog};
 use corelog_shard::PartitionId;
 use futures_lite::future::block_on;
@@ -99,7 +101,7 @@ impl LocalAndBucketState {
             };
             let journaled = journaled.get(&incarnation).cloned().unwrap_or_default();
             let log = match is_here {
-                true => Some(LocalLog::read(dir, id, incarnation, journaled).await?),
+                true => Some(boxed(LocalLog::read(dir, id, incarnation, journaled)).await?),
                 false => None,
             };
             let manifest = read_manifest(tier, incarnation).await?;
@@ -341,7 +343,7 @@ fn catalog_for_orphaned_partitions(
         return Ok(None);
     }
     let mut streams: BTreeSet<u32> =
-        (0..STREAMS_MAX).filter(|id| !local.has_stream(*id) && !remote.has_stream(*id)).collect();
+        sort::into_tree((0..STREAMS_MAX).filter(|id| !local.has_stream(*id) && !remote.has_stream(*id)));
     for id in dir.list_partitions().0 {
         streams.remove(&id.stream);
         // An incarnation that has a local directory needs no placeholder, because rebuilding the

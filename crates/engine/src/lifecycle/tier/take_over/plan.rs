@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
+use corelog_io::task::boxed;
 use corelog_format::tier::{PublishedManifest, RemoteCatalog, RemoteManifest, kept_manifest_key};
 use corelog_format::{ConsumerKind, OFFSET_ENTRIES_MAX, OffsetEntry};
-use corelog_io::IoError;
+use corelog_io::{IoError, sort};
 use corelog_shard::PartitionId;
 use corelog_storage::recorded_gaps;
 
@@ -64,12 +65,12 @@ impl<'a> TakeOverPlan<'a> {
             (merged.model.partition_entries(), merged.model.partitions_by_incarnation());
         let examined = try_map_concurrently(&entries, async |entry| {
             let copies = &survey.copies_by_incarnation[&entry.incarnation];
-            match BucketManifestClaim::prepare(
+            match boxed(BucketManifestClaim::prepare(
                 tier,
                 entry.incarnation,
                 copies.local_log.as_ref(),
                 copies.bucket_manifest.clone(),
-            )
+            ))
             .await
             {
                 Err(error) if !is_manifest_unusable(&error) => Err(error),
@@ -99,7 +100,7 @@ impl<'a> TakeOverPlan<'a> {
             }
         }
         if on_divergence == OnDivergence::Refuse && !diverged.is_empty() {
-            diverged.sort_by_key(|divergence| divergence.partition);
+            sort::by_key(&mut diverged, |divergence| divergence.partition);
             return Err(TakeOverError::Diverged(diverged));
         }
         Ok(TakeOverPlan {
@@ -146,7 +147,7 @@ impl<'a> TakeOverPlan<'a> {
             let merge_offsets = |log: &LocalLog, manifest: &RemoteManifest| {
                 self.merge_consumer_offsets(entry, log, manifest)
             };
-            let claim = claim
+            let claim = boxed(claim
                 .clone()
                 .write_to_bucket(
                     self.tier,
@@ -154,7 +155,7 @@ impl<'a> TakeOverPlan<'a> {
                     catalog.generation,
                     self.on_divergence,
                     merge_offsets,
-                )
+                ))
                 .await?;
             let gaps = match claim.manifest.end()
                 > copies.local_log.as_ref().map_or(0, |log| log.end_offset)
@@ -170,7 +171,7 @@ impl<'a> TakeOverPlan<'a> {
         for (id, changes) in changes {
             self.report.changes.extend(changes.into_iter().map(|change| (id, change)));
         }
-        self.report.changes.sort_by_key(|(id, _)| *id);
+        sort::by_key(&mut self.report.changes, |(id, _)| *id);
         for (name, bytes) in &catalog.files {
             let path = dir.root().join(name);
             let ours = read_file_prefix(&path, bytes.len() + 1)?;
@@ -306,7 +307,7 @@ impl<'a> TakeOverPlan<'a> {
             return Ok(ours.unwrap_or_default());
         }
         let keyed = ours.into_iter().flatten().map(|ours| ((ours.kind.code(), ours.id), ours));
-        let mut offsets: BTreeMap<_, _> = keyed.collect();
+        let mut offsets: BTreeMap<_, _> = sort::into_tree(keyed);
         let is_group = |stored: &OffsetEntry| stored.kind == ConsumerKind::ConsumerGroup;
         let has_lost = |stored: &OffsetEntry, side| {
             let group = GroupId::new(entry.id.stream, entry.id.topic, stored.id);

@@ -1,11 +1,11 @@
 //! Keeps copies of the embedder's files in the bucket's catalog. A lost or damaged local file never
 //! replaces its copy there.
 
-use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 use std::{fs, io};
 
+use corelog_io::sort::VecMap;
 use corelog_format::checksum::xxh3;
 use corelog_format::names;
 use corelog_format::tier::{CATALOG_KEY, RemoteCatalog};
@@ -66,7 +66,7 @@ impl WorkerState {
     ) -> Result<FileNamesAndContents, IoError> {
         let EmbedderFilesAtStartup { missing_or_damaged: lost, intact_file_checksums: intact } =
             at_startup;
-        let (mut files, mut withheld) = (BTreeMap::from_iter(stored), 0);
+        let (mut files, mut withheld) = (VecMap::from_iter(stored), 0);
         files.retain(|name, bytes| {
             self.tier.file_validators.get(name).is_none_or(|is_sound| is_sound(bytes))
         });
@@ -125,7 +125,7 @@ impl WorkerState {
             return lost;
         }
         for (name, bytes) in self.last_published_catalog().unwrap_or_default().files {
-            if lost.contains(&name) && self.tier.file_validators[&name](&bytes) {
+            if lost.contains(&name) && self.tier.file_validators.get(&name).is_some_and(|is_sound| is_sound(&bytes)) {
                 let path = self.dir.root().join(&name);
                 // Keep the damaged file, because it may contain newer changes.
                 let _ = proven::hard_link(

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use corelog_io::task::boxed;
 use corelog_format::names;
 use corelog_format::tier::{
     ORIGIN_FILE, RemoteCatalog, SAVED_CATALOG_FILE, SavedCatalog, generation_of_key,
@@ -88,16 +89,16 @@ impl<'a> CatalogPublisher<'a> {
         if !state.is_bucket_catalog_current()
             || self.bucket_catalog_checked_at.elapsed() >= BUCKET_CATALOG_CHECK_INTERVAL
         {
-            let updated = self.update_bucket_catalog().await;
+            let updated = boxed(self.update_bucket_catalog()).await;
             // A full store may accept the catalog only after objects have been deleted.
             if matches!(updated, Err(TierError::Store(_))) {
-                while self.delete_objects_if_due().await? {}
+                while boxed(self.delete_objects_if_due()).await? {}
             }
             updated?;
         }
         // Deletion fails if the bucket's catalog is lost. The next update repairs that.
-        let has_deleted = self
-            .delete_objects_if_due()
+        let has_deleted = boxed(self
+            .delete_objects_if_due())
             .await
             .inspect_err(|_| state.request_catalog_publication())?;
         Ok(if has_deleted { Duration::ZERO } else { POLL_INTERVAL })
@@ -114,9 +115,9 @@ impl<'a> CatalogPublisher<'a> {
         })?;
         let is_forced = state.data_dir_contains(FORCE_BUCKET_CLAIM_MARKER)
             && !owner_file::owns_no_bucket(&owner);
-        let examined = self
+        let examined = boxed(self
             .bucket
-            .examine(&view.catalog.partitions, self.last_owned_generation, is_forced)
+            .examine(&view.catalog.partitions, self.last_owned_generation, is_forced))
             .await;
         let stored = examined.inspect_err(|_| state.request_catalog_publication())?;
         new_data_dir::remove_marker(&state.dir)?;
@@ -134,7 +135,7 @@ impl<'a> CatalogPublisher<'a> {
         let is_saved = saved == stored.0;
         let newest = saved.filter(|_| is_lost).or_else(|| stored.0.clone()).unwrap_or_default();
         if !state.is_bucket_catalog_current() {
-            self.check_local_catalog_not_outdated(&mut view, &newest).await?;
+            boxed(self.check_local_catalog_not_outdated(&mut view, &newest)).await?;
             self.schedule_deletions(&view.catalog.ended)?;
             view.catalog.files =
                 state.files_to_publish(newest.files, &mut self.embedder_files_at_startup)?;
@@ -145,7 +146,7 @@ impl<'a> CatalogPublisher<'a> {
             }
             let generation = self.last_owned_generation;
             let remember = |owner: &_| state.store_owner(owner, generation);
-            let catalog = self.bucket.replace(stored, view.catalog, remember).await?;
+            let catalog = boxed(self.bucket.replace(stored, view.catalog, remember)).await?;
             if std::mem::replace(&mut self.last_owned_generation, catalog.generation)
                 != catalog.generation
             {
@@ -287,7 +288,7 @@ impl<'a> CatalogPublisher<'a> {
         if due.is_empty() || self.is_ownership_unconfirmed || !self.bucket.may_bury() {
             return Ok(false);
         }
-        self.bucket.bury(&due).await?;
+        boxed(self.bucket.bury(&due)).await?;
         for ended in &due {
             self.deletion_due_at_by_incarnation.remove(ended);
         }
