@@ -179,10 +179,27 @@ impl Executor {
 
     /// Polls `future` to completion, along with every spawned task.
     pub(super) fn run<T>(&self, future: impl Future<Output = T>) -> Result<T, StopReason> {
+        let _running = self.start_running();
+        let (mut future, mut output) = (pin!(future), None);
+        self.run_main_task(&mut |cx| {
+            let Poll::Ready(value) = future.as_mut().poll(cx) else { return Poll::Pending };
+            output = Some(value);
+            Poll::Ready(())
+        })?;
+        Ok(output.expect("the main task has completed"))
+    }
+
+    fn start_running(&self) -> RunningGuard<'_> {
         assert!(!self.running.replace(true), "this simulation is running already: await instead");
-        let _running = RunningGuard(&self.running);
+        RunningGuard(&self.running)
+    }
+
+    /// The event loop. It is not generic, because tests run hundreds of types of future.
+    fn run_main_task(
+        &self,
+        poll: &mut dyn FnMut(&mut Context<'_>) -> Poll<()>,
+    ) -> Result<(), StopReason> {
         self.halt_requested.set(false);
-        let mut future = pin!(future);
         let task_waker = TaskWaker::for_queued_task(MAIN_TASK_ID, &self.woken);
         let waker = Waker::from(Arc::clone(&task_waker));
         {
@@ -201,10 +218,10 @@ impl Executor {
             }
             self.poll_count.set(self.poll_count.get() + 1);
             if id == MAIN_TASK_ID {
-                let polled = future.as_mut().poll(&mut Context::from_waker(&waker));
+                let polled = poll(&mut Context::from_waker(&waker));
                 self.state.borrow_mut().now_us += 1;
-                if let Poll::Ready(value) = polled {
-                    return Ok(value);
+                if polled.is_ready() {
+                    return Ok(());
                 }
             } else {
                 self.poll_task(id);

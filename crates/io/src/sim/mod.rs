@@ -175,9 +175,6 @@ impl Sim {
                 self.assert_no_failures();
                 value
             }
-            Err(StopReason::HaltedByFault) => {
-                panic!("seed {}: the simulation halted; use run_until_halt", self.seed)
-            }
             Err(reason) => self.panic_with_diagnostics(&reason),
         }
     }
@@ -218,8 +215,9 @@ impl Sim {
     fn panic_with_diagnostics(&self, reason: &StopReason) -> ! {
         let why = match reason {
             StopReason::Deadlock => "deadlock: nothing can run, and no timer or I/O will end",
-            StopReason::PollLimit | StopReason::HaltedByFault => {
-                "no end in sight: the poll limit was exceeded"
+            StopReason::PollLimit => "no end in sight: the poll limit was exceeded",
+            StopReason::HaltedByFault => {
+                panic!("seed {}: the simulation halted; use run_until_halt", self.seed)
             }
         };
         panic!(

@@ -15,3 +15,4 @@ mod serving;
 mod shard_failures;
 mod statistics;
 mod threads;
+mod waits_churn;

@@ -1,5 +1,4 @@
 //! Shared test helpers: batches, partition locations, and shards on the simulated platform.
-#![allow(dead_code, reason = "each test binary uses a part of it")]
 
 use std::path::PathBuf;
 

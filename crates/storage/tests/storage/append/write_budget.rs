@@ -16,29 +16,29 @@ fn one_write_in_flight_limits() -> SharedLimits {
     SharedLimits { flying_bytes: 1, write_bytes: 64 << 10, ..SharedLimits::default() }
 }
 
-async fn open_partitions(sim: &Sim, count: u32, limits: SharedLimits) -> Vec<PanicTestLog> {
+async fn open_partitions(sim: &Sim, count: u32, limits: SharedLimits) -> Vec<Log> {
     let shared = Shared::new(sim.platform().clone(), limits);
     let mut logs = Vec::new();
     for number in 0..count {
         let dir = default_location().dir.with_file_name(number.to_string());
         let place = Place { dir, partition_id: number, ..default_location() };
-        let opened = PanicTestLog::open(shared.clone(), place, small_segment_config()).await;
+        let opened = Log::open(shared.clone(), place, small_segment_config()).await;
         logs.push(opened.expect("the partition opens").0);
     }
     logs
 }
 
-fn append_with_written_ack(log: &PanicTestLog, tag: u64, bytes: usize) -> AppendReply {
+fn append_with_written_ack(log: &Log, tag: u64, bytes: usize) -> AppendReply {
     let reply = AppendReply::default();
     let batch = AdmittedBatch::admit(batch(tag, &[bytes])).unwrap();
-    log.append(batch, Ack::Written, ReplyCallback::Recording(reply.clone()));
+    log.append(batch, Ack::Written, reply.clone());
     reply
 }
 
 /// Returns the peak number of writes in flight while `body` runs, sampled every microsecond.
 async fn peak_writes_in_flight(
     sim: &Sim,
-    logs: &[PanicTestLog],
+    logs: &[Log],
     body: impl Future<Output = ()>,
 ) -> usize {
     let (peak, stop) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(false)));
@@ -124,7 +124,7 @@ fn a_write_that_fails_or_panics_releases_its_write_budget() {
             }
             if panics {
                 let batch = AdmittedBatch::admit(batch(1, &[10])).unwrap();
-                logs[0].append(batch, Ack::Written, ReplyCallback::Panicking);
+                logs[0].append(batch, Ack::Written, AppendReply::panicking());
             } else {
                 let fault = Fault::fail(errno::EIO).of(IoOp::Write).on("partitions/0/");
                 sim.disk().inject(fault);

@@ -17,22 +17,32 @@ use corelog_storage::{
     OpenReport, Partition, Place, PollError, PollQuery, Shared, SharedLimits,
 };
 
+/// All tests use this type, because a partition is compiled again for each type of reply.
 pub type Log = Partition<SimPlatform, AppendReply>;
 
 /// A slot that receives the result of an append, for the test to inspect.
 #[derive(Clone, Default)]
-pub struct AppendReply(pub Rc<RefCell<Option<Result<Appended, AppendError>>>>);
+pub struct AppendReply {
+    result: Rc<RefCell<Option<Result<Appended, AppendError>>>>,
+    panics: bool,
+}
 
 impl Answer for AppendReply {
     fn answer(self, result: Result<Appended, AppendError>) {
-        let before = self.0.borrow_mut().replace(result);
+        assert!(!self.panics, "an answer that panics");
+        let before = self.result.borrow_mut().replace(result);
         assert!(before.is_none(), "replied twice");
     }
 }
 
 impl AppendReply {
+    /// A slot that panics when it receives its result.
+    pub fn panicking() -> AppendReply {
+        AppendReply { panics: true, ..AppendReply::default() }
+    }
+
     pub fn get(&self) -> Option<Result<Appended, AppendError>> {
-        self.0.borrow().clone()
+        self.result.borrow().clone()
     }
 
     pub fn ok(&self) -> Option<Appended> {
@@ -363,24 +373,6 @@ pub fn assert_recovers_prefix(sim: &Sim, model: &LogModel, surviving_batches: us
         );
     });
 }
-
-/// A receiver of an append result that either records it in an `AppendReply` or panics.
-pub enum ReplyCallback {
-    Recording(AppendReply),
-    Panicking,
-}
-
-impl Answer for ReplyCallback {
-    fn answer(self, result: Result<Appended, AppendError>) {
-        match self {
-            ReplyCallback::Recording(reply) => reply.answer(result),
-            ReplyCallback::Panicking => panic!("an answer that panics"),
-        }
-    }
-}
-
-/// A partition whose reply callbacks can be made to panic.
-pub type PanicTestLog = Partition<SimPlatform, ReplyCallback>;
 
 /// Scrubs the whole log, and returns how many segment copies were found damaged and how many were
 /// repaired.

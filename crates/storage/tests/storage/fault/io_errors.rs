@@ -309,25 +309,25 @@ fn a_task_panic_poisons_the_partition_and_fails_pending_appends() {
     let sim = Sim::new(10);
     sim.run(async {
         let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
-        let opened = PanicTestLog::open(shared, default_location(), LogConfig::default()).await;
+        let opened = Log::open(shared, default_location(), LogConfig::default()).await;
         let (log, _) = opened.unwrap();
         let admit = |tag| AdmittedBatch::admit(batch(tag, &[10])).unwrap();
         // This first append allocates file space, so the next two need not wait for an allocation
         // and each gets its own write.
-        log.append(admit(0), Ack::Written, ReplyCallback::Recording(AppendReply::default()));
+        log.append(admit(0), Ack::Written, AppendReply::default());
         log.flush(Ack::Written).await.unwrap();
-        log.append(admit(1), Ack::Written, ReplyCallback::Panicking);
+        log.append(admit(1), Ack::Written, AppendReply::panicking());
         let waiting = AppendReply::default();
         sim.disk().inject(Fault::delay(Duration::from_millis(5)).of(IoOp::Write).from_nth(1));
         sim.clock().sleep(Duration::from_micros(1)).await;
-        log.append(admit(2), Ack::Written, ReplyCallback::Recording(waiting.clone()));
+        log.append(admit(2), Ack::Written, waiting.clone());
         sim.clock().sleep(Duration::from_secs(1)).await;
         let panics = sim.take_panics();
         assert_eq!(panics.len(), 1, "{panics:?}");
         assert!(log.fault().is_some());
         assert!(matches!(expect_error(&waiting), AppendError::Poisoned(_)), "{:?}", waiting.get());
         let later = AppendReply::default();
-        log.append(admit(3), Ack::Appended, ReplyCallback::Recording(later.clone()));
+        log.append(admit(3), Ack::Appended, later.clone());
         assert!(matches!(expect_error(&later), AppendError::Poisoned(_)));
         assert!(log.close().await.is_err());
     });

@@ -11,21 +11,21 @@ use corelog_io::sim::{Fault, Sim};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::{Ack, AdmittedBatch, AppendError, CloseError, Shared, SharedLimits};
 
-async fn open_partition(sim: &Sim) -> PanicTestLog {
+async fn open_partition(sim: &Sim) -> Log {
     let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
-    PanicTestLog::open(shared, default_location(), small_segment_config())
+    Log::open(shared, default_location(), small_segment_config())
         .await
         .expect("the partition opens")
         .0
 }
 
-fn append_with_callback(log: &PanicTestLog, tag: u64, ack: Ack, callback: ReplyCallback) {
+fn append_with_callback(log: &Log, tag: u64, ack: Ack, callback: AppendReply) {
     log.append(AdmittedBatch::admit(batch(tag, &[100])).unwrap(), ack, callback);
 }
 
-fn append_with_reply(log: &PanicTestLog, tag: u64, ack: Ack) -> AppendReply {
+fn append_with_reply(log: &Log, tag: u64, ack: Ack) -> AppendReply {
     let reply = AppendReply::default();
-    append_with_callback(log, tag, ack, ReplyCallback::Recording(reply.clone()));
+    append_with_callback(log, tag, ack, reply.clone());
     reply
 }
 
@@ -39,7 +39,7 @@ fn later_replies_are_delivered_after_one_reply_callback_panics() {
         // The first write is in flight, so the following appends share the second write.
         append_with_reply(&log, 0, Ack::Written);
         let before = append_with_reply(&log, 1, Ack::Written);
-        append_with_callback(&log, 2, Ack::Written, ReplyCallback::Panicking);
+        append_with_callback(&log, 2, Ack::Written, AppendReply::panicking());
         let after =
             [append_with_reply(&log, 3, Ack::Written), append_with_reply(&log, 4, Ack::Written)];
         let durable = append_with_reply(&log, 5, Ack::Durable);
@@ -62,7 +62,7 @@ fn a_panic_inside_the_append_call_reaches_the_caller_without_poisoning() {
         let log = open_partition(&sim).await;
         append_with_reply(&log, 0, Ack::Appended);
         log.flush(Ack::Written).await.unwrap();
-        let called = || append_with_callback(&log, 1, Ack::Appended, ReplyCallback::Panicking);
+        let called = || append_with_callback(&log, 1, Ack::Appended, AppendReply::panicking());
         assert!(
             catch_unwind(AssertUnwindSafe(called)).is_err(),
             "the callback runs within the call"
@@ -81,9 +81,9 @@ fn a_reply_panic_after_a_segment_roll_does_not_block_the_close() {
     sim.run(async {
         let log = open_partition(&sim).await;
         let full = AdmittedBatch::admit(batch(0, &[1 << 20])).unwrap();
-        log.append(full, Ack::Written, ReplyCallback::Recording(AppendReply::default()));
+        log.append(full, Ack::Written, AppendReply::default());
         log.flush(Ack::Written).await.unwrap();
-        append_with_callback(&log, 1, Ack::Appended, ReplyCallback::Panicking);
+        append_with_callback(&log, 1, Ack::Appended, AppendReply::panicking());
         sim.clock().sleep(Duration::from_secs(1)).await;
         assert_eq!(sim.take_panics().len(), 1);
         assert_eq!(segment_offsets(&sim).len(), 2, "the append waited for the roll");
@@ -98,7 +98,7 @@ fn a_reply_panic_after_a_segment_roll_does_not_block_the_close() {
 
 /// Injects a panic after `op`, like a failed internal assertion. Checks that later appends are
 /// refused, that a close completes, and that durable data is there after reopening.
-fn assert_panic_is_contained(what: &str, op: IoOp, nth: u64, work: impl FnOnce(&PanicTestLog)) {
+fn assert_panic_is_contained(what: &str, op: IoOp, nth: u64, work: impl FnOnce(&Log)) {
     let sim = Sim::new(65);
     sim.run(async {
         let log = open_partition(&sim).await;
@@ -127,15 +127,15 @@ fn assert_panic_is_contained(what: &str, op: IoOp, nth: u64, work: impl FnOnce(&
 
 #[test]
 fn a_panic_in_any_io_step_does_not_block_the_close() {
-    let full = |log: &PanicTestLog| {
+    let full = |log: &Log| {
         let full = AdmittedBatch::admit(batch(1, &[1 << 20])).unwrap();
-        log.append(full, Ack::Written, ReplyCallback::Recording(AppendReply::default()));
+        log.append(full, Ack::Written, AppendReply::default());
     };
     assert_panic_is_contained("a sync", IoOp::Sync, 1, |log| {
         drop(append_with_reply(log, 1, Ack::Durable))
     });
     assert_panic_is_contained("an allocation", IoOp::Allocate, 1, full);
-    let roll = |log: &PanicTestLog| {
+    let roll = |log: &Log| {
         full(log);
         append_with_reply(log, 2, Ack::Written);
     };
@@ -176,7 +176,7 @@ fn no_reply_callback_runs_while_the_thread_unwinds() {
         append_with_reply(&log, 0, Ack::Written);
         log.flush(Ack::Written).await.unwrap();
         sim.disk().inject(Fault::stall().of(IoOp::Write).times(1));
-        append_with_callback(&log, 1, Ack::Written, ReplyCallback::Panicking);
+        append_with_callback(&log, 1, Ack::Written, AppendReply::panicking());
         sim.clock().sleep(Duration::from_millis(1)).await;
     });
     let ended = catch_unwind(AssertUnwindSafe(move || {

@@ -1,16 +1,14 @@
 //! Checks that long polls that time out or are cancelled leak nothing. This test has its own
 //! process, because it measures resident memory.
 
-#[path = "shard/common/mod.rs"]
-mod common;
-
 use std::time::Duration;
 
-use common::*;
+use crate::common::*;
 use corelog_io::sim::Sim;
 use corelog_io::{Clock, Platform};
 use corelog_shard::ClientLimits;
 use corelog_storage::PollQuery;
+use corelog_testkit::process::isolate_test_and_check_is_child;
 
 const POLLS_PER_ROUND: u32 = 500;
 const ROUNDS: u32 = 800;
@@ -24,6 +22,11 @@ fn resident_kib() -> u64 {
 
 #[test]
 fn expired_and_cancelled_long_polls_leak_no_memory_or_tasks() {
+    if !isolate_test_and_check_is_child(
+        "waits_churn::expired_and_cancelled_long_polls_leak_no_memory_or_tasks",
+    ) {
+        return;
+    }
     let sim = Sim::new(1);
     sim.run(async {
         let shards = start_with_partitions(&sim, 1, 10).await;
