@@ -18,12 +18,14 @@
 
 mod aligned;
 pub mod contract;
+pub mod counted;
 mod disk;
 mod error;
 mod platform;
 pub mod polling;
 mod prefetch;
 pub mod sim;
+pub mod sort;
 pub mod store;
 pub mod task;
 

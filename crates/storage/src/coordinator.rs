@@ -1,6 +1,8 @@
 //! Lets a replication layer decide on retention and supply repairs for all partitions.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError};
+
+use corelog_io::counted::{RwLock};
 
 use crate::repair_source::RepairSource;
 

@@ -5,6 +5,7 @@
 //! module. This package depends on none of our crates, so it runs even when they do not compile.
 #![cfg(test)]
 
+mod build_time;
 mod cargo_manifest;
 mod file_hygiene;
 mod finding;
@@ -13,6 +14,7 @@ mod known_failures;
 mod layers;
 mod markdown;
 mod repository;
+mod shared_locks;
 mod source;
 mod stored_names;
 mod test_conventions;
@@ -76,6 +78,16 @@ fn modules_import_only_from_lower_layers() {
 #[test]
 fn storage_and_shard_make_no_direct_os_calls() {
     check_every_source(io_isolation::direct_os_calls);
+}
+
+#[test]
+fn locks_that_shards_share_are_counted() {
+    check_every_source(shared_locks::uncounted_locks);
+}
+
+#[test]
+fn code_that_every_embedder_compiles_is_not_multiplied() {
+    check_every_source(build_time::code_compiled_many_times);
 }
 
 #[test]

@@ -7,16 +7,16 @@ use corelog::PartitionId;
 use corelog::consumers::{ConsumerKey, ConsumerKind};
 use corelog::streams::Catalog;
 
-const NAMES_MAX: usize = 16_384;
-
 /// The consumer names seen since the broker started. The engine stores only their hashes.
 #[derive(Default)]
 pub(crate) struct ConsumerNames(Mutex<HashMap<ConsumerKey, String>>);
 
 impl ConsumerNames {
+    pub(crate) const NAMES_MAX: usize = 16_384;
+
     pub(crate) fn remember(&self, key: ConsumerKey, name: &str) {
         let mut names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if names.len() < NAMES_MAX {
+        if names.len() < Self::NAMES_MAX {
             names.entry(key).or_insert_with(|| name.to_owned());
         }
     }

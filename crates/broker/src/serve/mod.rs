@@ -27,12 +27,16 @@ mod permission_rules;
 mod queries;
 mod users;
 
+use std::cell::RefCell;
+use std::collections::HashSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::boxed::boxed;
 use crate::deduplication::WriteFingerprint;
+use crate::health::ConsumerNames;
 use crate::limits::{ConnectionTracker, FrameMemory, MemoryBudget};
 use crate::net::poller::SocketPoller;
 use crate::scrape::ShardCounters;
@@ -60,6 +64,8 @@ pub(crate) struct ShardServer {
     pub(crate) engine_client: Client,
     pub(crate) catalog: Catalog,
     router: Router,
+    /// The consumers whose names this shard has passed to `shared.consumer_names`, which has a lock.
+    known_consumers: RefCell<HashSet<ConsumerKey>>,
     pub(crate) groups: Groups,
     pub(crate) poller: Rc<SocketPoller>,
     pub(crate) shared: Arc<SharedState>,
@@ -98,6 +104,7 @@ impl ShardServer {
             shard,
             engine_client: client,
             router: catalog.router(),
+            known_consumers: RefCell::default(),
             catalog,
             groups,
             poller,
@@ -151,7 +158,7 @@ pub(crate) async fn handle_request(
     }
     access::refresh_session_permissions(server, session);
     if !server.shared.is_standalone_or_serving_leader()
-        && let Some(refusal) = Box::pin(cluster::non_leader_refusal(server, session, request)).await
+        && let Some(refusal) = boxed(cluster::non_leader_refusal(server, session, request)).await
     {
         return refusal;
     }
@@ -159,7 +166,7 @@ pub(crate) async fn handle_request(
         Operation::NonReplicated => handle_query(server, session, request, &body).await,
         // Logins and metadata changes are boxed, because their large futures would slow down every
         // send and poll.
-        Operation::Register => Box::pin(login::login(server, session, request, &body)).await,
+        Operation::Register => boxed(login::login(server, session, request, &body)).await,
         Operation::Logout => login::logout(session),
         _ if session.login.is_none() => Response::EvictClient(ClientEvictionReason::NoSession),
         operation if operation.is_send_or_offset_write() => {
@@ -171,7 +178,7 @@ pub(crate) async fn handle_request(
                 operation,
                 body_hash: xxh3(&body),
             };
-            Box::pin(self::handle_metadata_change(server, session, change, &body)).await
+            boxed(self::handle_metadata_change(server, session, change, &body)).await
         }
     }
 }
@@ -226,16 +233,16 @@ async fn handle_query(
                 .unwrap_or_else(Response::from);
         }
         Query::GetConsumerOffset => offsets::get(server, body).await,
-        Query::FlushUnsavedBuffer => messages::flush(server, body).await,
+        Query::FlushUnsavedBuffer => boxed(messages::flush(server, body)).await,
         Query::GetStream => {
-            catalog::get_stream(server, session.topic_options_known_to_client, body).await
+            boxed(catalog::get_stream(server, session.topic_options_known_to_client, body)).await
         }
-        Query::GetStreams => catalog::get_streams(server).await,
+        Query::GetStreams => boxed(catalog::get_streams(server)).await,
         Query::GetTopic => {
-            catalog::get_topic(server, session.topic_options_known_to_client, body).await
+            boxed(catalog::get_topic(server, session.topic_options_known_to_client, body)).await
         }
         Query::GetTopics => {
-            catalog::get_topics(server, session.topic_options_known_to_client, body).await
+            boxed(catalog::get_topics(server, session.topic_options_known_to_client, body)).await
         }
         Query::GetConsumerGroup => groups::get(server, body),
         Query::GetConsumerGroups => groups::get_all(server, body),
@@ -244,13 +251,13 @@ async fn handle_query(
         Query::GetUsers => Ok(users::get_all(server)),
         Query::GetPersonalAccessTokens => users::get_tokens(session),
         Query::GetClusterMetadata => {
-            Ok(Box::pin(cluster::get_metadata(server, session.local_address)).await)
+            Ok(boxed(cluster::get_metadata(server, session.local_address)).await)
         }
         Query::GetPollRouting | Query::GetConsumerOffsetRouting => {
             cluster::handle_routing_query(server, session, request)
         }
         Query::AttachConsumerSession => cluster::attach_consumer_session(server, session, body),
-        other => queries::handle(server, session, other, body).await,
+        other => boxed(queries::handle(server, session, other, body)).await,
     };
     match permit.is_still_valid(server) {
         true => result.unwrap_or_else(Response::from),
@@ -379,7 +386,10 @@ impl ShardServer {
         if let Identifier::String(name) = id
             && session.last_named_consumer.replace(key) != Some(key)
         {
-            self.shared.consumer_names.remember(key, name.as_str());
+            let mut known = self.known_consumers.borrow_mut();
+            if known.len() < ConsumerNames::NAMES_MAX && known.insert(key) {
+                self.shared.consumer_names.remember(key, name.as_str());
+            }
         }
         key
     }

@@ -9,7 +9,7 @@ use corelog_format::{Identifier, Partitioning};
 use corelog_shard::PartitionId;
 
 use crate::api::engine_control::EngineControl;
-use crate::catalog::{Resolved, TopicRoute};
+use crate::catalog::{Resolved, RoundRobin, TopicRoute};
 use crate::groups::GroupId;
 
 /// The maximum number of entries in each cache. Beyond it, all caches are cleared.
@@ -25,6 +25,7 @@ pub struct Router {
     route_cache: RefCell<BTreeMap<Vec<u8>, TopicRoute>>,
     resolved_identifier_cache: RefCell<BTreeMap<Vec<u8>, Option<Resolved>>>,
     group_id_cache: RefCell<BTreeMap<Vec<u8>, GroupId>>,
+    round_robin: RefCell<RoundRobin>,
 }
 
 impl Router {
@@ -38,10 +39,12 @@ impl Router {
             route_cache: RefCell::default(),
             resolved_identifier_cache: RefCell::default(),
             group_id_cache: RefCell::default(),
+            round_robin: RefCell::default(),
         }
     }
 
-    /// See [`Catalog::route`](crate::streams::Catalog::route).
+    /// See [`Catalog::route`](crate::streams::Catalog::route). After its first 64 `Balanced` batches
+    /// for a topic, a router continues the round-robin independently of other routers.
     pub fn route(
         &self,
         stream: Identifier<'_>,
@@ -56,7 +59,7 @@ impl Router {
                 .entry(key.clone())
                 .or_insert(self.control.catalog.model().topic_route(stream, topic)?),
         };
-        route.choose_partition(partitioning)
+        route.choose_partition(partitioning, &mut self.round_robin.borrow_mut())
     }
 
     /// Returns the current identities of `stream` and of `topic` in it, or `None` if either does

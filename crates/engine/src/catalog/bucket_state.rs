@@ -3,7 +3,6 @@
 
 use std::collections::HashSet;
 use std::path::Path;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use corelog_format::tier::{RemoteCatalog, SavedCatalog};
@@ -100,7 +99,7 @@ impl CatalogHandle {
         &self,
         saved: &RemoteCatalog,
     ) -> bool {
-        let mut model = self.model.write().unwrap_or_else(PoisonError::into_inner);
+        let mut model = self.model.write();
         if !LocalCatalogInBucketFormat::from_model(&model).lacks_changes_of(saved, true) {
             return false;
         }
@@ -118,7 +117,7 @@ impl CatalogHandle {
 
     /// Makes every deletion leave a tombstone for the bucket.
     pub(crate) fn enable_bucket_tombstones(&self) {
-        self.model.write().unwrap_or_else(PoisonError::into_inner).is_tiered = true;
+        self.model.write().is_tiered = true;
     }
 }
 
@@ -189,7 +188,7 @@ impl CatalogWriter {
     /// published to the bucket again.
     fn commit_without_incrementing_change_count(&self, rows: Vec<Row>) -> Result<(), CatalogError> {
         self.store.commit(&rows, || self.model().rows())?;
-        let mut model = self.model.write().unwrap_or_else(PoisonError::into_inner);
+        let mut model = self.model.write();
         rows.into_iter().try_for_each(|row| model.apply(row)).map_err(CatalogError::damaged)
     }
 }

@@ -1,5 +1,6 @@
 //! Catalog lookups and partition routing for the public API.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -19,11 +20,70 @@ pub(crate) struct TopicRoute {
 }
 
 impl TopicRoute {
-    pub(crate) fn choose_partition(&self, partitioning: &Partitioning<'_>) -> Option<PartitionId> {
+    pub(crate) fn choose_partition(
+        &self,
+        partitioning: &Partitioning<'_>,
+        round_robin: &mut RoundRobin,
+    ) -> Option<PartitionId> {
         let partition =
-            choose_partition(partitioning, self.partition_count, &self.round_robin_counter)?;
+            choose_partition(partitioning, self.partition_count, || round_robin.next_turn(self))?;
         Some(PartitionId::new(self.stream_id, self.topic_id, partition))
     }
+}
+
+/// One router's positions in the round-robin of `Balanced` batches, by stream and topic id.
+///
+/// A router takes its first turns from the topic's counter, so occasional batches follow one order
+/// whichever router they pass. After that it counts by itself, and writes no shared memory. Each
+/// router then visits all partitions in order, so their batches differ by at most one per router.
+#[derive(Default)]
+pub(crate) struct RoundRobin(BTreeMap<(u32, u32), RoundRobinPosition>);
+
+struct RoundRobinPosition {
+    topic_counter: Arc<AtomicU32>,
+    turns_taken: u64,
+    latest_turn: u32,
+}
+
+impl RoundRobin {
+    const SHARED_TURNS: u64 = 64;
+    /// The positions are forgotten beyond this many topics.
+    const TOPICS_MAX: usize = 1 << 14;
+
+    fn next_turn(&mut self, route: &TopicRoute) -> u32 {
+        if self.0.len() > Self::TOPICS_MAX {
+            self.0.clear();
+        }
+        let new = || RoundRobinPosition {
+            topic_counter: Arc::clone(&route.round_robin_counter),
+            turns_taken: 0,
+            latest_turn: 0,
+        };
+        let position = self.0.entry((route.stream_id, route.topic_id)).or_insert_with(new);
+        // A new topic may have the ids of a deleted one.
+        if !Arc::ptr_eq(&position.topic_counter, &route.round_robin_counter) {
+            *position = new();
+        }
+        position.latest_turn = match position.turns_taken < Self::SHARED_TURNS {
+            true => take_shared_turn(&position.topic_counter),
+            false => position.latest_turn.wrapping_add(1),
+        };
+        position.turns_taken += 1;
+        position.latest_turn
+    }
+}
+
+/// Adds the turns that the router counted by itself, so that its successor continues after them.
+impl Drop for RoundRobinPosition {
+    fn drop(&mut self) {
+        let own_turns = self.turns_taken.saturating_sub(RoundRobin::SHARED_TURNS);
+        self.topic_counter.fetch_add(own_turns as u32, Ordering::Relaxed);
+    }
+}
+
+fn take_shared_turn(topic_counter: &AtomicU32) -> u32 {
+    corelog_io::counted::count_shared_write();
+    topic_counter.fetch_add(1, Ordering::Relaxed)
 }
 
 impl CatalogModel {
@@ -97,7 +157,7 @@ impl CatalogModel {
         let (stream_id, stream) = self.find_stream(stream)?;
         let (topic_id, topic) = stream.find_topic(topic)?;
         let count = u32::try_from(topic.partitions.len()).expect("at most a million");
-        let partition = choose_partition(partitioning, count, &topic.round_robin_counter)?;
+        let partition = choose_partition(partitioning, count, || take_shared_turn(&topic.round_robin_counter))?;
         Some(PartitionId::new(stream_id, topic_id, partition))
     }
 
@@ -131,17 +191,16 @@ impl CatalogModel {
     }
 }
 
-/// Chooses one of `count` partitions. `round_robin` counts the topic's batches that were routed
-/// with `Balanced`.
+/// Chooses one of `count` partitions. `next_turn` counts the batches that are routed with `Balanced`.
 fn choose_partition(
     partitioning: &Partitioning<'_>,
     count: u32,
-    round_robin: &AtomicU32,
+    next_turn: impl FnOnce() -> u32,
 ) -> Option<u32> {
     match partitioning {
         Partitioning::PartitionId(id) => Some(*id).filter(|id| *id < count),
         Partitioning::MessagesKey(key) => partition_for_key(key.as_bytes(), count),
-        Partitioning::Balanced => round_robin.fetch_add(1, Ordering::Relaxed).checked_rem(count),
+        Partitioning::Balanced => next_turn().checked_rem(count),
     }
 }
 

@@ -8,6 +8,7 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `model`, `named_map`, `lookup` | the catalog in memory, and lookups in it for embedders |
+//! | `model_lock` | the lock around the model, whose readers do not contend |
 //! | `plan`, `row` | the effects of a change: rows to write, and incarnations that end and begin |
 //! | `directory_steps` | the directory operations after a change, and at startup |
 //! | `adopt_unlisted` | rows for directories and groups that the catalog does not list |
@@ -28,6 +29,7 @@ mod info;
 mod lookup;
 mod merge;
 mod model;
+mod model_lock;
 mod named_map;
 mod offline_access;
 mod plan;
@@ -44,10 +46,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, SyncSender, TrySendError};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use corelog_io::counted::Mutex;
 use corelog_io::{IoError, IoOp};
 use corelog_shard::{Follow, PartitionId};
 use corelog_storage::LogConfig;
@@ -58,9 +61,10 @@ pub(crate) use bucket_state::{
 pub(crate) use directory_steps::{DirectoryStep, startup_steps, steps_after_change};
 pub use error::{CatalogError, CatalogItem, ChangeError};
 pub use info::{GroupInfo, Identity, Resolved, StreamInfo, TopicInfo};
-pub(crate) use lookup::{TopicRoute, partition_for_key};
+pub(crate) use lookup::{RoundRobin, TopicRoute, partition_for_key};
 pub(crate) use merge::{IdConflict, MergeSide, MergedCatalog};
 pub(crate) use model::CatalogModel;
+use model_lock::{ModelLock, ReadGuard};
 pub(crate) use plan::{ChangePlan, EndedIncarnation};
 pub(crate) use replica_restore::SurvivingLocalState;
 pub(crate) use snapshot::CatalogSnapshot;
@@ -111,7 +115,7 @@ type CatalogJob = Box<dyn FnOnce(&CatalogWriter) + Send>;
 /// and lets any thread read the in-memory model.
 #[derive(Debug)]
 pub(crate) struct CatalogHandle {
-    model: Arc<RwLock<CatalogModel>>,
+    model: Arc<ModelLock<CatalogModel>>,
     /// The number of changes made to the model, so that caches can detect that they are stale.
     pub(crate) change_count: Arc<AtomicU64>,
     jobs: CatalogJobQueue,
@@ -146,7 +150,7 @@ impl CatalogJobQueue {
 #[derive(Debug)]
 pub(crate) struct CatalogWriter {
     store: CatalogStore,
-    model: Arc<RwLock<CatalogModel>>,
+    model: Arc<ModelLock<CatalogModel>>,
     /// The number of changes made to the model, so that caches can detect that they are stale.
     change_count: Arc<AtomicU64>,
 }
@@ -174,7 +178,7 @@ impl CatalogWriter {
         model.next_incarnation = model.next_incarnation.max(now_us());
         Ok(CatalogWriter {
             store,
-            model: Arc::new(RwLock::new(model)),
+            model: Arc::new(ModelLock::new(model)),
             change_count: Arc::default(),
         })
     }
@@ -187,9 +191,13 @@ impl CatalogWriter {
     ) -> Result<(T, ChangePlan), ChangeError> {
         // Only this thread changes the model, so the plan stays valid after the read lock is
         // released.
-        let (value, mut plan) = plan(&lock_model_for_reading(&self.model))?;
+        let (value, plan) = plan(&self.model())?;
+        Ok((value, self.commit_plan(plan)?))
+    }
+
+    fn commit_plan(&self, mut plan: ChangePlan) -> Result<ChangePlan, ChangeError> {
         if plan.is_empty() {
-            return Ok((value, plan));
+            return Ok(plan);
         }
         if self.model().is_tiered {
             plan.rows.extend(
@@ -198,14 +206,14 @@ impl CatalogWriter {
                     .map(|it| row::Row::BucketTombstone(it.incarnation, true)),
             );
         }
-        self.store.commit(&plan.rows, || lock_model_for_reading(&self.model).rows())?;
-        let mut model = self.model.write().unwrap_or_else(PoisonError::into_inner);
+        self.store.commit(&plan.rows, || self.model().rows())?;
+        let mut model = self.model.write();
         for row in std::mem::take(&mut plan.rows) {
             model.apply(row).expect("the rows of a plan fit the model that it was made of");
         }
         self.change_count.fetch_add(1, Ordering::Release);
         drop(model);
-        Ok((value, plan))
+        Ok(plan)
     }
 
     /// Drops the tombstones of completed deletions, which would otherwise delete a directory that
@@ -235,7 +243,7 @@ impl CatalogWriter {
         &self,
         found: &[(PartitionId, PartitionDirContents)],
     ) {
-        let mut model = self.model.write().unwrap_or_else(PoisonError::into_inner);
+        let mut model = self.model.write();
         for (id, contents) in found {
             model.reserved_partition_ids.insert(*id);
             if let PartitionDirContents::ManifestWithIncarnation(incarnation @ ..INCARNATION_MAX) =
@@ -246,13 +254,9 @@ impl CatalogWriter {
         }
     }
 
-    pub(crate) fn model(&self) -> RwLockReadGuard<'_, CatalogModel> {
-        lock_model_for_reading(&self.model)
+    pub(crate) fn model(&self) -> ReadGuard<'_, CatalogModel> {
+        self.model.read()
     }
-}
-
-fn lock_model_for_reading(model: &RwLock<CatalogModel>) -> RwLockReadGuard<'_, CatalogModel> {
-    model.read().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl CatalogHandle {
@@ -264,7 +268,7 @@ impl CatalogHandle {
         events: &EventLogger,
     ) -> Result<CatalogHandle, CatalogError> {
         let memberships = Arc::new(MembershipRegistry::new(groups));
-        let (opened, open_result) = mpsc::channel();
+        let (opened, open_result) = oneshot::channel();
         let (jobs, inbox) = mpsc::sync_channel::<CatalogJob>(QUEUED_JOBS_MAX);
         let (file, events) = (path.to_owned(), events.clone());
         let thread = thread::Builder::new()
@@ -293,8 +297,8 @@ impl CatalogHandle {
     }
 
     /// Locks the in-memory model for reading. Hold the guard only briefly, and never while waiting.
-    pub(crate) fn model(&self) -> RwLockReadGuard<'_, CatalogModel> {
-        lock_model_for_reading(&self.model)
+    pub(crate) fn model(&self) -> ReadGuard<'_, CatalogModel> {
+        self.model.read()
     }
 
     /// Appends `job` to the queue without blocking.
@@ -321,7 +325,7 @@ impl CatalogHandle {
         &self,
         job: impl FnOnce(&CatalogWriter) -> T + Send + 'static,
     ) -> T {
-        let (done, result) = mpsc::channel();
+        let (done, result) = oneshot::channel();
         self.submit(move |writer| drop(done.send(job(writer)))).expect("the queue is empty");
         result.recv().expect("the job does not panic")
     }

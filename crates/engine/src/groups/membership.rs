@@ -10,12 +10,16 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::ops::{Deref, DerefMut};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use corelog_io::counted::{Mutex};
 
 use super::group::{FencingReason, Group, OwnershipEpoch};
 use super::{
-    Assignment, ClientId, GroupDetails, GroupError, GroupId, Member, PartitionFastPathSlot,
+    Assignment, ClientId, GroupDetails, GroupError, GroupId, Member, PartitionFastPathSlot, assignment_cache,
 };
 
 /// The engine-wide limits of consumer groups.
@@ -126,10 +130,40 @@ impl fmt::Debug for MembershipRegistry {
 pub(crate) struct GroupRoster {
     id: GroupId,
     registry: Arc<MembershipRegistry>,
+    /// Distinguishes the group from all others in the process, including deleted ones.
+    unique_number: u64,
     group: Mutex<Group>,
+    /// The generation of `group` when it was last unlocked.
+    generation: AtomicU64,
     /// The slots of the partitions whose state was moved out of `group`, so that their polls and
     /// offset stores do not take the group's lock.
     fast_path_slots_by_partition: Mutex<HashMap<u32, Arc<PartitionFastPathSlot>>>,
+}
+
+/// A locked group. Dropping it publishes the group's generation.
+struct LockedGroup<'a> {
+    group: MutexGuard<'a, Group>,
+    published_generation: &'a AtomicU64,
+}
+
+impl Deref for LockedGroup<'_> {
+    type Target = Group;
+
+    fn deref(&self) -> &Group {
+        &self.group
+    }
+}
+
+impl DerefMut for LockedGroup<'_> {
+    fn deref_mut(&mut self) -> &mut Group {
+        &mut self.group
+    }
+}
+
+impl Drop for LockedGroup<'_> {
+    fn drop(&mut self) {
+        self.published_generation.store(self.group.generation(), Ordering::Release);
+    }
 }
 
 impl GroupRoster {
@@ -138,13 +172,16 @@ impl GroupRoster {
         partitions: u32,
         registry: &Arc<MembershipRegistry>,
     ) -> Arc<GroupRoster> {
+        static ROSTERS: AtomicU64 = AtomicU64::new(0);
         let timeout_us =
             u64::try_from(registry.limits.reassignment_timeout.as_micros()).unwrap_or(u64::MAX);
         let group = Mutex::new(Group::new(partitions, timeout_us));
         Arc::new(GroupRoster {
             id,
             registry: Arc::clone(registry),
+            unique_number: ROSTERS.fetch_add(1, Ordering::Relaxed),
             group,
+            generation: AtomicU64::new(0),
             fast_path_slots_by_partition: Mutex::default(),
         })
     }
@@ -177,9 +214,15 @@ impl GroupRoster {
     }
 
     pub(crate) fn current_assignment(&self, client: ClientId) -> Result<Assignment, GroupError> {
-        self.lock_and_complete_overdue_handovers()
-            .assignment(client)
-            .map_err(|_| GroupError::NotMember(self.member(client)))
+        let (key, generation) = ((self.unique_number, client), self.generation.load(Ordering::Acquire));
+        if let Some(cached) = assignment_cache::get(key, generation, self.registry.elapsed_us()) {
+            return Ok(cached);
+        }
+        let group = self.lock_and_complete_overdue_handovers();
+        let assignment =
+            group.assignment(client).map_err(|_| GroupError::NotMember(self.member(client)))?;
+        assignment_cache::insert(key, &assignment, group.next_handover_deadline_us());
+        Ok(assignment)
     }
 
     pub(crate) fn details(&self) -> GroupDetails {
@@ -328,7 +371,7 @@ impl GroupRoster {
     }
 
     /// Locks the group, after moving the state of all partitions from their slots back into it.
-    fn lock_and_reclaim_all_fast_path_states(&self) -> MutexGuard<'_, Group> {
+    fn lock_and_reclaim_all_fast_path_states(&self) -> LockedGroup<'_> {
         let mut group = self.lock_and_complete_overdue_handovers();
         std::mem::take(&mut *self.lock_fast_path_slots())
             .values()
@@ -337,7 +380,7 @@ impl GroupRoster {
     }
 
     /// Locks the group, after moving the state of `partition` from its slot back into it.
-    fn lock_and_reclaim_fast_path_state(&self, partition: u32) -> MutexGuard<'_, Group> {
+    fn lock_and_reclaim_fast_path_state(&self, partition: u32) -> LockedGroup<'_> {
         let mut group = self.lock_and_complete_overdue_handovers();
         if let Some(slot) = self.lock_fast_path_slots().remove(&partition) {
             slot.return_state_to_group(&mut group);
@@ -346,12 +389,12 @@ impl GroupRoster {
     }
 
     /// Locks the group, and completes the reassignments that have timed out.
-    fn lock_and_complete_overdue_handovers(&self) -> MutexGuard<'_, Group> {
+    fn lock_and_complete_overdue_handovers(&self) -> LockedGroup<'_> {
         let mut group = self.group.lock().unwrap_or_else(PoisonError::into_inner);
         #[cfg(test)]
         LOCKS.set(LOCKS.get() + 1);
         group.complete_overdue_handovers(self.registry.elapsed_us());
-        group
+        LockedGroup { group, published_generation: &self.generation }
     }
 }
 
@@ -416,6 +459,32 @@ mod tests {
             (member_partition_and_client_counts(&registry), registry.groups_of(CLIENT)),
             ((0, 0, 0), vec![])
         );
+    }
+
+    #[test]
+    fn a_cached_assignment_always_equals_the_one_in_the_group() {
+        for (seed, timeout) in (0..40).zip([Duration::ZERO, Duration::MAX].into_iter().cycle()) {
+            let limits = GroupLimits { reassignment_timeout: timeout, ..GroupLimits::default() };
+            let registry = Arc::new(MembershipRegistry::new(limits));
+            let roster = GroupRoster::new(GroupId::new(0, 0, 0), 4, &registry);
+            let mut rng = fastrand::Rng::with_seed(seed);
+            for _ in 0..200 {
+                let (client, partition) = (ClientId(rng.u128(..3)), rng.u32(..4));
+                match rng.u32(..12) {
+                    0..3 => drop(roster.join(client)),
+                    3 => drop(roster.leave(client)),
+                    4 => roster.set_partition_count(partition + 2),
+                    5 => roster.on_purge(partition),
+                    6 if rng.bool() => roster.on_group_deleted(),
+                    _ => drop(roster.begin_poll_and_check_offset_unknown(client, partition)),
+                }
+                for client in (0..3).map(ClientId) {
+                    let cached = roster.current_assignment(client).ok();
+                    let group = roster.lock_and_complete_overdue_handovers();
+                    assert_eq!(cached, group.assignment(client).ok(), "{seed}");
+                }
+            }
+        }
     }
 
     #[test]

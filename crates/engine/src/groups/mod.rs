@@ -9,8 +9,10 @@
 //! | `group` | one group as a state machine without I/O or clock: members, assignment, fencing, generation |
 //! | `progress` | one partition's polls in flight and uncommitted messages |
 //! | `fast_path` | one partition's state under its own lock, so that polls do not contend for the group's lock |
+//! | `assignment_cache` | each thread's copies of members' assignments, for the same purpose |
 //! | `membership` | the lock around each group, and the limits on all groups |
 
+mod assignment_cache;
 mod error;
 mod fast_path;
 mod group;

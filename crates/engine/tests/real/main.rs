@@ -48,6 +48,7 @@ mod restarts;
 mod runtimes;
 mod sending;
 mod shards;
+mod shared_locks;
 mod stale_handles;
 mod state_machine;
 mod statistics;

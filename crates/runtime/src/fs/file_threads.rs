@@ -11,10 +11,11 @@ use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use corelog_io::counted::{Mutex};
 use corelog_io::{IoError, IoOp, THREAD_LIMIT_REMEDY};
 
 use super::fileops::panic_text;

@@ -6,9 +6,10 @@
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, PoisonError};
 
 use bytes::Bytes;
+use corelog_io::counted::{Mutex};
 use corelog_format::tier::{
     CATALOG_KEY, ObjectError, Owner, RemoteCatalog, RemoteManifest, RemotePartition,
     generation_of_key, manifest_key,
@@ -361,7 +362,7 @@ impl Bucket {
         }
         let live: HashSet<u64> = catalog.partitions.iter().map(|p| p.incarnation).collect();
         catalog.ended.extend(before.ended);
-        catalog.ended.sort_unstable();
+        corelog_io::sort::ascending(&mut catalog.ended);
         catalog.ended.dedup();
         catalog
             .ended

@@ -109,6 +109,11 @@ impl Group {
         self.generation
     }
 
+    /// The assignments do not change by themselves before this time.
+    pub(crate) fn next_handover_deadline_us(&self) -> u64 {
+        self.next_handover_deadline_us
+    }
+
     pub(crate) fn partition_count(&self) -> u32 {
         self.partition_count
     }

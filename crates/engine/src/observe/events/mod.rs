@@ -18,8 +18,10 @@ mod tier;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
+
+use corelog_io::counted::{Mutex};
 
 pub(crate) use engine::ScaledDefaultLimits;
 
@@ -35,7 +37,7 @@ macro_rules! emit {
         if ::tracing::enabled!(target: $target, ::tracing::Level::$level)
             && let Some(suppressed) = events.check_rate_limit($name)
         {
-            events.catch_subscriber_panic(|| {
+            events.catch_subscriber_panic(&|| {
                 ::tracing::event!(
                     name: $name,
                     target: $target,
@@ -136,7 +138,7 @@ impl EventLogger {
 
     /// Runs `emit` and catches any panic of the embedder's subscriber. No engine lock is held
     /// meanwhile.
-    fn catch_subscriber_panic(&self, emit: impl FnOnce()) {
+    fn catch_subscriber_panic(&self, emit: &dyn Fn()) {
         let _ = catch_unwind(AssertUnwindSafe(emit));
     }
 }

@@ -4,6 +4,7 @@
 //! completes within a target latency. Latency below the target therefore raises the budget, and
 //! latency above it lowers the budget.
 
+use super::class::IoClass;
 use super::request::{IoKind, IoRequest, REQUEST_OVERHEAD_BYTES};
 
 const IN_FLIGHT_BUDGET_MIN: usize = 256 << 10;
@@ -107,7 +108,9 @@ impl DeviceEstimate {
         };
         let uncontended_us = (was_alone && request.is_small()).then_some(latency_us);
         CompletionSample {
+            had_slow_request: latency_us > 2 * target_latency_us,
             requests: 1,
+            metadata_requests: u64::from(request.class == IoClass::Metadata),
             bytes: request.bytes as u64,
             total_latency_us: latency_us,
             max_latency_us: latency_us,
@@ -134,8 +137,11 @@ struct SumOfRequestTargetLatencies {
 pub(super) struct CompletionSample {
     pub(super) device_busy_us: u64,
     pub(super) had_queued_requests: bool,
+    /// Whether a request took more than twice its target latency.
+    pub(super) had_slow_request: bool,
     pub(super) max_latency_us: u64,
-    requests: u64,
+    pub(super) requests: u64,
+    metadata_requests: u64,
     bytes: u64,
     total_latency_us: u64,
     /// The sums of the target latencies from which `in_flight_cost_budget` and
@@ -154,8 +160,10 @@ impl CompletionSample {
     pub(super) fn add(&mut self, other: &CompletionSample) {
         self.device_busy_us += other.device_busy_us;
         self.had_queued_requests |= other.had_queued_requests;
+        self.had_slow_request |= other.had_slow_request;
         self.max_latency_us = self.max_latency_us.max(other.max_latency_us);
         self.requests += other.requests;
+        self.metadata_requests += other.metadata_requests;
         self.bytes += other.bytes;
         self.total_latency_us += other.total_latency_us;
         for (sum, part) in self
@@ -174,12 +182,33 @@ impl CompletionSample {
         });
     }
 
+    /// Returns only the extreme latencies, without the sums from which rates are computed.
+    pub(super) fn without_sums(&self) -> CompletionSample {
+        CompletionSample {
+            max_latency_us: self.max_latency_us,
+            uncontended_request_and_synced_write_latency_us: self
+                .uncontended_request_and_synced_write_latency_us,
+            ..CompletionSample::default()
+        }
+    }
+
     fn is_saturated(&self) -> bool {
         let is_loaded =
             self.had_queued_requests || self.total_latency_us >= 2 * self.device_busy_us;
+        // The sync timer writes durable marks in bursts, which show no lasting load.
         is_loaded
-            && 3 * self.total_latency_us
-                > self.multi_and_single_shard_target_latency_sums[1].unweighted_us
+            && 2 * self.metadata_requests <= self.requests
+            && self.has_latency_of_saturation()
+    }
+
+    pub(super) fn has_latency_of_saturation(&self) -> bool {
+        3 * self.total_latency_us > self.multi_and_single_shard_target_latency_sums[1].unweighted_us
+    }
+
+    /// The values of `in_flight_cost_budget` and `budget_if_single_shard` that this rate supports.
+    fn supported_budgets(&self) -> [usize; 2] {
+        self.multi_and_single_shard_target_latency_sums
+            .map(|sum| sum.weighted_by_cost.checked_div(self.device_busy_us).unwrap_or(0) as usize)
     }
 }
 
@@ -188,18 +217,19 @@ pub(super) struct DeviceEstimator {
     pub(super) estimate: DeviceEstimate,
     last_saturated_at_us: u64,
     current_round: CompletionSample,
+    pub(super) current_round_began_at_us: u64,
     /// The most recent measurement rounds, each with the `in_flight_cost_budget` and the
     /// `budget_if_single_shard` estimated from it.
     recent_rounds_with_budgets: [(CompletionSample, [usize; 2]); MEASUREMENT_ROUNDS_KEPT],
 }
 
 impl DeviceEstimator {
-    /// Adds a shard's sample to the current round. `is_alone` is set if no other shard has requests
-    /// in flight. Returns true if the round is complete.
+    /// Adds a shard's sample to the current round. `is_alone` tells whether no other shard has
+    /// requests in flight. Returns true if the round is complete.
     pub(super) fn add_sample_and_check_round_done(
         &mut self,
         sample: &CompletionSample,
-        is_alone: bool,
+        is_alone: impl Fn() -> bool,
     ) -> bool {
         for (idle_us, uncontended_us) in self
             .estimate
@@ -208,7 +238,7 @@ impl DeviceEstimator {
             .zip(sample.uncontended_request_and_synced_write_latency_us)
         {
             *idle_us =
-                min_option(*idle_us, uncontended_us.filter(|_| is_alone || idle_us.is_some()));
+                min_option(*idle_us, uncontended_us.filter(|_| idle_us.is_some() || is_alone()));
         }
         self.current_round.add(sample);
         // End a round only on a completion. Otherwise its busy time would include work on
@@ -218,8 +248,14 @@ impl DeviceEstimator {
             && self.current_round.requests >= MEASUREMENT_ROUND_REQUESTS_MIN
     }
 
+    /// Begins a round, and returns the sums of the previous one.
+    pub(super) fn begin_measurement_round(&mut self, now_us: u64) -> CompletionSample {
+        self.current_round_began_at_us = now_us;
+        std::mem::take(&mut self.current_round)
+    }
+
     pub(super) fn end_measurement_round(&mut self, active_shards: usize, now_us: u64) {
-        let (round, estimate) = (std::mem::take(&mut self.current_round), &mut self.estimate);
+        let (round, estimate) = (self.begin_measurement_round(now_us), &mut self.estimate);
         estimate.active_shards = active_shards.max(1);
         self.recent_rounds_with_budgets.rotate_right(1);
         self.recent_rounds_with_budgets[0].0 = round;
@@ -240,18 +276,28 @@ impl DeviceEstimator {
             let keeps_up =
                 round.total_latency_us < target_sum.unweighted_us && (at == 0 || !is_short);
             let least = if keeps_up { *budget } else { IN_FLIGHT_BUDGET_MIN };
-            let supported = (target_sum.weighted_by_cost / round.device_busy_us) as usize;
+            let supported = round.supported_budgets()[at];
             self.recent_rounds_with_budgets[0].1[at] =
                 supported.max(least).min(IN_FLIGHT_BUDGET_PER_SHARD_MAX * estimate.active_shards);
             *budget =
                 self.recent_rounds_with_budgets.iter().map(|round| round.1[at]).fold(0, usize::max);
         }
-        if self.recent_rounds_with_budgets.iter().all(|round| round.0.is_saturated()) {
+        if self.was_saturated_in_all_rounds() {
             self.last_saturated_at_us = now_us;
             self.update_capacity_estimate();
         } else if now_us.saturating_sub(self.last_saturated_at_us) > MEASURED_CAPACITY_EXPIRY_US {
-            (estimate.requests_per_second, estimate.bytes_per_second) = (None, None);
+            (self.estimate.requests_per_second, self.estimate.bytes_per_second) = (None, None);
         }
+    }
+
+    /// The budgets that the latest round's rate supports. The estimate's may be higher, because they
+    /// are not lowered while the device keeps up.
+    pub(super) fn proven_budgets(&self) -> [usize; 2] {
+        self.recent_rounds_with_budgets[0].0.supported_budgets()
+    }
+
+    pub(super) fn was_saturated_in_all_rounds(&self) -> bool {
+        self.recent_rounds_with_budgets.iter().all(|round| round.0.is_saturated())
     }
 
     fn update_capacity_estimate(&mut self) {

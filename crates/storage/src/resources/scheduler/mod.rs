@@ -6,14 +6,16 @@
 //! | --- | --- |
 //! | `class`, `request` | the I/O classes, their weights and counters; the cost of a request |
 //! | `estimate` | estimates a device's budget and limits |
+//! | `allowance` | the parts of the budget that shards use without a lock |
 //! | `device` | divides the budget between shards, and stops counting hung requests |
 //! | `lease` | one shard's part of the budget |
 //! | `queue` | picks a shard's next request |
 //! | `writer` | a partition's segment writes, and backpressure on buffered appends |
 //! | `pacing`, `flushes` | when buffered data is written, and when it is synced |
-//! | `unsynced`, `sync_timer` | the age of unsynced batches, and the syncs that bound it |
+//! | `unsynced`, `sync_timer`, `sync_groups` | the age of unsynced batches, and the syncs that bound it |
 //! | `file` | a file whose reads and writes are scheduled |
 
+mod allowance;
 mod class;
 mod device;
 mod estimate;
@@ -23,7 +25,10 @@ mod lease;
 mod pacing;
 mod queue;
 mod request;
+mod sync_groups;
 mod sync_timer;
+#[cfg(test)]
+mod tests;
 mod unsynced;
 mod writer;
 
@@ -115,6 +120,9 @@ impl<P: Platform> InFlightIoGuard<P> {
     /// Reports the request as completed, and starts the next queued requests.
     pub(crate) fn complete(mut self) {
         let now_us = self.shared.monotonic_us();
+        if let Some(started) = &self.started {
+            self.shared.record_completed_request(started.request);
+        }
         self.record_request_end(Some(now_us));
         self.shared.dispatch_queued_requests(now_us);
     }

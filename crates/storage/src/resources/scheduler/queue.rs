@@ -6,12 +6,14 @@
 use std::collections::VecDeque;
 
 use super::class::{CLASS_COUNT, IoClass, IoQueueStats};
-use super::device::BudgetRequest;
 use super::lease::{BudgetLease, StartedRequest};
 use super::request::{IoKind, IoRequest, QUEUE_LANE_COUNT};
 
 /// The maximum number of bytes of reads in flight. Each such read holds a buffer.
 const IN_FLIGHT_READ_BYTES_MAX: usize = 8 << 20;
+/// A device with at least this budget reads about 3 GB/s, and is kept busy by half as many reads.
+/// More would push data out of the CPU's cache before it is verified and consumed.
+const FAST_DEVICE_BUDGET_MIN: usize = 16 << 20;
 /// After a write that a producer waited for, reads stay limited for this long, because the
 /// producer's next write is likely to follow.
 const READ_THROTTLE_AFTER_WRITE_US: u64 = 1_000;
@@ -66,7 +68,12 @@ impl<W> FairQueue<W> {
     /// queue and delay its next write. Reads are therefore limited while such writes occur.
     pub(super) fn in_flight_read_bytes_limit(&self, now_us: u64) -> usize {
         match self.lease.sum_in_flight(|load| load.awaited_write_bytes) {
-            0 if now_us >= self.reads_throttled_until_us => IN_FLIGHT_READ_BYTES_MAX,
+            0 if now_us >= self.reads_throttled_until_us => {
+                match self.lease.estimate.budget_if_single_shard {
+                    FAST_DEVICE_BUDGET_MIN.. => IN_FLIGHT_READ_BYTES_MAX / 2,
+                    _ => IN_FLIGHT_READ_BYTES_MAX,
+                }
+            }
             awaited => {
                 (awaited / 2).clamp(super::SEQUENTIAL_REQUEST_BYTES_MIN, IN_FLIGHT_READ_BYTES_MAX)
             }
@@ -107,13 +114,10 @@ impl<W> FairQueue<W> {
             lane.virtual_start_time =
                 lane.virtual_start_time.max(self.lease.fair_queue_virtual_time);
         }
-        let bid = BudgetRequest {
-            virtual_finish_time: lane.virtual_start_time + request.fair_queue_virtual_duration(),
-            cost: request.cost(),
-        };
+        let virtual_finish = lane.virtual_start_time + request.fair_queue_virtual_duration();
         self.is_below_in_flight_limit(request.kind, now_us)
             && self.next_virtual_finish_time_and_lane(now_us).is_none()
-            && self.lease.try_acquire_budget(bid, now_us)
+            && self.lease.try_acquire_budget(request, virtual_finish, now_us)
     }
 
     pub(super) fn push(&mut self, request: IoRequest, is_urgent: bool, waiter: W, now_us: u64) {
@@ -138,14 +142,9 @@ impl<W> FairQueue<W> {
         };
         let (request, since_us, waiter) =
             self.lanes[lane].requests_with_arrival_us.pop_front_if(|(request, _, waiter)| {
-                let cost =
-                    IoRequest { bytes: current_len(waiter).unwrap_or(request.bytes), ..*request }
-                        .cost();
+                let bytes = current_len(waiter).unwrap_or(request.bytes);
                 self.extra_budget_for_hang_probe > 0
-                    || self.lease.try_acquire_budget(
-                        BudgetRequest { virtual_finish_time: virtual_finish, cost },
-                        now_us,
-                    )
+                    || self.lease.try_acquire_budget(IoRequest { bytes, ..*request }, virtual_finish, now_us)
             })?;
         self.stats[request.class as usize].delay_us += now_us.saturating_sub(since_us);
         self.waiting_requests -= 1;

@@ -1,9 +1,11 @@
 //! Shards on a simulated disk with limited IOPS and bandwidth. All times are virtual.
 
+mod flushes;
 mod journal;
 mod scheduler;
 mod segment_rolls;
 mod shards;
+mod shared_locks;
 mod timers;
 
 use std::cell::{Cell, RefCell};
