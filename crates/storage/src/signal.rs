@@ -7,6 +7,8 @@ use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
+use corelog_io::task::{boxed, poll_out_of_line};
+
 /// Wakes all waiting tasks each time it is raised. A waiter sees every raise after its
 /// [`Signal::wait`] call, even a raise before its future is first polled.
 #[derive(Default)]
@@ -96,12 +98,12 @@ impl Drop for SignalWait {
 }
 
 /// Returns the result of `work`, or `None` if `deadline` completes first.
-pub(crate) fn run_with_deadline<T>(
+pub(crate) fn run_with_deadline<'a, T: 'a>(
     deadline: impl Future<Output = ()>,
-    work: impl Future<Output = T>,
+    work: impl Future<Output = T> + 'a,
 ) -> impl Future<Output = Option<T>> {
     // Without the box, each level of nested futures would hold several copies of `work`.
-    let work = Box::pin(work);
+    let work = boxed(work);
     async {
         let mut result = None;
         wait_for_either(async { result = Some(work.await) }, deadline).await;
@@ -115,8 +117,8 @@ pub(crate) async fn wait_for_either(
     other: impl Future<Output = ()>,
 ) {
     let (mut one, mut other) = (pin!(one), pin!(other));
-    poll_fn(|cx| match one.as_mut().poll(cx) {
-        Poll::Pending => other.as_mut().poll(cx),
+    poll_fn(|cx| match poll_out_of_line(one.as_mut(), cx) {
+        Poll::Pending => poll_out_of_line(other.as_mut(), cx),
         done => done,
     })
     .await;
@@ -160,6 +162,11 @@ impl<T: 'static> Promise<T> {
 }
 
 impl<T> Promise<T> {
+    /// Whether the future of the value still exists.
+    pub(crate) fn is_awaited(&self) -> bool {
+        Rc::strong_count(&self.slot) > 1
+    }
+
     fn set_state_and_wake(&self, next: PromiseState<T>) {
         let before = std::mem::replace(&mut *self.slot.borrow_mut(), next);
         if let PromiseState::Waiting(Some(waker)) = before {

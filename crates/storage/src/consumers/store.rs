@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use corelog_format::{ConsumerKind, OffsetEntry, OffsetTable};
+use corelog_io::task::boxed;
 use corelog_io::{Clock, IoError, Platform};
 
 use super::{
@@ -126,6 +127,7 @@ pub(crate) trait StoresOffsets: PartitionWithOffsets {
                     let sleep = inner.dir().shared.platform().clock().sleep(STORE_DELAY_MAX);
                     wait_for_either(sleep, store_requested).await;
                 }
+                let _permit = inner.dir().shared.acquire_metadata_permit().await;
                 // After a failure, the next iteration of the loop retries.
                 let _ = writer.store_offsets_and_notify_waiters().await;
                 let state = inner.consumer_offsets().state.borrow();
@@ -225,7 +227,7 @@ impl<O: PartitionWithOffsets> OffsetWriter<O> {
         let (is_partial, is_marked) =
             (self.owner.awaits_offset_restore(), state.borrow().has_incomplete_offsets_marker);
         if is_partial && !is_marked {
-            Box::pin(dir.create_marker_file(INCOMPLETE_OFFSETS_MARKER)).await?;
+            boxed(dir.create_marker_file(INCOMPLETE_OFFSETS_MARKER)).await?;
             state.borrow_mut().has_incomplete_offsets_marker = true;
         }
         self.file.store(dir, entries).await?;
@@ -249,7 +251,7 @@ impl<O: PartitionWithOffsets> OffsetWriter<O> {
         } = *state.borrow();
         let lowest = entries.iter().map(|entry| entry.offset).min();
         let result = match change == last_written_change {
-            true => self.file.sync_after_startup(self.owner.dir()).await,
+            true => boxed(self.file.sync_after_startup(self.owner.dir())).await,
             false => self.write_entries(entries).await,
         };
         let mut state = state.borrow_mut();

@@ -21,7 +21,7 @@ impl<P: Platform> PartitionDir<P> {
     /// that sync may have failed.
     async fn create_quarantine(&self) -> Result<(), IoError> {
         let folder = &self.path(QUARANTINE_DIR);
-        match self.disk().list(folder).await {
+        match self.shared.list_dir(folder).await {
             Ok(names) if names.is_empty() => drop(self.disk().remove_dir(folder).await),
             Ok(_) => return Ok(()),
             Err(_) => {}
@@ -95,7 +95,7 @@ impl<P: Platform> PartitionDir<P> {
         stem: &str,
     ) -> Result<(Vec<String>, String), IoError> {
         self.create_quarantine().await?;
-        let names = self.disk().list(&self.path(QUARANTINE_DIR)).await?;
+        let names = self.shared.list_dir(&self.path(QUARANTINE_DIR)).await?;
         let number = |name: &str| name.strip_prefix(stem)?.strip_prefix('.')?.parse::<u32>().ok();
         let numbers = names.iter().filter_map(|(name, _)| number(name.to_str()?)).map(u64::from);
         let name = |number| format!("{QUARANTINE_DIR}/{stem}.{number}");

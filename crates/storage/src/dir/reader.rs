@@ -6,7 +6,7 @@ use std::path::Path;
 
 use corelog_format::tier::PublishedManifest;
 use corelog_format::{index_file_name, segment_file_name};
-use corelog_io::{Disk, File, IoError, Open, Platform};
+use corelog_io::{File, IoError, Open, Platform};
 
 use super::{PartitionDir, manifest, manifest_copy};
 use crate::config::Place;
@@ -27,7 +27,7 @@ impl<'a, P: Platform> DirReader<'a, P> {
     }
 
     pub(crate) async fn list(&self, folder: &Path) -> Result<Vec<(OsString, bool)>, IoError> {
-        self.dir.disk().list(folder).await
+        self.dir.shared.list_dir(folder).await
     }
 
     pub(crate) async fn open(&self, name: &str) -> Result<FileOf<P>, IoError> {

@@ -59,7 +59,8 @@ impl<P: Platform> JournalFile<P> {
         };
         file.store_file_header(head).await?;
         if let Some(dir) = file.path.parent() {
-            shared.platform().disk().sync_dir(dir).await?;
+            let sync = || shared.platform().disk().sync_dir(dir);
+shared.retry_while_descriptors_can_be_freed(sync).await?;
         }
         Ok((file, head))
     }
@@ -117,7 +118,7 @@ impl<P: Platform> JournalFile<P> {
     }
 
     pub(super) async fn sync(&self) -> Result<(), IoError> {
-        self.handle.sync().await
+        self.shared.sync_log_file(&self.handle).await
     }
 
     pub(super) fn id(&self) -> Option<FileId> {

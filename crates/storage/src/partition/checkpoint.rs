@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use corelog_format::{Mark, index_file_name};
+use corelog_io::task::boxed;
 use corelog_io::{Clock, File, IoError, Open, Platform};
 
 use super::Inner;
@@ -134,17 +135,18 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             sleep.await;
             let guard = this.files.checkpoints.lock_manifest().await;
             this.files.checkpoints.checkpoint_scheduled_flag(is_immediate).set(false);
-            this.store_checkpoint(guard).await;
+            boxed(this.store_checkpoint(guard)).await;
         });
     }
 
     /// Stores the durable mark immediately, without waiting for the checkpoint timer.
     pub(super) async fn checkpoint_without_delay(&self) {
-        self.store_checkpoint(self.files.checkpoints.lock_manifest().await).await;
+        boxed(self.store_checkpoint(self.files.checkpoints.lock_manifest().await)).await;
     }
 
     async fn store_checkpoint(&self, guard: Option<ManifestGuard<'_>>) {
         let Some(guard) = guard else { return };
+        let _permit = self.shared.acquire_metadata_permit().await;
         let durable = self.appender.borrow().durable_end();
         let skips_index = durable == self.files.checkpoints.stored_mark()
             || (self.appender.borrow().is_last_batch_journaled() && !self.is_index_save_due());
@@ -157,7 +159,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     /// Stores the index of the segment that was just sealed, and then the mark.
     pub(super) async fn checkpoint_after_seal(&self, sealed: u64, index: &SparseIndex) {
-        let Some(guard) = self.files.save_sealed_index(sealed, index, true).await else { return };
+        let Some(guard) = boxed(self.files.save_sealed_index(sealed, index, true)).await else { return };
         let mark = self.appender.borrow().durable_end();
         // An error is ignored. The stored mark then lags until the next sync, which is always safe.
         let _ = self.store_index_and_mark(guard, mark, false).await;
@@ -178,7 +180,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let Some(guard) = self.files.checkpoints.lock_manifest().await else { return };
         let mark = self.appender.borrow().durable_end();
         if self.is_index_save_due() {
-            let _ = self.save_active_index(false).await;
+            let _ = boxed(self.save_active_index(false)).await;
         }
         // An error is ignored, because the drain is retried if the stored mark lags.
         let _ = self.store_mark(guard, mark, false).await;
@@ -215,7 +217,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         syncs_index: bool,
     ) -> Result<(), IoError> {
         // The index is a hint: if it cannot be stored now, it is stored or rebuilt later.
-        let _ = self.save_active_index(syncs_index).await;
+        let _ = boxed(self.save_active_index(syncs_index)).await;
         self.store_mark(guard, mark, true).await
     }
 
@@ -247,7 +249,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let active = self.view.segments.borrow().active_base_offset();
         let write = self.view.active_index.borrow().prepare_write(|len| self.shared.alloc(len));
         let Some(write) = write else { return Ok(()) };
-        let entries = self.files.write_index(active, write, syncs_index).await?;
+        let entries = boxed(self.files.write_index(active, write, syncs_index)).await?;
         // A roll may have replaced the index with that of the next segment meanwhile.
         if self.view.segments.borrow().active_base_offset() == active {
             self.view.active_index.borrow_mut().mark_saved(entries);
@@ -270,7 +272,7 @@ impl<P: Platform> LogFiles<P> {
         // be deleted.
         let is_kept = self.segments.borrow().first_base_offset() <= sealed;
         if is_kept && let Some(write) = index.prepare_write(|len| self.shared.alloc(len)) {
-            let _ = self.write_index(sealed, write, syncs_index).await;
+            let _ = boxed(self.write_index(sealed, write, syncs_index)).await;
         }
         Some(guard)
     }

@@ -3,6 +3,7 @@
 
 mod cache;
 mod lru;
+mod metadata_permits;
 pub(crate) mod open_files;
 pub(crate) mod read_window;
 mod reader_count;
@@ -14,10 +15,12 @@ pub(crate) mod window_cache;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
+use corelog_io::task::boxed;
 use corelog_io::{BLOCK, Clock, Disk, File, IoError, IoOp, Open, Platform, Spawn, align_up};
 
 use self::open_files::WriteHandleLimiter;
@@ -33,6 +36,7 @@ use crate::stats::{Counters, Counts, PartitionCounters};
 use crate::tier::{Ownership, Tier};
 use cache::BufferCache;
 use lru::SegmentLru;
+use metadata_permits::MetadataPermits;
 
 /// The number of attempts to allocate a buffer, and the delay between them: one second in total.
 const ALLOC_ATTEMPTS: u32 = 1000;
@@ -79,6 +83,7 @@ struct SharedInner<P: Platform> {
     repairs: repair_limits::RepairLimits,
     devices: Devices,
     schedulers_by_device: RefCell<BTreeMap<u64, Rc<Scheduler<P>>>>,
+    metadata_permits_by_device: RefCell<BTreeMap<u64, Rc<MetadataPermits>>>,
     /// One block reserved for writes that must make progress, because readers may hold all other
     /// buffers.
     reserved_write_block: RefCell<Option<<P::Disk as Disk>::Buf>>,
@@ -127,6 +132,7 @@ impl<P: Platform> Shared<P> {
             repairs: repair_limits::RepairLimits::default(),
             devices,
             schedulers_by_device: RefCell::new([(0, Rc::clone(&scheduler))].into()),
+            metadata_permits_by_device: RefCell::default(),
             reserved_write_block: RefCell::default(),
             incarnation_and_last_timestamp_by_dir: RefCell::default(),
             counters: Rc::default(),
@@ -292,15 +298,28 @@ impl<P: Platform> Shared<P> {
         self.alloc_with_retry(BLOCK, path).await
     }
 
-    /// Opens a file. If file descriptors have run out, it closes idle cached handles and retries
-    /// once.
+    /// Opens a file, closing idle handles if file descriptors have run out.
     pub(crate) async fn open_file(&self, path: &Path, options: Open) -> Result<FileOf<P>, IoError> {
-        let disk = self.inner.platform.disk();
-        match disk.open(path, options).await {
-            Err(error) if self.try_reclaim_descriptors(&error).await => {
-                disk.open(path, options).await
+        self.retry_while_descriptors_can_be_freed(|| self.platform().disk().open(path, options)).await
+    }
+
+    /// Lists a directory, closing idle handles if file descriptors have run out.
+    pub(crate) async fn list_dir(&self, dir: &Path) -> Result<Vec<(OsString, bool)>, IoError> {
+        self.retry_while_descriptors_can_be_freed(|| self.platform().disk().list(dir)).await
+    }
+
+    /// Repeats `attempt` until it gets a descriptor or no handle is idle. One retry is not enough,
+    /// because another task or thread may take the descriptor that was freed.
+    pub(crate) async fn retry_while_descriptors_can_be_freed<T, F: Future<Output = Result<T, IoError>>>(
+        &self,
+        attempt: impl Fn() -> F,
+    ) -> Result<T, IoError> {
+        loop {
+            match attempt().await {
+                // A sync that has failed must not be repeated, whatever its error code.
+                Err(error) if error.op != IoOp::SyncDir && boxed(self.try_reclaim_descriptors(&error)).await => {}
+                result => return result,
             }
-            opened => opened,
         }
     }
 
@@ -350,6 +369,11 @@ impl<P: Platform> Shared<P> {
     /// Each sequential reader's share of the cache, in bytes.
     pub(crate) fn cache_bytes_per_reader(&self) -> u64 {
         self.inner.cache.borrow().bytes_per_reader() as u64
+    }
+
+    /// Whether so many reads are queued for the device that nothing is read ahead.
+    pub(crate) fn has_read_backlog(&self) -> bool {
+        self.is_read_queue_saturated()
     }
 
     /// Records that a poll was served from a partition's cached tail.

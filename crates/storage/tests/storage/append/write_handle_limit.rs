@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::common::*;
 use bytes::Bytes;
 use corelog_io::sim::{Fault, Rng, Sim, SimPlatform, errno};
-use corelog_io::{Clock, IoOp, Platform};
+use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::{
     Ack, AppendError, Appended, CloseError, From, LogConfig, Notice, Observer, Place, Shared,
     SharedLimits,
@@ -312,6 +312,57 @@ fn idle_partitions_release_their_handles_when_descriptors_run_out() {
         }
         assert!((1..=12).contains(&shared.active_handles()), "{}", shared.active_handles());
         close_all(&logs).await;
+    });
+}
+
+/// The descriptors run out during a close, before its last manifest write or its directory sync.
+/// Closing one idle handle is not enough.
+#[test]
+fn a_close_takes_as_many_descriptors_from_idle_partitions_as_it_needs() {
+    for manifest_write in [1, 2] {
+        let (sim, config) = (Sim::new(3), LogConfig::default());
+        sim.run(async {
+            let platform = sim.platform();
+            let (logs, shared) = open_partitions(platform, 10, 10, &config).await;
+            append_and_flush(&logs[0], &batch(1, &[100]), Ack::Written).await;
+            let stall = Fault::stall().of(IoOp::Write).on("manifest").from_nth(manifest_write);
+            let stall = sim.disk().inject(stall);
+            let (log, closed) = (logs[0].clone(), Rc::new(RefCell::new(None)));
+            let result = Rc::clone(&closed);
+            platform.spawn().spawn(async move { _ = result.replace(Some(log.close().await)) });
+            wait_for_io(platform).await;
+            assert_eq!(sim.disk().hits(stall), 1);
+            sim.disk().set_open_files_max(sim.disk().open_files() - 4);
+            sim.disk().lift(stall);
+            wait_for_io(platform).await;
+            assert!(matches!(*closed.borrow(), Some(Ok(()))), "{closed:?}");
+            assert_eq!(shared.active_handles(), 5, "no more handles were closed than needed");
+        });
+    }
+}
+
+/// Each partition has its own timers for the durable mark and the consumer offsets, and they may all
+/// expire together.
+#[test]
+fn many_partitions_store_their_marks_and_offsets_with_few_descriptors() {
+    let (sim, config) = (Sim::new(5), LogConfig::default());
+    sim.run(async {
+        let platform = sim.platform();
+        let (logs, _) = open_partitions(platform, 40, 2, &config).await;
+        for log in &logs {
+            append_and_flush(log, &batch(1, &[100]), Ack::Durable).await;
+            log.store_offset(consumer(1), 0, Ack::Appended).await.unwrap();
+        }
+        let stall = sim.disk().inject(Fault::stall().of(IoOp::Write).for_ever());
+        platform.clock().sleep(Duration::from_secs(3)).await;
+        assert_eq!(sim.disk().open_files(), 2 + 8);
+        sim.disk().lift(stall);
+        platform.clock().sleep(Duration::from_secs(3)).await;
+    });
+    sim.disk().power_cut(5);
+    sim.run(async {
+        let (logs, _) = open_partitions(sim.platform(), 40, 2, &config).await;
+        assert!(logs.iter().all(|log| log.consumer_offset(consumer(1)).unwrap() == Some(0)));
     });
 }
 

@@ -91,7 +91,7 @@ fn the_offsets_file_is_recreated_after_a_partly_failed_growth() {
         while sim.disk().hits(stall) == 0 {
             sim.clock().sleep(Duration::from_millis(1)).await;
         }
-        sim.disk().set_open_files_max(sim.disk().open_files());
+        sim.disk().set_open_files_max(0);
         sim.disk().lift(stall);
         let error = growing.await.unwrap_err();
         assert!(matches!(error, OffsetError::Io(_)), "{error}");
