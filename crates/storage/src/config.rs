@@ -136,7 +136,8 @@ pub struct SharedLimits {
     /// fast the device is. Hung writes do not count. Default 8 MiB.
     pub flying_bytes: usize,
     /// The largest single read for a poll, in bytes: a power of two, at least 4 KiB. A longer batch
-    /// or index step is still read whole. Default 1 MiB.
+    /// or index step is still read whole. While reads queue for the device, a read of which one
+    /// poll returns every batch may be twice as large. Default 1 MiB.
     pub read_bytes: usize,
     /// The bytes that are read ahead of one sequential reader; 0 disables read-ahead. All readers
     /// together use at most half of `cache_bytes`. Default 8 MiB.

@@ -10,6 +10,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corelog_io::task::boxed;
 use corelog_io::{Disk, IoError, IoOp, Lookup, Open};
 
 use super::fast_open::FastOpenDir;
@@ -152,11 +153,13 @@ impl ShardIo {
         self: &Rc<Self>,
         len: usize,
     ) -> io::Result<BudgetCharge> {
+        // The read then reuses a buffer that a consumer has just returned, which is still in the
+        // CPU's cache.
+        self.leases.reclaim_returned();
         if let Some(charge) = self.read_buffer_budget.try_reserve(len) {
             return Ok(charge);
         }
         self.read_buffer_wait_count.set(self.read_buffer_wait_count.get() + 1);
-        self.leases.reclaim_returned();
         let mut taken = pin!(self.read_buffer_budget.reserve(len));
         let taken = poll_fn(|cx| {
             let taken = taken.as_mut().poll(cx);
@@ -234,8 +237,47 @@ impl RealDisk {
     ) -> Result<T, IoError> {
         let (threads, known) =
             (self.io.volumes.file_threads_for(path), self.io.volumes.known_dirs.clone());
-        let work = threads.run_io(op, path, move |path| job(&known, path));
-        self.run_and_record_latency(op, path, work).await
+        let job: Box<dyn FnOnce(&Path) -> Result<T, IoError> + Send> = Box::new(move |path| job(&known, path));
+        let work = threads.run_io(op, path, job);
+        boxed(self.run_and_record_latency(op, path, work)).await
+    }
+
+    /// The body of [`Disk::open`].
+    async fn open_file(&self, path: &Path, open_options: Open) -> Result<RealFile, IoError> {
+        let (direct, volumes) = (self.io.uses_direct_io, &self.io.volumes);
+        let flags = Open { dsync: volumes.options.opens_with_dsync(open_options), ..open_options };
+        let opening = async {
+            let fast_open_dir = self.io.fast_open_dir.borrow().clone();
+            if let Some(opened) = fast_open_dir.and_then(|fast_open_dir| {
+                fast_open_dir.open_and_get_len_if_path_cached(path, flags)
+            }) {
+                return opened.map(|opened| {
+                    (file_identity::file_id_if_locked(&opened.0, open_options), opened, None)
+                });
+            }
+            let (primary_device, ops) =
+                (volumes.data_dir_device, volumes.data_dir_volume.file_threads.clone());
+            let known = volumes.known_dirs.clone();
+            let open = move |path: &Path| {
+                let opened = fileops::open_and_get_len(&known, path, flags, direct)?;
+                let device =
+                    rustix::fs::fstat(&opened.0).map_or(primary_device, |stat| stat.st_dev);
+                let other = (device != primary_device)
+                    .then(|| (FileSystem::of_file(&opened.0), ops.for_device(device)));
+                Ok((file_identity::file_id_if_locked(&opened.0, open_options), opened, other))
+            };
+            volumes.file_threads_for(path).run_unless_all_threads_hang(IoOp::Open, path, open).await
+        };
+        let (id, (fd, len), other) = self.run_and_record_latency(IoOp::Open, path, opening).await?;
+        let volume = volumes.register_opened_file(path, other);
+        let failed = |source| IoError::new(IoOp::Open, path, source);
+        let _opening = self.io.begin_operation().map_err(failed)?;
+        let handle = match &*self.io.handle_factory.borrow() {
+            Some(handle_factory) => handle_factory.handle_from_fd(fd, volume.device),
+            None => Err(io::Error::other("the shard has ended")),
+        };
+        let handle = handle.map_err(failed)?;
+        Ok(RealFile::new(Rc::clone(&self.io), volume, path, handle, open_options, len).with_id(id))
     }
 
     /// Lends `range` of `bytes` to any thread. The bytes are copied only if the lease budget is
@@ -294,40 +336,7 @@ impl Disk for RealDisk {
     }
 
     async fn open(&self, path: &Path, open_options: Open) -> Result<RealFile, IoError> {
-        let (direct, volumes) = (self.io.uses_direct_io, &self.io.volumes);
-        let flags = Open { dsync: volumes.options.opens_with_dsync(open_options), ..open_options };
-        let opening = async {
-            let fast_open_dir = self.io.fast_open_dir.borrow().clone();
-            if let Some(opened) = fast_open_dir.and_then(|fast_open_dir| {
-                fast_open_dir.open_and_get_len_if_path_cached(path, flags)
-            }) {
-                return opened.map(|opened| {
-                    (file_identity::file_id_if_locked(&opened.0, open_options), opened, None)
-                });
-            }
-            let (primary_device, ops) =
-                (volumes.data_dir_device, volumes.data_dir_volume.file_threads.clone());
-            let known = volumes.known_dirs.clone();
-            let open = move |path: &Path| {
-                let opened = fileops::open_and_get_len(&known, path, flags, direct)?;
-                let device =
-                    rustix::fs::fstat(&opened.0).map_or(primary_device, |stat| stat.st_dev);
-                let other = (device != primary_device)
-                    .then(|| (FileSystem::of_file(&opened.0), ops.for_device(device)));
-                Ok((file_identity::file_id_if_locked(&opened.0, open_options), opened, other))
-            };
-            volumes.file_threads_for(path).run_unless_all_threads_hang(IoOp::Open, path, open).await
-        };
-        let (id, (fd, len), other) = self.run_and_record_latency(IoOp::Open, path, opening).await?;
-        let volume = volumes.register_opened_file(path, other);
-        let failed = |source| IoError::new(IoOp::Open, path, source);
-        let _opening = self.io.begin_operation().map_err(failed)?;
-        let handle = match &*self.io.handle_factory.borrow() {
-            Some(handle_factory) => handle_factory.handle_from_fd(fd, volume.device),
-            None => Err(io::Error::other("the shard has ended")),
-        };
-        let handle = handle.map_err(failed)?;
-        Ok(RealFile::new(Rc::clone(&self.io), volume, path, handle, open_options, len).with_id(id))
+        boxed(self.open_file(path, open_options)).await
     }
 
     async fn list(&self, dir: &Path) -> Result<Vec<(OsString, bool)>, IoError> {

@@ -79,7 +79,7 @@ pub(super) async fn serve_from_segment<P: Platform>(
         if is_finished {
             cursor.release_consumed_window(reader.sequentially_read_bytes, is_last);
         }
-        if is_last || selection.is_done() || should_end_poll(selection, &cursor, held) {
+        if is_last || selection.is_done() || should_end_poll(selection, &cursor, held, reader.last_batch_bytes) {
             break;
         }
         // The selected part of the batch is accounted for in `held`, so this reference can be
@@ -241,10 +241,16 @@ fn should_end_poll<P: Platform>(
     selection: &mut PollSelection<BytesOf<P>>,
     cursor: &Cursor<P>,
     held: &BuffersHeldByPoll<P>,
+    last_batch_bytes: u64,
 ) -> bool {
     let len = cursor.peek_batch_len();
     if len.is_none() && held.is_over_limit() {
         selection.stop_unless_empty();
+    }
+    // While reads queue, learning the next batch's length would cost a wait, and its window would
+    // occupy the cache until the reader's next poll. The last batch serves as an estimate instead.
+    if len.is_none() && cursor.source.view.shared.has_read_backlog() {
+        selection.stop_unless_next_batch_fits(Some(last_batch_bytes));
     }
     selection.stop_unless_next_batch_fits(len)
 }

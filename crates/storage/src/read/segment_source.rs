@@ -259,6 +259,16 @@ impl<P: Platform> SegmentSource<P> {
         shared.limits().read_bytes.min(shared.max_read_bytes()) as u64
     }
 
+    /// The size limit of a window that its poll reads to the end. While reads queue, a poll waits
+    /// for each of its windows in turn and holds the earlier ones meanwhile, so they are larger.
+    fn consumed_window_bytes_max(&self) -> u64 {
+        let shared = &self.view.shared;
+        match shared.has_read_backlog() {
+            true => shared.limits().read_bytes.saturating_mul(2).min(shared.max_read_bytes()) as u64,
+            false => self.window_bytes_max(),
+        }
+    }
+
     /// Starts reading a window with a batch at `position`. If `is_minimal` is set, the window
     /// covers only `at_least` bytes.
     fn start_read(
@@ -288,7 +298,7 @@ impl<P: Platform> SegmentSource<P> {
                 self.end_position,
                 position,
                 demand,
-                self.window_bytes_max(),
+                self.consumed_window_bytes_max(),
             )
         });
         let (bounds, stage) = match consumed

@@ -63,6 +63,21 @@ fn many_readers_with_large_polls_get_large_reads() {
 }
 
 #[test]
+fn while_reads_queue_a_large_poll_needs_about_one_read() {
+    let sim = Sim::new(1);
+    sim.disk().set_delay_us(200..=200);
+    sim.run(async {
+        let (shared, logs) = create_uncached_logs(&sim, 32, 76).await;
+        let finished = spawn_readers(&sim, &logs);
+        sim.clock().sleep(Duration::from_secs(60)).await;
+        assert_eq!(finished.get(), 32);
+        let (counts, polls) = (shared.counts(), 32 * 4);
+        assert!(counts.disk_read_bytes <= counts.polled_bytes * 11 / 10, "{counts:?}");
+        assert!(counts.disk_reads <= polls * 3 / 2, "{counts:?}");
+    });
+}
+
+#[test]
 fn reads_that_hang_do_not_block_other_partitions() {
     let sim = Sim::new(2);
     sim.run(async {
