@@ -7,13 +7,14 @@
 //! it has been found in place. The record lasts until the engine itself removes or renames the
 //! directory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io::{self, ErrorKind};
 use std::ops::Bound;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, MutexGuard, PoisonError, RwLockReadGuard, RwLockWriteGuard};
 
+use corelog_io::counted::{Mutex, RwLock};
 use corelog_io::{is_out_of_files, replaced_error};
 use rustix::fs::{Mode, OFlags};
 
@@ -41,13 +42,22 @@ struct Record {
     is_irreplaceable: bool,
 }
 
+#[derive(Debug, Default)]
+struct RecordTable {
+    /// Every open of a file looks up its directory here. A search among thousands of sorted paths
+    /// would cost more than the system calls of the check.
+    by_path: HashMap<Arc<Path>, Record>,
+    /// The keys of `by_path`. The directories in a directory sort directly after it.
+    sorted_paths: BTreeSet<Arc<Path>>,
+}
+
 #[derive(Debug)]
 struct Records {
     root: PathBuf,
     /// Takes a path relative to `root`.
     role_of: fn(&Path) -> DirRole,
     /// Never locked during a system call, which could hang.
-    by_path: RwLock<BTreeMap<PathBuf, Record>>,
+    table: RwLock<RecordTable>,
 }
 
 /// The recorded directories of one data directory. The default value checks nothing, and serves
@@ -74,8 +84,9 @@ impl WatchedDataDir {
     pub fn new(root: &Path, opened: impl AsFd, role_of: fn(&Path) -> DirRole) -> io::Result<Self> {
         root.parent().map_or(Ok(()), |parent| KnownDirs::containing(parent).check(parent))?;
         let record = Record { identity: Identity::of_file(opened)?, is_irreplaceable: true };
-        let by_path = RwLock::new(BTreeMap::from([(root.to_owned(), record)]));
-        let records = Arc::new(Records { root: root.to_owned(), role_of, by_path });
+        let table = RwLock::new(RecordTable::default());
+        let records = Arc::new(Records { root: root.to_owned(), role_of, table });
+        records.write().insert_if_absent(root, record);
         watched().push(Arc::clone(&records));
         Ok(WatchedDataDir(records))
     }
@@ -149,8 +160,10 @@ impl KnownDirs {
 
     /// Whether `opened` is known to be the directory `dir`, without a lookup of any path.
     pub(super) fn is_proven(&self, dir: &Path, opened: BorrowedFd<'_>) -> bool {
-        let Some(records) = self.records_for(dir) else { return true };
-        records.get(dir).is_some_and(|it| it.identity.is_file(opened).unwrap_or(false))
+        match self.0.as_ref().and_then(|records| records.get(dir)) {
+            Some(record) => record.identity.is_file(opened).unwrap_or(false),
+            None => self.records_for(dir).is_none(),
+        }
     }
 
     /// Checks the nearest recorded directory at or above `dir`.
@@ -194,24 +207,22 @@ impl KnownDirs {
     /// Forgets `dir` and the directories in it, because nothing relies on their contents any more.
     pub fn forget(&self, dir: &Path) {
         if let Some(records) = self.records_for(dir).filter(|_| self.is_recorded(dir)) {
-            let mut by_path = records.write();
-            let below = Vec::from_iter(subtree(&by_path, dir).map(|(path, _)| path.clone()));
-            below.iter().for_each(|path| _ = by_path.remove(path));
+            records.write().remove_subtree(dir);
         }
     }
 }
 
 impl Records {
-    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<PathBuf, Record>> {
-        self.by_path.read().unwrap_or_else(PoisonError::into_inner)
+    fn read(&self) -> RwLockReadGuard<'_, RecordTable> {
+        self.table.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<PathBuf, Record>> {
-        self.by_path.write().unwrap_or_else(PoisonError::into_inner)
+    fn write(&self) -> RwLockWriteGuard<'_, RecordTable> {
+        self.table.write().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn get(&self, dir: &Path) -> Option<Record> {
-        self.read().get(dir).copied()
+        self.read().by_path.get(dir).copied()
     }
 
     fn check(&self, dir: &Path) -> io::Result<()> {
@@ -230,12 +241,12 @@ impl Records {
 
     /// Forgets `dir` and the directories in it, unless one of them is irreplaceable.
     fn forget_if_unused(&self, dir: &Path) -> bool {
-        let mut by_path = self.write();
-        let unused =
-            subtree(&by_path, dir).map(|it| (!it.1.is_irreplaceable).then(|| it.0.clone()));
-        let Some(unused) = unused.collect::<Option<Vec<_>>>() else { return false };
-        unused.iter().for_each(|path| _ = by_path.remove(path));
-        true
+        let mut table = self.write();
+        let is_unused = table.subtree(dir).all(|path| !table.by_path[path].is_irreplaceable);
+        if is_unused {
+            table.remove_subtree(dir);
+        }
+        is_unused
     }
 
     /// Records `dir` and the directories above it, as far as they exist and are not recorded yet.
@@ -253,25 +264,38 @@ impl Records {
                 && let Some(identity) = Identity::at(path)?
             {
                 let is_irreplaceable = role == DirRole::Files || is_volume(path);
-                found.push((path.to_owned(), Record { identity, is_irreplaceable }));
+                found.push((path, Record { identity, is_irreplaceable }));
             }
         }
         if !found.is_empty() {
             self.check(dir)?;
-            let mut by_path = self.write();
-            found.into_iter().for_each(|(path, record)| _ = by_path.entry(path).or_insert(record));
+            let mut table = self.write();
+            found.into_iter().for_each(|(path, record)| table.insert_if_absent(path, record));
         }
         Ok(())
     }
 }
 
-/// The records of `dir` and of the directories in it, which sort directly after it.
-fn subtree<'a>(
-    by_path: &'a BTreeMap<PathBuf, Record>,
-    dir: &'a Path,
-) -> impl Iterator<Item = (&'a PathBuf, &'a Record)> {
-    let from = by_path.range::<Path, _>((Bound::Included(dir), Bound::Unbounded));
-    from.take_while(move |(path, _)| path.starts_with(dir))
+impl RecordTable {
+    fn insert_if_absent(&mut self, dir: &Path, record: Record) {
+        let dir = Arc::<Path>::from(dir);
+        if self.sorted_paths.insert(Arc::clone(&dir)) {
+            self.by_path.insert(dir, record);
+        }
+    }
+
+    /// The recorded directories at and below `dir`.
+    fn subtree<'a>(&'a self, dir: &'a Path) -> impl Iterator<Item = &'a Arc<Path>> {
+        let from = self.sorted_paths.range::<Path, _>((Bound::Included(dir), Bound::Unbounded));
+        from.take_while(move |path| path.starts_with(dir))
+    }
+
+    fn remove_subtree(&mut self, dir: &Path) {
+        for path in Vec::from_iter(self.subtree(dir).cloned()) {
+            self.by_path.remove(&path);
+            self.sorted_paths.remove(&path);
+        }
+    }
 }
 
 /// Whether `dir` is a link, a mount point or a subvolume.
