@@ -23,8 +23,10 @@ pub(crate) struct ModelLock<T> {
 pub(crate) struct ReadGuard<'a, T>(RwLockReadGuard<'a, Option<Arc<T>>>);
 
 pub(crate) struct WriteGuard<'a, T> {
-    stripes: Vec<RwLockWriteGuard<'a, Option<Arc<T>>>>,
+    /// Must be dropped before the locks are released, because the next writer needs the only
+    /// reference.
     only_reference: Arc<T>,
+    stripes: Vec<RwLockWriteGuard<'a, Option<Arc<T>>>>,
 }
 
 impl<T> ModelLock<T> {

@@ -32,6 +32,9 @@ use crate::runtime_selection::Runtime;
 /// because a thread that returns a lease does not wake the shard.
 const LEASE_RECLAIM_INTERVAL: Duration = Duration::from_micros(500);
 
+/// A job for a file thread. Its type is erased, so that the code which runs it is compiled once.
+type FileJob<T> = Box<dyn FnOnce(&Path) -> Result<T, IoError> + Send>;
+
 /// The disk as one shard sees it. Cheap to clone.
 #[derive(Clone)]
 pub struct RealDisk {
@@ -237,7 +240,7 @@ impl RealDisk {
     ) -> Result<T, IoError> {
         let (threads, known) =
             (self.io.volumes.file_threads_for(path), self.io.volumes.known_dirs.clone());
-        let job: Box<dyn FnOnce(&Path) -> Result<T, IoError> + Send> = Box::new(move |path| job(&known, path));
+        let job: FileJob<T> = Box::new(move |path| job(&known, path));
         let work = threads.run_io(op, path, job);
         boxed(self.run_and_record_latency(op, path, work)).await
     }

@@ -17,6 +17,8 @@ const TARGET_FLUSH_DURATION_US: u64 = 40_000;
 /// The target is at least this multiple of a flush's fixed cost. If every flush is slow, whatever
 /// its size, more frequent ones only cost throughput.
 const TARGET_TO_FIXED_COST_RATIO_MIN: u64 = 3;
+/// One slow file must not set the pace of the whole device.
+const TARGET_FLUSH_DURATION_US_MAX: u64 = 500_000;
 /// A flush that takes this multiple of the target may hang, and no longer holds back others.
 const TIMEOUT_TO_TARGET_RATIO: u64 = 4;
 /// Also the first threshold.
@@ -55,8 +57,8 @@ impl DeviceFlushes {
     }
 
     fn target_us(&self) -> u64 {
-        TARGET_FLUSH_DURATION_US
-            .max(TARGET_TO_FIXED_COST_RATIO_MIN * self.fixed_cost_us.load(Relaxed))
+        (TARGET_TO_FIXED_COST_RATIO_MIN * self.fixed_cost_us.load(Relaxed))
+            .clamp(TARGET_FLUSH_DURATION_US, TARGET_FLUSH_DURATION_US_MAX)
     }
 
     fn timeout_us(&self) -> u64 {

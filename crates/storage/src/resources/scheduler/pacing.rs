@@ -119,7 +119,8 @@ impl<P: Platform> Shared<P> {
         }
         let allowance = self.device_flushes().write_allowance(self.monotonic_us());
         may_be_flushing.set(allowance.is_some());
-        let in_flight_bytes = self.scheduler.queue.borrow().in_flight_segment_write_bytes;
+        let in_flight_bytes =
+            self.scheduler.queue.borrow().lease.sum_in_flight(|load| load.write_bytes);
         allowance.is_some_and(|bytes| unwritten_bytes.max(in_flight_bytes) as u64 >= bytes)
     }
 
@@ -127,6 +128,7 @@ impl<P: Platform> Shared<P> {
     pub(crate) async fn sync_log_file(&self, file: &FileOf<P>) -> Result<(), IoError> {
         self.scheduler.pacing.unreported_written_bytes.set(0);
         let flush = self.device_flushes().begin_flush(self.monotonic_us());
+        self.scheduler.pacing.may_be_flushing.update(|may| may || flush.is_some());
         let synced = file.sync().await;
         if let Some(flush) = flush {
             self.device_flushes().end_flush(flush, self.monotonic_us());

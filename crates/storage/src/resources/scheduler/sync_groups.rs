@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 pub(super) const GROUP_TIMEOUT_US: u64 = 250_000;
 /// With this ratio, groups are in flight for at most a tenth of the time.
 const PAUSE_TO_GROUP_DURATION_RATIO: u64 = 9;
+/// A group with a hung file must not hold back the others for long.
+const PAUSE_US_MAX: u64 = 1_000_000;
 
 /// The state that all shards of a device share.
 #[derive(Default)]
@@ -42,6 +44,6 @@ impl SyncGroupGate {
             true => 0,
             false => PAUSE_TO_GROUP_DURATION_RATIO * now_us.saturating_sub(began_us),
         };
-        self.closed_until_us.store(now_us + pause_us, Relaxed);
+        self.closed_until_us.store(now_us + pause_us.min(PAUSE_US_MAX), Relaxed);
     }
 }

@@ -1,5 +1,7 @@
 //! Bulk appends to a device with a large write cache.
 
+use corelog_io::sim::Fault;
+
 use super::*;
 
 const MB: u64 = 1_000_000;
@@ -69,11 +71,41 @@ fn cheap_flushes_become_rare() {
 fn flushes_that_are_slow_whatever_their_size_do_not_throttle_appends() {
     let shards = two_shards(None);
     shards[0].sim.disk().set_throughput(100_000, 200 * MB);
-    let slow = corelog_io::sim::Fault::delay(Duration::from_millis(150));
+    let slow = Fault::delay(Duration::from_millis(150));
     shards[0].sim.disk().inject(slow.of(IoOp::Sync).for_ever());
     append_for(&shards, 700);
     shards.iter().for_each(|shard| shard.is_stopped.set(false));
     let sends = shards[0].spawn_producer(0..2, MB as usize, Ack::Appended, 0);
     shards[0].run_ms_and_measure_rates(500);
     assert!(sends.take().len() >= 90);
+}
+
+#[test]
+fn a_hung_sync_stops_neither_the_appends_nor_the_flushes_of_other_partitions() {
+    let [shard, _] = two_shards(Some(500 * MB));
+    shard.sim.disk().inject(Fault::stall().of(IoOp::Sync).on("/p0/").for_ever());
+    shard.spawn_producer(0..1, MB as usize, Ack::Written, 10_000);
+    shard.run_ms_and_measure_rates(70);
+    assert_eq!(shard.shared.counts().syncs, 1);
+    let sends = shard.spawn_producer(1..2, MB as usize, Ack::Written, 10_000);
+    shard.run_ms_and_measure_rates(400);
+    let (sent, synced) = (sends.take().len(), shard.logs[1].watermarks().durable());
+    assert!(sent >= 20 && synced >= 10, "{sent} sent, {synced} synced");
+}
+
+#[test]
+fn a_file_whose_syncs_take_half_a_minute_slows_other_partitions_only_briefly() {
+    let [shard, _] = two_shards(None);
+    let slow = Fault::delay(Duration::from_secs(30));
+    shard.sim.disk().inject(slow.of(IoOp::Sync).on("/p0/").for_ever());
+    for _ in 0..2 {
+        shard.run_ms_and_measure_rates(31_000);
+        (0..5).for_each(|_| _ = append(&shard.logs[0], &batch(1, &[MB as usize]), Ack::Written));
+    }
+    shard.run_ms_and_measure_rates(100);
+    assert_eq!(shard.shared.counts().syncs, 2);
+    let sends = shard.spawn_producer(1..2, MB as usize, Ack::Written, 50_000);
+    shard.run_ms_and_measure_rates(3_000);
+    let sent = sends.take().len();
+    assert!(sent >= 30, "{sent}");
 }

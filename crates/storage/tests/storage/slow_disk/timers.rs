@@ -168,6 +168,28 @@ fn many_partitions_are_synced_soon_beside_a_durable_producer_that_keeps_its_rate
 }
 
 #[test]
+fn reads_that_saturate_the_disk_earn_syncs() {
+    let shard = TestShard::new(110, 100_000);
+    shard.sim.disk().set_throughput(100_000, 2_000_000_000);
+    let (read, idle) = shard.logs.split_at(10);
+    for log in read {
+        let (log, bytes, mut offset) = (log.clone(), batch(1, &[1_000_000]), 0);
+        (0..10).for_each(|_| _ = shard.sim.run(append_and_flush(&log, &bytes, Ack::Durable)));
+        shard.spawn_request_loop(async move || {
+            offset = (offset + 1) % 10;
+            poll(&log, corelog_storage::From::Offset(offset), 1, 1).await.unwrap();
+        });
+    }
+    shard.run_ms_and_measure_rates(100);
+    shard.shared.set_sync_interval(Some(Duration::from_millis(10)));
+    append_to_each(idle);
+    shard.run_ms_and_measure_rates(500);
+    // Time alone earns six syncs, and spare capacity would allow them all.
+    let synced: u64 = durable_end_offsets(idle).iter().sum();
+    assert!((12..=20).contains(&synced), "{synced}");
+}
+
+#[test]
 fn a_write_that_is_postponed_to_save_iops_waits_at_most_300_ms() {
     let mut shard = TestShard::new(200, DISK_IOPS_PER_SHARD);
     // When IOPS are scarce, the shard multiplies `flush_after` by up to 60 in order to merge
