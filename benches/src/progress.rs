@@ -140,7 +140,12 @@ mod tests {
             assert_eq!(progress.bar.position(), 1);
             assert_eq!(progress.bar.message(), "round 2 of 3");
             let progress = progress.with_steps_per_item(4);
-            progress.begin_step(StepStart { round: 2, expected_rounds: 3, step: 3, name: "verify" });
+            progress.begin_step(StepStart {
+                round: 2,
+                expected_rounds: 3,
+                step: 3,
+                name: "verify",
+            });
             assert_eq!((progress.bar.position(), progress.bar.length()), (11, Some(12)));
             assert_eq!(progress.bar.message(), "round 3 of 3: verify");
             assert!(!quiet || progress.bar.is_hidden());

@@ -475,7 +475,9 @@ mod tests {
 
     #[test]
     fn an_explicit_total_or_round_count_removes_the_time_limit() {
-        for (flags, total, rounds) in [("--total 1G", 1_000_000_000, 9), ("--rounds 2", 4_500_000_000, 2)] {
+        for (flags, total, rounds) in
+            [("--total 1G", 1_000_000_000, 9), ("--rounds 2", 4_500_000_000, 2)]
+        {
             let settings = parse_run(flags).unwrap().1;
             assert_eq!((settings.time_limit, settings.optional_rounds), (None, 0));
             assert_eq!((settings.total_bytes, settings.rounds), (total, rounds));

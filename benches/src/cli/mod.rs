@@ -22,7 +22,8 @@ use crate::args::{
 use crate::ceiling::{Ceiling, CeilingError, Step, sweep};
 use crate::cli::line_wrap::{NARROW, table_width};
 use crate::cli::outputs::{
-    OutputDestinations, print_notice, print_notice_unwrapped, print_warnings, print_within, print_wrapped,
+    OutputDestinations, print_notice, print_notice_unwrapped, print_warnings, print_within,
+    print_wrapped,
 };
 use crate::crash;
 use crate::engine_adapter::engine::CorelogOpener;
@@ -178,7 +179,8 @@ fn run_benchmark_series<R: SeriesRow>(
     let mut points = Vec::new();
     let mut run_all = || -> Result<RunEndReason, Box<dyn Error>> {
         let live = LiveCounters::default();
-        let progress = Progress::new("run", grid.len() as u32, args.work_dir.quiet).with_throughput_display(&live);
+        let progress = Progress::new("run", grid.len() as u32, args.work_dir.quiet)
+            .with_throughput_display(&live);
         for (number, settings) in (0..).zip(&mut grid) {
             progress.begin_item(number);
             work_dir.remove_benchmark_data()?;
@@ -186,7 +188,8 @@ fn run_benchmark_series<R: SeriesRow>(
             let started = SystemTime::now();
             let result =
                 run::run(&CorelogOpener, settings, &work_dir, &interrupt, &live, &mut |_| ());
-            let mut outcome = progress.hide_while(|| keep_files_on_mismatch(result, &mut work_dir))?;
+            let mut outcome =
+                progress.hide_while(|| keep_files_on_mismatch(result, &mut work_dir))?;
             outcome.notes.extend(resize_notes);
             if quiet {
                 progress.hide_while(|| report_rounds_without_appends(&outcome));
@@ -329,7 +332,8 @@ fn verify_data_of_earlier_run(
     }
     let quiet = outputs.is_quiet();
     let live = LiveCounters::default();
-    let progress = Progress::new("round", kept.len() as u32, args.quiet).with_throughput_display(&live);
+    let progress =
+        Progress::new("round", kept.len() as u32, args.quiet).with_throughput_display(&live);
     let mut checked = VerifyResults::empty();
     for (number, round) in (0..).zip(kept) {
         progress.begin_item(number);
@@ -363,7 +367,8 @@ fn measure_baseline(
     let live = LiveCounters::default();
     let ceiling = Ceiling::new(work_dir.ceiling_dir()?, interrupt).with_live_counters(&live);
     let quiet = outputs.is_quiet();
-    let progress = Progress::new("round", args.rounds, args.work_dir.quiet).with_throughput_display(&live);
+    let progress =
+        Progress::new("round", args.rounds, args.work_dir.quiet).with_throughput_display(&live);
     let measured = sweep::measure(&ceiling, args, &mut |number| progress.begin_item(number));
     drop(progress);
     let sweep = measured?;

@@ -25,11 +25,12 @@ impl Comparison {
         let main: Vec<_> = self.phases().into_iter().flat_map(|it| self.main_rows(it)).collect();
         writeln!(out, "\n{:<26} {:>13} {:>13} {:>9}  verdict", "", "A", "B", "change")?;
         for MainRow { title, rate_unit, metric } in &main {
-            let [a, b] = [metric.old_value, metric.new_value].map(|value| match (value, rate_unit) {
-                (None, _) => "not run".to_owned(),
-                (Some(value), Some(unit)) => format_short_quantity(value, unit),
-                (Some(value), None) => metric.format(value),
-            });
+            let [a, b] =
+                [metric.old_value, metric.new_value].map(|value| match (value, rate_unit) {
+                    (None, _) => "not run".to_owned(),
+                    (Some(value), Some(unit)) => format_short_quantity(value, unit),
+                    (Some(value), None) => metric.format(value),
+                });
             let (change, verdict) = (metric.format_change(), metric.verdict.label());
             writeln!(out, "{title:<26} {a:>13} {b:>13} {change:>9}  {verdict}")?;
         }
@@ -43,7 +44,11 @@ impl Comparison {
         });
         let worse = others.clone().filter(|row| row.verdict == Verdict::Worse);
         print_changes("Also worse", worse, out)?;
-        print_changes("Possibly worse, without an interval", others.filter(|row| row.looks_worse()), out)?;
+        print_changes(
+            "Possibly worse, without an interval",
+            others.filter(|row| row.looks_worse()),
+            out,
+        )?;
         writeln!(
             out,
             "Verdicts have {} % confidence. Add --verbose for all metrics and intervals.",
@@ -71,7 +76,8 @@ impl Comparison {
 
     fn main_rows<'a>(&'a self, phase: &'a str) -> Vec<MainRow<'a>> {
         let find = |key: &str| self.rows.iter().find(|row| row.key == key);
-        let row = |title, rate_unit, key: &str| Some(MainRow { title, rate_unit, metric: find(key)? });
+        let row =
+            |title, rate_unit, key: &str| Some(MainRow { title, rate_unit, metric: find(key)? });
         let own = |title, rate_unit, key: &str| row(title, rate_unit, &format!("{phase}.{key}"));
         let has_sync = phase == "append"
             && find(SYNCED_APPEND_KEY).is_some_and(|synced| {
@@ -108,7 +114,9 @@ impl MetricRow {
     fn looks_worse(&self) -> bool {
         let sign = if self.lower_is_better { 1.0 } else { -1.0 };
         self.verdict == Verdict::TooFewSamples
-            && self.new_to_old_ratio().is_some_and(|it| (it - 1.0) * sign > NEGLIGIBLE_RELATIVE_CHANGE)
+            && self
+                .new_to_old_ratio()
+                .is_some_and(|it| (it - 1.0) * sign > NEGLIGIBLE_RELATIVE_CHANGE)
     }
 }
 
@@ -137,5 +145,7 @@ fn print_changes<'a>(
     if !by_phase.is_empty() {
         writeln!(out, "{heading}:")?;
     }
-    by_phase.iter().try_for_each(|(phase, changes)| writeln!(out, "  {phase}: {}", changes.join(", ")))
+    by_phase
+        .iter()
+        .try_for_each(|(phase, changes)| writeln!(out, "  {phase}: {}", changes.join(", ")))
 }

@@ -193,8 +193,11 @@ pub(crate) fn compare(a: &ResultSet, b: &ResultSet, confidence: f64) -> Comparis
     warnings.extend(warnings_in_result_files([a, b]));
     let sample_kind = if runs_are_samples { "runs" } else { "rounds" };
     if rows.iter().all(|row| row.ratio_confidence_interval.is_none()) {
-        let more =
-            if runs_are_samples { "pass more results" } else { "pass several results per side (a1,a2 b1,b2), measure with more --rounds" };
+        let more = if runs_are_samples {
+            "pass more results"
+        } else {
+            "pass several results per side (a1,a2 b1,b2), measure with more --rounds"
+        };
         warnings
             .push(format!("too few {sample_kind} for intervals: {more}, or lower --confidence"));
     }

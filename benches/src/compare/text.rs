@@ -20,7 +20,12 @@ const UNSYNCED_RATES_NOTE: &str =
 
 impl Comparison {
     /// Prints the table, the warnings, and the results of the `--fail-if` conditions.
-    pub(crate) fn print(&self, gates: &[FailIfResult], detail: Detail, out: &mut dyn Write) -> io::Result<()> {
+    pub(crate) fn print(
+        &self,
+        gates: &[FailIfResult],
+        detail: Detail,
+        out: &mut dyn Write,
+    ) -> io::Result<()> {
         writeln!(out, "A  {}\nB  {}", self.old_results_name, self.new_results_name)?;
         match detail {
             Detail::Brief => {
@@ -62,14 +67,11 @@ impl Comparison {
         }
         if !differences.is_empty() {
             writeln!(out, "warning: the environments differ:")?;
-            for difference in
-                differences.iter().take(ENVIRONMENT_DIFFERENCES_SHOWN_MAX)
-            {
+            for difference in differences.iter().take(ENVIRONMENT_DIFFERENCES_SHOWN_MAX) {
                 let (a, b) = (display_value(&difference.a), display_value(&difference.b));
                 writeln!(out, "  {:<36} A {a}, B {b}", difference.key)?;
             }
-            let more = differences.len()
-                .saturating_sub(ENVIRONMENT_DIFFERENCES_SHOWN_MAX);
+            let more = differences.len().saturating_sub(ENVIRONMENT_DIFFERENCES_SHOWN_MAX);
             if more > 0 {
                 writeln!(out, "  and {more} more; use --json to list all")?;
             }

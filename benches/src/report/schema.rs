@@ -121,14 +121,8 @@ mod tests {
         let machine = Machine::detect(work_dir.path());
         let interrupt = Interrupt::default();
         let live = LiveCounters::default();
-        let run_result = crate::run::run(
-            &CorelogOpener,
-            &settings,
-            &work_dir,
-            &interrupt,
-            &live,
-            &mut |_| {},
-        );
+        let run_result =
+            crate::run::run(&CorelogOpener, &settings, &work_dir, &interrupt, &live, &mut |_| {});
         let results = run_result.unwrap();
         let started = SystemTime::now();
         let percentiles = Percentiles::default();

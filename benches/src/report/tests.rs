@@ -140,7 +140,8 @@ fn the_json_report_matches_the_golden_file() {
     golden["machine"]["file_system_note"] = Value::Null;
     for phase in ["append", "poll", "durable"] {
         golden[phase]["equal_syncs"] = Value::Null;
-        golden[phase]["limit"]["sustained_bandwidth_share"] = json!((phase == "append").then_some(1.125));
+        golden[phase]["limit"]["sustained_bandwidth_share"] =
+            json!((phase == "append").then_some(1.125));
         for round in golden[phase]["rounds"].as_array_mut().unwrap() {
             round["with_sync_mb_per_s"] = json!((phase == "append").then_some(450.0));
             round["ceiling_with_sync_mb_per_s"] = json!((phase == "append").then_some(600.0));

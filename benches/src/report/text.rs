@@ -53,19 +53,29 @@ impl Report<'_> {
             count => format!("Medians of {count} rounds"),
         };
         let load = self.phase("append").and_then(|phase| phase.rounds.first()).map(|round| {
-            let (bytes, batch) = (format_bytes(round.bytes), format_bytes(results.mean_batch_bytes));
+            let (bytes, batch) =
+                (format_bytes(round.bytes), format_bytes(results.mean_batch_bytes));
             format!(" of {bytes} in batches of {batch}")
         });
-        let disk = machine.file_system.as_ref().map(|it| format!(", on {} ({})", it.fs_type, it.source));
+        let disk =
+            machine.file_system.as_ref().map(|it| format!(", on {} ({})", it.fs_type, it.source));
         let journal = if settings.journal.is_some() { ", with the journal" } else { "" };
         let has_no_uring = run["ceiling"]["granted"]["fallback"].is_string();
         let lines = [
-            Some(format!("{rounds}{}{journal}{}.", load.unwrap_or_default(), disk.unwrap_or_default())),
+            Some(format!(
+                "{rounds}{}{journal}{}.",
+                load.unwrap_or_default(),
+                disk.unwrap_or_default()
+            )),
             has_no_uring.then(|| "Raw I/O uses blocking threads instead of io_uring.".to_owned()),
             machine.file_system_note().map(|_| {
-                "This ext4 has no journal, which makes metadata updates cheap for both sides.".to_owned()
+                "This ext4 has no journal, which makes metadata updates cheap for both sides."
+                    .to_owned()
             }),
-            Some("Add --verbose for the setup, more percentiles, CPU use and other baselines.".to_owned()),
+            Some(
+                "Add --verbose for the setup, more percentiles, CPU use and other baselines."
+                    .to_owned(),
+            ),
         ];
         lines.into_iter().flatten().collect()
     }
@@ -77,7 +87,9 @@ impl Report<'_> {
                 "The run reached its time limit, so it has fewer rounds than planned. Set --total \
                  and --rounds to choose its length.",
             ),
-            RunEndReason::Interrupted => Some("The run was interrupted, so its results are partial."),
+            RunEndReason::Interrupted => {
+                Some("The run was interrupted, so its results are partial.")
+            }
         };
         let notes = self.results.notes.iter().map(|note| format!("note: {note}"));
         let warnings = early_end.map(str::to_owned).into_iter().chain(self.validity_warnings());

@@ -5,7 +5,9 @@ use std::time::Duration;
 use super::Report;
 use super::headline::has_meaningful_share;
 use crate::machine::{BackgroundCpuLoad, Mount};
-use crate::results::{IntervalTotals, MEANINGFUL_PHASE_DURATION_MIN, Pacing, Phase, PhaseMetric, PhaseRound};
+use crate::results::{
+    IntervalTotals, MEANINGFUL_PHASE_DURATION_MIN, Pacing, Phase, PhaseMetric, PhaseRound,
+};
 use crate::run::RunEndReason;
 use crate::stats::{mb_per_s, median};
 use crate::units::{format_number, format_time};
@@ -206,7 +208,10 @@ fn behind_schedule_warning(phase: &Phase, burst: f64) -> Option<String> {
 /// Warns if the raw I/O baseline varied so much between rounds that ratios to it are unreliable.
 fn unsteady_baseline_warning(phase: &Phase, more_rounds: &str) -> Option<String> {
     let shown_baseline = |round: &PhaseRound| {
-        round.synced_engine_and_baseline_mb_per_s.map(|(_, raw)| raw).or(round.baseline_metric_value)
+        round
+            .synced_engine_and_baseline_mb_per_s
+            .map(|(_, raw)| raw)
+            .or(round.baseline_metric_value)
     };
     let baselines: Vec<f64> = phase.rounds.iter().filter_map(shown_baseline).collect();
     if baselines.len() < BASELINE_DEVIATION_CHECK_ROUNDS_MIN || !has_meaningful_share(phase.name) {

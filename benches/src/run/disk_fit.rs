@@ -45,7 +45,8 @@ pub(crate) fn shrink_run_to_fit_disk(
         return Ok(None);
     }
     let kept_rounds = if work_dir.keeps() { u64::from(settings.rounds) } else { 1 };
-    let free = space_for_files(work_dir)?.saturating_sub(settings.fixed_overhead_bytes(kept_rounds));
+    let free =
+        space_for_files(work_dir)?.saturating_sub(settings.fixed_overhead_bytes(kept_rounds));
     if free < 2 * TRIAL_WRITE_BYTES[0] {
         // Too little space for a trial. The run itself will report how much space it needs.
         return Ok(None);
@@ -58,7 +59,8 @@ pub(crate) fn shrink_run_to_fit_disk(
     // The trial file's space counts as free only once the file system has committed its removal.
     work_dir.settle()?;
     let preset = settings.round_bytes();
-    let fitted = choose_round_bytes(settings, speed, settings.data_bytes_that_fit(free), kept_rounds);
+    let fitted =
+        choose_round_bytes(settings, speed, settings.data_bytes_that_fit(free), kept_rounds);
     if fitted == preset {
         return Ok(None);
     }
@@ -90,7 +92,8 @@ fn measure_speed(baseline: &Ceiling, bytes_max: u64) -> Result<DiskSpeed, Ceilin
     let mut speed = DiskSpeed::default();
     for bytes in TRIAL_WRITE_BYTES.into_iter().filter(|bytes| *bytes <= bytes_max) {
         let write = baseline.write_durably(bytes, shape)?;
-        let read = if bytes < TRIAL_READ_BYTES_MIN { write } else { baseline.read_once(bytes, shape)? };
+        let read =
+            if bytes < TRIAL_READ_BYTES_MIN { write } else { baseline.read_once(bytes, shape)? };
         speed = DiskSpeed { write: bytes_per_s(write), read: bytes_per_s(read) };
         if write.elapsed >= TRIAL_WRITE_TIME_MIN {
             break;

@@ -187,7 +187,8 @@ pub(crate) fn run<O: EngineOpener>(
             }
             break;
         }
-        let mut on_step = |step, name: &str| on_step(StepStart { round, expected_rounds, step, name });
+        let mut on_step =
+            |step, name: &str| on_step(StepStart { round, expected_rounds, step, name });
         match runner.run_round(round, &mut results, &mut on_step) {
             Ok(()) => results.completed_rounds += 1,
             Err(error) if error.is_interrupt() => {

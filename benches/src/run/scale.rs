@@ -87,7 +87,8 @@ impl SeriesRow for ShardCountResult {
             format!("{total:>13}{each:>11}{} {share:>7}", only_in_full(detail, &raw))
         };
         let append = &self.append.total;
-        let burst = format!("{:>12} {:>7}", format_number(append.mb_per_s), format_percent(append.share));
+        let burst =
+            format!("{:>12} {:>7}", format_number(append.mb_per_s), format_percent(append.share));
         format!(
             "{:6}{}{}{}",
             self.shards,

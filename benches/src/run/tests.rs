@@ -419,8 +419,7 @@ fn multi_producer_durable_phases_are_measured_in_operations_per_second() {
     let interrupt = Interrupt::default();
     let opener = InMemoryOpener::new(Fault::None, &interrupt);
     let results =
-        run(&opener, &fsync, &work_dir, &interrupt, &LiveCounters::default(), &mut |_| {})
-            .unwrap();
+        run(&opener, &fsync, &work_dir, &interrupt, &LiveCounters::default(), &mut |_| {}).unwrap();
     for phase in &results.phases {
         assert!(phase.engine_median().unwrap() > 0.0 && phase.baseline_median().unwrap() > 0.0);
         assert_eq!(phase.metric, PhaseMetric::OperationsPerS);

@@ -64,8 +64,8 @@ fn scale_and_sweep_tables_show_the_append_rate_with_final_sync_before_the_one_wi
     let dir = empty_test_dir("synced-series");
     for (preset, columns) in [("scale", [1, 5]), ("sweep", [3, 5])] {
         let flags = "--total 100K --rounds 1 --shards 1 --partitions 1 --batch-messages 10";
-        let text =
-            run_bench(&dir, &format!("run {preset} {flags} --json a -v"), 0).replace([',', '%'], "");
+        let text = run_bench(&dir, &format!("run {preset} {flags} --json a -v"), 0)
+            .replace([',', '%'], "");
         let row = text.lines().skip_while(|line| !line.contains("burst MB/s")).nth(1).unwrap();
         let cells: Vec<f64> = row.split_whitespace().map_while(|it| it.parse().ok()).collect();
         let append = &read_json(&dir.join("a"))[0]["append"];

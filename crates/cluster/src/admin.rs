@@ -9,12 +9,12 @@ use std::time::Duration;
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 
-use crate::tasks::boxed;
 use crate::admin_action::{Action, AdminAttemptOutcome};
 use crate::entry::{ApplyOutcome, Command, FeatureLevel};
 use crate::net::{Reply, Request, query_feature_levels, request};
 use crate::shared_state::{RunningNode, SharedNodeState};
 use crate::store::WAITING_FOR_PEER_MESSAGE;
+use crate::tasks::boxed;
 use crate::{Addresses, Member, Role, Status, address_changes, monitor};
 
 const COMMAND_STEP_TIMEOUT: Duration = Duration::from_secs(5);

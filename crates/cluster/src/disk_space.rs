@@ -25,10 +25,10 @@ use std::time::{Duration, Instant};
 use corelog::volumes::{Volume, Volumes};
 use rustix::fs::{FallocateFlags, Mode, OFlags};
 
-use crate::tasks::run_blocking;
 use crate::net::IO_TIMEOUT;
 use crate::store::{Store, WAL_BYPASS_BATCH_BYTES_MIN, WAL_DIRECTORY};
 use crate::sync::lock;
+use crate::tasks::run_blocking;
 
 /// The free space to keep on each disk. The reserve is an eighth of the disk if that is less.
 const FREE_SPACE_RESERVE_BYTES_MAX: u64 = 512 << 20;

@@ -14,12 +14,12 @@ use corelog::replication::Coordinator;
 use futures_util::future::join_all;
 use tokio::task::JoinSet;
 
-use crate::tasks::boxed;
 use crate::entry::PartitionIncarnation;
 use crate::net::peers::PeerQuery;
 use crate::shared_state::{RunningNode, SharedNodeState};
 use crate::store::{retry, verified_batches};
 use crate::sync::lock;
+use crate::tasks::boxed;
 
 /// A follower applies an entry slightly later than the leader, so a read waits this long for a
 /// lagging peer.

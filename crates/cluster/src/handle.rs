@@ -13,11 +13,11 @@ use corelog::format::admit;
 use corelog::streams::Catalog;
 use tokio::sync::oneshot;
 
-use crate::tasks::boxed;
 use crate::entry::{ApplyOutcome, Command, PartitionIncarnation, UnstampedBatch};
 use crate::error::{COMMAND_BYTES_MAX, WriteError};
 use crate::shared_state::SharedNodeState;
 use crate::sync::lock;
+use crate::tasks::boxed;
 use crate::{Status, engine_callbacks, retention};
 
 /// Changes the state of a cluster through its [`Node`](crate::Node). It is cheap to clone, and its
@@ -172,8 +172,8 @@ impl Cluster {
             self.0.running_node().filter(|_| self.serves()).ok_or(WriteError::NotAccepted)?;
         let (target, runtime) =
             (PartitionIncarnation::new(partition, incarnation), node.runtime.clone());
-        let task =
-            runtime.spawn(boxed(async move { retention::delete_segments(&node, target, count).await }));
+        let task = runtime
+            .spawn(boxed(async move { retention::delete_segments(&node, target, count).await }));
         task.await.unwrap_or(Err(WriteError::Unknown))
     }
 

@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant as _, RaftMetrics};
 
-use crate::tasks::spawn;
 use crate::clock::{MajorityClockBounds, highest_reached_by_majority, now_us};
 use crate::entry::{FeatureLevel, Types, batch_of};
 use crate::health::{self, HealthTracker, NodeView};
 use crate::shared_state::RunningNode;
 use crate::sync::lock;
+use crate::tasks::spawn;
 use crate::{Member, Role, Status, disk_space, events};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);

@@ -14,7 +14,6 @@ use corelog::replication::Proposal;
 use corelog::{Client, Engine, durable};
 use tokio::sync::{mpsc, watch};
 
-use crate::tasks::spawn;
 use crate::disk_space::DiskMonitor;
 use crate::engine_callbacks::NodeCoordinator;
 use crate::entry::{ApplyOutcome, Command};
@@ -25,6 +24,7 @@ use crate::serve::accept_connections;
 use crate::shared_state::{Raft, RunningNode, SharedNodeState};
 use crate::store::{Store, open_wal};
 use crate::sync::lock;
+use crate::tasks::spawn;
 use crate::{
     Cluster, DIRECTORY, Options, Record, Role, Status, WriteError, address_changes, canary,
     consumer_offsets, monitor, peer_reports, retention,

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinHandle;
 
-use crate::tasks::spawn;
 use crate::clock::now_us;
 use crate::entry::FeatureLevel;
 use crate::net::peers::{
     ApplyProgressReport, CatchUpProgressReport, NodeReport, NodeReportDetails, QueryResponse,
 };
 use crate::shared_state::RunningNode;
+use crate::tasks::spawn;
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(400);
 const PEER_LIST_CHECK_INTERVAL: Duration = Duration::from_millis(50);

@@ -13,10 +13,10 @@ use futures_util::FutureExt;
 use futures_util::future::select_ok;
 use openraft::async_runtime::WatchReceiver;
 
-use crate::tasks::boxed;
 use crate::net::{IO_TIMEOUT, Reply, Request, request, unexpected_message};
 use crate::shared_state::RunningNode;
 use crate::store::{StoredClusterMetadata, mark_partition_data_lost};
+use crate::tasks::boxed;
 use crate::{DIRECTORY, Options, events};
 
 /// A node waits this many election timeouts for a leader.

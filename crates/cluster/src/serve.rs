@@ -13,7 +13,6 @@ use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
 
-use crate::tasks::{boxed, spawn};
 use crate::admin_action::AdminAttemptOutcome;
 use crate::codec::ViaCodec;
 use crate::entry::{FeatureLevel, Types, batch_of, batch_of_mut};
@@ -22,6 +21,7 @@ use crate::net::peers::{PeerQuery, QueryResponse};
 use crate::net::{FeatureLevelInfo, IDLE_TIMEOUT, IO_TIMEOUT, RaftCall, Reply, Request};
 use crate::replicate::snapshot;
 use crate::shared_state::{RunningNode, SharedNodeState};
+use crate::tasks::{boxed, spawn};
 use crate::{admin, peer_reports, restore};
 
 /// The limits on connections that have not authenticated yet, and on authenticated ones.

@@ -12,7 +12,6 @@ use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-use crate::tasks::boxed;
 use crate::append_budget::AppendBudget;
 use crate::disk_space::DiskSpace;
 use crate::entry::{ApplyOutcome, Command, Consumer, LeaderId, PartitionIncarnation, Types};
@@ -20,6 +19,7 @@ use crate::events::EventLogger;
 use crate::group_commit::GroupCommit;
 use crate::store::Store;
 use crate::sync::lock;
+use crate::tasks::boxed;
 use crate::timing::ElectionTimeout;
 use crate::{Options, Status, WriteError};
 

@@ -28,7 +28,10 @@ pub fn boxed<'a, F: Future + 'a>(future: F) -> BoxFuture<'a, F::Output> {
 
 /// Polls `task` without inlining it, so that its body is not optimised again in each wrapper.
 #[inline(never)]
-pub fn poll_out_of_line<T>(task: Pin<&mut dyn Future<Output = T>>, cx: &mut Context<'_>) -> Poll<T> {
+pub fn poll_out_of_line<T>(
+    task: Pin<&mut dyn Future<Output = T>>,
+    cx: &mut Context<'_>,
+) -> Poll<T> {
     task.poll(cx)
 }
 

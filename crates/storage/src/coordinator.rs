@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, PoisonError};
 
-use corelog_io::counted::{RwLock};
+use corelog_io::counted::RwLock;
 
 use crate::repair_source::RepairSource;
 

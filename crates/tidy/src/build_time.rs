@@ -18,7 +18,10 @@ const SORT_METHODS: &[&str] = &[
 
 /// Checks that sorts, boxed futures and tasks use the forms that are compiled once.
 pub(crate) fn code_compiled_many_times(source: &Source) -> Vec<Finding> {
-    if source.is_test() || source.path.ends_with("_tests.rs") || !CHECKED_CRATES.iter().any(|path| source.path.starts_with(path)) {
+    if source.is_test()
+        || source.path.ends_with("_tests.rs")
+        || !CHECKED_CRATES.iter().any(|path| source.path.starts_with(path))
+    {
         return vec![];
     }
     let non_test_code = source.without_test_items();

@@ -56,7 +56,8 @@ impl PhaseView<'_> {
     /// Whether the engine synced as it appended. Its rate over time is then one that the disk
     /// sustains, and comparable only to a baseline that includes a sync.
     fn is_sustained(&self) -> bool {
-        self.has_rates_including_final_sync() && self.json["usage"]["engine_syncs"].as_u64() > Some(0)
+        self.has_rates_including_final_sync()
+            && self.json["usage"]["engine_syncs"].as_u64() > Some(0)
     }
 
     /// Whether the phase is measured in MB/s, and so belongs in the throughput chart.
@@ -92,11 +93,14 @@ fn throughput_step_line(round: &Value, round_start: f64) -> XyPoints {
 /// are concatenated, omitting the time spent on baselines and other phases.
 fn engine_and_baseline_throughput_lines(phase: &PhaseView<'_>) -> [XyPoints; 2] {
     let (mut engine, mut baselines, mut round_start) = (Vec::new(), Vec::new(), 0.0);
-    let baseline_key = if phase.is_sustained() { "/ceiling_with_sync_mb_per_s" } else { "/ceiling" };
+    let baseline_key =
+        if phase.is_sustained() { "/ceiling_with_sync_mb_per_s" } else { "/ceiling" };
     for round in phase.rounds() {
         let Some(elapsed) = number_at_json_pointer(round, "/elapsed_s") else { continue };
         engine.extend(throughput_step_line(round, round_start));
-        if let Some(baseline) = number_at_json_pointer(round, baseline_key) && has_meaningful_share(phase.name) {
+        if let Some(baseline) = number_at_json_pointer(round, baseline_key)
+            && has_meaningful_share(phase.name)
+        {
             baselines.extend([(round_start, baseline), (round_start + elapsed, baseline)]);
         }
         round_start += elapsed;

@@ -24,7 +24,9 @@ pub(super) fn render_summary_cards(run: &Value, phases: &[PhaseView<'_>]) -> Str
     }
     let cards: String = phases.iter().map(|phase| render_main_card(run, phase)).collect();
     let findings = escape(&findings(run).join(" "));
-    format!("<div class=\"cards\">\n{cards}</div>\n<p class=\"findings\">{findings}</p>\n{FOOTNOTE_HTML}")
+    format!(
+        "<div class=\"cards\">\n{cards}</div>\n<p class=\"findings\">{findings}</p>\n{FOOTNOTE_HTML}"
+    )
 }
 
 /// Renders the collapsed cards. Returns an empty string if no phase was measured.

@@ -75,7 +75,9 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             WorkloadMatchedBaseline::measure_write_mb_per_s,
             || {
                 none_if_interrupted(match settings.catch_up_consumers {
-                    0 => self.baseline.measure_write_without_and_with_sync(self.baseline_bytes, shape),
+                    0 => self
+                        .baseline
+                        .measure_write_without_and_with_sync(self.baseline_bytes, shape),
                     _ => self.baseline.measure_write_beside_read(self.baseline_bytes, shape),
                 })
             },

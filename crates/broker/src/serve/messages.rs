@@ -70,8 +70,7 @@ pub(super) async fn send(
     if let Some(cluster) = &server.shared.cluster {
         let incarnation =
             cluster::authorized_partition_incarnation(server, permit, topic, partition)?;
-        let sent =
-            boxed(cluster::append_replicated(cluster, partition, incarnation, &batch)).await;
+        let sent = boxed(cluster::append_replicated(cluster, partition, incarnation, &batch)).await;
         return sent.inspect(|_| record_traffic(server, partition, key, traffic));
     }
     session.partition_affinity.record_request(partition);

@@ -23,8 +23,8 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::frame::{Connection, Duplex, with_timeout};
-use crate::tasks::boxed;
 use crate::sync::{lock, random_bytes};
+use crate::tasks::boxed;
 
 /// The magic must not change with the cluster's feature level, because older releases reject any
 /// other value.

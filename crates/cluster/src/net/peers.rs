@@ -16,9 +16,9 @@ use tokio::sync::Semaphore;
 use super::auth::Credentials;
 use super::frame::{Connection, with_timeout};
 use super::{IO_TIMEOUT, RECONNECT_AFTER_IDLE, RaftCall, Request, request, unexpected_message};
-use crate::tasks::boxed;
 use crate::entry::{Addresses, Batch, LogId, PartitionIncarnation};
 use crate::sync::lock;
+use crate::tasks::boxed;
 use crate::timing::ElectionTimeout;
 
 const CONCURRENT_READS_MAX: usize = 2;

@@ -19,7 +19,6 @@ use openraft::raft::{
 use tokio::sync::{Semaphore, mpsc};
 
 use super::{commit_pacing, snapshot};
-use crate::tasks::boxed;
 use crate::codec::ViaCodec;
 use crate::entry::{Addresses, FeatureLevel, Types, Vote, batch_of, estimated_bytes};
 use crate::net::frame::Connection;
@@ -28,6 +27,7 @@ use crate::net::{
 };
 use crate::shared_state::SharedNodeState;
 use crate::store::{Checkpoint, Snapshot, Store};
+use crate::tasks::boxed;
 
 /// The maximum bytes that are sent to a follower and not yet acknowledged.
 const UNACKED_BYTES_MAX: usize = 16 << 20;
@@ -67,7 +67,8 @@ impl PeerClient {
     async fn call(&self, call: RaftCall) -> io::Result<(Reply, Connection)> {
         let (cluster, from) = self.store.cluster_and_node_id();
         let call = Request::Raft { cluster: cluster.unwrap_or_default(), target: self.id, call };
-        boxed(request(&self.shared.options.credentials, from, &self.address(), &call, IO_TIMEOUT)).await
+        boxed(request(&self.shared.options.credentials, from, &self.address(), &call, IO_TIMEOUT))
+            .await
     }
 
     /// Returns the peer's current address, which may differ from the recorded one.

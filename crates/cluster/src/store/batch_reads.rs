@@ -11,9 +11,9 @@ use corelog::stats::Condition;
 use super::Store;
 use super::engine_calls::{offset_after_damage, partition_error, retry};
 use super::wal::InlineBatchReader;
-use crate::tasks::boxed;
 use crate::entry::{Batch, FeatureLevel, PartitionIncarnation, batch_of};
 use crate::net::peers::{PeerQuery, QueryResponse};
+use crate::tasks::boxed;
 
 const RESPONSE_TARGET_BYTES: usize = 1 << 20;
 

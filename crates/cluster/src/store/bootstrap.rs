@@ -16,11 +16,11 @@ use super::engine_calls::{partition_error, retry};
 use super::state::HardState;
 use super::state_machine::APPLY_CHUNK_ENTRIES;
 use super::{Checkpoint, Store};
-use crate::tasks::boxed;
 use crate::entry::{
     Addresses, LeaderId, LogId, PartitionIncarnation, PartitionLogEnd, SnapshotMeta, Types,
 };
 use crate::sync::random_bytes;
+use crate::tasks::boxed;
 
 impl Store {
     /// Bootstraps a single-node cluster from all data in this node's engine. That data becomes the

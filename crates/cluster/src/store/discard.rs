@@ -90,7 +90,8 @@ impl Store {
                         (it.end_of_batches_without_entries.max(it.stored_end_offset), end)
                 });
             } else {
-                boxed(self.truncate_partition(partition, end, DiscardReason::BeyondRaftLogEnd)).await?;
+                boxed(self.truncate_partition(partition, end, DiscardReason::BeyondRaftLogEnd))
+                    .await?;
             }
         }
         Ok(())

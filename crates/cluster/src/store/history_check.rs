@@ -25,8 +25,8 @@ use super::discard::DiscardReason;
 use super::engine_calls::partition_error;
 use super::peer_batch_fetcher::{PeerBatchFetcher, PeerCopyUnavailable, WAITING_FOR_PEER_MESSAGE};
 use super::{Store, mark_partition_data_lost};
-use crate::tasks::boxed;
 use crate::entry::{Batch, PartitionIncarnation, PartitionLogEnd, batch_of};
+use crate::tasks::boxed;
 
 const READ_CHUNK_BYTES: usize = 1 << 20;
 
@@ -109,7 +109,8 @@ impl<'s> PartitionHistoryCheck<'s> {
             store.with_partition_state(partition, |progress| {
                 progress.stored_end_offset = bounds.end
             });
-            boxed(store.truncate_partition(partition, end, DiscardReason::FromAbandonedHistory)).await?;
+            boxed(store.truncate_partition(partition, end, DiscardReason::FromAbandonedHistory))
+                .await?;
         }
         Ok(())
     }
@@ -132,15 +133,16 @@ impl<'s> PartitionHistoryCheck<'s> {
         let is_sole = self.store.peers.ids().is_empty();
         let (mut next, mut first) = (offsets.start, None);
         while next < offsets.end {
-            let batches = match boxed(self.store.read_local(partition, next, READ_CHUNK_BYTES)).await? {
-                ReadOutcome::Batches(batches) => batches,
-                // Continue after the damage, because a later batch may be the last intact copy.
-                ReadOutcome::MissingUpTo(resume) | ReadOutcome::DeletedBelow(resume) => {
-                    first.get_or_insert(next);
-                    next = resume.max(next + 1);
-                    continue;
-                }
-            };
+            let batches =
+                match boxed(self.store.read_local(partition, next, READ_CHUNK_BYTES)).await? {
+                    ReadOutcome::Batches(batches) => batches,
+                    // Continue after the damage, because a later batch may be the last intact copy.
+                    ReadOutcome::MissingUpTo(resume) | ReadOutcome::DeletedBelow(resume) => {
+                        first.get_or_insert(next);
+                        next = resume.max(next + 1);
+                        continue;
+                    }
+                };
             for (header, _) in batches {
                 let unproven = *first.get_or_insert(header.base_offset);
                 next = Batch::new(partition, &header).end.offset;

@@ -167,8 +167,13 @@ impl Store {
         // that is not mounted may have a generation unknown here, if the fork records were lost.
         // Using at least the current time covers that case.
         let generation = generation.saturating_add(1).max(clock::now_us());
-        boxed(self.write_fork_marker(partition, HistoryFork { generation, divergence_offset: offset }))
-            .await
+        boxed(
+            self.write_fork_marker(
+                partition,
+                HistoryFork { generation, divergence_offset: offset },
+            ),
+        )
+        .await
     }
 
     /// Marks the partition's directory as current, by giving it the latest generation.

@@ -16,9 +16,9 @@ use super::engine_calls::PendingCalls;
 use super::state::{EntrySlot, HardState, StoreState};
 use super::wal::{self, WalRecord};
 use super::writer::WriteJob;
-use crate::tasks::spawn;
 use crate::clock;
 use crate::entry::{Batch, Command, Entry, LogId, Types, UnstampedBatch, Vote};
+use crate::tasks::spawn;
 
 impl RaftLogStorage<Types> for Store {
     type LogReader = Store;

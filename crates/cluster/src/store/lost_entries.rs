@@ -12,9 +12,9 @@ use super::discard::DiscardReason;
 use super::engine_calls::PendingCalls;
 use super::partition_writes::StoredBatchComparison;
 use super::wal::{self, InlineBatchReader, WalRecord};
-use crate::tasks::boxed;
 use crate::entry::{FeatureLevel, batch_of};
 use crate::events;
+use crate::tasks::boxed;
 
 impl Store {
     pub(crate) fn may_have_lost_entries(&self) -> bool {
@@ -59,7 +59,8 @@ impl Store {
                 (it.stored_end_offset, it.end_of_batches_without_entries)
             });
             if unconfirmed_end > stored {
-                boxed(self.truncate_partition(partition, stored, DiscardReason::BeyondRaftLogEnd)).await?;
+                boxed(self.truncate_partition(partition, stored, DiscardReason::BeyondRaftLogEnd))
+                    .await?;
             }
         }
         // Clear the flag before releasing the lock. While the flag is set, truncating the Raft log

@@ -11,8 +11,8 @@ use super::batch_reads::ReadOutcome;
 use super::discard::DiscardReason;
 use super::engine_calls::{PendingCalls, partition_error, retry};
 use super::wal::InlineBatchReader;
-use crate::tasks::boxed;
 use crate::entry::{Batch, FeatureLevel, PartitionIncarnation};
+use crate::tasks::boxed;
 
 /// The result of comparing a stored batch with the batch that belongs at its offsets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

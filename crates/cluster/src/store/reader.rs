@@ -14,9 +14,9 @@ use super::Store;
 use super::batch_reads::{ReadOutcome, verified_batches};
 use super::engine_calls::partition_error;
 use super::wal::InlineBatchReader;
-use crate::tasks::boxed;
 use crate::entry::{Batch, Entry, FeatureLevel, LogId, Types, Vote, batch_of_mut, estimated_bytes};
 use crate::net::peers::PeerQuery;
+use crate::tasks::boxed;
 
 /// A request to a follower includes no further entries once it has this many bytes.
 const APPEND_REQUEST_TARGET_BYTES: usize = 1 << 20;

@@ -20,10 +20,10 @@ use super::replay::WalReplay;
 use super::state::{EntrySlot, StoreState};
 use super::wal::{ReplayItem, WalWriter};
 use super::{Checkpoint, Store, StoreInner, data_loss_markers, wal_files};
-use crate::tasks::{boxed, spawn};
 use crate::entry::{Command, PartitionIncarnation, batch_of};
 use crate::net::peers::Peers;
 use crate::sync::random_bytes;
+use crate::tasks::{boxed, spawn};
 use crate::{Record, canary, events};
 
 /// Returns the error for damage that the node cannot repair by itself.

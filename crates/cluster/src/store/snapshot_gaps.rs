@@ -22,8 +22,8 @@ use super::engine_calls::PendingCalls;
 use super::state::StoreState;
 use super::wal::InlineBatchReader;
 use super::{Checkpoint, Store};
-use crate::tasks::boxed;
 use crate::entry::{Batch, Entry, PartitionIncarnation, PartitionLogEnd, batch_of};
+use crate::tasks::boxed;
 
 impl StoreState {
     /// Records which local batches `snapshot` proves to be committed.

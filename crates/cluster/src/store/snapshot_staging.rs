@@ -20,8 +20,8 @@ use super::discard::DiscardReason;
 use super::engine_calls::{PendingCalls, partition_error};
 use super::partition_writes::StoredBatchComparison;
 use super::{Checkpoint, Store};
-use crate::tasks::boxed;
 use crate::entry::{Batch, PartitionIncarnation};
+use crate::tasks::boxed;
 
 impl Store {
     /// True if partitions may hold batches of a snapshot that no checkpoint covers.

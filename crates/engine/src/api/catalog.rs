@@ -491,7 +491,8 @@ impl Catalog {
     }
 }
 
-type BoxedPlanner<T> = Box<dyn FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send>;
+type BoxedPlanner<T> =
+    Box<dyn FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send>;
 
 impl IdentityPrecondition {
     fn check(&self, model: &CatalogModel) -> Result<(), ChangeError> {

@@ -3,9 +3,9 @@
 use std::future::Future;
 use std::sync::Arc;
 
-use corelog_io::sort;
 use bytes::Bytes;
 use corelog_format::Message;
+use corelog_io::sort;
 use corelog_shard::{
     AppendCall, AppendError, Call, ControlError, FlushCall, OffsetError, PartitionId, PollCall,
     PollError, Producer, Records, Scope, ShardThread, Unavailable, WatermarksCall,

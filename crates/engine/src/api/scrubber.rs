@@ -103,7 +103,11 @@ impl Scrubber {
     /// byte is read after this call. `None` if the scrubber or the engine stops first, or on a shard's thread.
     pub fn scrub_now(&self) -> Option<ScrubReport> {
         let (done, report) = oneshot::channel();
-        self.scrub_now_requests.upgrade()?.lock().unwrap_or_else(PoisonError::into_inner).push(done);
+        self.scrub_now_requests
+            .upgrade()?
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(done);
         if ShardThread::is_current() { None } else { report.recv().ok() }
     }
 
@@ -189,7 +193,8 @@ impl ScrubWorker {
 
     fn try_receive_scrub_requests(&mut self) -> bool {
         let before = self.report_waiters.len();
-        self.report_waiters.append(&mut self.scrub_now_requests.lock().unwrap_or_else(PoisonError::into_inner));
+        self.report_waiters
+            .append(&mut self.scrub_now_requests.lock().unwrap_or_else(PoisonError::into_inner));
         self.report_waiters.len() > before
     }
 

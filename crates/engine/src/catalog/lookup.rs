@@ -157,7 +157,8 @@ impl CatalogModel {
         let (stream_id, stream) = self.find_stream(stream)?;
         let (topic_id, topic) = stream.find_topic(topic)?;
         let count = u32::try_from(topic.partitions.len()).expect("at most a million");
-        let partition = choose_partition(partitioning, count, || take_shared_turn(&topic.round_robin_counter))?;
+        let partition =
+            choose_partition(partitioning, count, || take_shared_turn(&topic.round_robin_counter))?;
         Some(PartitionId::new(stream_id, topic_id, partition))
     }
 

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use corelog_io::sort;
 use corelog_format::Identifier;
+use corelog_io::sort;
 
 /// An item that can be stored in a `NamedMap`.
 pub(super) trait HasName {

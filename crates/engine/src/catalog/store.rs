@@ -262,7 +262,11 @@ impl CatalogStore {
         self.commit_dyn(rows, &all_rows)
     }
 
-    fn commit_dyn(&self, rows: &[Row], all_rows: &dyn Fn() -> Vec<Row>) -> Result<(), CatalogError> {
+    fn commit_dyn(
+        &self,
+        rows: &[Row],
+        all_rows: &dyn Fn() -> Vec<Row>,
+    ) -> Result<(), CatalogError> {
         if !self.is_file_in_place().map_err(|why| IoError::new(IoOp::Write, &self.path, why))? {
             self.database.take();
         }

@@ -10,8 +10,8 @@ use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use corelog_io::sort::VecMap;
 use corelog_format::names;
+use corelog_io::sort::VecMap;
 use corelog_io::{IoError, IoOp};
 
 use super::{list_dir, proven};

@@ -13,12 +13,12 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use corelog_io::sort;
 use bytes::Bytes;
 use corelog_format::{
     BATCH_BYTES_MAX, BATCH_HEADER_LEN, Batch, BatchHeader, FRAME_HEADER_LEN, QUARANTINE_DIR,
     QuarantineKind, SearchBudget, UnverifiedBatch, next_any_header, skip_sound_frames,
 };
+use corelog_io::sort;
 use corelog_shard::PartitionId;
 
 use super::relative_partition_path;

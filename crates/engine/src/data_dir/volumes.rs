@@ -5,8 +5,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use corelog_io::sort::VecMap;
 use corelog_format::names;
+use corelog_io::sort::VecMap;
 
 use super::list_dir;
 

@@ -41,7 +41,8 @@ pub(super) fn insert(key: MemberKey, assignment: &Assignment, expiry_us: u64) {
             *cache = Cache::default();
         }
         let size = |assignment: &Assignment| 1 + assignment.partitions.len();
-        let replaced = cache.assignments_with_expiry_us.insert(key, (assignment.clone(), expiry_us));
+        let replaced =
+            cache.assignments_with_expiry_us.insert(key, (assignment.clone(), expiry_us));
         cache.size = cache.size + size(assignment) - replaced.map_or(0, |(old, _)| size(&old));
     });
 }

@@ -15,11 +15,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use corelog_io::counted::{Mutex};
+use corelog_io::counted::Mutex;
 
 use super::group::{FencingReason, Group, OwnershipEpoch};
 use super::{
-    Assignment, ClientId, GroupDetails, GroupError, GroupId, Member, PartitionFastPathSlot, assignment_cache,
+    Assignment, ClientId, GroupDetails, GroupError, GroupId, Member, PartitionFastPathSlot,
+    assignment_cache,
 };
 
 /// The engine-wide limits of consumer groups.
@@ -214,7 +215,8 @@ impl GroupRoster {
     }
 
     pub(crate) fn current_assignment(&self, client: ClientId) -> Result<Assignment, GroupError> {
-        let (key, generation) = ((self.unique_number, client), self.generation.load(Ordering::Acquire));
+        let (key, generation) =
+            ((self.unique_number, client), self.generation.load(Ordering::Acquire));
         if let Some(cached) = assignment_cache::get(key, generation, self.registry.elapsed_us()) {
             return Ok(cached);
         }

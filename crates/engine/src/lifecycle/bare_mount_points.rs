@@ -5,8 +5,8 @@
 use std::fs::{self, DirEntry};
 use std::path::{Path, PathBuf};
 
-use corelog_io::sort::VecMap;
 use corelog_format::names::{LEVELS, LevelEntry};
+use corelog_io::sort::VecMap;
 use corelog_shard::PartitionId;
 
 use crate::catalog::{CatalogModel, EndedIncarnation};

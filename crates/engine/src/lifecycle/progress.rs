@@ -85,7 +85,8 @@ impl StartupProgressTracker {
         let started = Instant::now();
         thread::scope(|scope| {
             let report_loop = move || {
-                while ended.recv_timeout(REPORT_INTERVAL) == Err(oneshot::RecvTimeoutError::Timeout) {
+                while ended.recv_timeout(REPORT_INTERVAL) == Err(oneshot::RecvTimeoutError::Timeout)
+                {
                     let progress = OpenProgress {
                         done: self.finished_partitions.load(Ordering::Relaxed),
                         partitions: self.total_partitions.load(Ordering::Relaxed),

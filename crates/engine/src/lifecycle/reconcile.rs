@@ -143,8 +143,9 @@ impl PartitionReconciler {
         let deferred =
             self.defer_partition_opens(&model, &mut entries, self.open_settings.open_lazily);
         let opened = self.opener.open_all(&model, &self.trash, entries, tracker, |_| {});
-        let deleted: BTreeSet<_> =
-            sort::into_tree(model.directory_tombstones().map(|ended| self.trash.path_in_trash(ended)));
+        let deleted: BTreeSet<_> = sort::into_tree(
+            model.directory_tombstones().map(|ended| self.trash.path_in_trash(ended)),
+        );
         let in_trash = list_dir(&self.dir.trash_dir()).unwrap_or_default().into_iter();
         paths.extend(in_trash.map(|entry| entry.path()).filter(|path| !deleted.contains(path)));
         paths.iter().for_each(|path| {

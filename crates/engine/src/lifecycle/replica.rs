@@ -4,9 +4,9 @@ use std::collections::HashSet;
 use std::path::Path;
 use std::time::Duration;
 
-use corelog_io::sort;
 use corelog_format::ACCEPT_LOSS;
 use corelog_format::names;
+use corelog_io::sort;
 use corelog_shard::PartitionId;
 
 use super::error::OpenError;

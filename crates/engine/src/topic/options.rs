@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use corelog_io::sort::VecMap;
 use corelog_format::{HeaderValue, OptionsBlock, OptionsBuilder};
+use corelog_io::sort::VecMap;
 use corelog_storage::{Policy, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 
 use super::error::OptionError;

@@ -19,7 +19,11 @@ const ROUNDS_MAX: u64 = 32;
 
 #[derive(Debug, Clone, Copy)]
 enum Request {
-    Append { ack: Ack, bytes: usize, in_flight: u64 },
+    Append {
+        ack: Ack,
+        bytes: usize,
+        in_flight: u64,
+    },
     BalancedRoute,
     Poll,
     /// A poll that first asks for the member's partitions, as the broker's does if it names none.
@@ -80,7 +84,8 @@ async fn fewest_locks(
 fn assert_no_locks(engine: &Engine, shards: usize, member: Member, request: Request) {
     for index in [0, shards - 1] {
         let client = engine.client();
-        let run = engine.run_on_shard(index, move |shard| fewest_locks(shard, client, member, request));
+        let run =
+            engine.run_on_shard(index, move |shard| fewest_locks(shard, client, member, request));
         assert_eq!(block_on(run).unwrap(), 0, "{request:?} on shard {index} of {shards}");
     }
 }

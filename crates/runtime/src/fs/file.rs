@@ -7,7 +7,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 use std::rc::Rc;
 
-use corelog_io::task::{then, boxed};
+use corelog_io::task::{boxed, then};
 use corelog_io::{BLOCK, File, FileId, IoError, IoOp, Open, Spawn};
 use rustix::fs::FlockOperation;
 

@@ -15,7 +15,7 @@ use std::sync::{Arc, Condvar, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use corelog_io::counted::{Mutex};
+use corelog_io::counted::Mutex;
 use corelog_io::{IoError, IoOp, THREAD_LIMIT_REMEDY};
 
 use super::fileops::panic_text;

@@ -36,7 +36,8 @@ pub struct ShardContext<P: Platform, L: Lend<DiskBytesOf<P>>> {
     polled_batch_bytes_max: u32,
 }
 
-type Deliver<P, L> = fn(&Rc<ShardState<P, L>>, &ShardHandle, Request) -> Option<(Request, Unavailable)>;
+type Deliver<P, L> =
+    fn(&Rc<ShardState<P, L>>, &ShardHandle, Request) -> Option<(Request, Unavailable)>;
 
 impl<P: Platform, L: Lend<DiskBytesOf<P>>> RequestRoute for ShardContext<P, L> {
     fn deliver(&self, to: &ShardHandle, request: Request) -> Option<(Request, Unavailable)> {

@@ -50,8 +50,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
             })
             .await;
             if let Some(journal) = self.journal.get() {
-                checks
-                    .get_or_insert_with(FileCheckTarget::Journal, || boxed(journal.check_file()));
+                checks.get_or_insert_with(FileCheckTarget::Journal, || boxed(journal.check_file()));
             }
             if unchecked.is_empty() {
                 unchecked = self.partitions.borrow().ids();
@@ -60,7 +59,10 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
             for id in unchecked.drain(unchecked.len().saturating_sub(PARTITIONS_PER_CHECK_MAX)..) {
                 if let Some(partition) = self.partitions.borrow().get_if_open(id) {
                     by_device
-                        .get_or_insert_with(FileCheckTarget::SegmentsOnDevice(partition.device()), Vec::new)
+                        .get_or_insert_with(
+                            FileCheckTarget::SegmentsOnDevice(partition.device()),
+                            Vec::new,
+                        )
                         .push(id);
                 }
             }

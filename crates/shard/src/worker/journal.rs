@@ -3,8 +3,8 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use corelog_io::task::boxed;
 use corelog_io::Platform;
+use corelog_io::task::boxed;
 use corelog_storage::{Journal, OpenError};
 
 use crate::error::ControlError;
@@ -28,7 +28,9 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         let failed = |error: OpenError| ControlError::Journal(Arc::new(error));
         match request {
             JournalRequest::ReadForRecovery(path, reply) => {
-                self.spawn(async move { reply.send(boxed(journal.read(&path)).await.map_err(failed)) });
+                self.spawn(
+                    async move { reply.send(boxed(journal.read(&path)).await.map_err(failed)) },
+                );
             }
             JournalRequest::RegisterReplays(replays, reply) => {
                 for (incarnation, replay) in replays {
@@ -37,7 +39,9 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
                 reply.send(Ok(()));
             }
             JournalRequest::Create(config, reply) => self.spawn(async move {
-                reply.send(boxed(journal.create(&config)).await.map_err(|error| failed(error.into())));
+                reply.send(
+                    boxed(journal.create(&config)).await.map_err(|error| failed(error.into())),
+                );
             }),
             JournalRequest::Start(reply) => {
                 journal.start();

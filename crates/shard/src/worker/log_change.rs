@@ -4,8 +4,8 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use corelog_io::task::boxed;
 use corelog_io::Platform;
+use corelog_io::task::boxed;
 use corelog_storage::{LogBounds, LogError, OpenReport};
 
 use crate::error::{ControlError, FailureReason};

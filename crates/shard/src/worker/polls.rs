@@ -6,8 +6,8 @@ use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use corelog_io::task::boxed;
 use corelog_io::Platform;
+use corelog_io::task::boxed;
 use corelog_storage::{From, PollQuery, Polled, Served};
 
 use crate::error::PollError;

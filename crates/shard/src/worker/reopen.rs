@@ -3,8 +3,8 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use corelog_io::task::boxed;
 use corelog_io::Platform;
+use corelog_io::task::boxed;
 use corelog_storage::{AppendError, Condition, OpenReport, Partition, ReopenError};
 
 use crate::error::{ControlError, FailureReason, Unavailable};

@@ -4,9 +4,9 @@ use std::ops::Range;
 
 use corelog_io::Disk;
 
-use super::{Appender, StepContext};
 use super::requests::Waiter;
 use super::states::{JournalMode, RollState};
+use super::{Appender, StepContext};
 use crate::batch::Ack;
 use crate::error::AppendError;
 use crate::signal::Promise;

@@ -3,7 +3,6 @@
 
 use std::path::Path;
 
-use corelog_io::task::boxed;
 use corelog_format::layout::{offset_entry, offset_table};
 use corelog_format::names::{self, CONSUMER_OFFSETS_TEMPORARY_FILE, IGGY_OFFSETS_DIR};
 pub(crate) use corelog_format::names::{
@@ -13,6 +12,7 @@ use corelog_format::{
     ConsumerKind, OFFSET_ENTRIES_MAX, OFFSET_RECORD_LEN, OffsetEntry, OffsetFile, OffsetFileError,
     OffsetRecord, OffsetTable, SLOT_LEN, Slot,
 };
+use corelog_io::task::boxed;
 use corelog_io::{Buf, Disk, File, IoError, IoOp, Open, Platform, found};
 
 use crate::dir::manifest::OPEN_FOR_SLOT_WRITE;
@@ -191,7 +191,8 @@ async fn import_iggy_offsets<D: Disk>(disk: &D, dir: &Path) -> Result<LoadedOffs
             let Some(id) = id.filter(|_| !is_dir && entries.len() < OFFSET_ENTRIES_MAX) else {
                 continue;
             };
-            let bytes = boxed(read_file(disk, &dir.join(&name), OFFSET_RECORD_LEN as u64, false)).await?;
+            let bytes =
+                boxed(read_file(disk, &dir.join(&name), OFFSET_RECORD_LEN as u64, false)).await?;
             if let Ok(OffsetRecord { offset }) = OffsetRecord::decode(&bytes) {
                 entries.push(OffsetEntry { kind, id, offset });
             }

@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::path::Path;
 
-use corelog_io::task::boxed;
 use corelog_format::names::TEMPORARY_SUFFIX;
+use corelog_io::task::boxed;
 use corelog_io::{BLOCK, Buf, File, IoError, Open, Platform, align_down, align_up};
 
 use super::PartitionDir;
@@ -47,8 +47,11 @@ impl<P: Platform> PartitionDir<P> {
                 let piece = match &content {
                     FileContent::Bytes(bytes) => &bytes[at as usize..end as usize],
                     FileContent::RangeOfFile(from, range) => {
-                        &boxed(read_range_double_checked(*from, range.start + at..range.start + end))
-                            .await?
+                        &boxed(read_range_double_checked(
+                            *from,
+                            range.start + at..range.start + end,
+                        ))
+                        .await?
                     }
                 };
                 boxed(write_padded(&self.shared, (&file, &self.path(name)), piece, at)).await?;
@@ -122,7 +125,9 @@ pub(crate) async fn read_and_locate_bad_blocks<F: File>(
         } else {
             READ_STEP_BYTES.min(len - at).next_multiple_of(BLOCK)
         };
-        match boxed(read_range_double_checked(file, from + at as u64..from + (at + step) as u64)).await {
+        match boxed(read_range_double_checked(file, from + at as u64..from + (at + step) as u64))
+            .await
+        {
             Ok(read) => bytes.extend(read),
             Err(error) if !error.is_unreadable() => return Err(error),
             Err(_) if at >= single_blocks_end => {

@@ -7,11 +7,11 @@
 //! the mark are *inconsistent*: a change may have been interrupted, so the values read from them
 //! may not be durable.
 
-use corelog_io::task::boxed;
 use corelog_format::names;
 use corelog_format::{
     Manifest, ManifestError, Mark, PartitionManifest, SLOT_LEN, Slot, TieredManifest,
 };
+use corelog_io::task::boxed;
 use corelog_io::{Buf, File, IoError, Open, Platform, found};
 
 use super::{PartitionDir, read_and_locate_bad_blocks};
@@ -301,7 +301,8 @@ impl<P: Platform> PartitionDir<P> {
         bounds: ManifestBounds,
         how: Open,
     ) -> Result<(), IoError> {
-        boxed(self.write_slot(manifest.next_slot, manifest.newest_slot_sequence + 1, bounds, how)).await?;
+        boxed(self.write_slot(manifest.next_slot, manifest.newest_slot_sequence + 1, bounds, how))
+            .await?;
         (manifest.next_slot, manifest.newest_slot_sequence) =
             (manifest.next_slot.other(), manifest.newest_slot_sequence + 1);
         Ok(())

@@ -91,7 +91,8 @@ impl<P: Platform> PartitionDir<P> {
 
     async fn sync_folder(&self, folder: &Path) -> Result<(), IoError> {
         self.check_not_failed()?;
-        let synced = self.shared.retry_while_descriptors_can_be_freed(|| self.disk().sync_dir(folder)).await;
+        let synced =
+            self.shared.retry_while_descriptors_can_be_freed(|| self.disk().sync_dir(folder)).await;
         // A failure to open the folder loses no changes, so only a failure of the sync itself is
         // recorded as permanent.
         if let Some(error) = synced.as_ref().err().filter(|error| error.op == IoOp::SyncDir) {

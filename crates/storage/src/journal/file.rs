@@ -60,7 +60,7 @@ impl<P: Platform> JournalFile<P> {
         file.store_file_header(head).await?;
         if let Some(dir) = file.path.parent() {
             let sync = || shared.platform().disk().sync_dir(dir);
-shared.retry_while_descriptors_can_be_freed(sync).await?;
+            shared.retry_while_descriptors_can_be_freed(sync).await?;
         }
         Ok((file, head))
     }

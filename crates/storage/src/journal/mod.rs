@@ -47,8 +47,8 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::task::Poll;
 
-use corelog_io::task::boxed;
 use corelog_format::BatchHeader;
+use corelog_io::task::boxed;
 use corelog_io::{IoError, Platform};
 
 pub(crate) use cost::BatchArrival;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use corelog_io::task::boxed;
 use bytes::Bytes;
 use corelog_format::{
     JOURNAL_RING_AT, JournalHead, JournalScan, SLOT_LEN, SlotError, scan_journal,
 };
+use corelog_io::task::boxed;
 use corelog_io::{File, IoError, IoOp, Open, Platform, align_down, align_up, found};
 
 use super::backlog::BacklogEntry;

@@ -159,7 +159,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     /// Stores the index of the segment that was just sealed, and then the mark.
     pub(super) async fn checkpoint_after_seal(&self, sealed: u64, index: &SparseIndex) {
-        let Some(guard) = boxed(self.files.save_sealed_index(sealed, index, true)).await else { return };
+        let Some(guard) = boxed(self.files.save_sealed_index(sealed, index, true)).await else {
+            return;
+        };
         let mark = self.appender.borrow().durable_end();
         // An error is ignored. The stored mark then lags until the next sync, which is always safe.
         let _ = self.store_index_and_mark(guard, mark, false).await;

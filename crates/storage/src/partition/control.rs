@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use corelog_format::OffsetEntry;
 use corelog_io::Platform;
-use corelog_io::task::{then, boxed};
+use corelog_io::task::{boxed, then};
 
 use super::driver::PoisonOnPanic;
 use super::{Inner, Partition};

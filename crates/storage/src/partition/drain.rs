@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use corelog_io::task::{then, boxed};
+use corelog_io::task::{boxed, then};
 use corelog_io::{Clock, IoError, Platform, Spawn};
 
 use super::Inner;

@@ -1,8 +1,8 @@
 //! The current size of a log.
 
-use corelog_io::task::boxed;
 use corelog_format::tier::RemoteSegment;
 use corelog_io::Platform;
+use corelog_io::task::boxed;
 
 use super::{Inner, Partition};
 use crate::batch::Answer;

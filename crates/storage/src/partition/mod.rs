@@ -46,9 +46,9 @@ use std::collections::VecDeque;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
-use corelog_io::task::boxed;
 use corelog_format::Mark;
 use corelog_format::tier::RemoteManifest;
+use corelog_io::task::boxed;
 use corelog_io::{Clock, File, FileId, Platform};
 
 use self::checkpoint::CheckpointState;
@@ -190,7 +190,9 @@ async fn recover<P: Platform>(
 ) -> Result<(OpenedLog<P>, OpenReport), OpenError> {
     let open = || crate::recover::open(shared, location, config, journaled, synced);
     match boxed(open()).await {
-        Err(OpenError::Io(error)) if shared.try_reclaim_descriptors(&error).await => boxed(open()).await,
+        Err(OpenError::Io(error)) if shared.try_reclaim_descriptors(&error).await => {
+            boxed(open()).await
+        }
         recovered => recovered,
     }
 }
@@ -223,7 +225,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             return boxed(Self::open_lost(shared, location, config)).await;
         }
         if let Some(journal) = journal {
-            return boxed(Self::recover_and_replay(shared, journal, location, config, synced)).await;
+            return boxed(Self::recover_and_replay(shared, journal, location, config, synced))
+                .await;
         }
         let (opened, mut report) = boxed(recover(&shared, &location, &config, &[], synced)).await?;
         let partition = boxed(Self::finish_opening(
@@ -248,13 +251,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             initial.opened.active_file.as_ref().map_or(0, |file| file.device()),
         );
         let listed = initial.opened.dir_metadata.consumer_offset_files;
-        let (loaded, offsets_file, damaged) = boxed(crate::consumers::load_offsets_and_check_damaged(
-            &shared,
-            &location.dir,
-            location.incarnation,
-            listed,
-        ))
-        .await;
+        let (loaded, offsets_file, damaged) =
+            boxed(crate::consumers::load_offsets_and_check_damaged(
+                &shared,
+                &location.dir,
+                location.incarnation,
+                listed,
+            ))
+            .await;
         if damaged {
             report.damage.push(OpenDamage::ConsumerOffsets);
         }

@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use corelog_format::Mark;
-use corelog_io::task::{then, boxed};
+use corelog_io::task::{boxed, then};
 use corelog_io::{Clock, Disk, Platform};
 
 use super::repair::local_batch_header;
@@ -245,7 +245,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             return Ok(ControlFlow::Continue(From::Offset(offset)));
         }
         if let Some(wanted) = wanted {
-            boxed(repairer.lower_resume_offset_using_other_copies(wanted, reader, &mut error)).await;
+            boxed(repairer.lower_resume_offset_using_other_copies(wanted, reader, &mut error))
+                .await;
         }
         let damage = self.files.damaged_segment_and_resume_offset(&error);
         if damage.is_some() {

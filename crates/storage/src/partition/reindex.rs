@@ -9,9 +9,9 @@
 
 use std::rc::Rc;
 
-use corelog_io::task::boxed;
 use corelog_format::{BatchHeader, IndexEntry};
 use corelog_io::Platform;
+use corelog_io::task::boxed;
 
 use super::files::LogFiles;
 use crate::condition::Operation;

@@ -6,9 +6,9 @@
 //! (`recover/execute/rewrite`), and data that does not verify is truncated. Batches that were
 //! acknowledged as `written` or `durable` are preserved.
 
-use corelog_io::task::boxed;
 use corelog_format::Mark;
 use corelog_io::Platform;
+use corelog_io::task::boxed;
 
 use super::Partition;
 use super::removal_detection::FilesInPlace;

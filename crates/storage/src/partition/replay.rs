@@ -1,8 +1,8 @@
 //! Opens a partition that uses a journal: after recovery, its journaled batches are drained.
 
-use corelog_io::task::boxed;
 use corelog_format::Mark;
 use corelog_format::tier::Fork;
+use corelog_io::task::boxed;
 use corelog_io::{IoError, Platform};
 
 use super::drain::{JournalLink, drain};
@@ -47,7 +47,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         synced: Option<Mark>,
     ) -> Result<(Self, OpenReport), OpenError> {
         let (mut entries, journal_error) = journal.batches_to_replay(location.incarnation);
-        let (opened, mut report) = boxed(recover(&shared, &location, &config, &entries, synced)).await?;
+        let (opened, mut report) =
+            boxed(recover(&shared, &location, &config, &entries, synced)).await?;
         let condition =
             if journal_error.is_some() { Condition::JournalLost } else { Condition::Serving };
         let start = StateAfterRecovery { condition, ..StateAfterRecovery::new(opened) };
@@ -70,8 +71,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let mut plan = ReplayPlan::new(entries, marks, is_damaged, salt, tears);
             plan.batches_not_to_replay
                 .extend(superseded.into_iter().filter(|entry| !entry.bytes.is_empty()));
-            boxed(Self::replay(shared, journal, location, config, start, plan, &mut report))
-                .await?
+            boxed(Self::replay(shared, journal, location, config, start, plan, &mut report)).await?
         };
         let (inner, bounds) = (&partition.inner, partition.bounds());
         let fork = Fork { offset: bounds.end, epoch: bounds.last_timestamp.saturating_add(1) };
@@ -117,10 +117,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
         let lost = lost.into_iter().map(|gap| (gap.start, gap.end));
         report.damage.extend(lost.map(|(start, end)| OpenDamage::JournaledBatches { start, end }));
-        let recover_to = async |end| match boxed(recover(&shared, &location, &config, &[], None)).await? {
-            (opened, _) if opened.end.next_offset == end => Ok(opened),
-            _ => Err(OpenError::from(replayed_batches_lost_error(&location))),
-        };
+        let recover_to =
+            async |end| match boxed(recover(&shared, &location, &config, &[], None)).await? {
+                (opened, _) if opened.end.next_offset == end => Ok(opened),
+                _ => Err(OpenError::from(replayed_batches_lost_error(&location))),
+            };
         for ConsecutiveBatches { start_offset: start, mut entries } in runs {
             let first_us = entries.first().map(|entry| entry.base_timestamp);
             let last_us = opened.end.last_timestamp;

@@ -18,8 +18,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use corelog_io::task::boxed;
 use corelog_format::Mark;
+use corelog_io::task::boxed;
 use corelog_io::{Clock, File, IoError, Platform};
 
 use super::{Inner, Partition, Retention};

@@ -6,8 +6,8 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use corelog_io::task::boxed;
 use corelog_format::tier::RemoteSegment;
+use corelog_io::task::boxed;
 use corelog_io::{Clock, IoError, Platform};
 
 use super::publish::Tiering;
@@ -85,11 +85,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             }
         };
         match (next, &inner.tiering) {
-            (Some(next), Some(tiering)) => {
-                scrub.report_if_failed(boxed(scrub.check_bucket_objects(tiering, offset..next)).await)
-            }
+            (Some(next), Some(tiering)) => scrub
+                .report_if_failed(boxed(scrub.check_bucket_objects(tiering, offset..next)).await),
             (Some(_), None) => {}
-            (None, _) => scrub.report_if_failed(boxed(scrub.scrub_manifests_and_consumer_offsets()).await),
+            (None, _) => {
+                scrub.report_if_failed(boxed(scrub.scrub_manifests_and_consumer_offsets()).await)
+            }
         }
         if next.is_some_and(|next| inner.files.clamp_to_retained_offsets(offset..next).is_empty()) {
             scrub.result.replace_with(|it| Scrubbed { bytes: it.bytes, ..Scrubbed::default() });
@@ -153,10 +154,12 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
     /// segment.
     async fn check_local_segment(&self, segment: u64) -> Option<u64> {
         let (offsets, bytes) = self.inner.files.segment_offsets_and_byte_limit(segment);
-        match boxed(self
-            .repairer
-            .report_segment_if_damaged(segment, &|len| boxed(self.count_bytes_and_throttle(len))))
-            .await
+        match boxed(
+            self.repairer.report_segment_if_damaged(segment, &|len| {
+                boxed(self.count_bytes_and_throttle(len))
+            }),
+        )
+        .await
         {
             Ok(true) => self.record_damage(
                 self.repairer
@@ -217,16 +220,15 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
                 || remote.damage_state_by_segment_offset.borrow().get(&segment.base).copied();
             let object = inner.files.bucket_object_for_segment(segment);
             if inner.files.accepted_losses.overlaps(&(segment.base..segment.end)) {
-                let audit = boxed(tier
-                    .audit(object, &|len| boxed(self.count_bytes_and_throttle(len))))
-                    .await?;
+                let audit =
+                    boxed(tier.audit(object, &|len| boxed(self.count_bytes_and_throttle(len))))
+                        .await?;
                 boxed(self.repairer.withdraw_losses_found_intact(&audit)).await?;
                 self.repairer.record_whether_object_loss_accepted(&segment, &audit);
             }
             let is_local = || segment.end > inner.files.local_start_offset();
             let has_log = if is_local() || damage_state().is_some() || segment.bytes == 0 {
-                tier.is_log_intact(object, &|len| boxed(self.count_bytes_and_throttle(len)))
-                    .await?
+                tier.is_log_intact(object, &|len| boxed(self.count_bytes_and_throttle(len))).await?
             } else {
                 tier.has_full_length(object).await?
             };

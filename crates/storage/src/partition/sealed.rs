@@ -4,9 +4,9 @@
 use std::ops::Range;
 use std::rc::Rc;
 
-use corelog_io::task::boxed;
 use corelog_format::IndexEntry;
 use corelog_format::tier::RemoteSegment;
+use corelog_io::task::boxed;
 use corelog_io::{File, IoError, Open, Platform, found};
 
 use super::Partition;

@@ -1,17 +1,17 @@
 //! Snapshots, which let a backup copy a partition while appends continue.
 
-use std::collections::{BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use corelog_io::sort::VecMap;
-use corelog_io::task::boxed;
 use corelog_format::tier::{Fork, MANIFEST_COPY_FILE, PublishedManifest, RemoteManifest};
 use corelog_format::{
     ConsumerKind, Manifest, Mark, OffsetEntry, OffsetTable, PartitionManifest, SegmentNote,
     TieredManifest, gap_file_name, segment_file_name,
 };
+use corelog_io::sort::VecMap;
+use corelog_io::task::boxed;
 use corelog_io::{Platform, sort};
 
 use super::files::SealedFile;

@@ -6,9 +6,9 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use corelog_io::task::boxed;
 use corelog_format::{IndexEntry, Mark};
 use corelog_io::Platform;
+use corelog_io::task::boxed;
 
 use super::Partition;
 use super::files::LogFiles;
@@ -73,7 +73,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             Cut::Truncate(_) if offset == start => {
                 ClosedLogChange::Truncate(empty_segment_mark(start, 0))
             }
-            Cut::Truncate(_) if offset < end => boxed(self.inner.files.plan_truncation(offset)).await?,
+            Cut::Truncate(_) if offset < end => {
+                boxed(self.inner.files.plan_truncation(offset)).await?
+            }
             Cut::Truncate(_) => return Err(LogError::OutOfRange { offset, start, end }),
         };
         Ok(CutPlan { plan, files_in_place, _repair_suspension: _repair_guard })
@@ -186,12 +188,13 @@ impl<P: Platform> LogFiles<P> {
         let Some(segment) = self.segments.borrow().segment_containing(offset - 1) else {
             return Ok(None);
         };
-        let audit = boxed(self
-            .audit_and_confirm_damage(IoClass::Repair, self.segment_offsets_and_byte_limit(segment)))
-            .await?;
+        let audit = boxed(self.audit_and_confirm_damage(
+            IoClass::Repair,
+            self.segment_offsets_and_byte_limit(segment),
+        ))
+        .await?;
         let Some(run) = audit.runs.iter().rfind(|run| run.offsets.start < offset) else {
-            return Ok(boxed(self
-                .open_segment_file(segment))
+            return Ok(boxed(self.open_segment_file(segment))
                 .await?
                 .map(|_| empty_segment_mark(segment, 0)));
         };

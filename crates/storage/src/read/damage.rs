@@ -3,9 +3,9 @@
 
 use std::cell::OnceCell;
 
-use corelog_io::task::boxed;
 use corelog_format::tier::{Found, Walk};
 use corelog_format::{FormatError, FormatErrorKind, IndexEntry};
+use corelog_io::task::boxed;
 use corelog_io::{BLOCK, IoError, Platform, align_down};
 
 use super::cursor::Cursor;

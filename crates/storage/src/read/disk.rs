@@ -79,7 +79,10 @@ pub(super) async fn serve_from_segment<P: Platform>(
         if is_finished {
             cursor.release_consumed_window(reader.sequentially_read_bytes, is_last);
         }
-        if is_last || selection.is_done() || should_end_poll(selection, &cursor, held, reader.last_batch_bytes) {
+        if is_last
+            || selection.is_done()
+            || should_end_poll(selection, &cursor, held, reader.last_batch_bytes)
+        {
             break;
         }
         // The selected part of the batch is accounted for in `held`, so this reference can be

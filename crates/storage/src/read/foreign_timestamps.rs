@@ -9,9 +9,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use corelog_io::Platform;
 use corelog_io::sort::VecMap;
 use corelog_io::task::boxed;
-use corelog_io::Platform;
 
 use super::LogView;
 use super::cursor::Cursor;

@@ -22,9 +22,9 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use corelog_io::task::boxed;
 use bytes::Bytes;
 use corelog_format::BATCH_HEADER_LEN;
+use corelog_io::task::boxed;
 use corelog_io::{Platform, SharedBytes};
 
 pub(crate) use accepted_losses::AcceptedLosses;
@@ -376,7 +376,9 @@ async fn offset_at_time_in_non_foreign_batches<P: Platform>(
             return Ok(offset.max(start));
         }
         let written = view.writer_view.extent().written_end.next_offset;
-        if let Some(offset) = boxed(time_lookup::find_in_non_foreign_batches(view, time, start)).await? {
+        if let Some(offset) =
+            boxed(time_lookup::find_in_non_foreign_batches(view, time, start)).await?
+        {
             return Ok(offset);
         }
         // The batch is not in the data that was written when the search began. So it is in memory,

@@ -264,7 +264,9 @@ impl<P: Platform> SegmentSource<P> {
     fn consumed_window_bytes_max(&self) -> u64 {
         let shared = &self.view.shared;
         match shared.has_read_backlog() {
-            true => shared.limits().read_bytes.saturating_mul(2).min(shared.max_read_bytes()) as u64,
+            true => {
+                shared.limits().read_bytes.saturating_mul(2).min(shared.max_read_bytes()) as u64
+            }
             false => self.window_bytes_max(),
         }
     }

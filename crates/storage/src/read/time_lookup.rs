@@ -9,8 +9,8 @@
 
 use std::rc::Rc;
 
-use corelog_io::task::boxed;
 use corelog_io::Platform;
+use corelog_io::task::boxed;
 
 use super::LogView;
 use super::cursor::Cursor;

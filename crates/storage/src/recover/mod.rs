@@ -25,8 +25,8 @@ pub(crate) use survey::bucket::fetch_published_manifest;
 use std::io::ErrorKind;
 use std::rc::Rc;
 
-use corelog_io::task::boxed;
 use corelog_format::{JournalTear, Mark};
+use corelog_io::task::boxed;
 use corelog_io::{Clock, IoError, IoOp, Platform};
 
 use self::decision_table::RecoveryAction;
@@ -257,7 +257,9 @@ pub(crate) async fn quarantine_batches<P: Platform>(
     tear: Option<JournalTear>,
     report: &mut OpenReport,
 ) -> Result<(), OpenError> {
-    boxed(StepExecutor::new(dir, config, None, report)
-        .run(plan::replay::quarantine_step(batches, tear).into_iter().collect()))
-        .await
+    boxed(
+        StepExecutor::new(dir, config, None, report)
+            .run(plan::replay::quarantine_step(batches, tear).into_iter().collect()),
+    )
+    .await
 }

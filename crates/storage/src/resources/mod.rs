@@ -300,7 +300,8 @@ impl<P: Platform> Shared<P> {
 
     /// Opens a file, closing idle handles if file descriptors have run out.
     pub(crate) async fn open_file(&self, path: &Path, options: Open) -> Result<FileOf<P>, IoError> {
-        self.retry_while_descriptors_can_be_freed(|| self.platform().disk().open(path, options)).await
+        self.retry_while_descriptors_can_be_freed(|| self.platform().disk().open(path, options))
+            .await
     }
 
     /// Lists a directory, closing idle handles if file descriptors have run out.
@@ -310,14 +311,19 @@ impl<P: Platform> Shared<P> {
 
     /// Repeats `attempt` until it gets a descriptor or no handle is idle. One retry is not enough,
     /// because another task or thread may take the descriptor that was freed.
-    pub(crate) async fn retry_while_descriptors_can_be_freed<T, F: Future<Output = Result<T, IoError>>>(
+    pub(crate) async fn retry_while_descriptors_can_be_freed<
+        T,
+        F: Future<Output = Result<T, IoError>>,
+    >(
         &self,
         attempt: impl Fn() -> F,
     ) -> Result<T, IoError> {
         loop {
             match attempt().await {
                 // A sync that has failed must not be repeated, whatever its error code.
-                Err(error) if error.op != IoOp::SyncDir && boxed(self.try_reclaim_descriptors(&error)).await => {}
+                Err(error)
+                    if error.op != IoOp::SyncDir
+                        && boxed(self.try_reclaim_descriptors(&error)).await => {}
                 result => return result,
             }
         }

@@ -3,9 +3,9 @@
 use std::ops::Range;
 use std::vec;
 
-use corelog_io::task::BoxFuture;
 use corelog_format::tier::{Found, Walk};
 use corelog_format::{BatchHeader, FormatError, IndexEntry};
+use corelog_io::task::BoxFuture;
 use corelog_io::{BLOCK, File, IoError, align_up};
 
 /// Bytes that are read and verified at once.

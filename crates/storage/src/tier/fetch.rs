@@ -5,13 +5,13 @@
 use std::ops::Range;
 use std::rc::Rc;
 
-use corelog_io::task::boxed;
 use bytes::Bytes;
 use corelog_format::tier::{
     CATALOG_KEY, Found, RemoteManifest, RemoteSegment, Summary, Walk, manifest_key,
 };
 use corelog_format::{BATCH_BYTES_MAX, FileKind, INDEX_ENTRY_LEN, IndexEntry, checksum};
 use corelog_io::store::{StoreError, StoreErrorKind, found};
+use corelog_io::task::boxed;
 use corelog_io::{Platform, Spawn};
 
 use super::Tier;
@@ -137,7 +137,9 @@ impl<P: Platform> Tier<P> {
                     .reserve_entry_for_fetch(key, extent, is_read_ahead, now_us)
                     .ok_or(CacheMiss::RetryLater)?;
                 self.spawn_fetch(&entry, async move |tier| {
-                    Ok(boxed(tier.download_or_rebuild_index(object)).await?.map(FetchedContent::Index))
+                    Ok(boxed(tier.download_or_rebuild_index(object))
+                        .await?
+                        .map(FetchedContent::Index))
                 });
                 entry
             }

@@ -1,7 +1,7 @@
 //! Decides which segments count as published after the bucket's manifest was read. Performs no I/O.
 
-use corelog_io::sort;
 use corelog_format::tier::{Fork, RemoteManifest, RemoteSegment};
+use corelog_io::sort;
 
 use super::manifest_rebuild::generation_attempt_and_offset;
 

@@ -4,15 +4,15 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use corelog_io::sort;
-use corelog_io::task::boxed;
 use corelog_format::checksum::xxh3;
 use corelog_format::tier::{
     ObjectError, PublishedManifest, RemoteManifest, RemoteSegment, Summary, Walk,
     is_kept_manifest_key, manifest_key, parse_restore_key,
 };
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader, FileKind, IndexEntry, parse_gap_file_name};
+use corelog_io::sort;
 use corelog_io::store::{ObjectStore, Version, found};
+use corelog_io::task::boxed;
 
 use super::{TierError, upload};
 use crate::segment::index;
@@ -239,7 +239,8 @@ impl ObjectListing {
         segment: RemoteSegment,
     ) -> Result<bool, TierError> {
         let read = async || {
-            let found = boxed(self.compute_manifest_entry(store, segment, Some(segment.end))).await?;
+            let found =
+                boxed(self.compute_manifest_entry(store, segment, Some(segment.end))).await?;
             Ok::<_, TierError>(found.is_some_and(|found| found.checksum == segment.checksum))
         };
         Ok(self.has_complete_log_object(&segment) && (read().await? || read().await?))
@@ -296,13 +297,12 @@ impl FetchedManifest {
         if !manifest.is_ended {
             let listing = boxed(ObjectListing::load(store, manifest.incarnation)).await?;
             listing.replace_damaged_log_objects(store, manifest).await?;
-            boxed(listing
-                .extend_manifest(
-                    store,
-                    manifest,
-                    if self.is_missing_or_damaged { u64::MAX } else { 0 },
-                ))
-                .await?;
+            boxed(listing.extend_manifest(
+                store,
+                manifest,
+                if self.is_missing_or_damaged { u64::MAX } else { 0 },
+            ))
+            .await?;
         }
         if self.is_missing_or_damaged {
             manifest.start = manifest.segments.first().map_or(0, |first| first.base);

@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError};
 
 use bytes::Bytes;
-use corelog_io::counted::{Mutex};
 use corelog_format::tier::{
     CATALOG_KEY, ObjectError, Owner, RemoteCatalog, RemoteManifest, RemotePartition,
     generation_of_key, manifest_key,
 };
 use corelog_io::IoError;
+use corelog_io::counted::Mutex;
 use corelog_io::store::{ObjectStore, StoreError, StoreErrorKind, Version, found};
 use corelog_io::task::join_all;
 

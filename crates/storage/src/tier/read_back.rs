@@ -4,12 +4,12 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
-use corelog_io::task::boxed;
 use bytes::Bytes;
 use corelog_format::checksum::Xxh3Stream;
 use corelog_format::tier::{CATALOG_KEY, Summary, Walk, manifest_key};
 use corelog_format::{FileKind, IndexEntry};
 use corelog_io::store::found;
+use corelog_io::task::boxed;
 use corelog_io::{Platform, Spawn};
 
 use super::fetch::SegmentObject;
@@ -95,7 +95,8 @@ impl<P: Platform> Tier<P> {
         let hints = boxed(self.download_index(object)).await?.unwrap_or_default();
         let (mut audit, mut walk) = (SegmentAudit::default(), object.new_batch_walk(hints));
         let mut record = |found| audit.record_batch_or_lost_range(&found);
-        boxed(self.download_log_object(object, pace, &mut |bytes| walk.feed(bytes, &mut record))).await?;
+        boxed(self.download_log_object(object, pace, &mut |bytes| walk.feed(bytes, &mut record)))
+            .await?;
         walk.finish(&mut record);
         Ok(audit)
     }

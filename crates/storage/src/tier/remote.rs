@@ -1,11 +1,11 @@
 //! A partition's local knowledge of its segments in the bucket.
 
 use std::cell::{Cell, Ref, RefCell};
-use std::collections::{BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
-use corelog_io::sort::VecMap;
 use corelog_format::tier::{RemoteManifest, RemoteSegment};
+use corelog_io::sort::VecMap;
 
 /// The part of a partition's log that is stored in the bucket.
 pub(crate) struct RemoteLog {

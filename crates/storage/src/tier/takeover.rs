@@ -1,11 +1,11 @@
 //! Takes over a bucket during a restore, by giving the catalog and every manifest a new generation.
 
-use corelog_io::task::boxed;
 use bytes::Bytes;
 use corelog_format::tier::{
     CATALOG_KEY, PublishedManifest, RemoteCatalog, RemoteManifest, manifest_key, restore_key,
 };
 use corelog_io::store::{ObjectStore, StoreErrorKind};
+use corelog_io::task::boxed;
 
 use super::TierError;
 use super::manifest_rebuild::{FetchedManifest, fetch_manifest};

@@ -4,11 +4,11 @@ use std::cell::OnceCell;
 use std::path::Path;
 use std::rc::Rc;
 
-use corelog_io::task::boxed;
 use bytes::Bytes;
 use corelog_format::tier::{RemoteSegment, Summary};
 use corelog_format::{FileKind, IndexEntry, checksum};
 use corelog_io::store::{Request, StoreError};
+use corelog_io::task::boxed;
 use corelog_io::{BLOCK, File, IoError, IoOp, Platform, Spawn, align_up};
 
 use super::fetch::SegmentObject;

@@ -8,8 +8,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use corelog_io::sort;
 use corelog_format::{FileKind, parse_file_name};
+use corelog_io::sort;
 use corelog_shard::{
     Call, ClientLimits, ControlError, FailureReason, PartitionId, ShardThread, Unavailable,
 };

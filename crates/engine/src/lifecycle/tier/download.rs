@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::Rc;
 
-use corelog_io::sort;
 use corelog_format::checksum::xxh3;
 use corelog_format::tier::{RemoteSegment, Summary, Walk};
 use corelog_format::{FileKind, IndexEntry};
+use corelog_io::sort;
 use corelog_io::store::{ObjectStore, StoreError, found};
 
 const RANGE_REQUEST_BYTES: u64 = 1 << 20;

@@ -9,8 +9,8 @@ use corelog_format::{
     BatchHeader, FileKind, JOURNAL_RING_AT, JournalHead, SLOT_LEN, TieredManifest,
     journal_file_name, parse_file_name, parse_gap_file_name, scan_journal, segment_file_name,
 };
-use corelog_io::{IoError, sort};
 use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
+use corelog_io::{IoError, sort};
 use corelog_shard::PartitionId;
 use corelog_storage::MANIFEST_FILE;
 

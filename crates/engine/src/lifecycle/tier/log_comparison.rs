@@ -5,10 +5,10 @@
 //! is no such batch, the comparison uses timestamps and the local log's [`Fork`] records, which
 //! mark where it may have reused offsets.
 
-use corelog_io::task::boxed;
 use corelog_format::BatchHeader;
 use corelog_format::tier::{Fork, RemoteManifest, RemoteSegment};
 use corelog_io::store::ObjectStore;
+use corelog_io::task::boxed;
 use corelog_storage::TierError;
 
 use super::batch_search::{batch_end_offset, last_batch_in_object};

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_io::task::boxed;
-use corelog_io::sort;
 use corelog_format::tier::{CATALOG_KEY, RemoteManifest, generation_of_key};
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader, ConsumerKind, FileKind};
+use corelog_io::sort;
 use corelog_io::store::found;
+use corelog_io::task::boxed;
 use corelog_shard::PartitionId;
 use corelog_storage::TierError;
 

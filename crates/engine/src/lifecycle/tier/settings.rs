@@ -5,8 +5,8 @@ mod retrying;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corelog_io::sort::VecMap;
 use corelog_format::names::DataDirEntry;
+use corelog_io::sort::VecMap;
 use corelog_io::store::ObjectStore;
 use corelog_storage::TierConfig;
 

@@ -13,9 +13,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use corelog_io::task::boxed;
 use corelog_format::names;
 use corelog_format::tier::{OWNER_FILE, READ_ONLY_FILE};
+use corelog_io::task::boxed;
 use corelog_io::{IoError, IoOp};
 use corelog_storage::{Ownership, TierError};
 use futures_lite::future::{block_on, or};

@@ -21,7 +21,7 @@ use std::path::Path;
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
-use corelog_io::counted::{Mutex};
+use corelog_io::counted::Mutex;
 
 pub(crate) use engine::ScaledDefaultLimits;
 

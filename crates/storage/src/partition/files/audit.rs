@@ -4,9 +4,9 @@ use std::future::ready;
 use std::io::ErrorKind;
 use std::ops::Range;
 
-use corelog_io::task::{boxed, BoxFuture};
 use corelog_format::parse_file_name;
 use corelog_format::tier::RemoteSegment;
+use corelog_io::task::{BoxFuture, boxed};
 use corelog_io::{IoError, IoOp, Platform};
 
 use super::LogFiles;
@@ -21,13 +21,17 @@ use crate::tier::TierError;
 impl<P: Platform> LogFiles<P> {
     /// Returns a rate-limit callback that never delays, and only aborts a long read when the
     /// partition closes.
-    pub(crate) fn throttle_that_never_delays<'a>(&'a self) -> impl Fn(u64) -> BoxFuture<'a, Result<(), IoError>> {
-        |_| boxed(ready(match self.status.allows(Operation::LongRead) {
-            false => {
-                Err(IoError::new(IoOp::Read, &self.location.dir, ErrorKind::Interrupted.into()))
-            }
-            true => Ok(()),
-        }))
+    pub(crate) fn throttle_that_never_delays<'a>(
+        &'a self,
+    ) -> impl Fn(u64) -> BoxFuture<'a, Result<(), IoError>> {
+        |_| {
+            boxed(ready(match self.status.allows(Operation::LongRead) {
+                false => {
+                    Err(IoError::new(IoOp::Read, &self.location.dir, ErrorKind::Interrupted.into()))
+                }
+                true => Ok(()),
+            }))
+        }
     }
 
     /// Returns the offset range of `segment` and the number of bytes to read: the written length if
@@ -66,7 +70,12 @@ impl<P: Platform> LogFiles<P> {
         extent: (Range<u64>, u64),
     ) -> Result<SegmentAudit, IoError> {
         let audit = async || {
-            boxed(self.audit_segment_file(class, extent.clone(), &self.throttle_that_never_delays())).await
+            boxed(self.audit_segment_file(
+                class,
+                extent.clone(),
+                &self.throttle_that_never_delays(),
+            ))
+            .await
         };
         let confirmed = SegmentAudit::run_twice_if_damaged(extent.0.clone(), audit).await?;
         confirmed.ok_or_else(|| self.inconsistent_reads_error(extent.0.start))
@@ -103,10 +112,14 @@ impl<P: Platform> LogFiles<P> {
         segment: RemoteSegment,
     ) -> Result<SegmentAudit, TierError> {
         let (tier, _) = self.bucket().ok_or(TierError::Closed)?;
-        let audit = async || {
-            boxed(tier.audit(self.bucket_object_for_segment(segment), &self.throttle_that_never_delays()))
+        let audit =
+            async || {
+                boxed(tier.audit(
+                    self.bucket_object_for_segment(segment),
+                    &self.throttle_that_never_delays(),
+                ))
                 .await
-        };
+            };
         let unstable = || TierError::unavailable("two reads of an object returned different bytes");
         SegmentAudit::run_twice_if_damaged(segment.base..segment.end, audit)
             .await?

@@ -1,7 +1,7 @@
 //! Compares what a log should hold with what its files and objects cover.
 
-use std::future::ready;
 use std::collections::BTreeSet;
+use std::future::ready;
 use std::ops::Range;
 
 use corelog_io::task::boxed;
@@ -94,9 +94,11 @@ impl<P: Platform> LogFiles<P> {
     ) -> Result<Vec<Range<u64>>, IoError> {
         // Unlike a scrub, a backup continues while the partition is stopping.
         let refused = |why| IoError::other(IoOp::Read, &self.location.dir, why);
-        let throttle = |_| boxed(ready(self.status.check_not_refused(Operation::Backup).map_err(refused)));
+        let throttle =
+            |_| boxed(ready(self.status.check_not_refused(Operation::Backup).map_err(refused)));
         let audit = async || {
-            boxed(self.audit_segment_file(IoClass::Repair, (offsets.clone(), bytes), &throttle)).await
+            boxed(self.audit_segment_file(IoClass::Repair, (offsets.clone(), bytes), &throttle))
+                .await
         };
         let audit = SegmentAudit::run_twice_if_damaged(offsets.clone(), audit).await?;
         let audit = audit.ok_or_else(|| self.inconsistent_reads_error(offsets.start))?;

@@ -1,8 +1,8 @@
 //! Stores forks. A fork is an offset from which offsets were assigned a second time, so that the
 //! log may differ from its other copies.
 
-use corelog_io::task::boxed;
 use corelog_format::tier::Fork;
+use corelog_io::task::boxed;
 use corelog_io::{IoError, Platform};
 
 use super::LogFiles;

@@ -12,8 +12,8 @@ use std::collections::BTreeSet;
 use std::ops::{Deref, Range};
 use std::rc::{Rc, Weak};
 
-use corelog_io::task::boxed;
 use corelog_format::tier::{Fork, RemoteSegment};
+use corelog_io::task::boxed;
 use corelog_io::{IoError, Platform, Spawn};
 
 use self::snapshot_pins::SnapshotPins;

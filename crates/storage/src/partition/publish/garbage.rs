@@ -15,7 +15,7 @@ use corelog_format::tier::{Garbage, RemoteSegment, garbage_key};
 use corelog_format::{FileKind, gap_file_name};
 use corelog_io::Platform;
 use corelog_io::store::found;
-use corelog_io::task::{join_all, boxed};
+use corelog_io::task::{boxed, join_all};
 
 use super::upload_round::UploadRound;
 use crate::tier::deletion_permit::{DeletionPermit, DeletionReason};
@@ -95,9 +95,10 @@ impl<P: Platform> UploadRound<'_, P> {
         {
             self.publish_manifest().await?;
         }
-        let is_complete = boxed(self
-            .try_schedule_deletion_of_all(garbage, listing.has_key(&garbage_key(incarnation))))
-            .await?;
+        let is_complete = boxed(
+            self.try_schedule_deletion_of_all(garbage, listing.has_key(&garbage_key(incarnation))),
+        )
+        .await?;
         // If the log was trimmed during the listing, more objects have become garbage. The next
         // round then publishes that trim and scans again.
         self.state.is_garbage_scan_current =

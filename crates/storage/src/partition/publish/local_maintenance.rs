@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use corelog_io::task::boxed;
 use corelog_format::tier::{MANIFEST_COPY_FILE, PublishedManifest};
+use corelog_io::task::boxed;
 use corelog_io::{Clock, IoError, Platform};
 
 use super::Tiering;

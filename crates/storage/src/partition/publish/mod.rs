@@ -238,7 +238,9 @@ impl<P: Platform> Tiering<P> {
         let (log, tier, began_us) = (&self.log, &self.tier, self.tier.now_us());
         let read = async {
             for _ in 0..3 {
-                if let Ok(fetched) = boxed(fetch_manifest(&*tier.store, log.location.incarnation)).await {
+                if let Ok(fetched) =
+                    boxed(fetch_manifest(&*tier.store, log.location.incarnation)).await
+                {
                     return Some(fetched.manifest.end());
                 }
             }
@@ -307,9 +309,12 @@ impl<P: Platform> Tiering<P> {
             return;
         }
         let location = &self.log.location;
-        let copy =
-            boxed(manifest_copy::load(self.tier.platform.disk(), &location.dir, location.incarnation))
-                .await;
+        let copy = boxed(manifest_copy::load(
+            self.tier.platform.disk(),
+            &location.dir,
+            location.incarnation,
+        ))
+        .await;
         self.update_state_and_conditions(|state| {
             state.manifest_copy_store_requests.requested += u64::from(!matches!(copy, Ok(Some(_))))
         });

@@ -11,9 +11,9 @@
 use std::io::ErrorKind;
 use std::ops::Range;
 
-use corelog_io::task::boxed;
 use corelog_format::tier::{Fork, RemoteSegment};
 use corelog_io::Platform;
+use corelog_io::task::boxed;
 
 use super::upload_round::UploadRound;
 use crate::notice::Notice;
@@ -51,8 +51,10 @@ impl<P: Platform> UploadRound<'_, P> {
                 let file = SealedSegment { end_offset: file.end_offset.min(hole.end), ..file };
                 self.state.is_garbage_scan_current = false;
                 let object = boxed(self.upload_segment(&file, self.writable_generation()?)).await?;
-                boxed(self.publish_manifest_replacing_segments(object.base..object.end, vec![object]))
-                    .await?;
+                boxed(
+                    self.publish_manifest_replacing_segments(object.base..object.end, vec![object]),
+                )
+                .await?;
             }
         }
         Ok(())
@@ -115,9 +117,7 @@ impl<P: Platform> UploadRound<'_, P> {
                 )
                 .await?
                 || (segment.is_damaged
-                    && !boxed(self
-                        .log
-                        .audit_bucket_object(segment))
+                    && !boxed(self.log.audit_bucket_object(segment))
                         .await?
                         .has_all_valid_batches_of(file, next..segment.end))
             {
@@ -170,7 +170,12 @@ impl<P: Platform> UploadRound<'_, P> {
         };
         let object = boxed(self.log.audit_bucket_object(segment)).await?;
         if segment.base < base {
-            return boxed(self.try_publish_as_new_object(base..end, file, Some((segment, &object)))).await;
+            return boxed(self.try_publish_as_new_object(
+                base..end,
+                file,
+                Some((segment, &object)),
+            ))
+            .await;
         }
         // Logs that agree on a batch agree on all earlier ones.
         let is_same_history = match object.runs.last() {

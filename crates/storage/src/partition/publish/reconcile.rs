@@ -4,10 +4,10 @@
 //! changes, and is repeated otherwise. A manifest of a higher generation means that the bucket has
 //! a new owner, and fences this node.
 
-use corelog_io::task::boxed;
 use corelog_format::tier::{CATALOG_KEY, Fork, RemoteManifest, RemoteSegment, manifest_key};
 use corelog_io::Platform;
 use corelog_io::store::found;
+use corelog_io::task::boxed;
 
 use super::upload_round::{
     BucketManifestState, UploadRound, consumer_offsets_checksum_of, unknown_segment_length_error,
@@ -200,10 +200,11 @@ impl<P: Platform> UploadRound<'_, P> {
             return Err(behind);
         }
         let Some(last) = stored.segments.iter().rfind(|s| s.bytes > 0) else { return Ok(true) };
-        let audit = boxed(self
-            .tier
-            .audit(log.bucket_object_for_segment(*last), &log.throttle_that_never_delays()))
-            .await?;
+        let audit = boxed(
+            self.tier
+                .audit(log.bucket_object_for_segment(*last), &log.throttle_that_never_delays()),
+        )
+        .await?;
         let Some(theirs) = audit.runs.last().map(|run| run.last_header) else { return Ok(true) };
         if theirs.base_offset < log.segments.borrow().first_base_offset() {
             // No local file will ever hold that batch, and reads from the bucket are waiting for
@@ -231,13 +232,11 @@ impl<P: Platform> UploadRound<'_, P> {
             (log.writer_view.extent().start_offset, log.writer_view.durable_end());
         let start =
             remote.unwrap_or(u64::MAX).min(manifest.bounds().local_start_offset).max(trimmed);
-        boxed(log.dir
-            .commit_manifest(
-                manifest,
-                ManifestBounds { durable_mark: durable, ..manifest.bounds() }
-                    .with_start_offset(start),
-            ))
-            .await?;
+        boxed(log.dir.commit_manifest(
+            manifest,
+            ManifestBounds { durable_mark: durable, ..manifest.bounds() }.with_start_offset(start),
+        ))
+        .await?;
         log.partition().raise_start_offset(start);
         tiering.remote.manifest.borrow_mut().trim(start);
         tiering.update_state_and_conditions(|state| state.is_start_offset_unknown = false);

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use corelog_io::task::boxed;
 use corelog_format::tier::{RemoteManifest, RemoteSegment};
 use corelog_io::Platform;
+use corelog_io::task::boxed;
 
 use super::upload_round::UploadRound;
 use crate::partition::SealedSegment;

@@ -8,10 +8,10 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use corelog_io::task::boxed;
 use bytes::Bytes;
 use corelog_format::FileKind;
 use corelog_format::tier::RemoteSegment;
+use corelog_io::task::boxed;
 use corelog_io::{Clock, Platform};
 
 use super::Tiering;
@@ -97,13 +97,11 @@ impl<P: Platform> UploadRound<'_, P> {
         let Some(listed) = self.log.published_segment_containing(offsets.start) else {
             return Ok(true);
         };
-        let audit = boxed(self
-            .tier
-            .audit(
-                self.log.bucket_object_for_segment(listed),
-                &self.log.throttle_that_never_delays(),
-            ))
-            .await?;
+        let audit = boxed(self.tier.audit(
+            self.log.bucket_object_for_segment(listed),
+            &self.log.throttle_that_never_delays(),
+        ))
+        .await?;
         let mut is_refused = true;
         for lost in audit.lost_offsets(offsets.clone()) {
             let mut gap = GapFetcher::new(self.repairer, lost.clone());

@@ -20,7 +20,7 @@ use corelog_format::tier::{
     Garbage, PublishedManifest, RemoteManifest, RemoteSegment, manifest_key,
 };
 use corelog_io::store::{StoreErrorKind, Version};
-use corelog_io::task::{join_all, boxed};
+use corelog_io::task::{boxed, join_all};
 use corelog_io::{IoError, IoOp, Platform};
 
 use super::state::BucketEndComparison;

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use corelog_io::task::boxed;
 use corelog_format::FileKind;
 use corelog_format::tier::RemoteSegment;
 use corelog_io::Platform;
+use corelog_io::task::boxed;
 
 use super::Tiering;
 use super::upload_round::{MAX_BYTES_PER_ROUND, MAX_SEGMENTS_PER_ROUND, UploadRound};

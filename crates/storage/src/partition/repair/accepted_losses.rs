@@ -4,9 +4,9 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use corelog_io::task::boxed;
 use corelog_format::gap_file_name;
 use corelog_format::tier::RemoteSegment;
+use corelog_io::task::boxed;
 use corelog_io::{Clock, IoError, Platform};
 
 use super::Repairer;
@@ -26,9 +26,7 @@ impl<P: Platform> Repairer<P> {
         let _manifest_lock =
             self.log.checkpoints.lock_manifest().await.ok_or(AppendError::Closed)?;
         if !self.log.accepted_losses.covers(&offsets) {
-            boxed(self.log
-                .dir
-                .create_marker_file(&gap_file_name(&offsets)))
+            boxed(self.log.dir.create_marker_file(&gap_file_name(&offsets)))
                 .await
                 .map_err(LogError::NotRecorded)?;
             let Range { start, end } = offsets;

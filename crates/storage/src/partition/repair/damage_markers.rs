@@ -7,17 +7,17 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
 
-use corelog_io::task::boxed;
 use corelog_format::SegmentNote;
 use corelog_format::tier::RemoteSegment;
+use corelog_io::task::boxed;
 use corelog_io::{IoError, Platform};
 
-use crate::segment::audit::Throttle;
 use super::Repairer;
 use crate::condition::Operation;
 use crate::notice::Notice;
 use crate::recover::OpenDamage;
 use crate::resources::scheduler::IoClass;
+use crate::segment::audit::Throttle;
 use crate::tier::remote::{DamageState, RemoteLog};
 
 impl<P: Platform> Repairer<P> {
@@ -86,10 +86,12 @@ impl<P: Platform> Repairer<P> {
     ) -> Result<bool, IoError> {
         let find_damage = async || {
             let (offsets, bytes) = self.log.segment_offsets_and_byte_limit(segment);
-            let audit = boxed(self
-                .log
-                .audit_segment_file(IoClass::Scrub, (offsets.clone(), bytes), throttle))
-                .await?;
+            let audit = boxed(self.log.audit_segment_file(
+                IoClass::Scrub,
+                (offsets.clone(), bytes),
+                throttle,
+            ))
+            .await?;
             boxed(self.withdraw_losses_found_intact(&audit)).await?;
             let unaccepted =
                 audit.lost_offsets(offsets).filter(|lost| !self.log.accepted_losses.covers(lost));
@@ -197,7 +199,8 @@ impl<P: Platform> Repairer<P> {
         let (needed, recorded) = self.needed_and_stored_damage_markers();
         let store = async {
             for offset in needed.difference(&recorded) {
-                boxed(self.log.dir.create_marker_file(&SegmentNote::Damaged.file_name(*offset))).await?;
+                boxed(self.log.dir.create_marker_file(&SegmentNote::Damaged.file_name(*offset)))
+                    .await?;
                 self.state.borrow_mut().damage_marker_offsets.insert(*offset);
             }
             // A closing or poisoned partition no longer verifies segments, so it keeps their

@@ -144,15 +144,15 @@ impl<P: Platform> Repairer<P> {
                 .await
                 .is_some_and(|it| it.base_timestamp >= time);
         let limit = if is_next { damaged.end } else { u64::MAX };
-        let failure = match boxed(read::offset_at_time_in_bucket(&self.log, remote, time, || limit)).await
-        {
-            Ok(None) if !is_next => None,
-            Ok(found) => return Ok(found.or(Some(resume))),
-            Err(PollError::Fetching) => return Err(PollError::Fetching),
-            Err(PollError::Corrupt { .. }) => None,
-            // A bucket that could not be read is no evidence that the messages are lost.
-            Err(error) => Some(error),
-        };
+        let failure =
+            match boxed(read::offset_at_time_in_bucket(&self.log, remote, time, || limit)).await {
+                Ok(None) if !is_next => None,
+                Ok(found) => return Ok(found.or(Some(resume))),
+                Err(PollError::Fetching) => return Err(PollError::Fetching),
+                Err(PollError::Corrupt { .. }) => None,
+                // A bucket that could not be read is no evidence that the messages are lost.
+                Err(error) => Some(error),
+            };
         // Wait for a repair attempt. If it succeeds, the caller repeats the lookup on the repaired
         // file.
         let Some(segment) = self.log.base_offset_of_segment_containing(resume - 1) else {

@@ -12,9 +12,9 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use corelog_io::task::boxed;
 use corelog_format::tier::{RemoteSegment, manifest_key};
 use corelog_io::store::found;
+use corelog_io::task::boxed;
 use corelog_io::{Clock, Platform};
 
 use super::Repairer;
@@ -258,7 +258,8 @@ impl<P: Platform> Repairer<P> {
             return Ok(());
         }
         let audit =
-            boxed(self.log.audit_and_confirm_damage(IoClass::Scrub, (offsets.clone(), bytes))).await?;
+            boxed(self.log.audit_and_confirm_damage(IoClass::Scrub, (offsets.clone(), bytes)))
+                .await?;
         for lost in audit
             .lost_offsets(offsets.clone())
             .filter(|_| self.log.base_offset_of_segment_containing(segment).is_some())

@@ -7,9 +7,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corelog_io::task::boxed;
 use corelog_format::gap_file_name;
 use corelog_format::tier::{Summary, Walk};
+use corelog_io::task::boxed;
 use corelog_io::{Clock, File, IoError, IoOp, Open, Platform, align_down, align_up};
 
 use super::Repairer;
@@ -43,7 +43,8 @@ impl<P: Platform> Repairer<P> {
         }
         let (began_us, (offsets, bytes)) =
             (clock.now_us(), log.segment_offsets_and_byte_limit(segment));
-        let audit = boxed(log.audit_and_confirm_damage(IoClass::Repair, (offsets.clone(), bytes))).await?;
+        let audit =
+            boxed(log.audit_and_confirm_damage(IoClass::Repair, (offsets.clone(), bytes))).await?;
         *read_duration = Duration::from_micros(clock.now_us().saturating_sub(began_us));
         let lost = audit.lost_offsets(offsets.clone()).min_by_key(|it| !log.is_unresolved_loss(it));
         let Some(lost) = lost else { return Ok(()) };
@@ -225,7 +226,8 @@ impl<P: Platform> Repairer<P> {
         if log.segments.borrow().segment_containing(segment) == Some(segment) {
             log.snapshot_pin.borrow_mut().revoke_all();
         }
-        let original = boxed(log.dir.swap_in_repaired_segment(segment, audit.segment_len > 0)).await?;
+        let original =
+            boxed(log.dir.swap_in_repaired_segment(segment, audit.segment_len > 0)).await?;
         let info = SealedInfo { bytes: summary.bytes, last_timestamp: summary.last_timestamp };
         log.segments.borrow_mut().record_repaired_segment(segment, offsets.end, info);
         log.invalidate_sealed_caches();

@@ -4,10 +4,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corelog_io::task::boxed;
 use bytes::Bytes;
 use corelog_format::tier::{Fork, Found, Walk};
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader};
+use corelog_io::task::boxed;
 use corelog_io::{Clock, Platform};
 
 use super::Repairer;

@@ -1,6 +1,6 @@
 //! The decisions of repair: which segment is next, and which failures are reported. No I/O.
 
-use std::collections::{BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
 

@@ -4,8 +4,8 @@ mod rewrite;
 
 use std::rc::Rc;
 
-use corelog_io::task::boxed;
 use corelog_format::{Mark, SegmentNote, index_file_name, segment_file_name};
+use corelog_io::task::boxed;
 use corelog_io::{BLOCK, File, IoError, Open, Platform, align_up, sort};
 
 use self::rewrite::SegmentRewriter;
@@ -74,7 +74,9 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
             RecoveryStep::RecordDamage(offset) => {
                 boxed(dir.create_marker_file(&SegmentNote::Damaged.file_name(offset))).await?
             }
-            RecoveryStep::RecordFork(fork) => boxed(dir.create_marker_file(&fork.file_name())).await?,
+            RecoveryStep::RecordFork(fork) => {
+                boxed(dir.create_marker_file(&fork.file_name())).await?
+            }
             RecoveryStep::QuarantineNonCrashDamage {
                 log_end_offset: offset,
                 byte_range: range,
@@ -88,7 +90,9 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
                 // would quarantine a second copy.
                 let file = self.segment_file(segment).await?;
                 file.sync().await?;
-                self.report.quarantined.push(boxed(dir.quarantine_range(&stem, &file, range)).await?);
+                self.report
+                    .quarantined
+                    .push(boxed(dir.quarantine_range(&stem, &file, range)).await?);
             }
             RecoveryStep::QuarantineBatches(name, bytes) => {
                 self.report
@@ -130,9 +134,10 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
                 // not change.
                 let file = self.segment_file(unsynced.segment).await?;
                 if !file.is_linked().await? {
-                    boxed(SegmentRewriter::new(dir, unsynced.segment, file)
-                        .rewrite(&unsynced, len))
-                        .await?;
+                    boxed(
+                        SegmentRewriter::new(dir, unsynced.segment, file).rewrite(&unsynced, len),
+                    )
+                    .await?;
                     self.report.rewritten_bytes +=
                         unsynced.positions.end - unsynced.positions.start;
                 }
@@ -175,8 +180,11 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
                 drop(dir.advance_durable_mark(self.manifest(), mark, true).await)
             }
             RecoveryStep::CommitManifest(bounds) => {
-                boxed(dir.commit_manifest(self.manifest.get_or_insert(ManifestState::new(bounds)), bounds))
-                    .await?
+                boxed(dir.commit_manifest(
+                    self.manifest.get_or_insert(ManifestState::new(bounds)),
+                    bounds,
+                ))
+                .await?
             }
             RecoveryStep::CommitMarkPastDamage(bounds) => {
                 self.manifest_commit_error =

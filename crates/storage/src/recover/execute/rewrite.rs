@@ -8,8 +8,8 @@
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use corelog_io::task::boxed;
 use corelog_format::segment_file_name;
+use corelog_io::task::boxed;
 use corelog_io::{BLOCK, File, IoError, IoOp, Platform, align_down, align_up};
 
 use crate::dir::{PartitionDir, write_padded};

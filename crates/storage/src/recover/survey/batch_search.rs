@@ -13,12 +13,12 @@
 
 use std::rc::Rc;
 
-use corelog_io::task::boxed;
 use corelog_format::{
     Anchor, BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, Continuity, Expect, FRAME_HEADER_LEN,
     FormatError, FormatErrorKind, Mark, SearchBudget, first_nonzero, may_be_payload,
     next_any_header,
 };
+use corelog_io::task::boxed;
 use corelog_io::{BLOCK, File, IoError, align_down, align_up};
 
 use crate::config::SEGMENT_BYTES_MAX;

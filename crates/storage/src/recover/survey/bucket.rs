@@ -3,8 +3,8 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use corelog_io::task::boxed;
 use corelog_format::tier::PublishedManifest;
+use corelog_io::task::boxed;
 use corelog_io::{Clock, IoError, IoOp, Platform};
 
 use crate::config::Place;

@@ -12,13 +12,13 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::ops::Range;
 
-use corelog_io::task::boxed;
 use corelog_format::names::PartitionDirEntry;
 use corelog_format::tier::{Fork, PublishedManifest};
 use corelog_format::{
     JournalTear, Mark, QUARANTINE_DIR, SegmentNote, gap_file_name, index_file_name,
     segment_file_name,
 };
+use corelog_io::task::boxed;
 use corelog_io::{File, IoError, Platform, found, sort};
 
 use crate::config::Place;
@@ -223,13 +223,10 @@ impl DirSurvey {
         // and the first retained segment is lost. Read its batches to find out which.
         let file = dir.open(&self.file_name(segment)).await?;
         let extent = (segment..u64::MAX, file.len().await?);
-        let audit = SegmentAudit::of_file(
-            &file,
-            dir.location.partition_id,
-            extent,
-            Vec::new(),
-            &|_| boxed(async { Ok(()) }),
-        );
+        let audit =
+            SegmentAudit::of_file(&file, dir.location.partition_id, extent, Vec::new(), &|_| {
+                boxed(async { Ok(()) })
+            });
         let is_retained = boxed(audit).await?.runs.iter().any(|run| run.offsets.end > start);
         file.close().await?;
         Ok(if is_retained { segment } else { start })

@@ -4,8 +4,8 @@
 //! has lost any. Only the first invalid batch matters: if that batch is torn, nothing after it was
 //! durable.
 
-use corelog_io::task::boxed;
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader};
+use corelog_io::task::boxed;
 use corelog_io::{File, IoError};
 
 use super::DirSurvey;

@@ -4,10 +4,10 @@
 use std::ops::Range;
 use std::rc::Rc;
 
-use corelog_io::task::boxed;
 use corelog_format::{
     BATCH_HEADER_LEN, BatchHeader, Expect, FormatError, FormatErrorKind, IndexEntry, Mark,
 };
+use corelog_io::task::boxed;
 use corelog_io::{BLOCK, File, IoError, Platform, align_down};
 
 use super::batch_search::{self, BatchSearch, BatchSearchResult, LaterSegmentFile, LogEndBound};
@@ -109,7 +109,8 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
         } else {
             let later = dir.open(&survey.file_name(segment)).await?;
             walked.later_files.push(
-                boxed(batch_search::search_later_file(later, dir.location.partition_id, segment)).await?,
+                boxed(batch_search::search_later_file(later, dir.location.partition_id, segment))
+                    .await?,
             );
         }
     }
@@ -159,7 +160,8 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
             walked.is_hard_linked = file.is_linked().await?;
             let block = align_down(walked.intact_end.position)..walked.intact_end.position;
             if !block.is_empty() {
-                walked.partial_last_block = boxed(read_range_double_checked(file, block.clone())).await?;
+                walked.partial_last_block =
+                    boxed(read_range_double_checked(file, block.clone())).await?;
             }
             assert_eq!(
                 walked.partial_last_block.len(),

@@ -20,9 +20,7 @@ use std::task::Waker;
 use corelog_io::counted::Mutex;
 
 use super::allowance::{Demand, ShardGauges, fair_level};
-use super::estimate::{
-    CompletionSample, DeviceEstimate, DeviceEstimator, 
-};
+use super::estimate::{CompletionSample, DeviceEstimate, DeviceEstimator};
 use super::flushes::DeviceFlushes;
 
 /// The minimum and maximum period of the check for hung requests. Within these bounds, the period
@@ -68,7 +66,12 @@ pub(super) struct Device {
 impl Default for Device {
     fn default() -> Self {
         let state = Mutex::for_io_scheduler(SharedDeviceState::default());
-        Device { state, flushes: Arc::default(), busy_until_us: AtomicU64::new(0), next_hang_check_at_us: AtomicU64::new(0) }
+        Device {
+            state,
+            flushes: Arc::default(),
+            busy_until_us: AtomicU64::new(0),
+            next_hang_check_at_us: AtomicU64::new(0),
+        }
     }
 }
 
@@ -255,7 +258,8 @@ impl SharedDeviceState {
             + (2 * now_us.saturating_sub(report.previous_report_at_us))
                 .clamp(BUSY_AFTER_WAIT_US, BUSY_AFTER_REPORT_US_MAX);
         // With allowances, a round can last longer than one report holds.
-        let confirms = is_round_done || (self.has_allowances() && sample.has_latency_of_saturation());
+        let confirms =
+            is_round_done || (self.has_allowances() && sample.has_latency_of_saturation());
         if confirms && self.estimator.was_saturated_in_all_rounds() {
             self.count_as_busy_until(busy_until_us.max(now_us + BUSY_AFTER_SATURATION_US));
         }
@@ -278,7 +282,8 @@ impl SharedDeviceState {
     /// early at once, and their old completions would make the device look much faster than it is.
     fn sample_for_current_round(&self, report: &ShardReport) -> CompletionSample {
         let (completed, began_us) = (&report.completed, self.estimator.current_round_began_at_us);
-        let usual_delay_us = if self.has_allowances() { SLOW_REQUEST_REPORT_INTERVAL_US } else { 0 };
+        let usual_delay_us =
+            if self.has_allowances() { SLOW_REQUEST_REPORT_INTERVAL_US } else { 0 };
         if !report.had_allowance
             || completed.sample.requests >= REQUESTS_PER_REPORT
             || completed.first_completed_at_us.is_none_or(|us| us + usual_delay_us >= began_us)
@@ -294,7 +299,11 @@ impl SharedDeviceState {
 
     /// Returns the sample of `report`, with the time that it adds to the device's busy time. The
     /// shards' busy times overlap, and cannot be summed.
-    fn sample_with_device_busy_time(&mut self, report: &ShardReport, now_us: u64) -> CompletionSample {
+    fn sample_with_device_busy_time(
+        &mut self,
+        report: &ShardReport,
+        now_us: u64,
+    ) -> CompletionSample {
         let mut sample = self.sample_for_current_round(report);
         if self.has_allowances() {
             // Assume that they overlap only where the time that has passed requires it.
@@ -310,8 +319,11 @@ impl SharedDeviceState {
         // The device counts as busy for the whole time since the last report. If no cost was known
         // to be in flight, use the shard's own figure instead, because a shard may run a few
         // requests without reporting them.
-        sample.device_busy_us =
-            if self.in_flight_cost > 0 { elapsed_us } else { elapsed_us.min(sample.device_busy_us) };
+        sample.device_busy_us = if self.in_flight_cost > 0 {
+            elapsed_us
+        } else {
+            elapsed_us.min(sample.device_busy_us)
+        };
         sample
     }
 
@@ -341,7 +353,8 @@ impl SharedDeviceState {
     /// The most that the allowances may add up to if every shard gets its demand.
     fn total_demand_max(&self, now_us: u64) -> usize {
         let [proven, proven_if_single_shard] = self.estimator.proven_budgets();
-        match proven_if_single_shard >= SLOW_DEVICE_BUDGET_MAX && now_us >= self.contended_until_us {
+        match proven_if_single_shard >= SLOW_DEVICE_BUDGET_MAX && now_us >= self.contended_until_us
+        {
             true => self.budget().max(OVERCOMMITMENT_FACTOR * proven),
             false => self.budget(),
         }
@@ -395,8 +408,8 @@ impl SharedDeviceState {
             shard.set_allowance(shard.demand.allowance_at(level));
             shard.granted_but_unclaimed_budget = 0;
             if shard.waker.is_some() {
- woken.extend(shard.replace_waker(None));
-}
+                woken.extend(shard.replace_waker(None));
+            }
         }
     }
 
@@ -414,7 +427,8 @@ impl SharedDeviceState {
             // A shard stores its cost and then loads its allowance. So either this sees a request's
             // completion, or the shard sees the revocation and reports it.
             if std::mem::take(&mut shard.reports_seldom) {
-                shard.current_and_previous_epoch_cost = [shard.gauges.in_flight_cost.load(SeqCst), 0];
+                shard.current_and_previous_epoch_cost =
+                    [shard.gauges.in_flight_cost.load(SeqCst), 0];
             }
             self.in_flight_cost += shard.current_and_previous_epoch_cost.iter().sum::<usize>();
         }
@@ -450,8 +464,7 @@ impl SharedDeviceState {
             None => {}
         }
         while !self.budget_requests_with_shard.is_empty()
-            && self.in_flight_cost + self.granted_but_unclaimed_budget
-                < self.budget()
+            && self.in_flight_cost + self.granted_but_unclaimed_budget < self.budget()
         {
             let (bid, bidder) = self.budget_requests_with_shard.remove(0);
             self.grant_budget(bid, bidder, woken);
@@ -473,7 +486,8 @@ impl SharedDeviceState {
         shard: usize,
         woken: &mut Vec<Waker>,
     ) {
-        let free = self.budget()            .saturating_sub(self.in_flight_cost + self.granted_but_unclaimed_budget);
+        let free =
+            self.budget().saturating_sub(self.in_flight_cost + self.granted_but_unclaimed_budget);
         let cost = free
             .clamp(budget_request.cost, budget_request.cost + self.unreported_cost_per_shard_max());
         self.shards[shard].granted_but_unclaimed_budget = cost;

@@ -196,9 +196,7 @@ impl CompletionSample {
         let is_loaded =
             self.had_queued_requests || self.total_latency_us >= 2 * self.device_busy_us;
         // The sync timer writes durable marks in bursts, which show no lasting load.
-        is_loaded
-            && 2 * self.metadata_requests <= self.requests
-            && self.has_latency_of_saturation()
+        is_loaded && 2 * self.metadata_requests <= self.requests && self.has_latency_of_saturation()
     }
 
     pub(super) fn has_latency_of_saturation(&self) -> bool {

@@ -144,4 +144,3 @@ impl DeviceFlushes {
         self.fixed_cost_us.store(fixed_us.min(took_us), Relaxed);
     }
 }
-

@@ -12,8 +12,8 @@ use std::task::Waker;
 use super::allowance::{DemandMeter, ShardGauges};
 use super::class::IoClass;
 use super::device::{
-    BudgetRequest, CompletionReport, Device, HANG_CHECK_PERIOD_BOUNDS_US,
-    SHARD_ACTIVITY_TIMEOUT_US, ShardReport, REQUESTS_PER_REPORT, SLOW_REQUEST_REPORT_INTERVAL_US, lock_ignoring_poison,
+    BudgetRequest, CompletionReport, Device, HANG_CHECK_PERIOD_BOUNDS_US, REQUESTS_PER_REPORT,
+    SHARD_ACTIVITY_TIMEOUT_US, SLOW_REQUEST_REPORT_INTERVAL_US, ShardReport, lock_ignoring_poison,
 };
 use super::estimate::{DeviceCapacity, DeviceEstimate};
 use super::flushes::DeviceFlushes;
@@ -99,7 +99,8 @@ pub(super) struct BudgetLease {
 impl BudgetLease {
     pub(super) fn new(device: Arc<Device>) -> Self {
         let mut lease = BudgetLease::default();
-        lease.shard_index = lock_ignoring_poison(&device.state).add_shard(Arc::clone(&lease.gauges));
+        lease.shard_index =
+            lock_ignoring_poison(&device.state).add_shard(Arc::clone(&lease.gauges));
         lease.flushes = Arc::clone(&device.flushes);
         (lease.device, lease.requests_per_report) = (device, 1);
         lease
@@ -157,8 +158,11 @@ impl BudgetLease {
     fn is_report_due(&self, now_us: u64) -> bool {
         if self.has_allowance {
             let sample = &self.unreported_completions.sample;
-            let interval_us =
-                if sample.had_slow_request { SLOW_REQUEST_REPORT_INTERVAL_US } else { REPORT_INTERVAL_US_MAX };
+            let interval_us = if sample.had_slow_request {
+                SLOW_REQUEST_REPORT_INTERVAL_US
+            } else {
+                REPORT_INTERVAL_US_MAX
+            };
             return self.allowance() == 0
                 || sample.requests >= self.requests_per_report
                 || now_us >= self.reported_at_us + interval_us;

@@ -144,7 +144,11 @@ impl<W> FairQueue<W> {
             self.lanes[lane].requests_with_arrival_us.pop_front_if(|(request, _, waiter)| {
                 let bytes = current_len(waiter).unwrap_or(request.bytes);
                 self.extra_budget_for_hang_probe > 0
-                    || self.lease.try_acquire_budget(IoRequest { bytes, ..*request }, virtual_finish, now_us)
+                    || self.lease.try_acquire_budget(
+                        IoRequest { bytes, ..*request },
+                        virtual_finish,
+                        now_us,
+                    )
             })?;
         self.stats[request.class as usize].delay_us += now_us.saturating_sub(since_us);
         self.waiting_requests -= 1;

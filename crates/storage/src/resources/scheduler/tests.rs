@@ -193,7 +193,9 @@ fn hung_requests_that_fill_an_allowance_stop_counting() {
     for _ in 0..5 {
         let shared = machine.shards[0].clone();
         machine.sim.platform().spawn().spawn(async move {
-            shared.run_scheduled_io(WRITE.class_and_kind, 1 << 20, std::future::pending::<()>).await;
+            shared
+                .run_scheduled_io(WRITE.class_and_kind, 1 << 20, std::future::pending::<()>)
+                .await;
         });
     }
     machine.run_ms(1_000);

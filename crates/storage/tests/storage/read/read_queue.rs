@@ -17,7 +17,7 @@ async fn create_uncached_logs(
     count: u64,
     batches: u64,
 ) -> (Shared<SimPlatform>, Vec<Log>) {
-    let shared = Shared::new(sim.platform().clone(), SharedLimits { read_bytes: 512 << 10, ..SharedLimits::default() });
+    let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
     let (bytes, mut logs) = (batch(1, &[1000; 100]), Vec::new());
     for number in 0..count {
         let place = Place { dir: format!("/{number}").into(), ..default_location() };

@@ -10,9 +10,7 @@ const REQUESTS_PER_CLIENT: u64 = 48;
 
 /// Returns the acquisitions per request with 2, 16 and 64 shards. Each shard makes
 /// a request every few milliseconds. The first requests are not counted.
-fn locks_per_request(
-    request: impl AsyncFn(&Log) + Clone + 'static,
-) -> [f64; 3] {
+fn locks_per_request(request: impl AsyncFn(&Log) + Clone + 'static) -> [f64; 3] {
     [2, 16, 64].map(|count| {
         let (sim, devices) = (Rc::new(Sim::new(count)), Devices::default());
         let shards: Vec<_> = (0..count)
@@ -24,7 +22,8 @@ fn locks_per_request(
         }
         let requests = Rc::new(Cell::new(0));
         for shard in &shards {
-            let (log, request, clock) = (shard.logs[0].clone(), request.clone(), sim.clock().clone());
+            let (log, request, clock) =
+                (shard.logs[0].clone(), request.clone(), sim.clock().clone());
             let requests = Rc::clone(&requests);
             shard.spawn_request_loop(async move || {
                 request(&log).await;

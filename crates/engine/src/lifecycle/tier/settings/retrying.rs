@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use corelog_io::task::boxed;
 use bytes::Bytes;
 use corelog_format::tier::CATALOG_KEY;
 use corelog_io::store::{ObjectStore, Request, StoreError, StoreErrorKind, Upload, Version, found};
+use corelog_io::task::boxed;
 use futures_lite::future::or;
 use futures_timer::Delay;
 

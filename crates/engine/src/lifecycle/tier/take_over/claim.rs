@@ -1,10 +1,10 @@
 //! Computes the bucket manifest with which a partition continues after a take-over, and stores it.
 
-use corelog_io::task::boxed;
 use corelog_format::OffsetEntry;
 use corelog_format::tier::{PublishedManifest, RemoteManifest, kept_manifest_key, manifest_key};
 use corelog_io::IoError;
 use corelog_io::store::{StoreErrorKind, Version};
+use corelog_io::task::boxed;
 use corelog_storage::TierError;
 
 use super::initial_state::PartitionCopies;

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use corelog_io::task::boxed;
-use corelog_io::sort;
 use corelog_format::tier::{PublishedManifest, RemoteCatalog};
+use corelog_io::sort;
+use corelog_io::task::boxed;
 use corelog_shard::PartitionId;
 use futures_lite::future::block_on;
 
@@ -342,8 +342,9 @@ fn catalog_for_orphaned_partitions(
     if unknown.is_empty() || local.applied_log_index.is_some() {
         return Ok(None);
     }
-    let mut streams: BTreeSet<u32> =
-        sort::into_tree((0..STREAMS_MAX).filter(|id| !local.has_stream(*id) && !remote.has_stream(*id)));
+    let mut streams: BTreeSet<u32> = sort::into_tree(
+        (0..STREAMS_MAX).filter(|id| !local.has_stream(*id) && !remote.has_stream(*id)),
+    );
     for id in dir.list_partitions().0 {
         streams.remove(&id.stream);
         // An incarnation that has a local directory needs no placeholder, because rebuilding the

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
-use corelog_io::task::boxed;
 use corelog_format::tier::{PublishedManifest, RemoteCatalog, RemoteManifest, kept_manifest_key};
 use corelog_format::{ConsumerKind, OFFSET_ENTRIES_MAX, OffsetEntry};
+use corelog_io::task::boxed;
 use corelog_io::{IoError, sort};
 use corelog_shard::PartitionId;
 use corelog_storage::recorded_gaps;
@@ -147,16 +147,14 @@ impl<'a> TakeOverPlan<'a> {
             let merge_offsets = |log: &LocalLog, manifest: &RemoteManifest| {
                 self.merge_consumer_offsets(entry, log, manifest)
             };
-            let claim = boxed(claim
-                .clone()
-                .write_to_bucket(
-                    self.tier,
-                    copies,
-                    catalog.generation,
-                    self.on_divergence,
-                    merge_offsets,
-                ))
-                .await?;
+            let claim = boxed(claim.clone().write_to_bucket(
+                self.tier,
+                copies,
+                catalog.generation,
+                self.on_divergence,
+                merge_offsets,
+            ))
+            .await?;
             let gaps = match claim.manifest.end()
                 > copies.local_log.as_ref().map_or(0, |log| log.end_offset)
             {

@@ -5,10 +5,10 @@ use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 use std::{fs, io};
 
-use corelog_io::sort::VecMap;
 use corelog_format::checksum::xxh3;
 use corelog_format::names;
 use corelog_format::tier::{CATALOG_KEY, RemoteCatalog};
+use corelog_io::sort::VecMap;
 use corelog_io::{IoError, IoOp};
 use futures_lite::future::{block_on, or};
 use futures_timer::Delay;
@@ -125,7 +125,9 @@ impl WorkerState {
             return lost;
         }
         for (name, bytes) in self.last_published_catalog().unwrap_or_default().files {
-            if lost.contains(&name) && self.tier.file_validators.get(&name).is_some_and(|is_sound| is_sound(&bytes)) {
+            if lost.contains(&name)
+                && self.tier.file_validators.get(&name).is_some_and(|is_sound| is_sound(&bytes))
+            {
                 let path = self.dir.root().join(&name);
                 // Keep the damaged file, because it may contain newer changes.
                 let _ = proven::hard_link(

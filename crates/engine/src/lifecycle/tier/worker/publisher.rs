@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use corelog_io::task::boxed;
 use corelog_format::names;
 use corelog_format::tier::{
     ORIGIN_FILE, RemoteCatalog, SAVED_CATALOG_FILE, SavedCatalog, generation_of_key,
 };
+use corelog_io::task::boxed;
 use corelog_storage::{Bucket, TierError};
 
 use super::catalog_conflict::{self, CatalogConflict};
@@ -97,8 +97,7 @@ impl<'a> CatalogPublisher<'a> {
             updated?;
         }
         // Deletion fails if the bucket's catalog is lost. The next update repairs that.
-        let has_deleted = boxed(self
-            .delete_objects_if_due())
+        let has_deleted = boxed(self.delete_objects_if_due())
             .await
             .inspect_err(|_| state.request_catalog_publication())?;
         Ok(if has_deleted { Duration::ZERO } else { POLL_INTERVAL })
@@ -115,10 +114,12 @@ impl<'a> CatalogPublisher<'a> {
         })?;
         let is_forced = state.data_dir_contains(FORCE_BUCKET_CLAIM_MARKER)
             && !owner_file::owns_no_bucket(&owner);
-        let examined = boxed(self
-            .bucket
-            .examine(&view.catalog.partitions, self.last_owned_generation, is_forced))
-            .await;
+        let examined = boxed(self.bucket.examine(
+            &view.catalog.partitions,
+            self.last_owned_generation,
+            is_forced,
+        ))
+        .await;
         let stored = examined.inspect_err(|_| state.request_catalog_publication())?;
         new_data_dir::remove_marker(&state.dir)?;
         state.is_new_data_dir.store(false, Ordering::Relaxed);
