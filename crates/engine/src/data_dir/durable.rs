@@ -4,6 +4,7 @@
 //! change, and a second sync would then falsely succeed. A retry therefore makes the change again: a creation or a
 //! rename is undone after the failure, and the path is remembered until a later change of it has been synced.
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -11,7 +12,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use corelog_format::names;
-use corelog_io::sort::VecMap;
 use corelog_io::{IoError, IoOp};
 
 use super::{list_dir, proven};
@@ -184,8 +184,8 @@ impl EntryKind {
 
 /// Locks the set of paths whose last change was followed by a failed directory sync. The set is
 /// process-wide, because reopening an engine does not make those changes durable.
-fn unsynced_paths() -> MutexGuard<'static, VecMap<PathBuf, EntryKind>> {
-    static PATHS: Mutex<VecMap<PathBuf, EntryKind>> = Mutex::new(VecMap::new());
+fn unsynced_paths() -> MutexGuard<'static, BTreeMap<PathBuf, EntryKind>> {
+    static PATHS: Mutex<BTreeMap<PathBuf, EntryKind>> = Mutex::new(BTreeMap::new());
     PATHS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -116,20 +116,24 @@ pub(crate) trait StoresOffsets: PartitionWithOffsets {
         self.spawn_with_panic_guard(async move {
             let inner = Rc::clone(&writer.owner);
             loop {
-                let store_requested = inner.consumer_offsets().store_requested.wait();
-                if inner
-                    .consumer_offsets()
-                    .state
-                    .borrow()
-                    .sync_waiters_by_change_sequence
-                    .is_empty()
-                {
-                    let sleep = inner.dir().shared.platform().clock().sleep(STORE_DELAY_MAX);
+                let (offsets, shared) = (inner.consumer_offsets(), &inner.dir().shared);
+                let is_awaited = || {
+                    let state = offsets.state.borrow();
+                    state.is_closed || !state.sync_waiters_by_change_sequence.is_empty()
+                };
+                let store_requested = offsets.store_requested.wait();
+                if !is_awaited() {
+                    let sleep = shared.platform().clock().sleep(STORE_DELAY_MAX);
                     wait_for_either(sleep, store_requested).await;
                 }
-                let _permit = inner.dir().shared.acquire_metadata_permit().await;
                 // After a failure, the next iteration of the loop retries.
-                let _ = writer.store_offsets_and_notify_waiters().await;
+                let store = boxed(async { _ = writer.store_offsets_and_notify_waiters().await });
+                let awaited = boxed(async {
+                    while !is_awaited() {
+                        offsets.store_requested.wait().await;
+                    }
+                });
+                shared.run_background_store(store, awaited).await;
                 let state = inner.consumer_offsets().state.borrow();
                 if state.is_closed || state.is_durable() {
                     break;

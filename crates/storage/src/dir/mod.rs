@@ -112,14 +112,11 @@ impl<P: Platform> PartitionDir<P> {
 
     /// Creates a file, after removing one of the same name.
     pub(crate) async fn recreate(&self, name: &str, how: Open) -> Result<FileOf<P>, IoError> {
-        let attempt = async || {
+        let attempt = || async move {
             self.remove(name).await?;
             self.create(name, how).await
         };
-        match attempt().await {
-            Err(error) if self.shared.try_reclaim_descriptors(&error).await => attempt().await,
-            created => created,
-        }
+        self.shared.retry_while_descriptors_can_be_freed(attempt).await
     }
 
     /// Creates an empty file, unless the name exists.

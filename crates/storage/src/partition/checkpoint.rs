@@ -133,9 +133,12 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let this = Rc::clone(self);
         self.spawn(async move {
             sleep.await;
-            let guard = this.files.checkpoints.lock_manifest().await;
-            this.files.checkpoints.checkpoint_scheduled_flag(is_immediate).set(false);
-            boxed(this.store_checkpoint(guard)).await;
+            let store = boxed(async {
+                let guard = this.files.checkpoints.lock_manifest().await;
+                this.files.checkpoints.checkpoint_scheduled_flag(is_immediate).set(false);
+                boxed(this.store_checkpoint(guard)).await;
+            });
+            boxed(this.shared.run_background_store(store, boxed(std::future::pending()))).await;
         });
     }
 
@@ -146,7 +149,6 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     async fn store_checkpoint(&self, guard: Option<ManifestGuard<'_>>) {
         let Some(guard) = guard else { return };
-        let _permit = self.shared.acquire_metadata_permit().await;
         let durable = self.appender.borrow().durable_end();
         let skips_index = durable == self.files.checkpoints.stored_mark()
             || (self.appender.borrow().is_last_batch_journaled() && !self.is_index_save_due());

@@ -1,5 +1,5 @@
-//! Limits how many partitions of a shard store their durable mark or consumer offsets at the same
-//! time.
+//! Limits how many partitions of a shard store their durable mark or consumer offsets in the
+//! background at the same time.
 //!
 //! Such a store keeps a file open while its write waits for the device. Each partition has its own
 //! timers, so thousands of stores can be due at once, and would use up the process's descriptors.
@@ -7,17 +7,21 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::future::pending;
 use std::rc::Rc;
+use std::time::Duration;
 
-use corelog_io::Platform;
+use corelog_io::task::BoxFuture;
+use corelog_io::{Clock, Platform};
 
 use super::Shared;
-use crate::signal::Promise;
+use crate::signal::{Promise, wait_for_either};
 
 /// A device has one permit per this many `SharedLimits::active_files`.
 const ACTIVE_FILES_PER_PERMIT: usize = 8;
-/// With fewer permits, a few hung files would block all other partitions' stores.
 const PERMITS_MIN: usize = 8;
+/// A store that takes longer may hang, and passes its permit on.
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The permits of one device. They are granted in FIFO order, and a release wakes only one waiter.
 pub(super) struct MetadataPermits {
@@ -26,12 +30,30 @@ pub(super) struct MetadataPermits {
 }
 
 /// The right to keep a metadata file open. When dropped, it passes to the first waiter.
-pub(crate) struct MetadataPermit(Rc<MetadataPermits>);
+struct MetadataPermit(Rc<MetadataPermits>);
 
 impl<P: Platform> Shared<P> {
-    /// Waits until this partition may store metadata. To rule out a deadlock, the holder must wait
-    /// for nothing but its own I/O. Cancel-safe.
-    pub(crate) async fn acquire_metadata_permit(&self) -> MetadataPermit {
+    /// Runs `store` once it has a permit, or without one once `awaited` completes because a request
+    /// waits for it.
+    pub(crate) async fn run_background_store(
+        &self,
+        store: BoxFuture<'_, ()>,
+        awaited: BoxFuture<'_, ()>,
+    ) {
+        let mut permit = None;
+        wait_for_either(awaited, async { permit = Some(self.acquire_metadata_permit().await) })
+            .await;
+        let expiry = async {
+            if let Some(_permit) = permit {
+                self.platform().clock().sleep(PERMIT_TIMEOUT).await;
+            }
+            pending().await
+        };
+        wait_for_either(store, expiry).await;
+    }
+
+    /// Cancel-safe.
+    async fn acquire_metadata_permit(&self) -> MetadataPermit {
         let permits = self.metadata_permits_of_device();
         if let Some(free) = permits.free.get().checked_sub(1) {
             permits.free.set(free);

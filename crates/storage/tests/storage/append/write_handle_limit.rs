@@ -341,6 +341,24 @@ fn a_close_takes_as_many_descriptors_from_idle_partitions_as_it_needs() {
     }
 }
 
+#[test]
+fn hung_manifests_delay_neither_a_durable_offset_nor_for_ever_the_marks_of_others() {
+    let (sim, config) = (Sim::new(5), LogConfig::default());
+    sim.run(async {
+        let platform = sim.platform();
+        let (logs, _) = open_partitions(platform, 9, 2, &config).await;
+        for log in &logs {
+            append_and_flush(log, &batch(1, &[100]), Ack::Durable).await;
+        }
+        let stall = sim.disk().inject(Fault::stall().of(IoOp::Write).on("manifest").for_ever());
+        platform.clock().sleep(Duration::from_secs(2)).await;
+        logs[8].store_offset(consumer(1), 0, Ack::Durable).await.unwrap();
+        assert_eq!(sim.disk().hits(stall), 8);
+        platform.clock().sleep(Duration::from_secs(5)).await;
+        assert_eq!(sim.disk().hits(stall), 9);
+    });
+}
+
 /// Each partition has its own timers for the durable mark and the consumer offsets, and they may all
 /// expire together.
 #[test]
