@@ -11,9 +11,6 @@ use super::request::{IoKind, IoRequest, QUEUE_LANE_COUNT};
 
 /// The maximum number of bytes of reads in flight. Each such read holds a buffer.
 const IN_FLIGHT_READ_BYTES_MAX: usize = 8 << 20;
-/// A device with at least this budget reads about 3 GB/s, and is kept busy by half as many reads.
-/// More would push data out of the CPU's cache before it is verified and consumed.
-const FAST_DEVICE_BUDGET_MIN: usize = 16 << 20;
 /// After a write that a producer waited for, reads stay limited for this long, because the
 /// producer's next write is likely to follow.
 const READ_THROTTLE_AFTER_WRITE_US: u64 = 1_000;
@@ -68,12 +65,7 @@ impl<W> FairQueue<W> {
     /// queue and delay its next write. Reads are therefore limited while such writes occur.
     pub(super) fn in_flight_read_bytes_limit(&self, now_us: u64) -> usize {
         match self.lease.sum_in_flight(|load| load.awaited_write_bytes) {
-            0 if now_us >= self.reads_throttled_until_us => {
-                match self.lease.estimate.budget_if_single_shard {
-                    FAST_DEVICE_BUDGET_MIN.. => IN_FLIGHT_READ_BYTES_MAX / 2,
-                    _ => IN_FLIGHT_READ_BYTES_MAX,
-                }
-            }
+            0 if now_us >= self.reads_throttled_until_us => IN_FLIGHT_READ_BYTES_MAX,
             awaited => {
                 (awaited / 2).clamp(super::SEQUENTIAL_REQUEST_BYTES_MIN, IN_FLIGHT_READ_BYTES_MAX)
             }
