@@ -1,5 +1,8 @@
 //! Compares tiered storage with plain `object_store` on the same S3 server. Run it with
-//! `scripts/test-s3.sh cargo bench -p corelog-tier`; `docs/performance.md` describes the method.
+//! `scripts/test-s3.sh cargo bench -p corelog-tier`.
+//!
+//! One shard has ten segments of 128 MiB with batches of 256 KiB, and polls ask for 1 MiB. The
+//! baseline uploads from memory and discards what it reads. Rounds alternate between the two.
 
 use std::net::TcpListener;
 use std::path::Path;

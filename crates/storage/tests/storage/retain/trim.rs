@@ -316,6 +316,9 @@ fn a_close_waits_until_a_trim_has_deleted_its_files() {
         append_batches(&log, &mut model, 40).await;
         let stall = sim.disk().inject(Fault::stall().of(IoOp::Remove).on(".log"));
         let trim = log.trim(u64::MAX);
+        // A close that overtook the trim would refuse it.
+        sim.clock().sleep(Duration::from_secs(1)).await;
+        assert_eq!(sim.disk().hits(stall), 1);
         let closed = Rc::new(Cell::new(false));
         let (closing, done) = (log.clone(), Rc::clone(&closed));
         sim.platform().spawn().spawn(async move {
