@@ -26,7 +26,7 @@ install+=("$@")
 cargo package --workspace --locked --no-verify --allow-dirty --quiet
 cd "$outside"
 packages=(--root "$CARGO_TARGET_DIR/packages")
-for crate in corelog corelog-{format,io,runtime,storage,shard,tier,cluster} "${programs[@]}"; do
+for crate in corelog corelog-{cli,format,io,runtime,storage,shard,tier,cluster} "${programs[@]}"; do
   tar xzmf "$CARGO_TARGET_DIR/package/$crate-$version.crate"
   packages+=(--config "patch.crates-io.$crate.path='$outside/$crate-$version'")
 done

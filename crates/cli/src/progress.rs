@@ -1,0 +1,1 @@
+//! The progress line of a long command.
