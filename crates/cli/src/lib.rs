@@ -3,3 +3,4 @@
 //! This crate serves only those programs. The compatibility promise does not cover it.
 
 pub mod progress;
+pub mod units;
