@@ -68,10 +68,12 @@ iggy() {
 }
 
 # scrape NAME PATTERN [PORT..]: saves the samples in NAME.prom with Prometheus's labels. Fails unless PATTERN matches.
+# It keeps the space of only the test's own disk, because the host's may be nearly full.
 scrape() {
   local port
   for port in 9090 "${@:3}"; do
     { curl -fs --noproxy '*' "http://127.0.0.1:$port/metrics" && echo 'up 1' || echo 'up 0'; } |
+      sed -E '/^corelog_broker_disk_/{/path=".*linked\/data\/streams"/!d}' |
       sed -E "/^(#|$)/d; s/^(\w+) /\1{} /; s/\{/{job=\"corelog\",instance=\"$port\",/"
   done >"$1.prom"
   grep -q "$2" "$1.prom"
@@ -127,6 +129,20 @@ iggy message poll shop orders 0 --offset 0 | grep first-order
 start many --shards 64 --listen 127.0.0.1:8091 --metrics off
 stop many
 stop single
+
+step "a linked directory on a disk that fills up"
+mkdir small-disk
+mount -t tmpfs -o size=16m,uid=54321 tmpfs small-disk
+install -d -o 54321 linked linked/data small-disk/streams
+ln -s "$PWD/small-disk/streams" linked/data/streams
+start linked --direct-io preferred
+eventually scrape spacious '^corelog_broker_disk_total_bytes.* 16777216$'
+fires spacious spacious
+fallocate -l 15MiB small-disk/filler
+eventually scrape filled '^corelog_broker_disk_free_bytes.* 1048576$'
+fires spacious filled DiskFilling
+stop linked
+umount small-disk
 
 step "damage"
 start single
@@ -187,8 +203,8 @@ fires apart joined
 waits_for_cluster() {
   local ports
   ports=$(sed -nE "s/^corelog_broker_cluster_leader.*instance=\"([0-9]+)\".* $1$/\1/p" joined.prom | paste -sd '|')
-  sed -E "/^corelog_retention_waiting_partitions.*instance=\"($ports)\".*reason=\"cluster\"/s/ 0$/ 1/" joined.prom >role-$1.prom
-  grep -q 'reason="cluster".* 1$' role-$1.prom
+  sed -E "/^corelog_retention_waiting_partitions.*instance=\"($ports)\".*reason=\"cluster\"/s/ 0$/ 1/" joined.prom >"role-$1.prom"
+  grep -q 'reason="cluster".* 1$' "role-$1.prom"
 }
 waits_for_cluster 0
 fires joined role-0

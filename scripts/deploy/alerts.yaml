@@ -26,6 +26,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: Appends keep failing. Check /ready, and see docs/runbook.md#full-disk.
+      - alert: CorelogDiskFilling
+        expr: corelog_broker_disk_free_bytes / corelog_broker_disk_total_bytes < 0.1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Less than a tenth of the disk that holds {{ $labels.path }} is free. See docs/runbook.md#full-disk.
       - alert: CorelogIoHanging
         expr: corelog_hanging_io > 0
         for: 1m

@@ -28,6 +28,7 @@ const PATHS_ALLOWED_UNCOUNTED_LOCKS: &[&str] = &[
     "engine/src/lifecycle/",
     "broker/src/clients.rs",
     "broker/src/credentials/authenticator.rs",
+    "broker/src/scrape/disks.rs",
     "broker/src/scrape/histogram.rs",
     "broker/src/scrape/http.rs",
     "broker/src/users/store.rs",

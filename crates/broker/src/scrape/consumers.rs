@@ -20,6 +20,11 @@ const GROUP_LAG: MetricDescriptor = (
     MetricKind::Gauge,
     "Retained messages of a topic that a group has not read.",
 );
+const GROUP_INFO: MetricDescriptor = (
+    "corelog_broker_group_info",
+    MetricKind::Gauge,
+    "Always 1; the labels map a group's ids to names.",
+);
 const RETENTION_HELD_BYTES: MetricDescriptor = (
     "corelog_broker_retention_held_bytes",
     MetricKind::Gauge,
@@ -38,6 +43,18 @@ pub(super) fn set_lag_metrics(families: &MetricFamilies, catalog: &Catalog, stat
         for topic in catalog.topics(stream.id).unwrap_or_default() {
             let groups = catalog.groups(stream.id, topic.id).unwrap_or_default();
             totals.insert((stream.id, topic.id), groups.iter().map(|it| (it.id, 0)).collect());
+            for group in &groups {
+                let ids = [stream.id, topic.id, group.id].map(|id| id.to_string());
+                let labels = [
+                    ("stream", &*ids[0]),
+                    ("topic", &ids[1]),
+                    ("id", &ids[2]),
+                    ("stream_name", &stream.name),
+                    ("topic_name", &topic.name),
+                    ("group_name", &group.name),
+                ];
+                families.set(GROUP_INFO, &labels, 1);
+            }
         }
     }
     for shard in &stats.shards {

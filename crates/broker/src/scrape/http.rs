@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use corelog::Client;
 use corelog::stats::{EngineStats, OpenProgress};
 
+use super::disks::{self, Disks};
 use super::metric_families::MetricFamilies;
 use super::recorder::EngineMetrics;
 use super::topics::TopicMetrics;
@@ -33,7 +34,7 @@ const REQUEST_BYTES_MAX: usize = 8 << 10;
 /// The time limit for receiving a request, and for sending a response.
 const IO_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a request waits for the shards' statistics.
+/// How long a request waits for the statistics of the shards and the disks.
 const STATS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves metrics until it is dropped.
@@ -58,10 +59,20 @@ struct RunningBroker {
     shared: Arc<SharedState>,
     engine_metrics: Mutex<EngineMetrics>,
     topics: Mutex<TopicMetrics>,
+    disks: Disks,
 }
 
 /// The status, the content type and the body.
 type HttpResponse = (&'static str, &'static str, String);
+
+/// A GET or HEAD request.
+#[derive(Debug, PartialEq)]
+struct HttpRequest {
+    /// The path without its query.
+    path: String,
+    /// A HEAD request gets the head of the response to a GET, without the body.
+    is_head: bool,
+}
 
 impl MetricsServer {
     /// Serves on `listener`. It reports a broker that is starting until
@@ -109,6 +120,7 @@ impl MetricsServer {
     pub(crate) fn set_started(&self, client: Client, shared: Arc<SharedState>) {
         let (engine_metrics, topics) = Default::default();
         self.inner.running_broker.get_or_init(|| RunningBroker {
+            disks: Disks::of_data_dir(&shared.data_dir),
             client,
             shared,
             engine_metrics,
@@ -158,14 +170,20 @@ fn run_accept_loop(inner: &Arc<MetricsServerState>) {
 
 fn handle_connection(mut socket: &TcpStream, inner: &MetricsServerState) -> io::Result<()> {
     let deadline = Instant::now() + inner.io_timeout;
-    let (status, kind, body) = match read_request_path(socket, deadline)? {
-        Ok(path) => inner.respond(&path),
-        Err(status) => (status, TEXT, String::new()),
+    let request = read_request(socket, deadline)?;
+    let (status, kind, body) = match &request {
+        Ok(request) => inner.respond(&request.path),
+        Err(status) => (*status, TEXT, String::new()),
     };
     let mut head = format!("HTTP/1.1 {status}\r\nContent-Type: {kind}\r\n");
+    if status == NOT_ALLOWED {
+        head += "Allow: GET, HEAD\r\n";
+    }
     let _ = write!(head, "Content-Length: {}\r\nConnection: close\r\n\r\n", body.len());
     send(socket, head.as_bytes(), Instant::now() + inner.io_timeout)?;
-    send(socket, body.as_bytes(), Instant::now() + inner.io_timeout)?;
+    if !request.is_ok_and(|request| request.is_head) {
+        send(socket, body.as_bytes(), Instant::now() + inner.io_timeout)?;
+    }
     // Closing with unread input would reset the connection and lose the response.
     socket.shutdown(Shutdown::Write)?;
     while Instant::now() < deadline && socket.read(&mut [0; 512])? > 0 {}
@@ -177,13 +195,14 @@ const TEXT: &str = "text/plain; charset=utf-8";
 const OK: &str = "200 OK";
 const UNAVAILABLE: &str = "503 Service Unavailable";
 const BAD_REQUEST: &str = "400 Bad Request";
+const NOT_ALLOWED: &str = "405 Method Not Allowed";
 const TOO_LARGE: &str = "431 Request Header Fields Too Large";
 
-/// Reads a request head. Returns its path, or the status to reject it with.
-fn read_request_path(
+/// Reads a request head. Returns the request, or the status to reject it with.
+fn read_request(
     mut socket: &TcpStream,
     deadline: Instant,
-) -> io::Result<Result<String, &'static str>> {
+) -> io::Result<Result<HttpRequest, &'static str>> {
     let (mut head, mut len) = ([0; REQUEST_BYTES_MAX], 0);
     while len < REQUEST_BYTES_MAX {
         socket.set_read_timeout(Some(time_left(deadline)?))?;
@@ -191,25 +210,28 @@ fn read_request_path(
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
             got => len += got,
         }
-        if let Some(path) = parse_request_path(&head[..len]).transpose() {
-            return Ok(path.map(str::to_owned));
+        if let Some(request) = parse_request(&head[..len]).transpose() {
+            return Ok(request);
         }
     }
     Ok(Err(TOO_LARGE))
 }
 
-/// The path of a GET request without its query, or `None` while `head` is incomplete.
-fn parse_request_path(head: &[u8]) -> Result<Option<&str>, &'static str> {
+/// Returns `None` while `head` is incomplete.
+fn parse_request(head: &[u8]) -> Result<Option<HttpRequest>, &'static str> {
     // A header takes at least three bytes, so this is enough space for all headers in `head`.
     let mut headers = vec![httparse::EMPTY_HEADER; head.len() / 3];
     let mut request = httparse::Request::new(&mut headers);
     if request.parse(head).map_err(|_| BAD_REQUEST)?.is_partial() {
         return Ok(None);
     }
-    match request.method {
-        Some("GET") => Ok(request.path.and_then(|path| path.split('?').next())),
-        _ => Err("405 Method Not Allowed"),
-    }
+    let is_head = match request.method {
+        Some("GET") => false,
+        Some("HEAD") => true,
+        _ => return Err(NOT_ALLOWED),
+    };
+    let path = request.path.and_then(|path| path.split('?').next());
+    Ok(path.map(|path| HttpRequest { path: path.to_owned(), is_head }))
 }
 
 fn send(mut socket: &TcpStream, mut bytes: &[u8], deadline: Instant) -> io::Result<()> {
@@ -295,25 +317,28 @@ impl RunningBroker {
     }
 
     /// Renders all metrics. If the shards' statistics time out, only the engine's series are
-    /// omitted. The other series matter most while a shard is stuck, and a failed scrape would
-    /// report the broker as down.
+    /// omitted, and likewise for the disks. The other series matter most while a shard is stuck,
+    /// and a failed scrape would report the broker as down.
     fn render_metrics(&self) -> String {
         let (began, partition_stats) = (Instant::now(), self.client.known_figures());
+        let volumes = self.disks.measure();
         let stats = self.stats().inspect_err(|why| self.shared.events.log_scrape_failed(why)).ok();
+        let time_left = || STATS_TIMEOUT.saturating_sub(began.elapsed());
         let partition_stats =
-            block_on_with_timeout(STATS_TIMEOUT.saturating_sub(began.elapsed()), partition_stats);
-        let partition_stats = partition_stats.and_then(Result::ok);
+            block_on_with_timeout(time_left(), partition_stats).and_then(Result::ok);
+        let volumes = block_on_with_timeout(time_left(), volumes).and_then(Result::ok);
         let engine = stats.as_ref().map(|stats| lock(&self.engine_metrics).render(stats));
-        let (topics, catalog) = (MetricFamilies::default(), self.client.catalog());
+        let (families, catalog) = (MetricFamilies::default(), self.client.catalog());
+        disks::set_disk_metrics(&families, &volumes.unwrap_or_default());
         lock(&self.topics).update_and_export(
-            &topics,
+            &families,
             &catalog,
             &self.shared,
             partition_stats.as_deref(),
         );
         engine.unwrap_or_default()
             + &broker::render_broker_and_process_metrics(&self.shared, &catalog, stats.as_ref())
-            + &topics.render()
+            + &families.render()
     }
 }
 
@@ -350,23 +375,19 @@ mod tests {
     }
 
     #[test]
-    fn only_well_formed_get_requests_are_accepted() {
-        assert_eq!(
-            parse_request_path(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n"),
-            Ok(Some("/metrics"))
-        );
-        assert_eq!(parse_request_path(b"GET /metrics?a=b HTTP/1.0\r\n\r\n"), Ok(Some("/metrics")));
-        assert_eq!(
-            parse_request_path(b"POST /metrics HTTP/1.1\r\n\r\n"),
-            Err("405 Method Not Allowed")
-        );
+    fn only_well_formed_get_and_head_requests_are_accepted() {
+        let metrics = |is_head| Ok(Some(HttpRequest { path: "/metrics".to_owned(), is_head }));
+        assert_eq!(parse_request(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n"), metrics(false));
+        assert_eq!(parse_request(b"GET /metrics?a=b HTTP/1.0\r\n\r\n"), metrics(false));
+        assert_eq!(parse_request(b"HEAD /metrics HTTP/1.1\r\n\r\n"), metrics(true));
+        assert_eq!(parse_request(b"POST /metrics HTTP/1.1\r\n\r\n"), Err("405 Method Not Allowed"));
         for bad in ["GET /metrics\r\n\r\n", "GET  / HTTP/1.1\r\n\r\n", "GET / HTTP/2\r\n\r\n"] {
-            assert_eq!(parse_request_path(bad.as_bytes()), Err("400 Bad Request"), "{bad}");
+            assert_eq!(parse_request(bad.as_bytes()), Err("400 Bad Request"), "{bad}");
         }
         for incomplete in ["", "GET /metrics HTTP/1.1\r\nHost: x\r\n"] {
-            assert_eq!(parse_request_path(incomplete.as_bytes()), Ok(None), "{incomplete}");
+            assert_eq!(parse_request(incomplete.as_bytes()), Ok(None), "{incomplete}");
         }
-        assert_eq!(parse_request_path(b"GET /\xff HTTP/1.1\r\n\r\n"), Err("400 Bad Request"));
+        assert_eq!(parse_request(b"GET /\xff HTTP/1.1\r\n\r\n"), Err("400 Bad Request"));
     }
 
     #[test]

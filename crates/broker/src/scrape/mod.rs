@@ -6,6 +6,7 @@
 //! | `broker` | the broker's and the process's metrics |
 //! | `cluster` | the metrics of a cluster node |
 //! | `consumers` | consumer lag, and the bytes that it blocks retention from deleting |
+//! | `disks` | the free space of each file system |
 //! | `topics` | each topic's size and traffic |
 //! | `traffic` | per-shard counts of each topic's messages |
 //! | `recorder` | the engine's metrics |
@@ -17,6 +18,7 @@ mod broker;
 mod cluster;
 mod consumers;
 mod counters;
+mod disks;
 mod histogram;
 mod http;
 mod metric_families;

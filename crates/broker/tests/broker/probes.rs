@@ -44,3 +44,17 @@ fn a_lost_partition_fails_only_the_ready_probe() {
     broker.begin_shutdown();
     assert_eq!(probes(), [503; 4]);
 }
+
+#[test]
+fn a_head_request_gets_the_head_of_the_response_to_a_get() {
+    let broker = TestBroker::start_with(|config| config.metrics = "127.0.0.1:0".parse().ok());
+    for path in ["/health", "/ready", "/serving", "/leader", "/options/topic", "/missing"] {
+        let [head, get] = ["HEAD", "GET"].map(|method| {
+            broker.http().send_raw_request(&format!("{method} {path} HTTP/1.1\r\n\r\n")).unwrap()
+        });
+        assert_eq!(get.split_inclusive("\r\n\r\n").next(), Some(&*head));
+        assert!(get.len() > head.len());
+    }
+    let refused = broker.http().send_raw_request("PUT /health HTTP/1.1\r\n\r\n").unwrap();
+    assert!(refused.contains("\r\nAllow: GET, HEAD\r\n"), "{refused}");
+}
