@@ -53,6 +53,7 @@ pub(crate) struct EventLogger {
     password_ignored: RateLimiter,
     scrape_failed: RateLimiter,
     change_failed: RateLimiter,
+    topic_option_refused: RateLimiter,
     data_on_tmpfs: RateLimiter,
     data_inside_existing: RateLimiter,
     data_above_existing: RateLimiter,
@@ -229,6 +230,11 @@ impl EventLogger {
 
     pub(crate) fn log_catalog_change_failed(&self, error: &dyn Display) {
         log_event!(self, change_failed, ERROR, { error = %error, }, "catalog change failed");
+    }
+
+    pub(crate) fn log_topic_option_refused(&self, error: &dyn Display) {
+        log_event!(self, topic_option_refused, WARN, { error = %error, },
+            "a topic was not created or updated");
     }
 
     pub(crate) fn log_data_on_tmpfs(&self, path: &Path) {

@@ -87,7 +87,7 @@ pub(super) async fn create_topic(
         CreateTopic::decode(body)?;
     partitions::check_partition_count(partitions, 0)?;
     let options = TopicOptions::resolve(partitions, &options)
-        .map_err(|error| status::from_change_error(&error.into()))?;
+        .map_err(|error| server.change_error_to_failure(&error.into()))?;
     let created = catalog.create_topic(stream, name, options).await;
     let (stream, topic) = created.map_err(|e| server.change_error_to_failure(&e))?;
     // Another client may have deleted the topic meanwhile.
@@ -113,7 +113,7 @@ pub(super) async fn update_topic(
             OptionError::Unknown { .. } | OptionError::Fixed { .. } | OptionError::Value { .. }
         )
     {
-        return Err(status::from_change_error(&error.into()));
+        return Err(server.change_error_to_failure(&error.into()));
     }
     response_for_change(server, catalog.update_topic(stream, topic, name, &options).await)
 }

@@ -13,7 +13,7 @@ use corelog::streams::{Catalog, GroupInfo};
 pub(super) async fn create(server: &ShardServer, catalog: &Catalog, body: &[u8]) -> HandlerResult {
     let CreateGroup { topic: path, name } = CreateGroup::decode(body)?;
     let created = catalog.create_group(path.stream, path.topic, name).await;
-    let (stream, topic, group) = created.map_err(|error| status::from_change_error(&error))?;
+    let (stream, topic, group) = created.map_err(|error| server.change_error_to_failure(&error))?;
     let gone = Failure::InReplyBody(Status::GROUP_NOT_FOUND);
     let info = server.catalog.group(stream, topic, group).ok_or(gone)?;
     let mut payload = Vec::new();

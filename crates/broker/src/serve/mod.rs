@@ -400,6 +400,9 @@ impl ShardServer {
         let failure = status::from_change_error(error);
         if failure == Failure::InReplyBody(Status::ERROR) {
             self.shared.events.log_catalog_change_failed(error);
+        } else if matches!(error, ChangeError::Option(_) | ChangeError::Config(_)) {
+            // A status has no room for the option or its allowed values.
+            self.shared.events.log_topic_option_refused(error);
         }
         failure
     }

@@ -13,8 +13,8 @@ use crate::launch::{
     PASSWORD_VARIABLE, broker_launcher, launcher_without_args, log_in, temp_dir, unique_address,
 };
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_poll, encode_topic_path, options_block,
-    parse_poll, partition_selector, send,
+    ENCODED_CONSUMER, PollFrom, STREAM, TOPIC, create_test_topic, encode_poll, encode_topic_path,
+    options_block, parse_poll, partition_selector, send,
 };
 use crate::test_broker::TestBroker;
 
@@ -163,6 +163,33 @@ fn consumers_that_block_segment_deletion_are_named_in_the_log() {
 }
 
 #[test]
+fn a_refused_topic_option_is_logged_with_its_remedy() {
+    let data = temp_dir();
+    let program = broker_launcher(&data).start();
+    let mut client = log_in(&program);
+    client.execute(128, &encode_name(STREAM)).expect_ok();
+    let mut create = |options: &[(&str, &str)]| {
+        let (stream, name) = (encode_string_id(STREAM), encode_name(TOPIC));
+        client.execute(132, &join([&stream, &1_u32.to_le_bytes(), &name, &options_block(options)]))
+    };
+    let limit = ("max_topic_size", "250 MB");
+    assert_eq!(create(&[limit]).status(), 1019);
+    program.await_log("= 250000000 is less than segment_size = 1073741824");
+    program.await_log("create a topic with a smaller segment_size, such as 1048576");
+    create(&[limit, ("segment_size", "67108864")]).expect_ok();
+
+    let mut update = |option| {
+        let body = join([&encode_topic_path(), &encode_name(TOPIC), &options_block(&[option])]);
+        client.execute(133, &body).status()
+    };
+    assert_eq!(update(("max_topic_size", "50 MB")), 1019);
+    program.await_log("= 50000000 is less than segment_size = 67108864");
+    assert_ne!(update(("segment_size", "1048576")), 0);
+    program.await_log("segment_size is fixed");
+    assert_eq!(program.terminate().matches("topic_option_refused").count(), 3);
+}
+
+#[test]
 fn group_lag_includes_partitions_without_a_stored_offset() {
     let broker = TestBroker::start_with(|config| config.metrics = Some(config.listen));
     let mut client = broker.log_in();
@@ -186,6 +213,9 @@ fn group_lag_includes_partitions_without_a_stored_offset() {
         let total =
             |id| metrics.try_sum(&format!(r#"corelog_broker_group_lag_messages{{id="{id}"}}"#));
         assert_eq!([total(0), total(1)], [Some(100.0), Some(105.0)]);
+        let names = format!(r#"stream_name="{STREAM}",topic_name="{TOPIC}",group_name="g1""#);
+        let info = format!(r#"corelog_broker_group_info{{stream="0",topic="0",id="1",{names}}}"#);
+        assert_eq!(metrics.try_sum(&info), Some(1.0));
         let lag = |id| {
             metrics.try_sum(&format!(
                 r#"{CONSUMER_LAG_METRIC}{{partition="{id}",kind="group",id="0"}}"#

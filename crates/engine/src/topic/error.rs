@@ -31,7 +31,8 @@ pub enum OptionError {
     /// The topic's size limit is smaller than one segment.
     #[error(
         "max_topic_size = {max_topic_size} is less than segment_size = {segment_size}: the \
-         active segment is never deleted"
+         active segment is never deleted; raise the limit, or create a topic with a smaller \
+         segment_size, such as 1048576 (the minimum) or 67108864"
     )]
     TopicSize {
         /// The requested limit in bytes.
