@@ -22,6 +22,9 @@ once() {
   fi
 }
 
+step "the Rust API against the last release"
+once scripts/test-semver.sh
+
 step "new seeds in every mode of the simulator"
 once scripts/sim.sh "${1:-10}"
 
