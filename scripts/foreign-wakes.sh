@@ -35,6 +35,7 @@ insert 'unsafe fn wake(ptr: *const ()) {' raw.rs "
 # Delay 2: that thread has dropped the last reference, but has not yet taken a new one.
 insert 'if Self::decrement_references(&*(raw.header as *mut Header)) == 0 {' raw.rs "${spin/COUNT/3000}"
 # Delay 3: the task's own thread is dropping the join handle of the completed task.
+# shellcheck disable=SC2016 # the backticks are part of a Rust comment
 insert '// Optimistically assume the `JoinHandle` is being dropped just after creating' join_handle.rs \
     "if (*header).state & COMPLETED != 0 { ${spin/COUNT/2000} }"
 

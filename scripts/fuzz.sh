@@ -35,6 +35,7 @@ scratch=$(mktemp -d -p /dev/shm 2>/dev/null || mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 
 unhex() {
+    # shellcheck disable=SC2001 # bash before 5.2 cannot refer to the match in a replacement
     printf '%b' "$(sed 's/../\\x&/g' <<<"$1")"
 }
 
@@ -136,5 +137,6 @@ run() { # SOURCE
 }
 export -f run
 export builds host scratch seconds
+# shellcheck disable=SC2016 # the child shell expands $1
 printf '%s\n' "${sources[@]}" | xargs -P "${FUZZ_JOBS:-1}" -n 1 bash -c 'run "$1"' run || exit 1
 echo "== nothing found in ${#sources[@]} targets"

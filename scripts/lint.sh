@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Runs clippy and rustdoc on the workspace, and clippy and rustfmt on the packages outside it. .ci/run lints
-# crates/broker/interop while it builds it.
+# Runs clippy and rustdoc on the workspace, clippy and rustfmt on the packages outside it, and shellcheck on the
+# scripts. .ci/run lints crates/broker/interop while it builds it.
+# Usage: scripts/lint.sh [--workspace-clippy], which runs only clippy on the workspace.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/steps.sh
@@ -9,10 +10,21 @@ cd "$(dirname "$0")/.."
 export CARGO_TARGET_DIR=$PWD/target/lint
 export CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_DEV_STRIP=debuginfo CARGO_PROFILE_DEV_LTO=off
 
+workspace_clippy() {
+  # --all-targets omits the targets with `test = false`.
+  cargo clippy --quiet --locked --workspace --all-targets -- -D warnings &&
+    cargo clippy --quiet --locked --workspace --test '*' -- -D warnings
+}
+if [ "${1:-}" = --workspace-clippy ]; then
+  workspace_clippy
+  exit
+fi
+
+step "the scripts"
+check shellcheck --external-sources .ci/{run,unprivileged} scripts/*.sh scripts/qemu/*
+
 step "the workspace"
-check cargo clippy --quiet --locked --workspace --all-targets -- -D warnings
-# --all-targets omits the targets with `test = false`.
-check cargo clippy --quiet --locked --workspace --test '*' -- -D warnings
+check workspace_clippy
 check env RUSTDOCFLAGS="-D warnings" cargo doc --quiet --locked --workspace --no-deps
 
 step "the packages outside it"

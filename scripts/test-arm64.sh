@@ -35,7 +35,7 @@ LD_LIBRARY_PATH=$target/rust/usr/lib/x86_64-linux-gnu RUSTC=$target/rust/usr/bin
 disk=$scratch/disk
 mkdir -p "$disk"/{bin,source,target}
 for name in corelog-{bench,broker,dump} format real; do
-  program=$(jq -r --arg name $name 'select(.target.name == $name).executable // empty' "$scratch/build.json")
+  program=$(jq -r --arg name "$name" 'select(.target.name == $name).executable // empty' "$scratch/build.json")
   aarch64-linux-gnu-strip -o "$disk/bin/$name" "$program"
 done
 cp -r --parents crates/{engine,format}/tests "$disk/source"

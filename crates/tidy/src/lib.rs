@@ -166,6 +166,19 @@ fn markdown_links_resolve() {
 }
 
 #[test]
+fn the_index_of_scripts_is_complete() {
+    let (_, index) = document_text("docs/contributing.md").split_once("\n## Scripts\n").unwrap();
+    let mut listed = markdown::code_spans(index);
+    listed.retain(|name| name.ends_with(".sh"));
+    listed.sort();
+    let scripts = REPOSITORY.documents_with_path_suffix(".sh");
+    let names = scripts.filter_map(|file| file.path.strip_prefix("scripts/"));
+    let mut present = Vec::from_iter(names.filter(|name| !name.contains('/')));
+    present.sort_unstable();
+    assert_eq!(listed, present);
+}
+
+#[test]
 fn every_test_listed_on_the_known_failures_page_exists() {
     assert_no_findings(known_failures::missing_tests(
         document_text(known_failures::KNOWN_FAILURES_PAGE),
