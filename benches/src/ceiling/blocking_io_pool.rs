@@ -1,5 +1,5 @@
 //! The baseline without io_uring: one thread per request in flight, each making blocking calls.
-#![expect(unsafe_code, reason = "hands memory to the kernel; contracts in docs/unsafe.md")]
+#![expect(unsafe_code, reason = "hands memory to the kernel; contracts in crates/UNSAFE.md")]
 
 use std::collections::VecDeque;
 use std::io;

@@ -4,7 +4,7 @@
 //! With 4 KiB pages, a 1 MiB request needs up to 256 segments and results vary widely. With 2 MiB
 //! pages it needs one or two. Reserved huge pages (`MAP_HUGETLB`) are used if the machine has them,
 //! and otherwise transparent ones are requested. The report states which kind was obtained.
-#![expect(unsafe_code, reason = "maps memory and lends it by slot; contracts in docs/unsafe.md")]
+#![expect(unsafe_code, reason = "maps memory and lends it by slot; contracts in crates/UNSAFE.md")]
 
 use std::fs;
 use std::io;

@@ -3,7 +3,7 @@
 //! One thread uses registered files and one registered region of buffer slots. Slots are assigned
 //! to files round-robin. Safety rests on one rule: a slot has at most one request in flight, and
 //! its bytes can be borrowed only while it has none.
-#![expect(unsafe_code, reason = "hands memory to the kernel; contracts in docs/unsafe.md")]
+#![expect(unsafe_code, reason = "hands memory to the kernel; contracts in crates/UNSAFE.md")]
 
 use std::fs::File;
 use std::io;

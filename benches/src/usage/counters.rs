@@ -1,7 +1,7 @@
 //! Hardware performance counters of this process, where the machine and the kernel allow them.
 //!
 //! Most virtual machines and containers do not, and then every reading is `None`.
-#![expect(unsafe_code, reason = "perf_event_open has no safe wrapper here; docs/unsafe.md")]
+#![expect(unsafe_code, reason = "perf_event_open has no safe wrapper here; crates/UNSAFE.md")]
 
 use std::fs::File;
 use std::io::Read;

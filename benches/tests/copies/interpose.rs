@@ -1,7 +1,7 @@
 //! Replacements for this process's `memcpy` and `memmove` that count the copied bytes. Every copy
 //! that is not inlined goes through them, which includes every copy whose length the compiler does
 //! not know.
-#![expect(unsafe_code, reason = "replaces two functions of the C library, see docs/unsafe.md")]
+#![expect(unsafe_code, reason = "replaces two functions of the C library, see crates/UNSAFE.md")]
 
 use std::arch::asm;
 use std::ffi::c_void;

@@ -113,7 +113,7 @@ fn only_the_format_spells_the_names_of_a_data_directory() {
 fn unsafe_code_is_documented() {
     assert_no_findings(unsafe_list::mismatches_with_documented_list(
         &REPOSITORY.sources,
-        document_text("docs/unsafe.md"),
+        document_text("crates/UNSAFE.md"),
     ));
 }
 

@@ -1,4 +1,4 @@
-//! docs/unsafe.md lists exactly the files that contain unsafe code.
+//! crates/UNSAFE.md lists exactly the files that contain unsafe code.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ pub(crate) fn first_unsafe_line(source: &Source) -> Option<usize> {
     found.map(|(_, token)| source.line_number_at(token.byte_position))
 }
 
-/// The files named in the first column of the tables of docs/unsafe.md.
+/// The files named in the first column of the tables of crates/UNSAFE.md.
 pub(crate) fn listed_files(document: &str) -> BTreeSet<String> {
     let rows = document.lines().filter_map(|line| line.strip_prefix('|'));
     let cells = rows.filter_map(|row| row.split('|').next());
@@ -38,13 +38,13 @@ pub(crate) fn mismatches_with_documented_list(sources: &[Source], document: &str
             findings.push(Finding::new(
                 &source.path,
                 line,
-                "unsafe code needs a row in docs/unsafe.md",
+                "unsafe code needs a row in crates/UNSAFE.md",
             ));
         }
     }
     let stale_rows = listed.difference(&seen);
     findings.extend(stale_rows.map(|path| {
-        Finding::new("docs/unsafe.md", 1, format!("{path} has no unsafe code; remove its row"))
+        Finding::new("crates/UNSAFE.md", 1, format!("{path} has no unsafe code; remove its row"))
     }));
     findings
 }
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn a_listed_file_without_unsafe_code_is_reported() {
-        assert_eq!(reported_paths(&[("a.rs", "fn f() {}")]), ["docs/unsafe.md"]);
+        assert_eq!(reported_paths(&[("a.rs", "fn f() {}")]), ["crates/UNSAFE.md"]);
     }
 
     #[test]

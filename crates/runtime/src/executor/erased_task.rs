@@ -4,7 +4,7 @@
 //! thousands of lines of machine code per type of future. An [`ErasedTask`] stores any future that
 //! fits in it, so this code is compiled once per size class instead. A `Box<dyn Future>` would do the
 //! same, but would add an allocation to every write.
-#![allow(unsafe_code, reason = "a future that is stored as bytes: docs/unsafe.md")]
+#![allow(unsafe_code, reason = "a future that is stored as bytes: crates/UNSAFE.md")]
 
 use std::future::Future;
 use std::marker::{PhantomData, PhantomPinned};

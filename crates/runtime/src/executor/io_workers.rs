@@ -4,7 +4,7 @@
 //! against RLIMIT_NPROC and `pids.max`. If the kernel cannot start another one, a request waits for
 //! those that exist, and is cancelled only if there is none. The last worker stays while its thread
 //! has a ring, unless it loses its CPU. Each shard therefore starts one before it is ready.
-#![allow(unsafe_code, reason = "fills a C struct and submits an entry: docs/unsafe.md")]
+#![allow(unsafe_code, reason = "fills a C struct and submits an entry: crates/UNSAFE.md")]
 
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::{io, thread};

@@ -1,6 +1,6 @@
 //! Waits for a descriptor that is not one of the engine's files, such as a socket or an epoll set
 //! of the embedding application.
-#![allow(unsafe_code, reason = "glommio takes descriptors by number only: docs/unsafe.md")]
+#![allow(unsafe_code, reason = "glommio takes descriptors by number only: crates/UNSAFE.md")]
 
 use std::future::{Future, poll_fn};
 use std::io;

@@ -1,5 +1,5 @@
 //! Returns the system allocator's free memory to the kernel.
-#![allow(unsafe_code, reason = "calls glibc's allocator; contract in docs/unsafe.md")]
+#![allow(unsafe_code, reason = "calls glibc's allocator; contract in crates/UNSAFE.md")]
 
 /// Returns free heap memory to the kernel, and makes the allocator return freed blocks of 2 MiB or
 /// more immediately from now on.

@@ -2,7 +2,7 @@
 //!
 //! The loop sleeps in `ppoll`, because `epoll_wait` rounds its timeout up to a millisecond and older
 //! seccomp profiles deny `epoll_pwait2`.
-#![allow(unsafe_code, reason = "borrows the descriptors that operations hold: docs/unsafe.md")]
+#![allow(unsafe_code, reason = "borrows the descriptors that operations hold: crates/UNSAFE.md")]
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io;

@@ -1,5 +1,5 @@
 //! A file on the ring executor. Each of its operations is one I/O request.
-#![allow(unsafe_code, reason = "entries that name memory and descriptors: docs/unsafe.md")]
+#![allow(unsafe_code, reason = "entries that name memory and descriptors: crates/UNSAFE.md")]
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, IntoRawFd, OwnedFd};

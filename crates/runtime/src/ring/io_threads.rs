@@ -2,7 +2,7 @@
 //!
 //! The threads see only descriptors and addresses. Files and buffers stay with the shard, whose memory
 //! budgets also bound the queue.
-#![allow(unsafe_code, reason = "performs requests that name memory: docs/unsafe.md")]
+#![allow(unsafe_code, reason = "performs requests that name memory: crates/UNSAFE.md")]
 
 use std::collections::VecDeque;
 use std::io;

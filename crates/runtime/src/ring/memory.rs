@@ -2,7 +2,7 @@
 //!
 //! The pool starts as reserved address space. Each chunk becomes resident, and is registered with
 //! the ring, when a buffer first uses it.
-#![allow(unsafe_code, reason = "maps memory and lends it in pieces; contracts in docs/unsafe.md")]
+#![allow(unsafe_code, reason = "maps memory and lends it in pieces; contracts in crates/UNSAFE.md")]
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::cell::RefCell;

@@ -1,6 +1,6 @@
 //! Operations in flight: the resources that each one holds until it completes, and the task that
 //! waits for it.
-#![allow(unsafe_code, reason = "entries that name memory: docs/unsafe.md")]
+#![allow(unsafe_code, reason = "entries that name memory: crates/UNSAFE.md")]
 
 use std::cell::RefCell;
 use std::future::Future;

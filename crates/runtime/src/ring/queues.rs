@@ -1,5 +1,5 @@
 //! The executor's interface to the kernel: io_uring, or epoll and I/O threads.
-#![allow(unsafe_code, reason = "forwards requests that name memory: docs/unsafe.md")]
+#![allow(unsafe_code, reason = "forwards requests that name memory: crates/UNSAFE.md")]
 
 use std::io;
 use std::os::fd::RawFd;

@@ -1,5 +1,5 @@
 //! Waits for a descriptor that is not one of the executor's files.
-#![allow(unsafe_code, reason = "entries that name descriptors: docs/unsafe.md")]
+#![allow(unsafe_code, reason = "entries that name descriptors: crates/UNSAFE.md")]
 
 use std::future::Future;
 use std::io;

@@ -5,7 +5,7 @@
 //! work once more, and only then waits. A waking thread pushes its task, fences, and writes to the
 //! eventfd only if `is_loop_sleeping` is set. It clears the flag, so one system call serves all
 //! pushes until the loop is awake.
-#![allow(unsafe_code, reason = "a task goes through the list as a raw pointer: docs/unsafe.md")]
+#![allow(unsafe_code, reason = "a task goes through the list as a raw pointer: crates/UNSAFE.md")]
 
 use std::mem::ManuallyDrop;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};

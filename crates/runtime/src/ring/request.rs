@@ -1,5 +1,5 @@
 //! A file operation, as an io_uring entry or as a blocking system call, and its completion.
-#![allow(unsafe_code, reason = "requests name memory and descriptors: docs/unsafe.md")]
+#![allow(unsafe_code, reason = "requests name memory and descriptors: crates/UNSAFE.md")]
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};

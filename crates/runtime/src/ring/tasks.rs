@@ -5,7 +5,7 @@
 //! [`RemoteWakeQueue`] from other threads. If another thread drops the last waker, the task is sent
 //! back in the same way, to be dropped on its own thread.
 
-#![allow(unsafe_code, reason = "a pinned task that is dropped by hand: docs/unsafe.md")]
+#![allow(unsafe_code, reason = "a pinned task that is dropped by hand: crates/UNSAFE.md")]
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;

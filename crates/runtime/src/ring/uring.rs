@@ -1,5 +1,5 @@
 //! Wraps an io_uring: queues entries, and submits them and reaps completions in one system call.
-#![allow(unsafe_code, reason = "hands memory to the kernel; contracts in docs/unsafe.md")]
+#![allow(unsafe_code, reason = "hands memory to the kernel; contracts in crates/UNSAFE.md")]
 
 use std::collections::VecDeque;
 use std::io;
