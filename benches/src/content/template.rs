@@ -138,7 +138,7 @@ pub(super) fn write_batch_id(frame: &mut [u8], id: BatchId) {
 }
 
 /// Computes the batch checksum over six header fields and the frames' checksums (see
-/// `docs/format.md`).
+/// `crates/format/FORMAT.md`).
 fn batch_checksum(header: &BatchHeader, frame_checksums: &[u8]) -> u64 {
     let mut summed = Vec::with_capacity(CHECKSUMMED_HEADER_LEN + frame_checksums.len());
     for number in [

@@ -1,5 +1,5 @@
 //! The contents of the Raft log. These types are stored and sent with postcard, so their fields and
-//! variants keep their order: see `docs/format.md`.
+//! variants keep their order: see `crates/README.md`.
 
 use std::fmt;
 

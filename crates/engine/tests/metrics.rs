@@ -149,9 +149,9 @@ fn append_and_count_bytes(client: &Client, messages: u32) -> u64 {
     len
 }
 
-/// Returns the name, kind and labels of each metric in the table of `docs/operations.md`.
+/// Returns the name, kind and labels of each metric in the table of `METRICS.md`.
 fn documented_metrics() -> BTreeSet<[String; 3]> {
-    let document = include_str!("../../../docs/operations.md");
+    let document = include_str!("../METRICS.md");
     let rows = document.lines().filter(|line| line.starts_with("| `corelog_"));
     let cells = rows.map(|row| {
         let cells: Vec<_> = row.split('|').map(str::trim).collect();

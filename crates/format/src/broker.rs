@@ -1,5 +1,5 @@
 //! The envelopes of the files that a broker adds to a data directory. An envelope adds a version
-//! and a checksum to contents that only the broker interprets. `docs/format.md` has the layouts.
+//! and a checksum to contents that only the broker interprets. `FORMAT.md` has the layouts.
 
 use crate::checksum::xxh3;
 pub use crate::names::{ROOT_PASSWORD_FILE, USERS_FILE};

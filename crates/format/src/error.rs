@@ -10,7 +10,7 @@ use crate::{RefusedKey, USER_HEADERS_BYTES_MAX};
 pub struct FormatError {
     /// The byte position of the field in the decoder's input.
     pub at: u64,
-    /// The field's name as in `docs/format.md`, e.g. `batch_length`.
+    /// The field's name as in `FORMAT.md`, e.g. `batch_length`.
     pub field: &'static str,
     /// The rule that the field violates.
     pub kind: FormatErrorKind,

@@ -2,7 +2,7 @@
 //! and name.
 //!
 //! The code reads and writes fields through these constants. A test renders them as tables and
-//! compares those with `docs/format.md`.
+//! compares those with `FORMAT.md`.
 
 use crate::le;
 
@@ -13,11 +13,11 @@ pub struct Field {
     pub at: usize,
     /// Width in bytes.
     pub size: usize,
-    /// The field's name in `docs/format.md` and in errors.
+    /// The field's name in `FORMAT.md` and in errors.
     pub name: &'static str,
     /// How the bytes are read: `u8`, `u16`, `u32`, `u64`, `u128` (all little-endian) or `bytes`.
     pub kind: &'static str,
-    /// The field's one-line description in `docs/format.md`.
+    /// The field's one-line description in `FORMAT.md`.
     pub meaning: &'static str,
 }
 

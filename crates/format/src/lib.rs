@@ -2,7 +2,7 @@
 //! scan.
 //!
 //! This crate does no I/O: its functions take bytes and return values or a [`FormatError`].
-//! Decoding borrows, and every length is checked against the input. `docs/format.md` has the field
+//! Decoding borrows, and every length is checked against the input. `FORMAT.md` has the field
 //! tables, and a test checks them against [`layout`].
 #![forbid(unsafe_code)]
 

@@ -1,8 +1,8 @@
-//! Checks that the field tables in `docs/format.md` match the definitions in `layout`.
+//! Checks that the field tables in `FORMAT.md` match the definitions in `layout`.
 
 use corelog_format::layout::{self, Field};
 
-const DOCUMENT: &str = include_str!("../../../docs/format.md");
+const DOCUMENT: &str = include_str!("../FORMAT.md");
 
 /// The name and the fields of each documented record. In the document, the line `<!-- fields: NAME
 /// -->` precedes the record's table.
@@ -34,7 +34,7 @@ fn documented_table(name: &str) -> String {
     let marker = format!("<!-- fields: {name} -->\n");
     let mut parts = DOCUMENT.split(&marker);
     let (_, Some(after), None) = (parts.next(), parts.next(), parts.next()) else {
-        panic!("docs/format.md must hold the line {marker:?} once");
+        panic!("FORMAT.md must hold the line {marker:?} once");
     };
     after.lines().take_while(|line| !line.is_empty()).map(|line| format!("{line}\n")).collect()
 }
@@ -43,7 +43,7 @@ fn documented_table(name: &str) -> String {
 fn documented_field_tables_match_the_code() {
     for (name, fields) in TABLES {
         let (expected, found) = (render_table(fields), documented_table(name));
-        assert!(found == expected, "docs/format.md, {name}: make the table this:\n{expected}");
+        assert!(found == expected, "FORMAT.md, {name}: make the table this:\n{expected}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! The `users` file: a line with its version and checksum, then JSON. See `docs/format.md`.
+//! The `users` file: a line with its version and checksum, then JSON (`crates/format/FORMAT.md`).
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -15,7 +15,7 @@
 //! # }
 //! ```
 //!
-//! Names and units follow the conventions of Prometheus; they are listed in `docs/operations.md`.
+//! Names and units follow the conventions of Prometheus; they are listed in `METRICS.md`.
 //! Per-shard metrics have the label `shard`. Per-partition metrics add a series for each partition,
 //! so they are [opt-in](Publisher::partitions). Only a shard that has or replays a journal has the
 //! series `corelog_journal_*`, and only an engine with an object store has `corelog_tier_*`.

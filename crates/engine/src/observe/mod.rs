@@ -8,7 +8,7 @@
 //! | `panics` | counts the panics of tasks |
 //! | `events` | every event that is sent to `tracing`, and their rate limit |
 //!
-//! `docs/operations.md` lists the events and metrics, and tests check those tables against the
+//! `docs/operations.md` lists the events and `METRICS.md` the metrics. Tests check both against the
 //! code.
 
 mod events;

@@ -20,7 +20,7 @@ pub(crate) const CHECKSUMMED_HEADER_LEN: usize = at::BATCH_LENGTH.end() + at::ME
 /// write.
 const IDEMPOTENT_FLAG_POSITION: usize = 52;
 
-/// The fields of a batch header; see `docs/format.md` for their bytes.
+/// The fields of a batch header; see `FORMAT.md` for their bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BatchHeader {
     /// The partition's id, set by the engine on append.

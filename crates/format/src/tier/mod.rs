@@ -1,4 +1,4 @@
-//! The records that tiered storage keeps in the bucket and beside the local files. `docs/format.md`
+//! The records that tiered storage keeps in the bucket and beside the local files. `FORMAT.md`
 //! has the layouts.
 
 mod catalog;

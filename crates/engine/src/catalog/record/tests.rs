@@ -28,10 +28,10 @@ fn sample_topic_record() -> TopicRecord {
     TopicRecord { created_us: 9, name: "té".into(), options: Arc::new(options), next_group_id: 12 }
 }
 
-/// Asserts that the table for `record` in docs/format.md lists `fields` with the same positions,
+/// Asserts that the table for `record` in FORMAT.md lists `fields` with the same positions,
 /// lengths and names.
 fn assert_format_document_lists_fields(record: &str, fields: &[(FieldLayout, &str)]) {
-    let document = include_str!("../../../../../docs/format.md");
+    let document = include_str!("../../../../format/FORMAT.md");
     let marker = format!("<!-- catalog: {record} -->\n");
     let (_, section) = document.split_once(&marker).expect("the table is in the document");
     let rows: Vec<_> = section.lines().skip(2).take_while(|row| row.starts_with('|')).collect();

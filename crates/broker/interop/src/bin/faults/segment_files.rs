@@ -5,7 +5,7 @@ use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-/// Sizes and positions from `docs/format.md`.
+/// Sizes and positions from `crates/format/FORMAT.md`.
 const BATCH_HEADER_BYTES: usize = 256;
 const BASE_OFFSET_POSITION: usize = 8;
 const BATCH_LENGTH_POSITION: usize = 32;
