@@ -1,4 +1,4 @@
-//! The JSON report. `docs/benchmarking.md` explains its keys, and `benches/schema/run-1.json` is
+//! The JSON report. `benches/METHOD.md` explains its keys, and `benches/schema/run-1.json` is
 //! its JSON Schema.
 
 use std::time::{Duration, UNIX_EPOCH};
