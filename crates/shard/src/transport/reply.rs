@@ -79,19 +79,62 @@ enum SlotState<V, E> {
     Completed(Result<V, E>),
 }
 
-impl<V, E: From<Unavailable>> ReplyTable<V, E> {
-    /// Creates a table for at most `requests` requests in flight, with at most `bytes` bytes in
-    /// total.
-    pub(crate) fn new(requests: usize, bytes: usize) -> Arc<Self> {
-        Self::with_cancel_callback(requests, bytes, None)
+/// All reply tables of one shard. A table can only be created here, so none is left out when the
+/// shard closes. Requests use their table directly, and never this list.
+#[derive(Default)]
+pub(crate) struct ReplyTables(Vec<Arc<dyn AnyReplyTable>>);
+
+/// The operations that close a [`ReplyTable`], whatever its types.
+trait AnyReplyTable: Send + Sync {
+    fn refuse_new_calls(&self);
+    fn fail_all(&self);
+}
+
+impl<V: Send, E: From<Unavailable> + Send> AnyReplyTable for ReplyTable<V, E> {
+    fn refuse_new_calls(&self) {
+        ReplyTable::refuse_new_calls(self);
     }
 
-    /// As [`ReplyTable::new`], with a callback for cancelled calls.
-    pub(crate) fn with_cancel_callback(
+    fn fail_all(&self) {
+        ReplyTable::fail_all(self);
+    }
+}
+
+impl ReplyTables {
+    /// Adds a table for at most `requests` requests in flight, of any size.
+    pub(crate) fn add<V: Send + 'static, E: From<Unavailable> + Send + 'static>(
+        &mut self,
+        requests: usize,
+    ) -> Arc<ReplyTable<V, E>> {
+        self.add_with(requests, usize::MAX, None)
+    }
+
+    /// As [`ReplyTables::add`], with a limit on the total `bytes` in flight and a callback for
+    /// cancelled calls.
+    pub(crate) fn add_with<V: Send + 'static, E: From<Unavailable> + Send + 'static>(
+        &mut self,
         requests: usize,
         bytes: usize,
         on_cancel: Option<CancelCallback>,
-    ) -> Arc<Self> {
+    ) -> Arc<ReplyTable<V, E>> {
+        let table = ReplyTable::new(requests, bytes, on_cancel);
+        self.0.push(table.clone());
+        table
+    }
+
+    /// Calls [`ReplyTable::refuse_new_calls`] on every table.
+    pub(crate) fn refuse_new_calls(&self) {
+        self.0.iter().for_each(|table| table.refuse_new_calls());
+    }
+
+    /// Calls [`ReplyTable::fail_all`] on every table.
+    pub(crate) fn fail_all(&self) {
+        self.0.iter().for_each(|table| table.fail_all());
+    }
+}
+
+impl<V, E: From<Unavailable>> ReplyTable<V, E> {
+    fn new(requests: usize, bytes: usize, on_cancel: Option<CancelCallback>) -> Arc<Self> {
         Arc::new(ReplyTable {
             slab: Slab::new(requests),
             busy_poll: OnceLock::new(),
@@ -160,13 +203,13 @@ impl<V, E: From<Unavailable>> ReplyTable<V, E> {
     }
 
     /// Refuses new calls from now on. Calls in flight still complete.
-    pub(crate) fn refuse_new_calls(&self) {
+    fn refuse_new_calls(&self) {
         self.closed.store(true, Ordering::SeqCst);
     }
 
     /// Fails all pending and future calls with `Closed`. Callable from any thread, any number of
     /// times.
-    pub(crate) fn fail_all(&self) {
+    fn fail_all(&self) {
         self.refuse_new_calls();
         for slot in self.slab.iter() {
             let mut state = slot.state.lock().unwrap_or_else(PoisonError::into_inner);

@@ -16,7 +16,7 @@ use crate::transport::control_types::{CloseReport, Scope, ShardStats};
 use crate::transport::mailbox::{Receiver, SendError, Sender, mailbox};
 use crate::transport::records::Records;
 use crate::transport::remote_wake::RemoteWakeQueue;
-use crate::transport::reply::{Call, CancelCallback, ReplySender, ReplyTable};
+use crate::transport::reply::{Call, CancelCallback, ReplySender, ReplyTable, ReplyTables};
 use crate::transport::request::{Follow, OpenRequest, PartitionOp, Request};
 use crate::transport::watchdog::Watchdog;
 
@@ -91,6 +91,8 @@ pub(crate) struct ShardHandle {
     stats_replies: Arc<ReplyTable<ShardStats, ControlError>>,
     storage_usage_replies: Arc<ReplyTable<Vec<(PartitionId, Figures)>, ControlError>>,
     shutdown_replies: Arc<ReplyTable<CloseReport, ControlError>>,
+    /// Every table above, for closing them.
+    reply_tables: ReplyTables,
 }
 
 impl Shards {
@@ -415,6 +417,7 @@ impl ShardHandle {
             is_due.store(true, Ordering::Relaxed);
             sleep.wake_if_sleeping();
         });
+        let mut tables = ReplyTables::default();
         let handle = ShardHandle {
             index,
             wake_queue: Arc::new(wake_queue),
@@ -422,38 +425,40 @@ impl ShardHandle {
             mailbox_full_count: AtomicU64::new(0),
             mailbox: sender,
             checksum_scratch: Scratch::default(),
-            append_replies: ReplyTable::new(
+            append_replies: tables.add_with(
                 limits.appends_in_flight,
                 limits.append_bytes_in_flight,
+                None,
             ),
             watchdog,
             should_start_watchdog: is_watchdog_due,
-            poll_replies: ReplyTable::new(limits.polls_in_flight, usize::MAX),
-            long_poll_replies: ReplyTable::with_cancel_callback(
+            poll_replies: tables.add(limits.polls_in_flight),
+            long_poll_replies: tables.add_with(
                 limits.long_polls_in_flight(),
                 usize::MAX,
                 Some(cancel_callback),
             ),
             has_undelivered_poll_cancellation: has_missed_cancellation,
-            flush_replies: control_reply_table(),
-            watermark_replies: control_reply_table(),
-            store_offset_replies: control_reply_table(),
-            get_offset_replies: control_reply_table(),
-            planned_start_replies: control_reply_table(),
-            retention_hold_replies: control_reply_table(),
-            lost_range_replies: control_reply_table(),
-            scrub_replies: control_reply_table(),
-            trim_replies: control_reply_table(),
-            log_bounds_replies: control_reply_table(),
-            list_offsets_replies: control_reply_table(),
-            snapshot_replies: control_reply_table(),
-            open_replies: control_reply_table(),
-            control_replies: control_reply_table(),
-            journal_read_replies: ReplyTable::new(STATS_REQUESTS_IN_FLIGHT_MAX, usize::MAX),
-            partitions_to_open_replies: ReplyTable::new(STATS_REQUESTS_IN_FLIGHT_MAX, usize::MAX),
-            stats_replies: ReplyTable::new(STATS_REQUESTS_IN_FLIGHT_MAX, usize::MAX),
-            storage_usage_replies: control_reply_table(),
-            shutdown_replies: control_reply_table(),
+            flush_replies: tables.add(CONTROL_REQUESTS_IN_FLIGHT_MAX),
+            watermark_replies: tables.add(CONTROL_REQUESTS_IN_FLIGHT_MAX),
+            store_offset_replies: tables.add(CONTROL_REQUESTS_IN_FLIGHT_MAX),
+            get_offset_replies: tables.add(CONTROL_REQUESTS_IN_FLIGHT_MAX),
+            planned_start_replies: tables.add(CONTROL_REQUESTS_IN_FLIGHT_MAX),
+            retention_hold_replies: tables.add(CONTROL_REQUESTS_IN_FLIGHT_MAX),
+            lost_range_replies: tables.add(CONTROL_REQUESTS_IN_FLIGHT_MAX),
+            scrub_replies: tables.add(CONTROL_REQUESTS_IN_FLIGHT_MAX),
+            trim_replies: tables.add(CONTROL_REQUESTS_IN_FLIGHT_MAX),
+            log_bounds_replies: tables.add(CONTROL_REQUESTS_IN_FLIGHT_MAX),
+            list_offsets_replies: tables.add(CONTROL_REQUESTS_IN_FLIGHT_MAX),
+            snapshot_replies: tables.add(CONTROL_REQUESTS_IN_FLIGHT_MAX),
+            open_replies: tables.add(CONTROL_REQUESTS_IN_FLIGHT_MAX),
+            control_replies: tables.add(CONTROL_REQUESTS_IN_FLIGHT_MAX),
+            journal_read_replies: tables.add(STATS_REQUESTS_IN_FLIGHT_MAX),
+            partitions_to_open_replies: tables.add(STATS_REQUESTS_IN_FLIGHT_MAX),
+            stats_replies: tables.add(STATS_REQUESTS_IN_FLIGHT_MAX),
+            storage_usage_replies: tables.add(CONTROL_REQUESTS_IN_FLIGHT_MAX),
+            shutdown_replies: tables.add(CONTROL_REQUESTS_IN_FLIGHT_MAX),
+            reply_tables: tables,
         };
         (Arc::new(handle), inbox)
     }
@@ -496,56 +501,14 @@ impl ShardHandle {
 
     /// Refuses all new calls. Calls in flight still complete.
     pub(crate) fn refuse_new_calls(&self) {
-        self.append_replies.refuse_new_calls();
+        self.reply_tables.refuse_new_calls();
         self.watchdog.close();
-        self.poll_replies.refuse_new_calls();
-        self.long_poll_replies.refuse_new_calls();
-        self.flush_replies.refuse_new_calls();
-        self.watermark_replies.refuse_new_calls();
-        self.store_offset_replies.refuse_new_calls();
-        self.get_offset_replies.refuse_new_calls();
-        self.planned_start_replies.refuse_new_calls();
-        self.retention_hold_replies.refuse_new_calls();
-        self.lost_range_replies.refuse_new_calls();
-        self.scrub_replies.refuse_new_calls();
-        self.trim_replies.refuse_new_calls();
-        self.log_bounds_replies.refuse_new_calls();
-        self.list_offsets_replies.refuse_new_calls();
-        self.snapshot_replies.refuse_new_calls();
-        self.open_replies.refuse_new_calls();
-        self.control_replies.refuse_new_calls();
-        self.journal_read_replies.refuse_new_calls();
-        self.partitions_to_open_replies.refuse_new_calls();
-        self.stats_replies.refuse_new_calls();
-        self.storage_usage_replies.refuse_new_calls();
-        self.shutdown_replies.refuse_new_calls();
     }
 
     pub(crate) fn fail_all_calls(&self) {
         self.wake_queue.close();
-        self.append_replies.fail_all();
+        self.reply_tables.fail_all();
         self.watchdog.close();
-        self.poll_replies.fail_all();
-        self.long_poll_replies.fail_all();
-        self.flush_replies.fail_all();
-        self.watermark_replies.fail_all();
-        self.store_offset_replies.fail_all();
-        self.get_offset_replies.fail_all();
-        self.planned_start_replies.fail_all();
-        self.retention_hold_replies.fail_all();
-        self.lost_range_replies.fail_all();
-        self.scrub_replies.fail_all();
-        self.trim_replies.fail_all();
-        self.log_bounds_replies.fail_all();
-        self.list_offsets_replies.fail_all();
-        self.snapshot_replies.fail_all();
-        self.open_replies.fail_all();
-        self.control_replies.fail_all();
-        self.journal_read_replies.fail_all();
-        self.partitions_to_open_replies.fail_all();
-        self.stats_replies.fail_all();
-        self.storage_usage_replies.fail_all();
-        self.shutdown_replies.fail_all();
     }
 }
 
@@ -557,8 +520,4 @@ fn poll_cancellation_callback(mailbox: Sender<Request>, missed: Arc<AtomicBool>)
             missed.store(true, Ordering::Release);
         }
     })
-}
-
-fn control_reply_table<V, E: From<Unavailable>>() -> Arc<ReplyTable<V, E>> {
-    ReplyTable::new(CONTROL_REQUESTS_IN_FLIGHT_MAX, usize::MAX)
 }

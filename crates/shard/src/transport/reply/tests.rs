@@ -35,7 +35,7 @@ fn peek_next_free_slot(table: &Arc<Table>) -> u32 {
 
 #[test]
 fn a_response_wakes_only_the_latest_waker_and_reading_it_frees_the_slot() {
-    let table = Table::new(4, 100);
+    let table = Table::new(4, 100, None);
     let (mut call, reply) = start_call(&table);
     let (first, last) = (Arc::new(WakeCounter::default()), Arc::new(WakeCounter::default()));
     assert!(poll(&mut call, &Waker::from(Arc::clone(&first))).is_pending());
@@ -57,7 +57,7 @@ fn a_response_wakes_only_the_latest_waker_and_reading_it_frees_the_slot() {
 
 #[test]
 fn a_dropped_call_keeps_its_slot_until_the_shard_is_done() {
-    let table = Table::new(4, 100);
+    let table = Table::new(4, 100, None);
     let (call, reply) = start_call(&table);
     drop(call);
     assert_eq!(
@@ -75,7 +75,7 @@ fn a_dropped_call_keeps_its_slot_until_the_shard_is_done() {
 /// reuse the same few slots.
 #[test]
 fn the_reply_slots_of_dropped_calls_are_reused() {
-    let table = Table::new(4, 100);
+    let table = Table::new(4, 100, None);
     let slots = table.slab.iter().count();
     for number in 0..9_000 {
         let (mut call, reply) = start_call(&table);
@@ -98,7 +98,7 @@ fn the_reply_slots_of_dropped_calls_are_reused() {
 
 #[test]
 fn an_unread_response_is_dropped_with_its_call() {
-    let table: Arc<ReplyTable<Arc<()>, PollError>> = ReplyTable::new(4, 100);
+    let table: Arc<ReplyTable<Arc<()>, PollError>> = ReplyTable::new(4, 100, None);
     let (call, reply) = table.start_call(table.try_acquire_permit(None, 0).unwrap()).unwrap();
     let value = Arc::new(());
     reply.send(Ok(Arc::clone(&value)));
@@ -110,7 +110,7 @@ fn an_unread_response_is_dropped_with_its_call() {
 
 #[test]
 fn dropping_a_reply_fails_its_call_with_closed() {
-    let table = Table::new(4, 100);
+    let table = Table::new(4, 100, None);
     let (call, reply) = start_call(&table);
     drop(reply);
     assert!(matches!(call.wait(), Err(PollError::Closed)));
@@ -118,7 +118,7 @@ fn dropping_a_reply_fails_its_call_with_closed() {
 
 #[test]
 fn failing_the_reply_table_ends_pending_calls_with_closed_and_refuses_new_ones() {
-    let table = Table::new(4, 100);
+    let table = Table::new(4, 100, None);
     let (mut read, late) = start_call(&table);
     let (unread, never) = start_call(&table);
     let (abandoned, _kept) = start_call(&table);
@@ -148,7 +148,7 @@ fn failing_the_reply_table_ends_pending_calls_with_closed_and_refuses_new_ones()
 
 #[test]
 fn requests_over_the_limit_are_busy_until_a_response_is_sent() {
-    let table = Table::new(2, 100);
+    let table = Table::new(2, 100, None);
     let (first, first_reply) = start_call(&table);
     let (_second, _second_reply) = start_call(&table);
     assert!(matches!(table.try_acquire_permit(None, 0), Err(Unavailable::Busy)));
@@ -166,7 +166,7 @@ fn a_refused_call_returns_its_error_immediately() {
 
 #[test]
 fn waiting_on_a_shards_thread_is_an_error_not_a_deadlock() {
-    let table = Table::new(2, 100);
+    let table = Table::new(2, 100, None);
     let (call, reply) = start_call(&table);
     let mark = ShardThread::enter();
     assert!(matches!(call.wait(), Err(PollError::OnShard)));
@@ -179,7 +179,7 @@ fn waiting_on_a_shards_thread_is_an_error_not_a_deadlock() {
 /// freed.
 #[test]
 fn concurrent_calls_get_their_own_responses_and_free_their_slots() {
-    let table = Table::new(64, 1 << 20);
+    let table = Table::new(64, 1 << 20, None);
     let (send, receive) = crossbeam_channel::bounded::<ReplySender<u32, PollError>>(16);
     thread::scope(|scope| {
         for _ in 0..2 {
@@ -213,7 +213,7 @@ fn concurrent_calls_get_their_own_responses_and_free_their_slots() {
 
 #[test]
 fn capacity_is_released_before_the_caller_sees_the_response() {
-    let table = Table::new(1, 100);
+    let table = Table::new(1, 100, None);
     let (replies, pending_replies) = crossbeam_channel::bounded::<ReplySender<u32, PollError>>(1);
     let shard = thread::spawn(move || pending_replies.iter().for_each(|reply| reply.send(Ok(7))));
     for _ in 0..20_000 {
@@ -226,4 +226,22 @@ fn capacity_is_released_before_the_caller_sees_the_response() {
     }
     drop(replies);
     shard.join().unwrap();
+}
+
+#[test]
+fn every_table_of_a_shard_refuses_new_calls_and_then_fails_the_pending_ones() {
+    let mut tables = ReplyTables::default();
+    let all = [tables.add(4), tables.add_with(4, 100, None), tables.add(4)];
+    let mut pending = all.each_ref().map(start_call);
+
+    tables.refuse_new_calls();
+    for (table, (call, _)) in all.iter().zip(&mut pending) {
+        assert!(matches!(table.try_acquire_permit(None, 0), Err(Unavailable::Closed)));
+        assert!(poll(call, Waker::noop()).is_pending());
+    }
+
+    tables.fail_all();
+    for (call, _) in &mut pending {
+        assert!(matches!(poll(call, Waker::noop()), Poll::Ready(Err(PollError::Closed))));
+    }
 }
