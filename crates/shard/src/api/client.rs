@@ -14,11 +14,12 @@ use crate::error::{AppendError, ControlError, OffsetError, PollError, Unavailabl
 use crate::limits::ClientLimits;
 use crate::placement::PartitionId;
 use crate::thread::ShardThread;
+use crate::transport::budget::InFlight;
 use crate::transport::client_budget::ClientBudget;
 use crate::transport::records::Records;
 use crate::transport::reply::{Call, CallAndReply};
 use crate::transport::request::{PartitionOp, ReaderKind, Request};
-use crate::transport::router::{MailboxRoute, RequestRoute, ShardHandle, Shards};
+use crate::transport::router::{MailboxRoute, RequestRoute, ShardHandle, Shards, Undelivered};
 
 /// For a batch of up to this many bytes, the append's future keeps a reference to the batch, so
 /// that the caller's thread frees it and not the shard. That is cheaper, because an allocation this
@@ -94,6 +95,19 @@ impl UnsentBatch {
     }
 }
 
+/// The result of trying to queue an append.
+pub(crate) struct Submission {
+    pub(crate) call: AppendCall,
+    /// The batch, if `call` was refused because there is no capacity or the shard is closed.
+    pub(crate) unsent: Option<UnsentBatch>,
+}
+
+impl Submission {
+    fn refused(error: AppendError, unsent: Option<UnsentBatch>) -> Submission {
+        Submission { call: Call::refused(error), unsent }
+    }
+}
+
 impl Shards {
     /// Creates a client with its own limits.
     pub fn client(&self, limits: &ClientLimits) -> Client {
@@ -148,7 +162,7 @@ impl Client {
         batch: UnsentBatch,
         ack: Ack,
     ) -> AppendCall {
-        self.append_or_return_batch(partition, batch, ack).0
+        self.append_or_return_batch(partition, batch, ack).call
     }
 
     /// [`Client::append_via`] the mailbox, for a call that stays on this thread.
@@ -157,11 +171,11 @@ impl Client {
         partition: PartitionId,
         batch: UnsentBatch,
         ack: Ack,
-    ) -> (AppendCall, Option<UnsentBatch>) {
+    ) -> Submission {
         let kept = (batch.len() <= FREE_ON_CALLER_THREAD_BYTES_MAX).then(|| batch.bytes().clone());
-        let (mut call, unsent) = self.append_via(&MailboxRoute, partition, batch, ack);
-        call.batch_to_free_on_caller_thread = kept;
-        (call, unsent)
+        let mut submission = self.append_via(&MailboxRoute, partition, batch, ack);
+        submission.call.batch_to_free_on_caller_thread = kept;
+        submission
     }
 
     /// Encodes `messages` as a batch for `partition`. The batch needs no further verification.
@@ -191,7 +205,7 @@ impl Client {
             UnsentBatch::WithExpectedPosition(bytes, position),
             ack,
         )
-        .0
+        .call
     }
 
     /// The blocking form of [`Client::append`]. On a shard's own thread nothing is appended.
@@ -299,7 +313,8 @@ impl Client {
 
     /// The number of requests and bytes that this client has in flight, excluding long polls.
     pub fn in_flight(&self) -> (usize, usize) {
-        self.budget.requests_and_bytes_in_flight()
+        let InFlight { requests, bytes } = self.budget.in_flight();
+        (requests, bytes)
     }
 
     /// The shards that this client sends requests to.
@@ -307,15 +322,14 @@ impl Client {
         &self.shards
     }
 
-    /// Queues a batch. If there is no capacity or the shard is closed, the batch is returned along
-    /// with the refused call.
+    /// Queues a batch, unless it is invalid, there is no capacity or the shard is closed.
     pub(crate) fn append_via(
         &self,
         route: &impl RequestRoute,
         partition: PartitionId,
         batch: UnsentBatch,
         ack: Ack,
-    ) -> (AppendCall, Option<UnsentBatch>) {
+    ) -> Submission {
         let (handle, epoch) = (self.shards.owner_handle(partition), self.deletion_epoch(route));
         // Reserve capacity before verifying the batch, so that an overloaded engine does not verify
         // batches that it will refuse.
@@ -329,17 +343,17 @@ impl Client {
             };
         let permit = match capacity {
             Ok(permit) => permit,
-            Err(why) => return (Call::refused(why.into()), Some(batch)),
+            Err(why) => return Submission::refused(why.into(), Some(batch)),
         };
         let batch = match batch.verify(&handle.checksum_scratch) {
             Ok(batch) => batch,
-            Err(error) => return (Call::refused(error), None),
+            Err(error) => return Submission::refused(error, None),
         };
         match handle.append_replies.start_call(permit) {
             Ok(call_and_reply) => {
-                deliver_append(route, handle, (partition, epoch), batch, ack, call_and_reply)
+                deliver_append(route, handle, partition, epoch, batch, ack, call_and_reply)
             }
-            Err(why) => (Call::refused(why.into()), Some(UnsentBatch::Verified(batch))),
+            Err(why) => Submission::refused(why.into(), Some(UnsentBatch::Verified(batch))),
         }
     }
 
@@ -432,23 +446,24 @@ impl Client {
     }
 }
 
-/// Delivers an append to its shard. If delivery fails, the batch is returned too.
+/// Delivers an append to its shard.
 pub(super) fn deliver_append(
     route: &impl RequestRoute,
     handle: &ShardHandle,
-    (partition, epoch): (PartitionId, u64),
+    partition: PartitionId,
+    deletion_epoch: u64,
     batch: AdmittedBatch,
     ack: Ack,
-    (call, reply): CallAndReply<Appended, AppendError>,
-) -> (AppendCall, Option<UnsentBatch>) {
+    CallAndReply { call, reply }: CallAndReply<Appended, AppendError>,
+) -> Submission {
     let op =
         PartitionOp::Append { batch, ack, sampled_start: handle.start_time_if_sampled(), reply };
-    let Some((request, why)) = route.deliver(handle, Request::PartitionOp(partition, epoch, op))
-    else {
-        return (call, None);
+    let request = Request::PartitionOp(partition, deletion_epoch, op);
+    let Some(Undelivered { request, why }) = route.deliver(handle, request) else {
+        return Submission { call, unsent: None };
     };
     drop(call);
-    (Call::refused(why.clone().into()), request.refuse(why).map(UnsentBatch::Verified))
+    Submission::refused(why.clone().into(), request.refuse(why).map(UnsentBatch::Verified))
 }
 
 pub(super) fn ensure_may_block() -> Result<(), Unavailable> {

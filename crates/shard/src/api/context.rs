@@ -10,13 +10,13 @@ use corelog_storage::{Ack, ConsumerKey, PollQuery, Position};
 
 use crate::api::client::{AppendCall, Client, FlushCall, PollCall, UnsentBatch, WatermarksCall};
 use crate::api::send::PartitionSendQueues;
-use crate::error::{AppendError, OffsetError, Unavailable};
+use crate::error::{AppendError, OffsetError};
 use crate::limits::ClientLimits;
 use crate::placement::PartitionId;
 use crate::transport::records::Lend;
 use crate::transport::reply::Call;
 use crate::transport::request::Request;
-use crate::transport::router::{RequestRoute, ShardHandle};
+use crate::transport::router::{RequestRoute, ShardHandle, Undelivered};
 use crate::worker::shard::{DiskBytesOf, Shard, ShardState};
 
 /// Like [`Client`], for code that runs on a shard's thread. Partitions of this shard are called
@@ -36,11 +36,10 @@ pub struct ShardContext<P: Platform, L: Lend<DiskBytesOf<P>>> {
     polled_batch_bytes_max: u32,
 }
 
-type Deliver<P, L> =
-    fn(&Rc<ShardState<P, L>>, &ShardHandle, Request) -> Option<(Request, Unavailable)>;
+type Deliver<P, L> = fn(&Rc<ShardState<P, L>>, &ShardHandle, Request) -> Option<Undelivered>;
 
 impl<P: Platform, L: Lend<DiskBytesOf<P>>> RequestRoute for ShardContext<P, L> {
-    fn deliver(&self, to: &ShardHandle, request: Request) -> Option<(Request, Unavailable)> {
+    fn deliver(&self, to: &ShardHandle, request: Request) -> Option<Undelivered> {
         (self.deliver)(&self.state, to, request)
     }
 
@@ -123,7 +122,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardContext<P, L> {
 
     /// As [`Client::append`].
     pub fn append(&self, partition: PartitionId, bytes: Bytes, ack: Ack) -> AppendCall {
-        self.client.append_via(self, partition, UnsentBatch::Unverified(bytes), ack).0
+        self.client.append_via(self, partition, UnsentBatch::Unverified(bytes), ack).call
     }
 
     /// As [`Client::append_messages`].
@@ -133,7 +132,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardContext<P, L> {
         messages: impl IntoIterator<Item = Message<'a>>,
         ack: Ack,
     ) -> AppendCall {
-        let append = |batch| self.client.append_via(self, partition, batch, ack).0;
+        let append = |batch| self.client.append_via(self, partition, batch, ack).call;
         self.client.build_batch(partition, messages).map_or_else(Call::refused, append)
     }
 
@@ -147,7 +146,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardContext<P, L> {
     ) -> AppendCall {
         self.client
             .append_via(self, partition, UnsentBatch::WithExpectedPosition(bytes, position), ack)
-            .0
+            .call
     }
 
     /// As [`Producer::send`](crate::Producer::send).

@@ -20,7 +20,7 @@ impl Client {
     /// As [`Client::append`], but preserves the partition id, offset and timestamp in the batch's
     /// header.
     pub fn append_stamped(&self, id: PartitionId, bytes: Bytes, ack: Ack) -> AppendCall {
-        self.append_via(&MailboxRoute, id, UnsentBatch::WithAssignedOffsets(bytes), ack).0
+        self.append_via(&MailboxRoute, id, UnsentBatch::WithAssignedOffsets(bytes), ack).call
     }
 
     /// See [`corelog_storage::Partition::read_batches`].

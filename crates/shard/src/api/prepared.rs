@@ -5,7 +5,7 @@ use std::pin::pin;
 use corelog_format::Message;
 use corelog_storage::Ack;
 
-use crate::api::client::{AppendCall, Client, UnsentBatch, ensure_may_block};
+use crate::api::client::{AppendCall, Client, Submission, UnsentBatch, ensure_may_block};
 use crate::error::AppendError;
 use crate::placement::PartitionId;
 use crate::thread::block_on;
@@ -51,10 +51,12 @@ impl PreparedAppend {
     /// Queues the append if there is capacity now.
     pub fn try_send(self, client: &Client) -> Attempt {
         match client.append_or_return_batch(self.partition, self.batch, self.ack) {
-            (call, Some(batch)) if matches!(call.refusal(), Some(AppendError::Busy)) => {
+            Submission { call, unsent: Some(batch) }
+                if matches!(call.refusal(), Some(AppendError::Busy)) =>
+            {
                 Attempt::Busy(PreparedAppend { batch, ..self })
             }
-            (call, _) => Attempt::Sent(call),
+            Submission { call, .. } => Attempt::Sent(call),
         }
     }
 

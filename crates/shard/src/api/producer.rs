@@ -6,7 +6,7 @@ use bytes::Bytes;
 use corelog_format::Message;
 use corelog_storage::Ack;
 
-use crate::api::client::{AppendCall, Client, UnsentBatch, ensure_may_block};
+use crate::api::client::{AppendCall, Client, Submission, UnsentBatch, ensure_may_block};
 use crate::error::AppendError;
 use crate::placement::PartitionId;
 use crate::thread::block_on;
@@ -145,7 +145,8 @@ impl Producer {
     }
 
     fn append_or_keep_for_retry(&mut self, batch: UnsentBatch, ack: Ack) -> AppendCall {
-        let (call, unsent) = self.client.append_via(&MailboxRoute, self.partition, batch, ack);
+        let Submission { call, unsent } =
+            self.client.append_via(&MailboxRoute, self.partition, batch, ack);
         if matches!(call.refusal(), Some(AppendError::Busy)) {
             self.refused_batch = unsent.map(|batch| (batch, ack));
         }

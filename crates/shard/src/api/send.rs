@@ -8,7 +8,7 @@ use bytes::Bytes;
 use corelog_storage::{Ack, Appended};
 use rustc_hash::FxHashMap;
 
-use crate::api::client::{AppendCall, Client, UnsentBatch, deliver_append};
+use crate::api::client::{AppendCall, Client, Submission, UnsentBatch, deliver_append};
 use crate::error::{AppendError, Unavailable};
 use crate::placement::PartitionId;
 use crate::transport::budget::Permit;
@@ -123,7 +123,8 @@ impl Client {
             match continue_if_busy(deliver_append(
                 route,
                 handle,
-                (partition, epoch),
+                partition,
+                epoch,
                 admitted,
                 ack,
                 call_and_reply,
@@ -164,7 +165,7 @@ async fn reserve_append_capacity(
 /// Returns `Continue` with the batch if the append was refused with `Busy`, otherwise `Break` with
 /// the result.
 fn continue_if_busy(
-    (call, unsent): (AppendCall, Option<UnsentBatch>),
+    Submission { call, unsent }: Submission,
 ) -> ControlFlow<SendResult, UnsentBatch> {
     match (call.refusal().cloned(), unsent) {
         (Some(AppendError::Busy), Some(batch)) => Continue(batch),

@@ -6,6 +6,13 @@ use super::client_budget::{ClientBudget, ClientPermit};
 use super::sync::{AtomicU64, AtomicUsize, Ordering};
 use super::wait_queue::WaitQueue;
 
+/// The requests that a budget is charged for, and their total size.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct InFlight {
+    pub(crate) requests: usize,
+    pub(crate) bytes: usize,
+}
+
 /// Counts and limits the requests and bytes in flight on one shard. It is aligned to avoid false
 /// sharing.
 #[derive(Debug)]
@@ -59,10 +66,9 @@ impl Budget {
     /// Whether a new request of `bytes` would exceed a limit, counting both in-flight and waiting
     /// requests.
     fn is_full_for(&self, bytes: usize) -> bool {
-        let (reserved, (requests, used)) =
-            (self.waiters.reserved_capacity(), self.requests_and_bytes_in_flight());
-        let used = used.saturating_add(reserved.bytes);
-        requests + reserved.requests >= self.requests_max
+        let (reserved, in_flight) = (self.waiters.reserved_capacity(), self.in_flight());
+        let used = in_flight.bytes.saturating_add(reserved.bytes);
+        in_flight.requests + reserved.requests >= self.requests_max
             || (used > 0 && used.saturating_add(bytes) > self.bytes_max)
     }
 
@@ -72,12 +78,11 @@ impl Budget {
         self.bytes_in_flight.fetch_sub(bytes, Ordering::SeqCst);
     }
 
-    /// Requests and bytes in flight now.
-    pub(crate) fn requests_and_bytes_in_flight(&self) -> (usize, usize) {
-        (
-            self.requests_in_flight.load(Ordering::Relaxed),
-            self.bytes_in_flight.load(Ordering::Relaxed),
-        )
+    pub(crate) fn in_flight(&self) -> InFlight {
+        InFlight {
+            requests: self.requests_in_flight.load(Ordering::Relaxed),
+            bytes: self.bytes_in_flight.load(Ordering::Relaxed),
+        }
     }
 
     /// The number of requests that were refused for lack of capacity.
@@ -167,16 +172,16 @@ mod tests {
         let budget = Budget::new(2, 100);
         assert!(budget.try_acquire(60));
         assert!(!budget.try_acquire(41), "exceeds the byte limit");
-        assert_eq!(budget.requests_and_bytes_in_flight(), (1, 60));
+        assert_eq!(budget.in_flight(), InFlight { requests: 1, bytes: 60 });
         assert!(budget.try_acquire(40));
         assert!(!budget.try_acquire(0), "exceeds the request limit");
         assert_eq!(
-            (budget.requests_and_bytes_in_flight(), budget.refused_requests()),
-            ((2, 100), 2)
+            (budget.in_flight(), budget.refused_requests()),
+            (InFlight { requests: 2, bytes: 100 }, 2)
         );
         budget.release(60);
         budget.release(40);
-        assert_eq!(budget.requests_and_bytes_in_flight(), (0, 0));
+        assert_eq!(budget.in_flight(), InFlight::default());
     }
 
     #[test]
@@ -195,21 +200,21 @@ mod tests {
         let (shard, client) = (Arc::new(Budget::new(1, 100)), ClientBudget::new(9, 900, 1));
         let permit = Permit::take(&shard, Some((&client, 0)), 70).unwrap();
         assert_eq!(
-            (shard.requests_and_bytes_in_flight(), client.requests_and_bytes_in_flight()),
-            ((1, 70), (1, 70))
+            (shard.in_flight(), client.in_flight()),
+            (InFlight { requests: 1, bytes: 70 }, InFlight { requests: 1, bytes: 70 })
         );
         assert!(Permit::take(&shard, Some((&client, 0)), 1).is_none());
         assert_eq!(
-            (shard.requests_and_bytes_in_flight(), client.requests_and_bytes_in_flight()),
-            ((1, 70), (1, 70))
+            (shard.in_flight(), client.in_flight()),
+            (InFlight { requests: 1, bytes: 70 }, InFlight { requests: 1, bytes: 70 })
         );
         drop(permit);
         assert_eq!(
-            (shard.requests_and_bytes_in_flight(), client.requests_and_bytes_in_flight()),
-            ((0, 0), (0, 0))
+            (shard.in_flight(), client.in_flight()),
+            (InFlight::default(), InFlight::default())
         );
         drop(Permit::take(&shard, None, 100).unwrap());
-        assert_eq!(shard.requests_and_bytes_in_flight(), (0, 0));
+        assert_eq!(shard.in_flight(), InFlight::default());
     }
 
     #[test]
@@ -220,7 +225,7 @@ mod tests {
                 scope.spawn(|| {
                     for _ in 0..20_000 {
                         if budget.try_acquire(10) {
-                            let (requests, bytes) = budget.requests_and_bytes_in_flight();
+                            let InFlight { requests, bytes } = budget.in_flight();
                             assert!(requests <= 3 && bytes <= 30, "{requests} {bytes}");
                             budget.release(10);
                         }
@@ -228,6 +233,6 @@ mod tests {
                 });
             }
         });
-        assert_eq!(budget.requests_and_bytes_in_flight(), (0, 0));
+        assert_eq!(budget.in_flight(), InFlight::default());
     }
 }

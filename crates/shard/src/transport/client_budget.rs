@@ -7,6 +7,7 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, PoisonError};
 
+use super::budget::InFlight;
 use super::sync::{AtomicBool, AtomicUsize, Mutex};
 use super::wait_queue::{ReservedCapacity, WaitQueue};
 
@@ -145,17 +146,14 @@ impl ClientBudget {
         &self.shard_shares[0].client_wide_waiters
     }
 
-    /// Requests and bytes in flight.
-    pub(crate) fn requests_and_bytes_in_flight(&self) -> (usize, usize) {
+    pub(crate) fn in_flight(&self) -> InFlight {
         let _transfer = self.rebalance_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        self.shard_shares.iter().fold(
-            (self.requests_max, self.bytes_max),
-            |(requests, bytes), share| {
-                let bytes = bytes - share.available_bytes.load(SeqCst)
-                    + share.bytes_over_limit.load(SeqCst);
-                (requests - share.available_requests.load(SeqCst), bytes)
-            },
-        )
+        let limit = InFlight { requests: self.requests_max, bytes: self.bytes_max };
+        self.shard_shares.iter().fold(limit, |InFlight { requests, bytes }, share| {
+            let bytes =
+                bytes - share.available_bytes.load(SeqCst) + share.bytes_over_limit.load(SeqCst);
+            InFlight { requests: requests - share.available_requests.load(SeqCst), bytes }
+        })
     }
 
     /// Takes `amount` from a counter of share `index`, refilling it from the other shares if
@@ -242,15 +240,15 @@ mod tests {
             for (len, count) in [(0, 10), (7, 10), (25, 4), (51, 1), (1000, 1)] {
                 let held: Vec<_> = (0..20).filter_map(|_| budget.take(shard, len)).collect();
                 assert_eq!(
-                    (held.len(), budget.requests_and_bytes_in_flight()),
-                    (count, (count, count * len))
+                    (held.len(), budget.in_flight()),
+                    (count, InFlight { requests: count, bytes: count * len })
                 );
                 assert!(budget.take(shard + 1, len).is_none());
             }
         }
         let _small = budget.take(0, 1).unwrap();
         assert!(budget.take(1, usize::MAX).is_none());
-        assert_eq!(budget.requests_and_bytes_in_flight(), (1, 1));
+        assert_eq!(budget.in_flight(), InFlight { requests: 1, bytes: 1 });
     }
 
     #[test]
@@ -268,7 +266,7 @@ mod tests {
                 }
             };
             std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
-            assert_eq!(budget.requests_and_bytes_in_flight(), (0, 0));
+            assert_eq!(budget.in_flight(), InFlight::default());
         }
     }
 }

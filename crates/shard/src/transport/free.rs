@@ -13,13 +13,13 @@ const NO_SLOT: u32 = u32::MAX;
 /// although other threads had meanwhile popped 7 and 5 and pushed 7 back. With a 32-bit tag, that
 /// would take four billion changes during one preemption.
 pub(crate) struct FreeStack {
-    /// Tag in the upper half, slot number in the lower.
+    /// A packed [`Head`].
     tagged_head: AtomicU64,
 }
 
 impl FreeStack {
     pub(crate) fn new() -> Self {
-        FreeStack { tagged_head: AtomicU64::new(pack_tag_and_slot(0, NO_SLOT)) }
+        FreeStack { tagged_head: AtomicU64::new(Head { tag: 0, slot: NO_SLOT }.pack()) }
     }
 
     /// Pops a slot, or returns `None` if the stack is empty. `link(n)` returns the link of slot
@@ -27,14 +27,14 @@ impl FreeStack {
     pub(crate) fn pop<'a>(&self, link: impl Fn(u32) -> &'a AtomicU32) -> Option<u32> {
         let mut head = self.tagged_head.load(Ordering::Acquire);
         loop {
-            let (tag, slot) = unpack_tag_and_slot(head);
+            let Head { tag, slot } = Head::unpack(head);
             if slot == NO_SLOT {
                 return None;
             }
             // The link may be stale if another thread has popped the slot. The compare-exchange
             // then fails.
             let below = link(slot).load(Ordering::Relaxed);
-            let new = pack_tag_and_slot(tag.wrapping_add(1), below);
+            let new = Head { tag: tag.wrapping_add(1), slot: below }.pack();
             match self.tagged_head.compare_exchange_weak(
                 head,
                 new,
@@ -51,9 +51,9 @@ impl FreeStack {
     pub(crate) fn push<'a>(&self, slot: u32, link: impl Fn(u32) -> &'a AtomicU32) {
         let mut head = self.tagged_head.load(Ordering::Relaxed);
         loop {
-            let (tag, top) = unpack_tag_and_slot(head);
+            let Head { tag, slot: top } = Head::unpack(head);
             link(slot).store(top, Ordering::Relaxed);
-            let new = pack_tag_and_slot(tag.wrapping_add(1), slot);
+            let new = Head { tag: tag.wrapping_add(1), slot }.pack();
             match self.tagged_head.compare_exchange_weak(
                 head,
                 new,
@@ -67,10 +67,19 @@ impl FreeStack {
     }
 }
 
-const fn pack_tag_and_slot(tag: u32, slot: u32) -> u64 {
-    (tag as u64) << 32 | slot as u64
+/// The slot on top of the stack, with its tag.
+#[derive(Clone, Copy)]
+struct Head {
+    tag: u32,
+    slot: u32,
 }
 
-const fn unpack_tag_and_slot(head: u64) -> (u32, u32) {
-    ((head >> 32) as u32, head as u32)
+impl Head {
+    const fn pack(self) -> u64 {
+        (self.tag as u64) << 32 | self.slot as u64
+    }
+
+    const fn unpack(packed: u64) -> Head {
+        Head { tag: (packed >> 32) as u32, slot: packed as u32 }
+    }
 }

@@ -46,7 +46,10 @@ pub(crate) struct ReplyTable<V, E> {
 pub(crate) type CancelCallback = Box<dyn Fn(u32) + Send + Sync>;
 
 /// The two ends of a slot: the caller's and the shard's.
-pub(crate) type CallAndReply<V, E> = (Call<V, E>, ReplySender<V, E>);
+pub(crate) struct CallAndReply<V, E: From<Unavailable>> {
+    pub(crate) call: Call<V, E>,
+    pub(crate) reply: ReplySender<V, E>,
+}
 
 struct Slot<V, E> {
     state: Mutex<SlotState<V, E>>,
@@ -192,10 +195,9 @@ impl<V, E: From<Unavailable>> ReplyTable<V, E> {
         }
         let caller_slot = ReplyReceiver { table: Arc::clone(self), slot };
         let reply = ReplySender { table: Arc::clone(self), slot, sent: false };
-        Ok((
-            Call { state: CallState::Waiting(caller_slot), batch_to_free_on_caller_thread: None },
-            reply,
-        ))
+        let call =
+            Call { state: CallState::Waiting(caller_slot), batch_to_free_on_caller_thread: None };
+        Ok(CallAndReply { call, reply })
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -359,8 +361,7 @@ impl<V, E: From<Unavailable>> Call<V, E> {
             let flag = &replies.slab.get(*slot).is_completed;
             // Busy-poll only if no other request is in flight. Otherwise sleeping is cheap enough,
             // because the cost of one wake-up is spread over several responses.
-            if !flag.load(Ordering::Relaxed) && replies.budget.requests_and_bytes_in_flight().0 <= 1
-            {
+            if !flag.load(Ordering::Relaxed) && replies.budget.in_flight().requests <= 1 {
                 polling.busy_poll_for_response(|| flag.load(Ordering::Relaxed));
             }
         }

@@ -37,8 +37,7 @@ pub(crate) enum Request {
         reply: ReplySender<OpenReport, ControlError>,
     },
     Stats {
-        /// Whether to include the statistics of each partition.
-        include_partitions: bool,
+        detail: StatsDetail,
         reply: ReplySender<ShardStats, ControlError>,
     },
     StorageUsage {
@@ -57,6 +56,15 @@ pub(crate) enum Request {
     DeferPartitionOpens(Box<(Vec<Deferred>, Bell)>, ReplySender<(), ControlError>),
     ListPartitionsToOpen(ReplySender<Vec<PartitionId>, ControlError>),
     FinishDeferredOpen(PartitionId),
+}
+
+/// What a response with statistics includes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StatsDetail {
+    /// Only the shard's counters.
+    Totals,
+    /// Also the counters of each partition.
+    PerPartition,
 }
 
 /// An operation on the shard's `Journal`.
@@ -196,9 +204,17 @@ pub(crate) struct OpenRequest {
     pub(crate) partition: PartitionId,
     pub(crate) location: Place,
     pub(crate) config: LogConfig,
-    /// Whether the partition's directory is missing or empty.
-    pub(crate) is_directory_lost: bool,
+    pub(crate) source: OpenSource,
     pub(crate) reply: ReplySender<OpenReport, ControlError>,
+}
+
+/// Where a partition is opened from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OpenSource {
+    /// Its directory, where the log is recovered or created.
+    Directory,
+    /// The bucket, because the directory is missing or empty.
+    Bucket,
 }
 
 impl Request {

@@ -16,8 +16,12 @@ use crate::transport::control_types::{CloseReport, Scope, ShardStats};
 use crate::transport::mailbox::{Receiver, SendError, Sender, mailbox};
 use crate::transport::records::Records;
 use crate::transport::remote_wake::RemoteWakeQueue;
-use crate::transport::reply::{Call, CancelCallback, ReplySender, ReplyTable, ReplyTables};
-use crate::transport::request::{Follow, OpenRequest, PartitionOp, Request};
+use crate::transport::reply::{
+    Call, CallAndReply, CancelCallback, ReplySender, ReplyTable, ReplyTables,
+};
+use crate::transport::request::{
+    Follow, OpenRequest, OpenSource, PartitionOp, Request, StatsDetail,
+};
 use crate::transport::watchdog::Watchdog;
 
 /// The in-flight limit for each kind of request that has no configurable limit, such as opens and
@@ -164,7 +168,7 @@ impl Shards {
                 partition,
                 location,
                 config,
-                is_directory_lost: is_lost,
+                source: if is_lost { OpenSource::Bucket } else { OpenSource::Directory },
                 reply,
             }))
         })
@@ -241,7 +245,7 @@ impl Shards {
     ) -> Result<(), Unavailable> {
         match MailboxRoute.deliver(self.owner_handle(partition), request) {
             None => Ok(()),
-            Some((_, why)) => Err(why),
+            Some(Undelivered { why, .. }) => Err(why),
         }
     }
 
@@ -251,7 +255,7 @@ impl Shards {
     /// # Panics
     /// When there is no such shard.
     pub fn stats(&self, index: usize) -> Call<ShardStats, ControlError> {
-        self.request_stats(index, true)
+        self.request_stats(index, StatsDetail::PerPartition)
     }
 
     /// As [`Shards::stats`] without the per-partition statistics, which makes it cheap even with
@@ -260,16 +264,12 @@ impl Shards {
     /// # Panics
     /// When there is no such shard.
     pub fn totals(&self, index: usize) -> Call<ShardStats, ControlError> {
-        self.request_stats(index, false)
+        self.request_stats(index, StatsDetail::Totals)
     }
 
-    fn request_stats(
-        &self,
-        index: usize,
-        include_partitions: bool,
-    ) -> Call<ShardStats, ControlError> {
+    fn request_stats(&self, index: usize, detail: StatsDetail) -> Call<ShardStats, ControlError> {
         let handle = &self.handles[index];
-        let request = |reply| Request::Stats { include_partitions, reply };
+        let request = |reply| Request::Stats { detail, reply };
         handle.call(&handle.stats_replies, None, &MailboxRoute, request)
     }
 
@@ -334,10 +334,16 @@ impl Shards {
     }
 }
 
+/// A request that did not reach its shard.
+pub(crate) struct Undelivered {
+    pub(crate) request: Request,
+    pub(crate) why: Unavailable,
+}
+
 /// How a request gets to its shard.
 pub(crate) trait RequestRoute {
-    /// Delivers `request`. On failure, returns the request and the reason.
-    fn deliver(&self, to: &ShardHandle, request: Request) -> Option<(Request, Unavailable)>;
+    /// Delivers `request`. Returns `None` on success.
+    fn deliver(&self, to: &ShardHandle, request: Request) -> Option<Undelivered>;
 
     /// Whether the mailbox has no free space beyond `reserved` requests. Callers use it to avoid
     /// preparing a request that would be refused.
@@ -364,14 +370,16 @@ pub(crate) trait RequestRoute {
 pub(crate) struct MailboxRoute;
 
 impl RequestRoute for MailboxRoute {
-    fn deliver(&self, to: &ShardHandle, request: Request) -> Option<(Request, Unavailable)> {
+    fn deliver(&self, to: &ShardHandle, request: Request) -> Option<Undelivered> {
         match to.mailbox.try_send(request) {
             Ok(()) => None,
             Err(SendError::Full(request)) => {
                 to.mailbox_full_count.fetch_add(1, Ordering::Relaxed);
-                Some((request, Unavailable::Busy))
+                Some(Undelivered { request, why: Unavailable::Busy })
             }
-            Err(SendError::Closed(request)) => Some((request, Unavailable::Closed)),
+            Err(SendError::Closed(request)) => {
+                Some(Undelivered { request, why: Unavailable::Closed })
+            }
         }
     }
 
@@ -487,9 +495,9 @@ impl ShardHandle {
     ) -> Call<V, E> {
         let client = client.map(|budget| (&**budget, self.index));
         match replies.try_acquire_permit(client, 0).and_then(|permit| replies.start_call(permit)) {
-            Ok((call, reply)) => match route.deliver(self, make(reply)) {
+            Ok(CallAndReply { call, reply }) => match route.deliver(self, make(reply)) {
                 None => call,
-                Some((request, why)) => {
+                Some(Undelivered { request, why }) => {
                     drop(call);
                     request.refuse(why.clone());
                     Call::refused(why.into())

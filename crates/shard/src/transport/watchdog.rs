@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::mem;
+use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::{Arc, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
@@ -127,15 +128,15 @@ impl Watchdog {
     pub async fn run<F: Future<Output = ()>>(&self, sleep: impl Fn(Duration) -> F) {
         loop {
             sleep(TICK_INTERVAL).await;
-            if !self.expire_futures_and_check_needs_tick() {
+            if self.expire_futures().is_break() {
                 return;
             }
         }
     }
 
-    /// Drops the resources of futures whose grace period has expired. Returns whether another tick
-    /// is needed.
-    fn expire_futures_and_check_needs_tick(&self) -> bool {
+    /// Drops the resources of futures whose grace period has expired. Breaks if no further tick is
+    /// needed.
+    fn expire_futures(&self) -> ControlFlow<()> {
         let (mut state, mut overdue, mut others) = (self.lock(), Vec::new(), Vec::new());
         for (id, entry) in
             state.futures_by_id.iter_mut().filter(|(_, entry)| entry.waiter.is_none())
@@ -157,7 +158,7 @@ impl Watchdog {
         drop(state);
         drop(overdue);
         others.into_iter().for_each(Waiter::wake);
-        is_running
+        if is_running { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     }
 
     /// Wakes every watched future and drops the resources that it holds. [`Watchdog::acquire`]

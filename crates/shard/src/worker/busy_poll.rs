@@ -38,8 +38,8 @@ impl<P: Platform, L> ShardState<P, L> {
                 || self.is_shutting_down()
         };
         let in_flight = || {
-            handle.append_replies.budget().requests_and_bytes_in_flight().0
-                + handle.flush_replies.budget().requests_and_bytes_in_flight().0
+            handle.append_replies.budget().in_flight().requests
+                + handle.flush_replies.budget().in_flight().requests
         };
         while polling.has_caller_on_other_cpu() && !has_work() {
             let in_flight_before = in_flight();

@@ -25,7 +25,14 @@ struct UnopenedPartition {
     /// The queued operations. The in-flight limits bound their number.
     queued_ops: Vec<PartitionOp>,
     is_open_requested: bool,
-    is_log_empty: bool,
+    contents: LogContents,
+}
+
+/// What is known about the log of a partition that has not been opened.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LogContents {
+    Empty,
+    Unknown,
 }
 
 #[derive(Default)]
@@ -51,7 +58,7 @@ impl UnopenedPartitions {
             entries.entry(partition).or_insert(UnopenedPartition {
                 queued_ops: Vec::new(),
                 is_open_requested: false,
-                is_log_empty: is_empty,
+                contents: if is_empty { LogContents::Empty } else { LogContents::Unknown },
             });
         }
     }
@@ -103,9 +110,8 @@ impl UnopenedPartitions {
         true
     }
 
-    /// Returns the deferred partitions in `scope`, sorted by id: those known to be empty if
-    /// `is_empty` is true, otherwise the rest.
-    pub(crate) fn ids_in_scope(&self, scope: Scope, is_empty: bool) -> Vec<PartitionId> {
+    /// Returns the deferred partitions in `scope` that have these `contents`, sorted by id.
+    pub(crate) fn ids_in_scope(&self, scope: Scope, contents: LogContents) -> Vec<PartitionId> {
         let first = match scope {
             Scope::All => PartitionId::new(0, 0, 0),
             Scope::Stream(stream) => PartitionId::new(stream, 0, 0),
@@ -114,7 +120,7 @@ impl UnopenedPartitions {
         };
         let entries = self.entries.borrow();
         let selected = entries.range(first..).take_while(|(id, _)| scope.holds(**id));
-        selected.filter(|(_, entry)| entry.is_log_empty == is_empty).map(|(id, _)| *id).collect()
+        selected.filter(|(_, entry)| entry.contents == contents).map(|(id, _)| *id).collect()
     }
 }
 

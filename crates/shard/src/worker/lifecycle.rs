@@ -20,13 +20,27 @@ use crate::timing::ShardNotice;
 use crate::transport::control_types::CloseReport;
 use crate::transport::records::Lend;
 use crate::transport::reply::ReplySender;
-use crate::transport::request::OpenRequest;
+use crate::transport::request::{OpenRequest, OpenSource};
 use crate::worker::partitions::OpenPartition;
 use crate::worker::shard::{DiskBytesOf, ShardState};
 use crate::worker::tasks::TaskCounter;
 
 /// How long a shutdown waits for requests in flight before it begins to close partitions.
 const SHUTDOWN_REQUEST_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A new instance of a partition with the report of its recovery, or why it could not be opened.
+pub(crate) type OpenResult<P> = Result<(OpenPartition<P>, OpenReport), FailureReason>;
+
+/// Why a new instance of a partition was opened.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OpenCause {
+    /// The partition was not open, and a caller requested it.
+    Request,
+    /// The former instance's log was truncated, reset or extended.
+    LogChange,
+    /// The former instance had a fault.
+    Fault,
+}
 
 /// The outcome of closing a partition: the storage layer's result, or a panic.
 enum CloseOutcome {
@@ -50,15 +64,8 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         let state = Rc::clone(self);
         self.spawn(async move {
             let mut next = Some(request);
-            while let Some(OpenRequest {
-                partition,
-                location,
-                config,
-                is_directory_lost: is_lost,
-                reply,
-            }) = next
-            {
-                reply.send(state.open_partition(partition, location, config, is_lost).await);
+            while let Some(OpenRequest { partition, location, config, source, reply }) = next {
+                reply.send(state.open_partition(partition, location, config, source).await);
                 next = state.queued_opens.borrow_mut().pop_front();
             }
             state.running_opens.set(state.running_opens.get() - 1);
@@ -78,7 +85,9 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
                 let (id, location, config) = request;
                 let begun = state.partitions.borrow_mut().begin_opening(id);
                 let result = match begun {
-                    Ok(()) => state.open_partition(id, location, config, false).await,
+                    Ok(()) => {
+                        state.open_partition(id, location, config, OpenSource::Directory).await
+                    }
                     Err(error) => Err(error),
                 };
                 results.borrow_mut().push((number, (id, result)));
@@ -122,7 +131,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         id: PartitionId,
         location: Place,
         config: LogConfig,
-        is_lost: bool,
+        source: OpenSource,
     ) -> Result<OpenReport, ControlError> {
         self.remove_retention_rule(id);
         let shared = match self.reporter.partition_observer(id) {
@@ -130,7 +139,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
             None => self.shared_storage.clone(),
         };
         let opened = match self.journal.get().cloned() {
-            _ if is_lost => {
+            _ if source == OpenSource::Bucket => {
                 catch_panic_async(boxed(Partition::open_lost(shared, location, config))).await
             }
             Some(journal) => {
@@ -145,7 +154,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
             Ok(opened) => opened.map_err(|error| FailureReason::Open(Arc::new(error))),
             Err(message) => Err(FailureReason::Panicked(message)),
         };
-        self.finish_open(id, opened, false)
+        self.finish_open(id, opened, OpenCause::Request)
     }
 
     /// Records the result of opening or recovering a partition, serves the requests that waited for
@@ -153,8 +162,8 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
     pub(crate) fn finish_open(
         self: &Rc<Self>,
         id: PartitionId,
-        opened: Result<(OpenPartition<P>, OpenReport), FailureReason>,
-        reopened: bool,
+        opened: OpenResult<P>,
+        cause: OpenCause,
     ) -> Result<OpenReport, ControlError> {
         let (entry, result) = match opened {
             Ok((partition, report)) => {
@@ -169,6 +178,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         waiting.into_iter().for_each(|op| self.dispatch_partition_op(id, op));
         match result {
             Ok(report) => {
+                let reopened = cause == OpenCause::Fault;
                 self.reporter.report_event(id, &ShardNotice::Opened { report: &report, reopened });
                 Ok(report)
             }

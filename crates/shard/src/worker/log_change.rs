@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use corelog_io::Platform;
 use corelog_io::task::boxed;
-use corelog_storage::{LogBounds, LogError, OpenReport};
+use corelog_storage::{LogBounds, LogError};
 
 use crate::error::{ControlError, FailureReason};
 use crate::panics::catch_panic_async;
@@ -14,11 +14,9 @@ use crate::placement::PartitionId;
 use crate::transport::records::Lend;
 use crate::transport::reply::ReplySender;
 use crate::transport::request::LogChange;
+use crate::worker::lifecycle::{OpenCause, OpenResult};
 use crate::worker::partitions::OpenPartition;
 use crate::worker::shard::{DiskBytesOf, ShardState};
-
-/// The partition instance that replaces the old one after a change, or why it could not be opened.
-type ReopenResult<P> = Result<(OpenPartition<P>, OpenReport), FailureReason>;
 
 impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
     pub(crate) fn serve_log_change_request(
@@ -39,7 +37,9 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
                 Ok(Some(successor)) => {
                     // Read the bounds before the queued requests change them.
                     let bounds = successor.as_ref().map_or(&old, |(new, _)| new).bounds();
-                    reply.send(state.finish_open(id, successor, false).map(|_| bounds));
+                    reply.send(
+                        state.finish_open(id, successor, OpenCause::LogChange).map(|_| bounds),
+                    );
                 }
                 unchanged => {
                     let result = unchanged.map(|_| old.bounds()).map_err(ControlError::Log);
@@ -56,7 +56,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
 async fn apply_change_and_reopen<P: Platform>(
     old: &OpenPartition<P>,
     change: LogChange,
-) -> Result<Option<ReopenResult<P>>, LogError> {
+) -> Result<Option<OpenResult<P>>, LogError> {
     let plan = match change {
         LogChange::TruncateOrReset(cut) => Some(boxed(old.plan_cut(cut)).await?),
         LogChange::ExtendOffsetRange(offsets) => boxed(old.plan_holes(offsets)).await?,

@@ -12,6 +12,7 @@ use crate::panics::catch_panic_async;
 use crate::placement::PartitionId;
 use crate::transport::records::Lend;
 use crate::transport::reply::ReplySender;
+use crate::worker::lifecycle::OpenCause;
 use crate::worker::partitions::OpenPartition;
 use crate::worker::shard::{DiskBytesOf, ShardState};
 
@@ -65,6 +66,6 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
             Ok(Err(bug)) => Err(FailureReason::Panicked(bug.to_string().into())),
             Err(message) => Err(FailureReason::Panicked(message)),
         };
-        self.finish_open(id, opened, true)
+        self.finish_open(id, opened, OpenCause::Fault)
     }
 }

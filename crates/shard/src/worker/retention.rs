@@ -4,6 +4,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -54,7 +55,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
             loop {
                 platform.clock().sleep(PASS_INTERVAL).await;
                 let Some(state) = state.upgrade() else { return };
-                if state.is_shutting_down() || !state.run_retention_and_check_rules_left().await {
+                if state.is_shutting_down() || state.run_retention().await.is_break() {
                     return;
                 }
             }
@@ -67,8 +68,8 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         self.retention_rules.rules.borrow_mut().remove(&id);
     }
 
-    /// Runs one retention pass over all partitions. Returns false if no rule is left.
-    async fn run_retention_and_check_rules_left(self: &Rc<Self>) -> bool {
+    /// Runs one retention pass over all partitions. Breaks if no rule is left.
+    async fn run_retention(self: &Rc<Self>) -> ControlFlow<()> {
         let ids: Vec<_> = self.retention_rules.rules.borrow().keys().copied().collect();
         let mut waits = RetentionWaits::default();
         for id in ids {
@@ -102,7 +103,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         let has_rules = !self.retention_rules.rules.borrow().is_empty();
         self.retention_rules.is_task_running.set(has_rules);
         self.retention_rules.waits.set(if has_rules { waits } else { RetentionWaits::default() });
-        has_rules
+        if has_rules { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     }
 
     /// Runs `work` on partition `id` as a task, and sends its result to `reply`.

@@ -33,7 +33,7 @@ use crate::transport::records::Lend;
 use crate::transport::remote_wake::wake_ignoring_panic;
 use crate::transport::reply::ReplySender;
 use crate::transport::request::{AppendReply, OpenRequest, PartitionOp, Request};
-use crate::transport::router::{MailboxRoute, RequestRoute, Seat, ShardHandle};
+use crate::transport::router::{MailboxRoute, RequestRoute, Seat, ShardHandle, Undelivered};
 use crate::worker::deferred_open::UnopenedPartitions;
 use crate::worker::deletion_epoch::DeletedPartitionIds;
 use crate::worker::long_polls::LongPolls;
@@ -336,9 +336,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
             Request::OpenPartition(opening) => self.serve_open_request(*opening),
             Request::Close { partition, reply } => self.serve_close_request(partition, reply),
             Request::Reopen { partition, reply } => self.serve_reopen_request(partition, reply),
-            Request::Stats { include_partitions, reply } => {
-                self.serve_stats(include_partitions, reply)
-            }
+            Request::Stats { detail, reply } => self.serve_stats(detail, reply),
             Request::StorageUsage { scope, reply } => self.serve_usage(scope, reply),
             Request::CachedStorageUsage { reply } => self.serve_cached_usage(reply),
             Request::Journal(request) => self.serve_journal_request(*request),
@@ -535,7 +533,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> PollMailbox for Rc<ShardState<P, L>> 
 /// The route for code on the shard: its own partitions are called directly, and others through
 /// their shard's mailbox.
 impl<P: Platform, L: Lend<DiskBytesOf<P>>> RequestRoute for Rc<ShardState<P, L>> {
-    fn deliver(&self, to: &ShardHandle, request: Request) -> Option<(Request, Unavailable)> {
+    fn deliver(&self, to: &ShardHandle, request: Request) -> Option<Undelivered> {
         if self.bypasses_mailbox(to) {
             self.serve(request);
             return None;

@@ -11,6 +11,7 @@ use crate::error::{ControlError, PartitionFailure};
 use crate::transport::control_types::{ConsumerLag, ShardStats};
 use crate::transport::records::Lend;
 use crate::transport::reply::ReplySender;
+use crate::transport::request::StatsDetail;
 use crate::worker::shard::{DiskBytesOf, ShardState};
 
 /// The number of partitions to process before yielding to other tasks.
@@ -20,15 +21,14 @@ const PARTITIONS_PER_YIELD: usize = 64;
 const REPORTED_CONSUMER_LAGS_MAX: usize = 1024;
 
 impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
-    /// Responds with the shard's counters and, if `include_partitions` is set, those of each
-    /// partition. Partitions are processed in chunks, so that even ten thousand do not delay other
-    /// requests.
+    /// Responds with the shard's counters and, if requested, those of each partition. Partitions
+    /// are processed in chunks, so that even ten thousand do not delay other requests.
     pub(crate) fn serve_stats(
         self: &Rc<Self>,
-        include_partitions: bool,
+        detail: StatsDetail,
         reply: ReplySender<ShardStats, ControlError>,
     ) {
-        if !include_partitions {
+        if detail == StatsDetail::Totals {
             let failed = self.partitions.borrow().failures();
             return reply.send(Ok(self.shard_wide_stats(failed)));
         }
@@ -76,8 +76,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
 
     fn shard_wide_stats(&self, failed: Vec<PartitionFailure>) -> ShardStats {
         let (handle, shared) = (&self.endpoint.handle, &self.shared_storage);
-        let (appends_in_flight, append_bytes_in_flight) =
-            handle.append_replies.budget().requests_and_bytes_in_flight();
+        let appends = handle.append_replies.budget().in_flight();
         ShardStats {
             shard: self.shard_index(),
             counts: shared.counts(),
@@ -92,10 +91,10 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
             requests: self.request_count.get(),
             runs: self.mailbox_drain_count.get(),
             mailbox: handle.mailbox_len(),
-            appends_in_flight,
-            append_bytes_in_flight,
-            polls_in_flight: handle.poll_replies.budget().requests_and_bytes_in_flight().0
-                + handle.long_poll_replies.budget().requests_and_bytes_in_flight().0,
+            appends_in_flight: appends.requests,
+            append_bytes_in_flight: appends.bytes,
+            polls_in_flight: handle.poll_replies.budget().in_flight().requests
+                + handle.long_poll_replies.budget().in_flight().requests,
             refused: handle.append_replies.budget().refused_requests()
                 + handle.poll_replies.budget().refused_requests()
                 + handle.long_poll_replies.budget().refused_requests(),

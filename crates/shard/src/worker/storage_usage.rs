@@ -12,6 +12,7 @@ use crate::placement::PartitionId;
 use crate::transport::control_types::Scope;
 use crate::transport::records::Lend;
 use crate::transport::reply::ReplySender;
+use crate::worker::deferred_open::LogContents;
 use crate::worker::shard::{DiskBytesOf, ShardState};
 
 /// The number of partitions to process before yielding to other tasks.
@@ -29,7 +30,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         scope: Scope,
         reply: ReplySender<Vec<(PartitionId, Figures)>, ControlError>,
     ) {
-        let unopened = self.unopened_partitions.ids_in_scope(scope, false);
+        let unopened = self.unopened_partitions.ids_in_scope(scope, LogContents::Unknown);
         if unopened.is_empty() {
             return self.serve_usage_without_opening(scope, reply);
         }
@@ -50,7 +51,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
     ) {
         let state = Rc::clone(self);
         let partitions = self.partitions.borrow();
-        let mut empty_deferred = self.unopened_partitions.ids_in_scope(scope, true);
+        let mut empty_deferred = self.unopened_partitions.ids_in_scope(scope, LogContents::Empty);
         empty_deferred.retain(|id| partitions.get_if_open(*id).is_none());
         let selected: Vec<_> = match scope {
             Scope::Partition(id) => {
@@ -106,7 +107,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
 
     async fn collect_cached_usage(&self) -> Vec<(PartitionId, Figures)> {
         let mut ids = self.partitions.borrow().ids();
-        let empty_deferred = self.unopened_partitions.ids_in_scope(Scope::All, true);
+        let empty_deferred = self.unopened_partitions.ids_in_scope(Scope::All, LogContents::Empty);
         ids.extend(&empty_deferred);
         sort::ascending(&mut ids);
         ids.dedup();

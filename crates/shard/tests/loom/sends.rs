@@ -9,7 +9,7 @@ use loom::sync::Notify;
 use loom::thread::spawn;
 
 use crate::Parker;
-use crate::budget::{Budget, Permit};
+use crate::budget::{Budget, InFlight, Permit};
 use crate::client_budget::ClientBudget;
 use crate::watchdog::Watchdog;
 
@@ -41,7 +41,7 @@ fn a_waiting_send_gets_client_capacity_that_is_released_on_another_shard() {
         });
         drop(block_on(client.acquire(1, 10)));
         thread.join().unwrap();
-        assert_eq!(client.requests_and_bytes_in_flight(), (0, 0));
+        assert_eq!(client.in_flight(), InFlight::default());
     });
 }
 
@@ -69,10 +69,7 @@ fn a_cancelled_send_does_not_block_the_next_waiter() {
                 .wait_for_turn_and_acquire(|| Permit::take_ignoring_waiters(&shard, &mut None, 10)),
         ));
         threads.into_iter().for_each(|thread| thread.join().unwrap());
-        assert_eq!(
-            (shard.requests_and_bytes_in_flight(), shard.waiters.is_empty()),
-            ((0, 0), true)
-        );
+        assert_eq!((shard.in_flight(), shard.waiters.is_empty()), (InFlight::default(), true));
     });
 }
 
@@ -125,10 +122,7 @@ fn an_unpolled_send_does_not_block_the_next_waiter() {
         drop(held);
         assert!(block_on(acquire_whole_budget(&watchdog, &shard)));
         assert!(block_on(parked));
-        assert_eq!(
-            (shard.requests_and_bytes_in_flight(), shard.waiters.is_empty()),
-            ((0, 0), true)
-        );
+        assert_eq!((shard.in_flight(), shard.waiters.is_empty()), (InFlight::default(), true));
     });
 }
 

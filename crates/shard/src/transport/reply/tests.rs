@@ -6,6 +6,7 @@ use std::thread;
 
 use super::*;
 use crate::error::PollError;
+use crate::transport::budget::InFlight;
 
 type Table = ReplyTable<u32, PollError>;
 
@@ -19,7 +20,9 @@ impl Wake for WakeCounter {
 }
 
 fn start_call(table: &Arc<Table>) -> (Call<u32, PollError>, ReplySender<u32, PollError>) {
-    table.start_call(table.try_acquire_permit(None, 10).unwrap()).unwrap()
+    let CallAndReply { call, reply } =
+        table.start_call(table.try_acquire_permit(None, 10).unwrap()).unwrap();
+    (call, reply)
 }
 
 fn poll(call: &mut Call<u32, PollError>, waker: &Waker) -> Poll<Result<u32, PollError>> {
@@ -40,13 +43,13 @@ fn a_response_wakes_only_the_latest_waker_and_reading_it_frees_the_slot() {
     let (first, last) = (Arc::new(WakeCounter::default()), Arc::new(WakeCounter::default()));
     assert!(poll(&mut call, &Waker::from(Arc::clone(&first))).is_pending());
     assert!(poll(&mut call, &Waker::from(Arc::clone(&last))).is_pending());
-    assert_eq!(table.budget().requests_and_bytes_in_flight(), (1, 10));
+    assert_eq!(table.budget().in_flight(), InFlight { requests: 1, bytes: 10 });
     reply.send(Ok(7));
     let wakes = |wakes: &WakeCounter| wakes.0.load(Ordering::Relaxed);
     assert_eq!((wakes(&first), wakes(&last)), (0, 1));
     assert_eq!(
-        table.budget().requests_and_bytes_in_flight(),
-        (0, 0),
+        table.budget().in_flight(),
+        InFlight::default(),
         "a completed call is not in flight"
     );
     assert_eq!(peek_next_free_slot(&table), 1, "not free before it was read");
@@ -61,13 +64,13 @@ fn a_dropped_call_keeps_its_slot_until_the_shard_is_done() {
     let (call, reply) = start_call(&table);
     drop(call);
     assert_eq!(
-        table.budget().requests_and_bytes_in_flight(),
-        (1, 10),
+        table.budget().in_flight(),
+        InFlight { requests: 1, bytes: 10 },
         "the shard still works on it"
     );
     assert_eq!(peek_next_free_slot(&table), 1);
     reply.send(Ok(1));
-    assert_eq!(table.budget().requests_and_bytes_in_flight(), (0, 0));
+    assert_eq!(table.budget().in_flight(), InFlight::default());
     assert_eq!(peek_next_free_slot(&table), 0);
 }
 
@@ -93,13 +96,14 @@ fn the_reply_slots_of_dropped_calls_are_reused() {
         }
     }
     assert_eq!(table.slab.iter().count(), slots, "the table did not grow");
-    assert_eq!(table.budget().requests_and_bytes_in_flight(), (0, 0));
+    assert_eq!(table.budget().in_flight(), InFlight::default());
 }
 
 #[test]
 fn an_unread_response_is_dropped_with_its_call() {
     let table: Arc<ReplyTable<Arc<()>, PollError>> = ReplyTable::new(4, 100, None);
-    let (call, reply) = table.start_call(table.try_acquire_permit(None, 0).unwrap()).unwrap();
+    let CallAndReply { call, reply } =
+        table.start_call(table.try_acquire_permit(None, 0).unwrap()).unwrap();
     let value = Arc::new(());
     reply.send(Ok(Arc::clone(&value)));
     assert_eq!(Arc::strong_count(&value), 2);
@@ -130,13 +134,13 @@ fn failing_the_reply_table_ends_pending_calls_with_closed_and_refuses_new_ones()
     table.fail_all();
     assert_eq!(wakes.0.load(Ordering::Relaxed), 1);
     assert_eq!(
-        table.budget().requests_and_bytes_in_flight(),
-        (1, 10),
+        table.budget().in_flight(),
+        InFlight { requests: 1, bytes: 10 },
         "only the permit that has no slot yet"
     );
     assert!(matches!(table.start_call(permit), Err(Unavailable::Closed)));
     assert!(matches!(table.try_acquire_permit(None, 10), Err(Unavailable::Closed)));
-    assert_eq!(table.budget().requests_and_bytes_in_flight(), (0, 0));
+    assert_eq!(table.budget().in_flight(), InFlight::default());
     assert!(matches!(poll(&mut read, Waker::noop()), Poll::Ready(Err(PollError::Closed))));
     drop(read);
     late.send(Ok(1));
@@ -172,7 +176,7 @@ fn waiting_on_a_shards_thread_is_an_error_not_a_deadlock() {
     assert!(matches!(call.wait(), Err(PollError::OnShard)));
     drop(mark);
     reply.send(Ok(1));
-    assert_eq!(table.budget().requests_and_bytes_in_flight(), (0, 0));
+    assert_eq!(table.budget().in_flight(), InFlight::default());
 }
 
 /// Threads respond, wait and drop calls concurrently. Every response arrives and every slot is
@@ -207,7 +211,7 @@ fn concurrent_calls_get_their_own_responses_and_free_their_slots() {
         }
         drop(send);
     });
-    assert_eq!(table.budget().requests_and_bytes_in_flight(), (0, 0));
+    assert_eq!(table.budget().in_flight(), InFlight::default());
     assert_eq!(table.slab.iter().count(), 64, "the table did not grow");
 }
 
@@ -222,7 +226,7 @@ fn capacity_is_released_before_the_caller_sees_the_response() {
         while poll(&mut call, Waker::noop()).is_pending() {
             thread::yield_now();
         }
-        assert_eq!(table.budget().requests_and_bytes_in_flight(), (0, 0));
+        assert_eq!(table.budget().in_flight(), InFlight::default());
     }
     drop(replies);
     shard.join().unwrap();
