@@ -128,7 +128,7 @@ impl Groups {
     ) -> MemberPoll {
         let id = member.group.partition(partition);
         let member_call = self.authorize_member_call(member, partition, |slot| {
-            slot.begin_poll_and_check_offset_unknown(member.client)
+            slot.begin_poll(member.client).map(|poll| (poll.epoch, poll.needs_offset_lookup))
         });
         match member_call {
             Ok((member_call, needs_offset_lookup)) => {

@@ -10,7 +10,7 @@ use corelog_shard::{Call, OffsetError, PollCall, PollError, Records};
 use corelog_storage as storage;
 
 use crate::groups::{
-    ClientId, GroupOffsetError, GroupPollError, OwnershipEpoch, PartitionFastPathSlot,
+    ClientId, Delivery, GroupOffsetError, GroupPollError, OwnershipEpoch, PartitionFastPathSlot,
 };
 
 /// A member's authorised call on one partition: the state needed to report its completion to the
@@ -139,13 +139,18 @@ impl PollCompletionGuard {
     fn finish(mut self, result: Result<Records, PollError>) -> Result<Records, GroupPollError> {
         let records = result.map_err(GroupPollError::Poll)?;
         let last = (!records.is_empty()).then(|| records.next_offset() - 1);
+        let delivery = match last {
+            None => Delivery::Nothing,
+            Some(last) if self.auto_commit => Delivery::Committed(last),
+            Some(last) => Delivery::Uncommitted(last),
+        };
         self.is_completion_reported = true;
         let AuthorizedMemberCall { partition_slot: slot, client, ownership_epoch } =
             &self.member_call;
-        match slot.end_poll(*client, *ownership_epoch, last, self.auto_commit) {
+        match slot.end_poll(*client, *ownership_epoch, delivery) {
             // The partition was reassigned during the poll. Return the messages anyway: their
             // offset is already committed, so the new owner would never receive them.
-            Err(_) if self.auto_commit && last.is_some() => Ok(records),
+            Err(_) if matches!(delivery, Delivery::Committed(_)) => Ok(records),
             ended => ended.map(|()| records).map_err(GroupPollError::Group),
         }
     }
@@ -158,7 +163,7 @@ impl Drop for PollCompletionGuard {
         }
         let AuthorizedMemberCall { partition_slot: slot, client, ownership_epoch } =
             &self.member_call;
-        let _ = slot.end_poll(*client, *ownership_epoch, None, false);
+        let _ = slot.end_poll(*client, *ownership_epoch, Delivery::Nothing);
         if self.auto_commit {
             // The abandoned poll may still have committed an offset, so the stored offset is now
             // unknown.

@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use super::group::{FastPathPartitionState, Group};
-use super::progress::{PartitionProgress, StoredOffsetState};
+use super::progress::{BegunPoll, Delivery, PartitionProgress, StoredOffsetState};
 use super::{ClientId, GroupError, GroupId, GroupRoster, Member, OwnershipEpoch};
 
 /// The maximum number of slots in one thread's cache. A full cache is cleared.
@@ -75,17 +75,10 @@ impl PartitionFastPathSlot {
         }
     }
 
-    pub(crate) fn begin_poll_and_check_offset_unknown(
-        &self,
-        client: ClientId,
-    ) -> Result<(OwnershipEpoch, bool), GroupError> {
-        let result = self.with_state_if_owner(client, |state| {
-            (state.epoch, state.progress.begin_poll_and_check_offset_unknown())
-        });
-        result.map_or_else(
-            || self.roster(client)?.begin_poll_and_check_offset_unknown(client, self.partition),
-            Ok,
-        )
+    pub(crate) fn begin_poll(&self, client: ClientId) -> Result<BegunPoll, GroupError> {
+        let result =
+            self.with_state_if_owner(client, |state| state.progress.begin_poll(state.epoch));
+        result.map_or_else(|| self.roster(client)?.begin_poll(client, self.partition), Ok)
     }
 
     pub(crate) fn record_offset_lookup(&self, epoch: OwnershipEpoch, stored: Option<u64>) {
@@ -100,20 +93,11 @@ impl PartitionFastPathSlot {
         &self,
         client: ClientId,
         epoch: OwnershipEpoch,
-        last_delivered_offset: Option<u64>,
-        has_stored_offset: bool,
+        delivery: Delivery,
     ) -> Result<(), GroupError> {
-        match self.update_if_epoch_matches(epoch, |progress| {
-            progress.end_poll(last_delivered_offset, has_stored_offset)
-        }) {
+        match self.update_if_epoch_matches(epoch, |progress| progress.end_poll(delivery)) {
             true => Ok(()),
-            false => self.roster(client)?.end_poll(
-                client,
-                self.partition,
-                epoch,
-                last_delivered_offset,
-                has_stored_offset,
-            ),
+            false => self.roster(client)?.end_poll(client, self.partition, epoch, delivery),
         }
     }
 
@@ -193,9 +177,9 @@ mod tests {
         LOCKS.set(0);
         for number in 0..100 {
             let slot = cached_fast_path_slot(&roster, number % 4);
-            let (epoch, _) = slot.begin_poll_and_check_offset_unknown(client).unwrap();
+            let epoch = slot.begin_poll(client).unwrap().epoch;
             slot.record_offset_lookup(epoch, None);
-            slot.end_poll(client, epoch, Some(7), false).unwrap();
+            slot.end_poll(client, epoch, Delivery::Uncommitted(7)).unwrap();
             slot.end_offset_store(slot.begin_offset_store(client).unwrap(), Some(Some(7)));
         }
         assert_eq!(LOCKS.get(), 4);
@@ -219,13 +203,9 @@ mod tests {
                     }
                     5..18 => {
                         let slot = cached_fast_path_slot(&fast, partition);
-                        let result = slot.begin_poll_and_check_offset_unknown(client);
-                        assert_eq!(
-                            result,
-                            plain.begin_poll_and_check_offset_unknown(client, partition),
-                            "{seed}"
-                        );
-                        polls.extend(result.map(|(epoch, _)| (slot, client, epoch)));
+                        let result = slot.begin_poll(client);
+                        assert_eq!(result, plain.begin_poll(client, partition), "{seed}");
+                        polls.extend(result.map(|poll| (slot, client, poll.epoch)));
                     }
                     18..26 => {
                         let slot = cached_fast_path_slot(&fast, partition);
@@ -237,8 +217,11 @@ mod tests {
                         let Some((slot, client, epoch)) = polls.pop() else { continue };
                         slot.record_offset_lookup(epoch, None);
                         plain.record_offset_lookup(slot.partition, epoch, None);
-                        let expected = plain.end_poll(client, slot.partition, epoch, offset, flag);
-                        assert_eq!(slot.end_poll(client, epoch, offset, flag), expected, "{seed}");
+                        let delivered =
+                            if flag { Delivery::Committed } else { Delivery::Uncommitted };
+                        let delivery = offset.map_or(Delivery::Nothing, delivered);
+                        let expected = plain.end_poll(client, slot.partition, epoch, delivery);
+                        assert_eq!(slot.end_poll(client, epoch, delivery), expected, "{seed}");
                     }
                     _ => {
                         let Some((slot, epoch)) = stores.pop() else { continue };

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use corelog_io::counted::Mutex;
 
 use super::group::{FencingReason, Group, OwnershipEpoch};
+use super::progress::{BegunPoll, Delivery};
 use super::{
     Assignment, ClientId, GroupDetails, GroupError, GroupId, Member, PartitionFastPathSlot,
     assignment_cache,
@@ -236,14 +237,12 @@ impl GroupRoster {
         }
     }
 
-    pub(crate) fn begin_poll_and_check_offset_unknown(
+    pub(crate) fn begin_poll(
         &self,
         client: ClientId,
         partition: u32,
-    ) -> Result<(OwnershipEpoch, bool), GroupError> {
-        let begun = self
-            .lock_and_reclaim_fast_path_state(partition)
-            .begin_poll_and_check_offset_unknown(client, partition);
+    ) -> Result<BegunPoll, GroupError> {
+        let begun = self.lock_and_reclaim_fast_path_state(partition).begin_poll(client, partition);
         begun.map_err(|reason| self.fencing_error(reason, client, partition))
     }
 
@@ -263,16 +262,10 @@ impl GroupRoster {
         client: ClientId,
         partition: u32,
         epoch: OwnershipEpoch,
-        last_delivered_offset: Option<u64>,
-        has_stored_offset: bool,
+        delivery: Delivery,
     ) -> Result<(), GroupError> {
         let mut group = self.lock_and_reclaim_fast_path_state(partition);
-        if group.end_poll_if_epoch_matches(
-            partition,
-            epoch,
-            last_delivered_offset,
-            has_stored_offset,
-        ) {
+        if group.end_poll_if_epoch_matches(partition, epoch, delivery) {
             return Ok(());
         }
         let reason = if group.has_member(client) {
@@ -478,7 +471,7 @@ mod tests {
                     4 => roster.set_partition_count(partition + 2),
                     5 => roster.on_purge(partition),
                     6 if rng.bool() => roster.on_group_deleted(),
-                    _ => drop(roster.begin_poll_and_check_offset_unknown(client, partition)),
+                    _ => drop(roster.begin_poll(client, partition)),
                 }
                 for client in (0..3).map(ClientId) {
                     let cached = roster.current_assignment(client).ok();

@@ -28,6 +28,7 @@ pub use error::{GroupError, GroupOffsetError, GroupPollError};
 pub(crate) use fast_path::PartitionFastPathSlot;
 pub(crate) use group::OwnershipEpoch;
 pub(crate) use membership::{GroupLimits, GroupRoster, MembershipRegistry};
+pub(crate) use progress::Delivery;
 
 /// A consumer group's address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -1,6 +1,26 @@
 //! A group's progress in one partition: the polls in flight, and the messages that were delivered
 //! but whose offset is not stored yet.
 
+use super::OwnershipEpoch;
+
+/// A poll that the group has allowed, and counts as in flight.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct BegunPoll {
+    pub(crate) epoch: OwnershipEpoch,
+    /// Whether the caller must look up the stored offset and pass it to `record_offset_lookup`.
+    pub(crate) needs_offset_lookup: bool,
+}
+
+/// What a poll delivered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Delivery {
+    Nothing,
+    /// The messages up to this offset.
+    Uncommitted(u64),
+    /// The messages up to this offset, which the poll also stored.
+    Committed(u64),
+}
+
 /// The group's cached view of its stored offset for a partition. The partition's own value is
 /// authoritative.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -44,18 +64,17 @@ impl PartitionProgress {
         self.polls_in_flight > 0 || !all_done
     }
 
-    /// Begins a poll, and returns whether it must look up the stored offset.
-    pub(super) fn begin_poll_and_check_offset_unknown(&mut self) -> bool {
+    pub(super) fn begin_poll(&mut self, epoch: OwnershipEpoch) -> BegunPoll {
         self.polls_in_flight += 1;
-        self.stored_offset == StoredOffsetState::Unknown
+        BegunPoll { epoch, needs_offset_lookup: self.stored_offset == StoredOffsetState::Unknown }
     }
 
-    /// Ends a poll that delivered messages up to offset `last_delivered_offset`.
-    /// `has_stored_offset` is true if the poll also committed that offset.
-    pub(super) fn end_poll(&mut self, last_delivered_offset: Option<u64>, has_stored_offset: bool) {
+    pub(super) fn end_poll(&mut self, delivery: Delivery) {
         self.polls_in_flight = self.polls_in_flight.checked_sub(1).expect("each poll ends once");
-        self.last_delivered_offset = self.last_delivered_offset.max(last_delivered_offset);
-        if has_stored_offset && let Some(last) = last_delivered_offset {
+        if let Delivery::Uncommitted(last) | Delivery::Committed(last) = delivery {
+            self.last_delivered_offset = self.last_delivered_offset.max(Some(last));
+        }
+        if let Delivery::Committed(last) = delivery {
             self.raise_stored_offset(last);
         }
     }

@@ -16,7 +16,7 @@ mod rebalance;
 
 use std::collections::HashMap;
 
-use super::progress::{PartitionProgress, StoredOffsetState};
+use super::progress::{BegunPoll, Delivery, PartitionProgress, StoredOffsetState};
 use super::{Assignment, ClientId, MemberInfo};
 
 /// The owner of a partition that is not assigned to any member.
@@ -235,21 +235,17 @@ impl Group {
         members.map(info).collect()
     }
 
-    /// Begins a poll of `partition`, if `client` may poll it. Returns the epoch, and whether the
-    /// caller must look up the stored offset and pass it to [`Group::record_offset_lookup`].
-    pub(crate) fn begin_poll_and_check_offset_unknown(
+    /// Begins a poll of `partition`, if `client` may poll it.
+    pub(crate) fn begin_poll(
         &mut self,
         client: ClientId,
         partition: u32,
-    ) -> Result<(OwnershipEpoch, bool), FencingReason> {
+    ) -> Result<BegunPoll, FencingReason> {
         let entry = self.owned_partition(client, partition)?;
         if entry.handover.is_some() {
             return Err(FencingReason::PendingHandover);
         }
-        Ok((
-            OwnershipEpoch(entry.ownership_epoch),
-            entry.progress.begin_poll_and_check_offset_unknown(),
-        ))
+        Ok(entry.progress.begin_poll(OwnershipEpoch(entry.ownership_epoch)))
     }
 
     /// Records the stored offset that a poll looked up, unless the poll's epoch has ended.
@@ -264,20 +260,18 @@ impl Group {
         }
     }
 
-    /// Ends a poll that delivered messages up to `last_delivered_offset`, and also committed them
-    /// if `has_stored_offset`. Returns false if the poll's epoch has ended. The new owner then
-    /// receives the same messages, unless they were committed.
+    /// Ends a poll. Returns false if its epoch has ended. The new owner then receives the same
+    /// messages, unless they were committed.
     pub(crate) fn end_poll_if_epoch_matches(
         &mut self,
         partition: u32,
         epoch: OwnershipEpoch,
-        last_delivered_offset: Option<u64>,
-        has_stored_offset: bool,
+        delivery: Delivery,
     ) -> bool {
         let Some(entry) = self.partition_if_epoch_matches(partition, epoch) else {
             return false;
         };
-        entry.progress.end_poll(last_delivered_offset, has_stored_offset);
+        entry.progress.end_poll(delivery);
         self.complete_handover_if_idle(partition);
         true
     }

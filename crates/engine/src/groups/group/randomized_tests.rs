@@ -57,9 +57,7 @@ impl GroupHarness {
                 let assigned = self.group.assignment(client).map(|assigned| assigned.partitions);
                 let partition = take_random(&mut self.rng, &mut assigned.unwrap_or_default());
                 let partition = partition.unwrap_or(11);
-                if let Ok((epoch, _)) =
-                    self.group.begin_poll_and_check_offset_unknown(client, partition)
-                {
+                if let Ok(BegunPoll { epoch, .. }) = self.group.begin_poll(client, partition) {
                     self.partitions_being_polled.push((partition, epoch));
                 }
             }
@@ -68,8 +66,12 @@ impl GroupHarness {
                     take_random(&mut self.rng, &mut self.partitions_being_polled)
                 {
                     let last = (self.rng.u64(..3) > 0).then(|| self.rng.u64(..50));
-                    let has_stored = self.rng.u64(..4) == 0;
-                    self.group.end_poll_if_epoch_matches(partition, epoch, last, has_stored);
+                    let delivered = match self.rng.u64(..4) {
+                        0 => Delivery::Committed,
+                        _ => Delivery::Uncommitted,
+                    };
+                    let delivery = last.map_or(Delivery::Nothing, delivered);
+                    self.group.end_poll_if_epoch_matches(partition, epoch, delivery);
                 }
             }
             21..=23 => {
@@ -157,11 +159,11 @@ impl GroupHarness {
         for client in clients {
             let assigned = self.group.assignment(client).expect("it is a member").partitions;
             for partition in 0..12 {
-                let begun = self.group.begin_poll_and_check_offset_unknown(client, partition);
+                let begun = self.group.begin_poll(client, partition);
                 assert_eq!(begun.is_ok(), assigned.contains(&partition), "{client:?}, {partition}");
-                if let Ok((epoch, _)) = begun {
+                if let Ok(BegunPoll { epoch, .. }) = begun {
                     pollable[partition as usize] += 1;
-                    self.group.end_poll_if_epoch_matches(partition, epoch, None, false);
+                    self.group.end_poll_if_epoch_matches(partition, epoch, Delivery::Nothing);
                 }
             }
         }

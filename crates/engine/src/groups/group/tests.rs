@@ -36,10 +36,8 @@ fn apply_operation(group: &mut Group, step: GroupOperation, now_us: &mut u64) {
         Leave(client) => assert!(group.leave_if_member(client), "{client:?} is a member"),
         SetPartitionCount(count) => group.set_partition_count(count),
         Poll(client, partition, last) => {
-            let (epoch, _) = group
-                .begin_poll_and_check_offset_unknown(client, partition)
-                .expect("it is the member's");
-            assert!(group.end_poll_if_epoch_matches(partition, epoch, Some(last), false));
+            let epoch = group.begin_poll(client, partition).expect("it is the member's").epoch;
+            assert!(group.end_poll_if_epoch_matches(partition, epoch, Delivery::Uncommitted(last)));
         }
         StoreOffset(client, partition, offset) => {
             let epoch = group.begin_offset_store(client, partition).expect("it is the member's");
@@ -224,7 +222,7 @@ fn polls_and_offset_stores_by_non_members_or_non_owners_are_rejected() {
         (C, 0, Some(FencingReason::NotMember)),
     ];
     for (client, partition, want) in polls {
-        let got = group.begin_poll_and_check_offset_unknown(client, partition).err();
+        let got = group.begin_poll(client, partition).err();
         assert_eq!(got, want, "{client:?} polls {partition}");
     }
     let stores = [
@@ -247,13 +245,13 @@ fn polls_and_offset_stores_by_non_members_or_non_owners_are_rejected() {
 fn a_running_poll_delays_the_handover_of_its_partition() {
     let mut group = Group::new(2, HANDOVER_TIMEOUT_US);
     group.join(A, 0);
-    let (first, _) = group.begin_poll_and_check_offset_unknown(A, 1).expect("it is A's");
-    let (second, _) = group.begin_poll_and_check_offset_unknown(A, 1).expect("it is A's");
+    let first = group.begin_poll(A, 1).expect("it is A's").epoch;
+    let second = group.begin_poll(A, 1).expect("it is A's").epoch;
     group.join(B, 0);
-    assert!(group.end_poll_if_epoch_matches(1, first, None, false));
+    assert!(group.end_poll_if_epoch_matches(1, first, Delivery::Nothing));
     assert_eq!(group.assignment(B).map(|a| a.partitions), Ok(vec![]));
     // This poll delivers messages and commits them.
-    assert!(group.end_poll_if_epoch_matches(1, second, Some(3), true));
+    assert!(group.end_poll_if_epoch_matches(1, second, Delivery::Committed(3)));
     assert_eq!(group.assignment(B).map(|a| a.partitions), Ok(vec![1]));
     assert_eq!(group.generation(), 3);
 }
@@ -262,19 +260,19 @@ fn a_running_poll_delays_the_handover_of_its_partition() {
 fn polls_and_offset_stores_begun_before_a_handover_do_not_count_as_progress() {
     let mut group = Group::new(2, HANDOVER_TIMEOUT_US);
     group.join(A, 0);
-    let (poll, _) = group.begin_poll_and_check_offset_unknown(A, 1).expect("it is A's");
+    let poll = group.begin_poll(A, 1).expect("it is A's").epoch;
     let store = group.begin_offset_store(A, 1).expect("it is A's");
     group.join(B, 0);
     group.complete_overdue_handovers(HANDOVER_TIMEOUT_US);
-    let (later, needs_lookup) =
-        group.begin_poll_and_check_offset_unknown(B, 1).expect("the handover has timed out");
-    assert!(needs_lookup, "the stored offset is unknown");
+    let BegunPoll { epoch: later, needs_offset_lookup } =
+        group.begin_poll(B, 1).expect("the handover has timed out");
+    assert!(needs_offset_lookup, "the stored offset is unknown");
     group.record_offset_lookup(1, poll, Some(100));
     assert!(
-        !group.end_poll_if_epoch_matches(1, poll, Some(9), false),
+        !group.end_poll_if_epoch_matches(1, poll, Delivery::Uncommitted(9)),
         "the poll's epoch has ended"
     );
-    assert!(group.end_poll_if_epoch_matches(1, later, Some(3), false));
+    assert!(group.end_poll_if_epoch_matches(1, later, Delivery::Uncommitted(3)));
     // If this stale store counted as a commit, partition 1 would move to C at once.
     group.end_offset_store(1, store, Some(Some(9)));
     group.leave_if_member(A);
@@ -288,15 +286,13 @@ fn a_handover_is_immediate_if_the_stored_offset_already_covers_the_polled_messag
     for (stored, is_handed_over) in [(Some(9), true), (Some(8), false), (None, false)] {
         let mut group = Group::new(2, HANDOVER_TIMEOUT_US);
         group.join(A, 0);
-        let (epoch, needs_lookup) =
-            group.begin_poll_and_check_offset_unknown(A, 1).expect("it is A's");
-        assert!(needs_lookup);
+        let BegunPoll { epoch, needs_offset_lookup } = group.begin_poll(A, 1).expect("it is A's");
+        assert!(needs_offset_lookup);
         group.record_offset_lookup(1, epoch, stored);
-        assert!(group.end_poll_if_epoch_matches(1, epoch, Some(9), false));
-        let (epoch, needs_lookup) =
-            group.begin_poll_and_check_offset_unknown(A, 1).expect("it is A's");
-        assert!(!needs_lookup, "it is known");
-        assert!(group.end_poll_if_epoch_matches(1, epoch, None, false));
+        assert!(group.end_poll_if_epoch_matches(1, epoch, Delivery::Uncommitted(9)));
+        let BegunPoll { epoch, needs_offset_lookup } = group.begin_poll(A, 1).expect("it is A's");
+        assert!(!needs_offset_lookup, "it is known");
+        assert!(group.end_poll_if_epoch_matches(1, epoch, Delivery::Nothing));
         group.join(B, 0);
         assert_eq!(
             group.assignment(B).map(|a| !a.partitions.is_empty()),
@@ -312,13 +308,7 @@ fn an_offset_store_with_an_unknown_outcome_makes_the_next_poll_look_up_the_offse
     group.join(A, 0);
     let epoch = group.begin_offset_store(A, 0).expect("it is A's");
     group.end_offset_store(0, epoch, Some(Some(1)));
-    assert_eq!(
-        group.begin_poll_and_check_offset_unknown(A, 0).map(|(_, needs_lookup)| needs_lookup),
-        Ok(false)
-    );
+    assert_eq!(group.begin_poll(A, 0).map(|poll| poll.needs_offset_lookup), Ok(false));
     group.end_offset_store(0, epoch, None);
-    assert_eq!(
-        group.begin_poll_and_check_offset_unknown(A, 0).map(|(_, needs_lookup)| needs_lookup),
-        Ok(true)
-    );
+    assert_eq!(group.begin_poll(A, 0).map(|poll| poll.needs_offset_lookup), Ok(true));
 }
