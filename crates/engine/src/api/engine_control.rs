@@ -81,10 +81,10 @@ impl EngineControl {
         target: ChangeTarget,
         plan: impl FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send + 'static,
     ) -> Result<oneshot::Receiver<Result<T, ChangeError>>, ChangeError> {
-        let is_lazy = self.reconciler.journals().creates_partition_dirs_lazily();
+        let creation = self.reconciler.journals().directory_creation();
         let plan = move |model: &CatalogModel| {
             plan(model).map(|(response, plan)| {
-                (response, plan.with_pending_directory_marks(model, is_lazy))
+                (response, plan.with_pending_directory_marks(model, creation))
             })
         };
         self.submit_commit_job(target, plan, |response, _, _| response)
@@ -96,9 +96,9 @@ impl EngineControl {
         &self,
         plan: impl FnOnce(&CatalogModel) -> Result<ChangePlan, ChangeError> + Send + 'static,
     ) -> Result<oneshot::Receiver<Result<(), ChangeError>>, ChangeError> {
-        let is_lazy = self.reconciler.journals().creates_partition_dirs_lazily();
+        let creation = self.reconciler.journals().directory_creation();
         let plan =
-            move |model: &CatalogModel| Ok(plan(model)?.collect_affected_items(model, is_lazy));
+            move |model: &CatalogModel| Ok(plan(model)?.collect_affected_items(model, creation));
         self.submit_commit_job(ChangeTarget::Everything, plan, |affected, model, plan| {
             affected.add_to_plan(model, plan)
         })

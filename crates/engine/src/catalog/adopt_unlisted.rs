@@ -21,6 +21,20 @@ type PartitionDirectories = [(PartitionId, PartitionDirContents)];
 /// that have no directory and start empty.
 type MissingDirCountByTopic = BTreeMap<(u32, u32), u32>;
 
+/// A plan that adds unlisted directories to the catalog.
+pub(crate) struct Adoption {
+    pub(crate) changed_topics: MissingDirCountByTopic,
+    pub(crate) plan: ChangePlan,
+}
+
+/// How many partitions without a directory an adoption may add to a topic.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MissingDirs {
+    /// At most `PARTITIONS_PER_REQUEST_MAX`.
+    Few,
+    Any,
+}
+
 impl CatalogModel {
     /// Plans the rows to write after partitions were opened. They record that every incarnation
     /// below `first_uncreated` (or every issued one, if it is `None`) has its directory. They also
@@ -50,14 +64,13 @@ impl CatalogModel {
     }
 
     /// Plans the rows that make the catalog list every directory in `found`, which is sorted by id.
-    /// Returns the topics that change. Unless `allow_many_missing_dirs` is true, it fails if a
-    /// topic would gain more than `PARTITIONS_PER_REQUEST_MAX` partitions that have no directory.
+    /// Fails if a topic would gain more partitions without a directory than `missing_dirs` allows.
     pub(crate) fn plan_adopting_unlisted_dirs(
         &self,
         found: &PartitionDirectories,
         options: &TopicOptions,
-        allow_many_missing_dirs: bool,
-    ) -> Result<(MissingDirCountByTopic, ChangePlan), CatalogError> {
+        missing_dirs: MissingDirs,
+    ) -> Result<Adoption, CatalogError> {
         let owners = self.partitions_by_incarnation();
         let (mut unlisted, mut plan) = (Vec::new(), ChangePlan::default());
         for &(partition, contents) in found {
@@ -99,7 +112,7 @@ impl CatalogModel {
                 dirs,
                 found,
                 options,
-                allow_many_missing_dirs,
+                missing_dirs,
                 &mut next,
                 &mut plan.rows,
             )?;
@@ -109,9 +122,9 @@ impl CatalogModel {
         let replaced =
             replaced.filter(|entry| self.is_directory_creation_pending(entry.incarnation));
         plan.rows
-            .extend(replaced.map(|entry| Row::DirectoryCreationPending(entry.incarnation, false)));
+            .extend(replaced.map(|entry| Row::DirectoryCreationPendingDropped(entry.incarnation)));
         plan.rows.push(Row::NextIncarnation(next));
-        Ok((topics, plan))
+        Ok(Adoption { changed_topics: topics, plan })
     }
 
     /// Gives a stream in the catalog a placeholder name, unless the unlisted directories `dirs`
@@ -152,7 +165,7 @@ impl CatalogModel {
         dirs: &PartitionDirectories,
         found: &PartitionDirectories,
         options: &TopicOptions,
-        allow_many_missing_dirs: bool,
+        missing_dirs: MissingDirs,
         next_incarnation: &mut u64,
         rows: &mut Vec<Row>,
     ) -> Result<u32, CatalogError> {
@@ -185,7 +198,7 @@ impl CatalogModel {
         if stream >= STREAMS_MAX
             || id >= TOPICS_PER_STREAM_MAX
             || count > PARTITIONS_PER_TOPIC_MAX
-            || (missing > PARTITIONS_PER_REQUEST_MAX && !allow_many_missing_dirs)
+            || (missing > PARTITIONS_PER_REQUEST_MAX && missing_dirs == MissingDirs::Few)
         {
             let why = "its id is out of range; move it away".to_owned();
             return Err(CatalogError::NotAdopted { partition: last, why });

@@ -37,6 +37,22 @@ pub(crate) struct LocalCatalogInBucketFormat {
     is_replicated: bool,
 }
 
+/// Whether an up-to-date catalog has a [`BucketOwnerClaim`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ClaimRule {
+    Required,
+    /// It may lack one, as after a restore or an upgrade.
+    Optional,
+}
+
+/// How the local catalog compares with the saved copy of the bucket's.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CatalogAge {
+    Current,
+    /// The saved copy has changes that the local catalog has never seen.
+    Outdated,
+}
+
 impl LocalCatalogInBucketFormat {
     pub(crate) fn from_model(model: &CatalogModel) -> LocalCatalogInBucketFormat {
         let mut catalog = CatalogSnapshot::from_model(model).to_remote();
@@ -57,14 +73,12 @@ impl LocalCatalogInBucketFormat {
     }
 
     /// Whether the bucket's catalog, `stored`, has changes that this catalog has never seen.
-    /// `expects_claim` is false if an up-to-date catalog may lack an [`BucketOwnerClaim`], as after
-    /// a restore or an upgrade.
-    pub(crate) fn lacks_changes_of(&self, stored: &RemoteCatalog, expects_claim: bool) -> bool {
+    pub(crate) fn lacks_changes_of(&self, stored: &RemoteCatalog, claim_rule: ClaimRule) -> bool {
         let (ours, theirs) = (&self.catalog.rows, &stored.rows);
         let is_descendant = match self.claim {
             Some(claim) => claim.published_sequence >= stored.sequence,
             None => {
-                !expects_claim
+                claim_rule == ClaimRule::Optional
                     && remote_encoding::first_incarnation(ours)
                         == remote_encoding::first_incarnation(theirs)
             }
@@ -87,21 +101,27 @@ impl LocalCatalogInBucketFormat {
         let is_later = self.claim.is_some_and(|claim| claim.published_sequence >= saved.sequence);
         !self.is_replicated
             && !is_later
-            && (self.lacks_changes_of(saved, true) || !self.unknown_incarnations(saved).is_empty())
+            && (self.lacks_changes_of(saved, ClaimRule::Required)
+                || !self.unknown_incarnations(saved).is_empty())
     }
+}
+
+/// The time for which the objects of an ended incarnation have been awaiting deletion.
+pub(crate) struct GracePeriod {
+    pub(crate) incarnation: u64,
+    pub(crate) elapsed: Duration,
 }
 
 impl CatalogHandle {
     /// If this catalog is older than `saved`, marks the topics whose retention must wait, and
     /// reserves the ids that only `saved` has, so that a rebuild loses nothing. Call it before any
-    /// partition opens. Returns whether the catalog is older.
-    pub(crate) fn suspend_retention_and_reserve_ids_if_outdated(
-        &self,
-        saved: &RemoteCatalog,
-    ) -> bool {
+    /// partition opens.
+    pub(crate) fn guard_if_outdated(&self, saved: &RemoteCatalog) -> CatalogAge {
         let mut model = self.model.write();
-        if !LocalCatalogInBucketFormat::from_model(&model).lacks_changes_of(saved, true) {
-            return false;
+        if !LocalCatalogInBucketFormat::from_model(&model)
+            .lacks_changes_of(saved, ClaimRule::Required)
+        {
+            return CatalogAge::Current;
         }
         for p in &saved.partitions {
             let id = PartitionId::new(p.stream, p.topic, p.partition);
@@ -112,7 +132,7 @@ impl CatalogHandle {
                 topic.is_listed_in_newer_catalog = true;
             }
         }
-        true
+        CatalogAge::Outdated
     }
 
     /// Makes every deletion leave a tombstone for the bucket.
@@ -148,7 +168,7 @@ impl CatalogWriter {
         unknown: &[u64],
         claim: BucketOwnerClaim,
     ) -> Result<(), CatalogError> {
-        let tombstones = unknown.iter().map(|ended| Row::BucketTombstone(*ended, true));
+        let tombstones = unknown.iter().map(|ended| Row::BucketTombstone(*ended));
         self.commit_without_incrementing_change_count(
             tombstones.chain([Row::BucketClaim(claim)]).collect(),
         )
@@ -157,17 +177,14 @@ impl CatalogWriter {
     /// Drops the tombstones of incarnations whose objects are deleted.
     pub(crate) fn drop_bucket_tombstones(&self, incarnations: &[u64]) -> Result<(), CatalogError> {
         self.commit_without_incrementing_change_count(
-            incarnations.iter().map(|ended| Row::BucketTombstone(*ended, false)).collect(),
+            incarnations.iter().map(|ended| Row::BucketTombstoneDropped(*ended)).collect(),
         )
     }
 
-    /// Returns how long each of `ended_incarnations` has been in its deletion grace period, and
-    /// starts the periods that have not begun.
-    pub(crate) fn start_grace_periods_and_get_elapsed(
-        &self,
-        ended_incarnations: &[u64],
-    ) -> Vec<(u64, Duration)> {
-        let (now_us, mut rows, mut ages) = (now_us(), Vec::new(), Vec::new());
+    /// Returns the deletion grace period of each of `ended_incarnations`, and starts those that have
+    /// not begun.
+    pub(crate) fn start_grace_periods(&self, ended_incarnations: &[u64]) -> Vec<GracePeriod> {
+        let (now_us, mut rows, mut periods) = (now_us(), Vec::new(), Vec::new());
         for &ended in ended_incarnations {
             let age_us = self
                 .model()
@@ -175,13 +192,14 @@ impl CatalogWriter {
                 .get(&ended)
                 .and_then(|us| now_us.checked_sub(*us));
             rows.extend(age_us.is_none().then_some(Row::DeletionGracePeriodStart(ended, now_us)));
-            ages.push((ended, Duration::from_micros(age_us.unwrap_or(0))));
+            let elapsed = Duration::from_micros(age_us.unwrap_or(0));
+            periods.push(GracePeriod { incarnation: ended, elapsed });
         }
         if !rows.is_empty() {
             // A failure only prolongs the grace periods, and the store has already logged it.
             let _ = self.commit_without_incrementing_change_count(rows);
         }
-        ages
+        periods
     }
 
     /// Commits rows without incrementing the change count, because a counted change would be
@@ -206,8 +224,7 @@ pub(crate) fn create_file_from_saved_bucket_catalog(
         generation,
         is_fenced: false,
     }));
-    copy.rows.extend(
-        saved.unmade.iter().map(|incarnation| Row::DirectoryCreationPending(*incarnation, true)),
-    );
+    copy.rows
+        .extend(saved.unmade.iter().map(|incarnation| Row::DirectoryCreationPending(*incarnation)));
     copy.write(path)
 }

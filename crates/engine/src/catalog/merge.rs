@@ -137,10 +137,7 @@ impl CatalogModel {
         let mut model = CatalogModel::load(rows, Arc::default()).map_err(CatalogError::damaged)?;
         let live = model.partitions_by_incarnation();
         let ended = deleted.into_iter().filter(|incarnation| !live.contains_key(incarnation));
-        for row in ended
-            .map(|incarnation| Row::BucketTombstone(incarnation, true))
-            .chain(self.rows_for_local_directories(&live))
-        {
+        for row in ended.map(Row::BucketTombstone).chain(self.rows_for_local_directories(&live)) {
             model.apply(row).map_err(CatalogError::damaged)?;
         }
         Ok(MergedCatalog { model, old_and_new_names: renamed, conflicting_groups })
@@ -155,7 +152,7 @@ impl CatalogModel {
             .filter(|incarnation| live.contains_key(incarnation));
         let deleted =
             self.directory_tombstones().filter(|ended| !live.contains_key(&ended.incarnation));
-        let pending = pending.map(|incarnation| Row::DirectoryCreationPending(*incarnation, true));
+        let pending = pending.map(|incarnation| Row::DirectoryCreationPending(*incarnation));
         pending
             .chain(deleted.map(Row::DirectoryTombstone))
             .chain(self.applied_log_index.map(Row::AppliedLogIndex))

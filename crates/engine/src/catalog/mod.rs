@@ -55,8 +55,10 @@ use corelog_io::{IoError, IoOp};
 use corelog_shard::{Follow, PartitionId};
 use corelog_storage::LogConfig;
 
+pub(crate) use adopt_unlisted::{Adoption, MissingDirs};
 pub(crate) use bucket_state::{
-    BucketOwnerClaim, LocalCatalogInBucketFormat, create_file_from_saved_bucket_catalog,
+    BucketOwnerClaim, CatalogAge, ClaimRule, LocalCatalogInBucketFormat,
+    create_file_from_saved_bucket_catalog,
 };
 pub(crate) use directory_steps::{DirectoryStep, startup_steps, steps_after_change};
 pub use error::{CatalogError, CatalogItem, ChangeError};
@@ -65,7 +67,7 @@ pub(crate) use lookup::{RoundRobin, TopicRoute, partition_for_key};
 pub(crate) use merge::{IdConflict, MergeSide, MergedCatalog};
 pub(crate) use model::CatalogModel;
 use model_lock::{ModelLock, ReadGuard};
-pub(crate) use plan::{ChangePlan, EndedIncarnation};
+pub(crate) use plan::{ChangePlan, DirectoryCreation, EndedIncarnation, PartitionIncarnation};
 pub(crate) use replica_restore::SurvivingLocalState;
 pub(crate) use snapshot::CatalogSnapshot;
 use store::CatalogStore;
@@ -201,9 +203,7 @@ impl CatalogWriter {
         }
         if self.model().is_tiered {
             plan.rows.extend(
-                plan.ended_incarnations
-                    .iter()
-                    .map(|it| row::Row::BucketTombstone(it.incarnation, true)),
+                plan.ended_incarnations.iter().map(|it| row::Row::BucketTombstone(it.incarnation)),
             );
         }
         self.store.commit(&plan.rows, || self.model().rows())?;

@@ -9,6 +9,7 @@ use corelog_format::Identifier;
 use corelog_shard::{Follow, PartitionId};
 
 use super::named_map::{HasName, NamedMap};
+use super::plan::PartitionIncarnation;
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 use super::row::Row;
 use super::{BucketOwnerClaim, EndedIncarnation, PartitionEntry};
@@ -133,18 +134,19 @@ impl CatalogModel {
             }
             Row::JournalFileCount(count) => self.journal_file_count = count,
             Row::AppliedLogIndex(index) => self.applied_log_index = Some(index),
-            Row::DirectoryCreationPending(incarnation, true) => {
+            Row::DirectoryCreationPending(incarnation) => {
                 _ = self.incarnations_awaiting_directory.insert(incarnation)
             }
-            Row::DirectoryCreationPending(incarnation, false) => {
+            Row::DirectoryCreationPendingDropped(incarnation) => {
                 _ = self.incarnations_awaiting_directory.remove(&incarnation)
             }
-            Row::BucketTombstone(incarnation, is_ended) => {
+            Row::BucketTombstone(incarnation) => {
                 self.deletion_grace_start_us_by_incarnation.remove(&incarnation);
-                match is_ended {
-                    true => self.incarnations_to_delete_from_bucket.insert(incarnation),
-                    false => self.incarnations_to_delete_from_bucket.remove(&incarnation),
-                };
+                self.incarnations_to_delete_from_bucket.insert(incarnation);
+            }
+            Row::BucketTombstoneDropped(incarnation) => {
+                self.deletion_grace_start_us_by_incarnation.remove(&incarnation);
+                self.incarnations_to_delete_from_bucket.remove(&incarnation);
             }
             Row::DeletionGracePeriodStart(incarnation, us) => {
                 _ = self.deletion_grace_start_us_by_incarnation.insert(incarnation, us)
@@ -204,13 +206,10 @@ impl CatalogModel {
         rows.extend(
             self.incarnations_awaiting_directory
                 .iter()
-                .map(|incarnation| Row::DirectoryCreationPending(*incarnation, true)),
+                .map(|incarnation| Row::DirectoryCreationPending(*incarnation)),
         );
         rows.extend(self.directory_tombstones().map(Row::DirectoryTombstone));
-        rows.extend(
-            self.incarnations_to_delete_from_bucket()
-                .map(|incarnation| Row::BucketTombstone(incarnation, true)),
-        );
+        rows.extend(self.incarnations_to_delete_from_bucket().map(Row::BucketTombstone));
         rows.extend(
             self.deletion_grace_start_us_by_incarnation
                 .iter()
@@ -334,14 +333,17 @@ impl CatalogModel {
             && !self.is_directory_creation_pending(incarnation)
     }
 
-    /// The id and incarnation of each topic's first partition whose directory has been created.
-    pub(crate) fn first_partitions_with_directory(&self) -> Vec<(PartitionId, u64)> {
+    /// Each topic's first partition whose directory has been created.
+    pub(crate) fn first_partitions_with_directory(&self) -> Vec<PartitionIncarnation> {
         let mut found = Vec::new();
         for (stream, item) in self.streams.iter() {
             for (topic, item) in item.topics.iter() {
                 let mut all = (0..).zip(item.partitions.iter().map(|it| it.incarnation));
                 let first = all.find(|(_, it)| self.was_directory_created(*it));
-                found.extend(first.map(|(id, it)| (PartitionId::new(stream, topic, id), it)));
+                found.extend(first.map(|(number, incarnation)| PartitionIncarnation {
+                    id: PartitionId::new(stream, topic, number),
+                    incarnation,
+                }));
             }
         }
         found

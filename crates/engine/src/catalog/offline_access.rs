@@ -8,11 +8,11 @@ use std::time::Duration;
 use corelog_format::names;
 use corelog_format::tier::RemoteCatalog;
 use corelog_io::{IoError, IoOp};
-use corelog_shard::PartitionId;
 
 use super::row::Row;
 use super::store::{self, CatalogStore};
 use super::{BucketOwnerClaim, CatalogError, CatalogModel, CatalogSnapshot, catch_panic, now_us};
+use super::{MissingDirs, PartitionIncarnation};
 use crate::data_dir::proven;
 use crate::data_dir::{DataDir, PartitionDirContents};
 use crate::groups::GroupId;
@@ -50,26 +50,19 @@ impl CatalogModel {
     /// Builds a catalog with placeholder names for the incarnations in `found`, which is sorted by
     /// id. Its topics have `enforce_fsync` and no retention.
     pub(crate) fn with_placeholder_names(
-        found: &[(PartitionId, u64)],
+        found: &[PartitionIncarnation],
         groups: &BTreeSet<GroupId>,
     ) -> Result<CatalogModel, CatalogError> {
-        let next = found
-            .iter()
-            .map(|(_, incarnation)| incarnation.saturating_add(1))
-            .fold(now_us(), u64::max);
+        let next = found.iter().map(|it| it.incarnation.saturating_add(1)).fold(now_us(), u64::max);
         let load = |rows| CatalogModel::load(rows, Arc::default()).map_err(CatalogError::damaged);
         let model = load(vec![Row::FirstIncarnation(next), Row::NextIncarnation(next)])?;
         let found: Vec<_> = found
             .iter()
-            .map(|(id, incarnation)| {
-                (*id, PartitionDirContents::ManifestWithIncarnation(*incarnation))
-            })
+            .map(|it| (it.id, PartitionDirContents::ManifestWithIncarnation(it.incarnation)))
             .collect();
         let options = TopicConfig { enforce_fsync: true, ..TopicConfig::default() }.into();
-        let model = load(
-            [model.rows(), model.plan_adopting_unlisted_dirs(&found, &options, true)?.1.rows]
-                .concat(),
-        )?;
+        let adoption = model.plan_adopting_unlisted_dirs(&found, &options, MissingDirs::Any)?;
+        let model = load([model.rows(), adoption.plan.rows].concat())?;
         load(
             [
                 model.rows(),

@@ -35,6 +35,20 @@ pub(crate) struct ChangePlan {
     pub(crate) retention_and_group_updates: Vec<(PartitionId, Follow)>,
 }
 
+/// When the directory of a new partition is created.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DirectoryCreation {
+    Immediate,
+    OnFirstUse,
+}
+
+/// One incarnation of a partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PartitionIncarnation {
+    pub(crate) id: PartitionId,
+    pub(crate) incarnation: u64,
+}
+
 /// An incarnation of a partition that was deleted or purged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct EndedIncarnation {
@@ -423,11 +437,7 @@ impl ChangePlan {
         mut self,
         incarnations: Vec<u64>,
     ) -> ChangePlan {
-        self.rows.extend(
-            incarnations
-                .into_iter()
-                .map(|incarnation| Row::DirectoryCreationPending(incarnation, false)),
-        );
+        self.rows.extend(incarnations.into_iter().map(Row::DirectoryCreationPendingDropped));
         self
     }
 
@@ -437,16 +447,16 @@ impl ChangePlan {
         self
     }
 
-    /// If `is_lazy`, marks the directories of the new partitions as pending, to be created on first
+    /// Marks the directories of the new partitions as pending, if they are created on first
     /// use. Always clears that mark for the incarnations that end.
     pub(crate) fn with_pending_directory_marks(
         mut self,
         model: &CatalogModel,
-        is_lazy: bool,
+        creation: DirectoryCreation,
     ) -> ChangePlan {
-        let created = self.created_partitions.iter().filter(|_| is_lazy);
-        self.rows
-            .extend(created.map(|entry| Row::DirectoryCreationPending(entry.incarnation, true)));
+        let created =
+            self.created_partitions.iter().filter(|_| creation == DirectoryCreation::OnFirstUse);
+        self.rows.extend(created.map(|entry| Row::DirectoryCreationPending(entry.incarnation)));
         let ended = self.ended_incarnations.iter().map(|ended| ended.incarnation);
         let unused =
             ended.filter(|incarnation| model.is_directory_creation_pending(*incarnation)).collect();

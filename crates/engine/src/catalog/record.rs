@@ -107,17 +107,23 @@ fn encode_stream_or_group(created_us: u64, name: &str) -> Vec<u8> {
     bytes
 }
 
-fn decode_creation_time_and_name(
+/// The fields that the records of streams and of groups both consist of.
+struct StreamOrGroup {
+    created_us: u64,
+    name: Arc<str>,
+}
+
+fn decode_stream_or_group(
     record: &'static str,
     bytes: &[u8],
-) -> Result<(u64, Arc<str>), CatalogError> {
+) -> Result<StreamOrGroup, CatalogError> {
     check_fixed_part(record, bytes, stream_or_group::FIXED_PART_LEN, stream_or_group::RESERVED)?;
     let name_len = read_field(stream_or_group::NAME_LEN, bytes);
     let (name, rest) = split_off_name(record, &bytes[stream_or_group::FIXED_PART_LEN..], name_len)?;
     if !rest.is_empty() {
         return Err(CatalogError::damaged(format!("a {record} record is too long")));
     }
-    Ok((read_field(stream_or_group::CREATED_US, bytes), name))
+    Ok(StreamOrGroup { created_us: read_field(stream_or_group::CREATED_US, bytes), name })
 }
 
 impl StreamRecord {
@@ -126,7 +132,7 @@ impl StreamRecord {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, CatalogError> {
-        let (created_us, name) = decode_creation_time_and_name("stream", bytes)?;
+        let StreamOrGroup { created_us, name } = decode_stream_or_group("stream", bytes)?;
         Ok(StreamRecord { created_us, name })
     }
 }
@@ -137,7 +143,7 @@ impl GroupRecord {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, CatalogError> {
-        let (created_us, name) = decode_creation_time_and_name("consumer group", bytes)?;
+        let StreamOrGroup { created_us, name } = decode_stream_or_group("consumer group", bytes)?;
         Ok(GroupRecord { created_us, name })
     }
 }

@@ -5,12 +5,14 @@ use std::collections::HashSet;
 use std::path::Path;
 use std::sync::Arc;
 
+use corelog_format::catalog::TopicKey;
 use corelog_format::tier::{CATALOG_KEY, RemoteCatalog, RemotePartition};
 use corelog_shard::PartitionId;
 
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 use super::row::Row;
 use super::{CatalogError, CatalogModel, CatalogSnapshot, row_key};
+use crate::groups::GroupId;
 use crate::topic::STREAMS_MAX;
 
 const TAG_FIRST_INCARNATION: u8 = 1;
@@ -89,9 +91,8 @@ pub(super) fn decode(
 ) -> Result<Vec<Row>, CatalogError> {
     let mut rows = Vec::new();
     while !bytes.is_empty() {
-        let (tag, key, record);
-        (tag, key, record, bytes) = split_off_tag_key_and_record(bytes)
-            .ok_or_else(|| damaged("a row is cut off".into()))?;
+        let EncodedRow { tag, key, record } =
+            take_row(&mut bytes).ok_or_else(|| damaged("a row is cut off".into()))?;
         let record = Some(record).filter(|record| !record.is_empty());
         rows.push(match tag {
             TAG_FIRST_INCARNATION => Row::FirstIncarnation(key),
@@ -105,7 +106,7 @@ pub(super) fn decode(
                 record: record.map(StreamRecord::decode).transpose()?,
             },
             TAG_TOPIC => {
-                let (stream, id) = row_key::unpack_stream_and_topic_ids(key as u32);
+                let TopicKey { stream, topic: id } = TopicKey::unpack(key as u32);
                 Row::Topic { stream, id, record: record.map(TopicRecord::decode).transpose()? }
             }
             TAG_PARTITION => {
@@ -113,7 +114,7 @@ pub(super) fn decode(
                 Row::Partition { id: row_key::unpack_partition(key), record }
             }
             TAG_GROUP => {
-                let (stream, topic, id) = row_key::unpack_stream_topic_group_ids(key);
+                let GroupId { stream, topic, group: id } = row_key::unpack_group(key);
                 Row::Group {
                     stream,
                     topic,
@@ -129,34 +130,37 @@ pub(super) fn decode(
 
 /// True if `ours` has every stream, topic, partition and group of `theirs`, unchanged.
 pub(super) fn includes_all_items(ours: &[u8], theirs: &[u8]) -> bool {
-    let ours: HashSet<_> = row_tags_keys_and_records(ours).collect();
-    let mut items = row_tags_keys_and_records(theirs)
-        .filter(|(tag, ..)| (TAG_STREAM..=TAG_GROUP).contains(tag));
+    let ours: HashSet<_> = encoded_rows(ours).collect();
+    let mut items = encoded_rows(theirs).filter(|row| (TAG_STREAM..=TAG_GROUP).contains(&row.tag));
     items.all(|row| ours.contains(&row))
 }
 
 /// Returns the first incarnation in `rows`, which identifies the original catalog that they descend
 /// from.
 pub(super) fn first_incarnation(rows: &[u8]) -> Option<u64> {
-    row_tags_keys_and_records(rows)
-        .find(|(tag, ..)| *tag == TAG_FIRST_INCARNATION)
-        .map(|(_, first, _)| first)
+    encoded_rows(rows).find(|row| row.tag == TAG_FIRST_INCARNATION).map(|row| row.key)
 }
 
-fn row_tags_keys_and_records(bytes: &[u8]) -> impl Iterator<Item = (u8, u64, &[u8])> {
-    let rows = std::iter::successors(split_off_tag_key_and_record(bytes), |(.., rest)| {
-        split_off_tag_key_and_record(rest)
-    });
-    rows.map(|(tag, key, record, _)| (tag, key, record))
+/// A row whose key and record are not decoded yet.
+#[derive(PartialEq, Eq, Hash)]
+struct EncodedRow<'a> {
+    tag: u8,
+    key: u64,
+    record: &'a [u8],
 }
 
-/// Splits off the first row. Returns its tag, key and record, and the remaining bytes.
-fn split_off_tag_key_and_record(bytes: &[u8]) -> Option<(u8, u64, &[u8], &[u8])> {
-    let (tag, bytes) = bytes.split_first()?;
-    let (key, bytes) = bytes.split_first_chunk()?;
-    let (len, bytes) = bytes.split_first_chunk()?;
-    let (record, rest) = bytes.split_at_checked(u32::from_le_bytes(*len) as usize)?;
-    Some((*tag, u64::from_le_bytes(*key), record, rest))
+fn encoded_rows(mut bytes: &[u8]) -> impl Iterator<Item = EncodedRow<'_>> {
+    std::iter::from_fn(move || take_row(&mut bytes))
+}
+
+/// Removes the first row from `bytes`, if it is complete.
+fn take_row<'a>(bytes: &mut &'a [u8]) -> Option<EncodedRow<'a>> {
+    let (tag, rest) = bytes.split_first()?;
+    let (key, rest) = rest.split_first_chunk()?;
+    let (len, rest) = rest.split_first_chunk()?;
+    let (record, rest) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)?;
+    *bytes = rest;
+    Some(EncodedRow { tag: *tag, key: u64::from_le_bytes(*key), record })
 }
 
 #[cfg(test)]

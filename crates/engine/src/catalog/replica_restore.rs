@@ -76,7 +76,7 @@ impl CatalogModel {
             Err(_) => !known.contains(incarnation),
         };
         rows.extend(
-            live.iter().filter(is_pending).map(|(it, _)| Row::DirectoryCreationPending(*it, true)),
+            live.iter().filter(is_pending).map(|(it, _)| Row::DirectoryCreationPending(*it)),
         );
         if let Some(SavedCatalog { catalog, .. }) = saved_bucket_catalog {
             let RemoteCatalog { owner, sequence, generation, .. } = catalog;
@@ -89,7 +89,7 @@ impl CatalogModel {
             }));
             let listed = catalog.partitions.iter().map(|it| it.incarnation);
             let ended = listed.filter(|it| known.contains(it)).chain(catalog.ended);
-            rows.extend(ended.filter(has_ended).map(|it| Row::BucketTombstone(it, true)));
+            rows.extend(ended.filter(has_ended).map(Row::BucketTombstone));
         } else {
             rows.extend(claim.map(Row::BucketClaim));
         }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use corelog_io::sort;
 use corelog_shard::PartitionId;
 
+use super::plan::{DirectoryCreation, PartitionIncarnation};
 use super::row::Row;
 use super::{
     CatalogError, CatalogModel, ChangeError, ChangePlan, EndedIncarnation, remote_encoding,
@@ -85,7 +86,7 @@ impl CatalogModel {
     ) -> ChangePlan {
         // Incarnations from another node may be lower than the next incarnation that this node
         // would issue.
-        let lowest = self.new_incarnations(&rows).map(|(_, incarnation)| incarnation).min();
+        let lowest = self.new_incarnations(&rows).map(|new| new.incarnation).min();
         rows.extend(
             lowest
                 .filter(|lowest| *lowest < self.dirs_created_below_incarnation)
@@ -95,13 +96,18 @@ impl CatalogModel {
         ChangePlan { rows, ended_incarnations: ended, ..ChangePlan::default() }
     }
 
-    /// Returns the partitions that get a new incarnation in `rows`, each with that incarnation.
-    fn new_incarnations<'a>(&'a self, rows: &'a [Row]) -> impl Iterator<Item = (PartitionId, u64)> {
+    /// Returns the incarnations in `rows` that this catalog does not have yet.
+    fn new_incarnations<'a>(
+        &'a self,
+        rows: &'a [Row],
+    ) -> impl Iterator<Item = PartitionIncarnation> {
         let put = rows.iter().filter_map(|row| match row {
-            Row::Partition { id, record: Some(record) } => Some((*id, record.incarnation)),
+            Row::Partition { id, record: Some(record) } => {
+                Some(PartitionIncarnation { id: *id, incarnation: record.incarnation })
+            }
             _ => None,
         });
-        put.filter(|(id, incarnation)| self.incarnation(*id) != Some(*incarnation))
+        put.filter(|it| self.incarnation(it.id) != Some(it.incarnation))
     }
 }
 
@@ -114,15 +120,15 @@ pub(crate) struct AffectedItems {
 }
 
 impl ChangePlan {
-    /// Collects the items that this replicated plan affects. If `is_lazy`, also marks the
-    /// directories of new partitions as pending, to be created on first use.
+    /// Collects the items that this replicated plan affects. Also marks the directories of new
+    /// partitions as pending, if they are created on first use.
     pub(crate) fn collect_affected_items(
         self,
         model: &CatalogModel,
-        is_lazy: bool,
+        creation: DirectoryCreation,
     ) -> (AffectedItems, ChangePlan) {
         let (created_partitions, incarnations): (_, Vec<u64>) =
-            model.new_incarnations(&self.rows).unzip();
+            model.new_incarnations(&self.rows).map(|new| (new.id, new.incarnation)).unzip();
         let topics = self.rows.iter().filter_map(|row| match *row {
             Row::Topic { stream, id: topic, .. } | Row::Group { stream, topic, .. } => {
                 Some((stream, topic))
@@ -133,12 +139,12 @@ impl ChangePlan {
         sort::ascending(&mut changed_topic_ids);
         changed_topic_ids.dedup();
         let affected = AffectedItems { created_partitions, changed_topic_ids };
-        let mut plan = self.with_pending_directory_marks(model, false);
+        let mut plan = self.with_pending_directory_marks(model, DirectoryCreation::Immediate);
         plan.rows.extend(
             incarnations
                 .into_iter()
-                .filter(|_| is_lazy)
-                .map(|candidate| Row::DirectoryCreationPending(candidate, true)),
+                .filter(|_| creation == DirectoryCreation::OnFirstUse)
+                .map(Row::DirectoryCreationPending),
         );
         (affected, plan)
     }

@@ -35,19 +35,23 @@ pub(crate) enum Row {
     DirectoriesCreatedBelowIncarnation(u64),
     /// The number of journal files that may hold batches.
     JournalFileCount(u32),
-    /// Whether this incarnation's directory is still to be created, on first use. This is an
-    /// exception to [`Row::DirectoriesCreatedBelowIncarnation`].
-    DirectoryCreationPending(u64, bool),
+    /// This incarnation's directory is still to be created, on first use. This is an exception to
+    /// [`Row::DirectoriesCreatedBelowIncarnation`].
+    DirectoryCreationPending(u64),
+    /// Removes that mark, because the directory exists or is no longer needed.
+    DirectoryCreationPendingDropped(u64),
     /// The index, in the replicated log, of the last applied change.
     AppliedLogIndex(u64),
     /// Marks this incarnation's directory for deletion.
     DirectoryTombstone(EndedIncarnation),
     /// Removes a directory's tombstone, because the deletion is complete.
     DirectoryTombstoneDropped(EndedIncarnation),
-    /// Whether this incarnation was deleted and may still have objects in the bucket.
-    BucketTombstone(u64, bool),
-    /// When the grace period for this deleted incarnation's objects began, in microseconds. Any
-    /// [`Row::BucketTombstone`] for the incarnation removes it.
+    /// This incarnation was deleted and may still have objects in the bucket.
+    BucketTombstone(u64),
+    /// Removes a bucket tombstone, because the deletion is complete.
+    BucketTombstoneDropped(u64),
+    /// When the grace period for this deleted incarnation's objects began, in microseconds. Writing
+    /// or dropping the incarnation's [`Row::BucketTombstone`] removes it.
     DeletionGracePeriodStart(u64, u64),
     /// The ownership claim that was last published to the bucket.
     BucketClaim(BucketOwnerClaim),

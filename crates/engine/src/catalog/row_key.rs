@@ -3,13 +3,10 @@
 use corelog_format::catalog::{GroupKey, PartitionKey, TopicKey};
 use corelog_shard::PartitionId;
 
+use crate::groups::GroupId;
+
 pub(super) fn pack_topic(stream: u32, topic: u32) -> u32 {
     TopicKey { stream, topic }.pack()
-}
-
-pub(super) fn unpack_stream_and_topic_ids(key: u32) -> (u32, u32) {
-    let TopicKey { stream, topic } = TopicKey::unpack(key);
-    (stream, topic)
 }
 
 pub(super) fn pack_partition(id: PartitionId) -> u64 {
@@ -28,9 +25,9 @@ pub(super) fn pack_group(stream: u32, topic: u32, group: u32) -> u64 {
     GroupKey { topic: TopicKey { stream, topic }, group }.pack()
 }
 
-pub(super) fn unpack_stream_topic_group_ids(key: u64) -> (u32, u32, u32) {
+pub(super) fn unpack_group(key: u64) -> GroupId {
     let GroupKey { topic: TopicKey { stream, topic }, group } = GroupKey::unpack(key);
-    (stream, topic, group)
+    GroupId { stream, topic, group }
 }
 
 #[cfg(test)]
@@ -45,12 +42,10 @@ mod tests {
             PartitionId::new(1_048_575, 4_095, 999_999),
         ] {
             assert_eq!(unpack_partition(pack_partition(id)), id);
-            assert_eq!(
-                unpack_stream_and_topic_ids(pack_topic(id.stream, id.topic)),
-                (id.stream, id.topic)
-            );
-            let ids = (id.stream, id.topic, u32::MAX);
-            assert_eq!(unpack_stream_topic_group_ids(pack_group(ids.0, ids.1, ids.2)), ids);
+            let TopicKey { stream, topic } = TopicKey::unpack(pack_topic(id.stream, id.topic));
+            assert_eq!((stream, topic), (id.stream, id.topic));
+            let group = GroupId::new(stream, topic, u32::MAX);
+            assert_eq!(unpack_group(pack_group(stream, topic, u32::MAX)), group);
         }
         assert_eq!(pack_partition(PartitionId::new(1, 2, 3)), 0x1_0020_0003);
     }

@@ -20,10 +20,10 @@ impl CatalogSnapshot {
             !matches!(
                 row,
                 Row::DirectoryTombstone(_)
-                    | Row::DirectoryCreationPending(..)
+                    | Row::DirectoryCreationPending(_)
                     | Row::JournalFileCount(_)
                     | Row::AppliedLogIndex(_)
-                    | Row::BucketTombstone(..)
+                    | Row::BucketTombstone(_)
                     | Row::DeletionGracePeriodStart(..)
                     | Row::BucketClaim(_)
             )

@@ -14,7 +14,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use corelog_format::catalog::{
-    self as schema, VERSION_JOURNALED, VERSION_LATEST, VERSION_MIN, VERSION_UNJOURNALED, meta,
+    self as schema, TopicKey, VERSION_JOURNALED, VERSION_LATEST, VERSION_MIN, VERSION_UNJOURNALED,
+    meta,
 };
 use corelog_format::names;
 use corelog_io::{IoError, IoOp, replaced_error};
@@ -29,6 +30,7 @@ use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 use super::row::Row;
 use super::{BucketOwnerClaim, CatalogError, EndedIncarnation, disk_reserve, row_key};
 use crate::data_dir::{durable, proven};
+use crate::groups::GroupId;
 use crate::observe::EventLogger;
 
 /// The size of the database's page cache.
@@ -173,7 +175,6 @@ impl CatalogStore {
             for row in pending_directories.iter().map_err(|e| self.convert_error(e))? {
                 rows.push(Row::DirectoryCreationPending(
                     row.map_err(|e| self.convert_error(e))?.0.value(),
-                    true,
                 ));
             }
         }
@@ -197,7 +198,6 @@ impl CatalogStore {
                 {
                     rows.push(Row::BucketTombstone(
                         row.map_err(|e| self.convert_error(e))?.0.value(),
-                        true,
                     ));
                 }
             }
@@ -225,7 +225,7 @@ impl CatalogStore {
         let topics = read.open_table(TOPICS).map_err(|e| self.convert_error(e))?;
         for row in topics.iter().map_err(|e| self.convert_error(e))? {
             let (topic, record) = row.map_err(|e| self.convert_error(e))?;
-            let (stream, id) = row_key::unpack_stream_and_topic_ids(topic.value());
+            let TopicKey { stream, topic: id } = TopicKey::unpack(topic.value());
             let record =
                 TopicRecord::decode(record.value()).map_err(|e| self.add_path_to_error(e))?;
             rows.push(Row::Topic { stream, id, record: Some(record) });
@@ -241,7 +241,7 @@ impl CatalogStore {
         let groups = read.open_table(GROUPS).map_err(|e| self.convert_error(e))?;
         for row in groups.iter().map_err(|e| self.convert_error(e))? {
             let (group, record) = row.map_err(|e| self.convert_error(e))?;
-            let (stream, topic, id) = row_key::unpack_stream_topic_group_ids(group.value());
+            let GroupId { stream, topic, group: id } = row_key::unpack_group(group.value());
             let record =
                 GroupRecord::decode(record.value()).map_err(|e| self.add_path_to_error(e))?;
             rows.push(Row::Group { stream, topic, id, record: Some(record) });
@@ -368,9 +368,7 @@ fn put_rows(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
     let is_newer = |row: &Row| {
         matches!(
             row,
-            Row::JournalFileCount(1..)
-                | Row::DirectoryCreationPending(_, true)
-                | Row::AppliedLogIndex(_)
+            Row::JournalFileCount(1..) | Row::DirectoryCreationPending(_) | Row::AppliedLogIndex(_)
         )
     };
     let is_plain = was_plain && !rows.iter().any(is_newer);
@@ -382,13 +380,14 @@ fn put_rows(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
             Row::JournalFileCount(count) => {
                 drop(meta.insert(meta::JOURNAL_COUNT, u64::from(*count))?)
             }
-            Row::DirectoryCreationPending(incarnation, is_pending) => {
-                match &mut pending_directories {
-                    Some(pending_directories) if *is_pending => {
-                        drop(pending_directories.insert(incarnation, ())?)
-                    }
-                    Some(pending_directories) => drop(pending_directories.remove(incarnation)?),
-                    None => {}
+            Row::DirectoryCreationPending(incarnation) => {
+                if let Some(pending_directories) = &mut pending_directories {
+                    pending_directories.insert(incarnation, ())?;
+                }
+            }
+            Row::DirectoryCreationPendingDropped(incarnation) => {
+                if let Some(pending_directories) = &mut pending_directories {
+                    pending_directories.remove(incarnation)?;
                 }
             }
             Row::AppliedLogIndex(index) => drop(meta.insert(meta::APPLIED_INDEX, index)?),
@@ -397,10 +396,13 @@ fn put_rows(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
             Row::DirectoriesCreatedBelowIncarnation(below) => {
                 drop(meta.insert(meta::CREATED_BELOW, below)?)
             }
-            Row::BucketTombstone(incarnation, is_ended) => {
+            Row::BucketTombstone(incarnation) => {
                 write.open_table(DELETION_GRACE_PERIOD_STARTS)?.remove(incarnation)?;
-                let mut ended = write.open_table(BUCKET_TOMBSTONES)?;
-                if *is_ended { ended.insert(incarnation, ()) } else { ended.remove(incarnation) }?;
+                write.open_table(BUCKET_TOMBSTONES)?.insert(incarnation, ())?;
+            }
+            Row::BucketTombstoneDropped(incarnation) => {
+                write.open_table(DELETION_GRACE_PERIOD_STARTS)?.remove(incarnation)?;
+                write.open_table(BUCKET_TOMBSTONES)?.remove(incarnation)?;
             }
             Row::DeletionGracePeriodStart(incarnation, us) => {
                 write.open_table(DELETION_GRACE_PERIOD_STARTS)?.insert(incarnation, us)?;

@@ -7,24 +7,23 @@ use std::path::{Path, PathBuf};
 
 use corelog_format::names::{LEVELS, LevelEntry};
 use corelog_io::sort::VecMap;
-use corelog_shard::PartitionId;
 
-use crate::catalog::{CatalogModel, EndedIncarnation};
+use crate::catalog::{CatalogModel, EndedIncarnation, PartitionIncarnation};
 use crate::data_dir::DataDir;
 
-/// For each such directory, the id and incarnation of one partition of each topic that is missing.
+/// For each such directory, one partition of each topic that is missing.
 #[derive(Debug, Default)]
-pub(super) struct BareMountPoints(VecMap<PathBuf, Vec<(PartitionId, u64)>>);
+pub(super) struct BareMountPoints(VecMap<PathBuf, Vec<PartitionIncarnation>>);
 
 impl BareMountPoints {
     pub(super) fn find(dir: &DataDir, model: &CatalogModel) -> BareMountPoints {
         let mut found = VecMap::<_, Vec<_>>::new();
-        for (id, incarnation) in model.first_partitions_with_directory() {
-            let partition = dir.partition_dir(id);
+        for first in model.first_partitions_with_directory() {
+            let partition = dir.partition_dir(first.id);
             let nearest = partition.ancestors().find(|it| it.exists());
             let is_level = |it: &&Path| *it != partition && *it != dir.root();
             if let Some(bare) = nearest.filter(is_level).filter(|it| is_bare(it)) {
-                found.get_or_insert_with(bare.to_owned(), Default::default).push((id, incarnation));
+                found.get_or_insert_with(bare.to_owned(), Default::default).push(first);
             }
         }
         BareMountPoints(found)
@@ -37,7 +36,7 @@ impl BareMountPoints {
         model: &CatalogModel,
         ending: &[EndedIncarnation],
     ) -> Option<&'a Path> {
-        let is_needed = |&(id, incarnation): &(PartitionId, u64)| {
+        let is_needed = |&PartitionIncarnation { id, incarnation }: &_| {
             model.incarnation(id) == Some(incarnation) && !ending.iter().any(|it| it.id == id)
         };
         partition_dir.ancestors().find(|dir| {

@@ -34,7 +34,9 @@ use super::partition_opener::{
     SEGMENT_LOCK_RETRY_DELAY, SEGMENT_LOCK_TIMEOUT, call_retrying_while_busy, retry_while_busy,
     wait_retrying_while_busy,
 };
-use crate::catalog::{CatalogModel, CatalogWriter, EndedIncarnation, now_us};
+use crate::catalog::{
+    CatalogModel, CatalogWriter, DirectoryCreation, EndedIncarnation, PartitionIncarnation, now_us,
+};
 use crate::data_dir::proven;
 use crate::data_dir::{DataDir, create_dirs, durable, list_dir};
 use crate::observe::EventLogger;
@@ -82,8 +84,8 @@ pub(crate) struct JournalLoss {
     pub(crate) cause: String,
     /// The line that identifies this loss in the marker file that accepts it.
     pub(crate) acceptance_marker_line: String,
-    /// The partitions that may have lost batches, with their incarnations.
-    pub(crate) affected_partition_incarnations: Vec<(PartitionId, u64)>,
+    /// The partitions that may have lost batches.
+    pub(crate) affected_partition_incarnations: Vec<PartitionIncarnation>,
     /// Whether the loss was already accepted at startup, and has therefore been applied.
     pub(crate) was_accepted_at_startup: bool,
     /// The lost file's path, and its metadata at startup.
@@ -297,7 +299,10 @@ impl Journals {
             self.events.log_journal_partly_unreadable(&loss);
             return recovered.replays;
         }
-        let mut ids: Vec<_> = affected.iter().map(|victim| (live[victim], *victim)).collect();
+        let mut ids: Vec<_> = affected
+            .iter()
+            .map(|&incarnation| PartitionIncarnation { id: live[&incarnation], incarnation })
+            .collect();
         sort::ascending(&mut ids);
         let version = file_len_inode_mtime(&path);
         let bytes = version.map_or(0, |(len, ..)| len);
@@ -345,9 +350,11 @@ impl Journals {
         self.settings.is_some()
     }
 
-    /// True if a new partition gets its directory on first use.
-    pub(crate) fn creates_partition_dirs_lazily(&self) -> bool {
-        self.settings.is_some_and(|settings| !settings.is_created_on_demand)
+    pub(crate) fn directory_creation(&self) -> DirectoryCreation {
+        match self.settings {
+            Some(settings) if !settings.is_created_on_demand => DirectoryCreation::OnFirstUse,
+            _ => DirectoryCreation::Immediate,
+        }
     }
 
     /// Makes the shards call `wakeup` when they need an automatic journal.
@@ -471,7 +478,7 @@ impl Journals {
             self.loss_acceptance_marker().remove()?;
             durable::remove(&dir.join(CATALOG_REBUILT_MARKER))?;
         }
-        if !self.creates_partition_dirs_lazily() {
+        if self.directory_creation() == DirectoryCreation::Immediate {
             // This fails harmlessly if the directory is a mount point or holds quarantined files.
             let _ = proven::remove_dir(&dir);
         }

@@ -15,8 +15,9 @@ use corelog_io::{IoError, IoOp};
 use corelog_shard::PartitionId;
 
 use crate::catalog::{
-    CatalogError, CatalogHandle, CatalogModel, CatalogWriter, ChangeError, ChangePlan,
-    LocalCatalogInBucketFormat, StreamInfo, TopicInfo, create_file_from_saved_bucket_catalog,
+    Adoption, CatalogError, CatalogHandle, CatalogModel, CatalogWriter, ChangeError, ChangePlan,
+    LocalCatalogInBucketFormat, MissingDirs, StreamInfo, TopicInfo,
+    create_file_from_saved_bucket_catalog,
 };
 use crate::data_dir::lock::DirLock;
 use crate::data_dir::proven;
@@ -254,8 +255,9 @@ fn add_directories_to_catalog(
         Err(other) => Err(CatalogError::Store(other.into())),
     };
     writer.reserve_ids_of_unlisted_dirs(found);
-    let (mut topics, plan) =
-        writer.model().plan_adopting_unlisted_dirs(found, options, journals.is_some())?;
+    let missing_dirs = if journals.is_some() { MissingDirs::Any } else { MissingDirs::Few };
+    let Adoption { changed_topics: mut topics, plan } =
+        writer.model().plan_adopting_unlisted_dirs(found, options, missing_dirs)?;
     apply(plan.with_journal_file_count(journals))?;
     let is_listed = |group: &&GroupId| writer.model().roster(**group).is_some();
     let unlisted: Vec<_> = groups.iter().filter(|group| !is_listed(group)).collect();

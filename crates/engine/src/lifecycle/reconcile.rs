@@ -14,7 +14,8 @@ use corelog_storage::OpenReport;
 
 use crate::catalog::{
     CatalogError, CatalogJobQueue, CatalogModel, CatalogWriter, ChangeError, ChangePlan,
-    DirectoryStep, EndedIncarnation, PartitionEntry, startup_steps, steps_after_change,
+    DirectoryCreation, DirectoryStep, EndedIncarnation, PartitionEntry, startup_steps,
+    steps_after_change,
 };
 use crate::data_dir::{DataDir, PartitionDirContents, list_dir};
 use crate::lifecycle::deferred_open::{BackgroundOpenPriority, DeferredPartitionOpener};
@@ -182,7 +183,7 @@ impl PartitionReconciler {
         let mut deferred = Vec::new();
         entries.retain(|&PartitionEntry { id, incarnation, .. }| {
             let has_replay = self.journals.partitions_to_replay.contains(&id);
-            let is_unused = self.journals.creates_partition_dirs_lazily()
+            let is_unused = self.journals.directory_creation() == DirectoryCreation::OnFirstUse
                 && model.is_directory_creation_pending(incarnation)
                 && !has_replay
                 && matches!(self.dir.partition_dir(id).try_exists(), Ok(false));

@@ -186,8 +186,8 @@ impl<'a> LossSurvey<'a> {
             let live = journal
                 .affected_partition_incarnations
                 .iter()
-                .filter(|it| self.incarnation(it.0) == Some(it.1));
-            let mut partitions = Vec::from_iter(live.map(|it| Some(it.0)));
+                .filter(|it| self.incarnation(it.id) == Some(it.incarnation));
+            let mut partitions = Vec::from_iter(live.map(|it| Some(it.id)));
             partitions.extend(partitions.is_empty().then_some(None));
             for partition in partitions {
                 let bounds = partition

@@ -6,7 +6,7 @@ use corelog_storage::Restrictions;
 use super::owner_file::{self, owns_no_bucket, was_updated_by_older_release};
 use super::worker::catalog_conflict::CatalogConflict;
 use super::worker::saved_catalog;
-use crate::catalog::CatalogHandle;
+use crate::catalog::{CatalogAge, CatalogHandle};
 use crate::data_dir::DataDir;
 
 /// Sets `restrictions` from the directory's records. Call it before any partition opens, whether or
@@ -35,9 +35,8 @@ pub(crate) fn set_from_local_records(
     }
     // If the local catalog is older than the saved copy, only the topics in that copy have to wait.
     if has_tier
-        && saved_catalog::load(dir).is_some_and(|saved| {
-            catalog.suspend_retention_and_reserve_ids_if_outdated(&saved.catalog)
-        })
+        && saved_catalog::load(dir)
+            .is_some_and(|saved| catalog.guard_if_outdated(&saved.catalog) == CatalogAge::Outdated)
     {
         return restrictions.set_catalog_outdated();
     }

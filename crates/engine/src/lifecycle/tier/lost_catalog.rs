@@ -13,6 +13,7 @@ use corelog_storage::TierError;
 use super::batch_search::last_batch_in_object;
 use super::bucket_reader::{dry_run_claim_partition, is_manifest_unusable, try_map_concurrently};
 use super::settings::Tier;
+use crate::catalog::PartitionIncarnation;
 use crate::groups::GroupId;
 use crate::topic::{PARTITIONS_PER_TOPIC_MAX, TOPICS_PER_STREAM_MAX};
 
@@ -44,8 +45,8 @@ pub(super) async fn back_up_catalog(tier: &Tier, generation: u64) -> Result<(), 
 /// readable batch or no id is free.
 #[derive(Default)]
 pub(super) struct InferredTopicLayout {
-    /// Each partition's id and incarnation, sorted by id.
-    pub(super) partition_incarnations: Vec<(PartitionId, u64)>,
+    /// Sorted by id.
+    pub(super) partition_incarnations: Vec<PartitionIncarnation>,
     pub(super) groups: BTreeSet<GroupId>,
 }
 
@@ -77,7 +78,7 @@ pub(super) fn infer_topic_layout(
             continue;
         };
         let id = PartitionId::new(stream, topic % TOPICS_PER_STREAM_MAX, number);
-        layout.partition_incarnations.push((id, incarnation));
+        layout.partition_incarnations.push(PartitionIncarnation { id, incarnation });
         let groups =
             offsets.iter().filter(|e| e.kind == ConsumerKind::ConsumerGroup && e.id < u32::MAX);
         layout.groups.extend(groups.map(|group| GroupId::new(id.stream, id.topic, group.id)));

@@ -16,7 +16,7 @@ use corelog_storage::{Bucket, TierError};
 use super::catalog_conflict::{self, CatalogConflict};
 use super::embedder_files::{EmbedderFilesAtStartup, InodeLenMtimePerFile};
 use super::{POLL_INTERVAL, WorkerState, saved_catalog};
-use crate::catalog::{BucketOwnerClaim, LocalCatalogInBucketFormat, now_us};
+use crate::catalog::{BucketOwnerClaim, ClaimRule, LocalCatalogInBucketFormat, now_us};
 use crate::lifecycle::tier::new_data_dir;
 use crate::lifecycle::tier::owner_file::{self, UNCONFIRMED_OWNER_MARKER};
 
@@ -191,7 +191,11 @@ impl<'a> CatalogPublisher<'a> {
     ) -> Result<(), TierError> {
         let (state, unknown) = (self.state, view.unknown_incarnations(stored));
         let is_behind = |first: &LocalCatalogInBucketFormat| {
-            first.lacks_changes_of(stored, state.data_dir_contains(SAVED_CATALOG_FILE))
+            let claim_rule = match state.data_dir_contains(SAVED_CATALOG_FILE) {
+                true => ClaimRule::Required,
+                false => ClaimRule::Optional,
+            };
+            first.lacks_changes_of(stored, claim_rule)
         };
         if self.unverified_startup_catalog.as_ref().is_some_and(is_behind)
             || self.bucket_has_segments_of(&unknown).await?
@@ -269,11 +273,13 @@ impl<'a> CatalogPublisher<'a> {
                 .filter(|it| !self.deletion_due_at_by_incarnation.contains_key(it)),
         );
         if !new.is_empty() {
-            for (ended, age) in state.run_on_catalog_thread(move |writer| {
-                Ok(writer.start_grace_periods_and_get_elapsed(&new))
-            })? {
-                self.deletion_due_at_by_incarnation
-                    .insert(ended, Instant::now() + grace.saturating_sub(age));
+            for period in
+                state.run_on_catalog_thread(move |writer| Ok(writer.start_grace_periods(&new)))?
+            {
+                self.deletion_due_at_by_incarnation.insert(
+                    period.incarnation,
+                    Instant::now() + grace.saturating_sub(period.elapsed),
+                );
             }
         }
         state.status().ended_partitions = self.deletion_due_at_by_incarnation.len() as u64;
