@@ -20,6 +20,7 @@ use crate::api::shard_context::ShardContext;
 use crate::data_dir::lock::DirLock;
 use crate::jobs::run::{self, ReplySlot, RunError};
 use crate::jobs::user_tasks::{EnqueueError, JobQueue};
+use crate::lifecycle::reconcile::EnginePhase;
 use crate::limits::BUSY_RETRY_DELAY;
 
 /// An open storage engine. Its shard threads run until it is closed.
@@ -236,7 +237,7 @@ fn close(running: RunningEngine) -> Result<(), CloseError> {
     // that is later restored from a backup.
     let reconciler = Arc::clone(&control.reconciler);
     let _ = control.catalog.submit(move |writer| {
-        reconciler.run_deferred_work(writer, true);
+        reconciler.run_deferred_work(writer, EnginePhase::Closing);
         reconciler.stop_trash_thread();
         writer.drop_directory_tombstones(reconciler.take_completed_deletions());
     });

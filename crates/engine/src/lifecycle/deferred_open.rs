@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use corelog_shard::{Bell, Deferred, PartitionId, Shards};
 
 use super::partition_opener::{call_retrying_while_busy, retry_while_busy};
+use super::reconcile::EnginePhase;
 use crate::catalog::{CatalogJobQueue, CatalogQueueError, CatalogWriter};
 
 /// The number of partitions that are opened together in the background. The first request for an
@@ -107,11 +108,11 @@ impl DeferredPartitionOpener {
     }
 
     /// Removes and returns the partitions to open next: those with waiting requests, or else the
-    /// next few from the background queues. If `is_closing`, returns all partitions that have
+    /// next few from the background queues. For a closing engine, returns all partitions that have
     /// waiting requests or journaled batches to replay.
     pub(super) fn take_partitions_to_open(
         &self,
-        is_closing: bool,
+        phase: EnginePhase,
     ) -> Vec<(PartitionId, BackgroundOpenPriority)> {
         if self.state().unopened_partitions.is_empty() {
             self.state().background_queues_by_priority = Default::default();
@@ -125,7 +126,7 @@ impl DeferredPartitionOpener {
             background_queues_by_priority: sweep_queues,
             ..
         } = &mut *self.state();
-        if is_closing {
+        if phase == EnginePhase::Closing {
             due.extend(sweep_queues[0].drain(..));
         } else if let (true, Some(sweep)) =
             (due.is_empty(), sweep_queues.iter_mut().find(|s| !s.is_empty()))

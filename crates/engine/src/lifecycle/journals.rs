@@ -34,6 +34,7 @@ use super::partition_opener::{
     SEGMENT_LOCK_RETRY_DELAY, SEGMENT_LOCK_TIMEOUT, call_retrying_while_busy, retry_while_busy,
     wait_retrying_while_busy,
 };
+use super::reconcile::EnginePhase;
 use crate::catalog::{
     CatalogModel, CatalogWriter, DirectoryCreation, EndedIncarnation, PartitionIncarnation, now_us,
 };
@@ -89,24 +90,41 @@ pub(crate) struct JournalLoss {
     /// Whether the loss was already accepted at startup, and has therefore been applied.
     pub(crate) was_accepted_at_startup: bool,
     /// The lost file's path, and its metadata at startup.
-    lost_file_metadata_at_startup: Option<(PathBuf, Option<FileLenInodeMtime>)>,
+    lost_file_metadata_at_startup: Option<(PathBuf, Option<FileVersion>)>,
 }
 
-/// A file's length, inode and modification time (seconds and nanoseconds).
-type FileLenInodeMtime = (u64, u64, i64, i64);
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LossAcceptance {
+    Accepted,
+    /// The old files are kept until the operator accepts the loss.
+    Pending,
+}
 
-/// Returns the metadata by which a change of the file is detected, or `None` if the file is missing
-/// or empty.
-fn file_len_inode_mtime(path: &Path) -> Option<FileLenInodeMtime> {
+/// The metadata by which a change of a file is detected.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct FileVersion {
+    len: u64,
+    inode: u64,
+    mtime: i64,
+    mtime_nsec: i64,
+}
+
+/// Returns `None` if the file is missing or empty.
+fn file_version(path: &Path) -> Option<FileVersion> {
     let file = fs::metadata(path).ok().filter(|file| file.len() > 0)?;
-    Some((file.len(), file.ino(), file.mtime(), file.mtime_nsec()))
+    Some(FileVersion {
+        len: file.len(),
+        inode: file.ino(),
+        mtime: file.mtime(),
+        mtime_nsec: file.mtime_nsec(),
+    })
 }
 
 impl JournalLoss {
     /// Whether the lost journal file has been restored or replaced since startup.
     pub(crate) fn is_lost_file_replaced(&self) -> bool {
         let Some((path, at_startup)) = &self.lost_file_metadata_at_startup else { return false };
-        file_len_inode_mtime(path).is_some_and(|now| Some(now) != *at_startup)
+        file_version(path).is_some_and(|now| Some(now) != *at_startup)
     }
 }
 
@@ -231,11 +249,9 @@ impl Journals {
         if unlisted > 0 && is_tiered {
             let cause =
                 format!("{unlisted} partitions have journaled batches, but are not in the catalog");
-            if !self.record_loss_and_check_accepted(JournalLoss {
-                acceptance_marker_line: cause.clone(),
-                cause,
-                ..Default::default()
-            }) {
+            let loss =
+                JournalLoss { acceptance_marker_line: cause.clone(), cause, ..Default::default() };
+            if self.record_loss(loss) == LossAcceptance::Pending {
                 self.events.log_journal_has_unknown_partitions(unlisted);
             }
         }
@@ -246,15 +262,14 @@ impl Journals {
         Ok(())
     }
 
-    /// Records a loss and returns whether it is accepted. If it is not, the old files are kept.
-    fn record_loss_and_check_accepted(&mut self, loss: JournalLoss) -> bool {
+    fn record_loss(&mut self, loss: JournalLoss) -> LossAcceptance {
         let is_applied = self.accepts_loss_automatically
             || self.loss_acceptance_marker().applies_to_problem(&loss.acceptance_marker_line);
         if !is_applied {
             self.stage = Mutex::new(JournalSetupStage::AwaitingLossAcceptance);
         }
         self.losses.push(JournalLoss { was_accepted_at_startup: is_applied, ..loss });
-        is_applied
+        if is_applied { LossAcceptance::Accepted } else { LossAcceptance::Pending }
     }
 
     fn loss_acceptance_marker(&self) -> OperatorDecisionMarker {
@@ -304,9 +319,9 @@ impl Journals {
             .map(|&incarnation| PartitionIncarnation { id: live[&incarnation], incarnation })
             .collect();
         sort::ascending(&mut ids);
-        let version = file_len_inode_mtime(&path);
-        let bytes = version.map_or(0, |(len, ..)| len);
-        if self.record_loss_and_check_accepted(JournalLoss {
+        let version = file_version(&path);
+        let bytes = version.map_or(0, |version| version.len);
+        let acceptance = self.record_loss(JournalLoss {
             cause: loss.to_string(),
             acceptance_marker_line: format!(
                 "{} has {bytes} bytes: {}",
@@ -316,7 +331,8 @@ impl Journals {
             affected_partition_incarnations: ids,
             lost_file_metadata_at_startup: Some((path.clone(), version)),
             was_accepted_at_startup: false,
-        }) {
+        });
+        if acceptance == LossAcceptance::Accepted {
             self.events.log_journal_loss_accepted(&loss, affected.len());
             for victim in affected {
                 let replay = recovered.replays.entry(victim).or_default();
@@ -414,10 +430,10 @@ impl Journals {
     pub(super) fn replace_files_if_replayed(
         &self,
         writer: &CatalogWriter,
-        is_closing: bool,
+        phase: EnginePhase,
     ) -> Option<Duration> {
         let mut stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
-        let settings = self.settings_for_new_files().filter(|_| !is_closing);
+        let settings = self.settings_for_new_files().filter(|_| phase == EnginePhase::Running);
         let standby = self.is_creation_requested.load(Ordering::SeqCst).then_some(RETRY_DELAY);
         match &mut *stage {
             JournalSetupStage::CreationDeferred if settings.is_none() => return standby,
@@ -453,7 +469,7 @@ impl Journals {
             *stage = JournalSetupStage::FailedAt(Instant::now());
             return Some(REPLAY_CHECK_INTERVAL);
         }
-        if settings.is_none() && self.is_enabled() && !is_closing {
+        if settings.is_none() && self.is_enabled() && phase == EnginePhase::Running {
             *stage = JournalSetupStage::CreationDeferred;
             return standby;
         }
@@ -466,9 +482,7 @@ impl Journals {
         let dir = self.dir.journal_dir();
         for number in journal_numbers_on_disk(&self.dir)? {
             let path = self.journal_file_path(number);
-            if self.file_numbers_to_quarantine.contains(&number)
-                && file_len_inode_mtime(&path).is_some()
-            {
+            if self.file_numbers_to_quarantine.contains(&number) && file_version(&path).is_some() {
                 self.quarantine(&path, number)?;
             }
         }

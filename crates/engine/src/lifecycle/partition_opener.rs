@@ -63,6 +63,14 @@ pub(crate) struct PartitionOpenSettings {
     pub(crate) base_partition_policy: Policy,
 }
 
+/// What the catalog must record after partitions were opened.
+pub(crate) struct OpenFindings {
+    /// The lowest incarnation that may have no directory yet.
+    pub(crate) first_uncreated: Option<u64>,
+    /// The consumer groups that were found to be missing from the catalog since the last findings.
+    pub(crate) unlisted_groups: BTreeSet<GroupId>,
+}
+
 #[derive(Default)]
 struct OpenerState {
     /// The incarnations of all existing partitions.
@@ -241,13 +249,11 @@ impl PartitionOpener {
         if recently_timed_out || marker.read_reviewed_problems().is_none() {
             return marker.applies_to_all_problems();
         }
-        let found = self.bucket_checker.bucket_end_offset_and_loss_description(
-            incarnation,
-            Instant::now() + OBJECT_STORE_TIMEOUT,
-        );
+        let found =
+            self.bucket_checker.describe_loss(incarnation, Instant::now() + OBJECT_STORE_TIMEOUT);
         self.state().object_store_timed_out_at =
             (found == Err(BucketCheckError::TimedOut)).then(Instant::now);
-        found.is_ok_and(|(_, evidence)| marker.applies_to_problem(&evidence))
+        found.is_ok_and(|loss| marker.applies_to_problem(&loss.acceptance_marker_line))
     }
 
     fn finish_open(
@@ -350,16 +356,12 @@ impl PartitionOpener {
         topic_state
     }
 
-    /// Returns the lowest incarnation that may have no directory yet, and the consumer groups that
-    /// were found to be missing from the catalog since the last call.
-    pub(crate) fn take_pending_incarnation_and_missing_groups(
-        &self,
-    ) -> (Option<u64>, BTreeSet<GroupId>) {
+    pub(crate) fn take_findings(&self) -> OpenFindings {
         let mut state = self.state();
-        (
-            state.incarnations_awaiting_directory.first().copied(),
-            std::mem::take(&mut state.groups_missing_from_catalog),
-        )
+        OpenFindings {
+            first_uncreated: state.incarnations_awaiting_directory.first().copied(),
+            unlisted_groups: std::mem::take(&mut state.groups_missing_from_catalog),
+        }
     }
 
     /// Returns the incarnations whose directories were created on first use since the last call.

@@ -35,12 +35,10 @@ impl ProgressListener {
         ProgressListener(Arc::new(listener))
     }
 
-    /// Calls the listener, and returns whether startup should be cancelled. A panic also cancels
-    /// it, instead of unwinding through a half-opened engine. The panic hook has already reported
-    /// the message.
-    fn report_and_check_cancelled(&self, progress: OpenProgress) -> bool {
-        let outcome = catch_unwind(AssertUnwindSafe(|| (self.0)(progress)));
-        outcome.map_or(true, |outcome| outcome.is_break())
+    /// Calls the listener, which breaks to cancel startup. A panic also cancels it, instead of
+    /// unwinding through a half-opened engine. The panic hook has already reported the message.
+    fn report(&self, progress: OpenProgress) -> ControlFlow<()> {
+        catch_unwind(AssertUnwindSafe(|| (self.0)(progress))).unwrap_or(ControlFlow::Break(()))
     }
 }
 
@@ -92,7 +90,7 @@ impl StartupProgressTracker {
                         partitions: self.total_partitions.load(Ordering::Relaxed),
                         elapsed: started.elapsed(),
                     };
-                    if listener.report_and_check_cancelled(progress) {
+                    if listener.report(progress).is_break() {
                         self.cancelled.store(true, Ordering::Relaxed);
                         return;
                     }

@@ -21,8 +21,8 @@ use crate::data_dir::{DataDir, PartitionDirContents, list_dir};
 use crate::lifecycle::deferred_open::{BackgroundOpenPriority, DeferredPartitionOpener};
 use crate::lifecycle::journals::Journals;
 use crate::lifecycle::partition_opener::{
-    PartitionOpenResult, PartitionOpenSettings, PartitionOpener, is_io_error, is_out_of_space,
-    open_failure_from_io_error, retry_while_busy, unexpected_incarnation,
+    OpenFindings, PartitionOpenResult, PartitionOpenSettings, PartitionOpener, is_io_error,
+    is_out_of_space, open_failure_from_io_error, retry_while_busy, unexpected_incarnation,
 };
 use crate::lifecycle::progress::StartupProgressTracker;
 use crate::lifecycle::tier::settings::Tier;
@@ -34,6 +34,21 @@ use crate::observe::EventLogger;
 const CLOSES_IN_FLIGHT_MAX: usize = 512;
 /// How long a close waits for a partition that is still being opened or reopened.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Whether deferred work is done for a running engine, or for the last time.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum EnginePhase {
+    Running,
+    Closing,
+}
+
+/// The partitions whose opening is deferred.
+#[derive(Clone, Copy)]
+enum Deferral {
+    /// Only those that get their directory on first use.
+    Unused,
+    All,
+}
 
 /// What to do with a directory that has no readable manifest to identify its incarnation.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -141,8 +156,9 @@ impl PartitionReconciler {
         let mut unlisted = self.dirs_missing_from_catalog(&model);
         let mut paths: Vec<_> =
             unlisted.iter().map(|(id, _)| self.dir.partition_dir(*id)).collect();
-        let deferred =
-            self.defer_partition_opens(&model, &mut entries, self.open_settings.open_lazily);
+        let deferral =
+            if self.open_settings.open_lazily { Deferral::All } else { Deferral::Unused };
+        let deferred = self.defer_partition_opens(&model, &mut entries, deferral);
         let opened = self.opener.open_all(&model, &self.trash, entries, tracker, |_| {});
         let deleted: BTreeSet<_> = sort::into_tree(
             model.directory_tombstones().map(|ended| self.trash.path_in_trash(ended)),
@@ -162,7 +178,7 @@ impl PartitionReconciler {
         writer.reserve_ids_of_unlisted_dirs(&unlisted);
         self.record_opened_partitions_in_catalog(writer);
         if !tracker.is_cancelled() && !self.deferred_opener.has_pending_journal_replays() {
-            self.journals.replace_files_if_replayed(writer, false);
+            self.journals.replace_files_if_replayed(writer, EnginePhase::Running);
         }
         StartupResult {
             open_results: opened,
@@ -172,12 +188,11 @@ impl PartitionReconciler {
     }
 
     /// Removes from `entries` the partitions that will be opened later, and returns their number.
-    /// If `is_lazy`, all partitions are deferred.
     fn defer_partition_opens(
         &self,
         model: &CatalogModel,
         entries: &mut Vec<PartitionEntry>,
-        is_lazy: bool,
+        deferral: Deferral,
     ) -> usize {
         self.opener.register_partitions(model, entries);
         let mut deferred = Vec::new();
@@ -187,11 +202,11 @@ impl PartitionReconciler {
                 && model.is_directory_creation_pending(incarnation)
                 && !has_replay
                 && matches!(self.dir.partition_dir(id).try_exists(), Ok(false));
-            let sweep = match (is_unused, is_lazy) {
+            let sweep = match (is_unused, deferral) {
                 (true, _) => BackgroundOpenPriority::OnRequestOnly,
-                (false, true) if has_replay => BackgroundOpenPriority::High,
-                (false, true) => BackgroundOpenPriority::Low,
-                (false, false) => return true,
+                (false, Deferral::All) if has_replay => BackgroundOpenPriority::High,
+                (false, Deferral::All) => BackgroundOpenPriority::Low,
+                (false, Deferral::Unused) => return true,
             };
             deferred.push((id, sweep));
             false
@@ -213,7 +228,8 @@ impl PartitionReconciler {
         }
         self.journals.notify_on_creation_request(self.deferred_opener.wakeup_callback());
         let reconciler = Arc::clone(self);
-        self.deferred_opener.start(jobs, move |writer| reconciler.run_deferred_work(writer, false))
+        self.deferred_opener
+            .start(jobs, move |writer| reconciler.run_deferred_work(writer, EnginePhase::Running))
     }
 
     /// Opens the deferred partitions that are due, and replaces the journals when possible. Returns
@@ -221,10 +237,9 @@ impl PartitionReconciler {
     pub(crate) fn run_deferred_work(
         &self,
         writer: &CatalogWriter,
-        is_closing: bool,
+        phase: EnginePhase,
     ) -> Option<Duration> {
-        let (due, model) =
-            (self.deferred_opener.take_partitions_to_open(is_closing), writer.model());
+        let (due, model) = (self.deferred_opener.take_partitions_to_open(phase), writer.model());
         let entries = due.iter().filter_map(|(id, _)| model.partition_entry(*id)).collect();
         let admit =
             |(id, _): &PartitionOpenResult| self.deferred_opener.release_waiting_requests(*id);
@@ -248,13 +263,12 @@ impl PartitionReconciler {
             &dirs_with_unexpected_incarnation(&opened).collect::<Vec<_>>(),
         );
         let record_after = self.deferred_opener.schedule_catalog_update(!opened.is_empty());
-        if is_closing || record_after == Some(Duration::ZERO) {
+        if phase == EnginePhase::Closing || record_after == Some(Duration::ZERO) {
             self.record_opened_partitions_in_catalog(writer);
         }
         let can_replace = !self.deferred_opener.has_pending_journal_replays();
-        let pause = can_replace
-            .then(|| self.journals.replace_files_if_replayed(writer, is_closing))
-            .flatten();
+        let pause =
+            can_replace.then(|| self.journals.replace_files_if_replayed(writer, phase)).flatten();
         let sweep = self.deferred_opener.has_pending_background_opens().then_some(Duration::ZERO);
         [sweep, pause, record_after].into_iter().flatten().min()
     }
@@ -295,10 +309,10 @@ impl PartitionReconciler {
     /// Records in the catalog the directories and groups that were found while opening partitions.
     /// A failure is ignored: the catalog logs it, and the next startup finds them again.
     pub(crate) fn record_opened_partitions_in_catalog(&self, writer: &CatalogWriter) {
-        let (uncreated, groups) = self.opener.take_pending_incarnation_and_missing_groups();
+        let OpenFindings { first_uncreated, unlisted_groups: groups } = self.opener.take_findings();
         let plan = writer
             .model()
-            .plan_recording_created_dirs_and_unlisted_groups(uncreated, &groups)
+            .plan_recording_created_dirs_and_unlisted_groups(first_uncreated, &groups)
             .with_pending_directory_marks_cleared(
                 self.opener.take_incarnations_with_new_directory(),
             );
@@ -391,7 +405,7 @@ impl PartitionReconciler {
                 DirectoryStep::OpenPartition(entry) => to_open.push(entry),
             }
         }
-        self.defer_partition_opens(model, &mut to_open, false);
+        self.defer_partition_opens(model, &mut to_open, Deferral::Unused);
         let mut results = self.open_partitions(model, to_open);
         if !discarded.is_empty() && results.iter().any(|(_, opened)| is_out_of_space(opened)) {
             // A purge on a full disk needs the space of the old logs for the new ones.

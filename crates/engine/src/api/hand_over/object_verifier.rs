@@ -26,6 +26,14 @@ pub(super) struct ObjectVerifier {
     lost_offsets_by_object_key: RefCell<HashMap<String, Vec<Range<u64>>>>,
 }
 
+/// The result of checking one log object.
+struct ObjectCheck {
+    /// The offsets that the object lacks.
+    lost_offsets: Vec<Range<u64>>,
+    /// Whether this check found damage in the object or its index. A cached result never does.
+    found_damage: bool,
+}
+
 impl ObjectVerifier {
     pub(super) fn new(tier: &Tier) -> ObjectVerifier {
         ObjectVerifier {
@@ -53,11 +61,10 @@ impl ObjectVerifier {
         let mut key_under_repair = None;
         for segment in &manifest.segments {
             let key = segment.key(manifest.incarnation, FileKind::Log);
-            let (lost, is_suspect) = self
-                .find_lost_offsets_and_damage((manifest.incarnation, id.partition), segment)
-                .await?;
+            let ObjectCheck { lost_offsets: lost, found_damage } =
+                self.check_object(manifest.incarnation, id.partition, segment).await?;
             let is_repairable = log.has_any_offset(&lost).await.map_err(TierError::from)?;
-            if is_suspect || is_repairable {
+            if found_damage || is_repairable {
                 // The result is ignored, because the next check of the bucket shows whether the
                 // repair worked.
                 let _ = client.shard_client.scrub(id, segment.base, u64::MAX).await;
@@ -78,21 +85,22 @@ impl ObjectVerifier {
         Err(VerifyError::Failed(HandOverError::Lost { partition: id, offsets, object }))
     }
 
-    /// Downloads an object, unless its result is cached. Returns the offsets that it lacks, and
-    /// whether this call found damage in the object or its index.
-    async fn find_lost_offsets_and_damage(
+    /// Downloads an object, unless its result is cached.
+    async fn check_object(
         &self,
-        incarnation_and_partition: (u64, u32),
+        incarnation: u64,
+        partition: u32,
         segment: &RemoteSegment,
-    ) -> Result<(Vec<Range<u64>>, bool), TierError> {
-        let key = segment.key(incarnation_and_partition.0, FileKind::Log);
+    ) -> Result<ObjectCheck, TierError> {
+        let key = segment.key(incarnation, FileKind::Log);
         if let Some(lost) = self.lost_offsets_by_object_key.borrow().get(&key) {
-            return Ok((lost.clone(), false));
+            return Ok(ObjectCheck { lost_offsets: lost.clone(), found_damage: false });
         }
         let read = || {
             self.downloader.download_segment::<TierError>(
                 &*self.tier.store,
-                incarnation_and_partition,
+                incarnation,
+                partition,
                 segment,
                 |_, _| Ok(()),
             )
@@ -102,10 +110,11 @@ impl ObjectVerifier {
         // So before caching a loss, read the manifest to prove that requests reach the right
         // bucket, and then read the object again.
         if !object.lost_offsets.is_empty() {
-            self.tier.store.get_range(&manifest_key(incarnation_and_partition.0), 0..1).await?;
+            self.tier.store.get_range(&manifest_key(incarnation), 0..1).await?;
             object = read().await?;
         }
         self.lost_offsets_by_object_key.borrow_mut().insert(key, object.lost_offsets.clone());
-        Ok((object.lost_offsets, !object.is_intact || segment.is_damaged))
+        let found_damage = !object.is_intact || segment.is_damaged;
+        Ok(ObjectCheck { lost_offsets: object.lost_offsets, found_damage })
     }
 }

@@ -249,11 +249,14 @@ impl<'a> LossSurvey<'a> {
             Err(error) => return unverified_loss(id, &error),
         }
         let bucket = &self.client.control.reconciler.opener().bucket_checker;
-        match self.bucket_status.clone().and_then(|()| {
-            bucket.bucket_end_offset_and_loss_description(incarnation, self.deadline)
-        }) {
-            Ok((end, evidence)) => {
-                (loss.offsets.start, loss.evidence) = (end.max(loss.offsets.start), evidence);
+        match self
+            .bucket_status
+            .clone()
+            .and_then(|()| bucket.describe_loss(incarnation, self.deadline))
+        {
+            Ok(found) => {
+                loss.offsets.start = found.bucket_end_offset.max(loss.offsets.start);
+                loss.evidence = found.acceptance_marker_line;
             }
             Err(why) => return loss.with_unreadable_copy("bucket", &why),
         }

@@ -229,8 +229,7 @@ impl PartitionDownload<'_> {
         segment: &RemoteSegment,
         path: &Path,
     ) -> Result<DownloadedSegment, BackupError> {
-        let (store, partition_identity) =
-            (self.require_object_store()?, (self.entry.incarnation, self.entry.id.partition));
+        let store = self.require_object_store()?;
         let file = File::create(path).map_err(to_io_error(IoOp::Open, path))?;
         let write = |bytes: &[u8], at: u64| {
             if at > 0 && at.is_multiple_of(BYTES_PER_SYNC) {
@@ -240,7 +239,8 @@ impl PartitionDownload<'_> {
         };
         let object = self.block_on_unless_cancelled(Downloader::default().download_segment(
             store,
-            partition_identity,
+            self.entry.incarnation,
+            self.entry.id.partition,
             segment,
             write,
         ))?;

@@ -51,7 +51,8 @@ pub(super) async fn last_batch_in_file(
 /// Returns the last intact batch that begins before `below` in an uploaded segment.
 pub(super) async fn last_batch_in_object(
     store: &dyn ObjectStore,
-    (incarnation, partition): (u64, u32),
+    incarnation: u64,
+    partition: u32,
     segment: &RemoteSegment,
     below: u64,
 ) -> Result<Option<BatchHeader>, TierError> {

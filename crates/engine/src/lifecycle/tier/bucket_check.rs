@@ -47,6 +47,15 @@ pub(crate) fn block_on_until<T>(deadline: Instant, work: impl Future<Output = T>
     }))
 }
 
+/// The loss of a partition's local directory.
+#[derive(PartialEq, Eq)]
+pub(crate) struct DirectoryLoss {
+    /// The end of the partition's copy in the bucket. Later offsets are lost.
+    pub(crate) bucket_end_offset: u64,
+    /// The line that identifies this loss in the marker file that accepts it.
+    pub(crate) acceptance_marker_line: String,
+}
+
 /// Reads the bucket of a data directory. All methods block.
 pub(crate) struct BucketChecker {
     dir: DataDir,
@@ -93,18 +102,18 @@ impl BucketChecker {
         Err(BucketCheckError::WrongBucket(store.location().to_owned()))
     }
 
-    /// For a partition whose local directory is lost, returns the end offset of its copy in the
-    /// bucket, and the line that identifies this loss in a loss acceptance marker.
-    pub(crate) fn bucket_end_offset_and_loss_description(
+    /// Reads from the bucket what a partition has lost with its local directory.
+    pub(crate) fn describe_loss(
         &self,
         incarnation: u64,
         deadline: Instant,
-    ) -> Result<(u64, String), BucketCheckError> {
+    ) -> Result<DirectoryLoss, BucketCheckError> {
         let end = match self.published_end_offset(incarnation, deadline)? {
             Some(end) => end,
             None => self.verify_bucket_identity(&[incarnation], deadline).map(|()| 0)?,
         };
-        Ok((end, format!("incarnation {incarnation} is lost from offset {end}")))
+        let acceptance_marker_line = format!("incarnation {incarnation} is lost from offset {end}");
+        Ok(DirectoryLoss { bucket_end_offset: end, acceptance_marker_line })
     }
 
     fn published_end_offset(

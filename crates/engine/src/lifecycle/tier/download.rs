@@ -38,7 +38,8 @@ impl Downloader {
     pub(crate) async fn download_segment<E: From<StoreError>>(
         &self,
         store: &dyn ObjectStore,
-        (incarnation, partition): (u64, u32),
+        incarnation: u64,
+        partition: u32,
         segment: &RemoteSegment,
         mut write: impl FnMut(&[u8], u64) -> Result<(), E>,
     ) -> Result<DownloadedSegment, E> {

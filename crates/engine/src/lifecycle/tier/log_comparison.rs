@@ -140,7 +140,8 @@ impl LocalAndRemoteLogs<'_> {
     ) -> Result<Option<BatchHeader>, TierError> {
         boxed(last_batch_in_object(
             self.store,
-            (self.remote.incarnation, self.local.partition),
+            self.remote.incarnation,
+            self.local.partition,
             segment,
             below,
         ))

@@ -100,11 +100,9 @@ async fn read_partition_number(
         let Ok(number @ ..PARTITIONS_PER_TOPIC_MAX) = u32::try_from(header.partition_id) else {
             continue;
         };
-        let partition_identity = (manifest.incarnation, number);
-        if boxed(last_batch_in_object(&*tier.store, partition_identity, segment, segment.end))
-            .await?
-            .is_some()
-        {
+        let last_batch =
+            last_batch_in_object(&*tier.store, manifest.incarnation, number, segment, segment.end);
+        if boxed(last_batch).await?.is_some() {
             return Ok(Some(number));
         }
     }

@@ -206,9 +206,12 @@ fn begin_restore(
     let mut found = block_on(lost_catalog::list_highest_generation_by_incarnation(tier))?;
     let stored = block_on(read_catalog(tier))?;
     let is_catalog_rebuilt = stored.value.is_none();
-    let (mut remote, placeholder_streams) = match stored.value {
-        Some(remote) => extend_catalog_and_list_new_streams(tier, remote, found.clone())?,
-        None => (rebuild_catalog(tier, &found)?, Vec::new()),
+    let ExtendedCatalog { catalog: mut remote, placeholder_streams } = match stored.value {
+        Some(remote) => extend_catalog(tier, remote, found.clone())?,
+        None => ExtendedCatalog {
+            catalog: rebuild_catalog(tier, &found)?,
+            placeholder_streams: Vec::new(),
+        },
     };
     retain_incarnations_not_in_catalog(&mut found, &remote);
     let unlisted = found.into_keys().collect();
@@ -250,13 +253,19 @@ fn retain_incarnations_not_in_catalog(
     }
 }
 
-/// Extends the catalog `remote` with the incarnations that were created after it was saved. Returns
-/// the extended catalog, and the ids of the streams that were added for those incarnations.
-fn extend_catalog_and_list_new_streams(
+/// A catalog that also lists the incarnations that were found only as objects.
+struct ExtendedCatalog {
+    catalog: RemoteCatalog,
+    /// The ids of the streams that were added to the saved catalog for those incarnations.
+    placeholder_streams: Vec<u32>,
+}
+
+/// Extends the catalog `remote` with the incarnations that were created after it was saved.
+fn extend_catalog(
     tier: &Tier,
     remote: RemoteCatalog,
     mut generation_by_incarnation: BTreeMap<u64, u64>,
-) -> Result<(RemoteCatalog, Vec<u32>), RestoreError> {
+) -> Result<ExtendedCatalog, RestoreError> {
     let (model, generation) = (
         CatalogModel::from_bucket_rows(&remote.rows)?,
         generation_by_incarnation.values().copied().fold(remote.generation, u64::max),
@@ -271,18 +280,17 @@ fn extend_catalog_and_list_new_streams(
         Vec::from_iter((0..STREAMS_MAX).filter(|id| !model.has_stream(*id)).take(newer.len()));
     let layout = lost_catalog::infer_topic_layout(tier, &newer, &free)?;
     if layout.partition_incarnations.is_empty() {
-        return Ok((remote, Vec::new()));
+        return Ok(ExtendedCatalog { catalog: remote, placeholder_streams: Vec::new() });
     }
     let added =
         CatalogModel::with_placeholder_names(&layout.partition_incarnations, &layout.groups)?;
     let merged = model.merge(&added, MergeSide::Local, &mut |_| MergeSide::Local)?.model;
     let RemoteCatalog { partitions, rows, .. } = CatalogSnapshot::from_model(&merged).to_remote();
-    let streams = added.stream_infos().iter().map(|stream| stream.id).collect();
+    let placeholder_streams = added.stream_infos().iter().map(|stream| stream.id).collect();
     // Clear the owner, as for a rebuilt catalog, because the former owner did not write these rows.
-    Ok((
-        RemoteCatalog { owner: 0, generation: generation + 1, partitions, rows, ..remote },
-        streams,
-    ))
+    let catalog =
+        RemoteCatalog { owner: 0, generation: generation + 1, partitions, rows, ..remote };
+    Ok(ExtendedCatalog { catalog, placeholder_streams })
 }
 
 /// Builds a catalog for the incarnations in `generation_by_incarnation` that have a readable batch.

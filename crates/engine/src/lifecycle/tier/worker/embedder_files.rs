@@ -107,7 +107,12 @@ impl WorkerState {
     /// Restores missing or damaged files registered with `Tier::checked_file` where possible.
     /// Returns the names of those that are still lost, and the checksums of the others.
     pub(super) fn restore_and_checksum_files(&self) -> EmbedderFilesAtStartup {
-        let lost = self.restore_files_and_list_still_lost();
+        let is_lost = |name: &&String| matches!(self.read_file(name), Ok(None));
+        let mut lost: Vec<String> =
+            self.tier.file_validators.keys().filter(is_lost).cloned().collect();
+        if !lost.is_empty() {
+            self.restore_files(&mut lost);
+        }
         let sum = |name: &String| Some((name.clone(), xxh3(&self.read_file(name).ok()??)));
         EmbedderFilesAtStartup {
             missing_or_damaged: lost,
@@ -115,15 +120,8 @@ impl WorkerState {
         }
     }
 
-    /// Restores the files registered with `Tier::checked_file` that are missing or damaged. Returns
-    /// the names of the files that could not be restored.
-    fn restore_files_and_list_still_lost(&self) -> Vec<String> {
-        let is_lost = |name: &&String| matches!(self.read_file(name), Ok(None));
-        let mut lost: Vec<String> =
-            self.tier.file_validators.keys().filter(is_lost).cloned().collect();
-        if lost.is_empty() {
-            return lost;
-        }
+    /// Restores the `lost` files that have a sound copy, and removes them from that list.
+    fn restore_files(&self, lost: &mut Vec<String>) {
         for (name, bytes) in self.last_published_catalog().unwrap_or_default().files {
             if lost.contains(&name)
                 && self.tier.file_validators.get(&name).is_some_and(|is_sound| is_sound(&bytes))
@@ -140,7 +138,6 @@ impl WorkerState {
                 }
             }
         }
-        lost
     }
 
     /// Returns the saved copy of the bucket's catalog, or fetches the catalog if the bucket has a

@@ -13,16 +13,22 @@ use crate::catalog::{BucketOwnerClaim, LocalCatalogInBucketFormat};
 use crate::data_dir::read_file_prefix;
 use crate::lifecycle::tier::owner_file;
 
+/// This directory's ownership of the bucket, as its local records show it.
+pub(super) struct LoadedOwner {
+    pub(super) owner: Owner,
+    /// The last generation in which this directory owned the bucket. It is 0 if it never did, or
+    /// has been fenced since.
+    pub(super) generation: u64,
+}
+
 impl WorkerState {
-    /// Returns the owner record, and the last generation in which this directory owned the bucket.
-    /// The generation is 0 if it never did, or has been fenced since.
-    pub(super) fn load_owner_and_generation(
+    pub(super) fn load_owner(
         &self,
         view: &LocalCatalogInBucketFormat,
-    ) -> Result<(Owner, u64), IoError> {
+    ) -> Result<LoadedOwner, IoError> {
         let file = owner_file::read(&self.dir)?;
         if let Some(owner) = file.filter(owner_file::owns_no_bucket) {
-            return Ok((owner, 0));
+            return Ok(LoadedOwner { owner, generation: 0 });
         }
         let uploaded = || view.catalog.partitions.iter().filter_map(|p| self.highest_generation(p));
         let claim = view.claim.filter(|claim| file.is_none_or(|file| file.id == claim.owner_id));
@@ -50,7 +56,7 @@ impl WorkerState {
             Some(BucketOwnerClaim { generation: generation @ 1.., .. }) => generation,
             _ => uploaded().max().unwrap_or(0),
         };
-        Ok((owner, generation))
+        Ok(LoadedOwner { owner, generation })
     }
 
     /// Raises the sequence number of the catalog's ownership claim to that of `owner`, after a

@@ -15,6 +15,7 @@ use corelog_storage::{Bucket, TierError};
 
 use super::catalog_conflict::{self, CatalogConflict};
 use super::embedder_files::{EmbedderFilesAtStartup, InodeLenMtimePerFile};
+use super::owner_record::LoadedOwner;
 use super::{POLL_INTERVAL, WorkerState, saved_catalog};
 use crate::catalog::{BucketOwnerClaim, ClaimRule, LocalCatalogInBucketFormat, now_us};
 use crate::lifecycle::tier::new_data_dir;
@@ -55,8 +56,8 @@ impl<'a> CatalogPublisher<'a> {
         files_at_startup: EmbedderFilesAtStartup,
     ) -> Self {
         let mut pause = POLL_INTERVAL;
-        let (owner, generation) = loop {
-            match state.load_owner_and_generation(&view) {
+        let LoadedOwner { owner, generation } = loop {
+            match state.load_owner(&view) {
                 Ok(loaded) => break loaded,
                 Err(error) => state.back_off(&error.into(), &mut pause).await,
             }
