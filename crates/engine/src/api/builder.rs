@@ -23,7 +23,7 @@ use crate::api::shard_main::{self, ShardSettings};
 use crate::catalog::{CatalogHandle, fail_if_catalog_lost, now_us};
 use crate::data_dir::DataDir;
 use crate::data_dir::clock_record;
-use crate::data_dir::lock::DirLock;
+use crate::data_dir::lock::{DirAccess, DirLock};
 use crate::jobs::user_tasks::JobQueue;
 use crate::lifecycle::backup::reject_incomplete_backup;
 use crate::lifecycle::error::OpenError;
@@ -376,7 +376,9 @@ impl EngineBuilder {
         let dir = DataDir::create(&self.path).map_err(OpenError::Directory)?;
         reject_incomplete_backup(&dir)?;
         restore::reject_incomplete_restore_or_take_over(&dir)?;
-        let lock = DirLock::acquire_with_access(&dir, settings.is_replica)?;
+        let access =
+            if settings.is_replica { DirAccess::Write } else { DirAccess::WriteIfPossible };
+        let lock = DirLock::acquire_with_access(&dir, access)?;
 
         let events = EventLogger::new(dir.root(), self.slow_io_threshold);
         events.log_if_cpus_are_unavailable(self.cpus.as_deref().unwrap_or_default(), &usable_cpus);

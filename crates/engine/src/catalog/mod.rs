@@ -95,7 +95,7 @@ pub(crate) fn fail_if_catalog_lost(dir: &DataDir, strict: bool) -> Result<(), Ca
         Ok(PartitionDirContents::SegmentsWithoutManifest) => strict,
         _ => true,
     };
-    dir.list_partitions().0.into_iter().find(needs_catalog).map_or(Ok(()), |id| {
+    dir.list_partitions().ids.into_iter().find(needs_catalog).map_or(Ok(()), |id| {
         let why = format!("it is missing, and {} holds data", dir.partition_dir(id).display());
         Err(CatalogError::Damaged { path, why })
     })

@@ -53,17 +53,24 @@ pub enum LockError {
     Io(#[source] IoError),
 }
 
+/// The access that the holder of a [`DirLock`] needs to the data directory.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DirAccess {
+    Write,
+    /// An existing data directory may be read-only.
+    WriteIfPossible,
+}
+
 impl DirLock {
     /// Locks `dir`. Fails immediately if it is already locked.
     pub(crate) fn acquire(dir: &DataDir) -> Result<DirLock, LockError> {
-        DirLock::acquire_with_access(dir, true)
+        DirLock::acquire_with_access(dir, DirAccess::Write)
     }
 
-    /// Like [`DirLock::acquire`]. If `must_write` is false, an existing data directory may be
-    /// read-only.
+    /// Like [`DirLock::acquire`], for a holder that may not need to write.
     pub(crate) fn acquire_with_access(
         dir: &DataDir,
-        must_write: bool,
+        access: DirAccess,
     ) -> Result<DirLock, LockError> {
         let flags = (OFlags::DIRECTORY | OFlags::CLOEXEC).bits() as i32;
         let root = dir.root();
@@ -78,9 +85,13 @@ impl DirLock {
         }
         let watched =
             dir.watch(&directory).map_err(|source| IoError::new(IoOp::Open, root, source))?;
-        let (file, is_writable) = match open_lock_file(&path, true) {
-            Err(error) if error.is_read_only() && !must_write && is_read_only(root) => {
-                (found(open_lock_file(&path, false))?, false)
+        let (file, is_writable) = match open_lock_file(&path, OFlags::RDWR | OFlags::CREATE) {
+            Err(error)
+                if error.is_read_only()
+                    && access == DirAccess::WriteIfPossible
+                    && is_read_only(root) =>
+            {
+                (found(open_lock_file(&path, OFlags::RDONLY))?, false)
             }
             opened => (Some(opened?), true),
         };
@@ -133,8 +144,7 @@ fn sync_restored_backup(root: &Path) -> Result<(), IoError> {
     Ok(())
 }
 
-fn open_lock_file(path: &Path, write: bool) -> Result<File, IoError> {
-    let access = if write { OFlags::RDWR | OFlags::CREATE } else { OFlags::RDONLY };
+fn open_lock_file(path: &Path, access: OFlags) -> Result<File, IoError> {
     let opened = proven::open(path, access | OFlags::NOFOLLOW, 0o644);
     opened.map_err(|source| IoError::new(IoOp::Open, path, source))
 }

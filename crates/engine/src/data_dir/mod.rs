@@ -44,6 +44,21 @@ pub(crate) struct DataDir {
     root: PathBuf,
 }
 
+/// The result of [`DataDir::list_partitions`].
+pub(crate) struct PartitionListing {
+    /// The partitions that have a directory, whether or not the catalog lists them.
+    pub(crate) ids: Vec<PartitionId>,
+    /// An error for each directory that cannot be listed.
+    pub(crate) errors: Vec<IoError>,
+}
+
+impl PartitionListing {
+    /// Returns the partitions, or the last error if the list may be incomplete.
+    pub(crate) fn require_complete(mut self) -> Result<Vec<PartitionId>, IoError> {
+        self.errors.pop().map_or(Ok(self.ids), Err)
+    }
+}
+
 impl DataDir {
     /// Creates the directory at `path` and its parents if they are missing. New directories are
     /// durable on return.
@@ -109,10 +124,8 @@ impl DataDir {
         })
     }
 
-    /// Returns the partitions that have a directory, whether or not the catalog lists them, and an
-    /// error for each directory that cannot be listed. Entries whose names are not numbers are
-    /// ignored.
-    pub(crate) fn list_partitions(&self) -> (Vec<PartitionId>, Vec<IoError>) {
+    /// Lists the partition directories. Entries whose names are not numbers are ignored.
+    pub(crate) fn list_partitions(&self) -> PartitionListing {
         let (mut found, mut errors) = (Vec::new(), Vec::new());
         let mut ids = |dir: &Path| {
             numeric_subdirectories(dir).map_err(|error| errors.push(error)).unwrap_or_default()
@@ -129,7 +142,7 @@ impl DataDir {
                 }));
             }
         }
-        (found, errors)
+        PartitionListing { ids: found, errors }
     }
 
     /// Removes the parent directories of a partition that are now empty. This is best effort,

@@ -61,6 +61,19 @@ struct ContiguousBatchRun {
     end_offset_and_position: (u64, u64),
 }
 
+/// Identifies a batch that the caller of [`Quarantine::read`] knows to be valid.
+#[derive(Clone, Copy)]
+struct Proof {
+    end_offset: u64,
+    timestamp: u64,
+}
+
+/// Consecutive batches from one quarantined file.
+struct Batches {
+    base_offset: u64,
+    bytes: Vec<u8>,
+}
+
 impl Quarantine {
     /// Creates a reader for the quarantines of the data directory `root`.
     pub fn new(root: &Path) -> Quarantine {
@@ -121,27 +134,29 @@ impl Quarantine {
         let files = self
             .list_files(id, Some(QuarantineKind::Batches))
             .inspect_err(|error| report(&self.dir(id), error));
-        let mut earliest = (u64::MAX, Vec::new());
-        let closest = files.iter().flatten().rev().filter(|file| file.lowest_offset < proof.0);
+        let proof = Proof { end_offset: proof.0, timestamp: proof.1 };
+        let mut earliest = Batches { base_offset: u64::MAX, bytes: Vec::new() };
+        let closest =
+            files.iter().flatten().rev().filter(|file| file.lowest_offset < proof.end_offset);
         for QuarantinedFile { path, .. } in closest.take(FILES_SEARCHED_PER_READ_MAX) {
-            match self.read_base_offset_and_batches(id, path, offset, proof) {
-                Ok(Some((first, bytes))) if first <= offset => return bytes.into(),
-                Ok(Some(found)) if found.0 < earliest.0 => earliest = found,
+            match self.read_file(id, path, offset, proof) {
+                Ok(Some(found)) if found.base_offset <= offset => return found.bytes.into(),
+                Ok(Some(found)) if found.base_offset < earliest.base_offset => earliest = found,
                 Ok(_) => {}
                 Err(error) => report(path, &error),
             }
         }
-        earliest.1.into()
+        earliest.bytes.into()
     }
 
-    /// Like `read`, for one file. Also returns the base offset of the first batch.
-    fn read_base_offset_and_batches(
+    /// Like `read`, for one file.
+    fn read_file(
         &mut self,
         id: PartitionId,
         path: &Path,
         offset: u64,
-        (end, timestamp): (u64, u64),
-    ) -> io::Result<Option<(u64, Vec<u8>)>> {
+        Proof { end_offset: end, timestamp }: Proof,
+    ) -> io::Result<Option<Batches>> {
         let reader = QuarantineReader::open(path)?;
         let key = (path.to_owned(), reader.file.metadata()?.modified()?);
         if !self.batch_runs_by_file.contains_key(&key) {
@@ -176,7 +191,8 @@ impl Quarantine {
                 let len = (last_at + last.batch_length - at)
                     .min(READ_BYTES_SOFT_MAX)
                     .max(first.batch_length);
-                return Ok(Some((first.base_offset, reader.read_zero_padded(at, len)?)));
+                let bytes = reader.read_zero_padded(at, len)?;
+                return Ok(Some(Batches { base_offset: first.base_offset, bytes }));
             }
         }
         Ok(None)

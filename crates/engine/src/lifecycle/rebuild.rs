@@ -205,8 +205,7 @@ type DirectoryScan = (Vec<(PartitionId, PartitionDirContents)>, BTreeSet<GroupId
 
 /// Returns every partition directory, and the groups that have offsets in them.
 fn scan_partitions(dir: &DataDir) -> Result<DirectoryScan, IoError> {
-    let (ids, mut errors) = dir.list_partitions();
-    errors.pop().map_or(Ok(()), Err)?;
+    let ids = dir.list_partitions().require_complete()?;
     let (mut found, mut groups) = (Vec::new(), BTreeSet::new());
     for id in ids {
         let path = dir.partition_dir(id);

@@ -292,9 +292,9 @@ impl PartitionReconciler {
         &self,
         model: &CatalogModel,
     ) -> Vec<(PartitionId, PartitionDirContents)> {
-        let (found, errors) = self.dir.list_partitions();
-        errors.iter().for_each(|error| self.events.log_directory_unreadable(error));
-        let orphans = found.into_iter().filter(|id| !model.has_partition(*id));
+        let listing = self.dir.list_partitions();
+        listing.errors.iter().for_each(|error| self.events.log_directory_unreadable(error));
+        let orphans = listing.ids.into_iter().filter(|id| !model.has_partition(*id));
         let orphans = orphans.map(|id| {
             (
                 id,

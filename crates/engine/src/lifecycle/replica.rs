@@ -39,8 +39,7 @@ impl OfflineReplica {
     pub fn open(path: &Path) -> Result<OfflineReplica, OpenError> {
         let dir = DataDir::create(path).map_err(OpenError::Directory)?;
         let lock = DirLock::acquire(&dir)?;
-        let (ids, mut errors) = dir.list_partitions();
-        errors.pop().map_or(Ok(()), Err).map_err(OpenError::Directory)?;
+        let ids = dir.list_partitions().require_complete().map_err(OpenError::Directory)?;
         let directories = ids.into_iter().map(|id| {
             (id, dir.classify_partition_dir(id).unwrap_or(PartitionDirContents::DamagedManifest))
         });

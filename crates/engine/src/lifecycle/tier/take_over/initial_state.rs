@@ -345,7 +345,7 @@ fn catalog_for_orphaned_partitions(
     let mut streams: BTreeSet<u32> = sort::into_tree(
         (0..STREAMS_MAX).filter(|id| !local.has_stream(*id) && !remote.has_stream(*id)),
     );
-    for id in dir.list_partitions().0 {
+    for id in dir.list_partitions().ids {
         streams.remove(&id.stream);
         // An incarnation that has a local directory needs no placeholder, because rebuilding the
         // catalog will list it under its original partition id.
