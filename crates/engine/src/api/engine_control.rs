@@ -224,7 +224,7 @@ impl EngineControl {
             latencies.push(report.latencies);
             io.push(report.io);
         }
-        let (panics, panic) = self.panics.count_and_last_message();
+        let panics = self.panics.snapshot();
         EngineStats {
             shards,
             memory,
@@ -234,8 +234,8 @@ impl EngineControl {
             runtime: self.runtime,
             clock_failures: 0,
             clock_failure: None,
-            panics,
-            panic,
+            panics: panics.count,
+            panic: panics.last_message,
             scrub: *self.scrub_status(),
             tier: self.tiering.as_ref().map(TierWorker::status),
         }

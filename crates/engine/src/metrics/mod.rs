@@ -247,14 +247,16 @@ fn publish_metrics<S>(
     published.resize(metrics.len(), 0);
     for (metric, published) in metrics.iter().zip(published) {
         let value = (metric.read_value)(source);
-        publish_value(recorder, (metric.name, &metric.kind, metric.unit), labels, value, published);
+        publish_value(recorder, metric.name, &metric.kind, metric.unit, labels, value, published);
     }
 }
 
 #[inline(never)]
 fn publish_value(
     recorder: &dyn Recorder,
-    (name, kind, unit): (&'static str, &MetricKind, Unit),
+    name: &'static str,
+    kind: &MetricKind,
+    unit: Unit,
     labels: &[Label],
     value: u64,
     published: &mut u64,

@@ -49,6 +49,7 @@ struct OperationSlab {
     free_slots: Vec<usize>,
 }
 
+#[derive(Clone)]
 struct InFlightOperation {
     started_ns: u64,
     op: IoOp,
@@ -56,6 +57,12 @@ struct InFlightOperation {
     file_position: Option<u64>,
     /// Whether the operation has been reported as hanging.
     is_hang_reported: bool,
+}
+
+impl InFlightOperation {
+    fn elapsed(&self, now_ns: u64) -> Duration {
+        Duration::from_nanos(now_ns.saturating_sub(self.started_ns))
+    }
 }
 
 impl ShardLatencyMeter {
@@ -89,27 +96,20 @@ impl ShardLatencyMeter {
     }
 
     /// Finds the next operation from `next_index` on that has run for at least `threshold` and is
-    /// not reported yet. Marks it as hanging, advances `next_index`, and returns its kind, path,
-    /// position and duration so far.
+    /// not reported yet. Marks it as hanging, advances `next_index`, and returns a copy of it.
     fn claim_next_unreported_hang(
         &self,
         next_index: &mut usize,
         now: u64,
         threshold: Duration,
-    ) -> Option<(IoOp, Rc<Path>, Option<u64>, Duration)> {
+    ) -> Option<InFlightOperation> {
         let mut in_flight = self.io_in_flight.borrow_mut();
         while let Some(operation) = in_flight.slots.get_mut(*next_index) {
             *next_index += 1;
             let Some(operation) = operation else { continue };
-            let elapsed = Duration::from_nanos(now.saturating_sub(operation.started_ns));
-            if elapsed >= threshold && !operation.is_hang_reported {
+            if operation.elapsed(now) >= threshold && !operation.is_hang_reported {
                 operation.is_hang_reported = true;
-                return Some((
-                    operation.op,
-                    Rc::clone(&operation.path),
-                    operation.file_position,
-                    elapsed,
-                ));
+                return Some(operation.clone());
             }
         }
         None
@@ -189,8 +189,8 @@ impl IoObserver for ShardLatencyMeter {
         // code.
         while let Some(operation) = self.claim_next_unreported_hang(&mut next_index, now, threshold)
         {
-            let (op, path, position, elapsed) = operation;
-            self.events.log_hung_io(self.shard, op, &path, position, elapsed);
+            let InFlightOperation { op, ref path, file_position, .. } = operation;
+            self.events.log_hung_io(self.shard, op, path, file_position, operation.elapsed(now));
         }
         let in_flight = self.io_in_flight.borrow();
         in_flight.slots.len() > in_flight.free_slots.len()

@@ -10,6 +10,12 @@ pub(crate) struct PanicStats {
     last_message: Mutex<Option<String>>,
 }
 
+/// A reading of [`PanicStats`].
+pub(crate) struct PanicSnapshot {
+    pub(crate) count: u64,
+    pub(crate) last_message: Option<String>,
+}
+
 impl PanicStats {
     pub(crate) fn record(&self, shard: usize, message: &str) {
         self.count.fetch_add(1, Ordering::Relaxed);
@@ -17,9 +23,8 @@ impl PanicStats {
         *last = Some(format!("shard {shard}: {message}"));
     }
 
-    /// Returns the number of panics, and the message of the last one.
-    pub(crate) fn count_and_last_message(&self) -> (u64, Option<String>) {
-        let last = self.last_message.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        (self.count.load(Ordering::Relaxed), last)
+    pub(crate) fn snapshot(&self) -> PanicSnapshot {
+        let last_message = self.last_message.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        PanicSnapshot { count: self.count.load(Ordering::Relaxed), last_message }
     }
 }

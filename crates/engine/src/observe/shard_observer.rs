@@ -200,6 +200,7 @@ mod tests {
         ] {
             assert!(fields.0.contains(&(field, value.to_owned())), "{field}: {fields:?}");
         }
-        assert_eq!(panics.count_and_last_message(), (1, Some("shard 2: a bug".to_owned())));
+        let panics = panics.snapshot();
+        assert_eq!((panics.count, panics.last_message.as_deref()), (1, Some("shard 2: a bug")));
     }
 }
