@@ -15,7 +15,7 @@ use corelog_storage::{
 };
 
 use crate::api::catalog::Catalog;
-use crate::api::engine_control::{EngineControl, PendingShardStats};
+use crate::api::engine_control::{EngineControl, PendingShardStats, StatsDetail};
 use crate::api::error::ReopenError;
 use crate::api::groups::Groups;
 use crate::api::member_futures::{MemberPoll, MemberStore};
@@ -488,7 +488,7 @@ impl Client {
     /// # Errors
     /// [`Unavailable`] if a shard cannot respond.
     pub fn stats(&self) -> impl Future<Output = Result<EngineStats, ControlError>> + Send + use<> {
-        self.request_stats(true)
+        self.request_stats(StatsDetail::PerPartition)
     }
 
     /// The blocking form of [`Client::stats`].
@@ -496,7 +496,7 @@ impl Client {
     /// # Errors
     /// The errors of `stats`, or `OnShard` if called on a shard's thread.
     pub fn stats_blocking(&self) -> Result<EngineStats, ControlError> {
-        self.wait_for_stats(true)
+        self.wait_for_stats(StatsDetail::PerPartition)
     }
 
     /// Like [`Client::stats`], but with only each shard's sums, so its cost does not depend on the
@@ -505,7 +505,7 @@ impl Client {
     /// # Errors
     /// [`Unavailable`] if a shard cannot respond.
     pub fn totals(&self) -> impl Future<Output = Result<EngineStats, ControlError>> + Send + use<> {
-        self.request_stats(false)
+        self.request_stats(StatsDetail::Totals)
     }
 
     /// The blocking form of [`Client::totals`].
@@ -513,7 +513,7 @@ impl Client {
     /// # Errors
     /// The errors of `totals`, or `OnShard` if called on a shard's thread.
     pub fn totals_blocking(&self) -> Result<EngineStats, ControlError> {
-        self.wait_for_stats(false)
+        self.wait_for_stats(StatsDetail::Totals)
     }
 
     /// Returns the tiering status while the data directory [is new](TierStatus::is_new). Otherwise
@@ -528,10 +528,10 @@ impl Client {
 
     fn request_stats(
         &self,
-        include_partitions: bool,
+        detail: StatsDetail,
     ) -> impl Future<Output = Result<EngineStats, ControlError>> + Send + use<> {
         let control = Arc::clone(&self.control);
-        let pending = control.request_stats(include_partitions);
+        let pending = control.request_stats(detail);
         async move {
             let mut responses = Vec::with_capacity(pending.len());
             for shard in pending {
@@ -541,11 +541,11 @@ impl Client {
         }
     }
 
-    fn wait_for_stats(&self, include_partitions: bool) -> Result<EngineStats, ControlError> {
+    fn wait_for_stats(&self, detail: StatsDetail) -> Result<EngineStats, ControlError> {
         if ShardThread::is_current() {
             return Err(Unavailable::OnShard.into());
         }
-        let pending = self.control.request_stats(include_partitions).into_iter();
+        let pending = self.control.request_stats(detail).into_iter();
         let responses: Result<_, _> = pending.map(PendingShardStats::wait).collect();
         Ok(self.control.assemble_stats(responses?))
     }

@@ -44,6 +44,15 @@ pub(crate) struct EngineControl {
     pub(crate) events: EventLogger,
 }
 
+/// What the statistics of a shard include.
+#[derive(Clone, Copy)]
+pub(crate) enum StatsDetail {
+    /// Only the shard's sums.
+    Totals,
+    /// Also the counters of each partition.
+    PerPartition,
+}
+
 /// A pending request for one shard's statistics.
 pub(crate) struct PendingShardStats {
     stats: Call<ShardStats, ControlError>,
@@ -197,16 +206,16 @@ impl EngineControl {
     }
 
     /// Requests the statistics of every shard.
-    pub(crate) fn request_stats(&self, include_partitions: bool) -> Vec<PendingShardStats> {
+    pub(crate) fn request_stats(&self, detail: StatsDetail) -> Vec<PendingShardStats> {
         let request = |(shard, job_queue): (usize, &JobQueue<_>)| {
             let (done, runtime_stats) = oneshot::channel();
             let send_stats = move |context: ShardContext| drop(done.send(context.runtime_stats()));
             // If the job is rejected or dropped, the receiver sees a closed channel.
             let _ =
                 job_queue.push(Box::new(|context| Box::pin(async move { send_stats(context) })));
-            let stats = match include_partitions {
-                true => self.shards.stats(shard),
-                false => self.shards.totals(shard),
+            let stats = match detail {
+                StatsDetail::PerPartition => self.shards.stats(shard),
+                StatsDetail::Totals => self.shards.totals(shard),
             };
             PendingShardStats { stats, runtime_stats }
         };

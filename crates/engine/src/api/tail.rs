@@ -18,6 +18,7 @@ use futures_timer::Delay;
 
 use crate::api::client::Client;
 use crate::api::poll::Poll;
+use crate::catalog::PartitionIncarnation;
 
 /// The timeout of a tail's polls. It is long, so that idle tails do no work.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(86_400);
@@ -159,11 +160,11 @@ impl Tail {
     /// allows that.
     pub(crate) fn bounded(
         client: Client,
-        (partition, incarnation): (PartitionId, u64),
+        partition: PartitionIncarnation,
         start: Poll,
         end_offset: u64,
     ) -> Tail {
-        let tail = Tail::new(client, partition, Some(incarnation), start);
+        let tail = Tail::new(client, partition.id, Some(partition.incarnation), start);
         Tail { end_offset, at_log_end: AtLogEnd::Stop, ..tail }
     }
 

@@ -12,7 +12,7 @@ use corelog_storage::{Ack, LogBounds};
 use super::binding::{Binding, MayBeBusy, retry_while_busy};
 use super::{Consumer, Pending, Reader};
 use crate::api::tail::Tail;
-use crate::catalog::{CatalogModel, ChangeError, partition_for_key};
+use crate::catalog::{CatalogModel, ChangeError, PartitionIncarnation, partition_for_key};
 use crate::error::TopicError;
 use crate::{Error, Poll, Result, TopicUpdate};
 
@@ -314,7 +314,8 @@ impl Topic {
             let Some(incarnation) = self.binding.look_up(|model| model.incarnation(id))? else {
                 return Err(self.missing_partition_error(id.partition, self.partition_count()?));
             };
-            Ok(Tail::bounded(self.binding.client().clone(), (id, incarnation), start, end_offset))
+            let partition = PartitionIncarnation { id, incarnation };
+            Ok(Tail::bounded(self.binding.client().clone(), partition, start, end_offset))
         });
         match tail {
             Ok(tail) => Reader::new(Arc::clone(&self.binding), self.bounds(Into::into), tail),

@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use corelog_io::task::join_all;
-use corelog_shard::PartitionId;
 use corelog_storage::{Condition, Operation, Verdict};
 use futures_lite::future::{block_on, or};
 use futures_timer::Delay;
@@ -24,6 +23,7 @@ use self::verify::VerifyError;
 use crate::api::builder::EngineBuilder;
 use crate::api::client::Client;
 use crate::api::losses::{Loss, LossSurvey};
+use crate::catalog::PartitionIncarnation;
 use crate::lifecycle::tier::bucket_reader::CONCURRENT_PARTITIONS_MAX;
 use crate::lifecycle::tier::settings::Tier;
 
@@ -73,8 +73,10 @@ pub fn hand_over_while(
         return Err(HandOverError::Member);
     }
     let entries = client.control.catalog.model().partition_entries();
-    let pending: VecDeque<_> =
-        entries.into_iter().map(|entry| (entry.id, entry.incarnation)).collect();
+    let pending: VecDeque<_> = entries
+        .into_iter()
+        .map(|entry| PartitionIncarnation { id: entry.id, incarnation: entry.incarnation })
+        .collect();
     fail_on_unaccepted_tail_loss(&client, &pending, timeout)?;
     let progress = HandOverProgress { partitions: pending.len(), ..HandOverProgress::default() };
     let pending_reason = RefCell::new("the store does not respond".to_owned());
@@ -98,11 +100,11 @@ pub fn hand_over_while(
 /// in this directory's quarantine.
 fn fail_on_unaccepted_tail_loss(
     client: &Client,
-    partitions: &VecDeque<(PartitionId, u64)>,
+    partitions: &VecDeque<PartitionIncarnation>,
     timeout: Duration,
 ) -> Result<(), HandOverError> {
     let survey = LossSurvey::without_bucket_check(client, Some(timeout));
-    partitions.iter().try_for_each(|&(partition, incarnation)| {
+    partitions.iter().try_for_each(|&PartitionIncarnation { id: partition, incarnation }| {
         let Some(Loss { cause, .. }) = survey.tail_losses(partition, incarnation).pop() else { return Ok(()) };
         let why = format!(
             "{cause}; run `corelog-broker losses` with the same --data and --tier to review and accept the loss"
@@ -133,14 +135,14 @@ impl HandOverRun {
 
     async fn wait_until_all_is_in_bucket(
         &self,
-        mut pending: VecDeque<(PartitionId, u64)>,
+        mut pending: VecDeque<PartitionIncarnation>,
     ) -> Result<(), HandOverError> {
         self.fail_if_a_partition_cannot_upload().await?;
         self.wait_for_catalog_upload().await?;
         while !pending.is_empty() {
             let to_check: Vec<_> =
                 pending.drain(..CONCURRENT_PARTITIONS_MAX.min(pending.len())).collect();
-            let check = |&(id, incarnation): &_| {
+            let check = |&PartitionIncarnation { id, incarnation }: &_| {
                 verify::check_partition_is_in_bucket(
                     &self.client,
                     &self.tier,

@@ -23,6 +23,7 @@ use std::{fmt, io};
 
 use corelog_io::IoError;
 use corelog_shard::{ControlError, PartitionId};
+use corelog_storage::LossQuery;
 
 pub(crate) use self::survey::LossSurvey;
 use crate::api::client::Client;
@@ -161,7 +162,8 @@ pub fn survey_losses(
     reads_all: bool,
     timeout: Option<Duration>,
 ) -> Result<Vec<Loss>, ControlError> {
-    LossSurvey::with_bucket_check(client, timeout)?.all_losses(reads_all)
+    let query = if reads_all { LossQuery::All } else { LossQuery::Known };
+    LossSurvey::with_bucket_check(client, timeout)?.all_losses(query)
 }
 
 /// Checks a loss again and records that it is accepted. No data is changed or deleted. Polls skip accepted messages

@@ -79,7 +79,7 @@ impl<'a> LossSurvey<'a> {
         }
     }
 
-    pub(super) fn all_losses(&self, verify_all_segments: bool) -> Result<Vec<Loss>, ControlError> {
+    pub(super) fn all_losses(&self, query: LossQuery) -> Result<Vec<Loss>, ControlError> {
         let (mut losses, partitions) =
             (self.journal_losses(), self.client.control.incarnations_of_ever_used_partitions());
         if self.bucket_status == Err(BucketCheckError::TimedOut) {
@@ -92,7 +92,6 @@ impl<'a> LossSurvey<'a> {
             );
             return Ok(losses);
         }
-        let query = if verify_all_segments { LossQuery::All } else { LossQuery::Known };
         let (mut waiting, mut sent) = (partitions.into_iter(), VecDeque::new());
         while losses.len() < LISTED_LOSSES_MAX {
             let next = waiting.by_ref().take(CONCURRENT_PARTITION_SCANS - sent.len());
