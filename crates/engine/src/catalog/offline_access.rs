@@ -11,8 +11,10 @@ use corelog_io::{IoError, IoOp};
 
 use super::row::Row;
 use super::store::{self, CatalogStore};
-use super::{BucketOwnerClaim, CatalogError, CatalogModel, CatalogSnapshot, catch_panic, now_us};
-use super::{MissingDirs, PartitionIncarnation};
+use super::{
+    BucketOwnerClaim, CatalogError, CatalogModel, CatalogSnapshot, MissingDirs,
+    PartitionIncarnation, catch_panic, now_us,
+};
 use crate::data_dir::proven;
 use crate::data_dir::{DataDir, PartitionDirContents};
 use crate::groups::GroupId;

@@ -14,6 +14,7 @@ pub(crate) use durable::{create_dirs, sync_dir};
 
 use std::fs;
 use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
@@ -42,6 +43,28 @@ pub(crate) enum PartitionDirContents {
 #[derive(Debug, Clone)]
 pub(crate) struct DataDir {
     root: PathBuf,
+}
+
+/// The metadata by which a change of a file is detected.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct FileVersion {
+    pub(crate) len: u64,
+    inode: u64,
+    mtime: i64,
+    mtime_nsec: i64,
+}
+
+impl FileVersion {
+    /// Returns `None` if the metadata cannot be read, as for a missing file.
+    pub(crate) fn of(path: &Path) -> Option<FileVersion> {
+        let file = fs::metadata(path).ok()?;
+        Some(FileVersion {
+            len: file.len(),
+            inode: file.ino(),
+            mtime: file.mtime(),
+            mtime_nsec: file.mtime_nsec(),
+        })
+    }
 }
 
 /// The result of [`DataDir::list_partitions`].

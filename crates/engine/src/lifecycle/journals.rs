@@ -14,7 +14,6 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -39,7 +38,7 @@ use crate::catalog::{
     CatalogModel, CatalogWriter, DirectoryCreation, EndedIncarnation, PartitionIncarnation, now_us,
 };
 use crate::data_dir::proven;
-use crate::data_dir::{DataDir, create_dirs, durable, list_dir};
+use crate::data_dir::{DataDir, FileVersion, create_dirs, durable, list_dir};
 use crate::observe::EventLogger;
 
 /// The interval between checks of whether the old journals have been replayed.
@@ -100,24 +99,9 @@ enum LossAcceptance {
     Pending,
 }
 
-/// The metadata by which a change of a file is detected.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct FileVersion {
-    len: u64,
-    inode: u64,
-    mtime: i64,
-    mtime_nsec: i64,
-}
-
 /// Returns `None` if the file is missing or empty.
 fn file_version(path: &Path) -> Option<FileVersion> {
-    let file = fs::metadata(path).ok().filter(|file| file.len() > 0)?;
-    Some(FileVersion {
-        len: file.len(),
-        inode: file.ino(),
-        mtime: file.mtime(),
-        mtime_nsec: file.mtime_nsec(),
-    })
+    FileVersion::of(path).filter(|version| version.len > 0)
 }
 
 impl JournalLoss {

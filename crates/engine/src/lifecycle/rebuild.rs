@@ -91,7 +91,7 @@ pub fn rebuild_catalog(
     super::backup::reject_incomplete_backup(&dir)?;
     let _lock = DirLock::acquire(&dir)?;
     chown_to_owner(&dir.lock_path())?;
-    let (found, groups) = scan_partitions(&dir).map_err(OpenError::Directory)?;
+    let DirectoryScan { found, groups } = scan_partitions(&dir).map_err(OpenError::Directory)?;
     let (catalog, draft) = (dir.catalog_path(), dir.root().join(names::CATALOG_REBUILD_FILE));
     let journals = super::journals::journal_numbers_on_disk(&dir).map_err(OpenError::Directory)?;
     let journals = journals.last().map(|last| last.saturating_add(1).min(u16::MAX.into()));
@@ -201,9 +201,13 @@ fn open_catalog_working_copy(
     Ok((open()?, StartingCatalog::SavedFromBucket))
 }
 
-type DirectoryScan = (Vec<(PartitionId, PartitionDirContents)>, BTreeSet<GroupId>);
+struct DirectoryScan {
+    /// Every partition directory.
+    found: Vec<(PartitionId, PartitionDirContents)>,
+    /// The groups that have offsets in them.
+    groups: BTreeSet<GroupId>,
+}
 
-/// Returns every partition directory, and the groups that have offsets in them.
 fn scan_partitions(dir: &DataDir) -> Result<DirectoryScan, IoError> {
     let ids = dir.list_partitions().require_complete()?;
     let (mut found, mut groups) = (Vec::new(), BTreeSet::new());
@@ -238,7 +242,7 @@ fn scan_partitions(dir: &DataDir) -> Result<DirectoryScan, IoError> {
         let stored = stored.into_iter().filter(|group| *group < u32::MAX);
         groups.extend(stored.map(|group| GroupId::new(id.stream, id.topic, group)));
     }
-    Ok((found, groups))
+    Ok(DirectoryScan { found, groups })
 }
 
 fn add_directories_to_catalog(

@@ -1,9 +1,8 @@
 //! Keeps copies of the embedder's files in the bucket's catalog. A lost or damaged local file never
 //! replaces its copy there.
 
-use std::os::unix::fs::MetadataExt;
+use std::io;
 use std::time::Duration;
-use std::{fs, io};
 
 use corelog_format::checksum::xxh3;
 use corelog_format::names;
@@ -15,14 +14,12 @@ use futures_timer::Delay;
 
 use super::{WorkerState, saved_catalog};
 use crate::data_dir::proven;
-use crate::data_dir::read_file_prefix;
+use crate::data_dir::{FileVersion, read_file_prefix};
 use crate::lifecycle::tier::owner_file;
 
 const FILE_BYTES_MAX: usize = 64 << 20;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The inode, length and modification time of each file, used to detect changes.
-pub(super) type InodeLenMtimePerFile = Vec<Option<(u64, u64, i64, i64)>>;
 /// The name and contents of each file.
 type FileNamesAndContents = Vec<(String, Vec<u8>)>;
 
@@ -37,11 +34,9 @@ pub(super) struct EmbedderFilesAtStartup {
 }
 
 impl WorkerState {
-    pub(super) fn file_fingerprints(&self) -> InodeLenMtimePerFile {
-        let metadata_of = |name| fs::metadata(self.dir.root().join(name)).ok();
-        let version_of =
-            |file: fs::Metadata| (file.ino(), file.len(), file.mtime(), file.mtime_nsec());
-        self.tier.embedder_file_names.iter().map(|name| metadata_of(name).map(version_of)).collect()
+    pub(super) fn file_fingerprints(&self) -> Vec<Option<FileVersion>> {
+        let version_of = |name| FileVersion::of(&self.dir.root().join(name));
+        self.tier.embedder_file_names.iter().map(version_of).collect()
     }
 
     /// Reads one of the embedder's files. Returns `None` if it is missing or damaged.

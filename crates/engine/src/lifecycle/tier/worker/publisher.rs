@@ -14,10 +14,11 @@ use corelog_io::task::boxed;
 use corelog_storage::{Bucket, TierError};
 
 use super::catalog_conflict::{self, CatalogConflict};
-use super::embedder_files::{EmbedderFilesAtStartup, InodeLenMtimePerFile};
+use super::embedder_files::EmbedderFilesAtStartup;
 use super::owner_record::LoadedOwner;
 use super::{POLL_INTERVAL, WorkerState, saved_catalog};
 use crate::catalog::{BucketOwnerClaim, ClaimRule, LocalCatalogInBucketFormat, now_us};
+use crate::data_dir::FileVersion;
 use crate::lifecycle::tier::new_data_dir;
 use crate::lifecycle::tier::owner_file::{self, UNCONFIRMED_OWNER_MARKER};
 
@@ -43,7 +44,7 @@ pub(super) struct CatalogPublisher<'a> {
     /// owner. It is sampled once at the start of each publishing round, so that a confirmation
     /// reaches the bucket before any object is deleted.
     is_ownership_unconfirmed: bool,
-    published_file_fingerprints: InodeLenMtimePerFile,
+    published_file_fingerprints: Vec<Option<FileVersion>>,
     bucket_catalog_checked_at: Instant,
     /// The end of the grace period for each deleted or purged incarnation.
     deletion_due_at_by_incarnation: HashMap<u64, Instant>,
@@ -72,7 +73,7 @@ impl<'a> CatalogPublisher<'a> {
             unverified_startup_catalog: Some(view),
             embedder_files_at_startup: files_at_startup,
             is_ownership_unconfirmed: state.bucket_ownership.is_provisional(),
-            published_file_fingerprints: InodeLenMtimePerFile::new(),
+            published_file_fingerprints: Vec::new(),
             bucket_catalog_checked_at: Instant::now(),
             deletion_due_at_by_incarnation: HashMap::new(),
         }
