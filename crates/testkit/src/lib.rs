@@ -14,6 +14,7 @@ pub mod per_process_dir;
 pub mod process;
 mod seccomp;
 pub mod small_disk;
+pub mod terminal;
 mod test_sampling;
 pub mod wait;
 
