@@ -43,4 +43,4 @@
 pub use crate::api::backup::Backup;
 #[doc(hidden)]
 pub use crate::lifecycle::backup::Expected;
-pub use crate::lifecycle::backup::{BackupReport, Shortfall};
+pub use crate::lifecycle::backup::{BackupProgress, BackupReport, Shortfall};

@@ -11,7 +11,7 @@ use corelog_shard::{ClientLimits, ShardThread};
 
 use crate::api::client::Client;
 use crate::lifecycle::backup::{
-    BackupError, BackupReport, BackupSettings, Expected, FoundDamage, back_up,
+    BackupError, BackupProgress, BackupReport, BackupSettings, Expected, FoundDamage, back_up,
 };
 use crate::lifecycle::tier::settings::Tier;
 
@@ -38,6 +38,11 @@ impl Client {
     /// damaged ones.
     pub fn backup_self_contained(&self, path: impl AsRef<Path>, tier: Option<&Tier>) -> Backup {
         self.backup_expecting(path.as_ref(), true, tier, Expected::default())
+    }
+
+    /// Returns how far the running backup has come, or `None` if there is none.
+    pub fn backup_progress(&self) -> Option<BackupProgress> {
+        self.control.backup_lock.progress()
     }
 
     /// For a replication layer: starts an ordinary or a self-contained backup, and also checks the

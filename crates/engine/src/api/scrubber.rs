@@ -1,6 +1,7 @@
 //! A thread that requests the verification of every partition, one segment at a time.
 
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -48,6 +49,8 @@ type ScrubNowRequests = Mutex<Vec<oneshot::Sender<ScrubReport>>>;
 pub struct Scrubber {
     /// The worker owns the list, so that its end wakes the callers who wait.
     scrub_now_requests: Weak<ScrubNowRequests>,
+    options: ScrubOptions,
+    bytes_read_in_pass: Arc<AtomicU64>,
     stop_sender_and_thread: Mutex<Option<(oneshot::Sender<()>, JoinHandle<()>)>>,
 }
 
@@ -69,6 +72,7 @@ impl Scrubber {
         }
         let (stop, stopped) = oneshot::channel::<()>();
         let stored = ScrubProgress::load(control.reconciler.dir());
+        let bytes_read_in_pass = Arc::new(AtomicU64::new(stored.map_or(0, |it| it.report.bytes)));
         let mut worker = ScrubWorker {
             client: control.shards.client(&ClientLimits::default()),
             progress: stored.unwrap_or(ScrubProgress {
@@ -78,6 +82,7 @@ impl Scrubber {
             report_waiters: Vec::new(),
             control,
             options,
+            bytes_read_in_pass: Arc::clone(&bytes_read_in_pass),
             scrub_now_requests: Arc::default(),
         };
         let requests = Arc::downgrade(&worker.scrub_now_requests);
@@ -95,6 +100,8 @@ impl Scrubber {
         })?;
         Ok(Scrubber {
             scrub_now_requests: requests,
+            options,
+            bytes_read_in_pass,
             stop_sender_and_thread: Mutex::new(Some((stop, thread))),
         })
     }
@@ -109,6 +116,21 @@ impl Scrubber {
             .unwrap_or_else(PoisonError::into_inner)
             .push(done);
         if ShardThread::is_current() { None } else { report.recv().ok() }
+    }
+
+    /// The options with which the scrubber was started.
+    pub fn options(&self) -> ScrubOptions {
+        self.options
+    }
+
+    /// The bytes that the current or last pass has read, on the disk and in the bucket. Unlike
+    /// [`ScrubStatus::total`], it also advances within a segment. It is 0 while a call of
+    /// [`Scrubber::scrub_now`] waits for its pass to begin.
+    pub fn bytes_read_in_pass(&self) -> u64 {
+        let is_restart_pending = self.scrub_now_requests.upgrade().is_some_and(|requests| {
+            !requests.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
+        });
+        if is_restart_pending { 0 } else { self.bytes_read_in_pass.load(Ordering::Relaxed) }
     }
 
     /// Stores the progress and ends the thread.
@@ -164,6 +186,7 @@ struct ScrubWorker {
     client: corelog_shard::Client,
     options: ScrubOptions,
     progress: ScrubProgress,
+    bytes_read_in_pass: Arc<AtomicU64>,
     scrub_now_requests: Arc<ScrubNowRequests>,
     report_waiters: Vec<oneshot::Sender<ScrubReport>>,
 }
@@ -199,6 +222,7 @@ impl ScrubWorker {
     }
 
     fn restart_pass(&mut self) {
+        self.bytes_read_in_pass.store(0, Ordering::Relaxed);
         let (resume_at, report) = (Some((PartitionId::new(0, 0, 0), 0)), ScrubReport::default());
         self.progress = ScrubProgress {
             last_pass_began_us: now_us(),
@@ -254,7 +278,8 @@ impl ScrubWorker {
         let (mut skipped, mut attempts) = (Scrubbed::default(), 0);
         let error = loop {
             attempts += 1;
-            match self.client.scrub(id, offset, self.options.bytes_per_second).await {
+            let (limit, read) = (self.options.bytes_per_second, &self.bytes_read_in_pass);
+            match self.client.scrub_counting(id, offset, limit, Arc::clone(read)).await {
                 Err(ControlError::Unavailable(Unavailable::Closed)) => return None,
                 _ if self.control.is_incarnation_deleted(id, incarnation) => return Some(skipped),
                 Ok(step) => return Some(step),

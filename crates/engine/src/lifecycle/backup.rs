@@ -8,11 +8,14 @@
 mod holes;
 mod lock;
 mod partition;
+mod progress;
 mod remote;
 mod shortfall;
 
 pub(crate) use lock::{BackupGuard, BackupLock};
 pub(crate) use partition::FoundDamage;
+pub use progress::BackupProgress;
+pub(super) use progress::ProgressCounters;
 pub use shortfall::{Expected, Shortfall};
 
 use std::cell::OnceCell;
@@ -211,6 +214,8 @@ pub(crate) fn back_up(
         // Without a partition, nothing shows that tiering is turned off.
         is_untiered = snapshots.iter().any(Option::is_some)
             && snapshots.iter().flatten().all(Snapshot::is_independent_of_bucket);
+        let sizes = snapshots.iter().flatten().map(|it| partition::bytes_to_save(it, settings));
+        guard.progress().restart(sizes.sum());
         for (entry, snapshot) in catalog.partitions.iter().zip(snapshots) {
             let backup = PartitionBackup {
                 client,
@@ -221,6 +226,7 @@ pub(crate) fn back_up(
                 settings,
                 store_error: &store_error,
                 is_cancelled: &is_cancelled,
+                progress: guard.progress(),
             };
             let missing = match snapshot {
                 Some(snapshot) => backup.run(snapshot, &mut report, damage)?,

@@ -13,6 +13,7 @@ use corelog_io::{BLOCK, IoError, IoOp};
 use corelog_storage::Snapshot;
 use rustix::fs::OFlags;
 
+use super::backup::ProgressCounters;
 use crate::catalog::PartitionEntry;
 use crate::data_dir::{create_dirs, proven, read_file_prefix};
 
@@ -41,6 +42,8 @@ pub(super) struct Copier<'a> {
     is_cancelled: &'a dyn Fn() -> bool,
     pub(super) hard_linked_bytes: u64,
     pub(super) copied_bytes: u64,
+    /// Also receives the bytes, while a file is still being copied.
+    pub(super) progress: Option<&'a ProgressCounters>,
 }
 
 pub(super) fn to_io_error(op: IoOp, path: &Path) -> impl FnOnce(io::Error) -> IoError {
@@ -61,6 +64,7 @@ impl<'a> Copier<'a> {
             is_cancelled,
             hard_linked_bytes: 0,
             copied_bytes: 0,
+            progress: None,
         }
     }
 
@@ -131,6 +135,7 @@ impl<'a> Copier<'a> {
         if limit == u64::MAX && proven::hard_link(from, to).is_ok() {
             let bytes = fs::metadata(to).map_err(to_io_error(IoOp::Open, to))?.len();
             self.hard_linked_bytes += bytes;
+            self.progress.inspect(|progress| progress.add(bytes));
             return Ok(Some(FileCopy { bytes, unreadable: None }));
         }
         match self.copy_readable_blocks(from, to, limit) {
@@ -212,9 +217,10 @@ impl<'a> Copier<'a> {
         // credentials.
         let file = options.write(true).create_new(true).mode(0o600).open(to);
         let mut file = file.map_err(to_io_error(IoOp::Open, to))?;
-        let mut unsynced = 0;
+        let (mut unsynced, progress) = (0, self.progress);
         let write = |bytes: &[u8]| {
             file.write_all(bytes).map_err(to_io_error(IoOp::Write, to))?;
+            progress.inspect(|progress| progress.add(bytes.len() as u64));
             unsynced += bytes.len();
             if unsynced >= BYTES_PER_SYNC {
                 unsynced = 0;

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use corelog_storage::{
@@ -132,8 +133,19 @@ impl Client {
         offset: u64,
         bytes_per_second: u64,
     ) -> Call<Scrubbed, ControlError> {
+        self.scrub_counting(id, offset, bytes_per_second, Arc::default())
+    }
+
+    /// See [`corelog_storage::Partition::scrub_counting`].
+    pub fn scrub_counting(
+        &self,
+        id: PartitionId,
+        offset: u64,
+        bytes_per_second: u64,
+        bytes_read: Arc<AtomicU64>,
+    ) -> Call<Scrubbed, ControlError> {
         self.call_partition(id, &self.shards().owner_handle(id).scrub_replies, |reply| {
-            PartitionOp::Scrub { offset, bytes_per_second, reply }
+            PartitionOp::Scrub { offset, bytes_per_second, bytes_read, reply }
         })
     }
 

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use corelog_storage::{
     Ack, AdmittedBatch, Answer, Appended, ConsumerKey, Cut, Figures, JournalConfig, LogBounds,
@@ -175,6 +176,7 @@ pub(crate) enum PartitionOp {
     Scrub {
         offset: u64,
         bytes_per_second: u64,
+        bytes_read: Arc<AtomicU64>,
         reply: ReplySender<corelog_storage::Scrubbed, ControlError>,
     },
     SetRepairSource {

@@ -470,8 +470,10 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
                 );
                 Ok(())
             }
-            PartitionOp::Scrub { offset, bytes_per_second, reply } => {
-                let scrubbed = async move { partition.scrub(offset, bytes_per_second).await };
+            PartitionOp::Scrub { offset, bytes_per_second, bytes_read, reply } => {
+                let scrubbed = async move {
+                    partition.scrub_counting(offset, bytes_per_second, &bytes_read).await
+                };
                 self.spawn_control_op(id, scrubbed, ControlError::Log, reply);
                 Ok(())
             }

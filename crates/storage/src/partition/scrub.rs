@@ -4,6 +4,7 @@
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use corelog_format::tier::RemoteSegment;
@@ -56,13 +57,28 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// # Errors
     /// The partition was closed.
     pub async fn scrub(&self, offset: u64, bytes_per_second: u64) -> Result<Scrubbed, LogError> {
-        self.inner.run_until_closed(self.scrub_one_segment(offset, bytes_per_second)).await
+        self.scrub_counting(offset, bytes_per_second, &AtomicU64::new(0)).await
+    }
+
+    /// Like [`Partition::scrub`], and adds to `bytes_read` while it reads.
+    ///
+    /// # Errors
+    /// The partition was closed.
+    pub async fn scrub_counting(
+        &self,
+        offset: u64,
+        bytes_per_second: u64,
+        bytes_read: &AtomicU64,
+    ) -> Result<Scrubbed, LogError> {
+        let scrub = self.scrub_one_segment(offset, bytes_per_second, bytes_read);
+        self.inner.run_until_closed(scrub).await
     }
 
     async fn scrub_one_segment(
         &self,
         offset: u64,
         bytes_per_second: u64,
+        bytes_read: &AtomicU64,
     ) -> Result<Scrubbed, LogError> {
         let (inner, repairer) = (&self.inner, self.inner.repairer());
         let (pending_delay, result) = Default::default();
@@ -70,6 +86,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             inner,
             repairer,
             bytes_per_second,
+            bytes_read,
             pending_throttle_delay: pending_delay,
             result,
         };
@@ -111,6 +128,7 @@ struct Scrub<'a, P: Platform, A: Answer> {
     inner: &'a Rc<Inner<P, A>>,
     repairer: &'a Rc<Repairer<P>>,
     bytes_per_second: u64,
+    bytes_read: &'a AtomicU64,
     /// The delay that the rate limit requires and that has not been slept yet.
     pending_throttle_delay: Cell<Duration>,
     result: RefCell<Scrubbed>,
@@ -119,6 +137,7 @@ struct Scrub<'a, P: Platform, A: Answer> {
 impl<P: Platform, A: Answer> Scrub<'_, P, A> {
     async fn count_bytes_and_throttle(&self, bytes: u64) -> Result<(), IoError> {
         self.result.borrow_mut().bytes += bytes;
+        self.bytes_read.fetch_add(bytes, Ordering::Relaxed);
         self.throttle(bytes).await
     }
 

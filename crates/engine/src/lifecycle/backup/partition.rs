@@ -11,6 +11,7 @@ use corelog_io::store::StoreError;
 use corelog_shard::{Client, PartitionId};
 use corelog_storage::Snapshot;
 
+use super::progress::ProgressCounters;
 use super::remote::{PartitionDownload, bucket_only_messages_and_bytes};
 use super::{BackupError, BackupReport, BackupSettings, await_snapshot};
 use crate::catalog::PartitionEntry;
@@ -45,6 +46,14 @@ pub(super) struct PartitionBackup<'a> {
     /// Why the store could not fill a hole. The backup then waits for it no more.
     pub(super) store_error: &'a OnceCell<StoreError>,
     pub(super) is_cancelled: &'a dyn Fn() -> bool,
+    pub(super) progress: &'a ProgressCounters,
+}
+
+/// Estimates the bytes that the backup of `snapshot` links, copies and downloads.
+pub(super) fn bytes_to_save(snapshot: &Snapshot, settings: &BackupSettings) -> u64 {
+    let sealed = snapshot.sealed().iter().filter_map(|it| snapshot.sealed_extent(*it));
+    let evicted = settings.is_self_contained.then(|| bucket_only_messages_and_bytes(snapshot).1);
+    sealed.map(|(_, len)| len).chain(evicted).sum::<u64>() + snapshot.end().position
 }
 
 impl PartitionBackup<'_> {
@@ -84,12 +93,14 @@ impl PartitionBackup<'_> {
         report: &mut BackupReport,
     ) -> Result<Vec<u64>, BackupError> {
         let mut copier = Copier::new(is_cancelled);
+        copier.progress = Some(self.progress);
         snapshot.set_committed(&self.committed);
         let download = PartitionDownload {
             store: self.settings.tier.as_ref().map(|tier| &*tier.store),
             entry: self.entry,
             destination_dir: self.to,
             is_cancelled,
+            progress: self.progress,
         };
         let known = download.store.and_then(|_| download.known_manifest(snapshot, self.from));
         if self.settings.is_self_contained {

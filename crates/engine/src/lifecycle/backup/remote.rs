@@ -20,6 +20,7 @@ use futures_lite::future::{block_on, or};
 use futures_timer::Delay;
 
 use super::BackupError;
+use super::progress::ProgressCounters;
 use crate::catalog::PartitionEntry;
 use crate::data_dir::{create_dirs, read_file_prefix};
 use crate::lifecycle::backup_copier::{Copier, INDEX_BYTES_MAX, to_io_error, write_new_file};
@@ -118,6 +119,7 @@ pub(super) struct PartitionDownload<'a> {
     /// The partition's directory in the backup.
     pub(super) destination_dir: &'a Path,
     pub(super) is_cancelled: &'a dyn Fn() -> bool,
+    pub(super) progress: &'a ProgressCounters,
 }
 
 impl PartitionDownload<'_> {
@@ -235,6 +237,7 @@ impl PartitionDownload<'_> {
             if at > 0 && at.is_multiple_of(BYTES_PER_SYNC) {
                 file.sync_data().map_err(to_io_error(IoOp::Sync, path))?;
             }
+            self.progress.add(bytes.len() as u64);
             Ok(file.write_all_at(bytes, at).map_err(to_io_error(IoOp::Write, path))?)
         };
         let object = self.block_on_unless_cancelled(Downloader::default().download_segment(
