@@ -13,8 +13,11 @@ use corelog::streams::{AdoptedTopic, rebuild_catalog};
 use corelog::tier::{Adjustment, HandOverProgress, OnDivergence, RestoredLog};
 use corelog_broker::config::{self, ConfigError, Settings, UnknownVariable};
 use corelog_broker::{
-    Broker, Config, PASSWORD_VARIABLE, administer, back_up, back_up_self_contained, log_to_stderr,
+    Broker, Config, LogFormat, PASSWORD_VARIABLE, administer, back_up, back_up_self_contained,
+    log_to_stderr,
 };
+use corelog_cli::progress::{self, Amount, ProgressLine, Status};
+use corelog_cli::units::HumanBytes;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
@@ -108,7 +111,7 @@ fn run_rebuild_catalog(data: &Path, config: TopicConfig) -> Result<(), Box<dyn s
                    missing volume and start the node, or else replace the node or restore a backup";
         return Err(why.into());
     }
-    let rebuilt = rebuild_catalog(data, config)?;
+    let rebuilt = with_progress("rebuild-catalog", || rebuild_catalog(data, config))?;
     for AdoptedTopic { stream, topic, missing, .. } in &rebuilt.topics {
         let (path, count) = (names::topic_dir(stream.id, topic.id), topic.partitions.len());
         println!(
@@ -148,10 +151,10 @@ fn run_rebuild_catalog(data: &Path, config: TopicConfig) -> Result<(), Box<dyn s
 }
 
 fn run_tier_restore(config: &Config, is_read_only: bool) -> Result<(), Box<dyn std::error::Error>> {
-    let restored = match is_read_only {
-        true => corelog_broker::restore_read_only(config)?,
-        false => corelog_broker::restore(config)?,
-    };
+    let restored = with_progress("tier restore", || match is_read_only {
+        true => corelog_broker::restore_read_only(config),
+        false => corelog_broker::restore(config),
+    })?;
     let mut lost = 0;
     for (partition, log) in &restored.partitions {
         let line = match log {
@@ -200,7 +203,8 @@ fn run_tier_take_over(
     config: &Config,
     on_divergence: OnDivergence,
 ) -> Result<(), Box<dyn std::error::Error>> {
-    let taken = corelog_broker::take_over(config, on_divergence)?;
+    let taken =
+        with_progress("tier take-over", || corelog_broker::take_over(config, on_divergence))?;
     for (partition, change) in &taken.changes {
         print_report_line(&format!("{partition}: {change}"));
     }
@@ -235,12 +239,21 @@ fn run_tier_take_over(
     Ok(())
 }
 
-fn run_tier_hand_over(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
+fn run_tier_hand_over(settings: &Settings) -> Result<(), Box<dyn std::error::Error>> {
     let mut due = Instant::now();
-    let done = corelog_broker::hand_over(config, |progress| {
-        let HandOverProgress { verified, partitions, uploaded_bytes, downloaded_bytes, .. } =
-            progress;
-        if Instant::now() >= due {
+    let report = |now: HandOverProgress| {
+        let HandOverProgress { verified, partitions, uploaded_bytes, downloaded_bytes, .. } = now;
+        if progress::is_shown() {
+            let (up, down) = (HumanBytes(uploaded_bytes), HumanBytes(downloaded_bytes));
+            progress::report(Status {
+                amount: Amount::Items {
+                    done: verified,
+                    total: partitions,
+                    name: "partitions verified",
+                },
+                note: format!("{up} uploaded, {down} read back"),
+            });
+        } else if Instant::now() >= due {
             due = Instant::now() + Duration::from_secs(2);
             let _ = writeln!(
                 std::io::stderr(),
@@ -248,6 +261,9 @@ fn run_tier_hand_over(config: &Config) -> Result<(), Box<dyn std::error::Error>>
                  {downloaded_bytes} read back"
             );
         }
+    };
+    let done = with_progress_among_logs("tier hand-over", settings.log_format, || {
+        corelog_broker::hand_over(&settings.broker, report)
     })?;
     if done.damaged_segments > 0 {
         print_report_line(&format!(
@@ -264,10 +280,25 @@ fn run_tier_hand_over(config: &Config) -> Result<(), Box<dyn std::error::Error>>
     Ok(())
 }
 
+/// Runs `work` with a progress line, if standard error is a terminal.
+fn with_progress<T>(command: &'static str, work: impl FnOnce() -> T) -> T {
+    let _line = ProgressLine::start(command);
+    work()
+}
+
+/// Like [`with_progress`], for `work` that logs. A log in JSON gets no line, even on a terminal.
+fn with_progress_among_logs<T>(
+    command: &'static str,
+    format: LogFormat,
+    work: impl FnOnce() -> T,
+) -> T {
+    if format == LogFormat::Json { work() } else { with_progress(command, work) }
+}
+
 /// Prints a line about a completed command. Write errors are ignored, because the command has
 /// already succeeded.
 fn print_report_line(line: &str) {
-    let _ = writeln!(std::io::stdout(), "{}", escape_control_chars(&line));
+    let _ = progress::hide_while(|| writeln!(std::io::stdout(), "{}", escape_control_chars(&line)));
 }
 
 fn report_streams_created_for_unlisted_partitions(streams: &[u32]) {
@@ -289,7 +320,8 @@ fn report_orphaned_bucket_objects(incarnations: &[u64]) {
 }
 
 fn run_scrub(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
-    let ScrubReport { bytes, damaged, repaired, unchecked, .. } = corelog_broker::scrub(config)?;
+    let ScrubReport { bytes, damaged, repaired, unchecked, .. } =
+        with_progress("scrub", || corelog_broker::scrub(config))?;
     let outcome = if unchecked == 0 { "complete" } else { "incomplete" };
     let _ = writeln!(
         std::io::stdout(),
@@ -320,8 +352,11 @@ fn run_command(
         return run_rebuild_catalog(&settings.broker.data, config);
     }
     if let Some(action) = &settings.cluster {
-        let progress = |what: &str| eprintln!("corelog-broker: {}", escape_control_chars(&what));
-        let status = administer(&settings.broker.cluster, action, progress)?;
+        let print = |what: &str| {
+            progress::hide_while(|| eprintln!("corelog-broker: {}", escape_control_chars(&what)));
+        };
+        let status =
+            with_progress("cluster", || administer(&settings.broker.cluster, action, print))?;
         // The command has already succeeded, so a write error is ignored.
         let _ = writeln!(std::io::stdout(), "{}", escape_control_chars(&status));
         return Ok(());
@@ -335,13 +370,11 @@ fn run_command(
     settings.broker.raise_soft_limits = true;
     settings.broker.trim_heap = true;
     if let Some(options) = &settings.losses {
-        let confirm = || settings.yes || confirm("Give up these messages?");
-        return Ok(corelog_broker::resolve_losses(
-            &settings.broker,
-            options,
-            print_report_line,
-            confirm,
-        )?);
+        let confirm =
+            || settings.yes || progress::hide_while(|| confirm("Give up these messages?"));
+        return Ok(with_progress("losses", || {
+            corelog_broker::resolve_losses(&settings.broker, options, print_report_line, confirm)
+        })?);
     }
     if let Some(decision) = settings.tier_decision {
         let confirm = |effect: &str| settings.yes || confirm(effect);
@@ -354,10 +387,12 @@ fn run_command(
     unknown_variables.drain(..).for_each(|variable| variable.log());
     let back_up = if settings.self_contained { back_up_self_contained } else { back_up };
     let result = match &settings.backup {
-        Some(to) => back_up(&settings.broker, to)
-            .map(|report| println!("{}", escape_control_chars(&report)))
-            .map_err(Into::into),
-        None if settings.hand_over => run_tier_hand_over(&settings.broker),
+        Some(to) => with_progress_among_logs("backup", settings.log_format, || {
+            back_up(&settings.broker, to)
+        })
+        .map(|report| println!("{}", escape_control_chars(&report)))
+        .map_err(Into::into),
+        None if settings.hand_over => run_tier_hand_over(&settings),
         None => serve(settings),
     };
     log.finish();
@@ -368,7 +403,9 @@ fn run_command(
 fn serve(settings: Settings) -> Result<(), Box<dyn std::error::Error>> {
     settings.log_warnings();
     let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM])?;
-    let mut broker = Broker::start(settings.broker)?;
+    let mut broker = with_progress_among_logs("starting", settings.log_format, || {
+        Broker::start(settings.broker)
+    })?;
     if let Some(password) = broker.made_password() {
         eprintln!(
             "corelog-broker: {PASSWORD_VARIABLE} is not set and no password is stored. Save this \
@@ -385,7 +422,9 @@ fn serve(settings: Settings) -> Result<(), Box<dyn std::error::Error>> {
         // The broker logs a failed reload and keeps the previous certificate.
         let _ = broker.reload_tls();
     }
-    broker.drain(settings.stop_timeout, || signals.pending().any(|signal| signal != SIGHUP));
-    broker.stop()?;
+    with_progress_among_logs("stopping", settings.log_format, || {
+        broker.drain(settings.stop_timeout, || signals.pending().any(|signal| signal != SIGHUP));
+        broker.stop()
+    })?;
     Ok(())
 }

@@ -14,6 +14,7 @@ use corelog_tier::{Location, OpenError};
 
 use crate::Config;
 use crate::auto_journal;
+use crate::backup::progress::report_opening;
 use crate::file_owner::run_as_owner;
 use crate::private_dir;
 use crate::tier::RESERVED_DESCRIPTORS;
@@ -187,7 +188,8 @@ fn offline_engine_builder(config: &Config) -> EngineBuilder {
     }
     let mut resources = Resources::detect();
     resources.open_files -= RESERVED_DESCRIPTORS.min(resources.open_files / 4);
-    config.engine_builder(resources).one_off().grow_cache(false).open_lazily(false)
+    let builder = config.engine_builder(resources).on_progress(report_opening);
+    builder.one_off().grow_cache(false).open_lazily(false)
 }
 
 /// Sets up the store and runs `work`, both as the owner of `path`.

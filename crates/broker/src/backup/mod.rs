@@ -6,9 +6,11 @@
 //! | `socket` | the control socket's address and messages |
 //! | `server` | the running broker's side |
 //! | `scrub` | the scrub command on that socket |
+//! | `progress` | how far these commands have come |
 //! | `offline` | commands on a directory that no broker has open |
 
 pub(crate) mod offline;
+pub(crate) mod progress;
 mod scrub;
 mod server;
 pub(crate) mod socket;
@@ -164,7 +166,10 @@ fn back_up_online_or_offline(
     let destination = std::path::absolute(destination).map_err(io_error("resolve", destination))?;
     let request = BackupRequest { destination, is_self_contained };
     match socket::connect(&config.data)? {
-        Some(broker) => socket::request_backup(broker, &request),
+        Some(broker) => {
+            let _watch = progress::watch_broker(&config.data, progress::Work::Backup);
+            socket::request_backup(broker, &request)
+        }
         None => offline::back_up(config, &request),
     }
 }

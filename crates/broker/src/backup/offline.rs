@@ -12,8 +12,10 @@ use corelog::format::names;
 use corelog::machine::{Resources, raise_soft_limits};
 use corelog::tier::Tier;
 use corelog::{Engine, EngineBuilder};
+use corelog_cli::progress::{self, Amount};
 use rustix::process::geteuid;
 
+use super::progress::{Measurement, report_opening, watch_engine};
 use super::{BackupErrorKind, BackupReport, BackupRequest, io_error, write_backup};
 use crate::Config;
 use crate::file_owner::run_as_owner;
@@ -68,7 +70,9 @@ pub(crate) fn open(config: &Config, tier: Option<Tier>) -> Result<Engine, Backup
     };
     let builder =
         tier.into_iter().fold(config.engine_builder(Resources::detect()), EngineBuilder::tier);
-    builder.pause_tier().open().map_err(|error| match error {
+    let opened = builder.pause_tier().on_progress(report_opening).open();
+    progress::report(Amount::Unknown);
+    opened.map_err(|error| match error {
         OpenError::Lock(LockError::Held { dir, pid }) => {
             BackupErrorKind::NoControlSocket { data_dir: dir, pid }
         }
@@ -86,7 +90,9 @@ fn open_and_copy(
         false => config.tier.open().ok().flatten(),
     };
     let engine = open(config, None)?;
+    let watch = watch_engine(engine.client(), Measurement::of_backup);
     let outcome = write_backup(&engine.client(), None, &config.data, tier.as_ref(), request);
+    drop(watch);
     let closed = engine.close_blocking();
     let report = outcome.map_err(BackupErrorKind::Failed)?;
     match closed {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use corelog::repair::ScrubReport;
 
+use super::progress::{Work, watch_broker};
 use super::socket;
 use crate::Config;
 
@@ -31,6 +32,7 @@ pub fn scrub(config: &Config) -> Result<ScrubReport, ScrubError> {
     let failed = |why: &dyn fmt::Display| ScrubError::Failed(why.to_string());
     let broker = socket::connect(&config.data).map_err(|cause| failed(&cause))?;
     let broker = broker.ok_or_else(|| ScrubError::NotRunning(config.data.clone()))?;
+    let _watch = watch_broker(&config.data, Work::Scrub);
     let reply = socket::send_and_await_reply(broker, socket::SCRUB_COMMAND)
         .ok_or(ScrubError::Interrupted)?;
     let numbers = reply.strip_prefix("ok ").into_iter().flat_map(|numbers| numbers.split(' '));

@@ -11,6 +11,7 @@ use corelog::Client;
 use corelog::proven;
 use corelog::repair::Scrubber;
 
+use super::progress::{Measurement, Work};
 use super::socket::{self, ControlCommand};
 use super::{scrub, write_backup};
 use crate::losses::requests::execute;
@@ -131,6 +132,15 @@ impl ControlContext {
         thread::Builder::new().name("broker-command".to_owned()).spawn(wait).map(drop)
     }
 
+    fn measure(&self, work: Work) -> Measurement {
+        let ControlContext { client, scrubber, shared, .. } = self;
+        match work {
+            Work::Scrub => Measurement::of_scrub(client, scrubber, shared.is_tiered),
+            Work::Backup => Measurement::of_backup(client),
+            Work::FullLossSearch => Measurement::of_full_loss_search(client),
+        }
+    }
+
     /// Handles one request. Commands run on their own threads, so that a second backup request is
     /// refused at once. The engine runs one backup at a time, which bounds the number of backup
     /// threads.
@@ -156,6 +166,14 @@ impl ControlContext {
                     let SharedState { cluster, data_dir: data, .. } = &*context.shared;
                     let reply = execute(&context.client, cluster.as_ref(), data, &request);
                     Some(serde_json::to_string(&reply).ok()? + "\n")
+                };
+                return self
+                    .spawn_command_thread(&peer, reply)
+                    .unwrap_or_else(|error| refuse(&peer, error));
+            }
+            Ok(ControlCommand::Progress(work)) => {
+                let reply = move |context: &ControlContext| {
+                    Some(serde_json::to_string(&context.measure(work)).ok()? + "\n")
                 };
                 return self
                     .spawn_command_thread(&peer, reply)

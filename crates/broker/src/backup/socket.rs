@@ -9,7 +9,9 @@
 //! or `ok PARTITIONS LINKED COPIED`, and a line feed. `DOWNLOADED OMITTED_MESSAGES OMITTED_BYTES
 //! IS_INSIDE NEEDS_TAKE_OVER` follow `COPIED` unless all are zero; the last two are 0 or 1, and
 //! earlier releases omit them. The request `scrub`, NUL gets `ok BYTES DAMAGED REPAIRED UNCHECKED`.
-//! The request `losses`, NUL, JSON gets a line of JSON. Each side closes its direction after writing.
+//! The request `losses`, NUL, JSON gets a line of JSON, and so does `progress`, NUL, JSON, which a
+//! command on a terminal repeats while it waits; earlier releases refuse it. Each side closes its
+//! direction after writing.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -26,6 +28,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::{Mode, OFlags};
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 
+use super::progress::{Measurement, Work};
 use super::{BackupErrorKind, BackupReport, BackupRequest, io_error};
 use crate::losses::requests as losses;
 use corelog::format::names;
@@ -34,6 +37,7 @@ use corelog::proven;
 pub(crate) const FILE_NAME: &str = names::CONTROL_SOCKET;
 pub(super) const SCRUB_COMMAND: &[u8] = b"scrub\0";
 const LOSSES_COMMAND: &[u8] = b"losses\0";
+const PROGRESS_COMMAND: &[u8] = b"progress\0";
 const BACKUP_COMMAND: &[u8] = b"backup\0";
 const SELF_CONTAINED_BACKUP_COMMAND: &[u8] = b"self-contained\0";
 /// Linux's limit on the length of a path, including the final NUL.
@@ -171,10 +175,18 @@ pub(crate) fn send_losses_command(
     Some(serde_json::from_str(&reply).unwrap_or_else(refusal))
 }
 
+/// Requests the progress of `work` from the broker on `data`. Returns `None` if there is no broker,
+/// or it refuses.
+pub(super) fn request_progress(data: &Path, work: Work) -> Option<Measurement> {
+    let request = [PROGRESS_COMMAND, &serde_json::to_vec(&work).ok()?].concat();
+    serde_json::from_str(&send_and_await_reply(connect(data).ok()??, &request)?).ok()
+}
+
 pub(super) enum ControlCommand {
     Losses(losses::Request),
     Backup(BackupRequest),
     Scrub,
+    Progress(Work),
 }
 
 /// Returns the peer's uid. This uses tokio, because a peer in another PID namespace has pid 0,
@@ -217,6 +229,9 @@ pub(super) fn read_request(mut peer: &UnixStream) -> io::Result<ControlCommand> 
     }
     if let Some(json) = request.strip_prefix(LOSSES_COMMAND) {
         return Ok(ControlCommand::Losses(serde_json::from_slice(json)?));
+    }
+    if let Some(json) = request.strip_prefix(PROGRESS_COMMAND) {
+        return Ok(ControlCommand::Progress(serde_json::from_slice(json)?));
     }
     if request == SCRUB_COMMAND {
         return Ok(ControlCommand::Scrub);

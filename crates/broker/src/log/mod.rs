@@ -123,7 +123,7 @@ impl Log {
 /// # Errors
 /// The thread cannot be started, or the process already has a subscriber.
 pub fn log_to_stderr(level: LogLevel, format: LogFormat) -> io::Result<Log> {
-    let writer = LogWriter::start(io::stderr())?;
+    let writer = LogWriter::start(corelog_cli::progress::Stderr)?;
     let lines = subscriber(level, format, writer.clone());
     tracing::subscriber::set_global_default(lines).map_err(io::Error::other)?;
     Ok(Log { writer })

@@ -11,6 +11,7 @@ use corelog::repair::LossId;
 
 use self::requests::{LossRow, LossStatus, Reply, Request};
 use crate::Config;
+use crate::backup::progress::{Measurement, Work, watch_broker, watch_engine};
 use crate::backup::{offline, socket};
 
 /// The engine stops listing at this many losses, so a list of this length may be incomplete.
@@ -60,6 +61,7 @@ pub fn resolve_losses(
     if let Some(broker) = socket::connect(data).map_err(loss_error)? {
         let mut first = Some(broker);
         let send_request = |request: Request| {
+            let _watch = request.reads_all().then(|| watch_broker(data, Work::FullLossSearch));
             let broker = first.take().or_else(|| socket::connect(data).ok()?);
             let reply = broker.and_then(|broker| socket::send_losses_command(broker, &request));
             reply.unwrap_or_else(|| Reply::Failed("the broker stopped; run this again".to_owned()))
@@ -87,8 +89,11 @@ pub fn resolve_losses(
         let engine =
             offline::open(config, config.tier.open().map_err(loss_error)?).map_err(loss_error)?;
         recovery_summary::describe(engine.opened()).iter().for_each(|line| print(line));
-        let send_request =
-            |request: Request| requests::execute(&engine.client(), None, data, &request);
+        let send_request = |request: Request| {
+            let watch = || watch_engine(engine.client(), Measurement::of_full_loss_search);
+            let _watch = request.reads_all().then(watch);
+            requests::execute(&engine.client(), None, data, &request)
+        };
         // Accepted losses are already durable, so this command does not fail if a partition does
         // not close cleanly.
         let (began, result) =

@@ -27,6 +27,12 @@ pub(crate) enum Request {
     },
 }
 
+impl Request {
+    pub(super) fn reads_all(&self) -> bool {
+        matches!(self, Request::List { reads_all: true, .. })
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Reply {
     Listed(Vec<LossRow>),

@@ -23,6 +23,7 @@ mod operating;
 mod permissions;
 mod probes;
 mod program;
+mod progress;
 mod recorded_traffic;
 mod replay;
 mod reply_fields;

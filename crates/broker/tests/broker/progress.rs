@@ -1,0 +1,113 @@
+//! Tests that long commands show their progress on a terminal, and nowhere else.
+
+use std::io::{Read, Write};
+use std::os::unix::net::UnixListener;
+use std::path::Path;
+
+use corelog_format::index_file_name;
+use corelog_format::names::CONTROL_SOCKET;
+use corelog_testkit::broker::{Launcher, Process};
+use corelog_testkit::fifo::BlockingFile;
+use corelog_testkit::terminal::{ERASE_LINE, Terminal};
+use corelog_testkit::wait::until;
+
+use crate::launch::{broker_launcher, launcher_without_args, log_in, temp_dir};
+use crate::messages::{create_test_topic, options_block, partition_selector, send};
+
+/// Sends 3 MB to a new topic.
+fn fill(broker: &Process, segment_size: &str) {
+    let mut client = log_in(broker);
+    let options = options_block(&[("durability", "persisted"), ("segment_size", segment_size)]);
+    create_test_topic(&mut client, 1, &options);
+    for _ in 0..6 {
+        assert_eq!(send(&mut client, &partition_selector(0), &[&"x".repeat(500_000)]).status(), 0);
+    }
+}
+
+fn command(name: &str, data: &Path) -> Launcher {
+    launcher_without_args().args([name, "--data"]).arg(data).env("TERM", "xterm")
+}
+
+fn spawn_on(terminal: &Terminal, command: Launcher) -> Process {
+    command.with_shell_setup(&format!("exec >{} 2>&1", terminal.path().display())).spawn()
+}
+
+/// Returns what follows the last progress line.
+fn lasting_text(terminal: Terminal) -> String {
+    let shown = terminal.finish();
+    let rest = shown.rsplit(ERASE_LINE).next().unwrap();
+    // After it has erased a note, the cursor moves up.
+    rest.strip_prefix("\u{1b}[").map_or(rest, |rest| rest.split_once('A').unwrap().1).to_owned()
+}
+
+#[test]
+fn a_scrub_shows_its_progress_within_a_segment_and_advice_that_lifts_its_limit() {
+    let dir = temp_dir();
+    let launcher = broker_launcher(&dir).flags("--scrub-bytes-per-second 64KiB");
+    let broker = launcher.start();
+    fill(&broker, "8MiB");
+    let terminal = Terminal::open();
+    let on_terminal = spawn_on(&terminal, command("scrub", dir.path()));
+    terminal.await_text(|text| {
+        let mut amounts = text.split("scrub: ").filter_map(|line| line.split_once(" of 3.00 MB ("));
+        amounts.any(|(done, _)| !["0 B", "3.00 MB"].contains(&done))
+    });
+    let drawn_before = terminal.await_text(|_| true).matches(" elapsed").count();
+    let in_pipe = command("scrub", dir.path()).spawn();
+    let shown = terminal.await_text(|text| text.matches(" elapsed").count() > drawn_before + 4);
+    assert!(shown.contains("limits scrubs to 65.5 kB/s"), "{shown:?}");
+    let advice = shown.split_once(" and run this").unwrap().0;
+    let advised_flags = &advice[advice.rfind("--").unwrap()..];
+
+    broker.terminate();
+    let stopped = "corelog-broker: the broker stopped; the scrub resumes when it starts";
+    let log = in_pipe.wait().log;
+    assert!(log.starts_with("corelog-broker: ") && log.lines().count() == 1, "{log:?}");
+    assert_eq!(on_terminal.wait().status.code(), Some(1));
+    assert_eq!(lasting_text(terminal), format!("{stopped}\r\n"));
+
+    let _broker = launcher.flags(advised_flags).start();
+    command("scrub", dir.path()).run_to_exit().assert_code_and_output(0, "scrub complete");
+}
+
+#[test]
+fn a_scrub_on_an_earlier_release_shows_the_elapsed_time_and_requests_progress_once() {
+    let dir = temp_dir();
+    let listener = UnixListener::bind(dir.path().join(CONTROL_SOCKET)).unwrap();
+    let accept = |expected: &str| {
+        let (mut peer, mut request) = (listener.accept().unwrap().0, String::new());
+        peer.read_to_string(&mut request).unwrap();
+        assert!(request.starts_with(expected), "{request:?}");
+        peer
+    };
+    let terminal = Terminal::open();
+    let scrub = spawn_on(&terminal, command("scrub", dir.path()));
+    let mut waiting = accept("scrub\0");
+    accept("progress\0").write_all(b"error the broker refused the request: unknown\n").unwrap();
+    terminal.await_text(|text| {
+        text.contains("scrub: 00:00:") && text.matches("no progress").count() > 2
+    });
+    waiting.write_all(b"ok 7 0 0 0\n").unwrap();
+    drop(waiting);
+    scrub.wait().assert_success();
+    assert!(lasting_text(terminal).starts_with("scrub complete: bytes verified: 7,"));
+    listener.set_nonblocking(true).unwrap();
+    assert!(listener.accept().is_err());
+}
+
+#[test]
+fn a_backup_shows_how_much_the_broker_has_saved() {
+    let dir = temp_dir();
+    let data = dir.path().join("data");
+    let broker = broker_launcher(&data).start();
+    fill(&broker, "1MiB");
+    let index = data.join("streams/0/topics/0/partitions/0").join(index_file_name(0));
+    until("the index", || index.exists(), |exists| *exists);
+    // The backup stops after the first segment.
+    let (stall, terminal) = (BlockingFile::replace(&index), Terminal::open());
+    let backup = spawn_on(&terminal, command("backup", &data).arg(dir.path().join("backup")));
+    terminal.await_text(|text| text.contains("backup: 1.50 MB of 3.00 MB (50%)"));
+    drop(stall);
+    backup.wait().assert_success();
+    assert!(lasting_text(terminal).starts_with("backup complete: "));
+}
