@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::rc::Rc;
 
+use corelog_cli::progress;
+
 use crate::failure::{EscapedPath, Failure};
 use crate::output::rows::PayloadUtf8Status;
 use crate::output::style::Style;
@@ -47,7 +49,7 @@ pub(crate) struct Session {
 
 impl Session {
     pub(crate) fn new(access: AccessOptions, style: Style) -> Session {
-        Session::with_output(Box::new(io::stdout().lock()), access, style)
+        Session::with_output(progress::stdout(), access, style)
     }
 
     /// Creates a session that prints nothing and collects its failures.
@@ -109,7 +111,7 @@ impl Session {
 
     /// Lets the command run to its end if the reader closes the pipe. Call it before any output.
     pub(crate) fn ignore_closed_pipe(&mut self) {
-        *self.out.get_mut() = Box::new(IgnoreBrokenPipe(io::stdout().lock()));
+        *self.out.get_mut() = Box::new(IgnoreBrokenPipe(progress::stdout()));
     }
 
     /// From now on, prints each message only once.
@@ -249,5 +251,5 @@ pub(crate) fn report_fatal_failure(failure: &Failure) -> ExitCode {
 
 /// Writes one line to standard error, and ignores a failure to do so.
 pub(crate) fn print_to_stderr(message: &dyn std::fmt::Display) {
-    let _ = writeln!(io::stderr(), "corelog-dump: {message}");
+    let _ = progress::hide_while(|| writeln!(io::stderr(), "corelog-dump: {message}"));
 }

@@ -35,6 +35,7 @@ use crate::commands::stats::args::StatsArgs;
 use crate::commands::topic_args::TopicArgs;
 use crate::failure::Failure;
 use crate::output::destination::is_stdout;
+use crate::output::progress::{self, CommandProgress};
 use crate::output::rows::RowFormat;
 use crate::output::style::Style;
 use crate::scan::journal::backlog::Backlog;
@@ -52,6 +53,7 @@ pub(crate) struct ResolvedCommand {
     pub(crate) style: Style,
     warnings: Vec<String>,
     task: SubcommandTask,
+    _progress: Option<CommandProgress>,
 }
 
 enum SubcommandTask {
@@ -94,6 +96,7 @@ impl SubcommandTask {
 impl ResolvedCommand {
     /// Finds the files under the given paths. Errors are kept, and reported when the job runs.
     pub(crate) fn from_args(args: Args) -> ResolvedCommand {
+        let progress = name_on_progress_line(&args.command).and_then(CommandProgress::start);
         let select = match &args.command {
             Command::Show(args) => Some(&args.select),
             Command::Follow(args) => Some(&args.select),
@@ -162,18 +165,17 @@ impl ResolvedCommand {
                 SubcommandTask::DecodeArgument { wire_type, hex: hex.join(" ") }
             }
         };
-        let progress = !matches!(task, SubcommandTask::Show { .. } | SubcommandTask::Follow { .. });
         let access = AccessOptions {
             use_mmap: !args.no_mmap,
             use_direct_io: args.direct,
             ignore_locks: false,
-            show_progress: progress,
         };
         ResolvedCommand {
             file_access: access,
             style: Style::for_stdout(args.color, args.wide),
             warnings,
             task,
+            _progress: progress,
         }
     }
 
@@ -226,6 +228,26 @@ impl ResolvedCommand {
             SubcommandTask::DecodeStdin { wire_type } => decode::decode_stdin(session, wire_type),
         }
     }
+}
+
+/// Returns `None` for a command that has no progress line.
+fn name_on_progress_line(command: &Command) -> Option<&'static str> {
+    Some(match command {
+        Command::Ls(_) => "ls",
+        Command::Show(_) => "show",
+        Command::Hex(_) => "hex",
+        Command::Stats(_) => "stats",
+        Command::Offsets(_) => "offsets",
+        Command::Diff(_) => "diff",
+        // The command of `--pipe` may write to the terminal at any time.
+        Command::Extract(args) if args.pipe.is_none() => "extract",
+        Command::Verify(_) => "verify",
+        Command::Journal(_) => "journal",
+        Command::Bucket(_) => "bucket",
+        Command::Index(_) => "index",
+        Command::Repair(_) => "repair",
+        _ => return None,
+    })
 }
 
 fn hex_task(hex: HexArgs) -> SubcommandTask {
@@ -290,6 +312,7 @@ fn now_us() -> u64 {
 }
 
 /// Reports the ignored entries, missing files and failures in `found`, and returns its partitions.
+/// Their files become part of the total on the progress line.
 pub(crate) fn report_discovery_problems(
     session: &mut Session,
     found: Discovery,
@@ -304,5 +327,7 @@ pub(crate) fn report_discovery_problems(
     for failure in found.failures {
         session.report_failure(failure)?;
     }
+    let segments = found.partitions.iter().flat_map(|partition| &partition.segments);
+    progress::expect_files(segments.map(|segment| &*segment.path));
     Ok(found.partitions)
 }

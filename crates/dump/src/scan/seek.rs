@@ -38,7 +38,6 @@ impl Index {
         links: SymlinkPolicy,
         access: AccessOptions,
     ) -> Option<Index> {
-        let access = AccessOptions { show_progress: false, ..access };
         let mut source = Source::open(&index_path_of(log), links, access).ok()?;
         source.set_pattern(AccessPattern::Sparse);
         let entries = source.len() / ENTRY_BYTES;

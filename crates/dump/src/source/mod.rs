@@ -61,8 +61,6 @@ pub(crate) struct AccessOptions {
     /// Whether to skip the lock lookup and assume that no other process writes, as when this
     /// process holds the locks.
     pub(crate) ignore_locks: bool,
-    /// Whether to show the progress through a long file on standard error, if that is a terminal.
-    pub(crate) show_progress: bool,
 }
 
 /// Whether the last component of a path may be a symbolic link. A path that the user names may be
@@ -142,8 +140,7 @@ impl Source {
             // small.
             None => Backend::Buffered(BlockReader::new()),
         };
-        let progress =
-            access.show_progress.then(|| FileReadProgress::for_file(path, len)).flatten();
+        let progress = FileReadProgress::for_file(path, len);
         let path = path.to_path_buf();
         let (pattern, step_bytes) = (AccessPattern::Sequential, SEQUENTIAL_READ_BYTES);
         let rereads_left = REREADS_MAX;
@@ -244,7 +241,7 @@ impl Source {
         let end = at.saturating_add(len).min(self.len);
         let ahead = end.max(at.saturating_add(self.bytes_per_read).min(self.len));
         if let Some(progress) = &mut self.progress {
-            progress.update(at);
+            progress.update(at..end);
         }
         match &mut self.backend {
             Backend::Mapped(map) if map.was_truncated() => {

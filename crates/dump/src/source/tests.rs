@@ -5,12 +5,8 @@ use std::io::Write;
 use super::*;
 use crate::testing::TemporaryFile;
 
-const MMAP_ACCESS: AccessOptions = AccessOptions {
-    use_mmap: true,
-    use_direct_io: false,
-    ignore_locks: false,
-    show_progress: false,
-};
+const MMAP_ACCESS: AccessOptions =
+    AccessOptions { use_mmap: true, use_direct_io: false, ignore_locks: false };
 
 #[test]
 fn mapped_and_buffered_windows_return_the_same_bytes() {

@@ -1,64 +1,24 @@
-//! Output that appears only on a terminal: progress through a long file, and shortened lines.
+//! Output that appears only on a terminal: the progress line, and shortened lines.
 
 use std::fs::File;
-use std::io::Read;
-use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
-use std::process::Stdio;
+use std::io::{Read, Write};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
 
-use corelog_format::admit;
-use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
+use corelog_testkit::terminal::{ERASE_LINE, Terminal};
 
-use crate::support::{ScratchDir, batch, dump, dump_command};
-
-/// Longer than a GiB, so that reading takes long enough to show progress.
-const LONG_LOG_BYTES: u64 = 3 << 30;
-const PAYLOAD_BYTES: usize = 1 << 20;
-
-/// Writes a sparse log in which each batch has one message of zeros.
-fn write_long_sparse_log(scratch: &ScratchDir) -> PathBuf {
-    let path = scratch.write_file("00000000000000000000.log", b"");
-    let file = File::options().write(true).open(&path).expect("opened");
-    let one = batch(0, 0, 1, &[vec![0; PAYLOAD_BYTES]]);
-    let mut admitted = admit(&one).expect("our own");
-    let len = one.len() as u64;
-    for number in 0..LONG_LOG_BYTES / len {
-        let header = admitted.stamp(0, number, 1 + number);
-        let front = [&header, &one[header.len()..header.len() + 48]].concat();
-        file.write_all_at(&front, number * len).expect("written");
-    }
-    file.set_len(LONG_LOG_BYTES / len * len).expect("sparse");
-    path
-}
-
-fn open_pty_pair() -> (File, File) {
-    let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
-    grantpt(&master).and_then(|()| unlockpt(&master)).expect("unlocked");
-    let name = ptsname(&master, Vec::new()).expect("a name");
-    let name = name.to_str().expect("UTF-8");
-    (master.into(), File::options().read(true).write(true).open(name).expect("opened"))
-}
-
-fn read_terminal(mut master: File) -> String {
-    let mut shown = Vec::new();
-    // Once the other end of the terminal is closed, a read fails with EIO.
-    if let Err(error) = master.read_to_end(&mut shown) {
-        assert_eq!(error.raw_os_error(), Some(5));
-    }
-    String::from_utf8(shown).expect("UTF-8")
-}
+use crate::support::{ScratchDir, Segment, dump_command};
 
 #[test]
 fn terminal_rows_are_shortened_and_piped_rows_keep_every_field() {
     let (scratch, _engine) = crate::names::populated_engine(true);
     let on_terminal = |words: &str| {
-        let (master, terminal) = open_pty_pair();
+        let terminal = Terminal::open();
         let words = words.split(' ').chain(["--color", "never"]);
-        let mut child =
-            dump_command().args(words).arg(scratch.path()).stdout(terminal).spawn().unwrap();
-        let shown = read_terminal(master);
-        assert!(child.wait().unwrap().success());
-        shown.replace('\r', "")
+        let status =
+            dump_command().args(words).arg(scratch.path()).stdout(terminal.device()).status();
+        assert!(status.unwrap().success());
+        terminal.finish().replace('\r', "")
     };
     for command in ["show", "show --payload text", "follow --tail 8 --limit 8"] {
         let (brief, piped) =
@@ -69,27 +29,60 @@ fn terminal_rows_are_shortened_and_piped_rows_keep_every_field() {
     }
 }
 
-#[test]
-fn progress_is_shown_on_a_terminal_and_then_cleared() {
+/// Writes a partition with two segments of 1 MB.
+fn partition_of_two_segments() -> ScratchDir {
     let scratch = ScratchDir::new();
-    let path = write_long_sparse_log(&scratch);
-    let (master, terminal) = open_pty_pair();
-    let mut child = dump_command()
-        .args(["verify", "--json"])
-        .arg(&path)
-        .stdout(Stdio::piped())
-        .stderr(terminal)
-        .spawn()
-        .expect("it starts");
-    let shown = read_terminal(master);
-    let mut out = String::new();
-    child.stdout.take().expect("a pipe").read_to_string(&mut out).expect("UTF-8");
-    assert!(child.wait().expect("it ends").success());
-    let clear = "\r\u{1b}[K";
-    assert!(shown.starts_with(clear) && shown.ends_with(clear), "{shown:?}");
-    assert!(shown.contains(" % of ") && shown.contains("/s"), "{shown:?}");
-    assert!(!out.contains(" % of ") && out.contains("\"verdict\":\"clean\""), "{out:?}");
-    // Without a terminal, no progress is shown.
-    let output = dump(["verify", path.to_str().expect("UTF-8")]).expect_exit(0);
-    assert_eq!(output.err, "");
+    for first_offset in [0, 4] {
+        let mut segment = Segment::new(0, first_offset, &[]);
+        (0..4).for_each(|_| segment.push_batch(0, &[vec![7; 250_000]]));
+        segment.write(&scratch, "0");
+    }
+    scratch
+}
+
+fn spawn(words: &str, path: &Path, out: impl Into<Stdio>, err: impl Into<Stdio>) -> Child {
+    let mut command = dump_command();
+    command.args(words.split(' ')).arg(path).env("TERM", "xterm");
+    command.stdin(Stdio::piped()).stdout(out).stderr(err).spawn().expect("it starts")
+}
+
+#[test]
+fn progress_covers_all_files_of_a_command_and_is_cleared() {
+    let (scratch, terminal) = (partition_of_two_segments(), Terminal::open());
+    let fifo = scratch.path().join("fifo");
+    assert!(Command::new("mkfifo").arg(&fifo).status().unwrap().success());
+    let words = format!("extract --output {}", fifo.display());
+    let mut child = spawn(&words, &scratch.path().join("0"), Stdio::null(), terminal.device());
+    // The command waits within the fifth batch until the rest is read.
+    let mut output = File::open(&fifo).unwrap();
+    output.read_exact(&mut vec![0; 1_100_000]).unwrap();
+    terminal.await_text(|text| text.contains("extract: 1.25 MB of 2.00 MB (62%), "));
+    output.read_to_end(&mut Vec::new()).unwrap();
+    assert!(child.wait().unwrap().success());
+    let shown = terminal.finish();
+    assert!(!shown.rsplit(ERASE_LINE).next().unwrap().contains("elapsed"), "{shown:?}");
+}
+
+#[test]
+fn progress_gives_way_to_results_and_stays_out_of_pipes() {
+    let scratch = partition_of_two_segments();
+    let (stdin, partition) = (Path::new("-"), scratch.path().join("0"));
+    let (terminal, beside_pipe) = (Terminal::open(), Terminal::open());
+    // The reader of this one's output may be a pager, which then owns the terminal.
+    let mut writing = spawn("extract", &partition, Stdio::piped(), beside_pipe.device());
+    writing.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    let piped = spawn("verify", stdin, Stdio::piped(), Stdio::piped());
+    let on_terminal = spawn("verify", stdin, terminal.device(), terminal.device());
+    terminal.await_text(|text| text.matches("verify: 00:00:").count() > 1);
+
+    let [piped, _] = [piped, on_terminal].map(|mut child| {
+        child.stdin.take().unwrap().write_all(&Segment::new(0, 0, &[1]).bytes).unwrap();
+        child.wait_with_output().unwrap()
+    });
+    assert!(piped.status.success() && piped.stderr.is_empty(), "{piped:?}");
+    let shown = terminal.finish().replace("\r\n", "\n");
+    assert_eq!(shown.rsplit(ERASE_LINE).next().unwrap().as_bytes(), piped.stdout, "{shown:?}");
+
+    beside_pipe.await_text(|text| !text.rsplit(ERASE_LINE).next().unwrap().contains("elapsed"));
+    assert!(writing.wait_with_output().unwrap().status.success());
 }

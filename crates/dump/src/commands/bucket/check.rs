@@ -15,6 +15,7 @@ use super::args::BucketArgs;
 use super::report::{DivergedManifest, ObjectFault, RemotePartitionReport, RemoteSegmentReport};
 use crate::commands::verify::partition_report::OffsetRange;
 use crate::failure::Failure;
+use crate::output::progress;
 
 const RANGE_REQUEST_BYTES: u64 = 4 << 20;
 const CONCURRENT_RANGE_REQUESTS: usize = 4;
@@ -208,6 +209,7 @@ async fn download_and_summarize(
         let Some(bytes) = found(request.await)? else { break };
         in_flight.extend(requests.next());
         into.feed(&bytes);
+        progress::count_download(bytes.len());
     }
     Ok(())
 }

@@ -202,7 +202,7 @@ impl SegmentReader {
 
 /// Returns the access options for growing files, which are read with `pread` and never mapped.
 pub(super) fn access_options_without_mmap(session: &Session) -> AccessOptions {
-    AccessOptions { use_mmap: false, show_progress: false, ..session.file_access }
+    AccessOptions { use_mmap: false, ..session.file_access }
 }
 
 /// Finds the end of the last batch that is readable now.

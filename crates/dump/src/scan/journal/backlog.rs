@@ -79,7 +79,7 @@ impl ReplaySimulation {
         records: &[JournalRecord],
     ) -> Result<ReplaySimulation, Failure> {
         let mut end = durable.mark().map_or(0, |mark| mark.next_offset);
-        let access = AccessOptions { show_progress: false, ..session.file_access };
+        let access = session.file_access;
         if records.iter().any(|record| end < end_offset(record)) {
             match find_log_end_after_durable_mark(dir, durable, access, &mut end) {
                 Err(failure) if !failure.is_not_found() => session.report_failure(failure)?,

@@ -190,8 +190,7 @@ impl Journal {
     ) -> Result<Option<T>, Failure> {
         let mut reader = self.reader.borrow_mut();
         if reader.is_none() {
-            match self.file.open(AccessOptions { use_mmap: false, show_progress: false, ..access })
-            {
+            match self.file.open(AccessOptions { use_mmap: false, ..access }) {
                 Err(failure) if failure.is_not_found() => {}
                 opened => reader.insert(opened?).set_pattern(AccessPattern::Sparse),
             }
