@@ -9,8 +9,8 @@
 //! | Apply the changes in a crash-safe order | `apply`, `files` |
 //! | Report the result | this module |
 //!
-//! `docs/dump.md` describes what a repair means for offsets, the durable mark, the engine and the
-//! Iggy server.
+//! `docs/dump.md` and the crate's `README.md` describe what a repair means for offsets, the durable
+//! mark, the engine and the Iggy server.
 
 mod apply;
 pub(crate) mod args;
